@@ -199,6 +199,7 @@ impl Cli {
     pub fn read() -> Result<Self, Failure> {
         let mut words: Vec<OsString> = std::env::args_os().collect();
         let mut matches = Self::command().get_matches_from(&words);
+
         let further = match matches.subcommand() {
             Some((name @ ("server" | "agent" | "witness"), command)) => configured(name, command)?,
             Some((
@@ -208,10 +209,12 @@ impl Cli {
             )) => data_dir(command)?,
             _ => Vec::new(),
         };
+
         if !further.is_empty() {
             words.extend(further);
             matches = Self::command().get_matches_from(&words);
         }
+
         Ok(Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()))
     }
 
@@ -222,6 +225,7 @@ impl Cli {
     pub fn run(self) -> Result<(), Failure> {
         self.log.start()?;
         let progress = command::progress::ProgressReporter::new(self.log.quiet);
+
         match self.verb {
             CliVerb::Dev(dev) => dev.run(),
             CliVerb::Server(server) => server.run(),
@@ -275,8 +279,10 @@ impl Cli {
 fn configured(name: &str, given: &ArgMatches) -> Result<Vec<OsString>, Failure> {
     let root = built();
     let command = root.find_subcommand(name).expect("the command exists");
+
     let settings =
         HostSettings::of_command(command, given.get_one::<PathBuf>("config").map(PathBuf::as_path))?;
+
     settings.arguments(&root, command, Some(given))
 }
 
@@ -285,10 +291,13 @@ fn data_dir(mut command: &ArgMatches) -> Result<Vec<OsString>, Failure> {
     while let Some((_, part)) = command.subcommand() {
         command = part;
     }
+
     let is_known = |id: &str| command.try_contains_id(id).is_ok_and(|is_known| is_known);
     let is_given = |id: &str| command.try_get_raw(id).is_ok_and(|value| value.is_some());
+
     let is_default =
         is_known("data_dir") && command.value_source("data_dir") == Some(ValueSource::DefaultValue);
+
     // With another cluster, the directory is not read.
     if !is_default
         || ["local", "local_name", "kubeconfig", "context"]
@@ -297,26 +306,32 @@ fn data_dir(mut command: &ArgMatches) -> Result<Vec<OsString>, Failure> {
     {
         return Ok(Vec::new());
     }
+
     let has_token = is_given("token_file");
+
     let mut words: Vec<_> = (is_known("find_cluster") && !has_token)
         .then(|| OsString::from("--find-cluster"))
         .into_iter()
         .collect();
+
     let mut settings = match server_settings() {
         // A user who may not read the configuration may not read the data either, but may have a token or a kubeconfig.
         Err(_) if has_token || (!words.is_empty() && is_configuration_private()) => return Ok(words),
         settings => settings?,
     };
+
     let found = settings
         .node
         .remove("data-dir")
         .map(|found| found.values)
         .unwrap_or_default();
+
     words.extend(
         found
             .into_iter()
             .map(|dir| OsString::from(format!("--data-dir={dir}"))),
     );
+
     Ok(words)
 }
 

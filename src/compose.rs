@@ -208,6 +208,7 @@ impl ServerHandle {
             .map(|peers| peers.address.port())
             .chain([config.advertise.port()])
             .collect();
+
         let mut prepared = PreparedServer::new(config).await?;
         note_address(&prepared);
         let api = prepared.api.clone();
@@ -217,25 +218,32 @@ impl ServerHandle {
         let dir = prepared.config.data_dir.as_deref();
         let lineage = &prepared.material.lineage;
         let users = succession::KeyConsumers::new(dir, lineage, &api, &prepared.tokens)?;
+
         tasks.spawn(prepared.reporter.run(
             client::local(&api, observer(), "kontiki-status", None),
             stop.clone(),
         ));
+
         images::spawn(&mut tasks, &prepared, &stop);
+
         for listener in std::mem::take(&mut prepared.config.listeners) {
             serve(&mut tasks, &api, listener)?;
         }
+
         // The bootstrap waits for a quorum, whose absence is worth a notification.
         notifications::spawn(&mut tasks, &prepared, &stop);
         let bootstrapping = bootstrap(&api, &store, prepared.peers.as_ref());
+
         prepared
             .config
             .extras
             .given
             .apply_after(bootstrapping, (&api, &store), dir)
             .await?;
+
         volumes::spawn(&mut tasks, &prepared, &stop);
         let adoptions = spawn_keys(&mut tasks, &mut prepared, &stop);
+
         let PreparedServer {
             config,
             cluster,
@@ -245,7 +253,9 @@ impl ServerHandle {
             metrics,
             ..
         } = prepared;
+
         renewal.kubeconfig.write(&material)?;
+
         let leader = leading::ControllerInputs {
             issuer: users.issuer(),
             server_names: config.extra_names.clone(),
@@ -260,35 +270,47 @@ impl ServerHandle {
             node_grace: config.node_grace.unwrap_or(controllers::NODE_GRACE),
             settings: config.extras.controllers,
         };
+
         if !config.test.as_ref().is_some_and(TestServer::is_standalone) {
             leading::spawn(&mut tasks, &api, &store, &leader, &stop);
         }
+
         prepared
             .advertising
             .spawn(&mut tasks, &api, config.extras.name.clone(), &stop);
+
         spawn_routes(&mut tasks, &api, (&config, peers.is_some()), &cluster, &stop);
         spawn_content(&mut tasks, &api, &store, &config, &stop);
+
         if let (Some(token), Some(dir)) = (prepared.server_token, config.data_dir.clone()) {
             let client = client::local(&api, administrator(), "kontiki", None);
+
             let following =
                 async move { retrying("server-token", || token.follow(client.clone(), &dir)).await };
+
             tasks.spawn(stop.clone().run_until_cancelled_owned(following).map(drop));
         }
+
         let (sender, failed) = tokio::sync::mpsc::channel(4);
+
         let node = config
             .node
             .as_ref()
             .map(|node| (node.name.clone(), node.runtime_endpoint.clone()));
+
         if let Some(peers) = peers {
             tasks.spawn(run_backups(prepared.backups, stop.clone()));
             let watching = report_exclusion(peers, store.clone(), sender.clone());
             tasks.spawn(stop.clone().run_until_cancelled_owned(watching).map(drop));
         }
+
         let mut shutdown = None;
+
         if let Some(node) = config.node {
             let (mut clients, serving) = node::NodeClients::of_server(&api, &material, &node, renewal.dir())?;
             clients.volume_disk = config.data_dir.as_deref().map(disks::of_volumes);
             renewal.add_node(serving);
+
             shutdown = Some(node::spawn(
                 &mut tasks,
                 clients,
@@ -297,13 +319,16 @@ impl ServerHandle {
                 sender,
             )?);
         }
+
         tasks.spawn(
             stop.clone()
                 .run_until_cancelled_owned(renewal.run(users, adoptions))
                 .map(drop),
         );
+
         let peering = prepared.peering;
         let pod_ranges = cluster.cluster_cidr.texts();
+
         Ok(Self {
             api,
             store,
@@ -325,8 +350,10 @@ impl ServerHandle {
     /// Holds an address while this server leads, and checks otherwise that the API responds there at `port`.
     pub fn hold(&mut self, vip: netproxy::VirtualIp, port: u16) {
         let checking = vip_check::run((vip.address(), port).into(), self.store.clone());
+
         self.tasks
             .spawn(self.stop.clone().run_until_cancelled_owned(checking).map(drop));
+
         self.tasks
             .spawn(vip::keep(vip, self.store.clone(), self.stop.clone()));
     }
@@ -344,6 +371,7 @@ impl ServerHandle {
         let Some((name, _)) = &self.node else {
             return Ok(());
         };
+
         node::ready_within(self.admin(), name, timeout).await
     }
 
@@ -352,7 +380,9 @@ impl ServerHandle {
         let Some((name, socket)) = self.node.clone() else {
             return;
         };
+
         let logging = node::log_start(self.admin(), name, socket);
+
         self.tasks
             .spawn(self.stop.clone().run_until_cancelled_owned(logging).map(drop));
     }
@@ -372,6 +402,7 @@ impl ServerHandle {
     /// The future or a component failed.
     pub async fn until<T>(mut self, ended: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
         let mut ended = std::pin::pin!(ended);
+
         let result = tokio::select! {
             ended = &mut ended => ended,
             // No orderly shutdown: it would wait for the store, which has stopped.
@@ -382,17 +413,21 @@ impl ServerHandle {
                 None => ended.await,
             },
         };
+
         if let Some(shutdown) = &self.shutdown {
             shutdown.end_pods_if_begun().await;
         }
+
         // Transferred first, so that the cluster does not wait for an election.
         self.store.hand_over().await;
         self.stop.cancel();
         self.api.stop();
         let ended = async { while self.tasks.join_next().await.is_some() {} };
+
         if tokio::time::timeout(STOP_MAX, ended).await.is_err() {
             tracing::warn!(timeout = ?STOP_MAX, "components did not shut down in time");
         }
+
         self.api.flush_audit().await;
         self.store.shutdown().await;
         self.peering.cancel();
@@ -422,13 +457,16 @@ fn spawn_routes(
     if config.node.is_some() || !has_peers {
         return;
     }
+
     let client = client::local(
         api,
         UserInfo::authenticated(users::PROXY, &[]),
         "kontiki-routes",
         None,
     );
+
     let pod_cidrs = cluster.cluster_cidr.texts();
+
     let options = netproxy::routes::RouteOptions {
         node: None,
         address: config.advertise.ip(),
@@ -436,6 +474,7 @@ fn spawn_routes(
         encrypts: false,
         always_tunnels: false,
     };
+
     node::spawn_routes(tasks, client, options, stop);
 }
 
@@ -448,26 +487,34 @@ fn spawn_content(
     stop: &CancellationToken,
 ) {
     let node = config.node.as_ref().map(|node| node.name.clone());
+
     if let Some(name) = node.clone() {
         let client = controller_runtime::Client::new(client::local(api, administrator(), "kontiki", None));
+
         let labelling = retrying("node-role", move || {
             conventions::label_node(client.clone(), name.clone())
         });
+
         tasks.spawn(stop.clone().run_until_cancelled_owned(labelling).map(drop));
     }
+
     let is_wanted = config.features.is_some() && !config.extras.is_without_controllers;
+
     let Some(dir) = config.data_dir.as_ref().filter(|_| is_wanted) else {
         return;
     };
+
     let user = UserInfo::authenticated(manifests::USER, &[groups::MASTERS]);
     let client = controller_runtime::Client::new(client::local(api, user, "kontiki-manifests", None));
     let name = node.or(config.extras.name.clone()).unwrap_or_default();
     let name = format!("{name} ({})", config.advertise.ip());
     let folder = dir.join(manifests::FOLDER);
     let store = store.clone();
+
     let applying = retrying("manifests", move || {
         manifests::ManifestController::new(client.clone(), store.clone(), name.clone(), folder.clone()).run()
     });
+
     tasks.spawn(stop.clone().run_until_cancelled_owned(applying).map(drop));
 }
 
@@ -488,12 +535,14 @@ fn spawn_keys(
     stop: &CancellationToken,
 ) -> tokio::sync::mpsc::Receiver<AdoptKeys> {
     let (adoptions, steps) = tokio::sync::mpsc::channel(1);
+
     if let Some(peers) = &prepared.peers {
         let client = client::local(&prepared.api, administrator(), "kontiki", None);
         let supervision = WitnessSupervisor::new(peers, prepared.store.clone(), client);
         let supervising = retrying("witnesses", move || supervision.clone().run());
         tasks.spawn(stop.clone().run_until_cancelled_owned(supervising).map(drop));
     }
+
     if let Some((keys, requests)) = prepared.keys.take() {
         let signing = SigningRotator {
             pki: keys.dir.join("pki"),
@@ -510,9 +559,11 @@ fn spawn_keys(
             node: prepared.config.node.as_ref().map(|node| node.name.clone()),
             adoptions,
         };
+
         let running = keys.run(signing, prepared.backups.clone(), requests);
         tasks.spawn(stop.clone().run_until_cancelled_owned(running).map(drop));
     }
+
     steps
 }
 
@@ -525,11 +576,13 @@ fn serve(
     listener.set_nonblocking(true).step("cannot prepare a socket")?;
     let listener = tokio::net::TcpListener::from_std(listener).step("cannot listen for API requests")?;
     let api = api.clone();
+
     tasks.spawn(async move {
         if let Err(error) = api.serve(listener).await {
             tracing::error!(%error, "failed to serve the API");
         }
     });
+
     Ok(())
 }
 
@@ -542,6 +595,7 @@ async fn bootstrap(api: &ApiServer, store: &Store, peers: Option<&ClusterPeers>)
             None => std::future::pending().await,
         }
     };
+
     tokio::select! {
         () = api.bootstrap() => Ok(()),
         failure = excluded => Err(failure),
@@ -557,6 +611,7 @@ async fn run_backups(backups: kontiki_backup::schedule::BackupRunner, stop: Canc
 /// Reports when the cluster has excluded this server, which then ends.
 async fn report_exclusion(peers: ClusterPeers, store: Store, failed: tokio::sync::mpsc::Sender<Failure>) {
     let failure = retrying("peer-exclusion", || peers.excluded(&store)).await;
+
     // The server may already be shutting down.
     let _ = failed.send(failure).await;
 }

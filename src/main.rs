@@ -23,15 +23,19 @@ fn main() -> ExitCode {
     {
         return volume_data::worker::main();
     }
+
     // The programs of envtest are links to this one.
     if let Some(ended) = cli::test_program() {
         return ended.map_or_else(|failure| self::ended(&failure, false), |()| ExitCode::SUCCESS);
     }
+
     let cli = match cli::Cli::read() {
         Ok(cli) => cli,
         Err(failure) => return ended(&failure, false),
     };
+
     let json = cli.logs_json();
+
     match cli.run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => ended(&failure, json),
@@ -40,6 +44,7 @@ fn main() -> ExitCode {
 
 fn ended(failure: &Failure, json: bool) -> ExitCode {
     let text = if json { failure.json() } else { failure.to_string() };
+
     // If stderr is closed, the exit code still reports the failure.
     let _ = writeln!(std::io::stderr(), "{text}");
     ExitCode::from(failure.code())

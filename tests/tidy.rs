@@ -399,6 +399,7 @@ const PURE: [&str; 27] = [
     "nodeagent/src/pod/status.rs",
     "ops/local/src/layout.rs",
 ];
+
 const IMPURE_WORDS: [&str; 12] = [
     "async fn",
     ".await",
@@ -426,6 +427,7 @@ const UNFINISHED: [[&str; 2]; 4] = [
 fn crates_depend_only_on_allowed_crates() {
     let ours: Vec<String> = EDGES.iter().map(|(folder, _)| package_name(folder)).collect();
     let mut wrong = Vec::new();
+
     for (folder, allowed) in EDGES {
         for dependency in dependencies(folder) {
             if ours.contains(&dependency) && !allowed.contains(&dependency.as_str()) {
@@ -433,6 +435,7 @@ fn crates_depend_only_on_allowed_crates() {
             }
         }
     }
+
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
@@ -441,17 +444,20 @@ fn every_crate_has_a_row() {
     let manifests = files(&root(), &|path| {
         path.file_name().is_some_and(|name| name == "Cargo.toml")
     });
+
     for manifest in manifests {
         let folder = manifest
             .parent()
             .expect("a file in a folder")
             .strip_prefix(root())
             .expect("below the root");
+
         let folder = if folder.as_os_str().is_empty() {
             ".".to_owned()
         } else {
             folder.display().to_string()
         };
+
         assert!(
             EDGES.iter().any(|(row, _)| *row == folder),
             "{folder} has no row in EDGES"
@@ -462,6 +468,7 @@ fn every_crate_has_a_row() {
 #[test]
 fn pure_code_has_no_effects() {
     let mut wrong = Vec::new();
+
     for file in rust_files().into_iter().filter(|file| is_pure(file)) {
         for (number, line) in production_lines(&file) {
             if let Some(word) = IMPURE_WORDS.iter().find(|word| code_of(&line).contains(**word)) {
@@ -469,12 +476,14 @@ fn pure_code_has_no_effects() {
             }
         }
     }
+
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
 #[test]
 fn no_feature_is_unfinished() {
     let mut wrong = Vec::new();
+
     for file in rust_files() {
         for (number, line) in read(&file).lines().enumerate() {
             if UNFINISHED
@@ -485,20 +494,24 @@ fn no_feature_is_unfinished() {
             }
         }
     }
+
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
 #[test]
 fn files_and_functions_stay_small() {
     let mut wrong = Vec::new();
+
     for file in rust_files() {
         let lines = read(&file).lines().count();
+
         if lines > FILE_LINES_MAX {
             wrong.push(format!(
                 "{}: {lines} lines, at most {FILE_LINES_MAX}",
                 shown(&file)
             ));
         }
+
         for (name, at, length) in functions(&read(&file)) {
             if length > FUNCTION_LINES_MAX {
                 wrong.push(format!(
@@ -508,6 +521,7 @@ fn files_and_functions_stay_small() {
             }
         }
     }
+
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
@@ -518,6 +532,7 @@ fn every_module_has_a_header() {
         .filter(|file| !read(file).trim_start().starts_with("//!"))
         .map(|file| shown(&file))
         .collect();
+
     assert!(
         wrong.is_empty(),
         "these files do not begin with a `//!` comment:\n{}",
@@ -531,12 +546,14 @@ fn finds_violations() {
         "fn long() {{\n{}}}\n",
         "    let x = 1;\n".repeat(FUNCTION_LINES_MAX)
     );
+
     assert_eq!(
         functions(&long)
             .first()
             .map(|(name, _, length)| (name.as_str(), *length)),
         Some(("long", 72))
     );
+
     assert_eq!(code_of("let a = 1; // .await"), "let a = 1; ");
     assert!(is_pure(&root().join("raft-store/mvcc/src/apply.rs")));
     assert!(!is_pure(&root().join("raft-store/src/store.rs")));
@@ -565,9 +582,11 @@ fn rust_files() -> Vec<PathBuf> {
 
 fn files(folder: &Path, wanted: &dyn Fn(&Path) -> bool) -> Vec<PathBuf> {
     let mut found = Vec::new();
+
     for entry in std::fs::read_dir(folder).expect("a readable tree").flatten() {
         let path = entry.path();
         let name = entry.file_name();
+
         if path.is_dir() {
             if name != "target" && !name.to_string_lossy().starts_with('.') {
                 found.extend(files(&path, wanted));
@@ -576,6 +595,7 @@ fn files(folder: &Path, wanted: &dyn Fn(&Path) -> bool) -> Vec<PathBuf> {
             found.push(path);
         }
     }
+
     found.sort();
     found
 }
@@ -589,6 +609,7 @@ fn is_pure(file: &Path) -> bool {
 fn production_lines(file: &Path) -> Vec<(usize, String)> {
     let in_tests = shown(file).contains("/tests/") || shown(file).ends_with("tests.rs");
     let text = if in_tests { String::new() } else { read(file) };
+
     text.lines()
         .enumerate()
         .take_while(|(_, line)| line.trim() != "#[cfg(test)]")
@@ -605,9 +626,11 @@ fn code_of(line: &str) -> &str {
 fn functions(text: &str) -> Vec<(String, usize, usize)> {
     let mut found = Vec::new();
     let mut open: BTreeMap<usize, (String, usize)> = BTreeMap::new();
+
     for (number, line) in text.lines().enumerate() {
         let indent = line.len() - line.trim_start().len();
         let code = line.trim_start();
+
         if let Some(name) = function_name(code)
             && !code.ends_with(';')
             && !code.ends_with('}')
@@ -619,12 +642,14 @@ fn functions(text: &str) -> Vec<(String, usize, usize)> {
             found.push((name, began + 1, number - began + 1));
         }
     }
+
     found
 }
 
 fn function_name(code: &str) -> Option<String> {
     let words: Vec<&str> = code.split_whitespace().collect();
     let at = words.iter().position(|word| *word == "fn")?;
+
     let modifiers = [
         "pub",
         "pub(crate)",
@@ -634,10 +659,13 @@ fn function_name(code: &str) -> Option<String> {
         "unsafe",
         "extern",
     ];
+
     if !words.iter().take(at).all(|word| modifiers.contains(word)) {
         return None;
     }
+
     let name = words.get(at + 1)?;
+
     Some(
         name.chars()
             .take_while(|letter| letter.is_alphanumeric() || *letter == '_')
@@ -647,10 +675,12 @@ fn function_name(code: &str) -> Option<String> {
 
 fn package_name(folder: &str) -> String {
     let manifest = read(&root().join(folder).join("Cargo.toml"));
+
     let line = manifest
         .lines()
         .skip_while(|line| *line != "[package]")
         .find(|line| line.starts_with("name"));
+
     line.and_then(|line| line.split('"').nth(1))
         .expect("a package has a name")
         .to_owned()
@@ -661,6 +691,7 @@ fn dependencies(folder: &str) -> Vec<String> {
     let manifest = read(&root().join(folder).join("Cargo.toml"));
     let mut section = String::new();
     let mut found = Vec::new();
+
     for line in manifest.lines() {
         if line.starts_with('[') {
             section = line.trim_matches(['[', ']']).to_owned();
@@ -673,5 +704,6 @@ fn dependencies(folder: &str) -> Vec<String> {
             );
         }
     }
+
     found
 }

@@ -54,6 +54,7 @@ pub fn read_token_file(path: &Path) -> Result<TokenFile, ConfigFileError> {
         path: path.to_owned(),
         why,
     };
+
     TokenFile::read(&text_file::read(path)?).map_err(content)
 }
 
@@ -82,25 +83,32 @@ pub fn read_admission(path: &Path) -> Result<AdmissionFile, ConfigFileError> {
         path: path.to_owned(),
         why,
     };
+
     let tree = read_yaml(path)?;
     let mut file = AdmissionFile::default();
+
     if tree["kind"] == "PodSecurityConfiguration" {
         file.add("PodSecurity", tree, path).map_err(content)?;
         return Ok(file);
     }
+
     if tree["kind"] != "AdmissionConfiguration" || tree["apiVersion"] != "apiserver.config.k8s.io/v1" {
         return Err(content(
             "apiVersion and kind must be apiserver.config.k8s.io/v1 and AdmissionConfiguration".into(),
         ));
     }
+
     let mut errors = values::keys::unknown(&tree, "apiVersion kind plugins{name path configuration}", "");
     let plugins = kinds::tree::list_at(&tree, "plugins");
     let mut seen = BTreeSet::new();
+
     for plugin in plugins {
         let name = kinds::tree::str_at(plugin, "name");
+
         if !seen.insert(name) {
             errors.push(format!("the plugin {name:?} is listed twice"));
         }
+
         let configuration = match plugin["path"]
             .as_str()
             .filter(|_| plugin["configuration"].is_null())
@@ -108,11 +116,14 @@ pub fn read_admission(path: &Path) -> Result<AdmissionFile, ConfigFileError> {
             Some(other) => read_yaml(&path.with_file_name("").join(other))?,
             None => plugin["configuration"].clone(),
         };
+
         errors.extend(file.add(name, configuration, path).err());
     }
+
     if errors.is_empty() && plugins.is_empty() {
         errors.push("plugins must not be empty".into());
     }
+
     if errors.is_empty() {
         Ok(file)
     } else {
@@ -125,14 +136,18 @@ impl AdmissionFile {
     fn add(&mut self, plugin: &str, mut tree: Tree, path: &Path) -> Result<(), String> {
         let kubeconfig = || -> Result<Option<PathBuf>, String> {
             values::keys::check(&tree, "apiVersion kind kubeConfigFile")?;
+
             let name = tree["kubeConfigFile"]
                 .as_str()
                 .filter(|_| tree["kind"] == "WebhookAdmissionConfiguration");
+
             let name = name.ok_or_else(|| {
                 format!("{plugin} needs a WebhookAdmissionConfiguration with kubeConfigFile")
             })?;
+
             Ok((!name.is_empty()).then(|| path.with_file_name("").join(name)))
         };
+
         let setting = match plugin {
             "PodSecurity" => PodSecuritySettings::read(&tree).map(|_| "pod-security")?,
             "ResourceQuota" => read_required_quotas(&tree).map(|_| "required-quotas")?,
@@ -140,9 +155,11 @@ impl AdmissionFile {
             "ValidatingAdmissionWebhook" => return kubeconfig().map(|found| self.validating = found),
             _ => return Err(format!("the plugin {plugin:?} cannot be configured")),
         };
+
         if let Some(keys) = tree.as_object_mut() {
             keys.retain(|key, _| key != "apiVersion" && key != "kind");
         }
+
         self.settings.insert(setting.to_owned(), tree.to_string());
         Ok(())
     }
@@ -157,8 +174,10 @@ pub fn read_yaml(path: &Path) -> Result<Tree, ConfigFileError> {
         path: path.to_owned(),
         why,
     };
+
     let (tree, duplicates) = schema::decode::yaml(text_file::read(path)?.as_bytes())
         .map_err(|error| content(error.to_string()))?;
+
     match duplicates.is_empty() {
         true => Ok(tree),
         false => Err(content(duplicates.join(", "))),

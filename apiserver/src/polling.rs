@@ -14,14 +14,17 @@ pub(crate) fn in_box<F: Future>(make: impl FnOnce() -> F) -> Pin<Box<F>> {
 /// Like `timeout_at`, but work that is ready at once needs no timer. `None` if the deadline has passed.
 pub(crate) async fn before<F: Future + Unpin>(deadline: Instant, mut work: F) -> Option<F::Output> {
     let mut timer = pin!(None);
+
     std::future::poll_fn(|context| {
         if let Poll::Ready(result) = Pin::new(&mut work).poll(context) {
             return Poll::Ready(Some(result));
         }
+
         if timer.is_none() {
             // Work that always uses up the budget of its task must not keep the timer from firing.
             timer.set(Some(tokio::task::unconstrained(sleep_until(deadline))));
         }
+
         timer
             .as_mut()
             .as_pin_mut()

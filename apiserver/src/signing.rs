@@ -11,6 +11,7 @@ pub const TOKEN_GROUPS: [&str; 2] = [
     "system:bootstrappers:kontiki:agents",
     "system:bootstrappers:kontiki:counted",
 ];
+
 /// The annotation of a Node with the id of the key with which its host can join again.
 pub const HOST_KEY: &str = "kontiki.local/host-key";
 /// The ConfigMap in kube-system that has the [`ServerNames`] of each server under its member id.
@@ -66,6 +67,7 @@ pub fn read(csr: &Tree) -> Result<CsrToSign, String> {
     let usages = tree::strings_at(csr, "spec.usages");
     let signer = tree::str_at(csr, "spec.signerName");
     let addresses = parsed.addresses.iter().map(ToString::to_string);
+
     Ok(CsrToSign {
         names: parsed.dns_names.iter().cloned().chain(addresses).collect(),
         common_name: parsed.common_name.clone(),

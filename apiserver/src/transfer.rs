@@ -32,6 +32,7 @@ const FOLDERS: [(&str, &str); 5] = [
     ("replicationcontrollers", "controllers"),
     ("services", "services/specs"),
 ];
+
 /// Built-in resources that upstream stores like custom ones: as JSON, and with the group in the key.
 const EXTENSIONS: [&str; 2] = [DEFINITIONS, "apiservices.apiregistration.k8s.io"];
 
@@ -76,6 +77,7 @@ impl DecodedObject {
         } else {
             ""
         };
+
         Key::new(
             self.kind.stored_as.clone(),
             namespace,
@@ -99,6 +101,7 @@ impl StorageConverter {
     pub fn new(keyring: Arc<Keyring>) -> Self {
         let catalog = Catalog::built_in().with_gates(FeatureGates::ALL);
         let codec = StorageCodec::new(Some(keyring), false);
+
         Self {
             catalog,
             codec,
@@ -118,6 +121,7 @@ impl StorageConverter {
     /// The object was not made by this converter.
     pub fn resealed(&self, object: &StoredObject) -> Result<Option<StoredObject>, TransferError> {
         let is_due = object.sealing.is_none() && self.codec.is_stale(object);
+
         is_due
             .then(|| self.codec.resealed(object).map_err(invalid))
             .transpose()
@@ -131,6 +135,7 @@ impl StorageConverter {
         if !value.starts_with(&schema::protobuf::MAGIC) {
             return self.adopt(json_tree::parse(value).map_err(invalid)?);
         }
+
         let envelope = schema::protobuf::unwrap(value).map_err(invalid)?;
         let kind = self.built_in(&envelope.api_version, &envelope.kind)?;
         let kind = kind.ok_or_else(|| unserved(&envelope.api_version, &envelope.kind))?;
@@ -151,15 +156,19 @@ impl StorageConverter {
         if !tree.is_object() || !tree["metadata"].is_object() {
             return Err(invalid("it has no metadata"));
         }
+
         versions::upgrade_definition(&mut tree);
         let api_version = str_at(&tree, "apiVersion");
         let name = str_at(&tree, "kind");
+
         if let Some(kind) = self.built_in(api_version, name)? {
             return self.complete(kind, tree);
         }
+
         let kind = self
             .custom(api_version, name)
             .ok_or_else(|| unserved(api_version, name))?;
+
         Ok(DecodedObject {
             tree,
             unknown: Vec::new(),
@@ -173,12 +182,15 @@ impl StorageConverter {
     /// The object has no name or no uid, or is too deep.
     pub fn object(&self, decoded: &DecodedObject) -> Result<StoredObject, TransferError> {
         let key = decoded.key();
+
         if key.name.is_empty() || str_at(&decoded.tree, "metadata.uid").is_empty() {
             return Err(invalid("it has no name or no uid"));
         }
+
         if decoded.kind.resource.namespaced && key.namespace.is_empty() {
             return Err(invalid("it has no namespace"));
         }
+
         self.codec
             .object(&decoded.kind, key, &decoded.tree)
             .map_err(invalid)
@@ -199,6 +211,7 @@ impl StorageConverter {
     pub fn etcd_value(&self, object: &StoredObject) -> Result<Vec<u8>, TransferError> {
         let json = self.codec.plain(object).map_err(invalid)?;
         let resource = &*object.key.resource;
+
         let Some(kind) = self
             .catalog
             .stored_as(resource)
@@ -208,13 +221,16 @@ impl StorageConverter {
             let sorted = json_tree::parse(&json).map_err(invalid)?;
             return Ok(escaped_as_go(format!("{sorted}\n").as_bytes()));
         };
+
         // Upstream compares the bytes of a revision with those that Go prints for the template.
         let json = if resource == "controllerrevisions.apps" {
             escaped_as_go(&json).into()
         } else {
             json
         };
+
         let message = protobuf::message(protobuf::encoder(kind).map_err(invalid)?, &json).map_err(invalid)?;
+
         Ok(schema::protobuf::wrap(
             &kind.api_version,
             &kind.resource.kind,
@@ -233,11 +249,13 @@ impl StorageConverter {
     ) -> String {
         let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
         let has_group = EXTENSIONS.contains(&&**resource) || self.catalog.stored_as(resource).is_none();
+
         let folder = match FOLDERS.iter().find(|(known, _)| *known == &**resource) {
             Some((_, folder)) => (*folder).to_owned(),
             None if has_group => format!("{group}/{plural}"),
             None => plural.to_owned(),
         };
+
         let separator = if namespace.is_empty() { "" } else { "/" };
         format!("{PREFIX}{folder}/{namespace}{separator}{name}")
     }
@@ -247,10 +265,13 @@ impl StorageConverter {
         if let Some(kind) = self.catalog.of_object(api_version, name) {
             return Ok(Some(kind.clone()).filter(|kind| kind.is_stored()));
         }
+
         let group = api_version.split_once('/').map_or("", |(group, _)| group);
+
         let is_same = |kind: &&Arc<ServedKind>| {
             kind.resource.kind == name && (kind.resource.group == group || group == "extensions")
         };
+
         match self.catalog.kinds().iter().find(is_same) {
             Some(kind) if versions::is_readable(api_version, name) => Ok(Some(kind.clone())),
             Some(_) => Err(TransferError::OldVersion(format!("{name} of {api_version}"))),
@@ -266,11 +287,13 @@ impl StorageConverter {
         let unknown = schema::decode::conform(&kind.schema, &mut tree).map_err(invalid)?;
         schema::default::built_in(&kind.schema, &mut tree);
         kind.strategy.default(&mut tree);
+
         match &*kind.stored_as {
             "services" => versions::upgrade_service(&mut tree),
             DEFINITIONS => self.define(tree.clone()),
             _ => {}
         }
+
         Ok(DecodedObject { tree, unknown, kind })
     }
 
@@ -278,7 +301,9 @@ impl StorageConverter {
         for version in list_at_mut(&mut definition, "spec.versions") {
             kinds::tree::remove(version, "schema");
         }
+
         let kind = str_at(&definition, "status.acceptedNames.kind").to_owned();
+
         self.definitions
             .insert((str_at(&definition, "spec.group").to_owned(), kind), definition);
     }
@@ -286,24 +311,30 @@ impl StorageConverter {
     /// A kind that stores its objects unchanged in this version. Only a webhook might be able to convert them.
     fn custom(&mut self, api_version: &str, name: &str) -> Option<Arc<ServedKind>> {
         let id = (api_version.to_owned(), name.to_owned());
+
         if let Some(kind) = self.custom.get(&id) {
             return Some(kind.clone());
         }
+
         let (group, version) = api_version.split_once('/')?;
         let no_schemas: DefinitionLoader = Arc::new(Tree::default);
+
         let mut definition = CustomDefinition::read(
             self.definitions.get(&(group.to_owned(), name.to_owned()))?,
             &no_schemas,
         )?;
+
         let place = definition.storage;
         version.clone_into(&mut definition.versions[place].name);
         definition.converted_by_webhook = false;
         definition.is_original = false;
+
         let kind = Arc::new(ServedKind::custom(Arc::new(CustomStrategy::new(
             Arc::new(definition),
             place,
             String::new(),
         ))));
+
         self.custom.insert(id, kind.clone());
         Some(kind)
     }
@@ -312,6 +343,7 @@ impl StorageConverter {
 /// JSON with the escapes that Go adds. These characters occur only within strings.
 fn escaped_as_go(json: &[u8]) -> Vec<u8> {
     let mut escaped = String::with_capacity(json.len());
+
     for character in String::from_utf8_lossy(json).chars() {
         match character {
             '<' | '>' | '&' | '\u{2028}' | '\u{2029}' => {
@@ -320,6 +352,7 @@ fn escaped_as_go(json: &[u8]) -> Vec<u8> {
             other => escaped.push(other),
         }
     }
+
     escaped.into_bytes()
 }
 

@@ -22,6 +22,7 @@ pub fn query(raw: &str) -> Vec<(String, String)> {
 /// The target of a request line: verb, group, version, namespace, resource, name, subresource.
 pub fn request(method: &str, path: &str, raw_query: &str) -> [String; 7] {
     let info = request::info::parse(method, path, &QueryParams::parse(raw_query)).attributes;
+
     [
         info.verb,
         info.group,
@@ -38,23 +39,28 @@ pub fn options(raw_query: &str, body: &[u8], content_type: &str) -> Vec<Tree> {
     let query = QueryParams::parse(raw_query);
     let format = || negotiate::body_format(content_type);
     let patch = negotiate::patch_type(content_type).map(WriteVerb::Patch);
+
     let writes = [
         Some(WriteVerb::Create),
         Some(WriteVerb::Update),
         patch.as_ref().ok().copied(),
     ];
+
     let mut refused: Vec<ApiError> = Vec::new();
+
     refused.extend(
         writes
             .into_iter()
             .flatten()
             .filter_map(|verb| WriteOptions::parse(&query, verb).err()),
     );
+
     refused.extend(
         [true, false]
             .into_iter()
             .filter_map(|watch| ListOptions::parse(&query, watch).err()),
     );
+
     refused.extend(DeleteOptions::parse(&query, body, format).err());
     refused.extend(patch.err());
     refused.iter().map(ApiError::status).collect()
@@ -68,7 +74,9 @@ pub fn accepted(accept: &str) -> Option<&'static str> {
         partial_list: true,
         watch: true,
     };
+
     negotiate::route_accepts(accept, true).ok()?;
+
     negotiate::negotiate(accept, offer)
         .ok()
         .map(|accepted| accepted.format.media_type())

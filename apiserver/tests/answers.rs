@@ -32,9 +32,11 @@ impl<'a> ExpectedAnswer<'a> {
         let (user, path) = path.split_once('@').unwrap_or((users::ADMIN, path));
         let mut answer = answer.split_whitespace();
         let code = answer.next().expect("a code").parse().expect("a number");
+
         let places = answer
             .map(|place| place.split_once('=').expect("PLACE=VALUE"))
             .collect();
+
         Self {
             user,
             method,
@@ -51,6 +53,7 @@ impl<'a> ExpectedAnswer<'a> {
         } else {
             "application/json"
         };
+
         Request::builder()
             .method(self.method)
             .uri(self.path)
@@ -66,11 +69,14 @@ async fn ask(api: &ApiServer, step: &ExpectedAnswer<'_>) -> (u16, Value) {
         user if user.starts_with("system:node:") => "system:nodes",
         _ => "none",
     };
+
     let mut client = api.local(UserInfo::authenticated(step.user, &[group]), "table/1");
+
     let answer: Response<Body> = match client.call(step.request()).await {
         Ok(answer) => answer,
         Err(never) => match never {},
     };
+
     let code = answer.status().as_u16();
     let bytes = answer.into_body().collect().await.expect("a body").to_bytes();
     (code, serde_json::from_slice(&bytes).unwrap_or(Value::Null))
@@ -82,26 +88,33 @@ fn check(steps: &str) {
         .enable_all()
         .build()
         .expect("a runtime");
+
     runtime.block_on(async {
         let store = Store::open(StoreOptions::in_memory(), Env::system())
             .await
             .expect("a store");
+
         let api = ApiServer::new(
             ApiServerConfig::new(ServiceAccountSigner::generate()),
             store.clone(),
         );
+
         api.bootstrap().await;
+
         for line in steps.lines().map(str::trim).filter(|line| !line.is_empty()) {
             let step = ExpectedAnswer::parse(line);
             let (code, body) = ask(&api, &step).await;
             assert_eq!(code, step.code, "{line}\n{body}");
+
             for (place, wanted) in &step.places {
                 let got = body
                     .pointer(place)
                     .map_or_else(|| "-".to_owned(), Value::to_string);
+
                 assert_eq!(got, *wanted, "{line}\n{place} in {body}");
             }
         }
+
         api.stop();
         store.shutdown().await;
     });
@@ -155,6 +168,7 @@ fn evictions_are_admitted_and_set_a_condition() {
 #[test]
 fn a_resize_needs_an_existing_node_that_is_large_enough() {
     let resize = r#"{"spec":{"containers":[{"name":"c","image":"i","resources":{"requests":{"cpu":"2"}}}]}}"#;
+
     check(&with_pods(&format!(
         r#"
         POST /api/v1/namespaces/default/pods {{"metadata":{{"name":"p"}},POD,"nodeName":"n"}}}} | 201
@@ -301,24 +315,29 @@ fn invalid_options_change_nothing() {
             422,
         ),
     ];
+
     let maps = "/api/v1/namespaces/default/configmaps";
     let body = r#"{"metadata":{"name":"a"},"data":{"k":"new"}}"#;
     let mut steps = format!("POST {maps} {} | 201\n", body.replace("new", "old"));
+
     for (method, name, queries, code) in refused {
         let body = if matches!(method, "GET" | "DELETE") {
             ""
         } else {
             body
         };
+
         let body = if method == "POST" {
             body.replace("\"a\"", "\"b\"")
         } else {
             body.to_owned()
         };
+
         for query in queries.split(' ') {
             steps += &format!("{method} {maps}{name}?{query} {body} | {code}\n");
         }
     }
+
     steps += &format!("GET {maps} | 200 /items/0/data={{\"k\":\"old\"}} /items/1=-\n");
     steps += &format!("DELETE {maps}?limit=1 | 200 /items/0/metadata/name=\"a\"\n");
     check(&steps);

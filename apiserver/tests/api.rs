@@ -27,6 +27,7 @@ impl Cluster {
         let store = Store::open(StoreOptions::in_memory(), Env::system())
             .await
             .expect("a memory store opens");
+
         let mut config = ApiServerConfig::new(ServiceAccountSigner::generate());
         config.keyring = Some(Arc::new(Keyring::generate(&mut OsRandom)));
         let api = ApiServer::new(config, store.clone());
@@ -57,11 +58,13 @@ fn request(method: &str, path: &str, body: Value) -> Request<Body> {
     } else {
         "application/json"
     };
+
     let body = if body.is_null() {
         Body::empty()
     } else {
         Body::from(body.to_string())
     };
+
     Request::builder()
         .method(method)
         .uri(path)
@@ -73,12 +76,14 @@ fn request(method: &str, path: &str, body: Value) -> Request<Body> {
 async fn send(client: LoopbackClient, request: Request<Body>) -> (u16, Value) {
     let reply = client.oneshot(request).await.expect("the service never fails");
     let code = reply.status().as_u16();
+
     let bytes = reply
         .into_body()
         .collect()
         .await
         .expect("a whole body")
         .to_bytes();
+
     (code, serde_json::from_slice(&bytes).unwrap_or(Value::Null))
 }
 
@@ -90,15 +95,19 @@ async fn events(cluster: &Cluster, path: &str, count: usize) -> Vec<Value> {
         .oneshot(request("GET", path, Value::Null))
         .await
         .expect("the service never fails");
+
     let mut body = reply.into_body();
     let mut events = Vec::new();
+
     while events.len() < count {
         let frame = body
             .frame()
             .await
             .expect("the watch continues")
             .expect("frames do not fail");
+
         let bytes = frame.into_data().expect("data");
+
         events.extend(
             bytes
                 .split(|byte| *byte == b'\n')
@@ -106,6 +115,7 @@ async fn events(cluster: &Cluster, path: &str, count: usize) -> Vec<Value> {
                 .map(|line| serde_json::from_slice::<Value>(line).expect("JSON")),
         );
     }
+
     events
 }
 
@@ -114,16 +124,21 @@ const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_patches_without_a_revision_all_succeed() {
     let cluster = Cluster::start().await;
+
     cluster
         .must("POST", CONFIGMAPS, json!({"metadata": {"name": "a"}}))
         .await;
+
     // More writers than attempts of one write. Every patch that is reported as successful must be in the object.
     let writes = (0..12).map(|number| {
         let client = cluster.admin.clone();
+
         tokio::spawn(async move {
             let key = format!("k{number}");
+
             loop {
                 let patch = json!({"data": {key.as_str(): "v"}});
+
                 match ask(client.clone(), "PATCH", &format!("{CONFIGMAPS}/a"), patch).await {
                     (200, _) => return,
                     (409, _) => {}
@@ -132,9 +147,11 @@ async fn concurrent_patches_without_a_revision_all_succeed() {
             }
         })
     });
+
     for write in writes.collect::<Vec<_>>() {
         write.await.expect("no panic");
     }
+
     let stored = cluster.must("GET", &format!("{CONFIGMAPS}/a"), Value::Null).await;
     assert_eq!(stored["data"].as_object().map(json_tree::Map::len), Some(12));
 }
@@ -142,6 +159,7 @@ async fn concurrent_patches_without_a_revision_all_succeed() {
 #[tokio::test]
 async fn a_stale_revision_is_a_conflict_and_a_no_op_keeps_the_revision() {
     let cluster = Cluster::start().await;
+
     let first = cluster
         .must(
             "POST",
@@ -149,6 +167,7 @@ async fn a_stale_revision_is_a_conflict_and_a_no_op_keeps_the_revision() {
             json!({"metadata": {"name": "a"}, "data": {"k": "1"}}),
         )
         .await;
+
     let second = cluster
         .must(
             "PUT",
@@ -156,6 +175,7 @@ async fn a_stale_revision_is_a_conflict_and_a_no_op_keeps_the_revision() {
             json!({"metadata": {"name": "a"}, "data": {"k": "2"}}),
         )
         .await;
+
     let same = cluster
         .must(
             "PUT",
@@ -163,14 +183,17 @@ async fn a_stale_revision_is_a_conflict_and_a_no_op_keeps_the_revision() {
             json!({"metadata": {"name": "a"}, "data": {"k": "2"}}),
         )
         .await;
+
     assert_eq!(
         second["metadata"]["resourceVersion"],
         same["metadata"]["resourceVersion"]
     );
+
     assert_ne!(
         first["metadata"]["resourceVersion"],
         second["metadata"]["resourceVersion"]
     );
+
     let (code, answer) = cluster.ask("PUT", &format!("{CONFIGMAPS}/a"), first).await;
     assert_eq!((code, answer["reason"].as_str()), (409, Some("Conflict")));
 }
@@ -178,8 +201,10 @@ async fn a_stale_revision_is_a_conflict_and_a_no_op_keeps_the_revision() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn services_never_share_an_address_or_a_port() {
     let cluster = Cluster::start().await;
+
     let creates = (0..24).map(|number| {
         let client = cluster.admin.clone();
+
         tokio::spawn(async move {
             let service = json!({"metadata": {"name": format!("s{number}")}, "spec": {"type": "NodePort", "ports": [{"port": 80}]}});
             let (code, answer) = ask(client, "POST", "/api/v1/namespaces/default/services", service).await;
@@ -187,18 +212,23 @@ async fn services_never_share_an_address_or_a_port() {
             (answer["spec"]["clusterIP"].to_string(), answer["spec"]["ports"][0]["nodePort"].to_string())
         })
     });
+
     let mut addresses = BTreeSet::new();
     let mut ports = BTreeSet::new();
+
     for create in creates.collect::<Vec<_>>() {
         let (address, port) = create.await.expect("no panic");
         assert!(addresses.insert(address));
         assert!(ports.insert(port));
     }
+
     let wanted =
         json!({"metadata": {"name": "taken"}, "spec": {"clusterIP": "10.96.0.1", "ports": [{"port": 80}]}});
+
     let (code, answer) = cluster
         .ask("POST", "/api/v1/namespaces/default/services", wanted)
         .await;
+
     assert_eq!(code, 422);
     let message = answer["message"].as_str().expect("a message");
     assert!(message.contains("provided IP is already allocated"), "{message}");
@@ -209,15 +239,20 @@ async fn a_secret_is_encrypted_in_the_store() {
     const CANARY: &str = "Y2FuYXJ5LTQy";
     let cluster = Cluster::start().await;
     let secret = json!({"metadata": {"name": "s"}, "data": {"k": CANARY}});
+
     cluster
         .must("POST", "/api/v1/namespaces/default/secrets", secret)
         .await;
+
     let view = cluster.store.view();
+
     let entry = view
         .list("secrets", None, None)
         .next()
         .expect("the secret is stored");
+
     assert!(entry.object.sealing.is_some());
+
     assert!(
         !entry
             .object
@@ -226,6 +261,7 @@ async fn a_secret_is_encrypted_in_the_store() {
             .windows(CANARY.len())
             .any(|window| window == CANARY.as_bytes())
     );
+
     let list = cluster.must("GET", "/api/v1/secrets", Value::Null).await;
     assert_eq!(list["items"][0]["data"]["k"], CANARY);
 }
@@ -233,6 +269,7 @@ async fn a_secret_is_encrypted_in_the_store() {
 #[tokio::test]
 async fn an_object_that_no_longer_matches_is_sent_as_deleted_with_its_old_content() {
     let cluster = Cluster::start().await;
+
     let made = cluster
         .must(
             "POST",
@@ -240,10 +277,12 @@ async fn an_object_that_no_longer_matches_is_sent_as_deleted_with_its_old_conten
             json!({"metadata": {"name": "a", "labels": {"w": "in"}}, "data": {"k": "1"}}),
         )
         .await;
+
     let from = made["metadata"]["resourceVersion"]
         .as_str()
         .expect("a revision")
         .to_owned();
+
     let left = cluster
         .must(
             "PATCH",
@@ -251,6 +290,7 @@ async fn an_object_that_no_longer_matches_is_sent_as_deleted_with_its_old_conten
             json!({"metadata": {"labels": {"w": "out"}}, "data": {"k": "2"}}),
         )
         .await;
+
     cluster
         .must(
             "PATCH",
@@ -258,26 +298,31 @@ async fn an_object_that_no_longer_matches_is_sent_as_deleted_with_its_old_conten
             json!({"metadata": {"labels": {"w": "in"}}}),
         )
         .await;
+
     let seen = events(
         &cluster,
         &format!("{CONFIGMAPS}?watch=1&resourceVersion={from}&labelSelector=w%3Din"),
         2,
     )
     .await;
+
     assert_eq!(
         (&seen[0]["type"], &seen[0]["object"]["data"]["k"]),
         (&json!("DELETED"), &json!("1"))
     );
+
     assert_eq!(
         seen[0]["object"]["metadata"]["resourceVersion"],
         left["metadata"]["resourceVersion"]
     );
+
     assert_eq!(seen[1]["type"], "ADDED");
 }
 
 #[tokio::test]
 async fn all_pages_of_a_list_show_one_revision() {
     let cluster = Cluster::start().await;
+
     for name in ["a", "b", "c"] {
         cluster
             .must(
@@ -287,6 +332,7 @@ async fn all_pages_of_a_list_show_one_revision() {
             )
             .await;
     }
+
     let first = cluster
         .must(
             "GET",
@@ -294,10 +340,13 @@ async fn all_pages_of_a_list_show_one_revision() {
             Value::Null,
         )
         .await;
+
     cluster
         .must("DELETE", &format!("{CONFIGMAPS}/b"), Value::Null)
         .await;
+
     let token = first["metadata"]["continue"].as_str().expect("there is more");
+
     let rest = cluster
         .must(
             "GET",
@@ -305,17 +354,21 @@ async fn all_pages_of_a_list_show_one_revision() {
             Value::Null,
         )
         .await;
+
     let names: Vec<&str> = rest["items"]
         .as_array()
         .expect("items")
         .iter()
         .filter_map(|item| item["metadata"]["name"].as_str())
         .collect();
+
     assert_eq!(names, ["b", "c"]);
+
     assert_eq!(
         first["metadata"]["resourceVersion"],
         rest["metadata"]["resourceVersion"]
     );
+
     assert!(rest["items"][0].get("kind").is_none());
 }
 
@@ -323,6 +376,7 @@ async fn all_pages_of_a_list_show_one_revision() {
 async fn a_write_with_another_term_is_refused() {
     let cluster = Cluster::start().await;
     let term = cluster.store.term().expect("the only member leads").0;
+
     for (fence, expected) in [(term + 1, 503), (term, 201)] {
         let mut request = request("POST", CONFIGMAPS, json!({"metadata": {"name": "fenced"}}));
         request.extensions_mut().insert(Fence(fence));
@@ -337,27 +391,34 @@ async fn a_role_binding_is_effective_for_the_next_request() {
     let alice = cluster.api.local(UserInfo::authenticated("alice", &[]), "test");
     let (code, answer) = ask(alice.clone(), "GET", CONFIGMAPS, Value::Null).await;
     assert_eq!(code, 403);
+
     assert_eq!(
         answer["message"],
         "configmaps is forbidden: User \"alice\" cannot list resource \"configmaps\" in API group \"\" in the namespace \"default\""
     );
+
     let group = "/apis/rbac.authorization.k8s.io/v1/namespaces/default";
     let role = json!({"metadata": {"name": "r"}, "rules": [{"apiGroups": [""], "resources": ["configmaps"], "verbs": ["list"]}]});
     cluster.must("POST", &format!("{group}/roles"), role).await;
     let binding = json!({"metadata": {"name": "b"}, "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": "r"}, "subjects": [{"kind": "User", "name": "alice", "apiGroup": "rbac.authorization.k8s.io"}]});
+
     cluster
         .must("POST", &format!("{group}/rolebindings"), binding)
         .await;
+
     assert_eq!(ask(alice.clone(), "GET", CONFIGMAPS, Value::Null).await.0, 200);
+
     cluster
         .must("DELETE", &format!("{group}/rolebindings/b"), Value::Null)
         .await;
+
     assert_eq!(ask(alice, "GET", CONFIGMAPS, Value::Null).await.0, 403);
 }
 
 #[tokio::test]
 async fn nothing_is_created_in_a_terminating_namespace() {
     let cluster = Cluster::start().await;
+
     cluster
         .must(
             "POST",
@@ -365,9 +426,11 @@ async fn nothing_is_created_in_a_terminating_namespace() {
             json!({"metadata": {"name": "gone"}}),
         )
         .await;
+
     cluster
         .must("DELETE", "/api/v1/namespaces/gone", Value::Null)
         .await;
+
     let (code, answer) = cluster
         .ask(
             "POST",
@@ -375,11 +438,14 @@ async fn nothing_is_created_in_a_terminating_namespace() {
             json!({"metadata": {"name": "late"}}),
         )
         .await;
+
     assert_eq!(code, 403);
     assert_eq!(answer["details"]["causes"][0]["reason"], "NamespaceTerminating");
+
     let (code, answer) = cluster
         .ask("DELETE", "/api/v1/namespaces/default", Value::Null)
         .await;
+
     assert_eq!(
         (code, answer["message"].as_str()),
         (
@@ -394,6 +460,7 @@ async fn a_body_above_three_mebibytes_is_too_large() {
     let cluster = Cluster::start().await;
     let big = json!({"metadata": {"name": "big"}, "data": {"k": "x".repeat(3 * 1024 * 1024)}});
     let (code, answer) = cluster.ask("POST", CONFIGMAPS, big).await;
+
     assert_eq!(
         (code, answer["message"].as_str()),
         (413, Some("Request entity too large: limit is 3145728"))
@@ -403,6 +470,7 @@ async fn a_body_above_three_mebibytes_is_too_large() {
 #[tokio::test]
 async fn a_watch_ends_when_the_server_stops() {
     let cluster = Cluster::start().await;
+
     let reply = cluster
         .admin
         .clone()
@@ -412,6 +480,7 @@ async fn a_watch_ends_when_the_server_stops() {
             Value::Null,
         ))
         .await;
+
     let body = reply.expect("the service never fails").into_body();
     cluster.api.stop();
     let ended = tokio::time::timeout(std::time::Duration::from_secs(5), body.collect()).await;
@@ -423,6 +492,7 @@ async fn a_watch_ends_when_the_server_stops() {
 fn single_rights(rules: &Value) -> Vec<Value> {
     let mut rights = Vec::new();
     let list = |rule: &Value, name: &str| rule[name].as_array().cloned().unwrap_or_default();
+
     for rule in rules.as_array().expect("rules") {
         for group in list(rule, "apiGroups") {
             for resource in list(rule, "resources") {
@@ -434,6 +504,7 @@ fn single_rights(rules: &Value) -> Vec<Value> {
             }
         }
     }
+
     rights
 }
 
@@ -447,6 +518,7 @@ async fn missing_rules_of_default_roles_are_restored_at_start() {
     let read = async |path: String| cluster.must("GET", &path, Value::Null).await;
     let own = json!({"verbs": ["get"], "apiGroups": ["own"], "resources": ["own"]});
     let shipped = read(format!("{ROLES}/system:node-proxier")).await["rules"].clone();
+
     cluster
         .must(
             "PATCH",
@@ -454,19 +526,25 @@ async fn missing_rules_of_default_roles_are_restored_at_start() {
             json!({"rules": [own]}),
         )
         .await;
+
     let hands_off = json!({"rules": [], "metadata": {"annotations": {
         "rbac.authorization.kubernetes.io/autoupdate": "false",
     }}});
+
     cluster
         .must("PATCH", &format!("{ROLES}/system:basic-user"), hands_off)
         .await;
+
     let binding = read(format!("{BINDINGS}/system:discovery")).await;
     let mut other = json!({"metadata": {"name": "system:discovery"}, "subjects": []});
+
     other["roleRef"] =
         json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "view"});
+
     cluster
         .must("DELETE", &format!("{BINDINGS}/system:discovery"), Value::Null)
         .await;
+
     cluster.must("POST", BINDINGS, other).await;
     let untouched = read(format!("{ROLES}/admin")).await;
 

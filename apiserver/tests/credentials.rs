@@ -28,6 +28,7 @@ impl Server {
         let store = Store::open(StoreOptions::in_memory(), Env::system())
             .await
             .expect("a memory store opens");
+
         let signer = ServiceAccountSigner::generate();
         let mut config = ApiServerConfig::new(signer.clone());
         let file = TokenFile::read("a-token,jane,7,\"a,b\"").expect("a file of tokens");
@@ -45,17 +46,20 @@ impl Server {
         } else {
             "application/json"
         };
+
         let body = if body.is_null() {
             Body::empty()
         } else {
             Body::from(body.to_string())
         };
+
         let request = Request::builder()
             .method(method)
             .uri(path)
             .header("content-type", media)
             .body(body)
             .expect("a request");
+
         let reply = self.admin.clone().oneshot(request).await.expect("never fails");
         let (parts, body) = reply.into_parts();
         let bytes = body.collect().await.expect("whole").to_bytes();
@@ -67,16 +71,21 @@ impl Server {
     /// Creates a service account and a Secret with a token for it.
     async fn keep(&self) -> String {
         let account = json!({"metadata": {"name": "robot"}});
+
         let (_, account) = self
             .send("POST", "/api/v1/namespaces/default/serviceaccounts", &account)
             .await;
+
         let uid = account["metadata"]["uid"].as_str().expect("a uid").to_owned();
+
         let reference = BoundObjectRef {
             name: "robot".to_owned(),
             uid,
         };
+
         let key = self.signer.key().expect("waited for");
         let token = key.sign_legacy(&SecretClaims::new("default", &reference, "robot-token"));
+
         let secret = json!({
             "metadata": {
                 "name": "robot-token", "annotations": {"kubernetes.io/service-account.name": "robot"},
@@ -84,15 +93,18 @@ impl Server {
             "type": "kubernetes.io/service-account-token",
             "data": {"token": STANDARD.encode(&token)},
         });
+
         self.send("POST", SECRETS, &secret).await;
         token
     }
 
     async fn review(&self, token: &str) -> (HeaderMap, Value) {
         let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token}});
+
         let (headers, review) = self
             .send("POST", "/apis/authentication.k8s.io/v1/tokenreviews", &review)
             .await;
+
         (headers, review["status"].clone())
     }
 }
@@ -103,10 +115,12 @@ async fn a_token_in_a_secret_is_valid_while_the_secret_exists() {
     let token = server.keep().await;
     let (headers, status) = server.review(&token).await;
     assert_eq!(status["user"]["username"], "system:serviceaccount:default:robot");
+
     assert_eq!(
         status["audiences"],
         json!(["https://kubernetes.default.svc.cluster.local"])
     );
+
     assert_eq!(headers.get("warning"), None);
     let secret = format!("{SECRETS}/robot-token");
     let (_, noted) = server.send("GET", &secret, &Value::Null).await;
@@ -114,6 +128,7 @@ async fn a_token_in_a_secret_is_valid_while_the_secret_exists() {
     assert_eq!(noted["metadata"]["labels"][LAST_USED], *today);
     let (_, again) = server.send("GET", &secret, &Value::Null).await;
     server.review(&token).await;
+
     assert_eq!(
         again["metadata"]["resourceVersion"], noted["metadata"]["resourceVersion"],
         "the use is noted once a day"
@@ -122,8 +137,10 @@ async fn a_token_in_a_secret_is_valid_while_the_secret_exists() {
     server
         .send("PATCH", ACCOUNT, &json!({"secrets": [{"name": "robot-token"}]}))
         .await;
+
     let (headers, status) = server.review(&token).await;
     assert_eq!(status["authenticated"], true);
+
     assert_eq!(
         headers["warning"],
         "299 - \"Use tokens from the TokenRequest API or manually created secret-based tokens instead of auto-generated secret-based tokens.\""
@@ -137,6 +154,7 @@ async fn a_token_in_a_secret_is_valid_while_the_secret_exists() {
 
     server.send("DELETE", &secret, &Value::Null).await;
     let (_, status) = server.review(&token).await;
+
     assert_eq!(
         status["error"],
         "[invalid bearer token, Token has been invalidated]"
@@ -146,8 +164,10 @@ async fn a_token_in_a_secret_is_valid_while_the_secret_exists() {
 #[tokio::test]
 async fn the_start_of_token_tracking_is_stored() {
     let server = Server::start().await;
+
     let path =
         "/api/v1/namespaces/kube-system/configmaps/kube-apiserver-legacy-service-account-token-tracking";
+
     let (_, map) = server.send("GET", path, &Value::Null).await;
     let since = map["data"]["since"].as_str().expect("a day");
     assert!(jiff::civil::Date::strptime("%Y-%m-%d", since).is_ok(), "{since}");
@@ -169,6 +189,7 @@ async fn requests_wait_for_the_signing_key() {
     let store = Store::open(StoreOptions::in_memory(), Env::system())
         .await
         .expect("a memory store opens");
+
     let signer = ServiceAccountSigner::generate();
     let api = ApiServer::new(ApiServerConfig::new(signer.clone()), store);
     let admin = api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");

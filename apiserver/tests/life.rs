@@ -71,24 +71,30 @@ impl Specimen<'_> {
             .header("content-type", headers.1)
             .body(Body::from(body))
             .expect("a request");
+
         let reply = self
             .client
             .clone()
             .oneshot(request)
             .await
             .expect("the service never fails");
+
         let code = reply.status().as_u16();
+
         let media = reply
             .headers()
             .get("content-type")
             .and_then(|media| media.to_str().ok());
+
         let media = media.unwrap_or_default().to_owned();
+
         let bytes = reply
             .into_body()
             .collect()
             .await
             .expect("a whole body")
             .to_bytes();
+
         Reply { code, media, bytes }
     }
 
@@ -102,9 +108,11 @@ impl Specimen<'_> {
         body: Vec<u8>,
     ) -> CheckResult<Reply> {
         let reply = self.ask(method, path, headers, body).await;
+
         if reply.code == code {
             return Ok(reply);
         }
+
         let text = String::from_utf8_lossy(&reply.bytes);
         Err(format!("{method} {path} as {}: {} {text}", headers.1, reply.code))
     }
@@ -118,6 +126,7 @@ impl Specimen<'_> {
 
     fn as_protobuf(&self, tree: &Value) -> CheckResult<Vec<u8>> {
         let raw = schema::protobuf::encode(&self.schema.name, tree).map_err(|error| error.to_string())?;
+
         Ok(schema::protobuf::wrap(
             &self.resource().api_version(),
             &self.resource().kind,
@@ -128,10 +137,13 @@ impl Specimen<'_> {
     fn read_protobuf(&self, reply: &Reply) -> CheckResult<Value> {
         same("media type", &json!(reply.media), &json!(PROTOBUF))?;
         let envelope = schema::protobuf::unwrap(&reply.bytes).map_err(|error| error.to_string())?;
+
         let mut tree =
             schema::protobuf::decode(&self.schema.name, envelope.raw).map_err(|error| error.to_string())?;
+
         tree["apiVersion"] = envelope.api_version.into();
         tree["kind"] = envelope.kind.into();
+
         // A protobuf message contains empty strings and zeros that JSON omits.
         schema::decode::conform(self.schema, &mut tree).map_err(|error| error.to_string())?;
         Ok(tree)
@@ -141,42 +153,56 @@ impl Specimen<'_> {
         self.create(body).await?;
         self.is_settled().await?;
         self.read_in_every_encoding().await?;
+
         if self.has("update") {
             self.update().await?;
         }
+
         if self.has("patch") {
             self.patch().await?;
             self.apply().await?;
         }
+
         if self.has("delete") {
             let reply = self.ask("DELETE", &self.path(), (JSON, JSON), Vec::new()).await;
+
             if !matches!(reply.code, 200 | 202) {
                 return Err(format!("DELETE: {} {}", reply.code, reply.json()));
             }
         }
+
         Ok(())
     }
 
     /// Creates the object in protobuf as a dry run and in JSON. Both answers must contain the same object.
     async fn create(&self, body: &Value) -> CheckResult<()> {
         let dry = format!("{}?dryRun=All", self.collection);
+
         let reply = self
             .must(201, "POST", &dry, (PROTOBUF, PROTOBUF), self.as_protobuf(body)?)
             .await?;
+
         let dry = self.read_protobuf(&reply)?;
+
         let reply = self
             .must(201, "POST", &self.collection, (JSON, JSON), encoded(body))
             .await?;
+
         let mut created = reply.json();
+
         // Random values and counters differ.
         let mut dry = dry;
+
         for tree in [&mut dry, &mut created] {
             let metadata = tree["metadata"].as_object_mut().ok_or("no metadata")?;
+
             for drawn in ["uid", "resourceVersion", "creationTimestamp", "managedFields"] {
                 metadata.remove(drawn);
             }
+
             strip_drawn(tree);
         }
+
         same("protobuf and JSON create", &dry, &created)
     }
 
@@ -186,6 +212,7 @@ impl Specimen<'_> {
             let object = self.read().await?;
             let conditions = kinds::tree::list_at(&object, "status.conditions");
             let has = |awaited: &str| conditions.iter().any(|condition| condition["type"] == awaited);
+
             let is_written = match self.resource().kind.as_str() {
                 "CustomResourceDefinition" => has("Established"),
                 "APIService" => has("Available"),
@@ -193,11 +220,14 @@ impl Specimen<'_> {
                 "ValidatingAdmissionPolicy" => object["status"]["observedGeneration"] == 1,
                 _ => true,
             };
+
             if is_written {
                 return Ok(());
             }
+
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;
         }
+
         Err("the server has written no status".to_owned())
     }
 
@@ -206,6 +236,7 @@ impl Specimen<'_> {
         loop {
             let plain = self.read().await?;
             let result = self.compare_encodings(&plain).await;
+
             if result.is_ok() || self.read().await? == plain {
                 return result;
             }
@@ -216,49 +247,62 @@ impl Specimen<'_> {
         let reply = self
             .must(200, "GET", &self.path(), (PROTOBUF, JSON), Vec::new())
             .await?;
+
         let message = self.read_protobuf(&reply)?;
         same("protobuf", &message, plain)?;
         let again = self.as_protobuf(&message)?;
+
         let ours = schema::protobuf::unwrap(&again)
             .map_err(|error| error.to_string())?
             .raw;
+
         let theirs = schema::protobuf::unwrap(&reply.bytes)
             .map_err(|error| error.to_string())?
             .raw;
+
         if ours != theirs {
             return Err("protobuf is encoded otherwise the second time".to_owned());
         }
+
         let reply = self
             .must(200, "GET", &self.path(), (YAML, JSON), Vec::new())
             .await?;
+
         let (document, duplicates) = schema::decode::yaml(&reply.bytes).map_err(|error| error.to_string())?;
         same("YAML", &document, plain)?;
         same("keys that stand twice", &json!(duplicates), &json!([]))?;
+
         let table = self
             .must(200, "GET", &self.path(), (TABLE, JSON), Vec::new())
             .await?
             .json();
+
         let columns = &table["columnDefinitions"];
         let cells = &table["rows"][0]["cells"];
         same("rows", &json!(table["rows"].as_array().map(Vec::len)), &json!(1))?;
+
         // Upstream has an age cell for addresses that has no column.
         let unnamed = usize::from(self.resource().kind == "IPAddress");
         let named = columns.as_array().map(|columns| columns.len() + unnamed);
         same("cells", &json!(cells.as_array().map(Vec::len)), &json!(named))?;
+
         same(
             "the row's object",
             &table["rows"][0]["object"]["metadata"],
             &plain["metadata"],
         )?;
+
         let partial = self
             .must(200, "GET", &self.path(), (PARTIAL, JSON), Vec::new())
             .await?
             .json();
+
         let wanted = json!({
             "kind": "PartialObjectMetadata",
             "apiVersion": "meta.k8s.io/v1",
             "metadata": plain["metadata"],
         });
+
         same("metadata alone", &partial, &wanted)?;
         self.list(plain).await
     }
@@ -267,26 +311,34 @@ impl Specimen<'_> {
         if !self.has("list") {
             return Ok(());
         }
+
         let selected = format!("{}?fieldSelector=metadata.name%3D{}", self.collection, self.name);
+
         let list = self
             .must(200, "GET", &selected, (JSON, JSON), Vec::new())
             .await?
             .json();
+
         let mut item = list["items"][0].clone();
         item["kind"] = plain["kind"].clone();
         item["apiVersion"] = plain["apiVersion"].clone();
         same("the list's item", &item, plain)?;
+
         let reply = self
             .must(200, "GET", &selected, (PROTOBUF, JSON), Vec::new())
             .await?;
+
         let resource = self.resource();
         let name = format!("{}List", resource.kind);
         let definition = schema::kind(&resource.group, &resource.version, &name).ok_or("no list kind")?;
+
         let raw = schema::protobuf::unwrap(&reply.bytes)
             .map_err(|error| error.to_string())?
             .raw;
+
         let mut message =
             schema::protobuf::decode(&definition.name, raw).map_err(|error| error.to_string())?;
+
         schema::decode::conform(definition, &mut message).map_err(|error| error.to_string())?;
         same("the protobuf list's items", &message["items"], &list["items"])
     }
@@ -296,35 +348,43 @@ impl Specimen<'_> {
         for media in [JSON, YAML, PROTOBUF] {
             let mut tree = self.read().await?;
             tree["metadata"]["labels"]["life/update"] = media.rsplit(['/', '.']).next().into();
+
             let body = if media == PROTOBUF {
                 self.as_protobuf(&tree)?
             } else {
                 encoded(&tree)
             };
+
             self.must(200, "PUT", &self.path(), (JSON, media), body).await?;
             let changed = self.read().await?;
+
             same(
                 "label",
                 &changed["metadata"]["labels"],
                 &tree["metadata"]["labels"],
             )?;
+
             let body = if media == PROTOBUF {
                 self.as_protobuf(&changed)?
             } else {
                 encoded(&changed)
             };
+
             let kept = self
                 .must(200, "PUT", &self.path(), (JSON, media), body)
                 .await?
                 .json();
+
             let at = |tree: &Value| tree["metadata"]["resourceVersion"].clone();
             same("revision after no change", &at(&kept), &at(&changed))?;
         }
+
         Ok(())
     }
 
     async fn patch(&self) -> CheckResult<()> {
         let annotate = |key: &str| json!({"metadata": {"annotations": {key: "1"}}});
+
         let patches = [
             (
                 "application/merge-patch+json",
@@ -342,47 +402,62 @@ impl Specimen<'_> {
                 json!([{"op": "add", "path": "/metadata/annotations/life~1json", "value": "1"}]),
             ),
         ];
+
         for (media, key, patch) in patches {
             self.must(200, "PATCH", &self.path(), (JSON, media), encoded(&patch))
                 .await?;
+
             let changed = self.read().await?;
             same(media, &changed["metadata"]["annotations"][key], &json!("1"))?;
         }
+
         Ok(())
     }
 
     async fn apply(&self) -> CheckResult<()> {
         let path = format!("{}?fieldManager=life", self.path());
+
         let configuration = json!({
             "apiVersion": self.resource().api_version(),
             "kind": self.resource().kind,
             "metadata": {"name": self.name, "labels": {"life/applied": "1"}},
         });
+
         let media = "application/apply-patch+yaml";
+
         self.must(200, "PATCH", &path, (JSON, media), encoded(&configuration))
             .await?;
+
         let applied = self.read().await?;
+
         same(
             "applied label",
             &applied["metadata"]["labels"]["life/applied"],
             &json!("1"),
         )?;
+
         let managers = applied["metadata"]["managedFields"]
             .as_array()
             .cloned()
             .unwrap_or_default();
+
         let is_owner = |entry: &Value| entry["manager"] == "life" && entry["operation"] == "Apply";
+
         same(
             "owner by apply",
             &json!(managers.iter().any(is_owner)),
             &json!(true),
         )?;
+
         // Applied again without the label, which no other manager owns.
         let mut less = configuration;
         less["metadata"]["labels"] = json!({});
+
         self.must(200, "PATCH", &path, (JSON, media), encoded(&less))
             .await?;
+
         let given_up = self.read().await?;
+
         same(
             "label given up",
             &given_up["metadata"]["labels"]["life/applied"],
@@ -401,21 +476,26 @@ fn strip_drawn(tree: &mut Value) {
         for drawn in ["clusterIP", "clusterIPs", "healthCheckNodePort"] {
             tree["spec"][drawn].take();
         }
+
         for port in tree["spec"]["ports"].as_array_mut().into_iter().flatten() {
             port["nodePort"].take();
         }
     }
+
     let Value::String(text) = tree else {
         match tree {
             Value::Array(items) => items.iter_mut().for_each(strip_drawn),
             Value::Object(fields) => fields.values_mut().for_each(strip_drawn),
             _ => {}
         }
+
         return;
     };
+
     let is_volume = text.starts_with("kube-api-access-");
     let is_time = text.parse::<jiff::Timestamp>().is_ok();
     let is_uid = text.len() == 36 && text.bytes().all(|byte| byte == b'-' || byte.is_ascii_hexdigit());
+
     if is_volume || is_time || is_uid {
         "<drawn>".clone_into(text);
     }
@@ -425,6 +505,7 @@ fn strip_drawn(tree: &mut Value) {
 fn same(what: &str, got: &Value, wanted: &Value) -> CheckResult<()> {
     let got = bare(got);
     let wanted = bare(wanted);
+
     if got == wanted {
         Ok(())
     } else {
@@ -439,10 +520,12 @@ fn bare(tree: &Value) -> Value {
         Value::Object(fields) => fields.is_empty(),
         _ => false,
     };
+
     match tree {
         Value::Array(items) => items.iter().map(bare).collect(),
         Value::Object(fields) => {
             let kept = fields.iter().map(|(key, value)| (key.clone(), bare(value)));
+
             kept.filter(|(_, value)| !is_empty(value))
                 .collect::<json_tree::Map>()
                 .into()
@@ -461,12 +544,14 @@ async fn live(
     let resource = kind.resource();
     let schema = schema::kind(&resource.group, &resource.version, &resource.kind).ok_or("no schema")?;
     let mut last = "no recorded request creates one".to_owned();
+
     for RecordedCreate { namespace, body } in bodies.iter().take(TRIES_MAX) {
         let collection = collection.path(if resource.namespaced { namespace } else { "" });
         let mut body = Value::of(body);
         body["apiVersion"] = resource.api_version().into();
         body["kind"] = resource.kind.as_str().into();
         let name = body["metadata"]["name"].as_str().unwrap_or_default().to_owned();
+
         let specimen = Specimen {
             client,
             kind,
@@ -474,10 +559,13 @@ async fn live(
             collection,
             name,
         };
+
         if resource.namespaced {
             settle(&specimen, namespace).await;
         }
+
         let dry = format!("{}?dryRun=All", specimen.collection);
+
         match specimen
             .must(201, "POST", &dry, (JSON, JSON), encoded(&body))
             .await
@@ -487,15 +575,18 @@ async fn live(
             Ok(_) => return specimen.live(&body).await,
         }
     }
+
     Err(format!("nothing of this kind can be created: {last}"))
 }
 
 /// Creates a namespace with the objects that controllers would create in it, unless they exist.
 async fn settle(specimen: &Specimen<'_>, namespace: &str) {
     let body = json!({"metadata": {"name": namespace}});
+
     specimen
         .ask("POST", "/api/v1/namespaces", (JSON, JSON), encoded(&body))
         .await;
+
     let account = json!({"metadata": {"name": "default"}});
     let path = format!("/api/v1/namespaces/{namespace}/serviceaccounts");
     specimen.ask("POST", &path, (JSON, JSON), encoded(&account)).await;
@@ -508,6 +599,7 @@ async fn enable_gates(client: &LoopbackClient) {
             .header("content-type", JSON)
             .body(body)
             .expect("a request");
+
         client
             .clone()
             .oneshot(request)
@@ -515,10 +607,12 @@ async fn enable_gates(client: &LoopbackClient) {
             .expect("never fails")
             .status()
     };
+
     let gates = "GenericWorkload=true,GangScheduling=true,StorageVersionMigrator=true";
     let settings = json!({"metadata": {"name": "kontiki-settings"}, "data": {"feature-gates": gates, "preview": "1.37"}});
     let path = "/api/v1/namespaces/kube-system/configmaps";
     assert_eq!(send(Request::post(path), settings.to_string().into()).await, 201);
+
     while send(
         Request::get("/apis/storagemigration.k8s.io/v1beta1"),
         Body::empty(),
@@ -535,10 +629,12 @@ async fn every_kind_supports_every_operation_in_every_encoding() {
     let store = Store::open(StoreOptions::in_memory(), Env::system())
         .await
         .expect("a memory store opens");
+
     let api = ApiServer::new(
         ApiServerConfig::new(ServiceAccountSigner::generate()),
         store.clone(),
     );
+
     api.bootstrap().await;
     let client = api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "life/1");
     let mut corpus = recorded::created();
@@ -547,26 +643,32 @@ async fn every_kind_supports_every_operation_in_every_encoding() {
     let mut faults = Vec::new();
     let mut lived = 0;
     let has = |kind: &&dyn Strategy, verb: &str| kind.resource().verbs.iter().any(|known| known == verb);
+
     // Reviews are not stored, and ComponentStatuses are read-only.
     let kept = kinds::all()
         .iter()
         .copied()
         .filter(|kind| has(kind, "create") && has(kind, "get"));
+
     for kind in kept {
         let resource = kind.resource();
         let group = resource.group.clone();
         let version = resource.version.clone();
+
         let collection = Collection {
             group,
             version,
             plural: resource.plural.clone(),
         };
+
         let bodies = corpus.get(&collection).map(Vec::as_slice).unwrap_or_default();
+
         match live(&client, kind, &collection, bodies).await {
             Ok(()) => lived += 1,
             Err(fault) => faults.push(format!("{} {}: {fault}", resource.api_version(), resource.kind)),
         }
     }
+
     println!("{lived} kinds");
     assert!(faults.is_empty(), "{}", faults.join("\n"));
     api.stop();

@@ -50,26 +50,32 @@ async fn outside_as(
     answer: impl Fn(&str, &Value) -> (u16, Value) + Send + Sync + 'static,
 ) -> u16 {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+
     let config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("versions")
         .with_no_client_auth()
         .with_single_cert(vec![issued.certificate.clone()], issued.key())
         .expect("a certificate with its key");
+
     let acceptor = TlsAcceptor::from(Arc::new(config));
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let port = listener.local_addr().expect("an address").port();
     let answer = Arc::new(answer);
+
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let acceptor = acceptor.clone();
             let answer = answer.clone();
+
             tokio::spawn(async move {
                 let Ok(stream) = acceptor.accept(stream).await else {
                     return;
                 };
+
                 let service = hyper::service::service_fn(move |request: Request<hyper::body::Incoming>| {
                     let answer = answer.clone();
+
                     async move {
                         let path = request.uri().path().to_owned();
                         let body = request.into_body().collect().await.expect("a body").to_bytes();
@@ -79,6 +85,7 @@ async fn outside_as(
                         Ok::<_, std::convert::Infallible>(response)
                     }
                 });
+
                 // The client closes the connection after the answer.
                 let _ = hyper::server::conn::http1::Builder::new()
                     .serve_connection(TokioIo::new(stream), service)
@@ -86,6 +93,7 @@ async fn outside_as(
             });
         }
     });
+
     port
 }
 
@@ -109,14 +117,18 @@ impl TlsApiServer {
     ) -> Self {
         let own = authority();
         let issued = serving(&own);
+
         let store = Store::open(StoreOptions::in_memory(), Env::system())
             .await
             .expect("a store");
+
         let mut config = ApiServerConfig::new(ServiceAccountSigner::generate());
+
         config.tls = Some(ServingTls {
             certificate: RenewableCertificate::of(&issued).expect("a certificate with its key"),
             client_roots: vec![own.certificate().clone()],
         });
+
         config.remotes = remotes;
         config.anonymous = anonymous;
         let api = ApiServer::new(config, store.clone());
@@ -129,11 +141,13 @@ impl TlsApiServer {
         let mut roots = RootCertStore::empty();
         roots.add(own.certificate().clone()).expect("an authority");
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+
         let config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("versions")
             .with_root_certificates(roots)
             .with_no_client_auth();
+
         Self {
             api,
             store,
@@ -147,17 +161,23 @@ impl TlsApiServer {
         let stream = TcpStream::connect(("127.0.0.1", self.port))
             .await
             .expect("a connection");
+
         let name = ServerName::try_from("127.0.0.1").expect("a name");
         let stream = self.connector.connect(name, stream).await.expect("TLS");
+
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
             .await
             .expect("HTTP");
+
         tokio::spawn(connection);
         let mut request = Request::builder().uri(path).header("host", "127.0.0.1");
+
         if !token.is_empty() {
             request = request.header("authorization", format!("Bearer {token}"));
         }
+
         let request = request.body(Full::<Bytes>::default()).expect("a request");
+
         sender
             .send_request(request)
             .await
@@ -171,11 +191,14 @@ impl TlsApiServer {
         let admin = self
             .api
             .local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
+
         let review = json!({"spec": {"token": token}}).to_string();
+
         let request = Request::post("/apis/authentication.k8s.io/v1/tokenreviews")
             .header("content-type", "application/json")
             .body(Body::from(review))
             .expect("a request");
+
         let answer: Response<Body> = admin.oneshot(request).await.expect("an answer");
         let bytes = answer.into_body().collect().await.expect("a body").to_bytes();
         serde_json::from_slice::<Value>(&bytes).expect("JSON")["status"].take()
@@ -210,15 +233,18 @@ impl IssuerKey {
 
     pub fn token(&self, claims: &Value) -> String {
         let encode = |tree: &Value| URL_SAFE_NO_PAD.encode(tree.to_string());
+
         let input = format!(
             "{}.{}",
             encode(&json!({"alg": "ES256", "kid": self.id})),
             encode(claims)
         );
+
         let signature = self
             .pair
             .sign(&SystemRandom::new(), input.as_bytes())
             .expect("signed");
+
         format!("{input}.{}", URL_SAFE_NO_PAD.encode(signature.as_ref()))
     }
 }
@@ -245,6 +271,7 @@ pub fn issuer_file(url: &str, authority_pem: &str) -> AuthenticationConfiguratio
             },
         }],
     });
+
     AuthenticationConfiguration::read(&file, &[]).expect("a good file")
 }
 
@@ -254,8 +281,10 @@ pub async fn eventually(mut ask: impl AsyncFnMut() -> bool) {
         if ask().await {
             return;
         }
+
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
+
     panic!("it did not become true");
 }
 
@@ -267,8 +296,10 @@ async fn tokens_of_an_issuer_are_accepted_also_after_a_key_rotation() {
     let url = Arc::new(Mutex::new(String::new()));
     let documents = published.clone();
     let issuer = url.clone();
+
     let port = outside(&outside_authority, move |path, _| {
         let url = issuer.lock().expect("no panic").clone();
+
         match path {
             "/.well-known/openid-configuration" => {
                 (200, json!({"issuer": url, "jwks_uri": format!("{url}/keys")}))
@@ -278,6 +309,7 @@ async fn tokens_of_an_issuer_are_accepted_also_after_a_key_rotation() {
         }
     })
     .await;
+
     let address = format!("https://127.0.0.1:{port}");
     url.lock().expect("no panic").clone_from(&address);
     let file = issuer_file(&address, &outside_authority.certificate_pem());
@@ -290,14 +322,17 @@ async fn tokens_of_an_issuer_are_accepted_also_after_a_key_rotation() {
     eventually(async || server.get("/api", &good).await == 200).await;
     let status = server.review(&good).await;
     assert_eq!(status["user"]["username"], "oidc:jane");
+
     assert_eq!(
         status["user"]["groups"],
         json!(["oidc:dev", "system:authenticated"])
     );
+
     assert_eq!(
         status["audiences"],
         json!(["https://kubernetes.default.svc.cluster.local"])
     );
+
     assert_eq!(
         server.get("/api/v1/nodes", &good).await,
         403,
@@ -306,21 +341,25 @@ async fn tokens_of_an_issuer_are_accepted_also_after_a_key_rotation() {
 
     let rotated = IssuerKey::new("new");
     let fresh = rotated.token(&claims);
+
     assert_eq!(
         server.get("/api", &fresh).await,
         401,
         "a key the issuer does not publish"
     );
+
     *published.lock().expect("no panic") = vec![rotated.public()];
     eventually(async || server.get("/api", &fresh).await == 200).await;
 
     let mut other = claims.clone();
     other["aud"] = "another".into();
     assert_eq!(server.get("/api", &rotated.token(&other)).await, 401);
+
     assert_eq!(
         server.review(&rotated.token(&other)).await["error"],
         "[invalid bearer token, oidc: verify token: oidc: expected audience \"kontiki\" got [\"another\"]]",
     );
+
     server.stop().await;
 }
 
@@ -331,22 +370,27 @@ async fn an_issuer_may_have_a_self_signed_certificate() {
     let published = key.public();
     let url = Arc::new(Mutex::new(String::new()));
     let issuer = url.clone();
+
     let port = outside_as(&certificate, move |path, _| {
         let url = issuer.lock().expect("no panic").clone();
+
         match path {
             "/keys" => (200, json!({"keys": [published]})),
             _ => (200, json!({"issuer": url, "jwks_uri": format!("{url}/keys")})),
         }
     })
     .await;
+
     let address = format!("https://127.0.0.1:{port}");
     url.lock().expect("no panic").clone_from(&address);
     let file = issuer_file(&address, &certificate.certificate_pem());
+
     let server = TlsApiServer::start(
         ExternalAuthenticators::new(&file.jwt, None).expect("usable"),
         AnonymousAuthConfig::default(),
     )
     .await;
+
     let expires = jiff::Timestamp::now().as_second() + 600;
     let token = key.token(&json!({"iss": address, "aud": "kontiki", "sub": "jane", "exp": expires}));
     eventually(async || server.get("/api", &token).await == 200).await;
@@ -358,48 +402,61 @@ async fn the_answer_of_a_webhook_is_cached() {
     let outside_authority = authority();
     let requests = Arc::new(Mutex::new(Vec::new()));
     let seen = requests.clone();
+
     let port = outside(&outside_authority, move |path, review| {
         let token = review["spec"]["token"].as_str().unwrap_or_default().to_owned();
+
         seen.lock()
             .expect("no panic")
             .push(format!("{path} {token} {}", review["spec"]["audiences"]));
+
         let status = match token.as_str() {
             "good" => json!({"authenticated": true, "user": {"username": "hook", "groups": ["a"]}}),
             _ => json!({"authenticated": false, "error": "who?"}),
         };
+
         (
             200,
             json!({"apiVersion": review["apiVersion"], "kind": "TokenReview", "status": status}),
         )
     })
     .await;
+
     let folder = tempfile::tempdir().expect("a folder");
     let kubeconfig = folder.path().join("hook.yaml");
     let data = STANDARD.encode(outside_authority.certificate_pem());
+
     let text = format!(
         "current-context: c\ncontexts: [{{name: c, context: {{cluster: k, user: u}}}}]\nclusters: [{{name: k, cluster: {{server: 'https://127.0.0.1:{port}/review', certificate-authority-data: {data}}}}}]\nusers: [{{name: u, user: {{token: t}}}}]\n"
     );
+
     std::fs::write(&kubeconfig, text).expect("written");
+
     let webhook = TokenWebhook {
         kubeconfig,
         version: "v1".to_owned(),
         cache_ttl: Duration::from_secs(120),
     };
+
     let remotes = ExternalAuthenticators::new(&[], Some(&webhook)).expect("usable");
     let server = TlsApiServer::start(remotes, AnonymousAuthConfig::default()).await;
 
     assert_eq!(server.get("/api", "good").await, 200);
     assert_eq!(server.get("/api", "good").await, 200);
     assert_eq!(server.get("/api", "bad").await, 401);
+
     assert_eq!(
         server.review("good").await["user"]["groups"],
         json!(["a", "system:authenticated"])
     );
+
     assert_eq!(
         server.review("bad").await["error"],
         "[invalid bearer token, who?]"
     );
+
     let audiences = r#"["https://kubernetes.default.svc.cluster.local"]"#;
+
     assert_eq!(
         *requests.lock().expect("no panic"),
         [
@@ -408,6 +465,7 @@ async fn the_answer_of_a_webhook_is_cached() {
         ],
         "once each: the rest came from what was kept",
     );
+
     server.stop().await;
 }
 
@@ -416,6 +474,7 @@ async fn anonymous_requests_reach_only_the_configured_paths() {
     let anonymous: AnonymousAuthConfig =
         json_tree::from_value(json!({"enabled": true, "conditions": [{"path": "/livez"}]}))
             .expect("its shape");
+
     let server = TlsApiServer::start(ExternalAuthenticators::default(), anonymous).await;
     assert_eq!(server.get("/livez", "").await, 200);
     assert_eq!(server.get("/readyz", "").await, 401);
@@ -426,6 +485,7 @@ async fn anonymous_requests_reach_only_the_configured_paths() {
         enabled: false,
         ..AnonymousAuthConfig::default()
     };
+
     let server = TlsApiServer::start(ExternalAuthenticators::default(), disabled).await;
     assert_eq!(server.get("/livez", "").await, 401);
     server.stop().await;
@@ -436,30 +496,38 @@ async fn proxy_to(port: u16) -> String {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let url = format!("http://me:secret@{}", listener.local_addr().expect("an address"));
+
     tokio::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {
             let mut head = String::new();
+
             while !head.ends_with("\r\n\r\n") {
                 head.push(client.read_u8().await.expect("a request").into());
             }
+
             assert!(
                 head.starts_with("CONNECT issuer.invalid:443 HTTP/1.1\r\n"),
                 "{head}"
             );
+
             assert!(head.contains(&format!(
                 "Proxy-Authorization: Basic {}\r\n",
                 STANDARD.encode("me:secret")
             )));
+
             let mut server = TcpStream::connect(("127.0.0.1", port))
                 .await
                 .expect("a connection");
+
             client
                 .write_all(b"HTTP/1.1 200 OK\r\n\r\n")
                 .await
                 .expect("an answer");
+
             tokio::spawn(async move { tokio::io::copy_bidirectional(&mut client, &mut server).await });
         }
     });
+
     url
 }
 
@@ -470,13 +538,17 @@ async fn only_hosts_outside_the_cluster_are_reached_through_the_proxy() {
     let key = IssuerKey::new("one");
     let url = "https://issuer.invalid";
     let name = ["issuer.invalid".to_owned()];
+
     let certificate = authority
         .server("issuer", &name, jiff::Timestamp::now())
         .expect("a certificate");
+
     let document = json!({"issuer": url, "jwks_uri": format!("{url}/keys"), "keys": [key.public()]});
     let proxy = proxy_to(outside_as(&certificate, move |_, _| (200, document.clone())).await).await;
+
     let remotes = ExternalAuthenticators::new(&issuer_file(url, &authority.certificate_pem()).jwt, None)
         .expect("usable");
+
     let set = |api: &ApiServer| apiserver::proxy::set(api, proxy.parse().ok(), ".svc".to_owned());
     let server = TlsApiServer::start_with(remotes, AnonymousAuthConfig::default(), set).await;
     let expires = jiff::Timestamp::now().as_second() + 600;
@@ -485,16 +557,22 @@ async fn only_hosts_outside_the_cluster_are_reached_through_the_proxy() {
 
     let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "worker"},
         "status": {"addresses": [{"type": "InternalIP", "address": "192.0.2.7"}]}});
+
     let request = Request::post("/api/v1/nodes").header("content-type", "application/json");
+
     let admin = server
         .api
         .local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
+
     let created = admin
         .oneshot(request.body(Body::from(node.to_string())).expect("a request"))
         .await;
+
     assert_eq!(created.expect("an answer").status(), 201);
+
     // A new list of the nodes is made at once.
     set(&server.api);
+
     for (host, is_direct) in [
         ("worker", true),
         ("192.0.2.7", true),
@@ -505,5 +583,6 @@ async fn only_hosts_outside_the_cluster_are_reached_through_the_proxy() {
     ] {
         assert_eq!(dialer::proxy::is_direct(host, 443), is_direct, "{host}");
     }
+
     server.stop().await;
 }

@@ -104,11 +104,13 @@ users:
 
 fn webhook(path: &Path) -> Result<String, Box<dyn Error>> {
     let kubeconfig = path.with_file_name("hook.yaml");
+
     let webhook = TokenWebhook {
         kubeconfig,
         version: "v1".to_owned(),
         cache_ttl: Duration::ZERO,
     };
+
     ExternalAuthenticators::new(&[], Some(&webhook))?;
     Ok("a webhook".to_owned())
 }
@@ -130,10 +132,13 @@ fn authority(path: &Path) -> Result<String, Box<dyn Error>> {
 fn files_are_read_in_the_forms_in_which_people_save_them() {
     let folder = tempfile::tempdir().expect("a temporary directory");
     let own = CertificateAuthority::create("own", jiff::Timestamp::now()).expect("an authority");
+
     let client = own
         .client("me", None, jiff::Timestamp::now())
         .expect("a certificate");
+
     let token = JoinToken::generate(&own).expect("a token");
+
     let files: [(&str, String, Reader); 12] = [
         ("tokens.csv", TOKENS.into(), |path| {
             let file = read_token_file(path)?;
@@ -158,29 +163,38 @@ fn files_are_read_in_the_forms_in_which_people_save_them() {
         ("own.crt", own.certificate_pem(), authority),
         ("own.key", own.issued().key_pem(), authority),
     ];
+
     for (name, text, _) in &files {
         std::fs::write(folder.path().join(name), text).expect("written");
     }
+
     let mut wrong = String::new();
+
     for (name, text, read) in &files {
         let path = folder.path().join(name);
         let want = read(&path).unwrap_or_else(|error| panic!("{name}: {error}"));
+
         for (form, save) in FORMS {
             std::fs::write(&path, save(text)).expect("written");
+
             match read(&path) {
                 Ok(got) if got == want => {}
                 Ok(got) => writeln!(wrong, "{name}, {form}: {got}").expect("a string"),
                 Err(error) => writeln!(wrong, "{name}, {form}: {error}").expect("a string"),
             }
         }
+
         for (form, save) in REFUSED {
             std::fs::write(&path, save(text)).expect("written");
             let error = read(&path).expect_err(form).to_string();
+
             if !error.contains(&path.display().to_string()) || !error.contains("UTF-8") {
                 writeln!(wrong, "{name}, {form}: {error}").expect("a string");
             }
         }
+
         std::fs::write(&path, text).expect("written");
     }
+
     assert!(wrong.is_empty(), "{wrong}");
 }

@@ -19,6 +19,7 @@ fn main() {
         "{:<10} {:>7} {:>12} {:>12} {:>10}",
         "log", "records", "CPU µs", "wall µs", "switches"
     );
+
     for records in [1, 16, 64] {
         let dir = tempfile::tempdir().expect("a writable temporary directory");
         let log = DiskLog::open(dir.path()).expect("an empty directory");
@@ -32,26 +33,34 @@ fn measure(name: &str, records: u64, mut log: Box<dyn LogBackend>) {
     let batches = (BATCHES / records).max(100);
     let began = Instant::now();
     let before = usage();
+
     for batch in 0..batches {
         let first = batch * records;
+
         let record = |index| LogRecord {
             index,
             bytes: Bytes::from(vec![b'r'; RECORD_BYTES]),
         };
+
         let append = LogOp::Append((first..first + records).map(record).collect());
+
         log.commit(vec![append, LogOp::Committed(Bytes::from_static(b"position"))])
             .expect("a writable directory");
+
         if batch % 1000 == 999 {
             let purge = LogOp::Purge {
                 through: first / 2,
                 marker: Bytes::from_static(b"position"),
             };
+
             log.commit(vec![purge]).expect("a writable directory");
         }
     }
+
     let wall = began.elapsed();
     let after = usage();
     let each = |total: f64| total / batches as f64;
+
     println!(
         "{name:<10} {records:>7} {:>12.1} {:>12.1} {:>10.1}",
         each((after.0 - before.0).as_secs_f64() * 1e6),
@@ -63,12 +72,15 @@ fn measure(name: &str, records: u64, mut log: Box<dyn LogBackend>) {
 /// CPU time and context switches of this process so far.
 fn usage() -> (Duration, i64) {
     let usage = getrusage(UsageWho::RUSAGE_SELF).expect("a process can read its own usage");
+
     let micros = |time: nix::sys::time::TimeVal| {
         Duration::from_micros(
             u64::try_from(time.tv_sec() * 1_000_000 + time.tv_usec()).expect("CPU time is positive"),
         )
     };
+
     let cpu = micros(usage.user_time()) + micros(usage.system_time());
+
     (
         cpu,
         usage.voluntary_context_switches() + usage.involuntary_context_switches(),

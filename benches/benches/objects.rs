@@ -20,6 +20,7 @@ fn pod() -> Vec<u8> {
             "volumeMounts": [{"name": "config", "mountPath": "/etc/web", "readOnly": true}],
         })
     };
+
     let tree = json!({
         "apiVersion": "v1", "kind": "Pod",
         "metadata": {"name": "web", "namespace": "bench", "labels": {"app": "web", "team": "a"}},
@@ -29,6 +30,7 @@ fn pod() -> Vec<u8> {
             "tolerations": [{"key": "dedicated", "operator": "Equal", "value": "web", "effect": "NoSchedule"}],
         },
     });
+
     serde_json::to_vec(&tree).expect("trees encode into memory")
 }
 
@@ -43,26 +45,33 @@ fn objects(criterion: &mut Criterion) {
     criterion.bench_function("pod: decode", |bencher| {
         bencher.iter(|| schema::decode::json(black_box(&bytes)))
     });
+
     criterion.bench_function("pod: conform", |bencher| {
         let conform = |mut tree: Tree| {
             let unknown = schema::decode::conform(pod_schema, &mut tree);
             (tree, unknown)
         };
+
         bencher.iter_batched(|| tree.clone(), conform, BatchSize::SmallInput);
     });
+
     criterion.bench_function("pod: default", |bencher| {
         let default = |mut tree: Tree| {
             schema::default::built_in(pod_schema, &mut tree);
             tree
         };
+
         bencher.iter_batched(|| tree.clone(), default, BatchSize::SmallInput);
     });
+
     criterion.bench_function("pod: encode", |bencher| {
         bencher.iter(|| serde_json::to_vec(black_box(&stored)))
     });
+
     criterion.bench_function("pod: encode as protobuf", |bencher| {
         bencher.iter(|| schema::protobuf::encode(&pod_schema.name, black_box(&stored)));
     });
+
     criterion.bench_function("pod: strategic patch", |bencher| {
         let patch = json!({"spec": {"containers": [{"name": "web", "image": "registry.example.com/team/web:1.2.4"}]}});
         bencher.iter(|| schema::patch::strategic(pod_schema, black_box(&stored), &patch));

@@ -17,6 +17,7 @@ fn object(index: usize, filler: &str) -> StoredObject {
     let metadata = format!(r#"{{"name":"cm-{index:05}","namespace":"bench","labels":{{"app":"bench"}}}}"#);
     let start = u32::try_from(prefix.len()).expect("a short prefix");
     let end = start + u32::try_from(metadata.len()).expect("short metadata");
+
     StoredObject {
         key: Key::new("configmaps", "bench", format!("cm-{index:05}")),
         uid: format!("00000000-0000-0000-0000-{index:012}").into(),
@@ -37,6 +38,7 @@ fn put(object: StoredObject, preconditions: Vec<Precondition>) -> Command {
         operations: vec![WriteOperation::Put(object)],
         ..Transaction::default()
     };
+
     Command {
         proposal: ProposalId(1),
         feature_level: 0,
@@ -46,38 +48,47 @@ fn put(object: StoredObject, preconditions: Vec<Precondition>) -> Command {
 
 fn loaded(filler: &str) -> StoreState {
     let mut state = StoreState::default();
+
     for index in 0..OBJECTS {
         black_box(state.apply(&put(object(index, filler), Vec::new()), TERM));
     }
+
     state
 }
 
 fn store(criterion: &mut Criterion) {
     let filler = "x".repeat(1024);
     let state = loaded(&filler);
+
     criterion.bench_function("apply: create among 5,000", |bencher| {
         let new = object(OBJECTS, &filler);
         let command = put(new.clone(), vec![Precondition::Absent(new.key)]);
+
         bencher.iter_batched(
             || state.clone(),
             |mut state| black_box(state.apply(&command, TERM)),
             BatchSize::SmallInput,
         );
     });
+
     criterion.bench_function("apply: replace among 5,000", |bencher| {
         let new = object(7, &filler);
         let revision = state.view().get(&new.key).expect("loaded above").revision;
         let command = put(new.clone(), vec![Precondition::AtRevision(new.key, revision)]);
+
         bencher.iter_batched(
             || state.clone(),
             |mut state| black_box(state.apply(&command, TERM)),
             BatchSize::SmallInput,
         );
     });
+
     let mut walk = criterion.benchmark_group("walk");
     walk.throughput(Throughput::Elements(OBJECTS as u64));
+
     walk.bench_function("5,000 objects of a namespace", |bencher| {
         let resource: Arc<str> = "configmaps".into();
+
         bencher.iter(|| {
             state
                 .view()
@@ -86,6 +97,7 @@ fn store(criterion: &mut Criterion) {
                 .sum::<usize>()
         });
     });
+
     walk.finish();
 }
 

@@ -41,44 +41,56 @@ pub async fn run(options: &BenchArgs, table: &mut ResultTable) -> anyhow::Result
             start::dev_ready(options, table).await
         })
         .await;
+
         case(table, options, &reset::RESETS, async |table| {
             reset::resets(options, table).await
         })
         .await;
+
         case(table, options, &reset::NODES, async |table| {
             reset::nodes(options, table).await
         })
         .await;
+
         case(table, options, &["node_ready"], async |table| {
             start::node_ready(options, table).await
         })
         .await;
+
         let cluster = ["cluster_ready", "cluster_server_rss", "cluster_agent_rss"];
+
         case(table, options, &cluster, async |table| {
             start::cluster(options, table).await
         })
         .await;
+
         case(table, options, &["witness_rss"], async |table| {
             start::witness(options, table).await
         })
         .await;
+
         case(table, options, &["idle_rss", "idle_cpu"], async |table| {
             idle::idle(&ServerUnderTest::start(options)?, table).await
         })
         .await;
+
         case(table, options, &[instructions::CASE], async |table| {
             instructions::run(options, table).await
         })
         .await;
+
         case(table, options, &idle_disk::ROWS, async |table| {
             idle_disk::run(options, table).await
         })
         .await;
+
         case(table, options, &network::CASES, async |table| {
             network::run(options, table).await
         })
         .await;
+
         scheduler::run(options, None, table).await;
+
         for volume in volumes::VOLUMES {
             case(table, options, &[volume.0], async |table| {
                 volumes::backups(options, table, volume).await
@@ -86,9 +98,11 @@ pub async fn run(options: &BenchArgs, table: &mut ResultTable) -> anyhow::Result
             .await;
         }
     }
+
     if !LOADS.iter().any(|name| options.wants(name)) {
         return Ok(());
     }
+
     options.turn.next_case().await;
     loads(&ServerUnderTest::start(options)?, options, table).await
 }
@@ -100,6 +114,7 @@ pub async fn run_upstream(options: &BenchArgs, binaries: &Path) -> anyhow::Resul
     scheduler::run(options, Some(binaries), &mut table).await;
     let upstream = tests::upstream::UpstreamControlPlane::start(binaries)?;
     table.value("dev_ready", upstream.ready_after.as_secs_f64(), "s");
+
     let subject = ServerUnderTest {
         target: LoadTarget::new(&kubeconfig::read(&upstream.kubeconfig)?)?,
         pids: upstream.serving(),
@@ -107,13 +122,16 @@ pub async fn run_upstream(options: &BenchArgs, binaries: &Path) -> anyhow::Resul
         turn: options.turn.clone(),
         _process: None,
     };
+
     case(&mut table, options, &["idle_rss", "idle_cpu"], async |table| {
         idle::idle(&subject, table).await
     })
     .await;
+
     if LOADS.iter().any(|name| options.wants(name)) {
         loads(&subject, options, &mut table).await?;
     }
+
     Ok(table)
 }
 
@@ -124,47 +142,59 @@ async fn loads(
     table: &mut ResultTable,
 ) -> anyhow::Result<()> {
     subject.prepare().await?;
+
     case(table, options, &LOADS[0..3], async |table| {
         writes::config_maps(subject, table).await
     })
     .await;
+
     let pods = &LOADS[3..12];
+
     if pods.iter().any(|name| options.wants(name)) {
         case(table, &options.all(), &LOADS[3..4], async |table| {
             writes::create_pods(subject, table).await
         })
         .await;
     }
+
     case(table, options, &LOADS[4..11], async |table| {
         lists::pods(subject, table).await
     })
     .await;
+
     case(table, options, &LOADS[11..12], async |table| {
         writes::pod_status(subject, table).await
     })
     .await;
+
     case(table, options, &LOADS[12..13], async |table| {
         watch::fan_out(subject, table).await
     })
     .await;
+
     case(table, options, &LOADS[13..14], async |table| {
         table.memory("loaded_rss", &subject.pids)
     })
     .await;
+
     let deployments = async |table: &mut ResultTable| deployments::deployments(subject, table).await;
     case(table, options, &LOADS[14..18], deployments).await;
+
     case(table, options, &LOADS[18..19], async |table| {
         kinds::kinds(subject, options, table).await
     })
     .await;
+
     case(table, options, &LOADS[19..22], async |table| {
         custom::objects(subject, table).await
     })
     .await;
+
     case(table, options, &LOADS[22..], async |table| {
         custom::definitions(subject, table).await
     })
     .await;
+
     Ok(())
 }
 
@@ -206,7 +236,9 @@ async fn case(
     if !names.iter().any(|name| options.wants(name)) {
         return;
     }
+
     options.turn.next_case().await;
+
     if let Err(error) = run(table).await {
         table.failed(names.first().copied().unwrap_or_default(), &error);
     }
@@ -217,8 +249,10 @@ impl ServerUnderTest {
         let Some(path) = &options.kubeconfig else {
             return Self::of(KontikiProcess::server(&options.kontiki, &[])?, options);
         };
+
         let target = LoadTarget::new(&kubeconfig::read(path)?)?;
         let pids = options.pids.clone();
+
         Ok(Self {
             target,
             pids,
@@ -231,6 +265,7 @@ impl ServerUnderTest {
     fn of(process: KontikiProcess, options: &BenchArgs) -> anyhow::Result<Self> {
         let target = LoadTarget::new(&kubeconfig::read(&process.kubeconfig)?)?;
         let pids = vec![process.pid()];
+
         Ok(Self {
             target,
             pids,
@@ -260,33 +295,42 @@ impl ServerUnderTest {
         /// falls.
         const AS_MUCH: f64 = 0.9;
         let mut used: Vec<f64> = Vec::new();
+
         while (used.len() as f64) * LOOK.as_secs_f64() < WAIT_MAX {
             let meter = tests::meter::CpuMeter::start(&self.pids)?;
             tokio::time::sleep(LOOK).await;
             let reading = meter.read()?;
             used.push(reading.cpu_ms / reading.wall.as_secs_f64() / 1e3);
+
             let rounds: Vec<f64> = used
                 .rchunks_exact(ROUND)
                 .map(|round| round.iter().sum())
                 .collect();
+
             let is_steady = matches!(rounds[..], [last, before, ..] if last >= AS_MUCH * before);
+
             if is_steady || used.last().is_some_and(|used| *used < IDLE) {
                 return Ok(());
             }
         }
+
         anyhow::bail!("the server is still busy after {WAIT_MAX} s")
     }
 
     /// Creates the namespaces of the load and waits for the service accounts that pods in them need.
     async fn prepare(&self) -> anyhow::Result<()> {
         let mut connection = self.target.connect().await?;
+
         for name in [objects::NAMESPACE, objects::WATCHED_NAMESPACE] {
             let body = objects::namespace(name);
+
             let call =
                 EncodedRequest::with_body(http::Method::POST, "/api/v1/namespaces", "application/json", body);
+
             connection.send(&call).await?;
             account(&mut connection, name).await?;
         }
+
         Ok(())
     }
 }
@@ -295,15 +339,19 @@ impl ServerUnderTest {
 async fn account(connection: &mut LoadConnection, namespace: &str) -> anyhow::Result<()> {
     /// Number of attempts, 0.1 s apart.
     const TRIES_MAX: u32 = 200;
+
     let call = EncodedRequest::get(format!(
         "{}/default",
         objects::collection(namespace, "serviceaccounts")
     ));
+
     for _ in 0..TRIES_MAX {
         if connection.send(&call).await.is_ok() {
             return Ok(());
         }
+
         tokio::time::sleep(std::time::Duration::from_millis(100)).await;
     }
+
     anyhow::bail!("no service account in namespace {namespace} after {TRIES_MAX} attempts")
 }

@@ -87,20 +87,26 @@ impl LoadTarget {
             .trim_start_matches("https://")
             .trim_end_matches('/')
             .to_owned();
+
         let host = address
             .rsplit_once(':')
             .context("the server has no port")?
             .0
             .trim_matches(['[', ']'])
             .to_owned();
+
         let mut roots = rustls::RootCertStore::empty();
+
         for certificate in CertificateDer::pem_slice_iter(&access.authority) {
             roots.add(certificate?)?;
         }
+
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+
         let builder = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots);
+
         let mut config = match &access.client {
             None => builder.with_no_client_auth(),
             Some((certificate, key)) => {
@@ -108,12 +114,15 @@ impl LoadTarget {
                 builder.with_client_auth_cert(chain, PrivateKeyDer::from_pem_slice(key)?)?
             }
         };
+
         config.alpn_protocols = vec![b"h2".to_vec()];
+
         let token = access
             .token
             .as_ref()
             .map(|token| HeaderValue::try_from(format!("Bearer {token}")))
             .transpose()?;
+
         Ok(Self {
             address,
             tls: Arc::new(config),
@@ -135,7 +144,9 @@ impl LoadTarget {
         let tcp = TcpStream::connect(&self.address)
             .await
             .with_context(|| format!("connecting to {}", self.address))?;
+
         tcp.set_nodelay(true)?;
+
         TlsConnector::from(config)
             .connect(self.name.clone(), tcp)
             .await
@@ -148,6 +159,7 @@ impl LoadTarget {
         config.alpn_protocols.clear();
         let (sender, connection) = http1::handshake(TokioIo::new(self.dial(Arc::new(config)).await?)).await?;
         tokio::spawn(connection);
+
         Ok(LoadConnection {
             sender: RequestSender::Http1(Arc::new(sender.into())),
             target: self.clone(),
@@ -157,15 +169,18 @@ impl LoadTarget {
     /// Opens a connection with HTTP/2.
     pub async fn connect(&self) -> anyhow::Result<LoadConnection> {
         let tls = self.dial(self.tls.clone()).await?;
+
         let (sender, connection) = http2::Builder::new(TokioExecutor::new())
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .handshake(TokioIo::new(tls))
             .await?;
+
         tokio::spawn(async move {
             // If the connection breaks, the requests on it fail.
             let _ = connection.await;
         });
+
         Ok(LoadConnection {
             sender: RequestSender::Http2(sender),
             target: self.clone(),
@@ -197,6 +212,7 @@ impl LoadConnection {
         let response = self.open(call).await?;
         let status = response.status();
         let answer = read(response.into_body()).await?;
+
         if status.as_u16() >= 400 {
             bail!(
                 "{} {}: {status}: {}",
@@ -205,12 +221,14 @@ impl LoadConnection {
                 String::from_utf8_lossy(&answer.head)
             );
         }
+
         Ok(answer)
     }
 
     /// Sends a request and returns the status and the whole body.
     pub async fn fetch(&mut self, call: &EncodedRequest) -> anyhow::Result<(u16, Bytes)> {
         let response = self.open(call).await?;
+
         Ok((
             response.status().as_u16(),
             response.into_body().collect().await?.to_bytes(),
@@ -242,22 +260,28 @@ impl LoadConnection {
             .method(&call.method)
             .header(header::ACCEPT, call.accept)
             .header(header::USER_AGENT, "benches/1");
+
         if !call.content_type.is_empty() {
             request = request.header(header::CONTENT_TYPE, call.content_type);
         }
+
         if call.gzip {
             request = request.header(header::ACCEPT_ENCODING, "gzip");
         }
+
         if let Some(token) = &self.target.token {
             request = request.header(header::AUTHORIZATION, token);
         }
+
         if let Some(user) = self.target.impersonated {
             request = request
                 .header("impersonate-user", user)
                 .header("impersonate-group", "system:masters");
         }
+
         let address = &self.target.address;
         let body = Full::new(call.body.clone());
+
         match &mut self.sender {
             RequestSender::Http1(sender) => {
                 let request = request.uri(&call.path).header(header::HOST, address).body(body)?;
@@ -267,6 +291,7 @@ impl LoadConnection {
             }
             RequestSender::Http2(sender) => {
                 sender.ready().await?;
+
                 Ok(sender
                     .send_request(
                         request
@@ -284,11 +309,13 @@ async fn read(mut body: Incoming) -> anyhow::Result<ResponseSummary> {
         bytes: 0,
         head: Vec::new(),
     };
+
     while let Some(frame) = body.frame().await {
         let Ok(data) = frame?.into_data() else { continue };
         let wanted = HEAD_BYTES.saturating_sub(answer.head.len()).min(data.len());
         answer.head.extend_from_slice(&data[..wanted]);
         answer.bytes += data.len();
     }
+
     Ok(answer)
 }

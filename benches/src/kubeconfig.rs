@@ -26,6 +26,7 @@ pub fn read(path: &Path) -> anyhow::Result<KubeconfigAccess> {
 fn parse(text: &str) -> anyhow::Result<KubeconfigAccess> {
     let certificate = decoded(text, "client-certificate-data")?;
     let key = decoded(text, "client-key-data")?;
+
     Ok(KubeconfigAccess {
         server: value(text, "server").context("no server")?.to_owned(),
         authority: decoded(text, "certificate-authority-data")?.context("no certificate-authority-data")?,
@@ -50,6 +51,7 @@ fn value<'a>(text: &'a str, key: &str) -> Option<&'a str> {
             .trim_start_matches([' ', '-'])
             .strip_prefix(key)?
             .strip_prefix(':')?;
+
         Some(rest.trim().trim_matches('"'))
     })
 }
@@ -62,6 +64,7 @@ mod tests {
     fn both_kinds_of_credentials() {
         let access = parse("clusters:\n- name: a\n  cluster:\n    certificate-authority-data: QQ==\n    server: \"https://127.0.0.1:1\"\nusers:\n- user:\n    token: abc\n")
             .expect("a kubeconfig");
+
         assert_eq!(access.server, "https://127.0.0.1:1");
         assert_eq!(access.authority, b"A");
         assert_eq!(access.token.as_deref(), Some("abc"));

@@ -40,11 +40,13 @@ impl LoadClients {
     /// Opens `count` connections and uses each of them once.
     pub async fn connect(target: &LoadTarget, count: usize) -> anyhow::Result<Self> {
         let mut connections = Vec::with_capacity(count);
+
         for _ in 0..count {
             let mut connection = target.connect().await?;
             connection.send(&EncodedRequest::get("/version")).await?;
             connections.push(connection);
         }
+
         Ok(Self {
             connections,
             delays: Vec::new(),
@@ -55,33 +57,41 @@ impl LoadClients {
     /// Deals the calls out to the connections and waits for all answers.
     pub async fn send(&mut self, calls: Vec<EncodedRequest>) -> anyhow::Result<()> {
         let mut shares = vec![Vec::new(); self.connections.len()];
+
         for (index, call) in calls.into_iter().enumerate() {
             shares[index % self.connections.len()].push(call);
         }
+
         let mut tasks = tokio::task::JoinSet::new();
+
         for (mut connection, calls) in self.connections.iter().cloned().zip(shares) {
             tasks.spawn(async move {
                 let mut delays = Vec::with_capacity(calls.len());
                 let mut bytes = 0;
+
                 for call in &calls {
                     let sent = Instant::now();
                     bytes += connection.send(call).await?.bytes;
                     delays.push(sent.elapsed());
                 }
+
                 anyhow::Ok((delays, bytes))
             });
         }
+
         while let Some(done) = tasks.join_next().await {
             let (delays, bytes) = done??;
             self.delays.extend(delays);
             self.bytes += bytes;
         }
+
         Ok(())
     }
 
     /// Closes the connections and returns the result of all calls.
     pub fn outcome(mut self, reading: MeterReading) -> LoadResult {
         self.delays.sort_unstable();
+
         LoadResult {
             reading,
             delays: self.delays,

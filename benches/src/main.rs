@@ -90,20 +90,25 @@ impl BenchArgs {
             .iter()
             .filter_map(|part| part.strip_prefix("kinds:"))
             .peekable();
+
         named.peek().is_none() || named.any(|name| name == plural)
     }
 }
 
 fn main() -> anyhow::Result<()> {
     let options = BenchArgs::parse();
+
     if options.filter == ["scale"] {
         anyhow::ensure!(
             options.kubeconfig.is_none() && options.old.is_none() && !options.quick,
             "the scale test does not take --kubeconfig, --old or --quick; select a program with --kontiki, and a size with --nodes"
         );
+
         return scale::run(&options.size, &options.kontiki, options.upstream.as_deref());
     }
+
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+
     if options.kubeconfig.is_none() {
         options
             .old
@@ -111,13 +116,16 @@ fn main() -> anyhow::Result<()> {
             .chain([&options.kontiki])
             .try_for_each(|program| process::uncache(program))?;
     }
+
     if let Some(old) = &options.old {
         return runtime.block_on(builds::compare(&options, old));
     }
+
     let peer = match &options.upstream {
         None => table::ResultTable::silent(),
         Some(folder) => runtime.block_on(cases::run_upstream(&options, folder))?,
     };
+
     let mut table = table::ResultTable::beside(peer);
     runtime.block_on(cases::run(&options, &mut table))?;
     table.finish()

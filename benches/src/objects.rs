@@ -21,6 +21,7 @@ pub fn namespace(name: &str) -> Vec<u8> {
 /// A ConfigMap with 1 KiB of data. `round` makes versions differ.
 pub fn config_map(name: &str, round: usize) -> Vec<u8> {
     let filler = "x".repeat(CONFIG_MAP_BYTES - 8);
+
     encode(&json!({
         "apiVersion": "v1", "kind": "ConfigMap",
         "metadata": {"name": name, "labels": {"app": "bench"}},
@@ -50,8 +51,10 @@ pub fn pod(name: &str) -> Vec<u8> {
 /// A strategic merge patch with the status that a kubelet writes.
 pub fn pod_status_patch(round: usize) -> Vec<u8> {
     let at = "2026-01-01T00:00:00Z";
+
     let condition =
         |kind: &str| json!({"type": kind, "status": "True", "lastProbeTime": null, "lastTransitionTime": at});
+
     let conditions = [
         "PodReadyToStartContainers",
         "Initialized",
@@ -60,6 +63,7 @@ pub fn pod_status_patch(round: usize) -> Vec<u8> {
         "PodScheduled",
     ]
     .map(condition);
+
     encode(&json!({"status": {
         "phase": "Running", "hostIP": "192.0.2.7", "hostIPs": [{"ip": "192.0.2.7"}],
         "podIP": "10.244.0.9", "podIPs": [{"ip": "10.244.0.9"}], "startTime": at,
@@ -78,6 +82,7 @@ pub fn pod_status_patch(round: usize) -> Vec<u8> {
 /// differ.
 pub fn deployment(name: &str, round: usize) -> Vec<u8> {
     let labels = json!({"app": "bench", "app.kubernetes.io/part-of": "web", "team": "a"});
+
     let containers = ["web", "cache", "log"].map(|container| {
         json!({
             "name": container, "image": format!("registry.example.com/team/{container}:1.2.3"),
@@ -104,6 +109,7 @@ pub fn deployment(name: &str, round: usize) -> Vec<u8> {
             },
         })
     });
+
     encode(&json!({
         "apiVersion": "apps/v1", "kind": "Deployment",
         "metadata": {"name": name, "labels": labels, "annotations": {"example.com/contact": "team-a"}},
@@ -133,6 +139,7 @@ pub fn deployment(name: &str, round: usize) -> Vec<u8> {
 /// A strategic merge patch that adds a condition to a Deployment. The controller does not change it.
 pub fn deployment_status_patch(round: usize) -> Vec<u8> {
     let at = "2026-01-01T00:00:00Z";
+
     encode(&json!({"status": {"conditions": [{
         "type": "Bench", "status": "True", "reason": "Round", "message": format!("round {round}"),
         "lastUpdateTime": at, "lastTransitionTime": at,

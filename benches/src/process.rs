@@ -40,6 +40,7 @@ impl KontikiProcess {
     /// Like [`Self::server`], for a command that ends with the program.
     pub fn server_of(mut command: Command, flags: &[&str]) -> anyhow::Result<Self> {
         let folder = TempDir::new()?;
+
         // With port 0, the kubeconfig would not contain the port. The free ports that are found here are used again at
         // once.
         let [port, peer_port] = [
@@ -47,6 +48,7 @@ impl KontikiProcess {
             TcpListener::bind("127.0.0.1:0")?,
         ]
         .map(|listener| listener.local_addr().map(|address| address.port().to_string()));
+
         command.args([
             "server",
             "--no-agent",
@@ -55,6 +57,7 @@ impl KontikiProcess {
             "--tls-san",
             "127.0.0.1",
         ]);
+
         // The endpoints of the service `kubernetes` must not contain a loopback address. No client connects to this
         // one.
         command.args([
@@ -65,10 +68,12 @@ impl KontikiProcess {
             "--peer-port",
             &peer_port?,
         ]);
+
         command
             .args(flags)
             .arg("--data-dir")
             .arg(folder.path().join("data"));
+
         command.arg("--kubeconfig").arg(folder.path().join("kubeconfig"));
         let kontiki = Self::spawn(&mut command, folder)?;
         let text = std::fs::read_to_string(&kontiki.kubeconfig)?;
@@ -79,20 +84,24 @@ impl KontikiProcess {
     fn spawn(command: &mut Command, folder: TempDir) -> anyhow::Result<Self> {
         let log = folder.path().join("log");
         let began = Instant::now();
+
         let mut child = command
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(std::fs::File::create(&log)?)
             .spawn()
             .with_context(|| format!("starting {}", command.get_program().display()))?;
+
         let mut line = String::new();
         BufReader::new(child.stdout.take().expect("a piped stdout")).read_line(&mut line)?;
         let value = line.trim_start_matches("export ").strip_prefix("KUBECONFIG=");
+
         let Some(path) = value.and_then(|rest| rest.split_whitespace().next()) else {
             let log = std::fs::read_to_string(&log).unwrap_or_default();
             stop(&mut child);
             bail!("kontiki did not become ready: {line:?} {}", log.trim());
         };
+
         Ok(Self {
             child,
             kubeconfig: path.into(),
@@ -119,7 +128,9 @@ pub fn uncache(program: &Path) -> anyhow::Result<()> {
     let Ok(file) = std::fs::File::open(program) else {
         return Ok(());
     };
+
     file.sync_all()?;
+
     Ok(posix_fadvise(
         &file,
         0,
@@ -133,13 +144,17 @@ fn stop(child: &mut Child) {
         // It may have ended already.
         let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
     }
+
     let signalled = Instant::now();
+
     while signalled.elapsed() < STOP_MAX {
         if matches!(child.try_wait(), Ok(Some(_)) | Err(_)) {
             return;
         }
+
         std::thread::sleep(Duration::from_millis(20));
     }
+
     let _ = child.kill();
     let _ = child.wait();
 }

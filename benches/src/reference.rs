@@ -23,6 +23,7 @@ type ReferenceRow = (
     &'static str,
     Option<f64>,
 );
+
 const ROWS: &[ReferenceRow] = &[
     ("dev_ready", 0, "2.1-2.4", "", "", Some(0.25)),
     ("dev_reset", 0, "", "", "", Some(100.0)),

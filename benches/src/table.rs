@@ -58,6 +58,7 @@ impl ResultTable {
             "p50/p99 ms",
             "upstream"
         ));
+
         Self {
             peer: Some(peer.measured),
             ..Self::silent()
@@ -94,6 +95,7 @@ impl ResultTable {
     pub fn memory(&mut self, case: &str, pids: &[u32]) -> anyhow::Result<()> {
         let resident = ::tests::meter::rss_mb(pids)?;
         let mapped = ::tests::meter::mapped_mb(pids)?;
+
         for (part, value) in [
             ("", resident),
             ("_allocated", resident - mapped),
@@ -101,6 +103,7 @@ impl ResultTable {
         ] {
             self.value(&format!("{case}{part}"), value, "MB");
         }
+
         Ok(())
     }
 
@@ -109,12 +112,15 @@ impl ResultTable {
         let count = f64::from(u32::try_from(operations).unwrap_or(u32::MAX));
         let rate = count / outcome.reading.wall.as_secs_f64();
         let [p50, p99] = [50, 99].map(|percent| percentile(&outcome.delays, percent).as_secs_f64() * 1e3);
+
         let rate = if rate < 100.0 {
             format!("{rate:.1}")
         } else {
             format!("{rate:.0}")
         };
+
         let delay = format!("{}/{}", rounded(p50), rounded(p99));
+
         self.row(
             case,
             clients,
@@ -132,16 +138,20 @@ impl ResultTable {
     pub fn kind(&mut self, name: &str, create: f64, read: Option<f64>) {
         let [create, read] = [Some(create), read].map(|value| value.map(rounded).unwrap_or_default());
         let key = (name.to_owned(), 0);
+
         let shown = FormattedRow {
             value: create.clone(),
             delay: read.clone(),
             ..FormattedRow::default()
         };
+
         let Some(peer) = &self.peer else {
             self.measured.insert(key, shown);
             return;
         };
+
         let FormattedRow { value, delay, .. } = peer.get(&key).cloned().unwrap_or_default();
+
         line(format_args!(
             "{name:<60} create {create:>8} ms {value:>8}   get {read:>8} ms {delay:>8}"
         ));
@@ -174,12 +184,14 @@ impl ResultTable {
                 self.missed.join(", ")
             ));
         }
+
         anyhow::ensure!(self.failed == 0, "{} cases failed", self.failed);
         Ok(())
     }
 
     fn row(&mut self, case: &str, clients: usize, value: f64, unit: &str, shown: FormattedRow) {
         let key = (case.to_owned(), clients);
+
         let Some(peer) = &self.peer else {
             self.measured.insert(
                 key,
@@ -189,20 +201,27 @@ impl ResultTable {
                     ..shown
                 },
             );
+
             return;
         };
+
         let (recorded, aim) = reference::of(case, clients);
         let recorded = || recorded.map(|[value, rate, delay]| [value, rate, delay].map(str::to_owned));
+
         let measured = peer
             .get(&key)
             .map(|row| [row.value.clone(), row.rate.clone(), row.delay.clone()]);
+
         let [other, rate, delay] = measured.or_else(recorded).unwrap_or_default();
+
         let who = if clients == 0 {
             String::new()
         } else {
             format!("{clients} cl.")
         };
+
         let aimed = aim.map(|aim| aim.to_string()).unwrap_or_default();
+
         line(format_args!(
             "{case:<26} {who:>7}  {:>8} {unit:<2} {other:>9} {:>10} {aimed:>6}  {:>8} {rate:>8}  {:>12} {delay:>10}",
             rounded(value),
@@ -210,6 +229,7 @@ impl ResultTable {
             shown.rate,
             shown.delay,
         ));
+
         if aim.is_some_and(|aim| value > MISS_FACTOR * aim) {
             self.missed.push(format!("{case} {who}").trim().to_owned());
         }
@@ -222,6 +242,7 @@ fn better(upstream: &str, value: f64) -> String {
         .split('-')
         .next()
         .and_then(|text| text.parse::<f64>().ok());
+
     lower
         .filter(|_| value > 0.0)
         .map(|lower| format!("{:.1} x", lower / value))

@@ -24,6 +24,7 @@ impl BuildTurn {
     /// The turns of two builds. The first one does each step first.
     pub fn pair() -> [Self; 2] {
         let positions = Some(Arc::new(watch::Sender::default()));
+
         [0, 1].map(|build| Self {
             positions: positions.clone(),
             build,
@@ -41,6 +42,7 @@ impl BuildTurn {
             case: position.case + 1,
             step: 0,
         });
+
         self.wait().await;
     }
 
@@ -50,6 +52,7 @@ impl BuildTurn {
             step: position.step.saturating_add(1),
             ..position
         });
+
         self.wait().await;
     }
 
@@ -78,6 +81,7 @@ impl BuildTurn {
     async fn wait(&self) {
         if let Some(positions) = &self.positions {
             let is_behind = |[first, second]: &[BuildProgress; 2]| usize::from(second < first) == self.build;
+
             positions
                 .subscribe()
                 .wait_for(is_behind)
@@ -97,17 +101,21 @@ mod tests {
     /// The order of the steps of two builds. A word is a case, and a letter is a step.
     async fn order(first: &str, second: &str) -> String {
         let order = RefCell::new(String::new());
+
         let run = async |turn: BuildTurn, cases: &str| {
             for case in cases.split(' ') {
                 turn.next_case().await;
+
                 for step in case.chars() {
                     turn.pass().await;
                     tokio::task::yield_now().await;
                     order.borrow_mut().push(step);
                 }
             }
+
             turn.end();
         };
+
         let [one, other] = BuildTurn::pair();
         tokio::join!(run(other, second), run(one, first));
         order.into_inner()

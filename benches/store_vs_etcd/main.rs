@@ -35,34 +35,42 @@ fn main() -> Result<()> {
     if let Ok(history) = std::env::var(HISTORY) {
         return member::run(&std::env::args().skip(1).collect::<Vec<_>>(), history == "on");
     }
+
     let own = std::env::current_exe()?;
     let etcd = Path::new("etcd-member");
+
     let sides = [
         ("etcd", etcd, ""),
         ("kontiki", &own, "on"),
         ("kontiki, no history", &own, "off"),
     ];
+
     println!(
         "{:>7}  {:<20} {:>9} {:>7} {:>13} {:>7}",
         "clients", "store", "writes/s", "× etcd", "CPU µs/write", "× etcd"
     );
+
     for clients in [1, 64, 1000] {
         let mut results = sides.map(|_| Vec::new());
+
         for _ in 0..ROUNDS {
             for ((_, program, history), results) in sides.iter().zip(&mut results) {
                 results.push(BenchCluster::start(program, history)?.measure(clients)?);
             }
         }
+
         let medians = results.map(|mut rounds| {
             rounds.sort_by(|one, other| one.0.total_cmp(&other.0));
             rounds[ROUNDS / 2]
         });
+
         for ((name, ..), (rate, cpu)) in sides.iter().zip(medians) {
             let faster = rate / medians[0].0;
             let dearer = cpu / medians[0].1;
             println!("{clients:>7}  {name:<20} {rate:>9.0} {faster:>7.2} {cpu:>13.1} {dearer:>7.2}");
         }
     }
+
     Ok(())
 }
 
@@ -78,31 +86,39 @@ impl BenchCluster {
             members: Vec::new(),
             folder: tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?,
         };
+
         member::write_certificate(cluster.folder.path())?;
         let ports = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").expect("a free port"));
         let addresses = ports.map(|port| port.local_addr().expect("a bound socket").to_string());
+
         for (index, address) in addresses.iter().enumerate() {
             let mut command = Command::new(program);
+
             command
                 .arg(cluster.folder.path().join(index.to_string()))
                 .arg(address)
                 .args(&addresses);
+
             let child = command
                 .env(HISTORY, history)
                 .stdin(Stdio::piped())
                 .stdout(Stdio::piped())
                 .spawn();
+
             let mut child = child.with_context(|| {
                 format!("cannot start {}; use ./x bench store_vs_etcd", program.display())
             })?;
+
             let output = BufReader::new(child.stdout.take().expect("a piped output"));
             cluster.members.push((child, output));
         }
+
         ensure!(
             cluster.answers()? == ["ready"; 3],
             "a member of {} has not started",
             program.display()
         );
+
         Ok(cluster)
     }
 
@@ -119,6 +135,7 @@ impl BenchCluster {
         let began = Instant::now();
         let before = self.cpu_seconds()?;
         let count = self.write(clients, PERIOD)?;
+
         Ok((
             count / began.elapsed().as_secs_f64(),
             (self.cpu_seconds()? - before) * 1e6 / count,
@@ -130,6 +147,7 @@ impl BenchCluster {
             let input = child.stdin.as_mut().expect("a piped input");
             writeln!(input, "{clients} {} {VALUE_BYTES}", period.as_millis())?;
         }
+
         self.answers()?
             .iter()
             .map(|count| Ok(count.parse::<f64>()?))
@@ -139,8 +157,10 @@ impl BenchCluster {
     /// User and system time of all members. The kernel reports them in hundredths of a second.
     fn cpu_seconds(&self) -> Result<f64> {
         let mut ticks = 0.0;
+
         for (child, _) in &self.members {
             let stat = std::fs::read_to_string(format!("/proc/{}/stat", child.id()))?;
+
             for field in stat
                 .rsplit(')')
                 .next()
@@ -152,6 +172,7 @@ impl BenchCluster {
                 ticks += field.parse::<f64>()?;
             }
         }
+
         Ok(ticks / 100.0)
     }
 }

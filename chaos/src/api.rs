@@ -52,6 +52,7 @@ impl SimStore {
             .view()
             .hash()
             .to_string();
+
         (
             self.store.view().revision().0,
             self.store.oldest().0,
@@ -76,6 +77,7 @@ impl SimStore {
                 .changed(self.store.admit_witness(MemberId(member), address))
                 .await;
         }
+
         self.changed(self.store.admit(MemberId(member), address)).await
     }
 
@@ -126,6 +128,7 @@ impl SimStore {
         } else {
             0
         };
+
         translate::transaction(call, write, padding)
     }
 
@@ -149,6 +152,7 @@ impl SimStore {
             SimRequest::Write(_) => SimResponse::Unknown,
             _ => SimResponse::Failed(why),
         };
+
         let answer = tokio::select! {
             biased;
             () = self.power.cancelled() => unanswered(SimCallError::PowerLost),
@@ -156,6 +160,7 @@ impl SimStore {
                 answer.unwrap_or_else(|_| unanswered(SimCallError::Deadline))
             }
         };
+
         match (answer, action, self.bug) {
             (SimResponse::Unknown, _, Some(StoreBug::UnknownDenied)) => SimResponse::NotAppended("stopped"),
             (SimResponse::Unknown, SimRequest::Write(write), Some(StoreBug::UnknownRepeated)) => {
@@ -194,6 +199,7 @@ impl SimStore {
         if self.store.at_least(at).await.is_err() {
             return SimResponse::Failed(SimCallError::Stopped);
         }
+
         match self.store.view_at(at) {
             Ok(view) => self.halved(listed(&view, resource)),
             Err(Compacted { oldest }) => SimResponse::Compacted { oldest: oldest.0 },
@@ -202,6 +208,7 @@ impl SimStore {
 
     async fn write(&self, call: u32, write: &SimTransaction) -> SimResponse {
         let mut transaction = self.transaction(call, write);
+
         match self.bug {
             Some(StoreBug::GuardsIgnored) => transaction.preconditions.clear(),
             Some(StoreBug::FenceIgnored) => transaction.fence = None,
@@ -210,14 +217,18 @@ impl SimStore {
             }
             _ => {}
         }
+
         match self.store.propose(transaction).await {
             Ok(CommandOutcome::Applied { first, last, entries }) => {
                 let is_first = self.acknowledged.fetch_add(1, Ordering::Relaxed) == 0;
                 let reuses = self.bug == Some(StoreBug::RevisionReused) && self.starts > 0;
                 let lag = u64::from(reuses && is_first && first.0 > 1);
+
                 let mut versions: Vec<SimVersion> =
                     entries.iter().map(|entry| translate::version(entry)).collect();
+
                 versions.iter_mut().for_each(|version| version.revision -= lag);
+
                 SimResponse::Applied {
                     first: first.0 - lag,
                     last: last.0 - lag,
@@ -235,14 +246,18 @@ impl SimStore {
     /// Repeats a write while its outcome is unknown, which a client must not do.
     fn repeat(&self, transaction: raft_store::Transaction) {
         let store = self.store.clone();
+
         let again = async move {
             let mut answers = 0;
+
             while answers < 2 {
                 tokio::time::sleep(Duration::from_millis(1)).await;
+
                 // No client gets these outcomes.
                 answers += u32::from(store.propose(transaction.clone()).await.is_ok());
             }
         };
+
         tokio::spawn(self.power.clone().run_until_cancelled_owned(again));
     }
 
@@ -250,18 +265,22 @@ impl SimStore {
         if self.bug == Some(StoreBug::ReadsNeedDisk) && self.store.term().is_none() {
             return Err(SimCallError::DiskFailed);
         }
+
         if self.bug == Some(StoreBug::FollowerReadsStale) && self.store.term().is_none() {
             return Ok(self.store.view());
         }
+
         let view = self.store.linearizable().await.map_err(|error| match error {
             StoreReadError::NoLeader => SimCallError::NoLeader,
             StoreReadError::Wrong => SimCallError::WrongState,
             StoreReadError::Stopped => SimCallError::Stopped,
         })?;
+
         if self.bug == Some(StoreBug::ReadsStale) {
             let before = Revision(view.revision().0.saturating_sub(1));
             return Ok(self.store.view_at(before).unwrap_or(view));
         }
+
         Ok(view)
     }
 
@@ -272,8 +291,10 @@ impl SimStore {
                 let step = |items: &[(SimKey, SimVersion)], revision| {
                     items.iter().position(|(_, version)| version.revision == revision)
                 };
+
                 let last = step(&items, at);
                 let before = step(&items, at.saturating_sub(1));
+
                 match (last, before) {
                     (Some(last), Some(before)) if items[last].1.id.call == items[before].1.id.call => {
                         items.remove(last);
@@ -291,13 +312,16 @@ impl SimStore {
         if self.bug == Some(StoreBug::HistoryDenied) && after > 0 && after.is_multiple_of(5) {
             return Err(after + 1);
         }
+
         let begins = match self.bug {
             Some(StoreBug::WatchRepeats) => after.saturating_sub(1),
             _ => after,
         };
+
         let watch = self.store.watch(translate::interest(scope), Revision(begins));
         let watcher = watch.map_err(|compacted| compacted.oldest.0)?;
         let skips = self.bug == Some(StoreBug::WatchSkips) && after > 0;
+
         Ok(SimWatch {
             watcher,
             power: self.power.clone(),
@@ -324,21 +348,26 @@ impl SimWatch {
             () = self.power.cancelled() => return Err("power"),
             delivered = self.watcher.next() => delivered,
         };
+
         let changes = delivered.map_err(|end| match end {
             WatchEnd::Lagged { .. } => "lagged",
             WatchEnd::Gone { .. } => "gone",
             WatchEnd::Stopped => "stopped",
         })?;
+
         let mut changes: Vec<SimWatchEvent> = changes
             .iter()
             .map(|change| translate::watch_event(change))
             .collect();
+
         if std::mem::take(&mut self.skips) {
             changes.remove(0);
         }
+
         if self.bug == Some(StoreBug::WatchReorders) && changes.len() > 1 {
             changes.swap(0, 1);
         }
+
         Ok(changes)
     }
 
@@ -355,6 +384,7 @@ impl SimWatch {
 
 fn found(view: &View, key: &SimKey) -> SimResponse {
     let entry: Option<Arc<_>> = view.get(&translate::store_key(key));
+
     SimResponse::Found {
         at: view.revision().0,
         version: entry.as_deref().map(translate::version),
@@ -363,6 +393,7 @@ fn found(view: &View, key: &SimKey) -> SimResponse {
 
 fn listed(view: &View, resource: &str) -> SimResponse {
     let items = view.list(resource, None, None);
+
     let items = items
         .map(|entry| {
             (
@@ -371,6 +402,7 @@ fn listed(view: &View, resource: &str) -> SimResponse {
             )
         })
         .collect();
+
     SimResponse::Listed {
         at: view.revision().0,
         items,

@@ -54,6 +54,7 @@ impl SimClient {
     pub fn new(world: &SimWorld, number: u64) -> Self {
         let mut draw = world.seed.named("client", number);
         let at = world.any_computer(&mut draw);
+
         Self {
             world: world.clone(),
             number,
@@ -70,8 +71,10 @@ impl SimClient {
                 self.draw.within(0..=self.world.plan.think_ms),
             ))
             .await;
+
             let deadline = self.deadline();
             let calm = self.world.calm.clone();
+
             let working = async {
                 let (at, api) = self.world.cluster.api(self.at).await;
                 let call = self.world.next_call();
@@ -79,14 +82,17 @@ impl SimClient {
                 let (call, action) = workload::action(&mut self.draw, &self.knowledge, call, term);
                 (at, api, call, action)
             };
+
             // All stores may be down until the faults are over.
             let Some((at, api, call, action)) = calm.run_until_cancelled(working).await else {
                 break;
             };
+
             self.at = at;
             let answer = self.call_on(&api, call, &action, deadline).await;
             self.move_on(&answer);
         }
+
         for _ in 0..CALM_WRITES {
             self.write_in_calm().await;
         }
@@ -97,16 +103,20 @@ impl SimClient {
             let call = self.world.next_call();
             let write = workload::plain_write(&mut self.draw, call);
             let answer = self.call(call, &SimRequest::Write(write), DEADLINE).await;
+
             if matches!(answer, SimResponse::Applied { .. }) {
                 return;
             }
+
             self.move_on(&answer);
             sleep(Duration::from_secs(1)).await;
         }
+
         let what = format!(
             "client {} gets no answer to its writes after the faults",
             self.number
         );
+
         self.world.recorder.record(TraceEvent::Overdue(what));
     }
 
@@ -128,17 +138,21 @@ impl SimClient {
         let recorder = &self.world.recorder;
         let client = self.number;
         let computer = self.at;
+
         recorder.record(TraceEvent::Called {
             call,
             client,
             computer,
             action: action.clone(),
         });
+
         let answer = api.call(call, action, deadline).await;
+
         recorder.record(TraceEvent::Answered {
             call,
             answer: answer.clone(),
         });
+
         self.knowledge.learn(action, &answer);
         answer
     }
@@ -154,6 +168,7 @@ impl SimClient {
             answer,
             SimResponse::Unknown | SimResponse::NotAppended(_) | SimResponse::Failed(_)
         );
+
         if self.draw.percent(if bad { 70 } else { 5 }) {
             self.at = self.world.any_computer(&mut self.draw);
         }

@@ -54,19 +54,25 @@ impl SimCluster {
         bug: Option<StoreBug>,
     ) -> Self {
         let network = SimNetwork::new(seed, plan.network_ms, recorder, bug);
+
         let computers = (0..plan.members)
             .map(|number| SimComputer::new(number, &network, recorder.clone(), plan.clone(), seed, bug));
+
         let computers: Arc<Vec<SimComputer>> = Arc::new(computers.collect());
+
         let members = computers
             .iter()
             .map(|computer| (computer.member(), computer.number()))
             .collect();
+
         let next = plan.members as u64 + 1;
+
         let wanted = Arc::new(Mutex::new(DesiredMembers {
             members,
             next,
             is_removed_first: false,
         }));
+
         Self {
             computers,
             network,
@@ -81,6 +87,7 @@ impl SimCluster {
         for computer in self.computers.iter() {
             tokio::spawn(computer.clone().run());
         }
+
         if self.computers.len() > 1 {
             tokio::spawn(self.clone().operate());
         }
@@ -118,6 +125,7 @@ impl SimCluster {
             let api = computer.running()?;
             Some((api.term()?, computer.number(), api))
         });
+
         running
             .max_by_key(|(term, ..)| *term)
             .map(|(_, number, api)| (number, api))
@@ -133,10 +141,12 @@ impl SimCluster {
         loop {
             for step in 0..self.servers().len() {
                 let number = (from + step) % self.servers().len();
+
                 if let Some(api) = self.computers[number].running() {
                     return (number, api);
                 }
             }
+
             sleep(RUNNING_INTERVAL).await;
         }
     }
@@ -147,6 +157,7 @@ impl SimCluster {
         if !self.is_settled() {
             return false;
         }
+
         let mut wanted = self.wanted();
         let member = wanted.next;
         wanted.next += 1;
@@ -155,9 +166,11 @@ impl SimCluster {
         wanted.members.remove(&old);
         wanted.members.insert(member, number);
         self.computers[number].replace(member);
+
         self.recorder.record(TraceEvent::DesiredMembers {
             members: wanted.members.keys().copied().collect(),
         });
+
         true
     }
 
@@ -166,6 +179,7 @@ impl SimCluster {
         if !self.is_settled() {
             return None;
         }
+
         let member = self.computers[number].member();
         self.want(member, None);
         Some(member)
@@ -181,10 +195,12 @@ impl SimCluster {
 
     fn want(&self, member: u64, number: Option<usize>) {
         let mut wanted = self.wanted();
+
         match number {
             Some(number) => wanted.members.insert(member, number),
             None => wanted.members.remove(&member),
         };
+
         self.recorder.record(TraceEvent::DesiredMembers {
             members: wanted.members.keys().copied().collect(),
         });
@@ -200,9 +216,11 @@ impl SimCluster {
     /// Whether every computer runs and its member knows exactly the wanted members, all of them as voters.
     fn is_complete(&self) -> bool {
         let wanted: Vec<u64> = self.wanted().members.keys().copied().collect();
+
         wanted.len() == self.computers.len()
             && self.computers.iter().all(|computer| {
                 let members = computer.running().map(|api| api.members()).unwrap_or_default();
+
                 members.iter().all(|member| member.is_voter)
                     && members
                         .iter()
@@ -214,23 +232,30 @@ impl SimCluster {
     /// Changes the members until they are the wanted ones, during the whole run.
     async fn operate(self) {
         let mut draw = self.seed.named("operator", 0);
+
         loop {
             sleep(LOOK_INTERVAL).await;
+
             let Some((leader, api)) = self.leader() else {
                 continue;
             };
+
             let Some(change) = self.wanted().next_change(&api.members()) else {
                 continue;
             };
+
             self.recorder.record(TraceEvent::Operator(format!("{change:?}")));
             let is_witness = matches!(change, MembershipStep::Admit(member) if self.is_witness(member));
+
             if is_witness && !api.raise_feature_level().await {
                 continue;
             }
+
             let answer = match change {
                 // A joining server requests its admission over the network.
                 MembershipStep::Admit(member) if draw.percent(ASK_PERCENT) => {
                     let whom = self.computers[leader].member();
+
                     self.network
                         .ask_to_admit(member, computer::address(member), whom)
                         .await
@@ -240,14 +265,17 @@ impl SimCluster {
                 }
                 MembershipStep::Remove(member) => api.remove(member).await,
             };
+
             let what = match (change, answer) {
                 (MembershipStep::Admit(_), Ok(())) => "admitted",
                 (MembershipStep::Remove(_), Ok(())) => "removed",
                 (MembershipStep::Admit(_), Err(_)) => "not admitted",
                 (MembershipStep::Remove(_), Err(_)) => "not removed",
             };
+
             self.recorder.count(MEMBERS, what, TIMES);
             let answer = answer.err().unwrap_or("done");
+
             self.recorder
                 .record(TraceEvent::Operator(format!("{change:?}: {answer}")));
         }
@@ -278,17 +306,21 @@ impl DesiredMembers {
                 .iter()
                 .any(|member| member.id == MemberId(id) && member.is_voter)
         };
+
         let missing = self
             .members
             .keys()
             .copied()
             .find(|id| !is_voter(*id))
             .map(MembershipStep::Admit);
+
         let others = members
             .iter()
             .map(|member| member.id.0)
             .find(|id| !self.members.contains_key(id));
+
         let others = others.map(MembershipStep::Remove);
+
         if self.is_removed_first {
             others.or(missing)
         } else {

@@ -15,6 +15,7 @@ use suite::{check, report};
 use crate::sim::SeedArgs;
 
 const TIME_MAX: jiff::SignedDuration = jiff::SignedDuration::from_hours(12);
+
 /// The workloads that by default run alone. Other ones would cause findings, and `records` needs most of a small machine.
 const ALONE: [(Scenario, ChaosWorkload); 3] = [
     (Scenario::Status, ChaosWorkload::Status),
@@ -98,10 +99,12 @@ fn millis(text: &str) -> Result<u64> {
         .parse()
         .ok()
         .context("give a number with a unit, such as 90s or 30m")?;
+
     ensure!(
         time.is_positive() && time <= TIME_MAX,
         "a run lasts more than 0s and at most {TIME_MAX:#}"
     );
+
     Ok(time.as_millis() as u64)
 }
 
@@ -114,10 +117,12 @@ impl SuiteCommand {
             Self::Shrink { plan, tries, folders } => folders.shrink(read(&plan)?, tries).map(|()| true),
             Self::Plane { seeds, bug } => {
                 let needs_hosts = bug.is_some_and(|bug| bug.breaks().0.needs_hosts());
+
                 ensure!(
                     !needs_hosts,
                     "this bug needs a real cluster: pass it to chaos run calm"
                 );
+
                 Ok(simulate(&seeds, bug))
             }
         }
@@ -129,26 +134,34 @@ impl SuiteRunArgs {
         let Self {
             agents, time, bug, ..
         } = *self;
+
         let has_witness = self.witness || self.scenario == Scenario::Witness;
         let servers = self.servers.unwrap_or(3 - u8::from(has_witness));
+
         ensure!(
             bug != Some(ClusterBug::FenceIgnored),
             "this bug exists only in the simulator: chaos plane --bug fence-ignored"
         );
+
         let seed = self.seed.unwrap_or_else(|| tests::random::seed() % 1_000_000_000);
+
         let faults = if self.faults.is_empty() {
             self.scenario.faults()
         } else {
             self.faults.clone()
         };
+
         let mut workloads = ChaosWorkload::all();
+
         let of_scenario = ALONE.iter().find(|(scenario, workload)| {
             self.scenario == *scenario || bug.is_some_and(|bug| bug.breaks().0 == *workload)
         });
+
         workloads.retain(|workload| match self.workloads.is_empty() {
             true => ALONE.iter().find(|(_, alone)| alone == workload) == of_scenario,
             false => self.workloads.contains(workload),
         });
+
         let mut plan = ChaosPlan {
             seed,
             servers,
@@ -159,11 +172,13 @@ impl SuiteRunArgs {
             bug,
             steps: Vec::new(),
         };
+
         plan.steps = if plan.is_in_turn() {
             in_turn(&faults, seed)
         } else {
             schedule(&faults, time, seed)
         };
+
         Ok(plan)
     }
 }
@@ -178,11 +193,13 @@ impl FolderArgs {
         println!("seed {}", plan.seed);
         let run = suite::run::run(plan, self.upstream.as_deref(), &self.out);
         let (verdicts, summary) = run.with_context(|| format!("seed {}", plan.seed))?;
+
         println!(
             "{summary}\nseed {}; report: {}",
             plan.seed,
             self.out.join("report.html").display()
         );
+
         Ok(check::broken(&verdicts).is_empty())
     }
 
@@ -190,38 +207,50 @@ impl FolderArgs {
         let attempt = self.out.join("attempt");
         let smallest = self.out.join("smallest");
         let mut promise = None;
+
         let mut fails = |plan: &ChaosPlan| {
             for _ in 0..tries {
                 let broken = match suite::run::run(plan, self.upstream.as_deref(), &attempt) {
                     Err(error) if error.is::<suite::run::NotExercised>() => Vec::new(),
                     run => check::broken(&run?.0),
                 };
+
                 let faults = plan.steps.len();
                 let workloads = plan.workloads.len();
+
                 println!(
                     "{faults} faults, {workloads} workloads, {} s: broken {broken:?}",
                     plan.time_ms / 1_000
                 );
+
                 promise = promise.or(broken.first().copied());
+
                 if promise.is_some_and(|promise| broken.contains(&promise)) {
                     std::fs::create_dir_all(&smallest)?;
+
                     for file in std::fs::read_dir(&attempt)?.flatten() {
                         std::fs::rename(file.path(), smallest.join(file.file_name()))?;
                     }
+
                     return Ok(true);
                 }
             }
+
             Ok(false)
         };
+
         ensure!(
             fails(&plan)?,
             "the plan did not fail in {tries} runs; raise --tries"
         );
+
         suite::shrink::shrink(plan, &mut fails)?;
+
         println!(
             "the smallest failing run: chaos replay {}",
             smallest.join("plan.json").display()
         );
+
         Ok(())
     }
 }
@@ -230,34 +259,42 @@ fn simulate(seeds: &SeedArgs, bug: Option<ClusterBug>) -> bool {
     let mut passed = 0;
     let mut failed = 0;
     let mut checked = BTreeMap::<&str, u64>::new();
+
     let take = |run: crate::control_plane::ControlPlaneRun| {
         run.verdicts
             .iter()
             .for_each(|verdict| *checked.entry(verdict.promise).or_default() += verdict.checked);
+
         run.history
             .iter()
             .filter(|_| seeds.trace)
             .for_each(|entry| println!("{entry:?}"));
+
         if run.passed() {
             passed += 1;
         } else {
             failed += 1;
+
             println!(
                 "seed {0} failed; again with: chaos plane --seeds {0}..{0} --trace",
                 run.seed
             );
+
             println!("{}{}", report::violations(&run.verdicts), run.failures.join("\n"));
         }
     };
+
     crate::sim::each_seed(
         seeds.seeds.clone(),
         seeds.jobs,
         |seed| crate::control_plane::run(seed, bug),
         take,
     );
+
     checked
         .iter()
         .for_each(|(promise, count)| println!("{promise:<32}{count:>10} checked"));
+
     println!("{passed} passed, {failed} failed");
     failed == 0
 }

@@ -64,6 +64,7 @@ impl MemberSetup {
         bug: Option<StoreBug>,
     ) -> Self {
         let disk = SimDisk::new(Duration::from_millis(plan.disk_ms), recorder, bug);
+
         Self {
             member,
             begin,
@@ -93,6 +94,7 @@ impl SimComputer {
         } else {
             BootstrapMode::Join
         };
+
         let setup = Arc::new(Mutex::new(MemberSetup::new(
             number as u64 + 1,
             begin,
@@ -100,10 +102,12 @@ impl SimComputer {
             &recorder,
             bug,
         )));
+
         let clock = Arc::new(VirtualClock {
             began: Instant::now(),
             ahead_ms: AtomicI64::new(0),
         });
+
         Self {
             number,
             recorder,
@@ -142,9 +146,11 @@ impl SimComputer {
     /// Requests a regular stop and start of the store. Returns false if no store runs.
     pub fn restart(&self) -> bool {
         let runs = self.running.borrow().is_some();
+
         if runs {
             self.restart.notify_one();
         }
+
         runs
     }
 
@@ -169,10 +175,12 @@ impl SimComputer {
     /// Waits for a running store.
     pub async fn booted(&self) -> SimStore {
         let mut changes = self.running.subscribe();
+
         loop {
             if let Some(api) = self.running() {
                 return api;
             }
+
             changes.changed().await.expect("the computer owns the sender");
         }
     }
@@ -180,14 +188,17 @@ impl SimComputer {
     /// Boots the computer whenever it is off.
     pub async fn run(self) {
         let mut draw = self.seed.named("downtime", 0);
+
         for start in 0.. {
             let setup = self.setup().clone();
             let power = setup.disk.power_on();
+
             let opened = tokio::select! {
                 biased;
                 () = power.cancelled() => None,
                 opened = self.open(start, &setup, &power) => Some(opened),
             };
+
             match opened {
                 None => self.record(TraceEvent::PowerLost {
                     computer: self.number,
@@ -195,13 +206,16 @@ impl SimComputer {
                 Some(Ok(store)) => self.serve(start, &setup, store, power).await,
                 Some(Err(error)) => {
                     let why = reason(&error);
+
                     self.record(TraceEvent::BootFailed {
                         computer: self.number,
                         why,
                     });
+
                     tokio::time::sleep(BOOT_PAUSE).await;
                 }
             }
+
             tokio::time::sleep(Duration::from_millis(draw.within(0..=800))).await;
         }
     }
@@ -213,6 +227,7 @@ impl SimComputer {
         power: &CancellationToken,
     ) -> Result<Store, OpenError> {
         let seams = self.seams("seams", start);
+
         let peering = (self.plan.members > 1).then(|| PeerConfig {
             cluster: CLUSTER.into(),
             address: address(setup.member).into(),
@@ -220,16 +235,20 @@ impl SimComputer {
             begin: setup.begin,
             is_witness: self.is_witness(),
         });
+
         let member = MemberId(setup.member);
+
         let options = StoreOptions {
             data_dir: None,
             member,
             peering,
             limits: self.plan.limits,
         };
+
         let disk = setup.disk.clone();
         let snapshot = setup.snapshot.clone();
         let power = power.clone();
+
         Store::open_on(
             move || Ok(RaftStorage::new(disk.open(&power)?, &snapshot)),
             options,
@@ -242,36 +261,45 @@ impl SimComputer {
     async fn serve(&self, start: u64, setup: &MemberSetup, store: Store, power: CancellationToken) {
         let computer = self.number;
         let member = setup.member;
+
         self.record(TraceEvent::Booted {
             computer,
             member,
             revision: store.view().revision().0,
         });
+
         let mut leadership = store.leadership();
         self.record_term(*leadership.borrow_and_update());
         let follower = self.clone().follow(leadership);
         tokio::spawn(power.clone().run_until_cancelled_owned(follower));
         self.network.join(member, computer, store.clone(), power.clone());
+
         self.running
             .send_replace(Some(SimStore::new(store.clone(), power.clone(), start, self.bug)));
+
         let lost = tokio::select! {
             biased;
             () = power.cancelled() => true,
             () = self.restart.notified() => false,
         };
+
         self.running.send_replace(None);
         let ended = store.clone();
         let stopping = async move { ended.shutdown().await };
+
         if lost {
             // The result is not needed, but the store must end.
             tokio::spawn(stopping);
         } else {
             power.run_until_cancelled(stopping).await;
         }
+
         self.network.leave(member);
+
         if power.is_cancelled() {
             self.record(TraceEvent::PowerLost { computer });
         }
+
         power.cancel();
     }
 
@@ -284,6 +312,7 @@ impl SimComputer {
 
     fn record_term(&self, term: Option<Term>) {
         let computer = self.number;
+
         self.record(
             term.map_or(TraceEvent::LeadsNot { computer }, |term| TraceEvent::Leads {
                 computer,
@@ -305,6 +334,7 @@ impl SimComputer {
         let seed = self.seed.named(program, start);
         let hash_seed = HashSeed(seed.clone().draw());
         let random = Mutex::new(seed.named("random", 0));
+
         Env {
             clock: self.clock.clone(),
             random: Arc::new(SimRandom(random)),
@@ -334,6 +364,7 @@ impl Clock for VirtualClock {
         let ahead_ms = self.ahead_ms.load(Ordering::Relaxed);
         let by = Duration::from_millis(ahead_ms.unsigned_abs());
         let now = MORNING + self.began.elapsed();
+
         if ahead_ms < 0 {
             now.saturating_sub(by)
         } else {

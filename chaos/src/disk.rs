@@ -39,13 +39,16 @@ impl SimDisk {
     pub fn new(pause: Duration, recorder: &TraceRecorder, bug: Option<StoreBug>) -> Self {
         let power = CancellationToken::new();
         power.cancel();
+
         let settings = DiskSettings {
             power,
             pause,
             cut_in_commit: None,
             failed_once: false,
         };
+
         let settings = Arc::new(Mutex::new(settings));
+
         Self {
             faulty: FaultyDisk::default(),
             settings,
@@ -65,10 +68,12 @@ impl SimDisk {
     pub fn cut(&self, torn: usize) -> bool {
         let power = self.settings().power.clone();
         let was_on = !power.is_cancelled();
+
         if was_on {
             self.faulty.tear(torn);
             power.cancel();
         }
+
         was_on
     }
 
@@ -109,15 +114,19 @@ impl SimDisk {
         if power.is_cancelled() {
             return Err(io::Error::other("the power is off"));
         }
+
         if self.bug == Some(StoreBug::NeverRecovers) && self.settings().failed_once {
             return Err(io::Error::other("the disk has failed once"));
         }
+
         let skips = matches!(self.bug, Some(StoreBug::SyncSkipped | StoreBug::TermRepeated));
+
         let open = if skips {
             FaultyBackend::open_without_sync
         } else {
             FaultyBackend::open
         };
+
         Ok(Box::new(SimLogBackend {
             disk: self.clone(),
             inner: open(&self.faulty),
@@ -145,41 +154,52 @@ impl LogBackend for SimLogBackend {
         if self.power.is_cancelled() {
             return Err(io::Error::other("the power is off"));
         }
+
         let mut ops: Vec<LogOp> = ops.into_iter().flat_map(split).collect();
+
         if self.disk.bug == Some(StoreBug::VoteForgotten) {
             ops.retain(|op| !matches!(op, LogOp::Vote(_)));
         }
+
         let cut = self.disk.settings().cut_in_commit.take();
+
         let Some(torn) = cut else {
             let committed = self.inner.commit(ops);
             self.disk.settings().failed_once |= committed.is_err();
+
             self.disk.count(match &committed {
                 Ok(()) => "committed",
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => "no space",
                 Err(_) => "sync failed",
             });
+
             return committed;
         };
+
         self.disk.fail_sync();
         let committed = self.inner.commit(ops);
         self.disk.cut(torn);
+
         self.disk.count(if torn == 0 {
             "cut by the power, whole"
         } else {
             "cut by the power, torn"
         });
+
         committed
     }
 
     fn load(&mut self) -> io::Result<RecoveredLog> {
         let mut recovered = self.inner.load()?;
         self.disk.count("log read");
+
         if matches!(
             self.disk.bug,
             Some(StoreBug::ReplayUnguarded | StoreBug::StatesNotCompared)
         ) {
             recovered.records = recovered.records.into_iter().map(forgery::unguarded).collect();
         }
+
         Ok(recovered)
     }
 
@@ -187,6 +207,7 @@ impl LogBackend for SimLogBackend {
         if self.power.is_cancelled() {
             return Err(io::Error::other("the power is off"));
         }
+
         self.disk.count("entries read again");
         self.inner.read(indexes)
     }

@@ -21,8 +21,10 @@ pub fn append_reply(bug: Option<StoreBug>, request: &PeerRequest) -> Option<Peer
     let PeerRequest::Append(_) = request else {
         return None;
     };
+
     (bug == Some(StoreBug::VisibleBeforeCommit)).then(|| {
         let reply = Some(message::append_reply::Reply::Success(true));
+
         PeerReply::Append(message::AppendReply {
             reply,
             marks: Vec::new(),
@@ -63,6 +65,7 @@ pub fn vote(
             _ => {}
         }
     }
+
     request
 }
 
@@ -84,7 +87,9 @@ pub fn cut_short(request: PeerRequest) -> Option<PeerRequest> {
     let PeerRequest::Snapshot(offer, body) = request else {
         return None;
     };
+
     let bytes = body.bytes().expect("a snapshot in memory");
+
     Some(PeerRequest::Snapshot(
         offer,
         SnapshotBody::from(bytes.slice(..bytes.len() / 2)),
@@ -94,23 +99,29 @@ pub fn cut_short(request: PeerRequest) -> Option<PeerRequest> {
 /// Removes the history from a snapshot. A snapshot that was cut short is returned unchanged.
 fn without_history(snapshot: Bytes) -> Bytes {
     let (whole, checksum) = snapshot.split_at(snapshot.len().saturating_sub(SNAPSHOT_CHECKSUM));
+
     if Sha256::digest(whole)[..] != *checksum {
         return snapshot;
     }
+
     let mut rest = snapshot.slice(SNAPSHOT_HEAD..whole.len());
+
     let mut next = || {
         let length = rest.get_u32();
         rest.split_to(usize::try_from(length).expect("32 bits"))
     };
+
     let mut header = wire::SnapshotHeader::decode(next()).expect("the store wrote it");
     let entries: Vec<Bytes> = (0..header.entries).map(|_| next()).collect();
     header.compacted = header.revision;
     header.changes = 0;
     let mut forged = BytesMut::from(&snapshot[..SNAPSHOT_HEAD]);
+
     for record in [Bytes::from(header.encode_to_vec())].into_iter().chain(entries) {
         forged.put_u32(u32::try_from(record.len()).expect("a small record"));
         forged.put(record);
     }
+
     let checksum = Sha256::digest(&forged);
     forged.put(&checksum[..]);
     forged.freeze()
@@ -120,13 +131,16 @@ fn without_history(snapshot: Bytes) -> Bytes {
 pub fn unguarded(record: LogRecord) -> LogRecord {
     let format = record.bytes[0];
     let mut entry = wire::LogEntry::decode(record.bytes.slice(1..)).expect("the store wrote it");
+
     if let Some(wire::log_entry::Payload::Command(command)) = &mut entry.payload
         && let Some(wire::command::Body::Transact(transact)) = &mut command.body
     {
         transact.preconditions.clear();
     }
+
     let mut bytes = BytesMut::from(&[format][..]);
     entry.encode(&mut bytes).expect("the buffer grows");
+
     LogRecord {
         index: record.index,
         bytes: bytes.freeze(),

@@ -57,19 +57,24 @@ fn simulate(SeedArgs { seeds, trace, jobs }: SeedArgs, bug: Option<StoreBug>) ->
     let mut passed = 0_u64;
     let mut failed = 0_u64;
     let mut tally = SimTally::default();
+
     sim::run_all(seeds, bug, jobs, |run| {
         tally.merge(&run.tally);
+
         if run.passed() {
             passed += 1;
         } else {
             failed += 1;
         }
+
         print!("{}", report(&run, trace));
     });
+
     print!("{tally}");
     let minutes = began.elapsed().as_secs_f64() / 60.0;
     println!("{:.0} seeds a minute", (passed + failed) as f64 / minutes);
     println!("{passed} passed, {failed} failed");
+
     if failed == 0 {
         ExitCode::SUCCESS
     } else {
@@ -84,13 +89,17 @@ fn report(run: &SimRun, trace: bool) -> String {
         (false, true) => &[],
         (false, false) => &run.trace[run.trace.len().saturating_sub(TAIL)..],
     };
+
     let mut text = trace::render(shown);
+
     if !run.passed() {
         let seed = run.seed;
         text += &format!("seed {seed} failed; again with: chaos sim --seeds {seed}..{seed} --trace\n");
+
         run.violations
             .iter()
             .for_each(|violation| text += &format!("  {violation}\n"));
     }
+
     text
 }

@@ -14,26 +14,34 @@ use crate::trace::{FaultEffect, TraceEvent, TraceRecorder};
 /// Injects all faults of the plan, then removes those that are still in effect.
 pub async fn storm(cluster: &SimCluster, plan: &SimPlan, recorder: &TraceRecorder) {
     let began = Instant::now();
+
     for (at_ms, fault) in &plan.faults {
         sleep_until(began + Duration::from_millis(*at_ms)).await;
         let installed = install(cluster, *fault, plan);
+
         let effect = if installed {
             FaultEffect::Installed
         } else {
             FaultEffect::Skipped
         };
+
         recorder.count(FAULTS, fault.name(), if installed { INSTALLED } else { SKIPPED });
+
         recorder.record(TraceEvent::Fault {
             fault: format!("{fault:?}"),
             effect,
         });
+
         record_states(cluster, recorder);
     }
+
     sleep_until(began + Duration::from_millis(plan.storm_ms)).await;
     cluster.network().heal();
+
     for computer in cluster.computers() {
         computer.disk().heal(Duration::from_millis(plan.disk_ms));
     }
+
     recorder.record(TraceEvent::Calm);
 }
 
@@ -43,6 +51,7 @@ pub fn record_states(cluster: &SimCluster, recorder: &TraceRecorder) {
         if let Some(api) = computer.running() {
             let computer = computer.number();
             let (revision, oldest, hash) = api.state();
+
             recorder.record(TraceEvent::State {
                 computer,
                 revision,
@@ -67,6 +76,7 @@ fn install(cluster: &SimCluster, fault: SimFault, plan: &SimPlan) -> bool {
                 computer: computer.number(),
                 delay_ms,
             };
+
             spoil(
                 cluster,
                 cluster.targets(of).into_iter().map(slow).collect(),
@@ -76,11 +86,13 @@ fn install(cluster: &SimCluster, fault: SimFault, plan: &SimPlan) -> bool {
         SimFault::Transfer => {
             let leader = cluster.leader();
             let is_there = leader.is_some();
+
             tokio::spawn(async move {
                 if let Some((_, api)) = leader {
                     api.hand_over().await;
                 }
             });
+
             is_there
         }
         SimFault::Cut { of, .. }
@@ -96,6 +108,7 @@ fn install(cluster: &SimCluster, fault: SimFault, plan: &SimPlan) -> bool {
                 .targets(of)
                 .into_iter()
                 .filter(|computer| inject(cluster, computer, fault, plan));
+
             hit.count() > 0
         }
     }
@@ -104,6 +117,7 @@ fn install(cluster: &SimCluster, fault: SimFault, plan: &SimPlan) -> bool {
 /// Injects a fault into one computer.
 fn inject(cluster: &SimCluster, computer: &SimComputer, fault: SimFault, plan: &SimPlan) -> bool {
     let disk = computer.disk();
+
     match fault {
         SimFault::Cut { torn, .. } => return disk.cut(torn),
         SimFault::CutInCommit { torn, .. } => disk.cut_in_commit(torn),
@@ -126,6 +140,7 @@ fn inject(cluster: &SimCluster, computer: &SimComputer, fault: SimFault, plan: &
             let Some(member) = cluster.retire(computer.number()) else {
                 return false;
             };
+
             let cluster = cluster.clone();
             let number = computer.number();
             later(for_ms, move || cluster.enlist(member, number));
@@ -136,6 +151,7 @@ fn inject(cluster: &SimCluster, computer: &SimComputer, fault: SimFault, plan: &
         | SimFault::SlowLink { .. }
         | SimFault::Transfer => unreachable!("nothing that is done to a computer"),
     }
+
     true
 }
 
@@ -158,6 +174,7 @@ fn later(for_ms: u64, undo: impl FnOnce() + Send + 'static) {
 fn partition(cluster: &SimCluster, shape: PartitionShape, is_silent: bool) -> Vec<NetworkFault> {
     let members = cluster.computers().len();
     let number = |of| cluster.targets(of).first().map(|computer| computer.number());
+
     let is_cut = |from: usize, to: usize| match shape {
         PartitionShape::Alone(of) => number(of).is_some_and(|one| from == one || to == one),
         PartitionShape::Deaf(of) => number(of) == Some(to),
@@ -169,8 +186,10 @@ fn partition(cluster: &SimCluster, shape: PartitionShape, is_silent: bool) -> Ve
         } => (from, to) == (speaker, listener),
         PartitionShape::Islands => true,
     };
+
     let pairs = (0..members).flat_map(|from| (0..members).map(move |to| (from, to)));
     let cut = pairs.filter(|(from, to)| from != to && is_cut(*from, *to));
+
     cut.map(|(from, to)| NetworkFault::Cut { from, to, is_silent })
         .collect()
 }

@@ -124,6 +124,7 @@ impl SimNetwork {
         let draw = seed.named("network", 0);
         let nodes = BTreeMap::new();
         let conditions = BTreeMap::new();
+
         let wires = SimNetworkState {
             draw,
             network_ms,
@@ -132,6 +133,7 @@ impl SimNetwork {
             installed: 0,
             is_rough: true,
         };
+
         Self {
             wires: Arc::new(Mutex::new(wires)),
             recorder: recorder.clone(),
@@ -209,18 +211,22 @@ impl SimNetwork {
         let Some(node) = self.wires().nodes.get(&member).cloned() else {
             return Err("off");
         };
+
         let envelope = message::Envelope {
             cluster: CLUSTER.into(),
             from: member,
             to: whom,
         };
+
         let newcomer = raft_store::peers::Member {
             id: member,
             address,
             is_witness: node.store.is_witness(),
         };
+
         let port = self.port(node.computer, node.power.clone());
         let asking = port.call(MemberId(whom), "", admission(envelope, newcomer));
+
         match node.power.run_until_cancelled(asking).await {
             None => Err("power"),
             Some(Ok(PeerReply::Admit(reply))) if reply.admitted => Ok(()),
@@ -244,6 +250,7 @@ impl SimNetworkState {
         let mut slow_ms = 0;
         let mut lossy = 0;
         let mut doubling = 0;
+
         for condition in self.conditions() {
             match condition {
                 NetworkFault::Slow { computer, delay_ms } if computer == from || computer == to => {
@@ -254,29 +261,36 @@ impl SimNetworkState {
                 NetworkFault::Slow { .. } | NetworkFault::Cut { .. } => {}
             }
         }
+
         if is_snapshot && self.is_rough {
             lossy = lossy.max(SNAPSHOT_LOST_PERCENT);
             doubling = doubling.max(SNAPSHOT_TWICE_PERCENT);
+
             if self.draw.percent(SNAPSHOT_SLOW_PERCENT) {
                 slow_ms = slow_ms.max(SNAPSHOT_SLOW_MS);
             }
         }
+
         let mut way = || {
             let late_ms = if self.draw.percent(LATE_PERCENT) {
                 self.draw.within(0..=LATE_MS)
             } else {
                 0
             };
+
             let slow_ms = if slow_ms == 0 {
                 0
             } else {
                 self.draw.within(slow_ms / 2..=slow_ms)
             };
+
             Duration::from_millis(self.draw.within(0..=self.network_ms) + late_ms + slow_ms)
         };
+
         let there = way();
         let back = way();
         let again = way();
+
         Delivery {
             there,
             back,
@@ -288,6 +302,7 @@ impl SimNetworkState {
 
     fn wire(&self, from: usize, to: usize) -> LinkState {
         let mut wire = LinkState::Open;
+
         for condition in self.conditions() {
             match condition {
                 NetworkFault::Cut {
@@ -298,11 +313,13 @@ impl SimNetworkState {
                     if is_silent {
                         return LinkState::Swallows;
                     }
+
                     wire = LinkState::Refuses;
                 }
                 _ => {}
             }
         }
+
         wire
     }
 }
@@ -315,10 +332,12 @@ impl PeerTransport for SimTransport {
         request: PeerRequest,
     ) -> BoxFuture<'static, Result<PeerReply, TransportError>> {
         let (reply, receiver) = oneshot::channel();
+
         if !self.power.is_cancelled() {
             // A separate task, because a message is not withdrawn when its caller gives up.
             tokio::spawn(self.clone().carry(to.0, request, reply));
         }
+
         async move {
             match receiver.await {
                 Ok(answer) => answer,
@@ -346,49 +365,63 @@ impl SimTransport {
         self.count(kind, SENT);
         self.note_transfer(to, &request);
         let is_refused = Arc::new(AtomicBool::new(false));
+
         if let Some(after) = delivery.again_after {
             let port = self.clone();
             let request = request.clone();
             let is_refused = is_refused.clone();
+
             tokio::spawn(async move {
                 sleep(delivery.there + after).await;
+
                 // A message cannot arrive after its sender got an error that says that it did not arrive.
                 if is_refused.load(Ordering::Relaxed) {
                     return;
                 }
+
                 // The second reply is not delivered.
                 if let Some(Ok(_)) = port.deliver(to, request).await {
                     port.count(kind, TWICE);
                 }
             });
         }
+
         let invented = forgery::append_reply(self.network.bug, &request);
         sleep(delivery.there).await;
+
         let delivered = if delivery.is_lost {
             self.count(kind, LOST);
+
             if let Some(request) = forgery::cut_short(request) {
                 let _ = self.deliver(to, request).await;
             }
+
             None
         } else {
             self.deliver(to, request).await
         };
+
         if let Some(Err(error)) = &delivered {
             is_refused.store(!error.may_have_arrived, Ordering::Relaxed);
         }
+
         let answer = match (delivered, invented) {
             (None | Some(Err(_)), Some(invented)) => Ok(invented),
             (Some(answer), _) => answer,
             (None, None) => return,
         };
+
         sleep(delivery.back).await;
+
         if delivery.is_reply_lost && answer.is_ok() {
             self.count(kind, REPLY_LOST);
             return;
         }
+
         if answer.is_ok() {
             self.count(kind, ANSWERED);
         }
+
         // The caller may have given up.
         let _ = reply.send(answer);
     }
@@ -396,44 +429,56 @@ impl SimTransport {
     /// Delivers a request and returns the answer of the member.
     async fn deliver(&self, to: u64, request: PeerRequest) -> CallResult {
         let kind = kind(&request);
+
         let (node, wire) = {
             let wires = self.network.wires();
+
             let Some(node) = wires.nodes.get(&to).cloned() else {
                 self.count(kind, CUT_OFF);
                 return Some(Err(unreached("connection refused", false)));
             };
+
             let wire = wires.wire(self.computer, node.computer);
             (node, wire)
         };
+
         if let Some(error) = self.cut_off(kind, wire, "no route", false) {
             return error;
         }
+
         if node.power.is_cancelled() {
             self.count(kind, CUT_OFF);
             return None;
         }
+
         let from_witness = self.is_witness();
         let is_snapshot = matches!(request, PeerRequest::Snapshot(..));
         let request = forgery::request(self.network.bug, request);
         let request = forgery::vote(self.network.bug, request, from_witness, node.store.is_witness());
+
         let answer = tokio::select! {
             biased;
             () = node.power.cancelled() => None,
             answer = node.store.answer(request) => Some(answer),
         };
+
         let Some(answer) = answer.filter(|_| !node.power.is_cancelled()) else {
             self.count(kind, RESET);
             return Some(Err(unreached("reset", true)));
         };
+
         if from_witness && is_snapshot && answer.is_ok() {
             self.network
                 .recorder
                 .count(WITNESSES, "sent a snapshot to a server", TIMES);
         }
+
         let wire = self.network.wires().wire(node.computer, self.computer);
+
         if let Some(error) = self.cut_off(kind, wire, "reset", true) {
             return error;
         }
+
         let answer = answer.map(|reply| forgery::reply(self.network.bug, reply));
         Some(answer.map_err(|refused| unreached(&refused.to_string(), false)))
     }
@@ -454,6 +499,7 @@ impl SimTransport {
             .nodes
             .get(&addressee)
             .map(|node| node.computer);
+
         if let (PeerRequest::Transfer(transfer), Some(to)) = (request, heir)
             && transfer.to == addressee
         {
@@ -475,6 +521,7 @@ impl SimTransport {
         if wire != LinkState::Open {
             self.count(kind, CUT_OFF);
         }
+
         match wire {
             LinkState::Open => None,
             LinkState::Swallows => Some(None),

@@ -177,6 +177,7 @@ impl SimPlan {
     pub fn for_run(seed: &RandomStream, bug: Option<StoreBug>) -> Self {
         let plan = Self::of(seed);
         let mut draw = seed.named("witness", 0);
+
         match bug {
             Some(bug) if bug.needs_witness() => Self {
                 members: MEMBERS,
@@ -191,6 +192,7 @@ impl SimPlan {
                     ServerLoss::LeaderAhead,
                     ServerLoss::LeaderFarAhead,
                 ]);
+
                 Self {
                     has_witness: true,
                     loss: draw.percent(LOSS_PERCENT).then_some(loss),
@@ -210,17 +212,22 @@ impl SimPlan {
     pub fn of(seed: &RandomStream) -> Self {
         let mut draw = seed.named("plan", 0);
         let members = if draw.percent(SOLE_PERCENT) { 1 } else { MEMBERS };
+
         // Clients with short pauses conflict more often in less time; long pauses leave time for slow processes.
         let (think_ms, storm_ms) = draw.pick(&[(20, 1_500), (60, 2_500), (150, 5_000)]);
+
         // An election takes a second, so a run with several members must be longer to contain more than one event.
         let longer_ms = if members == 1 { 0 } else { 1_500 };
         let storm_ms = storm_ms + longer_ms + draw.within(0..=1_500);
         let many = draw.within(1..=if members == 1 { 5 } else { 7 });
+
         let mut faults: Vec<(u64, SimFault)> = (0..many)
             .map(|_| (draw.within(50..=storm_ms), fault(&mut draw, members)))
             .collect();
+
         faults.sort_by_key(|(at_ms, _)| *at_ms);
         let mut raise = seed.named("raise", 0);
+
         Self {
             members,
             has_witness: false,
@@ -242,10 +249,13 @@ fn fault(draw: &mut RandomStream, members: usize) -> SimFault {
     if members > 1 && draw.percent(55) {
         return fault_between(draw, members);
     }
+
     let of = target(draw, members);
+
     match draw.within(0..=12) {
         0 | 1 => {
             let of = if draw.percent(25) { FaultTarget::All } else { of };
+
             SimFault::Cut {
                 of,
                 torn: index(draw.within(0..=3)),
@@ -268,6 +278,7 @@ fn fault(draw: &mut RandomStream, members: usize) -> SimFault {
         11 => SimFault::Restart { of },
         _ => {
             let by_ms = i64::try_from(draw.within(0..=3_600_000)).expect("an hour");
+
             SimFault::ClockJump {
                 of,
                 by_ms: if draw.percent(50) { by_ms } else { -by_ms },
@@ -280,6 +291,7 @@ fn fault(draw: &mut RandomStream, members: usize) -> SimFault {
 fn fault_between(draw: &mut RandomStream, members: usize) -> SimFault {
     let of = target(draw, members);
     let for_ms = draw.within(50..=4_000);
+
     match draw.within(0..=15) {
         0..=5 => SimFault::Partition {
             shape: shape(draw, members),
@@ -310,6 +322,7 @@ fn fault_between(draw: &mut RandomStream, members: usize) -> SimFault {
 
 fn shape(draw: &mut RandomStream, members: usize) -> PartitionShape {
     let of = target(draw, members);
+
     match draw.within(0..=7) {
         0..=2 => PartitionShape::Alone(of),
         3 => PartitionShape::Deaf(of),
@@ -318,6 +331,7 @@ fn shape(draw: &mut RandomStream, members: usize) -> PartitionShape {
         6 => {
             let from = one(draw, members);
             let step = index(draw.within(1..=members as u64 - 1));
+
             PartitionShape::OneWay {
                 from,
                 to: (from + step) % members,

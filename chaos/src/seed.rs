@@ -21,7 +21,9 @@ impl RandomStream {
         let hash = name.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
             (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3)
         });
+
         let mut stream = Self(self.0 ^ hash ^ number.wrapping_mul(0xd6e8_feb8_6659_fd93));
+
         // The first output mixes the bits of neighbouring seeds.
         Self(stream.draw())
     }

@@ -67,11 +67,13 @@ pub fn run(seed: u64, bug: Option<StoreBug>) -> SimRun {
     count_events(&trace, &mut tally);
     witness::count(&trace, &plan, &mut tally);
     let mut violations = check::all(&trace, &plan, &mut tally);
+
     violations.extend(panics.into_iter().map(|text| TraceViolation {
         promise: "no panic",
         at: None,
         text,
     }));
+
     SimRun {
         seed,
         trace,
@@ -83,12 +85,14 @@ pub fn run(seed: u64, bug: Option<StoreBug>) -> SimRun {
 /// Runs a future and its tasks on this thread in virtual time. Returns its result and the panics of the tasks.
 pub fn simulate<T>(seed: u64, future: impl Future<Output = T>) -> (T, Vec<String>) {
     watch_panics();
+
     let runtime = Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
         .rng_seed(RngSeed::from_bytes(&seed.to_be_bytes()))
         .build()
         .expect("a runtime without threads and I/O");
+
     let result = runtime.block_on(future);
     drop(runtime);
     (result, PANICS.take())
@@ -141,15 +145,19 @@ pub fn each_seed<R: Send>(
     let jobs = jobs
         .or_else(|| thread::available_parallelism().ok())
         .unwrap_or(NonZeroUsize::MIN);
+
     let next = AtomicU64::new(*seeds.start());
     let (sender, receiver) = mpsc::channel();
+
     thread::scope(|scope| {
         for _ in 0..jobs.get() {
             let sender = sender.clone();
             let next = &next;
             let last = *seeds.end();
+
             scope.spawn(move || {
                 let seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+
                 for seed in seeds.take_while(|seed| *seed <= last) {
                     sender
                         .send((seed, run(seed)))
@@ -157,11 +165,14 @@ pub fn each_seed<R: Send>(
                 }
             });
         }
+
         drop(sender);
         let mut waiting = BTreeMap::new();
         let mut due = *seeds.start();
+
         for (seed, run) in receiver {
             waiting.insert(seed, run);
+
             while let Some(run) = waiting.remove(&due) {
                 take(run);
                 due += 1;
@@ -175,6 +186,7 @@ async fn play(seed: RandomStream, plan: Arc<SimPlan>, bug: Option<StoreBug>) -> 
     let cluster = SimCluster::new(&recorder, &plan, &seed, bug);
     cluster.start();
     let calm = CancellationToken::new();
+
     // Deliberate bugs stay at level 0, whose snapshots they know how to forge.
     if let Some(at_ms) = plan.raise_ms.filter(|_| bug.is_none()) {
         tokio::spawn(
@@ -182,6 +194,7 @@ async fn play(seed: RandomStream, plan: Arc<SimPlan>, bug: Option<StoreBug>) -> 
                 .run_until_cancelled_owned(raise(cluster.clone(), recorder.clone(), at_ms)),
         );
     }
+
     let world = SimWorld {
         cluster: cluster.clone(),
         recorder: recorder.clone(),
@@ -191,23 +204,30 @@ async fn play(seed: RandomStream, plan: Arc<SimPlan>, bug: Option<StoreBug>) -> 
         calls: Arc::default(),
         watches: Arc::default(),
     };
+
     let watchers = watchers(&world);
+
     let clients: Vec<JoinHandle<()>> = (0..plan.clients)
         .map(|number| tokio::spawn(SimClient::new(&world, number).run()))
         .collect();
+
     if let Some(loss) = plan.loss {
         witness::lose_server(&world, loss).await;
     }
+
     nemesis::storm(&cluster, &plan, &recorder).await;
     calm.cancel();
     let mut doing = "clients";
     let settled = timeout(CALM_MAX, settle(&world, clients, watchers, &mut doing)).await;
+
     if settled.is_err() {
         recorder.record(TraceEvent::Overdue(format!(
             "the run does not end after the faults, it waits for: {doing}"
         )));
+
         nemesis::record_states(&cluster, &recorder);
     }
+
     recorder.record(TraceEvent::Over);
     cluster.network().dismantle();
     recorder.take()
@@ -216,12 +236,14 @@ async fn play(seed: RandomStream, plan: Arc<SimPlan>, bug: Option<StoreBug>) -> 
 /// Raises the feature level from a time on, as soon as the faults allow it.
 async fn raise(cluster: SimCluster, recorder: TraceRecorder, at_ms: u64) {
     sleep(Duration::from_millis(at_ms)).await;
+
     loop {
         if let Some((_, api)) = cluster.leader()
             && api.raise_feature_level().await
         {
             return recorder.count(MEMBERS, "raised the feature level", TIMES);
         }
+
         sleep(AGREE_INTERVAL).await;
     }
 }
@@ -232,11 +254,13 @@ fn watchers(world: &SimWorld) -> Vec<watch::Receiver<u64>> {
     let diligent = RESOURCES.map(|resource| (SimScope::Resource(resource), WatchStyle::Diligent));
     let fickle = (0..world.plan.watchers).map(|_| (workload::scope(&mut draw), WatchStyle::Fickle));
     let all = diligent.into_iter().chain(fickle).zip(0..);
+
     let start = |((scope, style), number)| {
         let (watcher, reached) = SimWatcher::new(world, number, scope, style);
         tokio::spawn(watcher.run());
         reached
     };
+
     all.map(start).collect()
 }
 
@@ -251,39 +275,50 @@ async fn settle(
     for client in clients {
         client.await.expect("clients do not panic: see the message above");
     }
+
     // Every acknowledged write must be on the disks now.
     for computer in world.cluster.computers() {
         computer.disk().cut(0);
     }
+
     tokio::task::yield_now().await;
     let mut auditor = SimClient::new(world, AUDITOR);
     let mut draw = world.seed.named("auditor", 0);
     *doing = "writes through every member";
+
     for number in 0..world.cluster.servers().len() {
         let write = |call| SimRequest::Write(workload::plain_write(&mut draw, call));
+
         until(world, &mut auditor, number, write, |answer| {
             matches!(answer, SimResponse::Applied { .. })
         })
         .await;
     }
+
     *doing = "reads through every member";
     let mut newest = 0;
+
     for number in 0..world.cluster.servers().len() {
         for resource in RESOURCES {
             let list = |_| SimRequest::List(resource);
             let is_listed = |answer: &SimResponse| matches!(answer, SimResponse::Listed { .. });
             let answer = until(world, &mut auditor, number, list, is_listed).await;
+
             if let SimResponse::Listed { at, .. } = answer {
                 newest = newest.max(at);
             }
         }
     }
+
     *doing = "agreement";
+
     while !agree(&world.cluster) {
         sleep(AGREE_INTERVAL).await;
     }
+
     nemesis::record_states(&world.cluster, &world.recorder);
     *doing = "watchers";
+
     for mut reached in watchers {
         reached
             .wait_for(|revision| *revision >= newest)
@@ -305,10 +340,12 @@ async fn until(
             auditor.go(number);
             let call = world.next_call();
             let answer = auditor.call_on(&api, call, &action(call), CALM_DEADLINE).await;
+
             if is_good(&answer) {
                 return answer;
             }
         }
+
         sleep(AGREE_INTERVAL).await;
     }
 }
@@ -319,8 +356,10 @@ fn agree(cluster: &SimCluster) -> bool {
         .computers()
         .iter()
         .map(|computer| Some(computer.running()?.state()));
+
     let states: Vec<_> = states.collect();
     let is_alone = states.len() == 1;
+
     states[0].is_some()
         && states.windows(2).all(|pair| pair[0] == pair[1])
         && cluster
@@ -337,8 +376,10 @@ thread_local! {
 /// Records panics: one inside the store only ends a task and would be missed.
 fn watch_panics() {
     static ONCE: Once = Once::new();
+
     ONCE.call_once(|| {
         let before = panic::take_hook();
+
         panic::set_hook(Box::new(move |info| {
             PANICS.with_borrow_mut(|panics| panics.push(info.to_string()));
             before(info);
@@ -364,6 +405,7 @@ mod tests {
                 cluster.network().dismantle();
                 cluster.network().clone()
             });
+
             assert_eq!((network.owners(), panics), (1, Vec::new()), "seed {seed}");
         }
     }

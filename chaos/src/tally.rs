@@ -96,18 +96,24 @@ impl fmt::Display for SimTally {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (table, columns) in TABLES {
             write!(formatter, "{table:<32}")?;
+
             columns
                 .iter()
                 .try_for_each(|column| write!(formatter, "{column:>12}"))?;
+
             writeln!(formatter)?;
+
             for ((_, row), counts) in self.0.iter().filter(|((of, _), _)| of == table) {
                 write!(formatter, "  {row:<30}")?;
+
                 for column in *columns {
                     write!(formatter, "{:>12}", counts.get(column).copied().unwrap_or(0))?;
                 }
+
                 writeln!(formatter)?;
             }
         }
+
         Ok(())
     }
 }
@@ -123,12 +129,15 @@ mod tests {
         let mut all = one.clone();
         one.add(FAULTS, "Cut", SKIPPED, 2);
         all.merge(&one);
+
         assert_eq!(
             (all.get(FAULTS, "Cut", INSTALLED), all.get(FAULTS, "Cut", SKIPPED)),
             (2, 2)
         );
+
         assert_eq!(all.get(DISKS, "Cut", TIMES), 0);
         let shown = all.to_string();
+
         assert!(
             shown
                 .lines()

@@ -130,6 +130,7 @@ impl TraceRecorder {
 
     pub fn record(&self, event: TraceEvent) {
         let at_ms = u64::try_from(self.began.elapsed().as_millis()).expect("a run is short");
+
         self.events
             .lock()
             .expect("no panic while the lock is held")

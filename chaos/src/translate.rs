@@ -31,6 +31,7 @@ pub fn transaction(call: u32, write: &SimTransaction, padding: usize) -> Transac
         }
         WriteStep::Delete(key) => WriteOperation::Delete(store_key(key)),
     });
+
     Transaction {
         preconditions: write.guards.iter().map(precondition).collect(),
         operations: operations.collect(),
@@ -48,6 +49,7 @@ pub fn store_key(key: &SimKey) -> Key {
 fn object(key: &SimKey, id: WriteId, content: &SimContent, padding: usize) -> StoredObject {
     let padding = padding + usize::try_from(id.call % 7).expect("small") * 40;
     let bytes = format!("{id} {} {:padding$}", content.uid, "");
+
     StoredObject {
         key: store_key(key),
         uid: content.uid.to_string().into(),
@@ -107,6 +109,7 @@ pub fn interest(scope: &SimScope) -> Interest {
 /// The simulator's key for a key of the store.
 pub fn object_key(key: &Key) -> SimKey {
     let names = [&NAMES[..], &NAMESPACES[..]].concat();
+
     SimKey {
         resource: word(&key.resource, &RESOURCES),
         namespace: if key.namespace.is_empty() {
@@ -126,20 +129,25 @@ pub fn version(entry: &Entry) -> SimVersion {
     let mut next_id = || parse(parts.next().expect("an id"));
     let id = next_id();
     let uid = next_id();
+
     assert_eq!(
         uid.to_string(),
         *object.uid,
         "the uid of the object differs from that in its bytes"
     );
+
     let tag = object
         .attribute(attribute(&object.key.resource))
         .expect("every object has the attribute");
+
     let tags = [&TAGS[..], &PHASES[..]].concat();
+
     let content = SimContent {
         tag: word(tag, &tags),
         uid,
         owner: word(&object.owners[0], &OWNERS),
     };
+
     SimVersion {
         revision: entry.revision.0,
         id,
@@ -171,6 +179,7 @@ fn parse(text: &str) -> WriteId {
                 step: step.parse().ok()?,
             })
         });
+
     parsed.expect("the simulator wrote an id")
 }
 

@@ -41,6 +41,7 @@ impl SimKey {
     /// All keys, ordered by resource as in [`RESOURCES`], namespace and name.
     pub fn all() -> Vec<Self> {
         let mut keys: Vec<Self> = NAMESPACES.map(Self::of_namespace).to_vec();
+
         for resource in &RESOURCES[1..] {
             for namespace in NAMESPACES {
                 keys.extend(NAMES.map(|name| Self {
@@ -50,6 +51,7 @@ impl SimKey {
                 }));
             }
         }
+
         keys
     }
 }
@@ -317,6 +319,7 @@ impl fmt::Display for SimTransaction {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, step) in self.steps.iter().enumerate() {
             let comma = if index == 0 { "" } else { ", " };
+
             match step {
                 WriteStep::Put(key, content) => {
                     write!(formatter, "{comma}put {key}[{} {}]", content.tag, content.owner)?;
@@ -324,9 +327,11 @@ impl fmt::Display for SimTransaction {
                 WriteStep::Delete(key) => write!(formatter, "{comma}delete {key}")?,
             }
         }
+
         for (index, guard) in self.guards.iter().enumerate() {
             write!(formatter, "{}{guard}", if index == 0 { " if " } else { ", " })?;
         }
+
         self.fence
             .map_or(Ok(()), |term| write!(formatter, " in term {term}"))
     }
@@ -354,6 +359,7 @@ impl fmt::Display for SimResponse {
                 versions,
             } => {
                 write!(formatter, "ok {first}..{last}")?;
+
                 versions
                     .iter()
                     .try_for_each(|version| write!(formatter, " {version}"))
@@ -369,6 +375,7 @@ impl fmt::Display for SimResponse {
             Self::Found { at, version: None } => write!(formatter, "ok at {at}: nothing"),
             Self::Listed { at, items } => {
                 write!(formatter, "ok at {at}:")?;
+
                 items.iter().try_for_each(|(key, version)| {
                     write!(formatter, " {}/{} {version}", key.namespace, key.name)
                 })

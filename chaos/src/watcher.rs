@@ -48,6 +48,7 @@ impl SimWatcher {
         let draw = world.seed.named("watcher", number);
         let world = world.clone();
         let lister = SimClient::new(&world, 100 + number);
+
         (
             Self {
                 world,
@@ -66,14 +67,17 @@ impl SimWatcher {
     /// Watches until the end of the run.
     pub async fn run(mut self) {
         let mut after = 0;
+
         loop {
             let wish = self.world.any_computer(&mut self.draw);
             let (computer, api) = self.world.cluster.api(wish).await;
+
             match api.watch(&self.scope, after) {
                 Ok(watch) => {
                     let number = self.world.next_watch();
                     let watcher = self.number;
                     let scope = self.scope;
+
                     self.record(TraceEvent::WatchOpened {
                         watch: number,
                         watcher,
@@ -81,6 +85,7 @@ impl SimWatcher {
                         scope,
                         after,
                     });
+
                     self.progress = after;
                     after = self.follow(watch, number, after).await;
                 }
@@ -91,12 +96,15 @@ impl SimWatcher {
                         after,
                         oldest,
                     });
+
                     after = self.list_again(after).await;
                 }
             }
+
             if api.power().is_cancelled() {
                 continue;
             }
+
             sleep(Duration::from_millis(self.draw.within(1..=50))).await;
         }
     }
@@ -104,10 +112,12 @@ impl SimWatcher {
     /// Reads to the end of the watch and returns where to resume.
     async fn follow(&mut self, mut watch: SimWatch, number: u32, after: u64) -> u64 {
         let mut delivered = after;
+
         let why = loop {
             match tokio::time::timeout(PROGRESS_INTERVAL, watch.next()).await {
                 Ok(Ok(changes)) => {
                     delivered = changes.last().map_or(delivered, |last| last.revision);
+
                     self.record(TraceEvent::Delivered {
                         watch: number,
                         changes,
@@ -116,15 +126,20 @@ impl SimWatcher {
                 Ok(Err(why)) => break why,
                 Err(_) => {}
             }
+
             self.record_progress(&watch, number);
+
             if self.style == WatchStyle::Fickle {
                 sleep(Duration::from_millis(self.draw.within(0..=150))).await;
+
                 if self.draw.percent(4) {
                     break "left";
                 }
             }
         };
+
         self.record(TraceEvent::WatchEnded { watch: number, why });
+
         if self.draw.percent(50) {
             delivered
         } else {
@@ -135,11 +150,13 @@ impl SimWatcher {
     fn record_progress(&mut self, watch: &SimWatch, number: u32) {
         let revision = watch.progress();
         self.reached.send_replace(revision);
+
         if revision != self.progress {
             self.record(TraceEvent::Progress {
                 watch: number,
                 revision,
             });
+
             self.progress = revision;
         }
     }
@@ -148,6 +165,7 @@ impl SimWatcher {
     async fn list_again(&mut self, after: u64) -> u64 {
         let call = self.world.next_call();
         let action = SimRequest::List(crate::types::RESOURCES[1]);
+
         match self.lister.call(call, &action, Duration::from_secs(8)).await {
             SimResponse::Listed { at, .. } => at,
             _ => after,

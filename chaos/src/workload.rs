@@ -27,6 +27,7 @@ impl ClientKnowledge {
             }
             (SimRequest::Read(key), SimResponse::Found { at, version }) => {
                 self.newest = self.newest.max(*at);
+
                 match version {
                     Some(version) => self.versions.insert(*key, *version),
                     None => self.versions.remove(key),
@@ -68,6 +69,7 @@ pub fn action(
         95 | 96 => SimRequest::Snapshot,
         _ => SimRequest::Compact(knowledge.newest.saturating_sub(draw.within(0..=60))),
     };
+
     (call, action)
 }
 
@@ -75,6 +77,7 @@ pub fn action(
 pub fn plain_write(draw: &mut RandomStream, call: u32) -> SimTransaction {
     let key = object_key(draw);
     let id = WriteId { call, step: 0 };
+
     SimTransaction {
         guards: Vec::new(),
         steps: vec![put(draw, key, id)],
@@ -89,6 +92,7 @@ fn write(
     term: Option<u64>,
 ) -> SimTransaction {
     let id = WriteId { call, step: 0 };
+
     let mut write = match draw.within(0..=99) {
         0..=14 => create(draw, id),
         15..=44 => update(draw, knowledge, id),
@@ -99,24 +103,29 @@ fn write(
         88..=93 => unless_changed(draw, knowledge, id),
         _ => if_empty(draw, id),
     };
+
     if draw.percent(12) {
         let term = term.unwrap_or(1);
+
         write.fence = Some(if draw.percent(25) {
             term.saturating_sub(1)
         } else {
             term
         });
     }
+
     write
 }
 
 /// Creates an object as an API server does: the name must be free and the namespace must accept new objects.
 fn create(draw: &mut RandomStream, id: WriteId) -> SimTransaction {
     let key = object_key(draw);
+
     let guards = vec![
         SimPrecondition::Absent(key),
         SimPrecondition::Tag(SimKey::of_namespace(key.namespace), PHASES[0]),
     ];
+
     SimTransaction {
         guards,
         steps: vec![put(draw, key, id)],
@@ -127,20 +136,25 @@ fn create(draw: &mut RandomStream, id: WriteId) -> SimTransaction {
 /// Updates an object as an API server does: the version that was read must still be current.
 fn update(draw: &mut RandomStream, knowledge: &ClientKnowledge, id: WriteId) -> SimTransaction {
     let key = object_key(draw);
+
     let Some(known) = knowledge.versions.get(&key) else {
         return create(draw, id);
     };
+
     let guards = match draw.within(0..=3) {
         0 => vec![SimPrecondition::Exists(key)],
         1 => vec![SimPrecondition::Uid(key, known.content.uid)],
         _ => vec![SimPrecondition::At(key, known.revision)],
     };
+
     let tag = if draw.percent(30) {
         draw.pick(&TAGS)
     } else {
         known.content.tag
     };
+
     let content = SimContent { tag, ..known.content };
+
     SimTransaction {
         guards,
         steps: vec![WriteStep::Put(key, content)],
@@ -151,10 +165,12 @@ fn update(draw: &mut RandomStream, knowledge: &ClientKnowledge, id: WriteId) -> 
 fn delete(draw: &mut RandomStream, knowledge: &ClientKnowledge) -> SimTransaction {
     let key = object_key(draw);
     let known = knowledge.versions.get(&key).filter(|_| draw.percent(70));
+
     let guards = known
         .map(|known| SimPrecondition::At(key, known.revision))
         .into_iter()
         .collect();
+
     SimTransaction {
         guards,
         steps: vec![WriteStep::Delete(key)],
@@ -169,8 +185,10 @@ fn several(draw: &mut RandomStream, knowledge: &ClientKnowledge, call: u32) -> S
         steps: Vec::new(),
         fence: None,
     };
+
     for step in 0..u8::try_from(draw.within(2..=3)).expect("small") {
         let key = object_key(draw);
+
         match knowledge.versions.get(&key) {
             Some(known) if draw.percent(40) => {
                 write.guards.push(SimPrecondition::At(key, known.revision));
@@ -183,6 +201,7 @@ fn several(draw: &mut RandomStream, knowledge: &ClientKnowledge, call: u32) -> S
             _ => write.steps.push(put(draw, key, WriteId { call, step })),
         }
     }
+
     write
 }
 
@@ -190,11 +209,13 @@ fn several(draw: &mut RandomStream, knowledge: &ClientKnowledge, call: u32) -> S
 fn phase(draw: &mut RandomStream, id: WriteId) -> SimTransaction {
     let key = SimKey::of_namespace(draw.pick(&NAMESPACES));
     let tag = if draw.percent(75) { PHASES[0] } else { PHASES[1] };
+
     let content = SimContent {
         tag,
         uid: id,
         owner: draw.pick(&OWNERS),
     };
+
     SimTransaction {
         guards: Vec::new(),
         steps: vec![WriteStep::Put(key, content)],
@@ -207,6 +228,7 @@ fn unless_changed(draw: &mut RandomStream, knowledge: &ClientKnowledge, id: Writ
     let since = knowledge.newest.saturating_sub(draw.within(0..=6));
     let guards = vec![SimPrecondition::Unchanged(scope(draw), since)];
     let key = object_key(draw);
+
     SimTransaction {
         guards,
         steps: vec![put(draw, key, id)],
@@ -216,15 +238,18 @@ fn unless_changed(draw: &mut RandomStream, knowledge: &ClientKnowledge, id: Writ
 
 fn if_empty(draw: &mut RandomStream, id: WriteId) -> SimTransaction {
     let namespace = draw.pick(&NAMESPACES);
+
     let guard = if draw.percent(50) {
         SimPrecondition::NamespaceEmpty(namespace)
     } else {
         SimPrecondition::RangeEmpty(draw.pick(&RESOURCES[1..]), namespace)
     };
+
     let key = SimKey {
         namespace,
         ..object_key(draw)
     };
+
     SimTransaction {
         guards: vec![guard],
         steps: vec![put(draw, key, id)],
@@ -256,6 +281,7 @@ fn put(draw: &mut RandomStream, key: SimKey, id: WriteId) -> WriteStep {
 
 fn object_key(draw: &mut RandomStream) -> SimKey {
     let resource = draw.pick(&RESOURCES[1..]);
+
     SimKey {
         resource,
         namespace: draw.pick(&NAMESPACES),

@@ -11,17 +11,20 @@ use suite::check::{PROMISES, broken};
 fn the_same_seed_gives_the_same_bytes() {
     for seed in 1..=2 {
         let [first, second] = [(); 2].map(|()| control_plane::run(seed, None));
+
         assert!(
             first.passed(),
             "seed {seed}: {:?} {:?}",
             first.failures,
             first.verdicts
         );
+
         first
             .history
             .iter()
             .zip(&second.history)
             .for_each(|(one, other)| assert_eq!(one, other, "seed {seed}"));
+
         assert_eq!(first.history.len(), second.history.len());
     }
 }
@@ -30,6 +33,7 @@ fn the_same_seed_gives_the_same_bytes() {
 #[test]
 fn further_seeds_pass() {
     let mut chaos = std::process::Command::new(env!("CARGO_BIN_EXE_chaos"));
+
     assert!(
         chaos
             .args(["plane", "--seeds", "3..10"])
@@ -48,11 +52,14 @@ fn every_bug_fails_exactly_its_check() {
         // A run with one server costs a fifth, and only a former leader needs more.
         let members = if *bug == ClusterBug::FenceIgnored { 3 } else { 1 };
         let seeds = (1..).filter(|seed| SimPlan::of(&RandomStream::new(*seed)).members == members);
+
         let failing = seeds
             .take(60)
             .map(|seed| control_plane::run(seed, Some(*bug)))
             .find(|run| !run.passed());
+
         let run = failing.unwrap_or_else(|| panic!("no seed finds {bug:?}"));
+
         assert_eq!(
             broken(&run.verdicts),
             [bug.breaks().1],
@@ -60,6 +67,7 @@ fn every_bug_fails_exactly_its_check() {
             run.seed,
             run.failures
         );
+
         eprintln!("{bug:?} is found by seed {}", run.seed);
     }
 }
@@ -70,5 +78,6 @@ fn every_promise_has_a_bug() {
         .iter()
         .map(|bug| bug.breaks().1)
         .collect();
+
     assert_eq!(with_bugs, PROMISES.map(|(promise, _)| promise));
 }

@@ -12,6 +12,7 @@ fn every_bug_of_a_real_cluster_fails_exactly_its_check() {
         skipped::report!("bugs on a real cluster ({reason})");
         return;
     }
+
     for bug in ClusterBug::value_variants()
         .iter()
         .filter(|bug| bug.breaks().0.needs_hosts())
@@ -19,6 +20,7 @@ fn every_bug_of_a_real_cluster_fails_exactly_its_check() {
         let (workload, promise) = bug.breaks();
         let workloads = vec![workload];
         let bug = Some(*bug);
+
         let mut plan = ChaosPlan {
             seed: 1,
             servers: 3,
@@ -29,12 +31,14 @@ fn every_bug_of_a_real_cluster_fails_exactly_its_check() {
             bug,
             steps: Vec::new(),
         };
+
         if plan.judges_outages() {
             plan.steps = in_turn(&[ClusterFault::HostPowerCut], 1);
         } else if plan.is_in_turn() {
             // A server can only leave out a fact that another one has.
             plan.steps = in_turn(&[ClusterFault::FullDisk], 1);
         }
+
         let out = tempfile::tempdir().expect("a temporary directory");
         let (verdicts, summary) = suite::run::run(&plan, None, out.path()).expect("the run has a result");
         assert_eq!(broken(&verdicts), [promise], "{summary}");

@@ -51,8 +51,10 @@ fn plan(roles: &[Arc<ClusterRole>]) -> Vec<(String, Vec<Value>)> {
     let aggregating = roles
         .iter()
         .filter_map(|role| Some((role, role.aggregation_rule.as_ref()?)));
+
     let wanted = aggregating.map(|(role, rule)| (role, aggregated(role, rule, roles)));
     let changed = wanted.filter(|(role, rules)| role.rules() != rules.as_slice());
+
     changed
         .map(|(role, rules)| (role.metadata.name.clone(), rules))
         .collect()
@@ -60,10 +62,12 @@ fn plan(roles: &[Arc<ClusterRole>]) -> Vec<(String, Vec<Value>)> {
 
 fn aggregated(role: &ClusterRole, rule: &AggregationRule, roles: &[Arc<ClusterRole>]) -> Vec<Value> {
     let mut rules: Vec<Value> = Vec::new();
+
     for selector in &rule.cluster_role_selectors {
         let others = roles
             .iter()
             .filter(|other| other.metadata.name != role.metadata.name);
+
         for other in others.filter(|other| selector.matches(&other.metadata.labels)) {
             for rule in other.rules() {
                 if !rules.contains(rule) {
@@ -72,6 +76,7 @@ fn aggregated(role: &ClusterRole, rule: &AggregationRule, roles: &[Arc<ClusterRo
             }
         }
     }
+
     rules
 }
 
@@ -83,9 +88,11 @@ fn applied(name: &str, rules: Vec<Value>) -> Value {
         "kind": "ClusterRole",
         "metadata": { "name": name },
     });
+
     if !rules.is_empty() {
         role["rules"] = rules.into();
     }
+
     role
 }
 
@@ -101,10 +108,12 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>) {
     let changed = queue.clone();
     roles.on_change(move |_| changed.add(ObjectKey::default()));
     starter.follow(&roles, WatchSource::all(&resources::CLUSTER_ROLES));
+
     let controller = Arc::new(RoleAggregationController {
         client: starter.client(NAME),
         roles: roles.clone(),
     });
+
     starter.work(controller, queue, 1, vec![roles.synced()]);
 }
 
@@ -115,8 +124,10 @@ impl Reconcile for RoleAggregationController {
 
     async fn reconcile(&self, _: &ObjectKey) -> Result<Action, kube::Error> {
         let mut outcome = Ok(Action::AwaitChange);
+
         for (name, rules) in plan(&self.roles.all()) {
             let role = applied(&name, rules);
+
             // A failure for one role does not prevent the update of the others.
             if let Err(error) = self
                 .client
@@ -126,6 +137,7 @@ impl Reconcile for RoleAggregationController {
                 outcome = Err(error);
             }
         }
+
         outcome
     }
 }
@@ -137,12 +149,15 @@ mod tests {
     fn role(name: &str, labels: &Value, rules: &[&str], selectors: Option<Value>) -> Arc<ClusterRole> {
         let rules: Vec<Value> = rules.iter().map(|verb| json!({ "verbs": [verb] })).collect();
         let mut tree = json!({ "metadata": { "name": name, "labels": labels }, "rules": rules });
+
         if rules.is_empty() {
             tree["rules"] = Value::Null;
         }
+
         if let Some(selectors) = selectors {
             tree["aggregationRule"] = json!({ "clusterRoleSelectors": selectors });
         }
+
         Arc::new(json_tree::from_value(tree).expect("a role"))
     }
 
@@ -153,8 +168,10 @@ mod tests {
                 .iter()
                 .filter_map(|rule| rule["verbs"][0].as_str())
                 .collect();
+
             format!("{name}: {}", verbs.join(" ")).trim_end().to_owned()
         };
+
         assert_eq!(
             plan(roles).into_iter().map(line).collect::<Vec<_>>().join("\n"),
             expected
@@ -166,24 +183,30 @@ mod tests {
         let x = json!({ "x": "1" });
         let y = json!({ "y": "1" });
         let selectors = || Some(json!([{ "matchLabels": y }, { "matchLabels": x }]));
+
         let parts = [
             role("a", &x, &["get", "list"], None),
             role("b", &y, &["watch", "get"], None),
             role("c", &y, &["list"], None),
         ];
+
         let with = |all: Arc<ClusterRole>| [&parts[..], &[all]].concat();
+
         check(
             &with(role("z", &json!({}), &[], selectors())),
             "z: watch get list",
         );
+
         check(
             &with(role("z", &json!({}), &["watch", "get", "list"], selectors())),
             "",
         );
+
         check(
             &with(role("z", &json!({}), &["get", "list", "watch"], selectors())),
             "z: watch get list",
         );
+
         // A role does not aggregate its own rules.
         check(
             &with(role("z", &x, &["delete"], selectors())),
@@ -200,6 +223,7 @@ mod tests {
             ],
             "z:",
         );
+
         check(
             &[role(
                 "z",
@@ -209,6 +233,7 @@ mod tests {
             )],
             "",
         );
+
         assert!(applied("z", Vec::new()).get("rules").is_none());
     }
 }

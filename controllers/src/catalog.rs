@@ -37,8 +37,10 @@ impl ResourceCatalog {
         let legacy: ApiResourceList = client.get_path("/api/v1").await?;
         catalog.add("", "v1", 0, legacy);
         let groups: ApiGroupList = client.get_path("/apis").await?;
+
         for group in groups.groups {
             let start = catalog.served.len();
+
             for version in &group.versions {
                 match client.get_path(&format!("/apis/{}", version.group_version)).await {
                     Ok(list) => catalog.add(&group.name, &version.version, start, list),
@@ -48,6 +50,7 @@ impl ResourceCatalog {
                 }
             }
         }
+
         Ok(catalog)
     }
 
@@ -57,6 +60,7 @@ impl ResourceCatalog {
             .served
             .iter()
             .find(|served| served.resource.kind == kind && served.resource.api_version() == api_version)?;
+
         Some(&served.resource)
     }
 
@@ -66,9 +70,11 @@ impl ResourceCatalog {
             if entry.name.contains('/') {
                 continue;
             }
+
             let preferred = !self.served[start..]
                 .iter()
                 .any(|other| other.resource.plural == entry.name);
+
             let resource = ResourceType {
                 group: Cow::Owned(group.to_owned()),
                 version: Cow::Owned(version.to_owned()),
@@ -76,6 +82,7 @@ impl ResourceCatalog {
                 kind: Cow::Owned(entry.kind),
                 namespaced: entry.namespaced,
             };
+
             self.served.push(ServedResource {
                 resource,
                 verbs: entry.verbs,
@@ -135,13 +142,16 @@ mod tests {
                 })
                 .collect(),
         };
+
         let mut catalog = ResourceCatalog::default();
         catalog.add("example.com", "v1", 0, list(&["pears", "pears/status"]));
         catalog.add("example.com", "v1beta1", 0, list(&["gates", "pears"]));
         let preferred = catalog.served.iter().filter(|served| served.preferred);
+
         let preferred: Vec<_> = preferred
             .map(|served| (&*served.resource.version, &*served.resource.plural))
             .collect();
+
         assert_eq!(preferred, [("v1", "pears"), ("v1beta1", "gates")]);
     }
 }

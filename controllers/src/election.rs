@@ -32,6 +32,7 @@ impl LeaderElector {
     /// `unique` tells the candidates of one host apart.
     pub fn new(client: kube::Client, name: &'static str, unique: &str) -> Self {
         let identity = format!("{}_{unique}", lease::holder());
+
         Self {
             client: Client::new(client),
             name,
@@ -45,6 +46,7 @@ impl LeaderElector {
     pub async fn win(&mut self) {
         let name = self.name;
         let mut logged = String::new();
+
         loop {
             let why = match timeout(RENEW_MAX, self.attempt()).await {
                 Ok(Ok(None)) => return tracing::info!(lease = name, identity = self.identity, "elected"),
@@ -52,10 +54,12 @@ impl LeaderElector {
                 Ok(Err(error)) => failure::message(&error),
                 Err(_) => "the API server does not answer".to_owned(),
             };
+
             if why != logged {
                 tracing::info!(lease = name, why, "waiting for the lease");
                 logged = why;
             }
+
             sleep(RETRY).await;
         }
     }
@@ -63,12 +67,15 @@ impl LeaderElector {
     /// Renews the Lease. Returns the reason when this process has to stop its work.
     pub async fn hold(&mut self) -> String {
         let mut last = "the API server does not answer".to_owned();
+
         loop {
             let deadline = self.renewed + RENEW_MAX;
+
             let attempt = async {
                 sleep(RETRY).await;
                 self.attempt().await
             };
+
             match timeout_at(deadline, attempt).await {
                 Ok(Ok(None)) => {}
                 Ok(Ok(Some(holder))) => return format!("{holder} has taken it"),
@@ -82,14 +89,18 @@ impl LeaderElector {
     pub async fn resign(self) {
         let released = async {
             let mut found: Value = self.client.get(&LEASES, NAMESPACE, self.name).await?;
+
             if found["spec"]["holderIdentity"] == self.identity {
                 found["spec"]["holderIdentity"] = json!("");
+
                 self.client
                     .update(&LEASES, (NAMESPACE, self.name, ""), &found)
                     .await?;
             }
+
             Ok::<(), kube::Error>(())
         };
+
         // Otherwise the Lease expires.
         let _ = timeout(RETRY, released).await;
     }
@@ -98,18 +109,22 @@ impl LeaderElector {
     async fn attempt(&mut self) -> Result<Option<String>, kube::Error> {
         let began = Instant::now();
         let held = |found| lease::renewed(found, &self.identity, controller_runtime::clock::now());
+
         match self.client.get::<Value>(&LEASES, NAMESPACE, self.name).await {
             Ok(found) => {
                 if self.seen.as_ref().is_none_or(|(spec, _)| *spec != found["spec"]) {
                     self.seen = Some((found["spec"].clone(), Instant::now()));
                 }
+
                 let unchanged = self
                     .seen
                     .as_ref()
                     .map_or(Duration::ZERO, |(_, since)| since.elapsed());
+
                 if let Some(holder) = other_holder(&found["spec"], &self.identity, unchanged) {
                     return Ok(Some(holder.to_owned()));
                 }
+
                 self.client
                     .update(&LEASES, (NAMESPACE, self.name, ""), &held(found))
                     .await?;
@@ -121,6 +136,7 @@ impl LeaderElector {
             }
             Err(error) => return Err(error),
         }
+
         self.renewed = began;
         Ok(None)
     }
@@ -131,9 +147,11 @@ fn other_holder<'a>(spec: &'a Value, identity: &str, unchanged: Duration) -> Opt
     let seconds = spec["leaseDurationSeconds"]
         .as_u64()
         .unwrap_or(DURATION_SECONDS.unsigned_abs());
+
     let holder = spec["holderIdentity"]
         .as_str()
         .filter(|holder| !holder.is_empty() && *holder != identity);
+
     holder.filter(|_| unchanged < Duration::from_secs(seconds))
 }
 

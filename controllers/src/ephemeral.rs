@@ -25,35 +25,45 @@ struct EphemeralVolumeController {
 pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>, claims: &Cache<CachedClaim>) {
     let queue = WorkQueue::new();
     let created = queue.clone();
+
     pods.on_change(move |change| {
         // The volumes of a pod never change.
         let is_old = |pod: &Pod| change.old.is_some_and(|old| old.metadata.uid == pod.metadata.uid);
+
         let pod = change
             .new
             .filter(|pod| !pod.spec.volumes.is_empty() && !is_old(pod));
+
         if let Some(pod) = pod {
             created.add(pod.metadata.key());
         }
     });
+
     let deleted = queue.clone();
+
     claims.on_change(move |change| {
         // A pod whose volume has another owner's claim tries again by itself.
         let claim = &change.latest().metadata;
+
         let owner = claim
             .controller()
             .filter(|owner| change.new.is_none() && owner.kind == "Pod");
+
         if let Some(pod) = owner {
             deleted.add(ObjectKey::new(claim.namespace.as_str(), pod.name.as_str()));
         }
     });
+
     let client = starter.client("ephemeral-volume-controller");
     let recorder = starter.recorder(&client, "ephemeral_volume");
+
     let controller = EphemeralVolumeController {
         client,
         recorder,
         pods: pods.clone(),
         claims: claims.clone(),
     };
+
     starter.work(
         Arc::new(controller),
         queue,
@@ -72,6 +82,7 @@ pub(crate) fn check_owner(pod: &ObjectMetadata, claim: &ObjectMetadata) -> Resul
     if claim.controller().is_some_and(|owner| owner.uid == pod.uid) {
         return Ok(());
     }
+
     Err(format!(
         "PVC {} was not created for pod {} (pod is not owner)",
         claim.key(),
@@ -88,18 +99,23 @@ impl Reconcile for EphemeralVolumeController {
         let Some(pod) = self.pods.get(key).filter(|pod| !pod.metadata.deleting()) else {
             return Ok(Action::AwaitChange);
         };
+
         for volume in &pod.spec.volumes {
             let Some(volume) = volume.ephemeral.map(|_| &volume.name) else {
                 continue;
             };
+
             if let Err(why) = self.provide(&pod.metadata, volume).await {
                 let regarding = ObjectReference::new(&resources::PODS, &pod.metadata);
                 let text = format!("ephemeral volume {volume}: {why}");
+
                 self.recorder
                     .event(regarding, EventType::Warning, "FailedBinding", text);
+
                 return Ok(Action::Retry);
             }
         }
+
         Ok(Action::AwaitChange)
     }
 }
@@ -109,12 +125,15 @@ impl EphemeralVolumeController {
     async fn provide(&self, pod: &ObjectMetadata, volume: &str) -> Result<(), String> {
         let namespace = pod.namespace.as_str();
         let name = name(pod, volume);
+
         if let Some(claim) = self.claims.get(&ObjectKey::new(namespace, name.as_str())) {
             return check_owner(pod, &claim.metadata);
         }
+
         // The cache does not contain the templates of claims.
         let created = async {
             let tree: Value = self.client.get(&resources::PODS, namespace, &pod.name).await?;
+
             match claim(&tree, pod, volume) {
                 Some(claim) => self
                     .client
@@ -124,6 +143,7 @@ impl EphemeralVolumeController {
                 None => Ok(()),
             }
         };
+
         match created.await {
             // A pod and its claim that come back together reach their caches one after the other.
             Err(error) if failure::is_already_exists(&error) => {
@@ -131,6 +151,7 @@ impl EphemeralVolumeController {
                     .client
                     .get_metadata(&resources::CLAIMS, namespace, &name)
                     .await;
+
                 check_owner(pod, &claim.map_err(|error| failure::message(&error))?.metadata)
             }
             Err(error) if !failure::is_not_found(&error) && !failure::is_namespace_terminating(&error) => {
@@ -146,18 +167,22 @@ fn claim(tree: &Value, pod: &ObjectMetadata, volume: &str) -> Option<Value> {
     if tree["metadata"]["uid"] != pod.uid.as_str() {
         return None;
     }
+
     let mut volumes = tree["spec"]["volumes"].as_array()?.iter();
     let template = &volumes.find(|one| one["name"] == volume)?["ephemeral"]["volumeClaimTemplate"];
+
     let mut metadata = json!({
         "name": name(pod, volume),
         "namespace": pod.namespace,
         "ownerReferences": [OwnerReference::controlled_by("v1", "Pod", pod)],
     });
+
     for field in ["annotations", "labels"] {
         if !template["metadata"][field].is_null() {
             metadata[field] = template["metadata"][field].clone();
         }
     }
+
     Some(json!({
         "apiVersion": "v1",
         "kind": "PersistentVolumeClaim",
@@ -178,13 +203,16 @@ mod tests {
             uid: "u".to_owned(),
             ..ObjectMetadata::default()
         };
+
         let tree = json!({ "metadata": { "uid": "u" }, "spec": { "volumes": [
             { "name": "other", "emptyDir": {} },
             { "name": "data", "ephemeral": { "volumeClaimTemplate": {
                 "metadata": { "labels": { "size": "small" } }, "spec": { "accessModes": ["ReadWriteOnce"] },
             } } },
         ] } });
+
         let made = claim(&tree, &pod, "data").unwrap();
+
         assert_eq!(
             made,
             json!({
@@ -201,12 +229,15 @@ mod tests {
                 "spec": { "accessModes": ["ReadWriteOnce"] },
             })
         );
+
         let made: StorageBinding = json_tree::from_value(made).unwrap();
         assert_eq!(check_owner(&pod, &made.metadata), Ok(()));
+
         let newer = ObjectMetadata {
             uid: "v".to_owned(),
             ..pod
         };
+
         assert_eq!(claim(&tree, &newer, "data"), None);
         let text = "PVC a/web-data was not created for pod a/web (pod is not owner)";
         assert_eq!(check_owner(&newer, &made.metadata), Err(text.to_owned()));

@@ -24,13 +24,16 @@ impl GatedResources {
         let served = Arc::new(Notify::new());
         let name = format!("{}.{}", resource.version, resource.group);
         let seen = Arc::clone(&served);
+
         self.0.on_change(move |change| {
             if change.latest().metadata.name == name {
                 seen.notify_one();
             }
         });
+
         let cancel = starter.cancel.clone();
         let follow = cache.follow(starter.reader.clone(), WatchSource::all(resource), cancel.clone());
+
         starter.spawn(Box::pin(async move {
             if cancel.run_until_cancelled(served.notified()).await.is_some() {
                 follow.await;

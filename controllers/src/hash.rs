@@ -17,10 +17,13 @@ const SAFE: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 pub(crate) fn template_hash(template: &Value, collisions: Option<i32>) -> String {
     let mut hash = Fnv::default();
     hash.tree(template);
+
     if let Some(collisions) = collisions {
         hash.bytes(&collisions.to_le_bytes());
     }
+
     let digits = hash.0.to_string();
+
     digits
         .bytes()
         .map(|digit| char::from(SAFE[usize::from(digit) % SAFE.len()]))
@@ -48,19 +51,23 @@ impl Fnv {
                 // serde_json's map does not guarantee an order.
                 let sorted: BTreeMap<&String, &Value> = fields.iter().collect();
                 self.bytes(b"{");
+
                 for (name, value) in sorted {
                     self.bytes(name.as_bytes());
                     self.bytes(b":");
                     self.tree(value);
                 }
+
                 self.bytes(b"}");
             }
             Value::Array(items) => {
                 self.bytes(b"[");
+
                 items.iter().for_each(|item| {
                     self.tree(item);
                     self.bytes(b",");
                 });
+
                 self.bytes(b"]");
             }
             scalar => self.bytes(scalar.to_string().as_bytes()),
@@ -81,6 +88,7 @@ mod tests {
         assert_eq!(template_hash(&one, None), template_hash(&other, None));
         assert_ne!(template_hash(&one, None), template_hash(&one, Some(1)));
         assert_ne!(template_hash(&one, None), template_hash(&json!({ "a": 2 }), None));
+
         assert!(
             template_hash(&one, None)
                 .bytes()

@@ -49,9 +49,11 @@ impl ControllerRevision {
     /// The pod template of this revision.
     pub(crate) fn template(&self) -> Value {
         let mut template = self.data["spec"]["template"].clone();
+
         if let Some(fields) = template.as_object_mut() {
             fields.remove("$patch");
         }
+
         template
     }
 }
@@ -78,8 +80,10 @@ fn step(revisions: &[Arc<ControllerRevision>], data: &Value) -> RevisionAction {
     let next = revisions
         .last()
         .map_or(1, |newest| newest.revision.saturating_add(1));
+
     let is_equivalent = |revision: &Arc<ControllerRevision>| without_null_times(&revision.data) == *data;
     let exact = revisions.iter().rposition(|revision| revision.data == *data);
+
     match exact.or_else(|| revisions.iter().rposition(is_equivalent)) {
         Some(at) if at + 1 == revisions.len() => RevisionAction::Nothing,
         Some(at) => RevisionAction::Renumber(at, next),
@@ -97,13 +101,17 @@ fn step(revisions: &[Arc<ControllerRevision>], data: &Value) -> RevisionAction {
 /// not to its revisions, and a new default must not replace every pod.
 fn defaulted(data: &Value) -> Value {
     let mut set = json!({ "spec": { "template": without_null_times(&data["spec"]["template"]) } });
+
     if let Some(strategy) = kinds::strategy("apps", "v1", "statefulsets") {
         strategy.default(&mut set);
     }
+
     let mut template = set["spec"]["template"].take();
+
     if let Some(metadata) = template.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.retain(|_, value| !value.is_null());
     }
+
     template
 }
 
@@ -114,6 +122,7 @@ fn without_null_times(value: &Value) -> Value {
             let kept = members
                 .iter()
                 .filter(|(name, member)| *name != "creationTimestamp" || !member.is_null());
+
             Value::Object(
                 kept.map(|(name, member)| (name.clone(), without_null_times(member)))
                     .collect(),
@@ -168,6 +177,7 @@ impl WorkloadRevisions {
 pub(crate) fn queue_on_loss(revisions: &Cache<ControllerRevision>, kind: &'static str, queue: WorkQueue) {
     revisions.on_change(move |change| {
         let metadata = &change.latest().metadata;
+
         if let Some(owner) = metadata
             .controller()
             .filter(|owner| change.new.is_none() && owner.kind == kind)
@@ -205,16 +215,20 @@ impl ControllerHistory {
         collisions: i32,
     ) -> Result<WorkloadRevisions, kube::Error> {
         let mut all = self.claimed(metadata, selector).await?;
+
         all.sort_by_cached_key(|revision| {
             let metadata = &revision.metadata;
+
             (
                 revision.revision,
                 metadata.creation_timestamp,
                 metadata.name.clone(),
             )
         });
+
         let data = data_of(&workload["spec"]["template"]);
         let mut revisions = WorkloadRevisions { all, collisions };
+
         match step(&revisions.all, &data) {
             RevisionAction::Nothing => {}
             RevisionAction::Renumber(at, number) => {
@@ -222,12 +236,15 @@ impl ControllerHistory {
                 let path = (metadata.namespace.as_str(), old.metadata.name.as_str(), "");
                 let patch = json!({ "metadata": { "uid": old.metadata.uid }, "revision": number });
                 let kind = &resources::CONTROLLER_REVISIONS;
+
                 let written = self
                     .client
                     .patch(kind, path, PatchKind::Merge, &patch)
                     .await?
                     .metadata;
+
                 self.wrote(metadata, &written);
+
                 revisions.all.push(Arc::new(ControllerRevision {
                     metadata: written,
                     revision: number,
@@ -238,9 +255,11 @@ impl ControllerHistory {
                 let created = self
                     .create(workload, metadata, &mut revisions.collisions, (number, data))
                     .await?;
+
                 revisions.all.push(Arc::new(created));
             }
         }
+
         Ok(revisions)
     }
 
@@ -253,12 +272,14 @@ impl ControllerHistory {
         limit: usize,
     ) -> Result<(), kube::Error> {
         let mut failed = None;
+
         for ControllerRevision { metadata, .. } in expired(&revisions.all, in_use, limit)
             .into_iter()
             .map(Arc::as_ref)
         {
             let options = DeleteOptions::of(&metadata.uid);
             let kind = &resources::CONTROLLER_REVISIONS;
+
             match self
                 .client
                 .delete(kind, &metadata.namespace, &metadata.name, &options)
@@ -267,11 +288,13 @@ impl ControllerHistory {
                 Err(error) if !failure::is_not_found(&error) => failed = Some(error),
                 _ => {
                     let now = controller_runtime::clock::now();
+
                     self.written
                         .deleted(&owner.key(), metadata.key(), metadata.uid.clone(), now);
                 }
             }
         }
+
         failed.map_or(Ok(()), Err)
     }
 
@@ -286,13 +309,17 @@ impl ControllerHistory {
             controller,
             owned: &resources::CONTROLLER_REVISIONS,
         };
+
         let mut candidates = self.revisions.group(&controlled_by(&controller.uid));
+
         candidates.extend(crate::ownership::orphans(
             &self.revisions,
             &controller.namespace,
             selector,
         ));
+
         let mut owned = Vec::new();
+
         for revision in candidates {
             let is_ours = match claim(controller, selector, &revision.metadata) {
                 OwnershipDecision::Foreign => false,
@@ -305,10 +332,12 @@ impl ControllerHistory {
                     claimer.may_adopt().await? && claimer.adopt(&revision.metadata).await?
                 }
             };
+
             if is_ours {
                 owned.push(revision);
             }
         }
+
         Ok(owned)
     }
 
@@ -320,6 +349,7 @@ impl ControllerHistory {
         (number, data): (i64, Value),
     ) -> Result<ControllerRevision, kube::Error> {
         let kind = &resources::CONTROLLER_REVISIONS;
+
         loop {
             let template = &workload["spec"]["template"];
             let hash = template_hash(template, (*collisions > 0).then_some(*collisions));
@@ -328,6 +358,7 @@ impl ControllerHistory {
             let mut labels = template["metadata"]["labels"].clone();
             labels[self.hash_label] = hash.into();
             let reference = OwnerReference::controlled_by(&self.owner.api_version(), &self.owner.kind, owner);
+
             let revision = json!({
                 "apiVersion": kind.api_version(),
                 "kind": kind.kind,
@@ -340,6 +371,7 @@ impl ControllerHistory {
                 "data": data,
                 "revision": number,
             });
+
             let error = match self
                 .client
                 .create(kind, (&owner.namespace, "", ""), &revision)
@@ -347,6 +379,7 @@ impl ControllerHistory {
             {
                 Ok(created) => {
                     self.wrote(owner, &created.metadata);
+
                     return Ok(ControllerRevision {
                         metadata: created.metadata,
                         revision: number,
@@ -356,7 +389,9 @@ impl ControllerHistory {
                 Err(error) if failure::is_already_exists(&error) => error,
                 Err(error) => return Err(error),
             };
+
             let taken: ControllerRevision = self.client.get(kind, &owner.namespace, &name).await?;
+
             match taken.metadata.controller() {
                 Some(other) if other.uid == owner.uid && taken.data == data => return Ok(taken),
                 // The cache does not show this orphan yet. A revision with another name would replace its pods.
@@ -388,12 +423,14 @@ mod tests {
     fn revisions(images: &str) -> Vec<Arc<ControllerRevision>> {
         let revision = |(at, image): (usize, &str)| {
             let number = i64::try_from(at).expect("small") + 1;
+
             Arc::new(ControllerRevision {
                 revision: number,
                 data: data_of(&json!(image_template(image))),
                 ..ControllerRevision::default()
             })
         };
+
         images.split_whitespace().enumerate().map(revision).collect()
     }
 
@@ -409,6 +446,7 @@ mod tests {
                 step_wanted
             );
         };
+
         check("", "a", RevisionAction::Create(1));
         check("a", "a", RevisionAction::Nothing);
         check("a b", "c", RevisionAction::Create(3));
@@ -425,14 +463,18 @@ mod tests {
     #[test]
     fn the_oldest_unused_revisions_expire() {
         let all = revisions("a b c d e");
+
         let check = |limit, wanted: &[i64]| {
             let in_use = |revision: &ControllerRevision| revision.revision == 1 || revision.revision == 5;
+
             let found: Vec<i64> = expired(&all, &in_use, limit)
                 .iter()
                 .map(|revision| revision.revision)
                 .collect();
+
             assert_eq!(found, wanted, "limit {limit}");
         };
+
         check(0, &[2, 3, 4]);
         check(1, &[2, 3]);
         check(3, &[]);
@@ -445,20 +487,25 @@ mod tests {
             let volume = json!({ "ephemeral": { "volumeClaimTemplate": { "metadata": metadata } } });
             json!({ "metadata": metadata, "spec": { "volumes": [volume] } })
         };
+
         let data = data_of(&template(json!({ "creationTimestamp": null })));
+
         let mut all = vec![Arc::new(ControllerRevision {
             revision: 1,
             data,
             ..ControllerRevision::default()
         })];
+
         assert_eq!(
             step(&all, &data_of(&template(json!({})))),
             RevisionAction::Nothing
         );
+
         all.push(Arc::new(ControllerRevision {
             revision: 2,
             ..ControllerRevision::default()
         }));
+
         assert_eq!(
             step(&all, &data_of(&template(json!({})))),
             RevisionAction::Renumber(0, 3)
@@ -469,11 +516,14 @@ mod tests {
     fn a_new_default_is_no_new_revision() {
         let mut template = image_template("a:1");
         template["spec"]["dnsPolicy"] = "ClusterFirst".into();
+
         assert_eq!(
             step(&revisions("b a:1"), &data_of(&template)),
             RevisionAction::Nothing
         );
+
         template["spec"]["dnsPolicy"] = "Default".into();
+
         assert_eq!(
             step(&revisions("b a:1"), &data_of(&template)),
             RevisionAction::Create(3)

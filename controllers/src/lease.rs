@@ -43,6 +43,7 @@ pub(crate) fn keep(
     cancel: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     let start = move |attempt| renew_all(client.clone(), name, term, uptime.clone(), attempt);
+
     controller_runtime::panics::restarting("lease", cancel, start)
         .map(drop)
         .boxed()
@@ -57,12 +58,15 @@ async fn renew_all(
 ) {
     let holder = holder();
     let mut last: Option<Value> = None;
+
     loop {
         let renewed = renew(&client, name, &holder, term, last.take()).await;
+
         // A policy that forbids this lease must not stop all timers.
         if renewed.as_ref().err().is_none_or(failure::is_refusal) {
             uptime.iter().for_each(ClusterUptime::confirm);
         }
+
         let pause = match renewed {
             Ok(lease) => {
                 last = Some(lease);
@@ -73,6 +77,7 @@ async fn renew_all(
                 RETRY
             }
         };
+
         tokio::select! {
             () = cancel.cancelled() => return,
             () = tokio::time::sleep(pause) => {}
@@ -91,21 +96,26 @@ async fn renew(
         Some(lease) => Ok(lease),
         None => client.get(&resources::LEASES, NAMESPACE, name).await,
     };
+
     let renewed = |mut lease: Value| {
         if let Some(term) = term {
             lease["metadata"]["annotations"][TERM] = term.to_string().into();
         }
+
         renewed(lease, holder, controller_runtime::clock::now())
     };
+
     match found {
         Ok(lease) => {
             let lease = renewed(lease);
+
             client
                 .update_whole(&resources::LEASES, (NAMESPACE, name, ""), &lease)
                 .await
         }
         Err(error) if failure::is_not_found(&error) => {
             let lease = renewed(new(name));
+
             client
                 .create_whole(&resources::LEASES, (NAMESPACE, "", ""), &lease)
                 .await
@@ -126,10 +136,12 @@ pub(crate) fn new(name: &str) -> Value {
 /// The lease after a renewal by `holder`. A change of the holder counts as a transition.
 pub(crate) fn renewed(mut lease: Value, holder: &str, now: Timestamp) -> Value {
     let now = time::format_micro(now);
+
     let before = lease["spec"]["holderIdentity"]
         .as_str()
         .unwrap_or_default()
         .to_owned();
+
     if before != holder {
         let transitions = lease["spec"]["leaseTransitions"].as_i64().unwrap_or(0);
         let is_first = lease["spec"]["acquireTime"].is_null();
@@ -137,6 +149,7 @@ pub(crate) fn renewed(mut lease: Value, holder: &str, now: Timestamp) -> Value {
         lease["spec"]["acquireTime"] = json!(now);
         lease["spec"]["leaseTransitions"] = json!(transitions + i64::from(!is_first));
     }
+
     lease["spec"]["leaseDurationSeconds"] = json!(DURATION_SECONDS);
     lease["spec"]["renewTime"] = json!(now);
     lease
@@ -150,6 +163,7 @@ mod tests {
     fn a_new_holder_increases_the_transitions() {
         let at = |seconds| Timestamp::from_second(seconds).expect("a time");
         let first = renewed(new("kube-scheduler"), "a", at(0));
+
         assert_eq!(
             first["spec"],
             json!({
@@ -160,6 +174,7 @@ mod tests {
                 "renewTime": "1970-01-01T00:00:00.000000Z",
             })
         );
+
         let same = renewed(first, "a", at(10));
         assert_eq!(same["spec"]["acquireTime"], "1970-01-01T00:00:00.000000Z");
         assert_eq!(same["spec"]["renewTime"], "1970-01-01T00:00:10.000000Z");

@@ -250,8 +250,10 @@ pub fn run(
     cancel: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     let ended = wait(start(&client_for, &options, cancel));
+
     Box::pin(async move {
         ended.await;
+
         // The caches of the next term have other keys.
         options.metrics.clear();
     })
@@ -283,30 +285,38 @@ fn start(
         settings: options.settings,
         uptime: uptime::ClusterUptime::new(),
     };
+
     starter.metrics.clear();
     let wanted = |controller| options.controllers.contains(&controller);
     let namespaces = Cache::<views::Namespace>::new();
     let emptied = namespace::start(&mut starter, &namespaces, wanted(ControllerName::Namespace));
     start_accounts(&mut starter, options, &namespaces, &wanted);
+
     if wanted(ControllerName::ClusterRoleAggregation) {
         aggregation::start(&mut starter);
     }
+
     let parts = bootstrap::BootstrapControllers {
         signer: wanted(ControllerName::BootstrapSigner),
         cleaner: wanted(ControllerName::TokenCleaner),
     };
+
     bootstrap::start(&mut starter, parts);
     let pods = Cache::<views::Pod>::new();
+
     let freed = if wanted(ControllerName::ResourceQuota) {
         quota::start(&mut starter, &pods)
     } else {
         quota::QuotaUsageListener::default()
     };
+
     if wanted(ControllerName::GarbageCollector) {
         garbage::start(&mut starter, emptied, freed);
     }
+
     let nodes = Cache::<views::Node>::new();
     let storage = protection::StorageCaches::default();
+
     workloads::start(
         &mut starter,
         &workloads::WorkloadCaches {
@@ -316,13 +326,17 @@ fn start(
         },
         &wanted,
     );
+
     if wanted(ControllerName::Endpoints) {
         endpoints::start(&mut starter, &pods, &nodes);
     }
+
     start_nodes(&mut starter, options, (&pods, &nodes), &wanted);
+
     if wanted(ControllerName::ServiceCidr) {
         service_cidr::start(&mut starter);
     }
+
     if let Some(authority) = options
         .certificates
         .clone()
@@ -330,21 +344,27 @@ fn start(
     {
         certificates::start(&mut starter, authority);
     }
+
     if wanted(ControllerName::StorageProtection) && options.gates.enables(GatedBehavior::ReportUnusedClaims) {
         protection::unused::start(&mut starter, &storage.claims, &pods);
     }
+
     start_storage(&mut starter, &storage, (&pods, &nodes), &wanted);
+
     if wanted(ControllerName::HorizontalPodAutoscaler) {
         autoscaler::start(&mut starter);
     }
+
     start_gated(&mut starter, options, &pods, &wanted);
     start_uptime(&mut starter, options);
     starter.follow(&nodes, WatchSource::all(&resources::NODES));
+
     starter.spawn(
         options
             .pods
             .follow(&pods, starter.reader.clone(), starter.cancel.clone()),
     );
+
     starter.follow(&namespaces, WatchSource::all(&resources::NAMESPACES));
     starter.tasks
 }
@@ -354,6 +374,7 @@ fn start_uptime(starter: &mut ControllerContext<'_>, options: &ControllerOptions
     let client = starter.reader.clone();
     let cancel = starter.cancel.clone();
     let uptime = starter.uptime.clone();
+
     if options.is_elected {
         starter.spawn(Box::pin(async move {
             cancel.run_until_cancelled(uptime.follow_process()).await;
@@ -378,6 +399,7 @@ fn start_accounts(
     if wanted(ControllerName::ServiceAccount) {
         serviceaccount::start(starter, namespaces);
     }
+
     if let Some(signer) = options
         .tokens
         .clone()
@@ -385,6 +407,7 @@ fn start_accounts(
     {
         tokens::start(starter, signer, options.root_ca_pem.clone());
     }
+
     if wanted(ControllerName::RootCa) {
         rootca::start(starter, namespaces, options.root_ca_pem.clone());
     }
@@ -397,21 +420,27 @@ fn start_gated(
     wanted: &dyn Fn(ControllerName) -> bool,
 ) {
     let gated = gated::GatedResources::default();
+
     if wanted(ControllerName::PodGroupProtection) {
         protection::start_groups(starter, &gated, pods);
     }
+
     if wanted(ControllerName::StorageVersionMigrator) {
         migration::start(starter, &gated);
     }
+
     if wanted(ControllerName::ResourceClaim) {
         claims::start(starter, &gated, pods);
     }
+
     if wanted(ControllerName::Certificates) {
         certificates::pods::start(starter, &gated);
     }
+
     if wanted(ControllerName::RootCa) {
         certificates::bundle::start(starter, &gated, options.root_ca_pem.clone());
     }
+
     gated.start(starter);
 }
 
@@ -422,11 +451,14 @@ fn start_nodes(
     wanted: &dyn Fn(ControllerName) -> bool,
 ) {
     let has_lifecycle = wanted(ControllerName::NodeLifecycle);
+
     let ipam = wanted(ControllerName::NodeIpam)
         .then(|| node::start_ipam(starter, (pods, nodes), &options.cluster_cidrs, has_lifecycle));
+
     if has_lifecycle {
         node::start_lifecycle(starter, (pods, nodes), options, ipam);
     }
+
     if wanted(ControllerName::PodGc) {
         node::start_pod_gc(starter, pods, nodes);
     }
@@ -441,21 +473,27 @@ fn start_storage(
     if wanted(ControllerName::StorageProtection) {
         protection::start(starter, storage, pods);
     }
+
     if wanted(ControllerName::VolumeBinder) {
         volumes::start(starter, storage, pods);
     }
+
     if wanted(ControllerName::EphemeralVolume) {
         ephemeral::start(starter, pods, &storage.claims);
     }
+
     if wanted(ControllerName::AttachDetach) {
         attachments::start(starter, storage, pods, nodes);
     }
+
     let needs_volumes = wanted(ControllerName::AttachDetach)
         || wanted(ControllerName::StorageProtection)
         || wanted(ControllerName::VolumeBinder);
+
     if needs_volumes || wanted(ControllerName::StatefulSet) || wanted(ControllerName::EphemeralVolume) {
         starter.follow(&storage.claims, WatchSource::all(&resources::CLAIMS));
     }
+
     if needs_volumes {
         starter.follow(&storage.volumes, WatchSource::all(&resources::VOLUMES));
     }
@@ -499,6 +537,7 @@ impl ControllerContext<'_> {
         ready: Vec<BoxFuture<'static, ()>>,
     ) {
         self.metrics.add(controller.name(), &queue);
+
         self.spawn(controller_runtime::controller::run(
             controller,
             queue,

@@ -20,6 +20,7 @@ const POD_SECONDS: [f64; 20] = [
     0.01, 0.02, 0.04, 0.08, 0.16, 0.32, 0.64, 1.28, 2.56, 5.12, 10.24, 20.48, 40.96, 81.92, 163.84, 327.68,
     655.36, 1310.72, 2621.44, 5242.88,
 ];
+
 /// Attempts that are counted separately. As upstream, the last label stands for this many or more.
 const ATTEMPTS_MAX: usize = 15;
 
@@ -93,6 +94,7 @@ impl SchedulerMetrics {
         let attempts = usize::try_from(attempts)
             .unwrap_or(ATTEMPTS_MAX)
             .clamp(1, ATTEMPTS_MAX);
+
         self.pods[attempts - 1].observe(took);
     }
 
@@ -102,6 +104,7 @@ impl SchedulerMetrics {
             backoff,
             unschedulable,
         } = waiting;
+
         for (gauge, value) in self.waiting.iter().zip([active, backoff, unschedulable]) {
             gauge.store(value, Ordering::Relaxed);
         }
@@ -171,67 +174,81 @@ impl ControllerMetrics {
     pub fn write_controllers(&self, out: &mut MetricsPage) {
         self.0.families.write(out);
         let visited = "kontiki_cache_visited_objects_total";
+
         out.family(
             visited,
             "counter",
             "Number of objects that searches in the caches of this process have looked at.",
         );
+
         out.sample(visited, "", controller_runtime::cache::visited());
         let queues = self.queues();
+
         let counts: Vec<(String, WorkQueueMetrics<'_>)> = queues
             .iter()
             .map(|(name, queue)| (format!("name=\"{name}\""), queue.counts()))
             .collect();
+
         let mut family =
             |name: &str, kind: &str, help: &str, value: &dyn Fn(&WorkQueueMetrics<'_>) -> f64| {
                 let name = format!("workqueue_{name}");
                 out.family(&name, kind, help);
+
                 counts
                     .iter()
                     .for_each(|(labels, counts)| out.sample(&name, labels, value(counts)));
             };
+
         family(
             "adds_total",
             "counter",
             "Number of keys added to the work queue.",
             &|queue| whole(queue.adds),
         );
+
         family(
             "retries_total",
             "counter",
             "Number of keys added for a later time.",
             &|queue| whole(queue.retries),
         );
+
         family("depth", "gauge", "Number of keys in the work queue.", &|queue| {
             whole(queue.depth)
         });
+
         family(
             "unfinished_work_seconds",
             "gauge",
             "Sum of the times of the work in progress.",
             &|queue| queue.working.0.as_secs_f64(),
         );
+
         family(
             "longest_running_processor_seconds",
             "gauge",
             "Longest time of the work in progress.",
             &|queue| queue.working.1.as_secs_f64(),
         );
+
         out.family(
             "workqueue_queue_duration_seconds",
             "histogram",
             "Time that keys waited for a worker.",
         );
+
         for (labels, counts) in &counts {
             counts
                 .waited
                 .write("workqueue_queue_duration_seconds", labels, out);
         }
+
         out.family(
             "workqueue_work_duration_seconds",
             "histogram",
             "Time that workers needed for a key.",
         );
+
         for (labels, counts) in &counts {
             counts
                 .worked
@@ -246,11 +263,13 @@ impl ControllerMetrics {
         out.family(name, "histogram", "Time to select a node for a pod.");
         scheduling.algorithm.write(name, "", out);
         let name = "scheduler_scheduling_attempt_duration_seconds";
+
         out.family(
             name,
             "histogram",
             "Time to select a node and to bind the pod to it.",
         );
+
         for (result, attempts) in RESULTS.iter().zip(&scheduling.attempts) {
             attempts.write(
                 name,
@@ -258,8 +277,10 @@ impl ControllerMetrics {
                 out,
             );
         }
+
         let name = "scheduler_schedule_attempts_total";
         out.family(name, "counter", "Number of attempts to schedule a pod.");
+
         for (result, attempts) in RESULTS.iter().zip(&scheduling.attempts) {
             out.sample(
                 name,
@@ -267,21 +288,26 @@ impl ControllerMetrics {
                 attempts.count(),
             );
         }
+
         let name = "scheduler_pod_scheduling_sli_duration_seconds";
+
         out.family(
             name,
             "histogram",
             "Time from the first attempt for a pod to its binding.",
         );
+
         for (at, pods) in scheduling.pods.iter().enumerate() {
             let plus = if at + 1 == ATTEMPTS_MAX { "+" } else { "" };
             pods.write(name, &format!("attempts=\"{}{plus}\"", at + 1), out);
         }
+
         out.family(
             "scheduler_pending_pods",
             "gauge",
             "Number of pods without a node.",
         );
+
         for (queue, gauge) in ["active", "backoff", "unschedulable"]
             .iter()
             .zip(&scheduling.waiting)
@@ -336,14 +362,17 @@ mod tests {
         scheduling.ended(AttemptResult::Unschedulable, Duration::from_millis(2));
         scheduling.bound(2, Duration::from_secs(1));
         scheduling.bound(40, Duration::from_secs(1));
+
         scheduling.set_waiting(PendingPodCounts {
             active: 1,
             backoff: 2,
             unschedulable: 3,
         });
+
         let mut out = MetricsPage::default();
         metrics.write_scheduler(&mut out);
         let text = out.into_string();
+
         for line in [
             "scheduler_schedule_attempts_total{profile=\"default-scheduler\",result=\"unschedulable\"} 1\n",
             "scheduler_pod_scheduling_sli_duration_seconds_count{attempts=\"2\"} 1\n",

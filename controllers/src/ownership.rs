@@ -45,6 +45,7 @@ pub(crate) fn claim(
     object: &ObjectMetadata,
 ) -> OwnershipDecision {
     let selected = selector.matches(&object.labels);
+
     match object.controller() {
         Some(owner) if owner.uid != controller.uid => OwnershipDecision::Foreign,
         Some(_) if selected => OwnershipDecision::Owned,
@@ -84,8 +85,10 @@ pub(crate) async fn claim_members(
         controller,
         owned: &resources::PODS,
     };
+
     let mut candidates = pods.group(&controlled_by(&controller.uid));
     candidates.extend(orphans(pods, &controller.namespace, selector));
+
     // An ended pod matters only where it occupies a name or a node, and to a Job, which counts it.
     let adopts_ended = ["StatefulSet", "DaemonSet", "Job"].contains(&&*owner.kind);
     let finalizer = (owner.kind == "Job").then_some(JOB_TRACKING);
@@ -93,6 +96,7 @@ pub(crate) async fn claim_members(
     let mut may_adopt = false;
     let mut unadopted = None;
     let mut unreleased = None;
+
     for pod in candidates {
         match claim(controller, selector, &pod.metadata) {
             OwnershipDecision::Foreign => {}
@@ -104,9 +108,11 @@ pub(crate) async fn claim_members(
             OwnershipDecision::Adopt if (pod.terminal() && !adopts_ended) || !is_member(&pod.metadata) => {}
             OwnershipDecision::Adopt => {
                 may_adopt = may_adopt || claimer.may_adopt().await?;
+
                 if !may_adopt {
                     return Ok(None);
                 }
+
                 match claimer.adopt_with(&pod.metadata, finalizer).await {
                     Ok(true) => {
                         let mut adopted = Pod::clone(&pod);
@@ -119,6 +125,7 @@ pub(crate) async fn claim_members(
             }
         }
     }
+
     unadopted.map_or(Ok(Some((owned, unreleased))), Err)
 }
 
@@ -148,14 +155,17 @@ pub(crate) fn orphans<T: ObjectView>(
     /// So few are found faster without the index of labels.
     const FEW: usize = 16;
     let group = orphans_of(namespace);
+
     let lists_values = !selector.match_labels.is_empty()
         || selector
             .match_expressions
             .iter()
             .any(|requirement| requirement.operator == "In");
+
     if !lists_values || cache.count_group(&group) <= FEW {
         return cache.group(&group);
     }
+
     let mut labelled = cache.matching(namespace, selector);
     labelled.retain(|object| object.metadata().controller().is_none());
     labelled
@@ -170,33 +180,42 @@ pub(crate) fn owners_of<T: ObjectView>(
     selector: impl Fn(&T) -> Option<&LabelSelector>,
 ) -> Vec<ObjectKey> {
     let mut keys = Vec::new();
+
     for pod in [change.old, change.new].into_iter().flatten() {
         if let Some(owner) = pod.metadata.controller().filter(|owner| owner.kind == kind) {
             let key = ObjectKey::new(pod.metadata.namespace.clone(), owner.name.clone());
+
             let known = owners
                 .get(&key)
                 .is_some_and(|known| known.metadata().uid == owner.uid);
+
             if known && !keys.contains(&key) {
                 keys.push(key);
             }
         }
     }
+
     let orphan = change
         .new
         .filter(|pod| pod.metadata.controller().is_none() && !pod.metadata.deleting());
+
     if let Some(orphan) = orphan {
         let near = owners.selecting(&orphan.metadata.namespace, orphan.labels());
+
         let selecting = near
             .iter()
             .filter(|owner| selector(owner).is_some_and(|selector| selector.matches(orphan.labels())));
+
         keys.extend(selecting.map(|owner| owner.metadata().key()));
     }
+
     keys
 }
 
 /// The pod that `spec.template` of its owner describes.
 pub(crate) fn pod_of(owner: &Value, resource: &ResourceType, metadata: &ObjectMetadata) -> Value {
     let template = &owner["spec"]["template"];
+
     let mut pod = json!({
         "apiVersion": "v1",
         "kind": "Pod",
@@ -205,12 +224,15 @@ pub(crate) fn pod_of(owner: &Value, resource: &ResourceType, metadata: &ObjectMe
             "ownerReferences": [OwnerReference::controlled_by(&resource.api_version(), &resource.kind, metadata)],
         },
     });
+
     pod["spec"] = template["spec"].clone();
+
     for field in ["labels", "annotations", "finalizers"] {
         if !template["metadata"][field].is_null() {
             pod["metadata"][field] = template["metadata"][field].clone();
         }
     }
+
     pod
 }
 
@@ -226,13 +248,16 @@ pub(crate) async fn write_status(
     let text = |name: &str| wanted["metadata"][name].as_str().unwrap_or_default();
     let path = (text("namespace"), text("name"), "status");
     let mut answer = client.update(resource, path, &wanted).await;
+
     if answer.as_ref().is_err_and(failure::is_conflict) {
         let mut live: Value = client.get(resource, path.0, path.1).await?;
+
         if live["metadata"]["uid"] == wanted["metadata"]["uid"] {
             live["status"] = wanted["status"].clone();
             answer = client.update(resource, path, &live).await;
         }
     }
+
     match answer {
         Ok(written) => Ok(Some(written.metadata.position())),
         Err(error) if failure::is_not_found(&error) => Ok(None),
@@ -248,14 +273,17 @@ pub(crate) async fn resource_of(
     kind: &str,
 ) -> Result<(ResourceType, bool), String> {
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+
     if let Some(found) = resource_in(client, (group, version), kind).await? {
         return Ok(found);
     }
+
     let served = if group.is_empty() {
         json!({ "versions": [{ "version": "v1" }] })
     } else {
         discover(client, &["apis", group]).await?
     };
+
     for other in list_at(&served, "versions")
         .iter()
         .map(|other| str_at(other, "version"))
@@ -266,6 +294,7 @@ pub(crate) async fn resource_of(
             return Ok(found);
         }
     }
+
     Err(format!("no matches for kind {kind:?} in group {group:?}"))
 }
 
@@ -279,15 +308,19 @@ async fn resource_in(
     } else {
         vec!["apis", group, version]
     };
+
     let served = discover(client, &path).await?;
     let served = list_at(&served, "resources");
+
     let mut plurals = served
         .iter()
         .filter(|one| str_at(one, "kind") == kind)
         .map(|one| str_at(one, "name"));
+
     let Some(plural) = plurals.find(|name| !name.contains('/')) else {
         return Ok(None);
     };
+
     let resource = ResourceType {
         group: group.to_owned().into(),
         version: version.to_owned().into(),
@@ -295,19 +328,23 @@ async fn resource_in(
         kind: kind.to_owned().into(),
         namespaced: true,
     };
+
     let has_scale = served
         .iter()
         .any(|one| str_at(one, "name").strip_suffix("/scale") == Some(plural));
+
     Ok(Some((resource, has_scale)))
 }
 
 /// Reads a document of discovery. It is null if the server has none.
 async fn discover(client: &Client, segments: &[&str]) -> Result<Value, String> {
     let mut path = String::new();
+
     for segment in segments {
         path.push('/');
         push_segment(&mut path, segment);
     }
+
     match client.get_path(&path).await {
         Err(error) if failure::is_not_found(&error) => Ok(Value::Null),
         answer => answer.map_err(|error| failure::message(&error)),
@@ -328,6 +365,7 @@ impl ObjectClaimer<'_> {
     /// Whether the controller still exists and is not being deleted, according to the server.
     pub(crate) async fn may_adopt(&self) -> Result<bool, kube::Error> {
         let ObjectKey { namespace, name } = self.controller.key();
+
         match self
             .client
             .get::<PartialObject>(self.owner, &namespace, &name)
@@ -351,11 +389,15 @@ impl ObjectClaimer<'_> {
     ) -> Result<bool, kube::Error> {
         let reference =
             OwnerReference::controlled_by(&self.owner.api_version(), &self.owner.kind, self.controller);
+
         let mut patch = json!({ "metadata": { "ownerReferences": [reference], "uid": object.uid } });
+
         if let Some(finalizer) = finalizer {
             patch["metadata"]["finalizers"] = json!([finalizer]);
         }
+
         let path = (object.namespace.as_str(), object.name.as_str(), "");
+
         match self
             .client
             .patch(self.owned, path, PatchKind::Strategic, &patch)
@@ -372,6 +414,7 @@ impl ObjectClaimer<'_> {
         let reference = json!({ "$patch": "delete", "uid": self.controller.uid });
         let patch = json!({ "metadata": { "ownerReferences": [reference], "uid": object.uid } });
         let path = (object.namespace.as_str(), object.name.as_str(), "");
+
         match self
             .client
             .patch(self.owned, path, PatchKind::Strategic, &patch)
@@ -392,6 +435,7 @@ mod tests {
     fn controllers_claim_selected_objects_without_a_controller() {
         let selector: LabelSelector =
             json_tree::from_value(json!({ "matchLabels": { "app": "web" } })).unwrap();
+
         // Arguments: whether the controller is being deleted; the object's labels, the uid of its controller,
         // and whether it is being deleted; the expected claim.
         let check = |controller_deleting: bool,
@@ -400,22 +444,28 @@ mod tests {
                      deleting: bool,
                      expect: OwnershipDecision| {
             let time = "2026-01-01T00:00:00Z";
+
             let controller: ObjectMetadata = json_tree::from_value(if controller_deleting {
                 json!({ "uid": "me", "deletionTimestamp": time })
             } else {
                 json!({ "uid": "me" })
             })
             .unwrap();
+
             let mut object = json!({ "labels": labels });
+
             if !owner.is_empty() {
                 object["ownerReferences"] = json!([{ "apiVersion": "v1", "kind": "K", "name": "n", "uid": owner, "controller": true }]);
             }
+
             if deleting {
                 object["deletionTimestamp"] = time.into();
             }
+
             let object: ObjectMetadata = json_tree::from_value(object).unwrap();
             assert_eq!(claim(&controller, &selector, &object), expect);
         };
+
         let web = json!({ "app": "web" });
         let other = json!({ "app": "db" });
         check(false, web.clone(), "me", false, OwnershipDecision::Owned);

@@ -30,12 +30,14 @@ pub(crate) async fn slow_start(
 ) -> Result<(), kube::Error> {
     let mut failures = Vec::new();
     let mut batch = 1;
+
     while !requests.is_empty() && failures.len() < failures_max {
         let later = requests.split_off(batch.min(requests.len()));
         failures.extend(join_all(requests).await.into_iter().filter_map(Result::err));
         requests = later;
         batch *= 2;
     }
+
     failures.into_iter().next().map_or(Ok(()), Err)
 }
 
@@ -44,15 +46,18 @@ pub(crate) fn burst<P: Borrow<Value>>(pods: impl Iterator<Item = P>) -> Vec<P> {
     let mut taken = Vec::new();
     let mut bytes = 0;
     let mut text = Vec::new();
+
     for pod in pods {
         text.clear();
         pod.borrow().write(&mut text);
         bytes += text.len();
         taken.push(pod);
+
         if bytes >= BURST_BYTES_MAX {
             break;
         }
     }
+
     taken
 }
 
@@ -111,6 +116,7 @@ impl PodControl {
         } else {
             EventTexts::Plain
         };
+
         PodControl {
             client,
             recorder,
@@ -146,10 +152,12 @@ impl PodControl {
     ) -> Result<usize, kube::Error> {
         let created = AtomicUsize::new(0);
         let count = |is_created: bool| _ = created.fetch_add(is_created.into(), Ordering::Relaxed);
+
         let requests = pods
             .iter()
             .map(|pod| self.try_create(owner, pod).map_ok(count).boxed())
             .collect();
+
         slow_start(requests, 1).await?;
         Ok(created.into_inner())
     }
@@ -189,9 +197,11 @@ impl PodControl {
             }
             Err(error) => {
                 let name = pod["metadata"]["name"].as_str().unwrap_or_default();
+
                 let text = self
                     .texts
                     .not_created(&owner.name, name, &failure::message(&error));
+
                 self.event(owner, EventType::Warning, "FailedCreate", text);
                 Err(error)
             }
@@ -218,6 +228,7 @@ impl PodControl {
                 &DeleteOptions::of(&uid),
             )
             .await;
+
         match answer {
             Ok(()) => {
                 let text = self.texts.deleted(&owner.name, &name);
@@ -230,13 +241,17 @@ impl PodControl {
                 let text = self
                     .texts
                     .not_deleted(&owner.name, &name, &failure::message(&error));
+
                 self.event(owner, EventType::Warning, "FailedDelete", text);
                 return Err(error);
             }
         }
+
         let pod = ObjectKey::new(owner.namespace.clone(), name);
+
         self.written
             .deleted(&owner.key(), pod, uid, controller_runtime::clock::now());
+
         Ok(())
     }
 
@@ -255,15 +270,18 @@ mod tests {
     fn a_step_builds_fewer_pods_the_larger_they_are() {
         let count = |bytes: usize| {
             let mut built = 0;
+
             let taken = burst(
                 (0..500)
                     .inspect(|_| built += 1)
                     .map(|_| Value::from("x".repeat(bytes))),
             )
             .len();
+
             assert_eq!(built, taken);
             taken
         };
+
         assert_eq!([8000, 1 << 20, 5 << 20].map(count), [500, 4, 1]);
     }
 
@@ -271,19 +289,24 @@ mod tests {
     async fn requests_stop_after_too_many_failures() {
         let sent = async |refused: usize, failures_max| {
             let count = &std::sync::atomic::AtomicUsize::new(0);
+
             let request = |at: usize| async move {
                 count.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+
                 if at < refused {
                     Err(kube::Error::LinesCodecMaxLineLengthExceeded)
                 } else {
                     Ok(())
                 }
             };
+
             let result = slow_start((0..100).map(|at| request(at).boxed()).collect(), failures_max).await;
             assert_eq!(result.is_err(), refused > 0);
             count.load(std::sync::atomic::Ordering::Relaxed)
         };
+
         assert_eq!([sent(0, 1).await, sent(100, 1).await], [100, 1]);
+
         assert_eq!(
             [sent(7, FAILURES_MAX).await, sent(100, FAILURES_MAX).await],
             [100, 15]

@@ -38,6 +38,7 @@ fn plan(namespace: &Namespace, published: Option<&WithTree<ConfigMap>>, pem: &st
     if !namespace.active() {
         return RootCaAction::Nothing;
     }
+
     let Some(published) = published else {
         return RootCaAction::Create(json!({
             "apiVersion": "v1",
@@ -46,15 +47,19 @@ fn plan(namespace: &Namespace, published: Option<&WithTree<ConfigMap>>, pem: &st
             "data": { DATA_KEY: pem },
         }));
     };
+
     let data = BTreeMap::from([(DATA_KEY.to_owned(), pem.to_owned())]);
+
     let described = published
         .metadata
         .annotations
         .get(ANNOTATION)
         .is_some_and(|text| !text.is_empty());
+
     if published.data == data && described {
         return RootCaAction::Nothing;
     }
+
     let mut tree = published.tree.clone();
     tree["data"] = json!(data);
     tree["metadata"]["annotations"][ANNOTATION] = DESCRIPTION.into();
@@ -65,25 +70,31 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, namespaces: &Cache<Name
     let queue = WorkQueue::new();
     let published = Cache::<WithTree<ConfigMap>>::new();
     let added = queue.clone();
+
     namespaces.on_change(move |change| {
         if let Some(namespace) = change.new {
             added.add(namespace.metadata().key());
         }
     });
+
     let touched = queue.clone();
+
     published.on_change(move |change| {
         touched.add(ObjectKey::new("", change.latest().metadata.namespace.clone()));
     });
+
     starter.follow(
         &published,
         WatchSource::all(&resources::CONFIG_MAPS).fields("metadata.name=kube-root-ca.crt"),
     );
+
     let controller = Arc::new(RootCaPublisher {
         client: starter.client("root-ca-cert-publisher"),
         namespaces: namespaces.clone(),
         published: published.clone(),
         pem,
     });
+
     starter.work(
         controller,
         queue,
@@ -101,13 +112,16 @@ impl Reconcile for RootCaPublisher {
         let Some(namespace) = self.namespaces.get(key) else {
             return Ok(Action::AwaitChange);
         };
+
         let published = self.published.get(&ObjectKey::new(key.name.clone(), NAME));
         let maps = &resources::CONFIG_MAPS;
+
         let answer = match plan(&namespace, published.as_deref(), &self.pem) {
             RootCaAction::Nothing => return Ok(Action::AwaitChange),
             RootCaAction::Create(tree) => self.client.create(maps, (&key.name, "", ""), &tree).await,
             RootCaAction::Update(tree) => self.client.update(maps, (&key.name, NAME, ""), &tree).await,
         };
+
         match answer {
             Err(error) if !failure::is_overtaken(&error) => Err(error),
             _ => Ok(Action::AwaitChange),
@@ -134,6 +148,7 @@ mod tests {
             plan(&namespace("Active"), None, "PEM"),
             RootCaAction::Create(_)
         ));
+
         assert_eq!(
             plan(&namespace("Terminating"), None, "PEM"),
             RootCaAction::Nothing
@@ -143,22 +158,28 @@ mod tests {
     #[test]
     fn changed_data_is_restored_but_another_description_stays() {
         let fine = published(json!({ "ca.crt": "PEM" }), json!({ ANNOTATION: "mine" }));
+
         assert_eq!(
             plan(&namespace("Active"), Some(&fine), "PEM"),
             RootCaAction::Nothing
         );
+
         let extra = published(
             json!({ "ca.crt": "PEM", "x": "y" }),
             json!({ ANNOTATION: "mine" }),
         );
+
         let RootCaAction::Update(tree) = plan(&namespace("Active"), Some(&extra), "PEM") else {
             panic!("no update")
         };
+
         assert_eq!(tree["data"], json!({ "ca.crt": "PEM" }));
         let bare = published(json!({ "ca.crt": "PEM" }), json!({}));
+
         let RootCaAction::Update(tree) = plan(&namespace("Active"), Some(&bare), "PEM") else {
             panic!("no update")
         };
+
         assert_eq!(tree["metadata"]["annotations"][ANNOTATION], DESCRIPTION);
     }
 }

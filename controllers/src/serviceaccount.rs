@@ -24,26 +24,32 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, namespaces: &Cache<Name
     let queue = WorkQueue::new();
     let accounts = Cache::<MetadataOnly>::new();
     let added = queue.clone();
+
     namespaces.on_change(move |change| {
         if let Some(namespace) = change.new {
             added.add(namespace.metadata().key());
         }
     });
+
     let deleted = queue.clone();
+
     accounts.on_change(move |change| {
         if change.new.is_none() {
             deleted.add(ObjectKey::new("", change.latest().metadata.namespace.clone()));
         }
     });
+
     starter.follow(
         &accounts,
         WatchSource::all(&resources::SERVICE_ACCOUNTS).fields("metadata.name=default"),
     );
+
     let controller = Arc::new(ServiceAccountController {
         client: starter.client("service-account-controller"),
         namespaces: namespaces.clone(),
         accounts: accounts.clone(),
     });
+
     starter.work(controller, queue, 1, vec![namespaces.synced(), accounts.synced()]);
 }
 
@@ -57,14 +63,18 @@ impl Reconcile for ServiceAccountController {
             .namespaces
             .get(key)
             .is_some_and(|namespace| namespace.active());
+
         let exists = self
             .accounts
             .get(&ObjectKey::new(key.name.clone(), NAME))
             .is_some();
+
         if !active || exists {
             return Ok(Action::AwaitChange);
         }
+
         let account = json!({ "apiVersion": "v1", "kind": "ServiceAccount", "metadata": { "name": NAME } });
+
         match self
             .client
             .create(&resources::SERVICE_ACCOUNTS, (&key.name, "", ""), &account)

@@ -26,6 +26,7 @@ struct UptimePeriod {
 impl ClusterUptime {
     pub(crate) fn new() -> ClusterUptime {
         let now = Instant::now();
+
         ClusterUptime(Arc::new(Mutex::new(UptimePeriod {
             began: now,
             confirmed: now,
@@ -35,6 +36,7 @@ impl ClusterUptime {
     /// Records that the server has answered a write.
     pub(crate) fn confirm(&self) {
         let began = self.began();
+
         *self.lock() = UptimePeriod {
             began,
             confirmed: Instant::now(),
@@ -53,6 +55,7 @@ impl ClusterUptime {
     pub(crate) fn began(&self) -> Instant {
         let period = self.lock();
         let now = Instant::now();
+
         if now - period.confirmed > GAP_MAX {
             now
         } else {

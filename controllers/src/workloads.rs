@@ -26,36 +26,46 @@ pub(crate) fn start(
     let pods = caches.pods;
     let sets = Cache::<WithText<ReplicaSet>>::new();
     let deployments = Cache::<WithText<Deployment>>::new();
+
     if wanted(ControllerName::ReplicaSet) {
         replicaset::start(starter, &replicaset::REPLICA_SETS, &sets, pods);
     }
+
     if wanted(ControllerName::Deployment) {
         deployment::start(starter, &deployments, &sets, pods);
         starter.follow(&deployments, WatchSource::all(&resources::DEPLOYMENTS));
     }
+
     if wanted(ControllerName::ReplicaSet) || wanted(ControllerName::Deployment) {
         starter.follow(&sets, WatchSource::all(&resources::REPLICA_SETS));
     }
+
     if wanted(ControllerName::ReplicationController) {
         let controllers = Cache::<WithText<ReplicaSet>>::new();
         replicaset::start(starter, &replicaset::REPLICATION_CONTROLLERS, &controllers, pods);
+
         starter.follow(
             &controllers,
             WatchSource::all(&resources::REPLICATION_CONTROLLERS),
         );
     }
+
     let jobs = Cache::<WithText<Job>>::new();
+
     if wanted(ControllerName::Job) {
         job::start(starter, &jobs, pods);
     }
+
     if wanted(ControllerName::CronJob) {
         let cronjobs = Cache::<WithText<CronJob>>::new();
         cronjob::start(starter, &cronjobs, &jobs);
         starter.follow(&cronjobs, WatchSource::all(&resources::CRON_JOBS));
     }
+
     if wanted(ControllerName::Job) || wanted(ControllerName::CronJob) {
         starter.follow(&jobs, WatchSource::all(&resources::JOBS));
     }
+
     if wanted(ControllerName::Disruption) {
         disruption::start(starter, pods);
     }
@@ -68,12 +78,15 @@ fn start_sets(
     wanted: &dyn Fn(ControllerName) -> bool,
 ) {
     let revisions = Cache::<ControllerRevision>::new();
+
     if wanted(ControllerName::StatefulSet) {
         statefulset::start(starter, caches.pods, caches.claims, &revisions);
     }
+
     if wanted(ControllerName::DaemonSet) {
         daemonset::start(starter, caches.pods, caches.nodes, &revisions);
     }
+
     if wanted(ControllerName::StatefulSet) || wanted(ControllerName::DaemonSet) {
         starter.follow(&revisions, WatchSource::all(&resources::CONTROLLER_REVISIONS));
     }

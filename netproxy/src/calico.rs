@@ -16,6 +16,7 @@ pub(crate) async fn report_egress_gap() {
 
     loop {
         let has_calico = has_pod_devices();
+
         if has_calico && !had_calico {
             tracing::warn!(
                 fix = "start this host with --proxy-mode nftables, then delete its pod of calico-node",
@@ -27,6 +28,7 @@ pub(crate) async fn report_egress_gap() {
             NetworkProblem::EgressPolicyGap,
             has_calico.then_some("it has Calico and IPVS mode"),
         );
+
         had_calico = has_calico;
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
@@ -36,6 +38,7 @@ fn has_pod_devices() -> bool {
     let Ok(devices) = nix::net::if_::if_nameindex() else {
         return false;
     };
+
     devices.iter().any(|device| is_of_pod(device.name().to_bytes()))
 }
 

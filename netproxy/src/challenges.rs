@@ -51,6 +51,7 @@ impl AcmeChallenges {
     pub fn answer(&self, host: &str, path: &str) -> Option<String> {
         let token = path.strip_prefix(PATH)?;
         let open = self.0.read().unwrap_or_else(PoisonError::into_inner);
+
         open.iter()
             .find(|open| open.token == token && open.host == host)
             .map(|open| open.answer.clone())
@@ -75,11 +76,13 @@ mod tests {
         let challenges = Arc::new(AcmeChallenges::default());
         let following = challenges.clone();
         secrets.on_change(move |change| following.on_change(change));
+
         let open = AcmeChallenge {
             host: "a.example".into(),
             token: "t".into(),
             answer: "t.key".into(),
         };
+
         secrets.insert(json_tree::from_value(secret(&[open])).expect("a Secret"));
         secrets.insert(UntypedObject::default());
         let answer = |host, token| challenges.answer(host, &format!("{PATH}{token}"));

@@ -48,6 +48,7 @@ impl AppliedFrontends {
     pub fn changes_of(&self, service: &ServiceId, frontends: Vec<Frontend>) -> Vec<FrontendChange> {
         let mut left: BTreeMap<_, _> = self.of(service).map(|old| (key(old), old)).collect();
         let mut changes = Vec::new();
+
         let mut add = |key, old: Option<&Frontend>, new| {
             changes.push(FrontendChange {
                 service: service.clone(),
@@ -56,12 +57,15 @@ impl AppliedFrontends {
                 new,
             });
         };
+
         for new in frontends {
             let old = left.remove(&key(&new));
+
             if old != Some(&new) {
                 add(key(&new), old, Some(new));
             }
         }
+
         left.into_iter().for_each(|(key, old)| add(key, Some(old), None));
         changes
     }
@@ -74,6 +78,7 @@ impl AppliedFrontends {
             old: None,
             new: Some(new.clone()),
         };
+
         self.frontends.iter().map(change).collect()
     }
 
@@ -90,6 +95,7 @@ impl AppliedFrontends {
                 Some(new) => self.frontends.insert((service, key), new),
                 None => self.frontends.remove(&(service, key)),
             };
+
             assert_eq!(
                 recorded, old,
                 "a change starts from the frontend that the kernel has"
@@ -101,6 +107,7 @@ impl AppliedFrontends {
         let from = self
             .frontends
             .range((service.clone(), (IpFamily::V4, Protocol::Tcp, 0))..);
+
         from.take_while(move |((owner, _), _)| owner == service)
             .map(|(_, frontend)| frontend)
     }
@@ -127,6 +134,7 @@ pub type UdpBackends = BTreeMap<UdpTarget, BTreeSet<SocketAddr>>;
 pub fn udp_backends<'a>(changes: impl IntoIterator<Item = &'a FrontendChange>) -> UdpBackends {
     let mut old = UdpBackends::new();
     let mut new = UdpBackends::new();
+
     for change in changes {
         add_targets(&mut old, change.old.as_ref());
         add_targets(&mut new, change.new.as_ref());
@@ -135,6 +143,7 @@ pub fn udp_backends<'a>(changes: impl IntoIterator<Item = &'a FrontendChange>) -
     for target in old.keys() {
         new.entry(*target).or_default();
     }
+
     new.retain(|target, backends| old.get(target).is_none_or(|former| !former.is_subset(backends)));
     new
 }
@@ -144,6 +153,7 @@ fn add_targets(targets: &mut UdpBackends, frontend: Option<&Frontend>) {
     let Some(frontend) = frontend.filter(|frontend| frontend.port.protocol == Protocol::Udp) else {
         return;
     };
+
     let Frontend {
         port,
         cluster,
@@ -162,9 +172,11 @@ fn add_targets(targets: &mut UdpBackends, frontend: Option<&Frontend>) {
         let FrontendBackends::To(backends) = backends else {
             continue;
         };
+
         let addresses = addresses
             .iter()
             .map(|address| UdpTarget::Address(SocketAddr::new(*address, port.port)));
+
         let node_port = node_port.map(|port| UdpTarget::NodePort(frontend.family, port));
 
         for target in addresses.chain(node_port) {

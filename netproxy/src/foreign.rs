@@ -81,6 +81,7 @@ impl ForeignPods {
         self.update(|by_pod| by_pod.start(uid, addresses, Instant::now()));
         let mut applied = self.0.applied.subscribe();
         let waiting = applied.wait_for(|applied| applied.is_superset(&foreign));
+
         if tokio::time::timeout(RULES_MAX, waiting).await.is_err() {
             tracing::warn!(addresses = ?foreign, "the rules of Services do not know a pod yet, starting it without them");
         }
@@ -94,18 +95,24 @@ impl ForeignPods {
     pub(crate) async fn follow(&self, client: Client, node: &str) {
         let mut caches = CacheGroup::new(client);
         let source = WatchSource::all(&PODS).fields(&format!("spec.nodeName={node}"));
+
         let pods = caches.follow(source, |change: &CacheChange<'_, Pod>| {
             let [old, new] =
                 [change.old, change.new].map(|pod| pod.map(|pod| (&pod.metadata.uid, &pod.addresses)));
+
             old != new
         });
+
         caches.listed().await;
+
         loop {
             let listed = pods
                 .all()
                 .into_iter()
                 .map(|pod| (pod.metadata.uid.clone(), pod.addresses.clone()));
+
             self.update(|by_pod| by_pod.list(listed.collect(), Instant::now()));
+
             // Started pods also expire without a change.
             let _ = tokio::time::timeout(UNLISTED_MAX, caches.changed()).await;
         }
@@ -115,6 +122,7 @@ impl ForeignPods {
         let mut by_pod = self.0.by_pod.lock().unwrap_or_else(PoisonError::into_inner);
         change(&mut by_pod);
         let new = self.foreign(by_pod.addresses());
+
         self.0
             .wanted
             .send_if_modified(|wanted| std::mem::replace(wanted, new) != *wanted);
@@ -128,6 +136,7 @@ impl ForeignPods {
                 .iter()
                 .any(|range| is_of_family(*range, *address) && !range.contains(*address))
         };
+
         addresses.copied().filter(is_foreign).collect()
     }
 }
@@ -145,6 +154,7 @@ impl PodAddresses {
 
     fn list(&mut self, listed: BTreeMap<String, Option<Vec<IpAddr>>>, now: Instant) {
         let before = std::mem::replace(&mut self.listed, listed);
+
         self.started
             .retain(|uid, (addresses, since)| match self.listed.get(uid) {
                 Some(listed) => !is_settled(listed.as_deref(), addresses),
@@ -157,6 +167,7 @@ impl PodAddresses {
             .listed
             .iter()
             .filter(|(uid, _)| !self.started.contains_key(*uid));
+
         let listed = listed.flat_map(|(_, addresses)| addresses.iter().flatten());
         listed.chain(self.started.values().flat_map(|(addresses, _)| addresses))
     }
@@ -197,15 +208,18 @@ fn script(ranges: &[IpRange], addresses: &BTreeSet<IpAddr>) -> String {
     let of_family = |range: &IpRange| {
         let set = format!("{} {TABLE} {POD_SET}", syntax(range.family()).ip);
         let addresses = addresses.iter().filter(|address| is_of_family(*range, **address));
+
         let elements: Vec<String> = [range.to_string()]
             .into_iter()
             .chain(addresses.map(ToString::to_string))
             .collect();
+
         format!(
             "flush set {set}\nadd element {set} {{ {} }}\n",
             elements.join(", ")
         )
     };
+
     ranges.iter().map(of_family).collect()
 }
 
@@ -219,11 +233,14 @@ impl From<UntypedObject> for Pod {
         }: UntypedObject,
     ) -> Self {
         (metadata.annotations, metadata.owner_references) = Default::default();
+
         let has_network =
             spec["hostNetwork"] != true && !matches!(text(&status["phase"]), "Succeeded" | "Failed");
+
         let addresses = items(&status["podIPs"])
             .iter()
             .filter_map(|entry| text(&entry["ip"]).parse().ok());
+
         Self {
             metadata,
             addresses: has_network.then(|| addresses.collect()),
@@ -246,6 +263,7 @@ mod tests {
     fn check(steps: &str, expected: &str) {
         let pods = ForeignPods::outside(&["10.244.0.0/16".to_owned()]);
         let mut now = Instant::now();
+
         let pod = |word: &str| match word.split_once('=') {
             Some((uid, last)) => (
                 uid.to_owned(),
@@ -259,6 +277,7 @@ mod tests {
             ),
             None => (word.to_owned(), None),
         };
+
         for step in steps.split(", ") {
             match step.split(' ').collect::<Vec<_>>()[..] {
                 ["start", word] => {
@@ -270,6 +289,7 @@ mod tests {
                 _ => now += UNLISTED_MAX,
             }
         }
+
         let found: Vec<String> = pods.0.wanted.borrow().iter().map(ToString::to_string).collect();
         assert_eq!(found.join(" ").replace("192.168.0.", ""), expected, "{steps}");
     }
@@ -292,6 +312,7 @@ mod tests {
     fn only_addresses_outside_the_range_are_added_to_it() {
         let pods = ForeignPods::outside(&["10.244.0.0/16".to_owned()]);
         let addresses = ["10.244.1.1", "10.0.0.7", "fd00::1"].map(|text| text.parse().expect("an address"));
+
         assert_eq!(
             script(&pods.0.ranges, &pods.foreign(addresses.iter())),
             "flush set ip kontiki pods\nadd element ip kontiki pods { 10.244.0.0/16, 10.0.0.7 }\n"

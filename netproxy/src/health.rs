@@ -59,6 +59,7 @@ impl HealthServers {
         let synced = metrics.clone();
         let counted = metrics.clone();
         let health = move |path: &str| proxy_health(&synced, leaving.load(Relaxed), path);
+
         let own = move |path: &str| match path {
             "/metrics" => {
                 let mut page = MetricsPage::default();
@@ -72,10 +73,12 @@ impl HealthServers {
                 "this port has /metrics, /proxyMode and /healthz\n".to_owned(),
             ),
         };
+
         let own = [
             serve(HEALTH_PORT, Some(OpenRanges::default()), Arc::new(health)),
             serve(METRICS_PORT, None, Arc::new(own)),
         ];
+
         Self {
             node_ports,
             metrics,
@@ -94,24 +97,32 @@ impl HealthServers {
         let Some(port) = port else {
             return drop(self.services.remove(id));
         };
+
         if let Some(checked) = self.services.get(id).filter(|checked| checked.port == port) {
             return checked.backends.store(count, Relaxed);
         }
+
         let backends = Arc::new(AtomicUsize::new(count));
         let current = backends.clone();
         let metrics = self.metrics.clone();
         let service = json!({"namespace": id.namespace, "name": id.name});
+
         let page = move |_: &str| {
             let count = current.load(Relaxed);
             let (is_healthy, _) = metrics.last_sync();
+
             let body =
                 json!({"service": service, "localEndpoints": count, "serviceProxyHealthy": is_healthy});
+
             let mut response = verdict(is_healthy && count > 0, &body);
+
             response
                 .headers_mut()
                 .insert("x-load-balancing-endpoint-weight", count.into());
+
             response
         };
+
         self.services.insert(
             id.clone(),
             HealthCheckServer {
@@ -143,6 +154,7 @@ fn text(status: StatusCode, body: String) -> Response<String> {
     let response = Response::builder()
         .status(status)
         .header(CONTENT_TYPE, "text/plain; version=0.0.4");
+
     response.body(body).expect("a valid header")
 }
 
@@ -155,9 +167,11 @@ fn verdict(is_healthy: bool, body: &Value) -> Response<String> {
         },
         body.to_string(),
     );
+
     response
         .headers_mut()
         .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+
     response
 }
 
@@ -165,6 +179,7 @@ fn verdict(is_healthy: bool, body: &Value) -> Response<String> {
 /// Without `public`, the port is for this host only.
 fn serve(port: u16, public: Option<OpenRanges>, pages: PageLookup) -> AbortOnDropHandle<()> {
     let start = move || accept(port, public.clone(), pages.clone());
+
     AbortOnDropHandle::new(tokio::spawn(controller_runtime::panics::retrying(
         "health-checks",
         start,
@@ -175,23 +190,29 @@ async fn accept(port: u16, public: Option<OpenRanges>, pages: PageLookup) {
     let listener = listen::on(port, public.is_some(), "health checks").await;
     let ranges = public.unwrap_or_default();
     let connections = ConnectionTracker::public("health checks", CONNECTIONS_MAX);
+
     loop {
         let (stream, from) = listen::accept_within(&listener, &ranges).await;
         let pages = pages.clone();
+
         let Some(connection) = connections.admit(from.ip()) else {
             continue;
         };
+
         let socket = TrackedStream::new(stream, &connection);
+
         let answer = move |request: Request<_>| {
             std::future::ready(Ok::<_, Infallible>(dated(
                 pages(request.uri().path()),
                 Timestamp::now(),
             )))
         };
+
         let serving = http1::Builder::new()
             .keep_alive(false)
             .max_buf_size(HEAD_BYTES_MAX)
             .serve_connection(TokioIo::new(socket), hyper::service::service_fn(answer));
+
         // An error ends only this connection.
         tokio::spawn(tokio::time::timeout(CONNECTION_TIME_MAX, serving));
     }
@@ -207,10 +228,12 @@ mod tests {
         metrics.synced(Duration::ZERO, 0);
 
         assert_eq!(proxy_health(&metrics, false, "/healthz").status(), StatusCode::OK);
+
         assert_eq!(
             proxy_health(&metrics, true, "/healthz").status(),
             StatusCode::SERVICE_UNAVAILABLE
         );
+
         assert_eq!(proxy_health(&metrics, true, "/livez").status(), StatusCode::OK);
     }
 }

@@ -59,14 +59,17 @@ pub fn keep(
     Box::pin(async move {
         let mut members = None::<ClusterHostWatch>;
         let mut logged = Vec::new();
+
         loop {
             let mut faults: Vec<_> = managers::keep_away(host.requirements.connects_pods)
                 .await
                 .err()
                 .into_iter()
                 .collect();
+
             let hosts = members.as_ref().and_then(ClusterHostWatch::addresses);
             faults.extend(host.prepare(hosts).await);
+
             for HostFault {
                 cause, fix, is_fatal, ..
             } in faults.iter().filter(|fault| !logged.contains(*fault))
@@ -77,14 +80,17 @@ pub fn keep(
                     tracing::warn!(cause, fix, "cannot prepare a part of this host, retrying");
                 }
             }
+
             verdict.report(&faults, Instant::now());
             logged = faults;
+
             // Most hosts have no firewall, and need not watch the nodes once more.
             if host.has_firewall && members.is_none() {
                 members = Some(ClusterHostWatch::follow(controller_runtime::Client::new(
                     client.clone(),
                 )));
             }
+
             tokio::select! {
                 () = tokio::time::sleep(CHECK) => {}
                 Some(()) = OptionFuture::from(members.as_mut().map(ClusterHostWatch::changed)) => {}
@@ -96,9 +102,11 @@ pub fn keep(
 /// The faults that a node would report on this host, without changing the host's settings. Most checks need root.
 pub async fn examine(requirements: &NetworkRequirements) -> Vec<HostFault> {
     let mut faults = requirements.examine().await;
+
     if requirements.connects_pods && nix::unistd::geteuid().is_root() {
         let mut firewalld = Firewalld::default();
         let mut in_iptables = None;
+
         for firewall in requirements.pods.iter().flat_map(IptablesFirewall::both) {
             match firewall.examine().await {
                 Ok(FilterPolicy::Firewalld(rules)) => in_iptables = Some(rules),
@@ -106,9 +114,11 @@ pub async fn examine(requirements: &NetworkRequirements) -> Vec<HostFault> {
                 Err(fault) => faults.push(fault),
             }
         }
+
         faults.extend(firewalld.examine(in_iptables).await.err());
         faults.extend(ruleset::others(&requirements.pods).await);
     }
+
     faults
 }
 
@@ -142,19 +152,24 @@ impl HostNetwork {
     /// addresses of the cluster's hosts; while they are unknown, the firewall stays open for those of the last run.
     pub async fn prepare(&mut self, hosts: Option<BTreeSet<IpAddr>>) -> Vec<HostFault> {
         let mut faults = Vec::new();
+
         if !self.is_fit {
             self.requirements.load_modules().await;
             faults = self.requirements.missing(requirements::has_bridge_filter()).await;
             self.is_fit = faults.is_empty();
         }
+
         for family in self.requirements.pods.iter().copied().map(IpRange::family) {
             let filtered = requirements::has_bridge_filter().then(|| settings::filter_bridge(family));
+
             let errors = filtered
                 .into_iter()
                 .chain([settings::forward(family)])
                 .filter_map(Result::err);
+
             faults.extend(errors.map(|error| self.requirements.unchangeable(&error)));
         }
+
         if self.requirements.connects_pods {
             faults.extend(
                 self.open_firewalls(&AllowedSources {
@@ -164,26 +179,31 @@ impl HostNetwork {
                 .await,
             );
         }
+
         faults.extend(
             self.bridge
                 .as_ref()
                 .and_then(|bridge| bridge.repair(&self.requirements.pods).err()),
         );
+
         faults
     }
 
     async fn open_firewalls(&mut self, allowed: &AllowedSources) -> Vec<HostFault> {
         let mut results = Vec::new();
         let mut in_iptables = None;
+
         for firewall in &mut self.firewalls {
             results.push(firewall.open(allowed).await.map(|found| match found {
                 FilterPolicy::Firewalld(rules) => in_iptables.replace(rules).is_some(),
                 found => found == FilterPolicy::Closed,
             }));
         }
+
         for ruleset in &mut self.rulesets {
             results.push(ruleset.open(allowed).await);
         }
+
         results.push(self.firewalld.open(in_iptables, allowed).await);
         self.has_firewall = results.contains(&Ok(true));
         results.into_iter().filter_map(Result::err).collect()

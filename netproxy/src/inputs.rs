@@ -46,8 +46,10 @@ pub struct ProxyInputs {
 const TRIGGER_TIME: &str = "endpoints.kubernetes.io/last-change-trigger-time";
 /// Number of causes that are kept until the next sync.
 const CAUSES_MAX: usize = 1024;
+
 const SET_ASIDE: &str =
     "is not served because it causes panics; create it again, and report the log of a node";
+
 const SHORTENED: &str = "has too many addresses and ports, and only some addresses are used; use fewer ports";
 const LEFT_OUT: &str = "is not used, because the slices of its namespace together have too many addresses and ports; use fewer ports";
 
@@ -84,21 +86,26 @@ impl ProxyInputs {
             namespace: key.namespace.clone(),
             name: key.name.clone(),
         };
+
         let uid = service.map(|service| service.metadata.uid.clone().unwrap_or_default());
         let is_set_aside = uid.as_ref().is_some_and(|uid| self.quarantine.has(uid));
         let service = service.filter(|_| !is_set_aside);
+
         let convert = || {
             (
                 service.map(dns::records_of_service),
                 service.and_then(model::service),
             )
         };
+
         let Some((records, service)) = panics::contain(COMPONENT, key, convert) else {
             return;
         };
+
         self.remark(&id, "", is_set_aside.then_some(SET_ASIDE));
         self.uids.remove(&id);
         self.uids.extend(uid.clone().map(|uid| (id.clone(), uid)));
+
         self.quarantine.blaming(&uid.unwrap_or_default(), key, || {
             #[cfg(test)]
             assert!(service.is_none() || key.name != "panicking", "an injected fault");
@@ -111,14 +118,18 @@ impl ProxyInputs {
     pub fn set_node(&mut self, _: &ObjectKey, node: Option<&Node>) {
         let Some(node) = node else { return };
         let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
+
         self.is_leaving = node.metadata.deletion_timestamp.is_some()
             || taints.any(|taint| taint.key == "ToBeDeletedByClusterAutoscaler");
+
         let zone = node
             .metadata
             .labels
             .as_ref()
             .and_then(|labels| labels.get("topology.kubernetes.io/zone"));
+
         let zone = zone.cloned().unwrap_or_default();
+
         if zone != self.state.zone {
             self.state.zone = zone;
             self.mark_all_changed();
@@ -128,6 +139,7 @@ impl ProxyInputs {
     /// Follows the addresses of all nodes.
     pub fn set_node_addresses(&mut self, key: &ObjectKey, node: Option<&NodeAddresses>) {
         let addresses = node.map(NodeAddresses::all).unwrap_or_default();
+
         self.changed
             .extend(self.state.set_node_addresses(&key.name, addresses));
     }
@@ -143,32 +155,41 @@ impl ProxyInputs {
     /// Adds or replaces an EndpointSlice; `None` removes it. A slice without a Service counts as removed.
     pub fn set_slice(&mut self, key: &ObjectKey, slice: Option<&EndpointSlice>) {
         let cause = slice.and_then(cause).filter(|cause| *cause > self.started);
+
         self.causes
             .extend(cause.filter(|_| self.causes.len() < CAUSES_MAX));
+
         let weight = slice.and_then(model::weight_of_slice);
         let was_wide = self.wide_slices.remove(key).is_some();
+
         self.wide_slices.extend(
             weight
                 .and(slice)
                 .map(|slice| (key.clone(), Arc::new(slice.clone()))),
         );
+
         if was_wide || weight.is_some() {
             for name in self.budgets.set(&key.namespace, &key.name, weight) {
                 let other = ObjectKey::new(&key.namespace, &name);
+
                 if let Some(slice) = self.wide_slices.get(&other).filter(|_| other != *key).cloned() {
                     self.apply_slice(&other, Some(&slice));
                 }
             }
         }
+
         self.apply_slice(key, slice);
     }
 
     fn apply_slice(&mut self, key: &ObjectKey, slice: Option<&EndpointSlice>) {
         let is_left_out = self.budgets.is_left_out(&key.namespace, &key.name);
+
         let uid = slice
             .and_then(|slice| slice.metadata.uid.as_deref())
             .unwrap_or_default();
+
         let is_set_aside = slice.is_some() && self.quarantine.has(uid);
+
         let convert = || {
             let limited = match is_left_out {
                 true => Some(EndpointSlice {
@@ -177,21 +198,26 @@ impl ProxyInputs {
                 }),
                 false => model::limited(slice?),
             };
+
             let slice = limited.as_ref().or(slice)?;
+
             Some((
                 model::slice(slice)?,
                 dns::records_of_slice(slice),
                 limited.is_some(),
             ))
         };
+
         let Some(converted) = panics::contain(COMPONENT, key, convert) else {
             return;
         };
+
         self.quarantine.clone().blaming(uid, key, || {
             let owner = converted
                 .as_ref()
                 .map(|(slice, ..)| &slice.service)
                 .filter(|_| !is_set_aside);
+
             if let Some(previous) = self
                 .slice_owners
                 .remove(key)
@@ -199,19 +225,25 @@ impl ProxyInputs {
             {
                 self.resolver
                     .update(|zone| zone.set_slice(&previous, &key.name, Vec::new()));
+
                 self.changed.extend(self.state.remove_slice(&previous, &key.name));
                 self.remark(&previous, &key.name, None);
                 self.changed.insert(previous);
             }
+
             let Some((slice, records, is_limited)) = converted else {
                 return;
             };
+
             let owner = slice.service.clone();
+
             if !is_set_aside {
                 self.resolver
                     .update(|zone| zone.set_slice(&owner, &key.name, records));
+
                 self.changed.extend(self.state.set_slice(slice));
             }
+
             let limit = is_limited.then_some(if is_left_out { LEFT_OUT } else { SHORTENED });
             self.remark(&owner, &key.name, is_set_aside.then_some(SET_ASIDE).or(limit));
             self.slice_owners.insert(key.clone(), owner.clone());
@@ -228,12 +260,14 @@ impl ProxyInputs {
     /// Says what is left out of a Service. Of the remarks about its slices, only the first is given.
     pub fn omissions(&self, id: &ServiceId) -> Vec<String> {
         let first = self.remarks.range((id.clone(), String::new())..).next();
+
         let remark = first
             .filter(|((owner, _), _)| owner == id)
             .map(|((_, slice), remark)| match slice.as_str() {
                 "" => format!("the Service {remark}"),
                 slice => format!("the EndpointSlice {slice} {remark}"),
             });
+
         remark.into_iter().chain(self.state.omissions(id)).collect()
     }
 
@@ -249,6 +283,7 @@ impl ProxyInputs {
     /// How long ago the causes of the changes since the last call were.
     pub fn take_ages(&mut self) -> Vec<Duration> {
         let now = SystemTime::now();
+
         // A cause in the future comes from a clock that is ahead.
         self.causes
             .drain(..)
@@ -285,11 +320,13 @@ mod tests {
             port: 80,
             ..ServicePort::default()
         };
+
         let spec = ServiceSpec {
             cluster_ip: Some("10.96.0.7".into()),
             ports: Some(vec![port]),
             ..ServiceSpec::default()
         };
+
         Service {
             metadata: metadata("web"),
             spec: Some(spec),
@@ -299,10 +336,12 @@ mod tests {
 
     fn slice(owner: &str) -> EndpointSlice {
         let mut metadata = metadata("web-1");
+
         metadata.labels = Some(BTreeMap::from([(
             "kubernetes.io/service-name".into(),
             owner.into(),
         )]));
+
         EndpointSlice {
             metadata,
             address_type: "IPv4".into(),
@@ -343,11 +382,14 @@ mod tests {
             namespace: "ns".into(),
             name: "web".into(),
         };
+
         let frontends = inputs.frontends(&id, "node");
+
         let found = match frontends.first().map(|frontend| &frontend.internal) {
             Some(FrontendBackends::To(found)) => found.len(),
             _ => 0,
         };
+
         let names: Vec<String> = inputs.take_changed().into_iter().map(|id| id.name).collect();
         assert_eq!((found, names.join(" ").as_str()), (backends, changed));
     }
@@ -373,38 +415,46 @@ mod tests {
     #[test]
     fn slices_with_many_ports_share_the_budget_of_their_namespace() {
         let mut inputs = inputs(Quarantine::default());
+
         let wide = |owner: &str, name: &str, addresses: u32| {
             let port = |port| EndpointPort {
                 name: Some(format!("p{port}")),
                 port: Some(port),
                 ..Default::default()
             };
+
             let endpoint = |at: u32| Endpoint {
                 addresses: vec![format!("10.244.1.{at}")],
                 ..Endpoint::default()
             };
+
             let mut slice = slice(owner);
             slice.metadata.name = Some(name.into());
             slice.ports.get_or_insert_default().extend((1..1000).map(port));
+
             EndpointSlice {
                 endpoints: Some((0..addresses).map(endpoint).collect()),
                 ..slice
             }
         };
+
         inputs.set_service(&key("web"), Some(&service()));
         inputs.set_slice(&key("web-1"), Some(&wide("web", "web-1", 100)));
         inputs.set_slice(&key("other-1"), Some(&wide("other", "other-1", 80)));
         check(&mut inputs, 100, "other web");
         inputs.set_slice(&key("other-2"), Some(&wide("other", "other-2", 80)));
         check(&mut inputs, 0, "other web");
+
         let id = ServiceId {
             namespace: "ns".into(),
             name: "web".into(),
         };
+
         assert_eq!(
             inputs.omissions(&id),
             [format!("the EndpointSlice web-1 {LEFT_OUT}")]
         );
+
         inputs.set_slice(&key("other-2"), None);
         check(&mut inputs, 100, "other web");
     }
@@ -414,6 +464,7 @@ mod tests {
         let quarantine = Quarantine::default();
         let mut bad = service();
         bad.metadata.uid = Some("bad".into());
+
         let attempt = || {
             let mut inputs = inputs(quarantine.clone());
             inputs.set_service(&key("panicking"), Some(&bad));
@@ -421,14 +472,18 @@ mod tests {
             inputs.set_slice(&key("web-1"), Some(&slice("web")));
             inputs
         };
+
         let [None, None, Some(mut inputs)] = [(); 3].map(|()| panics::contain("test", "", attempt)) else {
             panic!("only the third attempt succeeds");
         };
+
         check(&mut inputs, 1, "panicking web");
+
         let id = ServiceId {
             namespace: "ns".into(),
             name: "panicking".into(),
         };
+
         assert_eq!(inputs.omissions(&id), [format!("the Service {SET_ASIDE}")]);
     }
 }

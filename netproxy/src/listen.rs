@@ -14,6 +14,7 @@ const RETRY: Duration = Duration::from_secs(1);
 /// Listens on a port at all addresses, or for this host only. Waits while the port is in use.
 pub async fn on(port: u16, is_public: bool, purpose: &str) -> TcpListener {
     let mut is_reported = false;
+
     loop {
         let bound = match is_public {
             false => TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await,
@@ -25,6 +26,7 @@ pub async fn on(port: u16, is_public: bool, purpose: &str) -> TcpListener {
                 bound => bound,
             },
         };
+
         match bound {
             Ok(socket) => {
                 listener::widen_backlog(&socket);
@@ -35,6 +37,7 @@ pub async fn on(port: u16, is_public: bool, purpose: &str) -> TcpListener {
             }
             Err(_) => {}
         }
+
         is_reported = true;
         tokio::time::sleep(RETRY).await;
     }
@@ -47,6 +50,7 @@ pub async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
             Ok(accepted) => return accepted,
             Err(error) => tracing::debug!(%error, "failed to accept a connection"),
         }
+
         tokio::time::sleep(RETRY / 10).await;
     }
 }
@@ -55,6 +59,7 @@ pub async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
 pub async fn accept_within(listener: &TcpListener, ranges: &OpenRanges) -> (TcpStream, SocketAddr) {
     loop {
         let accepted = accept(listener).await;
+
         if is_wanted(&accepted.0, ranges) {
             return accepted;
         }
@@ -66,13 +71,17 @@ fn is_wanted(stream: &TcpStream, ranges: &OpenRanges) -> bool {
     let Ok(local) = stream.local_addr() else {
         return false;
     };
+
     let local = (local.ip().to_canonical(), local.port());
+
     if ranges.contains(local.0) {
         return true;
     }
+
     let original: nix::Result<SocketAddr> = match local.0.is_ipv4() {
         true => getsockopt(stream, sockopt::OriginalDst).map(|found| SockaddrIn::from(found).into()),
         false => getsockopt(stream, sockopt::Ip6tOriginalDst).map(|found| SockaddrIn6::from(found).into()),
     };
+
     original.is_ok_and(|original| (original.ip(), original.port()) != local)
 }

@@ -54,6 +54,7 @@ impl LocalHostWatch {
                 () = tokio::time::sleep_until(self.next_ssh_check) => self.read_ssh_ports(),
             }
         }
+
         Ok(())
     }
 
@@ -61,6 +62,7 @@ impl LocalHostWatch {
         let mut route = Netlink::open(NETLINK_ROUTE)?;
 
         let dummy = addresses::find_device(&mut route, DEVICE)?;
+
         if dummy != self.dummy {
             self.addresses = AddressWatch::open(dummy)?;
             self.dummy = dummy;
@@ -68,10 +70,12 @@ impl LocalHostWatch {
 
         let mut assignments = addresses::assignments(&mut route)?;
         assignments.retain(|assignment| Some(assignment.device) != dummy);
+
         self.host = LocalHost {
             ssh_ports: std::mem::take(&mut self.host.ssh_ports),
             ..classify(&assignments)
         };
+
         Ok(())
     }
 
@@ -93,11 +97,13 @@ fn classify(assignments: &[AssignedAddress]) -> LocalHost {
 
     for assignment in ordered {
         let address = assignment.address;
+
         if assignment.is_lent() || addresses::is_link_local(address) {
             continue;
         }
 
         let is_first = devices.insert((assignment.device, IpFamily::of(address)));
+
         if address.is_loopback() {
             continue;
         }
@@ -106,10 +112,12 @@ fn classify(assignments: &[AssignedAddress]) -> LocalHost {
             host.floating.insert(address);
         } else {
             host.addresses.insert(address);
+
             host.networks
                 .insert(IpRange::around(address, assignment.prefix_bits));
         }
     }
+
     host
 }
 
@@ -157,6 +165,7 @@ fn ssh_ports(configuration: &str) -> BTreeSet<u16> {
     if ports.is_empty() {
         ports.insert(SSH_PORT);
     }
+
     ports.extend(of_addresses);
     ports
 }
@@ -169,6 +178,7 @@ mod tests {
 
     fn permanent(device: u32, text: &str) -> AssignedAddress {
         let range = IpRange::parse(text).unwrap();
+
         AssignedAddress {
             device: DeviceIndex(device),
             address: range.first(),
@@ -206,6 +216,7 @@ mod tests {
             texts(&host.addresses),
             ["192.0.2.1", "203.0.113.5", "2001:db8::1"]
         );
+
         assert_eq!(
             texts(&host.floating),
             ["192.0.2.200", "192.0.2.201", "2001:db8::200"]
@@ -216,10 +227,12 @@ mod tests {
     fn the_ports_of_ssh_follow_its_configuration() {
         assert_eq!(ssh_ports(""), [22].into());
         assert_eq!(ssh_ports("#Port 2222\nListenAddress 2001:db8::80\n"), [22].into());
+
         assert_eq!(
             ssh_ports("  port=2222\r\nPort\t\"2200\" # office\n"),
             [2200, 2222].into()
         );
+
         assert_eq!(
             ssh_ports("ListenAddress [::]:2201\nListenAddress host:2202"),
             [22, 2201, 2202].into()

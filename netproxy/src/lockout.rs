@@ -26,6 +26,7 @@ async fn remove_foreign_addresses() -> io::Result<()> {
     }
 
     let mut commands = Vec::new();
+
     for family in [IpFamily::V4, IpFamily::V6] {
         for address in foreign_addresses(family).await? {
             tracing::info!(%address, "removing the address of a load balancer from kube-ipvs0");
@@ -37,6 +38,7 @@ async fn remove_foreign_addresses() -> io::Result<()> {
     if commands.is_empty() {
         return Ok(());
     }
+
     Ipvs::open()?.execute(&commands)
 }
 
@@ -52,9 +54,11 @@ async fn foreign_addresses(family: IpFamily) -> io::Result<BTreeSet<IpAddr>> {
     };
 
     let cluster_ips = addresses_in(family, TABLE, CLUSTER_IPS).await?;
+
     let of_pool = addresses_in(family, balancer::TABLE, "held")
         .await
         .unwrap_or_default();
+
     assigned.retain(|address| !cluster_ips.contains(address) && !of_pool.contains(address));
     Ok(assigned)
 }
@@ -66,6 +70,7 @@ async fn addresses_in(family: IpFamily, table: &str, set: &str) -> io::Result<BT
         "",
     )
     .await?;
+
     Ok(listed
         .split_whitespace()
         .filter_map(|word| word.trim_end_matches(',').parse().ok())

@@ -20,8 +20,10 @@ const fn change_seconds() -> [f64; 80] {
     bounds[1] = 0.5;
     let mut at = 2;
     let mut next = 1.0;
+
     while at < bounds.len() {
         bounds[at] = next;
+
         next += if next < 60.0 {
             1.0
         } else if next < 120.0 {
@@ -29,8 +31,10 @@ const fn change_seconds() -> [f64; 80] {
         } else {
             30.0
         };
+
         at += 1;
     }
+
     bounds
 }
 
@@ -79,9 +83,11 @@ impl ProxyMetrics {
     pub(crate) fn synced(&self, took: Duration, services: usize) {
         self.0.syncs.observe(took);
         self.0.services.fetch_add(services as u64, Relaxed);
+
         self.0
             .synced_at
             .store(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs(), Relaxed);
+
         self.0.is_applied.store(true, Relaxed);
     }
 
@@ -116,12 +122,15 @@ impl ProxyMetrics {
         out.family(name, "histogram", "Time to apply changes to the kernel.");
         self.0.syncs.write(name, "", out);
         let name = "kubeproxy_network_programming_duration_seconds";
+
         out.family(
             name,
             "histogram",
             "Time from the change of a pod or Service until its rules apply.",
         );
+
         self.0.changes.write(name, "", out);
+
         for (name, kind, help, value) in [
             (
                 "last_timestamp_seconds",
@@ -146,7 +155,9 @@ impl ProxyMetrics {
             out.family(&name, kind, help);
             out.sample(&name, "", value.load(Relaxed));
         }
+
         self.0.dns.write(out);
+
         if let Some(further) = self.0.further.get() {
             further(out);
         }
@@ -162,6 +173,7 @@ mod tests {
         let shown = |range: std::ops::Range<usize>| format!("{:?}", &CHANGE_SECONDS[range]);
         assert_eq!(shown(0..4), "[0.25, 0.5, 1.0, 2.0]");
         assert_eq!(shown(60..64), "[59.0, 60.0, 65.0, 70.0]");
+
         assert_eq!(
             shown(71..80),
             "[110.0, 115.0, 120.0, 150.0, 180.0, 210.0, 240.0, 270.0, 300.0]"

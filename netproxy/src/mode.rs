@@ -79,15 +79,18 @@ pub fn choose<T>(
     open_ipvs: impl FnOnce() -> io::Result<T>,
 ) -> io::Result<(SelectedMode<T>, String)> {
     const REQUESTED: &str = "requested with --proxy-mode";
+
     if requested == ProxyMode::Nftables {
         return Ok((SelectedMode::Nftables, REQUESTED.to_owned()));
     }
+
     if requested == ProxyMode::Iptables {
         return Ok((
             SelectedMode::Nftables,
             "nftables does the work of the mode iptables".to_owned(),
         ));
     }
+
     match (open_ipvs(), requested) {
         (Ok(ipvs), ProxyMode::Auto) => Ok((SelectedMode::Ipvs(ipvs), "the kernel supports IPVS".to_owned())),
         (Ok(ipvs), _) => Ok((SelectedMode::Ipvs(ipvs), REQUESTED.to_owned())),
@@ -112,6 +115,7 @@ mod tests {
             Ok((choice, reason)) => format!("{}: {reason}", choice.mode()),
             Err(error) => format!("error: {error}"),
         };
+
         assert_eq!(shown(Ok(())), with_ipvs);
         assert_eq!(shown(Err(io::Error::other("no such family"))), without_ipvs);
     }
@@ -123,15 +127,18 @@ mod tests {
             "ipvs: the kernel supports IPVS",
             "nftables: cannot use IPVS on this kernel: no such family",
         );
+
         check(
             "ipvs",
             "ipvs: requested with --proxy-mode",
             "error: cannot use IPVS on this kernel: no such family",
         );
+
         let requested = "nftables: requested with --proxy-mode";
         check("nftables", requested, requested);
         let replaced = "nftables: nftables does the work of the mode iptables";
         check("iptables", replaced, replaced);
+
         assert_eq!(
             "ebpf".parse::<ProxyMode>(),
             Err("expected one of auto, ipvs, nftables, iptables".to_owned())
@@ -143,6 +150,7 @@ mod tests {
         let chosen = choose(ProxyMode::Nftables, || -> io::Result<()> {
             panic!("IPVS was opened")
         });
+
         assert!(matches!(chosen, Ok((SelectedMode::Nftables, _))));
     }
 }

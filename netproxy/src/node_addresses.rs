@@ -27,6 +27,7 @@ impl NodeAddresses {
     /// The internal and external IP addresses.
     pub fn all(&self) -> BTreeSet<IpAddr> {
         let entries = self.status.addresses.iter().flatten();
+
         entries
             .filter_map(|entry| entry.address.parse().ok())
             .take(ADDRESSES_MAX)

@@ -60,10 +60,12 @@ pub fn note(trouble: NetworkProblem, detail: impl Display) {
 /// Records whether a failure exists that is not tried again soon.
 pub(crate) fn set(trouble: NetworkProblem, detail: Option<impl Display>) {
     let mut record = record();
+
     let first = record
         .0
         .remove(&trouble)
         .map_or_else(Instant::now, |failures| failures.first);
+
     record.0.extend(detail.map(|detail| {
         (
             trouble,
@@ -102,9 +104,11 @@ impl ProblemLog {
             .0
             .remove(&trouble)
             .filter(|failures| !failures.has_ended(now));
+
         let first = earlier.as_ref().map_or(now, |failures| failures.first);
         let reported = earlier.filter(|failures| failures.is_lasting(now));
         let detail = reported.map_or_else(|| shortened(detail), |failures| failures.detail);
+
         self.0.insert(
             trouble,
             FailureStreak {
@@ -117,6 +121,7 @@ impl ProblemLog {
 
     fn lasting(&self, now: Instant) -> Vec<(NetworkProblem, String)> {
         let lasting = self.0.iter().filter(|(_, failures)| failures.is_lasting(now));
+
         lasting
             .map(|(trouble, failures)| (*trouble, failures.detail.clone()))
             .collect()
@@ -151,6 +156,7 @@ mod tests {
         ] {
             let mut record = ProblemLog(BTreeMap::new());
             let began = Instant::now();
+
             for second in failures {
                 record.note(
                     NetworkProblem::PolicyRules,
@@ -158,7 +164,9 @@ mod tests {
                     began + Duration::from_secs(*second),
                 );
             }
+
             let lasting = record.lasting(began + Duration::from_secs(asked));
+
             assert_eq!(
                 lasting.first().map(|(_, detail)| detail.as_str()),
                 expected,

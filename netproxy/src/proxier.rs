@@ -75,6 +75,7 @@ impl InSync {
             self.0,
             "the kernel's state is known when a change begins: a plane is reset first and after an error"
         );
+
         self.0 = false;
     }
 

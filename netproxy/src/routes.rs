@@ -83,9 +83,12 @@ pub fn run(client: kube::Client, options: RouteOptions, stop: CancellationToken)
         let source = WatchSource::all(&ResourceType::of::<Node>());
         let client = controller_runtime::Client::new(client);
         let nodes = TypedWatcher::<Node>::new(client.clone(), source);
+
         let source = WatchSource::all(&ResourceType::of::<Endpoints>())
             .fields("metadata.namespace=default,metadata.name=kubernetes");
+
         let servers = TypedWatcher::<Endpoints>::new(client, source);
+
         if let Some(routes) = stop.run_until_cancelled(PodRoutes::open(options)).await.flatten() {
             stop.run_until_cancelled(routes.follow(nodes, servers)).await;
         }
@@ -173,16 +176,19 @@ impl PodRoutes {
         let mut pause = RETRY;
         let mut retry = Instant::now();
         let mut check = tokio::time::interval(CHECK);
+
         let mut table = TableMonitor::of(
             MASQUERADE_TABLE,
             self.ranges.first().map_or(IpFamily::V4, |range| range.family()),
         );
+
         loop {
             let result = tokio::select! {
                 event = nodes.next() => {
                     if matches!(event, WatcherEvent::Listed(_)) {
                         self.unreadable = nodes.unreadable().keys().map(|key| key.name.clone()).collect();
                     }
+
                     self.on(event).await
                 }
                 event = servers.next(), if self.own.is_some() => match event {
@@ -196,6 +202,7 @@ impl PodRoutes {
                     self.replace_all().await
                 }
             };
+
             match &result {
                 Ok(()) if self.is_incomplete() => {}
                 Ok(()) => pause = RETRY,
@@ -204,10 +211,13 @@ impl PodRoutes {
                     pause = (pause * 2).min(RETRY_MAX);
                 }
             }
+
             self.report(&result).await;
+
             if self.gives_up(&result) {
                 return;
             }
+
             self.finish(result);
         }
     }
@@ -221,6 +231,7 @@ impl PodRoutes {
         if self.is_whole()? {
             return Ok(false);
         }
+
         tracing::warn!("routes or devices for the pods of other nodes were removed, creating them again");
         self.replace_all().await.map(|()| true)
     }
@@ -229,10 +240,12 @@ impl PodRoutes {
         if self.encrypts && !wireguard::exists()? {
             return Ok(false);
         }
+
         if self.devices.vxlan.is_some() {
             let Some(mut overlay) = VxlanOverlay::find()? else {
                 return Ok(false);
             };
+
             if !self
                 .wanted_entries()
                 .is_subset(&overlay.list()?.into_iter().collect())
@@ -240,18 +253,23 @@ impl PodRoutes {
                 return Ok(false);
             }
         }
+
         for device in self.devices.vxlan.into_iter().chain(self.devices.wireguard) {
             if !link::has_addresses(device, self.first_addresses())? {
                 return Ok(false);
             }
         }
+
         if self.own.is_some() && !replies::is_whole(self.devices, &self.far_servers)? {
             return Ok(false);
         }
+
         let wanted = self.wanted_routes();
+
         if wanted.is_empty() {
             return Ok(true);
         }
+
         let mut table = self.table()?;
         let present = &wanted & &table.list()?.into_iter().collect::<BTreeSet<_>>();
         Ok(present == table.permitted(wanted)?)
@@ -273,6 +291,7 @@ impl PodRoutes {
             .reached()
             .flat_map(|reach| reach.routes.iter().copied())
             .collect();
+
         if self.encrypts {
             // Packets are never sent in plain text: not for nodes without a key, and not while the device is missing.
             let route = |range: &IpRange, transport| PodRoute {
@@ -281,13 +300,16 @@ impl PodRoutes {
                 via: None,
                 transport,
             };
+
             let transports = [PodTransport::WireGuard, PodTransport::Nowhere];
+
             wanted.extend(
                 self.ranges
                     .iter()
                     .flat_map(|range| transports.map(|transport| route(range, transport))),
             );
         }
+
         wanted
     }
 
@@ -315,31 +337,41 @@ impl PodRoutes {
             WatcherEvent::Applied(node) => (name_of(&node), Some(self.view().reach(&node))),
             WatcherEvent::Deleted(node) => (name_of(&node), None),
         };
+
         let before = match after.clone() {
             Some(reach) => self.nodes.insert(name.clone(), reach),
             None => self.nodes.remove(&name),
         };
+
         let before = before.unwrap_or_default();
         let after = after.unwrap_or_default();
+
         let conflicts = |(other, reach): (&String, &NodeRouting)| {
             *other != name && reach.claim.conflicts_with(&after.claim)
         };
+
         let is_contested =
             before.claim != after.claim && (!self.losers.is_empty() || self.nodes.iter().any(conflicts));
+
         let has_other_losers = is_contested && self.settle_claims();
+
         // If the last change has failed, everything is repeated after a pause.
         if !self.is_applied || before == after {
             return Ok(());
         }
+
         if has_other_losers {
             return self.replace_all().await;
         }
+
         if self.losers.contains_key(&name) {
             return Ok(());
         }
+
         if self.needs_vxlan() != self.devices.vxlan.is_some() || before.own != after.own {
             return self.replace_all().await;
         }
+
         self.change(&before, &after).await
     }
 
@@ -357,13 +389,16 @@ impl PodRoutes {
     /// The kernel rejected a change.
     pub async fn on_servers(&mut self, servers: &[IpAddr]) -> io::Result<()> {
         let view = self.view();
+
         let far: BTreeSet<IpAddr> = servers
             .iter()
             .copied()
             .filter(|server| view.is_behind_tunnel(*server))
             .collect();
+
         let has_changed = far != self.far_servers;
         self.far_servers = far;
+
         if has_changed && self.is_applied {
             self.replace_all().await
         } else {
@@ -401,14 +436,17 @@ impl PodRoutes {
                 .iter()
                 .map(|(name, reach)| (name.as_str(), &reach.claim)),
         );
+
         for (node, owner) in losers.iter().filter(|(node, _)| !self.losers.contains_key(*node)) {
             tracing::warn!(%node, %owner, "a node gets no routes, because another one has its pod range or its WireGuard key");
         }
+
         std::mem::replace(&mut self.losers, losers) != self.losers
     }
 
     fn view(&self) -> RoutingView<'_> {
         let own = self.own.as_ref().map(|own| own.name.as_str());
+
         RoutingView {
             own,
             pods: &self.ranges,
@@ -427,30 +465,38 @@ impl PodRoutes {
     /// The kernel rejected a change, or this host could not publish its networks.
     pub async fn replace_all(&mut self) -> io::Result<()> {
         self.is_applied = false;
+
         // One node with a distant address must not take away the routes of a host that has no VXLAN.
         let mut rejected = match self.prepare_vxlan() {
             Err(error) if !self.requires_vxlan() => tolerated(Err(error))?,
             prepared => prepared?,
         };
+
         self.prepare_wireguard().await?;
         let mut table = self.table()?;
         let wanted = yielded(&mut table, self.wanted_routes())?;
+
         let stale: Vec<PodRoute> = table
             .list()?
             .into_iter()
             .filter(|route| !wanted.contains(route))
             .collect();
+
         rejected = rejected.or(tolerated(
             table.change(&stale, &wanted.into_iter().collect::<Vec<_>>()),
         )?);
+
         if self.own.is_some() {
             replies::route_to(self.devices, &self.far_servers)?;
+
             let addresses = self
                 .reached()
                 .flat_map(|reach| reach.addresses.iter().copied())
                 .collect();
+
             Nft.apply(&masquerade::table(&self.ranges, &addresses)).await?;
         }
+
         self.is_applied = true;
         self.is_partial = rejected.is_some();
         self.is_published = false;
@@ -466,11 +512,14 @@ impl PodRoutes {
             self.devices.vxlan = None;
             return Ok(None);
         }
+
         let entries = self.wanted_entries();
         let mut overlay = VxlanOverlay::ensure(&self.underlay, self.first_addresses())?;
         let present: BTreeSet<VxlanEntry> = overlay.list()?.into_iter().collect();
+
         let [stale, missing] = [present.difference(&entries), entries.difference(&present)]
             .map(|entries| entries.copied().collect::<Vec<VxlanEntry>>());
+
         self.devices.vxlan = Some(overlay.index());
         tolerated(overlay.change(&stale, &missing))
     }
@@ -485,12 +534,15 @@ impl PodRoutes {
     async fn prepare_wireguard(&mut self) -> io::Result<()> {
         if self.encrypts {
             let wireguard = WireGuard::ensure(&self.underlay, self.first_addresses()).await?;
+
             wireguard
                 .set_peers(self.reached().filter_map(|reach| reach.peer.as_ref()))
                 .await?;
+
             self.devices.wireguard = Some(wireguard.index());
             self.wireguard = Some(wireguard);
         }
+
         Ok(())
     }
 
@@ -503,24 +555,31 @@ impl PodRoutes {
     /// Writes the networks and the key of this host into its Node object, unless it says them already.
     async fn publish(&self) -> io::Result<()> {
         let published = self.nodes.values().find_map(|reach| reach.own.as_ref());
+
         let Some(own) = &self.own else {
             return Ok(());
         };
+
         let Some(published) = published else {
             return Ok(());
         };
+
         let networks: Vec<String> = self.underlay.networks().iter().map(ToString::to_string).collect();
         let mut wanted = BTreeMap::from([(reach::NETWORKS, networks.join(","))]);
+
         wanted.extend(
             self.wireguard
                 .iter()
                 .map(|wireguard| (reach::KEY, wireguard.public_key.clone())),
         );
+
         if published.published == wanted {
             return Ok(());
         }
+
         let patch = json_tree::json!({ "metadata": { "annotations": wanted } });
         let client = controller_runtime::Client::new(own.client.clone());
+
         let patched = client
             .patch(
                 &ResourceType::of::<Node>(),
@@ -529,6 +588,7 @@ impl PodRoutes {
                 &patch,
             )
             .await;
+
         patched.map(drop).map_err(|error| {
             io::Error::other(format!(
                 "cannot publish the networks of node {}: {error}",
@@ -540,18 +600,23 @@ impl PodRoutes {
     async fn change(&mut self, before: &NodeRouting, after: &NodeRouting) -> io::Result<()> {
         self.is_applied = false;
         let mut rejected = None;
+
         // A server may have been a node too.
         let servers = self.server_entries();
         let used = self.reached().map(|reach| &reach.entries).chain([&servers]);
+
         let stale: Vec<_> = claims::unused(&before.entries, &after.entries, used)
             .into_iter()
             .collect();
+
         let missing: Vec<VxlanEntry> = after.entries.difference(&before.entries).copied().collect();
+
         if (!stale.is_empty() || !missing.is_empty())
             && let Some(mut overlay) = VxlanOverlay::find()?
         {
             rejected = tolerated(overlay.change(&stale, &missing))?;
         }
+
         let only = |one: &NodeRouting, other: &NodeRouting| -> Vec<PodRoute> {
             one.routes
                 .iter()
@@ -559,13 +624,17 @@ impl PodRoutes {
                 .copied()
                 .collect()
         };
+
         let mut table = self.table()?;
+
         let added = yielded(
             &mut table,
             only(after, before).into_iter().collect::<BTreeSet<_>>(),
         )?;
+
         let changed = table.change(&only(before, after), &added.into_iter().collect::<Vec<_>>());
         rejected = rejected.or(tolerated(changed)?);
+
         if before.peer != after.peer
             && let Some(wireguard) = &self.wireguard
         {
@@ -573,16 +642,19 @@ impl PodRoutes {
                 .set_peers(self.reached().filter_map(|reach| reach.peer.as_ref()))
                 .await?;
         }
+
         let stale = claims::unused(
             &before.addresses,
             &after.addresses,
             self.reached().map(|reach| &reach.addresses),
         );
+
         if self.own.is_some()
             && let Some(script) = masquerade::change(&stale, &(&after.addresses - &before.addresses))
         {
             Nft.apply(&script).await?;
         }
+
         self.is_applied = true;
         self.is_partial |= rejected.is_some();
         rejected.map_or(Ok(()), Err)
@@ -592,12 +664,14 @@ impl PodRoutes {
     fn gives_up(&self, result: &io::Result<()>) -> bool {
         let is_refused = |error: &io::Error| error.kind() == io::ErrorKind::PermissionDenied;
         let gives_up = self.own.is_none() && result.as_ref().is_err_and(is_refused);
+
         if gives_up {
             tracing::warn!(
                 "this server has no routes to pods, because it does not run as root: it does not reach webhooks, aggregated \
                  APIs and the targets of `kubectl proxy` in pods"
             );
         }
+
         gives_up
     }
 
@@ -620,11 +694,13 @@ impl PodRoutes {
 /// Returns the routes that this host may set, and logs that it leaves the others out.
 fn yielded(table: &mut KernelRouteTable, wanted: BTreeSet<PodRoute>) -> io::Result<BTreeSet<PodRoute>> {
     let permitted = table.permitted(wanted.clone())?;
+
     if let Some(PodRoute { to, prefix, .. }) = wanted.difference(&permitted).next() {
         let count = wanted.len() - permitted.len();
         let first = format!("{to}/{prefix}");
         tracing::warn!(count, %first, "another program has routes to the pods of nodes; keeping them instead of setting others");
     }
+
     Ok(permitted)
 }
 
@@ -639,9 +715,11 @@ fn tolerated(result: io::Result<()>) -> io::Result<Option<io::Error>> {
 /// A host that always tunnels has no network in common with others.
 fn read_underlay(address: IpAddr, always_tunnels: bool) -> io::Result<Underlay> {
     let mut underlay = Underlay::read(address)?;
+
     if always_tunnels {
         underlay.interface = vec![(address, if address.is_ipv4() { 32 } else { 128 })];
     }
+
     Ok(underlay)
 }
 

@@ -84,30 +84,37 @@ pub fn run(
 ) -> BoxFuture<'static, io::Result<()>> {
     Box::pin(async move {
         let plane = open_plane(&options).await?;
+
         let upstreams = if options.upstreams.is_empty() {
             dns::system_resolvers(options.dns_listen.ip())
         } else {
             options.upstreams.clone()
         };
+
         let pods = options
             .pod_cidrs
             .iter()
             .filter_map(|range| IpRange::parse(range))
             .collect();
+
         let clients = match options.foreign_pods.clone() {
             Some(foreign) => AllowedClients::Plugged(pods, foreign),
             None => AllowedClients::Local(pods),
         };
+
         let resolver = Arc::new(
             DnsResolver::new(empty_zone(&options), upstreams)
                 .only_for(clients)
                 .counted_in(options.metrics.dns()),
         );
+
         let resolving = resolve(&options, resolver.clone(), stop.clone())?;
         let client = controller_runtime::Client::new(client);
         let mut first = Some(plane);
+
         // The rules stay in the kernel and the resolver answers while the proxy waits for its next attempt.
         let quarantine = Quarantine::default();
+
         let proxying = panics::retrying(COMPONENT, || {
             proxy(
                 &options,
@@ -116,6 +123,7 @@ pub fn run(
                 first.take(),
             )
         });
+
         tokio::select! {
             result = resolving => result,
             result = proxying => result,
@@ -136,9 +144,11 @@ fn empty_state(options: &ServiceProxyOptions) -> ServiceModel {
     state.addresses.clone_from(&options.addresses);
     state.openings.clone_from(&options.openings);
     state.set_reservations(options.reservations.clone());
+
     dns_frontends(options)
         .iter()
         .for_each(|frontend| state.reserve(frontend));
+
     state
 }
 
@@ -153,14 +163,18 @@ async fn proxy(
         Some(plane) => plane,
         None => open_plane(options).await?,
     };
+
     resolver.update(|zone| *zone = empty_zone(options));
+
     let settings = options
         .dns_address
         .map(|_| dns::follow_settings(client.clone(), resolver.clone(), &options.domain));
+
     let pods = options
         .foreign_pods
         .as_ref()
         .map(|pods| pods.follow(client.clone(), &options.node));
+
     let changes = InputChanges::watch(&client, &options.node);
     let reports = ServiceReporter::new(client.clone(), &options.node);
     let mode = plane.mode();
@@ -169,17 +183,22 @@ async fn proxy(
     let address = options.addresses[0];
     let exposed = exposures.clone();
     let announce = move || balancer::announce(client.clone(), node.clone(), address, mode, exposed.clone());
+
     // A task of its own, so that a large change of the rules does not delay its heartbeats.
     let _announcing = AbortOnDropHandle::new(tokio::spawn(panics::retrying("load-balancer", announce)));
     let calico = (mode == ProxyMode::Ipvs).then(calico::report_egress_gap);
+
     let serve_health =
         || HealthServers::serve(mode, options.openings.ranges.clone(), options.metrics.clone());
+
     let outputs = SyncOutputs {
         health: options.has_services.then(serve_health),
         exposures,
         reports,
     };
+
     let inputs = ProxyInputs::new(empty_state(options), resolver, quarantine);
+
     let proxying = async {
         match plane {
             SelectedMode::Ipvs(plane) => {
@@ -189,13 +208,16 @@ async fn proxy(
             }
             SelectedMode::Nftables => {
                 let plane = NftablesProxier::open(networks(options, kernel::Nft.has_slots().await))?;
+
                 ServiceProxy::new(options, inputs, plane, outputs)
                     .follow(changes)
                     .await;
             }
         }
+
         Ok(())
     };
+
     tokio::select! {
         result = proxying => result,
         Some(()) = OptionFuture::from(settings) => Ok(()),
@@ -213,20 +235,25 @@ fn resolve(
     if options.dns_address.is_none() {
         return Ok(Box::pin(std::future::pending()));
     }
+
     let address = options.dns_listen;
     let mut first = Some(DnsSockets::bind(options.dns_listen)?);
+
     Ok(Box::pin(panics::retrying("dns", move || {
         let resolver = resolver.clone();
         let stop = stop.clone();
         let mut sockets = first.take();
+
         async move {
             // Queries of the last attempt keep its socket until they are answered.
             while sockets.is_none() {
                 tokio::time::sleep(RETRY).await;
+
                 sockets = DnsSockets::bind(address)
                     .inspect_err(|error| tracing::warn!(%error, "cannot listen for DNS queries, retrying"))
                     .ok();
             }
+
             dns::serve(resolver, sockets.expect("the loop ends with sockets"), stop).await
         }
     })))
@@ -250,9 +277,11 @@ async fn open_plane(options: &ServiceProxyOptions) -> io::Result<SelectedMode<Ip
     if !options.has_services {
         return Ok(SelectedMode::Nftables);
     }
+
     let has_slots = kernel::Nft.has_slots().await;
     let (choice, reason) = mode::choose(options.mode, || IpvsProxier::open(networks(options, has_slots)))?;
     tracing::info!(requested = %options.mode, mode = %choice.mode(), reason, "selected proxy mode");
+
     if matches!(choice, SelectedMode::Nftables) {
         match Ipvs::has_leftovers() {
             Ok(false) => {}
@@ -265,6 +294,7 @@ async fn open_plane(options: &ServiceProxyOptions) -> io::Result<SelectedMode<Ip
             }
         }
     }
+
     Ok(choice)
 }
 
@@ -281,6 +311,7 @@ fn networks(options: &ServiceProxyOptions, has_slots: bool) -> Vec<ClusterNetwor
         node_ports: options.openings.ranges.clone(),
         has_foreign_pods: options.foreign_pods.is_some(),
     });
+
     networks.collect()
 }
 
@@ -289,7 +320,9 @@ fn dns_frontends(options: &ServiceProxyOptions) -> Vec<Frontend> {
     let Some(address) = options.dns_address else {
         return Vec::new();
     };
+
     let backends = FrontendBackends::To(vec![options.dns_listen]);
+
     let frontend = |protocol: Protocol| Frontend {
         service: ServiceId {
             namespace: "kube-system".to_owned(),
@@ -312,5 +345,6 @@ fn dns_frontends(options: &ServiceProxyOptions) -> Vec<Frontend> {
         anywhere: backends.clone(),
         external_local: false,
     };
+
     vec![frontend(Protocol::Udp), frontend(Protocol::Tcp)]
 }

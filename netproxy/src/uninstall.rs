@@ -18,10 +18,13 @@ pub async fn uninstall() -> io::Result<()> {
     if Ipvs::has_leftovers()? {
         Ipvs::open().and_then(Ipvs::remove_all)?;
     }
+
     routes::remove()?;
     crate::host::restore().await?;
+
     let tables = [IpFamily::V4, IpFamily::V6].map(|family| {
         let ip = syntax(family).ip;
+
         // A missing table cannot be deleted, but an existing one can be added.
         let names = [
             TABLE,
@@ -29,10 +32,12 @@ pub async fn uninstall() -> io::Result<()> {
             crate::policy::TABLE,
             crate::balancer::TABLE,
         ];
+
         names
             .map(|name| format!("add table {ip} {name}\ndelete table {ip} {name}\n"))
             .concat()
     });
+
     match Nft.apply(&tables.concat()).await {
         // Without the program there was no proxy.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

@@ -18,12 +18,14 @@ use crate::model::{BALANCER_ADDRESSES, IpFamily};
 pub const NAMESPACES: ResourceType = ResourceType::cluster("", "v1", "namespaces", "Namespace");
 pub const NODES: ResourceType = ResourceType::cluster("", "v1", "nodes", "Node");
 pub const SERVICES: ResourceType = ResourceType::namespaced("", "v1", "services", "Service");
+
 pub const SLICES: ResourceType =
     ResourceType::namespaced("discovery.k8s.io", "v1", "endpointslices", "EndpointSlice");
 
 /// Selects one ConfigMap of kube-system.
 pub fn settings(name: &str) -> WatchSource {
     let all = WatchSource::all(&ResourceType::namespaced("", "v1", "configmaps", "ConfigMap"));
+
     all.namespace("kube-system")
         .fields(&format!("metadata.name={name}"))
 }
@@ -54,13 +56,16 @@ impl CacheGroup {
     ) -> Cache<T> {
         let cache = Cache::new();
         let changed = self.changed.clone();
+
         cache.on_change(move |change| {
             if matters(change) {
                 changed.notify_one();
             }
         });
+
         self.tasks
             .spawn(cache.follow(self.client.clone(), source, CancellationToken::new()));
+
         self.unlisted.push(cache.synced());
         cache
     }
@@ -117,13 +122,16 @@ pub fn condition(
     now: jiff::Timestamp,
 ) -> Value {
     let status = if is_true { "True" } else { "False" };
+
     let same = items(old)
         .iter()
         .find(|old| old["type"] == kind && old["status"] == status);
+
     let since = same.map_or_else(
         || format!("{now:.0}").into(),
         |same| same["lastTransitionTime"].clone(),
     );
+
     json_tree::json!({"type": kind, "status": status, "reason": reason, "message": message, "lastTransitionTime": since})
 }
 
@@ -182,13 +190,16 @@ impl From<UntypedObject> for Node {
         let is_ready = items(&status["conditions"])
             .iter()
             .any(|found| found["type"] == "Ready" && found["status"] == "True");
+
         let is_used = is_ready
             && !metadata
                 .labels
                 .contains_key("node.kubernetes.io/exclude-from-external-load-balancers");
+
         let internal = items(&status["addresses"])
             .iter()
             .filter(|found| is_used && found["type"] == "InternalIP");
+
         Self {
             metadata,
             addresses: internal
@@ -203,9 +214,11 @@ impl Node {
     pub fn balancer_address(&self, family: IpFamily) -> Option<IpAddr> {
         let is_of_family = |address: &IpAddr| IpFamily::of(*address) == family;
         let own = self.addresses.iter().copied().find(is_of_family)?;
+
         let Some(chosen) = self.metadata.annotations.get(BALANCER_ADDRESSES) else {
             return Some(own);
         };
+
         chosen
             .split(',')
             .filter_map(|address| address.parse().ok())
@@ -216,6 +229,7 @@ impl Node {
     pub fn matters(change: &CacheChange<'_, Self>) -> bool {
         let [old, new] = [change.old, change.new]
             .map(|node| node.map(|node| (&node.addresses, &node.metadata.annotations)));
+
         old != new
     }
 }

@@ -49,6 +49,7 @@ impl VirtualIp {
     pub fn prepare(address: IpAddr, own: IpAddr) -> io::Result<Self> {
         let mut route = Netlink::open(NETLINK_ROUTE)?;
         let dummy = addresses::find_device(&mut route, DEVICE)?;
+
         if addresses::is_permanent(&mut route, address, dummy)? {
             return Err(io::Error::new(
                 io::ErrorKind::AddrInUse,
@@ -57,17 +58,20 @@ impl VirtualIp {
                 ),
             ));
         }
+
         let missing = || {
             io::Error::new(
                 io::ErrorKind::NotFound,
                 format!("no Ethernet device is in the network of {address}"),
             )
         };
+
         let name = device_name(address, own)?.ok_or_else(missing)?;
         let device = addresses::find_device(&mut route, &name)?.ok_or_else(missing)?;
         let (link, hardware) = link_of(&name)?.ok_or_else(missing)?;
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let socket = Arc::new(socket(AddressFamily::Packet, SockType::Raw, flags, None)?);
+
         let vip = Self {
             address,
             device,
@@ -75,6 +79,7 @@ impl VirtualIp {
             hardware,
             socket,
         };
+
         // An earlier process may have held it. This also shows whether this one has the permission.
         vip.release()?;
         Ok(vip)
@@ -91,6 +96,7 @@ impl VirtualIp {
     /// The kernel rejected the request.
     pub fn hold(&self) -> io::Result<()> {
         let mut route = Netlink::open(NETLINK_ROUTE)?;
+
         send_one(
             &mut route,
             addresses::lend(self.device, self.address, LEASE_SECONDS),
@@ -103,6 +109,7 @@ impl VirtualIp {
     /// The kernel rejected the request.
     pub fn release(&self) -> io::Result<()> {
         let mut route = Netlink::open(NETLINK_ROUTE)?;
+
         match send_one(&mut route, addresses::remove(self.device, self.address)) {
             Err(error) if error.raw_os_error() == Some(nix::libc::EADDRNOTAVAIL) => Ok(()),
             result => result,
@@ -119,6 +126,7 @@ impl VirtualIp {
             IpAddr::V4(address) => arp(self.hardware, address, address),
             IpAddr::V6(address) => advertisement(self.hardware, address),
         };
+
         sendto(self.socket.as_raw_fd(), &frame, &self.link, MsgFlags::empty())?;
         Ok(())
     }
@@ -133,6 +141,7 @@ fn device_name(address: IpAddr, own: IpAddr) -> io::Result<Option<String>> {
     let beside = nix::ifaddrs::getifaddrs()?
         .filter(|found| ip(found.address) == Some(own))
         .last();
+
     Ok(beside.map(|found| found.interface_name))
 }
 
@@ -142,15 +151,19 @@ fn attached_network(address: IpAddr) -> io::Result<Option<(String, IpAddr)>> {
         let (Some(assigned), Some(mask)) = (ip(found.address), ip(found.netmask)) else {
             continue;
         };
+
         let bits = match mask {
             IpAddr::V4(mask) => mask.to_bits().leading_ones(),
             IpAddr::V6(mask) => mask.to_bits().leading_ones(),
         };
+
         let network = IpRange::around(assigned, u8::try_from(bits).unwrap_or(u8::MAX));
+
         if !assigned.is_loopback() && found.interface_name != DEVICE && network.contains(address) {
             return Ok(Some((found.interface_name, assigned)));
         }
     }
+
     Ok(None)
 }
 
@@ -197,6 +210,7 @@ fn icmpv6(hardware: [u8; 6], source: Ipv6Addr, group: Ipv6Addr, mut message: Vec
     let length = u16::try_from(message.len())
         .expect("at most 32 bytes")
         .to_be_bytes();
+
     let source = source.octets();
     let group = group.octets();
 
@@ -209,9 +223,11 @@ fn icmpv6(hardware: [u8; 6], source: Ipv6Addr, group: Ipv6Addr, mut message: Vec
         &message,
     ]
     .concat();
+
     message[2..4].copy_from_slice(&checksum(&covered).to_be_bytes());
 
     let header = [&[0x60, 0, 0, 0][..], &length, &[ICMPV6, 255], &source, &group].concat();
+
     [
         &[0x33, 0x33][..],
         &group[12..],
@@ -228,10 +244,13 @@ fn checksum(bytes: &[u8]) -> u16 {
     let words = bytes
         .chunks_exact(2)
         .map(|word| u32::from(u16::from_be_bytes([word[0], word[1]])));
+
     let mut sum: u32 = words.sum();
+
     while sum > 0xffff {
         sum = (sum & 0xffff) + (sum >> 16);
     }
+
     !u16::try_from(sum).expect("folded above")
 }
 

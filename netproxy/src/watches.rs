@@ -66,9 +66,11 @@ type WatchStarter = Box<dyn FnOnce(Client, mpsc::Sender<InputChange>) -> BoxFutu
 
 fn row<K: ProxyResource>(fields: &str, update: UpdateInputs<K>) -> WatchStarter {
     let source = WatchSource::all(&ResourceType::of::<K>()).fields(fields);
+
     Box::new(move |client, sender| {
         Box::pin(async move {
             let following = follow(TypedWatcher::new(client, source), update, sender.clone());
+
             if panics::contained(COMPONENT, "", following).await.is_none() {
                 // The proxy may have ended meanwhile.
                 let _ = sender.send(InputChange::Panicked).await;
@@ -102,9 +104,11 @@ impl InputChanges {
         let (sender, receiver) = mpsc::channel(CHANGES_MAX);
         let table = table(node);
         let unlisted = table.len();
+
         for follow in table {
             tokio::spawn(follow(client.clone(), sender.clone()));
         }
+
         Self { receiver, unlisted }
     }
 
@@ -112,8 +116,10 @@ impl InputChanges {
     #[cfg(test)]
     pub fn of_services() -> (Self, impl Fn(&str, Option<Service>)) {
         let (sender, receiver) = mpsc::channel(CHANGES_MAX);
+
         let send = move |name: &str, service| {
             let (namespace, name) = name.split_once('/').expect("a namespace and a name");
+
             assert!(
                 sender
                     .try_send(change(
@@ -124,6 +130,7 @@ impl InputChanges {
                     .is_ok()
             );
         };
+
         (
             Self {
                 receiver,
@@ -142,6 +149,7 @@ impl InputChanges {
     /// Applies the changes that have been received. Of several changes of one object, only the last costs work.
     pub fn apply_waiting(&mut self, inputs: &mut ProxyInputs) {
         let mut latest = BTreeMap::new();
+
         for _ in 0..READ_MAX {
             match self.receiver.try_recv() {
                 Ok(InputChange::Object(object, update)) => drop(latest.insert(object, update)),
@@ -149,6 +157,7 @@ impl InputChanges {
                 Err(_) => break,
             }
         }
+
         latest.into_values().for_each(|update| update(inputs));
     }
 
@@ -175,12 +184,15 @@ async fn follow<K: ProxyResource>(
 ) {
     let mut known = BTreeSet::new();
     let mut is_complete = false;
+
     loop {
         let event = tokio::select! {
             () = sender.closed() => return,
             event = watch.next() => event,
         };
+
         let mut changes = Vec::new();
+
         match event {
             WatcherEvent::Listed(objects) => {
                 let listed: BTreeSet<ObjectKey> = objects
@@ -188,17 +200,20 @@ async fn follow<K: ProxyResource>(
                     .map(key_of)
                     .chain(watch.unreadable().keys().cloned())
                     .collect();
+
                 changes.extend(
                     known
                         .difference(&listed)
                         .cloned()
                         .map(|key| change(key, None, update)),
                 );
+
                 changes.extend(
                     objects
                         .into_iter()
                         .map(|object| change(key_of(&object), Some(object), update)),
                 );
+
                 known = listed;
                 changes.extend((!is_complete).then_some(InputChange::Listed));
                 is_complete = true;
@@ -212,6 +227,7 @@ async fn follow<K: ProxyResource>(
                 changes.push(change(key_of(&object), None, update));
             }
         }
+
         for change in changes {
             if sender.send(change).await.is_err() {
                 return;
@@ -229,6 +245,7 @@ async fn follow_host(sender: mpsc::Sender<InputChange>) {
             () = sender.closed() => return,
             failed = send_host_changes(&sender, &mut listed) => failed,
         };
+
         tracing::warn!(%error, "cannot read the addresses of this host, retrying");
         tokio::time::sleep(RETRY).await;
     }
@@ -248,6 +265,7 @@ async fn send_host_changes(
             // The caller notices that the proxy has ended.
             let _ = sender.send(change).await;
         }
+
         watch.changed().await?;
     }
 }
@@ -261,6 +279,7 @@ fn change<K: ProxyResource>(key: ObjectKey, object: Option<K>, update: UpdateInp
 
 fn key_of<K: ProxyResource>(object: &K) -> ObjectKey {
     let metadata = object.metadata();
+
     ObjectKey::new(
         metadata.namespace.clone().unwrap_or_default(),
         metadata.name.clone().unwrap_or_default(),

@@ -83,9 +83,11 @@ impl Cgroups {
     pub(crate) fn below(mount: &Path, config: CgroupConfig, driver: CgroupDriver) -> Self {
         let tree = CgroupHierarchy::at(mount);
         let pages = config.huge_pages.iter().filter(|_| tree.has("hugetlb"));
+
         let huge_pages: BTreeMap<String, u64> = pages
             .filter_map(|(name, bytes)| Some((resources::page_size(name)?, *bytes)))
             .collect();
+
         let host = HostProperties {
             memory_bytes: config.memory_bytes,
             restrict_oom_score_adj: config.restrict_oom_score_adj,
@@ -93,6 +95,7 @@ impl Cgroups {
             limits_swap: tree.limits_swap(),
             page_sizes: huge_pages.keys().cloned().collect(),
         };
+
         let node = CgroupLimits {
             cpu_shares: Some(resources::shares(config.allocatable_cpu_millis.into())),
             // The threshold for evictions is part of what pods may use: they are evicted before they reach the limit.
@@ -101,14 +104,17 @@ impl Cgroups {
             cpu_quota: None,
             huge_pages,
         };
+
         // The kernel refuses a limit that is far above its own.
         let pod_pids_max = config
             .pod_pids_max
             .map(|limit| limit.min(node.pids.unwrap_or(limit)));
+
         let names = CgroupNames {
             root: config.root,
             driver,
         };
+
         Cgroups {
             names,
             tree,
@@ -156,12 +162,14 @@ impl Cgroups {
     pub fn freezer(&self, uid: &str) -> Option<Freezer> {
         let freezer = |class| {
             let directory = self.tree.directory("freezer", &self.names.pod(class, uid))?;
+
             Some(Freezer {
                 directory,
                 is_v2: self.host.is_v2,
             })
             .filter(|freezer| freezer.switch().0.exists())
         };
+
         QosClass::ALL
             .into_iter()
             .filter(|_| self.is_used())
@@ -177,45 +185,56 @@ impl Cgroups {
         if !self.is_used() {
             return Ok(());
         }
+
         if self.pod_pids_max.is_some() && !self.tree.has("pids") {
             return Err(io::Error::other(
                 "cannot apply podPidsLimit: the host has no cgroup controller pids",
             ));
         }
+
         self.levels.get_or_try_init(|| self.create_levels()).await?;
         let class = resources::qos(pod);
+
         if class == QosClass::Burstable {
             let request = resources::totals(pod).cpu_request;
+
             self.weigh_burstable(|pods| pods.insert(spec::uid(pod).to_owned(), request))
                 .await?;
         }
+
         let limits = CgroupLimits {
             pids: self.pod_pids_max,
             ..resources::pod_limits(pod, &self.host.page_sizes)
         };
+
         self.apply(&self.names.pod(class, spec::uid(pod)), &limits).await
     }
 
     /// Creates the pod's cgroup if it is missing, and raises its limits where they are lower than the pod's.
     pub async fn raise(&self, pod: &Pod) -> io::Result<()> {
         let path = self.names.pod(resources::qos(pod), spec::uid(pod));
+
         if !self.is_used() || !self.tree.exists(&path) {
             return self.set(pod).await;
         }
+
         let limits = self
             .tree
             .raised(&path, &resources::pod_limits(pod, &self.host.page_sizes));
+
         self.apply(&path, &limits).await
     }
 
     /// Returns the bytes of memory that a cgroup uses.
     pub fn used_memory(&self, path: &str) -> Option<u64> {
         let directory = self.tree.directory("memory", path)?;
+
         let file = if self.host.is_v2 {
             "memory.current"
         } else {
             "memory.usage_in_bytes"
         };
+
         std::fs::read_to_string(directory.join(file))
             .ok()?
             .trim()
@@ -233,19 +252,24 @@ impl Cgroups {
         if !self.is_used() {
             return;
         }
+
         // Only the uid is known of a pod whose object no longer exists, so its class is not.
         for class in QosClass::ALL {
             let path = self.names.pod(class, spec::uid(pod));
+
             if !self.tree.exists(&path) {
                 continue;
             }
+
             if self.names.driver == CgroupDriver::Systemd
                 && let Err(error) = systemd::stop(names::unit(&path)).await
             {
                 tracing::debug!(%error, path, "failed to stop slice");
             }
+
             self.tree.remove(&path);
         }
+
         if let Err(error) = self.weigh_burstable(|pods| pods.remove(spec::uid(pod))).await {
             tracing::warn!(%error, "failed to update the weight of Burstable pods");
         }
@@ -254,17 +278,20 @@ impl Cgroups {
     /// Removes the cgroups of all pods and those above them.
     pub async fn remove_all(&self) {
         let Some(root) = self.all() else { return };
+
         if self.names.driver == CgroupDriver::Systemd
             && let Err(error) = systemd::stop(names::unit(&root)).await
         {
             tracing::debug!(%error, root, "failed to stop slice");
         }
+
         self.tree.remove(&root);
     }
 
     /// Creates the cgroups above those of the pods.
     async fn create_levels(&self) -> io::Result<()> {
         let root = self.names.level(QosClass::Guaranteed);
+
         self.apply(
             &root,
             &CgroupLimits {
@@ -273,27 +300,33 @@ impl Cgroups {
             },
         )
         .await?;
+
         // Pods that already use more than a reduced limit must not keep others from starting.
         let pages = CgroupLimits {
             huge_pages: self.node.huge_pages.clone(),
             ..CgroupLimits::default()
         };
+
         let others = CgroupLimits {
             huge_pages: BTreeMap::new(),
             ..self.node.clone()
         };
+
         for limited in [self.apply(&root, &others).await, self.tree.write(&root, &pages)] {
             if let Err(error) = limited {
                 tracing::warn!(%error, "failed to limit the resources of all pods together");
             }
         }
+
         for class in [QosClass::Burstable, QosClass::BestEffort] {
             let lowest = CgroupLimits {
                 cpu_shares: Some(resources::CPU_SHARES_MIN),
                 ..CgroupLimits::default()
             };
+
             self.apply(&self.names.level(class), &lowest).await?;
         }
+
         Ok(())
     }
 
@@ -303,27 +336,34 @@ impl Cgroups {
         change: impl FnOnce(&mut BTreeMap<String, i128>) -> Option<T>,
     ) -> io::Result<()> {
         let sum = |pods: &BTreeMap<String, i128>| resources::shares(pods.values().sum());
+
         let (before, mut shares) = {
             let mut pods = self.burstable.lock().unwrap_or_else(PoisonError::into_inner);
             let before = sum(&pods);
             change(&mut pods);
             (before, sum(&pods))
         };
+
         if before == shares {
             return Ok(());
         }
+
         // Another pod may change the sum in the meantime. The last writer writes the newest sum.
         loop {
             let limits = CgroupLimits {
                 cpu_shares: Some(shares),
                 ..CgroupLimits::default()
             };
+
             self.apply(&self.names.level(QosClass::Burstable), &limits)
                 .await?;
+
             let newest = sum(&self.burstable.lock().unwrap_or_else(PoisonError::into_inner));
+
             if newest == shares {
                 return Ok(());
             }
+
             shares = newest;
         }
     }
@@ -331,6 +371,7 @@ impl Cgroups {
     /// Creates a cgroup and its parents if they are missing, and sets its limits.
     async fn apply(&self, path: &str, limits: &CgroupLimits) -> io::Result<()> {
         let is_slice = self.names.driver == CgroupDriver::Systemd;
+
         let limits = if is_slice {
             &systemd::storable(limits)
         } else {
@@ -341,6 +382,7 @@ impl Cgroups {
             // systemd would overwrite limits that it does not know.
             systemd::set(names::unit(path), limits, self.host.is_v2).await?;
         }
+
         self.tree.create(path)?;
         self.tree.write(path, limits)
     }
@@ -358,10 +400,12 @@ mod tests {
     /// that `shown` selects, as `path value`.
     async fn files(version: u8, pods: &[(&str, Value)], shown: &str) -> Vec<String> {
         let mount = tempfile::tempdir().expect("a directory");
+
         if version == 2 {
             std::fs::write(mount.path().join("cgroup.controllers"), "cpu memory pids hugetlb")
                 .expect("written");
         }
+
         for controller in ["cpu", "memory", "pids", "hugetlb"]
             .into_iter()
             .filter(|_| version == 1)
@@ -369,29 +413,35 @@ mod tests {
             std::fs::create_dir(mount.path().join(controller)).expect("created");
             std::fs::write(mount.path().join(controller).join("cgroup.procs"), "").expect("written");
         }
+
         let mut options = AgentOptions::new("n", [10, 0, 0, 1].into());
         options.kubelet.pod_pids_limit = 100;
         let huge_pages = [("hugepages-2Mi".to_owned(), 128 << 20)].into();
+
         let facts = HostFacts {
             cpu_millis: 4000,
             memory_bytes: 1 << 30,
             huge_pages,
             ..HostFacts::default()
         };
+
         let cgroups = Cgroups::below(
             mount.path(),
             facts.cgroup_config(&options),
             CgroupDriver::Cgroupfs,
         );
+
         for (name, spec) in pods {
             let uid = name.trim_start_matches('-');
             let pod = json_tree::from_value(json!({"metadata": {"uid": uid}, "spec": spec}));
             let pod: Pod = pod.expect("a valid pod");
+
             match name.starts_with('-') {
                 true => cgroups.remove(&pod).await,
                 false => cgroups.set(&pod).await.expect("created"),
             }
         }
+
         let mut found = Vec::new();
         collect(mount.path(), mount.path(), &mut found);
         found.retain(|line| line.contains(shown));
@@ -406,6 +456,7 @@ mod tests {
             } else {
                 let path = entry.path();
                 let name = path.strip_prefix(mount).expect("below it").display().to_string();
+
                 found.push(format!(
                     "{name} {}",
                     std::fs::read_to_string(&path).expect("a file")
@@ -421,14 +472,17 @@ mod tests {
     #[tokio::test]
     async fn pods_with_requests_outweigh_pods_without() {
         let half = pod(&json!({"requests": {"cpu": "500m"}}));
+
         let one =
             pod(&json!({"limits": {"cpu": "1", "memory": "1Mi"}, "requests": {"cpu": "1", "memory": "1Mi"}}));
+
         let pods = [
             ("a", half.clone()),
             ("b", half.clone()),
             ("c", one),
             ("d", pod(&json!({}))),
         ];
+
         let expected = [
             "cpu/kubepods/besteffort/cpu.shares 2",
             "cpu/kubepods/besteffort/podd/cpu.shares 2",
@@ -438,7 +492,9 @@ mod tests {
             "cpu/kubepods/cpu.shares 4096",
             "cpu/kubepods/podc/cpu.shares 1024",
         ];
+
         assert_eq!(files(1, &pods, "cpu.shares").await, expected);
+
         let expected = [
             "kubepods/besteffort/cpu.weight 1",
             "kubepods/besteffort/podd/cpu.weight 1",
@@ -448,36 +504,45 @@ mod tests {
             "kubepods/cpu.weight 157",
             "kubepods/podc/cpu.weight 39",
         ];
+
         assert_eq!(files(2, &pods, "cpu.weight").await, expected);
+
         // The class of a removed pod may be unknown.
         let removed = [
             ("a", half.clone()),
             ("b", half),
             ("-a", json!({"containers": []})),
         ];
+
         let left = files(1, &removed, "burstable").await;
+
         assert!(
             left.contains(&"cpu/kubepods/burstable/cpu.shares 512".to_owned()),
             "{left:?}"
         );
+
         assert!(!left.iter().any(|line| line.contains("poda")), "{left:?}");
     }
 
     #[tokio::test]
     async fn cgroups_that_the_runtime_creates_beside_version_1_are_removed() {
         let mount = tempfile::tempdir().expect("a directory");
+
         for hierarchy in ["cpu", "unified"] {
             std::fs::create_dir(mount.path().join(hierarchy)).expect("created");
             std::fs::write(mount.path().join(hierarchy).join("cgroup.procs"), "").expect("written");
         }
+
         let pods = mount.path().join("unified/kubepods/besteffort");
         std::fs::create_dir_all(pods.join("poda/container")).expect("created");
         let options = AgentOptions::new("n", [10, 0, 0, 1].into());
+
         let cgroups = Cgroups::below(
             mount.path(),
             HostFacts::default().cgroup_config(&options),
             CgroupDriver::Cgroupfs,
         );
+
         let pod = json!({"metadata": {"uid": "a"}, "spec": pod(&json!({}))});
         let pod: Pod = json_tree::from_value(pod).expect("a valid pod");
         cgroups.set(&pod).await.expect("created");
@@ -492,17 +557,22 @@ mod tests {
         let pods = [("a", limited)];
         let quotas = ["kubepods/poda/cpu.max 25000 100000"];
         assert_eq!(files(2, &pods, "cpu.max").await, quotas);
+
         let memory = [
             "kubepods/memory.max 1073741824",
             "kubepods/poda/memory.max 67108864",
         ];
+
         assert_eq!(files(2, &pods, "memory.max").await, memory);
+
         let memory = [
             "memory/kubepods/memory.limit_in_bytes 1073741824",
             "memory/kubepods/poda/memory.limit_in_bytes 67108864",
         ];
+
         assert_eq!(files(1, &pods, "memory.limit").await, memory);
         assert_eq!(files(1, &pods, "kubepods/pids.max").await.len(), 1);
+
         assert_eq!(
             files(2, &pods, "poda/pids.max").await,
             ["kubepods/poda/pids.max 100"]
@@ -514,9 +584,12 @@ mod tests {
     async fn all_pods_together_may_use_the_huge_pages_of_the_node() {
         let container =
             |name| json!({"name": name, "resources": {"limits": {"memory": "1Mi", "hugepages-2Mi": "4Mi"}}});
+
         let database = json!({"initContainers": [container("i")], "containers": [container("c")],
             "overhead": {"hugepages-2Mi": "2Mi"}});
+
         let pods = [("a", database), ("b", pod(&json!({})))];
+
         for (version, top, file) in [(1, "hugetlb/", "limit_in_bytes"), (2, "", "max")] {
             let expected = [
                 ("besteffort/podb/", 0),
@@ -524,6 +597,7 @@ mod tests {
                 ("", 128 << 20),
             ]
             .map(|(cgroup, bytes)| format!("{top}kubepods/{cgroup}hugetlb.2MB.{file} {bytes}"));
+
             assert_eq!(files(version, &pods, "hugetlb.").await, expected);
         }
     }
@@ -534,15 +608,19 @@ mod tests {
         std::fs::write(mount.path().join("cgroup.controllers"), "cpu memory").expect("written");
         let mut options = AgentOptions::new("n", [10, 0, 0, 1].into());
         options.kubelet.pod_pids_limit = 100;
+
         let cgroups = Cgroups::below(
             mount.path(),
             HostFacts::default().cgroup_config(&options),
             CgroupDriver::Cgroupfs,
         );
+
         let pod = json!({"metadata": {"uid": "a"}, "spec": pod(&json!({}))});
+
         let refused = cgroups
             .set(&json_tree::from_value(pod).expect("a valid pod"))
             .await;
+
         assert!(
             refused
                 .expect_err("no controller")

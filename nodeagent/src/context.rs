@@ -51,6 +51,7 @@ impl AgentContext {
     /// Returns the node's addresses, the primary one first.
     pub fn node_ips(&self) -> Vec<String> {
         let second = self.options.node_ip_secondary;
+
         std::iter::once(self.options.node_ip)
             .chain(second)
             .map(|ip| ip.to_string())
@@ -60,11 +61,13 @@ impl AgentContext {
     /// Returns the values for the downward API of a pod with these addresses.
     pub fn downward_values(&self, pod: &Pod, pod_ips: &[String]) -> DownwardValues {
         let host_ips = self.node_ips();
+
         let pod_ips = if spec::host_network(pod) {
             host_ips.clone()
         } else {
             pod_ips.to_vec()
         };
+
         DownwardValues {
             host_ips,
             pod_ips,

@@ -54,14 +54,17 @@ impl NodeEventRecorder {
     /// Starts the task that writes the events.
     pub fn new(client: Client, node_name: String) -> Self {
         let (queue, mut records) = fair_queue::channel(QUEUE_MAX);
+
         tokio::spawn(async move {
             let mut attempts = ::controller_runtime::panics::PanicBackoff::of("events");
+
             while attempts
                 .run("", write(client.clone(), node_name.clone(), &mut records))
                 .await
                 .is_none()
             {}
         });
+
         NodeEventRecorder {
             queue,
             warnings: broadcast::Sender::new(WARNINGS_MAX),
@@ -105,6 +108,7 @@ impl NodeEventRecorder {
     /// Records an event about the node.
     pub fn node(&self, node: &Node, severity: EventType, reason: &str, message: impl Into<String>) {
         let name = node.metadata.name.clone();
+
         let about = ObjectReference {
             kind: Some("Node".into()),
             // Upstream's kubelet uses the name as uid, and viewers search for it.
@@ -112,6 +116,7 @@ impl NodeEventRecorder {
             name,
             ..ObjectReference::default()
         };
+
         self.record(about, severity, reason, message.into());
     }
 
@@ -128,12 +133,14 @@ impl NodeEventRecorder {
         annotations: BTreeMap<String, String>,
     ) {
         let message = message[..message.floor_char_boundary(MESSAGE_BYTES_MAX)].to_owned();
+
         if severity == EventType::Warning {
             // Usually there is no receiver.
             let _ = self
                 .warnings
                 .send((about.uid.clone().unwrap_or_default(), message.clone()));
         }
+
         let record = QueuedEvent {
             about,
             severity,
@@ -142,6 +149,7 @@ impl NodeEventRecorder {
             annotations,
             at: Timestamp::now(),
         };
+
         if !self
             .queue
             .send(&record.about.namespace.clone().unwrap_or_default(), record)
@@ -186,13 +194,16 @@ impl RecordedEvents {
             self.written.retain(|_, written| written.last >= oldest);
             self.order.retain(|identity| self.written.contains_key(identity));
         }
+
         self.order.push_back(identity.clone());
         self.written.insert(identity, written);
+
         if self.order.len() > REMEMBERED_MAX
             && let Some(oldest) = self.order.pop_front()
         {
             self.written.remove(&oldest);
         }
+
         assert_eq!(
             self.order.len(),
             self.written.len(),
@@ -204,6 +215,7 @@ impl RecordedEvents {
 async fn write(client: Client, node_name: String, records: &mut fair_queue::FairReceiver<QueuedEvent>) {
     let node_name: Arc<str> = node_name.into();
     let mut history = RecordedEvents::default();
+
     while let Some(record) = records.recv().await {
         let identity = (
             record.about.uid.clone().unwrap_or_default(),
@@ -212,19 +224,23 @@ async fn write(client: Client, node_name: String, records: &mut fair_queue::Fair
             record.reason.clone(),
             record.message.clone(),
         );
+
         if let Some(written) = history.written.get_mut(&identity) {
             written.count += 1;
             written.last = record.at;
+
             if request::within(request::LONG, repeat(&client, written, record.at))
                 .await
                 .is_ok()
             {
                 continue;
             }
+
             // The event has expired or its creation failed, so a new one is created.
             history.written.remove(&identity);
             history.order.retain(|other| *other != identity);
         }
+
         match request::within(request::LONG, create(&client, &node_name, record)).await {
             Ok(written) => history.remember(identity, written),
             Err(error) => tracing::debug!(%error, "failed to write event"),
@@ -235,6 +251,7 @@ async fn write(client: Client, node_name: String, records: &mut fair_queue::Fair
 async fn repeat(client: &Client, written: &RecordedEvent, at: Timestamp) -> Result<(), kube::Error> {
     let patch = json!({ "count": written.count, "lastTimestamp": Time(at) });
     let place = (written.namespace.as_str(), written.name.as_str(), "");
+
     client
         .patch(&ResourceType::of::<Event>(), place, PatchKind::Strategic, &patch)
         .await
@@ -243,11 +260,13 @@ async fn repeat(client: &Client, written: &RecordedEvent, at: Timestamp) -> Resu
 
 async fn create(client: &Client, node_name: &str, record: QueuedEvent) -> Result<RecordedEvent, kube::Error> {
     let namespace = record.about.namespace.clone().unwrap_or_else(|| "default".into());
+
     let name = format!(
         "{}.{:x}",
         record.about.name.clone().unwrap_or_default(),
         record.at.as_nanosecond()
     );
+
     let mut event = json!({
         "apiVersion": "v1",
         "kind": "Event",
@@ -263,12 +282,15 @@ async fn create(client: &Client, node_name: &str, record: QueuedEvent) -> Result
         "reportingComponent": "kubelet",
         "reportingInstance": node_name,
     });
+
     if !record.annotations.is_empty() {
         event["metadata"]["annotations"] = json!(record.annotations);
     }
+
     client
         .create(&ResourceType::of::<Event>(), (&namespace, "", ""), &event)
         .await?;
+
     Ok(RecordedEvent {
         namespace,
         name,

@@ -26,6 +26,7 @@ pub fn unix(path: std::path::PathBuf) -> Channel {
     Endpoint::from_static("http://localhost").connect_with_connector_lazy(tower::service_fn(
         move |_: http::Uri| {
             let path = path.clone();
+
             async move {
                 tokio::net::UnixStream::connect(path)
                     .await
@@ -55,12 +56,15 @@ pub async fn unary_request(
     // The server and the channel enforce this timeout until the response begins. The one below applies to the rest.
     let began = tokio::time::Instant::now();
     request.set_timeout(timeout);
+
     let call = async {
         let mut client = client(channel).await?;
+
         client
             .unary(request, PathAndQuery::from_static(method), RawCodec)
             .await
     };
+
     match tokio::time::timeout(timeout.saturating_add(TIMEOUT_MARGIN), call).await {
         Ok(Ok(response)) => Ok(response.into_inner()),
         // The channel reports its timeout as a cancellation.
@@ -77,6 +81,7 @@ pub async fn server_streaming(
 ) -> Result<Streaming<Bytes>, Status> {
     let mut client = client(channel).await?;
     let path = PathAndQuery::from_static(method);
+
     client
         .server_streaming(Request::new(request), path, RawCodec)
         .await
@@ -90,6 +95,7 @@ pub async fn streaming(
     request: Request<tokio_stream::wrappers::ReceiverStream<Vec<u8>>>,
 ) -> Result<Streaming<Bytes>, Status> {
     let mut client = client(channel).await?;
+
     client
         .streaming(request, PathAndQuery::from_static(method), RawCodec)
         .await
@@ -103,10 +109,12 @@ pub fn decode<M: Message + Default>(response: Bytes) -> Result<M, Status> {
 
 async fn client(channel: Channel) -> Result<Grpc<Channel>, Status> {
     let mut client = Grpc::new(channel).max_decoding_message_size(RESPONSE_MAX);
+
     client
         .ready()
         .await
         .map_err(|error| Status::unknown(format!("Service was not ready: {error}")))?;
+
     Ok(client)
 }
 

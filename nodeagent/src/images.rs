@@ -144,7 +144,9 @@ impl ImagePuller {
             advice,
             cluster,
         } = settings;
+
         let socket = PathBuf::from(endpoint.strip_prefix("unix://").unwrap_or(endpoint));
+
         let peers = |(client, node, architecture): (&kube::Client, &str, &str)| {
             Arc::new(ImagePeers::new(
                 client.clone(),
@@ -153,6 +155,7 @@ impl ImagePuller {
                 (state.clone(), kubelet),
             ))
         };
+
         ImagePuller {
             peers: cluster.map(peers),
             ledger: PullRecords::new(state.clone(), runtime.as_ref()).await,
@@ -174,12 +177,14 @@ impl ImagePuller {
             if let Err(error) = self.names.remove_aliases(self.runtime.as_ref()).await {
                 tracing::warn!(%error, "failed to remove the names of interrupted pulls");
             }
+
             if !registries.hosts().is_empty()
                 && let Ok(Some(why)) = self.ignored_hosts().await
             {
                 tracing::error!(why, "settings for registries have no effect");
             }
         }
+
         self.archives.import(self.runtime.as_ref()).await;
     }
 
@@ -196,9 +201,11 @@ impl ImagePuller {
             self.reads_hosts.store(true, Ordering::Relaxed);
             return Ok(None);
         }
+
         let fix = self.sources.files.hosts.as_ref().map(|folder| {
             format!(" For containerd, set config_path = {folder:?} in the section registry and restart it.")
         });
+
         Ok(Some(format!(
             "The container runtime does not read the mirrors, rewrites and TLS settings of registries.yaml; only its \
              logins are used.{}",
@@ -214,15 +221,19 @@ impl ImagePuller {
         now: Timestamp,
     ) -> ImageAvailability {
         let image = wanted.image;
+
         let Some(full) = reference::with_tag(image).filter(|full| !registries::is_alias(full)) else {
             let message = format!(
                 "Failed to apply default image tag {image:?}: couldn't parse image name {image:?}: invalid reference format"
             );
+
             self.record(wanted, EventType::Warning, "InspectFailed", &message);
             return absent("InvalidImageName", message, None, None);
         };
+
         let credentials = OnceCell::new();
         let provided = OnceCell::new();
+
         let mut request = EnsureImageRequest {
             images: self,
             wanted,
@@ -231,13 +242,16 @@ impl ImagePuller {
             credentials,
             provided,
         };
+
         request.origin = match Box::pin(request.find_origin(now)).await {
             ControlFlow::Continue(origin) => origin,
             ControlFlow::Break(availability) => return availability,
         };
+
         if matches!(request.origin, ImageOrigin::Pushed(_)) {
             return request.pull(None, known, now).await;
         }
+
         let present = match self.runtime.image(request.full.clone()).await {
             Ok(present) => present,
             Err(error) => {
@@ -246,6 +260,7 @@ impl ImagePuller {
                 return absent("ImageInspectError", message, None, None);
             }
         };
+
         match policy(wanted.policy, &request.full) {
             "Always" => request.pull(present, known, now).await,
             policy => {
@@ -254,6 +269,7 @@ impl ImagePuller {
                     Some(present) if request.has_access(&present).await => Some(present),
                     _ => None,
                 };
+
                 match usable {
                     Some(present) => {
                         request.announce(&present);
@@ -261,9 +277,11 @@ impl ImagePuller {
                     }
                     None if policy == "Never" => {
                         let hint = self.hint(false, policy);
+
                         let message = format!(
                             "Container image {image:?} is not present with pull policy of Never{hint}"
                         );
+
                         self.record(wanted, EventType::Warning, "ErrImageNeverPull", &message);
                         absent("ErrImageNeverPull", message, None, None)
                     }
@@ -280,9 +298,11 @@ impl ImagePuller {
                     pull. For the tag latest, the default is Always)"
                 .to_owned();
         }
+
         if let Some(file) = self.archives.outcome().and_then(|outcome| outcome.failed.first()) {
             return format!(" (the node could not import {file}; its log has the reason)");
         }
+
         match (&self.advice, policy) {
             (None, _) => String::new(),
             (Some(advice), "Always") => format!(" ({advice}; and set imagePullPolicy: IfNotPresent)"),
@@ -303,8 +323,10 @@ impl ImagePuller {
 impl EnsureImageRequest<'_> {
     fn already_present(&self, image: Image) -> ImageAvailability {
         let name = self.wanted.image;
+
         let message =
             format!("Container image {name:?} already present on machine and can be accessed by the pod");
+
         self.record(EventType::Normal, "Pulled", &message);
         ImageAvailability::Present(Box::new(image))
     }
@@ -312,6 +334,7 @@ impl EnsureImageRequest<'_> {
     /// Whether the pod may use an image of the node without asking the registry.
     async fn has_access(&self, image: &Image) -> bool {
         let ledger = &self.images.ledger;
+
         if self
             .images
             .archives
@@ -320,11 +343,14 @@ impl EnsureImageRequest<'_> {
         {
             return true;
         }
+
         // A pod can also name an image by its id.
         let names = || image.repo_tags.iter().chain(&image.repo_digests);
+
         if names().next().is_some() && names().all(|name| reference::is_pushed(name)) {
             return false;
         }
+
         match ledger.access(image, &self.full) {
             ImageAccess::Everyone => true,
             ImageAccess::AskRegistry => false,
@@ -340,6 +366,7 @@ impl EnsureImageRequest<'_> {
                     .iter()
                     .filter_map(|login| login.owner.clone())
                     .collect();
+
                 ledger.admits(image, &self.full, &owners).await
             }
         }
@@ -353,11 +380,13 @@ impl EnsureImageRequest<'_> {
         now: Timestamp,
     ) -> ImageAvailability {
         let image = self.wanted.image;
+
         if let Some(pull) = &known
             && let Some(until) = RetryBackoff::until(Some(pull.backoff), pull.backoff.updated, now)
         {
             let message = format!("Back-off pulling image {image:?}");
             self.record(EventType::Normal, "BackOff", &message);
+
             return absent(
                 "ImagePullBackOff",
                 format!("{message}: {}", pull.error),
@@ -365,25 +394,31 @@ impl EnsureImageRequest<'_> {
                 Some(until),
             );
         }
+
         self.record(EventType::Normal, "Pulling", &format!("Pulling image {image:?}"));
         let begun = std::time::Instant::now();
+
         let failure = match self.pull_now().await {
             Ok(pulled) => {
                 let took = std::time::Duration::from_millis(begun.elapsed().as_millis() as u64);
                 let took = values::duration::format(took);
+
                 let message = format!(
                     "Successfully pulled image {image:?} in {took} ({took} including waiting). Image size: {} bytes.",
                     pulled.size
                 );
+
                 self.record(EventType::Normal, "Pulled", &message);
                 return ImageAvailability::Present(Box::new(pulled));
             }
             Err(failure) => failure,
         };
+
         let is_usable = match &present {
             Some(present) => self.has_access(present).await,
             None => false,
         };
+
         let failure = match self.origin {
             ImageOrigin::Pushed(_) => failure,
             _ => {
@@ -393,8 +428,10 @@ impl EnsureImageRequest<'_> {
                         .hint(is_usable, policy(self.wanted.policy, &self.full))
             }
         };
+
         let message = format!("Failed to pull image {image:?}: {failure}");
         self.record(EventType::Warning, "Failed", &message);
+
         // The pull took time, and the back-off starts at its end.
         let failed = now + jiff::SignedDuration::try_from(begun.elapsed()).unwrap_or_default();
         let backoff = RetryBackoff::next(known.map(|pull| pull.backoff), failed, failed);
@@ -408,15 +445,19 @@ impl EnsureImageRequest<'_> {
     async fn pull_now(&self) -> Result<Image, String> {
         let runtime = self.images.runtime.as_ref();
         let ledger = &self.images.ledger;
+
         if let (ImageOrigin::Pushed(offer), Some(peers)) = (&self.origin, &self.images.peers) {
             return Box::pin(self.pull_pushed(peers, offer)).await;
         }
+
         let begun = ledger.begin(&self.full).await;
         let begun = begun.map_err(|error| format!("the pull cannot be recorded: {error}"))?;
+
         let pulled = match (&self.origin, &self.images.peers) {
             (ImageOrigin::Shared, Some(peers)) => Box::pin(self.pull_shared(peers)).await,
             _ => self.pull_with_any().await,
         };
+
         let result = match pulled {
             Ok((reference, credential)) => match runtime.image(reference).await {
                 Ok(Some(pulled)) => Ok((pulled, credential)),
@@ -425,10 +466,12 @@ impl EnsureImageRequest<'_> {
             },
             Err(error) => Err(error),
         };
+
         let pulled = result
             .as_ref()
             .ok()
             .map(|(image, credential)| (image, credential.clone()));
+
         ledger.end(begun, &self.full, pulled, runtime).await;
         result.map(|(image, _)| image)
     }
@@ -437,27 +480,33 @@ impl EnsureImageRequest<'_> {
     /// pods need to use it.
     async fn pull_with_any(&self) -> Result<(String, Option<PullCredential>), String> {
         let mut errors = Vec::new();
+
         for PullAttempt { name, mirror, login } in self.attempts().await? {
             let (auth, owner) = login.map_or((None, None), |login| (Some(login.auth), login.owner));
+
             let pulled = match &mirror {
                 Some(_) => self.pull_alias(&name, auth).await,
                 None => self.images.runtime.pull(name.clone(), auth).await,
             };
+
             let error = match (pulled, mirror) {
                 (Ok(reference), _) => return Ok((reference, owner)),
                 (Err(error), None) => error.to_string(),
                 (Err(error), Some(url)) => {
                     let alias = name.split('/').next().unwrap_or_default();
+
                     format!(
                         "mirror {url}: {}",
                         error.message.replace(&format!("{alias}/"), "")
                     )
                 }
             };
+
             if !errors.contains(&error) && errors.len() < ERRORS_MAX {
                 errors.push(error);
             }
         }
+
         Err(errors.join("; "))
     }
 
@@ -466,16 +515,20 @@ impl EnsureImageRequest<'_> {
             auth: owner.auth.clone(),
             owner: Some(owner.clone()),
         };
+
         let mut logins: Vec<PullAuth> = self.credentials().await.iter().map(of_secret).collect();
         logins.extend_from_slice(self.provided().await);
+
         let Some(registries) = &self.images.sources.registries else {
             // The mirrors in the runtime's own configuration get pull secrets, as they do from the kubelet.
             let anonymous = logins.is_empty().then_some(None);
+
             let attempt = |login| PullAttempt {
                 name: self.full.clone(),
                 mirror: None,
                 login,
             };
+
             return Ok(logins
                 .into_iter()
                 .map(Some)
@@ -483,6 +536,7 @@ impl EnsureImageRequest<'_> {
                 .map(attempt)
                 .collect());
         };
+
         if registries.needs_hosts(&self.full)
             && let Some(why) = self
                 .images
@@ -493,6 +547,7 @@ impl EnsureImageRequest<'_> {
             self.record(EventType::Warning, "RegistrySettingsIgnored", &why);
             return Ok(registries.without_mirrors().attempts(&self.full, &logins));
         }
+
         Ok(registries.attempts(&self.full, &logins))
     }
 
@@ -500,15 +555,18 @@ impl EnsureImageRequest<'_> {
     async fn pull_alias(&self, alias: &str, auth: Option<AuthConfig>) -> Result<String, RuntimeError> {
         let runtime = self.images.runtime.as_ref();
         let names = self.images.names.clone();
+
         // The end of another pull would remove the alias.
         let _guard = self.images.aliases.lock(&reference::repository(alias)).await;
         let id = runtime.pull(alias.to_owned(), auth).await?;
         let from = alias.to_owned();
         let to = self.full.clone();
+
         // The task ends even if the pod is deleted meanwhile.
         let renamed = tokio::spawn(async move { names.rename(&from, &to).await }).await;
         renamed.map_err(|error| tonic::Status::aborted(error.to_string()))??;
         let is_renamed = |image: &Image| image.id == id && names::aliases(image).next().is_none();
+
         names::reported(runtime, &self.full, is_renamed)
             .await
             .map(|image| image.id)
@@ -519,16 +577,21 @@ impl EnsureImageRequest<'_> {
             let images = self.images;
             let repository = reference::repository(&self.full);
             let providers = &images.sources.providers;
+
             let (logins, failed) = providers
                 .logins(&repository, self.wanted.pod, &images.objects)
                 .await;
+
             for name in failed {
                 let message =
                     format!("The credential provider {name} failed; the log of the node has the reason.");
+
                 self.record(EventType::Warning, "CredentialProviderFailed", &message);
             }
+
             logins
         };
+
         self.provided.get_or_init(ask).await
     }
 
@@ -540,8 +603,10 @@ impl EnsureImageRequest<'_> {
         let pod = self.wanted.pod;
         let mut keyring = PullKeyring::default();
         let mut unusable = Vec::new();
+
         for reference in spec::spec(pod).image_pull_secrets.iter().flatten() {
             let name = &reference.name;
+
             match self
                 .images
                 .objects
@@ -557,12 +622,15 @@ impl EnsureImageRequest<'_> {
                 Err(error) => unusable.push(format!("{name}: {error}")),
             }
         }
+
         if !unusable.is_empty() {
             let message = format!(
                 "Unable to retrieve some image pull secrets ({}); attempting to pull the image may not succeed.",
                 unusable.join(", ")
             );
+
             let recorder = &self.images.recorder;
+
             recorder.pod(
                 pod,
                 EventType::Warning,
@@ -570,6 +638,7 @@ impl EnsureImageRequest<'_> {
                 message,
             );
         }
+
         keyring.matching(&reference::repository(&self.full))
     }
 
@@ -599,7 +668,9 @@ fn pull_reason(failure: &str) -> &'static str {
     let message = failure
         .split_once(" desc = ")
         .map_or(failure, |(_, message)| message);
+
     let mut known = ["RegistryUnavailable", "SignatureValidationFailed"].into_iter();
+
     known
         .find(|reason| message.starts_with(reason))
         .unwrap_or("ErrImagePull")
@@ -631,6 +702,7 @@ mod tests {
     fn two_causes_of_a_failed_pull_have_their_own_reasons() {
         let reason =
             |message: &str| pull_reason(&RuntimeError::from(tonic::Status::unknown(message)).to_string());
+
         assert_eq!(reason("RegistryUnavailable: no route"), "RegistryUnavailable");
         assert_eq!(reason("SignatureValidationFailed"), "SignatureValidationFailed");
         assert_eq!(reason("no image RegistryUnavailable"), "ErrImagePull");

@@ -24,14 +24,18 @@ pub fn has_run(options: &AgentOptions) -> bool {
 pub async fn remove_pods(socket: &Path) -> Result<usize, RuntimeError> {
     // An empty message has no filter.
     let list = |method| grpc::unary(grpc::unix(socket.to_owned()), method, Vec::new(), LIST_TIMEOUT);
+
     let sandboxes: api::ListPodSandboxResponse =
         grpc::decode(list("/runtime.v1.RuntimeService/ListPodSandbox").await?)?;
+
     let containers: api::ListContainersResponse =
         grpc::decode(list("/runtime.v1.RuntimeService/ListContainers").await?)?;
+
     let inventory = RuntimeInventory {
         sandboxes: sandboxes.items,
         containers: containers.containers,
     };
+
     uninstall::remove(&CriClient::new(&socket.to_string_lossy()), &inventory).await
 }
 
@@ -53,9 +57,11 @@ pub fn remove_folder(folder: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         entries => entries?,
     };
+
     for entry in entries {
         volumes::remove(&entry?.path()).map_err(io::Error::other)?;
     }
+
     let _ = std::fs::remove_dir(folder);
     Ok(())
 }

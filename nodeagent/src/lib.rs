@@ -122,6 +122,7 @@ pub fn run(
         let runtime: Arc<dyn ContainerRuntime> = Arc::new(
             runtime::cri::CriClient::new(&options.runtime_endpoint).counting(options.metrics.clone()),
         );
+
         run_with(client, runtime, options, pod_rules, shutdown).await
     })
 }
@@ -136,11 +137,14 @@ pub async fn run_with(
 ) -> Result<(), AgentError> {
     let of_plugins = registration::discovery::DIRECTORIES.map(|name| options.pods_dir.join(name));
     let own = ["pods", hardware::pod_resources::DIRECTORY].map(|name| options.pods_dir.join(name));
+
     // An administrator may have opened the logs to a collector that does not run as root.
     let logs = Some(options.logs_dir.clone()).filter(|path| !path.exists() || !options.state_dir().exists());
+
     for path in own.into_iter().chain(logs).chain(of_plugins) {
         tree::private_directory(&path).map_err(|source| AgentError::Directory { path, source })?;
     }
+
     // Plugins in containers without privileges create their sockets there.
     for name in registration::discovery::DIRECTORIES
         .iter()
@@ -148,41 +152,53 @@ pub async fn run_with(
     {
         selinux::label(&options.pods_dir.join(name), "container_file_t");
     }
+
     let pods = PodTable::default();
     options.metrics.set_node(&options.node_name, &pods);
+
     if let Some(tls) = &options.tls {
         options.metrics.set_certificate(&tls.certificate_pem);
     }
+
     let server = match &options.tls {
         None => None,
         Some(tls) => {
             let server = server::AgentServer::bind(options.listen, tls).await;
+
             let server = server.map_err(|source| AgentError::Serve {
                 address: options.listen,
                 source,
             })?;
+
             Some(server.renewing(options.renewed_tls.clone(), options.metrics.clone()))
         }
     };
+
     let stop = shutdown.child_token();
     let host_stopping = options.host_stopping.clone();
+
     // After a panic, the workers of this agent must end before those of the next one begin.
     let _ending = stop.clone().drop_guard();
+
     let shared = tokio::select! {
         shared = shared(client, runtime, options, pod_rules, &stop) => Arc::new(shared),
         () = stop.cancelled() => return Ok(()),
         () = host_stopping.cancelled() => return Ok(()),
     };
+
     // All tasks run in one future, so that the port is closed when this function returns. The next agent can then bind it at once.
     let deadline = tokio::select! {
         () = Box::pin(work(&shared, &pods, server, &stop)) => None,
         () = stop.cancelled() => None,
         deadline = pressure::shutdown::end_pods(&shared, &pods) => deadline,
     };
+
     stop.cancel();
+
     if let Some(deadline) = deadline {
         pressure::shutdown::stop_containers(&shared, &pods, deadline).await;
     }
+
     Ok(())
 }
 
@@ -196,15 +212,19 @@ async fn work(
 ) {
     let port = server.as_ref().map(server::AgentServer::port);
     let post_hooks = Box::pin(volume_commands::recover(shared));
+
     let serving = async {
         if let Some(server) = server {
             server.run(Arc::clone(shared), pods.clone(), stop.clone()).await;
         }
     };
+
     let (labels, current) = tokio::sync::watch::channel(None);
+
     let of_the_cluster = async {
         let node = node::sync::register(shared, port).await;
         labels.send_replace(Some(node.metadata.labels.clone().unwrap_or_default()));
+
         tokio::join!(
             retrying("node-labels", || node::labels::follow(
                 Arc::clone(shared),
@@ -228,21 +248,27 @@ async fn work(
             Box::pin(registration::discovery::run(shared)),
         );
     };
+
     // Static pods start while no API server answers.
     let (checking, added) = tokio::sync::watch::channel(statics::Pods::new());
     let files = statics::Files::follow(shared, added, stop);
     let views = statics::mirror::SharedMirrorView::default();
+
     let of_the_pods = async {
         shared.images.prepare().await;
         pause::ensure(shared.runtime.as_ref()).await;
+
         let sources = supervisor::SupervisorSources {
             labels: current,
             files,
             mirrors: views.clone(),
         };
+
         supervisor::run(Arc::clone(shared), pods.clone(), sources, stop.clone()).await;
     };
+
     let device_plugins = shared.options.pods_dir.join("device-plugins");
+
     tokio::join!(
         serving,
         post_hooks,
@@ -291,6 +317,7 @@ async fn shared(
     let recorder = NodeEventRecorder::new(client, options.node_name.clone());
     let state = StateDb::open(&options.state_dir()).await;
     let facts = HostFacts::read(&options);
+
     let settings = ImageSettings {
         cluster: options.has_cluster_images.then_some((
             &transport,
@@ -302,6 +329,7 @@ async fn shared(
         runtime_endpoint: &options.runtime_endpoint,
         advice: options.image_advice.as_deref(),
     };
+
     let images = ImagePuller::new(
         settings,
         Arc::clone(&runtime),
@@ -309,15 +337,19 @@ async fn shared(
         (objects.clone(), recorder.clone()),
     )
     .await;
+
     let driver = runtime.cgroup_driver().await.unwrap_or_else(|error| {
         tracing::warn!(%error, "the runtime does not say how it creates cgroups, assuming the driver cgroupfs");
         CgroupDriver::Cgroupfs
     });
+
     let cgroups = Arc::new(Cgroups::new(facts.cgroup_config(&options), driver));
     options.metrics.set_cgroups(Arc::clone(&cgroups));
+
     // The node's status follows later changes.
     let status = runtime.status().await.unwrap_or_default();
     let support = std::sync::RwLock::new(runtime::support::RuntimeSupport::of(&status));
+
     AgentContext {
         options,
         pod_rules,
@@ -342,6 +374,7 @@ async fn shared(
 /// Waits until the runtime answers, because the agent can do nothing without it.
 async fn runtime_name(runtime: &dyn ContainerRuntime) -> String {
     let mut logged = None;
+
     loop {
         match runtime.version().await {
             Ok(version) => {
@@ -353,11 +386,13 @@ async fn runtime_name(runtime: &dyn ContainerRuntime) -> String {
             Err(error) if logged != Some(error.code) => {
                 let cause =
                     runtime::report::RuntimeProblem::of_error(&error).map(|problem| problem.to_string());
+
                 tracing::warn!(%error, cause, "waiting for the container runtime");
                 logged = Some(error.code);
             }
             Err(_) => {}
         }
+
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }

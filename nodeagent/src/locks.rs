@@ -19,10 +19,12 @@ impl KeyedLocks {
     /// Waits until no other task holds the lock of `name`, and takes it.
     pub async fn lock(&self, name: &str) -> KeyedGuard {
         let mut changes = self.0.subscribe();
+
         while !self.0.send_if_modified(|busy| busy.insert(name.to_owned())) {
             // The sender lives as long as `self`.
             let _ = changes.changed().await;
         }
+
         KeyedGuard(Arc::new(HeldKey(self.0.clone(), name.to_owned())))
     }
 
@@ -41,6 +43,7 @@ impl KeyedLocks {
         loop {
             self.unlocked(name).await;
             let locked = async { drop(self.0.subscribe().wait_for(|busy| busy.contains(name)).await) };
+
             tokio::select! {
                 biased;
                 () = locked => {}
@@ -55,13 +58,16 @@ impl KeyedGuard {
     /// that is abandoned, and the call that undoes it must not overtake it. The work begins before the first wait.
     pub async fn run_to_end<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> T {
         let held = Arc::clone(&self.0);
+
         let mut work = Box::pin(async move {
             let _held = held;
             work.await
         });
+
         if let Poll::Ready(result) = futures::poll!(&mut work) {
             return result;
         }
+
         match tokio::spawn(work)
             .await
             .map_err(tokio::task::JoinError::try_into_panic)
@@ -90,11 +96,13 @@ mod tests {
     async fn an_attempt_that_a_lock_interrupts_is_repeated_after_it() {
         let locks = KeyedLocks::default();
         let attempts = AtomicU32::new(0);
+
         let attempt = || async {
             let number = attempts.fetch_add(1, Relaxed) + 1;
             tokio::task::yield_now().await;
             number
         };
+
         let mut probe = Box::pin(locks.outside("a", attempt));
         assert!(futures::poll!(&mut probe).is_pending());
         let guard = locks.lock("a").await;

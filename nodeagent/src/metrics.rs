@@ -31,6 +31,7 @@ use crate::usage::rates::{CpuRates, RecentUsageRequests};
 
 /// Time between two readings of the CPU times. While clients ask for pods, each reads a file per pod and container.
 const SAMPLE_EVERY: Duration = Duration::from_secs(10);
+
 /// Upper bounds for calls of the container runtime in seconds: each is 2.5 times the one before.
 const CALL_SECONDS: [f64; 14] = [
     0.005,
@@ -48,11 +49,13 @@ const CALL_SECONDS: [f64; 14] = [
     298.0232238769531,
     745.0580596923828,
 ];
+
 /// Upper bounds for the start of a pod in seconds, which may include the pull of an image.
 const START_SECONDS: [f64; 25] = [
     0.5, 1.0, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 20.0, 30.0, 45.0, 60.0, 120.0, 180.0, 240.0, 300.0, 360.0,
     480.0, 600.0, 900.0, 1200.0, 1800.0, 2700.0, 3600.0,
 ];
+
 /// Methods of the container runtime and upstream's names for them.
 const OPERATIONS: [(&str, &str); 21] = [
     ("Version", "version"),
@@ -140,6 +143,7 @@ impl Default for AgentMetrics {
             errors: AtomicU64::new(0),
             durations: Histogram::new(&CALL_SECONDS),
         };
+
         Self(Arc::new(AgentMetricsInner {
             node: OnceLock::new(),
             cgroups: OnceLock::new(),
@@ -204,19 +208,23 @@ impl AgentMetrics {
     /// Sets the serving certificate, at the start and after each renewal.
     pub(crate) fn set_certificate(&self, pem: &str) {
         let der = CertificateDer::from_pem_slice(pem.as_bytes()).ok();
+
         let expiry = der.and_then(|der| {
             let (_, certificate) = x509_parser::parse_x509_certificate(&der).ok()?;
             Timestamp::from_second(certificate.validity().not_after.timestamp()).ok()
         });
+
         *self.0.expiry.lock().unwrap_or_else(PoisonError::into_inner) = expiry;
     }
 
     /// Counts a call of a method such as `/runtime.v1.RuntimeService/Version`.
     pub(crate) fn called(&self, method: &str, failed: bool, took: Duration) {
         let name = method.rsplit('/').next().unwrap_or_default();
+
         let Some(at) = OPERATIONS.iter().position(|(known, _)| *known == name) else {
             return;
         };
+
         let operation = &self.0.operations[at];
         operation.errors.fetch_add(u64::from(failed), Ordering::Relaxed);
         operation.durations.observe(took);
@@ -265,20 +273,25 @@ impl AgentMetrics {
         ] {
             for status in new.iter().flatten() {
                 let before = old.iter().flatten().find(|before| before.name == status.name);
+
                 let [before, now] =
                     [before, Some(status)].map(|one| one?.state.as_ref()?.terminated.as_ref());
+
                 let (None, Some(end)) = (before, now) else {
                     continue;
                 };
+
                 let reason = end
                     .reason
                     .as_deref()
                     .unwrap_or_default()
                     .replace(|one: char| !one.is_ascii_alphanumeric(), "");
+
                 let labels = format!(
                     "container_type=\"{kind}\",exit_code=\"{}\",reason=\"{reason}\"",
                     end.exit_code
                 );
+
                 *self
                     .0
                     .terminations
@@ -314,25 +327,32 @@ impl AgentMetrics {
         self.0.lists.write(name, "", out);
         let name = "kubelet_pod_worker_duration_seconds";
         out.family(name, "histogram", "Time of a round of actions for a pod.");
+
         for (work, rounds) in SyncPodType::NAMES.iter().zip(&self.0.rounds) {
             rounds.write(name, &format!("operation_type=\"{work}\""), out);
         }
+
         let name = "kubelet_pod_start_duration_seconds";
+
         out.family(
             name,
             "histogram",
             "Time from the assignment of a pod until it runs.",
         );
+
         self.0.starts.write(name, "", out);
         self.0.evictions.write(out);
         let expiry = *self.0.expiry.lock().unwrap_or_else(PoisonError::into_inner);
+
         if let Some(expiry) = expiry {
             let name = "kubelet_certificate_manager_server_ttl_seconds";
             out.family(name, "gauge", "Remaining lifetime of the serving certificate.");
             out.sample(name, "", expiry.duration_since(Timestamp::now()).as_secs());
         }
+
         let name = "kubelet_terminated_containers_total";
         out.family(name, "counter", "Number of containers that have ended.");
+
         for (labels, count) in self
             .0
             .terminations
@@ -342,6 +362,7 @@ impl AgentMetrics {
         {
             out.sample(name, labels, count);
         }
+
         let families = [
             (
                 "kubelet_started_user_namespaced_pods_total",
@@ -352,10 +373,12 @@ impl AgentMetrics {
                 "Number of failed starts in such pods.",
             ),
         ];
+
         for ((name, help), count) in families.into_iter().zip(&self.0.user_namespaces) {
             out.family(name, "counter", help);
             out.sample(name, "", count.load(Ordering::Relaxed));
         }
+
         ::controller_runtime::panics::write(out);
     }
 
@@ -379,6 +402,7 @@ impl AgentMetrics {
     pub(crate) fn usage<T>(&self, read: impl FnOnce(&UsageSource<'_>) -> T) -> Option<T> {
         let node = self.0.node.get()?;
         let pods = node.pods.observed();
+
         Some(read(&UsageSource {
             cgroups: self.0.cgroups.get()?,
             pods: &pods,
@@ -390,11 +414,13 @@ impl AgentMetrics {
     pub(crate) async fn run_cpu_sampler(self, shutdown: CancellationToken) {
         let mut ticks = tokio::time::interval(SAMPLE_EVERY);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
         loop {
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 _ = ticks.tick() => {}
             }
+
             self.sample_cpu().await;
         }
     }
@@ -411,11 +437,13 @@ impl AgentMetrics {
     async fn sample_cpu(&self) {
         let metrics = self.clone();
         let with_pods = self.0.demand.lasts(Instant::now());
+
         let read = move |source: &UsageSource<'_>| {
             source
                 .rates
                 .update(source.with_pods(with_pods).cpu_times(), Instant::now())
         };
+
         // A failed reading is repeated with the next tick.
         let _ = tokio::task::spawn_blocking(move || metrics.usage(read)).await;
     }
@@ -442,20 +470,25 @@ impl AgentMetrics {
         let Some(RunningNode { name, pods, .. }) = self.0.node.get() else {
             return;
         };
+
         out.family("kubelet_node_name", "gauge", "The name of the node, as a label.");
         out.sample("kubelet_node_name", &format!("node=\"{name}\""), 1);
         let counts = pods.counts();
+
         out.family(
             "kubelet_running_pods",
             "gauge",
             "Number of pods with a running sandbox.",
         );
+
         out.sample("kubelet_running_pods", "", counts.pods);
+
         out.family(
             "kubelet_running_containers",
             "gauge",
             "Number of containers by their state.",
         );
+
         for (state, count) in [
             ("running", counts.of(RuntimeContainerState::Running)),
             ("exited", counts.of(RuntimeContainerState::Exited)),
@@ -477,21 +510,28 @@ impl AgentMetrics {
             .filter(|(_, operation)| operation.durations.count() > 0)
             .map(|((_, name), operation)| (format!("operation_type=\"{name}\""), operation))
             .collect();
+
         let name = "kubelet_runtime_operations_total";
         out.family(name, "counter", "Number of calls of the container runtime.");
+
         used.iter()
             .for_each(|(labels, operation)| out.sample(name, labels, operation.durations.count()));
+
         let name = "kubelet_runtime_operations_errors_total";
+
         out.family(
             name,
             "counter",
             "Number of failed calls of the container runtime.",
         );
+
         for (labels, operation) in &used {
             out.sample(name, labels, operation.errors.load(Ordering::Relaxed));
         }
+
         let name = "kubelet_runtime_operations_duration_seconds";
         out.family(name, "histogram", "Time of the calls of the container runtime.");
+
         used.iter()
             .for_each(|(labels, operation)| operation.durations.write(name, labels, out));
     }
@@ -505,17 +545,20 @@ mod tests {
     fn calls_of_the_runtime_have_upstreams_names() {
         let metrics = AgentMetrics::default();
         metrics.set_node("a", &PodTable::default());
+
         metrics.called(
             "/runtime.v1.RuntimeService/RunPodSandbox",
             true,
             Duration::from_secs(1),
         );
+
         metrics.called("/runtime.v1.RuntimeService/Unknown", true, Duration::from_secs(1));
         metrics.worked(SyncPodType::Kill, Duration::from_secs(1));
         metrics.evicted(EvictionCause::VolumeLimit);
         let mut out = MetricsPage::default();
         metrics.write(&mut out);
         let text = out.into_string();
+
         for line in [
             "kubelet_node_name{node=\"a\"} 1\n",
             "kubelet_running_pods 0\n",
@@ -534,6 +577,7 @@ mod tests {
     #[test]
     fn the_lifetime_is_that_of_the_latest_certificate() {
         let metrics = AgentMetrics::default();
+
         for (year, has_expired) in [(2001, true), (3001, false)] {
             let mut params = rcgen::CertificateParams::default();
             params.not_after = rcgen::date_time_ymd(year, 1, 1);
@@ -542,9 +586,11 @@ mod tests {
             let mut out = MetricsPage::default();
             metrics.write(&mut out);
             let text = out.into_string();
+
             let (_, value) = text
                 .split_once("\nkubelet_certificate_manager_server_ttl_seconds ")
                 .expect("a sample");
+
             assert_eq!(value.starts_with('-'), has_expired, "{year}");
         }
     }

@@ -87,6 +87,7 @@ impl PodObjectCache {
         let secrets = WatchedObjects::new(client.clone(), shutdown.clone());
         let source = WatchSource::all(&ResourceType::of::<Service>());
         tokio::spawn(services.follow(client.clone(), source, shutdown.clone()));
+
         PodObjectCache {
             certificates: PodCertificates::new(client.clone()),
             trust_bundles: TrustBundleCache::new(client.clone(), shutdown),
@@ -198,6 +199,7 @@ impl PodObjectCache {
         name: &str,
     ) -> Result<Value, ObjectReadError> {
         let read = within(SHORT, self.client.get(resource, namespace, name)).await;
+
         read.map_err(|error| ObjectReadError {
             kind: resource.kind.to_string(),
             name: name.to_owned(),
@@ -222,16 +224,20 @@ impl PodObjectCache {
             .unwrap_or_else(PoisonError::into_inner)
             .get(&key)
             .cloned();
+
         if let Some(token) = known.as_ref().filter(|token| now < token.refresh_at) {
             return Ok(token.token.clone());
         }
+
         match self.request(&key, now).await {
             Ok(token) => {
                 let text = token.token.clone();
+
                 self.tokens
                     .lock()
                     .unwrap_or_else(PoisonError::into_inner)
                     .insert(key, token);
+
                 Ok(text)
             }
             // The old token is still valid. The next update of the volume tries again.
@@ -248,6 +254,7 @@ impl PodObjectCache {
     async fn request(&self, key: &TokenKey, now: Timestamp) -> Result<IssuedPodToken, kube::Error> {
         let audiences = Some(&key.audience).filter(|audience| !audience.is_empty());
         let pod = json!({ "apiVersion": "v1", "kind": "Pod", "name": key.pod_name, "uid": key.pod_uid });
+
         let request = json!({
             "apiVersion": "authentication.k8s.io/v1",
             "kind": "TokenRequest",
@@ -258,21 +265,27 @@ impl PodObjectCache {
                 "expirationSeconds": key.expiration_seconds,
             },
         });
+
         let place = (key.namespace.as_str(), key.service_account.as_str(), "token");
+
         let answer = within(
             LONG,
             self.client
                 .create_whole(&ResourceType::of::<ServiceAccount>(), place, &request),
         )
         .await?;
+
         let status = &answer["status"];
         let lifetime = SignedDuration::from_secs(key.expiration_seconds);
+
         let expires_at = status["expirationTimestamp"]
             .as_str()
             .and_then(|time| time.parse().ok());
+
         let expires_at: Timestamp = expires_at.unwrap_or(now + lifetime);
         let refresh_at = now + (expires_at.duration_since(now) * 4 / 5).min(TOKEN_AGE_MAX);
         let token = status["token"].as_str().unwrap_or_default().to_owned();
+
         Ok(IssuedPodToken {
             token,
             refresh_at,
@@ -283,6 +296,7 @@ impl PodObjectCache {
     /// Returns the time at which the first of a pod's tokens has to be renewed.
     pub fn token_refresh_at(&self, pod_uid: &str) -> Option<Timestamp> {
         let tokens = self.tokens.lock().unwrap_or_else(PoisonError::into_inner);
+
         tokens
             .iter()
             .filter(|(key, _)| key.pod_uid == pod_uid)
@@ -295,6 +309,7 @@ impl PodObjectCache {
         self.certificates.forget(pod_uid);
         self.config_maps.forget(pod_uid);
         self.secrets.forget(pod_uid);
+
         for tokens in [&self.tokens, &self.pull_tokens] {
             tokens
                 .lock()
@@ -310,6 +325,7 @@ async fn keep<K: ConfigMapOrSecret>(
     name: &str,
 ) {
     let key = ObjectKey::new(namespace, name);
+
     // The API accepts a pull secret without a name.
     if !name.is_empty() && !objects.has(uid, &key) {
         // The start of the container that needs the object reports a failure.
@@ -337,6 +353,7 @@ mod tests {
     fn objects(is_down: &Arc<AtomicBool>) -> PodObjectCache {
         let is_down = Arc::clone(is_down);
         let count = Arc::new(AtomicU32::new(0));
+
         let service = tower::service_fn(move |request: http::Request<Body>| {
             let (code, tree) = if request.uri().path().ends_with("/token") && !is_down.load(Relaxed) {
                 (
@@ -346,11 +363,14 @@ mod tests {
             } else {
                 (500, json!({ "kind": "Status", "status": "Failure", "code": 500 }))
             };
+
             let response = http::Response::builder()
                 .status(code)
                 .body(Body::from(tree.to_string().into_bytes()));
+
             std::future::ready(Ok::<_, Infallible>(response.expect("a response")))
         });
+
         PodObjectCache::new(
             Client::new(kube::Client::new(service, "a")),
             CancellationToken::new(),
@@ -367,6 +387,7 @@ mod tests {
             audience: String::new(),
             expiration_seconds: lifetime * 3600,
         };
+
         objects
             .token(key, Timestamp::UNIX_EPOCH + SignedDuration::from_hours(hour))
             .await
@@ -377,6 +398,7 @@ mod tests {
     async fn a_token_is_renewed_after_four_fifths_of_its_lifetime_or_a_day() {
         for (lifetime, renewal) in [(10, 8), (1000, 24)] {
             let objects = objects(&Arc::default());
+
             for (hour, expected) in [(0, "0"), (renewal - 1, "0"), (renewal, "1")] {
                 assert_eq!(
                     token(&objects, "p", lifetime, hour).await.as_deref(),
@@ -391,9 +413,11 @@ mod tests {
     async fn a_token_outlasts_the_server_until_it_expires_or_its_pod_ends() {
         let is_down = Arc::<AtomicBool>::default();
         let objects = objects(&is_down);
+
         for pod in ["kept", "ended"] {
             token(&objects, pod, 10, 0).await.expect("a token");
         }
+
         is_down.store(true, Relaxed);
         objects.forget("ended");
         assert_eq!(token(&objects, "ended", 10, 1).await, None);

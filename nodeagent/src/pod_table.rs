@@ -75,6 +75,7 @@ impl PodTable {
     /// Finds a pod by namespace and name. If two pods have the same name, the newer one is returned.
     pub fn find(&self, namespace: &str, name: &str) -> Option<PodTableEntry> {
         let pods = self.entries.read().expect("no panic while held");
+
         let mut same: Vec<&PodTableEntry> = pods
             .values()
             .filter(|entry| {
@@ -82,13 +83,16 @@ impl PodTable {
                 spec::namespace(&desired.pod) == namespace && spec::name(&desired.pod) == name
             })
             .collect();
+
         same.sort_by_key(|entry| {
             let desired = entry.desired.borrow();
+
             (
                 !desired.removed,
                 desired.pod.metadata.creation_timestamp.clone().map(|time| time.0),
             )
         });
+
         same.pop().cloned()
     }
 
@@ -97,11 +101,13 @@ impl PodTable {
     pub async fn find_observed(&self, namespace: &str, name: &str) -> Option<PodTableEntry> {
         let found = async {
             self.listed().await;
+
             if let Some(mut entry) = self.find(namespace, name) {
                 // The receiver in the map has never seen a value, so that this waits for the first one only.
                 let _ = entry.observation.changed().await;
             }
         };
+
         // After that time, the answer is the one for what is known.
         let _ = tokio::time::timeout(START_MAX, found).await;
         self.find(namespace, name)
@@ -118,11 +124,14 @@ impl PodTable {
         let active = |entry: &PodTableEntry| {
             let desired = entry.desired.borrow();
             let observation = entry.observation.borrow();
+
             let has_ended =
                 desired.removed || spec::is_finished(&desired.pod) || spec::is_final(&observation.status);
+
             (!has_ended && desired.ending.is_none())
                 .then(|| (Arc::clone(&desired.pod), Arc::clone(&observation.observed)))
         };
+
         self.entries
             .read()
             .expect("no panic while held")
@@ -142,7 +151,9 @@ impl PodTable {
         else {
             return;
         };
+
         entry.desired.send_modify(|desired| desired.ending = Some(ending));
+
         // The sender lives as long as `entry`.
         let _ = entry
             .desired
@@ -168,25 +179,30 @@ impl PodTable {
     /// Returns the running containers with their log files.
     pub fn running_logs(&self) -> Vec<(String, std::path::PathBuf)> {
         let pods = self.entries.read().expect("no panic while held");
+
         let logs = |entry: &PodTableEntry| {
             let observed = Arc::clone(&entry.observation.borrow().observed);
+
             observed
                 .running()
                 .map(|container| (container.id.clone(), container.log_path.clone().into()))
                 .collect::<Vec<_>>()
         };
+
         pods.values().flat_map(logs).collect()
     }
 
     /// Returns all pods with what the runtime has of them.
     pub(crate) fn observed(&self) -> Vec<(Arc<Pod>, Arc<RuntimePod>)> {
         let pods = self.entries.read().expect("no panic while held");
+
         let known = |entry: &PodTableEntry| {
             (
                 Arc::clone(&entry.desired.borrow().pod),
                 Arc::clone(&entry.observation.borrow().observed),
             )
         };
+
         pods.values().map(known).collect()
     }
 
@@ -194,13 +210,16 @@ impl PodTable {
     pub(crate) fn counts(&self) -> RuntimeCounts {
         let pods = self.entries.read().expect("no panic while held");
         let mut counts = RuntimeCounts::default();
+
         for entry in pods.values() {
             let observed = Arc::clone(&entry.observation.borrow().observed);
             counts.pods += usize::from(observed.sandboxes.iter().any(|sandbox| sandbox.ready));
+
             counts
                 .containers
                 .extend(observed.containers.iter().map(|container| container.state));
         }
+
         counts
     }
 
@@ -208,6 +227,7 @@ impl PodTable {
     pub fn all(&self) -> Vec<Pod> {
         let pods = self.entries.read().expect("no panic while held");
         let entries = pods.values().filter(|entry| !entry.desired.borrow().removed);
+
         entries
             .map(|entry| {
                 let mut pod = Pod::clone(&entry.desired.borrow().pod);

@@ -95,6 +95,7 @@ pub enum SettingsError {
 impl Default for KubeletConfiguration {
     fn default() -> Self {
         let seconds = |seconds| DurationSetting(SignedDuration::from_secs(seconds));
+
         KubeletConfiguration {
             static_pod_path: None,
             max_pods: None,
@@ -149,9 +150,11 @@ impl KubeletConfiguration {
             self.eviction_hard
                 .retain(|signal, _| *signal == EvictionSignal::Memory);
         }
+
         if !self.written.contains_key("imageGCHighThresholdPercent") {
             self.image_percent_high = 100;
         }
+
         self
     }
 
@@ -159,6 +162,7 @@ impl KubeletConfiguration {
     pub fn reserved(&self) -> [u64; 3] {
         let kube = self.kube_reserved;
         let system = self.system_reserved;
+
         [
             kube.cpu.0.saturating_add(system.cpu.0),
             kube.memory.0.saturating_add(system.memory.0),
@@ -184,6 +188,7 @@ impl KubeletConfiguration {
             path: path.to_owned(),
             source,
         })?;
+
         Self::parse(&text).map_err(|why| SettingsError::Content {
             path: path.to_owned(),
             why,
@@ -192,35 +197,44 @@ impl KubeletConfiguration {
 
     fn parse(text: &[u8]) -> Result<Self, String> {
         let (tree, duplicates) = schema::decode::yaml(text).map_err(|error| error.to_string())?;
+
         if !duplicates.is_empty() {
             return Err(duplicates.join(", "));
         }
+
         if tree["kind"] != "KubeletConfiguration" || tree["apiVersion"] != "kubelet.config.k8s.io/v1beta1" {
             return Err(
                 "it must begin with apiVersion: kubelet.config.k8s.io/v1beta1 and kind: KubeletConfiguration"
                     .to_owned(),
             );
         }
+
         let fields::ClassifiedFields {
             acting: written,
             without_effect,
         } = fields::sort(&tree)?;
+
         // Each field is read alone first, because the message for a wrong value does not name its field.
         let error_of = |(name, value): (&String, &Value)| {
             json_tree::from_value::<KubeletConfiguration>(json!({ name: value }))
                 .err()
                 .map(|error| format!("{name}: {error}"))
         };
+
         let errors: Vec<String> = written.iter().filter_map(error_of).collect();
+
         if !errors.is_empty() {
             return Err(errors.join("; "));
         }
+
         let mut settings: KubeletConfiguration =
             json_tree::from_value(written.clone().into()).map_err(|error| error.to_string())?;
+
         if !written.contains_key("shutdownGracePeriodCriticalPods") {
             settings.shutdown_grace_period_critical_pods =
                 DurationSetting(settings.shutdown_grace_period.0 / 3);
         }
+
         if settings.merge_default_eviction_settings {
             settings.eviction_hard = Self::default()
                 .eviction_hard
@@ -228,11 +242,14 @@ impl KubeletConfiguration {
                 .chain(settings.eviction_hard)
                 .collect();
         }
+
         settings.check()?;
+
         settings
             .allowed_unsafe_sysctls
             .iter()
             .try_for_each(|pattern| sysctls::check(pattern))?;
+
         Ok(KubeletConfiguration {
             written,
             without_effect,
@@ -281,6 +298,7 @@ impl KubeletConfiguration {
                 "shutdownGracePeriodCriticalPods must not be longer than shutdownGracePeriod",
             ),
         ];
+
         rules
             .iter()
             .find(|(holds, _)| !holds)
@@ -290,6 +308,7 @@ impl KubeletConfiguration {
 
 fn is_taint(taint: &Taint) -> bool {
     use schema::selectors::names::{key_problems, value_problems};
+
     key_problems(&taint.key).is_empty()
         && value_problems(taint.value.as_deref().unwrap_or_default()).is_empty()
         && matches!(
@@ -313,6 +332,7 @@ shutdownGracePeriod: 0s\nshutdownGracePeriodCriticalPods: 0s\nclusterDomain: clu
 logging: {flushFrequency: 0, options: {json: {infoBufferSize: '0'}, text: {infoBufferSize: '0'}}, verbosity: 0}
 authentication: {anonymous: {enabled: false}, webhook: {cacheTTL: 0s, enabled: true}, x509: {clientCAFile: /pki/ca.crt}}
 authorization: {mode: Webhook, webhook: {cacheAuthorizedTTL: 0s, cacheUnauthorizedTTL: 0s}}";
+
     const TIMES: &str = "cpuManagerReconcilePeriod evictionPressureTransitionPeriod fileCheckFrequency httpCheckFrequency \
         imageMinimumGCAge nodeStatusReportFrequency nodeStatusUpdateFrequency runtimeRequestTimeout \
         streamingConnectionIdleTimeout syncFrequency volumeStatsAggPeriod";
@@ -327,19 +347,24 @@ authorization: {mode: Webhook, webhook: {cacheAuthorizedTTL: 0s, cacheUnauthoriz
         let own =
             "cgroupDriver: systemd\nclusterDNS: [10.96.0.10]\nhealthzPort: 10248\nrotateCertificates: true
 staticPodPath: /etc/kubernetes/manifests\nresolvConf: /run/systemd/resolve/resolv.conf\nfeatureGates: {}";
+
         let settings = generated("0s", own);
         let default = KubeletConfiguration::default();
         assert_eq!(settings.image_age_min, default.image_age_min);
+
         assert_eq!(
             settings.eviction_pressure_transition_period,
             default.eviction_pressure_transition_period
         );
+
         assert_eq!(
             settings.resolv_conf,
             Some("/run/systemd/resolve/resolv.conf".into())
         );
+
         assert!(settings.without_effect.contains(&"clusterDNS".to_owned()));
         assert!(!settings.without_effect.contains(&"resolvConf".to_owned()));
+
         assert!(
             parse("imageMinimumGCAge: 0s")
                 .expect("valid")
@@ -356,11 +381,14 @@ evictionHard: {imagefs.available: 5%, nodefs.available: 5%}
 evictionMinimumReclaim: {imagefs.available: 10%, nodefs.available: 10%}
 staticPodPath: /k3s/pod-manifests\ntlsCertFile: /k3s/kubelet.crt\ntlsPrivateKeyFile: /k3s/kubelet.key
 protectKernelDefaults: true\nregisterWithTaints: [{key: a, effect: NoSchedule}]";
+
         let settings = generated("1m0s", own);
+
         assert_eq!(
             (settings.eviction_hard.len(), settings.register_with_taints.len()),
             (2, 1)
         );
+
         assert_eq!(settings.image_age_min.0.as_secs(), 60);
     }
 
@@ -368,9 +396,11 @@ protectKernelDefaults: true\nregisterWithTaints: [{key: a, effect: NoSchedule}]"
     fn reservations_and_thresholds_are_combined() {
         let fields = "kubeReserved: {cpu: 100m, pid: '9'}\nsystemReserved: {cpu: 1, memory: 1Ki}
 mergeDefaultEvictionSettings: true\nevictionHard: {memory.available: 1Ki}";
+
         let settings = parse(fields).expect("valid");
         assert_eq!(settings.reserved(), [1100, 1024, 0]);
         assert_eq!(settings.without_effect, ["kubeReserved.pid"]);
+
         assert_eq!(
             (
                 settings.eviction_hard.len(),
@@ -384,54 +414,68 @@ mergeDefaultEvictionSettings: true\nevictionHard: {memory.available: 1Ki}";
     fn settings_have_upstreams_names() {
         let settings = parse("staticPodPath: /etc/pods").expect("valid");
         assert_eq!(settings.static_pod_path, Some("/etc/pods".into()));
+
         let check = |fields: &str, part: &str| {
             let why = parse(fields).expect_err("invalid");
             assert!(why.contains(part), "{fields}: {why}");
         };
+
         check("staticPodPath: pods", "staticPodPath must be an absolute path");
+
         check(
             "evictionHard: {memory.available: 120%}",
             "evictionHard: \"120%\" is not between 0% and 100%",
         );
+
         check(
             "evictionHard: {memory: 1Gi}",
             "`evictionHard.memory` (nearest: `memory.available`)",
         );
+
         check(
             "evictionSoft: {pid.available: 100}",
             "needs an entry in evictionSoftGracePeriod",
         );
+
         check(
             "cpuManagerPolicy: Static",
             "cpuManagerPolicy: unknown variant `Static`",
         );
+
         check("reservedSystemCPUs: 0-4000000000", "is not a list of CPUs");
+
         check(
             "imageGCHighThresholdPercent: 70",
             "imageGCLowThresholdPercent must be less",
         );
+
         check(
             "shutdownGracePeriod: 30",
             "shutdownGracePeriod: 30 is not a duration",
         );
+
         check(
             "failSwap: true\nmaxpods: 3\nregisterNode: false",
             "unknown field `failSwap` (nearest: `failSwapOn`); unknown field `maxpods` (nearest: `maxPods`); \
              registerNode: false is not supported",
         );
+
         check("maxPods: -1\nfailSwapOn: 3", "; maxPods: invalid value");
         check("podPidsLimit: many", "podPidsLimit: invalid type");
         let limited = parse("podPidsLimit: 4096\nseccompDefault: true").expect("valid");
         assert_eq!((limited.pod_pids_limit, limited.seccomp_default), (4096, true));
         assert!(limited.without_effect.is_empty());
+
         check(
             "allowedUnsafeSysctls: [vm.swappiness]",
             "not known to be namespaced",
         );
+
         check(
             "registerWithTaints: [{key: a, effect: Never}]",
             "each entry of registerWithTaints",
         );
+
         check("staticPodPath: /a\nstaticPodPath: /b", "already set");
         assert!(KubeletConfiguration::parse(b"kind: Pod").is_err());
     }

@@ -84,6 +84,7 @@ struct StateDbInner {
 impl Drop for StateDbInner {
     fn drop(&mut self) {
         let database = self.database.take();
+
         if std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| drop(database))).is_err() {
             tracing::warn!(path = %self.dir.display(), "failed to sync the records of the node agent while closing them");
         }
@@ -99,14 +100,18 @@ impl StateDb {
     /// its memory would give pods what belongs to others.
     pub async fn open(dir: &Path) -> Self {
         let mut attempts = 0;
+
         loop {
             let path = dir.to_owned();
+
             let error = match tokio::task::spawn_blocking(move || Self::try_open(&path)).await {
                 Ok(Ok(state)) => return state,
                 Ok(Err(error)) => error.to_string(),
                 Err(error) => error.to_string(),
             };
+
             attempts += 1;
+
             if attempts == QUIET_ATTEMPTS {
                 tracing::error!(
                     error,
@@ -114,6 +119,7 @@ impl StateDb {
                      move the directory away; pods can then use every image on the node without credentials"
                 );
             }
+
             tokio::time::sleep(OPEN_PAUSE * attempts.clamp(1, QUIET_ATTEMPTS)).await;
         }
     }
@@ -121,14 +127,17 @@ impl StateDb {
     fn try_open(dir: &Path) -> Result<Self, StateError> {
         let failed = |operation| {
             let path = dir.to_owned();
+
             move |error: io::Error| StateError::Io {
                 operation,
                 path,
                 error,
             }
         };
+
         crate::tree::private_directory(dir).map_err(failed("create the directory of"))?;
         remove_unfinished(dir).map_err(failed("clean up"))?;
+
         let config = sled::Config::new()
             .path(dir)
             .cache_capacity(CACHE_BYTES)
@@ -136,15 +145,19 @@ impl StateDb {
             .use_compression(false)
             .flush_every_ms(None)
             .segment_size(SEGMENT_BYTES);
+
         let database = config.open().map_err(|error| failed("open")(error.into()))?;
         let data = File::open(dir.join("db")).map_err(failed("open"))?;
+
         let inner = StateDbInner {
             dir: dir.to_owned(),
             database: Some(database),
             data,
             writing: Mutex::new(()),
         };
+
         let state = StateDb(Arc::new(inner));
+
         match state.read::<u32>(FORMAT_KEY)? {
             Some(FORMAT) => Ok(state),
             Some(found) => Err(StateError::Format {
@@ -153,10 +166,12 @@ impl StateDb {
             }),
             None => {
                 state.write(FORMAT_KEY, Some(&FORMAT))?;
+
                 // The names of the new files have to survive a power cut, too.
                 File::open(dir)
                     .and_then(|dir| dir.sync_all())
                     .map_err(failed("sync"))?;
+
                 Ok(state)
             }
         }
@@ -171,6 +186,7 @@ impl StateDb {
     pub fn all<T: StateRecord>(&self, prefix: &str) -> Result<Vec<(String, T)>, StateError> {
         let kind = full_key::<T>("");
         let items = self.database().scan_prefix(full_key::<T>(prefix));
+
         items
             .map(|item| {
                 let (key, value) = item.map_err(|error| self.failed("read", error))?;
@@ -189,20 +205,24 @@ impl StateDb {
     ) -> Result<(), StateError> {
         let state = self.clone();
         let key = full_key::<T>(key);
+
         let work = tokio::task::spawn_blocking(move || {
             let _writing = state
                 .0
                 .writing
                 .lock()
                 .unwrap_or_else(std::sync::PoisonError::into_inner);
+
             let old = state.read::<T>(&key)?;
             let new = change(old.as_ref());
+
             if new == old {
                 Ok(())
             } else {
                 state.write(&key, new.as_ref())
             }
         });
+
         work.await
             .unwrap_or_else(|error| Err(self.failed("write", io::Error::other(error))))
     }
@@ -229,6 +249,7 @@ impl StateDb {
             .database()
             .get(key)
             .map_err(|error| self.failed("read", error))?;
+
         value.map(|value| self.decode(key, &value)).transpose()
     }
 
@@ -238,6 +259,7 @@ impl StateDb {
             path: self.0.dir.clone(),
             error,
         };
+
         codec().deserialize(value).map_err(damaged)
     }
 
@@ -259,6 +281,7 @@ impl StateDb {
             Some(value) => self.database().insert(key, value),
             None => self.database().remove(key),
         };
+
         changed.map(drop).map_err(|error| self.failed("write", error))
     }
 
@@ -266,6 +289,7 @@ impl StateDb {
         self.database()
             .flush()
             .map_err(|error| self.failed("write", error))?;
+
         self.0
             .data
             .sync_data()
@@ -290,14 +314,17 @@ fn full_key<T: StateRecord>(key: &str) -> String {
 fn remove_unfinished(dir: &Path) -> io::Result<()> {
     for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
+
         let name = path
             .file_name()
             .and_then(|name| name.to_str())
             .unwrap_or_default();
+
         if name.starts_with("snap.") && name.ends_with(".generating") {
             std::fs::remove_file(&path)?;
         }
     }
+
     Ok(())
 }
 
@@ -322,18 +349,22 @@ mod tests {
     async fn records_are_kept_changed_and_removed() {
         let dir = tempfile::tempdir().expect("a directory");
         let state = StateDb::open(dir.path()).await;
+
         state
             .update("a", |old| old.is_none().then_some(Note(1)))
             .await
             .expect("written");
+
         state.update("b", |_| Some(Note(2))).await.expect("written");
         drop(state);
         let state = StateDb::open(dir.path()).await;
         assert_eq!(state.get("a").expect("readable"), Some(Note(1)));
+
         state
             .update::<Note>("a", |old| old.map(|note| Note(note.0 + 9)))
             .await
             .expect("written");
+
         let all = [("a".to_owned(), Note(10)), ("b".to_owned(), Note(2))];
         assert_eq!(state.all::<Note>("").expect("readable"), all);
         state.update::<Note>("a", |_| None).await.expect("removed");
@@ -346,8 +377,10 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let state = StateDb::try_open(dir.path()).expect("a new database");
         state.write(FORMAT_KEY, Some(&(FORMAT + 1))).expect("written");
+
         // The lock is released some time after the database was dropped.
         drop(state);
+
         let error = loop {
             match StateDb::try_open(dir.path()) {
                 Err(StateError::Io { .. }) => std::thread::sleep(OPEN_PAUSE),
@@ -355,6 +388,7 @@ mod tests {
                 Ok(_) => panic!("a newer format was accepted"),
             }
         };
+
         assert!(error.contains("have format 2"), "{error}");
     }
 
@@ -364,8 +398,10 @@ mod tests {
         if let Some(dir) = std::env::var_os(VICTIM) {
             return write_until_killed(Path::new(&dir));
         }
+
         let dir = tempfile::tempdir().expect("a directory");
         let mut expected = 0;
+
         for round in 1..=5 {
             let mut child = Command::new(std::env::current_exe().expect("a path"))
                 .args([
@@ -377,19 +413,25 @@ mod tests {
                 .stdout(Stdio::piped())
                 .spawn()
                 .expect("a process");
+
             let lines = BufReader::new(child.stdout.take().expect("a piped stdout")).lines();
+
             let numbers = lines
                 .map_while(Result::ok)
                 .filter_map(|line| line.strip_prefix("durable ")?.parse().ok());
+
             for number in numbers {
                 expected = number;
+
                 if number >= round * 20 {
                     child.kill().expect("killed");
                 }
             }
+
             child.wait().expect("ended");
             let state = StateDb::try_open(dir.path()).expect("a database that a killed process has left");
             let found = state.all::<Note>("").expect("readable");
+
             assert!(
                 found
                     .iter()
@@ -397,13 +439,16 @@ mod tests {
                     .all(|(index, (_, note))| note.0 == index as u64 + 1),
                 "{found:?}"
             );
+
             assert!(
                 found.len() as u64 >= expected,
                 "{} of {expected} records",
                 found.len()
             );
+
             drop(state);
         }
+
         assert!(expected >= 100, "{expected}");
     }
 
@@ -415,10 +460,12 @@ mod tests {
                 Err(_) => std::thread::sleep(OPEN_PAUSE),
             }
         };
+
         for number in state.all::<Note>("").expect("readable").len() as u64 + 1.. {
             state
                 .write(&full_key::<Note>(&format!("{number:09}")), Some(&Note(number)))
                 .expect("written");
+
             println!("durable {number}");
         }
     }

@@ -57,6 +57,7 @@ pub fn private_directory(path: &Path) -> io::Result<()> {
         .recursive(true)
         .mode(0o750)
         .create(path)?;
+
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o750))
 }
 
@@ -64,24 +65,30 @@ pub fn private_directory(path: &Path) -> io::Result<()> {
 pub fn walk(top: &Path, visitor: &mut dyn WalkVisitor) -> io::Result<()> {
     let top = CString::new(top.as_os_str().as_bytes())?;
     let mut open: Vec<_> = visit(CWD, &top, 0, visitor)?.into_iter().collect();
+
     while let Some(mut level) = open.pop() {
         let Some(entry) = level.dir.read().transpose()? else {
             let parent = open.last().map_or(Ok(CWD), |parent| parent.dir.fd())?;
+
             visitor.leave(&WalkEntry {
                 parent,
                 name: &level.name,
                 stat: &level.stat,
                 depth: open.len(),
             })?;
+
             continue;
         };
+
         let below = match entry.file_name().to_bytes() {
             b"." | b".." => None,
             _ => visit(level.dir.fd()?, entry.file_name(), open.len() + 1, visitor)?,
         };
+
         open.push(level);
         open.extend(below);
     }
+
     Ok(())
 }
 
@@ -95,22 +102,28 @@ fn visit(
         Err(Errno::NOENT) if depth > 0 => return Ok(None),
         other => other?,
     };
+
     let found = WalkEntry {
         parent,
         name,
         stat: &stat,
         depth,
     };
+
     if !visitor.enter(&found)? {
         return Ok(None);
     }
+
     if !found.is_directory() {
         return visitor.leave(&found).map(|()| None);
     }
+
     if depth > DEPTH_MAX {
         return Err(io::Error::other(TooDeep));
     }
+
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+
     match openat(parent, name, flags, Mode::empty()) {
         Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => Ok(None),
         other => Ok(Some(WalkLevel {
@@ -134,6 +147,7 @@ pub fn remove(top: &Path) -> io::Result<()> {
             top,
             has_moved: false,
         };
+
         match walk(top, &mut removal) {
             Err(error) if error.kind() == io::ErrorKind::NotFound && !top.exists() => return Ok(()),
             Ok(()) if removal.has_moved => {}
@@ -153,6 +167,7 @@ impl WalkVisitor for Removal<'_> {
         if !found.is_directory() || found.depth < REMOVAL_DEPTH_MAX {
             return Ok(true);
         }
+
         // The time makes the name one that a container has not taken.
         let name = format!("{}-{}", found.stat.st_ino, jiff::Timestamp::now().as_nanosecond());
         renameat(found.parent, found.name, CWD, self.top.join(name))?;
@@ -164,11 +179,13 @@ impl WalkVisitor for Removal<'_> {
         if found.depth == 0 && self.has_moved {
             return Ok(());
         }
+
         let flags = if found.is_directory() {
             AtFlags::REMOVEDIR
         } else {
             AtFlags::empty()
         };
+
         match unlinkat(found.parent, found.name, flags) {
             Err(Errno::NOENT) => Ok(()),
             other => Ok(other?),
@@ -183,10 +200,12 @@ pub mod tests {
     /// Nests directories, and writes a file of `bytes` into the last one.
     pub fn nest(top: &Path, levels: usize, bytes: usize) {
         let mut parent = rustix::fs::open(top, OFlags::PATH, Mode::empty()).expect("opened");
+
         for _ in 0..levels {
             rustix::fs::mkdirat(&parent, "directory", Mode::RWXU).expect("created");
             parent = openat(&parent, "directory", OFlags::PATH, Mode::empty()).expect("opened");
         }
+
         let file = openat(&parent, "file", OFlags::CREATE | OFlags::WRONLY, Mode::RWXU).expect("created");
         io::Write::write_all(&mut std::fs::File::from(file), &vec![1; bytes]).expect("written");
     }
@@ -195,21 +214,26 @@ pub mod tests {
     fn any_depth_is_removed_on_a_small_stack_and_no_link_is_followed() {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let [top, outside] = ["top", "outside"].map(|name| folder.path().join(name));
+
         [&top, &outside]
             .iter()
             .for_each(|path| std::fs::create_dir(path).expect("created"));
+
         nest(&top, 3000, 1);
         nest(&outside, 0, 1);
         std::os::unix::fs::symlink(&outside, top.join("link")).expect("a link");
         let path = top.clone();
+
         let removal = std::thread::Builder::new()
             .stack_size(64 << 10)
             .spawn(move || remove(&path));
+
         removal
             .expect("a thread")
             .join()
             .expect("no panic")
             .expect("removed");
+
         assert!(!top.exists() && outside.join("file").exists());
         remove(&top).expect("nothing to remove");
     }

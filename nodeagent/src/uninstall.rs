@@ -39,37 +39,48 @@ pub async fn uninstall(options: &AgentOptions) -> Result<usize, UninstallError> 
         .cni_conf_dir
         .as_ref()
         .map(|directory| directory.join(cni::FILE));
+
     if !has_run(options) {
         return Ok(0);
     }
+
     let socket = options
         .runtime_endpoint
         .strip_prefix("unix://")
         .unwrap_or(&options.runtime_endpoint);
+
     let mut pods = 0;
+
     // Without a runtime there are no pods.
     if Path::new(socket).exists() {
         let runtime = CriClient::new(&options.runtime_endpoint);
         pods = remove_pods(&runtime, &options.node_name).await?;
         let driver = runtime.cgroup_driver().await.unwrap_or(CgroupDriver::Cgroupfs);
+
         Cgroups::new(HostFacts::read(options).cgroup_config(options), driver)
             .remove_all()
             .await;
     }
+
     let unmounted = volumes::unmount_below(&options.pods_dir).map_err(io::Error::other);
     unmounted.map_err(failed(&options.pods_dir))?;
+
     // Other networks keep their addresses beside those of this one.
     let addresses = options.cni_state_dir.join(cni::NETWORK);
+
     for directory in [&options.pods_dir, &options.logs_dir, &addresses] {
         crate::tree::remove(directory).map_err(failed(directory))?;
     }
+
     if let Some(links) = &options.log_links_dir {
         remove_links(links, &options.logs_dir).map_err(failed(links))?;
     }
+
     // Last, because it shows a later call that the agent has run here.
     if let Some(file) = &network {
         ignore_missing(std::fs::remove_file(file)).map_err(failed(file))?;
     }
+
     Ok(pods)
 }
 
@@ -78,6 +89,7 @@ pub(crate) fn has_run(options: &AgentOptions) -> bool {
         .cni_conf_dir
         .as_ref()
         .is_some_and(|directory| directory.join(cni::FILE).exists());
+
     has_network || options.state_dir().exists()
 }
 
@@ -100,12 +112,15 @@ pub(crate) async fn remove(
         .containers
         .iter()
         .map(|container| runtime.stop_container(container.id.clone(), GRACE));
+
     // A container that does not end is killed with its sandbox.
     futures::future::join_all(stops).await;
+
     for sandbox in &inventory.sandboxes {
         runtime.stop_sandbox(sandbox.id.clone()).await?;
         runtime.remove_sandbox(sandbox.id.clone()).await?;
     }
+
     Ok(inventory.sandboxes.len())
 }
 
@@ -115,15 +130,19 @@ fn remove_links(links: &Path, logs: &Path) -> io::Result<()> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         entries => entries?,
     };
+
     let mut is_empty = true;
+
     for entry in entries {
         let path = entry?.path();
+
         if std::fs::read_link(&path).is_ok_and(|target| target.starts_with(logs)) {
             std::fs::remove_file(path)?;
         } else {
             is_empty = false;
         }
     }
+
     if is_empty {
         std::fs::remove_dir(links)
     } else {
@@ -179,6 +198,7 @@ mod tests {
         options.cni_conf_dir = Some(at("net.d"));
         options.log_links_dir = Some(at("links"));
         let make = |name: &str| std::fs::create_dir_all(at(name)).expect("a directory");
+
         [
             "kubelet/pods",
             "logs",
@@ -188,29 +208,35 @@ mod tests {
         ]
         .into_iter()
         .for_each(make);
+
         assert_eq!(uninstall(&options).await.expect("nothing to do"), 0);
         assert!(at("kubelet/pods").exists() && at("logs").exists());
         std::fs::write(at("net.d").join(cni::FILE), "{}").expect("written");
         assert_eq!(uninstall(&options).await.expect("removed"), 0);
+
         for gone in ["kubelet", "logs", "networks/kontiki", "net.d/10-kontiki.conflist"] {
             assert!(!at(gone).exists(), "{gone}");
         }
+
         assert!(at("networks/other").exists());
     }
 
     #[tokio::test]
     async fn pods_of_other_nodes_stay() {
         let runtime = FakeRuntime::with_images(&["box:1"]);
+
         for node in ["a", "b"] {
             let config = proto::cri::PodSandboxConfig {
                 labels: [(NODE_LABEL.to_owned(), node.to_owned())].into(),
                 ..Default::default()
             };
+
             runtime
                 .run_sandbox(config, String::new())
                 .await
                 .expect("a sandbox");
         }
+
         assert_eq!(remove_pods(&runtime, "a").await.expect("removed"), 1);
         assert_eq!(remove_pods(&runtime, "a").await.expect("nothing to do"), 0);
         assert_eq!(remove_pods(&runtime, "b").await.expect("removed"), 1);

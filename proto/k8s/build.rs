@@ -39,21 +39,25 @@ fn export_version(release: &str) -> Result<(u32, u32), Box<dyn Error>> {
     let [major, minor, _] = release.splitn(3, '.').collect::<Vec<_>>()[..] else {
         return Err(format!("{VERSION} must contain MAJOR.MINOR.PATCH, not {release:?}").into());
     };
+
     let major: u32 = major.parse()?;
     let minor: u32 = minor.parse()?;
     println!("cargo::rustc-env=KUBERNETES_RELEASE={release}");
     println!("cargo::rustc-env=KUBERNETES_MAJOR={major}");
     println!("cargo::rustc-env=KUBERNETES_MINOR={minor}");
+
     println!(
         "cargo::rustc-env=KUBERNETES_PREVIOUS_MINOR={}",
         minor.saturating_sub(1)
     );
+
     Ok((major, minor))
 }
 
 fn write_descriptions(types: &Path, table: &Path) -> Result<(), Box<dyn Error>> {
     let schemas = schemas::read(types)?;
     let fields = fs::read_to_string(FIELDS)?;
+
     let names: BTreeSet<&str> = fields
         .lines()
         .skip(1)
@@ -62,6 +66,7 @@ fn write_descriptions(types: &Path, table: &Path) -> Result<(), Box<dyn Error>> 
 
     let mut encoder = GzEncoder::new(fs::File::create(table)?, Compression::best());
     encoder.write_all(b"schema\tfield\tdescription\n")?;
+
     for name in names {
         // See generate/promoted.py.
         let of_beta = || {
@@ -69,17 +74,21 @@ fn write_descriptions(types: &Path, table: &Path) -> Result<(), Box<dyn Error>> 
                 .iter()
                 .find_map(|beta| schemas.get(&name.replace(".v1.", beta)))
         };
+
         let Some(descriptions) = schemas.get(name).or_else(of_beta) else {
             // The crate has one type without a schema for all lists.
             if name.ends_with("List") {
                 continue;
             }
+
             return Err(format!("{name} is in {FIELDS}, but has no schema in {}", types.display()).into());
         };
+
         for (field, text) in descriptions {
             writeln!(encoder, "{name}\t{field}\t{}", escaped(text))?;
         }
     }
+
     encoder.finish()?;
     Ok(())
 }

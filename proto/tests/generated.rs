@@ -25,15 +25,20 @@ fn generated_code_corresponds_to_the_proto_files() {
     fs::create_dir_all(&fresh).expect("a new folder");
     generate(&OWN, true, &fresh);
     generate(&FOREIGN, false, &fresh);
+
     for entry in fs::read_dir(&fresh).expect("the folder just written").flatten() {
         let code = fs::read_to_string(entry.path()).expect("generated code");
+
         // The extension distinguishes the code from files written by hand.
         let committed =
             Path::new("src/generated").join(entry.path().with_extension("inc").file_name().expect("a file"));
+
         if std::env::var_os("UPDATE").is_some() {
             fs::write(&committed, &code).expect("a writable file");
         }
+
         let found = fs::read_to_string(&committed).unwrap_or_default();
+
         assert!(
             found == code,
             "{} is outdated: run `UPDATE=1 cargo test -p proto`",
@@ -44,6 +49,7 @@ fn generated_code_corresponds_to_the_proto_files() {
 
 fn generate(files: &[&str], servers: bool, folder: &Path) {
     let descriptors = protox::compile(files, ["proto"]).expect("valid .proto files");
+
     tonic_prost_build::configure()
         // The bytes of objects are slices of the received buffer and are not copied.
         .bytes(".kontiki")

@@ -29,9 +29,11 @@ impl PanicAlarm {
     pub(crate) fn raise(&self, part: &'static str) {
         self.0.send_if_modified(|failed| {
             let is_first = failed.is_none();
+
             if is_first {
                 *failed = Some(StorePanic { part });
             }
+
             is_first
         });
     }

@@ -23,11 +23,14 @@ pub(crate) async fn keep_complete(past: Arc<History>, replica: Replica) {
     loop {
         past.shortened().await;
         let mut pause = PAUSE_MIN;
+
         loop {
             tokio::time::sleep(pause).await;
+
             if ask_all(&past, &replica).await {
                 break;
             }
+
             pause = (2 * pause).min(PAUSE_MAX);
         }
     }
@@ -39,13 +42,17 @@ pub(crate) async fn answer(
     request: &HistoryRequest,
 ) -> Result<HistoryReply, PeerRefusal> {
     let until = Revision(request.until);
+
     let page = blocking(move || {
         let reader = past.reader();
+
         if reader.now().revision() < until {
             return Err(io::Error::other(format!("revision {until} is not applied yet")));
         }
+
         reader.page(until)
     });
+
     page.await.map_err(|error| PeerRefusal::History {
         what: error.to_string(),
     })
@@ -55,36 +62,45 @@ pub(crate) async fn answer(
 async fn ask_all(past: &Arc<History>, replica: &Replica) -> bool {
     let before = past.oldest().revision;
     let mut is_done = true;
+
     for other in replica.other_servers() {
         if let Err(error) = copy_from(past, &other).await {
             tracing::debug!(%error, "failed to copy the history of another server, retrying");
             is_done = false;
         }
     }
+
     let oldest = past.oldest().revision;
+
     if oldest < before {
         tracing::info!(%oldest, "copied older history from other servers");
     }
+
     is_done
 }
 
 async fn copy_from(past: &Arc<History>, other: &PeerClient) -> io::Result<()> {
     let mut unfinished = None;
+
     loop {
         let past = past.clone();
         let next = blocking(move || Ok(unfinished.or_else(|| IncomingGeneration::begin(&past))));
         let Some(copy) = next.await? else { return Ok(()) };
+
         let request = HistoryRequest {
             envelope: other.envelope(),
             until: copy.wanted().0,
         };
+
         let reply = other
             .call(PeerRequest::History(request), PAGE_WAIT_MAX)
             .await
             .map_err(io::Error::other)?;
+
         let PeerReply::History(page) = reply else {
             return Err(io::Error::other("the reply is no history"));
         };
+
         unfinished = match blocking(move || copy.take(page)).await? {
             PageOutcome::Incomplete(copy) => Some(copy),
             PageOutcome::Complete => None,

@@ -48,6 +48,7 @@ impl Env {
     /// The system clock and the randomness of the operating system.
     pub fn system() -> Self {
         let seed = HashSeed(RandomSource::next(&SystemRandom));
+
         Self {
             clock: Arc::new(SystemClock),
             random: Arc::new(SystemRandom),
@@ -60,6 +61,7 @@ impl Env {
         let random = SeededRandom {
             state: Mutex::new(seed),
         };
+
         Self {
             clock: Arc::new(FrozenClock),
             random: Arc::new(random),
@@ -101,6 +103,7 @@ impl RandomSource for SystemRandom {
                 let (chunks, _) = bytes.as_chunks();
                 numbers.extend(chunks.iter().map(|bytes| u64::from_le_bytes(*bytes)));
             }
+
             numbers.pop().expect("filled above")
         })
     }

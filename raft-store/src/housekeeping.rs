@@ -62,6 +62,7 @@ impl StoreLimits {
         /// The size of the largest supported cluster.
         const NODES_MAX: usize = 5000;
         let needed = (bytes / 12).max(nodes.min(NODES_MAX) * BYTES_A_NODE);
+
         Self {
             history_bytes_max: self.history_bytes_max.max(needed),
             ..self
@@ -77,6 +78,7 @@ impl StoreLimits {
     /// The limits at this time after a snapshot.
     pub(crate) fn after_snapshot(self, since: Duration) -> Self {
         let factor = if since < self.snapshot_pause { 8 } else { 1 };
+
         Self {
             log_bytes_max: self.log_bytes_max.saturating_mul(factor),
             ..self
@@ -118,8 +120,10 @@ impl CompactionPlanner {
         let aged = self.aged(now, history.newest(), limits.history_age_max);
         let over_bytes = history.bytes() > limits.history_bytes_max + limits.history_bytes_max / SLACK;
         let over_changes = history.len() > limits.history_changes_max + limits.history_changes_max / SLACK;
+
         let crowded = (over_bytes || over_changes)
             .then(|| history.compaction_point(limits.history_bytes_max, limits.history_changes_max));
+
         aged.max(crowded).filter(|at| *at > history.oldest())
     }
 
@@ -128,10 +132,13 @@ impl CompactionPlanner {
         if self.marks.back().is_none_or(|(at, _)| *at + MARK_INTERVAL <= now) {
             self.marks.push_back((now, newest));
         }
+
         let mut aged = None;
+
         while self.marks.front().is_some_and(|(at, _)| *at + age_max <= now) {
             aged = self.marks.pop_front().map(|(_, revision)| revision);
         }
+
         aged
     }
 }
@@ -153,6 +160,7 @@ mod tests {
             namespace: "".into(),
             name: Arc::from("n"),
         };
+
         let bytes = vec![0; 1024].into();
         let metadata = 0..0;
         let revision_at = 0;
@@ -162,6 +170,7 @@ mod tests {
         let uid = "u".into();
         let version = "v1".into();
         let sealing = None;
+
         let object = StoredObject {
             key,
             uid,
@@ -174,13 +183,17 @@ mod tests {
             revision_at,
             bytes,
         };
+
         let mut state = StoreState::default();
+
         for _ in 0..changes {
             let operations = vec![WriteOperation::Put(object.clone())];
+
             let body = CommandBody::Transact(Transaction {
                 operations,
                 ..Transaction::default()
             });
+
             state.apply(
                 &Command {
                     proposal: ProposalId(0),
@@ -190,6 +203,7 @@ mod tests {
                 Term(1),
             );
         }
+
         state.history().clone()
     }
 
@@ -207,8 +221,10 @@ mod tests {
     /// Each row is (seconds, changes so far, expected compaction). All rows use the same [`CompactionPlanner`].
     fn check(table: &[(u64, usize, Option<u64>)]) {
         let mut retention = CompactionPlanner::default();
+
         for (seconds, changes, due) in table {
             let planned = retention.plan(Duration::from_secs(*seconds), &history(*changes), &LIMITS);
+
             assert_eq!(
                 planned,
                 due.map(Revision),
@@ -228,6 +244,7 @@ mod tests {
                 "{nodes}"
             );
         }
+
         assert!(StoreLimits::default().for_size(0, 1 << 20).history_bytes_max < 160 << 20);
     }
 
@@ -235,8 +252,10 @@ mod tests {
     fn a_watch_finds_its_changes_at_each_position_of_a_long_history() {
         let history = history(700);
         let interest = mvcc::Interest::Resource("r".into());
+
         for after in 0..702 {
             let found = history.concerning(&interest, Revision(after)).unwrap();
+
             assert!(
                 found.map(|change| change.revision.0).eq(after + 1..=700),
                 "{after}"
@@ -260,6 +279,7 @@ mod tests {
             history_bytes_max: usize::MAX / 2,
             ..LIMITS
         };
+
         let due = CompactionPlanner::default().plan(Duration::ZERO, &history(341), &limits);
         assert_eq!(due, Some(Revision(21)));
     }
@@ -281,6 +301,7 @@ mod tests {
         assert!(!LIMITS.wants_snapshot(64 << 20, || panic!("the disk is not read for a short log")));
         assert!(LIMITS.wants_snapshot((64 << 20) + 1, || 0));
         assert!(!LIMITS.wants_snapshot(100 << 20, || 100 << 20));
+
         assert_eq!(
             [500, 501].map(|mib| LIMITS.wants_snapshot(mib << 20, || 2000 << 20)),
             [false, true]
@@ -294,6 +315,7 @@ mod tests {
                 .after_snapshot(Duration::from_secs(seconds))
                 .wants_snapshot(mib << 20, || 0)
         };
+
         assert_eq!([wants(9, 512), wants(9, 513), wants(10, 65)], [false, true, true]);
     }
 }

@@ -122,6 +122,7 @@ impl TopicKey {
             ) => (Some(resource), TopicIndex::Attribute(name), (value, None)),
             (Interest::Owner(uid), _) => (None, TopicIndex::Owner, (uid, None)),
         };
+
         Self {
             resource,
             index,
@@ -142,6 +143,7 @@ impl WatchHub {
             of_any_resource: ResourceTopics::default(),
             stopped: false,
         };
+
         Self {
             topics: Mutex::new(topics),
             dispatched: AtomicU64::new(revision.0),
@@ -158,19 +160,24 @@ impl WatchHub {
         let mut topics = lock(&self.topics);
         let stopped = topics.stopped;
         let seed = *topics.by_resource.hasher();
+
         let indexes = match &subject.resource {
             Some(resource) => topics.by_resource.entry(resource.clone()).or_default(),
             None => &mut topics.of_any_resource,
         };
+
         let topic = indexes.topic(subject, seed);
+
         if stopped {
             topic.end(TopicEnd::Stopped);
         }
+
         let position = {
             let mut log = lock(&topic.log);
             log.watchers += 1;
             log.next_position()
         };
+
         Subscription {
             topic,
             position,
@@ -184,14 +191,18 @@ impl WatchHub {
         let mut log = lock(&topic.log);
         assert!(log.watchers > 0, "a watcher leaves its topic once");
         log.watchers -= 1;
+
         if log.watchers > 0 {
             return;
         }
+
         let Some(resource) = &subject.resource else {
             return topics.of_any_resource.remove(subject, topic);
         };
+
         if let Some(indexes) = topics.by_resource.get_mut(resource) {
             indexes.remove(subject, topic);
+
             if indexes.0.is_empty() {
                 topics.by_resource.remove(resource);
             }
@@ -203,23 +214,29 @@ impl WatchHub {
         let mut woken: Vec<Arc<Topic>> = Vec::new();
         let topics = lock(&self.topics);
         let before = self.dispatched();
+
         for change in changes {
             assert!(
                 change.revision <= until,
                 "a change is readable before it is dispatched"
             );
+
             let mut publish = |topic: &Arc<Topic>| {
                 if topic.push(change.revision).is_none_or(|last| last <= before) {
                     woken.push(topic.clone());
                 }
             };
+
             topics.of_any_resource.concerned(change, &mut publish);
+
             if let Some(indexes) = topics.by_resource.get(&change.key().resource) {
                 indexes.concerned(change, &mut publish);
             }
         }
+
         self.dispatched.store(until.0, Ordering::Release);
         drop(topics);
+
         for topic in woken {
             topic.changed.notify_waiters();
         }
@@ -249,6 +266,7 @@ impl Topics {
             .values()
             .chain([&self.of_any_resource])
             .flat_map(|indexes| &indexes.0);
+
         indexes
             .flat_map(|(_, topics)| topics.values())
             .for_each(|topic| topic.end(end));
@@ -267,6 +285,7 @@ impl ResourceTopics {
                 self.0.push((subject.index.clone(), HashMap::with_hasher(seed)));
                 self.0.len() - 1
             });
+
         self.0[at]
             .1
             .entry(subject.value.clone())
@@ -289,12 +308,14 @@ impl ResourceTopics {
     /// Visits the topics to which the object belongs after the change, or did before it. One may be visited twice.
     fn concerned(&self, change: &Change, visit: &mut impl FnMut(&Arc<Topic>)) {
         let key = change.key();
+
         let versions = || {
             [&change.entry]
                 .into_iter()
                 .chain(&change.previous)
                 .map(|entry| &entry.object)
         };
+
         for (index, topics) in &self.0 {
             let mut find = |value: &Arc<str>, namespace: Option<&Arc<str>>| {
                 topics
@@ -302,6 +323,7 @@ impl ResourceTopics {
                     .into_iter()
                     .for_each(&mut *visit);
             };
+
             match index {
                 TopicIndex::All => topics.values().for_each(&mut *visit),
                 TopicIndex::Namespace => find(&key.namespace, None),
@@ -309,6 +331,7 @@ impl ResourceTopics {
                 TopicIndex::Object => find(&key.name, Some(&key.namespace)),
                 TopicIndex::Attribute(wanted) => {
                     let mut last = None;
+
                     for (_, value) in versions()
                         .flat_map(|object| &object.attributes)
                         .filter(|(name, _)| name == wanted)
@@ -339,11 +362,14 @@ impl Topic {
     fn push(&self, revision: Revision) -> Option<Revision> {
         let mut log = lock(&self.log);
         let last = log.revisions.back().copied();
+
         if last != Some(revision) {
             log.push(revision);
+
             self.next_position
                 .fetch_max(log.next_position(), Ordering::SeqCst);
         }
+
         last
     }
 
@@ -366,20 +392,25 @@ impl Topic {
         max: usize,
     ) -> Result<Vec<Revision>, WatchEnd> {
         let mut log = lock(&self.log);
+
         assert!(
             position <= log.next_position(),
             "a watcher never reads ahead of its topic"
         );
+
         if position < log.start {
             return Err(WatchEnd::Lagged { resume });
         }
+
         let taken = usize::try_from(position - log.start).expect("an index into memory");
         let revisions: Vec<_> = log.revisions.iter().skip(taken).take(max).copied().collect();
+
         // Each node has topics of its own, which would all grow to the limit.
         if log.watchers == 1 {
             log.revisions.drain(..taken);
             log.start = position;
         }
+
         match (revisions.is_empty(), log.end) {
             (true, Some(TopicEnd::Stopped)) => Err(WatchEnd::Stopped),
             (true, Some(TopicEnd::Gone { oldest })) => Err(WatchEnd::Gone { resume, oldest }),
@@ -407,11 +438,14 @@ impl TopicLog {
             self.revisions.back() < Some(&revision),
             "a topic's revisions are in ascending order"
         );
+
         self.revisions.push_back(revision);
+
         if self.revisions.len() > WATCH_BACKLOG_MAX {
             self.revisions.pop_front();
             self.start += 1;
         }
+
         assert!(
             self.revisions.len() <= WATCH_BACKLOG_MAX,
             "the backlog of a topic is bounded"

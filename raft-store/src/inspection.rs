@@ -15,6 +15,7 @@ use crate::replica::{CHECKSUM, HEAD, LOG, SNAPSHOTS, check_head};
 pub fn inspect(dir: &Path) -> Result<(), DamagedStoreFile> {
     let log = log::inspect(&dir.join(LOG))?;
     let is_snapshot = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "snapshot");
+
     match files(&dir.join(SNAPSHOTS)).filter(is_snapshot).max() {
         Some(path) if is_cut(&path) => return Err(DamagedStoreFile::of(path, "the snapshot ends early")),
         None if log.is_some_and(|log| log.is_purged()) => {
@@ -23,6 +24,7 @@ pub fn inspect(dir: &Path) -> Result<(), DamagedStoreFile> {
         }
         _ => {}
     }
+
     files(&dir.join("history")).try_for_each(|generation| inspect_history(&generation))
 }
 
@@ -34,6 +36,7 @@ pub fn inspect(dir: &Path) -> Result<(), DamagedStoreFile> {
 pub fn inspect_running(dir: &Path, has_snapshot: bool) -> Result<(), DamagedStoreFile> {
     log::inspect_open(&dir.join(LOG))?;
     let is_snapshot = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "snapshot");
+
     match files(&dir.join(SNAPSHOTS)).filter(is_snapshot).max() {
         Some(path) if is_cut(&path) => Err(DamagedStoreFile::of(path, "the snapshot ends early")),
         None if has_snapshot => Err(DamagedStoreFile::of(
@@ -60,10 +63,13 @@ fn is_cut(path: &Path) -> bool {
         let bytes = fs::metadata(path)?.len();
         let mut head = [0; HEAD];
         file.read_exact(&mut head)?;
+
         if check_head(&head).is_err() {
             return Ok(false);
         }
+
         let mut end = (HEAD + CHECKSUM) as u64;
+
         while end < bytes {
             let mut length = [0; 4];
             file.read_exact(&mut length)?;
@@ -71,8 +77,10 @@ fn is_cut(path: &Path) -> bool {
             file.seek_relative(length.into())?;
             end += 4 + u64::from(length);
         }
+
         Ok(end != bytes)
     };
+
     walk().unwrap_or_else(|error| error.kind() == io::ErrorKind::UnexpectedEof)
 }
 
@@ -82,12 +90,15 @@ fn inspect_history(generation: &Path) -> Result<(), DamagedStoreFile> {
     let Ok(extent) = fs::read(generation.join("extent")) else {
         return Ok(());
     };
+
     let is_empty = |name| fs::metadata(generation.join(name)).is_ok_and(|file| file.len() == 0);
+
     let damaged = match () {
         () if !extent.ends_with(b"\n") => "extent",
         () if is_empty("db") => "db",
         () => return Ok(()),
     };
+
     Err(DamagedStoreFile::of(
         generation.join(damaged),
         "this part of the history ends early",
@@ -114,6 +125,7 @@ mod tests {
     fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
         let all = files(&dir.join(LOG)).chain(files(&dir.join(SNAPSHOTS)));
         let all = all.filter(|path| path.is_file() && !path.ends_with("ballast"));
+
         all.map(|path| (path.clone(), fs::read(path).expect("readable")))
             .collect()
     }
@@ -121,21 +133,26 @@ mod tests {
     /// A log with an index and several segments, after a snapshot.
     async fn written(dir: &Path) {
         let store = open(dir).await;
+
         for number in 0..OBJECTS {
             let content = if number < 2 {
                 "x".repeat(100)
             } else {
                 "x".repeat(1500 << 10)
             };
+
             store
                 .propose(put(&number.to_string(), &content))
                 .await
                 .expect("written");
+
             if number == 1 {
                 store.snapshot().await.expect("taken");
             }
         }
+
         store.shutdown().await;
+
         // sled writes its own snapshot when it is opened again.
         open(dir).await.shutdown().await;
     }
@@ -149,40 +166,51 @@ mod tests {
         let whole = contents(dir);
         let mut refused = 0;
         assert!(whole.contains_key(&dir.join("raft/db")), "{:?}", whole.keys());
+
         for (path, bytes) in &whole {
             for kept in [None, Some(0), Some(bytes.len() / 2)] {
                 kept.map_or_else(|| fs::remove_file(path), |kept| fs::write(path, &bytes[..kept]))
                     .expect("writable");
+
                 let before = contents(dir);
+
                 if let Err(damage) = inspect(dir) {
                     let is_named =
                         path.starts_with(&damage.path) || damage.why.contains(&*path.to_string_lossy());
+
                     assert!(is_named, "{path:?} {kept:?}: {damage:?}");
+
                     assert!(
                         contents(dir) == before,
                         "{path:?} {kept:?}: another file has changed"
                     );
+
                     fs::write(path, bytes).expect("writable");
                     refused += 1;
                     continue;
                 }
+
                 let store = open(dir).await;
                 assert_eq!(store.view().len(), OBJECTS, "{path:?} {kept:?}");
                 store.shutdown().await;
+
                 contents(dir)
                     .keys()
                     .try_for_each(fs::remove_file)
                     .expect("writable");
+
                 whole
                     .iter()
                     .try_for_each(|(path, bytes)| fs::write(path, bytes))
                     .expect("writable");
             }
         }
+
         assert!(
             refused >= 12,
             "three segments and the snapshot are needed: {refused}"
         );
+
         let store = open(dir).await;
         assert_eq!(store.view().len(), OBJECTS);
         store.shutdown().await;
@@ -192,6 +220,7 @@ mod tests {
     fn a_cut_part_of_the_history_is_named() {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let path = |name: &str| folder.path().join(name);
+
         for (extent, db, damaged) in [
             ("3 1 2 3 4\n", "x", None),
             ("3 1 2 3", "x", Some("extent")),
@@ -200,6 +229,7 @@ mod tests {
             fs::write(path("extent"), extent)
                 .and_then(|()| fs::write(path("db"), db))
                 .expect("writable");
+
             assert_eq!(
                 inspect_history(folder.path()).err().map(|damage| damage.path),
                 damaged.map(path)

@@ -49,6 +49,7 @@ impl OldViews {
     /// The view at the lowest revision of a range.
     fn nearest(&self, revisions: &RangeInclusive<Revision>) -> Option<View> {
         let views = self.checkpoints.iter().chain(&self.asked);
+
         views
             .filter(|view| revisions.contains(&view.revision()))
             .min_by_key(|view| view.revision())
@@ -59,6 +60,7 @@ impl OldViews {
         if self.asked.len() == OLD_VIEWS_MAX {
             self.asked.pop_front();
         }
+
         self.asked.push_back(view);
     }
 
@@ -70,6 +72,7 @@ impl OldViews {
 
     fn checkpoint(&mut self, view: &View) {
         let last = self.checkpoints.back().map_or(Revision::ZERO, View::revision);
+
         if view.revision().0 >= last.0 + CHECKPOINT_INTERVAL {
             self.checkpoints.push_back(view.clone());
         }
@@ -79,6 +82,7 @@ impl OldViews {
 impl PublishedState {
     pub(crate) fn new(state: StoreState, seed: HashSeed) -> Arc<Self> {
         let revision = state.revision();
+
         Arc::new(Self {
             state: ArcSwap::from_pointee(state),
             applied: watch::Sender::new(revision),
@@ -103,10 +107,12 @@ impl PublishedState {
     /// Registers a proposal. Must be called before the proposal is submitted, because it may be applied at once.
     pub(crate) fn expect_outcome(&self, proposal: ProposalId) -> oneshot::Receiver<CommandOutcome> {
         let (sender, receiver) = oneshot::channel();
+
         self.proposals
             .lock()
             .expect("no panic while the lock is held")
             .insert(proposal, sender);
+
         receiver
     }
 
@@ -129,6 +135,7 @@ impl PublishedState {
 
     fn resolve(&self, outcomes: Vec<(ProposalId, CommandOutcome)>) {
         let mut proposals = self.proposals.lock().expect("no panic while the lock is held");
+
         for (proposal, outcome) in outcomes {
             if let Some(waiting) = proposals.remove(&proposal) {
                 // The caller may have been cancelled. The write is applied nevertheless.
@@ -141,18 +148,23 @@ impl PublishedState {
     pub(crate) fn view_at(&self, at: Revision) -> Result<View, Compacted> {
         let state = self.state.load_full();
         let wanted = state.history().visible(at)?;
+
         if wanted == state.revision() {
             return Ok(state.view().clone());
         }
+
         // Another thread may have kept a view of a later state, whose last changes are missing from this history.
         let nearest = self.old_views().nearest(&(wanted..=state.revision()));
+
         let view = nearest
             .as_ref()
             .unwrap_or(state.view())
             .rewound(state.history(), wanted)?;
+
         if nearest.is_none_or(|nearest| nearest.revision() != wanted) {
             self.old_views().keep(view.clone());
         }
+
         Ok(view)
     }
 
@@ -175,6 +187,7 @@ pub(crate) struct StateMachine {
 impl StateMachine {
     pub(crate) fn new(state: StoreState, seed: HashSeed) -> Self {
         let shared = PublishedState::new(state.clone(), seed);
+
         Self {
             state,
             shared,
@@ -196,11 +209,13 @@ impl StateMachine {
     /// not received yet; otherwise they end.
     pub(crate) fn replace(&mut self, state: StoreState) {
         let seen = self.shared.hub.dispatched();
+
         let missed: Option<Vec<_>> = state
             .history()
             .after(seen)
             .ok()
             .map(|changes| changes.cloned().collect());
+
         self.state = state;
         self.changes.clear();
         self.shared.unread.take(Revision(u64::MAX));
@@ -210,6 +225,7 @@ impl StateMachine {
         self.shared.state.store(Arc::new(self.state.clone()));
         self.shared.applied.send_replace(revision);
         self.shared.abandon_outcomes();
+
         match missed {
             Some(changes) => self.shared.hub.dispatch(changes.iter(), revision),
             None => self.shared.hub.lose_history(oldest, revision),
@@ -253,29 +269,36 @@ impl StateMachine {
         if self.outcomes.is_empty() {
             return;
         }
+
         let revision = self.state.revision();
         let oldest = self.state.history().oldest();
+
         assert_eq!(
             self.shared.state().revision().0 + self.changes.len() as u64,
             revision.0,
             "a batch continues the published state without a gap"
         );
+
         debug_assert!(
             self.shared.hub.dispatched() <= revision,
             "watchers are never ahead of the state"
         );
+
         {
             let mut old_views = self.shared.old_views();
             old_views.checkpoint(self.state.view());
+
             if oldest != self.shared.state().history().oldest() {
                 old_views.expire(oldest);
             }
         }
+
         self.shared.unread.add(&self.changes);
         self.publish_state();
         self.shared.hub.dispatch(self.changes.iter(), revision);
         self.unreported.0 += self.changes.len();
         self.unreported.1 += self.changes.iter().map(|change| change.cost()).sum::<usize>();
+
         if StoreLimits::default()
             .for_state(self.state.view())
             .wants_progress(self.unreported.0, self.unreported.1)
@@ -283,6 +306,7 @@ impl StateMachine {
             self.unreported = (0, 0);
             self.shared.progress_due.send_replace(());
         }
+
         self.shared.resolve(std::mem::take(&mut self.outcomes));
         self.changes.clear();
     }
@@ -311,6 +335,7 @@ mod tests {
         machine.apply(&create("b"), Term(1));
         machine.publish();
         machine.apply(&create("c"), Term(1));
+
         machine
             .shared
             .old_views()

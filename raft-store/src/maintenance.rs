@@ -39,9 +39,11 @@ impl StoreMaintenance {
             shared,
             space,
         } = self;
+
         let mut retention = CompactionPlanner::default();
         let mut applied = shared.applied();
         let mut snapshot = None::<Instant>;
+
         loop {
             // Without writes nothing grows. The history still gets older, so it is checked at intervals.
             let _ = tokio::time::timeout(MARK_INTERVAL, applied.changed()).await;
@@ -49,31 +51,40 @@ impl StoreMaintenance {
             applied.mark_unchanged();
             let limits = limits.for_state(shared.state().view());
             let due = retention.plan(seams.clock.now(), shared.state().history(), &limits);
+
             if let Some(at) = due.filter(|_| replica.leads().is_some()) {
                 let command = Command::new(proposal_id(&seams), CommandBody::Compact(at));
+
                 // Other members forward writes, which would not end the wait.
                 let may_wait = replica.is_alone() && !is_crowded(shared.state().history(), &limits);
+
                 let patience = if may_wait {
                     limits.history_age_max / PATIENCE_PARTS
                 } else {
                     Duration::ZERO
                 };
+
                 let written = replica.submitter().submit(command, None, patience).await;
+
                 if let Err(error) = written.unwrap_or(Err(ProposeError::Unknown)) {
                     tracing::warn!(%error, %at, "failed to compact history");
                 }
             }
+
             // A snapshot that does not fit on the disk would stop the engine.
             let has_room = || {
                 space
                     .as_ref()
                     .is_none_or(|space| space.make_room(replica.snapshot_bytes_max()))
             };
+
             let now = snapshot.map_or(limits, |taken| limits.after_snapshot(taken.elapsed()));
+
             if replica.wants_snapshot(&now) && has_room() {
                 if let Err(error) = replica.snapshot(&limits).await {
                     tracing::warn!(%error, "failed to take a snapshot");
                 }
+
                 snapshot = Some(Instant::now());
             }
         }
@@ -90,27 +101,36 @@ pub(crate) async fn watch_space(space: Arc<DiskSpace>, replica: Replica, shared:
     let mut applied = shared.applied();
     let mut was_full = false;
     let mut checked = Instant::now();
+
     loop {
         if !was_full {
             let _ = tokio::time::timeout(MARK_INTERVAL, applied.changed()).await;
         }
+
         // After a single write, together with housekeeping, so that an idle server wakes up once.
         tokio::time::sleep_until((checked + SPACE_INTERVAL).max(Instant::now() + HOUSEKEEPING_INTERVAL))
             .await;
+
         applied.mark_unchanged();
         checked = Instant::now();
+
         if !space.is_settled() {
             let space = space.clone();
+
             // On another thread, because reserving space blocks on the disk.
             let checking = tokio::task::spawn_blocking(move || space.check());
+
             checking
                 .await
                 .expect("checking does not panic and is not aborted");
         }
+
         let is_full = space.shortage().is_some();
+
         if is_full && !was_full {
             replica.hand_over().await;
         }
+
         was_full = is_full;
     }
 }

@@ -20,6 +20,7 @@ pub(crate) fn patience(body: &CommandBody) -> Duration {
     let CommandBody::Transact(transaction) = body else {
         return Duration::ZERO;
     };
+
     match &transaction.operations[..] {
         [WriteOperation::Put(object)] if *object.key.resource == *LEASES => RENEWAL_PATIENCE,
         _ => Duration::ZERO,
@@ -30,10 +31,12 @@ pub(crate) fn patience(body: &CommandBody) -> Duration {
 pub(crate) fn transaction_cost(transaction: &Transaction) -> usize {
     /// A key, a revision and their overhead.
     const SMALL: usize = 128;
+
     let operations = transaction.operations.iter().map(|operation| match operation {
         WriteOperation::Put(object) => object.cost(),
         WriteOperation::Delete(_) => SMALL,
     });
+
     operations.sum::<usize>() + transaction.preconditions.len() * SMALL
 }
 

@@ -11,6 +11,7 @@ const BOUNDS: [f64; 16] = [
     0.00025, 0.0005, 0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128, 0.256, 0.512, 1.024, 2.048,
     4.096, 8.192,
 ];
+
 /// Number of elections that are remembered.
 const ELECTIONS_MAX: usize = 32;
 /// A transfer or a slow sync is taken for the cause of an election that follows within this time.
@@ -126,6 +127,7 @@ impl ElectionCause {
 impl Default for RaftMetrics {
     fn default() -> Self {
         let [fsync, append, replicate] = [(); 3].map(|()| Histogram::new(&BOUNDS));
+
         Self {
             fsync,
             append,
@@ -150,10 +152,12 @@ impl RaftMetrics {
     /// The recent behaviour of the disk.
     pub fn recent_disk(&self) -> DiskMetrics {
         let disk = self.disk();
+
         let failure = disk
             .failure
             .as_ref()
             .filter(|(_, reopened)| reopened.is_none_or(|at| at.elapsed() < RELAPSE_MAX));
+
         DiskMetrics {
             syncs: disk
                 .syncs
@@ -182,12 +186,15 @@ impl RaftMetrics {
     pub(crate) fn on_sync(&self, took: Duration) {
         self.fsync.observe(took);
         let mut disk = self.disk();
+
         if disk.syncs.len() == SYNCS_MAX {
             disk.syncs.pop_front();
         }
+
         disk.syncs.push_back((tokio::time::Instant::now(), took));
         disk.pending = None;
         drop(disk);
+
         if took >= SLOW_SYNC {
             self.expect(ElectionCause::SlowDisk);
         }
@@ -200,21 +207,25 @@ impl RaftMetrics {
     /// Records a leader, unless its term is known.
     pub(crate) fn on_leader(&self, time: Duration, term: u64, leader: u64) {
         let mut leaders = self.leaders();
+
         let cause = match (leaders.elections.back(), leaders.omen) {
             (Some(last), _) if last.term >= term => return,
             (None, _) => ElectionCause::Start,
             (_, Some((at, cause))) if at.elapsed() <= CAUSE_AGE_MAX => cause,
             _ => ElectionCause::LostLeader,
         };
+
         if leaders.elections.len() == ELECTIONS_MAX {
             leaders.elections.pop_front();
         }
+
         leaders.elections.push_back(ObservedElection {
             time,
             term,
             leader,
             cause,
         });
+
         leaders.counts[cause as usize] += 1;
         leaders.omen = None;
     }
@@ -246,15 +257,18 @@ mod tests {
         vitals.expect(ElectionCause::Transfer);
         tokio::time::sleep(2 * CAUSE_AGE_MAX).await;
         elect(5);
+
         let causes: Vec<&str> = vitals
             .elections()
             .iter()
             .map(|election| election.cause.as_str())
             .collect();
+
         assert_eq!(
             causes,
             ["start", "transfer", "lost_leader", "slow_disk", "lost_leader"]
         );
+
         assert_eq!(vitals.elections_by(ElectionCause::LostLeader), 2);
     }
 }

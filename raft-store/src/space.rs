@@ -82,6 +82,7 @@ fn next_step(free: u64, kept: u64, whole: u64, is_full: bool) -> SpaceAction {
 pub fn make_room_to_start(dir: &Path) {
     let space = DiskSpace::of(dir);
     let is_full = space.free_bytes().is_some_and(|free| free < START_BYTES / 2);
+
     if is_full
         && space.kept() > 0
         && let Err(error) = space.shorten(space.kept().saturating_sub(START_BYTES))
@@ -97,6 +98,7 @@ impl DiskSpace {
             whole: Mutex::default(),
             shortage: watch::Sender::new(None),
         };
+
         *space.whole() = space.kept();
         space
     }
@@ -115,6 +117,7 @@ impl DiskSpace {
         let (Ok(whole), Some(free)) = (self.whole.try_lock(), self.free_bytes()) else {
             return false;
         };
+
         matches!(
             next_step(free, self.kept(), *whole, self.shortage().is_some()),
             SpaceAction::Nothing
@@ -124,9 +127,11 @@ impl DiskSpace {
     /// Compares the free space with the limits, and allocates the reserve if it fits.
     pub(crate) fn check(&self) {
         let mut whole = self.whole();
+
         // Two steps may be due: to refill the reserve, and then to accept writes.
         for _ in 0..2 {
             let Some(free) = self.free_bytes() else { return };
+
             match next_step(free, self.kept(), *whole, self.shortage().is_some()) {
                 SpaceAction::Nothing => return,
                 SpaceAction::Refuse => return self.begin(),
@@ -148,20 +153,26 @@ impl DiskSpace {
     /// is enough space now.
     pub(crate) fn make_room(&self, bytes: u64) -> bool {
         let _whole = self.whole();
+
         // If the space is unknown, the write itself will show whether there is enough.
         let Ok(free) = MountedFileSystem::free_bytes(&self.dir) else {
             return true;
         };
+
         if free >= bytes {
             return true;
         }
+
         self.begin();
         let kept = self.kept();
+
         if free + kept < bytes {
             return false;
         }
+
         let lent = (bytes - free).next_multiple_of(STEP_BYTES).min(kept);
         let lent = self.shorten(kept - lent);
+
         lent.inspect_err(|error| tracing::warn!(%error, "failed to release reserved space"))
             .is_ok()
     }
@@ -171,9 +182,11 @@ impl DiskSpace {
         if self.shortage().is_some() {
             return;
         }
+
         let shortage = SpaceShortage {
             volume: MountedFileSystem::of(&self.dir),
         };
+
         tracing::error!("{shortage}: accepting only deletions, leases and the status of nodes and pods");
         self.shortage.send_replace(Some(Arc::new(shortage)));
     }
@@ -187,15 +200,18 @@ impl DiskSpace {
 
     fn refill(&self) -> io::Result<()> {
         let kept = self.kept();
+
         let file = File::options()
             .create(true)
             .truncate(false)
             .write(true)
             .mode(0o600)
             .open(self.path())?;
+
         // xfs wants free space for the whole range, also for the blocks that the file has.
         let missing = RESERVE_BYTES.saturating_sub(kept);
         let filled = rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), kept, missing);
+
         filled.map_err(|error| {
             // An incomplete allocation would use up the space that the log needs.
             let _ = file.set_len(kept);
@@ -246,6 +262,7 @@ mod tests {
             (40, 0, 0, true, SpaceAction::Accept),
         ] {
             let next = next_step(free * MIB, kept * MIB, whole * MIB, is_full);
+
             assert_eq!(
                 next, step,
                 "{free} free, {kept} of {whole} reserved, full: {is_full}"
@@ -257,10 +274,12 @@ mod tests {
     fn the_reserve_is_released_in_parts() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let space = DiskSpace::of(dir.path());
+
         if space.refill().is_err() {
             skipped::report!("the file system cannot allocate space in advance");
             return;
         }
+
         assert_eq!(space.kept(), RESERVE_BYTES);
         assert!(space.make_room(1), "there is space");
         assert_eq!((space.kept(), space.shortage()), (RESERVE_BYTES, None));

@@ -133,6 +133,7 @@ impl Store {
                 let thread = StoreThread::start().await.map_err(OpenError::Medium)?;
                 let runtime = thread.runtime().clone();
                 let starting = runtime.spawn(Self::start(opener, Some(space), Some(thread), options, seams));
+
                 starting
                     .await
                     .unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
@@ -174,46 +175,59 @@ impl Store {
             let (replica, background, shared) = starting.await?;
             let tasks = CancellationToken::new();
             let guarded = |part, work| tokio::spawn(guarded(tasks.clone(), alarm.guard(part), work));
+
             for (part, work) in replica.work(background) {
                 guarded(part, work);
             }
+
             let leadership = Arc::new(watch::Sender::new(replica.leads()));
             let membership = Arc::new(watch::Sender::new(replica.members()));
             let supervised = replica.clone().supervise(leadership.clone(), membership.clone());
             guarded("the supervisor", supervised.boxed());
+
             if replica.is_witness() {
                 guarded(
                     "the handover",
                     replica.clone().keep_handing_over(leadership.subscribe()).boxed(),
                 );
             }
+
             let maintenance = StoreMaintenance {
                 replica: replica.clone(),
                 shared: shared.clone(),
                 space: space.clone(),
             };
+
             guarded(
                 "housekeeping",
                 maintenance.run(seams.clone(), options.limits).boxed(),
             );
+
             if let Some(space) = &space {
                 let watching = watch_space(space.clone(), replica.clone(), shared.clone());
                 guarded("the check of free space", watching.boxed());
             }
+
             let has_history = space.is_some() && !replica.is_witness();
+
             let dir = options
                 .data_dir
                 .filter(|_| has_history)
                 .map(|dir| dir.join(history::FOLDER));
+
             let past = Arc::new(History::open(dir, shared.clone(), seams.clock.clone()));
+
             if has_history {
                 guarded("the history on disk", past.clone().keep().boxed());
+
                 guarded(
                     "the copy of the history",
                     backfill::keep_complete(past.clone(), replica.clone()).boxed(),
                 );
             }
+
             let stopped = AtomicBool::new(false);
+
             Ok(Self {
                 inner: Arc::new(StoreInner {
                     shared,
@@ -260,6 +274,7 @@ impl Store {
         if self.inner.stopped.load(Ordering::Acquire) {
             return Err(StoreReadError::Stopped);
         }
+
         self.inner.replica.confirm().await?;
         Ok(self.view())
     }
@@ -267,10 +282,12 @@ impl Store {
     /// Waits until a revision is visible on this member. The caller must set a deadline.
     pub async fn at_least(&self, revision: Revision) -> Result<View, StoreReadError> {
         let mut applied = self.inner.shared.applied();
+
         applied
             .wait_for(|applied| *applied >= revision)
             .await
             .map_err(|_| StoreReadError::Stopped)?;
+
         Ok(self.view())
     }
 
@@ -343,17 +360,22 @@ impl Store {
     pub fn raise_feature_level(&self) -> BoxFuture<'_, Result<u32, RaiseLevelError>> {
         Box::pin(async move {
             self.linearizable().await?;
+
             if self.feature_level() >= FEATURE_LEVEL_MAX {
                 return Ok(self.feature_level());
             }
+
             let (membership, members) = self.inner.replica.member_levels().await;
+
             members
                 .iter()
                 .try_for_each(|member| member.check(FEATURE_LEVEL_MAX))?;
+
             let body = CommandBody::RaiseFeatureLevel {
                 level: FEATURE_LEVEL_MAX,
                 membership,
             };
+
             match self.submit_in(None, body, 0).await? {
                 CommandOutcome::Applied { .. } => {
                     tracing::info!(level = FEATURE_LEVEL_MAX, "feature level raised");
@@ -372,17 +394,21 @@ impl Store {
     ) -> Result<CommandOutcome, ProposeError> {
         let submitter = self.inner.replica.submitter();
         let room = submitter.room(bytes).await?;
+
         if let Some(refused) = self.inner.epochs.refusal(epoch) {
             return Ok(refused);
         }
+
         let proposal = proposal_id(&self.inner.seams);
         let mut outcome = self.inner.shared.expect_outcome(proposal);
         let patience = patience(&body);
         let written = submitter.submit(Command::new(proposal, body), Some(room), patience);
+
         let written = tokio::time::timeout(WRITE_WAIT_MAX, written)
             .await
             .ok()
             .and_then(Result::ok);
+
         let wait_max = match written.unwrap_or(Err(ProposeError::Unknown)) {
             Ok(()) => OUTCOME_WAIT_MAX,
             // The command may still be applied. Then its outcome is known after all.
@@ -392,10 +418,12 @@ impl Store {
                 return Err(error);
             }
         };
+
         match outcome.try_recv() {
             Err(TryRecvError::Empty) => {}
             known => return known.map_err(|_| ProposeError::Unknown),
         }
+
         let outcome = tokio::time::timeout(wait_max, outcome).await;
         self.inner.shared.forget_outcome(proposal);
         outcome.ok().and_then(Result::ok).ok_or(ProposeError::Unknown)
@@ -414,23 +442,29 @@ impl Store {
         if self.inner.stopped.load(Ordering::Acquire) {
             return Err(PeerRefusal::Stopped);
         }
+
         if let PeerRequest::Summary(wanted) = &request {
             self.inner.replica.check_addressee(&request)?;
+
             return Ok(PeerReply::Summary(
                 self.summaries()
                     .answer(wanted, self.inner.seams.clock.now())
                     .await,
             ));
         }
+
         let PeerRequest::History(wanted) = &request else {
             return self.inner.replica.answer(request).await;
         };
+
         self.inner.replica.check_addressee(&request)?;
+
         if !self.inner.replica.is_sound() {
             return Err(PeerRefusal::History {
                 what: "the state of this server is wrong".into(),
             });
         }
+
         backfill::answer(self.inner.past.clone(), wanted)
             .await
             .map(PeerReply::History)
@@ -518,6 +552,7 @@ impl Store {
             self.inner.replica.hand_over().await;
             self.inner.stopped.store(true, Ordering::Release);
             self.inner.replica.submitter().close();
+
             // The tasks end first, so that the supervisor does not start another engine.
             self.inner.tasks.cancel();
             self.inner.replica.stop().await;
@@ -543,6 +578,7 @@ fn opened_aside(dir: Arc<Path>, space: Arc<DiskSpace>) -> BoxFuture<'static, io:
         // The reserve exists, and a full disk is known, before the first write.
         RaftStorage::within(&dir, &space).inspect(|_| space.check())
     });
+
     async { opening.await.expect("opening does not panic and is not aborted") }.boxed()
 }
 

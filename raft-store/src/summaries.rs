@@ -32,6 +32,7 @@ impl SummaryChannel {
         let owner = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let (sender, answer) = oneshot::channel();
         let question = (request.message.clone(), sender);
+
         let summary = match owner
             .filter(|_| !request.is_probe)
             .map(|owner| owner.try_send(question))
@@ -39,6 +40,7 @@ impl SummaryChannel {
             Some(Ok(())) => answer.await.unwrap_or_default(),
             Some(Err(_)) | None => Bytes::new(),
         };
+
         SummaryReply {
             summary,
             time_ms: u64::try_from(now.as_millis()).unwrap_or(u64::MAX).max(1),

@@ -22,12 +22,14 @@ impl StoreThread {
     pub(crate) async fn start() -> io::Result<Self> {
         let (stop, stopped) = oneshot::channel();
         let (started, runtime) = oneshot::channel();
+
         std::thread::Builder::new().name("store".into()).spawn(move || {
             let runtime = Builder::new_current_thread()
                 .enable_all()
                 .thread_name("store-disk")
                 .thread_keep_alive(KEEP_ALIVE)
                 .build();
+
             match runtime {
                 Ok(runtime) => {
                     let _ = started.send(Ok(runtime.handle().clone()));
@@ -36,6 +38,7 @@ impl StoreThread {
                 Err(error) => drop(started.send(Err(error))),
             }
         })?;
+
         Ok(Self {
             runtime: runtime.await.map_err(io::Error::other)??,
             _stop: stop,
@@ -61,20 +64,24 @@ mod tests {
         const THREADS: usize = 4;
         let store = StoreThread::start().await.unwrap();
         let burst = Arc::new(Barrier::new(THREADS));
+
         for burst in vec![burst.clone(); THREADS] {
             store.runtime().spawn_blocking(move || {
                 burst.wait();
                 UNTIL_THE_END.set(Some(burst));
             });
         }
+
         for _ in 0..200 {
             store.runtime().spawn_blocking(|| ()).await.unwrap();
             tokio::time::sleep(Duration::from_millis(200)).await;
+
             // This function holds one reference, and one thread may stay.
             if Arc::strong_count(&burst) <= 2 {
                 return;
             }
         }
+
         panic!("{} threads stay", Arc::strong_count(&burst) - 1);
     }
 }

@@ -37,6 +37,7 @@ impl UnreadChanges {
         let Some((changes, bytes)) = &mut *self.lock() else {
             return;
         };
+
         debug_assert!(
             changes
                 .back()
@@ -44,8 +45,10 @@ impl UnreadChanges {
                 .is_none_or(|(last, next)| last.revision < next.revision),
             "unread changes are in order of revision"
         );
+
         changes.extend(added.iter().cloned());
         *bytes += added.iter().map(|change| cost(change)).sum::<usize>();
+
         if *bytes > BYTES_MAX {
             (*changes, *bytes) = Default::default();
         }
@@ -56,9 +59,11 @@ impl UnreadChanges {
         let Some((changes, bytes)) = &mut *self.lock() else {
             return Vec::new();
         };
+
         let taken: Vec<_> = changes
             .drain(..changes.partition_point(|change| change.revision <= until))
             .collect();
+
         *bytes -= taken.iter().map(|change| cost(change)).sum::<usize>();
         changes.shrink_to(2 * taken.len());
         taken

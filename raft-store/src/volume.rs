@@ -28,6 +28,7 @@ impl MountedFileSystem {
         let existing = path.ancestors().find_map(|path| fs::canonicalize(path).ok());
         let path = existing.unwrap_or_else(|| PathBuf::from("/"));
         let mounts = fs::read(mountinfo::PATH).unwrap_or_default();
+
         found(&mounts, &path).unwrap_or_else(|| Self {
             device: "the disk".into(),
             mount: path,
@@ -41,13 +42,16 @@ impl MountedFileSystem {
     /// The directory does not exist, or the file system does not answer.
     pub fn free_bytes(dir: &Path) -> io::Result<u64> {
         let found = rustix::fs::statvfs(dir)?;
+
         // ext4 reports up to this many blocks as free that it keeps even from root, for its own metadata.
         let of_root = found.f_bfree.saturating_sub(4096).max(found.f_bavail);
+
         let blocks = if rustix::process::geteuid().is_root() {
             of_root
         } else {
             found.f_bavail
         };
+
         Ok(blocks * found.f_frsize)
     }
 }
@@ -71,11 +75,14 @@ mod tests {
 28 1 254:0 / / rw,relatime shared:1 - ext4 /dev/vda rw
 31 28 7:1 / /my\\040data rw - ext4 /dev/loop1 rw
 32 31 0:50 / /my\\040data rw - tmpfs tmpfs rw";
+
         let of = |path: &str| found(mounts.as_bytes(), Path::new(path)).map(|volume| volume.to_string());
+
         assert_eq!(
             of("/my data/raft").as_deref(),
             Some("tmpfs (mounted at /my data)")
         );
+
         assert_eq!(of("/my database").as_deref(), Some("/dev/vda (mounted at /)"));
         assert_eq!(found(b"incomplete", Path::new("/")), None);
     }

@@ -42,6 +42,7 @@ impl StoreWatcher {
     /// no task. A watch of another interest continues as it is.
     pub fn named(self, name: &str) -> Result<Self, Compacted> {
         let subject = TopicKey::new(&self.interest, Some(name.into()));
+
         Self::start(
             self.shared.clone(),
             subject,
@@ -58,6 +59,7 @@ impl StoreWatcher {
     ) -> Result<Self, Compacted> {
         let subscription = shared.hub.join(&subject);
         let history = shared.state().history().clone();
+
         let watcher = Self {
             shared,
             interest,
@@ -66,12 +68,15 @@ impl StoreWatcher {
             backlog: Some(history),
             delivered: after,
         };
+
         let history = watcher.backlog.as_ref().expect("set above");
+
         if after < history.oldest() {
             return Err(Compacted {
                 oldest: history.oldest(),
             });
         }
+
         Ok(watcher)
     }
 
@@ -80,11 +85,14 @@ impl StoreWatcher {
     pub async fn next(&mut self) -> Result<Vec<Arc<Change>>, WatchEnd> {
         loop {
             let changes = self.try_next()?;
+
             if !changes.is_empty() {
                 return Ok(changes);
             }
+
             // Created before the check, so that a change in between wakes this task.
             let changed = self.subscription.topic.changed.notified();
+
             if self.is_drained() {
                 changed.await;
             }
@@ -100,23 +108,29 @@ impl StoreWatcher {
         if self.is_drained() {
             return Ok(Vec::new());
         }
+
         let before = self.delivered;
         let mut changes = self.catch_up();
+
         if changes.is_empty() {
             changes = self.follow()?;
         }
+
         debug_assert!(
             changes.first().is_none_or(|first| first.revision > before),
             "no change is delivered twice"
         );
+
         debug_assert!(
             changes.is_sorted_by(|a, b| a.revision < b.revision),
             "changes are delivered in order"
         );
+
         debug_assert!(
             changes.last().is_none_or(|last| last.revision <= self.delivered),
             "a watch resumes after everything that it has delivered"
         );
+
         assert!(self.delivered >= before, "a watch never goes back");
         Ok(changes)
     }
@@ -126,12 +140,15 @@ impl StoreWatcher {
     pub fn progress(&self) -> Revision {
         // Read before the topic, so that changes that are dispatched in between have a higher revision.
         let dispatched = self.shared.hub.dispatched();
+
         if self.is_drained() {
             return self.delivered.max(dispatched);
         }
+
         if self.backlog.is_some() || self.subscription.topic.broken(self.subscription.position) {
             return self.delivered;
         }
+
         match self.subscription.topic.peek(self.subscription.position) {
             Some(next) => self.delivered.max(Revision(next.0 - 1)),
             None => self.delivered.max(dispatched),
@@ -149,7 +166,9 @@ impl StoreWatcher {
         let Some(history) = &self.backlog else {
             return Vec::new();
         };
+
         let until = self.subscription.joined;
+
         let changes: Vec<Arc<Change>> = history
             .concerning(&self.interest, self.delivered)
             .expect("checked when the watch began")
@@ -158,12 +177,14 @@ impl StoreWatcher {
             .take(BATCH_MAX)
             .cloned()
             .collect();
+
         if changes.len() < BATCH_MAX {
             self.backlog = None;
             self.delivered = self.delivered.max(until);
         } else if let Some(last) = changes.last() {
             self.delivered = last.revision;
         }
+
         changes
     }
 
@@ -173,21 +194,27 @@ impl StoreWatcher {
             self.subscription
                 .topic
                 .read(self.subscription.position, self.delivered, BATCH_MAX)?;
+
         let state = self.shared.state();
         let mut changes = Vec::with_capacity(revisions.len());
+
         for revision in revisions {
             if revision > self.delivered {
                 let Some(change) = state.history().at(revision) else {
                     let end = WatchEnd::Lagged {
                         resume: self.delivered,
                     };
+
                     return if changes.is_empty() { Err(end) } else { Ok(changes) };
                 };
+
                 changes.push(change.clone());
                 self.delivered = revision;
             }
+
             self.subscription.position += 1;
         }
+
         Ok(changes)
     }
 }

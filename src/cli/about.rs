@@ -18,10 +18,12 @@ impl VersionArgs {
     pub(super) fn run(&self) -> Result<(), Failure> {
         let own = env!("CARGO_PKG_VERSION");
         let kubernetes = VERSION.split('+').next().unwrap_or(VERSION);
+
         if self.output.is_json() {
             let versions = json_tree::json!({ "kontiki": own, "kubernetes": kubernetes });
             return answer(&serde_json::to_string_pretty(&versions).step("cannot encode the versions")?);
         }
+
         answer(&format!("kontiki {own}\nKubernetes {kubernetes}"))
     }
 }

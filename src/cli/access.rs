@@ -82,23 +82,29 @@ impl AccessFlags {
         let refused = |what: &str, why: &dyn std::error::Error| {
             Failure::new(FailureCode::Usage, format!("cannot use {what}")).why(with_causes(why))
         };
+
         let mut issuers = Vec::new();
+
         let mut anonymous = self.anonymous_auth.map(|enabled| AnonymousAuthConfig {
             enabled,
             ..AnonymousAuthConfig::default()
         });
+
         if let Some(path) = &self.authentication_config {
             let read =
                 read_authentication(path).map_err(|error| refused("--authentication-config", &error))?;
+
             if read.anonymous.is_some() && anonymous.is_some() {
                 return Err(Failure::new(
                     FailureCode::Usage,
                     "--anonymous-auth flag cannot be set when anonymous field is configured in authentication configuration file",
                 ));
             }
+
             anonymous = anonymous.or(read.anonymous);
             issuers = read.jwt;
         }
+
         let webhook = self
             .authentication_token_webhook_config_file
             .as_ref()
@@ -107,21 +113,27 @@ impl AccessFlags {
                 version: self.authentication_token_webhook_version.clone(),
                 cache_ttl: self.authentication_token_webhook_cache_ttl,
             });
+
         let mut remotes = ExternalAuthenticators::new(&issuers, webhook.as_ref())
             .map_err(|error| refused("the configured token issuers and webhook", &error))?;
+
         if let Some(path) = &self.token_auth_file {
             let file = read_token_file(path).map_err(|error| refused("--token-auth-file", &error))?;
             remotes = remotes.with_file(file);
         }
+
         let (authorizers, webhooks) = match &self.authorization_config {
             None => (AuthorizationMode::DEFAULT.to_vec(), Arc::default()),
             Some(path) => {
                 let read = read_authorizers(path)
                     .and_then(|read| Ok((read.modes, Arc::new(AuthorizationWebhooks::new(read.webhooks)?))));
+
                 read.map_err(|error| refused("--authorization-config", &error))?
             }
         };
+
         let request_header = self.request_header()?;
+
         Ok(AccessConfig {
             anonymous: anonymous.unwrap_or_default(),
             remotes: self.with_page(remotes)?,
@@ -134,23 +146,29 @@ impl AccessFlags {
     fn with_page(&self, remotes: ExternalAuthenticators) -> Result<ExternalAuthenticators, Failure> {
         let refused =
             |flag: &str| Failure::new(FailureCode::Usage, format!("cannot use --ui-oidc-client-{flag}"));
+
         let secret = self
             .ui_oidc_client_secret_file
             .as_deref()
             .map(::access::text_file::read)
             .transpose();
+
         let secret = secret.map_err(|error| refused("secret-file").why(with_causes(&error)))?;
+
         let Some(id) = &self.ui_oidc_client_id else {
             return secret.map_or(Ok(remotes), |_| {
                 Err(refused("secret-file").fix("add --ui-oidc-client-id"))
             });
         };
+
         let secret = secret.map(|text| text.trim().to_owned());
+
         let registration = OidcRegistration {
             client_id: id.clone(),
             secret,
             scopes: self.ui_oidc_scopes.clone(),
         };
+
         remotes.with_page(registration).ok_or_else(|| {
             refused("id")
                 .why(format!(
@@ -164,16 +182,20 @@ impl AccessFlags {
         let Some(path) = &self.requestheader_client_ca_file else {
             return Ok(None);
         };
+
         let refused = |why: &dyn std::fmt::Display| {
             Failure::new(FailureCode::Usage, "cannot use --requestheader-client-ca-file")
                 .why(format!("{}: {why}", path.display()))
         };
+
         let pem = std::fs::read(path).map_err(|error| refused(&error))?;
         let authorities = CertificateDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>();
         let authorities = authorities.map_err(|error| refused(&error))?;
+
         if authorities.is_empty() {
             return Err(refused(&"it contains no certificate"));
         }
+
         Ok(Some(RequestHeaderConfig {
             authorities,
             allowed_names: self.requestheader_allowed_names.clone(),

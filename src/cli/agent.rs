@@ -71,40 +71,51 @@ impl AgentArgs {
 
     fn serve(self) -> Result<(), Failure> {
         self.kubelet.check()?;
+
         if !nix::unistd::geteuid().is_root() {
             return Err(Failure::new(FailureCode::Permission, "a worker node needs root")
                 .why("it creates mounts, cgroups and network rules")
                 .fix("run it with sudo; for tests: kontiki dev"));
         }
+
         let join = match &self.join {
             Some(url) => Some(JoinTarget::new(url, &self.token.read("agent-token")?)?),
             None => None,
         };
+
         if self.kubelet.kubeconfig.is_none() {
             DataDisk::new(&self.data_dir, ServiceRole::Agent, None).wait();
         }
+
         let address = HostAddresses::read().node_address(self.node_ip)?;
+
         // Checked before the cluster knows this node. The node agent listens on it later.
         drop(listen(address, AGENT_PORT, None)?);
         let name = node_name(self.name.as_deref())?;
+
         let mut node = self
             .worker
             .node(name, address, &self.runtime_endpoint, self.proxy_mode);
+
         own_runtime::refresh(&node.runtime_endpoint, node.cni_conf_dir.is_some());
         node.profile.addressing.tunnel = self.tunnel;
+
         let cluster = RequestedSettings {
             flags: self.cluster,
             file: HostSettings::read(self.config.as_deref())?.cluster,
         };
+
         if let Some(kubeconfig) = &self.kubelet.kubeconfig {
             return self.kubelet.run(kubeconfig, node, &cluster);
         }
+
         let config = AgentConfig {
             data_dir: self.data_dir.join("agent"),
             join,
             node,
             cluster,
         };
+
         run(async {
             let mut agent = AgentHandle::start(config).await?;
             agent.log_node();

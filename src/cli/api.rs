@@ -73,6 +73,7 @@ impl ApiFlags {
     /// The client of the kubeconfig, or of the usual local cluster if there is none. `server` replaces its URL.
     pub(super) fn remote(&self, server: Option<&str>) -> Result<KubeconfigClient, Failure> {
         let mut files = self.files()?;
+
         if files.is_empty() {
             files.push(
                 ExistingCluster::usual()
@@ -86,6 +87,7 @@ impl ApiFlags {
                     })?,
             );
         }
+
         KubeconfigClient::read(
             &files,
             KubeconfigOverrides {
@@ -100,17 +102,21 @@ impl ApiFlags {
         if let Some(name) = &self.local {
             return Ok(vec![ExistingCluster::named(name)?.kubeconfig()]);
         }
+
         if let Some(given) = &self.kubeconfig {
             return Ok(vec![given.clone()]);
         }
+
         let list = std::env::var_os("KUBECONFIG").unwrap_or_default();
         let listed = std::env::split_paths(&list).filter(|path| !path.as_os_str().is_empty());
         let (present, missing): (Vec<_>, Vec<_>) = listed.partition(|path| path.try_exists().unwrap_or(true));
         let home = std::env::home_dir().map(|home| home.join(".kube/config"));
+
         let usual = home
             .into_iter()
             .chain([INSTALLED.into()])
             .find(|path| std::fs::File::open(path).is_ok());
+
         Ok([present, missing]
             .into_iter()
             .find(|files| !files.is_empty())
@@ -125,6 +131,7 @@ impl ApiFlags {
     /// These flags for another command, each after a space.
     pub(super) fn flags(&self) -> String {
         let file = self.kubeconfig.as_ref().map(|path| path.display().to_string());
+
         words([
             ("kubeconfig", file),
             ("context", self.context.clone()),
@@ -206,9 +213,11 @@ impl UserClient {
         body: Option<Vec<u8>>,
     ) -> Result<Vec<u8>, Failure> {
         let (warnings, body) = self.exchange(path, query, accept, body).await?;
+
         warnings
             .iter()
             .for_each(|warning| eprintln!("warning: {}", safe(warning)));
+
         Ok(body)
     }
 
@@ -225,23 +234,29 @@ impl UserClient {
         } else {
             JSON
         };
+
         let request = Request::builder()
             .method(method)
             .uri(apiserver::RemoteApiClient::target(path, query));
+
         let request = request
             .header(header::ACCEPT, JSON)
             .header(header::CONTENT_TYPE, content_type);
+
         let (head, body) = self
             .0
             .upload(request.body(body).step("cannot encode the request")?)
             .await?
             .into_parts();
+
         if !head.status.is_success() {
             return Err(refusal(head.status.as_u16(), &body));
         }
+
         for warning in apiserver::RemoteApiClient::warnings(&head.headers) {
             eprintln!("warning: {}", safe(&warning));
         }
+
         Ok(body)
     }
 
@@ -265,6 +280,7 @@ impl UserClient {
         let request = Request::builder()
             .uri(apiserver::RemoteApiClient::target(path, query))
             .header(header::ACCEPT, accept);
+
         let request = match body {
             Some(body) => request
                 .method(Method::POST)
@@ -272,14 +288,17 @@ impl UserClient {
                 .body(body.into()),
             None => request.body(kube::client::Body::empty()),
         };
+
         let (head, body) = self
             .0
             .ask(request.step("cannot encode the request")?, Some(ANSWER_MAX))
             .await?
             .into_parts();
+
         if !head.status.is_success() {
             return Err(refusal(head.status.as_u16(), &body));
         }
+
         Ok((apiserver::RemoteApiClient::warnings(&head.headers), body.into()))
     }
 
@@ -288,6 +307,7 @@ impl UserClient {
         let asked = self
             .get("/kontiki/v1/changes", &[("limit", "1"), ("from", "latest")])
             .await;
+
         asked
             .map(drop)
             .map_err(|failure| match failure.code() == FailureCode::NotFound as u8 {
@@ -300,13 +320,16 @@ impl UserClient {
     /// All resources that can be listed, in the order of their priority.
     pub(super) async fn resources(&self) -> Result<Vec<PreferredResource>, Failure> {
         let mut all: Vec<PreferredResource> = Vec::new();
+
         for root in ["/api", "/apis"] {
             for group in items(&self.quietly(root, &[], DISCOVERY).await?["items"]) {
                 let first = all.len();
+
                 for version in items(&group["versions"]) {
                     let listed = items(&version["resources"])
                         .iter()
                         .filter(|one| items(&one["verbs"]).contains(&"list".into()));
+
                     for one in listed.map(|one| {
                         PreferredResource::of(&group["metadata"]["name"], &version["version"], one)
                     }) {
@@ -317,6 +340,7 @@ impl UserClient {
                 }
             }
         }
+
         Ok(all)
     }
 }
@@ -336,11 +360,14 @@ pub(super) fn parse(body: &[u8]) -> Result<Value, Failure> {
 fn refusal(code: u16, body: &[u8]) -> Failure {
     let text = String::from_utf8_lossy(body);
     let status = apiserver::documents(&String::from_utf8_lossy(body)).unwrap_or_default();
+
     let message = status
         .first()
         .and_then(|status| status["message"].as_str())
         .unwrap_or(text.trim());
+
     let message = message.lines().map(safe).collect::<Vec<_>>().join("\n");
+
     match code {
         400 | 413 | 422 => Failure::new(FailureCode::Usage, message),
         401 | 403 => Failure::new(FailureCode::Permission, message),
@@ -360,6 +387,7 @@ impl PreferredResource {
         let names = [&listed["singularResource"], &listed["responseKind"]["kind"]]
             .into_iter()
             .chain(items(&listed["shortNames"]));
+
         Self {
             group: text(group).to_owned(),
             version: text(version).to_owned(),
@@ -383,11 +411,13 @@ impl PreferredResource {
         } else {
             format!("/apis/{}", self.group)
         };
+
         let within = if namespace.is_empty() {
             String::new()
         } else {
             format!("/namespaces/{namespace}")
         };
+
         format!("{root}/{}{within}/{}", self.version, self.plural)
     }
 
@@ -395,6 +425,7 @@ impl PreferredResource {
         let (name, group) = word
             .split_once('.')
             .map_or((word, None), |(name, group)| (name, Some(group)));
+
         (self.plural == name || self.names.iter().any(|own| own == name))
             && group.is_none_or(|group| group == self.group)
     }
@@ -407,6 +438,7 @@ impl ObjectArgs {
             (Some(both), None) => both,
             (_, name) => (&*self.resource, name.as_deref().unwrap_or_default()),
         };
+
         if [word, name, self.namespace.as_deref().unwrap_or_default()]
             .iter()
             .any(|part| part.contains('/'))
@@ -414,12 +446,15 @@ impl ObjectArgs {
             return Err(Failure::new(FailureCode::Usage, "a name contains a slash")
                 .fix("write RESOURCE NAME or RESOURCE/NAME"));
         }
+
         api.need_history().await?;
+
         let resource = api
             .resources()
             .await?
             .into_iter()
             .find(|resource| resource.is_called(&word.to_lowercase()));
+
         let resource = resource.ok_or_else(|| {
             Failure::new(
                 FailureCode::NotFound,
@@ -427,11 +462,13 @@ impl ObjectArgs {
             )
             .fix("list them with: kubectl api-resources")
         })?;
+
         let namespace = if resource.namespaced {
             self.namespace.as_deref().unwrap_or(api.namespace())
         } else {
             ""
         };
+
         Ok(ObjectRef {
             resource,
             namespace: namespace.to_owned(),
@@ -445,6 +482,7 @@ impl ObjectArgs {
             Failure::new(FailureCode::Usage, "the name of the object is missing")
                 .fix("write RESOURCE NAME, such as: deployment web")
         };
+
         Some(self.find(api).await?)
             .filter(|target| !target.name.is_empty())
             .ok_or_else(missing)

@@ -17,6 +17,7 @@ use super::parts;
 use super::table::{cell, safe};
 
 pub(super) const TRANSACTIONS: &str = "/kontiki/v1/transactions";
+
 /// The kinds that admission needs before others, in this order.
 const FIRST: [&str; 5] = [
     "Namespace",
@@ -25,6 +26,7 @@ const FIRST: [&str; 5] = [
     "ServiceAccount",
     "LimitRange",
 ];
+
 /// Depth of folders below one that is given. It ends circles of links.
 const DEPTH_MAX: usize = 32;
 
@@ -87,21 +89,28 @@ struct CommitFlags {
 impl ApplyArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
         let mut objects = Vec::new();
+
         for path in &self.filename {
             read(path, if self.recursive { DEPTH_MAX } else { 1 }, &mut objects)?;
         }
+
         if let Some(dir) = &self.kustomize {
             parse(dir, &kustomized(dir)?, &mut objects)?;
         }
+
         if objects.is_empty() {
             return Err(Failure::new(FailureCode::Usage, "found no objects")
                 .fix("name files, or directories with .yaml, .yml or .json files"));
         }
+
         sort(&mut objects);
+
         self.commit.api.run(async |api| {
             let objects = without_origin(api, objects).await?;
+
             let body =
                 json!({"items": objects.into_iter().map(|object| json!({"apply": object})).collect::<Value>()});
+
             let query = [
                 ("namespace", self.namespace.as_deref().unwrap_or(api.namespace())),
                 ("fieldManager", &self.field_manager),
@@ -109,6 +118,7 @@ impl ApplyArgs {
                 ("force", &self.force_conflicts.to_string()),
                 self.commit.parameter(),
             ];
+
             self.commit.print(&api.post(TRANSACTIONS, &query, &body).await?)
         })
     }
@@ -132,19 +142,23 @@ async fn without_origin(api: &UserClient, objects: Vec<Value>) -> Result<Vec<Val
             .iter()
             .all(|name| object["metadata"][*name].is_string())
     };
+
     let resources = if objects.iter().any(was_read) {
         api.resources().await?
     } else {
         Vec::new()
     };
+
     let mut prepared = Vec::new();
     let mut copies = 0;
+
     for mut object in objects {
         let stored = if was_read(&object) {
             stored_uid(api, &resources, &object).await?
         } else {
             None
         };
+
         if stored.as_ref() == Some(&object["metadata"]["uid"]) {
             remove(&mut object, "metadata.managedFields");
         } else if was_read(&object) {
@@ -154,24 +168,31 @@ async fn without_origin(api: &UserClient, objects: Vec<Value>) -> Result<Vec<Val
                     cell(&object["kind"]),
                     cell(&object["metadata"]["name"])
                 );
+
                 continue;
             }
+
             if stored.is_some() {
                 let name = format!("{}/{}", cell(&object["kind"]), cell(&object["metadata"]["name"]));
+
                 return Err(Failure::new(FailureCode::Conflict, format!("the cluster has another {name}"))
                     .why("its uid is not the one in the file, so it was created anew or the file is from another cluster")
                     .fix("read it again, delete it, or remove uid and resourceVersion from the file to overwrite it"));
             }
+
             manifests::clean(&mut object);
             copies += 1;
         }
+
         prepared.push(object);
     }
+
     if copies > 0 {
         eprintln!(
             "warning: this cluster has no objects with the uids of {copies} objects; applying them as copies"
         );
     }
+
     Ok(prepared)
 }
 
@@ -184,12 +205,16 @@ async fn stored_uid(
     let group = str_at(object, "apiVersion")
         .split_once('/')
         .map_or("", |(group, _)| group);
+
     let word = format!("{}.{group}", str_at(object, "kind").to_lowercase());
+
     let Some(resource) = resources.iter().find(|resource| resource.is_called(&word)) else {
         return Ok(None);
     };
+
     let path = resource.path(str_at(object, "metadata.namespace"));
     let name = str_at(object, "metadata.name");
+
     match api.quietly(&format!("{path}/{name}"), &[], JSON).await {
         Err(failure) if failure.code() == FailureCode::NotFound as u8 => Ok(None),
         found => Ok(Some(found?["metadata"]["uid"].take())),
@@ -199,20 +224,25 @@ async fn stored_uid(
 /// The output of the first program that is installed.
 fn kustomized(dir: &Path) -> Result<String, Failure> {
     let failure = || Failure::new(FailureCode::Usage, format!("cannot build {}", dir.display()));
+
     for (program, verb) in [("kubectl", "kustomize"), ("kustomize", "build")] {
         let output = match Command::new(program).args([verb, "--"]).arg(dir).output() {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
             output => output.map_err(|error| failure().why(format!("cannot run {program}: {error}")))?,
         };
+
         let complaint = String::from_utf8_lossy(&output.stderr);
+
         if !output.status.success() {
             return Err(failure()
                 .why(complaint.trim())
                 .fix(format!("correct it until `{program} {verb}` accepts it")));
         }
+
         complaint.lines().for_each(|line| eprintln!("{}", safe(line)));
         return String::from_utf8(output.stdout).map_err(|error| failure().why(error));
     }
+
     Err(failure()
         .why("neither kubectl nor kustomize is in PATH")
         .fix("install one of them, or pass its output with -f"))
@@ -222,13 +252,16 @@ fn kustomized(dir: &Path) -> Result<String, Failure> {
 fn read(path: &Path, depth: usize, objects: &mut Vec<Value>) -> Result<(), Failure> {
     let invalid =
         |why: String| Failure::new(FailureCode::Usage, format!("cannot use {}", path.display())).why(why);
+
     if path.is_dir() {
         let entries = std::fs::read_dir(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+
         let mut paths: Vec<PathBuf> = entries
             .map_err(|error| invalid(error.to_string()))?
             .iter()
             .map(|entry| entry.path())
             .collect();
+
         paths.retain(|path| {
             if path.is_dir() {
                 depth > 1
@@ -236,14 +269,17 @@ fn read(path: &Path, depth: usize, objects: &mut Vec<Value>) -> Result<(), Failu
                 is_manifest(path)
             }
         });
+
         paths.sort();
         return paths.iter().try_for_each(|path| read(path, depth - 1, objects));
     }
+
     let text = access::text_file::read(if path == "-" {
         Path::new("/dev/stdin")
     } else {
         path
     });
+
     parse(
         path,
         &text.map_err(|error| invalid(with_causes(&error)))?,
@@ -254,6 +290,7 @@ fn read(path: &Path, depth: usize, objects: &mut Vec<Value>) -> Result<(), Failu
 fn parse(path: &Path, text: &str, objects: &mut Vec<Value>) -> Result<(), Failure> {
     let invalid =
         |why: String| Failure::new(FailureCode::Usage, format!("cannot use {}", path.display())).why(why);
+
     for object in apiserver::documents(text).map_err(invalid)? {
         if ![
             &object["apiVersion"],
@@ -267,8 +304,10 @@ fn parse(path: &Path, text: &str, objects: &mut Vec<Value>) -> Result<(), Failur
                 "an object lacks apiVersion, kind or metadata.name".to_owned(),
             ));
         }
+
         objects.push(object);
     }
+
     Ok(())
 }
 
@@ -293,10 +332,12 @@ impl UndeleteArgs {
                 namespace: None,
             },
         };
+
         self.commit.api.run(async |api| {
             let target = object.find_one(api).await?;
             let at = self.at.map(|at| at.to_string()).unwrap_or_default();
             let resource = target.resource.qualified();
+
             let query = [
                 ("resource", &*resource),
                 ("namespace", &target.namespace),
@@ -304,6 +345,7 @@ impl UndeleteArgs {
                 ("at", &at),
                 self.commit.parameter(),
             ];
+
             self.commit
                 .print(&api.post("/kontiki/v1/undelete", &query, &json!({})).await?)
         })
@@ -324,19 +366,24 @@ impl CommitFlags {
                 cell(&item["result"])
             )
         };
+
         let mut lines: Vec<String> = items(&report["items"]).iter().map(item).collect();
+
         lines.extend(
             items(&report["warnings"])
                 .iter()
                 .map(|warning| format!("! {}", cell(warning))),
         );
+
         lines.extend(parts::in_report(report));
+
         lines.push(match (&report["firstRevision"], &report["lastRevision"]) {
             _ if self.dry_run => "nothing was changed; repeat the command without --dry-run".to_owned(),
             (Value::Null, _) => "nothing had to be changed".to_owned(),
             (first, last) if first == last => format!("committed as revision {first}"),
             (first, last) => format!("committed as revisions {first} to {last}"),
         });
+
         self.output.print(report, &lines.join("\n"))
     }
 }

@@ -146,6 +146,7 @@ pub(super) fn directory(text: &str) -> Result<PathBuf, String> {
     if text.contains("://") {
         return kontiki_backup::files::check_url(text).map(|()| text.trim_end_matches('/').into());
     }
+
     std::path::absolute(text).map_err(|error| error.to_string())
 }
 
@@ -153,6 +154,7 @@ fn duration(text: &str) -> Result<SignedDuration, String> {
     let parsed = text
         .parse::<Span>()
         .and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()));
+
     parsed
         .ok()
         .filter(|parsed| *parsed >= EVERY_MIN)
@@ -184,6 +186,7 @@ impl BackupCommandArgs {
                 off: false,
             } => run(async {
                 let report: BackupReport = connection.members()?.backups(&BackupRequest::Report).await?;
+
                 let wanted = ScheduleChange {
                     directory: dir,
                     every,
@@ -191,9 +194,11 @@ impl BackupCommandArgs {
                     verify_every,
                 }
                 .applied_to(report.schedule)?;
+
                 if let Some(interval) = volumes_every {
                     writing::set_interval(&connection, &interval).await?;
                 }
+
                 let output = schedule(&connection, &wanted).await?;
                 writing::describe_schedule(&connection, &wanted.directory, output).await
             })?,
@@ -206,11 +211,13 @@ impl BackupCommandArgs {
             } => {
                 let (json, text) = list(&dir)?;
                 let keys = keys.as_deref().map(ExportedKeys::read).transpose()?;
+
                 let data = reading::VolumeRepositories {
                     dir: &dir,
                     keys: keys.as_ref(),
                     connection: &connection,
                 };
+
                 if volumes {
                     run(data.list())?
                 } else {
@@ -233,6 +240,7 @@ impl BackupCommandArgs {
                 ExportedKeys::export(&connection.server_dir()?.join("server"), &file, || {
                     writing::password(&connection)
                 })?;
+
                 (
                     json!({"file": file.display().to_string()}),
                     format!(
@@ -242,6 +250,7 @@ impl BackupCommandArgs {
                 )
             }
         };
+
         self.output.print(&json, &text)
     }
 }
@@ -254,12 +263,14 @@ impl ScheduleChange {
             keep: KEEP,
             verify_every: Some(VERIFY_EVERY),
         };
+
         let base = present
             .or_else(|| self.directory.clone().map(new))
             .ok_or_else(|| {
                 Failure::new(FailureCode::Usage, "the cluster has no schedule of backups")
                     .fix("name a directory or a bucket: kontiki backup schedule DIR")
             })?;
+
         Ok(BackupSchedule {
             directory: self.directory.unwrap_or(base.directory),
             every: self.every.unwrap_or(base.every),
@@ -277,14 +288,18 @@ async fn schedule(connection: &ConnectionFlags, schedule: &BackupSchedule) -> Co
     connection.note_foreign(&schedule.directory)?;
     let members = connection.members()?;
     let client = connection.client()?;
+
     let object =
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": CONFIG_MAP}, "data": schedule});
+
     client
         .apply(&CONFIG_MAPS, ("kube-system", CONFIG_MAP), "kontiki", &object)
         .await
         .step("cannot store the schedule")?;
+
     for polls in 0..POLLS_MAX {
         let report: BackupReport = members.backups(&BackupRequest::Report).await?;
+
         match report.failure {
             Some(failure) if polls >= POLLS_BEFORE_FAILURE => return Err(failure),
             None if report.archives_to.as_ref() == Some(&schedule.directory) => {
@@ -294,10 +309,12 @@ async fn schedule(connection: &ConnectionFlags, schedule: &BackupSchedule) -> Co
                     keep,
                     verify_every,
                 } = schedule;
+
                 let verified = verify_every.map_or_else(
                     || "the backups are not verified; add --verify-every 7d".to_owned(),
                     |every| format!("the backups are verified every {every:#}"),
                 );
+
                 return Ok((
                     json!(schedule),
                     format!(
@@ -309,6 +326,7 @@ async fn schedule(connection: &ConnectionFlags, schedule: &BackupSchedule) -> Co
             _ => tokio::time::sleep(Duration::from_millis(250)).await,
         }
     }
+
     Err(
         Failure::new(FailureCode::TimedOut, "the first backup is not complete yet")
             .fix("see `kontiki status`"),
@@ -320,6 +338,7 @@ async fn unschedule(connection: &ConnectionFlags) -> CommandOutput {
         .client()?
         .delete(&CONFIG_MAPS, "kube-system", CONFIG_MAP, &DeleteOptions::default())
         .await;
+
     deleted
         .or_else(|error| {
             if controller_runtime::failure::is_not_found(&error) {
@@ -329,6 +348,7 @@ async fn unschedule(connection: &ConnectionFlags) -> CommandOutput {
             }
         })
         .step("cannot turn off the schedule")?;
+
     Ok((
         Value::Null,
         "no backups are scheduled; existing ones stay".to_owned(),
@@ -339,21 +359,26 @@ fn list(dir: &Path) -> CommandOutput {
     let backups = folder::list(dir)?;
     let mut listed = Vec::new();
     let width = backups.iter().map(|backup| backup.name.len()).max().unwrap_or(0);
+
     let mut text = format!(
         "{:width$}  {:20}  {:20}  VERIFIED  VERSION  REVISIONS",
         "NAME", "FROM", "UNTIL"
     );
+
     for backup in backups {
         let reach = backup
             .reach(RestoreTarget::Latest)
             .and_then(ArchivePosition::whole)
             .ok()
             .map(|ArchivePosition { time, revision, .. }| (time, revision));
+
         let mut entry = json!(backup);
         entry["until"] = json!(reach.map(|(time, revision)| json!({"time": time, "revision": revision})));
+
         let (until, last) = reach.map_or(("damaged".to_owned(), backup.revision), |(time, last)| {
             (format!("{time:.0}"), last)
         });
+
         let folder::Backup {
             name,
             time,
@@ -362,29 +387,36 @@ fn list(dir: &Path) -> CommandOutput {
             verified,
             ..
         } = backup;
+
         text += &format!(
             "\n{name:width$}  {time:.0}  {until:20}  {:8}  {version:7}  {revision}-{last}",
             if verified.is_some() { "yes" } else { "no" }
         );
+
         listed.push(entry);
     }
+
     Ok((listed.into(), text))
 }
 
 impl BackupLocationArgs {
     fn find(&self) -> Result<folder::Backup, Failure> {
         let mut backups = folder::list(&self.dir)?;
+
         // The revisions of different clusters cannot be compared.
         let cluster = backups
             .iter()
             .max_by_key(|backup| backup.time)
             .map(|backup| backup.cluster.clone());
+
         backups.retain(|backup| match &self.name {
             Some(name) => *name == backup.name,
             None => cluster.as_ref() == Some(&backup.cluster),
         });
+
         let found = history::newest(&backups, None).cloned();
         let dir = self.dir.display();
+
         found.ok_or_else(|| {
             Failure::new(FailureCode::NotFound, format!("no such backup in {dir}"))
                 .fix(format!("see: kontiki backup list {dir}"))
@@ -395,19 +427,23 @@ impl BackupLocationArgs {
         let backup = self.find()?;
         let loaded = backup.load(RestoreTarget::Latest)?;
         let view = loaded.state.view();
+
         let counts: BTreeMap<&str, usize> = view
             .resources()
             .map(|resource| (&**resource, view.count(resource, None)))
             .collect();
+
         let head = format!(
             "backup {} at revision {}, hash {}",
             backup.name,
             view.revision(),
             view.hash()
         );
+
         let text = counts.iter().fold(head, |text, (resource, count)| {
             format!("{text}\n{count:7}  {resource}")
         });
+
         Ok((
             json!({"backup": backup, "revision": view.revision().0, "hash": view.hash().to_string(), "resources": counts}),
             text,
@@ -423,32 +459,40 @@ impl BackupLocationArgs {
     ) -> CommandOutput {
         let mut backup = self.find()?;
         let keys = keys.map(ExportedKeys::read).transpose()?;
+
         let checked = backup.load(RestoreTarget::Latest).and_then(|loaded| {
             keys.as_ref()
                 .map(|keys| keys.check(loaded.state.view()))
                 .transpose()?;
+
             let booting = || {
                 run(boot(
                     &loaded.state,
                     keys.as_ref().map(ExportedKeys::keyring).transpose()?,
                 ))
             };
+
             let census = boots.then(booting).transpose()?;
+
             let reading = |(connection, progress)| {
                 let data = reading::VolumeRepositories {
                     dir: &self.dir,
                     keys: keys.as_ref(),
                     connection,
                 };
+
                 run(data.verify(&backup, loaded.state.view(), progress))
             };
+
             Ok((
                 loaded.state.view().revision(),
                 census,
                 volumes.map(reading).transpose()?,
             ))
         });
+
         backup.verified = checked.is_ok().then(Timestamp::now);
+
         if let Err(failure) = folder::amend(
             &self.dir,
             |one| one.name == backup.name,
@@ -456,9 +500,11 @@ impl BackupLocationArgs {
         ) {
             tracing::warn!(%failure, "cannot record the result of the verification");
         }
+
         let (revision, census, volumes) = checked?;
         let mut json = json!(backup);
         let mut text = format!("backup {} is whole up to revision {revision}", backup.name);
+
         if let Some(apiserver::ObjectCensus {
             kinds,
             objects,
@@ -467,6 +513,7 @@ impl BackupLocationArgs {
         {
             json["listed"] = json!({"kinds": kinds, "objects": objects, "skipped": skipped});
             text += &format!("\nan API server has listed {objects} objects of {kinds} kinds");
+
             if !skipped.is_empty() {
                 text += &format!(
                     "\nnot listed, because they need a webhook or are not served: {}",
@@ -474,10 +521,12 @@ impl BackupLocationArgs {
                 );
             }
         }
+
         if let Some((volumes, lines)) = volumes {
             json["volumes"] = volumes;
             text += &lines;
         }
+
         Ok((json, text))
     }
 }

@@ -53,7 +53,9 @@ impl CertVerb {
                     Some(hosts) => hosts,
                     None => vec![(String::new(), connection.server_dir()?)],
                 };
+
                 let running = progress.step("waiting for new certificates");
+
                 match rotate_all(&hosts) {
                     Ok(()) => running.done("all certificates were replaced"),
                     Err(failure) => {
@@ -61,6 +63,7 @@ impl CertVerb {
                         return Err(failure);
                     }
                 }
+
                 answer(&table(&list(&connection)?))
             }
         }
@@ -72,7 +75,9 @@ fn list(connection: &ConnectionFlags) -> Result<Value, Failure> {
     let Some(hosts) = connection.host_dirs()? else {
         return Ok(json!(items(&run(connection.api()?.status())?["certificates"])));
     };
+
     let mut all = Vec::new();
+
     for (host, dir) in hosts {
         for mut one in certificates::list(&dir, Timestamp::now())?
             .iter()
@@ -81,9 +86,11 @@ fn list(connection: &ConnectionFlags) -> Result<Value, Failure> {
             if !host.is_empty() {
                 one["host"] = json!(host);
             }
+
             all.push(one);
         }
     }
+
     Ok(all.into())
 }
 
@@ -94,6 +101,7 @@ fn rotate_all(hosts: &[(String, PathBuf)]) -> Result<(), Failure> {
             .iter()
             .map(|(_, dir)| scope.spawn(|| certificates::rotate(dir)))
             .collect();
+
         rotating
             .into_iter()
             .try_for_each(|thread| thread.join().expect("the thread does not panic"))
@@ -107,23 +115,29 @@ fn table(listed: &Value) -> String {
         .chain([8])
         .max()
         .unwrap_or_default();
+
     let date = |at: &Value| {
         text(at)
             .parse::<Timestamp>()
             .map_or("-".to_owned(), |at| at.to_zoned(TimeZone::UTC).date().to_string())
     };
+
     let host = if listed[0]["host"].is_null() { "" } else { "HOST" };
+
     let mut lines = vec![format!(
         "{:width$}  USE     EXPIRES     NEXT RENEWAL  STATE     {host}",
         "IDENTITY"
     )];
+
     lines.extend(items(listed).iter().map(|one| {
         let [identity, usage, state, host] =
             ["identity", "use", "state", "host"].map(|field| text(&one[field]));
+
         let expires = date(&one["expires"]);
         let renewal = date(&one["nextRenewal"]);
         format!("{identity:width$}  {usage:6}  {expires:10}  {renewal:12}  {state:8}  {host}")
     }));
+
     lines
         .iter()
         .map(|line| line.trim_end())

@@ -70,6 +70,7 @@ impl CheckArgs {
                 self.port.is_some(),
                 self.data_dir.is_some(),
             ];
+
             if self.fix || self.cis || given.contains(&true) {
                 return Err(Failure::new(
                     FailureCode::Usage,
@@ -77,14 +78,19 @@ impl CheckArgs {
                 )
                 .fix("see: kontiki check cluster --help"));
             }
+
             return cluster.run(self.output, progress);
         }
+
         let role = self.role.or_else(ServiceRole::installed).unwrap_or_default();
         let wanted = self.wanted(root, role)?;
+
         if self.cis {
             return self.benchmark(root, &wanted);
         }
+
         let mut findings = check(&wanted);
+
         if self.fix {
             if !nix::unistd::geteuid().is_root() {
                 return Err(
@@ -93,11 +99,14 @@ impl CheckArgs {
                         .fix("run it with sudo"),
                 );
             }
+
             for change in repair(&findings)? {
                 progress.step("").done(&change);
             }
+
             findings = check(&wanted);
         }
+
         if self.output.is_json() {
             answer(&serde_json::to_string_pretty(&findings).step("cannot encode the findings")?)?;
         } else {
@@ -109,6 +118,7 @@ impl CheckArgs {
                     .join("\n"),
             )?;
         }
+
         refusal(&findings, role).map_or(Ok(()), Err)
     }
 
@@ -119,26 +129,33 @@ impl CheckArgs {
             data_dir,
             ..
         } = wanted;
+
         let settings = self.settings(root, wanted.role)?;
         let own = data_dir.join(role.to_string());
+
         if let Err(error) = std::fs::read_dir(&own) {
             let code = if error.kind() == std::io::ErrorKind::NotFound {
                 FailureCode::NotFound
             } else {
                 FailureCode::Permission
             };
+
             return Err(Failure::new(code, format!("cannot read {}", own.display()))
                 .why(error)
                 .fix("run the command with sudo on an installed host"));
         }
+
         let extends_tokens = run(async {
             let api = UserClient::administrator(
                 &kontiki_cluster::config::own_url::find(data_dir, &settings),
                 &own,
             )?;
+
             Ok(super::settings::stored(&api).await?.1["data"]["extend-token-expiration"] != "false")
         });
+
         let extends_tokens = extends_tokens.map_err(|failure| failure.summary());
+
         let answers = CisTarget {
             role: *role,
             has_node: *has_node,
@@ -147,18 +164,21 @@ impl CheckArgs {
             extends_tokens,
         }
         .answers();
+
         let row = |answer: &CisControlResult| {
             let problem = answer
                 .problem
                 .iter()
                 .map(|problem| format!(": {problem}"))
                 .collect::<String>();
+
             vec![
                 answer.control.to_owned(),
                 cell(&json!(answer.result)),
                 format!("{}{problem}", answer.text),
             ]
         };
+
         let [pass, fail, manual, other] = [
             CisVerdict::Pass,
             CisVerdict::Fail,
@@ -166,13 +186,16 @@ impl CheckArgs {
             CisVerdict::NotApplicable,
         ]
         .map(|verdict| answers.iter().filter(|answer| answer.result == verdict).count());
+
         let rows = table(&["CONTROL", "RESULT", "SUBJECT"], answers.iter().map(row));
+
         self.output.print(
             &json!(answers),
             &format!(
                 "{rows}\n\n{pass} pass, {fail} fail, {manual} are yours to decide, {other} do not apply"
             ),
         )?;
+
         if fail == 0 {
             Ok(())
         } else {
@@ -193,6 +216,7 @@ impl CheckArgs {
 
     fn wanted(&self, root: &Command, role: ServiceRole) -> Result<IntendedUse, Failure> {
         let settings = self.settings(root, role)?;
+
         IntendedUse::new(role, |name| {
             let given = match name {
                 "join" => self.join.clone(),
@@ -201,6 +225,7 @@ impl CheckArgs {
                 "data-dir" => self.data_dir.as_ref().map(|dir| dir.display().to_string()),
                 _ => None,
             };
+
             given.or_else(|| settings.node.get(name)?.values.first().cloned())
         })
     }

@@ -79,19 +79,24 @@ impl ConfigShowArgs {
         let settings = HostSettings::of_command(command, self.config.as_deref())?;
         let words = [OsString::from("kontiki"), role.clone().into()];
         let arguments = words.into_iter().chain(settings.arguments(root, command, None)?);
+
         let matches = root
             .clone()
             .try_get_matches_from(arguments)
             .step("cannot use the settings")?;
+
         // Only a server has flags for the settings of the cluster.
         let flags = matches
             .subcommand_matches("server")
             .map(ClusterFlags::from_arg_matches);
+
         let flags = flags
             .transpose()
             .step("cannot use the settings")?
             .unwrap_or_default();
+
         let mut lines = node_lines(command, &settings);
+
         if command.get_name() != "witness" {
             lines.extend(cluster_lines(
                 &lines,
@@ -102,6 +107,7 @@ impl ConfigShowArgs {
                 },
             )?);
         }
+
         if let Some(unknown) = self
             .settings
             .iter()
@@ -112,10 +118,13 @@ impl ConfigShowArgs {
                     .fix("list them with: kontiki config show"),
             );
         }
+
         lines.retain(|line| self.settings.is_empty() || self.settings.contains(&line.name));
+
         if self.output.is_json() {
             return answer(&serde_json::to_string_pretty(&lines).step("cannot encode the settings")?);
         }
+
         let width = |text: fn(&SettingLine) -> &str| {
             lines
                 .iter()
@@ -123,12 +132,15 @@ impl ConfigShowArgs {
                 .max()
                 .unwrap_or_default()
         };
+
         let names = width(|line| &line.name);
         let values = width(|line| &line.value);
+
         let rows = lines.iter().map(|line| match self.origin {
             true => format!("{:names$}  {:values$}  {}", line.name, line.value, line.origin),
             false => format!("{:names$}  {}", line.name, line.value),
         });
+
         answer(
             &rows
                 .map(|row| row.trim_end().to_owned())
@@ -142,8 +154,10 @@ fn node_lines(command: &Command, settings: &HostSettings) -> Vec<SettingLine> {
     let shown = command
         .get_arguments()
         .filter(|argument| is_setting(argument) && !argument.is_hide_set());
+
     let line = |argument: &Arg| {
         let name = argument.get_long()?.to_owned();
+
         let (value, origin) = match settings.node.get(&name) {
             // A token is a secret.
             Some(setting) if name == "token" => ("(hidden)".to_owned(), setting.origin.clone()),
@@ -153,11 +167,14 @@ fn node_lines(command: &Command, settings: &HostSettings) -> Vec<SettingLine> {
                     .get_default_values()
                     .iter()
                     .map(|value| value.to_string_lossy());
+
                 (values.collect::<Vec<_>>().join(","), DEFAULT.to_owned())
             }
         };
+
         Some(SettingLine { name, value, origin })
     };
+
     let mut lines: Vec<SettingLine> = shown.filter_map(line).collect();
     lines.sort_by(|one, other| one.name.cmp(&other.name));
     lines
@@ -173,20 +190,25 @@ fn cluster_lines(
         .iter()
         .find(|line| line.name == "data-dir")
         .map(|line| PathBuf::from(OsStr::new(&line.value)));
+
     let present = ClusterSettings::read(&data.unwrap_or_default().join(role))?;
+
     let origin = if present.is_some() {
         "cluster"
     } else {
         "takes effect at the first start"
     };
+
     let cluster = match present {
         Some(cluster) => cluster,
         None => ClusterSettings::new(wishes)?,
     };
+
     let line = |(name, value): (&str, String)| SettingLine {
         name: name.to_owned(),
         value,
         origin: origin.to_owned(),
     };
+
     Ok(cluster.named().into_iter().map(line).collect())
 }

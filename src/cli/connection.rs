@@ -96,14 +96,18 @@ impl ConnectionFlags {
                 .token_file
                 .clone()
                 .unwrap_or_else(|| self.data_dir.join("server/join-token"));
+
             return MembersClient::at(&self.url(), &token);
         };
+
         // Servers of earlier versions accept only the token, which only root can read.
         let local = self
             .local()?
             .filter(|_| self.location().is_ok_and(|location| !location.is_of_user));
+
         let by_token = local
             .map(|local| MembersClient::at(remote.server(), &local.server_dir().join("server/join-token")));
+
         Ok(by_token
             .and_then(Result::ok)
             .unwrap_or_else(|| MembersClient::through(remote.clone())))
@@ -112,6 +116,7 @@ impl ConnectionFlags {
     /// A client for the tokens with which hosts join.
     pub(super) fn tokens(&self) -> Result<TokenAdmin, Failure> {
         let with_files = || TokenAdmin::at(self.client()?, &self.server_dir()?.join("server"));
+
         match self.remote()? {
             Some(remote) => {
                 with_files().or_else(|lack| Ok(TokenAdmin::through(self.client()?, remote.clone(), lack)))
@@ -148,9 +153,11 @@ impl ConnectionFlags {
     /// `None` for another cluster.
     pub(super) fn host_dirs(&self) -> Result<Option<Vec<(String, PathBuf)>>, Failure> {
         let has = |folder: &str| std::fs::read_dir(self.data_dir.join(folder)).is_ok();
+
         if (self.find_cluster && (has("agent") || has("witness"))) || self.is_on_server()? {
             return Ok(Some(vec![(String::new(), self.data_dir.clone())]));
         }
+
         Ok(self.local()?.map(ExistingCluster::host_dirs))
     }
 
@@ -159,6 +166,7 @@ impl ConnectionFlags {
         if !self.is_on_server()? && self.local()?.is_none() && dir.is_absolute() {
             tracing::info!(directory = %dir.display(), "the directory is on the host of the server");
         }
+
         Ok(())
     }
 
@@ -177,12 +185,15 @@ impl ConnectionFlags {
         if self.api.is_given() || self.local_name().is_some() || self.server.is_some() {
             return None;
         }
+
         let settings = own_url::settings().unwrap_or_default();
         let role = ServiceRole::installed().unwrap_or_default();
         let value = |name: &str| settings.node.get(name)?.values.first().map(PathBuf::from);
+
         let data_dir = value("data-dir")
             .filter(|_| self.find_cluster)
             .unwrap_or_else(|| self.data_dir.clone());
+
         DataDisk::new(
             &data_dir,
             role,
@@ -200,19 +211,24 @@ impl ConnectionFlags {
         if !self.find_cluster || self.server.is_some() || !self.is_on_server()? {
             return Ok(());
         }
+
         let own = read_key(&self.data_dir.join("server"), "pki/ca.crt");
+
         let (Ok(own), Some((context, other))) = (own, current_authority(&self.api.files()?)) else {
             return Ok(());
         };
+
         let [own, other] = [own, other].map(|pem| {
             CertificateDer::pem_slice_iter(&pem)
                 .map_while(Result::ok)
                 .collect::<Vec<_>>()
         });
+
         // During a rotation, only one of the two may have the new CA.
         if other.iter().any(|certificate| own.contains(certificate)) {
             return Ok(());
         }
+
         Err(
             Failure::new(FailureCode::Usage, "cannot tell which cluster to change")
                 .why("this host is a server of one cluster, and the kubeconfig has the CA of another")
@@ -227,6 +243,7 @@ impl ConnectionFlags {
     /// The flags with which a further command for operators finds the same cluster, each after a space.
     pub(super) fn flags(&self) -> String {
         let is_dir_given = !self.find_cluster && self.local_name().is_none() && !self.api.is_given();
+
         let flags = [
             ("name", self.local_name.clone()),
             ("server", self.server.clone()),
@@ -242,6 +259,7 @@ impl ConnectionFlags {
                     .map(|file| file.display().to_string()),
             ),
         ];
+
         self.api.flags() + &super::api::words(flags)
     }
 
@@ -263,11 +281,13 @@ impl ConnectionFlags {
     /// The server of the kubeconfig, unless the command is for that on this host.
     fn remote(&self) -> Result<Option<&KubeconfigClient>, Failure> {
         let location = self.location()?;
+
         location
             .local
             .as_ref()
             .map(ExistingCluster::need_running)
             .transpose()?;
+
         location
             .remote
             .as_ref()
@@ -282,6 +302,7 @@ impl ConnectionFlags {
     fn url(&self) -> String {
         // With --data-dir, the command works also if the configuration cannot be read.
         let settings = || own_url::settings().unwrap_or_default();
+
         self.server
             .clone()
             .unwrap_or_else(|| own_url::find(&self.data_dir, &settings()))
@@ -306,26 +327,33 @@ impl ConnectionFlags {
             local: Some(local),
             is_of_user: false,
         };
+
         if let Some(name) = self.local_name() {
             return ExistingCluster::named(name).map(of_local);
         }
+
         let has_server = || std::fs::read_dir(self.data_dir.join("server")).is_ok();
+
         if !self.api.is_given() && (!self.find_cluster || has_server()) {
             return Ok(ClusterLocation::default());
         }
+
         if !self.api.is_given() && self.api.files()?.is_empty() {
             return Ok(ExistingCluster::usual()
                 .filter(|_| self.server.is_none())
                 .map(of_local)
                 .unwrap_or_default());
         }
+
         let server = self
             .server
             .as_deref()
             .map(server_of)
             .transpose()?
             .map(|server| format!("https://{server}"));
+
         let remote = self.api.remote(server.as_deref())?;
+
         Ok(ClusterLocation {
             local: ExistingCluster::behind(&remote),
             remote: Some(Ok(remote)),
@@ -340,25 +368,30 @@ fn current_authority(files: &[PathBuf]) -> Option<(String, Vec<u8>)> {
         .iter()
         .filter_map(|file| Kubeconfig::read_from(file).ok())
         .collect();
+
     let name = all
         .iter()
         .find_map(|file| file.current_context.clone().filter(|name| !name.is_empty()))?;
+
     let context = all
         .iter()
         .flat_map(|file| &file.contexts)
         .find(|one| one.name == name)?
         .context
         .as_ref()?;
+
     let cluster = all
         .iter()
         .flat_map(|file| &file.clusters)
         .find(|one| one.name == context.cluster)?
         .cluster
         .as_ref()?;
+
     let authority = match &cluster.certificate_authority_data {
         Some(data) => STANDARD.decode(data.trim()).ok()?,
         None => std::fs::read(cluster.certificate_authority.as_ref()?).ok()?,
     };
+
     Some((name, authority))
 }
 

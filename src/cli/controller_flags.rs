@@ -52,6 +52,7 @@ impl ControllerFlags {
 
 fn duration(text: &str) -> Result<SignedDuration, &'static str> {
     let is_usable = |time: &SignedDuration| time.is_positive() && time.as_hours() < 24 * 365;
+
     text.parse()
         .ok()
         .filter(is_usable)
@@ -60,6 +61,7 @@ fn duration(text: &str) -> Result<SignedDuration, &'static str> {
 
 fn rate(text: &str) -> Result<f64, &'static str> {
     let is_usable = |rate: &f64| rate.is_finite() && *rate >= 0.0;
+
     text.parse()
         .ok()
         .filter(is_usable)
@@ -88,15 +90,18 @@ mod tests {
     fn the_flags_of_the_controllers_have_upstreams_defaults_and_refuse_unusable_values() {
         let default = controllers::ControllerSettings::default();
         assert_eq!(read(""), Some(default));
+
         let changed = controllers::ControllerSettings {
             node_eviction_rate: 0.0,
             node_prefix_v4: 26,
             ..default
         };
+
         assert_eq!(
             read("--node-eviction-rate=0 --node-cidr-mask-size-ipv4=26"),
             Some(changed)
         );
+
         for flag in [
             "--node-eviction-rate=-1",
             "--secondary-node-eviction-rate=NaN",

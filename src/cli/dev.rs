@@ -108,12 +108,15 @@ impl DevArgs {
             Some(DevVerb::Kubeconfig(kubeconfig)) => return kubeconfig.print(),
             None => {}
         }
+
         let began = Instant::now();
         let folder = TemporaryFolder::new()?;
+
         let path = self
             .kubeconfig
             .clone()
             .unwrap_or_else(|| folder.0.join("kubeconfig"));
+
         let config = ServerConfig {
             data_dir: self.from.prepare(self.data_dir, &folder.0)?,
             audit: self.audit.options(),
@@ -126,14 +129,17 @@ impl DevArgs {
             access: self.access.read()?,
             ..Self::config(SocketAddr::new(self.bind_address, self.port), &path)?
         };
+
         run(async {
             let server = ServerHandle::start(config).await?;
             let stopped = signals()?;
             let ms = began.elapsed().as_millis();
+
             answer(&format!(
                 "KUBECONFIG={}        # ready in {ms} ms; Ctrl-C removes everything",
                 path.display()
             ))?;
+
             server.until(stopped).await
         })
     }
@@ -145,12 +151,15 @@ impl DevArgs {
                 std::io::ErrorKind::AddrNotAvailable => "give --bind-address an address of this machine",
                 _ => "choose another port, or use --port 0 for a free one",
             };
+
             let what = format!("cannot listen on port {} of {}", address.port(), address.ip());
             Failure::new(FailureCode::Conflict, what).why(error).fix(fix)
         })?;
+
         let mut public: SocketAddr = listener
             .local_addr()
             .step("cannot read the port of the API server")?;
+
         if public.ip().is_unspecified() {
             public.set_ip(if public.is_ipv4() {
                 Ipv4Addr::LOCALHOST.into()
@@ -158,6 +167,7 @@ impl DevArgs {
                 Ipv6Addr::LOCALHOST.into()
             });
         }
+
         Ok(ServerConfig {
             features: None,
             data_dir: None,
@@ -184,6 +194,7 @@ impl DevArgs {
 
 fn node_count(text: &str) -> Result<u32, String> {
     let most = controllers::simulator::NODES_MAX;
+
     text.trim()
         .parse()
         .ok()
@@ -200,6 +211,7 @@ fn advertised() -> IpAddr {
             .connect((Ipv4Addr::new(192, 0, 2, 1), 9))
             .and_then(|()| socket.local_addr())
     });
+
     match asked {
         Ok(address) if !address.ip().is_loopback() && !address.ip().is_unspecified() => address.ip(),
         _ => IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)),

@@ -67,7 +67,9 @@ impl ExportVerb {
                     .map(EncryptionConfiguration::read)
                     .transpose()?
                     .unwrap_or_default();
+
                 let dir: PathBuf = dir.components().collect();
+
                 let report = command::process::run(async {
                     export::to_etcd(
                         &data_dir.join("server"),
@@ -77,6 +79,7 @@ impl ExportVerb {
                     )
                     .await
                 })?;
+
                 output.print(
                     &json!(report),
                     &described(&report, &quoted(&dir.display().to_string())),
@@ -84,6 +87,7 @@ impl ExportVerb {
             }
             Self::Manifests { namespace, api } => api.run(async |api| {
                 let text = documents(api, namespace.into_iter().collect::<BTreeSet<_>>()).await?;
+
                 // The encoder has escaped what could control a terminal, and the text must not change.
                 std::io::stdout()
                     .write_all(text.as_bytes())
@@ -102,7 +106,9 @@ fn described(report: &ExportReport, dir: &str) -> String {
         controller_manager_flags,
         warnings,
     } = report;
+
     let warnings: String = warnings.iter().map(|warning| format!("! {warning}\n")).collect();
+
     let first = match endpoint {
         Some(url) => format!("use the etcd that has them: --etcd-servers={url}"),
         None => format!(
@@ -110,6 +116,7 @@ fn described(report: &ExportReport, dir: &str) -> String {
             export::SNAPSHOT
         ),
     };
+
     format!(
         "wrote {objects} objects of revision {revision} to {dir}\n{warnings}next:\n  \
          {first}\n  \
@@ -123,57 +130,74 @@ fn described(report: &ExportReport, dir: &str) -> String {
 /// Reports on stderr what is left out.
 async fn documents(api: &UserClient, namespaces: BTreeSet<String>) -> Result<String, Failure> {
     let mut resources = api.resources().await?;
+
     resources.retain(|resource| {
         resource.namespaced && resource.plural != "events" && resource.group != "metrics.k8s.io"
     });
+
     let mut objects = Vec::new();
     let mut custom = BTreeSet::<String>::new();
+
     for namespace in &namespaces {
         let found = api
             .quietly(&format!("/api/v1/namespaces/{namespace}"), &[], super::api::JSON)
             .await;
+
         let is_missing = |failure: &Failure| failure.code() == FailureCode::NotFound as u8;
+
         objects.push(found.map_err(|failure| match is_missing(&failure) {
             true => failure.fix("list them with: kubectl get namespaces"),
             false => failure,
         })?);
+
         for resource in &resources {
             let listed = list(api, resource, namespace).await?;
+
             let is_custom =
                 !listed.is_empty() && !apiserver::has_resource(&resource.group, &resource.version, None);
+
             custom.extend(is_custom.then(|| resource.qualified()));
             objects.extend(listed);
         }
     }
+
     let selecting = objects
         .iter()
         .filter(|object| object["kind"] == "Service" && at(object, "spec.selector").is_some());
+
     let selecting: BTreeSet<(String, String)> = selecting.map(name).collect();
+
     // Older controllers do not label the Endpoints that they write.
     objects.retain(|object| object["kind"] != "Endpoints" || !selecting.contains(&name(object)));
     let mut omitted: BTreeMap<&str, usize> = BTreeMap::new();
+
     objects.retain(|object| {
         manifests::omission(object)
             .inspect(|reason| *omitted.entry(*reason).or_default() += 1)
             .is_none()
     });
+
     omitted
         .iter()
         .for_each(|(reason, count)| eprintln!("left out {count} objects: {reason}"));
+
     custom.iter().for_each(|name| {
         eprintln!(
             "warning: the other cluster needs the definition of {}",
             safe(name)
         )
     });
+
     if objects
         .iter()
         .any(|object| object["kind"] == "PersistentVolumeClaim")
     {
         eprintln!("warning: claims get new, empty volumes on the other cluster");
     }
+
     super::apply::sort(&mut objects);
     objects.iter_mut().for_each(manifests::clean);
+
     Ok(objects
         .iter()
         .map(|object| format!("---\n{}", apiserver::transfer::yaml(object)))
@@ -195,11 +219,14 @@ async fn list(
 ) -> Result<Vec<Value>, Failure> {
     let mut objects = Vec::new();
     let mut token = String::new();
+
     loop {
         let query = [("limit", "250"), ("continue", token.as_str())];
+
         let page = api
             .quietly(&resource.path(namespace), &query, super::api::JSON)
             .await?;
+
         for mut object in list_at(&page, "items")
             .iter()
             .filter(|item| item.is_object())
@@ -207,14 +234,18 @@ async fn list(
         {
             if object["kind"].is_null() {
                 object["apiVersion"] = page["apiVersion"].clone();
+
                 object["kind"] = str_at(&page, "kind")
                     .strip_suffix("List")
                     .unwrap_or_default()
                     .into();
             }
+
             objects.push(object);
         }
+
         token = str_at(&page, "metadata.continue").to_owned();
+
         if token.is_empty() {
             return Ok(objects);
         }

@@ -68,7 +68,9 @@ impl ExtraFlags {
             (AUDIENCES, &self.api_audiences[..]),
             (KEYS, self.service_account_jwks_uri.as_slice()),
         ];
+
         let given = all.into_iter().filter(|(_, values)| !values.is_empty());
+
         FlagSettings {
             values: given
                 .map(|(name, values)| (name.to_owned(), values.join(",")))

@@ -50,16 +50,20 @@ impl GetArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
         self.api.run(async |api| {
             let mut target = self.objects.find(api).await?;
+
             if self.all_namespaces {
                 target.namespace.clear();
             }
+
             let accept = match self.output {
                 GetFormat::Table | GetFormat::Wide => TABLE,
                 GetFormat::Json => JSON,
                 GetFormat::Yaml => "application/yaml",
             };
+
             let query = [("at", &*self.at.to_string()), ("labelSelector", &self.selector)];
             let body = api.send(&target.path(), &query, accept, None).await?;
+
             answer(&match self.output {
                 // Further white space at the end belongs to the last value.
                 GetFormat::Yaml => {
@@ -73,24 +77,30 @@ impl GetArgs {
 
     fn rows(&self, found: &Value, has_namespaces: bool) -> String {
         let columns = items(&found["columnDefinitions"]).iter().enumerate();
+
         let columns: Vec<_> = columns
             .filter(|(_, column)| self.output == GetFormat::Wide || column["priority"] == 0)
             .collect();
+
         let names = columns
             .iter()
             .map(|(_, column)| cell(&column["name"]).to_uppercase());
+
         let head: Vec<String> = has_namespaces
             .then(|| "NAMESPACE".to_owned())
             .into_iter()
             .chain(names)
             .collect();
+
         let row = |row: &Value| {
             let namespace = has_namespaces.then(|| cell(&row["object"]["metadata"]["namespace"]));
+
             namespace
                 .into_iter()
                 .chain(columns.iter().map(|(at, _)| cell(&row["cells"][at])))
                 .collect()
         };
+
         table(
             &head.iter().map(String::as_str).collect::<Vec<_>>(),
             items(&found["rows"]).iter().map(row),

@@ -81,14 +81,18 @@ impl HistoryArgs {
             } else {
                 "false"
             };
+
             let query = [
                 ("history", "versions"),
                 ("automatic", automatic),
                 ("limit", &self.limit.to_string()),
             ];
+
             let report = api.get(&self.object.find_one(api).await?.path(), &query).await?;
+
             let row = |version: &Value| {
                 let how = format!("{} {}", cell(&version["client"]), cell(&version["request"]));
+
                 vec![
                     cell(&version["revision"]),
                     time(&version["time"]),
@@ -97,10 +101,12 @@ impl HistoryArgs {
                     summary(version),
                 ]
             };
+
             let text = fitted(
                 &["REVISION", "WHEN", "WHO", "HOW", "CHANGED"],
                 items(&report["versions"]).iter().map(row),
             );
+
             self.output.print(&report, &(text + &notes(&report)))
         })
     }
@@ -112,7 +118,9 @@ impl BlameArgs {
             let mut report = api
                 .get(&self.object.find_one(api).await?.path(), &[("history", "blame")])
                 .await?;
+
             let path = self.path.trim_start_matches('.');
+
             for list in ["fields", "conflicts"] {
                 report[list] = items(&report[list])
                     .iter()
@@ -120,15 +128,18 @@ impl BlameArgs {
                     .cloned()
                     .collect();
             }
+
             if items(&report["fields"]).is_empty() && more_fields(&report).is_none() {
                 return Err(
                     Failure::new(FailureCode::NotFound, format!("the object has no field {path}"))
                         .fix("omit --path to see all"),
                 );
             }
+
             let row = |field: &Value| {
                 let [path, revision, user, client] =
                     ["path", "revision", "user", "client"].map(|name| cell(&field[name]));
+
                 vec![
                     path,
                     short(&field["value"]),
@@ -138,10 +149,12 @@ impl BlameArgs {
                     client,
                 ]
             };
+
             let text = fitted(
                 &["FIELD", "VALUE", "REVISION", "WHEN", "WHO", "WITH"],
                 items(&report["fields"]).iter().map(row),
             );
+
             self.output.print(&report, &(text + &notes(&report)))
         })
     }
@@ -153,16 +166,19 @@ impl DiffArgs {
             let Some(resource) = self.resource.clone() else {
                 return changes::print(&self, api).await;
             };
+
             let object = ObjectArgs {
                 resource,
                 name: self.name.clone(),
                 namespace: self.namespace.clone(),
             };
+
             let query = [
                 ("history", "diff"),
                 ("from", &self.from.to_string()),
                 ("to", &self.to.to_string()),
             ];
+
             let report = api.get(&object.find_one(api).await?.path(), &query).await?;
             self.output.print(&report, &difference(&report))
         })
@@ -178,17 +194,21 @@ pub(super) fn difference(report: &Value) -> String {
             if side["exists"] == true { "" } else { " (absent)" }
         )
     };
+
     let mut lines = vec![format!(
         "--- {}\n+++ {}",
         side(&report["from"]),
         side(&report["to"])
     )];
+
     for field in items(&report["fields"]) {
         let values = [('-', &field["from"]), ('+', &field["to"])]
             .into_iter()
             .filter(|(_, value)| !value.is_null());
+
         lines.extend(values.map(|(sign, value)| safe(&format!("{sign} {}: {value}", cell(&field["path"])))));
     }
+
     lines.extend(more_fields(report));
     lines.join("\n")
 }
@@ -196,6 +216,7 @@ pub(super) fn difference(report: &Value) -> String {
 /// What a report that has reached its size limit leaves out.
 fn more_fields(report: &Value) -> Option<String> {
     let count = report["moreFields"].as_u64().filter(|count| *count > 0)?;
+
     Some(format!(
         "{count} more fields are not listed; kontiki get --at shows whole versions"
     ))
@@ -203,15 +224,19 @@ fn more_fields(report: &Value) -> Option<String> {
 
 fn summary(version: &Value) -> String {
     let mut fields: Vec<&Value> = items(&version["fields"]).iter().collect();
+
     if fields.is_empty() || version["change"] != "updated" {
         let writer = version["writtenBy"]["user"]
             .as_str()
             .filter(|_| version["change"] == "deleted");
+
         let completed = writer.map(|writer| safe(&format!(", completed by {writer}")));
         return changes::kind(version) + &completed.unwrap_or_default();
     }
+
     // What a user has asked for comes before the annotations that record it.
     fields.sort_by_key(|field| cell(&field["path"]).starts_with("metadata.annotations"));
+
     let field = |field: &&Value| {
         format!(
             "{} {} → {}",
@@ -220,18 +245,22 @@ fn summary(version: &Value) -> String {
             short(&field["to"])
         )
     };
+
     let more =
         fields.len().saturating_sub(FIELDS_SHOWN_MAX) as u64 + version["moreFields"].as_u64().unwrap_or(0);
+
     let shown = fields
         .iter()
         .take(FIELDS_SHOWN_MAX)
         .map(field)
         .chain((more > 0).then(|| format!("{more} more")));
+
     shown.collect::<Vec<_>>().join(", ")
 }
 
 fn short(value: &Value) -> String {
     let text = cell(value);
+
     text.char_indices()
         .nth(VALUE_CHARS_MAX)
         .map_or(text.clone(), |(end, _)| format!("{}…", &text[..end]))
@@ -245,25 +274,31 @@ fn notes(report: &Value) -> String {
             .into_iter()
             .flatten()
             .map(|(writer, count)| safe(&format!("{writer} {count} times")));
+
         format!(
             "\nwriters conflict on {}: {}",
             cell(&conflict["path"]),
             writers.collect::<Vec<_>>().join(", ")
         )
     };
+
     let conflicts: String = items(&report["conflicts"]).iter().map(conflict).collect();
     let hidden = report["hidden"].as_u64().filter(|count| *count > 0);
+
     let hidden = hidden
         .map(|count| format!("\nautomatic writes: {count}; --all shows them"))
         .unwrap_or_default();
+
     let cut = if report["isCut"] == true {
         "\nolder versions were not searched; try kontiki diff"
     } else {
         ""
     };
+
     let more = more_fields(report)
         .map(|text| format!("\n{text}"))
         .unwrap_or_default();
+
     format!(
         "\n{conflicts}{hidden}{more}{cut}\nhistory reaches back to {}",
         time(&report["since"]["time"])

@@ -113,8 +113,10 @@ impl ImageVerb {
                 let scope = common.connect(all_namespaces)?;
                 let mut removed = Vec::new();
                 let ended = run(scope.remove(&names, &mut removed));
+
                 let line =
                     |image: &PushedImage| format!("{} removed from {}", safe(&image.name), scope.name());
+
                 common.print_done(&removed, line, |image| json!(image), ended)
             }
         }
@@ -128,6 +130,7 @@ impl ImagePushArgs {
                 Failure::new(FailureCode::Usage, "--name needs a single source").fix("push them one by one")
             );
         }
+
         if let Some(name) = self
             .name
             .as_ref()
@@ -138,10 +141,12 @@ impl ImagePushArgs {
                     .fix("write --name REPOSITORY:TAG"),
             );
         }
+
         // Other commands take the name of a local cluster in this flag.
         let is_cluster = |name: &&String| {
             !name.contains([':', '/']) && kontiki_local::ExistingCluster::named(name).is_ok()
         };
+
         if self.common.api.local.is_none()
             && let Some(name) = self.name.as_ref().filter(is_cluster)
         {
@@ -153,8 +158,10 @@ impl ImagePushArgs {
                 "select the cluster with --local {name}, or name the image with --name {name}:latest"
             )));
         }
+
         let scope = self.common.connect(self.all_namespaces)?;
         let mut pushed = Vec::new();
+
         let ended = run(Box::pin(async {
             // An export can take minutes, so a cluster that cannot take images is noticed first. A user may push
             // without the permission to list.
@@ -163,6 +170,7 @@ impl ImagePushArgs {
             {
                 return Err(failure);
             }
+
             for source in &self.sources {
                 // The temporary copy of a source is removed with its images, before the next one is read.
                 for image in self.read(source, progress)? {
@@ -171,8 +179,10 @@ impl ImagePushArgs {
                     pushed.push((done, image.omitted));
                 }
             }
+
             Ok(())
         }));
+
         let fields = |(done, omitted): &(PushReport, Vec<String>)| {
             let mut fields = json!(done.image);
             fields["layers"] = json!(done.layers);
@@ -181,6 +191,7 @@ impl ImagePushArgs {
             fields["omittedPlatforms"] = json!(omitted);
             fields
         };
+
         self.common
             .print_done(&pushed, |(done, _)| summary(done, &scope), fields, ended)
     }
@@ -195,10 +206,13 @@ impl ImagePushArgs {
             EngineFlag::Podman => ContainerEngine::Podman,
             EngineFlag::Containerd => ContainerEngine::Containerd,
         });
+
         let what = if source == "-" { "standard input" } else { source };
         let mut step = progress.step(&format!("reading {what}"));
+
         let mut show =
             |verb: &str, bytes: u64| step.update(&format!("{verb} {what}: {}", size(&bytes.into())));
+
         let read =
             ImageArchive::open(source, engine, &mut |bytes| show("reading", bytes)).and_then(|archive| {
                 Ok((
@@ -206,6 +220,7 @@ impl ImagePushArgs {
                     archive,
                 ))
             });
+
         let ((images, warnings), archive) = match read {
             Ok(read) => read,
             Err(failure) => {
@@ -213,10 +228,13 @@ impl ImagePushArgs {
                 return Err(failure);
             }
         };
+
         step.done(&format!("read and verified {}", archive.origin()));
+
         warnings
             .iter()
             .for_each(|warning| warn(&format!("{}: {warning}", archive.origin())));
+
         for image in images.iter().filter(|image| !image.omitted.is_empty()) {
             warn(&format!(
                 "{} is pushed without its platforms {}",
@@ -224,6 +242,7 @@ impl ImagePushArgs {
                 image.omitted.join(", ")
             ));
         }
+
         Ok(images)
     }
 
@@ -235,6 +254,7 @@ impl ImagePushArgs {
     ) -> Result<PushReport, Failure> {
         let name = format!("sending {}", image.name);
         let mut step = progress.step(&name);
+
         let mut report = |stage: PushStage<'_>| match stage {
             PushStage::Sending { bytes, total } => {
                 step.update(&format!(
@@ -250,11 +270,14 @@ impl ImagePushArgs {
                 warn(&format!("{}; trying again", failure.summary()));
             }
         };
+
         let pushed = upload::push(scope, image, self.retries, &mut report).await;
+
         match &pushed {
             Ok(_) => step.done(&format!("sent {}", image.name)),
             Err(_) => step.failed(),
         }
+
         pushed
     }
 }
@@ -262,11 +285,13 @@ impl ImagePushArgs {
 impl ImageCommonFlags {
     fn connect(&self, all_namespaces: bool) -> Result<PushedImagesClient, Failure> {
         let api = self.api.connect()?;
+
         let namespace = if all_namespaces {
             ""
         } else {
             self.namespace.as_deref().unwrap_or(api.namespace())
         };
+
         Ok(PushedImagesClient {
             namespace: namespace.to_owned(),
             api,
@@ -283,11 +308,13 @@ impl ImageCommonFlags {
     ) -> Result<(), Failure> {
         if !done.is_empty() {
             let all: Vec<_> = done.iter().map(fields).collect();
+
             self.output.print(
                 &json!({"items": all}),
                 &done.iter().map(text).collect::<Vec<_>>().join("\n"),
             )?;
         }
+
         ended
     }
 }
@@ -303,6 +330,7 @@ impl PushedImagesClient {
     async fn list(&self, namespace: &str) -> Result<Vec<u8>, Failure> {
         let listed = self.api.send(PATH, &[("namespace", namespace)], JSON, None).await;
         let is_not_found = |failure: &Failure| failure.code() == FailureCode::NotFound as u8;
+
         // Without a namespace, only the endpoint can be missing.
         if listed.as_ref().is_err_and(is_not_found)
             && self.api.get(PATH, &[]).await.as_ref().is_err_and(is_not_found)
@@ -314,22 +342,27 @@ impl PushedImagesClient {
             .why("it is an earlier version of Kontiki, or another Kubernetes")
             .fix("upgrade the cluster, or select another one with --context or --kubeconfig"));
         }
+
         listed
     }
 
     async fn remove(&self, names: &[String], removed: &mut Vec<PushedImage>) -> Result<(), Failure> {
         let mut missing = None;
+
         for name in names {
             let query = [("name", name.as_str())];
             let body = upload::whole(Vec::new());
+
             let answer =
                 tokio::time::timeout(ANSWER_MAX, self.send(Method::DELETE, PATH, &query, body)).await;
+
             let silent = |_| {
                 Failure::new(
                     FailureCode::TimedOut,
                     format!("{} does not answer", self.api.server()),
                 )
             };
+
             match answer.map_err(silent)? {
                 Ok(image) => removed.push(parse(&image)?),
                 Err(failure) if failure.code() == FailureCode::NotFound as u8 => {
@@ -340,7 +373,9 @@ impl PushedImagesClient {
                 Err(failure) => return Err(failure),
             }
         }
+
         let Some(missing) = missing else { return Ok(()) };
+
         match self.list(&self.namespace).await {
             Err(skew) if skew.code() == FailureCode::Skew as u8 => Err(skew),
             _ => Err(missing
@@ -356,15 +391,18 @@ impl PushedImagesClient {
                 image.name
             ));
         }
+
         let architectures: BTreeSet<_> = image
             .platforms
             .iter()
             .filter_map(|name| name.split('/').nth(1))
             .collect();
+
         let others = format!(
             "kubernetes.io/arch,kubernetes.io/arch notin ({})",
             architectures.into_iter().collect::<Vec<_>>().join(",")
         );
+
         // Many users may not list nodes.
         let nodes = self
             .api
@@ -374,6 +412,7 @@ impl PushedImagesClient {
                 JSON,
             )
             .await;
+
         if let Some(node) = nodes
             .as_ref()
             .ok()
@@ -382,6 +421,7 @@ impl PushedImagesClient {
             let architecture = cell(&node["metadata"]["labels"]["kubernetes.io/arch"]);
             let node = cell(&node["metadata"]["name"]);
             let platforms = image.platforms.join(", ");
+
             warn(&format!(
                 "{} is for {platforms}, and cannot run on nodes with {architecture} such as {node}",
                 image.name
@@ -403,6 +443,7 @@ impl PushTransport for PushedImagesClient {
         } else {
             ("namespace", &*self.namespace)
         };
+
         self.api
             .upload(method, path, &[&[scope], query].concat(), body)
             .await
@@ -419,6 +460,7 @@ fn summary(
     scope: &PushedImagesClient,
 ) -> String {
     let [sent, whole] = [*sent_bytes, image.size].map(|bytes| size(&bytes.into()));
+
     let lines = [
         format!("{} pushed to {}", image.name, scope.name()),
         format!("  digest      {}", image.digest),
@@ -429,6 +471,7 @@ fn summary(
         ),
         format!("  kept on     {}", image.nodes.join(", ")),
     ];
+
     lines.map(|line| safe(&line)).join("\n")
 }
 
@@ -443,6 +486,7 @@ fn listed(images: &[PushedImage], scope: &PushedImagesClient) -> String {
             }
         );
     }
+
     let rows = images.iter().map(|image| {
         vec![
             if image.namespace.is_empty() {
@@ -468,6 +512,7 @@ fn listed(images: &[PushedImage], scope: &PushedImagesClient) -> String {
             image.pushed_by.clone(),
         ]
     });
+
     table(
         &[
             "NAMESPACE",

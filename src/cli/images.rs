@@ -31,7 +31,9 @@ impl ImageFlags {
             .symlink_metadata()
             .is_ok()
             .then(|| REGISTRIES.into());
+
         let programs = self.image_credential_provider_bin_dir.clone();
+
         ImageFiles {
             registries: self.private_registry.clone().or(standard),
             hosts: Some(nodeagent::HOSTS_DIR.into()),

@@ -72,24 +72,30 @@ impl ImportArgs {
         if !self.check {
             import::check_vacant(&self.data_dir)?;
         }
+
         let read = import::ImportedCluster::read(self.request()?, progress)?;
         let mut json = json!(read.report);
         let mut text = described(&read.report);
+
         if let Some(translated) = self.translated(&read.report)? {
             text += &format!(
                 "\n\n# The configuration of k3s as /etc/kontiki/config.yaml:\n{}",
                 translated.trim_end()
             );
+
             json["configuration"] = translated.into();
         }
+
         let losses = read
             .report
             .findings
             .iter()
             .filter(|finding| finding.level == ImportSeverity::Loss)
             .count();
+
         if losses > 0 && !self.accept_losses {
             self.output.print(&json, &text)?;
+
             return Err(Failure::new(
                 FailureCode::Conflict,
                 "the import would lose data; nothing was changed",
@@ -97,12 +103,15 @@ impl ImportArgs {
             .why(format!("the report has {losses} entries with LOSS"))
             .fix("resolve them on the source, or pass --accept-losses"));
         }
+
         if self.check {
             progress
                 .step("checking")
                 .done("the source can be imported; nothing was changed");
+
             return self.output.print(&json, &text);
         }
+
         let flags: String = read
             .report
             .server_flags
@@ -110,7 +119,9 @@ impl ImportArgs {
             .map(String::as_str)
             .map(for_shell)
             .collect();
+
         let step = progress.step("writing the store");
+
         let revision = match read.write(&self.data_dir) {
             Ok(revision) => revision,
             Err(failure) => {
@@ -118,15 +129,18 @@ impl ImportArgs {
                 return Err(failure);
             }
         };
+
         step.done("wrote the store and read it back");
         json["revision"] = revision.into();
         let dir = quoted(&self.data_dir.display().to_string());
+
         text += &format!(
             "\n\nimported to {dir}/server at revision {revision}\n\
              next: stop the old control plane, and start at its address: kontiki server --no-agent --data-dir {dir}{}\n\
              undo: stop this server, and start the old control plane",
             safe(&flags)
         );
+
         self.output.print(&json, &text)
     }
 
@@ -138,12 +152,14 @@ impl ImportArgs {
                     context: self.context.as_deref(),
                     server: None,
                 };
+
                 ImportSource::Api(Box::new(KubeconfigClient::read(
                     kubeconfig.as_slice(),
                     overrides,
                 )?))
             }
         };
+
         Ok(ImportRequest {
             source,
             encryption: self
@@ -165,12 +181,15 @@ impl ImportArgs {
     /// The configuration of k3s, with the files of its folder `.d`, as one of Kontiki.
     fn translated(&self, report: &ImportReport) -> Result<Option<String>, Failure> {
         let is_present = |path: &&Path| path.exists() || path.with_added_extension("d").exists();
+
         let usual = Some(Path::new(K3S_CONFIG))
             .filter(|_| report.is_k3s)
             .filter(is_present);
+
         let Some(path) = self.k3s_config.as_deref().or(usual).filter(|_| self.check) else {
             return Ok(None);
         };
+
         Ok(Some(k3s::translate(&K3sOptions::read(path)?).to_string()))
     }
 }
@@ -193,21 +212,27 @@ fn described(report: &ImportReport) -> String {
         findings,
         ..
     } = report;
+
     let objects: usize = resources.values().sum();
+
     let head = format!(
         "Kubernetes {release} at revision {source_revision}: {objects} objects of {} resources",
         resources.len()
     );
+
     let fixed = cluster
         .named()
         .into_iter()
         .map(|(name, value)| vec![name.to_owned(), value]);
+
     let rows = fixed.chain(
         settings
             .iter()
             .map(|(name, value)| vec![name.clone(), value.clone()]),
     );
+
     let parts = [safe(&head), table(&["SETTING", "VALUE"], rows)];
+
     parts
         .into_iter()
         .chain(findings.iter().map(finding))
@@ -231,12 +256,15 @@ fn finding(
         ImportSeverity::Action => "ACTION",
         ImportSeverity::Note => "note",
     };
+
     let more = (*count > objects.len()).then(|| format!("and {} more", count - objects.len()));
+
     let names = objects
         .iter()
         .cloned()
         .chain(more)
         .map(|name| format!("\n          {}", safe(&name)));
+
     format!(
         "{level:<7} {topic}: {}{}",
         safe(text),

@@ -91,14 +91,17 @@ impl InstallVerb {
             Self::Agent(given) => (ServiceRole::Agent, &given.how),
             Self::Witness(given) => (ServiceRole::Witness, &given.how),
         };
+
         // The values of the flags are checked by now. The file gets them as they were typed.
         let words: Vec<OsString> = std::env::args_os().collect();
         let matches = root.clone().get_matches_from(words);
         let name = role.to_string();
+
         let flags = matches
             .subcommand_matches("install")
             .and_then(|install| install.subcommand_matches(&name))
             .expect("this command was given");
+
         if role == ServiceRole::Agent && flags.contains_id("kubeconfig") {
             return Err(Failure::new(
                 FailureCode::Usage,
@@ -106,26 +109,36 @@ impl InstallVerb {
             )
             .fix("run `kontiki agent --kubeconfig FILE` in the unit of the kubelet"));
         }
+
         let command = root.find_subcommand(&name).expect("the command exists");
         let configuration = InstallSettings::of_flags(role, command, flags)?;
+
         if let (ServiceRole::Witness, Some(token)) = (role, &configuration.token) {
             WitnessEnrolment::check_token(token)?;
         }
+
         let installation = Installation::plan(&configuration, how.force)?;
+
         if how.dry_run {
             return answer(installation.to_string().trim_end());
         }
+
         if !how.no_check {
             kontiki_host::install::check(&configuration)?;
         }
+
         installation.write(progress)?;
+
         if how.no_start {
             return answer("start it with: systemctl enable --now kontiki");
         }
+
         let next = kontiki_host::install::start(role, progress)?;
+
         if !how.no_check && role != ServiceRole::Witness {
             kontiki_host::connectivity::after_install(progress)?;
         }
+
         answer(&next)
     }
 }

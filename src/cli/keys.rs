@@ -40,9 +40,11 @@ impl ExportedKeys {
         password: impl FnOnce() -> Option<RepositoryPassword>,
     ) -> Result<(), Failure> {
         let mut files = BTreeMap::new();
+
         for name in FILES.into_iter().filter(|name| *name != cluster::FILE) {
             let read = std::fs::read_to_string(dir.join(name))
                 .step(&format!("cannot read {}", dir.join(name).display()));
+
             files.insert(
                 name,
                 read.map_err(|failure| {
@@ -50,22 +52,27 @@ impl ExportedKeys {
                 })?,
             );
         }
+
         files.insert(
             cluster::FILE,
             json_tree::json!(ClusterSettings::read(dir)?.unwrap_or_default()).to_string(),
         );
+
         match std::fs::read_to_string(dir.join(SUCCESSION)) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
             read => drop(files.insert(SUCCESSION, read.step(&format!("cannot read {SUCCESSION}"))?)),
         }
+
         let existing = Self::read(to).ok();
         let password = password().or_else(|| existing.as_ref()?.volume_password());
         files.extend(password.map(|password| (VOLUME_PASSWORD, password.text().to_owned())));
         let text = format!("{:#}\n", json_tree::json!(files));
+
         let is_kept = |Self(old): Self| {
             old.iter()
                 .all(|(name, content)| files.get(&**name) == Some(content))
         };
+
         if to.exists() && !existing.is_some_and(is_kept) {
             return Err(
                 Failure::new(FailureCode::Conflict, format!("{} exists", to.display()))
@@ -73,6 +80,7 @@ impl ExportedKeys {
                     .fix("choose another file"),
             );
         }
+
         write_private(to, &text)
     }
 
@@ -85,13 +93,17 @@ impl ExportedKeys {
             .why(why)
             .fix("pass the file that `kontiki backup export-keys` wrote")
         };
+
         let text = access::text_file::read(path).map_err(|error| invalid(with_causes(&error)))?;
+
         let files: BTreeMap<String, String> =
             serde_json::from_str(&text).map_err(|error| invalid(error.to_string()))?;
+
         FILES
             .iter()
             .find(|name| !files.contains_key(**name))
             .map_or(Ok(()), |name| Err(invalid(format!("{name} is missing"))))?;
+
         Ok(Self(files))
     }
 
@@ -114,18 +126,21 @@ impl ExportedKeys {
     /// Checks that all objects of a state can be decoded.
     pub(super) fn check(&self, view: &View) -> Result<(), Failure> {
         let keyring = Some(self.keyring()?);
+
         let Some(entry) = view
             .entries()
             .find(|entry| open(&entry.object, keyring.as_ref()).is_none())
         else {
             return Ok(());
         };
+
         Err(Failure::new(FailureCode::Conflict, format!("these keys do not decrypt {}", entry.object.key))
             .fix("pass the keys of the cluster that the data belongs to, exported after its last `kontiki secrets rotate-key`"))
     }
 
     pub(super) fn install(&self, dir: &Path) -> Result<(), Failure> {
         let rotated = self.0.contains_key(SUCCESSION).then_some(SUCCESSION);
+
         rotated
             .into_iter()
             .chain(FILES)

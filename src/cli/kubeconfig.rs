@@ -67,7 +67,9 @@ fn name(text: &str) -> Result<String, &'static str> {
     let is_valid = text
         .bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || b"-_.@:+".contains(&byte));
+
     let is_valid = is_valid && text.starts_with(|first: char| first.is_ascii_alphanumeric());
+
     is_valid
         .then(|| text.to_owned())
         .ok_or("expected a letter or a digit, and then also - _ . @ : +")
@@ -95,6 +97,7 @@ fn url(text: &str) -> Result<String, &'static str> {
     let is_valid = text
         .parse::<http::Uri>()
         .is_ok_and(|url| url.scheme_str() == Some("https"));
+
     is_valid
         .then(|| text.to_owned())
         .ok_or("expected https://HOST:PORT")
@@ -115,34 +118,43 @@ impl KubeconfigCreateArgs {
                     .fix("name a new file"),
             );
         }
+
         let remote = self.api.remote(None)?;
+
         let issued = run(async {
             let client = Client::new(remote.client(COMMAND));
             self.check(&client).await?;
             let issued = self.certificate(&client).await?;
             self.bind(&client).await.map(|()| issued)
         })?;
+
         let server = self.server.as_deref().unwrap_or(remote.server());
         let text = self.text(server, remote.authority(), &issued);
+
         self.file
             .as_ref()
             .map_or_else(|| answer(text.trim_end()), |file| write_private(file, &text))?;
+
         let Self { user, role, .. } = &self;
         let binding = quoted(&self.binding());
         let until = issued.validity().map(|(_, until)| until).unwrap_or_default();
         eprintln!("{user} has the role {role}; the certificate is valid until {until}");
+
         for namespace in &self.namespace {
             eprintln!("undo: kubectl delete rolebinding {binding} --namespace {namespace}");
         }
+
         if self.all_namespaces {
             eprintln!("undo: kubectl delete clusterrolebinding {binding}");
         }
+
         if ["//127.", "//localhost", "//[::1]"]
             .iter()
             .any(|host| server.contains(host))
         {
             eprintln!("warning: {server} works only on this machine; name another address with --server");
         }
+
         Ok(())
     }
 
@@ -150,65 +162,83 @@ impl KubeconfigCreateArgs {
     async fn check(&self, client: &Client) -> Result<(), Failure> {
         let roles = ResourceType::cluster(RBAC, "v1", "clusterroles", "ClusterRole");
         let namespaces = ResourceType::cluster("", "v1", "namespaces", "Namespace");
+
         let needed = self
             .namespace
             .iter()
             .map(|name| (&namespaces, name))
             .chain([(&roles, &self.role)]);
+
         for (resource, name) in needed {
             let found = client.get::<Value>(resource, "", name).await;
             found.map_err(|error| refused(&format!("cannot find the {} {name}", resource.kind), &error))?;
         }
+
         Ok(())
     }
 
     async fn certificate(&self, client: &Client) -> Result<IssuedCertificate, Failure> {
         const WHAT: &str = "cannot get a certificate";
+
         let requests = ResourceType::cluster(
             "certificates.k8s.io",
             "v1",
             "certificatesigningrequests",
             "CertificateSigningRequest",
         );
+
         let CertificateRequest { request_pem, key_pem } =
             CertificateRequest::create(&self.user, GROUP, &[]).step(WHAT)?;
+
         let spec = json!({
             "request": STANDARD.encode(request_pem), "signerName": "kubernetes.io/kube-apiserver-client",
             "usages": ["digital signature", "client auth"], "expirationSeconds": self.ttl.as_secs(),
         });
+
         let metadata = json!({"generateName": "kubeconfig-"});
         let request = json!({"apiVersion": requests.api_version(), "kind": requests.kind, "metadata": metadata, "spec": spec});
         let failed = |error| refused(WHAT, &error);
+
         let name = client
             .create(&requests, ("", "", ""), &request)
             .await
             .map_err(failed)?
             .metadata
             .name;
+
         let mut request: Value = client.get(&requests, "", &name).await.map_err(failed)?;
+
         request["status"]["conditions"] =
             json!([{"type": "Approved", "status": "True", "reason": "KubeconfigCreate"}]);
+
         client
             .update(&requests, ("", &name, "approval"), &request)
             .await
             .map_err(failed)?;
+
         let deadline = tokio::time::Instant::now() + SIGNED_MAX;
+
         while tokio::time::Instant::now() < deadline {
             let request: Value = client.get(&requests, "", &name).await.map_err(failed)?;
+
             let certificate = STANDARD
                 .decode(str_at(&request, "status.certificate"))
                 .unwrap_or_default();
+
             if let Some(issued) = IssuedCertificate::from_pem(&certificate, key_pem.as_bytes()) {
                 return Ok(issued);
             }
+
             if let Some(refusal) = list_at(&request, "status.conditions")
                 .iter()
                 .find(|one| one["type"] != "Approved")
             {
                 return Err(Failure::new(FailureCode::Other, WHAT).why(str_at(refusal, "message")));
             }
+
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
+
         Err(Failure::new(FailureCode::TimedOut, WHAT)
             .why(format!(
                 "no controller has signed the CertificateSigningRequest {name}"
@@ -227,19 +257,24 @@ impl KubeconfigCreateArgs {
                 &self.namespace[..],
             ),
         };
+
         let name = self.binding();
+
         let binding = json!({
             "apiVersion": resource.api_version(), "kind": resource.kind, "metadata": {"name": name},
             "roleRef": {"apiGroup": RBAC, "kind": "ClusterRole", "name": self.role},
             "subjects": [{"apiGroup": RBAC, "kind": "User", "name": self.user}],
         });
+
         for namespace in namespaces {
             let applied = client
                 .apply(&resource, (namespace, &name), "kontiki", &binding)
                 .await;
+
             applied
                 .map_err(|error| refused(&format!("cannot write the {} {name}", resource.kind), &error))?;
         }
+
         Ok(())
     }
 
@@ -251,14 +286,18 @@ impl KubeconfigCreateArgs {
     fn text(&self, server: &str, authority: &str, issued: &IssuedCertificate) -> String {
         let mut cluster = json!({"server": server});
         let mut context = json!({"cluster": "kontiki", "user": self.user});
+
         if !authority.is_empty() {
             cluster["certificate-authority-data"] = STANDARD.encode(authority).into();
         }
+
         if let Some(namespace) = self.namespace.first() {
             context["namespace"] = namespace.as_str().into();
         }
+
         let certificate = STANDARD.encode(issued.certificate_pem());
         let key = STANDARD.encode(issued.key_pem());
+
         apiserver::transfer::yaml(&json!({
             "apiVersion": "v1", "kind": "Config", "current-context": self.user,
             "clusters": [{"name": "kontiki", "cluster": cluster}],
@@ -281,5 +320,6 @@ fn refused(what: &str, error: &kube::Error) -> Failure {
             "see `kontiki status`, and repeat the command",
         ),
     };
+
     Failure::new(code, what).why(failure::message(error)).fix(fix)
 }

@@ -89,21 +89,26 @@ impl LogFlags {
             })?,
             _ => EnvFilter::new(filter(self.quiet, self.verbose)),
         };
+
         // Its trace messages contain the data of exec sessions and of watched Secrets.
         let filter = filter.add_directive("tungstenite=off".parse().expect("a valid directive"));
+
         let log = tracing_subscriber::fmt()
             .with_env_filter(filter)
             .with_writer(std::io::stderr);
+
         match self.log_format {
             LogFormat::Json => log.json().flatten_event(true).init(),
             LogFormat::Text => log.with_ansi(self.has_colours()).fmt_fields(SafeFields).init(),
         }
+
         Ok(())
     }
 
     fn has_colours(&self) -> bool {
         let set = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
         let dumb = std::env::var_os("TERM").is_some_and(|terminal| terminal == "dumb");
+
         match self.color {
             Color::Always => true,
             Color::Never => false,
@@ -130,6 +135,7 @@ const OPENRAFT: &str = "openraft=error,openraft::raft::api::management=off";
 
 fn filter(quiet: bool, verbose: u8) -> String {
     let own = |level: &str| OWN.map(|target| format!("{target}={level}")).join(",");
+
     match (quiet, verbose) {
         (true, _) => format!("error,{OPENRAFT}"),
         // On a host without tzdata, jiff would warn before the output of each command that it shows times in UTC.
@@ -156,10 +162,12 @@ mod tests {
     #[test]
     fn the_list_of_own_crates_is_complete() {
         let manifest = include_str!("../../Cargo.toml");
+
         let own = manifest.lines().filter_map(|line| {
             let (name, _) = line.split_once(" = { path = ")?;
             (name != "proto" && !name.starts_with("kontiki-")).then(|| name.replace('-', "_"))
         });
+
         let missing: Vec<String> = own.filter(|name| !OWN.contains(&name.as_str())).collect();
         assert!(missing.is_empty(), "{missing:?}");
         assert!(OWN.contains(&"raft_store"));
@@ -180,11 +188,13 @@ mod tests {
     #[test]
     fn fields_are_logged_as_text() {
         let (reader, writer) = std::io::pipe().expect("a pipe");
+
         let log = tracing_subscriber::fmt()
             .with_ansi(false)
             .without_time()
             .with_target(false)
             .fmt_fields(SafeFields);
+
         let log = log.with_writer(std::sync::Mutex::new(writer)).finish();
         tracing::subscriber::with_default(log, || tracing::warn!(name = %"r\x1b[2J\n WARN b", "a"));
         let text = std::io::read_to_string(reader).expect("read");

@@ -82,6 +82,7 @@ impl MemberVerb {
                 }
                 Self::TransferLeader { connection } => {
                     let led = transfer_leader(&connection).await?;
+
                     answer(if led {
                         "leadership transferred"
                     } else {
@@ -97,9 +98,11 @@ impl MemberVerb {
                     let members = connection.members()?;
                     let leaving = known(&members.list().await?, &member)?;
                     let coming = members.joined(&with, Duration::from_secs(timeout)).await?;
+
                     if coming.id == leaving.id {
                         return Err(Failure::new(FailureCode::Usage, "a server cannot replace itself"));
                     }
+
                     if coming.is_witness && !leaving.is_witness {
                         return Err(
                             Failure::new(FailureCode::Usage, "a witness cannot replace a server")
@@ -110,6 +113,7 @@ impl MemberVerb {
                                 )),
                         );
                     }
+
                     remove(&members, &leaving).await
                 }
             }
@@ -121,6 +125,7 @@ impl MemberVerb {
 async fn transfer_leader(connection: &ConnectionFlags) -> Result<bool, Failure> {
     const ATTEMPTS_MAX: usize = 30;
     let members = connection.members()?;
+
     for _ in 0..if connection.local()?.is_some() {
         ATTEMPTS_MAX
     } else {
@@ -130,6 +135,7 @@ async fn transfer_leader(connection: &ConnectionFlags) -> Result<bool, Failure> 
             return Ok(true);
         }
     }
+
     Ok(false)
 }
 
@@ -145,6 +151,7 @@ fn known(membership: &MemberList, name: &str) -> Result<ListedMember, Failure> {
 
 async fn list(members: &MembersClient, output: OutputFormat) -> Result<(), Failure> {
     let membership = members.list().await?;
+
     match output {
         OutputFormat::Table => answer(&table(&membership)),
         OutputFormat::Json => {
@@ -156,6 +163,7 @@ async fn list(members: &MembersClient, output: OutputFormat) -> Result<(), Failu
 async fn remove(members: &MembersClient, leaving: &ListedMember) -> Result<(), Failure> {
     let before = members.with_quorum(FailureCode::Conflict).await?;
     members.remove(leaving).await?;
+
     // The asked server may be the one that has left.
     let after = MemberList {
         members: before
@@ -165,13 +173,16 @@ async fn remove(members: &MembersClient, leaving: &ListedMember) -> Result<(), F
             .cloned()
             .collect(),
     };
+
     if after.voters() == 2 {
         let fix = "join a third server or a witness; to get a token: kontiki token create --role server";
+
         tracing::warn!(
             fix,
             "two voters are left, and the cluster stops if either of them fails"
         );
     }
+
     answer(&format!(
         "removed {} {} at {}; {} voting servers{} remain, of which {} may fail",
         leaving.noun(),
@@ -200,16 +211,20 @@ pub(super) fn table(membership: &MemberList) -> String {
             MemberRole::Voter => "voter",
             MemberRole::Learner => "learner",
         };
+
         let state = match (member.reachable, member.silent_seconds) {
             (Some(true), _) => "reachable".to_owned(),
             (Some(false), Some(seconds)) => format!("unreachable for {seconds}s"),
             (Some(false), None) => "unreachable".to_owned(),
             (None, _) => "unknown".to_owned(),
         };
+
         let behind = member
             .behind
             .map_or("-".to_owned(), |entries| entries.to_string());
+
         let name = member.name.clone().unwrap_or("-".to_owned());
+
         vec![
             member.id.clone(),
             member.address.clone(),
@@ -219,9 +234,12 @@ pub(super) fn table(membership: &MemberList) -> String {
             name,
         ]
     };
+
     let mut members: Vec<&ListedMember> = membership.members.iter().collect();
+
     // Numbers are random. Addresses are also compared as text, because a host name is not a socket address.
     members.sort_by_key(|member| (member.address.parse::<SocketAddr>().ok(), &member.address));
+
     super::table::table(
         &["ID", "ADDRESS", "ROLE", "STATE", "BEHIND", "NAME"],
         members.into_iter().map(row),
@@ -246,6 +264,7 @@ mod tests {
             version: None,
             skew_ms: None,
         };
+
         let membership = MemberList {
             members: vec![
                 listed("1", 11, MemberRole::Leader, None, Some(0)),
@@ -253,11 +272,13 @@ mod tests {
                 listed("80224", 9, MemberRole::Voter, Some(0), Some(12)),
             ],
         };
+
         let expected = "\
 ID      ADDRESS          ROLE      STATE                 BEHIND   NAME
 80224   10.0.0.9:6444    witness   reachable             12       host-9
 1       10.0.0.11:6444   leader    reachable             0        host-11
 906     10.0.0.13:6444   learner   unreachable for 71s   -        -";
+
         assert_eq!(table(&membership), expected);
     }
 }

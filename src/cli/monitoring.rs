@@ -35,13 +35,17 @@ impl MonitoringVerb {
     pub(super) fn run(self) -> Result<(), Failure> {
         let Self::Export { dir, output } = self;
         let mut written = Vec::new();
+
         for (name, text) in FILES {
             let path = dir.join(name).display().to_string();
+
             std::fs::create_dir_all(&dir)
                 .and_then(|()| std::fs::write(dir.join(name), text))
                 .step(&format!("cannot write {path}"))?;
+
             written.push(path);
         }
+
         output.print(&json!(written), &written.join("\n"))
     }
 }

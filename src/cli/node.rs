@@ -80,6 +80,7 @@ pub(super) fn node_name(given: Option<&str>) -> Result<String, Failure> {
         Some(name) => return Ok(name.to_owned()),
         None => nix::unistd::gethostname().step("cannot read the host name")?,
     };
+
     Ok(name.to_string_lossy().to_lowercase())
 }
 
@@ -117,9 +118,11 @@ impl NodeFlags {
     /// The parts of the network that run. Another CNI plugin enforces policies itself.
     pub(super) fn features(&self) -> EnabledComponents {
         let mut features = self.features.clone();
+
         features
             .disable
             .extend((self.cni == CniFlag::None).then_some(OptionalComponent::NetworkPolicy));
+
         features
     }
 
@@ -129,6 +132,7 @@ impl NodeFlags {
         let mut kubelet = self.kubelet_config.clone().unwrap_or_default();
         kubelet.pod_pids_limit = self.pod_max_pids.unwrap_or(kubelet.pod_pids_limit);
         kubelet.seccomp_default = self.seccomp_default.unwrap_or(kubelet.seccomp_default);
+
         NodeProfile {
             labels: self
                 .labels
@@ -156,11 +160,13 @@ impl FromStr for LabelFlag {
     fn from_str(text: &str) -> Result<Self, String> {
         let (key, value) = text.split_once('=').ok_or("it has no value; write KEY=VALUE")?;
         check(key, value)?;
+
         if is_forbidden_label(key) {
             return Err(format!(
                 "a node may not set the label {key} itself; use kubectl label node"
             ));
         }
+
         Ok(Self(key.to_owned(), value.to_owned()))
     }
 }
@@ -177,8 +183,10 @@ fn taint(text: &str) -> Result<Taint, String> {
         .rsplit_once(':')
         .filter(|(_, effect)| EFFECTS.contains(effect))
         .ok_or_else(|| format!("it must end with an effect: :{}", EFFECTS.join(", :")))?;
+
     let (key, value) = key.split_once('=').unwrap_or((key, ""));
     check(key, value)?;
+
     Ok(Taint {
         key: key.to_owned(),
         value: (!value.is_empty()).then(|| value.to_owned()),
@@ -193,12 +201,15 @@ fn kubelet(path: &str) -> Result<KubeletConfiguration, String> {
 
 fn reserved(text: &str) -> Result<ReservedResources, String> {
     let mut reserved = ReservedResources::default();
+
     for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
         let (name, amount) = part
             .split_once('=')
             .ok_or("an example is cpu=100m,memory=256Mi")?;
+
         let amount = Quantity::parse(amount).map_err(|error| format!("{name}: {error}"))?;
         let whole = |value: i64| u64::try_from(value).map_err(|_| format!("{name} is negative"));
+
         match name {
             "cpu" => reserved.cpu_millis = whole(amount.milli_value())?,
             "memory" => reserved.memory_bytes = whole(amount.value())?,
@@ -210,6 +221,7 @@ fn reserved(text: &str) -> Result<ReservedResources, String> {
             }
         }
     }
+
     Ok(reserved)
 }
 
@@ -220,6 +232,7 @@ mod tests {
     #[test]
     fn flags_have_the_formats_of_the_kubelet() {
         assert_eq!("disk=ssd".parse(), Ok(LabelFlag("disk".into(), "ssd".into())));
+
         for (text, part) in [
             ("disk", "no value"),
             ("disk=a b", "valid label"),
@@ -228,22 +241,28 @@ mod tests {
             let why = text.parse::<LabelFlag>().expect_err("invalid");
             assert!(why.contains(part), "{text}: {why}");
         }
+
         let parsed = taint("gpu=true:NoSchedule").expect("valid");
+
         assert_eq!(
             (&*parsed.key, parsed.value.as_deref(), &*parsed.effect),
             ("gpu", Some("true"), "NoSchedule")
         );
+
         assert_eq!(taint("gpu:NoExecute").expect("valid").value, None);
         assert!(taint("gpu=true").is_err() && taint("gpu:Never").is_err() && taint(":NoExecute").is_err());
+
         let expected = ReservedResources {
             cpu_millis: 100,
             memory_bytes: 256 << 20,
             disk_bytes: 1 << 30,
         };
+
         assert_eq!(
             reserved("cpu=100m,memory=256Mi, ephemeral-storage=1Gi"),
             Ok(expected)
         );
+
         assert!(reserved("pods=3").is_err() && reserved("cpu=-1").is_err() && reserved("cpu=x").is_err());
     }
 }

@@ -34,8 +34,10 @@ pub(super) enum NotifyVerb {
 impl NotifyVerb {
     pub(super) fn run(self) -> Result<(), Failure> {
         let Self::Test { api, output } = self;
+
         api.run(async |api| {
             let outcomes = test(api).await?;
+
             let row = |ReceiverTestResult {
                            setting,
                            host,
@@ -46,10 +48,12 @@ impl NotifyVerb {
                     .map(safe)
                     .to_vec()
             };
+
             output.print(
                 &json!(outcomes),
                 &table(&["SETTING", "HOST", "FORMAT", "RESULT"], outcomes.iter().map(row)),
             )?;
+
             match outcomes.iter().find(|outcome| outcome.error.is_some()) {
                 Some(ReceiverTestResult { setting, .. }) => Err(Failure::new(
                     FailureCode::Unavailable,
@@ -64,6 +68,7 @@ impl NotifyVerb {
 
 async fn test(api: &UserClient) -> Result<Vec<ReceiverTestResult>, Failure> {
     let (_, settings) = settings::stored(api).await?;
+
     if [NOTIFY, HEARTBEAT]
         .iter()
         .all(|name| text(&settings["data"][*name]).trim().is_empty())
@@ -71,36 +76,46 @@ async fn test(api: &UserClient) -> Result<Vec<ReceiverTestResult>, Failure> {
         return Err(Failure::new(FailureCode::Usage, "no receiver is set")
             .fix(format!("kontiki config set {NOTIFY}=URL, or {HEARTBEAT}=URL")));
     }
+
     let path = format!("/api/v1/namespaces/kube-system/configmaps/{NAME}");
+
     let verb = match api.get(&path, &[]).await {
         Err(failure) if failure.code() == FailureCode::NotFound as u8 => "create",
         found => found.map(|_| "update")?,
     };
+
     let metadata = json!({"namespace": "kube-system", "name": NAME});
     let data = json!({"asked": jiff::Timestamp::now()});
     let request = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data});
+
     let write = async |verb: &str| {
         api.post(TRANSACTIONS, &[], &json!({"items": [{verb: request}]}))
             .await
     };
+
     write(verb).await?;
     let answered = tokio::time::timeout(ANSWER_MAX, answer(api, &path)).await;
+
     // A request that stays is answered once, and the next test replaces it.
     let _ = write("delete").await;
+
     let answer = answered.map_err(|_| {
         Failure::new(FailureCode::TimedOut, "no server has answered the test")
             .why("the leader has changed, or this is `kontiki dev`, which sends no notifications")
             .fix("see `kontiki status`, and try again")
     })??;
+
     serde_json::from_str(text(&answer)).step("cannot read the answer of the server")
 }
 
 async fn answer(api: &UserClient, path: &str) -> Result<Value, Failure> {
     loop {
         let results = api.get(path, &[]).await?["data"][RESULTS].take();
+
         if !results.is_null() {
             return Ok(results);
         }
+
         tokio::time::sleep(PAUSE).await;
     }
 }

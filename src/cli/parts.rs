@@ -24,14 +24,17 @@ fn at(parts: &[RestoreReportRow], now: Timestamp) -> String {
                    replaces,
                }: &RestoreReportRow| {
         let age = time.map(|time| SignedDuration::from_secs(now.duration_since(time).as_secs().max(0)));
+
         let cells = [
             time.map(|time| format!("{time:.0}")),
             age.map(|age| format!("{age:#}")),
             replaces.clone(),
         ];
+
         let cells = cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned()));
         [part.clone(), source.clone()].into_iter().chain(cells).collect()
     };
+
     table(
         &["PART", "SOURCE", "STATE OF", "AGE", "REPLACES"],
         parts.iter().map(row),
@@ -50,10 +53,12 @@ mod tests {
             time: time.map(|second| Timestamp::constant(second, 0)),
             replaces: replaces.map(str::to_owned),
         };
+
         let parts = [
             part("objects", "history, rev:7", Some(30), Some("rev:9")),
             part("volume a/\x1b[2J", "none", None, None),
         ];
+
         assert_eq!(
             at(&parts, Timestamp::constant(120, 0))
                 .lines()

@@ -56,36 +56,47 @@ impl RecoverArgs {
             .as_ref()
             .map(|dir| MemberDirectory::open(dir, witness::FOLDER))
             .transpose()?;
+
         if let (Some(witness), Some(keys)) = (&witness, &self.keys) {
             return self.with_keys(witness, keys);
         }
+
         let mut survivor = self.survivor()?;
+
         witness
             .iter()
             .try_for_each(|witness| survivor.check_witness(witness))?;
+
         let text: String = std::iter::once(&survivor)
             .chain(&witness)
             .map(MemberDirectory::described)
             .collect();
+
         let newer = witness.filter(|witness| witness.data.last() > survivor.data.last());
         self.check_newest(newer.as_ref().unwrap_or(&survivor), &text)?;
+
         if let Some(witness) = newer {
             survivor.check_keys(&witness)?;
             tell("\nThe witness has newer data, which replaces that of the server.\n")?;
+
             if !survivor.data.is_continued_by(&witness.data) {
                 tell(
                     "The server is too far behind to continue its history, so the history is deleted. To undelete something\n\
                      later, copy the data directory of the server first.\n",
                 )?;
             }
+
             survivor.data.adopt(witness.data);
         }
+
         tell(&consequences(&survivor))?;
+
         if self.witness.is_none() && survivor.data.members().iter().any(|member| member.is_witness) {
             tell(
                 "The witness may have writes that this server lacks. If its data exists, add: --witness DIR\n",
             )?;
         }
+
         self.confirm()?;
         self.found(survivor)
     }
@@ -96,6 +107,7 @@ impl RecoverArgs {
         {
             return MemberDirectory::open(&self.data_dir, SERVER);
         }
+
         Err(Failure::new(FailureCode::NotFound, format!("{} contains no server of a cluster", self.data_dir.display()))
             .why("a witness has the objects, but none of the keys that a server needs")
             .fix("copy the data directory of the witness to the host of a server, and run there: kontiki recover --witness COPY\n\
@@ -108,21 +120,28 @@ impl RecoverArgs {
             .compare
             .iter()
             .map(|dir| MemberDirectory::open(dir, role_in(dir)));
+
         let others = others.collect::<Result<Vec<_>, _>>()?;
+
         tell(&format!(
             "{described}{}",
             others.iter().map(MemberDirectory::described).collect::<String>()
         ))?;
+
         let newer = others.iter().filter(|other| other.data.last() > used.data.last());
+
         // A server is preferred to a witness with the same data.
         let Some(newer) = newer.max_by_key(|other| (other.data.last(), !other.is_witness())) else {
             return Ok(());
         };
+
         let dir = newer.data_dir().display();
+
         let fix = match newer.is_witness() {
             true => format!("use the data of that witness: replace --compare {dir} with --witness {dir}"),
             false => format!("recover that server instead: kontiki recover --data-dir {dir}"),
         };
+
         Err(
             Failure::new(FailureCode::Conflict, format!("{dir} has newer data"))
                 .why(format!(
@@ -136,6 +155,7 @@ impl RecoverArgs {
     /// Creates a first server from the data of a witness and the exported keys.
     fn with_keys(&self, witness: &MemberDirectory, keys: &Path) -> Result<(), Failure> {
         let dir = self.data_dir.join(SERVER);
+
         if dir.exists() {
             return Err(
                 Failure::new(FailureCode::Conflict, format!("{} exists", dir.display()))
@@ -146,22 +166,29 @@ impl RecoverArgs {
                     )),
             );
         }
+
         let keys = ExportedKeys::read(keys)?;
         keys.check(witness.data.view())?;
         self.check_newest(witness, &witness.described())?;
+
         tell(
             "\nThis makes a new cluster from the data of the witness. Writes that are not in its log are lost.\n\
               All earlier members are excluded, and can only join again without their data.\n",
         )?;
+
         self.confirm()?;
+
         create_server_dir(&dir, |dir| {
             keys.install(dir)?;
             let created = witness.data.frozen().create_cluster(dir, FOUNDER);
+
             created.map(drop).map_err(|error| {
                 data_dir::explained(dir, "cannot write the data of the new cluster", &error)
             })?;
+
             command::disk_identity::consent(&self.data_dir)
         })?;
+
         answer(&format!(
             "{} has the only member of a new cluster\n\
              start this server without --join, and let a second server and the witness join it without their data",
@@ -173,16 +200,20 @@ impl RecoverArgs {
         if self.yes {
             return Ok(());
         }
+
         if !std::io::stdin().is_terminal() {
             return Err(Failure::new(FailureCode::Conflict, "nothing was changed")
                 .why("the command needs a confirmation, and there is no terminal to ask for it")
                 .fix("confirm with --yes"));
         }
+
         tell("Type yes to continue: ")?;
         let mut typed = String::new();
+
         std::io::stdin()
             .read_line(&mut typed)
             .step("cannot read the confirmation")?;
+
         if typed.trim() == "yes" {
             Ok(())
         } else {
@@ -195,19 +226,24 @@ impl RecoverArgs {
     fn found(&self, survivor: MemberDirectory) -> Result<(), Failure> {
         let MemberDirectory { dir, id, data } = survivor;
         let address = address_of(id, &data.members());
+
         let of_witness = match data.members().iter().any(|member| member.is_witness) {
             true => {
                 "\n  on the witness, run `kontiki uninstall`, and install it again: kontiki token create --role witness"
             }
             false => "",
         };
+
         PeerCertificates::replace(&dir.join("pki"), PEER_NAME, jiff::Timestamp::now())
             .map_err(|error| data_dir::explained(&dir, "cannot create the new identity", &error))?;
+
         let revision = data
             .force_new_cluster(id)
             .map_err(|error| data_dir::explained(&dir, "cannot write the data of the new cluster", &error))?;
+
         let host = address.rsplit_once(':').map_or("THIS_HOST", |(host, _)| host);
         let dir = self.data_dir.display();
+
         answer(&format!(
             "server {id} is the only member of a new cluster, at revision {revision}\n\
              next:\n  \
@@ -223,8 +259,10 @@ impl MemberDirectory {
     /// `role` is the name of the folder in the data directory.
     fn open(data_dir: &Path, role: &str) -> Result<Self, Failure> {
         let dir = data_dir.join(role);
+
         let member = std::fs::read_to_string(dir.join("member")).map_err(|error| {
             let flag = if role == SERVER { "--data-dir" } else { "--witness" };
+
             Failure::new(
                 FailureCode::NotFound,
                 format!("{} contains no {role} of a cluster", data_dir.display()),
@@ -234,13 +272,16 @@ impl MemberDirectory {
                 "name the directory that the {role} was started with: {flag} DIR"
             ))
         })?;
+
         let id = member
             .trim()
             .parse()
             .step(&format!("cannot read the number of the {role}"))?;
+
         let data = StoppedMember::open(&dir).map_err(|error| {
             data_dir::explained(&dir, &format!("cannot read the data of the {role}"), &error)
         })?;
+
         Ok(Self {
             dir,
             id: MemberId(id),
@@ -261,10 +302,13 @@ impl MemberDirectory {
     fn check_witness(&self, witness: &Self) -> Result<(), Failure> {
         let cluster =
             |one: &Self| cluster_id(&std::fs::read_to_string(one.dir.join("pki/peer-ca.crt")).ok()?);
+
         let is_member = self.data.members().iter().any(|member| member.id == witness.id);
+
         if is_member || (cluster(self).is_some() && cluster(self) == cluster(witness)) {
             return Ok(());
         }
+
         Err(Failure::new(
             FailureCode::Conflict,
             format!("{} belongs to another cluster", witness.dir.display()),
@@ -278,10 +322,13 @@ impl MemberDirectory {
         let Ok(KeyFile { keyring, .. }) = KeyFile::read(&self.dir) else {
             return Ok(());
         };
+
         let mut used = witness.data.view().sealings();
+
         let Some((id, count)) = used.find(|(id, count)| *count > 0 && !keyring.contains(id)) else {
             return Ok(());
         };
+
         Err(Failure::new(
             FailureCode::Conflict,
             "the keys of this server do not decrypt the data of the witness",
@@ -294,6 +341,7 @@ impl MemberDirectory {
 
     fn described(&self) -> String {
         let LogPosition { term, index } = self.data.last();
+
         format!(
             "{}: {} {}\n  last log entry {index} of term {term}, revision {}, {} objects\n",
             self.dir.display(),
@@ -317,6 +365,7 @@ fn noun(is_witness: bool) -> &'static str {
 fn consequences(survivor: &MemberDirectory) -> String {
     let members = survivor.data.members();
     let others = members.iter().filter(|member| member.id != survivor.id);
+
     let others: Vec<String> = others
         .map(|member| {
             format!(
@@ -327,6 +376,7 @@ fn consequences(survivor: &MemberDirectory) -> String {
             )
         })
         .collect();
+
     let excluded = match others.is_empty() {
         true => "The cluster has no other servers.\n".to_owned(),
         false => format!(
@@ -334,6 +384,7 @@ fn consequences(survivor: &MemberDirectory) -> String {
             others.concat()
         ),
     };
+
     format!(
         "\nThis makes a new cluster with server {} as its only member. Writes that are not in its log are lost.\n{excluded}",
         survivor.id

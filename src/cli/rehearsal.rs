@@ -83,6 +83,7 @@ impl CopyFlags {
                 self.keys.as_deref(),
             )
         };
+
         self.from.as_deref().map(read).transpose()
     }
 }
@@ -95,6 +96,7 @@ impl BackupState {
         let keyring = || keys.as_ref().map(ExportedKeys::keyring).transpose();
         let state = DecryptingView::new(loaded.state.view().clone(), keyring()?.map(Into::into));
         let keyring = keyring()?;
+
         Ok(Self {
             loaded,
             highest,
@@ -128,6 +130,7 @@ impl BackupState {
             .for_plan(self.loaded.time, self.named)
             .at
             .unwrap_or_else(Timestamp::now);
+
         VolumeRestore {
             at,
             named: self.named,
@@ -142,6 +145,7 @@ impl BackupState {
         let restore = match (volumes, &self.keys) {
             (CopyVolumesFlag::Restored(wait), Some(_)) => {
                 let password = self.password().map(|password| password.text().to_owned());
+
                 Some(VolumeRestore {
                     password,
                     ..self.volume_restore(wait)
@@ -149,11 +153,13 @@ impl BackupState {
             }
             _ => None,
         };
+
         let plan = if matches!(volumes, CopyVolumesFlag::Simulated) {
             self.plan_of_objects()
         } else {
             self.plan(restore.as_ref())?
         };
+
         let data = match volumes {
             CopyVolumesFlag::Simulated => CopyVolumeMode::Simulated,
             CopyVolumesFlag::Empty => CopyVolumeMode::Omitted("its backups need --volumes"),
@@ -162,15 +168,18 @@ impl BackupState {
             }
             CopyVolumesFlag::Restored(_) => CopyVolumeMode::Restored(plan.backed_up()?.clone()),
         };
+
         let cluster = self.keys.as_ref().map(ExportedKeys::cluster).transpose()?;
         let mut copy = ClusterCopy::new(self.original(), cluster, &data)?;
         copy.changes.extend(plan.warnings.iter().cloned());
         let revision = self.state.revision();
         let time = self.loaded.time;
+
         let summary = format!(
             "the copy of revision {revision} of {time:.0} has {} objects, new credentials, and no node of the original",
             copy.objects()
         );
+
         Ok(PreparedCopy {
             restore: restore.filter(|_| copy.volumes > 0),
             copy,
@@ -189,6 +198,7 @@ impl PreparedCopy {
     pub(super) fn write(self, dir: &Path) -> Result<(), Failure> {
         let revision = self.copy.write(dir)?.0;
         self.plan.leave(dir)?;
+
         self.restore.map_or(Ok(()), |restore| {
             RestoredClusterMarker {
                 revision,

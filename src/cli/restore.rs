@@ -86,11 +86,13 @@ fn object(text: &str) -> Result<(String, String), &'static str> {
     let (resource, name) = text
         .split_once('/')
         .ok_or("expected RESOURCE/NAME, such as deployment/web")?;
+
     let resource = match resource.to_lowercase().as_str() {
         "pvc" | "persistentvolumeclaim" => CLAIMS.to_owned(),
         "pv" => VOLUMES.to_owned(),
         other => other.to_owned(),
     };
+
     Ok((resource, name.to_owned()))
 }
 
@@ -99,6 +101,7 @@ impl RestoreArgs {
         if !self.cluster {
             self.connection.need_one_cluster()?;
         }
+
         match (&self.from, &self.keys) {
             (Some(from), Some(keys)) => self.print(self.whole(from, keys)?),
             _ if self.volumes => run(self.with_data(progress)),
@@ -108,6 +111,7 @@ impl RestoreArgs {
                     .chain(parts::text(&restored.plan))
                     .collect::<Vec<_>>()
                     .join("\n");
+
                 self.print(self.with_undo((json!(restored), text), &restored, false))
             }),
         }
@@ -137,6 +141,7 @@ impl RestoreArgs {
                     .objects
                     .values()
                     .any(|effect| matches!(effect, RestoreEffect::Updated | RestoreEffect::Deleted)));
+
         if let Some(revision) = restored
             .undo_revision
             .filter(|_| has_replaced_data || has_replaced_objects)
@@ -145,6 +150,7 @@ impl RestoreArgs {
                 .object
                 .as_ref()
                 .map(|(resource, name)| format!(" {}", quoted(&format!("{resource}/{name}"))));
+
             let command = format!(
                 "kontiki restore{} -n {}{} --at rev:{revision}{}",
                 if has_replaced_data { " --volumes" } else { "" },
@@ -152,9 +158,11 @@ impl RestoreArgs {
                 object.unwrap_or_default(),
                 self.connection.flags()
             );
+
             text += &format!("\nundo: {command}");
             json["undo"] = command.into();
         }
+
         (json, text)
     }
 
@@ -168,13 +176,16 @@ impl RestoreArgs {
             object: self.object.clone(),
             with_data: self.volumes,
         };
+
         let dry_run = self.dry_run || self.into.is_some();
+
         let request = BackupRequest::Restore {
             from: self.from.clone(),
             at: self.at,
             selection,
             dry_run,
         };
+
         self.connection.members()?.backups(&request).await
     }
 
@@ -191,7 +202,9 @@ impl RestoreArgs {
             )
             .fix("name the claim as pvc/NAME, or only its namespace"));
         }
+
         let session = volume::VolumeSession::begin(&self.connection, progress).await?;
+
         // The servers know the destination of a schedule.
         let destination = match &self.from {
             Some(from) => Some(destination(from)),
@@ -199,25 +212,31 @@ impl RestoreArgs {
                 let BackupReport {
                     schedule, directory, ..
                 } = self.connection.members()?.backups(&BackupRequest::Report).await?;
+
                 directory.filter(|_| schedule.is_none())
             }
         };
+
         let restored = self.objects().await?;
         let moment = self.at.for_plan(restored.time, restored.named);
+
         let search = DataSearch {
             destination,
             undo_revision: restored.undo_revision,
             ..DataSearch::default()
         };
+
         let request = record::OperationRequest::Restore(record::RestoreParams {
             moment,
             cluster: None,
             search,
         });
+
         let request = OperationRecord {
             is_dry_run: self.dry_run,
             ..OperationRecord::new(request, self.namespace(), [])
         };
+
         let ended = match (&self.object, restored.claims.first()) {
             (Some((_, name)), None) => Err(Failure::new(
                 FailureCode::NotFound,
@@ -226,26 +245,32 @@ impl RestoreArgs {
             .fix("choose another time with --at; the claims of ephemeral volumes are not restored")),
             _ => session.restore(request, &restored, self.into.as_deref()).await,
         };
+
         let mut json = json!(restored);
+
         let mut lines: Vec<_> = self
             .into
             .is_none()
             .then(|| report(&restored))
             .into_iter()
             .collect();
+
         let mut parts = if self.into.is_some() {
             Vec::new()
         } else {
             restored.plan.clone()
         };
+
         if let Ok(ended) = &ended {
             json["operations"] = ended.json();
             lines.extend(Some(ended.text()).filter(|text| !text.is_empty()));
             parts.extend(ended.parts());
         }
+
         lines.extend(parts::text(&parts));
         json["plan"] = json!(parts);
         let has_replaced = ended.as_ref().is_ok_and(volume::OperationResults::has_replaced);
+
         self.print(self.with_undo((json, lines.join("\n")), &restored, has_replaced))
             .and(ended?.result())
     }
@@ -253,6 +278,7 @@ impl RestoreArgs {
     /// Creates the data of a first server.
     fn whole(&self, from: &Path, keys: &Path) -> CommandOutput {
         let dir = self.connection.new_server_dir()?.join("server");
+
         if dir.exists() && !self.dry_run {
             let fix = match self.copy {
                 true => "restore the copy on another host, or use `kontiki local create --from`".to_owned(),
@@ -263,21 +289,26 @@ impl RestoreArgs {
                     )
                 }
             };
+
             return Err(
                 Failure::new(FailureCode::Conflict, format!("{} exists", dir.display()))
                     .why("a restore never replaces the data of a server")
                     .fix(fix),
             );
         }
+
         let source = BackupState::read(from, self.at, Some(keys))?;
+
         let output = if self.copy {
             self.as_copy(&source, &dir)
         } else {
             self.as_original(&source, &dir)
         }?;
+
         dir.parent()
             .filter(|_| !self.dry_run)
             .map_or(Ok(()), command::disk_identity::consent)?;
+
         Ok(output)
     }
 
@@ -288,6 +319,7 @@ impl RestoreArgs {
             keys,
             ..
         } = source;
+
         let revision = state.view().revision().0;
         let objects = state.view().len();
         let volumes = BuiltInVolume::all(&source.state).count();
@@ -296,32 +328,40 @@ impl RestoreArgs {
         let plan = source.plan(self.volumes.then(|| source.volume_restore(wait)).as_ref())?;
         warnings.extend(source.revived().into_iter().chain(plan.warnings.iter().cloned()));
         warnings.push(SAME_CLUSTER.to_owned());
+
         let mut text = format!(
             "revision {revision} of {time:.0} has {objects} objects{}",
             listed(&warnings)
         );
+
         text += &plan.text();
+
         if !self.dry_run {
             create_server_dir(dir, |dir| {
                 plan.leave(dir)?;
                 keys.iter().try_for_each(|keys| keys.install(dir))?;
+
                 // Clients may have seen the revisions of any history in the directory.
                 let first = state
                     .advanced(*highest)
                     .create_cluster(dir, FOUNDER)
                     .map_err(|error| data_dir::explained(dir, "cannot write the restored data", &error))?;
+
                 let volumes = self.volumes.then(|| source.volume_restore(wait));
+
                 RestoredClusterMarker {
                     revision: first.0,
                     volumes,
                 }
                 .leave(dir)
             })?;
+
             text += &format!(
                 "\nrestored to {}; start this server without --join, and let the others join it without their data",
                 dir.display()
             );
         }
+
         text += &match (volumes, self.volumes) {
             (0, _) => String::new(),
             (_, true) => format!(
@@ -331,6 +371,7 @@ impl RestoreArgs {
                 "\nthe data in the volumes ({volumes}) stays as it is on their nodes; --volumes restores it too"
             ),
         };
+
         let json = json!({"revision": revision, "time": time, "objects": objects, "volumes": volumes, "warnings": warnings, "plan": plan.parts});
         Ok((json, text))
     }
@@ -338,11 +379,13 @@ impl RestoreArgs {
     fn as_copy(&self, source: &BackupState, dir: &Path) -> CommandOutput {
         check_host(&[Path::new(ROOT), Path::new(PODS_DIR)])?;
         let wait = self.wait_for_nodes.unwrap_or_default();
+
         let rehearsal = source.copy(if self.volumes {
             CopyVolumesFlag::Restored(wait)
         } else {
             CopyVolumesFlag::Empty
         })?;
+
         let mut warnings = rehearsal.copy.changes.clone();
         let volumes = rehearsal.copy.volumes;
         warnings.push(OPEN_NETWORK.to_owned());
@@ -351,18 +394,22 @@ impl RestoreArgs {
         let objects = rehearsal.copy.objects();
         let mut text = rehearsal.summary.clone() + &listed(&warnings) + &rehearsal.plan.text();
         let parts = rehearsal.plan.parts.clone();
+
         if !self.dry_run {
             create_server_dir(dir, |dir| rehearsal.write(dir))?;
+
             text += &format!(
                 "\nrestored to {}; start this server without --join",
                 dir.display()
             );
         }
+
         if volumes > 0 {
             text += &format!(
                 "\nthe server restores the data in the volumes ({volumes}) when it starts; follow it with: kontiki volume wait"
             );
         }
+
         let json = json!({"revision": revision, "time": time, "objects": objects, "volumes": volumes, "warnings": warnings, "plan": parts});
         Ok((json, text))
     }
@@ -373,6 +420,7 @@ impl RestoreArgs {
 fn check_host(directories: &[&Path]) -> Result<(), Failure> {
     for directory in directories {
         let listed = std::fs::read_dir(directory).and_then(Iterator::collect::<std::io::Result<Vec<_>>>);
+
         let entries = match listed {
             Ok(entries) => entries,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
@@ -385,6 +433,7 @@ fn check_host(directories: &[&Path]) -> Result<(), Failure> {
                 .fix("run the command as root"));
             }
         };
+
         if let Some(entry) = entries.iter().find(|entry| entry.file_name() != "lost+found") {
             return Err(Failure::new(
                 FailureCode::Conflict,
@@ -399,6 +448,7 @@ fn check_host(directories: &[&Path]) -> Result<(), Failure> {
             ));
         }
     }
+
     Ok(())
 }
 
@@ -415,11 +465,13 @@ mod tests {
         assert_eq!(code(&pods), None);
         std::fs::write(pods.join("newer"), "").expect("a file");
         assert_eq!(code(&pods), Some(FailureCode::Conflict as u8));
+
         assert_eq!(
             code(&pods.join("newer")),
             Some(FailureCode::Permission as u8),
             "it cannot be listed"
         );
+
         std::fs::remove_dir_all(&pods).expect("the removal");
     }
 }

@@ -43,16 +43,20 @@ impl RevertArgs {
             let namespace = Some(object.namespace.clone()).filter(|namespace| !namespace.is_empty());
             let arguments = format!("{name}{}{}", words([("namespace", namespace)]), self.api.flags());
             let is_missing = |failure: &Failure| failure.code() == FailureCode::NotFound as u8;
+
             api.get(&object.path(), &[]).await.map_err(|failure| match is_missing(&failure) {
                 true => failure.fix(format!("if it was deleted: kontiki undelete {arguments} --at {to}")),
                 false => failure,
             })?;
+
             // A server that has the endpoint refuses the method instead.
             if api.get("/kontiki/v1/revert", &[]).await.is_err_and(|failure| is_missing(&failure)) {
                 let what = format!("{} cannot revert objects", api.server());
                 return Err(Failure::new(FailureCode::Skew, what).fix("upgrade the server"));
             }
+
             let from = self.from.map(|from| from.to_string()).unwrap_or_default();
+
             let query = [
                 ("resource", &*resource),
                 ("namespace", &object.namespace),
@@ -62,11 +66,13 @@ impl RevertArgs {
                 ("fieldManager", "kontiki"),
                 ("dryRun", if self.dry_run { "All" } else { "" }),
             ];
+
             let report = api.post("/kontiki/v1/revert", &query, &json!({})).await?;
             let [from, to] = ["from", "to"].map(|side| &report[side]["revision"]);
             let mut lines = vec![difference(&report)];
             lines.extend(items(&report["warnings"]).iter().map(|warning| format!("! {}", cell(warning))));
             lines.extend(parts::in_report(&report));
+
             lines.push(if report["items"][0]["result"] == "unchanged" {
                 format!("{name} unchanged")
             } else if self.dry_run {
@@ -74,6 +80,7 @@ impl RevertArgs {
             } else {
                 format!("{name} reverted\nundo: kontiki revert {arguments} --to rev:{from}")
             });
+
             self.output.print(&report, &lines.join("\n"))
         })
     }

@@ -44,18 +44,22 @@ impl RotateArgs {
             (self.abort, RotationAction::Abort),
             (self.status, RotationAction::Status),
         ];
+
         let action = flags
             .into_iter()
             .find(|(is_set, _)| *is_set)
             .map_or(RotationAction::Switch, |(_, action)| action);
+
         let report = run(self
             .connection
             .members()?
             .keys(KeyRequest::Signing(subject, action)))?;
+
         let rotation = report
             .rotation
             .ok_or("it does not contain the rotation")
             .step("cannot read the answer of the server")?;
+
         self.output.print(
             &json!(rotation),
             &text(subject, action, &rotation, &self.connection.flags()),
@@ -66,32 +70,40 @@ impl RotateArgs {
 fn text(subject: RotationSubject, action: RotationAction, rotation: &RotationStatus, flags: &str) -> String {
     let noun = subject.noun();
     let command = format!("{}{flags}", subject.command());
+
     let states = match rotation.phase {
         RotationPhase::Single => ["signs", ""],
         RotationPhase::Trusted => ["old, signs", "new, trusted"],
         RotationPhase::Switched => ["new, signs", "old, trusted"],
     };
+
     let rows = rotation
         .trusted
         .iter()
         .zip(states)
         .map(|(name, state)| vec![name.clone(), state.to_owned()]);
+
     let heading = if subject == RotationSubject::Authority {
         "AUTHORITY"
     } else {
         "KEY"
     };
+
     let mut lines = vec![table(&[heading, "STATE"], rows), String::new()];
+
     if !rotation.dependents.is_empty() {
         lines.push("not switched yet:".to_owned());
+
         lines.extend(
             rotation
                 .dependents
                 .iter()
                 .map(|one| safe(&format!("  {}: {}", one.name, one.why))),
         );
+
         lines.push(String::new());
     }
+
     match rotation.phase {
         RotationPhase::Single if matches!(action, RotationAction::Finish | RotationAction::Force) => {
             lines.push(format!(
@@ -107,8 +119,10 @@ fn text(subject: RotationSubject, action: RotationAction, rotation: &RotationSta
                 lines
                     .push("the servers have written their kubeconfigs again; replace your copies".to_owned());
             }
+
             lines.push(format!("next: {command} --finish"));
         }
     }
+
     lines.join("\n")
 }

@@ -51,8 +51,10 @@ impl SecretsArgs {
             SecretsVerb::Reencrypt(connection) => (KeyRequest::Reencrypt, connection),
             SecretsVerb::PruneKeys(prune) => return prune.run(self.output),
         };
+
         let mut report = run(connection.members()?.keys(request))?;
         report.objects.entry(report.current.clone()).or_default();
+
         let row = |(id, count): (&String, &usize)| {
             vec![
                 id.clone(),
@@ -60,22 +62,27 @@ impl SecretsArgs {
                 if *id == report.current { "current" } else { "old" }.to_owned(),
             ]
         };
+
         let holder = report
             .kms
             .as_ref()
             .map_or("are in the file encryption.key".to_owned(), |kms| {
                 format!("are wrapped by {kms}")
             });
+
         let mut text = format!(
             "{}\n\nthe keys {holder}",
             table(&["KEY", "OBJECTS", "STATE"], report.objects.iter().map(row))
         );
+
         if !matches!(request, KeyRequest::Status) {
             text += &format!("\nwrote {} objects again", report.written);
         }
+
         if matches!(request, KeyRequest::Rotate) {
             text += "\nbackups need the new key from now on; export it: kontiki backup export-keys FILE";
         }
+
         self.output.print(&json!(report), &text)
     }
 }
@@ -86,21 +93,27 @@ impl PruneKeysArgs {
             removes: self.yes,
             ignores_backups: self.ignore_backups,
         };
+
         let pruned = run(self.connection.members()?.keys(request))?.pruned;
+
         let pruned = pruned
             .ok_or("it does not contain the old keys")
             .step("cannot read the answer of the server")?;
+
         output.print(&json!(pruned), &pruned_table(&pruned))?;
         let needed = pruned.kept.iter().filter(|(_, needs)| !needs.is_empty());
         let needed: Vec<&str> = needed.map(|(id, _)| id.as_str()).collect();
+
         if !self.yes && needed.len() < pruned.kept.len() {
             return Err(Failure::new(FailureCode::Conflict, "nothing was removed")
                 .why("backups in other places may need the unused keys")
                 .fix("export the keys for them with `kontiki backup export-keys FILE`, then confirm with --yes"));
         }
+
         if needed.is_empty() {
             return Ok(());
         }
+
         Err(Failure::new(FailureCode::Conflict, format!("these keys are still needed, and stay: {}", needed.join(", ")))
             .fix("repeat the command when the history and the backups above have expired; see also --ignore-backups"))
     }
@@ -109,10 +122,12 @@ impl PruneKeysArgs {
 fn pruned_table(pruned: &PruneReport) -> String {
     let row = |id: &str, state: &str, need: &str| [id, state, need].map(str::to_owned).to_vec();
     let mut rows: Vec<Vec<String>> = pruned.removed.iter().map(|id| row(id, "removed", "")).collect();
+
     for (id, needs) in &pruned.kept {
         rows.extend(needs.is_empty().then(|| row(id, "unused", "")));
         rows.extend(needs.iter().map(|need| row(id, "needed", need)));
     }
+
     if rows.is_empty() {
         "there is no old key".to_owned()
     } else {

@@ -107,31 +107,38 @@ pub(super) struct KubeletFlags {
 impl ControllersArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
         let api = connect(&self.kubeconfig)?;
+
         let mut options = controllers::ControllerOptions::new(authorities(
             self.root_ca_file.as_deref(),
             &api,
             "--root-ca-file",
         )?);
+
         options.node_grace = self.node_monitor_grace_period;
         options.settings = self.limits.settings();
+
         match self.cluster_cidr {
             Some(ranges) => options.cluster_cidrs = ranges.texts(),
             None => options
                 .controllers
                 .retain(|one| *one != controllers::ControllerName::NodeIpam),
         }
+
         let signing = self
             .cluster_signing_cert_file
             .as_deref()
             .zip(self.cluster_signing_key_file.as_deref());
+
         let authority = |files: (&Path, &Path)| {
             CertificateAuthority::from_issued(issued(files)?)
                 .map_err(|error| unusable(files.1, with_causes(&error)))
         };
+
         let token_key = |path: &Path| {
             let key = access::tokens::TokenSigningKey::from_pem(read(path)?.as_bytes());
             key.ok_or_else(|| unusable(path, "it contains no private RSA key in PEM"))
         };
+
         let wanted = separate::ControllersConfig {
             options,
             authority: signing.map(authority).transpose()?,
@@ -142,6 +149,7 @@ impl ControllersArgs {
                 .transpose()?,
             uses_accounts: self.use_service_account_credentials,
         };
+
         run(separate::controllers(api, wanted))
     }
 }
@@ -158,6 +166,7 @@ impl SchedulerArgs {
 impl ProxyArgs {
     pub(super) fn run(self) -> Result<(), Failure> {
         let api = connect(&self.kubeconfig)?;
+
         if !nix::unistd::geteuid().is_root() {
             return Err(
                 Failure::new(FailureCode::Permission, "the service proxy needs root")
@@ -165,6 +174,7 @@ impl ProxyArgs {
                     .fix("run it with sudo"),
             );
         }
+
         let wanted = separate::ProxyConfig {
             node: node_name(self.name.as_deref())?,
             address: HostAddresses::read().node_address(self.node_ip)?,
@@ -177,6 +187,7 @@ impl ProxyArgs {
                 file: ClusterFlags::default(),
             })?,
         };
+
         run(separate::proxy(api, wanted))
     }
 }
@@ -185,12 +196,15 @@ impl KubeletFlags {
     /// Refuses the flags that have no effect on a node that joins. Settings from files are not known yet when clap checks.
     pub(super) fn check(&self) -> Result<(), Failure> {
         let refused = |what| Err(Failure::new(FailureCode::Usage, what).fix("see `kontiki agent --help`"));
+
         if self.tls_cert_file.is_some() != self.tls_private_key_file.is_some() {
             return refused("--tls-cert-file and --tls-private-key-file must be given together");
         }
+
         if self.kubeconfig.is_none() && (self.tls_cert_file.is_some() || self.client_ca_file.is_some()) {
             return refused("--tls-cert-file and --client-ca-file need --kubeconfig");
         }
+
         Ok(())
     }
 
@@ -202,11 +216,14 @@ impl KubeletFlags {
     ) -> Result<(), Failure> {
         let api = connect(kubeconfig)?;
         let clients = authorities(self.client_ca_file.as_deref(), &api, "--client-ca-file")?;
+
         let serving = self
             .tls_cert_file
             .as_deref()
             .zip(self.tls_private_key_file.as_deref());
+
         let serving = serving.map(issued).transpose()?;
+
         run(separate::agent(
             api,
             (node, ClusterSettings::new(cluster)?),
@@ -226,9 +243,11 @@ fn connect(kubeconfig: &Path) -> Result<KubeconfigClient, Failure> {
 /// The certificates in a file, or the authorities of the kubeconfig.
 fn authorities(file: Option<&Path>, api: &KubeconfigClient, flag: &str) -> Result<String, Failure> {
     let pem = file.map_or_else(|| Ok(api.authority().to_owned()), read)?;
+
     if pem.contains("BEGIN CERTIFICATE") {
         return Ok(pem);
     }
+
     Err(match file {
         Some(path) => unusable(path, "it contains no certificate in PEM"),
         None => Failure::new(FailureCode::Usage, "the kubeconfig has no CA certificate")

@@ -105,39 +105,49 @@ impl ServerArgs {
 
     fn serve(self) -> Result<(), Failure> {
         let join = self.join()?;
+
         if !self.no_agent && !nix::unistd::geteuid().is_root() {
             return Err(Failure::new(FailureCode::Permission, "a worker node needs root")
                 .why("it creates mounts, cgroups and network rules")
                 .fix("run it with sudo, or without a worker node: --no-agent; for tests: kontiki dev"));
         }
+
         DataDisk::new(&self.data_dir, ServiceRole::Server, Some(&self.kubeconfig)).wait();
         let listener = listen(self.bind, self.port, Some("--port"))?;
         let peer_listener = listen(self.bind, self.peer_port, Some("--peer-port"))?;
         let host = address::HostAddresses::read();
         let bound = ListenScope::of(&listener)?;
         let addresses = ServerAddresses::choose(bound, self.advertise_address, self.node_ip, &host)?;
+
         let vip = self
             .vip
             .map(|vip| prepare_vip(vip, bound, &addresses))
             .transpose()?;
+
         let port = bound_port(&listener)?;
+
         let peers = PeersConfig {
             address: SocketAddr::new(addresses.advertise, bound_port(&peer_listener)?),
             listener: peer_listener,
             join,
         };
+
         let node = if self.no_agent {
             None
         } else {
             Some(self.node(&addresses, [port, peers.address.port()])?)
         };
+
         if let Some(node) = &node {
             own_runtime::refresh(&node.runtime_endpoint, node.cni_conf_dir.is_some());
         }
+
         let name = node_name(self.name.as_deref()).ok();
+
         // The node may have kept an earlier name of the host.
         let host_name = name.clone().filter(|_| node.is_some());
         let extra_names = self.extra_names(&addresses).chain(host_name).collect();
+
         let config = ServerConfig {
             test: None,
             features: Some(self.worker.features()),
@@ -167,11 +177,14 @@ impl ServerArgs {
             administrator: AdminPermissions::ByRole,
             peers: Some(peers),
         };
+
         run(async {
             let mut server = ServerHandle::start(config).await?;
+
             if let Some(vip) = vip {
                 server.hold(vip, port);
             }
+
             let stopped = signals()?;
             answer(&format!("export KUBECONFIG={}", self.kubeconfig.display()))?;
             server.log_node();
@@ -188,8 +201,10 @@ impl ServerArgs {
                     "the token has no effect without --join: the cluster creates its tokens itself"
                 );
             }
+
             return Ok(None);
         };
+
         let token = self.token.read("join-token")?;
         JoinClient::new(url, &token).map(Some)
     }
@@ -197,6 +212,7 @@ impl ServerArgs {
     /// The names that the flags add to the serving certificate.
     fn extra_names(&self, addresses: &ServerAddresses) -> impl Iterator<Item = String> {
         let addresses = self.vip.into_iter().chain(addresses.inner);
+
         self.tls_san
             .iter()
             .cloned()
@@ -210,24 +226,30 @@ impl ServerArgs {
                 "the API listens for this host only: pods and other servers cannot reach it"
             );
         }
+
         let mut name = node_name(self.name.as_deref())?;
+
         // Pods and local volumes belong to the name of their node, so only --name changes it.
         if self.name.is_none()
             && let Some(before) = kontiki_cluster::inventory::last_node(&self.data_dir.join("server"))
                 .filter(|before| *before != name)
         {
             let fix = format!("confirm it with --name {before}, or register a new node with --name {name}");
+
             tracing::warn!(
                 node = before,
                 host = name,
                 fix,
                 "the name of this host has changed, its node keeps the earlier one"
             );
+
             name = before;
         }
+
         let mut node = self
             .worker
             .node(name, addresses.node, &self.runtime_endpoint, self.proxy_mode);
+
         node.profile.addressing.server = addresses.inner.map(|inner| (addresses.advertise, inner));
         node.profile.addressing.server_ports = ports.into();
         node.profile.addressing.vip = self.vip;
@@ -241,6 +263,7 @@ pub(super) fn with_fix(failure: Failure) -> Failure {
         true => "correct the flag or the file that is named above; --help describes each flag",
         false => "remove the cause above and start again; `kontiki check` tests this host",
     };
+
     failure.or_fix(fix)
 }
 
@@ -252,12 +275,15 @@ fn prepare_vip(vip: IpAddr, bound: ListenScope, addresses: &ServerAddresses) -> 
             format!("this server cannot hold {vip}, the address of --vip"),
         )
     };
+
     if !bound.accepts_later(vip) {
         let all = if vip.is_ipv4() { "0.0.0.0" } else { "::" };
+
         return Err(failed(FailureCode::Usage)
             .why("the API server does not listen on this address")
             .fix(format!("listen on all addresses with --bind {all}")));
     }
+
     VirtualIp::prepare(vip, addresses.node).map_err(|error| match error.kind() {
         ErrorKind::PermissionDenied => failed(FailureCode::Permission)
             .why("only root can assign addresses")
@@ -277,10 +303,12 @@ pub(super) fn command(root: &Command) -> &Command {
 pub(super) fn listen(address: IpAddr, port: u16, flag: Option<&str>) -> Result<TcpListener, Failure> {
     TcpListener::bind((address, port)).map_err(|error| {
         let stop = "stop the process that uses this port";
+
         let why = match kontiki_host::check::user_of(port) {
             Some(user) => format!("{error}: {user}"),
             None => error.to_string(),
         };
+
         Failure::new(
             FailureCode::Conflict,
             format!("cannot listen on {address}:{port}"),

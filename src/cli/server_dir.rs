@@ -17,12 +17,15 @@ pub(super) fn create_server_dir(
     fill: impl FnOnce(&Path) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let dir = std::path::absolute(dir).step("cannot find the data directory")?;
+
     let parent = dir
         .parent()
         .ok_or_else(|| Failure::new(FailureCode::Usage, "/ cannot be a data directory"))?;
+
     let unfinished = dir.with_added_extension(UNFINISHED);
     let failed = |error: io::Error| data_dir::explained(parent, "cannot write the restored data", &error);
     fs::create_dir_all(parent).map_err(failed)?;
+
     let Some(_lock) = claim(&unfinished).map_err(failed)? else {
         return Err(Failure::new(
             FailureCode::Conflict,
@@ -30,7 +33,9 @@ pub(super) fn create_server_dir(
         )
         .fix("wait until it has finished"));
     };
+
     fill(&unfinished)?;
+
     fs::rename(&unfinished, &dir)
         .and_then(|()| File::open(parent)?.sync_all())
         .map_err(failed)
@@ -40,16 +45,19 @@ pub(super) fn create_server_dir(
 fn claim(unfinished: &Path) -> io::Result<Option<File>> {
     let lock = || {
         let dir = File::open(unfinished)?;
+
         match dir.try_lock() {
             Err(TryLockError::WouldBlock) => Ok(None),
             // Some network file systems cannot lock a directory.
             Ok(()) | Err(TryLockError::Error(_)) => io::Result::Ok(Some(dir)),
         }
     };
+
     if unfinished.exists() {
         let Some(_left) = lock()? else { return Ok(None) };
         fs::remove_dir_all(unfinished)?;
     }
+
     DirBuilder::new().mode(0o700).create(unfinished)?;
     lock()
 }
@@ -68,6 +76,7 @@ mod tests {
             .unwrap()
             .map(|entry| entry.unwrap().file_name().into_string().unwrap())
             .collect();
+
         names.sort();
         names
     }
@@ -76,10 +85,12 @@ mod tests {
     fn only_what_an_interrupted_attempt_has_left_is_removed() {
         let parent = tempfile::tempdir().unwrap();
         let dir = parent.path().join("data");
+
         for other in ["restoring", UNFINISHED].map(|end| dir.with_added_extension(end)) {
             fs::create_dir(&other).unwrap();
             writing("earlier")(&other).unwrap();
         }
+
         create_server_dir(&dir, writing("store")).unwrap();
         assert_eq!(names(parent.path()), ["data", "data.restoring"]);
         assert_eq!(names(&dir), ["store"]);
@@ -90,16 +101,20 @@ mod tests {
     fn a_second_command_is_refused_while_the_first_one_writes() {
         let parent = tempfile::tempdir().unwrap();
         let dir = parent.path().join("data");
+
         create_server_dir(&dir, |unfinished| {
             writing("keys")(unfinished)?;
             let refusal = create_server_dir(&dir, writing("other")).unwrap_err();
+
             assert!(
                 refusal.to_string().contains("another command writes to"),
                 "{refusal}"
             );
+
             writing("store")(unfinished)
         })
         .unwrap();
+
         assert_eq!(names(&dir), ["keys", "store"]);
     }
 }

@@ -39,8 +39,10 @@ pub(super) struct ConfigUnsetArgs {
 
 fn name(text: &str) -> Result<String, String> {
     let names = SETTINGS.map(|(name, _)| name);
+
     names.contains(&text).then(|| text.to_owned()).ok_or_else(|| {
         let nearest = values::keys::nearest(text, names).unwrap_or_default();
+
         format!(
             "only these change while the cluster runs: {}; the nearest is {nearest}",
             names.join(", ")
@@ -83,24 +85,30 @@ impl ConfigGetArgs {
         self.api.run(async |api| {
             let (verb, mut object) = stored(api).await?;
             let mut data = object["data"].as_object().cloned().unwrap_or_default();
+
             for (name, value) in changes {
                 data.remove(name);
                 data.extend(value.map(|value| ((*name).to_owned(), json!(value))));
             }
+
             object["data"] = json!(data);
+
             if !changes.is_empty() {
                 api.post(TRANSACTIONS, &[], &json!({"items": [{verb: object}]}))
                     .await?;
             }
+
             let settings = SETTINGS.map(|(name, default)| match data.get(name) {
                 Some(value) => json!({"name": name, "value": value, "origin": "cluster"}),
                 None => json!({"name": name, "value": default, "origin": "default"}),
             });
+
             let rows = settings.iter().map(|setting| {
                 ["name", "value", "origin"]
                     .map(|field| cell(&setting[field]))
                     .to_vec()
             });
+
             self.output
                 .print(&json!(settings), &table(&["SETTING", "VALUE", "ORIGIN"], rows))
         })
@@ -118,6 +126,7 @@ pub(super) async fn stored(api: &UserClient) -> Result<(&'static str, Value), Fa
     {
         Err(failure) if failure.code() == FailureCode::NotFound as u8 => {
             let metadata = json!({"namespace": "kube-system", "name": SETTINGS_NAME});
+
             Ok((
                 "create",
                 json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}),

@@ -17,6 +17,7 @@ use super::table;
 const INCIDENTS_SHOWN_MAX: usize = 20;
 /// Further symptoms of one cause are only counted.
 const SYMPTOMS_SHOWN_MAX: usize = 10;
+
 /// The commands in advice that find their cluster as this one does, and those that only know kubeconfigs.
 const OF_OPERATORS: [&str; 8] = [
     "kontiki member ",
@@ -28,6 +29,7 @@ const OF_OPERATORS: [&str; 8] = [
     "kontiki upgrade ",
     "kontiki volume ",
 ];
+
 const OF_USERS: [&str; 5] = [
     "kubectl ",
     "kontiki notify ",
@@ -54,10 +56,13 @@ impl StatusArgs {
             {
                 return Ok(status);
             }
+
             self.connection.api()?.status().await
         })
         .map_err(|failure| self.connection.missing_disk().unwrap_or(failure))?;
+
         complete(&mut json);
+
         for finding in json
             .get_mut("findings")
             .and_then(Value::as_array_mut)
@@ -66,7 +71,9 @@ impl StatusArgs {
         {
             finding["fix"] = json!(self.advice(finding)?);
         }
+
         self.output.print(&json, &page(&json)?)?;
+
         match text(&json["health"]) {
             "healthy" => Ok(()),
             "degraded" => Err(Failure::new(FailureCode::Degraded, "the cluster is degraded")),
@@ -84,20 +91,26 @@ impl StatusArgs {
     /// The advice of a finding, with commands that reach the cluster of this one.
     fn advice(&self, finding: &Value) -> Result<String, Failure> {
         let fix = text(&finding["fix"]);
+
         if let Some(local) = self.connection.local()? {
             if let Some(restart) = local.restart_of(text(&finding["server"])) {
                 return Ok(restart);
             }
+
             if fix == RECOVER {
                 return Ok("start or connect the other servers".to_owned());
             }
+
             if let Some((before, role)) = fix.split_once("kontiki token create --role ") {
                 return Ok(format!("{before}{}", local.addition(role)));
             }
+
             let host = text(&finding["subject"])
                 .strip_prefix("server/")
                 .unwrap_or_default();
+
             let renew = format!("kontiki cert rotate{}", self.connection.flags());
+
             for (of_host, of_machine) in [
                 (LOG, local.logs()),
                 (RESTART, local.restart(host)),
@@ -107,16 +120,19 @@ impl StatusArgs {
                     let before = before
                         .strip_suffix(&format!(" on {host}: "))
                         .map_or(before.to_owned(), |rest| format!("{rest}: "));
+
                     return Ok(before + &of_machine);
                 }
             }
         }
+
         // A command with sudo is for the host that the advice names.
         let ends_with = |commands: &[&str]| {
             commands.iter().any(|command| fix.contains(command))
                 && !fix.contains('`')
                 && !fix.contains("sudo ")
         };
+
         Ok(match fix {
             _ if ends_with(&OF_OPERATORS) => format!("{fix}{}", self.connection.flags()),
             _ if ends_with(&OF_USERS) => format!("{fix}{}", self.connection.kubectl_flags()),
@@ -130,16 +146,20 @@ fn complete(status: &mut Value) {
     if status.get("servers").is_some() || items(&status["members"]).is_empty() {
         return;
     }
+
     let what = "the asked server has an earlier version, which checks no disks and no other server";
+
     let finding = HealthFinding::new(
         FindingName::CheckIncomplete,
         "check/servers",
         what,
         "upgrade the servers: kontiki upgrade plan",
     );
+
     if status["health"] == ClusterHealth::Healthy.as_str() {
         status["health"] = json!(ClusterHealth::Unknown);
     }
+
     status["findings"] = items(&status["findings"])
         .iter()
         .cloned()
@@ -151,26 +171,33 @@ fn complete(status: &mut Value) {
 fn page(status: &Value) -> Result<String, Failure> {
     let servers = MemberList::deserialize(status).step("cannot read the answer of the server")?;
     let mut lines = vec![format!("Cluster       {}", line(text(&status["health"])))];
+
     if !servers.members.is_empty() {
         let tolerance = servers
             .may_fail()
             .map_or("no quorum".to_owned(), |count| format!("{count} may fail"));
+
         let voting = servers.voters() - servers.witnesses();
         let witnesses = member::and_witnesses(&servers);
         lines.push(format!("Servers       {voting} voting{witnesses}, {tolerance}"));
     }
+
     lines.extend(summary(status).iter().map(|one| line(one)));
+
     if !servers.members.is_empty() {
         lines.push(format!("\n{}", member::table(&servers)));
     }
+
     let findings = items(&status["findings"]);
     let incidents: Vec<_> = findings.chunk_by(|_, next| !next["cause"].is_null()).collect();
+
     lines.extend(
         incidents
             .iter()
             .take(INCIDENTS_SHOWN_MAX)
             .map(|findings| incident(findings)),
     );
+
     let is_cut = incidents.len() > INCIDENTS_SHOWN_MAX;
     lines.extend(is_cut.then(|| format!("\n-o json shows all {} findings", findings.len())));
     Ok(lines.join("\n"))
@@ -180,6 +207,7 @@ fn page(status: &Value) -> Result<String, Failure> {
 fn incident(findings: &[Value]) -> String {
     // Messages contain what users wrote, which must not control the terminal.
     let field = |finding: &Value, name: &str| line(text(&finding[name]));
+
     let head = |finding: &Value| match field(finding, "name") {
         // Earlier versions name no findings.
         name if name.is_empty() => field(finding, "what"),
@@ -189,22 +217,27 @@ fn incident(findings: &[Value]) -> String {
             field(finding, "what")
         ),
     };
+
     let (cause, symptoms) = findings.split_first().expect("a chunk is not empty");
     let has_next_step = |symptom: &&Value| symptom["cause"]["hasNextStep"] == true;
     let mut lines = vec![format!("\n{}", head(cause))];
     let mut others = 0;
+
     for (number, symptom) in symptoms.iter().enumerate() {
         match number < SYMPTOMS_SHOWN_MAX || symptom["name"] == FindingName::VolumeLost.as_str() {
             true => lines.push(format!("  {}", head(symptom))),
             false => others += 1,
         }
     }
+
     lines.extend((others > 0).then(|| format!("  and {others} more; -o json shows them")));
+
     let mut steps: Vec<_> = symptoms
         .iter()
         .filter(has_next_step)
         .map(|symptom| field(symptom, "fix"))
         .collect();
+
     steps.dedup();
     steps.extend(steps.is_empty().then(|| field(cause, "fix")));
     lines.extend(steps.iter().map(|step| format!("  next  {step}")));
@@ -215,41 +248,53 @@ fn summary(status: &Value) -> Vec<String> {
     let workers = &status["workers"];
     let backups = &status["backups"];
     let store = &status["store"];
+
     let seconds = |time: &Value| {
         text(time)
             .parse::<Timestamp>()
             .ok()
             .map(|time| format!("{time:.0}"))
     };
+
     let mut lines = Vec::new();
+
     if let Some(nodes) = workers["nodes"].as_u64() {
         let [unready, pending, failing] =
             ["unreadyNodes", "pendingPods", "failingPods"].map(|list| items(&workers[list]).len());
+
         lines.push(format!(
             "Nodes         {} of {nodes} Ready",
             nodes.saturating_sub(unready as u64)
         ));
+
         let failing = if failing == 0 {
             String::new()
         } else {
             format!(", {failing} failing")
         };
+
         lines.push(format!("Pods          {pending} pending{failing}"));
     }
+
     let manifests = items(&status["manifests"]);
+
     if !manifests.is_empty() {
         let applied = manifests.iter().filter(|file| file["state"] == "applied").count();
         lines.push(format!("Manifests     {applied} of {} applied", manifests.len()));
     }
+
     let verified = if backups["last"]["verified"].is_null() {
         "not verified"
     } else {
         "verified"
     };
+
     let last = seconds(&backups["last"]["time"]).map(|time| format!("{time}, {verified}"));
+
     let archive = backups["archivesTo"]
         .as_str()
         .map(|dir| format!("; changes are archived to {dir}"));
+
     if !backups.is_null() {
         lines.push(format!(
             "Backup        {}{}",
@@ -257,17 +302,20 @@ fn summary(status: &Value) -> Vec<String> {
             archive.unwrap_or_default()
         ));
     }
+
     if !store.is_null() {
         lines.push(format!(
             "History       reaches back to {}",
             table::time(&store["history"]["since"]["time"])
         ));
+
         lines.push(format!(
             "Objects       {} of {}",
             table::size(&store["bytes"]),
             table::size(&store["limitBytes"])
         ));
     }
+
     let expires = seconds(&status["certificates"][0]["expires"]);
     lines.extend(expires.map(|time| format!("Certificates  valid until {time} on this server")));
     lines

@@ -12,10 +12,12 @@ const GAP: usize = 3;
 /// Rows below a head, in columns.
 pub(super) fn table(head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let mut all: Vec<Vec<String>> = vec![head.iter().map(|word| safe(word)).collect()];
+
     all.extend(
         rows.into_iter()
             .map(|row| row.iter().map(|cell| safe(cell)).collect()),
     );
+
     let width = |column| {
         all.iter()
             .filter_map(|row| row.get(column))
@@ -23,14 +25,18 @@ pub(super) fn table(head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) 
             .max()
             .unwrap_or(0)
     };
+
     let widths: Vec<usize> = (0..head.len()).map(width).collect();
+
     let line = |row: &Vec<String>| {
         let cells = row
             .iter()
             .zip(&widths)
             .map(|(cell, width)| cell.clone() + &" ".repeat(width - cell.chars().count() + GAP));
+
         cells.collect::<String>().trim_end().to_owned()
     };
+
     all.iter().map(line).collect::<Vec<_>>().join("\n")
 }
 
@@ -47,9 +53,11 @@ pub(super) fn fitted(head: &[&str], rows: impl IntoIterator<Item = Vec<String>>)
 /// Narrows the widest column until the table fits. No column gets narrower than its title.
 fn wrapped(head: &[&str], rows: &[Vec<String>], line_chars_max: usize) -> String {
     let longest = |at: usize| rows.iter().map(|row| row[at].chars().count()).max().unwrap_or(0);
+
     let mut widths: Vec<usize> = (0..head.len())
         .map(|at| longest(at).min(line_chars_max).max(head[at].len()))
         .collect();
+
     while widths.iter().map(|width| width + GAP).sum::<usize>() > line_chars_max + GAP
         && let Some(at) = (0..head.len())
             .rev()
@@ -58,9 +66,12 @@ fn wrapped(head: &[&str], rows: &[Vec<String>], line_chars_max: usize) -> String
     {
         widths[at] -= 1;
     }
+
     let mut lines = Vec::new();
+
     for row in rows {
         let mut rests: Vec<&str> = row.iter().map(String::as_str).collect();
+
         while rests.iter().any(|rest| !rest.is_empty()) {
             lines.push(
                 rests
@@ -71,6 +82,7 @@ fn wrapped(head: &[&str], rows: &[Vec<String>], line_chars_max: usize) -> String
             );
         }
     }
+
     table(head, lines)
 }
 
@@ -83,8 +95,10 @@ fn take_line(rest: &mut &str, chars_max: usize) -> String {
             let boundary = rest[..end]
                 .rfind(' ')
                 .or_else(|| rest[..end].rfind(['.', ':', '/', '[', '-']));
+
             boundary.filter(|_| next != ' ').map_or(end, |at| at + 1)
         });
+
     let (line, after) = rest.split_at(end);
     *rest = after.trim_start();
     line.trim_end().to_owned()
@@ -104,8 +118,10 @@ pub(super) fn time(value: &Value) -> String {
     let Some(time) = value.as_str().and_then(|text| text.parse::<Timestamp>().ok()) else {
         return cell(value);
     };
+
     let time = time.to_zoned(TimeZone::system());
     let now = jiff::Zoned::now();
+
     time.strftime(if time.date() == now.date() { "%T" } else { "%F %T" })
         .to_string()
 }
@@ -113,9 +129,11 @@ pub(super) fn time(value: &Value) -> String {
 /// A number of bytes.
 pub(super) fn size(value: &Value) -> String {
     let bytes = value.as_u64().unwrap_or(0);
+
     let unit = [(30, "GiB"), (20, "MiB"), (10, "KiB")]
         .into_iter()
         .find(|(bits, _)| bytes >> bits > 0);
+
     unit.map_or(format!("{bytes} B"), |(bits, unit)| {
         format!("{:.1} {unit}", bytes as f64 / f64::from(1 << bits))
     })
@@ -131,16 +149,21 @@ mod tests {
             "12".to_owned(),
             "spec.template.größe ääääääääääääääää → b".to_owned(),
         ]];
+
         let letters = |text: &str| text.split_whitespace().collect::<String>();
         let whole = table(&["REV", "WHAT"], rows.clone());
+
         for width in 0..60 {
             let text = wrapped(&["REV", "WHAT"], &rows, width);
+
             assert!(
                 text.lines().all(|line| line.chars().count() <= width.max(10)),
                 "{text}"
             );
+
             assert_eq!(letters(&text), letters(&whole));
         }
+
         assert_eq!(wrapped(&["REV", "WHAT"], &rows, 46), whole);
     }
 

@@ -72,13 +72,16 @@ impl TokenVerb {
                 } => {
                     let tokens = connection.tokens()?;
                     let lifetime = Some(ttl).filter(|ttl| !ttl.is_zero());
+
                     if ttl.is_negative() {
                         return Err(Failure::new(
                             FailureCode::Usage,
                             "the lifetime of a token cannot be negative",
                         ));
                     }
+
                     let step = progress.step("token");
+
                     let token = match role {
                         ServiceRole::Agent => tokens.create(lifetime, uses, &description).await?.to_string(),
                         ServiceRole::Server | ServiceRole::Witness => {
@@ -87,19 +90,23 @@ impl TokenVerb {
                             } else {
                                 InvitedRole::Witness
                             };
+
                             tokens
                                 .invite(invitee, lifetime, uses.unwrap_or(1), &description)
                                 .await?
                                 .to_string()
                         }
                     };
+
                     let server = tokens
                         .server()
                         .await?
                         .unwrap_or_else(|| "https://HOST:6443".to_owned());
+
                     step.done(&format!(
                         "on the new host: sudo kontiki install {role} --join {server} --token {token}"
                     ));
+
                     if let (ServiceRole::Agent, Some(external)) =
                         (role, tokens.external_server(&server).await)
                     {
@@ -107,18 +114,22 @@ impl TokenVerb {
                             .step("token")
                             .done(&format!("outside the network of the servers: --join {external}"));
                     }
+
                     answer(&token)
                 }
                 Self::List { connection, output } => list(&connection.tokens()?.list().await?, output),
                 Self::Replace { connection } => answer(&connection.tokens()?.replace().await?.to_string()),
                 Self::Revoke { token, connection } => {
                     let tokens = connection.tokens()?;
+
                     if tokens.is_of_servers(&token).await? {
                         tokens.replace().await?;
+
                         return answer(
                             "join token of servers revoked; the file join-token of each server has a new one",
                         );
                     }
+
                     let id = tokens.revoke(&token).await?;
                     answer(&format!("token {id} revoked"))
                 }
@@ -131,19 +142,23 @@ fn list(tokens: &[ListedToken], output: OutputFormat) -> Result<(), Failure> {
     if output.is_json() {
         return answer(&serde_json::to_string_pretty(tokens).step("cannot encode the list of tokens")?);
     }
+
     answer(&format!(
         "{:8} {:22} {:6} {}",
         "ID", "EXPIRES", "USES", "DESCRIPTION"
     ))?;
+
     tokens.iter().try_for_each(|token| {
         let expires = match &token.expires {
             _ if !token.usable && token.role == "agent" => "revoked",
             Some(at) => at,
             None => "never",
         };
+
         let uses = token
             .uses
             .map_or("-".to_owned(), |uses| format!("{}/{uses}", token.used));
+
         answer(&format!(
             "{:8} {expires:22} {uses:6} {}",
             token.id,
@@ -158,6 +173,7 @@ fn described(
     }: &ListedToken,
 ) -> String {
     let description = super::table::safe(description);
+
     match *role {
         "server" => format!("(for servers) {description}"),
         "witness" => format!("(for witnesses) {description}"),
@@ -195,9 +211,11 @@ impl TokenFlags {
             (Some(token), _) => Ok(token.clone()),
             (None, Some(path)) if path.as_os_str() == "-" => {
                 let mut bytes = Vec::new();
+
                 std::io::stdin()
                     .read_to_end(&mut bytes)
                     .step("cannot read the join token")?;
+
                 text_file::decode(&bytes).step("cannot read the join token from standard input")
             }
             (None, Some(path)) => {
@@ -205,7 +223,9 @@ impl TokenFlags {
                     "copy the file {file} from the data directory of a server to {}",
                     path.display()
                 );
+
                 let read = text_file::read(path).map_err(|error| with_causes(&error));
+
                 match read
                     .step("cannot read the join token")
                     .map_err(|failure| failure.fix(&fix))?

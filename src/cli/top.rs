@@ -48,6 +48,7 @@ const CLIENTS: [TopColumn; 8] = [
     ("WATCHES", "watches", cell),
     ("PROGRAM", "agent", cell),
 ];
+
 const WATCHES: [TopColumn; 5] = [
     ("USER", "user", cell),
     ("SINCE", "began", time),
@@ -55,6 +56,7 @@ const WATCHES: [TopColumn; 5] = [
     ("QUEUED", "queuedBytes", size),
     ("WATCHES", "target", cell),
 ];
+
 const WRITES: [TopColumn; 3] = [
     ("RESOURCE", "resource", cell),
     ("MANAGER", "manager", cell),
@@ -74,13 +76,16 @@ impl TopArgs {
                     &[],
                 )
                 .await?;
+
             let list = |name: &str, columns: &[TopColumn]| {
                 let row = |row: &Value| columns.iter().map(|(_, field, show)| show(&row[field])).collect();
+
                 table(
                     &columns.iter().map(|column| column.0).collect::<Vec<_>>(),
                     items(&report[name]).iter().take(self.limit).map(row),
                 )
             };
+
             let sizes = |name, head| {
                 list(
                     name,
@@ -91,6 +96,7 @@ impl TopArgs {
                     ],
                 )
             };
+
             let text = match self.what {
                 TopSubject::Objects => {
                     let sum = format!(
@@ -99,6 +105,7 @@ impl TopArgs {
                         size(&report["bytes"]),
                         size(&report["limitBytes"])
                     );
+
                     [
                         sum,
                         sizes("resources", "RESOURCE"),
@@ -111,6 +118,7 @@ impl TopArgs {
                 TopSubject::Watches => list("watches", &WATCHES),
                 TopSubject::Writes => list("writes", &WRITES),
             };
+
             self.output.print(&report, &text)
         })
     }

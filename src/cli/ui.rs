@@ -23,12 +23,15 @@ impl UiArgs {
         self.api.run(async |api| {
             let step = progress.step("link");
             let mut report = api.post("/kontiki/v1/sign-in", &[], &json!({})).await?;
+
             // Browsers send no fragment, so the code is in no log.
             let url = format!("{}/ui/#code={}", api.server(), cell(&report["code"]));
+
             step.done(&format!(
                 "open this link within five minutes; it signs in once, as {}",
                 cell(&report["user"])
             ));
+
             report["url"] = json!(url);
             self.output.print(&report, &url)
         })

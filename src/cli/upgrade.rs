@@ -64,6 +64,7 @@ impl UpgradeVerb {
                 output,
             ),
         };
+
         match output {
             OutputFormat::Table => answer(&levels.table()),
             OutputFormat::Json => {

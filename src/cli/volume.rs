@@ -107,10 +107,13 @@ impl VolumeVerb {
                 let claims = claims
                     .iter()
                     .map(|claim| claim.strip_prefix("pvc/").unwrap_or(claim).to_owned());
+
                 let named = BTreeMap::from([(namespace, claims.collect())]);
+
                 let asked = record::OperationRequest::Move(MoveParams {
                     to: request.to.clone(),
                 });
+
                 run(request.execute(asked, (from_node, named), progress))
             }
             Self::Recover { from_node, request } => {
@@ -119,6 +122,7 @@ impl VolumeVerb {
                     to: request.to.clone(),
                     ..RecoverParams::default()
                 };
+
                 run(request.execute(
                     record::OperationRequest::Recover(asked),
                     (Some(from_node), BTreeMap::new()),
@@ -129,12 +133,14 @@ impl VolumeVerb {
                 let ended = VolumeSession::new(&common.connection, progress)?
                     .cancel(&id)
                     .await?;
+
                 common.print(&ended).and(ended.result_of_cancel())
             }),
             Self::Wait { id, common } => run(async {
                 let ended = VolumeSession::new(&common.connection, progress)?
                     .wait(id.as_deref())
                     .await?;
+
                 common.print(&ended).and(ended.result())
             }),
         }
@@ -151,31 +157,39 @@ pub(super) async fn back_up(
 ) -> Result<OperationResults, Failure> {
     let session = VolumeSession::new(connection, progress)?;
     let mut claims = BTreeMap::<String, Vec<String>>::new();
+
     for volume in volumes {
         let namespace = str_at(volume, "spec.claimRef.namespace");
         let name = str_at(volume, "spec.claimRef.name");
+
         claims
             .entry(namespace.to_owned())
             .or_default()
             .push(name.to_owned());
     }
+
     let backup = record::BackupParams {
         destination: destination.to_owned(),
         of_objects: Some(of_objects.time),
     };
+
     let request = OperationRecord {
         server: of_objects.server.clone(),
         ..OperationRecord::new(record::OperationRequest::Backup(backup), "", [])
     };
+
     let created = session
         .create(session.grouped(&request, claims, &[]).await?)
         .await?;
+
     let mut ended = session.follow(&created).await?;
+
     if ended.result().is_err()
         && let Ok(present) = session.read(&[CLAIMS], "").await
     {
         ended.excuse_deleted(|namespace, name| present.get(CLAIMS, namespace, name).is_none());
     }
+
     Ok(ended)
 }
 
@@ -190,15 +204,18 @@ impl VolumeOperationFlags {
         self.common.connection.need_one_cluster()?;
         let session = VolumeSession::begin(&self.common.connection, progress).await?;
         let mut left = Vec::new();
+
         if let Some(name) = &node {
             let objects = session.read(&[NODES, VOLUMES, CLAIMS], "").await?;
             let object = objects.get(NODES, "", name);
             let host = object.as_ref().map_or(name.as_str(), hostname);
             claims = claims_on(&objects, Some(host));
             left = left_on(&objects, host);
+
             if matches!(request, record::OperationRequest::Recover(_)) && self.to.is_none() {
                 left.extend(leave_replicas(&objects, host, &mut claims));
             }
+
             if object.is_none() && claims.is_empty() && left.is_empty() {
                 return Err(
                     Failure::new(FailureCode::NotFound, format!("no such node: {name}"))
@@ -206,22 +223,28 @@ impl VolumeOperationFlags {
                 );
             }
         }
+
         let request = OperationRecord {
             is_dry_run: self.dry_run,
             ..OperationRecord::new(request, "", [])
         };
+
         let created = session
             .create(session.grouped(&request, claims, &[]).await?)
             .await?;
+
         let mut ended = if self.no_wait {
             OperationResults::of(created)
         } else {
             session.follow(&created).await?
         };
+
         ended
             .notes
             .extend(left.iter().map(|volume| format!("! {}", volume.text)));
+
         self.common.print(&ended).and(ended.result())?;
+
         match left.iter().find(|volume| volume.is_lasting) {
             Some(volume) => Err(Failure::new(FailureCode::Degraded, "the node still has data")
                 .why(&volume.text)
@@ -236,16 +259,20 @@ impl VolumeCommonFlags {
         let parts = ended.parts();
         let undo = ended.undo_commands(&self.connection.flags());
         let own = Some(ended.text()).filter(|text| !text.is_empty());
+
         let lines: Vec<_> = own
             .into_iter()
             .chain(parts::text(&parts))
             .chain(undo.iter().map(UndoHint::line))
             .collect();
+
         let mut json = json!({"operations": ended.json(), "notes": ended.notes});
+
         if !parts.is_empty() {
             json["plan"] = json!(parts);
             json["undo"] = undo.iter().map(|undo| json!(undo.command)).collect();
         }
+
         self.output.print(
             &json,
             &if lines.is_empty() {

@@ -56,27 +56,35 @@ impl WitnessArgs {
 
     fn config(&self) -> Result<WitnessConfig, Failure> {
         let dir = self.data_dir.join(witness::FOLDER);
+
         if self.data_dir.join("server").exists() {
             let what = format!("{} has the data of a server", self.data_dir.display());
+
             return Err(Failure::new(FailureCode::Conflict, what)
                 .why("a witness beside a server fails together with it, and would not be without its keys")
                 .fix(
                     "run the witness on another host; if this one is no server any more: kontiki uninstall",
                 ));
         }
+
         DataDisk::new(&self.data_dir, ServiceRole::Witness, None).wait();
+
         let enrolment = match &self.join {
             Some(url) if !witness::is_enrolled(&dir) => Some(WitnessEnrolment::new(url, &self.token()?)?),
             _ => None,
         };
+
         let listener = listen(self.bind, self.peer_port, Some("--peer-port"))?;
+
         let addresses = ServerAddresses::choose(
             ListenScope::of(&listener)?,
             self.advertise_address,
             None,
             &HostAddresses::read(),
         )?;
+
         let address = SocketAddr::new(addresses.advertise, bound_port(&listener)?);
+
         Ok(WitnessConfig {
             dir,
             name: node_name(self.name.as_deref())?,
@@ -89,6 +97,7 @@ impl WitnessArgs {
     fn token(&self) -> Result<String, Failure> {
         let fix =
             "create a token on a server with `kontiki token create --role witness`, and pass it with --token";
+
         self.token.read("").map_err(|failure| failure.fix(fix))
     }
 }

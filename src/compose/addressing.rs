@@ -53,6 +53,7 @@ impl NodeAddressing {
             .iter()
             .map(|port| (Protocol::Tcp, *port))
             .collect();
+
         if cluster.pod_encryption {
             ports.push((Protocol::Udp, WIREGUARD_PORT));
         }
@@ -79,11 +80,14 @@ impl NodeAddressing {
                 .chain(cluster.service_cidr.all())
                 .any(|range| range.contains(address))
         };
+
         let host: Vec<IpAddr> = HostAddresses::read()
             .usable()
             .filter(|address| !is_of_cluster(*address))
             .collect();
+
         let mut openings = NodeExposure::new(self.ranges(node), node, &self.external, &host);
+
         if openings
             .balancers
             .as_ref()
@@ -94,6 +98,7 @@ impl NodeAddressing {
                 "no address of this host is open for node ports and load balancers in an address family of the cluster"
             );
         }
+
         openings.server = self.server;
         openings
     }
@@ -108,6 +113,7 @@ pub(super) fn publish(
     let client = client.clone();
     let node = node.to_owned();
     let addresses = openings.annotation();
+
     async move {
         let publishing = || async {
             match &addresses {
@@ -117,6 +123,7 @@ pub(super) fn publish(
                 None => annotation::remove(client.clone(), &node, BALANCER_ADDRESSES).await,
             }
         };
+
         controller_runtime::panics::retrying("balancer-addresses", publishing).await;
     }
 }

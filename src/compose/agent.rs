@@ -49,6 +49,7 @@ impl AgentHandle {
         netproxy::end_lockout().await;
 
         let node = config.node;
+
         let worker = JoinedWorker::open(
             &config.data_dir,
             config.join,
@@ -56,6 +57,7 @@ impl AgentHandle {
             &config.cluster,
         )
         .await?;
+
         let client = worker.client("kubelet");
         let (moved_server, moved) = watch::channel(None);
         let stop = CancellationToken::new();
@@ -64,6 +66,7 @@ impl AgentHandle {
         let name = node.name.clone();
         let socket = node.runtime_endpoint.clone();
         let (serving, renewed) = worker.serving((&node.name, node.address))?;
+
         let clients = node::NodeClients {
             agent: client.clone(),
             proxy: worker.client("kube-proxy"),
@@ -75,16 +78,20 @@ impl AgentHandle {
             volume_disk: Some(super::disks::of_volumes(&config.data_dir)),
             agent_dir: Some(config.data_dir),
         };
+
         let tunnel = (
             node.profile.addressing.tunnel,
             SocketAddr::new(node.address, AGENT_PORT),
         );
+
         let names = node.names();
+
         tasks.spawn(
             stop.clone()
                 .run_until_cancelled_owned(worker.follow_moves(moved))
                 .map(drop),
         );
+
         let shutdown = node::spawn(
             &mut tasks,
             clients,
@@ -92,8 +99,10 @@ impl AgentHandle {
             &stop,
             sender,
         )?;
+
         let upkeep = worker.keep(client.clone(), names, tunnel, serving);
         tasks.spawn(stop.clone().run_until_cancelled_owned(upkeep).map(drop));
+
         Ok(Self {
             name,
             socket,
@@ -120,6 +129,7 @@ impl AgentHandle {
         let name = node.name.clone();
         let socket = node.runtime_endpoint.clone();
         let client = clients.agent.clone();
+
         let shutdown = node::spawn(
             &mut tasks,
             clients,
@@ -127,6 +137,7 @@ impl AgentHandle {
             &stop,
             sender,
         )?;
+
         Ok(Self {
             name,
             socket,
@@ -141,6 +152,7 @@ impl AgentHandle {
     /// Logs what the node waits for, until it is Ready.
     pub fn log_node(&mut self) {
         let logging = node::log_start(self.client.clone(), self.name.clone(), self.socket.clone());
+
         self.tasks
             .spawn(self.stop.clone().run_until_cancelled_owned(logging).map(drop));
     }
@@ -172,12 +184,15 @@ impl AgentHandle {
             signal = signalled() => signal,
             Some(failure) = self.failed.recv() => Err(failure),
         };
+
         self.shutdown.end_pods_if_begun().await;
         self.stop.cancel();
         let ended = async { while self.tasks.join_next().await.is_some() {} };
+
         if tokio::time::timeout(STOP_MAX, ended).await.is_err() {
             tracing::warn!(timeout = ?STOP_MAX, "components did not shut down in time");
         }
+
         result
     }
 }

@@ -30,17 +30,23 @@ impl AuditConfig {
             .as_deref()
             .map(apiserver::read_audit_policy)
             .transpose();
+
         let policy = policy.map_err(|error| {
             Failure::new(FailureCode::Usage, "cannot use --audit-policy-file").why(with_causes(&error))
         })?;
+
         let log = self.open_log(policy.as_deref(), data_dir)?;
+
         let Some(webhook) = self.webhook.clone() else {
             return Ok(log);
         };
+
         let refused = |error: &dyn std::error::Error| {
             Failure::new(FailureCode::Usage, "cannot use --audit-webhook-config-file").why(with_causes(error))
         };
+
         let audit = log.map_or_else(|| apiserver::Auditor::without_file(policy.as_deref()), Ok);
+
         audit
             .map_err(|error| refused(&error))?
             .with_webhook(webhook)
@@ -54,12 +60,15 @@ impl AuditConfig {
         data_dir: Option<&Path>,
     ) -> Result<Option<apiserver::Auditor>, Failure> {
         let default = data_dir.map(|dir| dir.join("audit/audit.log"));
+
         let Some(path) = self.log_path.clone().or(default).filter(|_| !self.disabled) else {
             if policy.is_some() && !self.disabled && self.webhook.is_none() {
                 tracing::warn!("no audit log is written: add --audit-log-path or --data-dir");
             }
+
             return Ok(None);
         };
+
         let limits = match self.file_bytes_max {
             0 => AuditLimits::default(),
             file_bytes_max => AuditLimits {
@@ -67,10 +76,12 @@ impl AuditConfig {
                 backups_max: self.backups_max,
             },
         };
+
         apiserver::Auditor::open(policy, &path, limits)
             .map(Some)
             .map_err(|error| {
                 let text = format!("{}: {error}", path.display());
+
                 Failure::new(FailureCode::Usage, "cannot open the audit log")
                     .why(text)
                     .fix("choose another file with --audit-log-path, or disable the log with --no-audit")

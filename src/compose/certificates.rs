@@ -27,6 +27,7 @@ impl fmt::Debug for AuthoritySigner {
 impl CsrAuthority for AuthoritySigner {
     fn read(&self, csr: &Value) -> Result<CsrContents, String> {
         let request = signing::read(csr)?;
+
         Ok(CsrContents {
             common_name: request.common_name,
             is_kubelet_client: request.is_kubelet_client,
@@ -36,13 +37,16 @@ impl CsrAuthority for AuthoritySigner {
 
     fn sign(&self, csr: &Value, now: Timestamp) -> Result<String, String> {
         let request = signing::read(csr)?;
+
         let usages = csr["spec"]["usages"]
             .as_array()
             .map(Vec::as_slice)
             .unwrap_or_default();
+
         let usages: Vec<&str> = usages.iter().filter_map(Value::as_str).collect();
         let seconds = csr["spec"]["expirationSeconds"].as_i64();
         let pem = self.0.sign_request(&request.der, &usages, seconds, now);
+
         pem.map(|pem| STANDARD.encode(pem))
             .map_err(|error| error.to_string())
     }
@@ -63,6 +67,7 @@ impl TokenGenerator for TokenSigner {
             name: name.to_owned(),
             uid: uid.to_owned(),
         };
+
         let claims = SecretClaims::new(namespace, &account, secret).with_id(id);
         self.0.key().map(|key| key.sign_legacy(&claims))
     }

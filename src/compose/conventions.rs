@@ -13,10 +13,13 @@ use netproxy::views::{self, CacheGroup, SERVICES, UntypedObject};
 const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 /// The setting of the cluster that adds the classes of k3s.
 const K3S_CLASSES: &str = "k3s-classes";
+
 const STORAGE_CLASSES: ResourceType =
     ResourceType::cluster("storage.k8s.io", "v1", "storageclasses", "StorageClass");
+
 const INGRESS_CLASSES: ResourceType =
     ResourceType::cluster("networking.k8s.io", "v1", "ingressclasses", "IngressClass");
+
 const RETRY_MIN: Duration = Duration::from_secs(1);
 /// A policy of the cluster may refuse a write for good.
 const RETRY_MAX: Duration = Duration::from_secs(300);
@@ -27,7 +30,9 @@ pub(super) async fn lead(client: Client, dns: IpAddr, has_ingress: bool) {
         STORAGE_CLASSES,
         renamed(controllers::local_storage_class(), "local-path"),
     )];
+
     classes.extend(has_ingress.then(|| (INGRESS_CLASSES, renamed(ingress::ingress_class(), "traefik"))));
+
     tokio::join!(
         create_dns_service(&client, dns),
         follow_setting(&client, &classes)
@@ -41,18 +46,22 @@ pub(super) async fn label_node(client: Client, name: String) {
     let source = WatchSource::all(&resource).fields(&format!("metadata.name={name}"));
     let mut nodes = TypedWatcher::<Node>::new(client.clone(), source);
     let mut labelled = None;
+
     loop {
         let node = match nodes.next().await {
             WatcherEvent::Listed(mut nodes) => nodes.pop(),
             WatcherEvent::Applied(node) => Some(node),
             WatcherEvent::Deleted(_) => None,
         };
+
         let Some(metadata) = node.map(|node| node.metadata).filter(|node| node.uid != labelled) else {
             continue;
         };
+
         if !metadata.labels.unwrap_or_default().contains_key(CONTROL_PLANE) {
             let patch = json!({"metadata": {"labels": {CONTROL_PLANE: "true"}}});
             let mut pause = RETRY_MIN;
+
             while let Err(error) = client
                 .patch(&resource, ("", &name, ""), PatchKind::Merge, &patch)
                 .await
@@ -62,6 +71,7 @@ pub(super) async fn label_node(client: Client, name: String) {
                 wait(&mut pause).await;
             }
         }
+
         labelled = metadata.uid;
     }
 }
@@ -73,14 +83,17 @@ async fn create_dns_service(client: &Client, address: IpAddr) {
         "k8s-app": "kube-dns", "app.kubernetes.io/managed-by": "kontiki",
         "service.kubernetes.io/service-proxy-name": "kontiki-dns",
     });
+
     let ports = json!([
         {"name": "dns", "port": 53, "protocol": "UDP"}, {"name": "dns-tcp", "port": 53, "protocol": "TCP"},
     ]);
+
     let service = json!({
         "apiVersion": "v1", "kind": "Service",
         "metadata": {"namespace": "kube-system", "name": "kube-dns", "labels": labels},
         "spec": {"clusterIP": address.to_string(), "ports": ports},
     });
+
     create(client, &SERVICES, &service).await;
 }
 
@@ -93,12 +106,15 @@ fn renamed(mut class: Value, name: &str) -> Value {
 async fn follow_setting(client: &Client, classes: &[(ResourceType, Value)]) {
     let mut caches = CacheGroup::new(client.clone());
     let settings = caches.follow::<UntypedObject>(views::settings(apiserver::SETTINGS_NAME), |_| true);
+
     loop {
         until_setting(&mut caches, &settings, true).await;
         let mut keeping = Vec::new();
+
         for (resource, class) in classes {
             keeping.push(keep_class(client, resource, class));
         }
+
         tokio::select! {
             () = until_setting(&mut caches, &settings, false) => {}
             _ = futures::future::join_all(keeping) => {}
@@ -110,6 +126,7 @@ async fn follow_setting(client: &Client, classes: &[(ResourceType, Value)]) {
 async fn until_setting(caches: &mut CacheGroup, settings: &Cache<UntypedObject>, wanted: bool) {
     loop {
         let found = settings.all().pop().unwrap_or_default();
+
         if found
             .data
             .get(K3S_CLASSES)
@@ -118,6 +135,7 @@ async fn until_setting(caches: &mut CacheGroup, settings: &Cache<UntypedObject>,
         {
             return;
         }
+
         caches.changed().await;
     }
 }
@@ -129,9 +147,11 @@ async fn keep_class(client: &Client, resource: &ResourceType, class: &Value) {
     let source = WatchSource::metadata(resource).fields(&format!("metadata.name={name}"));
     caches.follow::<UntypedObject>(source, |change| change.new.is_none());
     caches.listed().await;
+
     loop {
         let implementation =
             |class: &Value| [class["provisioner"].clone(), class["spec"]["controller"].clone()];
+
         if create(client, resource, class)
             .await
             .is_some_and(|found| implementation(&found) != implementation(class))
@@ -143,7 +163,9 @@ async fn keep_class(client: &Client, resource: &ResourceType, class: &Value) {
                 "the setting k3s-classes is on, but a class of this name belongs to another program"
             );
         }
+
         caches.changed().await;
+
         // Another program may delete the class again and again.
         tokio::time::sleep(RETRY_MIN).await;
     }
@@ -153,12 +175,14 @@ async fn keep_class(client: &Client, resource: &ResourceType, class: &Value) {
 async fn create(client: &Client, resource: &ResourceType, object: &Value) -> Option<Value> {
     let [namespace, name] = ["namespace", "name"].map(|field| views::text(&object["metadata"][field]));
     let mut pause = RETRY_MIN;
+
     loop {
         let created = match client.get(resource, namespace, name).await {
             Ok(found) => return Some(found),
             Err(error) if is_not_found(&error) => client.create(resource, (namespace, "", ""), object).await,
             Err(error) => Err(error),
         };
+
         match created {
             Ok(_) => return None,
             Err(error) if is_already_exists(&error) => {}
@@ -166,6 +190,7 @@ async fn create(client: &Client, resource: &ResourceType, object: &Value) -> Opt
                 tracing::warn!(kind = &*resource.kind, name, %error, "failed to create an object, retrying");
             }
         }
+
         wait(&mut pause).await;
     }
 }

@@ -36,22 +36,27 @@ pub(super) async fn start(mut config: ServerConfig, options: DevOptions) -> Resu
         Some(_) if options.nodes.is_none() => InitialWriters::SomeControllers,
         _ => InitialWriters::All,
     };
+
     let listeners = if options.nodes.is_some() {
         std::mem::take(&mut config.listeners)
     } else {
         Vec::new()
     };
+
     let mut server = ServerHandle::compose(config).await?;
     let api = server.api.clone();
     let store = server.store.clone();
     let stop = server.stop.clone();
+
     let has_nodes = store
         .view()
         .list("nodes", None, None)
         .any(|node| node.object.label(LABEL).is_some());
+
     if writers == InitialWriters::All && (has_nodes || options.nodes.is_some()) {
         server.tasks.spawn(simulate(api.clone(), stop.clone()));
         let populated = populate(&server, options.nodes).await;
+
         match populated {
             Err(failure) if options.nodes.is_some() => return server.until(async { Err(failure) }).await,
             // The server must start, so that the cause can be removed.
@@ -61,15 +66,19 @@ pub(super) async fn start(mut config: ServerConfig, options: DevOptions) -> Resu
             Ok(()) => {}
         }
     }
+
     for listener in listeners {
         super::serve(&mut server.tasks, &api, listener)?;
     }
+
     let settling = async move {
         // A policy in the data directory may keep a component from writing.
         stop.run_until_cancelled(tokio::time::timeout(SETTLE_MAX, settled(&store, writers)))
             .await;
+
         api.set_settled();
     };
+
     server.tasks.spawn(settling);
     Ok(server)
 }
@@ -77,6 +86,7 @@ pub(super) async fn start(mut config: ServerConfig, options: DevOptions) -> Resu
 async fn populate(server: &ServerHandle, count: Option<u32>) -> Result<(), Failure> {
     let populating = simulator::populate(simulator_client(&server.api), count, server.pod_ranges.clone());
     let patience = NODES_WAIT.0 + NODES_WAIT.1 * count.unwrap_or(0);
+
     let (code, why) = match tokio::time::timeout(patience, populating).await {
         Ok(Ok(())) => return Ok(()),
         Ok(Err(error)) => (FailureCode::Other, controller_runtime::failure::message(&error)),
@@ -85,6 +95,7 @@ async fn populate(server: &ServerHandle, count: Option<u32>) -> Result<(), Failu
             format!("they are not ready after {} seconds", patience.as_secs()),
         ),
     };
+
     Err(Failure::new(code, "cannot start the simulated nodes").why(why).fix(
         "if a webhook or a policy in the data directory refuses their writes, start without --nodes and remove it; otherwise ask \
          for fewer nodes",
@@ -96,13 +107,16 @@ async fn simulate(api: ApiServer, stop: CancellationToken) {
     while !stop.is_cancelled() {
         let api = api.pinned().await;
         let until = stop.child_token();
+
         let running = restarting("simulator", until.clone(), |attempt| {
             simulator::run(simulator_client(&api), attempt)
         });
+
         let ending = async {
             until.run_until_cancelled(api.outdated()).await;
             until.cancel();
         };
+
         tokio::join!(running, ending);
     }
 }
@@ -114,10 +128,12 @@ fn simulator_client(api: &ApiServer) -> kube::Client {
 
 async fn settled(store: &Store, writers: InitialWriters) {
     let mut view = store.view();
+
     while !is_settled(&view, writers) {
         let Ok(next) = store.at_least(view.revision().next()).await else {
             return;
         };
+
         view = next;
     }
 }
@@ -126,8 +142,10 @@ async fn settled(store: &Store, writers: InitialWriters) {
 /// missing for a moment after each reset.
 fn is_settled(view: &View, writers: InitialWriters) -> bool {
     let has = |resource, namespace, name| view.find(resource, namespace, name).is_some();
+
     let have_conditions = |resource| {
         let word = b"\"conditions\"";
+
         view.list(resource, None, None).all(|one| {
             one.object
                 .bytes
@@ -136,20 +154,24 @@ fn is_settled(view: &View, writers: InitialWriters) -> bool {
                 .any(|part| part == word)
         })
     };
+
     let of_api = has("apiservices.apiregistration.k8s.io", "", "v1.")
         && view
             .list(LEASES, Some("kube-system"), None)
             .any(|lease| lease.object.key.name.starts_with("apiserver-"))
         && have_conditions("flowschemas.flowcontrol.apiserver.k8s.io");
+
     let of_all = || {
         let is_complete =
             |name| has("serviceaccounts", name, "default") && has("configmaps", name, "kube-root-ca.crt");
+
         has(LEASES, "kube-system", "kube-scheduler")
             && have_conditions("servicecidrs.networking.k8s.io")
             && ["default", "kube-system", "kube-public", "kube-node-lease"]
                 .into_iter()
                 .all(is_complete)
     };
+
     of_api
         && (writers < InitialWriters::SomeControllers
             || has(LEASES, "kube-system", "kube-controller-manager"))

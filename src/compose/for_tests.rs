@@ -34,18 +34,24 @@ impl TestServer {
         if let Some(tls) = &mut api.tls {
             tls.certificate =
                 RenewableCertificate::of(&self.serving).step("cannot use the serving certificate")?;
+
             tls.client_roots.extend(self.client_authorities.iter().cloned());
         }
+
         api.switches = self.switches.clone();
+
         if let Some(signer) = &self.signer {
             api.signer = signer.clone();
         }
+
         if let Some(credentials) = self.webhook_credentials.take() {
             api.webhook_credentials = credentials;
         }
+
         if let Some(ranges) = &self.service_ranges {
             api.service_cidrs.clone_from(ranges);
         }
+
         Ok(())
     }
 }

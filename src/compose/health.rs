@@ -33,11 +33,14 @@ pub(super) fn report(
         hostname: api.hostname.clone(),
         is_without_controllers: config.extras.is_without_controllers,
     };
+
     let reporter = HealthReporter::new(parts, peers);
+
     api.host = Some(Arc::new(VolumeMetricsReporter(
         reporter.clone(),
         peers.and(keys).cloned(),
     )));
+
     reporter
 }
 
@@ -48,6 +51,7 @@ impl EmbeddingProgram for VolumeMetricsReporter {
 
     fn metrics(&self, out: &mut MetricsPage) {
         self.0.metrics(out);
+
         if let Some(keys) = &self.1 {
             backups::write_metrics(
                 &DecryptingView::new(keys.store.view(), Some(keys.keyring.clone())),

@@ -19,11 +19,13 @@ impl HostShutdown {
     /// Returns when the other components may stop. Until then, the pods need the API, the proxy and the cluster DNS.
     pub(super) async fn end_pods_if_begun(&self) {
         let mut ask = tokio::process::Command::new("systemctl");
+
         let answer = tokio::time::timeout(
             ANSWER_MAX,
             ask.arg("is-system-running").kill_on_drop(true).output(),
         )
         .await;
+
         if matches!(answer, Ok(Ok(output)) if output.stdout.trim_ascii() == b"stopping") {
             self.begun.cancel();
             self.ended.cancelled().await;

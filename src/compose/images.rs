@@ -24,39 +24,51 @@ pub(super) fn spawn(tasks: &mut JoinSet<()>, prepared: &PreparedServer, stop: &C
     else {
         return;
     };
+
     if config.features.is_none() {
         return;
     }
+
     let node = config.node.as_ref();
+
     let registries = node
         .map_or(&config.extras.registries, |node| &node.profile.images.registries)
         .clone();
+
     let sources = ImageFiles {
         registries,
         ..ImageFiles::default()
     }
     .read();
+
     let sources = sources
         .inspect_err(|error| tracing::warn!(%error, "this server will not ask registries for shared images"));
+
     let name = node.map_or("localhost", |node| &node.name);
+
     let proxies =
         Proxies::of_environment().except(proxy::exceptions_of_runtime(cluster, name, config.advertise.ip()));
+
     let client =
         controller_runtime::Client::new(client::local(api, super::administrator(), "kontiki-images", None));
+
     let server = ClusterAccess {
         store: keys.store.clone(),
         keyring: keys.keyring.clone(),
         api: api.clone(),
         client,
     };
+
     let distribution = ImageDistribution::start(server, DigestResolver::new(sources.ok(), proxies));
     distribution.serve_manual_backups(backups);
     let own = distribution.clone();
     let backups = backups.clone();
     let dir = keys.dir.clone();
+
     let saving = retrying("image-backups", move || {
         own.clone().keep_backups(backups.clone(), dir.clone())
     });
+
     tasks.spawn(stop.clone().run_until_cancelled_owned(saving).map(drop));
     let keeping = retrying("image-copies", move || distribution.clone().keep_copies());
     tasks.spawn(stop.clone().run_until_cancelled_owned(keeping).map(drop));

@@ -20,10 +20,13 @@ pub(super) fn apply(options: &mut AgentOptions) -> Result<Option<Vec<SocketAddr>
         let fields = options.kubelet.without_effect.join(", ");
         tracing::warn!(fields, "these fields of the KubeletConfiguration have no effect");
     }
+
     if options.kubelet.fail_swap_on {
         check_swap(Path::new("/proc/swaps"))?;
     }
+
     let own = options.listen.ip();
+
     if let Some(address) = options
         .kubelet
         .address
@@ -34,19 +37,23 @@ pub(super) fn apply(options: &mut AgentOptions) -> Result<Option<Vec<SocketAddr>
         ))
         .fix("remove the field, or give the node this address with --node-ip"));
     }
+
     limit_pods(options);
     let reserved = &mut options.reserved;
     let written = options.kubelet.reserved();
+
     let of_flags = [
         &mut reserved.cpu_millis,
         &mut reserved.memory_bytes,
         &mut reserved.disk_bytes,
     ];
+
     of_flags
         .into_iter()
         .zip(written)
         .filter(|(flag, _)| **flag == 0)
         .for_each(|(flag, file)| *flag = file);
+
     for taint in &options.kubelet.register_with_taints {
         if !options
             .node_taints
@@ -56,10 +63,13 @@ pub(super) fn apply(options: &mut AgentOptions) -> Result<Option<Vec<SocketAddr>
             options.node_taints.push(taint.clone());
         }
     }
+
     let Some(path) = options.kubelet.resolv_conf.clone() else {
         return Ok(None);
     };
+
     options.resolv_conf.clone_from(&path);
+
     if path.as_os_str().is_empty() {
         Ok(None)
     } else {
@@ -81,14 +91,17 @@ fn check_swap(table: &Path) -> Result<(), Failure> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         read => read.step("cannot read the swap devices")?,
     };
+
     let devices: Vec<&str> = text
         .lines()
         .skip(1)
         .filter_map(|line| line.split_whitespace().next())
         .collect();
+
     if devices.is_empty() {
         return Ok(());
     }
+
     Err(unfit(format!(
         "failSwapOn is true, and the host swaps to {}",
         devices.join(", ")
@@ -101,11 +114,13 @@ fn limit_pods(options: &mut AgentOptions) {
     let has_range = options.cni_conf_dir.is_some() && options.node_ip.is_ipv4();
     let written = options.kubelet.max_pods.filter(|_| options.max_pods == MAX_PODS);
     let wanted = written.unwrap_or(options.max_pods);
+
     options.max_pods = if has_range && written.is_some() {
         wanted.min(POD_ADDRESSES)
     } else {
         wanted
     };
+
     if has_range && wanted > POD_ADDRESSES {
         tracing::warn!(
             wanted,
@@ -123,16 +138,21 @@ fn resolvers(path: &Path, own: IpAddr) -> Result<Option<Vec<SocketAddr>>, Failur
         ))
         .fix("correct the field, or remove it to use /etc/resolv.conf")
     })?;
+
     let named = text
         .lines()
         .filter_map(|line| line.trim().strip_prefix("nameserver")?.split_whitespace().next());
+
     let addresses = named
         .filter_map(|text| text.parse().ok())
         .filter(|address: &IpAddr| *address != own);
+
     let servers: Vec<SocketAddr> = addresses.map(|address| SocketAddr::new(address, 53)).collect();
+
     if servers.is_empty() {
         tracing::warn!(file = %path.display(), "resolvConf names no name server, the cluster's DNS asks those of the host");
     }
+
     Ok(Some(servers).filter(|servers| !servers.is_empty()))
 }
 
@@ -172,12 +192,15 @@ mod tests {
         let mut options = options();
         let path = file("resolv", "nameserver 192.0.2.1\nnameserver 192.0.2.53 # own\n");
         options.kubelet.resolv_conf = Some(path.clone());
+
         assert_eq!(
             apply(&mut options).unwrap(),
             Some(vec![SocketAddr::from(([192, 0, 2, 53], 53))])
         );
+
         assert_eq!(options.resolv_conf, path);
         std::fs::remove_file(path).unwrap();
+
         assert!(
             apply(&mut options)
                 .unwrap_err()
@@ -189,16 +212,19 @@ mod tests {
     #[test]
     fn swap_is_found() {
         assert!(check_swap(&file("swaps", "Filename Type Size Used Priority\n")).is_ok());
+
         let path = file(
             "swaps",
             "Filename Type Size Used Priority\n/swap.img file 1024 0 -2\n",
         );
+
         assert!(
             check_swap(&path)
                 .unwrap_err()
                 .to_string()
                 .contains("the host swaps to /swap.img")
         );
+
         std::fs::remove_file(&path).unwrap();
         assert!(check_swap(&path).is_ok());
     }

@@ -64,11 +64,13 @@ pub(super) fn spawn(
     let store = store.clone();
     let stop = stop.clone();
     let parts = parts.clone();
+
     if parts.is_paused {
         tracing::warn!(
             "--no-controllers is set: while this server leads, the cluster has no controllers and no scheduler"
         );
     }
+
     if !parts.is_paused && !parts.is_for_tests {
         let client = client::local(
             &api,
@@ -76,29 +78,37 @@ pub(super) fn spawn(
             "kube-controller-manager",
             None,
         );
+
         let store = store.clone();
         let pods = parts.scheduler.pods.clone();
+
         let standing_by = retrying("stand-by", move || {
             stand_by(client.clone(), store.clone(), pods.clone())
         });
+
         tasks.spawn(stop.clone().run_until_cancelled_owned(standing_by).map(drop));
     }
+
     tasks.spawn(async move {
         let mut leadership = store.leadership();
         let mut issuer = parts.issuer.clone();
+
         loop {
             let api = api.pinned().await;
             issuer.mark_unchanged();
             let term = *leadership.borrow_and_update();
             let gates = api.gates();
             let until = stop.child_token();
+
             let running = term.map(|term| {
                 let api = api.clone();
                 let parts = parts.clone();
+
                 tokio::spawn(restarting("leader", until.clone(), move |until| {
                     lead(api.clone(), term.0, gates, parts.clone(), until)
                 }))
             });
+
             let stopped = tokio::select! {
                 () = stop.cancelled() => true,
                 changed = leadership.changed() => changed.is_err(),
@@ -106,11 +116,14 @@ pub(super) fn spawn(
                 () = api.outdated() => false,
                 () = api.gates_changed(gates) => false,
             };
+
             until.cancel();
+
             if let Some(running) = running {
                 // It fails only if the runtime shuts down.
                 let _ = running.await;
             }
+
             if stopped {
                 return;
             }
@@ -121,16 +134,19 @@ pub(super) fn spawn(
 /// Keeps the pods decoded while this server follows, and until its controllers have taken them over.
 async fn stand_by(client: kube::Client, store: Store, pods: DecodedPods) {
     let mut leadership = store.leadership();
+
     while leadership.wait_for(Option::is_none).await.is_ok() {
         if store.servers().len() < 2 {
             // An only server leads again at once.
             tokio::time::sleep(HANDOVER).await;
             continue;
         }
+
         let handed_over = async {
             drop(leadership.wait_for(Option::is_some).await);
             tokio::time::sleep(HANDOVER).await;
         };
+
         tokio::select! {
             () = pods.keep(client.clone(), CancellationToken::new()) => {}
             () = handed_over => {}
@@ -149,14 +165,17 @@ async fn lead(
         until.run_until_cancelled(warn_paused()).await;
         return;
     }
+
     let manager = {
         let api = api.clone();
         move |name: &str| client::local(&api, identity(name), "kube-controller-manager", Some(term))
     };
+
     let scheduler = {
         let api = api.clone();
         move |name: &str| client::local(&api, identity(name), "kube-scheduler", Some(term))
     };
+
     let issuer = parts.issuer.borrow().clone();
     let mut options = controllers::ControllerOptions::new(issuer.bundle);
     options.certificates = Some(Arc::new(AuthoritySigner(issuer.authority)));
@@ -169,28 +188,38 @@ async fn lead(
     options.settings = parts.settings;
     options.gates = gates;
     options.cluster_cidrs = parts.cluster.cluster_cidr.texts();
+
     if parts.is_for_tests {
         options.controllers = vec![ControllerName::Namespace, ControllerName::GarbageCollector];
         return controllers::run(manager, options, until).await;
     }
+
     let approver = UserInfo::authenticated(access::users::CONTROLLER_MANAGER, &[access::groups::MASTERS]);
+
     let networker = controller_runtime::Client::new(client::local(
         &api,
         approver.clone(),
         ingress::STATUS_MANAGER,
         Some(term),
     ));
+
     let has = |part| parts.features.as_ref().is_none_or(|features| features.has(part));
+
     let controllers =
         has(OptionalComponent::Controllers).then(|| controllers::run(manager, options, until.clone()));
+
     let config = parts.scheduler.with_gates(gates);
+
     let scheduling = has(OptionalComponent::Scheduler)
         .then(|| controllers::scheduler::run(scheduler, config, term, parts.metrics, until.clone()));
+
     let classes = parts.features.as_ref().map(|features| {
         let client =
             controller_runtime::Client::new(client::local(&api, approver.clone(), "kontiki", Some(term)));
+
         let dns = parts.cluster.cluster_dns;
         let has_ingress = features.has(OptionalComponent::Ingress);
+
         until.run_until_cancelled(async move {
             tokio::join!(
                 retrying("runtime-classes", || runtime_classes::create(client.clone())),
@@ -202,12 +231,16 @@ async fn lead(
             )
         })
     });
+
     let ordering = (parts.features.is_some() && has(OptionalComponent::Ingress))
         .then(|| acme::lead(networker.clone(), until.clone()));
+
     let networking = parts
         .features
         .map(|features| tokio::spawn(network::lead(networker, features, parts.ports, until.clone())));
+
     let approver = client::local(&api, approver, "kontiki-node-approver", Some(term));
+
     let approving = retrying("node-approver", || {
         joining::approve(
             approver.clone(),
@@ -215,7 +248,9 @@ async fn lead(
             parts.server_names.clone(),
         )
     });
+
     let approving = until.clone().run_until_cancelled_owned(approving);
+
     tokio::join!(
         join_all(controllers.into_iter().chain(scheduling)),
         approving,
@@ -230,6 +265,7 @@ async fn warn_paused() {
         tracing::warn!(
             "this server leads with --no-controllers: no pod is created, scheduled or replaced until it restarts without the flag"
         );
+
         tokio::time::sleep(PAUSED_WARNING_EVERY).await;
     }
 }

@@ -16,6 +16,7 @@ impl MetricsByComponent {
     /// The pages of the components. Some of them exist only on a worker node.
     pub(super) fn pages(&self, is_worker: bool) -> ComponentMetrics {
         let metrics = self.clone();
+
         Arc::new(move |component, out| {
             match component {
                 "kube-controller-manager" => metrics.controllers.write_controllers(out),
@@ -25,6 +26,7 @@ impl MetricsByComponent {
                 "cadvisor" if is_worker => metrics.agent.write_containers(out),
                 _ => return false,
             }
+
             true
         })
     }
@@ -62,10 +64,12 @@ mod tests {
     #[test]
     fn worker_nodes_have_the_metrics_of_their_dashboards() {
         let pages = MetricsByComponent::default().pages(true);
+
         for (component, names) in METRICS {
             let mut out = MetricsPage::default();
             assert!(pages(component, &mut out), "{component}");
             let text = out.into_string();
+
             for name in names {
                 assert!(
                     text.contains(&format!("# TYPE {name} ")),
@@ -73,6 +77,7 @@ mod tests {
                 );
             }
         }
+
         assert!(
             !MetricsByComponent::default().pages(false)("kubelet", &mut MetricsPage::default()),
             "no worker node"

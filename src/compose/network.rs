@@ -29,6 +29,7 @@ fn binding(name: &str, role: &str, subjects: &[(&str, &str)]) -> Value {
         .iter()
         .map(|(kind, name)| json!({"apiGroup": RBAC, "kind": kind, "name": name}))
         .collect();
+
     json!({
         "apiVersion": format!("{RBAC}/v1"), "kind": "ClusterRoleBinding", "metadata": {"name": name},
         "roleRef": {"apiGroup": RBAC, "kind": "ClusterRole", "name": role}, "subjects": subjects,
@@ -41,6 +42,7 @@ pub(super) fn objects(features: &EnabledComponents) -> Vec<Value> {
     let role = |name: &str, rules: &[Value]| json!({"apiVersion": format!("{RBAC}/v1"), "kind": "ClusterRole", "metadata": {"name": name}, "rules": rules});
     let mut settings = read("", "configmaps");
     settings["resourceNames"] = json!(["kube-dns", netproxy::dns::CustomCorefile::NAME]);
+
     let mut objects = vec![
         role(
             ROLE,
@@ -54,11 +56,13 @@ pub(super) fn objects(features: &EnabledComponents) -> Vec<Value> {
         binding(ROLE, ROLE, &[NODES, PROXY]),
         binding(PODS_ROLE, PODS_ROLE, &[PROXY]),
     ];
+
     objects.extend(
         features
             .has(OptionalComponent::Ingress)
             .then(ingress::ingress_class),
     );
+
     objects
 }
 
@@ -71,6 +75,7 @@ pub(super) async fn lead(
 ) {
     let client = &client;
     let ports = &server_ports;
+
     let mut tasks = vec![match features.has(OptionalComponent::Ingress) {
         true => restarting("ingress", stop.clone(), |stop| {
             ingress::control(client.clone(), stop)
@@ -79,18 +84,22 @@ pub(super) async fn lead(
         .boxed(),
         false => ingress::remove(client.clone(), stop.clone()).boxed(),
     }];
+
     let assign = |stop| netproxy::balancer::assign(client.clone(), ports.clone(), stop);
+
     tasks.push(match features.has(OptionalComponent::Servicelb) {
         true => restarting("load-balancer", stop.clone(), assign)
             .map(drop)
             .boxed(),
         false => netproxy::balancer::withdraw(client.clone()).boxed(),
     });
+
     tasks.extend(
         features
             .has(OptionalComponent::NetworkPolicy)
             .then(|| let_nodes_read_pods(client.clone()).boxed()),
     );
+
     stop.run_until_cancelled(join_all(tasks)).await;
 }
 
@@ -101,6 +110,7 @@ async fn let_nodes_read_pods(client: Client) {
     caches.changed().await;
     let resource = ResourceType::cluster(RBAC, "v1", "clusterrolebindings", "ClusterRoleBinding");
     let name = format!("{PODS_ROLE}-nodes");
+
     while let Err(error) = client
         .apply(
             &resource,
@@ -123,10 +133,12 @@ pub(super) fn policies(
 ) -> (BoxFuture<'static, ()>, Option<nodeagent::NetworkGate>) {
     let enforces = !families.is_empty();
     let (gate, enforcing) = policy::enforce(client, node.to_owned(), families);
+
     let pass = move |pod, uid, addresses| {
         let gate = gate.clone();
         async move { gate.pass(pod, uid, addresses).await }.boxed()
     };
+
     (
         enforcing,
         enforces.then(|| nodeagent::NetworkGate(Arc::new(pass))),
@@ -144,9 +156,11 @@ pub(super) fn foreign_gate(pods: netproxy::ForeignPods) -> nodeagent::NetworkGat
 /// Checks that a host of a cluster with IPv6 has an address of the primary family. `fix` names the flags that set it.
 pub(super) fn check_family(address: IpAddr, cluster: &ClusterSettings, fix: &str) -> Result<(), Failure> {
     let families = cluster.cluster_cidr.families();
+
     if families == [IpFamily::V4] || families[0] == IpFamily::of(address) {
         return Ok(());
     }
+
     Err(Failure::new(
         FailureCode::Usage,
         format!("{address} cannot be the address of this host"),
@@ -165,9 +179,11 @@ pub(super) fn addresses(
     cluster: &ClusterSettings,
 ) -> Result<Vec<IpAddr>, Failure> {
     check_family(first, cluster, "choose another one with --node-ip")?;
+
     if cluster.cluster_cidr.families().len() == 1 {
         return Ok(vec![first]);
     }
+
     let is_of_cluster = |address| {
         cluster
             .cluster_cidr
@@ -175,11 +191,13 @@ pub(super) fn addresses(
             .chain(cluster.service_cidr.all())
             .any(|range| range.contains(address))
     };
+
     let found = HostAddresses::read().reachable(|address| {
         second.map_or(address.is_ipv6() && !is_of_cluster(address), |second| {
             address == second
         })
     });
+
     let found = found.ok_or_else(|| {
         Failure::new(
             FailureCode::Unfit,
@@ -191,5 +209,6 @@ pub(super) fn addresses(
         ))
         .fix("give this host an IPv6 address that the others reach; select one of several with --node-ipv6")
     })?;
+
     Ok(vec![first, found])
 }

@@ -42,6 +42,7 @@ const POD_RULES: nodeagent::PodRules = nodeagent::PodRules {
         let errors = kinds::strategy("", "v1", "pods")
             .expect("a built-in kind")
             .validate(pod);
+
         if errors.is_empty() {
             Ok(())
         } else {
@@ -144,6 +145,7 @@ impl NodeConfig {
                 .filter_map(|text| IpRange::parse(text))
                 .collect();
         }
+
         reservations
     }
 
@@ -156,9 +158,11 @@ impl NodeConfig {
             .external
             .iter()
             .filter(|_| self.features.cloud_provider.is_none());
+
         let external = external
             .filter(|address| **address != self.address)
             .map(ToString::to_string);
+
         [self.name.clone(), self.address.to_string()]
             .into_iter()
             .chain(external)
@@ -198,11 +202,14 @@ impl NodeClients {
         pki: Option<&Path>,
     ) -> Result<(Self, NodeServingCertificate), Failure> {
         let names = [node.names(), vec!["127.0.0.1".to_owned(), "localhost".to_owned()]].concat();
+
         let serving = material
             .node_server(pki, &node.name, &names, jiff::Timestamp::now())
             .step("cannot create the node agent's certificate")?;
+
         let tls = server_tls(&serving, material);
         let (used, renewed) = watch::channel(tls.clone());
+
         let clients = Self {
             agent: client::local(api, UserInfo::node(&node.name), "kubelet", None),
             proxy: client::local(
@@ -219,6 +226,7 @@ impl NodeClients {
             agent_dir: None,
             volume_disk: None,
         };
+
         Ok((
             clients,
             NodeServingCertificate {
@@ -250,28 +258,34 @@ pub(super) fn spawn(
     options.node_ip_secondary = addresses.get(1).copied();
     let openings = node.profile.addressing.openings(&addresses, cluster);
     let pod_cidrs = cluster.cluster_cidr.texts();
+
     let foreign_pods = node
         .cni_conf_dir
         .is_none()
         .then(|| netproxy::ForeignPods::outside(&pod_cidrs));
+
     if !clients.is_separate {
         let own = (addresses.as_slice(), &openings);
         let policies = spawn_features(tasks, &clients, (&node, cluster, metrics), own, stop);
         options.network_gate = policies.or(foreign_pods.clone().map(network::foreign_gate));
     }
+
     let verdict = host::spawn(tasks, &clients, (&node, cluster), &mut options, stop);
     host::spawn_report(tasks, &clients, (&node, metrics), stop);
     options.pod_mtu = netproxy::routes::mtu(node.address).ok();
     options.images = prepare_pulls(&node, cluster)?;
     options.has_cluster_images = !clients.is_separate;
+
     // If all nodes renewed their leases at the same instant, a large cluster would have bursts.
     if clients.is_of_server {
         options.until_renewal = |every| apiserver::until_renewal(jiff::Timestamp::now(), every);
     }
+
     options.tls = Some(clients.tls);
     options.renewed_tls = clients.renewed;
     options.moved_server = clients.moved_server;
     options.metrics = metrics.agent.clone();
+
     let shutdown = spawn_agent(
         tasks,
         clients.agent.clone(),
@@ -279,13 +293,16 @@ pub(super) fn spawn(
         stop.clone(),
         failed.clone(),
     );
+
     if node.cni_conf_dir.is_some() {
         let routes = route_options(&node, cluster, clients.agent, verdict.clone());
         spawn_routes(tasks, clients.proxy.clone(), routes, stop);
     }
+
     if clients.is_separate {
         return Ok(shutdown);
     }
+
     let options = netproxy::ServiceProxyOptions {
         reservations: node.reservations(cluster),
         node: node.name,
@@ -302,6 +319,7 @@ pub(super) fn spawn(
         metrics: metrics.proxy.clone(),
         verdict,
     };
+
     tasks.spawn(run_proxy(clients.proxy, options, stop.clone(), failed));
     Ok(shutdown)
 }
@@ -320,6 +338,7 @@ fn spawn_agent(
     tasks.spawn(async move {
         let _running = running;
         let start = |stop| nodeagent::run(client.clone(), options.clone(), POD_RULES, stop);
+
         if let Some(Err(error)) = restarting("node-agent", stop, start).await {
             report(
                 &failed,
@@ -328,6 +347,7 @@ fn spawn_agent(
             .await;
         }
     });
+
     shutdown
 }
 
@@ -370,6 +390,7 @@ async fn run_proxy(
 fn prepare_pulls(node: &NodeConfig, cluster: &ClusterSettings) -> Result<nodeagent::ImageSources, Failure> {
     let exceptions = kontiki_cluster::config::proxy::exceptions_of_runtime(cluster, &node.name, node.address);
     (node.profile.pass_proxy)(&node.runtime_endpoint, &exceptions);
+
     node.profile.images.apply().map_err(|error| {
         let failure = Failure::new(FailureCode::Usage, "cannot apply the settings for images");
         failure.why(error).fix("correct the file, and start again")
@@ -406,16 +427,19 @@ fn spawn_features(
 ) -> Option<nodeagent::NetworkGate> {
     let client = controller_runtime::Client::new(clients.proxy.clone());
     let enforces = node.features.has(OptionalComponent::NetworkPolicy);
+
     let families = if enforces {
         cluster.cluster_cidr.families()
     } else {
         Vec::new()
     };
+
     let (enforcing, gate) = network::policies(client.clone(), &node.name, families);
     let addresses = addresses.to_vec();
     let logs_requests = node.features.ingress_access_log;
     let metrics = metrics.proxy.clone();
     let node_ports = openings.ranges.clone();
+
     let serve = move |stop| {
         ingress::serve(
             client.clone(),
@@ -428,15 +452,18 @@ fn spawn_features(
             stop,
         )
     };
+
     if node.features.has(OptionalComponent::Ingress) {
         tasks.spawn(restarting("ingress-proxy", stop.clone(), serve).map(drop));
     }
+
     for task in [
         enforcing,
         addressing::publish(&clients.agent, &node.name, openings).boxed(),
     ] {
         tasks.spawn(stop.clone().run_until_cancelled_owned(task).map(drop));
     }
+
     gate
 }
 
@@ -448,16 +475,19 @@ async fn report(failed: &mpsc::Sender<Failure>, failure: Failure) {
 fn causes(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
+
     while let Some(error) = cause {
         text.push_str(": ");
         text.push_str(&error.to_string());
         cause = error.source();
     }
+
     text
 }
 
 fn agent_options(node: &NodeConfig, cluster: &ClusterSettings) -> nodeagent::AgentOptions {
     let mut options = nodeagent::AgentOptions::new(&node.name, node.address);
+
     // Without a range, the agent waits for the one that the cluster assigns.
     options.pod_cidrs.clone_from(&node.pod_cidrs);
     options.has_cloud_provider = node.features.cloud_provider.is_some();
@@ -494,7 +524,9 @@ pub(super) async fn log_start(client: kube::Client, name: String, socket: PathBu
              containernetworking-plugins. To run without a node: --no-agent"
         );
     }
+
     let mut pause = UNREADY_LOGGED_AFTER;
+
     while tokio::time::timeout(pause, ready(client.clone(), &name))
         .await
         .is_err()
@@ -503,12 +535,14 @@ pub(super) async fn log_start(client: kube::Client, name: String, socket: PathBu
         tracing::warn!(node = %name, %reason, "node is not Ready, waiting");
         pause = (pause * 2).min(UNREADY_LOGGED_AFTER_MAX);
     }
+
     tracing::info!(node = %name, "node is Ready");
 }
 
 /// Why the node is not Ready.
 async fn unready_reason(client: kube::Client, name: &str) -> String {
     let client = controller_runtime::Client::new(client);
+
     match client
         .get::<core::Node>(&ResourceType::of::<core::Node>(), "", name)
         .await
@@ -538,12 +572,14 @@ pub(super) async fn ready_within(client: kube::Client, name: &str, timeout: Dura
 async fn ready(client: kube::Client, name: &str) {
     let source = WatchSource::all(&ResourceType::of::<core::Node>()).fields(&format!("metadata.name={name}"));
     let mut nodes = TypedWatcher::<core::Node>::new(controller_runtime::Client::new(client), source);
+
     loop {
         let is_ready = match nodes.next().await {
             WatcherEvent::Listed(nodes) => nodes.iter().any(is_ready),
             WatcherEvent::Applied(node) => is_ready(&node),
             WatcherEvent::Deleted(_) => false,
         };
+
         if is_ready {
             return;
         }

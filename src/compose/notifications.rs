@@ -23,9 +23,11 @@ pub(super) fn spawn(tasks: &mut JoinSet<()>, prepared: &PreparedServer, stop: &C
     else {
         return;
     };
+
     let Some(dir) = config.data_dir.clone() else {
         return;
     };
+
     let client = client::local(api, super::administrator(), "kontiki-notify", None);
     let notifier = Notifier::new(store.clone(), client, reporter.clone(), cluster.clone(), dir);
     let running = retrying("notifier", move || notifier.clone().run());

@@ -63,50 +63,65 @@ impl PreparedServer {
         let identity = identity(&config, &cluster);
         let material = material(&config, &identity)?;
         check_node_name(&config, peers.as_ref(), &material).await?;
+
         let peers = peers
             .zip(config.data_dir.as_ref())
             .map(|(peers, dir)| ClusterPeers::load(dir, peers))
             .transpose()?;
+
         let store = open_store(config.data_dir.as_deref(), peers.as_ref()).await?;
         let moved_from = compare(&config, inventory.as_ref(), &store, &cluster)?;
         let access = std::mem::take(&mut config.access);
         let holder = config.extras.holder.as_ref();
         let read = |dir| sealing::keys(dir, &store, holder, config.accept_unreadable_secrets);
         let keys = config.data_dir.as_deref().map(read).transpose()?;
+
         let keyring = keys.as_ref().map_or_else(
             || Keyring::generate(&mut OsRandom).into(),
             |keys| keys.keyring.clone(),
         );
+
         let mut api_config = api_config(&config, &material, access, keyring)?;
+
         api_config.service_cidrs = cluster
             .service_cidr
             .all()
             .map(|range| (range.first(), range.bits()))
             .collect();
+
         api_config
             .bootstrap_objects
             .extend(config.features.iter().flat_map(super::network::objects));
+
         api_config
             .bootstrap_objects
             .extend(first_settings(&config, &store));
+
         config
             .test
             .as_mut()
             .map_or(Ok(()), |test| test.configure(&mut api_config))?;
+
         api_config.audit = config.audit.open(config.data_dir.as_deref())?;
+
         api_config
             .bootstrap_objects
             .extend(for_nodes(&config, peers.is_some(), &material, &cluster)?);
+
         let tokens = api_config.signer.clone();
+
         let mut advertising =
             EndpointAdvertiser::new(&store, config.advertise, moved_from, names(&config, &identity));
+
         let mut renewal = renewal(&config, identity, &material, &api_config);
         let metrics = metrics::MetricsByComponent::default();
         api_config.component_metrics = Some(metrics.pages(config.node.is_some()));
         let explainer = config.scheduler.get_or_insert_default().explainer.clone();
+
         api_config.scheduling = Some(Arc::new(move |namespace, name| {
             explainer.explain(namespace, name)
         }));
+
         api_config.advertised = advertising.addresses();
         let backups = super::disks::backups(&config, &store);
         let (ask_keys, requests) = mpsc::channel(1);
@@ -116,18 +131,23 @@ impl PreparedServer {
         let member = peers.as_ref().map(ClusterPeers::member);
         inventory.inspect(|found| found.record(&server_start(&config), (member, &cluster), &tokens));
         let reporter = health::report(&config, &mut api_config, &backups, keys.as_ref(), peers.as_ref());
+
         if let Some(peers) = &peers {
             peers.serve(&store, &peering)?;
             peers.admitted(&store).await?;
+
             let (pages, accepted) =
                 peers.pages(&material.authority, backups.clone(), ask_keys, reporter.page())?;
+
             api_config.own_pages = Some(pages);
             server_token = Some(accepted);
             advertising.authority_pem = Some(material.authority.certificate_pem());
             renewal.add_peers(peers.material());
         }
+
         let api = ApiServer::new(api_config, store.clone());
         super::proxy::apply(&api, config.data_dir.as_deref(), &cluster);
+
         Ok(Self {
             keys: keys.filter(|_| peers.is_some()).map(|keys| (keys, requests)),
             config,
@@ -159,13 +179,17 @@ fn compare(
     let Some(inventory) = inventory else {
         return Ok(None);
     };
+
     let Some(dir) = &config.data_dir else {
         return Ok(None);
     };
+
     inventory.check_settings(store, cluster)?;
+
     if let (Some(node), Some(before)) = (&config.node, last_node(dir)) {
         node_name::check_renamed(store, &before, (&node.name, node.address))?;
     }
+
     Ok(inventory.moved_from(config.advertise))
 }
 
@@ -178,25 +202,31 @@ async fn establish(
         data_dir::check(dir)?;
         kontiki_cluster::succession::settle(dir)?;
     }
+
     let start = server_start(config);
     let joins = peers.is_some_and(|peers| peers.join.is_some());
+
     let inventory = config
         .data_dir
         .as_ref()
         .map(|dir| CheckedDataDir::take(dir, &start, joins))
         .transpose()?;
+
     if let (Some(peers), Some(dir)) = (peers, &config.data_dir) {
         ClusterPeers::prepare(dir, peers).await?;
     }
+
     let cluster = ClusterSettings::establish(config.data_dir.as_deref(), &config.cluster)?;
     let fix = "choose another one with --advertise-address; for IPv6 also pass --bind ::";
     super::network::check_family(config.advertise.ip(), &cluster, fix)?;
     inventory.as_ref().map_or(Ok(()), CheckedDataDir::mark_if_new)?;
+
     config
         .data_dir
         .as_deref()
         .into_iter()
         .for_each(super::proxy::note_if_new);
+
     Ok((cluster, inventory))
 }
 
@@ -221,11 +251,13 @@ fn renewal(
         .as_ref()
         .filter(|_| config.test.is_none())
         .map(|dir| dir.join("pki"));
+
     let kubeconfig = AdminKubeconfig {
         path: config.kubeconfig.clone(),
         context: config.context.clone(),
         public: config.public,
     };
+
     CertificateRenewer::new(dir, kubeconfig, (identity, material), api)
 }
 
@@ -238,17 +270,22 @@ async fn check_node_name(
     let (Some(node), Some(join)) = (&config.node, peers.and_then(|peers| peers.join.as_ref())) else {
         return Ok(());
     };
+
     let has_joined = config.data_dir.as_ref().is_none_or(|dir| peers::has_joined(dir));
+
     if has_joined {
         return Ok(());
     }
+
     let tls = client_config(material.authority.certificate(), Some(&material.admin))
         .step("cannot use the certificate of the administrator")?;
+
     let api = controller_runtime::Client::new(kontiki_cluster::transport::client_of_server(
         join.server().to_owned(),
         tls,
         "kontiki",
     ));
+
     match node_name::taken(&api, &node.name, node.address).await {
         Ok(Some(taken)) => Err(taken),
         Ok(None) => Ok(()),
@@ -266,18 +303,22 @@ fn first_settings(config: &ServerConfig, store: &Store) -> Option<json_tree::Val
     let is_founded = config.features.is_some() && store.revision().0 == 0 && store.term().is_some();
     let metadata = json_tree::json!({"namespace": "kube-system", "name": apiserver::SETTINGS_NAME});
     let mut data = json_tree::json!({"bind-node-names": "true", "extend-token-expiration": "false"});
+
     if !is_installed {
         data = json_tree::json!({});
     }
+
     data["ingress-annotations"] = "apply".into();
     data[api_objects::datasets::SETTING.0] = "true".into();
     data[api_objects::volume_backups::SETTING.0] = "1h".into();
+
     if let Some(limit) = (is_founded && is_installed)
         .then(apiserver::memory_limit_of_host)
         .flatten()
     {
         data["memory-limit"] = limit.into();
     }
+
     is_founded.then(
         || json_tree::json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data}),
     )
@@ -303,10 +344,12 @@ async fn open_store(data_dir: Option<&Path>, peers: Option<&ClusterPeers>) -> Re
         Some(dir) => StoreOptions::in_dir(dir),
         None => StoreOptions::in_memory(),
     };
+
     if let Some(peers) = peers {
         options.member = peers.member();
         options.peering = Some(peers.peering());
     }
+
     let opened = Store::open(options, Env::system()).await;
     let store = opened.map_err(|error| data_dir::unopened(data_dir.unwrap_or(Path::new("/")), &error))?;
     data_dir.inspect(|dir| data_dir::note_version(dir));
@@ -320,6 +363,7 @@ fn identity(config: &ServerConfig, cluster: &ClusterSettings) -> CertificateName
     own.extend(config.extras.external.iter().map(ToString::to_string));
     own.extend(config.node.as_ref().map(|node| node.name.clone()));
     let names = serving_names(cluster.service_cidr.address(1), &cluster.cluster_domain, &own);
+
     match config.administrator {
         AdminPermissions::Privileged => CertificateNames::privileged(names),
         AdminPermissions::ByRole => CertificateNames::installed(names),
@@ -330,6 +374,7 @@ fn identity(config: &ServerConfig, cluster: &ClusterSettings) -> CertificateName
 fn names(config: &ServerConfig, identity: &CertificateNames) -> ServerNames {
     let mut names = identity.serving_names.clone();
     names.extend(config.node.iter().map(|node| node.address.to_string()));
+
     ServerNames {
         node: config.node.as_ref().map(|node| node.name.clone()),
         names,
@@ -339,6 +384,7 @@ fn names(config: &ServerConfig, identity: &CertificateNames) -> ServerNames {
 
 fn material(config: &ServerConfig, identity: &CertificateNames) -> Result<ServerCertificates, Failure> {
     let now = jiff::Timestamp::now();
+
     match &config.data_dir {
         Some(dir) => ServerCertificates::load_or_create(&dir.join("pki"), identity, now)
             .map_err(|error| data_dir::explained(dir, "cannot prepare the certificates", &error)),
@@ -357,32 +403,41 @@ fn api_config(
             .step("cannot read the key that signs service account tokens")?,
         None => ServiceAccountSigner::generate(),
     };
+
     let lineage = &material.lineage;
     let mut api = ApiServerConfig::new(signer);
+
     // The authority is part of the chain because a joining server knows only its hash.
     let chain = [
         vec![material.serving.certificate.clone()],
         lineage.server_issuers(),
     ]
     .concat();
+
     let serving = RenewableCertificate::new(chain, material.serving.key())
         .step("cannot use the serving certificate")?;
+
     let tls = ServingTls {
         certificate: serving,
         client_roots: lineage.roots(),
     };
+
     api.tls = Some(tls);
+
     let chain = [
         vec![material.kubelet_client.certificate.clone()],
         lineage.client_issuers(),
     ]
     .concat();
+
     let client = RenewableCertificate::new(chain, material.kubelet_client.key())
         .step("cannot use the certificate for node agents")?;
+
     api.kubelet = Some(KubeletCredentials {
         certificate: client,
         roots: lineage.roots(),
     });
+
     api.keyring = Some(keyring);
     api.collector.clone_from(&config.extras.collector);
     api.has_real_nodes = config.features.is_some();
@@ -391,6 +446,7 @@ fn api_config(
     api.accepts_lost = config.accept_unreadable_secrets;
     let hostname = nix::unistd::gethostname().step("cannot read the host name")?;
     api.hostname = hostname.to_string_lossy().to_lowercase();
+
     // Several servers may run on one host; their addresses or ports differ.
     api.identity = format!(
         "{} {} {}",
@@ -398,6 +454,7 @@ fn api_config(
         config.advertise.ip(),
         config.public.port()
     );
+
     api.port = config.advertise.port();
     VERSION.clone_into(&mut api.version);
     api.authority_pem = lineage.bundle();
@@ -408,15 +465,18 @@ fn api_config(
     api.webhook_credentials = config.extras.given.admission()?.1;
     api.request_header = allowed.request_header.map(Arc::new);
     let url = format!("https://{}", config.advertise);
+
     if config.administrator == AdminPermissions::ByRole {
         api.bootstrap_objects = access::bootstrap::installed(&url, &api.authority_pem);
     } else if config.node.is_some() {
         api.bootstrap_objects = access::bootstrap::cluster_info(&url, &api.authority_pem);
     }
+
     // Without nodes, as in `kontiki dev`, nothing could provide a volume or a measurement.
     if config.node.is_some() || config.administrator == AdminPermissions::ByRole {
         api.bootstrap_objects.push(controllers::local_storage_class());
         api.resource_metrics = true;
     }
+
     Ok(api)
 }

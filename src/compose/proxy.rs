@@ -39,10 +39,13 @@ fn is_noted(dir: &Path, with_socks: bool) -> bool {
 pub(super) fn apply(api: &ApiServer, dir: Option<&Path>, cluster: &ClusterSettings) {
     let proxy = variable("HTTPS_PROXY").map(|url| url.parse::<EgressProxy>());
     let is_socks = matches!(&proxy, Some(Ok(proxy)) if proxy.is_socks());
+
     let follows = proxy.is_none()
         || variable(CONSENT).is_some_and(|value| value == "true")
         || dir.is_none_or(|dir| is_noted(dir, is_socks));
+
     dir.filter(|_| follows).into_iter().for_each(note);
+
     let proxy = match proxy {
         None => None,
         Some(Err(why)) => {
@@ -50,6 +53,7 @@ pub(super) fn apply(api: &ApiServer, dir: Option<&Path>, cluster: &ClusterSettin
                 why,
                 "cannot use HTTPS_PROXY, so token issuers and webhooks are reached directly"
             );
+
             None
         }
         Some(Ok(proxy)) if follows => {
@@ -62,8 +66,10 @@ pub(super) fn apply(api: &ApiServer, dir: Option<&Path>, cluster: &ClusterSettin
                 "this server has ignored HTTPS_PROXY for token issuers and webhooks so far, and continues to reach \
                  them directly. To use the proxy, check NO_PROXY and set {CONSENT}=true"
             );
+
             None
         }
     };
+
     apiserver::proxy::set(api, proxy, exceptions(cluster));
 }

@@ -20,12 +20,15 @@ pub(super) async fn create(client: Client) {
 async fn create_one(client: Client, handler: &str) {
     let label = handler_label(handler);
     until_a_node_has(client.clone(), &label).await;
+
     let class = json!({
         "apiVersion": "node.k8s.io/v1", "kind": "RuntimeClass",
         "metadata": {"name": handler, "labels": {"app.kubernetes.io/managed-by": "kontiki"}},
         "handler": handler, "scheduling": {"nodeSelector": {label: "true"}},
     });
+
     let mut pause = Duration::from_secs(1);
+
     loop {
         match client.create(&CLASSES, ("", "", ""), &class).await {
             Err(error) if !is_already_exists(&error) => {
@@ -33,6 +36,7 @@ async fn create_one(client: Client, handler: &str) {
             }
             _ => return,
         }
+
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(RETRY_MAX);
     }
@@ -41,6 +45,7 @@ async fn create_one(client: Client, handler: &str) {
 async fn until_a_node_has(client: Client, label: &str) {
     let source = WatchSource::all(&ResourceType::of::<Node>()).labels(&format!("{label}=true"));
     let mut nodes = TypedWatcher::<Node>::new(client, source);
+
     loop {
         match nodes.next().await {
             WatcherEvent::Listed(nodes) if nodes.is_empty() => {}

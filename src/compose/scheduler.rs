@@ -25,6 +25,7 @@ struct ExtenderClient(RemoteApiClient);
 pub fn read(path: &str) -> Result<SchedulerConfig, String> {
     let tree =
         apiserver::read_yaml(Path::new(path)).map_err(|error| format!("{:#}", anyhow::Error::from(error)))?;
+
     SchedulerConfig::read(&tree, &|entry| match ExtenderClient::of(entry) {
         Ok(extender) => Ok(Arc::new(extender)),
         Err(error) => Err(format!("{error:#}")),
@@ -34,6 +35,7 @@ pub fn read(path: &str) -> Result<SchedulerConfig, String> {
 impl ExtenderClient {
     fn of(entry: &Value) -> Result<ExtenderClient> {
         let url = entry["urlPrefix"].as_str().unwrap_or_default();
+
         match url.parse::<Uri>().unwrap_or_default().scheme_str() {
             Some("http") => {
                 return RemoteApiClient::plain(url)
@@ -43,12 +45,15 @@ impl ExtenderClient {
             Some("https") => {}
             _ => bail!("urlPrefix must be a URL that starts with http:// or https://"),
         }
+
         let settings = &entry["tlsConfig"];
+
         let certificates = |name| {
             Ok::<Vec<_>, anyhow::Error>(
                 CertificateDer::pem_slice_iter(&pem(settings, name)?).collect::<Result<_, _>>()?,
             )
         };
+
         let client = match certificates("cert")? {
             chain if chain.is_empty() => None,
             chain => Some((
@@ -57,6 +62,7 @@ impl ExtenderClient {
                     .context("cannot read the key in tlsConfig")?,
             )),
         };
+
         let config = match certificates("ca")? {
             _ if settings["insecure"] == true => access::pki::unverified(client)?,
             roots if roots.is_empty() => {
@@ -64,7 +70,9 @@ impl ExtenderClient {
             }
             roots => access::pki::trusting(roots, client)?,
         };
+
         let client = RemoteApiClient::new(url, settings["serverName"].as_str().unwrap_or_default(), config);
+
         Ok(ExtenderClient(
             client
                 .map_err(anyhow::Error::msg)?
@@ -77,6 +85,7 @@ impl ExtenderClient {
             .0
             .post(&format!("/{verb}"), body.to_string().into(), ANSWER_BYTES_MAX)
             .await;
+
         let (status, body) = answer.map_err(anyhow::Error::msg)?;
         ensure!(status.is_success(), "code {}", status.as_u16());
         serde_json::from_slice(&body).context("the answer is not JSON")

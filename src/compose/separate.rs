@@ -57,19 +57,24 @@ pub async fn controllers(api: KubeconfigClient, wanted: ControllersConfig) -> Re
     let own = api.client(MANAGER);
     let mut options = wanted.options;
     options.is_elected = true;
+
     options.certificates = wanted
         .authority
         .map(|authority| Arc::new(AuthoritySigner(Arc::new(authority))) as _);
+
     options.tokens = wanted
         .token_key
         .map(|key| Arc::new(TokenSigner(access::tokens::ServiceAccountSigner::with_key(key))) as _);
+
     let accounts = AccountClientBuilder::new(&api, MANAGER);
+
     let client_for = |user: &str| {
         accounts
             .client(user)
             .filter(|_| wanted.uses_accounts)
             .unwrap_or_else(|| own.clone())
     };
+
     elected(
         own.clone(),
         MANAGER,
@@ -99,28 +104,35 @@ type LeaderTask<'a> = Box<dyn FnOnce(CancellationToken) -> BoxFuture<'static, ()
 /// Nothing fences the writes of a former holder here. Therefore the process ends when it loses the Lease, as upstream's does.
 async fn elected(client: kube::Client, lease: &'static str, work: LeaderTask<'_>) -> Result<(), Failure> {
     let mut stopped = std::pin::pin!(signals()?);
+
     // Processes in containers may have the same host name and the same process id.
     let mut election = LeaderElector::new(
         client,
         lease,
         &format!("{:x}", jiff::Timestamp::now().as_nanosecond()),
     );
+
     tokio::select! {
         result = &mut stopped => return result,
         () = election.win() => {}
     }
+
     let stop = CancellationToken::new();
     let working = tokio::spawn(work(stop.clone()));
+
     let result = tokio::select! {
         result = stopped => result,
         why = election.hold() => Err(Failure::new(FailureCode::Unavailable, format!("lost the lease {lease}"))
             .why(why)
             .fix("start this process again; a service manager should do so")),
     };
+
     stop.cancel();
+
     if result.is_ok() && tokio::time::timeout(STOP_MAX, working).await.is_ok() {
         election.resign().await;
     }
+
     result
 }
 
@@ -137,15 +149,19 @@ pub async fn agent(
     let now = jiff::Timestamp::now();
     let names = [node.name.clone(), node.address.to_string()];
     let own = || CertificateAuthority::create(&node.name, now)?.node_server(&node.name, &names, now);
+
     let serving = serving
         .map_or_else(own, Ok)
         .step("cannot create the node agent's certificate")?;
+
     let tls = nodeagent::ServerTls {
         certificate_pem: serving.certificate_pem(),
         key_pem: serving.key_pem(),
         client_ca_pem,
     };
+
     let client = api.client("kubelet");
+
     let clients = node::NodeClients {
         agent: client.clone(),
         proxy: client,
@@ -157,6 +173,7 @@ pub async fn agent(
         agent_dir: None,
         volume_disk: None,
     };
+
     let mut agent = AgentHandle::separate(clients, node, &cluster)?;
     agent.log_node();
     agent.until_stopped().await
@@ -172,6 +189,7 @@ pub async fn proxy(api: KubeconfigClient, wanted: ProxyConfig) -> Result<(), Fai
 
     let cluster = &wanted.cluster;
     let addresses = network::addresses(wanted.address, wanted.ipv6, cluster)?;
+
     let options = netproxy::ServiceProxyOptions {
         openings: wanted.addressing.openings(&addresses, cluster),
         reservations: wanted.addressing.reservations(cluster),
@@ -188,6 +206,7 @@ pub async fn proxy(api: KubeconfigClient, wanted: ProxyConfig) -> Result<(), Fai
         metrics: netproxy::ProxyMetrics::default(),
         verdict: None,
     };
+
     tokio::select! {
         result = signals()? => result,
         result = netproxy::run(api.client("kube-proxy"), options, CancellationToken::new()) => {

@@ -28,22 +28,29 @@ async fn follow(vip: &VirtualIp, store: &Store, stop: &CancellationToken) {
     let mut leadership = store.leadership();
     let mut since = None;
     let mut was_copy = false;
+
     loop {
         let is_copy = is_copy(&store.view());
+
         if is_copy && !was_copy {
             tracing::warn!(address = %vip.address(), "this cluster is a copy, and does not hold the address of --vip");
         }
+
         was_copy = is_copy;
+
         let may_hold =
             !is_copy && store.term().is_some() && store.in_contact(SILENCE_MAX) && !stop.is_cancelled();
+
         since = if may_hold {
             hold(vip, since)
         } else {
             release(vip, since)
         };
+
         if stop.is_cancelled() {
             return;
         }
+
         tokio::select! {
             () = stop.cancelled() => {}
             () = tokio::time::sleep(CHECK) => {}
@@ -55,33 +62,42 @@ async fn follow(vip: &VirtualIp, store: &Store, stop: &CancellationToken) {
 /// Returns since when this server holds the address.
 fn hold(vip: &VirtualIp, since: Option<Instant>) -> Option<Instant> {
     let address = vip.address();
+
     if let Err(error) = vip.hold() {
         tracing::warn!(%address, %error, "cannot hold the address of --vip, retrying");
+
         netproxy::problems::note(
             netproxy::problems::NetworkProblem::VirtualAddress,
             format_args!("it cannot hold {address}: {error}"),
         );
+
         return None;
     }
+
     if since.is_none() {
         tracing::info!(%address, "this server holds the address of --vip");
     }
+
     let began = since.unwrap_or_else(Instant::now);
+
     if began.elapsed() < ANNOUNCED
         && let Err(error) = vip.announce()
     {
         tracing::warn!(%address, %error, "cannot announce the address of --vip");
     }
+
     Some(began)
 }
 
 fn release(vip: &VirtualIp, since: Option<Instant>) -> Option<Instant> {
     since?;
     let address = vip.address();
+
     match vip.release() {
         Ok(()) => tracing::info!(%address, "this server has released the address of --vip"),
         // The kernel removes it soon.
         Err(error) => tracing::warn!(%address, %error, "cannot release the address of --vip"),
     }
+
     None
 }

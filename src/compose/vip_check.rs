@@ -18,9 +18,11 @@ const SILENCE_MAX: Duration = Duration::from_secs(1);
 pub(super) async fn run(address: SocketAddr, store: Store) {
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
+
         if store.term().is_some() || !store.in_contact(SILENCE_MAX) || is_copy(&store.view()) {
             continue;
         }
+
         if !matches!(
             tokio::time::timeout(CONNECT_MAX, TcpStream::connect(address)).await,
             Ok(Ok(_))

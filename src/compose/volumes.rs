@@ -27,31 +27,38 @@ pub(super) fn spawn(tasks: &mut JoinSet<()>, prepared: &PreparedServer, stop: &C
     else {
         return;
     };
+
     if config.features.is_none() {
         return;
     }
+
     let client = controller_runtime::Client::new(client::local(
         api,
         super::administrator(),
         "kontiki-volumes",
         None,
     ));
+
     let context = VolumeOpsContext::new(
         (keys.store.clone(), keys.keyring.clone(), &keys.dir),
         (api.clone(), client),
         Arc::new(peers.liveness(SILENCE_MAX)),
         stop.clone(),
     );
+
     let backing_up = backups::run(context.clone(), prepared.backups.clone());
     tasks.spawn(stop.clone().run_until_cancelled_owned(backing_up).map(drop));
     let dir = keys.dir.clone();
+
     let explainer = config
         .scheduler
         .as_ref()
         .map(|scheduler| scheduler.explainer.clone())
         .unwrap_or_default();
+
     let filters: Arc<SchedulerFilters<'static>> =
         Arc::new(move |pods, arriving| explainer.rejections(pods, arriving));
+
     let start = move |stop| operations::run(context.clone(), filters.clone(), dir.clone(), stop);
     tasks.spawn(restarting("volume-operations", stop.clone(), start).map(drop));
 }

@@ -22,17 +22,20 @@ pub async fn run(
     let store = store.map_err(|error| data_dir::unopened(&dir, &error))?;
     let stopped = signals()?;
     let peering = CancellationToken::new();
+
     let voting = async {
         witness.start::<WitnessChecks>(&store, &peering).await?;
         ready(&witness.description())?;
         Err(witness.excluded(&store).await)
     };
+
     let result = tokio::select! {
         result = stopped => result,
         result = voting => result,
         // No orderly shutdown: it would wait for the store, which has stopped.
         failed = store.failed() => return Err(super::panicked(failed)),
     };
+
     witness.note_stop();
     store.shutdown().await;
     peering.cancel();

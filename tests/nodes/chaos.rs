@@ -30,35 +30,45 @@ fn run(scenario: &str, seconds: u32, flags: &[&str]) -> Result<()> {
         skipped::report!("faults on a real cluster ({reason})");
         return Ok(());
     }
+
     let test = std::env::current_exe()?;
+
     // A test is target/PROFILE/deps/TEST.
     let built = test.ancestors().nth(2).context("the folder of the profile")?;
     let seed = tests::random::seed() % 1_000_000_000;
+
     for factor in [1, 2, 4] {
         let mut chaos = Command::new(built.join("chaos"));
+
         chaos.args([
             "run",
             scenario,
             &format!("--time={}s", seconds * factor),
             &format!("--seed={seed}"),
         ]);
+
         chaos
             .args(flags)
             .arg("--out")
             .arg(built.with_file_name(format!("chaos-short-{scenario}")));
+
         let output = chaos
             .env("KONTIKI", kontiki()?)
             .output()
             .context("cargo build -p chaos")?;
+
         let said = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
         eprintln!("{said}");
+
         if output.status.success() {
             return Ok(());
         }
+
         ensure!(
             said.contains(TOO_SHORT),
             "the run with KONTIKI_SEED={seed} has failed"
         );
     }
+
     bail!("no run with KONTIKI_SEED={seed} has a verdict")
 }

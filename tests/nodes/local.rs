@@ -30,27 +30,34 @@ fn a_local_cluster_remembers_its_settings() {
         skipped::report!("a local cluster ({reason})");
         return;
     }
+
     let sudo = vec![("SUDO_UID", CALLER.to_string()), ("SUDO_GID", CALLER.to_string())];
     let local = LocalCluster::create_hosts_with("cli", (1, 0), sudo).expect("kontiki local create");
+
     let command = |verb: &str, flags: &[&str]| {
         let mut command = local.command(verb).expect("kontiki");
         command.args(flags);
         command
     };
+
     let address = std::fs::read_to_string(&local.kubeconfig).expect("a kubeconfig");
+
     let address = address
         .lines()
         .find(|line| line.contains("server:"))
         .expect("an address")
         .to_owned();
+
     belongs_to_the_caller(&local);
 
     // A running cluster applies what it can, and refuses the rest with the command that does it.
     let second = free_port().expect("a free port");
+
     expect(
         &mut command("create", &["-p", &format!("{second}:kubernetes")]),
         0,
     );
+
     assert!(listens(second));
     let refused = expect(&mut command("create", &["--api-port", "7"]), 7);
     let advice = format!("sudo kontiki local start {} --api-port 7", local.name);
@@ -70,10 +77,12 @@ fn a_local_cluster_remembers_its_settings() {
     let port = taken.local_addr().expect("an address").port();
     expect(&mut command("stop", &[]), 0);
     let refused = expect(&mut command("start", &["-p", &format!("{port}:web")]), 7);
+
     assert!(
         refused.contains(&format!("cannot listen on port {port}")),
         "{refused}"
     );
+
     expect(&mut command("start", &[]), 0);
 
     a_missing_image_is_explained(&local);
@@ -87,21 +96,27 @@ fn belongs_to_the_caller(local: &LocalCluster) {
     let data = data.ancestors().nth(2).expect("the folder for data");
     std::fs::set_permissions(data, std::fs::Permissions::from_mode(0o755)).expect("permissions");
     let file = std::fs::metadata(&local.kubeconfig).expect("a kubeconfig");
+
     assert_eq!(
         (file.uid(), file.gid(), file.mode() & 0o777),
         (CALLER, CALLER, 0o600)
     );
+
     let read = |user: u32| {
         let mut cat = Command::new("cat");
+
         cat.arg(&local.kubeconfig)
             .uid(user)
             .gid(user)
             .stdout(Stdio::null())
             .stderr(Stdio::null());
+
         cat.status().expect("cat").success()
     };
+
     assert!(read(CALLER));
     assert!(!read(CALLER + 1));
+
     assert_eq!(
         std::fs::metadata(local.folder())
             .expect("the cluster's folder")
@@ -114,14 +129,17 @@ fn belongs_to_the_caller(local: &LocalCluster) {
 fn a_missing_image_is_explained(local: &LocalCluster) {
     let folder = tempfile::tempdir().expect("a temporary directory");
     let tools = kubectl("1.36", folder.path()).expect("kubectl");
+
     let kubectl = |arguments: &[&str]| {
         let mut kubectl = Command::new(tools.join("kubectl"));
         kubectl.arg("--kubeconfig").arg(&local.kubeconfig).args(arguments);
         expect(&mut kubectl, 0)
     };
+
     kubectl(&["run", "web", "--image=registry.invalid/web"]);
 
     let advice = format!("kontiki local image load FILE --name {}", local.name);
+
     let events = [
         "get",
         "events",
@@ -129,9 +147,11 @@ fn a_missing_image_is_explained(local: &LocalCluster) {
         "-o",
         "jsonpath={.items[*].message}",
     ];
+
     let advised = Wait::seconds(30).block_until("an event has the advice", || {
         Ok(kubectl(&events).contains(&advice))
     });
+
     assert!(advised.is_ok(), "{}", kubectl(&["get", "events"]));
     let images = expect(&mut local.named(&["image", "list"]).expect("kontiki"), 0);
     assert!(images.contains("busybox"), "{images}");

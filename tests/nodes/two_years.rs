@@ -71,6 +71,7 @@ impl Dated {
     fn set_date(&mut self, days: u64) -> Result<()> {
         self.days = days;
         let file = self.cluster.folder.path().join("clock");
+
         // Renamed, so that no process reads half of it.
         std::fs::write(file.with_extension("new"), format!("+{}\n", days * DAY))?;
         Ok(std::fs::rename(file.with_extension("new"), file)?)
@@ -102,6 +103,7 @@ impl Dated {
         let machine = folder.join("machine");
         std::fs::create_dir(&machine)?;
         let mut command = host.command(Path::new("unshare"));
+
         command
             .args([
                 "--mount",
@@ -113,12 +115,15 @@ impl Dated {
                 WITH_RUNTIME,
             ])
             .arg(machine);
+
         command
             .arg(kontiki()?)
             .args(["agent", "--name", "worker", "--join", "https://172.31.7.1:6443"]);
+
         command
             .arg("--token-file")
             .arg(self.cluster[0].data.join("server/agent-token"));
+
         command.arg("--data-dir").arg(&host.data);
         self.dated(&mut command, "PRELOAD");
         self.worker = Some(Process::spawn(&mut command, &folder.join("worker.log"))?);
@@ -132,6 +137,7 @@ impl Dated {
             self.cluster[1].log(),
             self.worker.iter().map(Process::log).collect(),
         ];
+
         format!(
             "after {} days:\n{}",
             self.days,
@@ -149,23 +155,28 @@ impl Dated {
     /// Runs a command with the files of a host, and returns what it prints.
     fn administer(&self, host: usize, arguments: &[&str]) -> Result<Vec<u8>> {
         let mut command = Command::new(kontiki()?);
+
         command
             .args(arguments)
             .arg("--data-dir")
             .arg(&self.cluster[host].data);
+
         self.dated(&mut command, "LD_PRELOAD");
         let output = command.output()?;
+
         ensure!(
             output.status.success(),
             "{arguments:?}: {}",
             String::from_utf8_lossy(&output.stderr)
         );
+
         Ok(output.stdout)
     }
 
     /// A new connection to a server, with the administrator's present kubeconfig.
     async fn api(&self, host: usize) -> Result<ApiConnection> {
         let endpoint = &self.cluster[host].endpoint;
+
         endpoint
             .connect_as(&ApiAccess::read(&endpoint.kubeconfig)?.ahead(Duration::from_secs(self.days * DAY)))
             .await
@@ -177,25 +188,31 @@ impl Dated {
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
         let path = "/api/v1/namespaces/default/configmaps";
         let (status, answer) = self.api(0).await?.send(Method::POST, path, Some(&object)).await?;
+
         ensure!(
             status == StatusCode::CREATED || status == StatusCode::CONFLICT,
             "{answer}"
         );
+
         let mut second = self.api(1).await?;
         let (status, answer) = second.send(Method::GET, &format!("{path}/{name}"), None).await?;
         ensure!(status == StatusCode::OK, "{answer}");
         let (_, node) = second.send(Method::GET, "/api/v1/nodes/worker", None).await?;
+
         let conditions = node["status"]["conditions"]
             .as_array()
             .cloned()
             .unwrap_or_default();
+
         let is_ready = conditions
             .iter()
             .any(|one| one["type"] == "Ready" && one["status"] == "True");
+
         // The server verifies the certificate of the node agent.
         let (status, _) = second
             .fetch(Method::GET, "/api/v1/nodes/worker/proxy/healthz", None)
             .await?;
+
         Ok(is_ready && status == StatusCode::OK)
     }
 
@@ -223,18 +240,22 @@ async fn a_cluster_runs_for_two_years_without_a_restart() -> Result<()> {
     } else {
         Hosts::unfit()
     };
+
     let (Some(library), None) = (faketime(), &missing) else {
         let why = missing.unwrap_or_else(|| "libfaketime is missing".to_owned());
         skipped::report!("a cluster runs for two years without a restart ({why})");
         return Ok(());
     };
+
     let _kubepods = lock_kubepods()?;
+
     let mut dated = Dated {
         worker: None,
         cluster: Cluster::make(3)?,
         library,
         days: 0,
     };
+
     dated.set_date(0)?;
     dated.start_server(0, &[])?;
     let token = dated.cluster[0].data.join("server/join-token");
@@ -242,11 +263,14 @@ async fn a_cluster_runs_for_two_years_without_a_restart() -> Result<()> {
     dated.start_server(1, &["--join", "https://172.31.7.1:6443", "--token-file", token])?;
     dated.start_worker()?;
     dated.until_it_works().await?;
+
     let first: Vec<Vec<Value>> = (0..3)
         .map(|host| dated.certificates(host))
         .collect::<Result<_>>()?;
+
     for step in 1..=STEPS {
         dated.set_date(step * STEP_DAYS)?;
+
         for host in 0..3 {
             WAIT.strict()
                 .block_until("all certificates are renewed", || {
@@ -257,16 +281,19 @@ async fn a_cluster_runs_for_two_years_without_a_restart() -> Result<()> {
                 })
                 .with_context(|| dated.state())?;
         }
+
         // The servers connect to each other again, with the present certificates.
         dated.cluster.hosts.cut(1)?;
         tokio::time::sleep(Duration::from_secs(5)).await;
         dated.cluster.hosts.mend(1)?;
         dated.until_it_works().await?;
     }
+
     for host in 0..3 {
         let before = dated.certificates(host)?;
         dated.administer(host, &["cert", "rotate"])?;
         let after = dated.certificates(host)?;
+
         assert!(
             !after
                 .iter()
@@ -274,13 +301,17 @@ async fn a_cluster_runs_for_two_years_without_a_restart() -> Result<()> {
             "{after:?}"
         );
     }
+
     dated.until_it_works().await?;
+
     for (host, first) in first.iter().enumerate() {
         let last = dated.certificates(host)?;
+
         let expiry = |list: &[Value], file: &Value| {
             let found = list.iter().find(|listed| listed["file"] == *file);
             found.map(|listed| listed["expires"].as_str().unwrap_or_default().to_owned())
         };
+
         for listed in last.iter().filter(|listed| listed["use"] != "ca") {
             assert!(
                 expiry(&last, &listed["file"]) > expiry(first, &listed["file"]),
@@ -288,15 +319,18 @@ async fn a_cluster_runs_for_two_years_without_a_restart() -> Result<()> {
             );
         }
     }
+
     for host in [0, 1] {
         assert!(
             dated.cluster[host].process()?.is_running(),
             "server {host} has exited"
         );
     }
+
     assert!(
         dated.worker.as_mut().is_some_and(Process::is_running),
         "the worker node has exited"
     );
+
     Ok(())
 }

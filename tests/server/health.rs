@@ -38,18 +38,23 @@ async fn every_server_names_the_faults_of_each() -> Result<()> {
     a_key_is_deleted_and_another_one_rotated(&servers).await?;
 
     servers.all[2].kill();
+
     servers
         .agree("ServerNotChecked server/s2, ServerUnreachable server/s2")
         .await?;
+
     let Some(library) = faketime() else {
         skipped::report!("a wrong clock (libfaketime is missing: package faketime)");
         return Ok(());
     };
+
     let mut command = servers.command(2)?;
+
     command
         .env("LD_PRELOAD", library)
         .env("FAKETIME", "+30s")
         .env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+
     servers.all[2].serve(command)?;
     servers.agree("ClockSkew server/s2").await
 }
@@ -60,6 +65,7 @@ async fn a_backup_fails_on_one_follower(servers: &Servers) -> Result<()> {
     fs::write(&obstacle, "")?;
     let data = json!({"directory": "/proc/self/cwd/backups", "every": "PT1H", "keep": "PT24H"});
     let schedule = json!({"metadata": {"name": "kontiki-backup"}, "data": data});
+
     servers.all[0]
         .must(
             Method::POST,
@@ -67,27 +73,33 @@ async fn a_backup_fails_on_one_follower(servers: &Servers) -> Result<()> {
             Some(&schedule),
         )
         .await?;
+
     servers.agree("BackupFailing server/s2").await?;
 
     let first = &servers.all[0];
     let of_user = status(&["--kubeconfig".as_ref(), &first.endpoint.kubeconfig])?;
+
     for (code, said) in [status(&["--data-dir".as_ref(), &first.data])?, of_user] {
         ensure!(
             code == 3 && said.contains("\nwarning BackupFailing: backups fail on server s2: "),
             "{code} {said}"
         );
     }
+
     let series = [
         r#"kontiki_finding{name="BackupFailing",severity="warning",subject="server/s2"} 1"#,
         r#"kontiki_health{health="degraded"} 1"#,
     ];
+
     WAIT.until("the metrics have the finding", async || {
         let (_, page) = first.api().await?.fetch(Method::GET, "/metrics", None).await?;
+
         Ok(series
             .iter()
             .all(|wanted| String::from_utf8_lossy(&page).lines().any(|line| line == *wanted)))
     })
     .await?;
+
     fs::remove_file(obstacle)?;
     servers.agree("").await
 }
@@ -96,14 +108,17 @@ async fn a_backup_fails_on_one_follower(servers: &Servers) -> Result<()> {
 async fn a_disk_is_slow_and_then_fails(servers: &Servers) -> Result<()> {
     let behaviour = servers.path(1, "disk");
     let mut api = servers.all[0].api().await?;
+
     for (how, name) in [
         ("slow 250000", "DiskSlow server/s1"),
         ("fail", "DiskFailing server/s1"),
     ] {
         fs::write(&behaviour, how)?;
+
         WAIT.until(name, async || Ok(named(&fetched(&mut api).await?).contains(name)))
             .await?;
     }
+
     fs::write(&behaviour, "")?;
     servers.agree("").await
 }
@@ -117,19 +132,24 @@ async fn a_key_is_deleted_and_another_one_rotated(servers: &Servers) -> Result<(
 
     let first = &servers.all[0];
     first.with_data("cert rotate-token-key --trust-only")?;
+
     for last_word in ["rotate-token-key", "--finish"] {
         let said = first.with_data("status")?;
+
         let (_, rest) = said
             .split_once("info RotationUnfinished")
             .with_context(|| said.clone())?;
+
         let next = rest
             .lines()
             .nth(1)
             .and_then(|line| line.strip_prefix("  next  kontiki "))
             .context("a command")?;
+
         ensure!(next.contains(&format!("{last_word} --data-dir")), "{next}");
         WAIT.until(next, async || first.run(next).map(|_| true)).await?;
     }
+
     WAIT.until("the rotation has ended", async || {
         Ok(!first.with_data("status")?.contains("Rotation"))
     })
@@ -142,6 +162,7 @@ async fn a_full_disk_is_announced_and_explains_refused_writes() -> Result<()> {
         skipped::report!("the status on a full disk ({reason})");
         return Ok(());
     }
+
     // Only this thread and its processes see the disk.
     unshare(CloneFlags::CLONE_NEWNS)?;
     succeed(Command::new("mount").args(["--make-rprivate", "/"]))?;
@@ -156,29 +177,36 @@ async fn a_full_disk_is_announced_and_explains_refused_writes() -> Result<()> {
     let free = fetched(&mut api).await?["servers"][0]["disks"][0]["freeBytes"]
         .as_u64()
         .context("a size")?;
+
     let large = disk.root().join("large");
     let rest = disk.root().join("rest");
+
     succeed(
         Command::new("fallocate")
             .arg("-l")
             .arg((free - (32 << 20)).to_string())
             .arg(&large),
     )?;
+
     becomes(&mut api, "DiskSpaceLow server/s").await?;
     let mut file = fs::File::create(&rest)?;
     while file.write_all(&[0; 1 << 16]).is_ok() {}
     drop(file);
     let object = json!({"metadata": {"generateName": "c"}});
+
     WAIT.until("writes are refused", async || {
         Ok(api.send(Method::POST, CONFIG_MAPS, Some(&object)).await?.0 == 503)
     })
     .await?;
+
     let (code, said) = status(&["--kubeconfig".as_ref(), &server.endpoint.kubeconfig])?;
+
     let parts = [
         "critical WritesRefused: server s refuses",
         "critical DiskFull",
         "no space left on /dev/loop",
     ];
+
     ensure!(
         code == 3 && parts.iter().all(|part| said.contains(part)),
         "{code} {said}"
@@ -186,6 +214,7 @@ async fn a_full_disk_is_announced_and_explains_refused_writes() -> Result<()> {
 
     [large, rest].iter().try_for_each(fs::remove_file)?;
     becomes(&mut api, "").await?;
+
     server
         .must(Method::POST, CONFIG_MAPS, Some(&object))
         .await
@@ -197,6 +226,7 @@ async fn a_server_for_tests_names_what_strains_it() -> Result<()> {
     let dev = DevServer::start(&["--no-controllers"])?;
     let mut api = ApiAccess::read(&dev.kubeconfig)?.connect().await?;
     let (code, said) = status(&["--kubeconfig".as_ref(), &dev.kubeconfig])?;
+
     ensure!(
         code == 3 && said.contains("warning ControllersPaused") && !said.contains("ackup"),
         "{code} {said}"
@@ -204,6 +234,7 @@ async fn a_server_for_tests_names_what_strains_it() -> Result<()> {
 
     let object = |value: &str| json!({"metadata": {"name": "c"}, "data": {"a": value}});
     api.send(Method::POST, CONFIG_MAPS, Some(&object(""))).await?;
+
     WAIT.until("the loops are named", async || {
         for writer in ["one", "other"].repeat(16) {
             api.send(
@@ -212,14 +243,18 @@ async fn a_server_for_tests_names_what_strains_it() -> Result<()> {
                 Some(&object(writer)),
             )
             .await?;
+
             api.send(Method::GET, CONFIG_MAPS, None).await?;
         }
+
         let found = named(&fetched(&mut api).await?);
         let is_polling = found.iter().any(|one| one.starts_with("ClientPolling user/"));
+
         ensure!(
             is_polling && found.contains("WritersFighting configmaps/default/c"),
             "{found:?}"
         );
+
         Ok(true)
     })
     .await?;
@@ -230,17 +265,22 @@ async fn a_server_for_tests_names_what_strains_it() -> Result<()> {
         Some(&object(&"x".repeat(1_000_000))),
     )
     .await?;
+
     let limit = ["config", "set", "memory-limit=1Mi", "--kubeconfig"];
     succeed(Command::new(kontiki()?).args(limit).arg(&dev.kubeconfig))?;
+
     WAIT.until("the limit is named", async || {
         Ok(named(&fetched(&mut api).await?).contains("WritesRefused "))
     })
     .await?;
+
     let other = json!({"metadata": {"name": "d"}});
+
     ensure!(
         api.send(Method::POST, CONFIG_MAPS, Some(&other)).await?.0 == 507,
         "the finding is true"
     );
+
     Ok(())
 }
 
@@ -248,12 +288,14 @@ impl Servers {
     fn start() -> Result<Self> {
         let folder = tempfile::tempdir()?;
         let library = build_sick_library(folder.path())?;
+
         let mut servers = Self {
             all: Vec::new(),
             ports: Vec::new(),
             library,
             folder,
         };
+
         for number in 0..3 {
             let own = servers.path(number, "");
             fs::create_dir(&own)?;
@@ -262,26 +304,32 @@ impl Servers {
             let command = servers.command(number)?;
             servers.all[number].serve(command)?;
         }
+
         Ok(servers)
     }
 
     fn command(&self, number: usize) -> Result<Command> {
         let [api, peer] = self.ports[number];
         let mut command = self.all[number].with_flags(&LOOPBACK[2..])?;
+
         command.args([
             format!("--name=s{number}"),
             format!("--port={api}"),
             format!("--peer-port={peer}"),
         ]);
+
         if number > 0 {
             command.arg(format!("--join=https://127.0.0.1:{}", self.ports[0][0]));
+
             command
                 .arg("--token-file")
                 .arg(self.all[0].data.join("server/join-token"));
         }
+
         command
             .env("LD_PRELOAD", &self.library)
             .env("SICK_DISK", self.path(number, "disk"));
+
         Ok(command)
     }
 
@@ -294,6 +342,7 @@ impl Servers {
         for server in self.all.iter().filter(|server| server.is_started()) {
             becomes(&mut server.api().await?, expected).await?;
         }
+
         Ok(())
     }
 }
@@ -302,22 +351,27 @@ impl Servers {
 async fn becomes(api: &mut ApiConnection, expected: &str) -> Result<()> {
     WAIT.until(&format!("the findings are [{expected}]"), async || {
         let mut status = fetched(api).await?;
+
         status["findings"]
             .as_array_mut()
             .context("a list")?
             .retain(|finding| finding["severity"] != "info");
+
         let health = if expected.is_empty() {
             "healthy"
         } else {
             "degraded"
         };
+
         let found = named(&status).into_iter().collect::<Vec<_>>().join(", ");
+
         ensure!(
             found == expected && status["health"] == health,
             "{} {}",
             status["health"],
             status["findings"]
         );
+
         Ok(true)
     })
     .await
@@ -333,6 +387,7 @@ async fn fetched(api: &mut ApiConnection) -> Result<Value> {
 fn named(status: &Value) -> BTreeSet<String> {
     let word = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let findings = status["findings"].as_array().into_iter().flatten();
+
     findings
         .map(|finding| format!("{} {}", word(&finding["name"]), word(&finding["subject"])))
         .collect()
@@ -341,6 +396,7 @@ fn named(status: &Value) -> BTreeSet<String> {
 /// The exit code and the output of `kontiki status`.
 fn status(flags: &[&Path; 2]) -> Result<(i32, String)> {
     let output = Command::new(kontiki()?).arg("status").args(flags).output()?;
+
     Ok((
         output.status.code().unwrap_or(-1),
         String::from_utf8([output.stdout, output.stderr].concat())?,

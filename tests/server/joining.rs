@@ -47,6 +47,7 @@ impl TwoHosts {
         let mut command = server.with_flags(&["--tls-san", "172.31.7.2"])?;
         command.envs(variables.iter().copied());
         server.serve(command)?;
+
         Ok(Self {
             server,
             hosts,
@@ -72,7 +73,9 @@ impl TwoHosts {
         } else {
             vec!["--join", "https://172.31.7.1:6443"]
         };
+
         let mut command = self.hosts.command(1, Path::new("timeout"));
+
         command
             .arg("60")
             .arg(kontiki()?)
@@ -80,12 +83,15 @@ impl TwoHosts {
             .args(port)
             .args(flags)
             .args(["--token", token]);
+
         command
             .arg("--data-dir")
             .arg(self.path("joining"))
             .args(["--runtime-endpoint", "/nonexistent"]);
+
         command.envs(variables.iter().map(|(name, value)| (*name, value.as_str())));
         let output = command.stdin(Stdio::null()).output()?;
+
         // Each attempt is the first one of a new host.
         let _ = std::fs::remove_dir_all(self.path("joining"));
         Ok(output)
@@ -106,6 +112,7 @@ impl TwoHosts {
     fn runs(&self, name: &str, token: &str, mut is_done: impl FnMut() -> bool) -> Result<()> {
         let data = self.path(name);
         let mut command = self.hosts.command(1, &kontiki()?);
+
         command.args([
             "agent",
             "--join",
@@ -115,10 +122,13 @@ impl TwoHosts {
             "--name",
             name,
         ]);
+
         command
             .args(["--runtime-endpoint", "/nonexistent", "--data-dir"])
             .arg(&data);
+
         let mut agent = Process::spawn(&mut command, &self.path("joins.log"))?;
+
         // Written last.
         let mut has_joined = || data.join("agent/ca.crt").exists() && is_done();
         agent.until(|_| has_joined()).context(name.to_owned())?;
@@ -131,10 +141,12 @@ impl TwoHosts {
     /// A socket of this process that listens on the second host.
     fn listen(&self, port: u16) -> Result<TcpListener> {
         let entrance = self.hosts.entrance(1);
+
         let thread = std::thread::spawn(move || -> Result<TcpListener> {
             setns(std::fs::File::open(entrance)?, CloneFlags::CLONE_NEWNET)?;
             Ok(TcpListener::bind(("0.0.0.0", port))?)
         });
+
         thread
             .join()
             .map_err(|_| anyhow::anyhow!("the listening thread panicked"))?
@@ -144,14 +156,17 @@ impl TwoHosts {
     async fn ask_for_keys(&self, token: &str) -> Result<u16> {
         let mut api = self.server.api().await?;
         let mut status = StatusCode::SERVICE_UNAVAILABLE;
+
         // A new server answers before it has generated all keys.
         WAIT.until("the server has its keys", async || {
             let request =
                 Request::post("/kontiki/v1/join").header("authorization", format!("Bearer {token}"));
+
             status = api.exchange(request.body(Full::default())?).await?.status();
             Ok(status != StatusCode::SERVICE_UNAVAILABLE)
         })
         .await?;
+
         Ok(status.as_u16())
     }
 
@@ -160,11 +175,13 @@ impl TwoHosts {
         let mut object = earlier.clone();
         let name = earlier["metadata"]["name"].as_str().context("a name")?;
         object["metadata"] = json!({"name": name, "annotations": earlier["metadata"]["annotations"]});
+
         // The garbage collector may have deleted it.
         let _ = self
             .server
             .must(Method::DELETE, &format!("{collection}/{name}"), None)
             .await;
+
         self.server
             .must(Method::POST, collection, Some(&object))
             .await
@@ -174,18 +191,22 @@ impl TwoHosts {
     /// Waits until a file has a line with all these parts, and returns the whole file.
     fn logged(&self, file: &str, parts: &[&str]) -> Result<String> {
         let mut text = String::new();
+
         WAIT.block_until(&format!("{file} has a line with {parts:?}"), || {
             text = std::fs::read_to_string(self.path(file))?;
+
             Ok(text
                 .lines()
                 .any(|line| parts.iter().all(|part| line.contains(part))))
         })?;
+
         Ok(text)
     }
 
     /// A node that another host has, as that host would register it.
     async fn register_node(&self, name: &str) -> Result<()> {
         let mut api = self.server.api().await?;
+
         let node = json!({
             "apiVersion": "v1", "kind": "Node", "metadata": {"name": name},
             "status": {
@@ -193,6 +214,7 @@ impl TwoHosts {
                 "conditions": [{"type": "Ready", "status": "True", "reason": "KubeletReady"}],
             },
         });
+
         let (status, answer) = api.send(Method::POST, "/api/v1/nodes", Some(&node)).await?;
         ensure!(status == StatusCode::CREATED, "{answer}");
         Ok(())
@@ -205,21 +227,27 @@ impl TwoHosts {
         let chain = vec![certificate("apiserver.crt")?, certificate("ca.crt")?];
         let key = PrivateKeyDer::from_pem_file(pki.join("apiserver.key"))?;
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+
         let config = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .with_no_client_auth()
             .with_single_cert(chain, key)?;
+
         let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
         listener.set_nonblocking(true)?;
         let listener = tokio::net::TcpListener::from_std(listener)?;
+
         tokio::spawn(async move {
             while let Ok((tcp, _)) = listener.accept().await {
                 let acceptor = acceptor.clone();
+
                 tokio::spawn(async move {
                     let Ok(tls) = acceptor.accept(tcp).await else {
                         return;
                     };
+
                     let service = hyper::service::service_fn(move |request| answer(request, version));
+
                     // The client closes the connection when it has its answer.
                     let _ = hyper::server::conn::http1::Builder::new()
                         .serve_connection(TokioIo::new(tls), service)
@@ -227,6 +255,7 @@ impl TwoHosts {
                 });
             }
         });
+
         Ok(())
     }
 }
@@ -243,6 +272,7 @@ async fn answer(
         "/kontiki/v1/join" => json!({"files": {}, "members": [], "version": version}),
         _ => json!("ok"),
     };
+
     Ok(Response::new(Full::new(Bytes::from(body.to_string()))))
 }
 
@@ -250,6 +280,7 @@ async fn answer(
 fn check(what: &str, output: &Output, code: i32, parts: &[&str]) {
     let said = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(code), "{what}: {said}");
+
     for part in parts.iter().chain(&["\n  fix   "]) {
         assert!(said.contains(part), "{what}: no {part:?} in {said}");
     }
@@ -261,14 +292,18 @@ async fn a_host_that_cannot_join_is_told_why() -> Result<()> {
         skipped::report!("a host that cannot join is told why ({reason})");
         return Ok(());
     }
+
     let cluster = TwoHosts::start()?;
+
     let roles = [
         ("server", cluster.token("join-token")?),
         ("agent", cluster.token("agent-token")?),
     ];
+
     for (role, token) in &roles {
         let wrong = format!("{}{}", &token[..token.len() - 4], "0000");
         let output = cluster.join(role, &wrong, &[], &[])?;
+
         check(
             "wrong token",
             &output,
@@ -283,7 +318,9 @@ async fn a_host_that_cannot_join_is_told_why() -> Result<()> {
                     ("FAKETIME", offset.to_owned()),
                     ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
                 ];
+
                 let output = cluster.join(role, token, &[], &variables)?;
+
                 check(
                     "wrong clock",
                     &output,
@@ -299,12 +336,14 @@ async fn a_host_that_cannot_join_is_told_why() -> Result<()> {
         let listener = cluster.listen(port)?;
         let output = cluster.join(role, token, &[], &[])?;
         let user = format!("pid {}", std::process::id());
+
         check(
             "port in use",
             &output,
             7,
             &["cannot listen on", &port.to_string(), &user],
         );
+
         drop(listener);
 
         for (version, state) in [("v1.40.0", "too old"), ("v1.34.9", "too new")] {
@@ -312,6 +351,7 @@ async fn a_host_that_cannot_join_is_told_why() -> Result<()> {
             let url = format!("https://172.31.7.2:{}", listener.local_addr()?.port());
             cluster.serve_version(listener, version)?;
             let output = cluster.join(role, token, &["--join", &url], &[])?;
+
             check(
                 "another version",
                 &output,
@@ -323,6 +363,7 @@ async fn a_host_that_cannot_join_is_told_why() -> Result<()> {
         let name = format!("taken-{role}");
         cluster.register_node(&name).await?;
         let output = cluster.join(role, token, &["--name", &name], &[])?;
+
         check(
             "taken name",
             &output,
@@ -330,6 +371,7 @@ async fn a_host_that_cannot_join_is_told_why() -> Result<()> {
             &["already has a node", "172.31.7.99", "--name"],
         );
     }
+
     expired_token(&cluster)
 }
 
@@ -339,12 +381,14 @@ fn a_node_joins_as_soon_as_the_clock_of_the_server_is_set_back() -> Result<()> {
         skipped::report!("a server with a wrong clock (needs root and libfaketime)");
         return Ok(());
     };
+
     let folder = tempfile::tempdir()?;
     let clock = folder.path().join("clock");
     let new = folder.path().join("new");
     let on = Path::new("1");
     let set = |offset| std::fs::write(&new, offset).and_then(|()| std::fs::rename(&new, &clock));
     set("+0")?;
+
     let cluster = TwoHosts::start_with(&[
         ("LD_PRELOAD", &library.with_file_name("libfaketimeMT.so.1")),
         ("FAKETIME_TIMESTAMP_FILE", &clock),
@@ -352,8 +396,10 @@ fn a_node_joins_as_soon_as_the_clock_of_the_server_is_set_back() -> Result<()> {
         ("FAKETIME_DONT_FAKE_MONOTONIC", on),
         ("FAKETIME_DISABLE_SHM", on),
     ])?;
+
     let token = cluster.token("agent-token")?;
     set("+1h")?;
+
     // Several times, so that the threads of the server have seen the wrong time.
     for _ in 0..4 {
         check(
@@ -363,6 +409,7 @@ fn a_node_joins_as_soon_as_the_clock_of_the_server_is_set_back() -> Result<()> {
             &["1h behind the clock of"],
         );
     }
+
     set("+0")?;
     cluster.joins("one", &token)
 }
@@ -374,13 +421,17 @@ fn tokens_are_limited_and_replaced() -> Result<()> {
         skipped::report!("tokens are limited and replaced ({reason})");
         return Ok(());
     }
+
     let cluster = TwoHosts::start()?;
     let token = cluster.administer(&["token", "create", "--uses", "1"])?;
+
     // The second attempt is the same node after it has lost its data.
     for _ in 0..2 {
         cluster.joins("one", &token)?;
     }
+
     let output = cluster.join("agent", &token, &["--name", "two"], &[])?;
+
     check(
         "used token",
         &output,
@@ -391,10 +442,13 @@ fn tokens_are_limited_and_replaced() -> Result<()> {
             "kontiki token create",
         ],
     );
+
     let list: Vec<Value> = serde_json::from_str(&cluster.administer(&["token", "list", "-o", "json"])?)?;
+
     let listed = list
         .iter()
         .find(|listed| token.contains(listed["id"].as_str().unwrap_or("?")));
+
     let listed = listed.context("the token is listed")?;
     assert_eq!((&listed["uses"], &listed["usedBy"]), (&json!(1), &json!(["one"])));
 
@@ -403,20 +457,25 @@ fn tokens_are_limited_and_replaced() -> Result<()> {
     assert_eq!(cluster.token("join-token")?, replaced);
     assert_ne!(replaced, before.0);
     let output = cluster.join("server", &before.0, &["--no-agent"], &[])?;
+
     check(
         "replaced token of servers",
         &output,
         8,
         &["does not accept this token", "join-token"],
     );
+
     let output = cluster.join("agent", &before.1, &[], &[])?;
+
     check(
         "replaced token of nodes",
         &output,
         8,
         &["does not accept this token", "agent-token"],
     );
+
     cluster.joins("three", &cluster.token("agent-token")?)?;
+
     // The servers use the new token among themselves.
     cluster.administer(&["member", "list"])?;
     cluster.administer(&["token", "revoke", &replaced])?;
@@ -430,13 +489,17 @@ fn a_token_for_servers_has_a_lifetime_and_a_number_of_uses() -> Result<()> {
         skipped::report!("{reason}");
         return Ok(());
     }
+
     let cluster = TwoHosts::start()?;
+
     let create =
         |flags: &[&str]| cluster.administer(&[&["token", "create", "--role", "server"], flags].concat());
+
     let refuses = |what: &str, token: &str| {
         let output = cluster.join("server", token, &["--no-agent"], &[]);
         output.map(|output| check(what, &output, 8, &["does not accept this token"]))
     };
+
     let expired = create(&["--ttl", "1ms"])?;
     let revoked = create(&[])?;
     let outdated = create(&[])?;
@@ -448,31 +511,38 @@ fn a_token_for_servers_has_a_lifetime_and_a_number_of_uses() -> Result<()> {
 
     let token = create(&[])?;
     std::fs::write(cluster.path("token"), &token)?;
+
     let listed = cluster.administer(&[
         "member",
         "list",
         "--token-file",
         &cluster.path("token").display().to_string(),
     ]);
+
     ensure!(listed.is_err(), "the token is accepted for more than a join");
     let mut second = ServerProcess::on(&cluster.hosts, 1, cluster.folder.path(), "second");
     second.serve(second.with_flags(&["--join", &cluster.server.url(), "--token", &token])?)?;
+
     let lists = cluster
         .administer(&["member", "list"])
         .and_then(|members| Ok(members + &cluster.administer(&["token", "list"])?));
+
     let again = cluster.join(
         "server",
         &token,
         &["--no-agent", "--port", "7443", "--peer-port", "7444"],
         &[],
     );
+
     second.kill();
     let lists = lists?;
     let log = second.log();
+
     ensure!(
         lists.contains("172.31.7.2:6444") && lists.contains("1/1    (for servers)"),
         "{lists}\n{log}"
     );
+
     check("used token", &again?, 8, &["is used up"]);
     Ok(())
 }
@@ -485,13 +555,16 @@ async fn the_use_of_a_token_is_recorded_and_cannot_be_undone() -> Result<()> {
         skipped::report!("{reason}");
         return Ok(());
     }
+
     let cluster = TwoHosts::start()?;
     let token = cluster.administer(&["token", "create", "--role", "server", "--uses", "2"])?;
     let list: Vec<Value> = serde_json::from_str(&cluster.administer(&["token", "list", "-o", "json"])?)?;
     let listed = list.iter().find(|listed| listed["role"] == "server");
+
     let id = listed
         .and_then(|listed| listed["id"].as_str())
         .context("the token is listed")?;
+
     let read = async |collection| {
         cluster
             .server
@@ -502,29 +575,37 @@ async fn the_use_of_a_token_is_recorded_and_cannot_be_undone() -> Result<()> {
             )
             .await
     };
+
     let secret = read(SECRETS).await?;
     let lease = read(LEASES).await?;
+
     for expected in [200, 200, 401] {
         assert_eq!(cluster.ask_for_keys(&token).await?, expected);
     }
+
     cluster.put_back(SECRETS, &secret).await?;
     assert_eq!(cluster.ask_for_keys(&token).await?, 401, "the unused Secret");
     cluster.put_back(LEASES, &lease).await?;
+
     assert_eq!(
         cluster.ask_for_keys(&token).await?,
         401,
         "the unused Secret and Lease"
     );
+
     assert_eq!(cluster.ask_for_keys(&cluster.token("join-token")?).await?, 200);
 
     let limited = cluster.administer(&["token", "create", "--uses", "1"])?;
     let node_id = limited.split('.').nth(2).context("an id")?;
+
     let unused = cluster
         .server
         .must(Method::GET, &format!("{SECRETS}/bootstrap-token-{node_id}"), None)
         .await?;
+
     cluster.joins("one", &limited)?;
     cluster.put_back(SECRETS, &unused).await?;
+
     check(
         "used token",
         &cluster.join("agent", &limited, &["--name", "two"], &[])?,
@@ -533,6 +614,7 @@ async fn the_use_of_a_token_is_recorded_and_cannot_be_undone() -> Result<()> {
     );
 
     let mut logs = String::new();
+
     for (file, parts) in [
         ("data.log", ["sent the keys", id, "172.31.7.1"]),
         ("data.log", ["refused a server", id, "used up"]),
@@ -550,12 +632,14 @@ async fn the_use_of_a_token_is_recorded_and_cannot_be_undone() -> Result<()> {
     ] {
         logs += &cluster.logged(file, &parts)?;
     }
+
     for token in [token, limited, cluster.token("join-token")?] {
         assert!(
             !logs.contains(token.rsplit('.').next().context("a secret")?),
             "a token is in a log"
         );
     }
+
     Ok(())
 }
 
@@ -565,14 +649,17 @@ async fn a_name_belongs_to_the_host_that_joined_first() -> Result<()> {
         skipped::report!("{reason}");
         return Ok(());
     }
+
     let cluster = TwoHosts::start()?;
     let token = cluster.token("agent-token")?;
+
     check(
         "invalid name",
         &cluster.join("agent", &token, &["--name", "*.default.svc"], &[])?,
         2,
         &["--name"],
     );
+
     // Without a container runtime, the agent does not register its Node.
     cluster
         .server
@@ -582,13 +669,16 @@ async fn a_name_belongs_to_the_host_that_joined_first() -> Result<()> {
             Some(&json!({"metadata": {"name": "one"}})),
         )
         .await?;
+
     let is_bound = || {
         let node = cluster.server.must(Method::GET, "/api/v1/nodes/one", None);
         let node = tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(node));
         node.is_ok_and(|node| node["metadata"]["annotations"]["kontiki.local/host-key"].is_string())
     };
+
     cluster.runs("one", &token, is_bound)?;
     let output = cluster.join("agent", &token, &["--name", "one"], &[])?;
+
     check(
         "another host",
         &output,
@@ -601,10 +691,12 @@ async fn a_name_belongs_to_the_host_that_joined_first() -> Result<()> {
     std::fs::remove_file(&certificate)?;
     cluster.runs("one", &token, || certificate.exists())?;
     std::fs::remove_dir_all(cluster.path("one"))?;
+
     cluster
         .server
         .must(Method::DELETE, "/api/v1/nodes/one", None)
         .await?;
+
     cluster.joins("one", &token)?;
 
     let servers = cluster
@@ -615,22 +707,27 @@ async fn a_name_belongs_to_the_host_that_joined_first() -> Result<()> {
             None,
         )
         .await?;
+
     ensure!(
         servers["data"]["1"]
             .as_str()
             .is_some_and(|names| names.contains("172.31.7.2")),
         "{servers}"
     );
+
     Ok(())
 }
 
 fn expired_token(cluster: &TwoHosts) -> Result<()> {
     let token = cluster.administer(&["token", "create", "--ttl", "1s"])?;
+
     // A join that begins before the end of the token succeeds, and the agent runs until its time limit.
     std::thread::sleep(Duration::from_secs(2));
+
     let output = cluster
         .join("agent", &token, &[], &[])
         .context("joining with an expired token")?;
+
     check(
         "expired token",
         &output,
@@ -641,5 +738,6 @@ fn expired_token(cluster: &TwoHosts) -> Result<()> {
             "kontiki token create",
         ],
     );
+
     Ok(())
 }

@@ -28,16 +28,20 @@ const RETRIES_MAX: usize = 10;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_versions_form_one_cluster() {
     let old = std::env::var_os("OLD").map(|old| std::path::absolute(old).expect("OLD is a path"));
+
     let reason =
         Hosts::unfit().or_else(|| old.is_none().then(|| "OLD does not name an older kontiki".into()));
+
     if let Some(reason) = reason {
         skipped::report!("two versions form one cluster ({reason})");
         return;
     }
+
     let versions = Versions {
         old: old.expect("checked above"),
         new: kontiki().expect("it is built"),
     };
+
     upgrade(versions)
         .await
         .unwrap_or_else(|error| panic!("{error:?}"));
@@ -56,17 +60,22 @@ fn can_rotate(program: &Path) -> Result<bool> {
 
 async fn upgrade(versions: Versions) -> Result<()> {
     ensure!(versions.old.exists(), "{} does not exist", versions.old.display());
+
     // The last host is that of a server that tries to join later.
     let mut cluster = Cluster::make(SERVERS + 1)?;
+
     for host in 0..SERVERS {
         start(&mut cluster, host, &versions.old).await?;
     }
+
     // Only a version with a lower feature level prevents the commit, and is excluded by it.
     let old_levels: Value =
         serde_json::from_str(&run(&cluster, &versions.old, 0, "status")?.0).unwrap_or_default();
+
     let old_level = old_levels["available"].as_u64().unwrap_or(0);
     let is_lower = old_level != LEVEL;
     let writes = Writes::begin(&cluster);
+
     for host in 0..SERVERS {
         if host == 1 && is_lower {
             refuses_to_commit(
@@ -76,26 +85,33 @@ async fn upgrade(versions: Versions) -> Result<()> {
                 &format!("supports feature level {old_level}, not {LEVEL}"),
             )?;
         }
+
         if host == 1 && !can_rotate(&versions.old)? {
             keeps_its_authority(&cluster, &versions.new)?;
         }
+
         replace(&mut cluster, host, &versions.new).await?;
         writes.advance().await?;
         eprintln!("server {host} runs the new version");
     }
+
     replace(&mut cluster, 1, &versions.old).await?;
     writes.advance().await?;
+
     writes
         .check(&cluster, 1)
         .await
         .context("after the return to the old version")?;
+
     if is_lower {
         let reason = format!("at {}:6444 supports feature level {old_level}", Hosts::address(1));
         refuses_to_commit(&cluster, &versions.new, 2, &reason)?;
     }
+
     replace(&mut cluster, 1, &versions.new).await?;
 
     cluster[2].stop()?;
+
     if is_lower {
         refuses_to_commit(
             &cluster,
@@ -104,23 +120,28 @@ async fn upgrade(versions: Versions) -> Result<()> {
             &format!("at {}:6444 does not answer", Hosts::address(2)),
         )?;
     }
+
     start(&mut cluster, 2, &versions.new).await?;
 
     for attempt in ["the first time", "again"] {
         let (levels, code) = run(&cluster, &versions.new, 1, "commit")?;
         ensure!(code == Some(0), "committing {attempt}: {code:?} {levels}");
         let levels: Value = serde_json::from_str(&levels)?;
+
         ensure!(
             levels["used"] == LEVEL && levels["available"] == LEVEL,
             "after committing {attempt}: {levels}"
         );
     }
+
     writes.advance().await?;
+
     if is_lower {
         excludes(&mut cluster, &versions.old, old_level).await?;
         start(&mut cluster, 2, &versions.new).await?;
         writes.advance().await?;
     }
+
     writes.end(&cluster).await
 }
 
@@ -144,6 +165,7 @@ async fn replace(cluster: &mut Cluster, host: usize, version: &Path) -> Result<(
 /// Runs `kontiki upgrade` on a host. Returns its output and exit code.
 fn run(cluster: &Cluster, version: &Path, host: usize, verb: &str) -> Result<(String, Option<i32>)> {
     let mut command = cluster.hosts.command(host, version);
+
     command.args([
         "upgrade",
         verb,
@@ -152,21 +174,26 @@ fn run(cluster: &Cluster, version: &Path, host: usize, verb: &str) -> Result<(St
         "--server",
         &format!("https://{}:6443", Hosts::address(host)),
     ]);
+
     let output = command.arg("--data-dir").arg(&cluster[host].data).output()?;
+
     let text = if output.status.success() {
         output.stdout
     } else {
         output.stderr
     };
+
     Ok((String::from_utf8_lossy(&text).into_owned(), output.status.code()))
 }
 
 fn refuses_to_commit(cluster: &Cluster, version: &Path, host: usize, reason: &str) -> Result<()> {
     let (text, code) = run(cluster, version, host, "commit")?;
+
     ensure!(
         code == Some(7) && text.contains(reason),
         "expected a refusal with {reason:?}: {code:?} {text}"
     );
+
     Ok(())
 }
 
@@ -174,55 +201,67 @@ fn refuses_to_commit(cluster: &Cluster, version: &Path, host: usize, reason: &st
 fn keeps_its_authority(cluster: &Cluster, new: &Path) -> Result<()> {
     let rotate = |flags: &[&str]| {
         let mut command = cluster.hosts.command(0, new);
+
         command.args([
             "cert",
             "rotate-ca",
             "--server",
             &format!("https://{}:6443", Hosts::address(0)),
         ]);
+
         command
             .args(flags)
             .arg("--data-dir")
             .arg(&cluster[0].data)
             .output()
     };
+
     let refused = rotate(&[])?;
     let text = String::from_utf8_lossy(&refused.stderr);
     let is_named = text.contains(&format!("at {}:6444", Hosts::address(1)));
+
     ensure!(
         refused.status.code() == Some(7) && is_named,
         "{}: {text}",
         refused.status
     );
+
     ensure!(
         rotate(&["--abort"])?.status.success(),
         "the rotation cannot be aborted"
     );
+
     Ok(())
 }
 
 /// After the level was raised, the old version can neither start with existing data nor join.
 async fn excludes(cluster: &mut Cluster, old: &Path, old_level: u64) -> Result<()> {
     cluster[2].stop()?;
+
     // A version without feature levels only finds a format that it does not know.
     let of_data = if old_level == 0 {
         "cannot open the store"
     } else {
         "needs a newer version"
     };
+
     for (host, reason) in [(2, of_data), (SERVERS, &format!("uses feature level {LEVEL}"))] {
         let command = cluster.member(host, old);
         cluster[host].spawn(command)?;
         let server = cluster[host].process()?;
+
         let status = server
             .exited()
             .with_context(|| format!("the old version runs on host {host}"))?;
+
         let log = server.log();
+
         ensure!(
             !status.success() && log.contains(reason),
             "host {host}: {status}, expected {reason:?}: {log}"
         );
     }
+
     Ok(())
 }
 
@@ -240,6 +279,7 @@ impl Writes {
         let endpoints: Vec<AdminEndpoint> = (0..SERVERS).map(|host| cluster[host].endpoint.clone()).collect();
         let writer = |host| tokio::spawn(write(host, endpoints.clone(), acknowledged.clone(), stop.clone()));
         let writers = (0..SERVERS).map(writer).collect();
+
         Self {
             acknowledged,
             stop,
@@ -257,6 +297,7 @@ impl Writes {
     /// Waits until more writes have been acknowledged.
     async fn advance(&self) -> Result<()> {
         let before = self.names().len();
+
         until("writes are acknowledged", async || {
             Ok(self.names().len() >= before + 20)
         })
@@ -266,38 +307,47 @@ impl Writes {
     /// Checks that a server has every object whose creation was acknowledged before.
     async fn check(&self, cluster: &Cluster, host: usize) -> Result<()> {
         let expected = self.names();
+
         let (status, list) = cluster[host]
             .api()
             .await?
             .send(Method::GET, CONFIGMAPS, None)
             .await?;
+
         ensure!(status == StatusCode::OK, "server {host}: {status} {list}");
         let items = list["items"].as_array().context("a list has items")?;
+
         let found: BTreeSet<&str> = items
             .iter()
             .filter_map(|item| item["metadata"]["name"].as_str())
             .collect();
+
         let lost: Vec<&String> = expected
             .iter()
             .filter(|name| !found.contains(name.as_str()))
             .collect();
+
         ensure!(
             lost.is_empty(),
             "server {host} has lost {} of {} acknowledged writes: {lost:?}",
             lost.len(),
             expected.len()
         );
+
         Ok(())
     }
 
     async fn end(mut self, cluster: &Cluster) -> Result<()> {
         self.stop.store(true, Ordering::Release);
+
         for writer in std::mem::take(&mut self.writers) {
             writer.await??;
         }
+
         for host in 0..SERVERS {
             self.check(cluster, host).await?;
         }
+
         eprintln!("{} acknowledged writes are on every server", self.names().len());
         Ok(())
     }
@@ -311,21 +361,27 @@ async fn write(
     stop: Arc<AtomicBool>,
 ) -> Result<()> {
     let mut apis: Vec<Option<ApiConnection>> = endpoints.iter().map(|_| None).collect();
+
     for number in (0..).take_while(|_| !stop.load(Ordering::Acquire)) {
         let name = format!("upgrade-{host}-{number}");
+
         let body =
             json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"c": name}});
+
         for attempt in 0.. {
             let server = (host + attempt) % SERVERS;
+
             let sending = async {
                 let mut api = match apis[server].take() {
                     Some(api) => api,
                     None => endpoints[server].connect().await?,
                 };
+
                 let answer = api.send(Method::POST, CONFIGMAPS, Some(&body)).await?;
                 apis[server] = Some(api);
                 anyhow::Ok(answer)
             };
+
             match tokio::time::timeout(Duration::from_secs(2), sending).await {
                 Ok(Ok((StatusCode::CREATED, _))) => break,
                 // An earlier attempt was committed, and its answer was lost.
@@ -336,13 +392,17 @@ async fn write(
                     "{name} has failed {attempt} times: {failure:?}"
                 ),
             }
+
             tokio::time::sleep(PAUSE * attempt as u32).await;
         }
+
         acknowledged
             .lock()
             .expect("no panic while the lock is held")
             .insert(name);
+
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
+
     Ok(())
 }

@@ -41,25 +41,33 @@ impl ApiAccess {
     /// Reads a kubeconfig as kontiki writes it, with one cluster and one user, who has a certificate or a token.
     pub fn read(kubeconfig: &Path) -> Result<Self> {
         let text = std::fs::read_to_string(kubeconfig).context("reading the kubeconfig")?;
+
         let field = |name: &str| {
             let line = text
                 .lines()
                 .find_map(|line| line.trim().strip_prefix(name)?.strip_prefix(": "));
+
             line.map(|value| value.trim_matches('"').to_owned())
                 .with_context(|| format!("no {name}"))
         };
+
         let pem = |name: &str| -> Result<Vec<u8>> {
             Ok(base64::engine::general_purpose::STANDARD.decode(field(name)?)?)
         };
+
         let mut roots = rustls::RootCertStore::empty();
+
         for authority in CertificateDer::pem_slice_iter(&pem("certificate-authority-data")?) {
             roots.add(authority?)?;
         }
+
         let token = field("token").ok();
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+
         let config = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots);
+
         let config = if token.is_some() {
             config.with_no_client_auth()
         } else {
@@ -67,11 +75,14 @@ impl ApiAccess {
             let key = PrivateKeyDer::from_pem_slice(&pem("client-key-data")?)?;
             config.with_client_auth_cert(chain, key)?
         };
+
         let server = field("server")?;
+
         let address = server
             .strip_prefix("https://")
             .context("an https server")?
             .to_owned();
+
         Ok(Self {
             address,
             config,
@@ -97,8 +108,10 @@ impl ApiAccess {
     /// Uses an open TCP connection, for example one from another network namespace.
     pub async fn over(&self, tcp: TcpStream) -> Result<ApiConnection> {
         let (sender, connection) = http1::handshake(TokioIo::new(self.secure(tcp, &[]).await?)).await?;
+
         // If the connection breaks, the pending request fails.
         tokio::spawn(connection);
+
         Ok(ApiConnection {
             sender,
             address: self.address.clone(),
@@ -109,16 +122,20 @@ impl ApiAccess {
     /// Only makes the TLS handshake, in which it offers these protocols.
     pub async fn secure(&self, tcp: TcpStream, protocols: &[&str]) -> Result<TlsStream<TcpStream>> {
         tcp.set_nodelay(true)?;
+
         let host = self
             .address
             .rsplit_once(':')
             .map_or(self.address.as_str(), |(host, _)| host);
+
         let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())?;
         let mut config = self.config.clone();
+
         config.alpn_protocols = protocols
             .iter()
             .map(|protocol| protocol.as_bytes().to_vec())
             .collect();
+
         Ok(TlsConnector::from(Arc::new(config)).connect(name, tcp).await?)
     }
 }
@@ -150,12 +167,14 @@ impl ApiConnection {
         body: Option<&Value>,
     ) -> Result<(StatusCode, Value)> {
         let (status, bytes) = self.fetch(method, path, body).await?;
+
         let not_json = || {
             format!(
                 "{path}: {status} is not JSON: {}",
                 String::from_utf8_lossy(&bytes)
             )
         };
+
         Ok((status, serde_json::from_slice(&bytes).with_context(not_json)?))
     }
 
@@ -173,9 +192,11 @@ impl ApiConnection {
     /// Begins a watch, which uses the connection for itself. Fails if the status is not 200.
     pub async fn watch(mut self, path: &str) -> Result<ApiWatch> {
         let answer = self.begin(Method::GET, path, None).await?;
+
         if answer.status() != StatusCode::OK {
             bail!("{path}: {}", answer.status());
         }
+
         Ok(ApiWatch {
             _api: self,
             body: answer.into_body(),
@@ -190,12 +211,14 @@ impl ApiConnection {
         body: Option<&Value>,
     ) -> Result<Response<Incoming>> {
         let bytes = body.map_or_else(Bytes::new, |body| Bytes::from(body.to_string()));
+
         let request = Request::builder()
             .method(method)
             .uri(path)
             .header(header::ACCEPT, "application/json")
             .header(header::CONTENT_TYPE, "application/json")
             .body(Full::new(bytes))?;
+
         self.start(request).await
     }
 
@@ -208,11 +231,13 @@ impl ApiConnection {
     async fn start(&mut self, mut request: Request<Full<Bytes>>) -> Result<Response<Incoming>> {
         self.sender.ready().await?;
         request.headers_mut().insert(header::HOST, self.address.parse()?);
+
         if let Some(token) = &self.token {
             request
                 .headers_mut()
                 .insert(header::AUTHORIZATION, format!("Bearer {token}").parse()?);
         }
+
         Ok(self.sender.send_request(request).await?)
     }
 }
@@ -232,6 +257,7 @@ impl ApiWatch {
                 let line: Vec<u8> = self.buffer.drain(..=end).collect();
                 return Ok(Some(serde_json::from_slice(&line)?));
             }
+
             match self.body.frame().await {
                 None => return Ok(None),
                 Some(frame) => self.buffer.extend(frame?.data_ref().into_iter().flatten()),

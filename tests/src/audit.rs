@@ -16,6 +16,7 @@ const COMPONENTS: [&str; 6] = [
     "system:node:",
     "system:serviceaccount:kube-system:",
 ];
+
 const WRITES: [&str; 5] = ["create", "update", "patch", "delete", "deletecollection"];
 
 /// Returns a line for each refused write in the audit logs below a folder.
@@ -24,15 +25,18 @@ const WRITES: [&str; 5] = ["create", "update", "patch", "delete", "deletecollect
 /// tries again, a write to an object that was deleted meanwhile, and a create in a namespace that is being deleted.
 pub fn refused_writes(folder: &Path) -> Result<Vec<String>> {
     let mut refused = Vec::new();
+
     for log in logs(folder) {
         let text = std::fs::read_to_string(&log).with_context(|| format!("reading {}", log.display()))?;
         refused.extend(refused_in(&text));
     }
+
     Ok(refused)
 }
 
 fn logs(folder: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+
     entries
         .flat_map(|entry| match entry.file_type() {
             Ok(kind) if kind.is_dir() => logs(&entry.path()),
@@ -48,17 +52,22 @@ fn refused_in(log: &str) -> Vec<String> {
         .lines()
         .filter_map(|line| serde_json::from_str(line).ok())
         .collect();
+
     // The deletion of a collection is recorded at its end, after the refusals that follow from it.
     let deletions = events
         .iter()
         .filter(|event| text(event, "/verb").starts_with("delete") && code(event) < 300);
+
     let deleted: HashSet<[&str; 3]> = deletions.map(object).collect();
+
     let is_refused = |event: &&Value| {
         let own = COMPONENTS
             .iter()
             .any(|component| text(event, "/user/username").starts_with(component));
+
         own && WRITES.contains(&text(event, "/verb")) && (400..500).contains(&code(event))
     };
+
     let was_slower = |event: &Value| match code(event) {
         409 => true,
         404 => {
@@ -68,10 +77,12 @@ fn refused_in(log: &str) -> Vec<String> {
         403 => text(event, "/responseStatus/message").contains("because it is being terminated"),
         _ => false,
     };
+
     let refused = events
         .iter()
         .filter(is_refused)
         .filter(|event| !was_slower(event));
+
     refused
         .map(|event| {
             let [user, verb, uri, message] = [
@@ -81,6 +92,7 @@ fn refused_in(log: &str) -> Vec<String> {
                 "/responseStatus/message",
             ]
             .map(|part| text(event, part));
+
             format!("{user} {verb} {uri}: {} {message}", code(event))
         })
         .collect()
@@ -109,6 +121,7 @@ mod tests {
 
     fn event(user: &str, verb: &str, name: &str, code: u16, message: &str) -> String {
         let object = json!({"resource": "pods", "namespace": "n", "name": name});
+
         json!({"user": {"username": user}, "verb": verb, "objectRef": object, "requestURI": format!("/{name}"),
             "responseStatus": {"code": code, "message": message}})
         .to_string()
@@ -133,6 +146,7 @@ mod tests {
             ),
             "{\"user\":".to_owned(),
         ];
+
         assert_eq!(
             refused_in(&log.join("\n")),
             [

@@ -19,9 +19,12 @@ pub fn kontiki() -> Result<PathBuf> {
     if let Some(path) = std::env::var_os("KONTIKI") {
         return Ok(std::path::absolute(path)?);
     }
+
     let test = std::env::current_exe().context("the path of this test")?;
+
     // A test is target/PROFILE/deps/TEST, a program target/PROFILE/PROGRAM.
     let folders = test.ancestors().skip(1).take(2);
+
     folders
         .map(|folder| folder.join("kontiki"))
         .find(|binary| binary.exists())
@@ -31,6 +34,7 @@ pub fn kontiki() -> Result<PathBuf> {
 /// The folder for clients and images: that of the variable `KONTIKI_CACHE`, or `kontiki` in the cache of the user.
 pub fn cache() -> Result<PathBuf> {
     let set = |name: &str| std::env::var_os(name).map(PathBuf::from);
+
     set("KONTIKI_CACHE")
         .or_else(|| {
             set("XDG_CACHE_HOME")
@@ -43,18 +47,22 @@ pub fn cache() -> Result<PathBuf> {
 /// Creates a folder with a `kubectl` of the given version. `.ci/deps clients` installs the versions.
 pub fn kubectl(version: &str, into: &Path) -> Result<PathBuf> {
     let binary = cache()?.join("clients").join(format!("kubectl-{version}"));
+
     if !binary.exists() {
         bail!(
             "{} does not exist; install it with `sh .ci/deps clients`",
             binary.display()
         );
     }
+
     let folder = into.join(format!("kubectl-{version}"));
     std::fs::create_dir_all(&folder)?;
     let link = folder.join("kubectl");
+
     if !link.exists() {
         std::os::unix::fs::symlink(&binary, &link)?;
     }
+
     Ok(folder)
 }
 
@@ -81,13 +89,16 @@ impl DevServer {
     pub fn with_data(command: Command, data: &Path, folder: &Path, flags: &[&str]) -> Result<Self> {
         let kubeconfig = folder.join("kubeconfig");
         let log = folder.join("log");
+
         let files = [
             "--data-dir",
             &data.to_string_lossy(),
             "--kubeconfig",
             &kubeconfig.to_string_lossy(),
         ];
+
         let file = std::fs::File::options().create(true).append(true).open(&log)?;
+
         Self::of(command, &[flags, &files].concat(), file.into())
             .with_context(|| std::fs::read_to_string(log).unwrap_or_default())
     }
@@ -102,15 +113,19 @@ impl DevServer {
             .stderr(log)
             .spawn()
             .context("starting kontiki dev")?;
+
         let stdout = child.stdout.take().context("a piped stdout")?;
         let mut line = String::new();
         BufReader::new(stdout).read_line(&mut line)?;
+
         let path = line
             .strip_prefix("KUBECONFIG=")
             .and_then(|rest| rest.split_whitespace().next());
+
         let Some(path) = path else {
             bail!("kontiki dev printed {line:?} instead of KUBECONFIG=…")
         };
+
         Ok(Self {
             kubeconfig: PathBuf::from(path),
             child,
@@ -134,10 +149,12 @@ impl Drop for DevServer {
         if matches!(self.child.try_wait(), Ok(Some(_))) {
             return;
         }
+
         // Ctrl-C, as a user would stop it. It then removes its temporary files.
         let _ = Command::new("kill")
             .args(["-INT", &self.child.id().to_string()])
             .status();
+
         let _ = self.child.wait();
     }
 }
@@ -146,6 +163,7 @@ impl Drop for DevServer {
 /// dynamically.
 pub fn faketime() -> Option<PathBuf> {
     let folders = std::fs::read_dir("/usr/lib").ok()?.flatten();
+
     folders
         .map(|folder| folder.path().join("faketime/libfaketime.so.1"))
         .find(|library| library.exists())

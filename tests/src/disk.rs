@@ -32,9 +32,11 @@ impl LoopDisk {
             .arg("-u")
             .output()
             .is_ok_and(|id| id.stdout == b"0\n");
+
         if !root {
             return Some("mounting needs root".into());
         }
+
         let missing = PROGRAMS.iter().find(|(program, _)| !Path::new(program).exists());
         missing.map(|(program, package)| format!("{program} is missing: package {package}"))
     }
@@ -45,11 +47,14 @@ impl LoopDisk {
             folder: tempfile::tempdir()?,
             mounted: false,
         };
+
         std::fs::File::create(disk.image())?.set_len(mebibytes << 20)?;
+
         run(
             "mkfs.ext4",
             &["-q", "-E", "lazy_itable_init=0", &disk.image().to_string_lossy()],
         )?;
+
         std::fs::create_dir(disk.root())?;
         disk.mount()?;
         Ok(disk)
@@ -74,6 +79,7 @@ impl LoopDisk {
                 &self.root().to_string_lossy(),
             ],
         )?;
+
         self.mounted = true;
         Ok(())
     }
@@ -84,11 +90,13 @@ impl LoopDisk {
         let device = std::fs::metadata(self.root())?.dev();
         let path = format!("/sys/dev/block/{}:{}/stat", major(device), minor(device));
         let statistics = std::fs::read_to_string(path)?;
+
         let sectors: u64 = statistics
             .split_whitespace()
             .nth(6)
             .context("no written sectors")?
             .parse()?;
+
         Ok(sectors * 512)
     }
 
@@ -122,6 +130,7 @@ pub fn build_sick_library(folder: &Path) -> Result<PathBuf> {
     let source = folder.join("sick.c");
     let library = folder.join("sick.so");
     std::fs::write(&source, include_str!("sick.c"))?;
+
     run(
         "cc",
         &[
@@ -133,6 +142,7 @@ pub fn build_sick_library(folder: &Path) -> Result<PathBuf> {
             "-ldl",
         ],
     )?;
+
     Ok(library)
 }
 
@@ -140,6 +150,7 @@ fn run(program: &str, arguments: &[&str]) -> Result<()> {
     let path = format!("/usr/sbin:/sbin:{}", std::env::var("PATH").unwrap_or_default());
     let output = Command::new(program).args(arguments).env("PATH", path).output();
     let output = output.with_context(|| format!("running {program}"))?;
+
     if !output.status.success() {
         bail!(
             "{program} {}: {}",
@@ -147,5 +158,6 @@ fn run(program: &str, arguments: &[&str]) -> Result<()> {
             String::from_utf8_lossy(&output.stderr).trim()
         );
     }
+
     Ok(())
 }

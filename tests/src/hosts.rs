@@ -22,41 +22,50 @@ impl Hosts {
             .arg("-u")
             .output()
             .is_ok_and(|id| id.stdout == b"0\n");
+
         if !root {
             return Some("network namespaces need root".into());
         }
+
         let found = Command::new("ip")
             .arg("-V")
             .stdout(Stdio::null())
             .status()
             .is_ok();
+
         (!found).then(|| "ip is missing: package iproute2".into())
     }
 
     pub fn make(count: usize) -> Result<Self> {
         static MADE: AtomicUsize = AtomicUsize::new(0);
+
         let prefix = format!(
             "kt{}n{}",
             std::process::id(),
             MADE.fetch_add(1, Ordering::Relaxed)
         );
+
         let hosts = Self { prefix, count };
         let switch = hosts.switch();
         ip(&format!("netns add {switch}"))?;
         ip(&format!("-n {switch} link add br0 type bridge"))?;
         ip(&format!("-n {switch} link set br0 up"))?;
+
         for host in 0..count {
             let name = hosts.name(host);
             let port = format!("p{host}");
             ip(&format!("netns add {name}"))?;
+
             ip(&format!(
                 "-n {switch} link add {port} type veth peer name eth0 netns {name}"
             ))?;
+
             ip(&format!("-n {switch} link set {port} master br0 up"))?;
             ip(&format!("-n {name} addr add {}/24 dev eth0", Self::address(host)))?;
             ip(&format!("-n {name} link set eth0 up"))?;
             ip(&format!("-n {name} link set lo up"))?;
         }
+
         Ok(hosts)
     }
 
@@ -111,6 +120,7 @@ impl Hosts {
     pub async fn connect_through(entrance: &Path, address: &str) -> Result<TcpStream> {
         let path = entrance.to_owned();
         let address = address.to_owned();
+
         // A separate thread, because a thread cannot leave the namespace again.
         let thread = std::thread::spawn(move || -> Result<std::net::TcpStream> {
             setns(std::fs::File::open(&path)?, CloneFlags::CLONE_NEWNET)?;
@@ -118,6 +128,7 @@ impl Hosts {
             tcp.set_nonblocking(true)?;
             Ok(tcp)
         });
+
         let joined = tokio::task::spawn_blocking(move || thread.join()).await?;
         let tcp = joined.map_err(|_| anyhow::anyhow!("the connecting thread panicked"))??;
         Ok(TcpStream::from_std(tcp)?)
@@ -145,11 +156,13 @@ fn ip(arguments: &str) -> Result<()> {
         .args(arguments.split_whitespace())
         .output()
         .context("running ip")?;
+
     if !output.status.success() {
         bail!(
             "ip {arguments}: {}",
             String::from_utf8_lossy(&output.stderr).trim()
         );
     }
+
     Ok(())
 }

@@ -83,6 +83,7 @@ impl RunningWriters {
 impl WriteLedger {
     pub fn new(seed: u64) -> Self {
         let books = (0..WRITERS).map(|_| WriterLedger::new()).collect();
+
         Self {
             books,
             given: Revisions::default(),
@@ -96,6 +97,7 @@ impl WriteLedger {
         let round = self.round;
         let books = std::mem::take(&mut self.books);
         let (counter, acknowledged) = watch::channel(0);
+
         let start = |(book, number)| {
             let writer = LedgerWriter {
                 number,
@@ -104,8 +106,10 @@ impl WriteLedger {
                 refusal,
                 counter: counter.clone(),
             };
+
             tokio::spawn(writer.write(access.clone(), book))
         };
+
         RunningWriters {
             writers: books.into_iter().zip(0..).map(start).collect(),
             acknowledged,
@@ -116,11 +120,13 @@ impl WriteLedger {
     /// not have been, or if a resourceVersion was used before.
     pub async fn end(&mut self, shift: RunningWriters) -> Result<usize> {
         let mut written = Vec::new();
+
         for writer in shift.writers {
             let (book, revisions) = writer.await?.with_context(|| format!("round {}", self.round))?;
             self.books.push(book);
             written.extend(revisions);
         }
+
         let count = written.len();
         self.given.add_all(self.round, written)?;
         self.round += 1;
@@ -147,40 +153,52 @@ impl WriteLedger {
     /// that was never written, or if the resourceVersion has decreased.
     pub async fn check(&mut self, api: &mut ApiConnection) -> Result<()> {
         let (status, list) = api.send(Method::GET, CONFIGMAPS, None).await?;
+
         if status != StatusCode::OK {
             bail!("list: {status} {list}");
         }
+
         let now = revision_of(&list)?;
+
         if now < self.given.highest {
             bail!("resourceVersion went back from {} to {now}", self.given.highest);
         }
+
         self.given.highest = now;
         let mut there = objects(&list)?;
+
         for (name, belief) in self.books.iter_mut().flat_map(BTreeMap::iter_mut) {
             let seen = there.remove(name).unwrap_or(ObjectPresence::Absent);
             let attempted = belief.attempted.take();
+
             let took_effect = attempted.is_some_and(|attempted| match (&seen, attempted) {
                 (ObjectPresence::Absent, None) => true,
                 (ObjectPresence::Present { content, .. }, Some(attempted)) => *content == attempted,
                 _ => false,
             });
+
             if seen != belief.acknowledged && !took_effect {
                 bail!(
                     "{name}: acknowledged as {:?}, but now it is {seen:?}",
                     belief.acknowledged
                 );
             }
+
             if let ObjectPresence::Present { revision, .. } = &seen
                 && *revision > now
             {
                 bail!("{name}: revision {revision} is newer than the list's {now}");
             }
+
             belief.acknowledged = seen;
         }
+
         there.retain(|name, _| name.starts_with('w'));
+
         if !there.is_empty() {
             bail!("no writer created {there:?}");
         }
+
         Ok(())
     }
 }
@@ -197,19 +215,24 @@ impl LedgerWriter {
     /// Creates, changes and deletes objects, and records every answer.
     async fn write(mut self, access: ApiAccess, mut book: WriterLedger) -> Result<Written> {
         let mut revisions = Vec::new();
+
         let Ok(mut api) = access.connect().await else {
             return Ok((book, revisions));
         };
+
         for step in 0_u64.. {
             let name = format!("w{}-{}", self.number, self.random.below(NAMES));
+
             let belief = book.entry(name.clone()).or_insert(PossibleStates {
                 acknowledged: ObjectPresence::Absent,
                 attempted: None,
             });
+
             let content = format!("content-{}-{}-{step}", self.number, self.round);
             let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"c": content}});
             let path = format!("{CONFIGMAPS}/{name}");
             let delete = self.random.below(3) == 0;
+
             let (method, path, body, attempted) = match (&belief.acknowledged, delete) {
                 (ObjectPresence::Absent, _) => {
                     (Method::POST, CONFIGMAPS, Some(&object), Some(content.clone()))
@@ -219,17 +242,23 @@ impl LedgerWriter {
                     (Method::PUT, path.as_str(), Some(&object), Some(content.clone()))
                 }
             };
+
             belief.attempted = Some(attempted.clone());
+
             let Ok((status, answer)) = api.send(method.clone(), path, body).await else {
                 break;
             };
+
             if status.is_server_error() && self.refusal == RefusalPolicy::Stop {
                 break;
             }
+
             if !status.is_success() {
                 bail!("{method} {path}: {status} {answer}");
             }
+
             belief.attempted = None;
+
             belief.acknowledged = match attempted {
                 None => ObjectPresence::Absent,
                 Some(content) => {
@@ -240,12 +269,14 @@ impl LedgerWriter {
                 }
             };
         }
+
         Ok((book, revisions))
     }
 }
 
 fn objects(list: &Value) -> Result<HashMap<String, ObjectPresence>> {
     let items = list["items"].as_array().context("a list has items")?;
+
     items
         .iter()
         .map(|item| {
@@ -253,7 +284,9 @@ fn objects(list: &Value) -> Result<HashMap<String, ObjectPresence>> {
                 .as_str()
                 .context("an object has a name")?
                 .to_owned();
+
             let content = item["data"]["c"].as_str().unwrap_or_default().to_owned();
+
             Ok((
                 name,
                 ObjectPresence::Present {
@@ -269,6 +302,7 @@ fn revision_of(object: &Value) -> Result<u64> {
     let text = object["metadata"]["resourceVersion"]
         .as_str()
         .context("an object has a resourceVersion")?;
+
     Ok(text.parse()?)
 }
 
@@ -283,15 +317,19 @@ impl Revisions {
     /// Checks that the revisions of a round are new, and higher than all revisions known at its beginning.
     fn add_all(&mut self, round: u64, revisions: Vec<u64>) -> Result<()> {
         let known = self.highest;
+
         for revision in revisions {
             if revision <= known {
                 bail!("round {round} received {revision} although {known} was known before");
             }
+
             if let Some(before) = self.by_round.insert(revision, round) {
                 bail!("rounds {before} and {round} both received {revision}");
             }
+
             self.highest = self.highest.max(revision);
         }
+
         Ok(())
     }
 }

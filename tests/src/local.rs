@@ -36,19 +36,24 @@ impl LocalCluster {
     /// The reason why this machine cannot run a node, if there is one.
     pub fn unfit() -> Option<String> {
         let root = std::fs::metadata("/proc/self").is_ok_and(|me| me.uid() == 0);
+
         if !root {
             return Some("not root".to_owned());
         }
+
         let mut missing: Vec<&str> = PROGRAMS.into_iter().filter(|program| !found(program)).collect();
+
         if !CNI_FOLDERS
             .iter()
             .any(|folder| Path::new(folder).join("bridge").exists())
         {
             missing.push("CNI plugins");
         }
+
         if !Path::new(BUSYBOX).exists() {
             missing.push("busybox-static");
         }
+
         (!missing.is_empty()).then(|| format!("not found: {}", missing.join(", ")))
     }
 
@@ -92,10 +97,12 @@ impl LocalCluster {
         let data = tempfile::tempdir()?;
         let name = format!("{purpose}-{}", std::process::id());
         let kubeconfig = data.path().join("kontiki").join(&name).join("kubeconfig");
+
         // Created first, so that the cluster is also deleted if its start fails.
         let published = free_port()?;
         let api_port = free_port()?;
         let limits = limits.iter().map(ToString::to_string).collect();
+
         let local = Self {
             name,
             kubeconfig,
@@ -108,6 +115,7 @@ impl LocalCluster {
             environment,
             limits,
         };
+
         local.start(&[images.join("busybox.tar")])?;
         Ok(local)
     }
@@ -116,22 +124,27 @@ impl LocalCluster {
     pub fn start(&self, images: &[PathBuf]) -> Result<()> {
         let mut create = self.command("create")?;
         create.arg("--offline");
+
         create.args([
             "--api-port",
             &self.api_port.to_string(),
             "-p",
             &format!("{}:web", self.published),
         ]);
+
         create.args([
             "--servers",
             &self.servers.to_string(),
             "--agents",
             &self.agents.to_string(),
         ]);
+
         create.args(self.has_witness.then_some("--witness"));
+
         for image in images {
             create.arg("--image").arg(image);
         }
+
         if !create
             .stdout(Stdio::null())
             .status()
@@ -140,6 +153,7 @@ impl LocalCluster {
         {
             bail!("kontiki local create {} failed", self.name);
         }
+
         Ok(())
     }
 
@@ -150,9 +164,11 @@ impl LocalCluster {
             .arg(archive)
             .stdout(Stdio::null())
             .status();
+
         if !loaded.context("kontiki local image load")?.success() {
             bail!("cannot load {}", archive.display());
         }
+
         Ok(())
     }
 
@@ -169,6 +185,7 @@ impl LocalCluster {
     /// Runs [`LocalCluster::for_host`].
     pub fn on_host(&self, verb: &[&str], host: &str) -> Result<()> {
         let output = self.for_host(verb, host)?.output()?;
+
         if !output.status.success() {
             bail!(
                 "kontiki local {} {host}: {}",
@@ -176,6 +193,7 @@ impl LocalCluster {
                 String::from_utf8_lossy(&output.stderr)
             );
         }
+
         Ok(())
     }
 
@@ -183,9 +201,11 @@ impl LocalCluster {
     pub fn kill(&self) -> Result<()> {
         let file = self.folder().join("server-0").join("kontiki.pid");
         let pid = std::fs::read_to_string(&file).with_context(|| format!("reading {}", file.display()))?;
+
         if !Command::new("kill").args(["-9", pid.trim()]).status()?.success() {
             bail!("process {pid} does not run");
         }
+
         // A zombie keeps its process id, but has no command line.
         let command = Path::new("/proc").join(pid.trim()).join("cmdline");
         let is_gone = || Ok(!std::fs::read(&command).is_ok_and(|words| !words.is_empty()));
@@ -202,27 +222,34 @@ impl LocalCluster {
         {
             bail!("kontiki local delete {} failed", self.name);
         }
+
         let mut left = Vec::new();
         let mounts = std::fs::read_to_string("/proc/self/mountinfo")?;
+
         left.extend(
             mounts
                 .lines()
                 .filter(|line| line.contains(&self.name))
                 .map(|line| format!("mount {line}")),
         );
+
         for process in std::fs::read_dir("/proc")?.flatten() {
             let command = std::fs::read(process.path().join("cmdline")).unwrap_or_default();
             let command = String::from_utf8_lossy(&command).replace('\0', " ");
+
             if command.contains(&self.name) {
                 left.push(format!("process {command}"));
             }
         }
+
         for folder in ["/run/netns".into(), self.data.path().join("kontiki")] {
             left.extend(named_after(&folder, &self.name));
         }
+
         for hierarchy in std::fs::read_dir("/sys/fs/cgroup")?.flatten() {
             left.extend(named_after(&hierarchy.path().join("kontiki"), &self.name));
         }
+
         left.extend(named_after(Path::new("/sys/fs/cgroup/kontiki"), &self.name));
         Ok(left)
     }
@@ -244,14 +271,18 @@ impl LocalCluster {
 
     fn local(&self, words: &[&str]) -> Result<Command> {
         let mut command = Command::new(kontiki()?);
+
         if !self.limits.is_empty() {
             command = Command::new("prlimit");
             command.args(&self.limits).arg(kontiki()?);
         }
+
         command.arg("local").args(words);
+
         command
             .env("XDG_DATA_HOME", self.data.path())
             .envs(self.environment.iter().cloned());
+
         Ok(command)
     }
 }
@@ -269,14 +300,17 @@ impl Drop for LocalCluster {
 pub fn images() -> Result<PathBuf> {
     let images = cache()?.join("images");
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/images/build");
+
     let built = Command::new("sh")
         .arg(script)
         .arg(&images)
         .status()
         .context("examples/images/build")?;
+
     if !built.success() {
         bail!("examples/images/build {} failed", images.display());
     }
+
     Ok(images)
 }
 
@@ -302,6 +336,7 @@ pub fn free_port() -> Result<u16> {
 
 fn found(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
+
     std::env::split_paths(&path)
         .chain(PROGRAM_FOLDERS.iter().map(PathBuf::from))
         .any(|folder| folder.join(program).exists())

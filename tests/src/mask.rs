@@ -54,15 +54,18 @@ static COMPILED: LazyLock<Vec<(Regex, &str)>> = LazyLock::new(|| {
         .map(|(pattern, shown)| (Regex::new(&format!("(?m){pattern}")).expect(pattern), *shown))
         .collect()
 });
+
 static COLUMNS: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"(\S) {2,}").expect("a constant pattern"));
 
 /// Masks the output of a command. Gaps between columns become two spaces, because their width depends on the masked
 /// text.
 pub fn mask(output: &str) -> String {
     let mut text = output.to_owned();
+
     for (pattern, shown) in COMPILED.iter() {
         text = pattern.replace_all(&text, *shown).into_owned();
     }
+
     COLUMNS.replace_all(&text, "$1  ").into_owned()
 }
 

@@ -35,6 +35,7 @@ impl<'a> CpuMeter<'a> {
     pub fn read(&self) -> anyhow::Result<MeterReading> {
         let wall = self.began.elapsed();
         let spent = cpu(self.pids)?.saturating_sub(self.cpu);
+
         Ok(MeterReading {
             cpu_ms: spent.as_secs_f64() * 1e3,
             wall,
@@ -47,22 +48,27 @@ impl<'a> CpuMeter<'a> {
 fn cpu(pids: &[u32]) -> anyhow::Result<Duration> {
     let one = |pid: &u32| -> anyhow::Result<Duration> {
         let clock = clock_getcpuclockid(Pid::from_raw(i32::try_from(*pid)?));
+
         let time = clock
             .and_then(clock_gettime)
             .with_context(|| format!("process {pid} does not exist"))?;
+
         Ok(time.into())
     };
+
     pids.iter().map(one).sum()
 }
 
 /// The time for which all cores of the machine have worked since its start.
 pub fn machine_cpu() -> anyhow::Result<Duration> {
     let text = std::fs::read_to_string("/proc/stat")?;
+
     let ticks: Vec<u64> = text
         .split_whitespace()
         .skip(1)
         .map_while(|word| word.parse().ok())
         .collect();
+
     let [
         user,
         nice,
@@ -76,6 +82,7 @@ pub fn machine_cpu() -> anyhow::Result<Duration> {
     else {
         anyhow::bail!("/proc/stat has too few columns");
     };
+
     // The kernel reports a hundred ticks a second.
     Ok(Duration::from_millis(
         (user + nice + system + interrupts + soft_interrupts) * 10,
@@ -85,10 +92,12 @@ pub fn machine_cpu() -> anyhow::Result<Duration> {
 /// The bytes of the page cache that a process has changed so far, as iotop reports them.
 pub fn written_bytes(pid: u32) -> anyhow::Result<u64> {
     let counters = read(pid, "io")?;
+
     let line = counters
         .lines()
         .find_map(|line| line.strip_prefix("write_bytes:"))
         .context("no write_bytes")?;
+
     Ok(line.trim().parse()?)
 }
 
@@ -104,12 +113,15 @@ pub fn mapped_mb(pids: &[u32]) -> anyhow::Result<f64> {
 
 fn status_mb(pids: &[u32], field: &'static str) -> anyhow::Result<f64> {
     let mut kibibytes = 0;
+
     for pid in pids {
         let status = read(*pid, "status")?;
+
         let line = status
             .lines()
             .find_map(|line| line.strip_prefix(field))
             .context(field)?;
+
         kibibytes += line
             .trim()
             .trim_end_matches(" kB")
@@ -117,6 +129,7 @@ fn status_mb(pids: &[u32], field: &'static str) -> anyhow::Result<f64> {
             .parse::<u32>()
             .context(field)?;
     }
+
     Ok(f64::from(kibibytes) * 1024.0 / 1e6)
 }
 
@@ -134,10 +147,12 @@ mod tests {
         let pids = [std::process::id()];
         let meter = CpuMeter::start(&pids).expect("this process");
         let mut digits = 0_u64;
+
         // Until the clock has advanced, which takes an unknown time.
         while meter.read().expect("this process").cpu_ms <= 0.0 {
             digits = std::hint::black_box(digits + 1);
         }
+
         assert!(CpuMeter::start(&[u32::MAX]).is_err(), "no such process");
     }
 }

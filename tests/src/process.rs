@@ -25,11 +25,13 @@ impl Process {
     pub fn spawn(command: &mut Command, log: &Path) -> Result<Self> {
         let file = File::options().create(true).append(true).open(log)?;
         let log = Some((log.to_owned(), file.metadata()?.len().try_into()?));
+
         let child = command
             .stdin(Stdio::null())
             .stdout(file.try_clone()?)
             .stderr(file)
             .spawn();
+
         Ok(Self {
             child: child.with_context(|| format!("cannot start {command:?}"))?,
             log,
@@ -45,6 +47,7 @@ impl Process {
         let Some((file, start)) = &self.log else {
             return String::new();
         };
+
         let bytes = std::fs::read(file).unwrap_or_default();
         String::from_utf8_lossy(bytes.get(*start..).unwrap_or_default()).into_owned()
     }
@@ -56,10 +59,12 @@ impl Process {
     /// Waits until a condition on the log holds. Returns the status of the process if it exits first.
     pub fn until(&mut self, mut holds: impl FnMut(&str) -> bool) -> Result<Option<ExitStatus>> {
         let mut status = None;
+
         let waited = WAIT.block_until("the process exits or reaches a state", || {
             status = self.child.try_wait()?;
             Ok(status.is_some() || holds(&self.log()))
         });
+
         waited.with_context(|| self.log()).map(|()| status)
     }
 
@@ -75,6 +80,7 @@ impl Process {
     pub fn exited(&mut self) -> Result<ExitStatus> {
         WAIT.block_until("the process exits", || Ok(!self.is_running()))
             .with_context(|| self.log())?;
+
         Ok(self.child.wait()?)
     }
 
@@ -83,6 +89,7 @@ impl Process {
         if self.is_running() {
             kill(Pid::from_raw(self.pid().try_into()?), signal)?;
         }
+
         Ok(())
     }
 

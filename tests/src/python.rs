@@ -26,20 +26,24 @@ pub fn unit_tests(folder: &str) -> Result<()> {
 
 fn python() -> Command {
     let mut command = Command::new("python3");
+
     // It writes no bytecode into the repository.
     command
         .arg("-B")
         .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(".."));
+
     command
 }
 
 fn succeed(command: &mut Command) -> Result<()> {
     let status = command.status().context("cannot run python3")?;
     let words: Vec<_> = command.get_args().map(|word| word.to_string_lossy()).collect();
+
     ensure!(
         status.success(),
         "python3 {} has ended with {status}",
         words.join(" ")
     );
+
     Ok(())
 }

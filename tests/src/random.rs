@@ -5,6 +5,7 @@ pub fn seed() -> u64 {
     let given = std::env::var("KONTIKI_SEED")
         .ok()
         .and_then(|seed| seed.parse().ok());
+
     given.unwrap_or_else(|| {
         let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
         u64::try_from(since.unwrap_or_default().as_nanos() % u128::from(u64::MAX)).unwrap_or_default()

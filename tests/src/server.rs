@@ -84,11 +84,13 @@ impl ServerProcess {
     pub fn member(&self, program: &Path, first: Option<&Self>) -> Command {
         let mut command = self.command(program);
         command.args(["server", "--no-agent", "--advertise-address", &self.address]);
+
         if let Some(first) = first {
             command
                 .args(["--join", &first.url(), "--token-file"])
                 .arg(first.data.join("server/join-token"));
         }
+
         command
     }
 
@@ -106,6 +108,7 @@ impl ServerProcess {
             .arg(&self.data)
             .arg("--kubeconfig")
             .arg(&self.endpoint.kubeconfig);
+
         self.process = Some(Process::spawn(&mut command, &self.log)?);
         Ok(())
     }
@@ -113,9 +116,11 @@ impl ServerProcess {
     /// Like [`ServerProcess::spawn`], and waits for the kubeconfig, which the server writes when its API is ready.
     pub fn serve(&mut self, command: Command) -> Result<()> {
         let kubeconfig = self.endpoint.kubeconfig.clone();
+
         // Only an earlier start has left one.
         let _ = std::fs::remove_file(&kubeconfig);
         self.spawn(command)?;
+
         let written = self
             .wait
             .strict()
@@ -124,6 +129,7 @@ impl ServerProcess {
                 ensure!(self.process()?.is_running(), "the server has exited");
                 Ok(kubeconfig.exists())
             });
+
         written.with_context(|| self.log())
     }
 
@@ -131,6 +137,7 @@ impl ServerProcess {
     pub async fn ready(&self) -> Result<()> {
         let is_ready =
             async || Ok(self.api().await?.fetch(Method::GET, "/readyz", None).await?.0 == StatusCode::OK);
+
         let what = format!("the server of {} is ready", self.data.display());
         self.wait.until(&what, is_ready).await.with_context(|| self.log())
     }
@@ -152,11 +159,13 @@ impl ServerProcess {
     /// Stops the process with SIGTERM. Fails unless it exits with code 0.
     pub fn stop(&mut self) -> Result<()> {
         let status = self.process.take().context("the server is not started")?.stop()?;
+
         ensure!(
             status.success(),
             "the server has exited with {status}: {}",
             self.log()
         );
+
         Ok(())
     }
 
@@ -184,10 +193,12 @@ impl ServerProcess {
     /// A command on the host of the server.
     pub fn command(&self, program: &Path) -> Command {
         let network = self.endpoint.network.as_deref();
+
         let mut command = network.map_or_else(
             || Command::new(program),
             |network| hosts::inside(network, program),
         );
+
         command.current_dir(&self.folder);
         command
     }
@@ -237,6 +248,7 @@ impl Cluster {
         let hosts = Hosts::make(count)?;
         let folder = tempfile::tempdir()?;
         let server = |host| ServerProcess::on(&hosts, host, folder.path(), &format!("server-{host}"));
+
         Ok(Self {
             servers: (0..count).map(server).collect(),
             hosts,
@@ -269,11 +281,14 @@ pub fn succeed(command: &mut Command) -> Result<String> {
     let output = command
         .output()
         .with_context(|| format!("cannot run {command:?}"))?;
+
     let errors = String::from_utf8_lossy(&output.stderr);
+
     ensure!(
         output.status.success(),
         "{command:?}: {}: {errors}",
         output.status
     );
+
     Ok(String::from_utf8(output.stdout)?)
 }

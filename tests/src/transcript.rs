@@ -49,6 +49,7 @@ impl TranscriptStep {
     /// only stored if it differs.
     fn take_over(&mut self, version: &str, newest: bool, seen: String) {
         self.variants.remove(version);
+
         if newest {
             self.expected = seen;
         } else if seen != self.expected {
@@ -91,6 +92,7 @@ impl Story {
             .take_while(|line| line.starts_with('#'))
             .map(str::to_owned)
             .collect();
+
         let field = |wanted: usize| header.get(wanted).and_then(|line| line[1..].split_once(':'));
         let (name, title) = field(0).expect("the first line is `# name: title`");
         let (key, on) = field(1).expect("the second line is `# on: dev|node`");
@@ -99,6 +101,7 @@ impl Story {
         let title = title.trim().to_owned();
         let on = on.trim().to_owned();
         let steps = steps(text.lines().skip(header.len()));
+
         Self {
             name,
             title,
@@ -111,20 +114,26 @@ impl Story {
     /// Prints the story in the format that [`Story::parse`] reads.
     pub fn print(&self) -> String {
         let mut text = self.header.join("\n");
+
         for step in &self.steps {
             let mark = if step.settles { "$~" } else { "$" };
             let _ = write!(text, "\n\n{mark} {}", step.command.replace('\n', "\n> "));
+
             if !step.expected.is_empty() {
                 let _ = write!(text, "\n{}", step.expected);
             }
+
             let mut shown: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+
             for (version, variant) in &step.variants {
                 shown.entry(variant).or_default().push(version);
             }
+
             for (variant, versions) in shown {
                 let _ = write!(text, "\n[kubectl {}]\n{variant}", versions.join(" "));
             }
         }
+
         text.push('\n');
         text
     }
@@ -133,23 +142,28 @@ impl Story {
     /// `newest` says that the client is of the newest version.
     pub fn play(&mut self, shell: &Shell<'_>, update: bool, newest: bool) -> Vec<String> {
         let mut differences = Vec::new();
+
         for step in &mut self.steps {
             let seen = match (step.settles, update) {
                 (true, true) => shell.settled(&step.command),
                 (true, false) => shell.settle(&step.command, step.expects(shell.version)),
                 (false, _) => shell.run(&step.command),
             };
+
             let wanted = step.expects(shell.version);
+
             if seen != wanted {
                 differences.push(format!(
                     "$ {}\n--- want\n{wanted}\n--- got\n{seen}\n",
                     step.command
                 ));
+
                 if update {
                     step.take_over(shell.version, newest, seen);
                 }
             }
         }
+
         differences
     }
 }
@@ -157,27 +171,34 @@ impl Story {
 fn steps<'a>(lines: impl Iterator<Item = &'a str>) -> Vec<TranscriptStep> {
     let mut steps: Vec<TranscriptStep> = Vec::new();
     let mut versions: Vec<String> = Vec::new();
+
     for line in lines {
         if let Some(rest) = line.strip_prefix('$') {
             let settles = rest.starts_with('~');
             let command = rest.trim_start_matches('~').trim().to_owned();
+
             steps.push(TranscriptStep {
                 command,
                 settles,
                 expected: String::new(),
                 variants: BTreeMap::new(),
             });
+
             versions.clear();
             continue;
         }
+
         let Some(step) = steps.last_mut() else { continue };
+
         let names = line
             .strip_prefix("[kubectl ")
             .and_then(|rest| rest.strip_suffix(']'));
+
         if let Some(more) = line.strip_prefix("> ") {
             let _ = write!(step.command, "\n{more}");
         } else if let Some(names) = names {
             versions = names.split_whitespace().map(str::to_owned).collect();
+
             step.variants
                 .extend(versions.iter().map(|version| (version.clone(), String::new())));
         } else if versions.is_empty() {
@@ -191,12 +212,14 @@ fn steps<'a>(lines: impl Iterator<Item = &'a str>) -> Vec<TranscriptStep> {
             }
         }
     }
+
     for text in steps
         .iter_mut()
         .flat_map(|step| std::iter::once(&mut step.expected).chain(step.variants.values_mut()))
     {
         text.truncate(text.trim_end().len());
     }
+
     steps
 }
 
@@ -208,6 +231,7 @@ impl Shell<'_> {
             self.tools.display(),
             std::env::var("PATH").unwrap_or_default()
         );
+
         let output = Command::new("sh")
             .args(["-c", command])
             .current_dir(self.folder)
@@ -219,26 +243,32 @@ impl Shell<'_> {
             .envs(self.environment.iter().map(|(name, value)| (name, value)))
             .output()
             .expect("sh runs");
+
         let mut text = String::from_utf8_lossy(&output.stdout).into_owned();
         text.push_str(&String::from_utf8_lossy(&output.stderr));
         let mut text = mask(&text).trim_end().to_owned();
+
         if !output.status.success() {
             let code = output
                 .status
                 .code()
                 .map_or_else(|| "by a signal".to_owned(), |code| code.to_string());
+
             let _ = write!(text, "{}[exit {code}]", if text.is_empty() { "" } else { "\n" });
         }
+
         text
     }
 
     fn settle(&self, command: &str, expected: &str) -> String {
         let mut seen = String::new();
+
         // After a timeout, the caller reports the difference.
         let _ = SETTLE.block_until(command, || {
             seen = self.run(command);
             Ok(seen == expected)
         });
+
         seen
     }
 
@@ -246,15 +276,19 @@ impl Shell<'_> {
     fn settled(&self, command: &str) -> String {
         let mut shown = self.run(command);
         let mut since = Instant::now();
+
         // After a timeout, the last output is taken.
         let _ = SETTLE.block_until(command, || {
             let seen = self.run(command);
+
             if seen != shown {
                 shown = seen;
                 since = Instant::now();
             }
+
             Ok(since.elapsed() >= SETTLED)
         });
+
         shown
     }
 }

@@ -57,12 +57,14 @@ impl UpstreamControlPlane {
     fn start_with(binaries: &Path, tokens: &str, of_manager: &[&str], of_scheduler: &[&str]) -> Result<Self> {
         let mut upstream = Self::serve_with(binaries, tokens, &[])?;
         upstream.start_clients(binaries, of_manager, of_scheduler)?;
+
         // Pods are refused until a controller has created the service account of their namespace.
         upstream.wait_for(
             upstream.api,
             "/api/v1/namespaces/default/serviceaccounts/default",
             b"\"kind\"",
         )?;
+
         Ok(upstream)
     }
 
@@ -76,6 +78,7 @@ impl UpstreamControlPlane {
         let folder = tempfile::tempdir()?;
         let kubeconfig = folder.path().join("kubeconfig");
         let [etcd, peer, api] = free_ports()?;
+
         let mut upstream = Self {
             parts: Vec::new(),
             folder,
@@ -83,12 +86,14 @@ impl UpstreamControlPlane {
             ready_after: Duration::ZERO,
             api,
         };
+
         upstream.start_etcd(binaries, etcd, peer)?;
         upstream.write_keys(tokens)?;
         let began = Instant::now();
         upstream.start_api(binaries, etcd, api, flags)?;
         upstream.wait_for(api, "/readyz", b"ok")?;
         upstream.ready_after = began.elapsed();
+
         // The API server has created its certificate and the authority by now.
         let authority = fs::read(upstream.path("certs/apiserver.crt"))?;
         fs::write(&upstream.kubeconfig, kubeconfig_text(api, &authority))?;
@@ -111,16 +116,19 @@ impl UpstreamControlPlane {
 
     fn spawn(&mut self, binaries: &Path, name: &str, arguments: &[String]) -> Result<()> {
         let log = self.folder.path().join(format!("{name}.log"));
+
         self.parts.push(Process::spawn(
             Command::new(binaries.join(name)).args(arguments),
             &log,
         )?);
+
         Ok(())
     }
 
     fn start_etcd(&mut self, binaries: &Path, client: u16, peer: u16) -> Result<()> {
         let client = format!("http://127.0.0.1:{client}");
         let peer = format!("http://127.0.0.1:{peer}");
+
         let arguments = [
             format!("--data-dir={}", self.path("etcd")),
             format!("--listen-client-urls={client}"),
@@ -129,6 +137,7 @@ impl UpstreamControlPlane {
             format!("--initial-advertise-peer-urls={peer}"),
             format!("--initial-cluster=default={peer}"),
         ];
+
         self.spawn(binaries, "etcd", &arguments)
     }
 
@@ -137,7 +146,9 @@ impl UpstreamControlPlane {
             .args(["genrsa", "2048"])
             .output()
             .context("creating the key of tokens with openssl")?;
+
         fs::write(self.path("sa.key"), key.stdout)?;
+
         let signer = Command::new("openssl")
             .args([
                 "req",
@@ -153,13 +164,16 @@ impl UpstreamControlPlane {
             .args(["-keyout", &self.path("ca.key"), "-out", &self.path("ca.crt")])
             .output()
             .context("creating the authority of client certificates with openssl")?;
+
         if !signer.status.success() {
             bail!("openssl: {}", String::from_utf8_lossy(&signer.stderr));
         }
+
         fs::write(
             self.path("tokens"),
             format!("{TOKEN},kubernetes-admin,admin,system:masters\n{tokens}"),
         )?;
+
         Ok(())
     }
 
@@ -180,6 +194,7 @@ impl UpstreamControlPlane {
             format!("--service-account-key-file={}", self.path("sa.key")),
             format!("--service-account-signing-key-file={}", self.path("sa.key")),
         ];
+
         self.spawn(binaries, "kube-apiserver", &[&arguments[..], flags].concat())
     }
 
@@ -191,7 +206,9 @@ impl UpstreamControlPlane {
                 .chain(more.iter().map(ToString::to_string))
                 .collect::<Vec<_>>()
         };
+
         let kubeconfig = format!("--kubeconfig={}", self.kubeconfig.display());
+
         let manager = [
             kubeconfig.clone(),
             "--leader-elect=false".to_owned(),
@@ -203,18 +220,22 @@ impl UpstreamControlPlane {
             format!("--cert-dir={}", self.path("manager")),
             "--secure-port=0".to_owned(),
         ];
+
         self.spawn(binaries, "kube-controller-manager", &with(&manager, of_manager))?;
+
         let scheduler = [
             kubeconfig,
             "--leader-elect=false".to_owned(),
             "--secure-port=0".to_owned(),
         ];
+
         self.spawn(binaries, "kube-scheduler", &with(&scheduler, of_scheduler))
     }
 
     /// Repeats a request until the answer contains `wanted`.
     fn wait_for(&self, port: u16, path: &str, wanted: &[u8]) -> Result<()> {
         let url = format!("https://127.0.0.1:{port}{path}");
+
         // The pause does not grow, because benchmarks report the time of the start.
         let answered =
             Wait::MINUTE
@@ -232,16 +253,20 @@ impl UpstreamControlPlane {
                         ])
                         .output()
                         .context("requesting upstream with curl")?;
+
                     Ok(answer.stdout.windows(wanted.len()).any(|part| part == wanted))
                 });
+
         answered.with_context(|| self.tail("kube-apiserver"))
     }
 
     fn tail(&self, name: &str) -> String {
         let mut text = String::new();
+
         // Without the log, the message of the failure is only shorter.
         let _ = fs::File::open(self.path(&format!("{name}.log")))
             .and_then(|mut log| log.read_to_string(&mut text));
+
         let lines: Vec<&str> = text.lines().rev().take(20).collect();
         lines.into_iter().rev().collect::<Vec<_>>().join("\n")
     }
@@ -251,10 +276,13 @@ fn free_ports<const N: usize>() -> Result<[u16; N]> {
     let listeners = (0..N)
         .map(|_| TcpListener::bind("127.0.0.1:0"))
         .collect::<Result<Vec<_>, _>>()?;
+
     let ports = listeners
         .iter()
         .map(|listener| listener.local_addr().map(|address| address.port()));
+
     let ports = ports.collect::<Result<Vec<_>, _>>()?;
+
     ports
         .try_into()
         .map_err(|_| anyhow::anyhow!("as many ports as listeners"))
@@ -263,6 +291,7 @@ fn free_ports<const N: usize>() -> Result<[u16; N]> {
 /// YAML with one field per line, so that simple parsers can read it.
 pub fn kubeconfig_text(port: u16, authority: &[u8]) -> String {
     let authority = base64::engine::general_purpose::STANDARD.encode(authority);
+
     format!(
         "apiVersion: v1\nkind: Config\ncurrent-context: upstream\nclusters:\n- name: upstream\n  cluster:\n    \
          server: https://127.0.0.1:{port}\n    certificate-authority-data: {authority}\nusers:\n- name: admin\n  \

@@ -57,10 +57,12 @@ impl Wait {
     pub async fn until(self, what: &str, mut holds: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
         let began = Instant::now();
         let mut checked = began;
+
         while let Some(pause) = self.next_pause(what, holds().await, began.elapsed(), checked.elapsed())? {
             tokio::time::sleep(pause).await;
             checked = Instant::now();
         }
+
         Ok(())
     }
 
@@ -68,10 +70,12 @@ impl Wait {
     pub fn block_until(self, what: &str, mut holds: impl FnMut() -> Result<bool>) -> Result<()> {
         let began = Instant::now();
         let mut checked = began;
+
         while let Some(pause) = self.next_pause(what, holds(), began.elapsed(), checked.elapsed())? {
             std::thread::sleep(pause);
             checked = Instant::now();
         }
+
         Ok(())
     }
 
@@ -84,6 +88,7 @@ impl Wait {
         check: Duration,
     ) -> Result<Option<Duration>> {
         let timeout = || format!("timed out after {:?}: {what}", self.limit);
+
         match result {
             Ok(true) => Ok(None),
             Err(error) if self.is_strict => Err(error.context(format!("waiting until {what}"))),
@@ -105,10 +110,12 @@ mod tests {
     fn pauses_grow_until_the_limit_and_only_a_strict_wait_fails_early() {
         let check = |wait: Wait, result, waited, check| {
             let [waited, check] = [waited, check].map(Duration::from_millis);
+
             wait.next_pause("it holds", result, waited, check)
                 .ok()
                 .map(|pause| pause.map(|pause| pause.as_millis()))
         };
+
         let wait = Wait::seconds(10);
         let error = || Err(anyhow::anyhow!("refused"));
         assert_eq!(check(wait, Ok(true), 11_000, 0), Some(None));

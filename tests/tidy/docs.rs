@@ -27,6 +27,7 @@ fn documents_name_files_that_exist() {
 #[test]
 fn documents_name_variables_that_are_read() {
     let variable = Regex::new(r"\bKONTIKI_[A-Z_]+\b").expect("a valid expression");
+
     let sources: Vec<String> = files(&root(), &|file| {
         file.extension()
             .is_none_or(|extension| extension == "rs" || extension == "py")
@@ -35,11 +36,14 @@ fn documents_name_variables_that_are_read() {
     .chain(&files(&root().join(".ci"), &|_| true))
     .filter_map(|file| std::fs::read_to_string(file).ok())
     .collect();
+
     check(&|page, line| {
         if page == Path::new(GENERATED) {
             return Vec::new();
         }
+
         let named = variable.find_iter(line.text).map(|found| found.as_str());
+
         named
             .filter(|name| !sources.iter().any(|text| text.contains(name)))
             .map(str::to_owned)
@@ -52,15 +56,19 @@ fn documents_name_packages_and_tests_that_exist() {
     let packages: Vec<String> = EDGES.iter().map(|(folder, _)| package_name(folder)).collect();
     let tests: Vec<String> = EDGES.iter().flat_map(|(folder, _)| tests_of(folder)).collect();
     let option = Regex::new(r"\s(-p|--test) ([a-z0-9_-]+)").expect("a valid expression");
+
     check(&|_, line| {
         let commands = line.code().into_iter().filter(|span| span.contains("cargo "));
         let mut missing = Vec::new();
+
         for found in commands.flat_map(|span| option.captures_iter(span)) {
             let known = if &found[1] == "-p" { &packages } else { &tests };
+
             if !known.iter().any(|name| *name == found[2]) {
                 missing.push(format!("{} {}", &found[1], &found[2]));
             }
         }
+
         missing
     });
 }
@@ -68,9 +76,11 @@ fn documents_name_packages_and_tests_that_exist() {
 #[test]
 fn links_lead_to_headings_that_exist() {
     let mut wrong = Vec::new();
+
     for page in files(&root(), &|file| file.extension().is_some_and(|kind| kind == "md")) {
         for (target, anchor) in links(&page) {
             let has = |anchor: &String| anchors(&read(&target)).contains(anchor);
+
             if !target.exists() || anchor.as_ref().is_some_and(|anchor| !has(anchor)) {
                 wrong.push(format!(
                     "{}: {}#{}",
@@ -81,6 +91,7 @@ fn links_lead_to_headings_that_exist() {
             }
         }
     }
+
     assert!(
         wrong.is_empty(),
         "these links lead nowhere:\n{}",
@@ -94,11 +105,13 @@ fn every_page_is_listed() {
     let index = root().join("docs/README.md");
     let listed: Vec<_> = links(&index).into_iter().map(|(target, _)| target).collect();
     let mut missing = pages();
+
     missing.retain(|page| {
         let page = root().join(page);
         let folder = page.parent().expect("a file in a folder");
         !page.ends_with("README.md") && !listed.iter().any(|target| *target == page || target == folder)
     });
+
     assert!(
         missing.is_empty(),
         "add these pages to docs/README.md: {missing:?}"
@@ -116,19 +129,24 @@ fn finds_missing_files() {
     let files = ["docs/cli.md", "src/cli.rs", "src/cli/dev.rs"];
     let tree = Tree::of(files.into_iter().map(PathBuf::from));
     let page = Path::new("docs/cli.md");
+
     let check =
         |line: &str, expected: &[&str]| assert_eq!(tree.missing_files(page, line), expected, "{line}");
+
     check(
         "See `src/cli.rs`, src/cli/*.rs and [this page](cli.md#flags).",
         &[],
     );
+
     check("See src/gone.rs.", &["src/gone.rs"]);
     check("See `src/cli/{dev,gone}.rs`.", &["src/cli/gone.rs"]);
     check("See `cli/dev.rs` and `cli/gone.rs`.", &["cli/gone.rs"]);
+
     check(
         "See [another](../src/gone.md) and [a site](https://example.org/docs/x).",
         &["../src/gone.md"],
     );
+
     check("The file is /usr/src/linux, ~/docs/notes or `token`.", &[]);
     check("Read: another project `src/gone.rs`", &[]);
 }
@@ -154,13 +172,16 @@ impl<'a> Line<'a> {
 /// Runs a check on each line of the documentation; it returns the names that do not exist.
 pub(super) fn check(missing: &dyn Fn(&Path, &Line<'_>) -> Vec<String>) {
     let mut wrong = Vec::new();
+
     for page in pages() {
         let mut in_block = false;
+
         for (number, text) in read(&root().join(&page)).lines().enumerate() {
             if text.starts_with("```") {
                 in_block = !in_block;
             } else {
                 let names = missing(&page, &Line { text, in_block });
+
                 wrong.extend(
                     names
                         .iter()
@@ -169,6 +190,7 @@ pub(super) fn check(missing: &dyn Fn(&Path, &Line<'_>) -> Vec<String>) {
             }
         }
     }
+
     assert!(
         wrong.is_empty(),
         "the documentation names what does not exist:\n{}",
@@ -180,6 +202,7 @@ fn pages() -> Vec<PathBuf> {
     let mut pages = files(&root().join("docs"), &|file| {
         file.extension().is_some_and(|kind| kind == "md")
     });
+
     pages.push(root().join("README.md"));
     pages.iter().map(|page| PathBuf::from(shown(page))).collect()
 }
@@ -187,6 +210,7 @@ fn pages() -> Vec<PathBuf> {
 /// The lines of a page outside of code blocks.
 fn prose(text: &str) -> impl Iterator<Item = &str> {
     let mut in_block = false;
+
     text.lines().filter(move |line| {
         in_block ^= line.trim_start().starts_with("```");
         !in_block
@@ -197,8 +221,10 @@ fn prose(text: &str) -> impl Iterator<Item = &str> {
 fn links(page: &Path) -> Vec<(PathBuf, Option<String>)> {
     static LINK: LazyLock<Regex> =
         LazyLock::new(|| Regex::new(r"\]\(([^)#\s:]*)(?:#([^)\s]+))?\)").expect("a valid expression"));
+
     let text = read(page);
     let found = prose(&text).flat_map(|line| LINK.captures_iter(line));
+
     found
         .map(|link| {
             let target = if link[1].is_empty() {
@@ -206,6 +232,7 @@ fn links(page: &Path) -> Vec<(PathBuf, Option<String>)> {
             } else {
                 page.with_file_name(&link[1])
             };
+
             (
                 resolved(&target),
                 link.get(2).map(|anchor| anchor.as_str().to_owned()),
@@ -218,7 +245,9 @@ fn links(page: &Path) -> Vec<(PathBuf, Option<String>)> {
 fn anchors(text: &str) -> Vec<String> {
     let headings =
         prose(text).filter_map(|line| line.strip_prefix('#')?.trim_start_matches('#').strip_prefix(' '));
+
     let is_removed = |letter: char| !letter.is_alphanumeric() && !" -_".contains(letter);
+
     headings
         .map(|heading| heading.to_lowercase().replace(is_removed, "").replace(' ', "-"))
         .collect()
@@ -227,11 +256,14 @@ fn anchors(text: &str) -> Vec<String> {
 /// The test targets of a crate; the manifest of `tests` gives them names of its own.
 fn tests_of(folder: &str) -> Vec<String> {
     let manifest = read(&root().join(folder).join("Cargo.toml"));
+
     let targets = manifest
         .split("[[test]]\n")
         .skip(1)
         .filter_map(|target| target.split('"').nth(1));
+
     let mut found: Vec<String> = targets.map(str::to_owned).collect();
+
     for entry in std::fs::read_dir(root().join(folder).join("tests"))
         .into_iter()
         .flatten()
@@ -241,8 +273,10 @@ fn tests_of(folder: &str) -> Vec<String> {
             .path()
             .file_stem()
             .map(|stem| stem.to_string_lossy().into_owned());
+
         found.extend(stem);
     }
+
     found
 }
 
@@ -260,11 +294,13 @@ impl Tree {
         let files = files(&root(), &|_| true)
             .into_iter()
             .chain(files(&root().join(".ci"), &|_| true));
+
         Self::of(files.map(|file| PathBuf::from(shown(&file))))
     }
 
     fn of(files: impl Iterator<Item = PathBuf>) -> Self {
         let expression = |text: &str| Regex::new(text).expect("a valid expression");
+
         Self {
             paths: files
                 .flat_map(|file| file.ancestors().map(Path::to_owned).collect::<Vec<_>>())
@@ -279,6 +315,7 @@ impl Tree {
         if line.starts_with(CITATION) {
             return Vec::new();
         }
+
         let mut missing = self.missing_paths(line);
         missing.extend(self.missing_sources(line));
         missing.extend(self.missing_links(page, line));
@@ -302,10 +339,12 @@ impl Tree {
             .skip(1)
             .step_by(2)
             .filter(|span| self.source.is_match(span));
+
         let is_below_root = |span: &str| {
             span.split_once('/')
                 .is_some_and(|(first, _)| self.paths.contains(Path::new(first)))
         };
+
         spans
             .filter(|span| !is_below_root(span) && !self.exists(span))
             .map(str::to_owned)
@@ -316,6 +355,7 @@ impl Tree {
     fn missing_links(&self, page: &Path, line: &str) -> Vec<String> {
         let targets = self.link.captures_iter(line).map(|found| found[1].to_owned());
         let folder = page.parent().unwrap_or(Path::new(""));
+
         targets
             .filter(|target| !target.contains("://") && !self.paths.contains(&resolved(&folder.join(target))))
             .collect()
@@ -326,11 +366,13 @@ impl Tree {
         if path.contains('*') {
             let expression = format!("^{}$", regex::escape(path).replace(r"\*", "[^/]*"));
             let expression = Regex::new(&expression).expect("an escaped path is a valid expression");
+
             return self
                 .paths
                 .iter()
                 .any(|known| expression.is_match(&known.to_string_lossy()));
         }
+
         self.paths.contains(Path::new(path))
             || (self.source.is_match(path) && self.paths.iter().any(|known| known.ends_with(path)))
     }
@@ -339,6 +381,7 @@ impl Tree {
 /// Replaces `..` by removing the folder before it.
 fn resolved(path: &Path) -> PathBuf {
     let mut result = PathBuf::new();
+
     for part in path.components() {
         match part {
             std::path::Component::ParentDir => {
@@ -348,6 +391,7 @@ fn resolved(path: &Path) -> PathBuf {
             part => result.push(part),
         }
     }
+
     result
 }
 
@@ -356,9 +400,11 @@ fn alternatives(path: &str) -> Vec<String> {
     let Some((before, rest)) = path.split_once('{') else {
         return vec![path.to_owned()];
     };
+
     let Some((names, after)) = rest.split_once('}') else {
         return vec![path.to_owned()];
     };
+
     names
         .split(',')
         .map(|name| format!("{before}{name}{after}"))

@@ -29,13 +29,16 @@ fn string_paths_name_fields_of_the_api() {
     let mut wrong = Vec::new();
     let mut used = BTreeSet::new();
     let mut checked = 0;
+
     for file in rust_files() {
         for (number, line) in product_lines(&file) {
             for literal in syntax.literals(&line) {
                 let Some(exists) = schema.check(&syntax.segments(literal)) else {
                     continue;
                 };
+
                 checked += 1;
+
                 match exceptions
                     .iter()
                     .position(|exception| exception.is_match(literal))
@@ -47,16 +50,20 @@ fn string_paths_name_fields_of_the_api() {
             }
         }
     }
+
     let unused = exceptions
         .iter()
         .enumerate()
         .filter(|(row, _)| !used.contains(row));
+
     wrong.extend(unused.map(|(_, exception)| format!("field_paths.tsv: nothing needs {exception}")));
+
     assert!(
         wrong.is_empty(),
         "these paths are not in the tables of the API:\n{}",
         wrong.join("\n")
     );
+
     assert!(checked > 1000, "only {checked} paths were found");
 }
 
@@ -64,14 +71,18 @@ fn string_paths_name_fields_of_the_api() {
 fn finds_misspelt_paths() {
     let schema = Schema::read();
     let syntax = Syntax::new();
+
     let check = |literal: &str, expected: Option<bool>| {
         let line = format!("at(pod, \"{literal}\") // \"spec.comment\"");
+
         let results: Vec<bool> = syntax
             .literals(&line)
             .filter_map(|literal| schema.check(&syntax.segments(literal)))
             .collect();
+
         assert_eq!(results, expected.into_iter().collect::<Vec<_>>(), "{literal}");
     };
+
     check("spec.nodeName", Some(true));
     check("spec.nodename", Some(false));
     check("sepc.nodeName", Some(false));
@@ -100,9 +111,11 @@ fn exception(row: &str) -> Regex {
 fn product_lines(file: &Path) -> Vec<(usize, String)> {
     let name = shown(file);
     let is_test = name.contains("/tests/") || name.ends_with("tests.rs");
+
     if is_test || NOT_PRODUCT.iter().any(|folder| name.starts_with(folder)) {
         return Vec::new();
     }
+
     let text = read(file);
     let lines = text.lines().take_while(|line| !line.ends_with("mod tests {"));
     (1..).zip(lines.map(str::to_owned)).collect()
@@ -119,6 +132,7 @@ impl Syntax {
         let new = |expression: &str| Regex::new(expression).expect("a valid expression");
         let segment = r"(?:[A-Za-z0-9_$~-]+|\{[A-Za-z0-9_]*\}|\*)";
         let indexed = format!(r"{segment}(?:\[[^\]]*\])*");
+
         Self {
             path: new(&format!(
                 r"^(?:\.?{indexed}(?:\.{indexed})+|(?:/{segment}){{2,}})$"
@@ -130,11 +144,13 @@ impl Syntax {
     /// Returns the string literals of a line that have the form of a path.
     fn literals<'a>(&'a self, line: &'a str) -> impl Iterator<Item = &'a str> {
         let code = line.split("// ").next().unwrap_or_default();
+
         let quoted = code
             .rsplit_once('"')
             .map_or("", |(before, _)| before)
             .split('"')
             .skip(1);
+
         // Code between two literals is no path either. The first conditions only save time.
         quoted.filter(|text| text.contains(['.', '/']) && !text.contains(' ') && self.path.is_match(text))
     }
@@ -143,6 +159,7 @@ impl Syntax {
     fn segments(&self, literal: &str) -> Vec<String> {
         let plain = self.index.replace_all(literal, ".0");
         let segments = plain.split(['.', '/']).filter(|segment| !segment.is_empty());
+
         segments
             .map(|segment| if segment.starts_with('{') { ANY } else { segment }.to_owned())
             .collect()
@@ -163,6 +180,7 @@ impl Schema {
             definitions: BTreeMap::new(),
             fields: BTreeMap::new(),
         };
+
         for row in read(&root().join("proto/k8s/tables/openapi-fields.tsv"))
             .lines()
             .skip(1)
@@ -170,15 +188,18 @@ impl Schema {
             let [owner, field, ty, ..] = row.split('\t').collect::<Vec<_>>()[..] else {
                 continue;
             };
+
             if field != "-" {
                 schema
                     .definitions
                     .entry(owner.into())
                     .or_default()
                     .insert(field.into(), ty.into());
+
                 schema.fields.entry(field.into()).or_default().insert(ty.into());
             }
         }
+
         schema
     }
 
@@ -187,10 +208,13 @@ impl Schema {
         let start = segments
             .iter()
             .position(|segment| segment != ANY && segment != "0")?;
+
         let (first, rest) = segments[start..].split_first()?;
+
         if let Some(types) = self.fields.get(first) {
             return Some(types.iter().any(|ty| self.leads(ty, rest)));
         }
+
         let has_capital = |segment: &String| segment.contains(char::is_uppercase);
         let is_field = |segment: &String| has_capital(segment) && self.fields.contains_key(segment);
         let is_camel_case = first.starts_with(char::is_lowercase) && has_capital(first);
@@ -202,14 +226,17 @@ impl Schema {
         let Some((first, rest)) = segments.split_first() else {
             return true;
         };
+
         if let Some(item) = ty.strip_prefix("[]") {
             // Upstream's messages leave out the index in some paths.
             let is_index = first == ANY || first == "-" || first.parse::<u32>().is_ok();
             return (is_index && self.leads(item, rest)) || self.leads(item, segments);
         }
+
         if let Some(value) = ty.strip_prefix("map:") {
             return self.leads(value, rest);
         }
+
         let mut fields = self.definitions.get(ty).into_iter().flatten();
         fields.any(|(name, ty)| (first == ANY || name == first) && self.leads(ty, rest))
     }

@@ -19,6 +19,7 @@ use crate::{EDGES, files, read, root};
 /// Comments, literals, and items for tests.
 const SKIPPED: &str =
     r##"(?s)//[^\n]*|r#".*?"#|"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])'|#\[cfg\(test\)\]\n[^;{]*(?:;|\{.*?\n\})"##;
+
 /// The beginning of an item, up to its keyword.
 const ITEM: &str = r"(?m)^(?:pub(?:\([^)]*\))? )?(?:(?:const|async|unsafe) )*(fn|struct|enum|trait|type|const|static|impl|macro_rules!|mod|use)[ <]";
 /// A path, with the text around it that makes it the name of a method, a field or a parameter.
@@ -48,13 +49,17 @@ enum Part {
 #[test]
 fn modules_have_no_import_circles() {
     let mut wrong = Vec::new();
+
     for (folder, _) in EDGES {
         let source = root().join(folder).join("src");
+
         let is_code = |file: &Path| {
             let inside = file.strip_prefix(&source).unwrap_or(file).to_string_lossy();
             inside.ends_with(".rs") && !inside.contains("tests")
         };
+
         let mut texts = BTreeMap::<Names, String>::new();
+
         for file in if source.is_dir() {
             files(&source, &is_code)
         } else {
@@ -65,12 +70,14 @@ fn modules_have_no_import_circles() {
                 .or_default()
                 .push_str(&read(&file));
         }
+
         wrong.extend(
             circles(&texts)
                 .into_iter()
                 .map(|circle| format!("{folder}: {circle}")),
         );
     }
+
     assert!(
         wrong.is_empty(),
         "these modules import each other; move what they share below them:\n{}",
@@ -82,6 +89,7 @@ fn modules_have_no_import_circles() {
 fn finds_circles() {
     let a = "use super::b::{Thing, other as second};\n#[cfg(test)]\nmod tests {\n    use crate::c::X;\n}";
     let b = "// use c::No;\nfn f<'a>() { crate::a::f(\"crate::c::f\", '\"') }";
+
     let with = |a| {
         [
             ("", "pub use b::Thing;"),
@@ -90,6 +98,7 @@ fn finds_circles() {
             ("c", "use crate::Thing;"),
         ]
     };
+
     check(&with(a), &["a -> b -> a"]);
     check(&with("use crate::c::X;"), &["a -> c -> b -> a"]);
     check(&with(""), &[]);
@@ -109,10 +118,12 @@ fn finds_a_circle_between_two_folders_whose_files_have_none() {
             ("top::b::two", back),
         ]
     };
+
     check(
         &with("use super::super::a::two::Other;"),
         &["top::a -> top::b -> top::a"],
     );
+
     check(&with("use super::one::Thing;"), &[]);
 }
 
@@ -125,14 +136,17 @@ fn finds_a_circle_through_the_items_of_a_parent() {
             ("b", "use crate::Settings;"),
         ]
     };
+
     check(
         &with("struct Settings {\n    of_a: a::Settings,\n}"),
         &["a -> b -> Settings -> a"],
     );
+
     check(
         &with("struct Settings;\nimpl<T> From<T> for Settings {\n    fn from() { a::f() }\n}"),
         &["a -> b -> Settings -> a"],
     );
+
     check(
         &with("struct Settings;\nfn run(settings: Settings) {\n    a::f()\n}"),
         &[],
@@ -142,6 +156,7 @@ fn finds_a_circle_through_the_items_of_a_parent() {
 #[test]
 fn the_files_of_one_type_are_no_circle() {
     let parent = "enum Value {\n    List(list::List),\n    Map(map::Map),\n}";
+
     check(
         &[
             ("", parent),
@@ -171,10 +186,12 @@ fn module_of(file: &Path, source: &Path) -> Names {
         .strip_prefix(source)
         .expect("a file of this folder")
         .with_extension("");
+
     let mut path: Names = inside
         .iter()
         .map(|name| name.to_string_lossy().into_owned())
         .collect();
+
     path.dedup();
     path.pop_if(|name| ["mod", "lib", "main"].contains(&&**name));
     path
@@ -186,26 +203,34 @@ fn circles(texts: &BTreeMap<Names, String>) -> Vec<String> {
         .iter()
         .map(|(name, text)| (name.clone(), Module::parse(text)))
         .collect();
+
     let mut wrong = Vec::new();
+
     for (parent, edges) in edges(&modules) {
         let children = || edges.keys().filter(|part| matches!(part, Part::Child(_)));
         let mut reported = BTreeSet::new();
+
         for (one, other) in children().flat_map(|one| children().map(move |other| (one, other))) {
             let Some(there) = way(&edges, one, other, &[]) else {
                 continue;
             };
+
             let Some(back) = way(&edges, other, one, &there[1..]) else {
                 continue;
             };
+
             let circle = [&there[..], &back[1..]].concat();
+
             if reported.insert(circle.clone().into_iter().collect::<BTreeSet<_>>()) {
                 let shown = |(Part::Child(name) | Part::Item(name)): &Part| {
                     [&parent[..], std::slice::from_ref(name)].concat().join("::")
                 };
+
                 wrong.push(circle.into_iter().map(shown).collect::<Vec<_>>().join(" -> "));
             }
         }
     }
+
     wrong
 }
 
@@ -213,6 +238,7 @@ fn circles(texts: &BTreeMap<Names, String>) -> Vec<String> {
 fn way<'a>(edges: &'a Edges, from: &'a Part, to: &Part, avoided: &[&'a Part]) -> Option<Vec<&'a Part>> {
     let mut seen: BTreeSet<&Part> = avoided.iter().copied().chain([from]).collect();
     let mut open = VecDeque::from([(from, vec![from])]);
+
     while let Some((last, way)) = open.pop_front() {
         for next in edges
             .get(last)
@@ -221,47 +247,58 @@ fn way<'a>(edges: &'a Edges, from: &'a Part, to: &Part, avoided: &[&'a Part]) ->
             .filter(|next| seen.insert(*next))
         {
             let longer = [&way[..], &[next]].concat();
+
             if next == to {
                 return Some(longer);
             }
+
             open.push_back((next, longer));
         }
     }
+
     None
 }
 
 /// The edges between the parts of each module. A use is an edge in the innermost module that contains both of its ends.
 fn edges(modules: &Modules) -> BTreeMap<Names, Edges> {
     let mut all = BTreeMap::<Names, Edges>::new();
+
     for (at, module) in modules {
         let imported = module.imports.iter().map(|(_, path)| (None, path));
+
         let named = module
             .items
             .iter()
             .flat_map(|(item, paths)| paths.iter().map(move |path| (Some(item), path)));
+
         for (user, path) in imported.chain(named) {
             let Some((other, used)) = resolve(modules, at, path, 0) else {
                 continue;
             };
+
             // Inside of an item, the name of a module alone is a variable.
             if user.is_some() && used.is_none() {
                 continue;
             }
+
             let depth = at
                 .iter()
                 .zip(&other)
                 .take_while(|(one, other)| one == other)
                 .count();
+
             let from = at
                 .get(depth)
                 .cloned()
                 .map(Part::Child)
                 .or(user.cloned().map(Part::Item));
+
             let to = other
                 .get(depth)
                 .cloned()
                 .map(Part::Child)
                 .or(used.map(Part::Item));
+
             if let Some((from, to)) = from.zip(to) {
                 all.entry(at[..depth].to_vec())
                     .or_default()
@@ -271,6 +308,7 @@ fn edges(modules: &Modules) -> BTreeMap<Names, Edges> {
             }
         }
     }
+
     all
 }
 
@@ -283,6 +321,7 @@ fn resolve(
     depth: usize,
 ) -> Option<(Names, Option<String>)> {
     let mut here = at.to_vec();
+
     for (place, name) in path.iter().enumerate() {
         match name.as_str() {
             "crate" => here.clear(),
@@ -293,9 +332,11 @@ fn resolve(
                 let child = [&here[..], std::slice::from_ref(name)].concat();
                 let is_child = modules.contains_key(&child);
                 let is_item = module.items.contains_key(name);
+
                 let import = module.imports.iter().find(|(alias, target)| {
                     alias == name && (target[0] != *name || (is_child && target.len() > 1))
                 });
+
                 // A function may have the name of a module, so the last name means the function.
                 if is_child && (place + 1 < path.len() || (!is_item && import.is_none())) {
                     here = child;
@@ -307,6 +348,7 @@ fn resolve(
             }
         }
     }
+
     Some((here, None))
 }
 
@@ -316,12 +358,15 @@ impl Module {
             [SKIPPED, ITEM, PATH, r"(?-u:\w+)|::|\S"]
                 .map(|text| Regex::new(text).expect("a valid expression"))
         });
+
         let [skipped, item, path, token] = &*EXPRESSIONS;
         let text = skipped.replace_all(text, "");
+
         let mut module = Module {
             imports: Vec::new(),
             items: BTreeMap::new(),
         };
+
         for (at, _) in text
             .match_indices("use ")
             .filter(|(at, _)| !text[..*at].ends_with(is_in_name))
@@ -330,33 +375,42 @@ impl Module {
                 .split_inclusive(';')
                 .next()
                 .unwrap_or_default();
+
             let tokens: Vec<&str> = token.find_iter(tree).map(|found| found.as_str()).collect();
             import(&mut tokens.iter(), &[], &mut module.imports);
         }
+
         let starts: Vec<_> = item.captures_iter(&text).collect();
+
         let ends = starts
             .iter()
             .skip(1)
             .map(|next| next.get_match().start())
             .chain([text.len()]);
+
         for (start, end) in starts.iter().zip(ends) {
             let body = &text[start.get_match().end() - 1..end];
+
             let Some(name) = item_name(&start[1], body) else {
                 continue;
             };
+
             let paths = path
                 .find_iter(body)
                 .map(|found| found.as_str())
                 .filter(|path| path.contains("::") || !(path.starts_with('.') || path.contains(' ')));
+
             let paths: BTreeSet<&str> = paths
                 .map(|path| path.trim_start_matches("fn ").trim_matches(['.', ':', ' ']))
                 .collect();
+
             module
                 .items
                 .entry(name)
                 .or_default()
                 .extend(paths.into_iter().map(names));
         }
+
         module
     }
 }
@@ -369,17 +423,21 @@ fn item_name(keyword: &str, body: &str) -> Option<String> {
             .map(str::to_owned)
             .collect()
     };
+
     let head = body.split('{').next().unwrap_or_default();
+
     match keyword {
         "use" => None,
         "mod" if !body.contains('{') => None,
         "impl" => {
             let mut outside = String::new();
             let mut depth = 0;
+
             for letter in head.replace("->", "").chars() {
                 depth += i32::from(letter == '<') - i32::from(letter == '>');
                 outside.push(if depth == 0 { letter } else { ' ' });
             }
+
             words(&outside)
                 .into_iter()
                 .take_while(|word| word != "where")
@@ -397,6 +455,7 @@ fn is_in_name(letter: char) -> bool {
 fn import<'a>(rest: &mut Iter<'_, &'a str>, above: &[String], found: &mut Vec<(String, Names)>) -> &'a str {
     let mut path = above.to_vec();
     let mut alias = None;
+
     while let Some(&token) = rest.next() {
         match token {
             "::" | "*" => {}
@@ -411,9 +470,11 @@ fn import<'a>(rest: &mut Iter<'_, &'a str>, above: &[String], found: &mut Vec<(S
                     path.pop_if(|name| name == "self");
                     found.extend(alias.or(path.last().cloned()).map(|name| (name, path)));
                 }
+
                 return token;
             }
         }
     }
+
     ";"
 }

@@ -45,16 +45,21 @@ const EXTENSIONS: [&str; 10] = [
 #[test]
 fn texts_use_plain_technical_english() {
     let avoided = AVOIDED.map(|(words, instead)| (Regex::new(words).expect("a valid expression"), instead));
+
     let texts = files(&root(), &|file| {
         file.extension()
             .is_some_and(|kind| EXTENSIONS.iter().any(|known| kind == *known))
     });
+
     let mut wrong = Vec::new();
+
     for file in texts.iter().chain(&scripts()) {
         let name = shown(file);
+
         if EXEMPT.contains(&&*name) {
             continue;
         }
+
         for (number, line) in read(file).lines().enumerate() {
             for (words, instead) in &avoided {
                 if let Some(found) = words.find(line) {
@@ -64,6 +69,7 @@ fn texts_use_plain_technical_english() {
             }
         }
     }
+
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
@@ -81,6 +87,7 @@ fn scripts() -> Vec<PathBuf> {
         "tests/vm",
     ] {
         let folder = root().join(name);
+
         scripts.extend(files(&folder, &|file| {
             file.extension().is_none() && file.parent() == Some(folder.as_path())
         }));

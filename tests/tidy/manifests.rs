@@ -14,14 +14,17 @@ const WORKSPACE: &str = "workspace";
 #[test]
 fn crates_use_the_dependencies_they_name() {
     let mut unused = BTreeSet::new();
+
     for (folder, _) in EDGES {
         let sources = sources_of(folder);
+
         for dependency in named_in(&manifest(folder), &is_of_crate) {
             if !sources.iter().any(|source| mentions(source, &dependency)) {
                 unused.insert((folder.to_owned(), dependency));
             }
         }
     }
+
     compare(unused, &|folder| folder != WORKSPACE);
 }
 
@@ -31,10 +34,13 @@ fn workspace_dependencies_are_used_by_a_crate() {
         .iter()
         .flat_map(|(folder, _)| named_in(&manifest(folder), &is_of_crate))
         .collect();
+
     let offered = named_in(&manifest("."), &|section| section == "workspace.dependencies");
+
     let unused = offered
         .into_iter()
         .filter(|dependency| !used.contains(dependency));
+
     compare(
         unused
             .map(|dependency| (WORKSPACE.to_owned(), dependency))
@@ -48,17 +54,22 @@ fn finds_names_of_crates() {
     assert!(mentions("use tokio_util::sync::CancellationToken;", "tokio-util"));
     assert!(mentions("    let value: serde_json::Value;", "serde_json"));
     assert!(!mentions("use serde_json::Value;", "serde"));
+
     assert!(!mentions(
         "use rustls::pki_types::ServerName;",
         "rustls-pki-types"
     ));
+
     assert!(!mentions("let flate2 = 1;", "flate2"));
+
     let manifest =
         "[dependencies]\nserde = \"1\"\n[workspace.dependencies]\nhttp.workspace = true\n# a = 1\n";
+
     assert_eq!(
         named_in(manifest, &|section| section == "dependencies"),
         ["serde"]
     );
+
     assert_eq!(
         named_in(manifest, &|section| section == "workspace.dependencies"),
         ["http"]
@@ -72,7 +83,9 @@ fn compare(unused: BTreeSet<(String, String)>, of_interest: &dyn Fn(&str) -> boo
         .filter(|(folder, ..)| of_interest(folder))
         .map(|(folder, dependency, _)| ((*folder).to_owned(), (*dependency).to_owned()))
         .collect();
+
     let line = |(folder, dependency): &(String, String), what| format!("{folder}: {dependency} {what}");
+
     let wrong: Vec<String> = unused
         .difference(&allowed)
         .map(|pair| line(pair, "is not used: remove it from Cargo.toml"))
@@ -82,6 +95,7 @@ fn compare(unused: BTreeSet<(String, String)>, of_interest: &dyn Fn(&str) -> boo
                 .map(|pair| line(pair, "needs no row in UNNAMED")),
         )
         .collect();
+
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
@@ -97,6 +111,7 @@ fn is_of_crate(section: &str) -> bool {
 fn named_in(manifest: &str, wanted: &dyn Fn(&str) -> bool) -> Vec<String> {
     let mut section = "";
     let mut found = Vec::new();
+
     for line in manifest.lines() {
         if line.starts_with('[') {
             section = line.trim_matches(['[', ']']);
@@ -104,22 +119,27 @@ fn named_in(manifest: &str, wanted: &dyn Fn(&str) -> bool) -> Vec<String> {
             found.extend(line.split([' ', '=', '.']).next().map(str::to_owned));
         }
     }
+
     found
 }
 
 /// The code of a crate without that of the crates in its subfolders.
 fn sources_of(folder: &str) -> Vec<String> {
     let own = root().join(folder).components().collect::<PathBuf>();
+
     let nested: Vec<PathBuf> = EDGES
         .iter()
         .map(|(other, _)| root().join(other).components().collect::<PathBuf>())
         .filter(|other| *other != own && other.starts_with(&own))
         .collect();
+
     let is_own = |file: &Path| !nested.iter().any(|other| file.starts_with(other));
+
     let is_source = |file: &Path| {
         file.extension()
             .is_some_and(|extension| extension == "rs" || extension == "inc")
     };
+
     files(&own, &|file| is_source(file) && is_own(file))
         .iter()
         .map(|file| read(file).lines().map(code_of).collect::<Vec<_>>().join("\n"))
@@ -129,6 +149,7 @@ fn sources_of(folder: &str) -> Vec<String> {
 /// Whether code names a crate: as the beginning of a path, or alone in a `use`.
 fn mentions(code: &str, dependency: &str) -> bool {
     let name = dependency.replace('-', "_");
+
     code.match_indices(&name).any(|(at, _)| {
         let before = code[..at].chars().next_back();
         let after = &code[at + name.len()..];

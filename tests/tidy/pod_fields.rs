@@ -28,6 +28,7 @@ type Schema = BTreeMap<String, Vec<(String, String)>>;
 
 fn lines(path: &str) -> Vec<Vec<String>> {
     let text = read(&root().join(path));
+
     text.lines()
         .map(|line| line.split('\t').map(str::to_owned).collect())
         .collect()
@@ -35,10 +36,12 @@ fn lines(path: &str) -> Vec<Vec<String>> {
 
 fn schema() -> Schema {
     let mut schema = Schema::new();
+
     for row in lines("proto/k8s/tables/openapi-fields.tsv") {
         let [owner, field, kind, ..] = row.as_slice() else {
             continue;
         };
+
         if field != "-" {
             let kind = kind
                 .rsplit("[]")
@@ -46,19 +49,23 @@ fn schema() -> Schema {
                 .unwrap_or(kind)
                 .trim_start_matches("map:")
                 .to_owned();
+
             schema
                 .entry(owner.clone())
                 .or_default()
                 .push((field.clone(), kind));
         }
     }
+
     schema
 }
 
 fn rows() -> BTreeMap<String, Row> {
     let rows = lines("tests/tidy/pod_fields.tsv");
+
     let row = |row: &Vec<String>| {
         let at = |column: usize| row.get(column).cloned().unwrap_or_default();
+
         (
             at(0),
             Row {
@@ -68,6 +75,7 @@ fn rows() -> BTreeMap<String, Row> {
             },
         )
     };
+
     rows.iter().skip(1).map(row).collect()
 }
 
@@ -76,30 +84,39 @@ fn reachable(schema: &Schema, rows: &BTreeMap<String, Row>) -> BTreeSet<String> 
     let mut open = vec![ROOT.to_owned()];
     let mut known = BTreeSet::new();
     let mut found = BTreeSet::new();
+
     while let Some(owner) = open.pop() {
         if !known.insert(owner.clone()) {
             continue;
         }
+
         let short = owner.rsplit('.').next().unwrap_or_default().to_owned();
+
         for (field, kind) in schema.get(&owner).into_iter().flatten() {
             let name = format!("{short}.{field}");
+
             if kind != COPIED && rows.get(&name).is_none_or(|row| row.state == "acted") {
                 open.push(kind.clone());
             }
+
             found.insert(name);
         }
     }
+
     found
 }
 
 /// Whether the text contains the name of a field, as in JSON or as in Rust.
 fn mentions(text: &str, field: &str) -> bool {
     let acronyms = Regex::new("[A-Z]+").expect("a valid expression");
+
     let snake = acronyms.replace_all(field, |found: &regex::Captures<'_>| {
         let letters = found[0].to_lowercase();
+
         // `hostIPC` is `host_ipc`, and `setHostnameAsFQDN` is `set_hostname_as_fqdn`.
         format!("_{letters}")
     });
+
     let either = format!(r"\b({}|{snake}|{snake}_)\b", regex::escape(field));
     Regex::new(&either).expect("a valid expression").is_match(text)
 }
@@ -111,38 +128,46 @@ fn every_field_of_a_pod_is_acted_on_refused_or_listed() {
     let fields = reachable(&schema, &rows);
     assert!(fields.len() > 300, "the schema was read");
     let mut wrong: Vec<String> = Vec::new();
+
     wrong.extend(
         fields
             .iter()
             .filter(|field| !rows.contains_key(*field))
             .map(|field| format!("{field}: no row")),
     );
+
     for (name, Row { state, file, text }) in &rows {
         let field = name.rsplit('.').next().unwrap_or_default();
+
         let Ok(content) = std::fs::read_to_string(root().join(file)) else {
             wrong.push(format!("{name}: the file {file} does not exist"));
             continue;
         };
+
         let is_there = if text.is_empty() {
             mentions(&content, field)
         } else {
             content.contains(text.as_str())
         };
+
         if !is_there {
             wrong.push(format!(
                 "{name}: {file} does not contain {}",
                 if text.is_empty() { field } else { text }
             ));
         }
+
         if !fields.contains(name) {
             wrong.push(format!(
                 "{name}: the API has no such field, or a field above it is not acted on"
             ));
         }
+
         if !STATES.contains(&state.as_str()) || (state == "missing") != (file == STATUS) {
             wrong.push(format!("{name}: {state} does not fit to {file}"));
         }
     }
+
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 

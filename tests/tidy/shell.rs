@@ -18,17 +18,21 @@ const EXEMPT: &str = "tests/tidy/shell.rs";
 #[test]
 fn no_shell_statement_ignores_its_negation() {
     let mut wrong = Vec::new();
+
     let is_read = |file: &Path| {
         file.extension()
             .is_none_or(|kind| ["sh", "md", "txt", "rs", "py"].iter().any(|known| kind == *known))
     };
+
     for file in [root(), root().join(".ci")]
         .iter()
         .flat_map(|folder| files(folder, &is_read))
     {
         let name = shown(&file);
+
         // A file without an extension may be a program.
         let text = std::fs::read_to_string(&file).unwrap_or_default();
+
         if name != EXEMPT {
             wrong.extend(
                 ignored_negations(&name, &text)
@@ -37,6 +41,7 @@ fn no_shell_statement_ignores_its_negation() {
             );
         }
     }
+
     assert!(
         wrong.is_empty(),
         "`set -e` ignores a statement that begins with `!`; write `! COMMAND || exit 1`:\n{}",
@@ -49,20 +54,26 @@ fn no_reader_ends_early_under_pipefail() {
     let scripts = files(&root(), &|file: &Path| {
         file.extension().is_some_and(|kind| kind == "sh")
     });
+
     let text = |file: &Path| std::fs::read_to_string(file).expect("a script");
+
     // The scripts of a folder source each other.
     let strict: Vec<_> = scripts
         .iter()
         .filter(|file| text(file).contains("pipefail"))
         .map(|file| file.parent())
         .collect();
+
     let mut wrong = Vec::new();
+
     for file in scripts.iter().filter(|file| strict.contains(&file.parent())) {
         let lines = shell_lines("a.sh", &text(file))
             .into_iter()
             .filter(|(_, line)| ends_early(line));
+
         wrong.extend(lines.map(|(number, _)| format!("{}:{number}", shown(file))));
     }
+
     assert!(
         wrong.is_empty(),
         "the writer can get SIGPIPE; read everything, with `sed -n 1p` or `grep … >/dev/null`:\n{}",
@@ -81,6 +92,7 @@ fn finds_readers_that_end_early() {
     ] {
         assert!(ends_early(refused), "{refused}");
     }
+
     for accepted in [
         "a || grep -q b c",
         "a | grep -o b",
@@ -96,12 +108,14 @@ fn finds_readers_that_end_early() {
 fn ends_early(line: &str) -> bool {
     static READER: LazyLock<Regex> =
         LazyLock::new(|| expression(r"[^|]\|&? *(head($|\)| -[n0-9])|grep( -\w+)* -[a-zA-Z]*[qm])"));
+
     READER.is_match(line) && !line.contains("yes ")
 }
 
 #[test]
 fn finds_ignored_negations_in_scripts() {
     let count = |script: &str| ignored_negations("a.sh", script).len();
+
     for refused in [
         "! test -e a",
         "    ! ip route | grep .",
@@ -119,6 +133,7 @@ fn finds_ignored_negations_in_scripts() {
     ] {
         assert_eq!(count(refused), 1, "{refused}");
     }
+
     for accepted in [
         "if ! a; then b; fi",
         "if a || ! b && c; then d; elif ! e; then f; fi",
@@ -139,22 +154,27 @@ fn finds_ignored_negations_in_scripts() {
 fn finds_scripts_in_other_files() {
     let check =
         |name: &str, text: &str, lines: &[usize]| assert_eq!(ignored_negations(name, text), lines, "{text}");
+
     check(
         "a.md",
         "! a\n```sh\n! a\n```\n```text\n! a\n```\n<!-- test: prepare: ! a -->",
         &[3, 8],
     );
+
     check("tests/stories/a.txt", "$ ! a\n! output\n> ! b", &[1, 3]);
+
     check(
         "a.rs",
         "run(\"! a; b\");\nrun(r#\"\n    ! a\n\"#);\nrun(\"a\\n! b\");\n// a; ! b",
         &[1, 3, 5],
     );
+
     check(
         "a.rs",
         "run(\"! a && b\");\nformat!(\"! {text}\");\nfn f() -> ! {\nif !a {",
         &[],
     );
+
     check("run", "#!/bin/sh\n! a", &[2]);
     check("LICENSE", "! a", &[]);
 }
@@ -163,10 +183,13 @@ fn finds_scripts_in_other_files() {
 fn ignored_negations(name: &str, text: &str) -> Vec<usize> {
     static NEGATION: LazyLock<Regex> =
         LazyLock::new(|| expression(r#"(?:^|[;{("]|\) |&&|\|\||\b(?:then|do|else) |\w: |\\n)\s*! "#));
+
     let mut found = Vec::new();
+
     if !text.contains("! ") {
         return found;
     }
+
     for (number, line) in shell_lines(name, text)
         .iter()
         .filter(|(_, line)| line.contains("! "))
@@ -174,10 +197,12 @@ fn ignored_negations(name: &str, text: &str) -> Vec<usize> {
         let is_ignored = |found: regex::Match<'_>| {
             !is_used(line[..found.end() - "! ".len()].trim_end(), &line[found.end()..])
         };
+
         if NEGATION.find_iter(line).any(is_ignored) {
             found.push(*number);
         }
     }
+
     found
 }
 
@@ -190,19 +215,24 @@ fn is_used(before: &str, after: &str) -> bool {
         ]
         .map(expression)
     });
+
     let [keyword, quoted] = &*EXPRESSIONS;
     let last_keyword = keyword.find_iter(before).last().map(|found| found.as_str());
     let is_condition = matches!(last_keyword, Some("if" | "elif" | "while" | "until"));
+
     // The caller of a script with one statement gets its status.
     let is_whole_string = before.ends_with('"')
         && after.split_once('"').is_some_and(|(script, _)| {
             !script.contains(';') && !script.trim_end_matches("\\n").contains("\\n")
         });
+
     let after = quoted.replace_all(after, "").replace("\\n", ";");
     let (statement, rest) = after.split_once(';').unwrap_or((&after, ""));
+
     // `set -e` sees the status of a subshell and of a function.
     let is_whole_subshell =
         before.ends_with('(') && statement.matches(')').count() > statement.matches('(').count();
+
     let is_whole_function = before.ends_with("() {") && rest.trim_start().starts_with('}');
     is_condition || statement.contains("||") || is_whole_string || is_whole_subshell || is_whole_function
 }
@@ -211,19 +241,23 @@ fn is_used(before: &str, after: &str) -> bool {
 fn shell_lines(name: &str, text: &str) -> Vec<(usize, String)> {
     let mut lines = Vec::<(usize, String)>::new();
     let mut is_in_block = false;
+
     for (index, line) in text.lines().map(str::trim).enumerate() {
         if let Some(language) = line.strip_prefix("```") {
             is_in_block = language == "sh";
         }
+
         let code = match Path::new(name).extension().and_then(|kind| kind.to_str()) {
             Some("md") => (is_in_block || line.starts_with("<!-- test")).then_some(line),
             Some("txt") => line.strip_prefix("$ ").or(line.strip_prefix("> ")),
             Some(_) => Some(line),
             None => text.starts_with("#!").then_some(line),
         };
+
         let Some(code) = code.filter(|code| !code.starts_with('#') && !code.starts_with("//")) else {
             continue;
         };
+
         match lines
             .last_mut()
             .filter(|(_, last)| last.ends_with(['\\', '|']) || last.ends_with("&&"))
@@ -232,6 +266,7 @@ fn shell_lines(name: &str, text: &str) -> Vec<(usize, String)> {
             None => lines.push((index + 1, code.to_owned())),
         }
     }
+
     lines
 }
 

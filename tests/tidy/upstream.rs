@@ -75,13 +75,17 @@ const MIRRORS: [(&str, &[&str]); 6] = [
 #[test]
 fn modules_that_mirror_upstream_name_its_packages() {
     let mut wrong = Vec::new();
+
     for (folder, own) in MIRRORS {
         let modules = modules(folder);
+
         for name in own.iter().filter(|name| !modules.contains(**name)) {
             wrong.push(format!("{folder}: MIRRORS lists {name}, which does not exist"));
         }
+
         for name in &modules {
             let file = root_file(folder, name);
+
             match (names_packages(&read(&file)), own.contains(&name.as_str())) {
                 (false, false) => {
                     wrong.push(format!("{}: name a package, or list it in MIRRORS", shown(&file)))
@@ -91,6 +95,7 @@ fn modules_that_mirror_upstream_name_its_packages() {
             }
         }
     }
+
     assert!(
         wrong.is_empty(),
         "the first comment must end with upstream's packages:\n{}",
@@ -101,11 +106,13 @@ fn modules_that_mirror_upstream_name_its_packages() {
 #[test]
 fn upstream_packages_are_named_in_one_form() {
     let is_malformed = |text: &str| comment(text).any(|line| line.starts_with(MARK)) && !names_packages(text);
+
     let wrong: Vec<String> = rust_files()
         .iter()
         .filter(|file| is_malformed(&read(file)))
         .map(|file| shown(file))
         .collect();
+
     assert!(
         wrong.is_empty(),
         "end the first comment with \"{MARK} `a`, `b`.\":\n{}",
@@ -118,18 +125,22 @@ fn finds_the_paragraph() {
     assert!(names_packages(
         "//! Jobs.\n//!\n//! Upstream: `pkg/a`,\n//! `k8s.io/b`.\n\nuse a;"
     ));
+
     assert!(
         !names_packages("//! Jobs.\n//! Upstream: `pkg/a`."),
         "not a paragraph"
     );
+
     assert!(
         !names_packages("//! Upstream: `pkg/a`.\n//!\n//! Jobs."),
         "not the last paragraph"
     );
+
     assert!(
         !names_packages("//! Jobs.\n//!\n//! Upstream: the controller."),
         "not a package"
     );
+
     assert!(
         !names_packages("//! Jobs.\n\n//! Upstream: `pkg/a`."),
         "not the first comment"
@@ -141,6 +152,7 @@ fn modules(folder: &str) -> BTreeSet<String> {
     let entries = std::fs::read_dir(root().join(folder))
         .expect("a folder of MIRRORS")
         .flatten();
+
     entries
         .filter_map(|entry| Some(entry.path().file_stem()?.to_str()?.to_owned()))
         .filter(|name| name != "tests" && root_file(folder, name).exists())
@@ -149,6 +161,7 @@ fn modules(folder: &str) -> BTreeSet<String> {
 
 fn root_file(folder: &str, module: &str) -> PathBuf {
     let file = root().join(folder).join(format!("{module}.rs"));
+
     if file.exists() {
         file
     } else {
@@ -167,7 +180,9 @@ fn names_packages(text: &str) -> bool {
     static FORM: LazyLock<Regex> = LazyLock::new(|| {
         Regex::new(&format!(r"^{MARK} `[^`\s]+`(, `[^`\s]+`)*\.$")).expect("a valid expression")
     });
+
     let lines: Vec<&str> = comment(text).collect();
+
     lines
         .rsplit(|line| line.is_empty())
         .next()

@@ -31,12 +31,14 @@ fn minor() -> String {
 #[test]
 fn pinned_versions_are_the_served_version() {
     let minor = minor();
+
     let wrong: Vec<String> = PINS
         .iter()
         .map(|(file, text)| (file, text.replace("{}", &minor)))
         .filter(|(file, text)| !read(&root().join(file)).contains(text))
         .map(|(file, text)| format!("{file} does not contain {text}"))
         .collect();
+
     assert!(
         wrong.is_empty(),
         "these files do not follow {VERSION}:\n{}",
@@ -49,20 +51,24 @@ fn the_product_has_no_copy_of_the_version() {
     let minor = minor();
     let copy = Regex::new(&format!(r#"(\bv|/|")1[._]{minor}\b|"{minor}\\?""#)).expect("a valid expression");
     let mut wrong = Vec::new();
+
     for file in rust_files() {
         let name = shown(&file);
+
         if ["benches/", "chaos/", "tests/"]
             .iter()
             .any(|folder| name.starts_with(folder))
         {
             continue;
         }
+
         for (number, line) in production_lines(&file) {
             if !line.trim_start().starts_with("//") && copy.is_match(&line) {
                 wrong.push(format!("{name}:{number}: {}", line.trim()));
             }
         }
     }
+
     assert!(
         wrong.is_empty(),
         "use k8s::version instead:\n{}",

@@ -71,22 +71,27 @@ pub fn authorizers(tree: &Tree) -> Result<AuthorizerSettings, ConfigurationError
     let mut modes = Vec::new();
     let mut webhooks = Vec::new();
     let mut errors = Vec::new();
+
     if configuration.authorizers.is_empty() {
         errors.push(required(
             "authorizers",
             "at least one authorization mode must be defined",
         ));
     }
+
     let mut types = BTreeSet::new();
     let mut names = BTreeSet::new();
+
     for (at, authorizer) in configuration.authorizers.iter().enumerate() {
         let path = format!("authorizers[{at}]");
+
         match mode(authorizer, &format!("{path}.type"), &mut types) {
             Err(error) => errors.push(error),
             Ok(AuthorizationMode::Webhook(_)) => {
                 modes.push(AuthorizationMode::Webhook(webhooks.len()));
                 errors.extend(name_error(&authorizer.name, &format!("{path}.name"), &mut names));
                 let path = format!("{path}.webhook");
+
                 webhooks.extend(AuthorizationWebhookConfig::read(
                     &authorizer.name,
                     &authorizer.webhook,
@@ -97,6 +102,7 @@ pub fn authorizers(tree: &Tree) -> Result<AuthorizerSettings, ConfigurationError
             Ok(mode) => {
                 modes.push(mode);
                 errors.extend(name_error(&authorizer.name, &format!("{path}.name"), &mut names));
+
                 if !authorizer.webhook.is_null() {
                     let why = "may only be specified when type=Webhook";
                     errors.push(invalid(&format!("{path}.webhook"), "non-null", why));
@@ -104,6 +110,7 @@ pub fn authorizers(tree: &Tree) -> Result<AuthorizerSettings, ConfigurationError
             }
         }
     }
+
     if errors.is_empty() {
         Ok(AuthorizerSettings { modes, webhooks })
     } else {
@@ -117,20 +124,25 @@ fn mode<'a>(
     seen: &mut BTreeSet<&'a str>,
 ) -> Result<AuthorizationMode, String> {
     let kind = authorizer.kind.as_str();
+
     if kind.is_empty() {
         return Err(required(path, ""));
     }
+
     let Some((_, mode)) = TYPES.iter().find(|(name, _)| *name == kind) else {
         let all: Vec<String> = TYPES.iter().map(|(name, _)| quote(name)).collect();
+
         return Err(format!(
             "{path}: Unsupported value: {}: supported values: {}",
             quote(kind),
             all.join(", ")
         ));
     };
+
     if kind != "Webhook" && !seen.insert(kind) {
         return Err(duplicate(path, kind));
     }
+
     mode.ok_or_else(|| invalid(path, kind, "this authorizer is not supported"))
 }
 
@@ -138,9 +150,11 @@ fn name_error<'a>(name: &'a str, path: &str, seen: &mut BTreeSet<&'a str>) -> Op
     if name.is_empty() {
         return Some(required(path, ""));
     }
+
     if !seen.insert(name) {
         return Some(duplicate(path, name));
     }
+
     (!is_dns_subdomain(name)).then(|| {
         let why = "authorizer name is invalid: a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')";
         invalid(path, name, why)
@@ -159,14 +173,17 @@ mod tests {
             .map(|one| one.split_once('=').expect("TYPE=NAME"))
             .map(|(kind, name)| json!({"type": kind, "name": name}))
             .collect();
+
         let tree = json!({
             "apiVersion": "apiserver.config.k8s.io/v1",
             "kind": "AuthorizationConfiguration",
             "authorizers": authorizers,
         });
+
         let got = super::authorizers(&tree)
             .map(|read| read.modes)
             .map_err(|error| error.to_string());
+
         assert_eq!(
             got,
             want.map(<[AuthorizationMode]>::to_vec).map_err(str::to_owned),
@@ -180,34 +197,42 @@ mod tests {
             "Node=node RBAC=rbac",
             Ok(&[AuthorizationMode::Node, AuthorizationMode::Rbac]),
         );
+
         check(
             "AlwaysAllow=a AlwaysDeny=b",
             Ok(&[AuthorizationMode::AlwaysAllow, AuthorizationMode::AlwaysDeny]),
         );
+
         check(
             "",
             Err("authorizers: Required value: at least one authorization mode must be defined"),
         );
+
         check(
             "RBAC=a RBAC=b",
             Err(r#"authorizers[1].type: Duplicate value: "RBAC""#),
         );
+
         check(
             "Node=a RBAC=a",
             Err(r#"authorizers[1].name: Duplicate value: "a""#),
         );
+
         check("Node=", Err("authorizers[0].name: Required value"));
         check("=a", Err("authorizers[0].type: Required value"));
+
         check(
             "Magic=a",
             Err(
                 r#"authorizers[0].type: Unsupported value: "Magic": supported values: "ABAC", "AlwaysAllow", "AlwaysDeny", "Node", "RBAC", "Webhook""#,
             ),
         );
+
         check(
             "ABAC=a",
             Err(r#"authorizers[0].type: Invalid value: "ABAC": this authorizer is not supported"#),
         );
+
         check(
             "Webhook=a",
             Err("authorizers[0].webhook: Required value: required when type=Webhook"),
@@ -219,7 +244,9 @@ mod tests {
         let check = |tree: Tree, want: &str| {
             assert_eq!(super::authorizers(&tree).expect_err("refused").to_string(), want);
         };
+
         check(Tree::Null, "empty config data");
+
         check(
             json!({"apiVersion": "v1", "kind": "Pod"}),
             r#"no kind "Pod" is registered for version "v1" of configuration files"#,

@@ -35,12 +35,14 @@ impl<'a> BootstrapToken<'a> {
     /// Splits the text. Returns `None` if it has another format.
     pub fn parse(text: &'a str) -> Option<BootstrapToken<'a>> {
         let (id, secret) = text.split_once('.')?;
+
         let is_part = |part: &str, bytes: usize| {
             part.len() == bytes
                 && part
                     .bytes()
                     .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit())
         };
+
         (is_part(id, ID_BYTES) && is_part(secret, SECRET_BYTES)).then_some(BootstrapToken { id, secret })
     }
 
@@ -55,17 +57,21 @@ impl<'a> BootstrapToken<'a> {
         let is_live = stored["metadata"]["deletionTimestamp"].is_null() && stored["type"] == TYPE;
         let secret = data(stored, "token-secret");
         let is_same = verify_slices_are_equal(secret.as_bytes(), self.secret.as_bytes()).is_ok();
+
         let is_good = is_live
             && is_same
             && data(stored, "token-id") == self.id
             && !has_expired(&data(stored, "expiration"), now)
             && data(stored, "usage-bootstrap-authentication") == "true";
+
         let groups = groups(&data(stored, "auth-extra-groups")).filter(|_| is_good)?;
+
         let mut user = UserInfo {
             name: format!("{USER_PREFIX}{}", self.id),
             groups,
             ..UserInfo::default()
         };
+
         user.mark_authenticated();
         Some(user)
     }
@@ -74,6 +80,7 @@ impl<'a> BootstrapToken<'a> {
 /// Returns a value of a Secret, or an empty text if there is none.
 fn data(secret: &Tree, key: &str) -> String {
     let encoded = secret["data"][key].as_str().unwrap_or_default();
+
     STANDARD
         .decode(encoded)
         .ok()
@@ -89,17 +96,22 @@ fn has_expired(expiration: &str, now: Timestamp) -> bool {
 /// Returns the groups in order and without duplicates, or `None` if one of them is not a group for bootstrap tokens.
 fn groups(further: &str) -> Option<Vec<String>> {
     let mut groups = vec![GROUP.to_owned()];
+
     for group in further.split(',').filter(|_| !further.is_empty()) {
         let rest = group.strip_prefix(GROUP)?.strip_prefix(':')?;
         let inner = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
+
         let is_name = rest
             .bytes()
             .all(|byte| inner(byte) || byte == b':' || byte == b'-');
+
         if !is_name || rest.len() > GROUP_BYTES_MAX || !rest.bytes().last().is_some_and(inner) {
             return None;
         }
+
         groups.push(group.to_owned());
     }
+
     groups.sort();
     groups.dedup();
     Some(groups)
@@ -115,6 +127,7 @@ mod tests {
     fn check(fields: &str, want: Option<&str>) {
         let mut secret = json!({"type": TYPE, "metadata": {"name": "bootstrap-token-abcdef"}});
         let given = "token-id=abcdef token-secret=0123456789abcdef";
+
         for (key, value) in given
             .split(' ')
             .chain(fields.split_whitespace())
@@ -126,9 +139,11 @@ mod tests {
                 _ => secret["data"][key] = STANDARD.encode(value).into(),
             }
         }
+
         let token = BootstrapToken::parse("abcdef.0123456789abcdef").expect("a token");
         assert_eq!(token.secret_name(), "bootstrap-token-abcdef");
         let user = token.user(&secret, "2026-01-02T03:04:05Z".parse().expect("a time"));
+
         assert_eq!(
             user.map(|user| user.groups.join(" ")).as_deref(),
             want,

@@ -88,6 +88,7 @@ impl<'a> AuthorizerChain<'a> {
         if user.is_privileged() {
             return AuthorizationDecision::Allow(None);
         }
+
         self.first(user, attributes, |_| true)
     }
 
@@ -99,15 +100,20 @@ impl<'a> AuthorizerChain<'a> {
     ) -> AuthorizationDecision {
         let mut reasons = Vec::new();
         let mut errors = Vec::new();
+
         for mode in self.modes.iter().filter(|mode| is_asked(**mode)) {
             let decision = self.ask(*mode, user, attributes);
+
             if decision.is_allowed() || decision.is_denied() {
                 return decision;
             }
+
             errors.extend(decision.error().map(str::to_owned));
             reasons.extend(Some(decision.reason().to_owned()).filter(|reason| !reason.is_empty()));
         }
+
         let reason = reasons.join("\n");
+
         match errors.is_empty() {
             true => AuthorizationDecision::NoOpinion(reason),
             false => AuthorizationDecision::Reviewed(WebhookVerdict {
@@ -121,11 +127,14 @@ impl<'a> AuthorizerChain<'a> {
     /// Returns the widest reason for which the request is allowed; `None` if it is not.
     pub fn basis(&self, user: &UserInfo, attributes: &RequestAttributes) -> Option<GrantScope> {
         let is_webhook = |mode: AuthorizationMode| matches!(mode, AuthorizationMode::Webhook(_));
+
         // A webhook may deny in one namespace what a role grants in all.
         let has_webhooks = self.modes.iter().any(|mode| is_webhook(*mode));
+
         if has_webhooks && !self.authorize(user, attributes).is_allowed() {
             return None;
         }
+
         let is_granted = |attributes: &RequestAttributes| {
             self.first(user, attributes, |mode| {
                 mode != AuthorizationMode::Node && !is_webhook(mode)
@@ -136,6 +145,7 @@ impl<'a> AuthorizerChain<'a> {
                         .first(user, attributes, |mode| mode != AuthorizationMode::Node)
                         .is_allowed())
         };
+
         if user.is_privileged() || is_granted(&attributes.clone().in_namespace("")) {
             Some(GrantScope::Cluster)
         } else if is_granted(attributes) {

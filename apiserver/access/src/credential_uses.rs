@@ -43,6 +43,7 @@ impl CredentialUses {
     /// Notes that a client works with a credential.
     pub fn note(&self, sighting: CredentialUse) {
         let now = Timestamp::now();
+
         self.merge(TimedCredentialUse {
             sighting,
             shown: now,
@@ -82,11 +83,14 @@ impl CredentialUses {
     fn merge(&self, noted: TimedCredentialUse) {
         let key = (noted.sighting.client.clone(), noted.sighting.signer.clone());
         let mut known = self.known();
+
         if let Some(before) = known.get_mut(&key) {
             let used = before.used.max(noted.used);
+
             if before.shown <= noted.shown {
                 *before = noted;
             }
+
             before.used = used;
         } else if known.len() < CLIENTS_MAX {
             known.insert(key, noted);
@@ -110,15 +114,18 @@ mod tests {
             expires: Timestamp::MAX,
             pod: None,
         };
+
         let sightings = CredentialUses::default();
         sightings.note(of("old"));
         sightings.note_connected(of("old"));
         sightings.note_connected(of("new"));
         let taken = sightings.take();
+
         let uses: Vec<_> = taken
             .iter()
             .map(|noted| (&*noted.sighting.signer, noted.used.is_some()))
             .collect();
+
         assert_eq!(uses, [("new", false), ("old", true)]);
     }
 }

@@ -54,25 +54,32 @@ pub fn check_role(
     let is_cluster_role = role["kind"] == "ClusterRole";
     let resource = if is_cluster_role { "clusterroles" } else { "roles" };
     let name = role["metadata"]["name"].as_str().unwrap_or_default();
+
     let namespace = match is_cluster_role {
         true => "",
         false => role["metadata"]["namespace"].as_str().unwrap_or_default(),
     };
+
     if old.is_some_and(|old| changes_only_collection(role, old)) {
         return Ok(());
     }
+
     // The name is that of the request, which is empty for a create.
     let request_name = if old.is_some() { name } else { "" };
+
     let escalate = RequestAttributes::resource("escalate", GROUP, resource)
         .in_namespace(namespace)
         .named(request_name);
+
     if user.is_privileged() || authorizer.authorize(user, &escalate).is_allowed() {
         return Ok(());
     }
 
     confirm(authorizer.roles, user, namespace, &PolicyRule::of_role(role))
         .map_err(|why| Forbidden::rbac(resource, name, &why))?;
+
     let aggregates = has_aggregation(role) || old.is_some_and(has_aggregation);
+
     if is_cluster_role
         && aggregates
         && confirm(authorizer.roles, user, namespace, &PolicyRule::full_authority()).is_err()
@@ -80,6 +87,7 @@ pub fn check_role(
         let why = "must have cluster-admin privileges to use the aggregationRule";
         return Err(Forbidden::rbac(resource, name, why).into());
     }
+
     Ok(())
 }
 
@@ -93,6 +101,7 @@ pub fn check_binding(
     if old.is_some_and(|old| changes_only_collection(binding, old)) {
         return Ok(());
     }
+
     let (resource, namespace) = match binding["kind"] == "ClusterRoleBinding" {
         true => ("clusterrolebindings", ""),
         false => (
@@ -100,15 +109,19 @@ pub fn check_binding(
             binding["metadata"]["namespace"].as_str().unwrap_or_default(),
         ),
     };
+
     let reference = RoleRef::of_binding(binding);
+
     let role_resource = if reference.kind == "ClusterRole" {
         "clusterroles"
     } else {
         "roles"
     };
+
     let bind = RequestAttributes::resource("bind", GROUP, role_resource)
         .in_namespace(namespace)
         .named(&reference.name);
+
     if user.is_privileged() || authorizer.authorize(user, &bind).is_allowed() {
         return Ok(());
     }
@@ -116,11 +129,14 @@ pub fn check_binding(
     let rules = authorizer
         .roles
         .role_rules(&reference.kind, &reference.name, namespace);
+
     let rules = rules.ok_or_else(|| EscalationError::RoleNotFound {
         resource,
         name: reference.name.clone(),
     })?;
+
     let name = binding["metadata"]["name"].as_str().unwrap_or_default();
+
     confirm(authorizer.roles, user, namespace, &rules)
         .map_err(|why| Forbidden::rbac(resource, name, &why).into())
 }
@@ -130,6 +146,7 @@ pub fn check_binding(
 pub fn changes_only_collection(new: &Tree, old: &Tree) -> bool {
     let rest = |object: &Tree| {
         let mut object = object.clone();
+
         if let Some(metadata) = object["metadata"].as_object_mut() {
             for field in [
                 "ownerReferences",
@@ -141,8 +158,10 @@ pub fn changes_only_collection(new: &Tree, old: &Tree) -> bool {
                 metadata.remove(field);
             }
         }
+
         object
     };
+
     rest(new) == rest(old)
 }
 
@@ -150,6 +169,7 @@ impl RoleRef {
     /// Returns the role that a binding refers to.
     pub fn of_binding(binding: &Tree) -> RoleRef {
         let field = |name: &str| binding["roleRef"][name].as_str().unwrap_or_default().to_owned();
+
         RoleRef {
             kind: field("kind"),
             name: field("name"),
@@ -172,37 +192,45 @@ fn confirm(
 ) -> Result<(), String> {
     let mut held = Vec::new();
     let mut errors = Vec::new();
+
     roles.visit(user, namespace, &mut |found| {
         match found {
             BindingItem::Rule { rule, .. } => held.push(rule.clone()),
             BindingItem::Missing { kind, name } => errors.push(missing_role(kind, name)),
         }
+
         true
     });
+
     let missing = first_missing(&held, wanted).map_err(|CoverageTooLarge| {
         "its rules name too many permissions to compare them with those of the user: split the role, or let a user with the verbs escalate and bind write it"
     })?;
+
     if missing.is_empty() {
         return Ok(());
     }
 
     let lines: BTreeSet<String> = join_verbs(missing).iter().map(PolicyRule::compact).collect();
     let lines: Vec<String> = lines.into_iter().collect();
+
     let mut why = format!(
         "user {} (groups={}) is attempting to grant RBAC permissions not currently held:\n{}",
         go::quote(&user.name),
         go::quote_list(&user.groups),
         lines.join("\n"),
     );
+
     if !errors.is_empty() {
         why.push_str(&format!("; resolution errors: [{}]", go::aggregate(&errors)));
     }
+
     Err(why)
 }
 
 /// Joins rules that differ only in the verb. Rules for paths are not joined, as in upstream's messages.
 fn join_verbs(parts: Vec<PolicyRule>) -> Vec<PolicyRule> {
     let mut joined: Vec<PolicyRule> = Vec::new();
+
     for part in parts {
         let same = |have: &&mut PolicyRule| {
             part.non_resource_urls.is_empty()
@@ -211,10 +239,12 @@ fn join_verbs(parts: Vec<PolicyRule>) -> Vec<PolicyRule> {
                 && have.resource_names == part.resource_names
                 && have.non_resource_urls.is_empty()
         };
+
         match joined.iter_mut().find(same) {
             Some(rule) => rule.verbs.extend(part.verbs),
             None => joined.push(part),
         }
     }
+
     joined
 }

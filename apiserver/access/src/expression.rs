@@ -26,11 +26,13 @@ impl CompiledExpressions {
     pub(crate) fn add(&mut self, kind: ExpressionKind, source: &str) -> Result<(), String> {
         let environment = CelEnvironment::new().with(kind.variable(), kind.declared());
         let program = environment.compile(source).map_err(|error| error.to_string())?;
+
         if kind != ExpressionKind::ClaimMapping
             && !matches!(program.result_type(), CelType::Bool | CelType::Dyn)
         {
             return Err("must evaluate to bool".to_owned());
         }
+
         self.0.entry(kind).or_default().insert(source.to_owned(), program);
         Ok(())
     }
@@ -39,10 +41,13 @@ impl CompiledExpressions {
     pub(crate) fn evaluate(&self, kind: ExpressionKind, source: &str, input: &Tree) -> Result<Tree, String> {
         let program = self.0.get(&kind).and_then(|programs| programs.get(source));
         let program = program.ok_or_else(|| format!("expression '{source}' is not compiled"))?;
+
         // Names such as `a.b` may be written as `a__dot__b`.
         let escaped = source.contains("__").then(|| with_escaped_keys(input));
+
         let variables =
             Variables::new().with(kind.variable(), CelValue::json(escaped.as_ref().unwrap_or(input)));
+
         let result = program
             .evaluate(&variables, limits::EXPRESSION)
             .result
@@ -52,6 +57,7 @@ impl CompiledExpressions {
                 }
                 _ => Ok(Tree::Object(json_tree::Map::new())),
             });
+
         result.map_err(|error| format!("expression '{source}' resulted in error: {error}"))
     }
 }
@@ -67,10 +73,12 @@ impl ExpressionKind {
 
     fn declared(self) -> CelType {
         let texts = || CelType::list(CelType::String);
+
         let of_user = vec![
             ("groups", texts()),
             ("extra", CelType::map(CelType::String, texts())),
         ];
+
         match self {
             Self::ClaimMapping | Self::ClaimRule => CelType::map(CelType::String, CelType::Dyn),
             Self::UserRule => object("UserInfo", "username uid", of_user),
@@ -80,13 +88,17 @@ impl ExpressionKind {
                     "key operator",
                     vec![("values", texts())],
                 ));
+
                 let selector =
                     |name| object(name, "rawSelector", vec![("requirements", requirements.clone())]);
+
                 let selectors = vec![
                     ("fieldSelector", selector("FieldSelectorAttributes")),
                     ("labelSelector", selector("LabelSelectorAttributes")),
                 ];
+
                 let names = "namespace verb group version resource subresource name";
+
                 let attributes = vec![
                     (
                         "resourceAttributes",
@@ -97,6 +109,7 @@ impl ExpressionKind {
                         object("NonResourceAttributes", "path verb", Vec::new()),
                     ),
                 ];
+
                 object(
                     "SubjectAccessReviewSpec",
                     "user uid",
@@ -110,6 +123,7 @@ impl ExpressionKind {
 /// A type with text fields, whose names are separated by blanks, and other fields.
 fn object(name: &str, texts: &str, others: Vec<(&str, CelType)>) -> CelType {
     let fields = texts.split(' ').map(|name| (name, CelType::String)).chain(others);
+
     CelType::object(
         format!("kubernetes.{name}"),
         fields.map(|(name, of)| (name.to_owned(), of)),
@@ -125,6 +139,7 @@ fn with_escaped_keys(tree: &Tree) -> Tree {
                     .iter()
                     .map(|(key, value)| (key.clone(), with_escaped_keys(value))),
             );
+
             for (key, value) in fields {
                 // The copy has no escaped keys of its own: they would double the size at each level.
                 all.extend(
@@ -133,6 +148,7 @@ fn with_escaped_keys(tree: &Tree) -> Tree {
                         .map(|escaped| (escaped, value.clone())),
                 );
             }
+
             Tree::Object(all)
         }
         other => other.clone(),

@@ -12,6 +12,7 @@ pub fn write(path: &Path, content: &[u8]) -> io::Result<()> {
         .parent()
         .filter(|parent| !parent.as_os_str().is_empty())
         .unwrap_or(Path::new("."));
+
     DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".new");
@@ -22,11 +23,13 @@ pub fn write(path: &Path, content: &[u8]) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
+
     let mut file = OpenOptions::new()
         .write(true)
         .create_new(true)
         .mode(0o600)
         .open(temporary)?;
+
     file.write_all(content)?;
     file.sync_all()?;
     fs::rename(temporary, path)?;
@@ -56,12 +59,14 @@ mod tests {
         assert_eq!(read(&path).expect("read").as_deref(), Some(&b"two"[..]));
         let mode = fs::metadata(&path).expect("there").permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
+
         assert_eq!(
             fs::read_dir(path.parent().expect("deep"))
                 .expect("listed")
                 .count(),
             1
         );
+
         assert_eq!(read(&directory.path().join("none")).expect("read"), None);
     }
 }

@@ -75,10 +75,12 @@ impl AssociatedData<'_> {
     /// Encodes the parts with their lengths, so that two different objects never have the same bytes.
     fn bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
+
         for part in [self.resource, self.namespace, self.name, self.uid] {
             bytes.extend_from_slice(&(part.len() as u64).to_be_bytes());
             bytes.extend_from_slice(part.as_bytes());
         }
+
         bytes
     }
 }
@@ -92,6 +94,7 @@ struct EncryptionKey {
 impl EncryptionKey {
     fn new(id: String, secret: [u8; KEY_LEN]) -> EncryptionKey {
         let unbound = UnboundKey::new(&AES_256_GCM, &secret).expect("the key has the cipher's length");
+
         EncryptionKey {
             id,
             secret,
@@ -117,11 +120,13 @@ impl Keyring {
     /// Reads a keyring from the text that [`Keyring::to_text`] returns. Joining servers receive it in this form.
     pub fn parse(content: &[u8]) -> Option<Keyring> {
         let text = std::str::from_utf8(content).ok()?;
+
         let keys: Option<Vec<EncryptionKey>> = text
             .lines()
             .filter(|line| !line.trim().is_empty())
             .map(parse_key)
             .collect();
+
         keys.filter(|keys| !keys.is_empty())
             .map(|keys| Keyring { keys: keys.into() })
     }
@@ -160,6 +165,7 @@ impl Keyring {
     pub fn derived(secret: &[u8], purpose: &str) -> Keyring {
         let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), purpose.as_bytes());
         let secret = tag.as_ref().try_into().expect("SHA-256 has the length of a key");
+
         Keyring {
             keys: vec![EncryptionKey::new("derived".to_owned(), secret)].into(),
         }
@@ -193,6 +199,7 @@ impl Keyring {
         let mut nonce = [0; NONCE_LEN];
         random.fill(&mut nonce);
         let mut sealed = plain.to_vec();
+
         key.cipher
             .seal_in_place_append_tag(
                 Nonce::assume_unique_for_key(nonce),
@@ -200,26 +207,32 @@ impl Keyring {
                 &mut sealed,
             )
             .expect("an object is far below the cipher's 64 GiB");
+
         [MAGIC, key.id.as_bytes(), b":", &nonce, &sealed].concat()
     }
 
     /// Decrypts an object that was encrypted with the same `bond`.
     pub fn open(&self, bond: AssociatedData<'_>, envelope: &[u8]) -> Result<Vec<u8>, SealError> {
         let rest = envelope.strip_prefix(MAGIC).ok_or(SealError::NotSealed)?;
+
         let colon = rest
             .iter()
             .position(|byte| *byte == b':')
             .ok_or(SealError::NotSealed)?;
+
         let id = &rest[..colon];
         let rest = &rest[colon + 1..];
         let id = std::str::from_utf8(id).map_err(|_| SealError::NotSealed)?;
+
         let (nonce, sealed) = rest
             .split_first_chunk::<NONCE_LEN>()
             .ok_or(SealError::NotSealed)?;
+
         let keys = self.keys();
         let key = keys.iter().find(|key| key.id == id);
         let key = key.ok_or_else(|| SealError::UnknownKey { id: id.to_owned() })?;
         let mut plain = sealed.to_vec();
+
         let opened = key
             .cipher
             .open_in_place(
@@ -229,6 +242,7 @@ impl Keyring {
             )
             .map_err(|_| SealError::Forged)?
             .len();
+
         plain.truncate(opened);
         Ok(plain)
     }
@@ -263,6 +277,7 @@ mod tests {
     /// Fills buffers with increasing numbers, so that a test can see that the nonce comes from this generator.
     fn counter() -> impl FnMut(&mut [u8]) {
         let mut next = 0_u8;
+
         move |buffer| {
             for byte in buffer {
                 *byte = next;
@@ -278,6 +293,7 @@ mod tests {
         let sealed = keyring.seal(BOND, b"canary", &mut random);
         assert!(!sealed.windows(6).any(|window| window == b"canary"));
         assert_eq!(keyring.open(BOND, &sealed).expect("opens"), b"canary");
+
         assert_ne!(
             keyring.seal(BOND, b"canary", &mut random),
             sealed,
@@ -302,13 +318,16 @@ mod tests {
                 "{other:?}"
             );
         }
+
         let mut changed = sealed.clone();
         *changed.last_mut().expect("not empty") ^= 1;
         assert!(matches!(keyring.open(BOND, &changed), Err(SealError::Forged)));
+
         assert!(matches!(
             keyring.open(BOND, b"{\"kind\":\"Secret\"}"),
             Err(SealError::NotSealed)
         ));
+
         assert!(matches!(
             keyring.open(BOND, &sealed[..30]),
             Err(SealError::NotSealed | SealError::Forged)
@@ -329,18 +348,22 @@ mod tests {
         assert!(!first.contains(&again.current()));
         assert_eq!(again.open(BOND, &sealed).expect("opens"), b"x");
         let other = Keyring::generate(&mut random);
+
         assert!(matches!(
             other.open(BOND, &sealed),
             Err(SealError::UnknownKey { .. })
         ));
+
         assert_eq!(Keyring::id_of(&sealed), Some(&*first.current()));
         assert!(sealed.starts_with(Keyring::mark(&first.current()).as_bytes()));
         again.remove(&again.ids());
         assert_eq!(again.ids(), [again.current()], "the key that encrypts stays");
+
         assert!(matches!(
             again.open(BOND, &sealed),
             Err(SealError::UnknownKey { .. })
         ));
+
         assert!(Keyring::parse(b"nonsense").is_none());
     }
 }

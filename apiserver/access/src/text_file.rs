@@ -53,6 +53,7 @@ pub fn read(path: &Path) -> Result<String, TextFileError> {
         path: path.to_owned(),
         source,
     })?;
+
     decode(&bytes).map_err(|why| TextFileError::NotText {
         path: path.to_owned(),
         why,
@@ -71,9 +72,11 @@ pub fn decode(bytes: &[u8]) -> Result<String, NotText> {
     } else {
         utf8(bytes.strip_prefix(UTF8_MARK).unwrap_or(bytes))?.to_owned()
     };
+
     if text.contains('\0') {
         return Err(NotText::Binary);
     }
+
     Ok(if text.contains('\r') {
         text.replace("\r\n", "\n")
     } else {
@@ -84,6 +87,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, NotText> {
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, NotText> {
     let (pairs, rest) = bytes.as_chunks();
     let units: Vec<u16> = pairs.iter().map(|pair| unit(*pair)).collect();
+
     String::from_utf16(&units)
         .ok()
         .filter(|_| rest.is_empty())
@@ -95,12 +99,15 @@ fn utf8(bytes: &[u8]) -> Result<&str, NotText> {
     if matches!(bytes, [0, first, ..] | [first, 0, ..] if first.is_ascii() && *first != 0) {
         return Err(NotText::Utf16);
     }
+
     // A sequence of more than 127 bytes: the start of each certificate and key in binary form.
     if matches!(bytes, [0x30, 0x81 | 0x82, ..]) {
         return Err(NotText::Der);
     }
+
     std::str::from_utf8(bytes).map_err(|error| {
         let before = &bytes[..error.valid_up_to()];
+
         NotText::NotUtf8 {
             line: 1 + before.iter().filter(|byte| **byte == b'\n').count(),
         }
@@ -119,6 +126,7 @@ mod tests {
     fn text_is_read_in_the_encodings_of_editors() {
         let big = |text: &str| text.encode_utf16().flat_map(u16::to_be_bytes).collect::<Vec<_>>();
         let marked = |text: &str| format!("\u{feff}{text}");
+
         for bytes in [
             "jörg: 😀\nb\n".as_bytes().to_vec(),
             marked("jörg: 😀\nb\n").into_bytes(),
@@ -127,6 +135,7 @@ mod tests {
         ] {
             assert_eq!(decode(&bytes).as_deref(), Ok("jörg: 😀\nb\n"));
         }
+
         assert_eq!(decode(b"").as_deref(), Ok(""));
     }
 
@@ -134,10 +143,12 @@ mod tests {
     fn other_encodings_are_refused_with_their_name() {
         assert_eq!(decode(&little("a: b")), Err(NotText::Utf16));
         assert_eq!(decode(b"\xff\xfea"), Err(NotText::DamagedUtf16));
+
         assert_eq!(
             decode(b"a: b\nname: j\xf6rg\n"),
             Err(NotText::NotUtf8 { line: 2 })
         );
+
         assert_eq!(decode(b"\x30\x82\x01\x02"), Err(NotText::Der));
         assert_eq!(decode(b"ab\0c"), Err(NotText::Binary));
     }

@@ -147,6 +147,7 @@ pub(crate) fn is_service_account(username: &str, namespace: &str, name: &str) ->
     let rest = username
         .strip_prefix(SERVICE_ACCOUNT_PREFIX)
         .and_then(|rest| rest.strip_prefix(namespace));
+
     rest.and_then(|rest| rest.strip_prefix(':')) == Some(name)
 }
 
@@ -175,6 +176,7 @@ pub(crate) fn is_dns_label(text: &str) -> bool {
     let inner = text
         .bytes()
         .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-');
+
     (1..=63).contains(&text.len()) && inner && !text.starts_with('-') && !text.ends_with('-')
 }
 
@@ -184,8 +186,10 @@ pub(crate) fn is_dns_subdomain(text: &str) -> bool {
         let inner = part
             .bytes()
             .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-');
+
         !part.is_empty() && inner && !part.starts_with('-') && !part.ends_with('-')
     };
+
     text.len() <= 253 && text.split('.').all(label)
 }
 
@@ -197,10 +201,12 @@ mod tests {
     fn service_account_names_are_split_only_when_both_parts_are_names() {
         let check =
             |name: &str, want: Option<(&str, &str)>| assert_eq!(split_service_account(name), want, "{name}");
+
         check(
             "system:serviceaccount:default:builder",
             Some(("default", "builder")),
         );
+
         check("system:serviceaccount:default:a.b", Some(("default", "a.b")));
         check("system:serviceaccount:x", None);
         check("system:serviceaccount:x:", None);
@@ -215,6 +221,7 @@ mod tests {
             UserInfo::authenticated("u1", &["g1"]).to_tree(),
             json!({"username": "u1", "groups": ["g1", "system:authenticated"]}),
         );
+
         assert_eq!(UserInfo::default().to_tree(), json!({}));
     }
 }

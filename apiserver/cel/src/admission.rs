@@ -18,6 +18,7 @@ pub(crate) fn types() -> &'static [CelType; 2] {
         ]
         .map(|(name, schema)| DeclType::named(&schema, name).map_or(CelType::Dyn, |schema| schema.of))
     });
+
     &TYPES
 }
 
@@ -37,9 +38,11 @@ fn request() -> Tree {
     let text = json!({"type": "string"});
     let kind = object(json!({"group": text, "version": text, "kind": text}));
     let resource = object(json!({"group": text, "version": text, "resource": text}));
+
     let user = object(json!({
         "username": text, "uid": text, "groups": list(text.clone()), "extra": map(list(text.clone())),
     }));
+
     object(json!({
         "kind": kind,
         "resource": resource,
@@ -61,9 +64,11 @@ fn namespace() -> Tree {
     let text = json!({"type": "string"});
     let time = json!({"type": "string", "format": "date-time"});
     let number = json!({"type": "integer"});
+
     let condition = object(json!({
         "status": text, "type": text, "lastTransitionTime": time, "message": text, "reason": text,
     }));
+
     let metadata = object(json!({
         "name": text,
         "generateName": text,
@@ -78,6 +83,7 @@ fn namespace() -> Tree {
         "resourceVersion": text,
         "finalizers": list(text.clone()),
     }));
+
     object(json!({
         "metadata": metadata,
         "spec": object(json!({"finalizers": list(text.clone())})),

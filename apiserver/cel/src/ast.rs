@@ -156,6 +156,7 @@ impl Expr {
                     &fold.step,
                     &fold.result,
                 ];
+
                 parts.into_iter().for_each(visit);
             }
             ExprKind::Bind { value, body, .. } => {
@@ -191,6 +192,7 @@ impl Expr {
                     result,
                     ..
                 } = &mut **fold;
+
                 [range, initial, condition, step, result]
                     .into_iter()
                     .for_each(visit);

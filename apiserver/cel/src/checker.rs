@@ -60,24 +60,31 @@ pub(crate) fn check(parsed: ParsedExpr, environment: &CelEnvironment) -> Result<
         scope: Vec::new(),
         issues: CompileIssues::default(),
     };
+
     let mut root = parsed.root;
     checker.check(&mut root);
+
     let types = checker
         .types
         .iter()
         .map(|of| checker.unifier.resolve(of, true))
         .collect();
+
     // The next call of `Program::compile` fails if the budget is used up.
     let _ = compilation::spend(checker.unifier.steps() * size_of::<CelType>());
+
     if checker.unifier.is_exhausted() {
         checker.issues = CompileIssues::default();
+
         checker
             .issues
             .report_general("the types of the expression are too large; nest fewer lists and maps");
     }
+
     if !checker.issues.is_empty() {
         return Err(checker.issues);
     }
+
     Ok(CheckedExpr {
         root,
         places: checker.places,
@@ -102,15 +109,18 @@ impl TypeChecker<'_> {
             ExprKind::Call { .. } => self.check_call(expr),
             ExprKind::List(items) => {
                 let mut item_type = None;
+
                 for item in items {
                     self.check(&mut item.value);
                     let of = self.element_type(&item.value, item.optional);
                     item_type = Some(self.common(item_type, of));
                 }
+
                 CelType::list(item_type.unwrap_or_else(|| self.unifier.fresh()))
             }
             ExprKind::Map(entries) => {
                 let mut types: Option<(CelType, CelType)> = None;
+
                 for entry in entries {
                     self.check(&mut entry.key);
                     self.check(&mut entry.value);
@@ -119,6 +129,7 @@ impl TypeChecker<'_> {
                     let (keys, values) = types.unzip();
                     types = Some((self.common(keys, key), self.common(values, value)));
                 }
+
                 let (key, value) = types.unwrap_or_else(|| (self.unifier.fresh(), self.unifier.fresh()));
                 CelType::map(key, value)
             }
@@ -132,6 +143,7 @@ impl TypeChecker<'_> {
                 self.unifier.resolve(&self.type_of(body), false)
             }
         };
+
         self.types[expr.id as usize] = self.unifier.limited(of);
     }
 
@@ -162,18 +174,21 @@ impl TypeChecker<'_> {
             .rev()
             .find(|(known, _)| known == name)
             .map(|(_, of)| of.clone());
+
         local.or_else(|| self.environment.find(name.strip_prefix('.').unwrap_or(name)))
     }
 
     /// Returns the type that an element adds to a list or map.
     fn element_type(&mut self, value: &Expr, optional: bool) -> CelType {
         let of = self.type_of(value);
+
         match of {
             CelType::Optional(inner) if optional => (*inner).clone(),
             _ => {
                 if optional && of != CelType::Dyn {
                     self.report_mismatch(value.id, &CelType::optional(of.clone()), &of);
                 }
+
                 of
             }
         }
@@ -197,10 +212,13 @@ impl TypeChecker<'_> {
             expr.kind = ExprKind::Name(name);
             return of;
         }
+
         let ExprKind::Select { operand, field, test } = &mut expr.kind else {
             return CelType::Error;
         };
+
         let of = self.check_field(expr.id, operand, field, false);
+
         if *test {
             CelType::Bool
         } else {
@@ -211,10 +229,12 @@ impl TypeChecker<'_> {
     fn check_field(&mut self, id: u32, operand: &mut Expr, field: &str, optional: bool) -> CelType {
         self.check(operand);
         let of = self.unifier.resolve(&self.type_of(operand), false);
+
         let (of, is_optional) = match of {
             CelType::Optional(inner) => ((*inner).clone(), true),
             of => (of, optional),
         };
+
         let found = match &of {
             CelType::Map(entry) => entry.1.clone(),
             CelType::Object(object) => match object.field(field) {
@@ -240,9 +260,11 @@ impl TypeChecker<'_> {
                         format!("type '{}' does not support field selection", of.label()),
                     );
                 }
+
                 CelType::Dyn
             }
         };
+
         if is_optional {
             CelType::optional(found)
         } else {
@@ -252,6 +274,7 @@ impl TypeChecker<'_> {
 
     fn check_call(&mut self, expr: &mut Expr) -> CelType {
         let id = expr.id;
+
         let ExprKind::Call {
             target,
             function,
@@ -260,6 +283,7 @@ impl TypeChecker<'_> {
         else {
             return CelType::Error;
         };
+
         if function == operators::OPTIONAL_SELECT
             && let [
                 operand,
@@ -273,37 +297,47 @@ impl TypeChecker<'_> {
             let of = self.check_field(id, operand, &field, true);
             return self.unifier.resolve(&of, false);
         }
+
         arguments.iter_mut().for_each(|argument| self.check(argument));
+
         // The target can be the first part of the name of a function: `ip.isCanonical(text)`.
         let qualified = target.as_ref().and_then(|target| target.qualified_name());
         let qualified = qualified.map(|target| format!("{target}.{function}"));
+
         if let Some(name) = qualified.filter(|name| self.find_function(name).is_some()) {
             *function = name;
             *target = None;
         }
+
         if let Some(target) = target {
             self.check(target);
         }
+
         let Some(found) = self.find_function(function) else {
             let message = format!("undeclared reference to '{function}' (in container '')");
             self.report(id, message);
             return CelType::Error;
         };
+
         found.name.clone_into(function);
+
         let types: Vec<CelType> = target
             .iter()
             .map(|target| &**target)
             .chain(&*arguments)
             .map(|part| self.type_of(part))
             .collect();
+
         if [operators::AND, operators::OR].contains(&found.name) {
             for (argument, of) in arguments.iter().zip(&types) {
                 if !self.unifier.is_assignable(of, &CelType::Bool) {
                     self.report_mismatch(argument.id, &CelType::Bool, of);
                 }
             }
+
             return CelType::Bool;
         }
+
         let is_member = target.is_some();
         self.resolve_overloads(id, found, is_member, &types)
     }
@@ -324,31 +358,38 @@ impl TypeChecker<'_> {
     ) -> CelType {
         let mut result: Option<CelType> = None;
         let mut fitting = Vec::new();
+
         for overload in function
             .overloads
             .iter()
             .filter(|overload| overload.member == member)
         {
             let (parameters, returned) = self.unifier.instantiate(overload);
+
             if !self.unifier.are_assignable(types, &parameters) {
                 continue;
             }
+
             fitting.push(overload);
             let returned = self.unifier.resolve(&returned, false);
+
             result = Some(match result {
                 Some(previous) if previous != returned => CelType::Dyn,
                 _ => returned,
             });
         }
+
         let Some(result) = result else {
             let labels: Vec<String> = types
                 .iter()
                 .map(|of| self.unifier.resolve(of, true).label().to_string())
                 .collect();
+
             let signature = match labels.split_first() {
                 Some((target, arguments)) if member => format!("{target}.({})", arguments.join(", ")),
                 _ => format!("({})", labels.join(", ")),
             };
+
             self.report(
                 id,
                 format!(
@@ -356,22 +397,27 @@ impl TypeChecker<'_> {
                     function.name
                 ),
             );
+
             return CelType::Error;
         };
+
         self.calls.insert(id, fitting);
         result
     }
 
     fn check_struct(&mut self, expr: &mut Expr) -> CelType {
         let id = expr.id;
+
         let ExprKind::Struct { name, fields } = &mut expr.kind else {
             return CelType::Error;
         };
+
         let Some(found) = self.find(name) else {
             let message = format!("undeclared reference to '{name}' (in container '')");
             self.report(id, message);
             return CelType::Error;
         };
+
         let of = match &found {
             CelType::Type(Some(of)) => (**of).clone(),
             other => {
@@ -380,15 +426,18 @@ impl TypeChecker<'_> {
                 return CelType::Error;
             }
         };
+
         let CelType::Open(open) = &of else {
             let message = format!("'{}' is not a message type", of.name());
             self.report(id, message);
             return CelType::Error;
         };
+
         for field in fields {
             self.check(&mut field.value);
             let value = self.element_type(&field.value, field.optional);
             let expected = open_field(open, &field.name);
+
             if !expected
                 .as_ref()
                 .is_some_and(|expected| self.unifier.is_assignable(expected, &value))
@@ -396,14 +445,17 @@ impl TypeChecker<'_> {
                 let expected = expected
                     .map(|expected| expected.label().to_string())
                     .unwrap_or_default();
+
                 let message = format!(
                     "expected type of field '{}' is '{expected}' but provided type is '{}'",
                     field.name,
                     value.label()
                 );
+
                 self.report(field.id, message);
             }
         }
+
         of
     }
 
@@ -412,6 +464,7 @@ impl TypeChecker<'_> {
         self.check(&mut fold.initial);
         let range = self.unifier.resolve(&self.type_of(&fold.range), false);
         let result_type = self.type_of(&fold.initial);
+
         let (first, second) = match &range {
             CelType::List(item) if fold.second.is_some() => (CelType::Int, (**item).clone()),
             CelType::List(item) => ((**item).clone(), CelType::Error),
@@ -425,24 +478,29 @@ impl TypeChecker<'_> {
                     "expression of type '{}' cannot be range of a comprehension (must be list, map, or dynamic)",
                     range.label()
                 );
+
                 self.report(fold.range.id, message);
                 (CelType::Error, CelType::Error)
             }
         };
+
         self.scope.push((RESULT.to_owned(), result_type.clone()));
         let outer = self.scope.len();
         self.scope.push((fold.first.clone(), first));
         self.scope.extend(fold.second.clone().map(|name| (name, second)));
+
         for (part, expected) in [
             (&mut fold.condition, CelType::Bool),
             (&mut fold.step, result_type),
         ] {
             self.check(part);
             let found = self.type_of(part);
+
             if !self.unifier.is_assignable(&expected, &found) {
                 self.report_mismatch(part.id, &expected, &found);
             }
         }
+
         self.scope.truncate(outer);
         self.check(&mut fold.result);
         self.scope.pop();

@@ -134,6 +134,7 @@ impl CallCost {
     pub(crate) fn cost(self, arguments: &[CelValue<'_>], result: Option<&CelValue<'_>>) -> u64 {
         let size = |index: usize| arguments.get(index).map_or(1, CelValue::size);
         let read = |index: usize| scaled(size(index), CHARACTER);
+
         match self {
             Self::Fixed(cost) => cost,
             Self::Traversal => arguments.first().map_or(1, CelValue::traversal_cost),
@@ -165,6 +166,7 @@ impl CallCost {
                 } else {
                     1
                 };
+
                 // A negative depth lowers the cost, as in upstream.
                 ((size(0) as f64 * depth as f64) as i64)
                     .saturating_add(1 + LIST as i64)
@@ -175,6 +177,7 @@ impl CallCost {
                     Some(CelValue::List(list)) => list.get(0).and_then(Result::ok),
                     _ => None,
                 };
+
                 let is_text = matches!(first, Some(CelValue::String(_) | CelValue::Bytes(_)));
                 let factor = if is_text { 2.0 + CHARACTER } else { 2.0 };
                 let size = size(index);
@@ -197,6 +200,7 @@ pub(crate) fn of_equality(left: &CelValue<'_>, right: &CelValue<'_>, negated: bo
             | CelValue::Semver(_)
             | CelValue::Access(_)
     );
+
     if is_of_library && !negated {
         1
     } else {

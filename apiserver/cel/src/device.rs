@@ -23,9 +23,11 @@ impl CelDeviceSelector {
     /// Compiles an expression. The error is upstream's message.
     pub fn compile(expression: &str) -> Result<Self, String> {
         static ENVIRONMENT: LazyLock<CelEnvironment> = LazyLock::new(environment);
+
         let program = ENVIRONMENT
             .compile(expression)
             .map_err(|error| error.to_string())?;
+
         match program.result_type() {
             CelType::Bool | CelType::Dyn => Ok(Self(program)),
             other => Err(format!("must evaluate to bool or the unknown type, not {other}")),
@@ -48,8 +50,10 @@ impl CelDeviceSelector {
             ("attributes", by_domain(driver, &device["attributes"], attribute)),
             ("capacity", by_domain(driver, &device["capacity"], capacity)),
         ];
+
         let variables =
             Variables::new().with("device", CelValue::Map(MapValue::Shared(entries(fields.into()))));
+
         match self.0.evaluate(&variables, limits::EXPRESSION).result {
             Ok(CelValue::Bool(matches)) => Ok(matches),
             Ok(other) => Err(format!(
@@ -63,20 +67,25 @@ impl CelDeviceSelector {
 
 fn environment() -> CelEnvironment {
     let nested = |of| CelType::map(CelType::String, CelType::map(CelType::String, of));
+
     let fields = [
         ("driver", CelType::String),
         ("allowMultipleAllocations", CelType::Bool),
         ("attributes", nested(CelType::Dyn)),
         ("capacity", nested(CelType::Named("kubernetes.Quantity"))),
     ];
+
     let device = CelType::object(
         "kubernetes.DRADevice",
         fields.map(|(name, of)| (name.to_owned(), of)),
     );
+
     // Values have at most 64 bytes, and the estimation counts four bytes for a character.
     let text = json!({ "type": "string", "maxLength": 16 });
+
     let map =
         |values: &Tree| json!({ "type": "object", "maxProperties": 32, "additionalProperties": values });
+
     let domains = map(&map(&text));
     let sizes = json!({ "type": "object", "properties": { "driver": text, "attributes": domains, "capacity": domains } });
     CelEnvironment::with_bindings(DeclType::from_openapi(&sizes, false)).with("device", device)
@@ -85,16 +94,20 @@ fn environment() -> CelEnvironment {
 /// Groups values by the domain of their names. A name without a domain belongs to the driver.
 fn by_domain<'a>(driver: &str, named: &'a Tree, read: fn(&'a Tree) -> Option<CelValue<'a>>) -> CelValue<'a> {
     let mut domains = BTreeMap::<&str, Vec<(&str, CelValue<'a>)>>::new();
+
     for (name, tree) in named.as_object().into_iter().flatten() {
         let (domain, name) = name.split_once('/').unwrap_or((driver, name));
+
         domains
             .entry(domain)
             .or_default()
             .extend(read(tree).map(|value| (name, value)));
     }
+
     let domains = domains
         .into_iter()
         .map(|(domain, values)| (domain, CelValue::Map(MapValue::Shared(entries(values)))));
+
     CelValue::Map(MapValue::Domains(entries(domains.collect())))
 }
 
@@ -104,12 +117,14 @@ fn by_domain<'a>(driver: &str, named: &'a Tree, read: fn(&'a Tree) -> Option<Cel
 )]
 fn entries<'a>(named: Vec<(&str, CelValue<'a>)>) -> Arc<BTreeMap<CelMapKey<'a>, CelValue<'a>>> {
     let mut entries = BTreeMap::new();
+
     for (name, value) in named {
         entries.insert(
             CelMapKey::new(CelValue::text(name)).expect("a text is a key"),
             value,
         );
     }
+
     Arc::new(entries)
 }
 
@@ -135,10 +150,12 @@ mod tests {
             "attributes": { "model": { "string": "large" }, "other.io/api": { "version": "1.2.3" }, "new": { "bool": true } },
             "capacity": { "memory": { "value": "8Gi" } },
         });
+
         let result = CelDeviceSelector::compile(expression).and_then(|selector| {
             assert!(!selector.is_too_complex(), "{expression}");
             selector.matches("gpu.io", &device)
         });
+
         assert_eq!(result, expected.map_err(str::to_owned), "{expression}");
     }
 
@@ -148,29 +165,37 @@ mod tests {
             "device.driver == 'gpu.io' && !device.allowMultipleAllocations",
             Ok(true),
         );
+
         check(
             "device.attributes['gpu.io'].model.lowerAscii().matches('^l.*e$')",
             Ok(true),
         );
+
         check("device.attributes['gpu.io'].new", Ok(true));
+
         check(
             "device.attributes['other.io'].api.isGreaterThan(semver('1.0.0'))",
             Ok(true),
         );
+
         check(
             "device.capacity['gpu.io'].memory.compareTo(quantity('9Gi')) >= 0",
             Ok(false),
         );
+
         check(
             "cel.bind(gpu, device.attributes['gpu.io'], gpu.new && gpu.model.contains('arg'))",
             Ok(true),
         );
+
         check("has(device.attributes['unknown.io'].model)", Ok(false));
         check("'unknown.io' in device.attributes", Ok(false));
+
         check(
             "device.attributes['unknown.io'].model == 'a'",
             Err("no such key: model"),
         );
+
         check("1", Err("must evaluate to bool or the unknown type, not int"));
     }
 

@@ -33,12 +33,15 @@ impl CelEnvironment {
     /// value, and rules that use it also run when there is no old object.
     pub fn for_rules(schema: Arc<DeclType>, optional_old_self: bool) -> Self {
         let of = schema.of.clone();
+
         let old = if optional_old_self {
             CelType::optional(of.clone())
         } else {
             of.clone()
         };
+
         let environment = Self::new().with("self", of).with("oldSelf", old);
+
         Self {
             sizes: Some(schema),
             ..environment
@@ -50,6 +53,7 @@ impl CelEnvironment {
     /// [`Self::composed`] where they exist.
     pub fn for_admission() -> Self {
         let [request, namespace] = crate::admission::types().clone();
+
         Self::new()
             .with("object", CelType::Dyn)
             .with("oldObject", CelType::Dyn)
@@ -78,10 +82,12 @@ impl CelEnvironment {
     #[must_use]
     pub fn with(mut self, name: impl Into<String>, of: CelType) -> Self {
         let name = name.into();
+
         match self.position(&name) {
             Some(position) => self.variables[position].1 = of,
             None => self.variables.push((name, of)),
         }
+
         self
     }
 
@@ -102,6 +108,7 @@ impl CelEnvironment {
     /// the field can have any.
     pub fn compose(&mut self, name: &str, of: Option<&CelType>) {
         let of = of.map_or(CelType::Dyn, CelType::composed);
+
         if let Some(position) = self.position(VARIABLES)
             && let CelType::Object(fields) = &mut self.variables[position].1
         {
@@ -134,6 +141,7 @@ impl CelEnvironment {
         if let Some(position) = self.position(name) {
             return Some(self.variables[position].1.clone());
         }
+
         self.find_type(name).map(CelType::of_type)
     }
 

@@ -22,10 +22,12 @@ enum EvalErrorKind {
 
 impl EvalError {
     pub(crate) const NO_OVERLOAD: Self = Self::fixed(EvalErrorKind::NoOverload, "no such overload");
+
     pub(crate) const COST: Self = Self::fixed(
         EvalErrorKind::CostExceeded,
         "operation cancelled: actual cost limit exceeded",
     );
+
     /// Some functions create large values at a low cost.
     pub(crate) const MEMORY: Self = Self::fixed(
         EvalErrorKind::TooLarge,

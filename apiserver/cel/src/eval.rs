@@ -48,6 +48,7 @@ impl<'p, 'a> Interpreter<'p, 'a> {
     /// `variables` contains the values in the order of [`EvalPlan::variables`].
     pub(crate) fn new(plan: &'p EvalPlan, variables: Vec<Option<CelValue<'a>>>, limit: u64) -> Self {
         let locals = (0..plan.locals).map(|_| LocalValue::Unset).collect();
+
         Self {
             plan,
             variables,
@@ -69,6 +70,7 @@ impl<'p, 'a> Interpreter<'p, 'a> {
 
     fn charge(&mut self, cost: u64) -> Result<(), EvalError> {
         self.cost = self.cost.saturating_add(cost);
+
         if self.cost > self.limit {
             Err(EvalError::COST)
         } else {
@@ -79,6 +81,7 @@ impl<'p, 'a> Interpreter<'p, 'a> {
     fn eval(&mut self, node: &'p PlanNode) -> EvalResult<'a> {
         // Constants and logical operators have no cost in upstream's units.
         reading::values(1)?;
+
         match node {
             PlanNode::Constant(value) => Ok(value.clone()),
             PlanNode::Select(select) if select.is_of_choice => self.resolve(node),
@@ -93,6 +96,7 @@ impl<'p, 'a> Interpreter<'p, 'a> {
             PlanNode::Equal { sides, negated } => self.equal(sides, *negated),
             PlanNode::OneOf(item, choices) => {
                 let item = self.eval(item)?;
+
                 Ok(CelValue::Bool(
                     CelMapKey::new(item).is_some_and(|item| choices.contains(&item)),
                 ))
@@ -138,6 +142,7 @@ impl<'p, 'a> Interpreter<'p, 'a> {
                     let outcome = soft(self.eval(value))?;
                     self.locals[*local] = LocalValue::Ready(outcome);
                 }
+
                 match &self.locals[*local] {
                     LocalValue::Ready(outcome) => outcome.clone(),
                     _ => Err(EvalError::NO_OVERLOAD),
@@ -156,21 +161,28 @@ impl<'p, 'a> Interpreter<'p, 'a> {
 
     fn select(&mut self, select: &'p SelectNode) -> EvalResult<'a> {
         let operand = self.resolve(&select.operand)?;
+
         let (operand, optional) = match operand {
             CelValue::Optional(None) => return Ok(CelValue::Optional(None)),
             CelValue::Optional(Some(value)) => ((*value).clone(), true),
             operand => (operand, select.optional),
         };
+
         let key = soft(self.resolve(&select.key))?;
         let found = key.and_then(|key| Ok((lookup(&operand, &key)?, key)));
+
         if optional {
             let found = found?.0;
+
             if found.is_some() {
                 self.charge(cost::REFERENCE)?;
             }
+
             return Ok(CelValue::optional(found));
         }
+
         self.charge(cost::REFERENCE)?;
+
         match found? {
             (Some(value), _) => Ok(value),
             (None, key) if matches!(operand, CelValue::List(_)) => {
@@ -182,11 +194,13 @@ impl<'p, 'a> Interpreter<'p, 'a> {
 
     fn has(&mut self, node: &'p PlanNode, key: &CelValue<'static>) -> EvalResult<'a> {
         let operand = self.resolve(node)?;
+
         let (operand, optional) = match operand {
             CelValue::Optional(None) => return Ok(CelValue::Bool(false)),
             CelValue::Optional(Some(value)) => ((*value).clone(), true),
             operand => (operand, false),
         };
+
         let found = match &operand {
             CelValue::Struct(object) => {
                 let name = key.as_str().unwrap_or_default();
@@ -194,15 +208,18 @@ impl<'p, 'a> Interpreter<'p, 'a> {
             }
             _ => lookup(&operand, key).map(|found| found.is_some()),
         };
+
         if (!optional || found == Ok(true)) && !is_of_choice(node) {
             self.charge(cost::REFERENCE)?;
         }
+
         Ok(CelValue::Bool(found?))
     }
 
     /// Evaluates `&&` (until a term is false) or `||` (until a term is true). Errors count only if no term decides.
     fn any(&mut self, terms: &'p [PlanNode], decides: bool) -> EvalResult<'a> {
         let mut failure = None;
+
         for term in terms {
             match soft(self.eval(term))? {
                 Ok(CelValue::Bool(value)) if value == decides => return Ok(CelValue::Bool(decides)),
@@ -211,6 +228,7 @@ impl<'p, 'a> Interpreter<'p, 'a> {
                 Err(error) => failure = failure.or(Some(error)),
             }
         }
+
         failure.map_or(Ok(CelValue::Bool(!decides)), Err)
     }
 
@@ -218,12 +236,15 @@ impl<'p, 'a> Interpreter<'p, 'a> {
         let left = soft(self.eval(&sides[0]))?;
         let right = soft(self.eval(&sides[1]))?;
         let of_failure = CelValue::Null;
+
         self.charge(cost::of_equality(
             left.as_ref().unwrap_or(&of_failure),
             right.as_ref().unwrap_or(&of_failure),
             negated,
         ))?;
+
         let equal = left?.equals(&right?);
+
         // As in upstream, values that cannot be compared are unequal only for `!=`.
         Ok(CelValue::Bool(if negated { equal != Ok(true) } else { equal? }))
     }
@@ -231,6 +252,7 @@ impl<'p, 'a> Interpreter<'p, 'a> {
     fn call(&mut self, call: &'p CallNode) -> EvalResult<'a> {
         let mut arguments = Vec::with_capacity(call.arguments.len());
         let mut failure = None;
+
         for (index, argument) in call.arguments.iter().enumerate() {
             match soft(self.eval(argument))? {
                 Ok(value) => arguments.push(value),
@@ -241,19 +263,25 @@ impl<'p, 'a> Interpreter<'p, 'a> {
                 Err(error) => return Err(error),
             }
         }
+
         if let Some(failure) = failure {
             self.charge(call.charge.cost(&arguments, None))?;
             return Err(failure);
         }
+
         self.check_growth(call, &arguments)?;
         reading::text(arguments.iter().filter_map(CelValue::as_str).map(str::len).sum())?;
+
         if !call.charge.is_of_result() {
             self.charge(call.charge.cost(&arguments, None))?;
         }
+
         let outcome = soft(self.invoke(call, &arguments))?;
+
         if call.charge.is_of_result() {
             self.charge(call.charge.cost(&arguments, outcome.as_ref().ok()))?;
         }
+
         outcome.and_then(|value| self.memory.result(&value).map(|()| value))
     }
 
@@ -264,9 +292,11 @@ impl<'p, 'a> Interpreter<'p, 'a> {
                 .zip(arguments)
                 .all(|(parameter, value)| fits(parameter, value))
         };
+
         if !call.guard.is_empty() && !call.guard.iter().any(|overload| accepts(&overload.parameters)) {
             return Err(no_overload(call.function, arguments));
         }
+
         match (&call.pattern, arguments) {
             (Some(pattern), _) => library::search(call.function, pattern, arguments),
             (None, [_, CelValue::String(source), ..]) if library::SEARCHES.contains(&call.function) => {
@@ -282,7 +312,9 @@ impl<'p, 'a> Interpreter<'p, 'a> {
         if let Some(known) = self.patterns.get(source) {
             return known.clone();
         }
+
         let (compiled, bytes) = library::pattern_of(function, source);
+
         // A byte of a compiled pattern takes about as long as a step of a search.
         reading::steps(bytes)?;
         self.memory.spend(bytes)?;
@@ -307,6 +339,7 @@ impl<'p, 'a> Interpreter<'p, 'a> {
             }
             [CelValue::Int(count)] if call.charge == CallCost::Output => {
                 let count = u64::try_from(*count).unwrap_or_default();
+
                 if count > self.limit.saturating_sub(self.cost) {
                     self.charge(count)
                 } else {
@@ -320,6 +353,7 @@ impl<'p, 'a> Interpreter<'p, 'a> {
     fn list(&mut self, items: &'p [(PlanNode, bool)]) -> EvalResult<'a> {
         let mut values = Vec::with_capacity(items.len());
         let mut failure = None;
+
         for (item, optional) in items {
             match soft(self.part(item))? {
                 Ok(CelValue::Optional(value)) if *optional => {
@@ -333,16 +367,19 @@ impl<'p, 'a> Interpreter<'p, 'a> {
                 Ok(value) => values.push(value),
                 Err(error) => failure = Some(error),
             }
+
             if failure.is_some() {
                 break;
             }
         }
+
         self.charge(cost::LIST)?;
         failure.map_or_else(|| Ok(CelValue::List(values.into())), Err)
     }
 
     fn map(&mut self, entries: &'p [(PlanNode, PlanNode, bool)]) -> EvalResult<'a> {
         let created = self.entries(entries);
+
         let created = if let Err(error) = &created
             && error.is_final()
         {
@@ -350,6 +387,7 @@ impl<'p, 'a> Interpreter<'p, 'a> {
         } else {
             created
         };
+
         self.charge(cost::MAP)?;
         Ok(CelValue::Map(MapValue::Shared(Arc::new(created?))))
     }
@@ -363,11 +401,13 @@ impl<'p, 'a> Interpreter<'p, 'a> {
         entries: &'p [(PlanNode, PlanNode, bool)],
     ) -> Result<BTreeMap<CelMapKey<'a>, CelValue<'a>>, EvalError> {
         let mut map = BTreeMap::new();
+
         for (key, value, optional) in entries {
             let key = self.eval(key)?;
             let value = self.part(value)?;
             let wrong = || EvalError::new(format!("unsupported key type: {}", key.type_name()));
             let new = CelMapKey::new(key.clone()).ok_or_else(wrong)?;
+
             match value {
                 CelValue::Optional(Some(value)) if *optional => map.insert(new, (*value).clone()),
                 CelValue::Optional(None) if *optional => map.remove(&new),
@@ -375,12 +415,14 @@ impl<'p, 'a> Interpreter<'p, 'a> {
                 value => map.insert(new, value),
             };
         }
+
         Ok(map)
     }
 
     fn object(&mut self, name: &Arc<str>, fields: &'p [(Arc<str>, PlanNode, bool)]) -> EvalResult<'a> {
         let mut values = BTreeMap::new();
         let mut failure = None;
+
         for (field, value, optional) in fields {
             match soft(self.part(value))? {
                 Ok(CelValue::Optional(value)) if *optional => {
@@ -392,32 +434,39 @@ impl<'p, 'a> Interpreter<'p, 'a> {
                 }
                 Err(error) => failure = Some(error),
             }
+
             if failure.is_some() {
                 break;
             }
         }
+
         self.charge(cost::STRUCT)?;
+
         let object = || {
             Ok(CelValue::Struct(Arc::new(StructValue {
                 name: name.clone(),
                 fields: values,
             })))
         };
+
         failure.map_or_else(object, Err)
     }
 
     fn repeat(&mut self, body: &'p LoopNode) -> EvalResult<'a> {
         let range = self.eval(&body.range)?;
         self.locals[body.result_so_far] = LocalValue::Ready(Ok(body.initial.clone()));
+
         match (&range, body.second) {
             (CelValue::List(list), second) => {
                 for index in 0..list.len() {
                     let item = list.get(index).unwrap_or(Err(EvalError::NO_OVERLOAD));
+
                     let first = if second.is_some() {
                         Ok(CelValue::Int(index as i64))
                     } else {
                         item.clone()
                     };
+
                     if !self.step(body, first, item)? {
                         break;
                     }
@@ -425,11 +474,13 @@ impl<'p, 'a> Interpreter<'p, 'a> {
             }
             (CelValue::Map(map), _) => {
                 reading::values(map.len())?;
+
                 for key in map.keys() {
                     let value = match body.second {
                         Some(_) => map.get(&key).map(|value| value.unwrap_or(CelValue::Null)),
                         None => Ok(CelValue::Null),
                     };
+
                     if !self.step(body, Ok(key), value)? {
                         break;
                     }
@@ -448,6 +499,7 @@ impl<'p, 'a> Interpreter<'p, 'a> {
                 )));
             }
         }
+
         let outcome = self.eval(&body.result);
         self.locals[body.result_so_far] = LocalValue::Unset;
         outcome
@@ -461,12 +513,15 @@ impl<'p, 'a> Interpreter<'p, 'a> {
         second: EvalResult<'a>,
     ) -> Result<bool, EvalError> {
         self.locals[body.first] = LocalValue::Ready(first);
+
         if let Some(local) = body.second {
             self.locals[local] = LocalValue::Ready(second);
         }
+
         if matches!(soft(self.eval(&body.condition))?, Ok(CelValue::Bool(false))) {
             return Ok(false);
         }
+
         let outcome = soft(self.eval(&body.step))?;
         self.locals[body.result_so_far] = LocalValue::Ready(outcome);
         Ok(true)
@@ -475,11 +530,13 @@ impl<'p, 'a> Interpreter<'p, 'a> {
     /// Adds to the result of a loop in place. The result is taken from its variable, so it is not copied.
     fn gather(&mut self, result: usize, parts: &'p [PlanNode], is_list: bool) -> EvalResult<'a> {
         self.charge(cost::REFERENCE)?;
+
         // Upstream evaluates the arguments of functions with three parameters only until one fails.
         let is_complete = parts.len() < 2;
         let has_failed = matches!(&self.locals[result], LocalValue::Ready(Err(_)));
         let mut values = Vec::with_capacity(parts.len());
         let mut failure = None;
+
         for (index, part) in parts.iter().enumerate().filter(|_| is_complete || !has_failed) {
             match soft(self.part(part))? {
                 Ok(value) => values.push(value),
@@ -487,18 +544,23 @@ impl<'p, 'a> Interpreter<'p, 'a> {
                 Err(error) => return Err(error),
             }
         }
+
         if is_list {
             self.charge(cost::LIST)?;
         }
+
         if is_complete || !has_failed {
             self.charge(1)?;
         }
+
         let so_far = match std::mem::replace(&mut self.locals[result], LocalValue::Unset) {
             LocalValue::Ready(outcome) => outcome?,
             _ => Err(EvalError::NO_OVERLOAD)?,
         };
+
         failure.map_or(Ok(()), Err)?;
         let mut values = values.into_iter();
+
         match (so_far, values.next(), values.next()) {
             (CelValue::List(mut list), Some(item), None) => {
                 list.push(item)?;
@@ -509,6 +571,7 @@ impl<'p, 'a> Interpreter<'p, 'a> {
                 let added = entries
                     .entries()
                     .try_fold(map, |map, (key, value)| map.insert(key, value?));
+
                 Ok(CelValue::Map(added?))
             }
             _ => Err(EvalError::NO_OVERLOAD),
@@ -529,12 +592,14 @@ fn lookup<'a>(operand: &CelValue<'a>, key: &CelValue<'a>) -> Result<Option<CelVa
         CelValue::List(list) => index(list, key),
         CelValue::Struct(object) => {
             let found = object.fields.get(key.as_str().unwrap_or_default()).cloned();
+
             // Fields without a value have the empty one of their type.
             let empty = if &*object.name == "JSONPatch" {
                 CelValue::text("")
             } else {
                 CelValue::Null
             };
+
             Ok(Some(found.unwrap_or(empty)))
         }
         _ => Ok(None),
@@ -554,12 +619,14 @@ fn index<'a>(list: &ListValue<'a>, key: &CelValue<'a>) -> Result<Option<CelValue
             )));
         }
     };
+
     index.and_then(|index| list.get(index)).transpose()
 }
 
 /// The name of a value's type in upstream's program, which two error messages contain.
 fn go_type(value: &CelValue<'_>) -> String {
     let name = value.type_name();
+
     match value {
         CelValue::Null => "types.Null".to_owned(),
         CelValue::Timestamp(_) => "types.Timestamp".to_owned(),

@@ -41,6 +41,7 @@ pub(crate) fn find(name: &str, mutation: bool) -> Option<&'static FunctionDecl> 
 
 fn read(table: &'static str) -> HashMap<&'static str, FunctionDecl> {
     let mut functions: HashMap<&'static str, FunctionDecl> = HashMap::new();
+
     for line in table.lines().filter(|line| !line.starts_with('#')) {
         let mut cells = line.split('\t');
         let mut cell = || cells.next().unwrap_or_default();
@@ -50,12 +51,15 @@ fn read(table: &'static str) -> HashMap<&'static str, FunctionDecl> {
         let parameters = cell();
         let result = cell();
         let mut letters = Vec::new();
+
         let parameters = parameters
             .split("; ")
             .filter(|text| !text.is_empty())
             .map(|text| read_type(text, &mut letters));
+
         let parameters = parameters.collect();
         let result = read_type(result, &mut letters);
+
         let overload = Overload {
             id,
             member: style == "member",
@@ -63,6 +67,7 @@ fn read(table: &'static str) -> HashMap<&'static str, FunctionDecl> {
             result,
             generics: letters.len() as u32,
         };
+
         functions
             .entry(name)
             .or_insert_with(|| FunctionDecl {
@@ -72,6 +77,7 @@ fn read(table: &'static str) -> HashMap<&'static str, FunctionDecl> {
             .overloads
             .push(overload);
     }
+
     functions
 }
 
@@ -87,6 +93,7 @@ fn read_type(text: &'static str, letters: &mut Vec<&'static str>) -> CelType {
             }
         };
     }
+
     match text {
         "dyn" => CelType::Dyn,
         "bool" => CelType::Bool,
@@ -99,6 +106,7 @@ fn read_type(text: &'static str, letters: &mut Vec<&'static str>) -> CelType {
         "duration" => CelType::Duration,
         _ if text.len() == 1 => {
             let known = letters.iter().position(|letter| *letter == text);
+
             CelType::Parameter(known.unwrap_or_else(|| {
                 letters.push(text);
                 letters.len() - 1
@@ -118,6 +126,7 @@ mod tests {
             .lines()
             .filter(|line| !line.starts_with('#'))
             .count();
+
         assert_eq!(
             FUNCTIONS
                 .values()
@@ -132,10 +141,12 @@ mod tests {
         let insert = &find("cel.@mapInsert", false).unwrap().overloads[0];
         assert_eq!(insert.generics, 2);
         assert_eq!(insert.parameters[1], CelType::Parameter(0));
+
         assert_eq!(
             insert.result,
             CelType::map(CelType::Parameter(0), CelType::Parameter(1))
         );
+
         assert!(find("jsonpatch.escapeKey", false).is_none() && find("jsonpatch.escapeKey", true).is_some());
     }
 }

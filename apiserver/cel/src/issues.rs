@@ -43,6 +43,7 @@ impl CompileIssues {
 
     fn push(&mut self, issue: CompileIssue) {
         self.count += 1;
+
         if self.kept.len() < KEPT_MAX {
             self.kept.push(issue);
         }
@@ -56,15 +57,18 @@ impl CompileIssues {
     pub(crate) fn display(mut self, source: &str) -> String {
         self.kept.sort_by_key(|issue| issue.at.map_or(0, |at| at + 1));
         let more = self.count.saturating_sub(SHOWN_MAX);
+
         let mut lines: Vec<String> = self
             .kept
             .iter()
             .take(SHOWN_MAX)
             .map(|issue| issue.display(source))
             .collect();
+
         if more > 0 {
             lines.push(format!("{more} more errors were truncated"));
         }
+
         lines.join("\n")
     }
 }
@@ -74,33 +78,42 @@ impl CompileIssue {
         let Some(at) = self.at else {
             return format!("ERROR: <input>:-1:0: {}", self.message);
         };
+
         if source.is_empty() {
             return format!("ERROR: <input>:1:0: {}", self.message);
         }
+
         let before = &source[..(at as usize).min(source.len())];
         let begin = before.rfind('\n').map_or(0, |newline| newline + 1);
         let number = before.matches('\n').count() + 1;
         let column = before[begin..].chars().count();
+
         let line = source[begin..]
             .split('\n')
             .next()
             .unwrap_or_default()
             .replace('\t', " ");
+
         let mut text = format!("ERROR: <input>:{number}:{}: {}", column + 1, self.message);
+
         if line.len() > LINE_MAX {
             return text;
         }
+
         let wide = |letter: char| letter.len_utf8() > 1;
+
         let dots: String = line
             .chars()
             .take(column)
             .map(|letter| if wide(letter) { '\u{ff0e}' } else { '.' })
             .collect();
+
         let mark = if line.chars().nth(column).is_some_and(wide) {
             '\u{ff3e}'
         } else {
             '^'
         };
+
         // Writing to a String cannot fail.
         let _ = write!(text, "\n | {line}\n | {dots}{mark}");
         text
@@ -116,6 +129,7 @@ mod tests {
         let mut issues = CompileIssues::default();
         issues.report(7, "second");
         issues.report(0, "first");
+
         assert_eq!(
             issues.display("é\n\tab c\nd"),
             "ERROR: <input>:1:1: first\n | é\n | \u{ff3e}\nERROR: <input>:2:5: second\n |  ab c\n | ....^"

@@ -52,6 +52,7 @@ pub(crate) fn native(function: &str) -> NativeFunction {
         },
         _ if function.starts_with("format.") => |function, _| {
             let name = function.trim_start_matches("format.");
+
             formats::find(name)
                 .map(CelValue::Format)
                 .ok_or(EvalError::NO_OVERLOAD)
@@ -204,7 +205,9 @@ pub(crate) fn pattern_of(function: &str, source: &str) -> (Result<Arc<Pattern>, 
             format!("Illegal regex: {error}")
         }
     };
+
     let (compiled, bytes) = PatternSyntax::Go.compile_plain(source);
+
     (
         compiled
             .map(Arc::new)
@@ -222,21 +225,27 @@ pub(crate) fn search<'a>(
     let Some(CelValue::String(text)) = arguments.first() else {
         return Err(EvalError::NO_OVERLOAD);
     };
+
     if function == "matches" {
         return reading::search(|budget| pattern.matches(text, budget)).map(CelValue::Bool);
     }
+
     let count = match arguments.get(2) {
         _ if function == "find" => 1,
         Some(CelValue::Int(count)) => usize::try_from(*count).unwrap_or(usize::MAX),
         _ => usize::MAX,
     };
+
     let mut found = Vec::new();
+
     let keep = |part| {
         found.push(part);
         found.len() < count && found.len() <= memory::ITEMS_MAX
     };
+
     reading::search(|budget| pattern.find_each(text, budget, keep))?;
     let mut found = found.into_iter().take(count).map(CelValue::text);
+
     if function == "find" {
         Ok(found.next().unwrap_or_else(|| CelValue::text("")))
     } else {

@@ -11,10 +11,12 @@ const NO_CODE_POINT: &str = "invalid unicode code point";
 /// Reads a literal. `negative` tells whether a minus sign precedes the number.
 pub(crate) fn read(token: CelToken, text: &str, negative: bool) -> Result<Literal, String> {
     let sign = if negative { "-" } else { "" };
+
     let integer = |text: &str, wrong: &str| {
         let (digits, base) = text.strip_prefix("0x").map_or((text, 10), |digits| (digits, 16));
         i128::from_str_radix(&format!("{sign}{digits}"), base).map_err(|_| wrong.to_owned())
     };
+
     match token {
         CelToken::Int => {
             let wrong = "invalid int literal";
@@ -22,6 +24,7 @@ pub(crate) fn read(token: CelToken, text: &str, negative: bool) -> Result<Litera
         }
         CelToken::Uint => {
             let wrong = "invalid uint literal";
+
             Ok(Literal::Uint(
                 integer(&text[..text.len() - 1], wrong)?
                     .try_into()
@@ -32,9 +35,11 @@ pub(crate) fn read(token: CelToken, text: &str, negative: bool) -> Result<Litera
             let number: f64 = format!("{sign}{text}")
                 .parse()
                 .map_err(|_| "invalid double literal")?;
+
             if number.is_infinite() {
                 return Err("invalid double literal".to_owned());
             }
+
             Ok(Literal::Double(number))
         }
         CelToken::String => {
@@ -54,21 +59,27 @@ fn unescape(text: &str, is_bytes: bool) -> Result<Vec<u8>, &'static str> {
     let quoted = text.strip_prefix(['r', 'R']);
     let is_raw = quoted.is_some();
     let quoted = quoted.unwrap_or(&text);
+
     let quotes = if quoted.len() >= 6 && (quoted.starts_with("'''") || quoted.starts_with("\"\"\"")) {
         3
     } else {
         1
     };
+
     let mut rest = &quoted[quotes..quoted.len() - quotes];
+
     if is_raw {
         return Ok(rest.as_bytes().to_vec());
     }
+
     let mut content = Vec::with_capacity(rest.len());
+
     while let Some(escape) = rest.find('\\') {
         content.extend_from_slice(&rest.as_bytes()[..escape]);
         rest = &rest[escape + 1..];
         let letter = rest.bytes().next().ok_or(UNREADABLE)?;
         let code = |digits: &str, base| u32::from_str_radix(digits, base).map_err(|_| UNREADABLE);
+
         let (value, length) = match letter {
             b'a' => (7, 1),
             b'b' => (8, 1),
@@ -84,14 +95,17 @@ fn unescape(text: &str, is_bytes: bool) -> Result<Vec<u8>, &'static str> {
             b'0'..=b'3' => (code(rest.get(0..3).ok_or(UNREADABLE)?, 8)?, 3),
             other => (other.into(), 1),
         };
+
         if is_bytes {
             content.push(value as u8);
         } else {
             let value = char::from_u32(value).ok_or(NO_CODE_POINT)?;
             content.extend_from_slice(value.encode_utf8(&mut [0; 4]).as_bytes());
         }
+
         rest = &rest[length..];
     }
+
     content.extend_from_slice(rest.as_bytes());
     Ok(content)
 }
@@ -114,10 +128,12 @@ mod tests {
                 "{text}"
             );
         }
+
         assert_eq!(
             read(CelToken::Bytes, r"b'\xffé'", false),
             Ok(Literal::Bytes(vec![255, 0xc3, 0xa9]))
         );
+
         assert_eq!(
             read(CelToken::String, r"'\ud800'", false),
             Err(NO_CODE_POINT.to_owned())
@@ -130,6 +146,7 @@ mod tests {
             read(CelToken::Int, "9223372036854775808", true),
             Ok(Literal::Int(i64::MIN))
         );
+
         assert!(read(CelToken::Int, "9223372036854775808", false).is_err());
         assert_eq!(read(CelToken::Uint, "0xFFu", false), Ok(Literal::Uint(255)));
     }

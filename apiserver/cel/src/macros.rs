@@ -26,7 +26,9 @@ impl ExprParser<'_> {
                 },
             ));
         }
+
         let argument = arguments.pop().ok_or(ParseAborted)?;
+
         if let ExprKind::Select { operand, field, .. } = argument.kind {
             return Ok(self.node(
                 place,
@@ -37,6 +39,7 @@ impl ExprParser<'_> {
                 },
             ));
         }
+
         self.report_at(&argument, "invalid argument to has() macro");
         Ok(argument)
     }
@@ -53,6 +56,7 @@ impl ExprParser<'_> {
             .iter()
             .map(|argument| argument.depth)
             .fold(target.depth, u16::max);
+
         let mut expr = match (function.as_str(), arguments.len()) {
             ("all" | "exists" | "exists_one", 2 | 3) | ("existsOne", 3) => {
                 self.quantifier(place, &function, target, arguments)?
@@ -68,6 +72,7 @@ impl ExprParser<'_> {
             ("sortBy", 2) => self.sorting(place, target, arguments)?,
             _ => {
                 let target = Some(Box::new(target));
+
                 return self.counted(
                     place,
                     ExprKind::Call {
@@ -78,6 +83,7 @@ impl ExprParser<'_> {
                 );
             }
         };
+
         // Only what is written counts as nested, not what the macro adds.
         expr.depth = depth;
         self.deepen(expr)
@@ -92,11 +98,14 @@ impl ExprParser<'_> {
         mut arguments: Vec<Expr>,
     ) -> Result<Expr, ParseAborted> {
         let predicate = arguments.pop().ok_or(ParseAborted)?;
+
         let Some((first, second)) = self.variables(&arguments, "argument must be a simple name") else {
             return Ok(predicate);
         };
+
         let literal = |literal| ExprKind::Literal(literal);
         let (initial, condition, step, result);
+
         if function == "all" {
             initial = self.node(place, literal(Literal::Bool(true)));
             let so_far = self.result(place);
@@ -124,6 +133,7 @@ impl ExprParser<'_> {
             let one = self.node(place, literal(Literal::Int(1)));
             result = self.call(place, operators::EQUALS, vec![so_far, one]);
         }
+
         let fold = Comprehension {
             range: target,
             first,
@@ -133,6 +143,7 @@ impl ExprParser<'_> {
             step,
             result,
         };
+
         Ok(self.node(place, ExprKind::Fold(Box::new(fold))))
     }
 
@@ -145,14 +156,17 @@ impl ExprParser<'_> {
         mut arguments: Vec<Expr>,
     ) -> Result<Expr, ParseAborted> {
         let last = arguments.pop().ok_or(ParseAborted)?;
+
         let Some((first, _)) = self.variables(&arguments[..1], "argument is not an identifier") else {
             return Ok(last);
         };
+
         let (filter, element) = if function == "filter" {
             (Some(last), arguments.swap_remove(0))
         } else {
             (arguments.drain(1..).next(), last)
         };
+
         self.listing(place, target, (first, None), filter, element)
     }
 
@@ -165,18 +179,24 @@ impl ExprParser<'_> {
         mut arguments: Vec<Expr>,
     ) -> Result<Expr, ParseAborted> {
         let element = arguments.pop().ok_or(ParseAborted)?;
+
         let Some((first, second)) = self.variables(&arguments[..2], "argument must be a simple name") else {
             return Ok(element);
         };
+
         let filter = arguments.drain(2..).next();
+
         if function == "transformList" {
             return self.listing(place, target, (first, second), filter, element);
         }
+
         let initial = self.node(place, ExprKind::Map(Vec::new()));
         let mut values = vec![self.result(place)];
+
         if function == "transformMap" {
             values.push(self.node(place, ExprKind::Name(first.clone())));
         }
+
         values.push(element);
         let step = self.call(place, operators::INSERT, values);
         self.gathering(place, target, (first, second), filter, initial, step)
@@ -186,11 +206,13 @@ impl ExprParser<'_> {
     fn binding(&mut self, place: u32, mut arguments: Vec<Expr>) -> Result<Expr, ParseAborted> {
         let body = arguments.pop().ok_or(ParseAborted)?;
         let value = arguments.pop().ok_or(ParseAborted)?;
+
         let Some((name, _)) =
             self.variables(&arguments, "cel.bind() variable names must be simple identifiers")
         else {
             return Ok(body);
         };
+
         Ok(self.node(
             place,
             ExprKind::Bind {
@@ -210,14 +232,18 @@ impl ExprParser<'_> {
         mut arguments: Vec<Expr>,
     ) -> Result<Expr, ParseAborted> {
         let body = arguments.pop().ok_or(ParseAborted)?;
+
         let Some(ExprKind::Name(name)) = arguments.first().map(|argument| argument.kind.clone()) else {
             let message = format!("{function}() variable name must be a simple identifier");
             self.report_at(&arguments[0], message);
             return Ok(body);
         };
+
         let copy = self.copy(&target)?;
+
         let mut member = |function: &str, target| {
             let target = Some(Box::new(target));
+
             self.node(
                 place,
                 ExprKind::Call {
@@ -227,17 +253,22 @@ impl ExprParser<'_> {
                 },
             )
         };
+
         let has_value = member("hasValue", target);
         let value = member("value", copy);
+
         let bind = ExprKind::Bind {
             name,
             value: Box::new(value),
             body: Box::new(body),
         };
+
         let mut found = self.node(place, bind);
+
         if function == "optMap" {
             found = self.call(place, "optional.of", vec![found]);
         }
+
         let none = self.call(place, "optional.none", Vec::new());
         Ok(self.call(place, operators::CONDITIONAL, vec![has_value, found, none]))
     }
@@ -257,12 +288,15 @@ impl ExprParser<'_> {
                 &target,
                 "sortBy can only be applied to a list, identifier, comprehension, call or select expression",
             );
+
             return Ok(target);
         }
+
         let range = self.node(place, ExprKind::Name(SORTED.to_owned()));
         let keys = self.collection(place, "map", range, arguments)?;
         let list = self.node(place, ExprKind::Name(SORTED.to_owned()));
         let function = operators::SORT_BY.to_owned();
+
         let body = self.node(
             place,
             ExprKind::Call {
@@ -271,11 +305,13 @@ impl ExprParser<'_> {
                 arguments: vec![keys],
             },
         );
+
         let bind = ExprKind::Bind {
             name: SORTED.to_owned(),
             value: Box::new(target),
             body: Box::new(body),
         };
+
         Ok(self.node(place, bind))
     }
 
@@ -290,6 +326,7 @@ impl ExprParser<'_> {
     ) -> Result<Expr, ParseAborted> {
         let initial = self.node(place, ExprKind::List(Vec::new()));
         let so_far = self.result(place);
+
         let element = self.node(
             place,
             ExprKind::List(vec![ListElement {
@@ -297,6 +334,7 @@ impl ExprParser<'_> {
                 optional: false,
             }]),
         );
+
         let step = self.call(place, operators::ADD, vec![so_far, element]);
         self.gathering(place, range, variables, filter, initial, step)
     }
@@ -311,11 +349,14 @@ impl ExprParser<'_> {
         mut step: Expr,
     ) -> Result<Expr, ParseAborted> {
         let condition = self.node(place, ExprKind::Literal(Literal::Bool(true)));
+
         if let Some(filter) = filter {
             let so_far = self.result(place);
             step = self.call(place, operators::CONDITIONAL, vec![filter, step, so_far]);
         }
+
         let result = self.result(place);
+
         let fold = Comprehension {
             range,
             first,
@@ -325,6 +366,7 @@ impl ExprParser<'_> {
             step,
             result,
         };
+
         Ok(self.node(place, ExprKind::Fold(Box::new(fold))))
     }
 
@@ -339,25 +381,32 @@ impl ExprParser<'_> {
         } else {
             not_a_name
         };
+
         let mut names: Vec<&String> = Vec::new();
+
         for argument in arguments {
             let ExprKind::Name(name) = &argument.kind else {
                 self.report_at(argument, not_a_name);
                 return None;
             };
+
             if names.contains(&name) {
                 self.report_at(argument, format!("duplicate variable name: {name}"));
                 return None;
             }
+
             names.push(name);
         }
+
         if let Some(position) = names.iter().position(|name| *name == "__result__") {
             self.report_at(
                 &arguments[position],
                 "iteration variable overwrites accumulator variable",
             );
+
             return None;
         }
+
         Some((
             names.first()?.to_string(),
             names.get(1).map(|name| name.to_string()),

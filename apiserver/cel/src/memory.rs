@@ -32,6 +32,7 @@ pub(crate) struct MemoryCounter(usize);
 impl MemoryCounter {
     pub(crate) fn spend(&mut self, bytes: usize) -> Result<(), EvalError> {
         self.0 += bytes;
+
         if self.0 > BYTES_MAX {
             Err(EvalError::MEMORY)
         } else {
@@ -67,6 +68,7 @@ impl MemoryCounter {
         if depth > DEPTH_MAX {
             return Err(EvalError::MEMORY);
         }
+
         self.spend(
             if matches!(value, CelValue::Map(MapValue::Shared(_)) | CelValue::Struct(_)) {
                 MAP_BYTES
@@ -74,7 +76,9 @@ impl MemoryCounter {
                 VALUE_BYTES
             },
         )?;
+
         let mut below = |part: &CelValue<'_>| self.walk(part, depth + 1);
+
         match value {
             CelValue::List(list) => list.created().iter().try_for_each(below),
             CelValue::Map(MapValue::Shared(entries)) => entries.values().try_for_each(below),
@@ -88,6 +92,7 @@ impl MemoryCounter {
 /// Collects the elements of a function's result, but stops at [`ITEMS_MAX`].
 pub(crate) fn list<'a>(items: impl Iterator<Item = CelValue<'a>>) -> Result<CelValue<'a>, EvalError> {
     let items: Vec<_> = items.take(ITEMS_MAX + 1).collect();
+
     if items.len() > ITEMS_MAX {
         Err(EvalError::MEMORY)
     } else {

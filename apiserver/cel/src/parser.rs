@@ -72,14 +72,18 @@ pub(crate) struct ExprParser<'s> {
 pub(crate) fn parse(source: &str, bindings: bool) -> Result<ParsedExpr, String> {
     let mut issues = CompileIssues::default();
     let length = source.chars().take(LENGTH_MAX + 1).count();
+
     if length > LENGTH_MAX {
         issues.report_general(format!(
             "expression code point size exceeds limit: size: {}, limit {LENGTH_MAX}",
             source.chars().count()
         ));
+
         return Err(issues.display(source));
     }
+
     let tokens = lexer::split(source, &mut issues);
+
     let mut parser = ExprParser {
         source,
         tokens,
@@ -90,12 +94,15 @@ pub(crate) fn parse(source: &str, bindings: bool) -> Result<ParsedExpr, String> 
         issues,
         bindings,
     };
+
     let parsed = parser.start();
+
     if parsed.as_ref().is_ok_and(|root| root.height > HEIGHT_MAX) {
         parser
             .issues
             .report_general(format!("the expression has more than {HEIGHT_MAX} nested parts"));
     }
+
     match parsed {
         Ok(root) if parser.issues.is_empty() => Ok(ParsedExpr {
             root,
@@ -108,6 +115,7 @@ pub(crate) fn parse(source: &str, bindings: bool) -> Result<ParsedExpr, String> 
 impl ExprParser<'_> {
     fn start(&mut self) -> Result<Expr, ParseAborted> {
         let root = self.expression()?;
+
         match self.token() {
             CelToken::End => Ok(root),
             _ if self.peek(1) == CelToken::End => Err(self.unexpected("extraneous", "<EOF>")),
@@ -118,12 +126,16 @@ impl ExprParser<'_> {
     /// Parses a conditional or any simpler expression.
     pub(crate) fn expression(&mut self) -> Result<Expr, ParseAborted> {
         self.nesting += 1;
+
         if self.nesting > NESTING_MAX {
             self.issues
                 .report_general(format!("expression recursion limit exceeded: {NESTING_MAX}"));
+
             return Err(ParseAborted);
         }
+
         let condition = self.logical(0)?;
+
         let result = if self.token() == CelToken::Symbol("?") {
             let place = self.advance();
             let then = self.logical(0)?;
@@ -133,6 +145,7 @@ impl ExprParser<'_> {
         } else {
             Ok(condition)
         };
+
         self.nesting -= 1;
         result
     }
@@ -142,13 +155,16 @@ impl ExprParser<'_> {
         let Some((symbol, function)) = [("||", operators::OR), ("&&", operators::AND)].get(level) else {
             return self.binary(0);
         };
+
         let mut terms = vec![self.logical(level + 1)?];
         let mut place = None;
+
         while self.token() == CelToken::Symbol(symbol) {
             let operator = self.advance();
             place.get_or_insert(operator);
             terms.push(self.logical(level + 1)?);
         }
+
         match place {
             Some(place) => Ok(self.call(place, function, terms)),
             None => terms.pop().ok_or(ParseAborted),
@@ -170,18 +186,23 @@ impl ExprParser<'_> {
             &[("+", operators::ADD), ("-", "_-_")],
             &[("*", "_*_"), ("/", "_/_"), ("%", "_%_")],
         ];
+
         let Some(level_operators) = LEVELS.get(level) else {
             return self.unary();
         };
+
         let mut left = self.binary(level + 1)?;
+
         while let CelToken::Symbol(symbol) = self.token() {
             let Some((_, function)) = level_operators.iter().find(|(known, _)| *known == symbol) else {
                 break;
             };
+
             let place = self.advance();
             let right = self.binary(level + 1)?;
             left = self.operator(place, function, vec![left, right])?;
         }
+
         Ok(left)
     }
 
@@ -193,16 +214,21 @@ impl ExprParser<'_> {
             }
             _ => return self.member(),
         };
+
         let place = self.advance();
         let mut count = 1;
+
         while self.token() == CelToken::Symbol(symbol) {
             self.advance();
             count += 1;
         }
+
         if self.token() == CelToken::End && symbol == "-" {
             self.report("Syntax error: no viable alternative at input '-'");
         }
+
         let operand = self.member()?;
+
         Ok(if count % 2 == 0 {
             operand
         } else {
@@ -213,22 +239,27 @@ impl ExprParser<'_> {
     /// Parses a primary expression with its selections, indexes and member calls.
     fn member(&mut self) -> Result<Expr, ParseAborted> {
         let mut operand = self.primary()?;
+
         loop {
             operand = match self.token() {
                 CelToken::Symbol(".") => self.selection(operand)?,
                 CelToken::Symbol("[") => {
                     let place = self.advance();
                     let optional = self.accept("?");
+
                     if self.token() == CelToken::End && !optional {
                         return Err(self.unexpected("mismatched", &EXPRESSION.replace("'!'", "'!', '?'")));
                     }
+
                     let index = self.expression()?;
                     self.require("]")?;
+
                     let function = if optional {
                         operators::OPTIONAL_INDEX
                     } else {
                         operators::INDEX
                     };
+
                     self.operator(place, function, vec![operand, index])?
                 }
                 _ => return Ok(operand),
@@ -241,20 +272,24 @@ impl ExprParser<'_> {
         let optional = self.accept("?");
         let name_place = self.place();
         let name = self.field_name(optional)?;
+
         if optional {
             let field = self.node(name_place, ExprKind::Literal(Literal::String(name)));
             return self.operator(place, operators::OPTIONAL_SELECT, vec![operand, field]);
         }
+
         if self.token() == CelToken::Symbol("(") {
             let place = self.advance();
             let arguments = self.arguments()?;
             return self.member_call(place, name, operand, arguments);
         }
+
         let kind = ExprKind::Select {
             operand: Box::new(operand),
             field: name,
             test: false,
         };
+
         self.counted(place, kind)
     }
 
@@ -279,14 +314,18 @@ impl ExprParser<'_> {
         if !self.begins_expression(self.token()) {
             let before = self.at.checked_sub(1).map(|at| self.tokens[at].token);
             let after_not = self.token() == CelToken::End && before == Some(CelToken::Symbol("!"));
+
             if after_not || !self.begins_expression(self.peek(1)) {
                 return Err(self.unexpected(if after_not { "extraneous" } else { "mismatched" }, EXPRESSION));
             }
+
             // Upstream skips a single wrong token and continues.
             let _ = self.unexpected("extraneous", EXPRESSION);
             self.advance();
         }
+
         let place = self.place();
+
         match self.token() {
             CelToken::Symbol("(") => {
                 self.advance();
@@ -309,6 +348,7 @@ impl ExprParser<'_> {
         let negative = self.accept("-");
         let token = self.token();
         let text = self.take_text();
+
         match literal::read(token, &text, negative) {
             Ok(literal) => literal,
             Err(message) => {
@@ -321,23 +361,30 @@ impl ExprParser<'_> {
     /// Parses a variable, a function call or the construction of an object.
     fn name(&mut self) -> Result<Expr, ParseAborted> {
         let dot = if self.accept(".") { "." } else { "" };
+
         if self.token() != CelToken::Name {
             let text = self.text().to_owned();
             self.report(format!("Syntax error: no viable alternative at input '.{text}'"));
             return Err(ParseAborted);
         }
+
         if self.begins_object() {
             return self.object(dot);
         }
+
         let place = self.place();
         let name = self.take_text();
+
         if RESERVED.contains(&name.as_str()) {
             self.issues.report(place, format!("reserved identifier: {name}"));
         }
+
         let name = format!("{dot}{name}");
+
         if self.token() != CelToken::Symbol("(") {
             return Ok(self.node(place, ExprKind::Name(name)));
         }
+
         let place = self.advance();
         let arguments = self.arguments()?;
         self.global_call(place, name, arguments)
@@ -346,20 +393,25 @@ impl ExprParser<'_> {
     /// Whether a dotted name followed by `{` begins here.
     fn begins_object(&self) -> bool {
         let mut ahead = 1;
+
         while self.peek(ahead) == CelToken::Symbol(".") && self.peek(ahead + 1) == CelToken::Name {
             ahead += 2;
         }
+
         self.peek(ahead) == CelToken::Symbol("{")
     }
 
     fn object(&mut self, dot: &str) -> Result<Expr, ParseAborted> {
         let mut name = format!("{dot}{}", self.take_text());
+
         while self.accept(".") {
             name.push('.');
             name.push_str(&self.take_text());
         }
+
         let place = self.advance();
         let mut fields = Vec::new();
+
         while self.has_more("}", !fields.is_empty())? {
             let optional = self.accept("?");
             let field = self.field_name(true)?;
@@ -367,6 +419,7 @@ impl ExprParser<'_> {
             self.require(":")?;
             let id = self.number(colon);
             let value = self.expression()?;
+
             fields.push(FieldInit {
                 id,
                 name: field,
@@ -374,73 +427,90 @@ impl ExprParser<'_> {
                 optional,
             });
         }
+
         Ok(self.node(place, ExprKind::Struct { name, fields }))
     }
 
     fn list(&mut self) -> Result<Expr, ParseAborted> {
         let place = self.advance();
         let mut items = Vec::new();
+
         while self.has_more("]", !items.is_empty())? {
             let optional = self.accept("?");
+
             items.push(ListElement {
                 value: self.expression()?,
                 optional,
             });
         }
+
         Ok(self.node(place, ExprKind::List(items)))
     }
 
     fn map(&mut self) -> Result<Expr, ParseAborted> {
         let place = self.advance();
         let mut entries = Vec::new();
+
         while self.has_more("}", !entries.is_empty())? {
             let optional = self.accept("?");
             let key = self.expression()?;
             self.require(":")?;
+
             entries.push(MapEntryExpr {
                 key,
                 value: self.expression()?,
                 optional,
             });
         }
+
         Ok(self.node(place, ExprKind::Map(entries)))
     }
 
     /// Moves to the next element of a list or map, or behind its closing bracket. A comma may follow the last element.
     fn has_more(&mut self, closing: &'static str, after_element: bool) -> Result<bool, ParseAborted> {
         let expected = format!("{{'{closing}', ','}}");
+
         if after_element
             && !matches!(self.token(), CelToken::Symbol(symbol) if symbol == closing || symbol == ",")
         {
             let next_fits =
                 matches!(self.peek(1), CelToken::Symbol(symbol) if symbol == closing || symbol == ",");
+
             if !next_fits {
                 return Err(self.unexpected("mismatched", &expected));
             }
+
             let _ = self.unexpected("extraneous", &expected);
             self.advance();
         }
+
         let comma = if after_element || self.peek(1) == CelToken::Symbol(closing) {
             self.accept(",")
         } else {
             false
         };
+
         if self.accept(closing) {
             return Ok(false);
         }
+
         Ok(after_element == comma || !after_element)
     }
 
     fn arguments(&mut self) -> Result<Vec<Expr>, ParseAborted> {
         let mut arguments = Vec::new();
+
         if self.accept(")") {
             return Ok(arguments);
         }
+
         if self.token() == CelToken::End {
             return Err(self.unexpected("mismatched", &EXPRESSION.replace("'('", "'(', ')'")));
         }
+
         loop {
             arguments.push(self.expression()?);
+
             if !self.accept(",") {
                 self.require(")")?;
                 return Ok(arguments);
@@ -453,17 +523,21 @@ impl ExprParser<'_> {
         if self.accept(symbol) {
             return Ok(());
         }
+
         let expected = format!("'{symbol}'");
+
         if self.peek(1) == CelToken::Symbol(symbol) {
             let _ = self.unexpected("extraneous", &expected);
             self.at += 2;
             return Ok(());
         }
+
         if self.begins_expression(self.token()) == (symbol == ":") {
             let text = self.shown_text().to_owned();
             self.report(format!("Syntax error: missing {expected} at '{text}'"));
             return Ok(());
         }
+
         Err(self.unexpected("mismatched", &expected))
     }
 
@@ -535,9 +609,11 @@ impl ExprParser<'_> {
 
     fn accept(&mut self, symbol: &str) -> bool {
         let found = matches!(self.token(), CelToken::Symbol(found) if found == symbol);
+
         if found {
             self.advance();
         }
+
         found
     }
 
@@ -550,16 +626,19 @@ impl ExprParser<'_> {
     pub(crate) fn node(&mut self, place: u32, kind: ExprKind) -> Expr {
         let mut depth = 0;
         let mut height = 0;
+
         let expr = Expr {
             id: self.number(place),
             depth,
             height,
             kind,
         };
+
         expr.for_each_part(&mut |part| {
             depth = depth.max(part.depth);
             height = height.max(part.height);
         });
+
         Expr {
             depth,
             height: height.saturating_add(1),
@@ -576,10 +655,12 @@ impl ExprParser<'_> {
     /// Counts a node as nested in its parts.
     pub(crate) fn deepen(&mut self, mut expr: Expr) -> Result<Expr, ParseAborted> {
         expr.depth += 1;
+
         if expr.depth > NESTING_MAX {
             self.issues.report_general("max recursion depth exceeded");
             return Err(ParseAborted);
         }
+
         Ok(expr)
     }
 
@@ -614,20 +695,26 @@ impl ExprParser<'_> {
 
     fn renumber(&mut self, expr: &mut Expr) -> Result<(), ParseAborted> {
         self.copied_bytes += expr.text_bytes();
+
         // The copies are paid for even if the expression is refused. `Program::compile` reports a budget that is used up.
         let _ = compilation::spend(size_of::<Expr>() + expr.text_bytes());
+
         if self.places.len() + self.copied_bytes / size_of::<Expr>() >= NODES_MAX {
             self.issues
                 .report_general(format!("the expression has more than {NODES_MAX} parts"));
+
             return Err(ParseAborted);
         }
+
         expr.id = self.number(self.places[expr.id as usize]);
         let mut result = Ok(());
+
         expr.for_each_part_mut(&mut |part| {
             if result.is_ok() {
                 result = self.renumber(part);
             }
         });
+
         result
     }
 }

@@ -74,6 +74,7 @@ pub(crate) struct SelectNode {
 impl SelectNode {
     fn node(operand: PlanNode, key: PlanNode, optional: bool) -> PlanNode {
         let is_of_choice = is_of_choice(&operand);
+
         PlanNode::Select(Box::new(Self {
             operand,
             key,
@@ -149,7 +150,9 @@ pub(crate) fn plan(checked: &CheckedExpr, environment: &CelEnvironment) -> Resul
         scope: Vec::new(),
         locals: 0,
     };
+
     let root = planner.plan(&checked.root)?;
+
     Ok(EvalPlan {
         root,
         variables: planner.variables,
@@ -178,6 +181,7 @@ impl ExprPlanner<'_> {
             ExprKind::Select { operand, field, test } => {
                 let key = CelValue::String(StringValue::Shared(field.as_str().into()));
                 let operand = self.plan(operand)?;
+
                 if *test {
                     PlanNode::Has(Box::new(operand), key)
                 } else {
@@ -203,6 +207,7 @@ impl ExprPlanner<'_> {
                         field.optional,
                     ))
                 });
+
                 PlanNode::Struct(
                     name.trim_start_matches('.').into(),
                     fields.collect::<Result<_, EvalError>>()?,
@@ -229,15 +234,20 @@ impl ExprPlanner<'_> {
         if let Some((_, local)) = self.scope.iter().rev().find(|(known, _)| known == name) {
             return PlanNode::Local(*local);
         }
+
         let name = name.trim_start_matches('.');
+
         if self.environment.position(name).is_none() {
             let of = self
                 .environment
                 .find_type(name)
                 .map_or_else(|| name.to_owned(), |of| of.name());
+
             return PlanNode::Constant(CelValue::Type(Cow::Owned(of)));
         }
+
         let known = self.variables.iter().position(|known| known == name);
+
         PlanNode::Variable(known.unwrap_or_else(|| {
             self.variables.push(name.to_owned());
             self.variables.len() - 1
@@ -248,11 +258,14 @@ impl ExprPlanner<'_> {
         let items = items
             .iter()
             .map(|item| Ok((self.plan(&item.value)?, item.optional)));
+
         let items: Vec<(PlanNode, bool)> = items.collect::<Result<_, EvalError>>()?;
+
         let values: Option<Vec<CelValue<'static>>> = items
             .iter()
             .map(|(item, optional)| constant(item).filter(|_| !optional))
             .collect();
+
         Ok(match values {
             Some(values) => PlanNode::Constant(CelValue::List(ListValue::from(values))),
             None => PlanNode::List(items),
@@ -263,7 +276,9 @@ impl ExprPlanner<'_> {
         let entries = entries
             .iter()
             .map(|entry| Ok((self.plan(&entry.key)?, self.plan(&entry.value)?, entry.optional)));
+
         let entries: Vec<(PlanNode, PlanNode, bool)> = entries.collect::<Result<_, EvalError>>()?;
+
         let values: Option<BTreeMap<CelMapKey<'static>, CelValue<'static>>> = entries
             .iter()
             .map(|(key, value, optional)| {
@@ -271,6 +286,7 @@ impl ExprPlanner<'_> {
                 Some((key, constant(value).filter(|_| !optional)?))
             })
             .collect();
+
         Ok(match values {
             Some(values) => PlanNode::Constant(CelValue::Map(MapValue::Shared(Arc::new(values)))),
             None => PlanNode::Map(entries),
@@ -279,19 +295,24 @@ impl ExprPlanner<'_> {
 
     fn plan_loop(&mut self, fold: &Comprehension) -> Result<LoopNode, EvalError> {
         let range = self.plan(&fold.range)?;
+
         let initial = match self.plan(&fold.initial)? {
             PlanNode::Constant(initial) => initial,
             _ => return Err(EvalError::NO_OVERLOAD),
         };
+
         let result_so_far = self.declare(RESULT);
         let first = self.declare(&fold.first);
         let second = fold.second.as_ref().map(|second| self.declare(second));
         let condition = self.plan(&fold.condition)?;
         let step = self.plan(&fold.step)?;
+
         self.scope
             .truncate(self.scope.len() - 1 - usize::from(second.is_some()));
+
         let result = self.plan(&fold.result)?;
         self.scope.pop();
+
         Ok(LoopNode {
             range,
             first,
@@ -316,6 +337,7 @@ impl ExprPlanner<'_> {
                 .try_into()
                 .map_err(|_| EvalError::NO_OVERLOAD)
         };
+
         Ok(match function {
             operators::AND => PlanNode::And(parts),
             operators::OR => PlanNode::Or(parts),
@@ -342,10 +364,13 @@ impl ExprPlanner<'_> {
                 let PlanNode::Local(result) = parts.remove(0) else {
                     return Err(EvalError::NO_OVERLOAD);
                 };
+
                 let is_list = function == operators::ADD;
+
                 if let Some(PlanNode::List(items)) = parts.first_mut().filter(|_| is_list) {
                     parts = items.drain(..).map(|(item, _)| item).collect();
                 }
+
                 PlanNode::Gather {
                     result,
                     parts,
@@ -364,6 +389,7 @@ impl ExprPlanner<'_> {
             .rev()
             .find(|(name, _)| name == RESULT)
             .map(|(_, local)| *local);
+
         let is_result = matches!(parts.first(), Some(PlanNode::Local(local)) if Some(*local) == result);
         is_result && (function == operators::INSERT || matches!(parts.get(1), Some(PlanNode::List(_))))
     }
@@ -376,11 +402,13 @@ impl ExprPlanner<'_> {
     ) -> Result<PlanNode, EvalError> {
         let overloads = self.checked.overloads(expr);
         let found = functions::find(function, true).ok_or(EvalError::NO_OVERLOAD)?;
+
         let overload = if let [overload] = overloads {
             overload.id
         } else {
             ""
         };
+
         if overload == "in_list"
             && let Some(PlanNode::Constant(CelValue::List(list))) = parts.get(1)
             && let Some(choices) = choices(list)
@@ -388,29 +416,38 @@ impl ExprPlanner<'_> {
             if choices.is_empty() {
                 return Ok(PlanNode::Constant(CelValue::Bool(false)));
             }
+
             let item = parts.into_iter().next().ok_or(EvalError::NO_OVERLOAD)?;
             return Ok(PlanNode::OneOf(Box::new(item), choices));
         }
+
         let native = library::native(found.name);
+
         if CONVERSIONS.contains(&found.name)
             && let [PlanNode::Constant(value)] = &parts[..]
         {
             let fits = overloads
                 .iter()
                 .any(|overload| fits(&overload.parameters[0], value));
+
             if !fits {
                 return Err(no_overload(found.name, std::slice::from_ref(value)));
             }
+
             return native(found.name, std::slice::from_ref(value)).map(PlanNode::Constant);
         }
+
         let mut pattern = None;
+
         if library::SEARCHES.contains(&found.name)
             && let Some(PlanNode::Constant(CelValue::String(source))) = parts.get(1)
         {
             pattern = Some(pattern::compile(source).map_err(EvalError::new)?);
         }
+
         let is_operator = !found.name.starts_with(|first: char| first.is_ascii_alphabetic());
         let is_open = is_operator || UNGUARDED.contains(&found.name) || pattern.is_some();
+
         Ok(PlanNode::Call(Box::new(CallNode {
             function: found.name,
             native,
@@ -471,6 +508,7 @@ fn choices(list: &ListValue<'static>) -> Option<BTreeSet<CelMapKey<'static>>> {
                 | CelValue::String(_)
         )
     };
+
     list.iter()
         .map(|item| item.ok().filter(is_simple).and_then(CelMapKey::new))
         .collect()

@@ -81,17 +81,23 @@ impl Program {
     fn compile(source: &str, environment: &CelEnvironment) -> Result<Self, CompileError> {
         let spend =
             |bytes| compilation::spend(bytes).map_err(|error| CompileError::Invalid(error.to_string()));
+
         spend(0)?;
         let parsed = parser::parse(source, environment.bindings).map_err(CompileError::Invalid)?;
         spend(parsed.places.len() * NODE_BYTES)?;
+
         let checked = checker::check(parsed, environment)
             .map_err(|issues| CompileError::Invalid(issues.display(source)))?;
+
         let issues = validator::validate(&checked);
+
         if !issues.is_empty() {
             return Err(CompileError::Invalid(issues.display(source)));
         }
+
         let plan =
             plan::plan(&checked, environment).map_err(|error| CompileError::Constant(error.to_string()))?;
+
         let cost_max = estimate::cost_max(&checked, environment.sizes());
         let of = checked.type_of(&checked.root).clone();
         Ok(Self(Arc::new(CompiledExpr { plan, of, cost_max })))
@@ -116,6 +122,7 @@ impl Program {
     /// Evaluates the expression. It ends with an error when its cost exceeds the limit.
     pub fn evaluate<'a>(&self, variables: &Variables<'a>, cost_limit: u64) -> EvalOutcome<'a> {
         let plan = &self.0.plan;
+
         let value = |used: &String| {
             variables
                 .0
@@ -123,8 +130,10 @@ impl Program {
                 .find(|(name, _)| *name == used.as_str())
                 .map(|(_, value)| value.clone())
         };
+
         let mut machine = Interpreter::new(plan, plan.variables.iter().map(value).collect(), cost_limit);
         let result = machine.run();
+
         EvalOutcome {
             result,
             cost: machine.cost,

@@ -45,6 +45,7 @@ impl ReadCounter {
             .saturating_mul(VALUES_PER_COST)
             .saturating_add(FREE)
             .min(NO_EVALUATION - 1);
+
         Self {
             allowed,
             enclosing: LEFT.replace(allowed),
@@ -82,11 +83,13 @@ pub(crate) fn search<T>(
 ) -> Result<T, EvalError> {
     let before = work::spent();
     let result = work::search(LEFT.get().saturating_mul(STEPS_PER_VALUE as u64), searches);
+
     take(if result.is_ok() {
         (work::spent() - before) / STEPS_PER_VALUE as u64
     } else {
         u64::MAX
     })?;
+
     result.map_err(|_| EvalError::COST)
 }
 
@@ -106,6 +109,7 @@ fn take(count: u64) -> Result<(), EvalError> {
     if LEFT.get() == NO_EVALUATION {
         return Ok(());
     }
+
     let left = LEFT.get().saturating_sub(count);
     LEFT.set(left);
     if left == 0 { Err(EvalError::COST) } else { Ok(()) }

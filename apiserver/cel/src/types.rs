@@ -164,6 +164,7 @@ impl CelType {
                 of.to_string()
             }
         };
+
         let fixed = match self {
             Self::List(item) => return write!(f, "list({})", shown(item)),
             Self::Map(entry) => return write!(f, "map({}, {})", shown(&entry.0), shown(&entry.1)),
@@ -189,6 +190,7 @@ impl CelType {
             Self::Duration => "google.protobuf.Duration",
             Self::Named(name) => name,
         };
+
         f.write_str(fixed)
     }
 }

@@ -16,6 +16,7 @@ pub(crate) fn validate(checked: &CheckedExpr) -> CompileIssues {
         checked,
         issues: CompileIssues::default(),
     };
+
     validator.visit(&checked.root, false);
     validator.issues
 }
@@ -35,8 +36,10 @@ impl LiteralValidator<'_> {
                 arguments,
             } => {
                 self.check_literal_argument(function, arguments);
+
                 if function == "format" {
                     is_formatted = true;
+
                     if let (
                         Some(target),
                         [
@@ -56,6 +59,7 @@ impl LiteralValidator<'_> {
                 let mut elements = items
                     .iter()
                     .map(|item| (&item.value, self.element_type(&item.value, item.optional)));
+
                 if let Some((_, first)) = elements.next()
                     && let Some((element, of)) = elements.find(|(_, of)| *of != first)
                 {
@@ -69,12 +73,16 @@ impl LiteralValidator<'_> {
                         self.element_type(&entry.value, entry.optional),
                     )
                 });
+
                 let types: Vec<(CelType, CelType)> = types.collect();
+
                 for (entry, (key, value)) in entries.iter().zip(&types) {
                     let (first_key, first_value) = &types[0];
+
                     if key != first_key {
                         self.report_mixed(&entry.key, first_key, key);
                     }
+
                     if value != first_value {
                         self.report_mixed(&entry.value, first_value, value);
                     }
@@ -82,6 +90,7 @@ impl LiteralValidator<'_> {
             }
             _ => {}
         }
+
         expr.for_each_part(&mut |part| self.visit(part, is_formatted));
     }
 
@@ -116,12 +125,14 @@ impl LiteralValidator<'_> {
         else {
             return;
         };
+
         let is_valid = match (function, value) {
             ("duration", _) => conversions::call("duration", &[literal(value)]).is_ok(),
             ("timestamp", _) => conversions::call("timestamp", &[literal(value)]).is_ok(),
             ("matches", Literal::String(source)) => pattern::compile(source).is_ok(),
             _ => true,
         };
+
         if !is_valid {
             self.report(*id, format!("invalid {function} argument"));
         }
@@ -130,37 +141,47 @@ impl LiteralValidator<'_> {
     fn check_placeholders(&mut self, call: &Expr, template: &str, items: &[ListElement]) {
         let mut rest = template;
         let mut count = 0;
+
         while let Some(percent) = rest.find('%') {
             rest = &rest[percent + 1..];
+
             if let Some(after) = rest.strip_prefix('%') {
                 rest = after;
                 continue;
             }
+
             if rest.is_empty() {
                 return self.report(call.id, "unexpected end of string".to_owned());
             }
+
             let Some(item) = items.get(count) else {
                 return self.report(call.id, format!("index {count} out of range"));
             };
+
             let (placeholder, length) = match format::read(rest) {
                 Ok(found) => found,
                 Err(message) => return self.report(call.id, message),
             };
+
             if let Some((part, of)) = self.find_unfit(placeholder.letter, &item.value) {
                 let message = format!(
                     "error during formatting: {}",
                     format::unfit(placeholder.letter, &of)
                 );
+
                 return self.report(part, message);
             }
+
             rest = &rest[length..];
             count += 1;
         }
+
         if items.len() > count {
             let message = format!(
                 "too many arguments supplied to string.format (expected {count}, got {})",
                 items.len()
             );
+
             self.report(call.id, message);
         }
     }
@@ -168,6 +189,7 @@ impl LiteralValidator<'_> {
     /// Returns the part of a value that a placeholder cannot show, and the name of its type.
     fn find_unfit(&self, letter: char, value: &Expr) -> Option<(u32, String)> {
         let of = self.checked.type_of(value);
+
         let fits = match (letter, of) {
             (_, CelType::Dyn)
             | ('d' | 'o' | 'b' | 'x' | 'X', CelType::Int | CelType::Uint)
@@ -178,10 +200,13 @@ impl LiteralValidator<'_> {
             ('s', _) => true,
             _ => false,
         };
+
         if !fits {
             return Some((value.id, of.name()));
         }
+
         let mut unfit = None;
+
         if letter == 's' && matches!(value.kind, ExprKind::List(_) | ExprKind::Map(_)) {
             value.for_each_part(&mut |part| {
                 if unfit.is_none() {
@@ -189,6 +214,7 @@ impl LiteralValidator<'_> {
                 }
             });
         }
+
         unfit
     }
 }

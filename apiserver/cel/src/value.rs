@@ -123,6 +123,7 @@ impl<'a> CelValue<'a> {
                 ))
             };
         }
+
         let value = match (&schema.shape, tree) {
             (DeclShape::Any, _) => Some(CelValue::json(tree)),
             (DeclShape::IntOrString | DeclShape::String, Tree::String(text)) => {
@@ -152,6 +153,7 @@ impl<'a> CelValue<'a> {
             }
             _ => None,
         };
+
         value.ok_or_else(|| {
             EvalError::new(format!(
                 "invalid data, expected a value of type {}",
@@ -224,6 +226,7 @@ impl<'a> CelValue<'a> {
         if reading::values(1).is_err() {
             return 0;
         }
+
         match self {
             Self::String(text) => text.len() as u64 / 10,
             Self::Bytes(bytes) => bytes.len() as u64 / 10,
@@ -260,9 +263,11 @@ impl<'a> CelValue<'a> {
     /// Compares two values for equality. Numbers of different types are equal if their values are.
     pub fn equals(&self, other: &Self) -> Result<bool, EvalError> {
         reading::values(1)?;
+
         if matches!(self, Self::Null) || matches!(other, Self::Null) {
             return Ok(matches!((self, other), (Self::Null, Self::Null)));
         }
+
         Ok(match (self, other) {
             (
                 Self::Int(_) | Self::Uint(_) | Self::Double(_),
@@ -349,14 +354,17 @@ impl StructValue<'_> {
         if self.name != other.name || self.fields.len() != other.fields.len() {
             return Ok(false);
         }
+
         for (name, value) in &self.fields {
             let Some(other) = other.fields.get(name) else {
                 return Ok(false);
             };
+
             if !value.equals(other)? {
                 return Ok(false);
             }
         }
+
         Ok(true)
     }
 }

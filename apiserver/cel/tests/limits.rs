@@ -16,6 +16,7 @@ fn on_small_stack(run: impl FnOnce() + Send + 'static) {
         .stack_size(STACK)
         .spawn(run)
         .expect("a thread");
+
     thread.join().expect("no stack overflow");
 }
 
@@ -31,6 +32,7 @@ fn repeated(before: &str, inner: &str, after: &str, count: usize) -> String {
 fn nested_expressions_fit_on_the_stack() {
     on_small_stack(|| {
         let object = json!({"a": [1]});
+
         for (before, inner, after) in [
             ("(", "any", ")"),
             ("[", "any", "]"),
@@ -54,6 +56,7 @@ fn nested_expressions_fit_on_the_stack() {
                 let Ok(program) = compile(&repeated(before, inner, after, count)) else {
                     continue;
                 };
+
                 assert!(count < 400, "{before} {count}");
                 let variables = Variables::new().with("any", CelValue::json(&object));
                 assert!(program.evaluate(&variables, limits::EXPRESSION).cost <= limits::EXPRESSION + 1);
@@ -83,6 +86,7 @@ fn refuses_what_upstream_refuses() {
 #[test]
 fn macros_cannot_multiply_an_expression() {
     let error = compile(&repeated("", "any", ".optMap(x, x)", 60)).unwrap_err();
+
     assert!(
         error
             .to_string()
@@ -120,6 +124,7 @@ fn loops_do_not_copy_their_result() {
     ] {
         let program = compile(source).unwrap();
         let result = program.evaluate(&Variables::new(), limits::EXPRESSION).result;
+
         assert!(
             matches!(result, Ok(CelValue::Int(60_000))),
             "{source}: {result:?}"
@@ -130,6 +135,7 @@ fn loops_do_not_copy_their_result() {
 #[test]
 fn variables_of_a_policy_are_calculated_when_they_are_used() {
     struct Composed;
+
     impl ComputedFields for Composed {
         fn get(&self, name: &str) -> Option<Result<CelValue<'_>, EvalError>> {
             match name {
@@ -138,6 +144,7 @@ fn variables_of_a_policy_are_calculated_when_they_are_used() {
             }
         }
     }
+
     let of = CelType::object(
         "variables",
         [
@@ -145,22 +152,28 @@ fn variables_of_a_policy_are_calculated_when_they_are_used() {
             ("broken".to_owned(), CelType::Bool),
         ],
     );
+
     let environment = CelEnvironment::for_admission().with("variables", of);
+
     let run = |source: &str| {
         let variables = Variables::new().with("variables", CelValue::Map(MapValue::Computed(&Composed)));
+
         let result = environment
             .compile(source)
             .unwrap()
             .evaluate(&variables, limits::EXPRESSION)
             .result;
+
         result
             .map(|value| value.to_string())
             .map_err(|error| error.to_string())
     };
+
     assert_eq!(
         run("variables.count > 2 || variables.broken"),
         Ok("true".to_owned())
     );
+
     assert_eq!(run("variables.broken"), Err("failed".to_owned()));
     assert!(environment.compile("variables.other").is_err());
 }
@@ -169,13 +182,16 @@ fn variables_of_a_policy_are_calculated_when_they_are_used() {
 fn programs_are_shared_between_threads() {
     let schema = json!({"type": "object", "properties": {"n": {"type": "integer"}}});
     let schema = Arc::new(DeclType::from_openapi(&schema, true).unwrap());
+
     let program = CelEnvironment::for_rules(schema.clone(), false)
         .compile("self.n > 1")
         .unwrap();
+
     std::thread::scope(|scope| {
         for number in 0..4 {
             let program = &program;
             let schema = &schema;
+
             scope.spawn(move || {
                 let object = json!({"n": number});
                 let variables = Variables::new().with("self", CelValue::typed(&object, schema).unwrap());
@@ -192,6 +208,7 @@ fn reading_a_large_value_again_and_again_has_a_cost() {
     let keys: json_tree::Map = (0..5_000).map(|key| (key.to_string(), json!(1))).collect();
     let object = json!({"list": vec![json!([]); 5_000], "map": keys, "text": "a".repeat(1 << 20)});
     let variables = Variables::new().with("any", CelValue::json(&object));
+
     for step in [
         "[any.list] == [any.list]",
         "[any.text] == [any.text]",
@@ -207,8 +224,10 @@ fn reading_a_large_value_again_and_again_has_a_cost() {
             let program = compile(&format!("lists.range({times}).all(i, {step})")).expect(step);
             program.evaluate(&variables, 10_000)
         };
+
         assert!(matches!(run(2).result, Ok(CelValue::Bool(true))), "{step}");
         let often = run(100);
+
         assert!(
             often.result.is_err_and(|error| error.is_cost_exceeded()) && often.cost > 10_000,
             "{step}"
@@ -221,6 +240,7 @@ fn reading_a_large_value_again_and_again_has_a_cost() {
 fn work_that_upstream_does_not_count_has_a_cost() {
     let object = json!({"text": "a".repeat(5_000), "patterns": ["a{999}".repeat(500)]});
     let variables = Variables::new().with("any", CelValue::json(&object));
+
     for source in [
         "any.text.matches('.{1000}.{1000}b')",
         "any.text.findAll('a*b|a') == []",
@@ -230,10 +250,12 @@ fn work_that_upstream_does_not_count_has_a_cost() {
     ] {
         let before = values::work::spent();
         let evaluation = compile(source).expect(source).evaluate(&variables, 6_000);
+
         assert!(
             evaluation.result.is_err_and(|error| error.is_cost_exceeded()),
             "{source}"
         );
+
         assert!(
             evaluation.cost > 6_000 && values::work::spent() - before < 10_000_000,
             "{source}"
@@ -245,6 +267,7 @@ fn work_that_upstream_does_not_count_has_a_cost() {
 fn ordinary_patterns_on_long_texts_have_the_cost_of_upstream() {
     let text = json!("word 1234 ".repeat(100_000));
     let variables = Variables::new().with("any", CelValue::json(&text));
+
     for (source, cost) in [
         ("any.matches('^[a-z0-9 ]+$')", 300_004),
         ("any.findAll('[0-9]+').size() == 100000", 200_005),
@@ -258,12 +281,14 @@ fn ordinary_patterns_on_long_texts_have_the_cost_of_upstream() {
 #[test]
 fn a_caller_can_stop_an_evaluation() {
     let program = compile("lists.range(50000).all(i, i >= 0)").unwrap();
+
     let run = || {
         program
             .evaluate(&Variables::new(), limits::EXPRESSION)
             .result
             .is_ok()
     };
+
     let before = values::work::spent();
     assert!(values::work::limited(200_000, run).is_err());
     assert!(values::work::spent() - before < 201_000);

@@ -23,27 +23,34 @@ fn expressions_have_the_outcomes_of_upstream() {
         .filter(|line| !line.starts_with('#'))
         .filter_map(|line| line.split_once('\t'))
         .collect();
+
     let mut fixtures = BTreeMap::from([(
         String::new(),
         Fixture::new(&json!({"schema": {"type": "object"}})),
     )]);
+
     let mut wrong = Vec::new();
     let mut total = 0;
     let mut different = Vec::new();
+
     for line in VECTORS.lines().filter(|line| !line.starts_with('#')) {
         let vector: Tree = serde_json::from_str(line).expect("a well-formed vector");
         let fixture = vector["fixture"].as_str().unwrap_or_default().to_owned();
+
         if vector.get("expr").is_none() {
             fixtures.insert(fixture, Fixture::new(&vector));
             continue;
         }
+
         total += 1;
         let found = fixtures[&fixture].outcome(&vector);
         let id = vector["id"].as_str().expect("a well-formed vector");
+
         let expected = json!({
             "compileError": vector["compileError"], "programError": vector["programError"], "error": vector["error"],
             "type": vector["type"], "result": vector["result"], "cost": vector["cost"], "maxCost": vector["maxCost"],
         });
+
         let unequal: Vec<String> = expected
             .as_object()
             .expect("a well-formed vector")
@@ -53,19 +60,23 @@ fn expressions_have_the_outcomes_of_upstream() {
             })
             .map(|(key, expected)| format!("  {key}: {}\n    expected {expected}", found[key.as_str()]))
             .collect();
+
         if !unequal.is_empty() {
             different.push(id.to_owned());
         }
+
         if unequal.is_empty() == accepted.contains_key(id) {
             wrong.push(format!("{id}: {}\n{}", vector["expr"], unequal.join("\n")));
         }
     }
+
     assert!(
         wrong.is_empty(),
         "{} of {total} vectors:\n{}",
         wrong.len(),
         wrong.join("\n")
     );
+
     assert!(
         different.len() * 100 <= total * (100 - EQUAL_MIN),
         "{} differences are too many",
@@ -86,10 +97,13 @@ impl Fixture {
         let schema = fixture
             .get("schema")
             .map(|schema| Arc::new(DeclType::from_openapi(schema, false).expect("a well-formed vector")));
+
         let mut variables = fixture["vars"].clone();
+
         if variables.is_null() {
             variables = json!({"self": {}});
         }
+
         Self {
             schema,
             variables,
@@ -111,31 +125,38 @@ impl Fixture {
                 .with_mutations(),
             _ => CelEnvironment::for_admission().with("params", CelType::Dyn),
         };
+
         let program = match environment.compile(vector["expr"].as_str().expect("a well-formed vector")) {
             Ok(program) => program,
             Err(CompileError::Invalid(error)) => return json!({"compileError": error}),
             Err(CompileError::Constant(error)) => return json!({"programError": error}),
         };
+
         let evaluation = program.evaluate(&self.values(), limits::EXPRESSION);
         let mut outcome = json!({"cost": evaluation.cost, "type": program.result_type().to_string()});
+
         if program.uses("oldSelf") || self.schema.is_some() {
             outcome["maxCost"] = program.cost_max().into();
         }
+
         match evaluation.result {
             Ok(value) => outcome["result"] = shown(&value),
             Err(error) => outcome["error"] = error.to_string().into(),
         }
+
         outcome
     }
 
     fn values(&self) -> Variables<'_> {
         let mut variables = Variables::new();
+
         if let Some(schema) = &self.schema {
             for name in ["self", "oldSelf"] {
                 let value = self
                     .variables
                     .get(name)
                     .map(|tree| CelValue::typed(tree, schema).expect("a well-formed vector"));
+
                 variables = match value {
                     value if self.optional_old_self && name == "oldSelf" => {
                         variables.with(name, CelValue::optional(value))
@@ -144,11 +165,14 @@ impl Fixture {
                     None => variables,
                 };
             }
+
             return variables;
         }
+
         for name in ["object", "oldObject", "request", "params", "namespaceObject"] {
             variables = variables.with(name, CelValue::json(&self.variables[name]));
         }
+
         let check = AuthzCheck {
             group: "apps".to_owned(),
             resource: "deployments".to_owned(),
@@ -156,6 +180,7 @@ impl Fixture {
             name: "web".to_owned(),
             ..AuthzCheck::default()
         };
+
         variables
             .with("authorizer", CelValue::authorizer(&self.rules))
             .with(
@@ -177,6 +202,7 @@ impl CelAuthorizer for Rules {
                 .unwrap_or_default()
                 .to_owned(),
         };
+
         let fields = BTreeMap::from([
             ("User", user.as_str()),
             ("Verb", &check.verb),
@@ -187,17 +213,20 @@ impl CelAuthorizer for Rules {
             ("Name", &check.name),
             ("Path", check.path.as_deref().unwrap_or_default()),
         ]);
+
         let matches = |rule: &&Tree| {
             rule.as_object()
                 .expect("a well-formed vector")
                 .iter()
                 .all(|(key, value)| fields.get(key.as_str()).is_none_or(|field| value == field))
         };
+
         let decision = |allowed, reason: &str| AuthzDecision {
             allowed,
             reason: reason.to_owned(),
             error: None,
         };
+
         match self.0.iter().find(matches) {
             None => decision(false, "no rule"),
             Some(rule) if rule.get("Error").is_some() => AuthzDecision {
@@ -256,12 +285,15 @@ fn shown_map(map: &MapValue<'_>) -> Tree {
         .entries()
         .map(|(key, value)| (shown(&key), shown(&value.expect("a well-formed vector"))))
         .collect();
+
     if entries.iter().all(|(key, _)| key.is_string()) {
         let fields = entries
             .into_iter()
             .map(|(key, value)| (key.as_str().expect("a well-formed vector").to_owned(), value));
+
         return Tree::Object(fields.collect());
     }
+
     json!({"$map": entries})
 }
 

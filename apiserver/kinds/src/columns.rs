@@ -117,16 +117,20 @@ const HOLE_JSON: &[u8] = b"\\u0000";
 /// Writes the JSON of cells that were built with [`OPEN`], with the ages as of `now`.
 pub fn fill(cells: &[u8], now: Timestamp, out: &mut Vec<u8>) {
     let mut rest = cells;
+
     while let Some((before, hole)) = cut(rest) {
         out.extend_from_slice(before);
         let Some((digits, after)) = cut(hole) else { return };
+
         let then = std::str::from_utf8(digits)
             .ok()
             .and_then(|digits| digits.parse::<i128>().ok());
+
         let age = then.map_or(i64::MAX, |then| nanoseconds(now.as_nanosecond() - then));
         out.extend_from_slice(human_duration(age).as_bytes());
         rest = after;
     }
+
     out.extend_from_slice(rest);
 }
 
@@ -134,6 +138,7 @@ fn cut(text: &[u8]) -> Option<(&[u8], &[u8])> {
     let at = text
         .windows(HOLE_JSON.len())
         .position(|window| window == HOLE_JSON)?;
+
     Some((&text[..at], &text[at + HOLE_JSON.len()..]))
 }
 
@@ -160,6 +165,7 @@ pub(crate) fn human_duration(nanoseconds: i64) -> String {
     let seconds = nanoseconds / 1_000_000_000;
     let minutes = seconds / 60;
     let hours = seconds / 3600;
+
     match seconds {
         ..-1 => "<invalid>".to_owned(),
         -1 => "0s".to_owned(),
@@ -191,6 +197,7 @@ pub(crate) fn first(texts: &[String], max: usize, separator: &str) -> String {
 /// As [`first`], for `count` texts of which only those that are shown exist.
 pub(crate) fn some_of(texts: &[String], count: usize, separator: &str) -> String {
     let shown = texts.join(separator);
+
     match count.saturating_sub(texts.len()) {
         0 => shown,
         more => format!("{shown} + {more} more..."),
@@ -212,6 +219,7 @@ pub(crate) fn labels(obj: &Value, path: &str) -> String {
         .into_iter()
         .map(|(key, value)| format!("{key}={value}"))
         .collect();
+
     or_none(&pairs.join(","))
 }
 
@@ -220,16 +228,19 @@ pub(crate) fn label_selector(obj: &Value, path: &str) -> String {
     let Some(selector) = at(obj, path) else {
         return "<none>".to_owned();
     };
+
     let mut terms: Vec<(String, String)> = map_at(selector, "matchLabels")
         .into_iter()
         .flatten()
         .map(|(key, value)| (key.clone(), format!("{key}={}", value.as_str().unwrap_or(""))))
         .collect();
+
     for expression in list_at(selector, "matchExpressions") {
         let key = str_at(expression, "key");
         let mut values = strings_at(expression, "values");
         values.sort_unstable();
         let values = values.join(",");
+
         let term = match str_at(expression, "operator") {
             "In" => format!("{key} in ({values})"),
             "NotIn" => format!("{key} notin ({values})"),
@@ -237,8 +248,10 @@ pub(crate) fn label_selector(obj: &Value, path: &str) -> String {
             "DoesNotExist" => format!("!{key}"),
             _ => return "<error>".to_owned(),
         };
+
         terms.push((key.to_owned(), term));
     }
+
     terms.sort_by(|left, right| left.0.cmp(&right.0));
     let terms: Vec<String> = terms.into_iter().map(|(_, term)| term).collect();
     or_none(&terms.join(","))
@@ -254,6 +267,7 @@ pub(crate) fn balancer_addresses(obj: &Value) -> Vec<&str> {
         })
         .filter(|address| !address.is_empty())
         .collect();
+
     addresses.sort_unstable();
     addresses.dedup();
     addresses
@@ -267,6 +281,7 @@ mod tests {
     fn durations_keep_two_figures() {
         const SECOND: i64 = 1_000_000_000;
         const HOUR: i64 = 3600;
+
         for (seconds, text) in [
             (-5, "<invalid>"),
             (-1, "0s"),
@@ -292,6 +307,7 @@ mod tests {
     #[test]
     fn filling_a_hole_yields_the_same_text_as_a_known_time() {
         let now: Timestamp = "2026-01-02T03:04:05Z".parse().expect("a time");
+
         for then in [
             "2026-01-02T03:04:05Z",
             "2026-01-01T00:00:00.25Z",
@@ -310,8 +326,10 @@ mod tests {
     fn selectors_print_in_key_order() {
         let obj = json!({"s": {"matchLabels": {"b": "2"}, "matchExpressions": [
             {"key": "a", "operator": "In", "values": ["y", "x"]}, {"key": "c", "operator": "DoesNotExist"}]}});
+
         assert_eq!(label_selector(&obj, "s"), "a in (x,y),b=2,!c");
         assert_eq!(label_selector(&obj, "t"), "<none>");
+
         assert_eq!(
             label_selector(
                 &json!({"s": {"matchExpressions": [{"key": "a", "operator": "Near"}]}}),
@@ -319,6 +337,7 @@ mod tests {
             ),
             "<error>"
         );
+
         assert_eq!(labels(&json!({"s": {"a": "1", "b": ""}}), "s"), "a=1,b=");
     }
 }

@@ -50,9 +50,11 @@ pub enum DeleteAction {
 /// Decides what deleting `obj` with `options` does at `now`.
 pub fn plan(strategy: &dyn Strategy, obj: &Value, options: DeletionOptions, now: Timestamp) -> DeleteAction {
     let mut obj = obj.clone();
+
     let requested = options
         .grace_period_seconds
         .map(|seconds| if seconds < 0 { 1 } else { seconds });
+
     let graceful = match begin(strategy, &mut obj, requested, now) {
         GracePeriod::Pending => return DeleteAction::Pending,
         GracePeriod::None => None,
@@ -62,7 +64,9 @@ pub fn plan(strategy: &dyn Strategy, obj: &Value, options: DeletionOptions, now:
     if let Some(finalizers) = collector_finalizers(strategy, &obj, options) {
         set(&mut obj, "metadata.finalizers", finalizers);
     }
+
     let finalizers = !strings_at(&obj, "metadata.finalizers").is_empty();
+
     match graceful {
         None if finalizers => {
             mark_without_grace(&mut obj, now);
@@ -95,9 +99,11 @@ fn begin(strategy: &dyn Strategy, obj: &mut Value, requested: Option<i64>, now: 
     let Some(period) = strategy.graceful_period(obj, requested) else {
         return GracePeriod::None;
     };
+
     if at(obj, "metadata.deletionTimestamp").is_some() {
         return shorten(obj, requested, now);
     }
+
     set(obj, "metadata.deletionTimestamp", timestamp(now, period));
     set(obj, "metadata.deletionGracePeriodSeconds", period);
     count_generation(obj);
@@ -108,24 +114,31 @@ fn begin(strategy: &dyn Strategy, obj: &mut Value, requested: Option<i64>, now: 
 fn shorten(obj: &mut Value, requested: Option<i64>, now: Timestamp) -> GracePeriod {
     let current = int_at(obj, "metadata.deletionGracePeriodSeconds")
         .map_or(0, |seconds| if seconds < 0 { 1 } else { seconds });
+
     if current == 0 {
         return GracePeriod::None;
     }
+
     let Some(mut period) = requested.filter(|period| *period < current) else {
         return GracePeriod::Pending;
     };
+
     let until = str_at(obj, "metadata.deletionTimestamp")
         .parse::<Timestamp>()
         .unwrap_or(now);
+
     let mut until = until
         .saturating_sub(SignedDuration::from_secs(current - period))
         .unwrap_or(now);
+
     if until < now {
         until = now;
+
         // If the shortened period has already ended, the component that stops the object still gets one
         // second to see the change.
         period = period.min(1);
     }
+
     set(obj, "metadata.deletionTimestamp", timestamp(until, 0));
     set(obj, "metadata.deletionGracePeriodSeconds", period);
     GracePeriod::Seconds(period)
@@ -141,11 +154,13 @@ fn mark_without_grace(obj: &mut Value, now: Timestamp) {
     {
         set(obj, "metadata.deletionTimestamp", timestamp(now, 0));
     }
+
     set(obj, "metadata.deletionGracePeriodSeconds", 0);
 }
 
 fn count_generation(obj: &mut Value) {
     let generation = meta::generation(obj);
+
     if generation > 0 {
         set(obj, "metadata.generation", meta::next(generation));
     }
@@ -154,17 +169,20 @@ fn count_generation(obj: &mut Value) {
 /// The finalizers that the object should have, or `None` when they do not change.
 fn collector_finalizers(strategy: &dyn Strategy, obj: &Value, options: DeletionOptions) -> Option<Value> {
     let before = strings_at(obj, "metadata.finalizers");
+
     let wanted = if strategy.garbage_collected() {
         let default = strategy.orphans_by_default().then_some(ORPHAN);
         collector_finalizer(&before, options, default)
     } else {
         None
     };
+
     let mut after: Vec<&str> = before
         .iter()
         .copied()
         .filter(|finalizer| *finalizer != ORPHAN && *finalizer != FOREGROUND)
         .collect();
+
     after.extend(wanted);
 
     let changed = after.len() != before.len() || wanted.is_some_and(|wanted| !before.contains(&wanted));
@@ -181,6 +199,7 @@ fn collector_finalizer(
     if let Some(orphan) = options.orphan_dependents {
         return orphan.then_some(ORPHAN);
     }
+
     if let Some(propagation) = options.propagation {
         return match propagation {
             PropagationPolicy::Orphan => Some(ORPHAN),
@@ -188,11 +207,13 @@ fn collector_finalizer(
             PropagationPolicy::Background => None,
         };
     }
+
     let present = before.iter().find_map(|finalizer| match *finalizer {
         ORPHAN => Some(ORPHAN),
         FOREGROUND => Some(FOREGROUND),
         _ => None,
     });
+
     present.or(default)
 }
 
@@ -200,6 +221,7 @@ fn timestamp(start: Timestamp, seconds: i64) -> String {
     let end = start
         .saturating_add(SignedDuration::from_secs(seconds))
         .unwrap_or(start);
+
     meta::print_time(end)
 }
 
@@ -234,11 +256,13 @@ mod tests {
 
     fn check(strategy: &dyn Strategy, metadata: Value, options: DeletionOptions, expected: (&str, Value)) {
         let now = NOW.parse().expect("a timestamp");
+
         let (verb, metadata) = match plan(strategy, &json!({ "metadata": metadata }), options, now) {
             DeleteAction::Remove(obj) => ("remove", obj["metadata"].clone()),
             DeleteAction::Mark(obj) => ("mark", obj["metadata"].clone()),
             DeleteAction::Pending => ("pending", Value::Null),
         };
+
         assert_eq!((verb, metadata), expected);
     }
 
@@ -268,12 +292,14 @@ mod tests {
             DeletionOptions::default(),
             ("remove", json!({"name": "a"})),
         );
+
         check(
             plain(),
             json!({"name": "a"}),
             grace(30),
             ("remove", json!({"name": "a"})),
         );
+
         check(
             plain(),
             json!({"finalizers": ["orphan"]}),
@@ -285,12 +311,14 @@ mod tests {
     #[test]
     fn an_object_with_finalizers_is_marked() {
         let marked = json!({"generation": 3, "finalizers": ["a/b"], "deletionTimestamp": NOW, "deletionGracePeriodSeconds": 0});
+
         check(
             plain(),
             json!({"generation": 2, "finalizers": ["a/b"]}),
             DeletionOptions::default(),
             ("mark", marked.clone()),
         );
+
         // A second DELETE leaves the mark as it is and does not increment the generation.
         check(
             plain(),
@@ -298,6 +326,7 @@ mod tests {
             DeletionOptions::default(),
             ("mark", marked),
         );
+
         check(
             plain(),
             json!({}),
@@ -312,6 +341,7 @@ mod tests {
     #[test]
     fn events_get_no_garbage_collector_finalizers() {
         let events = crate::strategy("", "v1", "events").expect("registered");
+
         check(
             events,
             json!({}),
@@ -323,13 +353,16 @@ mod tests {
     #[test]
     fn a_second_delete_can_only_shorten_the_grace_period() {
         let at = |until: &str, seconds: i64| json!({"deletionTimestamp": until, "deletionGracePeriodSeconds": seconds});
+
         check(
             &Graceful,
             json!({}),
             DeletionOptions::default(),
             ("mark", at("2024-01-01T00:00:40Z", 10)),
         );
+
         check(&Graceful, json!({}), grace(0), ("remove", at(NOW, 0)));
+
         check(
             &Graceful,
             json!({}),
@@ -338,19 +371,23 @@ mod tests {
         );
 
         let waiting = at("2024-01-01T00:01:00Z", 30);
+
         check(
             &Graceful,
             waiting.clone(),
             DeletionOptions::default(),
             ("pending", Value::Null),
         );
+
         check(&Graceful, waiting.clone(), grace(60), ("pending", Value::Null));
+
         check(
             &Graceful,
             waiting.clone(),
             grace(20),
             ("mark", at("2024-01-01T00:00:50Z", 20)),
         );
+
         check(&Graceful, waiting, grace(0), ("remove", at(NOW, 0)));
 
         // The shortened period would have ended already, so one second is left.
@@ -360,6 +397,7 @@ mod tests {
             grace(20),
             ("mark", at(NOW, 1)),
         );
+
         check(
             &Graceful,
             at("2024-01-01T00:00:20Z", 0),

@@ -12,6 +12,7 @@ pub(crate) fn validate(value: &str, at: &FieldPath) -> FieldErrors {
     if value.is_empty() {
         return field::required(at, "").into();
     }
+
     let (domain, path) = match value.split_once('/') {
         Some((domain, path)) if !domain.is_empty() && !path.is_empty() => (domain, path),
         _ => {
@@ -19,11 +20,14 @@ pub(crate) fn validate(value: &str, at: &FieldPath) -> FieldErrors {
             return field::invalid(at, value, text).into();
         }
     };
+
     let mut errors: FieldErrors = field::invalid_each(at, domain, dns_subdomain(domain));
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:".contains(&byte);
+
     if !path.bytes().all(allowed) {
         errors.push(field::invalid(at, path, pattern("Invalid path", PATH, &[])));
     }
+
     errors
 }
 
@@ -35,17 +39,21 @@ mod tests {
     fn a_name_needs_a_domain_and_a_path() {
         let details = |value: &str| {
             let errors = validate(value, &FieldPath::new("x"));
+
             errors
                 .into_iter()
                 .map(|error| error.to_string())
                 .collect::<Vec<_>>()
         };
+
         assert!(details("acme.io/foo/bar").is_empty());
         assert_eq!(details(""), ["x: Required value"]);
+
         assert_eq!(
             details("foo"),
             [r#"x: Invalid value: "foo": must be a domain-prefixed path (such as "acme.io/foo")"#]
         );
+
         assert_eq!(
             details("a/b c"),
             [

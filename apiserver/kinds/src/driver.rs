@@ -13,14 +13,18 @@ pub(crate) fn driver_name(name: &str, path: &FieldPath) -> FieldErrors {
     if name.is_empty() {
         return field::required(path, "").into();
     }
+
     let mut errors = FieldErrors::new();
+
     if name.len() > DRIVER_BYTES_MAX {
         errors.push(field::too_long(path, DRIVER_BYTES_MAX));
     }
+
     errors.extend(field::invalid_each(
         path,
         name,
         dns_subdomain(&name.to_lowercase()),
     ));
+
     errors
 }

@@ -194,12 +194,14 @@ impl FieldError {
                 size.values * size_of::<Value>() + size.bytes
             }
         };
+
         self.field.len() + self.detail.len() + value
     }
 
     /// The text without the path: the `message` of a Status cause.
     pub fn body(&self) -> String {
         let mut body = self.ty.title().to_owned();
+
         if self.ty.prints_value() {
             match &self.bad_value {
                 BadValue::Omitted => {}
@@ -208,9 +210,11 @@ impl FieldError {
                 BadValue::Printed(text) => body += &format!(": {text}"),
             }
         }
+
         if !self.detail.is_empty() {
             body += &format!(": {}", self.detail);
         }
+
         body
     }
 }
@@ -226,11 +230,13 @@ impl std::error::Error for FieldError {}
 /// The texts of several errors in one, as they follow `... is invalid: `. A repeated text is printed once.
 pub fn summary(errors: &[FieldError]) -> String {
     let mut seen = BTreeSet::new();
+
     let texts: Vec<String> = errors
         .iter()
         .map(FieldError::to_string)
         .filter(|text| seen.insert(text.clone()))
         .collect();
+
     match texts.as_slice() {
         [] => String::new(),
         [single] => single.clone(),
@@ -281,9 +287,11 @@ pub(crate) fn invalid_each(
     texts: impl IntoIterator<Item = impl Into<String>>,
 ) -> FieldErrors {
     let texts = texts.into_iter();
+
     if texts.size_hint().1 == Some(0) {
         return FieldErrors::new();
     }
+
     texts.map(|text| invalid(path, value, text)).collect()
 }
 
@@ -295,6 +303,7 @@ pub fn not_supported(field: &FieldPath, value: impl Into<BadValue>, supported: &
         let quoted: Vec<String> = supported.iter().map(|value| quote(value)).collect();
         format!("supported values: {}", quoted.join(", "))
     };
+
     error(FieldErrorType::NotSupported, field, value.into(), detail)
 }
 
@@ -316,6 +325,7 @@ pub fn too_long(field: &FieldPath, max: usize) -> FieldError {
 /// The list has `actual` items, more than `max`.
 pub(crate) fn too_many(field: &FieldPath, actual: usize, max: usize) -> FieldError {
     let unit = if max == 1 { "item" } else { "items" };
+
     error(
         FieldErrorType::TooMany,
         field,
@@ -349,36 +359,45 @@ mod tests {
     #[test]
     fn texts_match_upstream() {
         let at = FieldPath::new("spec.x");
+
         check(
             invalid(&at, -1i64, "must be greater than or equal to 0"),
             "spec.x: Invalid value: -1: must be greater than or equal to 0",
         );
+
         check(
             invalid(&at, "a\"b\n", "no"),
             r#"spec.x: Invalid value: "a\"b\n": no"#,
         );
+
         check(
             invalid(&at, json!({"b": [1, "<"], "a": null}), "no"),
             r#"spec.x: Invalid value: {"a":null,"b":[1,"\u003c"]}: no"#,
         );
+
         check(invalid(&at, None, "no"), "spec.x: Invalid value: null: no");
         check(required(&at, ""), "spec.x: Required value");
         check(required(&at, "say it"), "spec.x: Required value: say it");
         check(duplicate(&at, "x"), "spec.x: Duplicate value: \"x\"");
         check(not_found(&at, "x"), "spec.x: Not found: \"x\"");
+
         check(
             not_supported(&at, "x", &["A", "B"]),
             r#"spec.x: Unsupported value: "x": supported values: "A", "B""#,
         );
+
         check(forbidden(&at, "no"), "spec.x: Forbidden: no");
+
         check(
             too_long(&at, 63),
             "spec.x: Too long: may not be more than 63 bytes",
         );
+
         check(
             too_many(&at, 12, 10),
             "spec.x: Too many: 12: must have at most 10 items",
         );
+
         check(internal(&at, "boom"), "spec.x: Internal error: boom");
     }
 
@@ -387,6 +406,7 @@ mod tests {
         let a = required(&FieldPath::new("a"), "");
         let b = required(&FieldPath::new("b"), "");
         assert_eq!(summary(std::slice::from_ref(&a)), "a: Required value");
+
         assert_eq!(
             summary(&[a.clone(), b, a]),
             "[a: Required value, b: Required value]"

@@ -33,6 +33,7 @@ pub fn gate_of(group: &str, plural: &str) -> Option<(&'static FeatureGate, &'sta
             .resources
             .iter()
             .find(|own| (own.0, own.2) == (group, plural))?;
+
         Some((gate, *version))
     })
 }
@@ -50,8 +51,10 @@ impl FeatureGates {
     /// What is wrong with the list.
     pub fn with_list(self, text: &str) -> Result<FeatureGates, String> {
         let mut gates = FeatureGates::default();
+
         for entry in text.split(',').map(str::trim).filter(|entry| !entry.is_empty()) {
             let (name, value) = entry.split_once('=').unwrap_or((entry, ""));
+
             let index = GATES
                 .iter()
                 .position(|gate| gate.name == name.trim())
@@ -59,14 +62,17 @@ impl FeatureGates {
                     let names: Vec<_> = GATES.iter().map(|gate| gate.name).collect();
                     format!("the gate {name} cannot be set; there are {}", names.join(", "))
                 })?;
+
             let value = value.trim().parse();
             gates.listed[index] = Some(value.map_err(|_| format!("must be {name}=true or {name}=false"))?);
         }
+
         for gate in GATES.iter().filter(|gate| gates.is_set(gate.name)) {
             if let Some(needed) = gate.needs.filter(|needed| !gates.is_set(needed)) {
                 return Err(format!("{} and {needed} must be enabled together", gate.name));
             }
         }
+
         Ok(FeatureGates {
             listed: gates.listed,
             ..self
@@ -112,12 +118,15 @@ impl FeatureGates {
     pub(crate) fn apply(self, resource: &ResourceDescriptor, new: &mut Value, old: Option<&Value>) {
         self.set_defaults(resource, new, old);
         let old = old.unwrap_or(&Value::Null);
+
         if shares(new, old, "spec") {
             return;
         }
+
         if let Some(spec) = pod_spec(resource) {
             self.drop_pod_fields(spec, new, old);
         }
+
         for (gate, field) in fields_of(resource) {
             if !self.has(gate) && at(old, field.path).is_none() {
                 remove(new, field.path);
@@ -128,10 +137,13 @@ impl FeatureGates {
     /// Sets the defaults of the enabled gates. The writer of an object owns them only if this precedes the field manager.
     pub fn set_defaults(self, resource: &ResourceDescriptor, new: &mut Value, old: Option<&Value>) {
         let old = old.unwrap_or(&Value::Null);
+
         for (_, GatedField { path, default, .. }) in fields_of(resource).filter(|(gate, _)| self.has(gate)) {
             let (parent, name) = path.rsplit_once('.').expect("a field of the spec");
+
             // An object from before the gate stays as it is, so that a change of its labels is no change of its spec.
             let is_older = at(old, parent).is_some() && at(old, path).is_none();
+
             if !is_older && at(new, path).is_none() {
                 change_at(new, parent, |parent| set_default(parent, name, default()));
             }
@@ -140,6 +152,7 @@ impl FeatureGates {
 
     fn drop_pod_fields(self, spec: &str, new: &mut Value, old: &Value) {
         let uses = |object: &Value, path| at(object, spec).is_some_and(|spec| has_field(spec, path));
+
         for gate in GATES {
             for path in gate.pod_fields.iter().copied() {
                 if uses(new, path) && !self.has(gate) && !uses(old, path) {
@@ -152,15 +165,19 @@ impl FeatureGates {
     /// Corrects the errors of a validation, which is that without any gate.
     pub fn relax(self, resource: &ResourceDescriptor, errors: FieldErrors) -> FieldErrors {
         let zeros = || self.enabled().flat_map(|gate| gate.zeros);
+
         let corrected = errors.into_iter().filter_map(|mut error| {
             if zeros().any(|(owner, path)| *owner == resource.stored_as && *path == error.field) {
                 if matches!(&error.bad_value, BadValue::Json(value) if value.as_i64() == Some(0)) {
                     return None;
                 }
+
                 error.detail = "must be greater than or equal to 0".to_owned();
             }
+
             Some(error)
         });
+
         corrected.collect()
     }
 }
@@ -171,6 +188,7 @@ fn fields_of(
     let all = GATES
         .iter()
         .flat_map(|gate| gate.fields.iter().map(move |field| (gate, field)));
+
     all.filter(move |(_, field)| field.stored_as == resource.stored_as)
 }
 
@@ -220,11 +238,13 @@ mod tests {
             FeatureGates::default().with_list(" "),
             Ok(FeatureGates::default())
         );
+
         let all = GATES
             .iter()
             .map(|gate| format!("{} = true,", gate.name))
             .collect::<Vec<_>>()
             .concat();
+
         assert_eq!(
             FeatureGates {
                 is_preview: true,
@@ -233,6 +253,7 @@ mod tests {
             .with_list(&all),
             Ok(FeatureGates::ALL)
         );
+
         for (text, error) in [
             ("MemoryQoS=true", "the gate MemoryQoS cannot be set"),
             ("StorageVersionMigrator", "must be StorageVersionMigrator=true or"),
@@ -256,6 +277,7 @@ mod tests {
             is_preview: true,
             ..FeatureGates::default()
         };
+
         let served = |gates: FeatureGates| {
             ["v1beta1", "v1"].map(|version| {
                 gates.serves(ResourceDescriptor::known(
@@ -265,7 +287,9 @@ mod tests {
                 ))
             })
         };
+
         assert_eq!(served(preview), [true, true]);
+
         assert_eq!(
             served(
                 FeatureGates::default()
@@ -274,8 +298,10 @@ mod tests {
             ),
             [true, false]
         );
+
         let without = preview.with_list("ClusterTrustBundle=false").unwrap();
         assert_eq!(served(without), [false, false]);
+
         assert!(
             without
                 .enabled()
@@ -289,21 +315,27 @@ mod tests {
             "updateStrategy": {"rollingUpdate": {"maxUnavailable": 2}},
             "template": {"spec": {"schedulingGroup": {"podGroupName": "a"}}},
         }});
+
         let bare = json!({"spec": {"updateStrategy": {"rollingUpdate": {}}, "template": {"spec": {}}}});
+
         let applied = |gates: FeatureGates, new: &Value, old| {
             let mut new = new.clone();
+
             gates.apply(
                 ResourceDescriptor::known("apps", "v1", "statefulsets"),
                 &mut new,
                 old,
             );
+
             new
         };
+
         assert_eq!(applied(FeatureGates::default(), &whole, None), bare);
         assert_eq!(applied(FeatureGates::default(), &whole, Some(&whole)), whole);
         assert_eq!(applied(FeatureGates::ALL, &whole, Some(&bare)), whole);
         assert_eq!(applied(FeatureGates::ALL, &bare, Some(&bare)), bare);
         let created = applied(FeatureGates::ALL, &bare, None);
+
         assert_eq!(
             created["spec"]["updateStrategy"]["rollingUpdate"]["maxUnavailable"],
             1

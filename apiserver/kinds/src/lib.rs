@@ -158,6 +158,7 @@ pub trait Strategy: Send + Sync {
         let is_known = field == "metadata.name"
             || (field == "metadata.namespace" && self.resource().namespaced)
             || self.selectable().contains(&field);
+
         is_known.then_some(field)
     }
 
@@ -231,6 +232,7 @@ pub trait Strategy: Send + Sync {
 /// The strategy of a resource, by its plural name without subresource.
 pub fn strategy(group: &str, version: &str, plural: &str) -> Option<&'static dyn Strategy> {
     let key = (group.to_owned(), version.to_owned(), plural.to_owned());
+
     REGISTRY
         .by_resource
         .get(&key)
@@ -279,6 +281,7 @@ static REGISTRY: LazyLock<StrategyRegistry> = LazyLock::new(|| {
         .enumerate()
         .map(|(index, strategy)| {
             let resource = strategy.resource();
+
             (
                 (
                     resource.group.clone(),
@@ -289,11 +292,13 @@ static REGISTRY: LazyLock<StrategyRegistry> = LazyLock::new(|| {
             )
         })
         .collect::<HashMap<_, _>>();
+
     assert_eq!(
         by_resource.len(),
         strategies.len(),
         "two strategies claim one resource"
     );
+
     StrategyRegistry {
         strategies,
         by_resource,
@@ -308,10 +313,13 @@ mod tests {
     fn every_strategy_is_found_by_its_resource() {
         for strategy in all() {
             let resource = strategy.resource();
+
             let found =
                 super::strategy(&resource.group, &resource.version, &resource.plural).expect("registered");
+
             assert_eq!(found.resource().kind, resource.kind);
         }
+
         assert!(strategy("", "v1", "unicorns").is_none());
     }
 }

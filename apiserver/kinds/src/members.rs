@@ -34,6 +34,7 @@ macro_rules! members {
         }
     };
 }
+
 pub(crate) use members;
 
 /// A member of a map. As for the getters of [`crate::tree`], null and a value of another type read as absent.
@@ -77,6 +78,7 @@ impl<'a> OptionalValue<'a> {
 /// The members of a map that are not null.
 pub(crate) fn present(owner: &Value) -> impl Iterator<Item = (&str, &Value)> {
     let members = owner.as_object().into_iter().flatten();
+
     members
         .filter(|(_, value)| !value.is_null())
         .map(|(key, value)| (key.as_str(), value))
@@ -91,10 +93,12 @@ pub(crate) fn only_if<T: Default + IntoIterator>(applies: bool, rules: impl FnOn
     if applies {
         return rules();
     }
+
     debug_assert!(
         rules().into_iter().next().is_none(),
         "skipped rules have a finding"
     );
+
     T::default()
 }
 
@@ -116,9 +120,11 @@ pub(crate) fn change_at(owner: &mut Value, path: &str, change: impl FnOnce(&mut 
 /// Like [`change_at`], for each map in the list at a path.
 pub(crate) fn change_items(owner: &mut Value, path: &str, mut change: impl FnMut(&mut Value)) {
     let items = list_at(owner, path).iter().enumerate();
+
     let changes: Vec<_> = items
         .filter_map(|(index, item)| Some((index, changed(item, &mut change)?)))
         .collect();
+
     if !changes.is_empty() {
         let items = list_at_mut(owner, path);
         changes.into_iter().for_each(|(index, item)| items[index] = item);
@@ -153,9 +159,11 @@ impl<T: Copy + Default + Ord> SeenSet<T> {
         if self.few[..self.used].contains(&value) {
             return false;
         }
+
         let Some(place) = self.few.get_mut(self.used) else {
             return self.more.insert(value);
         };
+
         *place = value;
         self.used += 1;
         true
@@ -173,9 +181,11 @@ mod tests {
     fn seen_answers_like_a_set() {
         let mut seen = SeenSet::new();
         let mut model = BTreeSet::new();
+
         for value in (0..200u32).map(|number| number * number % 31) {
             assert_eq!(seen.insert(value), model.insert(value), "{value}");
         }
+
         assert!(model.len() > FEW_MAX);
     }
 
@@ -183,14 +193,19 @@ mod tests {
     fn only_changed_maps_stop_being_shared() {
         let old =
             json!({"spec": {"ports": [{"protocol": "UDP"}, {"name": "a"}]}, "status": {"phase": "Pending"}});
+
         let mut new = old.clone();
+
         change_at(&mut new, "status", |status| {
             set_default(status, "phase", "Running")
         });
+
         change_items(&mut new, "spec.ports", |port| {
             set_default(port, "protocol", "TCP")
         });
+
         assert!(shares(&new, &old, "status") && !shares(&new, &old, "spec"));
+
         assert_eq!(
             new["spec"]["ports"],
             json!([{"protocol": "UDP"}, {"name": "a", "protocol": "TCP"}])

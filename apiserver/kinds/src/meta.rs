@@ -83,10 +83,12 @@ members! {
 pub fn validate(obj: &Value, namespaced: bool, name_rule: NameRule) -> FieldErrors {
     let mut errors = validate_plain(obj, namespaced, name_rule);
     let path = FieldPath::new("metadata.finalizers");
+
     let finalizers = list_at(obj, "metadata.finalizers")
         .iter()
         .filter_map(Value::as_str)
         .enumerate();
+
     errors.extend(finalizers.filter_map(|(index, name)| validate_legacy_finalizer(name, &path.index(index))));
     errors
 }
@@ -95,6 +97,7 @@ pub fn validate(obj: &Value, namespaced: bool, name_rule: NameRule) -> FieldErro
 /// qualified names.
 pub(crate) fn validate_legacy_finalizer(name: &str, path: &FieldPath) -> Option<FieldError> {
     let is_known = name.contains('/') || ["kubernetes", ORPHAN, FOREGROUND].contains(&name);
+
     (!is_known).then(|| {
         field::invalid(
             path,
@@ -116,14 +119,17 @@ pub(crate) fn validate_at(obj: &Value, path: &str, namespaced: bool, name_rule: 
     let path = FieldPath::new(path);
     let mut errors = validate_names(&has, &path, name_rule);
     errors.extend(validate_namespace(has.namespace.text(), &path, namespaced));
+
     errors.extend(only_if(!valid::is_accepted(meta), || {
         validate_content(&has, &path)
     }));
+
     errors
 }
 
 fn validate_content(has: &ObjectMeta<'_>, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     if has.generation.int() < 0 {
         errors.push(field::invalid(
             &path.child("generation"),
@@ -131,25 +137,31 @@ fn validate_content(has: &ObjectMeta<'_>, path: &FieldPath) -> FieldErrors {
             NOT_NEGATIVE,
         ));
     }
+
     errors.extend(validate_labels_and_owners(has, path));
     errors.extend(validate_finalizers(has.finalizers, &path.child("finalizers")));
+
     errors.extend(validate_managed_fields(
         has.managed_fields.items(),
         &path.child("managedFields"),
     ));
+
     errors
 }
 
 fn validate_labels_and_owners(has: &ObjectMeta<'_>, path: &FieldPath) -> FieldErrors {
     let mut errors = label_errors(has.labels.map(), &path.child("labels"));
+
     errors.extend(annotation_errors(
         has.annotations.map(),
         &path.child("annotations"),
     ));
+
     errors.extend(validate_owners(
         has.owners.items(),
         &path.child("ownerReferences"),
     ));
+
     errors
 }
 
@@ -157,25 +169,31 @@ fn validate_names(has: &ObjectMeta<'_>, path: &FieldPath, name_rule: NameRule) -
     let mut errors = FieldErrors::new();
     let name = has.name.text();
     let generate_name = has.generate_name.text();
+
     if !generate_name.is_empty() {
         let at = path.child("generateName");
+
         errors.extend(field::invalid_each(
             &at,
             generate_name,
             name_rule(generate_name, true),
         ));
     }
+
     let at = path.child("name");
+
     if name.is_empty() {
         errors.push(field::required(&at, "name or generateName is required"));
     } else {
         errors.extend(field::invalid_each(&at, name, name_rule(name, false)));
     }
+
     errors
 }
 
 fn validate_namespace(namespace: &str, path: &FieldPath, namespaced: bool) -> FieldErrors {
     let path = path.child("namespace");
+
     match (namespaced, namespace.is_empty()) {
         (true, true) => field::required(&path, "").into(),
         (true, false) => field::invalid_each(&path, namespace, label_rule(namespace, false)),
@@ -192,11 +210,13 @@ pub(crate) fn validate_labels(parent: &Value, name: &str, path: &FieldPath) -> F
 fn label_errors(labels: Option<&Map>, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
     let Some(labels) = labels else { return errors };
+
     for (key, value) in labels {
         let value = value.as_str().unwrap_or("");
         errors.extend(validate_label_name(key, path));
         errors.extend(field::invalid_each(path, value, label_value(value)));
     }
+
     errors
 }
 
@@ -213,11 +233,14 @@ pub(crate) fn validate_annotations(meta: &Value, path: &FieldPath) -> FieldError
 fn annotation_errors(annotations: Option<&Map>, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
     let mut bytes = 0;
+
     let Some(annotations) = annotations else {
         return errors;
     };
+
     for (key, value) in annotations {
         bytes += key.len() + value.as_str().map_or(0, str::len);
+
         // A key that is valid as it is, is also valid in lower case.
         if !qualified_name(key).is_empty() {
             errors.extend(field::invalid_each(
@@ -227,42 +250,52 @@ fn annotation_errors(annotations: Option<&Map>, path: &FieldPath) -> FieldErrors
             ));
         }
     }
+
     if bytes > ANNOTATIONS_BYTES_MAX {
         errors.push(field::too_long(path, ANNOTATIONS_BYTES_MAX));
     }
+
     errors
 }
 
 fn validate_owners(owners: &[Value], path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
     let mut controller = None;
+
     for owner in owners {
         let has = OwnerReference::of(owner);
         errors.extend(validate_owner(owner, &has, path));
+
         if !has.controller.is_true() {
             continue;
         }
+
         let kind = has.kind.text();
         let name = has.name.text();
+
         match controller {
             _ if errors.is_full() => break,
             Some((first_kind, first)) => {
                 let text = format!(
                     "Only one reference can have Controller set to true. Found \"true\" in references for {first_kind}/{first} and {kind}/{name}"
                 );
+
                 errors.push(field::invalid(path, print_owners(owners), text));
             }
             None => controller = Some((kind, name)),
         }
     }
+
     errors
 }
 
 fn validate_owner(owner: &Value, has: &OwnerReference<'_>, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
     let api_version = has.api_version.text();
+
     // Either `group/version` or `version`. With more than one slash, upstream reads no version.
     let slashes = api_version.bytes().filter(|byte| *byte == b'/').count();
+
     if api_version.is_empty() || api_version.ends_with('/') || slashes > 1 {
         errors.push(field::invalid(
             &path.child("apiVersion"),
@@ -270,32 +303,38 @@ fn validate_owner(owner: &Value, has: &OwnerReference<'_>, path: &FieldPath) -> 
             "version must not be empty",
         ));
     }
+
     for (name, member) in [("kind", has.kind), ("name", has.name), ("uid", has.uid)] {
         if member.text().is_empty() {
             errors.push(field::invalid(&path.child(name), "", "must not be empty"));
         }
     }
+
     if api_version == "v1" && has.kind.text() == "Event" {
         let text = "/v1, Kind=Event is disallowed from being an owner";
         errors.push(field::invalid(path, BadValue::Printed(print_owner(owner)), text));
     }
+
     errors
 }
 
 /// Prints an owner reference as Go does: in the declared order of the fields, not in alphabetical order.
 fn print_owner(owner: &Value) -> String {
     let mut fields = Vec::new();
+
     for name in ["apiVersion", "kind", "name", "uid"] {
         fields.push(format!(
             "\"{name}\":{}",
             field::go_json(&str_at(owner, name).into())
         ));
     }
+
     for name in ["controller", "blockOwnerDeletion"] {
         if let Some(value) = bool_at(owner, name) {
             fields.push(format!("\"{name}\":{value}"));
         }
     }
+
     format!("{{{}}}", fields.join(","))
 }
 
@@ -308,24 +347,29 @@ fn validate_finalizers(finalizers: OptionalValue<'_>, path: &FieldPath) -> Field
     let mut errors = FieldErrors::new();
     let mut orphans = false;
     let mut waits = false;
+
     for finalizer in finalizers.items().iter().filter_map(Value::as_str) {
         errors.extend(validate_label_name(finalizer, path));
         orphans |= finalizer == ORPHAN;
         waits |= finalizer == FOREGROUND;
     }
+
     if orphans && waits {
         let text = "finalizer orphan and foregroundDeletion cannot be both set";
         errors.push(field::invalid(path, finalizers.0, text));
     }
+
     errors
 }
 
 /// The sets of fields are not read.
 fn validate_managed_fields(entries: &[Value], path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     for (index, entry) in entries.iter().map(ManagedEntry::of).enumerate() {
         let path = path.index(index);
         let operation = entry.operation.text();
+
         if operation != "Apply" && operation != "Update" {
             errors.push(field::invalid(
                 &path.child("operation"),
@@ -333,7 +377,9 @@ fn validate_managed_fields(entries: &[Value], path: &FieldPath) -> FieldErrors {
                 "must be `Apply` or `Update`",
             ));
         }
+
         let fields_type = entry.fields_type.text();
+
         if !fields_type.is_empty() && fields_type != "FieldsV1" {
             errors.push(field::invalid(
                 &path.child("fieldsType"),
@@ -341,10 +387,12 @@ fn validate_managed_fields(entries: &[Value], path: &FieldPath) -> FieldErrors {
                 "must be `FieldsV1`",
             ));
         }
+
         errors.extend(validate_field_manager(
             entry.manager.text(),
             &path.child("manager"),
         ));
+
         if entry.subresource.text().len() > MANAGED_SUBRESOURCE_BYTES_MAX {
             errors.push(field::too_long(
                 &path.child("subresource"),
@@ -352,18 +400,22 @@ fn validate_managed_fields(entries: &[Value], path: &FieldPath) -> FieldErrors {
             ));
         }
     }
+
     errors
 }
 
 /// Validates a field manager's name, in an object or in the options of a request.
 pub(crate) fn validate_field_manager(manager: &str, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     if manager.len() > FIELD_MANAGER_BYTES_MAX {
         errors.push(field::too_long(path, FIELD_MANAGER_BYTES_MAX));
     }
+
     if manager.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
         return errors;
     }
+
     for (position, character) in manager.char_indices() {
         if !field::is_printable(character) {
             let code = format!("U+{:04X}", u32::from(character));
@@ -371,6 +423,7 @@ pub(crate) fn validate_field_manager(manager: &str, path: &FieldPath) -> FieldEr
             errors.push(field::invalid(path, manager, text));
         }
     }
+
     errors
 }
 
@@ -386,12 +439,15 @@ pub fn dedup_admitted_owners(obj: &mut Value) -> Option<String> {
 
 fn without_repeated_owners(obj: &mut Value, when: &str) -> Option<String> {
     let owners = list_at(obj, "metadata.ownerReferences");
+
     if owners.len() < 2 {
         return None;
     }
+
     let mut kept = Vec::with_capacity(owners.len());
     let mut seen = BTreeSet::new();
     let mut repeated: Vec<&str> = Vec::new();
+
     for owner in owners {
         if !seen.insert(owner.to_string()) {
             repeated.push(str_at(owner, "uid"));
@@ -399,13 +455,16 @@ fn without_repeated_owners(obj: &mut Value, when: &str) -> Option<String> {
             kept.push(owner.clone());
         }
     }
+
     if repeated.is_empty() {
         return None;
     }
+
     let warning = format!(
         ".metadata.ownerReferences contains duplicate entries{when}; API server dedups owner references in 1.20+, and may reject such requests as early as 1.24; please fix your requests; duplicate UID(s) observed: {}",
         repeated.join(", ")
     );
+
     set(obj, "metadata.ownerReferences", Value::Array(kept));
     Some(warning)
 }
@@ -414,15 +473,18 @@ fn without_repeated_owners(obj: &mut Value, when: &str) -> Option<String> {
 pub fn validate_update(new: &Value, old: &Value) -> FieldErrors {
     let new = &new["metadata"];
     let old = &old["metadata"];
+
     only_if(!valid::is_accepted_update(new, old), || {
         let has = ObjectMeta::of(new);
         let path = FieldPath::new("metadata");
         let mut errors = validate_changes(&has, &ObjectMeta::of(old), &path);
         errors.extend(validate_labels_and_owners(&has, &path));
+
         errors.extend(validate_managed_fields(
             has.managed_fields.items(),
             &path.child("managedFields"),
         ));
+
         errors
     })
 }
@@ -439,15 +501,18 @@ pub(crate) fn validate_plain_update(
     let mut errors = validate_names(&has, &path, name_rule);
     errors.extend(validate_namespace(has.namespace.text(), &path, namespaced));
     errors.extend(validate_content(&has, &path));
+
     if errors.is_empty() {
         return validate_changes(&has, &ObjectMeta::of(&old["metadata"]), &path);
     }
+
     errors.extend(validate_update(new, old));
     errors
 }
 
 fn validate_changes(new: &ObjectMeta<'_>, old: &ObjectMeta<'_>, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     if old.deleted.is_set() {
         errors.extend(validate_no_new_finalizers(
             new.finalizers,
@@ -455,6 +520,7 @@ fn validate_changes(new: &ObjectMeta<'_>, old: &ObjectMeta<'_>, path: &FieldPath
             &path.child("finalizers"),
         ));
     }
+
     if new.resource_version.text().is_empty() {
         errors.push(field::invalid(
             &path.child("resourceVersion"),
@@ -462,6 +528,7 @@ fn validate_changes(new: &ObjectMeta<'_>, old: &ObjectMeta<'_>, path: &FieldPath
             "must be specified for an update",
         ));
     }
+
     if new.generation.int() < old.generation.int() {
         errors.push(field::invalid(
             &path.child("generation"),
@@ -469,6 +536,7 @@ fn validate_changes(new: &ObjectMeta<'_>, old: &ObjectMeta<'_>, path: &FieldPath
             "must not be decremented",
         ));
     }
+
     for (name, new, old) in [
         ("name", new.name, old.name),
         ("namespace", new.namespace, old.namespace),
@@ -478,6 +546,7 @@ fn validate_changes(new: &ObjectMeta<'_>, old: &ObjectMeta<'_>, path: &FieldPath
             errors.push(field::invalid(&path.child(name), new.text(), IMMUTABLE));
         }
     }
+
     for (name, new, old) in [
         ("creationTimestamp", new.created, old.created),
         ("deletionTimestamp", new.deleted, old.deleted),
@@ -487,6 +556,7 @@ fn validate_changes(new: &ObjectMeta<'_>, old: &ObjectMeta<'_>, path: &FieldPath
             errors.push(field::invalid(&path.child(name), new.0, IMMUTABLE));
         }
     }
+
     errors
 }
 
@@ -498,9 +568,11 @@ fn validate_no_new_finalizers(
     let before: BTreeSet<&str> = old.items().iter().filter_map(Value::as_str).collect();
     let names = new.items().iter().filter_map(Value::as_str);
     let mut extra: Vec<&str> = names.filter(|finalizer| !before.contains(finalizer)).collect();
+
     if extra.is_empty() {
         return FieldErrors::new();
     }
+
     extra.sort_unstable();
     extra.dedup();
     let extra: Vec<String> = extra.into_iter().map(field::quote).collect();
@@ -549,6 +621,7 @@ pub(crate) fn print(obj: &Value) -> String {
         "finalizers",
         "managedFields",
     ];
+
     const ENTRY_ORDER: &[&str] = &[
         "manager",
         "operation",
@@ -558,8 +631,10 @@ pub(crate) fn print(obj: &Value) -> String {
         "fieldsV1",
         "subresource",
     ];
+
     let empty = Value::Null;
     let metadata = at(obj, "metadata").unwrap_or(&empty);
+
     print_fields(metadata, ORDER, |name, value| match (name, value) {
         ("managedFields", Value::Array(entries)) => {
             let print_entry = |entry| print_fields(entry, ENTRY_ORDER, |_, value| field::go_json(value));
@@ -578,9 +653,11 @@ fn print_fields(obj: &Value, order: &[&str], print_value: impl Fn(&str, &Value) 
     let present = order
         .iter()
         .filter_map(|name| at(obj, name).map(|value| (*name, value)));
+
     let fields: Vec<String> = present
         .map(|(name, value)| format!("\"{name}\":{}", print_value(name, value)))
         .collect();
+
     format!("{{{}}}", fields.join(","))
 }
 

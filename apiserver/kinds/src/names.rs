@@ -30,9 +30,11 @@ const CONFIG_KEY_TEXT: &str = "a valid config key must consist of alphanumeric c
 /// An RFC 1123 label, at most 63 characters.
 pub(crate) fn dns_label(value: &str) -> Vec<String> {
     let mut errors = Vec::new();
+
     if value.len() > 63 {
         errors.push(max_characters(63));
     }
+
     if !is_label(value) {
         errors.push(if is_subdomain(value) {
             "must not contain dots".to_owned()
@@ -40,15 +42,18 @@ pub(crate) fn dns_label(value: &str) -> Vec<String> {
             pattern(LABEL_TEXT, LABEL, &["my-name", "123-abc"])
         });
     }
+
     errors
 }
 
 /// A DNS-1035 label, which begins with a letter, at most 63 characters.
 pub(crate) fn dns_1035_label(value: &str) -> Vec<String> {
     let mut errors = Vec::new();
+
     if value.len() > 63 {
         errors.push(max_characters(63));
     }
+
     if !is_label(value) || !value.starts_with(|first: char| first.is_ascii_lowercase()) {
         errors.push(pattern(
             LABEL_1035_TEXT,
@@ -56,27 +61,33 @@ pub(crate) fn dns_1035_label(value: &str) -> Vec<String> {
             &["my-name", "abc-123"],
         ));
     }
+
     errors
 }
 
 /// An RFC 1123 subdomain, at most 253 characters.
 pub(crate) fn dns_subdomain(value: &str) -> Vec<String> {
     let mut errors = Vec::new();
+
     if value.len() > SUBDOMAIN_BYTES_MAX {
         errors.push(max_characters(SUBDOMAIN_BYTES_MAX));
     }
+
     if !is_subdomain(value) {
         errors.push(pattern(SUBDOMAIN_TEXT, SUBDOMAIN, &["example.com"]));
     }
+
     errors
 }
 
 /// A subdomain whose first label is `*`.
 pub(crate) fn wildcard_subdomain(value: &str) -> Vec<String> {
     let mut errors = Vec::new();
+
     if value.len() > 253 {
         errors.push(max_characters(253));
     }
+
     if !value.strip_prefix("*.").is_some_and(is_subdomain) {
         errors.push(pattern(
             WILDCARD_TEXT,
@@ -84,16 +95,20 @@ pub(crate) fn wildcard_subdomain(value: &str) -> Vec<String> {
             &["*.example.com"],
         ));
     }
+
     errors
 }
 
 /// A key of a ConfigMap or Secret.
 pub(crate) fn config_key(value: &str) -> Vec<String> {
     let mut errors = Vec::new();
+
     if value.len() > 253 {
         errors.push(max_characters(253));
     }
+
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_');
+
     if value.is_empty() || !value.bytes().all(allowed) {
         errors.push(pattern(
             CONFIG_KEY_TEXT,
@@ -101,6 +116,7 @@ pub(crate) fn config_key(value: &str) -> Vec<String> {
             &["key.name", "KEY_NAME", "key-name"],
         ));
     }
+
     errors.extend(parent_directory(value));
     errors
 }
@@ -120,12 +136,14 @@ pub(crate) fn environment_variable(value: &str) -> Vec<String> {
     if value.is_empty() {
         return vec!["environment variable name must be non-empty".to_owned()];
     }
+
     if value
         .bytes()
         .all(|byte| matches!(byte, b' '..=b'~') && byte != b'=')
     {
         return Vec::new();
     }
+
     vec![
         "a valid environment variable name must consist only of printable ASCII characters other than '='"
             .to_owned(),
@@ -140,31 +158,40 @@ pub(crate) fn port_number(port: i64) -> Option<String> {
 /// A port name (IANA service name).
 pub(crate) fn port_name(name: &str) -> Vec<String> {
     let mut errors = Vec::new();
+
     if name.len() > 15 {
         errors.push(max_characters(15));
     }
+
     let allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+
     if name.is_empty() || !name.bytes().all(allowed) {
         errors.push("must contain only alpha-numeric characters (a-z, 0-9), and hyphens (-)".to_owned());
     }
+
     if !name.bytes().any(|byte| byte.is_ascii_lowercase()) {
         errors.push("must contain at least one letter (a-z)".to_owned());
     }
+
     if name.as_bytes().windows(2).any(|pair| pair == b"--") {
         errors.push("must not contain consecutive hyphens".to_owned());
     }
+
     if name.starts_with('-') || name.ends_with('-') {
         errors.push("must not begin or end with a hyphen".to_owned());
     }
+
     errors
 }
 
 /// A percentage such as `25%`.
 pub(crate) fn percent(value: &str) -> Vec<String> {
     let digits = value.strip_suffix('%').unwrap_or("");
+
     if !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return Vec::new();
     }
+
     let text = "a valid percent string must be a numeric string followed by an ending '%'";
     vec![pattern(text, "[0-9]+%", &["1%", "93%"])]
 }
@@ -178,6 +205,7 @@ pub(crate) fn http_header(value: &str) -> Vec<String> {
     {
         return Vec::new();
     }
+
     let text = "a valid HTTP header must consist of alphanumeric characters or '-'";
     vec![pattern(text, "[-A-Za-z0-9]+", &["X-Header-Name"])]
 }
@@ -197,6 +225,7 @@ pub(crate) fn long_name_rule(name: &str, prefix: bool) -> Vec<String> {
     let characters = || max_characters(SUBDOMAIN_BYTES_MAX);
     let bytes = || format!("must be no more than {SUBDOMAIN_BYTES_MAX} bytes");
     let texts = subdomain_rule(name, prefix).into_iter();
+
     texts
         .map(|text| if text == characters() { bytes() } else { text })
         .collect()
@@ -212,9 +241,11 @@ pub(crate) fn path_segment_rule(name: &str, prefix: bool) -> Vec<String> {
     if !prefix && (name == "." || name == "..") {
         return vec![format!("may not be '{name}'")];
     }
+
     if !name.bytes().any(|byte| matches!(byte, b'/' | b'%')) {
         return Vec::new();
     }
+
     ["/", "%"]
         .iter()
         .filter(|part| name.contains(**part))
@@ -232,6 +263,7 @@ fn masked(name: &str, prefix: bool) -> Cow<'_, str> {
                 .char_indices()
                 .next_back()
                 .map_or("", |(last, _)| &rest[..last]);
+
             format!("{kept}a").into()
         }
         _ => name.into(),
@@ -243,7 +275,9 @@ pub(crate) fn pattern(text: &str, pattern: &str, examples: &[&str]) -> String {
     if examples.is_empty() {
         return format!("{text} (regex used for validation is '{pattern}')");
     }
+
     let examples: Vec<String> = examples.iter().map(|example| format!("'{example}', ")).collect();
+
     format!(
         "{text} (e.g. {}regex used for validation is '{pattern}')",
         examples.join(" or ")
@@ -268,6 +302,7 @@ mod tests {
         for value in good {
             assert_eq!(rule(value), Vec::<String>::new(), "{value}");
         }
+
         for value in bad {
             assert!(!rule(value).is_empty(), "{value}");
         }
@@ -276,28 +311,34 @@ mod tests {
     #[test]
     fn syntax() {
         let long = "a".repeat(64);
+
         check(
             dns_label,
             &["a", "a-b", "1"],
             &["", "A", "-a", "a-", "a.b", &long],
         );
+
         check(
             dns_subdomain,
             &["a", "a.b", "1.2.3.4"],
             &["", "a..b", "a_b", "a.B", "a.-b"],
         );
+
         check(
             qualified_name,
             &["a", "A_b.c", "x.y/z"],
             &["", "/a", "a/", "a/b/c", "X/y", "-a", &long],
         );
+
         check(label_value, &["", "a", "A.b_c"], &["-", "a b", &long]);
         check(config_key, &["a", ".a", "A_b-c"], &["", ".", "..", "..a", "a/b"]);
+
         check(
             port_name,
             &["http", "a-1"],
             &["", "1", "a--b", "-a", "A", "abcdefghijklmnop"],
         );
+
         check(percent, &["0%", "100%"], &["", "%", "1", "-1%"]);
     }
 
@@ -311,11 +352,14 @@ mod tests {
               '[a-z0-9]([-a-z0-9]*[a-z0-9])?')"
             ]
         );
+
         assert_eq!(dns_label("a.b"), ["must not contain dots"]);
+
         assert_eq!(
             path_segment_rule("a/b%", false),
             ["may not contain '/'", "may not contain '%'"]
         );
+
         assert_eq!(path_segment_rule("..", false), ["may not be '..'"]);
     }
 

@@ -40,10 +40,13 @@ fn parse_ip(path: &FieldPath, value: &str, strictness: AddressStrictness) -> (Op
     if let Ok(ip) = value.parse::<Ipv4Addr>() {
         return (Some(ip.into()), FieldErrors::new());
     }
+
     let Some(ip) = parse_address_sloppy(value) else {
         return (None, field::invalid(path, value, IP_TEXT).into());
     };
+
     let mut errors = FieldErrors::new();
+
     if strictness == AddressStrictness::Strict {
         match value.parse::<IpAddr>() {
             Err(_) => errors.push(field::invalid(path, value, "must not have leading 0s")),
@@ -57,6 +60,7 @@ fn parse_ip(path: &FieldPath, value: &str, strictness: AddressStrictness) -> (Op
             Ok(_) => {}
         }
     }
+
     (Some(ip), errors)
 }
 
@@ -77,6 +81,7 @@ pub(crate) fn validate_legacy_ip(
 /// Validates an address in a newer field, which requires the canonical notation.
 pub(crate) fn validate_ip(path: &FieldPath, value: &str) -> FieldErrors {
     let (ip, mut errors) = parse_ip(path, value, AddressStrictness::Strict);
+
     if let (Some(ip), true) = (ip, errors.is_empty())
         && ip.to_string() != value
     {
@@ -86,6 +91,7 @@ pub(crate) fn validate_ip(path: &FieldPath, value: &str) -> FieldErrors {
             format!("must be in canonical form (\"{ip}\")"),
         ));
     }
+
     errors
 }
 
@@ -93,11 +99,15 @@ fn parse_cidr(path: &FieldPath, value: &str, strictness: AddressStrictness) -> (
     let Some(range) = parse_sloppy(value) else {
         return (None, field::invalid(path, value, CIDR_TEXT).into());
     };
+
     let cidr = Some(range.trunc());
+
     if strictness == AddressStrictness::Sloppy {
         return (cidr, FieldErrors::new());
     }
+
     let (address, digits) = value.split_once('/').expect("parsed above");
+
     let text = match address.parse::<IpAddr>() {
         Ok(_) if digits.len() > 1 && digits.starts_with('0') => {
             "must not have leading 0s in IP or prefix length"
@@ -109,6 +119,7 @@ fn parse_cidr(path: &FieldPath, value: &str, strictness: AddressStrictness) -> (
         Ok(_) if range.trunc() != range => "must not have bits set beyond the prefix length",
         Ok(_) => return (cidr, FieldErrors::new()),
     };
+
     (cidr, field::invalid(path, value, text).into())
 }
 
@@ -129,12 +140,14 @@ pub(crate) fn validate_legacy_cidr(
 /// Validates a CIDR in a newer field, which requires the canonical notation.
 pub(crate) fn validate_cidr(path: &FieldPath, value: &str) -> FieldErrors {
     let (cidr, mut errors) = parse_cidr(path, value, AddressStrictness::Strict);
+
     if let (Some(range), true) = (cidr, errors.is_empty())
         && range.to_string() != value
     {
         let text = format!("must be in canonical form (\"{range}\")");
         errors.push(field::invalid(path, value, text));
     }
+
     errors
 }
 
@@ -143,6 +156,7 @@ pub(crate) fn validate_endpoint_ip(path: &FieldPath, value: &str) -> FieldErrors
     let Some(ip) = parse_address_sloppy(value) else {
         return field::invalid(path, value, "must be a valid IP address").into();
     };
+
     validate_endpoint_range(path, value, ip)
 }
 
@@ -152,6 +166,7 @@ pub(crate) fn validate_endpoint_range(path: &FieldPath, value: &str, ip: IpAddr)
         IpAddr::V4(ip) => (ip.is_link_local(), ip.octets()[..3] == [224, 0, 0]),
         IpAddr::V6(ip) => (ip.is_unicast_link_local(), ip.segments()[0] & 0xff0f == 0xff02),
     };
+
     let text = if ip.is_unspecified() {
         &format!("may not be unspecified ({value})")
     } else if ip.is_loopback() {
@@ -163,6 +178,7 @@ pub(crate) fn validate_endpoint_range(path: &FieldPath, value: &str, ip: IpAddr)
     } else {
         return FieldErrors::new();
     };
+
     field::invalid(path, value, text).into()
 }
 
@@ -172,6 +188,7 @@ pub(crate) fn validate_port(port: Option<&Value>, path: &FieldPath) -> FieldErro
         Some(name) => field::invalid_each(path, name, port_name(name)),
         None => {
             let number = port.and_then(Value::as_i64).unwrap_or(0);
+
             port_number(number)
                 .map(|text| field::invalid(path, number, text))
                 .into_iter()
@@ -201,32 +218,40 @@ pub(crate) fn cidr_warnings(path: &FieldPath, value: &str) -> Vec<String> {
     let Some(range) = parse_sloppy(value) else {
         return Vec::new();
     };
+
     let ip = range.addr();
     let network = range.network();
     let length = range.prefix_len();
     let mut warnings = Vec::new();
+
     if network != ip {
         let bits = range.max_prefix_len();
+
         warnings.push(format!(
             "{path}: CIDR value \"{value}\" is ambiguous in this context (should be \"{network}/{length}\" or \"{ip}/{bits}\"?)"
         ));
     }
+
     let (address, digits) = value.split_once('/').expect("parsed above");
+
     let standard = match address.parse::<IpAddr>() {
         Ok(IpAddr::V6(address)) => address.to_ipv4_mapped().is_none(),
         Ok(IpAddr::V4(_)) => true,
         Err(_) => false,
     } && !(digits.len() > 1 && digits.starts_with('0'));
+
     if !standard {
         warnings.push(format!(
             "{path}: non-standard CIDR value \"{value}\" is invalid: use \"{network}/{length}\""
         ));
     }
+
     if warnings.is_empty() && ip.is_ipv6() && format!("{ip}/{length}") != value {
         warnings.push(format!(
             "{path}: IPv6 CIDR value \"{value}\" should be in RFC 5952 canonical format (\"{ip}/{length}\")"
         ));
     }
+
     warnings
 }
 
@@ -243,21 +268,26 @@ mod tests {
         let path = FieldPath::new("ip");
         assert!(validate_ip(&path, "10.0.0.1").is_empty());
         assert_eq!(texts(validate_ip(&path, "10.0.0")), [IP_TEXT]);
+
         assert_eq!(
             texts(validate_ip(&path, "010.0.0.1")),
             ["must not have leading 0s"]
         );
+
         assert_eq!(
             texts(validate_ip(&path, "::ffff:1.2.3.4")),
             ["must not be an IPv4-mapped IPv6 address"]
         );
+
         assert_eq!(
             texts(validate_ip(&path, "FE80::1")),
             ["must be in canonical form (\"fe80::1\")"]
         );
+
         assert!(
             validate_legacy_ip(&path, "010.0.0.1", AddressStrictness::Sloppy, &BTreeSet::new()).is_empty()
         );
+
         assert!(
             validate_legacy_ip(
                 &path,
@@ -272,9 +302,11 @@ mod tests {
     #[test]
     fn networks() {
         let path = FieldPath::new("cidr");
+
         assert!(
             validate_legacy_cidr(&path, "10.0.0.1/8", AddressStrictness::Sloppy, &BTreeSet::new()).is_empty()
         );
+
         assert_eq!(
             cidr_warnings(&path, "10.0.0.1/8"),
             [

@@ -22,6 +22,7 @@ pub(crate) fn is_plainly_whole(value: &Value) -> bool {
 pub(crate) fn is_plainly_milli(value: &Value) -> bool {
     let is_plain =
         |byte: u8| byte.is_ascii_digit() || matches!(byte, b'm' | b'k' | b'K' | b'M' | b'G' | b'T' | b'i');
+
     value.as_str().is_some_and(|text| text.bytes().all(is_plain))
 }
 
@@ -75,6 +76,7 @@ mod tests {
             assert_eq!(rounded_to_milli(&quantity).to_string(), rounded, "{text}");
             assert_eq!(is_whole(&quantity), whole, "{text}");
         }
+
         assert!(is_negative(&of(&json!("-1"))));
         assert!(of(&json!("not one")).is_zero());
     }
@@ -102,6 +104,7 @@ mod tests {
             assert!(is_whole(&quantity), "{text}");
             assert_eq!(rounded_to_whole(&quantity), quantity, "{text}");
         }
+
         assert!(!is_whole(&of(&json!("10000000000000000.5"))));
     }
 
@@ -119,14 +122,18 @@ mod tests {
             "9223372036854775807",
             "99999999999999999999999",
         ];
+
         let suffixes = [
             "", "n", "u", "m", "k", "Ki", "M", "Mi", "Gi", "T", "Ti", "E", "Ei", "mi", "mm", "m1",
         ];
+
         let values = numbers
             .iter()
             .flat_map(|number| suffixes.map(|suffix| Value::from(format!("{number}{suffix}"))));
+
         let plain: Vec<Value> = values.filter(is_plainly_milli).collect();
         assert!(plain.len() > 50);
+
         for value in plain {
             assert_eq!(rounded_to_milli(&of(&value)), of(&value), "{value}");
             assert!(!is_plainly_whole(&value) || is_whole(&of(&value)), "{value}");

@@ -91,16 +91,19 @@ pub fn catalogue() -> &'static [ResourceDescriptor] {
             .map(from_table)
             .collect()
     });
+
     &CATALOGUE
 }
 
 fn from_table((position, row): (usize, &k8s::tables::ResourceRow)) -> ResourceDescriptor {
     let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
+
     let stored_as = if row.plural == "events" {
         row.plural.to_owned()
     } else {
         row.qualified()
     };
+
     ResourceDescriptor {
         group: row.group.to_owned(),
         version: row.version.to_owned(),
@@ -123,10 +126,12 @@ pub fn version_rank(version: &str) -> (u8, u32, u32) {
     let Some(rest) = version.strip_prefix('v') else {
         return (0, 0, 0);
     };
+
     let digits = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
     let (major, stage) = rest.split_at(digits);
     let major = major.parse().unwrap_or(0);
     let minor = |word: &str| stage.strip_prefix(word).map(|minor| minor.parse().unwrap_or(0));
+
     match (stage, minor("beta"), minor("alpha")) {
         ("", ..) => (3, major, 0),
         (_, Some(minor), _) => (2, major, minor),
@@ -209,6 +214,7 @@ mod tests {
         let roles = ResourceDescriptor::known("rbac.authorization.k8s.io", "v1", "clusterroles");
         assert!(!roles.namespaced);
         assert_eq!(roles.stored_as, "clusterroles.rbac.authorization.k8s.io");
+
         assert_eq!(
             ResourceDescriptor::known("events.k8s.io", "v1", "events").stored_as,
             "events"
@@ -229,6 +235,7 @@ mod tests {
         ] {
             assert_eq!(Subresource::parse(segment).expect(segment).as_str(), segment);
         }
+
         assert_eq!(Subresource::parse("log"), None);
     }
 }

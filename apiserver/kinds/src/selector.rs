@@ -29,11 +29,14 @@ pub(crate) fn validate_label_selector(
     let Some(selector) = at(parent, name) else {
         return FieldErrors::new();
     };
+
     let mut errors = validate_labels(selector, "matchLabels", &path.child("matchLabels"));
+
     for (index, requirement) in list_at(selector, "matchExpressions").iter().enumerate() {
         let path = path.item("matchExpressions", index);
         errors.extend(validate_label_requirement(requirement, leniency, &path));
     }
+
     errors
 }
 
@@ -46,16 +49,19 @@ pub(crate) fn validate_label_requirement(
     let mut errors: FieldErrors = validate_operator(requirement, leniency, path)
         .into_iter()
         .collect();
+
     errors.extend(validate_label_name(
         str_at(requirement, "key"),
         &path.child("key"),
     ));
+
     if !leniency.any_values {
         for (index, value) in strings_at(requirement, "values").into_iter().enumerate() {
             let path = path.item("values", index);
             errors.extend(field::invalid_each(&path, value, label_value(value)));
         }
     }
+
     errors
 }
 
@@ -66,9 +72,11 @@ pub(crate) fn validate_field_requirement(
     path: &FieldPath,
 ) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     if str_at(requirement, "key").is_empty() {
         errors.push(field::required(&path.child("key"), "must be specified"));
     }
+
     errors.extend(validate_operator(requirement, leniency, path));
     errors
 }
@@ -78,6 +86,7 @@ pub(crate) fn has_invalid_value(parent: &Value, name: &str) -> bool {
     let Some(selector) = at(parent, name) else {
         return false;
     };
+
     list_at(selector, "matchExpressions")
         .iter()
         .flat_map(|requirement| strings_at(requirement, "values"))
@@ -92,6 +101,7 @@ fn validate_operator(
     let operator = str_at(requirement, "operator");
     let no_values = list_at(requirement, "values").is_empty();
     let values = path.child("values");
+
     match operator {
         "In" | "NotIn" => no_values
             .then(|| field::required(&values, "must be specified when `operator` is 'In' or 'NotIn'")),
@@ -118,13 +128,16 @@ mod tests {
             {"key": "k", "operator": "In"},
             {"key": "k", "operator": "Exists", "values": ["x"]},
             {"key": "k", "operator": "Near", "values": ["a b"]}]}});
+
         let errors = validate_label_selector(
             &obj,
             "s",
             SelectorValidationOptions::default(),
             &FieldPath::new("s"),
         );
+
         let fields: Vec<&str> = errors.iter().map(|error| error.field.as_str()).collect();
+
         assert_eq!(
             fields,
             [

@@ -18,6 +18,7 @@ use crate::{FeatureGates, Strategy, Subresource, meta};
 /// the object names a different one.
 pub fn match_namespace(obj: &mut Value, requested: &str) -> Result<(), String> {
     let own = str_at(obj, "metadata.namespace");
+
     match (own, requested) {
         (own, requested) if own == requested => {}
         (_, "") => drop(remove(obj, "metadata.namespace")),
@@ -25,9 +26,11 @@ pub fn match_namespace(obj: &mut Value, requested: &str) -> Result<(), String> {
         _ => {
             let text =
                 "the namespace of the provided object does not match the namespace sent on the request";
+
             return Err(text.to_owned());
         }
     }
+
     Ok(())
 }
 
@@ -40,6 +43,7 @@ pub fn prepare_create(strategy: &dyn Strategy, gates: FeatureGates, obj: &mut Va
     ] {
         remove(obj, path);
     }
+
     gates.apply(strategy.resource(), obj, None);
     strategy.prepare_create(obj);
 }
@@ -49,13 +53,17 @@ pub fn prepare_create(strategy: &dyn Strategy, gates: FeatureGates, obj: &mut Va
 pub fn validate_create(strategy: &dyn Strategy, obj: &Value) -> FieldErrors {
     let resource = strategy.resource();
     let validate = || compiling(strategy, || strategy.validate(obj));
+
     if !resource.is_stored() {
         return validate();
     }
+
     let common = meta::validate_plain(obj, resource.namespaced, path_segment_rule);
+
     if common.is_empty() {
         return meta::with_accepted(obj, None, validate);
     }
+
     let errors = validate();
     if errors.is_empty() { common } else { errors }
 }
@@ -77,6 +85,7 @@ pub fn prepare_update(
 
     let has = ObjectMeta::of(&new["metadata"]);
     let had = ObjectMeta::of(&old["metadata"]);
+
     let restored = [
         ("metadata.uid", has.uid.text().is_empty()),
         ("metadata.resourceVersion", has.resource_version.text().is_empty()),
@@ -90,9 +99,11 @@ pub fn prepare_update(
         ),
         ("metadata.deletionGracePeriodSeconds", !has.grace.is_set()),
     ];
+
     for (path, _) in restored.into_iter().filter(|(_, is_restored)| *is_restored) {
         carry_over(new, old, path);
     }
+
     remove(new, "metadata.selfLink");
 }
 
@@ -112,11 +123,13 @@ pub fn review_update(
 ) -> (FieldErrors, Vec<String>) {
     let mut errors = meta::validate_plain_update(new, old, strategy.resource().namespaced, path_segment_rule);
     let review = || compiling(strategy, || strategy.review_update(sub, new, old));
+
     let (found, warnings) = if errors.is_empty() {
         meta::with_accepted(new, Some(old), review)
     } else {
         review()
     };
+
     errors.extend(found);
     (errors, warnings)
 }

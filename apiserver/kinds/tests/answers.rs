@@ -23,13 +23,16 @@ const SERVER_FIELDS: &[&str] = &[
 fn strategies_match_upstream() {
     let mut failures = Vec::new();
     let mut count = 0;
+
     for line in include_str!("../testdata/answers.jsonl").lines() {
         let case: Value = serde_json::from_str(line).expect("a line of test data is JSON");
         count += 1;
+
         if let Err(difference) = replay(&case) {
             failures.push(format!("{}: {difference}", tree::str_at(&case, "case")));
         }
     }
+
     assert!(
         failures.is_empty(),
         "{} of {count} differ:\n{}",
@@ -41,6 +44,7 @@ fn strategies_match_upstream() {
 fn replay(case: &Value) -> Result<(), String> {
     let resource = tree::strings_at(case, "resource");
     let strategy = kinds::strategy(resource[0], resource[1], resource[2]).ok_or("no strategy")?;
+
     if let Some(row) = tree::at(case, "row") {
         return check_row(strategy, case, row);
     }
@@ -51,9 +55,11 @@ fn replay(case: &Value) -> Result<(), String> {
     strategy.default(&mut object);
     let mut all_warnings: Vec<String> = strategy.deprecation().map(str::to_owned).into_iter().collect();
     all_warnings.extend(meta::dedup_owners(&mut object));
+
     if !strategy.resource().namespaced {
         write::match_namespace(&mut object, "").expect("clearing a namespace is always possible");
     }
+
     let (errors, warnings) = run(strategy, sub, &mut object, old, tree::at(case, "answer"));
 
     match tree::at(case, "errors") {
@@ -62,13 +68,16 @@ fn replay(case: &Value) -> Result<(), String> {
             if !errors.is_empty() {
                 return Err(format!("refused: {}", errors.join("; ")));
             }
+
             all_warnings.extend(warnings);
+
             if json!(all_warnings) != case["warnings"] {
                 return Err(format!(
                     "warnings {all_warnings:?} but upstream {}",
                     case["warnings"]
                 ));
             }
+
             check_answer(strategy, &object, &case["answer"])
         }
     }
@@ -85,6 +94,7 @@ fn run(
 ) -> (Vec<String>, Vec<String>) {
     let print =
         |errors: kinds::field::FieldErrors| errors.iter().map(ToString::to_string).collect::<Vec<_>>();
+
     if strategy.resource().plural == "services"
         && sub == Subresource::None
         && let Err(refusal) = allocate(object, old, answer)
@@ -94,6 +104,7 @@ fn run(
             allocation::AllocationError::DuplicateNodePort(text) => (vec![text], Vec::new()),
         };
     }
+
     let errors = match old {
         None => {
             write::prepare_create(strategy, kinds::FeatureGates::default(), object);
@@ -106,6 +117,7 @@ fn run(
             write::validate_update(strategy, sub, object, old)
         }
     };
+
     (print(errors), strategy.warnings(object, old))
 }
 
@@ -115,21 +127,26 @@ fn allocate(
     answer: Option<&Tree>,
 ) -> Result<(), allocation::AllocationError> {
     let needs = allocation::begin(object, old, &[ServiceIpFamily::V4])?;
+
     for need in &needs.addresses {
         let ip = need.requested.clone().unwrap_or_else(|| "10.96.77.7".to_owned());
         need.assign(object, &ip);
     }
+
     for need in &needs.node_ports {
         need.assign(object, need.requested.unwrap_or(30_999));
     }
+
     if let Some(requested) = needs.health_check {
         let shown = answer.and_then(|answer| tree::int_at(answer, "spec.healthCheckNodePort"));
+
         tree::set(
             object,
             "spec.healthCheckNodePort",
             requested.or(shown).unwrap_or(30_998),
         );
     }
+
     Ok(())
 }
 
@@ -145,31 +162,40 @@ fn check_errors(
             json!(errors)
         ));
     }
+
     let kind = strategy.error_kind();
     let upstream = tree::strings_at(case, "kind");
+
     if upstream != [kind.0, kind.1] {
         return Err(format!("kind {kind:?} but upstream {upstream:?}"));
     }
+
     Ok(())
 }
 
 fn check_answer(strategy: &dyn Strategy, object: &Value, answer: &Value) -> Result<(), String> {
     let strip = |object: &Value| {
         let mut object = object.clone();
+
         for name in SERVER_FIELDS {
             tree::remove(&mut object, &format!("metadata.{name}"));
         }
+
         for name in ["kind", "apiVersion"] {
             tree::remove(&mut object, name);
         }
+
         if !strategy.resource().is_stored() {
             // The strategy does not compute the response of review requests.
             tree::remove(&mut object, "status");
         }
+
         object
     };
+
     let ours = strip(object);
     let upstream = strip(answer);
+
     if matches(&ours, &upstream) {
         Ok(())
     } else {
@@ -218,6 +244,7 @@ fn check_row(strategy: &dyn Strategy, case: &Value, row: &Value) -> Result<(), S
         .iter()
         .map(|column| json!([column.name, column.r#type, column.format, column.priority]))
         .collect();
+
     if json!(columns) != case["columns"] {
         return Err(format!(
             "columns {} but upstream {}",
@@ -225,9 +252,11 @@ fn check_row(strategy: &dyn Strategy, case: &Value, row: &Value) -> Result<(), S
             case["columns"]
         ));
     }
+
     let now = NOW.parse().expect("a timestamp");
     let cells = strategy.row(&strategy.to_stored(case["old"].clone()), now);
     let same = matches(&json!(cells), row);
+
     if same {
         Ok(())
     } else {

@@ -25,13 +25,16 @@ fn strategies_match_upstream() {
     let mut stored = HashMap::new();
     let mut failures = Vec::new();
     let mut count = 0;
+
     for line in include_str!("../testdata/workloads.jsonl").lines() {
         let case: Value = serde_json::from_str(line).expect("a line of test data is JSON");
         count += 1;
+
         if let Err(difference) = replay(&case, &mut stored) {
             failures.push(format!("{}: {difference}", tree::str_at(&case, "case")));
         }
     }
+
     assert!(
         failures.is_empty(),
         "{} of {count} differ:\n{}",
@@ -44,19 +47,23 @@ fn replay(case: &Value, stored: &mut HashMap<String, Value>) -> Result<(), Strin
     let resource = tree::strings_at(case, "resource");
     let strategy = kinds::strategy(resource[0], resource[1], resource[2]).ok_or("no strategy")?;
     let mut object = case["object"].clone();
+
     if tree::at(case, "row").is_some() {
         return check_row(strategy, case);
     }
+
     let file = tree::str_at(case, "case")
         .split('/')
         .next()
         .unwrap_or("")
         .to_owned();
+
     let key = format!(
         "{file}/{}/{}",
         resource[2],
         tree::str_at(&object, "metadata.name")
     );
+
     let old = match tree::at(case, "old") {
         Some(old) => Some(old.clone()),
         None if tree::bool_at(case, "update") == Some(true) => stored.get(&key).cloned(),
@@ -64,22 +71,27 @@ fn replay(case: &Value, stored: &mut HashMap<String, Value>) -> Result<(), Strin
     };
 
     let sub = Subresource::parse(tree::str_at(case, "sub")).ok_or("unknown subresource")?;
+
     let (errors, warnings) = match run(strategy, sub, &mut object, old.as_ref()) {
         Ok(outcome) => outcome,
         Err(text) => {
             let name = tree::str_at(&object, "metadata.name");
+
             return same(
                 &format!("pods \"{name}\" is forbidden: {text}"),
                 tree::str_at(case, "forbidden"),
             );
         }
     };
+
     if tree::at(case, "message").is_some() {
         return check_errors(strategy, case, &object, &errors);
     }
+
     if !errors.is_empty() {
         return Err(format!("refused: {}", field::summary(&errors)));
     }
+
     if json!(warnings) != case["warnings"] {
         return Err(format!(
             "warnings\n  ours     {}\n  upstream {}",
@@ -87,10 +99,13 @@ fn replay(case: &Value, stored: &mut HashMap<String, Value>) -> Result<(), Strin
             case["warnings"]
         ));
     }
+
     if tree::at(case, "dry").is_none() {
         stored.insert(key, object.clone());
     }
+
     conform(strategy, &mut object)?;
+
     if matches(&object, &case["answer"]) {
         Ok(())
     } else {
@@ -113,14 +128,17 @@ fn run(
     let once = object.clone();
     strategy.default(object);
     same(&object.to_string(), &once.to_string())?;
+
     if strategy.resource().plural == "pods" && sub == Subresource::None {
         admit(object, old)?;
     }
+
     let errors = match old {
         None => {
             for (name, value) in [("uid", UID), ("creationTimestamp", NOW), ("resourceVersion", "7")] {
                 tree::set(object, &format!("metadata.{name}"), value);
             }
+
             write::prepare_create(strategy, kinds::FeatureGates::default(), object);
             write::validate_create(strategy, object)
         }
@@ -129,6 +147,7 @@ fn run(
             write::validate_update(strategy, sub, object, old)
         }
     };
+
     Ok((errors.to_vec(), strategy.warnings(object, old)))
 }
 
@@ -138,6 +157,7 @@ fn admit(pod: &mut Value, old: Option<&Value>) -> Result<(), String> {
         admission::keep_priority(pod, old);
         return Ok(());
     }
+
     assert_eq!(admission::service_account_name(pod), "default");
     admission::apply_service_account(pod, &json!({"metadata": {"name": "default"}}), "abcde");
     let class = json!({"metadata": {"name": "system-node-critical"}, "value": 2_000_001_000, "preemptionPolicy": "PreemptLowerPriority"});
@@ -150,6 +170,7 @@ fn admit(pod: &mut Value, old: Option<&Value>) -> Result<(), String> {
 fn conform(strategy: &dyn Strategy, object: &mut Value) -> Result<(), String> {
     let resource = strategy.resource();
     let schema = schema::kind(&resource.group, &resource.version, &resource.kind).ok_or("no schema")?;
+
     schema::decode::conform(schema, object)
         .map(drop)
         .map_err(|error| error.to_string())
@@ -162,18 +183,22 @@ fn check_errors(
     errors: &[FieldError],
 ) -> Result<(), String> {
     let resource = strategy.resource();
+
     let kind = if resource.group.is_empty() {
         resource.kind.clone()
     } else {
         format!("{}.{}", resource.kind, resource.group)
     };
+
     let name = tree::str_at(object, "metadata.name");
     let message = format!("{kind} \"{name}\" is invalid: {}", field::summary(errors));
     same(&masked(&message), tree::str_at(case, "message"))?;
+
     let causes: Vec<Value> = errors
         .iter()
         .map(|error| json!({"reason": error.ty.reason(), "message": masked(&error.body()), "field": error.field}))
         .collect();
+
     same(&json!(causes).to_string(), &case["causes"].to_string())
 }
 
@@ -198,6 +223,7 @@ fn matches(ours: &Value, upstream: &Value) -> bool {
         (_, Value::String(mask)) if mask == "<any>" => true,
         (Value::Object(left), Value::Object(right)) => {
             let header = ["kind", "apiVersion", "resourceVersion", "lastTransitionTime"];
+
             left.keys()
                 .chain(right.keys())
                 .filter(|key| !header.contains(&key.as_str()))
@@ -220,10 +246,12 @@ fn check_row(strategy: &dyn Strategy, case: &Value) -> Result<(), String> {
         .iter()
         .map(|column| json!([column.name, column.r#type, column.format, column.priority]))
         .collect();
+
     same(&json!(columns).to_string(), &case["columns"].to_string())?;
     let cells = json!(strategy.row(&case["object"], NOW.parse().expect("a timestamp")));
     let conditions = json!(strategy.row_conditions(&case["object"]));
     same(&conditions.to_string(), &case["conditions"].to_string())?;
+
     if matches(&cells, &case["row"]) {
         Ok(())
     } else {

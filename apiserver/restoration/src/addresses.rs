@@ -28,11 +28,14 @@ const TUNNEL_PORT: u16 = 51_820;
 impl LoadBalancerAddresses {
     fn of(now: StateAtRevision<'_>) -> Self {
         let mut all = Self::default();
+
         for (_, node) in now.list(NODES, None) {
             let addresses = list_at(&node, "status.addresses").iter();
+
             all.of_nodes
                 .extend(addresses.map(|known| str_at(known, "address").to_owned()));
         }
+
         for (key, service) in now.list(SERVICES, None) {
             for address in balanced(&service) {
                 all.holders
@@ -41,6 +44,7 @@ impl LoadBalancerAddresses {
                     .push((key.clone(), ports(&service)));
             }
         }
+
         all
     }
 }
@@ -56,11 +60,13 @@ impl RestorationPlanner<'_> {
                 self.assign_cluster_addresses(draft, earlier)?;
                 self.assign_node_ports(draft, earlier)?;
                 self.release_balancer(draft, earlier);
+
                 // An update through the API does the same. The nodes would go on serving the address.
                 let was_balanced = draft
                     .present
                     .as_ref()
                     .is_some_and(|it| it["spec"]["type"] == "LoadBalancer");
+
                 if was_balanced
                     && draft.object["spec"]["type"] != "LoadBalancer"
                     && self.request.way == RestoreMode::Restore
@@ -71,6 +77,7 @@ impl RestorationPlanner<'_> {
             NODES if !draft.is_continued => self.release_range(draft),
             _ => {}
         }
+
         Ok(())
     }
 
@@ -82,6 +89,7 @@ impl RestorationPlanner<'_> {
         let key = draft.key;
         let own = draft.present.as_ref().map(held).unwrap_or_default().addresses;
         let mut addresses = held(&draft.object).addresses;
+
         if let Some(present) = draft
             .present
             .as_ref()
@@ -97,21 +105,27 @@ impl RestorationPlanner<'_> {
                 ] {
                     carry_over(&mut draft.object, present, path);
                 }
+
                 self.warn(key, format!("keeps its present address {}", own[0]));
                 return Ok(());
             }
         }
+
         let ranges = self.ranges();
         let before = addresses.clone();
+
         for address in addresses.iter_mut().filter(|address| !own.contains(address)) {
             let holder =
                 holder_of_address(self.request.now, address).filter(|holder| self.holds_on(holder, key));
+
             let parsed = values::cidr::parse_address_sloppy(address);
+
             let is_inside = |ip| {
                 ranges
                     .iter()
                     .any(|(base, bits)| values::cidr::around(*base, *bits).contains(&ip))
             };
+
             let why = match holder {
                 Some(holder) if is_chosen(earlier, "clusterIP") || is_chosen(earlier, "clusterIPs") => {
                     return Err(self.taken(key, address, &holder));
@@ -120,7 +134,9 @@ impl RestorationPlanner<'_> {
                 None if ranges.is_empty() || parsed.is_none_or(is_inside) => continue,
                 None => "no ServiceCIDR contains it",
             };
+
             self.warn(key, format!("gets another address than {address}, because {why}"));
+
             *address = match self.request.way {
                 RestoreMode::Restore => {
                     self.free_address(&ranges, address.contains(':'))
@@ -135,8 +151,10 @@ impl RestorationPlanner<'_> {
                 _ => String::new(),
             };
         }
+
         // The API assigns the addresses that are missing at the end of the list.
         addresses.truncate(addresses.iter().take_while(|address| !address.is_empty()).count());
+
         if addresses.is_empty() && !before.is_empty() {
             ["spec.clusterIP", "spec.clusterIPs"]
                 .iter()
@@ -145,6 +163,7 @@ impl RestorationPlanner<'_> {
             set(&mut draft.object, "spec.clusterIP", addresses[0].as_str());
             set(&mut draft.object, "spec.clusterIPs", json!(addresses));
         }
+
         Ok(())
     }
 
@@ -155,6 +174,7 @@ impl RestorationPlanner<'_> {
     ) -> Result<(), RestorationRefusal> {
         let key = draft.key;
         let own = draft.present.as_ref().map(held).unwrap_or_default().ports;
+
         let RestorationRequest {
             now,
             then,
@@ -162,12 +182,14 @@ impl RestorationPlanner<'_> {
             node_ports: (first, last),
             ..
         } = self.request;
+
         for port in held(&draft.object)
             .ports
             .into_iter()
             .filter(|port| !own.contains(port))
         {
             let is_of_check = draft.object["spec"]["healthCheckNodePort"] == port;
+
             let why = match holder_of_port(now, port).filter(|holder| self.holds_on(holder, key)) {
                 Some(holder)
                     if is_chosen(
@@ -185,17 +207,22 @@ impl RestorationPlanner<'_> {
                 None if (i64::from(first)..=i64::from(last)).contains(&port) => continue,
                 None => format!("the range is {first}-{last} now"),
             };
+
             // An earlier command may have replaced the port already, and clients use that one now.
             let used = held(&draft.object).ports;
             let was_free = |port: i64| holder_of_port(then, port).is_none_or(|holder| holder == key);
+
             let kept = own
                 .iter()
                 .copied()
                 .find(|own| draft.is_continued && !used.contains(own) && was_free(*own));
+
             let what = kept.map_or("gets another node port than".to_owned(), |kept| {
                 format!("keeps its present node port {kept} instead of")
             });
+
             self.warn(key, format!("{what} {port}, because {why}"));
+
             let free = match kept {
                 None if way == RestoreMode::Restore => Some(self.free_port().map(i64::from).ok_or_else(
                     || RestorationRefusal {
@@ -208,16 +235,20 @@ impl RestorationPlanner<'_> {
                 )?),
                 kept => kept,
             };
+
             let replace = |parent: &mut Value, field: &str| match free {
                 _ if parent[field] != port => {}
                 Some(free) => set(parent, field, free),
                 None => drop(remove(parent, field)),
             };
+
             replace(&mut draft.object["spec"], "healthCheckNodePort");
+
             list_at_mut(&mut draft.object, "spec.ports")
                 .iter_mut()
                 .for_each(|one| replace(one, "nodePort"));
         }
+
         Ok(())
     }
 
@@ -226,15 +257,19 @@ impl RestorationPlanner<'_> {
         let key = draft.key;
         let now = self.request.now;
         let addresses: Vec<_> = balanced(earlier).collect();
+
         if draft.is_continued || addresses.is_empty() {
             return;
         }
+
         let balancers = self
             .balancers
             .take()
             .unwrap_or_else(|| LoadBalancerAddresses::of(now));
+
         let own_ports = ports(earlier);
         let is_shared = |address: &str| balancers.of_nodes.iter().any(|known| known == address);
+
         let is_taken = |address: &str| {
             balancers
                 .holders
@@ -246,13 +281,16 @@ impl RestorationPlanner<'_> {
                         && (!is_shared(address) || ports.iter().any(|port| own_ports.contains(port)))
                 })
         };
+
         let taken = addresses.iter().copied().find(|address| is_taken(address));
         let own = addresses.iter().copied().find(|address| !is_shared(address));
         self.balancers = Some(balancers);
+
         if let Some(address) = taken {
             if at(&draft.object, INGRESS).is_some() {
                 set(&mut draft.object, "status", json!({"loadBalancer": {}}));
             }
+
             self.warn(key, format!("may get another load balancer address or none, because another Service uses {address} now"));
         } else if let Some(address) = own.filter(|_| self.request.way == RestoreMode::Undelete)
             && str_at(earlier, "spec.loadBalancerIP").is_empty()
@@ -264,6 +302,7 @@ impl RestorationPlanner<'_> {
     fn release_range(&mut self, draft: &mut ObjectDraft<'_>) {
         let own = strings_at(&draft.object, "spec.podCIDRs");
         let mut others = self.request.now.list(NODES, None);
+
         if others.any(|(_, node)| {
             strings_at(&node, "spec.podCIDRs")
                 .iter()
@@ -272,6 +311,7 @@ impl RestorationPlanner<'_> {
             ["spec.podCIDR", "spec.podCIDRs"]
                 .iter()
                 .for_each(|path| drop(remove(&mut draft.object, path)));
+
             self.warn(
                 draft.key,
                 "gets another range of addresses for its pods, because another node has it now",
@@ -291,11 +331,13 @@ impl RestorationPlanner<'_> {
 
     fn taken(&self, service: &Key, what: &str, holder: &Key) -> RestorationRefusal {
         let is_visible = (self.request.may_list)(&holder.resource, &holder.namespace);
+
         let holder = if is_visible {
             holder.to_string()
         } else {
             "another Service".to_owned()
         };
+
         RestorationRefusal {
             what: format!("{} had {what}, which {holder} has now", shown(service)),
             fix: "delete that Service, repeat the command, and create it again".to_owned(),
@@ -308,6 +350,7 @@ impl RestorationPlanner<'_> {
             .now
             .list("servicecidrs.networking.k8s.io", None)
             .map(|(_, object)| object);
+
         all.filter(service_cidr::is_usable)
             .flat_map(|object| service_cidr::ranges(&object))
             .collect()
@@ -317,19 +360,23 @@ impl RestorationPlanner<'_> {
     fn free_address(&mut self, ranges: &[(IpAddr, u8)], is_ipv6: bool) -> Option<String> {
         let RestorationRequest { now, then, .. } = self.request;
         let own = ranges.iter().filter(|(base, _)| base.is_ipv6() == is_ipv6);
+
         let candidates = own.flat_map(|(base, bits)| {
             let range = values::cidr::around(*base, *bits);
+
             range
                 .hosts()
                 .rev()
                 .take(SEARCHED_MAX)
                 .filter(move |address| *address != range.network())
         });
+
         let is_free = |address: &String| {
             [now, then]
                 .iter()
                 .all(|it| !it.has(&Key::new(ADDRESSES, "", &**address)))
         };
+
         candidates
             .map(|address| address.to_string())
             .filter(is_free)
@@ -343,17 +390,20 @@ impl RestorationPlanner<'_> {
             node_ports: (first, last),
             ..
         } = self.request;
+
         let is_free = |port: &u16| {
             *port != TUNNEL_PORT
                 && [now, then]
                     .iter()
                     .all(|state| holder_of_port(*state, (*port).into()).is_none())
         };
+
         let first = if last < SEARCHED_PORT_MIN {
             first
         } else {
             first.max(SEARCHED_PORT_MIN)
         };
+
         (first..=last)
             .rev()
             .filter(is_free)
@@ -363,8 +413,10 @@ impl RestorationPlanner<'_> {
 
 fn holder_of_address(state: StateAtRevision<'_>, address: &str) -> Option<Key> {
     let held = state.get(&Key::new(ADDRESSES, "", address))?;
+
     let [resource, namespace, name] =
         ["resource", "namespace", "name"].map(|part| str_at(&held["spec"]["parentRef"], part));
+
     Some(Key::new(resource, namespace, name))
 }
 

@@ -12,6 +12,7 @@ use crate::{ObjectDraft, RestorationObstacle, RestorationPlanner};
 
 const WHEN_DELETED: &str = "spec.persistentVolumeClaimRetentionPolicy.whenDeleted";
 const WHEN_SCALED: &str = "spec.persistentVolumeClaimRetentionPolicy.whenScaled";
+
 /// The policies that stay `Retain`, by resource. With an earlier value, a controller could delete a volume at once.
 const RETAINING: [(&str, &str); 3] = [
     (VOLUMES, "spec.persistentVolumeReclaimPolicy"),
@@ -28,6 +29,7 @@ pub fn is_claim_of(set: &Value, claim: &str) -> bool {
             str_at(template, "metadata.name"),
             str_at(set, "metadata.name")
         );
+
         claim
             .strip_prefix(&prefix)
             .is_some_and(|ordinal| ordinal.parse::<u32>().is_ok())
@@ -37,6 +39,7 @@ pub fn is_claim_of(set: &Value, claim: &str) -> bool {
 /// The paths of the policies by which an object keeps the data of volumes.
 pub(crate) fn retained<'a>(resource: &'a str, object: &'a Value) -> impl Iterator<Item = &'static str> + 'a {
     let own = RETAINING.into_iter().filter(move |(name, _)| *name == resource);
+
     own.map(|(_, path)| path)
         .filter(move |path| str_at(object, path) == "Retain")
 }
@@ -50,12 +53,14 @@ impl RestorationPlanner<'_> {
         earlier: &Value,
     ) {
         let Some(present) = present else { return };
+
         if retained(&key.resource, present).any(|path| !["Retain", ""].contains(&str_at(earlier, path))) {
             self.warn(
                 key,
                 "had another policy, but the policy Retain is kept, because the earlier one deletes the data of volumes; change it with kubectl",
             );
         }
+
         if has_claims(key, present) && str_at(object, WHEN_SCALED) == "Delete" && loses_pods(present, object)
         {
             self.remark(key, "loses pods, and its policy deletes their claims");
@@ -67,13 +72,16 @@ impl RestorationPlanner<'_> {
         let Some((name, ordinal)) = key.name.rsplit_once('-').filter(|_| &*key.resource == PODS) else {
             return Ok(());
         };
+
         let owner = Key::new(STATEFUL_SETS, key.namespace.clone(), name);
         let ordinal = ordinal.parse::<u64>().ok();
+
         let deletes = self.after(&owner).zip(ordinal).is_some_and(|(set, ordinal)| {
             has_claims(&owner, &set)
                 && str_at(&set, WHEN_SCALED) == "Delete"
                 && !ordinals(&set).contains(&ordinal)
         });
+
         match deletes {
             true => Err(RestorationObstacle::new(
                 format!("{} would delete it together with its claims", shown(&owner)),
@@ -86,24 +94,30 @@ impl RestorationPlanner<'_> {
     /// A set that returns adopts the pods that a later one has left behind, and deletes those that it does not need.
     pub(crate) fn spare_adopted_claims(&mut self, draft: &mut ObjectDraft<'_>) {
         let key = draft.key;
+
         if draft.is_continued
             || !has_claims(key, &draft.object)
             || str_at(&draft.object, WHEN_SCALED) != "Delete"
         {
             return;
         }
+
         let kept = ordinals(&draft.object);
         let prefix = format!("{}-", key.name);
+
         let has_surplus = self.request.now.objects(PODS, Some(&key.namespace)).any(|pod| {
             let ordinal = pod
                 .key
                 .name
                 .strip_prefix(prefix.as_str())
                 .and_then(|rest| rest.parse::<u64>().ok());
+
             pod.owners.is_empty() && ordinal.is_some_and(|ordinal| !kept.contains(&ordinal))
         });
+
         if has_surplus {
             set(&mut draft.object, WHEN_SCALED, "Retain");
+
             self.warn(
                 key,
                 "adopts more pods than it needs and deletes them; it gets whenScaled: Retain, because its earlier policy deletes their claims",
@@ -113,6 +127,7 @@ impl RestorationPlanner<'_> {
 
     pub(crate) fn announce_lost_claims(&mut self, key: &Key) {
         let present = (&*key.resource == STATEFUL_SETS && self.goes(key)).then(|| self.request.now.get(key));
+
         if present
             .flatten()
             .is_some_and(|set| has_claims(key, &set) && str_at(&set, WHEN_DELETED) == "Delete")
@@ -133,9 +148,11 @@ fn has_claims(key: &Key, set: &Value) -> bool {
 fn loses_pods(present: &Value, earlier: &Value) -> bool {
     let mut own = ordinals(present);
     let kept = ordinals(earlier);
+
     own.end = own
         .end
         .max(own.start + present["status"]["replicas"].as_u64().unwrap_or(0));
+
     !own.is_empty() && (own.start < kept.start || own.end > kept.end)
 }
 

@@ -17,6 +17,7 @@ use crate::{
 /// Checks the objects of an import. Those with the decision [`ObjectDecision::Delete`] cannot be imported.
 pub fn imported(state: StateAtRevision<'_>) -> RestorationPlan {
     let keys = BTreeSet::new();
+
     let mut planner = RestorationPlanner::new(RestorationRequest {
         way: RestoreMode::Import,
         now: state,
@@ -29,6 +30,7 @@ pub fn imported(state: StateAtRevision<'_>) -> RestorationPlan {
         new_uid: &String::new,
         may_list: &|_, _| true,
     });
+
     for resource in state
         .view
         .resources()
@@ -38,14 +40,18 @@ pub fn imported(state: StateAtRevision<'_>) -> RestorationPlan {
             .objects(resource, None)
             .for_each(|object| planner.import_version(object));
     }
+
     let objects = || state.view.entries().map(|entry| &entry.object);
+
     let uids: BTreeSet<&str> = objects()
         .filter(|object| planner.uid_after(&object.key).is_some())
         .map(|object| &*object.uid)
         .collect();
+
     for object in objects().filter(|object| object.owners.iter().any(|uid| !uids.contains(&**uid))) {
         planner.import_owners(&object.key);
     }
+
     for (key, job) in state.list(JOBS, None) {
         if !runs::has_finished(&job) && job["spec"]["suspend"] != true {
             planner.warn(
@@ -54,6 +60,7 @@ pub fn imported(state: StateAtRevision<'_>) -> RestorationPlan {
             );
         }
     }
+
     planner.finish()
 }
 
@@ -61,12 +68,15 @@ impl RestorationPlanner<'_> {
     fn import_version(&mut self, StoredObject { key, version, .. }: &StoredObject) {
         let name = version.rsplit('/').next().unwrap_or_default();
         let defined = self.defined(&key.resource);
+
         if defined.is_none_or(|it| it.definition.versions.iter().any(|known| known.name == name)) {
             return;
         }
+
         let Some(mut object) = self.request.then.get(key) else {
             return;
         };
+
         let decision = match self.fit_version(key, &mut object) {
             Ok(()) => ObjectDecision::Write(Some(object)),
             Err(RestorationObstacle { why, fix }) => {
@@ -74,14 +84,17 @@ impl RestorationPlanner<'_> {
                 ObjectDecision::Delete
             }
         };
+
         self.plan.decisions.insert(key.clone(), decision);
     }
 
     fn import_owners(&mut self, key: &Key) {
         let Some(object) = self.after(key) else { return };
+
         if !self.is_orphan(key, &object) {
             return;
         }
+
         // The source was deleting them. Pods that lost their owners would run forever.
         if DERIVED.contains(&&*key.resource) || &*key.resource == LEASES {
             return self.warn(
@@ -89,13 +102,16 @@ impl RestorationPlanner<'_> {
                 "is deleted by the garbage collector, because the import lacks its owners",
             );
         }
+
         let mut draft = ObjectDraft {
             key,
             object: object.clone(),
             present: None,
             is_continued: false,
         };
+
         self.keep_owners(&mut draft, &object);
+
         self.plan
             .decisions
             .insert(key.clone(), ObjectDecision::Write(Some(draft.object)));
@@ -108,17 +124,22 @@ pub fn revived(then: StateAtRevision<'_>, later: StateAtRevision<'_>) -> Vec<Res
         [ACCOUNTS, SECRETS, NODES, JOBS, CRON_JOBS, PODS].contains(&resource)
             || permissions::concerns(resource)
     };
+
     let resources = then
         .view
         .resources()
         .chain(later.view.resources())
         .filter(|resource| is_known(resource));
+
     let objects =
         resources.flat_map(|resource| then.objects(resource, None).chain(later.objects(resource, None)));
+
     let keys: BTreeSet<&Key> = objects.map(|object| &object.key).collect();
+
     let warning = |key: &Key| {
         let restored = then.get(key);
         let last = later.get(key);
+
         let text = match &restored {
             _ if permissions::concerns(&key.resource) => {
                 permissions::loosening(&key.resource, restored.as_ref(), last.as_ref())?
@@ -131,16 +152,19 @@ pub fn revived(then: StateAtRevision<'_>, later: StateAtRevision<'_>) -> Vec<Res
             .to_owned(),
             None => return None,
         };
+
         let place = if key.namespace.is_empty() {
             String::new()
         } else {
             format!("in {} ", key.namespace)
         };
+
         Some(RestorationWarning {
             key: key.clone(),
             text: place + &text,
         })
     };
+
     keys.into_iter()
         .filter(|key| then.object(key) != later.object(key))
         .filter_map(warning)
@@ -151,6 +175,7 @@ pub fn revived(then: StateAtRevision<'_>, later: StateAtRevision<'_>) -> Vec<Res
 fn revival(key: &Key, restored: &Value, later: Option<&Value>) -> Option<&'static str> {
     let differs = |path: &str| later.is_none_or(|later| str_at(later, path) != str_at(restored, path));
     let has_run = || !runs::has_finished(restored) && later.is_none_or(runs::has_finished);
+
     let (applies, text) = match &*key.resource {
         ACCOUNTS => (
             later.is_none(),
@@ -176,5 +201,6 @@ fn revival(key: &Key, restored: &Value, later: Option<&Value>) -> Option<&'stati
             "runs again, although it has ended since, and the tokens that are bound to it are valid again",
         ),
     };
+
     applies.then_some(text)
 }

@@ -14,6 +14,7 @@ const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
 const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 /// Annotation of such a Secret that the controller puts into the token. Without it, the controller would sign the same token again.
 const TOKEN_ID: &str = "kontiki.local/token-id";
+
 /// The entries of such a Secret that the servers write, by the map that has them.
 const OF_TOKEN: [(&str, &str); 6] = [
     ("data", "token"),
@@ -32,9 +33,11 @@ pub(crate) fn is_token(key: &Key, object: &Value) -> bool {
 /// Removes the token of a service account from its Secret, so that the controller signs another. Returns whether there was one.
 pub fn forget_token(key: &Key, object: &mut Value) -> bool {
     let had_one = is_token(key, object) && remove(object, "data.token").is_some();
+
     if had_one {
         remove(object, "immutable");
     }
+
     had_one
 }
 
@@ -56,15 +59,18 @@ impl RestorationPlanner<'_> {
             new_uid,
             ..
         } = self.request;
+
         for key in self.written() {
             if way != RestoreMode::Restore || now.uid(&key) == then.uid(&key) {
                 continue;
             }
+
             let has_same_type = || {
                 now.get(&key)
                     .zip(then.get(&key))
                     .is_some_and(|(a, b)| a["type"] == b["type"])
             };
+
             let uid = match (&*key.resource, now.uid(&key)) {
                 (ACCOUNTS, Some(present)) => present.to_owned(),
                 (SECRETS, Some(present)) if has_same_type() => present.to_owned(),
@@ -77,6 +83,7 @@ impl RestorationPlanner<'_> {
                 (SECRETS | PODS | NODES, _) => new_uid(),
                 _ => continue,
             };
+
             self.uids.insert(key, uid);
         }
     }
@@ -84,9 +91,11 @@ impl RestorationPlanner<'_> {
     /// The controller deletes the token of a service account that does not exist.
     pub(crate) fn check_account(&self, key: &Key, object: &Value) -> Result<(), RestorationObstacle> {
         let account = account(key, object);
+
         if !is_token(key, object) || self.uid_after(&account).is_some() {
             return Ok(());
         }
+
         Err(RestorationObstacle::new(
             format!("it is a token of {}, which is gone", shown(&account)),
             self.then_again(&self.retrieval(&account), key),
@@ -100,27 +109,36 @@ impl RestorationPlanner<'_> {
             present,
             is_continued,
         } = draft;
+
         if &*key.resource == NODES && present.is_none() {
             self.warn(key, "comes back, so its host may join again with the key that it had; delete the node if that was revoked");
         }
+
         if !is_token(key, object) {
             return;
         }
+
         let own = account(key, object);
+
         let is_valid = |present: &&Value| {
             let uid = annotation(present, ACCOUNT_UID);
+
             *is_continued
                 && account(key, present) == own
                 && uid.is_none_or(|uid| self.uid_after(&own) == Some(uid))
         };
+
         let valid = present.as_ref().filter(is_valid);
+
         for (path, name) in OF_TOKEN {
             retain(object, path, |entry| entry != name);
+
             if let Some(value) = valid.and_then(|present| api_objects::tree::at(present, path)?.get(name)) {
                 path.split('.')
                     .fold(&mut *object, |parent, part| &mut parent[part])[name] = value.clone();
             }
         }
+
         if valid.is_none() {
             if remove(object, "immutable").is_some_and(|was| was == true) {
                 self.warn(
@@ -128,7 +146,9 @@ impl RestorationPlanner<'_> {
                     "is no longer immutable, because the controller must write its token",
                 );
             }
+
             object["metadata"]["annotations"][TOKEN_ID] = (self.request.new_uid)().into();
+
             self.warn(
                 key,
                 "gets a new token, and the earlier one stays invalid; give the new one to its users",

@@ -139,9 +139,11 @@ pub fn plan(request: RestorationRequest<'_>) -> Result<RestorationPlan, Restorat
     let mut planner = RestorationPlanner::new(request);
     planner.select()?;
     planner.choose_uids();
+
     for key in planner.written() {
         planner.adapt(&key)?;
     }
+
     planner.follow_dependents();
     planner.announce();
     Ok(planner.finish())
@@ -255,6 +257,7 @@ impl RestorationPlanner<'_> {
     fn retrieval(&self, key: &Key) -> String {
         let RestorationRequest { way, then, .. } = self.request;
         let arguments = state::arguments(key);
+
         match way {
             RestoreMode::Restore if then.has(key) && !self.request.keys.contains(key) => {
                 format!(

@@ -14,11 +14,14 @@ const BINDINGS: [&str; 2] = [
     "rolebindings.rbac.authorization.k8s.io",
     "clusterrolebindings.rbac.authorization.k8s.io",
 ];
+
 const ROLES: [&str; 2] = [
     "roles.rbac.authorization.k8s.io",
     "clusterroles.rbac.authorization.k8s.io",
 ];
+
 const POLICIES: &str = "networkpolicies.networking.k8s.io";
+
 /// The resources whose objects restrict something, with what that is.
 const RESTRICTIONS: [(&str, &str); 8] = [
     (POLICIES, "traffic"),
@@ -42,6 +45,7 @@ const RESTRICTIONS: [(&str, &str); 8] = [
         "writes",
     ),
 ];
+
 const ENFORCE: &str = "pod-security.kubernetes.io/enforce";
 /// The number of subjects or permissions that a warning names.
 const NAMED_MAX: usize = 3;
@@ -56,6 +60,7 @@ impl RestorationPlanner<'_> {
         {
             return;
         }
+
         if let Some(text) = loosening(
             &key.resource,
             self.after(key).as_ref(),
@@ -77,52 +82,66 @@ pub(crate) fn concerns(resource: &str) -> bool {
 /// What the restored version of an object may allow that the later one does not.
 pub(crate) fn loosening(resource: &str, restored: Option<&Value>, later: Option<&Value>) -> Option<String> {
     const CHECK: &str = "remove that again if it was revoked";
+
     if BINDINGS.contains(&resource) {
         let role = &restored?["roleRef"];
         let restored = restored?;
+
         let kept = later
             .filter(|later| later["roleRef"] == *role)
             .map_or(&[][..], |it| list_at(it, "subjects"));
+
         let gained = list_at(restored, "subjects")
             .iter()
             .filter(|subject| !kept.contains(subject));
+
         let names = listed(gained.map(|one| format!("{} {}", str_at(one, "kind"), str_at(one, "name"))))?;
+
         return Some(format!(
             "grants the {} {} to {names} again; {CHECK}",
             str_at(role, "kind"),
             str_at(role, "name")
         ));
     }
+
     if ROLES.contains(&resource) {
         let rules = list_at(restored?, "rules");
         let kept = later.map_or(&[][..], |later| list_at(later, "rules"));
         let is_small = rules.len() * kept.len() <= COMPARISONS_MAX;
+
         let is_kept = |(at, rule): &(usize, &Value)| {
             kept.get(*at) == Some(rule) || (is_small && kept.iter().any(|other| includes(other, rule)))
         };
+
         let gained = rules
             .iter()
             .enumerate()
             .filter(|rule| !is_kept(rule))
             .map(|(_, rule)| described(rule));
+
         return Some(format!("grants {} again; {CHECK}", listed(gained)?));
     }
+
     if resource == NAMESPACES {
         let level = |namespace: &Value| {
             namespace["metadata"]["labels"][ENFORCE]
                 .as_str()
                 .map(str::to_owned)
         };
+
         let restored = level(restored?);
         let later = level(later?)?;
         let is_as_strict = restored.is_some_and(|level| level == later || level == "restricted");
+
         return (!is_as_strict && later != "privileged").then(|| {
             format!(
                 "no longer restricts pods to the level {later}; set the label {ENFORCE} again to keep that"
             )
         });
     }
+
     let (_, what) = RESTRICTIONS.iter().find(|(name, _)| *name == resource)?;
+
     match (restored, later) {
         (None, Some(_)) => Some(format!(
             "goes, and no longer restricts {what}; create it again to keep that"
@@ -141,6 +160,7 @@ pub(crate) fn loosening(resource: &str, restored: Option<&Value>, later: Option<
             let allows = ["spec.ingress", "spec.egress"]
                 .iter()
                 .any(|path| !list_at(policy, path).is_empty());
+
             allows
                 .then(|| format!("allows its traffic again, also where other policies restrict it; {CHECK}"))
         }
@@ -154,8 +174,10 @@ fn includes(rule: &Value, other: &Value) -> bool {
         let own: BTreeSet<_> = strings_at(rule, path).into_iter().collect();
         own.contains("*") || strings_at(other, path).iter().all(|word| own.contains(word))
     };
+
     let has_names = |rule: &Value| !list_at(rule, "resourceNames").is_empty();
     let names: BTreeSet<_> = strings_at(rule, "resourceNames").into_iter().collect();
+
     ["verbs", "apiGroups", "resources", "nonResourceURLs"]
         .into_iter()
         .all(covers)
@@ -174,6 +196,7 @@ fn described(rule: &Value) -> String {
 /// The first names, and the number of the others. `None` if there are none.
 pub(crate) fn listed(mut names: impl Iterator<Item = String>) -> Option<String> {
     let first = names.by_ref().take(NAMED_MAX).collect::<Vec<_>>().join(", ");
+
     match names.count() {
         _ if first.is_empty() => None,
         0 => Some(first),

@@ -10,6 +10,7 @@ use crate::state::{CONFIG_MAPS, LEASES, SECRETS};
 use crate::{ObjectDecision, ObjectDraft, RestorationObstacle, RestorationPlanner, RestoreMode};
 
 const SYSTEM: &str = "kube-system";
+
 /// The ConfigMaps of the servers, after `kontiki-`.
 const MAPS: [&str; 6] = [
     "backup",
@@ -19,6 +20,7 @@ const MAPS: [&str; 6] = [
     "servers",
     "signing-keys",
 ];
+
 const SETTINGS: &str = "kontiki-settings";
 const INVITATION: &str = "kontiki-invitation-";
 /// The Leases that count the uses of a join token.
@@ -66,6 +68,7 @@ pub(crate) fn obstacle(key: &Key, object: &Value, is_named: bool) -> Option<Rest
             "get another one with: kontiki token create",
         ));
     }
+
     (is_of_servers(key) && !(is_named && &*key.name == "kontiki-backup")).then(|| {
         RestorationObstacle::new(
             "it is a record of the servers",
@@ -101,6 +104,7 @@ pub(crate) fn needs_confinement(request: crate::RestorationRequest<'_>) -> bool 
 impl RestorationPlanner<'_> {
     pub(crate) fn check_copy(&self, key: &Key, object: &Value) -> Result<(), RestorationObstacle> {
         let is_confined = self.is_copy && !rehearsal::is_allowed(object);
+
         match is_confined
             .then(|| rehearsal::refusal(&key.resource, object))
             .flatten()
@@ -128,18 +132,23 @@ impl RestorationPlanner<'_> {
         {
             return;
         }
+
         let Some(record) = self.request.now.object(key) else {
             return;
         };
+
         let label = |name| record.label(name).map_or("", |value| &**value);
+
         if label("owner") == "helm" {
             let release = label("name");
             let revision = label("version");
+
             let text = format!(
                 "is deleted, so Helm forgets revision {revision} of the release {release}; to read it, run: kontiki get {} --at rev:{} -o yaml",
                 crate::state::arguments(key),
                 self.request.now.view.revision()
             );
+
             self.warn(key, text);
         }
     }

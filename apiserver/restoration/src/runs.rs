@@ -22,6 +22,7 @@ fn ending(job: &Value) -> Option<&Value> {
     let is_final = |condition: &&Value| {
         condition["status"] == "True" && matches!(str_at(condition, "type"), "Complete" | "Failed")
     };
+
     list_at(job, "status.conditions").iter().find(is_final)
 }
 
@@ -33,33 +34,42 @@ impl RestorationPlanner<'_> {
     /// A restored object that has finished keeps its status. Controllers may delete it for that.
     pub(crate) fn check_run(&mut self, key: &Key, object: &mut Value) -> Result<(), RestorationObstacle> {
         let RestorationRequest { way, now, time, .. } = self.request;
+
         if way != RestoreMode::Restore || ![JOBS, PODS].contains(&&*key.resource) || !has_finished(object) {
             return Ok(());
         }
+
         let node = Key::new(NODES, "", str_at(object, "spec.nodeName"));
+
         if !node.name.is_empty() && !now.has(&node) {
             let why = format!("it had finished on the node {}, which is gone", node.name);
             return Err(RestorationObstacle::new(why, "create it again if it has to run"));
         }
+
         let ended = ending(object).and_then(|condition| time_at(condition, "lastTransitionTime"));
         let ttl = int_at(object, TTL).map(SignedDuration::from_secs);
+
         if ended
             .zip(ttl)
             .is_none_or(|(ended, ttl)| ttl > time.duration_since(ended) + TTL_MIN)
         {
             return Ok(());
         }
+
         if !self.is_named(key) {
             return Err(RestorationObstacle::new(
                 "it had finished, and its ttlSecondsAfterFinished would delete it again",
                 "restore it by its name to keep it",
             ));
         }
+
         remove(object, TTL);
+
         self.remark(
             key,
             "comes back without its ttlSecondsAfterFinished, which would delete it again",
         );
+
         Ok(())
     }
 
@@ -83,6 +93,7 @@ impl RestorationPlanner<'_> {
         earlier: &Value,
     ) {
         let is_suspended = |job: &Value| bool_at(job, "spec.suspend") == Some(true);
+
         if let Some(present) = present.as_ref().filter(|_| *is_continued) {
             if has_finished(present) && at(object, TTL).is_some() && !same_at(object, present, TTL) {
                 self.warn(
@@ -98,6 +109,7 @@ impl RestorationPlanner<'_> {
             self.warn(key, "runs again");
         } else if !has_finished(earlier) {
             let step = format!("kubectl delete {}", arguments(key));
+
             self.warn(
                 key,
                 format!("runs again, because it had not finished then; to stop it: {step}"),
@@ -109,16 +121,21 @@ impl RestorationPlanner<'_> {
     fn limit_cron_job(&mut self, draft: &mut ObjectDraft<'_>, earlier: &Value) {
         let RestorationRequest { way, time, .. } = self.request;
         let key = draft.key;
+
         if way == RestoreMode::Undelete {
             return;
         }
+
         let Some(since) = missed_since(&draft.object, time) else {
             return;
         };
+
         let is_suspended = |cron_job: &Value| bool_at(cron_job, "spec.suspend") == Some(true);
+
         match draft.present.as_ref().filter(|_| draft.is_continued) {
             Some(present) => {
                 let is_held = is_suspended(present) || missed_since(present, time).is_none();
+
                 if is_held && !is_suspended(earlier) {
                     self.warn(
                         key,
@@ -128,6 +145,7 @@ impl RestorationPlanner<'_> {
             }
             None => {
                 set(&mut draft.object, LAST_RUN, format!("{time:.0}"));
+
                 self.warn(
                     key,
                     format!("skips the runs that were due since {since}, because they may have been done"),
@@ -139,21 +157,26 @@ impl RestorationPlanner<'_> {
     /// A pod that has not finished begins anew. Its address may belong to another pod now, and its node may be full or gone.
     fn renew_pod(&mut self, ObjectDraft { key, object, .. }: &mut ObjectDraft<'_>, earlier: &Value) {
         let RestorationRequest { way, now, .. } = self.request;
+
         if way == RestoreMode::Restore && has_finished(earlier) {
             return;
         }
+
         remove(object, "spec.ephemeralContainers");
         let node = Key::new(NODES, "", str_at(earlier, "spec.nodeName"));
         let is_pinned = !node.name.is_empty() && is_chosen(earlier, "nodeName");
+
         if !is_pinned || !now.has(&node) {
             remove(object, "spec.nodeName");
         }
+
         if is_pinned && !now.has(&node) {
             self.warn(
                 key,
                 format!("is scheduled anew, because the node {} is gone", node.name),
             );
         }
+
         if way == RestoreMode::Restore {
             set(object, "status", json!({"phase": "Pending"}));
             carry_over(object, earlier, "status.qosClass");
@@ -163,6 +186,7 @@ impl RestorationPlanner<'_> {
                 remove(object, path);
             }
         }
+
         if has_finished(earlier) || matches!(str_at(earlier, "spec.restartPolicy"), "Never" | "OnFailure") {
             self.warn(key, "runs again");
         }
@@ -174,6 +198,7 @@ fn missed_since(cron_job: &Value, now: Timestamp) -> Option<Timestamp> {
     let since = time_at(cron_job, LAST_RUN).or_else(|| time_at(cron_job, "metadata.creationTimestamp"))?;
     let zone = cron::zone(cron_job["spec"]["timeZone"].as_str().unwrap_or("UTC")).ok()?;
     let schedule = cron::CronSchedule::parse(str_at(cron_job, "spec.schedule")).ok()?;
+
     schedule
         .next_after(since, &zone)
         .is_some_and(|due| due <= now)

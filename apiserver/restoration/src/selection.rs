@@ -14,6 +14,7 @@ use crate::{
 };
 
 const REQUESTS: &str = "certificatesigningrequests.certificates.k8s.io";
+
 /// Existing objects of these resources stand for something outside the store, or hold other objects.
 const BOUND: [&str; 9] = [
     PODS,
@@ -26,6 +27,7 @@ const BOUND: [&str; 9] = [
     DEFINITIONS,
     REQUESTS,
 ];
+
 /// The resources whose objects a controller derives from its own object, or keeps as the history of that.
 pub(crate) const DERIVED: [&str; 5] = [PODS, REPLICA_SETS, REVISIONS, SLICES, JOBS];
 /// The resources whose content a controller cannot create again: data, and the passwords and settings that belong to it.
@@ -42,42 +44,53 @@ pub fn is_recreated(resource: &str, object: &Value) -> bool {
 impl RestorationPlanner<'_> {
     pub(crate) fn select(&mut self) -> Result<(), RestorationRefusal> {
         let RestorationRequest { keys, now, then, .. } = self.request;
+
         for key in keys.iter().filter(|key| now.object(key) != then.object(key)) {
             self.select_one(key)?;
         }
+
         // Each round relies on the decisions about the owners, which the rounds before have made.
         for round in 0..=LAST_ROUND {
             let mut own: Vec<_> = self.plan.decisions.keys().cloned().collect();
             own.retain(|key| round_of(key) == round);
             self.leave_to_controllers(&own);
             self.check_needs(&own)?;
+
             // The checks may have kept further controllers.
             self.leave_to_controllers(&own);
         }
+
         Ok(())
     }
 
     fn select_one(&mut self, key: &Key) -> Result<(), RestorationRefusal> {
         let RestorationRequest { now, then, way, .. } = self.request;
+
         let is_record =
             (&*key.resource == "events" && way != RestoreMode::Revert) || records::is_operation(key);
+
         if is_record && (!self.is_named(key) || (&*key.resource == "events" && now.has(key))) {
             return Ok(());
         }
+
         let earlier = then.get(key);
         let present = now.get(key);
+
         if earlier.is_none() && then.has(key) {
             return Err(RestorationRefusal {
                 what: format!("the key that encrypts {} is missing", shown(key)),
                 fix: "add it to encryption.key on all servers".to_owned(),
             });
         }
+
         let versions = || earlier.iter().chain(&present);
         let obstacle = versions().find_map(|object| records::obstacle(key, object, self.is_named(key)));
+
         if let Some(obstacle) = obstacle {
             if self.is_named(key) || !now.has(key) {
                 return self.leave_out(key, obstacle);
             }
+
             self.keep(key);
         } else if way == RestoreMode::Restore && present.is_some_and(|present| self.stays(key, &present)) {
             self.keep(key);
@@ -87,8 +100,10 @@ impl RestorationPlanner<'_> {
             } else {
                 ObjectDecision::Delete
             };
+
             self.plan.decisions.insert(key.clone(), decision);
         }
+
         Ok(())
     }
 
@@ -96,6 +111,7 @@ impl RestorationPlanner<'_> {
     fn stays(&self, key: &Key, present: &Value) -> bool {
         let is_same = self.request.now.uid(key) == self.request.then.uid(key);
         let is_held = &*key.resource == NAMESPACES || !list_at(present, "metadata.finalizers").is_empty();
+
         BOUND.contains(&&*key.resource)
             || is_ending(present)
             || (is_held && !is_same)
@@ -107,6 +123,7 @@ impl RestorationPlanner<'_> {
     fn leave_to_controllers(&mut self, keys: &[Key]) {
         for _ in 0..DEPTH_MAX {
             let mut has_changed = false;
+
             for key in keys {
                 if !self.is_named(key)
                     && self
@@ -120,6 +137,7 @@ impl RestorationPlanner<'_> {
                     has_changed = true;
                 }
             }
+
             if !has_changed {
                 return;
             }
@@ -128,9 +146,11 @@ impl RestorationPlanner<'_> {
 
     fn is_left_to_controller(&mut self, key: &Key) -> bool {
         let RestorationRequest { now, then, way, .. } = self.request;
+
         let Some(stored) = then.object(key).or_else(|| now.object(key)) else {
             return false;
         };
+
         // These Endpoints name no owner. The earlier ones would lead to addresses that other pods have now.
         if &*key.resource == "endpoints" && stored.label("endpoints.kubernetes.io/managed-by").is_some() {
             return then.has(key)
@@ -138,26 +158,35 @@ impl RestorationPlanner<'_> {
                     .uid_after(&Key::new(SERVICES, key.namespace.clone(), key.name.clone()))
                     .is_some();
         }
+
         let object = (!stored.owners.is_empty())
             .then(|| (then.open)(stored))
             .flatten()
             .unwrap_or_default();
+
         // The claim or the lock of a pod ends with that pod. Without its owner, it would block the next one.
         let references = list_at(&object, "metadata.ownerReferences");
+
         if !references.is_empty() && references.iter().all(|owner| owner["kind"] == "Pod") && then.has(key) {
             return self.is_orphan(key, &object);
         }
+
         let Some(reference) = controller(&object) else {
             return false;
         };
+
         let owner = self.living_owner(reference, &key.namespace);
+
         let survives = owner
             .as_ref()
             .is_some_and(|owner| now.has(owner) && !self.goes(owner));
+
         let is_held = owner
             .as_ref()
             .is_some_and(|owner| self.plan.decisions.get(owner) == Some(&ObjectDecision::Keep));
+
         let resource = &*key.resource;
+
         match way {
             RestoreMode::Undelete => is_recreated(resource, &object),
             // The controller would create it again, for example with another password for the same data.
@@ -179,10 +208,13 @@ impl RestorationPlanner<'_> {
     fn check_needs(&mut self, keys: &[Key]) -> Result<(), RestorationRefusal> {
         for key in keys {
             let earlier = self.is_written(key).then(|| self.request.then.get(key));
+
             let Some(earlier) = earlier.flatten() else {
                 continue;
             };
+
             let mut object = earlier.clone();
+
             match self.check_one(key, &mut object) {
                 Err(obstacle) => self.leave_out(key, obstacle)?,
                 Ok(()) if object == earlier => {}
@@ -193,17 +225,20 @@ impl RestorationPlanner<'_> {
                 ),
             }
         }
+
         Ok(())
     }
 
     fn check_one(&mut self, key: &Key, object: &mut Value) -> Result<(), RestorationObstacle> {
         let is_absent = !self.request.now.has(key);
+
         if &*key.resource == REQUESTS && is_absent {
             return Err(RestorationObstacle::new(
                 "it could get a certificate for a key that is no longer trusted",
                 "let its client send a new request",
             ));
         }
+
         if is_ending(object) && self.request.way != RestoreMode::Revert {
             if !self.is_named(key) && &*key.resource != NAMESPACES {
                 return Err(RestorationObstacle::new(
@@ -211,23 +246,28 @@ impl RestorationPlanner<'_> {
                     "choose an earlier time",
                 ));
             }
+
             let rest = if &*key.resource == NAMESPACES {
                 "; choose an earlier time for all its contents"
             } else {
                 ""
             };
+
             self.remark(
                 key,
                 format!("was already being deleted then, and comes back without that mark{rest}"),
             );
         }
+
         self.check_copy(key, object)?;
         self.fit_version(key, object)?;
         self.check_account(key, object)?;
+
         if is_absent {
             self.check_classes(key, object)?;
             self.check_member(key)?;
         }
+
         self.check_run(key, object)
     }
 
@@ -242,6 +282,7 @@ impl RestorationPlanner<'_> {
                 fix,
             });
         }
+
         self.keep(key);
         self.warn(key, format!("is left out, because {why}; {fix}"));
         Ok(())

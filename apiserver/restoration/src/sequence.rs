@@ -30,6 +30,7 @@ impl<'a> RestorationPlanner<'a> {
         let Some(earlier) = self.after(key) else {
             return Ok(());
         };
+
         let mut draft = self.draft(key, &earlier);
         self.confine(&mut draft);
         self.keep_owners(&mut draft, &earlier);
@@ -41,15 +42,19 @@ impl<'a> RestorationPlanner<'a> {
         self.outdate_adopted_pods(&mut draft);
         self.keep_default_class(&mut draft);
         self.check_definition(&mut draft)?;
+
         if self.request.way == RestoreMode::Restore && !lives::count_generation(&mut draft) {
             self.plan.decisions.remove(key);
             return Ok(());
         }
+
         let is_as_it_was = self.plan.decisions[key] == ObjectDecision::Write(None) && draft.object == earlier;
+
         self.plan.decisions.insert(
             key.clone(),
             ObjectDecision::Write((!is_as_it_was).then_some(draft.object)),
         );
+
         Ok(())
     }
 
@@ -62,10 +67,12 @@ impl<'a> RestorationPlanner<'a> {
             self.announce_dependencies(&key);
             self.announce_readers(&key);
         }
+
         for key in self.request.keys {
             if !self.plan.decisions.contains_key(key) {
                 self.announce_dependencies(key);
             }
+
             self.announce_rollout(key);
         }
     }
@@ -76,6 +83,7 @@ impl<'a> RestorationPlanner<'a> {
                 texts.into_iter().for_each(|text| self.warn(&key, text));
             }
         }
+
         self.plan.warnings.sort_by(|one, other| one.key.cmp(&other.key));
         self.plan
     }

@@ -100,6 +100,7 @@ pub(crate) fn controller(object: &Value) -> Option<&Value> {
 pub(crate) fn is_chosen(object: &Value, field: &str) -> bool {
     let managers = list_at(object, "metadata.managedFields");
     let name = format!("\"f:{field}\"");
+
     managers.is_empty()
         || managers
             .iter()
@@ -111,7 +112,9 @@ pub(crate) fn retain(object: &mut Value, path: &str, keeps: impl Fn(&str) -> boo
     let Some(map) = at_mut(object, path).and_then(Value::as_object_mut) else {
         return;
     };
+
     map.retain(|name, _| keeps(name));
+
     if map.is_empty() {
         remove(object, path);
     }

@@ -20,10 +20,12 @@ const NOW: &str = "2026-01-01T12:00:00Z";
 
 fn key(name: &str) -> Key {
     let (short, name) = name.split_once('/').expect("RESOURCE/NAME");
+
     let known = kinds::all()
         .iter()
         .map(|strategy| strategy.resource())
         .find(|known| known.plural == short);
+
     match known {
         Some(known) => Key::new(
             &*known.stored_as,
@@ -37,9 +39,11 @@ fn key(name: &str) -> Key {
 fn object(head: &str, mut tree: Value) -> Stored {
     let (name, uid) = head.split_once(' ').expect("RESOURCE/NAME UID");
     let key = key(name);
+
     for (field, value) in [("name", &*key.name), ("namespace", &*key.namespace), ("uid", uid)] {
         tree["metadata"][field] = value.into();
     }
+
     (key, tree)
 }
 
@@ -54,8 +58,10 @@ fn owned((key, mut tree): Stored, owner: &str) -> Stored {
         .collect::<Vec<_>>()
         .try_into()
         .expect("four words");
+
     tree["metadata"]["ownerReferences"] =
         json!([{"apiVersion": version, "kind": kind, "name": name, "uid": uid, "controller": true}]);
+
     (key, tree)
 }
 
@@ -67,9 +73,11 @@ fn view(objects: &[Stored]) -> View {
     let entry = |(key, tree): &Stored| {
         let owners = list_at(tree, "metadata.ownerReferences").iter();
         let labels = entries_at(tree, "metadata.labels").into_iter();
+
         let ports = list_at(tree, "spec.ports")
             .iter()
             .filter_map(|port| port["nodePort"].as_i64());
+
         let object = StoredObject {
             key: key.clone(),
             uid: str_at(tree, "metadata.uid").into(),
@@ -84,11 +92,13 @@ fn view(objects: &[Stored]) -> View {
             revision_at: 0,
             bytes: tree.to_string().into(),
         };
+
         (
             key.clone(),
             Some(Arc::new(Entry::new(object, Revision(1), Revision(1)))),
         )
     };
+
     View::default().rewritten(Revision(7), &objects.iter().map(entry).collect())
 }
 
@@ -106,18 +116,22 @@ struct Outcome {
 fn run(way: RestoreMode, selection: &str, then: &[Stored], now: &[Stored]) -> Outcome {
     let named = (selection != "*").then(|| key(selection));
     let count = Cell::new(0);
+
     let all = then
         .iter()
         .chain(now.iter().filter(|_| way == RestoreMode::Restore))
         .map(|(key, _)| key.clone());
+
     let is_selected = |key: &Key| {
         named
             .as_ref()
             .map_or(!["", "other"].contains(&&*key.namespace), |it| it == key)
     };
+
     let keys = all.filter(is_selected).collect();
     let then = view(then);
     let now = view(now);
+
     let planned = plan(RestorationRequest {
         way,
         now: StateAtRevision {
@@ -136,6 +150,7 @@ fn run(way: RestoreMode, selection: &str, then: &[Stored], now: &[Stored]) -> Ou
         new_uid: &|| format!("new-{}", count.replace(count.get() + 1)),
         may_list: &|_, namespace| way == RestoreMode::Restore || namespace == "shop",
     });
+
     match planned {
         Ok(plan) => Outcome::of(plan, &then, &now),
         Err(RestorationRefusal { what, fix }) => Outcome {
@@ -154,8 +169,10 @@ impl Outcome {
                 key.name
             )
         };
+
         let mut lines = Vec::new();
         let mut written = BTreeMap::new();
+
         for (key, decision) in plan.decisions {
             let sign = match decision {
                 ObjectDecision::Write(object) => {
@@ -163,19 +180,23 @@ impl Outcome {
                         key.clone(),
                         object.or_else(|| open(&then.entry(&key)?.object)).unwrap(),
                     );
+
                     if now.entry(&key).is_some() { '~' } else { '+' }
                 }
                 ObjectDecision::Delete => '-',
                 ObjectDecision::Collect => 'x',
                 ObjectDecision::Keep => '=',
             };
+
             lines.push(format!("{sign} {}", short(&key)));
         }
+
         lines.extend(
             plan.warnings
                 .iter()
                 .map(|warning| format!("! {} {}", short(&warning.key), warning.text)),
         );
+
         Self {
             text: lines.join("\n"),
             written,
@@ -189,8 +210,10 @@ impl Outcome {
             let mut parts = pattern.split('…');
             parts.next().is_some_and(|first| line.starts_with(first)) && parts.all(|part| line.contains(part))
         };
+
         let is_equal =
             self.text.lines().count() == expected.len() && self.text.lines().zip(expected).all(fits);
+
         assert!(is_equal, "expected {expected:#?}, found:\n{}", self.text);
         self
     }
@@ -198,11 +221,13 @@ impl Outcome {
     #[track_caller]
     fn has(self, name: &str, path: &str, expected: Value) -> Self {
         let object = &self.written[&key(name)];
+
         assert_eq!(
             object.pointer(path).unwrap_or(&Value::Null),
             &expected,
             "{object}"
         );
+
         self
     }
 }

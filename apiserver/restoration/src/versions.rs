@@ -33,24 +33,30 @@ impl RestorationPlanner<'_> {
     pub(crate) fn defined(&mut self, resource: &Arc<str>) -> Option<Arc<PresentDefinition>> {
         let RestorationRequest { now, then, way, .. } = self.request;
         let key = Key::new(DEFINITIONS, "", resource.clone());
+
         let read = || {
             let tree = now.get(&key)?;
+
             let is_unchanged = way == RestoreMode::Import
                 || way == RestoreMode::Restore
                     && then.get(&key).is_some_and(|then| then["spec"] == tree["spec"]);
+
             let stored_versions = strings_at(&tree, "status.storedVersions")
                 .into_iter()
                 .map(str::to_owned);
+
             let stored_versions = stored_versions.collect();
             let whole = tree.clone();
             let loader: DefinitionLoader = Arc::new(move || whole.clone());
             let definition = Arc::new(CustomDefinition::read(&tree, &loader)?);
+
             Some(Arc::new(PresentDefinition {
                 definition,
                 stored_versions,
                 is_unchanged,
             }))
         };
+
         self.definitions
             .0
             .entry(resource.clone())
@@ -61,9 +67,11 @@ impl RestorationPlanner<'_> {
     pub(crate) fn fit_version(&mut self, key: &Key, object: &mut Value) -> Result<(), RestorationObstacle> {
         let way = self.request.way;
         let own = Key::new(DEFINITIONS, "", key.resource.clone());
+
         if !is_custom(&key.resource) {
             return Ok(());
         }
+
         let Some(defined) = self.defined(&key.resource) else {
             return Err(match self.request.now.has(&own) {
                 true => RestorationObstacle::new(
@@ -76,45 +84,57 @@ impl RestorationPlanner<'_> {
                 ),
             });
         };
+
         let definition = &defined.definition;
         let by_hand = self.by_hand(key);
+
         if definition.terminating && way != RestoreMode::Import {
             let fix = self.then_again("wait until it is gone, and bring it back", key);
             return Err(RestorationObstacle::new("its definition is being deleted", fix));
         }
+
         let is_other = definition.namespaced == key.namespace.is_empty() || object["kind"] != definition.kind;
+
         if is_other && way != RestoreMode::Import {
             return Err(RestorationObstacle::new(
                 "its definition has another kind or scope now",
                 by_hand,
             ));
         }
+
         let from = version_of(str_at(object, "apiVersion")).to_owned();
         let places = self.places(key, &defined, &from);
+
         let mut why =
             format!("it was stored as {from}, and only the webhook of its definition could convert it");
+
         if !definition.converted_by_webhook {
             why = "its definition serves no version".to_owned();
         }
+
         for place in &places {
             match self.fitted(key, &defined, *place, object) {
                 Ok(fitted) => {
                     *object = fitted;
+
                     if places
                         .iter()
                         .all(|place| definition.versions[*place].name != from)
                     {
                         let to = &definition.versions[*place].name;
+
                         self.remark(
                             key,
                             format!("is converted from {from} to {to}, which its definition uses now"),
                         );
                     }
+
                     return Ok(());
                 }
                 Err(reason) => why = reason,
             }
         }
+
         Err(RestorationObstacle::new(why, by_hand))
     }
 
@@ -136,7 +156,9 @@ impl RestorationPlanner<'_> {
             converted_by_webhook,
             ..
         } = &*defined.definition;
+
         let way = self.request.way;
+
         // An update mixes the earlier object with the present one, which must therefore have the same form.
         let is_mixed = way == RestoreMode::Revert
             && *converted_by_webhook
@@ -145,6 +167,7 @@ impl RestorationPlanner<'_> {
                 .now
                 .object(key)
                 .is_some_and(|present| version_of(&present.version) != from);
+
         let is_usable = |place: &usize| match way {
             RestoreMode::Import => true,
             // An administrator may remove any other version from the definition.
@@ -153,14 +176,18 @@ impl RestorationPlanner<'_> {
             }
             RestoreMode::Undelete | RestoreMode::Revert => versions[*place].served && !is_mixed,
         };
+
         let own = versions
             .iter()
             .position(|version| version.name == from)
             .filter(is_usable);
+
         if *converted_by_webhook || (way == RestoreMode::Import && own.is_some()) {
             return own.into_iter().collect::<Vec<_>>();
         }
+
         let current = [*storage].into_iter().chain(0..versions.len()).find(is_usable);
+
         current
             .into_iter()
             .chain(own.filter(|own| Some(*own) != current))
@@ -180,8 +207,10 @@ impl RestorationPlanner<'_> {
         let api_version = strategy.resource().api_version();
         let is_converted = earlier["apiVersion"] != api_version;
         let mut object = earlier.clone();
+
         for manager in list_at_mut(&mut object, "metadata.managedFields") {
             let version = version_of(str_at(manager, "apiVersion"));
+
             if defined
                 .definition
                 .versions
@@ -191,39 +220,48 @@ impl RestorationPlanner<'_> {
                 set(manager, "apiVersion", api_version.as_str());
             }
         }
+
         if defined.is_unchanged && !is_converted {
             return Ok(earlier.clone());
         }
+
         set(&mut object, "apiVersion", api_version);
         let whole = object.clone();
         let mut lost = Vec::new();
         strategy.remove_unknown(&mut object);
         add_lost(&whole, &object, "", &mut lost);
         let lost = lost.join(", ");
+
         if is_converted && !lost.is_empty() {
             return Err(format!(
                 "the version {name} of its definition lacks the fields {lost}"
             ));
         }
+
         let defaulted = strategy.revived(object.clone());
+
         // The API checks an object that the user has named, with the help of its webhooks.
         if !matches!(self.request.way, RestoreMode::Undelete | RestoreMode::Revert) || !self.is_named(key) {
             let mut checked = defaulted.clone();
+
             if strategy.version().status {
                 remove(&mut checked, "status");
             }
+
             if let Some(error) = strategy.validate(&checked).first() {
                 return Err(format!(
                     "the version {name} of its definition refuses it: {error}"
                 ));
             }
         }
+
         if !lost.is_empty() {
             self.remark(
                 key,
                 format!("loses the fields {lost}, which its definition no longer has"),
             );
         }
+
         // The objects of a definition that has never changed are served without a look at its defaults.
         Ok(if defined.definition.is_original {
             defaulted
@@ -237,15 +275,20 @@ impl RestorationPlanner<'_> {
         let ObjectDraft {
             key, object, present, ..
         } = draft;
+
         if &*key.resource != DEFINITIONS {
             return Ok(());
         }
+
         let now = self.request.now;
+
         let used: BTreeSet<&str> = now
             .objects(&key.name, None)
             .map(|one| version_of(&one.version))
             .collect();
+
         let versions = list_at(object, "spec.versions");
+
         if let Some(version) = used
             .iter()
             .find(|used| versions.iter().all(|known| known["name"] != **used))
@@ -258,6 +301,7 @@ impl RestorationPlanner<'_> {
                 fix: "apply a definition that has both versions".to_owned(),
             });
         }
+
         if present
             .as_ref()
             .is_some_and(|now| !used.is_empty() && list_at(now, "spec.versions") != versions)
@@ -267,16 +311,20 @@ impl RestorationPlanner<'_> {
                 "applies its earlier schema to the existing objects, which lose the fields that it lacks when they are written",
             );
         }
+
         if self.request.way == RestoreMode::Restore && at(object, "status").is_some() {
             let mut stored = strings_at(object, "status.storedVersions");
+
             let missing: Vec<_> = used
                 .into_iter()
                 .filter(|version| !stored.contains(version))
                 .collect();
+
             stored.extend(missing);
             let stored = json!(stored);
             set(object, "status.storedVersions", stored);
         }
+
         Ok(())
     }
 }
@@ -295,6 +343,7 @@ fn add_lost(whole: &Value, kept: &Value, path: &str, lost: &mut Vec<String>) {
                 } else {
                     format!("{path}.{name}")
                 };
+
                 match kept.get(name) {
                     _ if lost.len() == FIELDS_MAX => return,
                     Some(rest) => add_lost(value, rest, &path, lost),

@@ -132,11 +132,13 @@ pub fn complete(schema: &Schema, tree: &mut Tree, old: &Tree) -> Result<RemovedF
         && let Some(ordinary) = one_pass::tree::read(schema, tree, old, DefaultsMode::Set)
     {
         *tree = ordinary.tree;
+
         return Ok(RemovedFields {
             unknown: Vec::new(),
             empties: ordinary.empties,
         });
     }
+
     let empties = EmptyCollections::of(schema, tree);
     let unknown = conform_in_place(schema, tree, old)?;
     crate::default::apply(schema, tree)?;
@@ -151,6 +153,7 @@ pub fn conform_changes(schema: &Schema, tree: &mut Tree, old: &Tree) -> Result<V
         *tree = ordinary.tree;
         return Ok(Vec::new());
     }
+
     conform_in_place(schema, tree, old)
 }
 
@@ -160,21 +163,28 @@ pub fn typed(schema: &Schema, syntax: BodySyntax, bytes: &[u8]) -> Result<Decode
         BodySyntax::Json => json(bytes)?,
         BodySyntax::Yaml => yaml(bytes)?,
     };
+
     let mut conformer = conform::Conformer::default();
     conformer.value(schema, &mut tree, None);
+
     if let Some(error @ TypeError::TooLarge(_)) = conformer.error {
         return Err(error.into());
     }
+
     let clean = duplicates.is_empty() && conformer.error.is_none() && conformer.unknown.len() < 2;
+
     if syntax == BodySyntax::Json && !clean {
         // Go reports errors in the order of the text. The tree is sorted, so that the text has to be read again.
         let strict = order::strict(schema, bytes)?;
         return Ok(DecodedTree { tree, strict });
     }
+
     if let Some(error) = conformer.error {
         return Err(error.into());
     }
+
     let unknown = conformer.unknown.into_iter().map(|path| unknown_field(&path));
+
     Ok(DecodedTree {
         tree,
         strict: duplicates.into_iter().chain(unknown).collect(),
@@ -219,8 +229,10 @@ fn conform_in_place(schema: &Schema, tree: &mut Tree, old: &Tree) -> Result<Vec<
     if let Some(structural) = &schema.custom {
         return custom::conform(structural, tree, old);
     }
+
     let mut conformer = conform::Conformer::default();
     conformer.value(schema, tree, None);
+
     match conformer.error {
         Some(error) => Err(error),
         None => Ok(conformer.unknown),
@@ -237,13 +249,16 @@ fn metadata(tree: &mut Tree, growth: &mut TreeBudget) -> Result<Vec<String>, Typ
         growth: growth.clone(),
         ..Default::default()
     };
+
     let place = position::TypedPath {
         parent: None,
         step: scan::PathStep::Key("metadata"),
         owner: None,
     };
+
     conformer.value(&OBJECT_META, tree, Some(&place));
     *growth = conformer.growth;
+
     match conformer.error {
         Some(error) => Err(error),
         None => Ok(conformer.unknown),
@@ -259,22 +274,26 @@ pub fn zero(schema: &Schema) -> Tree {
 /// after `json parse error: `.
 pub fn type_meta(tree: &Tree) -> Result<(&str, &str), TypeError> {
     const GO: &str = r#"struct { APIVersion string "json:\"apiVersion,omitempty\""; Kind string "json:\"kind,omitempty\"" }"#;
+
     let mismatch = |tree: &Tree, place: &str, go: &str| TypeError::Mismatch {
         value: MismatchedValue::OfType(json_type(tree)),
         place: place.to_owned(),
         go: go.to_owned(),
         kinds: ("", ""),
     };
+
     let object = match tree {
         Tree::Null => return Ok(("", "")),
         Tree::Object(object) => object,
         other => return Err(mismatch(other, "", GO)),
     };
+
     let text = |name: &str| match object.get(name) {
         None | Some(Tree::Null) => Ok(""),
         Some(Tree::String(text)) => Ok(text.as_str()),
         Some(other) => Err(mismatch(other, &format!(".{name}"), "string")),
     };
+
     Ok((text("apiVersion")?, text("kind")?))
 }
 

@@ -49,6 +49,7 @@ pub(crate) fn of_present(field: &StructField, value: &mut Tree, old: Option<&Tre
     if let Some(default) = meaningful(field).filter(|_| counts_as_missing(field, value)) {
         *value = default.clone();
     }
+
     add(&field.child, value, old);
 }
 
@@ -57,6 +58,7 @@ fn add(schema: &Schema, tree: &mut Tree, old: Option<&Tree>) {
     if !lacks_default(schema, tree, old) {
         return;
     }
+
     match (&schema.shape, tree) {
         (SchemaShape::Struct(inner), Tree::Object(object)) => structure(inner, object, old),
         (SchemaShape::Map(map), Tree::Object(object)) => {
@@ -81,6 +83,7 @@ fn structure(inner: &StructSchema, object: &mut JsonObject, old: Option<&Tree>) 
             of_present(field, value, old_member(old, key, value));
         }
     }
+
     for field in defaulted(inner) {
         if let Some(default) = meaningful(field)
             && !object.contains_key(&field.name)
@@ -92,6 +95,7 @@ fn structure(inner: &StructSchema, object: &mut JsonObject, old: Option<&Tree>) 
 
 fn lacks_default(schema: &Schema, tree: &Tree, old: Option<&Tree>) -> bool {
     let is_nested = |(_, value): &(&String, &Tree)| value.is_object() || value.is_array();
+
     match (&schema.shape, tree) {
         _ if is_shared(tree, old) => false,
         (SchemaShape::Struct(inner), Tree::Object(object)) => {
@@ -100,10 +104,12 @@ fn lacks_default(schema: &Schema, tree: &Tree, old: Option<&Tree>) -> bool {
                     .get(&field.name)
                     .is_none_or(|value| counts_as_missing(field, value))
             };
+
             defaulted(inner).any(is_missing)
                 || object.iter().filter(is_nested).any(|(key, value)| {
                     let below =
                         |field: &StructField| lacks_default(&field.child, value, old_member(old, key, value));
+
                     inner.field(key).is_some_and(below)
                 })
         }
@@ -128,6 +134,7 @@ fn defaulted(inner: &StructSchema) -> impl Iterator<Item = &StructField> {
             .filter(|at| meaningful(&inner.fields[*at]).is_some())
             .collect()
     };
+
     inner
         .defaulted
         .get_or_init(find)
@@ -167,27 +174,32 @@ mod tests {
             built_in(schema, &mut tree);
             assert_eq!(tree, expected, "twice: {body}");
         };
+
         check(
             ("", "Service"),
             json!({"spec": {"ports": [{"port": 1}, {"port": 2, "protocol": "UDP"}, {"port": 3, "protocol": ""}]}}),
             json!({"spec": {"ports": [{"port": 1, "protocol": "TCP"}, {"port": 2, "protocol": "UDP"}, {"port": 3, "protocol": "TCP"}]}}),
         );
+
         check(
             ("", "Pod"),
             json!({"spec": {"volumes": [{"name": "v", "azureDisk": {"diskName": "d", "diskURI": "u", "kind": "Managed"}}]}}),
             json!({"spec": {"volumes": [{"name": "v", "azureDisk": {
                 "diskName": "d", "diskURI": "u", "kind": "Managed", "cachingMode": "ReadWrite", "fsType": "ext4", "readOnly": false}}]}}),
         );
+
         check(
             ("", "ReplicationController"),
             json!({"spec": {}}),
             json!({"spec": {"replicas": 1}}),
         );
+
         check(
             ("", "ReplicationController"),
             json!({"spec": {"replicas": 0}}),
             json!({"spec": {"replicas": 0}}),
         );
+
         check(
             ("", "ConfigMap"),
             json!({"data": {"protocol": ""}}),

@@ -16,6 +16,7 @@ pub(crate) fn tree(double: f64) -> Tree {
     if double.fract() == 0.0 && double.abs() < WHOLE_MAX {
         return Tree::from(double as i64);
     }
+
     Number::from_f64(double).map_or(Tree::Null, Tree::Number)
 }
 

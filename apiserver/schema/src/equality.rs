@@ -29,6 +29,7 @@ fn objects_equal(a: &JsonObject, b: &JsonObject) -> bool {
         Some(other) => trees_equal(value, other),
         None => is_nothing(value),
     };
+
     a.is_copy_of(b)
         || (a.members().all(is_in_b)
             && b.members()
@@ -54,6 +55,7 @@ mod tests {
             assert_eq!(semantic_equal(&a, &b), equal, "{a} {b}");
             assert_eq!(semantic_equal(&b, &a), equal, "{b} {a}");
         };
+
         check(json!({"a": 1}), json!({"a": 1, "b": null, "c": []}), true);
         check(json!({"a": 1}), json!({"a": 1, "d": {}}), false);
         check(json!({"a": 1}), json!({"a": 1, "b": 0}), false);

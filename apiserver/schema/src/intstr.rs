@@ -55,15 +55,20 @@ impl IntOrString {
             Self::Int(number) => return Ok(*number),
             Self::Text(text) => text,
         };
+
         let percent = text.strip_suffix('%').ok_or(ScaleError::NotAPercentage)?;
+
         let percent: i64 = percent
             .parse()
             .map_err(|_| ScaleError::NotANumber { text: text.clone() })?;
+
         let product = percent.saturating_mul(i64::from(total));
+
         let scaled = match rounding {
             Rounding::Up => -(-product).div_euclid(100),
             Rounding::Down => product.div_euclid(100),
         };
+
         Ok(i32::try_from(scaled).unwrap_or(if scaled < 0 { i32::MIN } else { i32::MAX }))
     }
 }
@@ -88,10 +93,12 @@ mod tests {
             assert_eq!(value.scaled(total, Rounding::Up), Ok(up));
             assert_eq!(value.scaled(total, Rounding::Down), Ok(down));
         };
+
         check(3.into(), 10, 3, 3);
         check("25%".into(), 10, 3, 2);
         check("100%".into(), 7, 7, 7);
         check("0%".into(), 7, 0, 0);
+
         assert_eq!(
             IntOrString::Text("3".to_owned()).scaled(1, Rounding::Up),
             Err(ScaleError::NotAPercentage)

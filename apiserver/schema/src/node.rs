@@ -209,12 +209,14 @@ impl Schema {
         let Some((first, rest)) = names.split_first() else {
             return Some(self);
         };
+
         let child = match &self.shape {
             SchemaShape::Struct(inner) => &inner.field(first)?.child,
             SchemaShape::Map(map) => &map.value,
             SchemaShape::List(list) => &list.item,
             _ => return None,
         };
+
         child.at(rest)
     }
 
@@ -236,9 +238,11 @@ impl StructSchema {
         if self.fields.len() > NAMES_MAX {
             return self.fields.binary_search_by(|field| (*field.name).cmp(name)).ok();
         }
+
         let names = self
             .names
             .get_or_init(|| NameIndex::new(self.fields.iter().map(|field| &*field.name)));
+
         names.find(name.as_bytes(), |at| &self.fields[at].name)
     }
 }

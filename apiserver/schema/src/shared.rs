@@ -22,10 +22,12 @@ pub(crate) fn old_member<'a>(old: Option<&'a Tree>, key: &str, member: &Tree) ->
 /// Returns the item of an old list of which `item` is a clone, or else the one at its position.
 pub(crate) fn old_item<'a>(old: Option<&'a Tree>, index: usize, item: &Tree) -> Option<&'a Tree> {
     let old = old.filter(|_| item.is_object())?.as_array()?;
+
     let near = old
         .iter()
         .skip(index.saturating_sub(MOVE_MAX))
         .take(2 * MOVE_MAX + 1);
+
     old.get(index)
         .into_iter()
         .chain(near)

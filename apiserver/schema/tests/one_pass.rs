@@ -30,6 +30,7 @@ const TEXTS: [&str; 7] = [
     "\u{1}<😀>",
     "a text that is longer than sixteen bytes",
 ];
+
 const KEYS: [&str; 9] = [
     "a",
     "b",
@@ -103,17 +104,21 @@ fn typed(schema: &Schema, numbers: &mut Numbers, room: &mut usize) -> Tree {
         SchemaShape::Either { object, other } => typed(numbers.pick(&[object, other]), numbers, room),
         SchemaShape::Struct(inner) => {
             let mut object = Map::new();
+
             for _ in 0..inner.fields.len().min(1 + numbers.below(6)) {
                 let Some(rest) = room.checked_sub(1) else { break };
                 *room = rest;
                 let field = &inner.fields[numbers.below(inner.fields.len())];
+
                 let value = if numbers.below(12) == 0 {
                     Tree::Null
                 } else {
                     typed(&field.child, numbers, room)
                 };
+
                 object.put(field.key.clone(), value);
             }
+
             Tree::Object(object)
         }
     }
@@ -124,6 +129,7 @@ fn shuffled(tree: &Tree, numbers: &mut Numbers) -> String {
     match tree {
         Tree::Object(object) if numbers.below(4) > 0 => {
             let mut members = Vec::new();
+
             for (key, value) in object {
                 let text = format!(
                     "{}:{}{}",
@@ -131,8 +137,10 @@ fn shuffled(tree: &Tree, numbers: &mut Numbers) -> String {
                     numbers.pick(&["", "", " \n"]),
                     shuffled(value, numbers)
                 );
+
                 members.insert(numbers.below(members.len() + 1), text);
             }
+
             format!("{{{}}}", members.join(","))
         }
         Tree::Array(items) => {
@@ -166,9 +174,11 @@ fn damaged(bytes: &[u8], numbers: &mut Numbers) -> Vec<u8> {
         b"\x00",
         b"\x0a\x00",
     ];
+
     let mut bytes = bytes.to_vec();
     let start = numbers.below(bytes.len() + 1);
     let end = (start + numbers.below(3)).min(bytes.len());
+
     let piece = match numbers.below(4) {
         0 => Vec::new(),
         // A repeated member.
@@ -181,6 +191,7 @@ fn damaged(bytes: &[u8], numbers: &mut Numbers) -> Vec<u8> {
         2 => vec![u8::try_from(numbers.below(256)).expect("a byte")],
         _ => numbers.pick(&PIECES).to_vec(),
     };
+
     bytes.splice(start..end, piece);
     bytes
 }
@@ -202,12 +213,15 @@ fn general(schema: &Schema, mut tree: Tree) -> Result<((String, String), Vec<Str
 fn scanned(text: &[u8]) -> Option<(Tree, Vec<String>)> {
     let deep = [&b"[".repeat(64), text, &b"]".repeat(64)].concat();
     let (mut tree, duplicates) = decode::json(&deep).ok()?;
+
     for _ in 0..64 {
         let [only] = &mut tree.as_array_mut()?[..] else {
             return None;
         };
+
         tree = only.take();
     }
+
     Some((tree, duplicates))
 }
 
@@ -219,19 +233,23 @@ fn for_objects(seed: u64, mut check: impl FnMut(&'static Schema, Tree, &mut Numb
     } else {
         10
     };
+
     let mut numbers = Numbers(seed);
     let mut taken = 0;
     let mut all = 0;
+
     for resource in k8s::tables::resources() {
         let Some(schema) = schema::kind(resource.group, resource.version, resource.kind) else {
             continue;
         };
+
         for _ in 0..rounds {
             let tree = typed(schema, &mut numbers, &mut 60);
             taken += usize::from(check(schema, tree, &mut numbers));
             all += 1;
         }
     }
+
     assert!(all > 500 && taken * 10 > all * 8, "{taken} of {all}");
 }
 
@@ -241,28 +259,36 @@ fn json_has_the_result_of_the_general_steps() {
         let parsed = scanned(text);
         let lossy = String::from_utf8_lossy(text);
         let printed = |(tree, duplicates): (Tree, Vec<String>)| (tree.to_string(), duplicates.len());
+
         assert_eq!(
             decode::json(text).ok().map(printed),
             parsed.clone().map(printed),
             "{lossy}"
         );
+
         let Some(ConformedObject { tree, empties }) = decode::ordinary(schema, text) else {
             return false;
         };
+
         let (parsed, duplicates) = parsed.expect("JSON");
         assert_eq!(duplicates, [""; 0], "{lossy}");
+
         assert_eq!(
             Ok((shown(&tree, &empties), Vec::new())),
             general(schema, parsed),
             "{lossy}"
         );
+
         true
     };
+
     for_objects(1, |schema, tree, numbers| {
         let texts = [tree.to_string(), shuffled(&tree, numbers)];
+
         for text in texts.iter().cycle().take(4) {
             check(schema, &damaged(text.as_bytes(), numbers));
         }
+
         check(schema, texts[0].as_bytes()) & check(schema, texts[1].as_bytes())
     });
 }
@@ -273,19 +299,25 @@ fn protobuf_has_the_result_of_the_general_steps() {
         let Some(ConformedObject { tree, empties }) = protobuf::ordinary(schema, message) else {
             return false;
         };
+
         let decoded = protobuf::decode(&schema.name, message).expect("a message");
+
         assert_eq!(
             Ok((shown(&tree, &empties), Vec::new())),
             general(schema, decoded),
             "{message:?}"
         );
+
         true
     };
+
     for_objects(2, |schema, tree, numbers| {
         let message = protobuf::encode(&schema.name, &tree).expect("a known kind");
+
         for _ in 0..4 {
             check(schema, &damaged(&message, numbers));
         }
+
         check(schema, &message.repeat(2));
         check(schema, &message)
     });
@@ -300,13 +332,16 @@ fn change(schema: &Schema, tree: &mut Tree, numbers: &mut Numbers) {
                     .keys()
                     .nth(numbers.below(object.len() + 1))
                     .and_then(|key| inner.field(key));
+
                 let field = present.unwrap_or(&inner.fields[numbers.below(inner.fields.len())]);
+
                 change(
                     &field.child,
                     object.entry(&*field.name).or_insert(Tree::Null),
                     numbers,
                 );
             }
+
             if numbers.below(40) == 0 {
                 object.insert("unknown".to_owned(), Tree::Null);
             }
@@ -332,6 +367,7 @@ fn a_changed_object_has_the_result_of_the_general_steps() {
 
         let mut tree = new.clone();
         let completed = decode::complete(schema, &mut tree, &old).map_err(|error| error.to_string());
+
         assert_eq!(
             completed.map(|done| (shown(&tree, &done.empties), done.unknown)),
             expected,
@@ -342,11 +378,13 @@ fn a_changed_object_has_the_result_of_the_general_steps() {
         let mut conformed = new.clone();
         let unknown = decode::conform_changes(schema, &mut stepwise, &old);
         assert_eq!(unknown, decode::conform(schema, &mut conformed), "{new}");
+
         if unknown.is_ok() {
             assert_eq!(stepwise, conformed, "{new}");
             default::apply_changes(schema, &mut stepwise, &old).expect("a built-in kind");
             assert_eq!(stepwise, tree, "{new}");
         }
+
         unknown.is_ok()
     });
 }
@@ -362,9 +400,12 @@ fn unchanged_maps_stay_shared() {
     containers.insert(0, json!({"name": "c", "ports": [{"containerPort": 2}]}));
     decode::complete(schema, &mut new, &old).expect("a pod");
     assert_eq!(new["spec"]["containers"][0]["ports"][0]["protocol"], "TCP");
+
     let is_shared =
         |new: &Tree, old: &Tree| new.as_object().unwrap().is_shared_with(old.as_object().unwrap());
+
     assert!(is_shared(&new["metadata"], &old["metadata"]));
+
     assert!(is_shared(
         &new["spec"]["containers"][1],
         &old["spec"]["containers"][0]
@@ -375,6 +416,7 @@ fn unchanged_maps_stay_shared() {
 fn a_stored_empty_list_is_removed_from_an_unchanged_map() {
     let schema = schema::kind("", "v1", "ConfigMap").expect("a kind");
     let stored = json!({"metadata": {"finalizers": [], "name": "a"}});
+
     for old in [
         json_tree::parse_lazily(stored.to_string().into_bytes().into()).expect("JSON"),
         stored,
@@ -389,13 +431,16 @@ fn a_stored_empty_list_is_removed_from_an_unchanged_map() {
 #[test]
 fn the_one_pass_leaves_the_limits_to_the_general_steps() {
     let schema = schema::kind("", "v1", "Pod").expect("a kind");
+
     let pod = |item: &str, count: usize| {
         format!(r#"{{"spec":{{"containers":[{}]}}}}"#, vec![item; count].join(","))
     };
+
     for item in ["{}", r#"{"args":[]}"#] {
         assert!(decode::ordinary(schema, pod(item, 1000).as_bytes()).is_some());
         assert!(decode::ordinary(schema, pod(item, 15_000).as_bytes()).is_none());
     }
+
     let set = format!("{}1{}", r#"{"a":"#.repeat(200), "}".repeat(200));
     let deep = format!(r#"{{"metadata":{{"managedFields":[{{"fieldsV1":{set}}}]}}}}"#);
     assert!(decode::ordinary(schema, deep.as_bytes()).is_none());

@@ -61,9 +61,11 @@ impl ScanLimiter {
             true => (&self.administrators, ADMINISTRATOR_DIVISOR),
             false => (&self.tenants, TENANT_DIVISOR),
         };
+
         let turn = slots.take(party).await;
         let abandoned = CancellationToken::new();
         let _abandoning = abandoned.clone().drop_guard();
+
         let budget = Arc::new(ScanBudget {
             abandoned,
             kept_bytes: AtomicUsize::new(0),
@@ -71,11 +73,13 @@ impl ScanLimiter {
             memory,
             refusal: OnceLock::new(),
         });
+
         let scanning = tokio::task::spawn_blocking(move || {
             let _turn = turn;
             let result = panics::contain("request", "scan", || work(budget.clone()))?;
             Some(budget.refusal.get().cloned().map_or(result, Err))
         });
+
         scanning.await.ok().flatten()
     }
 }
@@ -91,13 +95,16 @@ impl ScanBudget {
         if self.abandoned.is_cancelled() {
             return Err(ApiError::Timeout("the request has ended".into()));
         }
+
         let kept_bytes = self.kept_bytes.fetch_add(more, Relaxed) + more;
+
         if kept_bytes > self.kept_bytes_max {
             return Err(ApiError::TooLarge(format!(
                 "the earlier versions need more than {} MiB of this server's memory; select one namespace, or single objects",
                 self.kept_bytes_max >> 20
             )));
         }
+
         self.memory
             .as_ref()
             .filter(|_| more > 0)
@@ -123,31 +130,41 @@ mod tests {
     async fn endless_scans_keep_no_administrator_out_and_stop_with_their_requests() {
         let scans = ScanLimiter::new(1 << 30);
         let (began, mut beginnings) = mpsc::unbounded_channel();
+
         let endless = |party: &'static str| {
             let began = began.clone();
+
             let work = move |budget: Arc<ScanBudget>| -> ApiResult<()> {
                 began.send(party).unwrap();
+
                 loop {
                     budget.spend(0)?;
                     std::thread::sleep(std::time::Duration::from_millis(1));
                 }
             };
+
             let mut running = scans.run(scanner(party), work).boxed();
             assert!((&mut running).now_or_never().is_none());
             running
         };
+
         let quick = async |party| scans.run(scanner(party), |_| Ok(())).await;
         let of_eve = ["eve"; 8].map(endless);
+
         assert_eq!(
             (beginnings.recv().await, quick("ann").await),
             (Some("eve"), Some(Ok(())))
         );
+
         let of_bob = endless("bob");
+
         assert_eq!(
             (beginnings.recv().await, quick("admin").await),
             (Some("bob"), Some(Ok(())))
         );
+
         drop((of_eve, of_bob));
+
         assert_eq!(
             [quick("eve").await, quick("bob").await],
             [Some(Ok(())), Some(Ok(()))]

@@ -31,6 +31,7 @@ const OF_PARTY_MAX: usize = 1000;
 const SESSIONS_MAX: usize = 16_384;
 /// Number of sessions that a party can begin however many the others have.
 const OF_PARTY_MIN: usize = 10;
+
 /// Neither can be used as the other.
 const CODE: AssociatedData<'_> = AssociatedData {
     resource: "code",
@@ -38,6 +39,7 @@ const CODE: AssociatedData<'_> = AssociatedData {
     name: "",
     uid: "",
 };
+
 const TOKEN: AssociatedData<'_> = AssociatedData {
     resource: "token",
     ..CODE
@@ -106,6 +108,7 @@ impl WebSessions {
     ) -> Option<String> {
         let mut id = [0; 16];
         OsRandom.fill(&mut id);
+
         let session = WebSession {
             id: format!("{:032x}", u128::from_be_bytes(id)),
             user: user.clone(),
@@ -114,24 +117,30 @@ impl WebSessions {
             expiry,
             may_edit: false,
         };
+
         self.sealed(CODE, &session)
     }
 
     /// Uses up a code on this server.
     pub(crate) fn begin(&self, code: &[u8], now: Timestamp) -> Result<WebSession, SignInError> {
         let coded = self.opened(CODE, code, now).ok_or(SignInError::Invalid)?;
+
         let session = WebSession {
             ends: until(now + SESSION_LIFE, coded.expiry),
             ..coded
         };
+
         let mut known = self.known();
         known.sweep(now);
+
         if known.get(&session).is_some() {
             return Err(SignInError::Invalid);
         }
+
         if !known.has_room(&session.user) {
             return Err(SignInError::TooMany);
         }
+
         known.insert(&session, false, now);
         Ok(session)
     }
@@ -157,13 +166,17 @@ impl WebSessions {
             let token = value.as_bytes().trim_ascii_start().get("Bearer ".len()..);
             token.is_some_and(|token| token.starts_with(PREFIX.as_bytes()))
         };
+
         if !headers.get(AUTHORIZATION).is_some_and(is_own) && !headers.contains_key(UPGRADE) {
             return None;
         }
+
         let Ok(BearerCredential::Token(token)) = authn::bearer(headers) else {
             return None;
         };
+
         let session = self.opened(TOKEN, token.strip_prefix(PREFIX)?.as_bytes(), now)?;
+
         if self
             .known()
             .get(&session)
@@ -171,13 +184,16 @@ impl WebSessions {
         {
             return None;
         }
+
         let original = session
             .authorization
             .as_deref()
             .map(HeaderValue::from_str)
             .transpose()
             .ok()?;
+
         authn::strip(headers);
+
         *caller = match original {
             Some(original) => {
                 headers.insert(AUTHORIZATION, original);
@@ -185,6 +201,7 @@ impl WebSessions {
             }
             None => TransportIdentity::Known(Arc::new(session.user.clone())),
         };
+
         Some(Arc::new(session))
     }
 
@@ -203,6 +220,7 @@ impl WebSessions {
             0 => "kontiki web session".to_owned(),
             retired => format!("kontiki web session {retired}"),
         };
+
         Some(Keyring::derived(
             self.signer.key()?.to_pem().ok()?.as_bytes(),
             &purpose,
@@ -216,6 +234,7 @@ impl WebSessions {
 
     fn opened(&self, bond: AssociatedData<'_>, text: &[u8], now: Timestamp) -> Option<WebSession> {
         let plain = self.key()?.open(bond, &URL_SAFE_NO_PAD.decode(text).ok()?).ok()?;
+
         serde_json::from_slice(&plain)
             .ok()
             .filter(|session: &WebSession| session.ends > now)
@@ -240,21 +259,25 @@ impl KnownSessions {
         let Some(own) = self.parties.get(party(user)) else {
             return true;
         };
+
         let of_party_max = if self.count < SESSIONS_MAX {
             OF_PARTY_MAX
         } else {
             OF_PARTY_MIN
         };
+
         own.len() < of_party_max && own.values().filter(|known| known.user == user.name).count() < OF_USER_MAX
     }
 
     fn insert(&mut self, session: &WebSession, is_signed_out: bool, now: Timestamp) {
         self.sweep(now);
+
         let state = SessionState {
             user: session.user.name.clone(),
             ends: session.ends,
             is_signed_out,
         };
+
         let own = self.parties.entry(party(&session.user).to_owned()).or_default();
         self.count += usize::from(own.insert(session.id.clone(), state).is_none());
     }
@@ -264,9 +287,11 @@ impl KnownSessions {
         if now.duration_since(self.swept).abs() < SignedDuration::from_mins(1) {
             return;
         }
+
         self.parties
             .values_mut()
             .for_each(|own| own.retain(|_, known| known.ends > now));
+
         self.parties.retain(|_, own| !own.is_empty());
         self.count = self.parties.values().map(HashMap::len).sum();
         self.swept = now;
@@ -283,21 +308,26 @@ mod tests {
         let shared = signer();
         let start = Timestamp::UNIX_EPOCH;
         let [first, second, stranger] = [shared.clone(), shared, signer()].map(WebSessions::new);
+
         let code = || {
             first
                 .code(&UserInfo::authenticated("ann", &[]), None, None, start)
                 .unwrap()
         };
+
         let refusal = |server: &WebSessions, code: &str, now| server.begin(code.as_bytes(), now).err();
+
         assert_eq!(
             refusal(&second, &code(), start + CODE_LIFE),
             Some(SignInError::Invalid)
         );
+
         assert_eq!(refusal(&stranger, &code(), start), Some(SignInError::Invalid));
         let once = code();
         let session = second.begin(once.as_bytes(), start).unwrap();
         let token = second.token(&session);
         assert_eq!(refusal(&second, &once, start), Some(SignInError::Invalid));
+
         assert_eq!(
             refusal(&first, &token[PREFIX.len()..], start),
             Some(SignInError::Invalid),
@@ -307,16 +337,20 @@ mod tests {
         let resumes = |token: &str, now| {
             let mut headers =
                 HeaderMap::from_iter([(AUTHORIZATION, format!("Bearer {token}").parse().unwrap())]);
+
             first
                 .resume(&mut TransportIdentity::Unknown, &mut headers, now)
                 .is_some()
         };
+
         assert!(resumes(&token, start));
         assert!(!resumes(&token, start + SESSION_LIFE) && !resumes(&format!("{PREFIX}{}", code()), start));
         let expiry = start + SignedDuration::from_mins(1);
+
         let short = first
             .code(&UserInfo::authenticated("bob", &[]), None, Some(expiry), start)
             .unwrap();
+
         assert_eq!(refusal(&second, &short, expiry), Some(SignInError::Invalid));
         let short = second.token(&second.begin(short.as_bytes(), start).unwrap());
         assert_eq!([start, expiry].map(|now| resumes(&short, now)), [true, false]);
@@ -332,9 +366,11 @@ mod tests {
     fn no_party_keeps_another_from_signing_in() {
         let mut known = KnownSessions::default();
         let now = Timestamp::UNIX_EPOCH;
+
         let mut begin = |name: String, id: usize| {
             let user = UserInfo::authenticated(&name, &[]);
             let ends = now + SESSION_LIFE;
+
             let session = WebSession {
                 id: id.to_string(),
                 user,
@@ -343,16 +379,19 @@ mod tests {
                 expiry: None,
                 may_edit: false,
             };
+
             known
                 .has_room(&session.user)
                 .then(|| known.insert(&session, false, now))
                 .is_some()
         };
+
         let mut fill = |namespace: usize| {
             (0..)
                 .take_while(|number| begin(format!("system:serviceaccount:n{namespace}:a{number}"), *number))
                 .count()
         };
+
         let counts: Vec<usize> = (0..19).map(&mut fill).collect();
         assert_eq!([counts[0], counts[18]], [OF_PARTY_MAX, OF_PARTY_MIN]);
         assert!(begin("admin".to_owned(), 0));

@@ -60,18 +60,23 @@ impl std::str::FromStr for TraceCollector {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let base = text.trim_end_matches('/').trim_end_matches("/v1/traces");
+
         let url = format!("{base}/v1/traces")
             .parse::<Uri>()
             .ok()
             .filter(|url| url.host().is_some_and(|host| !host.is_empty()));
+
         let url = url.filter(|url| matches!(url.scheme_str(), Some("http" | "https")));
+
         let url =
             url.ok_or("expected the URL of a collector for OTLP over HTTP, such as http://localhost:4318")?;
+
         let https = if url.scheme_str() == Some("https") {
             HttpsClient::new("", None)
         } else {
             HttpsClient::plain()
         };
+
         Ok(Self {
             url,
             https: https.map_err(|error| error.to_string())?,
@@ -93,28 +98,37 @@ impl TraceCollector {
         let Ok(permit) = self.sending.clone().try_acquire_owned() else {
             return;
         };
+
         let mut whole = trace.described(name, trace.began, &trace.own, &trace.parent);
+
         let code_attribute =
             json!({"key": "http.response.status_code", "value": {"intValue": code.to_string()}});
+
         whole["kind"] = json!(SERVER);
         whole["attributes"] = attributes.iter().map(attribute).chain([code_attribute]).collect();
+
         if code >= 500 {
             whole["status"] = json!({"code": ERROR});
         }
+
         let mut spans = std::mem::take(&mut *trace.spans.lock().expect("no panic while the lock is held"));
         spans.insert(0, whole);
+
         let resource = [("service.name", "kube-apiserver"), ("host.name", host)]
             .iter()
             .map(attribute)
             .collect::<Tree>();
+
         let scope = json!({"scope": {"name": "kontiki"}, "spans": spans});
         let body = json!({"resourceSpans": [{"resource": {"attributes": resource}, "scopeSpans": [scope]}]});
         let collector = self.clone();
+
         tokio::spawn(async move {
             match tokio::time::timeout(SEND_MAX, collector.post(body.to_string().into())).await {
                 Ok(Ok(code)) if code.is_success() => {}
                 result => tracing::warn!(url = ?collector, ?result, "failed to send a trace"),
             }
+
             drop(permit);
         });
     }
@@ -138,6 +152,7 @@ impl RequestTrace {
         let (id, parent) = sampled(headers.get("traceparent")?.to_str().ok()?)?;
         let own = span_id(seams);
         let began = seams.clock.now();
+
         Some(Arc::new(Self {
             id: id.into(),
             parent: parent.into(),
@@ -158,6 +173,7 @@ impl RequestTrace {
 
     fn described(&self, name: &str, began: Duration, id: &str, parent: &str) -> Tree {
         let [began, ended] = [began, self.seams.clock.now()].map(|time| time.as_nanos().to_string());
+
         json!({
             "traceId": self.id, "spanId": id, "parentSpanId": parent, "name": name, "kind": INTERNAL,
             "startTimeUnixNano": began, "endTimeUnixNano": ended,
@@ -169,6 +185,7 @@ impl Drop for TraceSpan {
     fn drop(&mut self) {
         let trace = &self.trace;
         let mut spans = trace.spans.lock().expect("no panic while the lock is held");
+
         if spans.len() < SPANS_MAX {
             spans.push(trace.described(self.name, self.began, &span_id(&trace.seams), &trace.own));
         }
@@ -186,9 +203,11 @@ fn sampled(header: &str) -> Option<(&str, &str)> {
             && id.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
             && id.contains(|digit| digit != '0')
     };
+
     let ["00", id, parent, flags] = header.split('-').collect::<Vec<_>>()[..] else {
         return None;
     };
+
     (is_id(id, 32) && is_id(parent, 16) && u8::from_str_radix(flags, 16).ok()? & 1 == 1)
         .then_some((id, parent))
 }
@@ -203,6 +222,7 @@ mod tests {
         let parent = "0c".repeat(8);
         let zero = "0".repeat(16);
         assert_eq!(sampled(&format!("00-{id}-{parent}-01")), Some((&*id, &*parent)));
+
         for other in [
             format!("00-{id}-{parent}-00"),
             format!("00-{id}-{zero}-01"),

@@ -33,12 +33,15 @@ pub(crate) struct AgentConnectors {
 impl AgentConnectors {
     pub(crate) fn new(kubelet: Option<&KubeletCredentials>) -> Self {
         let roots = TrustedRoots::new(kubelet.map_or(&[], |kubelet| &kubelet.roots));
+
         let verified = kubelet.and_then(|kubelet| {
             let config = roots.client(&kubelet.certificate);
             let config = config.inspect_err(|error| tracing::error!(%error, "cannot connect to node agents"));
             Some(TlsConnector::from(Arc::new(config.ok()?)))
         });
+
         let unverified = access::pki::unverified(None).expect("a client without a certificate is valid");
+
         Self {
             verified,
             unverified: TlsConnector::from(Arc::new(unverified)),

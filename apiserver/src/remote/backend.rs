@@ -45,7 +45,9 @@ impl BackendClient {
                 trusting(roots, client).map_err(|error| error.to_string())?
             }
         };
+
         let name = ServerName::try_from(name).map_err(|error| error.to_string())?;
+
         Ok(Self {
             connector: TlsConnector::from(Arc::new(config)),
             name,
@@ -61,8 +63,10 @@ impl BackendClient {
     ) -> Result<Response<Incoming>, String> {
         // A connection that changes its protocol does not return.
         let returns = !request.headers().contains_key(UPGRADE);
+
         while returns && let Some(mut sender) = self.kept(address) {
             let copy = copy_if_it_reads(&request);
+
             match sender.try_send_request(request).await {
                 Ok(response) => {
                     self.keep(address, sender);
@@ -75,15 +79,19 @@ impl BackendClient {
                 },
             }
         }
+
         let connecting = tokio::time::timeout(CONNECT_MAX, self.connect(address));
         let mut sender = connecting.await.map_err(|_| "i/o timeout".to_owned())??;
+
         let response = sender
             .send_request(request)
             .await
             .map_err(|error| error.to_string())?;
+
         if returns {
             self.keep(address, sender);
         }
+
         Ok(response)
     }
 
@@ -91,12 +99,16 @@ impl BackendClient {
         let stream = super::proxy::dial(&address.0, address.1)
             .await
             .map_err(|error| error.to_string())?;
+
         let secured = self.connector.connect(self.name.clone(), stream).await;
         let secured = secured.map_err(|error| connect_error(&error))?;
+
         let handshake = dialer::http1()
             .handshake(TokioIo::new(dialer::LenientTlsStream(secured)))
             .await;
+
         let (sender, connection) = handshake.map_err(|error| error.to_string())?;
+
         // The task ends when the connection is closed, or its sender is dropped.
         tokio::spawn(connection.with_upgrades());
         Ok(sender)
@@ -106,9 +118,11 @@ impl BackendClient {
     fn kept(&self, address: &BackendAddress) -> Option<SendRequest<Body>> {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         idle.retain(|(_, sender)| !sender.is_closed());
+
         let at = idle
             .iter()
             .rposition(|(known, sender)| known == address && sender.is_ready())?;
+
         Some(idle.swap_remove(at).1)
     }
 
@@ -116,15 +130,19 @@ impl BackendClient {
     fn keep(&self, address: &BackendAddress, mut sender: SendRequest<Body>) {
         let idle = Arc::downgrade(&self.idle);
         let address = address.clone();
+
         tokio::spawn(async move {
             if sender.ready().await.is_err() {
                 return;
             }
+
             let Some(idle) = idle.upgrade() else { return };
             let mut idle = idle.lock().unwrap_or_else(PoisonError::into_inner);
+
             if idle.len() == IDLE_MAX {
                 idle.remove(0);
             }
+
             idle.push((address, sender));
         });
     }

@@ -39,6 +39,7 @@ impl RemoteApiClient {
         let https = HttpsClient::of(tls)
             .with_server_name(server_name)
             .map_err(|error| error.to_string())?;
+
         Ok(Self {
             url: url.trim_end_matches('/').to_owned(),
             https: https.keeping_connections(),
@@ -51,6 +52,7 @@ impl RemoteApiClient {
     /// TLS cannot be initialized.
     pub fn plain(url: &str) -> Result<Self, String> {
         let https = HttpsClient::plain().map_err(|error| error.to_string())?;
+
         Ok(Self {
             url: url.trim_end_matches('/').to_owned(),
             https: https.keeping_connections(),
@@ -75,11 +77,13 @@ impl RemoteApiClient {
     ) -> BoxFuture<'_, Result<(StatusCode, Bytes), String>> {
         let url = format!("{}{path}", self.url);
         let https = self.https.clone().with_answer_max(bytes_max);
+
         Box::pin(async move {
             let answer = https
                 .post(&url, body, Duration::MAX)
                 .await
                 .map_err(|error| error.to_string())?;
+
             Ok((answer.status, answer.body))
         })
     }
@@ -94,6 +98,7 @@ impl RemoteApiClient {
         Box::pin(async move {
             let url = format!("{}{}", self.url, request.uri());
             *request.uri_mut() = url.parse().map_err(|error| format!("{url}: {error}"))?;
+
             self.https
                 .stream(request)
                 .await
@@ -109,6 +114,7 @@ impl RemoteApiClient {
         Box::pin(async move {
             let url = format!("{}{}", self.url, request.uri());
             *request.uri_mut() = url.parse().map_err(|error| format!("{url}: {error}"))?;
+
             self.https
                 .upload(request)
                 .await
@@ -119,10 +125,12 @@ impl RemoteApiClient {
     /// A path with a query, both escaped. Parameters with empty values are left out.
     pub fn target(path: &str, query: &[(&str, &str)]) -> String {
         let path: Vec<String> = path.split('/').map(percent::component).collect();
+
         let pairs = query
             .iter()
             .filter(|(_, value)| !value.is_empty())
             .map(|(name, value)| format!("{name}={}", percent::component(value)));
+
         format!("{}?{}", path.join("/"), pairs.collect::<Vec<_>>().join("&"))
     }
 

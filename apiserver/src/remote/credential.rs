@@ -20,6 +20,7 @@ impl HeaderCredential {
             Self::Header(value) => return Ok(value.clone()),
             Self::File(path) => path,
         };
+
         let failed = |why: &dyn std::fmt::Display| format!("cannot read {}: {why}", path.display());
         let bytes = tokio::fs::read(path).await.map_err(|error| failed(&error))?;
         let token = text_file::decode(&bytes).map_err(|error| failed(&error))?;

@@ -19,6 +19,7 @@ impl FrontProxyCertificate {
     /// Issues a certificate. `None` if the authority cannot be used.
     pub(crate) fn new(lineage: &KeyLineage, now: Timestamp) -> Option<Self> {
         let client = lineage.signing.authority().ok()?.client(NAME, None, now).ok()?;
+
         Some(Self {
             authority_pem: lineage.bundle(),
             client,

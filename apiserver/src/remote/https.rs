@@ -111,6 +111,7 @@ impl HttpsClient {
     /// and key), if set. It uses the proxy of the server.
     pub(crate) fn new(roots: &str, client: Option<(&str, &str)>) -> Result<Self, HttpsError> {
         let wrong = |error: &dyn std::fmt::Display| HttpsError::Certificates(error.to_string());
+
         let client = match client {
             None => None,
             Some((chain, key)) => {
@@ -119,6 +120,7 @@ impl HttpsClient {
                 Some((chain.map_err(|error| wrong(&error))?, key))
             }
         };
+
         let config = trusting(authorities(roots)?, client).map_err(|error| wrong(&error))?;
         Ok(Self::of(config).with_route(EgressRoute::ServerProxy))
     }
@@ -126,6 +128,7 @@ impl HttpsClient {
     /// A client for a server without TLS, which it reaches directly. It trusts no authority.
     pub(crate) fn plain() -> Result<Self, HttpsError> {
         let config = trusting([], None).map_err(|error| HttpsError::Certificates(error.to_string()))?;
+
         Ok(Self {
             allows_plain: true,
             ..Self::of(config)
@@ -174,6 +177,7 @@ impl HttpsClient {
         let name = (!name.is_empty())
             .then(|| ServerName::try_from(name.to_owned()))
             .transpose();
+
         self.connections.server_name = name.map_err(|error| HttpsError::Certificates(error.to_string()))?;
         Ok(self)
     }
@@ -183,6 +187,7 @@ impl HttpsClient {
         let bearer = (!token.is_empty()).then(|| credential::bearer(token)).transpose();
         let bearer = bearer.map_err(|error| failed(&error))?;
         let may_leave = self.is_anonymous();
+
         let call = HttpsCall {
             url,
             address: None,
@@ -191,6 +196,7 @@ impl HttpsClient {
             may_leave,
             may_get: true,
         };
+
         within(Duration::from_secs(ANSWER_SECONDS_MAX), self.ask(&call)).await
     }
 
@@ -210,12 +216,15 @@ impl HttpsClient {
             may_leave: false,
             may_get: false,
         };
+
         let began = Instant::now();
         let mut retries = 0;
+
         let attempts = async {
             loop {
                 let answer = self.ask(&call).await?;
                 let left = timeout.saturating_sub(began.elapsed());
+
                 match answer
                     .retry_after
                     .filter(|pause| retries < RETRIES_MAX && *pause < left)
@@ -223,9 +232,11 @@ impl HttpsClient {
                     Some(pause) => tokio::time::sleep(pause).await,
                     None => return Ok(answer),
                 }
+
                 retries += 1;
             }
         };
+
         within(timeout, attempts).await
     }
 
@@ -238,6 +249,7 @@ impl HttpsClient {
         body: Bytes,
     ) -> Result<HttpsResponse, HttpsError> {
         let may_leave = self.is_anonymous();
+
         self.ask(&HttpsCall {
             url,
             address,
@@ -271,27 +283,35 @@ impl HttpsClient {
         let mut url = call.url.to_owned();
         let mut body = call.body.clone();
         let mut bearer = call.bearer.clone();
+
         for _ in 0..REQUESTS_MAX {
             let address = call
                 .address
                 .clone()
                 .filter(|_| url::is_same_origin(call.url, &url));
+
             let request = self.request(&url, body.clone(), bearer.clone()).await?;
             let answer = self.read(self.send(address, request).await?).await?;
+
             let Some(location) = &answer.location else {
                 return Ok(answer);
             };
+
             url = url::redirected(&url, location);
+
             let repeats = matches!(
                 answer.status,
                 StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT
             );
+
             if !((repeats || call.may_get) && (call.may_leave || url::is_same_origin(call.url, &url))) {
                 return Ok(answer);
             }
+
             body = body.filter(|_| repeats);
             bearer = bearer.filter(|_| url::is_within_domain(call.url, &url));
         }
+
         Err(HttpsError::Transport(format!(
             "stopped after {REQUESTS_MAX} redirects"
         )))
@@ -306,22 +326,27 @@ impl HttpsClient {
         let uri: Uri = url
             .parse()
             .map_err(|_| HttpsError::Url(url::without_login(url)))?;
+
         let mut request = Request::builder()
             .uri(uri)
             .header(ACCEPT, "application/json, */*")
             .header(ACCEPT_ENCODING, "gzip");
+
         if body.is_some() {
             request = request
                 .method(Method::POST)
                 .header(CONTENT_TYPE, "application/json");
         }
+
         let authorization = match &self.credential {
             Some(credential) => Some(credential.value().await.map_err(HttpsError::Transport)?),
             None => bearer,
         };
+
         if let Some(authorization) = authorization {
             request = request.header(AUTHORIZATION, authorization);
         }
+
         request
             .body(body.unwrap_or_default())
             .map_err(|error| failed(&error))
@@ -341,32 +366,41 @@ impl HttpsClient {
     fn prepare<B>(&self, request: &mut Request<B>) -> Result<DialTarget, HttpsError> {
         let uri = std::mem::take(request.uri_mut());
         let is_plain = self.allows_plain && uri.scheme_str() == Some("http");
+
         let authority = uri
             .authority()
             .filter(|_| is_plain || uri.scheme_str() == Some("https"));
+
         let authority = authority.ok_or_else(|| HttpsError::Url(url::without_login(&uri.to_string())))?;
         let (login, shown) = url::split_login(authority.as_str());
+
         let target = format!(
             "{}{}",
             uri.path(),
             uri.query().map_or(String::new(), |query| format!("?{query}"))
         );
+
         *request.uri_mut() = Uri::try_from(target).map_err(|error| failed(&error))?;
         let headers = request.headers_mut();
+
         headers.insert(
             HOST,
             HeaderValue::from_str(shown).map_err(|error| failed(&error))?,
         );
+
         headers
             .entry(USER_AGENT)
             .or_insert(HeaderValue::from_static(self.user_agent));
+
         if let Some([user, password]) = login {
             headers
                 .entry(AUTHORIZATION)
                 .or_insert(credential::basic(&user, &password));
         }
+
         let host = authority.host().trim_matches(['[', ']']).to_owned();
         let port = authority.port_u16().unwrap_or(if is_plain { 80 } else { 443 });
+
         Ok(DialTarget {
             secured_host: (!is_plain).then(|| host.clone()),
             address: (host, port),
@@ -375,17 +409,21 @@ impl HttpsClient {
 
     async fn read(&self, response: Response<Incoming>) -> Result<HttpsResponse, HttpsError> {
         let (head, body) = response.into_parts();
+
         let header = |name: HeaderName| {
             head.headers
                 .get(name)
                 .map(|value| String::from_utf8_lossy(value.as_bytes()))
         };
+
         let status = head.status;
         let is_redirect = matches!(status.as_u16(), 301..=303 | 307 | 308);
+
         if let Some(location) = header(LOCATION).filter(|location| is_redirect && !location.is_empty()) {
             // A failure costs only the connection.
             let _ = Limited::new(body, REDIRECT_BYTES_MAX).collect().await;
             let location = Some(location.into_owned());
+
             return Ok(HttpsResponse {
                 status,
                 body: Bytes::new(),
@@ -393,6 +431,7 @@ impl HttpsClient {
                 retry_after: None,
             });
         }
+
         let body = Limited::new(body, self.answer_max)
             .collect()
             .await
@@ -405,15 +444,20 @@ impl HttpsClient {
                         .map_or_else(|| failed(&error), connections::unanswered)
                 }
             });
+
         let mut body = body?.to_bytes();
+
         if !body.is_empty() && header(CONTENT_ENCODING).is_some_and(|name| name.eq_ignore_ascii_case("gzip"))
         {
             body = decompressed(&body, self.answer_max)?;
         }
+
         let may_pass = status == StatusCode::TOO_MANY_REQUESTS || status.is_server_error();
+
         let seconds = header(RETRY_AFTER)
             .filter(|_| may_pass)
             .and_then(|seconds| seconds.parse().ok());
+
         Ok(HttpsResponse {
             status,
             body,
@@ -425,10 +469,13 @@ impl HttpsClient {
 
 fn decompressed(body: &[u8], bytes_max: usize) -> Result<Bytes, HttpsError> {
     let mut plain = Vec::new();
+
     let read = flate2::bufread::MultiGzDecoder::new(body)
         .take(bytes_max as u64 + 1)
         .read_to_end(&mut plain);
+
     read.map_err(|error| failed(&format!("cannot decompress the response: {error}")))?;
+
     if plain.len() > bytes_max {
         Err(HttpsError::TooLarge(bytes_max))
     } else {
@@ -453,13 +500,16 @@ pub(super) fn authorities(roots: &str) -> Result<Vec<CertificateDer<'static>>, H
     if roots.is_empty() {
         return Ok(host_roots::read());
     }
+
     let found: Vec<_> = CertificateDer::pem_slice_iter(roots.as_bytes())
         .flatten()
         .collect();
+
     if found.is_empty() {
         return Err(HttpsError::Certificates(
             "data does not contain any valid RSA or ECDSA certificates".into(),
         ));
     }
+
     Ok(found)
 }

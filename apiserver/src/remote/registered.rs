@@ -65,9 +65,11 @@ impl RegisteredApiServices {
         if self.remotes.is_empty() {
             return None;
         }
+
         let mut parts = path.strip_prefix("/apis/")?.split('/');
         let group = parts.next()?;
         let version = parts.next()?;
+
         self.remotes
             .iter()
             .find(|service| service.group == group && service.version == version)

@@ -32,25 +32,33 @@ impl EndpointResolver<'_> {
     /// Why a copy does not connect to a Service, if that leads out of the cluster.
     pub(crate) fn refusal(&self, namespace: &str, name: &str) -> Option<&'static str> {
         let why = self.reach.refusal()?;
+
         if self.reach == EgressScope::Nothing {
             return Some(why);
         }
+
         let view = self.store.view();
+
         let objects = StoredObjectView {
             codec: self.codec,
             catalog: self.catalog,
             view: &view,
         };
+
         let service = objects.core("services", namespace, name)?;
+
         let has_pod = |port: &Tree| {
             let serving = serving_endpoints(&objects, self.slices, &service, tree::str_at(port, "name"));
+
             serving
                 .iter()
                 .any(|endpoint| is_pod(&objects, namespace, endpoint))
         };
+
         let is_inside = tree::str_at(&service, "spec.type") != "ExternalName"
             && (!tree::entries_at(&service, "spec.selector").is_empty()
                 || tree::list_at(&service, "spec.ports").iter().any(has_pod));
+
         (!is_inside).then_some(why)
     }
 
@@ -70,40 +78,54 @@ impl EndpointResolver<'_> {
         if let Some(why) = self.refusal(namespace, name) {
             return Err(why.to_owned());
         }
+
         let view = self.store.view();
+
         let objects = StoredObjectView {
             codec: self.codec,
             catalog: self.catalog,
             view: &view,
         };
+
         let service = objects.core("services", namespace, name);
         let service = service.ok_or_else(|| format!("service {} not found", quote(name)))?;
         let no_port = || format!("no service port {port} found for service {}", quote(name));
+
         if tree::str_at(&service, "spec.type") == "ExternalName" && self.reach == EgressScope::Anywhere {
             let number = u16::try_from(port).map_err(|_| no_port())?;
+
             return Ok(vec![(
                 tree::str_at(&service, "spec.externalName").to_owned(),
                 number,
             )]);
         }
+
         let mut ports = tree::list_at(&service, "spec.ports").iter();
+
         let found = ports
             .find(|own| tree::int_at(own, "port") == Some(port))
             .ok_or_else(no_port)?;
+
         let mut serving = serving_endpoints(&objects, self.slices, &service, tree::str_at(found, "name"));
+
         serving
             .retain(|endpoint| self.reach == EgressScope::Anywhere || is_pod(&objects, namespace, endpoint));
+
         if serving.is_empty() {
             return Err(format!("no endpoints available for service {}", quote(name)));
         }
+
         let at = usize::try_from(self.seams.random.next() % serving.len() as u64).unwrap_or(0);
         serving.rotate_left(at);
         serving.truncate(ATTEMPTS_MAX);
+
         let simulation = |endpoint: &ResolvedEndpoint| {
             objects.simulation(namespace, tree::str_at(&endpoint.target, "name"))
         };
+
         let refusal = simulation(&serving[0]);
         serving.retain(|endpoint| simulation(endpoint).is_none());
+
         match refusal.filter(|_| serving.is_empty()) {
             Some(why) => Err(why),
             None => Ok(serving
@@ -142,6 +164,7 @@ fn serving_endpoints(
     port_name: &str,
 ) -> Vec<ResolvedEndpoint> {
     let ready = ready_endpoints(objects, slices, service, port_name).filter(|ready| !ready.is_empty());
+
     ready
         .or_else(|| endpoints(objects, slices, service, port_name, is_draining))
         .unwrap_or_default()
@@ -165,41 +188,53 @@ fn endpoints(
 ) -> Option<Vec<ResolvedEndpoint>> {
     let [namespace, name, uid] =
         ["metadata.namespace", "metadata.name", "metadata.uid"].map(|path| tree::str_at(service, path));
+
     let kind = objects.catalog.find("discovery.k8s.io", "v1", "endpointslices")?;
+
     let family = tree::strings_at(service, "spec.ipFamilies")
         .first()
         .copied()
         .unwrap_or_default();
+
     let read = |entries: &[&Arc<Entry>]| {
         let slices = entries
             .iter()
             .filter_map(|entry| objects.codec.tree(kind, entry, entry.revision).ok());
+
         let (first, others): (Vec<Tree>, Vec<Tree>) =
             slices.partition(|slice| slice["addressType"] == family);
+
         let ready = of_slices(&first, port_name, is_wanted);
+
         if ready.is_empty() {
             of_slices(&others, port_name, is_wanted)
         } else {
             ready
         }
     };
+
     // The slices of the controller are tried first, because the index of owners needs no lock.
     let owned: Vec<_> = objects
         .view
         .by_owner(uid)
         .filter(|entry| is_slice_of(entry, namespace, name))
         .collect();
+
     let ready = read(&owned);
+
     if !ready.is_empty() {
         return Some(ready);
     }
+
     let all = slices.of(objects.view, namespace, name);
+
     if all.is_empty() {
         // No controller has mirrored them yet, or they ask not to be mirrored.
         return objects
             .core("endpoints", namespace, name)
             .map(|endpoints| of_subsets(&endpoints, port_name));
     }
+
     Some(read(&all))
 }
 
@@ -209,7 +244,9 @@ pub(crate) fn is_pod(objects: &StoredObjectView<'_>, namespace: &str, endpoint: 
     if tree::str_at(&endpoint.target, "namespace") != namespace {
         return false;
     }
+
     let pod = objects.core("pods", namespace, tree::str_at(&endpoint.target, "name"));
+
     pod.is_some_and(|pod| {
         tree::list_at(&pod, "status.podIPs")
             .iter()
@@ -219,10 +256,12 @@ pub(crate) fn is_pod(objects: &StoredObjectView<'_>, namespace: &str, endpoint: 
 
 fn of_slices(slices: &[Tree], port_name: &str, is_wanted: fn(&Tree) -> bool) -> Vec<ResolvedEndpoint> {
     let mut ready = Vec::new();
+
     for slice in slices {
         let Some(port) = number_of(slice, port_name) else {
             continue;
         };
+
         for endpoint in tree::list_at(slice, "endpoints") {
             if let Some(host) = endpoint["addresses"][0].as_str()
                 && is_wanted(endpoint)
@@ -235,16 +274,19 @@ fn of_slices(slices: &[Tree], port_name: &str, is_wanted: fn(&Tree) -> bool) -> 
             }
         }
     }
+
     ready
 }
 
 /// The ready addresses of an Endpoints object that have the named port.
 pub(crate) fn of_subsets(endpoints: &Tree, port_name: &str) -> Vec<ResolvedEndpoint> {
     let mut ready = Vec::new();
+
     for subset in tree::list_at(endpoints, "subsets") {
         let Some(port) = number_of(subset, port_name) else {
             continue;
         };
+
         ready.extend(
             tree::list_at(subset, "addresses")
                 .iter()
@@ -255,6 +297,7 @@ pub(crate) fn of_subsets(endpoints: &Tree, port_name: &str) -> Vec<ResolvedEndpo
                 }),
         );
     }
+
     ready
 }
 
@@ -263,6 +306,7 @@ fn number_of(owner: &Tree, port_name: &str) -> Option<u16> {
     let port = tree::list_at(owner, "ports")
         .iter()
         .find(|port| tree::str_at(port, "name") == port_name)?;
+
     u16::try_from(tree::int_at(port, "port")?).ok()
 }
 
@@ -281,11 +325,14 @@ mod tests {
     #[test]
     fn only_ready_endpoints_with_the_named_port_are_used() {
         let web = json!([{"name": "web", "port": 8443}]);
+
         let endpoints = json!({"subsets": [
             {"addresses": [{"ip": "10.0.0.1"}], "ports": [{"name": "other", "port": 1}]},
             {"addresses": [{"ip": "10.0.0.2"}], "notReadyAddresses": [{"ip": "10.0.0.3"}], "ports": web},
         ]});
+
         assert_eq!(shown(of_subsets(&endpoints, "web")), ["10.0.0.2:8443"]);
+
         let slices = [
             json!({"ports": [{"name": "web"}], "endpoints": [{"addresses": ["10.0.0.1"]}]}),
             json!({"ports": web, "endpoints": [
@@ -294,10 +341,12 @@ mod tests {
                 {"addresses": ["10.0.0.4"], "conditions": {"ready": true}},
             ]}),
         ];
+
         assert_eq!(
             shown(of_slices(&slices, "web", is_ready)),
             ["10.0.0.2:8443", "10.0.0.4:8443"]
         );
+
         assert!(of_slices(&slices, "other", is_ready).is_empty());
     }
 }

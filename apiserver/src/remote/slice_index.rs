@@ -39,16 +39,21 @@ impl EndpointSliceIndex {
     /// The slices of a Service in a recent view.
     pub(crate) fn of<'a>(&self, view: &'a View, namespace: &str, service: &str) -> Vec<&'a Arc<Entry>> {
         let mut kept = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+
         let current = kept
             .take()
             .and_then(|names| names.updated(&self.store, view.revision()));
+
         let names = kept.insert(current.unwrap_or_else(|| SliceNames::of(view)));
+
         let names = names
             .of_service
             .get(&(namespace.into(), service.into()))
             .into_iter()
             .flatten();
+
         let entries = names.filter_map(|name| view.find(SLICES, namespace, name));
+
         entries
             .filter(|entry| is_slice_of(entry, namespace, service))
             .collect()
@@ -61,6 +66,7 @@ impl SliceNames {
             revision: view.revision(),
             of_service: BTreeMap::new(),
         };
+
         view.list(SLICES, None, None).for_each(|entry| names.add(entry));
         names
     }
@@ -70,17 +76,22 @@ impl SliceNames {
         if self.revision >= wanted {
             return Some(self);
         }
+
         let mut watcher = store
             .watch(Interest::Resource(SLICES.into()), self.revision)
             .ok()?;
+
         loop {
             let changes = watcher.try_next().ok()?;
+
             if changes.is_empty() {
                 self.revision = watcher.progress();
                 return Some(self);
             }
+
             for change in changes {
                 self.remove(change.previous.as_ref().unwrap_or(&change.entry));
+
                 if !matches!(change.kind, ChangeKind::Deleted) {
                     self.add(&change.entry);
                 }
@@ -99,10 +110,13 @@ impl SliceNames {
 
     fn remove(&mut self, slice: &Entry) {
         let Some(service) = service_of(slice) else { return };
+
         let Some(names) = self.of_service.get_mut(&service) else {
             return;
         };
+
         names.remove(&slice.object.key.name);
+
         if names.is_empty() {
             self.of_service.remove(&service);
         }
@@ -119,6 +133,7 @@ fn service_of(slice: &Entry) -> Option<ServiceKey> {
 /// Whether a stored object is a slice of a Service.
 pub(super) fn is_slice_of(entry: &Entry, namespace: &str, service: &str) -> bool {
     let key = &entry.object.key;
+
     &*key.resource == SLICES
         && &*key.namespace == namespace
         && entry

@@ -18,6 +18,7 @@ pub(crate) fn authority(host: &str, port: u16) -> String {
 pub(super) fn split_login(authority: &str) -> (Option<[Vec<u8>; 2]>, &str) {
     let (login, host) = authority.rsplit_once('@').unwrap_or(("", authority));
     let (user, password) = login.split_once(':').unwrap_or((login, ""));
+
     (
         (!login.is_empty()).then(|| [user, password].map(|part| percent::decode(part).into_owned())),
         host,
@@ -34,6 +35,7 @@ pub(crate) fn without_login(url: &str) -> String {
 /// Splits a URL into its scheme with the authority, and the rest.
 pub(super) fn split(url: &str) -> (&str, &str) {
     let start = url.find("://").map_or(0, |at| at + "://".len());
+
     url.split_at(
         url[start..]
             .find(['/', '?', '#'])
@@ -45,6 +47,7 @@ pub(super) fn split(url: &str) -> (&str, &str) {
 /// that a request line cannot contain are escaped.
 pub(super) fn clean(path: &str) -> String {
     let mut segments: Vec<&str> = Vec::new();
+
     for segment in path.split('/') {
         match segment {
             "" | "." => {}
@@ -52,7 +55,9 @@ pub(super) fn clean(path: &str) -> String {
             segment => segments.push(segment),
         }
     }
+
     let mut clean = String::from("/");
+
     for letter in segments.join("/").chars() {
         if "/%$&+,:;=@".contains(letter) {
             clean.push(letter);
@@ -60,6 +65,7 @@ pub(super) fn clean(path: &str) -> String {
             clean.push_str(&percent::component(letter.encode_utf8(&mut [0; 4])));
         }
     }
+
     clean
 }
 
@@ -74,6 +80,7 @@ pub(super) fn redirected(from: &str, location: &str) -> String {
     let origin = split(from).0;
     let own = path(from);
     let first = location.split(['/', '?']).next().unwrap_or_default();
+
     let url = if first.ends_with(':') {
         location.to_owned()
     } else if location.starts_with("//") {
@@ -86,13 +93,16 @@ pub(super) fn redirected(from: &str, location: &str) -> String {
         let (relative, query) = location.split_at(location.find('?').unwrap_or(location.len()));
         let folder = own.rsplit_once('/').map_or("", |(folder, _)| folder);
         let joined = clean(&format!("{folder}/{relative}"));
+
         let end = if relative.ends_with('/') && joined != "/" {
             "/"
         } else {
             ""
         };
+
         format!("{origin}{joined}{end}{query}")
     };
+
     match split(&url) {
         (origin, rest) if !rest.starts_with('/') => format!("{origin}/{rest}"),
         _ => url,
@@ -158,6 +168,7 @@ mod tests {
     #[test]
     fn locations_are_resolved() {
         let from = "https://h:443/a/b?timeout=1s";
+
         for (location, expected, is_same) in [
             ("/c/?x=1#y", "https://h:443/c/?x=1", true),
             ("../c/?x=/", "https://h:443/c/?x=/", true),

@@ -60,6 +60,7 @@ impl WebhookClient {
     pub(crate) fn read(client: &Tree, answer_max: usize) -> Self {
         let text = |name: &str| tree::str_at(client, name).to_owned();
         let authorities = STANDARD.decode(text("caBundle")).unwrap_or_default();
+
         let place = if tree::at(client, "service").is_some() {
             WebhookDestination::Service {
                 namespace: text("service.namespace"),
@@ -70,6 +71,7 @@ impl WebhookClient {
         } else {
             WebhookDestination::Url(text("url"))
         };
+
         Self {
             authorities: String::from_utf8_lossy(&authorities).into_owned(),
             place,
@@ -94,6 +96,7 @@ impl WebhookClient {
                 let Ok(origin) = url::split(url).0.parse::<http::Uri>() else {
                     return self;
                 };
+
                 format!(
                     "{}:{}",
                     origin.host().unwrap_or_default(),
@@ -101,6 +104,7 @@ impl WebhookClient {
                 )
             }
         };
+
         Self {
             user: users.of(&server).cloned().unwrap_or_default(),
             ..self
@@ -133,12 +137,15 @@ impl WebhookClient {
         if let Some(why) = self.refusal(services) {
             return Err(WebhookError::Call(why.to_owned()));
         }
+
         let https = self
             .https
             .get_or_init(|| self.connector())
             .as_ref()
             .map_err(Clone::clone)?;
+
         let seconds = timeout.as_secs();
+
         let url = match &self.place {
             WebhookDestination::Url(url) => {
                 format!(
@@ -157,44 +164,56 @@ impl WebhookClient {
                 format!("https://{name}.{namespace}.svc:{port}{path}?timeout={seconds}s")
             }
         };
+
         let failed = |why: &dyn std::fmt::Display| WebhookError::Call(format!("Post {}: {why}", quote(&url)));
         let late = || failed(&"context deadline exceeded");
+
         let attempts = async {
             let mut retries = 0;
+
             loop {
                 let answer = self
                     .ask(services, https, &url, &review)
                     .await
                     .map_err(|why| failed(&why))?;
+
                 let Some(pause) = answer.retry_after.filter(|_| retries < RETRIES_MAX) else {
                     return Ok(answer);
                 };
+
                 retries += 1;
                 tokio::time::sleep(pause).await;
             }
         };
+
         let answer = tokio::time::timeout(timeout, attempts)
             .await
             .unwrap_or_else(|_| Err(late()))?;
+
         if !answer.status.is_success() {
             return Err(WebhookError::Call(refusal(answer.status, &answer.body)));
         }
+
         Ok(answer.body)
     }
 
     fn connector(&self) -> Result<HttpsClient, WebhookError> {
         let failed = |error: HttpsError| WebhookError::Configuration(error.to_string());
+
         let client = self
             .user
             .certificate
             .as_ref()
             .map(|(chain, key)| (chain.as_str(), key.as_str()));
+
         let https = HttpsClient::new(&self.authorities, client).map_err(failed)?;
         let https = https.with_credential(self.user.credential.clone());
+
         let https = https
             .keeping_connections()
             .with_answer_max(self.answer_max)
             .with_user_agent(USER_AGENT);
+
         match &self.place {
             WebhookDestination::Url(_) => Ok(https),
             WebhookDestination::Service { namespace, name, .. } => https
@@ -226,13 +245,16 @@ impl WebhookClient {
                 .map(Some)
                 .collect(),
         };
+
         let mut failure = String::new();
+
         for address in addresses {
             match https.post_review(address, url, review.clone()).await {
                 Err(HttpsError::Dial(why)) => failure = why,
                 outcome => return outcome.map_err(|error| error.to_string()),
             }
         }
+
         Err(failure)
     }
 }
@@ -242,28 +264,35 @@ pub(crate) fn decode_review(body: &[u8], kind: &str, group: &str, version: &str)
     if body.is_empty() {
         return Err("0-length response with status code: 200 and content type: text/plain".to_owned());
     }
+
     let unreadable =
         |why: &dyn std::fmt::Display| format!("couldn't get version/kind; json parse error: {why}");
+
     // As in upstream, an answer can also be YAML.
     let review = decode::json(body).or_else(|_| decode::yaml(body));
     let (review, _) = review.map_err(|error| unreadable(&error))?;
     let (api_version, got) = decode::type_meta(&review).map_err(|error| unreadable(&error))?;
+
     if got != kind {
         let article = if kind.starts_with('A') { "an" } else { "a" };
         return Err(format!("expected {article} {kind}, got kind {}", quote(got)));
     }
+
     if api_version != format!("{group}/{version}") {
         let got = api_version.rsplit('/').next().unwrap_or_default();
+
         return Err(format!(
             "converting ({got}.{kind}) to ({version}.{kind}): unknown conversion"
         ));
     }
+
     Ok(review)
 }
 
 /// The error for an HTTP status, in the words of Kubernetes clients.
 fn refusal(status: StatusCode, body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body).trim().to_owned();
+
     match status.as_u16() {
         400 => "the server rejected our request for an unknown reason".to_owned(),
         401 => "the server has asked for the client to provide credentials".to_owned(),

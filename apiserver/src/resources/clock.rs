@@ -34,26 +34,32 @@ pub fn seconds(time: Timestamp) -> String {
 /// Appends a time in UTC with six digits after the second.
 pub fn write_microseconds(time: Timestamp, out: &mut Vec<u8>) {
     let micros = time.as_microsecond();
+
     with_second(micros.div_euclid(1_000_000), |text| {
         out.extend_from_slice(&text.as_bytes()[..text.len() - 1])
     });
+
     let mut fraction = micros.rem_euclid(1_000_000) as u32;
     let mut text = *b".000000Z";
+
     for digit in text[1..7].iter_mut().rev() {
         *digit += (fraction % 10) as u8;
         fraction /= 10;
     }
+
     out.extend_from_slice(&text);
 }
 
 fn with_second<T>(second: i64, read: impl FnOnce(&str) -> T) -> T {
     LAST_SECOND.with_borrow_mut(|last| {
         last.take_if(|(known, _)| *known != second);
+
         let print = || {
             Timestamp::from_second(second)
                 .expect("whole seconds of a timestamp are valid")
                 .to_string()
         };
+
         read(&last.get_or_insert_with(|| (second, print())).1)
     })
 }
@@ -73,13 +79,17 @@ pub fn uuid(seams: &Env) -> Uuid {
 pub fn suffix(seams: &Env, length: usize) -> String {
     let mut bits = seams.random.next();
     let mut out = String::with_capacity(length);
+
     for _ in 0..length {
         let size = SUFFIX.len() as u64;
+
         out.push(char::from(
             SUFFIX[usize::try_from(bits % size).expect("below the alphabet's size")],
         ));
+
         bits /= size;
     }
+
     out
 }
 
@@ -90,6 +100,7 @@ mod tests {
     #[test]
     fn times_are_printed_as_jiff_prints_them() {
         let random = Env::seeded(1).random;
+
         for number in 0..1000 {
             // Every second time lies in the first two seconds, so that texts are also found again.
             let since = Duration::from_nanos(random.next() >> (number % 2 * 33));

@@ -241,12 +241,15 @@ fn listed(causes: &[StatusCause]) -> String {
         .map(|cause| cause.field.as_str())
         .take(LISTED_MAX)
         .collect();
+
     let rest = causes.len().saturating_sub(LISTED_MAX);
+
     let rest = if rest > 0 {
         format!(" and {rest} more")
     } else {
         String::new()
     };
+
     format!("{}{rest}", fields.join(", "))
 }
 
@@ -257,23 +260,28 @@ fn invalid_text(group: &str, kind: &str, name: &str, causes: &[StatusCause], joi
     let mut text = String::new();
     let qualified = GroupResource::new(group, kind);
     write!(text, "{qualified} {} is invalid", quote(name)).expect("writing to a string does not fail");
+
     if let Some(joined) = joined {
         write!(text, ": {joined}").expect("writing to a string does not fail");
     } else if !causes.is_empty() {
         let mut lines = Vec::new();
         let mut seen = BTreeSet::new();
+
         for cause in causes {
             let line = if cause.field.is_empty() {
                 cause.message.clone()
             } else {
                 format!("{}: {}", cause.field, cause.message)
             };
+
             if seen.insert(line.clone()) {
                 lines.push(line);
             }
         }
+
         write!(text, ": {}", aggregate(&lines)).expect("writing to a string does not fail");
     }
+
     text
 }
 
@@ -497,18 +505,21 @@ impl ApiError {
         if let Self::Refused(status) = self {
             return (**status).clone();
         }
+
         let mut status = failure(
             self.code(),
             self.reason(),
             &self.message(),
             self.details().map(|details| details.tree()),
         );
+
         if let Self::Expired {
             resume: Some(resume), ..
         } = self
         {
             status["metadata"]["continue"] = json!(resume);
         }
+
         status
     }
 }
@@ -517,6 +528,7 @@ impl StatusDetails {
     /// The JSON representation, without empty fields.
     pub fn tree(&self) -> Tree {
         let mut map = Map::new();
+
         for (key, value) in [
             ("name", &self.name),
             ("group", &self.group),
@@ -527,15 +539,18 @@ impl StatusDetails {
                 map.insert(key.into(), json!(value));
             }
         }
+
         if !self.causes.is_empty() {
             map.insert(
                 "causes".into(),
                 Tree::Array(self.causes.iter().map(StatusCause::tree).collect()),
             );
         }
+
         if self.retry_after > 0 {
             map.insert("retryAfterSeconds".into(), json!(self.retry_after));
         }
+
         Tree::Object(map)
     }
 }
@@ -543,6 +558,7 @@ impl StatusDetails {
 impl StatusCause {
     fn tree(&self) -> Tree {
         let mut map = Map::new();
+
         for (key, value) in [
             ("reason", &self.reason),
             ("message", &self.message),
@@ -552,6 +568,7 @@ impl StatusCause {
                 map.insert(key.into(), json!(value));
             }
         }
+
         Tree::Object(map)
     }
 }
@@ -559,12 +576,15 @@ impl StatusCause {
 /// The Status of a failed request, with its fields in upstream's order. An empty reason is left out.
 pub fn failure(code: u16, reason: &str, message: &str, details: Option<Tree>) -> Tree {
     let mut status = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure", "message": message});
+
     if !reason.is_empty() {
         status["reason"] = json!(reason);
     }
+
     if let Some(details) = details {
         status["details"] = details;
     }
+
     status["code"] = json!(code);
     status
 }
@@ -592,10 +612,12 @@ mod tests {
         let error = ApiError::not_found(&GroupResource::new("apps", "deployments"), "web");
         let status = error.status();
         assert_eq!(status["message"], "deployments.apps \"web\" not found");
+
         assert_eq!(
             status["details"],
             json!({"name": "web", "group": "apps", "kind": "deployments"})
         );
+
         assert_eq!(status["code"], 404);
     }
 
@@ -606,6 +628,7 @@ mod tests {
             message: "Required value".into(),
             field: field.into(),
         };
+
         let error = ApiError::Invalid {
             group: String::new(),
             kind: "Pod".into(),
@@ -613,6 +636,7 @@ mod tests {
             causes: vec![cause("a"), cause("b"), cause("a")],
             joined: None,
         };
+
         assert_eq!(
             error.status()["message"],
             "Pod \"x\" is invalid: [a: Required value, b: Required value]"

@@ -41,6 +41,7 @@ impl ApiServer {
             let catalog = self.inner.catalog();
             let mut census = ObjectCensus::default();
             let mut listed = BTreeSet::new();
+
             for kind in catalog
                 .kinds()
                 .iter()
@@ -52,31 +53,39 @@ impl ApiServer {
                 {
                     continue;
                 }
+
                 let is_lost = view
                     .list(&kind.stored_as, None, None)
                     .any(|entry| self.inner.codec.is_lost(&entry.object));
+
                 let accept = if is_lost {
                     METADATA_ONLY
                 } else {
                     "application/json"
                 };
+
                 let found = self.count(kind, accept).await?;
                 let stored = view.count(&kind.stored_as, None);
+
                 if found < stored {
                     return Err(format!("{} lists {found} of {stored} objects", path(kind)));
                 }
+
                 census.kinds += 1;
+
                 census.objects += if listed.insert(kind.stored_as.clone()) {
                     stored
                 } else {
                     0
                 };
             }
+
             census.skipped = view
                 .resources()
                 .filter(|name| !listed.contains(*name))
                 .map(ToString::to_string)
                 .collect();
+
             Ok(census)
         })
     }
@@ -86,25 +95,33 @@ impl ApiServer {
             UserInfo::authenticated(users::ADMIN, &[groups::MASTERS]),
             "kontiki",
         );
+
         let path = path(kind);
         let mut token = String::new();
         let mut count = 0;
         let failed = |error: &dyn std::fmt::Display| format!("cannot list {path}: {error}");
+
         loop {
             let request = http::Request::get(format!("{path}?limit={PAGE}&continue={token}"))
                 .header(http::header::ACCEPT, accept)
                 .body(Body::empty());
+
             let request = request.map_err(|error| failed(&error))?;
             let Ok(response) = client.call(request).await;
             let status = response.status();
+
             let bytes = axum::body::to_bytes(response.into_body(), usize::MAX)
                 .await
                 .map_err(|error| failed(&error))?;
+
             let page: Tree = serde_json::from_slice(&bytes).map_err(|error| failed(&error))?;
+
             if !status.is_success() {
                 return Err(failed(&page["message"].as_str().unwrap_or(status.as_str())));
             }
+
             count += page["items"].as_array().map_or(0, Vec::len);
+
             match page["metadata"]["continue"]
                 .as_str()
                 .filter(|next| !next.is_empty())
@@ -122,5 +139,6 @@ fn path(kind: &ServedKind) -> String {
     } else {
         "apis"
     };
+
     format!("/{root}/{}/{}", kind.api_version, kind.resource.plural)
 }

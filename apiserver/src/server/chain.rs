@@ -86,9 +86,11 @@ pub(super) fn from_network(
 ) -> impl Future<Output = ApiResponse> + Send + use<> {
     let is_read = request.method() == Method::GET;
     let answering: BoxFuture<'static, _> = in_box(|| answer(server, origin, Some(link), request));
+
     if is_read {
         return Either::Left(answering.map(|Ok(reply)| reply));
     }
+
     Either::Right(bodies::watched(answering).map(|answered| match answered {
         Some(Ok(reply)) => reply,
         None => reply::failure(&context::panicked(), ""),
@@ -114,13 +116,16 @@ async fn answer(
 ) -> Result<ApiResponse, Infallible> {
     let (parts, body) = request.into_parts();
     let version = parts.version;
+
     let mut arrival = IncomingRequest {
         origin,
         link,
         parts,
         body: Some(body),
     };
+
     let mut reply = recorded(&server, &mut arrival).await;
+
     // HTTP/1 cannot skip the rest of a body, so the client must not send another request.
     if let Some(body) = arrival
         .body
@@ -134,6 +139,7 @@ async fn answer(
             .entry(CONNECTION)
             .or_insert(HeaderValue::from_static("close"));
     }
+
     Ok(reply)
 }
 
@@ -145,11 +151,14 @@ async fn recorded(server: &Arc<ApiServerState>, arrival: &mut IncomingRequest) -
     let mut record = RequestRecord::new(server.clone(), audit_id.clone());
     let uri = arrival.parts.uri.clone();
     let path = uri.path();
+
     if let Some(page) = own_page(server, arrival) {
         return Box::pin(answer_own(page, arrival, record)).await;
     }
+
     if path.starts_with("/ui") {
         let page = Box::pin(endpoints::web::page(server, &arrival.parts, arrival.origin.peer));
+
         match panics::contained("request", path, page).await {
             Some(None) => {}
             page => {
@@ -159,32 +168,42 @@ async fn recorded(server: &Arc<ApiServerState>, arrival: &mut IncomingRequest) -
             }
         }
     }
+
     // Log lines written while the request is answered name it, without the query, in which a client may have put a token. The
     // span costs nothing unless debug logs are enabled.
     let span = tracing::debug_span!("request", method = %arrival.parts.method, path, audit_id = ?audit_id);
+
     let inside = {
         let checked = pin!(checked(server, arrival, &mut record, &accept, &warnings));
         panics::contained("request", path, checked.instrument(span.clone())).await
     };
+
     let panicked = inside.is_none();
+
     let (mut reply, failure) = match inside.unwrap_or_else(|| Err(context::panicked())) {
         Ok(reply) => (reply, None),
         Err(error) => (reply::failure(&error, &accept), Some(error.status())),
     };
+
     let headers = reply.headers_mut();
+
     headers
         .entry(CACHE_CONTROL)
         .or_insert(const { HeaderValue::from_static("no-cache, private") });
+
     // Different in every answer, so HTTP/2 must not keep it in the table that compresses repeated headers.
     audit_id.set_sensitive(true);
     headers.insert(AUDIT_ID.clone(), audit_id);
+
     for warning in warnings.headers() {
         if let Ok(value) = HeaderValue::from_bytes(warning.as_bytes()) {
             headers.append(http::header::WARNING, value);
         }
     }
+
     span.in_scope(|| tracing::debug!(code = reply.status().as_u16(), "answered"));
     let finishing = pin!(record.finish(reply, failure, panicked));
+
     panics::contained("request", path, finishing)
         .await
         .unwrap_or_else(|| reply::failure(&context::panicked(), ""))
@@ -200,18 +219,22 @@ fn own_page(
     }: &mut IncomingRequest,
 ) -> Option<OwnPage> {
     parts.uri.path().strip_prefix(OWN_PAGES)?;
+
     if let Some(link) = link {
         parts.extensions.insert(link.clone());
     }
+
     let page = connect::tunnel::page(server, parts, origin)
         .or_else(|| connect::scheduling::page(server, parts))
         .or_else(|| {
             let page = server.config.own_pages.as_ref()?(parts, origin.peer)?;
+
             Some(
                 page.map(|OwnPageResponse { status, text, user }| (reply::text(status, text), user))
                     .boxed(),
             )
         });
+
     parts.extensions.remove::<ConnectionInfo>();
     page
 }
@@ -228,11 +251,13 @@ async fn answer_own(
     let answer = panics::contained("request", parts.uri.path(), page).await;
     let panicked = answer.is_none();
     let (reply, user) = answer.unwrap_or_else(|| (reply::failure(&context::panicked(), ""), None));
+
     let info = Arc::new(info::parse(
         parts.method.as_str(),
         parts.uri.path(),
         &QueryParams::default(),
     ));
+
     record.set_user(
         &Arc::new(user.unwrap_or_default()),
         &info,
@@ -240,15 +265,18 @@ async fn answer_own(
         &parts.headers,
         origin.peer,
     );
+
     record.finish(reply, None, panicked).await
 }
 
 fn audit_id(server: &ApiServerState, headers: &HeaderMap) -> HeaderValue {
     let generated = || {
         let mut text = Uuid::encode_buffer();
+
         HeaderValue::from_str(clock::uuid(&server.seams).hyphenated().encode_lower(&mut text))
             .expect("uids are ASCII")
     };
+
     headers
         .get(&AUDIT_ID)
         .filter(|value| !value.is_empty() && value.len() <= AUDIT_ID_MAX)
@@ -269,15 +297,18 @@ async fn checked(
     warnings: &ResponseWarnings,
 ) -> ApiResult<ApiResponse> {
     let query = QueryParams::parse(parts.uri.query().unwrap_or_default());
+
     let info = match query::decode(parts.uri.path(), false) {
         Some(path) => Arc::new(info::parse(parts.method.as_str(), &path, &query)),
         None => return Ok(reply::text(400, "400 Bad Request")),
     };
+
     let trace = server
         .config
         .collector
         .as_ref()
         .and_then(|_| RequestTrace::of(&parts.headers, &server.seams));
+
     let epoch = super::epochs::enter(server, origin, parts).await?;
     let catalog = crate::handlers::custom::current(server, &info).await;
     let kind = catalog.find(&info.group, &info.version, &info.resource).cloned();
@@ -287,35 +318,44 @@ async fn checked(
     warn_of_spaces(&parts.headers, warnings);
     let span = trace.as_ref().map(|trace| trace.span("authenticate"));
     let now = clock::now(&server.seams);
+
     // The token of a session that has ended stays in the request, and no authenticator accepts it.
     let visit = server
         .sessions
         .resume(&mut origin.caller, &mut parts.headers, now);
+
     let credentials = RequestCredentials {
         certificate: None,
         headers: &parts.headers,
         path: &info.path,
     };
+
     let (user, proof) = authenticate(server, &catalog, origin, credentials, now, warnings).await;
     drop(span);
+
     let claimed = user
         .as_ref()
         .map_or_else(|_| Cow::Owned(Arc::default()), Cow::Borrowed);
+
     record.set_user(&claimed, &info, &parts.uri, &parts.headers, origin.peer);
     let user = user?;
     let link = link.take();
+
     link.iter()
         .for_each(|link| bind(link, &user, visit.as_deref(), now));
+
     let expiry = link.as_ref().and_then(|link| link.expiry);
     record.connection = link.map(|link| link.connection);
     may_answer(server, &info, &query)?;
     super::notice::announce(server, origin, &info, warnings)?;
     let headers = std::mem::take(&mut parts.headers);
+
     let upgrade = parts
         .extensions
         .get::<OnUpgrade>()
         .filter(|_| registry::socket::is_asked(&headers))
         .cloned();
+
     let mut context = RequestContext {
         server: server.clone(),
         catalog,
@@ -350,6 +390,7 @@ async fn checked(
         trace,
         now,
     };
+
     admitted(&mut context, kind.as_ref(), limit, parts, body, record).await
 }
 
@@ -363,6 +404,7 @@ fn bind(
     if !user.in_group(access::groups::UNAUTHENTICATED) {
         link.connection.authenticate(party(user));
     }
+
     if let Some(visit) = visit {
         let left = Duration::try_from(visit.ends.duration_since(now)).unwrap_or_default();
         link.connection.close_at(SystemTime::now() + left);
@@ -381,17 +423,22 @@ async fn admitted(
     if context.trace.is_some() && context.check(&RequestAttributes::path("post", TRACES)).is_err() {
         context.trace = None;
     }
+
     context
         .trace
         .iter()
         .for_each(|trace| record.set_trace(trace, &context.info, &context.user));
+
     if let Some(wanted) = authentication::wanted(&context.headers)? {
         Box::pin(impersonate(context, &wanted)).await?;
         record.set_impersonated(&context.user);
     }
+
     record.share = context.share();
+
     if let Some(connection) = record.connection.clone() {
         let shape = costs::shape(context, parts, body.as_ref(), || other_server(context).is_some());
+
         context.memory = Some(
             context
                 .server
@@ -399,8 +446,10 @@ async fn admitted(
                 .open
                 .add(party(&context.user), connection, &shape)?,
         );
+
         record.memory.clone_from(&context.memory);
     }
+
     if takes_seats(context)
         && let Err(RejectedRequest { flows, retry_after }) = take_seats(context, kind, limit, record).await
     {
@@ -412,22 +461,28 @@ async fn admitted(
                 .throttled
                 .count(&[flows.level_name()])
         });
+
         record.set_flows(flows);
         record.set_refused();
         return Ok(reply::too_many(retry_after));
     }
+
     authorize(context, record).await?;
+
     // A backup or a restore has no time limit.
     if let Some(operation) = endpoints::operation(context, parts) {
         return operation.await;
     }
+
     if context.staging.is_some() {
         context
             .annotations
             .add(vec![(STAGED.to_owned(), "true".to_owned())]);
     }
+
     let outcome = {
         let serving = pin!(dispatch(context, kind, parts, body, record));
+
         match limit {
             None => serving.await,
             Some(limit) => before(Instant::now() + limit, serving).await.unwrap_or_else(|| {
@@ -437,17 +492,21 @@ async fn admitted(
             }),
         }
     };
+
     record.set_annotations(context.annotations.take());
+
     record.set_object(
         context.sent.take(),
         context.created.take().filter(|_| outcome.is_ok()),
     );
+
     if let (Ok(reply), &Method::GET, Some(_)) = (&outcome, &context.method, limit) {
         context
             .server
             .bodies
             .check_response(&record.share, reply.body())?;
     }
+
     outcome
 }
 
@@ -465,16 +524,19 @@ async fn authenticate(
         codec: &server.codec,
         catalog,
     };
+
     let AuthenticatedUser { user, secret, proof } = server
         .identities
         .authenticate(origin, credentials, now, stored)
         .await;
+
     // Boxed, so that this rare case does not enlarge the future of every request.
     match &secret {
         Some(used) if user.is_ok() => Box::pin(token_use::note(server, used, warnings)).await,
         Some(used) => Box::pin(token_use::note_day(server, used)).await,
         None => {}
     }
+
     (user, proof)
 }
 
@@ -486,11 +548,14 @@ fn may_answer(server: &ApiServerState, info: &RequestInfo, query: &QueryParams) 
             "the state of this server has diverged and is being replaced".into(),
         ));
     }
+
     // A sign-in to the web page changes nothing, and the page is needed most during an outage.
     let is_sign_in = || matches!(&*info.path, "/kontiki/v1/sign-in" | "/kontiki/v1/session");
+
     if !may_be_old(info, query) && !server.in_contact() && !is_sign_in() {
         return Err(ApiError::NoLeader);
     }
+
     Ok(())
 }
 
@@ -510,26 +575,33 @@ async fn take_seats(
 ) -> Result<(), RejectedRequest> {
     let server = &context.server;
     let _span = context.span("wait for a seat");
+
     if context.fence.is_some() && context.method != Method::GET && context.info.resource != "leases" {
         server.flow.yield_to_leases().await;
     }
+
     let wait_max = limit.map_or(WATCH_WAIT_MAX, |limit| (limit / 4).min(WAIT_MAX));
     let stored = || kind.map(|kind| flow_control::stored(&server.store.view(), kind));
+
     let sender = (
         &context.user,
         context.memory.as_ref().map(|memory| &*memory.party),
     );
+
     let asked = server
         .flow
         .admit(sender, &context.info, &context.query, wait_max, stored);
+
     let mut granted = asked.await?;
     record.set_flows(Some(granted.flows().clone()));
     record.set_watched(granted.take_watched());
+
     if context.info.verb == "watch" {
         context.initial_seats = Some(InitialSeats::new(granted));
     } else {
         record.hold_seats(granted);
     }
+
     Ok(())
 }
 
@@ -537,10 +609,12 @@ async fn take_seats(
 async fn impersonate(context: &mut RequestContext, wanted: &UserInfo) -> ApiResult<()> {
     let server = context.server.clone();
     let snapshot = server.permissions();
+
     let user = server
         .identities
         .impersonate(&context.user, wanted, &snapshot, &attributes(context))
         .await?;
+
     context.user = Arc::new(user);
     Ok(())
 }
@@ -550,27 +624,33 @@ async fn authorize(context: &RequestContext, record: &mut RequestRecord) -> ApiR
     let _span = context.span("authorize");
     endpoints::web::check_read_only(context)?;
     let is_open = endpoints::checks_for_itself(context);
+
     // A privileged user has every permission, so no role is read.
     if context.user.is_privileged() || (is_open && context.server.config.authorization_webhooks.is_empty()) {
         record.set_authorization(AuthorizationDecision::Allow(None));
         return Ok(());
     }
+
     let server = &context.server;
     let snapshot = server.permissions();
     let attributes = attributes(context);
+
     let decision = snapshot
         .decide(|authorizer| authorizer.authorize(&context.user, &attributes))
         .await;
+
     // A webhook can also close an endpoint that needs no permission.
     let decision = if is_open && !decision.is_denied() {
         AuthorizationDecision::Allow(None)
     } else {
         decision
     };
+
     let refusal = match decision.error() {
         Some(error) => Err(ApiError::Internal(error.to_owned())),
         None => decision.demand(&context.user, &attributes).map_err(escaped),
     };
+
     record.set_authorization(decision);
     refusal
 }
@@ -582,6 +662,7 @@ fn escaped(mut refusal: rbac::Forbidden) -> ApiError {
         .replace('&', "&amp;")
         .replace('<', "&lt;")
         .replace('>', "&gt;");
+
     ApiError::Denied(refusal)
 }
 
@@ -590,7 +671,9 @@ fn warn_of_spaces(headers: &HeaderMap, warnings: &ResponseWarnings) {
     let Some(value) = headers.get(http::header::AUTHORIZATION) else {
         return;
     };
+
     let start = value.as_bytes().trim_ascii_start().get(..8);
+
     if start.is_some_and(|start| start.eq_ignore_ascii_case(b"bearer  ")) && value.to_str().is_ok() {
         warnings.add(
             "the provided Authorization header contains extra space before the bearer token, and is ignored",
@@ -606,16 +689,21 @@ fn may_be_old(info: &RequestInfo, query: &QueryParams) -> bool {
 /// Time limit of this request; `None` for streams.
 fn deadline(query: &QueryParams, long_running: bool) -> ApiResult<Option<Duration>> {
     let most = Duration::from_secs(SECONDS_MAX);
+
     if long_running {
         return Ok(None);
     }
+
     let text = query.text("timeout");
+
     if text.is_empty() {
         return Ok(Some(most));
     }
+
     let asked = values::duration::parse(text).map_err(|error| {
         ApiError::BadRequest(format!("invalid timeout specified in the request URL - {error}"))
     })?;
+
     // Like upstream, zero and negative durations set no limit of their own.
     let asked = Duration::try_from(asked).ok().filter(|asked| !asked.is_zero());
     Ok(Some(asked.map_or(most, |asked| asked.min(most))))
@@ -624,9 +712,11 @@ fn deadline(query: &QueryParams, long_running: bool) -> ApiResult<Option<Duratio
 /// The attributes of a request for authorization.
 fn attributes(context: &RequestContext) -> Cow<'_, RequestAttributes> {
     let info = &context.info;
+
     if !info.is_resource || !matches!(info.verb.as_str(), "list" | "watch" | "deletecollection") {
         return Cow::Borrowed(&info.attributes);
     }
+
     Cow::Owned(RequestAttributes {
         fields: rbac::parse_fields(context.query.text("fieldSelector")).unwrap_or_default(),
         labels: rbac::parse_labels(context.query.text("labelSelector")).unwrap_or_default(),

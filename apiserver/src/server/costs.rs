@@ -25,16 +25,21 @@ pub(super) fn shape(
         .headers
         .iter()
         .map(|(name, value)| name.as_str().len() + value.len() + HEADER_BYTES);
+
     let target_bytes = parts
         .uri
         .path_and_query()
         .map_or(0, |target| target.as_str().len());
+
     let unread = body.filter(|body| parts.version == Version::HTTP_2 && !body.is_end_stream());
+
     let buffered = unread.map_or(0, |body| {
         body.size_hint().upper().unwrap_or(u64::MAX).min(WINDOW_BYTES)
     });
+
     let is_own_watch =
         context.info.verb == "watch" && context.info.subresource.is_empty() && !is_aggregated();
+
     RequestShape {
         head_bytes: headers.sum::<usize>() + target_bytes + context.query.pairs().len() * HEADER_BYTES,
         buffered_bytes: usize::try_from(buffered).unwrap_or_default(),
@@ -51,11 +56,13 @@ pub(super) fn is_converted(context: &RequestContext, kind: &ServedKind) -> bool 
         let stored = view.find(&kind.stored_as, context.namespace(), &context.info.path_name);
         stored.is_some_and(|entry| entry.object.bytes.len() > bodies::PASS_BYTES_MAX)
     };
+
     // Looking for a letter of each word costs a tenth of the search for it.
     let names_conversion = |accept: &str| {
         memchr::memchr2(b'y', b'=', accept.as_bytes()).is_some()
             && (accept.contains("yaml") || accept.contains("as=Table"))
     };
+
     matches!(&*context.info.verb, "get" | "list")
         && context.query.first("history").is_none()
         && (names_conversion(context.accept()) || context.wants_pretty())
@@ -67,10 +74,13 @@ pub(super) fn weigh(context: &RequestContext, kind: &ServedKind, body: &[u8]) ->
     if context.method == Method::GET && body.is_empty() {
         return 0;
     }
+
     if context.info.path_name.is_empty() && context.info.verb != "deletecollection" {
         return bodies::pass(body.len(), || weight::of_body(context.content_type(), body));
     }
+
     let view = context.server.store.view();
+
     let stored = match &*context.info.verb {
         "deletecollection" => {
             let all = view.list(
@@ -78,11 +88,14 @@ pub(super) fn weigh(context: &RequestContext, kind: &ServedKind, body: &[u8]) ->
                 Some(context.namespace()).filter(|name| !name.is_empty()),
                 None,
             );
+
             all.max_by_key(|entry| entry.object.bytes.len())
         }
         _ => view.find(&kind.stored_as, context.namespace(), &context.info.path_name),
     };
+
     let stored = stored.map(|entry| &entry.object.bytes);
+
     bodies::pass(body.len() + stored.map_or(0, |bytes| bytes.len()), || {
         let stored = stored.map(|bytes| bytes.read()).unwrap_or_default();
         weight::of_body(context.content_type(), body) + weight::of_json(&stored)

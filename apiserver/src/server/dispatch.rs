@@ -23,6 +23,7 @@ use std::sync::Arc;
 pub(super) fn other_server(context: &RequestContext) -> Option<Arc<ApiService>> {
     let registered = context.server.registered.load();
     let path = context.info.path.as_str();
+
     registered
         .remote(path.strip_prefix("/openapi/v3").unwrap_or(path))
         .cloned()
@@ -38,39 +39,49 @@ pub(super) async fn dispatch(
 ) -> ApiResult<ApiResponse> {
     let info = &context.info;
     let _span = context.span("answer");
+
     if let Some(service) = other_server(context) {
         let serving = connect::aggregated::serve(context, &service, forwarded(context, parts, body)).boxed();
         return Ok(serving.await);
     }
+
     if endpoints::images::endpoint(context).is_some() {
         let body = body.take().unwrap_or_default();
+
         return endpoints::images::serve(context, body, &mut record.node_stream)
             .boxed()
             .await;
     }
+
     if endpoints::name(context).is_some() {
         return endpoints::serve(context, body.get_or_insert_default())
             .boxed()
             .await;
     }
+
     // Only pages that are no resource go through an axum router. The request info already says which resource a path names;
     // a router would match the path again and box two more futures for every request.
     if !info.is_resource {
         return discovery::serve(context).boxed().await;
     }
+
     let Some(kind) = kind else {
         if info.group == connect::usage::GROUP && connect::usage::is_served(context) {
             return connect::usage::serve(context).boxed().await;
         }
+
         return Err(if context.catalog.has_built_in_group(&info.group) {
             ApiError::NoSuchResource
         } else {
             ApiError::NoSuchPage
         });
     };
+
     let route = registry::route::find(kind, context)?;
+
     if let RequestRoute::Connect(stream) = route {
         admission::ask_to_connect(context, kind).boxed().await?;
+
         let serving = connect::serve(
             context,
             stream,
@@ -78,27 +89,35 @@ pub(super) async fn dispatch(
             &mut record.node_stream,
         )
         .boxed();
+
         return serving.await;
     }
+
     let bodies = &context.server.bodies;
+
     let bytes = bodies
         .receive(&mut record.share, body.get_or_insert_default(), bodies::BYTES_MAX)
         .await?;
+
     bodies
         .admit(&mut record.share, costs::weigh(context, kind, &bytes))
         .await?;
+
     if costs::is_converted(context, kind) || context.query.has_long_selectors() {
         record.share.set_heavy();
     } else if info.verb != "get" {
         record.share.measure(kind.id);
     }
+
     record.sends(kind, context.content_type(), &bytes);
+
     let serving = pin!(async {
         match route {
             RequestRoute::Resource(target) => registry::serve(context, kind, target, bytes).await,
             _ => registry::reviews::serve(context, kind, bytes).boxed().await,
         }
     });
+
     bodies.run(&record.share, serving).await
 }
 

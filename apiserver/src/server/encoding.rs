@@ -12,9 +12,11 @@ impl ApiServer {
     /// The resource is unknown, or the object cannot be stored.
     pub fn encode(&self, key: Key, tree: &Tree) -> Result<StoredObject, String> {
         let catalog = self.inner.catalog();
+
         let kind = catalog
             .stored_as(&key.resource)
             .ok_or_else(|| format!("no resource {}", key.resource))?;
+
         let encoded = self.inner.codec.object(kind, key, tree);
         encoded.map_err(|error| kinds::tree::str_at(&error.status(), "message").to_owned())
     }

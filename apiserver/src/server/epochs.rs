@@ -19,6 +19,7 @@ pub(super) async fn enter(
     let Some(saved) = &server.saved else {
         return Ok(None);
     };
+
     if let Some(pinned) = parts.extensions.get::<RewindEpoch>() {
         return if server.store.is_in(*pinned) {
             Ok(Some(*pinned))
@@ -26,6 +27,7 @@ pub(super) async fn enter(
             Err(abandoned())
         };
     }
+
     if origin.peer.is_some() && parts.method != Method::GET {
         saved
             .keep_start(|| SavedState {
@@ -34,5 +36,6 @@ pub(super) async fn enter(
             })
             .await;
     }
+
     Ok(Some(server.store.epoch().await))
 }

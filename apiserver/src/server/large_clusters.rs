@@ -11,16 +11,19 @@ use std::time::Duration;
 async fn store_copies(server: &MeasuredServer, plural: &str, object: &Value, count: usize) {
     let state = &server.0.inner;
     let kind = state.catalog().find("", "v1", plural).unwrap().clone();
+
     let object = state
         .codec
         .object(&kind, Key::new(plural, "default", ""), object)
         .unwrap();
+
     let put = |number: usize| {
         WriteOperation::Put(mvcc::StoredObject {
             key: Key::new(plural, "default", &*number.to_string()),
             ..object.clone()
         })
     };
+
     state
         .store
         .propose(Transaction {
@@ -36,11 +39,15 @@ async fn store_copies(server: &MeasuredServer, plural: &str, object: &Value, cou
 async fn an_idle_watch_gets_a_bookmark_before_its_position_leaves_the_history() {
     let server = MeasuredServer::start().await;
     let after = server.0.inner.store.revision();
+
     let path =
         format!("{CONFIG_MAPS}?watch=true&allowWatchBookmarks=true&labelSelector=a&resourceVersion={after}");
+
     let mut watch = server.send("GET", &path, JSON, Value::Null).await;
+
     let mut next =
         async || json_tree::parse(&watch.frame().await.unwrap().unwrap().into_data().unwrap()).unwrap();
+
     drop(
         server
             .send(
@@ -51,8 +58,10 @@ async fn an_idle_watch_gets_a_bookmark_before_its_position_leaves_the_history() 
             )
             .await,
     );
+
     assert_eq!(next().await["type"], "ADDED");
     let before = server.0.inner.store.revision();
+
     store_copies(
         &server,
         "podtemplates",
@@ -60,15 +69,19 @@ async fn an_idle_watch_gets_a_bookmark_before_its_position_leaves_the_history() 
         90,
     )
     .await;
+
     tokio::time::pause();
+
     let bookmark = tokio::time::timeout(Duration::from_secs(1), next())
         .await
         .expect("a bookmark");
+
     let revision = bookmark["object"]["metadata"]["resourceVersion"]
         .as_str()
         .unwrap()
         .parse()
         .unwrap();
+
     assert!(Revision(revision) >= Revision(before.0 + 90), "{bookmark}");
 }
 
@@ -90,6 +103,7 @@ async fn no_task_keeps_the_objects_with_which_the_server_started() {
 async fn expired_events_are_deleted_in_one_go() {
     let first = MeasuredServer::start().await;
     let store = first.0.inner.store.clone();
+
     store_copies(
         &first,
         "events",
@@ -97,6 +111,7 @@ async fn expired_events_are_deleted_in_one_go() {
         4000,
     )
     .await;
+
     let _second = MeasuredServer::on(store.clone()).await;
     until(|| store.view().count("events", None) == 0).await;
 }
@@ -106,7 +121,9 @@ async fn until(holds: impl Fn() -> bool) {
         if holds() {
             return;
         }
+
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+
     panic!("the condition never held");
 }

@@ -18,13 +18,16 @@ async fn lean(server: &MeasuredServer, path: &str, accept: &str) -> Body {
         .header("accept", accept)
         .header(HEADER, "true")
         .body(Body::empty());
+
     let client = server
         .0
         .local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
+
     let reply = client
         .oneshot(request.expect("a request"))
         .await
         .expect("never fails");
+
     assert!(reply.headers().contains_key(HEADER), "{path}: {}", reply.status());
     reply.into_body()
 }
@@ -49,6 +52,7 @@ fn make_lean(object: &mut Value, path: &str) {
 #[tokio::test]
 async fn lean_responses_lack_only_the_managed_fields() {
     let server = MeasuredServer::start().await;
+
     for (path, count, bytes) in [
         (CONFIG_MAPS, 0, 0),
         (SECRETS, 2, 4),
@@ -59,17 +63,22 @@ async fn lean_responses_lack_only_the_managed_fields() {
             "{path}?watch=true&resourceVersion={}",
             server.0.inner.store.revision()
         );
+
         let mut watches = Vec::new();
+
         for accept in [JSON, PARTIAL] {
             watches.push((
                 lean(&server, &watch, accept).await,
                 server.send("GET", &watch, accept, Value::Null).await,
             ));
         }
+
         for _ in 0..count {
             let owners = json!([{"apiVersion": "v1", "kind": "Pod", "name": "a", "uid": "a"}]);
+
             let metadata =
                 json!({"generateName": "a-", "finalizers": ["a.example/b"], "ownerReferences": owners});
+
             drop(
                 server
                     .send(
@@ -81,6 +90,7 @@ async fn lean_responses_lack_only_the_managed_fields() {
                     .await,
             );
         }
+
         for (lean, usual) in &mut watches {
             for _ in 0..count {
                 let mut expected = event(usual).await;
@@ -88,22 +98,29 @@ async fn lean_responses_lack_only_the_managed_fields() {
                 assert_eq!(event(lean).await, expected);
             }
         }
+
         for accept in [JSON, PARTIAL_LIST] {
             let usual = text(server.send("GET", path, accept, Value::Null).await).await;
             let mut expected = json_tree::parse(usual.as_bytes()).expect("a list");
+
             expected["items"]
                 .as_array_mut()
                 .into_iter()
                 .flatten()
                 .for_each(|item| make_lean(item, path));
+
             let lean = text(lean(&server, path, accept).await).await;
+
             assert_eq!(
                 json_tree::parse(lean.as_bytes()).expect("a list")["items"],
                 expected["items"]
             );
+
             let lines = lean.lines().skip(1).filter(|line| line.starts_with('{'));
+
             let items =
                 lines.map(|line| json_tree::parse(line.trim_end_matches(',').as_bytes()).expect("an item"));
+
             assert_eq!(
                 items.into_iter().collect::<Vec<_>>(),
                 expected["items"].as_array().cloned().unwrap_or_default()
@@ -118,6 +135,7 @@ async fn a_watch_that_its_reader_runs_ends_at_its_time_and_selects_by_name() {
     let path = "/api/v1/configmaps?watch=true&timeoutSeconds=60&fieldSelector=metadata.name%3Db";
     let mut body = lean(&server, path, JSON).await;
     assert!(futures::poll!(body.frame()).is_pending());
+
     for name in ["a", "b", "c"] {
         drop(
             server
@@ -125,6 +143,7 @@ async fn a_watch_that_its_reader_runs_ends_at_its_time_and_selects_by_name() {
                 .await,
         );
     }
+
     assert_eq!(event(&mut body).await["object"]["metadata"]["name"], "b");
     tokio::time::pause();
     assert_eq!(text(body).await, "");

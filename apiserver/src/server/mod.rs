@@ -62,6 +62,7 @@ use tokio_util::task::TaskTracker;
 const HANDSHAKE_SECONDS_MAX: u64 = 10;
 /// Time that requests in flight get when the server stops.
 const DRAIN_SECONDS_MAX: u64 = 10;
+
 /// The times and sizes are those of upstream.
 const LIMITS: ConnectionLimits = ConnectionLimits {
     first_head: Duration::from_secs(32),
@@ -70,6 +71,7 @@ const LIMITS: ConnectionLimits = ConnectionLimits {
     http2_head_bytes: 1 << 20,
     streams: 250,
 };
+
 /// What a connection keeps of a response that its client does not read: two records of TLS.
 const ENCRYPTED_BYTES_MAX: usize = 32 << 10;
 /// Number of connections that have shown no credential yet, and of the others.
@@ -111,9 +113,11 @@ impl ApiServer {
     pub fn with_seams(config: ApiServerConfig, store: Store, seams: Env) -> Self {
         let mut state = ApiServerState::new(config, store, seams, chain::boxed);
         state.reviewers.push(Arc::new(AdmissionPolicies::default()));
+
         state.reviewers.push(Arc::new(AdmissionWebhooks::new(
             &state.config.webhook_credentials,
         )));
+
         Self {
             inner: Arc::new(state),
             epoch: None,
@@ -125,6 +129,7 @@ impl ApiServer {
     pub fn bootstrap(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             bootstrap::run(&self.inner).await;
+
             if !self.inner.set_bootstrapped() {
                 background::start(&self.inner);
             }
@@ -211,8 +216,10 @@ impl ApiServer {
     pub async fn flush_audit(&self) {
         let inner = self.inner.clone();
         let flushing = tokio::task::spawn_blocking(move || inner.flush_audit());
+
         // A panic in the task has been logged by the panic hook.
         let _ = flushing.await;
+
         if let Some(webhook) = self
             .inner
             .config
@@ -233,14 +240,17 @@ impl ApiServer {
             let authenticated = share_of_files(AUTHENTICATED_MAX.min(fitting), 2);
             let connections = ConnectionTracker::authenticating("API", anonymous, authenticated);
             let tasks = TaskTracker::new();
+
             let accepting = panics::retrying("listener", || {
                 accept(&self.inner, &listener, &connections, &tasks)
             });
+
             self.inner
                 .stopping
                 .run_until_cancelled(accepting)
                 .await
                 .transpose()?;
+
             // New clients get a refused connection at once and can try another server.
             drop(listener);
             tasks.close();
@@ -258,15 +268,18 @@ async fn accept(
     tasks: &TaskTracker,
 ) -> Result<Infallible, ApiServeError> {
     let mut handshakes = HandshakeConfig::new(server)?;
+
     loop {
         match listener.accept().await {
             Ok((stream, from)) => {
                 let Some(connection) = connections.admit(from.ip()) else {
                     continue;
                 };
+
                 if handshakes.trusted.has_changed().unwrap_or(false) {
                     handshakes = HandshakeConfig::new(server)?;
                 }
+
                 let socket = TrackedStream::new(stream, &connection);
                 let tls = handshakes.clone();
                 tasks.spawn(converse(server.clone(), socket, (connection, from.ip()), tls));
@@ -293,19 +306,25 @@ impl HandshakeConfig {
     fn new(server: &ApiServerState) -> Result<Self, ApiServeError> {
         let tls = server.config.tls.as_ref().ok_or(ApiServeError::NoCertificate)?;
         let mut trusted = server.trusted.subscribe();
+
         let rotated = trusted
             .borrow_and_update()
             .as_ref()
             .map(|trusted| certificates(&trusted.pem));
+
         let users = rotated.as_ref().unwrap_or(&tls.client_roots);
         let request_header = server.config.request_header.clone();
+
         let proxies = request_header
             .as_ref()
             .map_or(&[][..], |settings| &settings.authorities);
+
         let acceptor = TlsAcceptor::from(Arc::new(tls_config(tls, users.iter().chain(proxies))?));
+
         let front_proxies = request_header
             .map(|settings| FrontProxyVerifier::new(users, settings))
             .transpose()?;
+
         Ok(Self {
             acceptor,
             front_proxies: front_proxies.map(Arc::new),
@@ -330,48 +349,63 @@ async fn converse(
         Duration::from_secs(HANDSHAKE_SECONDS_MAX),
         acceptor.accept(socket),
     );
+
     let Ok(Ok(mut stream)) = Box::pin(handshake.map_ok(|accepted| accepted.map(Box::new))).await else {
         return;
     };
+
     stream.get_mut().1.set_buffer_limit(Some(ENCRYPTED_BYTES_MAX));
+
     // Read once for each connection: all its requests come from the same certificate.
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+
     let caller = match &front_proxies {
         Some(front_proxies) => front_proxies.caller(chain),
         None => TransportIdentity::of_certificate(chain.first().map(AsRef::as_ref)),
     };
+
     if let TransportIdentity::Known(user) = &caller {
         connection.authenticate(crate::filters::parties::party(user));
     }
+
     let following = trust::follow(&server, (&caller, peer), chain, &connection, trusted);
     let expiry = listener::expiry(chain).inspect(|expiry| connection.close_at(*expiry));
+
     let link = ConnectionInfo {
         connection: connection.clone(),
         expiry: expiry.and_then(|expiry| expiry.try_into().ok()),
         is_server: !matches!(caller, TransportIdentity::Known(_)) && is_of_server(&server, chain),
     };
+
     let stopping = server.stopping.clone();
+
     let answer = move |request: http::Request<hyper::body::Incoming>| {
         following
             .iter()
             .for_each(|following| following.request(request.uri().path()));
+
         let mut origin = RequestOrigin {
             caller: caller.clone(),
             peer: Some(peer),
         };
+
         if let Some(expiry) = link.expiry {
             let left = expiry.duration_since(clock::now(&server.seams));
+
             server
                 .metrics
                 .certificate(Duration::try_from(left).unwrap_or_default());
+
             // The connection closes a little later if the date has jumped.
             if !left.is_positive() {
                 origin.caller = TransportIdentity::Unreadable;
             }
         }
+
         chain::from_network(server.clone(), origin, link.clone(), request.map(Body::new))
             .map(|reply| values::http_date::dated(reply, Timestamp::now()))
     };
+
     listener::serve(stream, &connection, LIMITS, &stopping, answer).await;
 }
 
@@ -380,6 +414,7 @@ fn is_of_server(server: &ApiServerState, chain: &[CertificateDer<'_>]) -> bool {
     let user = chain
         .first()
         .and_then(|leaf| access::authn::user_of_certificate(leaf));
+
     user.is_some_and(|user| user.name == access::users::KUBELET_CLIENT)
         && server.agents.roots.accepts_client(chain)
 }
@@ -391,13 +426,16 @@ fn tls_config<'a>(
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(clients.cloned());
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone())
         .allow_unauthenticated()
         .build()?;
+
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(Arc::new(tls.certificate.clone()));
+
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     listener::forbid_resumption(&mut config);
     Ok(config)

@@ -26,11 +26,14 @@ pub(super) fn announce(
     else {
         return Ok(());
     };
+
     let is_first_read = &*info.verb == "get" && &*info.path == "/api/v1/namespaces/default";
+
     match notice {
         FlagNotice::Warning(text) | FlagNotice::Refusal(text) if is_first_read => warnings.add(text.as_str()),
         FlagNotice::Refusal(text) if info.is_resource => return Err(ApiError::BadRequest(text.clone())),
         FlagNotice::Warning(_) | FlagNotice::Refusal(_) => {}
     }
+
     Ok(())
 }

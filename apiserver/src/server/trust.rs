@@ -22,6 +22,7 @@ const SIGHTING_EVERY: Duration = Duration::from_secs(30);
 pub(super) fn replace(server: &ApiServerState, cluster: &KeyLineage, front_proxy: &KeyLineage) {
     let pem = cluster.bundle();
     let roots = cluster.roots();
+
     if server
         .trusted
         .borrow()
@@ -30,17 +31,21 @@ pub(super) fn replace(server: &ApiServerState, cluster: &KeyLineage, front_proxy
     {
         return;
     }
+
     match FrontProxyCertificate::new(front_proxy, clock::now(&server.seams)) {
         Some(front_proxy) => server.front_proxy.store(Some(Arc::new(front_proxy))),
         None => tracing::error!("cannot use the new authority of the front proxy"),
     }
+
     server.agents.roots.replace(&roots);
     server.sessions.set_retired(cluster.former().len());
+
     let trusted = ClientAuthorities {
         pem,
         roots: TrustedRoots::new(&roots),
         is_rotating: cluster.phase() != RotationPhase::Single,
     };
+
     server.trusted.send_replace(Some(Arc::new(trusted)));
 }
 
@@ -61,6 +66,7 @@ impl CertificateWatch {
                 .iter()
                 .any(|start| path.starts_with(start))
         };
+
         if !self.first_use.is_completed() && !is_health() {
             self.first_use.call_once(|| {
                 self.sighting
@@ -83,10 +89,13 @@ pub(super) fn follow(
         TransportIdentity::FrontProxy(own) => &**own,
         _ => caller,
     };
+
     let TransportIdentity::Known(user) = user else {
         return None;
     };
+
     let leaf = chain.first()?;
+
     // A node reports its certificates in its Node object.
     let sighting = (!user.name.starts_with("system:node:")).then(|| CredentialUse {
         client: format!("user {} at {}", user.name, peer.to_canonical()),
@@ -94,26 +103,32 @@ pub(super) fn follow(
         expires: access::authn::expiry_of_certificate(leaf).unwrap_or(jiff::Timestamp::MAX),
         pod: None,
     });
+
     let sightings = server.sightings.clone();
     let chain = chain.to_vec();
     let connection = connection.clone();
     let shown = sighting.clone();
+
     let note = move || {
         shown
             .iter()
             .for_each(|sighting| sightings.note_connected(sighting.clone()))
     };
+
     note();
+
     let task = AbortOnDropHandle::new(tokio::spawn(async move {
         loop {
             let is_rotating = trusted
                 .borrow()
                 .as_ref()
                 .is_some_and(|trusted| trusted.is_rotating);
+
             tokio::select! {
                 () = tokio::time::sleep(SIGHTING_EVERY), if is_rotating => note(),
                 changed = trusted.changed() => {
                     let now = trusted.borrow_and_update().clone().filter(|_| changed.is_ok());
+
                     if !now.is_some_and(|now| now.roots.accepts_client(&chain)) {
                         return connection.close_at(SystemTime::now());
                     }
@@ -121,6 +136,7 @@ pub(super) fn follow(
             }
         }
     }));
+
     Some(CertificateWatch {
         sighting,
         sightings: server.sightings.clone(),

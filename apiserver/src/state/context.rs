@@ -71,11 +71,13 @@ impl ResponseWarnings {
     pub(crate) fn add(&self, text: impl Into<String>) {
         let text: String = text.into().chars().take(WARNING_CHARS_MAX + 1).collect();
         let mut list = self.0.lock().expect("no panic while the lock is held");
+
         let short = || {
             list.iter()
                 .map(|text| text.chars().take(WARNING_SHORT).count())
                 .sum::<usize>()
         };
+
         if !text.is_empty() && !list.contains(&text) && short() < WARNING_CHARS_MAX {
             list.push(text);
         }
@@ -84,10 +86,13 @@ impl ResponseWarnings {
     /// Removes all warnings and returns them as header values.
     pub(crate) fn headers(&self) -> Vec<String> {
         let list = std::mem::take(&mut *self.0.lock().expect("no panic while the lock is held"));
+
         if list.is_empty() {
             return list;
         }
+
         let long = list.iter().map(|text| text.chars().count()).sum::<usize>() > WARNING_CHARS_MAX;
+
         list.iter()
             .map(|text| {
                 if long {
@@ -111,11 +116,14 @@ impl AuditAnnotations {
         if more.is_empty() {
             return;
         }
+
         let mut list = self.0.lock().expect("no panic while the lock is held");
+
         if list.is_empty() && more.len() == 1 {
             *list = more;
             return;
         }
+
         let mut keys: HashSet<String> = list.iter().map(|(key, _)| key.clone()).collect();
         list.extend(more.into_iter().filter(|(key, _)| keys.insert(key.clone())));
     }
@@ -188,6 +196,7 @@ pub(crate) fn accept(headers: &HeaderMap) -> Arc<str> {
         .get_all(ACCEPT)
         .into_iter()
         .filter_map(|value| value.to_str().ok());
+
     match (values.next(), values.next()) {
         (None, _) => Arc::default(),
         (Some(only), None) => only.into(),
@@ -211,8 +220,10 @@ pub(crate) fn content_type(headers: &HeaderMap) -> Box<str> {
 /// The name of the program in a user agent, without control characters.
 fn manager(agent: &[u8]) -> Cow<'_, str> {
     let name = &agent[..memchr::memchr(b'/', agent).unwrap_or(agent.len())];
+
     let is_plain =
         |name: &&str| name.len() <= MANAGER_CHARS_MAX && name.bytes().all(|byte| matches!(byte, b' '..=b'~'));
+
     let name: Cow<'_, str> = match str::from_utf8(name).ok().filter(is_plain) {
         Some(name) => name.into(),
         None => String::from_utf8_lossy(name)
@@ -221,6 +232,7 @@ fn manager(agent: &[u8]) -> Cow<'_, str> {
             .take(MANAGER_CHARS_MAX)
             .collect(),
     };
+
     if name.is_empty() { "unknown".into() } else { name }
 }
 
@@ -228,6 +240,7 @@ impl RequestContext {
     /// The context of a create request of the API server itself.
     pub(crate) fn of_server(server: &Arc<ApiServerState>, info: RequestInfo) -> Self {
         let headers = HeaderMap::from_iter([(USER_AGENT, HeaderValue::from_static("kube-apiserver"))]);
+
         Self {
             server: server.clone(),
             catalog: server.catalog(),
@@ -335,6 +348,7 @@ impl RequestContext {
                 .authorizer()
                 .check(&self.user, attributes)?;
         }
+
         Ok(())
     }
 
@@ -348,16 +362,19 @@ impl RequestContext {
         let info = &self.info;
         let manager = self.query.text("fieldManager");
         let is_apply = info.verb == "patch" && self.content_type().starts_with("application/apply-patch");
+
         let verb = match info.is_resource {
             true if is_apply => "apply",
             true => &info.verb,
             false => info.path.rsplit('/').next().unwrap_or_default(),
         };
+
         let clipped = |text: &str| {
             let beyond = (text.len() > ORIGIN_CHARS_MAX).then(|| text.char_indices().nth(ORIGIN_CHARS_MAX));
             let end = beyond.flatten().map_or(text.len(), |(end, _)| end);
             Arc::from(&text[..end])
         };
+
         mvcc::WriteOrigin {
             time_us: clock::now(&self.server.seams).as_microsecond(),
             user: clipped(&self.user.name),
@@ -380,18 +397,22 @@ impl RequestContext {
         work: impl FnOnce(&RequestContext) -> ApiResult<T> + Send + 'static,
     ) -> ApiResult<T> {
         let is_administrator = self.check_administrator().is_ok();
+
         let scanner = ScanRequester {
             party: party(&self.user),
             is_administrator,
             memory: self.memory.clone(),
         };
+
         let context = self.clone();
+
         let scanning = self.server.scans.run(scanner, move |budget| {
             work(&Self {
                 scan_budget: Some(budget),
                 ..context
             })
         });
+
         scanning.await.unwrap_or_else(|| Err(panicked()))
     }
 
@@ -438,6 +459,7 @@ impl RequestContext {
         if body.len() < reply::GZIP_FROM || !self.accepts_gzip() {
             return reply::bytes(code, accepted.format.media_type(), body);
         }
+
         let packed = reply::packed(&body, Compression::new(1));
         reply::bytes_packed(code, accepted.format.media_type(), packed)
     }
@@ -445,12 +467,14 @@ impl RequestContext {
     /// Negotiates the format of the response.
     pub(crate) fn negotiate(&self, offer: OfferedMedia) -> ApiResult<AcceptedMedia> {
         let mut accepted = negotiate::negotiate(self.accept(), offer)?;
+
         if accepted.format == MediaFormat::Protobuf
             && self.is_about_custom()
             && self.accept().contains("protobuf")
         {
             accepted = negotiate::negotiate_custom(self.accept(), offer)?;
         }
+
         accepted.pretty |= self.wants_pretty();
         Ok(accepted)
     }
@@ -460,6 +484,7 @@ impl RequestContext {
         let found = self
             .catalog
             .find(&self.info.group, &self.info.version, &self.info.resource);
+
         found.is_some_and(|kind| kind.custom.is_some()) && self.info.subresource != "scale"
     }
 
@@ -468,10 +493,13 @@ impl RequestContext {
         if self.query.first("pretty").is_some() {
             return self.query.flag("pretty");
         }
+
         let Some(agent) = self.headers.get(USER_AGENT) else {
             return false;
         };
+
         let name = agent.as_bytes();
+
         (name.starts_with(b"curl") || name.starts_with(b"Wget") || name.starts_with(b"Mozilla/5.0"))
             && agent.to_str().is_ok()
     }
@@ -486,6 +514,7 @@ mod tests {
         assert_eq!(manager(b"kubectl/v1.36 (linux/amd64)"), "kubectl");
         assert_eq!(manager(b"a\tb \xc3\xa4\xc3/c"), "ab \u{e4}\u{fffd}");
         assert_eq!([manager(b""), manager(b"\t/a")], ["unknown"; 2]);
+
         assert_eq!(
             [manager(&[b'a'; 128]).len(), manager(&[b'a'; 129]).len()],
             [128; 2]

@@ -39,6 +39,7 @@ impl LoopbackClient {
         user_agent: &str,
     ) -> Self {
         let user_agent = HeaderValue::from_str(user_agent).unwrap_or(HeaderValue::from_static("unknown"));
+
         Self {
             handler,
             identity: Arc::new(identity),
@@ -68,17 +69,21 @@ where
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let mut request = request.map(Body::new);
+
         request
             .headers_mut()
             .entry(USER_AGENT)
             .or_insert_with(|| self.user_agent.clone());
+
         if let Some(epoch) = self.epoch {
             request.extensions_mut().insert(epoch);
         }
+
         let origin = RequestOrigin {
             caller: TransportIdentity::Known(self.identity.clone()),
             peer: None,
         };
+
         let method = request.method().clone();
         let answer = (self.handler)(origin, request);
         CountedRequest::new(answer, self.counts.clone(), &method)

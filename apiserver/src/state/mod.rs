@@ -151,6 +151,7 @@ impl ApiServerState {
         let modes = config.authorizers.clone();
         let webhooks = config.authorization_webhooks.clone();
         let permissions = PermissionCache::new(&store, &codec, &catalog, modes, webhooks);
+
         let state = Self {
             settings: ArcSwap::from_pointee(LiveSettings::of(&View::default())),
             crowded: Notify::new(),
@@ -195,6 +196,7 @@ impl ApiServerState {
             store,
             seams,
         };
+
         state.apply_settings(&state.store.view());
         state
     }
@@ -203,6 +205,7 @@ impl ApiServerState {
     pub(crate) fn client(self: &Arc<Self>, identity: UserInfo, user_agent: &str) -> LoopbackClient {
         let server = self.clone();
         let handler = move |origin, request| (server.chain)(server.clone(), origin, request);
+
         LoopbackClient::new(
             Arc::new(handler),
             self.metrics.clients.of(user_agent),
@@ -217,11 +220,14 @@ impl ApiServerState {
             Some(standalone) => standalone.settings(),
             None => LiveSettings::of(view),
         };
+
         self.codec.encrypt(settings.encrypted.clone());
         self.store.past().retain(settings.history);
+
         if settings.gates != self.catalog().gates {
             self.change_catalog(|catalog| catalog.with_gates(settings.gates));
         }
+
         self.identities.accept(&settings.tokens);
         self.settings.store(Arc::new(settings));
     }
@@ -232,6 +238,7 @@ impl ApiServerState {
             .changing_catalog
             .lock()
             .expect("no panic while the lock is held");
+
         self.catalog.store(Arc::new(change(&self.catalog())));
         self.metrics.retire(&self.catalog());
     }

@@ -87,6 +87,7 @@ plugins! {
 
 /// Plugins that do nothing in upstream either: the first never does, and the second needs a gate that cannot be enabled.
 const IDLE: [&str; 2] = ["AlwaysAdmit", "JobValidation"];
+
 /// Plugins that are off by default, and that only upstream has.
 const MISSING: [&str; 7] = [
     "AlwaysDeny",
@@ -102,6 +103,7 @@ impl Default for ServerOptions {
     fn default() -> Self {
         let mut plugins = AdmissionPlugins::of_upstream();
         plugins.0 |= bit(AdmissionPlugin::NodeRestriction);
+
         Self {
             plugins,
             collects_garbage: true,
@@ -128,11 +130,13 @@ impl ServerOptions {
 impl StandaloneOptions {
     pub(crate) fn settings(&self) -> LiveSettings {
         let mut settings = LiveSettings::of(&mvcc::View::default());
+
         for (name, value) in &self.settings {
             if let Err(reason) = settings.set(name, value) {
                 tracing::warn!(setting = name, reason, "ignoring a setting of the server");
             }
         }
+
         settings
     }
 }
@@ -151,6 +155,7 @@ impl AdmissionPlugins {
         if MISSING.contains(&name) {
             return Err(PluginError::Missing);
         }
+
         self.0 |= named(name)?;
         Ok(())
     }

@@ -168,10 +168,12 @@ impl ReviewNotes {
     /// Adds an audit annotation. An invalid key is ignored with a log line.
     pub(crate) fn annotate(&self, key: &str, value: &str) {
         let problems = schema::selectors::names::key_problems(key);
+
         if !key.contains('/') || !problems.is_empty() {
             tracing::warn!(key, "ignored an audit annotation with an invalid key");
             return;
         }
+
         let mut noted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         noted.annotations.push((key.to_owned(), value.to_owned()));
     }
@@ -249,6 +251,7 @@ impl ReinvocationContext {
             self.changed = true;
             self.repeat();
         }
+
         if is_repeated {
             self.ran.push(part());
         }
@@ -269,33 +272,42 @@ async fn change(
 ) -> ApiResult<Tree> {
     let mut all: Vec<ReinvocationContext> =
         reviewers.iter().map(|_| ReinvocationContext::default()).collect();
+
     for number in [0, 1] {
         for (at, reviewer) in reviewers.iter().enumerate() {
             let rounds = &mut all[at];
             rounds.number = number;
+
             if number == 1 && rounds.repeated.is_empty() {
                 continue;
             }
+
             object = reviewer.mutate(write, object, old, rounds).await?;
+
             if std::mem::take(&mut rounds.changed) {
                 let others = all.iter_mut().enumerate().filter(|(other, _)| *other != at);
                 others.for_each(|(_, rounds)| rounds.repeat());
                 all[at].has_changed = true;
             }
         }
+
         if number == 1 || !all.iter().any(|rounds| rounds.has_changed) {
             break;
         }
+
         // The plugins see the changes, and their own changes are shown to reviewers too.
         let before = all
             .iter()
             .any(|rounds| !rounds.ran.is_empty())
             .then(|| object.clone());
+
         (write.plugins)(&mut object)?;
+
         if before.is_some_and(|before| before != object) {
             all.iter_mut().for_each(ReinvocationContext::repeat);
         }
     }
+
     Ok(object)
 }
 
@@ -340,11 +352,13 @@ impl WriteAttempts {
         if reviewers.iter().all(|reviewer| reviewer.is_immediate()) {
             return change(reviewers, write, object, old).await;
         }
+
         if let Some((seen, answer)) = &self.mutated
             && seen.is(&object, old)
         {
             return Ok(answer.clone());
         }
+
         self.turn = None;
         let seen = ReviewedObjects::new(&object, old);
         let object = change(reviewers, write, object, old).await?;
@@ -365,17 +379,22 @@ impl WriteAttempts {
                 reviewer.validate(write, object, old).await?;
             }
         }
+
         let waits = reviewers.iter().any(|reviewer| !reviewer.is_immediate());
+
         if !waits || self.accepted.as_ref().is_some_and(|seen| seen.is(object, old)) {
             return Ok(());
         }
+
         self.turn = None;
         let mut reviews = Vec::new();
+
         for reviewer in reviewers {
             if !reviewer.is_immediate() {
                 reviews.push(reviewer.validate(write, object, old));
             }
         }
+
         futures::future::try_join_all(reviews).await?;
         self.accepted = Some(ReviewedObjects::new(object, old));
         Ok(())

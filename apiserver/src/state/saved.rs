@@ -46,6 +46,7 @@ pub(crate) struct ResetRequest {
 impl SavedStates {
     pub(crate) fn new() -> Self {
         let (resets, requests) = mpsc::channel(1);
+
         Self {
             states: Mutex::default(),
             reset_at: AtomicU64::new(0),
@@ -63,7 +64,9 @@ impl SavedStates {
             .await
             .map(drop)
             .expect("this value has the sender");
+
         let mut states = self.lock();
+
         if !states.contains_key(START) {
             states.insert(START.to_owned(), present());
         }
@@ -73,19 +76,23 @@ impl SavedStates {
     pub(crate) fn save(&self, name: &str, state: SavedState) -> ApiResult<()> {
         check_changeable(name)?;
         let mut states = self.lock();
+
         if states.len() > STATES_MAX && !states.contains_key(name) {
             let text = format!(
                 "{STATES_MAX} states are saved, which is the limit; use one of their names again, or remove one with `kontiki dev \
                  forget NAME`"
             );
+
             return Err(ApiError::conflict(&resource(), name, text));
         }
+
         states.insert(name.to_owned(), state);
         Ok(())
     }
 
     pub(crate) fn forget(&self, name: &str) -> ApiResult<SavedState> {
         check_changeable(name)?;
+
         self.lock()
             .remove(name)
             .ok_or_else(|| ApiError::not_found(&resource(), name))
@@ -138,8 +145,10 @@ fn check_changeable(name: &str) -> ApiResult<()> {
     if name == START {
         let text =
             "the state start is saved automatically and cannot be replaced or removed; choose another name";
+
         return Err(ApiError::BadRequest(text.into()));
     }
+
     Ok(())
 }
 

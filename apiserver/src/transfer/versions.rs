@@ -98,20 +98,26 @@ pub(super) fn upgrade_message<'a>(
 /// Takes the zone and the node out of the topology of an EndpointSlice of v1beta1. Other objects stay as they are.
 pub(super) fn upgrade_slice(tree: &mut Tree) {
     const HOST: &str = "kubernetes.io/hostname";
+
     if tree["apiVersion"] != OLD_SLICES {
         return;
     }
+
     for endpoint in list_at_mut(tree, "endpoints") {
         rename(endpoint, "topology", "deprecatedTopology");
+
         let Some(Tree::Object(mut topology)) = remove(endpoint, "deprecatedTopology") else {
             continue;
         };
+
         if let Some(zone) = topology.remove("topology.kubernetes.io/zone") {
             endpoint["zone"] = zone;
         }
+
         if topology.get(HOST) == endpoint.get("nodeName") {
             topology.remove(HOST);
         }
+
         if !topology.is_empty() {
             endpoint["deprecatedTopology"] = Tree::Object(topology);
         }
@@ -123,16 +129,21 @@ pub(super) fn upgrade_definition(tree: &mut Tree) {
     if tree["apiVersion"] != "apiextensions.k8s.io/v1beta1" || !tree["spec"].is_object() {
         return;
     }
+
     tree["apiVersion"] = "apiextensions.k8s.io/v1".into();
     let spec = &mut tree["spec"];
+
     if let Some(only) = remove(spec, "version").filter(|_| list_at(spec, "versions").is_empty()) {
         spec["versions"] = json!([{"name": only, "served": true, "storage": true}]);
     }
+
     set_default(spec, "preserveUnknownFields", true);
+
     for (shared, own) in SHARED {
         let Some(value) = remove(spec, shared) else {
             continue;
         };
+
         for version in list_at_mut(spec, "versions")
             .iter_mut()
             .filter(|version| version.is_object())
@@ -140,13 +151,16 @@ pub(super) fn upgrade_definition(tree: &mut Tree) {
             set_default(version, own, value.clone());
         }
     }
+
     for version in list_at_mut(spec, "versions") {
         for column in list_at_mut(version, "additionalPrinterColumns") {
             rename(column, "JSONPath", "jsonPath");
         }
     }
+
     if let Some(conversion) = spec.get_mut("conversion") {
         rename(conversion, "webhookClientConfig", "webhook.clientConfig");
+
         rename(
             conversion,
             "conversionReviewVersions",
@@ -158,15 +172,19 @@ pub(super) fn upgrade_definition(tree: &mut Tree) {
 /// Adds the fields for two address families to a Service that was last written before they existed.
 pub(super) fn upgrade_service(service: &mut Tree) {
     let address = str_at(service, "spec.clusterIP").to_owned();
+
     if address.is_empty() || at(service, "spec.clusterIPs").is_some() {
         return;
     }
+
     set(service, "spec.clusterIPs", json!([address]));
+
     set_default(
         service,
         "spec.ipFamilies",
         json!([if address.contains(':') { "IPv6" } else { "IPv4" }]),
     );
+
     set_default(service, "spec.ipFamilyPolicy", "SingleStack");
 }
 

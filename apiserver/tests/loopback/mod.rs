@@ -46,17 +46,20 @@ impl Loopback {
             Some(roots) => Arc::new(roots),
             None => Arc::new(NoClientAuth),
         };
+
         let now = jiff::Timestamp::now();
         let authority = CertificateAuthority::create("loopback", now).expect("an authority");
         let names = ["127.0.0.1".to_owned(), "hook.default.svc".to_owned()];
         let issued = authority.server("localhost", &names, now).expect("a certificate");
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+
         let config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("versions")
             .with_client_cert_verifier(clients)
             .with_single_cert(vec![issued.certificate.clone()], issued.key())
             .expect("a certificate with its key");
+
         let acceptor = TlsAcceptor::from(Arc::new(config));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let port = listener.local_addr().expect("an address").port();
@@ -64,17 +67,21 @@ impl Loopback {
         let requests = Arc::<Mutex<Vec<Value>>>::default();
         let counted = connections.clone();
         let seen = requests.clone();
+
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 counted.fetch_add(1, Ordering::Relaxed);
                 let acceptor = acceptor.clone();
                 let seen = seen.clone();
+
                 tokio::spawn(async move {
                     let Ok(stream) = acceptor.accept(stream).await else {
                         return;
                     };
+
                     let service =
                         hyper::service::service_fn(move |request| respond(request, answer, seen.clone()));
+
                     // The client decides how long the connection is open.
                     let _ = hyper::server::conn::http1::Builder::new()
                         .serve_connection(TokioIo::new(stream), service)
@@ -82,6 +89,7 @@ impl Loopback {
                 });
             }
         });
+
         Self {
             port,
             bundle: STANDARD.encode(authority.certificate_pem()),
@@ -106,15 +114,18 @@ async fn respond(
     let body: Value = serde_json::from_slice(&bytes).unwrap_or_default();
     let (code, reply) = answer(&parts, &body);
     seen.lock().expect("no panic").push(body);
+
     let head = Response::builder()
         .status(code)
         .header("content-type", "application/json");
+
     let head = match code {
         302 => head.header("location", "/elsewhere"),
         307 => head.header("location", reply.as_str().unwrap_or_default()),
         429 => head.header("retry-after", "0"),
         _ => head,
     };
+
     Ok(head.body(reply.to_string()).expect("a status code"))
 }
 
@@ -128,6 +139,7 @@ pub async fn client_of(config: ApiServerConfig) -> LoopbackClient {
     let store = Store::open(StoreOptions::in_memory(), Env::system())
         .await
         .expect("a memory store opens");
+
     let api = ApiServer::new(config, store);
     api.bootstrap().await;
     api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test")
@@ -140,28 +152,35 @@ pub async fn send(client: &LoopbackClient, method: &str, path: &str, body: &Valu
         "APPLY" => "application/apply-patch+yaml",
         _ => "application/json",
     };
+
     let method = if method == "APPLY" { "PATCH" } else { method };
+
     let request = Request::builder()
         .method(method)
         .uri(path)
         .header("content-type", media);
+
     let body = if body.is_null() {
         Body::empty()
     } else {
         Body::from(body.to_string())
     };
+
     let reply = client
         .clone()
         .oneshot(request.body(body).expect("a request"))
         .await
         .expect("never fails");
+
     let code = reply.status().as_u16();
+
     let bytes = reply
         .into_body()
         .collect()
         .await
         .expect("a whole body")
         .to_bytes();
+
     (
         code,
         serde_json::from_slice(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into()),

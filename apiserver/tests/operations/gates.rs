@@ -12,19 +12,25 @@ const TEMPLATES: &str = "/api/v1/namespaces/default/podtemplates?dryRun=All";
 #[tokio::test]
 async fn a_gate_is_enabled_at_run_time_and_disabled_when_its_objects_are_gone() {
     let (_, admin) = server().await;
+
     let settings =
         |gates: &str| json!({"metadata": {"name": "kontiki-settings"}, "data": {"feature-gates": gates}});
+
     let spec = json!({"containers": [{"name": "c", "image": "i"}], "schedulingGroup": {"podGroupName": "g"}});
     let template = json!({"metadata": {"name": "t"}, "template": {"spec": spec}});
+
     let has_field = async || {
         must(&admin, 201, "POST", TEMPLATES, &template).await["template"]["spec"]["schedulingGroup"]
             .is_object()
     };
+
     assert_eq!(
         (send(&admin, "GET", GROUPS, NONE).await.0, has_field().await),
         (404, false)
     );
+
     let refused = must(&admin, 422, "POST", SETTINGS, &settings("Unknown=true")).await;
+
     assert_says(
         &refused,
         "the gate Unknown cannot be set; there are ClusterTrustBundle, ",
@@ -38,12 +44,14 @@ async fn a_gate_is_enabled_at_run_time_and_disabled_when_its_objects_are_gone() 
         &settings("GenericWorkload=true,GangScheduling=true"),
     )
     .await;
+
     until(async || send(&admin, "GET", SERVICE, NONE).await.0 == 200).await;
     assert!(has_field().await);
     let group = async || must(&admin, 200, "GET", "/apis/scheduling.k8s.io", NONE).await;
     until(async || group().await["versions"][1]["version"] == "v1alpha2").await;
     assert_eq!(group().await["preferredVersion"]["version"], "v1");
     let templates = json!([{"name": "t", "schedulingPolicy": {"basic": {}}}]);
+
     must(
         &admin,
         201,
@@ -55,17 +63,22 @@ async fn a_gate_is_enabled_at_run_time_and_disabled_when_its_objects_are_gone() 
 
     let one = format!("{SETTINGS}/kontiki-settings");
     let mut without = settings("");
+
     for _ in 0..2 {
         let refused = must(&admin, 422, "PUT", &one, &without).await;
+
         assert_says(
             &refused,
             "delete all workloads.scheduling.k8s.io before their gate is disabled",
         );
+
         without["data"] = json!({});
     }
+
     must(&admin, 200, "DELETE", &format!("{GROUPS}/w"), NONE).await;
     must(&admin, 200, "PUT", &one, &without).await;
     until(async || send(&admin, "GET", SERVICE, NONE).await.0 == 404).await;
+
     assert_eq!(
         (send(&admin, "GET", GROUPS, NONE).await.0, has_field().await),
         (404, false)

@@ -10,8 +10,10 @@ const EVENTS: &str = "/api/v1/namespaces/default/events";
 
 async fn set(admin: &LoopbackClient, code: u16, data: Value) -> Value {
     let path = format!("/api/v1/namespaces/kube-system/configmaps/{SETTINGS_NAME}?fieldManager=test");
+
     let settings =
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": SETTINGS_NAME}, "data": data});
+
     must(admin, code, "APPLY", &path, &settings).await
 }
 
@@ -22,21 +24,27 @@ async fn limited_to(admin: &LoopbackClient, bytes: u64) {
 #[tokio::test]
 async fn at_the_limit_events_go_first_and_only_growth_is_refused() {
     let (_, admin) = server().await;
+
     assert_says(
         &set(&admin, 422, json!({"memory-limit": "lots"})).await,
         "memory-limit",
     );
+
     assert_says(
         &set(&admin, 422, json!({"memory-limt": "1Mi"})).await,
         "memory-limt",
     );
+
     set(&admin, 201, json!({"memory-limit": "1Mi"})).await;
     limited_to(&admin, 1 << 20).await;
+
     let event =
         json!({"metadata": {"name": "old"}, "involvedObject": {"namespace": "default"}, "message": "x"});
+
     must(&admin, 201, "POST", EVENTS, &event).await;
 
     let mut count = 0;
+
     for size in [50_000, 1000, 0] {
         let (code, refusal) = loop {
             match send(
@@ -51,17 +59,22 @@ async fn at_the_limit_events_go_first_and_only_growth_is_refused() {
                 other => break other,
             }
         };
+
         assert_eq!(
             (code, &refusal["reason"]),
             (507, &json!("InsufficientStorage")),
             "{refusal}"
         );
+
         assert_says(&refusal, "kontiki top objects");
+
         if size == 1000 {
             until(async || must(&admin, 200, "GET", EVENTS, NONE).await["items"] == json!([])).await;
         }
     }
+
     let usage = must(&admin, 200, "GET", "/kontiki/v1/usage", NONE).await;
+
     assert_eq!(
         column(
             &json!([usage["resources"][0], usage["namespaces"][0], usage["writers"][0]]),
@@ -69,9 +82,11 @@ async fn at_the_limit_events_go_first_and_only_growth_is_refused() {
         ),
         json!(["configmaps", "default", "test"])
     );
+
     assert!(usage["bytes"].as_u64() <= Some(1 << 20), "{usage}");
 
     let leases = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
+
     must(
         &admin,
         201,
@@ -80,6 +95,7 @@ async fn at_the_limit_events_go_first_and_only_growth_is_refused() {
         &json!({"metadata": {"name": "lock"}, "spec": {"holderIdentity": "x".repeat(5000)}}),
     )
     .await;
+
     let first = format!("{MAPS}/m0");
     let value = |size| json!({"data": {"value": "y".repeat(size)}});
     must(&admin, 507, "PATCH", &first, &value(60_000)).await;
@@ -96,6 +112,7 @@ async fn at_the_limit_events_go_first_and_only_growth_is_refused() {
 /// Creates objects until one is refused, and returns their number and the refusal.
 async fn fill(client: &LoopbackClient, path: &str, mut object: Value) -> (usize, Value) {
     object["metadata"] = json!({"generateName": "a-"});
+
     for count in 0..1000 {
         match send(client, "POST", path, &object).await {
             (201, _) => {}
@@ -103,6 +120,7 @@ async fn fill(client: &LoopbackClient, path: &str, mut object: Value) -> (usize,
             other => panic!("{other:?}"),
         }
     }
+
     panic!("{path} has no limit");
 }
 
@@ -111,6 +129,7 @@ async fn a_namespace_leaves_the_last_part_to_those_that_hold_less() {
     let (api, admin) = server().await;
     set(&admin, 201, json!({"memory-limit": "8Mi"})).await;
     limited_to(&admin, 8 << 20).await;
+
     must(
         &admin,
         201,
@@ -119,10 +138,12 @@ async fn a_namespace_leaves_the_last_part_to_those_that_hold_less() {
         &object("Namespace", "shop"),
     )
     .await;
+
     let binding = json!({
         "metadata": {"name": "eve"}, "subjects": [{"kind": "User", "name": "eve"}],
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"},
     });
+
     let bindings = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings";
     must(&admin, 201, "POST", bindings, &binding).await;
     let eve = api.local(UserInfo::authenticated("eve", &[]), "test");
@@ -131,6 +152,7 @@ async fn a_namespace_leaves_the_last_part_to_those_that_hold_less() {
 
     for size in [500_000, 20_000, 0] {
         let (_, refusal) = fill(&eve, MAPS, map("", &"x".repeat(size))).await;
+
         assert_says(
             &refusal,
             if size == 0 {
@@ -140,14 +162,17 @@ async fn a_namespace_leaves_the_last_part_to_those_that_hold_less() {
             },
         );
     }
+
     let used = must(&admin, 200, "GET", "/kontiki/v1/usage", NONE).await["bytes"]
         .as_u64()
         .expect("a size");
+
     assert_eq!(used * 100 / (8 << 20), 95, "a single tenant gets nearly all");
 
     // The writes that need no room are no way around it.
     let leases = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
     let lease = |size| json!({"spec": {"holderIdentity": "x".repeat(size)}});
+
     assert_eq!(
         (
             fill(&eve, leases, lease(50_000)).await.0,
@@ -155,8 +180,10 @@ async fn a_namespace_leaves_the_last_part_to_those_that_hold_less() {
         ),
         (0, 256)
     );
+
     let held = format!("{MAPS}/held");
     must(&eve, 200, "DELETE", &held, NONE).await;
+
     must(
         &eve,
         507,
@@ -165,6 +192,7 @@ async fn a_namespace_leaves_the_last_part_to_those_that_hold_less() {
         &json!({"data": {"value": "x".repeat(50_000)}}),
     )
     .await;
+
     must(
         &eve,
         200,
@@ -180,7 +208,9 @@ async fn a_namespace_leaves_the_last_part_to_those_that_hold_less() {
         map("", &"x".repeat(2000)),
     )
     .await;
+
     assert!(count > 50, "{count}");
+
     must(
         &admin,
         201,

@@ -41,6 +41,7 @@ async fn server() -> (ApiServer, LoopbackClient) {
     let store = Store::open(StoreOptions::in_memory(), Env::system())
         .await
         .expect("a memory store opens");
+
     let api = ApiServer::new(ApiServerConfig::new(ServiceAccountSigner::generate()), store);
     api.bootstrap().await;
     let admin = api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
@@ -52,6 +53,7 @@ async fn limited(api: &ApiServer, admin: &LoopbackClient, verbs: &[&str]) -> Loo
     let base = "/apis/rbac.authorization.k8s.io/v1/namespaces/default";
     let name = verbs.join("-");
     let rules = json!([{"apiGroups": [""], "resources": ["configmaps"], "verbs": verbs}]);
+
     must(
         admin,
         201,
@@ -60,10 +62,12 @@ async fn limited(api: &ApiServer, admin: &LoopbackClient, verbs: &[&str]) -> Loo
         &json!({"metadata": {"name": name}, "rules": rules}),
     )
     .await;
+
     let binding = json!({
         "metadata": {"name": name}, "subjects": [{"kind": "User", "name": name}],
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": name},
     });
+
     must(admin, 201, "POST", &format!("{base}/rolebindings"), &binding).await;
     let user = api.local(UserInfo::authenticated(&name, &[]), "limited");
     let review = json!({"spec": {"resourceAttributes": {"namespace": "default", "resource": "configmaps", "verb": verbs[0]}}});
@@ -77,8 +81,10 @@ async fn until(mut holds: impl AsyncFnMut() -> bool) {
         if holds().await {
             return;
         }
+
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
+
     panic!("the condition never held");
 }
 

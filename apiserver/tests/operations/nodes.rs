@@ -25,13 +25,16 @@ fn key() -> RequestKey {
 
 fn request(signer: &str, node: &str, key: &RequestKey) -> Value {
     let user = format!("system:node:{node}");
+
     let pem = CertificateRequest::with_key(key, &user, groups::NODES, &[])
         .expect("a request")
         .request_pem;
+
     let spec = json!({
         "request": STANDARD.encode(pem), "signerName": format!("kubernetes.io/{signer}"),
         "usages": ["digital signature", "client auth"],
     });
+
     json!({"metadata": {"generateName": "csr-"}, "spec": spec})
 }
 
@@ -49,6 +52,7 @@ async fn grant(
     let base = "/apis/rbac.authorization.k8s.io/v1";
     let name = format!("{group}-{}", verbs[0]);
     let rules = json!([{"apiGroups": [api_group], "resources": [resource], "verbs": verbs}]);
+
     must(
         admin,
         201,
@@ -57,10 +61,12 @@ async fn grant(
         &json!({"metadata": {"name": name}, "rules": rules}),
     )
     .await;
+
     let binding = json!({
         "metadata": {"name": name}, "subjects": [{"kind": "Group", "name": group}],
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": name},
     });
+
     must(
         admin,
         201,
@@ -69,8 +75,10 @@ async fn grant(
         &binding,
     )
     .await;
+
     let review =
         json!({"spec": {"resourceAttributes": {"group": api_group, "resource": resource, "verb": verbs[0]}}});
+
     let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
     until(async || send(user, "POST", path, &review).await.1["status"]["allowed"] == true).await;
 }
@@ -80,6 +88,7 @@ async fn a_token_obtains_no_name_that_another_host_has() {
     let (api, admin) = server().await;
     let own = key();
     let other = key();
+
     for (name, ready, bound) in [
         ("up", "True", true),
         ("down", "Unknown", true),
@@ -88,6 +97,7 @@ async fn a_token_obtains_no_name_that_another_host_has() {
     ] {
         let metadata = json!({"name": name, "annotations": bound.then(|| json!({HOST_KEY: own.id()}))});
         let status = json!({"conditions": [{"type": "Ready", "status": ready}]});
+
         must(
             &admin,
             201,
@@ -97,17 +107,21 @@ async fn a_token_obtains_no_name_that_another_host_has() {
         )
         .await;
     }
+
     let servers = json!({"metadata": {"name": SERVERS}, "data": {"1": r#"{"node": "server"}"#}});
     must(&admin, 201, "POST", SYSTEM_MAPS, &servers).await;
+
     let holders = TOKEN_GROUPS.map(|group| {
         api.local(
             UserInfo::authenticated("system:bootstrap:abcdef", &[group]),
             "test",
         )
     });
+
     let asks = async |holder, code, name: &str, key| {
         must(holder, code, "POST", REQUESTS, &request(CLIENT, name, key)).await
     };
+
     for (holder, group) in holders.iter().zip(TOKEN_GROUPS) {
         grant(
             &admin,
@@ -116,18 +130,22 @@ async fn a_token_obtains_no_name_that_another_host_has() {
             &["create"],
         )
         .await;
+
         for name in ["KUBERNETES.default.svc", "*.default.svc", "up.", "Up", ""] {
             assert_says(
                 &asks(holder, 403, name, &other).await,
                 "the name of the node is invalid",
             );
         }
+
         assert_says(&asks(holder, 403, "server", &own).await, "which is a server");
         assert_says(&asks(holder, 403, "up", &other).await, "kubectl delete node up");
+
         assert_says(
             &asks(holder, 403, "kubelet-up", &other).await,
             "whose node is Ready",
         );
+
         for (name, key) in [
             ("new", &other),
             ("up", &own),
@@ -141,6 +159,7 @@ async fn a_token_obtains_no_name_that_another_host_has() {
     let holder = &holders[0];
     let settings = json!({"metadata": {"name": "kontiki-settings"}, "data": {"bind-node-names": "true"}});
     must(&admin, 201, "POST", SYSTEM_MAPS, &settings).await;
+
     until(async || {
         send(holder, "POST", REQUESTS, &request(CLIENT, "down", &other))
             .await
@@ -148,6 +167,7 @@ async fn a_token_obtains_no_name_that_another_host_has() {
             == 403
     })
     .await;
+
     asks(holder, 201, "down", &own).await;
     asks(holder, 201, "kubelet-down", &other).await;
     must(&admin, 200, "DELETE", &format!("{NODES}/down"), NONE).await;
@@ -157,6 +177,7 @@ async fn a_token_obtains_no_name_that_another_host_has() {
 #[tokio::test]
 async fn a_node_requests_certificates_for_its_own_name_only() {
     let (api, _) = server().await;
+
     for signer in [CLIENT, "kubelet-serving"] {
         must(
             &node(&api, "a"),
@@ -166,6 +187,7 @@ async fn a_node_requests_certificates_for_its_own_name_only() {
             &request(signer, "a", &key()),
         )
         .await;
+
         let refused = must(
             &node(&api, "a"),
             403,
@@ -174,6 +196,7 @@ async fn a_node_requests_certificates_for_its_own_name_only() {
             &request(signer, "b", &key()),
         )
         .await;
+
         assert_says(&refused, "can only create a node CSR with CN=system:node:a");
     }
 }
@@ -182,12 +205,15 @@ async fn a_node_requests_certificates_for_its_own_name_only() {
 async fn a_node_claims_neither_the_range_nor_the_key_of_another() {
     let (api, admin) = server().await;
     let with_key = |key: &str| json!({"annotations": {"kontiki.local/wireguard-key": key}});
+
     let mut first =
         json!({"metadata": with_key("first"), "spec": {"podCIDRs": ["10.244.0.0/24", "fd00::/64"]}});
+
     first["metadata"]["name"] = "a".into();
     must(&admin, 201, "POST", NODES, &first).await;
     let second = node(&api, "b");
     let path = format!("{NODES}/b");
+
     let refusals = [
         (
             json!({"podCIDR": "10.244.0.128/25"}),
@@ -200,6 +226,7 @@ async fn a_node_claims_neither_the_range_nor_the_key_of_another() {
         (json!({"podCIDR": "10.96.0.0/24"}), "overlaps that of ServiceCIDR"),
         (json!({"podCIDR": "10.244.128.0/17"}), "is larger than /24"),
     ];
+
     for (spec, why) in &refusals {
         assert_says(
             &must(
@@ -213,13 +240,16 @@ async fn a_node_claims_neither_the_range_nor_the_key_of_another() {
             why,
         );
     }
+
     must(&second, 201, "POST", NODES, &json!({"metadata": {"name": "b"}})).await;
+
     for (spec, why) in &refusals {
         assert_says(
             &must(&second, 403, "PATCH", &path, &json!({"spec": spec})).await,
             why,
         );
     }
+
     for path in [path.clone(), format!("{path}/status")] {
         let refused = must(
             &second,
@@ -229,10 +259,13 @@ async fn a_node_claims_neither_the_range_nor_the_key_of_another() {
             &json!({"metadata": with_key("first")}),
         )
         .await;
+
         assert_says(&refused, "the WireGuard key of node \"a\"");
     }
+
     let own = json!({"metadata": with_key("second"), "spec": {"podCIDR": "10.244.1.0/24"}});
     must(&second, 200, "PATCH", &path, &own).await;
+
     must(
         &second,
         200,
@@ -249,6 +282,7 @@ async fn a_node_sees_only_the_network_facts_of_the_pods_of_others() {
     let reader = node(&api, "a");
     grant(&admin, (&reader, groups::NODES), ("", "pods"), &["list", "watch"]).await;
     let account = json!({"metadata": {"name": "default"}});
+
     let before = revision(
         &must(
             &admin,
@@ -259,13 +293,17 @@ async fn a_node_sees_only_the_network_facts_of_the_pods_of_others() {
         )
         .await,
     );
+
     for (name, node) in [("foreign", "b"), ("unbound", ""), ("own", "a")] {
         let secret = format!("secret-of-{name}");
+
         let container = json!({
             "name": "c", "image": secret, "env": [{"name": "A", "value": secret}],
             "ports": [{"name": "web", "containerPort": 80}],
         });
+
         let metadata = json!({"name": name, "labels": {"app": name}, "annotations": {"note": secret}});
+
         must(
             &admin,
             201,
@@ -275,12 +313,16 @@ async fn a_node_sees_only_the_network_facts_of_the_pods_of_others() {
         )
         .await;
     }
+
     let table = "application/json;as=Table;v=v1;g=meta.k8s.io";
+
     let metadata = "application/json;as=PartialObjectMetadata;v=v1;g=meta.k8s.io,\
                     application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";
+
     let watch = format!("watch=true&resourceVersion={before}");
     let (one, many) = metadata.split_once(',').expect("two types");
     let mut reads = vec![(&*watch, one), ("", many)];
+
     for accept in ["application/json", "application/vnd.kubernetes.protobuf", table] {
         reads.extend([
             ("includeObject=Object", accept),
@@ -288,6 +330,7 @@ async fn a_node_sees_only_the_network_facts_of_the_pods_of_others() {
             (&watch, accept),
         ]);
     }
+
     for (query, accept) in reads {
         // The administrator reads first and last, so that a shared cache would give one of them the wrong form.
         for (client, is_whole) in [(&admin, true), (&reader, false), (&admin, true)] {
@@ -296,15 +339,18 @@ async fn a_node_sees_only_the_network_facts_of_the_pods_of_others() {
             assert_eq!(shown, [is_whole; 2], "{query} {accept}: {text}");
         }
     }
+
     let facts = &must(&reader, 200, "GET", "/api/v1/pods", NONE).await["items"][0];
     assert_eq!(facts["metadata"]["labels"], json!({"app": "foreign"}));
     assert_eq!(facts["spec"]["containers"][0]["ports"][0]["name"], "web");
+
     assert_eq!(
         (&facts["spec"]["nodeName"], revision(facts) > before),
         (&json!("b"), true)
     );
 
     grant(&admin, (&reader, groups::NODES), ("", "pods"), &["get"]).await;
+
     assert!(
         read_pods(&reader, "", "application/json")
             .await
@@ -317,13 +363,16 @@ async fn read_pods(client: &LoopbackClient, query: &str, accept: &str) -> String
     let request = http::Request::get(format!("{PODS}?{query}"))
         .header("accept", accept)
         .body(Body::empty());
+
     let reply = client
         .clone()
         .oneshot(request.expect("a request"))
         .await
         .expect("never fails");
+
     let mut body = reply.into_body();
     let mut text = String::new();
+
     while !["foreign", "unbound", "secret-of-own"]
         .iter()
         .all(|part| text.contains(part))
@@ -332,7 +381,9 @@ async fn read_pods(client: &LoopbackClient, query: &str, accept: &str) -> String
             .frame()
             .await
             .unwrap_or_else(|| panic!("{query} {accept}: {text}"));
+
         text += &String::from_utf8_lossy(frame.expect("a frame").data_ref().expect("data"));
     }
+
     text
 }

@@ -17,10 +17,12 @@ const ROLES: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/roles
 
 fn kubeconfig(folder: &Path, hook: &Loopback) -> PathBuf {
     let cluster = json!({"server": format!("https://127.0.0.1:{}/", hook.port), "certificate-authority-data": hook.bundle});
+
     let file = json!({
         "current-context": "a", "contexts": [{"name": "a", "context": {"cluster": "a"}}],
         "clusters": [{"name": "a", "cluster": cluster}],
     });
+
     std::fs::write(folder.join("hook"), file.to_string()).expect("written");
     folder.join("hook")
 }
@@ -32,6 +34,7 @@ async fn start(config: ApiServerConfig) -> (ApiServer, LoopbackClient) {
             .await
             .expect("a store"),
     );
+
     api.bootstrap().await;
     let admin = api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
     (api, admin)
@@ -42,6 +45,7 @@ async fn start(config: ApiServerConfig) -> (ApiServer, LoopbackClient) {
 fn decide(_: &http::request::Parts, review: &Value) -> (u16, Value) {
     let user = review["spec"]["user"].as_str().unwrap_or_default();
     let asked = &review["spec"]["resourceAttributes"];
+
     let status = match (user, asked["namespace"].as_str().unwrap_or_default()) {
         _ if asked["name"] == "broken" => return (503, Value::Null),
         ("guest", "default") => json!({"allowed": asked["verb"] != "escalate"}),
@@ -52,6 +56,7 @@ fn decide(_: &http::request::Parts, review: &Value) -> (u16, Value) {
         }
         _ => json!({"allowed": false}),
     };
+
     (200, json!({"kind": "SubjectAccessReview", "status": status}))
 }
 
@@ -59,30 +64,38 @@ fn decide(_: &http::request::Parts, review: &Value) -> (u16, Value) {
 async fn guarded(failure_policy: &str, is_cached: bool) -> (Loopback, impl Fn(&str) -> LoopbackClient) {
     let hook = Loopback::start(decide).await;
     let folder = tempfile::tempdir().expect("a folder");
+
     let webhook = json!({
         "timeout": "30s", "subjectAccessReviewVersion": "v1", "failurePolicy": failure_policy,
         "authorizedTTL": "1h", "unauthorizedTTL": "1h", "cacheAuthorizedRequests": is_cached,
         "connectionInfo": {"type": "KubeConfigFile", "kubeConfigFile": kubeconfig(folder.path(), &hook)},
         "matchConditionSubjectAccessReviewVersion": "v1", "matchConditions": [{"expression": "request.user != 'skipped'"}],
     });
+
     let file = json!({
         "apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthorizationConfiguration",
         "authorizers": [{"type": "Webhook", "name": "hook", "webhook": webhook}, {"type": "RBAC", "name": "rbac"}],
     });
+
     let read = access::authorizers(&file).expect("a valid file");
+
     let authorization_webhooks =
         Arc::new(AuthorizationWebhooks::new(read.webhooks).expect("a valid kubeconfig"));
+
     let (api, admin) = start(ApiServerConfig {
         authorizers: read.modes,
         authorization_webhooks,
         ..ApiServerConfig::new(ServiceAccountSigner::generate())
     })
     .await;
+
     let subjects = ["staff", "banned", "skipped"].map(|name| json!({"kind": "User", "name": name}));
+
     let binding = json!({
         "metadata": {"name": "all"}, "subjects": subjects,
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"},
     });
+
     must(
         &admin,
         201,
@@ -91,6 +104,7 @@ async fn guarded(failure_policy: &str, is_cached: bool) -> (Loopback, impl Fn(&s
         &binding,
     )
     .await;
+
     let client = move |name: &str| api.local(UserInfo::authenticated(name, &[]), "test");
     until(async || send(&client("skipped"), "GET", MAPS, NONE).await.0 == 200).await;
     (hook, client)
@@ -104,13 +118,16 @@ async fn a_webhook_allows_and_denies_before_roles() {
     let system = "/api/v1/namespaces/kube-system/configmaps";
     must(&client("skipped"), 200, "GET", system, NONE).await;
     assert_eq!(hook.count(), 0, "the match condition excludes this user");
+
     for _ in 0..2 {
         must(&guest, 201, "POST", &format!("{MAPS}?dryRun=All"), &map("a", "1")).await;
         must(&guest, 403, "GET", system, NONE).await;
     }
+
     assert_eq!(hook.count(), 2, "both answers are cached");
     must(&staff, 200, "GET", MAPS, NONE).await;
     assert_says(&must(&staff, 403, "GET", system, NONE).await, "not here");
+
     assert_says(
         &must(&staff, 500, "GET", &format!("{MAPS}/broken"), NONE).await,
         "status 503",
@@ -118,6 +135,7 @@ async fn a_webhook_allows_and_denies_before_roles() {
 
     let reviews = "/apis/authorization.k8s.io/v1";
     let review = json!({"spec": {"user": "banned", "nonResourceAttributes": {"verb": "get", "path": "/"}}});
+
     let answer = must(
         &staff,
         201,
@@ -126,11 +144,14 @@ async fn a_webhook_allows_and_denies_before_roles() {
         &review,
     )
     .await;
+
     assert_eq!(
         answer["status"],
         json!({"allowed": false, "denied": true, "reason": "not here"})
     );
+
     let review = json!({"spec": {"namespace": "default"}});
+
     let answer = must(
         &staff,
         201,
@@ -139,6 +160,7 @@ async fn a_webhook_allows_and_denies_before_roles() {
         &review,
     )
     .await;
+
     assert_eq!(answer["status"]["incomplete"], true);
 }
 
@@ -151,18 +173,22 @@ async fn every_check_of_a_request_asks_the_webhook() {
     must(&staff, 404, "GET", &format!("{MAPS}/broken"), NONE).await;
     must(&guest, 500, "GET", &format!("{MAPS}/broken"), NONE).await;
     let before = hook.count();
+
     for _ in 0..2 {
         must(&guest, 404, "GET", &format!("{MAPS}/none"), NONE).await;
     }
+
     assert_eq!(hook.count(), before + 2, "answers that allow are not cached");
 
     let role = json!({"metadata": {"name": "r"}, "rules": [{"apiGroups": [""], "resources": ["pods"], "verbs": ["get"]}]});
     must(&guest, 403, "POST", ROLES, &role).await;
     must(&builder, 201, "POST", ROLES, &role).await;
+
     for (user, expected) in [(&builder, 200), (&guest, 403)] {
         let request = http::Request::get("/api/v1/nodes")
             .header("impersonate-user", "staff")
             .body(Body::empty());
+
         assert_eq!(
             user.clone().oneshot(request.unwrap()).await.unwrap().status(),
             expected
@@ -175,12 +201,14 @@ async fn every_check_of_a_request_asks_the_webhook() {
     must(&staff, 403, "POST", TRANSACTIONS, &transaction).await;
     must(&client("banned"), 403, "GET", "/kontiki/v1/changes", NONE).await;
     must(&client("skipped"), 200, "POST", TRANSACTIONS, &transaction).await;
+
     let sees = async |user: &LoopbackClient| {
         must(user, 200, "GET", "/kontiki/v1/changes", NONE)
             .await
             .to_string()
             .contains("hidden")
     };
+
     until(async || sees(&client("skipped")).await).await;
     assert!(!sees(&staff).await, "the history shows what the webhook denies");
 }
@@ -188,10 +216,13 @@ async fn every_check_of_a_request_asks_the_webhook() {
 /// A server whose audit webhook gets the reads of ConfigMaps in batches of two, and has room for three of a party.
 async fn audited(hook: &Loopback, backoff: Duration) -> (ApiServer, LoopbackClient) {
     let folder = tempfile::tempdir().expect("a folder");
+
     let policy = "{apiVersion: audit.k8s.io/v1, kind: Policy, omitStages: [RequestReceived], \
         rules: [{level: Metadata, users: [admin, ann], resources: [{resources: [configmaps]}]}]}";
+
     let kubeconfig = kubeconfig(folder.path(), hook);
     let wait_max = Duration::from_secs(3600);
+
     let settings = AuditWebhook {
         kubeconfig,
         buffer_max: 3,
@@ -199,10 +230,12 @@ async fn audited(hook: &Loopback, backoff: Duration) -> (ApiServer, LoopbackClie
         wait_max,
         backoff,
     };
+
     let audit = Auditor::without_file(Some(policy))
         .expect("a policy")
         .with_webhook(settings)
         .expect("a kubeconfig");
+
     start(ApiServerConfig {
         audit: Some(audit),
         ..ApiServerConfig::new(ServiceAccountSigner::generate())
@@ -213,6 +246,7 @@ async fn audited(hook: &Loopback, backoff: Duration) -> (ApiServer, LoopbackClie
 async fn dropped(admin: &LoopbackClient) -> String {
     let page = must(admin, 200, "GET", "/metrics", NONE).await;
     let mut lines = page.as_str().expect("a text").lines();
+
     lines
         .find_map(|line| line.strip_prefix("apiserver_audit_error_total{plugin=\"webhook\"} "))
         .expect("a metric")
@@ -223,18 +257,22 @@ async fn dropped(admin: &LoopbackClient) -> String {
 async fn audit_events_are_sent_in_batches_and_at_the_end() {
     let hook = Loopback::start(|_, _| (200, Value::Null)).await;
     let (api, admin) = audited(&hook, Duration::ZERO).await;
+
     for name in ["a", "b", "c"] {
         must(&admin, 404, "GET", &format!("{MAPS}/{name}"), NONE).await;
     }
+
     until(async || hook.count() > 0).await;
     api.stop();
     api.flush_audit().await;
     let requests = hook.requests.lock().unwrap();
     assert_eq!(requests[0]["kind"], "EventList");
+
     let mut names: Vec<Value> = requests
         .iter()
         .map(|list| super::column(&list["items"], "/objectRef/name"))
         .collect();
+
     // The first batch is sent again if the server stopped before the answer.
     names.dedup();
     assert_eq!(json!(names), json!([["a", "b"], ["c"]]));
@@ -244,10 +282,13 @@ async fn audit_events_are_sent_in_batches_and_at_the_end() {
 async fn a_failing_audit_webhook_costs_events_and_no_requests() {
     let hook = Loopback::start(|_, _| (503, Value::Null)).await;
     let (api, admin) = audited(&hook, Duration::from_secs(3600)).await;
+
     for _ in 0..5 {
         must(&admin, 200, "GET", MAPS, NONE).await;
     }
+
     until(async || dropped(&admin).await == "2").await;
+
     must(
         &api.local(UserInfo::authenticated("ann", &[groups::MASTERS]), "test"),
         200,
@@ -256,14 +297,17 @@ async fn a_failing_audit_webhook_costs_events_and_no_requests() {
         NONE,
     )
     .await;
+
     must(&admin, 200, "GET", MAPS, NONE).await;
     assert_eq!(dropped(&admin).await, "3", "the event of another party has room");
 
     let hook = Loopback::start(|_, _| (400, Value::Null)).await;
     let (_, admin) = audited(&hook, Duration::ZERO).await;
+
     for _ in 0..2 {
         must(&admin, 200, "GET", MAPS, NONE).await;
     }
+
     until(async || dropped(&admin).await == "2").await;
     assert_eq!(hook.count(), 5, "a refused batch is repeated");
 }

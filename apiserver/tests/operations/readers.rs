@@ -16,8 +16,10 @@ const QUEUED: &str = "kontiki_watch_queued_bytes";
 /// Writes ConfigMaps of a million bytes. Returns the last revision.
 async fn write(admin: &LoopbackClient, count: usize, letter: &str) -> u64 {
     let mut last = 0;
+
     for number in 0..count {
         let path = format!("{MAPS}/m{number:02}?fieldManager=test");
+
         let (_, written) = super::send(
             admin,
             "APPLY",
@@ -25,8 +27,10 @@ async fn write(admin: &LoopbackClient, count: usize, letter: &str) -> u64 {
             &map(&format!("m{number:02}"), &letter.repeat(1_000_000)),
         )
         .await;
+
         last = revision(&written);
     }
+
     last
 }
 
@@ -34,6 +38,7 @@ async fn write(admin: &LoopbackClient, count: usize, letter: &str) -> u64 {
 async fn events(body: &mut Incoming, count: usize) -> String {
     let mut bytes = Vec::new();
     let mut lines = 0;
+
     while lines < count {
         let piece = body
             .frame()
@@ -42,15 +47,20 @@ async fn events(body: &mut Incoming, count: usize) -> String {
             .expect("a piece")
             .into_data()
             .expect("data");
+
         lines += usize::from(piece.ends_with(b"\n"));
         bytes.extend_from_slice(&piece);
     }
+
     let short = |event: Result<Value, _>| {
         let event: Value = event.expect("JSON");
+
         let [word, name] = [&event["type"], &event["object"]["metadata"]["name"]]
             .map(|text| text.as_str().unwrap_or_default());
+
         format!("{} {name}", &word[..1])
     };
+
     serde_json::Deserializer::from_slice(&bytes)
         .into_iter()
         .map(short)
@@ -67,31 +77,38 @@ async fn watches_that_are_not_read_hold_a_position() {
     let last = write(&wire.admin, 2, "a").await;
     let mut client = wire.http2().await;
     let mut unread = Vec::new();
+
     for number in 0..100 {
         let from = if number % 10 == 0 { 0 } else { last };
+
         let opened = send(
             &mut client,
             request("GET", &eve, &format!("{MAPS}?watch=true&resourceVersion={from}")),
         )
         .await;
+
         assert_eq!(opened.status(), 200);
         unread.push(opened.into_body());
     }
+
     write(&wire.admin, 2, "b").await;
     until(async || wire.metric("kontiki_watch_lag_seconds").await >= 2).await;
     assert!((30 * MIB..34 * MIB).contains(&wire.metric(QUEUED).await));
+
     assert_eq!(
         send(&mut client, request("GET", &eve, &format!("{MAPS}/m00")))
             .await
             .status(),
         429
     );
+
     let mut other = send(
         &mut wire.http2().await,
         request("GET", &ann, &format!("{MAPS}?watch=true")),
     )
     .await
     .into_body();
+
     assert_eq!(events(&mut other, 2).await, "A m00, A m01");
 
     must(&wire.admin, 200, "DELETE", &format!("{MAPS}/m00"), NONE).await;
@@ -111,13 +128,17 @@ async fn the_open_requests_of_a_party_take_an_eighth_of_the_memory() {
     let mut client = wire.http2().await;
     let mut open = Vec::new();
     let path = format!("{MAPS}?watch=true");
+
     let refused = loop {
         let response = send(&mut client, request("GET", &eve, &path)).await;
+
         if response.status() != 200 {
             break whole(response).await;
         }
+
         open.push(response);
     };
+
     assert!((30..45).contains(&open.len()), "{}", open.len());
     assert_eq!(refused.0, 429);
     assert_says(&refused.1, "too many open requests and streams");
@@ -134,23 +155,30 @@ async fn versions_that_only_a_list_keeps_count_for_its_party() {
     let mut client = wire.http2().await;
     let first = write(&wire.admin, 8, "a").await;
     let mut lists = Vec::new();
+
     for _ in 0..3 {
         lists.push(send(&mut client, request("GET", &eve, MAPS)).await.into_body());
     }
+
     let exact = format!("{MAPS}?resourceVersion={first}&resourceVersionMatch=Exact&labelSelector=none");
+
     for letter in ["b", "c", "d", "e", "f"] {
         write(&wire.admin, 8, letter).await;
     }
+
     until(async || super::send(&wire.admin, "GET", &exact, NONE).await.0 == 410).await;
     let packed = || request("GET", &eve, MAPS).header("accept-encoding", "gzip");
     until(async || send(&mut client, packed()).await.status() == 429).await;
+
     // The lists are counted at the same moments, a second apart.
     tokio::time::sleep(std::time::Duration::from_millis(1100)).await;
     let read = futures::future::join_all(lists.into_iter().map(|list| list.collect())).await;
+
     assert!(
         read.iter().any(Result::is_err),
         "a list that is ended does not look complete"
     );
+
     assert!(read.iter().any(Result::is_ok), "one list fits");
 }
 
@@ -158,8 +186,10 @@ async fn fetch(admin: &LoopbackClient, query: &str, accept: &str) -> (bool, Vec<
     let request = http::Request::get(format!("{MAPS}?{query}"))
         .header("accept", accept)
         .body(Body::empty());
+
     let Ok(reply) = admin.clone().oneshot(request.expect("a request")).await;
     let is_chunked = http_body::Body::size_hint(reply.body()).exact().is_none();
+
     (
         is_chunked,
         reply
@@ -176,6 +206,7 @@ async fn fetch(admin: &LoopbackClient, query: &str, accept: &str) -> (bool, Vec<
 #[tokio::test]
 async fn large_lists_are_sent_in_chunks_in_every_format() {
     let (_, admin) = super::server().await;
+
     for number in 0..30 {
         must(
             &admin,
@@ -189,6 +220,7 @@ async fn large_lists_are_sent_in_chunks_in_every_format() {
         )
         .await;
     }
+
     for shape in [
         "",
         ";as=Table;g=meta.k8s.io;v=v1",
@@ -200,6 +232,7 @@ async fn large_lists_are_sent_in_chunks_in_every_format() {
                     .strip_suffix('s')
                     .is_some_and(|number| number.parse::<u32>().is_ok())
             };
+
             String::from_utf8(text)
                 .unwrap()
                 .lines()
@@ -207,8 +240,10 @@ async fn large_lists_are_sent_in_chunks_in_every_format() {
                 .collect::<Vec<_>>()
                 .join("\n")
         };
+
         let tree: Value =
             serde_json::from_slice(&fetch(&admin, "", &format!("application/json{shape}")).await.1).unwrap();
+
         for (query, media, expected) in [
             (
                 "pretty=true",
@@ -225,18 +260,21 @@ async fn large_lists_are_sent_in_chunks_in_every_format() {
             let revision = tree["metadata"]["resourceVersion"].as_str().unwrap();
             let query = format!("{query}&resourceVersion={revision}&resourceVersionMatch=Exact");
             let (is_chunked, text) = fetch(&admin, &query, &format!("{media}{shape}")).await;
+
             assert!(
                 is_chunked && without_ages(text) == without_ages(expected),
                 "{media}{shape}"
             );
         }
     }
+
     write(&admin, 17, "a").await;
     let (is_chunked, bytes) = fetch(&admin, "", "application/vnd.kubernetes.protobuf").await;
     let envelope = schema::protobuf::unwrap(&bytes).unwrap();
     assert!(is_chunked && bytes == schema::protobuf::wrap("v1", "ConfigMapList", envelope.raw));
     let (_, page) = fetch(&admin, "limit=1", "application/vnd.kubernetes.protobuf").await;
     let page = schema::protobuf::unwrap(&page).unwrap().raw;
+
     assert_eq!(
         column(
             &schema::protobuf::decode("io.k8s.api.core.v1.ConfigMapList", page).unwrap()["items"],
@@ -244,16 +282,21 @@ async fn large_lists_are_sent_in_chunks_in_every_format() {
         ),
         json!(["m00"])
     );
+
     // The whole list exceeds the size of a document, so its fields are only counted: the metadata, and the items.
     let mut rest = envelope.raw;
     let mut fields = 0;
+
     while let [_, after @ ..] = rest {
         let (digits, content) = after.split_at(after.iter().position(|byte| *byte < 0x80).unwrap() + 1);
+
         rest = &content[digits
             .iter()
             .rev()
             .fold(0, |length, digit| length << 7 | usize::from(digit & 0x7f))..];
+
         fields += 1;
     }
+
     assert_eq!(fields, 1 + 30 + 17);
 }

@@ -12,17 +12,22 @@ use http::Request;
 async fn a_session_ends_with_its_token_however_that_was_sent() {
     let wire = NetworkedServer::start(1 << 30).await;
     let token = wire.account("shop").await;
+
     let protocols = format!(
         "v5.channel.k8s.io, base64url.bearer.authorization.k8s.io.{}",
         URL_SAFE_NO_PAD.encode(&token)
     );
+
     let sign_in = || Request::post("/kontiki/v1/sign-in");
+
     let socket = || {
         sign_in()
             .header("upgrade", "websocket")
             .header("sec-websocket-protocol", &protocols)
     };
+
     let mut sessions = Vec::new();
+
     for signing_in in [
         sign_in().header("authorization", format!("Bearer {token}")),
         sign_in().header("authorization", format!("bearer {token} more")),
@@ -31,6 +36,7 @@ async fn a_session_ends_with_its_token_however_that_was_sent() {
     ] {
         let (_, signed) = wire.http1(signing_in).await;
         let beginning = Request::post("/ui/session").header("kontiki-code", signed["code"].as_str().unwrap());
+
         sessions.push(
             wire.http1(beginning).await.1["token"]
                 .as_str()
@@ -38,6 +44,7 @@ async fn a_session_ends_with_its_token_however_that_was_sent() {
                 .to_owned(),
         );
     }
+
     for expected in [200, 401] {
         for (at, session) in sessions.iter().enumerate() {
             assert_eq!(
@@ -46,7 +53,9 @@ async fn a_session_ends_with_its_token_however_that_was_sent() {
                 "session {at}"
             );
         }
+
         let code = if expected == 200 { 200 } else { 404 };
+
         must(
             &wire.admin,
             code,

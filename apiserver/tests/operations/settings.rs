@@ -36,12 +36,14 @@ async fn services_get_ports_of_the_range_and_keep_earlier_ones() {
     assert_says(&refused, "the nodes need this port themselves");
     let created = must(&admin, 201, "POST", SERVICES, &service("new", 0)).await;
     assert_eq!(created["spec"]["ports"][0]["nodePort"], 10_251);
+
     assert_says(
         &must(&admin, 500, "POST", SERVICES, &service("third", 0)).await,
         "range is full",
     );
 
     let old = format!("{SERVICES}/old");
+
     let changed = must(
         &admin,
         200,
@@ -50,13 +52,16 @@ async fn services_get_ports_of_the_range_and_keep_earlier_ones() {
         &json!({"spec": {"type": "LoadBalancer"}}),
     )
     .await;
+
     assert_eq!(changed["spec"]["ports"][0]["nodePort"], 30_080);
     let status = json!({"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1", "ipMode": "Proxy"}]}}});
     must(&admin, 200, "PATCH", &format!("{old}/status"), &status).await;
+
     let why = api
         .change_settings(&json!({"service-node-port-range": "8000-9000"}))
         .await
         .unwrap_err();
+
     assert!(
         why.contains("the load balancer default/old has port 8080"),
         "{why}"
@@ -67,6 +72,7 @@ async fn services_get_ports_of_the_range_and_keep_earlier_ones() {
 async fn tokens_of_an_earlier_issuer_are_valid_while_it_is_listed() {
     let (api, admin) = server().await;
     must(&admin, 201, "POST", ACCOUNTS, &json!({"metadata": {"name": "a"}})).await;
+
     let issue = async || {
         must(
             &admin,
@@ -77,24 +83,30 @@ async fn tokens_of_an_earlier_issuer_are_valid_while_it_is_listed() {
         )
         .await
     };
+
     let is_valid = async |issued: &Value| {
         let review = json!({"spec": {"token": issued["status"]["token"]}});
         let path = "/apis/authentication.k8s.io/v1/tokenreviews";
         must(&admin, 201, "POST", path, &review).await["status"]["authenticated"] == true
     };
+
     let old = issue().await;
+
     set(
         &api,
         "service-account-issuer",
         &format!("https://id.example,{DEFAULT_ISSUER}"),
     )
     .await;
+
     set(&api, "service-account-jwks-uri", "https://id.example/keys").await;
     let new = issue().await;
+
     assert_eq!(
         new["spec"]["audiences"],
         json!(["https://id.example", DEFAULT_ISSUER])
     );
+
     assert_eq!((is_valid(&old).await, is_valid(&new).await), (true, true));
     let document = must(&admin, 200, "GET", "/.well-known/openid-configuration", NONE).await;
     assert_eq!(document["issuer"], "https://id.example");
@@ -114,6 +126,7 @@ async fn tokens_of_an_earlier_issuer_are_valid_while_it_is_listed() {
 async fn pod_security_has_defaults_and_exemptions() {
     let (api, admin) = server().await;
     let folder = tempfile::tempdir().unwrap();
+
     let files = [
         (
             "admission.yaml",
@@ -129,16 +142,20 @@ defaults: {enforce: baseline}\nexemptions: {namespaces: [exempt], usernames: [ro
             "apiVersion: apiserver.config.k8s.io/v1\nkind: AdmissionConfiguration\nplugins: [{name: EventRateLimit}]",
         ),
     ];
+
     for (name, text) in files {
         std::fs::write(folder.path().join(name), text).unwrap();
     }
+
     let why = apiserver::read_admission(&folder.path().join("other.yaml"))
         .unwrap_err()
         .to_string();
+
     assert!(
         why.contains("the plugin \"EventRateLimit\" cannot be configured"),
         "{why}"
     );
+
     set(
         &api,
         "pod-security",
@@ -149,6 +166,7 @@ defaults: {enforce: baseline}\nexemptions: {namespaces: [exempt], usernames: [ro
     .await;
 
     let open = json!({"pod-security.kubernetes.io/enforce": "privileged"});
+
     for (name, labels) in [("plain", json!({})), ("exempt", json!({})), ("open", open)] {
         must(
             &admin,
@@ -158,7 +176,9 @@ defaults: {enforce: baseline}\nexemptions: {namespaces: [exempt], usernames: [ro
             &json!({"metadata": {"name": name, "labels": labels}}),
         )
         .await;
+
         let account = json!({"metadata": {"name": "default"}});
+
         must(
             &admin,
             201,
@@ -168,12 +188,15 @@ defaults: {enforce: baseline}\nexemptions: {namespaces: [exempt], usernames: [ro
         )
         .await;
     }
+
     let class = json!({"metadata": {"name": "vm"}, "handler": "vm"});
     must(&admin, 201, "POST", "/apis/node.k8s.io/v1/runtimeclasses", &class).await;
+
     let root = api.local(
         UserInfo::authenticated("root", &[access::groups::MASTERS]),
         "test",
     );
+
     for (client, namespace, class, expected) in [
         (&admin, "plain", None, 403),
         (&admin, "open", None, 201),
@@ -183,10 +206,12 @@ defaults: {enforce: baseline}\nexemptions: {namespaces: [exempt], usernames: [ro
     ] {
         let spec =
             json!({"hostPID": true, "runtimeClassName": class, "containers": [{"name": "c", "image": "i"}]});
+
         let path = format!("/api/v1/namespaces/{namespace}/pods");
         let pod = json!({"metadata": {"generateName": "p"}, "spec": spec});
         let (code, answer) = send(client, "POST", &path, &pod).await;
         assert_eq!(code, expected, "{namespace} {class:?}: {answer}");
+
         if code == 403 {
             assert_says(&answer, "violates PodSecurity \"baseline:latest\"");
         }
@@ -208,6 +233,7 @@ async fn the_settings_wait_until_no_earlier_version_can_run() {
     let store = Store::open(StoreOptions::in_memory(), Env::system())
         .await
         .unwrap();
+
     let api = ApiServer::new(
         ApiServerConfig {
             host: Some(Arc::new(Member)),
@@ -215,9 +241,11 @@ async fn the_settings_wait_until_no_earlier_version_can_run() {
         },
         store.clone(),
     );
+
     api.bootstrap().await;
     set(&api, "history-age", "1d").await;
     set(&api, "ingress-annotations", "warn").await;
+
     let wanted = [
         json!({"pod-security": "defaults: {enforce: baseline}"}),
         json!({"ingress-annotations": "apply\n"}),
@@ -229,11 +257,14 @@ async fn the_settings_wait_until_no_earlier_version_can_run() {
         json!({"sized-volumes": "true"}),
         json!({"volume-backup-interval": "1h"}),
     ];
+
     for setting in &wanted {
         let why = api.change_settings(setting).await.unwrap_err();
         assert!(why.contains("first run `kontiki upgrade commit`"), "{why}");
     }
+
     store.raise_feature_level().await.unwrap();
+
     for setting in &wanted {
         assert_eq!(api.change_settings(setting).await, Ok(true));
     }

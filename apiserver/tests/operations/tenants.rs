@@ -33,6 +33,7 @@ async fn bound(
         "metadata": {"name": user}, "subjects": [{"kind": "User", "name": user}],
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": role},
     });
+
     must(admin, 201, "POST", &format!("{RBAC}/{bindings}"), &binding).await;
     api.local(UserInfo::authenticated(user, &[]), "test")
 }
@@ -47,6 +48,7 @@ async fn move_in(api: &ApiServer, admin: &LoopbackClient, tenant: &str) -> Loopb
         &object("Namespace", "shop"),
     )
     .await;
+
     bound(
         api,
         admin,
@@ -61,6 +63,7 @@ async fn move_in(api: &ApiServer, admin: &LoopbackClient, tenant: &str) -> Loopb
 async fn move_out(admin: &LoopbackClient) {
     let mut namespace = must(admin, 200, "DELETE", SHOP, NONE).await;
     must(admin, 200, "DELETE", MAPS, NONE).await;
+
     must(
         admin,
         200,
@@ -69,6 +72,7 @@ async fn move_out(admin: &LoopbackClient) {
         NONE,
     )
     .await;
+
     namespace["spec"]["finalizers"] = json!([]);
     must(admin, 200, "PUT", &format!("{SHOP}/finalize"), &namespace).await;
     must(admin, 404, "GET", SHOP, NONE).await;
@@ -82,12 +86,14 @@ async fn write(client: &LoopbackClient, value: &str) -> u64 {
         &map("one", value),
     )
     .await;
+
     assert!(code < 300, "{written}");
     revision(&written)
 }
 
 async fn open(client: &LoopbackClient, path: &str) -> Body {
     let request = http::Request::get(path).body(Body::empty()).expect("a request");
+
     client
         .clone()
         .oneshot(request)
@@ -101,6 +107,7 @@ async fn next(body: &mut Body) -> Value {
     let Some(frame) = body.frame().await else {
         return Value::Null;
     };
+
     serde_json::from_slice(&frame.expect("a frame").into_data().expect("data")).expect("an event")
 }
 
@@ -110,6 +117,7 @@ async fn ways_to(client: &LoopbackClient, at: u64, text: &str) -> Vec<&'static s
     let list = format!("{MAPS}?fieldSelector=metadata.name=one");
     let exact = format!("{list}&resourceVersion={at}&resourceVersionMatch=Exact");
     let mut found = Vec::new();
+
     for (way, method, path) in [
         ("get", "GET", format!("{ONE}?at=rev:{at}")),
         ("list", "GET", format!("{list}&at=rev:{at}")),
@@ -134,7 +142,9 @@ async fn ways_to(client: &LoopbackClient, at: u64, text: &str) -> Vec<&'static s
                 .then_some(way),
         );
     }
+
     let mut watch = open(client, &format!("{list}&watch=true&resourceVersion={}", at - 1)).await;
+
     found.extend(
         next(&mut watch)
             .await
@@ -142,6 +152,7 @@ async fn ways_to(client: &LoopbackClient, at: u64, text: &str) -> Vec<&'static s
             .contains(text)
             .then_some("watch"),
     );
+
     found
 }
 
@@ -169,6 +180,7 @@ async fn a_tenant_cannot_read_what_an_earlier_namespace_held() {
     must(&second, 404, "POST", UNDELETE_ONE, NONE).await;
     must(&second, 404, "POST", &format!("{UNDELETE_ONE}&at=rev:{at}"), NONE).await;
     must(&second, 404, "GET", &format!("{SHOP}?at=rev:{at}"), NONE).await;
+
     must(
         &second,
         410,
@@ -177,6 +189,7 @@ async fn a_tenant_cannot_read_what_an_earlier_namespace_held() {
         NONE,
     )
     .await;
+
     let versions = must(&second, 200, "GET", &format!("{SHOP}?history=versions"), NONE).await;
     assert_eq!(column(&versions["versions"], "/change"), json!(["created"]));
     let auditor = bound(&api, &admin, "clusterrolebindings", "auditor", "cluster-admin").await;
@@ -222,6 +235,7 @@ async fn an_undeleted_namespace_has_its_own_past_and_no_other() {
         assert_eq!(versions["versions"][0]["request"], "undelete");
         move_out(&admin).await;
     }
+
     assert_eq!(
         ways_to(&move_in(&api, &admin, "third").await, old, "early").await,
         NO_WAY
@@ -231,6 +245,7 @@ async fn an_undeleted_namespace_has_its_own_past_and_no_other() {
 #[tokio::test]
 async fn the_right_to_create_namespaces_does_not_open_their_past() {
     let (api, admin) = server().await;
+
     let empty = revision(
         &must(
             &admin,
@@ -241,6 +256,7 @@ async fn the_right_to_create_namespaces_does_not_open_their_past() {
         )
         .await,
     );
+
     let at = write(&admin, "private").await;
     move_out(&admin).await;
     let rules = json!([{"apiGroups": [""], "resources": ["namespaces"], "verbs": ["get", "create"]}]);
@@ -249,6 +265,7 @@ async fn the_right_to_create_namespaces_does_not_open_their_past() {
     let founder = bound(&api, &admin, "clusterrolebindings", "founder", "founder").await;
 
     must(&founder, 403, "POST", UNDELETE_SHOP, NONE).await;
+
     let report = must(
         &founder,
         200,
@@ -257,10 +274,12 @@ async fn the_right_to_create_namespaces_does_not_open_their_past() {
         NONE,
     )
     .await;
+
     assert!(
         report["warnings"].to_string().contains("without its history"),
         "{report}"
     );
+
     bound(
         &api,
         &admin,
@@ -269,6 +288,7 @@ async fn the_right_to_create_namespaces_does_not_open_their_past() {
         "cluster-admin",
     )
     .await;
+
     assert_eq!(ways_to(&founder, at, "private").await, NO_WAY);
 }
 
@@ -278,6 +298,7 @@ async fn a_node_reads_only_the_present_of_what_its_pods_need() {
     move_in(&api, &admin, "tenant").await;
     let old = write(&admin, "private").await;
     let present = write(&admin, "needed").await;
+
     must(
         &admin,
         201,
@@ -286,6 +307,7 @@ async fn a_node_reads_only_the_present_of_what_its_pods_need() {
         &object("ServiceAccount", "default"),
     )
     .await;
+
     let container = json!({"name": "c", "image": "i", "envFrom": [{"configMapRef": {"name": "one"}}]});
     let pod = json!({"metadata": {"name": "p"}, "spec": {"nodeName": "n", "containers": [container]}});
     must(&admin, 201, "POST", &format!("{SHOP}/pods"), &pod).await;
@@ -293,6 +315,7 @@ async fn a_node_reads_only_the_present_of_what_its_pods_need() {
 
     must(&node, 200, "GET", ONE, NONE).await;
     assert_eq!(ways_to(&node, old, "private").await, NO_WAY);
+
     for path in [
         format!("{ONE}?history=blame"),
         format!("/api/v1/pods?fieldSelector=spec.nodeName=n&at=rev:{old}"),
@@ -302,6 +325,7 @@ async fn a_node_reads_only_the_present_of_what_its_pods_need() {
             "a node cannot read earlier versions",
         );
     }
+
     let after = |at: u64| format!("watch=true&resourceVersion={at}&fieldSelector");
     let mut pods = open(&node, &format!("/api/v1/pods?{}=spec.nodeName=n", after(old))).await;
     assert_eq!(next(&mut pods).await["type"], "ADDED");
@@ -309,6 +333,7 @@ async fn a_node_reads_only_the_present_of_what_its_pods_need() {
     let mut watch = open(&node, &format!("{MAPS}?{}=metadata.name=one", after(present))).await;
     write(&admin, "rotated").await;
     assert_eq!(next(&mut watch).await["object"]["data"]["value"], "rotated");
+
     must(
         &admin,
         200,
@@ -317,6 +342,7 @@ async fn a_node_reads_only_the_present_of_what_its_pods_need() {
         NONE,
     )
     .await;
+
     write(&admin, "private").await;
     assert_eq!(next(&mut watch).await, Value::Null);
 }
@@ -344,21 +370,25 @@ async fn an_undelete_is_repeated_with_an_earlier_moment_but_not_into_the_namespa
 async fn pushed_images_come_back_only_with_their_own_namespace() {
     use api_objects::images::{PushedImageRecord, prefix};
     let (api, admin) = server().await;
+
     let uid = async || {
         must(&admin, 200, "GET", SHOP, NONE).await["metadata"]["uid"]
             .as_str()
             .expect("a uid")
             .to_owned()
     };
+
     move_in(&api, &admin, "first").await;
     let first = uid().await;
     let maps = "/api/v1/namespaces/kube-system/configmaps";
     let name = prefix("shop") + "a";
+
     let record = json!(PushedImageRecord {
         namespace_uid: first.clone(),
         ..PushedImageRecord::default()
     })
     .to_string();
+
     must(
         &admin,
         201,
@@ -367,16 +397,22 @@ async fn pushed_images_come_back_only_with_their_own_namespace() {
         &json!({"metadata": {"name": name}, "data": {"record": record}}),
     )
     .await;
+
     for is_own in [true, false] {
         move_out(&admin).await;
+
         if !is_own {
             move_in(&api, &admin, "second").await;
             move_out(&admin).await;
         }
+
         must(&admin, 200, "POST", UNDELETE_SHOP, NONE).await;
+
         let record = PushedImageRecord::of(&must(&admin, 200, "GET", &format!("{maps}/{name}"), NONE).await)
             .expect("a record");
+
         assert_eq!(record.belongs_to(&uid().await), is_own);
+
         assert!(
             record.belongs_to(&first),
             "a restore can bring the first uid back"

@@ -30,28 +30,36 @@ impl NetworkedServer {
     pub async fn start(memory_bytes: usize) -> Self {
         let now = jiff::Timestamp::now();
         let authority = CertificateAuthority::create("kubernetes", now).expect("an authority");
+
         let own = authority
             .server("localhost", &["127.0.0.1".to_owned()], now)
             .expect("a certificate");
+
         let mut config = ApiServerConfig::new(ServiceAccountSigner::generate());
         let certificate = RenewableCertificate::of(&own).expect("a certificate with its key");
+
         config.tls = Some(ServingTls {
             certificate,
             client_roots: vec![authority.certificate().clone()],
         });
+
         config.memory_bytes = memory_bytes;
         config.has_page = true;
+
         let store = Store::open(StoreOptions::in_memory(), Env::system())
             .await
             .expect("a memory store opens");
+
         let api = ApiServer::new(config, store);
         api.bootstrap().await;
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let port = listener.local_addr().expect("an address").port();
         let admin = api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
         tokio::spawn(async move { api.serve(listener).await });
+
         let trusting =
             access::pki::trusting(vec![authority.certificate().clone()], None).expect("an authority");
+
         Self {
             admin,
             port,
@@ -66,10 +74,12 @@ impl NetworkedServer {
         let accounts = format!("/api/v1/namespaces/{namespace}/serviceaccounts");
         must(admin, 201, "POST", "/api/v1/namespaces", &named(namespace)).await;
         must(admin, 201, "POST", &accounts, &named("robot")).await;
+
         let binding = json!({
             "metadata": {"name": namespace}, "roleRef": {"kind": "ClusterRole", "name": "cluster-admin"},
             "subjects": [{"kind": "ServiceAccount", "name": "robot", "namespace": namespace}],
         });
+
         must(
             admin,
             201,
@@ -78,6 +88,7 @@ impl NetworkedServer {
             &binding,
         )
         .await;
+
         let issued = must(
             admin,
             201,
@@ -86,6 +97,7 @@ impl NetworkedServer {
             &json!({"spec": {}}),
         )
         .await;
+
         issued["status"]["token"].as_str().expect("a token").to_owned()
     }
 
@@ -93,6 +105,7 @@ impl NetworkedServer {
         let stream = TcpStream::connect(("127.0.0.1", self.port))
             .await
             .expect("a connection");
+
         self.connector
             .connect("127.0.0.1".try_into().expect("a name"), stream)
             .await
@@ -102,13 +115,16 @@ impl NetworkedServer {
     /// A connection on which a response that is not read takes 16 KiB, and does not delay the others.
     pub async fn http2(&self) -> http2::SendRequest<Body> {
         let mut builder = http2::Builder::new(TokioExecutor::new());
+
         builder
             .initial_stream_window_size(16 << 10)
             .initial_connection_window_size(16 << 20);
+
         let (sender, connection) = builder
             .handshake(TokioIo::new(self.connect().await))
             .await
             .expect("HTTP/2");
+
         tokio::spawn(connection);
         sender
     }
@@ -118,7 +134,9 @@ impl NetworkedServer {
         let (mut sender, connection) = http1::handshake(TokioIo::new(self.connect().await))
             .await
             .expect("HTTP/1");
+
         tokio::spawn(connection);
+
         whole(
             sender
                 .send_request(request.body(Body::empty()).expect("a request"))
@@ -131,11 +149,13 @@ impl NetworkedServer {
     /// The value of a metric without labels.
     pub async fn metric(&self, name: &str) -> usize {
         let page = must(&self.admin, 200, "GET", "/metrics", NONE).await;
+
         let value = page
             .as_str()
             .expect("text")
             .lines()
             .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+
         value.expect("the metric").parse::<f64>().expect("a number") as usize
     }
 }
@@ -144,6 +164,7 @@ pub fn request(method: &str, token: &str, path: &str) -> Builder {
     let request = http::Request::builder()
         .method(method)
         .uri(format!("https://127.0.0.1{path}"));
+
     request.header("authorization", format!("Bearer {token}"))
 }
 
@@ -156,11 +177,13 @@ pub async fn send(client: &mut http2::SendRequest<Body>, request: Builder) -> Re
 
 pub async fn whole(response: Response<Incoming>) -> (u16, Value) {
     let code = response.status().as_u16();
+
     let bytes = response
         .into_body()
         .collect()
         .await
         .expect("a whole body")
         .to_bytes();
+
     (code, serde_json::from_slice(&bytes).unwrap_or_default())
 }

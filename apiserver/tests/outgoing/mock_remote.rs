@@ -34,6 +34,7 @@ impl MockRemote {
     pub async fn start() -> Arc<Self> {
         let now = jiff::Timestamp::now();
         let authority = CertificateAuthority::create("far", now).expect("an authority");
+
         let issued = authority
             .server(
                 "far",
@@ -41,27 +42,35 @@ impl MockRemote {
                 now,
             )
             .expect("a certificate");
+
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+
         let config = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("versions");
+
         let config = config
             .with_no_client_auth()
             .with_single_cert(vec![issued.certificate.clone()], issued.key());
+
         let tls = TlsAcceptor::from(Arc::new(config.expect("TLS and a port")));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("TLS and a port");
+
         let far = Arc::new(Self {
             port: listener.local_addr().expect("an address").port(),
             authority: authority.certificate_pem(),
             keys: ["own", "foreign", "own"].map(IssuerKey::new),
             happened: Mutex::default(),
         });
+
         let serving = far.clone();
+
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 tokio::spawn(serving.clone().serve(tls.clone(), stream));
             }
         });
+
         far
     }
 
@@ -74,8 +83,10 @@ impl MockRemote {
         stream.set_nodelay(true).ok()?;
         let mut stream = BufReader::new(tls.accept(stream).await.ok()?);
         let mut is_reused = false;
+
         loop {
             let mut head = String::new();
+
             while !head.ends_with("\r\n\r\n") {
                 stream
                     .read_line(&mut head)
@@ -83,17 +94,21 @@ impl MockRemote {
                     .ok()
                     .filter(|length| *length > 0)?;
             }
+
             let length = head
                 .lines()
                 .find_map(|line| line.strip_prefix("Content-Length: ")?.parse::<usize>().ok());
+
             let mut body = vec![0; length.unwrap_or(0)];
             stream.read_exact(&mut body).await.ok()?;
             let asked = Asked::new(head, serde_json::from_slice(&body).unwrap_or_default());
             stream.write_all(&self.response(&asked, is_reused)?).await.ok()?;
             stream.flush().await.ok()?;
+
             if matches!(&*asked.fault, "unframed" | "truncated") {
                 return None;
             }
+
             is_reused = true;
         }
     }
@@ -106,6 +121,7 @@ impl MockRemote {
             first: [first, uid],
             body,
         } = asked;
+
         let framed = |head: &str, body: &[u8]| {
             [
                 format!("HTTP/1.1 {head}\r\nContent-Length: {}\r\n\r\n", body.len()).as_bytes(),
@@ -113,19 +129,23 @@ impl MockRemote {
             ]
             .concat()
         };
+
         let moved = |code: &str, to: &str| {
             framed(
                 &format!("{code} Moved\r\nLocation: {to}{rest}?{first}&{uid}"),
                 b"moved",
             )
         };
+
         let is_first = || {
             self.happened
                 .lock()
                 .expect("no panic")
                 .insert(format!("{fault} {body}"))
         };
+
         let document = self.document(asked).into_bytes();
+
         Some(match &**fault {
             "301" | "302" | "303" | "307" | "308" => moved(fault, "/plain"),
             "other" => moved("307", &format!("https://localhost:{}/plain", self.port)),
@@ -171,14 +191,18 @@ impl MockRemote {
                     "misdirected" => (0, "/302", "another"),
                     _ => (0, "/302", "kontiki"),
                 };
+
                 let group = if head.contains("\r\nAuthorization: Bearer access\r\n") {
                     "ok"
                 } else {
                     "anonymous"
                 };
+
                 let expires = jiff::Timestamp::now().as_second() + 600;
+
                 let claims =
                     json!({"iss": self.url(issuer), "aud": audience, "exp": expires, "groups": [group]});
+
                 return self.keys[key].token(&claims) + "\n";
             }
             "/head" => return head.clone(),
@@ -189,10 +213,12 @@ impl MockRemote {
                 let is_known = body["spec"]["token"]
                     .as_str()
                     .is_some_and(|token| !token.contains('.'));
+
                 json!({"kind": "TokenReview", "status": {"authenticated": is_known, "user": {"username": "ok"}}})
             }
             _ => return body.as_str().map_or("nothing was posted", |_| "ok").to_owned(),
         };
+
         document.to_string()
     }
 }
@@ -206,6 +232,7 @@ impl Asked {
         let fault = token.unwrap_or(fault).to_owned();
         let uid = body["request"]["uid"].as_str().unwrap_or_default();
         let first = <[&str; 2]>::from(query.split_once('&').unwrap_or((&fault, uid))).map(str::to_owned);
+
         Self {
             head,
             fault,

@@ -52,34 +52,44 @@ const ANSWERS: [(&str, [&str; 4]); 18] = [
 /// replace those of the cluster in the kubeconfig of the webhook.
 async fn server(far: &MockRemote, fields: &Value) -> TlsApiServer {
     let mut cluster = json!({"server": far.url("/token/review"), "certificate-authority-data": STANDARD.encode(&far.authority)});
+
     for (name, value) in fields.as_object().into_iter().flatten() {
         cluster[name] = value.clone();
     }
+
     let file = json!({"current-context": "c", "contexts": [{"name": "c", "context": {"cluster": "c"}}],
         "clusters": [{"name": "c", "cluster": cluster}]});
+
     let folder = tempfile::tempdir().expect("a folder");
     let kubeconfig = folder.path().join("hook");
     std::fs::write(&kubeconfig, file.to_string()).expect("written");
+
     let webhook = TokenWebhook {
         kubeconfig,
         version: "v1".to_owned(),
         cache_ttl: Duration::ZERO,
     };
+
     let remotes =
         ExternalAuthenticators::new(&issuer_file(&far.url("/302"), &far.authority).jwt, Some(&webhook))
             .expect("usable");
+
     TlsApiServer::start(remotes, AnonymousAuthConfig::default()).await
 }
 
 /// The first group of a token whose groups are behind a fault, or the error.
 async fn claims(server: &TlsApiServer, far: &MockRemote, fault: &str) -> String {
     let source = json!({"endpoint": far.url(&format!("/{fault}/groups")), "access_token": "access"});
+
     let claims = json!({"iss": far.url("/302"), "aud": "kontiki", "sub": "jane", "exp": jiff::Timestamp::now().as_second() + 600,
         "_claim_names": {"groups": "far"}, "_claim_sources": {"far": source}});
+
     let status = server.review(&far.keys[0].token(&claims)).await;
+
     let group = status["user"]["groups"][0]
         .as_str()
         .and_then(|group| group.strip_prefix("oidc:"));
+
     group.map_or_else(|| status["error"].to_string(), str::to_owned)
 }
 
@@ -90,7 +100,9 @@ async fn admission(client: &LoopbackClient, far: &MockRemote, fault: &str) -> St
         "rules": [{"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["configmaps"]}],
         "objectSelector": {"matchLabels": {"fault": fault}},
     });
+
     let configurations = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
+
     must(
         client,
         201,
@@ -99,6 +111,7 @@ async fn admission(client: &LoopbackClient, far: &MockRemote, fault: &str) -> St
         &json!({"metadata": {"name": fault}, "webhooks": [hook]}),
     )
     .await;
+
     let map = json!({"metadata": {"name": fault, "labels": {"fault": fault}}});
     let (_, answer) = send(client, "POST", "/api/v1/namespaces/default/configmaps", &map).await;
     answer["message"].as_str().unwrap_or("ok").to_owned()
@@ -106,6 +119,7 @@ async fn admission(client: &LoopbackClient, far: &MockRemote, fault: &str) -> St
 
 async fn token(server: &TlsApiServer, fault: &str) -> String {
     let status = server.review(fault).await;
+
     status["user"]["username"]
         .as_str()
         .map_or_else(|| status["error"].to_string(), str::to_owned)
@@ -144,32 +158,39 @@ async fn each_client_gives_the_answers_of_the_table() {
     let far = MockRemote::start().await;
     let server = server(&far, &Value::Null).await;
     let extender = client(&far, &far.url(""));
+
     let admin = server
         .api
         .local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
+
     eventually(async || claims(&server, &far, "plain").await == "ok").await;
+
     for (fault, expected) in ANSWERS {
         expect(
             &claims(&server, &far, fault).await,
             expected[0],
             &format!("issuer, {fault}"),
         );
+
         expect(
             &admission(&admin, &far, fault).await,
             expected[1],
             &format!("admission, {fault}"),
         );
+
         expect(
             &token(&server, fault).await,
             expected[2],
             &format!("token, {fault}"),
         );
+
         expect(
             &post(&extender, &format!("/{fault}/filter")).await,
             expected[3],
             &format!("extender, {fault}"),
         );
     }
+
     for (signer, expected) in [
         ("foreign", "ok"),
         ("forged", "failed to verify signature"),
@@ -177,6 +198,7 @@ async fn each_client_gives_the_answers_of_the_table() {
     ] {
         expect(&claims(&server, &far, signer).await, expected, signer);
     }
+
     server.stop().await;
 }
 
@@ -184,8 +206,10 @@ async fn each_client_gives_the_answers_of_the_table() {
 async fn a_read_is_sent_again_if_the_server_closes_a_used_connection() {
     let far = MockRemote::start().await;
     let client = client(&far, &far.url(""));
+
     eventually(async || {
         let request = http::Request::get("/stale/head").body(Bytes::new()).unwrap();
+
         client
             .stream(request)
             .await
@@ -194,6 +218,7 @@ async fn a_read_is_sent_again_if_the_server_closes_a_used_connection() {
             .collect()
             .await
             .unwrap();
+
         !far.happened.lock().unwrap().is_empty()
     })
     .await;
@@ -205,10 +230,12 @@ async fn the_login_of_a_url_becomes_a_header() {
     let far = MockRemote::start().await;
     let client = client(&far, &far.url("").replace("//", "//me:a%40b@"));
     let head = post(&client, "/307/head").await;
+
     assert!(
         head.contains(&format!("\r\nHost: 127.0.0.1:{}\r\n", far.port)),
         "{head}"
     );
+
     assert!(
         head.contains(&format!(
             "\r\nAuthorization: Basic {}\r\n",
@@ -225,22 +252,27 @@ async fn proxy_to(port: u16) -> (String, Arc<AtomicUsize>) {
     let count = Arc::new(AtomicUsize::new(0));
     let address = listener.local_addr().expect("an address").to_string();
     let counted = count.clone();
+
     tokio::spawn(async move {
         while let Ok((mut client, _)) = listener.accept().await {
             counted.fetch_add(1, Ordering::Relaxed);
+
             if admits(&mut client).await.unwrap_or(false) {
                 let mut server = TcpStream::connect(("127.0.0.1", port))
                     .await
                     .expect("a connection");
+
                 tokio::spawn(async move { tokio::io::copy_bidirectional(&mut client, &mut server).await });
             }
         }
     });
+
     (address, count)
 }
 
 async fn admits(client: &mut TcpStream) -> std::io::Result<bool> {
     let mut head = vec![client.read_u8().await?];
+
     if head == [5] {
         let steps: [(&[u8], &[u8]); 3] = [
             (b"\x01\x02", b"\x05\x02"),
@@ -250,22 +282,30 @@ async fn admits(client: &mut TcpStream) -> std::io::Result<bool> {
                 b"\x05\x00\x00\x01\x00\x00\x00\x00\x00\x00",
             ),
         ];
+
         for (expected, answer) in steps {
             let mut sent = vec![0; expected.len()];
             client.read_exact(&mut sent).await?;
+
             if sent != expected {
                 return client.write_all(b"\x01\x01").await.map(|()| false);
             }
+
             client.write_all(answer).await?;
         }
+
         return Ok(true);
     }
+
     while !head.ends_with(b"\r\n\r\n") {
         head.push(client.read_u8().await?);
     }
+
     let head = String::from_utf8_lossy(&head).into_owned();
+
     let is_admitted =
         head.starts_with("CONNECT far.invalid:443 ") && head.contains(&STANDARD.encode("me:secret"));
+
     client
         .write_all(if is_admitted {
             b"HTTP/1.0 200 OK\n\n"
@@ -273,6 +313,7 @@ async fn admits(client: &mut TcpStream) -> std::io::Result<bool> {
             b"HTTP/1.0 407 No\n\n"
         })
         .await?;
+
     Ok(is_admitted)
 }
 
@@ -280,6 +321,7 @@ async fn admits(client: &mut TcpStream) -> std::io::Result<bool> {
 async fn proxies_speak_http_or_socks() {
     let far = MockRemote::start().await;
     let (proxy, count) = proxy_to(far.port).await;
+
     for (url, expected) in [
         ("me:secret@PROXY", "ok"),
         ("http://me:%73ecret@PROXY/path", "ok"),
@@ -289,25 +331,31 @@ async fn proxies_speak_http_or_socks() {
         ("socks5://me:hidden@PROXY", "SOCKS error"),
     ] {
         let route = EgressRoute::Through(url.replace("PROXY", &proxy).parse().unwrap());
+
         let found = post(
             &client(&far, "https://far.invalid").with_route(route),
             "/plain/filter",
         )
         .await;
+
         expect(&found, expected, url);
         assert!(!found.contains("hidden"), "{found}");
     }
+
     // Linux delivers a connection to 0.0.0.0 to the loopback interface, but the address is no exception to the proxy. Each of
     // the two requests needs a new connection.
     for (host, asked) in [("127.0.0.1", 0), ("0.0.0.0", 1)] {
         count.store(0, Ordering::Relaxed);
         let route = EgressRoute::Preferring(proxy.parse().unwrap(), Arc::default());
         let client = client(&far, &format!("https://{host}:{}", far.port)).with_route(route);
+
         for _ in 0..2 {
             expect(&post(&client, "/unframed/filter").await, "ok", host);
         }
+
         eventually(async || count.load(Ordering::Relaxed) == asked).await;
     }
+
     let fields = json!({"server": "https://far.invalid/token/review", "proxy-url": format!("socks5://me:secret@{proxy}")});
     let server = server(&far, &fields).await;
     expect(&token(&server, "plain").await, "ok", "proxy-url");

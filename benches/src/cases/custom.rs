@@ -29,15 +29,19 @@ pub(super) async fn objects(subject: &ServerUnderTest, table: &mut ResultTable) 
     served(&mut connection, "gadgets").await?;
     let path = collection("gadgets");
     let count = subject.scaled(OPERATIONS);
+
     for clients in CLIENTS {
         let calls = (0..count).map(|index| create("gadgets", &format!("gadget-{clients}-{index:05}")));
         row(subject, table, "create_custom", clients, calls.collect()).await?;
     }
+
     subject.settle().await?;
+
     for clients in CLIENTS {
         let calls = (0..count).map(|index| EncodedRequest::get(format!("{path}/gadget-1-{index:05}")));
         row(subject, table, "get_custom", clients, calls.collect()).await?;
     }
+
     let lists = (0..LISTS).map(|_| EncodedRequest::get(&path));
     row(subject, table, "list_custom", 1, lists.collect()).await
 }
@@ -46,9 +50,11 @@ pub(super) async fn objects(subject: &ServerUnderTest, table: &mut ResultTable) 
 pub(super) async fn definitions(subject: &ServerUnderTest, table: &mut ResultTable) -> anyhow::Result<()> {
     let mut connection = subject.target.connect().await?;
     let mut delays = Vec::new();
+
     for index in 0..SERVED {
         delays.push(served(&mut connection, &format!("early{index}s")).await?);
     }
+
     delays.sort_unstable();
     table.value("definition_served", delays[SERVED / 2].as_secs_f64() * 1e3, "ms");
 
@@ -84,6 +90,7 @@ async fn served_now(connection: &mut LoadConnection, plural: &str) -> anyhow::Re
     const WAIT_MAX: Duration = Duration::from_secs(60);
     let began = Instant::now();
     let list = EncodedRequest::get(collection(plural));
+
     loop {
         match connection.send(&list).await {
             Ok(_) => return Ok(began.elapsed()),
@@ -107,6 +114,7 @@ pub(super) fn collection(plural: &str) -> String {
 fn define(plural: &str) -> EncodedRequest {
     let kind = plural.trim_end_matches('s');
     let group = group(plural);
+
     let body = json!({
         "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
         "metadata": {"name": format!("{plural}.{group}")},
@@ -120,6 +128,7 @@ fn define(plural: &str) -> EncodedRequest {
             }],
         },
     });
+
     EncodedRequest::with_body(Method::POST, DEFINITIONS, JSON, body.to_string())
 }
 
@@ -149,6 +158,7 @@ fn spec() -> Value {
 
 pub(super) fn create(plural: &str, name: &str) -> EncodedRequest {
     let kind = plural.trim_end_matches('s');
+
     let body = json!({
         "apiVersion": format!("{}/v1", group(plural)), "kind": format!("{}{}", kind[..1].to_uppercase(), &kind[1..]),
         "metadata": {"name": name, "labels": {"app": "bench"}},
@@ -158,5 +168,6 @@ pub(super) fn create(plural: &str, name: &str) -> EncodedRequest {
             "secret": {"name": "keys"},
         },
     });
+
     EncodedRequest::with_body(Method::POST, collection(plural), JSON, body.to_string())
 }

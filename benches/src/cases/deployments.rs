@@ -16,20 +16,26 @@ const OPERATIONS: usize = 2000;
 pub(super) async fn deployments(subject: &ServerUnderTest, table: &mut ResultTable) -> anyhow::Result<()> {
     let path = format!("/apis/apps/v1/namespaces/{NAMESPACE}/deployments");
     let count = subject.scaled(OPERATIONS);
+
     for clients in CLIENTS {
         let calls = (0..count)
             .map(|index| objects::deployment(&format!("web-{clients}-{index:05}"), 0))
             .map(|body| EncodedRequest::with_body(Method::POST, &path, JSON, body));
+
         row(subject, table, "create_deployment", clients, calls.collect()).await?;
     }
+
     subject.settle().await?;
+
     for clients in CLIENTS {
         let calls = (0..count).map(|index| EncodedRequest::get(format!("{path}/web-1-{index:05}")));
         row(subject, table, "get_deployment", clients, calls.collect()).await?;
     }
+
     for clients in CLIENTS {
         let calls = (0..count).map(|index| {
             let name = format!("web-1-{index:05}");
+
             EncodedRequest::with_body(
                 Method::PUT,
                 format!("{path}/{name}"),
@@ -37,11 +43,14 @@ pub(super) async fn deployments(subject: &ServerUnderTest, table: &mut ResultTab
                 objects::deployment(&name, clients),
             )
         });
+
         row(subject, table, "update_deployment_put", clients, calls.collect()).await?;
     }
+
     for clients in CLIENTS {
         let calls = (0..count).map(|index| {
             let path = format!("{path}/web-1-{index:05}/status");
+
             EncodedRequest::with_body(
                 Method::PATCH,
                 path,
@@ -49,6 +58,7 @@ pub(super) async fn deployments(subject: &ServerUnderTest, table: &mut ResultTab
                 objects::deployment_status_patch(clients),
             )
         });
+
         row(
             subject,
             table,
@@ -58,5 +68,6 @@ pub(super) async fn deployments(subject: &ServerUnderTest, table: &mut ResultTab
         )
         .await?;
     }
+
     Ok(())
 }

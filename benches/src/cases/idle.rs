@@ -23,6 +23,7 @@ pub(super) async fn idle(subject: &ServerUnderTest, table: &mut ResultTable) -> 
         .await?
         .send(&EncodedRequest::get("/readyz"))
         .await?;
+
     // Two builds are idle at the same time.
     subject.turn.leave();
     tokio::time::sleep(if subject.quick { QUICK } else { SETTLE }).await;
@@ -30,10 +31,12 @@ pub(super) async fn idle(subject: &ServerUnderTest, table: &mut ResultTable) -> 
     let meter = CpuMeter::start(&subject.pids)?;
     tokio::time::sleep(if subject.quick { QUICK } else { WATCHED }).await;
     let reading = meter.read()?;
+
     table.value(
         "idle_cpu",
         reading.cpu_ms / reading.wall.as_secs_f64() / 10.0,
         "%",
     );
+
     Ok(())
 }

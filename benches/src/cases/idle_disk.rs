@@ -30,29 +30,36 @@ pub(super) async fn run(options: &BenchArgs, table: &mut ResultTable) -> Result<
         table.skipped(ROWS[0], &why);
         return Ok(());
     }
+
     let disk = LoopDisk::make(DISK_MEBIBYTES)?;
     let image = tests::local::images()?.join("busybox.tar");
+
     let (cluster, _) = StartedCluster::create_in(
         &disk.root(),
         &options.kontiki,
         &["--image", &image.to_string_lossy()],
     )?;
+
     let folder = cluster.data.path().join("kontiki").join(CLUSTER);
     let target = LoadTarget::new(&kubeconfig::read(&folder.join("kubeconfig"))?)?;
     create_pods(&target).await?;
     tokio::time::sleep(if options.quick { QUICK } else { SETTLE }).await;
     ensure!(running_pods(&target).await? == PODS, "the pods do not run");
+
     let pid = std::fs::read_to_string(folder.join("server-0/kontiki.pid"))?
         .trim()
         .parse()?;
+
     let written = || Ok::<_, anyhow::Error>([disk.written_bytes()?, tests::meter::written_bytes(pid)?]);
     let before = written()?;
     let began = Instant::now();
     tokio::time::sleep(if options.quick { QUICK } else { WATCHED }).await;
     let days = began.elapsed().as_secs_f64() / 86_400.0;
+
     for ((row, before), after) in ROWS.into_iter().zip(before).zip(written()?) {
         table.value(row, (after - before) as f64 / 1e6 / days, "MB/day");
     }
+
     Ok(())
 }
 
@@ -63,9 +70,11 @@ async fn create_pods(target: &LoadTarget) -> Result<()> {
     let spec = json!({"containers": [container], "terminationGracePeriodSeconds": 0});
     let pod = serde_json::to_vec(&json!({"metadata": {"generateName": "idle-"}, "spec": spec}))?;
     let create = EncodedRequest::with_body(Method::POST, objects::collection("default", "pods"), JSON, pod);
+
     for _ in 0..PODS {
         connection.send(&create).await?;
     }
+
     Ok(())
 }
 
@@ -74,6 +83,7 @@ async fn running_pods(target: &LoadTarget) -> Result<usize> {
         "{}?fieldSelector=status.phase%3DRunning",
         objects::collection("default", "pods")
     );
+
     let (_, body) = target.connect().await?.fetch(&EncodedRequest::get(path)).await?;
     let list: serde_json::Value = serde_json::from_slice(&body)?;
     Ok(list["items"].as_array().map_or(0, Vec::len))

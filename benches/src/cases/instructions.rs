@@ -38,31 +38,40 @@ pub(super) async fn run(options: &BenchArgs, table: &mut ResultTable) -> anyhow:
             !options.check,
             "valgrind is missing: as root, `.ci/deps count` installs it"
         );
+
         table.skipped(CASE, "valgrind is missing");
         return Ok(());
     }
+
     let mut counts = count_rows(options).await?;
+
     for _ in 1..RUNS_MAX {
         if !options.check || changed(&counts).is_empty() {
             break;
         }
+
         let again = count_rows(options).await?;
+
         for ((name, _, recorded), (kept, count)) in requests::ROWS.iter().zip(counts.iter_mut().zip(again)) {
             if change(name, *kept, *recorded).is_some() {
                 *kept = count;
             }
         }
     }
+
     for ((name, ..), count) in requests::ROWS.iter().zip(&counts) {
         table.value(&format!("{}{name}", reference::COUNT), *count, "k");
     }
+
     let changed = changed(&counts);
+
     anyhow::ensure!(
         changed.is_empty() || !options.check,
         "{}. Find the cause with --profiles and callgrind_annotate. If the change is intended, record the new count in \
          benches/src/cases/instructions/requests.rs",
         changed.join("; ")
     );
+
     Ok(())
 }
 
@@ -77,27 +86,34 @@ async fn count_rows(options: &BenchArgs) -> anyhow::Result<Vec<f64>> {
     let idle = count_idle(&mut counter).await?;
     let requests = if options.quick { REQUESTS / 10 } else { REQUESTS };
     let mut counts = Vec::new();
+
     for (name, request, _) in requests::ROWS {
         client.warm_up(request).await?;
         tokio::time::sleep(AFTERMATH / 2).await;
+
         let load = async {
             for number in 1..=requests {
                 client.send(request, number).await?;
             }
+
             wait(AFTERMATH).await
         };
+
         let busy = counter.count(name, load).await?;
         let own = busy.instructions - idle.instructions * busy.took.div_duration_f64(idle.took);
         counts.push(own / f64::from(requests) / 1e3);
     }
+
     Ok(counts)
 }
 
 /// Counts the first period that is about as quiet as the one before. On a busy machine, the work of the start lasts for several.
 async fn count_idle(counter: &mut Callgrind) -> anyhow::Result<InstructionCount> {
     let mut before = counter.count("idle", wait(IDLE)).await?;
+
     for _ in 1..IDLE_PERIODS_MAX {
         let period = counter.count("idle", wait(IDLE)).await?;
+
         if (0.5..2.0).contains(&(period.instructions / before.instructions)) {
             return Ok(if period.instructions < before.instructions {
                 period
@@ -105,13 +121,16 @@ async fn count_idle(counter: &mut Callgrind) -> anyhow::Result<InstructionCount>
                 before
             });
         }
+
         before = period;
     }
+
     anyhow::bail!("the server does not become idle")
 }
 
 fn changed(counts: &[f64]) -> Vec<String> {
     let rows = requests::ROWS.iter().zip(counts);
+
     rows.filter_map(|((name, _, recorded), count)| change(name, *count, *recorded))
         .collect()
 }
@@ -130,6 +149,7 @@ fn change(name: &str, counted: f64, recorded: u32) -> Option<String> {
 #[test]
 fn a_count_may_grow_by_5_percent() {
     assert_eq!(change("read", 209.0, 200), None);
+
     assert_eq!(
         change("read", 211.0, 200).as_deref(),
         Some("read takes 211 thousand instructions instead of 200")

@@ -53,20 +53,25 @@ pub(super) async fn kinds(
     table: &mut ResultTable,
 ) -> anyhow::Result<()> {
     let mut connection = subject.target.connect().await?;
+
     for (collection, bodies) in recorded::created() {
         let Collection {
             group,
             version,
             plural,
         } = &collection;
+
         if !options.wants_kind(plural) {
             continue;
         }
+
         let name = format!(
             "{plural} {group}{}{version}",
             if group.is_empty() { "" } else { "/" }
         );
+
         subject.turn.next_case().await;
+
         match specimen(&mut connection, &collection, &bodies).await {
             Ok(specimen) if subject.turn.is_shared() => match in_rounds(subject, &specimen).await {
                 Ok((create, writes)) => table.with_writes(&name, create, writes),
@@ -82,21 +87,26 @@ pub(super) async fn kinds(
             }
         }
     }
+
     Ok(())
 }
 
 /// Returns the CPU time in ms of a create and of a read.
 async fn measure(subject: &ServerUnderTest, specimen: &SampleObject) -> anyhow::Result<(f64, Option<f64>)> {
     let count = subject.scaled(OPERATIONS);
+
     let cost = async |call: fn(&SampleObject, usize) -> EncodedRequest| {
         let calls = (0..count).map(|index| call(specimen, index)).collect();
         let outcome = closed_loop(&subject.target, &subject.pids, CLIENTS, calls).await?;
         anyhow::Ok(outcome.reading.cpu_ms / f64::from(u32::try_from(count)?))
     };
+
     let create = cost(SampleObject::create).await?;
+
     if !specimen.is_kept {
         return Ok((create, None));
     }
+
     subject.settle().await?;
     let read = cost(SampleObject::get).await?;
     cost(SampleObject::delete).await?;
@@ -108,6 +118,7 @@ async fn measure(subject: &ServerUnderTest, specimen: &SampleObject) -> anyhow::
 async fn in_rounds(subject: &ServerUnderTest, specimen: &SampleObject) -> anyhow::Result<(f64, f64)> {
     let count = subject.scaled(OPERATIONS);
     let mut connection = subject.target.connect().await?;
+
     let mut revision = async || {
         anyhow::Ok(
             revision(&mut connection, "/api/v1/namespaces")
@@ -115,9 +126,11 @@ async fn in_rounds(subject: &ServerUnderTest, specimen: &SampleObject) -> anyhow
                 .parse::<f64>()?,
         )
     };
+
     let mut clients = LoadClients::connect(&subject.target, CLIENTS).await?;
     let mut cpu_ms = 0.0;
     let mut writes = 0.0;
+
     for round in 0..ROUNDS {
         let indexes = round * OPERATIONS..round * OPERATIONS + count;
         let calls = indexes.clone().map(|index| specimen.create(index)).collect();
@@ -128,12 +141,14 @@ async fn in_rounds(subject: &ServerUnderTest, specimen: &SampleObject) -> anyhow
         subject.hand_over().await?;
         cpu_ms += meter.read()?.cpu_ms;
         writes += revision().await? - before;
+
         if specimen.is_kept {
             clients
                 .send(indexes.map(|index| specimen.delete(index)).collect())
                 .await?;
         }
     }
+
     subject.hand_over().await?;
     let operations = f64::from(u32::try_from(ROUNDS * count)?);
     Ok((cpu_ms / operations, writes / operations))
@@ -147,17 +162,21 @@ async fn specimen(
     bodies: &[RecordedCreate],
 ) -> anyhow::Result<SampleObject> {
     let mut last = anyhow::anyhow!("nothing was recorded");
+
     for created in bodies.iter().take(TRIES_MAX) {
         let namespace = match created.namespace.as_str() {
             "" => String::new(),
             _ => own_namespace(connection, collection).await?,
         };
+
         let mut specimen = SampleObject::new(collection, created, &namespace)?;
+
         match try_out(connection, &mut specimen).await {
             Ok(()) => return Ok(specimen),
             Err(error) => last = error,
         }
     }
+
     Err(last)
 }
 
@@ -166,15 +185,19 @@ async fn specimen(
 async fn try_out(connection: &mut LoadConnection, specimen: &mut SampleObject) -> anyhow::Result<()> {
     const TRIED: [usize; 2] = [ROUNDS * OPERATIONS, ROUNDS * OPERATIONS + 1];
     let mut tried = Ok(());
+
     for index in TRIED {
         tried = tried.and(connection.send(&specimen.create(index)).await.map(drop));
     }
+
     for index in TRIED {
         specimen.is_kept = connection.send(&specimen.get(index)).await.is_ok();
+
         if specimen.is_kept {
             connection.send(&specimen.delete(index)).await?;
         }
     }
+
     tried
 }
 
@@ -184,10 +207,13 @@ async fn own_namespace(connection: &mut LoadConnection, collection: &Collection)
         collection.plural,
         collection.group.replace('.', "-")
     );
+
     let name = name.trim_end_matches('-').to_owned();
     let path = format!("/api/v1/namespaces/{name}");
+
     if connection.send(&EncodedRequest::get(path)).await.is_err() {
         let body = objects::namespace(&name);
+
         connection
             .send(&EncodedRequest::with_body(
                 Method::POST,
@@ -196,8 +222,10 @@ async fn own_namespace(connection: &mut LoadConnection, collection: &Collection)
                 body,
             ))
             .await?;
+
         account(connection, &name).await?;
     }
+
     Ok(name)
 }
 
@@ -205,19 +233,24 @@ impl SampleObject {
     /// Takes a recorded object and replaces its namespace everywhere.
     fn new(collection: &Collection, created: &RecordedCreate, namespace: &str) -> anyhow::Result<Self> {
         let mut text = created.body.to_string();
+
         if !namespace.is_empty() {
             text = text.replace(&format!("{:?}", created.namespace), &format!("{namespace:?}"));
         }
+
         let mut body: Value = serde_json::from_str(&text)?;
         let metadata = &mut body["metadata"];
+
         let names = match metadata["name"].as_str() {
             Some(name) if name.parse::<IpAddr>().is_ok() => NamingScheme::Addresses,
             None if metadata["generateName"].is_null() => NamingScheme::None,
             _ => NamingScheme::Words,
         };
+
         if let Some(metadata) = metadata.as_object_mut() {
             metadata.remove("generateName");
         }
+
         Ok(Self {
             path: collection.path(namespace),
             body,
@@ -235,9 +268,11 @@ impl SampleObject {
 
     fn create(&self, index: usize) -> EncodedRequest {
         let mut body = self.body.clone();
+
         if !matches!(self.names, NamingScheme::None) {
             body["metadata"]["name"] = self.name(index).into();
         }
+
         EncodedRequest::with_body(Method::POST, &self.path, JSON, body.to_string())
     }
 
@@ -248,6 +283,7 @@ impl SampleObject {
     /// Deletes without a grace period, which a pod would have otherwise.
     fn delete(&self, index: usize) -> EncodedRequest {
         let path = format!("{}/{}?gracePeriodSeconds=0", self.path, self.name(index));
+
         EncodedRequest {
             method: Method::DELETE,
             ..EncodedRequest::get(path)

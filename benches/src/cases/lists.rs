@@ -22,6 +22,7 @@ const PAGES_MAX: usize = 1000;
 /// Lists all pods of the load.
 pub(super) async fn pods(subject: &ServerUnderTest, table: &mut ResultTable) -> anyhow::Result<()> {
     let plain = EncodedRequest::get(collection(NAMESPACE, "pods"));
+
     let forms = [
         ("list_pods", plain.clone()),
         (
@@ -46,7 +47,9 @@ pub(super) async fn pods(subject: &ServerUnderTest, table: &mut ResultTable) -> 
             },
         ),
     ];
+
     let count = if subject.quick { LISTS_QUICK } else { LISTS };
+
     for (case, call) in forms {
         if call.accept != plain.accept {
             // The first list in a form that is not the stored one: the server converts the objects and may cache the
@@ -54,9 +57,11 @@ pub(super) async fn pods(subject: &ServerUnderTest, table: &mut ResultTable) -> 
             let outcome = subject.load(1, vec![call.clone()]).await?;
             table.load(&format!("{case}_first"), 1, &outcome, 1);
         }
+
         let outcome = subject.load(1, vec![call; count]).await?;
         row(table, case, &outcome, count);
     }
+
     let outcome = in_pages(subject, &plain.path, count).await?;
     row(table, "list_pods_pages_of_500", &outcome, count);
     Ok(())
@@ -73,14 +78,17 @@ async fn in_pages(subject: &ServerUnderTest, path: &str, count: usize) -> anyhow
     let meter = CpuMeter::start(&subject.pids)?;
     let mut delays = Vec::new();
     let mut bytes = 0;
+
     for _ in 0..count {
         let sent = Instant::now();
         bytes += all_pages(&mut connection, path).await?;
         delays.push(sent.elapsed());
         subject.hand_over().await?;
     }
+
     let reading = subject.last_reading(&meter).await?;
     delays.sort_unstable();
+
     Ok(LoadResult {
         reading,
         delays,
@@ -91,22 +99,27 @@ async fn in_pages(subject: &ServerUnderTest, path: &str, count: usize) -> anyhow
 async fn all_pages(connection: &mut LoadConnection, path: &str) -> anyhow::Result<usize> {
     let mut call = EncodedRequest::get(format!("{path}?limit=500"));
     let mut bytes = 0;
+
     for _ in 0..PAGES_MAX {
         let answer = connection.send(&call).await?;
         bytes += answer.bytes;
         let head = String::from_utf8_lossy(&answer.head);
+
         let Some(token) = continue_of(&head) else {
             return Ok(bytes);
         };
+
         ensure!(!token.is_empty(), "an empty continue token");
         call.path = format!("{path}?limit=500&continue={token}");
     }
+
     Err(anyhow::anyhow!("the list has more than {PAGES_MAX} pages")).context("listing in pages")
 }
 
 /// The continue token in the metadata of a list, which precedes its items.
 fn continue_of(head: &str) -> Option<&str> {
     let metadata = &head[..head.find("\"items\"").unwrap_or(head.len())];
+
     metadata
         .split_once("\"continue\":\"")?
         .1
@@ -125,6 +138,7 @@ mod tests {
             continue_of(r#"{"metadata":{"resourceVersion":"7","continue":"abc"},"items":["#),
             Some("abc")
         );
+
         assert_eq!(
             continue_of(r#"{"metadata":{},"items":[{"x":{"continue":"abc"}"#),
             None

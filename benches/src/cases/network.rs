@@ -32,12 +32,14 @@ pub(super) const CASES: [&str; 11] = [
     "dns_cluster_name",
     "dns_cached_name",
 ];
+
 const PROXY: &str = "upstream web { server 172.30.0.254:8000; keepalive 64; keepalive_requests 10000000; }
     server { listen 8080; listen 8443 ssl http2; ssl_certificate crt; ssl_certificate_key key; ssl_protocols TLSv1.3;
     location / { proxy_pass http://web; proxy_http_version 1.1; proxy_set_header Connection '';
     proxy_set_header Host $host; proxy_set_header X-Forwarded-Host $host; proxy_set_header X-Forwarded-Proto $scheme;
     proxy_set_header X-Forwarded-For $remote_addr; proxy_set_header X-Real-IP $remote_addr;
     proxy_set_header X-Forwarded-Port $server_port; } }";
+
 /// Connections of the HTTP client, and queries that the DNS client has open.
 const CLIENTS: u32 = 32;
 /// Each Ingress has a path of this host, and a host of its own.
@@ -48,63 +50,81 @@ pub(super) async fn run(options: &BenchArgs, table: &mut ResultTable) -> Result<
     let is_missing = ["nginx", "wrk", "h2load", "openssl"]
         .iter()
         .any(|program| Command::new(program).arg("-v").output().is_err());
+
     if let Some(why) =
         unfit().or(is_missing.then_some("install the packages nginx-light, wrk, nghttp2-client and openssl"))
     {
         table.skipped(CASES[0], why);
         return Ok(());
     }
+
     let (cluster, _) = StartedCluster::create(&options.kontiki, &[])?;
     let folder = cluster.data.path().join("kontiki").join(CLUSTER);
     let [outside, host] = ["", "-server-0"].map(|host| format!("/run/netns/kontiki-{CLUSTER}{host}"));
+
     let _backend = Nginx::start(
         &outside,
         &folder.join("backend"),
         &format!("server {{ listen 8000; return 200 {}; }}", "x".repeat(1024)),
     )?;
+
     let mut api = LoadTarget::new(&kubeconfig::read(&folder.join("kubeconfig"))?)?
         .connect()
         .await?;
+
     create_objects(&mut api, &folder).await?;
     let nginx = Nginx::start(&host, &folder.join("proxy"), PROXY)?;
+
     let own = [std::fs::read_to_string(folder.join("server-0/kontiki.pid"))?
         .trim()
         .parse()?];
+
     let other = [nginx.0.id()];
     let turns = if options.quick { 1 } else { 5 };
     create_ingresses(&mut api, 0..10).await?;
+
     let protocols = [
         ("wrk", "http", [80, 8080]),
         ("wrk", "https", [443, 8443]),
         ("h2load", "https", [443, 8443]),
     ];
+
     for (cases, (client, scheme, ports)) in CASES.chunks(2).zip(protocols) {
         let urls = ports.map(|port| format!("{scheme}://172.30.0.1:{port}/p1"));
+
         let sides = [
             (cases[0], &own, &*urls[0], SHARED_HOST),
             (cases[1], &other, &*urls[1], SHARED_HOST),
         ];
+
         compare(table, (&outside, client), &sides, turns)?;
     }
+
     let mut api = LoadTarget::new(&kubeconfig::read(&folder.join("kubeconfig"))?)?
         .connect()
         .await?;
+
     create_ingresses(&mut api, 10..if options.quick { 100 } else { 10_000 }).await?;
     until_quiet(&own).await?;
+
     let sides = [
         (CASES[6], &own, "http://172.30.0.1/p1", "h1.example"),
         (CASES[7], &own, "http://172.30.0.1/p1", SHARED_HOST),
         (CASES[8], &other, "http://172.30.0.1:8080/p1", SHARED_HOST),
     ];
+
     compare(table, (&outside, "wrk"), &sides, turns)?;
+
     for (case, name) in [
         (CASES[9], "web.default.svc.cluster.local"),
         (CASES[10], "www.corp.example"),
     ] {
         let asked =
             std::thread::scope(|scope| scope.spawn(|| resolve(&host, &own, name, turns * 40_000)).join());
+
         show(table, case, asked.expect("no panic")?);
     }
+
     Ok(())
 }
 
@@ -125,34 +145,42 @@ fn compare(
         );
         sides.len()
     ];
+
     for _ in 0..turns {
         for ((_, pids, url, host), (sum, total)) in sides.iter().zip(&mut sums) {
             let (reading, count) = load(network, *pids, client, (url, host))?;
+
             *sum = MeterReading {
                 cpu_ms: sum.cpu_ms + reading.cpu_ms,
                 wall: sum.wall + reading.wall,
             };
+
             *total += count;
         }
     }
+
     sides
         .iter()
         .zip(sums)
         .for_each(|(side, sum)| show(table, side.0, sum));
+
     Ok(())
 }
 
 /// Sends requests for two seconds. `h2load` has as many at a time as `wrk`, on fewer connections.
 fn load(network: &str, pids: &[u32], client: &str, (url, host): (&str, &str)) -> Result<(MeterReading, u32)> {
     let header = format!("Host: {host}");
+
     let mut ready = inside(
         network,
         "curl --noproxy * -ksf --retry 30 --retry-delay 1 --retry-all-errors -H",
     );
+
     ensure!(
         ready.args([&header, url]).output()?.stdout.len() == 1024,
         "{url} does not answer"
     );
+
     let (words, header, counted) = match client {
         "wrk" => (format!("wrk -t1 -c{CLIENTS} -d2 -H"), header, " requests in"),
         _ => (
@@ -161,16 +189,20 @@ fn load(network: &str, pids: &[u32], client: &str, (url, host): (&str, &str)) ->
             " 2xx, 0 3xx, 0 4xx, 0 5xx",
         ),
     };
+
     let meter = CpuMeter::start(pids)?;
     let report = String::from_utf8(inside(network, &words).args([&header, url]).output()?.stdout)?;
+
     let is_clean = match client {
         "wrk" => !report.contains("Non-2xx") && !report.contains("errors"),
         _ => report.contains("protocol: h2") && report.contains(" 0 failed"),
     };
+
     let count = report
         .split_once(counted)
         .and_then(|(before, _)| before.rsplit(' ').next())
         .filter(|_| is_clean);
+
     Ok((
         meter.read()?,
         count
@@ -184,15 +216,18 @@ async fn until_quiet(pids: &[u32]) -> Result<()> {
     for _ in 0..200 {
         let meter = CpuMeter::start(pids)?;
         tokio::time::sleep(Duration::from_secs(3)).await;
+
         if meter.read()?.cpu_ms < 100.0 {
             return Ok(());
         }
     }
+
     anyhow::bail!("the server is still busy after ten minutes")
 }
 
 fn show(table: &mut ResultTable, case: &str, (reading, count): (MeterReading, u32)) {
     table.value(case, reading.cpu_ms * 1e3 / f64::from(count), "µs");
+
     table.note(&format!(
         "{:.0} a second",
         f64::from(count) / reading.wall.as_secs_f64()
@@ -201,6 +236,7 @@ fn show(table: &mut ResultTable, case: &str, (reading, count): (MeterReading, u3
 
 async fn create_objects(api: &mut LoadConnection, folder: &Path) -> Result<()> {
     let words = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout key -out crt -subj /CN=web";
+
     ensure!(
         Command::new("openssl")
             .args(words.split(' '))
@@ -210,11 +246,13 @@ async fn create_objects(api: &mut LoadConnection, folder: &Path) -> Result<()> {
             .success(),
         "openssl failed"
     );
+
     let [chain, key] = ["crt", "key"].map(|name| std::fs::read_to_string(folder.join(name)));
     let web = json!({"name": "web"});
     let pair = json!({"tls.crt": chain?, "tls.key": key?});
     let subsets = json!([{"addresses": [{"ip": "172.30.0.254"}], "ports": [{"port": 8000}]}]);
     let stubs = json!({"stubDomains": json!({"corp.example": [STUB]}).to_string()});
+
     for (path, object) in [
         (
             "/api/v1/namespaces/kube-system/configmaps",
@@ -235,6 +273,7 @@ async fn create_objects(api: &mut LoadConnection, folder: &Path) -> Result<()> {
     ] {
         create(api, path, &object).await?;
     }
+
     Ok(())
 }
 
@@ -242,16 +281,21 @@ async fn create_objects(api: &mut LoadConnection, folder: &Path) -> Result<()> {
 async fn create_ingresses(api: &mut LoadConnection, numbers: std::ops::Range<u32>) -> Result<()> {
     for number in numbers {
         let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
+
         let http =
             json!({"paths": [{"path": format!("/p{number}"), "pathType": "Prefix", "backend": backend}]});
+
         let rules =
             [SHARED_HOST, &format!("h{number}.example")].map(|host| json!({"host": host, "http": http}));
+
         let tls: Vec<_> = (number == 0)
             .then(|| json!({"secretName": "web"}))
             .into_iter()
             .collect();
+
         let ingress =
             json!({"metadata": {"name": format!("i{number}")}, "spec": {"rules": rules, "tls": tls}});
+
         create(
             api,
             "/apis/networking.k8s.io/v1/namespaces/default/ingresses",
@@ -259,6 +303,7 @@ async fn create_ingresses(api: &mut LoadConnection, numbers: std::ops::Range<u32
         )
         .await?;
     }
+
     Ok(())
 }
 
@@ -270,31 +315,39 @@ async fn create(api: &mut LoadConnection, path: &str, object: &serde_json::Value
         serde_json::to_vec(object)?,
     ))
     .await?;
+
     Ok(())
 }
 
 /// Enters the host and asks for the address of a name. It answers the first forwarded query itself, and no other.
 fn resolve(host: &str, pids: &[u32], name: &str, count: u32) -> Result<(MeterReading, u32)> {
     setns(File::open(host)?, CloneFlags::CLONE_NEWNET)?;
+
     // The resolver recognizes loopback as quickly as the address of a pod.
     let client = UdpSocket::bind("127.0.0.1:0")?;
     let stub = UdpSocket::bind(STUB)?;
     let mut packet = [0; 512];
     client.connect("172.30.0.1:10053")?;
+
     [&client, &stub]
         .iter()
         .try_for_each(|socket| socket.set_read_timeout(Some(Duration::from_secs(1))))?;
+
     let mut query = vec![0, 1, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
+
     for label in name.split('.') {
         query.push(label.len().try_into()?);
         query.extend(label.bytes());
     }
+
     query.extend([0, 0, 1, 0, 1]);
     client.send(&query)?;
+
     if let Ok((length, from)) = stub.recv_from(&mut packet) {
         // A reply with one record, which is valid for a minute.
         packet[2] = 0x81;
         packet[7] = 1;
+
         stub.send_to(
             &[
                 &packet[..length],
@@ -304,15 +357,19 @@ fn resolve(host: &str, pids: &[u32], name: &str, count: u32) -> Result<(MeterRea
             from,
         )?;
     }
+
     client.recv(&mut packet)?;
     let meter = CpuMeter::start(pids)?;
+
     for sent in 0..count + CLIENTS {
         client.send(&query)?;
+
         ensure!(
             sent < CLIENTS || client.recv(&mut packet)? > query.len(),
             "{name} has no address"
         );
     }
+
     Ok((meter.read()?, count))
 }
 
@@ -331,14 +388,17 @@ impl Nginx {
             "daemon off; master_process off; pid {}.pid; events {{}}",
             file.display()
         );
+
         // The default folders exist only if the package is installed.
         let folders = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
             .map(|name| format!("{name}_temp_path {}.{name};", file.display()))
             .concat();
+
         std::fs::write(
             file,
             format!("{process} http {{ {folders} access_log off; keepalive_requests 10000000; {servers} }}"),
         )?;
+
         Ok(Self(inside(network, "nginx -e stderr -c").arg(file).spawn()?))
     }
 }

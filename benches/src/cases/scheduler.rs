@@ -30,8 +30,10 @@ pub(super) async fn run(options: &BenchArgs, upstream: Option<&Path>, table: &mu
     for workload in workloads::all() {
         let name = workload.name();
         let workload = if options.quick { workload.tenth() } else { workload };
+
         case(table, options, &[&name], async |table| {
             let (theirs, ours);
+
             let (pids, path) = if let Some(binaries) = upstream {
                 theirs = UpstreamControlPlane::for_scheduling(binaries)?;
                 (theirs.processes(), &theirs.kubeconfig)
@@ -39,6 +41,7 @@ pub(super) async fn run(options: &BenchArgs, upstream: Option<&Path>, table: &mu
                 ours = KontikiProcess::server(&options.kontiki, &FLAGS)?;
                 (vec![ours.pid()], &ours.kubeconfig)
             };
+
             let subject = ServerUnderTest {
                 turn: options.turn.clone(),
                 target: LoadTarget::new(&kubeconfig::read(path)?)?,
@@ -46,6 +49,7 @@ pub(super) async fn run(options: &BenchArgs, upstream: Option<&Path>, table: &mu
                 quick: options.quick,
                 _process: None,
             };
+
             measure(&subject, &workload, &name, table).await
         })
         .await;
@@ -59,36 +63,47 @@ async fn measure(
     table: &mut ResultTable,
 ) -> Result<()> {
     subject.prepare().await?;
+
     for calls in workload.cluster() {
         closed_loop(&subject.target, &subject.pids, CLIENTS, calls).await?;
     }
+
     subject.settle().await?;
     let pods = objects::collection(objects::NAMESPACE, "pods");
     let count = workload.awaited();
+
     let watch = EncodedRequest::get(format!(
         "{pods}?watch=true&resourceVersion=0&labelSelector=measured&fieldSelector=spec.nodeName!%3D"
     ));
+
     let bound = async {
         // Upstream ends a watch that falls behind. A new one begins with the pods that are bound already.
         let mut seen = 0;
         let mut progressed = Instant::now();
+
         while seen < count {
             let now_seen = added(subject, &watch, count).await?;
+
             if now_seen > seen {
                 seen = now_seen;
                 progressed = Instant::now();
             }
+
             ensure!(
                 progressed.elapsed() < STALL_MAX,
                 "only {seen} of {count} pods were bound"
             );
         }
+
         anyhow::Ok(())
     };
+
     let calls = workload.pods();
     let meter = CpuMeter::start(&subject.pids)?;
+
     let (mut outcome, ()) =
         tokio::try_join!(closed_loop(&subject.target, &subject.pids, CLIENTS, calls), bound)?;
+
     outcome.reading = meter.read()?;
     table.load(name, CLIENTS, &outcome, count);
     Ok(())
@@ -98,24 +113,29 @@ async fn measure(
 async fn added(subject: &ServerUnderTest, watch: &EncodedRequest, count: usize) -> Result<usize> {
     let mut connection = subject.target.connect().await?;
     let answer = connection.open(watch).await?;
+
     ensure!(
         answer.status().is_success(),
         "the watch of pods was answered with {}",
         answer.status()
     );
+
     let mut body = answer.into_body();
     let mut text = String::new();
     let mut added = 0;
+
     while added < count
         && let Ok(Some(frame)) = tokio::time::timeout(STALL_MAX, body.frame()).await
     {
         text.push_str(std::str::from_utf8(&frame?.into_data().unwrap_or_default())?);
         let lines = text.drain(..text.rfind('\n').map_or(0, |end| end + 1));
+
         added += lines
             .as_str()
             .lines()
             .filter(|line| line.starts_with(r#"{"type":"ADDED""#))
             .count();
     }
+
     Ok(added)
 }

@@ -22,13 +22,16 @@ impl ServerUnderTest {
         if !self.turn.is_shared() {
             return closed_loop(&self.target, &self.pids, clients, calls).await;
         }
+
         let mut connections = LoadClients::connect(&self.target, clients).await?;
         self.hand_over().await?;
         let meter = CpuMeter::start(&self.pids)?;
+
         for slice in calls.chunks(calls.len().div_ceil(SLICES)) {
             connections.send(slice.to_vec()).await?;
             self.hand_over().await?;
         }
+
         Ok(connections.outcome(self.last_reading(&meter).await?))
     }
 
@@ -39,16 +42,20 @@ impl ServerUnderTest {
         const IDLE: f64 = 0.2;
         /// Number of looks after which the other build goes on all the same.
         const LOOKS_MAX: usize = 2000;
+
         if !self.turn.is_shared() {
             return Ok(());
         }
+
         for _ in 0..LOOKS_MAX {
             let meter = CpuMeter::start(&self.pids)?;
             tokio::time::sleep(LOOK).await;
+
             if meter.read()?.cpu_ms < IDLE {
                 break;
             }
         }
+
         self.turn.pass().await;
         Ok(())
     }
@@ -59,6 +66,7 @@ impl ServerUnderTest {
             self.settle().await?;
             self.turn.pass().await;
         }
+
         meter.read()
     }
 }

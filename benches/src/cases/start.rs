@@ -20,20 +20,26 @@ pub(super) const CLUSTER: &str = "kontiki-bench";
 /// `kontiki dev`: from the start until /readyz answers.
 pub(super) async fn dev_ready(options: &BenchArgs, table: &mut ResultTable) -> anyhow::Result<()> {
     let mut seconds = Vec::new();
+
     for _ in 0..if options.quick { 1 } else { RUNS } {
         options.turn.pass().await;
         let kontiki = KontikiProcess::dev(&options.kontiki, &[])?;
+
         let mut connection = LoadTarget::new(&kubeconfig::read(&kontiki.kubeconfig)?)?
             .connect()
             .await?;
+
         let answer = connection.send(&EncodedRequest::get("/readyz")).await?;
+
         ensure!(
             answer.head == b"ok",
             "/readyz answers {}",
             String::from_utf8_lossy(&answer.head)
         );
+
         seconds.push(kontiki.began.elapsed().as_secs_f64());
     }
+
     table.value("dev_ready", median(seconds), "s");
     Ok(())
 }
@@ -44,11 +50,14 @@ pub(super) async fn node_ready(options: &BenchArgs, table: &mut ResultTable) -> 
         table.skipped("node_ready", why);
         return Ok(());
     }
+
     let mut seconds = Vec::new();
+
     for _ in 0..if options.quick { 1 } else { RUNS } {
         options.turn.pass().await;
         seconds.push(StartedCluster::create(&options.kontiki, &[])?.1);
     }
+
     table.value("node_ready", median(seconds), "s");
     Ok(())
 }
@@ -59,24 +68,31 @@ pub(super) async fn cluster(options: &BenchArgs, table: &mut ResultTable) -> any
         table.skipped("cluster_ready", why);
         return Ok(());
     }
+
     let (cluster, seconds) = StartedCluster::create(&options.kontiki, &["--servers=3", "--agents=2"])?;
     table.value("cluster_ready", seconds, "s");
     tokio::time::sleep(if options.quick { idle::QUICK } else { idle::SETTLE }).await;
+
     for (role, count) in [("server", 3), ("agent", 2)] {
         let mut largest = (0.0, 0);
+
         for index in 0..count {
             let file = cluster
                 .data
                 .path()
                 .join(format!("kontiki/{CLUSTER}/{role}-{index}/kontiki.pid"));
+
             let pid = std::fs::read_to_string(file)?.trim().parse()?;
             let size = tests::meter::rss_mb(&[pid])?;
+
             if size > largest.0 {
                 largest = (size, pid);
             }
         }
+
         table.memory(&format!("cluster_{role}_rss"), &[largest.1])?;
     }
+
     Ok(())
 }
 
@@ -86,12 +102,15 @@ pub(super) async fn witness(options: &BenchArgs, table: &mut ResultTable) -> any
         table.skipped("witness_rss", why);
         return Ok(());
     }
+
     let (cluster, _) = StartedCluster::create(&options.kontiki, &["--servers=2", "--witness"])?;
     tokio::time::sleep(if options.quick { idle::QUICK } else { idle::SETTLE }).await;
+
     let file = cluster
         .data
         .path()
         .join(format!("kontiki/{CLUSTER}/witness-0/kontiki.pid"));
+
     let pid = std::fs::read_to_string(file)?.trim().parse()?;
     table.memory("witness_rss", &[pid])
 }
@@ -113,6 +132,7 @@ impl<'a> StartedCluster<'a> {
             kontiki,
             data: tempfile::tempdir_in(folder)?,
         };
+
         let began = Instant::now();
         cluster.run("create", flags)?;
         Ok((cluster, began.elapsed().as_secs_f64()))
@@ -121,15 +141,19 @@ impl<'a> StartedCluster<'a> {
     fn run(&self, verb: &str, flags: &[&str]) -> anyhow::Result<()> {
         let mut command = Command::new(self.kontiki);
         command.args(["local", verb, CLUSTER]).args(flags);
+
         command
             .env("KONTIKI_OFFLINE", "true")
             .env("XDG_DATA_HOME", self.data.path());
+
         let ended = command.stdin(Stdio::null()).stdout(Stdio::null()).output()?;
+
         ensure!(
             ended.status.success(),
             "local {verb}: {}",
             String::from_utf8_lossy(&ended.stderr).trim()
         );
+
         Ok(())
     }
 }
@@ -146,11 +170,13 @@ pub(super) fn unfit() -> Option<&'static str> {
     if !nix::unistd::geteuid().is_root() {
         return Some("a node needs root");
     }
+
     let there = |name: &str| {
         std::env::var_os("PATH")
             .is_some_and(|path| std::env::split_paths(&path).any(|folder| folder.join(name).exists()))
             || Path::new("/usr/sbin").join(name).exists()
     };
+
     ["containerd", "runc"]
         .iter()
         .any(|name| !there(name))

@@ -31,30 +31,38 @@ const JSON: &str = "application/json";
 pub(super) async fn fan_out(subject: &ServerUnderTest, table: &mut ResultTable) -> anyhow::Result<()> {
     let maps = collection(WATCHED_NAMESPACE, "configmaps");
     let mut writer = subject.target.connect().await?;
+
     for index in 0..OBJECTS {
         let body = objects::config_map(&format!("w-{index}"), 0);
+
         writer
             .send(&EncodedRequest::with_body(Method::POST, &maps, JSON, body))
             .await?;
     }
+
     let revision = revision(&mut writer, &maps).await?;
     let writes = subject.scaled(WRITES);
     let streams = open(subject, &format!("{maps}?watch=true&resourceVersion={revision}")).await?;
     let watchers = streams.len();
     let meter = CpuMeter::start(&subject.pids)?;
+
     let tasks: Vec<_> = streams
         .into_iter()
         .map(|stream| tokio::spawn(arrivals(stream, writes)))
         .collect();
+
     let sent = write(subject, &mut writer, &maps, writes).await?;
     let mut delays = Vec::with_capacity(watchers * writes);
+
     for task in tasks {
         let arrived = tokio::time::timeout(DRAIN_MAX, task).await???;
+
         ensure!(
             arrived.len() == writes,
             "a watcher received {} of {writes} writes",
             arrived.len()
         );
+
         delays.extend(
             arrived
                 .iter()
@@ -62,9 +70,11 @@ pub(super) async fn fan_out(subject: &ServerUnderTest, table: &mut ResultTable) 
                 .map(|(arrived, sent)| arrived.duration_since(*sent)),
         );
     }
+
     let reading = meter.read()?;
     delays.sort_unstable();
     let events = delays.len();
+
     table.load(
         "watch_event_500",
         1,
@@ -75,6 +85,7 @@ pub(super) async fn fan_out(subject: &ServerUnderTest, table: &mut ResultTable) 
         },
         events,
     );
+
     Ok(())
 }
 
@@ -82,22 +93,27 @@ async fn open(subject: &ServerUnderTest, path: &str) -> anyhow::Result<Vec<Incom
     let connections = subject.scaled(CONNECTIONS);
     let watchers = subject.scaled(WATCHERS);
     let mut streams = Vec::with_capacity(watchers);
+
     for _ in 0..connections {
         let mut connection = subject.target.connect().await?;
+
         for _ in 0..watchers / connections {
             streams.push(stream(&mut connection, path).await?);
         }
     }
+
     Ok(streams)
 }
 
 async fn stream(connection: &mut LoadConnection, path: &str) -> anyhow::Result<Incoming> {
     let response = connection.open(&EncodedRequest::get(path)).await?;
+
     ensure!(
         response.status() == http::StatusCode::OK,
         "a watch answers {}",
         response.status()
     );
+
     Ok(response.into_body())
 }
 
@@ -114,20 +130,25 @@ async fn write(
             EncodedRequest::with_body(Method::PUT, format!("{maps}/{name}"), JSON, body)
         })
         .collect();
+
     let mut sent = Vec::with_capacity(writes);
+
     for slice in calls.chunks(writes.div_ceil(SLICES)) {
         for call in slice {
             sent.push(Instant::now());
             writer.send(call).await?;
         }
+
         subject.hand_over().await?;
     }
+
     Ok(sent)
 }
 
 /// The time at which each of `count` events was complete. Each event is one line.
 async fn arrivals(mut stream: Incoming, count: usize) -> anyhow::Result<Vec<Instant>> {
     let mut arrived = Vec::with_capacity(count);
+
     while arrived.len() < count
         && let Some(frame) = stream.frame().await
     {
@@ -135,6 +156,7 @@ async fn arrivals(mut stream: Incoming, count: usize) -> anyhow::Result<Vec<Inst
         let now = Instant::now();
         arrived.extend(data.iter().filter(|byte| **byte == b'\n').map(|_| now));
     }
+
     Ok(arrived)
 }
 
@@ -143,10 +165,13 @@ pub(super) async fn revision(connection: &mut LoadConnection, path: &str) -> any
     let answer = connection
         .send(&EncodedRequest::get(format!("{path}?limit=1")))
         .await?;
+
     let head = String::from_utf8_lossy(&answer.head).into_owned();
+
     let found = head
         .split_once("\"resourceVersion\":\"")
         .and_then(|(_, rest)| rest.split('"').next());
+
     Ok(found
         .ok_or_else(|| anyhow::anyhow!("a list without resourceVersion: {head}"))?
         .to_owned())

@@ -17,15 +17,19 @@ pub(super) const STRATEGIC: &str = "application/strategic-merge-patch+json";
 pub(super) async fn config_maps(subject: &ServerUnderTest, table: &mut ResultTable) -> anyhow::Result<()> {
     let maps = collection(NAMESPACE, "configmaps");
     let count = subject.scaled(OPERATIONS);
+
     for clients in CLIENTS {
         let calls = (0..count)
             .map(|index| objects::config_map(&format!("cm-{clients}-{index:05}"), 0))
             .map(|body| EncodedRequest::with_body(Method::POST, &maps, JSON, body));
+
         row(subject, table, "create_configmap_1k", clients, calls.collect()).await?;
     }
+
     for clients in CLIENTS {
         let calls = (0..count).map(|index| {
             let name = format!("cm-1-{index:05}");
+
             EncodedRequest::with_body(
                 Method::PUT,
                 format!("{maps}/{name}"),
@@ -33,18 +37,22 @@ pub(super) async fn config_maps(subject: &ServerUnderTest, table: &mut ResultTab
                 objects::config_map(&name, clients),
             )
         });
+
         row(subject, table, "update_configmap_put", clients, calls.collect()).await?;
     }
+
     for clients in CLIENTS {
         let calls = (0..count).map(|index| EncodedRequest::get(format!("{maps}/cm-1-{index:05}")));
         row(subject, table, "get_configmap", clients, calls.collect()).await?;
     }
+
     Ok(())
 }
 
 /// Creates 5,000 pods.
 pub(super) async fn create_pods(subject: &ServerUnderTest, table: &mut ResultTable) -> anyhow::Result<()> {
     let pods = collection(NAMESPACE, "pods");
+
     let calls = (0..subject.scaled(OPERATIONS)).map(|index| {
         EncodedRequest::with_body(
             Method::POST,
@@ -53,19 +61,23 @@ pub(super) async fn create_pods(subject: &ServerUnderTest, table: &mut ResultTab
             objects::pod(&format!("pod-{index:05}")),
         )
     });
+
     row(subject, table, "create_pod", 16, calls.collect()).await
 }
 
 /// Patches the status of every pod as its kubelet would, three times in total.
 pub(super) async fn pod_status(subject: &ServerUnderTest, table: &mut ResultTable) -> anyhow::Result<()> {
     let pods = collection(NAMESPACE, "pods");
+
     for clients in CLIENTS {
         let calls = (0..subject.scaled(OPERATIONS)).map(|index| {
             let path = format!("{pods}/pod-{index:05}/status");
             EncodedRequest::with_body(Method::PATCH, path, STRATEGIC, objects::pod_status_patch(clients))
         });
+
         row(subject, table, "patch_pod_status", clients, calls.collect()).await?;
     }
+
     Ok(())
 }
 

@@ -54,10 +54,12 @@ impl SimulatedCluster {
         let nodes = load.nodes;
         let applications = workload::applications(nodes * load.pods);
         let namespaces = applications.chunk_by(|one, next| one.namespace == next.namespace);
+
         let changing = namespaces
             .take(load.namespaces.map_or(usize::MAX, usize::from))
             .map(<[_]>::len)
             .sum();
+
         let mut cluster = Self {
             admin,
             tally: Arc::default(),
@@ -65,14 +67,17 @@ impl SimulatedCluster {
             applications,
             changing,
         };
+
         for number in 0..nodes {
             cluster
                 .nodes
                 .spawn(HollowNode::new(number, cluster.tally.clone()).run(servers.clone()));
+
             if (nodes - 1 - number).is_multiple_of(JOINING_MAX) {
                 cluster.watches_open().await?;
             }
         }
+
         for name in cluster
             .applications
             .iter()
@@ -84,12 +89,14 @@ impl SimulatedCluster {
                 &post("/api/v1/namespaces", &json!({ "metadata": { "name": name } })),
             )
             .await?;
+
             retry(
                 &cluster.admin,
                 &EncodedRequest::get(objects::collection(name, "serviceaccounts/default")),
             )
             .await?;
         }
+
         Ok(cluster)
     }
 
@@ -113,6 +120,7 @@ impl SimulatedCluster {
                 .collect(),
         )
         .await?;
+
         until("running pods", [self.pods(), 0], || self.running()).await?;
         Ok(self.pods())
     }
@@ -126,11 +134,14 @@ impl SimulatedCluster {
                 .collect(),
         )
         .await?;
+
         let replaced = self.pods() - self.lasting_pods();
+
         until("old and new pods", [self.lasting_pods(), replaced], || {
             self.running()
         })
         .await?;
+
         Ok(replaced)
     }
 
@@ -147,22 +158,28 @@ impl SimulatedCluster {
             .iter()
             .map(|one| &one.namespace)
             .collect();
+
         let paths: Vec<_> = names
             .into_iter()
             .map(|name| format!("/api/v1/namespaces/{name}"))
             .collect();
+
         let delete =
             |path: &String| EncodedRequest::with_body(http::Method::DELETE, path, "application/json", "{}");
+
         self.send(paths.iter().map(delete).collect()).await?;
         until("pods", [self.lasting_pods(), 0], || self.running()).await?;
         let mut connection = self.connect().await?;
+
         for path in paths {
             let began = Instant::now();
+
             while connection.fetch(&EncodedRequest::get(&path)).await?.0 != 404 {
                 ensure!(began.elapsed() < STALL_MAX, "{path} still exists");
                 tokio::time::sleep(10 * POLL_EVERY).await;
             }
         }
+
         Ok(())
     }
 
@@ -176,20 +193,24 @@ impl SimulatedCluster {
     /// Waits until the controllers have reported all pods: for a second, neither a status nor endpoints are written.
     pub(super) async fn settle(&self) -> Result<()> {
         let mut connection = self.connect().await?;
+
         for resource in [
             "apis/apps/v1/deployments",
             "apis/discovery.k8s.io/v1/endpointslices",
             "api/v1/endpoints",
         ] {
             let from_now = "watch=true&sendInitialEvents=false&resourceVersionMatch=NotOlderThan";
+
             let mut changes = connection
                 .open(&EncodedRequest::get(format!("/{resource}?{from_now}")))
                 .await?
                 .into_body();
+
             while let Ok(Some(frame)) = tokio::time::timeout(Duration::from_secs(1), changes.frame()).await {
                 frame?;
             }
         }
+
         Ok(())
     }
 
@@ -198,21 +219,26 @@ impl SimulatedCluster {
         let first = &self.applications[0];
         let began = Instant::now();
         let endpoints = objects::collection(&first.namespace, "endpoints");
+
         loop {
             let status =
                 get(&self.admin, &format!("{}/{}", first.collection(), first.name)).await?["status"].take();
+
             let subsets = get(&self.admin, &format!("{endpoints}/{}", first.name)).await?["subsets"].take();
             let counts = ["replicas", "updatedReplicas", "availableReplicas"];
+
             if counts.iter().all(|count| status[count] == first.replicas)
                 && subsets[0]["addresses"].as_array().map(Vec::len) == Some(first.replicas)
             {
                 return Ok(());
             }
+
             ensure!(
                 began.elapsed() < STALL_MAX,
                 "{} is incomplete: {status} {subsets}",
                 first.name
             );
+
             tokio::time::sleep(POLL_EVERY).await;
         }
     }
@@ -220,6 +246,7 @@ impl SimulatedCluster {
     /// The number of writes so far.
     pub(super) async fn revision(&self) -> Result<f64> {
         let list = get(&self.admin, "/api/v1/namespaces?limit=1").await?;
+
         Ok(list["metadata"]["resourceVersion"]
             .as_str()
             .unwrap_or_default()
@@ -239,16 +266,20 @@ impl SimulatedCluster {
 
     async fn send(&self, calls: Vec<EncodedRequest>) -> Result<()> {
         let mut clients = JoinSet::new();
+
         for first in 0..CLIENTS.min(calls.len()) {
             let share: Vec<EncodedRequest> = calls.iter().skip(first).step_by(CLIENTS).cloned().collect();
             let mut connection = self.connect().await?;
+
             clients.spawn(async move {
                 for call in &share {
                     connection.settle(call).await?;
                 }
+
                 anyhow::Ok(())
             });
         }
+
         clients.join_all().await.into_iter().collect()
     }
 }
@@ -269,17 +300,21 @@ async fn until_answered(
     call: &EncodedRequest,
 ) -> Result<(LoadConnection, bytes::Bytes)> {
     let began = Instant::now();
+
     loop {
         let attempt = async {
             let mut connection = server.connect().await?;
             let (status, body) = connection.fetch(call).await?;
+
             ensure!(
                 (200..300).contains(&status),
                 "{status}: {}",
                 String::from_utf8_lossy(&body)
             );
+
             Ok((connection, body))
         };
+
         match attempt.await {
             Ok(answered) => return Ok(answered),
             Err(error) => ensure!(
@@ -289,6 +324,7 @@ async fn until_answered(
                 call.path
             ),
         }
+
         tokio::time::sleep(POLL_EVERY).await;
     }
 }
@@ -301,17 +337,21 @@ pub(super) async fn until<T: PartialEq + std::fmt::Debug>(
 ) -> Result<()> {
     let mut last = read();
     let mut changed = Instant::now();
+
     while last != wanted {
         ensure!(
             changed.elapsed() < STALL_MAX,
             "{what}: {last:?} instead of {wanted:?}"
         );
+
         tokio::time::sleep(POLL_EVERY).await;
         let now = read();
+
         if now != last {
             last = now;
             changed = Instant::now();
         }
     }
+
     Ok(())
 }

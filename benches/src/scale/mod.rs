@@ -73,6 +73,7 @@ pub(crate) fn run(size: &ClusterSize, program: &Path, upstream: Option<&Path>) -
     if let Some(reason) = Hosts::unfit() {
         bail!("cannot run the scale test: {reason}");
     }
+
     if size
         .nodes
         .iter()
@@ -80,35 +81,42 @@ pub(crate) fn run(size: &ClusterSize, program: &Path, upstream: Option<&Path>) -
     {
         bail!("the smallest Deployment of the scale test has 5 pods: raise --nodes or --pods");
     }
+
     let files = nix::sys::resource::Resource::RLIMIT_NOFILE;
     let (_, files_max) = nix::sys::resource::getrlimit(files)?;
     nix::sys::resource::setrlimit(files, files_max, files_max)?;
     let mut columns = Vec::new();
+
     let load = |nodes: &u16| ScaleLoad {
         nodes: usize::from(*nodes),
         pods: usize::from(size.pods),
         namespaces: size.namespaces,
     };
+
     for nodes in &size.nodes {
         columns.push((
             format!("{nodes} nodes"),
             of_kontiki(program, size.servers.parse()?, load(nodes))?,
         ));
     }
+
     if let (Some(binaries), Some(nodes)) = (upstream, size.nodes.first()) {
         columns.push((
             format!("Upstream, {nodes} nodes"),
             of_upstream(binaries, load(nodes))?,
         ));
     }
+
     let (titles, figures): (Vec<String>, Vec<ScaleResults>) = columns.into_iter().unzip();
     let mut out = std::io::stdout();
+
     writeln!(
         out,
         "| | {} |\n|---|{}",
         titles.join(" | "),
         "--:|".repeat(titles.len())
     )?;
+
     for (name, _) in &figures[0].0 {
         let cell = |column: &ScaleResults| {
             column
@@ -116,21 +124,25 @@ pub(crate) fn run(size: &ClusterSize, program: &Path, upstream: Option<&Path>) -
                 .map(|value| format!("{value:.1}"))
                 .unwrap_or_default()
         };
+
         writeln!(
             out,
             "| {name} | {} |",
             figures.iter().map(cell).collect::<Vec<_>>().join(" | ")
         )?;
     }
+
     Ok(())
 }
 
 fn of_upstream(binaries: &Path, load: ScaleLoad) -> Result<ScaleResults> {
     let upstream = UpstreamControlPlane::for_scale(binaries, &node::token_file(load.nodes))?;
     let (admin, anonymous) = targets(kubeconfig::read(&upstream.kubeconfig)?)?;
+
     runtime()?.block_on(async {
         let cluster = SimulatedCluster::start(admin, [anonymous].into(), load).await?;
         let mut figures = ScaleResults::default();
+
         measure(
             &cluster,
             &upstream.processes(),
@@ -139,6 +151,7 @@ fn of_upstream(binaries: &Path, load: ScaleLoad) -> Result<ScaleResults> {
             &mut figures,
         )
         .await?;
+
         measure(
             &cluster,
             &upstream.processes(),
@@ -147,6 +160,7 @@ fn of_upstream(binaries: &Path, load: ScaleLoad) -> Result<ScaleResults> {
             &mut figures,
         )
         .await?;
+
         add_tally(&cluster, &mut figures);
         Ok(figures)
     })
@@ -154,6 +168,7 @@ fn of_upstream(binaries: &Path, load: ScaleLoad) -> Result<ScaleResults> {
 
 fn of_kontiki(program: &Path, count: usize, load: ScaleLoad) -> Result<ScaleResults> {
     let mut servers = ServerProcesses::new(program, count + 1, &node::token_file(load.nodes))?;
+
     // A thread of its own, because it stays in the network of the clients.
     let played = std::thread::scope(|scope| {
         scope
@@ -164,11 +179,13 @@ fn of_kontiki(program: &Path, count: usize, load: ScaleLoad) -> Result<ScaleResu
             })
             .join()
     });
+
     played
         .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         .with_context(|| {
             let logs = servers.logs();
             let lines: Vec<&str> = logs.lines().collect();
+
             format!(
                 "the log ends with:\n{}",
                 lines[lines.len().saturating_sub(20)..].join("\n")
@@ -179,37 +196,47 @@ fn of_kontiki(program: &Path, count: usize, load: ScaleLoad) -> Result<ScaleResu
 async fn play(servers: &mut ServerProcesses, count: usize, load: ScaleLoad) -> Result<ScaleResults> {
     let mut anonymous = Vec::new();
     let mut figures = ScaleResults::default();
+
     for host in 0..count {
         start(servers, host).await?;
         anonymous.push(servers.targets(host)?.1);
     }
+
     let has_many_nodes = load.nodes >= 100;
     let mut cluster = SimulatedCluster::start(servers.targets(0)?.0, anonymous.into(), load).await?;
     let pids = servers.pids();
     let stored = stored_kb(&cluster).await?;
+
     if has_many_nodes {
         let meter = CpuMeter::start(&pids)?;
         tokio::time::sleep(IDLE_TIME).await;
         let used = meter.read()?;
         figures.add(IDLE, used.cpu_ms / used.wall.as_secs_f64());
     }
+
     measure(&cluster, &pids, "deployment", cluster.deploy(), &mut figures).await?;
+
     figures.add(
         "deployment: stored kB per pod",
         (stored_kb(&cluster).await? - stored) / real(cluster.pods()),
     );
+
     let joining = async {
         let began = Instant::now();
+
         if count > 1 {
             start(servers, count).await.map(|()| Some(began.elapsed()))
         } else {
             Ok(None)
         }
     };
+
     let rollout = measure(&cluster, &pids, "rollout", cluster.roll_out(), &mut figures);
+
     if let ((), Some(took)) = tokio::try_join!(rollout, joining)? {
         figures.add("rollout: seconds until a new server is ready", took.as_secs_f64());
     }
+
     figures.add("disk of a server, MB", servers.disk_mb()?);
     let leader = leader(servers).await?;
     cluster.admin = servers.targets(leader)?.0;
@@ -231,6 +258,7 @@ async fn play(servers: &mut ServerProcesses, count: usize, load: ScaleLoad) -> R
 async fn start(servers: &mut ServerProcesses, host: usize) -> Result<()> {
     servers.start(host)?;
     until("the kubeconfig exists", true, || servers.targets(host).is_ok()).await?;
+
     retry(&servers.targets(host)?.0, &EncodedRequest::get("/readyz"))
         .await
         .map(drop)
@@ -250,10 +278,12 @@ async fn measure(
     cluster.settle().await?;
     cluster.verify().await?;
     figures.add(&format!("{name}: CPU-ms per pod"), meter.read()?.cpu_ms / pods);
+
     figures.add(
         &format!("{name}: writes per pod"),
         (cluster.revision().await? - revision) / pods,
     );
+
     figures.add(&format!("{name}: memory, MB"), rss_mb(pids)?);
     figures.add(&format!("{name}: of that mapped, MB"), mapped_mb(pids)?);
     Ok(())
@@ -272,6 +302,7 @@ async fn leader(servers: &ServerProcesses) -> Result<usize> {
             return Ok(host);
         }
     }
+
     bail!("no server is the leader")
 }
 
@@ -279,23 +310,29 @@ async fn leader(servers: &ServerProcesses) -> Result<usize> {
 async fn add_one_pod(cluster: &SimulatedCluster, figures: &mut ScaleResults) -> Result<()> {
     let visited = async || {
         let page = retry(&cluster.admin, &EncodedRequest::get(CONTROLLER_METRICS)).await?;
+
         let sample = |line: &str| {
             line.strip_prefix("kontiki_cache_visited_objects_total ")?
                 .parse::<f64>()
                 .ok()
         };
+
         anyhow::Ok(std::str::from_utf8(&page)?.lines().find_map(sample))
     };
+
     // The metrics of the address ranges visit each node, so reading the counter increases it.
     let earlier = visited().await?;
     let before = visited().await?;
     let began = Instant::now();
     cluster.add_pod("single").await?;
+
     figures.add(
         "one more pod: ms until it runs",
         began.elapsed().as_secs_f64() * 1e3,
     );
+
     cluster.settle().await?;
+
     // Earlier releases lack the metric.
     if let (Some(earlier), Some(before), Some(after)) = (earlier, before, visited().await?) {
         figures.add(
@@ -303,6 +340,7 @@ async fn add_one_pod(cluster: &SimulatedCluster, figures: &mut ScaleResults) -> 
             (after - before) - (before - earlier),
         );
     }
+
     Ok(())
 }
 
@@ -317,22 +355,29 @@ async fn kill(
     let before = refused();
     let began = Instant::now();
     servers.kill(leader)?;
+
     if servers.pids().is_empty() {
         servers.start(leader)?;
     }
+
     let object = json!({ "metadata": { "generateName": "first-" } });
+
     retry(
         &cluster.admin,
         &workload::post(objects::collection("default", "configmaps"), &object),
     )
     .await?;
+
     figures.add("kill -9: seconds until a write", began.elapsed().as_secs_f64());
     cluster.add_pod("after-kill").await?;
+
     figures.add(
         "kill -9: seconds until a new pod runs",
         began.elapsed().as_secs_f64(),
     );
+
     cluster.watches_open().await?;
+
     // A watch that cannot resume learns it just after it has opened.
     cluster.settle().await?;
     figures.add("kill -9: lease renewals refused with 429", refused() - before);
@@ -344,10 +389,12 @@ fn add_tally(cluster: &SimulatedCluster, figures: &mut ScaleResults) {
         "watches that listed again",
         real(cluster.tally.relists.load(Relaxed)),
     );
+
     figures.add(
         "lease renewals refused with 429",
         real(cluster.tally.refused_renewals.load(Relaxed)),
     );
+
     figures.add("nodes marked as lost", real(cluster.tally.lost.load(Relaxed)));
 }
 
@@ -381,6 +428,7 @@ fn the_work_for_a_small_cluster_is_bounded() -> Result<()> {
         skipped::report!("{reason}");
         return Ok(());
     }
+
     let figures = of_kontiki(
         &tests::cluster::kontiki()?,
         1,
@@ -390,6 +438,7 @@ fn the_work_for_a_small_cluster_is_bounded() -> Result<()> {
             namespaces: None,
         },
     )?;
+
     let bounds = [
         ("deployment: writes per pod", 14.0),
         // More than in a large cluster, because all Deployments have only five pods.
@@ -401,9 +450,11 @@ fn the_work_for_a_small_cluster_is_bounded() -> Result<()> {
         ("lease renewals refused with 429", 0.0),
         ("nodes marked as lost", 0.0),
     ];
+
     for (name, bound) in bounds {
         let value = figures.get(name).context(name)?;
         assert!(value <= bound, "{name}: {value}, at most {bound} are expected");
     }
+
     Ok(())
 }

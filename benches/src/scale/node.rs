@@ -92,19 +92,23 @@ impl HollowNode {
         let watch = |selection| {
             ResumingWatch::new(format!("/api/v1/{selection}%3D{}", self.name), self.tally.clone())
         };
+
         let mut of_pods = watch("pods?fieldSelector=spec.nodeName");
         let mut of_node = watch("nodes?fieldSelector=metadata.name");
         let mut pods = RunningPods::default();
         let mut is_registered = false;
+
         for server in servers.iter().cycle().skip(self.number % servers.len()) {
             // A failure that lasts stops the progress of the test, which reports it.
             let _: Result<_> = async {
                 let server = server.with_token(&format!("token-{}", self.number))?;
                 let mut connection = tokio::time::timeout(CONNECT_MAX, server.connect()).await??;
+
                 if !is_registered {
                     self.register(&mut connection).await?;
                     is_registered = true;
                 }
+
                 tokio::try_join!(
                     self.renew(connection.clone()),
                     self.follow_node(connection.clone(), &mut of_node),
@@ -112,6 +116,7 @@ impl HollowNode {
                 )
             }
             .await;
+
             of_pods.close();
             of_node.close();
             tokio::time::sleep(Duration::from_millis(800) + self.share_of(Duration::from_millis(800))).await;
@@ -133,6 +138,7 @@ impl HollowNode {
 
     fn lease(&self, version: &Value) -> Value {
         let now = format!("{:.6}", jiff::Timestamp::now());
+
         json!({
             "metadata": { "name": self.name, "resourceVersion": version },
             "spec": { "holderIdentity": self.name, "leaseDurationSeconds": 40, "renewTime": now },
@@ -143,8 +149,10 @@ impl HollowNode {
         let path = format!("{LEASES}/{}", self.name);
         let mut version = Value::Null;
         tokio::time::sleep(self.share_of(RENEW_EVERY)).await;
+
         loop {
             let is_read = version.is_null();
+
             let call = match is_read {
                 true => EncodedRequest::get(&path),
                 false => EncodedRequest::with_body(
@@ -154,14 +162,18 @@ impl HollowNode {
                     self.lease(&version).to_string(),
                 ),
             };
+
             let (status, body) = connection.fetch(&call).await?;
+
             if status == 429 {
                 self.tally.refused_renewals.fetch_add(1, Relaxed);
                 tokio::time::sleep(Duration::from_secs(1)).await;
                 continue;
             }
+
             ensure!(status == 200, "{path}: {status}");
             version = serde_json::from_slice::<Value>(&body)?["metadata"]["resourceVersion"].take();
+
             if !is_read {
                 tokio::time::sleep(RENEW_EVERY).await;
             }
@@ -170,12 +182,15 @@ impl HollowNode {
 
     async fn follow_node(&self, mut connection: LoadConnection, watch: &mut ResumingWatch) -> Result<()> {
         let mut was_ready = true;
+
         loop {
             let is_ready = watch.next::<PodOrNode>(&mut connection).await?.status.is_ready();
+
             if was_ready && !is_ready {
                 self.tally.lost.fetch_add(1, Relaxed);
                 let path = format!("/api/v1/nodes/{}/status", self.name);
                 let patch = json!({ "status": node_status() });
+
                 connection
                     .settle(&EncodedRequest::with_body(
                         Method::PATCH,
@@ -185,6 +200,7 @@ impl HollowNode {
                     ))
                     .await?;
             }
+
             was_ready = is_ready;
         }
     }
@@ -197,8 +213,10 @@ impl HollowNode {
     ) -> Result<()> {
         let (running, addresses) = pods;
         let report = String::from_utf8(objects::pod_status_patch(0))?;
+
         loop {
             let PodOrNode { metadata, status } = watch.next(&mut connection).await?;
+
             let ObjectMeta {
                 namespace,
                 name,
@@ -206,10 +224,13 @@ impl HollowNode {
                 labels,
                 deletion_timestamp,
             } = metadata;
+
             let path = format!("{}/{name}", objects::collection(&namespace, "pods"));
             let count = &self.tally.running[usize::from(labels.get(ROUND).is_some_and(|round| round == "1"))];
+
             if deletion_timestamp.is_some() {
                 let options = json!({ "gracePeriodSeconds": 0, "preconditions": { "uid": uid } }).to_string();
+
                 connection
                     .settle(&EncodedRequest::with_body(
                         Method::DELETE,
@@ -218,17 +239,21 @@ impl HollowNode {
                         options,
                     ))
                     .await?;
+
                 count.fetch_sub(usize::from(running.remove(&uid)), Relaxed);
                 continue;
             }
+
             if !status.is_ready() {
                 let bound = json!({ "apiVersion": "v1", "kind": "Pod", "name": name, "uid": uid });
                 let tokens = objects::collection(&namespace, "serviceaccounts/default/token");
                 let request = json!({ "spec": { "expirationSeconds": 3607, "boundObjectRef": bound } });
                 connection.settle(&post(tokens, &request)).await?;
+
                 // The pods of a node that was marked as lost keep their addresses. A second one would be refused.
                 let address = status.pod_ip.unwrap_or_else(|| {
                     *addresses += 1;
+
                     format!(
                         "10.{}.{}.{}",
                         128 + self.number / 256,
@@ -236,7 +261,9 @@ impl HollowNode {
                         2 + *addresses % 250
                     )
                 });
+
                 let patch = report.replace("10.244.0.9", &address);
+
                 connection
                     .settle(&EncodedRequest::with_body(
                         Method::PATCH,
@@ -246,6 +273,7 @@ impl HollowNode {
                     ))
                     .await?;
             }
+
             count.fetch_add(usize::from(running.insert(uid)), Relaxed);
         }
     }
@@ -253,6 +281,7 @@ impl HollowNode {
 
 fn node_status() -> Value {
     let now = format!("{:.0}", jiff::Timestamp::now());
+
     json!({
         "capacity": { "cpu": "16", "memory": "64Gi", "pods": "110" },
         "conditions": [{ "type": "Ready", "status": "True", "reason": "KubeletReady", "lastHeartbeatTime": now }],

@@ -28,6 +28,7 @@ impl ServerProcesses {
         std::fs::write(folder.path().join("tokens"), tokens)?;
         let processes = (0..count).map(|_| None).collect();
         let hosts = Hosts::make(count + 1)?;
+
         Ok(Self {
             program: program.to_owned(),
             processes,
@@ -39,6 +40,7 @@ impl ServerProcesses {
     /// Moves this thread, and those that it starts, to the host of the clients.
     pub(super) fn enter(&self) -> Result<()> {
         let namespace = std::fs::File::open(self.hosts.entrance(self.processes.len()))?;
+
         Ok(nix::sched::setns(
             namespace,
             nix::sched::CloneFlags::CLONE_NEWNET,
@@ -47,6 +49,7 @@ impl ServerProcesses {
 
     pub(super) fn start(&mut self, host: usize) -> Result<()> {
         let mut command = self.hosts.command(host, &self.program);
+
         command.args([
             "server",
             "--no-agent",
@@ -54,22 +57,28 @@ impl ServerProcesses {
             "--advertise-address",
             &Hosts::address(host),
         ]);
+
         command
             .args(["--name", &format!("server-{host}"), "--data-dir"])
             .arg(self.path(host, "data"));
+
         command.arg("--kubeconfig").arg(self.path(host, "kubeconfig"));
+
         command
             .arg("--token-auth-file")
             .arg(self.folder.path().join("tokens"));
+
         if host > 0 {
             command
                 .args(["--join", &url(0), "--token-file"])
                 .arg(self.path(0, "data/server/join-token"));
         }
+
         let log = std::fs::File::options()
             .create(true)
             .append(true)
             .open(self.path(host, "log"))?;
+
         self.processes[host] = Some(
             command
                 .stdin(Stdio::null())
@@ -77,6 +86,7 @@ impl ServerProcesses {
                 .stderr(log)
                 .spawn()?,
         );
+
         Ok(())
     }
 
@@ -104,6 +114,7 @@ impl ServerProcesses {
             .args(["-s", "-B1000000"])
             .arg(self.path(0, "data"))
             .output()?;
+
         Ok(String::from_utf8(printed.stdout)?
             .split_whitespace()
             .next()

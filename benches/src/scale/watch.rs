@@ -63,9 +63,11 @@ impl ResumingWatch {
             if let (Some(confirmed), Some(version)) = (self.unconfirmed.take(), &mut self.version) {
                 *version = confirmed;
             }
+
             let line = self.line(connection).await?;
             let WatchLine::<Versioned> { r#type, object } = serde_json::from_slice(&line)?;
             let version = object.metadata.resource_version;
+
             match r#type.as_str() {
                 "ERROR" => {
                     ensure!(object.code == 410, "{}", String::from_utf8_lossy(&line));
@@ -92,6 +94,7 @@ impl ResumingWatch {
             usize::from(self.body.take().is_some() && self.version.is_some()),
             Relaxed,
         );
+
         self.unconfirmed = None;
         self.unread.clear();
     }
@@ -101,6 +104,7 @@ impl ResumingWatch {
             if let Some(end) = self.unread.iter().position(|byte| *byte == b'\n') {
                 return Ok(self.unread.drain(..=end).collect());
             }
+
             match &mut self.body {
                 None => self.open(connection).await?,
                 Some(body) => match body.frame().await {
@@ -118,20 +122,26 @@ impl ResumingWatch {
             Some(version) => format!("resourceVersion={version}"),
             None => "sendInitialEvents=true&resourceVersionMatch=NotOlderThan".to_owned(),
         };
+
         let call = EncodedRequest::get(format!(
             "{}&watch=true&allowWatchBookmarks=true&{start}",
             self.path
         ));
+
         let answer = connection.open(&call).await?;
+
         if answer.status() == 429 {
             tokio::time::sleep(Duration::from_secs(1)).await;
             return Ok(());
         }
+
         ensure!(answer.status().is_success(), "{}: {}", call.path, answer.status());
         self.body = Some(answer.into_body());
+
         self.tally
             .watching
             .fetch_add(usize::from(self.version.is_some()), Relaxed);
+
         Ok(())
     }
 }

@@ -23,10 +23,12 @@ pub(super) struct ScaleApplication {
 /// rest in those of 5.
 pub(super) fn applications(pods: usize) -> Vec<ScaleApplication> {
     let mut all = Vec::new();
+
     for (number, first) in (0..pods).step_by(PODS_A_NAMESPACE).enumerate() {
         let pods = PODS_A_NAMESPACE.min(pods - first);
         let mut sizes = [vec![250; pods / 4 / 250], vec![30; pods / 4 / 30]].concat();
         sizes.extend(vec![5; (pods - sizes.iter().sum::<usize>()) / 5]);
+
         all.extend(
             sizes
                 .into_iter()
@@ -39,6 +41,7 @@ pub(super) fn applications(pods: usize) -> Vec<ScaleApplication> {
                 }),
         );
     }
+
     all
 }
 
@@ -57,28 +60,35 @@ impl ScaleApplication {
         let name = &self.name;
         let selector = json!({ "app": self.name });
         let pod: Value = serde_json::from_slice(&objects::pod(name)).expect("a pod");
+
         let template = json!({
             "metadata": { "labels": { "app": name, "team": "scale", ROUND: "0" } },
             "spec": { "containers": pod["spec"]["containers"] },
         });
+
         let spec = json!({ "replicas": self.replicas, "selector": { "matchLabels": selector }, "template": template });
+
         let mut calls = vec![post(
             self.collection(),
             &json!({ "metadata": { "name": name }, "spec": spec }),
         )];
+
         if self.has_service {
             let spec = json!({ "selector": selector, "ports": [{ "port": 80, "targetPort": "http" }] });
             let services = objects::collection(&self.namespace, "services");
+
             calls.push(post(
                 services,
                 &json!({ "metadata": { "name": name }, "spec": spec }),
             ));
         }
+
         calls
     }
 
     pub(super) fn roll_out(&self) -> EncodedRequest {
         let patch = json!({ "spec": { "template": { "metadata": { "labels": { ROUND: "1" } } } } });
+
         EncodedRequest::with_body(
             Method::PATCH,
             format!("{}/{}", self.collection(), self.name),
@@ -100,6 +110,7 @@ pub(super) fn post(path: impl Into<String>, object: &Value) -> EncodedRequest {
 fn all_pods_belong_to_a_deployment() {
     for nodes in [1, 4, 100, 133, 5000] {
         let all = applications(nodes * 30);
+
         assert_eq!(
             all.iter().map(|application| application.replicas).sum::<usize>(),
             nodes * 30

@@ -11,7 +11,9 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
     let Some(witness) = evidence.plan.witness() else {
         return Vec::new();
     };
+
     let mut findings = Vec::new();
+
     for (index, timed) in evidence.trace.iter().enumerate() {
         match timed.event {
             TraceEvent::Transfers { from, to } if to == witness => {
@@ -24,6 +26,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
             _ => {}
         }
     }
+
     findings
 }
 
@@ -31,11 +34,13 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
 fn interruption(evidence: &Evidence<'_>, lost: usize, survivor: usize) -> Option<String> {
     let trace = evidence.trace;
     let end = trace.partition_point(|timed| timed.at_ms <= trace[lost].at_ms + INTERRUPTION_MAX_MS);
+
     let mut calls = evidence
         .timeline
         .calls
         .values()
         .filter(|call| call.computer == survivor && call.called > lost);
+
     if !calls
         .any(|call| matches!(call.answer, Some((answered, SimResponse::Applied { .. })) if answered < end))
     {
@@ -43,15 +48,18 @@ fn interruption(evidence: &Evidence<'_>, lost: usize, survivor: usize) -> Option
             "computer {survivor} acknowledges no write within {INTERRUPTION_MAX_MS} ms"
         ));
     }
+
     let leader = |index: usize| match trace[index].event {
         TraceEvent::Leads { computer, .. } => Some(computer),
         _ => None,
     };
+
     let mut leaders = (0..lost)
         .rev()
         .find_map(leader)
         .into_iter()
         .chain((lost..end).filter_map(leader));
+
     let leads = leaders.any(|computer| computer == survivor);
     (!leads).then(|| format!("computer {survivor} does not lead within {INTERRUPTION_MAX_MS} ms"))
 }

@@ -12,27 +12,35 @@ use crate::types::{SimKey, SimRequest, SimResponse, SimVersion, WriteStep};
 pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
     let timeline = &evidence.timeline;
     let mut findings = Vec::new();
+
     for (resource, (listed, items)) in last_lists(timeline) {
         for call in timeline.calls.values() {
             let Some(write) = call.write() else {
                 continue;
             };
+
             let Some((answered, SimResponse::Applied { first, .. })) = &call.answer else {
                 continue;
             };
+
             if *answered > listed {
                 continue;
             }
+
             for (step, revision) in write.steps.iter().zip(*first..) {
                 let key = step.key();
+
                 if key.resource != resource {
                     continue;
                 }
+
                 evidence.examined();
+
                 let found = items
                     .iter()
                     .find(|(at, _)| at == key)
                     .map(|(_, version)| *version);
+
                 if !stays(
                     timeline,
                     key,
@@ -41,15 +49,18 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
                     found,
                 ) {
                     let found = found.map_or("nothing".into(), |found| found.to_string());
+
                     let text = format!(
                         "#{} wrote {key} at {revision}, but the final list has {found}",
                         call.number
                     );
+
                     findings.push((listed, text));
                 }
             }
         }
     }
+
     findings
 }
 
@@ -59,17 +70,21 @@ pub(super) type RequestedList<'a> = (usize, &'a [(SimKey, SimVersion)]);
 /// The last list of each resource.
 pub(super) fn last_lists(timeline: &Timeline) -> BTreeMap<&'static str, RequestedList<'_>> {
     let mut last: BTreeMap<&'static str, RequestedList<'_>> = BTreeMap::new();
+
     for call in timeline.calls.values() {
         let SimRequest::List(resource) = &call.action else {
             continue;
         };
+
         let Some((_, SimResponse::Listed { items, .. })) = &call.answer else {
             continue;
         };
+
         if last.get(resource).is_none_or(|(before, _)| *before < call.called) {
             last.insert(resource, (call.called, items.as_slice()));
         }
     }
+
     last
 }
 
@@ -87,6 +102,7 @@ pub(super) fn stays(
         (true, None) => true,
         (false, None) => {
             let mut later = timeline.facts.range(revision + 1..);
+
             later.any(|(_, fact)| fact.key == *key && fact.deleted)
                 || timeline.blind_within(revision, u64::MAX)
         }

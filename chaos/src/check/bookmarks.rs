@@ -19,16 +19,19 @@ fn watched(evidence: &Evidence<'_>, segment: &WatchSegment) -> Vec<TraceFinding>
     let mut findings = Vec::new();
     let mut delivered = BTreeSet::new();
     let mut progress = segment.after;
+
     for (index, report) in &segment.reports {
         match report {
             WatchReport::Changes(changes) => {
                 delivered.extend(changes.iter().map(|seen| seen.revision));
+
                 if let Some(late) = changes.iter().find(|seen| seen.revision <= progress) {
                     let text = format!(
                         "{} reported {progress} and then delivers {}",
                         segment.name(),
                         late.revision
                     );
+
                     findings.push((*index, text));
                 }
             }
@@ -40,6 +43,7 @@ fn watched(evidence: &Evidence<'_>, segment: &WatchSegment) -> Vec<TraceFinding>
             }
             WatchReport::Progress(revision) => {
                 evidence.examined();
+
                 let missing = timeline
                     .facts
                     .range(progress + 1..=(*revision).max(progress + 1))
@@ -47,16 +51,20 @@ fn watched(evidence: &Evidence<'_>, segment: &WatchSegment) -> Vec<TraceFinding>
                         let due = **at <= *revision && !delivered.contains(*at);
                         due && timeline.concerns(&segment.scope, **at, fact) == Some(true)
                     });
+
                 if let Some((missing, _)) = missing {
                     let text = format!(
                         "{} reports {revision} without having delivered {missing}",
                         segment.name()
                     );
+
                     findings.push((*index, text));
                 }
+
                 progress = *revision;
             }
         }
     }
+
     findings
 }

@@ -8,6 +8,7 @@ use crate::trace::TraceEvent;
 pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
     let mut hashes: BTreeMap<u64, (usize, &str)> = BTreeMap::new();
     let mut findings = Vec::new();
+
     for (index, timed) in evidence.trace.iter().enumerate() {
         let TraceEvent::State {
             computer,
@@ -18,15 +19,20 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
         else {
             continue;
         };
+
         let (other, expected) = *hashes.entry(*revision).or_insert((*computer, hash));
+
         if other != *computer {
             evidence.examined();
         }
+
         if expected != hash {
             let text =
                 format!("at {revision} computer {other} has {expected}, computer {computer} has {hash}");
+
             findings.push((index, text));
         }
     }
+
     findings
 }

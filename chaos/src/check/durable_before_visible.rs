@@ -9,9 +9,11 @@ use crate::trace::TraceEvent;
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
     let mut findings = lost(evidence);
+
     if evidence.is_sole() {
         findings.extend(forgotten_at_boot(evidence));
     }
+
     findings
 }
 
@@ -27,8 +29,10 @@ fn forgotten_at_boot(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
             }
             _ => None,
         });
+
     let lost = boots.filter_map(|(index, revision)| {
         let seen = evidence.timeline.observed_before(index);
+
         (revision < seen).then(|| {
             (
                 index,
@@ -36,6 +40,7 @@ fn forgotten_at_boot(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
             )
         })
     });
+
     lost.collect()
 }
 
@@ -44,6 +49,7 @@ fn lost(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
     let timeline = &evidence.timeline;
     let mut findings = Vec::new();
     let lists = acknowledged_stays::last_lists(timeline);
+
     for (revision, fact) in &timeline.facts {
         let Some((listed, items)) = lists
             .get(fact.key.resource)
@@ -51,19 +57,25 @@ fn lost(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
         else {
             continue;
         };
+
         evidence.examined();
+
         let found = items
             .iter()
             .find(|(key, _)| *key == fact.key)
             .map(|(_, version)| *version);
+
         if !acknowledged_stays::stays(timeline, &fact.key, fact.deleted, *revision, found) {
             let found = found.map_or("nothing".into(), |found| found.to_string());
+
             let text = format!(
                 "{} was read at {revision}, but the final list has {found}",
                 fact.key
             );
+
             findings.push((*listed, text));
         }
     }
+
     findings
 }

@@ -17,25 +17,31 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
     let mut terms: Vec<LeadershipStart> = Vec::new();
     let mut leaders = BTreeMap::new();
     let mut last = BTreeMap::new();
+
     for (index, timed) in evidence.trace.iter().enumerate() {
         let TraceEvent::Leads { computer, term } = timed.event else {
             continue;
         };
+
         evidence.examined();
+
         if let Some(before) = last.insert(computer, term).filter(|before| *before >= term) {
             findings.push((
                 index,
                 format!("computer {computer} leads in term {term} after {before}"),
             ));
         }
+
         if let Some(other) = leaders.insert(term, computer).filter(|other| *other != computer) {
             findings.push((
                 index,
                 format!("computers {other} and {computer} lead in term {term}"),
             ));
         }
+
         terms.push((index, term));
     }
+
     findings.extend(
         evidence
             .timeline
@@ -43,6 +49,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
             .values()
             .filter_map(|call| fenced(evidence, &terms, call)),
     );
+
     findings
 }
 
@@ -51,6 +58,7 @@ fn fenced(evidence: &Evidence<'_>, terms: &[LeadershipStart], call: &TracedCall)
     let (index, answer) = call.answer.as_ref()?;
     evidence.examined();
     let possible = possible(terms, call.called, *index);
+
     match answer {
         SimResponse::Applied { .. } if possible.iter().all(|term| *term != fence) => Some((
             *index,
@@ -75,11 +83,14 @@ fn possible(terms: &[LeadershipStart], called: usize, answered: usize) -> Vec<u6
         .filter(|(index, _)| *index < called)
         .map(|(_, term)| *term)
         .max();
+
     let later = terms.iter().skip_while(|(index, _)| *index < called);
+
     let until = later
         .clone()
         .position(|(index, _)| *index > answered)
         .map_or(usize::MAX, |next| next + 1);
+
     newest
         .into_iter()
         .chain(later.take(until).map(|(_, term)| *term))

@@ -13,12 +13,15 @@ const STEPS_MAX: u64 = 3;
 pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
     let timeline = &evidence.timeline;
     let mut findings = Vec::new();
+
     // What automatic compaction may have removed by the end of the run.
     let mut allowed = timeline
         .newest()
         .saturating_sub(evidence.plan.limits.history_changes_max as u64);
+
     // The oldest revision that each computer has reported.
     let mut reported: BTreeMap<usize, u64> = BTreeMap::new();
+
     for (index, timed) in evidence.trace.iter().enumerate() {
         let (computer, requested, oldest) = match &timed.event {
             TraceEvent::Booted { computer, .. } if !evidence.is_sole() => {
@@ -58,20 +61,25 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
             },
             _ => continue,
         };
+
         evidence.examined();
+
         if requested >= oldest {
             findings.push((
                 index,
                 format!("revision {requested} is refused although the oldest is {oldest}"),
             ));
         }
+
         if oldest >= allowed + STEPS_MAX {
             findings.push((
                 index,
                 format!("the oldest revision is {oldest}, but only {allowed} may be compacted"),
             ));
         }
+
         let before = reported.insert(computer, oldest).unwrap_or(0);
+
         if oldest < before {
             findings.push((
                 index,
@@ -79,5 +87,6 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
             ));
         }
     }
+
     findings
 }

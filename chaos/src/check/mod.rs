@@ -46,6 +46,7 @@ pub struct TraceViolation {
 impl fmt::Display for TraceViolation {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{}: {}", self.promise, self.text)?;
+
         self.at
             .map_or(Ok(()), |at| write!(formatter, " (line {})", at + 1))
     }
@@ -110,6 +111,7 @@ pub fn promises() -> impl Iterator<Item = &'static str> {
 pub fn all(trace: &[TimedEvent], plan: &SimPlan, tally: &mut SimTally) -> Vec<TraceViolation> {
     let timeline = Timeline::of(trace);
     let segments = segments(trace);
+
     let evidence = Evidence {
         trace,
         timeline,
@@ -117,15 +119,20 @@ pub fn all(trace: &[TimedEvent], plan: &SimPlan, tally: &mut SimTally) -> Vec<Tr
         segments,
         looked_at: Cell::new(0),
     };
+
     let mut violations = Vec::new();
+
     for (promise, check) in &CHECKS {
         let findings = check(&evidence).into_iter();
+
         violations.extend(findings.map(|(at, text)| TraceViolation {
             promise,
             at: Some(at),
             text,
         }));
+
         tally.add(TABLE, promise, LOOKED_AT, evidence.looked_at.take());
     }
+
     violations
 }

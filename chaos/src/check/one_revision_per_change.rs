@@ -7,12 +7,14 @@ use crate::types::{RESOURCES, SimResponse, SimScope};
 pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
     let timeline = &evidence.timeline;
     let mut findings = timeline.conflicts.clone();
+
     findings.extend(
         timeline
             .calls
             .values()
             .filter_map(|call| acknowledged(evidence, call)),
     );
+
     findings.extend(gaps(evidence));
     findings
 }
@@ -20,6 +22,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
 fn acknowledged(evidence: &Evidence<'_>, call: &TracedCall) -> Option<TraceFinding> {
     let write = call.write()?;
     let (index, answer) = call.answer.as_ref()?;
+
     let SimResponse::Applied {
         first,
         last,
@@ -28,28 +31,33 @@ fn acknowledged(evidence: &Evidence<'_>, call: &TracedCall) -> Option<TraceFindi
     else {
         return None;
     };
+
     let number = call.number;
     let steps = write.steps.len() as u64;
     evidence.examined();
     let before = evidence.timeline.observed_before(call.called);
+
     if *first <= before {
         return Some((
             *index,
             format!("#{number} has revision {first} although {before} was known before it"),
         ));
     }
+
     if last + 1 - first != steps || versions.len() as u64 != steps {
         return Some((
             *index,
             format!("#{number} has {steps} steps and revisions {first}..{last}"),
         ));
     }
+
     None
 }
 
 /// Revisions without a change, although watches of all resources have passed them.
 fn gaps(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
     let segments = &evidence.segments;
+
     let passed = |resource, revision| {
         segments.iter().any(|segment| {
             segment.scope == SimScope::Resource(resource)
@@ -57,9 +65,11 @@ fn gaps(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
                 && revision <= segment.reached()
         })
     };
+
     let blind = evidence.timeline.blind().iter();
     let gaps = blind.filter(|revision| RESOURCES.iter().all(|resource| passed(resource, **revision)));
     let end = evidence.trace.len() - 1;
+
     gaps.map(|revision| (end, format!("revision {revision} changed nothing")))
         .collect()
 }

@@ -17,17 +17,21 @@ fn decided(evidence: &Evidence<'_>, call: &TracedCall) -> Option<TraceFinding> {
     let timeline = &evidence.timeline;
     let write = call.write()?;
     let end = call.answer.as_ref().map_or(call.called, |(index, _)| *index);
+
     if let Some((_, SimResponse::Refused { guard })) = &call.answer {
         evidence.examined();
         return wrongly_refused(timeline, call, write, end, *guard).map(|text| (end, text));
     }
+
     // It was applied, even if its client got no answer.
     let before = timeline.range(call)?.0.checked_sub(1)?;
     evidence.examined();
+
     let broken = write
         .guards
         .iter()
         .find(|guard| holds(timeline, guard, before) == Some(false));
+
     if let Some(guard) = broken {
         return Some((
             end,
@@ -37,6 +41,7 @@ fn decided(evidence: &Evidence<'_>, call: &TracedCall) -> Option<TraceFinding> {
             ),
         ));
     }
+
     None
 }
 
@@ -49,12 +54,15 @@ fn wrongly_refused(
 ) -> Option<String> {
     let moments = timeline.observed_before(call.called)..=timeline.ceiling(end);
     let number = call.number;
+
     if let Some(guard) = write.guards.get(index) {
         // A precondition on compacted history is refused, too.
         if matches!(guard, SimPrecondition::Unchanged(..)) {
             return None;
         }
+
         let held = |at| holds(timeline, guard, at) == Some(true);
+
         return moments.clone().all(held).then(|| {
             format!(
                 "#{number} was refused although `{guard}` held from {} to {}",
@@ -63,14 +71,17 @@ fn wrongly_refused(
             )
         });
     }
+
     // An index beyond the preconditions is a deletion of an object that does not exist. The fence has a separate check.
     let step = index
         .checked_sub(write.guards.len())
         .and_then(|step| Some((step, write.steps.get(step)?)));
+
     let (step, WriteStep::Delete(key)) = step? else {
         return (index != usize::MAX)
             .then(|| format!("#{number} was refused by precondition {index}, which it does not have"));
     };
+
     let earlier = write.steps[..step].iter().any(|earlier| earlier.key() == key);
     let there = |at| matches!(timeline.state(key, at), TracedObjectState::Present(_));
     (!earlier && moments.clone().all(there)).then(|| format!("#{number} was refused although {key} existed"))
@@ -83,6 +94,7 @@ fn holds(timeline: &Timeline, guard: &SimPrecondition, at: u64) -> Option<bool> 
         TracedObjectState::Absent => Some(None),
         TracedObjectState::Unclear => None,
     };
+
     match guard {
         SimPrecondition::Absent(key) => present(key).map(|version| version.is_none()),
         SimPrecondition::Exists(key) => present(key).map(|version| version.is_some()),
@@ -99,14 +111,17 @@ fn holds(timeline: &Timeline, guard: &SimPrecondition, at: u64) -> Option<bool> 
             let empty = RESOURCES[1..]
                 .iter()
                 .map(|resource| is_empty(timeline, resource, namespace, at));
+
             empty.reduce(both)?
         }
         SimPrecondition::RangeEmpty(resource, namespace) => is_empty(timeline, resource, namespace, at),
         SimPrecondition::Unchanged(scope, since) => {
             let mut changes = timeline.facts.range(since + 1..=at.max(since + 1));
+
             let changed = changes.any(|(revision, fact)| {
                 *revision <= at && timeline.concerns(scope, *revision, fact) == Some(true)
             });
+
             match changed {
                 true => Some(false),
                 false if timeline.blind_within(*since, at) => None,
@@ -131,6 +146,7 @@ fn is_empty(timeline: &Timeline, resource: &'static str, namespace: &'static str
             TracedObjectState::Unclear => None,
         }
     });
+
     empty.reduce(both)?
 }
 

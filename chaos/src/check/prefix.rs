@@ -24,5 +24,6 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
             } => Some((index, "the log is damaged".to_owned())),
             _ => None,
         });
+
     damaged.collect()
 }

@@ -9,12 +9,14 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
     if !evidence.is_sole() {
         return Vec::new();
     }
+
     let reads = evidence.timeline.calls.values().filter(|call| {
         matches!(
             call.action,
             SimRequest::Read(_) | SimRequest::List(_) | SimRequest::ListAt(..)
         )
     });
+
     let failed = reads
         .inspect(|_| evidence.examined())
         .filter_map(|call| match call.answer.as_ref()? {
@@ -25,5 +27,6 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
             }
             _ => None,
         });
+
     failed.collect()
 }

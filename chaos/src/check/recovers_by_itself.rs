@@ -17,5 +17,6 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<TraceFinding> {
             TraceEvent::Overdue(what) => Some((index, what.clone())),
             _ => None,
         });
+
     overdue.collect()
 }

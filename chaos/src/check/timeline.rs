@@ -78,14 +78,18 @@ impl Timeline {
     /// Derives the history from a trace.
     pub fn of(trace: &[TimedEvent]) -> Self {
         let mut timeline = Self::default();
+
         for (index, timed) in trace.iter().enumerate() {
             timeline.take_call(index, &timed.event);
         }
+
         let mut newest = 0;
+
         for (index, timed) in trace.iter().enumerate() {
             newest = newest.max(timeline.take(index, &timed.event));
             timeline.observed.push(newest);
         }
+
         timeline.finish(newest);
         timeline
     }
@@ -122,9 +126,11 @@ impl Timeline {
         let revisions = self.by_key.get(key).map_or(&[][..], Vec::as_slice);
         let until = revisions.partition_point(|revision| *revision <= at);
         let last = until.checked_sub(1).map(|index| revisions[index]);
+
         if self.blind_within(last.unwrap_or(0), at) {
             return TracedObjectState::Unclear;
         }
+
         match last.map(|revision| self.facts[&revision]) {
             Some(fact) if !fact.deleted => TracedObjectState::Present(fact.version),
             _ => TracedObjectState::Absent,
@@ -135,6 +141,7 @@ impl Timeline {
     pub fn agrees(&self, key: &SimKey, at: u64, found: Option<SimVersion>) -> Result<(), String> {
         let known = self.state(key, at);
         let shown = found.map_or("nothing".into(), |found| found.to_string());
+
         match (known, found) {
             (TracedObjectState::Unclear, _) | (TracedObjectState::Absent, None) => Ok(()),
             (TracedObjectState::Present(known), Some(found)) if known == found => Ok(()),
@@ -148,6 +155,7 @@ impl Timeline {
         if scope.covers(&fact.key, &fact.version.content) {
             return Some(true);
         }
+
         match self.state(&fact.key, revision - 1) {
             TracedObjectState::Present(previous) => Some(scope.covers(&fact.key, &previous.content)),
             TracedObjectState::Absent => Some(false),
@@ -158,9 +166,11 @@ impl Timeline {
     /// The revisions of a transaction that took effect, whether it was answered or not.
     pub fn range(&self, call: &TracedCall) -> Option<(u64, u64)> {
         let steps = call.write()?.steps.len() as u64;
+
         if let Some((_, SimResponse::Applied { first, last, .. })) = &call.answer {
             return Some((*first, *last));
         }
+
         let mut ids = self.applied.range(
             WriteId {
                 call: call.number,
@@ -170,6 +180,7 @@ impl Timeline {
                 step: 0,
             },
         );
+
         let (id, revisions) = ids.next()?;
         let first = revisions.first()?.checked_sub(u64::from(id.step))?;
         Some((first, first + steps - 1))
@@ -186,6 +197,7 @@ impl Timeline {
                 let number = *call;
                 let computer = *computer;
                 let action = action.clone();
+
                 self.calls.insert(
                     number,
                     TracedCall {
@@ -230,10 +242,12 @@ impl Timeline {
             } => {
                 let write = self.calls.get(&call).and_then(TracedCall::write).cloned();
                 let steps = write.map(|write| write.steps).unwrap_or_default();
+
                 for ((step, version), revision) in steps.iter().zip(versions).zip(*first..) {
                     let deleted = matches!(step, WriteStep::Delete(_));
                     self.add(index, revision, *step.key(), deleted, *version);
                 }
+
                 *last
             }
             SimResponse::Found { at, version } => {
@@ -242,12 +256,14 @@ impl Timeline {
                 {
                     self.add(index, version.revision, key, false, *version);
                 }
+
                 *at
             }
             SimResponse::Listed { at, items } => {
                 for (key, version) in items {
                     self.add(index, version.revision, *key, false, *version);
                 }
+
                 *at
             }
             _ => 0,
@@ -257,6 +273,7 @@ impl Timeline {
     fn take_seen(&mut self, index: usize, seen: &SimWatchEvent) {
         let deleted = seen.kind == SimChangeKind::Deleted;
         self.add(index, seen.revision, seen.key, deleted, seen.version);
+
         if let Some(previous) = seen.previous {
             self.add(index, previous.revision, seen.key, false, previous);
         }
@@ -268,21 +285,26 @@ impl Timeline {
         } else {
             self.check_content(index, &key, &version);
             let applied = self.applied.entry(version.id).or_default();
+
             if !applied.contains(&revision) {
                 applied.push(revision);
             }
+
             if version.revision != revision {
                 let text = format!("{key} {version} was written at {revision}");
                 self.conflicts.push((index, text));
             }
         }
+
         let fact = RevisionChange {
             key,
             deleted,
             version,
             seen: index,
         };
+
         let known = self.facts.entry(revision).or_insert(fact);
+
         if (known.key, known.deleted, known.version) != (key, deleted, version) {
             let text = format!(
                 "revision {revision} is {key} {version} here and {} {} in line {}",
@@ -290,6 +312,7 @@ impl Timeline {
                 known.version,
                 known.seen + 1
             );
+
             self.conflicts.push((index, text));
         }
     }
@@ -298,8 +321,10 @@ impl Timeline {
     fn check_content(&mut self, index: usize, key: &SimKey, version: &SimVersion) {
         let write = self.calls.get(&version.id.call).and_then(TracedCall::write);
         let step = write.and_then(|write| write.steps.get(usize::from(version.id.step)));
+
         let written =
             matches!(step, Some(WriteStep::Put(at, content)) if at == key && *content == version.content);
+
         if !written {
             self.conflicts.push((
                 index,
@@ -312,13 +337,16 @@ impl Timeline {
         for (revision, fact) in &self.facts {
             self.by_key.entry(fact.key).or_default().push(*revision);
         }
+
         self.blind = (1..=newest)
             .filter(|revision| !self.facts.contains_key(revision))
             .collect();
+
         let firsts = self
             .calls
             .values()
             .filter_map(|call| Some((call.called, self.range(call)?.0)));
+
         self.firsts = firsts.filter(|(_, first)| *first > 0).collect();
     }
 }

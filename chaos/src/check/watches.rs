@@ -31,6 +31,7 @@ impl WatchSegment {
             WatchReport::Changes(changes) => changes.iter().map(|seen| seen.revision).max().unwrap_or(0),
             WatchReport::Progress(revision) => *revision,
         });
+
         reached.max().unwrap_or(0).max(self.after)
     }
 }
@@ -38,6 +39,7 @@ impl WatchSegment {
 /// Collects the watches of a trace.
 pub(super) fn segments(trace: &[TimedEvent]) -> Vec<WatchSegment> {
     let mut segments: BTreeMap<u32, WatchSegment> = BTreeMap::new();
+
     for (index, timed) in trace.iter().enumerate() {
         let (watch, report) = match &timed.event {
             TraceEvent::WatchOpened {
@@ -46,6 +48,7 @@ pub(super) fn segments(trace: &[TimedEvent]) -> Vec<WatchSegment> {
                 let watch = *watch;
                 let scope = *scope;
                 let after = *after;
+
                 segments.insert(
                     watch,
                     WatchSegment {
@@ -55,17 +58,20 @@ pub(super) fn segments(trace: &[TimedEvent]) -> Vec<WatchSegment> {
                         reports: Vec::new(),
                     },
                 );
+
                 continue;
             }
             TraceEvent::Delivered { watch, changes } => (watch, WatchReport::Changes(changes.clone())),
             TraceEvent::Progress { watch, revision } => (watch, WatchReport::Progress(*revision)),
             _ => continue,
         };
+
         segments
             .get_mut(watch)
             .expect("the beginning of a watch is its first event")
             .reports
             .push((index, report));
     }
+
     segments.into_values().collect()
 }

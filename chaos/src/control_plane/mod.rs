@@ -44,9 +44,11 @@ impl ControlPlaneRun {
 /// Runs a seed, optionally with a deliberate bug.
 pub fn run(seed: u64, bug: Option<ClusterBug>) -> ControlPlaneRun {
     let (history, mut failures) = sim::simulate(seed, simulate(seed, bug));
+
     let history = history
         .map_err(|error| failures.push(error.to_string()))
         .unwrap_or_default();
+
     ControlPlaneRun {
         seed,
         verdicts: check::all(&history),
@@ -62,11 +64,13 @@ async fn simulate(seed: u64, bug: Option<ClusterBug>) -> Result<Vec<HistoryEntry
     let recorder = trace::TraceRecorder::begin();
     let cluster = SimCluster::new(&recorder, &plan, &stream, None);
     cluster.start();
+
     let mut client = first_client(
         SimApiServers::start(&cluster, bug != Some(ClusterBug::FenceIgnored)),
         seed,
         bug,
     );
+
     client.pause_min_ms = PAUSE_MIN_MS;
     let nodes = FakeNodes::start(client.fork(), controller_runtime::clock::now);
     let mut workloads = ChaosWorkload::all();
@@ -74,10 +78,12 @@ async fn simulate(seed: u64, bug: Option<ClusterBug>) -> Result<Vec<HistoryEntry
     workloads.retain(|workload| !workload.needs_hosts());
     workloads.sort_by_cached_key(|workload| (bug.is_none_or(|bug| bug.breaks().0 != *workload), draw.draw()));
     let history = client.history.clone();
+
     let storm = async {
         nemesis::storm(&cluster, &plan, &recorder).await;
         Ok(())
     };
+
     play(client, nodes, &workloads[..WORKLOADS], Box::pin(storm)).await?;
     nemesis::record_states(&cluster, &recorder);
     cluster.network().dismantle();
@@ -90,8 +96,10 @@ fn plan(stream: &RandomStream, bug: Option<ClusterBug>) -> SimPlan {
     } else {
         SimPlan::for_run(stream, None)
     };
+
     plan.storm_ms *= STRETCH;
     plan.faults.iter_mut().for_each(|(at_ms, _)| *at_ms *= STRETCH);
+
     // The objects of an empty cluster alone would exceed the limit many times.
     plan.limits.log_bytes_max = plan.limits.log_bytes_max.max(200_000);
     plan
@@ -100,12 +108,14 @@ fn plan(stream: &RandomStream, bug: Option<ClusterBug>) -> SimPlan {
 /// Adds the events of the store. They include the hashes of its states, so equal histories mean equal objects.
 fn merged(history: &HistoryRecorder, store: &trace::TraceRecorder) -> Vec<HistoryEntry> {
     let mut entries = history.after(0);
+
     entries.extend(store.take().0.into_iter().map(|timed| {
         let fact = HistoryFact::Fault {
             name: "store".into(),
             detail: format!("{:?}", timed.event),
             effect: InjectionOutcome::Installed,
         };
+
         HistoryEntry {
             began: timed.at_ms * 1_000,
             ended: timed.at_ms * 1_000,
@@ -114,6 +124,7 @@ fn merged(history: &HistoryRecorder, store: &trace::TraceRecorder) -> Vec<Histor
             fact,
         }
     }));
+
     entries.sort_by_key(|entry| entry.ended);
     entries
 }

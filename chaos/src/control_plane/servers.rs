@@ -45,6 +45,7 @@ impl SimApiServers {
             tokio::spawn(serve(computer.clone(), sender, is_fenced));
             serving
         };
+
         Arc::new(Self(cluster.servers().iter().map(start).collect()))
     }
 
@@ -55,13 +56,17 @@ impl SimApiServers {
     ) -> Result<(http::Response<Body>, CancellationToken), NoReplyError> {
         sleep(LATENCY).await;
         let serving = self.0[server].borrow().clone();
+
         let (api, power) = serving
             .filter(|(_, power)| !power.is_cancelled())
             .ok_or(NoReplyError::NotSent)?;
+
         let administrator = UserInfo::authenticated("chaos", &[access::groups::MASTERS]);
+
         let answer = power
             .run_until_cancelled(api.local(administrator, "chaos").oneshot(request.to_http()))
             .await;
+
         match answer {
             Some(Ok(response)) if !power.is_cancelled() => Ok((response, power)),
             _ => Err(NoReplyError::Unanswered),
@@ -77,9 +82,11 @@ impl ApiServers for SimApiServers {
     fn send(&self, server: usize, request: WorkloadRequest) -> BoxFuture<'_, ServerReply> {
         Box::pin(async move {
             let (parts, body) = self.call(server, request).await?.0.into_parts();
+
             let bytes = axum::body::to_bytes(body, usize::MAX)
                 .await
                 .map_err(|_| NoReplyError::Unanswered)?;
+
             Ok((
                 parts.status.as_u16(),
                 serde_json::from_slice(&bytes).unwrap_or_default(),
@@ -91,12 +98,14 @@ impl ApiServers for SimApiServers {
         Box::pin(async move {
             let answer = self.call(server, WorkloadRequest::get(&path)).await.ok();
             let (response, power) = answer.filter(|(response, _)| response.status().is_success())?;
+
             let bytes = StreamReader::new(
                 response
                     .into_body()
                     .into_data_stream()
                     .map_err(std::io::Error::other),
             );
+
             let lines = FramedRead::new(bytes, LinesCodec::new()).filter_map(|line| ready(line.ok()));
             let events = lines.map(|line| serde_json::from_str(&line).expect("an event is JSON"));
             Some(events.take_until(power.cancelled_owned()).boxed())
@@ -108,17 +117,21 @@ impl ApiServers for SimApiServers {
 async fn serve(computer: SimComputer, serving: watch::Sender<RunningApiServer>, is_fenced: bool) {
     for start in 0.. {
         let store = computer.booted().await;
+
         let config = ApiServerConfig {
             identity: format!("member-{}", computer.member()),
             is_front_proxy: false,
             ..ApiServerConfig::new(SIGNER.clone())
         };
+
         let api = ApiServer::with_seams(config, store.store().clone(), computer.seams("api", start));
+
         let running = async {
             api.bootstrap().await;
             serving.send_replace(Some((api.clone(), store.power().clone())));
             follow_leadership(&api, &store, is_fenced).await;
         };
+
         store.power().run_until_cancelled(running).await;
         store.power().cancelled().await;
         api.stop();
@@ -127,15 +140,19 @@ async fn serve(computer: SimComputer, serving: watch::Sender<RunningApiServer>, 
 
 async fn follow_leadership(api: &ApiServer, store: &SimStore, is_fenced: bool) {
     let mut leadership = store.store().leadership();
+
     loop {
         let term = *leadership.borrow_and_update();
         let until = store.power().child_token();
+
         if let Some(term) = term {
             lead(api, term.0, is_fenced, &until);
         }
+
         if leadership.changed().await.is_err() {
             return;
         }
+
         tokio::spawn(async move {
             sleep(LINGER).await;
             until.cancel();
@@ -149,18 +166,23 @@ fn lead(api: &ApiServer, term: u64, is_fenced: bool, until: &CancellationToken) 
             if is_fenced {
                 request.extensions_mut().insert(Fence(term));
             }
+
             request
         };
+
         let local = api.local(UserInfo::authenticated(name, &[]), "kube-controller-manager");
         kube::Client::new(tower::util::MapRequest::new(local, fence), "default")
     };
+
     let options = controllers::ControllerOptions {
         term: Some(term),
         ..controllers::ControllerOptions::new("authority".to_owned())
     };
+
     let config = controllers::scheduler::SchedulerConfig::default();
     let metrics = options.metrics.clone();
     tokio::spawn(controllers::run(client, options, until.clone()));
+
     tokio::spawn(controllers::scheduler::run(
         client,
         config,

@@ -131,9 +131,11 @@ impl BuggyServers {
 
     async fn spoil(&self, server: usize, mut request: WorkloadRequest) -> ServerReply {
         let WorkloadRequest { method, path, body } = &mut request;
+
         match (self.bug, &*method) {
             (ClusterBug::StaleReads, &Method::GET) if path.ends_with("/0") && self.sometimes() => {
                 let reply = self.inner.send(server, request).await?;
+
                 return if reply.0 == 200 {
                     self.cached.get_or_init(|| Ok(reply)).clone()
                 } else {
@@ -182,6 +184,7 @@ impl BuggyServers {
             (ClusterBug::NeverRecovers, &Method::GET) if server == 0 => return Ok((503, Value::Null)),
             _ => {}
         }
+
         self.inner.send(server, request).await
     }
 }
@@ -203,7 +206,9 @@ impl ApiServers for BuggyServers {
         if !self.affects(&path) {
             return self.inner.watch(server, path);
         }
+
         let bug = self.bug;
+
         let spoil = move |(index, event): (usize, Value)| {
             futures::stream::iter(match (bug, index) {
                 _ if event["type"] == "ERROR" => vec![event],
@@ -214,6 +219,7 @@ impl ApiServers for BuggyServers {
                 _ => vec![event],
             })
         };
+
         Box::pin(async move {
             // A bookmark after a dropped event would break a second promise.
             let changes = self
@@ -221,6 +227,7 @@ impl ApiServers for BuggyServers {
                 .watch(server, path)
                 .await?
                 .filter(|event| ready(event["type"] != "BOOKMARK"));
+
             Some(changes.enumerate().flat_map(spoil).boxed())
         })
     }
@@ -236,6 +243,7 @@ impl<C: AdminCommands> AdminCommands for BuggyCommands<C> {
     fn run<'a>(&'a self, server: usize, words: &'a [&'a str]) -> BoxFuture<'a, CommandExit> {
         Box::pin(async move {
             let latest = ["restore", "--volumes", "--at", "latest"];
+
             match (self.bug, words) {
                 (Some(ClusterBug::BackupTorn), ["restore", "--volumes", "--at", _, rest @ ..])
                     if rest.contains(&"pvc/second") =>
@@ -246,20 +254,24 @@ impl<C: AdminCommands> AdminCommands for BuggyCommands<C> {
                             &["backup", "create", &self.shared(DESTINATION).to_string_lossy()],
                         )
                         .await;
+
                     self.inner.run(server, &[&latest, rest].concat()).await
                 }
                 (Some(ClusterBug::MoveFromBackup), ["volume", "move", ..]) => {
                     let exit = self.inner.run(server, words).await;
+
                     self.inner
                         .run(
                             server,
                             &[&latest[..], &["-n", &ChaosWorkload::Records.name()]].concat(),
                         )
                         .await;
+
                     exit
                 }
                 (Some(ClusterBug::OthersLeftOut), ["status", ..]) => {
                     let exit = self.inner.run(server, words).await;
+
                     CommandExit {
                         json: without_others(exit.json, server),
                         ..exit
@@ -278,16 +290,20 @@ impl<C: AdminCommands> AdminCommands for BuggyCommands<C> {
 /// The status with only the findings about the whole cluster and about the host of the asked server.
 fn without_others(mut status: Value, server: usize) -> Value {
     let own = format!("/server-{server}");
+
     let Some(findings) = status.get_mut("findings").and_then(Value::as_array_mut) else {
         return status;
     };
+
     findings.retain(|finding| {
         finding["subject"]
             .as_str()
             .is_none_or(|subject| subject.is_empty() || subject.ends_with(&own))
     });
+
     if findings.is_empty() {
         status["health"] = "healthy".into();
     }
+
     status
 }

@@ -61,6 +61,7 @@ impl WorkloadClient {
     /// Another client with random numbers of its own.
     pub fn fork(&mut self) -> Self {
         self.server = (self.server + 1) % self.servers.count();
+
         Self {
             servers: self.servers.clone(),
             history: self.history.clone(),
@@ -73,6 +74,7 @@ impl WorkloadClient {
     /// Pauses for about this time. Returns false when the load is over.
     pub async fn goes_on(&mut self, pause_ms: u64) -> bool {
         let pause = 1 + self.random.below(2 * pause_ms.max(self.pause_min_ms));
+
         self.over
             .run_until_cancelled(sleep(Duration::from_millis(pause)))
             .await
@@ -91,18 +93,23 @@ impl WorkloadClient {
     async fn send_within(&mut self, request: WorkloadRequest, limit: Duration) -> RecordedResponse {
         let began = self.history.now();
         let server = self.server;
+
         let reply = timeout(limit, self.servers.send(server, request))
             .await
             .unwrap_or(Err(NoReplyError::Unanswered));
+
         let outcome = match reply {
             Ok((200..300, _)) => EntryOutcome::Ok,
             Ok((400..500 | 503, _)) | Err(NoReplyError::NotSent) => EntryOutcome::Failed,
             _ => EntryOutcome::Unknown,
         };
+
         let (code, body) = reply.unwrap_or_default();
+
         if !(200..500).contains(&code) || self.random.below(100) < MOVE_PERCENT {
             self.move_on();
         }
+
         RecordedResponse {
             began,
             ended: self.history.now(),
@@ -127,6 +134,7 @@ impl WorkloadClient {
             outcome,
             ..
         } = *answer;
+
         self.history.record(HistoryEntry {
             began,
             ended,
@@ -140,10 +148,12 @@ impl WorkloadClient {
     pub async fn drive(&mut self, request: WorkloadRequest) -> RecordedResponse {
         let text = format!("{} {}", request.method, request.path);
         let answer = self.send(request).await;
+
         self.record(
             &answer,
             HistoryFact::Request(format!("{text}: {} at {}", answer.code, revision(&answer.body))),
         );
+
         answer
     }
 
@@ -152,13 +162,16 @@ impl WorkloadClient {
         loop {
             self.server = only.unwrap_or(self.server);
             let answer = self.send_within(request.clone(), PATIENT_ANSWER_MAX).await;
+
             if answer.is_ok() || answer.body["reason"] == "AlreadyExists" {
                 return answer;
             }
+
             let text = format!(
                 "{} {}: {} {}",
                 request.method, request.path, answer.code, answer.body["message"]
             );
+
             self.record(&answer, HistoryFact::Request(text));
             sleep(RETRY).await;
         }
@@ -172,9 +185,11 @@ impl WorkloadClient {
     pub async fn until(&mut self, path: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
         loop {
             let answer = self.insist(WorkloadRequest::get(path), None).await;
+
             if is_wanted(&answer.body) {
                 return answer.body;
             }
+
             sleep(RETRY * 4).await;
         }
     }
@@ -182,10 +197,12 @@ impl WorkloadClient {
     /// Watches a collection for some seconds. Has no events if the server does not answer.
     pub async fn watch(&mut self, collection: &str, after: Revision) -> BoxStream<'static, Value> {
         let options = format!("watch=1&allowWatchBookmarks=true&timeoutSeconds={WATCH_SECONDS}");
+
         let opening = self.servers.watch(
             self.server,
             format!("{collection}?{options}&resourceVersion={after}"),
         );
+
         let events = timeout(ANSWER_MAX, opening).await.ok().flatten();
         let limit = sleep(Duration::from_secs(WATCH_SECONDS + 1));
         futures::stream::iter(events).flatten().take_until(limit).boxed()
@@ -195,26 +212,33 @@ impl WorkloadClient {
     pub async fn follow(mut self, collection: &str, mut see: impl FnMut(&ObjectsByName)) {
         loop {
             let list = self.insist(WorkloadRequest::get(collection), None).await.body;
+
             let mut objects: ObjectsByName = items(&list)
                 .iter()
                 .map(|item| (name(item).to_owned(), item.clone()))
                 .collect();
+
             let mut after = revision(&list);
             see(&objects);
+
             'resumable: loop {
                 sleep(RETRY / 5).await;
                 let mut events = self.watch(collection, after).await;
+
                 while let Some(mut event) = events.next().await {
                     let object = event["object"].take();
                     after = after.max(revision(&object));
+
                     match event["type"].as_str() {
                         Some("ERROR") if object["code"] == 410 => break 'resumable,
                         Some("ADDED" | "MODIFIED") => objects.insert(name(&object).to_owned(), object),
                         Some("DELETED") => objects.remove(name(&object)),
                         _ => continue,
                     };
+
                     see(&objects);
                 }
+
                 self.move_on();
             }
         }

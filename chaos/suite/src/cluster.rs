@@ -66,12 +66,15 @@ impl WorkloadRequest {
         } else {
             "application/json"
         };
+
         let body = if self.body.is_null() {
             String::new()
         } else {
             self.body.to_string()
         };
+
         let request = http::Request::builder().method(&self.method).uri(&self.path);
+
         request
             .header(header::CONTENT_TYPE, format)
             .body(body.into())
@@ -112,10 +115,12 @@ pub trait NodeObserver: Send + Sync {
     fn identities(&self) -> Vec<String>;
     /// Sends one request to the Service. Different attempts use different nodes, beginning with the servers.
     fn visit(&self, attempt: u64) -> BoxFuture<'_, EntryOutcome>;
+
     /// The command line, if the nodes are real hosts of Kontiki.
     fn commands(&self) -> Option<Arc<dyn AdminCommands>> {
         None
     }
+
     /// A new port of a client, which the servers reach if they are real hosts.
     fn listen(&self) -> anyhow::Result<tokio::net::TcpListener> {
         anyhow::bail!("simulated nodes have no network")

@@ -36,6 +36,7 @@ pub fn prepare(bed: &Testbed, kontiki: &KontikiProcesses) -> Result<()> {
         command.arg("backup").args(words).arg(kontiki.shared(file));
         run(command.arg("--data-dir").arg(kontiki.file(&bed.servers[0], ""))).map(drop)
     };
+
     backup(&["schedule", "--every", "30s", "--keep", "2m"], BACKUPS)?;
     backup(&["export-keys"], KEYS)
 }
@@ -50,21 +51,27 @@ pub async fn inject(
     let index = client.random.below(bed.servers.len() as u64) as usize;
     let lonely = &bed.servers[index];
     let cut = "add table ip disaster; add chain ip disaster input { type filter hook input priority -300; policy drop; }";
+
     let stale = revision(
         &client
             .insist(WorkloadRequest::get(OBJECTS), Some(index))
             .await
             .body,
     );
+
     run(lonely.command("nft").arg(cut))?;
+
     timeout(STEP_MAX, write_beyond_the_delay(&mut client))
         .await
         .context("the majority accepts no writes")?;
+
     let lost = client.history.now();
+
     bed.servers
         .iter()
         .filter(|host| *host != lonely)
         .for_each(|host| bed.signal(host, Signal::SIGKILL));
+
     sleep(Duration::from_secs(1)).await;
     bed.nodes().try_for_each(|host| bed.kill(host))?;
 
@@ -73,17 +80,20 @@ pub async fn inject(
     } else {
         "latest".to_owned()
     };
+
     let _server = restore(bed, kontiki, &at)?;
     let from = &bed.clients[..1];
     let to = std::slice::from_ref(&bed.spare);
     client.servers = Arc::new(RemoteServers::new(ApiAccess::read(&bed.kubeconfig())?, from, to));
     let list = timeout(STEP_MAX, client.insist(WorkloadRequest::get(OBJECTS), Some(0))).await;
     let list = list.context("the restored server does not answer")?;
+
     client.history.since(
         lost,
         EntryOutcome::Ok,
         HistoryFact::Restored(numbered(&list.body, "")),
     );
+
     Ok(())
 }
 
@@ -92,7 +102,9 @@ async fn write_beyond_the_delay(client: &mut WorkloadClient) {
     while !write(client).await {
         sleep(WRITE_PAUSE).await;
     }
+
     let until = client.history.now() + ARCHIVE_DELAY + SECOND;
+
     while client.history.now() < until {
         write(client).await;
         sleep(WRITE_PAUSE).await;
@@ -103,25 +115,31 @@ fn restore(bed: &Testbed, kontiki: &KontikiProcesses, at: &str) -> Result<Proces
     let data = kontiki.file(&bed.spare, "restored");
     std::fs::create_dir_all(&data)?;
     let mut restore = Command::new(tests::cluster::kontiki()?);
+
     restore
         .args(["restore", "--cluster", "--at", at, "--from"])
         .arg(kontiki.shared(BACKUPS));
+
     run(restore
         .arg("--keys")
         .arg(kontiki.shared(KEYS))
         .arg("--data-dir")
         .arg(&data))?;
+
     let mut server = bed.spare.command(tests::cluster::kontiki()?);
+
     server.args([
         "server",
         "--no-agent",
         "--advertise-address",
         &bed.spare.address.to_string(),
     ]);
+
     server
         .arg("--data-dir")
         .arg(&data)
         .arg("--kubeconfig")
         .arg(data.join("kubeconfig"));
+
     Process::spawn(&mut server, &kontiki.file(&bed.spare, "restored.log"))
 }

@@ -39,13 +39,17 @@ impl FakeNodes {
             containers: Mutex::default(),
             client: Mutex::new(client.fork()),
         });
+
         for node in NODES {
             tokio::spawn(beat(client.fork(), node, now));
         }
+
         let (sender, pods) = watch::channel(Arc::default());
+
         tokio::spawn(client.fork().follow("/api/v1/pods", move |all| {
             drop(sender.send(Arc::new(all.clone())))
         }));
+
         tokio::spawn(nodes.clone().run(client, pods, now));
         nodes
     }
@@ -65,14 +69,17 @@ impl FakeNodes {
         loop {
             sleep(SYNC_INTERVAL).await;
             let pods = pods.borrow().clone();
+
             for (uid, container) in &mut *self.containers() {
                 let pod = pods
                     .get(&container.pod)
                     .filter(|pod| pod["metadata"]["uid"] == **uid);
+
                 if pod.is_none_or(is_deleted) {
                     container.ends.get_or_insert(Instant::now() + ENDING);
                 }
             }
+
             for pod in pods.values() {
                 if let Some(request) = self.sync(pod, now()) {
                     client.send(request).await;
@@ -87,28 +94,36 @@ impl FakeNodes {
         let uid = pod["metadata"]["uid"].as_str()?;
         let namespace = pod["metadata"]["namespace"].as_str()?;
         let path = format!("/api/v1/namespaces/{namespace}/pods/{}", name(pod));
+
         if is_deleted(pod) {
             let body = json!({"gracePeriodSeconds": 0, "preconditions": {"uid": uid}});
+
             return (!self.containers().contains_key(uid)).then(|| WorkloadRequest {
                 body,
                 ..WorkloadRequest::delete(&path)
             });
         }
+
         let container = FakeNodeContainer {
             pod: name(pod).to_owned(),
             namespace: namespace.to_owned(),
             ends: None,
         };
+
         self.containers().insert(uid.to_owned(), container);
         let mut conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
+
         if conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True") {
             return None;
         }
+
         let [_, a, b, c] = u32::from_str_radix(uid.get(..8)?, 16).ok()?.to_be_bytes();
         let address = format!("10.{a}.{b}.{c}");
         let ready = json!({"type": "Ready", "status": "True", "lastTransitionTime": format!("{now:.0}")});
+
         let status =
             json!({"phase": "Running", "podIP": address, "podIPs": [{"ip": address}], "conditions": [ready]});
+
         Some(WorkloadRequest::patch(
             &format!("{path}/status"),
             json!({"metadata": {"uid": uid}, "status": status}),
@@ -124,16 +139,20 @@ async fn beat(mut client: WorkloadClient, node: &str, now: fn() -> Timestamp) {
     client
         .create("/api/v1/nodes", json!({"metadata": {"name": node}}))
         .await;
+
     let room = json!({"cpu": "4", "memory": "8Gi", "pods": "110"});
+
     loop {
         let ready = json!({"type": "Ready", "status": "True", "lastHeartbeatTime": format!("{:.0}", now())});
         let patch = json!({"status": {"capacity": room, "allocatable": room, "conditions": [ready]}});
+
         let answer = client
             .send(WorkloadRequest::patch(
                 &format!("/api/v1/nodes/{node}/status"),
                 patch,
             ))
             .await;
+
         sleep(if answer.is_ok() { HEARTBEAT } else { SYNC_INTERVAL }).await;
     }
 }
@@ -141,9 +160,11 @@ async fn beat(mut client: WorkloadClient, node: &str, now: fn() -> Timestamp) {
 impl NodeObserver for FakeNodes {
     fn identities(&self) -> Vec<String> {
         let containers = self.containers();
+
         let members = containers
             .values()
             .filter(|container| container.namespace == "statefulset");
+
         let mut names: Vec<String> = members.map(|container| container.pod.clone()).collect();
         names.sort();
         names
@@ -156,23 +177,30 @@ impl NodeObserver for FakeNodes {
             .lock()
             .expect("no panic while the lock is held")
             .fork();
+
         Box::pin(async move {
             let path = "/apis/discovery.k8s.io/v1/namespaces/service/endpointslices";
             let answer = client.send(WorkloadRequest::get(path)).await;
+
             if !answer.is_ok() {
                 return EntryOutcome::Unknown;
             }
+
             let containers = self.containers();
+
             let mut endpoints = items(&answer.body)
                 .iter()
                 .filter_map(|slice| slice["endpoints"].as_array())
                 .flatten();
+
             let serves = |endpoint: &Value| {
                 let runs = endpoint["targetRef"]["uid"]
                     .as_str()
                     .is_some_and(|uid| containers.contains_key(uid));
+
                 runs && endpoint["conditions"]["serving"] == true
             };
+
             if endpoints.any(serves) {
                 EntryOutcome::Ok
             } else {

@@ -15,6 +15,7 @@ const INTERVAL_MS: u64 = 9_000;
 const VOLUMES_INTERVAL_MS: u64 = 18_000;
 /// The shortest duration of a fault.
 const FOR_MIN_MS: u64 = 2_000;
+
 /// The faults of other scenarios that `volumes` includes.
 const ALSO_FOR_VOLUMES: [ClusterFault; 7] = [
     ClusterFault::PartitionLeader,
@@ -25,6 +26,7 @@ const ALSO_FOR_VOLUMES: [ClusterFault; 7] = [
     ClusterFault::AgentKilled,
     ClusterFault::PacketLoss,
 ];
+
 /// The faults that last, and hit the host of an application.
 const FOR_OUTAGES: [ClusterFault; 4] = [
     ClusterFault::AgentKilled,
@@ -148,6 +150,7 @@ impl Scenario {
             (Self::Volumes, _) if ALSO_FOR_VOLUMES.contains(fault) => true,
             (_, other) => self == other,
         };
+
         ClusterFault::value_variants()
             .iter()
             .copied()
@@ -195,12 +198,14 @@ impl ChaosPlan {
 /// Schedules each fault once, in random order. The loss of a host comes last, because it moves the volume to another one.
 pub fn in_turn(faults: &[ClusterFault], seed: u64) -> Vec<ScheduledFault> {
     let mut random = Random(seed);
+
     let step = |fault: &ClusterFault| ScheduledFault {
         at_ms: 0,
         for_ms: FOR_MIN_MS,
         fault: *fault,
         seed: random.draw(),
     };
+
     let mut steps: Vec<ScheduledFault> = faults.iter().map(step).collect();
     steps.sort_by_key(|step| (step.fault == ClusterFault::HostLost, step.seed));
     steps
@@ -210,20 +215,26 @@ pub fn in_turn(faults: &[ClusterFault], seed: u64) -> Vec<ScheduledFault> {
 pub fn schedule(faults: &[ClusterFault], time_ms: u64, seed: u64) -> Vec<ScheduledFault> {
     let mut random = Random(seed);
     let mut steps = Vec::new();
+
     let (mild, severe): (Vec<ClusterFault>, Vec<ClusterFault>) =
         faults.iter().partition(|fault| fault.is_mild());
+
     let interval_ms = if faults.iter().any(|fault| fault.stops_a_host()) {
         VOLUMES_INTERVAL_MS
     } else {
         INTERVAL_MS
     };
+
     for lane in [severe, mild].iter().filter(|lane| !lane.is_empty()) {
         let mut round = Vec::new();
+
         for slot_ms in (CALM_MAX_MS.min(time_ms / 10)..time_ms).step_by(interval_ms as usize) {
             if round.is_empty() {
                 round.clone_from(lane);
             }
+
             let fault = round.swap_remove(random.below(round.len() as u64) as usize);
+
             // Some outlast the time limits of the servers, which are 5 and 8 seconds.
             let for_ms = FOR_MIN_MS
                 + if random.below(6) == 0 {
@@ -231,6 +242,7 @@ pub fn schedule(faults: &[ClusterFault], time_ms: u64, seed: u64) -> Vec<Schedul
                 } else {
                     random.below(3_000)
                 };
+
             steps.push(ScheduledFault {
                 at_ms: slot_ms + random.below(2_000),
                 for_ms,
@@ -239,6 +251,7 @@ pub fn schedule(faults: &[ClusterFault], time_ms: u64, seed: u64) -> Vec<Schedul
             });
         }
     }
+
     steps.sort_by_key(|step| step.at_ms);
     steps
 }
@@ -251,11 +264,13 @@ mod tests {
     fn half_an_hour_has_every_fault_ten_times() {
         let faults = Scenario::Mixed.faults();
         let steps = schedule(&faults, 1_800_000, 7);
+
         assert!(
             faults
                 .iter()
                 .all(|fault| steps.iter().filter(|step| step.fault == *fault).count() >= 10)
         );
+
         assert_eq!(steps, schedule(&faults, 1_800_000, 7));
         assert_ne!(steps, schedule(&faults, 1_800_000, 8));
     }
@@ -265,11 +280,13 @@ mod tests {
         let steps = in_turn(&Scenario::Status.faults(), 7);
         let count = |fault: &ClusterFault| steps.iter().filter(|step| step.fault == *fault).count();
         let expected = |fault: &ClusterFault| usize::from(fault.scenario() != Scenario::Witness);
+
         assert!(
             ClusterFault::value_variants()
                 .iter()
                 .all(|fault| count(fault) == expected(fault))
         );
+
         assert_eq!(steps.last().map(|step| step.fault), Some(ClusterFault::HostLost));
     }
 }

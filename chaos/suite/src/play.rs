@@ -23,7 +23,9 @@ pub fn first_client(servers: Arc<dyn ApiServers>, seed: u64, bug: Option<Cluster
         Some(bug) => Arc::new(BuggyServers::new(servers, bug)),
         None => servers,
     };
+
     let over = tokio_util::sync::CancellationToken::new();
+
     WorkloadClient {
         servers,
         history: HistoryRecorder::begin(),
@@ -42,35 +44,44 @@ pub async fn play(
     faults: BoxFuture<'_, Result<()>>,
 ) -> Result<Vec<HistoryEntry>> {
     let history = client.history.clone();
+
     let preparing = join_all(
         workloads
             .iter()
             .map(|workload| workload.prepare(client.fork(), nodes.clone())),
     );
+
     if timeout(PHASE_MAX, preparing).await.is_err() {
         bail!(
             "cannot prepare the workloads; the last failure is {:?}",
             history.after(0).last()
         );
     }
+
     let began = history.now();
+
     let running: Vec<_> = workloads
         .iter()
         .map(|workload| tokio::spawn(workload.run(client.fork(), nodes.clone())))
         .collect();
+
     faults.await?;
     history.since(began, EntryOutcome::Ok, HistoryFact::Load);
     client.over.cancel();
     let healed = history.now();
     let deadline = Instant::now() + PHASE_MAX;
+
     for (workload, task) in workloads.iter().zip(running) {
         let ended = timeout_at(deadline, task).await.ok().transpose()?;
+
         let outcome = if ended.is_some() {
             EntryOutcome::Ok
         } else {
             EntryOutcome::Failed
         };
+
         history.since(healed, outcome, HistoryFact::Finished(workload.name()));
     }
+
     Ok(history.after(0))
 }

@@ -23,21 +23,27 @@ fn reduce<T>(
     fails: &mut dyn FnMut(&ChaosPlan) -> Result<bool>,
 ) -> Result<()> {
     let mut size = list(plan).len();
+
     while size > 0 {
         // From the end, because what follows a violation is not its cause.
         let mut end = list(plan).len();
+
         while end > 0 {
             let mut candidate = plan.clone();
             let start = end.saturating_sub(size);
             list(&mut candidate).drain(start..end);
             close_gaps(&mut candidate);
+
             if list(&mut candidate).len() >= length_min && fails(&candidate)? {
                 *plan = candidate;
             }
+
             end = start;
         }
+
         size = if size == 1 { 0 } else { size.div_ceil(2) };
     }
+
     Ok(())
 }
 
@@ -45,11 +51,13 @@ fn reduce<T>(
 fn close_gaps(plan: &mut ChaosPlan) {
     let mut healed_ms = 0;
     let mut saved_ms = 0;
+
     for step in &mut plan.steps {
         saved_ms = saved_ms.max(step.at_ms.saturating_sub(healed_ms + MARGIN_MS));
         step.at_ms = step.at_ms.saturating_sub(saved_ms);
         healed_ms = healed_ms.max(step.at_ms + step.for_ms);
     }
+
     plan.time_ms = plan.time_ms.min(healed_ms + 2 * MARGIN_MS);
 }
 
@@ -62,6 +70,7 @@ mod tests {
     #[test]
     fn only_the_causes_remain() {
         let steps = schedule(&Scenario::Mixed.faults(), 600_000, 1);
+
         let plan = ChaosPlan {
             seed: 1,
             servers: 3,
@@ -72,15 +81,20 @@ mod tests {
             bug: None,
             steps,
         };
+
         let faults = |plan: &ChaosPlan| plan.steps.iter().map(|step| step.fault).collect::<Vec<_>>();
+
         let mut fails = |plan: &ChaosPlan| {
             let mut after_kill = faults(plan)
                 .into_iter()
                 .skip_while(|fault| *fault != ClusterFault::Kill);
+
             Ok(plan.workloads.contains(&ChaosWorkload::Quota)
                 && after_kill.any(|fault| fault == ClusterFault::SlowDisk))
         };
+
         let small = shrink(plan, &mut fails).unwrap();
+
         assert_eq!(
             (faults(&small), &small.workloads[..]),
             (
@@ -88,6 +102,7 @@ mod tests {
                 &[ChaosWorkload::Quota][..]
             )
         );
+
         assert!(small.time_ms < 50_000);
     }
 }

@@ -23,6 +23,7 @@ const fn seed(bug: StoreBug) -> u64 {
 /// Whether a check of a promise that the bug breaks finds it.
 fn is_found(bug: StoreBug) -> bool {
     let violations = sim::run(seed(bug), Some(bug)).violations;
+
     violations
         .iter()
         .any(|violation| bug.breaks().contains(&violation.promise))
@@ -34,5 +35,6 @@ fn every_bug_is_found_by_the_check_of_what_it_breaks() {
         .iter()
         .filter(|bug| !is_found(**bug))
         .collect();
+
     assert!(missed.is_empty(), "{missed:?}: not found in their seeds");
 }

@@ -22,17 +22,20 @@ fn a_cluster_works_with_round_trips_of_120_to_240_ms() {
     let ((), panics) = sim::simulate(1, async {
         let seed = RandomStream::new(1);
         let recorder = TraceRecorder::begin();
+
         let plan = Arc::new(SimPlan {
             members: 3,
             network_ms: 0,
             faults: Vec::new(),
             ..SimPlan::of(&seed)
         });
+
         let cluster = SimCluster::new(&recorder, &plan, &seed, None);
         cluster.start();
         sleep(IDLE).await;
         assert!(cluster.is_settled());
         let term = cluster.term();
+
         cluster.network().spoil(
             (0..3)
                 .map(|computer| NetworkFault::Slow {
@@ -41,10 +44,13 @@ fn a_cluster_works_with_round_trips_of_120_to_240_ms() {
                 })
                 .collect(),
         );
+
         let mut draw = seed.named("writes", 0);
+
         for (call, computer) in (1..).zip(cluster.computers()) {
             sleep(IDLE).await;
             let api = computer.running().expect("no fault stops it");
+
             let written = api
                 .call(
                     call,
@@ -52,12 +58,15 @@ fn a_cluster_works_with_round_trips_of_120_to_240_ms() {
                     IDLE,
                 )
                 .await;
+
             assert!(matches!(written, SimResponse::Applied { .. }), "{written:?}");
             let listed = api.call(call, &SimRequest::List(RESOURCES[0]), IDLE).await;
             assert!(matches!(listed, SimResponse::Listed { .. }), "{listed:?}");
         }
+
         assert_eq!(cluster.term(), term);
         cluster.network().dismantle();
     });
+
     assert_eq!(panics, Vec::<String>::new());
 }

@@ -14,13 +14,16 @@ fn the_store_keeps_its_promises() {
     let mut failed = Vec::new();
     let mut events = 0;
     let mut tally = SimTally::default();
+
     sim::run_all(SEEDS, None, None, |run| {
         events += run.trace.len();
         tally.merge(&run.tally);
+
         if !run.passed() {
             failed.push(format!("seed {}: {}", run.seed, run.violations[0]));
         }
     });
+
     assert!(failed.is_empty(), "{}", failed.join("\n"));
     assert!(events > 50_000, "{events} events: the runs have become empty");
     let missing = missing(&tally);
@@ -32,6 +35,7 @@ fn the_store_keeps_its_promises() {
 fn further_seeds_pass() {
     let wanted = sim::range(&std::env::var("KONTIKI_SEEDS").unwrap_or_else(|_| "1..2500".into())).unwrap();
     let mut failed = Vec::new();
+
     sim::run_all(
         *wanted.start().max(&(SEEDS.end() + 1))..=*wanted.end(),
         None,
@@ -44,7 +48,9 @@ fn further_seeds_pass() {
             );
         },
     );
+
     let again = "chaos sim --trace --seeds";
+
     assert!(
         failed.is_empty(),
         "{}\nto see a run: {again} SEED..SEED",
@@ -78,6 +84,7 @@ fn missing(tally: &SimTally) -> Vec<(&'static str, &'static str, &'static str)> 
         "disk lost, new member first",
         "member retired",
     ];
+
     let disks = [
         "committed",
         "no space",
@@ -85,6 +92,7 @@ fn missing(tally: &SimTally) -> Vec<(&'static str, &'static str, &'static str)> 
         "cut by the power, torn",
         "log read",
     ];
+
     let members = [
         "booted",
         "began to lead",
@@ -92,19 +100,24 @@ fn missing(tally: &SimTally) -> Vec<(&'static str, &'static str, &'static str)> 
         "removed",
         "raised the feature level",
     ];
+
     let witnesses = [
         "runs",
         "had the only copy of a write",
         "sent a snapshot to a server",
         "led and handed over",
     ];
+
     let watches = ["resumed", "refused: history is forgotten", "power"];
+
     // Messages of a rare kind may not be duplicated in so few runs.
     let messages = ["append", "heartbeat", "vote", "snapshot", "read index", "propose"];
     let troubles = [tally::ANSWERED, tally::LOST, tally::TWICE, tally::CUT_OFF];
+
     let messages = messages
         .iter()
         .flat_map(|kind| troubles.map(|trouble| (tally::MESSAGES, *kind, trouble)));
+
     let reset = ["append", "heartbeat", "propose"].map(|kind| (tally::MESSAGES, kind, tally::RESET));
     let rare = ["transfer", "admit", "pre-vote"].map(|kind| (tally::MESSAGES, kind, tally::ANSWERED));
     let cells = messages.chain(reset).chain(rare);
@@ -114,6 +127,7 @@ fn missing(tally: &SimTally) -> Vec<(&'static str, &'static str, &'static str)> 
     let cells = cells.chain(witnesses.map(|what| (tally::WITNESSES, what, tally::TIMES)));
     let cells = cells.chain(watches.map(|what| (tally::WATCHES, what, tally::TIMES)));
     let cells = cells.chain(check::promises().map(|promise| (tally::CHECKS, promise, tally::LOOKED_AT)));
+
     cells
         .filter(|(table, row, column)| tally.get(table, row, column) == 0)
         .collect()
@@ -127,6 +141,7 @@ fn how_many_run_at_a_time_changes_nothing() {
         sim::run_all(1..=12, None, NonZeroUsize::new(jobs), take);
         traces
     };
+
     assert_eq!(traces(1), traces(5));
 }
 
@@ -135,11 +150,13 @@ fn the_same_seed_gives_the_same_bytes() {
     for seed in [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 1 << 40] {
         let first = sim::run(seed, None);
         let second = sim::run(seed, None);
+
         assert_eq!(
             trace::render(&first.trace),
             trace::render(&second.trace),
             "seed {seed}"
         );
     }
+
     assert_ne!(sim::run(1, None).trace, sim::run(2, None).trace);
 }

@@ -16,12 +16,14 @@ pub(super) const NAMES: &str = "kontiki.local/disk";
 /// follow. A target may be reached through any portal, so these are left out.
 pub(super) fn names(volume: &Value) -> Vec<String> {
     let spec = &volume["spec"];
+
     if spec["csi"].is_object() {
         return vec![csi::unique_name(
             str_at(spec, "csi.driver"),
             str_at(spec, "csi.volumeHandle"),
         )];
     }
+
     let address = |kind: &str, target: &str| {
         format!(
             "{kind}/{}/{}",
@@ -29,22 +31,27 @@ pub(super) fn names(volume: &Value) -> Vec<String> {
             int_at(&spec[kind], "lun").unwrap_or(0)
         )
     };
+
     let mut names = vec![csi::unique_name(csi::DISKS, str_at(volume, "metadata.name"))];
+
     names.extend(
         spec["iscsi"]["iqn"]
             .as_str()
             .map(|target| address("iscsi", target)),
     );
+
     names.extend(
         strings_at(spec, "fc.targetWWNs")
             .into_iter()
             .map(|port| address("fc", port)),
     );
+
     names.extend(
         strings_at(spec, "fc.wwids")
             .into_iter()
             .map(|id| format!("wwid/{}", id.to_lowercase())),
     );
+
     if names.len() == 1 { Vec::new() } else { names }
 }
 
@@ -53,6 +60,7 @@ pub(super) fn recorded(attachment: &Value) -> Vec<String> {
     let names = attachment["metadata"]["annotations"][NAMES]
         .as_str()
         .unwrap_or_default();
+
     names.lines().map(str::to_owned).collect()
 }
 
@@ -87,15 +95,18 @@ impl DiskRegistry {
     /// Follows a change of a volume.
     pub(super) fn update(&self, old: Option<&Value>, new: Option<&Value>) {
         let mut state = self.lock();
+
         if let Some(old) = old {
             for name in names(old) {
                 let volumes = state.volumes.entry(name.clone()).or_default();
                 volumes.remove(str_at(old, "metadata.name"));
+
                 if volumes.is_empty() {
                     state.volumes.remove(&name);
                 }
             }
         }
+
         if let Some(new) = new {
             for name in names(new) {
                 state
@@ -110,9 +121,11 @@ impl DiskRegistry {
     /// Follows a change of the disks that a Node object lists.
     pub(super) fn update_listed(&self, node: &str, old: &BTreeSet<String>, new: &BTreeSet<String>) {
         let mut state = self.lock();
+
         for id in old.difference(new) {
             state.listed.remove(&(id.clone(), node.to_owned()));
         }
+
         state
             .listed
             .extend(new.difference(old).map(|id| (id.clone(), node.to_owned())));
@@ -122,6 +135,7 @@ impl DiskRegistry {
     pub(super) fn listing(&self, id: &str) -> Vec<String> {
         let state = self.lock();
         let from = state.listed.range((id.to_owned(), String::new())..);
+
         from.take_while(|(listed, _)| listed == id)
             .map(|(_, node)| node.clone())
             .collect()
@@ -130,6 +144,7 @@ impl DiskRegistry {
     /// The volumes whose disk has one of these names.
     pub(super) fn volumes<'a>(&self, names: impl IntoIterator<Item = &'a String>) -> BTreeSet<String> {
         let state = self.lock();
+
         names
             .into_iter()
             .filter_map(|name| state.volumes.get(name))
@@ -141,9 +156,11 @@ impl DiskRegistry {
     /// `None` while another worker has the turn for one of the names.
     pub(super) fn turn<'a>(&'a self, names: &'a BTreeSet<String>) -> Option<AttachPermit<'a>> {
         let mut state = self.lock();
+
         if !state.busy.is_disjoint(names) {
             return None;
         }
+
         state.busy.extend(names.iter().cloned());
         Some(AttachPermit(self, names))
     }

@@ -44,6 +44,7 @@ impl TreeIndexer for AttachmentIndex {
             format!("volume={}", str_at(tree, VOLUME)),
             format!("node={}", node_of(tree)),
         ];
+
         disk::recorded(tree)
             .iter()
             .map(|name| format!("disk={name}"))
@@ -111,6 +112,7 @@ pub(crate) fn start(
 ) {
     let queue = WorkQueue::new();
     let client = starter.client("attachdetach-controller");
+
     let caches = AttachDetachCaches {
         storage: storage.clone(),
         pods: pods.clone(),
@@ -119,8 +121,10 @@ pub(crate) fn start(
         attachments: Cache::new(),
         disks: DiskRegistry::default(),
     };
+
     let unneeded = Arc::<Mutex<BTreeMap<String, Instant>>>::default();
     let timers = Arc::clone(&unneeded);
+
     caches.attachments.on_change(move |change| {
         if change.new.is_none() {
             timers
@@ -129,16 +133,20 @@ pub(crate) fn start(
                 .remove(&change.latest().metadata.uid);
         }
     });
+
     caches.listen(&queue);
     starter.follow(&caches.drivers, WatchSource::all(&CSI_DRIVERS));
     starter.follow(&caches.attachments, WatchSource::all(&ATTACHMENTS));
+
     let mut ready = vec![
         pods.synced(),
         nodes.synced(),
         storage.claims.synced(),
         storage.volumes.synced(),
     ];
+
     ready.extend([caches.drivers.synced(), caches.attachments.synced()]);
+
     let attacher = AttachDetachController {
         recorder: starter.recorder(&client, "attachdetach-controller"),
         client,
@@ -148,6 +156,7 @@ pub(crate) fn start(
         uptime: starter.uptime.clone(),
         may_force: !starter.settings.disable_force_detach,
     };
+
     starter.work(Arc::new(attacher), queue, WORKERS, ready);
 }
 
@@ -159,24 +168,31 @@ impl Reconcile for AttachDetachController {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let caches = &self.caches;
         let volumes = caches.volumes([&key.name]);
+
         let mut names: BTreeSet<String> = volumes
             .iter()
             .flat_map(|volume| disk::names(&volume.tree))
             .collect();
+
         names.insert(key.name.clone());
+
         let Some(_turn) = caches.disks.turn(&names) else {
             return Ok(Action::Retry);
         };
+
         let now = controller_runtime::clock::now();
+
         if !names.iter().all(|name| {
             self.created
                 .satisfied(&ObjectKey::new("", name), &caches.attachments, now)
         }) {
             return Ok(Action::Retry);
         }
+
         let Some(disk) = caches.disk(&key.name, &names) else {
             return Ok(Action::AwaitChange);
         };
+
         let pods = disk.volumes.iter().flat_map(|(_, pods)| pods);
         let mut nodes: BTreeSet<&str> = pods.map(|pod| pod.spec.node_name.as_str()).collect();
         let outdated = caches.listing_without_attachment(&disk);
@@ -184,11 +200,14 @@ impl Reconcile for AttachDetachController {
         let mut wait = None;
         let mut retries = false;
         let mut holders = disk.holders.clone();
+
         // A failure on one node delays no other node.
         let mut result = Ok(());
+
         for name in nodes {
             let place = caches.place(&disk, name);
             let is_taken = disk.is_exclusive && holders.iter().any(|holder| holder != name);
+
             match plan::plan(&self.view(&place, is_taken)) {
                 Some(AttachmentAction::Wait(time)) => wait = wait.into_iter().chain([time]).min(),
                 Some(AttachmentAction::Refuse) => self.refuse(&place, &holders),
@@ -198,12 +217,14 @@ impl Reconcile for AttachDetachController {
                 Some(step) => {
                     holders.extend((step == AttachmentAction::Attach).then(|| name.to_owned()));
                     result = result.and(self.execute(&place, step).await);
+
                     // Without an attachment, the change of the node does not lead back to this disk.
                     retries |= step == AttachmentAction::Unlist;
                 }
                 None => self.report_failure(&place),
             }
         }
+
         result.map(|()| {
             if retries {
                 Action::Retry
@@ -218,15 +239,19 @@ impl AttachDetachCaches {
     fn listen(&self, queue: &WorkQueue) {
         let all = self.clone();
         let due = queue.clone();
+
         self.storage.volumes.on_change(move |change| {
             all.disks
                 .update(change.old.map(|old| &old.tree), change.new.map(|new| &new.tree));
+
             for volume in change.old.iter().chain(&change.new) {
                 all.queue_disk(&due, &disk::names(&volume.tree));
             }
         });
+
         let all = self.clone();
         let due = queue.clone();
+
         self.pods.on_change(move |change| {
             change
                 .old
@@ -234,17 +259,23 @@ impl AttachDetachCaches {
                 .chain(&change.new)
                 .for_each(|pod| all.queue_pod(&due, pod));
         });
+
         let all = self.clone();
         let due = queue.clone();
+
         self.storage.claims.on_change(move |change| {
             all.queue_volume(&due, str_at(&change.latest().tree, "spec.volumeName"));
         });
+
         let all = self.clone();
         let due = queue.clone();
+
         self.attachments
             .on_change(move |change| all.queue_attachment(&due, &change.latest().tree));
+
         let all = self.clone();
         let due = queue.clone();
+
         self.drivers.on_change(move |_| {
             all.storage
                 .volumes
@@ -252,19 +283,27 @@ impl AttachDetachCaches {
                 .iter()
                 .for_each(|volume| all.queue_volume(&due, &volume.metadata.name));
         });
+
         let all = self.clone();
         let due = queue.clone();
+
         self.nodes.on_change(move |change| {
             let name = &change.latest().metadata.name;
+
             for attachment in all.attachments.group(&format!("node={name}")) {
                 all.queue_attachment(&due, &attachment.tree);
             }
+
             let [old, new] =
                 [change.old, change.new].map(|node| node.map(|node| listed(node)).unwrap_or_default());
+
             all.disks.update_listed(name, &old, &new);
+
             new.difference(&old)
                 .for_each(|id| due.add(ObjectKey::new("", id.as_str())));
+
             let state = |node: Option<&Arc<Node>>| node.map(|node| (is_managed(node), node.is_ready()));
+
             if state(change.old) != state(change.new) {
                 all.pods
                     .group(&on_node(name))
@@ -280,6 +319,7 @@ impl AttachDetachCaches {
             .volumes(names)
             .into_iter()
             .filter_map(|one| disk::names(&one.tree).into_iter().next());
+
         others
             .chain(names.first().cloned())
             .for_each(|id| queue.add(ObjectKey::new("", id)));
@@ -310,6 +350,7 @@ impl AttachDetachCaches {
 
     fn volumes<'a>(&self, names: impl IntoIterator<Item = &'a String>) -> Vec<CachedVolume> {
         let volumes = self.disks.volumes(names).into_iter();
+
         volumes
             .filter_map(|name| self.storage.volumes.get(&ObjectKey::new("", name)))
             .collect()
@@ -320,6 +361,7 @@ impl AttachDetachCaches {
         let volumes = Vec::new();
         let attachments = BTreeMap::new();
         let holders = BTreeSet::new();
+
         let mut disk = CsiDisk {
             id,
             driver,
@@ -330,49 +372,63 @@ impl AttachDetachCaches {
             holders,
             is_exclusive: false,
         };
+
         let mut found: Vec<_> = names
             .iter()
             .flat_map(|name| self.attachments.group(&format!("disk={name}")))
             .collect();
+
         let mut running = BTreeSet::new();
+
         for volume in self.volumes(names) {
             let pods = self.users(&volume);
+
             let attachments = self
                 .attachments
                 .group(&format!("volume={}", volume.metadata.name));
+
             disk.is_exclusive |=
                 disk::is_exclusive(&volume.tree) && !(pods.is_empty() && attachments.is_empty());
+
             let own = disk::names(&volume.tree).into_iter().next().unwrap_or_default();
+
             // A volume of the same name may have been another disk, and other clients choose other names.
             let is_its = |name: &str, node: &str| {
                 disk::ends(&own)
                     .is_some_and(|(driver, handle)| name == csi::attachment_name(driver, handle, node))
             };
+
             found.extend(
                 attachments
                     .into_iter()
                     .filter(|one| is_its(&one.metadata.name, node_of(&one.tree))),
             );
+
             running.extend(
                 pods.iter()
                     .filter(|pod| pod.status.phase == "Running")
                     .map(|pod| pod.spec.node_name.clone()),
             );
+
             if own == id {
                 let named = |pod: &Arc<Pod>| {
                     ObjectKey::new("", csi::attachment_name(driver, handle, &pod.spec.node_name))
                 };
+
                 found.extend(pods.iter().filter_map(|pod| self.attachments.get(&named(pod))));
                 disk.volumes.push((volume, pods));
             }
         }
+
         for attachment in found {
             let node = node_of(&attachment.tree).to_owned();
             disk.holders.insert(node.clone());
+
             if attachment.metadata.name == csi::attachment_name(driver, handle, &node) {
                 disk.attachments.insert(node, attachment);
             }
         }
+
         // A disk stays mounted when its attachment is deleted.
         if disk.holders.is_empty() {
             running.retain(|name| {
@@ -380,18 +436,22 @@ impl AttachDetachCaches {
                     .get(&ObjectKey::new("", name))
                     .is_some_and(|node| node.is_ready())
             });
+
             disk.holders.extend(running.pop_first());
         }
+
         Some(disk)
     }
 
     /// The nodes that list the disk although its attachment is gone, for example because another client has removed it.
     fn listing_without_attachment(&self, disk: &CsiDisk<'_>) -> Vec<String> {
         let mut nodes = self.disks.listing(disk.id);
+
         nodes.retain(|node| {
             let key = ObjectKey::new("", csi::attachment_name(disk.driver, disk.handle, node));
             self.attachments.get(&key).is_none() && !self.attachments.is_unreadable(&key)
         });
+
         nodes
     }
 
@@ -400,15 +460,19 @@ impl AttachDetachCaches {
         let driver = self
             .drivers
             .get(&ObjectKey::new("", str_at(&volume.tree, "spec.csi.driver")));
+
         let key = claim_of(volume);
+
         let is_bound = self
             .storage
             .claims
             .get(&key)
             .is_some_and(|claim| claim.tree["spec"]["volumeName"] == volume.metadata.name);
+
         if !is_bound || driver.is_some_and(|driver| driver.tree["spec"]["attachRequired"] == false) {
             return Vec::new();
         }
+
         let mut pods = self.pods.group(&using_claim(&key.namespace, &key.name));
         pods.retain(|pod| !pod.terminal() && !pod.spec.node_name.is_empty());
         pods
@@ -417,15 +481,19 @@ impl AttachDetachCaches {
     fn place<'a>(&self, disk: &'a CsiDisk<'a>, name: &'a str) -> DiskOnNode<'a> {
         let node = self.nodes.get(&ObjectKey::new("", name));
         let attachment = disk.attachments.get(name);
+
         // Pods keep their attachment, and continue to run, when the Node object is deleted.
         let counts = attachment.is_some() || node.as_deref().is_some_and(is_managed);
+
         let pods = disk.volumes.iter().flat_map(|(volume, pods)| {
             pods.iter()
                 .map(move |pod| (&**pod, volume.metadata.name.as_str()))
         });
+
         let pods = pods
             .filter(|(pod, _)| counts && pod.spec.node_name == name)
             .collect();
+
         DiskOnNode {
             disk,
             name,
@@ -440,9 +508,11 @@ impl AttachDetachCaches {
         let is_unreadable = |claim: ObjectKey| {
             self.storage.claims.is_unreadable(&claim) || self.pods.has_unreadable(&claim.namespace)
         };
+
         let source = place
             .attachment
             .map(|one| ObjectKey::new("", str_at(&one.tree, VOLUME)));
+
         place.pods.is_empty()
             && (self.nodes.is_unreadable(&ObjectKey::new("", place.name))
                 || source.is_some_and(|volume| self.storage.volumes.is_unreadable(&volume))
@@ -460,12 +530,14 @@ impl AttachDetachController {
         let node = place.node.as_deref();
         let is_node_ready = node.is_some_and(Node::is_ready);
         let mut since = Instant::now();
+
         if let Some(attachment) = place.attachment {
             let mut unneeded = self.unneeded.lock().unwrap_or_else(PoisonError::into_inner);
             since = unneeded.remove(&attachment.metadata.uid).unwrap_or(since);
             let waits = place.pods.is_empty() && !is_node_ready;
             unneeded.extend(waits.then(|| (attachment.metadata.uid.clone(), since)));
         }
+
         plan::AttachmentView {
             attachment: match place.attachment {
                 None => AttachmentState::Missing,
@@ -494,13 +566,17 @@ impl AttachDetachController {
                 let mut listed = node.status.volumes_attached.clone();
                 let id = place.disk.id;
                 listed.retain(|one| one["name"] != id);
+
                 listed.extend(
                     (step == AttachmentAction::List).then(|| json!({ "name": id, "devicePath": "" })),
                 );
+
                 let patch = json!({ "metadata": { "resourceVersion": node.metadata.resource_version }, "status": { "volumesAttached": listed } });
+
                 self.client
                     .patch(&NODES, ("", place.name, "status"), PatchKind::Merge, &patch)
                     .await?;
+
                 if step == AttachmentAction::List {
                     let text = |name: &str| format!("AttachVolume.Attach succeeded for volume {name:?} ");
                     self.tell(place, EventType::Normal, "SuccessfulAttachVolume", &text);
@@ -518,18 +594,22 @@ impl AttachDetachController {
             }
             _ => {}
         }
+
         Ok(())
     }
 
     async fn attach(&self, place: &DiskOnNode<'_>) -> Result<(), kube::Error> {
         let disk = place.disk;
         let (_, volume) = place.pods.first().expect("only a needed disk is attached");
+
         let others = disk
             .names
             .iter()
             .map(String::as_str)
             .filter(|name| *name != disk.id);
+
         let names: Vec<&str> = [disk.id].into_iter().chain(others).collect();
+
         let attachment = json!({
             "apiVersion": ATTACHMENTS.api_version(),
             "kind": "VolumeAttachment",
@@ -539,10 +619,12 @@ impl AttachDetachController {
             },
             "spec": { "attacher": disk.driver, "nodeName": place.name, "source": { "persistentVolumeName": volume } },
         });
+
         let created = self
             .client
             .create(&ATTACHMENTS, ("", "", ""), &attachment)
             .await?;
+
         for name in names {
             self.created.wrote(
                 &ObjectKey::new("", name),
@@ -550,6 +632,7 @@ impl AttachDetachController {
                 controller_runtime::clock::now(),
             );
         }
+
         Ok(())
     }
 
@@ -557,14 +640,17 @@ impl AttachDetachController {
     fn refuse(&self, place: &DiskOnNode<'_>, holders: &BTreeSet<String>) {
         let mut users: Vec<&Arc<Pod>> = place.disk.volumes.iter().flat_map(|(_, pods)| pods).collect();
         users.retain(|user| user.spec.node_name != place.name && holders.contains(&user.spec.node_name));
+
         for (pod, volume) in &place.pods {
             let near = users
                 .iter()
                 .filter(|user| user.metadata.namespace == pod.metadata.namespace);
+
             let names: Vec<&str> = near.map(|user| user.metadata.name.as_str()).collect();
             let why = plan::refusal(&names, users.len() - names.len());
             let regarding = ObjectReference::new(&PODS, &pod.metadata);
             let text = format!("Multi-Attach error for volume {volume:?} {why}");
+
             self.recorder
                 .event(regarding, EventType::Warning, "FailedAttachVolume", text);
         }
@@ -600,6 +686,7 @@ fn is_managed(node: &Node) -> bool {
 /// The disks that this controller has listed as attached in a Node object.
 fn listed(node: &Node) -> BTreeSet<String> {
     let all = node.status.volumes_attached.iter().filter(|_| is_managed(node));
+
     all.filter_map(|one| one["name"].as_str())
         .map(str::to_owned)
         .collect()

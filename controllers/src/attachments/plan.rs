@@ -75,6 +75,7 @@ pub(super) fn plan(view: &AttachmentView) -> Option<AttachmentAction> {
 /// Says who has an exclusive volume. `names` are the pods of the same namespace; those of others are only counted.
 pub(super) fn refusal(names: &[&str], others: usize) -> String {
     let foreign = format!("{others} pod(s) in different namespaces");
+
     match (names.join(", "), others) {
         (_, 0) if names.is_empty() => {
             "Volume is already exclusively attached to one node and can't be attached to another".to_owned()
@@ -100,6 +101,7 @@ mod tests {
             is_node_ready: !facts.contains("silent"),
             may_force: !facts.contains("patient"),
         };
+
         assert_eq!(plan(&view), step, "{view:?}");
     }
 
@@ -111,56 +113,66 @@ mod tests {
             "taken",
             Some(AttachmentAction::Refuse),
         );
+
         check(AttachmentState::Missing, None, "", Some(AttachmentAction::Attach));
         check(AttachmentState::Requested, None, "", None);
         check(AttachmentState::Attached, None, "", Some(AttachmentAction::List));
         check(AttachmentState::Attached, Some(60), "listed mounted", None);
+
         check(
             AttachmentState::Attached,
             Some(1),
             "listed mounted silent",
             Some(AttachmentAction::Wait(Duration::from_mins(5))),
         );
+
         check(
             AttachmentState::Attached,
             Some(6),
             "listed mounted silent",
             Some(AttachmentAction::Unlist),
         );
+
         check(
             AttachmentState::Attached,
             Some(60),
             "listed mounted silent patient",
             None,
         );
+
         check(
             AttachmentState::Attached,
             Some(0),
             "listed silent patient",
             Some(AttachmentAction::Unlist),
         );
+
         check(
             AttachmentState::Attached,
             Some(0),
             "listed",
             Some(AttachmentAction::Unlist),
         );
+
         check(
             AttachmentState::Attached,
             Some(0),
             "",
             Some(AttachmentAction::Detach),
         );
+
         check(AttachmentState::Deleting, None, "", None);
     }
 
     #[test]
     fn pods_of_other_namespaces_are_only_counted() {
         assert!(refusal(&[], 0).contains("exclusively attached to one node"));
+
         assert_eq!(
             refusal(&[], 2),
             "Volume is already used by 2 pod(s) in different namespaces"
         );
+
         assert!(refusal(&["a", "b"], 1).ends_with("by pod(s) a, b and 1 pod(s) in different namespaces"));
     }
 }

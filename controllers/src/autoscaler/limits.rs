@@ -30,18 +30,22 @@ const WITHIN: (&str, &str) = (
     "DesiredWithinRange",
     "the desired count is within the acceptable range",
 );
+
 const TOO_MANY: (&str, &str) = (
     "TooManyReplicas",
     "the desired replica count is more than the maximum replica count",
 );
+
 const TOO_FEW: (&str, &str) = (
     "TooFewReplicas",
     "the desired replica count is less than the minimum replica count",
 );
+
 const TOO_FAST: (&str, &str) = (
     "ScaleUpLimit",
     "the desired replica count is increasing faster than the maximum scale rate",
 );
+
 const TOO_FAST_DOWN: (&str, &str) = (
     "ScaleDownLimit",
     "the desired replica count is decreasing faster than the maximum scale rate",
@@ -59,14 +63,18 @@ impl ScalingHistory {
     /// Records that the number of replicas was changed by `by`.
     pub(super) fn changed(&mut self, by: i32, behavior: Option<&ScalingBehavior>, now: Timestamp) {
         let policies = |rules: &ScalingRules| rules.policies.iter().map(|policy| policy.period_seconds).max();
+
         let longest = behavior.map(|behavior| {
             policies(&behavior.scale_up)
                 .max(policies(&behavior.scale_down))
                 .unwrap_or(0)
         });
+
         let Some(longest) = longest else { return };
+
         self.changes
             .retain(|(at, _)| now.duration_since(*at) <= SignedDuration::from_secs(longest));
+
         self.changes.push((now, by));
     }
 
@@ -79,6 +87,7 @@ impl ScalingHistory {
         now: Timestamp,
     ) -> LimitedReplicas {
         let stable = self.stabilize(spec, current, proposed, now);
+
         let able = if stable == proposed {
             (true, "ReadyForNewScale", "recommended size matches current size")
         } else if spec.behavior.is_some() && proposed >= current {
@@ -88,10 +97,12 @@ impl ScalingHistory {
             let text = "recent recommendations were higher than current one, applying the highest recent recommendation";
             (true, "ScaleDownStabilized", text)
         };
+
         let (replicas, (reason, message)) = match &spec.behavior {
             None => by_default(spec, current, stable),
             Some(behavior) => self.by_policies(spec, behavior, (current, stable), now),
         };
+
         LimitedReplicas {
             replicas,
             able,
@@ -105,6 +116,7 @@ impl ScalingHistory {
                 .stabilization_window_seconds
                 .map_or(default, SignedDuration::from_secs)
         };
+
         let (up, down) = spec
             .behavior
             .as_ref()
@@ -114,18 +126,23 @@ impl ScalingHistory {
                     window(&behavior.scale_down, STABILIZATION),
                 )
             });
+
         self.recommendations
             .retain(|(at, _)| now.duration_since(*at) < up.max(down));
+
         let within = |window: SignedDuration| {
             let recent = self
                 .recommendations
                 .iter()
                 .filter(move |(at, _)| now.duration_since(*at) < window);
+
             recent.map(|(_, replicas)| *replicas)
         };
+
         let highest = within(down).fold(proposed, i32::max);
         let lowest = within(up).fold(proposed, i32::min);
         self.recommendations.push((now, proposed));
+
         if spec.behavior.is_none() {
             highest
         } else {
@@ -141,28 +158,34 @@ impl ScalingHistory {
         now: Timestamp,
     ) -> (i32, (&'static str, &'static str)) {
         let fastest = |rules, grows| self.fastest(rules, (current, grows), now);
+
         if wanted > current {
             let fastest = fastest(&behavior.scale_up, true).max(current);
+
             let (most, reason) = if spec.max_replicas > fastest {
                 (fastest, TOO_FAST)
             } else {
                 (spec.max_replicas, TOO_MANY)
             };
+
             if wanted > most {
                 return (most, reason);
             }
         } else if wanted < current {
             let fastest = fastest(&behavior.scale_down, false).min(current);
             let minimum = minimum(spec);
+
             let (least, reason) = if minimum < fastest {
                 (fastest, TOO_FAST_DOWN)
             } else {
                 (minimum, TOO_FEW)
             };
+
             if wanted < least {
                 return (least, reason);
             }
         }
+
         (wanted, WITHIN)
     }
 
@@ -170,11 +193,14 @@ impl ScalingHistory {
     fn fastest(&self, rules: &ScalingRules, (current, grows): (i32, bool), now: Timestamp) -> i32 {
         let bound = |policy: &ScalingPolicy| {
             let period = SignedDuration::from_secs(policy.period_seconds);
+
             let recent = self
                 .changes
                 .iter()
                 .filter(|(at, _)| now.duration_since(*at) < period);
+
             let start = current - recent.map(|(_, by)| by).sum::<i32>();
+
             match (policy.r#type.as_str(), grows) {
                 ("Pods", true) => start.saturating_add(policy.value),
                 ("Pods", false) => start - policy.value,
@@ -183,12 +209,15 @@ impl ScalingHistory {
                 (_, false) => share(start, 100 - i64::from(policy.value), 0),
             }
         };
+
         let bounds = rules.policies.iter().map(bound);
+
         let bound = match (rules.select_policy.as_str(), grows) {
             ("Disabled", _) => None,
             ("Min", true) | ("Max" | "", false) => bounds.min(),
             _ => bounds.max(),
         };
+
         bound.unwrap_or(current)
     }
 }
@@ -206,11 +235,13 @@ pub(super) fn minimum(spec: &AutoscalerSpec) -> i32 {
 /// Without a behavior, replicas at most double, or grow to four.
 fn by_default(spec: &AutoscalerSpec, current: i32, wanted: i32) -> (i32, (&'static str, &'static str)) {
     let fastest = current.saturating_mul(2).max(4);
+
     let (most, reason) = if spec.max_replicas > fastest {
         (fastest, TOO_FAST)
     } else {
         (spec.max_replicas, TOO_MANY)
     };
+
     if wanted < minimum(spec) {
         (minimum(spec), TOO_FEW)
     } else if wanted > most {

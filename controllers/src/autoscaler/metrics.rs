@@ -92,6 +92,7 @@ impl MetricQuery<'_> {
             } => self.external(source).await,
             MetricSpec { r#type, .. } => {
                 let why = format!("unknown metric source type {type:?}");
+
                 Err(MetricError {
                     reason: "InvalidMetricSourceType",
                     whole: why.clone(),
@@ -107,10 +108,13 @@ impl MetricQuery<'_> {
             container,
             target,
         } = source;
+
         let is_average = target.average_value.is_some();
+
         let proposal = self.usage(source).await.map_err(|why| {
             let kind = if is_average { "usage" } else { "utilization" };
             let why = format!("failed to get {name} {kind}: {why}");
+
             let (reason, what) = if container.is_empty() {
                 ("FailedGetResourceMetric", format!("{name} resource"))
             } else {
@@ -119,21 +123,26 @@ impl MetricQuery<'_> {
                     format!("{container} container"),
                 )
             };
+
             MetricError {
                 reason,
                 whole: format!("failed to get {what} metric value: {why}"),
                 why,
             }
         })?;
+
         let format = if name == "memory" {
             QuantityFormat::BinarySi
         } else {
             QuantityFormat::DecimalSi
         };
+
         let mut now = json!({ "averageValue": Quantity::new_milli(proposal.average, format).to_string() });
+
         if let Some(utilization) = proposal.utilization {
             now["averageUtilization"] = json!(utilization);
         }
+
         let (kind, text) = match (container.is_empty(), is_average) {
             (true, false) => (
                 "Resource",
@@ -146,10 +155,13 @@ impl MetricQuery<'_> {
             (true, true) => ("Resource", format!("{name} resource")),
             (false, true) => ("ContainerResource", format!("{name} resource")),
         };
+
         let mut status = json!({ "type": kind, field: { "name": name, "current": now } });
+
         if !container.is_empty() {
             status[field]["container"] = json!(container);
         }
+
         Ok(MetricProposal {
             replicas: proposal.replicas,
             metric: text,
@@ -159,24 +171,30 @@ impl MetricQuery<'_> {
 
     async fn usage(&self, source: &ResourceMetricSource) -> Result<ReplicaProposal, String> {
         let selector = [("labelSelector", self.selector)];
+
         let usage = self
             .client
             .list::<PodMetrics>(&resources::POD_METRICS, self.namespace, &selector)
             .await;
+
         let missing = |why: &str| format!("unable to get metrics for resource {}: {why}", source.name);
+
         let usage = usage.map_err(|error| {
             let why = if failure::is_not_found(&error) {
                 "the server could not find the requested resource (get pods.metrics.k8s.io)".to_owned()
             } else {
                 failure::message(&error)
             };
+
             missing(&format!(
                 "unable to fetch metrics from resource metrics API: {why}"
             ))
         })?;
+
         if usage.items.is_empty() {
             return Err(missing("no metrics returned from resource metrics API"));
         }
+
         propose(
             source,
             self.wanted,
@@ -188,13 +206,17 @@ impl MetricQuery<'_> {
 
     async fn pods(&self, source: &CustomMetricSource) -> MetricResult {
         let name = &source.metric.name;
+
         let proposed = async {
             let values = self.custom("pods/%2A", &source.metric, self.selector).await;
             let values = values.map_err(|why| format!("unable to get metric {name}: {why}"))?;
+
             let values = values
                 .iter()
                 .filter_map(|one| Some((one.described_object.name.as_str(), measured(&one.value)?)));
+
             let target = source.target.average_value.as_deref().map_or(0, thousandths);
+
             propose_average(
                 target,
                 self.wanted,
@@ -202,12 +224,15 @@ impl MetricQuery<'_> {
                 self.tolerance,
             )
         };
+
         let proposal = proposed.await.map_err(|why| MetricError {
             reason: "FailedGetPodsMetric",
             whole: format!("failed to get pods metric value: {why}"),
             why,
         })?;
+
         let status = status("pods", &source.metric, "averageValue", proposal.average);
+
         Ok(MetricProposal {
             replicas: proposal.replicas,
             metric: format!("pods metric {name}"),
@@ -218,17 +243,21 @@ impl MetricQuery<'_> {
     async fn object(&self, source: &CustomMetricSource) -> MetricResult {
         let name = &source.metric.name;
         let target = &source.target;
+
         let failed = |why: String, more: &str| MetricError {
             reason: "FailedGetObjectMetric",
             whole: format!("failed to get object metric value: {more}{why}"),
             why,
         };
+
         let is_average = target.r#type == "AverageValue" && target.average_value.is_some();
         let total = target.value.as_ref().filter(|_| !is_average);
+
         let (field, (replicas, value), metric) = if let Some(wanted) = total {
             let value = self.object_value(source).await.map_err(|why| failed(why, ""))?;
             let replicas = propose_total(value, thousandths(wanted), self.wanted, self.pods, self.tolerance);
             let replicas = replicas.map_err(|why| failed(why, ""))?;
+
             (
                 "value",
                 (replicas, value),
@@ -242,14 +271,18 @@ impl MetricQuery<'_> {
         } else {
             return Err(failed(without_target("object"), ""));
         };
+
         let mut status = status("object", &source.metric, field, value);
+
         let CrossVersionObjectReference {
             api_version,
             kind,
             name,
         } = &source.described_object;
+
         status["object"]["describedObject"] =
             json!({ "kind": kind, "name": name, "apiVersion": api_version });
+
         Ok(MetricProposal {
             replicas,
             metric,
@@ -260,15 +293,19 @@ impl MetricQuery<'_> {
     async fn external(&self, source: &CustomMetricSource) -> MetricResult {
         let name = &source.metric.name;
         let target = &source.target;
+
         let failed = |why: String, more: &str| MetricError {
             reason: "FailedGetExternalMetric",
             whole: format!("failed to get {name} external metric value: {more}{why}"),
             why,
         };
+
         let (field, (replicas, value)) = if let Some(wanted) = &target.average_value {
             let value = self.external_value(&source.metric).await;
+
             let value =
                 value.map_err(|why| failed(why, &format!("failed to get {name} external metric: ")))?;
+
             (
                 "averageValue",
                 propose_share(value, thousandths(wanted), self.current, self.tolerance),
@@ -281,7 +318,9 @@ impl MetricQuery<'_> {
         } else {
             return Err(failed(without_target("external"), ""));
         };
+
         let status = status("external", &source.metric, field, value);
+
         Ok(MetricProposal {
             replicas,
             metric: external_name(&source.metric),
@@ -291,16 +330,20 @@ impl MetricQuery<'_> {
 
     async fn object_value(&self, source: &CustomMetricSource) -> Result<i64, String> {
         let object = &source.described_object;
+
         let value = async {
             let place = if object.kind == "Namespace" && object.api_version == "v1" {
                 // Only the autoscaler's own namespace.
                 "metrics".to_owned()
             } else {
                 let resource = resource_of(self.client, object).await;
+
                 let resource =
                     resource.map_err(|why| format!("unable to map kind {} to resource: {why}", object.kind));
+
                 let resource = resource.map_err(from_custom)?;
                 let dot = if resource.group.is_empty() { "" } else { "." };
+
                 format!(
                     "{}{dot}{}/{}",
                     resource.plural,
@@ -308,26 +351,32 @@ impl MetricQuery<'_> {
                     segment(&object.name)
                 )
             };
+
             match self.custom(&place, &source.metric, "").await?.as_slice() {
                 [one] => value_of(one).map_err(from_custom),
                 all => {
                     let count = all.len();
+
                     let why = format!(
                         "the custom metrics API server returned {count} results when we asked for exactly one"
                     );
+
                     Err(from_custom(why))
                 }
             }
         };
+
         let metric = &source.metric.name;
         let kind = &object.kind;
         let name = &object.name;
+
         let failed = |why| {
             format!(
                 "unable to get metric {metric}: {why} on {kind} {}/{name}",
                 self.namespace
             )
         };
+
         value.await.map_err(failed)
     }
 
@@ -343,33 +392,41 @@ impl MetricQuery<'_> {
         let labels = label_selector(metric).map_err(from_custom)?;
         let query = [("labelSelector", pods), ("metricLabelSelector", labels.as_str())];
         let what = format!("{}.{CUSTOM}", place.split('/').next().unwrap_or_default());
+
         let values = self
             .values((CUSTOM, version, plural), &query, &what)
             .await
             .map_err(from_custom)?;
+
         if values.is_empty() && !pods.is_empty() {
             return Err("no metrics returned from custom metrics API".to_owned());
         }
+
         Ok(values)
     }
 
     /// The sum of the values of an external metric, in thousandths.
     async fn external_value(&self, metric: &MetricIdentifier) -> Result<i64, String> {
         let name = &metric.name;
+
         let values = async {
             let labels = label_selector(metric)?;
             let path = (EXTERNAL, "v1beta1".to_owned(), segment(name));
             let query = [("labelSelector", labels.as_str())];
             let values = self.values(path, &query, &format!("{name}.{EXTERNAL}")).await;
+
             let values =
                 values.map_err(|why| format!("unable to fetch metrics from external metrics API: {why}"))?;
+
             if values.is_empty() {
                 return Err("no metrics returned from external metrics API".to_owned());
             }
+
             values.iter().try_fold(0_i64, |sum, one| {
                 value_of(one).map(|value| sum.saturating_add(value))
             })
         };
+
         let namespace = self.namespace;
         let selector = go_selector(metric.selector.as_ref());
         let failed = |why| format!("unable to get external metric {namespace}/{name}/{selector}: {why}");
@@ -389,11 +446,13 @@ impl MetricQuery<'_> {
             kind: "MetricValue".into(),
             namespaced: true,
         };
+
         let query: Vec<_> = query
             .iter()
             .copied()
             .filter(|(_, value)| !value.is_empty())
             .collect();
+
         match self.client.list(&resource, self.namespace, &query).await {
             Ok(list) => Ok(list.items),
             Err(error) if failure::is_unserved(&error) => Err(format!(
@@ -422,17 +481,22 @@ async fn custom_version(client: &Client) -> Result<String, String> {
         .get_path("/apis")
         .await
         .map_err(|error| failure::message(&error))?;
+
     let group = list_at(&groups, "groups")
         .iter()
         .find(|group| str_at(group, "name") == CUSTOM);
+
     let group = group.ok_or_else(|| format!("no custom metrics API ({CUSTOM}) registered"))?;
     let preferred = at(group, "preferredVersion").into_iter();
+
     let versions = preferred
         .chain(list_at(group, "versions"))
         .map(|version| str_at(version, "version"));
+
     let version = versions
         .into_iter()
         .find(|version| ["v1beta1", "v1beta2"].contains(version));
+
     version
         .map(str::to_owned)
         .ok_or_else(|| "no known available metric versions found".to_owned())
@@ -446,6 +510,7 @@ fn segment(text: &str) -> String {
 
 fn label_selector(metric: &MetricIdentifier) -> Result<String, String> {
     let selector = ParsedLabelSelector::from_tree(metric.selector.as_ref());
+
     selector
         .map(|selector| selector.to_string())
         .map_err(|error| error.to_string())
@@ -462,9 +527,11 @@ fn external_name(metric: &MetricIdentifier) -> String {
 /// The part of the status for a metric that is not a resource. The value is in thousandths.
 fn status(field: &str, metric: &MetricIdentifier, kind: &str, value: i64) -> Value {
     let mut identifier = json!({ "name": metric.name });
+
     if let Some(selector) = &metric.selector {
         identifier["selector"] = selector.clone();
     }
+
     let value = Quantity::new_milli(value, QuantityFormat::DecimalSi).to_string();
     let name = format!("{}{}", field[..1].to_uppercase(), &field[1..]);
     json!({ "type": name, field: { "metric": identifier, "current": { kind: value } } })
@@ -475,23 +542,28 @@ fn go_selector(selector: Option<&Value>) -> String {
     let Some(selector) = selector else {
         return "nil".to_owned();
     };
+
     let labels: BTreeMap<&str, &str> = api_objects::tree::entries_at(selector, "matchLabels")
         .into_iter()
         .collect();
+
     let labels: String = labels
         .iter()
         .map(|(key, value)| format!("{key}: {value},"))
         .collect();
+
     let expression = |one: &Value| {
         let values = strings_at(one, "values").join(" ");
         let key = str_at(one, "key");
         let operator = str_at(one, "operator");
         format!("LabelSelectorRequirement{{Key:{key},Operator:{operator},Values:[{values}],}},")
     };
+
     let expressions: String = list_at(selector, "matchExpressions")
         .iter()
         .map(expression)
         .collect();
+
     format!(
         "&LabelSelector{{MatchLabels:map[string]string{{{labels}}},MatchExpressions:[]LabelSelectorRequirement{{{expressions}}},}}"
     )

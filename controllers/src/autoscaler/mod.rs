@@ -58,17 +58,21 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>) {
     let scalers = Cache::<CachedAutoscaler>::new();
     let queue = WorkQueue::with_retry_max(PERIOD);
     let changed = queue.clone();
+
     scalers.on_change(move |change| {
         // The controller's own writes change only the status.
         let spec = |scaler: &Arc<CachedAutoscaler>| (scaler.metadata.uid.clone(), scaler.spec.clone());
+
         if change.old.map(spec) != change.new.map(spec) {
             changed.add(change.latest().metadata().key());
         }
     });
+
     starter.follow(&scalers, WatchSource::all(&resources::AUTOSCALERS));
     let client = starter.client("horizontal-pod-autoscaler");
     let recorder = starter.recorder(&client, "horizontal-pod-autoscaler");
     let ready = vec![scalers.synced()];
+
     let controller = AutoscalerController {
         client,
         recorder,
@@ -76,6 +80,7 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>) {
         histories: Mutex::default(),
         selectors: Mutex::default(),
     };
+
     starter.work(Arc::new(controller), queue, WORKERS, ready);
 }
 
@@ -90,16 +95,21 @@ impl Reconcile for AutoscalerController {
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
                 .remove(key);
+
             self.selectors
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
                 .remove(key);
+
             return Ok(Action::AwaitChange);
         };
+
         let mut status = AutoscalerStatus::of(&scaler.tree);
         let failed = self.scale(&scaler, &mut status).await.err();
+
         if let Some(object) = status.into_object(&scaler.tree) {
             let place = (key.namespace.as_str(), key.name.as_str(), "status");
+
             match self.client.update(&resources::AUTOSCALERS, place, &object).await {
                 Err(error) if failure::is_not_found(&error) => return Ok(Action::AwaitChange),
                 Err(error) if failure::is_conflict(&error) => return Ok(Action::Retry),
@@ -110,14 +120,17 @@ impl Reconcile for AutoscalerController {
                         "FailedUpdateStatus",
                         failure::message(&error),
                     );
+
                     return Err(error);
                 }
                 Ok(_) => {}
             }
         }
+
         if let Some((reason, message)) = failed {
             self.event(&scaler, EventType::Warning, reason, message);
         }
+
         Ok(Action::RequeueAfter(PERIOD))
     }
 }
@@ -153,23 +166,27 @@ impl AutoscalerController {
         let spec = &scaler.spec;
         let namespace = scaler.metadata.namespace.as_str();
         let target = self.target(namespace, &spec.scale_target_ref).await;
+
         let (resource, scale) = target.map_err(|why| {
             let text = format!("the HPA controller was unable to get the target's current scale: {why}");
             status.set("AbleToScale", false, "FailedGetScale", &text);
             ("FailedGetScale", why)
         })?;
+
         let text = "the HPA controller was able to get the target's current scale";
         status.set("AbleToScale", true, "SucceededGetScale", text);
         let current = replicas(&scale, "spec");
         status.forget_metrics();
         let now = controller_runtime::clock::now();
         self.history(scaler, |history| history.begin(current, now));
+
         if current == 0 && !zero::is_intended(&scaler.tree) {
             let text = "scaling is disabled since the replica count of the target is zero";
             status.set("ScalingActive", false, "ScalingDisabled", text);
             status.counts(0, 0);
             return Ok(());
         }
+
         let (wanted, reason, failure) = if current > spec.max_replicas {
             (
                 spec.max_replicas,
@@ -184,27 +201,33 @@ impl AutoscalerController {
             )
         } else {
             let proposed = self.propose(scaler, &scale, status).await;
+
             let Some(replicas) = proposed.replicas else {
                 status.counts(current, status.desired());
                 return proposed.failure.map_or(Ok(()), Err);
             };
+
             let reason = if replicas > current {
                 format!("{} above target", proposed.metric)
             } else {
                 "All metrics below target".to_owned()
             };
+
             let limited = self.history(scaler, |history| history.limit(spec, current, replicas, now));
             status.verdict("AbleToScale", limited.able);
             status.verdict("ScalingLimited", limited.limited);
             (limited.replicas, reason, proposed.failure)
         };
+
         if wanted != current && (wanted > 0 || zero::is_intended(&scaler.tree)) {
             self.rescale(scaler, (&resource, &scale), (wanted, &reason), status)
                 .await?;
+
             self.history(scaler, |history| {
                 history.changed(wanted - current, spec.behavior.as_ref(), now)
             });
         }
+
         zero::note(&scaler.tree, wanted, status);
         status.counts(current, wanted);
         failure.map_or(Ok(()), Err)
@@ -222,10 +245,12 @@ impl AutoscalerController {
         target: &CrossVersionObjectReference,
     ) -> Result<(ResourceType, Value), String> {
         let resource = resource_of(&self.client, target).await?;
+
         let scale = self
             .client
             .get_path(&resource.path(namespace, &target.name, "scale"))
             .await;
+
         Ok((resource, scale.map_err(|error| failure::message(&error))?))
     }
 
@@ -240,11 +265,13 @@ impl AutoscalerController {
             let why = failure::message(&error);
             let text = format!("the HPA controller was unable to update the target scale: {why}");
             status.set("AbleToScale", false, "FailedUpdateScale", &text);
+
             return Err((
                 "FailedRescale",
                 format!("New size: {replicas}; reason: {reason}; error: {why}"),
             ));
         }
+
         let text = format!("the HPA controller was able to update the target scale to {replicas}");
         status.set("AbleToScale", true, "SucceededRescale", &text);
         status.rescaled(controller_runtime::clock::now());
@@ -264,8 +291,10 @@ impl AutoscalerController {
         let namespace = scaler.metadata.namespace.as_str();
         let name = scaler.spec.scale_target_ref.name.as_str();
         let mut scale = scale.clone();
+
         for attempt in 1.. {
             scale["spec"]["replicas"] = json!(replicas);
+
             match self
                 .client
                 .update(resource, (namespace, name, "scale"), &scale)
@@ -280,6 +309,7 @@ impl AutoscalerController {
                 written => return written.map(drop),
             }
         }
+
         Ok(())
     }
 
@@ -294,6 +324,7 @@ impl AutoscalerController {
             Ok(pods) => pods,
             Err(why) => return CombinedProposal::failed(("FailedComputeMetricsReplicas", why)),
         };
+
         let question = MetricQuery {
             client: &self.client,
             namespace: &scaler.metadata.namespace,
@@ -303,14 +334,17 @@ impl AutoscalerController {
             current: replicas(scale, "status"),
             tolerance: tolerance(&scaler.spec),
         };
+
         let metrics = &scaler.spec.metrics;
         let mut best = None::<(i32, String)>;
         let mut failed = Vec::new();
         let mut current = Vec::new();
+
         for metric in metrics {
             match question.ask(metric).await {
                 Ok(answer) => {
                     current.push(answer.status);
+
                     if best.as_ref().is_none_or(|(most, _)| answer.replicas > *most) {
                         best = Some((answer.replicas, answer.metric));
                     }
@@ -322,7 +356,9 @@ impl AutoscalerController {
                 }
             }
         }
+
         status.metrics(current);
+
         let failure = failed.first().map(|first| {
             let bad = failed.len();
             let all = metrics.len();
@@ -330,20 +366,25 @@ impl AutoscalerController {
             let text = format!("invalid metrics ({bad} invalid out of {all}), first error is: {first}");
             ("FailedComputeMetricsReplicas", text)
         });
+
         let enough = best.filter(|(most, _)| failed.is_empty() || *most >= question.wanted);
+
         let Some((replicas, metric)) = enough else {
             if let Some(MetricError { reason, why, .. }) = failed.first() {
                 let text = format!("the HPA was unable to compute the replica count: {why}");
                 status.set("ScalingActive", false, reason, &text);
             }
+
             return CombinedProposal {
                 replicas: None,
                 metric: String::new(),
                 failure,
             };
         };
+
         let text = format!("the HPA was able to successfully calculate a replica count from {metric}");
         status.set("ScalingActive", true, "ValidMetricFound", &text);
+
         CombinedProposal {
             replicas: Some(replicas),
             metric,
@@ -359,6 +400,7 @@ impl AutoscalerController {
         status: &mut AutoscalerStatus,
     ) -> Result<Vec<Pod>, String> {
         let text = str_at(scale, "status.selector");
+
         if text.is_empty() {
             let why = "selector is required";
             self.event(scaler, EventType::Warning, "SelectorRequired", why.to_owned());
@@ -366,36 +408,45 @@ impl AutoscalerController {
             status.set("ScalingActive", false, "InvalidSelector", text);
             return Err(why.to_owned());
         }
+
         let mut refuse = |reason: &str, why: String| {
             self.event(scaler, EventType::Warning, reason, why.clone());
             status.set("ScalingActive", false, reason, &why);
             why
         };
+
         let selector = ParsedLabelSelector::parse(text).map_err(|error| {
             let what = "couldn't convert selector into a corresponding internal selector object";
             refuse("InvalidSelector", format!("{what}: {error}"))
         })?;
+
         let namespace = &scaler.metadata.namespace;
+
         let pods = self
             .client
             .list::<Pod>(&resources::PODS, namespace, &[("labelSelector", text)])
             .await;
+
         let pods = pods.map_err(|error| {
             format!(
                 "unable to get pods while calculating replica count: {}",
                 failure::message(&error)
             )
         })?;
+
         let users = self.select(scaler.metadata.key(), selector, &pods.items);
+
         if users.len() > 1 {
             let users: Vec<String> = users
                 .iter()
                 .map(|user| format!("{{{} {}}}", user.name, user.namespace))
                 .collect();
+
             let users = users.join(" ");
             let why = format!("pods by selector {text} are controlled by multiple HPAs: [{users}]");
             return Err(refuse("AmbiguousSelector", why));
         }
+
         Ok(pods.items)
     }
 
@@ -404,12 +455,16 @@ impl AutoscalerController {
         let mut selectors = self.selectors.lock().unwrap_or_else(PoisonError::into_inner);
         let namespace = scaler.namespace.clone();
         selectors.insert(scaler, selector);
+
         let selects = |selector: &ParsedLabelSelector| {
             let matches =
                 |pod: &Pod| selector.matches(|key| pod.metadata.labels.get(key).map(String::as_str));
+
             pods.iter().any(matches)
         };
+
         let mine = selectors.iter().filter(|(key, _)| key.namespace == namespace);
+
         mine.filter(|(_, selector)| selects(selector))
             .map(|(key, _)| key.clone())
             .collect()
@@ -434,7 +489,9 @@ fn tolerance(spec: &AutoscalerSpec) -> ScalingTolerance {
         let value = text.and_then(|text| quantity::Quantity::parse(text).ok());
         value.map_or(TOLERANCE, |value| value.as_f64())
     };
+
     let behavior = spec.behavior.as_ref();
+
     ScalingTolerance {
         up: of(behavior.and_then(|behavior| behavior.scale_up.tolerance.as_ref())),
         down: of(behavior.and_then(|behavior| behavior.scale_down.tolerance.as_ref())),

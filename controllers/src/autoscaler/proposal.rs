@@ -71,10 +71,12 @@ pub(super) fn propose(
             return Err(format!("invalid resource metric source: {why}"));
         }
     };
+
     let requests = || match target {
         UsageTarget::Utilization(_) => requests(pods, metric),
         UsageTarget::Average(_) => Ok(BTreeMap::new()),
     };
+
     compare(
         samples(metric, usage),
         (target, &metric.name),
@@ -97,11 +99,14 @@ pub(super) fn propose_average(
         timestamp: Timestamp::MIN,
         window: SignedDuration::ZERO,
     };
+
     let samples = values
         .iter()
         .map(|(name, value)| (*name, sample(*value)))
         .collect();
+
     let none = || Ok(BTreeMap::new());
+
     compare(
         samples,
         (UsageTarget::Average(target), ""),
@@ -121,18 +126,23 @@ pub(super) fn propose_total(
     tolerance: ScalingTolerance,
 ) -> Result<i32, String> {
     let ratio = ratio(value, target);
+
     if current == 0 {
         return Ok(scaled(ratio, 1));
     }
+
     if tolerance.covers(ratio) {
         return Ok(current);
     }
+
     if pods.is_empty() {
         return Err(format!("unable to calculate ready pods: {NO_PODS}"));
     }
+
     let is_ready = |pod: &&Pod| {
         pod.status.phase == "Running" && pod.ready_condition().is_some_and(|ready| ready.status == "True")
     };
+
     Ok(scaled(ratio, pods.iter().filter(is_ready).count()))
 }
 
@@ -147,6 +157,7 @@ pub(super) fn propose_share(
     let share = share + i64::from(value.rem_euclid(i64::from(replicas.max(1))) > 0);
     let all = target.saturating_mul(i64::from(replicas));
     let same = replicas > 0 && tolerance.covers(ratio(value, all));
+
     (
         if same {
             replicas
@@ -171,32 +182,41 @@ fn compare<'a>(
     if pods.is_empty() {
         return Err(NO_PODS.to_owned());
     }
+
     let groups = GroupedPods::of(pods, &samples, resource, now);
     samples.retain(|name, _| !groups.ignored.contains(name) && !groups.unready.contains(name));
+
     if samples.is_empty() {
         return Err("did not receive metrics for targeted pods (pods might be unready)".to_owned());
     }
+
     let requests = requests()?;
     let usage = MetricUsage::of(&samples, &requests, target)?;
+
     let proposal = |replicas| ReplicaProposal {
         replicas,
         utilization: usage.utilization,
         average: usage.average,
     };
+
     let grows_with_unready = !groups.unready.is_empty() && usage.ratio > 1.0;
+
     if !grows_with_unready && groups.missing.is_empty() {
         let same = tolerance.covers(usage.ratio);
+
         return Ok(proposal(if same {
             current
         } else {
             scaled(usage.ratio, groups.ready)
         }));
     }
+
     groups.assume(&mut samples, usage.ratio, &requests, target);
     let assumed = MetricUsage::of(&samples, &requests, target)?.ratio;
     let turns = (usage.ratio < 1.0 && assumed > 1.0) || (usage.ratio > 1.0 && assumed < 1.0);
     let replicas = scaled(assumed, samples.len());
     let contradicts = (assumed < 1.0 && replicas > current) || (assumed > 1.0 && replicas < current);
+
     Ok(proposal(if tolerance.covers(assumed) || turns || contradicts {
         current
     } else {
@@ -236,15 +256,19 @@ fn samples<'a>(metric: &ResourceMetricSource, usage: &'a [PodMetrics]) -> PodSam
     let sample = |pod: &'a PodMetrics| {
         let counted = pod.containers.iter();
         let counted = counted.filter(|one| metric.container.is_empty() || one.name == metric.container);
+
         let values: Option<Vec<i64>> = counted
             .map(|one| measured(one.usage.get(&metric.name)?))
             .collect();
+
         let value = values
             .filter(|values| !values.is_empty())?
             .into_iter()
             .fold(0, i64::saturating_add);
+
         let window = pod.window.parse().unwrap_or(SignedDuration::ZERO);
         let timestamp = pod.timestamp.unwrap_or(Timestamp::MIN);
+
         Some((
             pod.metadata.name.as_str(),
             PodSample {
@@ -254,6 +278,7 @@ fn samples<'a>(metric: &ResourceMetricSource, usage: &'a [PodMetrics]) -> PodSam
             },
         ))
     };
+
     usage.iter().filter_map(sample).collect()
 }
 
@@ -270,8 +295,10 @@ struct GroupedPods<'a> {
 impl<'a> GroupedPods<'a> {
     fn of(pods: &'a [Pod], samples: &PodSamples<'_>, resource: &str, now: Timestamp) -> GroupedPods<'a> {
         let mut groups = GroupedPods::default();
+
         for pod in pods {
             let name = pod.metadata.name.as_str();
+
             if pod.metadata.deleting() || pod.status.phase == "Failed" {
                 groups.ignored.insert(name);
             } else if pod.status.phase == "Pending" {
@@ -286,6 +313,7 @@ impl<'a> GroupedPods<'a> {
                 groups.missing.insert(name);
             }
         }
+
         groups
     }
 
@@ -308,6 +336,7 @@ impl<'a> GroupedPods<'a> {
             }
             UsageTarget::Average(value) => value,
         };
+
         let mut add = |name: &'a str, value| {
             samples.insert(
                 name,
@@ -318,6 +347,7 @@ impl<'a> GroupedPods<'a> {
                 },
             );
         };
+
         for name in &self.missing {
             if ratio < 1.0 {
                 add(name, full(name));
@@ -325,6 +355,7 @@ impl<'a> GroupedPods<'a> {
                 add(name, 0);
             }
         }
+
         if ratio > 1.0 {
             self.unready.iter().for_each(|name| add(name, 0));
         }
@@ -336,10 +367,13 @@ fn is_starting(pod: &Pod, sample: &PodSample, now: Timestamp) -> bool {
     let Some(ready) = pod.ready_condition() else {
         return true;
     };
+
     let Some(started) = pod.status.start_time else {
         return true;
     };
+
     let changed = ready.last_transition_time.unwrap_or(Timestamp::MIN);
+
     if now.duration_since(started) < INITIALIZATION {
         ready.status == "False" || sample.timestamp.duration_since(changed) < sample.window
     } else {
@@ -364,13 +398,17 @@ impl MetricUsage {
             .iter()
             .map(|(name, sample)| (name, sample.value))
             .collect();
+
         let sum = |values: &[(&&str, i64)]| values.iter().map(|(_, value)| i128::from(*value)).sum::<i128>();
+
         let mean = |values: &[(&&str, i64)]| {
             saturated(sum(values) / i128::try_from(values.len()).unwrap_or(1).max(1))
         };
+
         match target {
             UsageTarget::Average(value) => {
                 let average = mean(&counted);
+
                 Ok(MetricUsage {
                     ratio: ratio(average, value),
                     utilization: None,
@@ -382,13 +420,17 @@ impl MetricUsage {
                     .into_iter()
                     .filter(|(name, _)| requests.contains_key(**name))
                     .collect();
+
                 let requested: i128 = known.iter().map(|(name, _)| i128::from(requests[**name])).sum();
+
                 if requested == 0 {
                     return Err("no metrics returned matched known pods".to_owned());
                 }
+
                 let utilization = saturated(sum(&known) * 100 / requested).min(i64::from(i32::MAX));
                 let average = mean(&known);
                 let ratio = ratio(utilization, percent);
+
                 Ok(MetricUsage {
                     ratio,
                     utilization: Some(utilization),
@@ -402,51 +444,65 @@ impl MetricUsage {
 /// The requests of each pod in thousandths.
 fn requests<'a>(pods: &'a [Pod], metric: &ResourceMetricSource) -> Result<RequestsByPod<'a>, String> {
     let mut all = BTreeMap::new();
+
     for pod in pods {
         let name = pod.metadata.name.as_str();
+
         let sidecars = pod
             .spec
             .init_containers
             .iter()
             .filter(|one| one.restart_policy == "Always");
+
         let containers = pod.spec.containers.iter().chain(sidecars);
         let whole = &pod.spec.resources.requests;
+
         if metric.container.is_empty() && !whole.is_empty() {
             // Without a request of the pod for this resource, those of its containers count.
             let parts = containers.filter_map(|one| one.resources.requests.get(&metric.name));
+
             let parts = parts
                 .map(|request| thousandths(request))
                 .reduce(i64::saturating_add);
+
             let request = whole
                 .get(&metric.name)
                 .map(|request| thousandths(request))
                 .or(parts);
+
             let overhead = pod
                 .spec
                 .overhead
                 .get(&metric.name)
                 .map(|overhead| thousandths(overhead));
+
             let request = request.into_iter().chain(overhead).reduce(i64::saturating_add);
             let missing = || format!("missing pod-level request for {} in Pod {name}", metric.name);
             all.insert(name, request.ok_or_else(missing)?);
             continue;
         }
+
         let mut found = false;
+
         for container in containers.filter(|one| metric.container.is_empty() || one.name == metric.container)
         {
             found = true;
+
             let request = container.resources.requests.get(&metric.name).ok_or_else(|| {
                 format!(
                     "missing request for {} in container {} of Pod {name}",
                     metric.name, container.name
                 )
             })?;
+
             let total = all.entry(name).or_insert(0_i64);
             *total = total.saturating_add(thousandths(request));
         }
+
         if !found && !metric.container.is_empty() {
             return Err(format!("container {} not found in Pod {name}", metric.container));
         }
     }
+
     Ok(all)
 }

@@ -13,25 +13,32 @@ impl AutoscalerStatus {
     /// The status of an object as the start of the new one.
     pub(super) fn of(tree: &Value) -> AutoscalerStatus {
         let mut status = at(tree, "status").cloned().unwrap_or_else(|| json!({}));
+
         if !status["conditions"].is_array() {
             status["conditions"] = json!([]);
         }
+
         AutoscalerStatus(status)
     }
 
     pub(super) fn set(&mut self, kind: &str, is_true: bool, reason: &str, message: &str) {
         let status = if is_true { "True" } else { "False" };
+
         let conditions = self.0["conditions"]
             .as_array_mut()
             .expect("a list since the start");
+
         let old = conditions.iter().position(|condition| condition["type"] == kind);
+
         let changed = match old.map(|at| &conditions[at]) {
             Some(old) if old["status"] == status => old["lastTransitionTime"].clone(),
             _ => time::format(controller_runtime::clock::now()).into(),
         };
+
         let condition = json!({
             "type": kind, "status": status, "reason": reason, "message": message, "lastTransitionTime": changed,
         });
+
         match old {
             Some(at) => conditions[at] = condition,
             None => conditions.push(condition),
@@ -45,6 +52,7 @@ impl AutoscalerStatus {
     pub(super) fn counts(&mut self, current: i32, desired: i32) {
         self.0["currentReplicas"] = json!(current);
         self.0["desiredReplicas"] = json!(desired);
+
         // The server omits a zero here, so that the status would differ in each period.
         if let Some(fields) = self.0.as_object_mut().filter(|_| current == 0) {
             fields.remove("currentReplicas");
@@ -78,6 +86,7 @@ impl AutoscalerStatus {
         if AutoscalerStatus::of(tree).0 == self.0 {
             return None;
         }
+
         let mut object = tree.clone();
         object["status"] = self.0;
         Some(object)

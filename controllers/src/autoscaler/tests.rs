@@ -19,8 +19,10 @@ fn at(second: i64) -> Timestamp {
 fn check(pods: &str, percent: i64, expect: (i32, i64)) {
     let mut all = Vec::<Pod>::new();
     let mut usage = Vec::<PodMetrics>::new();
+
     for (index, text) in pods.split(' ').enumerate() {
         let ready = if text.ends_with('!') { "False" } else { "True" };
+
         all.push(from(json!({
             "metadata": { "name": index.to_string() },
             "spec": { "containers": [{ "name": "c", "resources": { "requests": { "cpu": "100m" } } }] },
@@ -30,6 +32,7 @@ fn check(pods: &str, percent: i64, expect: (i32, i64)) {
                 "conditions": [{ "type": "Ready", "status": ready, "lastTransitionTime": "1970-01-01T00:00:10Z" }],
             },
         })));
+
         if text != "?" {
             usage.push(from(json!({
                 "metadata": { "name": index.to_string() },
@@ -39,15 +42,19 @@ fn check(pods: &str, percent: i64, expect: (i32, i64)) {
             })));
         }
     }
+
     let metric: ResourceMetricSource =
         from(json!({ "name": "cpu", "target": { "averageUtilization": percent } }));
+
     let current = i32::try_from(all.len()).unwrap();
     let proposal = propose(&metric, current, (&all, &usage), TOLERANCE, at(3600)).unwrap();
+
     let ReplicaProposal {
         replicas,
         utilization,
         ..
     } = proposal;
+
     assert_eq!((replicas, utilization.unwrap()), expect, "{pods}");
 }
 
@@ -67,6 +74,7 @@ fn pods_without_usage_make_a_change_smaller() {
     // As if the third used nothing.
     check("90 90 ?", 30, (6, 90));
     check("90 90 0!", 30, (6, 90));
+
     // As if the second used its whole request, which turns the direction.
     check("10 ?", 50, (2, 10));
 }
@@ -84,18 +92,22 @@ fn the_request_of_a_pod_counts_before_those_of_its_containers() {
         let pods: [Pod; 1] = [from(json!({ "spec": spec }))];
         let usage: [PodMetrics; 1] = [from(json!({ "containers": [{ "usage": { "memory": "10" } }] }))];
         let metric = from(json!({ "name": "memory", "target": { "averageUtilization": 50 } }));
+
         propose(&metric, 1, (&pods, &usage), TOLERANCE, at(0))
             .ok()
             .and_then(|proposal| proposal.utilization)
     };
+
     assert_eq!(
         utilization(json!({ "memory": "100" }), json!({ "memory": "20" })),
         Some(10)
     );
+
     assert_eq!(
         utilization(json!({ "cpu": "1" }), json!({ "memory": "20" })),
         Some(50)
     );
+
     assert_eq!(utilization(json!({ "cpu": "1" }), json!({})), None);
     assert_eq!(utilization(json!({}), json!({})), None);
 }
@@ -105,27 +117,34 @@ fn the_request_of_a_pod_counts_before_those_of_its_containers() {
 fn beside(other: Value, container: &str) -> Option<i64> {
     let containers =
         ["app", "side"].map(|name| json!({ "name": name, "resources": { "requests": { "cpu": "1" } } }));
+
     let ready = json!({ "type": "Ready", "status": "True", "lastTransitionTime": at(10).to_string() });
     let status = json!({ "phase": "Running", "startTime": at(0).to_string(), "conditions": [ready] });
     let pod = |name: &str| json!({ "metadata": { "name": name }, "spec": { "containers": containers }, "status": status });
     let mut second = pod("b");
+
     for (part, fields) in other.as_object().unwrap() {
         second[part]
             .as_object_mut()
             .unwrap()
             .extend(fields.as_object().unwrap().clone());
     }
+
     let usage = |name: &str, cpu: &str| -> PodMetrics {
         let containers =
             json!([{ "name": "app", "usage": { "cpu": cpu } }, { "name": "side", "usage": { "cpu": "0" } }]);
+
         from(
             json!({ "metadata": { "name": name }, "timestamp": at(3600).to_string(), "window": "30s", "containers": containers }),
         )
     };
+
     let pods: [Pod; 2] = [from(pod("a")), from(second)];
     let usage = [usage("a", "1"), usage("b", "3")];
+
     let metric =
         from(json!({ "name": "cpu", "container": container, "target": { "averageUtilization": 50 } }));
+
     propose(&metric, 2, (&pods, &usage), TOLERANCE, at(3600))
         .ok()?
         .utilization
@@ -135,6 +154,7 @@ fn beside(other: Value, container: &str) -> Option<i64> {
 fn failed_terminating_and_starting_pods_do_not_count() {
     assert_eq!(beside(json!({}), ""), Some(100));
     let ready = json!({ "type": "Ready", "status": "True", "lastTransitionTime": at(3590).to_string() });
+
     for other in [
         json!({ "status": { "phase": "Failed" } }),
         json!({ "metadata": { "deletionTimestamp": at(0).to_string() } }),
@@ -156,6 +176,7 @@ fn a_metric_can_be_that_of_one_container() {
 fn the_overhead_is_added_only_to_the_request_of_a_pod() {
     let whole = json!({ "resources": { "requests": { "cpu": "2" } }, "overhead": { "cpu": "4" } });
     assert_eq!(beside(json!({ "spec": whole }), ""), Some(50));
+
     assert_eq!(
         beside(json!({ "spec": { "overhead": { "cpu": "4" } } }), ""),
         Some(100)
@@ -167,13 +188,16 @@ fn limits(spec: Value, mut current: i32, steps: &[(i64, i32, i32, &str)]) {
     let spec: AutoscalerSpec = from(spec);
     let mut history = ScalingHistory::default();
     history.begin(current, at(0));
+
     for (second, proposed, expect, reason) in steps {
         let limited = history.limit(&spec, current, *proposed, at(*second));
+
         assert_eq!(
             (limited.replicas, limited.limited.1),
             (*expect, *reason),
             "at {second}: {proposed}"
         );
+
         if limited.replicas != current {
             history.changed(limited.replicas - current, spec.behavior.as_ref(), at(*second));
             current = limited.replicas;
@@ -191,6 +215,7 @@ fn by_default_replicas_double_and_fall_after_five_minutes() {
         (400, 2, 2, "DesiredWithinRange"),
         (800, 0, 1, "TooFewReplicas"),
     ];
+
     limits(json!({ "maxReplicas": 10 }), 2, &steps);
 }
 
@@ -203,7 +228,9 @@ fn policies_limit_the_speed() {
             "policies": [{ "type": "Pods", "value": value, "periodSeconds": 60 }],
         })
     };
+
     let spec = json!({ "maxReplicas": 20, "behavior": { "scaleUp": rules(2), "scaleDown": rules(1) } });
+
     let steps = [
         (0, 9, 4, "ScaleUpLimit"),
         (30, 9, 4, "ScaleUpLimit"),
@@ -212,6 +239,7 @@ fn policies_limit_the_speed() {
         (230, 1, 5, "ScaleDownLimit"),
         (261, 4, 4, "DesiredWithinRange"),
     ];
+
     limits(spec, 2, &steps);
 }
 
@@ -232,14 +260,18 @@ fn percentages_the_choice_of_a_policy_and_the_window_for_scaling_up_apply() {
     let spec = |select: &str, window: i64| {
         let policies = [("Pods", 1), ("Percent", 50)]
             .map(|(ty, value)| json!({ "type": ty, "value": value, "periodSeconds": 60 }));
+
         let rules =
             json!({ "stabilizationWindowSeconds": window, "selectPolicy": select, "policies": policies });
+
         json!({ "maxReplicas": 50, "behavior": { "scaleUp": rules, "scaleDown": rules } })
     };
+
     for (select, up, down) in [("Max", 14, 4), ("Min", 10, 8), ("Disabled", 9, 9)] {
         limits(spec(select, 0), 9, &[(1, 40, up, "ScaleUpLimit")]);
         limits(spec(select, 0), 9, &[(1, 1, down, "ScaleDownLimit")]);
     }
+
     limits(
         spec("Max", 60),
         9,
@@ -254,9 +286,11 @@ fn percentages_the_choice_of_a_policy_and_the_window_for_scaling_up_apply() {
 fn the_history_is_short() {
     let spec: AutoscalerSpec = from(json!({ "maxReplicas": 5 }));
     let mut history = ScalingHistory::default();
+
     for second in 0..1000 {
         history.limit(&spec, 1, 1, at(0) + SignedDuration::from_secs(second * 15));
     }
+
     assert!(format!("{history:?}").len() < 4000);
 }
 
@@ -307,10 +341,12 @@ async fn ask(metric: Value) -> String {
         let body = kube::client::Body::from(body.as_bytes().to_vec());
         Ok::<_, std::convert::Infallible>(http::Response::builder().status(code).body(body).unwrap())
     };
+
     let pods: Vec<Pod> = from(json!([0, 1].map(|index| json!({
         "metadata": { "name": index.to_string() },
         "status": { "phase": "Running", "conditions": [{ "type": "Ready", "status": "True" }] },
     }))));
+
     let question = MetricQuery {
         client: &controller_runtime::Client::new(kube::Client::new(tower::service_fn(answer), "a")),
         namespace: "a",
@@ -320,9 +356,11 @@ async fn ask(metric: Value) -> String {
         current: 2,
         tolerance: TOLERANCE,
     };
+
     match question.ask(&from(metric)).await {
         Ok(answer) => {
             let kind = answer.status["type"].as_str().unwrap().to_lowercase();
+
             format!(
                 "{} by {}: {}",
                 answer.replicas, answer.metric, answer.status[kind]["current"]
@@ -339,25 +377,31 @@ async fn ask(metric: Value) -> String {
 async fn metrics_of_pods_and_objects_come_from_the_custom_metrics_api() {
     let pods =
         |name: &str| json!({ "pods": { "metric": { "name": name }, "target": { "averageValue": "35" } } });
+
     assert_eq!(
         ask(pods("hits")).await,
         r#"4 by pods metric hits: {"averageValue":"70"}"#
     );
+
     let missing = "FailedGetPodsMetric: failed to get pods metric value: unable to get metric lost: unable to fetch metrics from custom metrics API: the server could not find the requested resource (get pods.custom.metrics.k8s.io)";
     assert_eq!(ask(pods("lost")).await, missing);
     let ingress = json!({ "apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "name": "main" });
+
     let object = |object: &Value, selector: Value, target: Value| {
         let metric = json!({ "name": "hits", "selector": selector });
         ask(json!({ "object": { "describedObject": object, "metric": metric, "target": target } }))
     };
+
     let get = json!({ "matchLabels": { "verb": "GET" } });
     let answer = object(&ingress, get.clone(), json!({ "value": "500m" })).await;
     assert_eq!(answer, r#"6 by Ingress metric hits: {"value":"1500m"}"#);
     let retired = json!({ "apiVersion": "networking.k8s.io/v1beta1", "kind": "Ingress", "name": "main" });
+
     assert_eq!(
         object(&retired, get.clone(), json!({ "value": "500m" })).await,
         answer
     );
+
     let both = |ty: &str| {
         object(
             &ingress,
@@ -365,6 +409,7 @@ async fn metrics_of_pods_and_objects_come_from_the_custom_metrics_api() {
             json!({ "type": ty, "value": "500m", "averageValue": "500m" }),
         )
     };
+
     assert_eq!(both("Value").await, answer);
     assert!(both("AverageValue").await.starts_with("3 by "));
     let answer = object(&ingress, get, json!({ "averageValue": "500m" })).await;
@@ -375,6 +420,7 @@ async fn metrics_of_pods_and_objects_come_from_the_custom_metrics_api() {
     assert_eq!(answer, r#"2 by Namespace metric hits: {"value":"7"}"#);
     let rocket = json!({ "apiVersion": "v7", "kind": "Rocket", "name": "r" });
     let unknown = r#"FailedGetObjectMetric: failed to get object metric value: unable to get metric hits: unable to fetch metrics from custom metrics API: unable to map kind Rocket to resource: no matches for kind "Rocket" in group "" on Rocket a/r"#;
+
     assert_eq!(
         object(&rocket, Value::Null, json!({ "value": "7" })).await,
         unknown
@@ -386,22 +432,27 @@ async fn external_metrics_are_summed() {
     let external = |name: &str, selector: Value, target: Value| {
         ask(json!({ "external": { "metric": { "name": name, "selector": selector }, "target": target } }))
     };
+
     let names = json!({ "matchExpressions": [{ "key": "name", "operator": "In", "values": ["x", "y"] }] });
     let name = "external metric queue(&LabelSelector{MatchLabels:map[string]string{},MatchExpressions:[]LabelSelectorRequirement{LabelSelectorRequirement{Key:name,Operator:In,Values:[x y],},},})";
     let answer = external("queue", names.clone(), json!({ "averageValue": "10" })).await;
     assert_eq!(answer, format!(r#"4 by {name}: {{"averageValue":"15500m"}}"#));
     let answer = external("queue", names, json!({ "value": "10" })).await;
     assert_eq!(answer, format!(r#"7 by {name}: {{"value":"31"}}"#));
+
     let failed = |name: &str, why: &str| {
         format!(
             "FailedGetExternalMetric: failed to get {name} external metric value: failed to get {name} external metric: unable to get external metric a/{name}/nil: {why}"
         )
     };
+
     let answer = external("empty", Value::Null, json!({ "averageValue": "10" })).await;
+
     assert_eq!(
         answer,
         failed("empty", "no metrics returned from external metrics API")
     );
+
     let answer = external("broken", Value::Null, json!({ "averageValue": "10" })).await;
     assert_eq!(answer, failed("broken", r#"the value "NaN" is not a quantity"#));
     let answer = external("lost", Value::Null, json!({ "averageValue": "10" })).await;

@@ -17,15 +17,18 @@ struct BootstrapTokenCleaner {
 pub(super) fn start(starter: &mut ControllerContext<'_>, secrets: &Cache<BootstrapTokenSecret>) {
     let queue = WorkQueue::new();
     let changed = queue.clone();
+
     secrets.on_change(move |change| {
         if let Some(secret) = change.new.filter(|secret| secret.metadata.namespace == NAMESPACE) {
             changed.add(secret.metadata().key());
         }
     });
+
     let controller = Arc::new(BootstrapTokenCleaner {
         client: starter.client("token-cleaner"),
         secrets: secrets.clone(),
     });
+
     starter.work(controller, queue, 1, vec![secrets.synced()]);
 }
 
@@ -38,15 +41,18 @@ impl Reconcile for BootstrapTokenCleaner {
         let Some(secret) = self.secrets.get(key) else {
             return Ok(Action::AwaitChange);
         };
+
         match secret.expiry(controller_runtime::clock::now()) {
             TokenExpiry::Never => Ok(Action::AwaitChange),
             TokenExpiry::In(left) => Ok(Action::RequeueAfter(left)),
             TokenExpiry::Expired => {
                 let options = DeleteOptions::of(&secret.metadata.uid);
+
                 let deleted = self
                     .client
                     .delete(&resources::SECRETS, &key.namespace, &key.name, &options)
                     .await;
+
                 match deleted {
                     Err(error) if !failure::is_overtaken(&error) && !failure::is_not_found(&error) => {
                         Err(error)

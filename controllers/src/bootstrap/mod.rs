@@ -25,18 +25,23 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, parts: BootstrapControl
     if !parts.signer && !parts.cleaner {
         return;
     }
+
     let secrets = Cache::<BootstrapTokenSecret>::new();
+
     if parts.signer {
         let maps = Cache::<WithTree<crate::views::ConfigMap>>::new();
         signer::start(starter, &secrets, &maps);
+
         starter.follow(
             &maps,
             WatchSource::all(&resources::CONFIG_MAPS).fields("metadata.name=cluster-info"),
         );
     }
+
     if parts.cleaner {
         cleaner::start(starter, &secrets);
     }
+
     let selector = format!("type={}", secret::TYPE);
     starter.follow(&secrets, WatchSource::all(&resources::SECRETS).fields(&selector));
 }

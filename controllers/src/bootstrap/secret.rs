@@ -47,6 +47,7 @@ impl BootstrapTokenSecret {
             .data
             .get(key)
             .and_then(|encoded| STANDARD.decode(encoded).ok());
+
         decoded
             .and_then(|bytes| String::from_utf8(bytes).ok())
             .unwrap_or_default()
@@ -68,14 +69,18 @@ impl BootstrapTokenSecret {
     /// Id and secret, if the token allows signing.
     pub(crate) fn signing(&self, now: Timestamp) -> Option<(String, String)> {
         let named = self.metadata.name.strip_prefix(NAME_PREFIX)?;
+
         let is_id = named.len() == ID_BYTES
             && named
                 .bytes()
                 .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
+
         let id = self.value("token-id");
         let secret = self.value("token-secret");
+
         let is_allowed =
             self.value("usage-bootstrap-signing") == "true" && self.expiry(now) != TokenExpiry::Expired;
+
         (is_id && id == named && !secret.is_empty() && is_allowed).then_some((id, secret))
     }
 }
@@ -88,11 +93,13 @@ pub(super) mod tests {
     /// A Secret from the text `NAME KEY=VALUE …`.
     pub(crate) fn secret(text: &str) -> BootstrapTokenSecret {
         let (name, fields) = text.split_once(' ').unwrap_or((text, ""));
+
         let data: BTreeMap<&str, String> = fields
             .split_whitespace()
             .filter_map(|field| field.split_once('='))
             .map(|(key, value)| (key, STANDARD.encode(value)))
             .collect();
+
         let tree = json!({"metadata": {"name": name, "namespace": NAMESPACE, "uid": "u"}, "data": data});
         json_tree::from_value(tree).expect("a Secret")
     }
@@ -110,6 +117,7 @@ pub(super) mod tests {
                 "{value}"
             );
         };
+
         check("", TokenExpiry::Never);
         check("2026-01-02T03:04:15Z", TokenExpiry::In(Duration::from_secs(10)));
         check("2026-01-02T03:04:05Z", TokenExpiry::Expired);
@@ -120,19 +128,24 @@ pub(super) mod tests {
     #[test]
     fn only_complete_tokens_with_the_usage_sign() {
         let whole = "token-id=abcdef token-secret=s usage-bootstrap-signing=true";
+
         let check =
             |text: String, want: bool| assert_eq!(secret(&text).signing(now()).is_some(), want, "{text}");
+
         check(format!("bootstrap-token-abcdef {whole}"), true);
         check(format!("bootstrap-token-abcdeg {whole}"), false);
         check(format!("token-abcdef {whole}"), false);
+
         check(
             format!("bootstrap-token-abcdef {whole} expiration=2020-01-01T00:00:00Z"),
             false,
         );
+
         check(
             format!("bootstrap-token-abcdef {whole} usage-bootstrap-signing=no"),
             false,
         );
+
         check(
             "bootstrap-token-abcdef token-id=abcdef usage-bootstrap-signing=true".to_owned(),
             false,

@@ -35,17 +35,21 @@ pub(super) fn start(
     let map_key = || ObjectKey::new(PUBLIC, NAME);
     let by_map = queue.clone();
     let by_secret = queue.clone();
+
     maps.on_change(move |change| {
         if change.new.is_some_and(|map| map.metadata.key() == map_key()) {
             by_map.add(map_key());
         }
     });
+
     secrets.on_change(move |_| by_secret.add(map_key()));
+
     let controller = Arc::new(BootstrapSigner {
         client: starter.client("bootstrap-signer"),
         secrets: secrets.clone(),
         maps: maps.clone(),
     });
+
     starter.work(controller, queue, 1, vec![secrets.synced(), maps.synced()]);
 }
 
@@ -58,12 +62,16 @@ impl Reconcile for BootstrapSigner {
         let Some(map) = self.maps.get(key) else {
             return Ok(Action::AwaitChange);
         };
+
         let secrets = self.secrets.in_namespace(NAMESPACE);
+
         let Some(data) = plan(&map.data, &secrets, controller_runtime::clock::now()) else {
             return Ok(Action::AwaitChange);
         };
+
         let mut tree = map.tree.clone();
         tree["data"] = json!(data);
+
         match self
             .client
             .update(&resources::CONFIG_MAPS, (PUBLIC, NAME, ""), &tree)
@@ -82,17 +90,20 @@ fn plan(
     now: Timestamp,
 ) -> Option<BTreeMap<String, String>> {
     let content = data.get(CONTENT)?;
+
     let mut wanted: BTreeMap<String, String> = data
         .iter()
         .filter(|(key, _)| !key.starts_with(SIGNATURE_PREFIX))
         .map(|(key, value)| (key.clone(), value.clone()))
         .collect();
+
     for (id, secret) in secrets.iter().filter_map(|secret| secret.signing(now)) {
         wanted.insert(
             format!("{SIGNATURE_PREFIX}{id}"),
             signature(content, &id, &secret),
         );
     }
+
     (wanted != *data).then_some(wanted)
 }
 
@@ -101,6 +112,7 @@ fn signature(content: &str, id: &str, secret: &str) -> String {
     let header = URL_SAFE_NO_PAD.encode(format!("{{\"alg\":\"HS256\",\"kid\":{}}}", json!(id)));
     let input = format!("{header}.{}", URL_SAFE_NO_PAD.encode(content));
     let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
+
     format!(
         "{header}..{}",
         URL_SAFE_NO_PAD.encode(hmac::sign(&key, input.as_bytes()))
@@ -134,22 +146,28 @@ mod tests {
         let good = Arc::new(secret(&format!("bootstrap-token-abcdef token-id=abcdef {token}")));
         let unsigned = map(&[("kubeconfig", "x"), ("other", "y")]);
         let signed = plan(&unsigned, std::slice::from_ref(&good), now()).expect("a signature is missing");
+
         assert_eq!(
             signed.keys().collect::<Vec<_>>(),
             ["jws-kubeconfig-abcdef", "kubeconfig", "other"]
         );
+
         assert_eq!(plan(&signed, std::slice::from_ref(&good), now()), None);
+
         assert_eq!(
             plan(&signed, &[], now()),
             Some(unsigned.clone()),
             "the token was deleted"
         );
+
         assert_eq!(plan(&unsigned, &[], now()), None);
+
         assert_eq!(
             plan(&map(&[("other", "y")]), std::slice::from_ref(&good), now()),
             None,
             "nothing to sign"
         );
+
         let mut changed = signed.clone();
         changed.insert("kubeconfig".to_owned(), "z".to_owned());
         let again = plan(&changed, &[good], now()).expect("another content");

@@ -38,6 +38,7 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, gated: &GatedResources,
         .map(|byte| format!("{byte:02x}"))
         .collect::<Vec<_>>()
         .concat();
+
     let queue = WorkQueue::new();
     let bundles = Cache::new();
     let changed = queue.clone();
@@ -46,13 +47,16 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, gated: &GatedResources,
     let first = check.clone();
     let listed = starter.cancel.clone().run_until_cancelled_owned(bundles.synced());
     bundles.on_change(move |_| check());
+
     // Without the gate, a key in the queue would look like work that is stuck.
     starter.spawn(Box::pin(async move {
         listed.await;
         first();
     }));
+
     gated.follow(starter, &bundles, &TRUST_BUNDLES);
     let client = starter.client("kube-apiserver-serving-clustertrustbundle-publisher");
+
     starter.work(
         Arc::new(TrustBundlePublisher { client, bundles, pem }),
         queue,
@@ -69,10 +73,12 @@ impl Reconcile for TrustBundlePublisher {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         self.bundles.synced().await;
         let spec = json!({ "signerName": SIGNER, "trustBundle": self.pem });
+
         match self.bundles.get(key) {
             Some(known) if known.tree["spec"] == spec => {}
             Some(known) => {
                 let object = json!({ "metadata": known.tree["metadata"], "spec": spec });
+
                 self.client
                     .update(&TRUST_BUNDLES, ("", &key.name, ""), &object)
                     .await?;
@@ -82,14 +88,17 @@ impl Reconcile for TrustBundlePublisher {
                 self.client.create(&TRUST_BUNDLES, ("", "", ""), &object).await?;
             }
         }
+
         for other in self.bundles.group(SIGNER) {
             let other = &other.metadata;
+
             if other.name != key.name && !other.deleting() {
                 self.client
                     .delete(&TRUST_BUNDLES, "", &other.name, &DeleteOptions::of(&other.uid))
                     .await?;
             }
         }
+
         Ok(Action::AwaitChange)
     }
 }

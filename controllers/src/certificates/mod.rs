@@ -54,11 +54,13 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, authority: Arc<dyn CsrA
     let changed = queue.clone();
     requests.on_change(move |change| changed.add(change.latest().metadata().key()));
     starter.follow(&requests, WatchSource::all(&resources::SIGNING_REQUESTS));
+
     let controller = Arc::new(CsrController {
         client: starter.client("certificate-controller"),
         requests: requests.clone(),
         authority,
     });
+
     starter.work(controller, queue, WORKERS, vec![requests.synced()]);
 }
 
@@ -71,12 +73,15 @@ impl Reconcile for CsrController {
         let Some(csr) = self.requests.get(key) else {
             return Ok(Action::AwaitChange);
         };
+
         let now = controller_runtime::clock::now();
+
         let facts = if csr.is_open() {
             self.authority.read(&csr.tree).ok()
         } else {
             None
         };
+
         match plan(&csr, facts.as_ref(), now) {
             CsrAction::Wait(None) => Ok(Action::AwaitChange),
             CsrAction::Wait(Some(until)) => Ok(Action::RequeueAfter(pause(now, until))),
@@ -100,6 +105,7 @@ fn pause(now: Timestamp, until: Timestamp) -> Duration {
 
 fn add_condition(tree: &mut Value, name: &str, reason: &str, message: &str) {
     let condition = json!({ "type": name, "status": "True", "reason": reason, "message": message });
+
     match tree["status"]["conditions"].as_array_mut() {
         Some(conditions) => conditions.push(condition),
         None => tree["status"]["conditions"] = json!([condition]),
@@ -120,6 +126,7 @@ impl CsrController {
 
     async fn delete(&self, csr: &CertificateSigningRequest) -> Result<Action, kube::Error> {
         let options = DeleteOptions::of(&csr.metadata.uid);
+
         match self
             .client
             .delete(&resources::SIGNING_REQUESTS, "", &csr.metadata.name, &options)
@@ -142,6 +149,7 @@ impl CsrController {
                 return self.write(&csr.metadata().key(), "approval", &tree).await;
             }
         }
+
         // The requester may get the permission later.
         Ok(Action::Retry)
     }
@@ -149,6 +157,7 @@ impl CsrController {
     /// Whether the requester has the permission of a rule.
     async fn is_permitted(&self, csr: &Value, rule: &ApprovalRule) -> Result<bool, kube::Error> {
         let spec = &csr["spec"];
+
         let review = json!({
             "apiVersion": "authorization.k8s.io/v1",
             "kind": "SubjectAccessReview",
@@ -163,10 +172,12 @@ impl CsrController {
                 },
             },
         });
+
         let answer = self
             .client
             .create_whole(&resources::SUBJECT_ACCESS_REVIEWS, ("", "", ""), &review)
             .await?;
+
         Ok(answer["status"]["allowed"] == true)
     }
 
@@ -183,6 +194,7 @@ impl CsrController {
                 return Ok(Action::Retry);
             }
         };
+
         let mut tree = csr.tree.clone();
         tree["status"]["certificate"] = certificate.into();
         self.write(&csr.metadata().key(), "status", &tree).await

@@ -72,6 +72,7 @@ const OWN: ApprovalRule = ApprovalRule {
     subresource: "selfnodeclient",
     message: "Auto approving self kubelet client certificate after SubjectAccessReview.",
 };
+
 const ANY: ApprovalRule = ApprovalRule {
     subresource: "nodeclient",
     message: "Auto approving kubelet client certificate after SubjectAccessReview.",
@@ -121,13 +122,17 @@ pub(crate) fn plan(
     now: Timestamp,
 ) -> CsrAction {
     let expiry = expiry(csr);
+
     if expiry.is_some_and(|expiry| now > expiry) {
         return CsrAction::Delete;
     }
+
     let wait = CsrAction::Wait(expiry);
+
     let (true, Some(facts)) = (csr.is_open(), facts) else {
         return wait;
     };
+
     if csr.has("Approved") {
         return match &facts.refusal {
             _ if !SIGNERS.contains(&csr.spec.signer_name.as_str()) => wait,
@@ -135,9 +140,11 @@ pub(crate) fn plan(
             None => CsrAction::Sign,
         };
     }
+
     if !facts.is_kubelet_client {
         return wait;
     }
+
     let is_own = csr.spec.username == facts.common_name;
     CsrAction::Approve(if is_own { vec![OWN, ANY] } else { vec![ANY] })
 }
@@ -147,11 +154,13 @@ fn expiry(csr: &CertificateSigningRequest) -> Option<Timestamp> {
     let since = |name: &str, stay: SignedDuration| Some(csr.condition(name)?.last_update_time? + stay);
     let approved = if csr.issued() { DECIDED } else { UNDECIDED };
     let unhandled = csr.status.conditions.is_empty();
+
     let created = csr
         .metadata
         .creation_timestamp
         .filter(|_| unhandled)
         .map(|at| at + UNDECIDED);
+
     [
         since("Denied", DECIDED),
         since("Failed", DECIDED),
@@ -175,6 +184,7 @@ mod tests {
     fn check(text: &str, facts: Option<CsrContents>, expected: CsrAction) {
         let words: Vec<&str> = text.split(' ').collect();
         let now: Timestamp = NOW.parse().expect("a time");
+
         let conditions: Vec<Value> = words[1]
             .split(',')
             .filter_map(|word| word.split_once('@'))
@@ -183,13 +193,16 @@ mod tests {
                 json!({ "type": name, "status": "True", "lastUpdateTime": (now - ago).to_string() })
             })
             .collect();
+
         let certificate = if words.contains(&"cert") { "Zm9v" } else { "" };
+
         let csr: CertificateSigningRequest = json_tree::from_value(json!({
             "metadata": { "name": "c", "creationTimestamp": "2026-01-01T12:00:00Z" },
             "spec": { "signerName": format!("kubernetes.io/{}", words[0]), "username": "system:node:a" },
             "status": { "conditions": conditions, "certificate": certificate },
         }))
         .expect("a request");
+
         assert_eq!(plan(&csr, facts.as_ref(), now), expected, "{text}");
     }
 
@@ -217,13 +230,16 @@ mod tests {
             node("system:node:a"),
             CsrAction::Approve(vec![OWN, ANY]),
         );
+
         check(
             "kube-apiserver-client-kubelet -",
             node("system:node:b"),
             CsrAction::Approve(vec![ANY]),
         );
+
         check("kubelet-serving -", other(), after(12, 0));
         check("kube-apiserver-client-kubelet -", None, after(12, 0));
+
         check(
             "kube-apiserver-client-kubelet Denied@5",
             node("system:node:a"),
@@ -239,13 +255,16 @@ mod tests {
                 ..CsrContents::default()
             })
         };
+
         check("kube-apiserver-client Approved@5", other(), CsrAction::Sign);
         check("legacy-unknown Approved@5", other(), CsrAction::Sign);
+
         check(
             "kubelet-serving Approved@5",
             refused(),
             CsrAction::Fail("no".to_owned()),
         );
+
         check("kubelet-serving Approved@5,Failed@5", refused(), after(1, 5));
         check("kubelet-serving Approved@5 cert", other(), after(1, 5));
         check("other-signer Approved@5", refused(), after(24, 5));

@@ -27,6 +27,7 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, gated: &GatedResources)
     requests.on_change(move |change| changed.add(change.latest().metadata.key()));
     gated.follow(starter, &requests, &POD_CERTIFICATE_REQUESTS);
     let client = starter.client("podcertificaterequestcleaner");
+
     starter.work(
         Arc::new(PodCertificateCleaner { client, requests }),
         queue,
@@ -48,15 +49,20 @@ impl Reconcile for PodCertificateCleaner {
         else {
             return Ok(Action::AwaitChange);
         };
+
         let now = controller_runtime::clock::now();
         let left = KEPT - now.duration_since(request.metadata.creation_timestamp.unwrap_or(now));
+
         if left.is_positive() {
             return Ok(Action::RequeueAfter(left.unsigned_abs()));
         }
+
         let options = DeleteOptions::of(&request.metadata.uid);
+
         self.client
             .delete(&POD_CERTIFICATE_REQUESTS, &key.namespace, &key.name, &options)
             .await?;
+
         Ok(Action::AwaitChange)
     }
 }

@@ -26,6 +26,7 @@ impl TreeIndexer for ResourceClaimIndex {
     fn groups(tree: &Value) -> Vec<String> {
         let results = list_at(tree, "status.allocation.devices.results").iter();
         let pools = results.map(|result| pool(str_at(result, "driver"), str_at(result, "pool")));
+
         users(tree)
             .chain(owner(tree))
             .map(|pod| str_at(pod, "uid").to_owned())
@@ -54,8 +55,10 @@ pub(super) fn owner(claim: &Value) -> Option<&Value> {
 /// The `generateName` of a pod's claim. Long names are shortened in proportion; both are ASCII.
 pub(crate) fn generated_name(pod: &str, claim: &str) -> String {
     let length = (pod.len() + claim.len() + 2).max(PREFIX_MAX);
+
     let [pod, claim] =
         [pod, claim].map(|name| name[..(name.len() * PREFIX_MAX / length).max(1)].trim_end_matches('.'));
+
     format!("{pod}-{claim}-")
 }
 
@@ -88,15 +91,19 @@ pub(super) enum ClaimReleaseAction {
 /// `ended` has the uids of the claim's pods that will not run any more.
 pub(super) fn release(claim: &Value, ended: &[&str]) -> Option<ClaimReleaseAction> {
     let reserved = list_at(claim, "status.reservedFor");
+
     let remaining: Vec<Value> = reserved
         .iter()
         .filter(|user| !ended.contains(&str_at(user, "uid")))
         .cloned()
         .collect();
+
     let has_shrunk = remaining.len() < reserved.len();
     let is_deleted = at(claim, "metadata.deletionTimestamp").is_some();
+
     // An allocation without the finalizer was not made by a scheduler.
     let is_protected = strings_at(claim, "metadata.finalizers").contains(&FINALIZER);
+
     if remaining.is_empty() && is_protected && (has_shrunk || is_deleted) {
         return Some(if at(claim, "status.allocation").is_some() {
             ClaimReleaseAction::Deallocate
@@ -104,11 +111,13 @@ pub(super) fn release(claim: &Value, ended: &[&str]) -> Option<ClaimReleaseActio
             ClaimReleaseAction::RemoveFinalizer
         });
     }
+
     if has_shrunk {
         let mut status = claim["status"].clone();
         status["reservedFor"] = remaining.into();
         return Some(ClaimReleaseAction::WriteStatus(status));
     }
+
     let is_orphan = owner(claim).is_some_and(|owner| ended.contains(&str_at(owner, "uid")));
     (remaining.is_empty() && is_orphan && !is_deleted).then_some(ClaimReleaseAction::Delete)
 }
@@ -118,6 +127,7 @@ pub(super) fn device<'a>(result: &Value, slices: &[&'a Value]) -> Option<&'a Val
     let generation = |slice: &Value| slice["spec"]["pool"]["generation"].as_i64().unwrap_or(0);
     let latest = slices.iter().copied().map(generation).max()?;
     let current = slices.iter().copied().filter(|slice| generation(slice) == latest);
+
     current
         .flat_map(|slice| list_at(slice, "spec.devices"))
         .find(|device| device["name"] == result["device"])
@@ -137,22 +147,28 @@ pub(super) fn taint_evicts_at(result: &Value, taint: &Value, outage_ended: Times
     if taint["effect"] != "NoExecute" {
         return None;
     }
+
     let added: Timestamp = str_at(taint, "timeAdded")
         .parse()
         .unwrap_or(Timestamp::UNIX_EPOCH);
+
     let mut limits = Vec::new();
+
     for toleration in list_at(result, "tolerations")
         .iter()
         .filter(|toleration| tolerates_device(toleration, taint))
     {
         limits.push(toleration["tolerationSeconds"].as_i64()?);
     }
+
     let shortest = limits.into_iter().min().unwrap_or(0).max(0);
+
     let start = if shortest > 0 {
         added.max(outage_ended)
     } else {
         added
     };
+
     start.checked_add(SignedDuration::from_secs(shortest)).ok()
 }
 
@@ -163,19 +179,24 @@ mod tests {
     #[test]
     fn devices_are_released_after_the_last_pod_and_then_its_claim_is_deleted() {
         let owner = json!({ "controller": true, "apiVersion": "v1", "kind": "Pod", "uid": "a" });
+
         let mut claim = json!({
             "metadata": { "finalizers": [FINALIZER], "ownerReferences": [owner] },
             "status": { "allocation": {}, "reservedFor": [{ "uid": "a" }, { "uid": "b" }] },
         });
+
         assert_eq!(release(&claim, &[]), None);
+
         assert_eq!(
             release(&claim, &["a"]),
             Some(ClaimReleaseAction::WriteStatus(
                 json!({ "allocation": {}, "reservedFor": [{ "uid": "b" }] })
             ))
         );
+
         assert_eq!(release(&claim, &["a", "b"]), Some(ClaimReleaseAction::Deallocate));
         claim["status"] = json!({});
+
         // The scheduler adds the finalizer before it writes the status.
         assert_eq!(release(&claim, &[]), None);
         assert_eq!(release(&claim, &["a"]), Some(ClaimReleaseAction::Delete));
@@ -187,6 +208,7 @@ mod tests {
     fn a_toleration_delays_or_prevents_the_eviction() {
         let check = |effect: &str, tolerations: Value, second: Option<i64>| {
             let device = json!({ "taints": [{ "key": "hot", "effect": effect, "timeAdded": "1970-01-01T00:01:00Z" }] });
+
             assert_eq!(
                 evict_at(
                     &json!({ "tolerations": tolerations }),
@@ -197,13 +219,16 @@ mod tests {
                 second
             );
         };
+
         check("NoSchedule", json!([]), None);
         check("NoExecute", json!([{ "key": "cold" }]), Some(60));
+
         check(
             "NoExecute",
             json!([{ "key": "hot", "tolerationSeconds": 5 }]),
             Some(65),
         );
+
         check("NoExecute", json!([{ "operator": "Exists" }]), None);
         let during = |seconds: i64| json!({ "key": "hot", "tolerationSeconds": seconds });
         check("NoExecute", json!([during(9), during(5)]), Some(65));
@@ -224,6 +249,7 @@ mod tests {
         let old = slice(1, &tainted);
         assert_eq!(device(&result, &[&old]), Some(&tainted));
         assert_eq!(device(&result, &[&old, &slice(2, &repaired)]), Some(&repaired));
+
         assert_eq!(
             device(&result, &[&old, &slice(2, &json!({ "name": "other" }))]),
             None
@@ -233,12 +259,14 @@ mod tests {
     #[test]
     fn an_allocation_of_another_client_and_other_consumers_stay() {
         let mut claim = json!({ "status": { "allocation": {}, "reservedFor": [{ "uid": "a" }] } });
+
         assert_eq!(
             release(&claim, &["a"]),
             Some(ClaimReleaseAction::WriteStatus(
                 json!({ "allocation": {}, "reservedFor": [] })
             ))
         );
+
         claim["metadata"] = json!({ "finalizers": [FINALIZER], "deletionTimestamp": "2026-01-01T00:00:00Z" });
         assert_eq!(release(&claim, &[]), None);
     }
@@ -246,6 +274,7 @@ mod tests {
     #[test]
     fn generated_names_are_valid() {
         assert_eq!(generated_name("web", "gpu"), "web-gpu-");
+
         assert_eq!(
             generated_name(&format!("{}a", "a.".repeat(100)), "g"),
             format!("{}a-g-", "a.".repeat(27))

@@ -27,8 +27,10 @@ pub(super) fn start(
     let queue = WorkQueue::new();
     let changed = queue.clone();
     let all = claims.clone();
+
     pods.on_change(move |change| {
         let uid = &change.old.unwrap_or(change.latest()).metadata.uid;
+
         if change
             .new
             .is_none_or(|new| is_done(new) || new.metadata.uid != *uid)
@@ -38,13 +40,16 @@ pub(super) fn start(
                 .for_each(|claim| changed.add(claim.metadata.key()));
         }
     });
+
     let changed = queue.clone();
     claims.on_change(move |change| changed.add(change.latest().metadata.key()));
+
     let controller = ClaimReleaseController {
         client: starter.client("resource-claim-controller"),
         pods: pods.clone(),
         claims: claims.clone(),
     };
+
     starter.work(
         Arc::new(controller),
         queue,
@@ -66,10 +71,13 @@ impl Reconcile for ClaimReleaseController {
         let Some(claim) = self.claims.get(key) else {
             return Ok(Action::AwaitChange);
         };
+
         let mut ended = Vec::new();
         let pods: Vec<&Value> = plan::users(&claim.tree).chain(plan::owner(&claim.tree)).collect();
+
         for pod in pods {
             let uid = str_at(pod, "uid");
+
             if self
                 .has_ended(&ObjectKey::new(key.namespace.as_str(), str_at(pod, "name")), uid)
                 .await?
@@ -77,11 +85,14 @@ impl Reconcile for ClaimReleaseController {
                 ended.push(uid);
             }
         }
+
         let Some(step) = plan::release(&claim.tree, &ended) else {
             return Ok(Action::AwaitChange);
         };
+
         let mut tree = claim.tree.clone();
         let status = (key.namespace.as_str(), key.name.as_str(), "status");
+
         match step {
             ClaimReleaseAction::WriteStatus(new) => {
                 tree["status"] = new;
@@ -89,6 +100,7 @@ impl Reconcile for ClaimReleaseController {
             }
             ClaimReleaseAction::Deallocate => {
                 tree["status"] = json!({});
+
                 self.unprotect(
                     key,
                     self.client.update_whole(&RESOURCE_CLAIMS, status, &tree).await?,
@@ -99,13 +111,16 @@ impl Reconcile for ClaimReleaseController {
             ClaimReleaseAction::Delete => {
                 // The claim may have lost its owner or got another user since the cache read it.
                 let mut options = DeleteOptions::of(&claim.metadata.uid);
+
                 options.preconditions.get_or_insert_default().resource_version =
                     Some(claim.metadata.resource_version.clone());
+
                 self.client
                     .delete(&RESOURCE_CLAIMS, &key.namespace, &key.name, &options)
                     .await?
             }
         }
+
         Ok(Action::AwaitChange)
     }
 }
@@ -116,6 +131,7 @@ impl ClaimReleaseController {
         if let Some(pod) = self.pods.get(key).filter(|pod| pod.metadata.uid == uid) {
             return Ok(is_done(&pod));
         }
+
         match self.client.get_metadata(&PODS, &key.namespace, &key.name).await {
             Err(error) if failure::is_not_found(&error) => Ok(true),
             live => Ok(live?.metadata.uid != uid),
@@ -126,7 +142,9 @@ impl ClaimReleaseController {
         let others = strings_at(&claim, "metadata.finalizers")
             .into_iter()
             .filter(|name| *name != FINALIZER);
+
         claim["metadata"]["finalizers"] = others.collect();
+
         self.client
             .update(&RESOURCE_CLAIMS, (&key.namespace, &key.name, ""), &claim)
             .await

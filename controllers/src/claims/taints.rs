@@ -63,27 +63,34 @@ pub(super) fn start(
     let slices = Cache::<IndexedTree<ResourceSliceIndex>>::new();
     let changed = queue.clone();
     let all = claims.clone();
+
     let on_pool = move |group: &String| {
         all.group(group)
             .iter()
             .for_each(|claim| changed.add(claim.metadata.key()))
     };
+
     let on_pod = on_pool.clone();
+
     slices.on_change(move |change| {
         let slice = &change.latest().tree;
+
         let is_tainted = list_at(slice, "spec.devices")
             .iter()
             .any(|device| device.get("taints").is_some());
+
         // Without a deleted slice, an earlier generation may be the latest one.
         if is_tainted || change.new.is_none() {
             ResourceSliceIndex::groups(slice).iter().for_each(&on_pool);
         }
     });
+
     pods.on_change(move |change| {
         if change.old.is_none_or(|old| old.spec.node_name.is_empty()) {
             on_pod(&change.latest().metadata.uid);
         }
     });
+
     let changed = queue.clone();
     claims.on_change(move |change| changed.add(change.latest().metadata.key()));
     starter.follow(&slices, WatchSource::all(&RESOURCE_SLICES));
@@ -94,20 +101,25 @@ pub(super) fn start(
     let changed = queue.clone();
     let reported = progress.clone();
     let all = claims.clone();
+
     rules.on_change(move |change| {
         let version = |rule: &Arc<DeviceTaintRule>| (rule.metadata.uid.clone(), rule.metadata.generation);
+
         if change.old.map(version) != change.new.map(version) {
             within_reach(&change.latest().tree, &all)
                 .iter()
                 .for_each(|claim| changed.add(claim.metadata.key()));
+
             reported.add(change.latest().metadata.key());
         }
     });
+
     gated.follow(starter, &rules, &TAINT_RULES);
     let pods = pods.clone();
     let claims = claims.clone();
     let uptime = starter.uptime.clone();
     let evicted = Mutex::default();
+
     let taints = Arc::new(DeviceTaintController {
         client,
         recorder,
@@ -119,6 +131,7 @@ pub(super) fn start(
         progress,
         evicted,
     });
+
     let ready = || {
         vec![
             taints.pods.synced(),
@@ -126,7 +139,9 @@ pub(super) fn start(
             taints.slices.synced(),
         ]
     };
+
     starter.work(taints.clone(), queue, 1, ready());
+
     starter.work(
         Arc::new(progress::TaintProgressController(taints.clone())),
         taints.progress.clone(),
@@ -156,33 +171,42 @@ impl Reconcile for DeviceTaintController {
         let Some(claim) = self.claims.get(key) else {
             return Ok(Action::AwaitChange);
         };
+
         let now = controller_runtime::clock::now();
         let outage_ended = now - self.uptime.began().elapsed();
         let mut times = Vec::new();
         let mut causes = BTreeSet::new();
+
         for result in results(&claim) {
             times.extend(self.evict_at(result, outage_ended));
+
             for rule in taint_rule::of_device(&self.rules, taint_rule::allocated(result)) {
                 let Some(at) = plan::taint_evicts_at(result, &rule.tree["spec"]["taint"], outage_ended)
                 else {
                     continue;
                 };
+
                 self.progress.add_after(rule.metadata.key(), progress::PERIOD);
                 causes.extend((at <= now).then(|| (rule.metadata.name.clone(), rule.metadata.uid.clone())));
                 times.push(at);
             }
         }
+
         let Some(at) = times.into_iter().min() else {
             return Ok(Action::AwaitChange);
         };
+
         if at > now {
             return Ok(Action::RequeueAfter(at.duration_since(now).unsigned_abs()));
         }
+
         // A pod that cannot be deleted does not keep the others on the device.
         let mut evicted = Ok(());
+
         for pod in self.users(&claim) {
             evicted = evicted.and(self.evict(&pod).await.inspect(|()| self.count_eviction(&causes)));
         }
+
         evicted.map(|()| Action::AwaitChange)
     }
 }
@@ -192,6 +216,7 @@ impl DeviceTaintController {
         let slices = self
             .slices
             .group(&plan::pool(str_at(result, "driver"), str_at(result, "pool")));
+
         let slices: Vec<&Value> = slices.iter().map(|slice| &slice.tree).collect();
         plan::evict_at(result, plan::device(result, &slices)?, outage_ended)
     }
@@ -203,10 +228,12 @@ impl DeviceTaintController {
                 claim.metadata.namespace.as_str(),
                 str_at(user, "name"),
             ));
+
             pod.filter(|pod| {
                 user["uid"] == pod.metadata.uid && pod.active() && !pod.spec.node_name.is_empty()
             })
         });
+
         users.collect()
     }
 
@@ -217,7 +244,9 @@ impl DeviceTaintController {
                 .get(name)
                 .filter(|known| known.0 == *uid)
                 .map_or(0, |known| known.1);
+
             self.evicted().insert(name.clone(), (uid.clone(), before + 1));
+
             self.progress
                 .add_after(ObjectKey::new("", name), progress::PERIOD);
         }
@@ -229,6 +258,7 @@ impl DeviceTaintController {
 
     async fn evict(&self, pod: &Pod) -> Result<(), kube::Error> {
         let pod = &pod.metadata;
+
         let condition = json!({
             "type": "DisruptionTarget",
             "status": "True",
@@ -236,7 +266,9 @@ impl DeviceTaintController {
             "message": "Device Taint manager: deleting due to NoExecute taint",
             "lastTransitionTime": values::time::format(controller_runtime::clock::now()),
         });
+
         let patch = json!({ "metadata": { "uid": pod.uid }, "status": { "conditions": [condition] } });
+
         self.client
             .patch(
                 &PODS,
@@ -245,12 +277,14 @@ impl DeviceTaintController {
                 &patch,
             )
             .await?;
+
         self.recorder.event(
             ObjectReference::new(&PODS, pod),
             EventType::Normal,
             "DeviceTaintManagerEviction",
             "Marking for deletion".to_owned(),
         );
+
         self.client
             .delete(&PODS, &pod.namespace, &pod.name, &DeleteOptions::of(&pod.uid))
             .await

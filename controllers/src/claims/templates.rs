@@ -34,18 +34,22 @@ pub(super) fn start(
     let queue = WorkQueue::new();
     let templates = Cache::<WithTree<MetadataOnly>>::new();
     let changed = queue.clone();
+
     pods.on_change(move |change| {
         if !change.latest().spec.resource_claims.is_empty() {
             changed.add(change.latest().metadata.key());
         }
     });
+
     let changed = queue.clone();
     let all = pods.clone();
+
     let on_template = move |key: ObjectKey| {
         all.group(&naming_devices(&key.namespace, &key.name))
             .iter()
             .for_each(|pod| changed.add(pod.metadata.key()))
     };
+
     let on_claim = on_template.clone();
     templates.on_change(move |change| on_template(change.latest().metadata.key()));
     claims.on_change(move |change| on_claim(change.latest().metadata.key()));
@@ -53,6 +57,7 @@ pub(super) fn start(
     let client = starter.client("resource-claim-controller");
     let recorder = starter.recorder(&client, "resource_claim");
     let ready = vec![pods.synced(), claims.synced(), templates.synced()];
+
     let controller = ClaimTemplateController {
         client,
         recorder,
@@ -61,6 +66,7 @@ pub(super) fn start(
         templates,
         created: Expectations::default(),
     };
+
     starter.work(Arc::new(controller), queue, WORKERS, ready);
 }
 
@@ -74,50 +80,62 @@ impl Reconcile for ClaimTemplateController {
             self.created.forget(key);
             return Ok(Action::AwaitChange);
         };
+
         if !self
             .created
             .satisfied(key, &self.claims, controller_runtime::clock::now())
         {
             return Ok(Action::Retry);
         }
+
         // The claims of a pod are independent: one that fails does not delay the others.
         let mut statuses = Vec::new();
         let mut next = Ok(Action::AwaitChange);
+
         for wanted in &pod.spec.resource_claims {
             if let Some(name) = wanted.resolve(&pod.status.resource_claim_statuses) {
                 let is_generated = wanted.resource_claim_name.is_empty();
+
                 if let Some(claim) = self.claims.get(&ObjectKey::new(key.namespace.as_str(), name)) {
                     let is_own = claim
                         .metadata
                         .controller()
                         .is_some_and(|owner| owner.uid == pod.metadata.uid);
+
                     if (is_own || !is_generated)
                         && let Err(error) = self.reserve(&pod, &claim).await
                     {
                         next = Err(error);
                     }
+
                     continue;
                 }
+
                 if name.is_empty() || !is_generated {
                     continue;
                 }
             }
+
             match self.provide(&pod, wanted).await {
                 Ok(name) => statuses.push(json!({ "name": wanted.name, "resourceClaimName": name })),
                 Err(why) => {
                     let text = format!("PodResourceClaim {}: {why}", wanted.name);
+
                     self.recorder.event(
                         ObjectReference::new(&PODS, &pod.metadata),
                         EventType::Warning,
                         "FailedResourceClaimCreation",
                         text,
                     );
+
                     next = next.map(|_| Action::Retry);
                 }
             }
         }
+
         if !statuses.is_empty() {
             let patch = json!({ "metadata": { "uid": pod.metadata.uid }, "status": { "resourceClaimStatuses": statuses } });
+
             self.client
                 .patch(
                     &PODS,
@@ -127,6 +145,7 @@ impl Reconcile for ClaimTemplateController {
                 )
                 .await?;
         }
+
         next
     }
 }
@@ -135,6 +154,7 @@ impl ClaimTemplateController {
     /// Creates the claim unless it exists, and returns its name.
     async fn provide(&self, pod: &Pod, wanted: &PodResourceClaim) -> Result<String, String> {
         let pod = &pod.metadata;
+
         let is_it = |claim: &Arc<IndexedResourceClaim>| {
             claim.metadata.annotations.get(NAME_IN_POD) == Some(&wanted.name)
                 && claim
@@ -142,25 +162,33 @@ impl ClaimTemplateController {
                     .controller()
                     .is_some_and(|owner| owner.uid == pod.uid)
         };
+
         if let Some(claim) = self.claims.group(&pod.uid).into_iter().find(is_it) {
             return Ok(claim.metadata.name.clone());
         }
+
         let name = wanted.resource_claim_template_name.as_str();
+
         let template = self.templates.get(&ObjectKey::new(pod.namespace.as_str(), name)).ok_or_else(|| {
             format!(
                 "resource claim template {name:?}: resourceclaimtemplate.resource.k8s.io {name:?} not found"
             )
         })?;
+
         let claim = plan::from_template(&template.tree, pod, &wanted.name);
+
         let created = self
             .client
             .create(&RESOURCE_CLAIMS, (&pod.namespace, "", ""), &claim)
             .await;
+
         let created = created
             .map_err(|error| format!("create ResourceClaim: {}", failure::message(&error)))?
             .metadata;
+
         self.created
             .wrote(&pod.key(), created.position(), controller_runtime::clock::now());
+
         Ok(created.name)
     }
 
@@ -169,9 +197,11 @@ impl ClaimTemplateController {
         let is_due = !pod.spec.node_name.is_empty()
             && !claim.metadata.deleting()
             && !claim.tree["status"]["allocation"].is_null();
+
         if is_due && !plan::users(&claim.tree).any(|user| user["uid"] == pod.metadata.uid) {
             let user = json!({ "resource": "pods", "name": pod.metadata.name, "uid": pod.metadata.uid });
             let patch = json!({ "metadata": { "resourceVersion": claim.metadata.resource_version }, "status": { "reservedFor": [user] } });
+
             self.client
                 .patch(
                     &RESOURCE_CLAIMS,
@@ -181,6 +211,7 @@ impl ClaimTemplateController {
                 )
                 .await?;
         }
+
         Ok(())
     }
 }

@@ -46,6 +46,7 @@ pub(crate) fn start(
     let changed = queue.clone();
     cronjobs.on_change(move |change| changed.add(change.latest().metadata().key()));
     let touched = queue.clone();
+
     jobs.on_change(move |change| {
         for metadata in [change.old, change.new]
             .into_iter()
@@ -57,7 +58,9 @@ pub(crate) fn start(
             }
         }
     });
+
     let client = starter.client("cronjob-controller");
+
     let controller = Arc::new(CronJobController {
         recorder: starter.recorder(&client, "cronjob-controller"),
         client,
@@ -67,6 +70,7 @@ pub(crate) fn start(
         cronjob_written: Expectations::default(),
         queue: queue.clone(),
     });
+
     starter.work(controller, queue, WORKERS, vec![cronjobs.synced(), jobs.synced()]);
 }
 
@@ -77,25 +81,32 @@ impl Reconcile for CronJobController {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let now = controller_runtime::clock::now();
+
         let Some(cronjob) = self.cronjobs.get(key) else {
             self.jobs_written.forget(key);
             self.cronjob_written.forget(key);
             return Ok(Action::AwaitChange);
         };
+
         let fresh = self.cronjob_written.satisfied(key, &self.cronjobs, now)
             && self.jobs_written.satisfied(key, &self.jobs, now);
+
         if !fresh {
             return Ok(Action::RequeueAfter(LAG_PAUSE));
         }
+
         let jobs = self.jobs.group(&controlled_by(&cronjob.metadata().uid));
         let released = self.released(&cronjob, &jobs);
+
         let view = CronJobView {
             cronjob: &cronjob,
             jobs: jobs.iter().map(|job| &***job).collect(),
             released: released.iter().map(|job| &***job).collect(),
             now,
         };
+
         let step = plan::plan(&view);
+
         // The next scheduled time does not wait for the pause after a failed step.
         if let Some(at) = step.wake_at.and_then(|at| at.checked_add(MARGIN).ok()) {
             self.queue.add_after(
@@ -103,6 +114,7 @@ impl Reconcile for CronJobController {
                 Duration::try_from(at.duration_since(now)).unwrap_or_default(),
             );
         }
+
         self.execute(&cronjob, step).await.map(|()| Action::AwaitChange)
     }
 }
@@ -115,23 +127,30 @@ impl CronJobController {
                 cronjob.metadata.namespace.clone(),
                 active.name.clone(),
             ))?;
+
             let is_owned = owned.iter().any(|owned| owned.metadata.uid == active.uid);
             (job.metadata.uid == active.uid && !is_owned).then_some(job)
         };
+
         cronjob.status.active.iter().filter_map(find).collect()
     }
 
     /// The history, the new job and the status do not depend on each other's success.
     async fn execute(&self, cronjob: &WithText<CronJob>, step: plan::CronJobPlan) -> Result<(), kube::Error> {
         let key = cronjob.metadata().key();
+
         for plan::CronJobEvent(severity, reason, message) in step.events {
             self.event(cronjob, severity, reason, message);
         }
+
         let mut failed = None;
+
         for (name, uid) in step.delete {
             failed = self.delete(cronjob, &name, uid).await.err().or(failed);
         }
+
         let mut status = step.status;
+
         if let Some(at) = step.create {
             failed = self
                 .run(cronjob, at, step.replace, &mut status)
@@ -139,14 +158,17 @@ impl CronJobController {
                 .err()
                 .or(failed);
         }
+
         if status != cronjob.status {
             let written =
                 write_status(&self.client, &resources::CRON_JOBS, cronjob.tree(), json!(status)).await?;
+
             if let Some(position) = written {
                 self.cronjob_written
                     .wrote(&key, position, controller_runtime::clock::now());
             }
         }
+
         failed.map_or(Ok(()), Err)
     }
 
@@ -162,6 +184,7 @@ impl CronJobController {
             self.delete(cronjob, &name, uid).await?;
             status.active.retain(|job| job.name != name);
         }
+
         status.active.extend(self.create(cronjob, at).await?);
         status.last_schedule_time = Some(at);
         Ok(())
@@ -169,10 +192,12 @@ impl CronJobController {
 
     async fn delete(&self, cronjob: &WithText<CronJob>, name: &str, uid: String) -> Result<(), kube::Error> {
         let key = cronjob.metadata().key();
+
         let options = DeleteOptions {
             propagation_policy: Some("Background"),
             ..DeleteOptions::of(&uid)
         };
+
         match self
             .client
             .delete(&resources::JOBS, &key.namespace, name, &options)
@@ -190,9 +215,12 @@ impl CronJobController {
                     "SuccessfulDelete",
                     format!("Deleted job {name}"),
                 );
+
                 let job = ObjectKey::new(key.namespace.clone(), name);
+
                 self.jobs_written
                     .deleted(&key, job, uid, controller_runtime::clock::now());
+
                 Ok(())
             }
         }
@@ -206,6 +234,7 @@ impl CronJobController {
     ) -> Result<Option<JobReference>, kube::Error> {
         let key = cronjob.metadata().key();
         let job = job_of(cronjob, at);
+
         let written = match self
             .client
             .create(&resources::JOBS, (&key.namespace, "", ""), &job)
@@ -219,15 +248,19 @@ impl CronJobController {
                 return Err(error);
             }
         };
+
         let metadata = written.metadata;
+
         self.jobs_written
             .wrote(&key, metadata.position(), controller_runtime::clock::now());
+
         self.event(
             cronjob,
             EventType::Normal,
             "SuccessfulCreate",
             format!("Created job {}", metadata.name),
         );
+
         Ok(Some(JobReference {
             kind: "Job".to_owned(),
             namespace: metadata.namespace,
@@ -249,17 +282,21 @@ fn job_of(cronjob: &WithText<CronJob>, at: Timestamp) -> Value {
     let tree = cronjob.tree();
     let template = &tree["spec"]["jobTemplate"];
     let zone = cron::zone(cronjob.spec.time_zone.as_deref().unwrap_or("UTC"));
+
     let scheduled = match zone {
         Ok(zone) if zone.to_offset(at).seconds() != 0 => {
             at.to_zoned(zone).strftime("%Y-%m-%dT%H:%M:%S%:z").to_string()
         }
         _ => values::time::format(at),
     };
+
     let mut annotations = template["metadata"]["annotations"]
         .as_object()
         .cloned()
         .unwrap_or_default();
+
     annotations.insert(SCHEDULED.to_owned(), json!(scheduled));
+
     let mut job = json!({
         "apiVersion": "batch/v1",
         "kind": "Job",
@@ -271,8 +308,10 @@ fn job_of(cronjob: &WithText<CronJob>, at: Timestamp) -> Value {
         },
         "spec": template["spec"],
     });
+
     if !template["metadata"]["labels"].is_null() {
         job["metadata"]["labels"] = template["metadata"]["labels"].clone();
     }
+
     job
 }

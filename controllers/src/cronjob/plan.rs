@@ -42,26 +42,33 @@ pub(super) struct CronJobPlan {
 
 pub(super) fn plan(view: &CronJobView<'_>) -> CronJobPlan {
     let cronjob = view.cronjob;
+
     let mut step = CronJobPlan {
         status: cronjob.status.clone(),
         ..CronJobPlan::default()
     };
+
     review_jobs(view, &mut step);
+
     if cronjob.metadata.deleting() || cronjob.spec.suspend {
         return step;
     }
+
     if cronjob.spec.schedule.contains("TZ") {
         let message = format!(
             "CRON_TZ or TZ used in schedule {:?} is not officially supported, see https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/ for more details",
             cronjob.spec.schedule
         );
+
         step.events
             .push(CronJobEvent(EventType::Warning, "UnsupportedSchedule", message));
     }
+
     match due(view) {
         Ok((schedule, zone)) => start(view, &schedule, &zone, &mut step),
         Err(events) => step.events.push(events),
     }
+
     step
 }
 
@@ -69,6 +76,7 @@ pub(super) fn plan(view: &CronJobView<'_>) -> CronJobPlan {
 fn review_jobs(view: &CronJobView<'_>, step: &mut CronJobPlan) {
     let before = std::mem::take(&mut step.status.active);
     let known = || view.jobs.iter().chain(&view.released);
+
     for job in known().filter(|job| job.finished().is_none()) {
         // A job that a user has made from the template neither delays a scheduled one nor is replaced by it.
         if job.metadata.annotations.contains_key(SCHEDULED)
@@ -80,36 +88,45 @@ fn review_jobs(view: &CronJobView<'_>, step: &mut CronJobPlan) {
                 "Saw a job that the controller did not create or forgot: {}",
                 job.metadata.name
             );
+
             step.events
                 .push(CronJobEvent(EventType::Warning, "UnexpectedJob", message));
         }
     }
+
     step.status
         .active
         .sort_by(|left, right| left.name.cmp(&right.name));
+
     for old in &before {
         let job = known().find(|job| job.metadata.uid == old.uid);
+
         match job.and_then(|job| job.finished()) {
             Some(condition) => {
                 let message = format!("Saw completed job: {}, condition: {}", old.name, condition.r#type);
+
                 step.events
                     .push(CronJobEvent(EventType::Normal, "SawCompletedJob", message));
             }
             None if job.is_none() => {
                 let message = format!("Active job went missing: {}", old.name);
+
                 step.events
                     .push(CronJobEvent(EventType::Normal, "MissingJob", message));
             }
             None => {}
         }
     }
+
     let last_success = view
         .jobs
         .iter()
         .filter_map(|job| job.status.completion_time)
         .max();
+
     step.status.last_successful_time = step.status.last_successful_time.max(last_success);
     let spec = &view.cronjob.spec;
+
     for (ty, limit) in [
         ("Complete", spec.successful_jobs_history_limit),
         ("Failed", spec.failed_jobs_history_limit),
@@ -117,18 +134,22 @@ fn review_jobs(view: &CronJobView<'_>, step: &mut CronJobPlan) {
         let Some(limit) = limit.and_then(|limit| usize::try_from(limit).ok()) else {
             continue;
         };
+
         let mut finished: Vec<&&Job> = view
             .jobs
             .iter()
             .filter(|job| job.condition(ty).is_some())
             .collect();
+
         finished.sort_by_key(|job| {
             (
                 job.status.start_time.unwrap_or(Timestamp::MAX),
                 job.metadata.name.clone(),
             )
         });
+
         let surplus = finished.len().saturating_sub(limit);
+
         step.delete
             .extend(finished[..surplus].iter().map(|job| named(job)));
     }
@@ -157,63 +178,80 @@ fn reference(job: &Job) -> JobReference {
 fn due(view: &CronJobView<'_>) -> Result<(CronSchedule, TimeZone), CronJobEvent> {
     let spec = &view.cronjob.spec;
     let name = spec.time_zone.as_deref().unwrap_or("UTC");
+
     let zone = cron::zone(name).map_err(|error| {
         let message = format!("invalid timeZone: {name:?}: {error}");
         CronJobEvent(EventType::Warning, "UnknownTimeZone", message)
     })?;
+
     let schedule = CronSchedule::parse(&spec.schedule).map_err(|error| {
         let message = format!("unparseable schedule: {:?} : {error}", spec.schedule);
         CronJobEvent(EventType::Warning, "UnparseableSchedule", message)
     })?;
+
     Ok((schedule, zone))
 }
 
 fn start(view: &CronJobView<'_>, schedule: &CronSchedule, zone: &TimeZone, step: &mut CronJobPlan) {
     let cronjob = view.cronjob;
     step.wake_at = schedule.next_after(view.now, zone);
+
     if step.wake_at.is_none() {
         let why = "time difference between two schedules is less than 1 second";
         let message = format!("invalid schedule: {} : {why}", cronjob.spec.schedule);
+
         step.events
             .push(CronJobEvent(EventType::Warning, "InvalidSchedule", message));
     }
+
     let created = cronjob.metadata.creation_timestamp.unwrap_or(view.now);
     let mut since = cronjob.status.last_schedule_time.unwrap_or(created);
+
     let deadline = cronjob
         .spec
         .starting_deadline_seconds
         .map(SignedDuration::from_secs);
+
     if let Some(earliest) = deadline.and_then(|deadline| view.now.checked_sub(deadline).ok()) {
         since = since.max(earliest);
     }
+
     let Some(at) = latest(schedule, zone, since, view.now) else {
         return;
     };
+
     let name = job_name(cronjob, at);
+
     if view.jobs.iter().any(|job| job.metadata.name == name) {
         // An earlier step has created the job and could not write the status.
         step.status.last_schedule_time = Some(at);
         return;
     }
+
     if too_many_missed(schedule, zone, since, view.now) {
         let message =
             "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
+
         step.events.push(CronJobEvent(
             EventType::Warning,
             "TooManyMissedTimes",
             message.to_owned(),
         ));
     }
+
     let is_running = !step.status.active.is_empty();
+
     match cronjob.spec.concurrency_policy.as_str() {
         "Forbid" if is_running => {
             let message =
                 "Not starting job because prior execution is running and concurrency policy is Forbid";
+
             step.events.push(CronJobEvent(
                 EventType::Normal,
                 "JobAlreadyActive",
                 message.to_owned(),
             ));
+
             return;
         }
         "Replace" if is_running => {
@@ -226,6 +264,7 @@ fn start(view: &CronJobView<'_>, schedule: &CronSchedule, zone: &TimeZone, step:
         }
         _ => {}
     }
+
     step.create = Some(at);
 }
 
@@ -233,17 +272,21 @@ fn start(view: &CronJobView<'_>, schedule: &CronSchedule, zone: &TimeZone, step:
 /// little even after a long pause.
 fn latest(schedule: &CronSchedule, zone: &TimeZone, since: Timestamp, now: Timestamp) -> Option<Timestamp> {
     let mut back = SignedDuration::from_secs(60);
+
     let mut due = loop {
         let from = now.checked_sub(back).unwrap_or(since).max(since);
+
         match schedule.next_after(from, zone).filter(|due| *due <= now) {
             Some(due) => break due,
             None if from == since => return None,
             None => back = back.saturating_mul(2),
         }
     };
+
     while let Some(next) = schedule.next_after(due, zone).filter(|next| *next <= now) {
         due = next;
     }
+
     Some(due)
 }
 
@@ -251,6 +294,7 @@ fn too_many_missed(schedule: &CronSchedule, zone: &TimeZone, since: Timestamp, n
     let times = std::iter::successors(schedule.next_after(since, zone), |due| {
         schedule.next_after(*due, zone)
     });
+
     times.take_while(|due| *due <= now).take(MISSED_MAX + 1).count() > MISSED_MAX
 }
 
@@ -264,15 +308,19 @@ mod tests {
     fn step(spec: Value, jobs: Value, now: &str) -> CronJobPlan {
         let mut whole = json!({"schedule": "*/10 * * * *", "concurrencyPolicy": "Allow",
             "successfulJobsHistoryLimit": 1, "failedJobsHistoryLimit": 0});
+
         whole
             .as_object_mut()
             .expect("an object")
             .extend(spec.as_object().expect("an object").clone());
+
         let cronjob: CronJob = json_tree::from_value(json!({
             "metadata": {"name": "c", "namespace": "n", "creationTimestamp": "2025-12-31T00:00:00Z"},
             "spec": whole, "status": {"lastScheduleTime": "2026-01-01T00:00:00Z"}}))
         .expect("a cron job");
+
         let jobs: Vec<Job> = json_tree::from_value(jobs).expect("jobs");
+
         plan(&CronJobView {
             cronjob: &cronjob,
             jobs: jobs.iter().collect(),
@@ -306,12 +354,15 @@ mod tests {
             step(json!({"suspend": true}), json!([]), "2026-01-01T00:35:00Z").create,
             None
         );
+
         let spec = json!({"startingDeadlineSeconds": 60});
         assert_eq!(step(spec.clone(), json!([]), "2026-01-01T00:35:00Z").create, None);
+
         assert_eq!(
             step(spec, json!([]), "2026-01-01T00:30:30Z").create,
             time("2026-01-01T00:30:00Z")
         );
+
         let unknown = step(json!({"timeZone": "Nope/X"}), json!([]), "2026-01-01T00:35:00Z");
         assert_eq!((unknown.create, unknown.events[0].1), (None, "UnknownTimeZone"));
     }
@@ -335,11 +386,13 @@ mod tests {
                 "status": {"startTime": start, "completionTime": (ty == "Complete").then_some(start),
                     "conditions": [{"type": ty, "status": "True"}]}})
         };
+
         let jobs = json!([
             job("old", "Complete", "2026-01-01T00:00:01Z"),
             job("new", "Complete", "2026-01-01T00:00:02Z"),
             job("bad", "Failed", "2026-01-01T00:00:03Z")
         ]);
+
         let step = step(json!({}), jobs, "2026-01-01T00:05:00Z");
         let deleted: Vec<&str> = step.delete.iter().map(|(name, _)| name.as_str()).collect();
         assert_eq!(deleted, ["old", "bad"]);
@@ -353,6 +406,7 @@ mod tests {
             json!([]),
             "2026-01-01T00:35:00Z",
         );
+
         assert_eq!(
             (never.create, never.wake_at, never.events[0].1),
             (None, None, "InvalidSchedule")
@@ -362,12 +416,14 @@ mod tests {
     #[test]
     fn a_job_of_a_user_is_neither_replaced_nor_awaited() {
         let at = "2026-01-01T00:10:00Z";
+
         for policy in ["Forbid", "Replace"] {
             let step = step(
                 json!({"concurrencyPolicy": policy}),
                 json!([{"metadata": {"name": "manual"}}]),
                 at,
             );
+
             assert_eq!(
                 (step.create, step.replace.len(), step.events[0].1),
                 (time(at), 0, "UnexpectedJob")
@@ -382,6 +438,7 @@ mod tests {
         jobs[0]["metadata"]["name"] = "c-29453770".into();
         let step = step(json!({"concurrencyPolicy": "Replace"}), jobs, at);
         assert_eq!((step.create, step.replace.len()), (None, 0));
+
         assert_eq!(
             (step.status.last_schedule_time, step.status.active.len()),
             (time(at), 1)

@@ -34,10 +34,12 @@ impl FailureBackoff {
     pub(super) fn begin(&self, set: &ObjectMetadata, node: &str, now: Timestamp) {
         let mut pauses = self.lock();
         pauses.retain(|_, pause| now.duration_since(pause.since) <= MAX * 2);
+
         let next = ReplacementPause {
             since: now,
             length: FIRST,
         };
+
         pauses
             .entry((set.uid.clone(), set.generation, node.to_owned()))
             .and_modify(|pause| {
@@ -64,16 +66,20 @@ mod tests {
         let set = ObjectMetadata::default();
         let at = |second| Timestamp::from_second(second).expect("a time");
         assert_eq!(pauses.end(&set, "node"), None);
+
         let check = |now: i64, end: i64| {
             pauses.begin(&set, "node", at(now));
             assert_eq!(pauses.end(&set, "node"), Some(at(end)));
         };
+
         check(100, 101);
         check(102, 104);
         check(110, 114);
+
         for _ in 0..20 {
             pauses.begin(&set, "node", at(200));
         }
+
         check(200, 1100);
         check(10_000, 10_001);
         assert_eq!(pauses.end(&set, "other"), None);

@@ -68,14 +68,17 @@ pub(crate) fn start(
     sets.on_change(move |change| changed.add(change.latest().metadata().key()));
     let touched = queue.clone();
     let owners = sets.clone();
+
     pods.on_change(move |change| {
         for key in owners_of(change, "DaemonSet", &owners, |set| set.spec.selector.as_ref()) {
             touched.add(key);
         }
     });
+
     let moved = queue.clone();
     let placed = sets.clone();
     let running = pods.clone();
+
     nodes.on_change(move |change| {
         if has_moved(change) {
             concerned(change, &placed, &running)
@@ -83,9 +86,11 @@ pub(crate) fn start(
                 .for_each(|key| moved.add(key));
         }
     });
+
     history::queue_on_loss(revisions, "DaemonSet", queue.clone());
     let client = starter.client(IDENTITY);
     let recorder = starter.recorder(&client, COMPONENT);
+
     let controller = Arc::new(DaemonSetController {
         history: ControllerHistory {
             client: client.clone(),
@@ -102,6 +107,7 @@ pub(crate) fn start(
         pace: controller_runtime::WritePacer::default(),
         set_written: Expectations::default(),
     });
+
     let ready = vec![sets.synced(), pods.synced(), nodes.synced(), revisions.synced()];
     starter.work(controller, queue, WORKERS, ready);
     starter.follow(&sets, WatchSource::all(&resources::DAEMON_SETS));
@@ -125,15 +131,19 @@ fn concerned(
     pods: &Cache<Pod>,
 ) -> Vec<ObjectKey> {
     let mut sets = sets.all();
+
     if let Some(node) = change.new {
         let running = pods.group(&on_node(&node.metadata.name));
+
         let owners: BTreeSet<&str> = running
             .iter()
             .filter_map(|pod| Some(pod.metadata.controller()?.uid.as_str()))
             .collect();
+
         sets.retain(|set| {
             let fit = placement::fit(&set.spec.template.spec, node);
             let has_pod = owners.contains(set.metadata().uid.as_str());
+
             if has_pod {
                 !fit.stays || set.status.number_misscheduled > 0
             } else {
@@ -141,6 +151,7 @@ fn concerned(
             }
         });
     }
+
     sets.iter().map(|set| set.metadata().key()).collect()
 }
 
@@ -151,6 +162,7 @@ impl Reconcile for DaemonSetController {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let now = controller_runtime::clock::now();
+
         let Some(set) = self.sets.get(key) else {
             self.control.forget(key);
             self.history.written.forget(key);
@@ -158,57 +170,77 @@ impl Reconcile for DaemonSetController {
             self.pace.forget(key);
             return Ok(Action::AwaitChange);
         };
+
         let metadata = set.metadata();
+
         let Some(selector) = set.spec.selector.as_ref().filter(|selector| !selector.is_empty()) else {
             let text = "This daemon set is selecting all pods. A non-empty selector is required.";
+
             self.control
                 .event(metadata, EventType::Warning, "SelectingAll", text.to_owned());
+
             return Ok(Action::AwaitChange);
         };
+
         // The garbage collector may have deleted the revisions of a set that is being deleted.
         if metadata.deleting() {
             return Ok(Action::AwaitChange);
         }
+
         let fresh = self.set_written.satisfied(key, &self.sets, now)
             && self.control.fresh(key, &self.pods, now)
             && self.history.fresh(key, now);
+
         if !fresh {
             return Ok(Action::RequeueAfter(LAG_PAUSE));
         }
+
         if let Some(pause) = self.pace.pause(key) {
             return Ok(Action::RequeueAfter(pause));
         }
+
         self.pace.wrote(key, self.nodes.count() / NODES_A_PAUSE);
         let client = &self.control.client;
         let kind = &resources::DAEMON_SETS;
         let claimed = claim_pods(client, kind, metadata, selector, &self.pods).await?;
+
         let Some((owned, unclaimed)) = claimed else {
             return Ok(Action::AwaitChange);
         };
+
         let tree = set.tree();
         let collisions = set.status.collision_count.unwrap_or(0);
         let revisions = self.history.of(&tree, metadata, selector, collisions).await?;
+
         if self.relabel(key, &owned, &revisions).await? {
             return Ok(Action::RequeueAfter(LAG_PAUSE));
         }
+
         let hash = hash_of(revisions.newest()).to_owned();
         let plan = self.plan(&set, &owned, (&hash, revisions.collisions), now);
         let may_replace = !plan.create.is_empty() && owned.iter().any(|pod| pod.metadata.deleting());
+
         if may_replace && !is_alive(client, kind, metadata).await? {
             return Ok(Action::RequeueAfter(LAG_PAUSE));
         }
+
         let failed = self.execute(&set, &tree, &hash, &plan).await.err();
+
         if set.status != plan.status {
             let written = write_status(client, kind, tree, json!(plan.status)).await?;
+
             if let Some(position) = written {
                 self.set_written
                     .wrote(key, position, controller_runtime::clock::now());
             }
         }
+
         self.truncate_history(&set, &owned, &revisions).await?;
+
         if let Some(error) = failed.or(unclaimed) {
             return Err(error);
         }
+
         Ok(match plan.wake_at {
             Some(at) => Action::RequeueAfter(Duration::try_from(at.duration_since(now)).unwrap_or_default()),
             None => Action::AwaitChange,
@@ -244,6 +276,7 @@ impl DaemonSetController {
         let duplicates = revisions.old().filter(|old| is_duplicate(old, revisions));
         let others: Vec<&str> = duplicates.map(hash_of).filter(|other| *other != hash).collect();
         let mut has_written = false;
+
         for pod in owned {
             if pod
                 .labels()
@@ -252,15 +285,18 @@ impl DaemonSetController {
             {
                 let patch = json!({ "metadata": { "uid": pod.metadata.uid, "labels": { HASH: hash } } });
                 let path = (key.namespace.as_str(), pod.metadata.name.as_str(), "");
+
                 let written = self
                     .control
                     .client
                     .patch(&resources::PODS, path, PatchKind::Merge, &patch)
                     .await?;
+
                 self.control.wrote(key, &written.metadata);
                 has_written = true;
             }
         }
+
         Ok(has_written)
     }
 
@@ -272,6 +308,7 @@ impl DaemonSetController {
         now: Timestamp,
     ) -> DaemonSetPlan {
         let retry_at = |node: &str| self.pauses.end(set.metadata(), node);
+
         plan::plan(&DaemonSetView {
             set,
             nodes: &self.nodes.all(),
@@ -291,6 +328,7 @@ impl DaemonSetController {
         plan: &DaemonSetPlan,
     ) -> Result<(), kube::Error> {
         let metadata = set.metadata();
+
         for EndedPod {
             node,
             pod,
@@ -298,23 +336,29 @@ impl DaemonSetController {
         } in &plan.ended
         {
             let pod = format!("{}/{pod}", metadata.namespace);
+
             let (severity, reason, text) = if *has_failed {
                 self.pauses
                     .begin(metadata, node, controller_runtime::clock::now());
+
                 let text = format!("Found failed daemon pod {pod} on node {node}, will try to kill it");
                 (EventType::Warning, "FailedDaemonPod", text)
             } else {
                 let text = format!("Found succeeded daemon pod {pod} on node {node}, will try to delete it");
                 (EventType::Normal, "SucceededDaemonPod", text)
             };
+
             self.control.event(metadata, severity, reason, text);
         }
+
         let pods = podcontrol::burst(
             plan.create
                 .iter()
                 .map(|node| placement::pod(set, tree, hash, node)),
         );
+
         let created = self.control.create_distinct(metadata, &pods).await;
+
         self.control
             .delete_all(metadata, plan.delete.clone())
             .await
@@ -330,15 +374,19 @@ impl DaemonSetController {
     ) -> Result<(), kube::Error> {
         if revisions.old().any(|old| is_duplicate(old, revisions)) {
             let is_distinct = |revision: &ControllerRevision| !is_duplicate(revision, revisions);
+
             return self
                 .history
                 .truncate(set.metadata(), revisions, &is_distinct, 0)
                 .await;
         }
+
         let limit = set.spec.revision_history_limit.unwrap_or(HISTORY_DEFAULT);
+
         let Ok(limit) = usize::try_from(limit) else {
             return Ok(());
         };
+
         let has_pods = |revision: &ControllerRevision| {
             owned.iter().any(|pod| {
                 pod.labels()
@@ -346,9 +394,11 @@ impl DaemonSetController {
                     .is_some_and(|hash| hash == hash_of(revision))
             })
         };
+
         let newest = &revisions.newest().metadata.name;
         let in_use = |revision: &ControllerRevision| revision.metadata.name == *newest || has_pods(revision);
         let limit = limit.saturating_sub(revisions.old().filter(|revision| has_pods(revision)).count());
+
         self.history
             .truncate(set.metadata(), revisions, &in_use, limit)
             .await

@@ -25,6 +25,7 @@ const TOLERATED: [(&str, &str); 6] = [
     ("node.kubernetes.io/pid-pressure", "NoSchedule"),
     ("node.kubernetes.io/unschedulable", "NoSchedule"),
 ];
+
 /// Tolerated by pods in the network of the host.
 const NETWORK: (&str, &str) = ("node.kubernetes.io/network-unavailable", "NoSchedule");
 
@@ -39,24 +40,30 @@ pub(super) struct NodeFit {
 
 pub(super) fn fit(pod: &DaemonPodSpec, node: &Node) -> NodeFit {
     let is_named = pod.node_name.is_empty() || pod.node_name == node.metadata.name;
+
     let identity = NodeIdentity {
         name: &node.metadata.name,
         labels: &node.metadata.labels,
     };
+
     let is_selected = pod.affinity.node_affinity.allows(&pod.node_selector, identity);
+
     if !is_named || !is_selected {
         return NodeFit {
             runs: false,
             stays: false,
         };
     }
+
     let repels = |effect: &str| {
         node.spec
             .taints
             .iter()
             .any(|taint| taint.effect == effect && !tolerates(pod, taint))
     };
+
     let stays = !repels("NoExecute");
+
     NodeFit {
         runs: stays && !repels("NoSchedule"),
         stays,
@@ -66,7 +73,9 @@ pub(super) fn fit(pod: &DaemonPodSpec, node: &Node) -> NodeFit {
 fn tolerates(pod: &DaemonPodSpec, taint: &Taint) -> bool {
     let is_default =
         tolerated(pod.host_network).any(|known| known == (taint.key.as_str(), taint.effect.as_str()));
+
     let own = &pod.tolerations;
+
     is_default
         || own
             .iter()
@@ -87,25 +96,33 @@ pub(super) fn generation(set: &DaemonSet) -> Option<&str> {
 pub(super) fn pod(set: &DaemonSet, tree: &Value, hash: &str, node: &str) -> Value {
     let mut pod = pod_of(tree, &resources::DAEMON_SETS, &set.metadata);
     pod["metadata"]["labels"][HASH] = hash.into();
+
     if let Some(generation) = generation(set) {
         pod["metadata"]["labels"][GENERATION] = generation.into();
     }
+
     let field = json!({ "key": "metadata.name", "operator": "In", "values": [node] });
+
     pod["spec"]["affinity"]["nodeAffinity"][REQUIRED] =
         json!({ "nodeSelectorTerms": [{ "matchFields": [field] }] });
+
     let mut tolerations = pod["spec"]["tolerations"].as_array().cloned().unwrap_or_default();
+
     for (key, effect) in tolerated(set.spec.template.spec.host_network) {
         let toleration = json!({ "key": key, "operator": "Exists", "effect": effect });
+
         let is_same = |other: &Value| {
             ["key", "operator", "effect"]
                 .iter()
                 .all(|field| other[field] == toleration[field])
         };
+
         match tolerations.iter_mut().find(|other| is_same(other)) {
             Some(other) => *other = toleration,
             None => tolerations.push(toleration),
         }
     }
+
     pod["spec"]["tolerations"] = tolerations.into();
     pod
 }

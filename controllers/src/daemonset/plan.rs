@@ -50,18 +50,23 @@ pub(super) struct DaemonSetPlan {
 
 pub(super) fn plan(view: &DaemonSetView<'_>) -> DaemonSetPlan {
     let nodes = NodePods::of(view);
+
     let mut plan = DaemonSetPlan {
         status: status(view, &nodes),
         wake_at: wake_at(view),
         ..DaemonSetPlan::default()
     };
+
     for (name, node) in &nodes {
         plan_node(view, name, node, &mut plan);
     }
+
     let is_rolling = view.set.spec.update_strategy.r#type == "RollingUpdate";
+
     if is_rolling && plan.create.is_empty() && plan.delete.is_empty() {
         update::plan(view, &nodes, &mut plan);
     }
+
     plan.create.truncate(BURST_MAX);
     plan.delete.truncate(BURST_MAX);
     plan
@@ -78,6 +83,7 @@ impl<'a> NodePods<'a> {
     /// All nodes, and the names of other nodes that pods are bound to.
     fn of(view: &DaemonSetView<'a>) -> BTreeMap<&'a str, NodePods<'a>> {
         let template = &view.set.spec.template.spec;
+
         let known = view.nodes.iter().map(|node| {
             (
                 node.metadata.name.as_str(),
@@ -87,9 +93,11 @@ impl<'a> NodePods<'a> {
                 },
             )
         });
+
         let mut nodes: BTreeMap<&str, NodePods<'_>> = known.collect();
         let mut pods = view.pods.clone();
         pods.retain(|pod| !(pod.terminal() && pod.metadata.deleting()));
+
         pods.sort_by_key(|pod| {
             (
                 pod.spec.node_name.is_empty(),
@@ -97,8 +105,10 @@ impl<'a> NodePods<'a> {
                 &pod.metadata.name,
             )
         });
+
         for pod in pods {
             let bound = Some(pod.spec.node_name.as_str()).filter(|name| !name.is_empty());
+
             if let Some(name) = bound.or(pod.spec.affinity.single_node()) {
                 nodes
                     .entry(name)
@@ -110,6 +120,7 @@ impl<'a> NodePods<'a> {
                     .push(pod);
             }
         }
+
         nodes
     }
 
@@ -134,10 +145,12 @@ impl DaemonSetView<'_> {
     /// The number of additional pods during an update if `total` nodes have a pod.
     fn surge(&self, total: i32) -> i32 {
         let strategy = &self.set.spec.update_strategy;
+
         let rolling = strategy
             .rolling_update
             .as_ref()
             .filter(|_| strategy.r#type == "RollingUpdate");
+
         share_of(
             rolling.and_then(|rolling| rolling.max_surge.as_ref()),
             total,
@@ -155,6 +168,7 @@ impl DaemonSetPlan {
 
 fn plan_node(view: &DaemonSetView<'_>, name: &str, node: &NodePods<'_>, plan: &mut DaemonSetPlan) {
     let pods = node.pods.iter().copied().filter(|pod| !pod.metadata.deleting());
+
     match node.fit {
         // The scheduler never places these pods. Others are deleted by the pod garbage collector.
         None => pods
@@ -164,6 +178,7 @@ fn plan_node(view: &DaemonSetView<'_>, name: &str, node: &NodePods<'_>, plan: &m
         Some(NodeFit { stays: false, .. }) => pods.for_each(|pod| plan.delete(pod)),
         Some(NodeFit { runs, .. }) => {
             let running: Vec<&Pod> = pods.filter(|pod| !replace_ended(view, name, pod, plan)).collect();
+
             if view.surge(1) == 0 {
                 running.iter().skip(1).for_each(|pod| plan.delete(pod));
             } else if running.is_empty() && runs {
@@ -179,18 +194,22 @@ fn plan_node(view: &DaemonSetView<'_>, name: &str, node: &NodePods<'_>, plan: &m
 /// has ended.
 fn replace_ended(view: &DaemonSetView<'_>, node: &str, pod: &Pod, plan: &mut DaemonSetPlan) -> bool {
     let has_failed = pod.status.phase == "Failed";
+
     if has_failed && let Some(at) = (view.retry_at)(node).filter(|at| *at > view.now) {
         plan.wake_at = Some(plan.wake_at.map_or(at, |earlier| earlier.min(at)));
         return true;
     }
+
     if pod.terminal() {
         plan.ended.push(EndedPod {
             node: node.to_owned(),
             pod: pod.metadata.name.clone(),
             has_failed,
         });
+
         plan.delete(pod);
     }
+
     pod.terminal()
 }
 
@@ -199,12 +218,15 @@ fn prune(view: &DaemonSetView<'_>, running: &[&Pod], plan: &mut DaemonSetPlan) {
     if running.len() < 2 {
         return;
     }
+
     let has_hash = |pod: &Pod| pod.labels().get(HASH).is_some_and(|hash| hash == view.hash);
     let (new, old): (Vec<&Pod>, Vec<&Pod>) = running.iter().copied().partition(|pod| has_hash(pod));
+
     new.iter()
         .skip(1)
         .chain(old.iter().skip(1))
         .for_each(|pod| plan.delete(pod));
+
     if let (Some(new), Some(old)) = (new.first(), old.first())
         && (!old.ready() || view.is_available(new))
     {
@@ -222,11 +244,14 @@ fn status(view: &DaemonSetView<'_>, nodes: &BTreeMap<&str, NodePods<'_>>) -> Dae
         )
         .unwrap_or(i32::MAX)
     };
+
     let oldest = |fits: &dyn Fn(&Pod) -> bool| {
         count(&|node| node.runs() && node.pods.first().is_some_and(|pod| fits(pod)))
     };
+
     let desired = count(&|node| node.runs());
     let available = oldest(&|pod| view.is_available(pod));
+
     DaemonSetStatus {
         observed_generation: view.set.metadata.generation,
         desired_number_scheduled: desired,
@@ -244,6 +269,7 @@ fn status(view: &DaemonSetView<'_>, nodes: &BTreeMap<&str, NodePods<'_>>) -> Dae
 /// The time at which the next ready pod becomes available.
 fn wake_at(view: &DaemonSetView<'_>) -> Option<Timestamp> {
     let seconds = view.set.spec.min_ready_seconds;
+
     view.pods
         .iter()
         .filter_map(|pod| pod.available_at(seconds))

@@ -19,10 +19,12 @@ fn time(second: i64) -> Timestamp {
 fn set(words: &str) -> DaemonSet {
     let mut spec =
         json!({ "updateStrategy": { "type": "RollingUpdate", "rollingUpdate": { "maxUnavailable": 1 } } });
+
     for word in words.split_whitespace() {
         let (name, value) = word.split_once('=').unwrap_or((word, "0"));
         let number: i32 = value.parse().expect("a number");
         let rolling = &mut spec["updateStrategy"]["rollingUpdate"];
+
         match name {
             "surge" => *rolling = json!({ "maxSurge": number, "maxUnavailable": 0 }),
             "max" => rolling["maxUnavailable"] = number.into(),
@@ -31,6 +33,7 @@ fn set(words: &str) -> DaemonSet {
             other => panic!("unknown word {other}"),
         }
     }
+
     json_tree::from_value(
         json!({ "metadata": { "name": "agent", "uid": "set", "generation": 7 }, "spec": spec }),
     )
@@ -40,11 +43,13 @@ fn set(words: &str) -> DaemonSet {
 /// A node from its name and the effect of a taint, as in `a:NoSchedule`.
 fn node(word: &str) -> Arc<Node> {
     let (name, effect) = word.split_once(':').unwrap_or((word, ""));
+
     let taints = if effect.is_empty() {
         json!([])
     } else {
         json!([{ "key": "only", "effect": effect }])
     };
+
     let node = json!({ "metadata": { "name": name }, "spec": { "taints": taints } });
     Arc::new(json_tree::from_value(node).expect("a node"))
 }
@@ -54,22 +59,27 @@ fn node(word: &str) -> Arc<Node> {
 fn pod(at: usize, word: &str) -> Pod {
     let name: String = word.chars().take_while(char::is_ascii_alphanumeric).collect();
     let has = |mark: char| word[name.len()..].contains(mark);
+
     let phase = match () {
         () if name.ends_with('x') => "Failed",
         () if has('.') => "Succeeded",
         () => "Running",
     };
+
     let status = if has('!') { "True" } else { "False" };
     let created = time(i64::try_from(at).expect("small"));
+
     let mut metadata = json!({
         "name": name,
         "uid": name,
         "creationTimestamp": created.to_string(),
         "labels": { HASH: if has('\'') { "new" } else { "old" } },
     });
+
     if has('~') {
         metadata["deletionTimestamp"] = time(NOW).to_string().into();
     }
+
     let spec = if has('?') {
         let field = json!({ "key": "metadata.name", "operator": "In", "values": [&name[..1]] });
         let terms = json!({ "nodeSelectorTerms": [{ "matchFields": [field] }] });
@@ -77,8 +87,10 @@ fn pod(at: usize, word: &str) -> Pod {
     } else {
         json!({ "nodeName": &name[..1] })
     };
+
     let ready =
         json!({ "type": "Ready", "status": status, "lastTransitionTime": time(NOW - 10).to_string() });
+
     let status = json!({ "phase": phase, "conditions": [ready] });
     json_tree::from_value(json!({ "metadata": metadata, "spec": spec, "status": status })).expect("a pod")
 }
@@ -88,11 +100,13 @@ fn planned(given: &str) -> DaemonSetPlan {
     let parts: Vec<&str> = given.split('|').collect();
     let set = set(parts[0]);
     let nodes: Vec<Arc<Node>> = parts[1].split_whitespace().map(node).collect();
+
     let pods: Vec<Pod> = parts[2]
         .split_whitespace()
         .enumerate()
         .map(|(at, word)| pod(at, word))
         .collect();
+
     plan(&DaemonSetView {
         set: &set,
         nodes: &nodes,
@@ -109,6 +123,7 @@ fn check(given: &str, expect: &str) {
     let plan = planned(given);
     let created = plan.create.iter().map(|node| format!("+{node}"));
     let deleted = plan.delete.iter().map(|(pod, _)| format!("-{pod}"));
+
     assert_eq!(
         created.chain(deleted).collect::<Vec<_>>().join(" "),
         expect,
@@ -123,6 +138,7 @@ fn each_suitable_node_has_one_pod() {
     check("| a b | a'!~ b'!", "");
     check("| a | a'! a2'!", "-a2");
     check("| a:NoSchedule b:NoExecute | a'! b'!", "-b");
+
     // The scheduler never places a pod whose node does not exist.
     check("| a | a'! b'? c'!", "-b");
 }
@@ -134,10 +150,12 @@ fn ended_pods_are_replaced_after_a_pause() {
     check("| w | wx'", "");
     assert_eq!(planned("| w | wx'").wake_at, Some(time(NOW + 5)));
     let ended = planned("| a b | ax b.").ended;
+
     let shown: Vec<_> = ended
         .iter()
         .map(|ended| (ended.pod.as_str(), ended.has_failed))
         .collect();
+
     assert_eq!(shown, [("ax", true), ("b", false)]);
 }
 
@@ -168,10 +186,12 @@ fn a_surge_adds_a_pod_before_the_old_one_is_deleted() {
 #[test]
 fn the_status_counts_nodes() {
     let status = planned("| a b c d:NoSchedule e | a'! b! c d'!").status;
+
     assert_eq!(
         (status.desired_number_scheduled, status.current_number_scheduled),
         (4, 3)
     );
+
     assert_eq!(
         (
             status.number_ready,
@@ -180,10 +200,12 @@ fn the_status_counts_nodes() {
         ),
         (2, 2, 2)
     );
+
     assert_eq!(
         (status.updated_number_scheduled, status.number_misscheduled),
         (1, 1)
     );
+
     assert_eq!(status.observed_generation, 7);
 }
 
@@ -192,45 +214,55 @@ fn placement_follows_selectors_and_tolerations() {
     let check = |template: Value, node: Value, runs: bool, stays: bool| {
         let template = json_tree::from_value(template.clone()).expect("a template");
         let node: Node = json_tree::from_value(node.clone()).expect("a node");
+
         assert_eq!(
             placement::fit(&template, &node),
             placement::NodeFit { runs, stays },
             "{template:?} {node:?}"
         );
     };
+
     let labelled = json!({ "metadata": { "name": "a", "labels": { "disk": "ssd" } } });
+
     check(
         json!({ "nodeSelector": { "disk": "ssd" } }),
         labelled.clone(),
         true,
         true,
     );
+
     check(
         json!({ "nodeSelector": { "disk": "hdd" } }),
         labelled.clone(),
         false,
         false,
     );
+
     check(json!({ "nodeName": "b" }), labelled.clone(), false, false);
+
     let affinity = |operator: &str| {
         let terms = json!({ "nodeSelectorTerms": [{ "matchExpressions": [{ "key": "disk", "operator": operator }] }] });
         json!({ "affinity": { "nodeAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": terms } } })
     };
+
     check(affinity("Exists"), labelled.clone(), true, true);
     check(affinity("DoesNotExist"), labelled, false, false);
     let tainted = |key: &str, effect: &str| json!({ "metadata": { "name": "a" }, "spec": { "taints": [{ "key": key, "effect": effect }] } });
+
     check(
         json!({}),
         tainted("node.kubernetes.io/unreachable", "NoExecute"),
         true,
         true,
     );
+
     check(
         json!({}),
         tainted("node.kubernetes.io/unschedulable", "NoSchedule"),
         true,
         true,
     );
+
     let network = tainted("node.kubernetes.io/network-unavailable", "NoSchedule");
     check(json!({}), network.clone(), false, true);
     check(json!({ "hostNetwork": true }), network, true, true);
@@ -241,26 +273,34 @@ fn placement_follows_selectors_and_tolerations() {
 #[test]
 fn a_pod_is_bound_to_its_node() {
     let mut set = set("");
+
     set.metadata
         .annotations
         .insert("deprecated.daemonset.template.generation".into(), "3".into());
+
     let own = json!({ "key": "node.kubernetes.io/not-ready", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 5 });
+
     let tree = json!({ "spec": { "template": {
         "metadata": { "labels": { "app": "agent" } },
         "spec": { "tolerations": [own], "affinity": { "podAffinity": {} } },
     } } });
+
     let pod = placement::pod(&set, &tree, "abc", "a");
+
     assert_eq!(
         pod["metadata"]["labels"],
         json!({ "app": "agent", HASH: "abc", GENERATION: "3" })
     );
+
     let tolerations = pod["spec"]["tolerations"].as_array().expect("a list");
     assert_eq!(tolerations.len(), 6);
+
     assert!(
         tolerations
             .iter()
             .all(|toleration| toleration.get("tolerationSeconds").is_none())
     );
+
     assert!(pod["spec"]["affinity"].get("podAffinity").is_some());
     let view: Pod = json_tree::from_value(pod).expect("a pod");
     assert_eq!(view.spec.affinity.single_node(), Some("a"));

@@ -20,22 +20,28 @@ pub(super) fn bounds(spec: &DeploymentSpec) -> RolloutBounds {
             max_unavailable: 0,
         };
     }
+
     let rolling = spec.strategy.rolling_update.as_ref();
+
     let max_surge = share_of(
         rolling.and_then(|rolling| rolling.max_surge.as_ref()),
         spec.replicas,
         true,
     );
+
     let mut max_unavailable = share_of(
         rolling.and_then(|rolling| rolling.max_unavailable.as_ref()),
         spec.replicas,
         false,
     );
+
     if max_surge == 0 && max_unavailable == 0 {
         max_unavailable = 1;
     }
+
     // Any number is a valid surge, and callers add the replicas to it.
     let max_surge = max_surge.min(i32::MAX.saturating_sub(spec.replicas));
+
     RolloutBounds {
         max_surge,
         max_unavailable: max_unavailable.min(spec.replicas),
@@ -48,7 +54,9 @@ pub(super) fn new_set_replicas(spec: &DeploymentSpec, total: i32, new: i32) -> i
     if spec.strategy.r#type != "RollingUpdate" {
         return spec.replicas;
     }
+
     let room = spec.replicas + bounds(spec).max_surge - total;
+
     if room <= 0 {
         new
     } else {
@@ -77,24 +85,29 @@ pub(super) fn proportional(
     let to_add = allowed - total;
     let mut added = 0;
     let mut sizes = Vec::with_capacity(sets.len());
+
     for set in sets {
         let share = if set.replicas == 0 || to_add == 0 || to_add == added {
             0
         } else {
             let fraction = fraction(spec, max_now, status_replicas, *set);
             let rest = to_add - added;
+
             if to_add > 0 {
                 fraction.min(rest)
             } else {
                 fraction.max(rest)
             }
         };
+
         added += share;
         sizes.push(set.replicas + share);
     }
+
     if let Some(largest) = sizes.first_mut().filter(|_| to_add != 0) {
         *largest = (*largest + to_add - added).max(0);
     }
+
     sizes
 }
 
@@ -106,14 +119,17 @@ fn fraction(spec: &DeploymentSpec, max_now: i32, status_replicas: i32, set: Repl
     if spec.replicas == 0 {
         return -set.replicas;
     }
+
     let before = if set.max_before == 0 {
         status_replicas
     } else {
         set.max_before
     };
+
     if before == 0 {
         return 0;
     }
+
     let size = f64::from(set.replicas) * f64::from(max_now) / f64::from(before);
     size.round() as i32 - set.replicas
 }
@@ -136,12 +152,14 @@ mod tests {
     fn surge_rounds_up_and_unavailable_down() {
         let check = |replicas, surge: &str, unavailable: &str, expect: (i32, i32)| {
             let bounds = super::bounds(&spec(replicas, surge.into(), unavailable.into()));
+
             assert_eq!(
                 (bounds.max_surge, bounds.max_unavailable),
                 expect,
                 "{replicas} {surge} {unavailable}"
             );
         };
+
         check(2, "0%", "1%", (0, 1));
         check(1, "1%", "25%", (1, 0));
         check(10, "25%", "25%", (3, 2));
@@ -158,6 +176,7 @@ mod tests {
         assert_eq!(new_set_replicas(&spec, 13, 5), 5);
         assert_eq!(new_set_replicas(&spec, 4, 0), 9);
         assert_eq!(new_set_replicas(&spec, 0, 0), 10);
+
         assert_eq!(
             new_set_replicas(&self::spec(10, i32::MAX.into(), 0.into()), 10, 0),
             10
@@ -171,12 +190,14 @@ mod tests {
                 .iter()
                 .map(|&(replicas, max_before)| ReplicaSetShare { replicas, max_before })
                 .collect();
+
             assert_eq!(
                 proportional(&spec(replicas, 3.into(), 2.into()), 13, &shares),
                 expect,
                 "{replicas} {sets:?}"
             );
         };
+
         check(20, &[(8, 13), (5, 13)], &[14, 9]);
         check(5, &[(8, 13), (5, 13)], &[5, 3]);
         check(0, &[(8, 13), (5, 13)], &[0, 0]);

@@ -129,35 +129,44 @@ impl<'a> ReplicaSetDraft<'a> {
         let Some(from) = self.from else {
             let event = (self.replicas > 0)
                 .then(|| format!("Scaled up replica set {} from 0 to {}", self.name, self.replicas));
+
             let mut tree = self.tree.clone();
             tree["metadata"]["annotations"] = json!(self.annotations);
             tree["spec"]["replicas"] = self.replicas.into();
+
             return Some(DeploymentAction::Create {
                 name: self.name.clone(),
                 tree,
                 event,
             });
         };
+
         let unchanged = from.spec.replicas == self.replicas
             && from.metadata.annotations == self.annotations
             && from.spec.min_ready_seconds == self.min_ready_seconds;
+
         if unchanged {
             return None;
         }
+
         let mut tree = from.tree();
         tree["metadata"]["annotations"] = json!(self.annotations);
         tree["spec"]["replicas"] = self.replicas.into();
+
         if from.spec.min_ready_seconds != self.min_ready_seconds {
             tree["spec"]["minReadySeconds"] = self.min_ready_seconds.into();
         }
+
         let before = from.spec.replicas;
         let direction = if before < self.replicas { "up" } else { "down" };
+
         let event = (before != self.replicas).then(|| {
             format!(
                 "Scaled {direction} replica set {} from {before} to {}",
                 self.name, self.replicas
             )
         });
+
         Some(DeploymentAction::Update {
             name: self.name.clone(),
             tree,
@@ -180,29 +189,37 @@ struct RolloutDraft<'a> {
 pub(crate) fn plan(view: &DeploymentView<'_>) -> DeploymentPlan {
     let mut draft = RolloutDraft::take(view);
     let deployment = view.deployment;
+
     if deployment.metadata.deleting() {
         draft.sync_new_set();
         return draft.finish_counting();
     }
+
     status::record_pause(deployment, &mut draft.status, view.now);
     draft.sync_new_set();
+
     if deployment.spec.paused {
         draft.scale();
+
         // The rollback needs its set when the deployment is resumed.
         if rollback::requested(deployment).is_none() {
             draft.clean_up();
         }
+
         return draft.finish_counting();
     }
+
     if draft.was_scaled() {
         draft.scale();
         return draft.finish_counting();
     }
+
     if deployment.spec.strategy.r#type == "Recreate" {
         draft.recreate();
     } else {
         draft.roll();
     }
+
     draft.finish_rollout()
 }
 
@@ -210,20 +227,25 @@ impl<'a> RolloutDraft<'a> {
     fn take(view: &'a DeploymentView<'a>) -> RolloutDraft<'a> {
         let mut sets: Vec<ReplicaSetDraft<'a>> =
             view.sets.iter().map(|set| ReplicaSetDraft::of(set)).collect();
+
         sets.sort_by(|left, right| left.age_order().cmp(&right.age_order()));
+
         // The text of the deployment is parsed only if there are sets to compare with.
         let template = if sets.is_empty() {
             Value::Null
         } else {
             template_of(view.deployment)
         };
+
         // If two sets have the template, the older one is the new set.
         let find = |fits: fn(&Value, &Value) -> bool| {
             sets.iter()
                 .position(|set| set.from.is_some_and(|from| fits(&template_of(from), &template)))
         };
+
         let at = find(same_template).or_else(|| find(equivalent_template));
         let new = at.map(|at| sets.remove(at));
+
         RolloutDraft {
             view,
             new,
@@ -263,28 +285,34 @@ impl<'a> RolloutDraft<'a> {
         if self.new.is_some() {
             return;
         }
+
         let total: i32 = self.old.iter().map(|set| set.replicas).sum();
         let replicas = new_set_replicas(self.spec(), total, 0);
         let mut new = new_set(self.view.deployment, self.status.collision_count);
         let next = self.next_revision();
+
         inherit(
             &mut new.annotations,
             &self.view.deployment.metadata.annotations,
             next,
         );
+
         new.replicas = replicas;
         self.set_size_on(&mut new);
         self.revision = Some(next.to_string());
+
         if status::has_deadline(self.spec()) {
             let text = format!("Created new replica set \"{}\"", new.name);
             let created = status::progressing("True", "NewReplicaSetCreated", text, self.view.now);
             status::set_condition(&mut self.status, created);
         }
+
         self.new = Some(new);
     }
 
     fn set_size_on(&self, set: &mut ReplicaSetDraft<'_>) {
         let spec = self.spec();
+
         set_size(
             &mut set.annotations,
             spec.replicas,
@@ -304,11 +332,13 @@ impl<'a> RolloutDraft<'a> {
     fn was_scaled(&self) -> bool {
         let desired = self.spec().replicas;
         let mut active = self.all().filter(|set| set.replicas > 0);
+
         // Recreate cannot share a change between sets, so that it would never get past this step.
         if self.spec().strategy.r#type == "Recreate" && self.all().filter(|set| set.replicas > 0).count() > 1
         {
             return false;
         }
+
         active.any(|set| size(&set.annotations, DESIRED).is_some_and(|size| size != desired))
     }
 
@@ -316,17 +346,21 @@ impl<'a> RolloutDraft<'a> {
         let Some(mut new) = self.new.take() else {
             return false;
         };
+
         let changed = new.replicas != replicas;
+
         if changed {
             new.replicas = replicas;
             self.set_size_on(&mut new);
         }
+
         self.new = Some(new);
         changed
     }
 
     fn set_old(&mut self, at: usize, replicas: i32) {
         let mut old = self.old[at].clone();
+
         if old.replicas != replicas {
             old.replicas = replicas;
             self.set_size_on(&mut old);
@@ -338,9 +372,11 @@ impl<'a> RolloutDraft<'a> {
     fn scale(&mut self) {
         let desired = self.spec().replicas;
         let new_active = self.new.as_ref().is_some_and(|set| set.replicas > 0);
+
         let active: Vec<usize> = (0..self.old.len())
             .filter(|at| self.old[*at].replicas > 0)
             .collect();
+
         match (new_active, active.as_slice()) {
             (true, []) => self.resize_new(desired),
             (false, [only]) => self.resize_old(*only, desired),
@@ -370,16 +406,19 @@ impl<'a> RolloutDraft<'a> {
     fn resized(&self, mut set: ReplicaSetDraft<'a>, replicas: i32) -> ReplicaSetDraft<'a> {
         let is_outdated =
             replicas > 0 && size(&set.annotations, DESIRED).is_some_and(|size| size != replicas);
+
         if set.replicas != replicas || is_outdated {
             set.replicas = replicas;
             self.set_size_on(&mut set);
         }
+
         set
     }
 
     /// Whether the new set has all replicas and all of them are available.
     fn is_rollout_done(&self) -> bool {
         let desired = self.spec().replicas;
+
         self.new.as_ref().is_some_and(|set| {
             set.replicas == desired
                 && size(&set.annotations, DESIRED) == Some(desired)
@@ -389,18 +428,24 @@ impl<'a> RolloutDraft<'a> {
 
     fn scale_in_proportion(&mut self) {
         let spec = self.spec();
+
         let allowed = if spec.replicas > 0 {
             spec.replicas + bounds(spec).max_surge
         } else {
             0
         };
+
         let mut sets: Vec<ReplicaSetDraft<'a>> = self.all().filter(|set| set.replicas > 0).cloned().collect();
+
         // Larger sets come first. Of equal ones, the newer grows first and the older shrinks first.
         sets.sort_by(|left, right| left.age_order().cmp(&right.age_order()));
+
         if allowed > self.total() {
             sets.reverse();
         }
+
         sets.sort_by_key(|set| Reverse(set.replicas));
+
         let shares: Vec<ReplicaSetShare> = sets
             .iter()
             .map(|set| ReplicaSetShare {
@@ -408,11 +453,15 @@ impl<'a> RolloutDraft<'a> {
                 max_before: size(&set.annotations, MAX).unwrap_or(0),
             })
             .collect();
+
         let replicas = proportional(spec, self.view.deployment.status.replicas, &shares);
+
         for (mut set, replicas) in sets.into_iter().zip(replicas) {
             set.replicas = replicas;
+
             // Written even if the replicas do not change, because the next plan would scale again otherwise.
             self.set_size_on(&mut set);
+
             match self.old.iter_mut().find(|old| old.name == set.name) {
                 Some(old) => *old = set,
                 None => self.new = Some(set),
@@ -424,14 +473,17 @@ impl<'a> RolloutDraft<'a> {
         self.add_new_set();
         let desired = self.spec().replicas;
         let new = self.new.as_ref().map_or(0, |set| set.replicas);
+
         let target = if new > desired {
             desired
         } else {
             new_set_replicas(self.spec(), self.total(), new)
         };
+
         if self.set_new(target) || self.shrink_old() {
             return;
         }
+
         if status::complete(self.view.deployment, &self.view.deployment.status) {
             self.clean_up();
         }
@@ -441,54 +493,68 @@ impl<'a> RolloutDraft<'a> {
     /// minimum.
     fn shrink_old(&mut self) -> bool {
         let Some(new) = &self.new else { return false };
+
         // The status of a set that was scaled down and up again may include deleted pods. Upstream counts
         // them as available and can fall below the bound.
         if !self.all().all(ReplicaSetDraft::is_status_current) {
             return false;
         }
+
         let old_total: i32 = self.old.iter().map(|set| set.replicas).sum();
         let spec = self.spec();
         let min_available = spec.replicas - bounds(spec).max_unavailable;
         let new_unavailable = new.replicas - new.available();
         let budget = self.total() - min_available - new_unavailable;
+
         if old_total == 0 || budget <= 0 {
             return false;
         }
+
         let mut unhealthy_removed = 0;
+
         for at in 0..self.old.len() {
             let set = &self.old[at];
             let unhealthy = set.replicas - set.available();
             let victims = unhealthy.min(budget - unhealthy_removed).min(set.replicas);
+
             if victims > 0 {
                 self.set_old(at, set.replicas - victims);
                 unhealthy_removed += victims;
             }
         }
+
         let available: i32 = self.all().map(ReplicaSetDraft::available).sum();
         let spare = available - min_available;
         let mut removed = 0;
+
         for at in 0..self.old.len() {
             let set = &self.old[at];
             let victims = set.replicas.min(spare - removed);
+
             if victims > 0 {
                 self.set_old(at, set.replicas - victims);
                 removed += victims;
             }
         }
+
         unhealthy_removed + removed > 0
     }
 
     fn recreate(&mut self) {
         let mut is_scaled_down = false;
+
         for at in 0..self.old.len() {
             is_scaled_down |= self.old[at].replicas > 0;
             self.set_old(at, 0);
         }
+
         if is_scaled_down || self.has_old_pods() {
             return;
         }
+
         self.add_new_set();
         self.set_new(self.spec().replicas);
+
         if status::complete(self.view.deployment, &self.view.deployment.status) {
             self.clean_up();
         }
@@ -500,6 +566,7 @@ impl<'a> RolloutDraft<'a> {
             .old
             .iter()
             .any(|set| set.status().replicas > 0 || !set.is_status_current());
+
         let new = self.new.as_ref().map_or("", |set| set.uid());
         counted || self.view.pods.iter().any(|(uid, pods)| uid != new && *pods > 0)
     }
@@ -513,31 +580,38 @@ impl<'a> RolloutDraft<'a> {
         else {
             return;
         };
+
         let mut existing: Vec<&ReplicaSetDraft<'a>> = self
             .old
             .iter()
             .filter(|set| set.from.is_some_and(|from| !from.metadata.deleting()))
             .collect();
+
         let surplus = existing.len().saturating_sub(usize::try_from(limit).unwrap_or(0));
         existing.sort_by_key(|set| revision(&set.annotations));
         existing.truncate(surplus);
+
         let empty = existing.into_iter().filter(|set| {
             let is_current = set
                 .from
                 .is_some_and(|from| from.metadata.generation <= from.status.observed_generation);
+
             set.status().replicas == 0 && set.replicas == 0 && is_current
         });
+
         let deletions: Vec<DeploymentAction> = empty
             .map(|set| DeploymentAction::Delete {
                 name: set.name.clone(),
                 uid: set.uid().to_owned(),
             })
             .collect();
+
         self.deletions = deletions;
     }
 
     fn counted(&self) -> DeploymentStatus {
         let all: Vec<&ReplicaSetDraft<'_>> = self.all().collect();
+
         status::counted(
             self.view.deployment,
             &self.status,
@@ -568,14 +642,17 @@ impl<'a> RolloutDraft<'a> {
                 |action| matches!(action, DeploymentAction::Delete { name: deleted, .. } if deleted == name),
             )
         };
+
         let writes = self
             .new
             .iter()
             .chain(&self.old)
             .filter(|set| !deleted(&set.name))
             .filter_map(ReplicaSetDraft::action);
+
         let actions: Vec<DeploymentAction> = writes.chain(self.deletions.iter().cloned()).collect();
         let wake_at = status::wake_at(self.view.deployment, &status);
+
         DeploymentPlan {
             actions,
             status,
@@ -601,6 +678,7 @@ fn new_set<'a>(deployment: &WithText<Deployment>, collisions: Option<i32>) -> Re
     let metadata = &deployment.metadata;
     let prefix: String = metadata.name.chars().take(NAME_MAX - 1 - hash.len()).collect();
     let name = format!("{prefix}-{hash}");
+
     let mut tree = json!({
         "apiVersion": "apps/v1",
         "kind": "ReplicaSet",
@@ -612,10 +690,13 @@ fn new_set<'a>(deployment: &WithText<Deployment>, collisions: Option<i32>) -> Re
         },
         "spec": { "selector": selector, "template": template },
     });
+
     let min_ready_seconds = deployment.spec.min_ready_seconds;
+
     if min_ready_seconds != 0 {
         tree["spec"]["minReadySeconds"] = min_ready_seconds.into();
     }
+
     ReplicaSetDraft {
         from: None,
         name,
@@ -641,9 +722,11 @@ pub(crate) fn name_taken(deployment: &WithText<Deployment>, taken: &WithText<Rep
         .metadata
         .controller()
         .is_some_and(|owner| owner.uid == deployment.metadata.uid);
+
     if is_owned && same_template(&template_of(taken), &template_of(deployment)) {
         return NameConflict::NewSet;
     }
+
     let mut status = deployment.status.clone();
     status.collision_count = Some(status.collision_count.unwrap_or(0) + 1);
     NameConflict::Collision(status)
@@ -658,6 +741,7 @@ pub(crate) fn creation_failed(
     if !status::has_deadline(&deployment.spec) {
         return None;
     }
+
     let mut failed = deployment.status.clone();
     let condition = status::progressing("False", "ReplicaSetCreateError", text.to_owned(), now);
     status::set_condition(&mut failed, condition);

@@ -25,6 +25,7 @@ pub(super) const OWN: [&str; 6] = [
     MAX,
     ROLLBACK,
 ];
+
 /// Length limit of the history in characters.
 const HISTORY_MAX: usize = 2000;
 
@@ -42,17 +43,20 @@ pub(super) fn equivalent_template(left: &Value, right: &Value) -> bool {
 pub(super) fn without_hash(template: &Value) -> Value {
     let mut template = template.clone();
     let is_set = |value: &Value| !value.is_null() && value.as_object().is_none_or(|map| !map.is_empty());
+
     if let Some(labels) = template
         .pointer_mut("/metadata/labels")
         .and_then(Value::as_object_mut)
     {
         labels.remove(HASH_LABEL);
     }
+
     for pointer in ["/metadata", ""] {
         if let Some(fields) = template.pointer_mut(pointer).and_then(Value::as_object_mut) {
             fields.retain(|_, value| is_set(value));
         }
     }
+
     template
 }
 
@@ -60,6 +64,7 @@ fn by_amount(mut template: Value) -> Value {
     let convert = |owner: &mut Value| {
         for pointer in ["/resources/requests", "/resources/limits"] {
             let amounts = owner.pointer_mut(pointer).and_then(Value::as_object_mut);
+
             for (_, amount) in amounts.into_iter().flatten() {
                 if let Some(millis) = amount.as_str().and_then(quantity::millis) {
                     *amount = format!("{millis}m").into();
@@ -67,6 +72,7 @@ fn by_amount(mut template: Value) -> Value {
             }
         }
     };
+
     for pointer in ["/spec/containers", "/spec/initContainers"] {
         template
             .pointer_mut(pointer)
@@ -75,6 +81,7 @@ fn by_amount(mut template: Value) -> Value {
             .flatten()
             .for_each(convert);
     }
+
     template.get_mut("spec").into_iter().for_each(convert);
     template
 }
@@ -99,7 +106,9 @@ pub(super) fn inherit(
             set.insert(name.clone(), value.clone());
         }
     }
+
     let old = set.get(REVISION).cloned();
+
     let old_number = match old.as_deref() {
         None | Some("") => 0,
         Some(text) => match text.parse::<i64>() {
@@ -108,12 +117,16 @@ pub(super) fn inherit(
             Err(_) => return,
         },
     };
+
     if old_number >= new_revision {
         return;
     }
+
     set.insert(REVISION.to_owned(), new_revision.to_string());
+
     if let Some(old) = old {
         let history = set.get(HISTORY).cloned().unwrap_or_default();
+
         if let Some(history) = append(&history, &old) {
             set.insert(HISTORY.to_owned(), history);
         }
@@ -125,14 +138,17 @@ fn append(history: &str, revision: &str) -> Option<String> {
     if history.is_empty() {
         return Some(revision.to_owned());
     }
+
     let mut revisions: Vec<&str> = history.split(',').collect();
     revisions.push(revision);
     let mut length = history.len() + revision.len() + 1;
     let mut first = 0;
+
     while length > HISTORY_MAX && first + 1 < revisions.len() {
         length -= revisions[first].len() + 1;
         first += 1;
     }
+
     (length <= HISTORY_MAX).then(|| revisions[first..].join(","))
 }
 
@@ -158,12 +174,15 @@ mod tests {
             ("team".to_owned(), "a".to_owned()),
             (REVISION.to_owned(), "9".to_owned()),
         ]);
+
         let mut set = BTreeMap::new();
         inherit(&mut set, &deployment, 1);
+
         assert_eq!(
             (set["team"].as_str(), set[REVISION].as_str(), set.get(HISTORY)),
             ("a", "1", None)
         );
+
         inherit(&mut set, &deployment, 3);
         inherit(&mut set, &deployment, 3);
         inherit(&mut set, &deployment, 7);

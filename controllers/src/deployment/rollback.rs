@@ -27,11 +27,15 @@ pub(super) fn plan(
 ) -> Option<Rollback> {
     let number =
         requested(deployment).filter(|_| !deployment.spec.paused && !deployment.metadata.deleting())?;
+
     let mut tree = deployment.tree();
+
     let is_current = |set: &WithText<ReplicaSet>| {
         same_template(&set.tree()["spec"]["template"], &tree["spec"]["template"])
     };
+
     let number_of = |set: &WithText<ReplicaSet>| revision(&set.metadata.annotations);
+
     let set = if number == 0 {
         sets.iter()
             .filter(|set| !is_current(set) && number_of(set) > 0)
@@ -39,9 +43,11 @@ pub(super) fn plan(
     } else {
         sets.iter().find(|set| number_of(set) == number)
     };
+
     let name = &deployment.metadata.name;
     let mut annotations: BTreeMap<&String, &String> = deployment.metadata.annotations.iter().collect();
     annotations.retain(|key, _| key.as_str() != ROLLBACK);
+
     let event = match set {
         None => {
             let what = if number == 0 {
@@ -49,6 +55,7 @@ pub(super) fn plan(
             } else {
                 "the revision to rollback to"
             };
+
             (
                 EventType::Warning,
                 "DeploymentRollbackRevisionNotFound",
@@ -58,22 +65,26 @@ pub(super) fn plan(
         Some(set) if is_current(set) => {
             let text =
                 format!("The rollback revision contains the same template as current deployment {name:?}");
+
             (EventType::Warning, "DeploymentRollbackTemplateUnchanged", text)
         }
         Some(set) => {
             // The set would inherit the annotations of the later revision otherwise, such as its change cause.
             annotations.retain(|key, _| OWN.contains(&key.as_str()));
+
             annotations.extend(
                 set.metadata
                     .annotations
                     .iter()
                     .filter(|(key, _)| !OWN.contains(&key.as_str())),
             );
+
             let text = format!("Rolled back deployment {name:?} to revision {}", number_of(set));
             tree["spec"]["template"] = without_hash(&set.tree()["spec"]["template"]);
             (EventType::Normal, "DeploymentRollback", text)
         }
     };
+
     tree["metadata"]["annotations"] = json!(annotations);
     Some(Rollback { tree, event })
 }

@@ -40,12 +40,15 @@ fn check(given: &str, expect: &str) {
     let words: Vec<&str> = head.split_whitespace().collect();
     let number = |at: usize| words[at].trim_start_matches(['+', '-']).parse::<i32>().unwrap();
     let mut tree = deployment(number(0), number(1), number(2), "z");
+
     if words.contains(&"recreate") {
         tree["spec"]["strategy"] = json!({ "type": "Recreate" });
     }
+
     if words.contains(&"paused") {
         tree["spec"]["paused"] = true.into();
     }
+
     let sets: Vec<Arc<WithText<ReplicaSet>>> = tail
         .split(',')
         .filter(|set| !set.trim().is_empty())
@@ -54,6 +57,7 @@ fn check(given: &str, expect: &str) {
             Arc::new(json_tree::from_value(set_of(set.trim(), at, number(0), number(1))).unwrap())
         })
         .collect();
+
     let pods: BTreeMap<String, usize> = sets
         .iter()
         .map(|set| {
@@ -63,7 +67,9 @@ fn check(given: &str, expect: &str) {
             )
         })
         .collect();
+
     let sum = |of: &dyn Fn(&ReplicaSet) -> i32| sets.iter().map(|set| of(set)).sum::<i32>();
+
     tree["status"] = json!({
         "observedGeneration": 1,
         "replicas": sum(&|set| set.status.replicas),
@@ -71,24 +77,30 @@ fn check(given: &str, expect: &str) {
         "readyReplicas": sum(&|set| set.status.ready_replicas),
         "availableReplicas": sum(&|set| set.status.available_replicas),
     });
+
     let deployment: WithText<Deployment> = json_tree::from_value(tree).unwrap();
     let now = Timestamp::from_second(5000).unwrap();
+
     let plan = plan(&DeploymentView {
         deployment: &deployment,
         sets: &sets,
         pods: &pods,
         now,
     });
+
     let mut done: Vec<String> = plan.actions.iter().map(|action| word(action, &sets)).collect();
+
     let progress = plan
         .status
         .conditions
         .iter()
         .find(|condition| condition.r#type == "Progressing");
+
     done.push(format!(
         "; {}",
         progress.map_or("-", |condition| condition.reason.as_str())
     ));
+
     assert_eq!(done.join(" "), expect, "{given}");
 }
 
@@ -97,11 +109,13 @@ fn set_of(text: &str, at: usize, desired: i32, surge: i32) -> Value {
         Some((text, size)) => (text, size.parse().unwrap()),
         None => (text, desired),
     };
+
     let (image, counts) = text.split_once(' ').unwrap();
     let (replicas, available) = counts.split_once('/').unwrap();
     let replicas = replicas.parse::<i32>().unwrap();
     let available = available.parse::<i32>().unwrap();
     let owner = json!([{ "apiVersion": "apps/v1", "kind": "Deployment", "name": "web", "uid": "dep", "controller": true }]);
+
     json!({
         "metadata": {
             "name": image,
@@ -132,6 +146,7 @@ fn word(action: &DeploymentAction, sets: &[Arc<WithText<ReplicaSet>>]) -> String
                 .unwrap()
                 .spec
                 .replicas;
+
             format!("{name}:{before}>{}", tree["spec"]["replicas"])
         }
         DeploymentAction::Delete { name, .. } => format!("{name}:deleted"),
@@ -153,10 +168,12 @@ fn a_rollout_scales_up_the_new_set_and_then_scales_down_the_old_ones() {
 #[test]
 fn recreate_waits_for_the_old_pods() {
     check("3 +0 -0 recreate | a 3/3", "a:3>0 ; -");
+
     check(
         "3 +0 -0 recreate | a 2/2@2, z 1/0@2",
         "a:2>0 ; FoundNewReplicaSet",
     );
+
     check("3 +0 -0 recreate | a 0/0", "new=3 ; NewReplicaSetCreated");
 }
 
@@ -165,11 +182,13 @@ fn recreate_waits_for_terminating_pods_and_for_a_current_status() {
     let mut tree = deployment(3, 0, 0, "z");
     tree["spec"]["strategy"] = json!({ "type": "Recreate" });
     let deployment: WithText<Deployment> = json_tree::from_value(tree).unwrap();
+
     let writes = |generation: i64, pods: usize| {
         let mut set = set_of("a 0/0", 0, 3, 0);
         set["metadata"]["generation"] = generation.into();
         let sets = [Arc::new(json_tree::from_value(set).unwrap())];
         let pods = BTreeMap::from([("a".to_owned(), pods)]);
+
         plan(&DeploymentView {
             deployment: &deployment,
             sets: &sets,
@@ -179,6 +198,7 @@ fn recreate_waits_for_terminating_pods_and_for_a_current_status() {
         .actions
         .len()
     };
+
     assert_eq!([writes(1, 0), writes(1, 1), writes(2, 0)], [1, 0, 0]);
 }
 
@@ -188,6 +208,7 @@ fn scaling_is_proportional_during_a_rollout() {
         "20 +3 -2 | a 8/8@10, z 5/3@10",
         "z:5>9 a:8>14 ; FoundNewReplicaSet",
     );
+
     check("5 +3 -2 | z 3/3@3", "z:3>5 ; FoundNewReplicaSet");
     check("5 +3 -2 paused | a 3/3@5, z 1/1@5", "a:3>7 ; DeploymentPaused");
 }
@@ -195,22 +216,27 @@ fn scaling_is_proportional_during_a_rollout() {
 #[test]
 fn sets_beyond_the_history_limit_are_deleted() {
     let mut tree = deployment(1, 1, 0, "z");
+
     tree["status"] = json!({
         "replicas": 1, "updatedReplicas": 1, "availableReplicas": 1, "readyReplicas": 1, "observedGeneration": 1,
     });
+
     let sets: Vec<Arc<WithText<ReplicaSet>>> = ["a 0/0", "b 0/0", "c 0/0", "d 0/0", "z 1/1"]
         .iter()
         .enumerate()
         .map(|(at, set)| Arc::new(json_tree::from_value(set_of(set, at, 1, 1)).unwrap()))
         .collect();
+
     let deployment: WithText<Deployment> = json_tree::from_value(tree).unwrap();
     let now = Timestamp::from_second(5000).unwrap();
+
     let plan = plan(&DeploymentView {
         deployment: &deployment,
         sets: &sets,
         pods: &BTreeMap::new(),
         now,
     });
+
     let words: Vec<String> = plan.actions.iter().map(|action| word(action, &sets)).collect();
     assert_eq!(words, ["a:deleted", "b:deleted"]);
 }
@@ -218,14 +244,18 @@ fn sets_beyond_the_history_limit_are_deleted() {
 #[test]
 fn lack_of_progress_is_a_failure_after_the_deadline() {
     let mut tree = deployment(3, 1, 0, "z");
+
     tree["status"] = json!({ "replicas": 3, "updatedReplicas": 3, "conditions": [{
         "type": "Progressing", "status": "True", "reason": "NewReplicaSetCreated",
         "lastUpdateTime": "1970-01-01T00:00:00Z", "lastTransitionTime": "1970-01-01T00:00:00Z",
     }] });
+
     let deployment: WithText<Deployment> = json_tree::from_value(tree).unwrap();
     let sets = [Arc::new(json_tree::from_value(set_of("z 3/0", 0, 3, 1)).unwrap())];
+
     let at = |second| {
         let now = Timestamp::from_second(second).unwrap();
+
         plan(&DeploymentView {
             deployment: &deployment,
             sets: &sets,
@@ -233,15 +263,18 @@ fn lack_of_progress_is_a_failure_after_the_deadline() {
             now,
         })
     };
+
     let early = at(100);
     assert_eq!(early.wake_at, Some(Timestamp::from_second(601).unwrap()));
     let late = at(601);
+
     let condition = late
         .status
         .conditions
         .iter()
         .find(|condition| condition.r#type == "Progressing")
         .unwrap();
+
     assert_eq!(
         (
             condition.status.as_str(),
@@ -258,11 +291,14 @@ fn lack_of_progress_is_a_failure_after_the_deadline() {
 
 fn planned(deployment: &Value, sets: &[Value], second: i64) -> DeploymentPlan {
     let deployment: WithText<Deployment> = json_tree::from_value(deployment.clone()).unwrap();
+
     let sets: Vec<_> = sets
         .iter()
         .map(|set| Arc::new(json_tree::from_value(set.clone()).unwrap()))
         .collect();
+
     let now = Timestamp::from_second(second).unwrap();
+
     plan(&DeploymentView {
         deployment: &deployment,
         sets: &sets,
@@ -283,6 +319,7 @@ fn written(plan: &DeploymentPlan) -> Value {
 fn a_pause_does_not_count_towards_the_deadline() {
     let mut tree = deployment(3, 1, 0, "z");
     let sets = [set_of("z 3/0", 0, 3, 1)];
+
     for (second, is_paused, reason) in [
         (0, false, "ReplicaSetUpdated"),
         (10, true, "DeploymentPaused"),
@@ -292,6 +329,7 @@ fn a_pause_does_not_count_towards_the_deadline() {
     ] {
         tree["spec"]["paused"] = is_paused.into();
         let status = planned(&tree, &sets, second).status;
+
         assert!(
             status
                 .conditions
@@ -299,6 +337,7 @@ fn a_pause_does_not_count_towards_the_deadline() {
                 .any(|condition| condition.reason == reason),
             "{second}: {status:?}"
         );
+
         tree["status"] = json!(status);
     }
 }
@@ -311,6 +350,7 @@ fn the_new_set_has_a_valid_free_name_and_follows_min_ready_seconds() {
     let created = written(&planned(&tree, &[], 0));
     assert_eq!(created["metadata"]["name"].as_str().unwrap().len(), 253);
     let updated = written(&planned(&tree, &[set_of("z 3/3", 0, 3, 1)], 0));
+
     assert_eq!(
         [
             &created["spec"]["minReadySeconds"],
@@ -322,11 +362,14 @@ fn the_new_set_has_a_valid_free_name_and_follows_min_ready_seconds() {
     let deployment: WithText<Deployment> = json_tree::from_value(tree.clone()).unwrap();
     let taken = |set: Value| name_taken(&deployment, &json_tree::from_value(set).unwrap());
     assert_eq!(taken(created.clone()), NameConflict::NewSet);
+
     let NameConflict::Collision(status) = taken(set_of("a 0/0", 0, 3, 1)) else {
         panic!("no collision")
     };
+
     assert_eq!(status.collision_count, Some(1));
     tree["status"] = json!(status);
+
     assert_ne!(
         written(&planned(&tree, &[], 0))["metadata"]["name"],
         created["metadata"]["name"]
@@ -339,9 +382,11 @@ fn a_set_is_recognized_without_labels_and_by_the_amounts_of_its_resources() {
     let container = |memory: &str| json!({ "spec": { "containers": [{ "resources": { "limits": { "memory": memory } } }] } });
     tree["spec"]["template"] = container("1Ki");
     let sets = [written(&planned(&tree, &[], 0))];
+
     for (memory, is_new) in [("1Ki", false), ("1024", false), ("1k", true)] {
         tree["spec"]["template"] = container(memory);
         let creates = |action: &DeploymentAction| matches!(action, DeploymentAction::Create { .. });
+
         assert_eq!(
             planned(&tree, &sets, 0).actions.iter().any(creates),
             is_new,
@@ -355,11 +400,14 @@ fn the_status_has_the_failures_and_terminating_pods_of_the_sets() {
     let mut tree = deployment(3, 1, 0, "z");
     let mut sets = [set_of("a 0/0", 0, 3, 1), set_of("z 3/3", 1, 3, 1)];
     sets[0]["status"]["terminatingReplicas"] = 2.into();
+
     sets[1]["status"]["conditions"] =
         json!([{ "type": "ReplicaFailure", "status": "True", "reason": "FailedCreate" }]);
+
     let mut summary = |sets: &[Value]| {
         let status = planned(&tree, sets, 0).status;
         tree["status"] = json!(status);
+
         (
             status
                 .conditions
@@ -368,6 +416,7 @@ fn the_status_has_the_failures_and_terminating_pods_of_the_sets() {
             status.terminating_replicas,
         )
     };
+
     assert_eq!(summary(&sets), (true, None));
     sets[1]["status"] = json!({ "observedGeneration": 1, "terminatingReplicas": 1 });
     assert_eq!(summary(&sets), (false, Some(3)));
@@ -385,6 +434,7 @@ struct Cluster {
 impl Cluster {
     fn new(replicas: i32, surge: i32, unavailable: i32) -> Cluster {
         let deployment = deployment(replicas, surge, unavailable, "t0");
+
         Cluster {
             deployment,
             sets: Vec::new(),
@@ -396,26 +446,32 @@ impl Cluster {
     fn sync_deployment(&mut self) -> bool {
         self.clock += 1;
         let deployment: WithText<Deployment> = json_tree::from_value(self.deployment.clone()).unwrap();
+
         let sets: Vec<Arc<WithText<ReplicaSet>>> = self
             .sets
             .iter()
             .map(|set| Arc::new(json_tree::from_value(set.clone()).unwrap()))
             .collect();
+
         let pods = self
             .pods
             .iter()
             .map(|(uid, pods)| (uid.clone(), pods.len()))
             .collect();
+
         let now = Timestamp::from_second(self.clock).unwrap();
+
         let plan = plan(&DeploymentView {
             deployment: &deployment,
             sets: &sets,
             pods: &pods,
             now,
         });
+
         for action in &plan.actions {
             self.apply(action);
         }
+
         let changed = !plan.actions.is_empty() || plan.status != deployment.status;
         self.deployment["status"] = json_tree::to_value(&plan.status).unwrap();
         changed
@@ -425,16 +481,20 @@ impl Cluster {
         match action {
             DeploymentAction::Create { name, tree, .. } => {
                 let mut tree = tree.clone();
+
                 assert!(
                     self.sets
                         .iter()
                         .all(|set| set["metadata"]["name"] != name.as_str()),
                     "created twice"
                 );
+
                 tree["metadata"]["uid"] = name.as_str().into();
                 tree["metadata"]["generation"] = 1.into();
+
                 tree["metadata"]["creationTimestamp"] =
                     Timestamp::from_second(self.clock).unwrap().to_string().into();
+
                 tree["status"] = json!({});
                 self.sets.push(tree);
                 self.pods.insert(name.clone(), Vec::new());
@@ -445,6 +505,7 @@ impl Cluster {
                     .iter_mut()
                     .find(|set| set["metadata"]["name"] == name.as_str())
                     .unwrap();
+
                 let generation = set["metadata"]["generation"].as_i64().unwrap();
                 let moved = i64::from(set["spec"] != tree["spec"]);
                 *set = tree.clone();
@@ -463,11 +524,14 @@ impl Cluster {
         let Some(set) = self.sets.get(at) else {
             return false;
         };
+
         let want = usize::try_from(set["spec"]["replicas"].as_i64().unwrap()).unwrap();
+
         let pods = self
             .pods
             .get_mut(set["metadata"]["uid"].as_str().unwrap())
             .unwrap();
+
         if pods.len() < want {
             pods.push(false);
         } else if pods.len() > want {
@@ -476,6 +540,7 @@ impl Cluster {
         } else {
             return false;
         }
+
         true
     }
 
@@ -483,12 +548,15 @@ impl Cluster {
         let Some(set) = self.sets.get_mut(at) else {
             return false;
         };
+
         let pods = &self.pods[set["metadata"]["uid"].as_str().unwrap()];
         let ready = pods.iter().filter(|ready| **ready).count();
+
         let status = json!({
             "replicas": pods.len(), "readyReplicas": ready, "availableReplicas": ready,
             "observedGeneration": set["metadata"]["generation"],
         });
+
         let changed = set["status"] != status;
         set["status"] = status;
         changed
@@ -501,9 +569,11 @@ impl Cluster {
             .flatten()
             .filter(|ready| !**ready)
             .collect();
+
         if waiting.is_empty() {
             return false;
         }
+
         let at = pick % waiting.len();
         *waiting[at] = true;
         true
@@ -512,15 +582,19 @@ impl Cluster {
     fn settle(&mut self) {
         for _ in 0..10_000 {
             let mut changed = self.sync_deployment();
+
             for at in 0..self.sets.len() {
                 changed |= self.sync_set(at);
                 changed |= self.report_set(at);
             }
+
             changed |= self.ready_pod(0);
+
             if !changed {
                 return;
             }
         }
+
         panic!("did not settle: {:#?}", self.deployment);
     }
 
@@ -543,6 +617,7 @@ impl Cluster {
 
     fn assert_done(&self, replicas: i32) {
         let status = &self.deployment["status"];
+
         for field in [
             "replicas",
             "updatedReplicas",
@@ -555,13 +630,16 @@ impl Cluster {
                 "{field}"
             );
         }
+
         assert_eq!(self.pods_wanted(), i64::from(replicas));
         let progress = status["conditions"].as_array().unwrap();
+
         assert!(
             progress
                 .iter()
                 .any(|condition| condition["reason"] == "NewReplicaSetAvailable")
         );
+
         assert!(self.sets.len() <= 3, "the new set and two of history");
     }
 }
@@ -579,10 +657,13 @@ proptest! {
         let mut cluster = Cluster::new(replicas, surge, unavailable);
         cluster.settle();
         cluster.assert_done(replicas);
+
         // If both bounds are 0, one pod may be unavailable.
         let unavailable = if surge == 0 && unavailable == 0 { 1 } else { unavailable.min(replicas) };
+
         for (step, pick) in steps {
             let sets = cluster.sets.len().max(1);
+
             match step {
                 0 => cluster.roll_to(pick % 4),
                 1 | 2 => { cluster.sync_deployment(); }
@@ -590,10 +671,12 @@ proptest! {
                 5 | 6 => { cluster.report_set(pick % sets); }
                 _ => { cluster.ready_pod(pick); }
             }
+
             prop_assert!(cluster.pods_wanted() <= i64::from(replicas + surge));
             let ready = i32::try_from(cluster.pods_ready()).unwrap();
             prop_assert!(ready >= replicas - unavailable, "{} of {} ready", ready, replicas);
         }
+
         cluster.settle();
         cluster.assert_done(replicas);
     }
@@ -605,8 +688,10 @@ proptest! {
     ) {
         let mut cluster = Cluster::new(sizes[0], 2, 1);
         cluster.settle();
+
         for (step, pick) in steps {
             let sets = cluster.sets.len().max(1);
+
             match step {
                 0 => cluster.roll_to(pick % 3),
                 1 => {
@@ -620,6 +705,7 @@ proptest! {
                 _ => { cluster.ready_pod(pick); }
             }
         }
+
         cluster.settle();
         let replicas = i32::try_from(cluster.deployment["spec"]["replicas"].as_i64().unwrap()).unwrap();
         cluster.assert_done(replicas);

@@ -38,23 +38,28 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>) {
     budgets.on_change(move |change| changed.add(change.latest().metadata().key()));
     let touched = queue.clone();
     let near = budgets.clone();
+
     pods.on_change(move |change| {
         for pod in [change.old, change.new].into_iter().flatten() {
             let budgets = near.selecting(&pod.metadata.namespace, pod.labels());
+
             for budget in budgets.iter().filter(|budget| budget.selects(pod)) {
                 touched.add(budget.metadata().key());
             }
         }
     });
+
     let client = starter.client("disruption-controller");
     stale::start(starter, client.clone(), pods);
     let recorder = starter.recorder(&client, "controllermanager");
+
     let controller = Arc::new(DisruptionController {
         client,
         recorder,
         budgets: budgets.clone(),
         pods: pods.clone(),
     });
+
     starter.work(controller, queue, WORKERS, vec![budgets.synced(), pods.synced()]);
     starter.follow(&budgets, WatchSource::all(&resources::BUDGETS));
 }
@@ -66,22 +71,27 @@ impl Reconcile for DisruptionController {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let now = controller_runtime::clock::now();
+
         let Some(budget) = self.budgets.get(key) else {
             return Ok(Action::AwaitChange);
         };
+
         let pods = budget
             .selector()
             .map_or_else(Vec::new, |own| self.pods.matching(&key.namespace, own));
+
         let pods: Vec<&Pod> = pods
             .iter()
             .map(Arc::as_ref)
             .filter(|pod| budget.selects(pod))
             .collect();
+
         let scale = if budget.needs_scale() {
             scale::total(&self.client, &pods).await
         } else {
             Ok(0)
         };
+
         let (status, wake_at) = match &scale {
             Ok(scale) => plan::plan(&DisruptionBudgetView {
                 budget: &budget,
@@ -91,25 +101,32 @@ impl Reconcile for DisruptionController {
             }),
             Err(why) => (plan::failed(&budget, why, now), None),
         };
+
         if status != budget.status {
             self.warn(&budget, &pods, scale.as_ref().err());
+
             // The update fails if the budget has changed, because the API server may just have allowed an
             // eviction.
             let path = (key.namespace.as_str(), key.name.as_str(), "status");
             let mut tree = budget.tree.clone();
             tree["status"] = json!(status);
+
             match self.client.update(&resources::BUDGETS, path, &tree).await {
                 Err(error) if failure::is_not_found(&error) => return Ok(Action::AwaitChange),
                 Err(error) if failure::is_conflict(&error) => return Ok(Action::Retry),
                 answer => answer.map(|_| ())?,
             }
+
             self.warn_of_expired(&budget, &status, &pods);
         }
+
         if scale.is_err() {
             return Ok(Action::Retry);
         }
+
         let expiry = wake_at.map(|at| Duration::try_from(at.duration_since(now)).unwrap_or_default());
         let period = (budget.needs_scale() && !pods.is_empty()).then_some(SCALE_PERIOD);
+
         Ok(expiry
             .into_iter()
             .chain(period)
@@ -123,10 +140,12 @@ impl DisruptionController {
     fn warn_of_expired(&self, budget: &PodDisruptionBudget, status: &DisruptionBudgetStatus, pods: &[&Pod]) {
         for pod in pods.iter().filter(|pod| !pod.metadata.deleting()) {
             let name = &pod.metadata.name;
+
             if budget.status.disrupted_pods.contains_key(name) && !status.disrupted_pods.contains_key(name) {
                 let ObjectKey { namespace, name } = budget.metadata.key();
                 let text = format!("Pod was expected by PDB {namespace}/{name} to be deleted but it wasn't");
                 let regarding = ObjectReference::new(&resources::PODS, &pod.metadata);
+
                 self.recorder
                     .event(regarding, EventType::Warning, "NotDeleted", text);
             }
@@ -136,8 +155,10 @@ impl DisruptionController {
     /// Records an event if the budget may not do what its author expects.
     fn warn(&self, budget: &PodDisruptionBudget, pods: &[&Pod], failure: Option<&String>) {
         let regarding = ObjectReference::new(&resources::BUDGETS, budget.metadata());
+
         if let Some(why) = failure {
             let text = format!("Failed to calculate the number of expected pods: {why}");
+
             self.recorder.event(
                 regarding,
                 EventType::Warning,
@@ -152,6 +173,7 @@ impl DisruptionController {
                 "Pods selected by this PodDisruptionBudget (selector: {}) were found to be unmanaged. As a result, the status of the PDB cannot be calculated correctly, which may result in undefined behavior. To account for these pods please set \".spec.minAvailable\" field of the PDB to an integer value.",
                 shown(budget.selector()),
             );
+
             self.recorder
                 .event(regarding, EventType::Warning, "UnmanagedPods", text);
         }
@@ -163,19 +185,24 @@ fn shown(selector: Option<&LabelSelector>) -> String {
     let Some(selector) = selector else {
         return "nil".to_owned();
     };
+
     let labels: String = selector
         .match_labels
         .iter()
         .map(|(key, value)| format!("{key}: {value},"))
         .collect();
+
     let expressions = selector.match_expressions.iter().map(|one| {
         let values = one.values.join(" ");
+
         format!(
             "LabelSelectorRequirement{{Key:{},Operator:{},Values:[{values}],}},",
             one.key, one.operator
         )
     });
+
     let expressions: String = expressions.collect();
+
     format!(
         "&LabelSelector{{MatchLabels:map[string]string{{{labels}}},MatchExpressions:[]LabelSelectorRequirement{{{expressions}}},}}"
     )

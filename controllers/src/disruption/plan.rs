@@ -104,27 +104,33 @@ pub(super) struct DisruptionBudgetView<'a> {
 pub(super) fn plan(view: &DisruptionBudgetView<'_>) -> (DisruptionBudgetStatus, Option<Timestamp>) {
     let budget = view.budget;
     let evictions = pending_evictions(view);
+
     let healthy = view
         .pods
         .iter()
         .filter(|pod| pod.ready() && !pod.metadata.deleting() && !evictions.contains_key(&pod.metadata.name))
         .count();
+
     let current = i32::try_from(healthy).unwrap_or(i32::MAX);
     let (expected, desired) = expectation(view);
+
     let allowed = if expected > 0 {
         (current - desired).max(0)
     } else {
         0
     };
+
     let wake_at = evictions
         .values()
         .min()
         .and_then(|at| at.checked_add(EVICTION_AGE_MAX).ok());
+
     let (state, reason) = if allowed > 0 {
         ("True", "SufficientPods")
     } else {
         ("False", "InsufficientPods")
     };
+
     let status = DisruptionBudgetStatus {
         observed_generation: budget.metadata.generation,
         disrupted_pods: evictions,
@@ -134,6 +140,7 @@ pub(super) fn plan(view: &DisruptionBudgetView<'_>) -> (DisruptionBudgetStatus, 
         expected_pods: expected,
         conditions: conditions(budget, budget.metadata.generation, [state, reason, ""], view.now),
     };
+
     (status, wake_at)
 }
 
@@ -145,6 +152,7 @@ pub(super) fn failed(budget: &PodDisruptionBudget, why: &str, now: Timestamp) ->
         ["False", "SyncFailed", why],
         now,
     );
+
     DisruptionBudgetStatus {
         disruptions_allowed: 0,
         conditions,
@@ -159,12 +167,15 @@ fn pending_evictions(view: &DisruptionBudgetView<'_>) -> BTreeMap<String, Timest
             .pods
             .iter()
             .any(|pod| pod.metadata.name == name && !pod.metadata.deleting());
+
         exists
             && at
                 .checked_add(EVICTION_AGE_MAX)
                 .is_ok_and(|until| until > view.now)
     };
+
     let evictions = &view.budget.status.disrupted_pods;
+
     evictions
         .iter()
         .filter(|(name, at)| is_pending(name, at))
@@ -176,6 +187,7 @@ fn pending_evictions(view: &DisruptionBudgetView<'_>) -> BTreeMap<String, Timest
 fn expectation(view: &DisruptionBudgetView<'_>) -> (i32, i32) {
     let spec = &view.budget.spec;
     let pods = i32::try_from(view.pods.len()).unwrap_or(i32::MAX);
+
     match (&spec.max_unavailable, &spec.min_available) {
         (Some(most), _) => (view.scale, (view.scale - share(most, view.scale)).max(0)),
         (None, Some(least @ IntOrPercent::Percent(_))) => (view.scale, share(least, view.scale)),
@@ -205,6 +217,7 @@ fn conditions(
     let mut conditions = budget.status.conditions.clone();
     let before = conditions.iter().find(|condition| condition.r#type == TYPE);
     let since = before.filter(|condition| condition.status == status);
+
     let condition = DisruptionBudgetCondition {
         r#type: TYPE.to_owned(),
         status: status.to_owned(),
@@ -213,10 +226,12 @@ fn conditions(
         reason: reason.to_owned(),
         message: message.to_owned(),
     };
+
     match conditions.iter_mut().find(|condition| condition.r#type == TYPE) {
         Some(present) => *present = condition,
         None => conditions.push(condition),
     }
+
     conditions
 }
 
@@ -234,28 +249,34 @@ mod tests {
             .map(|word| {
                 let ready = if word.contains('!') { "True" } else { "False" };
                 let deleted = word.contains('~').then_some("2026-01-01T00:00:00Z");
+
                 json_tree::from_value(json!({
                     "metadata": {"name": word.trim_end_matches(['!', '~']), "deletionTimestamp": deleted},
                     "status": {"conditions": [{"type": "Ready", "status": ready}]}}))
                 .expect("a pod")
             })
             .collect();
+
         let budget: PodDisruptionBudget =
             json_tree::from_value(json!({"spec": spec, "status": {"disruptedPods": evictions}}))
                 .expect("a budget");
+
         let now = "2026-01-01T00:01:00Z".parse().expect("a time");
+
         let (status, _) = plan(&DisruptionBudgetView {
             budget: &budget,
             pods: pods.iter().collect(),
             scale,
             now,
         });
+
         let numbers = [
             status.disruptions_allowed,
             status.current_healthy,
             status.desired_healthy,
             status.expected_pods,
         ];
+
         assert_eq!(numbers, expected);
     }
 
@@ -264,6 +285,7 @@ mod tests {
         check(json!({"minAvailable": 2}), 0, "a! b! c", json!({}), [0, 2, 2, 3]);
         check(json!({"minAvailable": 1}), 0, "a! b! c", json!({}), [1, 2, 1, 3]);
         check(json!({"minAvailable": 1}), 0, "a!~ b! c", json!({}), [0, 1, 1, 3]);
+
         check(
             json!({"maxUnavailable": 1}),
             3,
@@ -271,6 +293,7 @@ mod tests {
             json!({}),
             [1, 3, 2, 3],
         );
+
         check(
             json!({"maxUnavailable": "30%"}),
             4,
@@ -278,6 +301,7 @@ mod tests {
             json!({}),
             [2, 4, 2, 4],
         );
+
         check(
             json!({"minAvailable": "50%"}),
             3,
@@ -285,6 +309,7 @@ mod tests {
             json!({}),
             [1, 3, 2, 3],
         );
+
         check(json!({"maxUnavailable": 1}), 0, "a!", json!({}), [0, 1, 0, 0]);
         check(json!({}), 0, "a!", json!({}), [0, 1, 0, 0]);
     }
@@ -292,6 +317,7 @@ mod tests {
     #[test]
     fn an_allowed_eviction_counts_until_the_deletion_or_its_expiry() {
         let one = || json!({"minAvailable": 1});
+
         check(
             one(),
             0,
@@ -299,6 +325,7 @@ mod tests {
             json!({"a": "2026-01-01T00:00:30Z"}),
             [0, 1, 1, 2],
         );
+
         check(
             one(),
             0,
@@ -306,6 +333,7 @@ mod tests {
             json!({"a": "2025-12-31T23:00:00Z"}),
             [1, 2, 1, 2],
         );
+
         check(
             one(),
             0,

@@ -28,18 +28,24 @@ struct WorkloadSpec {
 pub(super) async fn total(client: &Client, pods: &[&Pod]) -> Result<i32, String> {
     let mut seen = BTreeSet::new();
     let mut replicas = BTreeMap::new();
+
     for pod in pods {
         let Some(owner) = pod.metadata.controller() else {
             continue;
         };
+
         if !seen.insert(owner.uid.as_str()) {
             continue;
         }
+
         let workload = workload(client, &pod.metadata.namespace, owner).await?;
+
         let workload =
             workload.ok_or_else(|| format!("found no controllers for pod {:?}", pod.metadata.name))?;
+
         replicas.insert(workload.metadata.uid, workload.spec.replicas);
     }
+
     Ok(replicas.into_values().fold(0, i32::saturating_add))
 }
 
@@ -53,6 +59,7 @@ async fn workload(
         let Some(set) = read(client, (&resources::REPLICA_SETS, ""), namespace, owner).await? else {
             return Ok(None);
         };
+
         let deployment = match set
             .metadata
             .controller()
@@ -61,21 +68,27 @@ async fn workload(
             Some(above) => read(client, (&resources::DEPLOYMENTS, ""), namespace, above).await?,
             None => None,
         };
+
         return Ok(deployment.or(Some(set)));
     }
+
     for resource in [&resources::STATEFUL_SETS, &resources::REPLICATION_CONTROLLERS] {
         if names(owner, resource) {
             return read(client, (resource, ""), namespace, owner).await;
         }
     }
+
     let (resource, has_scale) = resource_of(client, &owner.api_version, &owner.kind).await?;
+
     if !has_scale {
         let name = format!("{}.{}", resource.plural, resource.group);
+
         return Err(format!(
             "{} does not implement the scale subresource",
             name.trim_end_matches('.')
         ));
     }
+
     read(client, (&resource, "scale"), namespace, owner).await
 }
 

@@ -23,11 +23,13 @@ struct StaleDisruptionController {
 pub(super) fn start(starter: &mut ControllerContext<'_>, client: Client, pods: &Cache<Pod>) {
     let queue = WorkQueue::new();
     let marked = queue.clone();
+
     pods.on_change(move |change| {
         if let Some(pod) = change.new.filter(|pod| stale_at(pod).is_some()) {
             marked.add(pod.metadata.key());
         }
     });
+
     starter.work(
         Arc::new(StaleDisruptionController {
             client,
@@ -43,6 +45,7 @@ pub(super) fn start(starter: &mut ControllerContext<'_>, client: Client, pods: &
 fn stale_at(pod: &Pod) -> Option<Timestamp> {
     let condition = pod.condition(CONDITION).filter(|_| pod.active())?;
     let expires = condition.status == "True" && condition.reason != "TerminationByKubelet";
+
     condition
         .last_transition_time
         .filter(|_| expires)?
@@ -57,26 +60,33 @@ impl Reconcile for StaleDisruptionController {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let now = controller_runtime::clock::now();
+
         let Some(pod) = self.pods.get(key) else {
             return Ok(Action::AwaitChange);
         };
+
         let Some(at) = stale_at(&pod) else {
             return Ok(Action::AwaitChange);
         };
+
         if at > now {
             return Ok(Action::RequeueAfter(
                 Duration::try_from(at.duration_since(now)).unwrap_or_default(),
             ));
         }
+
         let condition = json!({
             "type": CONDITION, "status": "False", "reason": null, "message": null,
             "lastTransitionTime": values::time::format(now),
         });
+
         let patch = json!({
             "metadata": { "resourceVersion": pod.metadata.resource_version },
             "status": { "conditions": [condition] },
         });
+
         let path = (key.namespace.as_str(), key.name.as_str(), "status");
+
         match self
             .client
             .patch(&resources::PODS, path, PatchKind::Strategic, &patch)

@@ -16,6 +16,7 @@ use crate::views::Node;
 
 /// The traffic of an endpoint at most, as a multiple of the average.
 const OVERLOAD_MAX: f64 = 1.2;
+
 const CONTROL_PLANE: [&str; 2] = [
     "node-role.kubernetes.io/control-plane",
     "node-role.kubernetes.io/master",
@@ -36,16 +37,20 @@ impl ZoneCpus {
     /// Records the state of a node, or its deletion. Returns whether the CPUs of a zone have changed.
     pub(super) fn observe(&mut self, name: &str, node: Option<&Node>) -> bool {
         let new = node.and_then(cpus);
+
         if self.nodes.get(name) == new.as_ref() {
             return false;
         }
+
         if let Some((zone, millis)) = self.nodes.remove(name) {
             *self.zones.entry(zone).or_default() -= millis;
         }
+
         if let Some((zone, millis)) = new {
             *self.zones.entry(zone.clone()).or_default() += millis;
             self.nodes.insert(name.to_owned(), (zone, millis));
         }
+
         self.zones.retain(|_, millis| *millis > 0);
         true
     }
@@ -55,7 +60,9 @@ impl ZoneCpus {
         if self.zones.len() < 2 || self.zones.contains_key("") {
             return ZoneShares::new();
         }
+
         let total: i128 = self.zones.values().sum();
+
         self.zones
             .iter()
             .map(|(zone, millis)| (zone.clone(), *millis as f64 / total as f64))
@@ -65,15 +72,19 @@ impl ZoneCpus {
 
 fn cpus(node: &Node) -> Option<(String, i128)> {
     let labels = &node.metadata.labels;
+
     if !node.is_ready() || CONTROL_PLANE.iter().any(|role| labels.contains_key(*role)) {
         return None;
     }
+
     let millis = Quantity::from_tree(&node.status.allocatable.cpu).map_or(0, |cpu| cpu.milli_value());
+
     let zone = labels
         .get(ZONE)
         .filter(|_| millis > 0)
         .cloned()
         .unwrap_or_default();
+
     Some((zone, millis.max(1).into()))
 }
 
@@ -88,46 +99,59 @@ pub(super) fn assign(
     before: &BTreeMap<&str, &str>,
 ) -> Result<(), String> {
     let targets = targets(shares, ready.len())?;
+
     let own: Option<Vec<String>> = ready
         .iter()
         .map(|(_, endpoint)| endpoint["zone"].as_str().map(str::to_owned))
         .collect();
+
     let own = own.ok_or("One or more endpoints do not have a zone specified")?;
     let mut moves = moves(targets, &own);
     let mut served: Vec<Option<&str>> = vec![None; own.len()];
+
     for is_kept_only in [true, false] {
         for (at, zone) in own.iter().enumerate() {
             let previous = before.get(ready[at].0.as_str());
             let fits = |(from, to): &(&str, &str)| *from == zone && (!is_kept_only || previous == Some(to));
+
             if served[at].is_none() {
                 served[at] = moves.iter().position(fits).map(|index| moves.remove(index).1);
             }
         }
     }
+
     for (at, (_, endpoint)) in ready.iter_mut().enumerate() {
         endpoint["hints"] = json!({ "forZones": [{ "name": served[at].unwrap_or(&own[at]) }] });
     }
+
     Ok(())
 }
 
 /// The number of endpoints that each zone should have.
 fn targets(shares: &ZoneShares, endpoints: usize) -> Result<BTreeMap<&str, f64>, String> {
     let sizes = format!("({endpoints} endpoints, {} zones)", shares.len());
+
     if shares.is_empty() {
         let text =
             "Insufficient Node information: allocatable CPU or zone not specified on one or more nodes";
+
         return Err(text.to_owned());
     }
+
     if endpoints < shares.len() {
         return Err(format!("Insufficient number of endpoints {sizes}"));
     }
+
     let least = |share: f64| (share * real(endpoints) * OVERLOAD_MAX.recip()).ceil();
+
     if shares.values().map(|share| least(*share)).sum::<f64>() > real(endpoints) {
         return Err(format!(
             "Unable to allocate minimum required endpoints to each zone without exceeding overload threshold {sizes}"
         ));
     }
+
     let target = |share: f64| least(share).max(share * real(endpoints));
+
     Ok(shares
         .iter()
         .map(|(zone, share)| (zone.as_str(), target(*share)))
@@ -141,17 +165,22 @@ fn moves<'a>(mut lack: BTreeMap<&'a str, f64>, zones: &[String]) -> Vec<(&'a str
             *lack -= 1.0;
         }
     }
+
     let mut moves = Vec::new();
+
     loop {
         let all = || lack.iter().map(|(zone, lack)| (*zone, *lack));
         let order = |one: &(&str, f64), other: &(&str, f64)| one.1.total_cmp(&other.1);
+
         let (Some((from, least)), Some((to, most))) = (all().min_by(order), all().max_by(order)) else {
             return moves;
         };
+
         // A move must be worth a whole endpoint to one of the zones, and half of one to both.
         if most.max(-least) < 1.0 || most.min(-least) < 0.5 {
             return moves;
         }
+
         lack.extend([(from, least + 1.0), (to, most - 1.0)]);
         moves.push((from, to));
     }
@@ -164,24 +193,30 @@ mod tests {
     /// A node is `ZONE=CPUS`, with the marks `?` not ready and `*` control plane.
     fn shares(nodes: &str) -> ZoneShares {
         let mut cpus = ZoneCpus::default();
+
         for (number, word) in nodes.split(' ').enumerate() {
             let (zone, cpu) = word.trim_end_matches(['?', '*']).split_once('=').unwrap();
+
             let role = if word.contains('*') {
                 CONTROL_PLANE[0]
             } else {
                 "other"
             };
+
             let ready =
                 json!({ "type": "Ready", "status": if word.contains('?') { "False" } else { "True" } });
+
             let node = json!({
                 "metadata": { "labels": { ZONE: zone, role: "" } },
                 "status": { "allocatable": { "cpu": cpu }, "conditions": [ready] },
             });
+
             let node: Node = json_tree::from_value(node).unwrap();
             cpus.observe("deleted", Some(&node));
             cpus.observe(&number.to_string(), Some(&node));
             assert!(!cpus.observe(&number.to_string(), Some(&node)));
         }
+
         cpus.observe("deleted", None);
         cpus.shares()
     }
@@ -195,19 +230,23 @@ mod tests {
                 json!({ "zone": zone })
             }
         };
+
         let mut endpoints: BTreeMap<String, Value> = zones
             .chars()
             .enumerate()
             .map(|(uid, zone)| (uid.to_string(), endpoint(zone)))
             .collect();
+
         let outcome = assign(
             &shares(nodes),
             endpoints.iter_mut().collect(),
             &before.iter().copied().collect(),
         );
+
         let hints = endpoints
             .values()
             .filter_map(|endpoint| endpoint["hints"]["forZones"][0]["name"].as_str());
+
         hints.collect::<String>() + &outcome.err().unwrap_or_default()
     }
 
@@ -223,6 +262,7 @@ mod tests {
         ] {
             assert_eq!(served(nodes, zones, &[]), expect, "{nodes} {zones}");
         }
+
         assert_eq!(served("a=1 b=1", "aaab", &[("0", "a"), ("2", "b")]), "aabb");
     }
 

@@ -51,6 +51,7 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>, node
         pods: pods.clone(),
         nodes: nodes.clone(),
     };
+
     let slices = Cache::<WithText<SliceMetadata>>::new();
     let endpoints = Cache::<WithText<MetadataOnly>>::new();
     start_slices(starter, &sources, &slices);
@@ -69,6 +70,7 @@ fn start_slices(
     let queue = WorkQueue::new();
     let pace = sources.feed(&queue);
     let touched = queue.clone();
+
     slices.on_change(move |change| {
         for slice in [change.old, change.new]
             .into_iter()
@@ -77,6 +79,7 @@ fn start_slices(
         {
             if let Some(service) = slice.metadata.labels.get(SERVICE_NAME) {
                 let is_copy = change.old.is_none() && slice.metadata.owner_references.is_empty();
+
                 add(
                     &touched,
                     ObjectKey::new(slice.metadata.namespace.clone(), service.clone()),
@@ -85,13 +88,16 @@ fn start_slices(
             }
         }
     });
+
     let cpus = Arc::<Mutex<ZoneCpus>>::default();
     let shifted = queue.clone();
     let counted = Arc::clone(&cpus);
     let services = sources.services.clone();
+
     sources.nodes.on_change(move |change| {
         let name = &change.latest().metadata.name;
         let new = change.new.map(Arc::as_ref);
+
         if counted
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -103,8 +109,10 @@ fn start_slices(
                 .for_each(|service| shifted.add(service.metadata.key()));
         }
     });
+
     let client = starter.client("endpointslice-controller");
     let recorder = starter.recorder(&client, "endpoint-slice-controller");
+
     let controller = Arc::new(EndpointSliceController {
         writer: SliceWriter {
             client,
@@ -117,6 +125,7 @@ fn start_slices(
         sources: sources.clone(),
         slices: slices.clone(),
     });
+
     starter.work(controller, queue, WORKERS, sources.synced_and(slices.synced()));
 }
 
@@ -129,17 +138,21 @@ fn start_endpoints(
     let pace = sources.feed(&queue);
     let touched = queue.clone();
     let services = sources.services.clone();
+
     endpoints.on_change(move |change| {
         let key = change.latest().metadata().key();
         let is_lost = change.new.is_none() && services.get(&key).is_some_and(|service| service.selects());
+
         if is_lost || subsets::is_managed(change.latest().metadata()) {
             let is_copy = change.old.is_none() && services.get(&key).is_none();
             add(&touched, key, is_copy);
         }
     });
+
     let client = starter.client("endpoint-controller");
     let recorder = starter.recorder(&client, "endpoint-controller");
     let written = Expectations::default();
+
     let controller = Arc::new(EndpointsController {
         client,
         triggers: TriggerTimeTracker::default(),
@@ -149,6 +162,7 @@ fn start_endpoints(
         endpoints: endpoints.clone(),
         written,
     });
+
     starter.work(controller, queue, WORKERS, sources.synced_and(endpoints.synced()));
 }
 
@@ -170,12 +184,15 @@ fn start_mirror(
 ) {
     let queue = WorkQueue::new();
     let changed = queue.clone();
+
     sources
         .services
         .on_change(move |change| changed.add(change.latest().metadata().key()));
+
     let changed = queue.clone();
     endpoints.on_change(move |change| changed.add(change.latest().metadata().key()));
     let touched = queue.clone();
+
     slices.on_change(move |change| {
         for slice in [change.old, change.new]
             .into_iter()
@@ -187,8 +204,10 @@ fn start_mirror(
             }
         }
     });
+
     let client = starter.client("endpointslicemirroring-controller");
     let recorder = starter.recorder(&client, "endpointslice-mirroring-controller");
+
     let controller = Arc::new(MirrorController {
         writer: SliceWriter {
             client,
@@ -199,6 +218,7 @@ fn start_mirror(
         slices: slices.clone(),
         endpoints: endpoints.clone(),
     });
+
     starter.work(
         controller,
         queue,
@@ -223,28 +243,35 @@ impl EndpointCaches {
         let pace = Arc::<WritePacer>::default();
         let changed = queue.clone();
         let hurried = Arc::clone(&pace);
+
         self.services.on_change(move |change| {
             let key = change.latest().metadata().key();
             hurried.hurry(&key);
             changed.add(key);
         });
+
         let touched = queue.clone();
         let services = self.services.clone();
         let hurried = Arc::clone(&pace);
+
         self.pods.on_change(move |change| {
             for key in services_of(change, &services) {
                 if change.old.is_some_and(|old| old.ready() && old.active()) {
                     hurried.hurry(&key);
                 }
+
                 touched.add(key);
             }
         });
+
         let moved = queue.clone();
         let services = self.services.clone();
         let pods = self.pods.clone();
+
         self.nodes.on_change(move |change| {
             let zone =
                 |node: Option<&Arc<Node>>| node.and_then(|node| node.metadata.labels.get(ZONE).cloned());
+
             if zone(change.old) != zone(change.new) {
                 for pod in pods.group(&crate::views::pod::on_node(&change.latest().metadata.name)) {
                     for service in selecting(&services, &pod) {
@@ -253,6 +280,7 @@ impl EndpointCaches {
                 }
             }
         });
+
         pace
     }
 
@@ -272,7 +300,9 @@ impl EndpointCaches {
                     .clone(),
             )
         };
+
         let names = pods.iter().map(|pod| pod.spec.node_name.clone());
+
         names
             .filter_map(|name| {
                 zone(&name)
@@ -285,6 +315,7 @@ impl EndpointCaches {
 
 fn selecting(services: &Cache<Service>, pod: &Pod) -> Vec<ObjectKey> {
     let selecting = services.selecting(&pod.metadata.namespace, pod.labels());
+
     selecting
         .iter()
         .filter(|service| service.selects())
@@ -296,6 +327,7 @@ fn services_of(change: &CacheChange<'_, Pod>, services: &Cache<Service>) -> Vec<
     fn shown(pod: &Pod) -> impl PartialEq {
         let spec = &pod.spec;
         let life = (pod.ready(), pod.metadata.deleting(), pod.terminal());
+
         (
             pod.addresses(),
             life,
@@ -305,6 +337,7 @@ fn services_of(change: &CacheChange<'_, Pod>, services: &Cache<Service>) -> Vec<
             pod.labels(),
         )
     }
+
     if let (Some(old), Some(new)) = (change.old, change.new)
         // A new list can replace a pod with its successor in one change.
         && old.metadata.uid == new.metadata.uid
@@ -312,10 +345,12 @@ fn services_of(change: &CacheChange<'_, Pod>, services: &Cache<Service>) -> Vec<
     {
         return Vec::new();
     }
+
     let endpoints = [change.old, change.new]
         .into_iter()
         .flatten()
         .filter(|pod| !pod.addresses().is_empty());
+
     endpoints.flat_map(|pod| selecting(services, pod)).collect()
 }
 
@@ -326,6 +361,7 @@ fn managed_slices(
     is_managed: fn(&ObjectMetadata) -> bool,
 ) -> Vec<Arc<WithTree<EndpointSlice>>> {
     let all = cache.group(&slices_of(&key.namespace, &key.name));
+
     all.iter()
         .filter(|slice| is_managed(&slice.metadata))
         .map(|slice| Arc::new(EndpointSlice::of(slice)))
@@ -355,10 +391,12 @@ impl Reconcile for EndpointSliceController {
             self.reporter.forget(key);
             return Ok(Action::AwaitChange);
         };
+
         if !service.selects() {
             self.reporter.forget(key);
             return Ok(Action::AwaitChange);
         }
+
         if !self
             .writer
             .written
@@ -367,11 +405,14 @@ impl Reconcile for EndpointSliceController {
             self.reporter.synced("stale");
             return Ok(Action::RequeueAfter(LAG_PAUSE));
         }
+
         if let Some(pause) = self.pace.pause(key) {
             return Ok(Action::RequeueAfter(pause));
         }
+
         let pods = self.sources.selected_pods(&service);
         let slices = managed_slices(&self.slices, key, slices::is_managed);
+
         let view = slices::EndpointSliceView {
             service: &service,
             pods: &pods,
@@ -380,17 +421,21 @@ impl Reconcile for EndpointSliceController {
             slices: &slices,
             trigger: self.triggers.next(&service, &pods),
         };
+
         let plans = slices::plan(&view);
         self.reporter.planned(&service, &plans);
         let mut outcome = Ok(());
+
         for plan in &plans {
             outcome = outcome.and(self.execute(key, &plan.actions).await);
         }
+
         if outcome.is_err() {
             self.pace.hurry(key);
         } else if plans.iter().any(|plan| !plan.actions.is_empty()) {
             self.pace.wrote(key, pods.len());
         }
+
         let (result, next) = match outcome {
             Ok(()) => ("success", Ok(Action::AwaitChange)),
             Err(error) if failure::is_namespace_terminating(&error) => ("success", Ok(Action::AwaitChange)),
@@ -400,11 +445,14 @@ impl Reconcile for EndpointSliceController {
                     "Error updating Endpoint Slices for Service {key}: {}",
                     failure::message(&error)
                 );
+
                 self.reporter
                     .event(&service, EventType::Warning, "FailedToUpdateEndpointSlices", text);
+
                 ("error", Err(error))
             }
         };
+
         self.reporter.synced(result);
         next
     }
@@ -415,6 +463,7 @@ impl EndpointSliceController {
         if !service.wants_zone_hints() {
             return ZoneShares::new();
         }
+
         self.cpus.lock().unwrap_or_else(PoisonError::into_inner).shares()
     }
 
@@ -427,6 +476,7 @@ impl EndpointSliceController {
             self.writer.execute(key, action).await?;
             self.reporter.wrote(action);
         }
+
         Ok(())
     }
 }
@@ -444,6 +494,7 @@ impl SliceWriter {
         action: &slices::EndpointSliceAction,
     ) -> Result<(), kube::Error> {
         let resource = &resources::ENDPOINT_SLICES;
+
         let answer = match action {
             slices::EndpointSliceAction::Create(tree) => {
                 self.client
@@ -460,17 +511,22 @@ impl SliceWriter {
                     .client
                     .delete(resource, &key.namespace, name, &DeleteOptions::of(uid))
                     .await;
+
                 let slice = ObjectKey::new(key.namespace.clone(), name.clone());
+
                 self.written
                     .deleted(key, slice, uid.clone(), controller_runtime::clock::now());
+
                 return match answer {
                     Err(error) if !failure::is_not_found(&error) => Err(error),
                     _ => Ok(()),
                 };
             }
         };
+
         self.written
             .wrote(key, answer.metadata.position(), controller_runtime::clock::now());
+
         Ok(())
     }
 }
@@ -492,13 +548,16 @@ impl Reconcile for MirrorController {
         if self.endpoints.is_unreadable(key) || self.services.is_unreadable(key) {
             return Ok(Action::Retry);
         }
+
         let endpoints = self.endpoints.get(key);
         let service = self.services.get(key);
         let slices = managed_slices(&self.slices, key, mirror::is_managed);
+
         if endpoints.is_none() && slices.is_empty() {
             self.writer.written.forget(key);
             return Ok(Action::AwaitChange);
         }
+
         if !self
             .writer
             .written
@@ -506,23 +565,29 @@ impl Reconcile for MirrorController {
         {
             return Ok(Action::RequeueAfter(LAG_PAUSE));
         }
+
         // Most Services have a selector, and their Endpoints need not be parsed.
         let may_be_mirrored = service
             .as_ref()
             .is_some_and(|service| service.spec.selector.is_empty());
+
         let endpoints = endpoints
             .filter(|_| may_be_mirrored)
             .map(|cached| Endpoints::of(&cached));
+
         let plan = mirror::plan(endpoints.as_deref(), service.as_deref(), &slices);
+
         if let Some(endpoints) = &endpoints {
             self.record_events(endpoints, &plan);
         }
+
         for action in &plan.actions {
             match self.writer.execute(key, action).await {
                 Err(error) if failure::is_namespace_terminating(&error) => return Ok(Action::AwaitChange),
                 outcome => outcome?,
             }
         }
+
         Ok(Action::AwaitChange)
     }
 }
@@ -539,17 +604,21 @@ impl MirrorController {
             let regarding = ObjectReference::new(&resources::ENDPOINTS, &endpoints.metadata);
             self.recorder.event(regarding, EventType::Warning, reason, text);
         };
+
         let invalid = plan.invalid;
         let skipped = plan.skipped;
         let max = mirror::ADDRESSES_MAX;
+
         if invalid > 0 {
             record(
                 "InvalidIPAddress",
                 format!("Skipped {invalid} invalid IP addresses when mirroring to EndpointSlices"),
             );
         }
+
         if skipped > 0 {
             let skipped = invalid + skipped;
+
             record(
                 "TooManyAddressesToMirror",
                 format!(
@@ -579,29 +648,36 @@ impl Reconcile for EndpointsController {
         if self.sources.services.is_unreadable(key) {
             return Ok(Action::Retry);
         }
+
         let current = self.endpoints.get(key);
+
         let Some(service) = self.sources.services.get(key) else {
             self.written.forget(key);
             self.triggers.forget(key);
             self.pace.forget(key);
             return self.remove(key, current.as_deref()).await;
         };
+
         if !service.selects() {
             return Ok(Action::AwaitChange);
         }
+
         if !self
             .written
             .satisfied(key, &self.endpoints, controller_runtime::clock::now())
         {
             return Ok(Action::RequeueAfter(LAG_PAUSE));
         }
+
         if let Some(pause) = self.pace.pause(key) {
             return Ok(Action::RequeueAfter(pause));
         }
+
         let pods = self.sources.selected_pods(&service);
         let trigger = self.triggers.next(&service, &pods);
         let resource = &resources::ENDPOINTS;
         let current = current.map(|cached| Endpoints::of(&cached));
+
         let (answer, reason, what) = match subsets::plan(&service, &pods, current.as_ref(), trigger) {
             None => return Ok(Action::AwaitChange),
             Some(subsets::EndpointsAction::Create(tree)) => {
@@ -609,6 +685,7 @@ impl Reconcile for EndpointsController {
                     .client
                     .create(resource, (&key.namespace, "", ""), &tree)
                     .await;
+
                 (
                     answer,
                     "FailedToCreateEndpoint",
@@ -620,6 +697,7 @@ impl Reconcile for EndpointsController {
                     .client
                     .update(resource, (&key.namespace, &key.name, ""), &tree)
                     .await;
+
                 (
                     answer,
                     "FailedToUpdateEndpoint",
@@ -627,11 +705,14 @@ impl Reconcile for EndpointsController {
                 )
             }
         };
+
         match answer.inspect_err(|_| self.pace.hurry(key)) {
             Ok(written) => {
                 self.pace.wrote(key, pods.len());
+
                 self.written
                     .wrote(key, written.metadata.position(), controller_runtime::clock::now());
+
                 Ok(Action::AwaitChange)
             }
             Err(error) if failure::is_namespace_terminating(&error) => Ok(Action::AwaitChange),
@@ -639,9 +720,11 @@ impl Reconcile for EndpointsController {
             Err(error) => {
                 let text = format!("{what}: {}", failure::message(&error));
                 let mut regarding = ObjectReference::new(resource, &service.metadata);
+
                 if let Some(current) = &current {
                     regarding = ObjectReference::new(resource, &current.metadata);
                 }
+
                 self.recorder.event(regarding, EventType::Warning, reason, text);
                 Err(error)
             }
@@ -659,7 +742,9 @@ impl EndpointsController {
         let Some(current) = current else {
             return Ok(Action::AwaitChange);
         };
+
         let options = DeleteOptions::of(&current.metadata.uid);
+
         match self
             .client
             .delete(&resources::ENDPOINTS, &key.namespace, &key.name, &options)

@@ -19,7 +19,9 @@ pub(super) fn numbers(service: &Service, pod: &Pod) -> Vec<Option<i32>> {
             .init_containers
             .iter()
             .filter(|container| container.restart_policy == "Always");
+
         let mut named = BTreeMap::new();
+
         for port in pod
             .spec
             .containers
@@ -31,13 +33,16 @@ pub(super) fn numbers(service: &Service, pod: &Pod) -> Vec<Option<i32>> {
                 .entry((port.name.as_str(), port.protocol.as_str()))
                 .or_insert(port.container_port);
         }
+
         named
     });
+
     let number = |port: &ServicePort| match (port.target_port.as_str(), port.target_port.as_i64()) {
         (Some(name), _) => named.get(&(name, port.protocol.as_str())).copied(),
         (None, None | Some(0)) => Some(port.port),
         (None, Some(number)) => i32::try_from(number).ok(),
     };
+
     service.spec.ports.iter().map(number).collect()
 }
 
@@ -58,6 +63,7 @@ pub(super) fn address_of(pod: &Pod, ipv6: bool) -> Option<String> {
         .addresses()
         .into_iter()
         .filter_map(|text| text.parse::<IpAddr>().ok());
+
     parsed
         .filter(|address| address.is_ipv6() == ipv6)
         .map(|address| address.to_string())

@@ -80,16 +80,20 @@ pub(super) fn is_managed(slice: &ObjectMetadata) -> bool {
 /// The writes that update the slices.
 pub(crate) fn plan(view: &EndpointSliceView<'_>) -> Vec<FamilyPlan> {
     let is_wanted = |family: &str| view.service.spec.ip_families.iter().any(|have| have == family);
+
     let mut plans: Vec<FamilyPlan> = ["IPv4", "IPv6"]
         .into_iter()
         .filter(|one| is_wanted(one))
         .map(|one| plan_family(view, one))
         .collect();
+
     // The slices of other families go after those of the last one are written.
     let others = view.slices.iter().filter(|slice| !is_wanted(&slice.address_type));
+
     if let Some(last) = plans.last_mut() {
         last.actions.extend(others.map(|slice| delete(slice)));
     }
+
     plans
 }
 
@@ -107,31 +111,39 @@ fn reused(view: &EndpointSliceView<'_>, actions: Vec<EndpointSliceAction>) -> Ve
     let (mut deletions, mut writes): (Vec<EndpointSliceAction>, Vec<EndpointSliceAction>) = actions
         .into_iter()
         .partition(|action| matches!(action, EndpointSliceAction::Delete { .. }));
+
     let mut creations = writes
         .iter_mut()
         .filter(|action| matches!(action, EndpointSliceAction::Create(_)));
+
     deletions.retain(|deletion| {
         let old = view
             .slices
             .iter()
             .find(|slice| is_own(view, slice) && delete(slice) == *deletion);
+
         let Some((old, creation)) = old.and_then(|old| Some((old, creations.next()?))) else {
             return true;
         };
+
         let EndpointSliceAction::Create(new) = creation else {
             return true;
         };
+
         let mut tree = old.tree.clone();
         tree["metadata"]["labels"] = new["metadata"]["labels"].take();
         tree["endpoints"] = new["endpoints"].take();
         tree["ports"] = new["ports"].take();
         set_trigger(view, &mut tree);
+
         *creation = EndpointSliceAction::Update {
             name: old.metadata.name.clone(),
             tree,
         };
+
         false
     });
+
     writes.append(&mut deletions);
     writes
 }
@@ -139,39 +151,49 @@ fn reused(view: &EndpointSliceView<'_>, actions: Vec<EndpointSliceAction>) -> Ve
 fn plan_family(view: &EndpointSliceView<'_>, family: &'static str) -> FamilyPlan {
     let mut groups = wanted(view, family == "IPv6");
     let mut actions = Vec::new();
+
     let slices: Vec<&WithTree<EndpointSlice>> = view
         .slices
         .iter()
         .map(Arc::as_ref)
         .filter(|slice| slice.address_type == family && !slice.metadata.deleting())
         .collect();
+
     let before = served_zones(&slices);
+
     let hints = view.service.wants_zone_hints().then(|| {
         let all = groups
             .values_mut()
             .flat_map(|(_, endpoints)| endpoints.iter_mut());
+
         let ready = all.filter(|(_, endpoint)| endpoint["conditions"]["ready"] == true);
         hints::assign(view.shares, ready.collect(), &before)
     });
+
     let uids = || groups.values().flat_map(|(_, endpoints)| endpoints.keys());
     let endpoints = uids().count();
     let kept = uids().filter(|uid| before.contains_key(uid.as_str())).count();
+
     let slices_needed: usize = groups
         .values()
         .map(|(_, all)| all.len().div_ceil(ENDPOINTS_MAX))
         .sum();
+
     if groups.is_empty() {
         // A Service without endpoints has one empty slice.
         let ports = slices
             .iter()
             .map(|slice| slice.ports.clone().unwrap_or_default())
             .find(Vec::is_empty);
+
         groups.insert(
             key_of(&ports.unwrap_or_default()),
             (Vec::new(), DesiredEndpoints::new()),
         );
     }
+
     let mut used = BTreeSet::new();
+
     for (key, (ports, endpoints)) in groups {
         let own: Vec<&WithTree<EndpointSlice>> = slices
             .iter()
@@ -179,22 +201,28 @@ fn plan_family(view: &EndpointSliceView<'_>, family: &'static str) -> FamilyPlan
             .filter(|slice| is_own(view, slice))
             .filter(|slice| key_of(slice.ports.as_deref().unwrap_or_default()) == key)
             .collect();
+
         used.extend(own.iter().map(|slice| slice.metadata.name.clone()));
         plan_group(view, family, &ports, endpoints, &own, &mut actions);
     }
+
     actions.extend(
         slices
             .iter()
             .filter(|slice| !used.contains(&slice.metadata.name))
             .map(|slice| delete(slice)),
     );
+
     let mut actions = reused(view, actions);
+
     // A Service with a finalizer still has clients, but a new slice would prolong its deletion.
     actions.retain(|action| {
         !(view.service.metadata.deleting() && matches!(action, EndpointSliceAction::Create(_)))
     });
+
     let added = endpoints - kept;
     let removed = before.len().saturating_sub(kept);
+
     FamilyPlan {
         family,
         actions,
@@ -212,7 +240,9 @@ fn served_zones<'a>(slices: &[&'a WithTree<EndpointSlice>]) -> BTreeMap<&'a str,
         .iter()
         .copied()
         .flat_map(|slice| slice.endpoints.iter().flatten());
+
     let text = |value: &'a Value| value.as_str().unwrap_or_default();
+
     endpoints
         .map(|one| {
             (
@@ -228,27 +258,34 @@ fn wanted(view: &EndpointSliceView<'_>, ipv6: bool) -> BTreeMap<String, (Vec<Val
     let mut groups = BTreeMap::<Vec<Option<i32>>, DesiredEndpoints>::new();
     let service = view.service;
     let mut is_complete = true;
+
     for pod in view.pods.iter().filter(|pod| is_endpoint(pod, true)) {
         let Some(address) = address_of(pod, ipv6) else {
             continue;
         };
+
         // A pod that defines none of the named ports stays, so that its name resolves.
         let numbers = numbers(service, pod);
+
         if groups.len() * numbers.len() >= PORTS_MAX && !groups.contains_key(&numbers) {
             is_complete = false;
             continue;
         }
+
         groups
             .entry(numbers)
             .or_default()
             .insert(pod.metadata.uid.clone(), endpoint(view, pod, &address));
     }
+
     if !is_complete {
         report_excess(service);
     }
+
     let with_ports = groups
         .into_iter()
         .map(|(numbers, wanted)| (ports_of(service, &numbers), wanted));
+
     with_ports
         .map(|(ports, wanted)| (key_of(&ports), (ports, wanted)))
         .collect()
@@ -261,12 +298,15 @@ fn ports_of(service: &Service, numbers: &[Option<i32>]) -> Vec<Value> {
         .iter()
         .zip(numbers)
         .filter_map(|(port, number)| Some((port, (*number)?)));
+
     found
         .map(|(port, number)| {
             let mut tree = json!({ "name": port.name, "port": number, "protocol": port.protocol });
+
             if let Some(protocol) = &port.app_protocol {
                 tree["appProtocol"] = protocol.as_str().into();
             }
+
             tree
         })
         .collect()
@@ -278,6 +318,7 @@ fn key_of(ports: &[Value]) -> String {
         .iter()
         .map(|port| {
             let text = |field: &str| port[field].as_str().unwrap_or_default();
+
             format!(
                 "{}|{}|{}|{}",
                 text("name"),
@@ -287,6 +328,7 @@ fn key_of(ports: &[Value]) -> String {
             )
         })
         .collect();
+
     keys.sort();
     keys.join(",")
 }
@@ -296,31 +338,40 @@ fn endpoint(view: &EndpointSliceView<'_>, pod: &Pod, address: &str) -> Value {
     let terminating = pod.metadata.deleting();
     let ready = view.service.spec.publish_not_ready_addresses || (serving && !terminating);
     let metadata = &pod.metadata;
+
     let mut endpoint = json!({
         "addresses": [address],
         "conditions": { "ready": ready, "serving": serving, "terminating": terminating },
         "targetRef": { "kind": "Pod", "namespace": metadata.namespace, "name": metadata.name, "uid": metadata.uid },
     });
+
     let node = &pod.spec.node_name;
+
     if !node.is_empty() {
         endpoint["nodeName"] = node.as_str().into();
     }
+
     if let Some(zone) = view.zones.get(node) {
         endpoint["zone"] = zone.as_str().into();
     }
+
     if has_hostname(pod, view.service) {
         endpoint["hostname"] = pod.spec.hostname.as_str().into();
     }
+
     let distribution = view.service.spec.traffic_distribution.as_str();
     let is_preferring = matches!(distribution, "PreferClose" | "PreferSameZone" | "PreferSameNode");
+
     if ready && is_preferring && !view.service.wants_zone_hints() {
         if let Some(zone) = view.zones.get(node) {
             endpoint["hints"]["forZones"] = json!([{ "name": zone }]);
         }
+
         if distribution == "PreferSameNode" && !node.is_empty() {
             endpoint["hints"]["forNodes"] = json!([{ "name": node }]);
         }
     }
+
     endpoint
 }
 
@@ -342,31 +393,39 @@ fn plan_group(
         .iter()
         .map(|slice| draft(view, slice, &mut wanted))
         .collect();
+
     // Slices that must be written anyway are filled first, beginning with the fullest.
     drafts.sort_by_key(|draft| (!draft.changed, usize::MAX - draft.endpoints.len()));
     let mut rest: Vec<Value> = wanted.into_values().collect();
+
     for draft in &mut drafts {
         let room = ENDPOINTS_MAX.saturating_sub(draft.endpoints.len());
         let take = room.min(rest.len());
         draft.changed |= take > 0;
         draft.endpoints.extend(rest.drain(..take));
     }
+
     let mut left = drafts.iter().filter(|draft| !draft.endpoints.is_empty()).count();
+
     for draft in drafts {
         if draft.endpoints.is_empty() && (left > 0 || !rest.is_empty()) {
             actions.push(delete(draft.slice));
         } else {
             // One of several empty slices stays.
             left += usize::from(draft.endpoints.is_empty());
+
             if draft.changed {
                 actions.push(update(view, &draft));
             }
         }
     }
+
     let nothing = rest.is_empty() && slices.is_empty();
+
     for chunk in rest.chunks(ENDPOINTS_MAX) {
         actions.push(create(view, family, ports, chunk));
     }
+
     if nothing {
         actions.push(create(view, family, ports, &[]));
     }
@@ -380,8 +439,10 @@ fn draft<'a>(
 ) -> SliceDraft<'a> {
     let mut changed = slice.metadata.labels != labels(view.service);
     let mut endpoints = Vec::new();
+
     for old in slice.endpoints.iter().flatten() {
         let uid = old["targetRef"]["uid"].as_str().unwrap_or_default();
+
         match wanted.remove(uid) {
             Some(new) => {
                 changed |= new != *old;
@@ -390,6 +451,7 @@ fn draft<'a>(
             None => changed = true,
         }
     }
+
     SliceDraft {
         slice,
         endpoints,
@@ -400,9 +462,11 @@ fn draft<'a>(
 fn labels(service: &Service) -> BTreeMap<String, String> {
     let mut labels = (*service.metadata.labels).clone();
     labels.remove(HEADLESS);
+
     if service.headless() {
         labels.insert(HEADLESS.to_owned(), String::new());
     }
+
     labels.insert(SERVICE_NAME.to_owned(), service.metadata.name.clone());
     labels.insert(MANAGED_BY.to_owned(), MANAGER.to_owned());
     labels
@@ -415,6 +479,7 @@ fn create(
     endpoints: &[Value],
 ) -> EndpointSliceAction {
     let service = &view.service.metadata;
+
     let mut tree = json!({
         "apiVersion": "discovery.k8s.io/v1",
         "kind": "EndpointSlice",
@@ -427,6 +492,7 @@ fn create(
         "addressType": family,
         "ports": ports,
     });
+
     tree["endpoints"] = endpoints.to_vec().into();
     set_trigger(view, &mut tree);
     EndpointSliceAction::Create(tree)
@@ -437,6 +503,7 @@ fn update(view: &EndpointSliceView<'_>, draft: &SliceDraft<'_>) -> EndpointSlice
     tree["metadata"]["labels"] = json!(labels(view.service));
     tree["endpoints"] = draft.endpoints.clone().into();
     set_trigger(view, &mut tree);
+
     EndpointSliceAction::Update {
         name: draft.slice.metadata.name.clone(),
         tree,

@@ -15,9 +15,11 @@ fn service(spec: Value) -> Service {
             { "port": 80, "protocol": "TCP", "targetPort": 8080 },
         ] },
     });
+
     for (field, value) in spec.as_object().unwrap() {
         tree["spec"][field] = value.clone();
     }
+
     json_tree::from_value(tree).unwrap()
 }
 
@@ -26,9 +28,11 @@ fn service(spec: Value) -> Service {
 fn pod(word: &str) -> Arc<Pod> {
     let name: String = word.chars().take_while(char::is_ascii_digit).collect();
     let has = |mark: char| word.contains(mark);
+
     let http: i32 = word
         .split_once(':')
         .map_or(8080, |(_, port)| port.parse().unwrap());
+
     let mut tree = json!({
         "metadata": { "name": format!("p{name}"), "namespace": "a", "uid": format!("u{name}") },
         "spec": { "nodeName": "n", "containers": [{ "ports": [{ "name": "http", "protocol": "TCP", "containerPort": http }] }] },
@@ -37,13 +41,16 @@ fn pod(word: &str) -> Arc<Pod> {
             "conditions": [{ "type": "Ready", "status": if has('!') { "True" } else { "False" } }],
         },
     });
+
     if has('-') {
         tree["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
     }
+
     if !has('_') {
         let number: u16 = name.parse().unwrap();
         tree["status"]["podIPs"] = json!([{ "ip": format!("10.1.{}.{}", number / 256, number % 256) }]);
     }
+
     Arc::new(json_tree::from_value(tree).unwrap())
 }
 
@@ -55,6 +62,7 @@ fn pods(words: &str) -> Vec<Arc<Pod>> {
 fn apply(slices: &mut BTreeMap<String, Value>, plans: Vec<slices::FamilyPlan>) -> usize {
     let actions: Vec<slices::EndpointSliceAction> = plans.into_iter().flat_map(|plan| plan.actions).collect();
     let count = actions.len();
+
     for action in actions {
         match action {
             slices::EndpointSliceAction::Create(mut tree) => {
@@ -62,6 +70,7 @@ fn apply(slices: &mut BTreeMap<String, Value>, plans: Vec<slices::FamilyPlan>) -
                     .map(|n| format!("s{n:03}"))
                     .find(|name| !slices.contains_key(name))
                     .unwrap();
+
                 tree["metadata"]["name"] = name.as_str().into();
                 slices.insert(name, tree);
             }
@@ -73,15 +82,18 @@ fn apply(slices: &mut BTreeMap<String, Value>, plans: Vec<slices::FamilyPlan>) -
             }
         }
     }
+
     count
 }
 
 fn run(service: &Service, words: &str, slices: &mut BTreeMap<String, Value>) -> usize {
     let pods = pods(words);
+
     let old: Vec<Arc<WithTree<EndpointSlice>>> = slices
         .values()
         .map(|tree| Arc::new(json_tree::from_value(tree.clone()).unwrap()))
         .collect();
+
     let view = slices::EndpointSliceView {
         service,
         pods: &pods,
@@ -90,6 +102,7 @@ fn run(service: &Service, words: &str, slices: &mut BTreeMap<String, Value>) -> 
         slices: &old,
         trigger: None,
     };
+
     apply(slices, slices::plan(&view))
 }
 
@@ -102,7 +115,9 @@ fn print(slices: &BTreeMap<String, Value>) -> String {
             .iter()
             .map(|port| port["port"].to_string())
             .collect();
+
         let mut words = vec![format!("{}:", ports.join(","))];
+
         for endpoint in slice["endpoints"].as_array().unwrap() {
             let on = |name: &str, mark: &'static str| {
                 if endpoint["conditions"][name] == true {
@@ -111,7 +126,9 @@ fn print(slices: &BTreeMap<String, Value>) -> String {
                     ""
                 }
             };
+
             let name = endpoint["targetRef"]["name"].as_str().unwrap();
+
             words.push(format!(
                 "{name}{}{}{}",
                 on("ready", "!"),
@@ -119,8 +136,10 @@ fn print(slices: &BTreeMap<String, Value>) -> String {
                 on("terminating", "-")
             ));
         }
+
         words.join(" ")
     });
+
     lines.collect::<Vec<String>>().join(" | ")
 }
 
@@ -131,6 +150,7 @@ fn slices_are_updated_with_few_writes() {
     assert_eq!(run(&web, "", &mut slices), 1);
     assert_eq!(print(&slices), ":");
     assert_eq!(run(&web, "", &mut slices), 0);
+
     // With a creation and a deletion, clients would see the empty slice beside the new one.
     assert_eq!(run(&web, "1 2! 3x 4_", &mut slices), 1);
     assert_eq!(print(&slices), "8080: p1 p2!~");
@@ -147,12 +167,14 @@ fn a_slice_has_at_most_a_hundred_endpoints() {
     let mut slices = BTreeMap::new();
     let words = |range: std::ops::Range<usize>| range.map(|n| format!("{n}! ")).collect::<String>();
     run(&web, &words(0..150), &mut slices);
+
     let sizes = |slices: &BTreeMap<String, Value>| -> Vec<usize> {
         slices
             .values()
             .map(|slice| slice["endpoints"].as_array().unwrap().len())
             .collect()
     };
+
     assert_eq!(sizes(&slices), [100, 50]);
     assert_eq!(run(&web, &words(0..180), &mut slices), 1);
     assert_eq!(sizes(&slices), [100, 80]);
@@ -164,6 +186,7 @@ fn pods_with_different_ports_have_separate_slices() {
     let named = service(
         json!({ "ports": [{ "name": "http", "port": 80, "protocol": "TCP", "targetPort": "http" }] }),
     );
+
     let mut slices = BTreeMap::new();
     run(&named, "1!:81 2!:82", &mut slices);
     assert_eq!(print(&slices), "81: p1!~ | 82: p2!~");
@@ -207,9 +230,11 @@ fn the_slices_of_an_earlier_service_are_replaced() {
         run(&web, pods, &mut slices);
         web.metadata.uid = "later".to_owned();
         assert_eq!(run(&web, pods, &mut slices), 2);
+
         let owners = slices
             .values()
             .map(|slice| slice["metadata"]["ownerReferences"][0]["uid"].as_str());
+
         assert_eq!(owners.into_iter().collect::<Vec<_>>(), [Some("later")]);
         assert_eq!(run(&web, pods, &mut slices), 0);
     }
@@ -233,10 +258,12 @@ fn each_family_has_its_slice_and_a_slice_that_is_being_deleted_is_replaced() {
 fn an_endpoint_has_the_hostname_the_port_of_a_sidecar_and_the_family_of_the_service() {
     let port = json!({ "port": 80, "protocol": "UDP", "targetPort": "http" });
     let service = service(json!({ "ipFamilies": ["IPv6"], "ports": [port] }));
+
     let container = |policy: &str, protocol: &str, number: i32| {
         let port = json!({ "name": "http", "protocol": protocol, "containerPort": number });
         json!({ "restartPolicy": policy, "ports": [port] })
     };
+
     for (subdomain, hostname) in [("web", json!("db-0")), ("other", Value::Null)] {
         let pod = json!({
             "metadata": { "name": "p", "uid": "u" },
@@ -246,16 +273,22 @@ fn an_endpoint_has_the_hostname_the_port_of_a_sidecar_and_the_family_of_the_serv
             },
             "status": { "podIPs": [{ "ip": "10.1.0.1" }, { "ip": "fd00::1" }] },
         });
+
         let pods: [Arc<Pod>; 1] = [Arc::new(json_tree::from_value(pod).unwrap())];
+
         let Some(subsets::EndpointsAction::Create(tree)) = subsets::plan(&service, &pods, None, None) else {
             panic!("no object")
         };
+
         let address = &tree["subsets"][0]["notReadyAddresses"][0];
+
         assert_eq!(
             (&address["ip"], &address["hostname"]),
             (&json!("fd00::1"), &hostname)
         );
+
         assert_eq!(tree["subsets"][0]["ports"][0]["port"], 3);
+
         let view = slices::EndpointSliceView {
             service: &service,
             pods: &pods,
@@ -264,6 +297,7 @@ fn an_endpoint_has_the_hostname_the_port_of_a_sidecar_and_the_family_of_the_serv
             slices: &[],
             trigger: None,
         };
+
         let mut written = BTreeMap::new();
         apply(&mut written, slices::plan(&view));
         assert_eq!(written["s000"]["endpoints"][0]["hostname"], hostname);
@@ -273,17 +307,21 @@ fn an_endpoint_has_the_hostname_the_port_of_a_sidecar_and_the_family_of_the_serv
 #[test]
 fn each_subset_keeps_its_share_of_a_thousand_addresses() {
     let named = service(json!({ "ports": [{ "port": 80, "protocol": "TCP", "targetPort": "http" }] }));
+
     let words: String = (0..1250)
         .map(|at| format!("{at}!:{} ", if at < 1000 { 81 } else { 82 }))
         .collect();
+
     let Some(subsets::EndpointsAction::Create(tree)) =
         subsets::plan(&named, &pods(&(words + "1250:81")), None, None)
     else {
         panic!("no object")
     };
+
     let sizes = [0, 1].map(|at| tree["subsets"][at]["addresses"].as_array().unwrap().len());
     assert_eq!(sizes, [800, 200]);
     assert!(tree["subsets"][0]["notReadyAddresses"].is_null());
+
     assert_eq!(
         tree["metadata"]["annotations"]["endpoints.kubernetes.io/over-capacity"],
         "truncated"
@@ -297,6 +335,7 @@ fn subsets_group_ports_with_the_same_addresses() {
         else {
             panic!("no object")
         };
+
         let lines: Vec<Value> = tree["subsets"]
             .as_array()
             .unwrap()
@@ -310,27 +349,34 @@ fn subsets_group_ports_with_the_same_addresses() {
                         .map(|address| address["ip"].clone())
                         .collect()
                 };
+
                 let ports: Vec<Value> = subset["ports"]
                     .as_array()
                     .into_iter()
                     .flatten()
                     .map(|port| port["port"].clone())
                     .collect();
+
                 json!([ips("addresses"), ips("notReadyAddresses"), ports])
             })
             .collect();
+
         assert_eq!(Value::from(lines), expect);
     };
+
     let two = service(json!({ "ports": [
         { "name": "a", "port": 80, "protocol": "TCP", "targetPort": 8080 },
         { "name": "b", "port": 90, "protocol": "TCP", "targetPort": "http" },
     ] }));
+
     check(&two, "", json!([]));
+
     check(
         &two,
         "1! 2 3!-",
         json!([[["10.1.0.1"], ["10.1.0.2"], [8080, 8080]]]),
     );
+
     check(
         &two,
         "1!:81 2!:82",
@@ -348,22 +394,28 @@ fn ports_and_pods_do_not_multiply() {
     let ports = (1..=5000).map(
         |port| json!({ "name": format!("p{port}"), "port": port, "protocol": "TCP", "targetPort": "http" }),
     );
+
     let service = service(json!({ "ports": ports.collect::<Vec<_>>() }));
+
     let count = |trees: &[Value], field: &str| {
         trees
             .iter()
             .map(|tree| tree[field].as_array().unwrap().len())
             .sum::<usize>()
     };
+
     for (numbers, expected) in [(1, (5000, 25)), (25, (100_000, 20))] {
         let pods: Vec<_> = (0..25)
             .map(|at| pod(&format!("{at}!:{}", 1 + at % numbers)))
             .collect();
+
         let Some(subsets::EndpointsAction::Create(tree)) = subsets::plan(&service, &pods, None, None) else {
             panic!("a new object")
         };
+
         let subsets = tree["subsets"].as_array().unwrap();
         assert_eq!((count(subsets, "ports"), count(subsets, "addresses")), expected);
+
         let view = slices::EndpointSliceView {
             service: &service,
             pods: &pods,
@@ -372,6 +424,7 @@ fn ports_and_pods_do_not_multiply() {
             slices: &[],
             trigger: None,
         };
+
         let mut written = BTreeMap::new();
         apply(&mut written, slices::plan(&view));
         let written: Vec<Value> = written.into_values().collect();

@@ -27,23 +27,29 @@ impl TriggerTimeTracker {
     pub(super) fn next(&self, service: &Service, pods: &[Arc<Pod>]) -> Option<Timestamp> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let seen = all.entry(service.metadata.key()).or_default();
+
         let changed = |pod: &Arc<Pod>| {
             let at = pod.condition("Ready")?.last_transition_time?;
             Some((pod.metadata.name.clone(), at))
         };
+
         let changes: BTreeMap<String, Timestamp> = pods.iter().filter_map(changed).collect();
         let created = service.metadata.creation_timestamp;
+
         let new = changes
             .iter()
             .filter(|(name, at)| seen.pods.get(*name).is_none_or(|old| *at > old));
+
         let first = new
             .map(|(_, at)| *at)
             .chain(created.filter(|_| created > seen.service))
             .min();
+
         *seen = ChangeTimes {
             service: created,
             pods: changes,
         };
+
         first
     }
 
@@ -65,11 +71,13 @@ mod tests {
             "metadata": { "name": "s", "creationTimestamp": "2026-01-01T00:00:05Z" },
         }))
         .unwrap();
+
         let pod = |name: &str, at: &str| -> Arc<Pod> {
             let ready = json!({ "type": "Ready", "status": "True", "lastTransitionTime": at });
             let tree = json!({ "metadata": { "name": name }, "status": { "conditions": [ready] } });
             Arc::new(json_tree::from_value(tree).unwrap())
         };
+
         let triggers = TriggerTimeTracker::default();
         let next = |pods: &[Arc<Pod>]| triggers.next(&service, pods).map(|at| at.as_second() % 60);
         let a = pod("a", "2026-01-01T00:00:03Z");

@@ -113,6 +113,7 @@ impl GraphNode {
         let is_blocking = |reference: &OwnerReference| {
             reference.uid == owner && reference.block_owner_deletion == Some(true)
         };
+
         self.owners().iter().any(is_blocking)
     }
 
@@ -209,6 +210,7 @@ impl OwnerGraph {
     /// The observed dependents of an orphaning owner. Those that are observed later get it in [`OwnerGraph::late_owners`].
     pub(crate) fn start_orphaning(&mut self, owner: &GraphNode) -> Vec<GcObjectId> {
         self.late.orphaning(owner.uid(), owner.position());
+
         self.dependents(owner.uid())
             .iter()
             .map(|item| item.identity())
@@ -233,9 +235,11 @@ impl OwnerGraph {
     pub(crate) fn solid_owners<'a>(&self, item: &'a GraphNode) -> Option<&'a [OwnerReference]> {
         let is_solid = |reference: &OwnerReference| {
             let owner = self.get(&reference.uid).filter(|owner| owner.matches(reference));
+
             owner.is_some_and(|owner| !owner.deleting() && !owner.is_in_other_namespace(item))
                 && !self.is_absent(reference, item.namespace())
         };
+
         Some(item.owners())
             .filter(|owners| !item.deleting() && !owners.is_empty() && owners.iter().all(is_solid))
     }
@@ -259,36 +263,46 @@ impl OwnerGraph {
         let uid = item.uid();
         self.aside.remove(uid);
         let old = self.items.replace(item.clone());
+
         if old.as_ref().is_some_and(|old| {
             old.object.owners == item.object.owners && old.object.deletion == item.object.deletion
         }) {
             return found;
         }
+
         let old_owners: &[OwnerReference] = old.as_ref().map_or(&[], GraphNode::owners);
         self.unblock(old_owners, &item, &mut found);
+
         for reference in old_owners {
             self.unlink(&reference.uid, uid);
         }
+
         for reference in item.owners() {
             self.dependents
                 .entry(reference.uid.clone())
                 .or_default()
                 .insert(uid.to_owned());
         }
+
         let added = item
             .owners()
             .iter()
             .filter(|reference| !old_owners.contains(reference));
+
         let mut is_doubtful = self.late.observe(uid, item.position(), item.owners());
+
         for reference in added {
             is_doubtful |= self.is_doubtful(&item, reference, &mut found);
         }
+
         if is_doubtful {
             found.work.push(GcTask::Collect(uid.to_owned()));
         }
+
         if old.is_none() {
             self.check_dependents(&item, &mut found);
         }
+
         self.transitions(old.as_ref(), &item, &mut found);
         found
     }
@@ -298,19 +312,24 @@ impl OwnerGraph {
         let mut found = GraphEffects::default();
         self.aside.remove(uid);
         self.late.remove(uid);
+
         let Some(item) = self.items.take(uid) else {
             return found;
         };
+
         for reference in item.owners() {
             self.unlink(&reference.uid, uid);
+
             if self.get(&reference.uid).is_some_and(GraphNode::foreground) {
                 found.work.push(GcTask::Collect(reference.uid.clone()));
             }
         }
+
         if let Some(dependents) = self.dependents.get(uid) {
             found.work.extend(dependents.iter().cloned().map(GcTask::Collect));
             self.remember_absent(item.identity());
         }
+
         found
     }
 
@@ -330,6 +349,7 @@ impl OwnerGraph {
         if self.absent.insert(identity.clone()) {
             self.absent_order.push_back(identity);
         }
+
         while self.absent_order.len() > ABSENT_MAX {
             if let Some(oldest) = self.absent_order.pop_front() {
                 self.absent.remove(&oldest);
@@ -347,12 +367,14 @@ impl OwnerGraph {
         let Some(owner) = self.get(&reference.uid).filter(|owner| *owner != dependent) else {
             return true;
         };
+
         if owner.is_in_other_namespace(dependent) {
             let dependent = dependent.identity();
             let reference = reference.clone();
             found.wrong.push(CrossNamespaceOwner { dependent, reference });
             return true;
         }
+
         // A dependent that arrives during a foreground deletion would block it for ever.
         !owner.matches(reference) || (owner.foreground() && dependent.blocks(&reference.uid))
     }
@@ -368,13 +390,16 @@ impl OwnerGraph {
                 .owners()
                 .iter()
                 .filter(|reference| reference.uid == owner.uid());
+
             for reference in references {
                 let is_invalid = owner.is_in_other_namespace(dependent);
+
                 if is_invalid {
                     let dependent = dependent.identity();
                     let reference = reference.clone();
                     found.wrong.push(CrossNamespaceOwner { dependent, reference });
                 }
+
                 if is_invalid || !owner.matches(reference) {
                     found.work.push(GcTask::Collect(dependent.uid().to_owned()));
                 }
@@ -389,6 +414,7 @@ impl OwnerGraph {
             .filter(|reference| reference.block_owner_deletion == Some(true))
         {
             let known = reference.uid != item.uid() && self.items.contains(reference.uid.as_str());
+
             if known && !item.blocks(&reference.uid) {
                 found.work.push(GcTask::Collect(reference.uid.clone()));
             }
@@ -397,10 +423,12 @@ impl OwnerGraph {
 
     fn transitions(&self, old: Option<&GraphNode>, item: &GraphNode, found: &mut GraphEffects) {
         let uid = item.uid();
+
         if item.orphaning() && !old.is_some_and(GraphNode::orphaning) {
             found.work.push(GcTask::Orphan(uid.to_owned()));
             return;
         }
+
         if item.foreground() && !old.is_some_and(GraphNode::foreground) {
             let dependents = self.dependents.get(uid).into_iter().flatten();
             found.work.extend(dependents.cloned().map(GcTask::Collect));
@@ -411,6 +439,7 @@ impl OwnerGraph {
     fn unlink(&mut self, owner: &str, dependent: &str) {
         if let Some(dependents) = self.dependents.get_mut(owner) {
             dependents.remove(dependent);
+
             if dependents.is_empty() {
                 self.dependents.remove(owner);
             }
@@ -440,11 +469,13 @@ mod tests {
     /// one, and `@NAMESPACE`. `-UID` removes it.
     fn check(steps: &[(&str, &str)]) {
         let mut graph = OwnerGraph::default();
+
         for (step, expect) in steps {
             let found = match step.strip_prefix('-') {
                 Some(uid) => graph.remove(uid),
                 None => graph.observe(item(step)),
             };
+
             let mut words: Vec<String> = found
                 .work
                 .iter()
@@ -453,24 +484,29 @@ mod tests {
                     GcTask::Orphan(uid) => format!("orphan:{uid}"),
                 })
                 .collect();
+
             words.extend(
                 found
                     .wrong
                     .iter()
                     .map(|wrong| format!("wrong:{}", wrong.dependent.uid)),
             );
+
             assert_eq!(words.join(" "), *expect, "after {step}");
         }
     }
 
     fn item(step: &str) -> GraphNode {
         let (step, namespace) = step.split_once('@').unwrap_or((step, "a"));
+
         let deleting_with = [('?', FOREGROUND), ('~', ORPHAN)]
             .into_iter()
             .find(|(mark, _)| step.ends_with(*mark));
+
         let step = step.trim_end_matches(['?', '~']);
         let mut parts = step.split('<');
         let uid = parts.next().unwrap_or_default();
+
         let object = json!({"metadata": {
             "name": uid,
             "namespace": namespace,
@@ -479,10 +515,12 @@ mod tests {
             "deletionTimestamp": deleting_with.map(|_| "2026-01-01T00:00:00Z"),
             "ownerReferences": parts.map(reference).collect::<Vec<_>>(),
         }});
+
         let kind = VersionedKind {
             api_version: "v1".to_owned(),
             kind: "Thing".to_owned(),
         };
+
         GraphNode::new(
             &Arc::new(kind),
             &Arc::new(json_tree::from_value(object).expect("an object")),
@@ -491,6 +529,7 @@ mod tests {
 
     fn reference(part: &str) -> OwnerReference {
         let name = part.trim_start_matches('!');
+
         OwnerReference {
             api_version: "v1".to_owned(),
             kind: "Thing".to_owned(),
@@ -504,10 +543,13 @@ mod tests {
     #[test]
     fn only_dependents_of_observed_and_lasting_owners_need_no_request() {
         let mut graph = OwnerGraph::default();
+
         for owner in ["o", "p", "going?", "far@b", "gone"] {
             graph.observe(item(owner));
         }
+
         graph.add_absent(&reference("gone"), "a");
+
         let steps = [
             "d<o",
             "d<o<!p",
@@ -518,9 +560,11 @@ mod tests {
             "d<far",
             "d<gone",
         ];
+
         let solid = steps
             .into_iter()
             .filter(|step| graph.solid_owners(&item(step)).is_some());
+
         assert_eq!(solid.into_iter().collect::<Vec<_>>(), ["d<o", "d<o<!p"]);
     }
 

@@ -25,6 +25,7 @@ impl LateDependents {
         if self.owners.insert(owner.to_owned(), position).is_none() {
             self.order.push_back(owner.to_owned());
         }
+
         if self.order.len() > OWNERS_MAX
             && let Some(oldest) = self.order.pop_front()
         {
@@ -35,6 +36,7 @@ impl LateDependents {
     /// Records the references of a version of an object. Returns whether it has owners to lose.
     pub(super) fn observe(&mut self, uid: &str, position: u64, references: &[OwnerReference]) -> bool {
         let earlier = self.dependents.remove(uid).unwrap_or_default();
+
         let is_late = |owner: &&String| {
             earlier.contains(owner)
                 || self
@@ -42,15 +44,18 @@ impl LateDependents {
                     .get(*owner)
                     .is_some_and(|deleted| position <= *deleted)
         };
+
         let owners: Vec<String> = references
             .iter()
             .map(|reference| &reference.uid)
             .filter(is_late)
             .cloned()
             .collect();
+
         if owners.is_empty() {
             return false;
         }
+
         self.dependents.insert(uid.to_owned(), owners);
         true
     }
@@ -75,6 +80,7 @@ mod tests {
             uid: uid.to_owned(),
             ..OwnerReference::default()
         };
+
         let mut late = LateDependents::default();
         late.orphaning("gone", 5);
         assert!(!late.observe("after", 6, &[to("gone")]));

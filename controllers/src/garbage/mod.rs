@@ -43,6 +43,7 @@ const ORPHANING_CONCURRENCY: usize = 16;
 const OBSERVE_PAUSE: Duration = Duration::from_millis(500);
 /// The work of checking whether an object must be deleted, in the keys of the queue.
 const COLLECT: &str = "collect";
+
 const SET_ASIDE: &str = "the garbage collector has set this object aside because it causes panics; it is not collected, and \
     a foreground or orphaning deletion of its owners waits until you delete it";
 
@@ -74,6 +75,7 @@ pub(crate) fn start(
     let reader = starter.reader.clone();
     let metrics = starter.metrics.clone();
     let quarantine = Quarantine::default();
+
     // A graph that lacks a dependent would let an owner go too early, so it is built again after a panic.
     let start = move |attempt: CancellationToken| {
         let known = SharedGraph {
@@ -83,26 +85,32 @@ pub(crate) fn start(
             quarantine: quarantine.clone(),
             attempt: attempt.clone(),
         };
+
         let listeners = MonitorListeners {
             known: known.clone(),
             emptied: emptied.clone(),
             freed: freed.clone(),
         };
+
         let monitors = ResourceMonitors::new(reader.clone(), client.clone(), listeners, attempt.clone());
         let ready = Arc::clone(&monitors).synced();
         let queue = known.queue.clone();
+
         let collector = Arc::new(GarbageCollector {
             client: client.clone(),
             known,
             monitors: Arc::clone(&monitors),
         });
+
         metrics.remove(NAME);
         metrics.add(NAME, &queue);
+
         futures::future::join(
             monitors.run(),
             controller_runtime::controller::run(collector, queue, WORKERS, vec![ready], attempt),
         )
     };
+
     starter.spawn(
         panics::restarting(NAME, starter.cancel.clone(), start)
             .map(drop)
@@ -119,14 +127,17 @@ impl SharedGraph {
                 "SetAside",
                 SET_ASIDE.to_owned(),
             );
+
             return self.lock().set_aside(item);
         }
+
         let observe = || {
             let mut graph = self.lock();
             #[cfg(test)]
             assert!(item.identity().name != "panicking", "an injected fault");
             graph.observe(item.clone())
         };
+
         self.follow_up(self.quarantine.blaming(item.uid(), &item, observe));
     }
 
@@ -141,24 +152,30 @@ impl SharedGraph {
             GcTask::Collect(uid) => (COLLECT, uid),
             GcTask::Orphan(uid) => (ORPHAN, uid),
         };
+
         let key = self
             .lock()
             .get(uid)
             .map(|item| ObjectKey::new(item.namespace(), format!("{kind}/{uid}")));
+
         key.into_iter().for_each(|key| self.queue.add(key));
     }
 
     fn follow_up(&self, found: GraphEffects) {
         found.work.iter().for_each(|work| self.add(work));
+
         for wrong in found.wrong {
             let owner = &wrong.reference;
             let namespace = &wrong.dependent.namespace;
+
             // Upstream's text for an object reference.
             let described = format!(
                 "[{}/{}, namespace: {namespace}, name: {}, uid: {}]",
                 owner.api_version, owner.kind, owner.name, owner.uid
             );
+
             let message = format!("ownerRef {described} does not exist in namespace \"{namespace}\"");
+
             self.recorder.event(
                 regarding(&wrong.dependent),
                 EventType::Warning,
@@ -191,6 +208,7 @@ impl Reconcile for GarbageCollector {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let (kind, uid) = key.name.split_once('/').expect("a key has the kind of its work");
+
         if kind == ORPHAN {
             self.orphan(uid).await
         } else {
@@ -213,23 +231,31 @@ impl GarbageCollector {
         let Some(item) = self.known.lock().get(uid).cloned() else {
             return Ok(Action::AwaitChange);
         };
+
         // Nothing can stop the deletion, and its end queues the dependents.
         if item.deleting() && !item.foreground() {
             return Ok(Action::AwaitChange);
         }
+
         // At a start, every object that is listed before its owner is queued.
         let solid = self.known.lock().solid_owners(&item);
+
         if solid.is_some_and(|owners| owners.iter().all(|owner| self.is_followed(owner))) {
             return Ok(Action::AwaitChange);
         }
+
         let identity = item.identity();
+
         let Some(resource) = self.resource(&identity) else {
             return Ok(Action::Retry);
         };
+
         let late_owners = self.known.lock().late_owners(uid);
+
         if !late_owners.is_empty() {
             self.remove_owners(&resource, &identity, &late_owners).await?;
         }
+
         let latest = match self.read(&resource, &identity).await? {
             Some(latest) => latest,
             None => {
@@ -237,9 +263,11 @@ impl GarbageCollector {
                 return Ok(Action::AwaitChange);
             }
         };
+
         if item.foreground() {
             return self.await_dependents(&resource, &identity).await;
         }
+
         self.check(&resource, &identity, &latest.metadata).await
     }
 
@@ -257,10 +285,12 @@ impl GarbageCollector {
     ) -> Result<Action, kube::Error> {
         let mut owners = Vec::new();
         let mut next = Action::AwaitChange;
+
         for reference in &latest.owner_references {
             match self.owner(reference, &identity.namespace).await? {
                 OwnerLookup::State(state, observed) => {
                     owners.push((reference, state));
+
                     if state != OwnerState::Dangling && !observed {
                         // No watch reports the deletion of an owner that none has reported before.
                         next = Action::RequeueAfter(OBSERVE_PAUSE);
@@ -270,25 +300,31 @@ impl GarbageCollector {
                 OwnerLookup::Invalid => return Ok(Action::AwaitChange),
             }
         }
+
         let dependents = self.dependents(&identity.uid);
         let has = |name: &str| latest.finalizers.iter().any(|finalizer| finalizer == name);
+
         let finalizers = GcFinalizers {
             orphan: has(ORPHAN),
             foreground: has(FOREGROUND),
         };
+
         match plan::plan(&owners, finalizers, dependents) {
             GcDecision::Keep => return Ok(next),
             GcDecision::RemoveOwners(uids) => self.remove_owners(resource, identity, &uids).await?,
             GcDecision::DeleteForeground { unblock } => {
                 if unblock {
                     self.unblock(resource, identity, &latest.owner_references).await?;
+
                     // The patch changed the resource version, which therefore cannot be a precondition.
                     return self.delete(resource, identity, None, "Foreground").await;
                 }
+
                 return self.delete(resource, identity, Some(latest), "Foreground").await;
             }
             GcDecision::Delete(policy) => return self.delete(resource, identity, Some(latest), policy).await,
         }
+
         Ok(next)
     }
 
@@ -301,56 +337,72 @@ impl GarbageCollector {
         let find_blocking = || -> Vec<(String, bool)> {
             let graph = self.known.lock();
             let items = graph.blocking(&identity.uid);
+
             items
                 .iter()
                 .map(|item| (item.uid().to_owned(), item.foreground()))
                 .collect()
         };
+
         let mut blocking = find_blocking();
+
         if blocking.is_empty() {
             self.monitors.caught_up().await;
             blocking = find_blocking();
         }
+
         if blocking.is_empty() {
             return self.release(resource, identity, FOREGROUND).await;
         }
+
         for (uid, foreground) in blocking {
             if !foreground {
                 self.known.add(&GcTask::Collect(uid));
             }
         }
+
         Ok(Action::AwaitChange)
     }
 
     async fn orphan(&self, uid: &str) -> Result<Action, kube::Error> {
         self.monitors.caught_up().await;
+
         let Some(item) = self.known.lock().get(uid).cloned() else {
             return Ok(Action::AwaitChange);
         };
+
         let identity = item.identity();
+
         let Some(resource) = self.resource(&identity) else {
             return Ok(Action::Retry);
         };
+
         let dependents = self.known.lock().start_orphaning(&item);
         let owner = [uid.to_owned()];
+
         let each = futures::stream::iter(dependents).map(|dependent| {
             let owner = &owner;
+
             async move {
                 let Some(resource) = self.resource(&dependent) else {
                     return Ok(false);
                 };
+
                 self.remove_owners(&resource, &dependent, owner)
                     .await
                     .map(|()| true)
             }
         });
+
         let answers: Vec<Result<bool, kube::Error>> =
             each.buffer_unordered(ORPHANING_CONCURRENCY).collect().await;
+
         for answer in answers {
             if !answer? {
                 return Ok(Action::Retry);
             }
         }
+
         self.release(&resource, &identity, ORPHAN).await
     }
 
@@ -364,6 +416,7 @@ impl GarbageCollector {
         if self.known.lock().has_set_aside(&identity.uid) {
             return Ok(Action::RequeueAfter(OBSERVE_PAUSE));
         }
+
         self.remove_finalizer(resource, identity, finalizer)
             .await
             .map(|()| Action::AwaitChange)
@@ -375,13 +428,17 @@ impl GarbageCollector {
             if self.known.lock().is_absent(reference, namespace) {
                 return Ok(OwnerLookup::State(OwnerState::Dangling, true));
             }
+
             self.monitors.refresh();
             return Ok(OwnerLookup::UnknownKind);
         };
+
         if namespace.is_empty() && resource.namespaced {
             return Ok(OwnerLookup::Invalid);
         }
+
         let namespace = if resource.namespaced { namespace } else { "" };
+
         let owner = match self
             .client
             .get_metadata(&resource, namespace, &reference.name)
@@ -399,12 +456,15 @@ impl GarbageCollector {
                 return Ok(OwnerLookup::State(OwnerState::Dangling, true));
             }
         };
+
         let waiting = owner.deleting() && owner.finalizers.iter().any(|name| name == FOREGROUND);
+
         let state = if waiting {
             OwnerState::Waiting
         } else {
             OwnerState::Solid
         };
+
         let followed = self.monitors.follows(&resource);
         let observed = !followed || self.known.lock().get(&reference.uid).is_some();
         Ok(OwnerLookup::State(state, observed))
@@ -413,6 +473,7 @@ impl GarbageCollector {
     fn dependents(&self, uid: &str) -> DependentsState {
         let graph = self.known.lock();
         let items = graph.dependents(uid);
+
         match items.iter().any(|item| item.foreground()) {
             true => DependentsState::SomeWaiting,
             false if items.is_empty() => DependentsState::None,
@@ -458,10 +519,12 @@ impl GarbageCollector {
             }),
             ..DeleteOptions::default()
         };
+
         let mut answer = self
             .client
             .delete(resource, &identity.namespace, &identity.name, &options)
             .await;
+
         if let (Err(error), Some(checked)) = (&answer, checked)
             && failure::is_conflict(error)
             && let Some(now) = self.read(resource, identity).await?
@@ -471,11 +534,13 @@ impl GarbageCollector {
                 uid: Some(identity.uid.clone()),
                 resource_version: None,
             });
+
             answer = self
                 .client
                 .delete(resource, &identity.namespace, &identity.name, &options)
                 .await;
         }
+
         match answer {
             Err(error) if failure::is_not_found(&error) => {
                 self.known.remove(&identity.uid);
@@ -497,8 +562,10 @@ impl GarbageCollector {
             .iter()
             .map(|uid| json!({ "$patch": "delete", "uid": uid }))
             .collect();
+
         let patch = json!({ "metadata": { "ownerReferences": removed, "uid": identity.uid } });
         let owners: BTreeSet<&String> = owners.iter().collect();
+
         self.patch_owners(resource, identity, &patch, |references| {
             references.retain(|reference| !owners.contains(&reference.uid));
         })
@@ -514,6 +581,7 @@ impl GarbageCollector {
         let blocking = references
             .iter()
             .filter(|reference| reference.block_owner_deletion == Some(true));
+
         let unblocked: Vec<Value> = blocking
             .map(|reference| {
                 json!(OwnerReference {
@@ -522,7 +590,9 @@ impl GarbageCollector {
                 })
             })
             .collect();
+
         let patch = json!({ "metadata": { "ownerReferences": unblocked, "uid": identity.uid } });
+
         self.patch_owners(resource, identity, &patch, |references| {
             for reference in references {
                 reference.block_owner_deletion = Some(false);
@@ -541,6 +611,7 @@ impl GarbageCollector {
         change: impl FnOnce(&mut Vec<OwnerReference>),
     ) -> Result<(), kube::Error> {
         let path = (identity.namespace.as_str(), identity.name.as_str(), "");
+
         match self
             .client
             .patch(resource, path, PatchKind::Strategic, strategic)
@@ -552,14 +623,18 @@ impl GarbageCollector {
             Ok(_) => return Ok(()),
             Err(_) => {}
         }
+
         let Some(mut latest) = self.read(resource, identity).await? else {
             return Ok(());
         };
+
         change(&mut latest.metadata.owner_references);
+
         let patch = json!({ "metadata": {
             "resourceVersion": latest.metadata.resource_version,
             "ownerReferences": latest.metadata.owner_references,
         } });
+
         self.client
             .patch(resource, path, PatchKind::Merge, &patch)
             .await
@@ -575,21 +650,27 @@ impl GarbageCollector {
         let Some(latest) = self.read(resource, identity).await? else {
             return Ok(());
         };
+
         let rest: Vec<&String> = latest
             .metadata
             .finalizers
             .iter()
             .filter(|name| *name != finalizer)
             .collect();
+
         if rest.len() == latest.metadata.finalizers.len() {
             return Ok(());
         }
+
         let finalizers = if rest.is_empty() { Value::Null } else { json!(rest) };
+
         let patch = json!({ "metadata": {
             "resourceVersion": latest.metadata.resource_version,
             "finalizers": finalizers,
         } });
+
         let path = (identity.namespace.as_str(), identity.name.as_str(), "");
+
         match self.client.patch(resource, path, PatchKind::Merge, &patch).await {
             Err(error) if failure::is_not_found(&error) => Ok(()),
             answer => answer.map(|_| ()),

@@ -83,6 +83,7 @@ impl ResourceMonitors {
     /// Reads discovery now and after each change of a definition, until cancelled.
     pub(super) async fn run(self: Arc<Self>) {
         let cancel = self.cancel.clone();
+
         tokio::select! {
             () = cancel.cancelled() => {}
             () = self.refresh_all() => {}
@@ -92,6 +93,7 @@ impl ResourceMonitors {
     async fn refresh_all(&self) {
         loop {
             let changes = self.changes.load(Ordering::SeqCst);
+
             let pause = match ResourceCatalog::read(&self.discovery).await {
                 Ok(catalog) => {
                     let pause = (!catalog.failed.is_empty()).then_some(RETRY_GROUP);
@@ -105,10 +107,12 @@ impl ResourceMonitors {
                     continue;
                 }
             };
+
             match pause {
                 Some(pause) => drop(tokio::time::timeout(pause, self.stale.notified()).await),
                 None => self.stale.notified().await,
             }
+
             tokio::time::sleep(SETTLE).await;
         }
     }
@@ -136,15 +140,19 @@ impl ResourceMonitors {
             .subscribe()
             .wait_for(|covered| *covered >= Some(changes))
             .await;
+
         let lists: Vec<_> = self
             .lock()
             .values()
             .map(|monitor| (monitor.started + SYNC_MAX, monitor.cache.synced()))
             .collect();
+
         let mut are_listed = true;
+
         for (deadline, list) in lists {
             are_listed &= tokio::time::timeout_at(deadline, list).await.is_ok();
         }
+
         are_listed
     }
 
@@ -185,21 +193,27 @@ impl ResourceMonitors {
             })
             .map(|served| served.resource.clone())
             .collect();
+
         let unreadable: Vec<String> = catalog
             .failed
             .iter()
             .map(|(group_version, _)| group_version.clone())
             .collect();
+
         *self.catalog.write().unwrap_or_else(PoisonError::into_inner) = catalog;
         let mut followed = self.lock();
+
         followed.retain(|resource, monitor| {
             // Resources of a group stay while its discovery fails, because its server may be back soon.
             let keep = wanted.contains(resource) || unreadable.contains(&resource.api_version());
+
             if !keep {
                 monitor.cancel.cancel();
             }
+
             keep
         });
+
         for resource in wanted {
             followed
                 .entry(resource.clone())
@@ -214,39 +228,50 @@ impl ResourceMonitors {
         let stale = Arc::clone(&self.stale);
         let group = resource.group.to_string();
         let plural = resource.plural.to_string();
+
         // Updates of these resources can reduce the usage that quotas count.
         let varies = group.is_empty() && ["services", "persistentvolumeclaims"].contains(&plural.as_str());
+
         let kind = Arc::new(VersionedKind {
             api_version: resource.api_version(),
             kind: resource.kind.to_string(),
         });
+
         let defines = DEFINITIONS.contains(&&*resource.plural);
+
         cache.on_change(move |change| {
             // Another uid under the same name means that the old object was deleted between two lists.
             let replaced = change
                 .old
                 .filter(|old| change.new.is_none_or(|new| new.uid() != old.uid()));
+
             if let Some(old) = replaced {
                 listeners.known.remove(old.uid());
                 listeners.emptied.object_deleted(old.namespace());
             }
+
             if let Some(old) = change.old.filter(|_| varies || replaced.is_some()) {
                 listeners.freed.reduced(&group, &plural, old.namespace());
             }
+
             if let Some(new) = change.new {
                 listeners.known.observe(GraphNode::new(&kind, new));
             }
+
             if defines {
                 changes.fetch_add(1, Ordering::SeqCst);
                 stale.notify_one();
             }
         });
+
         let cancel = self.cancel.child_token();
+
         tokio::spawn(cache.follow(
             self.reader.clone(),
             WatchSource::metadata(&resource),
             cancel.clone(),
         ));
+
         ResourceMonitor {
             cache,
             cancel,

@@ -62,12 +62,15 @@ impl<'de> Deserialize<'de> for OwnershipMetadata {
             finalizers,
             deletion_timestamp,
         } = OwnershipFields::deserialize(deserializer)?.metadata;
+
         let has = |wanted: &str| finalizers.iter().any(|finalizer| finalizer == wanted);
+
         let ends = [
             uid.len(),
             uid.len() + namespace.len(),
             uid.len() + namespace.len() + name.len(),
         ];
+
         Ok(OwnershipMetadata {
             texts: [&*uid, &namespace, &name, &resource_version].concat().into(),
             ends: ends.map(|end| u32::try_from(end).expect("objects are small")),

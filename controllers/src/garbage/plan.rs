@@ -51,23 +51,28 @@ pub(crate) fn plan(
     dependents: DependentsState,
 ) -> GcDecision {
     let has = |state| owners.iter().any(|(_, have)| *have == state);
+
     if owners.is_empty() {
         return GcDecision::Keep;
     }
+
     if has(OwnerState::Solid) {
         let lost = owners.iter().filter(|(_, state)| *state != OwnerState::Solid);
         let uids: Vec<String> = lost.map(|(reference, _)| reference.uid.clone()).collect();
+
         return if uids.is_empty() {
             GcDecision::Keep
         } else {
             GcDecision::RemoveOwners(uids)
         };
     }
+
     if has(OwnerState::Waiting) && dependents != DependentsState::None {
         return GcDecision::DeleteForeground {
             unblock: dependents == DependentsState::SomeWaiting,
         };
     }
+
     match finalizers {
         GcFinalizers { orphan: true, .. } => GcDecision::Delete("Orphan"),
         GcFinalizers { foreground: true, .. } => GcDecision::Delete("Foreground"),
@@ -88,6 +93,7 @@ mod tests {
                 ..OwnerReference::default()
             })
             .collect();
+
         let states: Vec<(&OwnerReference, OwnerState)> = references
             .iter()
             .zip(owners.chars())
@@ -97,52 +103,63 @@ mod tests {
                     'd' => OwnerState::Dangling,
                     _ => OwnerState::Waiting,
                 };
+
                 (reference, state)
             })
             .collect();
+
         assert_eq!(plan(&states, finalizers, dependents), *expect, "{owners}");
     }
 
     #[test]
     fn live_owners_keep_an_object() {
         let none = GcFinalizers::default();
+
         let orphan = GcFinalizers {
             orphan: true,
             foreground: true,
         };
+
         check("", DependentsState::None, none, &GcDecision::Keep);
         check("ss", DependentsState::Some, none, &GcDecision::Keep);
+
         check(
             "sdw",
             DependentsState::Some,
             none,
             &GcDecision::RemoveOwners(vec!["1".into(), "2".into()]),
         );
+
         check(
             "dw",
             DependentsState::Some,
             none,
             &GcDecision::DeleteForeground { unblock: false },
         );
+
         check(
             "w",
             DependentsState::SomeWaiting,
             none,
             &GcDecision::DeleteForeground { unblock: true },
         );
+
         check(
             "w",
             DependentsState::None,
             none,
             &GcDecision::Delete("Background"),
         );
+
         check(
             "dd",
             DependentsState::SomeWaiting,
             none,
             &GcDecision::Delete("Background"),
         );
+
         check("d", DependentsState::None, orphan, &GcDecision::Delete("Orphan"));
+
         check(
             "d",
             DependentsState::None,

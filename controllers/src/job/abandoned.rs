@@ -28,29 +28,37 @@ pub(super) fn start(
     let queue = WorkQueue::new();
     let changed = queue.clone();
     let owners = jobs.clone();
+
     pods.on_change(move |change| {
         if let Some(pod) = change.new.filter(|pod| is_abandoned(pod, &owners)) {
             changed.add(pod.metadata.key());
         }
     });
+
     let left = queue.clone();
     let owned = pods.clone();
+
     jobs.on_change(move |change| {
         let is_gone =
             |old: &&Arc<WithText<Job>>| change.new.is_none_or(|new| new.metadata.uid != old.metadata.uid);
+
         let finished = change.new.filter(|new| new.finished().is_some());
+
         for job in change.old.filter(is_gone).into_iter().chain(finished) {
             let pods = owned.group(&controlled_by(&job.metadata.uid));
+
             pods.iter()
                 .filter(|pod| tracked(pod))
                 .for_each(|pod| left.add(pod.metadata.key()));
         }
     });
+
     let controller = Arc::new(AbandonedPodController {
         client,
         jobs: jobs.clone(),
         pods: pods.clone(),
     });
+
     starter.work(controller, queue, WORKERS, vec![jobs.synced(), pods.synced()]);
 }
 
@@ -60,16 +68,20 @@ pub(super) fn is_abandoned(pod: &Pod, jobs: &Cache<WithText<Job>>) -> bool {
     if !tracked(pod) {
         return false;
     }
+
     let Some(owner) = pod.metadata.controller() else {
         return true;
     };
+
     if owner.kind != "Job" || owner.api_version != "batch/v1" {
         return false;
     }
+
     let job = jobs.get(&ObjectKey::new(
         pod.metadata.namespace.clone(),
         owner.name.clone(),
     ));
+
     let job = job.filter(|job| job.metadata.uid == owner.uid);
     job.is_none_or(|job| job.finished().is_some() && !is_external(&job))
 }
@@ -83,13 +95,16 @@ impl Reconcile for AbandonedPodController {
         let Some(pod) = self.pods.get(key).filter(|pod| is_abandoned(pod, &self.jobs)) else {
             return Ok(Action::AwaitChange);
         };
+
         let job = pod
             .metadata
             .controller()
             .map(|owner| ObjectKey::new(key.namespace.clone(), owner.name.clone()));
+
         if job.is_some_and(|job| self.jobs.is_unreadable(&job)) {
             return Ok(Action::Retry);
         }
+
         // The resource version keeps the finalizer of a pod that a job has just adopted.
         let others: Vec<&String> = pod
             .metadata
@@ -97,9 +112,12 @@ impl Reconcile for AbandonedPodController {
             .iter()
             .filter(|other| *other != FINALIZER)
             .collect();
+
         let patch =
             json!({ "metadata": { "resourceVersion": pod.metadata.resource_version, "finalizers": others } });
+
         let path = (key.namespace.as_str(), key.name.as_str(), "");
+
         match self
             .client
             .patch(&resources::PODS, path, PatchKind::Merge, &patch)

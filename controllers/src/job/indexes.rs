@@ -12,12 +12,15 @@ impl CompletionIndexes {
     /// Reads a set. Invalid parts of the text are ignored.
     pub(super) fn parse(text: &str) -> CompletionIndexes {
         let mut indexes = CompletionIndexes::default();
+
         for part in text.split(',') {
             let (first, last) = part.split_once('-').unwrap_or((part, part));
+
             if let (Ok(first), Ok(last)) = (first.parse(), last.parse()) {
                 indexes.add(first, last);
             }
         }
+
         indexes
     }
 
@@ -29,6 +32,7 @@ impl CompletionIndexes {
         if first < 0 || last < first {
             return;
         }
+
         while let Some((&from, &to)) = self.0.range(..=last.saturating_add(1)).next_back()
             && to >= first - 1
         {
@@ -36,6 +40,7 @@ impl CompletionIndexes {
             first = first.min(from);
             last = last.max(to);
         }
+
         self.0.insert(first, last);
     }
 
@@ -66,16 +71,20 @@ impl CompletionIndexes {
     /// The indexes that `other` lacks.
     pub(super) fn without(&self, other: &CompletionIndexes) -> CompletionIndexes {
         let mut rest = CompletionIndexes::default();
+
         for (&first, &last) in &self.0 {
             let before = other.0.range(..first).next_back();
             let mut next = Some(first);
+
             for (&from, &to) in before.into_iter().chain(other.0.range(first..=last)) {
                 let Some(start) = next else { break };
                 rest.add(start, from - 1);
                 next = to.checked_add(1).map(|after| after.max(start));
             }
+
             next.into_iter().for_each(|start| rest.add(start, last));
         }
+
         rest
     }
 
@@ -97,12 +106,14 @@ impl fmt::Display for CompletionIndexes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (at, (first, last)) in self.0.iter().enumerate() {
             f.write_str(if at == 0 { "" } else { "," })?;
+
             match last - first {
                 0 => write!(f, "{first}"),
                 1 => write!(f, "{first},{last}"),
                 _ => write!(f, "{first}-{last}"),
             }?;
         }
+
         Ok(())
     }
 }
@@ -116,6 +127,7 @@ mod tests {
         for text in ["", "0", "0,1", "0-2,5,7-9", "0-2147483647"] {
             assert_eq!(CompletionIndexes::parse(text).to_string(), text);
         }
+
         assert_eq!(CompletionIndexes::parse("x,3").to_string(), "3");
         assert_eq!(CompletionIndexes::parse("7-9,1,5-2,0-3,4-6").to_string(), "0-9");
     }
@@ -124,18 +136,22 @@ mod tests {
     #[test]
     fn intervals_behave_as_sets() {
         let members = |bits: u32| (0..6).filter(move |index| bits >> index & 1 == 1);
+
         let set = |bits: u32| {
             let mut set = CompletionIndexes::default();
             members(bits).for_each(|index| set.insert(index));
             set
         };
+
         for one in 0..64 {
             assert!(set(one).iter().eq(members(one)));
             assert!((0..7).filter(|index| set(one).contains(*index)).eq(members(one)));
+
             assert_eq!(
                 (set(one).len(), set(one).below(3)),
                 (members(one).count(), set(one & 7))
             );
+
             (0..64).for_each(|other| assert_eq!(set(one).without(&set(other)), set(one & !other)));
         }
     }

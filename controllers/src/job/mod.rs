@@ -57,6 +57,7 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, jobs: &Cache<JobWithTex
     jobs.on_change(move |change| changed.add(change.latest().metadata().key()));
     let touched = queue.clone();
     let owners = jobs.clone();
+
     pods.on_change(move |change| {
         for key in owners_of(change, &resources::JOBS.kind, &owners, |job| {
             job.spec.selector.as_ref()
@@ -64,9 +65,11 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, jobs: &Cache<JobWithTex
             touched.add(key);
         }
     });
+
     let client = starter.client("job-controller");
     abandoned::start(starter, client.clone(), jobs, pods);
     let recorder = starter.recorder(&client, "job-controller");
+
     let controller = Arc::new(JobController {
         control: PodControl::new(client, recorder, &resources::JOBS),
         cleaner: starter.client("ttl-after-finished-controller"),
@@ -76,6 +79,7 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, jobs: &Cache<JobWithTex
         backoffs: Mutex::default(),
         queue: queue.clone(),
     });
+
     starter.work(controller, queue, WORKERS, vec![jobs.synced(), pods.synced()]);
 }
 
@@ -86,45 +90,58 @@ impl Reconcile for JobController {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let now = controller_runtime::clock::now();
+
         let Some(job) = self.jobs.get(key) else {
             self.control.forget(key);
             self.job_written.forget(key);
             self.backoffs().remove(key);
             return Ok(Action::AwaitChange);
         };
+
         if let Some(condition) = job.finished() {
             self.backoffs().remove(key);
             return self.clean_up(&job, condition.last_transition_time, now).await;
         }
+
         if plan::is_external(&job) {
             return Ok(Action::AwaitChange);
         }
+
         let fresh =
             self.job_written.satisfied(key, &self.jobs, now) && self.control.fresh(key, &self.pods, now);
+
         if !fresh {
             return Ok(Action::RequeueAfter(LAG_PAUSE));
         }
+
         let none = LabelSelector::default();
         let selector = job.spec.selector.as_ref().unwrap_or(&none);
         let client = &self.control.client;
         let claimed = claim_pods(client, &resources::JOBS, job.metadata(), selector, &self.pods).await?;
+
         let Some((owned, unclaimed)) = claimed else {
             return Ok(Action::AwaitChange);
         };
+
         let before = self
             .backoffs()
             .remove(key)
             .filter(|(uid, _)| *uid == job.metadata.uid);
+
         let backoff = before.unwrap_or_default().1;
+
         let view = JobView {
             job: &job,
             pods: owned.iter().map(Arc::as_ref).collect(),
             backoff,
             now,
         };
+
         let step = plan::plan(&view);
+
         self.backoffs()
             .insert(key.clone(), (job.metadata.uid.clone(), step.backoff.clone()));
+
         // The deadline of the job does not wait for the pause after a failed step.
         if let Some(at) = step.wake_at {
             self.queue.add_after(
@@ -132,6 +149,7 @@ impl Reconcile for JobController {
                 Duration::try_from(at.duration_since(now)).unwrap_or_default(),
             );
         }
+
         self.execute(&job, step).await?;
         unclaimed.map_or(Ok(Action::AwaitChange), Err)
     }
@@ -146,6 +164,7 @@ impl JobController {
     /// finalizers are removed.
     async fn execute(&self, job: &JobWithText, step: plan::JobPlan) -> Result<(), kube::Error> {
         let key = job.metadata().key();
+
         if step.status != job.status {
             let written = write_status(
                 &self.control.client,
@@ -154,26 +173,32 @@ impl JobController {
                 json!(step.status),
             )
             .await?;
+
             if let Some(position) = written {
                 self.job_written
                     .wrote(&key, position, controller_runtime::clock::now());
             }
         }
+
         for event in step.events {
             self.control
                 .event(job.metadata(), event.severity, &event.reason, event.message);
         }
+
         let releases = step.release.iter().map(|name| self.release(&key, name));
         let answers = futures::future::join_all(releases).await;
         let mut delete = step.delete;
         let mut released = Ok(());
+
         for (name, answer) in step.release.iter().zip(answers) {
             // A surplus pod that is deleted with its finalizer would count as failed.
             if answer.is_err() && !step.has_outcome {
                 delete.retain(|(other, _)| other != name);
             }
+
             released = released.and(answer);
         }
+
         let deleted = self.control.delete_all(job.metadata(), delete).await;
         self.create(job, &step.create).await.and(deleted).and(released)
     }
@@ -182,11 +207,14 @@ impl JobController {
         if new.is_empty() {
             return Ok(());
         }
+
         let common = common_pod(job);
         let pods = podcontrol::burst(new.iter().map(|new| pod(common.clone(), job, new)));
+
         if plan::is_indexed(job) {
             return self.control.create_distinct(job.metadata(), &pods).await;
         }
+
         self.control
             .create_all(job.metadata(), &pods.iter().collect::<Vec<_>>())
             .await
@@ -197,6 +225,7 @@ impl JobController {
     async fn release(&self, key: &ObjectKey, name: &str) -> Result<(), kube::Error> {
         let patch = json!({ "metadata": { "$deleteFromPrimitiveList/finalizers": [FINALIZER] } });
         let path = (key.namespace.as_str(), name, "");
+
         match self
             .control
             .client
@@ -223,28 +252,35 @@ impl JobController {
             .spec
             .ttl_seconds_after_finished
             .filter(|_| !job.metadata().deleting());
+
         let (Some(seconds), Some(finished)) = (seconds, finished) else {
             return Ok(Action::AwaitChange);
         };
+
         let at = finished
             .saturating_add(SignedDuration::from_secs(seconds))
             .unwrap_or(Timestamp::MAX);
+
         if at > now {
             return Ok(Action::RequeueAfter(
                 Duration::try_from(at.duration_since(now)).unwrap_or_default(),
             ));
         }
+
         let ObjectKey { namespace, name } = job.metadata().key();
+
         // The time to live may have been extended since the job was cached.
         let preconditions = Some(Preconditions {
             uid: Some(job.metadata.uid.clone()),
             resource_version: Some(job.metadata.resource_version.clone()),
         });
+
         let options = DeleteOptions {
             propagation_policy: Some("Foreground"),
             preconditions,
             ..DeleteOptions::default()
         };
+
         match self
             .cleaner
             .delete(&resources::JOBS, &namespace, &name, &options)
@@ -259,10 +295,12 @@ impl JobController {
 /// The pod that a job's template describes.
 fn common_pod(job: &JobWithText) -> Value {
     let mut pod = pod_of(&job.tree(), &resources::JOBS, job.metadata());
+
     let mut finalizers = pod["metadata"]["finalizers"]
         .as_array()
         .cloned()
         .unwrap_or_default();
+
     finalizers.retain(|other| *other != FINALIZER);
     finalizers.push(json!(FINALIZER));
     pod["metadata"]["finalizers"] = Value::Array(finalizers);
@@ -277,22 +315,27 @@ fn pod(mut pod: Value, job: &JobWithText, new: &NewJobPod) -> Value {
     let prefix: String = name.chars().take(PREFIX_MAX - suffix.len()).collect();
     pod["metadata"]["generateName"] = json!(prefix + &suffix);
     pod["spec"]["hostname"] = json!(format!("{name}-{index}"));
+
     for field in ["annotations", "labels"] {
         if pod["metadata"][field].is_null() {
             pod["metadata"][field] = json!({});
         }
+
         pod["metadata"][field][INDEX] = json!(index.to_string());
     }
+
     for (annotation, count) in [(FAILURES, new.failures), (IGNORED, new.ignored)] {
         if let Some(count) = count {
             pod["metadata"]["annotations"][annotation] = json!(count.to_string());
         }
     }
+
     for list in ["containers", "initContainers"] {
         for container in pod["spec"][list].as_array_mut().into_iter().flatten() {
             add_index_variable(container);
         }
     }
+
     pod
 }
 
@@ -300,9 +343,11 @@ fn pod(mut pod: Value, job: &JobWithText, new: &NewJobPod) -> Value {
 fn add_index_variable(container: &mut Value) {
     const NAME: &str = "JOB_COMPLETION_INDEX";
     let mut variables = container["env"].as_array().cloned().unwrap_or_default();
+
     if variables.iter().any(|variable| variable["name"] == NAME) {
         return;
     }
+
     let path = format!("metadata.labels['{INDEX}']");
     variables.push(json!({ "name": NAME, "valueFrom": { "fieldRef": { "fieldPath": path } } }));
     container["env"] = Value::Array(variables);

@@ -86,19 +86,23 @@ pub(super) struct JobPlan {
 pub(super) fn plan(view: &JobView<'_>) -> JobPlan {
     let tally = JobPodCounts::new(view);
     let outcome = end::outcome(view, &tally);
+
     let mut step = JobPlan {
         status: view.job.status.clone(),
         has_outcome: outcome.is_some(),
         backoff: JobBackoff::of(view),
         ..JobPlan::default()
     };
+
     tally.count(view, outcome.as_ref(), &mut step);
     let deleting = view.job.metadata.deleting();
+
     match (&outcome, deleting) {
         (Some(_), _) => step.delete = all(&tally.active),
         (None, true) => {}
         (None, false) => manage(view, &tally, &mut step),
     }
+
     write_numbers(view, &tally, &mut step);
     end::conclude(view, &tally, outcome, &mut step);
     step
@@ -123,34 +127,44 @@ impl<'a> JobPodCounts<'a> {
         let job = view.job;
         let status = &view.job.status;
         let uncounted = status.uncounted_terminated_pods.clone().unwrap_or_default();
+
         let is_new = |pod: &Pod| {
             tracked(pod)
                 && !uncounted.succeeded.contains(&pod.metadata.uid)
                 && !uncounted.failed.contains(&pod.metadata.uid)
         };
+
         let new_pods = || view.pods.iter().copied().filter(|pod| is_new(pod));
         let newly_succeeded: Vec<&Pod> = new_pods().filter(|pod| pod.status.phase == "Succeeded").collect();
+
         let newly_failed: Vec<(&Pod, PodFailureAction)> = new_pods()
             .filter(|pod| has_failed(job, pod) && in_range(job, pod))
             .map(|pod| (pod, policy::failure(job, pod)))
             .collect();
+
         let counts = |failure: &PodFailureAction| *failure != PodFailureAction::Ignore;
+
         let failed = status.failed
             + number(uncounted.failed.len())
             + number(newly_failed.iter().filter(|(_, failure)| counts(failure)).count());
+
         let mut succeeded_indexes = CompletionIndexes::parse(&status.completed_indexes);
+
         newly_succeeded
             .iter()
             .filter_map(|pod| index_of(pod))
             .for_each(|index| succeeded_indexes.insert(index));
+
         if let Some(completions) = job.spec.completions {
             succeeded_indexes = succeeded_indexes.below(completions);
         }
+
         let succeeded = if is_indexed(job) {
             number(succeeded_indexes.len())
         } else {
             status.succeeded + number(uncounted.succeeded.len() + newly_succeeded.len())
         };
+
         let mut tally = JobPodCounts {
             active: view.pods.iter().copied().filter(|pod| pod.active()).collect(),
             terminating: view
@@ -165,12 +179,14 @@ impl<'a> JobPodCounts<'a> {
             failed_indexes: CompletionIndexes::default(),
             limits: None,
         };
+
         if let Some(limit) = job.spec.backoff_limit_per_index {
             let before = CompletionIndexes::parse(status.failed_indexes.as_deref().unwrap_or_default());
             let limits = IndexFailures::new(view, limit, before, &tally.succeeded_indexes);
             tally.failed_indexes.clone_from(&limits.failed);
             tally.limits = Some(limits);
         }
+
         tally
     }
 
@@ -182,35 +198,45 @@ impl<'a> JobPodCounts<'a> {
             .filter(|pod| tracked(pod))
             .map(|pod| pod.metadata.uid.as_str())
             .collect();
+
         let status = &mut step.status;
         let uncounted = status.uncounted_terminated_pods.get_or_insert_default();
+
         let settle = |list: &mut Vec<String>| {
             let before = list.len();
             list.retain(|uid| tracked_uids.contains(uid.as_str()));
             number(before - list.len())
         };
+
         status.succeeded += settle(&mut uncounted.succeeded);
         status.failed += settle(&mut uncounted.failed);
 
         let mut room = COUNTED_MAX;
+
         for pod in view.pods.iter().filter(|pod| tracked(pod)) {
             let uid = &pod.metadata.uid;
             let known = uncounted.succeeded.contains(uid) || uncounted.failed.contains(uid);
+
             let ends_with_job = outcome.is_some_and(|outcome| !outcome.succeeds)
                 && !pod.terminal()
                 && in_range(view.job, pod);
+
             let fails = has_failed(view.job, pod) || ends_with_job;
             let all_done = outcome.is_some() || view.job.metadata.deleting();
             let is_needed = || self.limits.as_ref().is_some_and(|limits| limits.is_needed(pod));
             let done = all_done || ((pod.terminal() || fails) && !is_needed());
+
             if !done || room == 0 {
                 continue;
             }
+
             room -= 1;
             step.release.push(pod.metadata.name.clone());
+
             if known {
                 continue;
             }
+
             if pod.status.phase == "Succeeded" {
                 if !is_indexed(view.job) {
                     uncounted.succeeded.push(uid.clone());
@@ -228,33 +254,42 @@ impl<'a> JobPodCounts<'a> {
 /// Creates or deletes pods of a job that continues.
 fn manage(view: &JobView<'_>, tally: &JobPodCounts<'_>, step: &mut JobPlan) {
     let job = view.job;
+
     if job.spec.suspend {
         step.delete = all(&tally.active);
         return release_deleted(view, step);
     }
+
     let active = number(tally.active.len());
     let wanted = wanted(job, tally, active);
     step.delete = surplus(job, tally, usize::try_from(active - wanted).unwrap_or(0));
+
     if !step.delete.is_empty() {
         return release_deleted(view, step);
     }
+
     let waits_for_end = job.spec.pod_replacement_policy == "Failed";
+
     let occupied = active
         + if waits_for_end {
             number(tally.terminating)
         } else {
             0
         };
+
     let lacking = usize::try_from(wanted - occupied).unwrap_or(0).min(BURST_MAX);
+
     if lacking == 0 {
         return;
     }
+
     if tally.limits.is_none()
         && let Some(at) = step.backoff.until(view.now)
     {
         step.wake_at = Some(at);
         return;
     }
+
     step.create = if is_indexed(job) {
         let occupied: BTreeSet<i32> = view
             .pods
@@ -262,10 +297,13 @@ fn manage(view: &JobView<'_>, tally: &JobPodCounts<'_>, step: &mut JobPlan) {
             .filter(|pod| pod.active() || (waits_for_end && pod.metadata.deleting() && !pod.terminal()))
             .filter_map(|pod| index_of(pod))
             .collect();
+
         let all = CompletionIndexes::all(job.spec.completions.unwrap_or(0));
+
         let left = all
             .without(&tally.succeeded_indexes)
             .without(&tally.failed_indexes);
+
         let open = left.iter().filter(|index| !occupied.contains(index));
         open_indexes(view, tally, open, lacking, &mut step.wake_at)
     } else {
@@ -283,12 +321,14 @@ fn manage(view: &JobView<'_>, tally: &JobPodCounts<'_>, step: &mut JobPlan) {
 /// Removes the finalizers of the pods that the job no longer wants, so that they do not count as failed.
 fn release_deleted(view: &JobView<'_>, step: &mut JobPlan) {
     let unwanted = |pod: &&&Pod| step.delete.iter().any(|(_, uid)| *uid == pod.metadata.uid) && tracked(pod);
+
     let released: Vec<String> = view
         .pods
         .iter()
         .filter(unwanted)
         .map(|pod| pod.metadata.name.clone())
         .collect();
+
     step.release.extend(released);
 }
 
@@ -306,9 +346,12 @@ fn open_indexes(
             failures: None,
             ignored: None,
         };
+
         return open.take(lacking).map(plain).collect();
     };
+
     let mut ready = Vec::new();
+
     for index in open {
         match limits.backoff_until(view, index) {
             None if ready.len() == lacking => break,
@@ -316,12 +359,14 @@ fn open_indexes(
             Some(at) => *wake_at = Some(wake_at.map_or(at, |before| before.min(at))),
         }
     }
+
     ready
 }
 
 /// The desired number of running pods.
 fn wanted(job: &Job, tally: &JobPodCounts<'_>, active: i32) -> i32 {
     let parallelism = job.spec.parallelism;
+
     match job.spec.completions {
         // One successful pod means that the work queue is empty. The other pods may finish.
         None if tally.succeeded > 0 => active,
@@ -337,17 +382,21 @@ fn wanted(job: &Job, tally: &JobPodCounts<'_>, active: i32) -> i32 {
 fn surplus(job: &Job, tally: &JobPodCounts<'_>, count: usize) -> Vec<(String, String)> {
     let mut seen = BTreeSet::new();
     let mut ranked: Vec<(bool, &Pod)> = tally.active.iter().map(|pod| (true, *pod)).collect();
+
     if is_indexed(job) {
         // Of the pods of an index, the one with the most progress stays.
         ranked.sort_by_key(|(_, pod)| Reverse(progress(pod)));
+
         for (is_needed, pod) in &mut ranked {
             *is_needed = index_of(pod).is_some_and(|index| {
                 in_range(job, pod) && !tally.succeeded_indexes.contains(index) && seen.insert(index)
             });
         }
     }
+
     ranked.sort_by_key(|(is_needed, pod)| (*is_needed, progress(pod)));
     let count = count.max(ranked.iter().filter(|(is_needed, ..)| !is_needed).count());
+
     all(&ranked
         .into_iter()
         .take(count.min(BURST_MAX))
@@ -362,6 +411,7 @@ fn progress(pod: &Pod) -> impl Ord + use<> {
         pod.status.phase == "Running",
         pod.ready(),
     );
+
     (
         state,
         Reverse((pod.ready_since(), pod.restarts(), pod.metadata.creation_timestamp)),
@@ -373,6 +423,7 @@ pub(super) fn pause(failures: usize) -> SignedDuration {
     let doublings = u32::try_from(failures.saturating_sub(1))
         .unwrap_or(u32::MAX)
         .min(10);
+
     (BACKOFF * 2_i32.pow(doublings)).min(BACKOFF_MAX)
 }
 
@@ -380,12 +431,15 @@ pub(super) fn pause(failures: usize) -> SignedDuration {
 /// ended when it was last reported as not ready.
 pub(super) fn ended_at(pod: &Pod) -> Option<Timestamp> {
     let statuses = pod.status.container_statuses.iter();
+
     let ends: Option<Vec<Timestamp>> = statuses
         .map(|status| status.state.terminated.as_ref()?.finished_at)
         .collect();
+
     let unready = pod.condition("Ready").filter(|ready| ready.status == "False");
     let unready = unready.and_then(|ready| ready.last_transition_time);
     let ended = ends.into_iter().flatten().max().or(unready);
+
     ended
         .or(pod.metadata.deletion_timestamp)
         .or(pod.metadata.creation_timestamp)
@@ -398,13 +452,16 @@ fn write_numbers(view: &JobView<'_>, tally: &JobPodCounts<'_>, step: &mut JobPla
     status.active = number(tally.active.len().saturating_sub(deleted));
     status.ready = Some(number(ready).min(status.active));
     status.terminating = Some(number(tally.terminating + deleted));
+
     if is_indexed(view.job) {
         status.completed_indexes = tally.succeeded_indexes.to_string();
         status.succeeded = number(tally.succeeded_indexes.len());
     }
+
     if view.job.spec.backoff_limit_per_index.is_some() {
         status.failed_indexes = Some(tally.failed_indexes.to_string());
     }
+
     if status.start_time.is_none() && !view.job.spec.suspend {
         status.start_time = Some(view.now);
     }

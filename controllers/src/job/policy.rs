@@ -25,12 +25,15 @@ pub(super) fn failure(job: &Job, pod: &Pod) -> PodFailureAction {
         .pod_failure_policy
         .as_ref()
         .map_or(&[][..], |policy| &policy.rules);
+
     for (index, rule) in rules.iter().enumerate() {
         let cause = match &rule.on_exit_codes {
             Some(codes) => on_exit_codes(codes, pod),
             None => on_conditions(&rule.on_pod_conditions, pod),
         };
+
         let Some(cause) = cause else { continue };
+
         match rule.action.as_str() {
             "Ignore" => return PodFailureAction::Ignore,
             "FailIndex" if job.spec.backoff_limit_per_index.is_some() => return PodFailureAction::FailIndex,
@@ -40,6 +43,7 @@ pub(super) fn failure(job: &Job, pod: &Pod) -> PodFailureAction {
             _ => return PodFailureAction::Count,
         }
     }
+
     PodFailureAction::Count
 }
 
@@ -50,6 +54,7 @@ fn on_exit_codes(codes: &ExitCodesRequirement, pod: &Pod) -> Option<String> {
         .container_statuses
         .iter()
         .chain(&pod.status.init_container_statuses);
+
     for status in statuses {
         if codes
             .container_name
@@ -58,6 +63,7 @@ fn on_exit_codes(codes: &ExitCodesRequirement, pod: &Pod) -> Option<String> {
         {
             continue;
         }
+
         let Some(code) = status
             .state
             .terminated
@@ -67,15 +73,18 @@ fn on_exit_codes(codes: &ExitCodesRequirement, pod: &Pod) -> Option<String> {
         else {
             continue;
         };
+
         if codes.values.contains(&code) == (codes.operator == "In") {
             let container = &status.name;
             let metadata = &pod.metadata;
+
             return Some(format!(
                 "Container {container} for pod {}/{} failed with exit code {code}",
                 metadata.namespace, metadata.name
             ));
         }
     }
+
     None
 }
 
@@ -84,8 +93,10 @@ fn on_conditions(patterns: &[ConditionPattern], pod: &Pod) -> Option<String> {
         pod.condition(&pattern.r#type)
             .is_some_and(|condition| condition.status == pattern.status)
     };
+
     let pattern = patterns.iter().find(has)?;
     let metadata = &pod.metadata;
+
     Some(format!(
         "Pod {}/{} has condition {}",
         metadata.namespace, metadata.name, pattern.r#type
@@ -95,6 +106,7 @@ fn on_conditions(patterns: &[ConditionPattern], pod: &Pod) -> Option<String> {
 /// The message about the first rule that the succeeded indexes fulfill, if there is one.
 pub(super) fn success(job: &Job, succeeded: &CompletionIndexes) -> Option<String> {
     let policy = job.spec.success_policy.as_ref()?;
+
     policy.rules.iter().enumerate().find_map(|(at, rule)| {
         let is_met = match (&rule.succeeded_indexes, rule.succeeded_count) {
             (Some(text), count) => {
@@ -105,6 +117,7 @@ pub(super) fn success(job: &Job, succeeded: &CompletionIndexes) -> Option<String
             (None, Some(count)) => succeeded.len() >= usize::try_from(count).unwrap_or(0),
             (None, None) => false,
         };
+
         is_met.then(|| format!("Matched rules at index {at}"))
     })
 }

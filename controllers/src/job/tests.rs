@@ -18,6 +18,7 @@ const NOW: &str = "2026-01-01T01:00:00Z";
 /// `^N` failures of the index before it.
 fn pod(word: &str) -> Pod {
     let name: String = word.chars().take_while(char::is_ascii_alphabetic).collect();
+
     let after = |mark: char| -> Option<String> {
         Some(
             word.split_once(mark)?
@@ -27,7 +28,9 @@ fn pod(word: &str) -> Pod {
                 .collect(),
         )
     };
+
     let has = |mark: char| word.contains(mark);
+
     let phase = if has('+') {
         "Succeeded"
     } else if has('-') {
@@ -37,12 +40,15 @@ fn pod(word: &str) -> Pod {
     } else {
         "Running"
     };
+
     let code = after('=').and_then(|code| code.parse::<i32>().ok()).unwrap_or(1);
     let end = json!({"terminated": {"exitCode": code, "finishedAt": "2026-01-01T00:30:00Z"}});
     let mut annotations = after('#').map_or_else(|| json!({}), |index| json!({INDEX: index}));
+
     if let Some(failures) = after('^') {
         annotations[FAILURES] = failures.into();
     }
+
     json_tree::from_value(json!({
         "metadata": {"name": name, "uid": name, "namespace": "n", "annotations": annotations,
             "finalizers": if has('.') { json!([]) } else { json!([FINALIZER]) },
@@ -55,9 +61,11 @@ fn pod(word: &str) -> Pod {
 fn job(spec: Value, status: Value) -> Job {
     let mut whole = json!({"parallelism": 1, "completions": 1, "backoffLimit": 6, "completionMode": "NonIndexed",
         "podReplacementPolicy": "TerminatingOrFailed"});
+
     let fields = whole.as_object_mut().expect("an object");
     fields.extend(spec.as_object().expect("an object").clone());
     fields.retain(|_, value| !value.is_null());
+
     json_tree::from_value(
         json!({"metadata": {"name": "j", "namespace": "n", "uid": "j"}, "spec": whole, "status": status}),
     )
@@ -66,6 +74,7 @@ fn job(spec: Value, status: Value) -> Job {
 
 fn step(job: &Job, pods: &str) -> JobPlan {
     let pods: Vec<Pod> = pods.split_whitespace().map(pod).collect();
+
     plan(&JobView {
         job,
         pods: pods.iter().collect(),
@@ -79,25 +88,31 @@ fn step(job: &Job, pods: &str) -> JobPlan {
 fn print(step: &JobPlan) -> String {
     let mut words: Vec<String> = Vec::new();
     let plain = step.create.iter().filter(|new| new.index.is_none()).count();
+
     if plain > 0 {
         words.push(format!("+{plain}"));
     }
+
     words.extend(
         step.create
             .iter()
             .filter_map(|new| new.index.map(|index| format!("+#{index}"))),
     );
+
     words.extend(step.delete.iter().map(|(name, _)| format!("-{name}")));
     words.extend(step.release.iter().map(|name| format!("!{name}")));
+
     let conditions = step
         .status
         .conditions
         .iter()
         .filter(|condition| condition.status == "True");
+
     words.extend(conditions.map(|condition| match condition.reason.as_str() {
         "CompletionsReached" => condition.r#type.clone(),
         reason => format!("{}:{reason}", condition.r#type),
     }));
+
     words.join(" ")
 }
 
@@ -109,11 +124,13 @@ fn check(spec: Value, pods: &str, expected: &str) {
 fn pods_are_created_until_enough_have_succeeded() {
     check(json!({}), "", "+1");
     check(json!({"parallelism": 3, "completions": 5}), "a", "+2");
+
     check(
         json!({"parallelism": 3, "completions": 5}),
         "a+ b+ c+ d",
         "+1 !a !b !c",
     );
+
     check(json!({"parallelism": 3, "completions": null}), "a b", "+1");
     check(json!({"parallelism": 3, "completions": null}), "a+ b c", "!a");
     check(json!({"parallelism": 1, "completions": 5}), "a b", "-a !a");
@@ -124,11 +141,13 @@ fn pods_are_created_until_enough_have_succeeded() {
 fn a_pod_is_counted_in_three_writes_before_the_job_completes() {
     let first = step(&job(json!({}), json!({})), "a+");
     assert_eq!(print(&first), "!a SuccessCriteriaMet");
+
     let uncounted = first
         .status
         .uncounted_terminated_pods
         .clone()
         .expect("uncounted pods");
+
     assert_eq!(
         (uncounted.succeeded, first.status.succeeded),
         (vec!["a".to_owned()], 0)
@@ -137,10 +156,12 @@ fn a_pod_is_counted_in_three_writes_before_the_job_completes() {
     let status = |status: &JobStatus| json_tree::to_value(status).expect("plain data");
     let second = step(&job(json!({}), status(&first.status)), "a+.");
     assert_eq!(print(&second), "SuccessCriteriaMet Complete");
+
     assert_eq!(
         (second.status.succeeded, second.status.completion_time),
         (1, Some(now()))
     );
+
     assert_eq!(second.events.len(), 1);
 
     // The status was written, but the finalizer was not removed.
@@ -156,37 +177,46 @@ fn now() -> Timestamp {
 #[test]
 fn failures_cause_pauses_and_finally_fail_the_job() {
     check(json!({}), "a-", "+1 !a");
+
     check(
         json!({"backoffLimit": 0}),
         "a- b",
         "-b !a !b FailureTarget:BackoffLimitExceeded",
     );
+
     check(json!({"backoffLimit": 1}), "a-. b-", "+1 !b");
     let failed = json!({"failed": 2, "conditions": [{"type": "FailureTarget", "status": "True", "reason": "BackoffLimitExceeded"}]});
     let end = step(&job(json!({"backoffLimit": 1}), failed), "a-. b-.");
+
     assert_eq!(
         print(&end),
         "FailureTarget:BackoffLimitExceeded Failed:BackoffLimitExceeded"
     );
+
     let late = json!({"startTime": "2026-01-01T00:00:00Z"});
     let end = step(&job(json!({"activeDeadlineSeconds": 60}), late), "a");
     assert_eq!(print(&end), "-a !a FailureTarget:DeadlineExceeded");
 
     let mut recent = pod("a-");
+
     recent.status.container_statuses[0]
         .state
         .terminated
         .as_mut()
         .expect("ended")
         .finished_at = Some("2026-01-01T00:59:55Z".parse().expect("a time"));
+
     let job = job(json!({}), json!({}));
+
     let waiting = plan(&JobView {
         job: &job,
         pods: vec![&recent],
         backoff: JobBackoff::default(),
         now: now(),
     });
+
     assert!(waiting.create.is_empty());
+
     assert_eq!(
         waiting.wake_at,
         Some("2026-01-01T01:00:05Z".parse().expect("a time"))
@@ -199,13 +229,17 @@ fn each_index_succeeds_once() {
     check(indexed.clone(), "", "+#0 +#1");
     let done = step(&job(indexed.clone(), json!({})), "a#0+ b#1");
     assert_eq!(print(&done), "+#2 !a");
+
     assert_eq!(
         (done.status.completed_indexes.as_str(), done.status.succeeded),
         ("0", 1)
     );
+
     check(indexed, "a#0 b#0", "-b !b");
+
     let limited = json!({"completionMode": "Indexed", "parallelism": 4, "completions": 2, "backoffLimitPerIndex": 0,
         "backoffLimit": i32::MAX});
+
     let failed = step(&job(limited, json!({})), "a#0- b#1");
     assert_eq!(print(&failed), "!a");
     assert_eq!(failed.status.failed_indexes.as_deref(), Some("0"));
@@ -215,9 +249,11 @@ fn each_index_succeeds_once() {
 fn the_last_failed_pod_of_an_index_stays_until_its_replacement_exists() {
     let limited = json!({"completionMode": "Indexed", "parallelism": 2, "completions": 2, "backoffLimitPerIndex": 2,
         "backoffLimit": i32::MAX});
+
     let first = step(&job(limited.clone(), json!({})), "a#0-^1 b#1");
     assert_eq!(print(&first), "+#0", "counted, but the finalizer stays");
     assert_eq!(first.create[0].failures, Some(2));
+
     assert_eq!(
         first
             .status
@@ -225,9 +261,11 @@ fn the_last_failed_pod_of_an_index_stays_until_its_replacement_exists() {
             .map(|uncounted| uncounted.failed.len()),
         Some(0)
     );
+
     let second = step(&job(limited.clone(), json!({})), "a#0-^1 b#1 c#0^2");
     assert_eq!(print(&second), "!a");
     let third = step(&job(limited.clone(), json!({})), "a#0-.^1 b#1 c#0-^2");
+
     assert_eq!(
         (print(&third).as_str(), third.status.failed_indexes.as_deref()),
         ("!c", Some("0"))
@@ -235,28 +273,37 @@ fn the_last_failed_pod_of_an_index_stays_until_its_replacement_exists() {
 
     // Ignored failures have their own counter, and each index has its own pause.
     let mut ignoring = limited;
+
     ignoring["podFailurePolicy"] =
         json!({"rules": [{"action": "Ignore", "onExitCodes": {"operator": "In", "values": [42]}}]});
+
     let ignored = step(&job(ignoring.clone(), json!({})), "a#0-=42^1 b#1");
+
     assert_eq!(
         (ignored.create[0].failures, ignored.create[0].ignored),
         (Some(1), Some(1))
     );
+
     let mut recent = pod("a#0-^1");
+
     recent.status.container_statuses[0]
         .state
         .terminated
         .as_mut()
         .expect("ended")
         .finished_at = Some("2026-01-01T00:59:55Z".parse().expect("a time"));
+
     let job = job(ignoring, json!({}));
+
     let waiting = plan(&JobView {
         job: &job,
         pods: vec![&recent],
         backoff: JobBackoff::default(),
         now: now(),
     });
+
     assert_eq!(print(&waiting), "+#1");
+
     assert_eq!(
         waiting.wake_at,
         Some("2026-01-01T01:00:15Z".parse().expect("a time"))
@@ -270,19 +317,24 @@ fn policies_decide_about_failure_and_success() {
         {"action": action, "onExitCodes": {"operator": "In", "values": [42]}}]}, "backoffLimit": 0,
         "podReplacementPolicy": "Failed"})
     };
+
     check(
         on_codes("FailJob"),
         "a-=42 b",
         "-b !a !b FailureTarget:PodFailurePolicy",
     );
+
     check(on_codes("Ignore"), "a-=42", "+1 !a");
+
     check(
         on_codes("Ignore"),
         "a-=1",
         "!a FailureTarget:BackoffLimitExceeded",
     );
+
     let policy = json!({"completionMode": "Indexed", "parallelism": 3, "completions": 3,
         "successPolicy": {"rules": [{"succeededIndexes": "0-1", "succeededCount": 1}]}});
+
     check(
         policy,
         "a#1+ b#0 c#2",
@@ -294,6 +346,7 @@ fn policies_decide_about_failure_and_success() {
 fn the_replacement_policy_decides_when_a_deleted_pod_is_replaced() {
     check(json!({}), "a~", "+1 !a");
     check(json!({"podReplacementPolicy": "Failed"}), "a~", "");
+
     // Its node may have started it meanwhile, and it may still succeed.
     check(
         json!({"podReplacementPolicy": "Failed", "backoffLimit": 0}),
@@ -307,6 +360,7 @@ fn the_replacement_policy_decides_when_a_deleted_pod_is_replaced() {
 fn a_pod_that_no_job_will_count_loses_its_finalizer() {
     let finished = json!({"conditions": [{"type": "Complete", "status": "True"}]});
     let jobs = Cache::new();
+
     for (name, spec, status) in [
         ("running", json!({}), json!({})),
         ("finished", json!({}), finished.clone()),
@@ -315,13 +369,17 @@ fn a_pod_that_no_job_will_count_loses_its_finalizer() {
         let job = json!({"metadata": {"name": name, "namespace": "n", "uid": name}, "spec": spec, "status": status});
         jobs.insert(json_tree::from_value(job).expect("a job"));
     }
+
     let owned = |version: &str, name: &str, uid: &str| {
         let mut pod = pod("a");
+
         let owners =
             json!([{"apiVersion": version, "kind": "Job", "name": name, "uid": uid, "controller": true}]);
+
         pod.metadata.owner_references = json_tree::from_value(owners).expect("owners");
         is_abandoned(&pod, &jobs)
     };
+
     assert!(is_abandoned(&pod("a"), &jobs) && !is_abandoned(&pod("a."), &jobs));
     assert!(owned("batch/v1", "gone", "gone") && owned("batch/v1", "finished", "finished"));
     assert!(owned("batch/v1", "running", "earlier") && !owned("batch/v1", "running", "running"));
@@ -332,9 +390,11 @@ fn a_pod_that_no_job_will_count_loses_its_finalizer() {
 fn the_pods_with_the_least_progress_are_deleted() {
     let deleted = |spec: Value| {
         let mut pods = [pod("a#0"), pod("b#0"), pod("c#0")];
+
         for (pod, second) in pods.iter_mut().zip([2, 1, 3]) {
             pod.metadata.creation_timestamp = Timestamp::from_second(second).ok();
         }
+
         print(&plan(&JobView {
             job: &job(spec, json!({})),
             pods: pods.iter().collect(),
@@ -342,7 +402,9 @@ fn the_pods_with_the_least_progress_are_deleted() {
             now: now(),
         }))
     };
+
     assert_eq!(deleted(json!({"parallelism": 2, "completions": 5})), "-c !c");
+
     assert_eq!(
         deleted(json!({"completionMode": "Indexed", "parallelism": 3, "completions": 3})),
         "-c -a !a !c"
@@ -354,6 +416,7 @@ fn an_ignored_failure_causes_a_pause() {
     let rule = json!({"action": "Ignore", "onExitCodes": {"operator": "In", "values": [42]}});
     let job = job(json!({"podFailurePolicy": {"rules": [rule]}}), json!({}));
     let failed = pod("a-=42");
+
     let at = |now: &str| {
         print(&plan(&JobView {
             job: &job,
@@ -362,6 +425,7 @@ fn an_ignored_failure_causes_a_pause() {
             now: now.parse().expect("a time"),
         }))
     };
+
     assert_eq!(
         [at("2026-01-01T00:30:09Z"), at("2026-01-01T00:30:10Z")],
         ["!a", "+1 !a"]
@@ -372,8 +436,10 @@ fn an_ignored_failure_causes_a_pause() {
 fn a_pod_has_its_index_and_one_finalizer() {
     let name = "j".repeat(60);
     let template = json!({"metadata": {"finalizers": [FINALIZER]}, "spec": {"containers": [{}]}});
+
     let job = json_tree::from_value(json!({"metadata": {"name": name}, "spec": {"template": template}}))
         .expect("a job");
+
     let pod = super::pod(
         super::common_pod(&job),
         &job,
@@ -383,10 +449,12 @@ fn a_pod_has_its_index_and_one_finalizer() {
             ignored: None,
         },
     );
+
     assert_eq!(pod["metadata"]["generateName"], format!("{}-12-", &name[..54]));
     assert_eq!(pod["spec"]["hostname"], format!("{name}-12"));
     assert_eq!(pod["metadata"]["finalizers"], json!([FINALIZER]));
     assert_eq!(pod["metadata"]["labels"][INDEX], "12");
+
     assert_eq!(
         pod["spec"]["containers"][0]["env"][0]["name"],
         "JOB_COMPLETION_INDEX"
@@ -398,8 +466,10 @@ fn a_pod_has_its_index_and_one_finalizer() {
 fn ranges_of_indexes_are_not_expanded() {
     let spec = json!({"completionMode": "Indexed", "parallelism": 2, "completions": i32::MAX,
         "successPolicy": {"rules": [{"succeededIndexes": "0-2147483646"}]}});
+
     check(spec.clone(), "", "+#0 +#1");
     let late = step(&job(spec, json!({"completedIndexes": "1-2147483645"})), "");
+
     assert_eq!(
         (print(&late).as_str(), late.status.succeeded),
         ("+#0 +#2147483646", i32::MAX - 2)
@@ -410,10 +480,12 @@ fn ranges_of_indexes_are_not_expanded() {
 fn indexes_beyond_the_completions_are_dropped() {
     let spec = json!({"completionMode": "Indexed", "parallelism": 2, "completions": 2});
     let step = step(&job(spec, json!({"completedIndexes": "0,3"})), "a#1 b#2 c#4-");
+
     assert_eq!(
         (print(&step).as_str(), step.status.completed_indexes.as_str()),
         ("-b !c !b", "0")
     );
+
     assert!(
         step.status
             .uncounted_terminated_pods
@@ -426,10 +498,13 @@ fn indexes_beyond_the_completions_are_dropped() {
 #[test]
 fn a_rule_fails_an_index_and_too_many_failed_indexes_fail_the_job() {
     let rule = json!({"action": "FailIndex", "onExitCodes": {"operator": "NotIn", "values": [1]}});
+
     let spec = json!({"completionMode": "Indexed", "parallelism": 3, "completions": 3, "backoffLimitPerIndex": 5,
         "maxFailedIndexes": 1, "podFailurePolicy": {"rules": [rule]}});
+
     check(spec.clone(), "a#0-=1 b#1 c#2", "+#0");
     check(spec.clone(), "a#0-=2 b#1 c#2", "!a");
+
     check(
         spec,
         "a#0-=2 b#1-=2 c#2",
@@ -441,24 +516,29 @@ fn a_rule_fails_an_index_and_too_many_failed_indexes_fail_the_job() {
 fn a_rule_matches_the_type_and_status_of_a_condition() {
     let rule =
         json!({"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]});
+
     let job = job(
         json!({"backoffLimit": 0, "podFailurePolicy": {"rules": [rule]}}),
         json!({}),
     );
+
     for (status, expected) in [
         ("True", "+1 !a"),
         ("False", "!a FailureTarget:BackoffLimitExceeded"),
     ] {
         let mut pod = pod("a-");
+
         pod.status.conditions =
             json_tree::from_value(json!([{"type": "DisruptionTarget", "status": status}]))
                 .expect("conditions");
+
         let view = JobView {
             job: &job,
             pods: vec![&pod],
             backoff: JobBackoff::default(),
             now: now(),
         };
+
         assert_eq!(print(&plan(&view)), expected);
     }
 }
@@ -466,9 +546,11 @@ fn a_rule_matches_the_type_and_status_of_a_condition() {
 #[test]
 fn a_pod_that_a_client_deletes_causes_a_pause_and_one_that_the_job_deletes_does_not() {
     let job = job(json!({}), json!({}));
+
     for (word, expected) in [("a~", "!a"), ("a~.", "+1")] {
         let pod = pod(word);
         let now = "2026-01-01T00:58:30Z".parse().expect("a time");
+
         assert_eq!(
             print(&plan(&JobView {
                 job: &job,
@@ -491,10 +573,12 @@ fn a_pod_that_was_deleted_for_a_suspension_is_no_failure_of_its_index() {
             ),
             pod,
         );
+
         assert_eq!(
             (print(&resumed).as_str(), resumed.status.failed_indexes.as_deref()),
             ("+#0", Some(""))
         );
+
         assert_eq!(resumed.create[0].failures, Some(0));
     }
 }

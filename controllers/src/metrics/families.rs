@@ -22,11 +22,13 @@ pub(crate) struct MetricDescriptor {
 impl MetricDescriptor {
     fn series(&self, values: &[impl AsRef<str>]) -> String {
         debug_assert_eq!(values.len(), self.labels.len(), "labels of {}", self.name);
+
         let pairs = self
             .labels
             .iter()
             .zip(values)
             .map(|(name, value)| label(name, value.as_ref()));
+
         pairs.collect::<Vec<String>>().join(",")
     }
 }
@@ -71,19 +73,24 @@ impl MetricFamilies {
     ) {
         let labels = family.series(labels);
         let mut counted = lock(&self.counted);
+
         let new = || CumulativeFamily {
             help: family.help,
             bounds,
             series: BTreeMap::new(),
         };
+
         let all = &mut counted.entry(family.name).or_insert_with(new).series;
+
         if all.len() >= SERIES_MAX && !all.contains_key(&labels) {
             return;
         }
+
         let series = all.entry(labels).or_default();
         series.sum += value;
         series.count += 1;
         series.buckets.resize(bounds.len(), 0);
+
         for (bucket, bound) in series.buckets.iter_mut().zip(bounds) {
             *bucket += u64::from(value <= *bound);
         }
@@ -104,9 +111,12 @@ impl MetricFamilies {
         for (name, counted) in lock(&self.counted).iter() {
             counted.write(name, out);
         }
+
         let gauges = lock(&self.gauges).clone();
+
         for (family, read) in gauges {
             out.family(family.name, "gauge", family.help);
+
             for (labels, value) in read().into_iter().take(SERIES_MAX) {
                 out.sample(family.name, &family.series(&labels), value);
             }
@@ -118,12 +128,16 @@ impl CumulativeFamily {
     fn write(&self, name: &str, out: &mut MetricsPage) {
         if self.bounds.is_empty() {
             out.family(name, "counter", self.help);
+
             self.series
                 .iter()
                 .for_each(|(labels, series)| out.sample(name, labels, series.sum));
+
             return;
         }
+
         out.family(name, "histogram", self.help);
+
         for (labels, series) in &self.series {
             let buckets = self.bounds.iter().copied().zip(series.buckets.iter().copied());
             out.histogram(name, labels, buckets, series.sum, series.count);
@@ -145,11 +159,13 @@ mod tests {
         help: "C.",
         labels: &["a", "b"],
     };
+
     const HISTOGRAM: MetricDescriptor = MetricDescriptor {
         name: "h",
         help: "H.",
         labels: &[],
     };
+
     const GAUGE: MetricDescriptor = MetricDescriptor {
         name: "g",
         help: "G.",
@@ -161,17 +177,21 @@ mod tests {
         let metrics = ControllerMetrics::default();
         (0..=SERIES_MAX).for_each(|number| metrics.count(&COUNTER, &["\"", &number.to_string()], 1));
         metrics.count(&COUNTER, &["\"", "0"], 2);
+
         [1.0, 3.0]
             .into_iter()
             .for_each(|value| metrics.observe(&HISTOGRAM, &[1.0, 2.5], &[], value));
+
         metrics.gauge(&GAUGE, || vec![(vec!["x".to_owned()], 0.5)]);
         assert!(metrics.page().contains("# TYPE g gauge\ng{a=\"x\"} 0.5\n"));
         metrics.clear();
         let page = metrics.page();
+
         assert!(
             page.contains("c{a=\"\\\"\",b=\"0\"} 3\n") && !page.contains("g{"),
             "{page}"
         );
+
         assert_eq!(page.matches("\nc{").count(), SERIES_MAX);
         let buckets = "h_bucket{le=\"1\"} 1\nh_bucket{le=\"2.5\"} 1\nh_bucket{le=\"+Inf\"} 2\n";
         assert!(page.contains(&format!("{buckets}h_sum 4\nh_count 2\n")), "{page}");

@@ -32,13 +32,16 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, gated: &GatedResources)
     let queue = WorkQueue::new();
     let migrations = Cache::<WithTree<MetadataOnly>>::new();
     let touched = queue.clone();
+
     migrations.on_change(move |change| {
         if let Some(new) = change.new.filter(|new| !plan::has_ended(&new.tree)) {
             touched.add(new.metadata().key());
         }
     });
+
     gated.follow(starter, &migrations, &resources::MIGRATIONS);
     let client = starter.client("storage-version-migrator-controller");
+
     starter.work(
         Arc::new(StorageVersionMigrator { client, migrations }),
         queue,
@@ -65,25 +68,32 @@ impl Reconcile for StorageVersionMigrator {
         else {
             return Ok(Action::AwaitChange);
         };
+
         let mut migration = known.tree.clone();
         let name = resource_of(&migration);
         let catalog = ResourceCatalog::read(&self.client).await?;
         let group = str_at(&known.tree, "spec.resource.group");
         let plural = &known.tree["spec"]["resource"]["resource"];
+
         let served = catalog
             .served
             .iter()
             .find(|one| one.resource.group == group && *plural == *one.resource.plural);
+
         let created = known.metadata().creation_timestamp;
+
         if served.is_none() && created.is_some_and(|created| clock::now() < created + UNKNOWN_MAX) {
             return Ok(Action::Retry);
         }
+
         if !is(&migration, "Running") {
             self.change_definition(&name, &|one| plan::begin_definition(one, &key.name, clock::now()))
                 .await?;
+
             plan::begin(&mut migration, clock::now());
             migration = self.write(key, &migration).await?;
         }
+
         let failure = match served {
             None => Some("resource does not exist in discovery".to_owned()),
             Some(served) if ["update", "patch", "list"].iter().all(|verb| served.can(verb)) => {
@@ -94,10 +104,12 @@ impl Reconcile for StorageVersionMigrator {
                 served.resource.version, served.resource.plural
             )),
         };
+
         self.change_definition(&name, &|one| {
             plan::end_definition(one, failure.is_some(), clock::now())
         })
         .await?;
+
         plan::end(&mut migration, failure.as_deref(), clock::now());
         self.write(key, &migration).await.map(|_| Action::AwaitChange)
     }
@@ -117,17 +129,21 @@ impl StorageVersionMigrator {
         migration: &mut Value,
     ) -> Result<Option<String>, kube::Error> {
         let list = self.client.list_metadata(resource, "").await?;
+
         if str_at(migration, "status.resourceVersion").is_empty() {
             migration["status"]["resourceVersion"] = list.metadata.resource_version.into();
         }
+
         let patch = |object: PartialObject| {
             let metadata = object.metadata;
             let place = (metadata.namespace.as_str(), metadata.name.as_str(), "");
             self.client.patch(resource, place, PatchKind::Merge, &json!({}))
         };
+
         let mut answers = futures::stream::iter(list.items)
             .map(patch)
             .buffer_unordered(PATCHES_MAX);
+
         while let Some(answer) = answers.next().await {
             match answer {
                 Err(error) if failure::is_not_found(&error) => {}
@@ -140,6 +156,7 @@ impl StorageVersionMigrator {
                 answer => drop(answer?),
             }
         }
+
         Ok(None)
     }
 
@@ -153,9 +170,11 @@ impl StorageVersionMigrator {
             Err(error) if failure::is_not_found(&error) => return Ok(()),
             definition => definition?,
         };
+
         change(&mut definition);
         let version = &definition["metadata"]["resourceVersion"];
         let patch = json!({"metadata": {"resourceVersion": version}, "status": definition["status"]});
+
         self.client
             .patch(
                 &resources::DEFINITIONS,

@@ -16,10 +16,12 @@ pub(super) fn has_ended(migration: &Value) -> bool {
 fn put(object: &mut Value, (name, status): (&str, &str), (reason, message): (&str, &str), now: Timestamp) {
     let mut all = list_at(object, "status.conditions").to_vec();
     all.retain(|other| other["type"] != name);
+
     all.push(json!({
         "type": name, "status": status, "reason": reason, "message": message,
         "lastTransitionTime": time::format(now), "observedGeneration": object["metadata"]["generation"],
     }));
+
     object["status"]["conditions"] = all.into();
 }
 
@@ -39,6 +41,7 @@ pub(super) fn end(migration: &mut Value, failure: Option<&str>, now: Timestamp) 
         ("MigrationCompleted", "Migration completed"),
         now,
     );
+
     match failure {
         Some(why) => put(
             migration,
@@ -58,6 +61,7 @@ pub(super) fn end(migration: &mut Value, failure: Option<&str>, now: Timestamp) 
 /// Records the generation of the definition at which a migration begins.
 pub(super) fn begin_definition(definition: &mut Value, migration: &str, now: Timestamp) {
     let message = format!("Migration {migration} is running");
+
     put(
         definition,
         (MIGRATING, "True"),
@@ -72,18 +76,23 @@ pub(super) fn end_definition(definition: &mut Value, has_failed: bool, now: Time
     let began = list_at(definition, "status.conditions")
         .iter()
         .find(|one| one["type"] == MIGRATING);
+
     if began.is_none_or(|began| began["status"] != "True") {
         return;
     }
+
     let is_same =
         began.is_some_and(|began| began["observedGeneration"] == definition["metadata"]["generation"]);
+
     let why = if has_failed {
         ("MigrationFailed", "The migration has failed")
     } else if is_same {
         let storage = list_at(definition, "spec.versions")
             .iter()
             .filter(|version| version["storage"] == true);
+
         definition["status"]["storedVersions"] = storage.map(|version| version["name"].clone()).collect();
+
         (
             "MigrationSucceeded",
             "The migration has succeeded and the stored versions have been updated",
@@ -94,6 +103,7 @@ pub(super) fn end_definition(definition: &mut Value, has_failed: bool, now: Time
             "The migration has succeeded but the stored versions have not been updated due to a generation mismatch",
         )
     };
+
     put(definition, (MIGRATING, "False"), why, now);
 }
 
@@ -109,14 +119,18 @@ mod tests {
                 "spec": {"versions": [{"name": "v1", "storage": false}, {"name": "v2", "storage": true}]},
                 "status": {"storedVersions": ["v1", "v2"]},
             });
+
             begin_definition(&mut definition, "a", Timestamp::UNIX_EPOCH);
             definition["metadata"]["generation"] = generation.into();
+
             // The end is repeated if the status of the migration could not be written.
             for _ in 0..2 {
                 end_definition(&mut definition, has_failed, Timestamp::UNIX_EPOCH);
             }
+
             definition["status"]["storedVersions"].take()
         };
+
         assert_eq!(stored(false, 2), json!(["v2"]));
         assert_eq!(stored(true, 2), json!(["v1", "v2"]));
         assert_eq!(stored(false, 3), json!(["v1", "v2"]));

@@ -47,6 +47,7 @@ pub(crate) struct DeletionListener {
 impl DeletionListener {
     pub(crate) fn object_deleted(&self, namespace: &str) {
         let key = ObjectKey::new("", namespace);
+
         if self
             .namespaces
             .get(&key)
@@ -63,24 +64,31 @@ pub(crate) fn start(
     enabled: bool,
 ) -> DeletionListener {
     let queue = WorkQueue::with_retry_max(RETRY_MAX);
+
     let emptied = DeletionListener {
         queue: queue.clone(),
         namespaces: namespaces.clone(),
     };
+
     if !enabled {
         return emptied;
     }
+
     let deleted = queue.clone();
+
     namespaces.on_change(move |change| {
         let namespace = change.new.filter(|namespace| namespace.metadata.deleting());
+
         if let Some(namespace) = namespace {
             deleted.add(namespace.metadata().key());
         }
     });
+
     let controller = Arc::new(NamespaceController {
         client: starter.client("namespace-controller"),
         namespaces: namespaces.clone(),
     });
+
     starter.work(controller, queue, 10, vec![namespaces.synced()]);
     emptied
 }
@@ -94,6 +102,7 @@ impl Reconcile for NamespaceController {
         if self.namespaces.get(key).is_none() {
             return Ok(Action::AwaitChange);
         }
+
         match self.terminate(&key.name).await {
             // The namespace was deleted in the meantime.
             Err(error) if failure::is_not_found(&error) => Ok(Action::AwaitChange),
@@ -105,34 +114,44 @@ impl Reconcile for NamespaceController {
 impl NamespaceController {
     async fn terminate(&self, name: &str) -> Result<Action, kube::Error> {
         let mut namespace: Value = self.client.get(&resources::NAMESPACES, "", name).await?;
+
         let deleted_at = namespace["metadata"]["deletionTimestamp"]
             .as_str()
             .and_then(|text| text.parse().ok());
+
         let Some(deleted_at) = deleted_at else {
             return Ok(Action::AwaitChange);
         };
+
         if namespace["status"]["phase"] != "Terminating" {
             namespace["status"]["phase"] = "Terminating".into();
+
             namespace = self
                 .client
                 .update_whole(&resources::NAMESPACES, ("", name, "status"), &namespace)
                 .await?;
         }
+
         if !finalizers(&namespace).contains(&FINALIZER.to_owned()) {
             return Ok(Action::AwaitChange);
         }
+
         let round = self.empty(name, deleted_at).await?;
+
         let old = namespace["status"]["conditions"]
             .as_array()
             .cloned()
             .unwrap_or_default();
+
         if let Some(conditions) = plan::conditions(&old, &round, controller_runtime::clock::now()) {
             namespace["status"]["conditions"] = conditions.into();
+
             namespace = self
                 .client
                 .update_whole(&resources::NAMESPACES, ("", name, "status"), &namespace)
                 .await?;
         }
+
         match plan::next_step(&round) {
             NamespaceAction::Wait(seconds) => {
                 Ok(Action::RequeueAfter(Duration::from_secs(seconds.unsigned_abs())))
@@ -143,10 +162,13 @@ impl NamespaceController {
                     .into_iter()
                     .filter(|name| name != FINALIZER)
                     .collect();
+
                 namespace["spec"] = json!({ "finalizers": rest });
+
                 self.client
                     .update(&resources::NAMESPACES, ("", name, "finalize"), &namespace)
                     .await?;
+
                 Ok(Action::AwaitChange)
             }
         }
@@ -155,30 +177,38 @@ impl NamespaceController {
     /// Deletes the pods, and everything else if none of them is left.
     async fn empty(&self, namespace: &str, deleted_at: Timestamp) -> Result<DeletionAttempt, kube::Error> {
         let catalog = ResourceCatalog::read(&self.client).await?;
+
         let mut round = DeletionAttempt {
             discovery_error: discovery_error(&catalog),
             ..DeletionAttempt::default()
         };
+
         let served = catalog
             .served
             .into_iter()
             .filter(|served| served.preferred && served.resource.namespaced && served.can("delete"));
+
         let (pods, others): (Vec<ServedResource>, Vec<ServedResource>) =
             served.partition(|served| served.resource == resources::PODS);
+
         for (resource, left, error) in self.empty_all(pods, namespace, deleted_at).await {
             let error =
                 error.map(|error| format!("failed to delete pods for namespace: {namespace}, err: {error}"));
+
             round.delete_errors.extend(error);
             round.stopped_at_pods |= left.remaining > 0;
             round.left.push((resource, left));
         }
+
         if round.stopped_at_pods {
             return Ok(round);
         }
+
         for (resource, left, error) in self.empty_all(others, namespace, deleted_at).await {
             round.delete_errors.extend(error);
             round.left.push((resource, left));
         }
+
         Ok(round)
     }
 
@@ -193,8 +223,10 @@ impl NamespaceController {
                 Ok(left) => plan::check(&served.resource, namespace, left),
                 Err(error) => (RemainingObjects::default(), Some(failure::message(&error))),
             };
+
             (served.resource, left, error)
         });
+
         each.buffered(CONCURRENCY).collect().await
     }
 
@@ -206,13 +238,16 @@ impl NamespaceController {
     ) -> Result<RemainingObjects, kube::Error> {
         let resource = &served.resource;
         let mut left = RemainingObjects::default();
+
         if *resource == resources::PODS {
             left.estimate = self.pods_estimate(namespace, deleted_at).await?;
         }
+
         let background = DeleteOptions {
             propagation_policy: Some("Background"),
             ..DeleteOptions::default()
         };
+
         let is_deleted = served.can("deletecollection")
             && match self
                 .client
@@ -223,18 +258,23 @@ impl NamespaceController {
                 Err(error) if failure::is_method_not_allowed(&error) => false,
                 answer => answer.map(|_| true)?,
             };
+
         if !is_deleted {
             self.delete_each(served, namespace, &background).await?;
         }
+
         if !served.can("list") {
             return Ok(left);
         }
+
         for object in self.list(resource, namespace).await? {
             left.remaining += 1;
+
             for finalizer in object.metadata.finalizers {
                 *left.finalizers.entry(finalizer).or_default() += 1;
             }
         }
+
         Ok(left)
     }
 
@@ -247,17 +287,20 @@ impl NamespaceController {
         if !served.can("list") {
             return Ok(());
         }
+
         for object in self.list(&served.resource, namespace).await? {
             let answer = self
                 .client
                 .delete(&served.resource, namespace, &object.metadata.name, options)
                 .await;
+
             match answer {
                 Err(error) if failure::is_not_found(&error) || failure::is_method_not_allowed(&error) => {}
                 Err(error) => return Err(error),
                 Ok(_) => {}
             }
         }
+
         Ok(())
     }
 
@@ -272,22 +315,27 @@ impl NamespaceController {
     /// The longest grace period of the running pods in seconds, or 0 if it is over.
     async fn pods_estimate(&self, namespace: &str, deleted_at: Timestamp) -> Result<i64, kube::Error> {
         let pods: ObjectList<GracefulPod> = self.client.list(&resources::PODS, namespace, &[]).await?;
+
         let running = pods
             .items
             .iter()
             .filter(|pod| pod.status.phase != "Succeeded" && pod.status.phase != "Failed");
+
         let grace = running
             .filter_map(|pod| pod.spec.termination_grace_period_seconds)
             .max()
             .unwrap_or(0);
+
         let over =
             controller_runtime::clock::now().duration_since(deleted_at) >= SignedDuration::from_secs(grace);
+
         Ok(if over { 0 } else { grace })
     }
 }
 
 fn finalizers(namespace: &Value) -> Vec<String> {
     let listed = namespace["spec"]["finalizers"].as_array();
+
     listed
         .into_iter()
         .flatten()
@@ -299,13 +347,16 @@ fn discovery_error(catalog: &ResourceCatalog) -> Option<String> {
     if catalog.failed.is_empty() {
         return None;
     }
+
     let mut list: Vec<String> = catalog
         .failed
         .iter()
         .map(|(group, error)| format!("{group}: {error}"))
         .collect();
+
     list.sort();
     let count = list.len();
+
     Some(format!(
         "Discovery failed for some groups, {count} failing: unable to retrieve the complete list of server APIs: {}",
         list.join(", ")

@@ -54,18 +54,22 @@ pub(crate) fn check(
         left.estimate = 0;
         return (left, None);
     }
+
     if left.estimate != 0 {
         return (left, None);
     }
+
     if !left.finalizers.is_empty() {
         left.estimate = FINALIZER_SECONDS;
         return (left, None);
     }
+
     let error = format!(
         "unexpected items still remain in namespace: {namespace} for gvr: {}, Resource={}",
         group_version(resource),
         resource.plural
     );
+
     (left, Some(error))
 }
 
@@ -78,6 +82,7 @@ pub(crate) fn next_step(round: &DeletionAttempt) -> NamespaceAction {
     if !round.delete_errors.is_empty() || round.discovery_error.is_some() {
         return NamespaceAction::Retry;
     }
+
     match round
         .left
         .iter()
@@ -95,9 +100,11 @@ pub(crate) fn next_step(round: &DeletionAttempt) -> NamespaceAction {
 pub(crate) fn conditions(old: &[Value], round: &DeletionAttempt, now: Timestamp) -> Option<Vec<Value>> {
     let mut conditions = old.to_vec();
     let mut changed = false;
+
     for (kind, state) in states(round) {
         let status = if state.failing { "True" } else { "False" };
         let at = conditions.iter().position(|condition| condition["type"] == kind);
+
         let Some(at) = at else {
             conditions.push(json!({
                 "type": kind,
@@ -106,10 +113,13 @@ pub(crate) fn conditions(old: &[Value], round: &DeletionAttempt, now: Timestamp)
                 "reason": state.reason,
                 "message": state.message,
             }));
+
             changed = true;
             continue;
         };
+
         let condition = &mut conditions[at];
+
         if condition["status"] != status
             || condition["reason"] != state.reason
             || condition["message"] != state.message
@@ -117,12 +127,14 @@ pub(crate) fn conditions(old: &[Value], round: &DeletionAttempt, now: Timestamp)
             if condition["status"] != status {
                 condition["lastTransitionTime"] = time::format(now).into();
             }
+
             condition["status"] = status.into();
             condition["reason"] = state.reason.into();
             condition["message"] = state.message.into();
             changed = true;
         }
     }
+
     changed.then_some(conditions)
 }
 
@@ -152,22 +164,28 @@ fn states(round: &DeletionAttempt) -> [(&'static str, DeletionCondition); 5] {
         .discovery_error
         .clone()
         .map(|error| ("DiscoveryFailed", error));
+
     let mut errors = round.delete_errors.clone();
     errors.sort();
+
     let content = (!errors.is_empty()).then(|| {
         let count = errors.len();
+
         let text = format!(
             "Failed to delete all resource types, {count} remaining: {}",
             errors.join(", ")
         );
+
         ("ContentDeletionFailed", text)
     });
+
     // Remaining pods are not reported, as upstream.
     let (remaining, finalizers) = if round.stopped_at_pods {
         (None, None)
     } else {
         totals(round)
     };
+
     [
         (
             "NamespaceDeletionDiscoveryFailure",
@@ -216,30 +234,39 @@ fn states(round: &DeletionAttempt) -> [(&'static str, DeletionCondition); 5] {
 fn totals(round: &DeletionAttempt) -> (Option<String>, Option<String>) {
     let mut remaining = Vec::new();
     let mut finalizers = BTreeMap::<&str, usize>::new();
+
     for (resource, left) in round.left.iter().filter(|(_, left)| left.remaining > 0) {
         let ResourceType { plural, group, .. } = resource;
+
         remaining.push(format!(
             "{plural}.{group} has {} resource instances",
             left.remaining
         ));
+
         for (finalizer, count) in &left.finalizers {
             *finalizers.entry(finalizer).or_default() += count;
         }
     }
+
     remaining.sort();
+
     let mut held: Vec<String> = finalizers
         .iter()
         .map(|(name, count)| format!("{name} in {count} resource instances"))
         .collect();
+
     held.sort();
+
     let remaining =
         (!remaining.is_empty()).then(|| format!("Some resources are remaining: {}", remaining.join(", ")));
+
     let held = (!held.is_empty()).then(|| {
         format!(
             "Some content in the namespace has finalizers remaining: {}",
             held.join(", ")
         )
     });
+
     (remaining, held)
 }
 
@@ -252,6 +279,7 @@ mod tests {
 
     fn left(remaining: usize, finalizers: &[&str]) -> RemainingObjects {
         let finalizers = finalizers.iter().map(|name| ((*name).to_owned(), 1)).collect();
+
         RemainingObjects {
             remaining,
             finalizers,
@@ -262,10 +290,12 @@ mod tests {
     /// Compares the estimate or error for one resource.
     fn assert_check(resource: &ResourceType, rest: RemainingObjects, expect: &str) {
         let (left, error) = check(resource, "a", rest);
+
         let text = match error {
             Some(error) => format!("error {error}"),
             None => format!("{} left, {} s", left.remaining, left.estimate),
         };
+
         assert_eq!(text, expect);
     }
 
@@ -273,11 +303,13 @@ mod tests {
     fn objects_that_remain_without_a_reason_are_an_error() {
         assert_check(&MAPS, left(0, &[]), "0 left, 0 s");
         assert_check(&MAPS, left(1, &["x/y"]), "1 left, 15 s");
+
         assert_check(
             &DEPLOYMENTS,
             left(2, &[]),
             "error unexpected items still remain in namespace: a for gvr: apps/v1, Resource=deployments",
         );
+
         assert_check(
             &MAPS,
             left(2, &[]),
@@ -289,10 +321,13 @@ mod tests {
     fn conditions_name_the_remaining_objects_and_finalizers() {
         let now = Timestamp::UNIX_EPOCH;
         let mut held = DeletionAttempt::default();
+
         held.left
             .push((MAPS.clone(), check(&MAPS, "a", left(1, &["example.com/hold"])).0));
+
         assert_eq!(next_step(&held), NamespaceAction::Wait(8));
         let first = conditions(&[], &held, now).expect("conditions are new");
+
         let lines: Vec<String> = first
             .iter()
             .map(|c| {
@@ -304,6 +339,7 @@ mod tests {
                 )
             })
             .collect();
+
         assert_eq!(
             lines,
             [
@@ -314,6 +350,7 @@ mod tests {
                 "NamespaceFinalizersRemaining True Some content in the namespace has finalizers remaining: example.com/hold in 1 resource instances",
             ]
         );
+
         assert_eq!(conditions(&first, &held, now), None);
         let free = conditions(&first, &DeletionAttempt::default(), now).expect("nothing remains");
         assert_eq!(free[3]["reason"], "ContentRemoved");

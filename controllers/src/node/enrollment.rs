@@ -13,7 +13,9 @@ const LABELS: [(&str, &str); 2] = [
     ("kubernetes.io/os", "beta.kubernetes.io/os"),
     ("kubernetes.io/arch", "beta.kubernetes.io/arch"),
 ];
+
 const TTL: &str = "node.alpha.kubernetes.io/ttl";
+
 /// Seconds with the numbers of nodes for which they apply. These overlap, so that a cluster that grows and shrinks by a few
 /// nodes causes no writes.
 const TTLS: [(&str, RangeInclusive<usize>); 5] = [
@@ -27,6 +29,7 @@ const TTLS: [(&str, RangeInclusive<usize>); 5] = [
 /// The patch for a node in a cluster of this size. `None` if it needs none.
 pub(super) fn patch(node: &ObjectMetadata, nodes: usize) -> Option<Value> {
     let mut labels = Map::new();
+
     for (name, old) in LABELS {
         if let Some(value) = node
             .labels
@@ -36,22 +39,28 @@ pub(super) fn patch(node: &ObjectMetadata, nodes: usize) -> Option<Value> {
             labels.insert(old.to_owned(), json!(value));
         }
     }
+
     let fitting = || {
         TTLS.into_iter()
             .filter(|(_, sizes)| sizes.contains(&nodes))
             .map(|(ttl, _)| ttl)
     };
+
     let has_ttl = node
         .annotations
         .get(TTL)
         .is_some_and(|present| fitting().any(|ttl| ttl == present));
+
     if labels.is_empty() && has_ttl {
         return None;
     }
+
     let mut metadata = json!({ "uid": node.uid, "labels": labels });
+
     if !has_ttl {
         metadata["annotations"] = json!({ TTL: fitting().next() });
     }
+
     Some(json!({ "metadata": metadata }))
 }
 
@@ -63,9 +72,11 @@ mod tests {
     fn a_new_node_gets_what_is_missing() {
         let node = |tree: Value| json_tree::from_value::<ObjectMetadata>(tree).unwrap();
         let new = node(json!({ "name": "a", "uid": "u", "labels": { "kubernetes.io/os": "linux" } }));
+
         let expect = json!({ "metadata": {
             "uid": "u", "labels": { "beta.kubernetes.io/os": "linux" }, "annotations": { TTL: "15" },
         } });
+
         assert_eq!(patch(&new, 101), Some(expect));
         let known = node(json!({ "name": "a", "annotations": { TTL: "0" } }));
         assert_eq!(patch(&known, 100), None);
@@ -83,7 +94,9 @@ mod tests {
         ] {
             let node: ObjectMetadata =
                 json_tree::from_value(json!({ "name": "a", "annotations": { TTL: present } })).unwrap();
+
             let written = patch(&node, nodes).unwrap_or_default();
+
             assert_eq!(
                 written["metadata"]["annotations"][TTL].as_str(),
                 expect,

@@ -51,16 +51,20 @@ impl TolerationTimers {
         now: Instant,
     ) -> Option<Instant> {
         let evicting = taints.iter().filter(|taint| taint.effect == "NoExecute");
+
         let limit = evicting
             .filter_map(|taint| limit(taint, &pod.spec.tolerations))
             .min()?;
+
         let new = Timer {
             start: now,
             limit,
             generation: pod.metadata.generation,
             is_done: false,
         };
+
         let end = new.end()?;
+
         let timer = match before.0.get(&pod.metadata.uid) {
             // A toleration can be edited.
             Some(old) if old.generation != new.generation => Timer {
@@ -71,6 +75,7 @@ impl TolerationTimers {
             Some(old) if old.end().is_some_and(|planned| planned <= end) => *old,
             _ => new,
         };
+
         self.0.insert(pod.metadata.uid.clone(), timer);
         timer.end()
     }
@@ -94,6 +99,7 @@ impl TolerationTimers {
         let is_marked = pod
             .condition("DisruptionTarget")
             .is_some_and(|condition| condition.reason == REASON);
+
         pod.metadata.deleting()
             && (is_marked || self.0.get(&pod.metadata.uid).is_some_and(|timer| timer.is_done))
     }
@@ -113,6 +119,7 @@ fn limit(taint: &Taint, tolerations: &[Toleration]) -> Option<Duration> {
     let first = tolerations
         .iter()
         .find(|one| one.tolerates(&taint.key, &taint.value, &taint.effect));
+
     let seconds = first.map_or(Some(0), |toleration| toleration.toleration_seconds)?;
     Some(Duration::from_secs(seconds.max(0).unsigned_abs()))
 }
@@ -130,6 +137,7 @@ mod tests {
             effect: "NoExecute".to_owned(),
             time_added: Some("2020-01-01T00:00:00Z".to_owned()),
         };
+
         keys.iter().map(taint).collect()
     }
 
@@ -139,8 +147,10 @@ mod tests {
             let (key, seconds) = text
                 .split_once('=')
                 .map_or((*text, None), |(key, seconds)| (key, seconds.parse::<i64>().ok()));
+
             json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": seconds})
         };
+
         let tolerations: Vec<json_tree::Value> = tolerations.iter().map(toleration).collect();
         let pod = json!({"metadata": {"name": "p", "uid": "u"}, "spec": {"tolerations": tolerations}});
         json_tree::from_value(pod).unwrap()
@@ -149,6 +159,7 @@ mod tests {
     #[test]
     fn pods_are_evicted_when_the_first_toleration_expires() {
         let now = Instant::now();
+
         let check = |on_node: &[&str], tolerated: &[&str], expect: Option<u64>| {
             let at = TolerationTimers::default().evict_at(
                 &TolerationTimers::default(),
@@ -156,12 +167,14 @@ mod tests {
                 &pod(tolerated),
                 now,
             );
+
             assert_eq!(
                 at.map(|at| (at - now).as_secs()),
                 expect,
                 "{on_node:?} {tolerated:?}"
             );
         };
+
         check(&[], &[], None);
         check(&["a"], &[], Some(0));
         check(&["a"], &["a=300"], Some(300));
@@ -179,15 +192,19 @@ mod tests {
         let mut pod = pod(&["a=30", "b=300", "c=10", "d"]);
         let zero = Instant::now();
         let mut before = TolerationTimers::default();
+
         let mut end = |pod: &Pod, now: u64, on_node: &[&str]| {
             let old = std::mem::take(&mut before);
             let now = zero + Duration::from_secs(now);
+
             before
                 .evict_at(&old, &taints(on_node), pod, now)
                 .map(|at| (at - zero).as_secs())
         };
+
         assert_eq!(end(&pod, 0, &["a"]), Some(30));
         assert_eq!(end(&pod, 10, &["b"]), Some(30));
+
         // A shorter toleration counts from the arrival of its taint.
         assert_eq!(end(&pod, 15, &["b", "c"]), Some(25));
         assert_eq!(end(&pod, 20, &["d"]), None);
@@ -205,16 +222,20 @@ mod tests {
         let zero = Instant::now();
         let second = |second| zero + Duration::from_secs(second);
         let mut before = TolerationTimers::default();
+
         for (now, outage_ended, expect) in [(0, 0, 30), (10, 0, 30), (31, 0, 30), (90, 80, 110)] {
             let mut waits = TolerationTimers::default();
             before.begin_after(second(outage_ended));
+
             assert_eq!(
                 waits.evict_at(&before, &taints, &pod, second(now)),
                 Some(second(expect)),
                 "at {now}"
             );
+
             before = waits;
         }
+
         // Without the taint, nothing remains of the wait.
         assert!(before.contains(&pod));
         let mut waits = TolerationTimers::default();

@@ -53,39 +53,48 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>, node
     let deleted = queue.clone();
     let all = pods.clone();
     let absent = Arc::clone(&missing);
+
     nodes.on_change(move |change| {
         // A node that is deleted a second time gets the whole time again.
         if change.old.is_none() || change.new.is_none() {
             lock(&absent).remove(&change.latest().metadata.name);
         }
+
         if change.new.is_none() {
             deleted.add(change.latest().metadata().key());
         }
+
         if let Some(node) = change.new.filter(|node| node.is_out_of_service()) {
             all.group(&on_node(&node.metadata.name))
                 .iter()
                 .for_each(|pod| deleted.add(pod.metadata.key()));
         }
     });
+
     let changed = queue.clone();
     let known = nodes.clone();
+
     pods.on_change(move |change| {
         let Some(pod) = change.new else { return };
         let node = ObjectKey::new("", pod.spec.node_name.clone());
+
         if is_stranded(pod, &known) {
             let pause = if node.name.is_empty() {
                 COUNT_PAUSE
             } else {
                 Duration::ZERO
             };
+
             changed.add_after(pod.metadata.key(), pause);
         } else if !node.name.is_empty() && known.get(&node).is_none() {
             changed.add(node);
         }
+
         if pod.terminal() && change.old.is_none_or(|old| !old.terminal()) {
             changed.add_after(ObjectKey::default(), COUNT_PAUSE);
         }
     });
+
     let controller = Arc::new(PodGcController {
         client: starter.client("pod-garbage-collector"),
         nodes: nodes.clone(),
@@ -95,6 +104,7 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>, node
         metrics: starter.metrics.clone(),
         uptime: starter.uptime.clone(),
     });
+
     starter.work(controller, queue, 1, vec![nodes.synced(), pods.synced()]);
 }
 
@@ -111,6 +121,7 @@ fn surplus(pods: &[Arc<Pod>], max: usize) -> Vec<&Arc<Pod>> {
         .iter()
         .filter(|pod| pod.terminal() && !pod.metadata.deleting())
         .collect();
+
     terminal.sort_by_key(|pod| {
         (
             !is_evicted(pod),
@@ -118,6 +129,7 @@ fn surplus(pods: &[Arc<Pod>], max: usize) -> Vec<&Arc<Pod>> {
             pod.metadata.key(),
         )
     });
+
     let surplus = terminal.len().saturating_sub(max);
     terminal.truncate(surplus);
     terminal
@@ -137,11 +149,14 @@ impl Reconcile for PodGcController {
             if self.terminal_max == 0 || self.pods.count_group(Pod::TERMINAL) <= self.terminal_max {
                 return Ok(Action::AwaitChange);
             }
+
             let pods = self.pods.group(Pod::TERMINAL);
             let mut outcome = Ok(());
+
             for pod in surplus(&pods, self.terminal_max) {
                 outcome = outcome.and(self.collect(pod, "terminated", None).await);
             }
+
             outcome?;
         } else if key.namespace.is_empty() {
             return self.collect_orphans(key).await;
@@ -153,8 +168,10 @@ impl Reconcile for PodGcController {
             } else {
                 "out-of-service"
             };
+
             self.collect(&pod, reason, None).await?;
         }
+
         Ok(Action::AwaitChange)
     }
 }
@@ -162,30 +179,39 @@ impl Reconcile for PodGcController {
 impl PodGcController {
     async fn collect_orphans(&self, node: &ObjectKey) -> Result<Action, kube::Error> {
         let pods = self.pods.group(&on_node(&node.name));
+
         if self.nodes.get(node).is_some() || pods.is_empty() {
             lock(&self.missing).remove(&node.name);
             return Ok(Action::AwaitChange);
         }
+
         let since = *lock(&self.missing)
             .entry(node.name.clone())
             .or_insert_with(Instant::now);
+
         let left = QUARANTINE.saturating_sub(self.uptime.elapsed(since));
+
         if !left.is_zero() {
             return Ok(Action::RequeueAfter(left));
         }
+
         match self.client.get_metadata(&resources::NODES, "", &node.name).await {
             Ok(PartialObject { .. }) => return Ok(Action::AwaitChange),
             Err(error) if !failure::is_not_found(&error) => return Err(error),
             Err(_) => {}
         }
+
         let mut outcome = Ok(());
+
         for pod in &pods {
             outcome = outcome.and(
                 self.collect(pod, "orphaned", Some("PodGC: node no longer exists"))
                     .await,
             );
         }
+
         outcome?;
+
         // The next pass forgets the node if it has no pods left.
         Ok(Action::RequeueAfter(QUARANTINE))
     }
@@ -194,13 +220,17 @@ impl PodGcController {
     async fn collect(&self, pod: &Pod, reason: &str, disruption: Option<&str>) -> Result<(), kube::Error> {
         let outcome = self.delete(pod, disruption).await;
         let labels = [pod.metadata.namespace.as_str(), reason];
+
         // The cache may still have a pod that an earlier pass has deleted.
         if outcome.as_ref().is_err_and(failure::is_not_found) {
             return Ok(());
         }
+
         self.metrics.count(&GC_DELETIONS, &labels, 1);
+
         self.metrics
             .count(&GC_ERRORS, &labels, usize::from(outcome.is_err()));
+
         outcome
     }
 
@@ -210,8 +240,10 @@ impl PodGcController {
         let metadata = &pod.metadata;
         let namespace = metadata.namespace.as_str();
         let name = metadata.name.as_str();
+
         if !pod.terminal() {
             let mut patch = json!({ "metadata": { "uid": metadata.uid }, "status": { "phase": "Failed" } });
+
             if let Some(message) = disruption {
                 patch["status"]["conditions"] = json!([{
                     "type": "DisruptionTarget",
@@ -222,15 +254,19 @@ impl PodGcController {
                     "lastTransitionTime": time::format(controller_runtime::clock::now()),
                 }]);
             }
+
             let path = (namespace, name, "status");
+
             self.client
                 .patch(&resources::PODS, path, PatchKind::Strategic, &patch)
                 .await?;
         }
+
         let options = DeleteOptions {
             grace_period_seconds: Some(0),
             ..DeleteOptions::of(&metadata.uid)
         };
+
         self.client
             .delete(&resources::PODS, namespace, name, &options)
             .await
@@ -252,17 +288,20 @@ mod tests {
                 .unwrap(),
             )
         };
+
         let pods = [
             pod("a", "Succeeded", "2026-01-03T00:00:00Z"),
             pod("b", "Running", "2026-01-01T00:00:00Z"),
             pod("c", "Failed", "2026-01-02T00:00:00Z"),
         ];
+
         let names = |max| {
             surplus(&pods, max)
                 .iter()
                 .map(|pod| pod.metadata.name.clone())
                 .collect::<Vec<String>>()
         };
+
         assert_eq!(names(1), ["c"]);
         assert_eq!(names(0), ["c", "a"]);
         assert!(names(2).is_empty());

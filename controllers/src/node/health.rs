@@ -48,18 +48,22 @@ pub(crate) struct NodeHealthPlan {
 /// Decides the conditions and taints of one node.
 pub(crate) fn plan(view: &NodeHealthView<'_>) -> NodeHealthPlan {
     let node = view.node;
+
     let grace = if node.condition("Ready").is_some() {
         view.grace
     } else {
         view.startup_grace
     };
+
     let deadline = view.reported + grace;
     let is_silent = view.now >= deadline;
+
     let readiness = if is_silent {
         ReadyStatus::Unknown
     } else {
         readiness(node)
     };
+
     NodeHealthPlan {
         conditions: if is_silent {
             unknown_conditions(view)
@@ -83,13 +87,16 @@ pub(crate) fn readiness(node: &Node) -> ReadyStatus {
 
 fn unknown_conditions(view: &NodeHealthView<'_>) -> Vec<Value> {
     let mut changed = Vec::new();
+
     for kind in ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"] {
         let (reason, message) = match view.node.condition(kind) {
             Some(condition) if condition.status == "Unknown" => continue,
             Some(_) => ("NodeStatusUnknown", "Kubelet stopped posting node status."),
             None => ("NodeStatusNeverUpdated", "Kubelet never posted node status."),
         };
+
         let now = time::format(view.now);
+
         let mut condition = json!({
             "type": kind,
             "status": "Unknown",
@@ -97,17 +104,21 @@ fn unknown_conditions(view: &NodeHealthView<'_>) -> Vec<Value> {
             "message": message,
             "lastTransitionTime": now,
         });
+
         if view.node.condition(kind).is_none() {
             let created = view.node.metadata.creation_timestamp.unwrap_or(view.now);
             condition["lastHeartbeatTime"] = time::format(created).into();
         }
+
         changed.push(condition);
     }
+
     changed
 }
 
 fn taints(view: &NodeHealthView<'_>, readiness: ReadyStatus) -> Option<Vec<Taint>> {
     let wanted = wanted(view, readiness);
+
     let mut taints: Vec<Taint> = view
         .node
         .spec
@@ -116,11 +127,13 @@ fn taints(view: &NodeHealthView<'_>, readiness: ReadyStatus) -> Option<Vec<Taint
         .filter(|taint| !is_managed(taint) || wanted.iter().any(|wanted| wanted.is_same(taint)))
         .cloned()
         .collect();
+
     for taint in wanted {
         if !taints.iter().any(|present| present.is_same(&taint)) {
             taints.push(taint);
         }
     }
+
     (taints != view.node.spec.taints).then_some(taints)
 }
 
@@ -135,6 +148,7 @@ fn is_managed(taint: &Taint) -> bool {
         "node.kubernetes.io/network-unavailable",
         "node.kubernetes.io/unschedulable",
     ];
+
     match taint.effect.as_str() {
         "NoSchedule" => keys.contains(&taint.key.as_str()),
         "NoExecute" => taint.key == NOT_READY || taint.key == UNREACHABLE,
@@ -149,24 +163,30 @@ fn wanted(view: &NodeHealthView<'_>, readiness: ReadyStatus) -> Vec<Taint> {
         effect: effect.to_owned(),
         time_added: Some(time::format(view.now)),
     };
+
     let mut wanted = Vec::new();
+
     let key = match readiness {
         ReadyStatus::Ready => None,
         ReadyStatus::NotReady => Some(NOT_READY),
         ReadyStatus::Unknown => Some(UNREACHABLE),
     };
+
     if let Some(key) = key {
         wanted.push(taint(key, "NoSchedule"));
+
         if view.may_evict {
             wanted.push(taint(key, "NoExecute"));
         }
     }
+
     let pressures = [
         ("MemoryPressure", "node.kubernetes.io/memory-pressure"),
         ("DiskPressure", "node.kubernetes.io/disk-pressure"),
         ("PIDPressure", "node.kubernetes.io/pid-pressure"),
         ("NetworkUnavailable", "node.kubernetes.io/network-unavailable"),
     ];
+
     for (kind, key) in pressures {
         if view
             .node
@@ -176,9 +196,11 @@ fn wanted(view: &NodeHealthView<'_>, readiness: ReadyStatus) -> Vec<Taint> {
             wanted.push(taint(key, "NoSchedule"));
         }
     }
+
     if view.node.spec.unschedulable {
         wanted.push(taint("node.kubernetes.io/unschedulable", "NoSchedule"));
     }
+
     wanted
 }
 
@@ -199,6 +221,7 @@ mod tests {
         } else {
             json!([{ "type": "Ready", "status": ready }])
         };
+
         json_tree::from_value(json!({ "metadata": { "name": "n" }, "spec": { "taints": taints }, "status": { "conditions": conditions } }))
             .unwrap()
     }
@@ -210,8 +233,10 @@ mod tests {
             let (key, effect) = text.split_once(':').unwrap();
             json!({ "key": format!("node.kubernetes.io/{key}"), "effect": effect })
         };
+
         let node = node(ready, before.iter().map(taint).collect());
         let now = Timestamp::from_second(1000).unwrap();
+
         let view = NodeHealthView {
             node: &node,
             reported: Timestamp::from_second(1000 - silent).unwrap(),
@@ -220,24 +245,30 @@ mod tests {
             may_evict,
             now,
         };
+
         let plan = plan(&view);
+
         let conditions: Vec<&str> = plan
             .conditions
             .iter()
             .map(|c| c["type"].as_str().unwrap())
             .collect();
+
         let taints = plan.taints.map_or("same".to_owned(), |taints| {
             let words = taints
                 .iter()
                 .map(|t| format!("{}:{}", t.key.trim_start_matches("node.kubernetes.io/"), t.effect));
+
             words.collect::<Vec<String>>().join(" ")
         });
+
         assert_eq!(format!("{} | {taints}", conditions.join(" ")), expect);
     }
 
     #[test]
     fn missing_and_bad_reports_lead_to_conditions_and_taints() {
         check("True", 10, true, &[], " | same");
+
         check(
             "True",
             50,
@@ -245,6 +276,7 @@ mod tests {
             &[],
             "Ready MemoryPressure DiskPressure PIDPressure | unreachable:NoSchedule unreachable:NoExecute",
         );
+
         check(
             "True",
             50,
@@ -252,6 +284,7 @@ mod tests {
             &[],
             "Ready MemoryPressure DiskPressure PIDPressure | unreachable:NoSchedule",
         );
+
         check(
             "",
             55,
@@ -259,6 +292,7 @@ mod tests {
             &[],
             " | unreachable:NoSchedule unreachable:NoExecute",
         );
+
         check(
             "",
             60,
@@ -266,6 +300,7 @@ mod tests {
             &["unreachable:NoSchedule", "unreachable:NoExecute"],
             "Ready MemoryPressure DiskPressure PIDPressure | same",
         );
+
         check(
             "False",
             10,
@@ -273,6 +308,7 @@ mod tests {
             &["unreachable:NoExecute"],
             " | not-ready:NoSchedule not-ready:NoExecute",
         );
+
         check(
             "True",
             10,

@@ -51,7 +51,9 @@ impl CidrPool {
             IpAddr::V4(address) => (address.to_bits().into(), false),
             IpAddr::V6(address) => (address.to_bits(), true),
         };
+
         let prefix = range.prefix_len().into();
+
         CidrPool {
             base,
             prefix,
@@ -63,11 +65,13 @@ impl CidrPool {
     /// A pool that is divided into ranges of the size in the settings.
     fn divided(cidr: &str, settings: &ControllerSettings) -> Option<CidrPool> {
         let pool = CidrPool::parse(cidr)?;
+
         let length = if pool.ipv6 {
             settings.node_prefix_v6.min(128)
         } else {
             settings.node_prefix_v4.min(32)
         };
+
         Some(CidrPool {
             node_prefix: length.max(pool.prefix),
             ..pool
@@ -77,6 +81,7 @@ impl CidrPool {
     /// Whether `other` is a part of this range.
     fn contains(self, other: CidrPool) -> bool {
         let unused = if self.ipv6 { 0 } else { 96 };
+
         self.ipv6 == other.ipv6
             && self.prefix <= other.prefix
             && (self.base ^ other.base).leading_zeros() >= unused + self.prefix
@@ -91,16 +96,20 @@ impl CidrPool {
     /// The range for a node that contains this address of a pod. `None` if the address is not in this pool.
     fn range_of(self, address: &str) -> Option<String> {
         let bits = if self.ipv6 { 128 } else { 32 };
+
         let address = address
             .parse::<IpAddr>()
             .ok()
             .map(|address| CidrPool::of(address.into()));
+
         let address = address.filter(|address| self.contains(*address))?;
+
         let at = address
             .base
             .checked_sub(self.base)?
             .checked_shr(bits - self.node_prefix)
             .unwrap_or(0);
+
         self.range_at(at)
     }
 
@@ -110,8 +119,10 @@ impl CidrPool {
         let length = self.node_prefix;
         let count = 1_u128.checked_shl(length - self.prefix).unwrap_or(u128::MAX);
         let step = 1_u128.checked_shl(bits - length).unwrap_or(0);
+
         (at < count).then(|| {
             let address = self.base + at * step;
+
             if self.ipv6 {
                 format!("{}/{length}", std::net::Ipv6Addr::from(address))
             } else {
@@ -149,19 +160,25 @@ impl AssignedRanges {
             Some(ranges) => return Some(ranges.clone()),
             None => {}
         }
+
         let mut ranges = Vec::new();
+
         for (number, pool) in pools.iter().enumerate() {
             let from = self.searched.entry(number).or_default();
+
             let overlapping = |range: &str| {
                 let range = CidrPool::parse(range)?;
+
                 self.odd
                     .values()
                     .flatten()
                     .find(|odd| odd.contains(range) || range.contains(**odd))
             };
+
             let is_free = |range: &str| {
                 !self.ranges.contains(range) && !is_taken(range) && overlapping(range).is_none()
             };
+
             if let Some(used) = addresses
                 .iter()
                 .filter_map(|one| pool.range_of(one))
@@ -170,18 +187,24 @@ impl AssignedRanges {
                 ranges.push(used);
                 continue;
             }
+
             let range = loop {
                 let range = pool.range_at(*from)?;
+
                 if is_free(&range) {
                     break range;
                 }
+
                 // A range of another size can cover too many positions to try each.
                 let covered =
                     overlapping(&range).map_or(0, |odd| pool.node_prefix.saturating_sub(odd.prefix));
+
                 *from = (*from | 1_u128.checked_shl(covered)?.saturating_sub(1)).checked_add(1)?;
             };
+
             ranges.push(range);
         }
+
         self.ranges.extend(ranges.clone());
         self.by_node.insert(node.to_owned(), ranges.clone());
         Some(ranges)
@@ -190,9 +213,11 @@ impl AssignedRanges {
     /// Records the ranges that a node has now.
     fn observe(&mut self, node: &str, pools: &[CidrPool], ranges: &[String]) {
         let ranges = ranges.iter().filter_map(|range| CidrPool::parse(range));
+
         let odd: Vec<CidrPool> = ranges
             .filter(|range| pools.iter().any(|pool| pool.is_odd(*range)))
             .collect();
+
         if odd.is_empty() {
             self.odd.remove(node);
         } else {
@@ -212,9 +237,11 @@ impl AssignedRanges {
 
     fn release(&mut self, node: &str) {
         self.deleted.remove(node);
+
         for range in self.by_node.remove(node).into_iter().flatten() {
             self.ranges.remove(&range);
         }
+
         self.searched.clear();
     }
 }
@@ -237,42 +264,55 @@ pub(crate) fn start(
     has_lifecycle: bool,
 ) -> Arc<NodeIpamController> {
     let queue = WorkQueue::new();
+
     let named: Vec<(String, CidrPool)> = cidrs
         .iter()
         .filter_map(|cidr| Some((cidr.clone(), CidrPool::divided(cidr, &starter.settings)?)))
         .collect();
+
     let pools: Vec<CidrPool> = named.iter().map(|(_, pool)| *pool).collect();
     export(&starter.metrics, named, nodes.clone());
+
     let pause = if has_lifecycle {
         LIFECYCLE_PAUSE
     } else {
         Duration::ZERO
     };
+
     let assigned = Arc::<Mutex<AssignedRanges>>::default();
     let changed = queue.clone();
     let known = pools.clone();
     let observed = assigned.clone();
+
     nodes.on_change(move |change| {
         let key = change.latest().metadata().key();
         let ranges = change.new.map_or(&[][..], |node| &node.spec.pod_cidrs);
         let mut assigned = lock(&observed);
         assigned.observe(&key.name, &known, ranges);
+
         // A new list can replace a node with its successor in one change.
         let is_deleted = |old: &&Arc<Node>| change.new.is_none_or(|new| new.metadata.uid != old.metadata.uid);
+
         if let Some(old) = change.old.filter(is_deleted) {
             assigned.reserve(&key.name, &old.spec.pod_cidrs);
         }
+
         // From here on, the cache shows which ranges the node has. Another client may have given it others.
         let has_others = assigned.by_node.get(&key.name).is_some_and(|own| own != ranges);
+
         if !ranges.is_empty() && (has_others || assigned.deleted.contains_key(&key.name)) {
             assigned.release(&key.name);
         }
+
         drop(assigned);
+
         if ranges.is_empty() {
             changed.add_after(key, pause);
         }
     });
+
     let client = starter.client("node-controller");
+
     let controller = Arc::new(NodeIpamController {
         recorder: starter.recorder(&client, "cidrAllocator"),
         client,
@@ -282,35 +322,43 @@ pub(crate) fn start(
         pools,
         assigned,
     });
+
     starter.work(
         Arc::clone(&controller),
         queue,
         1,
         vec![nodes.synced(), pods.synced()],
     );
+
     controller
 }
 
 fn export(metrics: &ControllerMetrics, pools: Vec<(String, CidrPool)>, nodes: Cache<Node>) {
     // The number of ranges with this prefix in the pool.
     let parts = |pool: &CidrPool, prefix: u32| (f64::from(prefix) - f64::from(pool.prefix)).exp2();
+
     let sizes: Vec<_> = pools
         .iter()
         .map(|(name, pool)| (vec![name.clone()], parts(pool, pool.node_prefix)))
         .collect();
+
     metrics.gauge(&RANGES_MAX, move || sizes.clone());
+
     metrics.gauge(&RANGES_USED, move || {
         let nodes = nodes.all();
+
         let ranges = || {
             nodes
                 .iter()
                 .flat_map(|node| &node.spec.pod_cidrs)
                 .filter_map(|one| CidrPool::parse(one))
         };
+
         let used = |pool: &CidrPool| {
             let within = ranges().filter(|range| pool.contains(*range));
             within.fold(0.0, |sum, range| sum + parts(pool, range.prefix).recip())
         };
+
         pools
             .iter()
             .map(|(name, pool)| (vec![name.clone()], used(pool)))
@@ -327,22 +375,29 @@ impl Reconcile for NodeIpamController {
         let Some(node) = self.nodes.get(key) else {
             let mut assigned = lock(&self.assigned);
             let deleted = assigned.deleted.get(&key.name).map(|at| self.uptime.elapsed(*at));
+
             if let Some(time) = deleted.filter(|time| *time < RESERVED_FOR) {
                 return Ok(Action::RequeueAfter(RESERVED_FOR - time));
             }
+
             if !self.nodes.is_unreadable(key) {
                 assigned.release(&key.name);
             }
+
             return Ok(Action::AwaitChange);
         };
+
         if !self.needs_ranges(&node) {
             return Ok(Action::AwaitChange);
         }
+
         let Some(spec) = self.missing_spec(&node) else {
             self.event(&node, "CIDRNotAvailable");
             return Ok(Action::RequeueAfter(FULL_PAUSE));
         };
+
         let patch = json!({ "metadata": { "uid": node.metadata.uid }, "spec": spec });
+
         match self
             .client
             .patch(
@@ -384,17 +439,20 @@ impl NodeIpamController {
     fn ranges_for(&self, node: &Node) -> Option<Vec<String>> {
         let name = node.metadata.name.as_str();
         let pods = self.pods.group(&on_node(name));
+
         let addresses: Vec<&str> = pods
             .iter()
             .filter(|pod| !pod.terminal())
             .flat_map(|pod| pod.addresses())
             .collect();
+
         let is_taken = |range: &str| {
             self.nodes
                 .group(range)
                 .iter()
                 .any(|other| other.metadata.name != name)
         };
+
         lock(&self.assigned).allocate((name, &addresses), &self.pools, &is_taken)
     }
 }
@@ -413,19 +471,23 @@ mod tests {
 
     fn check(cidrs: &[&str], taken: &[&str], expect: Option<&[&str]>) {
         let pools: Vec<CidrPool> = cidrs.iter().map(|cidr| pool(cidr)).collect();
+
         let expect = expect.map(|ranges| {
             ranges
                 .iter()
                 .map(|range| (*range).to_owned())
                 .collect::<Vec<String>>()
         });
+
         let mut assigned = AssignedRanges::default();
         let is_taken = |range: &str| taken.contains(&range);
+
         assigned.observe(
             "other",
             &pools,
             &taken.iter().map(|range| (*range).to_owned()).collect::<Vec<_>>(),
         );
+
         assert_eq!(assigned.allocate(("a", &[]), &pools, &is_taken), expect);
         assert!(expect.is_none() || assigned.allocate(("b", &[]), &pools, &is_taken) != expect);
         assigned.release("a");
@@ -435,16 +497,19 @@ mod tests {
     #[test]
     fn a_node_gets_the_first_free_range_of_each_family() {
         check(&["10.244.0.0/16"], &[], Some(&["10.244.0.0/24"]));
+
         check(
             &["10.244.0.0/16"],
             &["10.244.0.0/24", "10.244.2.0/24"],
             Some(&["10.244.1.0/24"]),
         );
+
         check(
             &["10.244.0.0/16", "fd00:10:244::/56"],
             &["fd00:10:244::/64"],
             Some(&["10.244.0.0/24", "fd00:10:244:1::/64"]),
         );
+
         check(&["10.244.0.0/23"], &["10.244.0.0/24", "10.244.1.0/24"], None);
     }
 
@@ -455,13 +520,16 @@ mod tests {
             node_prefix_v6: 112,
             ..ControllerSettings::default()
         };
+
         let pools = ["10.244.0.0/16", "fd00::/56"].map(|cidr| CidrPool::divided(cidr, &settings).unwrap());
         let mut assigned = AssignedRanges::default();
+
         assigned.observe(
             "old",
             &pools,
             &["10.244.1.0/24".to_owned(), "fd00::/64".to_owned()],
         );
+
         let ranges = assigned.allocate(("a", &[]), &pools, &|_| false);
         assert_eq!(ranges.unwrap(), ["10.244.2.0/23", "fd00:0:0:1::/112"]);
     }
@@ -470,10 +538,13 @@ mod tests {
     fn a_node_gets_the_range_of_its_pods_if_that_is_free() {
         let pools = ["10.244.0.0/16", "fd00:10:244::/56"].map(pool);
         let addresses = ["192.168.0.1", "10.244.7.9", "fd00:10:244:3::5"];
+
         let ranges = |taken: &str| {
             AssignedRanges::default().allocate(("a", &addresses), &pools, &|range| range == taken)
         };
+
         assert_eq!(ranges("").unwrap(), ["10.244.7.0/24", "fd00:10:244:3::/64"]);
+
         assert_eq!(
             ranges("10.244.7.0/24").unwrap(),
             ["10.244.0.0/24", "fd00:10:244:3::/64"]
@@ -487,12 +558,15 @@ mod tests {
             &["10.244.0.128/25", "10.244.1.7/24"],
             Some(&["10.244.2.0/24"]),
         );
+
         check(&["10.244.0.0/16"], &["10.244.0.0/22"], Some(&["10.244.4.0/24"]));
+
         check(
             &["fd00:10:244::/56"],
             &["fd00:10:244::/63"],
             Some(&["fd00:10:244:2::/64"]),
         );
+
         // No host sets routes for these.
         check(
             &["10.244.0.0/16"],

@@ -108,39 +108,50 @@ pub(crate) fn start(
     export(&starter.metrics, &zones);
     let others = nodes.clone();
     let counted = Arc::clone(&zones);
+
     nodes.on_change(move |change| {
         let key = change.latest().metadata().key();
         let new = change.new.map(Arc::as_ref);
+
         let has_new_pace = counted
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .observe(&key.name, new);
+
         changed.add(key);
+
         if has_new_pace {
             for node in others.group(Node::NOT_READY) {
                 changed.add(node.metadata().key());
             }
         }
     });
+
     let renewed = queue.clone();
     leases.on_change(move |change| renewed.add(ObjectKey::new("", change.latest().metadata.name.clone())));
     let placed = queue.clone();
     let tainted = nodes.clone();
+
     pods.on_change(move |change| {
         let Some(pod) = change.new.filter(|pod| !pod.spec.node_name.is_empty()) else {
             return;
         };
+
         let key = ObjectKey::new("", pod.spec.node_name.clone());
+
         let executes = tainted
             .get(&key)
             .is_some_and(|node| node.spec.taints.iter().any(|taint| taint.effect == "NoExecute"));
+
         if executes {
             placed.add(key);
         }
     });
+
     let namespace = format!("metadata.namespace={LEASE_NAMESPACE}");
     starter.follow(&leases, WatchSource::all(&resources::LEASES).fields(&namespace));
     let client = starter.client("node-controller");
+
     let controller = Arc::new(NodeLifecycleController {
         recorder: starter.recorder(&client, "node-controller"),
         evictions: starter.recorder(&client, "taint-eviction-controller"),
@@ -160,6 +171,7 @@ pub(crate) fn start(
         metrics: starter.metrics.clone(),
         uptime: starter.uptime.clone(),
     });
+
     starter.work(
         controller,
         queue,
@@ -171,8 +183,10 @@ pub(crate) fn start(
 fn export(metrics: &ControllerMetrics, zones: &Arc<Mutex<ZoneHealth>>) {
     let gauge = |family: &'static MetricDescriptor, value: fn(NodeCount) -> f64| {
         let zones = Arc::clone(zones);
+
         metrics.gauge(family, move || {
             let zones = zones.lock().unwrap_or_else(PoisonError::into_inner);
+
             zones
                 .counts()
                 .iter()
@@ -180,11 +194,14 @@ fn export(metrics: &ControllerMetrics, zones: &Arc<Mutex<ZoneHealth>>) {
                 .collect()
         });
     };
+
     gauge(&metrics::ZONE_SIZE, |count| real(count.total));
     gauge(&metrics::ZONE_UNHEALTHY, |count| real(count.down));
+
     gauge(&metrics::ZONE_HEALTH, |count| {
         100.0 * real(count.total - count.down) / real(count.total)
     });
+
     metrics.count(&metrics::TAINT_DELETIONS, &[], 0);
 }
 
@@ -195,19 +212,24 @@ impl Reconcile for NodeLifecycleController {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let now = controller_runtime::clock::now();
+
         let Some(node) = self.nodes.get(key) else {
             self.forget(&key.name);
             return Ok(Action::AwaitChange);
         };
+
         if !self.lock().contains_key(&key.name) {
             if !(1..=self.registered_until).contains(&node.metadata.position()) {
                 let text = format!("Node {0} event: Registered Node {0} in Controller", key.name);
                 self.node_event(&node, "RegisteredNode", text);
             }
+
             self.metrics
                 .count(&metrics::NODE_EVICTIONS, &[&zones::zone(&node)], 0);
         }
+
         let report = self.report(&node, now);
+
         // A plan from the state before the last write would repeat that write, and end in a conflict.
         if let Some((position, at)) = report.written
             && node.metadata.position() < position
@@ -215,7 +237,9 @@ impl Reconcile for NodeLifecycleController {
         {
             return Ok(Action::RequeueAfter(LAG_MAX.saturating_sub(at.elapsed())));
         }
+
         let hold = self.hold(&node);
+
         let view = NodeHealthView {
             node: &node,
             reported: report.at,
@@ -224,28 +248,38 @@ impl Reconcile for NodeLifecycleController {
             may_evict: hold == EvictionHold::No,
             now,
         };
+
         let plan = health::plan(&view);
+
         if !plan.conditions.is_empty() && self.has_unseen_renewal(&key.name, &report).await? {
             return Ok(Action::RequeueAfter(LAG_MAX));
         }
+
         let version = self.write_conditions(&node, &plan).await?;
+
         // From here on, a step that fails does not prevent those that do not depend on it.
         let (tainted, enrolled) = self.write_node(&node, &plan, &version).await;
         let marked = self.mark_pods(&node, &plan, &report).await;
         tainted?;
+
         let evicted = self
             .evict(&key.name, plan.taints.as_deref().unwrap_or(&node.spec.taints))
             .await;
+
         enrolled.and(marked)?;
+
         let turn = match hold {
             EvictionHold::Until(at) => Some(at - Instant::now()),
             EvictionHold::No | EvictionHold::ForCluster => None,
         };
+
         let until = |at: Timestamp| Duration::try_from(at.duration_since(now)).unwrap_or_default();
+
         let pause = [plan.wake_at.map(until), evicted?, turn]
             .into_iter()
             .flatten()
             .min();
+
         Ok(pause.map_or(Action::AwaitChange, Action::RequeueAfter))
     }
 }
@@ -257,16 +291,20 @@ impl NodeLifecycleController {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .remove(name);
+
         let Some(report) = self.lock().remove(name) else {
             return;
         };
+
         let metadata = ObjectMetadata {
             name: name.to_owned(),
             uid: report.uid,
             ..ObjectMetadata::default()
         };
+
         let text = format!("Node {name} event: Removing Node {name} from Controller");
         let regarding = ObjectReference::new(&resources::NODES, &metadata);
+
         self.recorder
             .event(regarding, EventType::Normal, "RemovingNode", text);
     }
@@ -282,13 +320,17 @@ impl NodeLifecycleController {
         let lease = self
             .leases
             .get(&ObjectKey::new(LEASE_NAMESPACE, node.metadata.name.clone()));
+
         let ready = node.condition("Ready");
+
         // Conditions that this controller writes keep the heartbeat, so that they do not count as a report.
         let times = (
             lease.and_then(|lease| lease.spec.renew_time),
             ready.and_then(|ready| ready.last_heartbeat_time),
         );
+
         let mut all = self.lock();
+
         let report = all
             .entry(node.metadata.name.clone())
             .or_insert_with(|| LastHeartbeat {
@@ -300,11 +342,14 @@ impl NodeLifecycleController {
                 evictable_since: None,
                 written: None,
             });
+
         // The deletion of the lease is no sign of life.
         let is_new = |new: Option<Timestamp>, old| new.is_some() && new != old;
+
         if is_new(times.0, report.times.0) || is_new(times.1, report.times.1) {
             report.arrived = Instant::now();
         }
+
         report.times = times;
         report.uid.clone_from(&node.metadata.uid);
         report.at = now - self.uptime.elapsed(report.arrived);
@@ -317,8 +362,10 @@ impl NodeLifecycleController {
         if self.leases.is_unreadable(&ObjectKey::new(LEASE_NAMESPACE, node)) {
             return Ok(false);
         }
+
         // Upstream's role for the caches may list leases, but not get them.
         let selector = format!("metadata.name={node}");
+
         let leases = self
             .reader
             .list::<Lease>(
@@ -327,11 +374,13 @@ impl NodeLifecycleController {
                 &[("fieldSelector", &selector)],
             )
             .await?;
+
         let renewed = leases
             .items
             .iter()
             .find(|lease| lease.metadata.name == node)
             .and_then(|lease| lease.spec.renew_time);
+
         Ok(renewed.is_some() && renewed != report.times.0)
     }
 
@@ -339,13 +388,17 @@ impl NodeLifecycleController {
     async fn write_conditions(&self, node: &Node, plan: &NodeHealthPlan) -> Result<String, kube::Error> {
         let name = node.metadata.name.as_str();
         let version = &node.metadata.resource_version;
+
         if plan.conditions.is_empty() {
             return Ok(version.clone());
         }
+
         let patch = json!({ "metadata": { "resourceVersion": version }, "status": { "conditions": plan.conditions } });
+
         let written = self
             .patch_node(name, "status", PatchKind::Strategic, &patch)
             .await?;
+
         if node.is_ready() {
             self.node_event(
                 node,
@@ -353,6 +406,7 @@ impl NodeLifecycleController {
                 format!("Node {name} status is now: NodeNotReady"),
             );
         }
+
         Ok(written)
     }
 
@@ -365,10 +419,13 @@ impl NodeLifecycleController {
         version: &str,
     ) -> (ApiWriteResult, ApiWriteResult) {
         let mut rest = enrollment::patch(&node.metadata, self.nodes.count());
+
         if let Some(ranges) = self.ipam.as_ref().and_then(|ipam| ipam.missing_spec(node)) {
             rest.get_or_insert_with(|| json!({ "metadata": { "uid": node.metadata.uid } }))["spec"] = ranges;
         }
+
         let mut enrolled = Ok(());
+
         if let Some(rest) = rest {
             match self.write_taints(node, plan, version, rest).await {
                 Ok(()) => return (Ok(()), Ok(())),
@@ -378,9 +435,11 @@ impl NodeLifecycleController {
                 Err(error) => enrolled = Err(error),
             }
         }
+
         if plan.taints.is_none() {
             return (Ok(()), enrolled);
         }
+
         (self.write_taints(node, plan, version, json!({})).await, enrolled)
     }
 
@@ -397,13 +456,16 @@ impl NodeLifecycleController {
             patch["metadata"]["resourceVersion"] = version.into();
             patch["spec"]["taints"] = json!(taints);
         }
+
         self.patch_node(&node.metadata.name, "", PatchKind::Merge, &patch)
             .await?;
+
         if plan.taints.as_deref().is_some_and(health::is_evicting) && !health::is_evicting(&node.spec.taints)
         {
             self.metrics
                 .count(&metrics::NODE_EVICTIONS, &[&zones::zone(node)], 1);
         }
+
         Ok(())
     }
 
@@ -420,9 +482,11 @@ impl NodeLifecycleController {
             .patch(&resources::NODES, ("", name, part), kind, patch)
             .await?
             .metadata;
+
         if let Some(report) = self.lock().get_mut(name) {
             report.written = Some((written.position(), Instant::now()));
         }
+
         Ok(written.resource_version)
     }
 
@@ -431,38 +495,48 @@ impl NodeLifecycleController {
     fn hold(&self, node: &Node) -> EvictionHold {
         // Nearly every call is for the heartbeat of a healthy node, which does not depend on the other nodes.
         let has_failed = node.condition("Ready").is_some() && !node.is_ready();
+
         let zone = if has_failed {
             zones::zone(node)
         } else {
             String::new()
         };
+
         let pace = has_failed.then(|| self.zones().pace(&zone));
         let name = node.metadata.name.as_str();
         let now = Instant::now();
         let mut reports = self.lock();
+
         let Some(report) = reports.get_mut(name) else {
             return EvictionHold::ForCluster;
         };
+
         let since = report.evictable_since.take().unwrap_or(now);
+
         let pause = match pace {
             None | Some(EvictionRate::Cancelled) => return EvictionHold::ForCluster,
             Some(_) if health::is_evicting(&node.spec.taints) => return EvictionHold::No,
             Some(EvictionRate::Stopped) => return EvictionHold::ForCluster,
             Some(EvictionRate::Every(pause)) => pause,
         };
+
         report.evictable_since = Some(since);
         drop(reports);
         let longest = self.zones().longest_pause();
         let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
+
         // A node keeps its turn if the write of its taint fails.
         let turn = turns
             .get(&zone)
             .filter(|(other, _)| other != name)
             .map_or(now, |(_, began)| *began + pause);
+
         let at = turn.max(since + JUDGEMENT_PAUSE);
+
         if now < at {
             return EvictionHold::Until(at);
         }
+
         turns.retain(|_, (_, began)| now - *began < longest);
         turns.insert(zone, (name.to_owned(), now));
         EvictionHold::No
@@ -479,18 +553,24 @@ impl NodeLifecycleController {
     ) -> Result<(), kube::Error> {
         let name = node.metadata.name.as_str();
         let is_silent = plan.wake_at.is_none();
+
         let has_failed =
             is_silent || (plan.readiness == ReadyStatus::Unknown && node.condition("Ready").is_some());
+
         if has_failed && (is_silent || !report.are_pods_marked) {
             let mut outcome = Ok(());
+
             for pod in self.pods.group(&on_node(name)).iter().filter(|pod| pod.ready()) {
                 outcome = outcome.and(self.mark_pod(pod).await);
             }
+
             outcome?;
         }
+
         if let Some(report) = self.lock().get_mut(name) {
             report.are_pods_marked = has_failed;
         }
+
         Ok(())
     }
 
@@ -500,16 +580,19 @@ impl NodeLifecycleController {
             "status": "False",
             "lastTransitionTime": time::format(controller_runtime::clock::now()),
         });
+
         // The agent may be back, and have written a newer status.
         let unchanged = json!({ "resourceVersion": pod.metadata.resource_version });
         self.patch_pod(pod, unchanged, condition).await?;
         let regarding = ObjectReference::new(&resources::PODS, &pod.metadata);
+
         self.recorder.event(
             regarding,
             EventType::Warning,
             "NodeNotReady",
             "Node is not ready".to_owned(),
         );
+
         Ok(())
     }
 
@@ -523,14 +606,17 @@ impl NodeLifecycleController {
             .unwrap_or_else(PoisonError::into_inner)
             .remove(node)
             .unwrap_or_default();
+
         if before.is_empty() && !taints.iter().any(|taint| taint.effect == "NoExecute") {
             return Ok(None);
         }
+
         before.begin_after(self.uptime.began());
         let pods = self.pods.group(&on_node(node));
         let now = Instant::now();
         let mut waits = TolerationTimers::default();
         let mut ends: Vec<(&Arc<Pod>, Instant)> = Vec::new();
+
         for pod in &pods {
             match waits.evict_at(&before, taints, pod, now) {
                 Some(_) if waits.is_finished(pod) => {}
@@ -541,18 +627,24 @@ impl NodeLifecycleController {
                 None => {}
             }
         }
+
         if waits.is_empty() && ends.is_empty() {
             return Ok(None);
         }
+
         let mut outcome = Ok(());
+
         for (pod, due) in ends.iter().filter(|(_, at)| *at <= now) {
             outcome = outcome.and(self.evict_one(pod, *due).await.map(|()| waits.finish(pod)));
         }
+
         self.waits
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .insert(node.to_owned(), waits);
+
         outcome?;
+
         Ok(ends
             .into_iter()
             .filter(|(_, at)| *at > now)
@@ -563,6 +655,7 @@ impl NodeLifecycleController {
     async fn evict_one(&self, pod: &Pod, due: Instant) -> Result<(), kube::Error> {
         let key = pod.metadata.key();
         self.taint_event(pod, format!("Marking for deletion Pod {key}"));
+
         let condition = json!({
             "type": "DisruptionTarget",
             "status": "True",
@@ -571,12 +664,16 @@ impl NodeLifecycleController {
             "message": "Taint manager: deleting due to NoExecute taint",
             "lastTransitionTime": time::format(controller_runtime::clock::now()),
         });
+
         self.patch_pod(pod, json!({ "uid": pod.metadata.uid }), condition)
             .await?;
+
         if pod.metadata.deleting() {
             return Ok(());
         }
+
         let options = DeleteOptions::of(&pod.metadata.uid);
+
         match self
             .client
             .delete(&resources::PODS, &key.namespace, &key.name, &options)
@@ -585,15 +682,19 @@ impl NodeLifecycleController {
             Err(error) if failure::is_not_found(&error) => return Ok(()),
             answer => answer?,
         }
+
         self.metrics.count(&metrics::TAINT_DELETIONS, &[], 1);
         let delay = due.elapsed().as_secs_f64();
+
         self.metrics
             .observe(&metrics::TAINT_DELAY, &metrics::TAINT_DELAY_BOUNDS, &[], delay);
+
         Ok(())
     }
 
     fn taint_event(&self, pod: &Pod, text: String) {
         let regarding = ObjectReference::new(&resources::PODS, &pod.metadata);
+
         self.evictions
             .event(regarding, EventType::Normal, "TaintManagerEviction", text);
     }
@@ -602,6 +703,7 @@ impl NodeLifecycleController {
         let metadata = &pod.metadata;
         let patch = json!({ "metadata": precondition, "status": { "conditions": [condition] } });
         let path = (metadata.namespace.as_str(), metadata.name.as_str(), "status");
+
         match self
             .client
             .patch(&resources::PODS, path, PatchKind::Strategic, &patch)

@@ -55,29 +55,38 @@ impl ZoneHealth {
     pub(super) fn observe(&mut self, name: &str, node: Option<&Node>) -> bool {
         let counted = node.filter(|node| !node.metadata.labels.contains_key(EXCLUDED));
         let new = counted.map(|node| (zone(node), !node.is_ready()));
+
         if self.nodes.get(name) == new.as_ref() {
             return false;
         }
+
         let old = self.nodes.remove(name);
+
         let paces =
             |zones: &ZoneHealth| [&old, &new].map(|side| side.as_ref().map(|(zone, _)| zones.pace(zone)));
+
         let before = paces(self);
+
         if let Some((zone, is_down)) = &old {
             for count in [self.zones.entry(zone.clone()).or_default(), &mut self.cluster] {
                 count.total -= 1;
                 count.down -= usize::from(*is_down);
             }
+
             if self.zones[zone].total == 0 {
                 self.zones.remove(zone);
             }
         }
+
         if let Some((zone, is_down)) = &new {
             for count in [self.zones.entry(zone.clone()).or_default(), &mut self.cluster] {
                 count.total += 1;
                 count.down += usize::from(*is_down);
             }
+
             self.nodes.insert(name.to_owned(), (zone.clone(), *is_down));
         }
+
         before != paces(self)
     }
 
@@ -85,15 +94,19 @@ impl ZoneHealth {
         if self.cluster.down > 0 && self.cluster.down == self.cluster.total {
             return EvictionRate::Cancelled;
         }
+
         let settings = &self.settings;
         let NodeCount { total, down } = self.zones.get(zone).copied().unwrap_or_default();
+
         let is_disrupted =
             down > 2 && down < total && real(down) / real(total) >= settings.unhealthy_zone_share;
+
         let rate = match is_disrupted {
             false => settings.node_eviction_rate,
             true if total > settings.large_zone_size => settings.secondary_node_eviction_rate,
             true => return EvictionRate::Stopped,
         };
+
         pause(rate).map_or(EvictionRate::Stopped, EvictionRate::Every)
     }
 
@@ -103,6 +116,7 @@ impl ZoneHealth {
             self.settings.node_eviction_rate,
             self.settings.secondary_node_eviction_rate,
         ];
+
         rates.into_iter().filter_map(pause).max().unwrap_or_default()
     }
 
@@ -121,12 +135,14 @@ fn pause(rate: f64) -> Option<Duration> {
 /// labels have precedence, as upstream.
 pub(super) fn zone(node: &Node) -> String {
     let labels = &node.metadata.labels;
+
     let label = |old: &str, new: &str| {
         labels
             .get(old)
             .or_else(|| labels.get(new))
             .map_or("", String::as_str)
     };
+
     match (
         label(
             "failure-domain.beta.kubernetes.io/region",
@@ -157,6 +173,7 @@ mod tests {
     /// Each group is a number of nodes, their readiness and a label. The result is for the zone of the first group.
     fn pace(settings: ControllerSettings, groups: &[(usize, &str, &str)]) -> EvictionRate {
         let mut zones = ZoneHealth::new(settings);
+
         for (group, (count, ready, label)) in groups.iter().enumerate() {
             for number in 0..*count {
                 // Nothing remains of an earlier state.
@@ -165,6 +182,7 @@ mod tests {
                 zones.observe(&name, Some(&node(ready, label)));
             }
         }
+
         zones.pace(&zone(&node("", groups[0].2)))
     }
 
@@ -173,33 +191,40 @@ mod tests {
         let check = |groups: &[(usize, &str, &str)], expect: EvictionRate| {
             assert_eq!(pace(ControllerSettings::default(), groups), expect, "{groups:?}");
         };
+
         check(&[(1, "Unknown", "")], EvictionRate::Cancelled);
         check(&[(1, "Unknown", ""), (1, "True", "")], NORMAL);
         check(&[(2, "False", ""), (1, "True", "")], NORMAL);
         check(&[(3, "Unknown", ""), (2, "True", "")], EvictionRate::Stopped);
         check(&[(11, "Unknown", ""), (9, "True", "")], EvictionRate::Stopped);
+
         check(
             &[(60, "Unknown", ""), (40, "True", "")],
             EvictionRate::Every(Duration::from_secs(100)),
         );
+
         for zone in [
             "topology.kubernetes.io/zone",
             "failure-domain.beta.kubernetes.io/zone",
         ] {
             check(&[(3, "Unknown", zone), (1, "True", "")], NORMAL);
+
             check(
                 &[(3, "Unknown", zone), (1, "True", zone), (9, "True", "")],
                 EvictionRate::Stopped,
             );
         }
+
         check(
             &[(2, "Unknown", ""), (1, "True", EXCLUDED)],
             EvictionRate::Cancelled,
         );
+
         check(
             &[(1, "Unknown", ""), (3, "Unknown", EXCLUDED), (1, "True", "")],
             NORMAL,
         );
+
         check(&[(1, "Unknown", EXCLUDED)], NORMAL);
     }
 
@@ -207,15 +232,18 @@ mod tests {
     fn the_rates_and_thresholds_are_settings() {
         let default = ControllerSettings::default();
         let groups = [(3, "Unknown", ""), (2, "True", "")];
+
         let healthy = ControllerSettings {
             unhealthy_zone_share: 0.7,
             ..default
         };
+
         let large = ControllerSettings {
             large_zone_size: 4,
             secondary_node_eviction_rate: 0.5,
             ..default
         };
+
         for (settings, expect) in [
             (healthy, NORMAL),
             (
@@ -248,11 +276,13 @@ mod tests {
     #[test]
     fn the_failure_of_a_thousand_nodes_changes_the_pace_twice() {
         let mut zones = ZoneHealth::default();
+
         let mut changes = |node: Option<&Node>| {
             (0..1000)
                 .filter(|number| zones.observe(&number.to_string(), node))
                 .count()
         };
+
         assert_eq!(
             [
                 changes(Some(&node("True", ""))),
@@ -260,6 +290,7 @@ mod tests {
             ],
             [0, 2]
         );
+
         assert_eq!(changes(None), 1);
         assert!(zones.counts().is_empty() && zones.nodes.is_empty());
     }

@@ -46,6 +46,7 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, storage: &StorageCaches
 pub(crate) fn unprotected(volume: &Value) -> Option<Value> {
     let is_protected =
         api_objects::tree::strings_at(volume, "metadata.finalizers").contains(&plan::VOLUME_FINALIZER);
+
     is_protected.then(|| plan::without_finalizer(volume, plan::VOLUME_FINALIZER))
 }
 
@@ -53,9 +54,11 @@ fn start_claims(starter: &mut ControllerContext<'_>, storage: &StorageCaches, po
     let queue = WorkQueue::new();
     let deleted = TerminatingClaims::default();
     let known = deleted.clone();
+
     storage.claims.on_change(move |change| {
         let key = change.latest().metadata().key();
         let mut known = known.lock();
+
         match change
             .new
             .filter(|new| plan::need(&new.tree, plan::CLAIM_FINALIZER) == FinalizerChange::Remove)
@@ -64,43 +67,52 @@ fn start_claims(starter: &mut ControllerContext<'_>, storage: &StorageCaches, po
             None => known.remove(&key),
         };
     });
+
     queue_on_change(&storage.claims, &queue, plan::CLAIM_FINALIZER);
     let touched = queue.clone();
     let claims = storage.claims.clone();
+
     pods.on_change(move |change| {
         // The old pod is another one if a new list has replaced it.
         for pod in change.old.iter().chain(&change.new) {
             let used = pod
                 .claims()
                 .map(|name| ObjectKey::new(pod.metadata.namespace.as_str(), name));
+
             let deleting =
                 used.filter(|key| claims.get(key).is_some_and(|claim| claim.metadata().deleting()));
+
             deleting.for_each(|key| touched.add(key));
         }
     });
+
     let protection = ProtectionFinalizer {
         client: starter.client("pvc-protection-controller"),
         resource: &resources::CLAIMS,
         finalizer: plan::CLAIM_FINALIZER,
         objects: storage.claims.clone(),
     };
+
     let claims = ClaimProtectionController {
         protection,
         pods: pods.clone(),
         deleted,
     };
+
     starter.work(Arc::new(claims), queue, 1, vec![storage.claims.synced()]);
 }
 
 fn start_volumes(starter: &mut ControllerContext<'_>, storage: &StorageCaches) {
     let queue = WorkQueue::new();
     queue_on_change(&storage.volumes, &queue, plan::VOLUME_FINALIZER);
+
     let protection = ProtectionFinalizer {
         client: starter.client("pv-protection-controller"),
         resource: &resources::VOLUMES,
         finalizer: plan::VOLUME_FINALIZER,
         objects: storage.volumes.clone(),
     };
+
     starter.work(
         Arc::new(VolumeProtectionController(protection)),
         queue,
@@ -113,29 +125,36 @@ fn start_classes(starter: &mut ControllerContext<'_>, storage: &StorageCaches) {
     let queue = WorkQueue::new();
     let classes = Cache::<ProtectedObject>::new();
     queue_on_change(&classes, &queue, plan::CLASS_FINALIZER);
+
     for users in [&storage.claims, &storage.volumes] {
         let touched = queue.clone();
         let classes = classes.clone();
+
         users.on_change(move |_| {
             let deleting = classes
                 .all()
                 .into_iter()
                 .filter(|class| class.metadata().deleting());
+
             deleting.for_each(|class| touched.add(class.metadata().key()));
         });
     }
+
     starter.follow(&classes, WatchSource::all(&resources::ATTRIBUTES_CLASSES));
+
     let protection = ProtectionFinalizer {
         client: starter.client("volumeattributesclass-protection-controller"),
         resource: &resources::ATTRIBUTES_CLASSES,
         finalizer: plan::CLASS_FINALIZER,
         objects: classes.clone(),
     };
+
     let ready = vec![
         classes.synced(),
         storage.claims.synced(),
         storage.volumes.synced(),
     ];
+
     starter.work(
         Arc::new(ClassProtectionController {
             protection,
@@ -153,21 +172,26 @@ pub(crate) fn start_groups(starter: &mut ControllerContext<'_>, gated: &GatedRes
     let finalizer = kinds::scheduling::pod_group::FINALIZER;
     queue_on_change(&groups, &queue, finalizer);
     let touched = queue.clone();
+
     pods.on_change(move |change| {
         let pod = change.latest();
         let has_ended = change.new.is_none_or(|new| new.terminal());
+
         if let Some(group) = pod.spec.scheduling_group.as_ref().filter(|_| has_ended) {
             touched.add(group.key(&pod.metadata));
         }
     });
+
     gated.follow(starter, &groups, &resources::POD_GROUPS);
     let client = starter.client("podgroup-protection-controller");
+
     let protection = ProtectionFinalizer {
         client,
         resource: &resources::POD_GROUPS,
         finalizer,
         objects: groups,
     };
+
     starter.work(
         Arc::new(PodGroupProtectionController(protection, pods.clone())),
         queue,
@@ -178,6 +202,7 @@ pub(crate) fn start_groups(starter: &mut ControllerContext<'_>, gated: &GatedRes
 
 fn queue_on_change(objects: &Cache<ProtectedObject>, queue: &WorkQueue, finalizer: &'static str) {
     let queue = queue.clone();
+
     objects.on_change(move |change| {
         if let Some(object) = change
             .new
@@ -213,6 +238,7 @@ impl ProtectionFinalizer {
         let Some(object) = self.objects.get(key) else {
             return Ok(None);
         };
+
         match plan::need(&object.tree, self.finalizer) {
             FinalizerChange::Nothing => Ok(None),
             FinalizerChange::Add => self
@@ -231,6 +257,7 @@ impl ProtectionFinalizer {
 
     async fn write(&self, key: &ObjectKey, object: Value) -> Result<(), kube::Error> {
         let place = (key.namespace.as_str(), key.name.as_str(), "");
+
         match self.client.update(self.resource, place, &object).await {
             Err(error) if !failure::is_not_found(&error) => Err(error),
             _ => Ok(()),
@@ -255,9 +282,11 @@ impl TerminatingClaims {
 
     fn of(&self, namespace: &str) -> Vec<(ObjectKey, Arc<ProtectedObject>)> {
         let all = self.lock();
+
         let own = all
             .range(ObjectKey::new(namespace, "")..)
             .take_while(|(key, _)| key.namespace == namespace);
+
         own.map(|(key, claim)| (key.clone(), Arc::clone(claim))).collect()
     }
 }
@@ -271,10 +300,12 @@ impl ClaimProtectionController {
             .any(|pod| {
                 let names_it =
                     |(claim, is_ephemeral): (ObjectKey, bool)| !is_ephemeral && claim.name == key.name;
+
                 let owns_it = claim
                     .metadata
                     .controller()
                     .is_some_and(|owner| owner.uid == pod.metadata.uid);
+
                 !pod.spec.node_name.is_empty()
                     && (pod.volume_claims().any(names_it) || (owns_it && !pod.metadata.deleting()))
             })
@@ -283,9 +314,11 @@ impl ClaimProtectionController {
     async fn release(&self, key: &ObjectKey, claim: &Arc<ProtectedObject>) -> Result<(), kube::Error> {
         self.protection.release(key, claim).await?;
         let mut deleted = self.deleted.lock();
+
         if deleted.get(key).is_some_and(|known| Arc::ptr_eq(known, claim)) {
             deleted.remove(key);
         }
+
         Ok(())
     }
 }
@@ -299,18 +332,23 @@ impl Reconcile for ClaimProtectionController {
         let Some(claim) = self.protection.candidate(key).await? else {
             return Ok(Action::AwaitChange);
         };
+
         if !self.deleted.lock().contains_key(key) || self.has_cached_user(key, &claim) {
             return Ok(Action::AwaitChange);
         }
+
         // The server is asked, because a pod that the cache does not contain yet would lose its volume. Its answer holds
         // for all claims of the namespace that were deleted before.
         let claims = self.deleted.of(&key.namespace);
+
         let pods: ObjectList<Value> = self
             .protection
             .client
             .list(&resources::PODS, &key.namespace, &[])
             .await?;
+
         let mut result = Ok(Action::AwaitChange);
+
         for (other, claim) in claims
             .iter()
             .filter(|(other, claim)| other == key || !self.has_cached_user(other, claim))
@@ -319,11 +357,13 @@ impl Reconcile for ClaimProtectionController {
                 Some(user) => Ok(await_end(&self.pods, other, str_at(user, "metadata.name"))),
                 None => self.release(other, claim).await.map(|()| Action::AwaitChange),
             };
+
             // Each other claim is in the queue, or waits for a pod whose end queues it.
             if other == key {
                 result = next;
             }
         }
+
         result
     }
 }
@@ -339,16 +379,20 @@ impl Reconcile for PodGroupProtectionController {
         let Some(group) = self.0.candidate(key).await? else {
             return Ok(Action::AwaitChange);
         };
+
         let pods: ObjectList<Pod> = self.0.client.list(&resources::PODS, &key.namespace, &[]).await?;
+
         let is_member = |pod: &Pod| {
             pod.spec
                 .scheduling_group
                 .as_ref()
                 .is_some_and(|own| own.key(&pod.metadata) == *key)
         };
+
         if let Some(member) = pods.items.iter().find(|pod| is_member(pod) && !pod.terminal()) {
             return Ok(await_end(&self.1, key, &member.metadata.name));
         }
+
         self.0.release(key, &group).await
     }
 }
@@ -363,6 +407,7 @@ impl Reconcile for VolumeProtectionController {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         // The binder removes the finalizer of such a volume when the node has answered, whichever object was deleted first.
         let is_for_binder = |volume: &ProtectedObject| directories::goes_with_claim(&volume.tree);
+
         if self
             .0
             .objects
@@ -371,6 +416,7 @@ impl Reconcile for VolumeProtectionController {
         {
             return Ok(Action::AwaitChange);
         }
+
         match self.0.candidate(key).await? {
             Some(volume) if !plan::is_bound(&volume.tree) && !is_for_binder(&volume) => {
                 self.0.release(key, &volume).await
@@ -394,7 +440,9 @@ impl Reconcile for ClassProtectionController {
         let Some(class) = self.protection.candidate(key).await? else {
             return Ok(Action::AwaitChange);
         };
+
         let users = [self.storage.claims.all(), self.storage.volumes.all()];
+
         if users
             .iter()
             .flatten()
@@ -402,6 +450,7 @@ impl Reconcile for ClassProtectionController {
         {
             return Ok(Action::AwaitChange);
         }
+
         self.protection.release(key, &class).await
     }
 }

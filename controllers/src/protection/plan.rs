@@ -20,6 +20,7 @@ pub(super) enum FinalizerChange {
 pub(super) fn need(object: &Value, finalizer: &str) -> FinalizerChange {
     let deleting = !object["metadata"]["deletionTimestamp"].is_null();
     let has_finalizer = finalizers(object).any(|have| have == finalizer);
+
     match (deleting, has_finalizer) {
         (true, true) => FinalizerChange::Remove,
         (false, false) => FinalizerChange::Add,
@@ -29,20 +30,24 @@ pub(super) fn need(object: &Value, finalizer: &str) -> FinalizerChange {
 
 pub(super) fn with_finalizer(object: &Value, finalizer: &str) -> Value {
     let mut object = object.clone();
+
     let all: Vec<String> = finalizers(&object)
         .chain([finalizer])
         .map(str::to_owned)
         .collect();
+
     object["metadata"]["finalizers"] = json!(all);
     object
 }
 
 pub(super) fn without_finalizer(object: &Value, finalizer: &str) -> Value {
     let mut object = object.clone();
+
     let rest: Vec<String> = finalizers(&object)
         .filter(|have| *have != finalizer)
         .map(str::to_owned)
         .collect();
+
     object["metadata"]["finalizers"] = json!(rest);
     object
 }
@@ -61,8 +66,10 @@ pub(super) fn pod_uses(pod: &Value, claim: &Value) -> bool {
     if pod["spec"]["nodeName"].as_str().unwrap_or("").is_empty() {
         return false;
     }
+
     let name = &claim["metadata"]["name"];
     let volumes = pod["spec"]["volumes"].as_array().into_iter().flatten();
+
     volumes.into_iter().any(|volume| {
         volume["persistentVolumeClaim"]["claimName"] == *name
             || (!volume["ephemeral"].is_null() && !is_shut_down(pod) && is_created_for(pod, volume, claim))
@@ -73,10 +80,12 @@ pub(super) fn pod_uses(pod: &Value, claim: &Value) -> bool {
 fn is_created_for(pod: &Value, volume: &Value, claim: &Value) -> bool {
     let text = |value: &Value| value.as_str().unwrap_or("").to_owned();
     let name = format!("{}-{}", text(&pod["metadata"]["name"]), text(&volume["name"]));
+
     let owners = claim["metadata"]["ownerReferences"]
         .as_array()
         .into_iter()
         .flatten();
+
     claim["metadata"]["name"] == name
         && owners
             .into_iter()
@@ -95,6 +104,7 @@ pub(super) fn is_bound(volume: &Value) -> bool {
 /// Whether a claim or volume has a class, still has it in its status, or changes to it.
 pub(super) fn has_class(user: &Value, class: &str) -> bool {
     let status = &user["status"];
+
     [
         &user["spec"]["volumeAttributesClassName"],
         &status["currentVolumeAttributesClassName"],
@@ -112,11 +122,14 @@ mod tests {
     fn a_finalizer_is_added_to_objects_and_removed_from_deleted_ones() {
         let object = |deleting: bool, finalizers: Value| {
             let mut object = json!({"metadata": {"finalizers": finalizers}});
+
             if deleting {
                 object["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
             }
+
             object
         };
+
         for (deleting, finalizers, wanted) in [
             (false, json!([]), FinalizerChange::Add),
             (false, json!(["f"]), FinalizerChange::Nothing),
@@ -129,10 +142,12 @@ mod tests {
                 "{deleting} {finalizers}"
             );
         }
+
         assert_eq!(
             without_finalizer(&object(true, json!(["other", "f"])), "f")["metadata"]["finalizers"],
             json!(["other"])
         );
+
         assert_eq!(
             with_finalizer(&object(false, json!(["other"])), "f")["metadata"]["finalizers"],
             json!(["other", "f"])
@@ -152,13 +167,16 @@ mod tests {
     fn an_ephemeral_claim_is_used_until_its_pod_is_shut_down() {
         let claim =
             json!({"metadata": {"name": "p-v", "ownerReferences": [{"uid": "u", "controller": true}]}});
+
         let mut pod = json!({"metadata": {"name": "p", "uid": "u"}, "spec": {"nodeName": "n", "volumes": [{"name": "v", "ephemeral": {}}]}});
         assert!(pod_uses(&pod, &claim));
         pod["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
         pod["metadata"]["deletionGracePeriodSeconds"] = json!(0);
         assert!(!pod_uses(&pod, &claim));
+
         let other =
             json!({"metadata": {"name": "p-v", "ownerReferences": [{"uid": "x", "controller": true}]}});
+
         assert!(!pod_uses(&pod, &other));
     }
 
@@ -168,6 +186,7 @@ mod tests {
         check(json!({}), false);
         check(json!({"spec": {"volumeAttributesClassName": "c"}}), true);
         check(json!({"status": {"currentVolumeAttributesClassName": "c"}}), true);
+
         check(
             json!({"status": {"modifyVolumeStatus": {"targetVolumeAttributesClassName": "c"}}}),
             true,

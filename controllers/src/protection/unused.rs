@@ -28,15 +28,19 @@ struct UnusedClaimController {
 pub(crate) fn start(starter: &mut ControllerContext<'_>, claims: &Cache<ProtectedObject>, pods: &Cache<Pod>) {
     let queue = WorkQueue::new();
     let changed = queue.clone();
+
     claims.on_change(move |change| {
         change
             .new
             .iter()
             .for_each(|claim| changed.add(claim.metadata.key()))
     });
+
     let touched = queue.clone();
+
     pods.on_change(move |change| {
         let [old, new] = [change.old, change.new].map(|pod| pod.filter(|pod| may_use_claims(pod)));
+
         if old.map(|pod| &pod.metadata.uid) != new.map(|pod| &pod.metadata.uid) {
             old.iter()
                 .chain(&new)
@@ -44,12 +48,15 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, claims: &Cache<Protecte
                 .for_each(|key| touched.add(key));
         }
     });
+
     let client = starter.client("pvc-protection-controller");
+
     let reporter = UnusedClaimController {
         client,
         claims: claims.clone(),
         pods: pods.clone(),
     };
+
     starter.work(Arc::new(reporter), queue, 1, vec![claims.synced(), pods.synced()]);
 }
 
@@ -62,12 +69,16 @@ impl Reconcile for UnusedClaimController {
         let Some(claim) = self.claims.get(key).filter(|claim| !claim.metadata.deleting()) else {
             return Ok(Action::AwaitChange);
         };
+
         let pods = self.pods.group(&using_claim(&key.namespace, &key.name));
         let is_used = pods.iter().any(|pod| uses(pod, &claim));
+
         let Some(changed) = with_condition(&claim.tree, is_used, controller_runtime::clock::now()) else {
             return Ok(Action::AwaitChange);
         };
+
         let status = (key.namespace.as_str(), key.name.as_str(), "status");
+
         match self.client.update(&resources::CLAIMS, status, &changed).await {
             // The newer version of the claim queues it again.
             Err(error) if !failure::is_not_found(&error) && !failure::is_conflict(&error) => Err(error),
@@ -83,12 +94,14 @@ fn may_use_claims(pod: &Pod) -> bool {
         .init_container_statuses
         .iter()
         .chain(pod.status.container_statuses.iter());
+
     !pod.terminal()
         && (!pod.metadata.deleting() || containers.any(|container| container.state.running.is_some()))
 }
 
 fn uses(pod: &Pod, claim: &ProtectedObject) -> bool {
     let is_own = || ephemeral::check_owner(&pod.metadata, &claim.metadata).is_ok();
+
     may_use_claims(pod)
         && pod
             .volume_claims()
@@ -106,9 +119,11 @@ fn with_condition(claim: &Value, is_used: bool, now: Timestamp) -> Option<Value>
             "No pods are currently referencing this PVC",
         )
     };
+
     let mut conditions = list_at(claim, "status.conditions").to_vec();
     let time = format!("{now:.0}");
     let new = json!({ "type": CONDITION, "status": status, "reason": reason, "message": message, "lastTransitionTime": time });
+
     match conditions
         .iter_mut()
         .find(|condition| condition["type"] == CONDITION)
@@ -117,11 +132,14 @@ fn with_condition(claim: &Value, is_used: bool, now: Timestamp) -> Option<Value>
         Some(old) => *old = new,
         None => conditions.push(new),
     }
+
     let mut claim = claim.clone();
+
     set(
         &mut claim,
         "status.conditions",
         conditions.into_iter().collect::<Value>(),
     );
+
     Some(claim)
 }

@@ -27,6 +27,7 @@ pub(super) fn start(
 ) {
     let queue = WorkQueue::new();
     let started = queue.clone();
+
     pods.on_change(move |change| {
         let Some(pod) = change
             .new
@@ -34,6 +35,7 @@ pub(super) fn start(
         else {
             return;
         };
+
         if !change
             .old
             .is_some_and(|old| old.metadata.uid == pod.metadata.uid && has_run(old))
@@ -41,14 +43,17 @@ pub(super) fn start(
             started.add(pod.metadata.key());
         }
     });
+
     let client = starter.client("pv-protection-controller");
     let ready = vec![claims.synced(), volumes.synced()];
+
     let marker = UsedVolumeController {
         client,
         pods: pods.clone(),
         claims: claims.clone(),
         volumes: volumes.clone(),
     };
+
     starter.work(Arc::new(marker), queue, 1, ready);
 }
 
@@ -59,6 +64,7 @@ fn has_run(pod: &Pod) -> bool {
         .init_container_statuses
         .iter()
         .chain(pod.status.container_statuses.iter());
+
     matches!(pod.status.phase.as_str(), "Running" | "Succeeded")
         || containers.any(|container| {
             let started = container.state.terminated.as_ref().and_then(|end| end.started_at);
@@ -75,34 +81,44 @@ impl Reconcile for UsedVolumeController {
         let Some(pod) = self.pods.get(key).filter(|pod| has_run(pod)) else {
             return Ok(Action::AwaitChange);
         };
+
         let claims: Vec<ObjectKey> = pod
             .claims()
             .map(|name| ObjectKey::new(key.namespace.as_str(), name))
             .collect();
+
         let mut next = Action::AwaitChange;
         let mut result = Ok(());
+
         for key in claims {
             let claim = self.claims.get(&key);
+
             let volume = claim.as_ref().and_then(|claim| {
                 self.volumes
                     .get(&ObjectKey::new("", str_at(&claim.tree, "spec.volumeName")))
             });
+
             let Some((claim, volume)) = claim.zip(volume) else {
                 // These caches may lag behind that of the pods, and only the start of a pod queues it.
                 if !pod.terminal() {
                     next = Action::Retry;
                 }
+
                 continue;
             };
+
             let name = volume.metadata.name.as_str();
             let is_bound = directories::claim_uid(&volume.tree) == claim.metadata.uid;
             let is_marked = directories::annotation(&volume.tree, USED).is_some();
+
             if !directories::is_own(&volume.tree) || !is_bound || is_marked {
                 continue;
             }
+
             let mut marked = volume.tree.clone();
             marked["metadata"]["annotations"][USED] = "yes".into();
             directories::record_owner(&mut marked, &claim.metadata.uid);
+
             match self
                 .client
                 .update(&resources::VOLUMES, ("", name, ""), &marked)
@@ -113,6 +129,7 @@ impl Reconcile for UsedVolumeController {
                 _ => {}
             }
         }
+
         result.map(|()| next)
     }
 }
@@ -138,6 +155,7 @@ mod tests {
             for list in ["containerStatuses", "initContainerStatuses"] {
                 let mut pod = json!({"metadata": {"name": "p"}, "status": {"phase": "Failed"}});
                 pod["status"][list] = json!([{"state": state}]);
+
                 assert_eq!(
                     has_run(&json_tree::from_value(pod).expect("a pod")),
                     expected,

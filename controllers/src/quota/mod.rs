@@ -45,8 +45,10 @@ impl QuotaUsageListener {
         if namespace.is_empty() {
             return;
         }
+
         for quota in self.quotas.in_namespace(namespace) {
             let hard = quota.tree["spec"]["hard"].as_object().into_iter().flatten();
+
             if hard
                 .into_iter()
                 .any(|(name, _)| quota::tracks(group, plural, name))
@@ -74,8 +76,10 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>) -> Q
     let urgent = WorkQueue::new();
     let counted = freed.queue.clone();
     let uncounted = urgent.clone();
+
     freed.quotas.on_change(move |change| {
         let Some(quota) = change.new else { return };
+
         // Other changes come from admission or from this controller.
         if change.old.is_none() || quota.tree["spec"]["hard"] != quota.tree["status"]["hard"] {
             let queue = if is_counted(&quota.tree) {
@@ -83,41 +87,54 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>) -> Q
             } else {
                 &uncounted
             };
+
             queue.add(quota.metadata().key());
         }
     });
+
     let ended = freed.clone();
+
     pods.on_change(move |change| {
         let Some(old) = change.old else {
             return;
         };
+
         let Some(new) = change.new else {
             return;
         };
+
         // A forced deletion ends the grace period of a pod that a finalizer keeps.
         let changed = old.metadata.generation != new.metadata.generation
             || old.metadata.deletion_timestamp != new.metadata.deletion_timestamp;
+
         // The usage of a resized pod falls only when its status reports the new amounts.
         let may_be_resized = new.metadata.generation > 1 && !new.metadata.deleting();
+
         if changed || may_be_resized || (new.terminal() && !old.terminal()) {
             ended.reduced("", "pods", &new.metadata.namespace);
         }
     });
+
     starter.follow(&freed.quotas, WatchSource::all(&resources::RESOURCE_QUOTAS));
+
     let controller = Arc::new(QuotaController {
         client: starter.client("resourcequota-controller"),
     });
+
     let first = Arc::new(UncountedQuotaController {
         quotas: controller.clone(),
         later: freed.queue.clone(),
     });
+
     starter.work(first, urgent, WORKERS, vec![freed.quotas.synced()]);
+
     starter.work(
         controller,
         freed.queue.clone(),
         WORKERS,
         vec![freed.quotas.synced()],
     );
+
     freed
 }
 
@@ -125,6 +142,7 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, pods: &Cache<Pod>) -> Q
 fn is_counted(quota: &Value) -> bool {
     let hard = &quota["spec"]["hard"];
     let status = &quota["status"];
+
     *hard == status["hard"]
         && hard
             .as_object()
@@ -158,11 +176,14 @@ impl Reconcile for QuotaController {
         let Some(mut quota) = self.read(key).await? else {
             return Ok(Action::AwaitChange);
         };
+
         let found = self.count_all(key, &quota).await;
         let status = quota::recount(&quota, &found, controller_runtime::clock::now());
+
         if status != quota["status"] {
             quota["status"] = status;
             let place = (key.namespace.as_str(), key.name.as_str(), "status");
+
             match self
                 .client
                 .update(&resources::RESOURCE_QUOTAS, place, &quota)
@@ -173,7 +194,9 @@ impl Reconcile for QuotaController {
                 answer => answer.map(drop)?,
             }
         }
+
         let is_complete = found.counts.iter().all(|(_, count)| count.is_some());
+
         found.error.map_or(
             Ok(Action::RequeueAfter(if is_complete {
                 RESYNC
@@ -190,10 +213,12 @@ impl QuotaController {
     async fn read(&self, key: &ObjectKey) -> Result<Option<Value>, kube::Error> {
         let selector = format!("metadata.name={}", key.name);
         let query = [("fieldSelector", selector.as_str())];
+
         let list: ObjectList<Value> = self
             .client
             .list(&resources::RESOURCE_QUOTAS, &key.namespace, &query)
             .await?;
+
         Ok(list.items.into_iter().next())
     }
 
@@ -201,26 +226,31 @@ impl QuotaController {
     /// not stop the count of the others.
     async fn count_all(&self, key: &ObjectKey, quota: &Value) -> NamespaceObjects {
         let mut found = NamespaceObjects::default();
+
         let names: Vec<&String> = quota["spec"]["hard"]
             .as_object()
             .into_iter()
             .flatten()
             .map(|(name, _)| name)
             .collect();
+
         for (group, plural) in quota::measured() {
             if names.iter().any(|name| quota::tracks(group, plural, name)) {
                 let resource = ResourceType::namespaced(group, "v1", plural, "");
+
                 if let Err(error) = self.list(&resource, key, &mut found).await {
                     found.fail((group.to_owned(), plural.to_owned()), error);
                 }
             }
         }
+
         for (group, plural) in names.iter().filter_map(|name| quota::is_counted_alone(name)) {
             match self.count(key, &group, &plural).await {
                 Ok(count) => found.counts.push(((group, plural), count)),
                 Err(error) => found.fail((group, plural), error),
             }
         }
+
         found
     }
 
@@ -233,12 +263,15 @@ impl QuotaController {
     ) -> Result<(), kube::Error> {
         let name = |resource: &ResourceType| (resource.group.to_string(), resource.plural.to_string());
         let list: ObjectList<Value> = self.client.list(resource, &key.namespace, &[]).await?;
+
         if !list.items.is_empty() && name(resource) == name(&resources::RESOURCE_CLAIMS) {
             let classes: ObjectList<Value> = self.client.list(&resources::DEVICE_CLASSES, "", &[]).await?;
+
             found
                 .objects
                 .push((name(&resources::DEVICE_CLASSES), classes.items));
         }
+
         found.objects.push((name(resource), list.items));
         Ok(())
     }
@@ -254,10 +287,12 @@ impl QuotaController {
                 kind: "".into(),
                 namespaced: true,
             };
+
             let list: Result<ObjectList<PartialObject>, kube::Error> = self
                 .client
                 .list(&resource, &key.namespace, &[("limit", "1")])
                 .await;
+
             match list {
                 Err(error) if failure::is_not_found(&error) || failure::is_method_not_allowed(&error) => {}
                 Err(error) => return Err(error),
@@ -272,6 +307,7 @@ impl QuotaController {
                 }
             }
         }
+
         Ok(None)
     }
 
@@ -280,6 +316,7 @@ impl QuotaController {
         if group.is_empty() {
             return Ok(vec!["v1".to_owned()]);
         }
+
         match self.client.get_path::<ApiGroup>(&format!("/apis/{group}")).await {
             Ok(group) => Ok(group
                 .versions

@@ -45,6 +45,7 @@ pub(crate) static REPLICA_SETS: ReplicaSetKind = ReplicaSetKind {
     controller: "replicaset-controller",
     counts_terminating: true,
 };
+
 pub(crate) static REPLICATION_CONTROLLERS: ReplicaSetKind = ReplicaSetKind {
     name: "replicationcontroller",
     resource: &resources::REPLICATION_CONTROLLERS,
@@ -73,13 +74,16 @@ pub(crate) fn start(
     sets.on_change(move |change| changed.add(change.latest().metadata().key()));
     let touched = queue.clone();
     let owners = sets.clone();
+
     pods.on_change(move |change| {
         for key in owners_of(change, &kind.resource.kind, &owners, |set| selector(set)) {
             touched.add(key);
         }
     });
+
     let client = starter.client(kind.controller);
     let recorder = starter.recorder(&client, kind.controller);
+
     let controller = Arc::new(ReplicaSetController {
         kind,
         control: PodControl::new(client, recorder, kind.resource),
@@ -88,6 +92,7 @@ pub(crate) fn start(
         set_written: Expectations::default(),
         pace: WritePacer::default(),
     });
+
     starter.work(controller, queue, WORKERS, vec![sets.synced(), pods.synced()]);
 }
 
@@ -103,22 +108,27 @@ impl Reconcile for ReplicaSetController {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let now = controller_runtime::clock::now();
+
         let Some(set) = self.sets.get(key) else {
             self.control.forget(key);
             self.set_written.forget(key);
             self.pace.forget(key);
             return Ok(Action::AwaitChange);
         };
+
         let Some(selector) = selector(&set) else {
             return Ok(Action::AwaitChange);
         };
+
         // The deployment controller relies on the status, so nothing is counted while the cache lacks writes
         // of this controller.
         let fresh =
             self.set_written.satisfied(key, &self.sets, now) && self.control.fresh(key, &self.pods, now);
+
         if !fresh {
             return Ok(Action::RequeueAfter(LAG_PAUSE));
         }
+
         let claimed = claim_pods(
             &self.control.client,
             self.kind.resource,
@@ -126,20 +136,25 @@ impl Reconcile for ReplicaSetController {
             selector,
             &self.pods,
         );
+
         let Some((owned, unclaimed)) = claimed.await? else {
             return Ok(Action::AwaitChange);
         };
+
         let terminating = owned
             .iter()
             .filter(|pod| pod.metadata.deleting() && !pod.terminal())
             .count();
+
         let active: Vec<&Pod> = owned.iter().filter(|pod| pod.active()).map(Arc::as_ref).collect();
         let has_surplus = active.len() > usize::try_from(set.spec.replicas).unwrap_or(0);
+
         let related_on_node = if has_surplus {
             self.related_on_node(&set)
         } else {
             BTreeMap::new()
         };
+
         let view = ReplicaSetView {
             set: &set,
             active,
@@ -147,6 +162,7 @@ impl Reconcile for ReplicaSetController {
             related_on_node,
             now,
         };
+
         let created = match plan::plan(&view) {
             Some(ReplicaSetAction::Create(_))
                 if terminating > 0
@@ -157,23 +173,30 @@ impl Reconcile for ReplicaSetController {
             Some(action) => self.execute(&set, action).await,
             None => Ok(0),
         };
+
         let created_count = *created.as_ref().unwrap_or(&0);
         let failure = created.err();
         let words = failure.as_ref().map(failure::message);
         let mut status = plan::with_created(plan::status(&view, words.as_deref()), created_count);
+
         status.terminating_replicas = status
             .terminating_replicas
             .filter(|_| self.kind.counts_terminating);
+
         let pause = self.pace.pause(key).filter(|_| plan::may_wait(&set, &status));
+
         if pause.is_none() && set.status != status {
             self.write_status(key, &set, &status).await?;
             self.pace.wrote(key, owned.len());
         }
+
         if let Some(error) = failure.or(unclaimed) {
             return Err(error);
         }
+
         let wake =
             plan::wake_at(&view).map(|at| Duration::try_from(at.duration_since(now)).unwrap_or_default());
+
         Ok(pause.or(wake).map_or(Action::AwaitChange, Action::RequeueAfter))
     }
 }
@@ -184,28 +207,35 @@ impl ReplicaSetController {
             Some(owner) => self.sets.group(&controlled_by(&owner.uid)),
             None => Vec::new(),
         };
+
         let mut uids: Vec<String> = siblings
             .iter()
             .map(|sibling| sibling.metadata().uid.clone())
             .collect();
+
         if uids.is_empty() {
             uids.push(set.metadata().uid.clone());
         }
+
         let mut on_node = BTreeMap::<String, usize>::new();
+
         for pod in uids.iter().flat_map(|uid| self.pods.group(&controlled_by(uid))) {
             if pod.active() {
                 *on_node.entry(pod.spec.node_name.clone()).or_default() += 1;
             }
         }
+
         on_node
     }
 
     /// Returns the number of new pods.
     async fn execute(&self, set: &CachedReplicaSet, action: ReplicaSetAction) -> Result<usize, kube::Error> {
         let metadata = set.metadata();
+
         match action {
             ReplicaSetAction::Create(count) => {
                 let pod = pod_of(&set.tree(), self.kind.resource, metadata);
+
                 self.control
                     .create_all(metadata, &podcontrol::burst(std::iter::repeat_n(&pod, count)))
                     .await
@@ -227,10 +257,12 @@ impl ReplicaSetController {
             json!(status),
         )
         .await?;
+
         if let Some(position) = written {
             self.set_written
                 .wrote(key, position, controller_runtime::clock::now());
         }
+
         Ok(())
     }
 }

@@ -39,18 +39,23 @@ pub(crate) enum ReplicaSetAction {
 pub(crate) fn plan(view: &ReplicaSetView<'_>) -> Option<ReplicaSetAction> {
     let have = view.active.len();
     let want = usize::try_from(view.set.spec.replicas).unwrap_or(0);
+
     if view.set.metadata.deleting() || have == want {
         return None;
     }
+
     if have < want {
         return Some(ReplicaSetAction::Create((want - have).min(BURST_MAX)));
     }
+
     let mut victims = view.active.clone();
     victims.sort_by_cached_key(|pod| rank(view, pod));
     victims.truncate((have - want).min(BURST_MAX));
+
     let named = victims
         .iter()
         .map(|pod| (pod.metadata.name.clone(), pod.metadata.uid.clone()));
+
     Some(ReplicaSetAction::Delete(named.collect()))
 }
 
@@ -61,18 +66,22 @@ fn rank(view: &ReplicaSetView<'_>, pod: &Pod) -> impl Ord + use<> {
         "Running" => 2,
         _ => 1,
     };
+
     let cost: i32 = pod
         .metadata
         .annotations
         .get(DELETION_COST)
         .and_then(|cost| cost.parse().ok())
         .unwrap_or(0);
+
     let related = view
         .related_on_node
         .get(&pod.spec.node_name)
         .copied()
         .unwrap_or(0);
+
     let (restarts, sidecar_restarts) = pod.restarts();
+
     (
         (
             !pod.spec.node_name.is_empty(),
@@ -105,14 +114,17 @@ fn age_class(view: &ReplicaSetView<'_>, since: Option<Timestamp>) -> i64 {
 pub(crate) fn status(view: &ReplicaSetView<'_>, failure: Option<&str>) -> ReplicaSetStatus {
     let set = view.set;
     let ready = view.active.iter().filter(|pod| pod.ready());
+
     let available = ready.clone().filter(|pod| {
         pod.available_at(set.spec.min_ready_seconds)
             .is_some_and(|at| at <= view.now)
     });
+
     let labeled = view
         .active
         .iter()
         .filter(|pod| includes(pod.labels(), &set.spec.template.metadata.labels));
+
     ReplicaSetStatus {
         replicas: count(view.active.len()),
         fully_labeled_replicas: count(labeled.count()),
@@ -135,8 +147,10 @@ pub(crate) fn with_created(mut status: ReplicaSetStatus, created: usize) -> Repl
 /// never removes too many pods.
 pub(crate) fn may_wait(set: &ReplicaSet, new: &ReplicaSetStatus) -> bool {
     let old = &set.status;
+
     let is_final = new.available_replicas == set.spec.replicas
         && (new.available_replicas != old.available_replicas || new.terminating_replicas.unwrap_or(0) == 0);
+
     new != old
         && !is_final
         && (new.observed_generation, new.replicas, &new.conditions)
@@ -149,10 +163,12 @@ fn conditions(view: &ReplicaSetView<'_>, failure: Option<&str>) -> Vec<WorkloadC
     const KIND: &str = "ReplicaFailure";
     let mut conditions = view.set.status.conditions.clone();
     let is_present = conditions.iter().any(|condition| condition.r#type == KIND);
+
     match failure {
         None => conditions.retain(|condition| condition.r#type != KIND),
         Some(message) if !is_present => {
             let is_creating = view.active.len() < usize::try_from(view.set.spec.replicas).unwrap_or(0);
+
             conditions.push(WorkloadCondition {
                 r#type: KIND.to_owned(),
                 status: "True".to_owned(),
@@ -169,12 +185,14 @@ fn conditions(view: &ReplicaSetView<'_>, failure: Option<&str>) -> Vec<WorkloadC
         }
         Some(_) => {}
     }
+
     conditions
 }
 
 /// The time at which the next ready pod becomes available.
 pub(crate) fn wake_at(view: &ReplicaSetView<'_>) -> Option<Timestamp> {
     let seconds = view.set.spec.min_ready_seconds;
+
     view.active
         .iter()
         .filter_map(|pod| pod.available_at(seconds))
@@ -197,15 +215,19 @@ mod tests {
         let has = |mark: char| word.contains(mark);
         let phase = if has('?') { "Pending" } else { "Running" };
         let ready = if has('!') { "True" } else { "False" };
+
         let after = |mark: char| -> Option<String> {
             let rest = word.split_once(mark)?.1;
+
             Some(
                 rest.chars()
                     .take_while(|c| c.is_ascii_alphanumeric() || *c == '-')
                     .collect(),
             )
         };
+
         let created = Timestamp::from_second(1000 - i64::try_from(at).unwrap()).unwrap();
+
         json_tree::from_value(json!({
             "metadata": {
                 "name": name,
@@ -228,18 +250,23 @@ mod tests {
     /// Expected: `+N` pods created, or `-NAME` for each deleted one in order.
     fn check(given: &str, expect: &str) {
         let (replicas, pods) = given.split_once('|').unwrap();
+
         let pods: Vec<Pod> = pods
             .split_whitespace()
             .enumerate()
             .map(|(at, word)| pod(word, at))
             .collect();
+
         let set: ReplicaSet =
             json_tree::from_value(json!({ "spec": { "replicas": replicas.trim().parse::<i32>().unwrap() } }))
                 .unwrap();
+
         let mut related_on_node = BTreeMap::<String, usize>::new();
+
         for pod in &pods {
             *related_on_node.entry(pod.spec.node_name.clone()).or_default() += 1;
         }
+
         let view = ReplicaSetView {
             set: &set,
             active: pods.iter().collect(),
@@ -247,6 +274,7 @@ mod tests {
             related_on_node,
             now: Timestamp::from_second(2000).unwrap(),
         };
+
         let done = match plan(&view) {
             None => String::new(),
             Some(ReplicaSetAction::Create(count)) => format!("+{count}"),
@@ -256,6 +284,7 @@ mod tests {
                 .collect::<Vec<_>>()
                 .join(" "),
         };
+
         assert_eq!(done, expect, "{given}");
     }
 
@@ -285,8 +314,10 @@ mod tests {
             "spec": { "replicas": 3, "minReadySeconds": 1500 },
         }))
         .unwrap();
+
         let pods = [pod("a!", 0), pod("b", 1)];
         let now = Timestamp::from_second(2000).unwrap();
+
         let view = ReplicaSetView {
             set: &set,
             active: pods.iter().collect(),
@@ -294,7 +325,9 @@ mod tests {
             related_on_node: BTreeMap::new(),
             now,
         };
+
         let status = status(&view, Some("no room"));
+
         assert_eq!(
             json_tree::to_value(&status).unwrap(),
             json!({
@@ -305,6 +338,7 @@ mod tests {
                 }],
             })
         );
+
         assert_eq!(wake_at(&view), Some(Timestamp::from_second(2100).unwrap()));
     }
 
@@ -312,7 +346,9 @@ mod tests {
     fn a_successful_step_removes_the_failure() {
         let failed =
             json!({ "status": { "conditions": [{ "type": "ReplicaFailure" }, { "type": "Other" }] } });
+
         let set: ReplicaSet = json_tree::from_value(failed).unwrap();
+
         let view = ReplicaSetView {
             set: &set,
             active: Vec::new(),
@@ -320,6 +356,7 @@ mod tests {
             related_on_node: BTreeMap::new(),
             now: Timestamp::UNIX_EPOCH,
         };
+
         assert_eq!(status(&view, None).conditions, set.status.conditions[1..]);
     }
 
@@ -330,6 +367,7 @@ mod tests {
             "status": { "initContainerStatuses": [{ "restartCount": 5 }, { "restartCount": 2 }] },
         }))
         .unwrap();
+
         assert_eq!(pod.restarts(), (0, 2));
     }
 
@@ -342,16 +380,20 @@ mod tests {
             terminating_replicas: Some(terminating),
             ..ReplicaSetStatus::default()
         };
+
         let mut set = ReplicaSet {
             status: status([1, 9, 5, 2]),
             ..ReplicaSet::default()
         };
+
         set.spec.replicas = 9;
+
         assert!(
             [[1, 9, 6, 2], [1, 9, 5, 1]]
                 .into_iter()
                 .all(|new| may_wait(&set, &status(new)))
         );
+
         for new in [[2, 9, 6, 2], [1, 8, 5, 2], [1, 9, 4, 2], [1, 9, 9, 2]] {
             assert!(!may_wait(&set, &status(new)), "{new:?}");
         }

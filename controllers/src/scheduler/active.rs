@@ -45,17 +45,21 @@ impl ActiveQueue {
             *self = ActiveQueue::default();
             return None;
         };
+
         self.clock = self.clock.max(*steps);
+
         while let Some((_, idle)) = self.idle.first().filter(|(steps, _)| *steps <= self.clock) {
             self.shares.remove(idle);
             self.idle.pop_first();
         }
+
         self.shares[namespace].pods.first().map(|(_, _, uid)| uid.clone())
     }
 
     /// Counts work that was done for a namespace.
     pub(crate) fn charge(&mut self, namespace: &str, steps: usize) {
         let clock = self.clock;
+
         self.change(namespace, |share| {
             share.steps = share.steps.max(clock) + steps as u64
         });
@@ -70,14 +74,18 @@ impl ActiveQueue {
             pods: BTreeSet::new(),
             steps: self.clock,
         };
+
         let share = self.shares.entry(namespace.to_owned()).or_insert_with(new);
+
         match share.rank(namespace) {
             Some(rank) => self.ranks.remove(&rank),
             None => self.idle.remove(&(share.steps, namespace.to_owned())),
         };
+
         self.count -= share.pods.len();
         change(share);
         self.count += share.pods.len();
+
         match share.rank(namespace) {
             Some(rank) => self.ranks.insert(rank),
             None => self.idle.insert((share.steps, namespace.to_owned())),

@@ -31,24 +31,30 @@ pub(crate) struct AffinityFilterState {
 impl AffinityFilterState {
     pub(crate) fn of(incoming: &IncomingPod, snapshot: &SchedulerSnapshot) -> AffinityFilterState {
         let rules = &incoming.rules;
+
         let may_be_first = rules
             .affinity
             .iter()
             .all(|term| term.selects(&incoming.pod, snapshot.namespaces()));
+
         let mut all = AffinityFilterState {
             may_be_first,
             ..AffinityFilterState::default()
         };
+
         let count = |other| all.shift(incoming, snapshot, other, 1);
+
         snapshot
             .related(
                 &incoming.pod,
                 incoming.affordable(rules.affinity.iter().chain(&*rules.anti), snapshot),
             )
             .for_each(count);
+
         if incoming.profile.filters.has(SchedulerPlugin::PodTopologySpread) {
             all.spread = TopologySpread::all(incoming, snapshot, true);
         }
+
         all
     }
 
@@ -63,23 +69,28 @@ impl AffinityFilterState {
         let other = &*placed.pod;
         let rules = &incoming.rules;
         let namespaces = snapshot.namespaces();
+
         if !incoming
             .meter
             .spend(rules.affinity.steps + rules.anti.steps + incoming.marks.steps())
         {
             return;
         }
+
         if rules.affinity.iter().all(|term| term.selects(other, namespaces)) {
             rules
                 .affinity
                 .iter()
                 .for_each(|term| self.near.add(&term.key, node, by));
         }
+
         for term in rules.anti.iter().filter(|term| term.selects(other, namespaces)) {
             self.avoided.add(&term.key, node, by);
         }
+
         if let Some(theirs) = &placed.rules {
             let avoid = |term: &AffinityTerm| self.avoiding.add(&term.key, node, by);
+
             if let Err(TooManyTerms(keys)) =
                 theirs
                     .anti
@@ -90,6 +101,7 @@ impl AffinityFilterState {
                 keys.for_each(|key| self.avoiding.add(key, node, by));
             }
         }
+
         TopologySpread::shift_all(&mut self.spread, incoming, (other, node), by);
     }
 
@@ -106,14 +118,17 @@ impl AffinityFilterState {
         for spread in &self.spread {
             let Some(domain) = spread.domain(node) else {
                 let reason = "node(s) didn't match pod topology spread constraints (missing required label)";
+
                 return Some(NodeRejection::new(
                     SchedulerPlugin::PodTopologySpread,
                     reason,
                     true,
                 ));
             };
+
             if spread.skew(domain) > spread.constraint.max_skew {
                 let reason = "node(s) didn't match pod topology spread constraints";
+
                 return Some(NodeRejection::new(
                     SchedulerPlugin::PodTopologySpread,
                     reason,
@@ -121,8 +136,10 @@ impl AffinityFilterState {
                 ));
             }
         }
+
         let is_first = self.may_be_first && self.near.is_empty();
         let mut terms = incoming.rules.affinity.iter();
+
         let (reason, unresolvable) = if !incoming.profile.filters.has(SchedulerPlugin::InterPodAffinity) {
             return None;
         } else if !terms.all(|term| {
@@ -138,6 +155,7 @@ impl AffinityFilterState {
         } else {
             return None;
         };
+
         Some(NodeRejection::new(
             SchedulerPlugin::InterPodAffinity,
             reason,

@@ -31,11 +31,14 @@ impl<'a> SchedulingAttempt<'a> {
         if !class.incoming.meter.spend(snapshot.storage.steps_to_find(pod)) {
             return Err((SchedulerPlugin::VolumeBinding, class.incoming.meter.refusal()));
         }
+
         let claims = PodVolumeClaims::of(pod, &snapshot.storage)
             .map_err(|why| (SchedulerPlugin::VolumeBinding, why))?;
+
         let devices = DeviceClaims::of(pod, &class.incoming.by_devices, &snapshot.devices);
         let devices = devices.map_err(|why| (SchedulerPlugin::DynamicResources, why))?;
         let is_local = claims.is_empty() && devices.is_empty() && class.affinities.is_empty(&class.incoming);
+
         Ok(SchedulingAttempt {
             pod,
             snapshot,
@@ -49,6 +52,7 @@ impl<'a> SchedulingAttempt<'a> {
     /// Adds a pod to a copy of the state of a node.
     pub(crate) fn with(&mut self, placed: &PlacedPod, node: &Node, state: &mut NodeState) {
         state.put(placed.clone());
+
         self.class
             .affinities
             .shift(&self.class.incoming, self.snapshot, (placed, node), 1);
@@ -57,6 +61,7 @@ impl<'a> SchedulingAttempt<'a> {
     /// Removes a pod from a copy of the state of a node.
     pub(crate) fn without(&mut self, placed: &PlacedPod, node: &Node, state: &mut NodeState) {
         state.take(placed.uid());
+
         self.class
             .affinities
             .shift(&self.class.incoming, self.snapshot, (placed, node), -1);
@@ -76,23 +81,28 @@ impl<'a> SchedulingAttempt<'a> {
     pub(crate) fn reject(&mut self, node: &Node, state: &NodeState) -> Option<NodeRejection> {
         if self.snapshot.has_uncounted(&node.metadata.name) {
             let reason = "node(s) had a pod that the scheduler has set aside";
+
             return Some(NodeRejection::new(
                 SchedulerPlugin::NodeUnschedulable,
                 reason,
                 true,
             ));
         }
+
         if !self.shares(state) {
             return self.reject_changed(node, state);
         }
+
         if self.class.rows.of(state.slot).filter.is_none() {
             let rejection = if state.nominated.is_empty() {
                 filter(&self.class.incoming, node, state)
             } else {
                 self.reject_changed(node, state)
             };
+
             self.class.rows.of(state.slot).filter = Some(rejection.map_or(Ok(()), Err));
         }
+
         match &self.class.rows.of(state.slot).filter {
             Some(Err(rejection)) => Some(rejection.clone()),
             _ if self.is_local => None,
@@ -104,24 +114,32 @@ impl<'a> SchedulingAttempt<'a> {
     /// priority is not available, but such a pod does not help others either before it runs.
     pub(crate) fn reject_changed(&mut self, node: &Node, state: &NodeState) -> Option<NodeRejection> {
         let pod = self.pod;
+
         let others = state
             .nominated
             .iter()
             .filter(|other| other.uid() != pod.metadata.uid && other.pod.spec.priority >= pod.spec.priority);
+
         let others: Vec<&PlacedPod> = others.collect();
+
         if !others.is_empty() {
             let mut fuller = state.clone();
+
             for other in &others {
                 self.with(other, node, &mut fuller);
             }
+
             let rejection = self.reject_plainly(node, &fuller);
+
             for other in &others {
                 self.without(other, node, &mut fuller);
             }
+
             if rejection.is_some() {
                 return rejection;
             }
         }
+
         self.reject_plainly(node, state)
     }
 
@@ -136,11 +154,14 @@ impl<'a> SchedulingAttempt<'a> {
         {
             return Some(NodeRejection::unexamined());
         }
+
         let filters = self.class.incoming.profile.filters;
+
         let original = self
             .snapshot
             .slot(state.slot)
             .map_or(state, |(_, original)| original);
+
         self.claims
             .reject(filters, node, state, original)
             .or_else(|| self.class.affinities.reject(&self.class.incoming, node))
@@ -159,15 +180,18 @@ impl<'a> SchedulingAttempt<'a> {
             rows,
             ..
         } = &mut *self.class;
+
         if !fitting.iter().all(|(node, _)| incoming.spend_on(node)) {
             return vec![0; fitting.len()];
         }
+
         if incoming.scores_devices() {
             // The journal of the snapshot does not record the use of devices.
             fitting
                 .iter()
                 .for_each(|(_, state)| rows.of(state.slot).score = None);
         }
+
         let locals: Vec<NodeScores> = fitting
             .iter()
             .map(|(node, state)| {
@@ -177,17 +201,23 @@ impl<'a> SchedulingAttempt<'a> {
                     .get_or_insert_with(|| NodeScores::of(incoming, self.snapshot, node, state))
             })
             .collect();
+
         let taints = normalized(locals.iter().map(|local| local.avoided_taints).collect());
+
         let devices = fitting
             .iter()
             .take_while(|_| !self.devices.is_empty())
             .map(|(node, state)| self.devices.score(node, &state.allocatable));
+
         let shape = &incoming.profile.storage_shape;
+
         let storage = fitting
             .iter()
             .take_while(|_| !shape.is_empty() && self.claims.has_unbound())
             .map(|(node, _)| self.claims.score(node, shape));
+
         let mut sums: Vec<i64> = locals.iter().map(|local| local.weighted).collect();
+
         for (plugin, scores) in [
             (
                 SchedulerPlugin::TaintToleration,
@@ -206,10 +236,12 @@ impl<'a> SchedulingAttempt<'a> {
             (SchedulerPlugin::VolumeBinding, storage.collect()),
         ] {
             let weight = incoming.profile.weight(plugin);
+
             sums.iter_mut()
                 .zip(scores)
                 .for_each(|(sum, score)| *sum += weight * score);
         }
+
         sums
     }
 }

@@ -25,13 +25,16 @@ impl BindingBatcher {
         let waiting = has_transactions.then(|| {
             let (sender, mut receiver) = mpsc::channel(BINDINGS_MAX);
             let client = client.clone();
+
             tokio::spawn(async move {
                 // The pods of an interrupted batch get an error and are tried again.
                 let mut attempts = PanicBackoff::of(COMPONENT);
                 while attempts.run("", run(&client, &mut receiver)).await.is_none() {}
             });
+
             sender
         });
+
         BindingBatcher { client, waiting }
     }
 
@@ -39,9 +42,12 @@ impl BindingBatcher {
         let Some(waiting) = &self.waiting else {
             return single(&self.client, &binding).await;
         };
+
         let (sender, answer) = oneshot::channel();
+
         // Both fail only if the task has panicked, or was cancelled with the runtime.
         let _ = waiting.send((binding, sender)).await;
+
         match answer.await.map_err(|error| kube::Error::Service(error.into()))? {
             Ok(result) => result,
             // One pod that was deleted or refused must not fail the others.
@@ -52,6 +58,7 @@ impl BindingBatcher {
 
 async fn run(client: &Client, receiver: &mut mpsc::Receiver<QueuedBinding>) {
     let mut batch = Vec::new();
+
     while receiver.recv_many(&mut batch, BINDINGS_MAX).await > 0 {
         if batch.len() == 1
             && let Some((binding, sender)) = batch.pop()
@@ -59,14 +66,17 @@ async fn run(client: &Client, receiver: &mut mpsc::Receiver<QueuedBinding>) {
             let _ = sender.send(Ok(single(client, &binding).await));
             continue;
         }
+
         let items: Vec<Value> = batch
             .iter()
             .map(|(binding, _)| json!({ "bind": binding }))
             .collect();
+
         let is_bound = client
             .post_path(TRANSACTIONS, &json!({ "items": items }))
             .await
             .is_ok();
+
         for (binding, sender) in batch.drain(..) {
             let _ = sender.send(if is_bound { Ok(Ok(())) } else { Err(binding) });
         }
@@ -79,5 +89,6 @@ async fn single(client: &Client, binding: &Value) -> Result<(), kube::Error> {
         str_at(binding, "metadata.name"),
         "binding",
     );
+
     client.submit(&resources::PODS, place, binding).await
 }

@@ -26,21 +26,27 @@ impl Scheduler {
         patience: Duration,
     ) -> Result<(), String> {
         let mut requested = Vec::new();
+
         for choice in choices {
             let position = self
                 .request_volume(node, choice)
                 .await
                 .map_err(|error| failure::message(&error))?;
+
             requested.push((choice, position));
         }
+
         let mut changes = self.claims_changed.subscribe();
+
         let bound = async {
             while !self.are_bound(pod, node, &requested)? {
                 // The sender lives as long as `self`.
                 let _ = changes.changed().await;
             }
+
             Ok(())
         };
+
         let waited = tokio::time::timeout(patience, bound).await;
         waited.unwrap_or_else(|_| Err("timed out waiting for the condition".to_owned()))
     }
@@ -48,9 +54,11 @@ impl Scheduler {
     /// Returns the position of the version of the claim that has the request.
     async fn request_volume(&self, node: &str, choice: &VolumeChoice) -> Result<u64, kube::Error> {
         let claim = &choice.claim;
+
         let Some(volume) = &choice.volume else {
             return self.select_node(node, claim).await;
         };
+
         if let Some(bound) = plan::volume_side(&volume.tree, &claim.tree) {
             self.client
                 .update(
@@ -60,6 +68,7 @@ impl Scheduler {
                 )
                 .await?;
         }
+
         Ok(claim.metadata.position())
     }
 
@@ -69,6 +78,7 @@ impl Scheduler {
             Err(error) if failure::is_conflict(&error) => error,
             written => return written,
         };
+
         // Another pod of a shared claim may have made the same request. And a new pod changes the condition `Unused` of its
         // claim at this very moment, which does not affect the choice.
         let present: StorageObject = self
@@ -79,6 +89,7 @@ impl Scheduler {
                 &claim.metadata.name,
             )
             .await?;
+
         let is_same = [
             "spec",
             "metadata.uid",
@@ -87,6 +98,7 @@ impl Scheduler {
         ]
         .iter()
         .all(|path| at(&present.tree, path) == at(&claim.tree, path));
+
         if is_same || selected_node(&present) == Some(node) {
             self.annotate(node, &present).await
         } else {
@@ -98,13 +110,16 @@ impl Scheduler {
         if selected_node(claim) == Some(node) {
             return Ok(claim.metadata.position());
         }
+
         let mut wanted = claim.tree.clone();
         plan::annotate(&mut wanted, SELECTED_NODE, node);
+
         let place = (
             claim.metadata.namespace.as_str(),
             claim.metadata.name.as_str(),
             "",
         );
+
         Ok(self
             .client
             .update(&resources::CLAIMS, place, &wanted)
@@ -118,30 +133,38 @@ impl Scheduler {
     fn are_bound(&self, pod: &Pod, name: &str, requested: &[(&VolumeChoice, u64)]) -> Result<bool, String> {
         let state = self.lock();
         state.check_preparing(pod)?;
+
         let (node, _) = state
             .snapshot
             .node(name)
             .ok_or_else(|| format!("node {name:?} was deleted"))?;
+
         let mut all = true;
+
         for (choice, position) in requested {
             let old = choice.claim.metadata();
             let claim = state.snapshot.storage.claims.get(&old.key()).map(Arc::clone);
             let claim = claim.filter(|claim| claim.metadata.uid == old.uid);
             let claim = claim.ok_or_else(|| format!("persistentvolumeclaim {:?} was deleted", old.name))?;
             let seen = claim.metadata.position() >= *position;
+
             if !plan::is_waiting(&claim.tree) {
                 all &= state.snapshot.storage.is_usable(&claim, node)?;
                 continue;
             }
+
             if let Some(chosen) = &choice.volume {
                 state.snapshot.storage.check_chosen(chosen, &claim)?;
             }
+
             // A provisioner removes the annotation if it cannot create a volume for the node.
             if choice.volume.is_none() && seen && selected_node(&claim) != Some(name) {
                 return Err(format!("provisioning failed for PVC {:?}", old.name));
             }
+
             all = false;
         }
+
         Ok(all)
     }
 }

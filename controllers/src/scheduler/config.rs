@@ -20,6 +20,7 @@ use super::queue::SchedulingBackoff;
 
 /// Settings of upstream's process. Here, the scheduler runs in the leading server.
 const OF_PROCESS: &str = "leaderElection clientConnection parallelism enableProfiling enableContentionProfiling delayCacheUntilActive";
+
 /// The extension points at which plugins can be switched. The plugins prepare their filters and scores by themselves.
 const POINTS: [&str; 6] = [
     "multiPoint",
@@ -29,10 +30,12 @@ const POINTS: [&str; 6] = [
     "preFilter",
     "preScore",
 ];
+
 const EXTENDERS: &str =
     "extenders{urlPrefix filterVerb prioritizeVerb preemptVerb bindVerb weight enableHTTPS httpTimeout
     nodeCacheCapable ignorable managedResources{name ignoredByScheduler}
     tlsConfig{insecure serverName certFile keyFile caFile certData keyData caData}}";
+
 const WEIGHTS: RangeInclusive<i64> = 0..=1_000_000;
 
 /// The settings of the scheduler.
@@ -71,34 +74,43 @@ impl SchedulerConfig {
             let head = "apiVersion: kubescheduler.config.k8s.io/v1 and kind: KubeSchedulerConfiguration";
             return Err(format!("it must begin with {head}"));
         }
+
         let file = ConfigField {
             path: String::new(),
             tree,
         };
+
         check_keys(&file)?;
         let first = file.get("podInitialBackoffSeconds").number(1..=86_400, 1)?;
+
         let max = file
             .get("podMaxBackoffSeconds")
             .number(first..=86_400, first.max(10))?;
+
         let backoff = SchedulingBackoff {
             first: SignedDuration::from_secs(first),
             max: SignedDuration::from_secs(max),
         };
+
         let sample_percent = file.get("percentageOfNodesToScore").count(100, 0)?;
+
         let mut base = SchedulerProfile {
             sample_percent,
             ..SchedulerProfile::default()
         };
+
         let mut config = SchedulerConfig {
             profiles: Vec::new(),
             backoff,
             ..SchedulerConfig::default()
         };
+
         for field in file.get("extenders").items()? {
             config
                 .extenders
                 .push(extender(&field, connect, &mut base.ignored)?);
         }
+
         if config
             .extenders
             .iter()
@@ -108,16 +120,21 @@ impl SchedulerConfig {
         {
             return Err("extenders: only one can have a bindVerb".to_owned());
         }
+
         for field in file.get("profiles").items()? {
             let profile = profile(&field, base.clone())?;
+
             if config.profiles.iter().any(|other| other.name == profile.name) {
                 return Err(field.get("schedulerName").wrong("another profile has this name"));
             }
+
             config.profiles.push(Arc::new(profile));
         }
+
         if config.profiles.is_empty() {
             config.profiles.push(Arc::new(base));
         }
+
         Ok(config)
     }
 
@@ -126,9 +143,11 @@ impl SchedulerConfig {
         let is_due = |profile: &&mut Arc<SchedulerProfile>| {
             gates.enables(GatedBehavior::ScoreStorage) && profile.storage_shape.is_empty()
         };
+
         for profile in self.profiles.iter_mut().filter(is_due) {
             Arc::make_mut(profile).storage_shape = LEAST_USED.to_vec();
         }
+
         self
     }
 }
@@ -138,19 +157,24 @@ fn check_keys(file: &ConfigField<'_>) -> Result<(), String> {
     let points = POINTS
         .map(|point| format!("{point}{{enabled{{name weight}} disabled{{name weight}}}}"))
         .join(" ");
+
     let shape = format!(
         "apiVersion kind percentageOfNodesToScore podInitialBackoffSeconds podMaxBackoffSeconds {OF_PROCESS}
         profiles{{schedulerName percentageOfNodesToScore plugins{{{points}}} pluginConfig{{name args}}}} {EXTENDERS}"
     );
+
     let mut unknown = values::keys::unknown(file.tree, &shape, "");
+
     for profile in file.get("profiles").items()? {
         for entry in profile.get("pluginConfig").items()? {
             let args = entry.get("args");
+
             let known = entry
                 .get("name")
                 .required::<SchedulerPlugin>()
                 .ok()
                 .and_then(shape_of_arguments);
+
             if let Some(known) = known {
                 unknown.extend(values::keys::unknown(
                     args.tree,
@@ -160,6 +184,7 @@ fn check_keys(file: &ConfigField<'_>) -> Result<(), String> {
             }
         }
     }
+
     if unknown.is_empty() {
         Ok(())
     } else {
@@ -191,24 +216,30 @@ fn shape_of_arguments(plugin: SchedulerPlugin) -> Option<&'static str> {
 fn profile(field: &ConfigField<'_>, mut profile: SchedulerProfile) -> Result<SchedulerProfile, String> {
     field.expect_object()?;
     profile.name = field.get("schedulerName").or(profile.name)?;
+
     profile.sample_percent = field
         .get("percentageOfNodesToScore")
         .count(100, profile.sample_percent)?;
+
     let points = field.get("plugins");
     points.expect_object()?;
+
     for point in POINTS {
         let set = points.get(point);
         set.expect_object()?;
+
         for (list, is_on) in [("disabled", false), ("enabled", true)] {
             for entry in set.get(list).items()? {
                 switch(&mut profile, point, &entry, is_on)?;
             }
         }
     }
+
     for entry in field.get("pluginConfig").items()? {
         entry.expect_object()?;
         arguments(&mut profile, entry.get("name").required()?, &entry.get("args"))?;
     }
+
     Ok(profile)
 }
 
@@ -221,11 +252,13 @@ fn switch(
 ) -> Result<(), String> {
     entry.expect_object()?;
     let name = entry.get("name");
+
     let plugin: Option<SchedulerPlugin> = if name.tree == "*" && !is_on {
         None
     } else {
         Some(name.required()?)
     };
+
     if !is_on
         && matches!(
             plugin,
@@ -238,25 +271,32 @@ fn switch(
     {
         return Err(name.wrong("this plugin cannot be disabled"));
     }
+
     let is_at = |wanted: &str| point == wanted || point == "multiPoint";
+
     if is_at("filter") {
         match plugin {
             Some(plugin) => profile.filters.set(plugin, is_on),
             None => profile.filters = SchedulerPlugins::NONE,
         }
     }
+
     if is_at("postFilter") && plugin.is_none_or(|plugin| plugin == SchedulerPlugin::DefaultPreemption) {
         profile.preempts = is_on;
     }
+
     if is_at("score") {
         let weight = entry.get("weight").number(WEIGHTS, 1)?.max(1);
+
         profile
             .weights
             .retain(|other, _| plugin.is_some_and(|plugin| plugin != *other));
+
         profile
             .weights
             .extend(plugin.filter(|_| is_on).map(|plugin| (plugin, weight)));
     }
+
     Ok(())
 }
 
@@ -270,6 +310,7 @@ fn arguments(
             for name in ["ignoredResources", "ignoredResourceGroups"] {
                 profile.ignored.extend(args.get(name).or(Vec::<String>::new())?);
             }
+
             strategy(profile, &args.get("scoringStrategy"))?;
         }
         SchedulerPlugin::NodeResourcesBalancedAllocation => {
@@ -282,6 +323,7 @@ fn arguments(
         }
         SchedulerPlugin::InterPodAffinity => {
             profile.hard_affinity_weight = args.get("hardPodAffinityWeight").number(0..=100, 1)?;
+
             profile.ignores_preferences_of_others =
                 args.get("ignorePreferredTermsOfExistingPods").or(false)?;
         }
@@ -302,12 +344,14 @@ fn arguments(
         }
         _ => return Err(args.wrong("this plugin has no arguments")),
     }
+
     args.expect_object()
 }
 
 fn default_spread(profile: &mut SchedulerProfile, args: &ConfigField<'_>) -> Result<(), String> {
     let kind = args.get("defaultingType");
     let constraints = args.get("defaultConstraints").items()?;
+
     match kind.or("System".to_owned())?.as_str() {
         "System" if constraints.is_empty() => return Ok(()),
         "List" => {
@@ -316,22 +360,27 @@ fn default_spread(profile: &mut SchedulerProfile, args: &ConfigField<'_>) -> Res
         }
         _ => return Err(kind.wrong("must be List, or System without defaultConstraints")),
     }
+
     for constraint in constraints {
         constraint.expect_object()?;
         constraint.get("maxSkew").number(1..=1_000_000, 0)?;
         constraint.get("topologyKey").required::<String>()?;
         let action = constraint.get("whenUnsatisfiable");
+
         if action.tree != "DoNotSchedule" && action.tree != "ScheduleAnyway" {
             return Err(action.wrong("must be DoNotSchedule or ScheduleAnyway"));
         }
+
         profile.default_spread.push(constraint.required()?);
     }
+
     Ok(())
 }
 
 fn strategy(profile: &mut SchedulerProfile, field: &ConfigField<'_>) -> Result<(), String> {
     field.expect_object()?;
     resources(&field.get("resources"), &mut profile.scored)?;
+
     match field.get("type").or("LeastAllocated".to_owned())?.as_str() {
         "LeastAllocated" => {}
         "MostAllocated" => profile.shape = vec![(0, 0), (100, 100)],
@@ -339,6 +388,7 @@ fn strategy(profile: &mut SchedulerProfile, field: &ConfigField<'_>) -> Result<(
             let shape = field.get("requestedToCapacityRatio").get("shape");
             profile.shape = points(&shape)?;
             profile.is_ratio = true;
+
             if profile.shape.is_empty() {
                 return Err(shape.wrong("at least one point is required"));
             }
@@ -349,17 +399,20 @@ fn strategy(profile: &mut SchedulerProfile, field: &ConfigField<'_>) -> Result<(
                 .wrong("must be LeastAllocated, MostAllocated or RequestedToCapacityRatio"));
         }
     }
+
     Ok(())
 }
 
 fn points(shape: &ConfigField<'_>) -> Result<Vec<(i64, i64)>, String> {
     let mut points: Vec<(i64, i64)> = Vec::new();
+
     for point in shape.items()? {
         point.expect_object()?;
         let least = points.last().map_or(0, |(before, _)| before + 1);
         let used = point.get("utilization").number(least..=100, 0)?;
         points.push((used, 10 * point.get("score").number(0..=10, 0)?));
     }
+
     Ok(points)
 }
 
@@ -367,11 +420,13 @@ fn resources(field: &ConfigField<'_>, into: &mut Vec<(String, i64)>) -> Result<(
     for (at, resource) in field.items()?.iter().enumerate() {
         resource.expect_object()?;
         into.truncate(at);
+
         into.push((
             resource.get("name").required()?,
             resource.get("weight").number(1..=100, 1)?,
         ));
     }
+
     Ok(())
 }
 
@@ -383,18 +438,23 @@ fn extender(
     field.expect_object()?;
     field.get("tlsConfig").expect_object()?;
     let mut resources = Vec::new();
+
     for resource in field.get("managedResources").items()? {
         resource.expect_object()?;
         let name: String = resource.get("name").required()?;
+
         ignored.extend(
             resource
                 .get("ignoredByScheduler")
                 .or(false)?
                 .then(|| name.clone()),
         );
+
         resources.push(name);
     }
+
     let verb = |name: &str| field.get(name).or(String::new());
+
     Ok(SchedulerExtender {
         url: without_login(field.get("urlPrefix").required()?),
         transport: connect(field.tree).map_err(|why| field.wrong(&why))?,
@@ -413,6 +473,7 @@ fn extender(
 /// The URL of an extender appears in the events and conditions of pods.
 fn without_login(mut url: String) -> String {
     let start = url.find("://").map_or(0, |at| at + "://".len());
+
     if let Some(length) = url[start..]
         .split('/')
         .next()
@@ -420,6 +481,7 @@ fn without_login(mut url: String) -> String {
     {
         url.replace_range(start..=start + length, "");
     }
+
     url
 }
 
@@ -454,7 +516,9 @@ impl<'a> ConfigField<'a> {
         if self.tree.is_null() {
             return Ok(Vec::new());
         }
+
         let items = self.tree.as_array().ok_or_else(|| self.wrong("must be a list"))?;
+
         Ok(items
             .iter()
             .enumerate()
@@ -469,6 +533,7 @@ impl<'a> ConfigField<'a> {
         if self.tree.is_null() {
             return Err(self.wrong("a value is required"));
         }
+
         json_tree::from_value(self.tree.clone()).map_err(|error| self.wrong(&error.to_string()))
     }
 
@@ -482,6 +547,7 @@ impl<'a> ConfigField<'a> {
 
     fn number(&self, valid: RangeInclusive<i64>, default: i64) -> Result<i64, String> {
         let number = self.or(default).ok().filter(|number| valid.contains(number));
+
         number.ok_or_else(|| {
             self.wrong(&format!(
                 "must be a number from {} to {}",

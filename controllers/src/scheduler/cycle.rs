@@ -76,11 +76,14 @@ pub(crate) fn schedule(
     tie: usize,
 ) -> ScheduleResult {
     let decision = decide(pod, class, snapshot, advice, tie);
+
     if !class.incoming.meter.is_exceeded() {
         return decision;
     }
+
     let message = class.incoming.meter.refusal();
     let preemption = PreemptionResult::NotHelpful(String::new());
+
     ScheduleResult::Unschedulable {
         message,
         plugins: BTreeSet::new(),
@@ -99,33 +102,42 @@ fn decide(
     if !are_present(pod, &snapshot.devices) {
         return ScheduleResult::Wait;
     }
+
     if let Some(claim) = left_over(pod, &snapshot.devices) {
         let message = "waiting for the deletion of the ResourceClaim of an earlier attempt".to_owned();
         return without_eviction(message, [SchedulerPlugin::DynamicResources].into(), Some(claim));
     }
+
     let mut attempt = match SchedulingAttempt::new(pod, class, snapshot) {
         Ok(attempt) => attempt,
         Err((plugin, why)) => return impossible(snapshot, plugin, &why),
     };
+
     if let Some((node, state)) = snapshot.node(&pod.status.nominated_node_name)
         && advice.is_none_or(|advice| advice.scores.contains_key(&node.metadata.name))
         && attempt.reject(node, state).is_none()
     {
         return assigned(&attempt, node, state);
     }
+
     let FilteredNodes { fitting, rejected } = filtered(&mut attempt, advice, tie);
+
     if let Some(why) = attempt.devices.failure.take() {
         return ScheduleResult::Failed(format!("running \"DynamicResources\" filter plugin: {why}"));
     }
+
     if fitting.is_empty() {
         return unschedulable(&mut attempt, &rejected, advice, tie);
     }
+
     let mut scores = attempt.score(&fitting);
+
     if let Some(advice) = advice {
         for (score, (node, _)) in scores.iter_mut().zip(&fitting) {
             *score = score.saturating_add(advice.scores[&node.metadata.name]);
         }
     }
+
     let best = scores.iter().max();
     let equal: Vec<usize> = (0..scores.len()).filter(|at| scores.get(*at) == best).collect();
     let (node, state) = fitting[equal[tie % equal.len()]];
@@ -142,10 +154,13 @@ pub(crate) fn survey(
     let Ok(mut attempt) = SchedulingAttempt::new(pod, class, snapshot) else {
         return CandidateNodes::default();
     };
+
     let FilteredNodes { fitting, rejected } = filtered(&mut attempt, None, tie);
+
     let victims = fitting
         .is_empty()
         .then(|| candidates(&mut attempt, &rejected, tie).unwrap_or_default());
+
     CandidateNodes {
         nodes: fitting
             .iter()
@@ -164,33 +179,40 @@ fn filtered<'a>(
     let snapshot = attempt.snapshot;
     let profile = &attempt.class.incoming.profile;
     let enough = profile.sample(snapshot.count());
+
     let nodes: &mut dyn Iterator<Item = _> =
         match named_nodes(attempt.pod).filter(|_| profile.filters.has(SchedulerPlugin::NodeAffinity)) {
             Some(names) => &mut names.into_iter().filter_map(|name| snapshot.node(name)),
             None if snapshot.count() <= enough => &mut snapshot.nodes(),
             None => &mut snapshot.scattered(tie),
         };
+
     let mut all = FilteredNodes::default();
+
     for (node, state) in nodes {
         match attempt.reject(node, state).or_else(|| advice?.reject(node)) {
             Some(rejection) => all.rejected.push((node, state, rejection)),
             None => all.fitting.push((node, state)),
         }
+
         if all.fitting.len() == enough {
             break;
         }
     }
+
     all
 }
 
 impl ExtenderResults {
     fn reject(&self, node: &Node) -> Option<NodeRejection> {
         let name = &node.metadata.name;
+
         let reasons = match self.rejected.get(name) {
             Some(reason) => RejectionReasons::Written([reason.clone()].into()),
             None if self.scores.contains_key(name) => return None,
             None => RejectionReasons::Fixed("node(s) were not in the sample for the extenders"),
         };
+
         Some(NodeRejection {
             plugin: SchedulerPlugin::Extender,
             reasons,
@@ -214,6 +236,7 @@ fn assigned(attempt: &SchedulingAttempt<'_>, node: &Node, state: &NodeState) -> 
 /// A pod that no node can run, and for which evictions cannot help. No room is kept for it.
 fn impossible(snapshot: &SchedulerSnapshot, plugin: SchedulerPlugin, why: &str) -> ScheduleResult {
     let total = snapshot.count();
+
     // The end of the message is that of upstream's plugin for devices.
     let end = match plugin {
         SchedulerPlugin::DynamicResources => format!(
@@ -222,6 +245,7 @@ fn impossible(snapshot: &SchedulerSnapshot, plugin: SchedulerPlugin, why: &str) 
         ),
         _ => "not found".to_owned(),
     };
+
     ScheduleResult::Unschedulable {
         message: format!("0/{total} nodes are available: {why}. {end}"),
         plugins: [plugin].into(),
@@ -250,6 +274,7 @@ fn unschedulable(
     tie: usize,
 ) -> ScheduleResult {
     let total = attempt.snapshot.count();
+
     if total == 0 {
         // Without plugins the pod waits for a new node, and only that can help.
         return without_eviction(
@@ -258,14 +283,18 @@ fn unschedulable(
             None,
         );
     }
+
     let mut plugins = BTreeSet::new();
     plugins.extend(rejected.iter().map(|(_, _, rejection)| rejection.plugin));
     plugins.extend((total > rejected.len()).then_some(SchedulerPlugin::NodeAffinity));
+
     let reasons: Vec<&RejectionReasons> = rejected
         .iter()
         .map(|(_, _, rejection)| &rejection.reasons)
         .collect();
+
     let available = available(total, &reasons, "node(s) didn't satisfy plugin(s) [NodeAffinity]");
+
     if let Some(claim) = attempt.devices.misplaced.take() {
         return without_eviction(
             format!("{available} deallocation of ResourceClaim completed"),
@@ -273,35 +302,43 @@ fn unschedulable(
             Some(claim),
         );
     }
+
     let devices = if attempt.devices.is_empty() {
         "no new claims to deallocate"
     } else {
         "still not schedulable"
     };
+
     let of_volumes = attempt
         .claims
         .advice(rejected.iter().map(|(node, _, rejection)| (*node, rejection)));
+
     plugins.extend(of_volumes.is_some().then_some(SchedulerPlugin::VolumeBinding));
     let end = of_volumes.map(|text| format!(" {text}")).unwrap_or_default();
+
     if !attempt.class.incoming.profile.preempts {
         return without_eviction(format!("{available} {devices}{end}"), plugins, None);
     }
+
     let preemption = candidates(attempt, rejected, tie).map_or_else(std::convert::identity, |all| {
         let best = advice
             .map_or(&all, |advice| &advice.victims)
             .iter()
             .min_by_key(|victims| victims.cost());
+
         best.map_or_else(
             || PreemptionResult::NotEligible("no candidate node for preemption".to_owned()),
             |best| PreemptionResult::Evict(Arc::clone(best)),
         )
     });
+
     let message = match &preemption {
         PreemptionResult::Evict(_) => available,
         PreemptionResult::NotHelpful(why) | PreemptionResult::NotEligible(why) => {
             format!("{available} {devices}, preemption: {why}{end}")
         }
     };
+
     ScheduleResult::Unschedulable {
         message,
         plugins,

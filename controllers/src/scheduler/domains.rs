@@ -33,9 +33,11 @@ impl TopologyIndex {
         read: impl FnOnce(Vec<usize>, &TopologyDomains) -> T,
     ) -> T {
         let mut all = self.0.borrow_mut();
+
         if all.len() == KEYS_MAX && !all.contains_key(key) {
             all.pop_last();
         }
+
         let domains = all.entry(key.to_owned()).or_default();
         let numbers = nodes.map(|(node, slot)| domains.of(key, node, slot)).collect();
         read(numbers, domains)
@@ -56,11 +58,13 @@ impl TopologyDomains {
         if self.by_slot.len() <= slot {
             self.by_slot.resize(slot + 1, UNKNOWN);
         }
+
         if self.by_slot[slot] == UNKNOWN {
             let next = u32::try_from(self.bound()).expect("fewer nodes than that");
             let value = node.metadata.labels.get(key);
             self.by_slot[slot] = value.map_or(0, |value| *self.numbers.entry(value.clone()).or_insert(next));
         }
+
         self.by_slot[slot] as usize
     }
 }

@@ -53,6 +53,7 @@ impl NodeResultTable {
             self.results.push(NodeResults::default());
             self.places[slot] = u32::try_from(self.results.len()).expect("fewer nodes than that");
         }
+
         &mut self.results[self.places[slot] as usize - 1]
     }
 
@@ -76,12 +77,15 @@ impl EquivalenceCache {
             .iter()
             .rposition(|class| class.incoming.pod.is_like(pod))
             .map(|at| self.0.remove(at));
+
         let class = known
             .and_then(|class| class.updated(snapshot))
             .unwrap_or_else(|| EquivalenceClass::new(pod, profile, snapshot));
+
         if self.0.len() == CLASSES_MAX {
             self.0.remove(0);
         }
+
         self.0.push(class);
         self.0.last_mut().expect("pushed above")
     }
@@ -99,6 +103,7 @@ impl EquivalenceClass {
         snapshot: &SchedulerSnapshot,
     ) -> EquivalenceClass {
         let incoming = IncomingPod::new(pod, profile, snapshot);
+
         EquivalenceClass {
             affinities: AffinityFilterState::of(&incoming, snapshot),
             preferences: AffinityScoreState::of(&incoming, snapshot),
@@ -116,20 +121,25 @@ impl EquivalenceClass {
         if std::mem::replace(&mut self.incoming.meter, snapshot.meter()).is_exceeded() {
             return None;
         }
+
         for moved in snapshot.since(self.position)? {
             self.rows.forget(moved.slot);
+
             if let Some((node, _)) = snapshot.slot(moved.slot) {
                 self.affinities
                     .shift(&self.incoming, snapshot, (&moved.placed, node), moved.by);
+
                 self.preferences
                     .shift(&self.incoming, snapshot, (&moved.placed, node), moved.by);
             }
         }
+
         assert_eq!(
             self.rows.places.len(),
             snapshot.slots(),
             "a change of the slots ends the journal"
         );
+
         self.position = snapshot.position();
         Some(self)
     }

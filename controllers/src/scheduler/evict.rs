@@ -31,37 +31,49 @@ impl Scheduler {
             displaced.iter().for_each(|pod| state.snapshot.nominate(pod, ""));
             displaced
         };
+
         for pod in displaced {
             let patch = json!({ "status": { "nominatedNodeName": Value::Null } });
             self.patch_status(&pod, patch).await;
         }
+
         let evictions = victims
             .pods
             .iter()
             .map(|pod| self.evict(preemptor, pod, &victims.node));
+
         futures::future::join_all(evictions).await.into_iter().collect()
     }
 
     async fn evict(&self, preemptor: &Pod, pod: &Pod, node: &str) -> Result<(), kube::Error> {
         let metadata = &pod.metadata;
+
         if metadata.deleting() {
             return Ok(());
         }
+
         let text = format!("Preempted by pod {} on node {node}", preemptor.metadata.uid);
+
         let is_returned = {
             let mut state = self.lock();
+
             if state.snapshot.placed(&metadata.uid).is_none() {
                 return Ok(());
             }
+
             // A pod that still waits for its volumes or devices only returns to the queue.
             self.interrupt(&mut state, &metadata.uid, "preempted by DefaultPreemption")
         };
+
         if is_returned {
             let text = format!("{text} (in kube-scheduler memory).");
+
             self.single_event(preemptor, pod, ("Preempted", "Preempting"), text)
                 .await;
+
             return Ok(());
         }
+
         let condition = json!({
             "type": "DisruptionTarget",
             "status": "True",
@@ -70,22 +82,28 @@ impl Scheduler {
             "observedGeneration": metadata.generation,
             "lastTransitionTime": time::format(controller_runtime::clock::now()),
         });
+
         // Without the condition, the Job of the pod would count the eviction as a failure of the program.
         self.try_patch_status(pod, json!({ "status": { "conditions": [condition] } }))
             .await?;
+
         let options = DeleteOptions::of(&metadata.uid);
+
         let deleted = self
             .client
             .delete(&resources::PODS, &metadata.namespace, &metadata.name, &options)
             .await;
+
         if let Err(error) = deleted
             && !failure::is_not_found(&error)
             && !failure::is_conflict(&error)
         {
             return Err(error);
         }
+
         self.single_event(preemptor, pod, ("Preempted", "Preempting"), text)
             .await;
+
         Ok(())
     }
 
@@ -101,6 +119,7 @@ impl Scheduler {
         let metadata = &pod.metadata;
         patch["metadata"] = json!({ "uid": metadata.uid });
         let path = (metadata.namespace.as_str(), metadata.name.as_str(), "status");
+
         match self
             .client
             .patch(&resources::PODS, path, PatchKind::Strategic, &patch)

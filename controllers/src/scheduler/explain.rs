@@ -26,27 +26,34 @@ impl SchedulingExplainer {
     /// Returns `nodes`, or a `message` that holds for all of them. `None` while no scheduler runs. It blocks for one cycle.
     pub fn explain(&self, namespace: &str, name: &str) -> Option<Value> {
         let scheduler = self.running()?;
+
         let pod = scheduler
             .pods
             .get(&ObjectKey::new(namespace.to_owned(), name.to_owned()));
+
         let Some(pod) = pod.filter(|pod| scheduler.is_schedulable(pod)) else {
             return Some(for_all("the pod is not in the queue of this scheduler"));
         };
+
         let (profile, _) = scheduler.profile(&pod)?;
+
         let SchedulerState {
             memo,
             snapshot,
             assumed,
             ..
         } = &mut *scheduler.lock();
+
         if assumed.contains(&pod.metadata.uid) {
             return Some(for_all(
                 "the scheduler has chosen a node, and is binding the pod and its claims",
             ));
         }
+
         let report = with_memo(&pod, memo, |memo| {
             by_node(&pod, memo.class(&pod, profile, snapshot), snapshot)
         });
+
         Some(report.unwrap_or_else(|why| for_all(&why)))
     }
 
@@ -58,25 +65,32 @@ impl SchedulingExplainer {
         arriving: &BTreeMap<ObjectKey, String>,
     ) -> BTreeMap<String, String> {
         let mut all = BTreeMap::new();
+
         let Some(scheduler) = self.running() else {
             return all;
         };
+
         let others = arriving.iter().filter(|(key, _)| !pods.contains(key));
+
         let relocation = PodRelocation {
             pods: pods.iter().filter_map(|key| scheduler.pods.get(key)).collect(),
             arriving: others
                 .filter_map(|(key, node)| Some((scheduler.pods.get(key)?, node.clone())))
                 .collect(),
         };
+
         for (index, pod) in relocation.pods.iter().enumerate() {
             let Some((profile, _)) = scheduler.profile(pod) else {
                 continue;
             };
+
             let SchedulerState { memo, snapshot, .. } = &mut *scheduler.lock();
+
             all.extend(
                 with_memo(pod, memo, |_| relocation.rejections(index, profile, snapshot)).unwrap_or_default(),
             );
         }
+
         all
     }
 
@@ -99,16 +113,21 @@ fn by_node(pod: &Pod, class: &mut EquivalenceClass, snapshot: &SchedulerSnapshot
         Ok(attempt) => attempt,
         Err((_, why)) => return for_all(&why),
     };
+
     let nodes = snapshot.nodes().take(NODES_MAX).map(|(node, state)| {
         let mut row = json!({ "name": node.metadata.name, "reasons": [] });
+
         let Some(rejection) = attempt.reject(node, state) else {
             return row;
         };
+
         row["reasons"] = rejection.reasons.iter().collect();
+
         if rejection.plugin == SchedulerPlugin::TaintToleration {
             row["taint"] =
                 json!(untolerated(pod, node).map(|taint| format!("{}:{}", taint.key, taint.effect)));
         }
+
         if rejection.plugin == SchedulerPlugin::NodeResourcesFit {
             let lacking = attempt
                 .class
@@ -118,12 +137,16 @@ fn by_node(pod: &Pod, class: &mut EquivalenceClass, snapshot: &SchedulerSnapshot
                 .iter()
                 .filter_map(|(name, requested)| {
                     let free = (state.allocatable.get(name) - state.requested.get(name)).max(0);
+
                     (requested > free)
                         .then(|| json!({ "resource": name, "requested": requested, "free": free }))
                 });
+
             row["lacking"] = lacking.collect();
         }
+
         row
     });
+
     json!({ "nodes": nodes.collect::<Value>() })
 }

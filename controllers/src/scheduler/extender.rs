@@ -57,13 +57,16 @@ pub(super) async fn advise(
         rejected: BTreeMap::new(),
         victims: survey.victims,
     };
+
     let pod = whole(client, pod).await?;
+
     for extender in extenders {
         let asked = if advice.scores.is_empty() {
             extender.review(client, &pod, &mut advice.victims).await
         } else {
             extender.reject(client, &pod, &mut advice).await
         };
+
         match asked {
             Err(error) if extender.is_ignorable => {
                 tracing::warn!(url = extender.url, error, "skipping failed extender")
@@ -71,6 +74,7 @@ pub(super) async fn advise(
             asked => asked?,
         }
     }
+
     for extender in extenders {
         if let Err(error) = extender.score(client, &pod, &mut advice).await {
             tracing::warn!(
@@ -80,12 +84,14 @@ pub(super) async fn advise(
             );
         }
     }
+
     Ok(advice)
 }
 
 impl SchedulerExtender {
     pub(super) fn is_interested(&self, pod: &Pod) -> bool {
         let mut containers = pod.spec.init_containers.iter().chain(&pod.spec.containers);
+
         self.resources.is_empty()
             || containers.any(|container| {
                 self.resources
@@ -96,8 +102,10 @@ impl SchedulerExtender {
 
     pub(super) async fn bind(&self, pod: &Pod, node: &str) -> Result<(), String> {
         let pod = &pod.metadata;
+
         let body =
             json!({ "PodName": pod.name, "PodNamespace": pod.namespace, "PodUID": pod.uid, "Node": node });
+
         self.post(&self.bind, &body).await.map(drop)
     }
 
@@ -105,13 +113,18 @@ impl SchedulerExtender {
         if self.filter.is_empty() {
             return Ok(());
         }
+
         let answer = self
             .post(&self.filter, &self.arguments(client, pod, advice).await?)
             .await?;
+
         let names = items(field(&answer, "NodeNames")).filter_map(Value::as_str);
+
         let objects =
             items(field(field(&answer, "Nodes"), "items")).map(|node| str_at(node, "metadata.name"));
+
         let kept: std::collections::BTreeSet<&str> = names.chain(objects).collect();
+
         for (node, _) in advice
             .scores
             .extract_if(.., |node, _| !kept.contains(node.as_str()))
@@ -119,6 +132,7 @@ impl SchedulerExtender {
             let reason = ["FailedAndUnresolvableNodes", "FailedNodes"]
                 .iter()
                 .find_map(|list| field(&answer, list)[&node].as_str());
+
             advice.rejected.insert(
                 node,
                 reason
@@ -126,6 +140,7 @@ impl SchedulerExtender {
                     .to_owned(),
             );
         }
+
         Ok(())
     }
 
@@ -133,9 +148,11 @@ impl SchedulerExtender {
         if self.prioritize.is_empty() || advice.scores.len() < 2 {
             return Ok(());
         }
+
         let answer = self
             .post(&self.prioritize, &self.arguments(client, pod, advice).await?)
             .await?;
+
         for entry in items(&answer) {
             if let Some(sum) = field(entry, "Host")
                 .as_str()
@@ -145,6 +162,7 @@ impl SchedulerExtender {
                 *sum = sum.saturating_add(score.saturating_mul(self.weight * (100 / SCORE_MAX)));
             }
         }
+
         Ok(())
     }
 
@@ -158,14 +176,18 @@ impl SchedulerExtender {
         if self.preempt.is_empty() || candidates.is_empty() {
             return Ok(());
         }
+
         let mut body = json!({ "Pod": pod });
+
         let list = if self.knows_nodes {
             "NodeNameToMetaVictims"
         } else {
             "NodeNameToVictims"
         };
+
         for victims in candidates.iter() {
             let mut pods = Vec::new();
+
             for pod in &victims.pods {
                 pods.push(if self.knows_nodes {
                     json!({ "UID": pod.metadata.uid })
@@ -173,16 +195,22 @@ impl SchedulerExtender {
                     whole(client, pod).await?
                 });
             }
+
             body[list][&victims.node] = json!({ "Pods": pods, "NumPDBViolations": victims.violations });
         }
+
         let answer = self.post(&self.preempt, &body).await?;
+
         candidates.retain_mut(|victims| {
             let approved = field(&field(&answer, "NodeNameToMetaVictims")[&victims.node], "Pods");
+
             Arc::make_mut(victims)
                 .pods
                 .retain(|pod| items(approved).any(|one| *field(one, "UID") == pod.metadata.uid));
+
             !victims.pods.is_empty()
         });
+
         Ok(())
     }
 
@@ -195,7 +223,9 @@ impl SchedulerExtender {
         if self.knows_nodes {
             return Ok(json!({ "Pod": pod, "NodeNames": advice.scores.keys().collect::<Vec<_>>() }));
         }
+
         let mut nodes = Vec::<Value>::new();
+
         for name in advice.scores.keys() {
             nodes.push(
                 client
@@ -204,14 +234,17 @@ impl SchedulerExtender {
                     .map_err(|error| failure::message(&error))?,
             );
         }
+
         Ok(json!({ "Pod": pod, "Nodes": { "metadata": {}, "items": nodes } }))
     }
 
     async fn post(&self, verb: &str, body: &Value) -> Result<Value, String> {
         let answer = tokio::time::timeout(self.timeout, self.transport.post(verb, body)).await;
         let answer = answer.unwrap_or_else(|_| Err(format!("no response within {:?}", self.timeout)));
+
         let answer =
             answer.map_err(|why| format!("failed {verb} with extender at URL {}: {why}", self.url))?;
+
         match field(&answer, "Error").as_str() {
             None | Some("") => Ok(answer),
             Some(error) => Err(error.to_owned()),
@@ -224,12 +257,14 @@ async fn whole(client: &Client, pod: &Pod) -> Result<Value, String> {
     let read = client
         .get(&resources::PODS, &pod.metadata.namespace, &pod.metadata.name)
         .await;
+
     read.map_err(|error| failure::message(&error))
 }
 
 /// Go reads the names of fields in any case, and extenders rely on that.
 fn field<'a>(object: &'a Value, name: &str) -> &'a Value {
     let mut fields = object.as_object().into_iter().flatten();
+
     fields
         .find(|(key, _)| key.eq_ignore_ascii_case(name))
         .map_or(&Value::Null, |(_, value)| value)

@@ -46,16 +46,19 @@ impl IncomingPod {
         snapshot: &SchedulerSnapshot,
     ) -> IncomingPod {
         let request = PodRequests::of(pod);
+
         let by_devices = request
             .exact
             .others()
             .filter(|(name, _)| snapshot.devices.class_of(name).is_some())
             .map(|(name, _)| name.to_owned())
             .collect();
+
         let rules = AffinityRules::of(pod).unwrap_or_default();
         let spec = &pod.spec;
         let images = present_images(pod, snapshot);
         let lists = spec.topology_spread_constraints.len() + spec.volumes.len() + images.len();
+
         IncomingPod {
             node_steps: 1
                 + lists
@@ -104,7 +107,9 @@ fn present_images(pod: &Pod, snapshot: &SchedulerSnapshot) -> Vec<(String, usize
         .iter()
         .chain(&pod.spec.containers)
         .map(|container| &container.image);
+
     let counted = |image: &String| (tagged(image), snapshot.nodes_with_image(&tagged(image)));
+
     of_containers
         .chain(pod.volume_images())
         .map(counted)
@@ -115,6 +120,7 @@ fn present_images(pod: &Pod, snapshot: &SchedulerSnapshot) -> Vec<(String, usize
 /// The image name with its tag, which is `latest` by default.
 fn tagged(image: &str) -> String {
     let last = image.rsplit('/').next().unwrap_or(image);
+
     if last.contains(':') || image.contains('@') {
         image.to_owned()
     } else {
@@ -127,30 +133,38 @@ pub(crate) fn filter(incoming: &IncomingPod, node: &Node, state: &NodeState) -> 
     if !incoming.spend_on(node) {
         return Some(NodeRejection::unexamined());
     }
+
     let pod = &*incoming.pod;
     let profile = &incoming.profile;
+
     let check = |plugin, rejects: bool, reason| {
         (rejects && profile.filters.has(plugin))
             .then(|| NodeRejection::new(plugin, reason, plugin != SchedulerPlugin::NodePorts))
     };
+
     let is_cordoned =
         node.spec.unschedulable && !tolerated(pod, "node.kubernetes.io/unschedulable", "", "NoSchedule");
+
     let is_other = !pod.spec.node_name.is_empty() && pod.spec.node_name != node.metadata.name;
+
     let is_excluded = profile
         .added_affinity
         .required
         .as_ref()
         .is_some_and(|selector| !selector.matches(node.identity()));
+
     let mut taken = state
         .pods
         .values()
         .map(|placed| &placed.ports)
         .filter(|ports| !ports.is_empty());
+
     let collides = !incoming.ports.is_empty()
         && taken.any(|taken| {
             !incoming.meter.spend(incoming.ports.len())
                 || incoming.ports.iter().any(|port| port.collides(taken))
         });
+
     check(
         SchedulerPlugin::NodeUnschedulable,
         is_cordoned,
@@ -194,6 +208,7 @@ pub(crate) fn filter(incoming: &IncomingPod, node: &Node, state: &NodeState) -> 
     .or_else(|| fit(incoming, state).filter(|_| profile.filters.has(SchedulerPlugin::NodeResourcesFit)))
     .or_else(|| {
         let reason = "node(s) didn't match Pod's required features";
+
         check(
             SchedulerPlugin::NodeDeclaredFeatures,
             lacks_feature(pod, node),
@@ -205,6 +220,7 @@ pub(crate) fn filter(incoming: &IncomingPod, node: &Node, state: &NodeState) -> 
 /// Earlier node agents declare nothing and can restart all containers, so that only a declaration can exclude a node.
 fn lacks_feature(pod: &Pod, node: &Node) -> bool {
     let declared = &node.status.declared_features;
+
     pod.restarts_all()
         && !declared.is_empty()
         && !declared
@@ -216,9 +232,11 @@ fn fit(incoming: &IncomingPod, state: &NodeState) -> Option<NodeRejection> {
     let mut reasons = Vec::new();
     let mut unresolvable = false;
     let pods = i64::try_from(state.pods.len()).unwrap_or(i64::MAX);
+
     if pods + 1 > state.allocatable.get("pods") {
         reasons.push("Too many pods".to_owned());
     }
+
     for (name, requested) in incoming
         .request
         .exact
@@ -227,6 +245,7 @@ fn fit(incoming: &IncomingPod, state: &NodeState) -> Option<NodeRejection> {
     {
         let allocatable = state.allocatable.get(name);
         let is_device = allocatable == 0 && incoming.by_devices.iter().any(|other| other == name);
+
         if !is_device
             && requested > allocatable - state.requested.get(name)
             && !incoming.profile.ignores(name)
@@ -235,6 +254,7 @@ fn fit(incoming: &IncomingPod, state: &NodeState) -> Option<NodeRejection> {
             unresolvable |= requested > allocatable;
         }
     }
+
     (!reasons.is_empty()).then(|| NodeRejection {
         plugin: SchedulerPlugin::NodeResourcesFit,
         reasons: RejectionReasons::Written(reasons.into()),
@@ -256,6 +276,7 @@ pub(crate) fn untolerated<'a>(pod: &Pod, node: &'a Node) -> Option<&'a Taint> {
         .taints
         .iter()
         .filter(|taint| taint.effect == "NoSchedule" || taint.effect == "NoExecute");
+
     taints.find(|taint| !tolerated(pod, &taint.key, &taint.value, &taint.effect))
 }
 
@@ -276,21 +297,27 @@ pub(crate) fn named_nodes(pod: &Pod) -> Option<BTreeSet<&str>> {
         .required
         .as_ref()?
         .node_selector_terms;
+
     let mut all = BTreeSet::new();
+
     for term in terms {
         let mut named: Option<BTreeSet<&str>> = None;
+
         for field in term
             .match_fields
             .iter()
             .filter(|field| field.key == NAME_FIELD && field.operator == "In")
         {
             let values: BTreeSet<&str> = field.values.iter().map(String::as_str).collect();
+
             named = Some(match named {
                 Some(before) => before.intersection(&values).copied().collect(),
                 None => values,
             });
         }
+
         all.extend(named?);
     }
+
     (!terms.is_empty()).then_some(all)
 }

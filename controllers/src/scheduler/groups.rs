@@ -55,6 +55,7 @@ impl PodGroups {
             &self.objects.get(group)?.tree,
             "spec.schedulingPolicy.gang.minCount",
         );
+
         usize::try_from(count.unwrap_or(1))
             .ok()
             .filter(|count| *count <= self.members.get(group).map_or(0, BTreeSet::len))
@@ -66,9 +67,11 @@ impl PodGroups {
 pub(crate) fn settle(decisions: &mut [&mut ScheduleResult], missing: usize) -> Option<String> {
     let count = |is: fn(&ScheduleResult) -> bool| decisions.iter().filter(|decision| is(decision)).count();
     let fitting = count(|decision| matches!(decision, ScheduleResult::Node(_)));
+
     if fitting >= missing {
         return None;
     }
+
     let evicting = count(|one| {
         matches!(
             one,
@@ -78,21 +81,27 @@ pub(crate) fn settle(decisions: &mut [&mut ScheduleResult], missing: usize) -> O
             }
         )
     });
+
     let evicts = fitting + evicting >= missing;
+
     // What helps one of the pods may help the gang.
     let mut all = BTreeSet::from([SchedulerPlugin::GangScheduling]);
+
     for decision in &*decisions {
         if let ScheduleResult::Unschedulable { plugins, .. } = decision {
             all.extend(plugins);
         }
     }
+
     let message = format!("{UNSCHEDULABLE}, {}", if evicts { EVICTING } else { TOO_FEW });
+
     let waits = |preemption| ScheduleResult::Unschedulable {
         message: message.clone(),
         plugins: all.clone(),
         preemption,
         misplaced: None,
     };
+
     for decision in decisions {
         match &**decision {
             ScheduleResult::Node(assignment) if evicts => {
@@ -110,5 +119,6 @@ pub(crate) fn settle(decisions: &mut [&mut ScheduleResult], missing: usize) -> O
             _ => {}
         }
     }
+
     Some(if evicts { message } else { UNSCHEDULABLE.to_owned() })
 }

@@ -43,6 +43,7 @@ impl PodLabelIndex {
                 .map(BTreeMap::len)
                 .sum::<usize>()
         };
+
         Some(self.slots(selection.requirements().into_iter().min_by_key(size)?))
     }
 
@@ -64,9 +65,11 @@ impl PodLabelIndex {
         let slots = self.0.entry(mark).or_default();
         let count = slots.entry(slot).or_default();
         *count += by;
+
         if *count == 0 {
             slots.remove(&slot);
         }
+
         if slots.is_empty() {
             self.0.remove(&mark);
         }
@@ -79,27 +82,33 @@ impl PodSelection<'_> {
         let Some(selector) = self.selector else {
             return vec![Vec::new()];
         };
+
         let Some(namespaces) = self.namespaces else {
             return Vec::new();
         };
+
         let equal = selector
             .match_labels
             .iter()
             .map(|(key, value)| (key, std::slice::from_ref(value)));
+
         let among = selector
             .match_expressions
             .iter()
             .filter(|one| one.operator == "In");
+
         // Long lists of both would cost their product.
         let among = among
             .map(|one| (&one.key, &one.values[..]))
             .filter(|_| namespaces.len() == 1);
+
         let all = |(key, values): (&String, &[String])| {
             namespaces
                 .iter()
                 .flat_map(|namespace| values.iter().map(|value| mark(namespace, key, value)))
                 .collect()
         };
+
         equal.chain(among).take(REQUIREMENTS_MAX).map(all).collect()
     }
 }

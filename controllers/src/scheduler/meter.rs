@@ -36,6 +36,7 @@ impl StepMeter {
         if !self.is_exceeded() {
             self.spent.set(self.spent.get().saturating_add(steps));
         }
+
         !self.is_exceeded()
     }
 
@@ -64,14 +65,18 @@ impl StepMeter {
 /// The steps to match the node selector and the node affinity of a pod with one node.
 pub(crate) fn of_node_affinity(pod: &Pod) -> usize {
     let affinity = &pod.spec.affinity.node_affinity;
+
     let required = affinity
         .required
         .iter()
         .flat_map(|required| &required.node_selector_terms);
+
     let terms = required.chain(affinity.preferred.iter().map(|term| &term.preference));
+
     let steps = |term: &NodeSelectorTerm| {
         1 + of_requirements(&term.match_expressions) + of_requirements(&term.match_fields)
     };
+
     pod.spec.node_selector.len() + terms.map(steps).sum::<usize>()
 }
 

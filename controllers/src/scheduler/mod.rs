@@ -164,19 +164,25 @@ fn start(
     cancel: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     let holder = lease::holder();
+
     let profiles = config.profiles.into_iter().map(|profile| {
         let style = EventApi::Series {
             instance: format!("{}-{holder}", profile.name),
         };
+
         let recorder = EventRecorder::start(client.clone(), &profile.name, style, cancel.clone());
         (profile, recorder)
     });
+
     let profiles = profiles.collect();
+
     let mut state = SchedulerState {
         decisions: seed,
         ..SchedulerState::default()
     };
+
     state.pending.backoff = config.backoff;
+
     let lease = (!config.is_elected).then(|| {
         tokio::spawn(lease::keep(
             client.clone(),
@@ -186,6 +192,7 @@ fn start(
             cancel.clone(),
         ))
     });
+
     let scheduler = Arc::new(Scheduler {
         profiles,
         extenders: config.extenders,
@@ -202,8 +209,10 @@ fn start(
         quarantine,
         cancel: cancel.clone(),
     });
+
     let (mut tasks, synced) = watches::start(&scheduler, &config.pods, &client, &cancel);
     tasks.extend(lease);
+
     Box::pin(async move {
         tokio::select! {
             () = cancel.cancelled() => {}
@@ -213,6 +222,7 @@ fn start(
                 scheduler.schedule_all().await;
             } => {}
         }
+
         for task in tasks {
             if let Err(error) = task.await {
                 tracing::error!(%error, "scheduler task failed");
@@ -242,52 +252,69 @@ impl Scheduler {
     fn pod_changed(self: &Arc<Self>, change: &CacheChange<'_, Pod>) {
         let metadata = &change.latest().metadata;
         let mut state = self.lock();
+
         let aside = change
             .new
             .filter(|new| !new.terminal() && self.quarantine.has(&new.metadata.uid));
+
         let change = CacheChange {
             old: change.old,
             new: change.new.filter(|_| aside.is_none()),
         };
+
         let name = format_args!("{}/{}", metadata.namespace, metadata.name);
+
         self.quarantine
             .blaming(&metadata.uid, name, || self.count_pod(&mut state, &change));
+
         if let Some(pod) = aside {
             state
                 .snapshot
                 .uncounted
                 .insert(pod.metadata.uid.clone(), pod.spec.node_name.clone());
+
             self.report_set_aside(pod);
         }
+
         drop(state);
         self.changed.notify_one();
     }
 
     fn count_pod(&self, state: &mut SchedulerState, change: &CacheChange<'_, Pod>) {
         let now = controller_runtime::clock::now();
+
         #[cfg(test)]
         assert!(
             change.new.is_none_or(|new| new.metadata.name != "panicking"),
             "an injected fault"
         );
+
         if let Some(old) = change.old {
             let uid = &old.metadata.uid;
+
             if state.snapshot.uncounted.remove(uid).is_some() {
                 state.pending.on_event(ClusterEvent::NodeTaints, now);
             }
+
             let same = change
                 .new
                 .filter(|new| new.metadata.uid == *uid && !new.terminal());
+
             let staying = same.filter(|new| !new.metadata.deleting());
+
             if staying.is_none() {
                 self.interrupt(state, uid, "pod does not exist any more");
             }
+
             let kept = &old.status.nominated_node_name;
+
             let keeps =
                 |new: &Arc<Pod>| new.status.nominated_node_name == *kept || new.spec.node_name == *kept;
+
             if !kept.is_empty() && !staying.is_some_and(keeps) {
                 state.room_was_freed(kept, now);
             }
+
             if same.is_none() {
                 state.pending.remove(uid);
                 state.assumed.remove(uid);
@@ -296,12 +323,15 @@ impl Scheduler {
                 old.group().inspect(|group| state.groups.remove(group, old));
             }
         }
+
         if let Some(new) = change.new.filter(|new| !new.terminal()) {
             let uid = &new.metadata.uid;
+
             if let Some(group) = new.group() {
                 state.groups.add(group, new);
                 self.has_groups.notify_one();
             }
+
             if !new.spec.node_name.is_empty() {
                 state.pending.remove(uid);
                 state.assumed.remove(uid);
@@ -309,14 +339,17 @@ impl Scheduler {
                 state.update_placed(new, now);
             } else if !state.assumed.contains(uid) {
                 let nominated = |pod: &Arc<Pod>| !pod.status.nominated_node_name.is_empty();
+
                 if nominated(new) || change.old.is_some_and(nominated) {
                     let node = if new.metadata.deleting() {
                         ""
                     } else {
                         new.status.nominated_node_name.as_str()
                     };
+
                     state.snapshot.nominate(new, node);
                 }
+
                 if self.is_schedulable(new) {
                     state.pending.put(Arc::clone(new), now);
                 } else {
@@ -331,17 +364,21 @@ impl Scheduler {
         let metadata = &change.latest().metadata;
         let mut state = self.lock();
         let new = change.new.filter(|_| !self.quarantine.has(&metadata.uid));
+
         self.quarantine.blaming(&metadata.uid, &metadata.name, || {
             let Some(new) = new else {
                 state.snapshot.remove_node(&metadata.name);
                 self.claims_changed.send_replace(());
                 return state.pending.on_event(ClusterEvent::NodeRemoved, now);
             };
+
             state.snapshot.put_node(Arc::clone(new));
+
             for event in events_of(change.old.map(Arc::as_ref), new) {
                 state.pending.on_event(event, now);
             }
         });
+
         drop(state);
         self.changed.notify_one();
     }
@@ -351,6 +388,7 @@ impl Scheduler {
         let Some(interrupted) = state.preparing.get_mut(uid) else {
             return false;
         };
+
         *interrupted = Some(reason);
         self.claims_changed.send_replace(());
         true
@@ -364,10 +402,13 @@ impl Scheduler {
                         Box::pin(self.schedule_group(group, (pod, attempt))).await;
                         continue;
                     }
+
                     let advice = self.advice(&pod, &attempt).await;
+
                     if let Some(decision) = self.decide(&pod, &attempt, advice) {
                         self.execute(pod, decision, attempt).await;
                     }
+
                     if self.lock().memo.spent() > UNINTERRUPTED_STEPS_MAX {
                         tokio::task::yield_now().await;
                     }
@@ -381,23 +422,28 @@ impl Scheduler {
         let mut state = self.lock();
         let now = controller_runtime::clock::now();
         let mut next = state.pending.next(now);
+
         // Another attempt would not see the evictions yet, and might evict the pods of a second node.
         while let Some(pod) = next.take_if(|pod| state.evicting.contains(&pod.metadata.uid)) {
             state.pending.failed(&pod.metadata.uid);
             next = state.pending.next(now);
         }
+
         self.metrics.scheduling().set_waiting(state.pending.waiting());
         self.attempt(&mut state, next?)
     }
 
     fn attempt(&self, state: &mut SchedulerState, pod: Arc<Pod>) -> Option<(Arc<Pod>, AttemptContext)> {
         let (queued, attempts) = state.pending.history(&pod.metadata.uid)?;
+
         state.decisions = state
             .decisions
             .wrapping_mul(6_364_136_223_846_793_005)
             .wrapping_add(1);
+
         let tie = usize::try_from(state.decisions >> 33).expect("31 bits fit");
         let profile = Arc::clone(&self.profile(&pod).expect("only pods with a profile are queued").0);
+
         Some((
             pod,
             AttemptContext {
@@ -421,11 +467,14 @@ impl Scheduler {
             .iter()
             .filter(|extender| extender.is_interested(pod))
             .collect();
+
         if extenders.is_empty() {
             return Ok(None);
         }
+
         let survey = {
             let SchedulerState { memo, snapshot, .. } = &mut *self.lock();
+
             with_memo(pod, memo, |memo| {
                 survey(
                     pod,
@@ -435,6 +484,7 @@ impl Scheduler {
                 )
             })?
         };
+
         contained(pod, extender::advise(&extenders, &self.client, pod, survey))
             .await?
             .map(Some)
@@ -450,8 +500,10 @@ impl Scheduler {
         let state = &mut *self.lock();
         let decision = self.choose(state, pod, attempt, advice)?;
         let assume = || state.assume(pod, &decision, controller_runtime::clock::now());
+
         self.quarantine
             .blaming(&pod.metadata.uid, &pod.metadata.name, assume);
+
         Some(decision)
     }
 
@@ -463,12 +515,14 @@ impl Scheduler {
         advice: Result<Option<ExtenderResults>, String>,
     ) -> Option<ScheduleResult> {
         state.pending.history(&pod.metadata.uid)?;
+
         let SchedulerState {
             memo,
             snapshot,
             pending,
             ..
         } = state;
+
         let decision = advice.and_then(|advice| {
             with_memo(pod, memo, |memo| {
                 schedule(
@@ -480,6 +534,7 @@ impl Scheduler {
                 )
             })
         });
+
         pending.charge(pod, memo.spent());
         self.metrics.scheduling().decided(attempt.began.elapsed());
         Some(decision.unwrap_or_else(ScheduleResult::Failed))
@@ -487,10 +542,12 @@ impl Scheduler {
 
     async fn wait(&self) {
         let wake_at = self.lock().pending.wake_at();
+
         match wake_at {
             Some(at) => {
                 let pause = Duration::try_from(at.duration_since(controller_runtime::clock::now()))
                     .unwrap_or_default();
+
                 tokio::select! {
                     () = self.changed.notified() => {}
                     () = tokio::time::sleep(pause) => {}
@@ -517,9 +574,12 @@ impl SchedulerState {
     fn update_placed(&mut self, pod: &Arc<Pod>, now: Timestamp) {
         let request =
             |snapshot: &SchedulerSnapshot| snapshot.placed(&pod.metadata.uid).map(|one| one.request.clone());
+
         let before = request(&self.snapshot);
+
         if self.snapshot.place(Arc::clone(pod), &pod.spec.node_name) {
             self.pending.on_event(ClusterEvent::PodPlaced, now);
+
             if request(&self.snapshot)
                 .zip(before)
                 .is_some_and(|(after, before)| after.is_below(&before))
@@ -553,6 +613,7 @@ impl SchedulerState {
         self.snapshot.nominate(pod, "");
         self.snapshot.place(Arc::clone(pod), node);
         self.snapshot.storage.reserve(volumes);
+
         devices
             .iter()
             .for_each(|reservation| reservation.hold(&mut self.snapshot.devices));
@@ -564,9 +625,11 @@ impl SchedulerState {
             ScheduleResult::Node(assignment) => {
                 self.place(pod, assignment);
                 self.assumed.insert(pod.metadata.uid.clone());
+
                 if !(assignment.volumes.is_empty() && assignment.devices.is_empty()) {
                     self.preparing.insert(pod.metadata.uid.clone(), None);
                 }
+
                 // Affinity to this pod may help others before the cache has its binding.
                 self.pending.on_event(ClusterEvent::PodPlaced, now);
             }
@@ -581,6 +644,7 @@ impl SchedulerState {
                     PreemptionResult::NotHelpful(_) => self.snapshot.nominate(pod, ""),
                     PreemptionResult::NotEligible(_) => {}
                 }
+
                 self.pending
                     .unschedulable(&pod.metadata.uid, plugins.clone(), now);
             }
@@ -600,6 +664,7 @@ fn with_memo<T>(
     work: impl FnOnce(&mut EquivalenceCache) -> T,
 ) -> Result<T, String> {
     let result = panics::contain(COMPONENT, pod.metadata.key(), || work(memo));
+
     result.ok_or_else(|| {
         *memo = EquivalenceCache::default();
         PANICKED.to_owned()
@@ -618,20 +683,27 @@ fn events_of(old: Option<&Node>, new: &Node) -> Vec<ClusterEvent> {
     let Some(old) = old else {
         return vec![ClusterEvent::NodeAdded];
     };
+
     let mut list = Vec::new();
+
     if old.metadata.labels != new.metadata.labels {
         list.push(ClusterEvent::NodeLabels);
     }
+
     if old.spec.taints != new.spec.taints || old.spec.unschedulable != new.spec.unschedulable {
         list.push(ClusterEvent::NodeTaints);
     }
+
     let [space_before, space] =
         [old, new].map(|node| node.metadata.annotations.get(api_objects::datasets::SPACE));
+
     if old.status.allocatable != new.status.allocatable || space_before != space {
         list.push(ClusterEvent::NodeCapacity);
     }
+
     if old.status.declared_features != new.status.declared_features {
         list.push(ClusterEvent::NodeFeatures);
     }
+
     list
 }

@@ -24,6 +24,7 @@ impl HostPort {
         let own = (self.port, &self.protocol);
         let first = others.get(others.partition_point(|other| (other.port, &other.protocol) < own));
         let first = first.filter(|first| (first.port, &first.protocol) == own);
+
         first.is_some_and(|first| {
             self.ip.is_none() || first.ip.is_none() || others.binary_search(self).is_ok()
         })
@@ -37,19 +38,23 @@ pub(crate) fn host_ports(pod: &Pod) -> Arc<[HostPort]> {
         .init_containers
         .iter()
         .filter(|container| container.restart_policy == "Always");
+
     let ports = pod
         .spec
         .containers
         .iter()
         .chain(sidecars)
         .flat_map(|container| &container.ports);
+
     let ports = ports.filter(|port| port.host_port > 0).map(|port| HostPort {
         port: port.host_port,
         protocol: port.protocol.clone(),
         ip: Some(port.host_ip.clone()).filter(|ip| !["", "0.0.0.0", "::"].contains(&ip.as_str())),
     });
+
     let mut ports: Vec<HostPort> = ports.collect();
     ports.sort();
+
     if ports.is_empty() {
         Arc::default()
     } else {
@@ -72,7 +77,9 @@ impl PlacedPod {
         let like = similar
             .into_iter()
             .find(|other| PodRequests::has_same_causes(&other.pod, &pod));
+
         let request = like.map_or_else(|| PodRequests::of(&pod).into(), |like| like.request.clone());
+
         PlacedPod {
             request,
             ports: host_ports(&pod),
@@ -118,14 +125,17 @@ impl NodeState {
             .pods
             .values()
             .filter(|placed| placed.pod.spec.priority < priority);
+
         let mut used = self.requested.clone();
         lower.for_each(|placed| used.subtract(&placed.request.exact));
+
         let fits = |(name, amount): (&str, i64)| {
             // Devices or an extender may provide a resource that the node does not report.
             self.allocatable.get(name) == 0
                 || amount == 0
                 || amount <= self.allocatable.get(name) - used.get(name)
         };
+
         request.exact.iter().all(fits)
     }
 

@@ -93,6 +93,7 @@ impl RejectionReasons {
             RejectionReasons::Fixed(reason) => (Some(*reason), &[][..]),
             RejectionReasons::Written(reasons) => (None, &reasons[..]),
         };
+
         fixed.into_iter().chain(written.iter().map(String::as_str))
     }
 }
@@ -100,16 +101,20 @@ impl RejectionReasons {
 /// The sentence that counts nodes by the reason against them. The nodes without an entry in `reasons` have `rest`.
 pub(crate) fn available(total: usize, reasons: &[&RejectionReasons], rest: &str) -> String {
     let mut counts = std::collections::BTreeMap::<&str, usize>::new();
+
     for reason in reasons.iter().flat_map(|reasons| reasons.iter()) {
         *counts.entry(reason).or_default() += 1;
     }
+
     if total > reasons.len() {
         counts.insert(rest, total - reasons.len());
     }
+
     let mut parts: Vec<String> = counts
         .iter()
         .map(|(reason, count)| format!("{count} {reason}"))
         .collect();
+
     parts.sort();
     format!("0/{total} nodes are available: {}.", parts.join(", "))
 }

@@ -47,32 +47,39 @@ pub(crate) fn candidates(
     if let Some(reason) = ineligible(attempt, rejected) {
         return Err(PreemptionResult::NotEligible(reason.to_owned()));
     }
+
     let helpful: Vec<_> = rejected
         .iter()
         .filter(|(_, _, rejection)| !rejection.unresolvable)
         .collect();
+
     let profile = &attempt.class.incoming.profile;
     let enough = (helpful.len() * profile.candidates_percent / 100).max(profile.candidates_min);
     let (before, after) = helpful.split_at(random % helpful.len().max(1));
     let mut candidates = Vec::new();
     let mut reasons = Vec::new();
+
     for (node, state, _) in after.iter().chain(before) {
         match shared_victims(attempt, node, state) {
             Ok(victims) => candidates.push(victims),
             Err(why) => reasons.push(why),
         }
+
         if candidates.len() >= enough && candidates.iter().any(|victims| victims.violations == 0) {
             break;
         }
     }
+
     if candidates.is_empty() {
         let reasons: Vec<&RejectionReasons> = reasons.iter().collect();
+
         return Err(PreemptionResult::NotHelpful(available(
             attempt.snapshot.count(),
             &reasons,
             NOT_HELPFUL,
         )));
     }
+
     Ok(candidates)
 }
 
@@ -82,19 +89,25 @@ fn ineligible(
     rejected: &[(&Node, &NodeState, NodeRejection)],
 ) -> Option<&'static str> {
     let pod = attempt.pod;
+
     if pod.spec.preemption_policy == "Never" {
         return Some("not eligible due to preemptionPolicy=Never.");
     }
+
     let nominated = &pod.status.nominated_node_name;
+
     let (_, state, rejection) = rejected
         .iter()
         .find(|(node, _, _)| node.metadata.name == *nominated)?;
+
     let leaving = |placed: &PlacedPod| {
         let condition = placed.pod.condition("DisruptionTarget");
+
         placed.pod.spec.priority < pod.spec.priority
             && placed.pod.metadata.deleting()
             && condition.is_some_and(|condition| condition.status == "True" && condition.reason == REASON)
     };
+
     (!rejection.unresolvable && state.pods.values().any(leaving))
         .then_some("not eligible due to a terminating pod on the nominated node.")
 }
@@ -108,6 +121,7 @@ fn shared_victims(
     if !attempt.is_local || !attempt.shares(state) || attempt.snapshot.has_budgets() {
         return victims(attempt, node, state);
     }
+
     let known = attempt
         .class
         .rows
@@ -115,6 +129,7 @@ fn shared_victims(
         .victims
         .take()
         .unwrap_or_else(|| victims(attempt, node, state));
+
     attempt.class.rows.of(state.slot).victims.insert(known).clone()
 }
 
@@ -125,47 +140,60 @@ fn victims(
     state: &NodeState,
 ) -> Result<Arc<PreemptionVictims>, RejectionReasons> {
     let priority = attempt.pod.spec.priority;
+
     let mut lower: Vec<&PlacedPod> = state
         .pods
         .values()
         .filter(|placed| placed.pod.spec.priority < priority)
         .collect();
+
     if lower.is_empty() {
         return Err(RejectionReasons::Fixed(
             "No preemption victims found for incoming pod",
         ));
     }
+
     let mut left = state.clone();
+
     for placed in &lower {
         attempt.without(placed, node, &mut left);
     }
+
     if let Some(rejection) = attempt.reject_changed(node, &left) {
         for placed in &lower {
             attempt.with(placed, node, &mut left);
         }
+
         return Err(rejection.reasons);
     }
+
     lower.sort_by_key(|placed| importance(&placed.pod));
     let (violating, allowed) = by_budget(&lower, attempt.snapshot);
     let mut victims = Vec::new();
     let mut violations = 0;
     let ordered = violating.into_iter().map(|placed| (placed, true));
+
     for (placed, violates) in ordered.chain(allowed.into_iter().map(|placed| (placed, false))) {
         attempt.with(placed, node, &mut left);
+
         if attempt.reject_changed(node, &left).is_some() {
             attempt.without(placed, node, &mut left);
             victims.push(placed);
             violations += usize::from(violates);
         }
     }
+
     for placed in &victims {
         attempt.with(placed, node, &mut left);
     }
+
     victims.sort_by_key(|placed| importance(&placed.pod));
+
     let pods = victims
         .into_iter()
         .map(|placed| Arc::clone(&placed.pod))
         .collect();
+
     Ok(Arc::new(PreemptionVictims {
         node: node.metadata.name.clone(),
         pods,
@@ -188,20 +216,25 @@ fn by_budget<'a>(
     snapshot: &SchedulerSnapshot,
 ) -> (Vec<&'a PlacedPod>, Vec<&'a PlacedPod>) {
     let mut namespaces = BTreeMap::new();
+
     pods.iter().copied().partition(|placed| {
         let pod = &placed.pod.metadata;
+
         let budgets = namespaces
             .entry(pod.namespace.clone())
             .or_insert_with_key(|namespace| budgets_in(snapshot, namespace));
+
         // The namespace could have this with a single budget too.
         let Some(budgets) = budgets else { return true };
         let mut violates = false;
+
         for (budget, allowed) in budgets {
             let selector = budget
                 .spec
                 .selector
                 .as_ref()
                 .filter(|selector| !selector.is_empty());
+
             if !pod.labels.is_empty()
                 && selector.is_some_and(|selector| selector.matches(&pod.labels))
                 && !budget.status.disrupted_pods.contains_key(&pod.name)
@@ -210,6 +243,7 @@ fn by_budget<'a>(
                 violates |= *allowed < 0;
             }
         }
+
         violates
     })
 }
@@ -220,9 +254,11 @@ fn budgets_in<'a>(
     namespace: &str,
 ) -> Option<Vec<(&'a PodDisruptionBudget, i64)>> {
     let mut steps = 0;
+
     let counted = snapshot.budgets_in(namespace).map(|budget| {
         steps += 1 + meter::of_selector(budget.spec.selector.as_ref());
         (steps <= BUDGET_STEPS_MAX).then_some((budget, budget.status.disruptions_allowed))
     });
+
     counted.collect()
 }

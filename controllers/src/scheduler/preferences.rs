@@ -25,13 +25,16 @@ impl AffinityScoreState {
             points: DomainCounts::default(),
             spread: Vec::new(),
         };
+
         let count = |other| all.shift(incoming, snapshot, other, 1);
+
         snapshot
             .related(
                 &incoming.pod,
                 incoming.affordable(incoming.rules.preferred.iter(), snapshot),
             )
             .for_each(count);
+
         AffinityScoreState {
             spread: TopologySpread::all(incoming, snapshot, false),
             ..all
@@ -47,26 +50,34 @@ impl AffinityScoreState {
         by: i64,
     ) {
         let own = &incoming.rules.preferred;
+
         if !incoming.meter.spend(own.steps + incoming.marks.steps()) {
             return;
         }
+
         TopologySpread::shift_all(&mut self.spread, incoming, (&placed.pod, node), by);
+
         for term in own
             .iter()
             .filter(|term| term.selects(&placed.pod, snapshot.namespaces()))
         {
             self.points.add(&term.key, node, by * term.weight);
         }
+
         let is_ignored = own.is_empty() && incoming.profile.ignores_preferences_of_others;
+
         let Some(theirs) = placed.rules.as_ref().filter(|_| !is_ignored) else {
             return;
         };
+
         let required = (&theirs.affinity, Some(incoming.profile.hard_affinity_weight));
+
         for (terms, weight) in [required, (&theirs.preferred, None)] {
             let add = |term: &AffinityTerm| {
                 self.points
                     .add(&term.key, node, by * weight.unwrap_or(term.weight))
             };
+
             // These terms restrict no other pod, so too many of them only lose their effect on the scores.
             let _ = terms.selecting((&incoming.pod, &incoming.marks), snapshot.namespaces(), add);
         }
@@ -77,9 +88,11 @@ impl AffinityScoreState {
         if self.points.is_empty() {
             return Vec::new();
         }
+
         let sums: Vec<i64> = nodes.iter().map(|(node, _)| self.points.sum(node)).collect();
         let least = sums.iter().min().copied().unwrap_or(0);
         let most = sums.iter().max().copied().unwrap_or(0);
+
         sums.into_iter()
             .map(|sum| {
                 if most == least {
@@ -106,36 +119,46 @@ impl AffinityScoreState {
         if self.spread.is_empty() {
             return Vec::new();
         }
+
         // Nodes without the labels of explicit constraints get the lowest score, and are no domains.
         let is_lenient =
             incoming.pod.spec.topology_spread_constraints.is_empty() && incoming.profile.is_system_spread;
+
         let is_scored = |node: &Node| is_lenient || self.spread.iter().all(|one| one.domain(node).is_some());
+
         let mut costs: Vec<Option<f64>> = nodes
             .iter()
             .map(|(node, _)| is_scored(node).then_some(0.0))
             .collect();
+
         for spread in &self.spread {
             let domains = spread.counts_near(snapshot, nodes);
             let scored = domains.iter().zip(&costs).filter(|(_, cost)| cost.is_some());
+
             let distinct = if spread.constraint.topology_key == HOSTNAME {
                 scored.count()
             } else {
                 let mut seen = vec![false; domains.iter().map(|(number, _)| number + 1).max().unwrap_or(0)];
+
                 scored
                     .filter(|((number, _), _)| !std::mem::replace(&mut seen[*number], true))
                     .count()
             };
+
             // Few domains differ more in their counts than many, so that they weigh less.
             let weight = ((distinct + 2) as f64).ln();
             let cost = |count: i64| count as f64 * weight + (spread.constraint.max_skew - 1) as f64;
+
             for (sum, (number, count)) in costs.iter_mut().zip(domains) {
                 *sum = sum.map(|sum| sum + if number == NONE { 0.0 } else { cost(count) });
             }
         }
+
         let sums: Vec<Option<i64>> = costs.into_iter().map(|cost| Some(cost?.round() as i64)).collect();
         let known = || sums.iter().flatten().copied();
         let least = known().min().unwrap_or(0);
         let most = known().max().unwrap_or(0);
+
         let score = |sum: i64| {
             if most == 0 {
                 MAX
@@ -143,6 +166,7 @@ impl AffinityScoreState {
                 MAX * (most + least - sum) / most
             }
         };
+
         sums.into_iter().map(|sum| sum.map_or(0, score)).collect()
     }
 }

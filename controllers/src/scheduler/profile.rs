@@ -59,11 +59,13 @@ pub(crate) struct SchedulerProfile {
 impl Default for SchedulerProfile {
     fn default() -> Self {
         let usual = || vec![("cpu".to_owned(), 1), ("memory".to_owned(), 1)];
+
         let spread = |key: &str, max_skew| TopologySpreadConstraint {
             topology_key: key.to_owned(),
             max_skew,
             ..Default::default()
         };
+
         SchedulerProfile {
             name: DEFAULT_NAME.to_owned(),
             sample_percent: 0,
@@ -110,6 +112,7 @@ impl SchedulerProfile {
             0 => 50_usize.saturating_sub(nodes / 125).max(5),
             percent => percent,
         };
+
         (nodes * percent / 100).max(SAMPLE_MIN)
     }
 
@@ -117,6 +120,7 @@ impl SchedulerProfile {
         let Some((domain, _)) = resource.split_once('/') else {
             return false;
         };
+
         self.ignored
             .iter()
             .any(|ignored| ignored == resource || ignored == domain)

@@ -192,8 +192,10 @@ impl SchedulingQueue {
     /// Adds a pod, or replaces it by its new state.
     pub(crate) fn put(&mut self, pod: Arc<Pod>, now: Timestamp) {
         let uid = pod.metadata.uid.clone();
+
         let Some(mut entry) = self.take(&uid) else {
             let request = PodRequests::of(&pod);
+
             let entry = QueuedPod {
                 pod,
                 request,
@@ -202,16 +204,21 @@ impl SchedulingQueue {
                 queued: now,
                 rested: now,
             };
+
             return self.keep(uid, entry);
         };
+
         let matters = entry.pod.metadata.generation != pod.metadata.generation
             || entry.pod.metadata.labels != pod.metadata.labels
             || entry.pod.device_claims().ne(pod.device_claims());
+
         entry.pod = pod;
+
         if matters {
             entry.request = PodRequests::of(&entry.pod);
             entry.retry(now);
         }
+
         self.keep(uid, entry);
     }
 
@@ -239,7 +246,9 @@ impl SchedulingQueue {
             .claiming
             .range((claim.clone(), String::new())..)
             .take_while(|(key, _)| key == claim);
+
         let retried: Vec<String> = users.map(|(_, uid)| uid).chain(&self.trying).cloned().collect();
+
         for uid in retried {
             self.change(&uid, |entry| entry.retry(now));
         }
@@ -255,7 +264,9 @@ impl SchedulingQueue {
             None => event == ClusterEvent::NodeAdded,
             Some(plugin) => event.helps(*plugin),
         };
+
         let entries = &self.entries;
+
         let waiting = self
             .waiting
             .iter()
@@ -266,7 +277,9 @@ impl SchedulingQueue {
                     plugin.is_none_or(|plugin| entry.is_some_and(|entry| may(entry, plugin)))
                 })
             });
+
         let retried: BTreeSet<String> = waiting.chain(&self.trying).cloned().collect();
+
         for uid in retried {
             self.change(&uid, |entry| entry.retry(now));
         }
@@ -276,11 +289,13 @@ impl SchedulingQueue {
     pub(crate) fn next(&mut self, now: Timestamp) -> Option<Arc<Pod>> {
         // After the clock was set back, each pause would last longer by that much.
         let is_set_back = now < std::mem::replace(&mut self.polled, now);
+
         while let Some((at, uid)) = self.timed.first().cloned()
             && (at <= now || is_set_back)
         {
             self.change(&uid, |entry| entry.place = QueuedPodState::Active);
         }
+
         let uid = self.active.first()?;
         self.begin(&uid, now)
     }
@@ -288,11 +303,13 @@ impl SchedulingQueue {
     /// Takes a pod to schedule it, wherever it is.
     pub(crate) fn begin(&mut self, uid: &str, now: Timestamp) -> Option<Arc<Pod>> {
         let SchedulingBackoff { first, max } = self.backoff;
+
         self.change(uid, |entry| {
             entry.place = QueuedPodState::InFlight { changed: false };
             entry.attempts += 1;
             entry.rested = now + (first * (1 << (entry.attempts - 1).min(20))).min(max);
         });
+
         let pod = Arc::clone(&self.entries.get(uid)?.pod);
         self.charge(&pod, ATTEMPT_STEPS);
         Some(pod)
@@ -313,6 +330,7 @@ impl SchedulingQueue {
         self.change(uid, |entry| {
             let changed = entry.place == (QueuedPodState::InFlight { changed: true });
             entry.place = QueuedPodState::Unschedulable { plugins, since: now };
+
             if changed {
                 // The attempt used a snapshot from before the change.
                 entry.retry(now);
@@ -338,6 +356,7 @@ impl SchedulingQueue {
     /// Whether a pod was tried once, and no change has helped it since.
     pub(crate) fn waits_since_first_attempt(&self, uid: &str) -> bool {
         let entry = self.entries.get(uid);
+
         entry.is_some_and(|entry| {
             entry.attempts == 1 && matches!(entry.place, QueuedPodState::Unschedulable { .. })
         })
@@ -346,8 +365,10 @@ impl SchedulingQueue {
     /// The number of pods by the reason for which they wait. The indexes know it without a search.
     pub(crate) fn waiting(&self) -> PendingPodCounts {
         let number = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
+
         // Waiting pods are in `timed` as well, and those with several plugins are in several sets of `waiting`.
         let backoff = self.timed.len() - self.unschedulable;
+
         PendingPodCounts {
             active: number(self.active.count()),
             backoff: number(backoff),
@@ -365,6 +386,7 @@ impl SchedulingQueue {
     /// Removes an entry from the map and from every index.
     fn take(&mut self, uid: &str) -> Option<QueuedPod> {
         let entry = self.entries.remove(uid)?;
+
         match &entry.place {
             QueuedPodState::Active => {
                 self.active
@@ -375,20 +397,24 @@ impl SchedulingQueue {
             }
             QueuedPodState::Unschedulable { .. } => {
                 self.unschedulable -= 1;
+
                 for claim in entry.claims() {
                     self.claiming.remove(&(claim, uid.to_owned()));
                 }
             }
             QueuedPodState::Backoff(_) => {}
         }
+
         for plugin in entry.refused_by() {
             if let Some(uids) = self.waiting.get_mut(&plugin) {
                 uids.remove(uid);
             }
         }
+
         if let Some(at) = entry.due_at() {
             self.timed.remove(&(at, uid.to_owned()));
         }
+
         Some(entry)
     }
 
@@ -403,17 +429,21 @@ impl SchedulingQueue {
             }
             QueuedPodState::Unschedulable { .. } => {
                 self.unschedulable += 1;
+
                 self.claiming
                     .extend(entry.claims().map(|claim| (claim, uid.clone())));
             }
             QueuedPodState::Backoff(_) | QueuedPodState::InFlight { changed: true } => {}
         }
+
         for plugin in entry.refused_by() {
             self.waiting.entry(plugin).or_default().insert(uid.clone());
         }
+
         if let Some(at) = entry.due_at() {
             self.timed.insert((at, uid.clone()));
         }
+
         self.entries.insert(uid, entry);
     }
 }
@@ -444,6 +474,7 @@ impl QueuedPod {
         match self.place {
             QueuedPodState::Unschedulable { .. } => {
                 let at = self.rested;
+
                 self.place = if at > now {
                     QueuedPodState::Backoff(at)
                 } else {
@@ -487,9 +518,11 @@ mod tests {
         pending.put(pod("a", 0), at(0));
         pending.put(pod("b", 5), at(1));
         pending.put(pod("c", 0), at(2));
+
         let order: Vec<String> = std::iter::from_fn(|| pending.next(at(3)))
             .map(|pod| pod.metadata.uid.clone())
             .collect();
+
         assert_eq!(order, ["b", "a", "c"]);
     }
 
@@ -497,14 +530,17 @@ mod tests {
     fn namespaces_share_the_work_within_a_priority() {
         let mut pending = SchedulingQueue::default();
         let pods = "a1 a2 a3 a4 b1 b2 b3 b4 b5 c1 a!".split(' ');
+
         for (uid, second) in pods.zip(0..) {
             let metadata = json!({ "uid": uid, "namespace": &uid[..1] });
             let priority = i32::from(uid == "a!");
             let pod = json!({ "metadata": metadata, "spec": { "priority": priority } });
             pending.put(json_tree::from_value(pod).unwrap(), at(second));
         }
+
         let order = std::iter::from_fn(|| {
             let pod = pending.next(at(20))?;
+
             pending.charge(
                 &pod,
                 if pod.metadata.uid == "a1" {
@@ -513,8 +549,10 @@ mod tests {
                     0
                 },
             );
+
             Some(pod.metadata.uid.clone())
         });
+
         assert_eq!(
             order.collect::<Vec<_>>().join(" "),
             "a! b1 c1 a1 b2 b3 b4 b5 a2 a3 a4"
@@ -527,6 +565,7 @@ mod tests {
         pending.put(pod("a", 0), at(0));
         assert!(pending.next(at(0)).is_some());
         pending.unschedulable("a", [SchedulerPlugin::NodeResourcesFit].into(), at(0));
+
         assert_eq!(
             pending.waiting(),
             PendingPodCounts {
@@ -534,6 +573,7 @@ mod tests {
                 ..PendingPodCounts::default()
             }
         );
+
         assert_eq!(pending.history("a"), Some((at(0), 1)));
         pending.on_event(ClusterEvent::NodeTaints, at(0));
         assert_eq!(pending.wake_at(), Some(at(300)));
@@ -541,6 +581,7 @@ mod tests {
         assert!(pending.next(at(0)).is_none());
         assert_eq!(pending.wake_at(), Some(at(1)));
         assert!(pending.next(at(1)).is_some());
+
         // An event during the attempt.
         pending.on_event(ClusterEvent::PodRemoved, at(1));
         pending.unschedulable("a", [SchedulerPlugin::NodeResourcesFit].into(), at(1));
@@ -562,6 +603,7 @@ mod tests {
     #[test]
     fn an_event_retries_only_the_pods_that_it_can_help() {
         use ClusterEvent::*;
+
         for (plugin, helpful) in [
             (SchedulerPlugin::NodeUnschedulable, &[NodeTaints][..]),
             (SchedulerPlugin::TaintToleration, &[NodeTaints]),
@@ -600,6 +642,7 @@ mod tests {
                 NodeCapacity,
                 NodeFeatures,
             ];
+
             let others = [
                 PodRemoved,
                 PodPlaced,
@@ -609,6 +652,7 @@ mod tests {
                 Devices,
                 DeviceClass,
             ];
+
             for event in of_nodes.into_iter().chain(others) {
                 let mut pending = rejected_by(plugin);
                 pending.on_event(event, at(110));
@@ -621,6 +665,7 @@ mod tests {
     #[test]
     fn a_change_of_the_pod_or_of_its_claims_retries_it() {
         let claims = json!([{ "name": "c", "resourceClaimName": "other" }]);
+
         for (mut changed, expected) in [
             (json!({ "status": { "phase": "Pending" } }), false),
             (json!({ "metadata": { "generation": 2 } }), true),

@@ -27,20 +27,27 @@ impl PodRelocation {
         snapshot: &SchedulerSnapshot,
     ) -> BTreeMap<String, String> {
         let pod = successor(&self.pods[index]);
+
         // The counts of this class describe a cluster that does not exist yet, so no cycle may reuse them.
         let mut memo = EquivalenceCache::default();
+
         let Ok(mut attempt) = SchedulingAttempt::new(&pod, memo.class(&pod, profile, snapshot), snapshot)
         else {
             return BTreeMap::new();
         };
+
         let mut changed = self.anticipate(&mut attempt, snapshot);
+
         let earlier: Vec<_> = self.pods[..index]
             .iter()
             .map(|pod| PlacedPod::new(Arc::clone(pod), []))
             .collect();
+
         let mut rejections = BTreeMap::new();
+
         for (node, state) in snapshot.nodes() {
             let name = &node.metadata.name;
+
             let rejection = match changed
                 .remove(name)
                 .or_else(|| (index > 0).then(|| state.clone()))
@@ -50,15 +57,20 @@ impl PodRelocation {
                     earlier
                         .iter()
                         .for_each(|placed| attempt.with(placed, node, &mut state));
+
                     let rejection = attempt.reject_changed(node, &state);
+
                     earlier
                         .iter()
                         .for_each(|placed| attempt.without(placed, node, &mut state));
+
                     rejection
                 }
             };
+
             if let Some(rejection) = rejection {
                 let reasons = rejection.reasons.iter().collect::<Vec<_>>().join(", ");
+
                 rejections.insert(
                     name.clone(),
                     format!(
@@ -68,6 +80,7 @@ impl PodRelocation {
                 );
             }
         }
+
         rejections
     }
 
@@ -78,6 +91,7 @@ impl PodRelocation {
         snapshot: &SchedulerSnapshot,
     ) -> BTreeMap<String, NodeState> {
         let mut changed = BTreeMap::new();
+
         for pod in self.pods.iter().chain(self.arriving.iter().map(|(pod, _)| pod)) {
             if let Some(placed) = snapshot.placed(&pod.metadata.uid)
                 && let Some((node, state)) = snapshot.node(&pod.spec.node_name)
@@ -91,12 +105,14 @@ impl PodRelocation {
                 );
             }
         }
+
         for (pod, name) in &self.arriving {
             if let Some((node, state)) = snapshot.node(name) {
                 let state = changed.entry(name.clone()).or_insert_with(|| state.clone());
                 attempt.with(&PlacedPod::new(Arc::clone(pod), []), node, state);
             }
         }
+
         changed
     }
 }

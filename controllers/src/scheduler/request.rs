@@ -31,6 +31,7 @@ type AmountsByName = BTreeMap<String, i64>;
 impl From<AmountsByName> for ResourceAmounts {
     fn from(mut all: AmountsByName) -> ResourceAmounts {
         let common = COMMON.map(|name| all.remove(name).unwrap_or(0));
+
         // A map keeps its memory after the last removal.
         ResourceAmounts {
             common,
@@ -75,6 +76,7 @@ impl ResourceAmounts {
 
     fn combine(&mut self, other: &ResourceAmounts, with: impl Fn(i64, i64) -> i64) {
         self.common = std::array::from_fn(|at| with(self.common[at], other.common[at]));
+
         for (name, amount) in &other.others {
             let mine = self.others.entry(name.clone()).or_default();
             *mine = with(*mine, *amount);
@@ -112,14 +114,17 @@ impl PodRequests {
         fn causes(pod: &Pod) -> impl PartialEq {
             let spec = &pod.spec;
             let status = &pod.status;
+
             let statuses = [&status.container_statuses, &status.init_container_statuses]
                 .map(|all| all.iter().any(|one| one.resources.is_some()).then_some(all));
+
             let held = (
                 statuses,
                 &status.resources,
                 &status.allocated_resources,
                 is_infeasible(pod),
             );
+
             (
                 &spec.containers,
                 &spec.init_containers,
@@ -128,6 +133,7 @@ impl PodRequests {
                 held,
             )
         }
+
         causes(one) == causes(other)
     }
 
@@ -146,6 +152,7 @@ fn amount(name: &str, text: &str) -> i64 {
     } else {
         quantity::whole(text)
     };
+
     amount.unwrap_or(0)
 }
 
@@ -157,10 +164,12 @@ fn by_name(list: &ResourceList) -> AmountsByName {
 
 fn with_defaults(requests: AmountsByName) -> AmountsByName {
     let or = |name: &str, default| requests.get(name).copied().unwrap_or(default);
+
     let pair = [
         ("cpu", or("cpu", DEFAULT_CPU)),
         ("memory", or("memory", DEFAULT_MEMORY)),
     ];
+
     pair.map(|(name, amount)| (name.to_owned(), amount)).into()
 }
 
@@ -168,8 +177,10 @@ fn with_defaults(requests: AmountsByName) -> AmountsByName {
 fn total(pod: &Pod, adjusted: fn(AmountsByName) -> AmountsByName) -> ResourceAmounts {
     let spec = &pod.spec;
     let status = &pod.status;
+
     let requests = |container: &Container, statuses: &[ContainerStatus]| {
         let mut requests = by_name(&container.resources.requests);
+
         if let Some(status) = statuses.iter().find(|status| status.name == container.name)
             && let Some(applied) = &status.resources
         {
@@ -179,42 +190,53 @@ fn total(pod: &Pod, adjusted: fn(AmountsByName) -> AmountsByName) -> ResourceAmo
                 [&applied.requests, &status.allocated_resources],
             );
         }
+
         adjusted(requests)
     };
+
     let containers = spec
         .containers
         .iter()
         .map(|container| requests(container, &status.container_statuses));
+
     let init_containers = spec.init_containers.iter().map(|container| {
         let is_sidecar = container.restart_policy == "Always";
+
         let statuses = if is_sidecar {
             status.init_container_statuses.as_slice()
         } else {
             &[]
         };
+
         InitContainerResources {
             amounts: requests(container, statuses),
             is_sidecar,
         }
     });
+
     let mut pod_level = by_name(&spec.resources.requests);
+
     if let Some(applied) = status.resources.as_ref().filter(|_| !pod_level.is_empty()) {
         raise_to_held(
             &mut pod_level,
             pod,
             [&applied.requests, &status.allocated_resources],
         );
+
         // The status also has the sums of the containers.
         pod_level.retain(|name, _| spec.resources.requests.contains_key(name));
     }
+
     let mut total = pod_resources::requests(
         pod_resources::aggregate(containers, init_containers),
         pod_level,
         &by_name(&spec.overhead),
     );
+
     total
         .values_mut()
         .for_each(|amount| *amount = REQUEST_MAX.min(*amount));
+
     total.into()
 }
 
@@ -251,22 +273,27 @@ mod tests {
         let asks = |cpu: &str| json!({ "resources": { "requests": { "cpu": cpu } } });
         let sidecar = json!({ "restartPolicy": "Always", "resources": { "requests": { "cpu": "100m" } } });
         check(json!({ "containers": [asks("1"), asks("500m")] }), 1500);
+
         check(
             json!({ "containers": [asks("1")], "initContainers": [asks("3"), asks("2")] }),
             3000,
         );
+
         check(
             json!({ "containers": [asks("1")], "initContainers": [sidecar, asks("3")] }),
             3100,
         );
+
         check(
             json!({ "containers": [asks("1")], "initContainers": [asks("3"), sidecar] }),
             3000,
         );
+
         check(
             json!({ "containers": [asks("1")], "overhead": { "cpu": "250m" } }),
             1250,
         );
+
         check(
             json!({ "containers": [asks("1")], "resources": { "requests": { "cpu": "4" } } }),
             4000,
@@ -279,6 +306,7 @@ mod tests {
             let cpu = |bit: usize| json!({ "cpu": ((1 + (choice >> bit & 1)) << bit).to_string() });
             let container = |bit| json!([{ "name": "c", "restartPolicy": "Always", "resources": { "requests": cpu(bit) } }]);
             let held = |bit: usize| (choice >> bit & 1 == 1).then(|| json!({ "requests": { "cpu": "900" } }));
+
             let pod = json!({
                 "spec": { "containers": container(0), "initContainers": container(1), "overhead": cpu(2), "resources": held(3).unwrap_or_else(|| json!({})) },
                 "status": {
@@ -288,18 +316,23 @@ mod tests {
                     "conditions": [{ "type": "PodResizePending", "reason": if choice >> 8 == 1 { "Infeasible" } else { "" } }],
                 },
             });
+
             json_tree::from_value(pod).unwrap()
         };
+
         let pods: Vec<_> = (0..512).map(pod).collect();
         let mut same = 0;
+
         for (at, bit) in (0..pods.len()).flat_map(|at| (0..9).map(move |bit| (at, bit))) {
             let one = &pods[at];
             let other = &pods[at ^ (1 << bit)];
+
             if PodRequests::has_same_causes(one, other) {
                 assert_eq!(PodRequests::of(one), PodRequests::of(other), "{at} {bit}");
                 same += 1;
             }
         }
+
         assert_eq!(
             same, 256,
             "only the restarts of a container without resources in its status do not matter"
@@ -309,6 +342,7 @@ mod tests {
     #[test]
     fn a_resize_counts_with_the_largest_amount_unless_it_is_infeasible() {
         let requests = |cpu: &str| json!({ "requests": { "cpu": cpu } });
+
         for (wanted, allocated, applied, reason, expected) in [
             ("1", "3", "3", "", 3000),
             ("1", "1", "3", "", 3000),
@@ -319,6 +353,7 @@ mod tests {
         ] {
             let spec = json!({ "name": "c", "restartPolicy": "Always", "resources": requests(wanted) });
             let status = json!({ "name": "c", "allocatedResources": { "cpu": allocated }, "resources": requests(applied) });
+
             for mut pod in [
                 json!({ "spec": { "containers": [spec] }, "status": { "containerStatuses": [status] } }),
                 json!({ "spec": { "initContainers": [spec] }, "status": { "initContainerStatuses": [status] } }),
@@ -326,6 +361,7 @@ mod tests {
             ] {
                 pod["status"]["conditions"] = json!([{ "type": "PodResizePending", "reason": reason }]);
                 let request = PodRequests::of(&json_tree::from_value(pod.clone()).unwrap());
+
                 assert_eq!(
                     (request.exact.get("cpu"), request.nonzero.get("cpu")),
                     (expected, expected),

@@ -43,7 +43,9 @@ impl Scheduler {
                     .await
                     .map_err(|error| failure::message(&error))?,
             };
+
             written.push(claim);
+
             self.write_claim(
                 pod,
                 written.last_mut().expect("pushed above"),
@@ -51,7 +53,9 @@ impl Scheduler {
             )
             .await?;
         }
+
         let mut changes = self.claims_changed.subscribe();
+
         let ready = async {
             for claim in written.iter() {
                 while !self.is_ready(pod, claim)? {
@@ -59,8 +63,10 @@ impl Scheduler {
                     let _ = changes.changed().await;
                 }
             }
+
             Ok(())
         };
+
         tokio::time::timeout(patience, ready)
             .await
             .unwrap_or_else(|_| Err("device binding timeout".to_owned()))
@@ -69,15 +75,18 @@ impl Scheduler {
     async fn write_claim(&self, pod: &Pod, claim: &mut Value, allocation: &Value) -> Result<(), String> {
         let key = key_of(claim);
         let uid = claim["metadata"]["uid"].clone();
+
         for _ in 0..WRITES_MAX {
             let is_changed = claim["metadata"]["uid"] != uid
                 || !claim["metadata"]["deletionTimestamp"].is_null()
                 || claim["status"]["allocation"].is_null() == allocation.is_null();
+
             if is_changed {
                 return Err(format!(
                     "claim {key} was deleted, allocated or deallocated in the meantime"
                 ));
             }
+
             let read = match self.write_once(pod, claim, allocation).await {
                 Ok(()) => return Ok(()),
                 Err(error) if failure::is_conflict(&error) => {
@@ -85,9 +94,11 @@ impl Scheduler {
                 }
                 Err(error) => Err(error),
             };
+
             *claim = read
                 .map_err(|error| format!("add reservation to claim {key}: {}", failure::message(&error)))?;
         }
+
         Err(format!(
             "add reservation to claim {key}: other clients keep changing it"
         ))
@@ -96,26 +107,34 @@ impl Scheduler {
     async fn write_once(&self, pod: &Pod, claim: &mut Value, allocation: &Value) -> Result<(), kube::Error> {
         let key = key_of(claim);
         let finalizers = strings_at(claim, "metadata.finalizers");
+
         if !allocation.is_null() && !finalizers.contains(&FINALIZER) {
             claim["metadata"]["finalizers"] = [&finalizers[..], &[FINALIZER]].concat().into();
+
             let written = self
                 .client
                 .update(&RESOURCE_CLAIMS, (&key.namespace, &key.name, ""), claim)
                 .await?;
+
             claim["metadata"]["resourceVersion"] = written.metadata.resource_version.into();
         }
+
         if !allocation.is_null() {
             claim["status"]["allocation"] = allocation.clone();
+
             claim["status"]["allocation"]["allocationTimestamp"] =
                 values::time::format(controller_runtime::clock::now()).into();
         }
+
         let mut users = other_users(claim, pod);
         users.push(json!({ "resource": "pods", "name": pod.metadata.name, "uid": pod.metadata.uid }));
         claim["status"]["reservedFor"] = users.into();
+
         let written = self
             .client
             .update(&RESOURCE_CLAIMS, (&key.namespace, &key.name, "status"), claim)
             .await?;
+
         claim["metadata"]["resourceVersion"] = written.metadata.resource_version.into();
         Ok(())
     }
@@ -128,6 +147,7 @@ impl Scheduler {
     ) -> Result<Value, kube::Error> {
         let namespace = pod.metadata.namespace.as_str();
         let name = pod.metadata.name.as_str();
+
         let claim = json!({
             "apiVersion": RESOURCE_CLAIMS.api_version(),
             "kind": "ResourceClaim",
@@ -138,15 +158,19 @@ impl Scheduler {
             },
             "spec": { "devices": { "requests": requests } },
         });
+
         let claim = self
             .client
             .create_whole(&RESOURCE_CLAIMS, (namespace, "", ""), &claim)
             .await?;
+
         let status = json!({ "resourceClaimName": claim["metadata"]["name"], "requestMappings": mappings });
         let patch = json!({ "metadata": { "uid": pod.metadata.uid }, "status": { "extendedResourceClaimStatus": status } });
+
         self.client
             .patch(&PODS, (namespace, name, "status"), PatchKind::Merge, &patch)
             .await?;
+
         Ok(claim)
     }
 
@@ -155,45 +179,57 @@ impl Scheduler {
         let state = self.lock();
         let key = key_of(written);
         state.check_preparing(pod)?;
+
         if state.claims_position
             < controller_runtime::metadata::position(str_at(written, "metadata.resourceVersion"))
         {
             return Ok(false);
         }
+
         let claim = state
             .snapshot
             .devices
             .claim(&key)
             .filter(|claim| !claim.tree["status"]["allocation"].is_null());
+
         let claim = &claim
             .ok_or_else(|| format!("claim {key} was deleted or deallocated in the meantime"))?
             .tree;
+
         let mut is_ready = true;
+
         for result in list_at(claim, "status.allocation.devices.results") {
             let mut statuses = list_at(claim, "status.devices").iter();
+
             let status = statuses.find(|status| {
                 ["driver", "pool", "device"]
                     .iter()
                     .all(|field| status[field] == result[field])
             });
+
             let conditions = status.map_or(&[][..], |status| list_at(status, "conditions"));
+
             let met = |kind: &Value| {
                 conditions
                     .iter()
                     .find(|condition| condition["type"] == *kind && condition["status"] == "True")
             };
+
             if let Some(failed) = list_at(result, "bindingFailureConditions").iter().find_map(met) {
                 let reason = str_at(failed, "reason");
                 let message = str_at(failed, "message");
+
                 return Err(format!(
                     "device binding failed: claim={}, reason={reason}, message={message:?}",
                     key.name
                 ));
             }
+
             is_ready &= list_at(result, "bindingConditions")
                 .iter()
                 .all(|kind| met(kind).is_some());
         }
+
         Ok(is_ready)
     }
 
@@ -201,30 +237,38 @@ impl Scheduler {
     pub(super) async fn give_up(&self, pod: &Pod, claim: &Value, deallocate: DeallocationScope) {
         let key = key_of(claim);
         let uid = &claim["metadata"]["uid"];
+
         let write = async {
             // A binding without an answer may have succeeded.
             let live: Value = self.client.get(&PODS, &key.namespace, &pod.metadata.name).await?;
+
             if !str_at(&live, "spec.nodeName").is_empty() {
                 return Ok(());
             }
+
             let mut claim: Value = self
                 .client
                 .get(&RESOURCE_CLAIMS, &key.namespace, &key.name)
                 .await?;
+
             if claim["metadata"]["uid"] != *uid {
                 return Ok(());
             }
+
             let frees = deallocate == DeallocationScope::Any
                 || strings_at(&claim, "metadata.finalizers").contains(&FINALIZER);
+
             match other_users(&claim, pod) {
                 users if users.is_empty() && frees => claim["status"] = json!({}),
                 users => claim["status"]["reservedFor"] = users.into(),
             }
+
             let written = self
                 .client
                 .update(&RESOURCE_CLAIMS, (&key.namespace, &key.name, "status"), &claim)
                 .await?
                 .metadata;
+
             if written.annotations.contains_key(EXTENDED) {
                 self.client
                     .delete(
@@ -235,8 +279,10 @@ impl Scheduler {
                     )
                     .await?;
             }
+
             Ok::<(), kube::Error>(())
         };
+
         if let Err(error) = write.await
             && !failure::is_not_found(&error)
         {

@@ -40,11 +40,14 @@ pub(crate) struct AffinityTerm {
 impl AffinityTerm {
     fn of(term: &PodAffinityTerm, owner: &Pod, weight: i64) -> AffinityTerm {
         let mut namespaces = term.namespaces.clone();
+
         if namespaces.is_empty() && term.namespace_selector.is_none() {
             namespaces.push(owner.metadata.namespace.clone());
         }
+
         let same = &term.match_label_keys;
         let different = &term.mismatch_label_keys;
+
         AffinityTerm {
             key: term.topology_key.clone(),
             weight,
@@ -56,6 +59,7 @@ impl AffinityTerm {
 
     pub(crate) fn selection(&self) -> PodSelection<'_> {
         let namespaces = self.namespace_selector.is_none().then_some(&self.namespaces[..]);
+
         PodSelection {
             namespaces,
             selector: self.selector.as_ref(),
@@ -66,11 +70,13 @@ impl AffinityTerm {
     pub(crate) fn steps(&self) -> usize {
         let selectors =
             [&self.selector, &self.namespace_selector].map(|one| meter::of_selector(one.as_ref()));
+
         meter::of_texts(&self.namespaces) + selectors[0] + selectors[1]
     }
 
     pub(crate) fn selects(&self, other: &Pod, namespaces: &NamespaceLabels) -> bool {
         let namespace = &other.metadata.namespace;
+
         let applies = self.namespaces.contains(namespace)
             || self.namespace_selector.as_ref().is_some_and(|selector| {
                 selector.is_empty()
@@ -78,6 +84,7 @@ impl AffinityTerm {
                         .get(namespace)
                         .is_some_and(|labels| selector.matches(labels))
             });
+
         applies
             && self
                 .selector
@@ -103,10 +110,13 @@ impl AffinityRules {
     pub(crate) fn of(pod: &Pod) -> Option<Arc<AffinityRules>> {
         let near = &pod.spec.affinity.pod_affinity;
         let apart = &pod.spec.affinity.pod_anti_affinity;
+
         let required =
             |terms: &[PodAffinityTerm]| terms.iter().map(|term| AffinityTerm::of(term, pod, 0)).collect();
+
         let liked = near.preferred.iter().map(|term| (term, 1));
         let avoided = apart.preferred.iter().map(|term| (term, -1));
+
         let rules = AffinityRules {
             affinity: required(&near.required),
             anti: required(&apart.required),
@@ -115,6 +125,7 @@ impl AffinityRules {
                 .map(|(term, sign)| AffinityTerm::of(&term.pod_affinity_term, pod, sign * term.weight))
                 .collect(),
         };
+
         let empty = rules.affinity.is_empty() && rules.anti.is_empty() && rules.preferred.is_empty();
         (!empty).then(|| Arc::new(rules))
     }
@@ -129,6 +140,7 @@ pub(crate) fn with_label_keys(
     pod: &Pod,
 ) -> Option<LabelSelector> {
     let mut selector = selector?.clone();
+
     for (keys, operator) in [(same, "In"), (different, "NotIn")] {
         for key in keys {
             if let Some(value) = pod.metadata.labels.get(key) {
@@ -140,6 +152,7 @@ pub(crate) fn with_label_keys(
             }
         }
     }
+
     Some(selector)
 }
 
@@ -152,6 +165,7 @@ impl DomainCounts {
         let Some(value) = node.metadata.labels.get(key) else {
             return;
         };
+
         let at = self
             .0
             .iter()
@@ -160,12 +174,15 @@ impl DomainCounts {
                 self.0.push((key.to_owned(), HashMap::new()));
                 self.0.len() - 1
             });
+
         let domains = &mut self.0[at].1;
         let number = domains.entry(value.clone()).or_default();
         *number += by;
+
         if *number == 0 {
             domains.remove(value);
         }
+
         if domains.is_empty() {
             self.0.remove(at);
         }
@@ -175,6 +192,7 @@ impl DomainCounts {
     pub(crate) fn get(&self, key: &str, node: &Node) -> Option<i64> {
         let value = node.metadata.labels.get(key)?;
         let domains = self.0.iter().find(|(known, _)| known == key);
+
         Some(
             domains
                 .and_then(|(_, domains)| domains.get(value))

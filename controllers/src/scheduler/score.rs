@@ -47,6 +47,7 @@ impl NodeScores {
     ) -> NodeScores {
         let weight = |plugin| incoming.profile.weight(plugin);
         let usage = |name: &str| NodeResourceUsage::of(name, incoming, snapshot, node, state);
+
         NodeScores {
             avoided_taints: avoided_taints(incoming, node),
             preference: preference(incoming, node),
@@ -68,13 +69,16 @@ impl NodeResourceUsage {
         state: &NodeState,
     ) -> Option<NodeResourceUsage> {
         let added = incoming.request.exact.get(name);
+
         if added == 0 && (name.contains('/') || is_huge_page(name)) {
             return None;
         }
+
         let (allocatable, before) = match state.allocatable.get(name) {
             0 => supply(&snapshot.devices, name, node)?,
             allocatable => (allocatable, state.requested.get(name)),
         };
+
         (allocatable > 0).then_some(NodeResourceUsage {
             allocatable,
             before,
@@ -93,12 +97,14 @@ pub(crate) fn normalized(scores: Vec<i64>) -> Vec<i64> {
 
 fn avoided_taints(incoming: &IncomingPod, node: &Node) -> i64 {
     let tolerations = &incoming.pod.spec.tolerations;
+
     let avoided = node.spec.taints.iter().filter(|taint| {
         taint.effect == "PreferNoSchedule"
             && !tolerations
                 .iter()
                 .any(|toleration| toleration.tolerates(&taint.key, &taint.value, &taint.effect))
     });
+
     i64::try_from(avoided.count()).unwrap_or(i64::MAX)
 }
 
@@ -116,6 +122,7 @@ fn allocated(
     let profile = &incoming.profile;
     let mut sum = 0;
     let mut weights = 0;
+
     for (name, weight) in &profile.scored {
         let Some(NodeResourceUsage {
             allocatable,
@@ -125,20 +132,24 @@ fn allocated(
         else {
             continue;
         };
+
         let requested = match name.as_str() {
             "cpu" | "memory" => state.nonzero.get(name) + incoming.request.nonzero.get(name),
             _ => before + added,
         };
+
         let score = if profile.is_ratio {
             stepped(&profile.shape, requested, allocatable)
         } else {
             shaped(&profile.shape, requested, allocatable)
         };
+
         if score > 0 || !profile.is_ratio {
             sum += weight * score;
             weights += weight;
         }
     }
+
     (sum + if profile.is_ratio { weights / 2 } else { 0 }) / i64::max(weights, 1)
 }
 
@@ -146,12 +157,16 @@ fn allocated(
 fn balanced(incoming: &IncomingPod, usage: &impl Fn(&str) -> Option<NodeResourceUsage>) -> i64 {
     let exact = &incoming.request.exact;
     let names = incoming.profile.balanced.iter().map(|(name, _)| name);
+
     if names.clone().all(|name| exact.get(name) == 0) {
         return 0;
     }
+
     let usages: Vec<NodeResourceUsage> = names.filter_map(|name| usage(name)).collect();
+
     let evenness = |pods: i64| {
         let share = |one: &NodeResourceUsage| ratio(one.before + pods * one.added, one.allocatable).min(1.0);
+
         percent(
             1.0 - match &usages[..] {
                 // The same value as below, without the rounding errors that would cost a point.
@@ -164,6 +179,7 @@ fn balanced(incoming: &IncomingPod, usage: &impl Fn(&str) -> Option<NodeResource
             },
         )
     };
+
     MAX / 2 + (MAX / 2 + evenness(1) - evenness(0)) / 2
 }
 
@@ -172,8 +188,10 @@ fn images(incoming: &IncomingPod, node: &Node, total: usize) -> i64 {
     if incoming.images.is_empty() {
         return 0;
     }
+
     let spec = &incoming.pod.spec;
     let mut sum: i64 = 0;
+
     for (name, nodes) in &incoming.images {
         if let Some(image) = node.status.images.iter().find(|image| image.names.contains(name)) {
             let spread = i64::try_from(*nodes).unwrap_or(0);
@@ -181,6 +199,7 @@ fn images(incoming: &IncomingPod, node: &Node, total: usize) -> i64 {
             sum = sum.saturating_add(size);
         }
     }
+
     let containers = i64::try_from(spec.init_containers.len() + spec.containers.len()).unwrap_or(1);
     let max = IMAGES_MAX * containers.max(1);
     MAX * (sum.clamp(IMAGES_MIN, max) - IMAGES_MIN) / (max - IMAGES_MIN)

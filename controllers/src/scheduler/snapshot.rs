@@ -74,9 +74,11 @@ impl SchedulerSnapshot {
     pub(crate) fn scattered(&self, first: usize) -> impl Iterator<Item = (&Node, &NodeState)> {
         // Steps in the golden ratio cover a circle most evenly. Without a common divisor, they reach every slot.
         let slots = self.states.len().max(1);
+
         let step = (slots * 618 / 1000..)
             .find(|step| common_divisor(*step, slots) == 1)
             .unwrap_or(1);
+
         (0..slots).filter_map(move |at| self.slot((first % slots + at * step) % slots))
     }
 
@@ -117,6 +119,7 @@ impl SchedulerSnapshot {
             .journal
             .len()
             .checked_sub(usize::try_from(self.position - position).ok()?)?;
+
         Some(self.journal.range(first..))
     }
 
@@ -128,12 +131,15 @@ impl SchedulerSnapshot {
 
     fn record(&mut self, placed: PlacedPod, slot: usize, by: i64) {
         self.by_rules.count_rules(&placed, slot, by);
+
         if let Some(index) = self.by_labels.get_mut() {
             index.count_labels(&placed.pod, slot, by);
         }
+
         if self.journal.len() == JOURNAL_MAX {
             self.journal.pop_front();
         }
+
         self.journal.push_back(PlacementChange { placed, slot, by });
         self.position += 1;
     }
@@ -157,14 +163,17 @@ impl SchedulerSnapshot {
     fn slots_of(&self, selection: PodSelection<'_>) -> BTreeSet<usize> {
         let index = self.by_labels.get_or_init(|| {
             let mut index = PodLabelIndex::default();
+
             for state in &self.states {
                 state
                     .pods
                     .values()
                     .for_each(|placed| index.count_labels(&placed.pod, state.slot, 1));
             }
+
             index
         });
+
         index
             .selected(selection)
             .unwrap_or_else(|| (0..self.slots()).collect())
@@ -191,19 +200,24 @@ impl SchedulerSnapshot {
     /// Keeps a node for a waiting pod. An empty name ends that.
     pub(crate) fn nominate(&mut self, pod: &Arc<Pod>, node: &str) {
         let uid = &pod.metadata.uid;
+
         if let Some(before) = self.nominated.remove(uid) {
             let slot = self.slots[&before];
+
             let placed = self.states[slot]
                 .nominated
                 .extract_if(.., |other| other.uid() == uid)
                 .next();
+
             self.record(
                 placed.expect("a nominated pod is in the list of its node"),
                 slot,
                 0,
             );
+
             self.drop_if_empty(&before);
         }
+
         if !node.is_empty() {
             let slot = self.slot_for(node);
             let placed = PlacedPod::new(Arc::clone(pod), []);
@@ -218,6 +232,7 @@ impl SchedulerSnapshot {
         if self.services.remove(&key).unwrap_or_default() != selector {
             self.invalidate();
         }
+
         self.services
             .extend((!selector.is_empty()).then_some((key, selector)));
     }
@@ -225,14 +240,18 @@ impl SchedulerSnapshot {
     /// Selects the pods that are endpoints of all Services of this pod. `None` if it has no Service.
     pub(crate) fn services_selector(&self, pod: &Pod) -> Option<LabelSelector> {
         let namespace = pod.metadata.namespace.as_str();
+
         let services = self
             .services
             .range(ObjectKey::new(namespace, "")..)
             .take_while(|(key, _)| key.namespace == namespace);
+
         let mut all = LabelSelector::default();
+
         for (_, selector) in services.filter(|(_, selector)| includes(&pod.metadata.labels, selector)) {
             all.match_labels.extend(selector.clone());
         }
+
         (!all.is_empty()).then_some(all)
     }
 
@@ -243,6 +262,7 @@ impl SchedulerSnapshot {
     /// Replaces the labels of a namespace, or removes it.
     pub(crate) fn set_namespace(&mut self, name: &str, labels: Option<BTreeMap<String, String>>) {
         self.invalidate();
+
         match labels {
             Some(labels) => self.namespaces.insert(name.to_owned(), labels),
             None => self.namespaces.remove(name),
@@ -255,6 +275,7 @@ impl SchedulerSnapshot {
 
     pub(crate) fn budgets_in<'a>(&'a self, namespace: &str) -> impl Iterator<Item = &'a PodDisruptionBudget> {
         let from_first = self.budgets.range(ObjectKey::new(namespace, "")..);
+
         from_first
             .take_while(move |(key, _)| key.namespace == namespace)
             .map(|(_, budget)| &**budget)
@@ -275,18 +296,22 @@ impl SchedulerSnapshot {
     /// Adds a node, or replaces it by its new state.
     pub(crate) fn put_node(&mut self, node: Arc<Node>) {
         let name = node.metadata.name.clone();
+
         let is_same = |old: &Node| {
             old.metadata.labels == node.metadata.labels && old.spec == node.spec && old.status == node.status
         };
+
         if !self.node(&name).is_some_and(|(old, _)| is_same(old)) {
             self.invalidate();
         }
+
         if self
             .node(&name)
             .is_none_or(|(old, _)| old.metadata.labels != node.metadata.labels)
         {
             self.topologies = TopologyIndex::default();
         }
+
         self.count_node(&name, false);
         let slot = self.slot_for(&name);
         self.states[slot].allocatable = ResourceAmounts::of(&node.status.allocatable);
@@ -298,9 +323,11 @@ impl SchedulerSnapshot {
     pub(crate) fn remove_node(&mut self, name: &str) {
         self.invalidate();
         self.count_node(name, false);
+
         if let Some(slot) = self.slots.get(name) {
             self.states[*slot].node = None;
         }
+
         self.drop_if_empty(name);
     }
 
@@ -308,14 +335,18 @@ impl SchedulerSnapshot {
         if let Some(slot) = self.slots.get(name) {
             return *slot;
         }
+
         self.invalidate();
         let slot = self.free.pop().unwrap_or(self.states.len());
+
         self.states
             .resize_with(self.states.len().max(slot + 1), NodeState::default);
+
         self.states[slot] = NodeState {
             slot,
             ..NodeState::default()
         };
+
         self.slots.insert(name.to_owned(), slot);
         slot
     }
@@ -325,6 +356,7 @@ impl SchedulerSnapshot {
     pub(crate) fn place(&mut self, pod: Arc<Pod>, node: &str) -> bool {
         fn compared(pod: &Pod) -> impl PartialEq {
             let metadata = &pod.metadata;
+
             (
                 metadata.generation,
                 &metadata.labels,
@@ -333,11 +365,14 @@ impl SchedulerSnapshot {
                 pod.status.start_time,
             )
         }
+
         let uid = pod.metadata.uid.clone();
+
         let known = self
             .slots
             .get(node)
             .and_then(|slot| self.states[*slot].pods.get_mut(&uid));
+
         if let Some(known) = known
             && compared(&known.pod) == compared(&pod)
             && (PodRequests::has_same_causes(&known.pod, &pod) || *known.request == PodRequests::of(&pod))
@@ -345,7 +380,9 @@ impl SchedulerSnapshot {
             known.pod = pod;
             return false;
         }
+
         self.unplace(&uid);
+
         // The last move is that of its earlier version, or often that of another replica.
         let placed = PlacedPod::new(pod, self.journal.back().map(|moved| &moved.placed));
         let slot = self.slot_for(node);
@@ -366,9 +403,11 @@ impl SchedulerSnapshot {
     pub(crate) fn unplace(&mut self, uid: &str) -> Option<String> {
         let node = self.placed.remove(uid)?;
         let slot = self.slots[&node];
+
         let placed = self.states[slot]
             .take(uid)
             .expect("a placed pod is counted on its node");
+
         self.count_owned(&placed, &node, -1);
         self.storage.use_claims(&placed.pod, false);
         self.record(placed, slot, -1);
@@ -378,15 +417,19 @@ impl SchedulerSnapshot {
 
     fn count_owned(&mut self, placed: &PlacedPod, node: &str, by: i64) {
         let metadata = &placed.pod.metadata;
+
         let Some(owner) = metadata.controller().filter(|_| !metadata.deleting()) else {
             return;
         };
+
         let nodes = self.owned.entry(owner.uid.clone()).or_default();
         let count = nodes.entry(node.to_owned()).or_default();
         *count += by;
+
         if *count == 0 {
             nodes.remove(node);
         }
+
         if nodes.is_empty() {
             self.owned.remove(&owner.uid);
         }
@@ -394,6 +437,7 @@ impl SchedulerSnapshot {
 
     fn drop_if_empty(&mut self, name: &str) {
         let state = self.slots.get(name).map(|slot| &self.states[*slot]);
+
         if state
             .is_some_and(|state| state.node.is_none() && state.pods.is_empty() && state.nominated.is_empty())
         {
@@ -406,10 +450,13 @@ impl SchedulerSnapshot {
         let Some(node) = self.node(name).and_then(|(_, state)| state.node.clone()) else {
             return;
         };
+
         self.count = if add { self.count + 1 } else { self.count - 1 };
+
         for image in node.status.images.iter().flat_map(|image| &image.names) {
             let count = self.images.entry(image.clone()).or_default();
             *count = if add { *count + 1 } else { count.saturating_sub(1) };
+
             if *count == 0 {
                 self.images.remove(image);
             }

@@ -36,20 +36,24 @@ impl<'a> AllocatedSpace<'a> {
             .annotations
             .get(SPACE)
             .and_then(|text| VolumeSpace::parse(text));
+
         let disk = || {
             u64::try_from(quantity::whole(
                 node.status.allocatable.get("ephemeral-storage")?,
             )?)
             .ok()
         };
+
         let total = reported
             .filter(|space| !space.is_advisory)
             .map(|space| space.bytes)
             .or_else(disk)?;
+
         let taken = [
             self.by_host.get(hostname(node)),
             self.by_node.get(node.metadata.name.as_str()),
         ];
+
         Some(
             taken
                 .into_iter()
@@ -79,10 +83,12 @@ mod tests {
                 is_advisory
             })
             .to_string();
+
             let node = json!({
                 "metadata": {"name": "n", "annotations": {SPACE: space}},
                 "status": {"allocatable": {"ephemeral-storage": "100"}},
             });
+
             assert_eq!(
                 AllocatedSpace::default().free(&json_tree::from_value(node).unwrap()),
                 Some(expected)

@@ -48,15 +48,18 @@ impl TopologySpread {
     ) -> Vec<TopologySpread> {
         let pod = &*incoming.pod;
         let own = &pod.spec.topology_spread_constraints;
+
         let members = |constraint: &TopologySpreadConstraint| {
             if !own.is_empty() {
                 let selector = constraint.label_selector.as_ref();
                 let selector = with_label_keys(selector, &constraint.match_label_keys, &[], pod);
+
                 // Unlike elsewhere in the API, an empty selector selects no pod here.
                 return Some(SpreadPods::Selected(
                     selector.filter(|selector| !selector.is_empty()),
                 ));
             }
+
             match pod
                 .metadata
                 .controller()
@@ -68,14 +71,17 @@ impl TopologySpread {
                     .map(|selector| SpreadPods::Selected(Some(selector))),
             }
         };
+
         let constraints = if own.is_empty() {
             &incoming.profile.default_spread
         } else {
             own
         };
+
         let constraints = constraints
             .iter()
             .filter(|constraint| constraint.is_hard() == hard);
+
         constraints
             .take_while(|_| incoming.meter.spend(snapshot.count()))
             .filter_map(|constraint| {
@@ -96,6 +102,7 @@ impl TopologySpread {
         snapshot: &SchedulerSnapshot,
     ) -> TopologySpread {
         let pod = &*incoming.pod;
+
         let mut spread = TopologySpread {
             steps: match &members {
                 SpreadPods::Selected(selector) => 1 + meter::of_selector(selector.as_ref()),
@@ -107,17 +114,20 @@ impl TopologySpread {
             counts: BTreeMap::new(),
             levels: BTreeMap::new(),
         };
+
         if constraint.is_hard() {
             snapshot
                 .nodes()
                 .for_each(|(node, _)| spread.add(incoming, node, 0));
         }
+
         match members {
             SpreadPods::Owned(uid) => snapshot
                 .owned(&uid)
                 .for_each(|(node, pods)| spread.add(incoming, node, pods)),
             SpreadPods::Selected(selector) => {
                 let namespaces = Some(std::slice::from_ref(&pod.metadata.namespace));
+
                 snapshot
                     .selected(PodSelection {
                         namespaces,
@@ -126,6 +136,7 @@ impl TopologySpread {
                     .for_each(|(placed, node)| spread.shift(incoming, &placed.pod, node, 1))
             }
         }
+
         spread
     }
 
@@ -148,14 +159,18 @@ impl TopologySpread {
 
     fn add(&mut self, incoming: &IncomingPod, node: &Node, by: i64) {
         let is_counted = || incoming.spend_on(node) && eligible(&self.constraint, &incoming.pod, node);
+
         let Some(domain) = self.domain(node).filter(|_| is_counted()) else {
             return;
         };
+
         let before = self.counts.get(domain).copied();
+
         if let Some(before) = before {
             let level = self.levels.remove(&before).expect("each count has a level");
             self.levels.extend((level > 1).then_some((before, level - 1)));
         }
+
         let after = before.unwrap_or(0) + by;
         self.counts.insert(domain.to_owned(), after);
         *self.levels.entry(after).or_default() += 1;
@@ -179,25 +194,31 @@ impl TopologySpread {
         nodes: &[(&Node, &NodeState)],
     ) -> Vec<(usize, i64)> {
         let slots = nodes.iter().map(|(node, state)| (*node, state.slot));
+
         snapshot
             .topologies
             .read(&self.constraint.topology_key, slots, |numbers, domains| {
                 if self.counts.len() > nodes.len() {
                     let count = |node| self.domain(node).map_or(0, |domain| self.count(domain));
+
                     return numbers
                         .into_iter()
                         .zip(nodes)
                         .map(|(number, (node, _))| (number, count(node)))
                         .collect();
                 }
+
                 let mut counts = vec![0; domains.bound()];
+
                 for (domain, count) in &self.counts {
                     domains
                         .number(domain)
                         .into_iter()
                         .for_each(|number| counts[number] = *count);
                 }
+
                 debug_assert_eq!(counts[NONE], 0);
+
                 numbers
                     .into_iter()
                     .map(|number| (number, counts[number]))
@@ -208,10 +229,12 @@ impl TopologySpread {
     /// How many more pods than the emptiest domain this one would have with the pod.
     pub(crate) fn skew(&self, domain: &str) -> i64 {
         let domains = i64::try_from(self.counts.len()).unwrap_or(i64::MAX);
+
         let least = self
             .levels
             .first_key_value()
             .filter(|_| domains >= self.constraint.min_domains.unwrap_or(1));
+
         self.count(domain) + i64::from(self.selects_itself) - least.map_or(0, |(count, _)| *count)
     }
 }
@@ -219,6 +242,7 @@ impl TopologySpread {
 impl SpreadPods {
     fn include(&self, pod: &Pod, other: &Pod) -> bool {
         let other = &other.metadata;
+
         !other.deleting()
             && match self {
                 SpreadPods::Owned(uid) => other.controller().is_some_and(|owner| owner.uid == *uid),
@@ -237,6 +261,7 @@ fn eligible(constraint: &TopologySpreadConstraint, pod: &Pod, node: &Node) -> bo
     let honors_affinity = constraint.node_affinity_policy.as_deref() != Some("Ignore");
     let honors_taints = constraint.node_taints_policy.as_deref() == Some("Honor");
     let constraints = pod.spec.topology_spread_constraints.iter();
+
     constraints
         .filter(|other| other.when_unsatisfiable == constraint.when_unsatisfiable)
         .all(|other| node.metadata.labels.contains_key(&other.topology_key))

@@ -35,6 +35,7 @@ pub(crate) type StorageObject = WithTree<MetadataOnly>;
 const NO_ROOM: &str = "node(s) did not have enough free storage";
 const ZONE: &str = "topology.kubernetes.io/zone";
 const REGION: &str = "topology.kubernetes.io/region";
+
 /// The labels of a volume, each with the label that counts on a node without it.
 const ZONE_LABELS: [(&str, &str); 4] = [
     (ZONE, ZONE),
@@ -70,14 +71,18 @@ impl StorageInventory {
     /// Replaces or removes the CSINode of a node.
     pub(crate) fn set_limits(&mut self, node: String, object: Option<&StorageObject>) {
         self.limits.remove(&node);
+
         let drivers = object
             .into_iter()
             .flat_map(|object| list_at(&object.tree, "spec.drivers"));
+
         for driver in drivers {
             let count = at(driver, "allocatable.count").and_then(Value::as_u64);
+
             let limit = count
                 .and_then(|count| usize::try_from(count).ok())
                 .unwrap_or(usize::MAX);
+
             self.limits
                 .entry(node.clone())
                 .or_default()
@@ -95,9 +100,11 @@ impl StorageInventory {
         {
             self.attached.remove(&node);
         }
+
         if let Some(VolumeAttachment { spec, .. }) = attachment {
             self.attachments.insert(name.clone(), spec.node_name.clone());
             let volume = spec.source.persistent_volume_name.clone();
+
             self.attached
                 .entry(spec.node_name.clone())
                 .or_default()
@@ -122,10 +129,13 @@ impl StorageInventory {
     /// The nodes on which the driver has room for a claim, with their free bytes. `None` if the driver does not report that.
     fn room(&self, claim: &StorageObject) -> Option<Vec<(LabelSelector, i64)>> {
         let class = self.class(claim)?;
+
         let driver = self
             .drivers
             .get(&ObjectKey::new("", str_at(&class.tree, "provisioner")))?;
+
         let size = bytes(&claim.tree, "spec.resources.requests.storage");
+
         let enough = self
             .capacities
             .values()
@@ -136,14 +146,17 @@ impl StorageInventory {
                 } else {
                     "maximumVolumeSize"
                 };
+
                 capacity["storageClassName"] == class.metadata.name && bytes(capacity, field) >= size
             });
+
         let nodes = enough.filter_map(|capacity| {
             Some((
                 json_tree::from_value(capacity["nodeTopology"].clone()).ok()?,
                 bytes(capacity, "capacity"),
             ))
         });
+
         (driver.tree["spec"]["storageCapacity"] == true).then(|| nodes.collect())
     }
 
@@ -151,6 +164,7 @@ impl StorageInventory {
         for claim in pod.claim_keys() {
             let count = self.users.entry(claim.clone()).or_default();
             *count = if uses { *count + 1 } else { count.saturating_sub(1) };
+
             if *count == 0 {
                 self.users.remove(&claim);
             }
@@ -161,6 +175,7 @@ impl StorageInventory {
     pub(crate) fn reserve(&mut self, choices: &[VolumeChoice]) {
         for choice in choices {
             let claim = choice.claim.metadata().key();
+
             match &choice.volume {
                 Some(volume) => drop(self.reserved.insert(volume.metadata.name.clone(), claim)),
                 None => drop(self.requested.insert(claim, choice.node.clone())),
@@ -187,6 +202,7 @@ impl StorageInventory {
         let is_local = self.class(claim).is_some_and(|class| {
             class.tree["provisioner"] == PROVISIONER && refusal(&claim.tree, &class.tree).is_none()
         });
+
         if !is_local
             || self
                 .volumes
@@ -194,12 +210,14 @@ impl StorageInventory {
         {
             return 0;
         }
+
         u64::try_from(bytes(&claim.tree, "spec.resources.requests.storage")).unwrap_or(0)
     }
 
     /// What the built-in volumes take, without those that are yet to be created for the claims `own`.
     fn taken<'a>(&'a self, own: &[UnboundClaim<'_>]) -> AllocatedSpace<'a> {
         let mut taken = AllocatedSpace::default();
+
         for volume in self
             .volumes
             .values()
@@ -207,21 +225,25 @@ impl StorageInventory {
         {
             taken.add_volume(directories::hostname(&volume.tree), datasets::bytes(&volume.tree));
         }
+
         let waiting = self
             .claims
             .values()
             .filter(|claim| str_at(&claim.tree, "spec.volumeName").is_empty());
+
         for claim in waiting.filter(|claim| !own.iter().any(|unbound| Arc::ptr_eq(unbound.claim, claim))) {
             self.selected(claim)
                 .into_iter()
                 .for_each(|node| taken.add_claim(node, self.needed(claim)));
         }
+
         taken
     }
 
     /// Whether the volume of a bound claim is known. An error if the node cannot use it.
     pub(super) fn is_usable(&self, claim: &StorageObject, node: &Node) -> Result<bool, String> {
         let name = str_at(&claim.tree, "spec.volumeName");
+
         match self.volumes.get(&ObjectKey::new("", name)) {
             Some(volume) if !CandidateVolume::of(volume).usable(node) => Err(format!(
                 "pv {name:?} node affinity doesn't match node {:?}: no matching NodeSelectorTerms",
@@ -237,9 +259,11 @@ impl StorageInventory {
         let volume = self.volumes.get(&chosen.metadata.key());
         let volume = volume.ok_or_else(|| format!("persistentvolume {name:?} was deleted"))?;
         let is_seen = volume.metadata.position() > chosen.metadata.position();
+
         if is_seen && str_at(&volume.tree, "spec.claimRef.uid") != claim.metadata.uid {
             return Err(format!("ClaimRef got reset for pv {name:?}"));
         }
+
         Ok(())
     }
 
@@ -266,6 +290,7 @@ struct CandidateVolume<'a> {
 impl CandidateVolume<'_> {
     fn of(volume: &Arc<StorageObject>) -> CandidateVolume<'_> {
         let required = at(&volume.tree, "spec.nodeAffinity.required");
+
         // A selector that cannot be read allows no node.
         let nodes = required.map(|nodes| json_tree::from_value(nodes.clone()).unwrap_or_default());
         CandidateVolume { volume, nodes }
@@ -345,53 +370,69 @@ impl<'a> PodVolumeClaims<'a> {
             taken: AllocatedSpace::default(),
             locked: None,
         };
+
         let mut seen = BTreeSet::new();
+
         for (key, is_ephemeral) in pod.volume_claims().filter(|claim| seen.insert(claim.clone())) {
             let name = &key.name;
+
             let claim = storage.claims.get(&key).ok_or_else(|| {
                 if is_ephemeral {
                     let what = "waiting for ephemeral volume controller to create the persistentvolumeclaim";
                     return format!("{what} {name:?}");
                 }
+
                 format!("persistentvolumeclaim {name:?} not found")
             })?;
+
             if str_at(&claim.tree, "status.phase") == "Lost" {
                 let volume = str_at(&claim.tree, "spec.volumeName");
+
                 return Err(format!(
                     "persistentvolumeclaim {name:?} bound to non-existent persistentvolume {volume:?}"
                 ));
             }
+
             if claim.metadata.deleting() {
                 return Err(format!("persistentvolumeclaim {name:?} is being deleted"));
             }
+
             if is_ephemeral {
                 ephemeral::check_owner(&pod.metadata, &claim.metadata)?;
             }
+
             if strings_at(&claim.tree, "spec.accessModes").contains(&"ReadWriteOncePod") {
                 all.exclusive.push(key);
             }
+
             all.handles.extend(storage.handle(claim));
             all.add(claim)?;
         }
+
         let is_required = |name: &&str| {
             let driver = storage.drivers.get(&ObjectKey::new("", *name));
             driver.is_some_and(|driver| driver.tree["spec"]["preventPodSchedulingIfMissing"] == true)
         };
+
         all.required_drivers = all
             .handles
             .iter()
             .map(|(driver, _)| *driver)
             .filter(is_required)
             .collect();
+
         all.unbound
             .sort_by_key(|unbound| bytes(&unbound.claim.tree, "spec.resources.requests.storage"));
+
         if all.unbound.iter().any(|unbound| unbound.needed > 0) {
             all.taken = storage.taken(&all.unbound);
         }
+
         all.locked = all
             .bound
             .iter()
             .find_map(|one| Some((&**one.volume, annotation(&one.volume.tree, LOCK)?)));
+
         Ok(all)
     }
 
@@ -402,39 +443,51 @@ impl<'a> PodVolumeClaims<'a> {
             .iter()
             .zip(choices)
             .filter(|(_, choice)| choice.volume.is_none());
+
         let created = created.map(|(unbound, _)| unbound);
         let mut rooms = created.clone().filter_map(|unbound| unbound.room.as_ref());
+
         if rooms.any(|room| !room.iter().any(|(nodes, _)| nodes.matches(&node.metadata.labels))) {
             return true;
         }
+
         let new = created.map(|unbound| unbound.needed).fold(0, u64::saturating_add);
         new > 0 && self.taken.free(node).is_some_and(|free| free < new)
     }
 
     fn add(&mut self, claim: &'a Arc<StorageObject>) -> Result<(), String> {
         let volume = str_at(&claim.tree, "spec.volumeName");
+
         if !volume.is_empty() && !plan::is_waiting(&claim.tree) {
             match self.storage.volumes.get(&ObjectKey::new("", volume)) {
                 Some(volume) => self.bound.push(CandidateVolume::of(volume)),
                 None => self.is_lost = true,
             }
+
             return Ok(());
         }
+
         let class = self.storage.class(claim);
+
         let waits =
             class.is_some_and(|class| str_at(&class.tree, "volumeBindingMode") == "WaitForFirstConsumer");
+
         if !waits || !volume.is_empty() {
             return Err("pod has unbound immediate PersistentVolumeClaims".to_owned());
         }
+
         let reserved = &self.storage.reserved;
         let selected = self.storage.selected(claim);
+
         let free = self.storage.volumes.values().filter(|volume| {
             selected.is_none()
                 && reserved
                     .get(&volume.metadata.name)
                     .is_none_or(|owner| *owner == claim.metadata().key())
         });
+
         let mut matching = plan::matching(&claim.tree, free, |volume| &volume.tree);
+
         // A volume that refers to the claim comes first. The claim must not get a second one.
         if matching
             .first()
@@ -442,7 +495,9 @@ impl<'a> PodVolumeClaims<'a> {
         {
             matching.truncate(1);
         }
+
         let candidates = matching.into_iter().map(CandidateVolume::of).collect();
+
         self.unbound.push(UnboundClaim {
             claim,
             class,
@@ -451,6 +506,7 @@ impl<'a> PodVolumeClaims<'a> {
             room: self.storage.room(claim),
             needed: self.storage.needed(claim),
         });
+
         Ok(())
     }
 
@@ -470,7 +526,9 @@ impl<'a> PodVolumeClaims<'a> {
         if self.is_empty() {
             return None;
         }
+
         let taken = || state.pods.values().flat_map(|placed| &placed.pod.spec.volumes);
+
         if filters.has(SchedulerPlugin::VolumeRestrictions)
             && self
                 .disks
@@ -483,6 +541,7 @@ impl<'a> PodVolumeClaims<'a> {
                 false,
             ));
         }
+
         if filters.has(SchedulerPlugin::VolumeRestrictions)
             && self
                 .exclusive
@@ -490,12 +549,14 @@ impl<'a> PodVolumeClaims<'a> {
                 .any(|claim| self.in_use(claim, state, original))
         {
             let reason = "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by another pod";
+
             return Some(NodeRejection::new(
                 SchedulerPlugin::VolumeRestrictions,
                 reason,
                 false,
             ));
         }
+
         if let Some(driver) = self
             .missing_driver(node)
             .filter(|_| filters.has(SchedulerPlugin::NodeVolumeLimits))
@@ -503,12 +564,14 @@ impl<'a> PodVolumeClaims<'a> {
             let reasons = RejectionReasons::Written(
                 [format!("{driver} CSI driver is not installed on the node")].into(),
             );
+
             return Some(NodeRejection {
                 plugin: SchedulerPlugin::NodeVolumeLimits,
                 reasons,
                 unresolvable: false,
             });
         }
+
         if filters.has(SchedulerPlugin::NodeVolumeLimits) && self.is_too_many(node, state) {
             return Some(NodeRejection::new(
                 SchedulerPlugin::NodeVolumeLimits,
@@ -516,12 +579,14 @@ impl<'a> PodVolumeClaims<'a> {
                 false,
             ));
         }
+
         if let Some(reason) = self
             .cannot_bind(node)
             .filter(|_| filters.has(SchedulerPlugin::VolumeBinding))
         {
             return Some(NodeRejection::new(SchedulerPlugin::VolumeBinding, reason, true));
         }
+
         if filters.has(SchedulerPlugin::VolumeZone)
             && !self.bound.iter().all(|volume| in_zone(volume.volume, node))
         {
@@ -531,6 +596,7 @@ impl<'a> PodVolumeClaims<'a> {
                 true,
             ));
         }
+
         None
     }
 
@@ -538,15 +604,19 @@ impl<'a> PodVolumeClaims<'a> {
         if self.is_lost {
             return Some("node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)");
         }
+
         if self.locked.is_some() {
             return Some("node(s) unavailable due to a locked volume");
         }
+
         if !self.bound.iter().all(|volume| volume.usable(node)) {
             return Some(VOLUME_AFFINITY);
         }
+
         let Some(choices) = self.choose(node) else {
             return Some("node(s) didn't find available persistent volumes to bind");
         };
+
         self.is_full(node, &choices).then_some(NO_ROOM)
     }
 
@@ -556,44 +626,56 @@ impl<'a> PodVolumeClaims<'a> {
         rejected: impl Iterator<Item = (&'n Node, &'n NodeRejection)>,
     ) -> Option<String> {
         let claim = |volume: &StorageObject| str_at(&volume.tree, "spec.claimRef.name").to_owned();
+
         if let Some((volume, operation)) = self.locked {
             let claim = claim(volume);
+
             return Some(format!(
                 "The operation {operation} has locked the volume of the claim {claim}; see: kontiki volume list"
             ));
         }
+
         let own: Vec<&StorageObject> = self
             .bound
             .iter()
             .map(|one| &**one.volume)
             .filter(|one| directories::is_own(&one.tree))
             .collect();
+
         let mut largest = None;
+
         for (node, rejection) in rejected.filter(|_| !self.is_empty()) {
             let name = &node.metadata.name;
+
             let mut here = own
                 .iter()
                 .filter(|one| directories::hostname(&one.tree) == space::hostname(node));
+
             if node.spec.unschedulable
                 && rejection.plugin == SchedulerPlugin::NodeUnschedulable
                 && let Some(volume) = here.next()
             {
                 let claim = claim(volume);
+
                 return Some(format!(
                     "The volume of the claim {claim} is on the cordoned node {name}; uncordon it, or run: kontiki volume move --from-node {name}"
                 ));
             }
+
             if rejection.reasons.iter().any(|reason| reason == NO_ROOM) {
                 largest = largest.max(self.taken.free(node).map(|free| (free, name)));
             }
         }
+
         let needed = self
             .unbound
             .iter()
             .map(|unbound| unbound.needed)
             .fold(0, u64::saturating_add);
+
         let (free, node) = largest.filter(|(free, _)| *free < needed)?;
         let [needed, free] = [needed, free].map(datasets::quantity);
+
         Some(format!(
             "The new volumes need {needed}, and the most room is {free}, on {node}; request less, or free space"
         ))
@@ -607,6 +689,7 @@ impl<'a> PodVolumeClaims<'a> {
                 .filter(|placed| placed.pod.claim_keys().any(|used| used == *claim))
                 .count()
         };
+
         let everywhere = self.storage.users.get(claim).copied().unwrap_or(0);
         everywhere != 0 && everywhere + on(state) > on(original)
     }
@@ -614,6 +697,7 @@ impl<'a> PodVolumeClaims<'a> {
     /// A driver that has not registered on the node, and wants its pods to wait for that.
     fn missing_driver(&self, node: &Node) -> Option<&str> {
         let installed = || self.storage.limits.get(&node.metadata.name).into_iter().flatten();
+
         self.required_drivers
             .iter()
             .copied()
@@ -626,6 +710,7 @@ impl<'a> PodVolumeClaims<'a> {
         let storage = self.storage;
         let attached = storage.attached.get(&node.metadata.name);
         let at_most = state.volumes + attached.map_or(0, BTreeMap::len) + self.handles.len();
+
         storage
             .limits
             .get(&node.metadata.name)
@@ -633,14 +718,18 @@ impl<'a> PodVolumeClaims<'a> {
             .flatten()
             .any(|(driver, limit)| {
                 let new = self.handles.iter().copied().filter(|(name, _)| name == driver);
+
                 if new.clone().next().is_none() || at_most <= *limit {
                     return false;
                 }
+
                 let claims = state.pods.values().flat_map(|placed| placed.pod.claim_keys());
                 let used = claims.filter_map(|claim| storage.handle(storage.claims.get(&claim)?));
                 let volumes = attached.into_iter().flat_map(BTreeMap::values);
+
                 let volumes = volumes
                     .filter_map(|name| handle_of(storage.volumes.get(&ObjectKey::new("", name.as_str()))?));
+
                 let mut all: BTreeSet<_> = used.chain(volumes).filter(|(name, _)| name == driver).collect();
                 let before = all.len();
                 all.extend(new);
@@ -651,21 +740,27 @@ impl<'a> PodVolumeClaims<'a> {
     /// A volume for each unbound claim on a node. `None` if there is none for one of them.
     pub(crate) fn choose(&self, node: &Node) -> Option<Vec<VolumeChoice>> {
         let mut choices: Vec<VolumeChoice> = Vec::new();
+
         for unbound in &self.unbound {
             if unbound.selected.is_some_and(|name| name != node.metadata.name) {
                 return None;
             }
+
             let free = unbound.free(node, &choices);
+
             if free.is_none() && !unbound.class.is_some_and(|class| provisions(&class.tree, node)) {
                 return None;
             }
+
             let volume = free.map(|candidate| Arc::clone(candidate.volume));
+
             choices.push(VolumeChoice {
                 claim: Arc::clone(unbound.claim),
                 volume,
                 node: node.metadata.name.clone(),
             });
         }
+
         Some(choices)
     }
 }
@@ -689,16 +784,19 @@ fn bytes(object: &Value, path: &str) -> i64 {
 fn provisions(class: &Value, node: &Node) -> bool {
     let provisioner = str_at(class, "provisioner");
     let terms = at(class, "allowedTopologies").and_then(Value::as_array);
+
     let allowed = |term: &Value| {
         let mut expressions = at(term, "matchLabelExpressions")
             .and_then(Value::as_array)
             .into_iter()
             .flatten();
+
         expressions.all(|expression| {
             let value = node.metadata.labels.get(str_at(expression, "key"));
             value.is_some_and(|value| strings_at(expression, "values").contains(&value.as_str()))
         })
     };
+
     !provisioner.is_empty()
         && provisioner != "kubernetes.io/no-provisioner"
         && terms.is_none_or(|terms| terms.is_empty() || terms.iter().any(allowed))
@@ -707,11 +805,14 @@ fn provisions(class: &Value, node: &Node) -> bool {
 /// Whether the zone labels of a volume allow the node. Several zones are separated by `__`.
 fn in_zone(volume: &StorageObject, node: &Node) -> bool {
     let labels = &node.metadata.labels;
+
     if volume.metadata.labels.is_empty() || !ZONE_LABELS.iter().any(|(key, _)| labels.contains_key(*key)) {
         return true;
     }
+
     ZONE_LABELS.iter().all(|(key, successor)| {
         let zones = volume.metadata.labels.get(*key);
+
         zones.is_none_or(|zones| {
             let mine = labels.get(*key).or_else(|| labels.get(*successor));
             mine.is_some_and(|mine| zones.split("__").any(|zone| zone == mine))

@@ -29,6 +29,7 @@ fn node(name: &str, change: Value) -> Arc<Node> {
         "spec": {},
         "status": { "allocatable": { "cpu": "4", "memory": "8Gi", "pods": "3" } },
     });
+
     merge(&mut node, change);
     Arc::new(json_tree::from_value(node).unwrap())
 }
@@ -38,6 +39,7 @@ fn pod(name: &str, spec: Value) -> Arc<Pod> {
         "metadata": { "name": name, "namespace": "a", "uid": name, "labels": { "app": name[..1].to_owned() } },
         "spec": { "containers": [{ "image": "web" }] },
     });
+
     merge(&mut pod["spec"], spec);
     Arc::new(json_tree::from_value(pod).unwrap())
 }
@@ -61,12 +63,15 @@ fn cpu(amount: &str) -> Value {
 /// or the message why there is none.
 fn check(nodes: &[Arc<Node>], placed: &[(Arc<Pod>, &str)], pod: &Pod, expect: &str) {
     let mut snapshot = SchedulerSnapshot::default();
+
     for node in nodes {
         snapshot.put_node(Arc::clone(node));
     }
+
     for (pod, node) in placed {
         snapshot.place(Arc::clone(pod), node);
     }
+
     assert_eq!(result(pod, &snapshot), expect);
 }
 
@@ -99,6 +104,7 @@ fn result_with(
                 .iter()
                 .map(|pod| pod.metadata.name.as_str())
                 .collect();
+
             format!("{}: -{}", victims.node, names.join(" -"))
         }
         ScheduleResult::Unschedulable { message, .. } | ScheduleResult::Failed(message) => message,
@@ -113,6 +119,7 @@ fn scores_with(
     snapshot: &SchedulerSnapshot,
 ) -> Vec<i64> {
     let nodes: Vec<_> = snapshot.nodes().collect();
+
     SchedulingAttempt::new(pod, memo.class(pod, profile, snapshot), snapshot)
         .unwrap()
         .score(&nodes)
@@ -129,19 +136,23 @@ fn only(plugin: SchedulerPlugin) -> SchedulerProfile {
 #[test]
 fn resources_must_suffice() {
     let plain = || json!({});
+
     check(
         &[],
         &[],
         &pod("w", plain()),
         "no nodes available to schedule pods",
     );
+
     check(&[node("a1", plain())], &[], &pod("w", cpu("3")), "a1");
+
     check(
         &[node("a1", plain())],
         &[(pod("x", cpu("2")), "a1")],
         &pod("w", cpu("3")),
         "0/1 nodes are available: 1 Insufficient cpu. no new claims to deallocate, preemption: 0/1 nodes are available: 1 No preemption victims found for incoming pod.",
     );
+
     check(
         &[
             node("a1", plain()),
@@ -151,13 +162,16 @@ fn resources_must_suffice() {
         &pod("w", cpu("5")),
         "0/2 nodes are available: 1 Insufficient cpu, 1 node(s) were unschedulable. no new claims to deallocate, preemption: 0/2 nodes are available: 2 Preemption is not helpful for scheduling.",
     );
+
     let three: Vec<(Arc<Pod>, &str)> = ["x", "y", "z"].map(|name| (pod(name, json!({})), "a1")).into();
+
     check(
         &[node("a1", plain())],
         &three,
         &pod("w", json!({ "preemptionPolicy": "Never" })),
         "0/1 nodes are available: 1 Too many pods. no new claims to deallocate, preemption: not eligible due to preemptionPolicy=Never.",
     );
+
     check(
         &[node("a1", plain()), node("a2", plain())],
         &[(pod("x", cpu("2")), "a1")],
@@ -172,39 +186,49 @@ fn taints_selectors_and_ports() {
         "a1",
         json!({ "spec": { "taints": [{ "key": "k", "value": "v", "effect": "NoSchedule" }] } }),
     );
+
     let tolerant = json!({ "tolerations": [{ "key": "k", "operator": "Exists" }] });
+
     check(
         &[Arc::clone(&tainted)],
         &[],
         &pod("w", json!({})),
         "0/1 nodes are available: 1 node(s) had untolerated taint(s). no new claims to deallocate, preemption: 0/1 nodes are available: 1 Preemption is not helpful for scheduling.",
     );
+
     check(&[tainted], &[], &pod("w", tolerant), "a1");
+
     let avoided = node(
         "a1",
         json!({ "spec": { "taints": [{ "key": "k", "effect": "PreferNoSchedule" }] } }),
     );
+
     check(&[avoided, node("a2", json!({}))], &[], &pod("w", json!({})), "a2");
     let zone = |zone: &str| json!({ "nodeSelector": { "zone": zone } });
+
     check(
         &[node("a1", json!({})), node("b1", json!({}))],
         &[],
         &pod("w", zone("b")),
         "b1",
     );
+
     check(
         &[node("a1", json!({}))],
         &[],
         &pod("w", zone("c")),
         "0/1 nodes are available: 1 node(s) didn't match Pod's node affinity/selector. no new claims to deallocate, preemption: 0/1 nodes are available: 1 Preemption is not helpful for scheduling.",
     );
+
     let port = |ip: &str| json!({ "containers": [{ "image": "web", "ports": [{ "hostPort": 80, "hostIP": ip, "protocol": "TCP" }] }] });
+
     check(
         &[node("a1", json!({}))],
         &[(pod("x", port("")), "a1")],
         &pod("w", port("10.0.0.1")),
         "0/1 nodes are available: 1 node(s) didn't have free ports for the requested pod ports. no new claims to deallocate, preemption: 0/1 nodes are available: 1 No preemption victims found for incoming pod.",
     );
+
     check(
         &[node("a1", json!({}))],
         &[(pod("x", port("10.0.0.2")), "a1")],
@@ -216,24 +240,29 @@ fn taints_selectors_and_ports() {
 #[test]
 fn node_affinity() {
     let required = |terms: Value| json!({ "affinity": { "nodeAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": { "nodeSelectorTerms": terms } } } });
+
     let named = required(
         json!([{ "matchFields": [{ "key": "metadata.name", "operator": "In", "values": ["a2"] }] }]),
     );
+
     check(
         &[node("a1", json!({})), node("a2", json!({}))],
         &[],
         &pod("w", named.clone()),
         "a2",
     );
+
     check(
         &[node("a1", json!({}))],
         &[],
         &pod("w", named),
         "0/1 nodes are available: 1 node(s) didn't satisfy plugin(s) [NodeAffinity]. no new claims to deallocate, preemption: 0/1 nodes are available: 1 Preemption is not helpful for scheduling.",
     );
+
     let preferred = json!({ "affinity": { "nodeAffinity": { "preferredDuringSchedulingIgnoredDuringExecution": [
         { "weight": 10, "preference": { "matchExpressions": [{ "key": "zone", "operator": "In", "values": ["b"] }] } },
     ] } } });
+
     check(
         &[node("a1", json!({})), node("b1", json!({}))],
         &[],
@@ -249,13 +278,16 @@ fn pod_affinity_and_topology_spread() {
             { "labelSelector": { "matchLabels": { "app": app } }, "topologyKey": key },
         ] } } })
     };
+
     let nodes = [
         node("a1", json!({})),
         node("a2", json!({})),
         node("b1", json!({})),
     ];
+
     let x = || (pod("x", json!({})), "b1");
     check(&nodes, &[x()], &pod("w", rule("podAffinity", "x", "zone")), "b1");
+
     // A pod that matches its own affinity may be the first one.
     check(
         &nodes[..1],
@@ -263,34 +295,40 @@ fn pod_affinity_and_topology_spread() {
         &pod("w", rule("podAffinity", "w", "zone")),
         "a1",
     );
+
     check(
         &nodes[..1],
         &[],
         &pod("w", rule("podAffinity", "x", "zone")),
         "0/1 nodes are available: 1 node(s) didn't match pod affinity rules. no new claims to deallocate, preemption: 0/1 nodes are available: 1 Preemption is not helpful for scheduling.",
     );
+
     check(
         &nodes[2..],
         &[x()],
         &pod("w", rule("podAntiAffinity", "x", "zone")),
         "0/1 nodes are available: 1 node(s) didn't match pod anti-affinity rules. no new claims to deallocate, preemption: 0/1 nodes are available: 1 No preemption victims found for incoming pod.",
     );
+
     check(
         &nodes[2..],
         &[(pod("x", rule("podAntiAffinity", "w", "zone")), "b1")],
         &pod("w", json!({})),
         "0/1 nodes are available: 1 node(s) didn't satisfy existing pods anti-affinity rules. no new claims to deallocate, preemption: 0/1 nodes are available: 1 No preemption victims found for incoming pod.",
     );
+
     let spread = json!({ "topologySpreadConstraints": [{
         "maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule",
         "labelSelector": { "matchLabels": { "app": "w" } },
     }] });
+
     check(
         &nodes,
         &[(pod("w1", json!({})), "a1")],
         &pod("w2", spread.clone()),
         "b1",
     );
+
     check(
         &[
             node("a1", json!({})),
@@ -316,14 +354,17 @@ fn ranked(name: &str, priority: i32, cores: i64) -> Arc<Pod> {
 #[test]
 fn the_fewest_and_least_important_pods_make_room() {
     let nodes = [node("a1", json!({})), node("b1", json!({}))];
+
     let placed = [
         (ranked("x", 5, 2), "a1"),
         (ranked("y", 1, 2), "a1"),
         (ranked("z", 5, 4), "b1"),
     ];
+
     check(&nodes, &placed, &ranked("w", 9, 2), "a1: -y");
     check(&nodes, &placed, &ranked("w", 9, 4), "b1: -z");
     check(&nodes, &placed, &ranked("w", 3, 2), "a1: -y");
+
     check(
         &nodes,
         &placed,
@@ -335,20 +376,25 @@ fn the_fewest_and_least_important_pods_make_room() {
 #[test]
 fn disruption_budgets_are_respected_if_possible() {
     let mut snapshot = SchedulerSnapshot::default();
+
     for name in ["a1", "b1"] {
         snapshot.put_node(node(name, json!({})));
     }
+
     snapshot.place(ranked("x", 0, 4), "a1");
     snapshot.place(ranked("y", 1, 4), "b1");
+
     let budget = json!({
         "metadata": { "name": "x", "namespace": "a" },
         "spec": { "selector": { "matchLabels": { "app": "x" } } },
         "status": { "disruptionsAllowed": 0 },
     });
+
     snapshot.set_budget(
         controller_runtime::ObjectKey::new("a", "x"),
         Some(json_tree::from_value(budget).unwrap()),
     );
+
     assert_eq!(result(&ranked("w", 9, 1), &snapshot), "b1: -y");
     snapshot.remove_node("b1");
     assert_eq!(result(&ranked("w", 9, 1), &snapshot), "a1: -x");
@@ -361,9 +407,11 @@ fn room_is_kept_for_a_nominated_pod() {
     let waiting = ranked("w", 9, 4);
     snapshot.nominate(&waiting, "a1");
     assert_eq!(result(&waiting, &snapshot), "a1");
+
     assert!(
         result(&ranked("x", 5, 1), &snapshot).starts_with("0/1 nodes are available: 1 Insufficient cpu.")
     );
+
     assert_eq!(result(&ranked("x", 10, 1), &snapshot), "a1");
     snapshot.nominate(&waiting, "");
     assert_eq!(result(&ranked("x", 5, 1), &snapshot), "a1");
@@ -376,6 +424,7 @@ fn preferences_for_pods_and_domains() {
         node("a2", json!({})),
         node("b1", json!({})),
     ];
+
     let rule = |kind: &str| {
         json!({ "affinity": { kind: { "preferredDuringSchedulingIgnoredDuringExecution": [
             { "weight": 50, "podAffinityTerm": {
@@ -383,13 +432,16 @@ fn preferences_for_pods_and_domains() {
             } },
         ] } } })
     };
+
     let x = || [(pod("x", json!({})), "b1")];
     check(&nodes, &x(), &pod("w", rule("podAffinity")), "b1");
     check(&nodes, &x(), &pod("w", rule("podAntiAffinity")), "a1");
+
     let soft = json!({ "topologySpreadConstraints": [{
         "maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "ScheduleAnyway",
         "labelSelector": { "matchLabels": { "app": "w" } },
     }] });
+
     let placed = [(pod("w1", json!({})), "a1"), (pod("w2", json!({})), "a2")];
     check(&nodes, &placed, &pod("w3", soft), "b1");
 }
@@ -397,17 +449,21 @@ fn preferences_for_pods_and_domains() {
 #[test]
 fn affinity_selects_namespaces_by_their_labels() {
     let mut snapshot = SchedulerSnapshot::default();
+
     for name in ["a1", "b1"] {
         snapshot.put_node(node(name, json!({})));
     }
+
     let mut other = Pod::clone(&pod("x", json!({})));
     other.metadata.namespace = "far".to_owned();
     snapshot.place(Arc::new(other), "b1");
+
     let rule = json!({ "affinity": { "podAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": [{
         "labelSelector": { "matchLabels": { "app": "x" } },
         "namespaceSelector": { "matchLabels": { "team": "t" } },
         "topologyKey": "zone",
     }] } } });
+
     let waiting = pod("w", rule);
     assert!(result(&waiting, &snapshot).contains("2 node(s) didn't match pod affinity rules"));
     snapshot.set_namespace("far", Some([("team".to_owned(), "t".to_owned())].into()));
@@ -417,22 +473,27 @@ fn affinity_selects_namespaces_by_their_labels() {
 #[test]
 fn claims_choose_the_node_of_their_volume() {
     let mut snapshot = SchedulerSnapshot::default();
+
     for name in ["a1", "b1"] {
         snapshot.put_node(node(
             name,
             json!({ "status": { "allocatable": { "ephemeral-storage": "10Gi" } } }),
         ));
     }
+
     let waiting = pod(
         "w",
         json!({ "volumes": [{ "name": "v", "persistentVolumeClaim": { "claimName": "c" } }] }),
     );
+
     assert_eq!(
         result(&waiting, &snapshot),
         "0/2 nodes are available: persistentvolumeclaim \"c\" not found. not found"
     );
+
     let key = |name: &str| controller_runtime::ObjectKey::new("", name);
     let object = |tree: Value| Arc::new(json_tree::from_value(tree).unwrap());
+
     let claim = |size: &str| {
         object(json!({
             "metadata": { "name": "c", "namespace": "a", "uid": "u" },
@@ -442,10 +503,13 @@ fn claims_choose_the_node_of_their_volume() {
             },
         }))
     };
+
     let storage = &mut snapshot.storage;
+
     storage
         .claims
         .insert(controller_runtime::ObjectKey::new("a", "c"), claim("1Gi"));
+
     let class = |provisioner: &str| {
         object(json!({
             "metadata": { "name": "s" },
@@ -453,10 +517,13 @@ fn claims_choose_the_node_of_their_volume() {
             "volumeBindingMode": "WaitForFirstConsumer",
         }))
     };
+
     storage
         .classes
         .insert(key("s"), class("kubernetes.io/no-provisioner"));
+
     let in_b = json!({ "key": "zone", "operator": "In", "values": ["b"] });
+
     let volume = object(json!({
         "metadata": { "name": "v" },
         "spec": {
@@ -465,21 +532,27 @@ fn claims_choose_the_node_of_their_volume() {
         },
         "status": { "phase": "Available" },
     }));
+
     storage.volumes.insert(key("v"), volume);
     assert_eq!(result(&waiting, &snapshot), "b1");
     snapshot.storage.volumes.clear();
+
     assert!(
         result(&waiting, &snapshot).contains("2 node(s) didn't find available persistent volumes to bind")
     );
+
     snapshot
         .storage
         .classes
         .insert(key("s"), class(api_objects::directories::PROVISIONER));
+
     assert_eq!(result(&waiting, &snapshot), "a1");
+
     snapshot
         .storage
         .claims
         .insert(controller_runtime::ObjectKey::new("a", "c"), claim("11Gi"));
+
     assert!(result(&waiting, &snapshot).contains("2 node(s) did not have enough free storage"));
 }
 

@@ -29,17 +29,21 @@ impl PreemptionVictims {
     /// Order of the candidates. The best one is the smallest.
     pub(crate) fn cost(&self) -> (usize, i32, i64, usize, Reverse<Option<Timestamp>>) {
         let highest = self.pods.first().map_or(0, |pod| pod.spec.priority);
+
         // Without this offset, several pods of a negative priority would cost less than one.
         let sum = self
             .pods
             .iter()
             .map(|pod| i64::from(pod.spec.priority) + i64::from(i32::MAX) + 1)
             .sum();
+
         let most_important = self.pods.iter().filter(|pod| pod.spec.priority == highest);
+
         // A pod that has not started loses the least work.
         let started = most_important
             .map(|pod| pod.status.start_time.unwrap_or(Timestamp::MAX))
             .min();
+
         (self.violations, highest, sum, self.pods.len(), Reverse(started))
     }
 }

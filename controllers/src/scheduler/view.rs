@@ -46,6 +46,7 @@ impl Pod {
                 subdomain: _,
                 resource_claims: _,
             } = &pod.spec;
+
             let identity = (
                 &pod.metadata.namespace,
                 &pod.metadata.labels,
@@ -53,6 +54,7 @@ impl Pod {
                 scheduler_name,
                 priority,
             );
+
             let places = (
                 node_name,
                 node_selector,
@@ -60,8 +62,10 @@ impl Pod {
                 tolerations,
                 topology_spread_constraints,
             );
+
             (identity, places, containers, init_containers, overhead, resources)
         }
+
         compared(self) == compared(other) && self.volume_images().eq(other.volume_images())
     }
 
@@ -79,6 +83,7 @@ impl Pod {
             let name = claim
                 .resolve(&self.status.resource_claim_statuses)
                 .filter(|name| !name.is_empty())?;
+
             Some((
                 ObjectKey::new(self.metadata.namespace.as_str(), name),
                 claim.resource_claim_name.is_empty(),

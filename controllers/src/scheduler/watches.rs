@@ -48,74 +48,94 @@ pub(super) fn start(
         cancel,
         started: (Vec::new(), Vec::new()),
     };
+
     let on_pod = Arc::downgrade(scheduler);
+
     scheduler.pods.on_change(move |change| {
         if let Some(scheduler) = on_pod.upgrade() {
             scheduler.pod_changed(change);
         }
     });
+
     let nodes = Cache::<Node>::new();
     let on_node = Arc::downgrade(scheduler);
+
     nodes.on_change(move |change| {
         if let Some(scheduler) = on_node.upgrade() {
             scheduler.node_changed(change);
         }
     });
+
     // What the filters read must be known before the first pod is scheduled.
     all.put::<MetadataOnly>(&resources::NAMESPACES, |state, key, namespace| {
         let labels = namespace.map(|namespace| (*namespace.metadata.labels).clone());
         state.snapshot.set_namespace(&key.name, labels);
+
         state
             .pending
             .on_event(ClusterEvent::Namespace, controller_runtime::clock::now());
     });
+
     all.put::<PodDisruptionBudget>(&resources::BUDGETS, |state, key, budget| {
         state.snapshot.set_budget(key, budget)
     });
+
     all.storage(&resources::CLAIMS, ClusterEvent::Claim, |storage| {
         &mut storage.claims
     });
+
     all.storage(&resources::VOLUMES, ClusterEvent::Volume, |storage| {
         &mut storage.volumes
     });
+
     all.storage(&resources::STORAGE_CLASSES, ClusterEvent::Volume, |storage| {
         &mut storage.classes
     });
+
     all.put::<storage::StorageObject>(&resources::CSI_DRIVERS, |state, key, driver| {
         state.snapshot.storage.drivers.remove(&key);
+
         state
             .snapshot
             .storage
             .drivers
             .extend(driver.map(|driver| (key, driver)));
+
         // A driver says whether its capacity counts, and whether pods wait for its registration.
         state
             .pending
             .on_event(ClusterEvent::Volume, controller_runtime::clock::now());
+
         state
             .pending
             .on_event(ClusterEvent::Drivers, controller_runtime::clock::now());
     });
+
     all.storage(&resources::CSI_CAPACITIES, ClusterEvent::Volume, |storage| {
         &mut storage.capacities
     });
+
     all.put::<storage::StorageObject>(&resources::CSI_NODES, |state, key, object| {
         state.snapshot.storage.set_limits(key.name, object.as_deref());
+
         state
             .pending
             .on_event(ClusterEvent::Drivers, controller_runtime::clock::now());
     });
+
     all.put::<VolumeAttachment>(&resources::ATTACHMENTS, |state, key, attachment| {
         state
             .snapshot
             .storage
             .set_attachment(key.name, attachment.as_deref());
+
         if attachment.is_none() {
             state
                 .pending
                 .on_event(ClusterEvent::Drivers, controller_runtime::clock::now());
         }
     });
+
     all.put::<Service>(&resources::SERVICES, |state, key, service| {
         state.snapshot.set_service(
             key,
@@ -124,13 +144,16 @@ pub(super) fn start(
                 .unwrap_or_default(),
         );
     });
+
     all.devices();
     all.groups();
+
     all.started.0.push(tokio::spawn(pods.follow(
         &scheduler.pods,
         client.clone(),
         cancel.clone(),
     )));
+
     all.started.1.push(scheduler.pods.synced());
     all.follow(&nodes, &resources::NODES);
     all.started
@@ -144,11 +167,13 @@ impl SchedulerWatches<'_> {
     ) {
         let (tasks, synced) = &mut self.started;
         synced.push(cache.synced());
+
         let follow = cache.follow(
             self.client.clone(),
             WatchSource::all(resource),
             self.cancel.clone(),
         );
+
         tasks.push(tokio::spawn(follow));
     }
 
@@ -167,6 +192,7 @@ impl SchedulerWatches<'_> {
     ) -> Cache<T> {
         let cache = Cache::<T>::new();
         let scheduler = Arc::downgrade(self.scheduler);
+
         cache.on_change(move |change| {
             if let Some(scheduler) = scheduler.upgrade() {
                 let latest = change.latest();
@@ -179,6 +205,7 @@ impl SchedulerWatches<'_> {
                 scheduler.changed.notify_one();
             }
         });
+
         cache
     }
 
@@ -188,7 +215,9 @@ impl SchedulerWatches<'_> {
             let Some(group) = group else {
                 return drop(state.groups.objects.remove(&key));
             };
+
             let uid = group.metadata.uid.clone();
+
             if state
                 .groups
                 .objects
@@ -201,13 +230,16 @@ impl SchedulerWatches<'_> {
                     .for_each(|uid| state.pending.retry(uid, controller_runtime::clock::now()));
             }
         });
+
         let wanted = Arc::clone(&self.scheduler.has_groups);
         let cancel = self.cancel.clone();
+
         let follow = cache.follow(
             self.client.clone(),
             WatchSource::all(&resources::POD_GROUPS),
             cancel.clone(),
         );
+
         self.started.0.push(tokio::spawn(async move {
             if cancel.run_until_cancelled(wanted.notified()).await.is_some() {
                 follow.await;
@@ -221,32 +253,41 @@ impl SchedulerWatches<'_> {
                 .pending
                 .on_event(ClusterEvent::Devices, controller_runtime::clock::now())
         };
+
         let cache = self.cache::<DeviceTaintRule>(move |state, _, _| retry(state));
+
         self.scheduler.lock().snapshot.devices.rules = rules::DeviceTaintRules {
             cache: cache.clone(),
             are_unknown: true,
         };
+
         let scheduler = Arc::downgrade(self.scheduler);
         let known = CancellationToken::new();
         let first = known.clone().cancelled_owned();
+
         self.started.1.push(Box::pin(async move {
             tokio::time::timeout(RULES_WAIT_MAX, first)
                 .await
                 .unwrap_or_default()
         }));
+
         let set_known = move |are_known: bool| {
             let Some(scheduler) = scheduler.upgrade() else {
                 return;
             };
+
             let mut state = scheduler.lock();
+
             if std::mem::replace(&mut state.snapshot.devices.rules.are_unknown, !are_known) && are_known {
                 retry(&mut state);
                 scheduler.changed.notify_one();
                 known.cancel();
             }
         };
+
         let client = self.client.clone();
         let cancel = self.cancel.clone();
+
         self.started.0.push(tokio::spawn(async move {
             cancel
                 .run_until_cancelled(rules::follow(cache, client, &has_devices, set_known))
@@ -257,29 +298,37 @@ impl SchedulerWatches<'_> {
     fn devices(&mut self) {
         let has_devices = Arc::new(Notify::new());
         self.taint_rules(has_devices.clone());
+
         self.put::<ResourceSlice>(&resources::RESOURCE_SLICES, move |state, key, slice| {
             has_devices.notify_one();
             state.snapshot.devices.set_slice(&key.name, slice);
+
             state
                 .pending
                 .on_event(ClusterEvent::Devices, controller_runtime::clock::now());
         });
+
         self.put::<storage::StorageObject>(&resources::DEVICE_CLASSES, |state, key, class| {
             state.snapshot.devices.classes.remove(&key);
+
             state
                 .snapshot
                 .devices
                 .classes
                 .extend(class.map(|class| (key, class)));
+
             state.snapshot.invalidate();
+
             state
                 .pending
                 .on_event(ClusterEvent::DeviceClass, controller_runtime::clock::now());
         });
+
         self.put::<storage::StorageObject>(&resources::RESOURCE_CLAIMS, |state, key, claim| {
             let position = claim.as_ref().map_or(0, |claim| claim.metadata.position());
             state.claims_position = state.claims_position.max(position);
             state.pending.on_claim(&key, controller_runtime::clock::now());
+
             if state.snapshot.devices.set_claim(key, claim) {
                 state
                     .pending
@@ -299,10 +348,12 @@ impl SchedulerWatches<'_> {
         self.put::<storage::StorageObject>(resource, move |state, key, object| {
             let known = objects(&mut state.snapshot.storage);
             let has_room = object.as_deref().and_then(storage::selected_node).is_some();
+
             let old = match object {
                 Some(object) => known.insert(object.metadata().key(), object),
                 None => known.remove(&key),
             };
+
             if !has_room
                 && old
                     .is_some_and(|old| plan::is_waiting(&old.tree) && storage::selected_node(&old).is_some())
@@ -311,6 +362,7 @@ impl SchedulerWatches<'_> {
                     .pending
                     .on_event(ClusterEvent::Volume, controller_runtime::clock::now());
             }
+
             if event == ClusterEvent::Claim {
                 state.pending.on_claim(&key, controller_runtime::clock::now());
             } else {

@@ -39,29 +39,36 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>) {
     let queue = WorkQueue::new();
     let ranges = Cache::<ServiceCidr>::new();
     let addresses = Cache::<MetadataOnly>::new();
+
     // A new range may contain the addresses that prevent the deletion of another.
     let changed = queue.clone();
     let all = ranges.clone();
+
     ranges.on_change(move |change| {
         changed.add(change.latest().metadata.key());
         add_deleting(&changed, &all);
     });
+
     let freed = queue.clone();
     let all = ranges.clone();
+
     addresses.on_change(move |change| {
         if change.new.is_none() {
             add_deleting(&freed, &all);
         }
     });
+
     starter.follow(&ranges, WatchSource::all(&resources::SERVICE_CIDRS));
     starter.follow(&addresses, WatchSource::metadata(&resources::IP_ADDRESSES));
     let client = starter.client("service-cidrs-controller");
+
     let controller = Arc::new(ServiceCidrController {
         recorder: starter.recorder(&client, "service-cidr-controller"),
         client,
         ranges: ranges.clone(),
         addresses: addresses.clone(),
     });
+
     starter.work(controller, queue, 1, vec![ranges.synced(), addresses.synced()]);
 }
 
@@ -80,19 +87,23 @@ impl Reconcile for ServiceCidrController {
         let Some(range) = self.ranges.get(key) else {
             return Ok(Action::AwaitChange);
         };
+
         let now = controller_runtime::clock::now();
         let all = self.ranges.all();
+
         let others: Vec<&ServiceCidr> = all
             .iter()
             .map(Arc::as_ref)
             .filter(|other| other.metadata.name != key.name)
             .collect();
+
         // The plan needs the addresses only for a range that is being deleted.
         let addresses = if range.metadata.deleting() {
             self.addresses.all()
         } else {
             Vec::new()
         };
+
         let assigned = addresses
             .iter()
             .filter(|address| {
@@ -103,16 +114,19 @@ impl Reconcile for ServiceCidrController {
                     .is_some_and(|by| by == ALLOCATOR)
             })
             .map(|address| address.metadata.name.clone());
+
         for action in plan(&range, &others, assigned, now) {
             if let ServiceCidrAction::WaitUntil(until) = action {
                 let left = Duration::try_from(until.duration_since(now)).unwrap_or_default();
                 return Ok(Action::RequeueAfter(left));
             }
+
             match self.execute(&range, &action).await {
                 Err(error) if !failure::is_overtaken(&error) => {
                     if matches!(action, ServiceCidrAction::Conditions(_)) && !range.metadata.deleting() {
                         let regarding = ObjectReference::new(&resources::SERVICE_CIDRS, &range.metadata);
                         let text = "The ServiceCIDR Status can not be set to Ready=True".to_owned();
+
                         self.recorder.event(
                             regarding,
                             EventType::Warning,
@@ -120,11 +134,13 @@ impl Reconcile for ServiceCidrController {
                             text,
                         );
                     }
+
                     return Err(error);
                 }
                 _ => {}
             }
         }
+
         Ok(Action::AwaitChange)
     }
 }
@@ -133,6 +149,7 @@ impl ServiceCidrController {
     async fn execute(&self, range: &ServiceCidr, action: &ServiceCidrAction) -> Result<(), kube::Error> {
         let name = range.metadata.name.as_str();
         let uid = range.metadata.uid.as_str();
+
         let (part, kind, patch) = match action {
             ServiceCidrAction::WaitUntil(_) => return Ok(()),
             ServiceCidrAction::AddFinalizer => {
@@ -142,6 +159,7 @@ impl ServiceCidrController {
             ServiceCidrAction::RemoveFinalizer => {
                 let patch =
                     json!({ "metadata": { "uid": uid, "$deleteFromPrimitiveList/finalizers": [FINALIZER] } });
+
                 ("", PatchKind::Strategic, patch)
             }
             ServiceCidrAction::Conditions(conditions) => {
@@ -149,6 +167,7 @@ impl ServiceCidrController {
                 ("status", PatchKind::Merge, patch)
             }
         };
+
         self.client
             .patch(&resources::SERVICE_CIDRS, ("", name, part), kind, &patch)
             .await

@@ -17,6 +17,7 @@ const GRACE: SignedDuration = SignedDuration::from_secs(10);
 
 const READY: &str = "Kubernetes Service CIDR is ready";
 const DEFAULT_READY: &str = "Kubernetes default Service CIDR is ready";
+
 const STILL_USED: &str =
     "There are still IPAddresses referencing the ServiceCIDR, please remove them or create a new ServiceCIDR";
 
@@ -68,24 +69,32 @@ pub(super) fn plan(
     now: Timestamp,
 ) -> Vec<ServiceCidrAction> {
     let is_protected = range.metadata.finalizers.iter().any(|name| name == FINALIZER);
+
     let Some(since) = range.metadata.deletion_timestamp else {
         let mut actions = Vec::new();
+
         if !is_protected {
             actions.push(ServiceCidrAction::AddFinalizer);
         }
+
         let is_default = range.metadata.name == DEFAULT;
+
         // The API server writes the condition of the default range, so a present one is not changed.
         let message = if is_default { DEFAULT_READY } else { READY };
+
         if !(is_default && has_ready(range, "True")) {
             actions.extend(condition(range, ("True", "", message), now));
         }
+
         return actions;
     };
+
     if is_needed(range, others, addresses) {
         return condition(range, ("False", "Terminating", STILL_USED), now)
             .into_iter()
             .collect();
     }
+
     match since + GRACE {
         until if until > now => vec![ServiceCidrAction::WaitUntil(until)],
         _ if is_protected => vec![ServiceCidrAction::RemoveFinalizer],
@@ -101,13 +110,17 @@ fn is_needed(
 ) -> bool {
     let own: Vec<IpNet> = prefixes(range).collect();
     let rest: Vec<IpNet> = others.iter().flat_map(|other| prefixes(other)).collect();
+
     if own.iter().all(|own| rest.iter().any(|other| other.contains(own))) {
         return false;
     }
+
     let within = |prefixes: &[IpNet], address| prefixes.iter().any(|prefix| offers(prefix, address));
+
     let assigned = addresses
         .into_iter()
         .filter_map(|address| address.parse::<IpAddr>().ok());
+
     assigned
         .into_iter()
         .any(|address| within(&own, address) && !within(&rest, address))
@@ -130,9 +143,11 @@ fn condition(
     let is_ready = |condition: &&Value| condition["type"] == "Ready";
     let old = range.status.conditions.iter().find(is_ready);
     let text = |name: &str| old.map_or("", |old| old[name].as_str().unwrap_or_default());
+
     if old.is_some() && text("status") == status && text("reason") == reason && text("message") == message {
         return None;
     }
+
     let mut conditions: Vec<Value> = range
         .status
         .conditions
@@ -140,10 +155,12 @@ fn condition(
         .filter(|condition| !is_ready(condition))
         .cloned()
         .collect();
+
     conditions.push(json!({
         "type": "Ready", "status": status, "reason": reason, "message": message,
         "lastTransitionTime": values::time::format(now),
     }));
+
     Some(ServiceCidrAction::Conditions(conditions))
 }
 
@@ -161,6 +178,7 @@ mod tests {
         let deleted = words.iter().find_map(|word| word.strip_prefix("deleted@"));
         let message = if words[0] == DEFAULT { DEFAULT_READY } else { READY };
         let ready = json!([{ "type": "Ready", "status": "True", "reason": "", "message": message }]);
+
         json_tree::from_value(json!({
             "metadata": {
                 "name": words[0],
@@ -179,6 +197,7 @@ mod tests {
         let others: Vec<&ServiceCidr> = others.iter().collect();
         let addresses = addresses.iter().map(|address| (*address).to_owned());
         let actions = plan(&range(own), &others, addresses, NOW.parse().expect("a time"));
+
         let words = actions.iter().map(|action| match action {
             ServiceCidrAction::AddFinalizer => "protect".to_owned(),
             ServiceCidrAction::RemoveFinalizer => "release".to_owned(),
@@ -189,6 +208,7 @@ mod tests {
                 .collect::<Vec<_>>()
                 .join(" "),
         });
+
         assert_eq!(words.collect::<Vec<_>>().join(", "), expected, "{own}");
     }
 
@@ -206,26 +226,31 @@ mod tests {
         check(deleted, &[], &["10.0.1.7", "fd00::7"], "release");
         check(deleted, &["b 10.0.0.0/16"], &["10.0.0.7"], "release");
         check(deleted, &["b 10.0.0.0/28"], &["10.0.0.7"], "release");
+
         check(
             deleted,
             &["b 10.0.0.0/28"],
             &["10.0.0.7", "10.0.0.77"],
             "Ready=False",
         );
+
         check(deleted, &["b 10.0.0.0/28"], &["10.0.0.15"], "Ready=False");
         check(deleted, &["b 10.0.0.16/28"], &["10.0.0.16"], "Ready=False");
+
         check(
             "a 10.0.0.0/24,fd00::/112 protected ready deleted@00",
             &["b 10.0.0.0/16"],
             &["fd00::7"],
             "Ready=False",
         );
+
         check(
             "a 10.0.0.0/24 protected deleted@55",
             &[],
             &[],
             "wait 2026-01-01T00:01:05Z",
         );
+
         check("a 10.0.0.0/24 deleted@00", &[], &[], "");
     }
 }

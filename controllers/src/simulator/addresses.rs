@@ -26,18 +26,24 @@ impl PodAddressAllocator {
     /// One address of each range; the same ones until they are released. `None` if a range is full.
     pub(super) fn reserve(&mut self, pods: &Cache<Pod>, pod: &Pod, ranges: &[IpNet]) -> Option<Vec<String>> {
         let key = pod.metadata.key();
+
         if let Some((_, addresses)) = self.by_pod.get(&key).filter(|(uid, _)| *uid == pod.metadata.uid) {
             return Some(addresses.clone());
         }
+
         self.release(&key);
+
         let addresses: Vec<String> = ranges
             .iter()
             .map(|range| self.free(pods, *range))
             .collect::<Option<_>>()?;
+
         self.turn = self.turn.wrapping_add(1);
         self.reserved.extend(addresses.iter().cloned());
+
         self.by_pod
             .insert(key, (pod.metadata.uid.clone(), addresses.clone()));
+
         Some(addresses)
     }
 
@@ -57,11 +63,14 @@ impl PodAddressAllocator {
     fn free(&self, pods: &Cache<Pod>, range: IpNet) -> Option<String> {
         let size = 1_u32.checked_shl((range.max_prefix_len() - range.prefix_len()).into());
         let count = size.map_or(USED_MAX, |size| size.saturating_sub(FIRST + 1).min(USED_MAX));
+
         let is_shown =
             |address: &str, is_terminal| pods.count_group(&Pod::with_address(address, is_terminal)) > 0;
+
         let mut free = (0..count)
             .map(|step| nth(range, FIRST + (self.turn % count + step) % count).to_string())
             .filter(|address| !self.reserved.contains(address) && !is_shown(address, false));
+
         let fallback = free.clone().next();
         free.find(|address| !is_shown(address, true)).or(fallback)
     }

@@ -33,25 +33,31 @@ pub(super) fn start(starter: &mut ControllerContext<'_>, nodes: &Cache<Node>) {
     let queue = WorkQueue::with_retry_max(Duration::from_secs(5));
     let leases = Cache::<Lease>::new();
     let due = queue.clone();
+
     nodes.on_change(move |change| {
         if let Some(node) = change.new.filter(|node| is_simulated(node)) {
             due.add(node.metadata.key());
         }
     });
+
     let due = queue.clone();
+
     leases.on_change(move |change| {
         if change.new.is_none() {
             due.add(ObjectKey::new("", change.latest().metadata.name.as_str()));
         }
     });
+
     starter.follow(&leases, WatchSource::all(&resources::LEASES).namespace(NAMESPACE));
     let ready = vec![nodes.synced(), leases.synced()];
+
     let renewer = SimulatedLeaseController {
         client: starter.reader.clone(),
         nodes: nodes.clone(),
         leases,
         began: Instant::now(),
     };
+
     starter.work(Arc::new(renewer), queue, WORKERS, ready);
 }
 
@@ -64,22 +70,28 @@ impl Reconcile for SimulatedLeaseController {
         let Some(node) = self.nodes.get(key).filter(|node| is_simulated(node)) else {
             return Ok(Action::AwaitChange);
         };
+
         let name = key.name.as_str();
         let now = controller_runtime::clock::now();
         let stored = self.leases.get(&ObjectKey::new(NAMESPACE, name));
+
         if let Some(lease) = &stored {
             let age = lease
                 .spec
                 .renew_time
                 .and_then(|renewed| Duration::try_from(now.duration_since(renewed)).ok());
+
             let turn = Duration::from_secs(2 + name.bytes().map(u64::from).sum::<u64>() % SPREAD_SECONDS);
             let left = RENEW_EVERY.saturating_sub(age.unwrap_or(RENEW_EVERY));
             let left = left.max(turn.saturating_sub(self.began.elapsed()));
+
             if !left.is_zero() {
                 return Ok(Action::RequeueAfter(left));
             }
         }
+
         let owner = json!({"apiVersion": "v1", "kind": "Node", "name": name, "uid": node.metadata.uid});
+
         let lease = json!({
             "apiVersion": "coordination.k8s.io/v1",
             "kind": "Lease",
@@ -88,6 +100,7 @@ impl Reconcile for SimulatedLeaseController {
                 "holderIdentity": name, "leaseDurationSeconds": NODE_GRACE.as_secs(), "renewTime": time::format_micro(now),
             },
         });
+
         let written = match stored {
             Some(_) => {
                 self.client
@@ -105,6 +118,7 @@ impl Reconcile for SimulatedLeaseController {
                     .await
             }
         };
+
         match written {
             Err(error) if !failure::is_already_exists(&error) => Err(error),
             _ => Ok(Action::RequeueAfter(RENEW_EVERY)),

@@ -32,6 +32,7 @@ const WORKERS: usize = 16;
 /// Runs the simulated nodes until cancelled. Must be called inside a tokio runtime: the tasks start at the call.
 pub fn run(client: kube::Client, cancel: CancellationToken) -> BoxFuture<'static, ()> {
     let client = Client::new(client);
+
     let mut starter = ControllerContext {
         reader: client.clone(),
         client_for: Box::new(move |_: &str| client.clone()),
@@ -41,6 +42,7 @@ pub fn run(client: kube::Client, cancel: CancellationToken) -> BoxFuture<'static
         settings: ControllerSettings::default(),
         uptime: uptime::ClusterUptime::new(),
     };
+
     let nodes = Cache::new();
     node::start(&mut starter, &nodes);
     leases::start(&mut starter, &nodes);

@@ -36,17 +36,21 @@ pub fn populate(
     Box::pin(async move {
         let client = Client::new(client);
         volumes::create_class(&client).await?;
+
         if let Some(count) = count {
             resize(&client, count, &cluster_cidrs).await?;
         }
+
         let nodes = Cache::<Node>::new();
         let leases = Cache::<MetadataOnly>::new();
         let of_nodes = WatchSource::metadata(&resources::LEASES).namespace(leases::NAMESPACE);
+
         tokio::select! {
             () = nodes.follow(client.clone(), WatchSource::all(&resources::NODES), CancellationToken::new()) => {}
             () = leases.follow(client.clone(), of_nodes, CancellationToken::new()) => {}
             () = until_ready(&nodes, &leases) => {}
         }
+
         Ok(())
     })
 }
@@ -56,8 +60,10 @@ async fn resize(client: &Client, count: u32, cluster_cidrs: &[String]) -> Result
         .iter()
         .filter_map(|range| values::cidr::parse(range).ok())
         .collect();
+
     let present = client.list_metadata(&resources::NODES, "").await?.items;
     let wanted: BTreeSet<String> = (0..count).map(plan::name).collect();
+
     for node in present.iter().map(|node| &node.metadata) {
         if node.labels.get(LABEL).is_some_and(|value| value == GENERATED) && !wanted.contains(&node.name) {
             client
@@ -65,27 +71,35 @@ async fn resize(client: &Client, count: u32, cluster_cidrs: &[String]) -> Result
                 .await?;
         }
     }
+
     let names: BTreeSet<String> = present.into_iter().map(|node| node.metadata.name).collect();
+
     let missing: Vec<u32> = (0..count)
         .filter(|number| !names.contains(&plan::name(*number)))
         .collect();
+
     let create = |number| {
         let node = plan::generated(number, &cluster, controller_runtime::clock::now());
         client.create(&resources::NODES, ("", "", ""), &node)
     };
+
     let created = futures::stream::iter(missing)
         .map(create)
         .buffer_unordered(WORKERS);
+
     created.try_for_each(|_| std::future::ready(Ok(()))).await
 }
 
 async fn until_ready(nodes: &Cache<Node>, leases: &Cache<MetadataOnly>) {
     nodes.synced().await;
     let keys: Vec<ObjectKey> = nodes.all().iter().map(|node| node.metadata.key()).collect();
+
     for key in keys {
         let lease = ObjectKey::new(leases::NAMESPACE, key.name.as_str());
+
         let is_awaited =
             |node: &Node| is_simulated(node) && (leases.get(&lease).is_none() || is_starting(node));
+
         while nodes.get(&key).is_some_and(|node| is_awaited(&node)) {
             tokio::time::sleep(LOOK).await;
         }
@@ -96,8 +110,10 @@ async fn until_ready(nodes: &Cache<Node>, leases: &Cache<MetadataOnly>) {
 fn is_starting(node: &Node) -> bool {
     let mut conditions = list_at(&node.tree, "status.conditions").iter();
     let is_ready = conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True");
+
     let is_tainted = list_at(&node.tree, "spec.taints")
         .iter()
         .any(|taint| TAINTS.contains(&str_at(taint, "key")));
+
     (is_ready && is_tainted) || plan::status(&node.tree, controller_runtime::clock::now()).is_some()
 }

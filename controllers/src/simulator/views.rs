@@ -17,6 +17,7 @@ const COMPONENTS: [&str; 4] = [
     "kube-scheduler",
     "kubelet",
 ];
+
 /// A client that sets one of these fields of a status, or one of these conditions, takes the status over.
 const FIELDS: [&str; 4] = [
     "f:phase",
@@ -24,11 +25,13 @@ const FIELDS: [&str; 4] = [
     "f:containerStatuses",
     "f:initContainerStatuses",
 ];
+
 const CONDITIONS: [&str; 3] = [
     r#"k:{"type":"Ready"}"#,
     r#"k:{"type":"ContainersReady"}"#,
     r#"k:{"type":"Initialized"}"#,
 ];
+
 /// The fields of a container that its status depends on.
 const OF_CONTAINER: [&str; 5] = ["name", "image", "resources", "resizePolicy", "restartPolicy"];
 
@@ -80,6 +83,7 @@ impl ObjectView for Pod {
             .addresses()
             .into_iter()
             .map(|one| Self::with_address(&one, self.is_terminal()));
+
         addresses.chain([on_node(self.node())]).collect()
     }
 }
@@ -87,6 +91,7 @@ impl ObjectView for Pod {
 impl<'de> Deserialize<'de> for Pod {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let mut tree = Value::deserialize(deserializer)?;
+
         for list in ["spec.initContainers", "spec.containers"] {
             for container in list_at_mut(&mut tree, list)
                 .iter_mut()
@@ -95,6 +100,7 @@ impl<'de> Deserialize<'de> for Pod {
                 container.retain(|field, _| OF_CONTAINER.iter().any(|kept| field == *kept));
             }
         }
+
         Ok(Self {
             metadata: ObjectMetadata::deserialize(&tree["metadata"]).map_err(D::Error::custom)?,
             is_removed: tree["metadata"]["deletionGracePeriodSeconds"].as_i64() == Some(0),
@@ -109,6 +115,7 @@ fn takes_over(entry: &Value) -> bool {
     let Some(owned) = at(entry, "fieldsV1.f:status") else {
         return false;
     };
+
     !COMPONENTS.contains(&str_at(entry, "manager"))
         && (FIELDS.iter().any(|field| owned.get(*field).is_some())
             || CONDITIONS

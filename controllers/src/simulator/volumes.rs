@@ -31,9 +31,11 @@ struct SimulatedProvisioner {
 /// Creates the class unless it exists. It is the default one if the cluster has none.
 pub(super) async fn create_class(client: &Client) -> Result<(), kube::Error> {
     let classes = client.list_metadata(&resources::STORAGE_CLASSES, "").await?.items;
+
     if classes.iter().any(|class| class.metadata.name == "simulated") {
         return Ok(());
     }
+
     let has_default = classes.iter().any(|class| {
         class
             .metadata
@@ -41,6 +43,7 @@ pub(super) async fn create_class(client: &Client) -> Result<(), kube::Error> {
             .get(DEFAULT_CLASS)
             .is_some_and(|is| is == "true")
     });
+
     let class = json!({
         "apiVersion": "storage.k8s.io/v1",
         "kind": "StorageClass",
@@ -48,6 +51,7 @@ pub(super) async fn create_class(client: &Client) -> Result<(), kube::Error> {
         "provisioner": PROVISIONER,
         "allowVolumeExpansion": true,
     });
+
     client
         .create(&resources::STORAGE_CLASSES, ("", "", ""), &class)
         .await
@@ -56,16 +60,19 @@ pub(super) async fn create_class(client: &Client) -> Result<(), kube::Error> {
 
 pub(super) fn start(starter: &mut ControllerContext<'_>) {
     let queue = WorkQueue::new();
+
     let provisioner = SimulatedProvisioner {
         client: starter.reader.clone(),
         claims: Cache::new(),
         volumes: Cache::new(),
     };
+
     for (cache, resource, mark) in [
         (&provisioner.claims, &resources::CLAIMS, AWAITED),
         (&provisioner.volumes, &resources::VOLUMES, PROVISIONED_BY),
     ] {
         let due = queue.clone();
+
         cache.on_change(move |change| {
             if let Some(own) = change
                 .new
@@ -74,8 +81,10 @@ pub(super) fn start(starter: &mut ControllerContext<'_>) {
                 due.add(own.metadata.key());
             }
         });
+
         starter.follow(cache, WatchSource::all(resource));
     }
+
     let ready = vec![provisioner.claims.synced(), provisioner.volumes.synced()];
     starter.work(Arc::new(provisioner), queue, WORKERS, ready);
 }
@@ -95,6 +104,7 @@ impl Reconcile for SimulatedProvisioner {
             (None, Some(volume)) => self.reclaim(&volume).await,
             (None, None) => Ok(()),
         };
+
         match outcome {
             Err(error) if !failure::is_already_exists(&error) => Err(error),
             _ => Ok(Action::AwaitChange),
@@ -108,6 +118,7 @@ impl SimulatedProvisioner {
         let spec = &claim["spec"];
         let class = crate::volumes::plan::class_of(claim);
         let class: Value = self.client.get(&resources::STORAGE_CLASSES, "", class).await?;
+
         let volume = json!({
             "apiVersion": "v1",
             "kind": "PersistentVolume",
@@ -122,6 +133,7 @@ impl SimulatedProvisioner {
                 "hostPath": {"path": format!("/simulated/{name}")},
             },
         });
+
         self.client
             .create(&resources::VOLUMES, ("", "", ""), &volume)
             .await
@@ -132,15 +144,20 @@ impl SimulatedProvisioner {
         let wanted = str_at(claim, "spec.resources.requests.storage");
         let name = str_at(claim, "spec.volumeName");
         let present = quantity::whole(str_at(claim, "status.capacity.storage"));
+
         if present.is_none() || quantity::whole(wanted) <= present {
             return Ok(());
         }
+
         let patch = json!({"spec": {"capacity": {"storage": wanted}}});
+
         self.client
             .patch(&resources::VOLUMES, ("", name, ""), PatchKind::Merge, &patch)
             .await?;
+
         let patch = json!({"metadata": {"uid": claim["metadata"]["uid"]}, "status": {"capacity": {"storage": wanted}}});
         let place = (key.namespace.as_str(), key.name.as_str(), "status");
+
         self.client
             .patch(&resources::CLAIMS, place, PatchKind::Merge, &patch)
             .await
@@ -150,12 +167,16 @@ impl SimulatedProvisioner {
     async fn reclaim(&self, volume: &WithTree<MetadataOnly>) -> Result<(), kube::Error> {
         let is_unused = str_at(&volume.tree, "status.phase") == "Released"
             && str_at(&volume.tree, "spec.persistentVolumeReclaimPolicy") == "Delete";
+
         if !is_unused || volume.metadata.deleting() {
             return Ok(());
         }
+
         let mut options = DeleteOptions::of(&volume.metadata.uid);
+
         options.preconditions.get_or_insert_default().resource_version =
             Some(volume.metadata.resource_version.clone());
+
         self.client
             .delete(&resources::VOLUMES, "", &volume.metadata.name, &options)
             .await

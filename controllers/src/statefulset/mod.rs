@@ -59,31 +59,40 @@ pub(crate) fn start(
     sets.on_change(move |change| changed.add(change.latest().metadata().key()));
     let touched = queue.clone();
     let owners = sets.clone();
+
     pods.on_change(move |change| {
         for key in owners_of(change, "StatefulSet", &owners, |set| set.spec.selector.as_ref()) {
             touched.add(key);
         }
     });
+
     let affected = queue.clone();
     let owners = sets.clone();
+
     claims.on_change(move |change| {
         let has_same_owners = |(old, new): (&Arc<CachedClaim>, &Arc<CachedClaim>)| {
             let old = old.metadata();
             let new = new.metadata();
             old.uid == new.uid && old.owner_references == new.owner_references
         };
+
         if change.old.zip(change.new).is_some_and(has_same_owners) {
             return;
         }
+
         let claim = change.latest().metadata();
+
         let keys =
             identity::sets_of_claim(&claim.name).map(|set| ObjectKey::new(claim.namespace.clone(), set));
+
         keys.filter(|key| owners.get(key).is_some())
             .for_each(|key| affected.add(key));
     });
+
     history::queue_on_loss(revisions, "StatefulSet", queue.clone());
     let client = starter.client(NAME);
     let recorder = starter.recorder(&client, NAME);
+
     let controller = Arc::new(StatefulSetController {
         history: ControllerHistory {
             client: client.clone(),
@@ -98,6 +107,7 @@ pub(crate) fn start(
         claims: claims.clone(),
         set_written: Expectations::default(),
     });
+
     let ready = vec![sets.synced(), pods.synced(), claims.synced(), revisions.synced()];
     starter.work(controller, queue, WORKERS, ready);
     starter.follow(&sets, WatchSource::all(&resources::STATEFUL_SETS));
@@ -110,62 +120,81 @@ impl Reconcile for StatefulSetController {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let now = controller_runtime::clock::now();
+
         let Some(set) = self.sets.get(key) else {
             self.control.forget(key);
             self.history.written.forget(key);
             self.set_written.forget(key);
             return Ok(Action::AwaitChange);
         };
+
         let selector = set.spec.selector.as_ref().filter(|selector| !selector.is_empty());
+
         let Some(selector) = selector else {
             return Ok(Action::AwaitChange);
         };
+
         let fresh = self.set_written.satisfied(key, &self.sets, now)
             && self.control.fresh(key, &self.pods, now)
             && self.history.fresh(key, now);
+
         if !fresh {
             return Ok(Action::RequeueAfter(LAG_PAUSE));
         }
+
         let is_member = |pod: &ObjectMetadata| identity::ordinal(&key.name, &pod.name).is_some();
         let kind = &resources::STATEFUL_SETS;
         let client = &self.control.client;
         let claimed = claim_members(client, kind, set.metadata(), selector, &self.pods, is_member).await?;
+
         let Some((owned, unclaimed)) = claimed else {
             return Ok(Action::AwaitChange);
         };
+
         let collisions = set.status.collision_count.unwrap_or(0);
+
         if set.metadata().deleting() {
             // The garbage collector may have deleted the revisions, and reading the history would create them again.
             let names = (
                 set.status.current_revision.as_str(),
                 set.status.update_revision.as_str(),
             );
+
             let plan = self.plan(&set, &owned, names, collisions, now);
             self.report(&set, &plan).await?;
             return Ok(next(&plan, now));
         }
+
         let tree = set.tree();
+
         let revisions = self
             .history
             .of(&tree, set.metadata(), selector, collisions)
             .await?;
+
         let update = revisions.newest();
         let current = revisions.named(&set.status.current_revision).unwrap_or(update);
         let names = (current.metadata.name.as_str(), update.metadata.name.as_str());
         let mut plan = self.plan(&set, &owned, names, revisions.collisions, now);
+
         for (reason, text) in &plan.warnings {
             self.control
                 .event(set.metadata(), EventType::Warning, reason, text.clone());
         }
+
         let failed = self.execute(&set, &tree, &revisions, &plan).await.err();
+
         if failed.is_some() {
             plan.status.current_replicas += plan.replaced;
         }
+
         self.report(&set, &plan).await?;
         self.truncate_history(&set, &owned, &revisions, &plan).await?;
+
         if let Some(error) = failed.or(unclaimed) {
             return Err(error);
         }
+
         Ok(next(&plan, now))
     }
 }
@@ -188,10 +217,12 @@ impl StatefulSetController {
         now: Timestamp,
     ) -> StatefulSetPlan {
         let namespace = &set.metadata().namespace;
+
         let claim = |name: &str| {
             let claim = self.claims.get(&ObjectKey::new(namespace.clone(), name))?;
             Some(claim.metadata().clone())
         };
+
         plan::plan(&StatefulSetView {
             set,
             pods: owned.iter().map(Arc::as_ref).collect(),
@@ -208,12 +239,15 @@ impl StatefulSetController {
         if set.status == plan.status {
             return Ok(());
         }
+
         let client = &self.control.client;
         let kind = &resources::STATEFUL_SETS;
+
         if let Some(position) = write_status(client, kind, set.tree(), json!(plan.status)).await? {
             self.set_written
                 .wrote(&set.metadata().key(), position, controller_runtime::clock::now());
         }
+
         Ok(())
     }
 
@@ -231,6 +265,7 @@ impl StatefulSetController {
         let mut claims = BTreeMap::<i64, Vec<usize>>::new();
         let mut failed = None;
         let mut unowned = BTreeSet::new();
+
         for action in &plan.actions {
             match action {
                 StatefulSetAction::Create { ordinal, revision } => created.push((*ordinal, revision)),
@@ -261,24 +296,32 @@ impl StatefulSetController {
                 }
             }
         }
+
         let pods = podcontrol::burst(created.iter().map(|(ordinal, revision)| {
             let mut tree = tree.clone();
+
             if let Some(revision) = revisions.named(revision) {
                 tree["spec"]["template"] = revision.template();
             }
+
             identity::pod(set, &tree, revision, *ordinal)
         }));
+
         let mut requests = Vec::new();
+
         for (at, (ordinal, _)) in created.iter().enumerate() {
             let templates = claims.remove(ordinal).unwrap_or_default();
+
             if let Some(pod) = pods.get(at) {
                 requests.push(self.create(set, tree, (*ordinal, templates), Some(pod)).boxed());
             }
         }
+
         // The remaining claims are those of pending pods.
         for missing in claims {
             requests.push(self.create(set, tree, missing, None).boxed());
         }
+
         let created = podcontrol::slow_start(requests, podcontrol::FAILURES_MAX).await;
         let ended = self.control.delete_all(set.metadata(), ended).await;
         failed.map_or(Ok(()), Err).and(created).and(ended)?;
@@ -297,6 +340,7 @@ impl StatefulSetController {
             self.create_claim(set, ordinal, &tree["spec"]["volumeClaimTemplates"][template])
                 .await?;
         }
+
         match pod {
             Some(pod) => self.control.create(set.metadata(), pod).await,
             None => Ok(()),
@@ -306,11 +350,13 @@ impl StatefulSetController {
     async fn label(&self, set: &CachedStatefulSet, pod: &str, ordinal: i64) -> Result<(), kube::Error> {
         let patch = json!({ "metadata": { "labels": identity::labels(&set.metadata().name, ordinal) } });
         let path = (set.metadata().namespace.as_str(), pod, "");
+
         let written = self
             .control
             .client
             .patch(&resources::PODS, path, PatchKind::Merge, &patch)
             .await?;
+
         self.control.wrote(&set.metadata().key(), &written.metadata);
         Ok(())
     }
@@ -326,6 +372,7 @@ impl StatefulSetController {
         let place = (metadata.namespace.as_str(), "", "");
         let claim_name = claim["metadata"]["name"].as_str().unwrap_or_default();
         let pod = identity::pod_name(&metadata.name, ordinal);
+
         match self
             .control
             .client
@@ -337,8 +384,10 @@ impl StatefulSetController {
                     "Create Claim {claim_name} Pod {pod} in StatefulSet {} success",
                     metadata.name
                 );
+
                 self.control
                     .event(metadata, EventType::Normal, "SuccessfulCreate", text);
+
                 Ok(())
             }
             Err(error) if failure::is_overtaken(&error) => Ok(()),
@@ -348,8 +397,10 @@ impl StatefulSetController {
                     metadata.name,
                     failure::message(&error)
                 );
+
                 self.control
                     .event(metadata, EventType::Warning, "FailedCreate", text);
+
                 Err(error)
             }
         }
@@ -368,9 +419,11 @@ impl StatefulSetController {
         let planned = set.metadata();
         let client = &self.control.client;
         let namespace = &planned.namespace;
+
         let Some(cached) = self.claims.get(&ObjectKey::new(namespace.clone(), claim)) else {
             return Ok(true);
         };
+
         if !owners.is_empty() {
             match client
                 .get_metadata(&resources::STATEFUL_SETS, namespace, &planned.name)
@@ -383,8 +436,10 @@ impl StatefulSetController {
                 _ => return Ok(false),
             }
         }
+
         let mut tree = cached.tree.clone();
         tree["metadata"]["ownerReferences"] = json!(owners);
+
         match client
             .update(&resources::CLAIMS, (namespace, claim, ""), &tree)
             .await
@@ -402,21 +457,26 @@ impl StatefulSetController {
         plan: &StatefulSetPlan,
     ) -> Result<(), kube::Error> {
         let limit = set.spec.revision_history_limit.unwrap_or(HISTORY_DEFAULT);
+
         let Ok(limit) = usize::try_from(limit) else {
             return Ok(());
         };
+
         let status = [
             &set.status.current_revision,
             &plan.status.current_revision,
             &plan.status.update_revision,
         ];
+
         let in_use = |revision: &ControllerRevision| {
             let name = &revision.metadata.name;
+
             status.contains(&name)
                 || owned
                     .iter()
                     .any(|pod| pod.labels().get(identity::REVISION) == Some(name))
         };
+
         self.history
             .truncate(set.metadata(), revisions, &in_use, limit)
             .await

@@ -68,6 +68,7 @@ pub(super) struct StatefulSetPlan {
 pub(super) fn plan(view: &StatefulSetView<'_>) -> StatefulSetPlan {
     let seconds = view.set.spec.min_ready_seconds;
     let available_at = view.pods.iter().filter_map(|pod| pod.available_at(seconds));
+
     let mut planner = StatefulSetPlanner {
         view,
         is_ordered: view.set.spec.pod_management_policy != "Parallel",
@@ -81,9 +82,11 @@ pub(super) fn plan(view: &StatefulSetView<'_>) -> StatefulSetPlan {
             warnings: Vec::new(),
         },
     };
+
     if !view.set.metadata.deleting() && planner.replicas().is_continue() {
         planner.update();
     }
+
     complete(view.set, &mut planner.plan.status);
     planner.plan
 }
@@ -108,6 +111,7 @@ impl<'a> StatefulSetPlanner<'a> {
     fn by_ordinal(&self) -> BTreeMap<i64, &'a Pod> {
         let set = &self.view.set.metadata.name;
         let pods = self.view.pods.iter().copied();
+
         pods.filter_map(|pod| Some((ordinal(set, &pod.metadata.name)?, pod)))
             .collect()
     }
@@ -129,35 +133,44 @@ impl<'a> StatefulSetPlanner<'a> {
     fn replicas(&mut self) -> ControlFlow<()> {
         let wanted = self.ordinals();
         let mut pods = self.by_ordinal();
+
         // The retention policy also holds for the claims of pods that never become ready, and of those behind them.
         for (ordinal, pod) in pods.range(wanted.start..wanted.end.max(wanted.start)) {
             if !self.is_ordered || !pod.metadata.deleting() {
                 self.own_claims(*ordinal, pod, false);
             }
         }
+
         for ordinal in wanted.clone() {
             match pods.remove(&ordinal) {
                 Some(pod) => self.keep(ordinal, pod)?,
                 None => self.create(ordinal)?,
             }
         }
+
         // From the highest ordinal to the lowest.
         let condemned: Vec<(i64, &Pod)> = pods.into_iter().rev().collect();
+
         for (ordinal, pod) in &condemned {
             self.own_claims(*ordinal, pod, true);
         }
+
         let lowest_unhealthy = condemned.iter().rev().find(|(_, pod)| !self.is_healthy(pod));
         let lowest_unhealthy = lowest_unhealthy.map(|(ordinal, _)| *ordinal);
+
         for (ordinal, pod) in condemned {
             if !pod.metadata.deleting() {
                 // An unhealthy pod below must not become the only one that is left.
                 if self.is_ordered && !self.is_healthy(pod) && lowest_unhealthy != Some(ordinal) {
                     return ControlFlow::Break(());
                 }
+
                 self.delete(pod);
             }
+
             self.wait()?;
         }
+
         ControlFlow::Continue(())
     }
 
@@ -166,24 +179,30 @@ impl<'a> StatefulSetPlanner<'a> {
             if !pod.metadata.deleting() {
                 let name = pod.metadata.name.clone();
                 let uid = pod.metadata.uid.clone();
+
                 self.plan
                     .actions
                     .push(StatefulSetAction::DeleteEnded { ordinal, name, uid });
             }
+
             return self.wait();
         }
+
         if pod.status.phase == "Pending" && !self.create_claims(ordinal) {
             self.wait()?;
         }
+
         if self.is_ordered && !self.is_healthy(pod) {
             return ControlFlow::Break(());
         }
+
         if pod.labels().get(POD_NAME) != Some(&pod.metadata.name) {
             self.plan.actions.push(StatefulSetAction::Label {
                 pod: pod.metadata.name.clone(),
                 ordinal,
             });
         }
+
         ControlFlow::Continue(())
     }
 
@@ -193,26 +212,33 @@ impl<'a> StatefulSetPlanner<'a> {
         {
             return ControlFlow::Break(());
         }
+
         if !self.create_claims(ordinal) {
             return self.wait();
         }
+
         self.created += 1;
         let revision = self.revision_of_new(ordinal).to_owned();
+
         self.plan
             .actions
             .push(StatefulSetAction::Create { ordinal, revision });
+
         self.wait()
     }
 
     /// The revision of a pod that is created. Below the partition, the pods keep the old one.
     fn revision_of_new(&self, ordinal: i64) -> &'a str {
         let strategy = &self.view.set.spec.update_strategy;
+
         let kept = match &strategy.rolling_update {
             Some(rolling) => rolling.partition,
             None if strategy.r#type == "RollingUpdate" => self.view.set.status.current_replicas,
             None => 0,
         };
+
         let is_kept = ordinal < self.ordinals().start + i64::from(kept);
+
         if is_kept {
             self.view.current
         } else {
@@ -224,23 +250,28 @@ impl<'a> StatefulSetPlanner<'a> {
     fn create_claims(&mut self, ordinal: i64) -> bool {
         let set = self.view.set;
         let mut missing = Vec::new();
+
         for (template, claim) in set.spec.volume_claim_templates.iter().enumerate() {
             let name = claim_name(&claim.metadata.name, &set.metadata.name, ordinal);
+
             match (self.view.claim)(&name) {
                 None => missing.push(StatefulSetAction::CreateClaim { ordinal, template }),
                 Some(claim) if claim.deleting() || self.goes_with_predecessor(ordinal, &claim) => {
                     self.plan.waits_for_claim = true;
                     let pod = identity::pod_name(&set.metadata.name, ordinal);
+
                     if claim.deleting() && self.view.pods.iter().all(|other| other.metadata.name != pod) {
                         let what = format!("Create Pod {pod} in StatefulSet {}", set.metadata.name);
                         let text = format!("{what} failed error: pvc {name} is being deleted");
                         self.plan.warnings.push(("FailedCreate", text));
                     }
+
                     return false;
                 }
                 Some(claim) => self.warn_of_controller(ordinal, &name, &claim),
             }
         }
+
         self.plan.actions.extend(missing);
         true
     }
@@ -249,15 +280,19 @@ impl<'a> StatefulSetPlanner<'a> {
     fn warn_of_controller(&mut self, ordinal: i64, name: &str, claim: &ObjectMetadata) {
         let set = self.view.set;
         let pod = identity::pod_name(&set.metadata.name, ordinal);
+
         let is_ours = |owner: &OwnerReference| {
             owner.uid == set.metadata.uid || (owner.kind == "Pod" && owner.name == pod)
         };
+
         let deletes =
             set.spec.retention.when_deleted == "Delete" || set.spec.retention.when_scaled == "Delete";
+
         if deletes && claim.controller().is_some_and(|owner| !is_ours(owner)) {
             let text = format!(
                 "PersistentVolumeClaim {name} has a conflicting OwnerReference that acts as a manging controller, the retention policy is ignored for this claim"
             );
+
             self.plan.warnings.push(("ConflictingController", text));
         }
     }
@@ -266,6 +301,7 @@ impl<'a> StatefulSetPlanner<'a> {
         let set = self.view.set;
         let name = identity::pod_name(&set.metadata.name, ordinal);
         let exists = |uid: &str| self.view.pods.iter().any(|pod| pod.metadata.uid == uid);
+
         set.spec.retention.when_scaled == "Delete"
             && claim
                 .owner_references
@@ -275,13 +311,17 @@ impl<'a> StatefulSetPlanner<'a> {
 
     fn own_claims(&mut self, ordinal: i64, pod: &Pod, is_condemned: bool) {
         let set = self.view.set;
+
         for template in &set.spec.volume_claim_templates {
             let name = claim_name(&template.metadata.name, &set.metadata.name, ordinal);
+
             let Some(claim) = (self.view.claim)(&name) else {
                 continue;
             };
+
             if let Some(owners) = claim_owners(set, &pod.metadata, is_condemned, &claim) {
                 self.warn_of_controller(ordinal, &name, &claim);
+
                 self.plan.actions.push(StatefulSetAction::SetClaimOwners {
                     ordinal,
                     claim: name,
@@ -300,30 +340,39 @@ impl<'a> StatefulSetPlanner<'a> {
     /// Deletes pods with an old revision, so that the next step creates them anew.
     fn update(&mut self) {
         let strategy = &self.view.set.spec.update_strategy;
+
         if strategy.r#type == "OnDelete" {
             return;
         }
+
         let rolling = strategy.rolling_update.as_ref();
         let ordinals = self.ordinals();
         let pods = self.by_ordinal();
         let first = ordinals.start + i64::from(rolling.map_or(0, |rolling| rolling.partition));
+
         let Some(bound) = rolling.and_then(|rolling| rolling.max_unavailable.as_ref()) else {
             return self.update_next(first..ordinals.end, &pods);
         };
+
         let healthy = pods
             .range(ordinals.clone())
             .filter(|(_, pod)| self.is_healthy(pod))
             .count();
+
         let replicas = self.view.set.spec.replicas;
         let unavailable = usize::try_from(replicas).unwrap_or(0).saturating_sub(healthy);
+
         let bound = usize::try_from(share_of(Some(bound), replicas, false))
             .unwrap_or(0)
             .max(1);
+
         let old = pods
             .range(first..ordinals.end.max(first))
             .rev()
             .map(|(_, pod)| *pod);
+
         let old: Vec<&Pod> = old.filter(|pod| self.is_outdated(pod)).collect();
+
         for pod in old.into_iter().take(bound.saturating_sub(unavailable)) {
             self.replace(pod);
         }
@@ -365,8 +414,10 @@ fn status(view: &StatefulSetView<'_>) -> StatefulSetStatus {
     let count = |fits: &dyn Fn(&Pod) -> bool| {
         i32::try_from(view.pods.iter().filter(|pod| fits(pod)).count()).unwrap_or(i32::MAX)
     };
+
     let is_ready = |pod: &Pod| pod.status.phase == "Running" && pod.ready();
     let has = |pod: &Pod, name: &str| !pod.metadata.deleting() && revision(pod) == name;
+
     StatefulSetStatus {
         observed_generation: view.set.metadata.generation,
         replicas: count(&|_| true),
@@ -384,6 +435,7 @@ fn status(view: &StatefulSetView<'_>) -> StatefulSetStatus {
 /// Ends a rolling update when all pods are updated and ready.
 fn complete(set: &StatefulSet, status: &mut StatefulSetStatus) {
     let counts = [status.updated_replicas, status.ready_replicas, status.replicas];
+
     if set.spec.update_strategy.r#type == "RollingUpdate" && counts == [set.spec.replicas; 3] {
         status.current_replicas = status.updated_replicas;
         status.current_revision.clone_from(&status.update_revision);

@@ -31,16 +31,21 @@ impl FakeApi {
 
     pub(super) fn client(&self) -> kube::Client {
         let api = self.clone();
+
         let service = tower::service_fn(move |request: Request<Body>| {
             let api = api.clone();
+
             async move {
                 let (code, text) = api.answer(request).await;
+
                 let response = Response::builder()
                     .status(code)
                     .body(Body::from(text.into_bytes()));
+
                 Ok::<_, Infallible>(response.unwrap())
             }
         });
+
         kube::Client::new(service, "default")
     }
 
@@ -61,6 +66,7 @@ impl FakeApi {
 
     pub(super) fn all(&self, resource: &str) -> Vec<Value> {
         let state = self.0.borrow();
+
         state
             .objects
             .iter()
@@ -73,25 +79,31 @@ impl FakeApi {
     pub(super) fn merge(&self, resource: &str, name: &str, patch: Value) -> Value {
         let mut object = self.get(resource, name);
         let version = (self.0.borrow().changes.len() + 1).to_string();
+
         if object.is_null() {
             let namespace = if ["pods", "persistentvolumeclaims"].contains(&resource) {
                 "a"
             } else {
                 ""
             };
+
             object = json!({ "metadata": { "name": name, "namespace": namespace, "uid": version } });
         }
+
         merge(&mut object, patch);
         object["metadata"]["resourceVersion"] = version.into();
+
         self.0.send_modify(|state| {
             state
                 .objects
                 .insert((resource.to_owned(), name.to_owned()), object.clone());
+
             state.changes.push((
                 resource.to_owned(),
                 json!({ "type": "MODIFIED", "object": object }),
             ));
         });
+
         object
     }
 
@@ -99,6 +111,7 @@ impl FakeApi {
         self.0.send_modify(|state| {
             if let Some(mut object) = state.objects.remove(&(resource.to_owned(), name.to_owned())) {
                 object["metadata"]["resourceVersion"] = (state.changes.len() + 1).to_string().into();
+
                 state.changes.push((
                     resource.to_owned(),
                     json!({ "type": "DELETED", "object": object }),
@@ -110,6 +123,7 @@ impl FakeApi {
     async fn answer(&self, request: Request<Body>) -> (u16, String) {
         let (parts, body) = request.into_parts();
         let body: Value = serde_json::from_slice(&body.collect_bytes().await.unwrap()).unwrap_or_default();
+
         let mut words: Vec<&str> = parts
             .uri
             .path()
@@ -117,9 +131,11 @@ impl FakeApi {
             .skip_while(|word| !word.starts_with('v'))
             .skip(1)
             .collect();
+
         if words.len() > 2 && words[0] == "namespaces" {
             words.drain(..2);
         }
+
         if words.is_empty() {
             // Discovery lists the resources that have objects.
             let resources: Vec<_> = self
@@ -129,24 +145,30 @@ impl FakeApi {
                 .keys()
                 .map(|(name, _)| json!({ "name": name }))
                 .collect();
+
             return (200, json!({ "resources": resources }).to_string());
         }
+
         let resource = words[0];
         let name = words.get(1).copied().unwrap_or(str_at(&body, "metadata.name"));
         let mut query = parts.uri.query().unwrap_or_default().split('&');
+
         if let Some(from) = query.find_map(|part| part.strip_prefix("resourceVersion=")) {
             return (200, self.watch(resource, from.parse().unwrap()).await);
         }
+
         let failure = |code: u16, reason: &str| {
             (
                 code,
                 json!({ "kind": "Status", "status": "Failure", "code": code, "reason": reason }).to_string(),
             )
         };
+
         let stored = self.get(resource, name);
         let version = &body["metadata"]["resourceVersion"];
         let has_no_quorum = self.0.borrow().has_no_quorum;
         let position = self.0.borrow().changes.len().to_string();
+
         let answer = match parts.method {
             Method::GET if name.is_empty() => {
                 json!({ "metadata": { "resourceVersion": position }, "items": self.all(resource) })
@@ -170,16 +192,19 @@ impl FakeApi {
             }
             _ => self.merge(resource, name, body.clone()),
         };
+
         (200, answer.to_string())
     }
 
     /// Ends after the next changes. The client pauses after a watch that ends at once.
     async fn watch(&self, resource: &str, from: usize) -> String {
         tokio::time::sleep(Duration::from_millis(100)).await;
+
         let lines = |state: &FakeApiState| -> String {
             let changes = state.changes[from..].iter().filter(|(kind, _)| kind == resource);
             changes.map(|(_, event)| event.to_string() + "\n").collect()
         };
+
         lines(
             &self
                 .0
@@ -197,6 +222,7 @@ fn merge(into: &mut Value, patch: Value) {
             for (name, value) in patch {
                 merge(into.entry(name).or_insert(Value::Null), value);
             }
+
             into.retain(|_, value| !value.is_null());
         }
         (Value::Array(into), patch) if patch[0]["$patch"] == "delete" => {

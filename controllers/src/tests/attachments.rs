@@ -19,11 +19,13 @@ fn add_user(api: &FakeApi, name: &str, node: &str, source: Value) {
     let spec = json!({ "accessModes": ["ReadWriteOnce"], "claimRef": { "namespace": "a", "name": name } });
     api.merge("persistentvolumes", name, json!({ "spec": spec }));
     api.merge("persistentvolumes", name, json!({ "spec": source }));
+
     api.merge(
         "persistentvolumeclaims",
         name,
         json!({ "spec": { "volumeName": name } }),
     );
+
     let mut spec = using(name);
     spec["nodeName"] = node.into();
     api.merge("pods", name, json!({ "spec": spec }));
@@ -42,6 +44,7 @@ fn attached(api: &FakeApi) -> String {
         .iter()
         .map(|one| str_at(one, "spec.nodeName").to_owned())
         .collect();
+
     nodes.sort();
     nodes.join(" ")
 }
@@ -52,11 +55,13 @@ async fn mount(api: &FakeApi, node: &str) -> String {
     pass(2).await;
     let name = str_at(&api.all("volumeattachments")[0], "metadata.name").to_owned();
     api.merge("nodes", node, json!({ "status": { "volumesInUse": [ID] } }));
+
     api.merge(
         "volumeattachments",
         &name,
         json!({ "status": { "attached": true } }),
     );
+
     api.merge("pods", "db", json!({ "status": { "phase": "Running" } }));
     pass(2).await;
     assert_eq!(api.get("nodes", node)["status"]["volumesAttached"][0]["name"], ID);
@@ -74,6 +79,7 @@ async fn a_node_that_registers_again_keeps_its_disk() {
     add_node(&api, "one");
     pass(3600).await;
     assert_eq!(api.get("volumeattachments", &name), before);
+
     assert_eq!(
         api.get("nodes", "one")["status"]["volumesAttached"][0]["name"],
         ID
@@ -108,11 +114,13 @@ async fn the_six_minutes_begin_when_the_node_is_not_ready() {
     mount(&api, "one").await;
     api.delete("pods", "db");
     pass(3600).await;
+
     api.merge(
         "nodes",
         "one",
         json!({ "status": { "conditions": [{ "type": "Ready", "status": "Unknown" }] } }),
     );
+
     pass(350).await;
     assert_eq!(attached(&api), "one");
     pass(20).await;
@@ -123,7 +131,9 @@ async fn the_six_minutes_begin_when_the_node_is_not_ready() {
 async fn volumes_of_one_disk_take_turns() {
     let iscsi =
         |portal: &str, lun: u8| json!({ "iscsi": { "targetPortal": portal, "iqn": "t", "lun": lun } });
+
     let fibre = |ports: &[&str]| json!({ "fc": { "targetWWNs": ports, "lun": 1 } });
+
     for (first, second, expect) in [
         (of_driver(), of_driver(), 1),
         (iscsi("name", 1), iscsi("192.0.2.1", 1), 1),
@@ -137,18 +147,23 @@ async fn volumes_of_one_disk_take_turns() {
         let _leading = lead(&api, &CONTROLLERS);
         pass(60).await;
         assert_eq!(api.all("volumeattachments").len(), expect, "{first}");
+
         if expect == 1 {
             assert!(
                 api.all("events")
                     .iter()
                     .any(|event| str_at(event, "message").starts_with("Multi-Attach"))
             );
+
             // The attachment outlives its volume.
             let holder = attached(&api);
+
             ["persistentvolumes", "pods"]
                 .into_iter()
                 .for_each(|resource| api.delete(resource, &holder));
+
             pass(60).await;
+
             assert_eq!(
                 attached(&api),
                 if holder == "one" { "two" } else { "one" },
@@ -163,12 +178,14 @@ async fn volumes_of_one_disk_share_the_attachment_of_a_node() {
     let api = cluster();
     let _leading = lead(&api, &CONTROLLERS);
     let name = mount(&api, "one").await;
+
     // An earlier version has created it.
     let before = api.merge(
         "volumeattachments",
         &name,
         json!({ "metadata": { "annotations": null } }),
     );
+
     add_user(&api, "copy", "one", of_driver());
     add_user(&api, "far", "two", of_driver());
     pass(2).await;
@@ -197,9 +214,11 @@ async fn a_node_stops_listing_a_disk_whose_attachment_is_gone() {
     let name = mount(&api, "one").await;
     drop(leading);
     pass(1).await;
+
     ["pods", "persistentvolumes"]
         .into_iter()
         .for_each(|resource| api.delete(resource, "db"));
+
     api.delete("volumeattachments", &name);
     let _leading = lead(&api, &CONTROLLERS);
     pass(60).await;
@@ -224,12 +243,15 @@ async fn a_waiting_pod_learns_who_has_the_disk_and_gets_it_when_that_pod_has_end
     pass(60).await;
     assert_eq!(attached(&api), "two");
     let name = str_at(&api.all("volumeattachments")[0], "metadata.name").to_owned();
+
     api.merge(
         "volumeattachments",
         &name,
         json!({ "status": { "attachError": { "message": "no room" } } }),
     );
+
     pass(2).await;
+
     assert!(has_event(
         &api,
         "far",
@@ -241,12 +263,14 @@ async fn a_waiting_pod_learns_who_has_the_disk_and_gets_it_when_that_pod_has_end
 async fn a_shared_disk_reaches_each_node_although_one_fails() {
     let api = cluster();
     let faults = Faults::default();
+
     add_user(
         &api,
         "db",
         "one",
         json!({ "accessModes": ["ReadWriteMany"], "fc": { "wwids": ["a"] } }),
     );
+
     add_pod(&api, "far", "two", using("db"));
     faults.refuse(Some("PATCH /api/v1/nodes/one/status"));
     let _leading = faults.lead(&api, ControllerName::AttachDetach);
@@ -259,11 +283,13 @@ async fn a_shared_disk_reaches_each_node_although_one_fails() {
 #[tokio::test(start_paused = true)]
 async fn a_driver_or_a_node_may_do_without_attachments() {
     let api = cluster();
+
     api.merge(
         "csidrivers",
         "disks.example",
         json!({ "spec": { "attachRequired": false } }),
     );
+
     add_user(&api, "db", "one", of_driver());
     api.merge("nodes", "two", json!({ "metadata": { "annotations": null } }));
     add_user(&api, "far", "two", json!({ "fc": { "wwids": ["a"] } }));

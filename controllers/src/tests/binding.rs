@@ -38,6 +38,7 @@ fn start_scheduler(api: &FakeApi) -> DropGuard {
 
 fn start_with(client: &kube::Client, config: SchedulerConfig) -> DropGuard {
     let cancel = CancellationToken::new();
+
     tokio::spawn(run(
         |_| client.clone(),
         config,
@@ -45,17 +46,20 @@ fn start_with(client: &kube::Client, config: SchedulerConfig) -> DropGuard {
         crate::ControllerMetrics::default(),
         cancel.clone(),
     ));
+
     cancel.drop_guard()
 }
 
 /// Binds the claim to a volume in a zone. The scheduler sees the claim first.
 async fn provision(api: &FakeApi, zone: &str) {
     let bound = json!({ "annotations": { "pv.kubernetes.io/bind-completed": "yes" } });
+
     api.merge(
         CLAIMS,
         "data",
         json!({ "metadata": bound, "spec": { "volumeName": "made" } }),
     );
+
     pass(2).await;
     let term = json!({ "matchExpressions": [{ "key": "zone", "operator": "In", "values": [zone] }] });
     let spec = json!({ "nodeAffinity": { "required": { "nodeSelectorTerms": [term] } } });
@@ -81,6 +85,7 @@ async fn a_pod_follows_a_volume_that_was_created_in_another_zone() {
     let api = FakeApi::new();
     let _scheduling = schedule(&api, json!({}));
     pass(5).await;
+
     let other = match api.get(CLAIMS, "data")["metadata"]["annotations"][SELECTED_NODE]
         .as_str()
         .unwrap()
@@ -88,6 +93,7 @@ async fn a_pod_follows_a_volume_that_was_created_in_another_zone() {
         "east" => "west",
         _ => "east",
     };
+
     provision(&api, other).await;
     assert_eq!(api.get("pods", "db")["spec"]["nodeName"], other);
 }
@@ -97,12 +103,15 @@ async fn a_pod_stops_waiting_for_its_volume_when_the_node_is_deleted() {
     let api = FakeApi::new();
     let _scheduling = schedule(&api, json!({ SELECTED_NODE: "east" }));
     pass(5).await;
+
     assert_eq!(
         api.get("pods", "db")["status"],
         json!({ "nominatedNodeName": "east" })
     );
+
     api.delete("nodes", "east");
     pass(30).await;
+
     assert_eq!(
         api.get("pods", "db")["status"]["conditions"][0]["status"],
         "False"
@@ -114,13 +123,16 @@ async fn another_volume_is_chosen_when_the_first_is_deleted_or_taken() {
     for is_deleted in [true, false] {
         let api = FakeApi::new();
         let free = json!({ "spec": { "storageClassName": "late" }, "status": { "phase": "Available" } });
+
         for name in ["one", "two"] {
             api.merge("persistentvolumes", name, free.clone());
         }
+
         let _scheduling = schedule(&api, json!({}));
         pass(5).await;
         let claim_of = |name| api.get("persistentvolumes", name)["spec"]["claimRef"]["name"].clone();
         assert_eq!((claim_of("one"), claim_of("two")), (json!("data"), Value::Null));
+
         if is_deleted {
             api.delete("persistentvolumes", "one");
         } else {
@@ -130,6 +142,7 @@ async fn another_volume_is_chosen_when_the_first_is_deleted_or_taken() {
                 json!({ "spec": { "claimRef": { "name": "x", "uid": "x" } } }),
             );
         }
+
         pass(30).await;
         assert_eq!(claim_of("two"), "data");
     }
@@ -148,10 +161,12 @@ async fn the_wait_for_a_volume_ends_with_its_reason_and_without_a_nomination() {
         let _scheduling = start_with(&proxy.client(), SchedulerConfig::default());
         pass(5).await;
         let selected = api.get(CLAIMS, "data")["metadata"]["annotations"][SELECTED_NODE].clone();
+
         assert_eq!(
             api.get("pods", "db")["status"],
             json!({ "nominatedNodeName": selected.as_str().unwrap() })
         );
+
         match expected {
             "was deleted" => api.delete(CLAIMS, "data"),
             "provisioning failed" => {
@@ -159,6 +174,7 @@ async fn the_wait_for_a_volume_ends_with_its_reason_and_without_a_nomination() {
             }
             _ => {}
         }
+
         pass(seconds).await;
         let patches = proxy.bodies("PATCH pods/db/status");
         assert_eq!(patches[1]["status"], json!({ "nominatedNodeName": null }));
@@ -172,11 +188,13 @@ async fn a_pod_that_is_deleted_while_it_waits_for_its_volume_is_not_bound() {
     let api = FakeApi::new();
     let _scheduling = schedule(&api, json!({ SELECTED_NODE: "east" }));
     pass(5).await;
+
     api.merge(
         "pods",
         "db",
         json!({ "metadata": { "deletionTimestamp": "2026-01-01T00:00:00Z" } }),
     );
+
     pass(5).await;
     provision(&api, "east").await;
     assert_eq!(api.get("pods", "db")["spec"]["nodeName"], Value::Null);
@@ -186,6 +204,7 @@ async fn a_pod_that_is_deleted_while_it_waits_for_its_volume_is_not_bound() {
 async fn only_a_change_of_the_status_of_a_claim_leaves_its_choice_valid() {
     let unused = json!({ "status": { "conditions": [{ "type": "Unused", "status": "False" }] } });
     let larger = json!({ "spec": { "resources": { "requests": { "storage": "9Gi" } } } });
+
     for (change, is_valid) in [(unused, true), (larger, false)] {
         let api = FakeApi::new();
         add_waiting_pod(&api, json!({}));

@@ -15,11 +15,13 @@ fn start(api: &FakeApi) -> Spy {
         "clusterIP": "10.96.0.9", "ipFamilies": ["IPv4"], "selector": { "app": "web" },
         "ports": [{ "port": 80, "protocol": "TCP", "targetPort": 80 }],
     });
+
     api.merge(
         "services",
         "web",
         json!({ "metadata": { "namespace": "a" }, "spec": spec }),
     );
+
     Spy::lead(api, only(&[ControllerName::Endpoints]))
 }
 
@@ -32,6 +34,7 @@ fn add_pod(api: &FakeApi, number: u8, node: &str) {
             "conditions": [{ "type": "Ready", "status": "True" }],
         },
     });
+
     api.merge("pods", &format!("p{number}"), pod);
 }
 
@@ -46,8 +49,10 @@ fn slice(api: &FakeApi) -> Value {
 #[tokio::test(start_paused = true)]
 async fn what_another_client_changes_or_deletes_is_restored() {
     let api = FakeApi::new();
+
     let labels =
         json!({ "kubernetes.io/service-name": "web", "endpointslice.kubernetes.io/managed-by": "mesh" });
+
     let foreign = json!({ "metadata": { "namespace": "a", "labels": labels }, "addressType": "IPv4" });
     let foreign = api.merge("endpointslices", "foreign", foreign);
     add_pod(&api, 1, "n");
@@ -55,12 +60,15 @@ async fn what_another_client_changes_or_deletes_is_restored() {
     pass(5).await;
     let first = slice(&api);
     let subsets = api.get("endpoints", "web")["subsets"].clone();
+
     assert_eq!(
         (list_at(&first, "endpoints").len(), subsets.is_array()),
         (1, true)
     );
+
     let name = str_at(&first, "metadata.name");
     api.merge("endpointslices", name, json!({ "endpoints": [] }));
+
     // Without its label, only the name says that the object was the controller's.
     api.merge("endpoints", "web", json!({ "metadata": { "labels": null } }));
     api.delete("endpoints", "web");
@@ -71,6 +79,7 @@ async fn what_another_client_changes_or_deletes_is_restored() {
     pass(5).await;
     assert_eq!(slice(&api)["endpoints"], first["endpoints"]);
     assert_eq!(api.get("endpointslices", "foreign"), foreign);
+
     spy.assert_metrics(&[
         "endpoint_slice_controller_changes{operation=\"create\"} 2",
         "endpoint_slice_controller_changes{operation=\"update\"} 1",
@@ -104,12 +113,14 @@ async fn a_failed_write_causes_an_event_unless_the_namespace_terminates() {
         status["details"] = json!({ "causes": [{ "reason": cause }] });
         spy.answer(move |call| call.path.contains("/a/endpoints").then(|| (code, status.clone())));
         pass(1).await;
+
         for reason in ["FailedToUpdateEndpointSlices", "FailedToCreateEndpoint"] {
             // While time stands still, two events get one name, and the second is sent again.
             let stored = api
                 .all("events")
                 .into_iter()
                 .filter(|event| event["reason"] == reason);
+
             assert_eq!(stored.count(), expect, "{cause} {reason}");
         }
     }
@@ -120,11 +131,13 @@ async fn a_failure_in_one_family_does_not_hold_back_the_other() {
     let api = FakeApi::new();
     add_pod(&api, 1, "n");
     let spy = start(&api);
+
     api.merge(
         "services",
         "web",
         json!({ "spec": { "ipFamilies": ["IPv4", "IPv6"] } }),
     );
+
     spy.answer(|call| (call.body["addressType"] == "IPv4").then(|| refusal(403, "Forbidden")));
     pass(1).await;
     assert_eq!(slice(&api)["addressType"], "IPv6");
@@ -133,55 +146,70 @@ async fn a_failure_in_one_family_does_not_hold_back_the_other() {
 #[tokio::test(start_paused = true)]
 async fn addresses_that_are_not_mirrored_cause_events() {
     let api = FakeApi::new();
+
     let ips = (0..=1000)
         .map(|number| format!("fd00::{number}"))
         .chain(["none".to_owned()]);
+
     let subset = json!({ "addresses": ips.map(|ip| json!({ "ip": ip })).collect::<Vec<_>>() });
     api.merge("services", "db", json!({ "metadata": { "namespace": "a" } }));
+
     api.merge(
         "endpoints",
         "db",
         json!({ "metadata": { "namespace": "a" }, "subsets": [subset] }),
     );
+
     let spy = Spy::lead(&api, only(&[ControllerName::Endpoints]));
     pass(1).await;
     let invalid = spy.events("InvalidIPAddress");
+
     assert_eq!(
         invalid,
         ["Skipped 1 invalid IP addresses when mirroring to EndpointSlices"]
     );
+
     assert!(spy.events("TooManyAddressesToMirror")[0].ends_with(" 2 addresses were skipped"));
 }
 
 #[tokio::test(start_paused = true)]
 async fn hints_follow_the_annotation_and_the_cpus_of_the_zones() {
     let api = FakeApi::new();
+
     let set_node = |name: &str, cpu: &str| {
         add_node(&api, name);
         let labels = json!({ "topology.kubernetes.io/zone": name });
         let node = json!({ "metadata": { "labels": labels }, "status": { "allocatable": { "cpu": cpu } } });
         api.merge("nodes", name, node);
     };
+
     let served = async || {
         pass(5).await;
         let slice = slice(&api);
+
         let hints = list_at(&slice, "endpoints")
             .iter()
             .map(|one| &one["hints"]["forZones"][0]["name"]);
+
         hints.map(|zone| zone.as_str().unwrap_or("-")).collect::<String>()
     };
+
     let annotate = |mode: &str| {
         let spec = json!({ "trafficDistribution": "PreferSameZone" });
+
         api.merge(
             "services",
             "web",
             json!({ "metadata": { "annotations": { MODE: mode } }, "spec": spec }),
         );
     };
+
     ["a", "b"].into_iter().for_each(|name| set_node(name, "2"));
+
     (1..)
         .zip(["a", "a", "a", "b"])
         .for_each(|(number, node)| add_pod(&api, number, node));
+
     let spy = start(&api);
     annotate("Auto");
     assert_eq!(served().await, "baab");
@@ -197,10 +225,12 @@ async fn hints_follow_the_annotation_and_the_cpus_of_the_zones() {
     annotate("Disabled");
     assert_eq!(served().await, "aaab");
     let warnings = spy.events("TopologyAwareHintsDisabled");
+
     assert!(
         warnings[0].starts_with("Insufficient Node information"),
         "{warnings:?}"
     );
+
     assert_eq!(
         warnings[1..],
         ["Topology Aware Hints has been disabled, addressType: IPv4"]
@@ -212,9 +242,11 @@ async fn a_burst_of_new_pods_is_combined_and_a_lost_pod_is_not() {
     let api = FakeApi::new();
     (1..230).for_each(|number| add_pod(&api, number, "n"));
     let spy = start(&api);
+
     let shown = async || {
         tokio::time::sleep(std::time::Duration::from_millis(220)).await;
         let subsets = api.get("endpoints", "web")["subsets"].take();
+
         [
             api.all("endpointslices")
                 .iter()
@@ -223,13 +255,16 @@ async fn a_burst_of_new_pods_is_combined_and_a_lost_pod_is_not() {
             list_at(&subsets[0], "addresses").len(),
         ]
     };
+
     pass(5).await;
     add_pod(&api, 230, "n");
     assert_eq!(shown().await, [230; 2]);
+
     for number in 231..=250 {
         add_pod(&api, number, "n");
         shown().await;
     }
+
     let writes = spy.writes("/endpoints").len();
     assert!(writes <= 2 * 10, "{writes}");
     api.delete("pods", "p1");

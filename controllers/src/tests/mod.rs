@@ -29,6 +29,7 @@ fn lead(api: &FakeApi, controllers: &[ControllerName]) -> DropGuard {
         controllers: controllers.to_vec(),
         ..ControllerOptions::new(String::new())
     };
+
     let cancel = CancellationToken::new();
     tokio::spawn(crate::run(|_| api.client(), options, cancel.clone()));
     cancel.drop_guard()
@@ -41,10 +42,12 @@ async fn pass(seconds: u64) {
 /// Registers a node that is ready.
 fn add_node(api: &FakeApi, name: &str) {
     let managed = json!({ "volumes.kubernetes.io/controller-managed-attach-detach": "true" });
+
     let node = json!({
         "metadata": { "labels": { "zone": name }, "annotations": managed },
         "status": { "allocatable": { "pods": "9" }, "conditions": [{ "type": "Ready", "status": "True" }] },
     });
+
     api.merge("nodes", name, node);
 }
 

@@ -59,15 +59,18 @@ impl Spy {
         let state = Arc::<SpyState>::default();
         let shared = Arc::clone(&state);
         let server = api.client();
+
         let service = tower::service_fn(move |request: Request<Body>| {
             let state = Arc::clone(&shared);
             let server = server.clone();
             async move { state.pass_on(&server, request).await }
         });
+
         let client = kube::Client::new(service, "default");
         let cancel = CancellationToken::new();
         let metrics = options.metrics.clone();
         tokio::spawn(crate::run(|_| client.clone(), options, cancel.clone()));
+
         Spy {
             metrics,
             state,
@@ -88,6 +91,7 @@ impl Spy {
     /// The requests, other than reads, whose path contains `part`.
     pub(super) fn writes(&self, part: &str) -> Vec<Call> {
         let calls = self.state.calls.lock().unwrap();
+
         calls
             .iter()
             .filter(|call| call.method != "GET" && call.path.contains(part))
@@ -101,6 +105,7 @@ impl Spy {
             .writes("/events")
             .into_iter()
             .filter(|call| call.body["reason"] == reason);
+
         events
             .map(|call| str_at(&call.body, "message").to_owned())
             .collect()
@@ -109,6 +114,7 @@ impl Spy {
     #[track_caller]
     pub(super) fn assert_metrics(&self, lines: &[&str]) {
         let page = self.metrics.page();
+
         for line in lines {
             assert!(page.lines().any(|shown| shown == *line), "{line} in {page}");
         }
@@ -118,10 +124,12 @@ impl Spy {
 impl SpyState {
     async fn pass_on(&self, server: &kube::Client, request: Request<Body>) -> kube::Result<Response<Body>> {
         let (parts, body) = request.into_parts();
+
         let content_type = parts
             .headers
             .get("content-type")
             .map_or("", |value| value.to_str().unwrap());
+
         let mut call = Call {
             method: parts.method.to_string(),
             path: parts.uri.path().to_owned(),
@@ -129,32 +137,40 @@ impl SpyState {
             content_type: content_type.to_owned(),
             body: serde_json::from_slice(&body.collect_bytes().await?).unwrap_or_default(),
         };
+
         let number = self.record(&call);
         let body = |tree: &Value| Body::from(tree.to_string().into_bytes());
+
         let answer = self
             .answer
             .lock()
             .unwrap()
             .as_ref()
             .and_then(|answer| answer(&call));
+
         if let Some((code, tree)) = answer {
             return Ok(Response::builder().status(code).body(body(&tree)).unwrap());
         }
+
         if let Some(prefix) = call.body["metadata"]["generateName"]
             .as_str()
             .filter(|_| call.method == "POST")
         {
             call.body["metadata"]["name"] = format!("{prefix}{number}").into();
         }
+
         let response = server.send(Request::from_parts(parts, body(&call.body))).await;
+
         if call.query.contains("watch=true") {
             let resource = call.path.rsplit('/').next().unwrap_or_default();
+
             self.frozen
                 .subscribe()
                 .wait_for(|frozen| !frozen.contains(&resource))
                 .await
                 .unwrap();
         }
+
         response
     }
 

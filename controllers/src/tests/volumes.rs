@@ -53,11 +53,13 @@ impl Faults {
         let client = api.client();
         let faults = self.clone();
         let cancel = CancellationToken::new();
+
         let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
             let is_watch = request
                 .uri()
                 .query()
                 .is_some_and(|query| query.contains("watch=true"));
+
             let name = format!(
                 "{} {}",
                 if is_watch {
@@ -67,27 +69,34 @@ impl Faults {
                 },
                 request.uri().path()
             );
+
             let client = client.clone();
             let mut state = faults.0.lock().unwrap();
             let [is_refused, is_stalled] = [state.refused, state.stalled].map(|one| one == Some(&name));
             state.requests.push(name);
+
             async move {
                 if is_stalled {
                     std::future::pending::<()>().await;
                 }
+
                 if !is_refused {
                     return client.send(request).await;
                 }
+
                 let status =
                     json!({ "kind": "Status", "status": "Failure", "code": 403, "message": "refused" });
+
                 Ok(http::Response::builder()
                     .status(403)
                     .body(status.to_string().into_bytes().into())
                     .unwrap())
             }
         });
+
         let client = kube::Client::new(service, "default");
         let options = ControllerOptions::new(String::new());
+
         tokio::spawn(crate::run(
             |_| client.clone(),
             ControllerOptions {
@@ -96,6 +105,7 @@ impl Faults {
             },
             cancel.clone(),
         ));
+
         cancel.drop_guard()
     }
 }
@@ -153,6 +163,7 @@ async fn a_bound_claim_notices_every_change_of_its_volume() {
         "disk",
         json!({ "spec": { "claimRef": { "name": "gone", "uid": "x" } } }),
     );
+
     pass(10).await;
     assert_eq!(phase(&api, CLAIMS, "data"), "Lost");
 }
@@ -161,14 +172,17 @@ async fn a_bound_claim_notices_every_change_of_its_volume() {
 async fn a_volume_is_released_when_its_claim_goes_before_the_binding_is_complete() {
     let api = FakeApi::new();
     add_claim(&api, "data");
+
     // The volume is too small, so that the claim never refers to it.
     let reference =
         json!({ "namespace": "a", "name": "data", "uid": api.get(CLAIMS, "data")["metadata"]["uid"] });
+
     api.merge(
         VOLUMES,
         "disk",
         json!({ "spec": { "capacity": { "storage": "1Mi" }, "claimRef": reference } }),
     );
+
     let _leading = lead(&api, &[ControllerName::VolumeBinder]);
     pass(10).await;
     api.delete(CLAIMS, "data");
@@ -180,20 +194,24 @@ async fn a_volume_is_released_when_its_claim_goes_before_the_binding_is_complete
 async fn a_volume_is_marked_as_used_although_it_arrives_after_its_pod() {
     let api = FakeApi::new();
     let _leading = lead(&api, &[ControllerName::StorageProtection]);
+
     api.merge(
         "pods",
         "db",
         json!({ "spec": using("data"), "status": { "phase": "Running" } }),
     );
+
     pass(2).await;
     let claim = api.merge(CLAIMS, "data", json!({ "spec": { "volumeName": "disk" } }));
     let metadata = json!({ "annotations": { PROVISIONED_BY: PROVISIONER } });
     let uid = &claim["metadata"]["uid"];
+
     api.merge(
         VOLUMES,
         "disk",
         json!({ "metadata": metadata, "spec": { "claimRef": { "uid": uid } } }),
     );
+
     pass(60).await;
     assert_eq!(api.get(VOLUMES, "disk")["metadata"]["annotations"][USED], "yes");
 }
@@ -201,10 +219,13 @@ async fn a_volume_is_marked_as_used_although_it_arrives_after_its_pod() {
 #[tokio::test(start_paused = true)]
 async fn a_volume_stays_bound_to_a_claim_that_only_the_server_has() {
     let api = FakeApi::new();
+
     let _leading =
         Faults::stalling("WATCH /api/v1/persistentvolumeclaims").lead(&api, ControllerName::VolumeBinder);
+
     pass(2).await;
     let claim = api.merge(CLAIMS, "data", json!({ "spec": { "volumeName": "kept" } }));
+
     for (name, uid) in [
         ("kept", claim["metadata"]["uid"].clone()),
         ("old", json!("earlier")),
@@ -215,7 +236,9 @@ async fn a_volume_stays_bound_to_a_claim_that_only_the_server_has() {
             json!({ "spec": { "claimRef": { "namespace": "a", "name": "data", "uid": uid } } }),
         );
     }
+
     pass(5).await;
+
     assert_eq!(
         [phase(&api, VOLUMES, "kept"), phase(&api, VOLUMES, "old")],
         ["Bound", "Released"]
@@ -225,11 +248,13 @@ async fn a_volume_stays_bound_to_a_claim_that_only_the_server_has() {
 #[tokio::test(start_paused = true)]
 async fn a_claim_says_which_pod_or_which_mode_it_waits_for() {
     let api = FakeApi::new();
+
     api.merge(
         "storageclasses",
         "late",
         json!({ "volumeBindingMode": "WaitForFirstConsumer" }),
     );
+
     api.merge(CLAIMS, "data", json!({ "spec": { "storageClassName": "late" } }));
     let claim = api.merge(CLAIMS, "raw", json!({ "spec": { "volumeMode": "Block" } }));
     let reference = json!({ "namespace": "a", "name": "raw", "uid": claim["metadata"]["uid"] });
@@ -237,15 +262,18 @@ async fn a_claim_says_which_pod_or_which_mode_it_waits_for() {
     let _leading = lead(&api, &[ControllerName::VolumeBinder]);
     pass(2).await;
     let metadata = json!({ "creationTimestamp": controller_runtime::clock::now() });
+
     api.merge(
         "pods",
         "db",
         json!({ "metadata": metadata, "spec": using("data") }),
     );
+
     pass(10).await;
     assert!(has_event(&api, "data", "first consumer") && !has_event(&api, "data", "pod db"));
     pass(10).await;
     assert!(has_event(&api, "data", "waiting for pod db to be scheduled"));
+
     assert!(
         ["raw", "disk"]
             .iter()
@@ -256,33 +284,43 @@ async fn a_claim_says_which_pod_or_which_mode_it_waits_for() {
 #[tokio::test(start_paused = true)]
 async fn a_copy_is_created_and_enlarged_within_the_room_of_its_node() {
     let api = FakeApi::new();
+
     let offer = |gibibytes: u64| {
         let space = json!({ "bytes": gibibytes << 30, "hasImages": true }).to_string();
+
         api.merge(
             "nodes",
             "n",
             json!({ "metadata": { "annotations": { datasets::SPACE: space } } }),
         );
     };
+
     let request = |name: &str, size: &str| {
         let spec = json!({ "storageClassName": "local", "resources": { "requests": { "storage": size } } });
+
         api.merge(
             CLAIMS,
             name,
             json!({ "metadata": { "annotations": { SELECTED_NODE: "n" } }, "spec": spec }),
         );
     };
+
     let volume = || api.get(VOLUMES, str_at(&api.get(CLAIMS, "data"), "spec.volumeName"));
     offer(4);
     api.merge("storageclasses", "local", crate::local_storage_class());
+
     let settings =
         json!({ "metadata": { "namespace": "kube-system" }, "data": { datasets::SETTING.0: "true" } });
+
     api.merge("configmaps", "kontiki-settings", settings);
     let _leading = lead(&api, &[ControllerName::VolumeBinder]);
+
     ["data", "other"]
         .into_iter()
         .for_each(|name| request(name, "2Gi"));
+
     pass(10).await;
+
     assert_eq!(
         Dataset::of(&volume()).and_then(|place| place.copy).as_deref(),
         Some(datasets::FIRST)
@@ -296,10 +334,12 @@ async fn a_copy_is_created_and_enlarged_within_the_room_of_its_node() {
     pass(40).await;
     let status = api.get(CLAIMS, "data")["status"].take();
     assert_eq!(datasets::bytes(&volume()), 3 << 30);
+
     assert_eq!(
         [&status["capacity"]["storage"], &status["conditions"][0]["type"]],
         ["2Gi", "FileSystemResizePending"]
     );
+
     assert!(api.get("nodes", "n")["metadata"]["annotations"][datasets::RESIZED].is_string());
 }
 
@@ -349,12 +389,14 @@ async fn deleted_claims_share_a_list_of_pods_and_need_none_while_they_are_used()
     pass(2).await;
     assert!(is_protected(&api, "used") && !free.iter().any(|name| is_protected(&api, name)));
     assert_eq!(faults.count(LIST_PODS), 1);
+
     // The cache sees another pod of the same name, and no deletion.
     api.merge(
         "pods",
         "db",
         json!({ "metadata": { "uid": "next" }, "spec": using("other") }),
     );
+
     pass(2).await;
     assert!(!is_protected(&api, "used"));
 }
@@ -376,11 +418,13 @@ async fn an_ephemeral_claim_exists_for_as_long_as_its_pod_is_not_deleted() {
     api.delete(CLAIMS, "db-v");
     pass(2).await;
     assert!(exists());
+
     api.merge(
         "pods",
         "db",
         json!({ "metadata": { "deletionTimestamp": "2026-01-01T00:00:00Z" } }),
     );
+
     pass(2).await;
     api.delete(CLAIMS, "db-v");
     pass(60).await;

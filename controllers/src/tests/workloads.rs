@@ -48,20 +48,25 @@ impl Cluster {
         let api = FakeApi::new();
         let refused = Arc::new(Mutex::new(refused.to_vec()));
         let requests = Arc::new(Mutex::new(Vec::new()));
+
         let server = Server {
             api: api.clone(),
             inner: api.client(),
             refused: Arc::clone(&refused),
             requests: Arc::clone(&requests),
         };
+
         let service = tower::service_fn(move |request: Request<Body>| server.clone().answer(request));
         let client = kube::Client::new(service, "a");
+
         let options = ControllerOptions {
             controllers: vec![controller],
             ..ControllerOptions::new(String::new())
         };
+
         let cancel = CancellationToken::new();
         tokio::spawn(crate::run(|_| client.clone(), options, cancel.clone()));
+
         Cluster {
             api,
             refused,
@@ -102,6 +107,7 @@ impl Cluster {
 
     fn names(&self, resource: &str) -> String {
         let all = self.api.all(resource);
+
         all.iter()
             .map(|one| one["metadata"]["name"].as_str().unwrap())
             .collect::<Vec<_>>()
@@ -125,20 +131,26 @@ impl Server {
         self.translate(&method, &path, &mut object);
         let last = path.rsplit('/').next().unwrap();
         let name = object["metadata"]["name"].as_str().unwrap_or(last);
+
         let logged = match object["reason"].as_str() {
             Some(reason) if last == "events" => format!("EVENT {reason}"),
             _ => format!("{method} {name}"),
         };
+
         self.requests.lock().unwrap().push(logged);
+
         let failure = |code: u16, reason: &str, cause: &str| {
             let details = json!({ "causes": [{ "reason": cause }] });
+
             (
                 code,
                 json!({ "kind": "Status", "status": "Failure", "code": code, "reason": reason, "details": details }),
             )
         };
+
         let (code, document) = if path == "/apis/example.com/v1" {
             let served = [("herds", "Herd"), ("herds/scale", "Scale"), ("flocks", "Flock")];
+
             (
                 200,
                 json!({ "resources": served.map(|(name, kind)| json!({ "name": name, "kind": kind })) }),
@@ -152,16 +164,20 @@ impl Server {
                 .lock()
                 .unwrap()
                 .retain(|rule| !rule.starts_with("CONFLICT"));
+
             failure(409, "Conflict", "Test")
         } else {
             parts.uri = parts.uri.to_string().replace("/v2/", "/v1/").parse().unwrap();
             let body = Body::from(object.to_string().into_bytes());
             let response = self.inner.send(Request::from_parts(parts, body)).await;
+
             while method == "GET" && self.has(&format!("WATCH {last}")) {
                 pass(1).await;
             }
+
             return response;
         };
+
         Ok(Response::builder()
             .status(code)
             .body(Body::from(document.to_string().into_bytes()))
@@ -175,24 +191,30 @@ impl Server {
     /// Expresses generated names, preconditions, updates and strategic patches as merge patches.
     fn translate(&self, method: &str, path: &str, object: &mut Value) {
         let metadata = object["metadata"].clone();
+
         if method == "POST" {
             object["metadata"]["namespace"] = "a".into();
         }
+
         if let Some(prefix) = metadata["generateName"]
             .as_str()
             .filter(|_| metadata["name"].is_null())
         {
             object["metadata"]["name"] = format!("{prefix}{}", self.requests.lock().unwrap().len()).into();
         }
+
         if let Some(version) = object.pointer("/preconditions/resourceVersion").cloned() {
             object["metadata"]["resourceVersion"] = version;
         }
+
         if metadata["ownerReferences"][0]["$patch"] == "delete" {
             object["metadata"]["ownerReferences"] = Value::Null;
         }
+
         if metadata["$deleteFromPrimitiveList/finalizers"].is_array() {
             *object = json!({ "metadata": { "finalizers": null } });
         }
+
         if let Some(resource) = path
             .split('/')
             .find(|word| method == "PUT" && REPLACED.contains(word))
@@ -243,11 +265,14 @@ async fn a_refused_claim_or_pod_delays_no_other_ordinal() {
     pass(3).await;
     assert_eq!(cluster.names("pods"), "db-0 db-3");
     cluster.api.delete("pods", "db-0");
+
     cluster
         .api
         .merge("pods", "db-3", json!({ "status": { "phase": "Failed" } }));
+
     pass(3).await;
     assert_eq!(cluster.names("pods"), "db-0 db-3");
+
     assert!(
         cluster.api.get("pods", "db-3")["status"].is_null(),
         "the failed pod is replaced"
@@ -266,6 +291,7 @@ async fn a_pod_is_not_scaled_away_before_its_claim_has_the_right_owner() {
     cluster.refused.lock().unwrap().clear();
     pass(30).await;
     assert_eq!(cluster.names("pods"), "");
+
     assert_eq!(
         cluster.api.get(CLAIMS, "data-db-0")["metadata"]["ownerReferences"][0]["name"],
         "db-0"
@@ -277,9 +303,11 @@ async fn a_lost_claim_of_a_pending_pod_and_a_lost_revision_return() {
     let cluster = Cluster::start(ControllerName::StatefulSet, &[]);
     cluster.put("statefulsets", "db", parallel_set(1));
     pass(2).await;
+
     cluster
         .api
         .merge("pods", "db-0", json!({ "status": { "phase": "Pending" } }));
+
     for resource in [CLAIMS, "controllerrevisions"] {
         pass(5).await;
         let name = cluster.names(resource);
@@ -293,14 +321,17 @@ async fn a_lost_claim_of_a_pending_pod_and_a_lost_revision_return() {
 #[tokio::test(start_paused = true)]
 async fn an_ended_orphan_does_not_block_its_ordinal() {
     let cluster = Cluster::start(ControllerName::StatefulSet, &[]);
+
     cluster.put(
         "pods",
         "db-0",
         json!({ "metadata": { "labels": { "app": "db" } }, "status": { "phase": "Failed" } }),
     );
+
     cluster.put("statefulsets", "db", workload(1));
     pass(5).await;
     let pod = cluster.api.get("pods", "db-0");
+
     assert!(
         pod["status"].is_null() && pod["metadata"]["ownerReferences"][0]["uid"] == "db",
         "{pod}"
@@ -316,6 +347,7 @@ async fn a_pod_that_cannot_be_adopted_is_not_replaced() {
     assert_eq!(cluster.api.all("pods").len(), 1);
     cluster.refused.lock().unwrap().clear();
     pass(30).await;
+
     assert_eq!(
         cluster.api.get("pods", "alone")["metadata"]["ownerReferences"][0]["uid"],
         "db"
@@ -326,21 +358,28 @@ async fn a_pod_that_cannot_be_adopted_is_not_replaced() {
 async fn an_old_set_that_cannot_be_deleted_does_not_hide_the_status() {
     let cluster = Cluster::start(ControllerName::Deployment, &["DELETE old"]);
     let mut set = workload(0);
+
     set["metadata"] =
         json!({ "labels": { "app": "db" }, "ownerReferences": owner("apps/v1", "Deployment", "web") });
+
     set["spec"]["template"]["spec"]["hostname"] = "old".into();
+
     for name in ["old", "older"] {
         cluster.put("replicasets", name, set.clone());
     }
+
     cluster.put("deployments", "web", workload(0));
     let spec = json!({ "paused": true, "revisionHistoryLimit": 0 });
+
     cluster.put(
         "deployments",
         "web",
         json!({ "metadata": { "generation": 3 }, "spec": spec }),
     );
+
     pass(5).await;
     assert_eq!(cluster.names("replicasets"), "old");
+
     assert_eq!(
         cluster.api.get("deployments", "web")["status"]["observedGeneration"],
         3
@@ -350,8 +389,10 @@ async fn an_old_set_that_cannot_be_deleted_does_not_hide_the_status() {
 /// The allowed evictions, the expected pods, and the reason and message of the condition.
 fn budget(cluster: &Cluster) -> String {
     let status = &cluster.api.get(BUDGETS, "one")["status"];
+
     let [reason, message] =
         ["reason", "message"].map(|field| status["conditions"][0][field].as_str().unwrap());
+
     format!(
         "{} of {} {reason} {message}",
         status["disruptionsAllowed"], status["expectedPods"]
@@ -364,15 +405,18 @@ async fn a_budget_follows_the_scale_of_any_owner_and_allows_nothing_without_one(
     cluster.put("herds", "herd", workload(2));
     cluster.put("deployments", "web", workload(2));
     let set = json!({ "metadata": { "ownerReferences": owner("apps/v1", "Deployment", "web") } });
+
     for name in ["old", "new"] {
         cluster.put("replicasets", name, set.clone());
         cluster.add_pod(&format!("web-{name}"), "db", owner("apps/v1", "ReplicaSet", name));
+
         cluster.add_pod(
             &format!("herd-{name}"),
             "db",
             owner("example.com/v1", "Herd", "herd"),
         );
     }
+
     let spec = json!({ "maxUnavailable": 2, "selector": { "matchLabels": { "app": "db" } } });
     cluster.put(BUDGETS, "one", json!({ "spec": spec }));
     pass(2).await;
@@ -383,6 +427,7 @@ async fn a_budget_follows_the_scale_of_any_owner_and_allows_nothing_without_one(
 
     let mut earlier = owner("apps/v1", "ReplicaSet", "new");
     earlier[0]["uid"] = "earlier".into();
+
     for (owners, why) in [
         (
             owner("example.com/v1", "Flock", "flock"),
@@ -398,6 +443,7 @@ async fn a_budget_follows_the_scale_of_any_owner_and_allows_nothing_without_one(
         pass(2).await;
         assert_eq!(budget(&cluster), format!("0 of 5 SyncFailed {why}"));
     }
+
     cluster.api.delete("pods", "other");
     pass(2).await;
     assert_eq!(budget(&cluster), "1 of 5 SufficientPods ");
@@ -407,13 +453,16 @@ async fn a_budget_follows_the_scale_of_any_owner_and_allows_nothing_without_one(
 async fn a_disruption_that_did_not_happen_is_withdrawn() {
     let cluster = Cluster::start(ControllerName::Disruption, &[]);
     let reasons = ["EvictionByEvictionAPI", "TerminationByKubelet"];
+
     for reason in reasons {
         let since = values::time::format(controller_runtime::clock::now());
         let condition = json!({ "type": "DisruptionTarget", "status": "True", "reason": reason, "lastTransitionTime": since });
         cluster.put("pods", reason, json!({ "status": { "conditions": [condition] } }));
     }
+
     let states =
         || reasons.map(|name| cluster.api.get("pods", name)["status"]["conditions"][0]["status"].clone());
+
     pass(110).await;
     assert_eq!(states(), ["True", "True"]);
     pass(20).await;
@@ -429,23 +478,29 @@ fn complete() -> Value {
 async fn history_that_cannot_be_deleted_does_not_stop_a_schedule() {
     let cluster = Cluster::start(ControllerName::CronJob, &["DELETE old"]);
     let metadata = json!({ "ownerReferences": owner("batch/v1", "CronJob", "tick") });
+
     cluster.put(
         "jobs",
         "old",
         json!({ "metadata": metadata, "status": complete() }),
     );
+
     let spec =
         json!({ "schedule": "* * * * *", "successfulJobsHistoryLimit": 0, "jobTemplate": { "spec": {} } });
+
     cluster.put(
         "cronjobs",
         "tick",
         json!({ "metadata": { "creationTimestamp": "2026-01-01T00:00:00Z" }, "spec": spec }),
     );
+
     pass(190).await;
+
     assert_eq!(
         cluster.names("jobs"),
         "old tick-29453761 tick-29453762 tick-29453763"
     );
+
     assert_eq!(
         cluster.api.get("cronjobs", "tick")["status"]["lastScheduleTime"],
         "2026-01-01T00:03:00Z"
@@ -457,18 +512,24 @@ async fn a_finished_job_of_any_manager_expires_and_its_pods_lose_their_finalizer
     let cluster = Cluster::start(ControllerName::Job, &["PATCH first"]);
     let spec = json!({ "managedBy": "example.com/queue", "ttlSecondsAfterFinished": 10 });
     cluster.put("jobs", "work", json!({ "spec": spec, "status": complete() }));
+
     let metadata =
         json!({ "ownerReferences": owner("batch/v1", "Job", "work"), "finalizers": [JOB_TRACKING, "other"] });
+
     for name in ["first", "second"] {
         cluster.put("pods", name, json!({ "metadata": metadata }));
     }
+
     let finalizers = || cluster.api.get("pods", "second")["metadata"]["finalizers"].clone();
     pass(5).await;
+
     assert_eq!(
         (cluster.names("jobs"), finalizers()),
         ("work".to_owned(), json!([JOB_TRACKING, "other"]))
     );
+
     pass(10).await;
+
     assert_eq!(
         (cluster.names("jobs"), finalizers()),
         (String::new(), json!(["other"]))
@@ -482,10 +543,12 @@ async fn a_job_adopts_with_its_finalizer_and_ends_although_the_finalizer_stays()
     let spec = json!({ "parallelism": 1, "activeDeadlineSeconds": 10, "selector": { "matchLabels": { "app": "db" } } });
     cluster.put("jobs", "work", json!({ "spec": spec }));
     pass(5).await;
+
     assert_eq!(
         cluster.api.get("pods", "alone")["metadata"]["finalizers"],
         json!([JOB_TRACKING])
     );
+
     cluster.refused.lock().unwrap().push("PATCH alone");
     pass(10).await;
     assert_eq!(cluster.names("pods"), "");

@@ -29,12 +29,15 @@ struct LegacyTokenCleaner {
 
 pub(super) fn start(starter: &mut ControllerContext<'_>, caches: &TokenCaches) {
     let client = starter.client("legacy-service-account-token-cleaner");
+
     let cleaner = LegacyTokenCleaner {
         client,
         reader: starter.reader.clone(),
         caches: caches.clone(),
     };
+
     let cancel = starter.cancel.clone();
+
     starter.spawn(Box::pin(async move {
         cancel
             .run_until_cancelled(controller_runtime::panics::retrying("token-cleaner", || {
@@ -48,8 +51,10 @@ impl LegacyTokenCleaner {
     async fn run(&self) {
         self.caches.synced().await;
         let mut ticks = tokio::time::interval(PERIOD);
+
         loop {
             ticks.tick().await;
+
             if let Err(error) = self.clean(controller_runtime::clock::now()).await {
                 tracing::warn!(%error, "failed to clean up unused tokens of service accounts");
             }
@@ -61,51 +66,66 @@ impl LegacyTokenCleaner {
             .client
             .get(&resources::CONFIG_MAPS, "kube-system", TRACKING)
             .await?;
+
         let since = tracking
             .data
             .get("since")
             .and_then(|day| plan::tracked_since(day));
+
         // Without records of a whole year it is unknown which tokens are unused.
         if since.is_none_or(|since| now < since + UNUSED_MAX) {
             return Ok(());
         }
+
         let mut outcome = Ok(());
+
         for secret in self.caches.secrets.all() {
             outcome = outcome.and(self.clean_one(&secret, now).await);
         }
+
         outcome
     }
 
     async fn clean_one(&self, secret: &Secret, now: Timestamp) -> Result<(), kube::Error> {
         let metadata = secret.metadata();
+
         let account = self
             .caches
             .accounts
             .get(&ObjectKey::new(metadata.namespace.clone(), secret.account()));
+
         let account = account.as_ref().map(|account| &***account);
+
         // The pods are listed only if the token would be marked or deleted otherwise.
         let mut fate = plan::fate(secret, account, false, now, UNUSED_MAX);
+
         if fate != TokenCleanupAction::Keep && self.is_mounted(&metadata.namespace, &metadata.name).await? {
             fate = TokenCleanupAction::Keep;
         }
+
         match fate {
             TokenCleanupAction::Keep => {}
             TokenCleanupAction::Mark(day) => {
                 let label = json!({"metadata": {"uid": metadata.uid, "labels": {plan::INVALID_SINCE: day}}});
                 let place = (metadata.namespace.as_str(), metadata.name.as_str(), "");
+
                 let answer = self
                     .client
                     .patch(&resources::SECRETS, place, PatchKind::Merge, &label)
                     .await;
+
                 ignore_outdated(answer.map(drop))?;
             }
             TokenCleanupAction::Delete => {
                 let mut options = DeleteOptions::of(&metadata.uid);
+
                 if let Some(preconditions) = &mut options.preconditions {
                     preconditions.resource_version = Some(metadata.resource_version.clone());
                 }
+
                 let namespace = &metadata.namespace;
                 let name = &metadata.name;
+
                 ignore_outdated(
                     self.client
                         .delete(&resources::SECRETS, namespace, name, &options)
@@ -113,12 +133,14 @@ impl LegacyTokenCleaner {
                 )?;
             }
         }
+
         Ok(())
     }
 
     /// Whether a pod of the namespace uses the Secret.
     async fn is_mounted(&self, namespace: &str, secret: &str) -> Result<bool, kube::Error> {
         let pods: ObjectList<Value> = self.reader.list(&resources::PODS, namespace, &[]).await?;
+
         Ok(pods
             .items
             .iter()

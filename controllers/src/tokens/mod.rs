@@ -69,23 +69,30 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, signer: Arc<dyn TokenGe
     let deleted = Arc::<DeletedSecrets>::default();
     let changed = queue.clone();
     let gone = Arc::clone(&deleted);
+
     caches.secrets.on_change(move |change| {
         let key = change.latest().metadata().key();
+
         match change.new {
             None => lock(&gone).insert(key.clone(), Arc::clone(change.latest())),
             Some(_) => lock(&gone).remove(&key),
         };
+
         changed.add(key);
     });
+
     let touched = queue.clone();
     let secrets = caches.secrets.clone();
+
     caches.accounts.on_change(move |change| {
         let metadata = change.latest().metadata();
         let of_account = secrets.in_namespace(&metadata.namespace).into_iter();
         let secrets = of_account.filter(|secret| secret.account() == metadata.name);
         secrets.for_each(|secret| touched.add(secret.metadata().key()));
     });
+
     cleaner::start(starter, &caches);
+
     let controller = Arc::new(TokenController {
         deleted,
         client: starter.reader.clone(),
@@ -93,17 +100,21 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, signer: Arc<dyn TokenGe
         signer,
         root_ca,
     });
+
     starter.work(
         controller,
         queue,
         WORKERS,
         vec![caches.secrets.synced(), caches.accounts.synced()],
     );
+
     let selector = format!("type={}", plan::TYPE);
+
     starter.follow(
         &caches.secrets,
         WatchSource::all(&resources::SECRETS).fields(&selector),
     );
+
     starter.follow(&caches.accounts, WatchSource::all(&resources::SERVICE_ACCOUNTS));
 }
 
@@ -118,10 +129,12 @@ impl Reconcile for TokenController {
             lock(&self.deleted).remove(key);
             return Ok(Action::AwaitChange);
         };
+
         let account = self
             .caches
             .accounts
             .get(&ObjectKey::new(key.namespace.clone(), secret.account()));
+
         match plan::plan(&secret, account.as_deref(), &self.root_ca) {
             TokenAction::Nothing if self.is_retired(&secret) => self.fill(&secret, account.as_deref()).await,
             TokenAction::Nothing => Ok(Action::AwaitChange),
@@ -138,14 +151,17 @@ impl TokenController {
         let Some(secret) = lock(&self.deleted).get(key).cloned() else {
             return Ok(());
         };
+
         let account = self
             .caches
             .accounts
             .get(&ObjectKey::new(key.namespace.clone(), secret.account()));
+
         let Some(account) = account.filter(|account| secret.is_of(account) && account.lists(&key.name))
         else {
             return Ok(());
         };
+
         match self
             .client
             .get_metadata(&resources::SECRETS, &key.namespace, &key.name)
@@ -154,11 +170,15 @@ impl TokenController {
             Err(error) if failure::is_not_found(&error) => {}
             answer => return answer.map(drop),
         }
+
         let mut tree = account.tree.clone();
+
         if let Some(listed) = tree["secrets"].as_array_mut() {
             listed.retain(|reference| reference["name"] != key.name);
         }
+
         let path = (key.namespace.as_str(), secret.account(), "");
+
         match self
             .client
             .update(&resources::SERVICE_ACCOUNTS, path, &tree)
@@ -177,6 +197,7 @@ impl TokenController {
     /// behind.
     async fn check_account(&self, secret: &WithTree<Secret>) -> Result<Action, kube::Error> {
         let metadata = secret.metadata();
+
         let read: Result<WithTree<ServiceAccount>, _> = self
             .client
             .get(
@@ -185,15 +206,18 @@ impl TokenController {
                 secret.account(),
             )
             .await;
+
         match read {
             Ok(account) if secret.is_of(&account) => self.fill(secret, Some(&account)).await,
             Err(error) if !failure::is_not_found(&error) => Err(error),
             _ => {
                 let options = DeleteOptions::of(&metadata.uid);
+
                 let deleted = self
                     .client
                     .delete(&resources::SECRETS, &metadata.namespace, &metadata.name, &options)
                     .await;
+
                 ignore_outdated(deleted)
             }
         }
@@ -207,22 +231,28 @@ impl TokenController {
         let Some(account) = account else {
             return Ok(Action::AwaitChange);
         };
+
         let metadata = secret.metadata();
         let named = (account.metadata().name.as_str(), account.metadata().uid.as_str());
+
         let token = || {
             self.signer
                 .token(&metadata.namespace, named, &metadata.name, secret.token_id())
         };
+
         // The servers refuse the token of a retired key, so no client loses anything with it.
         let emptied = self
             .is_retired(secret)
             .then(|| plan::without_token(secret))
             .flatten();
+
         let Some(filled) = plan::filled(emptied.as_ref().unwrap_or(secret), account, &self.root_ca, token)
         else {
             return Ok(Action::Retry);
         };
+
         let place = (metadata.namespace.as_str(), metadata.name.as_str(), "");
+
         ignore_outdated(
             self.client
                 .update(&resources::SECRETS, place, &filled)

@@ -151,15 +151,19 @@ pub(super) fn filled(
 ) -> Option<Value> {
     let mut tree = secret.tree.clone();
     let mut put = |key: &str, value: &str| tree["data"][key] = STANDARD.encode(value).into();
+
     if !secret.has_ca(root_ca) {
         put(CA, root_ca);
     }
+
     if !secret.has(NAMESPACE) {
         put(NAMESPACE, &secret.metadata.namespace);
     }
+
     if !secret.has(TOKEN) {
         put(TOKEN, &token()?);
     }
+
     tree["metadata"]["annotations"][ACCOUNT_NAME] = account.metadata.name.as_str().into();
     tree["metadata"]["annotations"][ACCOUNT_UID] = account.metadata.uid.as_str().into();
     Some(tree)
@@ -186,17 +190,22 @@ pub(super) fn fate(
     let day = |time: Timestamp| time.strftime("%Y-%m-%d").to_string();
     let edge = day(now - unused_max);
     let label = |name: &str| secret.metadata.labels.get(name).map(String::as_str);
+
     let is_old = secret
         .metadata
         .creation_timestamp
         .is_some_and(|created| created < now - unused_max);
+
     let is_used = label(LAST_USED).is_some_and(|used| !is_day(used) || used >= edge.as_str());
+
     // If the account does not refer to the Secret, a user created it and may still need it.
     let is_listed =
         account.is_some_and(|account| secret.is_of(account) && account.lists(&secret.metadata.name));
+
     if !is_old || is_used || secret.metadata.deleting() || !is_listed || mounted {
         return TokenCleanupAction::Keep;
     }
+
     match label(INVALID_SINCE).filter(|since| is_day(since)) {
         None => TokenCleanupAction::Mark(day(now)),
         Some(since) if since >= edge.as_str() => TokenCleanupAction::Keep,
@@ -211,6 +220,7 @@ fn is_day(text: &str) -> bool {
 /// The earliest time at which recording had certainly begun, which is the end of its first day.
 pub(super) fn tracked_since(day: &str) -> Option<Timestamp> {
     let next = Date::strptime("%Y-%m-%d", day).ok()?.tomorrow().ok()?;
+
     next.to_zoned(jiff::tz::TimeZone::UTC)
         .ok()
         .map(|zoned| zoned.timestamp())
@@ -255,27 +265,34 @@ mod tests {
         let bare = secret(json!({ACCOUNT_NAME: "a"}), json!({}));
         assert_eq!(plan(&bare, Some(&account("1")), "CA"), TokenAction::Fill);
         assert_eq!(plan(&bare, None, "CA"), TokenAction::CheckAccount);
+
         assert_eq!(
             plan(&secret(json!({}), json!({})), None, "CA"),
             TokenAction::Nothing
         );
+
         let filled = filled(&bare, &account("1"), "CA", || Some("T".to_owned())).expect("a token");
+
         assert_eq!(
             filled["data"],
             json!({"ca.crt": "Q0E=", "namespace": "bnM=", "token": "VA=="})
         );
+
         let done: WithTree<Secret> = json_tree::from_value(filled).expect("a Secret");
         assert_eq!(plan(&done, Some(&account("1")), "CA"), TokenAction::Nothing);
         assert_eq!(plan(&done, Some(&account("1")), "other"), TokenAction::Fill);
+
         assert_eq!(
             plan(&done, Some(&account("2")), "CA"),
             TokenAction::CheckAccount,
             "another account of the same name"
         );
+
         assert_eq!(
             super::filled(&done, &account("1"), "CA", || None).as_ref(),
             Some(&done.tree)
         );
+
         assert_eq!(super::filled(&bare, &account("1"), "CA", || None), None);
     }
 
@@ -283,20 +300,24 @@ mod tests {
     fn an_unused_token_is_marked_and_later_deleted() {
         let now: Timestamp = "2026-06-15T12:00:00Z".parse().expect("a time");
         let year = SignedDuration::from_hours(365 * 24);
+
         let check = |labels: Value, created: &str, listed: bool, mounted: bool, want: TokenCleanupAction| {
             let metadata = json!({
                 "name": "s", "namespace": "ns", "labels": labels, "creationTimestamp": created,
                 "annotations": {ACCOUNT_NAME: "a"},
             });
+
             let secret: Secret = json_tree::from_value(json!({"metadata": metadata})).expect("a Secret");
             let account = account("1");
             let account = listed.then_some(&*account);
+
             assert_eq!(
                 fate(&secret, account, mounted, now, year),
                 want,
                 "{labels} {created}"
             );
         };
+
         let old = "2024-01-01T00:00:00Z";
         let new = "2025-07-01T00:00:00Z";
         let marked = TokenCleanupAction::Mark("2026-06-15".to_owned());
@@ -304,6 +325,7 @@ mod tests {
         check(json!({}), new, true, false, TokenCleanupAction::Keep);
         check(json!({}), old, false, false, TokenCleanupAction::Keep);
         check(json!({}), old, true, true, TokenCleanupAction::Keep);
+
         check(
             json!({LAST_USED: "2025-06-15"}),
             old,
@@ -311,7 +333,9 @@ mod tests {
             false,
             TokenCleanupAction::Keep,
         );
+
         check(json!({LAST_USED: "2025-06-14"}), old, true, false, marked.clone());
+
         check(
             json!({LAST_USED: "lately"}),
             old,
@@ -319,7 +343,9 @@ mod tests {
             false,
             TokenCleanupAction::Keep,
         );
+
         check(json!({INVALID_SINCE: "whenever"}), old, true, false, marked);
+
         check(
             json!({INVALID_SINCE: "2025-06-15"}),
             old,
@@ -327,6 +353,7 @@ mod tests {
             false,
             TokenCleanupAction::Keep,
         );
+
         check(
             json!({INVALID_SINCE: "2025-06-14"}),
             old,
@@ -357,6 +384,7 @@ mod tests {
             tracked_since("2026-01-31").map(|at| at.to_string()).as_deref(),
             Some("2026-02-01T00:00:00Z")
         );
+
         assert_eq!(tracked_since("January"), None);
     }
 }

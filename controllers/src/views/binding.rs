@@ -58,19 +58,23 @@ impl ObjectView for StorageBinding {
     fn groups(&self) -> Vec<String> {
         let (other, is_unbound) = if self.metadata.namespace.is_empty() {
             let claim = self.spec.claim_ref.as_ref();
+
             (
                 claim.map(|claim| ObjectKey::new(&*claim.namespace, &*claim.name)),
                 claim.is_none(),
             )
         } else {
             let volume = Some(&self.spec.volume_name).filter(|name| !name.is_empty());
+
             (
                 volume.map(|name| ObjectKey::new("", name)),
                 !self.metadata.annotations.contains_key(COMPLETED),
             )
         };
+
         let host = (!self.spec.host.is_empty()).then(|| Self::on_host(&self.spec.host));
         let unbound = is_unbound.then(|| Self::UNBOUND.to_owned());
+
         other
             .iter()
             .map(Self::referring_to)
@@ -84,18 +88,22 @@ impl ObjectView for StorageBinding {
 fn claims_and_volumes_are_found_by_their_references() {
     let groups = |object| json_tree::from_value::<StorageBinding>(object).unwrap().groups();
     let claim = json_tree::json!({ "namespace": "a", "name": "data" });
+
     assert_eq!(
         groups(json_tree::json!({ "metadata": { "name": "disk" } })),
         [StorageBinding::UNBOUND]
     );
+
     assert_eq!(
         groups(json_tree::json!({ "spec": { "claimRef": claim } })),
         ["to=a/data"]
     );
+
     assert_eq!(
         groups(json_tree::json!({ "metadata": claim })),
         [StorageBinding::UNBOUND]
     );
+
     let mut naming = json_tree::json!({ "metadata": claim, "spec": { "volumeName": "disk" } });
     assert_eq!(groups(naming.clone()), ["to=disk", StorageBinding::UNBOUND]);
     naming["metadata"]["annotations"] = json_tree::json!({ COMPLETED: "yes" });

@@ -81,6 +81,7 @@ impl PodResourceClaim {
         } else {
             self
         };
+
         Some(&named.resource_claim_name)
     }
 }
@@ -150,12 +151,14 @@ impl Pod {
     pub(crate) fn volume_claims(&self) -> impl Iterator<Item = (ObjectKey, bool)> {
         let namespace = &self.metadata.namespace;
         let pod = &self.metadata.name;
+
         self.spec.volumes.iter().filter_map(move |volume| {
             let (name, is_ephemeral) = match (&volume.persistent_volume_claim, &volume.ephemeral) {
                 (Some(source), _) => (source.claim_name.clone(), false),
                 (None, Some(_)) => (format!("{pod}-{}", volume.name), true),
                 (None, None) => return None,
             };
+
             Some((ObjectKey::new(namespace.clone(), name), is_ephemeral))
         })
     }
@@ -198,6 +201,7 @@ impl Pod {
         let ready = self
             .condition("Ready")
             .filter(|condition| condition.status == "True")?;
+
         ready.last_transition_time
     }
 
@@ -206,6 +210,7 @@ impl Pod {
         if min_ready_seconds == 0 {
             return self.ready().then_some(Timestamp::MIN);
         }
+
         self.ready_since()?
             .checked_add(SignedDuration::from_secs(min_ready_seconds))
             .ok()
@@ -219,12 +224,15 @@ impl Pod {
             .container_statuses
             .iter()
             .map(|status| status.restart_count);
+
         let init = self
             .spec
             .init_containers
             .iter()
             .zip(&self.status.init_container_statuses);
+
         let sidecars = init.filter(|(container, _)| container.restart_policy == "Always");
+
         (
             containers.max().unwrap_or(0),
             sidecars
@@ -239,6 +247,7 @@ impl Pod {
         if self.status.pod_ips.is_empty() && !self.status.pod_ip.is_empty() {
             return vec![&self.status.pod_ip];
         }
+
         self.status
             .pod_ips
             .iter()
@@ -278,6 +287,7 @@ pub(crate) fn orphans_of(namespace: &str) -> String {
 pub(crate) fn tolerates_device(toleration: &Value, taint: &Value) -> bool {
     let [key, operator, value, effect] =
         ["key", "operator", "value", "effect"].map(|field| str_at(toleration, field).to_owned());
+
     Toleration {
         key,
         operator,
@@ -317,19 +327,24 @@ impl ObjectView for Pod {
             Some(owner) => controlled_by(&owner.uid),
             None => orphans_of(&self.metadata.namespace),
         }];
+
         if !self.spec.node_name.is_empty() {
             groups.push(on_node(&self.spec.node_name));
         }
+
         groups.extend(self.terminal().then(|| Pod::TERMINAL.to_owned()));
         let namespace = &self.metadata.namespace;
         groups.extend(self.claims().map(|claim| using_claim(namespace, &claim)));
+
         for claim in &self.spec.resource_claims {
             let name = claim.resolve(&self.status.resource_claim_statuses);
+
             groups.push(naming_devices(
                 namespace,
                 name.unwrap_or(&claim.resource_claim_template_name),
             ));
         }
+
         groups
     }
 }

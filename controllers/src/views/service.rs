@@ -49,9 +49,11 @@ impl Service {
             "service.kubernetes.io/topology-aware-hints",
             "service.kubernetes.io/topology-mode",
         ];
+
         let mode = names
             .into_iter()
             .find_map(|name| self.metadata.annotations.get(name));
+
         mode.is_some_and(|mode| mode == "Auto" || mode == "auto")
     }
 
@@ -115,12 +117,14 @@ pub(crate) struct SliceMetadata {
 impl EndpointSlice {
     pub(crate) fn of(cached: &WithText<SliceMetadata>) -> WithTree<EndpointSlice> {
         let tree = cached.tree();
+
         let slice = EndpointSlice {
             metadata: cached.metadata.clone(),
             address_type: tree["addressType"].as_str().unwrap_or_default().to_owned(),
             endpoints: tree["endpoints"].as_array().cloned(),
             ports: tree["ports"].as_array().cloned(),
         };
+
         WithTree::new(tree, slice)
     }
 }
@@ -132,11 +136,13 @@ impl ObjectView for SliceMetadata {
 
     fn groups(&self) -> Vec<String> {
         let service = self.metadata.labels.get(SERVICE_NAME);
+
         let manager = self
             .metadata
             .labels
             .get("endpointslice.kubernetes.io/managed-by")
             .map(|name| managed_by(name));
+
         service
             .map(|name| slices_of(&self.metadata.namespace, name))
             .into_iter()
@@ -156,10 +162,12 @@ pub(crate) struct Endpoints {
 impl Endpoints {
     pub(crate) fn of(cached: &WithText<MetadataOnly>) -> WithTree<Endpoints> {
         let tree = cached.tree();
+
         let endpoints = Endpoints {
             metadata: cached.metadata.clone(),
             subsets: tree["subsets"].as_array().cloned(),
         };
+
         WithTree::new(tree, endpoints)
     }
 }

@@ -27,6 +27,7 @@ impl TreeIndexer for TaintRuleIndex {
 /// An empty selector selects all devices, and a missing one none.
 fn selector(rule: &Value) -> Option<DeviceId<'_>> {
     let selector = &rule["spec"]["deviceSelector"];
+
     selector
         .is_object()
         .then(|| PARTS.map(|part| selector[part].as_str().unwrap_or(ANY)))
@@ -51,8 +52,10 @@ pub(crate) fn of_device(rules: &Cache<DeviceTaintRule>, device: DeviceId<'_>) ->
     if rules.count() == 0 {
         return Vec::new();
     }
+
     let selectors =
         (0..8_u8).map(|mask| [0, 1, 2].map(|at: usize| if mask >> at & 1 == 1 { ANY } else { device[at] }));
+
     selectors
         .flat_map(|parts| rules.group(&parts.join(" ")))
         .collect()
@@ -61,6 +64,7 @@ pub(crate) fn of_device(rules: &Cache<DeviceTaintRule>, device: DeviceId<'_>) ->
 #[test]
 fn a_rule_selects_the_devices_that_have_all_its_names() {
     use json_tree::json;
+
     for (selector, expected) in [
         (Value::Null, false),
         (json!({}), true),
@@ -73,6 +77,7 @@ fn a_rule_selects_the_devices_that_have_all_its_names() {
         let rules = Cache::new();
         rules.insert(controller_runtime::client::decode::<DeviceTaintRule>(&rule.to_string()).unwrap());
         let device = ["d", "p", "a"];
+
         assert_eq!(
             (selects(&rule, device), of_device(&rules, device).len()),
             (expected, usize::from(expected)),

@@ -39,10 +39,12 @@ impl<T> Deref for WithText<T> {
 impl<'de, T: DeserializeOwned> Deserialize<'de> for WithText<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let RawJson(text) = RawJson::deserialize(deserializer)?;
+
         // The view skips unknown fields at any depth, but the tree has them.
         if json_tree::is_deeper_than(text.as_bytes(), DEPTH_MAX) {
             return Err(D::Error::custom("recursion limit exceeded"));
         }
+
         let view = controller_runtime::client::decode(&text).map_err(D::Error::custom)?;
         Ok(WithText { text, view })
     }
@@ -78,8 +80,10 @@ mod tests {
                 "[".repeat(levels - 1),
                 "]".repeat(levels - 1)
             );
+
             controller_runtime::client::decode::<WithText<Deployment>>(&text)
         };
+
         assert!(nested(DEPTH_MAX).expect("a Deployment").tree().is_object());
         assert!(nested(DEPTH_MAX + 1).is_err());
     }
@@ -87,16 +91,20 @@ mod tests {
     #[test]
     fn the_tree_has_all_fields_except_managed_fields() {
         let event = r#"{"type":"ADDED","object":{"metadata":{"name":"web","managedFields":[{"manager":"m"}]},"spec":{"replicas":3,"x":1.50}}}"#;
+
         let Ok(WatchEvent::Added(read)) =
             serde_json::from_str::<WatchEvent<Box<WithText<Deployment>>>>(event)
         else {
             panic!("an event");
         };
+
         assert_eq!((read.metadata().name.as_str(), read.spec.replicas), ("web", 3));
+
         assert_eq!(
             read.tree(),
             json!({"metadata": {"name": "web"}, "spec": {"replicas": 3, "x": 1.5}})
         );
+
         let from_tree: WithText<Deployment> = json_tree::from_value(read.tree()).expect("a Deployment");
         assert_eq!(from_tree.tree(), read.tree());
     }

@@ -33,10 +33,12 @@ impl<T> Deref for WithTree<T> {
 impl<'de, T: DeserializeOwned> Deserialize<'de> for WithTree<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let mut tree = Value::deserialize(deserializer)?;
+
         // They are half of many objects. An update without them does not change them.
         if let Some(metadata) = tree.get_mut("metadata").and_then(Value::as_object_mut) {
             metadata.remove("managedFields");
         }
+
         let view = T::deserialize(&tree).map_err(D::Error::custom)?;
         Ok(WithTree { tree, view })
     }

@@ -37,6 +37,7 @@ fn selector_or_labels<'de, D: serde::Deserializer<'de>>(
         Labels(BTreeMap<String, String>),
         Selector(LabelSelector),
     }
+
     Ok(Option::deserialize(deserializer)?.map(|form| match form {
         SelectorForm::Labels(match_labels) => LabelSelector {
             match_labels,
@@ -129,12 +130,15 @@ pub(crate) fn share_of(value: Option<&IntOrPercent>, total: i32, round_up: bool)
                 .strip_suffix('%')
                 .and_then(|digits| digits.parse().ok())
                 .unwrap_or(0);
+
             let product = share * i64::from(total);
+
             let rounded = if round_up {
                 (product + 99) / 100
             } else {
                 product / 100
             };
+
             i32::try_from(rounded).unwrap_or(i32::MAX)
         }
     }

@@ -31,6 +31,7 @@ pub(super) enum ExpansionAction {
 /// Whether the controller has a step to take. Otherwise the node has one, or an operation is replacing the copy.
 pub(super) fn is_due(claim: &Value, volume: &Value) -> bool {
     let [requested, allocated] = [REQUESTED, ALLOCATED].map(|path| bytes(claim, path));
+
     annotation(volume, LOCK).is_none()
         && match str_at(claim, PHASE) {
             "NodeResizeInProgress" => false,
@@ -50,6 +51,7 @@ pub(super) fn step(
 ) -> ExpansionAction {
     let requested = bytes(claim, REQUESTED);
     let capacity = datasets::bytes(volume);
+
     if let Some(message) = (requested > capacity)
         .then(|| shortage(claim, volume, node, taken))
         .flatten()
@@ -58,17 +60,22 @@ pub(super) fn step(
         let claim = (!is_known).then(|| with_condition(claim, (ERROR, &message), now));
         return ExpansionAction::Refuse { claim, message };
     }
+
     // The capacity falls only if the node could not provide it, and the user now asks for less.
     let is_changed =
         requested > capacity || (requested < capacity && str_at(claim, PHASE) == "NodeResizeInfeasible");
+
     let mut resized = volume.clone();
+
     if is_changed {
         set(&mut resized, CAPACITY, str_at(claim, REQUESTED));
     }
+
     let text = "the node enlarges the file system while a pod uses the claim";
     let mut claim = with_condition(claim, (PENDING, text), now);
     set(&mut claim, ALLOCATED, str_at(&resized, CAPACITY));
     set(&mut claim, PHASE, "NodeResizePending");
+
     ExpansionAction::Begin {
         volume: is_changed.then_some(resized),
         claim,
@@ -78,6 +85,7 @@ pub(super) fn step(
 fn shortage(claim: &Value, volume: &Value, node: Option<&Value>, taken: u64) -> Option<String> {
     let host = hostname(volume);
     let size = str_at(claim, REQUESTED);
+
     let why = match node.map(VolumeSpace::of) {
         None => format!("the node {host} is not in the cluster"),
         Some(None) => format!("the node {host} does not report its space for volumes; upgrade its agent"),
@@ -89,6 +97,7 @@ fn shortage(claim: &Value, volume: &Value, node: Option<&Value>, taken: u64) -> 
             str_at(claim, "metadata.namespace"),
         ),
     };
+
     Some(format!("cannot enlarge the volume to {size}: {why}"))
 }
 
@@ -103,12 +112,14 @@ fn with_condition(claim: &Value, (kind, message): (&str, &str), now: Timestamp) 
     let is_kept = |condition: &&Value| ![kind, ERROR, "NodeResizeError"].contains(&str_at(condition, "type"));
     let time = format!("{now:.0}");
     let new = json!({ "type": kind, "status": "True", "lastTransitionTime": time, "message": message });
+
     let conditions: Value = list_at(claim, "status.conditions")
         .iter()
         .filter(is_kept)
         .cloned()
         .chain([new])
         .collect();
+
     let mut claim = claim.clone();
     set(&mut claim, "status.conditions", conditions);
     claim
@@ -130,17 +141,23 @@ mod tests {
         let words: Vec<&str> = text.split(' ').collect();
         let mut claim = json!({});
         let mut volume = json!({});
+
         [REQUESTED, ALLOCATED, PHASE]
             .iter()
             .zip(&words)
             .for_each(|(path, word)| set(&mut claim, path, *word));
+
         set(&mut volume, CAPACITY, words[3]);
+
         let node =
             json!({"metadata": {"annotations": {datasets::SPACE: r#"{"bytes": 10, "hasImages": true}"#}}});
+
         if !is_due(&claim, &volume) {
             return "wait".to_owned();
         }
+
         let next = |claim: &Value| step(claim, &volume, Some(&node), 4, Timestamp::UNIX_EPOCH);
+
         match next(&claim) {
             ExpansionAction::Begin {
                 volume: resized,
@@ -158,6 +175,7 @@ mod tests {
                         message: message.clone()
                     }
                 );
+
                 message
             }
         }
@@ -179,6 +197,7 @@ mod tests {
         ] {
             assert!(outcome(text).contains(expected), "{text}: {}", outcome(text));
         }
+
         assert!(!is_due(
             &json!({}),
             &json!({"metadata": {"annotations": {LOCK: "a1"}}})

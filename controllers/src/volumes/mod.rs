@@ -64,6 +64,7 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, storage: &StorageCaches
     listen(storage, &classes, &queue);
     let due = queue.clone();
     let claims = storage.claims.clone();
+
     pods.on_change(move |change| {
         let Some(pod) = change
             .new
@@ -71,30 +72,38 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, storage: &StorageCaches
         else {
             return;
         };
+
         let keys = pod
             .claims()
             .map(|name| ObjectKey::new(pod.metadata.namespace.as_str(), name));
+
         for key in keys.filter(|key| claims.get(key).is_none_or(|claim| plan::is_waiting(&claim.tree))) {
             due.add_after(key, SCHEDULING_MAX + Duration::from_secs(1));
         }
     });
+
     starter.follow(&classes, WatchSource::all(&resources::STORAGE_CLASSES));
     let settings = Cache::<WithTree<MetadataOnly>>::new();
     let selector = format!("metadata.namespace={},metadata.name={}", SETTINGS.0, SETTINGS.1);
+
     starter.follow(
         &settings,
         WatchSource::all(&resources::CONFIG_MAPS).fields(&selector),
     );
+
     let client = starter.client("persistent-volume-binder");
     let recorder = starter.recorder(&client, "persistentvolume-controller");
+
     let ready = vec![
         storage.claims.synced(),
         storage.volumes.synced(),
         classes.synced(),
         settings.synced(),
     ];
+
     let expander = starter.recorder(&client, "volume_expand");
     let nodes = starter.client("node-controller");
+
     let binder = VolumeBinder {
         nodes,
         expander,
@@ -106,6 +115,7 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, storage: &StorageCaches
         pods: pods.clone(),
         queue: queue.clone(),
     };
+
     // One worker, because two claims may match the same volume.
     starter.work(Arc::new(binder), queue, 1, ready);
 }
@@ -113,34 +123,43 @@ pub(crate) fn start(starter: &mut ControllerContext<'_>, storage: &StorageCaches
 fn listen(storage: &StorageCaches, classes: &Cache<ClaimOrVolume>, queue: &WorkQueue) {
     let changed = queue.clone();
     let volumes = storage.volumes.clone();
+
     storage.claims.on_change(move |change| {
         let claim = change.latest();
         let key = change.latest().metadata().key();
         changed.add(key.clone());
         let volume = str_at(&claim.tree, "spec.volumeName");
+
         if !volume.is_empty() {
             changed.add(ObjectKey::new("", volume));
         }
+
         // A claim need not refer back.
         volumes
             .group(&StorageBinding::referring_to(&key))
             .iter()
             .for_each(|volume| changed.add(volume.metadata.key()));
     });
+
     let changed = queue.clone();
     let claims = storage.claims.clone();
+
     storage.volumes.on_change(move |change| {
         let volume = change.latest();
+
         let [old, new] = [change.old, change.new].map(|volume| {
             let (namespace, name) = plan::claim_key(&volume?.tree)?;
             Some(ObjectKey::new(namespace, name))
         });
+
         // A claim whose volume has lost the reference takes it back before another claim can have it.
         old.clone()
             .filter(|_| old != new)
             .into_iter()
             .for_each(|claim| changed.add(claim));
+
         changed.add(volume.metadata().key());
+
         match new {
             Some(claim) => changed.add(claim),
             None if str_at(&volume.tree, "status.phase") == "Available" => {
@@ -149,6 +168,7 @@ fn listen(storage: &StorageCaches, classes: &Cache<ClaimOrVolume>, queue: &WorkQ
             None => {}
         }
     });
+
     let changed = queue.clone();
     let claims = storage.claims.clone();
     classes.on_change(move |_| queue_waiting(&claims, &changed, None));
@@ -158,6 +178,7 @@ fn listen(storage: &StorageCaches, classes: &Cache<ClaimOrVolume>, queue: &WorkQ
 fn queue_waiting(claims: &Cache<ClaimOrVolume>, queue: &WorkQueue, volume: Option<&str>) {
     let naming = volume.map(|name| claims.group(&StorageBinding::referring_to(&ObjectKey::new("", name))));
     let waiting = claims.group(StorageBinding::UNBOUND);
+
     naming
         .iter()
         .flatten()
@@ -176,6 +197,7 @@ impl Reconcile for VolumeBinder {
         } else {
             self.claim(key).await
         };
+
         match outcome {
             // The cache lags behind, or another client changed or deleted an object.
             Err(error) if failure::is_conflict(&error) || failure::is_not_found(&error) => Ok(Action::Retry),
@@ -189,9 +211,11 @@ impl VolumeBinder {
         let Some(claim) = self.storage.claims.get(key) else {
             return Ok(Action::AwaitChange);
         };
+
         if claim.metadata().deleting() && plan::is_waiting(&claim.tree) {
             return Ok(Action::AwaitChange);
         }
+
         let volumes = match str_at(&claim.tree, "spec.volumeName") {
             "" => self.candidates(key),
             // The claim would count as lost.
@@ -205,14 +229,18 @@ impl VolumeBinder {
                 .into_iter()
                 .collect(),
         };
+
         let trees: Vec<&Value> = volumes.iter().map(|volume| &volume.tree).collect();
+
         let classes: Vec<Value> = self
             .classes
             .all()
             .iter()
             .map(|class| class.tree.clone())
             .collect();
+
         let unscheduled = &self.unscheduled(key);
+
         match plan::claim_step(
             &claim.tree,
             &ClaimView {
@@ -238,6 +266,7 @@ impl VolumeBinder {
                 if let Some(status) = plan::claim_status(&claim.tree, "Pending", None) {
                     self.write(&resources::CLAIMS, &status, "status").await?;
                 }
+
                 self.event(&resources::CLAIMS, &claim, note.as_ref());
             }
             ClaimSyncAction::Lost(note) => {
@@ -249,6 +278,7 @@ impl VolumeBinder {
                 }
             }
         }
+
         Ok(Action::AwaitChange)
     }
 
@@ -257,11 +287,13 @@ impl VolumeBinder {
     fn candidates(&self, claim: &ObjectKey) -> Vec<Arc<ClaimOrVolume>> {
         let mut free = self.storage.volumes.group(StorageBinding::UNBOUND);
         let mut referring = self.storage.volumes.group(&StorageBinding::referring_to(claim));
+
         free.retain(|volume| {
             referring
                 .iter()
                 .all(|other| other.metadata.name != volume.metadata.name)
         });
+
         referring.append(&mut free);
         referring
     }
@@ -270,22 +302,26 @@ impl VolumeBinder {
     fn unscheduled(&self, claim: &ObjectKey) -> Vec<String> {
         let latest = controller_runtime::clock::now() - SCHEDULING_MAX;
         let mut pods = self.pods.group(&using_claim(&claim.namespace, &claim.name));
+
         pods.retain(|pod| {
             pod.spec.node_name.is_empty()
                 && !pod.terminal()
                 && pod.metadata.creation_timestamp <= Some(latest)
         });
+
         pods.iter().map(|pod| pod.metadata.name.clone()).collect()
     }
 
     /// Reads from the server, because a claim and its volume that are restored together reach their caches one after the other.
     async fn has_volume(&self, claim: &ClaimOrVolume) -> Result<bool, kube::Error> {
         let name = str_at(&claim.tree, "spec.volumeName");
+
         let volume = if name.is_empty() {
             None
         } else {
             self.read(&resources::VOLUMES, "", name).await?
         };
+
         Ok(volume.is_some_and(|volume| directories::claim_uid(&volume) == claim.metadata.uid))
     }
 
@@ -294,29 +330,39 @@ impl VolumeBinder {
     /// interrupted binding.
     async fn bind(&self, claim: &ClaimOrVolume, volume: &Value) -> Result<Action, kube::Error> {
         let mut volume = volume.clone();
+
         if let Some(bound) = plan::volume_side(&volume, &claim.tree) {
             volume = self.write(&resources::VOLUMES, &bound, "").await?;
         }
+
         if let Some(status) = plan::volume_status(&volume, "Bound", None) {
             volume = self.write(&resources::VOLUMES, &status, "status").await?;
         }
+
         let mut tree = claim.tree.clone();
+
         if let Some(bound) = plan::claim_side(&tree, &volume) {
             tree = self.write(&resources::CLAIMS, &bound, "").await?;
         }
+
         if let Some(status) = plan::claim_status(&tree, "Bound", Some(&volume)) {
             tree = self.write(&resources::CLAIMS, &status, "status").await?;
         }
+
         let Some(size) = plan::growth(&tree) else {
             return Ok(Action::AwaitChange);
         };
+
         if directories::is_own(&volume) {
             return self.enlarge(claim, (tree, volume), &size).await;
         }
+
         let regarding = ObjectReference::new(&resources::CLAIMS, claim.metadata());
         let text = "waiting for an external controller to expand this PVC".to_owned();
+
         self.expander
             .event(regarding, EventType::Normal, "ExternalExpanding", text);
+
         Ok(Action::AwaitChange)
     }
 
@@ -326,6 +372,7 @@ impl VolumeBinder {
             .client
             .list::<Value>(&resources::NODES, "", &[(kind, selector)])
             .await?;
+
         Ok(found.items.into_iter().next())
     }
 
@@ -334,26 +381,31 @@ impl VolumeBinder {
         let volume: Value = self.client.get(&resources::VOLUMES, "", name).await?;
         let hostname = format!("{}={}", directories::HOSTNAME, directories::hostname(&volume));
         let node = self.node(&hostname, "labelSelector").await?;
+
         let claim = match plan::claim_key(&volume)
             .filter(|(namespace, name)| !namespace.is_empty() && !name.is_empty())
         {
             Some((namespace, name)) => self.read(&resources::CLAIMS, &namespace, &name).await?,
             None => None,
         };
+
         match reclaim::step(&volume, claim.as_ref(), node.as_ref(), jiff::Timestamp::now()) {
             ReclaimAction::Write { node: patch, volume } => {
                 if let Some((patch, node)) = patch.zip(node) {
                     let place = ("", str_at(&node, "metadata.name"), "");
+
                     self.nodes
                         .patch(&resources::NODES, place, PatchKind::Merge, &patch)
                         .await?;
                 }
+
                 self.write(&resources::VOLUMES, &volume, "").await?;
             }
             ReclaimAction::Wait => return Ok(Action::RequeueAfter(RECLAIM_PAUSE)),
             ReclaimAction::Delete => self.delete(volume).await?,
             ReclaimAction::Nothing => {}
         }
+
         Ok(Action::AwaitChange)
     }
 
@@ -362,12 +414,16 @@ impl VolumeBinder {
         if let Some(unprotected) = protection::unprotected(&volume) {
             volume = self.write(&resources::VOLUMES, &unprotected, "").await?;
         }
+
         if at(&volume, "metadata.deletionTimestamp").is_some() {
             return Ok(());
         }
+
         let mut options = DeleteOptions::of(str_at(&volume, "metadata.uid"));
+
         options.preconditions.get_or_insert_default().resource_version =
             Some(str_at(&volume, "metadata.resourceVersion").to_owned());
+
         self.client
             .delete(
                 &resources::VOLUMES,
@@ -382,10 +438,13 @@ impl VolumeBinder {
         let Some(volume) = self.storage.volumes.get(key) else {
             return Ok(Action::AwaitChange);
         };
+
         let claim = self.claim_of(&volume.tree).await?;
+
         if directories::is_marked(&volume.tree) || reclaim::is_unused(&volume.tree, claim.as_ref()) {
             return self.reclaim(&key.name).await;
         }
+
         self.step(&volume, claim).await.map(|()| Action::AwaitChange)
     }
 
@@ -396,15 +455,19 @@ impl VolumeBinder {
                 if let Some((namespace, name)) = plan::claim_key(&volume.tree) {
                     self.queue.add(ObjectKey::new(namespace, name));
                 }
+
                 Ok(())
             }
             VolumeSyncAction::Mismatch([of_volume, of_claim]) => {
                 self.event(&resources::VOLUMES, volume, Some(&of_volume));
+
                 let key =
                     plan::claim_key(&volume.tree).map(|(namespace, name)| ObjectKey::new(namespace, name));
+
                 if let Some(claim) = key.and_then(|key| self.storage.claims.get(&key)) {
                     self.event(&resources::CLAIMS, &claim, Some(&of_claim));
                 }
+
                 Ok(())
             }
             VolumeSyncAction::Unbind(tree) => self.write(&resources::VOLUMES, &tree, "").await.map(drop),
@@ -413,6 +476,7 @@ impl VolumeBinder {
                     self.write(&resources::VOLUMES, &status, "status").await?;
                     self.event(&resources::VOLUMES, volume, note.as_ref());
                 }
+
                 Ok(())
             }
         }
@@ -424,17 +488,22 @@ impl VolumeBinder {
         let Some((namespace, name)) = plan::claim_key(volume) else {
             return Ok(None);
         };
+
         let uid = str_at(volume, "spec.claimRef.uid");
+
         let known = self
             .storage
             .claims
             .get(&ObjectKey::new(namespace.as_str(), name.as_str()));
+
         if let Some(claim) = known.filter(|claim| claim.metadata.uid == uid) {
             return Ok(Some(claim.tree.clone()));
         }
+
         if uid.is_empty() || at(volume, "spec.claimRef").is_none() {
             return Ok(None);
         }
+
         self.read(&resources::CLAIMS, &namespace, &name).await
     }
 
@@ -462,12 +531,14 @@ impl VolumeBinder {
             str_at(tree, "metadata.name"),
             subresource,
         );
+
         self.client.update_whole(resource, place, tree).await
     }
 
     fn event(&self, resource: &'static ResourceType, object: &ClaimOrVolume, note: Option<&VolumeEvent>) {
         if let Some(note) = note {
             let regarding = ObjectReference::new(resource, object.metadata());
+
             self.recorder
                 .event(regarding, note.severity, note.reason, note.message.clone());
         }

@@ -19,6 +19,7 @@ use crate::views::binding::COMPLETED;
 
 /// Annotation of either: the controller chose the other side, not the author of the object.
 const BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
+
 /// Annotations of a claim: the provisioner that is to create the volume.
 const PROVISIONERS: [&str; 2] = [
     "volume.kubernetes.io/storage-provisioner",
@@ -65,6 +66,7 @@ impl ClaimView<'_> {
 
 pub(super) fn claim_step(claim: &Value, objects: &ClaimView<'_>) -> ClaimSyncAction {
     let name = str_at(claim, "spec.volumeName");
+
     match (annotation(claim, COMPLETED).is_some(), name.is_empty()) {
         (true, _) => bound_claim(claim, objects),
         (false, true) => free_claim(claim, objects),
@@ -76,16 +78,21 @@ pub(super) fn claim_step(claim: &Value, objects: &ClaimView<'_>) -> ClaimSyncAct
 fn bound_claim(claim: &Value, objects: &ClaimView<'_>) -> ClaimSyncAction {
     let name = str_at(claim, "spec.volumeName");
     let lost = |what: &str| ClaimSyncAction::Lost(warning("ClaimLost", what));
+
     if name.is_empty() {
         return lost("Bound claim has lost reference to PersistentVolume. Data on the volume is lost!");
     }
+
     let Some(volume) = objects.volume(name) else {
         return lost("Bound claim has lost its PersistentVolume. Data on the volume is lost!");
     };
+
     let uid = str_at(volume, "spec.claimRef.uid");
+
     if at(volume, "spec.claimRef").is_none() || uid == str_at(claim, "metadata.uid") {
         return ClaimSyncAction::Bind(name.to_owned());
     }
+
     let text = "Two claims are bound to the same volume, this one is bound incorrectly";
     ClaimSyncAction::Lost(warning("ClaimMisbound", text))
 }
@@ -95,14 +102,18 @@ fn claim_for(claim: &Value, volume: Option<&Value>) -> ClaimSyncAction {
     let Some(volume) = volume else {
         return ClaimSyncAction::Wait(None);
     };
+
     let name = str_at(volume, "metadata.name");
+
     if is_bound_to(volume, claim) {
         return ClaimSyncAction::Bind(name.to_owned());
     }
+
     if at(volume, "spec.claimRef").is_some() {
         let text = format!("volume {name:?} already bound to a different claim.");
         return ClaimSyncAction::Wait(Some(warning("FailedBinding", text)));
     }
+
     match mismatch(volume, claim) {
         None => ClaimSyncAction::Bind(name.to_owned()),
         Some(why) => {
@@ -119,6 +130,7 @@ fn mismatch(volume: &Value, claim: &Value) -> Option<String> {
             str_at(volume, "metadata.name")
         ));
     }
+
     let reasons = [
         (
             size(volume) < claims::requested(claim),
@@ -135,6 +147,7 @@ fn mismatch(volume: &Value, claim: &Value) -> Option<String> {
         (mode(volume) != mode(claim), "incompatible volumeMode"),
         (!allows(volume, claim), "incompatible accessMode"),
     ];
+
     reasons
         .into_iter()
         .find(|(wrong, _)| *wrong)
@@ -144,23 +157,29 @@ fn mismatch(volume: &Value, claim: &Value) -> Option<String> {
 /// A claim that accepts any matching volume.
 fn free_claim(claim: &Value, objects: &ClaimView<'_>) -> ClaimSyncAction {
     let class = objects.class(class_of(claim));
+
     let waits_for_pod =
         class.is_some_and(|class| str_at(class, "volumeBindingMode") == "WaitForFirstConsumer");
+
     if let Some(volume) = best_match(claim, objects.volumes, waits_for_pod) {
         return ClaimSyncAction::Bind(str_at(volume, "metadata.name").to_owned());
     }
+
     if let (None, Some(default)) = (
         claims::class(claim),
         kinds::storage::storageclass::choose_default(objects.classes),
     ) {
         let mut claim = claim.clone();
+
         set(
             &mut claim,
             "spec.storageClassName",
             str_at(default, "metadata.name"),
         );
+
         return ClaimSyncAction::Write(claim, None);
     }
+
     if waits_for_pod && annotation(claim, SELECTED_NODE).is_none() {
         return ClaimSyncAction::Wait(Some(match objects.unscheduled {
             [] => normal(
@@ -177,6 +196,7 @@ fn free_claim(claim: &Value, objects: &ClaimView<'_>) -> ClaimSyncAction {
             ),
         }));
     }
+
     match class_of(claim) {
         "" => {
             let text = "no persistent volumes available for this claim and no storage class is set";
@@ -190,14 +210,17 @@ fn free_claim(claim: &Value, objects: &ClaimView<'_>) -> ClaimSyncAction {
 /// volume.
 fn provision(claim: &Value, name: &str, class: Option<&Value>) -> ClaimSyncAction {
     let failed = |text: String| ClaimSyncAction::Wait(Some(warning("ProvisioningFailed", text)));
+
     let Some(class) = class else {
         let fix = if name == "local-path" {
             "; `kontiki config set k3s-classes=true` adds it"
         } else {
             ""
         };
+
         return failed(format!("storageclass.storage.k8s.io {name:?} not found{fix}"));
     };
+
     if let Some(node) = provision::node_of(claim, class) {
         return match provisioning::refusal(claim, class) {
             Some(why) => failed(format!(
@@ -206,26 +229,33 @@ fn provision(claim: &Value, name: &str, class: Option<&Value>) -> ClaimSyncActio
             None => ClaimSyncAction::Provision(node.to_owned()),
         };
     }
+
     let provisioner = str_at(class, "provisioner");
+
     if provisioner.starts_with("kubernetes.io/") {
         return failed(format!("no volume plugin matched name: {provisioner}"));
     }
+
     let note = normal(
         "ExternalProvisioning",
         format!(
             "Waiting for a volume to be created either by the external provisioner '{provisioner}' or manually by the system administrator. If volume creation is delayed, please verify that the provisioner is running and correctly registered."
         ),
     );
+
     if PROVISIONERS
         .iter()
         .all(|key| annotation(claim, key) == Some(provisioner))
     {
         return ClaimSyncAction::Wait(Some(note));
     }
+
     let mut claim = claim.clone();
+
     PROVISIONERS
         .iter()
         .for_each(|key| annotate(&mut claim, key, provisioner));
+
     ClaimSyncAction::Write(claim, Some(note))
 }
 
@@ -235,6 +265,7 @@ fn best_match<'a>(claim: &Value, volumes: &[&'a Value], waits_for_pod: bool) -> 
     let best = matching(claim, volumes.iter().copied(), |volume| volume)
         .into_iter()
         .next()?;
+
     (!waits_for_pod || is_bound_to(best, claim)).then_some(best)
 }
 
@@ -247,6 +278,7 @@ pub(crate) fn matching<'a, V: ?Sized>(
 ) -> Vec<&'a V> {
     let selector: Option<LabelSelector> =
         at(claim, "spec.selector").and_then(|selector| json_tree::from_value(selector.clone()).ok());
+
     let fits = |volume: &Value| {
         size(volume) >= claims::requested(claim)
             && mode(volume) == mode(claim)
@@ -254,6 +286,7 @@ pub(crate) fn matching<'a, V: ?Sized>(
             && at(volume, "metadata.deletionTimestamp").is_none()
             && allows(volume, claim)
     };
+
     let free = |volume: &Value| {
         at(volume, "spec.claimRef").is_none()
             && !wants_data(claim)
@@ -263,23 +296,27 @@ pub(crate) fn matching<'a, V: ?Sized>(
                 .as_ref()
                 .is_none_or(|selector| selector.matches(&labels(volume)))
     };
+
     let mut found: Vec<&V> = volumes
         .filter(|&volume| {
             let volume = tree(volume);
             (is_bound_to(volume, claim) || free(volume)) && fits(volume)
         })
         .collect();
+
     found.sort_by_cached_key(|&volume| {
         let volume = tree(volume);
         let modes = strings_at(volume, "spec.accessModes").len();
         let name = str_at(volume, "metadata.name").to_owned();
         (!is_bound_to(volume, claim), modes, size(volume), name)
     });
+
     found
 }
 
 fn labels(object: &Value) -> std::collections::BTreeMap<String, String> {
     let entries = map_at(object, "metadata.labels").into_iter().flatten();
+
     entries
         .map(|(key, value)| (key.clone(), value.as_str().unwrap_or("").to_owned()))
         .collect()
@@ -305,6 +342,7 @@ fn mode(object: &Value) -> &str {
 
 fn allows(volume: &Value, claim: &Value) -> bool {
     let modes: BTreeSet<&str> = strings_at(volume, "spec.accessModes").into_iter().collect();
+
     strings_at(claim, "spec.accessModes")
         .iter()
         .all(|mode| modes.contains(mode))
@@ -315,6 +353,7 @@ fn is_bound_to(volume: &Value, claim: &Value) -> bool {
     let same = |path: &str| {
         str_at(volume, &format!("spec.claimRef.{path}")) == str_at(claim, &format!("metadata.{path}"))
     };
+
     at(volume, "spec.claimRef").is_some()
         && same("name")
         && same("namespace")
@@ -324,12 +363,15 @@ fn is_bound_to(volume: &Value, claim: &Value) -> bool {
 /// The volume with a reference to the claim. `None` if it has one.
 pub(crate) fn volume_side(volume: &Value, claim: &Value) -> Option<Value> {
     let mut bound = volume.clone();
+
     if !is_bound_to(volume, claim) && annotation(volume, BY_CONTROLLER).is_none() {
         annotate(&mut bound, BY_CONTROLLER, "yes");
     }
+
     if !is_bound_to(volume, claim) || str_at(volume, "spec.claimRef.uid").is_empty() {
         set(&mut bound, "spec.claimRef", reference(claim));
     }
+
     (bound != *volume).then_some(bound)
 }
 
@@ -337,21 +379,26 @@ pub(crate) fn volume_side(volume: &Value, claim: &Value) -> Option<Value> {
 pub(super) fn claim_side(claim: &Value, volume: &Value) -> Option<Value> {
     let mut bound = claim.clone();
     let name = str_at(volume, "metadata.name");
+
     if str_at(claim, "spec.volumeName") != name {
         set(&mut bound, "spec.volumeName", name);
+
         if annotation(claim, BY_CONTROLLER).is_none() {
             annotate(&mut bound, BY_CONTROLLER, "yes");
         }
     }
+
     if annotation(claim, COMPLETED).is_none() {
         annotate(&mut bound, COMPLETED, "yes");
     }
+
     // A tool that copies the claim, such as Velero, would create one that waits for an operation which has long ended.
     if annotation(claim, provisioning::FILLED_BY).is_some()
         && let Some(annotations) = bound["metadata"]["annotations"].as_object_mut()
     {
         annotations.remove(provisioning::FILLED_BY);
     }
+
     (bound != *claim).then_some(bound)
 }
 
@@ -360,6 +407,7 @@ pub(super) fn claim_status(claim: &Value, phase: &str, volume: Option<&Value>) -
     let mut wanted = claim.clone();
     let before = str_at(claim, "status.phase");
     set(&mut wanted, "status.phase", phase);
+
     match volume {
         None => {
             for name in ["accessModes", "capacity", "currentVolumeAttributesClassName"] {
@@ -372,6 +420,7 @@ pub(super) fn claim_status(claim: &Value, phase: &str, volume: Option<&Value>) -
                 "status.accessModes",
                 json!(strings_at(volume, "spec.accessModes")),
             );
+
             // The capacity of a bound claim changes only when the volume is resized.
             if before != phase {
                 set(
@@ -380,6 +429,7 @@ pub(super) fn claim_status(claim: &Value, phase: &str, volume: Option<&Value>) -
                     at(volume, "spec.capacity").cloned().unwrap_or_default(),
                 );
             }
+
             if before == "Pending" && phase == "Bound" && !attributes_class(volume).is_empty() {
                 set(
                     &mut wanted,
@@ -389,6 +439,7 @@ pub(super) fn claim_status(claim: &Value, phase: &str, volume: Option<&Value>) -
             }
         }
     }
+
     (wanted != *claim).then_some(wanted)
 }
 
@@ -417,25 +468,31 @@ pub(super) enum VolumeSyncAction {
 pub(super) fn volume_step(volume: &Value, claim: Option<&Value>) -> VolumeSyncAction {
     let reference = at(volume, "spec.claimRef");
     let uid = str_at(volume, "spec.claimRef.uid");
+
     if reference.is_none() || uid.is_empty() {
         return VolumeSyncAction::Phase("Available", None);
     }
+
     let claim = claim.filter(|claim| str_at(claim, "metadata.uid") == uid);
     let name = str_at(volume, "metadata.name");
+
     match claim.map(|claim| (claim, str_at(claim, "spec.volumeName"))) {
         None => released(volume),
         Some((claim, "")) if mode(claim) != mode(volume) => {
             let claim = str_at(claim, "metadata.name");
+
             let ends = [
                 format!("PersistentVolume to requested PersistentVolumeClaim {claim:?}"),
                 format!("PersistentVolume {name:?} to requested PersistentVolumeClaim"),
             ];
+
             let event = |ends| {
                 warning(
                     "VolumeMismatch",
                     format!("Cannot bind {ends} due to incompatible volumeMode."),
                 )
             };
+
             VolumeSyncAction::Mismatch(ends.map(event))
         }
         Some((_, "")) => VolumeSyncAction::QueueClaim,
@@ -455,19 +512,24 @@ fn policy(volume: &Value) -> &str {
 /// created, and those of its storage driver. Other volumes cannot be deleted or recycled, and fail if their policy requires that.
 fn released(volume: &Value) -> VolumeSyncAction {
     let was = str_at(volume, "status.phase");
+
     if !matches!(was, "Released" | "Failed") {
         return VolumeSyncAction::Phase("Released", None);
     }
+
     let note = match policy(volume) {
         "Recycle" => warning("VolumeFailedRecycle", "No recycler plugin found for the volume!"),
         "Delete" if annotation(volume, PROVISIONED_BY).is_none() && at(volume, "spec.csi").is_none() => {
             let name = str_at(volume, "metadata.name");
+
             let text =
                 format!("error getting deleter volume plugin for volume {name:?}: no volume plugin matched");
+
             warning("VolumeFailedDelete", text)
         }
         _ => return VolumeSyncAction::Nothing,
     };
+
     if was == "Failed" {
         VolumeSyncAction::Nothing
     } else {
@@ -477,14 +539,17 @@ fn released(volume: &Value) -> VolumeSyncAction {
 
 fn unbound(volume: &Value) -> Value {
     let mut free = volume.clone();
+
     if annotation(volume, BY_CONTROLLER).is_some() {
         remove(&mut free, "spec.claimRef");
+
         free["metadata"]["annotations"]
             .as_object_mut()
             .map(|map| map.remove(BY_CONTROLLER));
     } else {
         remove(&mut free, "spec.claimRef.uid");
     }
+
     free
 }
 
@@ -493,14 +558,18 @@ pub(super) fn volume_status(volume: &Value, phase: &str, note: Option<&VolumeEve
     if str_at(volume, "status.phase") == phase {
         return None;
     }
+
     let mut wanted = volume.clone();
     set(&mut wanted, "status.phase", phase);
+
     // The server sets the time of the change.
     carry_over(&mut wanted, volume, "status.lastPhaseTransitionTime");
+
     match note {
         Some(note) => set(&mut wanted, "status.message", note.message.as_str()),
         None => drop(remove(&mut wanted, "status.message")),
     }
+
     Some(wanted)
 }
 
@@ -508,12 +577,14 @@ pub(crate) fn annotate(object: &mut Value, key: &str, value: &str) {
     if at(object, "metadata.annotations").is_none() {
         set(object, "metadata.annotations", json!({}));
     }
+
     object["metadata"]["annotations"][key] = json!(value);
 }
 
 /// Namespace and name of the claim that a volume refers to.
 pub(super) fn claim_key(volume: &Value) -> Option<(String, String)> {
     let reference = at(volume, "spec.claimRef")?;
+
     Some((
         str_at(reference, "namespace").to_owned(),
         str_at(reference, "name").to_owned(),

@@ -58,9 +58,11 @@ pub(super) fn step(claim: &Value, facts: &ProvisionView<'_>) -> ProvisionAction 
     let Some(node) = facts.node else {
         return ProvisionAction::Reschedule(None);
     };
+
     let space = VolumeSpace::of(node).filter(|_| facts.is_sized);
     let copy = space.map(|_| datasets::FIRST);
     let volume = provisioning::volume(claim, facts.class, provisioning::hostname(node), copy);
+
     // Also for a claim that waits for data: the scheduler keeps its size free as long as it names the node.
     if let Some(free) = space
         .map(|space| space.free(facts.taken))
@@ -71,10 +73,12 @@ pub(super) fn step(claim: &Value, facts: &ProvisionView<'_>) -> ProvisionAction 
         let text = format!("the node {node} has only {free} for volumes; the scheduler chooses again");
         return ProvisionAction::Reschedule(Some(warning("ProvisioningFailed", text)));
     }
+
     if let Some(operation) = annotation(claim, FILLED_BY) {
         let text = format!("waiting for the operation {operation} to restore the data");
         return ProvisionAction::Wait(normal("Provisioning", text));
     }
+
     match provisioning::clone_source(claim) {
         Some(name) => ProvisionAction::Wait(of_clone(name, facts.source)),
         None => ProvisionAction::Create(volume),
@@ -87,6 +91,7 @@ fn of_clone(name: &str, source: Option<&Value>) -> VolumeEvent {
         Some(None) => "its volume is not a built-in one; use its storage class, or copy the files",
         None => "it does not exist or is not bound yet",
     };
+
     warning(
         "ProvisioningFailed",
         format!("cannot clone the claim {name}: {why}"),
@@ -118,6 +123,7 @@ mod tests {
         let space = format!(r#"{{"bytes": {}, "hasImages": true}}"#, 3_u64 << 30);
         let old = json!({});
         let new = json!({"metadata": {"name": "n", "annotations": {datasets::SPACE: space}}});
+
         for (node, is_sized, taken, expected) in [
             (Some(&new), true, 1 << 30, "create pvc-u_first"),
             (
@@ -137,9 +143,11 @@ mod tests {
                 is_sized,
                 source: None,
             };
+
             assert_eq!(outcome(&claim(), &facts).split(';').next(), Some(expected));
             let mut waiting = claim();
             waiting["metadata"]["annotations"] = json!({FILLED_BY: "a1"});
+
             assert_eq!(
                 outcome(&waiting, &facts).starts_with("again"),
                 expected.starts_with("again")
@@ -156,6 +164,7 @@ mod tests {
         restored["metadata"]["annotations"] = json!({FILLED_BY: "a1"});
         let own = provisioning::volume(&claim(), &class, "n", None);
         let foreign = json!({});
+
         for (claim, source, expected) in [
             (&clone, Some(&own), "wait: waiting for a copy of the claim old"),
             (
@@ -177,6 +186,7 @@ mod tests {
                 is_sized: true,
                 source,
             };
+
             assert!(outcome(claim, &facts).starts_with(expected), "{expected}");
         }
     }

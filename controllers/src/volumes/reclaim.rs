@@ -31,6 +31,7 @@ pub(super) fn is_unused(volume: &Value, claim: Option<&Value>) -> bool {
         str_at(claim, "metadata.uid") == directories::claim_uid(volume)
             && ["", str_at(volume, "metadata.name")].contains(&str_at(claim, "spec.volumeName"))
     };
+
     directories::goes_with_claim(volume)
         && matches!(str_at(volume, "status.phase"), "Released" | "Failed")
         && !claim.is_some_and(needs_it)
@@ -46,45 +47,57 @@ pub(super) fn step(
     let name = str_at(volume, "metadata.name");
     let mut next = volume.clone();
     directories::unmark(&mut next);
+
     if !is_unused(volume, claim) {
         let node = node.and_then(|node| listed(node, name, false));
+
         return if next == *volume {
             ReclaimAction::Nothing
         } else {
             ReclaimAction::Write { node, volume: next }
         };
     }
+
     let Some(node) = node else {
         let released = str_at(volume, "status.lastPhaseTransitionTime").parse();
         let is_recent = released.is_ok_and(|at| now.duration_since(at).abs() < NODE_PATIENCE);
+
         return if is_recent {
             ReclaimAction::Wait
         } else {
             ReclaimAction::Delete
         };
     };
+
     // A volume with another name or path has no directory that the node would delete.
     if Dataset::of(volume).is_none() {
         return ReclaimAction::Delete;
     }
+
     let release = directories::release(volume, str_at(node, "metadata.name"));
     next["metadata"]["annotations"][RELEASED] = release.as_str().into();
+
     if annotation(volume, RELEASED) != Some(release.as_str()) {
         directories::record_owner(&mut next, directories::claim_uid(volume));
+
         return ReclaimAction::Write {
             node: None,
             volume: next,
         };
     }
+
     // A Node object that was created again has lost the list.
     let uid = str_at(node, "metadata.uid");
+
     if annotation(volume, RECLAIMING) != Some(uid) {
         next["metadata"]["annotations"][RECLAIMING] = uid.into();
+
         return ReclaimAction::Write {
             node: listed(node, name, true),
             volume: next,
         };
     }
+
     if unused(node).any(|listed| listed == name) {
         ReclaimAction::Wait
     } else {
@@ -104,10 +117,12 @@ fn listed(node: &Value, name: &str, is_wanted: bool) -> Option<Value> {
     if unused(node).any(|listed| listed == name) == is_wanted {
         return None;
     }
+
     let names: Vec<&str> = unused(node)
         .filter(|listed| *listed != name)
         .chain(is_wanted.then_some(name))
         .collect();
+
     let annotations = json!({ UNUSED: (!names.is_empty()).then(|| names.join(",")) });
     let version = str_at(node, "metadata.resourceVersion");
     Some(json!({ "metadata": { "resourceVersion": version, "annotations": annotations } }))
@@ -142,6 +157,7 @@ mod tests {
                     node.iter()
                         .all(|patch| patch["metadata"]["resourceVersion"] == "7")
                 );
+
                 (
                     node.map(|patch| patch["metadata"]["annotations"][UNUSED].clone()),
                     volume,
@@ -153,10 +169,12 @@ mod tests {
 
     fn told() -> Value {
         let (list, marked) = written(&released(), None, &node("1", "pvc-b"));
+
         assert_eq!(
             list, None,
             "the node is told only after a write has confirmed the policy"
         );
+
         let (list, told) = written(&marked, None, &node("1", "pvc-b"));
         assert_eq!(list, Some(json!("pvc-b,pvc-a")));
         told
@@ -168,12 +186,15 @@ mod tests {
         assert!(directories::is_released(&volume, "n"));
         assert!(!directories::is_released(&volume, "other"));
         set(&mut volume, "metadata.deletionTimestamp", "2026-01-01T00:00:00Z");
+
         assert_eq!(
             step(&volume, None, Some(&node("1", "pvc-b,pvc-a"))),
             ReclaimAction::Wait
         );
+
         assert_eq!(step(&volume, None, Some(&node("1", ""))), ReclaimAction::Delete);
         assert_eq!(written(&volume, None, &node("2", "")).0, Some(json!("pvc-a")));
+
         for (released, wanted) in [
             ("1970-01-01T00:00:31Z", ReclaimAction::Wait),
             ("1970-01-01T00:00:30Z", ReclaimAction::Delete),
@@ -196,6 +217,7 @@ mod tests {
     #[test]
     fn the_present_policy_and_reference_decide_and_not_the_phase() {
         let claim = |uid: &str| Some(json!({"metadata": {"uid": uid}, "spec": {"volumeName": "pvc-a"}}));
+
         for (path, value, claim) in [
             ("spec.persistentVolumeReclaimPolicy", json!("Retain"), None),
             ("spec.claimRef", Value::Null, None),
@@ -204,26 +226,32 @@ mod tests {
         ] {
             let mut fresh = released();
             let mut told = told();
+
             [&mut fresh, &mut told]
                 .into_iter()
                 .for_each(|volume| set(volume, path, value.clone()));
+
             assert_eq!(
                 step(&fresh, claim.as_ref(), Some(&node("1", ""))),
                 ReclaimAction::Nothing,
                 "{path}"
             );
+
             assert!(!directories::is_released(&told, "n"), "{path}");
             let (list, spared) = written(&told, claim.as_ref(), &node("1", "pvc-a"));
             assert_eq!(list, Some(Value::Null), "{path}");
+
             assert!(
                 !directories::is_marked(&spared) && directories::may_have(&spared, "a"),
                 "{path}"
             );
         }
+
         assert!(
             !is_unused(&told(), claim("a").as_ref()),
             "a restored claim keeps its volume"
         );
+
         assert!(is_unused(&told(), claim("later").as_ref()));
     }
 }

@@ -35,17 +35,21 @@ pub(crate) fn count() {
 #[cold]
 fn collect_if_due() {
     READINGS.set(READINGS.get().saturating_add(1));
+
     LEFT.set(if READINGS.get() < READINGS_OF_BUSY {
         ALLOCATIONS
     } else {
         u8::MAX
     });
+
     let now = seconds();
+
     match DUE.get() {
         Some(due) if now < due => return,
         Some(_) => mi_collect(true),
         None => {}
     }
+
     READINGS.set(0);
     DUE.set(Some(now + INTERVAL_SECONDS));
 }
@@ -56,6 +60,7 @@ fn seconds() -> libc::time_t {
         tv_sec: 0,
         tv_nsec: 0,
     };
+
     // SAFETY: the call only writes `now`.
     unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC_COARSE, &raw mut now) };
     now.tv_sec
@@ -79,13 +84,16 @@ mod tests {
             (0..=ALLOCATIONS).for_each(|number| drop(black_box(Box::new(number))));
             let page = middle.map_addr(|address| address & !(PAGE_BYTES - 1));
             let mut resident = 0_u8;
+
             // SAFETY: the call only writes one byte for the page.
             assert_eq!(
                 unsafe { libc::mincore(page.cast_mut().cast(), PAGE_BYTES, &raw mut resident) },
                 0
             );
+
             resident & 1 == 0
         };
+
         // Another test may take the page at once.
         assert!((0..20).any(is_returned));
     }

@@ -40,6 +40,7 @@ static IS_CAPPED: LazyLock<bool> = LazyLock::new(|| {
             rlim_cur: libc::RLIM_INFINITY,
             rlim_max: libc::RLIM_INFINITY,
         };
+
         // SAFETY: the call only writes `limit`.
         unsafe { libc::getrlimit(resource, &raw mut limit) };
         limit.rlim_cur != libc::RLIM_INFINITY
@@ -57,12 +58,15 @@ fn is_table(size: usize, align: usize) -> bool {
 fn map(size: usize) -> *mut u8 {
     let access = libc::PROT_READ | libc::PROT_WRITE;
     let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
+
     // SAFETY: a new mapping at an address that the kernel chooses replaces no memory, and the advice changes no content.
     unsafe {
         let block = libc::mmap(std::ptr::null_mut(), size, access, flags, -1, 0);
+
         if block == libc::MAP_FAILED {
             return table_inside(size);
         }
+
         // One entry would otherwise take a huge page. A kernel without huge pages refuses the advice.
         libc::madvise(block, size, libc::MADV_NOHUGEPAGE);
         block.cast()
@@ -74,6 +78,7 @@ fn map(size: usize) -> *mut u8 {
 fn table_inside(size: usize) -> *mut u8 {
     // SAFETY: the call has no precondition but that the alignment is a power of two.
     let block = unsafe { mi::mi_zalloc_aligned(size + INSIDE_OFFSET, PAGE_BYTES) }.cast::<u8>();
+
     if block.is_null() {
         block
     } else {
@@ -90,7 +95,9 @@ unsafe fn remap(block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
     if !is_table(layout.size().min(size), layout.align()) || !block.addr().is_multiple_of(PAGE_BYTES) {
         return std::ptr::null_mut();
     }
+
     let moved = unsafe { libc::mremap(block.cast(), layout.size(), size, libc::MREMAP_MAYMOVE) };
+
     if moved == libc::MAP_FAILED {
         std::ptr::null_mut()
     } else {
@@ -106,6 +113,7 @@ unsafe impl GlobalAlloc for Mimalloc {
     #[inline(never)]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         collect::count();
+
         match layout.align() {
             align if is_table(layout.size(), align) => map(layout.size()),
             ..=ALIGNED => unsafe { mi::mi_malloc(layout.size()) }.cast(),
@@ -116,6 +124,7 @@ unsafe impl GlobalAlloc for Mimalloc {
     #[inline(never)]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         collect::count();
+
         match layout.align() {
             align if is_table(layout.size(), align) => map(layout.size()),
             ..=ALIGNED => unsafe { mi::mi_zalloc(layout.size()) }.cast(),
@@ -126,17 +135,22 @@ unsafe impl GlobalAlloc for Mimalloc {
     #[inline(never)]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         collect::count();
+
         match layout.align() {
             align if is_table(layout.size().max(size), align) => unsafe {
                 let resized = remap(block, layout, size);
+
                 if !resized.is_null() {
                     return resized;
                 }
+
                 let moved = self.alloc(Layout::from_size_align_unchecked(size, align));
+
                 if !moved.is_null() {
                     moved.copy_from_nonoverlapping(block, layout.size().min(size));
                     self.dealloc(block, layout);
                 }
+
                 moved
             },
             ..=ALIGNED => unsafe { mi::mi_realloc(block.cast(), size) }.cast(),
@@ -168,9 +182,11 @@ mod tests {
     #[test]
     fn a_table_that_got_no_mapping_is_zeroed_and_can_grow() {
         const WORDS: usize = 1 << 17;
+
         // SAFETY: the table has this size, is zeroed, and belongs to the global allocator of the test.
         let mut table =
             unsafe { Vec::from_raw_parts(super::table_inside(8 * WORDS).cast::<u64>(), WORDS, WORDS) };
+
         table[WORDS - 1] = 1;
         table.push(2);
         assert_eq!(table.iter().sum::<u64>(), 3);
@@ -180,35 +196,45 @@ mod tests {
     #[test]
     fn large_blocks_of_many_sizes_and_threads_fit_under_a_cap() {
         const THREADS: usize = 16;
+
         if !*super::IS_CAPPED {
             let mut capped = std::process::Command::new("sh");
+
             capped.args([
                 "-c",
                 r#"ulimit -c 0 && ulimit -d 300000 && exec "$0" under_a_cap blocks_keep"#,
             ]);
+
             let ended = capped
                 .arg(std::env::current_exe().expect("this program"))
                 .output()
                 .expect("a shell");
+
             let said = String::from_utf8_lossy(&ended.stdout);
+
             assert!(
                 said.contains(" 2 passed"),
                 "{said}{}",
                 String::from_utf8_lossy(&ended.stderr)
             );
+
             return;
         }
+
         let all_allocated = std::sync::Barrier::new(THREADS);
+
         let hold = || {
             let blocks: Vec<_> = (0..13).map(|step| vec![7_u8; 90_000 + step * 35_000]).collect();
             all_allocated.wait();
             assert!(blocks.iter().all(|block| block.last() == Some(&7)));
         };
+
         std::thread::scope(|scope| (0..THREADS).for_each(|_| drop(scope.spawn(hold))));
     }
 
     fn check<T: Copy + Default + PartialEq>(value: T) {
         let mut grown = Vec::new();
+
         for length in 1..600 {
             grown.reserve_exact(1);
             grown.push(value);
@@ -230,6 +256,7 @@ mod tests {
     fn blocks_keep_their_content_when_they_become_tables_and_cease_to_be() {
         let table = super::TABLE_BYTES_MIN / size_of::<u64>();
         let mut numbers = Vec::<u64>::new();
+
         for length in [
             9,
             table / 4,
@@ -253,15 +280,18 @@ mod tests {
     #[test]
     fn an_empty_table_takes_no_memory_after_other_blocks_were_used() {
         const BYTES: usize = 4 << 20;
+
         for _ in 0..10 {
             drop(std::hint::black_box(vec![1_u8; BYTES]));
             let mut table = vec![0_u64; BYTES / size_of::<u64>()];
             let mut pages = [0_u8; BYTES / super::PAGE_BYTES];
+
             // SAFETY: `pages` has a byte for each page of the table.
             assert_eq!(
                 unsafe { libc::mincore(table.as_mut_ptr().cast(), BYTES, pages.as_mut_ptr()) },
                 0
             );
+
             assert_eq!(pages.iter().filter(|page| *page & 1 == 1).count(), 0);
             assert!(table.iter().all(|entry| *entry == 0));
             table.fill(1);
@@ -271,20 +301,25 @@ mod tests {
     #[test]
     fn blocks_do_not_overlap_when_threads_resize_and_free_those_of_others() {
         let mut blocks = vec![Vec::<u8>::new(); 251];
+
         for round in 1..200 {
             let work = move || {
                 for (mark, block) in (0_u8..).zip(&mut blocks) {
                     assert!(block.iter().all(|byte| *byte == mark));
                     let length = (usize::from(mark) * 37 + round * round) % 1100;
+
                     if length % 3 == 0 {
                         *block = Vec::new();
                     }
+
                     block.reserve_exact(length.saturating_sub(block.len()));
                     block.resize(length, mark);
                     block.shrink_to_fit();
                 }
+
                 blocks
             };
+
             blocks = std::thread::spawn(work).join().expect("no panic");
         }
     }

@@ -72,15 +72,18 @@ impl Dataset {
     /// The data that a volume names, if it is one of the built-in provisioner.
     pub fn of(volume: &Value) -> Option<Self> {
         let name = str_at(volume, "metadata.name");
+
         if directories::directory(volume).is_some() {
             return Some(Self {
                 volume: VolumeName::new(name),
                 copy: None,
             });
         }
+
         let below = str_at(volume, "spec.local.path")
             .strip_prefix(ROOT)?
             .strip_prefix('/')?;
+
         let place = Self::parse(below.strip_suffix(FILES)?.strip_suffix('/')?)?;
         (directories::is_own(volume) && *place.volume == *name && place.copy.is_some()).then_some(place)
     }
@@ -90,6 +93,7 @@ impl Dataset {
         let (volume, copy) = directory
             .split_once('_')
             .map_or((directory, None), |(a, b)| (a, Some(b)));
+
         Some(Self {
             volume: VolumeName::new(volume),
             copy: copy.map(DatasetId::new),
@@ -122,6 +126,7 @@ impl Dataset {
     /// Makes a volume name this copy on the node with this value of the host name label.
     pub fn assign(&self, volume: &mut Value, hostname: &str) {
         let path = format!("{ROOT}/{}", self.files());
+
         let (other, field, source) = match self.copy {
             Some(_) => ("spec.hostPath", "spec.local", json!({ "path": path })),
             None => (
@@ -130,6 +135,7 @@ impl Dataset {
                 json!({ "path": path, "type": "DirectoryOrCreate" }),
             ),
         };
+
         remove(volume, other);
         set(volume, field, source);
         let is_there = json!({ "key": HOSTNAME, "operator": "In", "values": [hostname] });
@@ -164,6 +170,7 @@ pub fn bytes(volume: &Value) -> u64 {
 /// A size for a message, as a claim could request it. It is rounded down to whole mebibytes, unless it has none.
 pub fn quantity(bytes: u64) -> String {
     let rounded = if bytes < 1 << 20 { bytes } else { bytes >> 20 << 20 };
+
     Quantity::new(
         i64::try_from(rounded).unwrap_or(i64::MAX),
         QuantityFormat::BinarySi,
@@ -179,15 +186,18 @@ mod tests {
     #[test]
     fn a_volume_names_the_copy_that_it_was_assigned() {
         let mut volume = json!({"metadata": {"name": "pvc-u", "annotations": {PROVISIONED_BY: PROVISIONER}}});
+
         for copy in [None, Some("first"), Some("a1"), None] {
             let place = Dataset {
                 volume: VolumeName::new("pvc-u"),
                 copy: copy.map(DatasetId::new),
             };
+
             place.assign(&mut volume, "host");
             assert_eq!(Dataset::of(&volume), Some(place));
             assert_eq!(directories::hostname(&volume), "host");
         }
+
         for foreign in ["pvc-other_a", "pvc-u", "pvc-u_..", "pvc-u_a/../pvc-v_a"] {
             volume["spec"] = json!({"local": {"path": format!("{ROOT}/{foreign}/{FILES}")}});
             assert_eq!(Dataset::of(&volume), None, "{foreign}");

@@ -141,6 +141,7 @@ pub fn release(volume: &Value, node: &str) -> String {
 pub fn is_released(volume: &Value, node: &str) -> bool {
     let by_earlier_version =
         || annotation(volume, RECLAIMING) == Some("yes") && str_at(volume, "status.phase") == "Released";
+
     goes_with_claim(volume)
         && annotation(volume, RELEASED).map_or_else(by_earlier_version, |mark| mark == release(volume, node))
 }
@@ -148,6 +149,7 @@ pub fn is_released(volume: &Value, node: &str) -> bool {
 /// Identifies the claim that the data belongs to: its uid, or the uid that it had before it was first undeleted.
 pub fn owner(volume: &Value) -> &str {
     let present = claim_uid(volume);
+
     recorded_owner(volume)
         .filter(|(_, last)| *last == present)
         .map_or(present, |(first, _)| first)
@@ -182,10 +184,13 @@ pub fn listing<'a>(kept: impl Iterator<Item = (&'a str, &'a str)>) -> Option<Str
         true => name.to_owned(),
         false => format!("{name}/{owner}"),
     };
+
     let mut items: Vec<String> = kept.take(LISTED_MAX + 1).map(item).collect();
+
     if let Some(last) = items.get_mut(LISTED_MAX) {
         MORE.clone_into(last);
     }
+
     (!items.is_empty()).then(|| items.join(","))
 }
 
@@ -193,13 +198,16 @@ pub fn listing<'a>(kept: impl Iterator<Item = (&'a str, &'a str)>) -> Option<Str
 pub fn data(node: &Value, volume: &Value) -> DeletedDataState {
     let listed = annotation(node, KEPT).unwrap_or("");
     let name = str_at(volume, "metadata.name");
+
     let pairs = listed
         .split(',')
         .filter_map(|item| item.split_once('/').or(Some(item).zip(item.strip_prefix("pvc-"))));
+
     let owners: Vec<&str> = pairs
         .filter(|(listed, _)| *listed == name)
         .map(|(_, owner)| owner)
         .collect();
+
     match owners.iter().any(|owner| may_have(volume, owner)) {
         true => DeletedDataState::Kept,
         false if !owners.is_empty() => DeletedDataState::Overwritten,
@@ -215,6 +223,7 @@ pub fn age(text: &str) -> Option<Duration> {
     } else {
         text.trim().parse().ok()?
     };
+
     span.to_duration(SpanRelativeTo::days_are_24_hours())
         .ok()?
         .try_into()

@@ -163,11 +163,13 @@ impl PushedImageRecord {
     pub fn config_map(&self, name: &str) -> Value {
         // A directory whose name is no UTF-8 cannot come from JSON.
         let text = serde_json::to_string(self).expect("a record is plain data");
+
         let label = if self.orphaned.is_some() {
             ORPHANED
         } else {
             "pushed"
         };
+
         let metadata = json!({"namespace": "kube-system", "name": name, "labels": {LABEL: label}});
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"record": text}})
     }
@@ -178,6 +180,7 @@ impl PushedImageRecord {
             .replaced
             .iter()
             .map(|one| (one.digest.as_str(), one.nodes.as_slice()));
+
         [(self.image.digest.as_str(), self.image.nodes.as_slice())]
             .into_iter()
             .chain(replaced)
@@ -206,6 +209,7 @@ impl PushedImageRecord {
         if self.namespace_uid != uid {
             self.former_uids
                 .insert(0, std::mem::replace(&mut self.namespace_uid, uid.to_owned()));
+
             self.former_uids.truncate(FORMER_UIDS_MAX);
         }
     }
@@ -216,6 +220,7 @@ impl PushedImageRecord {
             orphaned: None,
             ..Self::of(map)?
         };
+
         record.pass_to(uid);
         map["data"]["record"] = serde_json::to_string(&record).ok()?.into();
         map["metadata"]["labels"][LABEL] = "pushed".into();
@@ -236,6 +241,7 @@ pub fn prefix(namespace: &str) -> String {
 pub fn complete(name: &str) -> String {
     let (first, rest) = name.split_once('/').unwrap_or(("", name));
     let tag = if rest.contains([':', '@']) { "" } else { ":latest" };
+
     match first {
         "" | "docker.io" | "index.docker.io" if !rest.contains('/') => {
             format!("docker.io/library/{rest}{tag}")
@@ -250,6 +256,7 @@ pub fn complete(name: &str) -> String {
 pub fn named_in(object: &Value) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     let mut open = vec![&object["spec"]];
+
     while let Some(value) = open.pop() {
         names.extend(
             value["image"]
@@ -257,15 +264,18 @@ pub fn named_in(object: &Value) -> BTreeSet<String> {
                 .or(value["image"]["reference"].as_str())
                 .map(complete),
         );
+
         open.extend(value.as_array().into_iter().flatten());
         open.extend(value.as_object().into_iter().flatten().map(|(_, inner)| inner));
     }
+
     names
 }
 
 /// Whether a text is a digest in the only form that is accepted.
 pub fn is_digest(text: &str) -> bool {
     let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+
     text.strip_prefix("sha256:")
         .is_some_and(|hex| hex.len() == 64 && hex.bytes().all(is_digit))
 }

@@ -64,6 +64,7 @@ impl DatasetLineage {
             host: directories::hostname(volume).to_owned(),
             copy: Dataset::of(volume)?.copy,
         };
+
         Some(Self {
             named,
             former: former(volume),
@@ -78,6 +79,7 @@ pub fn record_former(volume: &mut Value, newest: FormerDataset) {
         .chain(former(volume))
         .take(FORMER_MAX)
         .collect();
+
     volume["metadata"]["annotations"][FORMER] = serde_json::to_string(&all).expect("plain data").into();
 }
 
@@ -92,6 +94,7 @@ pub fn listing<'a>(kept: impl Iterator<Item = (&'a Dataset, Timestamp)>) -> Opti
     let item = |(place, changed): (&Dataset, Timestamp)| {
         format!("{}={}", place.directory(), changed.as_millisecond())
     };
+
     let items: Vec<_> = kept.take(LISTED_MAX).map(item).collect();
     (!items.is_empty()).then(|| items.join(","))
 }
@@ -99,9 +102,11 @@ pub fn listing<'a>(kept: impl Iterator<Item = (&'a Dataset, Timestamp)>) -> Opti
 /// The time after which no file of a copy has changed; `None` if the node does not list it.
 pub fn last_change(node: &Value, place: &Dataset) -> Option<Timestamp> {
     let prefix = format!("{}=", place.directory());
+
     let milliseconds = annotation(node, COPIES)?
         .split(',')
         .find_map(|item| item.strip_prefix(&prefix))?;
+
     Timestamp::from_millisecond(milliseconds.parse().ok()?).ok()
 }
 

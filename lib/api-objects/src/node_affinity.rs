@@ -90,6 +90,7 @@ impl NodeSelectorTerm {
     pub fn matches(&self, node: NodeIdentity<'_>) -> bool {
         let has_field =
             |field: &LabelSelectorRequirement| field.accepts((field.key == NAME_FIELD).then_some(node.name));
+
         !(self.match_expressions.is_empty() && self.match_fields.is_empty())
             && self
                 .match_expressions
@@ -123,6 +124,7 @@ mod tests {
             term["matchExpressions"] = label("rack", "In", &["r1"])["matchExpressions"].take();
             term
         };
+
         for (terms, expected) in [
             (json!([]), false),
             (json!([{}]), false),
@@ -147,6 +149,7 @@ mod tests {
             (json!([label("rack", "Like", &["r1"])]), false),
         ] {
             let selector: NodeSelector = from_value(json!({ "nodeSelectorTerms": terms })).unwrap();
+
             assert_eq!(
                 selector.matches(NodeIdentity {
                     name: "a",
@@ -161,6 +164,7 @@ mod tests {
     #[test]
     fn a_pod_needs_both_its_node_selector_and_its_required_affinity() {
         let only = |node: &str| json!({ "nodeSelectorTerms": [name("In", node)] });
+
         for (rack, required, expected) in [
             ("r1", Value::Null, true),
             ("r2", Value::Null, false),
@@ -172,11 +176,14 @@ mod tests {
                 required: from_value(required).unwrap(),
                 preferred: Vec::new(),
             };
+
             let selector = [("rack".to_owned(), rack.to_owned())].into();
+
             let node = NodeIdentity {
                 name: "a",
                 labels: &labels(),
             };
+
             assert_eq!(affinity.allows(&selector, node), expected, "{rack} {affinity:?}");
         }
     }
@@ -189,10 +196,12 @@ mod tests {
             { "weight": 4, "preference": label("rack", "Exists", &[]) },
             { "weight": 8, "preference": {} },
         ]);
+
         let affinity = NodeAffinity {
             required: None,
             preferred: from_value(preferred).unwrap(),
         };
+
         assert_eq!(
             affinity.score(NodeIdentity {
                 name: "a",

@@ -28,9 +28,11 @@ pub struct PemBlock {
 impl fmt::Display for PemBlock {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(out, "-----BEGIN {}-----", self.label)?;
+
         self.bytes
             .chunks(48)
             .try_for_each(|line| writeln!(out, "{}", LENIENT.encode(line)))?;
+
         writeln!(out, "-----END {}-----", self.label)
     }
 }
@@ -40,14 +42,18 @@ pub fn blocks(text: &[u8]) -> Vec<PemBlock> {
     let text = String::from_utf8_lossy(text);
     let mut blocks = Vec::new();
     let mut lines = text.lines();
+
     while let Some(line) = lines.next() {
         let Some(label) = between(line, "-----BEGIN ") else {
             continue;
         };
+
         let rest = lines.clone();
         let end = format!("-----END {label}-----");
+
         // No content has such a line. A search past it would read a text of only beginnings once for each.
         let body: Vec<&str> = rest.take_while(|line| !line.starts_with("-----")).collect();
+
         if lines
             .clone()
             .nth(body.len())
@@ -55,11 +61,13 @@ pub fn blocks(text: &[u8]) -> Vec<PemBlock> {
         {
             continue;
         }
+
         if let Some(block) = block(label, &body) {
             blocks.push(block);
             lines.nth(body.len());
         }
     }
+
     blocks
 }
 
@@ -69,11 +77,14 @@ fn between<'a>(line: &'a str, begin: &str) -> Option<&'a str> {
 
 fn block(label: &str, body: &[&str]) -> Option<PemBlock> {
     let headers = body.iter().take_while(|line| line.contains(':')).count();
+
     let content: String = body[headers..]
         .iter()
         .flat_map(|line| line.split_whitespace())
         .collect();
+
     let bytes = LENIENT.decode(content).ok()?;
+
     Some(PemBlock {
         label: label.to_owned(),
         has_headers: headers > 0,
@@ -89,6 +100,7 @@ mod tests {
     fn malformed_blocks_are_skipped() {
         let text = "noise\n-----BEGIN A-----\n?\n-----END A-----\n-----BEGIN B-----\nX: y\n\nAAEC\n-----END B-----\n-----BEGIN C-----\nAAEC\n";
         let found = blocks(text.as_bytes());
+
         assert_eq!(
             found,
             [PemBlock {
@@ -97,6 +109,7 @@ mod tests {
                 bytes: vec![0, 1, 2]
             }]
         );
+
         assert!(blocks(b"nope").is_empty());
     }
 }

@@ -47,11 +47,14 @@ pub fn aggregate<A: ResourceAmount>(
     init_containers: impl IntoIterator<Item = InitContainerResources<A>>,
 ) -> ResourceList<A> {
     let mut total = ResourceList::new();
+
     for amounts in containers {
         add(&mut total, &amounts);
     }
+
     let mut sidecars = ResourceList::new();
     let mut peak = ResourceList::new();
+
     for InitContainerResources {
         mut amounts,
         is_sidecar,
@@ -66,6 +69,7 @@ pub fn aggregate<A: ResourceAmount>(
             raise(&mut peak, &amounts);
         }
     }
+
     raise(&mut total, &peak);
     total
 }
@@ -88,11 +92,13 @@ pub fn limits<A: ResourceAmount>(
     overhead: &ResourceList<A>,
 ) -> ResourceList<A> {
     let mut total = with_pod_level(of_containers, pod_level);
+
     for (name, cost) in overhead {
         if let Some(limit) = total.get_mut(name).filter(|limit| !limit.is_zero()) {
             *limit = limit.plus(cost);
         }
     }
+
     total
 }
 

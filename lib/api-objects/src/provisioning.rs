@@ -63,6 +63,7 @@ pub fn refusal(claim: &Value, class: &Value) -> Option<String> {
     if str_at(claim, "spec.volumeMode") == "Block" {
         return Some("built-in volumes cannot be block devices; use volumeMode Filesystem".to_owned());
     }
+
     if source(claim).is_some() && clone_source(claim).is_none() {
         return Some(
             "the only data source of built-in volumes is a claim in the same namespace; remove the source and copy the \
@@ -70,13 +71,16 @@ pub fn refusal(claim: &Value, class: &Value) -> Option<String> {
                 .to_owned(),
         );
     }
+
     entries_at(class, "parameters")
         .into_iter()
         .find_map(|(name, value)| {
             let (_, values) = PARAMETERS
                 .iter()
                 .find(|(known, values)| *known == name && !values.contains(&value))?;
+
             let problem = format!("is {value:?}, and must be one of {}", values.join(", "));
+
             Some(format!(
                 "the parameter {name} {problem}; create the class again with correct parameters"
             ))
@@ -87,21 +91,26 @@ pub fn refusal(claim: &Value, class: &Value) -> Option<String> {
 /// versions ignored all of them.
 pub fn ignored_parameter(class: &Value, volume: &Value) -> Option<String> {
     let mut names = entries_at(class, "parameters").into_iter().map(|(name, _)| name);
+
     if let Some(name) = names.find(|name| PARAMETERS.iter().all(|(known, _)| known != name)) {
         return Some(format!(
             "the parameter {name} of the class is unknown and has no effect; there are {} and {RECOVER}",
             FILE_SYSTEM.0
         ));
     }
+
     let mut options = strings_at(class, "mountOptions")
         .into_iter()
         .flat_map(|option| option.split(','));
+
     if volume["spec"]["hostPath"].is_object() {
         return options.next().map(|option| {
             format!("the mount option {option} of the class has no effect without the setting sized-volumes")
         });
     }
+
     let option = options.find(|option| !MOUNT_OPTIONS.contains(option) && *option != "rw")?;
+
     Some(format!(
         "the mount option {option} of the class has no effect; there are {}",
         MOUNT_OPTIONS.join(", ")
@@ -125,23 +134,29 @@ pub fn hostname(node: &Value) -> &str {
 pub fn take_size(claim: &mut Value, volume: &Value) -> bool {
     const REQUEST: &str = "spec.resources.requests.storage";
     let size = str_at(volume, "spec.capacity.storage");
+
     let is_larger = Dataset::of(volume).is_some()
         && values::quantity::whole(size) > values::quantity::whole(str_at(claim, REQUEST));
+
     if is_larger {
         set(claim, REQUEST, size);
+
         if let Some(capacity) = claim.pointer_mut("/status/capacity/storage") {
             *capacity = size.into();
         }
     }
+
     is_larger
 }
 
 /// A reference to a claim.
 pub fn reference(claim: &Value) -> Value {
     let mut reference = json!({"kind": "PersistentVolumeClaim", "apiVersion": "v1"});
+
     for name in ["namespace", "name", "uid", "resourceVersion"] {
         reference[name] = json!(str_at(&claim["metadata"], name));
     }
+
     reference
 }
 
@@ -156,9 +171,11 @@ pub fn volume(claim: &Value, class: &Value, hostname: &str, copy: Option<&str>) 
         volume: VolumeName::new(volume_name(claim)),
         copy: copy.map(DatasetId::new),
     };
+
     let policy = at(class, "reclaimPolicy")
         .and_then(Value::as_str)
         .unwrap_or("Delete");
+
     let mut volume = json!({
         "apiVersion": "v1",
         "kind": "PersistentVolume",
@@ -172,12 +189,15 @@ pub fn volume(claim: &Value, class: &Value, hostname: &str, copy: Option<&str>) 
             "claimRef": reference(claim),
         },
     });
+
     if let Some(file_system) = class["parameters"][FILE_SYSTEM.0].as_str() {
         volume["metadata"]["annotations"][FILE_SYSTEM.1] = file_system.into();
     }
+
     if let Some(options) = at(class, "mountOptions").filter(|options| options.is_array() && copy.is_some()) {
         volume["spec"]["mountOptions"] = options.clone();
     }
+
     place.assign(&mut volume, hostname);
     volume
 }
@@ -191,6 +211,7 @@ mod tests {
     fn a_volume_belongs_to_its_claim_and_node() {
         let claim = json!({"metadata": {"name": "data", "namespace": "a", "uid": "u"}});
         let class = json!({"metadata": {"name": "local"}, "parameters": {"fsType": "xfs"}});
+
         for (copy, field, path) in [
             (None, "spec.hostPath.path", "/var/lib/kontiki/volumes/pvc-u"),
             (
@@ -201,10 +222,12 @@ mod tests {
         ] {
             let volume = volume(&claim, &class, "h", copy);
             assert_eq!(str_at(&volume, field), path);
+
             assert_eq!(
                 (directories::claim_uid(&volume), directories::hostname(&volume)),
                 ("u", "h")
             );
+
             assert_eq!(annotation(&volume, FILE_SYSTEM.1), Some("xfs"));
         }
     }
@@ -230,6 +253,7 @@ mod tests {
             let volume = volume(&json!({"metadata": {"uid": "u"}}), &class, "h", copy);
             assert_eq!(strings_at(&volume, "spec.mountOptions").len(), applied, "{class}");
             let found = ignored_parameter(&class, &volume).unwrap_or_default();
+
             assert!(
                 found.contains(warning) && found.is_empty() == warning.is_empty(),
                 "{found}"
@@ -242,6 +266,7 @@ mod tests {
         let of_claim = json!({"kind": "PersistentVolumeClaim", "name": "old"});
         let far = json!({"kind": "PersistentVolumeClaim", "name": "old", "namespace": "b"});
         let custom = json!({"apiGroup": "example.com", "kind": "PersistentVolumeClaim", "name": "old"});
+
         for (spec, parameters, expected) in [
             (
                 json!({"accessModes": ["ReadWriteMany"]}),
@@ -262,11 +287,13 @@ mod tests {
         ] {
             let claim = json!({"metadata": {"namespace": "a"}, "spec": spec});
             let found = refusal(&claim, &json!({"parameters": parameters})).unwrap_or_default();
+
             assert!(
                 found.contains(expected) && found.is_empty() == expected.is_empty(),
                 "{claim}: {found}"
             );
         }
+
         let warning = |name: &str| ignored_parameter(&json!({"parameters": {name: "xfs"}}), &json!({}));
         assert!(warning("fstype").is_some_and(|text| text.contains("fstype of the class is unknown")));
         assert_eq!(warning("fsType"), None);

@@ -16,6 +16,7 @@ pub const ALLOW: &str = "kontiki.local/allow-in-copy";
 
 /// The class of the built-in load balancer. Cloud controllers and MetalLB leave its Services alone.
 const BALANCER_CLASS: &str = "kontiki.local/load-balancer";
+
 /// The fields of a pod's volume that name no storage outside the cluster.
 const OWN_VOLUME_FIELDS: [&str; 9] = [
     "name",
@@ -70,6 +71,7 @@ pub fn refusal(resource: &str, object: &Value) -> Option<String> {
         | "volumegroupsnapshotcontents.groupsnapshot.storage.k8s.io" => "is a snapshot of a storage driver",
         _ => return None,
     };
+
     Some(why.to_owned())
 }
 
@@ -79,47 +81,60 @@ fn refusal_of_pod(pod: &Value) -> Option<String> {
     if annotation(pod, "kubernetes.io/config.mirror").is_some() {
         return None;
     }
+
     if bool_at(pod, "spec.hostNetwork") == Some(true) {
         return Some("uses the network of its host".to_owned());
     }
+
     let mut fields = list_at(pod, "spec.volumes")
         .iter()
         .filter_map(Value::as_object)
         .flatten();
+
     let (source, _) =
         fields.find(|(name, value)| !value.is_null() && !OWN_VOLUME_FIELDS.contains(&name.as_str()))?;
+
     Some(format!("mounts a volume of the type {}", source.as_str()))
 }
 
 fn confine_service(service: &mut Value) -> Vec<String> {
     let mut changes = Vec::new();
+
     if !list_at(service, "spec.externalIPs").is_empty() {
         remove(service, "spec.externalIPs");
+
         if str_at(service, "spec.type") == "ClusterIP" {
             // The field is valid only for a Service that is reached from outside.
             remove(service, "spec.externalTrafficPolicy");
         }
+
         changes.push("has no externalIPs".to_owned());
     }
+
     if str_at(service, "spec.type") == "LoadBalancer"
         && str_at(service, "spec.loadBalancerClass") != BALANCER_CLASS
     {
         set(service, "spec.loadBalancerClass", BALANCER_CLASS);
         changes.push(GETS_OWN_BALANCER.to_owned());
     }
+
     changes
 }
 
 fn confine_class(class: &mut Value) -> Option<String> {
     let provisioner = str_at(class, "provisioner").to_owned();
+
     if provisioner == PROVISIONER {
         return None;
     }
+
     set(class, "provisioner", PROVISIONER);
     set(class, "volumeBindingMode", "WaitForFirstConsumer");
+
     for field in ["parameters", "mountOptions", "allowedTopologies"] {
         remove(class, field);
     }
+
     Some(format!(
         "provides built-in volumes instead of those of {provisioner}"
     ))
@@ -134,26 +149,34 @@ fn confine_endpoints(object: &mut Value) -> Option<String> {
     {
         return None;
     }
+
     let mut removed = 0;
+
     let mut filter = |owner: &mut Value, field: &str| {
         let Some(list) = owner.get_mut(field).and_then(Value::as_array_mut) else {
             return;
         };
+
         let before = list.len();
         list.retain(|one| matches!(str_at(one, "targetRef.kind"), "Pod" | "Node"));
         removed += before - list.len();
     };
+
     filter(object, "endpoints");
+
     for subset in list_at_mut(object, "subsets") {
         filter(subset, "addresses");
         filter(subset, "notReadyAddresses");
     }
+
     if removed == 0 {
         return None;
     }
+
     // A subset without addresses is invalid.
     if let Some(subsets) = object.get_mut("subsets").and_then(Value::as_array_mut) {
         subsets.retain(|one| list_at(one, "addresses").len() + list_at(one, "notReadyAddresses").len() > 0);
     }
+
     Some("has no addresses outside the cluster".to_owned())
 }

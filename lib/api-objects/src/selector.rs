@@ -51,6 +51,7 @@ impl LabelSelectorRequirement {
     /// Whether this value of the key, or its absence, fulfills the requirement.
     pub(crate) fn accepts(&self, value: Option<&str>) -> bool {
         let is_listed = || value.is_some_and(|value| self.values.iter().any(|listed| listed == value));
+
         match self.operator.as_str() {
             "In" => is_listed(),
             "NotIn" => !is_listed(),

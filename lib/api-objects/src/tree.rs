@@ -15,6 +15,7 @@ pub fn at<'a>(tree: &'a Value, path: &str) -> Option<&'a Value> {
 /// The names in a path. They are so short that a plain loop finds their ends faster than `split('.')` does.
 fn names(path: &str) -> impl Iterator<Item = &str> {
     let mut rest = Some(path);
+
     std::iter::from_fn(move || {
         let text = rest?;
         let end = text.bytes().position(|byte| byte == b'.');
@@ -79,10 +80,12 @@ pub fn set_default(tree: &mut Value, path: &str, value: impl Into<Value>) {
 /// Removes and returns the value at a path. The parent objects are kept, and stay shared if there is no value.
 pub fn remove(tree: &mut Value, path: &str) -> Option<Value> {
     tree.at(path)?;
+
     let (parent, name) = match path.rsplit_once('.') {
         Some((parent, name)) => (descend(tree, parent)?, name),
         None => (tree, path),
     };
+
     parent.as_object_mut()?.remove(name)
 }
 
@@ -108,11 +111,13 @@ pub fn carry_over(new: &mut Value, old: &Value, path: &str) {
     let Some(value) = at(old, path) else {
         return drop(remove(new, path));
     };
+
     let is_there = match (value, at(new, path)) {
         // An equal map is replaced too: later steps then skip it, because it is shared.
         (Value::Object(old), Some(Value::Object(own))) => old.is_copy_of(own),
         (_, own) => own == Some(value),
     };
+
     if !is_there {
         set(new, path, value.clone());
     }
@@ -125,6 +130,7 @@ pub fn carry_over(new: &mut Value, old: &Value, path: &str) {
 pub fn same_at(left: &Value, right: &Value, path: &str) -> bool {
     let left = at(left, path);
     let right = at(right, path);
+
     // In most cases the values are identical, which this comparison finds without looking up keys.
     left == right || same(left, right)
 }
@@ -141,6 +147,7 @@ pub fn same(left: Option<&Value>, right: Option<&Value>) -> bool {
                 let right = right.get_key(key);
                 same(left, right) || (holds_quantities(key) && same_quantities(left, right))
             };
+
             left.is_copy_of(right)
                 || (left.members().all(same_in_right)
                     && right
@@ -177,10 +184,13 @@ fn same_quantities(left: Option<&Value>, right: Option<&Value>) -> bool {
     let Some(Value::Object(left)) = left else {
         return false;
     };
+
     let Some(Value::Object(right)) = right else {
         return false;
     };
+
     let quantity = |value: Option<&Value>| values::quantity::Quantity::from_tree(value?).ok();
+
     left.keys().chain(right.keys()).all(|key| {
         let left = left.get(key);
         let right = right.get(key);
@@ -199,25 +209,30 @@ fn is_empty(value: &Value) -> bool {
 
 fn slot<'a>(tree: &'a mut Value, path: &str) -> &'a mut Value {
     let mut slot = tree;
+
     for name in names(path) {
         if !slot.is_object() {
             *slot = Value::Object(Map::new());
         }
+
         slot = slot
             .as_object_mut()
             .expect("made an object above")
             .entry(name)
             .or_insert(Value::Null);
     }
+
     slot
 }
 
 /// Indexes the items of a list by the text at a path. Of several items with the same text, the first counts.
 pub fn by_text<'a>(items: impl IntoIterator<Item = &'a Value>, path: &str) -> BTreeMap<&'a str, &'a Value> {
     let mut index = BTreeMap::new();
+
     for item in items {
         index.entry(str_at(item, path)).or_insert(item);
     }
+
     index
 }
 
@@ -259,11 +274,13 @@ mod tests {
     #[test]
     fn maps_stay_shared_unless_they_change() {
         let old = json!({"spec": {"a": {"b": 1}, "none": null}});
+
         let is_shared = |new: &Value, path| {
             map_at(new, path)
                 .unwrap()
                 .is_shared_with(map_at(&old, path).unwrap())
         };
+
         let mut new = old.clone();
         assert_eq!(remove(&mut new, "spec.a.missing"), None);
         assert_eq!(at_mut(&mut new, "spec.none"), None);
@@ -299,20 +316,24 @@ mod tests {
         let check = |left: Value, right: Value, equal: bool| {
             assert_eq!(same(Some(&left), Some(&right)), equal, "{left} {right}");
         };
+
         let limits = |cpu: &str| json!({"resources": {"limits": {"cpu": cpu}}});
         check(limits("1.500"), limits("1500m"), true);
         check(limits("1e3"), limits("1k"), true);
         check(limits("1"), limits("1m"), false);
+
         check(
             limits("1"),
             json!({"resources": {"limits": {"memory": "1"}}}),
             false,
         );
+
         check(
             json!({"emptyDir": {"sizeLimit": "1024Mi"}}),
             json!({"emptyDir": {"sizeLimit": "1Gi"}}),
             true,
         );
+
         check(
             json!({"annotations": {"cpu": "1e3"}}),
             json!({"annotations": {"cpu": "1k"}}),

@@ -35,6 +35,7 @@ impl UnschedulableReason {
             Self::Resources => &[INSUFFICIENT],
             Self::Taints => &["untolerated taint"],
         };
+
         texts.iter().any(|text| message.contains(text))
     }
 }
@@ -62,6 +63,7 @@ mod tests {
             let found = [VolumeAffinity, Claim, Labels, Resources, Taints]
                 .into_iter()
                 .filter(|one| one.is_in(message));
+
             assert_eq!(found.into_iter().collect::<Vec<_>>(), expected, "{message}");
         }
     }

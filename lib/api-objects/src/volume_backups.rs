@@ -92,6 +92,7 @@ impl VolumeBackupStatus {
 /// of an ephemeral volume, which ends with its pod.
 pub fn interval_of(claim: &Value, setting: &str) -> Option<Duration> {
     let setting = if is_ephemeral(claim) { NEVER } else { setting };
+
     annotation(claim, INTERVAL)
         .into_iter()
         .chain([setting])
@@ -113,7 +114,9 @@ pub fn interval(text: &str) -> Result<Option<Duration>, &'static str> {
     if text.trim() == NEVER {
         return Ok(None);
     }
+
     let read = directories::age(text).filter(|interval| *interval >= INTERVAL_MIN);
+
     read.map(Some)
         .ok_or("expected a time of at least 1m, such as 15m or 6h, or never")
 }

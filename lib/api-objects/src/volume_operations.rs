@@ -61,9 +61,11 @@ impl OperationSummary {
     pub fn of(map: &Value) -> Option<Self> {
         let id = str_at(map, "metadata.name").strip_prefix(OPERATION)?.to_owned();
         let mut summary: Self = serde_json::from_str(map["data"]["record"].as_str()?).ok()?;
+
         if summary.phase.is_empty() {
             "pending".clone_into(&mut summary.phase);
         }
+
         (!summary.is_dry_run).then_some(Self { id, ..summary })
     }
 

@@ -66,15 +66,19 @@ impl GuardedDirectory {
         let Some(MarkRecord { mark, mount, .. }) = self.read() else {
             return Ok(());
         };
+
         // This comes first, because it triggers an automount.
         let found = self
             .reach(&self.directory.join(&mark))
             .and_then(|path| path.metadata());
+
         let directory = self.directory.display();
         let is_mounted = self.is_mount(&mount);
+
         if (found.is_ok() && is_mounted) || self.has(CONSENT) {
             return Ok(());
         }
+
         let why = match found {
             _ if !is_mounted => format!("nothing is mounted at {}", mount.display()),
             Err(error) if error.kind() != io::ErrorKind::NotFound => error.to_string(),
@@ -82,11 +86,13 @@ impl GuardedDirectory {
                 "it lacks its file {mark}, so it was removed, or its disk is not mounted or is another one"
             ),
         };
+
         let anew = format!(
             "mkdir -p {} && touch {}",
             quoted(&directory.to_string()),
             quoted(&self.directory.join(CONSENT).to_string_lossy())
         );
+
         Err(Failure::new(
             FailureCode::Unavailable,
             format!("{} {directory} is missing", self.purpose),
@@ -106,6 +112,7 @@ impl GuardedDirectory {
         let _held = ADOPTING.lock().unwrap_or_else(PoisonError::into_inner);
         let before = self.read();
         let has_consent = self.has(CONSENT);
+
         // The mark stays the same, so that a user can alternate between two disks after one consent for each.
         let unique = || {
             format!(
@@ -114,12 +121,15 @@ impl GuardedDirectory {
                 std::process::id()
             )
         };
+
         let mark = before.as_ref().map_or_else(unique, |record| record.mark.clone());
         let directory = self.reach(&self.directory)?;
+
         if before.is_none() || has_consent {
             machine::create_directory(&directory)?;
             File::create(directory.join(&mark))?.sync_all()?;
             machine::give(&directory.join(&mark));
+
             // A record whose mark is lost in a power cut would stop the next start.
             directory
                 .ancestors()
@@ -127,22 +137,27 @@ impl GuardedDirectory {
                 .filter_map(|folder| File::open(folder).ok())
                 .try_for_each(|folder| folder.sync_all())?;
         }
+
         let mount = match &before {
             // The disk may have been unmounted since the check.
             Some(before) if !has_consent && !self.is_mount(&before.mount) => return Ok(()),
             _ => self.mount(),
         };
+
         let record = MarkRecord {
             directory: self.directory.clone(),
             mark,
             mount,
             parent: self.parent(),
         };
+
         if before.as_ref() != Some(&record) {
             let written =
                 private_file::write_private(&self.record, &(serde_json::to_string(&record)? + "\n"));
+
             written.map_err(|failure| io::Error::other(failure.summary()))?;
         }
+
         if has_consent {
             fs::remove_file(directory.join(CONSENT))
         } else {
@@ -155,18 +170,21 @@ impl GuardedDirectory {
     pub fn was_deleted(&self) -> bool {
         let found = self.reach(&self.directory).and_then(fs::symlink_metadata);
         let is_absent = found.is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
+
         let Some(record) = self
             .read()
             .filter(|record| is_absent && self.is_mount(&record.mount))
         else {
             return false;
         };
+
         let device = |path: &Path| {
             self.reach(path)
                 .and_then(fs::metadata)
                 .ok()
                 .map(|found| found.dev())
         };
+
         (record.parent.is_some() && record.parent == self.parent())
             || self
                 .directory
@@ -179,6 +197,7 @@ impl GuardedDirectory {
     /// is enough alone: xfs derives its id from the number of the device, and a script formats several disks in one second.
     fn parent(&self) -> Option<(u64, SystemTime)> {
         let parent = self.reach(self.directory.parent()?).ok()?;
+
         // Some file servers report a time of 1970 or before for "unknown".
         let created = parent
             .metadata()
@@ -186,6 +205,7 @@ impl GuardedDirectory {
             .created()
             .ok()
             .filter(|time| *time > SystemTime::UNIX_EPOCH)?;
+
         Some((rustix::fs::statvfs(&*parent).ok()?.f_fsid, created))
     }
 
@@ -202,7 +222,9 @@ impl GuardedDirectory {
             Ok(Cow::Borrowed(path)) => path.canonicalize().ok(),
             _ => None,
         };
+
         let mut folders = resolved.as_ref().unwrap_or(&self.directory).ancestors();
+
         folders
             .find(|folder| self.is_mount(folder))
             .unwrap_or(Path::new("/"))
@@ -222,6 +244,7 @@ impl GuardedDirectory {
     fn is_mount(&self, path: &Path) -> bool {
         let status =
             |path: Cow<'_, Path>| rustix::fs::statx(CWD, &*path, AtFlags::empty(), StatxFlags::empty()).ok();
+
         path == Path::new("/")
             || self
                 .reach(path)
@@ -272,6 +295,7 @@ mod tests {
         data.adopt().unwrap();
         data.check().unwrap();
         assert!(!data.has(CONSENT));
+
         // The first disk is still known.
         fs::remove_dir_all(&data.directory).unwrap();
         fs::rename(&away, &data.directory).unwrap();
@@ -282,25 +306,31 @@ mod tests {
     fn a_deletion_is_told_from_another_disk_also_if_the_record_is_on_another_file_system() {
         let top = tempfile::tempdir().unwrap();
         let records = tempfile::tempdir_in("/dev/shm").unwrap();
+
         let data = GuardedDirectory {
             record: records.path().join("record"),
             ..guarded(top.path(), "disk/data")
         };
+
         data.adopt().unwrap();
         assert!(!data.was_deleted());
         fs::remove_dir_all(&data.directory).unwrap();
+
         let has_birth_times = top
             .path()
             .metadata()
             .unwrap()
             .created()
             .is_ok_and(|time| time > SystemTime::UNIX_EPOCH);
+
         assert_eq!(data.was_deleted(), has_birth_times);
 
         let mut record = data.read().unwrap();
+
         record.parent = record
             .parent
             .map(|(file_system, _)| (file_system, SystemTime::UNIX_EPOCH));
+
         fs::write(&data.record, serde_json::to_vec(&record).unwrap()).unwrap();
         assert!(!data.was_deleted());
     }
@@ -310,10 +340,12 @@ mod tests {
         let top = tempfile::tempdir().unwrap();
         let data = guarded(top.path(), "data");
         data.adopt().unwrap();
+
         let record = MarkRecord {
             mount: data.directory.clone(),
             ..data.read().unwrap()
         };
+
         fs::write(&data.record, serde_json::to_vec(&record).unwrap()).unwrap();
         data.adopt().unwrap();
         let expected = format!("nothing is mounted at {}", data.directory.display());

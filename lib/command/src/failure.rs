@@ -116,11 +116,13 @@ impl Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "error: {}", terminal::message(&self.what))?;
+
         for (name, text) in [("why", &self.why), ("fix", &self.fix)] {
             if let Some(text) = text {
                 write!(f, "\n  {name}   {}", terminal::message(text))?;
             }
         }
+
         Ok(())
     }
 }
@@ -157,10 +159,12 @@ mod tests {
         let failure = Failure::new(FailureCode::Permission, "kontiki local needs root")
             .why("it creates namespaces")
             .fix("run it with sudo");
+
         assert_eq!(
             failure.to_string(),
             "error: kontiki local needs root\n  why   it creates namespaces\n  fix   run it with sudo"
         );
+
         assert_eq!(failure.code(), 8);
     }
 
@@ -169,6 +173,7 @@ mod tests {
         let failure = Failure::new(FailureCode::Other, "a\x1b[2J\nerror: b")
             .why("c\rd")
             .fix("e\u{9b}");
+
         assert_eq!(
             failure.to_string(),
             "error: a\\u001b[2J\n        error: b\n  why   c\\u000dd\n  fix   e\\u009b"

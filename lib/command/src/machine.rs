@@ -34,12 +34,14 @@ struct UserMachine {
 pub fn remember(cluster: &Path, shared: Vec<PathBuf>) -> io::Result<()> {
     let root = File::open("/")?;
     let owner = std::fs::metadata(cluster)?;
+
     MACHINE.get_or_init(|| UserMachine {
         root,
         cluster: cluster.to_owned(),
         owner: (owner.uid(), owner.gid()),
         shared,
     });
+
     Ok(())
 }
 
@@ -94,12 +96,16 @@ fn below(root: &Path, path: &Path) -> io::Result<PathBuf> {
     let mut done = PathBuf::new();
     let mut rest = path.to_owned();
     let mut links = 0;
+
     loop {
         let mut parts = rest.components();
+
         let Some(part) = parts.next() else {
             return Ok(root.join(done));
         };
+
         let mut next = parts.as_path().to_owned();
+
         match part {
             Component::RootDir => done.clear(),
             Component::ParentDir => drop(done.pop()),
@@ -113,6 +119,7 @@ fn below(root: &Path, path: &Path) -> io::Result<PathBuf> {
             },
             Component::CurDir | Component::Prefix(_) => {}
         }
+
         rest = next;
     }
 }
@@ -125,6 +132,7 @@ mod tests {
     fn links_do_not_leave_the_root() {
         let root = std::env::temp_dir().join(format!("kontiki-machine-{}", std::process::id()));
         std::fs::create_dir_all(root.join("data/ann")).expect("a temporary folder");
+
         for (link, target) in [
             ("home", "/data"),
             ("data/ann/up", "../../../disk"),
@@ -132,6 +140,7 @@ mod tests {
         ] {
             std::os::unix::fs::symlink(target, root.join(link)).expect("a new link");
         }
+
         for (path, found) in [
             ("/home/ann/new/file", Some("data/ann/new/file")),
             ("/home/ann/up/file", Some("disk/file")),
@@ -144,6 +153,7 @@ mod tests {
                 "{path}"
             );
         }
+
         std::fs::remove_dir_all(&root).expect("our own folder");
     }
 }

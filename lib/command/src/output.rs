@@ -8,6 +8,7 @@ use crate::failure::{Failure, FailureCode};
 /// stdout cannot be written to.
 pub fn answer(text: &str) -> Result<(), Failure> {
     use std::io::Write;
+
     match writeln!(std::io::stdout(), "{}", crate::terminal::lines(text)) {
         // The reader, for example `head`, has all that it wants.
         Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {

@@ -19,8 +19,10 @@ pub fn run<T>(server: impl Future<Output = Result<T, Failure>>) -> Result<T, Fai
         .enable_all()
         .thread_keep_alive(KEEP_ALIVE)
         .build();
+
     let runtime = runtime.step("cannot start the runtime")?;
     let ended = runtime.block_on(server);
+
     // After a panic in one component, another one may wait for it forever.
     runtime.shutdown_timeout(STOP_MAX);
     ended
@@ -43,11 +45,13 @@ pub fn signals() -> Result<impl Future<Output = Result<(), Failure>>, Failure> {
     use tokio::signal::unix::{SignalKind, signal};
     let mut terminate = signal(SignalKind::terminate()).step("cannot wait for SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).step("cannot wait for SIGINT")?;
+
     Ok(async move {
         tokio::select! {
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
         }
+
         Ok(())
     })
 }

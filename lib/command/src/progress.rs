@@ -45,13 +45,17 @@ impl ProgressReporter {
     pub fn step(&self, name: &str) -> RunningStep<'_> {
         let bar = (self.terminal && !self.quiet).then(|| {
             let bar = ProgressBar::new_spinner().with_message(terminal::line(name));
+
             bar.set_style(
                 ProgressStyle::with_template(" {spinner} {msg} {elapsed}").expect("a constant template"),
             );
+
             bar.enable_steady_tick(TICK);
             bar
         });
+
         let began = Instant::now();
+
         RunningStep {
             progress: self,
             name: name.to_owned(),
@@ -65,7 +69,9 @@ impl ProgressReporter {
         if self.quiet {
             return;
         }
+
         let text = terminal::message(text);
+
         let line = if self.terminal {
             format!(" {mark} {text:<60} {:>9}", human(took))
         } else {
@@ -75,6 +81,7 @@ impl ProgressReporter {
                 human(took)
             )
         };
+
         // A closed stderr must not fail the command.
         let _ = writeln!(std::io::stderr(), "{line}");
     }
@@ -106,6 +113,7 @@ impl RunningStep<'_> {
         if let Some(bar) = &self.bar {
             bar.finish_and_clear();
         }
+
         self.progress.print(mark, text, self.began.elapsed());
     }
 }

@@ -37,15 +37,18 @@ pub fn run_for(what: &str, parts: &[&str]) -> Result<String, Failure> {
 pub fn run_with(what: &str, parts: &[&str], input: Stdio) -> Result<String, Failure> {
     let (program, arguments) = parts.split_first().expect("a command has a name");
     let failed = |why: String| Failure::new(FailureCode::Other, what).why(why);
+
     let output = Command::new(program)
         .args(arguments)
         .env("PATH", path())
         .stdin(input)
         .output()
         .map_err(|error| failed(error.to_string()))?;
+
     if !output.status.success() {
         return Err(failed(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
     }
+
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
@@ -55,13 +58,16 @@ pub fn run_with(what: &str, parts: &[&str], input: Stdio) -> Result<String, Fail
 /// As [`run`]. The commands after the first one that fails do not run.
 pub fn ip_batch(namespace: &str, commands: &[&str]) -> Result<(), Failure> {
     let (input, mut writer) = std::io::pipe().step("cannot create a pipe")?;
+
     // A pipe holds at least one page, so this does not wait for the reader.
     writeln!(writer, "{}", commands.join("\n")).step("cannot write to a pipe")?;
     drop(writer);
+
     let what = format!(
         "`ip -n {namespace}` failed in one of these commands: {}",
         commands.join("; ")
     );
+
     run_with(&what, &["ip", "-n", namespace, "-batch", "-"], input.into()).map(drop)
 }
 
@@ -83,6 +89,7 @@ pub fn find(program: &str) -> Option<std::path::PathBuf> {
 /// Quotes a word for a command line that a user may copy into a shell.
 pub fn quoted(word: &str) -> String {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-+:@%,".contains(&byte);
+
     if word.bytes().all(plain) {
         word.to_owned()
     } else {
@@ -100,6 +107,7 @@ mod tests {
             quoted("/home/ann/.local/share/kontiki"),
             "/home/ann/.local/share/kontiki"
         );
+
         assert_eq!(quoted("/home/ann lee/a'b"), r"'/home/ann lee/a'\''b'");
     }
 }

@@ -11,16 +11,20 @@ pub fn line(text: &str) -> String {
 /// Text with lines and tabs. Other control characters are written as in JSON, so a document keeps its meaning.
 pub(crate) fn lines(text: &str) -> Cow<'_, str> {
     let is_unsafe = |c: char| c.is_control() && !matches!(c, '\n' | '\t');
+
     if !text.contains(is_unsafe) {
         return Cow::Borrowed(text);
     }
+
     let mut escaped = String::with_capacity(text.len());
+
     for c in text.chars() {
         match is_unsafe(c) {
             true => escaped += &format!("\\u{:04x}", u32::from(c)),
             false => escaped.push(c),
         }
     }
+
     Cow::Owned(escaped)
 }
 
@@ -47,6 +51,7 @@ mod tests {
         let value = json_tree::json!({"name\u{9b}": "\x1b\x7f\u{85}\\\u{9b}\n"});
         let printed = lines(&format!("{value:#}")).into_owned();
         assert!(printed.is_ascii() && !printed.contains('\x7f'), "{printed}");
+
         assert_eq!(
             serde_json::from_str::<json_tree::Value>(&printed).expect("JSON"),
             value

@@ -110,6 +110,7 @@ impl<T> Cache<T> {
     /// Whether [`Cache::is_unreadable`] holds for an object of this namespace.
     pub fn has_unreadable(&self, namespace: &str) -> bool {
         let state = self.store.read();
+
         state
             .unreadable
             .range(ObjectKey::new(namespace, "")..)
@@ -162,6 +163,7 @@ impl<T: ReflectedObject> Cache<T> {
         self.store.listeners.add(Box::new(move |old, new| {
             let old = old.map(|old| typed(Arc::clone(old)));
             let new = new.map(|new| typed(Arc::clone(new)));
+
             listener(&CacheChange {
                 old: old.as_ref(),
                 new: new.as_ref(),
@@ -208,8 +210,10 @@ impl<T: ReflectedObject> Cache<T> {
 
     fn select(&self, selection: CacheQuery<'_>) -> Vec<Arc<T>> {
         let mut selected = Vec::new();
+
         self.store
             .select(selection, &mut |object| selected.push(typed(object)));
+
         selected
     }
 }
@@ -266,11 +270,14 @@ impl UntypedCache {
     ) -> BoxFuture<'static, ()> {
         let mut updates = follow(client, source, decode);
         let following = ListenersGuard(Arc::clone(&self));
+
         Box::pin(async move {
             let _following = following;
+
             let apply = async {
                 loop {
                     let due = self.listeners.due();
+
                     tokio::select! {
                         biased;
                         Some(()) = OptionFuture::from(due.map(tokio::time::sleep_until)) => self.listeners.repeat(),
@@ -278,6 +285,7 @@ impl UntypedCache {
                     }
                 }
             };
+
             tokio::select! {
                 biased;
                 () = cancel.cancelled() => {}
@@ -304,12 +312,14 @@ impl UntypedCache {
     fn replace(&self, objects: Vec<Arc<dyn ReflectedObject>>, unreadable: UnreadableObjects, position: u64) {
         let mut incoming: Vec<_> = objects.into_iter().map(|object| (object.key(), object)).collect();
         incoming.sort_by(|(one, _), (other, _)| one.cmp(other));
+
         let is_deleted = |old: &&ObjectSlot| {
             incoming.binary_search_by(|(key, _)| key.cmp(old.key())).is_err()
                 && unreadable
                     .get(old.key())
                     .is_none_or(|uid| uid != old.object().uid())
         };
+
         let deleted: Vec<ObjectKey> = self
             .read()
             .objects
@@ -319,13 +329,17 @@ impl UntypedCache {
             .map(ObjectSlot::key)
             .cloned()
             .collect();
+
         for key in deleted {
             self.remove(&key, 0);
         }
+
         self.write().unreadable.extend(unreadable.clone());
+
         for (key, object) in incoming {
             self.put(&key, object);
         }
+
         self.write().unreadable = unreadable;
         self.advance(position);
         self.synced.send_replace(true);
@@ -334,14 +348,17 @@ impl UntypedCache {
     fn put(&self, key: &ObjectKey, object: Arc<dyn ReflectedObject>) {
         let old = {
             let mut state = self.write();
+
             // Before the listeners run, so that a reconcile that they cause finds the position it waits for.
             state.position = state.position.max(position(object.resource_version()));
             state.unreadable.remove(key);
             state.objects.insert(key, &object)
         };
+
         let unchanged = old.as_ref().is_some_and(|old| {
             old.resource_version() == object.resource_version() && old.uid() == object.uid()
         });
+
         if !unchanged {
             self.listeners.notify(key, old.as_ref(), Some(&object));
         }
@@ -354,6 +371,7 @@ impl UntypedCache {
             state.unreadable.remove(key);
             state.objects.remove(key)
         };
+
         if let Some(old) = old {
             self.listeners.notify(key, Some(&old), None);
         }
@@ -371,14 +389,17 @@ impl UntypedCache {
     /// Whether an unreadable object has the name of `owner`, or a name that was generated from it.
     pub(crate) fn has_unreadable_of(&self, owner: &ObjectKey) -> bool {
         let state = self.read();
+
         if state.unreadable.is_empty() {
             return false;
         }
+
         let rests = state.unreadable.range(owner..).map_while(|(key, _)| {
             key.name
                 .strip_prefix(&owner.name)
                 .filter(|_| key.namespace == owner.namespace)
         });
+
         rests
             .into_iter()
             .any(|rest| rest.is_empty() || rest.starts_with('-'))
@@ -391,16 +412,20 @@ impl UntypedCache {
     fn select(&self, selection: CacheQuery<'_>, take: &mut dyn FnMut(Arc<dyn ReflectedObject>)) {
         let objects = &self.read().objects;
         let mut visited = 0;
+
         if objects.all().is_empty() {
             return;
         }
+
         let visit = |slot: &ObjectSlot| {
             let object = slot.object();
             visited += 1;
+
             if selection.accepts(slot.key(), &*object) {
                 take(object);
             }
         };
+
         match selection {
             CacheQuery::All => objects.all().iter().for_each(visit),
             CacheQuery::Namespace(namespace) => objects.in_namespace(namespace).for_each(visit),
@@ -417,6 +442,7 @@ impl UntypedCache {
                 objects.selecting(namespace, labels).into_iter().for_each(visit)
             }
         }
+
         VISITED.fetch_add(visited, Ordering::Relaxed);
     }
 

@@ -20,6 +20,7 @@ use crate::resource::{ResourceType, push_segment};
 
 /// Asks for `PartialObjectMetadata` instead of the object.
 pub(crate) const METADATA_ONLY: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";
+
 /// Asks for `PartialObjectMetadataList` instead of the list.
 pub(crate) const METADATA_ONLY_LIST: &str =
     "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
@@ -186,6 +187,7 @@ impl Client {
         // For a whole event, the server would convert it from the stored version and keep the result in its cache.
         let (namespace, name, subresource) = object_path;
         let accept = subresource.is_empty().then_some(METADATA_ONLY);
+
         self.done(request(
             "POST",
             resource.path(namespace, name, subresource),
@@ -236,6 +238,7 @@ impl Client {
             PatchKind::Merge => "application/merge-patch+json",
             PatchKind::Strategic => "application/strategic-merge-patch+json",
         };
+
         self.metadata(patch_request(
             resource.path(namespace, name, subresource),
             content_type,
@@ -287,9 +290,11 @@ impl Client {
     /// What follows the metadata in the response is not read.
     fn metadata(&self, request: Request<Vec<u8>>) -> ResponseFuture<'_, PartialObject> {
         let answer = self.bytes(request);
+
         Box::pin(async move {
             let answer = answer.await?;
             let whole = text(&answer)?;
+
             match json::from_field(whole, &["metadata"]).map(json::first) {
                 Some(Ok((metadata, _))) => Ok(PartialObject { metadata }),
                 _ => decode(whole),
@@ -311,13 +316,17 @@ impl Client {
     pub(crate) async fn send(&self, request: Request<Vec<u8>>) -> Result<Response<Body>, kube::Error> {
         let response = self.inner.send(request.map(Body::from)).await?;
         let code = response.status();
+
         if !code.is_client_error() && !code.is_server_error() {
             return Ok(response);
         }
+
         let body = response.into_body().collect_bytes().await?;
         let text = String::from_utf8_lossy(&body);
+
         // A proxy, and a server for a path that it does not have, respond with plain text.
         let plain = |_| Status::failure(text.trim(), "Failed to parse error data").with_code(code.as_u16());
+
         Err(kube::Error::Api(
             serde_json::from_str(&text).unwrap_or_else(plain).boxed(),
         ))
@@ -341,11 +350,13 @@ pub fn decode<T: DeserializeOwned>(text: &str) -> Result<T, kube::Error> {
 
 fn decode_list<T: DeserializeOwned>(text: &str) -> Result<ObjectList<T>, kube::Error> {
     let mut items = Vec::new();
+
     let metadata = json::list(text, &mut |text| {
         let (item, length) = json::object(text)?;
         items.push(item);
         Ok(length)
     });
+
     Ok(ObjectList {
         metadata: metadata.map_err(kube::Error::SerdeError)?,
         items,
@@ -360,6 +371,7 @@ pub(crate) fn with_query(mut path: String, query: &[(&str, &str)]) -> String {
         path.push('=');
         push_segment(&mut path, value);
     }
+
     path
 }
 
@@ -373,13 +385,16 @@ pub(crate) fn request(
     let mut request = Request::new(body);
     *request.method_mut() = Method::from_bytes(method.as_bytes()).expect("a method");
     *request.uri_mut() = path.try_into().expect("an escaped path is well-formed");
+
     request.headers_mut().insert(
         http::header::ACCEPT,
         accept.map_or(JSON, HeaderValue::from_static),
     );
+
     if !request.body().is_empty() {
         request.headers_mut().insert(http::header::CONTENT_TYPE, JSON);
     }
+
     request
 }
 

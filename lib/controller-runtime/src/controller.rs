@@ -78,11 +78,14 @@ fn run_controller(
                 return;
             }
         }
+
         let mut tasks = JoinSet::new();
+
         for _ in 0..workers {
             let controller = Arc::clone(&controller);
             let queue = queue.clone();
             let cancel = cancel.clone();
+
             tasks.spawn(async move {
                 tokio::select! {
                     biased;
@@ -91,6 +94,7 @@ fn run_controller(
                 }
             });
         }
+
         while let Some(ended) = tasks.join_next().await {
             if let Err(error) = ended {
                 tracing::error!(controller = controller.name(), %error, "worker failed");
@@ -103,11 +107,13 @@ async fn work(controller: &dyn Controller, queue: &WorkQueue) {
     loop {
         let key = queue.next().await;
         let reconciled = panics::contained(controller.name(), &key, controller.reconcile(&key)).await;
+
         let Some(result) = reconciled else {
             queue.add_panicked(key.clone());
             queue.done(&key);
             continue;
         };
+
         match result {
             Ok(Action::AwaitChange) => queue.forget(&key),
             Ok(Action::RequeueAfter(pause)) => {
@@ -121,6 +127,7 @@ async fn work(controller: &dyn Controller, queue: &WorkQueue) {
                 queue.add_failed(key.clone());
             }
         }
+
         queue.done(&key);
     }
 }

@@ -48,9 +48,12 @@ impl DecodedVersions {
         let Some(position) = json::position(text) else {
             return decode(text);
         };
+
         let mut table = self.lock();
+
         if let Some(known) = table.by_position.get(&position).and_then(Weak::upgrade) {
             drop(table);
+
             // The API does not promise that two objects have different resource versions.
             return if json::metadata_field(text, "uid") == Some(known.uid()) {
                 Ok(known)
@@ -58,14 +61,17 @@ impl DecodedVersions {
                 decode(text)
             };
         }
+
         // Under the lock, because the other cache gets the same version at the same time.
         let object = decode(text)?;
+
         if table.by_position.len() >= table.sweep_at {
             table.by_position.retain(|_, version| version.strong_count() > 0);
             let sweep_at = table.by_position.len() * 9 / 8 + 64;
             table.by_position.shrink_to(2 * sweep_at);
             table.sweep_at = sweep_at;
         }
+
         table.by_position.insert(position, Arc::downgrade(&object));
         Ok(object)
     }
@@ -79,15 +85,19 @@ impl DecodedVersions {
 fn a_version_is_decoded_once_and_forgotten_when_no_cache_has_it() {
     use k8s_openapi::api::core::v1::ConfigMap;
     let versions = DecodedVersions::default();
+
     let read = |uid: &str, version: u64| {
         let owners = r#"[{"apiVersion":"v1","kind":"Pod","name":"a","uid":"a"}]"#;
+
         let text = format!(
             r#"{{"metadata":{{"resourceVersion":"{version}","ownerReferences":{owners},"uid":"{uid}"}}}}"#
         );
+
         versions
             .decode(&text, crate::object::decode::<crate::TypedObject<ConfigMap>>)
             .unwrap()
     };
+
     let first = read("a", 1);
     assert!((2..1000).all(|version| read("a", version).resource_version() == version.to_string()));
     assert!(versions.lock().by_position.len() < 100);

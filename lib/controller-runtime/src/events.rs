@@ -86,6 +86,7 @@ impl ObjectReference {
     fn tree(&self) -> Value {
         let mut tree =
             json!({ "kind": self.kind, "name": self.name, "uid": self.uid, "apiVersion": self.api_version });
+
         for (field, value) in [
             ("namespace", &self.namespace),
             ("resourceVersion", &self.resource_version),
@@ -94,6 +95,7 @@ impl ObjectReference {
                 tree[field] = value.as_str().into();
             }
         }
+
         tree
     }
 }
@@ -136,19 +138,23 @@ impl EventRecorder {
         cancel: CancellationToken,
     ) -> EventRecorder {
         let (writes, backlog) = fair_queue::channel(BACKLOG_MAX);
+
         let source = Arc::new(EventSource {
             client,
             component: component.to_owned(),
             style,
             recent: Mutex::default(),
         });
+
         let writer = Arc::clone(&source);
+
         tokio::spawn(async move {
             tokio::select! {
                 () = cancel.cancelled() => {}
                 () = writer.write_all(backlog) => {}
             }
         });
+
         EventRecorder { source, writes }
     }
 
@@ -162,6 +168,7 @@ impl EventRecorder {
     ) -> BoxFuture<'_, ()> {
         let reason = reason.to_owned();
         let action = action.to_owned();
+
         let note = PendingEvent {
             regarding,
             severity: EventType::Normal,
@@ -170,6 +177,7 @@ impl EventRecorder {
             message,
             at: crate::clock::now(),
         };
+
         Box::pin(async move { logged(&note, self.source.create(&note, &new_name(&note), 1)).await })
     }
 
@@ -194,12 +202,15 @@ impl EventRecorder {
             message,
             at: crate::clock::now(),
         };
+
         let mut recent = self.source.recent.lock().unwrap_or_else(PoisonError::into_inner);
+
         if recent
             .plan(&self.source.style, note)
             .is_some_and(|write| !self.send(write))
         {
             recent.dropped += 1;
+
             if recent
                 .drops_logged
                 .is_none_or(|at| at.elapsed() >= DROPS_LOGGED_EVERY)
@@ -214,12 +225,14 @@ impl EventRecorder {
     pub fn common_warning(&self, regarding: ObjectReference, reason: &str, message: String) {
         let hash =
             BuildHasherDefault::<DefaultHasher>::default().hash_one((&regarding.uid, reason, &message));
+
         let name = format!("{}.{hash:x}", regarding.name);
         let severity = EventType::Warning;
         let identity = (regarding.clone(), severity, reason.to_owned(), message.clone());
         let reason = reason.to_owned();
         let action = String::new();
         let at = crate::clock::now();
+
         let note = PendingEvent {
             regarding,
             severity,
@@ -228,6 +241,7 @@ impl EventRecorder {
             message,
             at,
         };
+
         self.send(EventWrite {
             identity,
             note,
@@ -263,6 +277,7 @@ impl WrittenEvent {
     /// Counts a repetition. Returns a patch with the new count, if one is due.
     fn repeat(&mut self, style: &EventApi, message: &str, now: Timestamp) -> Option<Value> {
         self.count += 1;
+
         let patch = match style {
             EventApi::Count => {
                 json!({ "count": self.count, "lastTimestamp": time::format(now), "message": message })
@@ -275,6 +290,7 @@ impl WrittenEvent {
             }
             EventApi::Series { .. } => return None,
         };
+
         self.written = now;
         Some(patch)
     }
@@ -306,10 +322,12 @@ impl RecentEvents {
             self.order.retain(|identity| self.known.contains_key(identity));
             self.correlator.forget_before(oldest);
         }
+
         let regarding = ObjectReference {
             resource_version: String::new(),
             ..note.regarding.clone()
         };
+
         let (message, text) = match style {
             EventApi::Count => {
                 let kind = (&regarding, note.severity, note.reason.as_str());
@@ -319,13 +337,16 @@ impl RecentEvents {
             // one.
             EventApi::Series { .. } => (note.message.clone(), note.action.clone()),
         };
+
         let identity = (regarding, note.severity, note.reason.clone(), text);
         let is_allowed = *style != EventApi::Count || self.correlator.allows(&identity.0, note.at);
         let note = PendingEvent { message, ..note };
+
         if let Some(known) = self.known.get_mut(&identity) {
             let patch = known
                 .repeat(style, &note.message, note.at)
                 .filter(|_| is_allowed)?;
+
             return Some(EventWrite {
                 identity,
                 note,
@@ -334,7 +355,9 @@ impl RecentEvents {
                 patch: Some(patch),
             });
         }
+
         let name = is_allowed.then(|| new_name(&note))?;
+
         self.remember(
             identity.clone(),
             WrittenEvent {
@@ -343,6 +366,7 @@ impl RecentEvents {
                 written: note.at,
             },
         );
+
         Some(EventWrite {
             identity,
             note,
@@ -354,9 +378,11 @@ impl RecentEvents {
 
     fn remember(&mut self, identity: EventKey, known: WrittenEvent) {
         let identity = Arc::new(identity);
+
         if self.known.insert(Arc::clone(&identity), known).is_none() {
             self.order.push_back(identity);
         }
+
         while self.order.len() > REMEMBERED_MAX {
             if let Some(oldest) = self.order.pop_front() {
                 self.known.remove(&oldest);
@@ -389,6 +415,7 @@ impl EventSource {
         while let Some(first) = backlog.recv().await {
             let mut writes = vec![first];
             writes.extend(std::iter::from_fn(|| backlog.try_recv()).take(BATCH_MAX - 1));
+
             futures::stream::iter(by_object(writes))
                 .for_each_concurrent(WRITERS, |writes| self.write_in_order(writes))
                 .await;
@@ -418,6 +445,7 @@ impl EventSource {
     ) -> Result<(), kube::Error> {
         if let Some(patch) = patch {
             let path = (event_namespace(note), name.as_str(), "");
+
             match self
                 .client
                 .patch(self.resource(), path, PatchKind::Strategic, patch)
@@ -428,7 +456,9 @@ impl EventSource {
                 answer => return answer.map(drop),
             }
         }
+
         let created = self.create(note, name, *count).await;
+
         if created.as_ref().is_err_and(failure::is_already_exists) {
             // Another event of the same moment has the name, and a repetition must not count for that one.
             self.recent
@@ -437,11 +467,13 @@ impl EventSource {
                 .known
                 .remove(identity);
         }
+
         created
     }
 
     async fn create(&self, note: &PendingEvent, name: &str, count: i64) -> Result<(), kube::Error> {
         let path = (event_namespace(note), "", "");
+
         self.client
             .submit(self.resource(), path, &self.tree(note, name, count))
             .await
@@ -457,11 +489,14 @@ impl EventSource {
     fn tree(&self, note: &PendingEvent, name: &str, count: i64) -> Value {
         let namespace = event_namespace(note);
         let message = &note.message;
+
         let severity = match note.severity {
             EventType::Normal => "Normal",
             EventType::Warning => "Warning",
         };
+
         let metadata = json!({ "name": name, "namespace": namespace });
+
         match &self.style {
             EventApi::Count => json!({
                 "apiVersion": "v1",
@@ -498,11 +533,13 @@ impl EventSource {
 /// The writes about each object in their order. Of successive patches of one event, only the last is needed.
 fn by_object(writes: Vec<EventWrite>) -> Vec<Vec<EventWrite>> {
     let mut objects = BTreeMap::<String, Vec<EventWrite>>::new();
+
     for write in writes {
         let earlier = objects.entry(write.note.regarding.uid.clone()).or_default();
         earlier.pop_if(|last| last.name == write.name && last.patch.is_some() && write.patch.is_some());
         earlier.push(write);
     }
+
     objects.into_values().collect()
 }
 
@@ -522,11 +559,13 @@ fn event_namespace(note: &PendingEvent) -> &str {
 #[test]
 fn a_burst_of_events_needs_few_writes() {
     let mut recent = RecentEvents::default();
+
     let writes = (0..5000).filter_map(|number| {
         let owner = ObjectMetadata {
             uid: (number % 10).to_string(),
             ..ObjectMetadata::default()
         };
+
         let note = PendingEvent {
             regarding: ObjectReference::new(&EVENTS, &owner),
             severity: EventType::Normal,
@@ -535,15 +574,19 @@ fn a_burst_of_events_needs_few_writes() {
             message: format!("Created pod: {number}"),
             at: Timestamp::from_nanosecond(number).unwrap(),
         };
+
         recent.plan(&EventApi::Count, note)
     });
+
     let writes: Vec<EventWrite> = writes.collect();
     assert_eq!(writes.len(), 10 * 25);
+
     for writes in by_object(writes) {
         assert_eq!(
             writes.iter().map(|write| write.count).collect::<Vec<_>>(),
             [1, 1, 1, 1, 1, 1, 1, 1, 1, 1, 16]
         );
+
         assert!(
             writes[10]
                 .note
@@ -556,6 +599,7 @@ fn a_burst_of_events_needs_few_writes() {
 #[test]
 fn only_events_that_are_repeated_stay_in_memory() {
     let mut recent = RecentEvents::default();
+
     for hour in 0..100 {
         for (uid, count) in [("lasting".to_owned(), hour + 1), (hour.to_string(), 1)] {
             let note = PendingEvent {
@@ -572,8 +616,10 @@ fn only_events_that_are_repeated_stay_in_memory() {
                 message: String::new(),
                 at: Timestamp::from_second(hour * 3600).unwrap(),
             };
+
             assert_eq!(recent.plan(&EventApi::Count, note).unwrap().count, count);
         }
     }
+
     assert_eq!((recent.known.len(), recent.order.len()), (5, 5));
 }

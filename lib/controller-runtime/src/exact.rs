@@ -13,9 +13,11 @@ where
     T: Deserialize<'de>,
 {
     let items: Vec<T> = Vec::deserialize(deserializer)?;
+
     if items.capacity() == items.len() {
         return Ok(items);
     }
+
     // `shrink_to_fit` does not help: the allocator keeps a block in place if it is at least half full.
     let mut exact = Vec::with_capacity(items.len());
     exact.extend(items);

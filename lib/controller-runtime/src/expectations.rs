@@ -65,22 +65,29 @@ impl Expectations {
         if store.has_unreadable_of(key) {
             return false;
         }
+
         let mut keys = self.lock();
+
         let Some(expected) = keys.get_mut(key) else {
             return true;
         };
+
         expected.deleted.retain(|(object, uid)| {
             store
                 .get(object)
                 .is_some_and(|object| object.uid() == uid && !object.deleting())
         });
+
         let complete = expected.deleted.is_empty() && store.position() >= expected.position;
+
         let expired = expected
             .since
             .is_some_and(|since| now.duration_since(since) > TRUST_AFTER);
+
         if complete || expired {
             keys.remove(key);
         }
+
         complete || expired
     }
 

@@ -29,6 +29,7 @@ pub fn is_unserved(error: &Error) -> bool {
             .as_ref()
             .is_some_and(|details| !details.name.is_empty())
     };
+
     is_not_found(error) && !status(error).is_some_and(named)
 }
 

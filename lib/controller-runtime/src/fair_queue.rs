@@ -37,6 +37,7 @@ pub struct FairReceiver<T> {
 pub fn channel<T>(max: usize) -> (FairSender<T>, FairReceiver<T>) {
     let items = Arc::default();
     let (sender, receiver) = mpsc::channel(1);
+
     (
         FairSender {
             items: Arc::clone(&items),
@@ -64,10 +65,12 @@ impl<T, Owner: Ord + Clone> FairQueue<T, Owner> {
     /// Adds an item behind the others of its owner.
     pub fn push_for(&mut self, owner: Owner, item: T) {
         self.count += 1;
+
         let queue = self.queues.entry(owner).or_insert_with_key(|owner| {
             self.order.push_back(owner.clone());
             VecDeque::with_capacity(1)
         });
+
         queue.push_back(item);
     }
 
@@ -79,19 +82,24 @@ impl<T, Owner: Ord + Clone> FairQueue<T, Owner> {
     /// Asks the owners in their order for the index of an item that may go now, and takes the first. The others keep their turn.
     pub fn pop_chosen(&mut self, choose: impl Fn(&Owner, &VecDeque<T>) -> Option<usize>) -> Option<T> {
         let mut owners = self.order.iter().enumerate();
+
         let (turn, index) =
             owners.find_map(|(turn, owner)| Some((turn, choose(owner, &self.queues[owner])?)))?;
+
         let queue = self
             .queues
             .get_mut(&self.order[turn])
             .expect("each owner in the order has a queue");
+
         let item = queue.remove(index)?;
         let owner = self.order.remove(turn).expect("found above");
+
         if queue.is_empty() {
             self.queues.remove(&owner);
         } else {
             self.order.push_back(owner);
         }
+
         self.count -= 1;
         Some(item)
     }
@@ -116,6 +124,7 @@ impl<T> FairQueue<T> {
         let Some(queue) = self.queues.get_mut(namespace) else {
             return self.push_for(namespace.into(), item);
         };
+
         queue.push_back(item);
         self.count += 1;
     }
@@ -124,10 +133,12 @@ impl<T> FairQueue<T> {
     fn make_room(&mut self, namespace: &str) -> bool {
         let own = self.count_of(namespace);
         let largest = self.queues.values_mut().max_by_key(|queue| queue.len());
+
         let is_dropped = largest
             .filter(|queue| queue.len() > own + 1)
             .and_then(VecDeque::pop_back)
             .is_some();
+
         self.count -= usize::from(is_dropped);
         is_dropped
     }
@@ -148,9 +159,11 @@ impl<T> FairSender<T> {
     pub fn send(&self, namespace: &str, item: T) -> bool {
         let mut items = lock(&self.items);
         let has_room = items.count < self.max;
+
         if has_room || items.make_room(namespace) {
             items.push(namespace, item);
         }
+
         // One signal stands for any number of items.
         let _ = self.added.try_send(());
         has_room
@@ -164,6 +177,7 @@ impl<T> FairReceiver<T> {
             if let Some(item) = self.try_recv() {
                 return Some(item);
             }
+
             self.added.recv().await?;
         }
     }
@@ -185,24 +199,30 @@ async fn a_namespace_that_fills_the_channel_loses_its_own_items() {
     assert_eq!(items.filter(|item| sender.send(&item[..1], *item)).count(), 6);
     drop(sender);
     let mut received = Vec::new();
+
     while let Some(item) = receiver.recv().await {
         received.push(item);
     }
+
     assert_eq!(received.join(" "), "a1 b1 c1 a2 b2 a3");
 }
 
 #[test]
 fn an_owner_that_is_passed_over_keeps_its_turn() {
     let mut turns = FairQueue::default();
+
     "a1 a2 b1 b2 b3 c1"
         .split(' ')
         .for_each(|item| turns.push(&item[..1], item));
+
     assert_eq!(
         turns.pop_chosen(|_, items| items.iter().position(|item| *item == "b2")),
         Some("b2")
     );
+
     assert_eq!(turns.pop_chosen(|_, _| None), None);
     assert_eq!((turns.count(), turns.count_of("b")), (5, 2));
+
     assert_eq!(
         std::iter::from_fn(|| turns.pop()).collect::<Vec<_>>().join(" "),
         "a1 c1 b1 a2 b3"

@@ -51,13 +51,16 @@ impl Internable for BTreeMap<String, String> {
 impl<T: Internable> From<T> for Interned<T> {
     fn from(value: T) -> Self {
         let hash = foldhash::fast::FixedState::default().hash_one((TypeId::of::<T>(), &value));
+
         let mut place = RECENT[hash as usize % PLACES]
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
+
         let known = place
             .as_ref()
             .and_then(Weak::upgrade)
             .and_then(|known| known.downcast::<T>().ok());
+
         Self(Some(known.filter(|known| **known == value).unwrap_or_else(
             || {
                 let new = Arc::new(value);
@@ -91,22 +94,28 @@ impl<'de, T: DeserializeOwned + Internable> Visitor<'de> for InternedVisitor<T> 
 
     fn visit_borrowed_str<E: serde::de::Error>(self, text: &str) -> Result<Interned<T>, E> {
         let hash = foldhash::fast::FixedState::default().hash_one((TypeId::of::<T>(), text));
+
         let place = || {
             DECODED[hash as usize % TEXTS]
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
         };
+
         let known = place()
             .as_ref()
             .filter(|(known, _)| **known == *text)
             .and_then(|(_, value)| value.upgrade());
+
         if let Some(known) = known.and_then(|known| known.downcast().ok()) {
             return Ok(Interned(Some(known)));
         }
+
         let shared = Interned::from(json::part::<T>(text).map_err(E::custom)?);
+
         if let Some(value) = shared.0.as_ref().filter(|_| text.len() <= TEXT_BYTES_MAX) {
             *place() = Some((text.into(), Arc::<T>::downgrade(value)));
         }
+
         Ok(shared)
     }
 
@@ -169,38 +178,46 @@ fn equal_values_are_kept_once_and_only_while_they_are_used() {
     let pairs: Vec<[Interned<Vec<usize>>; 2]> = (0..2 * PLACES)
         .map(|number| [(); 2].map(|()| vec![number].into()))
         .collect();
+
     assert!(
         pairs
             .iter()
             .enumerate()
             .all(|(number, pair)| pair.iter().all(|one| **one == [number]))
     );
+
     // Another test may use the same place between the two.
     let [mut one, other] = pairs
         .into_iter()
         .rfind(|[one, other]| std::ptr::eq(&**one, &**other))
         .expect("a shared value");
+
     one.clear();
+
     assert_eq!(
         (one.len(), other.len(), other.0.as_ref().map(Arc::strong_count)),
         (0, 1, Some(1))
     );
+
     assert!(one == Interned::default() && other != Interned::default());
 }
 
 #[test]
 fn a_known_text_gives_its_own_value_of_the_wanted_type() {
     let mut kept = Vec::new();
+
     for number in (0..3 * TEXTS).flat_map(|number| [number, number, number / 2]) {
         let text = format!("[{number}]");
         let (mut whole, _) = json::first::<Interned<Vec<usize>>>(&text).expect("numbers");
         let (signed, _) = json::first::<Interned<Vec<isize>>>(&text).expect("numbers");
         assert_eq!((whole[0], signed[0].cast_unsigned()), (number, number));
         assert!(json::first::<Interned<Vec<String>>>(&text).is_err());
+
         // A change of the only reference must not reach the next reader of the text.
         if number % 2 == 0 {
             whole[0] += 1;
         }
+
         kept.push((whole, signed));
     }
 }

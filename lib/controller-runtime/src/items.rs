@@ -8,15 +8,18 @@ use crate::metadata::ListMetadata;
 
 /// The depth between the items: inside of the list and of its array.
 const BETWEEN_ITEMS: isize = 2;
+
 /// How each byte outside of a string changes the depth.
 const NESTING: [i8; 256] = {
     let mut all = [0; 256];
+
     [
         all[b'{' as usize],
         all[b'[' as usize],
         all[b'}' as usize],
         all[b']' as usize],
     ] = [1, 1, -1, -1];
+
     all
 };
 
@@ -35,11 +38,14 @@ impl ListSplitter {
     /// Reads up to the end of the next item, or all of `chunk`. Returns the number of bytes read, and the item if it is complete.
     pub(crate) fn read(&mut self, chunk: &[u8]) -> Result<(usize, Option<&str>), Error> {
         let mut at = 0;
+
         while !self.is_in_item() {
             let Some(&byte) = chunk.get(at) else {
                 return Ok((at, None));
             };
+
             at += self.scan(&[byte]);
+
             if self.is_in_item() {
                 self.item.clear();
                 self.item.push(byte);
@@ -47,6 +53,7 @@ impl ListSplitter {
                 self.push_envelope(byte);
             }
         }
+
         let end = at + self.scan(&chunk[at..]);
         self.item.extend_from_slice(&chunk[at..end]);
         let item = (!self.is_in_item()).then(|| str::from_utf8(&self.item).map_err(Error::custom));
@@ -63,6 +70,7 @@ impl ListSplitter {
     /// The list was cut off, or has an item that was not returned.
     pub(crate) fn finish(self) -> Result<ListMetadata, Error> {
         let envelope = str::from_utf8(&self.envelope).map_err(Error::custom)?;
+
         json::list(envelope, &mut |_| {
             Err(Error::custom("the items of a list are incomplete or malformed"))
         })
@@ -74,18 +82,23 @@ impl ListSplitter {
         let mut at = usize::from(self.is_escaped);
         let mut depth = self.depth;
         let mut is_quoted = self.is_quoted;
+
         while let Some(&byte) = bytes.get(at) {
             at += 1;
+
             if byte == b'\\' {
                 at += 1;
                 continue;
             }
+
             is_quoted ^= byte == b'"';
             depth += isize::from(NESTING[usize::from(byte)]) & (isize::from(is_quoted) - 1);
+
             if depth == BETWEEN_ITEMS {
                 break;
             }
         }
+
         self.depth = depth;
         self.is_quoted = is_quoted;
         self.is_escaped = at > bytes.len();
@@ -95,6 +108,7 @@ impl ListSplitter {
     fn push_envelope(&mut self, byte: u8) {
         let begins = byte == b'[' && self.envelope.ends_with(br#""items":"#);
         self.is_in_items = self.depth == BETWEEN_ITEMS && (self.is_in_items || begins);
+
         if self.is_quoted || !byte.is_ascii_whitespace() {
             self.envelope.push(byte);
         }
@@ -106,6 +120,7 @@ fn a_list_is_split_in_chunks_of_any_size_and_never_when_it_is_cut_off() {
     let read = |text: &[u8], size: usize| {
         let mut list = ListSplitter::default();
         let mut items = Vec::new();
+
         for mut chunk in text.chunks(size) {
             while !chunk.is_empty() {
                 let (length, item) = list.read(chunk)?;
@@ -113,20 +128,26 @@ fn a_list_is_split_in_chunks_of_any_size_and_never_when_it_is_cut_off() {
                 chunk = &chunk[length..];
             }
         }
+
         list.finish().map(|metadata| (metadata.resource_version, items))
     };
+
     let one = r#"{"a":"é\"}]\\","items":[{}, 1]}"#;
     let two = "{}";
+
     let text = format!(
         r#"{{"x":[{{"items":[{{}}]}}], "items" : [ {one} , {two}],"metadata":{{"resourceVersion":"7"}}}}"#
     );
+
     for size in 1..=text.len() {
         assert_eq!(
             read(text.as_bytes(), size).unwrap(),
             ("7".to_owned(), vec![one.to_owned(), two.to_owned()])
         );
+
         assert!(read(&text.as_bytes()[..size - 1], 5).is_err(), "{size}");
     }
+
     assert!(read(br#"{"items":null}"#, 3).unwrap().1.is_empty());
     assert!(read(br#"{"items":[{},1]}"#, 3).is_err());
 }

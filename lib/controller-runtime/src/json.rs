@@ -69,6 +69,7 @@ pub(crate) fn part<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
 /// `text` does not start with such a value.
 pub(crate) fn first<'a, T: Deserialize<'a>>(text: &'a str) -> Result<(T, usize), Error> {
     let mut reader = SkippingReader::new(text);
+
     match T::deserialize(&mut reader) {
         Ok(value) => Ok((value, reader.offset())),
         Err(error) => Err(reader.locate(error)),
@@ -86,6 +87,7 @@ pub(crate) fn object<T: DeserializeOwned>(text: &str) -> Result<(T, usize), Erro
         let Some((text, length)) = without_nulls(text) else {
             return Err(error);
         };
+
         first(&text)
             .map(|(object, _)| (object, length))
             .map_err(|_| error)
@@ -114,12 +116,15 @@ pub(crate) fn metadata_field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
 /// The text from the value of a nested field on.
 pub(crate) fn from_field<'a>(text: &'a str, path: &[&str]) -> Option<&'a str> {
     let mut reader = SkippingReader::new(text);
+
     for wanted in path {
         reader.open(b'{', &"a map").ok()?;
+
         while reader.name().ok()?? != *wanted {
             reader.skip().ok()?;
         }
     }
+
     Some(&text[reader.offset()..])
 }
 
@@ -127,6 +132,7 @@ pub(crate) fn from_field<'a>(text: &'a str, path: &[&str]) -> Option<&'a str> {
 pub(crate) fn without_managed_fields(text: &str) -> Option<String> {
     let rest = from_field(text, &["metadata", "managedFields"])?;
     let (_, length) = first::<IgnoredAny>(rest).ok()?;
+
     Some(format!(
         "{}null{}",
         &text[..text.len() - rest.len()],
@@ -142,6 +148,7 @@ fn remove_nulls(value: &mut Value) {
             if let Some(time) = fields.get_mut("lastTransitionTime").filter(|time| time.is_null()) {
                 *time = NO_TIME.into();
             }
+
             fields.retain(|_, value| !value.is_null());
             fields.values_mut().for_each(remove_nulls);
         }
@@ -161,6 +168,7 @@ pub(crate) fn list(
     let mut metadata = ListMetadata::default();
     let mut reader = SkippingReader::new(text);
     reader.open(b'{', &"a list of objects")?;
+
     while let Some(name) = reader.name()? {
         match &*name {
             "metadata" => metadata = ListMetadata::deserialize(&mut reader)?,
@@ -168,6 +176,7 @@ pub(crate) fn list(
             _ => drop(reader.skip()?),
         }
     }
+
     Ok(metadata)
 }
 
@@ -189,19 +198,24 @@ pub(crate) fn event(line: &str) -> Result<RawWatchEvent<'_>, Error> {
     let mut object = None;
     let mut reader = SkippingReader::new(line);
     reader.open(b'{', &"an event")?;
+
     while let Some(name) = reader.name()? {
         if name == "type" {
             kind = Some(reader.string(&"the type of an event")?);
             continue;
         }
+
         if name == "object" {
             object = Some(&line[reader.offset()..]);
+
             if kind.is_some() {
                 break;
             }
         }
+
         reader.skip()?;
     }
+
     match (kind, object) {
         (Some(kind), Some(object)) => Ok(RawWatchEvent { kind, object }),
         _ => Err(Error::custom(
@@ -222,6 +236,7 @@ mod tests {
     fn an_object_may_have_nulls() {
         let service = r#"{"metadata":{"name":"a"},"status":{"conditions":[
             {"type":"A","status":"True","reason":"R","message":"","lastTransitionTime":null}]}}"#;
+
         let (decoded, length) = object::<Service>(&format!("{service}, {{")).expect("a Service");
         assert_eq!(decoded.metadata.name.as_deref(), Some("a"));
         assert_eq!(length, service.len());
@@ -232,6 +247,7 @@ mod tests {
             names: Vec<String>,
             size: u32,
         }
+
         let (images, _) = object::<Vec<Image>>(r#"[{"names":null,"size":1}]"#).expect("images");
         assert!(images[0].names.is_empty());
         assert_eq!(images[0].size, 1);
@@ -243,10 +259,12 @@ mod tests {
         let deep = format!("{}1{}", r#"{"f:a":"#.repeat(200), "}".repeat(200));
         let service = format!(r#"{{"metadata":{{"managedFields":[{{"fieldsV1":{deep}}}],"name":"a"}}}}"#);
         let (decoded, length) = object::<Service>(&format!("{service}, {{")).expect("a Service");
+
         assert_eq!(
             (decoded.metadata.name.as_deref(), length),
             (Some("a"), service.len())
         );
+
         assert!(object::<Value>(&format!(r#"{{"metadata":{{}},"spec":{deep}}}"#)).is_err());
     }
 
@@ -254,23 +272,29 @@ mod tests {
     fn a_list_is_read_in_any_order_of_fields() {
         let read = |text: &str| {
             let mut numbers = Vec::new();
+
             let metadata = list(text, &mut |item| {
                 let (number, length) = first::<Vec<i32>>(item)?;
                 numbers.extend(number);
                 Ok(length)
             })?;
+
             Ok::<_, Error>((metadata.resource_version, numbers))
         };
+
         let expected = ("7".to_owned(), vec![1, 2, 3]);
         let compact = r#"{"kind":"L","metadata":{"resourceVersion":"7"},"items":[[1,2],[3]]}"#;
         let spaced = "{ \"items\" : [ [1 , 2] ,\n [3] ] , \"metadata\" : { \"resourceVersion\" : \"7\" } }";
         assert_eq!(read(compact).expect("a list"), expected);
         assert_eq!(read(spaced).expect("a list"), expected);
+
         assert_eq!(
             read(r#"{"items":null}"#).expect("a list"),
             (String::new(), Vec::new())
         );
+
         assert!(read("[1]").is_err());
+
         assert!(
             read(&compact[..compact.len() - 2]).is_err(),
             "a response that was cut off"
@@ -284,16 +308,21 @@ mod tests {
             let (object, _) = first::<Vec<i32>>(event.object)?;
             Ok::<_, Error>((event.kind.into_owned(), object))
         };
+
         let expected = ("ADDED".to_owned(), vec![1]);
+
         assert_eq!(
             split(r#"{"type":"ADDED","object":[1]}"#).expect("an event"),
             expected
         );
+
         assert_eq!(
             split(r#"{"object":[1],"x":{},"type":"ADDED"}"#).expect("an event"),
             expected
         );
+
         assert!(split(r#"{"type":"ADDED"}"#).is_err());
+
         assert!(
             split(r#"{"type":"ADDED","object":[1"#).is_err(),
             "a line that was cut off"

@@ -43,6 +43,7 @@ impl CacheListeners {
 
     pub(crate) fn notify(&self, key: &ObjectKey, old: MaybeObject<'_>, new: MaybeObject<'_>) {
         let has_missed = !self.missed().is_empty();
+
         for (index, listener) in self
             .all
             .read()
@@ -55,6 +56,7 @@ impl CacheListeners {
             } else {
                 None
             };
+
             match missed {
                 // If the listener has never accepted the object, it may know a part of its last state.
                 Some(MissedCall {
@@ -81,10 +83,12 @@ impl CacheListeners {
     pub(crate) fn repeat(&self) {
         let all = self.all.read().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
+
         let due: Vec<_> = self
             .missed()
             .extract_if(.., |_, missed| missed.due <= now)
             .collect();
+
         for (
             (key, index),
             MissedCall {
@@ -106,6 +110,7 @@ impl CacheListeners {
         if panics::contain("event-handler", key, || listener(old, new)).is_none() {
             let failures = failures.saturating_add(1);
             let due = Instant::now() + panics::pause(failures);
+
             self.missed().insert(
                 (key.clone(), index),
                 MissedCall {

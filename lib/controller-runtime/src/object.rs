@@ -41,6 +41,7 @@ pub trait ReflectedObject: Any + Send + Sync {
     fn groups(&self) -> Vec<String>;
     /// The object's labels.
     fn labels(&self) -> Option<&Labels>;
+
     /// See [`ObjectView::required_labels`].
     fn required_labels(&self) -> Option<&Labels> {
         None
@@ -98,6 +99,7 @@ impl<'de, K: Deserialize<'de>> Deserialize<'de> for TypedObject<K> {
 impl<K: k8s_openapi::Metadata<Ty = ObjectMeta> + Send + Sync + 'static> ReflectedObject for TypedObject<K> {
     fn key(&self) -> ObjectKey {
         let metadata = self.0.metadata();
+
         ObjectKey::new(
             metadata.namespace.clone().unwrap_or_default(),
             metadata.name.clone().unwrap_or_default(),
@@ -137,6 +139,7 @@ pub(crate) fn decode<T: ReflectedObject + DeserializeOwned>(
 /// Gives an object its type back.
 pub(crate) fn typed<T: ReflectedObject>(object: Arc<dyn ReflectedObject>) -> Arc<T> {
     let object: Arc<dyn Any + Send + Sync> = object;
+
     object
         .downcast()
         .expect("a cache or a watch decodes all its objects as one type")

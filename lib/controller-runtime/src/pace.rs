@@ -34,6 +34,7 @@ impl WritePacer {
         let mut all = self.lock();
         let writes = all.get_mut(key)?;
         let is_urgent = std::mem::take(&mut writes.is_urgent);
+
         Some(writes.next.saturating_duration_since(Instant::now()))
             .filter(|pause| !is_urgent && !pause.is_zero())
     }
@@ -43,11 +44,13 @@ impl WritePacer {
         let now = Instant::now();
         let mut all = self.lock();
         let pause = (PAUSE_A_POD * u32::try_from(pods).unwrap_or(u32::MAX)).min(PAUSE_MAX);
+
         let writes = all.entry(key.clone()).or_insert(PacedWrites {
             paced_until: now,
             next: now,
             is_urgent: false,
         });
+
         let ahead = (writes.paced_until.saturating_duration_since(now) + pause).min(pause * BURST);
         writes.paced_until = now + ahead;
         writes.next = now + ahead.saturating_sub(pause * (BURST - 1));
@@ -75,16 +78,19 @@ impl WritePacer {
 async fn only_a_burst_waits() {
     let pace = WritePacer::default();
     let key = ObjectKey::new("a", "b");
+
     let write = async |pods| {
         let pause = pace.pause(&key).unwrap_or_default();
         tokio::time::advance(pause).await;
         pace.wrote(&key, pods);
         pause.as_millis()
     };
+
     for (pods, pauses) in [(25, [0, 0, 0, 100, 100]), (9000, [0, 0, 0, 1000, 1000])] {
         for pause in pauses {
             assert_eq!(write(pods).await, pause);
         }
+
         pace.hurry(&key);
         assert_eq!([write(pods).await, write(pods).await], [0, pauses[4]]);
         tokio::time::advance(PAUSE_MAX * BURST).await;

@@ -89,6 +89,7 @@ impl WorkQueue {
             waited: Histogram::new(&NANOSECONDS),
             worked: Histogram::new(&NANOSECONDS),
         };
+
         WorkQueue {
             shared: Arc::new(shared),
         }
@@ -107,9 +108,12 @@ impl WorkQueue {
         if after.is_zero() {
             return self.add(key);
         }
+
         self.shared.retries.fetch_add(1, Ordering::Relaxed);
+
         self.lock()
             .postpone(key, Instant::now() + after.min(POSTPONED_MAX));
+
         self.shared.changed.notify_one();
     }
 
@@ -145,18 +149,23 @@ impl WorkQueue {
                 let now = Instant::now();
                 let woken = state.wake(now);
                 self.shared.adds.fetch_add(woken, Ordering::Relaxed);
+
                 if let Some((key, added)) = state.take(now) {
                     let more = state.ready.count() > 0;
                     drop(state);
                     self.shared.waited.observe(now.saturating_duration_since(added));
+
                     // One notification may have been stored for several keys.
                     if more {
                         self.shared.changed.notify_one();
                     }
+
                     return key;
                 }
+
                 state.later.first().map(|(at, _)| *at)
             };
+
             match wait_until {
                 Some(at) => tokio::select! {
                     () = self.shared.changed.notified() => {}
@@ -173,14 +182,18 @@ impl WorkQueue {
             let mut state = self.lock();
             let taken = state.taken.remove(key);
             let again = state.due.contains_key(key);
+
             if again {
                 state.ready.push(&key.namespace, key.clone());
             }
+
             (taken, again)
         };
+
         if let Some(taken) = taken {
             self.shared.worked.observe(taken.elapsed());
         }
+
         if again {
             self.shared.changed.notify_one();
         }
@@ -199,7 +212,9 @@ impl WorkQueue {
             let depth = u64::try_from(state.due.len()).unwrap_or(u64::MAX);
             (depth, (running().sum(), running().max().unwrap_or_default()))
         };
+
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+
         let WorkQueueInner {
             adds,
             retries,
@@ -207,6 +222,7 @@ impl WorkQueue {
             worked,
             ..
         } = &*self.shared;
+
         WorkQueueMetrics {
             adds: count(adds),
             retries: count(retries),
@@ -226,13 +242,17 @@ impl WorkQueueState {
     /// Returns whether the key was not due already.
     fn make_due(&mut self, key: ObjectKey, now: Instant) -> bool {
         self.cancel_later(&key);
+
         if self.due.contains_key(&key) {
             return false;
         }
+
         self.due.insert(key.clone(), now);
+
         if !self.taken.contains_key(&key) {
             self.ready.push(&key.namespace.clone(), key);
         }
+
         true
     }
 
@@ -240,6 +260,7 @@ impl WorkQueueState {
         if self.later_of.get(&key).is_some_and(|earlier| *earlier <= at) {
             return;
         }
+
         self.cancel_later(&key);
         self.later.insert((at, key.clone()));
         self.later_of.insert(key, at);
@@ -254,14 +275,17 @@ impl WorkQueueState {
     /// Makes the keys due whose time has come, and returns their number.
     fn wake(&mut self, now: Instant) -> u64 {
         let mut woken = 0;
+
         while let Some((at, key)) = self.later.pop_first() {
             if at > now {
                 self.later.insert((at, key));
                 break;
             }
+
             self.later_of.remove(&key);
             woken += u64::from(self.make_due(key, now));
         }
+
         woken
     }
 
@@ -337,10 +361,12 @@ mod tests {
         queue.counts().waited.write("waited", "", &mut out);
         queue.counts().worked.write("worked", "", &mut out);
         let text = out.into_string();
+
         assert!(
             text.contains("waited_sum 2\n") && text.contains("worked_sum 3\n"),
             "{text}"
         );
+
         assert_eq!(queue.counts().working.0, Duration::ZERO);
     }
 
@@ -348,16 +374,19 @@ mod tests {
     async fn each_failure_doubles_the_pause_until_the_failures_are_reset() {
         let queue = WorkQueue::new();
         let mut pauses = Vec::new();
+
         for round in 0..5 {
             if round == 3 {
                 queue.forget(&a());
             }
+
             let begin = Instant::now();
             queue.add_failed(a());
             let key = queue.next().await;
             queue.done(&key);
             pauses.push(begin.elapsed().as_millis());
         }
+
         assert_eq!(pauses, [5, 10, 20, 5, 10]);
     }
 
@@ -366,6 +395,7 @@ mod tests {
         let queue = WorkQueue::new();
         (0..1000).for_each(|number| queue.add(ObjectKey::new("busy", number.to_string())));
         queue.add(ObjectKey::new("quiet", "a"));
+
         for expected in ["busy/0", "quiet/a", "busy/1", "busy/2"] {
             assert_eq!(queue.next().await.to_string(), expected);
         }

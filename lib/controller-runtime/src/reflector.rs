@@ -108,11 +108,13 @@ impl WatchSource {
             self.metadata_only.then_some(metadata),
             Vec::new(),
         );
+
         if !self.needs_managed_fields {
             request
                 .headers_mut()
                 .insert(api_objects::lean::HEADER, HeaderValue::from_static("true"));
         }
+
         request
     }
 
@@ -121,6 +123,7 @@ impl WatchSource {
             ("fieldSelector", self.fields.as_str()),
             ("labelSelector", self.labels.as_str()),
         ];
+
         let selectors = selectors.into_iter().filter(|(_, selector)| !selector.is_empty());
         let query: Vec<(&str, &str)> = query.iter().copied().chain(selectors).collect();
         with_query(self.resource.path(&self.namespace, "", ""), &query)
@@ -157,6 +160,7 @@ pub(crate) fn follow(
         is_lean: false,
         reported: UnreadableObjects::new(),
     };
+
     // Boxed, because the stream moves it in each step.
     let follower = Box::new(Reflector {
         client,
@@ -165,6 +169,7 @@ pub(crate) fn follow(
         watch: None,
         pause: BACKOFF_MIN,
     });
+
     futures::stream::unfold(follower, |mut follower| async move {
         let update = follower.next().await;
         Some((update, follower))
@@ -227,6 +232,7 @@ impl Reflector {
                 self.back_off().await;
                 continue;
             };
+
             match step {
                 Ok(Some(update)) => return update,
                 Ok(None) => {}
@@ -234,9 +240,11 @@ impl Reflector {
                     let what = failure::message(&error);
                     tracing::debug!(resource = %self.decoder.source.resource.plural, error = %what, "watch failed, retrying");
                     self.watch = None;
+
                     if failure::is_expired(&error) {
                         self.from = None;
                     }
+
                     self.back_off().await;
                 }
             }
@@ -248,20 +256,25 @@ impl Reflector {
         let Some(from) = &mut self.from else {
             return Box::pin(self.list()).await.map(Some);
         };
+
         let Some(watch) = &mut self.watch else {
             let from = from.clone();
             self.watch = Some(Box::pin(self.open(&from)).await?);
             return Ok(None);
         };
+
         // A watch of the server in this process does not wait while there are changes.
         tokio::task::coop::consume_budget().await;
+
         match watch.lines.next().await {
             Ok(Some(line)) => {
                 let update = self.decoder.event(text(line)?, from)?;
+
                 if update.is_none() {
                     self.from = None;
                     self.watch = None;
                 }
+
                 Ok(update)
             }
             // The watch has ended or the connection broke. The next watch resumes after the last complete
@@ -269,12 +282,14 @@ impl Reflector {
             Ok(None) | Err(_) => {
                 let begin = watch.begin;
                 self.watch = None;
+
                 if begin.elapsed() < BACKOFF_MIN {
                     // A server that ends each watch at once would otherwise get requests without a pause.
                     self.back_off().await;
                 } else {
                     self.pause = BACKOFF_MIN;
                 }
+
                 Ok(None)
             }
         }
@@ -287,16 +302,20 @@ impl Reflector {
 
     async fn list(&mut self) -> Result<ReflectorEvent, kube::Error> {
         let versions = self.decoder.source.versions.clone();
+
         let _turn = match &versions {
             Some(versions) => versions.listing.acquire().await.ok(),
             None => None,
         };
+
         let response = self
             .client
             .send(self.decoder.source.request(&[], METADATA_ONLY_LIST))
             .await?;
+
         let mut listed = ListedObjects::default();
         self.decoder.is_lean = response.headers().contains_key(api_objects::lean::HEADER);
+
         let from = if self.decoder.is_lean {
             self.decoder
                 .list_of_lines(response.into_body(), &mut listed)
@@ -304,6 +323,7 @@ impl Reflector {
         } else {
             self.decoder.list(response.into_body(), &mut listed).await?
         };
+
         let at = position(&from);
         self.from = Some(from);
         self.pause = BACKOFF_MIN;
@@ -313,19 +333,23 @@ impl Reflector {
 
     async fn open(&mut self, from: &str) -> Result<OpenWatch, kube::Error> {
         let begin = Instant::now();
+
         let query = [
             ("watch", "true"),
             ("allowWatchBookmarks", "true"),
             ("timeoutSeconds", WATCH_SECONDS),
             ("resourceVersion", from),
         ];
+
         let mut request = self.decoder.source.request(&query, METADATA_ONLY);
+
         // Some servers compress each event as a gzip member of its own, and most clients read only the first
         // member.
         request.headers_mut().insert(
             http::header::ACCEPT_ENCODING,
             HeaderValue::from_static("identity"),
         );
+
         Ok(OpenWatch {
             lines: LineSplitter::new(self.client.send(request).await?.into_body()),
             begin,
@@ -337,16 +361,20 @@ impl Decoder {
     /// Reads a list, and returns its resource version.
     async fn list(&mut self, mut body: Body, listed: &mut ListedObjects) -> Result<String, kube::Error> {
         let mut items = ListSplitter::default();
+
         while let Some(piece) = next_piece(&mut body).await? {
             let mut rest = &piece[..];
+
             while !rest.is_empty() {
                 let (length, item) = items.read(rest).map_err(kube::Error::SerdeError)?;
                 rest = &rest[length..];
+
                 if let Some(item) = item {
                     self.item(item, listed).await?;
                 }
             }
         }
+
         Ok(items.finish().map_err(kube::Error::SerdeError)?.resource_version)
     }
 
@@ -354,13 +382,16 @@ impl Decoder {
     async fn list_of_lines(&mut self, body: Body, listed: &mut ListedObjects) -> Result<String, kube::Error> {
         let mut lines = LineSplitter::new(body);
         let mut envelope = String::new();
+
         while let Some(line) = lines.next().await? {
             match text(line)? {
                 item if item.starts_with('{') && !envelope.is_empty() => self.item(item, listed).await?,
                 other => envelope.push_str(other),
             }
         }
+
         let misplaced = &mut |_: &str| Err(serde_json::Error::custom("an item does not begin a line"));
+
         Ok(json::list(&envelope, misplaced)
             .map_err(kube::Error::SerdeError)?
             .resource_version)
@@ -373,9 +404,11 @@ impl Decoder {
                 let MinimalMetadata {
                     namespace, name, uid, ..
                 } = self.report(text, &error)?;
+
                 listed.unreadable.insert(ObjectKey::new(namespace, name), uid);
             }
         }
+
         // A list from the server in this process never waits, and would keep the thread from the leases of nodes.
         tokio::task::coop::consume_budget().await;
         Ok(())
@@ -385,6 +418,7 @@ impl Decoder {
     /// needed.
     fn event(&mut self, line: &str, from: &mut String) -> Result<Option<ReflectorEvent>, kube::Error> {
         let event = json::event(line).map_err(kube::Error::SerdeError)?;
+
         let update = match &*event.kind {
             "ERROR" => {
                 let (status, _) = json::first::<Status>(event.object).map_err(kube::Error::SerdeError)?;
@@ -393,15 +427,18 @@ impl Decoder {
             "BOOKMARK" => {
                 let (bookmark, _) =
                     json::object::<PartialObject>(event.object).map_err(kube::Error::SerdeError)?;
+
                 *from = bookmark.metadata.resource_version;
                 ReflectorEvent::Advance(position(from))
             }
             kind => match self.decode(event.object) {
                 Ok(object) => {
                     object.resource_version().clone_into(from);
+
                     if !self.reported.is_empty() {
                         self.reported.remove(&object.key());
                     }
+
                     if kind == "DELETED" {
                         ReflectorEvent::Remove(object)
                     } else {
@@ -416,15 +453,18 @@ impl Decoder {
                         uid,
                         resource_version,
                     } = self.report(event.object, &error)?;
+
                     if kind == "DELETED" {
                         // An earlier state may have been passed on. A new list shows that the object is gone.
                         return Ok(None);
                     }
+
                     *from = resource_version;
                     ReflectorEvent::Unreadable(ObjectKey::new(namespace, name), uid, position(from))
                 }
             },
         };
+
         Ok(Some(update))
     }
 
@@ -432,18 +472,22 @@ impl Decoder {
     fn decode(&self, text: &str) -> Result<Arc<dyn ReflectedObject>, serde_json::Error> {
         // In the types of `k8s-openapi`, the managed fields of a pod take more memory than the rest of it.
         let is_wanted_whole = self.is_lean || self.source.needs_managed_fields;
+
         let shorter = if is_wanted_whole {
             None
         } else {
             json::without_managed_fields(text)
         };
+
         let text = shorter.as_deref().unwrap_or(text);
+
         let decoded = panics::contain("decoder", &self.source.resource.plural, || {
             match &self.source.versions {
                 Some(versions) => versions.decode(text, self.decode),
                 None => (self.decode)(text),
             }
         });
+
         decoded.unwrap_or_else(|| Err(serde_json::Error::custom("the decoder panicked")))
     }
 
@@ -455,6 +499,7 @@ impl Decoder {
         let (MinimalObject { metadata }, _) = json::object(text).map_err(kube::Error::SerdeError)?;
         let resource = &self.source.resource.plural;
         let object = ObjectKey::new(&metadata.namespace, &metadata.name);
+
         if self
             .reported
             .insert(object.clone(), metadata.uid.clone())
@@ -463,6 +508,7 @@ impl Decoder {
         {
             tracing::warn!(%resource, %object, %error, "cannot decode an object, keeping its last readable state");
         }
+
         crate::undecoded::note(crate::undecoded::UndecodedObject {
             resource: self.source.resource.clone(),
             namespace: metadata.namespace.clone(),
@@ -470,6 +516,7 @@ impl Decoder {
             resource_version: metadata.resource_version.clone(),
             error: error.to_string(),
         });
+
         Ok(metadata)
     }
 }
@@ -479,16 +526,20 @@ fn managed_fields_from_the_network_are_decoded_only_on_request() {
     type Map = crate::TypedObject<k8s_openapi::api::core::v1::ConfigMap>;
     let text = r#"{"metadata":{"managedFields":[{"manager":"]"}],"name":"a"},"data":{"managedFields":"b"}}"#;
     let all = WatchSource::all(&ResourceType::namespaced("", "v1", "configmaps", "ConfigMap"));
+
     for (source, is_kept) in [(all.clone(), false), (all.with_managed_fields(), true)] {
         let decode = crate::object::decode::<Map>;
+
         let decoder = Decoder {
             source,
             decode,
             is_lean: false,
             reported: UnreadableObjects::new(),
         };
+
         let map = crate::object::typed::<Map>(decoder.decode(text).unwrap());
         assert_eq!(map.metadata.managed_fields.is_some(), is_kept);
+
         assert_eq!(
             (map.key().name.as_str(), map.data.as_ref().map(BTreeMap::len)),
             ("a", Some(1))

@@ -70,25 +70,31 @@ impl ResourceType {
     /// An empty namespace on a namespaced resource means all namespaces.
     pub fn path(&self, namespace: &str, name: &str, subresource: &str) -> String {
         let mut path = String::with_capacity(128);
+
         if self.group.is_empty() {
             path.extend(["/api/", &self.version]);
         } else {
             path.extend(["/apis/", &self.group, "/", &self.version]);
         }
+
         if self.namespaced && !namespace.is_empty() {
             path.push_str("/namespaces/");
             push_segment(&mut path, namespace);
         }
+
         path.push('/');
         path.push_str(&self.plural);
+
         if !name.is_empty() {
             path.push('/');
             push_segment(&mut path, name);
         }
+
         if !subresource.is_empty() {
             path.push('/');
             path.push_str(subresource);
         }
+
         path
     }
 }
@@ -107,16 +113,20 @@ mod tests {
     fn paths_follow_scope_and_group() {
         let pods = ResourceType::namespaced("", "v1", "pods", "Pod");
         let roles = ResourceType::cluster("rbac.authorization.k8s.io", "v1", "clusterroles", "ClusterRole");
+
         assert_eq!(
             pods.path("a", "b", "status"),
             "/api/v1/namespaces/a/pods/b/status"
         );
+
         assert_eq!(pods.path("", "", ""), "/api/v1/pods");
         assert_eq!(ResourceType::of::<k8s_openapi::api::core::v1::Pod>(), pods);
+
         assert_eq!(
             roles.path("ignored", "system:a b", ""),
             "/apis/rbac.authorization.k8s.io/v1/clusterroles/system:a%20b"
         );
+
         assert_eq!(
             ResourceType::of::<k8s_openapi::api::rbac::v1::ClusterRole>(),
             roles

@@ -50,13 +50,16 @@ fn tree(word: &str) -> json_tree::Value {
         tree["metadata"]["deletionTimestamp"] = "12026-01-01T00:00:00Z".into();
         return tree;
     }
+
     if let Some(word) = word.strip_suffix('!') {
         let mut tree = tree(word);
         tree["size"] = "large".into();
         return tree;
     }
+
     let (word, group) = word.split_once('=').unwrap_or((word, "none"));
     let (name, version) = word.split_once('@').expect("a version");
+
     json!({ "metadata": {
         "name": name, "namespace": "a", "uid": format!("u-{name}"), "resourceVersion": version, "labels": { "group": group },
     } })
@@ -66,6 +69,7 @@ fn tree(word: &str) -> json_tree::Value {
 /// or `fail`.
 fn answer(script: &str) -> Response<Body> {
     let mut words = script.split_whitespace();
+
     let body = match words.next() {
         Some("list") => {
             let version = words.next().expect("a version");
@@ -75,12 +79,15 @@ fn answer(script: &str) -> Response<Body> {
         Some("watch") => words.map(|word| format!("{}\n", event(word))).collect(),
         _ => {
             let body = json!({ "kind": "Status", "status": "Failure", "code": 500, "message": "no", "reason": "InternalError" });
+
             let response = Response::builder()
                 .status(500)
                 .body(Body::from(body.to_string().into_bytes()));
+
             return response.expect("a response");
         }
     };
+
     Response::new(Body::from(body.into_bytes()))
 }
 
@@ -90,11 +97,13 @@ fn event(word: &str) -> json_tree::Value {
             "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure", "code": 410, "reason": "Expired", "message": "too old",
         } });
     }
+
     if let Some(version) = word.strip_prefix("bookmark@") {
         return json!({ "type": "BOOKMARK", "object": {
             "kind": "Thing", "apiVersion": "v1", "metadata": { "resourceVersion": version },
         } });
     }
+
     match word.split_at(1) {
         ("-", word) => json!({ "type": "DELETED", "object": tree(word) }),
         (_, word) => json!({ "type": "MODIFIED", "object": tree(word) }),
@@ -107,15 +116,19 @@ fn scripted(script: &[&'static str], stop: CancellationToken) -> (Client, Arc<Mu
     let requests = Arc::new(Mutex::new(Vec::new()));
     let log = Arc::clone(&requests);
     let answers = script.to_vec();
+
     let service = tower::service_fn(move |request: Request<Body>| {
         let mut log = log.lock().expect("no panic");
         let query = request.uri().query().unwrap_or_default();
+
         let from = query
             .split('&')
             .find_map(|part| part.strip_prefix("resourceVersion="));
+
         log.push(from.map_or("list".to_owned(), |from| format!("watch {from}")));
         let next = answers.get(log.len() - 1).copied();
         let stop = stop.clone();
+
         async move {
             match next {
                 Some(script) => Ok::<_, Infallible>(answer(script)),
@@ -126,6 +139,7 @@ fn scripted(script: &[&'static str], stop: CancellationToken) -> (Client, Arc<Mu
             }
         }
     });
+
     (Client::new(kube::Client::new(service, "default")), requests)
 }
 
@@ -136,16 +150,19 @@ async fn follow(script: &[&'static str]) -> (Vec<String>, Vec<String>, Cache<Thi
     let cache = Cache::<Thing>::new();
     let changes = Arc::new(Mutex::new(Vec::new()));
     let log = Arc::clone(&changes);
+
     cache.on_change(move |change| {
         let mark = match (change.old, change.new) {
             (None, _) => '+',
             (_, None) => '-',
             _ => '~',
         };
+
         log.lock()
             .expect("no panic")
             .push(format!("{mark}{}", change.latest().metadata.name));
     });
+
     cache.follow(client, WatchSource::all(&THINGS), cancel).await;
     let requests = requests.lock().expect("no panic").clone();
     let changes = changes.lock().expect("no panic").clone();
@@ -162,20 +179,25 @@ async fn a_broken_watch_is_resumed_and_an_expired_position_causes_a_new_list() {
         "watch gone",
         "list 30 y@20 z@11",
     ];
+
     let (requests, changes, cache) = follow(&script).await;
+
     assert_eq!(
         requests,
         [
             "list", "watch 10", "watch 15", "watch 15", "watch 16", "list", "watch 30"
         ]
     );
+
     assert_eq!(changes, ["+x", "+y", "+z", "-x", "~y"]);
     assert_eq!(cache.position(), 30);
+
     let names: Vec<String> = cache
         .all()
         .iter()
         .map(|thing| thing.metadata.name.clone())
         .collect();
+
     assert_eq!(names, ["y", "z"]);
     assert!(cache.group("g").is_empty());
     assert_eq!(cache.group("none").len(), 2);
@@ -204,6 +226,7 @@ async fn an_unreadable_object_is_ignored() {
         "list 13 z@12",
         "watch +y@14",
     ];
+
     let (requests, changes, cache) = follow(&script).await;
     assert_eq!(requests, ["list", "watch 10", "list", "watch 13", "watch 14"]);
     assert_eq!(changes, ["+x", "+z", "-x", "+y"]);
@@ -219,8 +242,10 @@ async fn an_unreadable_object_is_not_absent() {
         "list 20 x@15? y@6? z@11!",
         "watch +z@21",
     ];
+
     let (_, changes, cache) = follow(&script).await;
     assert_eq!(changes, ["+w", "+x", "-w", "+z"]);
+
     assert_eq!(
         cache
             .get(&ObjectKey::new("a", "x"))
@@ -229,10 +254,12 @@ async fn an_unreadable_object_is_not_absent() {
             .resource_version,
         "5"
     );
+
     assert_eq!(
         ["w", "x", "y", "z"].map(|name| cache.is_unreadable(&ObjectKey::new("a", name))),
         [false, true, true, false]
     );
+
     assert_eq!(
         ["", "a", "b"].map(|namespace| cache.has_unreadable(namespace)),
         [false, true, false]
@@ -245,34 +272,44 @@ async fn a_listener_that_panics_is_called_again_and_stops_no_other() {
         &["list 10 x@5 y@6", "watch +x@11 +y@12"],
         CancellationToken::new(),
     );
+
     let cache = Cache::<Thing>::new();
     let calls = Arc::new(Mutex::new(Vec::new()));
     let began = tokio::time::Instant::now();
+
     for listener in ["faulty", "sound"] {
         let calls = Arc::clone(&calls);
+
         cache.on_change(move |change| {
             let name = &change.latest().metadata.name;
             let second = began.elapsed().as_secs();
+
             assert!(
                 listener == "sound" || name == "y" || second > 2,
                 "an injected fault"
             );
+
             let [old, new] =
                 [change.old, change.new].map(|side| side.map_or(0, |thing| thing.metadata.position()));
+
             calls
                 .lock()
                 .expect("no panic")
                 .push(format!("{second}s {listener} {name} {old}>{new}"));
         });
     }
+
     let following = cache.follow(client, WatchSource::all(&THINGS), CancellationToken::new());
+
     assert!(
         tokio::time::timeout(Duration::from_secs(600), following)
             .await
             .is_err()
     );
+
     let expected = "0s sound x 0>5, 0s faulty y 0>6, 0s sound y 0>6, 0s sound x 5>11, 0s faulty y 6>12, \
                     0s sound y 6>12, 6s faulty x 0>11";
+
     assert_eq!(calls.lock().expect("no panic").join(", "), expected);
 }
 
@@ -280,6 +317,7 @@ async fn a_listener_that_panics_is_called_again_and_stops_no_other() {
 #[tokio::test(start_paused = true)]
 async fn a_key_that_panics_is_retried_and_stops_no_other() {
     struct Faulty(tokio::time::Instant, Mutex<Vec<String>>);
+
     impl Reconcile for Faulty {
         fn name(&self) -> &'static str {
             "faulty"
@@ -292,10 +330,12 @@ async fn a_key_that_panics_is_retried_and_stops_no_other() {
             Ok(Action::AwaitChange)
         }
     }
+
     let faulty = Arc::new(Faulty(tokio::time::Instant::now(), Mutex::default()));
     let queue = WorkQueue::new();
     queue.add(ObjectKey::new("", "bad"));
     queue.add(ObjectKey::new("", "good"));
+
     let working = crate::controller::run(
         Arc::clone(&faulty),
         queue,
@@ -303,21 +343,25 @@ async fn a_key_that_panics_is_retried_and_stops_no_other() {
         Vec::new(),
         CancellationToken::new(),
     );
+
     assert!(
         tokio::time::timeout(Duration::from_secs(600), working)
             .await
             .is_err()
     );
+
     assert_eq!(
         *faulty.1.lock().expect("no panic"),
         ["0s bad", "0s good", "1s bad", "3s bad", "7s bad"]
     );
+
     assert_eq!(panics::count("faulty"), 3);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_pause_of_zero_lets_the_time_pass() {
     struct Deadline(tokio::time::Instant, Mutex<usize>);
+
     impl Reconcile for Deadline {
         fn name(&self) -> &'static str {
             "deadline"
@@ -327,6 +371,7 @@ async fn a_pause_of_zero_lets_the_time_pass() {
             let mut calls = self.1.lock().expect("no panic");
             *calls += 1;
             let waits = self.0.elapsed().is_zero() && *calls < 100;
+
             Ok(if waits {
                 Action::RequeueAfter(Duration::ZERO)
             } else {
@@ -334,9 +379,11 @@ async fn a_pause_of_zero_lets_the_time_pass() {
             })
         }
     }
+
     let deadline = Arc::new(Deadline(tokio::time::Instant::now(), Mutex::default()));
     let queue = WorkQueue::new();
     queue.add(ObjectKey::new("", "a"));
+
     let working = crate::controller::run(
         Arc::clone(&deadline),
         queue,
@@ -344,11 +391,13 @@ async fn a_pause_of_zero_lets_the_time_pass() {
         Vec::new(),
         CancellationToken::new(),
     );
+
     assert!(
         tokio::time::timeout(Duration::from_secs(1), working)
             .await
             .is_err()
     );
+
     assert_eq!(*deadline.1.lock().expect("no panic"), 2);
 }
 
@@ -368,12 +417,14 @@ async fn a_watch_reports_whole_lists_and_single_changes() {
         "watch gone",
         "list 30 y@20",
     ];
+
     let cancel = CancellationToken::new();
     let (client, requests) = scripted(&script, cancel.clone());
     let source = WatchSource::all(&ResourceType::of::<ConfigMap>()).fields("metadata.name!=a");
     let mut watch = TypedWatcher::<ConfigMap>::new(client, source);
     let name = |object: ConfigMap| object.metadata.name.expect("a name");
     let mut events = Vec::new();
+
     loop {
         // The timeout drops the future in the middle of requests and pauses, and no event may be lost by
         // that.
@@ -381,12 +432,14 @@ async fn a_watch_reports_whole_lists_and_single_changes() {
             () = cancel.cancelled() => break,
             event = tokio::time::timeout(Duration::from_millis(7), watch.next()) => event,
         };
+
         events.extend(event.ok().map(|event| match event {
             WatcherEvent::Listed(objects) => objects.into_iter().map(name).collect::<Vec<_>>().join(" "),
             WatcherEvent::Applied(object) => format!("+{}", name(object)),
             WatcherEvent::Deleted(object) => format!("-{}", name(object)),
         }));
     }
+
     assert_eq!(events, ["x y", "+z", "-x", "y"]);
     assert_eq!(requests.lock().expect("no panic").len(), 6);
 }
@@ -396,6 +449,7 @@ fn selectors_are_part_of_the_path() {
     let source = WatchSource::all(&THINGS)
         .fields("spec.nodeName=a")
         .labels("b in (c)");
+
     let path = "/api/v1/things?watch=true&fieldSelector=spec.nodeName%3Da&labelSelector=b%20in%20%28c%29";
     assert_eq!(source.path(&[("watch", "true")]), path);
     assert_eq!(WatchSource::all(&THINGS).path(&[]), "/api/v1/things");
@@ -407,9 +461,11 @@ fn expectations_hold_until_the_cache_contains_the_writes() {
     let expectations = Expectations::default();
     let key = ObjectKey::new("a", "owner");
     let at = |second| Timestamp::from_second(second).expect("in range");
+
     cache
         .store()
         .apply(ReflectorEvent::Replace(vec![thing("x@5")], Default::default(), 5));
+
     assert!(expectations.satisfied(&key, &cache, at(0)));
     expectations.wrote(&key, 7, at(0));
     expectations.deleted(&key, ObjectKey::new("a", "x"), "u-x".to_owned(), at(0));
@@ -427,11 +483,13 @@ fn an_owner_waits_while_one_of_its_objects_is_unreadable() {
     let cache = Cache::<Thing>::new();
     let expectations = Expectations::default();
     let acts = |name: &str| expectations.satisfied(&ObjectKey::new("a", name), &cache, Timestamp::UNIX_EPOCH);
+
     cache.store().apply(ReflectorEvent::Unreadable(
         ObjectKey::new("a", "web-0"),
         "u-web-0".to_owned(),
         5,
     ));
+
     assert_eq!(["web", "web-0", "we", "db"].map(acts), [false, false, true, true]);
     cache.store().apply(ReflectorEvent::Put(thing("web-0@6")));
     assert!(acts("web"));

@@ -37,12 +37,15 @@ pub fn all() -> Vec<UndecodedObject> {
 
 pub(crate) fn note(object: UndecodedObject) {
     let mut all = OBJECTS.lock().unwrap_or_else(PoisonError::into_inner);
+
     all.retain(|old| {
         (&old.resource.plural, &old.namespace, &old.name)
             != (&object.resource.plural, &object.namespace, &object.name)
     });
+
     if all.len() == OBJECTS_MAX {
         all.pop_front();
     }
+
     all.push_back(object);
 }

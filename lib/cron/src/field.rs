@@ -16,16 +16,19 @@ pub(crate) const MINUTES: FieldBounds = FieldBounds {
     max: 59,
     names: &[],
 };
+
 pub(crate) const HOURS: FieldBounds = FieldBounds {
     min: 0,
     max: 23,
     names: &[],
 };
+
 pub(crate) const DAYS: FieldBounds = FieldBounds {
     min: 1,
     max: 31,
     names: &[],
 };
+
 pub(crate) const MONTHS: FieldBounds = FieldBounds {
     min: 1,
     max: 12,
@@ -33,6 +36,7 @@ pub(crate) const MONTHS: FieldBounds = FieldBounds {
         "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec",
     ],
 };
+
 pub(crate) const WEEKDAYS: FieldBounds = FieldBounds {
     min: 0,
     max: 6,
@@ -53,9 +57,11 @@ impl FieldBounds {
     /// Parses a field.
     pub(crate) fn parse(&self, text: &str) -> Result<u64, String> {
         let mut set = 0;
+
         for part in text.split(',').filter(|part| !part.is_empty()) {
             set |= self.range(part)?;
         }
+
         Ok(set)
     }
 
@@ -63,6 +69,7 @@ impl FieldBounds {
     fn range(&self, text: &str) -> Result<u64, String> {
         let parts: Vec<&str> = text.split('/').collect();
         let ends: Vec<&str> = parts[0].split('-').collect();
+
         let (start, mut end, mut star) = match ends.as_slice() {
             ["*" | "?", ..] => (self.min, self.max, STAR),
             [only] => {
@@ -72,45 +79,55 @@ impl FieldBounds {
             [start, end] => (self.number(start)?, self.number(end)?, 0),
             _ => return Err(format!("too many hyphens: {text}")),
         };
+
         let step = match parts.as_slice() {
             [_] => 1,
             [_, step] => {
                 let step = number(step)?;
+
                 if ends.len() == 1 {
                     end = self.max;
                 }
+
                 if step > 1 {
                     star = 0;
                 }
+
                 step
             }
             _ => return Err(format!("too many slashes: {text}")),
         };
+
         if start < self.min {
             return Err(format!(
                 "beginning of range ({start}) below minimum ({}): {text}",
                 self.min
             ));
         }
+
         if end > self.max {
             return Err(format!(
                 "end of range ({end}) above maximum ({}): {text}",
                 self.max
             ));
         }
+
         if start > end {
             return Err(format!(
                 "beginning of range ({start}) beyond end of range ({end}): {text}"
             ));
         }
+
         if step == 0 {
             return Err(format!("step of range should be a positive number: {text}"));
         }
+
         Ok(bits(start, end, step) | star)
     }
 
     fn number(&self, text: &str) -> Result<u64, String> {
         let name = text.to_lowercase();
+
         match (self.min..).zip(self.names).find(|(_, known)| **known == name) {
             Some((number, _)) => Ok(number),
             None => number(text),
@@ -127,11 +144,14 @@ fn bits(start: u64, end: u64, step: u64) -> u64 {
 /// Parses a number like Go's `strconv.Atoi`, with its error messages.
 fn number(text: &str) -> Result<u64, String> {
     let digits = text.strip_prefix(['+', '-']).unwrap_or(text);
+
     let refused =
         |why: &str| format!("failed to parse int from {text}: strconv.Atoi: parsing {text:?}: {why}");
+
     if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(refused("invalid syntax"));
     }
+
     let number: i64 = text.parse().map_err(|_| refused("value out of range"))?;
     u64::try_from(number).map_err(|_| format!("negative number ({number}) not allowed: {text}"))
 }

@@ -53,6 +53,7 @@ impl CronSchedule {
     /// if it has none. Returns `None` if no time in the next five years matches.
     pub fn next_after(&self, start: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         let second = Timestamp::from_second(start.as_second()).ok()?;
+
         match &self.due {
             Recurrence::Every(delay) => second.checked_add(*delay).ok(),
             Recurrence::Fields(fields) => {
@@ -69,11 +70,13 @@ impl CronFields {
     fn next_from(&self, start: &Zoned) -> Option<Zoned> {
         let zone = start.time_zone().clone();
         let last_year = start.year().checked_add(YEARS_MAX)?;
+
         // The first minute that begins at or after `start`.
         let mut time = match start.second() {
             0 => start.clone(),
             second => start.checked_add((60 - i64::from(second)).seconds()).ok()?,
         };
+
         while time.year() <= last_year {
             if !has(self.months, time.month()) {
                 time = midnight(time.date().first_of_month().checked_add(1.month()).ok()?, &zone)?;
@@ -88,6 +91,7 @@ impl CronFields {
                 return Some(time);
             }
         }
+
         None
     }
 
@@ -96,6 +100,7 @@ impl CronFields {
     fn has_day(&self, date: Date) -> bool {
         let day = has(self.days, date.day());
         let weekday = has(self.weekdays, date.weekday().to_sunday_zero_offset());
+
         if (self.days | self.weekdays) & field::STAR != 0 {
             day && weekday
         } else {

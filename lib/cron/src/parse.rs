@@ -10,12 +10,15 @@ pub(crate) fn schedule(text: &str) -> Result<CronSchedule, String> {
     if text.is_empty() {
         return Err("empty spec string".to_owned());
     }
+
     let (zone, rest) = leading_zone(text)?;
+
     let due = if rest.starts_with('@') {
         word(rest)?
     } else {
         Recurrence::Fields(fields(rest)?)
     };
+
     Ok(CronSchedule { due, zone })
 }
 
@@ -24,11 +27,14 @@ fn leading_zone(text: &str) -> Result<(Option<TimeZone>, &str), String> {
     if !text.starts_with("TZ=") && !text.starts_with("CRON_TZ=") {
         return Ok((None, text));
     }
+
     let (_, named) = text.split_once('=').expect("both prefixes end with it");
+
     // Without a space after the time zone, upstream's parser fails with this runtime error.
     let Some((name, rest)) = named.split_once(' ') else {
         return Err("invalid schedule format: runtime error: slice bounds out of range [:-1]".to_owned());
     };
+
     let zone = zone(name).map_err(|error| format!("provided bad location {name}: {error}"))?;
     Ok((Some(zone), rest.trim()))
 }
@@ -38,12 +44,15 @@ pub fn zone(name: &str) -> Result<TimeZone, String> {
     if matches!(name, "" | "UTC") {
         return Ok(TimeZone::UTC);
     }
+
     if name == "Local" {
         return Ok(TimeZone::system());
     }
+
     let known = TimeZone::get(name)
         .ok()
         .filter(|zone| zone.iana_name() == Some(name));
+
     known
         .or_else(|| built_in(name))
         .ok_or_else(|| format!("unknown time zone {name}"))
@@ -57,13 +66,16 @@ fn built_in(name: &str) -> Option<TimeZone> {
 
 fn fields(text: &str) -> Result<CronFields, String> {
     let parts: Vec<&str> = text.split_whitespace().collect();
+
     let [minute, hour, day, month, weekday] = parts.as_slice() else {
         let count = parts.len();
+
         return Err(format!(
             "expected exactly 5 fields, found {count}: [{}]",
             parts.join(" ")
         ));
     };
+
     Ok(CronFields {
         minutes: MINUTES.parse(minute)?,
         hours: HOURS.parse(hour)?,
@@ -81,10 +93,12 @@ fn word(text: &str) -> Result<Recurrence, String> {
         months: MONTHS.all(),
         weekdays: WEEKDAYS.all(),
     };
+
     let daily = CronFields {
         hours: HOURS.first(),
         ..hourly
     };
+
     Ok(Recurrence::Fields(match text {
         "@yearly" | "@annually" => CronFields {
             days: DAYS.first(),
@@ -109,8 +123,10 @@ fn every(text: &str) -> Result<Recurrence, String> {
     let Some(delay) = text.strip_prefix("@every ") else {
         return Err(format!("unrecognized descriptor: {text}"));
     };
+
     let delay =
         duration::parse(delay).map_err(|error| format!("failed to parse duration {text}: {error}"))?;
+
     // The interval is rounded down to whole seconds and is at least one second.
     Ok(Recurrence::Every(jiff::SignedDuration::from_secs(
         delay.as_secs().max(1),

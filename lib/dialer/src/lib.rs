@@ -34,6 +34,7 @@ const BUFFER_BYTES_MAX: usize = 256 << 10;
 pub async fn connect(host: impl ToSocketAddrs) -> io::Result<TcpStream> {
     let addresses: Vec<_> = tokio::net::lookup_host(host).await?.collect();
     let stream = race(addresses, TcpStream::connect::<SocketAddr>).await?;
+
     // It fails only for a connection that is already broken, which the first write reports.
     let _ = stream.set_nodelay(true);
     Ok(stream)
@@ -50,19 +51,23 @@ async fn race<T, F: Future<Output = io::Result<T>>>(
     {
         addresses[1..=other].rotate_right(1);
     }
+
     addresses.truncate(ADDRESSES_MAX);
     let mut waiting = addresses.into_iter();
     let mut running = FuturesUnordered::new();
     let mut failure = None;
+
     loop {
         if let Some(address) = waiting.next() {
             running.push(attempt(address));
         }
+
         let ended = if waiting.as_slice().is_empty() {
             Ok(running.next().await)
         } else {
             tokio::time::timeout(HEAD_START, running.next()).await
         };
+
         match ended {
             Ok(Some(Ok(connected))) => return Ok(connected),
             Ok(Some(Err(error))) => failure = failure.or(Some(error)),
@@ -76,10 +81,12 @@ async fn race<T, F: Future<Output = io::Result<T>>>(
 /// accepts the outdated forms of headers that Go accepts.
 pub fn http1() -> Builder {
     let mut builder = Builder::new();
+
     builder
         .max_headers(HEADERS_MAX)
         .max_buf_size(BUFFER_BYTES_MAX)
         .title_case_headers(true);
+
     builder.allow_obsolete_multiline_headers_in_responses(true);
     builder.allow_spaces_after_header_name_in_responses(true);
     builder
@@ -143,18 +150,22 @@ mod tests {
             ("", "the name has no address after 0"),
         ] {
             let words: Vec<_> = addresses.split_whitespace().collect();
+
             let ip = |word: &str| match &word[..1] {
                 "4" => IpAddr::from(Ipv4Addr::LOCALHOST),
                 _ => IpAddr::from(Ipv6Addr::LOCALHOST),
             };
+
             let all = words
                 .iter()
                 .zip(0..)
                 .map(|(word, at)| SocketAddr::new(ip(word), at))
                 .collect();
+
             let attempt = |address: SocketAddr| {
                 let at = address.port();
                 let word = words[usize::from(address.port())];
+
                 async move {
                     match &word[1..] {
                         "s" => std::future::pending().await,
@@ -162,11 +173,14 @@ mod tests {
                         "l" => tokio::time::sleep(Duration::from_secs(1)).await,
                         _ => {}
                     }
+
                     Ok(at.to_string())
                 }
             };
+
             let began = tokio::time::Instant::now();
             let result = race(all, attempt).await.unwrap_or_else(|error| error.to_string());
+
             assert_eq!(
                 format!("{result} after {}", began.elapsed().as_millis()),
                 expected,

@@ -18,6 +18,7 @@ pub const HTTPS_PROXY: &str = "HTTPS_PROXY";
 pub const HTTP_PROXY: &str = "HTTP_PROXY";
 /// The variable with the hosts that are reached directly.
 pub const NO_PROXY: &str = "NO_PROXY";
+
 /// What no proxy can reach for this host. Clouds serve the identity of a host at a link-local address.
 pub const LOCAL: &str =
     "localhost,127.0.0.0/8,::1,169.254.0.0/16,fe80::/10,fd00:ec2::254,metadata.google.internal";
@@ -82,11 +83,13 @@ impl Proxies {
     #[must_use]
     pub fn only_for(self, url: &reqwest::Url) -> Self {
         let needed = self.choose(url).map(str::to_owned);
+
         let (http, https) = if url.scheme() == "http" {
             (needed, None)
         } else {
             (None, needed)
         };
+
         Self { http, https, ..self }
     }
 
@@ -112,6 +115,7 @@ impl Proxies {
                 .transpose()
                 .map_err(|_| InvalidProxy(name))?;
         }
+
         let proxies = self.clone();
         let choose = move |target: &reqwest::Url| proxies.choose(target).map(str::to_owned);
         Ok(builder.no_proxy().proxy(reqwest::Proxy::custom(choose)))
@@ -124,6 +128,7 @@ impl Proxies {
             &self.https
         }
         .as_deref()?;
+
         let host = target.host_str()?;
         let port = target.port_or_known_default()?;
         (!is_direct(host, port) && !is_listed(&self.exceptions, &canonical(host), port)).then_some(proxy)
@@ -141,6 +146,7 @@ pub fn variable(name: &str) -> Option<String> {
 pub fn is_direct(host: &str, port: u16) -> bool {
     let host = canonical(host);
     let is_in = |list: &str| is_listed(list, &host, port);
+
     is_in(LOCAL)
         || match OF_SERVER.load().as_ref() {
             None => variable(NO_PROXY).is_some_and(|list| is_in(&list)),
@@ -158,6 +164,7 @@ fn canonical(host: &str) -> String {
         .trim_matches(['[', ']'])
         .trim_end_matches('.')
         .to_ascii_lowercase();
+
     host.parse::<IpAddr>()
         .map_or(host, |address| address.to_canonical().to_string())
 }
@@ -169,12 +176,14 @@ fn is_listed(list: &str, host: &str, port: u16) -> bool {
 /// Applies an entry of `NO_PROXY` as Go does: `*`, a range, or an address or a domain with an optional port.
 fn covers(rule: &str, host: &str, port: u16) -> bool {
     let address = host.parse::<IpAddr>().ok();
+
     if rule.contains('/') {
         return cidr::parse(rule)
             .ok()
             .zip(address)
             .is_some_and(|(range, address)| range.contains(&address));
     }
+
     let name = match rule.rsplit_once(':').filter(|_| rule.parse::<IpAddr>().is_err()) {
         Some((name, wanted)) if wanted.is_empty() || wanted.parse() == Ok(port) => {
             name.trim_matches(['[', ']'])
@@ -182,13 +191,16 @@ fn covers(rule: &str, host: &str, port: u16) -> bool {
         Some(_) => return false,
         None => rule,
     };
+
     if name == "*" || address.is_some() {
         return name == "*" || name.parse().ok() == address;
     }
+
     let name = name
         .trim_start_matches('*')
         .trim_end_matches('.')
         .to_ascii_lowercase();
+
     let below = |rest: &str| name.starts_with('.') || rest.is_empty() || rest.ends_with('.');
     !name.is_empty() && host.strip_suffix(&name).is_some_and(below)
 }
@@ -204,7 +216,9 @@ mod tests {
             https: Some("http://[secret".into()),
             ..Proxies::default()
         };
+
         let proxies = proxies.except("own.invalid:443".into());
+
         for (target, expected) in [
             ("http://own.invalid", Some("plain:1")),
             ("https://own.invalid", None),
@@ -213,8 +227,10 @@ mod tests {
         ] {
             assert_eq!(proxies.choose(&target.parse().unwrap()), expected, "{target}");
         }
+
         let refused = proxies.apply(reqwest::Client::builder()).unwrap_err();
         assert_eq!(refused.to_string(), "HTTPS_PROXY of the server is not a URL");
+
         assert!(
             proxies
                 .only_for(&"http://own.invalid".parse().unwrap())
@@ -247,11 +263,13 @@ mod tests {
                 covered.split_whitespace().all(|host| covers(rule, host, 443)),
                 "{rule}"
             );
+
             assert!(
                 !other.split_whitespace().any(|host| covers(rule, host, 443)),
                 "{rule}"
             );
         }
+
         for host in [
             "LOCALHOST.",
             "127.0.0.2",

@@ -9,14 +9,17 @@ const BLOCK: usize = 64;
 /// The length of the map or list with which a text starts, or `None` if it does not end.
 pub fn nested_length(text: &[u8]) -> Option<usize> {
     let mut level = 0_usize;
+
     let visit = |at: usize, opens| {
         level = if opens { level + 1 } else { level.saturating_sub(1) };
+
         if level == 0 {
             ControlFlow::Break(at + 1)
         } else {
             ControlFlow::Continue(())
         }
     };
+
     text.first().filter(|byte| matches!(byte, b'{' | b'['))?;
     follow(text, visit).break_value()
 }
@@ -24,14 +27,17 @@ pub fn nested_length(text: &[u8]) -> Option<usize> {
 /// Whether a text has more than this many levels of maps and lists.
 pub fn is_deeper_than(text: &[u8], levels: usize) -> bool {
     let mut level = 0_usize;
+
     let visit = |_, opens| {
         level = if opens { level + 1 } else { level.saturating_sub(1) };
+
         if level > levels {
             ControlFlow::Break(())
         } else {
             ControlFlow::Continue(())
         }
     };
+
     depth_max(text) > levels && follow(text, visit).is_break()
 }
 
@@ -41,9 +47,11 @@ fn depth_max(text: &[u8]) -> usize {
     let starts = |(byte, next): (&u8, &u8)| u8::from((byte | 0x20 == b'{') & (next | 0x20 != b'}'));
     let (blocks, tail) = text.as_chunks::<BLOCK>();
     let (shifted, _) = text.get(1..).unwrap_or_default().as_chunks::<BLOCK>();
+
     let count = |(block, next): (&[u8; BLOCK], &[u8; BLOCK])| {
         usize::from(block.iter().zip(next).map(starts).fold(0, u8::wrapping_add))
     };
+
     let rest = (blocks.len() - shifted.len()) * BLOCK + tail.len();
     blocks.iter().zip(shifted).map(count).sum::<usize>() + rest + 1
 }
@@ -65,6 +73,7 @@ pub(crate) fn punctuation<const COMMAS: bool, T>(
     let mut escaped = 0_u64;
     let (blocks, tail) = text.as_chunks::<BLOCK>();
     let mut padded = [b' '; BLOCK];
+
     for index in 0..text.len().div_ceil(BLOCK) {
         let block = match blocks.get(index) {
             Some(block) => block,
@@ -73,39 +82,48 @@ pub(crate) fn punctuation<const COMMAS: bool, T>(
                 &padded
             }
         };
+
         let is = |bytes: u8x16, byte: u8| bytes.cmp_eq(u8x16::new([byte; 16]));
         let mut backslashes = bits(block, |bytes| is(bytes, b'\\')) & !escaped;
         let mut last_escapes = 0;
+
         while backslashes != 0 {
             let first = backslashes & backslashes.wrapping_neg();
             escaped |= first << 1;
             last_escapes = first >> 63;
             backslashes &= !(first | first << 1);
         }
+
         let quotes = bits(block, |bytes| is(bytes, b'"')) & !escaped;
+
         // A byte is in a string if the number of quotes up to it is odd.
         let strings = [1, 2, 4, 8, 16, 32]
             .iter()
             .fold(quotes, |odd, shift| odd ^ odd << shift)
             ^ in_string;
+
         in_string = (strings >> 63).wrapping_neg();
         escaped = last_escapes;
+
         let mut marks = !strings
             & bits(block, |bytes| {
                 let curly = bytes | u8x16::new([0x20; 16]);
                 let brackets = is(curly, b'{') | is(curly, b'}');
+
                 if COMMAS {
                     brackets | is(bytes, b',')
                 } else {
                     brackets
                 }
             });
+
         while marks != 0 {
             let at = marks.trailing_zeros() as usize;
             visit(index * BLOCK + at, block[at])?;
             marks &= marks - 1;
         }
     }
+
     ControlFlow::Continue(())
 }
 
@@ -113,6 +131,7 @@ pub(crate) fn punctuation<const COMMAS: bool, T>(
 #[inline]
 fn bits(block: &[u8; BLOCK], test: impl Fn(u8x16) -> u8x16) -> u64 {
     let part = |bytes: &[u8; 16]| u64::from(test(u8x16::new(*bytes)).move_mask().cast_unsigned());
+
     block
         .as_chunks()
         .0

@@ -60,9 +60,11 @@ impl<T: Into<Value>> FromIterator<T> for Value {
 impl<K: Into<JsonKey>, V: Into<Value>> FromIterator<(K, V)> for Value {
     fn from_iter<I: IntoIterator<Item = (K, V)>>(members: I) -> Self {
         let mut map = Map::new();
+
         for (key, value) in members {
             map.put(key.into(), value.into());
         }
+
         map.into()
     }
 }

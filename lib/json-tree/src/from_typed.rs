@@ -148,6 +148,7 @@ impl ser::Serializer for ValueSerializer {
         if name.starts_with('$') {
             return Err(Error::custom("unparsed JSON cannot be a part of a tree"));
         }
+
         parts(None, length)
     }
 

@@ -23,6 +23,7 @@ const PROBES: usize = 6;
 const PRINTED_BYTES: usize = 32;
 
 static NAMES: [OnceLock<Box<KeyText>>; NAMES_MAX] = [const { OnceLock::new() }; NAMES_MAX];
+
 static NO_NAME: KeyText = KeyText {
     text: String::new(),
     head: KeyPrefix(0),
@@ -66,6 +67,7 @@ impl KeyPrefix {
     #[inline]
     pub(crate) fn of(text: &[u8]) -> Self {
         let byte = |at: usize| u32::from(text[at]) << (8 * at);
+
         Self(match text.first_chunk() {
             Some(bytes) => u32::from_le_bytes(*bytes),
             None if text.is_empty() => 0,
@@ -78,6 +80,7 @@ impl KeyPrefix {
     pub(crate) fn of_path(path: &[u8]) -> Self {
         let Self(bytes) = Self::of(path);
         let others = bytes ^ u32::from_le_bytes([b'.'; 4]);
+
         // The lowest bit that is set is the top bit of the first dot.
         match others.wrapping_sub(0x0101_0101) & !others & 0x8080_8080 {
             0 => Self(bytes),
@@ -121,12 +124,15 @@ impl JsonKey {
         let KeyRepr::Interned { name, .. } = self.0 else {
             return None;
         };
+
         let block = text.get(at..)?.first_chunk::<PRINTED_BYTES>()?;
         let length = name.text.len() + 3;
+
         let half = |half: usize| {
             let [own, other] = [&name.printed, block].map(|bytes| u8x16::new(bytes.as_chunks().0[half]));
             own.cmp_eq(other).move_mask()
         };
+
         let equal = half(0) | half(1) << 16;
         (equal.trailing_ones() as usize >= length).then_some(at + length)
     }
@@ -183,9 +189,11 @@ fn same_after_head(one: &[u8], other: &[u8]) -> bool {
             length => {
                 let word = |text: &[u8], at: usize| text[at..].first_chunk::<8>().copied();
                 let mut at = 4;
+
                 while at + 8 < length && word(one, at) == word(other, at) {
                     at += 8;
                 }
+
                 at + 8 >= length && one.last_chunk::<8>() == other.last_chunk()
             }
         }
@@ -207,19 +215,24 @@ fn first_place(text: &[u8]) -> usize {
 #[inline]
 fn interned(text: &str) -> Option<JsonKey> {
     let bytes = text.as_bytes();
+
     if bytes.len() > NAME_BYTES_MAX {
         return None;
     }
+
     let first = first_place(bytes);
     let head = KeyPrefix::of(bytes);
+
     for place in first..first + PROBES {
         let Some(name) = NAMES[place % NAMES_MAX].get() else {
             return intern(text);
         };
+
         if name.head == head && same_after_head(name.text.as_bytes(), bytes) {
             return Some(name.key());
         }
     }
+
     None
 }
 
@@ -229,18 +242,22 @@ fn intern(text: &str) -> Option<JsonKey> {
     if !is_field_name(text) {
         return None;
     }
+
     let new = || {
         let mut printed = [0; PRINTED_BYTES];
+
         printed
             .iter_mut()
             .zip(format!("\"{text}\":").bytes())
             .for_each(|(place, byte)| *place = byte);
+
         Box::new(KeyText {
             text: text.to_owned(),
             head: KeyPrefix::of(text.as_bytes()),
             printed,
         })
     };
+
     let first = first_place(text.as_bytes());
     let mut names = (first..first + PROBES).map(|place| NAMES[place % NAMES_MAX].get_or_init(new));
     names.find(|name| name.text == text).map(|name| name.key())
@@ -335,6 +352,7 @@ impl Ord for JsonKey {
             .then_with(|| {
                 let one: &String = self;
                 let other: &String = other;
+
                 if std::ptr::eq(one, other) {
                     Ordering::Equal
                 } else {
@@ -372,15 +390,18 @@ impl fmt::Display for JsonKey {
 #[test]
 fn names_are_interned_until_the_table_is_full() {
     let is_interned = |key: &JsonKey| matches!(key.0, KeyRepr::Interned { .. });
+
     assert!(std::ptr::eq::<String>(
         &*JsonKey::from("f:metadata"),
         &*JsonKey::from("f:metadata".to_owned())
     ));
+
     assert!(
         ["pod-1", "a\"b", &"a".repeat(100)]
             .into_iter()
             .all(|text| !is_interned(&text.into()))
     );
+
     let name = |number: usize| {
         number
             .to_string()
@@ -388,12 +409,15 @@ fn names_are_interned_until_the_table_is_full() {
             .map(|digit| char::from(digit + 49))
             .collect::<String>()
     };
+
     let keys: Vec<JsonKey> = (0..3 * NAMES_MAX).map(|number| name(number).into()).collect();
+
     assert!(
         keys.iter()
             .enumerate()
             .all(|(number, key)| **key == name(number) && *key == name(number).into())
     );
+
     assert!((NAMES_MAX / 2..NAMES_MAX).contains(&keys.iter().filter(|key| is_interned(key)).count()));
     assert_eq!(size_of::<JsonKey>(), 16);
 }

@@ -33,6 +33,7 @@ pub(crate) struct ContainerSpan {
 pub(crate) fn check(text: &str, depth_max: usize) -> Option<(Vec<ContainerSpan>, TreeOutline)> {
     u32::try_from(text.len()).ok()?;
     let spans = room_for_spans(text);
+
     let mut checker = OutlineScanner {
         text,
         spans,
@@ -41,12 +42,15 @@ pub(crate) fn check(text: &str, depth_max: usize) -> Option<(Vec<ContainerSpan>,
         has_empty_list: false,
         disorders: 0,
     };
+
     let end = checker.value(text.as_bytes(), 0, 0)?;
+
     // The last level may contain empty maps and lists.
     let outline = TreeOutline {
         depth: checker.level_max + 1,
         has_empty_list: checker.has_empty_list,
     };
+
     matches!(&text.as_bytes()[end..], [] | [b'\n']).then_some((checker.spans, outline))
 }
 
@@ -58,10 +62,12 @@ pub(crate) fn trust(text: &str) -> (Vec<ContainerSpan>, TreeOutline) {
     let mut open = 0;
     let mut count = 0;
     let mut level = 1;
+
     let mut outline = TreeOutline {
         depth: 1,
         has_empty_list: false,
     };
+
     let _ = punctuation::<true, ()>(text, |at, byte| {
         if byte == b',' {
             count += 1;
@@ -73,6 +79,7 @@ pub(crate) fn trust(text: &str) -> (Vec<ContainerSpan>, TreeOutline) {
                     next: open,
                     count,
                 });
+
                 open = spans.len() as u32 - 1;
                 count = 1;
                 level += 1;
@@ -86,13 +93,16 @@ pub(crate) fn trust(text: &str) -> (Vec<ContainerSpan>, TreeOutline) {
                 next: spans.len() as u32,
                 count,
             };
+
             let around = std::mem::replace(&mut spans[open as usize], span);
             open = around.next;
             count = around.count;
             level -= 1;
         }
+
         ControlFlow::Continue(())
     });
+
     (spans, outline)
 }
 
@@ -147,23 +157,29 @@ impl OutlineScanner<'_> {
         let disorders = self.disorders;
         let mut count = 0;
         let mut previous = 0..0;
+
         loop {
             if *text.get(at + 1)? != b'"' {
                 return None;
             }
+
             let key = at + 2..string_end(text, at + 2)?;
+
             if *text.get(key.end + 1)? != b':' {
                 return None;
             }
+
             if count > 0
                 && !starts_later(text, previous.start, key.start)
                 && !ascends(self.text, previous, key.clone())
             {
                 self.disorders += 1;
             }
+
             at = self.value(text, key.end + 2, level)?;
             count += 1;
             previous = key;
+
             match *text.get(at)? {
                 b',' => {}
                 b'}' => {
@@ -179,9 +195,11 @@ impl OutlineScanner<'_> {
         let text = self.text.as_bytes();
         let index = self.open(level)?;
         let mut count = 0;
+
         loop {
             at = self.value(text, at + 1, level)?;
             count += 1;
+
             match *text.get(at)? {
                 b',' => {}
                 b']' => return Some(self.close(index, at, count)),
@@ -204,6 +222,7 @@ impl OutlineScanner<'_> {
             next: self.spans.len() as u32,
             count,
         };
+
         bracket + 1
     }
 }
@@ -212,6 +231,7 @@ impl OutlineScanner<'_> {
 #[inline]
 fn starts_later(text: &[u8], one: usize, next: usize) -> bool {
     let start = |at: usize| text.get(at..at + 3)?.first_chunk::<3>();
+
     match (start(one), start(next)) {
         (Some([b'f', b':', one]), Some([b'f', b':', next])) | (Some([one, ..]), Some([next, ..])) => {
             *one >= b'a' && one < next
@@ -224,6 +244,7 @@ fn starts_later(text: &[u8], one: usize, next: usize) -> bool {
 #[inline(never)]
 fn ascends(text: &str, one: Range<usize>, next: Range<usize>) -> bool {
     let bytes = text.as_bytes();
+
     let word = |at: usize| {
         bytes
             .get(at..at + 8)?
@@ -231,25 +252,32 @@ fn ascends(text: &str, one: Range<usize>, next: Range<usize>) -> bool {
             .copied()
             .map(u64::from_le_bytes)
     };
+
     let one_length = one.end - one.start;
     let next_length = next.end - next.start;
     let mut same = 0;
+
     while let (Some(left), Some(right)) = (word(one.start + same), word(next.start + same)) {
         let equal_bits = (left ^ right).trailing_zeros() & !7;
         same += equal_bits as usize / 8;
+
         if same >= one_length.min(next_length) {
             return one_length < next_length;
         }
+
         if equal_bits < 64 {
             let left = (left >> equal_bits) as u8;
             let right = (right >> equal_bits) as u8;
+
             // Escapes are not in the order of their characters.
             if left == b'\\' || right == b'\\' || bytes[one.start + same - 1] == b'\\' {
                 break;
             }
+
             return left < right;
         }
     }
+
     ascends_unescaped(text, one.start, next.start)
 }
 

@@ -68,6 +68,7 @@ impl<'a> JsonPrinter<'a> {
             Value::Number(number) => {
                 self.has_negative_zero |=
                     number.is_f64() && number.as_f64().map(f64::to_bits) == Some(1 << 63);
+
                 serde_json::to_writer(&mut *self.out, number).expect("writing into memory does not fail");
             }
             Value::Bool(true) => self.out.extend_from_slice(b"true"),
@@ -81,12 +82,15 @@ impl<'a> JsonPrinter<'a> {
         self.outline.depth = self.outline.depth.max(level + 1);
         self.outline.has_empty_list |= items.is_empty();
         self.out.push(b'[');
+
         for (at, item) in items.iter().enumerate() {
             if at > 0 {
                 self.out.push(b',');
             }
+
             self.value(item, level + 1);
         }
+
         self.out.push(b']');
     }
 
@@ -97,8 +101,10 @@ impl<'a> JsonPrinter<'a> {
             self.outline.has_empty_list |= own.has_empty_list;
             return self.out.extend_from_slice(text);
         }
+
         self.outline.depth = self.outline.depth.max(level + 1);
         let mut before = b'{';
+
         match map.members() {
             members if members.len() == 0 => self.out.push(before),
             MemberIter::Few(members) => {
@@ -115,6 +121,7 @@ impl<'a> JsonPrinter<'a> {
                 }
             }
         }
+
         self.out.push(b'}');
     }
 }
@@ -144,6 +151,7 @@ impl fmt::Display for Value {
         if formatter.alternate() {
             return formatter.write_str(&serde_json::to_string_pretty(self).map_err(|_| fmt::Error)?);
         }
+
         let mut text = Vec::with_capacity(128);
         self.write(&mut text);
         formatter.write_str(std::str::from_utf8(&text).map_err(|_| fmt::Error)?)

@@ -24,6 +24,7 @@ const PRINTED_DEPTH_MAX: usize = 4 * DEPTH_MAX;
 pub fn parse(text: &[u8]) -> serde_json::Result<Value> {
     // One check of the whole text is faster than one for each string.
     let text = std::str::from_utf8(text).map_err(Error::custom)?;
+
     check(text, DEPTH_MAX).map_or_else(
         || serde_json::from_str(text),
         |(spans, _)| Ok(whole_tree(text, &spans)),
@@ -49,9 +50,11 @@ pub fn parse_checked(text: Bytes) -> serde_json::Result<(Value, bool)> {
 
 fn parse_within(text: Bytes, depth_max: usize) -> serde_json::Result<(Value, bool)> {
     let text = String::from_utf8(text.into()).map_err(Error::custom)?;
+
     let Some((spans, outline)) = check(&text, depth_max) else {
         return Ok((serde_json::from_str(&text)?, false));
     };
+
     let is_printed = spans.iter().skip(1).all(|span| span.count > 0);
     Ok((lazy_tree(text, spans, outline), is_printed))
 }
@@ -61,9 +64,11 @@ fn parse_within(text: Bytes, depth_max: usize) -> serde_json::Result<(Value, boo
 pub fn parse_printed(text: Bytes) -> Value {
     let text = String::from_utf8(text.into()).expect("a printer writes UTF-8");
     let (mut spans, outline) = trust(&text);
+
     if let Some(outermost) = spans.first_mut().filter(|_| text.starts_with('{')) {
         outermost.count = 0;
     }
+
     debug_assert!(check(&text, PRINTED_DEPTH_MAX).is_some_and(|(own, _)| own.get(1..) == spans.get(1..)));
     lazy_tree(text, spans, outline)
 }
@@ -85,9 +90,11 @@ impl Map {
         let text = String::from_utf8(text.into()).expect("a printer writes UTF-8");
         let (spans, outline) = trust(&text);
         debug_assert!(check(&text, PRINTED_DEPTH_MAX).is_some_and(|(own, _)| own == spans));
+
         let Value::Object(members) = lazy_tree(text, spans, outline) else {
             panic!("the text is no map")
         };
+
         members
     }
 }
@@ -140,18 +147,22 @@ impl<'de> Visitor<'de> for ValueVisitor<'_> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut source: A) -> Result<Value, A::Error> {
         let mut items = Vec::new();
+
         while let Some(item) = source.next_element_seed(ValueVisitor(self.0))? {
             items.push(item);
         }
+
         Ok(Value::Array(items))
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut source: A) -> Result<Value, A::Error> {
         let first = self.0.len();
+
         while let Some(key) = source.next_key()? {
             let value = source.next_value_seed(ValueVisitor(self.0))?;
             self.0.push((key, value));
         }
+
         Ok(Value::Object(Map::split_off(self.0, first)))
     }
 }

@@ -13,6 +13,7 @@ const SHORT_ESCAPES: [(u8, u8); 7] = [
     (8, b'b'),
     (12, b'f'),
 ];
+
 const HEX: &[u8; 16] = b"0123456789abcdef";
 /// Any number with this many digits fits into 63 bits.
 const DIGITS_MAX: usize = 18;
@@ -32,12 +33,14 @@ fn plain_end(text: &[u8], mut at: usize) -> usize {
             found => return at + found.trailing_zeros() as usize,
         }
     }
+
     plain_end_of_tail(text, at)
 }
 
 #[inline(never)]
 fn plain_end_of_tail(text: &[u8], at: usize) -> usize {
     let rest = text.len() - at;
+
     match text.last_chunk() {
         Some(block) => at + (specials(*block) >> (16 - rest) | 1 << rest).trailing_zeros() as usize,
         None => {
@@ -62,6 +65,7 @@ fn specials(block: [u8; 16]) -> u32 {
 #[inline]
 fn is_plain(text: &[u8]) -> bool {
     let mut block = [b' '; 16];
+
     if text.len() > 16 {
         return plain_len(text) == text.len();
     } else if let (Some(first), Some(last)) = (text.first_chunk::<8>(), text.last_chunk::<8>()) {
@@ -73,6 +77,7 @@ fn is_plain(text: &[u8]) -> bool {
     } else {
         return !text.iter().any(|byte| matches!(byte, b'"' | b'\\' | ..0x20));
     }
+
     specials(block) == 0
 }
 
@@ -81,6 +86,7 @@ pub fn write_str(text: &str, out: &mut Vec<u8>) {
     if !is_plain(text.as_bytes()) {
         return write_escaped(text.as_bytes(), out);
     }
+
     out.push(b'"');
     out.extend_from_slice(text.as_bytes());
     out.push(b'"');
@@ -90,12 +96,15 @@ pub fn write_str(text: &str, out: &mut Vec<u8>) {
 fn write_escaped(text: &[u8], out: &mut Vec<u8>) {
     let mut at = 0;
     out.push(b'"');
+
     loop {
         let end = plain_end(text, at);
         out.extend_from_slice(&text[at..end]);
+
         let Some(&byte) = text.get(end) else {
             return out.push(b'"');
         };
+
         match SHORT_ESCAPES.iter().find(|(plain, _)| *plain == byte) {
             Some((_, letter)) => out.extend_from_slice(&[b'\\', *letter]),
             None => {
@@ -103,6 +112,7 @@ fn write_escaped(text: &[u8], out: &mut Vec<u8>) {
                 out.extend_from_slice(&[HEX[usize::from(byte >> 4)], HEX[usize::from(byte & 15)]]);
             }
         }
+
         at = end + 1;
     }
 }
@@ -112,6 +122,7 @@ fn write_escaped(text: &[u8], out: &mut Vec<u8>) {
 #[inline]
 pub(crate) fn string_end(text: &[u8], at: usize) -> Option<usize> {
     let end = plain_end(text, at);
+
     if *text.get(end)? == b'"' {
         Some(end)
     } else {
@@ -124,6 +135,7 @@ fn escaped_string_end(text: &[u8], mut at: usize) -> Option<usize> {
     while *text.get(at)? != b'"' {
         at = plain_end(text, at + escape(&text[at..])?.1);
     }
+
     Some(at)
 }
 
@@ -142,6 +154,7 @@ fn rare_escape(text: &[u8]) -> Option<(u8, usize)> {
     match *text {
         [b'\\', b'u', b'0', b'0', high @ (b'0' | b'1'), low, ..] => {
             let byte = (high - b'0') << 4 | HEX.iter().position(|digit| *digit == low)? as u8;
+
             SHORT_ESCAPES
                 .iter()
                 .all(|(plain, _)| *plain != byte)
@@ -159,6 +172,7 @@ fn rare_escape(text: &[u8]) -> Option<(u8, usize)> {
 #[inline]
 pub(crate) fn plain_string(text: &str, at: usize) -> Option<&str> {
     let end = plain_end(text.as_bytes(), at);
+
     if *text.as_bytes().get(end)? == b'"' {
         text.get(at..end)
     } else {
@@ -171,14 +185,17 @@ pub(crate) fn plain_string(text: &str, at: usize) -> Option<&str> {
 pub(crate) fn unescape(text: &str, mut at: usize) -> (String, usize) {
     let bytes = text.as_bytes();
     let mut content = String::with_capacity(32);
+
     loop {
         let end = plain_end(bytes, at);
         content.push_str(&text[at..end]);
+
         let Some((byte, length)) = escape(&bytes[end..]) else {
             // Growth may have doubled a long text, which a tree keeps.
             content.shrink_to(content.len() + 64);
             return (content, end + 1);
         };
+
         content.push(char::from(byte));
         at = end + length;
     }
@@ -190,14 +207,18 @@ pub(crate) fn read_number(text: &str, at: usize) -> Option<(Number, usize)> {
     let bytes = text.as_bytes();
     let mut end = at;
     let mut whole = 0_u64;
+
     while let Some(digit @ b'0'..=b'9') = bytes.get(end) {
         whole = whole.wrapping_mul(10).wrapping_add(u64::from(digit - b'0'));
         end += 1;
     }
+
     let is_short = end - at == 1 || ((2..=DIGITS_MAX).contains(&(end - at)) && bytes[at] != b'0');
+
     if is_short && !matches!(bytes.get(end), Some(b'.' | b'e' | b'E')) {
         return Some((whole.into(), end));
     }
+
     read_other_number(text, at)
 }
 
@@ -207,6 +228,7 @@ fn read_other_number(text: &str, at: usize) -> Option<(Number, usize)> {
     let digits = text.get(at..)?;
     let digits = &digits[..digits.bytes().take_while(is_part).count()];
     let number: Number = digits.parse().ok()?;
+
     // The two zeros are the only equal numbers with different texts.
     (digits != "-0.0" && number.to_string() == digits).then_some((number, at + digits.len()))
 }

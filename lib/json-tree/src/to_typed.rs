@@ -43,6 +43,7 @@ impl<'de> Deserializer<'de> for &'de Value {
         if name.starts_with('$') {
             return serde_json::to_value(self)?.deserialize_newtype_struct(name, visitor);
         }
+
         visitor.visit_newtype_struct(self)
     }
 

@@ -26,7 +26,9 @@ fn model() -> impl Strategy<Value = Model> {
             .prop_map(|text| text.parse().expect("a scalar")),
         texts(STRINGS).prop_map(Model::from),
     ];
+
     let keys = texts(KEYS);
+
     scalar.prop_recursive(4, 60, 6, move |inner| {
         let map = |sizes| btree_map(keys.clone(), inner.clone(), sizes).prop_map(Model::from_iter);
         prop_oneof![8 => vec(inner.clone(), 0..4).prop_map(Model::from), 20 => map(0..6), 1 => map(30..36)]
@@ -61,35 +63,43 @@ fn pointers(model: &Model) -> Vec<String> {
         Model::Object(members) => members.iter().map(|(key, value)| (key.clone(), value)).collect(),
         _ => Vec::new(),
     };
+
     let below = |(step, part): (String, _)| {
         pointers(part)
             .into_iter()
             .map(move |rest| format!("/{step}{rest}"))
     };
+
     parts.into_iter().flat_map(below).chain([String::new()]).collect()
 }
 
 /// Prints the map at `pointer` with two of its members exchanged, and possibly one of them twice.
 fn disordered(model: &Model, pointer: &str, exchanged: [Index; 2], repeats: bool) -> String {
     let mut marked = model.clone();
+
     let part = std::mem::replace(
         marked
             .pointer_mut(pointer)
             .expect("the pointer is one of the model"),
         "MARK".into(),
     );
+
     let Some(members) = part.as_object().filter(|members| !members.is_empty()) else {
         return model.to_string();
     };
+
     let mut members: Vec<_> = members
         .iter()
         .map(|(key, value)| format!("{}:{value}", Model::from(&**key)))
         .collect();
+
     let [one, other] = exchanged.map(|index| index.index(members.len()));
     members.swap(one, other);
+
     if repeats {
         members.insert(one, members[one].clone());
     }
+
     marked
         .to_string()
         .replace("\"MARK\"", &format!("{{{}}}", members.join(",")))
@@ -106,6 +116,7 @@ proptest! {
         let tree = lazy(&text);
         prop_assert_eq!(tree.to_string(), &*printed);
         prop_assert_eq!(&parse(text.as_bytes())?, &plain(&printed));
+
         for pointer in &all {
             let own = tree.pointer(pointer).unwrap();
             let expected = model.pointer(pointer).unwrap();
@@ -113,6 +124,7 @@ proptest! {
             let Some(own) = own.as_object() else { continue };
             let Some(members) = expected.as_object() else { continue };
             prop_assert_eq!((own.len(), own.is_empty()), (members.len(), members.is_empty()));
+
             if text == printed && !members.is_empty() && !text.contains("-0.0") {
                 let expected = expected.to_string();
                 prop_assert_eq!(own.text(), Some(expected.as_bytes()));
@@ -130,10 +142,12 @@ proptest! {
         printer.member(&"a".into(), &plain(&printed), 1);
         let (checked, is_printed) = parse_checked(text.clone().into())?;
         prop_assert_eq!(is_printed, !printer.has_negative_zero && (pointer.is_empty() || text == printed));
+
         if is_printed {
             let tree = parse_printed(text.into());
             prop_assert_eq!((&tree, serde_json::to_string(&tree)?), (&checked, printed.clone()));
         }
+
         if is_printed && model.is_object() {
             let trusted = Map::from_printed(printed.clone().into());
             let checked = Map::from_text(printed.clone().into());
@@ -148,13 +162,16 @@ proptest! {
         let mut text = model.to_string().into_bytes();
         let at = at.index(text.len() + 1);
         text.splice(at..text.len().min(at + removed), added.bytes().chain((!is_utf8 && removed == 2).then_some(0xff)));
+
         let expected = match std::str::from_utf8(&text) {
             Ok(text) => serde_json::from_str::<Model>(text).map(|model| model.to_string()).map_err(|error| error.to_string()),
             Err(error) => Err(error.to_string()),
         };
+
         for tree in [parse(&text), parse_lazily(text.clone().into())] {
             prop_assert_eq!(&tree.map(|tree| tree.to_string()).map_err(|error| error.to_string()), &expected);
         }
+
         prop_assert!(nested_length(&text).is_none_or(|length| length <= text.len()));
     }
 
@@ -168,6 +185,7 @@ proptest! {
         let own = lazy(&value.to_string());
         let clone = if keeps_clone { tree.clone() } else { lazy(&before) };
         let pointer = at.get(&pointers(&model)).clone();
+
         match (tree.pointer_mut(&pointer).unwrap(), changed.pointer_mut(&pointer).unwrap(), step) {
             (Value::Object(map), Model::Object(of_model), 0) => drop((map.insert(key.clone(), own), of_model.insert(key, value))),
             (Value::Object(map), Model::Object(of_model), 1) => {
@@ -185,8 +203,10 @@ proptest! {
 *of_model = value;
 }
         }
+
         let after = changed.to_string();
         prop_assert_eq!((tree.to_string(), clone.to_string()), (after.clone(), before.clone()));
+
         for old in [lazy(&before), plain(&before), clone] {
             for new in [lazy(&after), plain(&after), tree.clone()] {
                 prop_assert_eq!((old == new, new == old), (model == changed, model == changed));
@@ -225,16 +245,20 @@ proptest! {
 fn the_limit_of_the_depth_is_that_of_serde_json() {
     for (levels, inner) in (125..130).flat_map(|levels| ["1", "{}", "[]"].map(|inner| (levels, inner))) {
         let text = format!("{}{inner}{}", r#"{"a":"#.repeat(levels), "}".repeat(levels));
+
         let expected = serde_json::from_str::<Model>(&text)
             .map(drop)
             .map_err(|error| error.to_string());
+
         for tree in [parse(text.as_bytes()), parse_lazily(text.clone().into())] {
             assert_eq!(tree.map(drop).map_err(|error| error.to_string()), expected);
         }
+
         assert_eq!(
             serde_json::to_string(&Map::from_text(text.clone().into())).unwrap(),
             text
         );
+
         assert!(is_deeper_than(text.as_bytes(), levels - 1));
         assert_eq!(is_deeper_than(text.as_bytes(), levels), inner != "1");
     }
@@ -245,19 +269,24 @@ fn a_change_drops_only_the_texts_on_its_path() {
     let old = lazy(r#"{"kind":"A","apiVersion":"v1","spec":{"a":{"b":1}},"status":{"c":{"d":1},"e":1}}"#);
     let mut new = old.clone();
     new["status"]["e"] = json!(2);
+
     assert_eq!(
         (new["spec"].get_mut("missing"), old["spec"]["a"]["b"].as_u64()),
         (None, Some(1))
     );
+
     let state = |path| {
         let [old, new] = [&old, &new].map(|tree| tree.at(path).and_then(Value::as_object).unwrap());
         (old.is_shared_with(new), new.text().is_some())
     };
+
     assert_eq!(
         ["spec", "status", "status.c"].map(state),
         [(true, true), (false, false), (true, true)]
     );
+
     let detached = old.detached();
+
     assert_eq!(
         (&detached, detached["spec"]["a"].as_object().unwrap().text()),
         (&old, None)

@@ -17,8 +17,10 @@ fn text() -> impl Strategy<Value = String> {
         "null|true|false|-?[1-9][0-9]{0,20}(\\.5|e3)?",
         any::<String>().prop_map(|text| Model::from(text).to_string())
     ];
+
     scalar.prop_recursive(3, 400, 20, |inner| {
         let member = (KEYS, inner.clone()).prop_map(|(key, value)| format!("{}:{value}", Model::from(key)));
+
         prop_oneof![
             vec(inner, 0..4).prop_map(|items| format!("[{}]", items.join(","))),
             prop_oneof![vec(member.clone(), 0..6), vec(member, 28..60)]
@@ -46,8 +48,10 @@ proptest! {
         let mut map = Map::new();
         let mut model = BTreeMap::<String, Value>::new();
         let mut clones = Vec::new();
+
         for (step, key, number) in steps {
             let value = Value::from(number);
+
             match step {
                 0 => clones.push((map.clone(), model.clone())),
                 1 => prop_assert_eq!(map.remove(&key), model.remove(&key)),
@@ -62,7 +66,9 @@ proptest! {
                 _ => prop_assert_eq!(map.insert(key.clone(), value.clone()), model.insert(key, value)),
             }
         }
+
         clones.push((map.clone(), model.clone()));
+
         for (clone, of_model) in clones {
             prop_assert_eq!((clone.len(), clone == map), (of_model.len(), of_model == model));
             prop_assert!(clone.iter().rev().eq(of_model.iter().rev()));
@@ -77,14 +83,17 @@ fn a_change_copies_only_its_path() {
     let mut new = old.clone();
     new["status"]["e"] = 2.into();
     assert_eq!(new["spec"].get_mut("missing"), None);
+
     let is_shared = |pointer| {
         let [old, new] = [&old, &new].map(|tree| tree.pointer(pointer).and_then(Value::as_object).unwrap());
         old.is_shared_with(new)
     };
+
     assert_eq!(
         ["", "/spec", "/status", "/status/c"].map(is_shared),
         [false, true, false, true]
     );
+
     assert_eq!(old["status"]["e"], 1);
     assert_eq!(size_of::<Value>(), 32);
 }
@@ -98,16 +107,20 @@ fn typed_values_have_the_same_trees_and_errors() {
         Two(char, f32),
         Named { z: (), a: bool },
     }
+
     type Typed = (BTreeMap<u64, Vec<Variant>>, Option<String>);
+
     let variants = vec![
         Variant::Unit,
         Variant::One(Some(7)),
         Variant::Two('x', 0.1),
         Variant::Named { z: (), a: true },
     ];
+
     let typed: Typed = ([(9, variants), (10, Vec::new())].into(), None);
     assert_eq!(json!(typed).to_string(), serde_json::json!(typed).to_string());
     assert_eq!(from_value::<Typed>(json!(typed)).unwrap(), typed);
+
     for wrong in [
         "null",
         "[{}]",
@@ -117,6 +130,7 @@ fn typed_values_have_the_same_trees_and_errors() {
         r#"[{"1":1.5},null]"#,
     ] {
         let expected = serde_json::from_value::<Typed>(wrong.parse().unwrap()).unwrap_err();
+
         assert_eq!(
             from_value::<Typed>(parse(wrong.as_bytes()).unwrap())
                 .unwrap_err()

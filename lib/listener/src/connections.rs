@@ -78,6 +78,7 @@ pub fn share_of_files(count_max: usize, parts: usize) -> usize {
     let files = getrlimit(Resource::Nofile)
         .current
         .and_then(|files| usize::try_from(files).ok());
+
     count_max.min(files.unwrap_or(usize::MAX) / parts)
 }
 
@@ -85,6 +86,7 @@ impl ConnectionTracker {
     /// For a listener that does not authenticate its clients. `purpose` names it in the log.
     pub fn public(purpose: &'static str, count_max: usize) -> Self {
         let anonymous = ConnectionPool::new(count_max);
+
         Self(Arc::new(Mutex::new(Pools {
             purpose,
             anonymous,
@@ -115,23 +117,30 @@ impl ConnectionTracker {
         let spares_busy = pools.authenticated.is_none();
         let mut room = pools.protected.make_room(&owner, |other| other.is_beginning());
         let is_protected = !matches!(room, PoolAdmission::Refused);
+
         if !is_protected {
             let Pools {
                 anonymous, protected, ..
             } = &mut *pools;
+
             room = anonymous.make_room_beside(protected, &owner, |other| spares_busy && other.is_busy());
         }
+
         if !pools.clear(room, &owner) {
             return None;
         }
+
         pools.accepted += 1;
         let number = pools.accepted;
+
         let pool = if is_protected {
             &mut pools.protected
         } else {
             &mut pools.anonymous
         };
+
         pool.insert(owner.clone(), number, activity.clone());
+
         Some(TrackedConnection(Arc::new(ConnectionRegistration {
             connections: self.clone(),
             number,
@@ -149,15 +158,18 @@ impl Pools {
         if !matches!(room, PoolAdmission::Free) && self.warned.is_none_or(|at| at.elapsed() >= WARNING_PAUSE)
         {
             self.warned = Some(Instant::now());
+
             tracing::warn!(
                 listener = self.purpose,
                 ?client,
                 "too many connections, closing some"
             );
         }
+
         if let PoolAdmission::Evicted(other) = &room {
             other.close();
         }
+
         !matches!(room, PoolAdmission::Refused)
     }
 
@@ -170,10 +182,12 @@ impl Pools {
         let pool = self.with_large_head(owner);
         let spares_busy = matches!(owner, ConnectionOwner::User(_));
         let room = pool.make_room(owner, |other| spares_busy && other.is_busy());
+
         match room {
             PoolAdmission::Refused => activity.close(),
             _ => pool.insert(owner.clone(), number, activity),
         }
+
         self.clear(room, owner);
     }
 }
@@ -183,29 +197,39 @@ impl TrackedConnection {
     /// closes a connection of the user that has the most, which can be this one.
     pub fn authenticate(&self, user: &str) {
         let place = &*self.0;
+
         if place.is_authenticated.swap(true, SeqCst) {
             return;
         }
+
         let user = ConnectionOwner::User(user.into());
         let mut guard = locked(&place.connections.0);
         let pools = &mut *guard;
         let mut owner = locked(&place.owner);
+
         let Some(authenticated) = &mut pools.authenticated else {
             return;
         };
+
         let found = pools.protected.remove(&owner, place.number);
+
         let Some(activity) = found.or_else(|| pools.anonymous.remove(&owner, place.number)) else {
             return;
         };
+
         let room = authenticated.make_room(&user, |other| other.is_busy());
+
         match room {
             PoolAdmission::Refused => activity.close(),
             _ => authenticated.insert(user.clone(), place.number, activity),
         }
+
         pools.clear(room, &user);
+
         if let Some(activity) = pools.with_large_head(&owner).remove(&owner, place.number) {
             pools.add_large_head(&user, place.number, activity);
         }
+
         *owner = user;
     }
 
@@ -219,16 +243,21 @@ impl TrackedConnection {
     /// Closes the connection when a credential expires. The earliest time of all calls applies.
     pub fn close_at(&self, end: SystemTime) {
         let mut expiry = locked(&self.0.expiry);
+
         if expiry.as_ref().is_some_and(|(known, _)| *known <= end) {
             return;
         }
+
         let activity = self.0.activity.clone();
+
         let waiting = tokio::spawn(async move {
             while let Ok(left) = end.duration_since(SystemTime::now()) {
                 tokio::time::sleep(left.min(EXPIRY_CHECK)).await;
             }
+
             activity.close();
         });
+
         *expiry = Some((end, AbortOnDropHandle::new(waiting)));
     }
 
@@ -301,6 +330,7 @@ impl Drop for ConnectionRegistration {
         let owner = locked(&self.owner);
         pools.protected.remove(&owner, self.number);
         pools.with_large_head(&owner).remove(&owner, self.number);
+
         match (&*owner, &mut pools.authenticated) {
             (ConnectionOwner::User(_), Some(authenticated)) => authenticated.remove(&owner, self.number),
             _ => pools.anonymous.remove(&owner, self.number),

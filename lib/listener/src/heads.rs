@@ -59,6 +59,7 @@ impl<S> MeteredStream<S> {
     /// `bytes_max` is the size of the largest head that the listener accepts.
     pub(crate) fn new(stream: S, connection: &TrackedConnection, bytes_max: usize) -> Self {
         let meter = (bytes_max > LARGE_BYTES).then(HeadMeter::default);
+
         Self {
             stream,
             connection: connection.clone(),
@@ -86,16 +87,19 @@ impl HeadMeter {
                 // What arrives during a request is its body, or belongs to a tunnel.
                 StreamPosition::Http1(used) => {
                     let activity = connection.activity();
+
                     let earlier = if *used == activity.used() {
                         self.head_bytes
                     } else {
                         0
                     };
+
                     self.head_bytes = if activity.is_busy() {
                         0
                     } else {
                         earlier + bytes.len()
                     };
+
                     *used = activity.used();
                     return;
                 }
@@ -111,6 +115,7 @@ impl HeadMeter {
                     start[*at] = first;
                     bytes = rest;
                     *at += 1;
+
                     if *at == FRAME_START_BYTES {
                         let [high, middle, low, kind, ..] = *start;
                         self.begin_frame(kind, u32::from_be_bytes([0, high, middle, low]) as usize);
@@ -122,9 +127,11 @@ impl HeadMeter {
 
     fn begin_frame(&mut self, kind: u8, bytes: usize) {
         self.position = StreamPosition::Content(bytes);
+
         if kind == HEADERS && self.head_bytes <= LARGE_BYTES {
             self.head_bytes = 0;
         }
+
         if kind == HEADERS || kind == CONTINUATION {
             self.head_bytes = self.head_bytes.saturating_add(bytes);
             self.burst_bytes += bytes;
@@ -144,20 +151,25 @@ impl<S: AsyncRead + Unpin> AsyncRead for MeteredStream<S> {
             meter,
             is_counted,
         } = self.get_mut();
+
         let Some(meter) = meter else {
             return Pin::new(stream).poll_read(context, buffer);
         };
+
         if meter.burst_bytes > BURST_BYTES {
             meter.burst_bytes = 0;
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
+
         let before = buffer.filled().len();
         ready!(Pin::new(stream).poll_read(context, buffer))?;
         meter.read(&buffer.filled()[before..], connection);
+
         if meter.head_bytes > LARGE_BYTES && !std::mem::replace(is_counted, true) {
             connection.has_large_head();
         }
+
         Poll::Ready(Ok(()))
     }
 }

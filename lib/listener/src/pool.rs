@@ -76,6 +76,7 @@ impl<T> ConnectionPool<T> {
         if self.count < self.count_max {
             return PoolAdmission::Free;
         }
+
         let count = |owner: &ConnectionOwner| {
             [&*self, other]
                 .iter()
@@ -83,25 +84,31 @@ impl<T> ConnectionPool<T> {
                 .map(BTreeMap::len)
                 .sum::<usize>()
         };
+
         // The last of several with the same count makes room.
         let candidates = [other, &*self]
             .map(|pool| pool.ranking.values().next_back())
             .into_iter()
             .flatten()
             .chain([owner]);
+
         let largest = candidates
             .filter(|owner| self.owned.contains_key(owner))
             .max_by_key(|owner| count(owner));
+
         let Some(largest) = largest.cloned() else {
             return PoolAdmission::Refused;
         };
+
         let theirs = &self.owned[&largest];
         let most = count(&largest);
         let own = count(owner);
         let idle = theirs.iter().find(|(_, connection)| !is_busy(connection));
+
         let number = idle
             .or(theirs.first_key_value().filter(|_| own + 1 < most))
             .map(|(number, _)| *number);
+
         number
             .and_then(|number| self.remove(&largest, number))
             .map_or(PoolAdmission::Refused, PoolAdmission::Evicted)
@@ -120,11 +127,13 @@ impl<T> ConnectionPool<T> {
         let before = rank(own);
         let connection = own.remove(&number)?;
         self.ranking.remove(&before);
+
         if own.is_empty() {
             self.owned.remove(owner);
         } else {
             self.ranking.insert(rank(own), owner.clone());
         }
+
         self.count -= 1;
         Some(connection)
     }
@@ -146,9 +155,11 @@ mod tests {
     fn check(open: &'static str, new: &str, expected: &PoolAdmission<&str>) {
         let mut pool = ConnectionPool::new(4);
         let owner = |word: &str| ConnectionOwner::User(word[..1].into());
+
         (0..)
             .zip(open.split(' '))
             .for_each(|(number, word)| pool.insert(owner(word), number, word));
+
         assert_eq!(&pool.make_room(&owner(new), |word| word.ends_with('!')), expected);
     }
 

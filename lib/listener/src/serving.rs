@@ -99,21 +99,26 @@ pub async fn serve_with<S, F, B>(
     B: Body<Data = Bytes, Error: Into<BoxError>> + Unpin + Send + 'static,
 {
     let requests = RequestCounter::of(connection);
+
     let stream = MeteredStream::new(
         stream,
         connection,
         limits.head_bytes.max(limits.http2_head_bytes as usize),
     );
+
     builder
         .http1()
         .max_buf_size(limits.head_bytes)
         .max_headers(limits.headers());
+
     builder
         .http2()
         .max_concurrent_streams(limits.streams)
         .max_header_list_size(limits.http2_head_bytes);
+
     let service = service_fn(move |request| requests.count(answer(request)));
     let serving = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
+
     supervise(
         serving,
         |serving| serving.graceful_shutdown(),
@@ -139,15 +144,19 @@ pub async fn serve_http1<S, F, B>(
     let mut builder = http1::Builder::new();
     let requests = RequestCounter::of(connection);
     let stream = MeteredStream::new(stream, connection, limits.head_bytes);
+
     builder
         .max_buf_size(limits.head_bytes)
         .max_headers(limits.headers());
+
     let service = service_fn(move |request| requests.count(answer(request)));
+
     let serving = pin!(
         builder
             .serve_connection(TokioIo::new(stream), service)
             .with_upgrades()
     );
+
     supervise(
         serving,
         |serving| serving.graceful_shutdown(),
@@ -176,18 +185,22 @@ async fn supervise<C: Future<Output = Result<(), E>>, E: std::fmt::Display>(
     }]
     .into_iter()
     .collect::<FuturesUnordered<_>>();
+
     let ending = async {
         tokio::select! {
             biased;
             ended = serving.as_mut() => return Some(ended),
             is_graceful = interruption.next() => if is_graceful != Some(true) { return None },
         }
+
         shut_down(serving.as_mut());
+
         tokio::select! {
             ended = serving => Some(ended),
             _ = Box::pin(activity.closing.run_until_cancelled(lingering(activity))) => None,
         }
     };
+
     match ending.await {
         // If the stream is still open, a tunnel has taken it over.
         Some(Ok(())) => activity.stay_busy(),
@@ -199,6 +212,7 @@ async fn supervise<C: Future<Output = Result<(), E>>, E: std::fmt::Display>(
 /// Waits until the connection has been without a request for too long. Returns whether it ever had one.
 async fn idleness(activity: &ConnectionActivity, limits: ConnectionLimits) -> bool {
     sleep(limits.first_head).await;
+
     loop {
         match (activity.is_busy(), activity.used()) {
             (true, _) => sleep(limits.idle).await,
@@ -212,10 +226,12 @@ async fn idleness(activity: &ConnectionActivity, limits: ConnectionLimits) -> bo
 /// Waits until a connection that accepts no more requests has had enough time to send its last response.
 async fn lingering(activity: &ConnectionActivity) {
     let mut periods = 0;
+
     while periods < LINGERS_MAX {
         let was_busy = activity.is_busy();
         sleep(LINGER).await;
         let has_written = activity.has_written.swap(false, Relaxed);
+
         if !was_busy && !activity.is_busy() {
             periods += if has_written { 1 } else { LINGERS_MAX };
         }
@@ -252,6 +268,7 @@ impl RequestCounter {
     ) -> impl Future<Output = Result<Response<BusyBody<B>>, Infallible>> + use<F, B> {
         let busy = self.connection.busy();
         let mut unanswered = ResetGuard(Some(self.clone()));
+
         answer.map(move |response| {
             unanswered.dismiss();
             Ok(response.map(|body| BusyBody { body, _busy: busy }))
@@ -269,10 +286,13 @@ impl Drop for ResetGuard {
     fn drop(&mut self) {
         let Some(requests) = &self.0 else { return };
         let mut resets = requests.resets.lock().unwrap_or_else(PoisonError::into_inner);
+
         if resets.0.elapsed() >= RESETS_PERIOD {
             *resets = (Instant::now(), 0);
         }
+
         resets.1 += 1;
+
         if resets.1 > RESETS_MAX {
             requests.connection.activity().close();
         }

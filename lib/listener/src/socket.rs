@@ -56,9 +56,11 @@ impl TrackedStream {
             .activity()
             .closing
             .run_until_cancelled(stream.readable());
+
         tokio::time::timeout(within, waiting)
             .await?
             .ok_or(io::ErrorKind::ConnectionAborted)??;
+
         Ok(Self::new(stream, connection))
     }
 }
@@ -74,9 +76,11 @@ impl<S> TrackedStream<S> {
     /// Fails if the connection is closed. Otherwise closing it wakes the task.
     fn check(&self, waker: &AtomicWaker, context: &Context<'_>) -> io::Result<()> {
         waker.register(context.waker());
+
         if self.connection.activity().is_closed.load(SeqCst) {
             return Err(io::ErrorKind::ConnectionAborted.into());
         }
+
         Ok(())
     }
 }

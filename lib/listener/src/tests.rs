@@ -20,18 +20,21 @@ const LIMITS: ConnectionLimits = ConnectionLimits {
     http2_head_bytes: 16 << 10,
     streams: 100,
 };
+
 const HOUR: Duration = Duration::from_secs(3600);
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 const UPGRADE: &[u8] = b"GET /tunnel HTTP/1.1\r\nconnection: upgrade\r\nupgrade: echo\r\n\r\n";
 
 async fn answer(mut request: Request<Incoming>) -> Response<String> {
     let mut response = Response::new(String::new());
+
     match request.uri().path() {
         "/slow" => sleep(HOUR).await,
         "/large" => *response.body_mut() = "x".repeat(1 << 20),
         "/tunnel" => {
             *response.status_mut() = http::StatusCode::SWITCHING_PROTOCOLS;
             let upgrade = hyper::upgrade::on(&mut request);
+
             tokio::spawn(async move {
                 let (mut from, mut to) = tokio::io::split(TokioIo::new(upgrade.await.unwrap()));
                 tokio::io::copy(&mut from, &mut to).await
@@ -39,6 +42,7 @@ async fn answer(mut request: Request<Incoming>) -> Response<String> {
         }
         _ => {}
     }
+
     response
 }
 
@@ -73,6 +77,7 @@ async fn until_closed(mut stream: DuplexStream, sent: &[u8]) -> (u64, String) {
     let mut received = Vec::new();
     stream.write_all(sent).await.unwrap();
     stream.read_to_end(&mut received).await.unwrap();
+
     (
         began.elapsed().as_secs(),
         String::from_utf8_lossy(&received).chars().take(12).collect(),
@@ -89,16 +94,20 @@ async fn a_connection_without_a_request_ends_in_every_protocol() {
 #[tokio::test(start_paused = true)]
 async fn idleness_counts_from_the_end_of_the_last_response() {
     let ok = "HTTP/1.1 200".to_owned();
+
     assert_eq!(
         until_closed(connect(), b"GET / HTTP/1.1\r\n\r\n").await,
         (90, ok.clone())
     );
+
     assert_eq!(
         until_closed(connect(), b"GET /slow HTTP/1.1\r\n\r\n").await,
         (3690, ok)
     );
+
     let (half, _) = until_closed(connect(), b"GET / HTTP/1.1\r\n\r\nGET / HT").await;
     assert!((90..=150).contains(&half), "{half}");
+
     // A GET of `/` from a client that ignores the server's GOAWAY.
     let request = [PREFACE, b"\0\0\x03\x01\x05\0\0\0\x01\x82\x86\x84"].concat();
     assert_eq!(until_closed(connect(), &request).await.0, 150);
@@ -110,16 +119,19 @@ async fn a_slow_reader_gets_the_end_of_its_response() {
     let mut piece = vec![0; 64 << 10];
     let mut count = 0;
     stream.write_all(b"GET /large HTTP/1.1\r\n\r\n").await.unwrap();
+
     while let length @ 1.. = stream.read(&mut piece).await.unwrap() {
         count += length;
         sleep(Duration::from_secs(20)).await;
     }
+
     assert!(count > 1 << 20, "{count}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_head_has_a_size_limit() {
     let head = format!("GET / HTTP/1.1\r\na: {}", "x".repeat(40 << 10));
+
     assert_eq!(
         until_closed(connect(), head.as_bytes()).await,
         (0, "HTTP/1.1 431".to_owned())
@@ -147,11 +159,13 @@ async fn a_client_that_resets_its_streams_loses_its_connection() {
     let (mut sender, connection) = opening.await.unwrap();
     tokio::spawn(connection);
     let mut resets = 0;
+
     while resets < 3000 && !sender.is_closed() {
         let request = Request::get("http://a/slow").body(String::new()).unwrap();
         let _ = tokio::time::timeout(Duration::from_millis(1), sender.send_request(request)).await;
         resets += 1;
     }
+
     assert!((2000..2010).contains(&resets), "{resets}");
 }
 
@@ -161,10 +175,12 @@ async fn anonymous_clients_displace_only_each_other() {
     let ann = admit(&connections, 1);
     let arriving = admit(&connections, 2);
     ann.authenticate("ann");
+
     let flood: Vec<_> = (0..10)
         .map(|_| admit(&connections, 1))
         .map(|one| (one.busy(), one))
         .collect();
+
     assert_eq!(flood.iter().filter(|(_, one)| !is_closed(one)).count(), 2);
     assert!(!is_closed(&ann));
     assert!(!is_closed(&arriving));
@@ -175,6 +191,7 @@ async fn anonymous_clients_displace_only_each_other() {
     assert_eq!([&ann, &second, &arriving].map(is_closed), [true, false, false]);
     drop(second);
     admit(&connections, 3).authenticate("eve");
+
     assert!(
         !is_closed(&arriving),
         "a connection that has ended no longer counts"
@@ -187,11 +204,13 @@ async fn some_handshakes_end_however_fast_clients_retry_and_a_new_client_is_neve
     for host in [|_| 1, |number| number] {
         let connections = ConnectionTracker::authenticating("test", 8, 8);
         let all: Vec<_> = (0..100).map(|number| admit(&connections, host(number))).collect();
+
         let open = |all: &[TrackedConnection]| {
             (0..all.len())
                 .filter(|at| !is_closed(&all[*at]))
                 .collect::<Vec<_>>()
         };
+
         assert_eq!(open(&all), [0, 1, 2, 3, 96, 97, 98, 99]);
         sleep(Duration::from_secs(10)).await;
         let _later = admit(&connections, host(100));
@@ -207,17 +226,22 @@ async fn a_refused_head_says_that_the_connection_closes() {
             "a: b\r\n".repeat(count)
         )
     };
+
     assert_eq!(
         until_closed(connect(), head(250).as_bytes()).await.1,
         "HTTP/1.1 200"
     );
+
     let mut stream = connect();
     let mut received = String::new();
+
     stream
         .write_all(head(300).replace("connection: close\r\n", "").as_bytes())
         .await
         .unwrap();
+
     stream.read_to_string(&mut received).await.unwrap();
+
     assert!(
         received.starts_with("HTTP/1.1 431") && received.contains("connection: close"),
         "{received}"
@@ -231,33 +255,41 @@ async fn few_connections_hold_a_large_head() {
         http2_head_bytes: 1 << 20,
         ..LIMITS
     };
+
     // A frame of 16 KiB that does not end the head of stream 1. It has 4,096 headers `a` with an empty value.
     let frame = |kind: u8| [&[0, 64, 0, kind, 0, 0, 0, 0, 1][..], &b"\0\x01a\0".repeat(4096)].concat();
     let http2 = [PREFACE.to_vec(), frame(1), frame(9).repeat(4)].concat();
     let http1 = format!("GET / HTTP/1.1\r\na: {}", "x".repeat(80 << 10)).into_bytes();
+
     let body = format!(
         "POST /slow HTTP/1.1\r\ncontent-length: 100000\r\n\r\n{}",
         "x".repeat(60_000)
     );
+
     for (sent, expected) in [(http1, 33), (http2, 33), (body.into_bytes(), 41)] {
         let connections = ConnectionTracker::authenticating("test", 100, 100);
         let mut all = Vec::new();
+
         for number in 0..41 {
             let connection = admit(&connections, 1);
+
             if number == 0 {
                 connection.authenticate("ann");
             }
+
             let mut stream = connect_with(connection.clone(), limits);
             stream.write_all(&sent).await.unwrap();
             sleep(Duration::from_millis(1)).await;
             all.push((connection, stream));
         }
+
         assert_eq!(
             all.iter()
                 .filter(|(connection, _)| !is_closed(connection))
                 .count(),
             expected
         );
+
         assert!(!is_closed(&all[0].0) && !is_closed(&all[40].0));
     }
 }

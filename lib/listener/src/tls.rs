@@ -18,6 +18,7 @@ pub fn forbid_resumption(config: &mut ServerConfig) {
 /// The common name of the subject of a certificate.
 pub fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
+
     Some(
         parsed
             .subject()
@@ -38,11 +39,14 @@ pub fn expiry(chain: &[CertificateDer<'_>]) -> Option<SystemTime> {
             .validity()
             .not_after
             .timestamp();
+
         // The last second is a part of the lifetime.
         SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(u64::try_from(seconds).ok()? + 1))
     };
+
     let (leaf, issuers) = chain.split_first()?;
     let now = SystemTime::now();
+
     issuers
         .iter()
         .filter_map(end)

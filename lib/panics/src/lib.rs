@@ -57,9 +57,11 @@ impl PanicBackoff {
     pub async fn run<T>(&mut self, subject: impl Display, work: impl Future<Output = T>) -> Option<T> {
         let began = Instant::now();
         let result = contained(self.component, subject, work).await;
+
         if result.is_none() {
             self.back_off(began).await;
         }
+
         result
     }
 
@@ -69,6 +71,7 @@ impl PanicBackoff {
         } else {
             1
         };
+
         tokio::time::sleep(pause(self.failures)).await;
     }
 }
@@ -93,6 +96,7 @@ pub fn contained<T>(
 /// Runs a task, and starts it again after each panic.
 pub async fn retrying<F: Future>(component: &'static str, mut start: impl FnMut() -> F) -> F::Output {
     let mut attempts = PanicBackoff::of(component);
+
     loop {
         if let Some(result) = attempts.run("", async { start().await }).await {
             return result;
@@ -110,14 +114,17 @@ pub async fn restarting<F: Future>(
     mut start: impl FnMut(CancellationToken) -> F,
 ) -> Option<F::Output> {
     let mut attempts = PanicBackoff::of(component);
+
     loop {
         let attempt = stop.child_token();
         let began = Instant::now();
         let ending = attempt.clone().drop_guard();
         let result = contained(component, "", async { start(attempt.clone()).await }).await;
+
         if result.is_some() && (!attempt.is_cancelled() || stop.is_cancelled()) {
             return result;
         }
+
         drop(ending);
         stop.run_until_cancelled(attempts.back_off(began)).await?;
         tracing::warn!(component, "starting a component again after a panic");
@@ -149,6 +156,7 @@ pub fn count(component: &str) -> u64 {
 pub fn series() -> Vec<(&'static str, u64)> {
     let all = SERIES.lock().unwrap_or_else(PoisonError::into_inner);
     let lasting = all.iter().filter(|(_, (_, last))| last.elapsed() < 2 * PAUSE_MAX);
+
     lasting
         .map(|(component, (count, _))| (*component, *count))
         .collect()
@@ -157,11 +165,13 @@ pub fn series() -> Vec<(&'static str, u64)> {
 /// Writes the metric with the panics of this process.
 pub fn write(out: &mut MetricsPage) {
     let name = "kontiki_panics_total";
+
     out.family(
         name,
         "counter",
         "Panics that ended a piece of work in this process.",
     );
+
     for (component, count) in counts().iter() {
         out.sample(name, &label("component", component), count);
     }
@@ -178,19 +188,25 @@ fn report(component: &'static str, subject: &dyn Display, panic: &(dyn Any + Sen
     if panic.is::<Abandoned>() {
         return;
     }
+
     *counts().entry(component).or_default() += 1;
     let mut all = SERIES.lock().unwrap_or_else(PoisonError::into_inner);
+
     let before = all
         .get(component)
         .filter(|(_, last)| last.elapsed() < 2 * PAUSE_MAX)
         .map_or(0, |last| last.0);
+
     all.insert(component, (before + 1, Instant::now()));
     drop(all);
+
     let message = panic
         .downcast_ref::<String>()
         .map(String::as_str)
         .or(panic.downcast_ref::<&str>().copied());
+
     let object = Some(subject.to_string()).filter(|object| !object.is_empty());
+
     tracing::error!(
         component,
         object,
@@ -207,21 +223,26 @@ mod tests {
     async fn each_panic_doubles_the_pause_until_an_attempt_lasts() {
         let began = Instant::now();
         let mut starts = Vec::new();
+
         let result = retrying("doubling", || {
             starts.push(began.elapsed().as_secs());
             let attempt = starts.len();
+
             async move {
                 if attempt == 9 {
                     tokio::time::sleep(STABLE).await;
                 }
+
                 assert!(attempt == 10, "an injected fault");
                 "done"
             }
         });
+
         assert_eq!(result.await, "done");
         assert_eq!(starts, [0, 1, 3, 7, 15, 31, 63, 123, 183, 784]);
         let mut page = MetricsPage::default();
         write(&mut page);
+
         assert!(
             page.into_string()
                 .contains("kontiki_panics_total{component=\"doubling\"} 9\n")
@@ -231,14 +252,17 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn half_updated_state_is_built_again() {
         let mut tokens = Vec::new();
+
         let result = restarting("stateful", CancellationToken::new(), |attempt| {
             assert!(
                 tokens.iter().all(CancellationToken::is_cancelled),
                 "the tasks of earlier attempts have ended"
             );
+
             tokens.push(attempt.clone());
             let state = Mutex::new(0);
             let is_first = tokens.len() == 1;
+
             async move {
                 for _ in 0..2 {
                     contain("stateful", "a/b", || {
@@ -247,9 +271,11 @@ mod tests {
                         assert!(!is_first, "an injected fault");
                     });
                 }
+
                 state.into_inner().ok()
             }
         });
+
         assert_eq!(result.await, Some(Some(2)));
         assert_eq!((tokens.len(), count("stateful")), (2, 1));
         assert!(series().contains(&("stateful", 1)));
@@ -261,10 +287,12 @@ mod tests {
     async fn a_component_that_is_stopped_does_not_start_again() {
         let stop = CancellationToken::new();
         let began = Instant::now();
+
         let failing = restarting("stopped", stop.clone(), |_| async {
             stop.cancel();
             panic!("an injected fault");
         });
+
         assert!(failing.await.is_none());
         assert_eq!((began.elapsed(), count("stopped")), (Duration::ZERO, 1));
     }

@@ -34,14 +34,17 @@ struct Panics {
 pub fn set_aside() -> BTreeMap<String, String> {
     let in_use = IN_USE.lock().unwrap_or_else(PoisonError::into_inner).clone();
     let mut found = BTreeMap::new();
+
     for quarantine in in_use.iter().filter_map(Weak::upgrade).map(Quarantine) {
         let objects = quarantine.lock();
+
         found.extend(
             objects
                 .iter()
                 .filter_map(|(uid, panics)| Some((uid.clone(), panics.set_aside.clone()?))),
         );
     }
+
     found
 }
 
@@ -52,6 +55,7 @@ impl Quarantine {
             if panics.last.elapsed() >= STABLE {
                 panics.set_aside = None;
             }
+
             panics.set_aside.is_some()
         })
     }
@@ -62,6 +66,7 @@ impl Quarantine {
             if !panic.is::<Abandoned>() {
                 self.blame(uid, subject);
             }
+
             std::panic::resume_unwind(panic)
         })
     }
@@ -70,6 +75,7 @@ impl Quarantine {
         let mut all = self.lock();
         let last = Instant::now();
         let count = all.remove(uid).map_or(1, |before| before.count.saturating_add(1));
+
         if all.len() == OBJECTS_MAX
             && let Some(oldest) = all
                 .iter()
@@ -78,7 +84,9 @@ impl Quarantine {
         {
             all.remove(&oldest);
         }
+
         let set_aside = (count >= PANICS_MAX).then(|| subject.to_string());
+
         all.insert(
             uid.to_owned(),
             Panics {
@@ -87,7 +95,9 @@ impl Quarantine {
                 set_aside,
             },
         );
+
         drop(all);
+
         if count >= PANICS_MAX {
             let mut in_use = IN_USE.lock().unwrap_or_else(PoisonError::into_inner);
             let own = Arc::downgrade(&self.0);
@@ -105,12 +115,15 @@ impl Quarantine {
 #[tokio::test(start_paused = true)]
 async fn an_object_is_set_aside_after_its_second_panic_and_tried_again_later() {
     let quarantine = Quarantine::default();
+
     let fail = || {
         crate::contain("quarantine", "", || {
             quarantine.blaming("a", "", || panic!("an injected fault"))
         })
     };
+
     assert!(fail().is_none() && !quarantine.has("a"));
+
     // An object may be accepted in a list, and fail at each change.
     quarantine.blaming("a", "", || ());
     assert!(fail().is_none() && quarantine.has("a") && !quarantine.has("b"));

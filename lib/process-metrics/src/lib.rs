@@ -11,25 +11,31 @@ const TICKS_A_SECOND: f64 = 100.0;
 /// Writes the metrics of the process. Without procfs, only some of them are written.
 pub fn write(version: &str, out: &mut MetricsPage) {
     out.family("kubernetes_build_info", "gauge", "Version of this program.");
+
     out.sample(
         "kubernetes_build_info",
         &format!("git_version=\"{version}\",major=\"{MAJOR}\",minor=\"{MINOR}\""),
         1,
     );
+
     if let Ok(runtime) = tokio::runtime::Handle::try_current() {
         out.family(
             "go_goroutines",
             "gauge",
             "Number of tasks, which correspond to goroutines.",
         );
+
         out.sample("go_goroutines", "", runtime.metrics().num_alive_tasks());
     }
+
     let Some(usage) = ProcessUsage::now() else { return };
+
     out.family(
         "process_cpu_seconds_total",
         "counter",
         "User and system CPU time.",
     );
+
     out.sample("process_cpu_seconds_total", "", usage.cpu_seconds);
     out.family("process_resident_memory_bytes", "gauge", "Resident memory.");
     out.sample("process_resident_memory_bytes", "", usage.resident_bytes);
@@ -37,17 +43,21 @@ pub fn write(version: &str, out: &mut MetricsPage) {
     out.sample("process_virtual_memory_bytes", "", usage.virtual_bytes);
     out.family("process_open_fds", "gauge", "Open file descriptors.");
     out.sample("process_open_fds", "", usage.descriptors);
+
     out.family(
         "process_max_fds",
         "gauge",
         "Highest number of open file descriptors.",
     );
+
     out.sample("process_max_fds", "", usage.descriptors_max);
+
     out.family(
         "process_start_time_seconds",
         "gauge",
         "Start time of the process since the Unix epoch.",
     );
+
     out.sample("process_start_time_seconds", "", usage.started_seconds);
 }
 
@@ -69,6 +79,7 @@ impl ProcessUsage {
         let stat = read("stat")?;
         let status = read("status")?;
         let booted = std::fs::read_to_string("/proc/stat").ok()?;
+
         Some(Self {
             cpu_seconds: cpu_seconds(&stat)?,
             resident_bytes: bytes(&status, "VmRSS:")?,
@@ -96,6 +107,7 @@ fn started_seconds(stat: &str, machine: &str) -> Option<f64> {
 /// and parentheses.
 fn ticks(stat: &str, field: usize) -> Option<f64> {
     let after_name = stat.rsplit_once(')')?.1;
+
     after_name
         .split_whitespace()
         .nth(field - 3)?
@@ -107,6 +119,7 @@ fn ticks(stat: &str, field: usize) -> Option<f64> {
 /// A size in a file with the format of `/proc/PID/status`. `field` includes the colon.
 fn bytes(status: &str, field: &str) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix(field))?;
+
     line.trim()
         .trim_end_matches(" kB")
         .parse::<u64>()
@@ -118,6 +131,7 @@ fn descriptors_max(limits: &str) -> Option<u64> {
     let line = limits
         .lines()
         .find_map(|line| line.strip_prefix("Max open files"))?;
+
     line.split_whitespace().next()?.parse().ok()
 }
 
@@ -130,12 +144,15 @@ mod tests {
         let stat = "7 (a ) b) S 1 7 7 0 -1 4194560 1 0 0 0 150 50 0 0 20 0 1 0 1 1 1";
         assert_eq!(cpu_seconds(stat), Some(2.0));
         assert_eq!(started_seconds(stat, "cpu 1 2\nbtime 1000\n"), Some(1000.01));
+
         assert_eq!(
             bytes("VmPeak:\t 9 kB\nVmRSS:\t   12 kB\n", "VmRSS:"),
             Some(12 * 1024)
         );
+
         let limits =
             "Limit Soft Limit Hard Limit Units\nMax open files            1024      4096     files\n";
+
         assert_eq!(descriptors_max(limits), Some(1024));
         assert!(ProcessUsage::now().is_some_and(|usage| usage.resident_bytes > 0 && usage.descriptors > 2));
     }

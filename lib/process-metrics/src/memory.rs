@@ -24,23 +24,27 @@ pub fn resident_bytes() -> Option<u64> {
 
 fn lowest_limit(file: &dyn Fn(&str) -> Option<String>) -> Option<u64> {
     let mut host_bytes = bytes(&file("/proc/meminfo")?, "MemTotal:")?;
+
     for line in file("/proc/self/cgroup").unwrap_or_default().lines() {
         let (mount, name, own) = match line.split_once(':').and_then(|(_, rest)| rest.split_once(':')) {
             Some(("", own)) => ("", "memory.max", own),
             Some(("memory", own)) => ("/memory", "memory.limit_in_bytes", own),
             _ => continue,
         };
+
         let limit = |group: &Path| {
             file(&format!("/sys/fs/cgroup{mount}{}", group.join(name).display()))?
                 .trim()
                 .parse()
                 .ok()
         };
+
         host_bytes = Path::new(own)
             .ancestors()
             .filter_map(limit)
             .fold(host_bytes, u64::min);
     }
+
     Some(host_bytes)
 }
 
@@ -54,8 +58,10 @@ fn the_lowest_limit_counts() {
             ("/sys/fs/cgroup/a/memory.max", "1300000\n"),
             ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "1400000\n"),
         ];
+
         lowest_limit(&|path| Some(files.iter().find(|(name, _)| *name == path)?.1.to_owned())).unwrap()
     };
+
     assert_eq!(
         ["0::/c", "0::/a/b", "5:cpu:/a\n4:memory:/c"].map(read),
         [4_096_000, 1_300_000, 1_400_000]

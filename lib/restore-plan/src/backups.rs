@@ -48,21 +48,27 @@ pub(crate) fn eligible(
     named: Option<NamedBackup>,
 ) -> Vec<&BackupCandidate> {
     let early = all.iter().filter(|backup| at.is_none_or(|at| backup.time <= at));
+
     let Some(NamedBackup { end, manual_until }) = named else {
         return early.collect();
     };
+
     let is_tagged = all.iter().any(|one| one.kind == BackupKind::Manual(Some(end)));
+
     let untagged = all
         .iter()
         .filter(|one| !is_tagged && one.kind == BackupKind::Manual(None));
+
     let own = untagged
         .map(|one| one.time)
         .filter(|time| (end..manual_until).contains(time))
         .min();
+
     let counts = |one: &&BackupCandidate| match one.kind {
         // The time of the backup is by the clock of a node, and this one by that of the server.
         BackupKind::Manual(Some(of_objects)) => of_objects <= end,
         BackupKind::Manual(None) | BackupKind::Scheduled => one.time <= end || Some(one.time) == own,
     };
+
     early.filter(counts).collect()
 }

@@ -6,9 +6,11 @@ use std::collections::BTreeSet;
 pub fn groups(pods: &[Vec<String>], claims: &[String]) -> Vec<Vec<String>> {
     let mut left: BTreeSet<_> = claims.iter().cloned().collect();
     let mut groups = Vec::new();
+
     while let Some(first) = left.pop_first() {
         groups.push(linked(pods, vec![first], &mut |claim| left.remove(claim)));
     }
+
     groups
 }
 
@@ -19,13 +21,16 @@ pub fn linked(
     accepts: &mut dyn FnMut(&str) -> bool,
 ) -> Vec<String> {
     let mut next = 0;
+
     while let Some(claim) = group.get(next).cloned() {
         for other in pods.iter().filter(|claims| claims.contains(&claim)).flatten() {
             if !group.contains(other) && accepts(other) {
                 group.push(other.clone());
             }
         }
+
         next += 1;
     }
+
     group
 }

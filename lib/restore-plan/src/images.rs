@@ -65,15 +65,18 @@ pub(crate) fn choose(request: &RestoreRequest, states: &ImageStates) -> ImageCho
         nodes,
         backup,
     } = states;
+
     let is_restore = matches!(
         request.command,
         RestoreCommand::RestoreObjects | RestoreCommand::RestoreData
     );
+
     let source = match backup {
         _ if !nodes.is_empty() => BlobLocation::Nodes(nodes.clone()),
         Some(destination) => BlobLocation::Backup(destination.clone()),
         None => BlobLocation::Lost,
     };
+
     let mut choice = ImageChoice {
         name: then.image.name.clone(),
         record: None,
@@ -81,25 +84,30 @@ pub(crate) fn choose(request: &RestoreRequest, states: &ImageStates) -> ImageCho
         replaces: None,
         obstacle: None,
     };
+
     let mut record = PushedImageRecord {
         orphaned: None,
         backup: backup.clone(),
         replaced: Vec::new(),
         ..then.clone()
     };
+
     // The leader finds out whether the earlier nodes of a lost image have not removed it yet.
     if choice.source != BlobLocation::Lost {
         record.image.nodes.clone_from(nodes);
     }
+
     match now {
         Some(now) if now.image.digest == then.image.digest => {
             // The note of an image that nodes keep belongs to the schedule.
             let backup = record.backup.filter(|_| nodes.is_empty()).or(now.backup.clone());
+
             record = PushedImageRecord {
                 backup,
                 orphaned: None,
                 ..now.clone()
             };
+
             if record.image.nodes.is_empty() {
                 record.image.nodes.clone_from(nodes);
             }
@@ -121,6 +129,7 @@ pub(crate) fn choose(request: &RestoreRequest, states: &ImageStates) -> ImageCho
         }
         None => {}
     }
+
     ImageChoice {
         record: Some(record),
         ..choice
@@ -137,6 +146,7 @@ impl ImageStates {
     ) -> Self {
         let mut kept = all.flat_map(PushedImageRecord::kept);
         let found = kept.find(|(digest, nodes)| *digest == then.image.digest && !nodes.is_empty());
+
         Self {
             nodes: found.map(|(_, nodes)| nodes.to_vec()).unwrap_or_default(),
             then,
@@ -150,18 +160,22 @@ impl ImageChoice {
     /// The record to store at this time. It makes the nodes keep the image that it replaces.
     pub fn record_at(&self, time: Timestamp) -> Option<PushedImageRecord> {
         let mut record = self.record.clone()?;
+
         if let Some(PushedImageRecord { image, replaced, .. }) = &self.replaces {
             let newest = ReplacedImage {
                 digest: image.digest.clone(),
                 nodes: image.nodes.clone(),
                 since: time,
             };
+
             let earlier = replaced
                 .iter()
                 .filter(|one| one.digest != record.image.digest)
                 .cloned();
+
             record.replaced = [newest].into_iter().chain(earlier).take(REPLACED_MAX).collect();
         }
+
         Some(record)
     }
 
@@ -171,6 +185,7 @@ impl ImageChoice {
             Some(destination) => BlobLocation::Backup(destination.clone()),
             None => BlobLocation::Lost,
         };
+
         Self {
             record: Some(now.clone()),
             source,

@@ -116,15 +116,18 @@ pub fn plan(request: &RestoreRequest, inventory: &RestoreInventory) -> RestorePl
             .iter()
             .flatten()
             .any(|volume| volume.undone(request.moment).is_some());
+
     let of_group = |group: &Vec<VolumeStates>| {
         let chosen = volumes::choose(request, group, is_undo);
         assert_eq!(chosen.len(), group.len(), "each volume has one choice");
+
         group
             .iter()
             .map(|volume| volume.claim.clone())
             .zip(chosen)
             .collect::<Vec<_>>()
     };
+
     RestorePlan {
         objects: objects::choose(&inventory.objects),
         volumes: inventory.volumes.iter().flat_map(of_group).collect(),

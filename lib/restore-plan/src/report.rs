@@ -32,6 +32,7 @@ impl ObjectsAtRevision {
             ObjectSource::History => "history",
             ObjectSource::Backup => "backup",
         };
+
         RestoreReportRow {
             part: "objects".to_owned(),
             source: format!("{source}, rev:{}", self.revision),
@@ -56,9 +57,11 @@ impl DataChoice {
             Self::Nothing => ("none".to_owned(), None),
             Self::Undecided => ("backup, to be chosen".to_owned(), None),
         };
+
         let replaces = present
             .filter(|_| self.time().is_some())
             .map(|node| format!("its data on {node}"));
+
         RestoreReportRow {
             part: format!("volume {namespace}/{claim}"),
             source,
@@ -76,6 +79,7 @@ impl DataChoice {
         else {
             return None;
         };
+
         (*changed > at).then(|| format!(
             "has the data of its deletion, which may have changed as late as {changed:.0}; an administrator gets earlier data with: kontiki restore --volumes -n {namespace} pvc/{claim} --at {at}"
         ))
@@ -91,12 +95,14 @@ impl ImageChoice {
             BlobLocation::Backup(_) => "backup".to_owned(),
             BlobLocation::Lost => "none".to_owned(),
         };
+
         let digest = |record: &PushedImageRecord| {
             format!(
                 "sha256:{:.DIGEST_DIGITS$}",
                 record.image.digest.trim_start_matches("sha256:")
             )
         };
+
         RestoreReportRow {
             part: format!(
                 "image {}/{}",
@@ -116,8 +122,10 @@ impl ImageChoice {
         } else {
             format!("namespaces/{namespace}")
         };
+
         let name = &self.name;
         let restore = format!("kontiki restore -n {namespace} --at rev:{revision}");
+
         Some(match (self.obstacle, &self.record) {
             (Some(ImageObstacle::Command), None) => format!(
                 "{owner} no longer has the pushed image {name}, so pods ask a registry for it; an administrator gets it back with: {restore}"

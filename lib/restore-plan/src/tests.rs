@@ -32,17 +32,21 @@ fn volume(name: &str, other: &str, description: &str) -> VolumeStates {
         named: copy("first"),
         former: Vec::new(),
     };
+
     let mut present = CurrentVolume::Same(then.clone());
     let mut held = Vec::new();
     let mut backups = Vec::new();
+
     for word in description.split_whitespace() {
         let undo_revision = (word == "replaced").then_some(7);
+
         let former = vec![FormerDataset {
             at: copy("first"),
             until: second(8),
             rewound_to: None,
             undo_revision,
         }];
+
         match (word, word.trim_matches(['~', '+']).parse().map(second)) {
             ("deleted", _) => present = CurrentVolume::Deleted(then.clone()),
             (_, Err(_)) => {
@@ -61,6 +65,7 @@ fn volume(name: &str, other: &str, description: &str) -> VolumeStates {
                     .then(|| VolumeName::new(other))
                     .into_iter()
                     .collect();
+
                 backups.push(BackupCandidate {
                     id: SnapshotId::new(&word[..1]),
                     time,
@@ -71,6 +76,7 @@ fn volume(name: &str, other: &str, description: &str) -> VolumeStates {
             }
         }
     }
+
     VolumeStates {
         claim: name.to_owned(),
         name: VolumeName::new(name),
@@ -87,6 +93,7 @@ fn chosen(moment: RestorePoint, group: Vec<VolumeStates>) -> String {
         scope: RestoreScope::Whole,
         moment,
     };
+
     let word = |(_, data)| match data {
         DataChoice::Backup { snapshot, .. } => snapshot.to_string(),
         other => format!("{other:?}")
@@ -94,6 +101,7 @@ fn chosen(moment: RestorePoint, group: Vec<VolumeStates>) -> String {
             .take_while(char::is_ascii_alphabetic)
             .collect(),
     };
+
     let plan = plan(
         &request,
         &RestoreInventory {
@@ -101,6 +109,7 @@ fn chosen(moment: RestorePoint, group: Vec<VolumeStates>) -> String {
             ..RestoreInventory::default()
         },
     );
+
     plan.volumes.into_iter().map(word).collect::<Vec<_>>().join(" ")
 }
 
@@ -175,6 +184,7 @@ fn the_volumes_of_a_pod_show_one_instant() {
             revision: Some(7),
             named: None,
         };
+
         assert_eq!(
             chosen(moment, vec![volume("a", "b", a), volume("b", "a", b)]),
             expected,
@@ -187,9 +197,11 @@ fn the_volumes_of_a_pod_show_one_instant() {
 fn the_latest_backup_is_one_of_the_present_copy_if_that_has_any() {
     for (present, at, expected) in [("", None, "1"), ("moved", None, "2"), ("", Some(second(9)), "2")] {
         let mut states = volume("a", "", &format!("1 2 {present}"));
+
         for (backup, id) in states.backups.iter_mut().flatten().zip(["first", "trial"]) {
             backup.copy = Some(DatasetId::new(id));
         }
+
         assert_eq!(
             chosen(
                 RestorePoint {
@@ -208,12 +220,14 @@ fn the_latest_backup_is_one_of_the_present_copy_if_that_has_any() {
 #[test]
 fn a_named_backup_has_its_own_data_and_no_later_one() {
     let time = |digit: &str| second(digit.parse().unwrap());
+
     let backup = |word: &str| {
         let kind = match &word[1..] {
             "s" => BackupKind::Scheduled,
             "m" => BackupKind::Manual(None),
             second => BackupKind::Manual(Some(time(second))),
         };
+
         BackupCandidate {
             id: SnapshotId::new(word),
             time: time(&word[..1]),
@@ -222,6 +236,7 @@ fn a_named_backup_has_its_own_data_and_no_later_one() {
             partners: Vec::new(),
         }
     };
+
     for (case, all, manual_until, expected) in [
         ("a later backup", "2s 43 5s 76", "6", "2s 43"),
         ("the clock of the node is behind", "03 25", "5", "03"),
@@ -231,11 +246,14 @@ fn a_named_backup_has_its_own_data_and_no_later_one() {
         ("a scheduled backup", "2s 4m 5s", "3", "2s"),
     ] {
         let all: Vec<_> = all.split(' ').map(backup).collect();
+
         let named = NamedBackup {
             end: time("3"),
             manual_until: time(manual_until),
         };
+
         let found = backups::eligible(&all, None, Some(named));
+
         assert_eq!(
             found
                 .iter()
@@ -252,6 +270,7 @@ fn a_named_backup_has_its_own_data_and_no_later_one() {
 fn claims_that_share_pods_form_a_group() {
     let names = |letters: &str| letters.chars().map(String::from).collect::<Vec<_>>();
     let found = groups(&["ab", "cb", "dx", "xe"].map(names), &names("abcde"));
+
     assert_eq!(
         found.iter().map(|group| group.concat()).collect::<Vec<_>>(),
         ["abc", "d", "e"]

@@ -107,6 +107,7 @@ pub(crate) fn choose(request: &RestoreRequest, group: &[VolumeStates], is_undo: 
     ) {
         return group.iter().map(VolumeStates::left).collect();
     }
+
     if is_undo
         && let Some(undone) = group
             .iter()
@@ -115,13 +116,16 @@ pub(crate) fn choose(request: &RestoreRequest, group: &[VolumeStates], is_undo: 
     {
         return undone;
     }
+
     let bound = request.bound_on_nodes();
     let on_nodes: Vec<_> = group.iter().map(|volume| volume.on_nodes(bound?)).collect();
+
     let all = on_nodes
         .iter()
         .cloned()
         .collect::<Option<Vec<DataChoice>>>()
         .filter(|all| is_one_instant(all));
+
     // Nothing can be later than the moment itself. Only a volume in use is compared with its backup, as it may be damaged.
     let is_exact = |(data, volume): (&DataChoice, &VolumeStates)| match data {
         DataChoice::Kept { time, .. } => Some(*time) == bound,
@@ -131,20 +135,25 @@ pub(crate) fn choose(request: &RestoreRequest, group: &[VolumeStates], is_undo: 
         }
         _ => false,
     };
+
     if let Some(all) = all.as_ref().filter(|all| all.iter().zip(group).all(is_exact)) {
         return all.clone();
     }
+
     if group.iter().any(|volume| volume.backups.is_none()) {
         return vec![DataChoice::Undecided; group.len()];
     }
+
     let saved: Vec<_> = group
         .iter()
         .map(|volume| volume.best_backup(request, group))
         .collect();
+
     let gains = |((data, backup), volume): ((&DataChoice, &Option<&BackupCandidate>), &VolumeStates)| {
         let time = backup
             .map(|backup| backup.time)
             .filter(|time| !volume.discarded().contains(*time));
+
         match data {
             DataChoice::Unchanged { changed, .. } => {
                 backup.is_some() && time.is_none_or(|time| *changed > time)
@@ -152,9 +161,11 @@ pub(crate) fn choose(request: &RestoreRequest, group: &[VolumeStates], is_undo: 
             _ => time < data.time(),
         }
     };
+
     if let Some(all) = all.filter(|all| all.iter().zip(&saved).zip(group).any(gains)) {
         return all;
     }
+
     let each = |(backup, on_node): (Option<&BackupCandidate>, Option<DataChoice>)| match (backup, on_node) {
         (Some(BackupCandidate { id, time, .. }), _) => DataChoice::Backup {
             snapshot: id.clone(),
@@ -163,6 +174,7 @@ pub(crate) fn choose(request: &RestoreRequest, group: &[VolumeStates], is_undo: 
         (None, Some(kept @ DataChoice::Kept { .. })) => kept,
         (None, _) => DataChoice::Nothing,
     };
+
     saved.into_iter().zip(on_nodes).map(each).collect()
 }
 
@@ -193,23 +205,30 @@ impl VolumeStates {
     /// Fills [`Self::held`] from the Node objects. `node_of` finds one by its host name label.
     pub fn with_kept_copies(mut self, node_of: &dyn Fn(&str) -> Option<Value>) -> Self {
         let mut copies = Vec::new();
+
         for DatasetLineage { named, former } in self.then.iter().chain(self.lineage()) {
             copies.extend(former.iter().map(|former| &former.at).chain([named]).cloned());
         }
+
         copies.sort();
         copies.dedup();
+
         // A pod may write to the copy of an existing volume while its node still lists it.
         copies.retain(|at| Some(at) != self.in_use());
+
         for of_host in copies.chunk_by(|one, other| one.host == other.host) {
             let Some(node) = node_of(&of_host[0].host).filter(is_ready) else {
                 continue;
             };
+
             for at in of_host {
                 let place = Dataset {
                     volume: self.name.clone(),
                     copy: at.copy.clone(),
                 };
+
                 let changed = kept::last_change(&node, &place);
+
                 if changed.is_some() || kept::is_stray(&node, &place) {
                     self.held.push(HeldDataset {
                         at: at.clone(),
@@ -218,18 +237,21 @@ impl VolumeStates {
                 }
             }
         }
+
         self
     }
 
     /// The copy in use, if it would be chosen unless it has changed since the moment. Only its node can tell.
     pub fn candidate_in_use(&self) -> Option<&HostDataset> {
         let DatasetLineage { named, former } = self.then.as_ref()?;
+
         self.in_use()
             .filter(|at| named == *at || former.iter().any(|former| former.at == **at))
     }
 
     pub(crate) fn undone(&self, moment: RestorePoint) -> Option<&FormerDataset> {
         let revision = moment.revision.filter(|_| moment.named.is_none())?;
+
         self.lineage()?
             .former
             .iter()
@@ -260,6 +282,7 @@ impl VolumeStates {
         let Some(DatasetLineage { named, .. }) = self.lineage() else {
             return DataChoice::Nothing;
         };
+
         DataChoice::Left {
             at: named.clone(),
             changed: self.held(named).and_then(|held| held.changed),
@@ -270,11 +293,14 @@ impl VolumeStates {
     /// `None` if its node no longer has it.
     fn before_restore(&self, moment: RestorePoint) -> Option<DataChoice> {
         let is_replaced = |former: &&FormerDataset| self.lineage().is_some_and(|now| now.named != former.at);
+
         let Some(former) = self.undone(moment).filter(is_replaced) else {
             return Some(self.left());
         };
+
         // After an earlier undo, the volume has had this copy again.
         let last = self.lineage()?.former.iter().find(|last| last.at == former.at)?;
+
         Some(DataChoice::Kept {
             at: former.at.clone(),
             changed: self.held(&former.at)?.changed,
@@ -287,27 +313,34 @@ impl VolumeStates {
         let then = self.then.as_ref()?;
         let discarded = self.discarded();
         let former = then.former.iter().map(|former| (&former.at, former.until));
+
         let beginnings = then
             .former
             .iter()
             .map(|former| former.until)
             .chain([Timestamp::MIN]);
+
         let mut uses = [(&then.named, bound)].into_iter().chain(former).zip(beginnings);
+
         uses.find_map(|((at, time), since)| {
             // A copy that has changed after the volume left it was named again, and has the data of that later time.
             let changed = self.held(at)?.changed.filter(|changed| *changed <= bound)?;
+
             // A restore may have returned to the middle of this use.
             let returned = discarded
                 .start_before(time)
                 .filter(|start| since < *start && changed <= *start);
+
             let is_latest_use = then.named != *at
                 && then
                     .former
                     .iter()
                     .find(|former| former.at == *at)
                     .is_some_and(|last| last.until == time);
+
             let is_same_data = time == bound || is_latest_use || changed <= time;
             let time = returned.unwrap_or(time);
+
             match self.lineage().is_some_and(|now| now.named == *at) {
                 _ if discarded.contains(time) || !is_same_data => None,
                 true => Some(DataChoice::Unchanged {
@@ -325,6 +358,7 @@ impl VolumeStates {
 
     fn discarded(&self) -> DiscardedIntervals {
         let mut times: Vec<(Timestamp, Timestamp)> = Vec::new();
+
         for FormerDataset {
             until, rewound_to, ..
         } in self.then.iter().flat_map(|then| &then.former)
@@ -334,6 +368,7 @@ impl VolumeStates {
                 times.extend(rewound_to.map(|start| (start, *until)));
             }
         }
+
         DiscardedIntervals(times)
     }
 
@@ -345,8 +380,10 @@ impl VolumeStates {
     /// and may write to the same repositories.
     fn best_backup<'a>(&'a self, request: &RestoreRequest, group: &[Self]) -> Option<&'a BackupCandidate> {
         let RestorePoint { at, named, .. } = request.moment;
+
         let is_whole = |backup: &BackupCandidate| {
             let mut partners = group.iter().filter(|other| backup.partners.contains(&other.name));
+
             partners.all(|other| {
                 other
                     .backups
@@ -355,12 +392,15 @@ impl VolumeStates {
                     .any(|part| part.time == backup.time)
             })
         };
+
         let present = self.in_use().filter(|_| at.is_none() && named.is_none());
         let discarded = self.discarded();
+
         backups::eligible(self.backups.as_ref()?, at, named)
             .into_iter()
             .max_by_key(|backup| {
                 let is_present = present.is_some_and(|present| present.copy == backup.copy);
+
                 (
                     is_whole(backup),
                     is_present,

@@ -36,13 +36,16 @@ pub const DOCUMENT: TreeSize = TreeSize {
     values: 1_000_000,
     bytes: 16 << 20,
 };
+
 /// Levels that a message may put around a stored object. The row of a Table in a watch event has the most.
 const ENVELOPE: usize = 4;
+
 /// A stored object, with its managedFields. Every reader of documents can read it, also inside of a list or a review.
 pub const OBJECT: TreeSize = TreeSize {
     depth: DOCUMENT.depth - ENVELOPE,
     ..DOCUMENT
 };
+
 /// What one step may add to its input: aliases, copies, defaults, the result of an expression. The bytes are upstream's limit for
 /// the copies of a JSON patch.
 pub const GROWTH: TreeSize = TreeSize {
@@ -80,6 +83,7 @@ impl TreeSize {
             values: usize::MAX,
             bytes: usize::MAX,
         });
+
         budget.tree(tree, 0).expect("there is no limit");
         budget.spent
     }
@@ -87,6 +91,7 @@ impl TreeSize {
     /// Checks a tree against this limit. A map that has its text is parsed only if the tree is near the limit.
     pub fn check(self, tree: &Tree) -> Result<(), TreeLimitError> {
         let mut left = self;
+
         left.take_at_most(tree, 0)
             .map_or_else(|| TreeBudget::new(self).tree(tree, 0), Ok)
     }
@@ -103,6 +108,7 @@ impl TreeSize {
 
     fn take_container_at_most(&mut self, tree: &Tree, level: usize) -> Option<()> {
         (level < self.depth).then_some(())?;
+
         match tree {
             Tree::Object(members) => match members.text().zip(members.outline()) {
                 // The most values in a text are in maps that contain each other: `{"":` and `}` count as `MAP`.
@@ -112,6 +118,7 @@ impl TreeSize {
                 Some(_) => None,
                 None => {
                     self.take(MAP, level)?;
+
                     members.iter().try_for_each(|(key, value)| {
                         self.take(0, key.len())?;
                         self.take_at_most(value, level + 1)
@@ -120,6 +127,7 @@ impl TreeSize {
             },
             _ => {
                 self.take(1, level)?;
+
                 tree.as_array()?
                     .iter()
                     .try_for_each(|item| self.take_at_most(item, level + 1))
@@ -162,9 +170,11 @@ impl TreeBudget {
     pub fn spend(&mut self, values: usize, bytes: usize) -> Result<(), TreeLimitError> {
         self.spent.values += values;
         self.spent.bytes += bytes;
+
         if self.spent.values > self.limit.values {
             return Err(TreeLimitError::Values(self.limit.values));
         }
+
         if self.spent.bytes > self.limit.bytes {
             Err(TreeLimitError::Bytes(self.limit.bytes))
         } else {
@@ -184,6 +194,7 @@ impl TreeBudget {
         if level >= self.limit.depth {
             return Err(TreeLimitError::Depth(self.limit.depth));
         }
+
         self.spent.depth = self.spent.depth.max(level + 1);
         self.spend(1, level)
     }
@@ -210,6 +221,7 @@ impl TreeBudget {
     /// Spends a whole map.
     pub fn members(&mut self, members: &json_tree::Map, level: usize) -> Result<(), TreeLimitError> {
         self.container(level)?;
+
         members.iter().enumerate().try_for_each(|(before, (key, value))| {
             self.key(key, before)?;
             self.tree(value, level + 1)
@@ -221,9 +233,11 @@ impl TreeBudget {
 pub fn abridged<'a>(text: impl Into<Cow<'a, str>>, bytes_max: usize) -> Cow<'a, str> {
     const GAP: &str = "...";
     let text = text.into();
+
     if text.len() <= bytes_max {
         return text;
     }
+
     let half = bytes_max.saturating_sub(GAP.len()) / 2;
     let head = text.floor_char_boundary(half);
     let tail = text.ceil_char_boundary(text.len() - half);
@@ -254,6 +268,7 @@ mod tests {
                 bytes: 3
             }
         );
+
         assert_eq!(
             TreeSize::of(&json!([{}, 1])),
             TreeSize {
@@ -262,6 +277,7 @@ mod tests {
                 bytes: 2
             }
         );
+
         assert_eq!(
             TreeSize::of(&json!({"ab": {"c": "d"}})),
             TreeSize {
@@ -277,14 +293,17 @@ mod tests {
         let tree = json!({"a": ["text", {"b": 1}]});
         let size = TreeSize::of(&tree);
         assert_eq!(size.check(&tree), Ok(()));
+
         assert_eq!(
             TreeSize { depth: 2, ..size }.check(&tree),
             Err(TreeLimitError::Depth(2))
         );
+
         assert_eq!(
             TreeSize { values: 22, ..size }.check(&tree),
             Err(TreeLimitError::Values(22))
         );
+
         assert_eq!(
             TreeSize {
                 bytes: size.bytes - 1,
@@ -299,8 +318,10 @@ mod tests {
     fn a_tree_that_has_its_text_has_the_same_limits() {
         let around =
             |open: &str, inner: &str, close: &str| [&open.repeat(20), inner, &close.repeat(20)].concat();
+
         let items = format!("[{}]", ["1"; 200].join(","));
         let long = format!("{:?}", "a".repeat(300));
+
         for inner in ["1", "{}", "[]", &items, &long] {
             for text in [
                 around(r#"{"":"#, inner, "}"),
@@ -311,6 +332,7 @@ mod tests {
                 let size = TreeSize::of(&serde_json::from_str(&text).unwrap());
                 let TreeSize { depth, values, bytes } = size;
                 assert_eq!(size.check(&lazy()), Ok(()));
+
                 assert_eq!(
                     TreeSize {
                         depth: depth - 1,
@@ -319,6 +341,7 @@ mod tests {
                     .check(&lazy()),
                     Err(TreeLimitError::Depth(depth - 1))
                 );
+
                 assert_eq!(
                     TreeSize {
                         values: values - 1,
@@ -327,6 +350,7 @@ mod tests {
                     .check(&lazy()),
                     Err(TreeLimitError::Values(values - 1))
                 );
+
                 assert_eq!(
                     TreeSize {
                         bytes: bytes - 1,

@@ -31,10 +31,12 @@ pub enum CidrError {
 pub fn parse(text: &str) -> Result<IpNet, CidrError> {
     let (address, length) = text.split_once('/').ok_or(CidrError::NoLength)?;
     let address: IpAddr = address.parse().map_err(|_| CidrError::Address)?;
+
     let range = length
         .parse()
         .ok()
         .and_then(|length| IpNet::new(address, length).ok());
+
     range.ok_or(CidrError::Length {
         bits_max: IpNet::from(address).max_prefix_len(),
     })
@@ -45,8 +47,10 @@ pub fn parse_sloppy(text: &str) -> Option<IpNet> {
     let (written, length) = text.split_once('/')?;
     let address = parse_address_sloppy(written)?;
     let length: u8 = digits(length).filter(|digits| digits.len() <= 5)?.parse().ok()?;
+
     // The prefix length of an IPv4-mapped address counts the bits of the IPv6 address.
     let is_mapped = written.contains(':') && address.is_ipv4();
+
     IpNet::new(
         address,
         if is_mapped {
@@ -63,11 +67,13 @@ pub fn parse_address_sloppy(text: &str) -> Option<IpAddr> {
     let Some((head, tail)) = text.rsplit_once(':') else {
         return parse_v4_sloppy(text).map(IpAddr::V4);
     };
+
     let address: Ipv6Addr = match text.parse() {
         Ok(address) => address,
         // An embedded IPv4 part may have leading zeros.
         Err(_) => format!("{head}:{}", parse_v4_sloppy(tail)?).parse().ok()?,
     };
+
     Some(address.to_canonical())
 }
 
@@ -85,9 +91,11 @@ pub fn overlap(one: IpNet, other: IpNet) -> bool {
 fn parse_v4_sloppy(text: &str) -> Option<Ipv4Addr> {
     let mut octets = [0_u8; 4];
     let mut parts = text.split('.');
+
     for octet in &mut octets {
         *octet = digits(parts.next()?)?.parse().ok()?;
     }
+
     parts.next().is_none().then(|| Ipv4Addr::from(octets))
 }
 

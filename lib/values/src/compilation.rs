@@ -32,11 +32,13 @@ thread_local! {
 pub fn within<T>(work: impl FnOnce() -> T) -> T {
     /// Ends the budget, also after a panic.
     struct BudgetGuard(Option<CompileUsage>);
+
     impl Drop for BudgetGuard {
         fn drop(&mut self) {
             SPENT.set(self.0.take());
         }
     }
+
     let _outer = BudgetGuard(SPENT.replace(Some(CompileUsage::default())));
     work()
 }
@@ -46,6 +48,7 @@ pub fn spend(bytes: usize) -> Result<(), CompileBudgetExhausted> {
     SPENT.with_borrow_mut(|spent| {
         let Some(spent) = spent else { return Ok(()) };
         spent.bytes = spent.bytes.saturating_add(bytes);
+
         if spent.bytes > BYTES_MAX {
             Err(CompileBudgetExhausted)
         } else {
@@ -57,6 +60,7 @@ pub fn spend(bytes: usize) -> Result<(), CompileBudgetExhausted> {
 /// Like [`spend`], for a result that all uses of the same source share.
 pub(crate) fn spend_once(language: u8, source: &str, bytes: usize) -> Result<(), CompileBudgetExhausted> {
     let is_new = |spent: &mut CompileUsage| spent.sources.insert((language, source.into()));
+
     spend(
         if SPENT.with_borrow_mut(|spent| spent.as_mut().is_some_and(is_new)) {
             bytes
@@ -87,11 +91,13 @@ mod tests {
             assert_eq!(spend_once(0, "b", 1), Err(CompileBudgetExhausted));
             assert_eq!(spend(0), Err(CompileBudgetExhausted));
         });
+
         assert_eq!(
             spend(usize::MAX),
             Ok(()),
             "there is no budget outside of a validation"
         );
+
         assert_eq!(within(|| spend(1)), Ok(()));
     }
 }

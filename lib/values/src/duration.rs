@@ -49,46 +49,61 @@ pub fn parse(text: &str) -> Result<SignedDuration, DurationError> {
     let invalid = || DurationError::Invalid {
         text: text.to_owned(),
     };
+
     let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
+
     if rest == "0" {
         return Ok(SignedDuration::ZERO);
     }
+
     if rest.is_empty() {
         return Err(invalid());
     }
+
     let mut nanoseconds = 0_i128;
+
     while !rest.is_empty() {
         let (whole, after) = split_digits(rest);
         let (fraction, after) = after.strip_prefix('.').map_or(("", after), split_digits);
+
         if whole.is_empty() && fraction.is_empty() {
             return Err(invalid());
         }
+
         let end = after
             .find(|c: char| c == '.' || c.is_ascii_digit())
             .unwrap_or(after.len());
+
         let (unit, after) = after.split_at(end);
+
         if unit.is_empty() {
             return Err(DurationError::MissingUnit {
                 text: text.to_owned(),
             });
         }
+
         let Some((_, size)) = UNITS.iter().find(|(name, _)| *name == unit) else {
             return Err(DurationError::UnknownUnit {
                 unit: unit.to_owned(),
                 text: text.to_owned(),
             });
         };
+
         nanoseconds += amount(whole, fraction, *size).ok_or_else(invalid)?;
+
         if nanoseconds > i128::from(i64::MAX) + 1 {
             return Err(invalid());
         }
+
         rest = after;
     }
+
     let signed = if text.starts_with('-') {
         -nanoseconds
     } else {
         nanoseconds
     };
+
     i64::try_from(signed)
         .map(SignedDuration::from_nanos)
         .map_err(|_| invalid())
@@ -102,11 +117,13 @@ fn split_digits(text: &str) -> (&str, &str) {
 fn amount(whole: &str, fraction: &str, unit: i64) -> Option<i128> {
     let whole: i128 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
     let digits = &fraction[..fraction.len().min(FRACTION_DIGITS_MAX)];
+
     let below: i128 = if digits.is_empty() {
         0
     } else {
         digits.parse().ok()?
     };
+
     let divisor = 10_i128.pow(u32::try_from(digits.len()).ok()?);
     Some(whole.checked_mul(unit.into())? + below * i128::from(unit) / divisor)
 }
@@ -117,9 +134,11 @@ pub fn format(duration: impl TryInto<SignedDuration>) -> String {
     let nanoseconds = duration
         .try_into()
         .map_or(i128::MAX, |duration| duration.as_nanos());
+
     let sign = if nanoseconds < 0 { "-" } else { "" };
     let limit = i128::from(i64::MAX) + i128::from(nanoseconds < 0);
     let nanoseconds = nanoseconds.unsigned_abs().min(limit.unsigned_abs());
+
     match nanoseconds {
         0 => "0s".to_owned(),
         1..1_000 => format!("{sign}{nanoseconds}ns"),
@@ -134,6 +153,7 @@ fn clock(nanoseconds: u128) -> String {
     const MINUTE: u128 = 60_000_000_000;
     let seconds = decimal(nanoseconds % MINUTE, 9);
     let minutes = nanoseconds / MINUTE;
+
     match (minutes / 60, minutes % 60) {
         (0, 0) => format!("{seconds}s"),
         (0, minutes) => format!("{minutes}m{seconds}s"),
@@ -159,6 +179,7 @@ mod tests {
             let got = parse(text).map_or_else(|error| error.to_string(), |read| read.as_nanos().to_string());
             assert_eq!(got, expected, "{text:?}");
         };
+
         check("0", "0");
         check("-0", "0");
         check("+5s", "5000000000");
@@ -209,6 +230,7 @@ mod tests {
         ] {
             assert_eq!(format(SignedDuration::from_nanos(nanoseconds)), expected);
         }
+
         assert_eq!(format(std::time::Duration::from_millis(1_500)), "1.5s");
         assert_eq!(format(std::time::Duration::MAX), "2562047h47m16.854775807s");
     }

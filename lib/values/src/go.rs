@@ -10,6 +10,7 @@ use json_tree::Value;
 pub fn quote(text: &str) -> String {
     let mut quoted = String::with_capacity(text.len() + 2);
     quoted.push('"');
+
     for character in text.chars() {
         match character {
             '"' => quoted.push_str("\\\""),
@@ -25,17 +26,20 @@ pub fn quote(text: &str) -> String {
             other => escape(&mut quoted, other),
         }
     }
+
     quoted.push('"');
     quoted
 }
 
 fn escape(quoted: &mut String, character: char) {
     let code = u32::from(character);
+
     let written = match code {
         0..0x80 => write!(quoted, "\\x{code:02x}"),
         0x80..0x10000 => write!(quoted, "\\u{code:04x}"),
         _ => write!(quoted, "\\U{code:08x}"),
     };
+
     written.expect("writing to a String cannot fail");
 }
 
@@ -50,6 +54,7 @@ pub fn literal_list<S: AsRef<str>>(items: &[S]) -> String {
     if items.is_empty() {
         return "[]string(nil)".to_owned();
     }
+
     format!("[]string{{{}}}", quoted(items).join(", "))
 }
 
@@ -60,11 +65,13 @@ fn quoted<S: AsRef<str>>(items: &[S]) -> Vec<String> {
 /// Joins error messages like Kubernetes' `Aggregate`: each distinct message once, in brackets if there are several.
 pub fn aggregate(errors: &[String]) -> String {
     let mut distinct: Vec<&str> = Vec::new();
+
     for error in errors {
         if !distinct.contains(&error.as_str()) {
             distinct.push(error);
         }
     }
+
     match distinct.as_slice() {
         [] => String::new(),
         [one] => (*one).to_owned(),
@@ -81,6 +88,7 @@ pub fn is_printable(character: char) -> bool {
     if character.is_ascii() {
         return matches!(character, ' '..='~');
     }
+
     // `str::escape_debug` escapes unprintable characters, and a combining mark only if the string starts with it.
     let mut buffer = [b'a'; 5];
     let length = 1 + character.encode_utf8(&mut buffer[1..]).len();
@@ -91,9 +99,11 @@ pub fn is_printable(character: char) -> bool {
 /// Encodes a value like Go's `json.Marshal`: without spaces, and with `<`, `>` and `&` escaped.
 pub fn json(value: &Value) -> String {
     let plain = value.to_string();
+
     if !plain.contains(['<', '>', '&', '\u{2028}', '\u{2029}']) {
         return plain;
     }
+
     // These characters occur only inside strings, so that replacing them in the text is safe.
     plain
         .replace('<', "\\u003c")
@@ -143,6 +153,7 @@ mod tests {
             let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
             assert_eq!(aggregate(&errors), expected);
         };
+
         check(&[], "");
         check(&["a", "a"], "a");
         check(&["a", "b", "a"], "[a, b]");
@@ -155,6 +166,7 @@ mod tests {
                 .into_iter()
                 .all(is_printable)
         );
+
         assert!(
             !['\n', '\u{7f}', '\u{a0}', '\u{200b}']
                 .into_iter()

@@ -21,12 +21,14 @@ pub fn dated<B>(mut response: Response<B>, now: Timestamp) -> Response<B> {
 fn text(now: Timestamp) -> HeaderValue {
     LAST.with_borrow_mut(|last| {
         last.take_if(|(second, _)| *second != now.as_second());
+
         let format = || {
             now.strftime("%a, %d %b %Y %H:%M:%S GMT")
                 .to_string()
                 .try_into()
                 .expect("ASCII")
         };
+
         last.get_or_insert_with(|| (now.as_second(), format())).1.clone()
     })
 }
@@ -56,6 +58,7 @@ mod tests {
             .header(DATE, "earlier")
             .body(())
             .expect("valid");
+
         assert_eq!(dated(response, Timestamp::UNIX_EPOCH).headers()[DATE], "earlier");
     }
 }

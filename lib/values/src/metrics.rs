@@ -57,16 +57,20 @@ impl MetricsPage {
         if count == 0 {
             return;
         }
+
         let comma = if labels.is_empty() { "" } else { "," };
+
         for (bound, below) in buckets {
             self.push(format_args!(
                 "{name}_bucket{{{labels}{comma}le=\"{}\"}} {below}\n",
                 number(bound)
             ));
         }
+
         self.push(format_args!(
             "{name}_bucket{{{labels}{comma}le=\"+Inf\"}} {count}\n"
         ));
+
         self.sample(&format!("{name}_sum"), labels, sum);
         self.sample(&format!("{name}_count"), labels, count);
     }
@@ -106,6 +110,7 @@ impl Histogram {
     /// An empty histogram with these upper bounds in seconds.
     pub fn new(bounds: &'static [f64]) -> Self {
         let buckets = (0..=bounds.len()).map(|_| AtomicU64::new(0)).collect();
+
         Self {
             bounds,
             buckets,
@@ -134,10 +139,12 @@ impl Histogram {
     pub fn quantile(&self, share: f64) -> Option<f64> {
         let wanted = self.count() as f64 * share;
         let mut below = 0;
+
         let reached = self.buckets.iter().position(|bucket| {
             below += bucket.load(Ordering::Relaxed);
             below > 0 && below as f64 >= wanted
         });
+
         self.bounds.get(reached?).or(self.bounds.last()).copied()
     }
 
@@ -148,6 +155,7 @@ impl Histogram {
             .iter()
             .map(|bucket| bucket.load(Ordering::Relaxed))
             .collect();
+
         let sum = Duration::from_nanos(self.nanoseconds.load(Ordering::Relaxed));
         let buckets = self.bounds.iter().copied().zip(cumulative(&counts));
         out.histogram(name, labels, buckets, sum.as_secs_f64(), counts.iter().sum());
@@ -167,7 +175,9 @@ fn number(value: f64) -> String {
     if !(f64::MIN_POSITIVE..1e-4).contains(&value) {
         return value.to_string();
     }
+
     let text = format!("{value:e}");
+
     match text.split_once("e-") {
         Some((digits, exponent)) => format!("{digits}e-{exponent:0>2}"),
         None => text,
@@ -184,12 +194,15 @@ mod tests {
         let mut out = MetricsPage::default();
         histogram.write("h", "", &mut out);
         assert_eq!(out.into_string(), "", "nothing was counted");
+
         for nanoseconds in [10, 11, 1_000_000_000, 60_000_000_000] {
             histogram.observe(Duration::from_nanos(nanoseconds));
         }
+
         let mut out = MetricsPage::default();
         histogram.write("h", "a=\"b\"", &mut out);
         let text = out.into_string();
+
         for line in [
             "h_bucket{a=\"b\",le=\"1e-08\"} 1\n",
             "h_bucket{a=\"b\",le=\"1e-07\"} 2\n",

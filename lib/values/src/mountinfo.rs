@@ -43,10 +43,12 @@ fn parse_line(line: &[u8]) -> Option<MountEntry> {
     let mut fields = line.split(|byte| *byte == b' ');
     let point = fields.nth(4)?;
     let mount_options = fields.next()?;
+
     // The optional fields end with a hyphen. The type of the file system follows, and then the source.
     let kind = fields.by_ref().skip_while(|field| *field != b"-").nth(1)?;
     let source = fields.next()?;
     let options = [mount_options, fields.next_back().unwrap_or_default()].join(&b',');
+
     Some(MountEntry {
         point: OsString::from_vec(unescape(point)).into(),
         kind: String::from_utf8_lossy(kind).into_owned(),
@@ -58,6 +60,7 @@ fn parse_line(line: &[u8]) -> Option<MountEntry> {
 /// The kernel writes spaces, tabs, line breaks and backslashes as a backslash and three octal digits.
 fn unescape(mut field: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(field.len());
+
     loop {
         let (byte, rest) = match field {
             [
@@ -70,6 +73,7 @@ fn unescape(mut field: &[u8]) -> Vec<u8> {
             [byte, rest @ ..] => (*byte, rest),
             [] => return bytes,
         };
+
         bytes.push(byte);
         field = rest;
     }
@@ -90,6 +94,7 @@ mod tests {
         let points: Vec<Vec<u8>> = parse(TABLE)
             .map(|mount| mount.point.into_os_string().into_vec())
             .collect();
+
         assert_eq!(points, [&b"/"[..], b"/my data", b"/my data", b"/a\\040\xff"]);
     }
 
@@ -99,6 +104,7 @@ mod tests {
             let mount = containing(TABLE, Path::new(path)).unwrap();
             (mount.has_option("ro"), mount.has_option("seclabel"), mount.source)
         };
+
         assert_eq!(check("/my data/raft"), (true, false, "my memory".to_owned()));
         assert_eq!(check("/my database"), (false, true, "/dev/vda".to_owned()));
     }

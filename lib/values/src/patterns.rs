@@ -94,6 +94,7 @@ impl PatternSyntax {
         if compilation::has_counted(self as u8, source) {
             return Ok(compilation::spend(0)?);
         }
+
         self.compile(source).map(drop)
     }
 
@@ -102,6 +103,7 @@ impl PatternSyntax {
         compilation::spend(0)?;
         let key = (self, Arc::from(source));
         let in_use = shared().get(&key).and_then(Weak::upgrade);
+
         let pattern = match in_use {
             Some(pattern) => pattern,
             None => {
@@ -110,6 +112,7 @@ impl PatternSyntax {
                 pattern
             }
         };
+
         compilation::spend_once(self as u8, source, pattern.bytes)?;
         Ok(pattern)
     }
@@ -124,11 +127,14 @@ impl PatternSyntax {
 
     fn build(self, source: &Arc<str>) -> Result<Pattern, PatternError> {
         let (program, parsed, built) = self.read(source);
+
         if program.is_err() {
             compilation::spend(parsed + built)?;
         }
+
         let mut pattern = self.pattern(source.clone(), program?, built);
         let (table, bytes) = TransitionTable::of(&pattern.program, &pattern.alphabet);
+
         // The estimate for parsing is far above what remains of it.
         pattern.table = table;
         pattern.bytes = parsed.max(pattern.bytes + bytes);
@@ -142,10 +148,12 @@ impl PatternSyntax {
         } else {
             RUST_BYTES_MAX
         });
+
         let (parsed, read) = match self {
             Self::Go => (0, go_syntax::read(source, &mut builder)),
             Self::Rust => rust_syntax::read(source, &mut builder),
         };
+
         let built = builder.bytes();
         (read.map(|()| builder.finish()), parsed, built)
     }
@@ -153,6 +161,7 @@ impl PatternSyntax {
     fn pattern(self, source: Arc<str>, program: Nfa, program_bytes: usize) -> Pattern {
         let (alphabet, alphabet_bytes) = Alphabet::of(&program);
         let bytes = program_bytes + alphabet_bytes + source.len() + size_of::<Pattern>();
+
         Pattern {
             source: (self, source),
             program,
@@ -182,6 +191,7 @@ impl Pattern {
         let Some(from) = self.scan(&mut None, text, 0, budget)?.earliest_start(0) else {
             return Ok(None);
         };
+
         let slots = PikeVm::new(&self.program, budget)?.groups(text, from, budget)?;
         Ok(slots.map(|slots| Captures { text, slots }))
     }
@@ -198,22 +208,28 @@ impl Pattern {
         let mut simulation = PikeVm::new(&self.program, budget)?;
         let mut at = 0;
         let mut last_end = None;
+
         while let Some(from) = self.scan(&mut lazy, text, at, budget)?.earliest_start(at) {
             let Some(found) = simulation.find(text, from, budget)? else {
                 break;
             };
+
             if (!found.is_empty() || last_end != Some(found.end)) && !next(&text[found.clone()]) {
                 break;
             }
+
             at = found.end;
             last_end = Some(found.end);
+
             if found.is_empty() {
                 let Some(letter) = text[at..].chars().next() else {
                     break;
                 };
+
                 at += letter.len_utf8();
             }
         }
+
         Ok(())
     }
 
@@ -233,6 +249,7 @@ impl Pattern {
                 .insert(LazyDfa::new(&self.program, &self.alphabet, budget)?)
                 .scan(text, at, budget)?,
         };
+
         Ok(found.map_or(ScanResult::NoMatch, ScanResult::MatchFrom))
     }
 }
@@ -240,6 +257,7 @@ impl Pattern {
 impl Drop for Pattern {
     fn drop(&mut self) {
         let mut shared = shared();
+
         // Another thread may have compiled the same source meanwhile.
         if shared
             .get(&self.source)

@@ -26,10 +26,12 @@ pub struct InvalidEscape {
 /// The set that escapes everything except letters, digits and the ASCII characters in `kept`.
 pub const fn keeping(mut kept: &[u8]) -> AsciiSet {
     let mut set = NON_ALPHANUMERIC.union(AsciiSet::EMPTY);
+
     while let [first, rest @ ..] = kept {
         set = set.remove(*first);
         kept = rest;
     }
+
     set
 }
 
@@ -62,6 +64,7 @@ pub fn decode_lossy(text: &str) -> Cow<'_, str> {
 pub fn decode_only(text: &str, is_wanted: fn(u8) -> bool) -> String {
     let mut bytes = Vec::with_capacity(text.len());
     let mut copied = 0;
+
     for (at, sequence) in sequences(text) {
         if let Some(byte) = byte_of(sequence).filter(|byte| is_wanted(*byte)) {
             bytes.extend(&text.as_bytes()[copied..at]);
@@ -69,6 +72,7 @@ pub fn decode_only(text: &str, is_wanted: fn(u8) -> bool) -> String {
             copied = at + sequence.len();
         }
     }
+
     bytes.extend(&text.as_bytes()[copied..]);
     String::from_utf8_lossy(&bytes).into_owned()
 }
@@ -127,6 +131,7 @@ mod tests {
     fn the_strict_decoder_names_the_first_invalid_sequence() {
         let check = |text| decode_strict(text, |byte| byte != 0).map_err(|error| error.to_string());
         assert_eq!(check("a%2Fb+").as_deref(), Ok(&b"a/b+"[..]));
+
         for (text, sequence) in [
             ("%41%zz%", "%zz"),
             ("a%4", "%4"),

@@ -99,12 +99,15 @@ impl Quantity {
     /// either the canonical form or not canonical.
     fn parse_whole(text: &str) -> Option<Self> {
         let (digits, suffix) = split_digits(text);
+
         if !(1..=DIGITS_MAX as usize).contains(&digits.len()) || digits.starts_with('0') {
             return None;
         }
+
         let value = digits
             .bytes()
             .fold(0, |value, digit| value * 10 + i64::from(digit - b'0'));
+
         let (amount, format) = match letters(suffix)? {
             (_, bits, QuantityFormat::BinarySi) => (
                 Decimal::new(value.checked_mul(1 << bits)?.into(), 0),
@@ -112,6 +115,7 @@ impl Quantity {
             ),
             (_, scale, format) => (Decimal::new(value.into(), scale), format),
         };
+
         Some(Self {
             amount,
             format,
@@ -123,6 +127,7 @@ impl Quantity {
         if text.is_empty() {
             return Err(QuantityError::Format);
         }
+
         if text == "0" {
             return Ok(Self {
                 amount: Decimal::ZERO,
@@ -130,11 +135,14 @@ impl Quantity {
                 text: Some("0".into()),
             });
         }
+
         let parts = QuantityParts::split(text)?;
         let (base, exponent, format) = interpret(parts.suffix)?;
+
         if let Some(quantity) = Self::fast(text, &parts, exponent, format) {
             return quantity;
         }
+
         Self::slow(&parts, base, exponent, format)
     }
 
@@ -158,6 +166,7 @@ impl Quantity {
     ) -> Option<Result<Self, QuantityError>> {
         let whole = parts.whole.len() as i32;
         let fraction = parts.fraction.len() as i32;
+
         let (precision, scale, mantissa) = match format {
             QuantityFormat::BinarySi if exponent >= 0 && fraction == 0 => (
                 15 - whole - (exponent as f32 * 3.0 / 10.0) as i32 - 1,
@@ -167,20 +176,27 @@ impl Quantity {
             QuantityFormat::BinarySi => return None,
             _ => (DIGITS_MAX - whole - fraction, exponent, 1),
         };
+
         let scale = scale - fraction;
+
         if precision < 0 || scale < NANO {
             return None;
         }
+
         let shifted = format!("{}{}", parts.whole, parts.fraction);
+
         let Ok(value) = shifted.parse::<i64>() else {
             return Some(Err(QuantityError::Numeric));
         };
+
         let result = value.checked_mul(mantissa)?;
         let result = if parts.negative { -result } else { result };
+
         let canonical = match format {
             QuantityFormat::BinarySi => exponent % 10 == 0 && value & 7 != 0,
             _ => scale % 3 == 0 && !shifted.ends_with("000") && !shifted.starts_with('0'),
         };
+
         Some(Ok(Self {
             amount: Decimal::new(result.into(), scale),
             format,
@@ -197,31 +213,39 @@ impl Quantity {
         let digits = format!("{}{}", parts.whole, parts.fraction);
         let mantissa: i128 = digits.parse().map_err(|_| QuantityError::Numeric)?;
         let mut amount = Decimal::new(mantissa, -(parts.fraction.len() as i32));
+
         if base == 10 {
             amount = Decimal::new(amount.mantissa, amount.scale + exponent);
         } else {
             let factor = 1_i128
                 .checked_shl(exponent as u32)
                 .ok_or(QuantityError::Numeric)?;
+
             amount.mantissa = amount
                 .mantissa
                 .checked_mul(factor)
                 .ok_or(QuantityError::Numeric)?;
         }
+
         // An amount below a billionth becomes a billionth, so that a small request does not turn into no request.
         amount = amount.rounded_up(NANO).0;
+
         if format == QuantityFormat::BinarySi {
             let most = Decimal::new(i64::MAX.into(), 0);
+
             if amount.cmp(&most) == Ordering::Greater {
                 amount = most;
             }
+
             if amount.mantissa > 0 && amount.cmp(&Decimal::new(1, 0)) == Ordering::Less {
                 format = QuantityFormat::DecimalSi;
             }
         }
+
         if parts.negative {
             amount.mantissa = -amount.mantissa;
         }
+
         Ok(Self {
             amount,
             format,
@@ -268,6 +292,7 @@ impl Quantity {
     #[must_use]
     pub fn plus(&self, other: &Self) -> Self {
         let format = if self.is_zero() { other.format } else { self.format };
+
         Self {
             amount: self.amount.plus(&other.amount),
             format,
@@ -279,6 +304,7 @@ impl Quantity {
     #[must_use]
     pub fn times(&self, factor: i64) -> Self {
         let mantissa = self.amount.mantissa.saturating_mul(factor.into());
+
         Self {
             amount: Decimal::new(mantissa, self.amount.scale),
             format: self.format,
@@ -290,16 +316,21 @@ impl Quantity {
         if self.is_zero() {
             return f.write_str("0");
         }
+
         if self.format == QuantityFormat::BinarySi {
             let small = self.amount.cmp(&Decimal::new(1024, 0)) == Ordering::Less
                 && self.amount.cmp(&Decimal::new(-1024, 0)) == Ordering::Greater;
+
             let (rounded, exact) = self.amount.rounded_up(0);
+
             if !small && exact {
                 return write_binary(rounded, f);
             }
         }
+
         let (mantissa, exponent) = self.amount.in_thousands();
         write!(f, "{mantissa}")?;
+
         match decimal_suffix(exponent) {
             Some(suffix) if exponent == 0 || self.format != QuantityFormat::DecimalExponent => {
                 f.write_str(suffix)
@@ -314,10 +345,12 @@ fn write_binary(amount: Decimal, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     const SUFFIXES: [&str; 7] = ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
     let mut mantissa = amount.in_wide_units(0);
     let mut times = 0;
+
     while mantissa != 0 && mantissa % 1024 == 0 && times + 1 < SUFFIXES.len() {
         mantissa /= 1024;
         times += 1;
     }
+
     write!(f, "{mantissa}{}", SUFFIXES[times])
 }
 
@@ -374,15 +407,19 @@ impl<'a> QuantityParts<'a> {
         let rest = rest.trim_start_matches('0');
         let (whole, rest) = split_digits(rest);
         let whole = if whole.is_empty() { "0" } else { whole };
+
         let (fraction, suffix) = match rest.strip_prefix('.') {
             Some(rest) => split_digits(rest),
             None => ("", rest),
         };
+
         let tail = suffix.trim_start_matches(['e', 'E', 'i', 'n', 'u', 'm', 'k', 'K', 'M', 'G', 'T', 'P']);
         let tail = tail.strip_prefix(['-', '+']).unwrap_or(tail);
+
         if !tail.bytes().all(|byte| byte.is_ascii_digit()) {
             return Err(QuantityError::Format);
         }
+
         Ok(Self {
             negative,
             whole,
@@ -401,9 +438,11 @@ fn interpret(suffix: &str) -> Result<(i32, i32, QuantityFormat), QuantityError> 
     if let Some(known) = letters(suffix) {
         return Ok(known);
     }
+
     let exponent = suffix
         .strip_prefix(['e', 'E'])
         .and_then(|digits| digits.parse::<i64>().ok());
+
     match exponent.and_then(|exponent| i32::try_from(exponent).ok()) {
         Some(exponent) if exponent.abs() < 1_000_000 => Ok((10, exponent, QuantityFormat::DecimalExponent)),
         _ => Err(QuantityError::Suffix),
@@ -418,12 +457,14 @@ fn letters(suffix: &str) -> Option<(i32, i32, QuantityFormat)> {
             .position(|own| *own == letter)
             .map(|at| at as i32 + 1)
     };
+
     match *suffix.as_bytes() {
         [] => Some((10, 0, QuantityFormat::DecimalSi)),
         [letter] => {
             let thousands = step(letter, b"mun")
                 .map(|step| -step)
                 .or_else(|| step(letter, b"kMGTPE"))?;
+
             Some((10, 3 * thousands, QuantityFormat::DecimalSi))
         }
         [letter, b'i'] => Some((2, 10 * step(letter, b"KMGTPE")?, QuantityFormat::BinarySi)),
@@ -456,6 +497,7 @@ mod tests {
             Ok(quantity) => quantity.to_string(),
             Err(error) => error.to_string(),
         };
+
         assert_eq!(got, expected, "{text:?}");
     }
 
@@ -464,10 +506,13 @@ mod tests {
         let suffixes = [
             "", "n", "u", "m", "k", "M", "G", "T", "P", "E", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei",
         ];
+
         let large = (3..18).flat_map(|power| [1, 7, 8].map(|digit| digit * 10_i64.pow(power)));
+
         let numbers = (1..130)
             .chain(large)
             .chain((8..59).flat_map(|bits| [1 << bits, (1 << bits) + 1]));
+
         for text in numbers.flat_map(|number| suffixes.map(|suffix| format!("{number}{suffix}"))) {
             let short = Quantity::parse(&text).unwrap();
             let general = Quantity::parse_any(&text).unwrap();
@@ -530,6 +575,7 @@ mod tests {
         check("1000E", "1e21");
         check("-10000E", "-10e21");
         check("1000000000000000000000", "1e21");
+
         assert_eq!(
             Quantity::parse("1Ei")
                 .expect("a quantity")
@@ -543,9 +589,11 @@ mod tests {
     fn other_texts_are_refused_with_upstream_s_message() {
         let format =
             "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'";
+
         for text in ["", "lots", "1 Gi", "1x", "true", "1.5.5"] {
             check(text, format);
         }
+
         check("1Gb", format);
         check("1mm", "unable to parse quantity's suffix");
         check("--1", "unable to parse quantity's suffix");
@@ -587,6 +635,7 @@ mod tests {
         ] {
             assert_eq!(millis(text), expected, "{text:?}");
         }
+
         assert_eq!(whole("100m"), Some(1));
         assert_eq!(whole("128Mi"), Some(134_217_728));
         assert_eq!(whole("1e30"), Some(i64::MAX));

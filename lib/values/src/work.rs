@@ -47,9 +47,11 @@ pub fn uninterrupted<T>(work: impl FnOnce() -> T) -> T {
 #[inline]
 pub fn spend(steps: usize) -> Result<(), SearchStopped> {
     SPENT.set(SPENT.get().saturating_add(steps as u64));
+
     if CANCELLED.with_borrow(|flag| flag.as_ref().is_some_and(|flag| flag.load(Ordering::Relaxed))) {
         return Err(SearchStopped::Cancelled);
     }
+
     if SPENT.get() > LIMIT.get() {
         Err(SearchStopped::Exceeded)
     } else {
@@ -107,19 +109,23 @@ mod tests {
     #[test]
     fn inner_steps_count_for_the_outer_limit() {
         assert_eq!(limited(10, || spend(10)), Ok(Ok(())));
+
         assert_eq!(
             limited(10, || spend(11).is_ok()),
             Err(SearchStopped::Exceeded),
             "the error cannot be ignored"
         );
+
         assert_eq!(
             limited(10, || limited(100, || spend(11))),
             Err(SearchStopped::Exceeded)
         );
+
         assert_eq!(
             limited(10, || limited(1, || spend(2))),
             Ok(Err(SearchStopped::Exceeded))
         );
+
         assert_eq!(limited(10, exhaust), Err(SearchStopped::Exceeded));
         let kept = limited(1, || assert_eq!(uninterrupted(|| spend(2)), Ok(())));
         assert_eq!(kept, Err(SearchStopped::Exceeded));

@@ -48,6 +48,7 @@ impl CachedStorage {
     pub fn trim(&self) {
         let used: BTreeSet<_> = lock(&self.used).keys().map(|id| self.path(*id)).collect();
         let present = fs::read_dir(&self.directory).into_iter().flatten().flatten();
+
         present
             .map(|file| file.path())
             .filter(|path| !used.contains(path))
@@ -62,11 +63,13 @@ impl CachedStorage {
     fn keep(&self, id: Id, content: &[u8]) {
         let mut used = lock(&self.used);
         let bytes = content.len() as u64;
+
         if used.values().sum::<u64>() + bytes <= BYTES_MAX && (self.has_room)(bytes) && hash(content) == id {
             let created = fs::DirBuilder::new()
                 .recursive(true)
                 .mode(0o700)
                 .create(&self.directory);
+
             if created.and_then(|()| fs::write(self.path(id), content)).is_ok() {
                 used.insert(id, bytes);
             }
@@ -84,10 +87,12 @@ impl RepositoryStorage for CachedStorage {
         let Some(id) = id_of(path).filter(|_| range.is_none()) else {
             return self.storage.read(path, range);
         };
+
         if let Some(content) = fs::read(self.path(id)).ok().filter(|content| hash(content) == id) {
             lock(&self.used).insert(id, content.len() as u64);
             return Ok(content.into());
         }
+
         self.storage
             .read(path, None)
             .inspect(|content| self.keep(id, content))

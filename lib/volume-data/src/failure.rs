@@ -64,6 +64,7 @@ impl<T, E: Display> ErrorContext<T> for std::result::Result<T, E> {
 /// Pods choose the names, so they are escaped and shortened.
 pub(crate) fn quoted(path: &[u8]) -> String {
     const SHOWN_BYTES_MAX: usize = 300;
+
     match path.len() {
         0 => "the top directory".to_owned(),
         1..=SHOWN_BYTES_MAX => format!("{:?}", OsStr::from_bytes(path)),

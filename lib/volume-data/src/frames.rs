@@ -30,9 +30,11 @@ impl VolumeFrame {
     /// The stream breaks, or the frame is invalid.
     pub async fn read(from: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Self>> {
         let mut head = [0; 5];
+
         if from.read(&mut head[..1]).await? == 0 {
             return Ok(None);
         }
+
         from.read_exact(&mut head[1..]).await?;
         let mut content = vec![0; Self::length(head)?];
         from.read_exact(&mut content).await?;
@@ -52,6 +54,7 @@ impl VolumeFrame {
 
     pub(crate) fn length([_, length @ ..]: [u8; 5]) -> io::Result<usize> {
         let length = u32::from_be_bytes(length) as usize;
+
         if length > BYTES_MAX {
             Err(invalid("a frame is too large"))
         } else {
@@ -72,6 +75,7 @@ impl VolumeFrame {
             Self::Control(message) => (CONTROL, serde_json::to_vec(message)?.into()),
             Self::Data(content) => (DATA, content.clone()),
         };
+
         Self::head(kind, content.len()).map(|head| (head, content))
     }
 

@@ -80,6 +80,7 @@ impl Default for PassThresholds {
     fn default() -> Self {
         let margin = Duration::from_secs(2);
         let quick_pass = Duration::from_secs(1);
+
         Self {
             margin,
             quick_pass,
@@ -99,22 +100,27 @@ impl PointInTimeCopy<'_> {
     /// Copies each source with the copier at the same position.
     pub fn run(&self, sources: &[&SourceVolume], copiers: &mut [impl PassCopier]) -> Result<CopiedInstant> {
         let lives = priority::lowered(|| self.live_passes(sources, copiers))?;
+
         let capture = match self.stillness {
             QuiesceMode::Paused => Some(self.prepare_capture(sources, &lives)?),
             QuiesceMode::Stopped => None,
         };
+
         self.link.hold()?;
         let time = Timestamp::now();
         let began = Instant::now();
         let views = self.still_views(&lives, capture, began)?;
         let pause = began.elapsed();
+
         let mut finish = || {
             let mut changed = views
                 .iter()
                 .zip(&mut *copiers)
                 .filter(|(view, _)| view.summary.differs);
+
             changed.try_for_each(|(view, copier)| view.check(copier.copy(view)))
         };
+
         match self.stillness {
             QuiesceMode::Paused => self
                 .link
@@ -122,6 +128,7 @@ impl PointInTimeCopy<'_> {
                 .and_then(|()| priority::lowered(finish))?,
             QuiesceMode::Stopped => finish()?,
         }
+
         Ok(CopiedInstant {
             time,
             pause,
@@ -135,33 +142,41 @@ impl PointInTimeCopy<'_> {
         copiers: &mut [impl PassCopier],
     ) -> Result<Vec<PrecopiedVolume>> {
         let mut lives = Vec::new();
+
         for (source, copier) in sources.iter().zip(&mut *copiers) {
             let began = Instant::now();
             let view = self.live_view(&Arc::new(TreeRoot::open(&source.files)?), None)?;
             copier.copy(&view)?;
+
             lives.push(PrecopiedVolume {
                 changed_bytes: view.summary.hot_bytes,
                 view,
                 began,
             });
         }
+
         for pass in 1..=LIVE_PASSES_MAX {
             let mut is_repeated = false;
+
             for (live, copier) in lives.iter_mut().zip(&mut *copiers) {
                 if let Some((view, began)) = self.survey(live)?.filter(|_| pass < LIVE_PASSES_MAX) {
                     copier.copy(&view)?;
+
                     *live = PrecopiedVolume {
                         changed_bytes: view.summary.hot_bytes,
                         view,
                         began,
                     };
+
                     is_repeated = true;
                 }
             }
+
             if !is_repeated {
                 break;
             }
         }
+
         Ok(lives)
     }
 
@@ -173,22 +188,27 @@ impl PointInTimeCopy<'_> {
         const LONG_PASS: u32 = 10;
         let began = Instant::now();
         let lasted = live.began.elapsed();
+
         if lasted < self.tuning.quick_pass {
             return Ok(None);
         }
+
         let view = self.live_view(&live.view.root, Some(&live.view))?;
         let summary = &view.summary;
         live.changed_bytes = summary.new_bytes + summary.hot_bytes;
         let is_long = self.stillness == QuiesceMode::Stopped && lasted > self.tuning.quick_pass * LONG_PASS;
+
         let gain = summary.new_bytes
             + summary.new_files * BYTES_OF_A_FILE
             + if is_long { summary.hot_bytes } else { 0 };
+
         Ok((gain >= self.tuning.repeat_bytes).then_some((view, began)))
     }
 
     fn live_view(&self, root: &Arc<TreeRoot>, previous: Option<&FileListing>) -> Result<Arc<FileListing>> {
         let hot_since = Timestamp::now() - self.tuning.margin;
         root.sync()?;
+
         scan::scan(
             root,
             &self.scratch.directory,
@@ -203,10 +223,12 @@ impl PointInTimeCopy<'_> {
     /// Fails before the pause if the capture is known to be too large.
     fn prepare_capture(&self, sources: &[&SourceVolume], lives: &[PrecopiedVolume]) -> Result<JobCapture> {
         let capture = JobCapture::new(self.scratch, sources)?;
+
         let copied = lives
             .iter()
             .enumerate()
             .filter(|(volume, _)| !capture.can_clone(*volume));
+
         capture.check_room(copied.map(|(_, live)| live.changed_bytes).sum())?;
         Ok(capture)
     }
@@ -218,11 +240,13 @@ impl PointInTimeCopy<'_> {
         began: Instant,
     ) -> Result<Vec<Arc<FileListing>>> {
         let mut views = Vec::new();
+
         for (volume, live) in lives.iter().enumerate() {
             let mode = match &mut capture {
                 Some(capture) => ScanMode::Paused(capture.of_volume(volume, began, self.tuning.pause_max)),
                 None => ScanMode::Stopped,
             };
+
             views.push(scan::scan(
                 &live.view.root,
                 &self.scratch.directory,
@@ -230,6 +254,7 @@ impl PointInTimeCopy<'_> {
                 mode,
             )?);
         }
+
         Ok(views)
     }
 }

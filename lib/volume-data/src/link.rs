@@ -35,6 +35,7 @@ impl WorkerPipes {
     pub fn new(mut input: File, output: File) -> Arc<Self> {
         let (data_sender, data) = mpsc::sync_channel(QUEUED_MAX);
         let (held_sender, held) = mpsc::sync_channel(1);
+
         std::thread::spawn(move || {
             while let Ok(frame) = read_frame(&mut input) {
                 // The input is drained also after the job has ended, so that the parent can go on to read the result.
@@ -45,6 +46,7 @@ impl WorkerPipes {
                 }
             }
         });
+
         Arc::new(Self {
             output: Mutex::new(output),
             data: Mutex::new(data),
@@ -86,6 +88,7 @@ impl WorkerPipes {
     pub fn progress(&self) -> CommandProgress {
         let bytes = self.bytes.load(Ordering::Relaxed);
         let total = self.total.load(Ordering::Relaxed);
+
         CommandProgress {
             bytes: if total == 0 { bytes } else { bytes.min(total) },
             total,
@@ -102,14 +105,18 @@ impl WorkerPipes {
     ) -> Result<Option<Bytes>> {
         // The lock lets one thread at a time have a request under way.
         let data = lock(&self.data);
+
         let request = StorageRequest {
             repository,
             action,
             bytes: content.iter().map(Bytes::len).sum(),
         };
+
         self.write_request(&request, content)
             .map_err(|_| WorkerError::Closed)?;
+
         let head = data.recv().map_err(|_| WorkerError::Closed)?;
+
         match serde_json::from_slice(&head).cannot("read the reply of the server")? {
             StorageReply::Missing => Ok(None),
             StorageReply::Failed(reason) => Err(WorkerError::Destination {
@@ -118,9 +125,11 @@ impl WorkerPipes {
             }),
             StorageReply::Content(bytes) => {
                 let mut content = Vec::with_capacity(bytes);
+
                 while content.len() < bytes {
                     content.extend_from_slice(&data.recv().map_err(|_| WorkerError::Closed)?);
                 }
+
                 Ok(Some(content.into()))
             }
         }
@@ -161,6 +170,7 @@ impl Read for DataStream<'_> {
                 .recv()
                 .map_err(|_| io::Error::other(WorkerError::Closed))?;
         }
+
         let part = self.unread.split_to(self.unread.len().min(buffer.len()));
         buffer[..part.len()].copy_from_slice(&part);
         Ok(part.len())
@@ -170,6 +180,7 @@ impl Read for DataStream<'_> {
 impl Write for DataStream<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let part = &bytes[..bytes.len().min(frames::BYTES_MAX)];
+
         self.link
             .write_parts(VolumeFrame::data_head(part.len())?, part)
             .map(|()| part.len())

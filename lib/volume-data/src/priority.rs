@@ -12,6 +12,7 @@ pub(crate) fn lowered<T: Send>(work: impl FnOnce() -> T + Send) -> T {
             let _ = rustix::process::nice(NICENESS);
             work()
         });
+
         thread
             .join()
             .unwrap_or_else(|panic| std::panic::resume_unwind(panic))

@@ -75,6 +75,7 @@ impl RepositoryFileName {
     pub fn path(&self) -> String {
         let directory = self.kind.directory();
         let id = self.id.to_hex();
+
         match self.kind {
             RepositoryFileKind::Config => directory.to_owned(),
             RepositoryFileKind::Pack => format!("{directory}/{}/{}", &id[..2], &*id),

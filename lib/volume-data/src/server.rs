@@ -82,6 +82,7 @@ pub async fn serve(
     mut progress: impl FnMut(CommandProgress) + Send,
 ) -> Result<VolumeCommandOutcome, SessionError> {
     let (mut from, mut to) = tokio::io::split(stream);
+
     converse(
         &mut from,
         &mut to,
@@ -108,6 +109,7 @@ pub async fn run(
     })
     .await
     .map_err(SessionError::Start)?;
+
     serve_worker(worker, &[storage], RepositoryAccess::Full, progress).await
 }
 
@@ -126,7 +128,9 @@ pub async fn serve_worker(
         mut output,
         mut process,
     } = worker;
+
     let session = RepositorySession::new(repositories, rights);
+
     match converse(
         &mut output,
         &mut input,
@@ -168,6 +172,7 @@ async fn converse(
     progress: &mut (dyn FnMut(CommandProgress) + Send),
 ) -> Result<VolumeCommandOutcome, SessionError> {
     let (queue, queued) = mpsc::channel(QUEUED_MAX);
+
     let answer = SessionPeer {
         from,
         queue,
@@ -175,7 +180,9 @@ async fn converse(
         progress,
     }
     .answer(session);
+
     tokio::pin!(answer);
+
     tokio::select! {
         result = &mut answer => result,
         // The other end closes the stream after its last message, which is still to be read.
@@ -185,6 +192,7 @@ async fn converse(
 
 async fn write(mut to: &mut (dyn AsyncWrite + Send + Unpin), mut queued: mpsc::Receiver<VolumeFrame>) {
     let alive = Some(VolumeFrame::Control(ControlMessage::Alive));
+
     while let Some(frame) = timeout(ALIVE_INTERVAL, queued.recv())
         .await
         .unwrap_or_else(|_| alive.clone())
@@ -204,6 +212,7 @@ impl SessionPeer<'_> {
                     serde_json::from_slice(&head).map_err(|_| SessionError::Refused("it is invalid"))?
                 }
             };
+
             session.admit(&request)?;
             let content = self.content(request.bytes).await?;
             let result;
@@ -214,6 +223,7 @@ impl SessionPeer<'_> {
 
     async fn content(&mut self, bytes: usize) -> Result<Bytes, SessionError> {
         let mut content = Vec::with_capacity(bytes.min(FILE_BYTES_MAX));
+
         while content.len() < bytes {
             match self.receive().await? {
                 ReceivedFrame::Data(part) if part.len() <= bytes - content.len() => {
@@ -226,6 +236,7 @@ impl SessionPeer<'_> {
                 }
             }
         }
+
         Ok(content.into())
     }
 
@@ -234,10 +245,12 @@ impl SessionPeer<'_> {
             let frame = timeout(SILENCE_MAX, VolumeFrame::read(&mut self.from))
                 .await
                 .map_err(|_| SessionError::Silent)?;
+
             let frame = frame.map_err(|error| match error.kind() {
                 io::ErrorKind::UnexpectedEof => SessionError::Closed,
                 _ => SessionError::Stream(error),
             })?;
+
             match frame.ok_or(SessionError::Closed)? {
                 VolumeFrame::Data(data) => return Ok(ReceivedFrame::Data(data)),
                 VolumeFrame::Control(ControlMessage::Done(outcome)) => {
@@ -267,16 +280,19 @@ impl SessionPeer<'_> {
             Ok(None) => (StorageReply::Missing, Bytes::new()),
             Err(error) => (StorageReply::Failed(error.to_string()), Bytes::new()),
         };
+
         self.send(VolumeFrame::Data(
             serde_json::to_vec(&reply).expect("a reply is JSON").into(),
         ))
         .await?;
+
         while !content.is_empty() {
             self.send(VolumeFrame::Data(
                 content.split_to(content.len().min(frames::BYTES_MAX)),
             ))
             .await?;
         }
+
         Ok(())
     }
 

@@ -31,6 +31,7 @@ use crate::volume_commands::{ControlMessage, RepositoryKey, VolumeCommandOutcome
 use crate::worker::VolumeWorker;
 
 const PASSWORD: &str = "correct horse";
+
 /// One live pass, and a margin of some ticks of the kernel's clock.
 const TUNING: PassThresholds = PassThresholds {
     margin: Duration::from_millis(25),
@@ -38,6 +39,7 @@ const TUNING: PassThresholds = PassThresholds {
     repeat_bytes: 1,
     pause_max: PAUSE_MAX,
 };
+
 /// As many live passes as possible.
 const REPEATING: PassThresholds = PassThresholds {
     quick_pass: Duration::ZERO,
@@ -100,10 +102,12 @@ impl Memory {
 impl RepositoryStorage for Memory {
     fn list(&self, directory: &str) -> io::Result<Vec<(String, u64)>> {
         self.call("list", directory)?;
+
         let files = self
             .files()
             .into_iter()
             .filter(|(path, _)| path.starts_with(directory));
+
         Ok(files
             .map(|(path, content)| (path, content.len() as u64))
             .collect())
@@ -111,6 +115,7 @@ impl RepositoryStorage for Memory {
 
     fn read(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Bytes> {
         self.call("read", path)?;
+
         let content = self
             .files
             .lock()
@@ -118,7 +123,9 @@ impl RepositoryStorage for Memory {
             .get(path)
             .cloned()
             .ok_or(io::ErrorKind::NotFound)?;
+
         let bounded = |offset: u64| content.len().min(offset as usize);
+
         Ok(range.map_or(content.clone(), |range| {
             content.slice(bounded(range.start)..bounded(range.end))
         }))
@@ -142,6 +149,7 @@ impl Site {
         // The key file takes half a second.
         static EMPTY: LazyLock<Files> = LazyLock::new(|| {
             let repository = Memory::with(Files::new());
+
             maintain(
                 &repository,
                 RepositoryTask::Init {
@@ -149,11 +157,14 @@ impl Site {
                 },
             )
             .unwrap();
+
             repository.files()
         });
+
         let directory = tempfile::tempdir().unwrap();
         let files = directory.path().join("volume");
         fs::create_dir(&files).unwrap();
+
         Self {
             directory,
             files,
@@ -197,36 +208,45 @@ impl Site {
 
     fn restore(&self, snapshot: &str) -> Result<Description, SessionError> {
         let files = self.empty_directory();
+
         let job = WorkerJob::Restore {
             files: files.clone(),
             key: key(),
             snapshot: SnapshotId::new(snapshot),
         };
+
         order(&job, TUNING, &[&self.repository], |_| {}).map(|_| describe(&files))
     }
 
     /// Runs the program restic on a copy of the repository. Returns false if it is not installed.
     fn restic(&self, arguments: &[&str]) -> bool {
         let copy = self.empty_directory();
+
         for (path, content) in self.repository.files() {
             fs::create_dir_all(copy.join(&path).parent().unwrap()).unwrap();
             fs::write(copy.join(path), content).unwrap();
         }
+
         let mut restic = Command::new("restic");
+
         restic
             .env("RESTIC_PASSWORD", PASSWORD)
             .args(["--no-cache", "--no-lock", "--repo"])
             .arg(copy)
             .args(arguments);
+
         let Ok(output) = restic.output() else {
             skipped::report!("restic is not installed");
             return false;
         };
+
         let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+
         assert!(
             output.status.success() && !said.contains("ignoring error"),
             "{said}"
         );
+
         true
     }
 }
@@ -246,6 +266,7 @@ fn backup_job(sites: &[&Site], scratch: ScratchSpace) -> WorkerJob {
         key: key(),
         tags: vec!["claim=a".to_owned()],
     };
+
     WorkerJob::Backup {
         volumes: sites.iter().map(volume).collect(),
         scratch,
@@ -273,6 +294,7 @@ fn maintain(repository: &Arc<Memory>, task: RepositoryTask) -> Result<VolumeComm
         let worker = VolumeWorker::in_process(&WorkerJob::Maintain { key: key(), task })
             .await
             .unwrap();
+
         server::serve_worker(worker, &storages(&[repository]), RepositoryAccess::Full, |_| {}).await
     })
 }
@@ -298,9 +320,11 @@ fn order_with(
     } else {
         RepositoryAccess::Read
     };
+
     block_on(async {
         let (server_end, node_end) = tokio::io::duplex(1 << 20);
         let worker = VolumeWorker::tuned(job, tuning).await.unwrap();
+
         tokio::join!(
             server::serve(server_end, storages, rights, |_| {}),
             relay(worker, node_end, on)
@@ -317,18 +341,22 @@ async fn relay(
     let VolumeWorker {
         input, mut output, ..
     } = worker;
+
     let (mut from, mut to) = tokio::io::split(stream);
     let input = tokio::sync::Mutex::new(input);
+
     let down = async {
         while let Ok(Some(frame)) = VolumeFrame::read(&mut from).await {
             let _ = frame.write(&mut *input.lock().await).await;
         }
     };
+
     let up = async {
         while let Ok(Some(frame)) = VolumeFrame::read(&mut output).await {
             if let VolumeFrame::Control(message) = &frame {
                 on(message);
             }
+
             let _ = match frame {
                 VolumeFrame::Control(ControlMessage::Hold) => {
                     VolumeFrame::Control(ControlMessage::Held)
@@ -339,6 +367,7 @@ async fn relay(
             };
         }
     };
+
     tokio::select! { () = down => {}, () = up => {} }
 }
 

@@ -26,6 +26,7 @@ pub(crate) fn send(
     stillness: QuiesceMode,
 ) -> Result<VolumeCommandOutcome> {
     let mut senders = [VolumeSender::new(link, &scratch.directory, VERSION)?];
+
     let taken = PointInTimeCopy {
         link,
         tuning,
@@ -33,8 +34,10 @@ pub(crate) fn send(
         stillness,
     }
     .run(&[source], &mut senders)?;
+
     let [sender] = senders;
     sender.finish()?;
+
     Ok(VolumeCommandOutcome {
         pause_ms: taken.pause_ms(),
         warnings: taken.warnings,
@@ -45,17 +48,22 @@ pub(crate) fn send(
 pub(crate) fn receive(link: &WorkerPipes, files: &Path) -> Result<VolumeCommandOutcome> {
     let mut writer = TreeWriter::new(files)?;
     let mut stream = BufReader::new(link.stream());
+
     if decode::<u8>(&mut stream).cannot("receive the files")? != VERSION {
         return Err(WorkerError::Invalid(
             "the sending node uses another format; upgrade both nodes to the same version".to_owned(),
         ));
     }
+
     while !writer.is_complete() {
         let step = decode(&mut stream).cannot("receive the files")?;
+
         if let FileChange::Data(_, bytes) = &step {
             link.advance(bytes.len() as u64);
         }
+
         writer.apply(step)?;
     }
+
     Ok(VolumeCommandOutcome::default())
 }

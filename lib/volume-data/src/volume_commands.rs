@@ -162,6 +162,7 @@ impl RepositoryKey {
     /// Existing repositories can be opened only while this function stays as it is.
     pub fn derive(password: &str, volume: &str) -> Self {
         let password = hmac::Key::new(hmac::HMAC_SHA512, password.as_bytes());
+
         Self(STANDARD.encode(hmac::sign(
             &password,
             format!("kontiki volume repository {volume}").as_bytes(),

@@ -52,12 +52,16 @@ pub fn main() -> ExitCode {
             io::stdout().as_fd().try_clone_to_owned()?,
         ))
     };
+
     limits::apply();
+
     let Ok((job, link)) = pipes().and_then(|(input, output)| accept(input, output)) else {
         eprintln!("{COMMAND} is an internal command, and has not received a job");
         return ExitCode::FAILURE;
     };
+
     limits::watch(&link);
+
     if execute(&job, &link, PassThresholds::default()) {
         ExitCode::SUCCESS
     } else {
@@ -81,8 +85,10 @@ impl VolumeWorker {
     pub async fn spawn_program(program: &std::path::Path, job: &WorkerJob) -> io::Result<Self> {
         Self::start(job, |input, output| {
             let mut command = tokio::process::Command::new(program);
+
             // Times in a repository have the offset of the local zone, and must not differ between hosts.
             command.arg0("kontiki").arg(COMMAND).env("TZ", "UTC0");
+
             command
                 .stdin(input)
                 .stdout(output)
@@ -116,18 +122,23 @@ impl VolumeWorker {
         let job = serde_json::to_vec(job)?;
         let (mut input, its_input) = pipe::pipe()?;
         let (its_output, output) = pipe::pipe()?;
+
         for pipe in [input.as_fd(), output.as_fd()] {
             // A small pipe only costs more switches between the processes.
             let _ = rustix::pipe::fcntl_setpipe_size(pipe, frames::BYTES_MAX);
         }
+
         let process = WorkerProcess(launch(
             its_input.into_blocking_fd()?,
             its_output.into_blocking_fd()?,
         )?);
+
         input
             .write_u32(job.len().try_into().map_err(io::Error::other)?)
             .await?;
+
         input.write_all(&job).await?;
+
         Ok(Self {
             input,
             output,
@@ -147,9 +158,11 @@ impl WorkerProcess {
         /// A process closes its pipes just before it ends.
         const WAIT_MAX: Duration = Duration::from_secs(5);
         const TEXT: &str = "the helper process ended without a result";
+
         let Some(child) = &mut self.0 else {
             return TEXT.to_owned();
         };
+
         match tokio::time::timeout(WAIT_MAX, child.wait()).await {
             Ok(Ok(status)) => format!("{TEXT} ({status})"),
             _ => TEXT.to_owned(),
@@ -162,9 +175,11 @@ fn accept(input: OwnedFd, output: OwnedFd) -> io::Result<(WorkerJob, Arc<WorkerP
     let mut length = [0; 4];
     input.read_exact(&mut length)?;
     let mut job = Vec::new();
+
     (&mut input)
         .take(u32::from_be_bytes(length).min(JOB_BYTES_MAX).into())
         .read_to_end(&mut job)?;
+
     Ok((
         serde_json::from_slice(&job)?,
         WorkerPipes::new(input, output.into()),
@@ -174,15 +189,19 @@ fn accept(input: OwnedFd, output: OwnedFd) -> io::Result<(WorkerJob, Arc<WorkerP
 /// Returns whether the job has succeeded.
 fn execute(job: &WorkerJob, link: &Arc<WorkerPipes>, tuning: PassThresholds) -> bool {
     let report = || link.say(ControlMessage::Progress(link.progress()));
+
     let result = std::thread::scope(|scope| {
         let (_running, ended) = mpsc::channel::<()>();
+
         scope.spawn(move || {
             while ended.recv_timeout(PROGRESS_INTERVAL) == Err(mpsc::RecvTimeoutError::Timeout)
                 && report().is_ok()
             {}
         });
+
         std::panic::catch_unwind(AssertUnwindSafe(|| dispatch(job, link, tuning)))
     });
+
     match result.unwrap_or(Err(WorkerError::Crashed)) {
         Ok(outcome) => report()
             .and_then(|()| link.say(ControlMessage::Done(outcome)))
@@ -195,11 +214,13 @@ fn execute(job: &WorkerJob, link: &Arc<WorkerPipes>, tuning: PassThresholds) -> 
                     ..
                 }
             ) && error.shows_damage();
+
             let message = if is_damage {
                 ControlMessage::Damaged
             } else {
                 ControlMessage::Failed
             };
+
             // If the parent is gone, no other process wants the reason.
             let _ = link.say(message(error.to_string()));
             false

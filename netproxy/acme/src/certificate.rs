@@ -46,9 +46,11 @@ impl LeafCertificate {
     pub fn stored_in(secret: &UntypedObject) -> Option<(Self, &str)> {
         let chain = STANDARD.decode(secret.data.get("tls.crt")?).ok()?;
         let annotations = &secret.metadata.annotations;
+
         annotations
             .get(DIGEST)
             .filter(|stored| **stored == digest(&chain))?;
+
         Some((
             Self::parse(&chain)?,
             annotations.get(DIRECTORY).map_or("", String::as_str),
@@ -59,14 +61,18 @@ impl LeafCertificate {
         let (_, pem) = x509_parser::pem::parse_x509_pem(chain).ok()?;
         let leaf = pem.parse_x509().ok()?;
         let names = &leaf.subject_alternative_name().ok()??.value.general_names;
+
         let hosts = names.iter().filter_map(|name| match name {
             GeneralName::DNSName(host) => Some(host.to_ascii_lowercase()),
             _ => None,
         });
+
         let start = leaf.validity().not_before.timestamp();
         let end = leaf.validity().not_after.timestamp();
+
         let [renewal, expiry] =
             [end - (end - start) / 3, end].map(|second| Timestamp::from_second(second).ok());
+
         Some(Self {
             hosts: hosts.collect(),
             renewal: renewal?,

@@ -47,12 +47,14 @@ async fn run(client: Client, stop: CancellationToken) {
     let queue = WorkQueue::with_retry_max(RETRY);
     let inputs = AcmeInputs::follow(&mut caches, &queue).await;
     let recorder = EventRecorder::start(client.clone(), "acme", EventApi::Count, stop.clone());
+
     let controller = AcmeController {
         client,
         recorder,
         inputs,
         outage: Mutex::default(),
     };
+
     controller_runtime::controller::run(Arc::new(controller), queue, WORKERS, Vec::new(), stop).await;
 }
 
@@ -78,27 +80,34 @@ impl Reconcile for AcmeController {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let ingresses = &self.inputs.ingresses.group(&key.to_string());
+
         if ingresses.iter().all(|ingress| ingress.request.is_none()) {
             return Ok(Action::AwaitChange);
         }
+
         if self.inputs.is_copy() {
             self.warn(
                 key,
                 "CertificateRefused",
                 "this cluster is a copy, and orders no certificates",
             );
+
             return Ok(Action::RequeueAfter(RECHECK));
         }
+
         let Some(authority) = self.inputs.authority() else {
             self.warn(
                 key,
                 "CertificateRefused",
                 "the cluster has no authority; run `kontiki config set acme=URL`",
             );
+
             return Ok(Action::RequeueAfter(RECHECK));
         };
+
         let secret = read_secret(&self.client, key).await?;
         let now = Timestamp::now();
+
         let view = SecretView {
             key,
             secret: secret.as_ref(),
@@ -106,17 +115,22 @@ impl Reconcile for AcmeController {
             held: &self.inputs.held,
             directory: &authority.directory,
         };
+
         let plan = plan::plan(&view, now);
+
         if let Some(why) = &plan.refusal {
             self.warn(key, "CertificateRefused", why);
         }
+
         if plan.order.is_empty() {
             return Ok(plan
                 .renewal
                 .filter(|renewal| now < *renewal)
                 .map_or(Action::RequeueAfter(RECHECK), next_at));
         }
+
         let is_renewal = plan.renewal.is_some_and(|renewal| renewal <= now);
+
         Ok(self
             .order(&view, &authority, &plan.order, is_renewal)
             .await
@@ -140,17 +154,21 @@ impl AcmeController {
         let SecretView { key, directory, .. } = *view;
         let mut state = AcmeState::load(&self.client, directory).await?;
         let mut entry = OrderRecord::new(&key.namespace, hosts, Timestamp::now());
+
         if let Some((until, why)) = state.ledger.delay(&entry, is_renewal) {
             self.warn(
                 key,
                 "CertificateDelayed",
                 &format!("{why}; the next order is at {until:.0}"),
             );
+
             return Ok(next_at(until));
         }
+
         if view.secret.is_none() {
             // A quota or a policy that refuses the Secret would waste the certificate. A webhook may dislike only the empty pair.
             let path = format!("{}?dryRun=All", SECRETS.path(&key.namespace, "", ""));
+
             if let Err(kube::Error::Api(status)) = self
                 .client
                 .post_path(&path, &PemKeyPair::default().secret(&key.name, directory))
@@ -160,18 +178,23 @@ impl AcmeController {
                 return Err(format!("it cannot be created: {}", status.message));
             }
         }
+
         let (account, transport) = self.connect(authority, &mut state).await?;
         state.ledger.record(&entry);
         state.save(&self.client, directory).await?;
         let ordered = order::certificate(&self.client, &account, hosts).await;
+
         if ordered.as_ref().is_err_and(AcmeOrderError::is_unknown_account) {
             state.account = None;
         }
+
         entry.retry = transport.retry();
+
         let outcome = match ordered {
             Ok(pair) => self.accept(view, &pair, hosts, &mut entry).await,
             Err(error) => Err(error.to_string()),
         };
+
         entry.has_succeeded = outcome.is_ok();
         state.ledger.record(&entry);
         state.save(&self.client, directory).await?;
@@ -184,29 +207,36 @@ impl AcmeController {
         state: &mut AcmeState,
     ) -> Result<(Account, AcmeTransport), String> {
         let outage = self.outage.lock().unwrap_or_else(PoisonError::into_inner).clone();
+
         if let Some(outage) =
             outage.filter(|outage| outage.authority == *authority && Timestamp::now() < outage.until)
         {
             return Err(outage.why);
         }
+
         let transport = AcmeTransport::new(authority.roots.as_deref())?;
+
         let error = match order::account(&transport, &authority.directory, &mut state.account).await {
             Ok(account) => return Ok((account, transport)),
             Err(error) => error,
         };
+
         let why = format!(
             "cannot open an account at the authority of the setting acme: {:.600}",
             causes(&error)
         );
+
         let until = transport
             .retry()
             .unwrap_or_default()
             .max(Timestamp::now() + RETRY);
+
         let outage = AccountOutage {
             authority: authority.clone(),
             until,
             why: why.clone(),
         };
+
         *self.outage.lock().unwrap_or_else(PoisonError::into_inner) = Some(outage);
         Err(why)
     }
@@ -221,9 +251,12 @@ impl AcmeController {
     ) -> Result<Action, String> {
         let certificate =
             LeafCertificate::parse(pair.chain.as_bytes()).filter(|certificate| certificate.hosts == *hosts);
+
         let LeafCertificate { renewal, expiry, .. } =
             certificate.ok_or("the authority has sent no certificate for exactly the ordered hosts")?;
+
         entry.renewal = Some(renewal);
+
         for attempt in 1.. {
             match self.store(view, pair, hosts).await {
                 Ok(true) => break,
@@ -234,18 +267,23 @@ impl AcmeController {
                 Err(_) => tokio::time::sleep(Duration::from_secs(1)).await,
             }
         }
+
         tracing::info!(secret = %view.key, %expiry, "stored a certificate from ACME");
+
         let message = format!(
             "the Secret {} has a certificate until {expiry}; it is renewed at {renewal}",
             view.key.name
         );
+
         self.report(view.key, EventType::Normal, "CertificateIssued", &message);
+
         if renewal <= Timestamp::now() {
             return Err(
                 "the new certificate is already due; check the clocks of the leader and the authority"
                     .to_owned(),
             );
         }
+
         Ok(next_at(renewal))
     }
 
@@ -259,20 +297,25 @@ impl AcmeController {
         let ObjectKey { namespace, name } = view.key;
         let present = read_secret(&self.client, view.key).await?;
         let ingresses = &self.inputs.ingresses.group(&view.key.to_string());
+
         if !hosts.is_subset(&plan::hosts(&SecretView { ingresses, ..*view }).0) {
             return Ok(false);
         }
+
         let mut secret = pair.secret(name, view.directory);
+
         match present {
             None => self.client.create(&SECRETS, (namespace, "", ""), &secret).await?,
             Some(present) if LeafCertificate::stored_in(&present).is_some() => {
                 secret["metadata"]["resourceVersion"] = present.metadata.resource_version.into();
+
                 self.client
                     .patch(&SECRETS, (namespace, name, ""), PatchKind::Merge, &secret)
                     .await?
             }
             Some(_) => return Ok(false),
         };
+
         Ok(true)
     }
 

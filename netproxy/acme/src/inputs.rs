@@ -12,6 +12,7 @@ use serde::Deserialize;
 
 pub const INGRESSES: ResourceType =
     ResourceType::namespaced("networking.k8s.io", "v1", "ingresses", "Ingress");
+
 pub const SECRETS: ResourceType = ResourceType::namespaced("", "v1", "secrets", "Secret");
 /// The annotation with which an Ingress asks for certificates.
 pub const ANNOTATION: &str = "kontiki.local/acme";
@@ -60,16 +61,21 @@ impl AcmeInputs {
     /// Returns once an Ingress has the annotation. Other clusters do not pay for the further caches.
     pub async fn follow(caches: &mut CacheGroup, queue: &WorkQueue) -> Self {
         let due = queue.clone();
+
         let ingresses = caches.follow::<Ingress>(WatchSource::all(&INGRESSES), move |change| {
             let versions = change.old.into_iter().chain(change.new);
+
             versions
                 .filter(|ingress| ingress.request.is_some())
                 .for_each(|ingress| ingress.enqueue(&due));
+
             change.latest().request.is_some()
         });
+
         caches.changed().await;
         let due = queue.clone();
         let known = ingresses.clone();
+
         let held = caches.follow::<HeldHosts>(
             WatchSource::all(&SECRETS).namespace(INGRESS_NAMESPACE),
             move |change| {
@@ -77,10 +83,13 @@ impl AcmeInputs {
                     .get(&change.latest().ingress)
                     .iter()
                     .for_each(|ingress| ingress.enqueue(&due));
+
                 false
             },
         );
+
         let due = queue.clone();
+
         caches.follow::<UntypedObject>(
             WatchSource::metadata(&SECRETS).fields("type=kubernetes.io/tls"),
             move |change| {
@@ -88,15 +97,19 @@ impl AcmeInputs {
                 false
             },
         );
+
         let [settings, roots] = ["kontiki-settings", "acme-authority"].map(|name| {
             let due = queue.clone();
             let known = ingresses.clone();
+
             caches.follow::<UntypedObject>(views::settings(name), move |_| {
                 known.all().iter().for_each(|ingress| ingress.enqueue(&due));
                 false
             })
         });
+
         caches.listed().await;
+
         Self {
             ingresses,
             held,
@@ -125,7 +138,9 @@ impl AcmeInputs {
                     .to_owned(),
             )
         };
+
         let directory = value(&self.settings, "acme").filter(|url| !url.is_empty())?;
+
         Some(AcmeAuthority {
             directory,
             roots: value(&self.roots, "ca.crt"),
@@ -152,29 +167,36 @@ impl From<UntypedObject> for Ingress {
         }: UntypedObject,
     ) -> Self {
         let mut annotations = std::mem::take(&mut metadata.annotations);
+
         let request = annotations
             .remove(ANNOTATION)
             .filter(|value| value != "false" && !metadata.deleting());
+
         let uses_cert_manager = CERT_MANAGER.iter().any(|name| annotations.contains_key(*name));
         let mut secrets = BTreeMap::<String, BTreeSet<String>>::new();
+
         for tls in items(&spec["tls"])
             .iter()
             .filter(|_| request.is_some() || uses_cert_manager)
         {
             let hosts = items(&tls["hosts"]).iter().map(|host| text(host).to_owned());
+
             // The name becomes a part of a path, and an imported Ingress can have any.
             let name = tls["secretName"].as_str().filter(|name| {
                 name.bytes()
                     .all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte))
             });
+
             secrets
                 .entry(name.unwrap_or_default().to_owned())
                 .or_default()
                 .extend(hosts);
         }
+
         if request.is_some() && secrets.is_empty() {
             secrets.insert(String::new(), BTreeSet::new());
         }
+
         Self {
             metadata,
             request,
@@ -197,6 +219,7 @@ impl ObjectView for Ingress {
 impl From<UntypedObject> for HeldHosts {
     fn from(secret: UntypedObject) -> Self {
         let (ingress, hosts) = ingress::held_hosts(&secret).unwrap_or_default();
+
         Self {
             metadata: secret.metadata,
             ingress,

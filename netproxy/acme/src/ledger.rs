@@ -48,6 +48,7 @@ impl OrderRecord {
                 .join(" ")
                 .as_bytes(),
         );
+
         Self {
             time,
             namespace: namespace.to_owned(),
@@ -67,12 +68,15 @@ impl OrderLedger {
                 .rev()
                 .filter(|entry| entry.time < order.time + WINDOW)
         };
+
         let same = || newest().filter(|entry| entry.hosts == order.hosts);
         let failures = same().take_while(|entry| !entry.has_succeeded).count();
         let (of_cluster, of_namespace) = if is_renewal { RENEWALS_MAX } else { ORDERS_MAX };
         let mut own = newest().filter(|entry| entry.namespace == order.namespace);
+
         // A certificate that is due is no duplicate: some authorities issue them for hours.
         let mut duplicates = same().filter_map(|entry| Some(entry.renewal?.min(entry.time + WEEK)));
+
         let delays = [
             (
                 same()
@@ -98,6 +102,7 @@ impl OrderLedger {
                 "the cluster has sent too many orders",
             ),
         ];
+
         delays
             .into_iter()
             .filter_map(|(until, why)| Some((until.filter(|until| *until > order.time)?, why)))
@@ -108,17 +113,21 @@ impl OrderLedger {
     pub fn record(&mut self, order: &OrderRecord) {
         self.0
             .pop_if(|last| last.time == order.time && last.hosts == order.hosts);
+
         self.0
             .retain(|entry| entry.time.duration_since(order.time).abs() < WEEK);
+
         while self.0.len() >= ENTRIES_MAX {
             self.0.remove(self.dispensable(order.time));
         }
+
         self.0.push(order.clone());
     }
 
     /// The position of the oldest entry of the namespace that has the most. The entries of the current window still count.
     fn dispensable(&self, now: Timestamp) -> usize {
         let mut namespaces = BTreeMap::new();
+
         for (at, entry) in self
             .0
             .iter()
@@ -127,6 +136,7 @@ impl OrderLedger {
         {
             namespaces.entry(&entry.namespace).or_insert((0, at)).0 += 1;
         }
+
         namespaces
             .into_values()
             .max_by_key(|(count, _)| *count)
@@ -160,29 +170,36 @@ mod tests {
     /// The minutes of the first orders for a host that is ordered as often as the ledger allows.
     fn minutes(outcome: impl Fn(&mut OrderRecord)) -> Vec<i64> {
         let mut ledger = OrderLedger::default();
+
         let is_sent = |minute: &i64| {
             let mut order = order("shop", "a", *minute);
             let is_allowed = ledger.delay(&order, false).is_none();
+
             if is_allowed {
                 ledger.record(&order);
                 outcome(&mut order);
                 ledger.record(&order);
             }
+
             is_allowed
         };
+
         (0..).filter(is_sent).take(6).collect()
     }
 
     #[test]
     fn orders_for_the_same_hosts_are_spaced() {
         assert_eq!(minutes(|_| ()), [0, 1, 6, 21, 81, 141]);
+
         assert_eq!(
             minutes(|order| order.retry = Some(order.time + WINDOW)),
             [0, 180, 360, 540, 720, 900]
         );
+
         let issued = |due: SignedDuration| {
             minutes(|order| (order.has_succeeded, order.renewal) = (true, Some(order.time + due)))
         };
+
         assert_eq!(issued(WEEK * 8), [0, 1, 2, 3, 4, WEEK.as_mins()]);
         assert_eq!(issued(SignedDuration::from_mins(1)), [0, 1, 2, 3, 4, 5]);
     }
@@ -191,8 +208,10 @@ mod tests {
     fn new_hosts_leave_room_for_other_namespaces_and_for_renewals() {
         let mut ledger = OrderLedger::default();
         let mut host = 0;
+
         let mut sent = |namespace: &str, minute, is_renewal| {
             let first = host;
+
             while ledger
                 .delay(&order(namespace, host, minute), is_renewal)
                 .is_none()
@@ -200,12 +219,15 @@ mod tests {
                 ledger.record(&order(namespace, host, minute));
                 host += 1;
             }
+
             host - first
         };
+
         assert_eq!(
             ["a", "b", "c", "d", "e"].map(|name| sent(name, 0, false)),
             [50, 50, 50, 50, 0]
         );
+
         assert_eq!(["a", "e"].map(|name| sent(name, 0, true)), [50, 30]);
         assert_eq!([179, 180].map(|minute| sent("a", minute, false)), [0, 50]);
     }
@@ -216,6 +238,7 @@ mod tests {
             retry: Some(Timestamp::UNIX_EPOCH + WEEK),
             ..order("shop", "a", 0)
         };
+
         let mut ledger = OrderLedger([vec![paused], vec![order("busy", "b", 1); ENTRIES_MAX - 1]].concat());
         ledger.record(&order("busy", "c", 600));
         assert!(ledger.delay(&order("shop", "a", 601), false).is_some());
@@ -224,6 +247,7 @@ mod tests {
     #[test]
     fn a_full_ledger_fits_into_a_secret() {
         let time = Some(Timestamp::MAX);
+
         let mut ledger = OrderLedger(vec![
             OrderRecord {
                 renewal: time,
@@ -232,6 +256,7 @@ mod tests {
             };
             ENTRIES_MAX
         ]);
+
         ledger.record(&order("shop", "b", 1));
         assert_eq!(ledger.0.len(), ENTRIES_MAX);
         assert!(serde_json::to_vec(&ledger).unwrap().len() < 600_000);

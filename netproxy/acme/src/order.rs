@@ -56,14 +56,17 @@ pub async fn account(
     credentials: &mut Option<String>,
 ) -> Result<Account, instant_acme::Error> {
     let builder = Account::builder_with_http(Box::new(transport.clone()));
+
     if let Some(credentials) = credentials {
         return builder.from_credentials(serde_json::from_str(credentials)?).await;
     }
+
     let new = NewAccount {
         contact: &[],
         terms_of_service_agreed: true,
         only_return_existing: false,
     };
+
     let (account, created) = builder.create(&new, directory.to_owned(), None).await?;
     *credentials = Some(serde_json::to_string(&created)?);
     Ok(account)
@@ -77,21 +80,27 @@ pub async fn certificate(
 ) -> Result<PemKeyPair, AcmeOrderError> {
     let identifiers: Vec<_> = hosts.iter().cloned().map(Identifier::Dns).collect();
     let mut order = account.new_order(&NewOrder::new(&identifiers)).await?;
+
     let completing = async {
         solver::publish(client, &challenges(&mut order).await?)
             .await
             .map_err(Box::new)?;
+
         validate(&mut order).await?;
         let key = order.finalize().await?;
+
         Ok(PemKeyPair {
             chain: order.poll_certificate(&POLLING).await?,
             key,
         })
     };
+
     let outcome = tokio::time::timeout(ORDER_MAX, completing)
         .await
         .unwrap_or(Err(AcmeOrderError::Timeout));
+
     solver::withdraw(client).await;
+
     // The next order refuses and deactivates an authorization that remains.
     let _ = tokio::time::timeout(CLEANUP_MAX, deactivate(&mut order)).await;
     outcome
@@ -100,24 +109,29 @@ pub async fn certificate(
 async fn challenges(order: &mut Order) -> Result<Vec<AcmeChallenge>, AcmeOrderError> {
     let mut open = Vec::new();
     let mut authorizations = order.authorizations();
+
     while let Some(mut authorization) = authorizations.next().await.transpose()? {
         if authorization.status == AuthorizationStatus::Valid {
             return Err(AcmeOrderError::Reused);
         }
+
         let challenge = authorization
             .challenge(ChallengeType::Http01)
             .ok_or(AcmeOrderError::NoChallenge)?;
+
         open.push(AcmeChallenge {
             host: challenge.identifier().to_string(),
             token: challenge.token.clone(),
             answer: challenge.key_authorization().as_str().to_owned(),
         });
     }
+
     Ok(open)
 }
 
 async fn validate(order: &mut Order) -> Result<(), AcmeOrderError> {
     let mut authorizations = order.authorizations();
+
     while let Some(mut authorization) = authorizations.next().await.transpose()? {
         authorization
             .challenge(ChallengeType::Http01)
@@ -125,15 +139,19 @@ async fn validate(order: &mut Order) -> Result<(), AcmeOrderError> {
             .set_ready()
             .await?;
     }
+
     let failure = match order.poll_ready(&POLLING).await {
         Ok(OrderStatus::Ready) => return Ok(()),
         Ok(_) => AcmeOrderError::Invalid,
         Err(error) => error.into(),
     };
+
     // Only the challenge says which host has failed, and why.
     let mut authorizations = order.authorizations();
+
     while let Some(mut authorization) = authorizations.next().await.transpose()? {
         let state = authorization.refresh().await?;
+
         if let Some(detail) = state
             .challenges
             .iter()
@@ -145,11 +163,13 @@ async fn validate(order: &mut Order) -> Result<(), AcmeOrderError> {
             });
         }
     }
+
     Err(failure)
 }
 
 async fn deactivate(order: &mut Order) {
     let mut authorizations = order.authorizations();
+
     while let Some(Ok(mut authorization)) = authorizations.next().await {
         if let Err(error) = authorization.deactivate().await {
             tracing::debug!(%error, "failed to deactivate an ACME authorization");

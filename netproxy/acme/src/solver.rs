@@ -26,22 +26,27 @@ pub async fn publish(client: &Client, open: &[AcmeChallenge]) -> Result<(), kube
             &challenges::secret(open),
         )
         .await?;
+
     let Some(challenge) = open.first() else {
         return Ok(());
     };
+
     let waiting = async {
         // The first pause is for nodes that no probe reaches, such as the holder of an address from the pool.
         tokio::time::sleep(PAUSE).await;
+
         while probe(client, challenge).await.is_none() {
             tokio::time::sleep(PAUSE).await;
         }
     };
+
     if tokio::time::timeout(PROPAGATION_MAX, waiting).await.is_err() {
         tracing::info!(
             host = challenge.host,
             "cannot confirm that all ingress proxies answer an ACME challenge, continuing"
         );
     }
+
     Ok(())
 }
 
@@ -59,19 +64,24 @@ pub async fn withdraw(client: &Client) {
 /// Succeeds if all addresses of the Ingresses answer. The host is not resolved, because a user could point it anywhere.
 async fn probe(client: &Client, challenge: &AcmeChallenge) -> Option<()> {
     let entrance: UntypedObject = client.get(&SERVICES, INGRESS_NAMESPACE, "ingress").await.ok()?;
+
     let http = reqwest::Client::builder()
         .no_proxy()
         .tls_certs_only([])
         .redirect(reqwest::redirect::Policy::none());
+
     let http = http.timeout(PROBE_MAX).build().ok()?;
     let mut requests = Vec::new();
+
     for entry in items(&entrance.status["loadBalancer"]["ingress"]) {
         let address = SocketAddr::new(text(&entry["ip"]).parse().ok()?, 80);
         let request = http.get(format!("http://{address}{PATH}{}", challenge.token));
         let request = request.header(http::header::HOST, &challenge.host);
         requests.push(async move { request.send().await.ok()?.chunk().await.ok()? });
     }
+
     let bodies = join_all(requests).await;
+
     (!bodies.is_empty()
         && bodies
             .iter()

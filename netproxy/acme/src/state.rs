@@ -28,16 +28,20 @@ impl AcmeState {
     pub async fn load(client: &Client, directory: &str) -> Result<Self, String> {
         let key = key(directory);
         let secret = read_secret(client, &key).await;
+
         let secret =
             secret.map_err(|error| format!("cannot read the Secret {key}: {}", failure::message(&error)))?;
+
         let Some(secret) = secret else {
             return Ok(Self::default());
         };
+
         let bytes = secret
             .data
             .get(KEY)
             .and_then(|text| STANDARD.decode(text).ok())
             .unwrap_or_default();
+
         serde_json::from_slice(&bytes)
             .map_err(|_| format!("the Secret {key} is damaged; delete it to get a new account"))
     }
@@ -46,9 +50,11 @@ impl AcmeState {
         let key = key(directory);
         let encoded = STANDARD.encode(serde_json::to_vec(self).expect("plain data"));
         let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": key.name}, "data": {KEY: encoded}});
+
         let applied = client
             .apply(&SECRETS, (NAMESPACE, &key.name), "kontiki-acme", &secret)
             .await;
+
         applied
             .map(drop)
             .map_err(|error| format!("cannot write the Secret {key}: {}", failure::message(&error)))
@@ -60,6 +66,7 @@ pub async fn read_secret(client: &Client, key: &ObjectKey) -> Result<Option<Unty
     if key.name.is_empty() {
         return Ok(None);
     }
+
     match client.get(&SECRETS, &key.namespace, &key.name).await {
         Err(error) if failure::is_not_found(&error) => Ok(None),
         read => read.map(Some),

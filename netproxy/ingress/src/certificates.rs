@@ -26,28 +26,36 @@ pub static PROVIDER: LazyLock<Arc<CryptoProvider>> =
 /// Reads a chain and its key, which are PEM in base64. The check of rustls is not used, because it refuses version 1 of X.509.
 pub fn certified([chain, key]: &[String; 2]) -> Result<Arc<CertifiedKey>, String> {
     let [chain, key] = [chain, key].map(|text| STANDARD.decode(text).unwrap_or_default());
+
     let chain: Vec<_> = CertificateDer::pem_slice_iter(&chain)
         .collect::<Result<_, _>>()
         .unwrap_or_default();
+
     let first = chain
         .first()
         .ok_or("tls.crt contains no certificate in PEM")?
         .clone();
+
     let key = PrivateKeyDer::from_pem_slice(&key).map_err(|_| "tls.key contains no private key in PEM")?;
+
     let key = PROVIDER
         .key_provider
         .load_private_key(key)
         .map_err(|error| format!("tls.key must be RSA with at least 2048 bits, ECDSA or Ed25519: {error}"))?;
+
     let both = x509_parser::parse_x509_certificate(&first)
         .ok()
         .zip(key.public_key());
+
     let is_pair = both.is_some_and(|((_, first), public)| first.public_key().raw == &*public);
     let certified = CertifiedKey::new(chain, key);
+
     if !is_pair {
         certified
             .keys_match()
             .map_err(|error| format!("tls.key cannot be used with tls.crt: {error}"))?;
     }
+
     Ok(Arc::new(certified))
 }
 
@@ -67,10 +75,13 @@ pub fn validity(secret: &UntypedObject) -> Option<CertificateValidity> {
     let chain = STANDARD.decode(secret.data.get("tls.crt")?).ok()?;
     let first = CertificateDer::pem_slice_iter(&chain).next()?.ok()?;
     let (_, first) = x509_parser::parse_x509_certificate(&first).ok()?;
+
     // A certificate without an end has the last second of the year 9999, which is beyond the range of the type.
     let [from, until] = [first.validity().not_before, first.validity().not_after]
         .map(|time| Timestamp::from_second(time.timestamp()).unwrap_or(Timestamp::MAX));
+
     let names = first.subject_alternative_name().ok().flatten();
+
     let hosts = names
         .iter()
         .flat_map(|names| &names.value.general_names)
@@ -78,6 +89,7 @@ pub fn validity(secret: &UntypedObject) -> Option<CertificateValidity> {
             GeneralName::DNSName(host) => Some(host.to_ascii_lowercase()),
             _ => None,
         });
+
     let hosts = hosts.collect();
     Some(CertificateValidity { from, until, hosts })
 }
@@ -91,18 +103,23 @@ pub fn names(secret: &UntypedObject) -> Vec<String> {
         let name = first.subject().iter_common_name().next()?.as_str().ok()?;
         Some(vec![name.to_ascii_lowercase()])
     };
+
     let listed = validity(secret)
         .map(|validity| validity.hosts)
         .filter(|hosts| !hosts.is_empty());
+
     let mut names = listed.or_else(common_name).unwrap_or_default();
+
     let is_label = |label: &str| {
         !label.is_empty()
             && label
                 .bytes()
                 .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
     };
+
     names
         .retain(|name| name.len() <= 253 && name.strip_prefix("*.").unwrap_or(name).split('.').all(is_label));
+
     names.truncate(NAMES_MAX);
     names
 }
@@ -119,6 +136,7 @@ pub fn check_pair(secret: &UntypedObject) -> Result<(), String> {
 pub fn authorities(pem: &str) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok));
+
     if roots.is_empty() {
         Err("ca.crt contains no certificate in PEM".to_owned())
     } else {
@@ -129,11 +147,14 @@ pub fn authorities(pem: &str) -> Result<RootCertStore, String> {
 pub fn client_verifier(auth: &ClientAuth) -> Result<Arc<dyn ClientCertVerifier>, String> {
     let lists = CertificateRevocationListDer::pem_slice_iter(auth.revoked.as_bytes());
     let lists: Vec<_> = lists.collect::<Result<_, _>>().unwrap_or_default();
+
     if lists.is_empty() && !auth.revoked.is_empty() {
         return Err("ca.crl contains no revocation list in PEM".to_owned());
     }
+
     let builder =
         WebPkiClientVerifier::builder_with_provider(authorities(&auth.authorities)?.into(), PROVIDER.clone());
+
     builder
         .with_crls(lists)
         .enforce_revocation_expiration()

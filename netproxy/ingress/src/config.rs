@@ -212,6 +212,7 @@ impl RouteMatch {
             .iter()
             .chain(&self.query)
             .filter(|pair| pair.is_pattern);
+
         pairs
             .map(|pair| &pair.value)
             .chain(self.pattern.iter().map(|(source, _)| source))
@@ -242,6 +243,7 @@ impl RouteRule {
                 ..BackendConfig::default()
             }],
         );
+
         self.withheld.get_or_insert(backends);
     }
 }
@@ -253,6 +255,7 @@ impl CompiledConfig {
             object.metadata.creation_timestamp.unwrap_or_default(),
             object.metadata.key()
         );
+
         Self {
             age,
             ..Self::default()
@@ -272,6 +275,7 @@ impl CompiledConfig {
                 .len()
                 .saturating_mul(route.rules.iter().map(|rule| rule.matches.len()).sum())
         };
+
         self.routes
             .iter()
             .chain(&self.streams)
@@ -286,6 +290,7 @@ impl CompiledConfig {
                 weight: 1,
                 ..BackendConfig::default()
             }];
+
             *rule = RouteRule {
                 matches: std::mem::take(&mut rule.matches),
                 backends,
@@ -293,6 +298,7 @@ impl CompiledConfig {
                 ..RouteRule::default()
             };
         }
+
         Self {
             streams: Vec::new(),
             policy: IngressPolicy::default(),

@@ -57,6 +57,7 @@ const DEFINITIONS: ResourceType = ResourceType::cluster(
     "customresourcedefinitions",
     "CustomResourceDefinition",
 );
+
 const COMPONENT: &str = "ingress-controller";
 const WORKERS: usize = 4;
 /// How often an object that does not fit beside the others of its namespace is planned again.
@@ -86,6 +87,7 @@ pub async fn remove(client: Client, stop: CancellationToken) {
         tracing::debug!(%error, "failed to delete the IngressClass of k3s, retrying");
         tokio::time::sleep(RETRY).await;
     }
+
     for (resource, name) in [
         (NAMESPACES, INGRESS_NAMESPACE),
         (PlanInputKind::IngressClass.resource(), CLASS),
@@ -95,8 +97,10 @@ pub async fn remove(client: Client, stop: CancellationToken) {
             tokio::time::sleep(RETRY).await;
         }
     }
+
     let recorder = EventRecorder::start(client.clone(), COMPONENT, EventApi::Count, stop);
     let mut pause = RETRY;
+
     while let Err(error) = withdrawal::withdraw_all(&client, &recorder).await {
         tracing::warn!(%error, "failed to remove the addresses of Ingresses and Gateways, retrying");
         tokio::time::sleep(pause).await;
@@ -108,6 +112,7 @@ pub async fn remove(client: Client, stop: CancellationToken) {
 async fn remove_class_of_k3s(client: &Client) -> Result<(), kube::Error> {
     let resource = PlanInputKind::IngressClass.resource();
     let name = ingresses::TRAEFIK;
+
     match client.get::<UntypedObject>(&resource, "", name).await {
         Ok(class) if class.spec["controller"] == plan::CONTROLLER => {
             write::delete(client, &resource, name).await
@@ -141,15 +146,18 @@ pub struct CompiledIngress {
 /// The stored configurations cannot be listed.
 pub async fn compiled(client: &Client) -> Result<Vec<CompiledIngress>, kube::Error> {
     let secrets = client.list_metadata(&SECRETS, INGRESS_NAMESPACE).await?.items;
+
     let described = secrets.iter().filter_map(|secret| {
         let state = secret.metadata.labels.get(PROTECTION).map(String::as_str);
         let ingress = ingress_of(&secret.metadata)?;
+
         Some(CompiledIngress {
             ingress,
             is_unprotected: state == Some("ignored"),
             is_closed: state == Some("closed"),
         })
     });
+
     Ok(described.collect())
 }
 
@@ -159,21 +167,25 @@ fn ingress_of(secret: &ObjectMetadata) -> Option<ObjectKey> {
         .get(SOURCE)?
         .strip_prefix("Ingress/")?
         .split_once('/')?;
+
     Some(ObjectKey::new(namespace, name))
 }
 
 /// Waits until one of the sources has an object.
 async fn first_of(client: &Client, sources: Vec<WatchSource>) {
     let mut caches = CacheGroup::new(client.clone());
+
     for source in sources {
         caches.follow::<UntypedObject>(source, |_| true);
     }
+
     caches.changed().await;
 }
 
 async fn run(client: Client, stop: CancellationToken) {
     let defined =
         WatchSource::metadata(&DEFINITIONS).fields(&format!("metadata.name=gateways.{GATEWAY_GROUP}"));
+
     // A cluster that does not use this controller does not pay for its caches.
     first_of(
         &client,
@@ -184,13 +196,17 @@ async fn run(client: Client, stop: CancellationToken) {
         ],
     )
     .await;
+
     let queue = WorkQueue::with_retry_max(RETRY * 5);
     let recorder = EventRecorder::start(client.clone(), COMPONENT, EventApi::Count, stop.clone());
+
     let undefined = PlanInputKind::OPTIONAL
         .map(|kind| (kind, AtomicBool::new(false)))
         .into();
+
     let planner = Arc::new(IngressPlanner::new(&queue));
     let turns = FairSemaphore::new(1, 1);
+
     let controller = Arc::new(IngressController {
         client: client.clone(),
         recorder,
@@ -198,37 +214,47 @@ async fn run(client: Client, stop: CancellationToken) {
         turns,
         undefined,
     });
+
     let follow = |kind: PlanInputKind| {
         controller.planner.caches[&kind].follow(client.clone(), kind.source(), stop.clone())
     };
+
     let shared = &*controller;
     let follow = &follow;
+
     let follow_optional = |kind: PlanInputKind| async move {
         shared.until_defined(kind).await;
+
         let authorities = async {
             if kind == PlanInputKind::BackendTlsPolicy {
                 first_of(&shared.client, vec![kind.source()]).await;
                 follow(PlanInputKind::ConfigMap).await;
             }
         };
+
         tokio::join!(follow(kind), authorities);
     };
+
     let custom = async {
         first_of(&client, vec![defined]).await;
+
         tokio::join!(
             join_all(PlanInputKind::CUSTOM.map(follow)),
             join_all(PlanInputKind::OPTIONAL.map(follow_optional)),
             create_class(&client)
         );
     };
+
     let working =
         controller_runtime::controller::run(controller.clone(), queue, WORKERS, Vec::new(), stop.clone());
+
     tokio::join!(join_all(PlanInputKind::BUILT_IN.map(follow)), custom, working);
 }
 
 async fn create_class(client: &Client) {
     let resource = PlanInputKind::GatewayClass.resource();
     let class = json!({"apiVersion": resource.api_version(), "kind": resource.kind, "metadata": {"name": CLASS}, "spec": {"controllerName": CONTROLLER}});
+
     while client
         .create(&resource, ("", "", ""), &class)
         .await
@@ -253,16 +279,21 @@ impl IngressController {
         let resource = kind.resource();
         let mut caches = CacheGroup::new(self.client.clone());
         let name = format!("metadata.name={}.{GATEWAY_GROUP}", resource.plural);
+
         let definitions =
             caches.follow::<UntypedObject>(WatchSource::metadata(&DEFINITIONS).fields(&name), |_| true);
+
         caches.listed().await;
+
         while let Err(error) = self.client.list_metadata(&resource, INGRESS_NAMESPACE).await {
             self.undefined[&kind].store(failure::is_not_found(&error), SeqCst);
+
             tokio::select! {
                 () = caches.changed() => {}
                 () = tokio::time::sleep(RETRY), if definitions.count() > 0 || !failure::is_not_found(&error) => {}
             }
         }
+
         self.undefined[&kind].store(false, SeqCst);
     }
 
@@ -276,17 +307,21 @@ impl IngressController {
         if !cause.was_compiled && !has_addresses(object) {
             return Ok(());
         }
+
         let ObjectMetadata {
             namespace,
             name,
             resource_version,
             ..
         } = &object.metadata;
+
         let whole: Value = self.client.get(&kind.resource(), namespace, name).await?;
+
         // A later version may have a class of Kontiki again. If it has not, its plan comes here too.
         if whole["metadata"]["resourceVersion"] != *resource_version {
             return Ok(());
         }
+
         withdrawal::withdraw((&self.client, &self.recorder), kind, &whole, cause).await
     }
 
@@ -298,14 +333,19 @@ impl IngressController {
             annotations,
             ..
         } = &ingress.metadata;
+
         if !annotations.contains_key(NOT_SERVED_SINCE) || (plan.disowned.is_some() && !has_addresses(ingress))
         {
             return Ok(());
         }
+
         let version = &ingress.metadata.resource_version;
+
         let patch =
             json!({"metadata": {"resourceVersion": version, "annotations": {NOT_SERVED_SINCE: null}}});
+
         let resource = PlanInputKind::Ingress.resource();
+
         self.client
             .patch(&resource, (namespace, name, "status"), PatchKind::Merge, &patch)
             .await
@@ -317,14 +357,17 @@ impl IngressController {
             .turns
             .take(&queued.namespace.as_str().into(), [0; 4].into())
             .await;
+
         let is_filled = |(kind, cache): (&PlanInputKind, &Cache<CachedObject>)| {
             cache.synced().now_or_never().map(|()| *kind)
         };
+
         let undefined = self
             .undefined
             .iter()
             .filter(|(_, is)| is.load(SeqCst))
             .map(|(kind, _)| *kind);
+
         let filled: Vec<PlanInputKind> = self
             .planner
             .caches
@@ -332,12 +375,15 @@ impl IngressController {
             .filter_map(is_filled)
             .chain(undefined)
             .collect();
+
         let planner = self.planner.clone();
         let queued = queued.clone();
+
         let planning = tokio::task::spawn_blocking(move || {
             let _turn = turn;
             planner.plan(&queued, &filled)
         });
+
         match planning.await {
             Ok(plan) => plan,
             Err(error) => std::panic::resume_unwind(error.try_into_panic().ok()?),
@@ -369,29 +415,36 @@ impl Reconcile for IngressController {
         else {
             return Ok(Action::AwaitChange);
         };
+
         if !is_complete {
             return Ok(Action::Retry);
         }
+
         let source = queued.name.clone();
         let resource = kind.resource();
+
         let [object, entrance, config] = present
             .each_ref()
             .map(|found| found.as_deref().map(std::ops::Deref::deref));
+
         let writer = PlanWriter {
             client: &self.client,
             name: &name,
             source: &source,
         };
+
         let written = writer
             .entrance(&plan, entrance)
             .await
             .and(writer.config(&plan, config).await);
+
         if let Some(object) = object {
             // The namespace is missing until the first entrance is created.
             let refused = written
                 .as_ref()
                 .err()
                 .filter(|error| !failure::is_not_found(error));
+
             for (reason, message) in plan
                 .warnings
                 .iter()
@@ -405,6 +458,7 @@ impl Reconcile for IngressController {
                     message,
                 );
             }
+
             if let Some(why) = &plan.disowned {
                 self.withdraw(
                     kind,
@@ -416,11 +470,14 @@ impl Reconcile for IngressController {
                 )
                 .await?;
             }
+
             writer.status(&plan, &resource, object).await?;
+
             if kind == PlanInputKind::Ingress {
                 self.unmark(&plan, object).await?;
             }
         }
+
         written.map(|()| {
             if lacks_room {
                 Action::RequeueAfter(CROWDED_RETRY)

@@ -42,6 +42,7 @@ pub struct ReportedStatus {
 impl Default for OfflineIngress {
     fn default() -> Self {
         let queue = WorkQueue::new();
+
         Self {
             planner: IngressPlanner::new(&queue),
             queue,
@@ -60,6 +61,7 @@ impl OfflineIngress {
     /// The controller does not read its kind, or its metadata is invalid.
     pub fn apply(&mut self, object: &Value) {
         let decoded = controller_runtime::client::decode(&object.to_string()).expect("an object");
+
         match kind(text(&object["kind"])) {
             PlanInputKind::Settings if object["metadata"]["namespace"] != "kube-system" => {
                 self.insert(PlanInputKind::ConfigMap, decoded)
@@ -79,17 +81,21 @@ impl OfflineIngress {
     /// A configuration is too large for a Secret, or cannot be read back, or the table lacks something of it.
     pub fn settle(&mut self) {
         let filled: Vec<PlanInputKind> = self.planner.caches.keys().copied().collect();
+
         while self.queue.depth() > 0 {
             let key = self.queue.next().now_or_never().expect("a key is due");
+
             let ObjectPlan {
                 name,
                 plan,
                 present: [.., old],
                 ..
             } = self.planner.plan(&key, &filled).expect("a kind with plans");
+
             if !plan.keeps_config {
                 self.store(&name, old.as_deref(), plan.config.as_ref());
             }
+
             self.outcomes.insert(
                 key.name.clone(),
                 ReportedStatus {
@@ -97,14 +103,17 @@ impl OfflineIngress {
                     warnings: plan.warnings,
                 },
             );
+
             self.plans += 1;
             self.queue.done(&key);
         }
+
         let sizes = self.planner.caches[&PlanInputKind::CompiledConfig]
             .all()
             .into_iter()
             .map(|secret| {
                 let config = CompiledConfig::decode(&secret).expect("it was read before");
+
                 (
                     config.matches(),
                     config
@@ -114,6 +123,7 @@ impl OfflineIngress {
                         .sum::<usize>(),
                 )
             });
+
         assert_eq!(
             self.table.size(),
             sizes.fold((0, 0), |sum, size| (sum.0 + size.0, sum.1 + size.1))
@@ -126,9 +136,11 @@ impl OfflineIngress {
         let (request, ()) = http::Request::get(path).body(()).ok()?.into_parts();
         let address = (INGRESS.to_owned(), 80);
         let mut budget = MatchBudget::new(POOLED_MAX.0, POOLED_MAX.1);
+
         let found = self.table.with_hosts(&address, host, |hosts| {
             table::select(hosts, path, &request, &mut budget)
         });
+
         let (rule, _) = found.ok()??;
         Some(rule.backends.first()?.config.service.clone())
     }
@@ -142,35 +154,44 @@ impl OfflineIngress {
     /// Writes a configuration as the controller does, and reads it as a proxy does.
     fn store(&mut self, name: &str, old: Option<&CachedObject>, new: Option<&CompiledConfig>) {
         let encoded = new.map(CompiledConfig::encode);
+
         if encoded.as_ref() == old.and_then(|secret| secret.data.get(KEY)) {
             return;
         }
+
         let old = old
             .and_then(|secret| CompiledConfig::decode(secret))
             .unwrap_or_default();
+
         let metadata = ObjectMetadata {
             namespace: INGRESS_NAMESPACE.to_owned(),
             name: name.to_owned(),
             ..ObjectMetadata::default()
         };
+
         let Some(encoded) = encoded else {
             self.table.replace(name, &old, CompiledConfig::default());
             return self.planner.caches[&PlanInputKind::CompiledConfig].remove(&metadata.key());
         };
+
         assert!(
             encoded.trim_end_matches('=').len() * 3 / 4 <= BYTES_MAX,
             "a part fits into a Secret"
         );
+
         let secret = UntypedObject {
             metadata,
             data: BTreeMap::from([(KEY.to_owned(), encoded)]),
             ..UntypedObject::default()
         };
+
         let read = CompiledConfig::decode(&secret).expect("a part can be read back");
+
         assert!(
             read.encode() == secret.data[KEY],
             "a part is read as it was written"
         );
+
         self.table.replace(name, &old, read);
         self.insert(PlanInputKind::CompiledConfig, secret);
     }

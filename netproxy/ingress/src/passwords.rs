@@ -27,6 +27,7 @@ impl<'a> PasswordHash<'a> {
         if let Some(password) = text.strip_prefix("{PLAIN}") {
             return Some(Self::Plain(password));
         }
+
         if let Some(encoded) = text.strip_prefix("{SHA}").or(text.strip_prefix("{SSHA}")) {
             return STANDARD
                 .decode(encoded)
@@ -34,6 +35,7 @@ impl<'a> PasswordHash<'a> {
                 .filter(|bytes| bytes.len() >= SHA1_OUTPUT_LEN)
                 .map(Self::Sha1);
         }
+
         if let Some(magic) = ["$apr1$", "$1$"]
             .into_iter()
             .find(|magic| text.starts_with(magic))
@@ -41,15 +43,18 @@ impl<'a> PasswordHash<'a> {
             let (salt, sum) = text[magic.len()..].split_once('$')?;
             return (salt.len() <= 8 && sum.len() == 22).then_some(Self::Md5 { magic, salt, sum });
         }
+
         (text.parse::<bcrypt::HashParts>().ok()?.get_cost() <= BCRYPT_COST_MAX).then_some(Self::Bcrypt(text))
     }
 
     pub fn matches(&self, password: &[u8]) -> bool {
         let are_equal = |one: &[u8], other: &[u8]| verify_slices_are_equal(one, other).is_ok();
+
         match self {
             Self::Plain(known) => are_equal(known.as_bytes(), password),
             Self::Sha1(bytes) => {
                 let (sum, salt) = bytes.split_at(SHA1_OUTPUT_LEN);
+
                 are_equal(
                     digest(&SHA1_FOR_LEGACY_USE_ONLY, &[password, salt].concat()).as_ref(),
                     sum,
@@ -68,29 +73,37 @@ impl<'a> PasswordHash<'a> {
 fn md5_crypt(password: &[u8], magic: &[u8], salt: &[u8]) -> Vec<u8> {
     const DIGITS: &[u8] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
     let mut first = [password, magic, salt].concat();
+
     first.extend(
         Md5::digest([password, salt, password].concat())
             .iter()
             .cycle()
             .take(password.len()),
     );
+
     let bits = (0..usize::BITS)
         .map(|shift| password.len() >> shift)
         .take_while(|rest| *rest > 0);
+
     first.extend(bits.map(|rest| if rest % 2 == 1 { 0 } else { password[0] }));
     let mut sum = Md5::digest(first);
+
     for round in 0..1000 {
         let (front, back) = if round % 2 == 1 {
             (password, &sum[..])
         } else {
             (&sum[..], password)
         };
+
         let [salt, password] =
             [(salt, 3), (password, 7)].map(|(part, each)| if round % each == 0 { &[] } else { part });
+
         sum = Md5::digest([front, salt, password, back].concat());
     }
+
     let order = [12, 6, 0, 13, 7, 1, 14, 8, 2, 15, 9, 3, 5, 10, 4, 11];
     let number = u128::from_le_bytes(order.map(|at: usize| sum[at]));
+
     (0..22)
         .map(|digit| DIGITS[(number >> (6 * digit)) as usize % 64])
         .collect()

@@ -86,8 +86,10 @@ pub fn serve(
     Box::pin(async move {
         let proxy = Arc::new(IngressProxy::new(Arc::default(), options.logs_requests));
         let mut serving = ProxyTasks::default();
+
         stop.run_until_cancelled(run(client, options, &proxy, &mut serving))
             .await;
+
         proxy.drain.run(serving.listeners, drain::DRAIN_MAX).await;
         drop(serving.workers);
     })
@@ -100,19 +102,24 @@ async fn run(
     serving: &mut ProxyTasks,
 ) {
     let mut caches = CacheGroup::new(client);
+
     let entrances =
         caches.follow::<UntypedObject>(WatchSource::all(&SERVICES).namespace(INGRESS_NAMESPACE), |_| true);
+
     // Before the first entrance, nodes may not read configurations.
     caches.changed().await;
     let workers = serving.workers.insert(start_workers().await);
     let counted = proxy.clone();
     let configured = proxy.clone();
     let located = proxy.clone();
+
     options
         .metrics
         .include(Box::new(move |out| counted.counts.write(out)));
+
     let loader = Arc::new(ConfigLoader::default());
     let loading = loader.clone();
+
     caches.follow::<UntypedObject>(
         WatchSource::all(&SECRETS).namespace(INGRESS_NAMESPACE),
         move |change| {
@@ -121,35 +128,44 @@ async fn run(
             false
         },
     );
+
     caches.follow::<EndpointSlice>(WatchSource::all(&SLICES), move |change| {
         located.endpoints.replace(
             change.old.map(Arc::as_ref),
             change.new.map(Arc::as_ref),
             &options.addresses,
         );
+
         false
     });
+
     caches.listed().await;
     loader.catch_up(&proxy.table).await;
     let _loading = AbortOnDropHandle::new(tokio::spawn(loader.run(proxy.table.clone())));
     let open = &mut serving.listeners;
     let mut sweeps = tokio::time::interval(pool::SWEEP);
+
     loop {
         let wanted: BTreeSet<(u16, ListenerAddress)> = entrances
             .all()
             .iter()
             .flat_map(|service| listener_addresses(service))
             .collect();
+
         // A task that has ended with a panic starts again.
         open.retain(|address, task| wanted.contains(address) && !task.is_finished());
+
         for (node_port, address) in wanted {
             let shared = (proxy.clone(), workers.clone());
             let entry = open.entry((node_port, address.clone()));
             let ranges = options.node_ports.clone();
+
             let serving =
                 async move { accept::serve(open_port(node_port).await, ranges, shared, address).await };
+
             entry.or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(serving)));
         }
+
         tokio::select! {
             () = caches.changed() => {}
             _ = sweeps.tick() => {
@@ -165,6 +181,7 @@ async fn run(
 /// Listens on a node port, and reports that as a trouble for as long as it waits for it.
 async fn open_port(port: u16) -> tokio::net::TcpListener {
     let mut listening = std::pin::pin!(netproxy::listen::on(port, true, "ingress"));
+
     loop {
         match tokio::time::timeout(PORT_NOTED_EVERY, &mut listening).await {
             Ok(listener) => return listener,
@@ -179,6 +196,7 @@ async fn start_workers() -> Arc<ProxyWorkers> {
             Ok(workers) => return Arc::new(workers),
             Err(error) => tracing::warn!(%error, "cannot start the threads of the ingress proxy, retrying"),
         }
+
         tokio::time::sleep(pool::SWEEP).await;
     }
 }
@@ -188,6 +206,7 @@ fn listener_addresses(service: &UntypedObject) -> Vec<(u16, ListenerAddress)> {
     let ports = items(&service.spec["ports"])
         .iter()
         .filter(|_| service.spec["selector"].is_null());
+
     ports
         .filter_map(|entry| {
             Some((

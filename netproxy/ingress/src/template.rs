@@ -14,6 +14,7 @@ const VARIABLES: [&str; 11] = [
     "scheme",
     "uri",
 ];
+
 const BYTES_MAX: usize = 2048;
 /// Each variable can be as long as the head of a request.
 const VARIABLES_MAX: usize = 16;
@@ -27,10 +28,13 @@ pub fn checked(template: &str) -> Result<String, String> {
             "use at most {BYTES_MAX} bytes and {VARIABLES_MAX} variables"
         ));
     }
+
     if !template.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err("write spaces and characters outside ASCII as %XX".to_owned());
     }
+
     let mut names = template.split('$').skip(1).map(|piece| variable(piece).0);
+
     match names.find(|name| !VARIABLES.contains(name) && name.parse::<u8>().is_err()) {
         Some(name) => Err(format!(
             "the variable ${name} is unknown; there are $1 to $9, ${}",
@@ -44,13 +48,16 @@ pub fn checked(template: &str) -> Result<String, String> {
 pub fn expand(template: &str, mut append: impl FnMut(&str, &mut String)) -> Option<String> {
     let mut pieces = template.split('$');
     let mut text = pieces.next().unwrap_or_default().to_owned();
+
     for (name, rest) in pieces.map(variable) {
         append(name, &mut text);
         text.push_str(rest);
+
         if text.len() > EXPANDED_BYTES_MAX {
             return None;
         }
     }
+
     Some(text)
 }
 
@@ -69,6 +76,7 @@ fn variable(piece: &str) -> (&str, &str) {
     if let Some(braced) = piece.strip_prefix('{').and_then(|rest| rest.split_once('}')) {
         return braced;
     }
+
     match piece.starts_with(|first: char| first.is_ascii_digit()) {
         true => piece.split_at(1),
         false => piece.split_at(

@@ -62,6 +62,7 @@ pub async fn announce(
 ) {
     let mut exposed = exposures.announced.subscribe();
     drop(exposed.wait_for(|all| !all.is_empty()).await);
+
     if mode == ProxyMode::Ipvs {
         settings::hide_dummy_addresses();
     }
@@ -74,6 +75,7 @@ pub async fn announce(
             heard: BTreeMap::new(),
             successors: BTreeSet::new(),
         };
+
         let Err(error) = announcer.run(client.clone(), &mut exposed).await;
         tracing::warn!(%error, "cannot announce the addresses of load balancers, retrying");
         problems::note(NetworkProblem::Announcement, &error);
@@ -114,6 +116,7 @@ impl Announcer<'_> {
         let mut packet = [0; 1];
         let family = IpFamily::of(self.own);
         let mut table = TableMonitor::of(TABLE, IpFamily::of(self.own));
+
         loop {
             tokio::select! {
                 () = caches.changed() => is_stale = true,
@@ -125,11 +128,14 @@ impl Announcer<'_> {
                 _ = ticks.tick(), if is_stale || !self.candidacies.is_empty() => {
                     if std::mem::take(&mut is_stale) {
                         let rules = self.plan(&exposed.borrow(), &nodes.all())?;
+
                         if !rules.is_empty() {
                             Nft.apply(&rules).await?;
                         }
                     }
+
                     self.hold()?;
+
                     for successor in &self.successors {
                         // A lost heartbeat is followed by the next one.
                         let _ = socket.try_send_to(&[1], (*successor, HEALTH_PORT).into());
@@ -149,8 +155,10 @@ impl Announcer<'_> {
         let heard = std::mem::take(&mut self.heard);
         let before: BTreeSet<IpAddr> = former.keys().copied().collect();
         self.successors.clear();
+
         // Services that share an address have their backends on the same nodes. The last one counts, in all versions.
         let mut planned = BTreeSet::new();
+
         for exposure in exposed.values().rev() {
             for address in exposure
                 .announced
@@ -158,9 +166,11 @@ impl Announcer<'_> {
                 .filter(|address| planned.insert(**address))
             {
                 let candidates = candidates(*address, exposure, nodes);
+
                 let Some(place) = candidates.iter().position(|node| node.metadata.name == self.name) else {
                     continue;
                 };
+
                 let mut candidacy = match former.remove(address) {
                     Some(candidacy) => candidacy,
                     None => Candidacy {
@@ -169,27 +179,35 @@ impl Announcer<'_> {
                         held: 0,
                     },
                 };
+
                 candidacy.predecessors = candidates[..place].iter().map(|node| node.addresses[0]).collect();
+
                 self.heard.extend(
                     candidacy
                         .predecessors
                         .iter()
                         .map(|node| (*node, heard.get(node).copied().unwrap_or_else(Instant::now))),
                 );
+
                 self.successors
                     .extend(candidates[place + 1..].iter().map(|node| node.addresses[0]));
+
                 self.candidacies.insert(*address, candidacy);
             }
         }
+
         former
             .values()
             .try_for_each(|candidacy| candidacy.vip.release())?;
+
         let after = self.candidacies.keys().copied().collect();
+
         let families: BTreeSet<IpFamily> = before
             .symmetric_difference(&after)
             .copied()
             .map(IpFamily::of)
             .collect();
+
         Ok(families.into_iter().map(|family| rules(family, &after)).collect())
     }
 
@@ -203,19 +221,25 @@ impl Announcer<'_> {
                 if std::mem::take(&mut candidacy.held) > 0 {
                     candidacy.vip.release()?;
                 }
+
                 continue;
             }
+
             candidacy.vip.hold()?;
+
             if candidacy.held == 0 {
                 tracing::info!(%address, "holding the address of a load balancer");
             }
+
             if (candidacy.held < ANNOUNCEMENTS || candidacy.held.is_multiple_of(ANNOUNCEMENTS))
                 && let Err(error) = candidacy.vip.announce()
             {
                 tracing::debug!(%address, %error, "failed to announce the address of a load balancer");
             }
+
             candidacy.held += 1;
         }
+
         Ok(())
     }
 }
@@ -229,10 +253,12 @@ fn candidates<'a>(address: IpAddr, exposure: &ServiceExposure, nodes: &'a [Arc<N
             .as_ref()
             .is_none_or(|nodes| nodes.contains_key(&node.metadata.name))
     };
+
     let mut found: Vec<_> = nodes
         .iter()
         .filter(|node| !node.addresses.is_empty() && has_backends(node))
         .collect();
+
     found.sort_by_cached_key(|node| {
         let networks = node
             .metadata
@@ -240,17 +266,21 @@ fn candidates<'a>(address: IpAddr, exposure: &ServiceExposure, nodes: &'a [Arc<N
             .get(NETWORKS)
             .into_iter()
             .flat_map(|text| text.split(','));
+
         let is_near = networks
             .filter_map(IpRange::parse)
             .any(|network| network.contains(address));
+
         let mix = |hash: u64, byte: u8| {
             (hash.rotate_left(23) ^ u64::from(byte)).wrapping_mul(0x9e37_79b9_7f4a_7c15)
         };
+
         (
             !is_near,
             format!("{} {address}", node.metadata.name).bytes().fold(0, mix),
         )
     });
+
     found.truncate(CANDIDATES_MAX);
     found
 }
@@ -260,6 +290,7 @@ fn rules(family: IpFamily, addresses: &BTreeSet<IpAddr>) -> String {
     let FamilySyntax {
         ip, address: kind, ..
     } = syntax(family);
+
     let table = format!(
         "add table {ip} {TABLE}
 delete table {ip} {TABLE}
@@ -269,9 +300,11 @@ table {ip} {TABLE} {{
 }}
 "
     );
+
     let addresses = addresses
         .iter()
         .filter(|address| IpFamily::of(**address) == family);
+
     addresses.fold(table, |script, address| {
         script + &format!("add element {ip} {TABLE} held {{ {address} }}\n")
     })

@@ -37,6 +37,7 @@ pub fn assign(client: Client, server_ports: Vec<u16>, stop: CancellationToken) -
             EventApi::Count,
             stop.clone(),
         );
+
         stop.run_until_cancelled(run(client, &server_ports, recorder))
             .await;
     })
@@ -49,19 +50,24 @@ pub async fn withdraw(client: Client) {
         let listed = client
             .list::<UntypedObject>(&SERVICES, "", &[("fieldSelector", "spec.type=LoadBalancer")])
             .await;
+
         let mut is_done = listed.is_ok();
+
         for service in listed.iter().flat_map(|list| &list.items) {
             let Some(patch) = withdrawal(service) else {
                 continue;
             };
+
             let key = service.metadata.key();
             let addresses: Vec<_> = plan::present(service).collect();
             tracing::info!(service = %key, ?addresses, "the built-in load balancer is disabled and leaves a Service");
             is_done &= write(&client, &key, &patch).await.is_some();
         }
+
         if is_done {
             return;
         }
+
         tokio::time::sleep(RETRY).await;
     }
 }
@@ -69,70 +75,88 @@ pub async fn withdraw(client: Client) {
 fn withdrawal(service: &UntypedObject) -> Option<Value> {
     plan::own_condition(service)?;
     let mut status = json!({"conditions": [{"type": BALANCER_CONDITION, "$patch": "delete"}]});
+
     if plan::is_ours(service) {
         status["loadBalancer"] = json!({"ingress": []});
     }
+
     Some(json!({"metadata": {"resourceVersion": service.metadata.resource_version}, "status": status}))
 }
 
 async fn run(client: Client, server_ports: &[u16], recorder: EventRecorder) {
     let mut caches = CacheGroup::new(client.clone());
+
     let services = caches.follow::<UntypedObject>(
         WatchSource::all(&SERVICES).fields("spec.type=LoadBalancer"),
         |_| true,
     );
+
     // A cluster without load balancers does not pay for the other caches.
     caches.changed().await;
     let settings = caches.follow::<UntypedObject>(views::settings("load-balancer"), |_| true);
     let of_cluster = caches.follow::<UntypedObject>(views::settings("kontiki-settings"), |_| true);
     let nodes = caches.follow(WatchSource::all(&NODES), Node::matters);
     let owners = services.clone();
+
     let slices = caches.follow::<EndpointSlice>(WatchSource::all(&SLICES), move |change| {
         owners
             .get(&change.latest().service())
             .is_some_and(|service| service.spec["externalTrafficPolicy"] == "Local")
     });
+
     caches.listed().await;
     let mut ours = BTreeSet::new();
     let mut contests = AddressContests::default();
     let mut survey = PoolSurvey::default();
+
     loop {
         let all = services.all();
+
         let reserved: Vec<u16> = server_ports
             .iter()
             .copied()
             .chain(node_ports(&of_cluster).into_iter().flatten())
             .collect();
+
         let plan = |occupied: &_| outcomes(&all, &reserved, occupied, &settings, &nodes, &slices);
         let mut outcomes = survey.settle(assigned(&all), plan).await;
         contests.refuse(&all, &mut outcomes, Instant::now());
         let mut written = 0;
         let mut has_failed = false;
+
         let current = all
             .iter()
             .filter(|service| plan::is_ours(service))
             .map(|service| service.metadata.key());
+
         let mut former = std::mem::replace(&mut ours, current.collect());
+
         former.extend(
             all.iter()
                 .filter(|service| plan::own_condition(service).is_some())
                 .map(|service| service.metadata.key()),
         );
+
         for key in former.difference(&ours) {
             let patch = json!({"status": {"conditions": [{"type": BALANCER_CONDITION, "$patch": "delete"}]}});
             has_failed |= write(&client, key, &patch).await.is_none();
         }
+
         for service in &all {
             let key = service.metadata.key();
+
             let Some(outcome) = outcomes.get(&key) else {
                 continue;
             };
+
             let Some(patch) = patch(service, outcome) else {
                 continue;
             };
+
             let position = write(&client, &key, &patch).await;
             written = written.max(position.unwrap_or(0));
             has_failed = has_failed || position.is_none();
+
             if let Some((reason, message)) = position.and_then(|_| warning(service, outcome)) {
                 recorder.event(
                     ObjectReference::new(&SERVICES, &service.metadata),
@@ -142,6 +166,7 @@ async fn run(client: Client, server_ports: &[u16], recorder: EventRecorder) {
                 );
             }
         }
+
         if has_failed {
             tokio::time::sleep(RETRY).await
         } else if let Some(end) = contests
@@ -154,7 +179,9 @@ async fn run(client: Client, server_ports: &[u16], recorder: EventRecorder) {
         } else {
             caches.changed().await
         }
+
         tokio::time::sleep(COALESCE).await;
+
         // A plan that does not see the last writes could assign an address twice.
         while services.position() < written {
             tokio::time::sleep(COALESCE).await;
@@ -170,12 +197,14 @@ fn assigned(services: &[Arc<UntypedObject>]) -> BTreeSet<IpAddr> {
 /// The range of node ports, if the cluster has another one than the default. Services may still have ports of both.
 fn node_ports(settings: &Cache<UntypedObject>) -> Option<std::ops::RangeInclusive<u16>> {
     let settings = settings.all();
+
     let (first, last) = settings
         .first()?
         .data
         .get("service-node-port-range")?
         .trim()
         .split_once('-')?;
+
     Some(first.parse().ok()?..=last.parse().ok()?)
 }
 
@@ -190,15 +219,18 @@ fn outcomes(
     let backends = |service: &ObjectKey| {
         let slices = slices.group(&service.to_string());
         let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
+
         endpoints
             .filter(|endpoint| endpoint.conditions.ready != Some(false))
             .map(|endpoint| endpoint.node_name.clone())
             .collect()
     };
+
     let pool = settings
         .all()
         .first()
         .map_or(Ok(AddressPool::default()), |settings| pool_of(settings));
+
     match pool {
         Ok(pool) => plan::plan(
             services,
@@ -214,9 +246,11 @@ fn outcomes(
         Err(why) => {
             let message = format!("cannot use the ConfigMap kube-system/load-balancer: {why}");
             tracing::warn!(%why, "cannot use the ConfigMap kube-system/load-balancer");
+
             let pending = services
                 .iter()
                 .filter(|service| plan::is_ours(service) && plan::present(service).next().is_none());
+
             pending
                 .map(|service| (service.metadata.key(), Err(("InvalidPool", message.clone()))))
                 .collect()
@@ -246,14 +280,17 @@ fn warning(service: &UntypedObject, outcome: &BalancerAssignment) -> Option<(&'s
     let Ok(addresses) = outcome else {
         return outcome.clone().err();
     };
+
     let is_kept = |entry: &Value| {
         addresses
             .iter()
             .any(|(address, _)| entry["ip"] == address.to_string())
     };
+
     let mut entries = items(&service.status["loadBalancer"]["ingress"]).iter();
     let lost = views::text(&entries.find(|entry| entry["ipMode"] == "VIP" && !is_kept(entry))?["ip"]);
     let assigned = plan::message(addresses.iter().map(|(address, _)| *address));
+
     Some((
         "AddressChanged",
         format!("this Service no longer has the address {lost} of the pool; {assigned}"),
@@ -267,6 +304,7 @@ fn patch(service: &UntypedObject, outcome: &BalancerAssignment) -> Option<Value>
         .flatten()
         .map(|(ip, mode)| json!({"ip": ip, "ipMode": mode}))
         .collect();
+
     let (reason, message) = match outcome {
         Ok(addresses) => (
             "Assigned",
@@ -275,16 +313,21 @@ fn patch(service: &UntypedObject, outcome: &BalancerAssignment) -> Option<Value>
         Err((reason, why)) if has_had_address(service) => (*reason, format!("{ADDRESS_LOST}{why}")),
         Err(why) => why.clone(),
     };
+
     let now = jiff::Timestamp::now();
+
     let condition = views::condition(
         &service.status["conditions"],
         BALANCER_CONDITION,
         (outcome.is_ok(), reason, &message),
         now,
     );
+
     let is_shown = plan::own_condition(service) == Some(&condition)
         && items(&service.status["loadBalancer"]["ingress"]) == ingress;
+
     let status = json!({"loadBalancer": {"ingress": ingress}, "conditions": [condition]});
+
     (!is_shown).then(
         || json!({"metadata": {"resourceVersion": service.metadata.resource_version}, "status": status}),
     )
@@ -325,12 +368,15 @@ mod tests {
         assert_eq!(withdrawal(&service), None);
         let outcome = Ok(vec![([192, 0, 2, 1].into(), "VIP")]);
         service.status = patch(&service, &outcome).expect("a change")["status"].clone();
+
         assert_eq!(
             withdrawal(&service).expect("a change")["status"]["loadBalancer"],
             json!({"ingress": []})
         );
+
         service.status["loadBalancer"] = json!({"ingress": [{"ip": "192.0.2.2"}]});
         let status = withdrawal(&service).expect("a change")["status"].clone();
+
         assert_eq!(
             status,
             json!({"conditions": [{"type": BALANCER_CONDITION, "$patch": "delete"}]})
@@ -341,6 +387,7 @@ mod tests {
     fn the_condition_says_whether_an_address_was_lost() {
         let refused = |why: &str| -> BalancerAssignment { Err(("PortUnavailable", why.to_owned())) };
         let mut service = UntypedObject::default();
+
         for (outcome, expected) in [
             (refused("a"), "a"),
             (refused("b"), "b"),

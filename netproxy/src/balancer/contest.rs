@@ -15,6 +15,7 @@ use crate::views::UntypedObject;
 const REMOVALS_MAX: u32 = 3;
 /// After this time a Service is tried again, because the other load balancer may have been uninstalled.
 const PAUSE: Duration = Duration::from_mins(1);
+
 const ADVICE: &str = "another load balancer removes the addresses of this Service; to use that one, start all hosts with \
     --disable servicelb; otherwise create the Service with the loadBalancerClass kontiki.local/load-balancer";
 
@@ -32,17 +33,22 @@ impl AddressContests {
     ) {
         self.0
             .retain(|key, (_, last)| outcomes.contains_key(key) && now < *last + 2 * PAUSE);
+
         for service in services {
             let Some(outcome) = outcomes.get_mut(&service.metadata.key()) else {
                 continue;
             };
+
             let was_served = plan::own_condition(service).is_some_and(|own| own["status"] == "True");
+
             if was_served && plan::present(service).next().is_none() {
                 let (count, last) = self.0.entry(service.metadata.key()).or_insert((0, now));
                 *count = count.saturating_add(1);
                 *last = now;
             }
+
             let removals = self.0.get(&service.metadata.key());
+
             if removals.is_some_and(|(count, last)| *count >= REMOVALS_MAX && now < *last + PAUSE) {
                 *outcome = Err(("AddressRemoved", ADVICE.to_owned()));
             }
@@ -56,6 +62,7 @@ impl AddressContests {
             .values()
             .filter(|(count, _)| *count >= REMOVALS_MAX)
             .map(|(_, last)| *last + PAUSE);
+
         // An end that has just passed may have been after the last plan.
         ends.min().map(|end| end.max(Instant::now() + PAUSE / 10))
     }
@@ -72,16 +79,20 @@ mod tests {
     fn a_service_that_loses_its_address_three_times_gets_none_for_a_while() {
         let mut contests = AddressContests::default();
         let start = Instant::now();
+
         let mut is_served = |condition: &str, seconds: u64| {
             let status = json!({"conditions": [{"type": BALANCER_CONDITION, "status": condition}]});
+
             let service = Arc::new(UntypedObject {
                 status,
                 ..UntypedObject::default()
             });
+
             let mut outcomes = BTreeMap::from([(service.metadata.key(), Ok(Vec::new()))]);
             contests.refuse(&[service], &mut outcomes, start + Duration::from_secs(seconds));
             outcomes.values().all(Result::is_ok)
         };
+
         let steps = [
             ("True", 0),
             ("True", 1),
@@ -91,6 +102,7 @@ mod tests {
             ("True", 63),
             ("True", 600),
         ];
+
         assert_eq!(
             steps.map(|(condition, at)| is_served(condition, at)),
             [true, true, false, false, true, false, true]

@@ -21,8 +21,10 @@ const NODES_MAX: usize = 16;
 /// Highest number of Services at one address. Each is compared with all others.
 const HOLDERS_MAX: usize = 16;
 const NODE_PORTS: std::ops::RangeInclusive<u16> = 30_000..=32_767;
+
 const POOL_ADVICE: &str =
     "use another port, or set aside addresses in the ConfigMap kube-system/load-balancer";
+
 const INGRESS_ADVICE: &str =
     "; to replace the built-in ingress proxy, start all hosts with --disable ingress";
 
@@ -68,6 +70,7 @@ pub fn present(service: &UntypedObject) -> impl Iterator<Item = IpAddr> {
 pub fn is_ours(service: &UntypedObject) -> bool {
     let is_unchanged =
         || own_condition(service).is_some_and(|condition| condition["message"] == message(present(service)));
+
     matches!(text(&service.spec["loadBalancerClass"]), "" | CLASS)
         && (items(&service.status["loadBalancer"]["ingress"]).is_empty() || is_unchanged())
 }
@@ -78,26 +81,32 @@ pub fn plan(
     inputs: &BalancerInputs<'_>,
 ) -> BTreeMap<ObjectKey, BalancerAssignment> {
     let mut services: Vec<&Arc<UntypedObject>> = services.iter().collect();
+
     services.sort_by_cached_key(|service| {
         (
             present(service).next().is_none(),
             service.metadata.creation_timestamp,
         )
     });
+
     let (services, foreign): (Vec<_>, Vec<_>) = services.into_iter().partition(|service| is_ours(service));
+
     let of_nodes = inputs
         .nodes
         .iter()
         .flat_map(|node| node.addresses.iter().copied());
+
     let reserved = of_nodes
         .chain(foreign.iter().flat_map(|service| present(service)))
         .collect();
+
     let mut taken = BalancerAllocations {
         inputs,
         reserved,
         holders: BTreeMap::new(),
         ports: BTreeMap::new(),
     };
+
     for service in services.iter().copied() {
         for address in present(service) {
             if taken.obstacle(service, address).is_none() {
@@ -105,6 +114,7 @@ pub fn plan(
             }
         }
     }
+
     services
         .into_iter()
         .map(|service| (service.metadata.key(), taken.assign(service)))
@@ -122,24 +132,29 @@ struct BalancerAllocations<'a> {
 impl<'a> BalancerAllocations<'a> {
     fn assign(&mut self, service: &'a UntypedObject) -> BalancerAssignment {
         let mut all = Vec::new();
+
         for family in items(&service.spec["ipFamilies"]) {
             let family = if family == "IPv6" {
                 IpFamily::V6
             } else {
                 IpFamily::V4
             };
+
             let has_pool = self.inputs.pool.addresses(family).next().is_some();
+
             all.extend(if has_pool {
                 self.of_pool(service, family)
             } else {
                 self.of_nodes(service, family)
             }?);
         }
+
         Ok(all)
     }
 
     fn of_pool(&mut self, service: &'a UntypedObject, family: IpFamily) -> BalancerAssignment {
         let wanted = text(&service.spec["loadBalancerIP"]).parse().ok();
+
         let address = match wanted.filter(|wanted| IpFamily::of(*wanted) == family) {
             Some(wanted) => self.obstacle(service, wanted).map_or(Ok(wanted), |why| {
                 Err((
@@ -158,6 +173,7 @@ impl<'a> BalancerAllocations<'a> {
                     ("PoolExhausted", why.to_owned())
                 }),
         }?;
+
         self.hold(service, address);
         Ok(vec![(address, "VIP")])
     }
@@ -167,19 +183,24 @@ impl<'a> BalancerAllocations<'a> {
         if !self.inputs.pool.contains(address) {
             return Some("add it to the ConfigMap kube-system/load-balancer");
         }
+
         if self.reserved.contains(&address) {
             return Some("a node or another load balancer has it");
         }
+
         if self.inputs.occupied.contains(&address) {
             return Some("another machine answers at it");
         }
+
         let holders = self
             .holders
             .get(&address)
             .filter(|holders| !holders.contains_key(&service.metadata.key()))?;
+
         if holders.len() >= HOLDERS_MAX {
             return Some("too many Services share it");
         }
+
         holders
             .values()
             .find_map(|holder| sharing::obstacle(service, holder, address))
@@ -196,9 +217,11 @@ impl<'a> BalancerAllocations<'a> {
     fn of_nodes(&mut self, service: &UntypedObject, family: IpFamily) -> BalancerAssignment {
         let key = service.metadata.key();
         let ports = items(&service.spec["ports"]).iter();
+
         let ports: Vec<_> = ports
             .filter_map(|entry| Some((family, text(&entry["protocol"]).to_owned(), port(&entry["port"])?)))
             .collect();
+
         for wanted @ (_, _, number) in &ports {
             if [SSH_PORT, WIREGUARD_PORT].contains(number)
                 || KONTIKI_PORTS.iter().any(|(_, port)| port == number)
@@ -210,42 +233,51 @@ impl<'a> BalancerAllocations<'a> {
                     format!("the nodes need port {number} themselves; {POOL_ADVICE}"),
                 ));
             }
+
             if let Some(owner) = self.ports.get(wanted) {
                 let other = if owner.namespace == INGRESS_NAMESPACE {
                     INGRESS_ADVICE
                 } else {
                     ""
                 };
+
                 return Err((
                     "PortUnavailable",
                     format!("the Service {owner} has port {number} of the nodes; {POOL_ADVICE}{other}"),
                 ));
             }
         }
+
         self.ports
             .extend(ports.into_iter().map(|port| (port, key.clone())));
+
         let local = if service.spec["externalTrafficPolicy"] == "Local" {
             (self.inputs.backends)(&key)
         } else {
             BTreeSet::new()
         };
+
         // Without backends a Service keeps addresses, and with them its ports.
         let nodes = self
             .inputs
             .nodes
             .iter()
             .filter(|node| local.is_empty() || local.contains(&node.metadata.name));
+
         let addresses = nodes.filter_map(|node| node.balancer_address(family));
+
         let addresses: Vec<_> = addresses
             .take(NODES_MAX)
             .map(|address| (address, "Proxy"))
             .collect();
+
         if addresses.is_empty() {
             return Err((
                 "NoNodes",
                 "no Ready node can receive connections for this Service".to_owned(),
             ));
         }
+
         Ok(addresses)
     }
 }
@@ -264,21 +296,26 @@ mod tests {
             let mut service = UntypedObject::default();
             service.metadata.name = index.to_string();
             service.spec = json!({"ipFamilies": ["IPv4"], "ports": [{"protocol": "TCP", "port": port.parse::<u16>().ok()}]});
+
             if words.contains('?') {
                 service.spec["loadBalancerIP"] = address.into();
             } else if !address.is_empty() {
                 service.status = json!({"loadBalancer": {"ingress": [{"ip": address}]}});
             }
+
             if words.contains('=') {
                 service.status["conditions"] = json!([{"type": BALANCER_CONDITION, "message": format!("assigned {address}")}]);
             }
+
             options.split_terminator('+').for_each(|option| set(&mut service, option));
             Arc::new(service)
         });
+
         let nodes = [Arc::new(Node {
             addresses: vec![[192, 0, 2, 1].into()],
             ..Node::default()
         })];
+
         let inputs = BalancerInputs {
             pool: &AddressPool::parse(pool).expect("a pool"),
             occupied: &BTreeSet::new(),
@@ -286,9 +323,12 @@ mod tests {
             server_ports: &[443],
             backends: &|_| BTreeSet::new(),
         };
+
         let outcomes = plan(&services.collect::<Vec<_>>(), &inputs).into_values();
+
         let shown = outcomes
             .map(|outcome| outcome.map_or_else(|(reason, _)| reason.to_owned(), |all| all[0].0.to_string()));
+
         assert_eq!(shown.collect::<Vec<_>>().join(" "), right);
     }
 
@@ -311,6 +351,7 @@ mod tests {
     #[test]
     fn services_share_an_address_if_both_ask_and_nothing_collides() {
         check("", "53 53+UDP", "192.0.2.1 192.0.2.1");
+
         for (services, right) in [
             ("53 53+UDP", "@4 @5"),
             ("53?@6 53?@6+UDP 53?@6+UDP", "@6 @6 AddressUnavailable"),
@@ -346,6 +387,7 @@ mod tests {
             "80 81 80 22",
             "192.0.2.1 192.0.2.1 PortUnavailable PortUnavailable",
         );
+
         check("", "443", "PortUnavailable");
         check("2001:db8::/64", "80 80=192.0.2.1", "PortUnavailable 192.0.2.1");
     }
@@ -357,12 +399,15 @@ mod tests {
             "22 22=192.0.2.2 22",
             "192.0.2.3 192.0.2.2 PoolExhausted",
         );
+
         check("192.0.2.5 - 192.0.2.6\r\n", "80 80!192.0.2.5", "192.0.2.6");
+
         check(
             "192.0.2.5,192.0.2.6",
             "80=192.0.2.5 80=192.0.2.5",
             "192.0.2.5 192.0.2.6",
         );
+
         check(
             "192.0.2.4/30",
             "80?192.0.2.7 80?192.0.2.7 80=192.0.2.99",

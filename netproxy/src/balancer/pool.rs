@@ -17,9 +17,11 @@ impl AddressPool {
             .split([',', '\n'])
             .map(str::trim)
             .filter(|part| !part.is_empty());
+
         let invalid = |part: &str| {
             format!("\"{part:.100}\" is not an address, a CIDR or a range such as 192.0.2.10-192.0.2.20")
         };
+
         parts
             .map(|part| range(part).ok_or_else(|| invalid(part)))
             .collect::<Result<_, _>>()
@@ -36,9 +38,11 @@ impl AddressPool {
             .0
             .iter()
             .filter(move |range| IpFamily::of(*range.start()) == family);
+
         let all = ranges.flat_map(|range| {
             std::iter::successors(Some(*range.start()), |at| (at < range.end()).then(|| after(*at)))
         });
+
         all.filter(
             |address| !matches!(address, IpAddr::V4(address) if matches!(address.octets()[3], 0 | 255)),
         )
@@ -56,6 +60,7 @@ fn range(text: &str) -> Option<RangeInclusive<IpAddr>> {
     if let Some(range) = IpRange::parse(text) {
         return Some(IpRange::around(range.first(), range.bits()).first()..=range.last());
     }
+
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let first: IpAddr = first.trim().parse().ok()?;
     let last: IpAddr = last.trim().parse().ok()?;

@@ -18,24 +18,30 @@ const KEYS: [&str; 2] = [
 pub fn obstacle(service: &UntypedObject, holder: &UntypedObject, address: IpAddr) -> Option<&'static str> {
     let both = [service, holder];
     let namespace = &service.metadata.namespace;
+
     // The Services in the namespace of the ingress proxy belong to the Gateways of all namespaces.
     if *namespace != holder.metadata.namespace || namespace == INGRESS_NAMESPACE {
         return Some("only the Services of one namespace can share an address, and Gateways cannot");
     }
+
     let agree = match both.map(key) {
         [None, None] => both
             .iter()
             .all(|one| text(&one.spec["loadBalancerIP"]).parse() == Ok(address)),
         [one, other] => one == other,
     };
+
     if !agree {
         return Some("to share it, give both Services the same annotation metallb.io/allow-shared-ip");
     }
+
     if !ports(service).is_disjoint(&ports(holder)) {
         return Some("another Service has the same port and protocol there");
     }
+
     // One node receives all packets for the address.
     let selector = &service.spec["selector"];
+
     match both.map(|one| one.spec["externalTrafficPolicy"] == "Local") {
         [false, false] => None,
         [true, true] if selector.is_object() && *selector == holder.spec["selector"] => None,

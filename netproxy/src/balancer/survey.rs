@@ -38,6 +38,7 @@ impl PoolSurvey {
 
         loop {
             let mut outcomes = plan(&self.occupied);
+
             let unchecked: BTreeSet<IpAddr> = outcomes
                 .values()
                 .flat_map(|outcome| self.unchecked(outcome))
@@ -66,18 +67,21 @@ impl PoolSurvey {
 
     fn begin(&mut self, assigned: BTreeSet<IpAddr>, now: Instant) {
         self.free.retain(|_, checked| now < *checked + VALIDITY);
+
         self.free
             .extend(self.assigned.union(&assigned).map(|address| (*address, now)));
 
         if self.occupied_until.take_if(|end| *end <= now).is_some() {
             self.occupied.clear();
         }
+
         self.occupied.retain(|address| !assigned.contains(address));
         self.assigned = assigned;
     }
 
     fn unchecked(&self, outcome: &BalancerAssignment) -> impl Iterator<Item = IpAddr> {
         let of_pool = outcome.iter().flatten().filter(|(_, mode)| *mode == "VIP");
+
         of_pool
             .map(|(address, _)| *address)
             .filter(|address| !self.free.contains_key(address))
@@ -89,6 +93,7 @@ impl PoolSurvey {
                 let why = format!(
                     "other machines have {OCCUPIED_MAX} addresses of the pool; name unused ones in the ConfigMap kube-system/load-balancer"
                 );
+
                 *outcome = Err(("PoolExhausted", why));
             }
         }

@@ -32,6 +32,7 @@ mod tests {
     #[test]
     fn a_flood_neither_displaces_nor_precedes_the_query_of_another_client() {
         let mut backlog = QueryBacklog::default();
+
         for client in [[1; 3000], [2; 3000], [3; 3000], [4; 3000]]
             .concat()
             .into_iter()
@@ -39,9 +40,11 @@ mod tests {
         {
             backlog.push(([127, 0, 0, client], 53).into(), &[client]);
         }
+
         let answered: Vec<u8> = std::iter::from_fn(|| backlog.pop())
             .map(|(_, query)| query[0])
             .collect();
+
         assert_eq!(answered[..6], [1, 2, 3, 4, 5, 1]);
         assert!(answered.len() <= QUERIES_MAX);
     }

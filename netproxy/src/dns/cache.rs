@@ -38,6 +38,7 @@ struct CachedReply {
 fn key(query: &Message) -> Option<ReplyKey> {
     let asked = query.queries.first()?;
     let wants_signatures = query.edns.as_ref().is_some_and(|edns| edns.flags().dnssec_ok);
+
     Some((
         asked.name.clone(),
         asked.query_type,
@@ -57,21 +58,27 @@ impl DnsCache {
     /// Returns the reply to a query, with the time that remains in its records.
     pub fn get(&self, query: &Message) -> Option<Message> {
         let key = key(query)?;
+
         let entry = self
             .generations
             .iter()
             .find_map(|generation| generation.get(&key))?;
+
         let left = entry
             .ttl
             .checked_sub(entry.stored.elapsed().as_secs().try_into().ok()?)
             .filter(|left| *left > 0)?;
+
         let stored = Message::from_vec(&entry.reply).ok()?;
         let mut reply = super::message::failure(query, stored.metadata.response_code);
+
         reply.metadata.authentic_data =
             stored.metadata.authentic_data && (query.metadata.authentic_data || key.2[0]);
+
         reply.answers = stored.answers;
         reply.authorities = stored.authorities;
         reply.additionals = stored.additionals;
+
         for record in reply
             .answers
             .iter_mut()
@@ -80,6 +87,7 @@ impl DnsCache {
         {
             record.ttl = left;
         }
+
         Some(reply)
     }
 
@@ -87,10 +95,12 @@ impl DnsCache {
     /// added fewer than are free.
     pub fn put(&mut self, client: IpAddr, query: &Message, bytes: &[u8]) -> Option<()> {
         let reply = Message::from_vec(bytes).ok()?;
+
         let is_final = matches!(
             reply.metadata.response_code,
             ResponseCode::NoError | ResponseCode::NXDomain
         );
+
         if !is_final
             || reply.metadata.truncation
             || reply.queries != query.queries
@@ -98,16 +108,19 @@ impl DnsCache {
         {
             return None;
         }
+
         let denial = |record: &Record| match &record.data {
             RData::SOA(soa) => Some(soa.minimum.min(record.ttl)),
             _ => None,
         };
+
         let ttl = reply
             .answers
             .iter()
             .map(|record| record.ttl)
             .chain(reply.authorities.iter().filter_map(denial))
             .min()?;
+
         if self
             .began
             .is_none_or(|began| began.elapsed().as_secs() >= TTL_MAX.into())
@@ -116,15 +129,20 @@ impl DnsCache {
             self.began = Some(Instant::now());
             self.added = HashMap::new();
         }
+
         let key = key(query)?;
         let newer = &mut self.generations[0];
+
         if !newer.contains_key(&key) {
             let added = self.added.get(&client).copied().unwrap_or(0);
+
             if added >= ENTRIES_MAX - newer.len() {
                 return None;
             }
+
             self.added.insert(client, added + 1);
         }
+
         newer.insert(
             key,
             CachedReply {
@@ -133,6 +151,7 @@ impl DnsCache {
                 ttl: ttl.min(TTL_MAX),
             },
         );
+
         Some(())
     }
 }

@@ -24,7 +24,9 @@ impl AllowedClients {
             Self::Local(ranges) => (ranges, None),
             Self::Plugged(ranges, pods) => (ranges, Some(pods)),
         };
+
         let address = address.to_canonical();
+
         ranges.iter().any(|range| range.contains(address))
             || foreign.is_some_and(|pods| pods.contains(address))
             || is_own(address)
@@ -49,6 +51,7 @@ mod tests {
         assert!(includes("10.244.3.4"));
         assert!(includes("::ffff:10.244.3.4"));
         assert!(includes("127.0.0.1"));
+
         // A range for documentation, which no host has.
         assert!(!includes("192.0.2.1"));
         assert!(!includes("2001:db8::1"));

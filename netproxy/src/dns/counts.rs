@@ -14,7 +14,9 @@ const SECONDS: [f64; 16] = [
     0.00025, 0.0005, 0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128, 0.256, 0.512, 1.024, 2.048,
     4.096, 8.192,
 ];
+
 const SERVER: &str = r#"server="dns://:53",zone=".""#;
+
 const TYPES: [(u16, &str); 10] = [
     (1, "A"),
     (2, "NS"),
@@ -27,6 +29,7 @@ const TYPES: [(u16, &str); 10] = [
     (33, "SRV"),
     (65, "HTTPS"),
 ];
+
 const CODES: [&str; 6] = ["NOERROR", "FORMERR", "SERVFAIL", "NXDOMAIN", "NOTIMP", "REFUSED"];
 
 #[derive(Debug)]
@@ -45,6 +48,7 @@ pub struct DnsMetrics {
 impl Default for DnsMetrics {
     fn default() -> Self {
         let (requests, responses, hits, misses, entries, rejects) = Default::default();
+
         Self {
             requests,
             responses,
@@ -60,10 +64,13 @@ impl Default for DnsMetrics {
 /// The type of a message's question, which follows the header and the labels of the name.
 fn type_of(message: &[u8]) -> Option<&'static str> {
     let mut at = 12;
+
     while let length @ 1.. = *message.get(at)? {
         at += usize::from(length) + 1;
     }
+
     let number = u16::from_be_bytes([*message.get(at + 1)?, *message.get(at + 2)?]);
+
     TYPES
         .iter()
         .find(|(known, _)| *known == number)
@@ -77,24 +84,28 @@ impl DnsMetrics {
             if datagram { "udp" } else { "tcp" },
             type_of(reply).unwrap_or("other"),
         );
+
         *self
             .requests
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .entry(key)
             .or_default() += 1;
+
         if let Some(count) = reply
             .get(3)
             .and_then(|flags| self.responses.get(usize::from(flags & 15)))
         {
             count.fetch_add(1, Relaxed);
         }
+
         self.durations.observe(took);
     }
 
     pub fn write(&self, out: &mut MetricsPage) {
         let name = "coredns_dns_requests_total";
         out.family(name, "counter", "DNS queries.");
+
         for ((family, protocol, kind), count) in self
             .requests
             .lock()
@@ -107,6 +118,7 @@ impl DnsMetrics {
                 count,
             );
         }
+
         for (name, help, label, values, counts) in [
             (
                 "coredns_dns_responses_total",
@@ -124,6 +136,7 @@ impl DnsMetrics {
             ),
         ] {
             out.family(name, "counter", help);
+
             for (value, count) in values.iter().zip(counts) {
                 out.sample(
                     name,
@@ -132,11 +145,13 @@ impl DnsMetrics {
                 );
             }
         }
+
         let name = "coredns_dns_request_duration_seconds";
         out.family(name, "histogram", "Time to answer a query.");
         self.durations.write(name, SERVER, out);
         let hits = self.hits.iter().map(|hits| hits.load(Relaxed)).sum::<u64>();
         let misses = self.misses.load(Relaxed);
+
         for (name, kind, help, value) in [
             (
                 "coredns_cache_requests_total",

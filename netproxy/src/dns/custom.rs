@@ -17,6 +17,7 @@ const HARMLESS: [&str; 8] = [
     "prometheus",
     "reload",
 ];
+
 /// Options of `forward` that only tune how the resolvers are asked.
 const TUNING: [&str; 6] = [
     "expire",
@@ -50,21 +51,26 @@ impl CustomCorefile {
     pub fn parse(data: &BTreeMap<String, String>, domain: &str) -> Self {
         let mut custom = Self::default();
         let domain = name(domain).unwrap_or_default();
+
         for (key, text) in data {
             let is_server = key.ends_with(".server");
             let lines = lines(text);
+
             let Some(directives) = directives(&lines).filter(|_| is_server || key.ends_with(".override"))
             else {
                 custom.unused.push(format!(
                     "{key} has unbalanced braces, or ends in neither .server nor .override"
                 ));
+
                 continue;
             };
+
             for directive in directives {
                 let added = match is_server {
                     true => custom.add_server(&directive, &domain),
                     false => custom.add_override(&directive, &domain),
                 };
+
                 if let Err(why) = added {
                     custom.unused.push(format!(
                         "{key}: `{:.80}` has no effect: {why}",
@@ -73,12 +79,14 @@ impl CustomCorefile {
                 }
             }
         }
+
         custom
     }
 
     /// A block is used whole or not at all, because its other directives may restrict the forwarding.
     fn add_server(&mut self, server: &Directive<'_>, domain: &Name) -> Result<(), String> {
         let mut servers = None;
+
         for directive in directives(&server.block).unwrap_or_default() {
             match directive.words[..] {
                 ["forward", ".", ..] if servers.is_none() => servers = Some(resolvers(&directive)?),
@@ -86,17 +94,23 @@ impl CustomCorefile {
                 _ => return Err(format!("`{:.80}` is not supported", directive.words.join(" "))),
             }
         }
+
         let servers = servers.ok_or("it forwards to no resolver")?;
+
         let zones = server
             .words
             .iter()
             .flat_map(|word| word.split(','))
             .filter(|zone| !zone.is_empty());
+
         let zones =
             zones.map(|zone| outside(zone.trim_start_matches("dns://").trim_end_matches(":53"), domain));
+
         let zones = zones.collect::<Result<Vec<_>, _>>()?;
+
         self.routes
             .extend(zones.into_iter().map(|zone| (zone, servers.clone())));
+
         Ok(())
     }
 
@@ -106,6 +120,7 @@ impl CustomCorefile {
             .iter()
             .copied()
             .filter(|word| !["stop", "exact"].contains(word));
+
         match words.collect::<Vec<_>>()[..] {
             ["forward", zone, ..] => self.routes.push((outside(zone, domain)?, resolvers(directive)?)),
             ["rewrite", "name", from, to] if directive.block.is_empty() => {
@@ -115,6 +130,7 @@ impl CustomCorefile {
             [first, ..] if HARMLESS.contains(&first) => {}
             _ => return Err("it is not supported".to_owned()),
         }
+
         Ok(())
     }
 }
@@ -123,19 +139,24 @@ fn resolvers(forward: &Directive<'_>) -> Result<Vec<SocketAddr>, String> {
     if let Some(option) = forward.block.iter().find(|line| !TUNING.contains(&line[0])) {
         return Err(format!("the option {:.40} is not supported", option[0]));
     }
+
     let resolver = |word: &&str| {
         let word = word.trim_start_matches("dns://");
+
         let parsed = word
             .parse()
             .or_else(|_| word.parse().map(|address| SocketAddr::new(address, 53)));
+
         parsed.map_err(|_| format!("{word:.80} is neither an IP address nor ADDRESS:PORT"))
     };
+
     let resolvers: Vec<SocketAddr> = forward
         .words
         .iter()
         .skip(2)
         .map(resolver)
         .collect::<Result<_, _>>()?;
+
     if resolvers.is_empty() {
         Err("it names no resolver".to_owned())
     } else {
@@ -145,6 +166,7 @@ fn resolvers(forward: &Directive<'_>) -> Result<Vec<SocketAddr>, String> {
 
 fn outside(text: &str, domain: &Name) -> Result<Name, String> {
     let name = name(text)?;
+
     if domain.zone_of(&name) {
         Err(format!("{text:.80} belongs to the cluster"))
     } else {
@@ -156,15 +178,18 @@ fn name(text: &str) -> Result<Name, String> {
     let is_plain = text
         .bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
+
     let name = Name::from_ascii(format!("{}.", text.trim_end_matches('.')))
         .ok()
         .filter(|_| is_plain);
+
     name.ok_or_else(|| format!("{text:.80} is not a domain name"))
 }
 
 /// The words of each line, without comments. A brace is a line of its own, and no line is empty.
 fn lines(text: &str) -> Vec<Vec<&str>> {
     let mut lines = Vec::new();
+
     for line in text.lines() {
         let words: Vec<&str> = line
             .split('#')
@@ -172,13 +197,16 @@ fn lines(text: &str) -> Vec<Vec<&str>> {
             .unwrap_or_default()
             .split_whitespace()
             .collect();
+
         let is_brace = |word: &str| word == "{" || word == "}";
+
         lines.extend(
             words
                 .chunk_by(|one, next| !is_brace(one) && !is_brace(next))
                 .map(<[_]>::to_vec),
         );
     }
+
     lines
 }
 
@@ -186,13 +214,16 @@ fn lines(text: &str) -> Vec<Vec<&str>> {
 fn directives<'a>(lines: &[Vec<&'a str>]) -> Option<Vec<Directive<'a>>> {
     let mut found = Vec::<Directive<'a>>::new();
     let mut depth = 0usize;
+
     for line in lines {
         let before = depth;
+
         depth = match line[0] {
             "{" => depth + 1,
             "}" => depth.checked_sub(1)?,
             _ => depth,
         };
+
         match (before, depth) {
             (0, 0) => found.push(Directive {
                 words: line.clone(),
@@ -202,6 +233,7 @@ fn directives<'a>(lines: &[Vec<&'a str>]) -> Option<Vec<Directive<'a>>> {
             _ => found.last_mut()?.block.push(line.clone()),
         }
     }
+
     (depth == 0).then_some(found)
 }
 
@@ -267,18 +299,22 @@ mod tests {
                 &BTreeMap::from([(key.to_owned(), text.to_owned())]),
                 "cluster.local",
             );
+
             let routes = custom
                 .routes
                 .iter()
                 .map(|(zone, servers)| format!("{} {servers:?}", zone.to_ascii()));
+
             let rewrites = custom
                 .rewrites
                 .iter()
                 .map(|(from, to)| format!("{} {}", from.to_ascii(), to.to_ascii()));
+
             let unused = custom
                 .unused
                 .iter()
                 .filter_map(|why| Some(why.rsplit("effect: ").next()?.to_owned()));
+
             assert_eq!(
                 routes.chain(rewrites).chain(unused).collect::<Vec<_>>().join("|"),
                 expected,

@@ -41,25 +41,34 @@ impl DnsRoutes {
                 .map(|text| text.trim_start_matches('\u{feff}').trim())
                 .filter(|text| !text.is_empty())
         };
+
         let mut domains: BTreeMap<String, Vec<String>> =
             serde_json::from_str(given("stubDomains").unwrap_or("{}")).map_err(|error| {
                 format!(r#"stubDomains must look like {{"corp.example": ["192.0.2.53"]}}: {error}"#)
             })?;
+
         let others = serde_json::from_str(given("upstreamNameservers").unwrap_or("[]"))
             .map_err(|error| format!(r#"upstreamNameservers must look like ["192.0.2.53"]: {error}"#))?;
+
         domains.entry(".".to_owned()).or_insert(others);
+
         let server = |text: &String| {
             let parsed = text
                 .parse()
                 .or_else(|_| text.parse().map(|address| SocketAddr::new(address, 53)));
+
             parsed.map_err(|_| format!("{text:?} is neither an IP address nor ADDRESS:PORT"))
         };
+
         let mut routes = Vec::new();
+
         for (domain, servers) in domains.iter().filter(|(_, servers)| !servers.is_empty()) {
             let name = Name::from_ascii(format!("{}.", domain.trim_end_matches('.')))
                 .map_err(|error| format!("{domain:?}: {error}"))?;
+
             routes.push((name, servers.iter().map(server).collect::<Result<_, _>>()?));
         }
+
         Ok(Self {
             resolvers: routes,
             rewrites: BTreeMap::new(),
@@ -69,6 +78,7 @@ impl DnsRoutes {
     /// Adds the settings of coredns-custom, which do not replace the resolvers of a domain.
     pub(super) fn with(self, custom: CustomCorefile) -> Self {
         let resolvers = custom.routes.into_iter().rev().chain(self.resolvers).collect();
+
         Self {
             resolvers,
             rewrites: custom.rewrites,
@@ -83,6 +93,7 @@ impl DnsRoutes {
     /// The resolvers of the longest domain that contains a name.
     pub fn of(&self, name: &Name) -> Option<Vec<SocketAddr>> {
         let containing = self.resolvers.iter().filter(|(domain, _)| domain.zone_of(name));
+
         containing
             .max_by_key(|(domain, _)| domain.num_labels())
             .map(|(_, servers)| servers.clone())
@@ -101,17 +112,21 @@ impl DnsForwarder {
         let sent = [&id[..2], &query[2..]].concat();
         let servers = self.ordered(servers);
         let began = Instant::now();
+
         for (attempt, server) in servers.iter().chain(&servers).enumerate() {
             if attempt >= servers.len() && began.elapsed() >= REPEATS_MAX {
                 break;
             }
+
             if let Some(mut reply) = exchange(*server, &sent, datagram).await {
                 self.failures().remove(server);
                 reply[..2].copy_from_slice(&query[..2]);
                 return Some(reply);
             }
+
             self.failures().insert(*server, Instant::now());
         }
+
         None
     }
 
@@ -134,6 +149,7 @@ pub(super) async fn exchange(server: SocketAddr, query: &[u8], datagram: bool) -
     if !datagram && let Ok(Ok(reply)) = tokio::time::timeout(REPLY_MAX, over_tcp(server, query)).await {
         return Some(reply);
     }
+
     tokio::time::timeout(REPLY_MAX, over_udp(server, query))
         .await
         .ok()?
@@ -146,12 +162,15 @@ async fn over_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     } else {
         ([0u16; 8], 0).into()
     };
+
     let socket = UdpSocket::bind(any).await?;
     socket.connect(server).await?;
     socket.send(query).await?;
     let mut reply = vec![0; PACKET_MAX];
+
     loop {
         let length = socket.recv(&mut reply).await?;
+
         // A reply with another id was not sent for this query and may be forged.
         if answers(&reply[..length], query) {
             reply.truncate(length);
@@ -166,6 +185,7 @@ async fn over_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     stream.write_all(&[&length.to_be_bytes(), query].concat()).await?;
     let mut reply = vec![0; usize::from(stream.read_u16().await?)];
     stream.read_exact(&mut reply).await?;
+
     if answers(&reply, query) {
         Ok(reply)
     } else {

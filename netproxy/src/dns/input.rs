@@ -14,24 +14,29 @@ pub fn records_of_service(service: &Service) -> ServiceRecords {
     let Some(spec) = &service.spec else {
         return ServiceRecords::default();
     };
+
     if spec.type_.as_deref() == Some("ExternalName") {
         return ServiceRecords {
             external_name: spec.external_name.clone(),
             ..ServiceRecords::default()
         };
     }
+
     let addresses = spec.cluster_ips.iter().flatten().chain(spec.cluster_ip.iter());
     let mut addresses: Vec<IpAddr> = addresses.filter_map(|text| text.parse().ok()).collect();
     addresses.sort();
     addresses.dedup();
+
     let ports = spec.ports.iter().flatten().filter_map(|port| {
         let number = u16::try_from(port.port).ok()?;
+
         Some((
             port.name.clone().unwrap_or_default(),
             protocol(port.protocol.as_deref())?,
             number,
         ))
     });
+
     ServiceRecords {
         addresses,
         ports: ports.collect(),
@@ -48,6 +53,7 @@ pub fn records_of_slice(slice: &EndpointSlice) -> Vec<EndpointRecord> {
         .flatten()
         .filter_map(|port| {
             let number = u16::try_from(port.port?).ok()?;
+
             Some((
                 port.name.clone().unwrap_or_default(),
                 protocol(port.protocol.as_deref())?,
@@ -55,30 +61,35 @@ pub fn records_of_slice(slice: &EndpointSlice) -> Vec<EndpointRecord> {
             ))
         })
         .collect();
+
     let endpoints = slice.endpoints.iter().flatten().flat_map(|endpoint| {
         let ready = endpoint
             .conditions
             .as_ref()
             .and_then(|conditions| conditions.ready)
             != Some(false);
+
         endpoint
             .addresses
             .iter()
             .filter_map(|text| text.parse::<IpAddr>().ok())
             .map(move |address| (endpoint, ready, address))
     });
+
     let records = endpoints.map(|(endpoint, ready, address)| EndpointRecord {
         address,
         hostname: endpoint.hostname.clone().unwrap_or_else(|| hostname_of(address)),
         ready,
         ports: ports.clone(),
     });
+
     records.collect()
 }
 
 /// The hostname of an endpoint that has none: its address with dashes. A name cannot end with a dash.
 fn hostname_of(address: IpAddr) -> String {
     let dashed = address.to_string().replace(['.', ':'], "-");
+
     if dashed.ends_with('-') {
         dashed + "0"
     } else {

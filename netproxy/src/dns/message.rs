@@ -43,10 +43,12 @@ impl AliasReply {
     pub fn lookup(&self) -> Option<Vec<u8>> {
         let mut lookup = Message::new(self.query.metadata.id, MessageType::Query, OpCode::Query);
         lookup.metadata.recursion_desired = true;
+
         lookup.add_query(Query::query(
             self.target.clone(),
             self.query.queries[0].query_type,
         ));
+
         lookup.edns = self.query.edns.as_ref().map(|_| edns());
         lookup.to_vec().ok()
     }
@@ -60,6 +62,7 @@ impl AliasReply {
                 datagram,
             );
         };
+
         self.reply.metadata.response_code = found.metadata.response_code;
         self.reply.metadata.truncation = found.metadata.truncation;
         self.reply.answers.extend(found.answers);
@@ -73,16 +76,20 @@ pub fn answer(zone: &DnsZone, query: &[u8], datagram: bool) -> QueryOutcome {
     let Ok(query) = Message::from_vec(query) else {
         return QueryOutcome::Ignore;
     };
+
     if query.metadata.message_type != MessageType::Query {
         return QueryOutcome::Ignore;
     }
+
     if let Some(code) = refusal(&query) {
         return encoded(failure(&query, code), &query, datagram);
     }
+
     let requested = question(query.queries[0].query_type);
     let mut owner = query.queries[0].name.clone();
     let mut reply = failure(&query, ResponseCode::NoError);
     reply.metadata.authoritative = true;
+
     while reply.answers.len() <= ALIASES_MAX {
         match zone.answer(text_of(&owner).trim_end_matches('.'), requested) {
             ZoneAnswer::NotInZone if reply.answers.is_empty() => return QueryOutcome::Forward(query),
@@ -104,7 +111,9 @@ pub fn answer(zone: &DnsZone, query: &[u8], datagram: bool) -> QueryOutcome {
                     [RecordData::Cname(target)] if requested != QueryType::Cname => name(target),
                     _ => None,
                 };
+
                 add_records(&mut reply, zone, &owner, records, datagram);
+
                 match target {
                     Some(target) => owner = target,
                     None => return encoded(reply, &query, datagram),
@@ -112,6 +121,7 @@ pub fn answer(zone: &DnsZone, query: &[u8], datagram: bool) -> QueryOutcome {
             }
         }
     }
+
     encoded(failure(&query, ResponseCode::ServFail), &query, datagram)
 }
 
@@ -130,9 +140,11 @@ fn refusal(query: &Message) -> Option<ResponseCode> {
     if query.metadata.op_code != OpCode::Query || query.queries.len() != 1 {
         return Some(ResponseCode::NotImp);
     }
+
     if query.edns.as_ref().is_some_and(|edns| edns.version() != 0) {
         return Some(ResponseCode::BADVERS);
     }
+
     let requested = &query.queries[0];
     let transfers = matches!(requested.query_type, RecordType::AXFR | RecordType::IXFR);
     let is_internet = matches!(requested.query_class, DNSClass::IN | DNSClass::ANY);
@@ -152,13 +164,16 @@ fn add_records(
         reply.authorities.extend(authority(zone));
         return;
     }
+
     let first = usize::from(reply.metadata.id) % records.len();
     records.rotate_left(first);
+
     records.truncate(if datagram {
         DATAGRAM_RECORDS_MAX
     } else {
         usize::MAX
     });
+
     for data in records {
         if let RecordData::Srv {
             target, addresses, ..
@@ -166,10 +181,12 @@ fn add_records(
             && let Some(target) = name(target)
         {
             let addresses = addresses.iter().map(|address| RecordData::Address(*address));
+
             reply
                 .additionals
                 .extend(addresses.filter_map(|address| record(zone, &target, &address)));
         }
+
         reply.answers.extend(record(zone, owner, &data));
     }
 }
@@ -181,11 +198,13 @@ pub fn failure(query: &Message, code: ResponseCode) -> Message {
     reply.metadata.recursion_available = true;
     reply.metadata.response_code = code;
     reply.queries.clone_from(&query.queries);
+
     reply.edns = query.edns.as_ref().map(|requested| {
         let mut edns = edns();
         edns.set_dnssec_ok(requested.flags().dnssec_ok);
         edns
     });
+
     reply
 }
 
@@ -200,11 +219,13 @@ fn edns() -> Edns {
 pub fn encoded(mut reply: Message, query: &Message, datagram: bool) -> QueryOutcome {
     // One question always fits. The refusal of many would exceed every limit, and be larger than the query.
     reply.queries.truncate(1);
+
     let limit = match (&query.edns, datagram) {
         (_, false) => usize::from(u16::MAX),
         (Some(edns), true) => usize::from(edns.max_payload().min(EDNS_MAX)).max(PLAIN_MAX),
         (None, true) => PLAIN_MAX,
     };
+
     fitting(reply, limit).map_or(QueryOutcome::Ignore, QueryOutcome::Reply)
 }
 
@@ -220,25 +241,31 @@ pub fn shortened(reply: &[u8], query: &Message) -> QueryOutcome {
 
 fn fitting(mut reply: Message, bytes_max: usize) -> Option<Vec<u8>> {
     let whole = reply.to_vec().ok()?;
+
     if whole.len() <= bytes_max {
         return Some(whole);
     }
+
     // A reply without the addresses of its targets is complete.
     reply.additionals.clear();
     let bytes = reply.to_vec().ok()?;
+
     if bytes.len() <= bytes_max {
         return Some(bytes);
     }
+
     reply.metadata.truncation = true;
     reply.authorities.clear();
     let answers = std::mem::take(&mut reply.answers);
     let mut best = reply.to_vec().ok()?;
     let mut fits = 0;
     let mut exceeds = answers.len() + 1;
+
     while exceeds - fits > 1 {
         let middle = fits.midpoint(exceeds);
         reply.answers = answers[..middle].to_vec();
         let bytes = reply.to_vec().ok()?;
+
         if bytes.len() <= bytes_max {
             fits = middle;
             best = bytes;
@@ -246,6 +273,7 @@ fn fitting(mut reply: Message, bytes_max: usize) -> Option<Vec<u8>> {
             exceeds = middle;
         }
     }
+
     Some(best)
 }
 
@@ -276,6 +304,7 @@ fn record(zone: &DnsZone, owner: &Name, data: &RecordData) -> Option<Record> {
         RecordData::Ns(target) => RData::NS(NS(name(target)?)),
         RecordData::Soa => return authority(zone),
     };
+
     Some(Record::from_rdata(owner.clone(), TTL, rdata))
 }
 

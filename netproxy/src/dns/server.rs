@@ -70,10 +70,12 @@ impl DnsSockets {
                 udp: std::net::UdpSocket::bind(address)?,
                 tcp: std::net::TcpListener::bind(address)?,
             };
+
             sockets.udp.set_nonblocking(true)?;
             sockets.tcp.set_nonblocking(true)?;
             Ok(sockets)
         };
+
         bind().map_err(|error: io::Error| {
             io::Error::new(
                 error.kind(),
@@ -111,9 +113,12 @@ impl DnsResolver {
             .read()
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
+
         let has_root = routes.of(&Name::root()).is_some();
+
         self.silence
             .retain(|servers| routes.has(servers) || (!has_root && servers == upstreams));
+
         *self.routes.write().unwrap_or_else(PoisonError::into_inner) = routes;
         *self.cache.write().unwrap_or_else(PoisonError::into_inner) = DnsCache::default();
     }
@@ -147,11 +152,13 @@ impl DnsResolver {
 
     async fn resolve(&self, query: &[u8], client: IpAddr, datagram: bool) -> Option<Vec<u8>> {
         let began = Instant::now();
+
         let turn = if datagram {
             None
         } else {
             Some(self.answering.take(&Arc::default(), client).await)
         };
+
         let outcome = if self.clients.include(client) {
             message::answer(
                 &self.zone.read().unwrap_or_else(PoisonError::into_inner),
@@ -161,9 +168,11 @@ impl DnsResolver {
         } else {
             message::refused(query, datagram)
         };
+
         if let Some(_turn) = turn {
             tokio::task::yield_now().await;
         }
+
         let reply = match outcome {
             QueryOutcome::Forward(request) => match self.rewrite(&request) {
                 Some(target) => Box::pin(self.rewritten(client, &request, target, datagram)).await,
@@ -174,6 +183,7 @@ impl DnsResolver {
             },
             outcome => self.complete(client, outcome, query, datagram).await,
         }?;
+
         self.counts.answered(&reply, client, datagram, began.elapsed());
         Some(reply)
     }
@@ -194,16 +204,20 @@ impl DnsResolver {
         let mut lookup = request.clone();
         let asked = std::mem::replace(&mut lookup.queries.first_mut()?.name, target.clone());
         let lookup = lookup.to_vec().ok()?;
+
         let outcome = message::answer(
             &self.zone.read().unwrap_or_else(PoisonError::into_inner),
             &lookup,
             datagram,
         );
+
         let mut reply = Message::from_vec(&self.complete(client, outcome, &lookup, datagram).await?).ok()?;
         reply.queries.clone_from(&request.queries);
+
         for record in reply.answers.iter_mut().filter(|record| record.name == target) {
             record.name.clone_from(&asked);
         }
+
         bytes(message::encoded(reply, request, datagram))
     }
 
@@ -226,9 +240,11 @@ impl DnsResolver {
             },
             QueryOutcome::Alias(alias) => {
                 let lookup = alias.lookup()?;
+
                 let found = self
                     .forward(client, &Message::from_vec(&lookup).ok()?, &lookup, datagram)
                     .await;
+
                 bytes(alias.resolved(found.as_deref(), datagram))
             }
             outcome => bytes(outcome),
@@ -241,6 +257,7 @@ impl DnsResolver {
             .read()
             .unwrap_or_else(PoisonError::into_inner)
             .of(name);
+
         routed.unwrap_or_else(|| {
             self.upstreams
                 .read()
@@ -261,32 +278,40 @@ impl DnsResolver {
             .read()
             .unwrap_or_else(PoisonError::into_inner)
             .get(query);
+
         if let Some(reply) = cached {
             self.counts.hits[usize::from(reply.answers.is_empty())].fetch_add(1, Relaxed);
             return bytes(message::encoded(reply, query, datagram));
         }
+
         let hold = self.forwarding.enter(client, None);
         hold.take_slot();
         let servers = self.resolvers_of(&query.queries.first()?.name);
+
         let asking = async {
             self.counts.misses.fetch_add(1, Relaxed);
             Box::pin(self.forwarder.ask(&servers, encoded, datagram)).await
         };
+
         let Some(reply) = hold.eviction().run_until_cancelled(asking).await else {
             self.counts.rejects.fetch_add(1, Relaxed);
             return None;
         };
+
         // The settings may have changed while the query waited.
         if self.resolvers_of(&query.queries.first()?.name) == servers {
             self.silence.note(&servers, reply.is_some());
         }
+
         let reply = reply?;
         let mut cache = self.cache.write().unwrap_or_else(PoisonError::into_inner);
         cache.put(client, query, &reply);
         self.counts.entries.store(cache.count() as u64, Relaxed);
         drop(cache);
+
         // A reply that fills the buffer may have lost its end.
         let fits = reply.len() <= usize::from(query.max_payload()) && reply.len() < PACKET_MAX;
+
         if fits || !datagram {
             Some(reply)
         } else {
@@ -315,17 +340,20 @@ pub async fn serve(
     let tcp = TcpListener::from_std(sockets.tcp)?;
     let datagrams = serve_udp(resolver.clone(), udp);
     let streams = serve_tcp(resolver, tcp);
+
     tokio::select! {
         () = stop.cancelled() => {}
         () = datagrams => {}
         () = streams => {}
     }
+
     Ok(())
 }
 
 /// Returns the resolvers in /etc/resolv.conf, except for `own`.
 pub fn system_resolvers(own: IpAddr) -> Vec<SocketAddr> {
     let text = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
+
     let addresses = text.lines().filter_map(|line| {
         line.trim()
             .strip_prefix("nameserver")?
@@ -333,6 +361,7 @@ pub fn system_resolvers(own: IpAddr) -> Vec<SocketAddr> {
             .parse::<IpAddr>()
             .ok()
     });
+
     addresses
         .filter(|address| *address != own)
         .map(|address| SocketAddr::new(address, 53))
@@ -342,22 +371,28 @@ pub fn system_resolvers(own: IpAddr) -> Vec<SocketAddr> {
 async fn serve_udp(resolver: Arc<DnsResolver>, socket: Arc<UdpSocket>) {
     let mut packet = vec![0; PACKET_MAX];
     let mut backlog = QueryBacklog::default();
+
     loop {
         for _ in 0..RECEIVED_MAX {
             let Ok((length, from)) = socket.try_recv_from(&mut packet) else {
                 break;
             };
+
             backlog.push(from, &packet[..length]);
         }
+
         let Some((from, query)) = backlog.pop() else {
             if let Ok((length, from)) = socket.recv_from(&mut packet).await {
                 backlog.push(from, &packet[..length]);
             }
+
             continue;
         };
+
         let resolver = resolver.clone();
         let began = Instant::now();
         let mut replying = Box::pin(async move { resolver.reply(&query, from.ip(), true).await });
+
         // Only a query that waits for another resolver gets a task. If a reply cannot be sent, the client repeats its query.
         match (&mut replying).now_or_never() {
             Some(Some(reply)) => drop(socket.send_to(&reply, from).await),
@@ -367,22 +402,28 @@ async fn serve_udp(resolver: Arc<DnsResolver>, socket: Arc<UdpSocket>) {
                 tokio::spawn(async move { socket.send_to(&replying.await?, from).await.ok() });
             }
         }
+
         if began.elapsed() >= COSTLY {
             tokio::task::yield_now().await;
         }
+
         tokio::task::coop::consume_budget().await;
     }
 }
 
 async fn serve_tcp(resolver: Arc<DnsResolver>, listener: TcpListener) {
     let connections = ConnectionTracker::public("DNS", share_of_files(CONNECTIONS_MAX, 8));
+
     loop {
         let (stream, from) = crate::listen::accept(&listener).await;
+
         let Some(connection) = connections.admit(from.ip()) else {
             continue;
         };
+
         let resolver = resolver.clone();
         let socket = TrackedStream::new(stream, &connection);
+
         // An error ends only this connection.
         tokio::spawn(async move { serve_connection(&resolver, socket, &connection, from.ip()).await });
     }
@@ -398,13 +439,17 @@ async fn serve_connection(
         let Ok(length) = tokio::time::timeout(IDLE_MAX, stream.read_u16()).await else {
             return Ok(());
         };
+
         let mut query = vec![0; usize::from(length?)];
         tokio::time::timeout(IDLE_MAX, stream.read_exact(&mut query)).await??;
         let _busy = connection.busy();
+
         let Some(reply) = resolver.reply(&query, client, false).await else {
             return Ok(());
         };
+
         let length = u16::try_from(reply.len()).map_err(io::Error::other)?;
+
         tokio::time::timeout(
             IDLE_MAX,
             stream.write_all(&[&length.to_be_bytes()[..], &reply].concat()),

@@ -36,6 +36,7 @@ impl NameserverHealth {
     pub(super) fn note(&self, servers: &[SocketAddr], has_reply: bool) {
         let mut lists = self.lists();
         let is_known = lists.known.contains(servers);
+
         if has_reply {
             lists.suspects.remove(servers);
             lists.known.extend((!is_known).then(|| servers.to_vec()));
@@ -56,30 +57,36 @@ impl NameserverHealth {
     pub(super) async fn watch(&self) {
         loop {
             let suspects = self.lists().suspects.clone();
+
             if suspects.is_empty() {
                 self.suspected.notified().await;
                 continue;
             }
+
             join_all(
                 suspects
                     .iter()
                     .map(|(servers, is_known)| self.ask(servers, *is_known)),
             )
             .await;
+
             tokio::time::sleep(PAUSE).await;
         }
     }
 
     async fn ask(&self, servers: &[SocketAddr], is_known: bool) {
         let replies = join_all(servers.iter().map(|server| exchange(*server, &QUERY, true))).await;
+
         if replies.iter().any(Option::is_some) {
             return self.note(servers, true);
         }
+
         let trouble = if is_known {
             NetworkProblem::NameserversLost
         } else {
             NetworkProblem::NameserversSilent
         };
+
         problems::note(
             trouble,
             servers

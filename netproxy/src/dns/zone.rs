@@ -174,11 +174,13 @@ impl DnsZone {
             hostname: None,
             ready: true,
         };
+
         if let Some(old) = self.services.remove(id) {
             for address in old.addresses {
                 self.remove_owner(address, &owner);
             }
         }
+
         if let Some(records) = records {
             for address in &records.addresses {
                 self.names_of_address
@@ -186,6 +188,7 @@ impl DnsZone {
                     .or_default()
                     .insert(owner.clone());
             }
+
             self.services.insert(id.clone(), records);
         }
     }
@@ -194,10 +197,12 @@ impl DnsZone {
     pub fn set_slice(&mut self, id: &ServiceId, slice: &str, endpoints: Vec<EndpointRecord>) {
         let old = self.endpoints.get_mut(id).and_then(|slices| slices.remove(slice));
         let mut removed = BTreeSet::new();
+
         for endpoint in old.unwrap_or_default() {
             self.remove_owner(endpoint.address, &owner_of(id, &endpoint));
             removed.insert(endpoint.address);
         }
+
         // An endpoint that moves to another slice is in both for a moment.
         let others = self
             .endpoints
@@ -205,6 +210,7 @@ impl DnsZone {
             .into_iter()
             .flat_map(BTreeMap::values)
             .flatten();
+
         for endpoint in others
             .filter(|other| removed.contains(&other.address))
             .chain(&endpoints)
@@ -212,6 +218,7 @@ impl DnsZone {
             let owners = self.names_of_address.entry(endpoint.address).or_default();
             owners.insert(owner_of(id, endpoint));
         }
+
         if !endpoints.is_empty() {
             self.endpoints
                 .entry(id.clone())
@@ -225,6 +232,7 @@ impl DnsZone {
     fn remove_owner(&mut self, address: IpAddr, owner: &AddressOwner) {
         if let Some(owners) = self.names_of_address.get_mut(&address) {
             owners.remove(owner);
+
             if owners.is_empty() {
                 self.names_of_address.remove(&address);
             }
@@ -234,20 +242,25 @@ impl DnsZone {
     /// Answers a question. `name` has no trailing dot and is not case-sensitive.
     pub fn answer(&self, name: &str, question: QueryType) -> ZoneAnswer {
         let name = name.to_ascii_lowercase();
+
         if let Some(address) = reverse(&name) {
             return self.reverse_names(address, question);
         }
+
         let Some(inside) = name.strip_suffix(&self.domain) else {
             return ZoneAnswer::NotInZone;
         };
+
         if !inside.is_empty() && !inside.ends_with('.') {
             return ZoneAnswer::NotInZone;
         }
+
         let labels: Vec<&str> = inside
             .trim_end_matches('.')
             .rsplit('.')
             .filter(|label| !label.is_empty())
             .collect();
+
         match labels.as_slice() {
             [] => ZoneAnswer::Records(match question {
                 QueryType::Ns => vec![RecordData::Ns(self.server_name())],
@@ -267,6 +280,7 @@ impl DnsZone {
                     namespace: (*namespace).to_owned(),
                     name: (*service).to_owned(),
                 };
+
                 match self.services.get(&id) {
                     Some(records) => self.service(&id, records, rest, question),
                     None => ZoneAnswer::NoSuchName,
@@ -286,11 +300,13 @@ impl DnsZone {
             namespace: namespace.to_owned(),
             name: String::new(),
         };
+
         let known = self
             .services
             .range(first..)
             .next()
             .is_some_and(|(id, _)| id.namespace == namespace);
+
         if known || self.namespaces.contains(namespace) {
             ZoneAnswer::Records(Vec::new())
         } else {
@@ -303,6 +319,7 @@ impl DnsZone {
             .replace('-', ".")
             .parse()
             .or_else(|_| dashed.replace('-', ":").parse::<IpAddr>());
+
         match address {
             Ok(address) if self.namespace(namespace) != ZoneAnswer::NoSuchName => {
                 ZoneAnswer::Records(of_family([address].into_iter(), question))
@@ -321,6 +338,7 @@ impl DnsZone {
         if let Some(target) = &records.external_name {
             let shown =
                 matches!(question, QueryType::A | QueryType::Aaaa | QueryType::Cname) && rest.is_empty();
+
             return if rest.is_empty() {
                 ZoneAnswer::Records(if shown {
                     vec![RecordData::Cname(target.clone())]
@@ -331,16 +349,20 @@ impl DnsZone {
                 ZoneAnswer::NoSuchName
             };
         }
+
         let (hostname, wanted) = match rest {
             [] => (None, None),
             [hostname] => (Some(*hostname), None),
             [protocol, port] => (None, Some((unprefixed(port), unprefixed(protocol)))),
             _ => return ZoneAnswer::NoSuchName,
         };
+
         let mut targets = self.targets(id, records, hostname, wanted).peekable();
+
         if targets.peek().is_none() {
             return ZoneAnswer::NoSuchName;
         }
+
         ZoneAnswer::Records(match question {
             QueryType::Srv => services(&self.name_of(id), targets),
             _ => of_family(targets.map(|target| target.address), question),
@@ -358,11 +380,13 @@ impl DnsZone {
     ) -> impl Iterator<Item = ServiceAddress<'a>> {
         let is_of_endpoints = records.addresses.is_empty() || hostname.is_some();
         let own = records.addresses.iter().filter(move |_| !is_of_endpoints);
+
         let own = own.map(|address| ServiceAddress {
             hostname: None,
             address: *address,
             ports: &records.ports,
         });
+
         let endpoints = self
             .published(id, records)
             .take_while(move |_| is_of_endpoints)
@@ -379,19 +403,24 @@ impl DnsZone {
                     ports,
                 },
             );
+
         // Each list of ports is searched once, however many endpoints share it.
         let mut searched: &[_] = &[];
         let mut found = None;
+
         own.chain(endpoints).filter_map(move |target| {
             let Some((name, protocol)) = wanted else {
                 return Some(target);
             };
+
             if !std::ptr::eq(searched, target.ports) {
                 searched = target.ports;
+
                 found = searched
                     .iter()
                     .find(|port| port.0 == name && port.1.name() == protocol);
             }
+
             Some(ServiceAddress {
                 ports: std::slice::from_ref(found?),
                 ..target
@@ -410,6 +439,7 @@ impl DnsZone {
             .into_iter()
             .flat_map(BTreeMap::values)
             .flatten();
+
         slices.filter(|endpoint| endpoint.ready || records.publish_not_ready)
     }
 
@@ -419,24 +449,32 @@ impl DnsZone {
         let Some(owners) = self.names_of_address.get(&address) else {
             return ZoneAnswer::NotInZone;
         };
+
         let names = |of_services: bool| {
             let shown = owners
                 .iter()
                 .filter(move |owner| owner.hostname.is_none() == of_services);
+
             let shown = shown.filter(|owner| owner.ready || self.publishes_unready(&owner.service));
+
             let names = shown.map(|owner| match &owner.hostname {
                 None => self.name_of(&owner.service),
                 Some(hostname) => format!("{hostname}.{}", self.name_of(&owner.service)),
             });
+
             names.take(RECORDS_MAX).map(RecordData::Ptr).collect::<Vec<_>>()
         };
+
         let mut shown = names(true);
+
         if shown.is_empty() {
             shown = names(false);
         }
+
         if shown.is_empty() {
             return ZoneAnswer::NotInZone;
         }
+
         ZoneAnswer::Records(if question == QueryType::Ptr {
             shown
         } else {
@@ -471,13 +509,17 @@ fn services<'a>(service: &str, targets: impl Iterator<Item = ServiceAddress<'a>>
             .iter()
             .map(move |port| (target.hostname, port.2, target.address))
     });
+
     let mut addresses = BTreeMap::<_, BTreeSet<IpAddr>>::new();
     let mut count = 0;
+
     for (hostname, port, address) in sockets.take(RECORDS_MAX) {
         addresses.entry((hostname, port)).or_default().insert(address);
         count += 1;
     }
+
     let weight = u16::try_from(WEIGHT_SUM / count.max(1)).unwrap_or(1).max(1);
+
     let records = addresses
         .into_iter()
         .map(|((hostname, port), addresses)| RecordData::Srv {
@@ -486,6 +528,7 @@ fn services<'a>(service: &str, targets: impl Iterator<Item = ServiceAddress<'a>>
             target: hostname.map_or_else(|| service.to_owned(), |hostname| format!("{hostname}.{service}")),
             addresses: addresses.into_iter().collect(),
         });
+
     records.collect()
 }
 
@@ -514,6 +557,7 @@ fn of_family(addresses: impl Iterator<Item = IpAddr>, question: QueryType) -> Ve
         })
         .take(RECORDS_MAX)
         .collect();
+
     found.sort();
     found.dedup();
     found.into_iter().map(RecordData::Address).collect()
@@ -525,6 +569,7 @@ fn reverse(name: &str) -> Option<IpAddr> {
         let octets: Vec<&str> = octets.rsplit('.').collect();
         return octets.join(".").parse().ok().filter(|_| octets.len() == 4);
     }
+
     let nibbles: Vec<&str> = name.strip_suffix(".ip6.arpa")?.rsplit('.').collect();
     let groups: Vec<String> = nibbles.chunks(4).map(<[&str]>::concat).collect();
     groups.join(":").parse().ok().filter(|_| nibbles.len() == 32)

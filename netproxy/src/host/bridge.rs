@@ -68,88 +68,111 @@ impl PodBridge {
                     format!("cannot repair the bridge {DEVICE}: {error}"),
                     "delete the pods of this node",
                 );
+
                 return Err(fault.fatal_if(false));
             }
         }
+
         Ok(())
     }
 
     /// Returns whether something was missing.
     fn try_repair(&self, pods: &[IpRange]) -> io::Result<bool> {
         let configuration = read(&self.configuration);
+
         // Other programs may have put their plugins before it.
         let own = items(&configuration["plugins"])
             .iter()
             .find(|plugin| plugin["ipam"].is_object());
+
         let subnets = own
             .into_iter()
             .flat_map(|plugin| items(&plugin["ipam"]["ranges"]));
+
         let ranges: Vec<IpRange> = subnets
             .filter_map(|range| IpRange::parse(text(&range[0]["subnet"])))
             .collect();
+
         let mut route = Netlink::open(NETLINK_ROUTE)?;
         let links = links(&mut route)?;
         let bridge = links.iter().find(|link| link.name == DEVICE);
         let mut is_repaired = false;
+
         let present = bridge
             .map(|bridge| addresses::list_of(bridge.device))
             .transpose()?
             .unwrap_or_default();
+
         // After a change of the node's range, the plugin replaces the address when the next pod starts.
         let is_assigned = |range: &IpRange| {
             let cluster = pods.iter().copied().filter(|all| all.family() == range.family());
+
             cluster
                 .chain([*range])
                 .any(|all| present.iter().any(|address| all.contains(*address)))
         };
+
         if let Some(bridge) = bridge.filter(|bridge| bridge.is_up) {
             for range in ranges.iter().filter(|range| present.contains(&gateway(**range))) {
                 is_repaired |= create(&mut route, subnet_route(bridge.device, *range))?;
             }
         }
+
         let mut ports: Vec<&BridgeLink> = links
             .iter()
             .filter(|link| link.name.starts_with("veth"))
             .collect();
+
         let is_whole = bridge.is_some_and(|bridge| bridge.is_up) && ranges.iter().all(is_assigned);
         let is_loose = |port: &&BridgeLink| port.master.is_none() || !port.is_up;
         ports.retain(|port| !is_whole || is_loose(port));
+
         let results = if ports.is_empty() {
             Vec::new()
         } else {
             self.results(text(&configuration["name"]))
         };
+
         let recorded = |name: &str| results.iter().find(|device| device["name"] == name);
         ports.retain(|port| recorded(&port.name).is_some());
+
         if ports.is_empty() {
             return Ok(is_repaired);
         }
+
         let hardware = recorded(DEVICE).map_or("", |bridge| text(&bridge["mac"]));
         let bridge = enable(&mut route, hardware)?;
+
         for port in ports.into_iter().filter(is_loose) {
             send_one(
                 &mut route,
                 change(NetlinkBody::new(&header(port.device)).number(LINK_MASTER, bridge.0)),
             )?;
+
             let hairpin =
                 NetlinkBody::default().nested(INFO_PORT, &NetlinkBody::default().with(PORT_HAIRPIN, &[1]));
+
             send_one(
                 &mut route,
                 change(NetlinkBody::new(&header(port.device)).nested(LINK_INFO, &hairpin)),
             )?;
         }
+
         for range in ranges.iter().filter(|range| !is_assigned(range)) {
             create(&mut route, address(bridge, *range))?;
         }
+
         Ok(true)
     }
 
     /// The devices that the plugin has reported for the pods of a network.
     fn results(&self, network: &str) -> Vec<Value> {
         let files = std::fs::read_dir(&self.results).into_iter().flatten().flatten();
+
         let results = files
             .map(|file| read(&file.path()))
             .filter(|result| result["networkName"] == network);
+
         results
             .flat_map(|result| items(&result["result"]["interfaces"]).to_vec())
             .collect()
@@ -170,12 +193,15 @@ fn links(route: &mut Netlink) -> io::Result<Vec<BridgeLink>> {
         },
         true,
     )?;
+
     let decode = |answer: &Vec<u8>| {
         let (header, attributes) = answer.split_at_checked(LINK_HEADER)?;
         let word = |at: usize| header[at..at + 4].try_into().ok().map(u32::from_ne_bytes);
+
         let name = String::from_utf8_lossy(attribute(attributes, LINK_NAME)?)
             .trim_end_matches('\0')
             .to_owned();
+
         Some(BridgeLink {
             name,
             device: DeviceIndex(word(4)?),
@@ -183,20 +209,25 @@ fn links(route: &mut Netlink) -> io::Result<Vec<BridgeLink>> {
             master: number(attributes, LINK_MASTER),
         })
     };
+
     Ok(answers.iter().filter_map(decode).collect())
 }
 
 /// Enables the bridge. A new one gets the hardware address that the pods know.
 fn enable(route: &mut Netlink, hardware: &str) -> io::Result<DeviceIndex> {
     let mut body = NetlinkBody::new(&header(DeviceIndex(0))).text(LINK_NAME, DEVICE);
+
     let hardware: Vec<u8> = hardware
         .split(':')
         .filter_map(|byte| u8::from_str_radix(byte, 16).ok())
         .collect();
+
     if hardware.len() == 6 {
         body = body.with(LINK_ADDRESS, &hardware);
     }
+
     let body = body.nested(LINK_INFO, &NetlinkBody::default().text(INFO_KIND, "bridge"));
+
     create(
         route,
         NetlinkRequest {
@@ -205,8 +236,10 @@ fn enable(route: &mut Netlink, hardware: &str) -> io::Result<DeviceIndex> {
             body: body.0,
         },
     )?;
+
     let bridge = addresses::find_device(route, DEVICE)?
         .ok_or_else(|| io::Error::from_raw_os_error(nix::libc::ENODEV))?;
+
     send_one(route, change(NetlinkBody::new(&header(bridge)))).map(|()| bridge)
 }
 
@@ -250,11 +283,13 @@ fn encode(address: IpAddr) -> (u8, Vec<u8>) {
 fn address(bridge: DeviceIndex, range: IpRange) -> NetlinkRequest {
     const NO_DUPLICATE_DETECTION: u8 = 2;
     let (family, bytes) = encode(gateway(range));
+
     let header = [
         [family, range.bits(), NO_DUPLICATE_DETECTION, 0],
         bridge.0.to_ne_bytes(),
     ]
     .concat();
+
     NetlinkRequest {
         kind: NEW_ADDRESS,
         flags: CREATE,
@@ -269,6 +304,7 @@ fn subnet_route(bridge: DeviceIndex, range: IpRange) -> NetlinkRequest {
     const ON_LINK: u8 = 253;
     const UNICAST: u8 = 1;
     let (family, bytes) = encode(range.first());
+
     let header = [
         family,
         range.bits(),
@@ -283,13 +319,16 @@ fn subnet_route(bridge: DeviceIndex, range: IpRange) -> NetlinkRequest {
         0,
         0,
     ];
+
     let body = NetlinkBody::new(&header)
         .with(ROUTE_TO, &bytes)
         .number(ROUTE_DEVICE, bridge.0);
+
     let body = match gateway(range) {
         IpAddr::V4(source) => body.with(ROUTE_SOURCE, &source.octets()),
         IpAddr::V6(_) => body.number(ROUTE_PRIORITY, 256),
     };
+
     NetlinkRequest {
         kind: NEW_ROUTE,
         flags: CREATE,

@@ -22,6 +22,7 @@ impl HostFault {
     pub(super) fn new(cause: impl fmt::Display, fix: impl Into<String>) -> Self {
         // Programs print several lines, and the message of a condition has one.
         let cause = cause.to_string().split_whitespace().collect::<Vec<_>>().join(" ");
+
         Self {
             check: "network",
             cause,
@@ -44,6 +45,7 @@ impl HostFault {
                 "run `kontiki check` on this host, look for errors with `dmesg`, and restart the host if its kernel was upgraded"
             }
         };
+
         Self::new(
             error
                 .to_string()

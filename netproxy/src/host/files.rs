@@ -9,7 +9,9 @@ pub(super) fn write(path: &str, text: &str) -> io::Result<bool> {
     if fs::read_to_string(path).is_ok_and(|present| present == text) {
         return Ok(false);
     }
+
     let next = format!("{path}.next");
+
     let written = Path::new(path)
         .parent()
         .map_or(Ok(()), fs::create_dir_all)
@@ -17,6 +19,7 @@ pub(super) fn write(path: &str, text: &str) -> io::Result<bool> {
         // systemd-networkd does not run as root.
         .and_then(|()| fs::set_permissions(&next, fs::Permissions::from_mode(0o644)))
         .and_then(|()| fs::rename(&next, path));
+
     written
         .map(|()| true)
         .map_err(|error| io::Error::new(error.kind(), format!("cannot write {path}: {error}")))
@@ -28,6 +31,7 @@ pub(super) fn remove(path: &str) -> io::Result<bool> {
     if !Path::new(path).exists() {
         return Ok(false);
     }
+
     let failed = |error: io::Error| io::Error::new(error.kind(), format!("cannot remove {path}: {error}"));
     fs::remove_file(path).map(|()| true).map_err(failed)
 }

@@ -44,6 +44,7 @@ impl IptablesFirewall {
             pods: *pods,
             checked: None,
         };
+
         [IptablesBackend::Nft, IptablesBackend::Legacy].map(of)
     }
 
@@ -51,28 +52,35 @@ impl IptablesFirewall {
         let Some(generation) = self.table.generation() else {
             return Ok(FilterPolicy::Open);
         };
+
         if let Some((checked, with, found)) = &self.checked
             && Some(*checked) == generation
             && with == allowed
         {
             return Ok(found.clone());
         }
+
         let listed = self.list().await?;
         let found = found(&listed);
+
         let script = match found {
             // During its reload, firewalld's table looks like any other that drops packets.
             FilterPolicy::Firewalld(_) => rules::closing(&listed),
             _ => rules::opening(&listed, &self.pods, allowed.hosts_in(self.pods.family()).as_ref()),
         };
+
         if let Some(script) = script {
             let is_open = rules::opening(&listed, &self.pods, None).is_none();
+
             let refused = |error| {
                 self.fault(&error)
                     .fatal_if(found == FilterPolicy::Closed && !is_open)
             };
+
             self.table.change(&script).await.map_err(refused)?;
             tracing::info!(program = self.table.program(), pods = %self.pods, "changed the firewall for the cluster");
         }
+
         self.checked = generation.map(|generation| (generation, allowed.clone(), found.clone()));
         Ok(found)
     }
@@ -81,6 +89,7 @@ impl IptablesFirewall {
         if self.table.generation().is_none() {
             return Ok(FilterPolicy::Open);
         }
+
         Ok(found(&self.list().await?))
     }
 
@@ -90,6 +99,7 @@ impl IptablesFirewall {
             Ok(listed) => return Ok(listed),
             Err(error) => error,
         };
+
         match self.table.0 {
             IptablesBackend::Legacy => Err(self.fault(&error).fatal_if(false)),
             IptablesBackend::Nft if ruleset::iptables_refuses(self.pods).await => Err(self.fault(&error)),
@@ -102,6 +112,7 @@ impl IptablesFirewall {
             "install the package iptables, or accept packets from and to {} in the chains INPUT and FORWARD",
             self.pods
         );
+
         HostFault::new(format!("cannot open the firewall for pods: {error}"), fix)
     }
 }
@@ -119,20 +130,25 @@ fn found(listed: &str) -> FilterPolicy {
 /// Removes our chains from all tables. Returns the rules of a table that firewalld writes.
 pub(super) async fn remove() -> io::Result<Option<String>> {
     let mut of_firewalld = None;
+
     for family in [IpFamily::V4, IpFamily::V6] {
         let tables = [
             IptablesTable(IptablesBackend::Nft, family),
             IptablesTable(IptablesBackend::Legacy, family),
         ];
+
         for table in tables.into_iter().filter(|table| table.generation().is_some()) {
             // We have changed no table that cannot be listed.
             let Ok(listed) = table.list().await else { continue };
+
             if let Some(script) = rules::closing(&listed) {
                 table.change(&script).await?;
             }
+
             of_firewalld = of_firewalld.or(rules::is_of_firewalld(&listed).then_some(listed));
         }
     }
+
     Ok(of_firewalld)
 }
 
@@ -147,6 +163,7 @@ impl IptablesTable {
             Self(IptablesBackend::Legacy, IpFamily::V4) => "/proc/thread-self/net/ip_tables_names",
             Self(IptablesBackend::Legacy, IpFamily::V6) => "/proc/thread-self/net/ip6_tables_names",
         };
+
         // The file is missing without the kernel module.
         let names = std::fs::read_to_string(names).unwrap_or_default();
         names.lines().any(|name| name == "filter").then_some(None)
@@ -169,6 +186,7 @@ impl IptablesTable {
     async fn change(self, script: &str) -> io::Result<()> {
         let program = format!("{}-restore", self.program());
         let changed = feed(tool(&program).args(["-w", "5", "--noflush"]), script).await;
+
         changed
             .map(drop)
             .map_err(|error| io::Error::other(format!("{program} rejected the rules: {error}")))

@@ -21,6 +21,7 @@ const FOLDER: &str = "/etc/firewalld/policies";
 const CALL_MAX: Duration = Duration::from_secs(60);
 /// Pause between two comparisons of firewalld's settings while its rules stay the same. One takes seconds.
 const COMPARE_EVERY: Duration = Duration::from_secs(60);
+
 const SAVE: &str = "keep the running settings with `firewall-cmd --runtime-to-permanent` if you need them, then run \
                     `firewall-cmd --reload`";
 
@@ -44,12 +45,15 @@ impl Firewalld {
         let Some(kernel) = self.rules(in_iptables).await else {
             return Ok(false);
         };
+
         let failed = |error| fault(&error).fatal_if(!has_policies(&kernel));
         let known = || policies::hosts(&std::fs::read_to_string(path(POLICIES[0].0)).unwrap_or_default());
         let rules = policies::rules(&allowed.pods, &allowed.hosts.clone().unwrap_or_else(known));
+
         for ((name, egress), rules) in POLICIES.iter().zip(&rules) {
             files::write(&path(name), &policies::file(egress, rules)).map_err(failed)?;
         }
+
         if self
             .checked
             .as_ref()
@@ -57,20 +61,24 @@ impl Firewalld {
         {
             return Ok(true);
         }
+
         if let Some((with, at, fault)) = &self.refused
             && *with == kernel
             && at.elapsed() < COMPARE_EVERY
         {
             return Err(fault.clone());
         }
+
         if !set_rules(&rules).await.map_err(failed)? {
             if let Some(setting) = reload().await.map_err(failed)? {
                 self.refused = Some((kernel, Instant::now(), unsaved(&setting)));
                 return Err(unsaved(&setting));
             }
+
             tracing::info!("reloaded firewalld with the policies for the cluster");
             return Ok(true);
         }
+
         self.checked = Some((kernel, allowed.clone()));
         Ok(true)
     }
@@ -84,6 +92,7 @@ impl Firewalld {
         {
             return Ok(());
         }
+
         match compare().await.map_err(|error| fault(&error))? {
             (_, Some(setting)) => Err(unsaved(&setting)),
             (_, None) => Ok(()),
@@ -95,13 +104,16 @@ impl Firewalld {
         let Some(generation) = generation_with("inet", "firewalld") else {
             return in_iptables;
         };
+
         if self.table.as_ref().is_none_or(|(read, _)| *read != generation) {
             let words = ["--stateless", "--terse", "list", "table", "inet", "firewalld"];
+
             self.table = feed(tool("nft").args(words), "")
                 .await
                 .ok()
                 .map(|listed| (generation, listed));
         }
+
         Some(
             self.table
                 .as_ref()
@@ -115,16 +127,20 @@ impl Firewalld {
 pub(super) async fn remove(in_iptables: Option<String>) -> io::Result<()> {
     for (name, _) in POLICIES {
         files::remove(&path(name))?;
+
         // firewalld keeps this copy of a file that it replaces.
         files::remove(&format!("{}.old", path(name)))?;
     }
+
     let is_loaded = Firewalld::default()
         .rules(in_iptables)
         .await
         .is_some_and(|kernel| has_policies(&kernel));
+
     if is_loaded && call(&["--state"]).await.is_ok() && reload().await?.is_some() {
         set_rules(&[Vec::new(), Vec::new()]).await?;
     }
+
     Ok(())
 }
 
@@ -158,9 +174,11 @@ async fn set_rules(rules: &[Vec<RichRule>; 2]) -> io::Result<bool> {
             Err(error) if error.to_string().contains("INVALID_POLICY") => return Ok(false),
             listed => listed?,
         };
+
         let wanted: Vec<String> = rules.iter().map(RichRule::text).collect();
         let wanted: BTreeSet<&str> = wanted.iter().map(String::as_str).collect();
         let present: BTreeSet<&str> = listed.lines().filter(|line| !line.is_empty()).collect();
+
         for (option, rules) in [
             ("--add-rich-rule", &wanted - &present),
             ("--remove-rich-rule", &present - &wanted),
@@ -171,6 +189,7 @@ async fn set_rules(rules: &[Vec<RichRule>; 2]) -> io::Result<bool> {
             }
         }
     }
+
     Ok(true)
 }
 
@@ -183,6 +202,7 @@ async fn compare() -> io::Result<(String, Option<String>)> {
             result => return result,
         }
     }
+
     compare_once().await
 }
 
@@ -191,12 +211,15 @@ async fn compare_once() -> io::Result<(String, Option<String>)> {
         let permanent = [&["--permanent"][..], words].concat();
         tokio::try_join!(call(words), call(&permanent))
     };
+
     let (zones, others, direct) = tokio::try_join!(
         both(&["--list-all-zones"]),
         both(&["--list-all-policies"]),
         both(&["--direct", "--get-all-rules"])
     )?;
+
     let [running, permanent] = [&direct.0, &direct.1].map(|rules| rules.lines().collect::<BTreeSet<_>>());
+
     let difference = policies::difference(&zones.0, &zones.1)
         .or_else(|| policies::difference(&others.0, &others.1))
         .or_else(|| {
@@ -205,24 +228,30 @@ async fn compare_once() -> io::Result<(String, Option<String>)> {
                 .next()
                 .map(|rule| format!("direct rule {rule}"))
         });
+
     Ok((zones.0, difference))
 }
 
 /// Reloads firewalld, or returns a setting that this would change.
 async fn reload() -> io::Result<Option<String>> {
     let (before, difference) = compare().await?;
+
     if difference.is_some() {
         return Ok(difference);
     }
+
     call(&["--reload"]).await?;
     let mut assigned = policies::settings(&before);
     assigned.retain(|(_, key, _)| *key == "interfaces");
+
     if !assigned.is_empty() {
         let after = call(&["--list-all-zones"]).await?;
+
         for (zone, _, interface) in &assigned - &policies::settings(&after) {
             call(&["--zone", zone, "--change-interface", interface]).await?;
         }
     }
+
     Ok(None)
 }
 

@@ -12,6 +12,7 @@ use crate::kernel::{feed, tool};
 const RELOAD_MAX: Duration = Duration::from_secs(20);
 const HEAD: &str = "# Written by Kontiki. `kontiki uninstall` removes this file.\n";
 const PROXY_DEVICES: [&str; 1] = [crate::compile::ipvs::DEVICE];
+
 /// The last two match the names that the plugins bridge and bandwidth give to the devices of pods.
 const POD_DEVICES: [&str; 5] = [
     super::bridge::DEVICE,
@@ -34,6 +35,7 @@ const NETWORK_MANAGER: NetworkDaemon = NetworkDaemon {
     files: &["/etc/NetworkManager/conf.d/zz-kontiki.conf"],
     reload: &["nmcli", "general", "reload", "conf"],
 };
+
 const NETWORKD: NetworkDaemon = NetworkDaemon {
     sign: "/run/systemd/netif/state",
     files: &[
@@ -49,23 +51,28 @@ pub(super) async fn keep_away(connects_pods: bool) -> Result<(), HostFault> {
         .into_iter()
         .chain(POD_DEVICES.into_iter().filter(|_| connects_pods))
         .collect();
+
     // The file is read last, and adds to the devices that the others name.
     let unmanaged = format!(
         "[keyfile]\nunmanaged-devices+=interface-name:{}\n",
         devices.join(";interface-name:")
     );
+
     let mut networkd = vec![format!(
         "[Match]\nName={}\n\n[Link]\nUnmanaged=yes\n",
         devices.join(" ")
     )];
+
     networkd.extend(
         connects_pods
             .then(|| "[Network]\nManageForeignRoutes=no\nManageForeignRoutingPolicyRules=no\n".to_owned()),
     );
+
     let written = NETWORK_MANAGER
         .configure(&[unmanaged])
         .await
         .and(NETWORKD.configure(&networkd).await);
+
     written.map_err(|error| {
         HostFault::new(
             error,
@@ -79,13 +86,16 @@ pub(super) async fn keep_away(connects_pods: bool) -> Result<(), HostFault> {
 pub(super) async fn remove() -> io::Result<()> {
     for manager in [NETWORK_MANAGER, NETWORKD] {
         let mut has_changed = false;
+
         for file in manager.files {
             has_changed |= files::remove(file)?;
         }
+
         if has_changed {
             manager.reload().await;
         }
     }
+
     // No package has this directory. It stays if other files are in it.
     let _ = Path::new(NETWORKD.files[1]).parent().map(std::fs::remove_dir);
     Ok(())
@@ -94,6 +104,7 @@ pub(super) async fn remove() -> io::Result<()> {
 impl NetworkDaemon {
     async fn configure(&self, texts: &[String]) -> io::Result<()> {
         let mut has_changed = false;
+
         for (file, text) in self
             .files
             .iter()
@@ -102,13 +113,16 @@ impl NetworkDaemon {
         {
             has_changed |= files::write(file, &format!("{HEAD}{text}"))?;
         }
+
         if has_changed {
             tracing::info!(
                 file = self.files[0],
                 "told the network manager to leave the devices of the node alone"
             );
+
             self.reload().await;
         }
+
         Ok(())
     }
 
@@ -116,6 +130,7 @@ impl NetworkDaemon {
     async fn reload(&self) {
         let mut command = tool(self.reload[0]);
         let reloaded = tokio::time::timeout(RELOAD_MAX, feed(command.args(&self.reload[1..]), "")).await;
+
         if let Err(error) = reloaded.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
             tracing::warn!(%error, command = self.reload.join(" "), "cannot reload the network manager");
         }

@@ -63,13 +63,16 @@ impl From<ClusterHostFields> for ClusterHost {
         let internal = items(&status["addresses"])
             .iter()
             .filter(|found| found["type"] == "InternalIP");
+
         let servers = items(&subsets)
             .iter()
             .flat_map(|subset| items(&subset["addresses"]));
+
         let all = internal
             .take(2)
             .map(|found| &found["address"])
             .chain(servers.map(|found| &found["ip"]));
+
         Self {
             metadata,
             addresses: all.filter_map(|address| text(address).parse().ok()).collect(),
@@ -93,13 +96,16 @@ pub(super) struct ClusterHostWatch {
 impl ClusterHostWatch {
     pub(super) fn follow(client: Client) -> Self {
         let mut caches = CacheGroup::new(client);
+
         let servers =
             WatchSource::all(&ENDPOINTS).fields("metadata.namespace=default,metadata.name=kubernetes");
+
         let followed = [WatchSource::all(&NODES), servers].map(|source| {
             caches.follow::<ClusterHost>(source, |change| {
                 change.old.map(|old| &old.addresses) != change.new.map(|new| &new.addresses)
             })
         });
+
         Self {
             caches,
             followed,
@@ -112,12 +118,14 @@ impl ClusterHostWatch {
         if self.is_listed {
             return self.caches.changed().await;
         }
+
         futures::future::join_all(self.followed.iter().map(Cache::synced)).await;
         self.is_listed = true;
     }
 
     pub(super) fn addresses(&self) -> Option<BTreeSet<IpAddr>> {
         let members = self.followed.iter().flat_map(Cache::all);
+
         self.is_listed
             .then(|| members.flat_map(|member| member.addresses.clone()).collect())
     }

@@ -16,6 +16,7 @@ use crate::model::{IpFamily, IpRange};
 const MODULES: [&str; 5] = ["overlay", "br_netfilter", "nf_conntrack", "nf_nat", "nf_tables"];
 const POD_MODULES: [&str; 3] = ["bridge", "veth", "vxlan"];
 const IPVS_MODULES: [&str; 3] = ["ip_vs", "ip_vs_rr", "dummy"];
+
 const INSTALL_MODULES: &str = "install the package kmod and the modules of the running kernel (Ubuntu: linux-modules-extra, RHEL: \
                                kernel-modules-extra), or restart the host if its kernel was upgraded";
 
@@ -46,6 +47,7 @@ pub async fn has_module(name: &str) -> bool {
         .args(["--dry-run", "--quiet", name])
         .output()
         .await;
+
     found.is_ok_and(|output| output.status.success())
 }
 
@@ -66,6 +68,7 @@ impl NetworkRequirements {
     pub(super) async fn load_modules(&self) {
         let mut modules = self.modules();
         modules.retain(|name| !Path::new("/sys/module").join(name).exists());
+
         if !modules.is_empty()
             && let Err(error) = feed(tool("modprobe").arg("--all").args(&modules), "").await
         {
@@ -76,18 +79,22 @@ impl NetworkRequirements {
     /// What the host would lack after the start of a node.
     pub(super) async fn examine(&self) -> Vec<HostFault> {
         let filters_bridges = has_bridge_filter() || has_module("br_netfilter").await;
+
         if !nix::unistd::geteuid().is_root() {
             return (!filters_bridges)
                 .then(|| self.no_bridge_filter())
                 .into_iter()
                 .collect::<Vec<_>>();
         }
+
         let mut faults = self.missing(filters_bridges).await;
+
         for range in &self.pods {
             let names = match range.family() {
                 IpFamily::V4 => ["ipv4/ip_forward", "bridge/bridge-nf-call-iptables"],
                 IpFamily::V6 => ["ipv6/conf/all/forwarding", "bridge/bridge-nf-call-ip6tables"],
             };
+
             for path in names.map(|name| format!("/proc/sys/net/{name}")) {
                 if std::fs::read_to_string(&path).is_ok_and(|value| value.trim() == "0")
                     && let Err(error) = std::fs::File::options().write(true).open(&path)
@@ -96,6 +103,7 @@ impl NetworkRequirements {
                 }
             }
         }
+
         faults
     }
 
@@ -105,29 +113,37 @@ impl NetworkRequirements {
             .then(|| self.no_bridge_filter())
             .into_iter()
             .collect();
+
         faults.extend(
             self.check_nftables()
                 .await
                 .err()
                 .map(|fault| fault.of("nftables")),
         );
+
         if !self.connects_pods {
             return faults;
         }
+
         let mut kinds = POD_MODULES.to_vec();
         kinds.extend(self.encrypts.then_some("wireguard"));
+
         for kind in unsupported(kinds).await {
             if kind == "wireguard" && exists("wireguard-go").await {
                 continue;
             }
+
             let fault = HostFault::new(format!("the kernel has no {kind} devices"), INSTALL_MODULES);
+
             // Nodes in one network need no tunnel.
             faults.push(fault.fatal_if(kind != "vxlan" || self.always_tunnels));
         }
+
         if self.encrypts && !exists("wg").await {
             let cause = "the cluster encrypts the packets of pods, and the program wg is missing";
             faults.push(HostFault::new(cause, "install the package wireguard-tools"));
         }
+
         faults
     }
 
@@ -139,6 +155,7 @@ impl NetworkRequirements {
 
     fn no_bridge_filter(&self) -> HostFault {
         let cause = "the kernel module br_netfilter is not available, so pods reach no Service with a pod on their own node";
+
         HostFault::new(cause, INSTALL_MODULES)
             .of("bridge")
             .fatal_if(self.connects_pods)
@@ -147,9 +164,11 @@ impl NetworkRequirements {
     /// Lets the kernel check a rule of each kind that the node writes. It keeps none of them.
     async fn check_nftables(&self) -> Result<(), HostFault> {
         let script: String = self.pods.iter().map(|range| sample(*range)).collect();
+
         let Err(error) = feed(tool("nft").args(["--check", "-f", "-"]), &script).await else {
             return Ok(());
         };
+
         Err(if error.kind() == io::ErrorKind::NotFound {
             HostFault::new(
                 "the program nft is missing, so Services and DNS do not work",
@@ -157,6 +176,7 @@ impl NetworkRequirements {
             )
         } else {
             let first: Vec<String> = error.to_string().lines().take(2).map(str::to_owned).collect();
+
             HostFault::new(
                 format!("nftables refuses the rules for Services: {}", first.join(" ")),
                 INSTALL_MODULES,
@@ -168,6 +188,7 @@ impl NetworkRequirements {
 fn sample(pods: IpRange) -> String {
     let ip = syntax(pods.family()).ip;
     let backend = pods.last();
+
     format!(
         "table {ip} kontiki-sample {{
   chain input {{
@@ -194,14 +215,18 @@ async fn exists(program: &str) -> bool {
 /// The kinds of devices that the kernel does not know. They are created in a network namespace that ends with its thread.
 async fn unsupported(mut kinds: Vec<&'static str>) -> Vec<&'static str> {
     let (sender, receiver) = tokio::sync::oneshot::channel();
+
     std::thread::spawn(move || {
         let route = unshare(CloneFlags::CLONE_NEWNET).map_err(io::Error::from);
+
         let Ok(mut route) = route.and_then(|()| Netlink::open(NETLINK_ROUTE)) else {
             return;
         };
+
         kinds.retain(|kind| {
             let body =
                 NetlinkBody::new(&[0; 16]).nested(LINK_INFO, &NetlinkBody::default().text(INFO_KIND, kind));
+
             let created = send_one(
                 &mut route,
                 NetlinkRequest {
@@ -210,12 +235,15 @@ async fn unsupported(mut kinds: Vec<&'static str>) -> Vec<&'static str> {
                     body: body.0,
                 },
             );
+
             // Other errors are about missing attributes of a known kind.
             created.is_err_and(|error| error.raw_os_error() == Some(nix::libc::EOPNOTSUPP))
         });
+
         // The caller may have stopped waiting.
         let _ = sender.send(kinds);
     });
+
     receiver.await.unwrap_or_default()
 }
 
@@ -231,10 +259,12 @@ mod tests {
             prefers_ipvs: true,
             ..NetworkRequirements::default()
         };
+
         assert_eq!(
             NetworkRequirements::default().modules().join(" "),
             "overlay br_netfilter nf_conntrack nf_nat nf_tables"
         );
+
         assert_eq!(
             all.modules()[5..].join(" "),
             "bridge veth vxlan ip_vs ip_vs_rr dummy wireguard"
@@ -248,6 +278,7 @@ mod tests {
         } else {
             &[]
         };
+
         assert_eq!(unsupported(vec!["veth", "unknown"]).await, wanted);
     }
 }

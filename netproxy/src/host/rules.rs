@@ -20,6 +20,7 @@ const HOSTS: &str = "KONTIKI-HOSTS";
 /// the present ones stay.
 pub(super) fn opening(listed: &str, pods: &IpRange, hosts: Option<&BTreeSet<IpAddr>>) -> Option<String> {
     let mut script = String::new();
+
     for (chain, own) in CHAINS
         .into_iter()
         .filter(|(chain, own)| refuses(listed, chain, own))
@@ -28,41 +29,51 @@ pub(super) fn opening(listed: &str, pods: &IpRange, hosts: Option<&BTreeSet<IpAd
         let present = rules(listed, chain);
         let wanted = accepted(chain, pods);
         let others: Vec<&str> = present.iter().copied().filter(|rule| *rule != jump).collect();
+
         let place = others
             .iter()
             .position(|rule| takes_the_rest(rule))
             .unwrap_or(others.len());
+
         let jumps = present.len() - others.len();
+
         if chain == "INPUT" {
             script += &host_rules(listed, hosts);
         }
+
         if jumps == 1 && present[place] == jump && rules(listed, own) == wanted {
             continue;
         }
+
         script += &format!(":{own} - [0:0]\n");
         script.extend(wanted.iter().map(|rule| format!("-A {own} {rule}\n")));
         script += &format!("-D {chain} {jump}\n").repeat(jumps);
         script += &format!("-I {chain} {} {jump}\n", place + 1);
     }
+
     transaction(&script)
 }
 
 fn host_rules(listed: &str, hosts: Option<&BTreeSet<IpAddr>>) -> String {
     let address = |rule: &&str| rule.strip_prefix("-s ")?.split('/').next()?.parse().ok();
     let present: BTreeSet<IpAddr> = rules(listed, HOSTS).iter().filter_map(address).collect();
+
     if has_chain(listed, HOSTS) && hosts.is_none_or(|hosts| *hosts == present) {
         return String::new();
     }
+
     let rules = hosts
         .into_iter()
         .flatten()
         .map(|host| format!("-A {HOSTS} -s {host} -j ACCEPT\n"));
+
     [format!(":{HOSTS} - [0:0]\n")].into_iter().chain(rules).collect()
 }
 
 /// The input that removes our chains; `None` if there are none.
 pub(super) fn closing(listed: &str) -> Option<String> {
     let mut script = String::new();
+
     for (chain, own) in CHAINS
         .into_iter()
         .chain([("INPUT", HOSTS)])
@@ -73,6 +84,7 @@ pub(super) fn closing(listed: &str) -> Option<String> {
         script.extend(jumps.map(|jump| format!("-D {chain} {jump}\n")));
         script += &format!("-F {own}\n-X {own}\n");
     }
+
     transaction(&script)
 }
 
@@ -90,6 +102,7 @@ pub(super) fn is_of_firewalld(listed: &str) -> bool {
 fn refuses(listed: &str, chain: &str, own: &str) -> bool {
     let policy = format!("-P {chain} DROP");
     let jump = format!("-j {own}");
+
     listed.lines().any(|line| line == policy)
         || rules(listed, chain)
             .iter()
@@ -103,6 +116,7 @@ fn has_chain(listed: &str, chain: &str) -> bool {
 /// Our rules, as iptables prints them.
 fn accepted(chain: &str, pods: &IpRange) -> Vec<String> {
     let mut rules = vec![format!("-s {pods} -j ACCEPT")];
+
     if chain == "FORWARD" {
         // The last two are for connections from outside to backends in the network of another host.
         rules.extend([
@@ -115,11 +129,13 @@ fn accepted(chain: &str, pods: &IpRange) -> Vec<String> {
             PORTS.map(|(protocol, port)| format!("-p {protocol} -m {protocol} --dport {port} -j {HOSTS}")),
         );
     }
+
     rules
 }
 
 fn rules<'a>(listed: &'a str, chain: &str) -> Vec<&'a str> {
     let prefix = format!("-A {chain} ");
+
     listed
         .lines()
         .filter_map(|line| line.strip_prefix(&prefix))
@@ -133,10 +149,12 @@ fn takes_the_rest(rule: &str) -> bool {
         Some(word) => word.split_once(' ').map_or("", |(_, rest)| rest),
         None => rule,
     };
+
     let target = rule
         .strip_prefix("-j ")
         .and_then(|rest| rest.split(' ').next())
         .unwrap_or_default();
+
     matches!(target, "DROP" | "REJECT")
         || target.starts_with("ufw-after-")
         || target.starts_with("ufw6-after-")
@@ -154,16 +172,20 @@ mod tests {
     fn check(policy: &str, rules: &[&str], place: Option<usize>) {
         let listed: String = rules.iter().map(|rule| format!("-A INPUT {rule}\n")).collect();
         let pods = IpRange::parse("10.244.0.0/16").expect("a range");
+
         let own: String = accepted("INPUT", &pods)
             .iter()
             .map(|rule| format!("-A KONTIKI-INPUT {rule}\n"))
             .collect();
+
         let listed = format!("-P INPUT {policy}\n{listed}{own}");
         let script = opening(&listed, &pods, None).unwrap_or_default();
+
         let inserted = script
             .lines()
             .find(|line| line.starts_with("-I"))
             .map(str::to_owned);
+
         assert_eq!(
             inserted,
             place.map(|place| format!("-I INPUT {place} -j KONTIKI-INPUT")),
@@ -179,21 +201,25 @@ mod tests {
         check("DROP", &[ssh], Some(2));
         check("DROP", &[ssh, own], None);
         check("DROP", &[own, ssh], Some(2));
+
         check(
             "ACCEPT",
             &[ssh, "-j REJECT --reject-with icmp-host-prohibited", own],
             Some(2),
         );
+
         check(
             "ACCEPT",
             &["-m comment --comment \"999 drop -j all\" -j DROP"],
             Some(1),
         );
+
         check(
             "ACCEPT",
             &["-m comment --comment old -m conntrack --ctstate INVALID -j DROP"],
             None,
         );
+
         check(
             "DROP",
             &["-j ufw-before-input", "-j ufw-after-input", "-j ufw-reject-input"],

@@ -18,6 +18,7 @@ const TABLES: [(&str, &str); 4] = [
     ("ip6", "filter"),
     ("inet", "nftables_svc"),
 ];
+
 /// The beginning of the comment of our rules. A hash of them follows, because `nft` prints rules in its own way.
 const COMMENT: &str = "comment \"kontiki-";
 
@@ -57,30 +58,38 @@ impl NftablesFirewall {
         let Some(generation) = generation_with(self.family, self.table) else {
             return Ok(false);
         };
+
         if let Some((checked, with, is_closed)) = &self.checked
             && (*checked, with) == (generation, allowed)
         {
             return Ok(*is_closed);
         }
+
         let family = self.family;
         let table = self.table;
+
         let fault = |error: io::Error| {
             let fix = "accept packets from and to the range of pods in its chains for input and forward";
+
             HostFault::new(
                 format!("cannot open the nftables table {family} {table} for pods: {error}"),
                 fix,
             )
         };
+
         let listed = list(family, table)
             .await
             .map_err(|error| fault(error).fatal_if(false))?;
+
         let mut closed = chains(&listed);
         closed.retain(|chain| chain.refuses() && !chain.is_of_iptables());
         let script: String = closed.iter().map(|chain| chain.opening(allowed)).collect();
+
         if !script.is_empty() {
             Nft.apply(&script).await.map_err(fault)?;
             tracing::info!(family, table, "changed the firewall for the cluster");
         }
+
         self.checked = Some((generation, allowed.clone(), !closed.is_empty()));
         Ok(!closed.is_empty())
     }
@@ -95,16 +104,19 @@ pub(super) async fn remove() -> io::Result<()> {
         // We have changed no table that cannot be listed.
         let listed = list(family, table).await.unwrap_or_default();
         let script: String = chains(&listed).iter().map(Chain::closing).collect();
+
         if !script.is_empty() {
             Nft.apply(&script).await?;
         }
     }
+
     Ok(())
 }
 
 /// Whether a chain of iptables refuses the remaining packets, and has no rule for the pods.
 pub(super) async fn iptables_refuses(pods: IpRange) -> bool {
     let listed = list(syntax(pods.family()).ip, "filter").await.unwrap_or_default();
+
     !listed.contains(&pods.to_string())
         && chains(&listed)
             .iter()
@@ -116,23 +128,28 @@ pub(super) async fn others(pods: &[IpRange]) -> Vec<HostFault> {
     let listed = feed(tool("nft").args(["list", "chains"]), "")
         .await
         .unwrap_or_default();
+
     let is_known = |table: &str| {
         table.contains(" kontiki")
             || table.contains(" firewalld")
             || table.split_once(' ').is_some_and(|table| TABLES.contains(&table))
     };
+
     let closed = chains(&listed)
         .into_iter()
         .filter(|chain| chain.drops && !is_known(chain.table));
+
     let ranges = pods
         .iter()
         .map(ToString::to_string)
         .collect::<Vec<_>>()
         .join(" and ");
+
     let warning = |table| {
         let cause = format!("the nftables table {table} drops the packets that it does not select");
         HostFault::new(cause, format!("accept packets from and to {ranges} there")).fatal_if(false)
     };
+
     closed
         .map(|chain| chain.table)
         .collect::<BTreeSet<_>>()
@@ -161,9 +178,11 @@ fn chains(listed: &str) -> Vec<Chain<'_>> {
     let mut chains = Vec::new();
     let mut table = "";
     let mut current = None::<Chain<'_>>;
+
     for line in listed.lines().map(str::trim) {
         let (text, handle) = line.rsplit_once(" # handle ").unwrap_or((line, ""));
         let opens = |keyword: &str| text.strip_prefix(keyword)?.strip_suffix(" {");
+
         if let Some(name) = opens("table ") {
             table = name;
         } else if let Some(name) = opens("chain ") {
@@ -187,6 +206,7 @@ fn chains(listed: &str) -> Vec<Chain<'_>> {
             }
         }
     }
+
     chains
 }
 
@@ -197,11 +217,13 @@ fn takes_the_rest(rule: &str) -> bool {
         .strip_prefix("meta l4proto tcp ")
         .filter(|rest| rest.contains("tcp reset"))
         .unwrap_or(rule);
+
     let mut words = rule
         .split('"')
         .step_by(2)
         .flat_map(str::split_whitespace)
         .peekable();
+
     matches!(words.peek(), Some(&("drop" | "reject" | "counter" | "log")))
         && words.any(|word| matches!(word, "drop" | "reject"))
 }
@@ -219,6 +241,7 @@ impl Chain<'_> {
     fn accepted(&self, allowed: &AllowedSources) -> Vec<String> {
         let family = self.table.split(' ').next().unwrap_or_default();
         let mut matches = Vec::new();
+
         for pods in allowed
             .pods
             .iter()
@@ -227,6 +250,7 @@ impl Chain<'_> {
             let ip = syntax(pods.family()).ip;
             matches.push(format!("{ip} saddr {pods}"));
             let hosts = allowed.hosts_in(pods.family()).unwrap_or_default();
+
             if self.hook == "forward" {
                 matches.push(format!("{ip} daddr {pods}"));
             } else if !hosts.is_empty() {
@@ -235,11 +259,13 @@ impl Chain<'_> {
                     .map(ToString::to_string)
                     .collect::<Vec<_>>()
                     .join(", ");
+
                 matches.extend(
                     PORTS.map(|(protocol, port)| format!("{protocol} dport {port} {ip} saddr {{ {hosts} }}")),
                 );
             }
         }
+
         if self.hook == "forward" && !matches.is_empty() {
             // For connections from outside to backends in the network of another host.
             matches.extend([
@@ -247,6 +273,7 @@ impl Chain<'_> {
                 "ct state established,related".to_owned(),
             ]);
         }
+
         matches
     }
 
@@ -255,36 +282,45 @@ impl Chain<'_> {
         let Self {
             table, name, rules, ..
         } = self;
+
         let wanted = self.accepted(allowed);
         let mut hash = DefaultHasher::new();
         wanted.hash(&mut hash);
         let comment = format!("{COMMENT}{:08x}\"", hash.finish() >> 32);
+
         let place = rules
             .iter()
             .position(|(rule, _)| takes_the_rest(rule))
             .unwrap_or(rules.len());
+
         let last = rules[..place]
             .iter()
             .rev()
             .take_while(|(rule, _)| rule.contains(COMMENT));
+
         let all = last.clone().count();
         let right = last.filter(|(rule, _)| rule.ends_with(&comment)).count();
+
         // While the hosts are unknown, the rules for those of the last run stay.
         if right == wanted.len() || (allowed.hosts.is_none() && all > wanted.len()) {
             return String::new();
         }
+
         let command = match rules.get(place) {
             Some((_, handle)) => format!("insert rule {table} {name} position {handle}"),
             None => format!("add rule {table} {name}"),
         };
+
         let added = wanted
             .iter()
             .map(|selected| format!("{command} {selected} accept {comment}\n"));
+
         added.chain([self.closing()]).collect()
     }
 
     fn closing(&self) -> String {
         let own = self.rules.iter().filter(|(rule, _)| rule.contains(COMMENT));
+
         own.map(|(_, handle)| format!("delete rule {} {} handle {handle}\n", self.table, self.name))
             .collect()
     }
@@ -304,6 +340,7 @@ mod tests {
         ] {
             assert!(takes_the_rest(rule), "{rule}");
         }
+
         for rule in [
             "tcp dport 22 drop",
             "meta l4proto tcp drop",

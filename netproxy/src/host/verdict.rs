@@ -55,6 +55,7 @@ impl NetworkReadiness {
     pub fn new(records: PathBuf) -> Self {
         let is_inherited = Self::is_inherited(&records);
         let complaint = Some("the host is being prepared for pods".to_owned());
+
         let state = ReadinessState {
             is_inherited,
             complaint,
@@ -62,13 +63,16 @@ impl NetworkReadiness {
             is_lasting: false,
             failing: BTreeMap::new(),
         };
+
         let verdict = Self {
             state: Arc::new(Mutex::new(state)),
             records,
         };
+
         if !is_inherited {
             verdict.mark();
         }
+
         verdict
     }
 
@@ -81,15 +85,19 @@ impl NetworkReadiness {
     /// Why the node must not be Ready. `is_ready` says whether it is now.
     pub fn complaint(&self, is_ready: bool) -> Option<String> {
         let state = self.state.lock().expect("no holder panics");
+
         let of_host = state
             .complaint
             .iter()
             .map(|complaint| (complaint, state.is_lasting));
+
         let of_mechanisms = state
             .failing
             .values()
             .map(|failures| (&failures.complaint, failures.is_lasting));
+
         let counts = |is_lasting: bool| !state.is_inherited && (is_lasting || !is_ready);
+
         of_host
             .chain(of_mechanisms)
             .find(|(_, is_lasting)| counts(*is_lasting))
@@ -100,18 +108,23 @@ impl NetworkReadiness {
     pub(crate) fn report_attempt(&self, mechanism: NetworkMechanism, fault: Option<HostFault>, now: Instant) {
         let mut state = self.state.lock().expect("no holder panics");
         let earlier = state.failing.remove(&mechanism);
+
         let Some(HostFault { cause, fix, .. }) = fault else {
             return;
         };
+
         let (since, count) = earlier.map_or((now, 1), |earlier| {
             (earlier.since, earlier.count.saturating_add(1))
         });
+
         let operation = match mechanism {
             NetworkMechanism::Routes => "cannot set the routes to the pods of other nodes",
             NetworkMechanism::Services => "cannot apply the rules of Services",
         };
+
         let complaint = format!("{operation}: {cause} (fix: {fix})");
         let is_lasting = count >= ATTEMPTS_MIN && now.duration_since(since) >= GRACE;
+
         state.failing.insert(
             mechanism,
             MechanismFailures {
@@ -125,16 +138,22 @@ impl NetworkReadiness {
 
     pub(super) fn report(&self, faults: &[HostFault], now: Instant) {
         let fatal = faults.iter().filter(|fault| fault.is_fatal);
+
         let texts: Vec<String> = fatal
             .map(|HostFault { cause, fix, .. }| format!("{cause} (fix: {fix})"))
             .collect();
+
         let mut state = self.state.lock().expect("no holder panics");
+
         state.complaint =
             (!texts.is_empty()).then(|| format!("cannot prepare the host for pods: {}", texts.join("; ")));
+
         state.since = (!texts.is_empty()).then(|| state.since.unwrap_or(now));
+
         state.is_lasting = state
             .since
             .is_some_and(|since| now.duration_since(since) >= GRACE);
+
         if texts.is_empty() && std::mem::take(&mut state.is_inherited) {
             self.mark();
         }
@@ -142,13 +161,16 @@ impl NetworkReadiness {
 
     fn mark(&self) {
         let mark = self.records.with_file_name(MARK);
+
         if mark.exists() {
             return;
         }
+
         let written = mark
             .parent()
             .map_or(Ok(()), std::fs::create_dir_all)
             .and_then(|()| std::fs::write(&mark, ""));
+
         if let Err(error) = written {
             tracing::warn!(%error, file = %mark.display(), "cannot record that this node checks its host");
         }
@@ -176,26 +198,32 @@ mod tests {
         let now = Instant::now();
         let fault = [HostFault::new("no\nnft", "install it")];
         let verdict = NetworkReadiness::new(records.clone());
+
         assert_eq!(
             permits(&verdict),
             [false, true],
             "a restart does not end the readiness"
         );
+
         verdict.report(&fault, now);
         let complaint = verdict.complaint(false);
+
         assert_eq!(
             complaint.as_deref(),
             Some("cannot prepare the host for pods: no nft (fix: install it)")
         );
+
         assert_eq!(permits(&verdict), [false, true]);
         verdict.report(&fault, now + GRACE);
         assert_eq!(permits(&verdict), [false, false]);
         std::fs::create_dir_all(&records).expect("the agent has started");
+
         assert_eq!(
             permits(&NetworkReadiness::new(records.clone())),
             [false, true],
             "a second start changes nothing"
         );
+
         verdict.report(&[fault[0].clone().fatal_if(false)], now + GRACE);
         assert_eq!(permits(&verdict), [true, true]);
         verdict.report(&fault, now + GRACE * 2);
@@ -210,23 +238,29 @@ mod tests {
         let mut now = Instant::now();
         let verdict = NetworkReadiness::new(records.clone());
         verdict.report(&[], now);
+
         for attempt in attempts.split(' ') {
             now += GRACE / 2;
+
             if attempt != "-" {
                 verdict.report_attempt(
                     NetworkMechanism::Routes,
                     (attempt == "x").then(|| HostFault::new("no wg", "install it")),
                     now,
                 );
+
                 verdict.report_attempt(NetworkMechanism::Services, None, now);
                 verdict.report(&[], now);
             }
         }
+
         let expected = "cannot set the routes to the pods of other nodes: no wg (fix: install it)";
+
         assert_eq!(
             verdict.complaint(false).as_deref(),
             attempts.ends_with('x').then_some(expected)
         );
+
         std::fs::remove_dir_all(records.with_file_name("")).expect("removes");
         permits(&verdict)
     }
@@ -236,11 +270,13 @@ mod tests {
         assert_eq!(after("x"), [false, true]);
         assert_eq!(after("x - - x"), [false, true], "too few attempts");
         assert_eq!(after("x x x"), [false, false]);
+
         assert_eq!(
             after("x x x o"),
             [true, true],
             "the first success clears the fault"
         );
+
         assert_eq!(after("x x o x x"), [false, true], "the count begins again");
     }
 
@@ -250,18 +286,22 @@ mod tests {
         let now = Instant::now();
         let fault = [HostFault::new("no nft", "install it")];
         std::fs::create_dir_all(&records).expect("creates");
+
         for _start in 0..2 {
             let verdict = NetworkReadiness::new(records.clone());
             verdict.report(&fault, now);
             verdict.report(&fault, now + GRACE);
             assert_eq!(permits(&verdict), [true, true]);
         }
+
         NetworkReadiness::new(records.clone()).report(&[], now);
+
         assert_eq!(
             permits(&NetworkReadiness::new(records.clone())),
             [false, true],
             "later faults count"
         );
+
         std::fs::remove_dir_all(records.with_file_name("")).expect("removes");
     }
 }

@@ -74,17 +74,22 @@ pub(super) fn ensure_device(route: &mut Netlink, name: &str) -> io::Result<Devic
     if let Some(device) = find_device(route, name)? {
         return Ok(device);
     }
+
     let kind = NetlinkBody::default().text(INFO_KIND, "dummy");
+
     let body = NetlinkBody::new(&link_header(0))
         .text(LINK_NAME, name)
         .nested(LINK_INFO, &kind);
+
     let request = NetlinkRequest {
         kind: NEW_LINK,
         flags: CREATE | EXCLUSIVE,
         body: body.0,
     };
+
     send_one(route, request)
         .map_err(|error| io::Error::new(error.kind(), format!("cannot create a dummy device: {error}")))?;
+
     find_device(route, name)?
         .ok_or_else(|| io::Error::other(format!("the device {name} was deleted right after its creation")))
 }
@@ -95,6 +100,7 @@ pub(super) fn ensure_device(route: &mut Netlink, name: &str) -> io::Result<Devic
 /// The kernel rejected the request.
 pub fn find_device(route: &mut Netlink, name: &str) -> io::Result<Option<DeviceIndex>> {
     let body = NetlinkBody::new(&[0; LINK_HEADER]).text(LINK_NAME, name);
+
     match route.query(
         &NetlinkRequest {
             kind: GET_LINK,
@@ -155,6 +161,7 @@ pub(crate) fn list_of(device: DeviceIndex) -> io::Result<Vec<IpAddr>> {
     let mut route = Netlink::open(NETLINK_ROUTE)?;
     route.filter_lists();
     let body = [0, device.0].map(u32::to_ne_bytes).concat();
+
     let answers = route.query(
         &NetlinkRequest {
             kind: GET_ADDRESS,
@@ -163,7 +170,9 @@ pub(crate) fn list_of(device: DeviceIndex) -> io::Result<Vec<IpAddr>> {
         },
         true,
     )?;
+
     let all = answers.iter().filter_map(|answer| decode(answer));
+
     Ok(all
         .filter(|(owner, _)| *owner == device)
         .map(|(_, address)| address)
@@ -189,6 +198,7 @@ pub(crate) fn is_permanent(
     ignored: Option<DeviceIndex>,
 ) -> io::Result<bool> {
     let all = assignments(route)?;
+
     Ok(all
         .iter()
         .any(|own| own.address == address && own.is_permanent && Some(own.device) != ignored))
@@ -201,7 +211,9 @@ pub(crate) fn assignments(route: &mut Netlink) -> io::Result<Vec<AssignedAddress
         flags: 0,
         body: vec![0; ADDRESS_HEADER],
     };
+
     let answers = route.query(&request, true)?;
+
     Ok(answers
         .iter()
         .filter_map(|answer| decode_assignment(answer))
@@ -230,13 +242,16 @@ fn decode_assignment(message: &[u8]) -> Option<AssignedAddress> {
 
 fn decode(message: &[u8]) -> Option<(DeviceIndex, IpAddr)> {
     let attributes = message.get(ADDRESS_HEADER..)?;
+
     // On a point-to-point device, ADDRESS is the address of the peer.
     let bytes = attribute(attributes, LOCAL).or_else(|| attribute(attributes, ADDRESS))?;
+
     let address = match bytes.len() {
         4 => IpAddr::from(<[u8; 4]>::try_from(bytes).ok()?),
         16 => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?),
         _ => return None,
     };
+
     Some((DeviceIndex(read_u32(message, 4)?), address))
 }
 
@@ -264,6 +279,7 @@ pub(crate) fn lend(device: DeviceIndex, address: IpAddr, seconds: u32) -> Netlin
     // Deprecated from the beginning, so that this host does not choose it as its source address.
     let times = [0, seconds, 0, 0].map(u32::to_ne_bytes).concat();
     let body = NetlinkBody(address_body(device, address)).with(CACHE_INFO, &times);
+
     NetlinkRequest {
         kind: NEW_ADDRESS,
         flags: CREATE | REPLACE,
@@ -276,8 +292,10 @@ fn address_body(device: DeviceIndex, address: IpAddr) -> Vec<u8> {
         IpAddr::V4(address) => (AF_INET, 32, address.octets().to_vec()),
         IpAddr::V6(address) => (AF_INET6, 128, address.octets().to_vec()),
     };
+
     let mut header = vec![family, bits, 0, 0];
     header.extend(device.0.to_ne_bytes());
+
     NetlinkBody::new(&header)
         .with(LOCAL, &bytes)
         .with(ADDRESS, &bytes)
@@ -304,9 +322,11 @@ impl AddressWatch {
     pub fn open(ignored: Option<DeviceIndex>) -> io::Result<Self> {
         let mut socket = TokioSocket::new(NETLINK_ROUTE)?;
         socket.socket_mut().bind(&SocketAddr::new(0, 0))?;
+
         for group in GROUPS {
             socket.socket_mut().add_membership(group)?;
         }
+
         Ok(Self {
             socket,
             filter: AddressFilter {
@@ -341,12 +361,14 @@ impl AddressFilter {
     fn concerns(&mut self, bytes: &[u8]) -> bool {
         use netlink_packet_core::NetlinkPayload;
         let mut is_news = false;
+
         for message in messages(bytes) {
             is_news |= match message.map(|message| (message.header.message_type, message.payload)) {
                 Ok((kind, NetlinkPayload::InnerMessage(raw))) => self.is_news(kind, &raw.body),
                 _ => true,
             };
         }
+
         is_news
     }
 
@@ -376,6 +398,7 @@ mod tests {
     fn addresses_are_decoded_as_they_were_encoded() {
         for text in ["10.96.0.7", "fd00::7"] {
             let address: IpAddr = text.parse().expect("an address");
+
             assert_eq!(
                 decode(&add(DeviceIndex(7), address).body),
                 Some((DeviceIndex(7), address))
@@ -387,11 +410,14 @@ mod tests {
     fn the_renewal_of_an_address_is_no_change() {
         let card = DeviceIndex(2);
         let dummy = DeviceIndex(7);
+
         let mut filter = AddressFilter {
             ignored: Some(dummy),
             known: BTreeSet::new(),
         };
+
         let [held, cluster] = [[192, 0, 2, 240], [10, 96, 0, 7]].map(IpAddr::from);
+
         let story = [
             (lend(card, held, 1), true),
             (lend(card, held, 1), false),
@@ -402,6 +428,7 @@ mod tests {
             (remove(dummy, held), false),
             (lend(card, held, 1), true),
         ];
+
         for (step, (message, is_news)) in story.into_iter().enumerate() {
             assert_eq!(
                 filter.is_news(message.kind, &message.body),
@@ -415,10 +442,12 @@ mod tests {
     fn this_machine_has_a_loopback_address() {
         let mut route = Netlink::open(NETLINK_ROUTE).expect("every kernel supports rtnetlink");
         let addresses = list(&mut route).expect("listing addresses needs no permission");
+
         assert!(
             addresses.iter().any(|(_, address)| address.is_loopback()),
             "{addresses:?}"
         );
+
         assert_eq!(find_device(&mut route, "no-such-device").expect("no error"), None);
     }
 }

@@ -40,10 +40,12 @@ pub(crate) async fn delete_flows(valid: UdpBackends) {
     if valid.is_empty() {
         return;
     }
+
     let deleting = async {
         let mut netfilter = Netlink::open(NETLINK_NETFILTER)?;
         tokio::task::spawn_blocking(move || delete(&mut netfilter, &valid)).await?
     };
+
     if let Err(error) = deleting.await {
         tracing::warn!(%error, "failed to delete UDP flows, which keep their removed backends");
     }
@@ -53,9 +55,11 @@ fn delete(netfilter: &mut Netlink, valid: &UdpBackends) -> io::Result<()> {
     for family in FAMILIES {
         let udp = NetlinkBody::default().nested(TRANSPORT, &NetlinkBody::default().with(PROTOCOL, &[UDP]));
         let filter = NetlinkBody::default().number(ORIGINAL_FLAGS, BY_PROTOCOL);
+
         let NetlinkBody(body) = NetlinkBody::new(&[family, 0, 0, 0])
             .nested(ORIGINAL, &udp)
             .nested(FILTER, &filter);
+
         let flows = netfilter.query(
             &NetlinkRequest {
                 kind: GET,
@@ -64,9 +68,11 @@ fn delete(netfilter: &mut Netlink, valid: &UdpBackends) -> io::Result<()> {
             },
             true,
         )?;
+
         let selected = flows
             .into_iter()
             .filter(|flow| is_stale(flow, valid).unwrap_or(false));
+
         let requests: Vec<NetlinkRequest> = selected
             .map(|body| NetlinkRequest {
                 kind: DELETE,
@@ -74,15 +80,18 @@ fn delete(netfilter: &mut Netlink, valid: &UdpBackends) -> io::Result<()> {
                 body,
             })
             .collect();
+
         let mut errors = netfilter
             .send_requests(&requests)?
             .into_iter()
             .filter_map(Result::err);
+
         // A flow may have ended since it was listed.
         errors
             .find(|error| error.kind() != io::ErrorKind::NotFound)
             .map_or(Ok(()), Err)?;
     }
+
     Ok(())
 }
 
@@ -107,11 +116,14 @@ fn is_stale(flow: &[u8], valid: &UdpBackends) -> Option<bool> {
 fn udp_end(direction: &[u8], [v4, v6, port]: [u16; 3]) -> Option<SocketAddr> {
     let transport =
         attribute(direction, TRANSPORT).filter(|found| attribute(found, PROTOCOL) == Some(&[UDP]))?;
+
     let addresses = attribute(direction, ADDRESSES)?;
+
     let address = match attribute(addresses, v4) {
         Some(bytes) => IpAddr::from(<[u8; 4]>::try_from(bytes).ok()?),
         None => IpAddr::from(<[u8; 16]>::try_from(attribute(addresses, v6)?).ok()?),
     };
+
     Some(SocketAddr::new(
         address,
         u16::from_be_bytes(attribute(transport, port)?.try_into().ok()?),

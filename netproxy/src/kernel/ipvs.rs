@@ -50,19 +50,24 @@ impl Ipvs {
     pub fn open() -> io::Result<Self> {
         let mut generic = Netlink::open(NETLINK_GENERIC)?;
         let family = IpvsFamilyId::find(&mut generic)?;
+
         family.change(&mut generic, &audit::trial()).map_err(|error| {
             io::Error::new(
                 error.kind(),
                 format!("the kernel module ip_vs_rr is not available: {error}"),
             )
         })?;
+
         let mut route = Netlink::open(NETLINK_ROUTE)?;
         let device = addresses::ensure_device(&mut route, DEVICE)?;
+
         for (name, value) in SETTINGS {
             std::fs::write(format!("/proc/sys/{name}"), value)
                 .map_err(|error| io::Error::new(error.kind(), format!("{name}: {error}")))?;
         }
+
         settings::tune_connection_reuse();
+
         Ok(Self {
             generic,
             route,
@@ -105,15 +110,18 @@ impl Ipvs {
     /// The kernel rejected the request.
     pub fn node_addresses(&mut self) -> io::Result<BTreeSet<IpAddr>> {
         let all = addresses::list(&mut self.route)?;
+
         // The node that holds the address of a load balancer has it on its network card too.
         let of_services: BTreeSet<IpAddr> = all
             .iter()
             .filter(|(device, _)| *device == self.device)
             .map(|(_, address)| *address)
             .collect();
+
         let is_usable = |address: &IpAddr| {
             !of_services.contains(address) && !address.is_loopback() && !is_link_local(*address)
         };
+
         Ok(all
             .into_iter()
             .map(|(_, address)| address)
@@ -128,34 +136,44 @@ impl Ipvs {
     /// The kernel rejected a request.
     pub fn found(&mut self, node: &BTreeSet<IpAddr>) -> io::Result<InstalledObjects> {
         let all = addresses::list(&mut self.route)?;
+
         let own = all
             .into_iter()
             .filter(|(device, address)| *device == self.device && !is_link_local(*address));
+
         let mut found = InstalledObjects {
             addresses: own.map(|(_, address)| address).collect(),
             ..InstalledObjects::default()
         };
+
         for (key, VirtualServerState { affinity, is_marked }) in self.family.servers(&mut self.generic)? {
             let at = key.address;
             let node_port = NODE_PORTS.contains(&at.port()) && node.contains(&at.ip());
+
             if !is_marked && !found.addresses.contains(&at.ip()) && !node_port {
                 continue;
             }
+
             let mut server = crate::compile::ipvs::VirtualServer {
                 affinity,
                 ..Default::default()
             };
+
             let mut draining = BTreeSet::new();
+
             for backend in self.family.backends(&mut self.generic, key)? {
                 let kept = if backend.weight == 0 {
                     &mut draining
                 } else {
                     &mut server.backends
                 };
+
                 kept.insert(backend.address);
             }
+
             found.servers.insert(key, (server, draining));
         }
+
         self.expected = audit::ExpectedObjects::of(&found);
         Ok(found)
     }
@@ -166,6 +184,7 @@ impl Ipvs {
     /// The kernel rejected a command. Later commands may have been executed.
     pub fn execute(&mut self, commands: &[IpvsCommand]) -> io::Result<()> {
         commands.iter().for_each(|command| self.expected.record(command));
+
         for commands in commands.chunk_by(|one, next| Channel::of(one) == Channel::of(next)) {
             match Channel::of(&commands[0]) {
                 Channel::Elements => self.change_elements(commands)?,
@@ -173,6 +192,7 @@ impl Ipvs {
                 Channel::Addresses => self.change_addresses(commands)?,
             }
         }
+
         Ok(())
     }
 
@@ -182,6 +202,7 @@ impl Ipvs {
             IpvsCommand::RemoveElement(element) => element.change(false),
             other => unreachable!("{other:?} does not change an element"),
         });
+
         changes
             .collect::<Vec<_>>()
             .chunks(ELEMENTS_MAX)
@@ -206,11 +227,13 @@ impl Ipvs {
         backends: &BTreeSet<SocketAddr>,
     ) -> io::Result<BTreeSet<SocketAddr>> {
         let present = self.family.backends(&mut self.generic, key)?;
+
         let busy: BTreeSet<SocketAddr> = present
             .iter()
             .filter(|backend| backend.connections > 0)
             .map(|backend| backend.address)
             .collect();
+
         Ok(backends.difference(&busy).copied().collect())
     }
 
@@ -235,7 +258,9 @@ impl Ipvs {
                 other => unreachable!("{other:?} does not change an address"),
             })
             .collect();
+
         let outcomes = self.route.send_requests(&requests)?;
+
         check(commands, outcomes, |_| {
             &[nix::libc::EEXIST, nix::libc::EADDRNOTAVAIL]
         })
@@ -281,6 +306,7 @@ fn check(
         outcomes.len(),
         "the kernel's response to every command is known"
     );
+
     for (command, outcome) in commands.iter().zip(outcomes) {
         if let Err(error) = outcome
             && error
@@ -293,5 +319,6 @@ fn check(
             ));
         }
     }
+
     Ok(())
 }

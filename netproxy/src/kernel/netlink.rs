@@ -46,6 +46,7 @@ impl Netlink {
         socket.connect(&SocketAddr::new(0, 0))?;
         socket.set_cap_ack(true)?;
         socket.set_non_blocking(true)?;
+
         Ok(Self {
             socket,
             sequence: 0,
@@ -69,26 +70,33 @@ impl Netlink {
     /// The socket failed, or a request got no response.
     pub fn send_requests(&mut self, requests: &[NetlinkRequest]) -> io::Result<Vec<io::Result<()>>> {
         let mut outcomes = Vec::with_capacity(requests.len());
+
         for batch in requests.chunks(REQUESTS_PER_CALL_MAX) {
             let first = self.sequence.wrapping_add(1);
             let mut bytes = Vec::new();
+
             for request in batch {
                 self.put(&mut bytes, request, NLM_F_ACK);
             }
+
             self.send(&bytes)?;
             let mut responses: Vec<Option<io::Result<()>>> = batch.iter().map(|_| None).collect();
+
             self.receive(|message| {
                 let at = message.header.sequence_number.wrapping_sub(first) as usize;
+
                 if let (NetlinkPayload::Error(error), Some(response)) =
                     (message.payload, responses.get_mut(at))
                 {
                     *response = Some(error.code.map_or(Ok(()), |_| Err(error.to_io())));
                 }
             })?;
+
             for response in responses {
                 outcomes.push(response.ok_or_else(|| io::Error::other("no response from the kernel"))?);
             }
         }
+
         Ok(outcomes)
     }
 
@@ -104,13 +112,16 @@ impl Netlink {
     ) -> io::Result<()> {
         let mut bytes = Vec::new();
         self.put(&mut bytes, first, 0);
+
         for request in requests {
             self.put(&mut bytes, request, 0);
         }
+
         // No acknowledgement is requested: the kernel responds to a rejected request in any case.
         self.put(&mut bytes, last, 0);
         self.send(&bytes)?;
         let mut rejection = None;
+
         self.receive(|message| {
             if let NetlinkPayload::Error(error) = message.payload
                 && error.code.is_some()
@@ -118,6 +129,7 @@ impl Netlink {
                 rejection.get_or_insert_with(|| error.to_io());
             }
         })?;
+
         rejection.map_or(Ok(()), Err)
     }
 
@@ -132,11 +144,13 @@ impl Netlink {
         self.send(&bytes)?;
         let mut payloads = Vec::new();
         let mut rejection = None;
+
         self.receive(|message| match message.payload {
             NetlinkPayload::InnerMessage(RawMessage { body, .. }) => payloads.push(body),
             NetlinkPayload::Error(error) if error.code.is_some() => rejection = Some(error.to_io()),
             _ => {}
         })?;
+
         rejection.map_or(Ok(payloads), Err)
     }
 
@@ -150,6 +164,7 @@ impl Netlink {
         self.send(&bytes)?;
         let (bytes, _) = self.socket.recv_from_full()?;
         let first = messages(&bytes).next().transpose()?;
+
         match first.map(|message| message.payload) {
             Some(NetlinkPayload::InnerMessage(_)) => Ok(true),
             Some(NetlinkPayload::Error(error)) if error.code.is_some() => Err(error.to_io()),
@@ -162,10 +177,12 @@ impl Netlink {
         let mut header = NetlinkHeader::default();
         header.sequence_number = self.sequence;
         header.flags = NLM_F_REQUEST | request.flags | flags;
+
         let raw = RawMessage {
             kind: request.kind,
             body: request.body.clone(),
         };
+
         let mut message = NetlinkMessage::new(header, NetlinkPayload::InnerMessage(raw));
         message.finalize();
         let start = bytes.len();
@@ -191,6 +208,7 @@ impl Netlink {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
                 Err(error) => return Err(error),
             };
+
             for message in messages(&bytes) {
                 take(message?);
             }
@@ -201,14 +219,18 @@ impl Netlink {
 /// Splits a datagram into messages.
 pub fn messages(bytes: &[u8]) -> impl Iterator<Item = io::Result<NetlinkMessage<RawMessage>>> {
     let mut rest = bytes;
+
     std::iter::from_fn(move || {
         if rest.is_empty() {
             return None;
         }
+
         let message = NetlinkMessage::<RawMessage>::deserialize(rest).map_err(io::Error::other);
+
         let length = message
             .as_ref()
             .map_or(rest.len(), |message| message.header.length as usize);
+
         rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
         Some(message)
     })
@@ -292,6 +314,7 @@ pub fn attribute(attributes: &[u8], kind: u16) -> Option<&[u8]> {
     let mut found = NlasIterator::new(attributes)
         .flatten()
         .filter(|attribute| attribute.kind() == kind);
+
     let attribute = found.next()?;
     let inner: &[u8] = attribute.into_inner();
     let length = usize::from(u16::from_ne_bytes([inner[0], inner[1]]));
@@ -334,17 +357,22 @@ mod tests {
     fn the_kernel_responds_to_requests() {
         let mut netlink =
             Netlink::open(netlink_sys::protocols::NETLINK_ROUTE).expect("every kernel supports rtnetlink");
+
         const GET_LINK: u16 = 18;
+
         let request = NetlinkRequest {
             kind: GET_LINK,
             flags: 0,
             body: vec![0; 16],
         };
+
         let links = netlink
             .query(&request, true)
             .expect("listing devices needs no permission");
+
         assert!(!links.is_empty(), "there is always a loopback device");
         let missing = NetlinkBody::new(&[0; 16]).text(3, "no-such-device");
+
         let rejection = netlink.query(
             &NetlinkRequest {
                 kind: GET_LINK,
@@ -353,10 +381,12 @@ mod tests {
             },
             false,
         );
+
         assert_eq!(
             rejection.expect_err("no such device").raw_os_error(),
             Some(nix::libc::ENODEV)
         );
+
         assert!(netlink.sent_bytes() > 64);
     }
 }

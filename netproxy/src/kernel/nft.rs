@@ -25,10 +25,12 @@ impl Nft {
             .await
             .map(|output| output.stdout)
             .unwrap_or_default();
+
         let version: Vec<u32> = String::from_utf8_lossy(&printed)
             .split([' ', 'v', '.'])
             .filter_map(|part| part.parse().ok())
             .collect();
+
         version[..] >= [1, 0, 6][..]
     }
 
@@ -36,12 +38,16 @@ impl Nft {
     pub(crate) async fn affinities(self, family: IpFamily, objects: &TableObjects) -> io::Result<String> {
         let ip = syntax(family).ip;
         let mut script = String::new();
+
         if objects.sets.is_empty() {
             return Ok(script);
         }
+
         let output = tool("nft").args(["-j", "list", "sets", ip]).output().await?;
+
         // Services work without the old entries, and `nft` can be built without JSON.
         let listed: json_tree::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+
         for set in listed["nftables"]
             .as_array()
             .into_iter()
@@ -51,12 +57,15 @@ impl Nft {
             let name = set["name"]
                 .as_str()
                 .filter(|name| set["table"] == TABLE && objects.sets.contains_key(*name));
+
             let Some(name) = name else {
                 continue;
             };
+
             let Some(entries) = set["elem"].as_array() else {
                 continue;
             };
+
             for entry in entries {
                 if let (Some(client), Some(seconds @ 1..)) =
                     (entry["elem"]["val"].as_str(), entry["elem"]["expires"].as_u64())
@@ -67,6 +76,7 @@ impl Nft {
                 }
             }
         }
+
         Ok(script)
     }
 
@@ -81,6 +91,7 @@ impl Nft {
                 } else {
                     "cannot run nft"
                 };
+
                 io::Error::new(error.kind(), format!("{what}: {error}"))
             })
     }
@@ -101,28 +112,34 @@ impl Nft {
 pub(crate) fn tool(name: &str) -> Command {
     let path = format!("{}:{TOOL_FOLDERS}", std::env::var("PATH").unwrap_or_default());
     let mut command = Command::new(name);
+
     command
         .env("PATH", path)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .kill_on_drop(true);
+
     command
 }
 
 /// Runs a command of [`tool`] with this input. Returns its output, or its message as the error.
 pub(crate) async fn feed(command: &mut Command, input: &str) -> io::Result<String> {
     let mut child = command.stdin(Stdio::piped()).spawn()?;
+
     child
         .stdin
         .take()
         .expect("a piped stdin")
         .write_all(input.as_bytes())
         .await?;
+
     let output = child.wait_with_output().await?;
+
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
+
     Err(io::Error::other(
         String::from_utf8_lossy(&output.stderr)
             .trim()

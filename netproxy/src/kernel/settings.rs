@@ -17,6 +17,7 @@ const ENTRIES_PER_BUCKET: u64 = 4;
 
 const TABLE: &str = "proc/sys/net/netfilter/nf_conntrack_max";
 const BUCKETS: &str = "sys/module/nf_conntrack/parameters/hashsize";
+
 /// The least seconds until an idle connection is forgotten; the kernel's own five days stay. An application that does not close
 /// its side for a while must not lose the connection, so the second one is longer than the kernel's minute.
 const TIMEOUTS: [(&str, u64); 2] = [
@@ -29,6 +30,7 @@ const TIMEOUTS: [(&str, u64); 2] = [
         3_600,
     ),
 ];
+
 /// Otherwise a packet outside the TCP window is not translated, and its receiver resets the connection.
 const LIBERAL: &str = "proc/sys/net/netfilter/nf_conntrack_tcp_be_liberal";
 const CONNECTION_REUSE: &str = "proc/sys/net/ipv4/vs/conn_reuse_mode";
@@ -37,6 +39,7 @@ const CONNECTION_REUSE: &str = "proc/sys/net/ipv4/vs/conn_reuse_mode";
 pub fn tune_connection_tracking() {
     // The table serves the whole host, whichever CPUs this process may use.
     let online = fs::read_to_string("/proc/stat").unwrap_or_default();
+
     let cpus = online
         .lines()
         .skip(1)
@@ -54,6 +57,7 @@ pub(crate) fn tracking_timeouts() -> [u64; 2] {
 /// Prepares IPVS for clients that reuse a port.
 pub fn tune_connection_reuse() {
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
+
     if needs_connection_reuse(&release) {
         report(CONNECTION_REUSE, set(Path::new("/"), CONNECTION_REUSE, 0));
     }
@@ -80,9 +84,11 @@ pub(crate) fn filter_bridge(family: IpFamily) -> io::Result<()> {
 /// Lets the host forward packets.
 pub(crate) fn forward(family: IpFamily) -> io::Result<()> {
     const IPV6: &str = "proc/sys/net/ipv6/conf/all/forwarding";
+
     if family == IpFamily::V4 {
         return switch_on("proc/sys/net/ipv4/ip_forward");
     }
+
     // With forwarding, the kernel drops the default routes that routers have advertised, unless the device has this value.
     if current(Path::new("/"), IPV6)? == 0 {
         for device in advertised(&fs::read_to_string("/proc/thread-self/net/ipv6_route")?) {
@@ -93,6 +99,7 @@ pub(crate) fn forward(family: IpFamily) -> io::Result<()> {
             )?;
         }
     }
+
     switch_on(IPV6)
 }
 
@@ -100,6 +107,7 @@ pub(crate) fn forward(family: IpFamily) -> io::Result<()> {
 fn advertised(routes: &str) -> impl Iterator<Item = &str> {
     /// RTF_DEFAULT and RTF_ADDRCONF.
     const FLAGS: u32 = 0x5_0000;
+
     routes.lines().filter_map(|line| {
         let mut words = line.split_whitespace().skip(8);
         let flags = u32::from_str_radix(words.next()?, 16).ok()?;
@@ -109,9 +117,11 @@ fn advertised(routes: &str) -> impl Iterator<Item = &str> {
 
 fn switch_on(name: &str) -> io::Result<()> {
     let named = |error: io::Error| io::Error::new(error.kind(), format!("cannot set /{name}: {error}"));
+
     if raise(Path::new("/"), name, 1).map_err(named)? {
         tracing::info!(setting = name, "changed a kernel setting for pods");
     }
+
     Ok(())
 }
 
@@ -130,6 +140,7 @@ fn tune(root: &Path, cpus: u64) {
     report(TABLE, raise(root, TABLE, entries));
     report(BUCKETS, raise(root, BUCKETS, entries / ENTRIES_PER_BUCKET));
     report(LIBERAL, set(root, LIBERAL, 1));
+
     for (name, seconds) in TIMEOUTS {
         report(name, raise(root, name, seconds));
     }
@@ -141,6 +152,7 @@ fn needs_connection_reuse(release: &str) -> bool {
     let mut parts = release
         .split(['.', '-'])
         .map_while(|part| part.parse::<u32>().ok());
+
     let version = (parts.next().unwrap_or(0), parts.next().unwrap_or(0));
     ((4, 1)..(5, 9)).contains(&version)
 }
@@ -159,6 +171,7 @@ fn set(root: &Path, name: &str, value: u64) -> io::Result<bool> {
     if current(root, name)? == value {
         return Ok(false);
     }
+
     fs::write(root.join(name), value.to_string())?;
     Ok(true)
 }
@@ -188,16 +201,20 @@ mod tests {
     /// directory only contains those of `before`.
     fn check(name: &str, cpus: u64, before: &[(&str, u64)], after: &[u64]) {
         let root = std::env::temp_dir().join(format!("netproxy-settings-{}-{name}", std::process::id()));
+
         for (setting, value) in before {
             let path = root.join(setting);
             fs::create_dir_all(path.parent().expect("a folder")).expect("creates the folder");
             fs::write(path, format!("{value}\n")).expect("writes");
         }
+
         tune(&root, cpus);
+
         let found: Vec<u64> = before
             .iter()
             .map(|(setting, _)| current(&root, setting).expect("a value"))
             .collect();
+
         fs::remove_dir_all(&root).expect("removes");
         assert_eq!(found, after, "{name}");
     }
@@ -210,16 +227,19 @@ mod tests {
             (TIMEOUTS[0].0, 432_000),
             (TIMEOUTS[1].0, 60),
         ];
+
         check("small", 2, &fresh, &[131_072, 65_536, 432_000, 3_600]);
         check("medium", 16, &fresh, &[524_288, 131_072, 432_000, 3_600]);
         check("large", 128, &fresh, &[1_048_576, 262_144, 432_000, 3_600]);
         check("short", 2, &[(TIMEOUTS[0].0, 600)], &[86_400]);
+
         check(
             "chosen",
             2,
             &[(TABLE, 2_000_000), (BUCKETS, 500_000)],
             &[2_000_000, 500_000],
         );
+
         // Without the size of the table, the other settings are still changed.
         check("restricted", 2, &fresh[2..], &[432_000, 3_600]);
     }
@@ -229,6 +249,7 @@ mod tests {
         let route = |flags: &str, device: &str| {
             format!("0 00 0 00 fe80 00000400 00000001 00000000 {flags} {device:>8}\n")
         };
+
         let routes = route("00450003", "eth0") + &route("00000003", "eth1") + &route("00040001", "cni0");
         assert_eq!(advertised(&routes).collect::<Vec<_>>(), ["eth0"]);
     }

@@ -70,9 +70,11 @@ impl NftTables {
             elements,
             after,
         } = transaction;
+
         if before.is_empty() && after.is_empty() && elements.len() <= ELEMENTS_MAX {
             return self.change_elements(table, elements);
         }
+
         let script = transaction.script();
         self.script_bytes += script.len() as u64;
         Nft.apply(&script).await
@@ -82,7 +84,9 @@ impl NftTables {
         if changes.is_empty() {
             return Ok(());
         }
+
         let requests: Vec<NetlinkRequest> = changes.iter().map(|change| request(table, change)).collect();
+
         self.netfilter
             .send_transaction(&batch_message(BEGIN), &requests, &batch_message(END))
             .map_err(|error| {
@@ -108,6 +112,7 @@ impl TableMonitor {
     pub(crate) fn of(table: &'static str, family: IpFamily) -> Self {
         let mut checks = tokio::time::interval(std::time::Duration::from_secs(2));
         checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
         Self {
             table,
             family,
@@ -120,6 +125,7 @@ impl TableMonitor {
     pub(crate) async fn lost(&mut self) -> io::Error {
         loop {
             self.checks.tick().await;
+
             if self.is_lost().unwrap_or(false) {
                 return io::Error::other(format!(
                     "another program has deleted or emptied the nftables table {}",
@@ -135,17 +141,21 @@ impl TableMonitor {
             flags: 0,
             body: in_table(self.family, self.table).0,
         };
+
         let found = Netlink::open(NETLINK_NETFILTER)?.query(&request, false);
         let mut is_lost = found.is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
+
         for (family, had_rules) in [IpFamily::V4, IpFamily::V6].into_iter().zip(&mut self.had_rules) {
             let request = NetlinkRequest {
                 kind: GET_RULE,
                 flags: 0,
                 body: in_table(family, self.table).0,
             };
+
             let has_rules = Netlink::open(NETLINK_NETFILTER)?.has_any(&request)?;
             is_lost |= std::mem::replace(had_rules, has_rules) && !has_rules;
         }
+
         Ok(is_lost)
     }
 }
@@ -158,8 +168,10 @@ pub(crate) fn generation_with(family: &str, table: &str) -> Option<u32> {
         "ip6" => IPV6,
         _ => INET,
     };
+
     let mut netfilter = Netlink::open(NETLINK_NETFILTER).ok()?;
     let body = NetlinkBody::new(&[family, 0, 0, 0]).text(LIST_TABLE, table);
+
     netfilter
         .query(
             &NetlinkRequest {
@@ -170,6 +182,7 @@ pub(crate) fn generation_with(family: &str, table: &str) -> Option<u32> {
             false,
         )
         .ok()?;
+
     let answers = netfilter
         .query(
             &NetlinkRequest {
@@ -180,6 +193,7 @@ pub(crate) fn generation_with(family: &str, table: &str) -> Option<u32> {
             false,
         )
         .ok()?;
+
     attribute(answers.first()?.get(4..)?, FIRST)?
         .try_into()
         .ok()
@@ -192,6 +206,7 @@ fn in_table(family: IpFamily, table: &str) -> NetlinkBody {
 
 fn batch_message(kind: u16) -> NetlinkRequest {
     let [high, low] = SUBSYSTEM.to_be_bytes();
+
     NetlinkRequest {
         kind,
         flags: 0,
@@ -209,17 +224,21 @@ fn request(
 ) -> NetlinkRequest {
     let data = |fields: &[NftField]| NetlinkBody::default().with(FIRST, &bytes(fields));
     let mut entry = NetlinkBody::default().nested(FIRST, &data(&element.key));
+
     if *is_added && !element.value.is_empty() {
         entry = entry.nested(VALUE, &data(&element.value));
     }
+
     let body = in_table(*family, table)
         .text(LIST_SET, &element.set)
         .nested(LIST_ELEMENTS, &NetlinkBody::default().nested(FIRST, &entry));
+
     let (kind, flags) = if *is_added {
         (NEW_ELEMENT, CREATE)
     } else {
         (DELETE_ELEMENT, 0)
     };
+
     NetlinkRequest {
         kind,
         flags,
@@ -236,12 +255,15 @@ mod tests {
         // The namespace ends with the thread.
         let checks = async {
             let fill = |ip| format!("table {ip} t {{\n chain c {{\n accept\n }}\n}}\n");
+
             if nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).is_err()
                 || Nft.apply("").await.is_err()
             {
                 return;
             }
+
             let mut presence = TableMonitor::of("t", IpFamily::V4);
+
             for damage in [
                 "flush table ip t",
                 "flush table ip6 t",
@@ -251,17 +273,20 @@ mod tests {
                 Nft.apply(&(fill("ip") + &fill("ip6") + "add table ip other"))
                     .await
                     .expect("valid rules");
+
                 assert!(!presence.is_lost().expect("an answer"), "before {damage}");
                 Nft.apply(damage).await.expect("a valid command");
                 assert!(presence.is_lost().expect("an answer"), "{damage}");
             }
         };
+
         let runtime = || {
             tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build()
                 .expect("a runtime")
         };
+
         std::thread::spawn(move || runtime().block_on(checks))
             .join()
             .expect("the checks hold");

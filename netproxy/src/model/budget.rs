@@ -29,14 +29,18 @@ impl NamespaceBudgets {
     pub fn set(&mut self, namespace: &str, name: &str, weight: Option<usize>) -> BTreeSet<String> {
         let budget = self.0.entry(namespace.to_owned()).or_default();
         budget.remove(name);
+
         weight
             .into_iter()
             .for_each(|weight| budget.insert(name, weight.min(WEIGHT_MAX / 2)));
+
         let mut changed = budget.balance();
         changed.insert(name.to_owned());
+
         if budget.weights.is_empty() {
             self.0.remove(namespace);
         }
+
         changed
     }
 
@@ -48,7 +52,9 @@ impl NamespaceBudgets {
         else {
             return false;
         };
+
         let first = left_out.first().map(|(weight, name)| (*weight, name.as_str()));
+
         weights
             .get(name)
             .zip(first)
@@ -61,16 +67,20 @@ impl NamespaceBudget {
         let Some((name, weight)) = self.weights.remove_entry(name) else {
             return;
         };
+
         let entry = (weight, name);
+
         if self.served.remove(&entry) {
             self.total -= weight;
         }
+
         self.left_out.remove(&entry);
     }
 
     fn insert(&mut self, name: &str, weight: usize) {
         self.weights.insert(name.to_owned(), weight);
         let entry = (weight, name.to_owned());
+
         if self.left_out.first().is_some_and(|first| *first < entry) {
             self.left_out.insert(entry);
         } else {
@@ -81,6 +91,7 @@ impl NamespaceBudget {
 
     fn balance(&mut self) -> BTreeSet<String> {
         let mut moved = BTreeSet::new();
+
         while self.total > WEIGHT_MAX
             && let Some(largest) = self.served.pop_last()
         {
@@ -88,6 +99,7 @@ impl NamespaceBudget {
             moved.insert(largest.1.clone());
             self.left_out.insert(largest);
         }
+
         while self
             .left_out
             .first()
@@ -98,6 +110,7 @@ impl NamespaceBudget {
             moved.insert(smallest.1.clone());
             self.served.insert(smallest);
         }
+
         moved
     }
 }
@@ -114,30 +127,38 @@ mod tests {
         let mut view = BTreeSet::new();
         let mut seed = 1_usize;
         let mut most_left_out = 0;
+
         let mut random = |bound: usize| {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             (seed >> 33) % bound
         };
+
         budgets.set("other", "0", Some(WEIGHT_MAX));
+
         for _ in 0..5000 {
             let name = random(20).to_string();
             let weight = (random(4) > 0).then(|| 1 << random(21));
             weights.remove(&name);
             weights.extend(weight.map(|weight: usize| (name.clone(), weight.min(WEIGHT_MAX / 2))));
+
             for name in budgets.set("a", &name, weight) {
                 view.remove(&name);
                 view.extend(budgets.is_left_out("a", &name).then_some(name));
             }
+
             let sorted: BTreeSet<_> = weights.iter().map(|(a, b)| (b, a)).collect();
             let mut total = 0;
+
             let beyond = sorted.into_iter().skip_while(|(weight, _)| {
                 total += **weight;
                 total <= WEIGHT_MAX
             });
+
             assert_eq!(view, beyond.map(|(_, name)| name.clone()).collect());
             assert!(!budgets.is_left_out("other", "0"));
             most_left_out = most_left_out.max(view.len());
         }
+
         assert!(most_left_out > 2);
     }
 }

@@ -106,21 +106,26 @@ impl ClusterHosts {
         for address in addresses.difference(&former) {
             *self.node_counts.entry(*address).or_default() += 1;
         }
+
         for address in former.difference(&addresses) {
             let count = self
                 .node_counts
                 .get_mut(address)
                 .expect("an address is counted while a node has it");
+
             *count -= 1;
+
             if *count == 0 {
                 self.node_counts.remove(address);
             }
         }
 
         let changed = former.symmetric_difference(&addresses).copied().collect();
+
         if !addresses.is_empty() {
             self.nodes.insert(name.to_owned(), addresses);
         }
+
         changed
     }
 
@@ -161,6 +166,7 @@ impl ClusterHosts {
         if self.local.addresses.contains(&address) {
             return Some(HostConflict::HostAddress);
         }
+
         if is_within(&self.reservations.service_ranges, address) {
             return None;
         }
@@ -168,9 +174,11 @@ impl ClusterHosts {
         if self.is_in_use(address) {
             return Some(HostConflict::HostAddress);
         }
+
         if is_within(&self.local.networks, address) {
             return Some(HostConflict::HostNetwork);
         }
+
         self.address_conflict(address)
     }
 
@@ -192,6 +200,7 @@ impl ClusterHosts {
         if !is_unicast(address) {
             return Some(HostConflict::NotUnicast);
         }
+
         is_within(&self.reservations.pod_ranges, address).then_some(HostConflict::PodAddress)
     }
 }

@@ -69,6 +69,7 @@ pub fn service(service: &core::Service) -> Option<Service> {
         service.metadata.namespace.as_ref()?,
         service.metadata.name.as_ref()?,
     );
+
     if service
         .metadata
         .labels
@@ -77,25 +78,32 @@ pub fn service(service: &core::Service) -> Option<Service> {
     {
         return None;
     }
+
     let spec = service.spec.as_ref()?;
+
     let headless = spec
         .cluster_ip
         .as_deref()
         .is_none_or(|address| address.is_empty() || address == HEADLESS);
+
     if headless || spec.type_.as_deref() == Some("ExternalName") {
         return None;
     }
+
     let cluster = spec
         .cluster_ips
         .clone()
         .unwrap_or_else(|| spec.cluster_ip.iter().cloned().collect());
+
     let balancer = balancer_addresses(service, false);
     let condition = balancer_condition(service);
     let hosted = balancer_addresses(service, true);
+
     // Another controller may have replaced the addresses and left the condition.
     let is_assigned = condition.is_some_and(|condition| names_all(condition, balancer.iter().chain(&hosted)));
     let mut external = addresses(spec.external_ips.iter().flatten());
     external.extend(&balancer);
+
     Some(Service {
         hosted: if is_assigned { hosted } else { Vec::new() },
         is_announced: is_assigned,
@@ -119,6 +127,7 @@ pub fn service(service: &core::Service) -> Option<Service> {
 /// The condition of a Service to which the built-in load balancer has given addresses.
 fn balancer_condition(service: &core::Service) -> Option<&Condition> {
     let conditions = service.status.as_ref()?.conditions.as_ref()?;
+
     conditions
         .iter()
         .find(|condition| condition.type_ == BALANCER_CONDITION && condition.status == "True")
@@ -131,6 +140,7 @@ fn names_all<'a>(condition: &Condition, mut addresses: impl Iterator<Item = &'a 
         .split([' ', ','])
         .filter_map(|word| word.parse().ok())
         .collect();
+
     addresses.all(|address| named.contains(address))
 }
 
@@ -145,12 +155,14 @@ fn source_ranges(service: &core::Service, spec: &core::ServiceSpec, is_built_in:
         .flatten()
         .map(String::as_str)
         .collect();
+
     if texts.is_empty() && is_built_in {
         let annotation = service
             .metadata
             .annotations
             .as_ref()
             .and_then(|all| all.get(RANGES_ANNOTATION));
+
         texts.extend(
             annotation
                 .filter(|text| !text.trim().is_empty())
@@ -158,7 +170,9 @@ fn source_ranges(service: &core::Service, spec: &core::ServiceSpec, is_built_in:
                 .flat_map(|text| text.split(',')),
         );
     }
+
     let mut ranges: Vec<IpRange> = texts.iter().filter_map(|text| IpRange::parse(text)).collect();
+
     if !texts.is_empty() && (is_built_in || ranges.len() < texts.len()) {
         // No client has the unspecified address, so its range closes a family.
         for none in [
@@ -170,6 +184,7 @@ fn source_ranges(service: &core::Service, spec: &core::ServiceSpec, is_built_in:
             }
         }
     }
+
     ranges
 }
 
@@ -178,14 +193,17 @@ fn balancer_addresses(service: &core::Service, is_proxy: bool) -> Vec<IpAddr> {
         .status
         .as_ref()
         .and_then(|status| status.load_balancer.as_ref());
+
     let ingress = balancer
         .and_then(|balancer| balancer.ingress.as_ref())
         .into_iter()
         .flatten();
+
     // A load balancer in proxy mode terminates connections itself, so the node must not bypass it.
     let selected = ingress
         .filter(|ingress| (ingress.ip_mode.as_deref() == Some("Proxy")) == is_proxy)
         .filter_map(|ingress| ingress.ip.as_ref());
+
     addresses(selected)
 }
 
@@ -197,13 +215,16 @@ fn affinity(spec: &core::ServiceSpec) -> Option<Duration> {
     if spec.session_affinity.as_deref() != Some("ClientIP") {
         return None;
     }
+
     let config = spec
         .session_affinity_config
         .as_ref()
         .and_then(|config| config.client_ip.as_ref());
+
     let seconds = config
         .and_then(|config| config.timeout_seconds)
         .unwrap_or(AFFINITY_SECONDS);
+
     Some(Duration::from_secs(u64::try_from(seconds).unwrap_or_default()))
 }
 
@@ -234,8 +255,10 @@ pub fn slice(slice: &discovery::EndpointSlice) -> Option<SliceEndpoints> {
     let labels = slice.metadata.labels.as_ref()?;
     let service = id_of(slice.metadata.namespace.as_ref()?, labels.get(SERVICE_LABEL)?);
     let mut endpoints = Vec::new();
+
     // The API does not check the addresses of the type FQDN, so they could be loopback or link-local ones.
     let is_only_for_dns = labels.contains_key(HEADLESS_LABEL) || slice.address_type == "FQDN";
+
     let ports = if is_only_for_dns {
         &[]
     } else {
@@ -246,12 +269,15 @@ pub fn slice(slice: &discovery::EndpointSlice) -> Option<SliceEndpoints> {
         let Some(protocol) = protocol(port.protocol.as_deref()) else {
             continue;
         };
+
         let Some(number) = port.port else {
             continue;
         };
+
         let Ok(number) = u16::try_from(number) else {
             continue;
         };
+
         for endpoint in slice.endpoints.iter().flatten() {
             let Some(address) = endpoint
                 .addresses
@@ -260,8 +286,10 @@ pub fn slice(slice: &discovery::EndpointSlice) -> Option<SliceEndpoints> {
             else {
                 continue;
             };
+
             let conditions = endpoint.conditions.clone().unwrap_or_default();
             let terminating = conditions.terminating == Some(true);
+
             endpoints.push(PortEndpoint {
                 port_name: port.name.clone().unwrap_or_default(),
                 protocol,
@@ -273,6 +301,7 @@ pub fn slice(slice: &discovery::EndpointSlice) -> Option<SliceEndpoints> {
             });
         }
     }
+
     Some(SliceEndpoints {
         service,
         name: slice.metadata.name.clone()?,
@@ -317,15 +346,18 @@ mod tests {
                 "type": BALANCER_CONDITION, "status": built_in, "reason": "", "message": "",
                 "lastTransitionTime": "2026-01-01T00:00:00Z",
             });
+
             let tree = json!({
                 "apiVersion": "v1", "kind": "Service",
                 "metadata": { "namespace": "a", "name": "web", "annotations": { RANGES_ANNOTATION: annotation } },
                 "spec": { "clusterIP": "10.96.0.9", "loadBalancerSourceRanges": field },
                 "status": { "conditions": [condition] },
             });
+
             let ranges = service(&json_tree::from_value(tree).unwrap())
                 .unwrap()
                 .source_ranges;
+
             assert_eq!(
                 ranges
                     .iter()
@@ -336,19 +368,23 @@ mod tests {
                 "{field:?} {annotation}"
             );
         };
+
         check("True", &[], " ", "");
+
         check(
             "True",
             &[],
             " 192.0.2.0/24, 2001:db8::/32",
             "192.0.2.0/24 2001:db8::/32",
         );
+
         check(
             "True",
             &["198.51.100.0/24 "],
             "192.0.2.0/24",
             "198.51.100.0/24 ::/128",
         );
+
         check("True", &["2001:db8::/32"], "", "2001:db8::/32 0.0.0.0/32");
         check("True", &[], "office", "0.0.0.0/32 ::/128");
         check("False", &["192.000.2.0/24"], "", "0.0.0.0/32 ::/128");
@@ -363,6 +399,7 @@ mod tests {
                 "type": BALANCER_CONDITION, "status": "True", "reason": "Assigned",
                 "message": "assigned 192.0.2.240, 2001:db8::1", "lastTransitionTime": "2026-01-01T00:00:00Z",
             });
+
             let tree = json!({
                 "apiVersion": "v1", "kind": "Service",
                 "metadata": { "namespace": "a", "name": "web" },

@@ -30,18 +30,23 @@ const NARROW_PORTS_MAX: usize = 10;
 /// Removes the external addresses that do not fit, those of load balancers last. Returns whether there were any.
 pub(super) fn limit_addresses(service: &mut Service) -> bool {
     let ports = service.ports.len().max(1);
+
     let room = (SOCKETS_MAX / ports)
         .saturating_sub(service.cluster.len())
         .min(ADDRESSES_MAX);
+
     // An address without all of its source ranges would admit other clients than the Service names.
     let ranges = service.source_ranges.len().max(1);
+
     let guarded = if ranges > SOURCE_RANGES_MAX {
         0
     } else {
         room.min(SOCKETS_MAX / ports / ranges)
     };
+
     let mut seen = BTreeSet::<IpAddr>::new();
     let mut kept = BTreeSet::new();
+
     for (addresses, room) in [(&service.balancer, guarded), (&service.external, room)] {
         for address in addresses {
             if seen.insert(*address) && kept.len() < room {
@@ -49,13 +54,16 @@ pub(super) fn limit_addresses(service: &mut Service) -> bool {
             }
         }
     }
+
     for addresses in [&mut service.balancer, &mut service.external, &mut service.hosted] {
         let mut left = kept.clone();
         addresses.retain(|address| left.remove(address));
     }
+
     if service.balancer.is_empty() {
         service.source_ranges.clear();
     }
+
     kept.len() < seen.len()
 }
 
@@ -63,6 +71,7 @@ pub(super) fn limit_addresses(service: &mut Service) -> bool {
 pub(super) fn backends_max(service: &Service) -> usize {
     let ports = service.ports.len().max(1);
     let max = PATHS_MAX / ports / (service.cluster.len() + service.external.len()).max(1);
+
     service
         .affinity
         .map_or(max, |_| max.min(AFFINITIES_MAX / ports))
@@ -90,18 +99,21 @@ pub fn weight_of_slice(slice: &EndpointSlice) -> Option<usize> {
         .as_ref()
         .map(Vec::len)
         .filter(|ports| *ports > NARROW_PORTS_MAX)?;
+
     let addresses: usize = slice
         .endpoints
         .iter()
         .flatten()
         .map(|endpoint| endpoint.addresses.len())
         .sum();
+
     Some((addresses * ports).min(SOCKETS_MAX) * ENDPOINT_WEIGHT)
 }
 
 /// Returns a copy of a slice with the endpoints that fit, the ready ones first. `None` if all fit.
 pub fn limited(slice: &EndpointSlice) -> Option<EndpointSlice> {
     let mut room = (SOCKETS_MAX / slice.ports.as_ref().map_or(0, Vec::len).max(1)).max(1);
+
     if slice
         .endpoints
         .iter()
@@ -112,19 +124,23 @@ pub fn limited(slice: &EndpointSlice) -> Option<EndpointSlice> {
     {
         return None;
     }
+
     let mut limited = slice.clone();
     let endpoints = limited.endpoints.get_or_insert_default();
+
     endpoints.sort_by_key(|endpoint| {
         endpoint
             .conditions
             .as_ref()
             .is_some_and(|conditions| conditions.ready == Some(false))
     });
+
     endpoints.retain_mut(|endpoint| {
         endpoint.addresses.truncate(room);
         room -= endpoint.addresses.len();
         !endpoint.addresses.is_empty()
     });
+
     Some(limited)
 }
 
@@ -152,13 +168,16 @@ mod tests {
             port,
             node_port: None,
         };
+
         let id = ServiceId {
             namespace: "a".into(),
             name: "web".into(),
         };
+
         let cluster = addresses(0, 1);
         let external = addresses(1, external);
         let ports = (1..=ports).map(port).collect();
+
         Service {
             id,
             cluster,
@@ -173,14 +192,18 @@ mod tests {
         let ports: Vec<_> = (1..=ports)
             .map(|port| json!({"name": format!("p{port}"), "port": port}))
             .collect();
+
         let endpoint = |(at, address)| json!({"addresses": [address], "conditions": {"ready": at > 0}});
+
         let endpoints: Vec<_> = addresses(1 << 16, count)
             .into_iter()
             .enumerate()
             .map(endpoint)
             .collect();
+
         let metadata =
             json!({"name": "web-1", "namespace": "a", "labels": {"kubernetes.io/service-name": "web"}});
+
         json_tree::from_value(
             json!({"metadata": metadata, "addressType": "IPv4", "ports": ports, "endpoints": endpoints}),
         )
@@ -199,15 +222,18 @@ mod tests {
                 affinity: seconds.map(Duration::from_secs),
                 ..service(ports, external)
             };
+
             let mut state = ServiceModel::default();
             let id = service.id.clone();
             state.set_service(id.clone(), Some(service));
             state.set_slice(slice(&endpoints(ports, pods)).unwrap());
             assert_eq!(state.omissions(&id).len(), omissions);
             let frontends = state.frontends(&id, "node");
+
             let FrontendBackends::To(backends) = &frontends[0].outside else {
                 panic!("no backends")
             };
+
             assert_eq!(
                 (frontends.len(), (frontends[0].external.len(), backends.len())),
                 (ports.into(), expected)
@@ -218,15 +244,19 @@ mod tests {
     #[test]
     fn a_namespace_beyond_its_budget_loses_its_largest_service() {
         let mut state = ServiceModel::default();
+
         let id = |namespace: &str, name: &str| ServiceId {
             namespace: namespace.into(),
             name: name.into(),
         };
+
         let mut first = 0;
+
         let mut add = |state: &mut ServiceModel, id: ServiceId, pods: u32| {
             first += 1000;
             let cluster = addresses(first, 1);
             let external = addresses(first + 1, 499);
+
             state.set_service(
                 id.clone(),
                 Some(Service {
@@ -236,13 +266,16 @@ mod tests {
                     ..service(1, 0)
                 }),
             );
+
             state.set_slice(SliceEndpoints {
                 service: id,
                 ..slice(&endpoints(1, pods)).unwrap()
             })
         };
+
         let large = id("a", "large");
         let other = id("b", "large");
+
         for (id, pods) in [
             (large.clone(), 900),
             (other.clone(), 900),
@@ -250,7 +283,9 @@ mod tests {
         ] {
             add(&mut state, id, pods);
         }
+
         assert!(add(&mut state, id("a", "third"), 700).contains(&large));
+
         assert_eq!(
             (
                 state.frontends(&large, "node").len(),
@@ -258,11 +293,14 @@ mod tests {
             ),
             (0, 1)
         );
+
         assert_eq!(
             (state.frontends(&other, "node").len(), state.services().count()),
             (1, 3)
         );
+
         assert!(state.remove_slice(&id("a", "third"), "web-1").contains(&large));
+
         assert_eq!(
             (
                 state.frontends(&large, "node")[0].external.len(),
@@ -276,11 +314,14 @@ mod tests {
     fn an_address_is_never_served_without_its_source_ranges() {
         let mut service = service(1000, 2);
         service.balancer = addresses(2, 1);
+
         service.source_ranges = addresses(0, 101)
             .into_iter()
             .map(|address| IpRange::around(address, 32))
             .collect();
+
         assert!(limit_addresses(&mut service));
+
         assert_eq!(
             (service.external, service.balancer),
             (addresses(1, 1), Vec::new())
@@ -292,6 +333,7 @@ mod tests {
         assert!(limited(&endpoints(100, 1000)).is_none());
         let kept = limited(&endpoints(20_000, 1000)).unwrap().endpoints.unwrap();
         assert_eq!(kept.len(), 5);
+
         assert!(
             kept.iter()
                 .all(|endpoint| endpoint.conditions.as_ref().unwrap().ready == Some(true))

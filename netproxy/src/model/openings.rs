@@ -41,6 +41,7 @@ impl OpenRanges {
             .into_iter()
             .map(|range| IpRange::around(range.first(), range.bits()))
             .collect();
+
         ranges.sort_unstable();
         ranges.dedup_by(|later, earlier| earlier.contains(later.first()));
         Self(ranges)
@@ -73,16 +74,20 @@ impl NodeExposure {
             let on_host = external.filter(|external| host.contains(external));
             let mut candidates = on_host.into_iter().chain([*own]).chain(host.iter().copied());
             let served = candidates.find(|address| is_of_family(address) && ranges.contains(*address))?;
+
             Some(BalancerAddress {
                 shown: external.filter(|_| on_host.is_none()).unwrap_or(served),
                 served,
             })
         };
+
         let balancers: Vec<BalancerAddress> = node.iter().filter_map(choose).collect();
+
         let is_default = balancers
             .iter()
             .map(|chosen| (chosen.shown, chosen.served))
             .eq(node.iter().map(|own| (*own, *own)));
+
         Self {
             ranges,
             balancers: (!is_default).then_some(balancers),
@@ -97,6 +102,7 @@ impl NodeExposure {
             .as_ref()?
             .iter()
             .map(|address| address.shown.to_string());
+
         Some(shown.collect::<Vec<_>>().join(","))
     }
 
@@ -110,12 +116,15 @@ impl NodeExposure {
                 .filter(|address| node.contains(address))
                 .collect();
         };
+
         let is_listed = |own: &&BalancerAddress| {
             let is_own = |address: &IpAddr| *address == own.shown || node.contains(address);
+
             listed
                 .iter()
                 .any(|address| IpFamily::of(*address) == IpFamily::of(own.served) && is_own(address))
         };
+
         balancers.iter().filter(is_listed).map(|own| own.served).collect()
     }
 
@@ -128,6 +137,7 @@ impl NodeExposure {
         let Some((advertised, own)) = self.server else {
             return;
         };
+
         for endpoint in slice
             .endpoints
             .iter_mut()
@@ -161,11 +171,13 @@ mod tests {
         let node = addresses("10.0.0.5 fd00::5");
         let host = addresses("192.0.2.5 10.0.0.5 fd00::5");
         let chosen = NodeExposure::new(ranges(open), &node, &addresses(external), &host).balancers;
+
         let shown = chosen.map(|all| {
             all.iter()
                 .map(|one| format!("{}@{}", one.shown, one.served))
                 .collect::<Vec<_>>()
         });
+
         assert_eq!(shown.map_or("default".to_owned(), |all| all.join(" ")), expected);
     }
 
@@ -185,6 +197,7 @@ mod tests {
     fn ranges_do_not_overlap() {
         let merged =
             ranges("10.1.0.0/16 10.0.0.7/8 192.0.2.1/32 10.0.0.0/24 10.200.0.0/16 192.0.2.1/32 ::/0");
+
         assert_eq!(
             merged,
             OpenRanges(

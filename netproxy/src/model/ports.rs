@@ -22,6 +22,7 @@ impl PortIndex {
                 .or_default()
                 .insert(service.id.clone());
         }
+
         for port in external_ports(service) {
             self.external_ports
                 .entry(port)
@@ -34,6 +35,7 @@ impl PortIndex {
         for port in node_ports(service) {
             remove_user(&mut self.node_ports, port, &service.id);
         }
+
         for port in external_ports(service) {
             remove_user(&mut self.external_ports, port, &service.id);
         }
@@ -57,6 +59,7 @@ fn node_ports(service: &Service) -> impl Iterator<Item = PortKey> {
         .ports
         .iter()
         .filter_map(|port| Some((port.protocol, port.node_port?)));
+
     of_ports.chain(service.health_port.map(|port| (Protocol::Tcp, port)))
 }
 
@@ -66,6 +69,7 @@ fn external_ports(service: &Service) -> impl Iterator<Item = PortKey> {
     } else {
         service.ports.as_slice()
     };
+
     ports.iter().map(|port| (port.protocol, port.port))
 }
 
@@ -73,6 +77,7 @@ fn remove_user(index: &mut BTreeMap<PortKey, BTreeSet<ServiceId>>, port: PortKey
     let Some(users) = index.get_mut(&port) else { return };
 
     users.remove(service);
+
     if users.is_empty() {
         index.remove(&port);
     }

@@ -68,6 +68,7 @@ mod tests {
         let read = |text| IpRange::parse(text).map(|range| range.to_string());
         assert_eq!(read(" 10.0.0.0/8 "), Some("10.0.0.0/8".to_owned()));
         assert_eq!(read("fd00::/64"), Some("fd00::/64".to_owned()));
+
         for wrong in ["10.0.0.0", "10.0.0.0/33", "fd00::/129", "10.0.0/8", "x/8", ""] {
             assert_eq!(read(wrong), None, "{wrong}");
         }
@@ -94,6 +95,7 @@ mod tests {
                 .expect("a range")
                 .contains(address.parse().expect("an address"))
         };
+
         assert!(contains("10.244.0.0/16", "10.244.255.1"));
         assert!(!contains("10.244.0.0/16", "10.245.0.1"));
         assert!(contains("10.0.0.1/32", "10.0.0.1"));

@@ -79,14 +79,18 @@ impl ServiceModel {
         self.withdraw(&id, &mut changed);
         self.left_out.remove(&id);
         self.shortened.remove(&id);
+
         if let Some(mut service) = service {
             service.hosted = self.openings.served(&self.addresses, &service.hosted);
             service.external.extend(&service.hosted);
             service.balancer.extend(&service.hosted);
+
             self.shortened
                 .extend(limit_addresses(&mut service).then(|| id.clone()));
+
             self.left_out.insert(id.clone(), service);
         }
+
         changed.append(&mut self.weigh(&id));
         changed
     }
@@ -94,24 +98,30 @@ impl ServiceModel {
     /// Serves the Services that fit after the change of one. Returns those whose frontends may have changed.
     fn weigh(&mut self, id: &ServiceId) -> BTreeSet<ServiceId> {
         let backends = self.backend_counts.get(id).copied().unwrap_or(0);
+
         let weight = self
             .services
             .get(id)
             .or(self.left_out.get(id))
             .map(|service| weight(service, backends));
+
         let mut changed = BTreeSet::new();
+
         for name in self.budgets.set(&id.namespace, &id.name, weight) {
             let id = ServiceId {
                 namespace: id.namespace.clone(),
                 name,
             };
+
             if self.budgets.is_left_out(&id.namespace, &id.name) {
                 self.withdraw(&id, &mut changed);
             } else {
                 self.serve(&id, &mut changed);
             }
+
             changed.insert(id);
         }
+
         changed
     }
 
@@ -119,12 +129,14 @@ impl ServiceModel {
         let Some((id, service)) = self.left_out.remove_entry(id) else {
             return;
         };
+
         for (socket, claim) in claims(&service) {
             let all = self.claims.entry(socket).or_insert_with(|| Vec::with_capacity(1));
             changed.extend(all.first().map(|(_, owner)| owner.clone()));
             all.push((claim, id.clone()));
             all.sort();
         }
+
         changed.extend(self.ports.rivals(&service));
         self.ports.add(&service);
         self.services.insert(id, service);
@@ -134,14 +146,17 @@ impl ServiceModel {
         let Some((id, service)) = self.services.remove_entry(id) else {
             return;
         };
+
         for (socket, _) in claims(&service) {
             let all = self.claims.entry(socket).or_default();
             all.retain(|(_, owner)| *owner != id);
+
             match all.first() {
                 Some((_, owner)) => drop(changed.insert(owner.clone())),
                 None => drop(self.claims.remove(&socket)),
             }
         }
+
         self.ports.remove(&service);
         changed.extend(self.ports.rivals(&service));
         self.left_out.insert(id, service);
@@ -152,6 +167,7 @@ impl ServiceModel {
         let Some(service) = self.services.get(id) else {
             return ServiceExposure::default();
         };
+
         let nodes = service.external_local.then(|| {
             let endpoints = self
                 .slices
@@ -159,17 +175,24 @@ impl ServiceModel {
                 .into_iter()
                 .flat_map(BTreeMap::values)
                 .flat_map(|slice| &slice.endpoints);
+
             let family = service.cluster.first().copied().map(IpFamily::of);
+
             let ready = endpoints
                 .filter(|endpoint| endpoint.ready && Some(IpFamily::of(endpoint.address.ip())) == family);
+
             let pods: BTreeSet<_> = ready
                 .filter_map(|endpoint| Some((endpoint.node.as_ref()?, endpoint.address.ip())))
                 .collect();
+
             let mut nodes = BTreeMap::new();
+
             pods.into_iter()
                 .for_each(|(node, _)| *nodes.entry(node.clone()).or_default() += 1);
+
             nodes
         });
+
         ServiceExposure {
             announced: self.announced(service),
             nodes,
@@ -180,10 +203,12 @@ impl ServiceModel {
     /// Adds or replaces an EndpointSlice. Returns the Services whose frontends may have changed.
     pub fn set_slice(&mut self, mut slice: SliceEndpoints) -> BTreeSet<ServiceId> {
         let mut changed = BTreeSet::new();
+
         if slice.service.is_of_api() {
             let added = self
                 .hosts
                 .add_servers(slice.endpoints.iter().map(|endpoint| endpoint.address));
+
             changed = self.services_at(added);
         }
 
@@ -191,11 +216,13 @@ impl ServiceModel {
         let service = slice.service.clone();
         let count = self.backend_counts.entry(service.clone()).or_default();
         *count += slice.endpoints.len();
+
         let before = self
             .slices
             .entry(service.clone())
             .or_default()
             .insert(slice.name.clone(), slice);
+
         *count -= before.map_or(0, |slice| slice.endpoints.len());
 
         changed.append(&mut self.weigh(&service));
@@ -206,14 +233,17 @@ impl ServiceModel {
     pub fn remove_slice(&mut self, service: &ServiceId, name: &str) -> BTreeSet<ServiceId> {
         if let Some(slices) = self.slices.get_mut(service) {
             let removed = slices.remove(name).map_or(0, |slice| slice.endpoints.len());
+
             self.backend_counts
                 .entry(service.clone())
                 .and_modify(|count| *count -= removed);
+
             if slices.is_empty() {
                 self.slices.remove(service);
                 self.backend_counts.remove(service);
             }
         }
+
         self.weigh(service)
     }
 
@@ -227,16 +257,20 @@ impl ServiceModel {
         let Some(service) = self.services.get(id) else {
             return Vec::new();
         };
+
         let by_port = self.by_port(id);
         let mut frontends = Vec::new();
+
         for port in &service.ports {
             for family in [IpFamily::V4, IpFamily::V6] {
                 let endpoints = by_port
                     .get(&(port.name.as_str(), port.protocol, family))
                     .map_or(&[][..], Vec::as_slice);
+
                 frontends.extend(self.frontend(service, (port, family), endpoints, node));
             }
         }
+
         frontends
     }
 
@@ -244,6 +278,7 @@ impl ServiceModel {
     pub fn omissions(&self, id: &ServiceId) -> Vec<String> {
         const LEFT_OUT: &str = "the Service is not served, because the Services of its namespace together have too many \
                                 addresses, ports and backends; use fewer, or another namespace";
+
         let Some(service) = self.services.get(id) else {
             return self
                 .left_out
@@ -252,18 +287,22 @@ impl ServiceModel {
                 .into_iter()
                 .collect::<Vec<_>>();
         };
+
         let addresses = service.external.len();
         let backends = backends_max(service);
+
         let addresses = self.shortened.contains(id).then(|| {
             format!(
                 "only {addresses} external addresses are served; use fewer addresses, ports or source ranges"
             )
         });
+
         let backends = self
             .by_port(id)
             .values()
             .any(|endpoints| endpoints.len() > backends)
             .then(|| format!("only {backends} backends of each port are used; use fewer addresses or ports"));
+
         addresses
             .into_iter()
             .chain(backends)
@@ -273,6 +312,7 @@ impl ServiceModel {
 
     fn by_port(&self, id: &ServiceId) -> BTreeMap<(&str, Protocol, IpFamily), Vec<&PortEndpoint>> {
         let mut by_port = BTreeMap::<_, Vec<&PortEndpoint>>::new();
+
         for endpoint in self
             .slices
             .get(id)
@@ -285,8 +325,10 @@ impl ServiceModel {
                 endpoint.protocol,
                 IpFamily::of(endpoint.address.ip()),
             );
+
             by_port.entry(key).or_default().push(endpoint);
         }
+
         by_port
     }
 
@@ -300,11 +342,14 @@ impl ServiceModel {
         let owned = |addresses: &[IpAddr], wanted: &[AddressClaim]| {
             self.owned(service, (port, family), addresses, wanted)
         };
+
         service
             .cluster
             .iter()
             .find(|address| IpFamily::of(**address) == family)?;
+
         let (all, local) = self.backends(service, (port, family), endpoints, node);
+
         let chosen = |only_local: bool| match (only_local, all.is_empty(), local.is_empty()) {
             (_, true, _) => FrontendBackends::Reject,
             (false, false, _) => FrontendBackends::To(all.clone()),
@@ -316,6 +361,7 @@ impl ServiceModel {
             &service.external,
             &[AddressClaim::Balancer, AddressClaim::External],
         );
+
         // A rule that rejects would close the port for a program on the host. Without such a program, the host itself rejects.
         if all.is_empty() {
             external.retain(|address| !self.hosts.is_in_use(*address));
@@ -326,16 +372,19 @@ impl ServiceModel {
             .filter(|number| !service.is_ingress && !self.hosts.needs(port.protocol, *number));
 
         let announced = owned(&self.announced(service), &[AddressClaim::Balancer]);
+
         let mut guard = guard(
             service,
             owned(&service.balancer, &[AddressClaim::Balancer]),
             family,
         );
+
         // A host that has the destination address also sends from it.
         if let Some(guard) = &mut guard
             && self.addresses.iter().any(|own| guard.admits(*own))
         {
             let is_local = |address: &IpAddr| announced.contains(address) || self.hosts.local.has(*address);
+
             guard.sources.extend(
                 guard
                     .addresses
@@ -375,10 +424,12 @@ impl ServiceModel {
     ) -> Vec<IpAddr> {
         let owns = |address: &IpAddr| {
             let (claim, owner) = &self.claims[&(*address, port.protocol, port.port)][0];
+
             let conflict = match claim {
                 AddressClaim::Fixed | AddressClaim::Cluster => self.hosts.cluster_ip_conflict(*address),
                 AddressClaim::Balancer | AddressClaim::External => self.external_conflict(*address, port),
             };
+
             wanted.contains(claim) && *owner == service.id && conflict.is_none()
         };
 
@@ -404,20 +455,25 @@ impl ServiceModel {
                 .iter()
                 .copied()
                 .find(|address| IpFamily::of(*address) == family);
+
             let own: Vec<_> = own
                 .zip(port.node_port)
                 .map(SocketAddr::from)
                 .into_iter()
                 .collect();
+
             return (own.clone(), own);
         }
+
         let local: Vec<&PortEndpoint> = endpoints
             .iter()
             .copied()
             .filter(|endpoint| endpoint.node.as_deref() == Some(node))
             .collect();
+
         let near = hinted(endpoints, node, |hints| &hints.nodes)
             .or_else(|| hinted(endpoints, &self.zone, |hints| &hints.zones));
+
         let limited = |endpoints| {
             usable(endpoints)
                 .into_iter()
@@ -425,6 +481,7 @@ impl ServiceModel {
                 .collect::<Box<[_]>>()
                 .into_vec()
         };
+
         (limited(near.as_deref().unwrap_or(endpoints)), limited(&local))
     }
 }
@@ -435,7 +492,9 @@ fn claims(service: &Service) -> Vec<(ServiceSocket, AddressClaim)> {
         (&service.balancer, AddressClaim::Balancer),
         (&service.external, AddressClaim::External),
     ];
+
     let mut claims = Vec::new();
+
     for (addresses, claim) in lists {
         for port in &service.ports {
             claims.extend(
@@ -445,6 +504,7 @@ fn claims(service: &Service) -> Vec<(ServiceSocket, AddressClaim)> {
             );
         }
     }
+
     claims
 }
 
@@ -455,12 +515,15 @@ fn hinted<'a>(
     names: fn(&EndpointHints) -> &Vec<String>,
 ) -> Option<Vec<&'a PortEndpoint>> {
     let ready = || endpoints.iter().copied().filter(|endpoint| endpoint.ready);
+
     if ready().any(|endpoint| names(&endpoint.hints).is_empty()) {
         return None;
     }
+
     let near: Vec<_> = ready()
         .filter(|endpoint| names(&endpoint.hints).iter().any(|name| name == own))
         .collect();
+
     (!near.is_empty()).then_some(near)
 }
 
@@ -472,6 +535,7 @@ fn guard(service: &Service, addresses: Vec<IpAddr>, family: IpFamily) -> Option<
         .copied()
         .filter(|range| range.family() == family)
         .collect();
+
     (!sources.is_empty() && !addresses.is_empty()).then_some(SourceRestriction { addresses, sources })
 }
 
@@ -484,11 +548,14 @@ fn usable(endpoints: &[&PortEndpoint]) -> Vec<SocketAddr> {
             .filter(|endpoint| wanted(endpoint))
             .map(|endpoint| endpoint.address)
             .collect();
+
         found.sort();
         found.dedup();
         found
     };
+
     let ready = addresses(|endpoint| endpoint.ready);
+
     if ready.is_empty() {
         addresses(|endpoint| endpoint.serving_while_terminating)
     } else {
@@ -508,13 +575,16 @@ mod tests {
             namespace: "ns".into(),
             name: "web".into(),
         };
+
         let port = ServicePort {
             name: "http".into(),
             protocol: Protocol::Tcp,
             port: 80,
             node_port: Some(30080),
         };
+
         let mut state = ServiceModel::default();
+
         let service = Service {
             id: id.clone(),
             cluster: vec!["10.96.0.7".parse().expect("an address")],
@@ -527,9 +597,12 @@ mod tests {
             external_local: local,
             ..Service::default()
         };
+
         state.set_service(id.clone(), Some(service));
+
         let endpoints = endpoints.split_whitespace().map(|text| {
             let octet: u8 = text[1..].trim_end_matches(['!', '~']).parse().expect("an octet");
+
             PortEndpoint {
                 port_name: "http".into(),
                 protocol: Protocol::Tcp,
@@ -540,13 +613,16 @@ mod tests {
                 serving_while_terminating: text.ends_with('~'),
             }
         });
+
         state.set_slice(SliceEndpoints {
             service: id.clone(),
             name: "web-1".into(),
             endpoints: endpoints.collect(),
         });
+
         let frontends = state.frontends(&id, "a");
         assert_eq!(frontends.len(), 1);
+
         let shown = match &frontends[0].outside {
             FrontendBackends::Reject => "reject".to_owned(),
             FrontendBackends::Drop => "drop".to_owned(),
@@ -562,9 +638,11 @@ mod tests {
                             .to_owned()
                     })
                     .collect();
+
                 octets.join(" ")
             }
         };
+
         assert_eq!(shown, wanted, "local={local}");
     }
 

@@ -55,9 +55,11 @@ impl PolicyGate {
             }
             _ => 0,
         };
+
         let passing = async {
             loop {
                 let (done, answer) = oneshot::channel();
+
                 let arrival = StartingPod {
                     pod: pod.clone(),
                     uid: uid.clone(),
@@ -65,12 +67,15 @@ impl PolicyGate {
                     position,
                     done,
                 };
+
                 if self.arrivals.send(arrival).await.is_ok() && answer.await.is_ok() {
                     return;
                 }
+
                 tokio::time::sleep(PAUSE).await;
             }
         };
+
         tokio::time::timeout(WAIT_MAX, passing).await.map_err(|_| {
             "the NetworkPolicies of this pod do not apply yet; see the log of the node".to_owned()
         })

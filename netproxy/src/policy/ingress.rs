@@ -26,16 +26,19 @@ pub async fn connect_as_ingress(address: SocketAddr) -> io::Result<TcpStream> {
     } else {
         TcpSocket::new_v6()
     }?;
+
     match address {
         SocketAddr::V4(_) => setsockopt(&socket, sockopt::Ipv4Ttl, &HOP_LIMIT),
         SocketAddr::V6(_) => setsockopt(&socket, sockopt::Ipv6Ttl, &HOP_LIMIT),
     }?;
+
     socket.connect(address).await
 }
 
 /// Whether a peer selects the proxy, whose namespace has these labels.
 pub(super) fn is_selected(peer: &NetworkPolicyPeer, namespace: &Labels) -> bool {
     let labels = Labels::from([("app.kubernetes.io/name".to_owned(), INGRESS_NAMESPACE.to_owned())]);
+
     peer.namespace_selector
         .as_ref()
         .is_some_and(|selector| selector.matches(namespace))
@@ -52,5 +55,6 @@ pub(super) fn packets(family: IpFamily) -> String {
     } else {
         "ip6 hoplimit"
     };
+
     format!("{field} {}", HOP_LIMIT - 1)
 }

@@ -73,13 +73,16 @@ impl From<UntypedObject> for Pod {
         }: UntypedObject,
     ) -> Self {
         (metadata.annotations, metadata.owner_references) = Default::default();
+
         let sidecars = items(&spec["initContainers"])
             .iter()
             .filter(|container| container["restartPolicy"] == "Always");
+
         let ports = items(&spec["containers"])
             .iter()
             .chain(sidecars)
             .flat_map(|container| items(&container["ports"]));
+
         let named = |found: &Value| {
             Some((
                 found["name"].as_str()?.to_owned(),
@@ -87,6 +90,7 @@ impl From<UntypedObject> for Pod {
                 port(&found["containerPort"])?,
             ))
         };
+
         Self {
             metadata,
             node: text(&spec["nodeName"]).to_owned(),
@@ -113,6 +117,7 @@ impl Pod {
                 &pod.addresses,
             )
         });
+
         one == other
     }
 }
@@ -136,13 +141,17 @@ impl From<UntypedObject> for Node {
         }: UntypedObject,
     ) -> Self {
         (metadata.annotations, metadata.labels) = Default::default();
+
         let tunnels = items(&spec["podCIDRs"])
             .iter()
             .filter_map(|range| Some(IpRange::parse(text(range))?.first()));
+
         let internal = items(&status["addresses"])
             .iter()
             .filter(|found| found["type"] == "InternalIP");
+
         let internal = internal.filter_map(|found| text(&found["address"]).parse().ok());
+
         Self {
             metadata,
             sources: tunnels.chain(internal).take(SOURCES_MAX).collect(),

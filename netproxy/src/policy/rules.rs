@@ -48,6 +48,7 @@ impl PeerGroup {
         } else {
             ""
         };
+
         format!("type {}{rest};", syntax(family).address)
     }
 }
@@ -63,6 +64,7 @@ pub fn removal(family: IpFamily) -> String {
 /// Returns a script that replaces the table by one that isolates no pod.
 pub fn base(family: IpFamily) -> String {
     let FamilySyntax { ip, address, .. } = syntax(family);
+
     // Pods have link-local addresses, which no policy knows.
     let link = match family {
         IpFamily::V4 => "",
@@ -72,6 +74,7 @@ pub fn base(family: IpFamily) -> String {
     oifname \"cni0\" ip6 saddr fe80::/10 drop"
         }
     };
+
     format!(
         "{}table {ip} {TABLE} {{
   comment \"Kubernetes network policies\"
@@ -98,6 +101,7 @@ fn rules_of<'a>(policy: &'a NetworkPolicy, direction: &str) -> Option<&'a [Netwo
         .policy_types
         .iter()
         .find(|kind| kind.eq_ignore_ascii_case(direction))?;
+
     Some(if direction == "ingress" {
         &policy.spec.ingress
     } else {
@@ -117,22 +121,28 @@ fn chain_of(policy: &NetworkPolicy, number: u64, direction: &str) -> String {
 pub fn pod(address: IpAddr, policies: &[(&NetworkPolicy, u64)]) -> TableObjects {
     let ip = syntax(IpFamily::of(address)).ip;
     let mut objects = TableObjects::default();
+
     for (direction, peer) in DIRECTIONS {
         let isolating = policies
             .iter()
             .filter(|(policy, _)| rules_of(policy, direction).is_some());
+
         let mut rules: Vec<String> = isolating
             .map(|(policy, number)| format!("jump {}", chain_of(policy, *number, direction)))
             .collect();
+
         if !rules.is_empty() {
             rules.push(format!("{ip} {peer} != {address} counter drop"));
             let chain = format!("{direction}-{address}").replace(':', "_");
+
             objects
                 .verdicts
                 .insert((direction, address.to_string()), format!("jump {chain}"));
+
             objects.chains.insert(chain, rules);
         }
     }
+
     objects
 }
 
@@ -149,25 +159,30 @@ pub fn policy(
     let mut objects = TableObjects::default();
     let mut groups = BTreeSet::new();
     let mut is_cut = false;
+
     let mut set_of = |group: PeerGroup| {
         let fits = groups.len() < GROUPS_MAX || groups.contains(&group);
         is_cut |= !fits;
         groups.extend(fits.then(|| group.clone()));
         fits.then(|| set_of(group))
     };
+
     for (direction, field) in DIRECTIONS {
         let Some(rules) = rules_of(policy, direction) else {
             continue;
         };
+
         let chain = chain_of(policy, number, direction);
         let field = format!("{ip} {field}");
         let mut compiled = Vec::new();
+
         for (index, rule) in rules.iter().enumerate() {
             let allowed: Vec<String> = rule
                 .ports
                 .iter()
                 .filter_map(|port| ports(port, ip, &mut set_of))
                 .collect();
+
             let verdict = match allowed.as_slice() {
                 [] if rule.ports.is_empty() => "accept".to_owned(),
                 [one] => one.clone(),
@@ -177,6 +192,7 @@ pub fn policy(
                     format!("jump {chain}/{index}")
                 }
             };
+
             for peer in &rule.peers {
                 match &peer.ip_block {
                     Some(found) => compiled
@@ -185,26 +201,34 @@ pub fn policy(
                         .extend(set_of(group(policy, peer)).map(|set| format!("{field} @{set} {verdict}"))),
                 }
             }
+
             let selects_proxy = |labels| rule.peers.iter().any(|peer| ingress::is_selected(peer, labels));
+
             if direction == "ingress" && ingress_namespace.is_some_and(selects_proxy) {
                 let packets = ingress::packets(family);
+
                 compiled.extend(
                     set_of(PeerGroup::Nodes).map(|set| format!("{field} @{set} {packets} {verdict}")),
                 );
             }
+
             compiled.extend(rule.peers.is_empty().then_some(verdict));
         }
+
         objects.chains.insert(chain, compiled);
     }
+
     if is_cut {
         let policy = policy.metadata.key();
         tracing::warn!(%policy, limit = GROUPS_MAX, "a NetworkPolicy has too many selectors and port names; the last ones allow nothing");
     }
+
     objects
 }
 
 fn group(policy: &NetworkPolicy, peer: &NetworkPolicyPeer) -> PeerGroup {
     let pods = peer.pod_selector.clone().unwrap_or_default();
+
     match &peer.namespace_selector {
         Some(namespaces) => PeerGroup::Namespaces(namespaces.clone(), pods),
         None => PeerGroup::Namespace(policy.metadata.namespace.clone(), pods),
@@ -217,19 +241,23 @@ fn block(block: &Value, family: IpFamily, field: &str) -> Option<String> {
         let range = IpRange::parse(text(value)).filter(|range| range.family() == family)?;
         Some(IpRange::around(range.first(), range.bits()))
     };
+
     let mut except = items(&block["except"])
         .iter()
         .map(range)
         .collect::<Option<Vec<_>>>()?;
+
     // The ranges in a set must not overlap.
     except.sort();
     except.dedup_by(|next, kept| kept.contains(next.first()));
     let within = range(&block["cidr"])?;
+
     let except = except
         .iter()
         .map(IpRange::to_string)
         .collect::<Vec<_>>()
         .join(", ");
+
     Some(if except.is_empty() {
         format!("{field} {within}")
     } else {
@@ -240,6 +268,7 @@ fn block(block: &Value, family: IpFamily, field: &str) -> Option<String> {
 /// Returns the rule that accepts one entry of `ports`.
 fn ports(entry: &Value, ip: &str, set_of: &mut dyn FnMut(PeerGroup) -> Option<String>) -> Option<String> {
     let protocol = protocol(entry["protocol"].as_str())?;
+
     let numbers = match &entry["port"] {
         Value::Null => String::new(),
         Value::String(name) => {
@@ -253,6 +282,7 @@ fn ports(entry: &Value, ip: &str, set_of: &mut dyn FnMut(PeerGroup) -> Option<St
             (first, _) => format!("th dport {first}"),
         },
     };
+
     Some(format!("meta l4proto {} {numbers} accept", protocol.name()))
 }
 
@@ -266,19 +296,24 @@ mod tests {
         let peer = |number: usize| json!({"podSelector": {"matchLabels": {"app": number.to_string()}}});
         let peers: Vec<Value> = (0..=GROUPS_MAX).chain([0]).map(peer).collect();
         let rules = json!([{"from": peers}, {"from": [peer(GROUPS_MAX)]}, {"ports": [{"port": "web"}]}]);
+
         let large =
             json!({"metadata": {"name": "p"}, "spec": {"policyTypes": ["Ingress"], "ingress": rules}});
+
         let large = json_tree::from_value(large).expect("a policy");
         let mut groups = BTreeSet::new();
+
         let objects = policy(&large, 1, IpFamily::V4, None, &mut |group| {
             groups.insert(group);
             "set".to_owned()
         });
+
         let accepting = objects
             .chains
             .values()
             .flatten()
             .filter(|rule| rule.ends_with("accept"));
+
         let accepting: Vec<&str> = accepting.map(String::as_str).collect();
         assert_eq!(groups.len(), GROUPS_MAX);
         assert_eq!(accepting, ["ip saddr @set accept"; GROUPS_MAX + 1]);

@@ -31,13 +31,16 @@ pub fn enforce(
     families: Vec<IpFamily>,
 ) -> (PolicyGate, BoxFuture<'static, ()>) {
     let (sender, arrivals) = mpsc::channel(ARRIVALS_MAX);
+
     let gate = PolicyGate {
         client: client.clone(),
         arrivals: sender,
     };
+
     if families.is_empty() {
         return (gate, Box::pin(remove_tables()));
     }
+
     let mut enforcer = Enforcer {
         client,
         node,
@@ -45,8 +48,10 @@ pub fn enforce(
         arrivals,
         started: BTreeMap::new(),
     };
+
     let running = async move {
         let mut attempts = controller_runtime::panics::PanicBackoff::of("network-policy");
+
         loop {
             if let Some(Err(error)) = attempts.run("", enforcer.run()).await {
                 tracing::warn!(%error, "failed to apply NetworkPolicies, retrying");
@@ -55,6 +60,7 @@ pub fn enforce(
             }
         }
     };
+
     (gate, Box::pin(running))
 }
 
@@ -77,6 +83,7 @@ impl<T: ObjectView> TrackedCache<T> {
     fn new(caches: &mut CacheGroup, source: WatchSource, is_like: fn(&T, &T) -> bool) -> Self {
         let changed = Arc::new(Mutex::new(BTreeSet::new()));
         let keys = changed.clone();
+
         let cache = caches.follow(source, move |change: &CacheChange<'_, T>| {
             !change
                 .old
@@ -87,6 +94,7 @@ impl<T: ObjectView> TrackedCache<T> {
                     .expect("no holder panics")
                     .insert(change.latest().metadata().key())
         });
+
         Self { cache, changed }
     }
 
@@ -108,39 +116,51 @@ impl Enforcer {
     /// Returns after the last policy was deleted.
     async fn run(&mut self) -> io::Result<()> {
         let mut caches = CacheGroup::new(self.client.clone());
+
         let policies =
             TrackedCache::<NetworkPolicy>::new(&mut caches, WatchSource::all(&POLICIES), |_, _| false);
+
         caches.listed().await;
+
         if policies.cache.count() == 0 {
             remove_tables().await;
             self.started.clear();
         }
+
         while policies.cache.count() == 0 {
             let arrivals = self.wait(&mut caches).await;
             let position = policies.cache.position();
+
             finish(
                 arrivals
                     .into_iter()
                     .filter(|arrival| arrival.position <= position && policies.cache.count() == 0),
             );
         }
+
         let pods = TrackedCache::new(&mut caches, WatchSource::all(&PODS), Pod::is_like);
+
         let namespaces =
             TrackedCache::<UntypedObject>::new(&mut caches, WatchSource::metadata(&NAMESPACES), |_, _| false);
+
         let nodes = TrackedCache::<Node>::new(&mut caches, WatchSource::all(&NODES), |old, new| {
             old.sources == new.sources
         });
+
         caches.listed().await;
         let mut tables = NftTables::open()?;
         let mut transaction = self.prepare().await;
+
         let mut states: Vec<PolicyState> = self
             .families
             .iter()
             .map(|family| PolicyState::new(&self.node, *family))
             .collect();
+
         let mut arrivals = Vec::<StartingPod>::new();
         let mut position = 0;
         let mut table = TableMonitor::of(TABLE, self.families[0]);
+
         while policies.cache.count() > 0 {
             // A cache reports a change a moment after its position shows it, so the position is that of the last round.
             arrivals.retain(|arrival| {
@@ -150,64 +170,82 @@ impl Enforcer {
                         .get(&arrival.pod)
                         .is_some_and(|pod| pod.metadata.uid == arrival.uid)
             });
+
             position = policies.cache.position();
+
             for key in namespaces.take() {
                 let namespace = namespaces.cache.get(&key);
                 let labels = namespace.as_ref().map(|namespace| &*namespace.metadata.labels);
+
                 states
                     .iter_mut()
                     .for_each(|state| state.set_namespace(&key.name, labels));
             }
+
             for key in nodes.take() {
                 let sources = nodes
                     .cache
                     .get(&key)
                     .map(|node| node.sources.clone())
                     .unwrap_or_default();
+
                 states
                     .iter_mut()
                     .for_each(|state| state.set_node(&key.name, &sources));
             }
+
             for key in policies.take() {
                 states
                     .iter_mut()
                     .for_each(|state| state.set_policy(&key, policies.cache.get(&key)));
             }
+
             let mut changed = pods.take();
+
             for arrival in &arrivals {
                 self.started.insert(
                     arrival.pod.clone(),
                     (arrival.uid.clone(), arrival.addresses.clone()),
                 );
+
                 changed.insert(arrival.pod.clone());
             }
+
             for key in changed {
                 let pod = self.with_addresses(&key, pods.cache.get(&key));
+
                 states
                     .iter_mut()
                     .for_each(|state| state.set_pod(&key, pod.clone()));
             }
+
             states.iter_mut().for_each(|state| state.flush(&mut transaction));
+
             tables
                 .commit(&std::mem::replace(&mut transaction, NftTransaction::new(TABLE)))
                 .await?;
+
             finish(arrivals.into_iter());
+
             arrivals = tokio::select! {
                 arrivals = self.wait(&mut caches) => arrivals,
                 error = table.lost() => return Err(error),
             };
         }
+
         Ok(())
     }
 
     /// Returns the beginning of the first transaction, which replaces the rules of an earlier run without a gap.
     async fn prepare(&self) -> NftTransaction {
         settings::filter_bridges();
+
         if !self.families.contains(&IpFamily::V6)
             && let Err(error) = Nft.apply(&rules::base(IpFamily::V6)).await
         {
             tracing::warn!(%error, "cannot block the link-local IPv6 addresses of pods");
         }
+
         NftTransaction {
             before: self.families.iter().copied().map(rules::base).collect(),
             ..NftTransaction::new(TABLE)
@@ -217,10 +255,12 @@ impl Enforcer {
     /// Waits for a change or for pods at the gate.
     async fn wait(&mut self, caches: &mut CacheGroup) -> Vec<StartingPod> {
         let mut arrivals = Vec::new();
+
         tokio::select! {
             () = caches.changed() => {}
             1.. = self.arrivals.recv_many(&mut arrivals, ARRIVALS_MAX) => {}
         }
+
         arrivals
     }
 

@@ -71,6 +71,7 @@ impl PeerIndex {
             let is_node = *group == PeerGroup::Nodes && self.node_addresses.contains_key(&address);
             return is_node.then(|| vec![NftField::Address(address)]);
         };
+
         let is_member = match group {
             PeerGroup::Namespace(name, pods) => *name == metadata.namespace && pods.matches(&metadata.labels),
             PeerGroup::Namespaces(namespaces, pods) => {
@@ -83,6 +84,7 @@ impl PeerIndex {
                 return Some(vec![NftField::Address(address), NftField::Port(*number)]);
             }
         };
+
         is_member.then(|| vec![NftField::Address(address)])
     }
 
@@ -98,14 +100,17 @@ impl PeerIndex {
             PeerGroup::Port(..) => self.namespaces.keys().collect(),
             PeerGroup::Nodes => {
                 let nodes = self.node_addresses.keys();
+
                 return nodes
                     .filter_map(|address| Some((*address, self.member(group, *address)?)))
                     .collect();
             }
         };
+
         let pods = namespaces
             .into_iter()
             .flat_map(|namespace| within(&self.addresses, namespace));
+
         pods.filter_map(|(_, address)| Some((*address, self.member(group, *address)?)))
             .collect()
     }
@@ -142,9 +147,11 @@ impl PolicyState {
             Some(labels) => self.cluster.namespaces.insert(name.to_owned(), labels.clone()),
             None => self.cluster.namespaces.remove(name),
         };
+
         if old.as_ref() != labels {
             self.changed_addresses
                 .extend(within(&self.cluster.addresses, name).map(|(_, address)| address));
+
             if name == INGRESS_NAMESPACE {
                 self.changed_policies.extend(self.active.keys().cloned());
             }
@@ -158,19 +165,25 @@ impl PolicyState {
             .copied()
             .filter(|address| IpFamily::of(*address) == self.family)
             .collect();
+
         let old = self.cluster.nodes.remove(name).unwrap_or_default();
+
         for address in old.symmetric_difference(&new) {
             let count = self.cluster.node_addresses.remove(address).unwrap_or(0);
+
             let count = if new.contains(address) {
                 count + 1
             } else {
                 count - 1
             };
+
             self.cluster
                 .node_addresses
                 .extend((count > 0).then_some((*address, count)));
+
             self.changed_addresses.insert(*address);
         }
+
         self.cluster
             .nodes
             .extend((!new.is_empty()).then(|| (name.to_owned(), new)));
@@ -181,14 +194,18 @@ impl PolicyState {
         if let Some(address) = self.cluster.addresses.remove(key) {
             let holders = self.cluster.holders.entry(address).or_default();
             holders.retain(|holder| holder.metadata.key() != *key);
+
             if holders.is_empty() {
                 self.cluster.holders.remove(&address);
             }
+
             self.changed_addresses.insert(address);
         }
+
         let Some(pod) = pod.filter(|pod| pod.has_network) else {
             return;
         };
+
         let Some(address) = pod
             .addresses
             .iter()
@@ -197,6 +214,7 @@ impl PolicyState {
         else {
             return;
         };
+
         self.cluster.addresses.insert(key.clone(), address);
         let holders = self.cluster.holders.entry(address).or_default();
         holders.push(pod);
@@ -207,71 +225,89 @@ impl PolicyState {
     /// Adds or replaces a policy; `None` removes it.
     pub fn set_policy(&mut self, key: &ObjectKey, policy: Option<Arc<NetworkPolicy>>) {
         self.last_number += 1;
+
         let number = self
             .policies
             .remove(key)
             .map_or(self.last_number, |(_, number)| number);
+
         for (address, (selecting, _)) in &self.local {
             let pod = self
                 .cluster
                 .pod(*address)
                 .filter(|pod| pod.metadata.namespace == key.namespace);
+
             let selects = policy
                 .as_ref()
                 .zip(pod)
                 .is_some_and(|(policy, pod)| policy.spec.pod_selector.matches(&pod.metadata.labels));
+
             if selects || selecting.contains(key) {
                 self.changed_addresses.insert(*address);
             }
         }
+
         self.policies
             .extend(policy.map(|policy| (key.clone(), (policy, number))));
+
         self.changed_policies.insert(key.clone());
     }
 
     /// Adds the effects of all changes since the last call. If the transaction fails, this state has to be replaced.
     pub fn flush(&mut self, transaction: &mut NftTransaction) {
         let [mut old, mut new]: [TableObjects; 2] = Default::default();
+
         for address in std::mem::take(&mut self.changed_addresses) {
             self.update_members(address, &mut old, &mut new);
             self.update_pod(address, &mut old, &mut new);
         }
+
         let mut released = Vec::new();
+
         for key in std::mem::take(&mut self.changed_policies) {
             let Some(before) = self.active.remove(&key) else {
                 continue;
             };
+
             old.merge(before.objects);
             released.extend(before.groups);
+
             if before.pods > 0 {
                 self.activate(key, before.pods, &mut new);
             }
         }
+
         for group in released {
             let set = self
                 .sets
                 .get_mut(&group)
                 .expect("a set exists while a policy uses it");
+
             set.users -= 1;
+
             if set.users == 0 {
                 old.sets.insert(set.name.clone(), group.definition(self.family));
                 self.sets.remove(&group);
             }
         }
+
         transaction.change(self.family, &old, &new);
     }
 
     fn update_members(&mut self, address: IpAddr, old: &mut TableObjects, new: &mut TableObjects) {
         for (group, set) in &mut self.sets {
             let member = self.cluster.member(group, address);
+
             if set.members.get(&address) != member.as_ref() {
                 old.elements.extend(
                     set.members
                         .remove(&address)
                         .map(|key| NftElement::of(set.name.clone(), &key)),
                 );
+
                 new.elements
                     .extend(member.as_ref().map(|key| NftElement::of(set.name.clone(), key)));
+
                 set.members.extend(member.map(|key| (address, key)));
             }
         }
@@ -281,24 +317,30 @@ impl PolicyState {
         let (before, objects) = self.local.remove(&address).unwrap_or_default();
         old.merge(objects);
         let mut after = BTreeSet::new();
+
         if let Some(pod) = self.cluster.pod(address).filter(|pod| pod.node == self.node) {
             let policies = within(&self.policies, &pod.metadata.namespace)
                 .map(|(_, (policy, number))| (&**policy, *number));
+
             let selecting: Vec<_> = policies
                 .filter(|(policy, _)| policy.spec.pod_selector.matches(&pod.metadata.labels))
                 .collect();
+
             after.extend(selecting.iter().map(|(policy, _)| policy.metadata.key()));
             let objects = rules::pod(address, &selecting);
             new.merge(objects.clone());
             self.local.insert(address, (after.clone(), objects));
         }
+
         for key in before.symmetric_difference(&after) {
             let active = self.active.entry(key.clone()).or_default();
+
             active.pods = if after.contains(key) {
                 active.pods + 1
             } else {
                 active.pods - 1
             };
+
             self.changed_policies.insert(key.clone());
         }
     }
@@ -307,25 +349,31 @@ impl PolicyState {
         let (policy, number) = self.policies.get(&key).expect("a removed policy selects no pod");
         let mut groups = Vec::new();
         let ingress_namespace = self.cluster.namespaces.get(INGRESS_NAMESPACE);
+
         let objects = rules::policy(policy, *number, self.family, ingress_namespace, &mut |group| {
             let set = self.sets.entry(group.clone()).or_insert_with(|| {
                 self.last_number += 1;
                 let name = format!("group-{}", self.last_number);
                 let members = self.cluster.members(&group);
                 new.sets.insert(name.clone(), group.definition(self.family));
+
                 new.elements
                     .extend(members.values().map(|key| NftElement::of(name.clone(), key)));
+
                 PeerSet {
                     name,
                     users: 0,
                     members,
                 }
             });
+
             set.users += 1;
             groups.push(group);
             set.name.clone()
         });
+
         new.merge(objects.clone());
+
         self.active.insert(
             key,
             InstalledPolicy {

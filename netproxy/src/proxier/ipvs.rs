@@ -43,6 +43,7 @@ impl IpvsProxier {
     pub fn open(networks: Vec<ClusterNetworks>) -> io::Result<Self> {
         let kernel = Ipvs::open()?;
         let watch = AddressWatch::open(Some(kernel.device()))?;
+
         Ok(Self {
             kernel,
             watch,
@@ -78,9 +79,11 @@ impl IpvsProxier {
     pub fn repair(&mut self) -> io::Result<bool> {
         self.next_audit = Instant::now() + AUDIT_INTERVAL;
         self.kernel.keep_idle_connections()?;
+
         if self.kernel.is_whole()? {
             return Ok(false);
         }
+
         tracing::warn!("virtual servers or addresses of Services were removed, creating them again");
         self.restore().map(|()| true)
     }
@@ -88,10 +91,12 @@ impl IpvsProxier {
     fn restore(&mut self) -> io::Result<()> {
         let device = self.kernel.device();
         let restored = self.kernel.restore();
+
         if device != self.kernel.device() {
             self.watch = AddressWatch::open(Some(self.kernel.device()))?;
             self.node_changed = true;
         }
+
         restored
     }
 
@@ -106,12 +111,14 @@ impl IpvsProxier {
                 .iter()
                 .all(|networks| networks.node_ports.contains(*address))
         });
+
         addresses
     }
 
     /// Returns the frontends of the address families that pods have.
     fn served(&self, frontends: &[Frontend]) -> Vec<Frontend> {
         let families: BTreeSet<_> = self.networks.iter().map(|networks| networks.family).collect();
+
         frontends
             .iter()
             .filter(|frontend| families.contains(&frontend.family))
@@ -123,14 +130,17 @@ impl IpvsProxier {
     fn commands(&mut self, changes: &[FrontendChange]) -> Vec<IpvsCommand> {
         let mut transitions = Vec::new();
         let mut former_servers = BTreeMap::new();
+
         for change in changes {
             let mut old = self.objects(change.old.as_slice());
             let servers = std::mem::take(&mut old.servers);
+
             former_servers.extend(
                 servers
                     .into_iter()
                     .map(|(key, server)| ((&change.service, key), server)),
             );
+
             transitions.push((&change.service, old, self.objects(change.new.as_slice())));
         }
 
@@ -147,32 +157,40 @@ impl IpvsProxier {
 
         // All other virtual servers are released before any is taken, because one can pass to another Service.
         let mut commands = Vec::new();
+
         for ((service, key), server) in former_servers {
             let released = IpvsObjects {
                 servers: [(key, server)].into(),
                 ..IpvsObjects::default()
             };
+
             commands.extend(self.ledger.change(service, &released, &IpvsObjects::default()));
         }
 
         // Removals are last, so that an address that passes to another port stays on the device.
         transitions.sort_by_key(|(_, _, new)| new.elements.is_empty());
+
         for (service, old, new) in transitions {
             commands.extend(self.ledger.change(service, &old, &new));
         }
+
         commands
     }
 
     fn rules(&self, changes: &[FrontendChange]) -> NftTransaction {
         let mut transaction = NftTransaction::new(TABLE);
+
         for networks in &self.networks {
             let [mut old, mut new]: [TableObjects; 2] = Default::default();
+
             for change in changes {
                 old.merge(ipvs_exceptions(change.old.as_slice(), networks));
                 new.merge(ipvs_exceptions(change.new.as_slice(), networks));
             }
+
             transaction.change(networks.family, &old, &new);
         }
+
         transaction
     }
 
@@ -192,12 +210,14 @@ impl IpvsProxier {
 
     fn execute(&mut self, commands: &[IpvsCommand]) -> io::Result<()> {
         self.kernel.execute(commands)?;
+
         if self.ledger.draining().is_empty() {
             self.next_drain_check = None;
         } else {
             self.next_drain_check
                 .get_or_insert_with(|| Instant::now() + DRAIN_CHECK_INTERVAL);
         }
+
         Ok(())
     }
 
@@ -206,24 +226,30 @@ impl IpvsProxier {
         let node = self.kernel.node_addresses()?;
         let node = self.with_node_ports(node);
         let old = std::mem::replace(&mut self.node, node);
+
         if old == self.node {
             return Ok(());
         }
+
         let mut commands = Vec::new();
+
         for ((service, _), frontends) in &self.node_port_services {
             let old = objects(frontends, &old);
             let new = objects(frontends, &self.node);
             commands.extend(self.ledger.change(service, &old, &new));
         }
+
         self.execute(&commands)
     }
 
     fn remove_drained(&mut self) -> io::Result<()> {
         let mut commands = Vec::new();
+
         for (key, backends) in self.ledger.draining().clone() {
             let ended = self.kernel.idle_backends(key, &backends)?;
             commands.extend(self.ledger.drained(key, &ended));
         }
+
         self.next_drain_check = None;
         self.execute(&commands)
     }
@@ -232,45 +258,56 @@ impl IpvsProxier {
 impl Proxier for IpvsProxier {
     async fn reset(&mut self, fixed: &[Frontend], changes: &[FrontendChange]) -> io::Result<()> {
         self.in_sync.begin_reset();
+
         // The last command may have failed because the device is gone.
         if !self.kernel.has_device()? {
             self.restore()?;
         }
+
         self.kernel.keep_idle_connections()?;
         self.node = self.kernel.node_addresses()?;
         self.node_port_services.clear();
+
         // An earlier run may have opened node ports at other addresses.
         let found = self.kernel.found(&self.node)?;
         self.node = self.with_node_ports(self.node.clone());
+
         let wanted: Vec<Frontend> = fixed
             .iter()
             .chain(changes.iter().flat_map(|change| &change.new))
             .cloned()
             .collect();
+
         // The ledger counts the users of shared objects by frontend, as they are changed later.
         let compile = |one: &Frontend| (one.service.clone(), self.objects(std::slice::from_ref(one)));
         let compiled: Vec<(ServiceId, IpvsObjects)> = wanted.iter().map(compile).collect();
         let (ledger, commands) = IpvsLedger::new(found, &compiled);
         self.ledger = ledger;
+
         // The set elements are part of the script that creates the table, so that the rules never see empty sets.
         let (elements, commands): (Vec<IpvsCommand>, Vec<IpvsCommand>) = commands
             .into_iter()
             .partition(|command| matches!(command, IpvsCommand::AddElement(_)));
+
         let mut transaction = NftTransaction::new(TABLE);
+
         transaction.elements.extend(
             elements
                 .iter()
                 .filter_map(IpvsCommand::added_element)
                 .map(|element| element.change(true)),
         );
+
         for networks in &self.networks {
             transaction.before.push_str(&base(networks));
             let new = ipvs_exceptions(&wanted, networks);
             transaction.change(networks.family, &TableObjects::default(), &new);
+
             transaction
                 .after
                 .push_str(&Nft.affinities(networks.family, &new).await?);
         }
+
         self.kernel.commit(&transaction).await?;
         self.execute(&commands)?;
         changes.iter().for_each(|change| self.record_node_ports(change));
@@ -306,6 +343,7 @@ impl Proxier for IpvsProxier {
                 None => std::future::pending().await,
             }
         };
+
         tokio::select! {
             () = self.watch.changed() => self.node_changed = true,
             () = drain_check => {}
@@ -315,15 +353,19 @@ impl Proxier for IpvsProxier {
 
     async fn maintain(&mut self) -> io::Result<()> {
         self.in_sync.begin();
+
         if self.next_audit <= Instant::now() {
             self.repair()?;
         }
+
         if std::mem::take(&mut self.node_changed) {
             self.update_node_ports()?;
         }
+
         if self.next_drain_check.is_some_and(|at| at <= Instant::now()) {
             self.remove_drained()?;
         }
+
         self.in_sync.confirm();
         Ok(())
     }
@@ -336,6 +378,7 @@ impl Proxier for IpvsProxier {
 /// IPVS ends the flows to its own removed backends, but not those that nftables has translated.
 async fn delete_translated_flows(changes: &[FrontendChange]) {
     let is_translated = |frontend: &Frontend| frontend.foreign().next().is_some() || frontend.external_local;
+
     let translated = changes
         .iter()
         .filter(|change| change.old.iter().chain(&change.new).any(is_translated));

@@ -35,17 +35,22 @@ impl SharedElements {
             else {
                 return true;
             };
+
             let counts = &mut self.0[index];
             let users = counts.entry(key[0]).or_default();
+
             if is_added {
                 *users += 1;
                 return *users == 1;
             }
+
             *users = users
                 .checked_sub(1)
                 .expect("an element is counted while a Service needs it");
+
             *users == 0 && counts.remove(&key[0]).is_some()
         });
+
         objects
     }
 }
@@ -67,30 +72,37 @@ impl NftablesProxier {
     /// Sends `changes` in one transaction. With `fixed` frontends, the table is replaced.
     async fn send(&mut self, fixed: Option<&[Frontend]>, changes: &[FrontendChange]) -> io::Result<()> {
         let mut transaction = NftTransaction::new(TABLE);
+
         for networks in &self.networks {
             // All Services are compared at once, because an address or a port can pass from one to another.
             let [mut old, mut new]: [TableObjects; 2] = Default::default();
+
             for change in changes {
                 old.merge(
                     self.shared
                         .count(table_objects(change.old.as_slice(), networks), false),
                 );
             }
+
             for change in changes {
                 new.merge(
                     self.shared
                         .count(table_objects(change.new.as_slice(), networks), true),
                 );
             }
+
             if let Some(fixed) = fixed {
                 new.merge(self.shared.count(table_objects(fixed, networks), true));
                 transaction.before.push_str(&base(networks));
+
                 transaction
                     .after
                     .push_str(&Nft.affinities(networks.family, &new).await?);
             }
+
             transaction.change(networks.family, &old, &new);
         }
+
         self.tables.commit(&transaction).await?;
         delete_flows(udp_backends(changes)).await;
         self.in_sync.confirm();
@@ -157,6 +169,7 @@ mod tests {
             is_announced,
             ..Service::default()
         };
+
         let mut state = ServiceModel::default();
         let id = service.id.clone();
         state.addresses = vec![NODE.into()];
@@ -177,17 +190,22 @@ mod tests {
     #[test]
     fn an_address_from_the_pool_has_no_node_ports() {
         assert_eq!(announced(&objects(true)), [NftField::Address(IpAddr::from(POOL))]);
+
         assert_eq!(
             announced(&objects(false)),
             [],
             "another load balancer may have the address of a node"
         );
+
         let script = base(&networks());
+
         let rules: Vec<&str> = script
             .lines()
             .filter(|rule| rule.contains("fib daddr type local"))
             .collect();
+
         assert_eq!(rules.len(), 5);
+
         assert!(
             rules
                 .iter()
@@ -199,8 +217,10 @@ mod tests {
     #[test]
     fn a_shared_address_is_added_for_the_first_service_and_removed_with_the_last() {
         let mut shared = SharedElements::default();
+
         let sent = [true, true, false, false]
             .map(|is_added| announced(&shared.count(objects(true), is_added)).len());
+
         assert_eq!(sent, [1, 0, 0, 1]);
     }
 }

@@ -32,6 +32,7 @@ impl NodeNetworkClaim {
                 .iter()
                 .any(|two| one.contains(two.first()) || two.contains(one.first()))
         };
+
         self.pods.iter().any(overlaps) || (self.key.is_some() && self.key == other.key)
     }
 
@@ -45,6 +46,7 @@ impl NodeNetworkClaim {
                     ASSIGNED_V6
                 }
         };
+
         (!self.is_own, self.pods.iter().any(is_odd), self.created)
     }
 }
@@ -55,15 +57,18 @@ pub(super) fn losers<'a>(
 ) -> BTreeMap<String, String> {
     let mut claims: Vec<(&str, &NodeNetworkClaim)> = claims.collect();
     claims.sort_by_key(|(name, claim)| (claim.rank(), *name));
+
     // The ranges of the winners by their first address. They do not overlap.
     let mut ranges = BTreeMap::<IpAddr, (IpRange, &str)>::new();
     let mut keys = BTreeMap::<&str, &str>::new();
     let mut losers = BTreeMap::new();
+
     for (name, claim) in claims {
         let holder = |range: &IpRange| {
             let (_, (taken, holder)) = ranges.range(..=range.last()).next_back()?;
             (taken.last() >= range.first()).then_some(*holder)
         };
+
         match claim
             .pods
             .iter()
@@ -77,6 +82,7 @@ pub(super) fn losers<'a>(
             }
         }
     }
+
     losers
 }
 
@@ -102,6 +108,7 @@ mod tests {
     fn check(nodes: &[&'static str], expected: &str) {
         let claim = |(second, text): (i64, &&'static str)| -> (&str, NodeNetworkClaim) {
             let (name, rest) = text.split_once(' ').expect("a claim");
+
             let claim = NodeNetworkClaim {
                 is_own: name == "own",
                 created: Timestamp::from_second(second).ok(),
@@ -111,19 +118,24 @@ mod tests {
                     .find(|word| !word.contains('/'))
                     .map(str::to_owned),
             };
+
             (name, claim)
         };
+
         let claims: BTreeMap<&str, NodeNetworkClaim> = (0..).zip(nodes).map(claim).collect();
         let found = losers(claims.iter().map(|(name, claim)| (*name, claim)));
+
         assert!(
             found
                 .iter()
                 .all(|(loser, winner)| claims[&**loser].conflicts_with(&claims[&**winner]))
         );
+
         let found: Vec<String> = found
             .iter()
             .map(|(loser, winner)| format!("{loser}>{winner}"))
             .collect();
+
         assert_eq!(found.join(" "), expected);
     }
 
@@ -133,14 +145,18 @@ mod tests {
             &["a 10.244.0.0/24 fd00::/64 k", "b 10.244.1.0/24 fd00:0:0:1::/64 l"],
             "",
         );
+
         check(&["b 10.244.0.0/24", "a 10.244.0.0/24"], "a>b");
         check(&["a 10.244.0.0/24", "b 10.244.0.128/25"], "b>a");
         check(&["a 10.244.0.0/24 fd00::/64", "b 10.244.1.0/24 fd00::/64"], "b>a");
+
         check(
             &["wide 10.244.0.0/16", "a 10.244.1.0/24", "b 10.244.2.0/24"],
             "wide>b",
         );
+
         check(&["a 10.244.0.0/24", "own 10.244.0.0/25"], "a>own");
+
         check(
             &["a 10.244.0.0/24 k", "b 10.244.1.0/24 k", "c 10.244.1.0/24 l"],
             "b>a",

@@ -43,15 +43,18 @@ impl TunnelLink {
     ) -> io::Result<Self> {
         let mut route = Netlink::open(NETLINK_ROUTE)?;
         let mut body = NetlinkBody::new(&header(0)).text(NAME, name);
+
         for (attribute, value) in attributes {
             body = body.with(*attribute, value);
         }
+
         let body = body.nested(
             INFO,
             &NetlinkBody::default()
                 .text(INFO_KIND, kind)
                 .nested(INFO_DATA, data),
         );
+
         send_one(
             &mut route,
             NetlinkRequest {
@@ -66,6 +69,7 @@ impl TunnelLink {
                 format!("cannot create the {kind} device {name}: {error}"),
             )
         })?;
+
         Self::find(name)?.ok_or_else(|| io::Error::other(format!("{name} was deleted again")))
     }
 
@@ -74,6 +78,7 @@ impl TunnelLink {
     pub(super) fn set_up(&mut self, mtu: u32, overhead: u32, own: &[IpAddr]) -> io::Result<()> {
         let mtu = mtu.saturating_sub(overhead).max(MTU_MIN);
         let body = NetlinkBody::new(&header(self.device.0)).number(MTU, mtu);
+
         send_one(
             &mut self.route,
             NetlinkRequest {
@@ -82,19 +87,24 @@ impl TunnelLink {
                 body: body.0,
             },
         )?;
+
         let is_local = |address: &IpAddr| match address {
             IpAddr::V4(_) => false,
             IpAddr::V6(address) => address.is_unicast_link_local(),
         };
+
         let present: Vec<IpAddr> = addresses::list(&mut self.route)?
             .into_iter()
             .filter(|(device, address)| *device == self.device && !is_local(address))
             .map(|(_, address)| address)
             .collect();
+
         let stale = present.iter().filter(|address| !own.contains(address));
+
         let mut requests: Vec<NetlinkRequest> = stale
             .map(|address| addresses::remove(self.device, *address))
             .collect();
+
         let missing = own.iter().filter(|address| !present.contains(address));
         requests.extend(missing.map(|address| addresses::add(self.device, *address)));
         self.route.send_requests(&requests)?.into_iter().collect()

@@ -19,16 +19,19 @@ pub(super) fn table(pods: &[IpRange], nodes: &BTreeSet<IpAddr>) -> String {
     let vxlan = overlay::DEVICE;
     let wireguard = wireguard::DEVICE;
     let mark = replies::MARK;
+
     for range in pods {
         let family = range.family();
         let syntax = syntax(family);
         let ip = syntax.ip;
         let kind = syntax.address;
+
         let multicast = if family == IpFamily::V4 {
             "224.0.0.0/4"
         } else {
             "ff00::/8"
         };
+
         let _ = write!(
             script,
             "add table {ip} {TABLE}
@@ -61,12 +64,14 @@ table {ip} {TABLE} {{
 "
         );
     }
+
     script + &change(&BTreeSet::new(), nodes).unwrap_or_default()
 }
 
 /// A script that replaces the addresses of one node, if they differ.
 pub(super) fn change(before: &BTreeSet<IpAddr>, after: &BTreeSet<IpAddr>) -> Option<String> {
     let mut script = String::new();
+
     for (action, addresses) in [
         ("delete", before.difference(after)),
         ("add", after.difference(before)),
@@ -76,5 +81,6 @@ pub(super) fn change(before: &BTreeSet<IpAddr>, after: &BTreeSet<IpAddr>) -> Opt
             let _ = writeln!(script, "{action} element {ip} {TABLE} nodes {{ {address} }}");
         }
     }
+
     (!script.is_empty()).then_some(script)
 }

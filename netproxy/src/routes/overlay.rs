@@ -64,6 +64,7 @@ impl VxlanEntry {
     /// The entries for a gateway on the node with the address `remote`.
     pub(super) fn of_tunnel(gateway: IpAddr, remote: IpAddr) -> [Self; 2] {
         let hardware = hardware(remote);
+
         [
             Self::Neighbour(gateway, hardware),
             Self::Forwarding(hardware, remote),
@@ -100,16 +101,20 @@ impl VxlanOverlay {
     /// The device with these addresses. Creates it if it does not exist or belongs to another address of this host.
     pub(super) fn ensure(underlay: &Underlay, own: &[IpAddr]) -> io::Result<Self> {
         let mut found = Self::find()?;
+
         if let Some(overlay) = &mut found
             && overlay.hardware()? != Some(hardware(underlay.address))
         {
             found.take().map(Self::remove).transpose()?;
         }
+
         let mut overlay = match found {
             Some(overlay) => overlay,
             None => Self::create(underlay)?,
         };
+
         let address = if underlay.address.is_ipv4() { 20 } else { 40 };
+
         overlay
             .0
             .set_up(underlay.mtu, OVERHEAD + address, own)
@@ -119,6 +124,7 @@ impl VxlanOverlay {
                     format!("cannot enable {DEVICE} on UDP port {PORT}: {error}"),
                 )
             })?;
+
         overlay.accept_any_source();
         Ok(overlay)
     }
@@ -128,16 +134,19 @@ impl VxlanOverlay {
             .interface
             .iter()
             .any(|(address, _)| *address == underlay.address);
+
         let data = NetlinkBody::default()
             .number(VXLAN_ID, NETWORK)
             .with(VXLAN_LEARNING, &[0])
             .with(VXLAN_PORT, &PORT.to_be_bytes());
+
         let data = match underlay.address {
             // The address of a load balancer cannot be the source of a packet.
             _ if !is_own => data,
             IpAddr::V4(address) => data.with(VXLAN_LOCAL, &address.octets()),
             IpAddr::V6(address) => data.with(VXLAN_LOCAL6, &address.octets()),
         };
+
         let hardware = hardware(underlay.address);
         TunnelLink::create(DEVICE, "vxlan", &[(LINK_ADDRESS, &hardware)], &data).map(Self)
     }
@@ -153,6 +162,7 @@ impl VxlanOverlay {
             flags: 0,
             body: link::header(self.index()).to_vec(),
         };
+
         let answers = self.0.route.query(&request, false)?;
         let attributes = answers.first().and_then(|answer| answer.get(LINK_HEADER..));
         Ok(attributes.and_then(|attributes| attribute(attributes, LINK_ADDRESS)?.try_into().ok()))
@@ -162,6 +172,7 @@ impl VxlanOverlay {
     /// packets.
     fn accept_any_source(&self) {
         let setting = format!("/proc/sys/net/ipv4/conf/{DEVICE}/rp_filter");
+
         if let Err(error) = std::fs::write(&setting, "2") {
             tracing::debug!(%error, %setting, "cannot change a setting of the VXLAN device");
         }
@@ -170,42 +181,52 @@ impl VxlanOverlay {
     /// The entries in the tables of the device.
     pub(super) fn list(&mut self) -> io::Result<Vec<VxlanEntry>> {
         let mut entries = Vec::new();
+
         for family in [AF_UNSPEC, AF_BRIDGE] {
             let mut header = vec![0; NEIGHBOUR_HEADER];
             header[0] = family;
+
             let request = NetlinkRequest {
                 kind: GET_NEIGHBOUR,
                 flags: 0,
                 body: header,
             };
+
             let answers = self.0.route.query(&request, true)?;
             entries.extend(answers.iter().filter_map(|answer| decode(answer, self.0.device)));
         }
+
         Ok(entries)
     }
 
     /// Removes and adds entries.
     pub(super) fn change(&mut self, removed: &[VxlanEntry], added: &[VxlanEntry]) -> io::Result<()> {
         let device = self.0.device;
+
         let removals: Vec<NetlinkRequest> = removed
             .iter()
             .map(|entry| request(DELETE_NEIGHBOUR, 0, device, entry))
             .collect();
+
         for outcome in self.0.route.send_requests(&removals)? {
             match outcome {
                 Err(error) if error.raw_os_error() == Some(nix::libc::ENOENT) => {}
                 outcome => outcome?,
             }
         }
+
         let additions: Vec<NetlinkRequest> = added
             .iter()
             .map(|entry| request(NEW_NEIGHBOUR, CREATE | REPLACE, device, entry))
             .collect();
+
         let outcomes = self.0.route.send_requests(&additions)?;
+
         for (entry, outcome) in added.iter().zip(outcomes) {
             outcome
                 .map_err(|error| io::Error::new(error.kind(), format!("{entry:?} of {DEVICE}: {error}")))?;
         }
+
         Ok(())
     }
 
@@ -221,18 +242,22 @@ fn request(kind: u16, flags: u16, device: DeviceIndex, entry: &VxlanEntry) -> Ne
         VxlanEntry::Neighbour(address, hardware) => (AF_INET6, 0, address, hardware),
         VxlanEntry::Forwarding(hardware, address) => (AF_BRIDGE, OF_DEVICE, address, hardware),
     };
+
     let mut header = [0; NEIGHBOUR_HEADER];
     header[0] = family;
     header[4..8].copy_from_slice(&device.0.to_ne_bytes());
     header[8..10].copy_from_slice(&PERMANENT.to_ne_bytes());
     header[10] = owner;
+
     let address = match address {
         IpAddr::V4(address) => address.octets().to_vec(),
         IpAddr::V6(address) => address.octets().to_vec(),
     };
+
     let body = NetlinkBody::new(&header)
         .with(NEIGHBOUR_ADDRESS, &address)
         .with(NEIGHBOUR_HARDWARE, hardware);
+
     NetlinkRequest {
         kind,
         flags,
@@ -244,14 +269,18 @@ fn request(kind: u16, flags: u16, device: DeviceIndex, entry: &VxlanEntry) -> Ne
 fn decode(message: &[u8], device: DeviceIndex) -> Option<VxlanEntry> {
     let (header, attributes) = message.split_at_checked(NEIGHBOUR_HEADER)?;
     let state = u16::from_ne_bytes([header[8], header[9]]);
+
     if header[4..8] != device.0.to_ne_bytes() || state & PERMANENT == 0 {
         return None;
     }
+
     let address = match attribute(attributes, NEIGHBOUR_ADDRESS)? {
         bytes @ [_, _, _, _] => IpAddr::from(<[u8; 4]>::try_from(bytes).ok()?),
         bytes => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?),
     };
+
     let hardware = attribute(attributes, NEIGHBOUR_HARDWARE)?.try_into().ok()?;
+
     Some(match header[0] {
         AF_BRIDGE => VxlanEntry::Forwarding(hardware, address),
         _ => VxlanEntry::Neighbour(address, hardware),
@@ -266,6 +295,7 @@ mod tests {
     fn entries_are_decoded_as_they_were_encoded() {
         for (gateway, remote) in [("10.244.1.0", "10.0.9.2"), ("fd00:1::", "fd00::2")] {
             let [gateway, remote] = [gateway, remote].map(|text| text.parse().expect("an address"));
+
             for entry in VxlanEntry::of_tunnel(gateway, remote) {
                 let message = request(NEW_NEIGHBOUR, 0, DeviceIndex(7), &entry).body;
                 assert_eq!(decode(&message, DeviceIndex(7)), Some(entry));
@@ -284,14 +314,17 @@ mod tests {
             "fd00::1:0",
             "fd01::1",
         ];
+
         let mut found: Vec<MacAddress> = nodes
             .iter()
             .map(|node| hardware(node.parse().expect("an address")))
             .collect();
+
         assert!(
             found.iter().all(|hardware| hardware[0] & 3 == 2),
             "locally administered, for one host"
         );
+
         found.sort_unstable();
         found.dedup();
         assert_eq!(found.len(), nodes.len());

@@ -26,11 +26,13 @@ impl PodRoutes {
     /// Repeats [`PodRoutes::new`] until it succeeds. A server without a node gives up, because it works without routes.
     pub(super) async fn open(options: RouteOptions) -> Option<Self> {
         let mut pause = RETRY;
+
         loop {
             let error = match Self::new(options.clone()) {
                 Ok(routes) => return Some(routes),
                 Err(error) => error,
             };
+
             tracing::error!(%error, "cannot read the addresses of this host: it has no routes to pods");
             report(options.node.as_ref()?, Some(&error));
             tokio::time::sleep(pause).await;
@@ -41,6 +43,7 @@ impl PodRoutes {
     /// Reports the result of one step of the loop. A step that only waits for the next attempt says nothing.
     pub(super) async fn report(&self, result: &io::Result<()>) {
         let Some(own) = &self.own else { return };
+
         // The routes are applied also if the kernel has rejected those to one node, or if the API is unreachable.
         if self.is_applied {
             report(own, None);
@@ -55,13 +58,16 @@ impl PodRoutes {
     /// The kernel rejected a request, or a program is missing.
     pub async fn probe(&self) -> io::Result<()> {
         KernelRouteTable::open(self.devices)?.change(&[ABSENT], &[])?;
+
         if self.requires_vxlan() && self.needs_vxlan() {
             VxlanOverlay::ensure(&self.underlay, self.first_addresses())?;
         }
+
         if self.encrypts {
             WireGuard::ensure(&self.underlay, self.first_addresses()).await?;
             WireGuard::listen().await?;
         }
+
         Nft.check(&masquerade::table(&self.ranges, &Default::default()))
             .await
     }

@@ -85,26 +85,32 @@ impl RoutingView<'_> {
         let annotation = |name: &str| node.metadata.annotations.as_ref().and_then(|all| all.get(name));
         let addresses = addresses(node);
         let key = annotation(KEY).filter(|key| self.encrypts && wireguard::is_key(key));
+
         let claim = NodeNetworkClaim {
             is_own: self.own.is_some() && self.own == node.metadata.name.as_deref(),
             created: node.metadata.creation_timestamp.as_ref().map(|time| time.0),
             pods: ranges.clone(),
             key: key.cloned(),
         };
+
         let is_used = |address: &IpAddr| {
             self.pods
                 .iter()
                 .any(|pods| pods.family() == IpFamily::of(*address))
         };
+
         if claim.is_own {
             let published = [NETWORKS, KEY]
                 .into_iter()
                 .filter_map(|name| Some((name, annotation(name)?.clone())));
+
             let own = OwnNodeNetwork {
                 first: ranges.iter().map(|range| range.first()).collect(),
                 published: published.collect(),
             };
+
             let addresses = addresses.into_iter().filter(is_used).collect();
+
             return NodeRouting {
                 addresses,
                 own: Some(own),
@@ -112,6 +118,7 @@ impl RoutingView<'_> {
                 ..NodeRouting::default()
             };
         }
+
         // A server without a node can share its host with a kubelet. The route would take the place of that to the pods.
         if self
             .underlay
@@ -124,31 +131,40 @@ impl RoutingView<'_> {
                 ..NodeRouting::default()
             };
         }
+
         let networks: Option<Vec<IpRange>> =
             annotation(NETWORKS).map(|text| text.split(',').filter_map(IpRange::parse).collect());
+
         let is_near = |address: &&IpAddr| self.shares_network(**address, networks.as_deref());
         let near: Vec<IpAddr> = addresses.iter().filter(is_near).copied().collect();
+
         let far = addresses
             .iter()
             .find(|address| address.is_ipv4() == self.underlay.address.is_ipv4());
+
         let mut reach = NodeRouting {
             addresses: near.iter().copied().filter(is_used).collect(),
             claim,
             ..NodeRouting::default()
         };
+
         if self.encrypts {
             // `wg` refuses a peer with an empty list of ranges.
             let key = key.filter(|_| !ranges.is_empty());
+
             reach.peer = key.zip(far).map(|(key, address)| WireGuardPeer {
                 key: key.clone(),
                 address: *address,
                 pods: ranges,
             });
+
             return reach;
         }
+
         for range in ranges {
             let to = range.first();
             let prefix = range.bits();
+
             if let Some(via) = near.iter().find(|address| address.is_ipv4() == to.is_ipv4()) {
                 reach.routes.push(PodRoute {
                     to,
@@ -164,9 +180,11 @@ impl RoutingView<'_> {
                     via: Some(to),
                     transport: PodTransport::Vxlan,
                 });
+
                 reach.entries.extend(VxlanEntry::of_tunnel(to, *remote));
             }
         }
+
         reach
     }
 
@@ -183,7 +201,9 @@ impl RoutingView<'_> {
             .networks()
             .iter()
             .any(|network| network.contains(address));
+
         let mut own = self.underlay.interface.iter().map(|(address, _)| *address);
+
         is_here
             && networks
                 .is_none_or(|networks| own.any(|own| networks.iter().any(|network| network.contains(own))))
@@ -191,19 +211,25 @@ impl RoutingView<'_> {
 
     fn ranges(&self, node: &Node) -> Vec<IpRange> {
         let spec = node.spec.as_ref();
+
         let mut ranges: Vec<&String> = spec
             .and_then(|spec| spec.pod_cidrs.as_ref())
             .into_iter()
             .flatten()
             .collect();
+
         if ranges.is_empty() {
             ranges.extend(spec.and_then(|spec| spec.pod_cidr.as_ref()));
         }
+
         let ranges = ranges.into_iter().filter_map(|range| IpRange::parse(range));
+
         // The kernel refuses a route whose address has bits beyond the prefix.
         let ranges = ranges.map(|range| IpRange::around(range.first(), range.bits()));
+
         let is_inside =
             |range: &IpRange, pods: &IpRange| pods.contains(range.first()) && pods.contains(range.last());
+
         ranges
             .filter(|range| self.pods.iter().any(|pods| is_inside(range, pods)))
             .collect()
@@ -213,15 +239,19 @@ impl RoutingView<'_> {
 /// The addresses of a node that packets can be sent to.
 fn addresses(node: &Node) -> Vec<IpAddr> {
     let status = node.status.as_ref().and_then(|status| status.addresses.as_ref());
+
     let listed = status
         .into_iter()
         .flatten()
         .filter(|address| address.type_ == "InternalIP");
+
     let parsed = listed.filter_map(|address| Some(address.address.parse::<IpAddr>().ok()?.to_canonical()));
+
     let is_of_a_host = |address: &IpAddr| {
         let is_special = address.is_unspecified() || address.is_loopback() || address.is_multicast();
         !is_special && *address != Ipv4Addr::BROADCAST
     };
+
     parsed.filter(is_of_a_host).take(ADDRESSES_MAX).collect()
 }
 
@@ -236,6 +266,7 @@ mod tests {
             type_: "InternalIP".to_owned(),
             address: (*text).to_owned(),
         };
+
         Node {
             metadata: ObjectMeta {
                 name: Some("other".to_owned()),
@@ -260,26 +291,33 @@ mod tests {
             .iter()
             .filter_map(|range| IpRange::parse(range))
             .collect();
+
         let address = |text: &str| text.parse::<IpAddr>().expect("an address");
+
         let underlay = Underlay {
             address: address("10.0.0.1"),
             interface: vec![(address("10.0.0.1"), 24), (address("fd00::1"), 64)],
             mtu: 1500,
         };
+
         let node = node(ranges, addresses, networks);
+
         let view = RoutingView {
             own: Some("own"),
             pods: &pods,
             underlay: &underlay,
             encrypts: false,
         };
+
         let reach = view.reach(&node);
+
         let remote = |gateway: IpAddr| {
             let [neighbour, forwarding] = VxlanEntry::of_tunnel(gateway, address(addresses[0]));
             assert!(reach.entries.contains(&neighbour));
             assert!(reach.entries.contains(&forwarding));
             addresses[0]
         };
+
         let show = |route: &PodRoute| match route.transport {
             PodTransport::Vxlan => format!("{}/{} [{}]", route.to, route.prefix, remote(route.to)),
             _ => format!(
@@ -289,13 +327,16 @@ mod tests {
                 route.via.expect("a gateway")
             ),
         };
+
         let routes: Vec<String> = reach.routes.iter().map(show).collect();
         assert_eq!(routes, expected, "{ranges:?} {addresses:?} {networks:?}");
+
         let own = RoutingView {
             own: Some("other"),
             ..view
         }
         .reach(&node);
+
         assert!(own.routes.is_empty(), "own pods");
     }
 
@@ -312,12 +353,14 @@ mod tests {
             None,
             &["10.244.1.0/24 via 10.0.0.2"],
         );
+
         check(
             &["10.244.1.0/24"],
             &["10.0.0.2"],
             Some("10.0.0.0/24"),
             &["10.244.1.0/24 via 10.0.0.2"],
         );
+
         check(
             &["10.244.1.0/24", "fd00:1:0:1::/64"],
             &["10.0.0.2", "fd00::2"],
@@ -334,6 +377,7 @@ mod tests {
             None,
             &["10.244.1.0/24 [10.0.9.2]"],
         );
+
         // The node does not see this host in its network, so it would not answer directly.
         check(
             &["10.244.1.0/24"],
@@ -341,12 +385,14 @@ mod tests {
             Some("10.0.0.2/31"),
             &["10.244.1.0/24 [10.0.0.2]"],
         );
+
         check(
             &["10.244.1.0/24"],
             &["10.0.0.2"],
             Some(""),
             &["10.244.1.0/24 [10.0.0.2]"],
         );
+
         // Without an address of this family, the tunnel carries the packets.
         check(
             &["10.244.1.0/24", "fd00:1:0:1::/64"],
@@ -372,6 +418,7 @@ mod tests {
             None,
             &["10.244.1.0/24 via 10.0.0.2"],
         );
+
         check(
             &["10.244.1.0/24"],
             &["0.0.0.0", "127.0.0.1", "224.0.0.1", "255.255.255.255"],
@@ -384,30 +431,37 @@ mod tests {
     fn packets_are_encrypted_with_the_published_key() {
         let pods = [IpRange::parse("10.244.0.0/16").expect("a range")];
         let address = |text: &str| text.parse::<IpAddr>().expect("an address");
+
         let underlay = Underlay {
             address: address("10.0.0.1"),
             interface: vec![(address("10.0.0.1"), 24)],
             mtu: 1500,
         };
+
         let view = RoutingView {
             own: None,
             pods: &pods,
             underlay: &underlay,
             encrypts: true,
         };
+
         let mut node = node(
             &["10.244.1.0/24", "192.168.0.0/16"],
             &["10.0.0.2"],
             Some("10.0.0.0/24"),
         );
+
         assert_eq!(view.reach(&node).peer, None, "no key yet");
         let key = "sLsG6XK63O8ztIQaIGXfXuYUTmKS0ukXUHwpycjVFjs=";
+
         node.metadata
             .annotations
             .get_or_insert_default()
             .insert(KEY.to_owned(), key.to_owned());
+
         let reach = view.reach(&node);
         let pods = vec![IpRange::parse("10.244.1.0/24").expect("a range")];
+
         assert_eq!(
             reach.peer,
             Some(WireGuardPeer {
@@ -416,6 +470,7 @@ mod tests {
                 pods
             })
         );
+
         assert_eq!(reach.routes, [], "nothing leaves this host in plain text");
         node.spec = None;
         assert_eq!(view.reach(&node).peer, None, "no range yet");
@@ -425,17 +480,20 @@ mod tests {
     fn packets_to_a_node_in_another_network_get_the_address_of_their_own() {
         let pods = [IpRange::parse("10.244.0.0/16").expect("a range")];
         let address = |text: &str| text.parse::<IpAddr>().expect("an address");
+
         let underlay = Underlay {
             address: address("10.0.0.1"),
             interface: vec![(address("10.0.0.1"), 24)],
             mtu: 1500,
         };
+
         let view = RoutingView {
             own: None,
             pods: &pods,
             underlay: &underlay,
             encrypts: false,
         };
+
         assert_eq!(view.reach(&node(&[], &["10.0.0.2"], None)).addresses.len(), 1);
         assert_eq!(view.reach(&node(&[], &["10.0.9.2"], None)).addresses.len(), 0);
     }

@@ -36,6 +36,7 @@ const AF_INET6: u8 = 10;
 pub(super) fn route_to(devices: TunnelDevices, servers: &BTreeSet<IpAddr>) -> io::Result<()> {
     let route = |server: &IpAddr| {
         let prefix = if server.is_ipv4() { 32 } else { 128 };
+
         PodRoute {
             to: *server,
             prefix,
@@ -43,14 +44,18 @@ pub(super) fn route_to(devices: TunnelDevices, servers: &BTreeSet<IpAddr>) -> io
             transport: PodTransport::Vxlan,
         }
     };
+
     let wanted: Vec<PodRoute> = servers.iter().map(route).collect();
     let mut table = KernelRouteTable::open_as(REPLIES, devices)?;
+
     let stale: Vec<PodRoute> = table
         .list()?
         .into_iter()
         .filter(|route| !wanted.contains(route))
         .collect();
+
     table.change(&stale, &wanted)?;
+
     for family in [AF_INET, AF_INET6] {
         set_rule(
             family,
@@ -59,6 +64,7 @@ pub(super) fn route_to(devices: TunnelDevices, servers: &BTreeSet<IpAddr>) -> io
                 .any(|server| server.is_ipv4() == (family == AF_INET)),
         )?;
     }
+
     Ok(())
 }
 
@@ -67,23 +73,29 @@ pub(super) fn is_whole(devices: TunnelDevices, servers: &BTreeSet<IpAddr>) -> io
     if servers.is_empty() {
         return Ok(true);
     }
+
     let routed: BTreeSet<IpAddr> = KernelRouteTable::open_as(REPLIES, devices)?
         .list()?
         .iter()
         .map(|route| route.to)
         .collect();
+
     let request = NetlinkRequest {
         kind: GET_RULE,
         flags: 0,
         body: vec![0; HEADER],
     };
+
     let rules = Netlink::open(NETLINK_ROUTE)?.query(&request, true)?;
+
     let has_rule = |server: &IpAddr| {
         let family = if server.is_ipv4() { AF_INET } else { AF_INET6 };
+
         rules
             .iter()
             .any(|rule| rule.first() == Some(&family) && rule.get(4) == Some(&REPLIES))
     };
+
     Ok(servers.is_subset(&routed) && servers.iter().all(has_rule))
 }
 
@@ -92,21 +104,26 @@ fn set_rule(family: u8, is_wanted: bool) -> io::Result<()> {
     header[0] = family;
     header[4] = REPLIES;
     header[7] = TO_TABLE;
+
     let body = NetlinkBody::new(&header)
         .number(PRIORITY, BEFORE_MAIN)
         .number(PACKET_MARK, MARK)
         .number(MARK_MASK, MARK);
+
     let (kind, flags) = if is_wanted {
         (NEW_RULE, CREATE | EXCLUSIVE)
     } else {
         (DELETE_RULE, 0)
     };
+
     let request = NetlinkRequest {
         kind,
         flags,
         body: body.0,
     };
+
     let outcomes = Netlink::open(NETLINK_ROUTE)?.send_requests(&[request])?;
+
     match outcomes.into_iter().next() {
         // It exists already.
         Some(Err(error)) if is_wanted && error.raw_os_error() == Some(nix::libc::EEXIST) => Ok(()),

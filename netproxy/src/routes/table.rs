@@ -91,7 +91,9 @@ impl KernelRouteTable {
         if self.shared.is_empty() || routes.is_empty() {
             return Ok(routes);
         }
+
         let mut taken = BTreeSet::new();
+
         for (range, leads_somewhere) in self
             .dump()?
             .iter()
@@ -104,13 +106,16 @@ impl KernelRouteTable {
             {
                 continue;
             }
+
             let first = PodRoute {
                 to: range.first(),
                 prefix: range.bits(),
                 via: None,
                 transport: PodTransport::Direct,
             };
+
             let covered = routes.range(first..).take_while(|route| range.contains(route.to));
+
             // A wider route that drops packets is meant for the addresses that have no other route.
             taken.extend(
                 covered
@@ -118,6 +123,7 @@ impl KernelRouteTable {
                     .copied(),
             );
         }
+
         routes.retain(|route| !taken.contains(route));
         Ok(routes)
     }
@@ -150,20 +156,25 @@ impl KernelRouteTable {
         } else {
             EXCLUSIVE
         };
+
         let mut requests: Vec<NetlinkRequest> = removed
             .iter()
             .map(|route| request(DELETE_ROUTE, 0, route, (self.number, self.devices)))
             .collect();
+
         requests.extend(
             added
                 .iter()
                 .map(|route| request(NEW_ROUTE, CREATE | mode, route, (self.number, self.devices))),
         );
+
         let outcomes = self.route.send_requests(&requests)?;
+
         let failed = removed
             .iter()
             .map(|route| (route, true))
             .chain(added.iter().map(|route| (route, false)));
+
         for ((route, is_removed), outcome) in failed.zip(outcomes) {
             match outcome {
                 // The interface was removed, and its routes with it.
@@ -176,7 +187,9 @@ impl KernelRouteTable {
                         transport,
                         via,
                     } = route;
+
                     let via = via.map_or_else(|| format!("{transport:?}"), |via| via.to_string());
+
                     return Err(io::Error::new(
                         error.kind(),
                         format!("route to {to}/{prefix} via {via}: {error}"),
@@ -185,6 +198,7 @@ impl KernelRouteTable {
                 Ok(()) => {}
             }
         }
+
         Ok(())
     }
 }
@@ -197,23 +211,31 @@ fn request(kind: u16, flags: u16, route: &PodRoute, (table, devices): (u8, Tunne
     header[4] = table;
     header[5] = PROTOCOL;
     header[7] = UNICAST;
+
     if route.transport == PodTransport::Nowhere {
         header[7] = UNREACHABLE;
     }
+
     let device = devices.of(route.transport);
+
     if device.is_some() && route.via.is_some() {
         header[8..12].copy_from_slice(&ON_LINK.to_ne_bytes());
     }
+
     let mut body = NetlinkBody::new(&header).with(TO, &octets(route.to));
+
     if let Some(via) = route.via {
         body = body.with(GATEWAY, &octets(via));
     }
+
     if let Some(device) = device {
         body = body.number(DEVICE, device);
     }
+
     if route.transport == PodTransport::Nowhere {
         body = body.number(PRIORITY, LAST);
     }
+
     NetlinkRequest {
         kind,
         flags,
@@ -239,6 +261,7 @@ fn address(attributes: &[u8], kind: u16) -> Option<IpAddr> {
 fn foreign(message: &[u8], table: u8) -> Option<(IpRange, bool)> {
     let (header, attributes) = message.split_at_checked(HEADER)?;
     let to = address(attributes, TO).filter(|_| header[4] == table && header[5] != PROTOCOL)?;
+
     Some((
         IpRange::parse(&format!("{to}/{}", header[1]))?,
         header[7] == UNICAST,
@@ -247,11 +270,14 @@ fn foreign(message: &[u8], table: u8) -> Option<(IpRange, bool)> {
 
 fn decode(message: &[u8], table: u8, devices: TunnelDevices) -> Option<PodRoute> {
     let (header, attributes) = message.split_at_checked(HEADER)?;
+
     if header[4] != table || header[5] != PROTOCOL {
         return None;
     }
+
     let device = number(attributes, DEVICE);
     let is_through = |transport: &PodTransport| device.is_some() && device == devices.of(*transport);
+
     let transport = match header[7] {
         UNREACHABLE => PodTransport::Nowhere,
         _ => [PodTransport::Vxlan, PodTransport::WireGuard]
@@ -259,6 +285,7 @@ fn decode(message: &[u8], table: u8, devices: TunnelDevices) -> Option<PodRoute>
             .find(is_through)
             .unwrap_or(PodTransport::Direct),
     };
+
     Some(PodRoute {
         to: address(attributes, TO)?,
         prefix: header[1],
@@ -277,6 +304,7 @@ mod tests {
             vxlan: Some(7),
             wireguard: Some(8),
         };
+
         for (to, via, transport) in [
             ("10.244.1.0", Some("10.0.0.2"), PodTransport::Direct),
             ("fd00:1::", Some("fd00::2"), PodTransport::Direct),
@@ -285,12 +313,14 @@ mod tests {
             ("10.244.0.0", None, PodTransport::Nowhere),
         ] {
             let via = via.map(|via| via.parse().expect("valid"));
+
             let route = PodRoute {
                 to: to.parse().expect("valid"),
                 prefix: 24,
                 via,
                 transport,
             };
+
             let mut body = request(NEW_ROUTE, 0, &route, (MAIN, devices)).body;
             assert_eq!(decode(&body, MAIN, devices), Some(route));
             assert_eq!(decode(&body, REPLIES, devices), None, "a route of another table");
@@ -305,6 +335,7 @@ mod tests {
             .expect("every kernel supports rtnetlink")
             .list()
             .expect("a list");
+
         assert!(routes.iter().all(|route| route.prefix > 0), "{routes:?}");
     }
 }

@@ -45,30 +45,38 @@ impl Underlay {
     /// The kernel rejected a request.
     pub(super) fn read(address: IpAddr) -> io::Result<Self> {
         let mut route = Netlink::open(NETLINK_ROUTE)?;
+
         let request = NetlinkRequest {
             kind: GET_ADDRESS,
             flags: 0,
             body: vec![0; ADDRESS_HEADER],
         };
+
         let all: Vec<DeviceAddress> = route
             .query(&request, true)?
             .iter()
             .filter_map(|answer| decode(answer))
             .collect();
+
         let device = all
             .iter()
             .find(|assigned| assigned.address == address)
             .map(|assigned| assigned.device);
+
         let near = all
             .iter()
             .filter(|assigned| device.is_none_or(|device| assigned.device == device));
+
         let mut interface: Vec<(IpAddr, u8)> =
             near.map(|assigned| (assigned.address, assigned.prefix)).collect();
+
         interface.sort_unstable();
+
         let mtu = match device {
             Some(device) => mtu_of(&mut route, device)?,
             None => MTU,
         };
+
         Ok(Self {
             address,
             interface,
@@ -80,13 +88,16 @@ impl Underlay {
     /// part of them.
     pub(super) fn networks(&self) -> Vec<IpRange> {
         let full = |address: &IpAddr| if address.is_ipv4() { 32 } else { 128 };
+
         let shared = self
             .interface
             .iter()
             .filter(|(address, prefix)| *prefix < full(address));
+
         let mut networks: Vec<IpRange> = shared
             .map(|(address, prefix)| IpRange::around(*address, *prefix))
             .collect();
+
         networks.sort_unstable();
         networks.dedup();
         networks
@@ -96,6 +107,7 @@ impl Underlay {
 fn mtu_of(route: &mut Netlink, device: u32) -> io::Result<u32> {
     let mut header = vec![0; LINK_HEADER];
     header[4..8].copy_from_slice(&device.to_ne_bytes());
+
     let answers = route.query(
         &NetlinkRequest {
             kind: GET_LINK,
@@ -104,7 +116,9 @@ fn mtu_of(route: &mut Netlink, device: u32) -> io::Result<u32> {
         },
         false,
     )?;
+
     let attributes = answers.first().and_then(|answer| answer.get(LINK_HEADER..));
+
     Ok(attributes
         .and_then(|attributes| number(attributes, LINK_MTU))
         .unwrap_or(MTU))
@@ -112,14 +126,18 @@ fn mtu_of(route: &mut Netlink, device: u32) -> io::Result<u32> {
 
 fn decode(message: &[u8]) -> Option<DeviceAddress> {
     let (header, attributes) = message.split_at_checked(ADDRESS_HEADER)?;
+
     if header[3] != GLOBAL {
         return None;
     }
+
     let address = match attribute(attributes, LOCAL).or_else(|| attribute(attributes, ADDRESS))? {
         bytes @ [_, _, _, _] => IpAddr::from(<[u8; 4]>::try_from(bytes).ok()?),
         bytes => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?),
     };
+
     let device = u32::from_ne_bytes(header[4..8].try_into().ok()?);
+
     Some(DeviceAddress {
         device,
         address,
@@ -140,6 +158,7 @@ mod tests {
     #[test]
     fn only_shared_networks_are_published() {
         let address = |text: &str| text.parse::<IpAddr>().expect("an address");
+
         let underlay = Underlay {
             address: address("10.1.2.3"),
             interface: vec![
@@ -150,6 +169,7 @@ mod tests {
             ],
             mtu: MTU,
         };
+
         let networks: Vec<String> = underlay.networks().iter().map(ToString::to_string).collect();
         assert_eq!(networks, ["10.1.2.0/24", "fd00::/64"]);
     }

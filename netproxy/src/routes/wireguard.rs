@@ -47,6 +47,7 @@ pub(super) fn is_key(text: &str) -> bool {
     let [digits @ .., last, b'='] = text.as_bytes() else {
         return false;
     };
+
     text.len() == KEY_LENGTH
         && digits.iter().all(|byte| byte.is_ascii_alphanumeric() || b"+/".contains(byte))
         // The last digit has two bits of padding.
@@ -74,14 +75,18 @@ impl WireGuard {
             Some(link) => link,
             None => create().await?,
         };
+
         let present = wg(&["show", DEVICE, "private-key"], "").await?;
+
         let private_key = if is_key(&present) {
             present
         } else {
             wg(&["genkey"], "").await?
         };
+
         let public_key = wg(&["pubkey"], &private_key).await?;
         link.set_up(underlay.mtu, OVERHEAD, own)?;
+
         Ok(Self {
             index: link.device.0,
             private_key,
@@ -104,6 +109,7 @@ impl WireGuard {
     /// Replaces the peers. Connections to those that stay are not interrupted.
     pub(super) async fn set_peers(&self, peers: impl Iterator<Item = &WireGuardPeer>) -> io::Result<()> {
         let configuration = configuration(&self.private_key, peers);
+
         wg(&["syncconf", DEVICE, "/dev/stdin"], &configuration)
             .await
             .map(drop)
@@ -115,38 +121,46 @@ async fn create() -> io::Result<TunnelLink> {
         Err(error) if error.kind() != io::ErrorKind::PermissionDenied => error,
         created => return created,
     };
+
     // The program goes on in the background until the device is removed. It must not keep a pipe to this process open.
     let mut program = tool("wireguard-go");
+
     program
         .arg(DEVICE)
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .kill_on_drop(false);
+
     let status = program.status().await.map_err(|error| {
         io::Error::new(
             error.kind(),
             format!("{refused}; cannot run wireguard-go instead: {error}; load the module wireguard, or install wireguard-go"),
         )
     })?;
+
     let created = if status.success() {
         TunnelLink::find(DEVICE)?
     } else {
         None
     };
+
     created.ok_or_else(|| io::Error::other(format!("{refused}; wireguard-go ended with {status}")))
 }
 
 fn configuration<'a>(private_key: &str, peers: impl Iterator<Item = &'a WireGuardPeer>) -> String {
     let mut text = format!("[Interface]\nPrivateKey = {private_key}\nListenPort = {PORT}\n");
+
     for WireGuardPeer { key, address, pods } in peers {
         let pods: Vec<String> = pods.iter().map(ToString::to_string).collect();
         let endpoint = SocketAddr::new(*address, PORT);
+
         let _ = write!(
             text,
             "[Peer]\nPublicKey = {key}\nEndpoint = {endpoint}\nAllowedIPs = {}\n",
             pods.join(", ")
         );
     }
+
     text
 }
 
@@ -158,20 +172,25 @@ async fn wg(arguments: &[&str], input: &str) -> io::Result<String> {
             format!("cannot run wg: {error}; install the package wireguard-tools"),
         )
     };
+
     let mut child = tool("wg")
         .args(arguments)
         .stdin(Stdio::piped())
         .spawn()
         .map_err(missing)?;
+
     let mut stdin = child.stdin.take().expect("a piped stdin");
+
     // A program that needs no input may have ended already. Its exit code tells whether it failed.
     let _ = stdin.write_all(input.as_bytes()).await;
     drop(stdin);
     let output = child.wait_with_output().await?;
+
     if !output.status.success() {
         let why = String::from_utf8_lossy(&output.stderr).trim().to_owned();
         return Err(io::Error::other(format!("wg {}: {why}", arguments.join(" "))));
     }
+
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
@@ -184,26 +203,33 @@ mod tests {
     #[test]
     fn each_peer_has_an_endpoint_and_the_ranges_of_its_pods() {
         let range = |text| IpRange::parse(text).expect("a range");
+
         let peer = WireGuardPeer {
             key: KEY.to_owned(),
             address: "fd00::2".parse().expect("an address"),
             pods: vec![range("10.244.2.0/24"), range("fd00:244:0:2::/64")],
         };
+
         let text = configuration("secret", [&peer].into_iter());
+
         let expected = format!(
             "[Interface]\nPrivateKey = secret\nListenPort = 51820\n[Peer]\nPublicKey = {KEY}\nEndpoint = [fd00::2]:51820\n\
              AllowedIPs = 10.244.2.0/24, fd00:244:0:2::/64\n"
         );
+
         assert_eq!(text, expected);
     }
 
     #[test]
     fn only_keys_are_accepted() {
         assert!(is_key(KEY));
+
         for text in ["", "(none)", &KEY[1..], &format!("{}\n", &KEY[1..])] {
             assert!(!is_key(text), "{text:?}");
         }
+
         let zero = "A".repeat(43) + "=";
+
         for text in [
             KEY.replace('=', "A"),
             KEY.replace("s=", "t="),

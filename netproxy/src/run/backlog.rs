@@ -64,15 +64,19 @@ impl SyncBacklog {
     /// Replaces the changes of a Service.
     pub(super) fn set(&mut self, id: &ServiceId, changes: Vec<FrontendChange>) {
         let before = self.waiting.remove(id).unwrap_or_default();
+
         for socket in before.changes.values().flat_map(released) {
             self.released.remove(&socket);
         }
+
         if changes.iter().all(|change| change.new.is_none()) {
             self.rejected.remove(id);
         } else if let Some(rejection) = self.rejected.get_mut(id) {
             rejection.due = rejection.at + panics::pause(rejection.count);
         }
+
         changes.into_iter().for_each(|change| self.put(change));
+
         self.waiting
             .entry(id.clone())
             .and_modify(|waiting| waiting.next = before.next);
@@ -106,24 +110,30 @@ impl SyncBacklog {
             rejection.due = now + REJECTED_PAUSE;
             self.trials.push_back(vec![id.clone()]);
         }
+
         let mut step = SyncBatch {
             tried: self.trials.pop_front(),
             ..SyncBatch::default()
         };
+
         if let Some(tried) = step.tried.clone() {
             tried.iter().for_each(|id| self.take_of(id, &mut step));
             return step;
         }
+
         let mut unfinished = Vec::new();
+
         while step.size < STEP_SIZE
             && let Some(id) = self.turns.pop()
         {
             self.queued.remove(&id);
+
             if !self.rejected.contains_key(&id) {
                 self.take_of(&id, &mut step);
                 unfinished.push(id);
             }
         }
+
         unfinished.iter().for_each(|id| self.queue(id));
         step
     }
@@ -142,24 +152,29 @@ impl SyncBacklog {
         now: Instant,
     ) -> Option<ServiceId> {
         let ids: BTreeSet<ServiceId> = changes.iter().map(|change| change.service.clone()).collect();
+
         for mut change in changes.into_iter().rev() {
             // A frontend that was only removed for its sockets has the rest of its change still waiting.
             if let Some(rest) = self.take(&change.service, change.key) {
                 change.new = rest.new;
             }
+
             // The next step begins with the same changes.
             let id = change.service.clone();
             let key = change.key;
             self.put(change);
+
             self.waiting
                 .entry(id)
                 .and_modify(|waiting| waiting.next = Some(key));
         }
+
         if let Some([id]) = tried.as_deref() {
             let count = self
                 .rejected
                 .get(id)
                 .map_or(1, |before| before.count.saturating_add(1));
+
             self.rejected.insert(
                 id.clone(),
                 RejectionBackoff {
@@ -168,19 +183,23 @@ impl SyncBacklog {
                     due: now + REJECTED_PAUSE,
                 },
             );
+
             return Some(id.clone());
         }
+
         // A single Service is tried once more, because the cause may have been another program.
         let suspects = tried.unwrap_or_else(|| {
             ids.into_iter()
                 .filter(|id| !self.rejected.contains_key(id))
                 .collect()
         });
+
         self.trials.extend(
             suspects
                 .chunks(suspects.len().div_ceil(2).max(1))
                 .map(<[_]>::to_vec),
         );
+
         None
     }
 
@@ -188,21 +207,28 @@ impl SyncBacklog {
     fn take_of(&mut self, id: &ServiceId, step: &mut SyncBatch) {
         while let Some(PendingChanges { changes, next }) = self.waiting.get(id) {
             let after = next.and_then(|next| changes.range(next..).next());
+
             let key = *after
                 .or(changes.first_key_value())
                 .expect("a waiting Service has a change")
                 .0;
+
             let mut needed: Vec<_> = self.take(id, key).into_iter().collect();
+
             self.waiting
                 .entry(id.clone())
                 .and_modify(|waiting| waiting.next = Some(key));
+
             while let Some(change) = needed.pop() {
                 step.size += size(&change);
+
                 for socket in change.new.iter().flat_map(sockets) {
                     needed.extend(self.take_holder(socket, step));
                 }
+
                 step.changes.push(change);
             }
+
             if step.size >= STEP_SIZE {
                 return;
             }
@@ -213,22 +239,27 @@ impl SyncBacklog {
     fn take_holder(&mut self, socket: FrontendSocket, step: &SyncBatch) -> Option<FrontendChange> {
         let (id, key) = self.released.get(&socket)?.clone();
         let change = self.take(&id, key)?;
+
         let is_wanted = step
             .tried
             .as_ref()
             .map_or(!self.rejected.contains_key(&id), |tried| tried.contains(&id));
+
         if change.new.is_none() || (is_wanted && step.size < 4 * STEP_SIZE) {
             return Some(change);
         }
+
         let FrontendChange {
             service, old, new, ..
         } = change;
+
         self.put(FrontendChange {
             service: id,
             key,
             old: None,
             new,
         });
+
         Some(FrontendChange {
             service,
             key,
@@ -239,22 +270,27 @@ impl SyncBacklog {
 
     fn put(&mut self, change: FrontendChange) {
         let id = change.service.clone();
+
         self.released
             .extend(released(&change).map(|socket| (socket, (id.clone(), change.key))));
+
         self.waiting
             .entry(id.clone())
             .or_default()
             .changes
             .insert(change.key, change);
+
         self.queue(&id);
     }
 
     fn take(&mut self, id: &ServiceId, key: FrontendKey) -> Option<FrontendChange> {
         let changes = &mut self.waiting.get_mut(id)?.changes;
         let change = changes.remove(&key)?;
+
         if changes.is_empty() {
             self.waiting.remove(id);
         }
+
         released(&change).for_each(|socket| drop(self.released.remove(&socket)));
         Some(change)
     }
@@ -279,6 +315,7 @@ fn sockets(
         .iter()
         .chain(external)
         .map(|address| (Some(*address), port.port));
+
     let all = addresses.chain(port.node_port.map(|number| (None, number)));
     all.map(|(address, number)| (address, (*family, port.protocol, number)))
 }
@@ -290,6 +327,7 @@ fn released(change: &FrontendChange) -> impl Iterator<Item = FrontendSocket> {
         .flat_map(|_| &change.new)
         .flat_map(sockets)
         .collect();
+
     change
         .old
         .iter()
@@ -305,13 +343,16 @@ pub(super) fn size(change: &FrontendChange) -> usize {
         } else {
             0
         };
+
         let chains = if frontend.affinity.is_some() || frontend.external_local {
             backends
         } else {
             0
         };
+
         let sources = frontend.guard.as_ref().map_or(0, |guard| guard.sources.len());
         sockets(frontend).count() * (backends + 2) + chains * CHAIN_SIZE + sources
     };
+
     change.old.iter().chain(&change.new).map(of).sum()
 }

@@ -26,6 +26,7 @@ impl ServiceReporter {
     pub(super) fn new(client: Client, node: &str) -> Self {
         // The task of the recorder ends when it is dropped.
         let recorder = EventRecorder::start(client, "kube-proxy", EventApi::Count, CancellationToken::new());
+
         Self {
             recorder,
             node: node.to_owned(),
@@ -37,10 +38,13 @@ impl ServiceReporter {
     pub(super) fn omissions(&mut self, inputs: &ProxyInputs, id: &ServiceId) {
         let omissions = inputs.omissions(id);
         let before = self.written.remove(id);
+
         let Some(regarding) = regarding(inputs, id).filter(|_| !omissions.is_empty()) else {
             return;
         };
+
         let recent = before.filter(|(said, at)| *said == omissions && at.elapsed() < REPEAT_AFTER);
+
         for why in omissions.iter().filter(|_| recent.is_none()) {
             tracing::warn!(
                 namespace = id.namespace,
@@ -48,21 +52,25 @@ impl ServiceReporter {
                 why,
                 "leaving out a part of a Service"
             );
+
             self.recorder
                 .common_warning(regarding.clone(), "PartlyServed", why.clone());
         }
+
         self.written
             .insert(id.clone(), recent.unwrap_or((omissions, Instant::now())));
     }
 
     pub(super) fn rejection(&self, inputs: &ProxyInputs, id: &ServiceId, error: &std::io::Error) {
         tracing::warn!(namespace = id.namespace, name = id.name, %error, "the kernel rejects the rules of a Service");
+
         // The error quotes rules, which may be those of other Services.
         let message = format!(
             "the kernel of node {} rejects the rules of this Service, so the last accepted ones stay; the log of the node has \
              the reason",
             self.node
         );
+
         if let Some(regarding) = regarding(inputs, id) {
             self.recorder
                 .event(regarding, EventType::Warning, "RulesRejected", message);
@@ -73,6 +81,7 @@ impl ServiceReporter {
 fn regarding(inputs: &ProxyInputs, id: &ServiceId) -> Option<ObjectReference> {
     let ServiceId { namespace, name } = id.clone();
     let uid = inputs.uid(id)?.to_owned();
+
     Some(ObjectReference::new(
         &SERVICES,
         &ObjectMetadata {

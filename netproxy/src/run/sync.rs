@@ -84,23 +84,29 @@ impl<P: Proxier> ServiceProxy<P> {
 
     pub(super) async fn follow(mut self, mut watched: InputChanges) {
         let mut table = TableMonitor::of(TABLE, self.family);
+
         loop {
             let rejected = self
                 .backlog
                 .first_rejected()
                 .map(|id| format!("{}/{}", id.namespace, id.name));
+
             problems::set(NetworkProblem::RejectedService, rejected);
             let due = self.backlog.due(Instant::now());
+
             let result = tokio::select! {
                 is_open = watched.apply_next(&mut self.inputs) => {
                     if !is_open {
                         return;
                     }
+
                     tokio::time::sleep(COALESCE).await;
                     watched.apply_waiting(&mut self.inputs);
+
                     if !watched.are_complete() {
                         continue;
                     }
+
                     self.inputs.complete();
                     if self.is_applied { self.step().await } else { self.start().await }
                 }
@@ -115,6 +121,7 @@ impl<P: Proxier> ServiceProxy<P> {
                 }
                 () = self.plane.wait_for_work(), if self.is_applied => self.plane.maintain().await,
             };
+
             if let Err(error) = result {
                 self.recover(error, &mut watched).await;
             }
@@ -124,27 +131,33 @@ impl<P: Proxier> ServiceProxy<P> {
     /// Applies everything again until the kernel accepts it: first what it had accepted, and then the newest objects.
     async fn recover(&mut self, mut error: io::Error, watched: &mut InputChanges) {
         let mut rejections = 0;
+
         loop {
             tracing::warn!(%error, "failed to apply service rules, retrying");
             problems::note(NetworkProblem::ServiceRules, &error);
             let was_applied = std::mem::take(&mut self.is_applied);
             self.metrics.failed();
+
             let fault = self
                 .plane
                 .probe()
                 .await
                 .err()
                 .map(|error| HostFault::of_probe(&error));
+
             rejections = if fault.is_some() || was_applied {
                 0
             } else {
                 rejections + 1
             };
+
             if let Some(verdict) = &self.verdict {
                 verdict.report_attempt(NetworkMechanism::Services, fault, std::time::Instant::now());
             }
+
             tokio::time::sleep(if was_applied { COALESCE } else { RETRY }).await;
             watched.apply_waiting(&mut self.inputs);
+
             let attempt = match rejections {
                 _ if was_applied => self.reset().await,
                 ..RESETS_MAX => self.start().await,
@@ -153,6 +166,7 @@ impl<P: Proxier> ServiceProxy<P> {
                     self.reset().await
                 }
             };
+
             let Err(next) = attempt else { return self.collect() };
             error = next;
         }
@@ -162,10 +176,12 @@ impl<P: Proxier> ServiceProxy<P> {
     async fn start(&mut self) -> io::Result<()> {
         self.forget_rules();
         let changed = self.inputs.take_changed();
+
         for id in &changed {
             let changes = self.changes(id);
             self.applied.record(changes);
         }
+
         self.reset().await?;
         self.publish(&changed);
         Ok(())
@@ -182,13 +198,16 @@ impl<P: Proxier> ServiceProxy<P> {
         let all = self.applied.all();
         contained(self.plane.reset(&self.fixed, &all)).await?;
         self.apply_pods().await?;
+
         // Before the first rules, the kernel may not have connection tracking.
         if P::HAS_TABLE {
             kernel::tune_connection_tracking();
         }
+
         if let Some(verdict) = &self.verdict {
             verdict.report_attempt(NetworkMechanism::Services, None, std::time::Instant::now());
         }
+
         self.metrics.synced(began.elapsed(), services(&all).len());
         self.is_applied = true;
         Ok(())
@@ -198,31 +217,38 @@ impl<P: Proxier> ServiceProxy<P> {
         let began = Instant::now();
         self.collect();
         let step = self.backlog.next(began);
+
         if let Err(error) = contained(self.plane.change(&step.changes)).await {
             if let Some(id) = self.backlog.reject(step, Instant::now()) {
                 self.outputs.reports.rejection(&self.inputs, &id, &error);
             }
+
             return Err(error);
         }
+
         let changed = services(&step.changes);
         self.backlog.accept(&step);
         self.applied.record(step.changes);
         self.metrics.synced(began.elapsed(), changed.len());
         self.publish(&changed);
+
         self.inputs
             .take_ages()
             .into_iter()
             .for_each(|age| self.metrics.changed(age));
+
         Ok(())
     }
 
     /// Adds the changed Services to the backlog. Those whose rules stay the same are published at once.
     fn collect(&mut self) {
         let mut changed = self.inputs.take_changed();
+
         for id in &changed {
             let changes = self.changes(id);
             self.backlog.set(id, changes);
         }
+
         changed.retain(|id| !self.backlog.has(id));
         self.publish(&changed);
     }
@@ -233,7 +259,9 @@ impl<P: Proxier> ServiceProxy<P> {
             self.outputs.reports.omissions(&self.inputs, id);
             self.applied.changes_of(id, self.inputs.frontends(id, &self.node))
         };
+
         let name = format_args!("{}/{}", id.namespace, id.name);
+
         self.has_services
             .then(|| panics::contain(COMPONENT, name, computed))
             .flatten()
@@ -245,18 +273,24 @@ impl<P: Proxier> ServiceProxy<P> {
         let SyncOutputs {
             health, exposures, ..
         } = &mut self.outputs;
+
         health
             .iter()
             .for_each(|health| health.set_leaving(self.inputs.is_leaving));
+
         for id in changed {
             let name = format_args!("{}/{}", id.namespace, id.name);
+
             let Some(exposure) = panics::contain(COMPONENT, name, || self.inputs.exposure(id)) else {
                 continue;
             };
+
             let local = exposure.nodes.as_ref().and_then(|nodes| nodes.get(&self.node));
+
             if let Some(health) = health {
                 health.set(id, exposure.health_port, local.copied().unwrap_or(0));
             }
+
             exposures.set(id, exposure);
         }
     }

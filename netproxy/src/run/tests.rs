@@ -42,13 +42,17 @@ impl Simulated {
                 .flat_map(|change| &change.new)
                 .any(|new| new.port.port == port)
         };
+
         assert!(!has(667), "an injected fault");
         let mut host = self.0.lock().unwrap();
         host.resets += usize::from(is_reset);
+
         if has(666) || host.is_broken {
             return Err(io::Error::other("rejected"));
         }
+
         host.sockets.retain(|_, _| !is_reset);
+
         let sockets = |one: &Frontend| {
             one.cluster
                 .iter()
@@ -56,16 +60,19 @@ impl Simulated {
                 .map(|ip| (*ip, one.port.port))
                 .collect::<Vec<_>>()
         };
+
         for old in changes.iter().flat_map(|change| &change.old) {
             sockets(old)
                 .iter()
                 .for_each(|socket| assert_eq!(host.sockets.remove(socket).unwrap(), old.service.name));
         }
+
         for new in changes.iter().flat_map(|change| &change.new) {
             sockets(new)
                 .iter()
                 .for_each(|socket| assert!(host.sockets.insert(*socket, new.service.name.clone()).is_none()));
         }
+
         let names = changes.iter().map(|change| change.service.name.clone()).collect();
         host.steps.push((changes.iter().map(size).sum(), names));
         Ok(())
@@ -114,30 +121,40 @@ fn start() -> Rig<impl Fn(&str, Option<Service>)> {
         metrics: ProxyMetrics::default(),
         verdict: None,
     };
+
     let host = Arc::new(Mutex::new(Host::default()));
     let seen = host.clone();
+
     let api = tower::service_fn(move |request: http::Request<Body>| {
         let seen = seen.clone();
+
         async move {
             let body = request.into_body().collect_bytes().await.unwrap();
+
             seen.lock()
                 .unwrap()
                 .events
                 .push(serde_json::from_slice(&body).unwrap());
+
             Ok::<_, Infallible>(http::Response::new(Body::from(b"{}".to_vec())))
         }
     });
+
     let reports = ServiceReporter::new(controller_runtime::Client::new(Client::new(api, "default")), "a");
     let resolver = Arc::new(DnsResolver::new(empty_zone(&options), Vec::new()));
     let inputs = ProxyInputs::new(empty_state(&options), resolver, Quarantine::default());
+
     let outputs = SyncOutputs {
         health: None,
         exposures: ServiceExposures::default(),
         reports,
     };
+
     let (watched, send) = InputChanges::of_services();
+
     let running =
         tokio::spawn(ServiceProxy::new(&options, inputs, Simulated(host.clone()), outputs).follow(watched));
+
     Rig {
         host,
         send,
@@ -149,13 +166,16 @@ impl<F: Fn(&str, Option<Service>)> Rig<F> {
     /// Writes the Service `NAMESPACE/NAME` with the cluster IP 10.96.0.`number`, and the first external addresses.
     fn set(&self, key: &str, number: u8, ports: impl IntoIterator<Item = u16>, external: u16) {
         let (namespace, name) = key.split_once('/').unwrap();
+
         let ports: Value = ports
             .into_iter()
             .map(|port| json!({"name": format!("p{port}"), "port": port}))
             .collect();
+
         let external: Value = (0..external)
             .map(|at| format!("192.0.{}.{}", at / 256, at % 256))
             .collect();
+
         let spec = json!({"clusterIP": format!("10.96.0.{number}"), "ports": ports, "externalIPs": external});
         let service = json!({"metadata": {"namespace": namespace, "name": name, "uid": name}, "spec": spec});
         (self.send)(key, Some(json_tree::from_value(service).unwrap()));
@@ -163,6 +183,7 @@ impl<F: Fn(&str, Option<Service>)> Rig<F> {
 
     fn sockets_of(&self, name: &str) -> Vec<u16> {
         let host = self.host.lock().unwrap();
+
         host.sockets
             .iter()
             .filter(|(_, owner)| *owner == name)
@@ -173,6 +194,7 @@ impl<F: Fn(&str, Option<Service>)> Rig<F> {
     fn reported(&self, reason: &str) -> Vec<Value> {
         let host = self.host.lock().unwrap();
         let events = host.events.iter().filter(|event| event["reason"] == reason);
+
         events
             .map(|event| event["involvedObject"]["uid"].clone())
             .collect()
@@ -211,10 +233,12 @@ async fn a_large_service_is_applied_in_steps_between_the_changes_of_others() {
 #[tokio::test(start_paused = true)]
 async fn what_is_left_out_is_reported_once() {
     let rig = start();
+
     for port in [80, 81] {
         rig.set("a/wide", 1, [port], 5001);
         pass(1000).await;
     }
+
     assert_eq!(
         (rig.sockets_of("wide").len(), rig.reported("PartlyServed")),
         (5001, vec![json!("wide")])
@@ -238,10 +262,12 @@ async fn a_service_that_the_kernel_rejects_keeps_its_rules_and_stops_no_other() 
         let resets = rig.host.lock().unwrap().resets;
         rig.set("a/good-0", 0, [80], 1);
         pass(60_000).await;
+
         assert_eq!(
             (rig.sockets_of("good-0").len(), rig.host.lock().unwrap().resets),
             (2, resets)
         );
+
         rig.set("a/bad", 99, [443], 0);
         pass(1000).await;
         assert_eq!(rig.sockets_of("bad"), [443]);
@@ -254,16 +280,20 @@ async fn a_fault_of_the_host_is_blamed_on_no_service() {
     rig.set("a/web", 1, [80], 0);
     pass(1000).await;
     rig.host.lock().unwrap().is_broken = true;
+
     for port in 81..90 {
         rig.set("a/web", 1, [port], 0);
         pass(1000).await;
     }
+
     rig.host.lock().unwrap().is_broken = false;
     pass(2000).await;
+
     assert_eq!(
         (rig.sockets_of("web"), rig.reported("RulesRejected")),
         (vec![89], vec![])
     );
+
     assert!(
         rig.host
             .lock()

@@ -82,6 +82,7 @@ impl CapacityPool {
     /// Registers a holder of a client. It is evicted together with its `connection`.
     pub fn enter(&self, client: IpAddr, connection: Option<&CapacityHold>) -> CapacityHold {
         let connection = connection.map(|hold| hold.eviction().clone());
+
         let holder = Arc::new(CapacityHolder {
             number: self.0.entered.fetch_add(1, SeqCst),
             client,
@@ -92,6 +93,7 @@ impl CapacityPool {
             connection,
             is_stalled: AtomicBool::new(false),
         });
+
         locked(&self.0.holders).insert(holder.number, holder.clone());
         CapacityHold(Arc::new(HolderRegistration(self.clone(), holder)))
     }
@@ -111,20 +113,26 @@ impl CapacityPool {
     fn make_room(&self, measure: usize) {
         let limit = self.0.limits[measure].load(SeqCst);
         let used = || self.0.used[measure].load(SeqCst);
+
         if used() <= limit {
             return;
         }
+
         let holders = locked(&self.0.holders);
+
         if used() <= limit {
             return;
         }
+
         for holder in in_order_of_eviction(holders.values(), measure) {
             if used() <= limit - limit / PARTS {
                 break;
             }
+
             self.0
                 .evicted_bytes
                 .store(locked(&holder.state).amounts[BYTES], SeqCst);
+
             self.evict(holder);
         }
     }
@@ -137,15 +145,20 @@ impl CapacityPool {
 
     fn evict(&self, holder: &CapacityHolder) {
         let mut state = locked(&holder.state);
+
         if std::mem::replace(&mut state.is_evicted, true) {
             return;
         }
+
         self.0.leaving.fetch_add(state.amounts[BYTES], SeqCst);
+
         for (used, amount) in self.0.used.iter().zip(state.amounts) {
             used.fetch_sub(amount, SeqCst);
         }
+
         drop(state);
         holder.eviction.cancel();
+
         if holder.is_stalled.load(SeqCst) {
             holder.connection.iter().for_each(CancellationToken::cancel);
         }
@@ -162,30 +175,37 @@ fn in_order_of_eviction<'a>(
     let mut all = Vec::new();
     let mut of_client = HashMap::new();
     let mut of_namespace = HashMap::new();
+
     for holder in holders {
         let state = locked(&holder.state);
         let amount = state.amounts[measure];
+
         if amount > 0 && !state.is_evicted {
             *of_client.entry(holder.client).or_insert(0) += amount;
             *of_namespace.entry(state.namespace.clone()).or_insert(0) += amount;
+
             let rank = if state.amounts[SLOTS] > 0 {
                 holder.number
             } else {
                 u64::MAX - holder.number
             };
+
             all.push((amount, rank, state.namespace.clone(), &**holder));
         }
     }
+
     of_namespace.remove(&None);
     all.sort_unstable_by_key(|(amount, rank, ..)| (*amount, *rank));
     let mut of_pair = HashMap::new();
     let mut ranked = Vec::new();
+
     for (amount, _, namespace, holder) in all {
         let largest = of_client[&holder.client].max(of_namespace.get(&namespace).copied().unwrap_or(0));
         let so_far = of_pair.entry((holder.client, namespace)).or_insert(0);
         *so_far += amount;
         ranked.push((Reverse((largest, *so_far)), holder));
     }
+
     ranked.sort_by_key(|(rank, _)| *rank);
     ranked.into_iter().map(|(_, holder)| holder)
 }
@@ -226,15 +246,18 @@ impl CapacityHold {
         let HolderRegistration(room, holder) = &*self.0;
         let mut state = locked(&holder.state);
         state.amounts[measure] = state.amounts[measure] + new - old;
+
         let total = match (state.is_evicted, measure) {
             (false, _) => &room.0.used[measure],
             (true, BYTES) => &room.0.leaving,
             (true, _) => return,
         };
+
         // The sum wraps, which subtracts.
         total.fetch_add(new.wrapping_sub(old), SeqCst);
         let bytes = state.amounts[BYTES];
         drop(state);
+
         if new > old && room.is_flooded_by(bytes) {
             room.evict(holder);
         } else if new > old {
@@ -247,6 +270,7 @@ impl MemoryCharge {
     /// Changes the number of bytes.
     pub fn set(&mut self, bytes: usize) {
         let old = std::mem::replace(&mut self.1, bytes);
+
         if old != bytes {
             self.0.change(BYTES, old, bytes);
         }
@@ -265,6 +289,7 @@ impl Drop for HolderRegistration {
         let mut holders = locked(&room.0.holders);
         holders.remove(&holder.number);
         let state = locked(&holder.state);
+
         if !state.is_evicted {
             room.0.used[SLOTS].fetch_sub(state.amounts[SLOTS], SeqCst);
         }
@@ -281,13 +306,16 @@ mod tests {
     fn check(expected: &str) {
         let room = CapacityPool::new(usize::MAX, 6);
         let words = expected.replace('!', "");
+
         let enter = |word: &str| {
             let hold = room.enter([127, 0, 0, word.as_bytes()[1]].into(), None);
             hold.assign(&word[..1].into());
             hold.take_slot();
             (word.to_owned(), hold)
         };
+
         let holds: Vec<_> = words.split(' ').map(enter).collect();
+
         let shown = |(word, hold): (String, CapacityHold)| {
             if hold.eviction().is_cancelled() {
                 word + "!"
@@ -295,10 +323,12 @@ mod tests {
                 word
             }
         };
+
         assert_eq!(
             holds.into_iter().map(shown).collect::<Vec<_>>().join(" "),
             expected
         );
+
         assert_eq!(room.used(), [0, 0]);
     }
 

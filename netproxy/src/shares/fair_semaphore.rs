@@ -58,6 +58,7 @@ impl FairSemaphore {
     /// Waits for a turn.
     pub async fn take(&self, namespace: &Arc<str>, client: IpAddr) -> FairPermit {
         let (sender, receiver) = oneshot::channel();
+
         let _ticket = {
             let mut schedule = locked(&self.0);
             schedule.tickets += 1;
@@ -69,6 +70,7 @@ impl FairSemaphore {
             schedule.grant(self);
             WaiterGuard(self, namespace, key)
         };
+
         receiver
             .await
             .expect("only the ticket removes a waiter without a turn")
@@ -90,15 +92,18 @@ impl FairSchedule {
             let ready = self.namespaces.iter_mut().filter(|(_, waiting)| {
                 !waiting.waiters.is_empty() && waiting.running < self.of_namespace_max
             });
+
             let Some((namespace, waiting)) = ready.min_by_key(|(_, waiting)| (waiting.running, waiting.used))
             else {
                 break;
             };
+
             let turn = FairPermit {
                 turns: Some(turns.clone()),
                 namespace: namespace.clone(),
                 began: Instant::now(),
             };
+
             match waiting.next().send(turn) {
                 Ok(()) => {
                     waiting.running += 1;
@@ -108,9 +113,11 @@ impl FairSchedule {
                 Err(mut turn) => turn.turns = None,
             }
         }
+
         // A namespace that has used more than the others is remembered while they are busy.
         let is_busy = |waiting: &NamespaceWaiters| waiting.running > 0 || !waiting.waiters.is_empty();
         let has_work = self.namespaces.values().any(is_busy);
+
         self.namespaces
             .retain(|_, waiting| is_busy(waiting) || (has_work && waiting.used > self.clock));
     }
@@ -122,10 +129,12 @@ impl NamespaceWaiters {
         let following = self
             .latest
             .and_then(|latest| self.waiters.range((latest, u64::MAX)..).next());
+
         let key = *following
             .or(self.waiters.first_key_value())
             .expect("there is a waiter")
             .0;
+
         self.latest = Some(key.0);
         self.waiters.remove(&key).expect("found above")
     }
@@ -136,10 +145,12 @@ impl Drop for FairPermit {
         let Some(turns) = &self.turns else { return };
         let mut schedule = locked(&turns.0);
         schedule.free += 1;
+
         if let Some(waiting) = schedule.namespaces.get_mut(&self.namespace) {
             waiting.running -= 1;
             waiting.used += self.began.elapsed();
         }
+
         schedule.grant(turns);
     }
 }
@@ -162,13 +173,16 @@ mod tests {
     async fn order(jobs: &str) -> String {
         let turns = FairSemaphore::new(1, 1);
         let done = Mutex::new(Vec::new());
+
         let run = async |job: &str| {
             let _turn = turns
                 .take(&job[..1].into(), [127, 0, 0, job.as_bytes()[1]].into())
                 .await;
+
             locked(&done).push(job.to_owned());
             tokio::time::sleep(Duration::from_secs(job[2..].parse().unwrap())).await;
         };
+
         futures::future::join_all(jobs.split(' ').map(run)).await;
         assert!(locked(&turns.0).namespaces.is_empty());
         locked(&done).join(" ")
@@ -183,16 +197,20 @@ mod tests {
     #[tokio::test]
     async fn a_namespace_leaves_turns_to_the_others_and_a_dropped_waiter_is_forgotten() {
         let turns = FairSemaphore::new(3, 2);
+
         let take = |namespace: &str| {
             turns
                 .take(&namespace.into(), [127, 0, 0, 1].into())
                 .now_or_never()
         };
+
         let taken = ["a", "a", "a", "b", "c"].map(take);
+
         assert_eq!(
             taken.each_ref().map(Option::is_some),
             [true, true, false, true, false]
         );
+
         assert_eq!(turns.count(), 3);
         drop(taken);
         assert_eq!(turns.count(), 0);

@@ -31,20 +31,24 @@ pub fn is_answered(address: IpAddr) -> io::Result<bool> {
     let Some((device, own)) = attached_network(address)? else {
         return Ok(false);
     };
+
     let Some((link, hardware)) = link_of(&device)? else {
         return Ok(false);
     };
+
     if own == address {
         return Ok(true);
     }
 
     let protocol = if address.is_ipv4() { eth::ARP } else { eth::IPV6 };
+
     let socket = socket_with(
         AddressFamily::PACKET,
         SocketType::RAW,
         SocketFlags::CLOEXEC,
         Some(protocol),
     )?;
+
     let mut answers = BTreeSet::new();
 
     for _ in 0..QUESTIONS {
@@ -56,6 +60,7 @@ pub fn is_answered(address: IpAddr) -> io::Result<bool> {
                 MsgFlags::empty(),
             )?;
         }
+
         receive(&socket, &mut answers)?;
 
         // A router or a hypervisor that answers even for the address of this host answers for all.
@@ -66,6 +71,7 @@ pub fn is_answered(address: IpAddr) -> io::Result<bool> {
             return Ok(true);
         }
     }
+
     Ok(false)
 }
 
@@ -78,12 +84,14 @@ fn receive(socket: &OwnedFd, answers: &mut BTreeSet<ProbeAnswer>) -> io::Result<
         .filter(|left| !left.is_zero())
     {
         set_socket_timeout(socket, Timeout::Recv, Some(left))?;
+
         match rustix::io::read(socket, &mut frame) {
             Ok(length) => answers.extend(answer(&frame[..length])),
             Err(Errno::AGAIN | Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }
     }
+
     Ok(())
 }
 
@@ -94,6 +102,7 @@ fn question(hardware: [u8; 6], target: IpAddr) -> Vec<u8> {
         IpAddr::V6(target) => {
             let [.., high, low] = target.segments();
             let solicited_node = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 1, 0xff00 | high, low);
+
             let message = [
                 &[NEIGHBOUR_SOLICITATION, 0, 0, 0, 0, 0, 0, 0][..],
                 &target.octets(),
@@ -116,6 +125,7 @@ fn answer(frame: &[u8]) -> Option<ProbeAnswer> {
 
     let is_advertisement =
         frame.get(NEXT_HEADER) == Some(&ICMPV6) && frame.get(ICMP_TYPE) == Some(&NEIGHBOUR_ADVERTISEMENT);
+
     let address = match bytes_at(frame, ETHER_TYPE)? {
         ETHERNET_ARP => IpAddr::from(bytes_at::<4>(frame, ARP_SENDER)?),
         ETHERNET_IPV6 if is_advertisement => IpAddr::from(bytes_at::<16>(frame, ICMP_TARGET)?),

@@ -125,10 +125,12 @@ const CASES: &[(&str, &str, &str, &str)] = &[
 /// Tests every row and returns the differences.
 pub fn run<P: TestedProxier>(net: &Net, proxied: &mut ProxierFixture<'_, P>) -> Vec<String> {
     let mut wrong = Vec::new();
+
     for &(service, from, to, answer) in CASES {
         proxied.set(service);
         wrong.extend(differences(net, service, (from, to), [answer; 2]));
     }
+
     wrong
 }
 
@@ -136,9 +138,11 @@ pub fn run<P: TestedProxier>(net: &Net, proxied: &mut ProxierFixture<'_, P>) -> 
 pub fn differences(net: &Net, title: &str, (from, to): (&str, &str), answers: [&str; 2]) -> Vec<String> {
     net.clear_flows();
     let mut wrong = Vec::new();
+
     for family in FAMILIES {
         for (flow, answer) in [Flow::Tcp, Flow::Udp].into_iter().zip(answers) {
             let seen = request(net, flow, from, net.destination(to, family), answer);
+
             if seen != answer {
                 wrong.push(format!(
                     "{title:?}: {from} → {to} over {flow:?} {family:?}: expected {answer}, got {seen}"
@@ -146,5 +150,6 @@ pub fn differences(net: &Net, title: &str, (from, to): (&str, &str), answers: [&
             }
         }
     }
+
     wrong
 }

@@ -19,6 +19,7 @@ const CHANGES: u32 = 20;
 /// The numbers of Services to measure; `KONTIKI_TEST_SERVICES` overrides them, for example with `10,1000,10000`.
 pub fn sizes() -> Vec<u32> {
     let wanted = std::env::var("KONTIKI_TEST_SERVICES").unwrap_or_else(|_| "10,300".to_owned());
+
     wanted
         .split(',')
         .map(|size| size.trim().parse().expect("a number of services"))
@@ -32,6 +33,7 @@ pub fn measure<P: Proxier>(name: &str, runtime: &Runtime, plane: &mut P) -> Vec<
         .into_iter()
         .map(|size| {
             let cost = measure_one(size, runtime, plane);
+
             eprintln!(
                 "{name}: one changed service among {size}: {} bytes, {:.2} CPU-ms, {:.2} ms; all at once: {} bytes, \
                  {:.0} CPU-ms, {:.0} ms",
@@ -42,6 +44,7 @@ pub fn measure<P: Proxier>(name: &str, runtime: &Runtime, plane: &mut P) -> Vec<
                 ms(cost.begin.cpu),
                 ms(cost.begin.wall),
             );
+
             cost.change.bytes
         })
         .collect()
@@ -60,31 +63,39 @@ struct Costs {
 
 fn measure_one<P: Proxier>(size: u32, runtime: &Runtime, plane: &mut P) -> Costs {
     let mut state = ServiceModel::default();
+
     for number in 0..size {
         let (service, slice) = objects(number, 3);
         state.set_service(service.id.clone(), Some(service));
         state.set_slice(slice);
     }
+
     let mut applied = AppliedFrontends::default();
     let all: BTreeSet<ServiceId> = state.services().cloned().collect();
     let changes = applied.changes(&all, |id| state.frontends(id, "here"));
+
     let begin = cost(plane, |plane| {
         runtime
             .block_on(plane.reset(&[], &changes))
             .expect("the kernel takes them")
     });
+
     applied.record(changes);
+
     let mut change = cost(plane, |plane| {
         for round in 0..CHANGES {
             let (service, slice) = objects(size / 2, 2 + round % 2);
             state.set_slice(slice);
             let changes = applied.changes(&BTreeSet::from([service.id]), |id| state.frontends(id, "here"));
+
             runtime
                 .block_on(plane.change(&changes))
                 .expect("the kernel takes the change");
+
             applied.record(changes);
         }
     });
+
     change.bytes /= u64::from(CHANGES);
     change.cpu /= CHANGES;
     change.wall /= CHANGES;
@@ -97,6 +108,7 @@ fn cost<P: Proxier>(plane: &mut P, act: impl FnOnce(&mut P)) -> Cost {
     let began = Instant::now();
     act(plane);
     let wall = began.elapsed();
+
     Cost {
         bytes: plane.sent_bytes() - bytes,
         cpu: self::cpu() - cpu,
@@ -113,6 +125,7 @@ pub fn cpu() -> Duration {
         let micros = (user.tv_sec() + system.tv_sec()) * 1_000_000 + user.tv_usec() + system.tv_usec();
         Duration::from_micros(u64::try_from(micros).expect("CPU time is positive"))
     };
+
     of(UsageWho::RUSAGE_SELF) + of(UsageWho::RUSAGE_CHILDREN)
 }
 
@@ -126,13 +139,16 @@ fn objects(number: u32, backends: u32) -> (Service, SliceEndpoints) {
         namespace: "default".into(),
         name: format!("service-{number:05}"),
     };
+
     let port = ServicePort {
         name: "http".into(),
         protocol: Protocol::Tcp,
         port: 80,
         node_port: None,
     };
+
     let address = |network: u32, number: u32| IpAddr::from(Ipv4Addr::from_bits((network << 24) + number));
+
     let service = Service {
         id: id.clone(),
         cluster: vec![address(11, number + 1)],
@@ -145,6 +161,7 @@ fn objects(number: u32, backends: u32) -> (Service, SliceEndpoints) {
         external_local: false,
         ..Service::default()
     };
+
     let endpoints = (0..backends).map(|backend| PortEndpoint {
         port_name: "http".into(),
         protocol: Protocol::Tcp,
@@ -154,10 +171,12 @@ fn objects(number: u32, backends: u32) -> (Service, SliceEndpoints) {
         hints: Default::default(),
         serving_while_terminating: false,
     });
+
     let slice = SliceEndpoints {
         service: id,
         name: "slice".into(),
         endpoints: endpoints.collect(),
     };
+
     (service, slice)
 }

@@ -25,6 +25,7 @@ fn nftables_handles_every_case() {
     let Some(net) = Net::new("nft", &["ip", "nft", "conntrack"]) else {
         return;
     };
+
     net.inside("node", || {
         drop(run_all(&net, ProxierFixture::new(&net, proxiers::nftables(true))))
     });
@@ -35,9 +36,11 @@ fn the_rules_for_an_old_nft_handle_every_case() {
     let Some(net) = Net::new("old", &["ip", "nft", "conntrack"]) else {
         return;
     };
+
     let wrong = net.inside("node", || {
         cases::run(&net, &mut ProxierFixture::new(&net, proxiers::nftables(false)))
     });
+
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
 }
 
@@ -46,12 +49,14 @@ fn ipvs_handles_every_case() {
     let Some(net) = Net::new("ipvs", &["ip", "nft", "conntrack"]) else {
         return;
     };
+
     net.inside("node", || match proxiers::ipvs() {
         Ok(plane) => {
             run_all(&net, ProxierFixture::new(&net, plane))
                 .into_plane()
                 .remove_all()
                 .expect("everything can be removed");
+
             assert!(!Ipvs::has_leftovers().expect("devices can be listed"));
         }
         Err(error) => net::skip(&format!("the kernel does not support IPVS: {error}")),
@@ -63,14 +68,17 @@ fn ipvs_and_nftables_open_ports_only_at_the_chosen_addresses() {
     let Some(net) = Net::new("open", &["ip", "nft", "conntrack"]) else {
         return;
     };
+
     net.inside("node", || {
         let mut wrong = openings::run(&net, |ranges| proxiers::nftables_at(true, ranges));
+
         match proxiers::ipvs() {
             Ok(_) => wrong.extend(openings::run(&net, |ranges| {
                 proxiers::ipvs_at(ranges).expect("IPVS")
             })),
             Err(error) => net::skip(&format!("the kernel does not support IPVS: {error}")),
         }
+
         assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
     });
 }
@@ -80,6 +88,7 @@ fn cost_with_nftables_depends_only_on_the_change() {
     let Some(net) = Net::new("cost", &["ip", "nft", "conntrack"]) else {
         return;
     };
+
     net.inside("node", || {
         let (runtime, mut plane) = proxiers::nftables(true);
         assert_constant(&cost::measure("nftables", &runtime, &mut plane));
@@ -91,6 +100,7 @@ fn cost_with_ipvs_depends_only_on_the_change() {
     let Some(net) = Net::new("costi", &["ip", "nft", "conntrack"]) else {
         return;
     };
+
     net.inside("node", || match proxiers::ipvs() {
         Ok((runtime, mut plane)) => assert_constant(&cost::measure("ipvs", &runtime, &mut plane)),
         Err(error) => net::skip(&format!("the kernel does not support IPVS: {error}")),
@@ -102,11 +112,14 @@ fn ipvs_and_nftables_forward_sctp() {
     let Some(net) = Net::new("sctp", &["ip", "nft", "conntrack"]) else {
         return;
     };
+
     if let Err(error) = net.inside("a", sctp::serve) {
         return net::skip(&format!("the kernel does not support SCTP: {error}"));
     }
+
     net.inside("node", || {
         sctp::check(&net, ProxierFixture::new(&net, proxiers::nftables(true)));
+
         match proxiers::ipvs() {
             Ok(plane) => sctp::check(&net, ProxierFixture::new(&net, plane)),
             Err(error) => net::skip(&format!("the kernel does not support IPVS: {error}")),
@@ -119,6 +132,7 @@ fn a_policy_selects_the_ingress_proxy_of_another_node() {
     let Some(net) = Net::new("front", &["ip", "nft", "conntrack"]) else {
         return;
     };
+
     net.inside("node", || policies::check_ingress(&net));
 }
 
@@ -127,7 +141,9 @@ fn cost_of_a_policy_depends_only_on_the_change() {
     let Some(net) = Net::new("costp", &["ip", "nft"]) else {
         return;
     };
+
     let [few, many] = [10, 1000].map(|size| net.inside("node", || policies::measure(size)));
+
     few.into_iter()
         .zip(many)
         .for_each(|(few, many)| assert_constant(&[few, many]));

@@ -67,20 +67,26 @@ impl Net {
     pub fn new(name: &str, tools: &[&str]) -> Option<Self> {
         let root = std::fs::read_to_string("/proc/self/status").is_ok_and(|text| text.contains("Uid:\t0"));
         let missing: Vec<_> = tools.iter().filter(|tool| !in_path(tool)).collect();
+
         if !root || !missing.is_empty() {
             skip(&format!(
                 "it needs root and these programs, of which {missing:?} are missing"
             ));
+
             return None;
         }
+
         let net = Self {
             prefix: format!("np{}{name}", std::process::id()),
         };
+
         net.wire();
+
         for (host, letter) in [("a", "a"), ("b", "b"), ("c", "c"), ("node", "n")] {
             let addresses = FAMILIES.map(|family| net.address(host, family));
             net.inside(host, || serve(letter, addresses));
         }
+
         Some(net)
     }
 
@@ -95,25 +101,30 @@ impl Net {
         if HOSTS.iter().any(|(host, ..)| *host == to) {
             return (self.address(to, family), PORT).into();
         }
+
         let (_, v4, v6, port) = DESTINATIONS
             .iter()
             .find(|(name, ..)| *name == to)
             .expect("a destination");
+
         (pick(family, v4, v6), *port).into()
     }
 
     /// Runs `act` in the network namespace of `host`, in a separate thread.
     pub fn inside<T: Send>(&self, host: &str, act: impl FnOnce() -> T + Send) -> T {
         let namespace = File::open(format!("/run/netns/{}", self.name(host))).expect("the host's namespace");
+
         std::thread::scope(|scope| {
             // Panics and reports of skipped parts name the thread.
             let test = std::thread::current().name().unwrap_or_default().to_owned();
+
             let thread = std::thread::Builder::new()
                 .name(test)
                 .spawn_scoped(scope, move || {
                     setns(namespace, CloneFlags::CLONE_NEWNET).expect("root enters a namespace");
                     act()
                 });
+
             thread
                 .expect("a new thread")
                 .join()
@@ -145,11 +156,13 @@ impl Net {
                 .output()
                 .expect("the program runs")
         });
+
         assert!(
             output.status.success(),
             "{program} {words}: {}",
             String::from_utf8_lossy(&output.stderr)
         );
+
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
@@ -158,25 +171,32 @@ impl Net {
             ip(&format!("netns add {}", self.name(host)));
             self.ip(host, "link set lo up");
         }
+
         for setting in SETTINGS {
             let (name, value) = setting.split_once('=').expect("a value");
             let file = format!("/proc/sys/{}", name.replace('.', "/"));
+
             self.inside("node", || {
                 std::fs::write(&file, value).expect("a setting of the namespace")
             });
         }
+
         self.ip("node", "link add cni0 type bridge");
         self.ip("node", "link set cni0 up");
         self.add_addresses("node", "cni0", "10.244.0.1/24", "fd00:10:244::1/64");
+
         for (host, ..) in HOSTS.iter().filter(|(host, ..)| *host != "node") {
             self.connect(host);
         }
+
         self.add_addresses("node", "to-client", "192.0.2.1/24", "2001:db8:2::1/64");
         self.add_addresses("node", "to-c", "10.244.1.1/24", "fd00:10:244:1::1/64");
+
         for pod in ["a", "b"] {
             self.ip("node", &format!("link set to-{pod} master cni0"));
             self.ip("node", &format!("link set to-{pod} type bridge_slave hairpin on"));
         }
+
         for (host, v4, v6) in [
             ("client", "192.0.2.1", "2001:db8:2::1"),
             // This gateway does not forward packets. The route exists because the kernel drops packets without a route
@@ -193,10 +213,12 @@ impl Net {
 
     fn connect(&self, host: &str) {
         let name = self.name(host);
+
         self.ip(
             "node",
             &format!("link add to-{host} type veth peer name eth0 netns {name}"),
         );
+
         self.ip("node", &format!("link set to-{host} up"));
         self.ip(host, "link set eth0 up");
         let v4 = self.address(host, IpFamily::V4);
@@ -242,15 +264,19 @@ fn pick(family: IpFamily, v4: &str, v6: &str) -> IpAddr {
 /// datagram has the source address that it was sent to.
 fn serve(letter: &'static str, addresses: [IpAddr; 2]) {
     let listener = TcpListener::bind(("::", PORT)).expect("a free port in a new namespace");
+
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             std::thread::spawn(move || answer_stream(letter, stream));
         }
     });
+
     for address in addresses {
         let socket = UdpSocket::bind((address, PORT)).expect("a free port in a new namespace");
+
         std::thread::spawn(move || {
             let mut bytes = [0; 100];
+
             while let Ok((_, peer)) = socket.recv_from(&mut bytes) {
                 // The client may have closed its socket.
                 let _ = socket.send_to(answer(letter, peer).as_bytes(), peer);
@@ -263,6 +289,7 @@ fn serve(letter: &'static str, addresses: [IpAddr; 2]) {
 pub fn answer_stream(letter: &str, mut stream: TcpStream) {
     let Ok(peer) = stream.peer_addr() else { return };
     let mut bytes = [0; 100];
+
     while stream.read(&mut bytes).is_ok_and(|length| length > 0) {
         if stream.write_all(answer(letter, peer).as_bytes()).is_err() {
             return;
@@ -279,6 +306,7 @@ fn ip(words: &str) {
         .args(words.split_whitespace())
         .output()
         .expect("ip runs");
+
     assert!(
         output.status.success(),
         "ip {words}: {}",

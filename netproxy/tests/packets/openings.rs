@@ -59,26 +59,35 @@ pub fn run<P: TestedProxier>(net: &Net, plane: impl Fn(&OpenRanges) -> (Runtime,
                 .split_whitespace()
                 .map(|range| IpRange::parse(range).expect("a range")),
         );
+
         let external: Vec<IpAddr> = external
             .split_whitespace()
             .map(|ip| ip.parse().expect("an address"))
             .collect();
+
         let [node, bridge] =
             ["nodeport", "bridge"].map(|to| FAMILIES.map(|family| net.destination(to, family).ip()));
+
         let mut proxied = ProxierFixture::new(net, plane(&ranges));
+
         proxied.set_openings(NodeExposure::new(
             ranges,
             &node,
             &external,
             &[node, bridge].concat(),
         ));
+
         proxied
     };
+
     let mut wrong = Vec::new();
+
     for (ranges, external, cases) in NODES {
         let mut proxied = proxy(ranges, external);
+
         for &(service, from, to, answer) in *cases {
             proxied.set(service);
+
             wrong.extend(differences(
                 net,
                 &format!("{service} at {ranges}{external}"),
@@ -87,9 +96,11 @@ pub fn run<P: TestedProxier>(net: &Net, plane: impl Fn(&OpenRanges) -> (Runtime,
             ));
         }
     }
+
     // The ports of the earlier run close, and a family without a range has none.
     proxy("192.0.2.0/24", "").set("ab");
     net.clear_flows();
+
     for (family, answer) in [(IpFamily::V4, "ab node"), (IpFamily::V6, "refused")] {
         let seen = request(
             net,
@@ -98,10 +109,12 @@ pub fn run<P: TestedProxier>(net: &Net, plane: impl Fn(&OpenRanges) -> (Runtime,
             net.destination("nodeport", family),
             answer,
         );
+
         wrong.extend(
             (seen != answer)
                 .then(|| format!("ranges of IPv4 only, {family:?}: expected {answer}, got {seen}")),
         );
     }
+
     wrong
 }

@@ -75,7 +75,9 @@ impl Enforced {
             before: FAMILIES.map(base).concat(),
             ..NftTransaction::new(TABLE)
         };
+
         let states = FAMILIES.map(|family| PolicyState::new("here", family));
+
         Self {
             runtime: proxiers::runtime(),
             tables: NftTables::open().expect("netfilter"),
@@ -96,7 +98,9 @@ impl Enforced {
             "spec": {"nodeName": is_here.then_some("here"), "containers": [{"ports": [{"name": is_here.then_some("web"), "containerPort": PORT}]}]},
             "status": {"podIPs": addresses},
         });
+
         let pod = Arc::new(json_tree::from_value(pod).expect("a pod"));
+
         self.states
             .iter_mut()
             .for_each(|state| state.set_pod(key, Some(Arc::clone(&pod))));
@@ -106,10 +110,13 @@ impl Enforced {
     fn policy(&mut self, app: &str, direction: &str, rules: &str) {
         let rules: Value = serde_json::from_str(&format!("[{}]", rules.replace('\'', "\""))).expect("rules");
         let spec = json!({"podSelector": {"matchLabels": {"app": app}}, "policyTypes": [direction], (direction.to_lowercase()): rules});
+
         let policy =
             json_tree::from_value(json!({"metadata": {"namespace": "x", "name": app}, "spec": spec}))
                 .expect("a policy");
+
         let policy = (!direction.is_empty()).then(|| Arc::new(policy));
+
         self.states
             .iter_mut()
             .for_each(|state| state.set_policy(&ObjectKey::new("x", app), policy.clone()));
@@ -119,9 +126,11 @@ impl Enforced {
         self.states
             .iter_mut()
             .for_each(|state| state.flush(&mut self.transaction));
+
         self.runtime
             .block_on(self.tables.commit(&self.transaction))
             .expect("the kernel takes the change");
+
         self.transaction = NftTransaction::new(TABLE);
     }
 }
@@ -131,8 +140,10 @@ pub fn run<P: TestedProxier>(net: &Net, proxied: &mut ProxierFixture<'_, P>) -> 
     let mut enforced = Enforced::new();
     let mut wrong = Vec::new();
     let addresses = |host| json!(FAMILIES.map(|family| json!({"ip": net.address(host, family)})));
+
     for (namespace, name) in [("x", "a"), ("x", "b"), ("y", "c")] {
         enforced.namespace(namespace, namespace);
+
         enforced.pod(
             &ObjectKey::new(namespace, name),
             name,
@@ -140,11 +151,14 @@ pub fn run<P: TestedProxier>(net: &Net, proxied: &mut ProxierFixture<'_, P>) -> 
             &addresses(name),
         );
     }
+
     let mut check = |enforced: &mut Enforced, title: &str, checks: &str| {
         enforced.commit();
+
         for check in checks.replace('-', "silence").split(' ') {
             let words: Vec<&str> = check.split(['>', ':', '/']).collect();
             proxied.set(if words[0] == "a" { "b" } else { "a" });
+
             wrong.extend(differences(
                 net,
                 title,
@@ -153,16 +167,20 @@ pub fn run<P: TestedProxier>(net: &Net, proxied: &mut ProxierFixture<'_, P>) -> 
             ));
         }
     };
+
     let mut earlier = net
         .inside("b", || Connection::open(net.destination("a", FAMILIES[0])))
         .expect("no policy yet");
+
     enforced.policy("a", "Ingress", "");
     enforced.commit();
     earlier.exchange().expect("an established connection goes on");
+
     for (direction, rules, checks) in CASES {
         enforced.policy("a", direction, rules);
         check(&mut enforced, rules, checks);
     }
+
     enforced.policy("a", "Ingress", "{'from': [{'namespaceSelector': {'matchLabels': {'name': 'x'}}, 'podSelector': {'matchLabels': {'app': 'b'}}}]}");
     enforced.commit();
     enforced.pod(&ObjectKey::new("y", "c"), "b", false, &addresses("c"));
@@ -172,58 +190,71 @@ pub fn run<P: TestedProxier>(net: &Net, proxied: &mut ProxierFixture<'_, P>) -> 
     enforced.pod(&ObjectKey::new("y", "newer"), "c", false, &addresses("c"));
     check(&mut enforced, "an address that is used again", "c>a:-");
     enforced.pod(&ObjectKey::new("y", "forged"), "c", false, &addresses("a"));
+
     check(
         &mut enforced,
         "another node reports the address of the pod",
         "c>a:- b>a:a",
     );
+
     enforced.policy("a", "", "");
     check(&mut enforced, "no policy", "c>a:a");
     let table = net.on_node("nft", &format!("list table ip {TABLE}"));
+
     wrong.extend(
         table
             .lines()
             .filter(|line| line.contains("group-") || line.contains("gress-"))
             .map(str::to_owned),
     );
+
     wrong
 }
 
 /// The host `client` is another node here, and the pod `c` imitates its ingress proxy.
 pub fn check_ingress(net: &Net) {
     let mut enforced = Enforced::new();
+
     let check = |enforced: &mut Enforced, title: &str, from: &str, is_allowed: bool| {
         enforced.commit();
         let patience = Duration::from_millis(if is_allowed { 10_000 } else { 200 });
+
         let connects = |family| async move {
             let connecting = connect_as_ingress(net.destination("a", family));
             matches!(tokio::time::timeout(patience, connecting).await, Ok(Ok(_)))
         };
+
         let seen = net.inside(from, || {
             proxiers::runtime().block_on(futures::future::join_all(FAMILIES.map(connects)))
         });
+
         assert_eq!(seen, [is_allowed; 2], "{title}");
     };
+
     let addresses = json!(FAMILIES.map(|family| json!({"ip": net.address("a", family)})));
     enforced.namespace("x", "x");
     enforced.pod(&ObjectKey::new("x", "a"), "a", true, &addresses);
     check(&mut enforced, "no policy", "c", true);
     let sources = FAMILIES.map(|family| net.address("client", family));
+
     for node in ["one", "two"] {
         enforced
             .states
             .iter_mut()
             .for_each(|state| state.set_node(node, &sources));
     }
+
     enforced.policy(
         "a",
         "Ingress",
         "{'from': [{'namespaceSelector': {'matchLabels': {'name': 'front'}}}]}",
     );
+
     for (label, is_allowed) in [("front", true), ("other", false)] {
         enforced.namespace("kontiki-ingress", label);
         check(&mut enforced, label, "client", is_allowed);
     }
+
     for (rule, is_allowed) in [
         ("{'from': [{'podSelector': {}}]}", false),
         (
@@ -246,7 +277,9 @@ pub fn check_ingress(net: &Net) {
         enforced.policy("a", "Ingress", rule);
         check(&mut enforced, rule, "client", is_allowed);
     }
+
     check(&mut enforced, "a sender that is not a node", "c", false);
+
     assert_eq!(
         differences(
             net,
@@ -256,11 +289,13 @@ pub fn check_ingress(net: &Net) {
         ),
         [""; 0]
     );
+
     for (node, is_allowed) in [("one", true), ("two", false)] {
         enforced
             .states
             .iter_mut()
             .for_each(|state| state.set_node(node, &[]));
+
         check(&mut enforced, "a removed node", "client", is_allowed);
     }
 }
@@ -270,8 +305,10 @@ pub fn check_ingress(net: &Net) {
 #[allow(clippy::print_stderr, reason = "the figures are for people")]
 pub fn measure(size: u32) -> [u64; 2] {
     const CHANGES: u32 = 20;
+
     let pod = |enforced: &mut Enforced, number: u32, app: u32| {
         let addresses = json!([{"ip": std::net::Ipv4Addr::from_bits(0x0af4_0000 + number)}]);
+
         enforced.pod(
             &ObjectKey::new("x", number.to_string()),
             &app.to_string(),
@@ -279,32 +316,42 @@ pub fn measure(size: u32) -> [u64; 2] {
             &addresses,
         );
     };
+
     let policy = |enforced: &mut Enforced, number: u32, peer: u32| {
         let rule = json!({"from": [{"podSelector": {"matchLabels": {"app": peer.to_string()}}}], "ports": [{"port": 80}]});
         enforced.policy(&number.to_string(), "Ingress", &rule.to_string());
     };
+
     let mut enforced = Enforced::new();
+
     for number in 0..size {
         pod(&mut enforced, number, number);
         policy(&mut enforced, number, number + 1);
     }
+
     enforced.commit();
+
     ["policy", "peer"].map(|what| {
         let bytes = enforced.tables.sent_bytes();
         let began = cpu();
+
         for round in 0..CHANGES {
             if what == "policy" {
                 policy(&mut enforced, 0, 2 - round % 2)
             } else {
                 pod(&mut enforced, 5, 1 + round % 2)
             }
+
             enforced.commit();
         }
+
         let bytes = (enforced.tables.sent_bytes() - bytes) / u64::from(CHANGES);
+
         eprintln!(
             "one changed {what} among {size} policies and pods: {bytes} bytes, {:.2} CPU-ms",
             ms((cpu() - began) / CHANGES)
         );
+
         bytes
     })
 }

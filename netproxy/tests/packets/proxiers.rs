@@ -74,6 +74,7 @@ pub fn nftables(wants_slots: bool) -> (Runtime, NftablesProxier) {
 /// Like [`nftables`], with node ports only in these ranges.
 pub fn nftables_at(wants_slots: bool, node_ports: &OpenRanges) -> (Runtime, NftablesProxier) {
     let has_slots = wants_slots && runtime().block_on(netproxy::kernel::Nft.has_slots());
+
     (
         runtime(),
         NftablesProxier::open(networks(has_slots, node_ports)).expect("netfilter"),
@@ -92,10 +93,12 @@ pub fn ipvs() -> io::Result<(Runtime, IpvsProxier)> {
 pub fn ipvs_at(node_ports: &OpenRanges) -> io::Result<(Runtime, IpvsProxier)> {
     let runtime = runtime();
     let has_slots = runtime.block_on(netproxy::kernel::Nft.has_slots());
+
     let plane = {
         let _inside = runtime.enter();
         IpvsProxier::open(networks(has_slots, node_ports))?
     };
+
     Ok((runtime, plane))
 }
 
@@ -105,9 +108,11 @@ impl<'a, P: TestedProxier> ProxierFixture<'a, P> {
         runtime
             .block_on(plane.reset(&[], &[]))
             .expect("the kernel is made ready");
+
         let mut state = ServiceModel::default();
         state.addresses = FAMILIES.map(|family| net.address("node", family)).into();
         "near".clone_into(&mut state.zone);
+
         Self {
             net,
             plane,
@@ -125,6 +130,7 @@ impl<'a, P: TestedProxier> ProxierFixture<'a, P> {
     /// Changes the Service while no proxy is running.
     pub fn change_while_stopped(&mut self, words: &str) {
         let id = service::id();
+
         if words.is_empty() {
             self.state.set_service(id.clone(), None);
         } else {
@@ -145,14 +151,18 @@ impl<'a, P: TestedProxier> ProxierFixture<'a, P> {
         let (mut service, mut slice) = service::objects(self.net, words);
         "rival".clone_into(&mut service.id.name);
         slice.service = service.id.clone();
+
         service.cluster = ["10.96.0.8", "fd00:10:96::8"]
             .map(|text| text.parse().expect("an address"))
             .into();
+
         service.ports.iter_mut().for_each(|port| port.node_port = None);
         self.state.set_slice(slice);
+
         let changed = self
             .state
             .set_service(service.id.clone(), (!words.is_empty()).then_some(service));
+
         self.apply(&changed);
     }
 
@@ -160,9 +170,11 @@ impl<'a, P: TestedProxier> ProxierFixture<'a, P> {
         let changes = self
             .applied
             .changes(changed, |id| self.state.frontends(id, "here"));
+
         self.runtime
             .block_on(self.plane.change(&changes))
             .expect("the kernel takes the change");
+
         self.applied.record(changes);
     }
 
@@ -192,9 +204,11 @@ impl<'a, P: TestedProxier> ProxierFixture<'a, P> {
         let all: BTreeSet<_> = self.state.services().cloned().collect();
         self.applied = AppliedFrontends::default();
         let changes = self.applied.changes(&all, |id| self.state.frontends(id, "here"));
+
         self.runtime
             .block_on(self.plane.reset(&[], &changes))
             .expect("the kernel is made ready");
+
         self.applied.record(changes);
     }
 
@@ -219,6 +233,7 @@ impl<'a, P: TestedProxier> ProxierFixture<'a, P> {
     /// Some still exist long after their last connection was closed.
     pub fn wait_until_drained(&mut self) -> Result<(), String> {
         let end = Instant::now() + DRAIN_MAX;
+
         while self.plane.draining() > 0 {
             if Instant::now() > end {
                 return Err(format!(
@@ -226,16 +241,20 @@ impl<'a, P: TestedProxier> ProxierFixture<'a, P> {
                     self.plane.draining()
                 ));
             }
+
             self.maintain_once(Duration::from_secs(5));
         }
+
         Ok(())
     }
 
     /// Returns what the kernel still has of a deleted Service.
     pub fn leftovers(&self) -> Vec<String> {
         let mut left = Vec::new();
+
         for family in ["ip", "ip6"] {
             let table = self.net.on_node("nft", &format!("list table {family} kontiki"));
+
             let of_it = |line: &&str| {
                 [
                     "default/web",
@@ -247,15 +266,19 @@ impl<'a, P: TestedProxier> ProxierFixture<'a, P> {
                 .iter()
                 .any(|word| line.contains(word))
             };
+
             left.extend(table.lines().filter(of_it).map(str::to_owned));
         }
+
         let addresses = self.net.on_node("ip", "-o addr show");
+
         left.extend(
             addresses
                 .lines()
                 .filter(|line| line.contains("10.96.0.7"))
                 .map(str::to_owned),
         );
+
         left
     }
 }

@@ -13,6 +13,7 @@ fn ipvs_objects_that_are_removed_come_back() {
     let Some(net) = Net::new("audit", &["ip", "nft", "conntrack"]) else {
         return;
     };
+
     net.inside("node", || {
         let mut proxied = match proxiers::ipvs() {
             Ok((runtime, mut plane)) => {
@@ -20,18 +21,22 @@ fn ipvs_objects_that_are_removed_come_back() {
                     !plane.repair().expect("the kernel answers"),
                     "nothing is missing at first"
                 );
+
                 ProxierFixture::new(&net, (runtime, plane))
             }
             Err(error) => return net::skip(&format!("the kernel does not support IPVS: {error}")),
         };
+
         let key = VirtualServerKey {
             protocol: Protocol::Tcp,
             address: net.destination("cluster", IpFamily::V4),
         };
+
         let backend = net.destination("b", IpFamily::V4);
         let other = || Ipvs::open().expect("the kernel has IPVS");
         let execute = |command| other().execute(&[command]).expect("the kernel accepts it");
         let ip = |words| drop(net.on_node("ip", words));
+
         let damages: [(&str, &dyn Fn()); 7] = [
             ("a virtual server", &|| execute(IpvsCommand::RemoveServer(key))),
             ("a backend", &|| execute(IpvsCommand::RemoveBackend(key, backend))),
@@ -45,6 +50,7 @@ fn ipvs_objects_that_are_removed_come_back() {
                 other().remove_all().expect("the kernel accepts it")
             }),
         ];
+
         let answers = |wanted| {
             FAMILIES.map(|family| {
                 request(
@@ -56,17 +62,22 @@ fn ipvs_objects_that_are_removed_come_back() {
                 )
             })
         };
+
         proxied.set("ab");
+
         for (what, damage) in damages {
             damage();
+
             // Each call waits for three seconds, or for three events.
             (0..4).for_each(|_| proxied.maintain());
             assert_eq!(answers("ab node"), ["ab node"; 2], "after the removal of {what}");
         }
+
         // After a command has failed, the proxy applies everything again.
         ip("link del kube-ipvs0");
         proxied.change_while_stopped("c");
         proxied.restart();
+
         assert_eq!(
             answers("c node"),
             ["c node"; 2],
@@ -81,11 +92,13 @@ fn ipvs_objects_that_lock_a_host_out_go_without_the_api() {
     let Some(net) = Net::new("lock", &["ip", "nft", "conntrack"]) else {
         return;
     };
+
     net.inside("node", || {
         let mut proxied = match proxiers::ipvs() {
             Ok(plane) => ProxierFixture::new(&net, plane),
             Err(error) => return net::skip(&format!("the kernel does not support IPVS: {error}")),
         };
+
         let assert_answer = |to, wanted| {
             for family in FAMILIES {
                 assert_eq!(
@@ -103,16 +116,20 @@ fn ipvs_objects_that_lock_a_host_out_go_without_the_api() {
 
         for (family, ip) in [(IpFamily::V4, "ip"), (IpFamily::V6, "ip6")] {
             let own = net.address("node", family);
+
             let commands = [
                 IpvsCommand::AddElement(SetElement::Service(own)),
                 IpvsCommand::AddAddress(own),
             ];
+
             Ipvs::open().unwrap().execute(&commands).unwrap();
+
             net.on_node(
                 "nft",
                 &format!("flush chain {ip} kontiki services; delete set {ip} kontiki external-ips"),
             );
         }
+
         assert_answer("node", "refused");
 
         proxiers::runtime().block_on(netproxy::end_lockout());

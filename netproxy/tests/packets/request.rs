@@ -47,11 +47,13 @@ pub struct Reply {
 /// expected result.
 pub fn request(net: &Net, flow: Flow, from: &str, to: SocketAddr, answer: &str) -> String {
     let (letters, source) = answer.split_once(' ').unwrap_or((answer, ""));
+
     net.inside(from, || {
         let own = local_address(to);
         let mut seen = BTreeSet::new();
         let mut sources = BTreeSet::new();
         let mut more = EXTRA_ATTEMPTS;
+
         for _ in 0..ATTEMPTS_MAX {
             match attempt(
                 flow,
@@ -68,21 +70,27 @@ pub fn request(net: &Net, flow: Flow, from: &str, to: SocketAddr, answer: &str) 
                     } else {
                         "node"
                     });
+
                     seen.insert(answer.letter);
                 }
                 Err(outcome) => return outcome,
             }
+
             if letters == "one" || letters.chars().all(|letter| seen.contains(&letter.to_string())) {
                 more -= 1;
             }
+
             if more == 0 {
                 break;
             }
         }
+
         let mut outcome: String = seen.into_iter().collect();
+
         if letters == "one" && outcome.len() == 1 {
             outcome = "one".to_owned();
         }
+
         if source.is_empty() {
             outcome
         } else {
@@ -134,8 +142,10 @@ impl Connection {
     fn between(port: u16, to: SocketAddr, timeout: Duration) -> io::Result<Self> {
         let stream = TcpStream::from(bound(SockType::Stream, port, to)?);
         stream.set_read_timeout(Some(timeout))?;
+
         // It limits the time to connect too.
         stream.set_write_timeout(Some(timeout))?;
+
         match socket::connect(stream.as_raw_fd(), &SockaddrStorage::from(to)) {
             Err(Errno::EINPROGRESS) => Err(io::ErrorKind::TimedOut.into()),
             connected => Ok(connected.map(|()| Self(stream))?),
@@ -183,6 +193,7 @@ impl Datagrams {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
             sent => drop(sent?),
         }
+
         let mut bytes = [0; 100];
         let length = self.0.recv(&mut bytes)?;
         seen(&bytes[..length])
@@ -195,6 +206,7 @@ impl Datagrams {
 /// take the replies of a direct connection to its backend for replies of the Service.
 pub fn next_port() -> u16 {
     static USED: AtomicUsize = AtomicUsize::new(0);
+
     PORTS
         .clone()
         .nth(USED.fetch_add(1, Ordering::Relaxed) % PORTS.len())
@@ -207,12 +219,15 @@ fn bound(kind: SockType, port: u16, to: SocketAddr) -> io::Result<OwnedFd> {
         SocketAddr::V4(_) => (AddressFamily::Inet, IpAddr::from(Ipv4Addr::UNSPECIFIED)),
         SocketAddr::V6(_) => (AddressFamily::Inet6, Ipv6Addr::UNSPECIFIED.into()),
     };
+
     let bound = socket::socket(family, kind, SockFlag::SOCK_CLOEXEC, None)?;
     socket::setsockopt(&bound, sockopt::ReuseAddr, &true)?;
+
     socket::bind(
         bound.as_raw_fd(),
         &SockaddrStorage::from(SocketAddr::new(any, port)),
     )?;
+
     Ok(bound)
 }
 
@@ -227,12 +242,14 @@ pub fn outcome(error: &io::Error) -> String {
 
 fn seen(bytes: &[u8]) -> io::Result<Reply> {
     let text = String::from_utf8_lossy(bytes);
+
     let read = text.split_once(' ').and_then(|(letter, source)| {
         Some(Reply {
             letter: letter.to_owned(),
             source: source.trim().parse().ok()?,
         })
     });
+
     read.ok_or_else(|| io::Error::other(format!("unexpected reply of a backend: {text:?}")))
 }
 

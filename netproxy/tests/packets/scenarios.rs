@@ -19,6 +19,7 @@ const CHOICES_MAX: usize = 16;
 /// Runs every scenario and returns the errors.
 pub fn run<P: TestedProxier>(net: &Net, proxied: &mut ProxierFixture<'_, P>) -> Vec<String> {
     let mut wrong = Vec::new();
+
     for family in FAMILIES {
         let stories = [
             (
@@ -59,30 +60,36 @@ pub fn run<P: TestedProxier>(net: &Net, proxied: &mut ProxierFixture<'_, P>) -> 
                 a_restart_finds_every_node_port(net, proxied, family),
             ),
         ];
+
         for (title, result) in stories {
             wrong.extend(result.err().map(|why| format!("{title} over {family:?}: {why}")));
         }
     }
+
     wrong.extend(
         node_ports_use_new_addresses(net, proxied)
             .err()
             .map(|why| format!("node ports use new addresses: {why}")),
     );
+
     wrong.extend(
         affinity_outlasts_a_restart(net, proxied)
             .err()
             .map(|why| format!("affinity outlasts a restart: {why}")),
     );
+
     wrong.extend(
         a_held_address_has_no_node_ports(net, proxied)
             .err()
             .map(|why| format!("a held address has no node ports: {why}")),
     );
+
     wrong.extend(
         a_probe_changes_nothing(net, proxied)
             .err()
             .map(|why| format!("a probe changes nothing: {why}")),
     );
+
     wrong.extend(loopback_is_private(net).err());
     wrong.extend(packets_for_the_node_have_no_mark(net).err());
     proxied.set("");
@@ -94,6 +101,7 @@ pub fn run<P: TestedProxier>(net: &Net, proxied: &mut ProxierFixture<'_, P>) -> 
 fn packets_for_the_node_have_no_mark(net: &Net) -> Result<(), String> {
     let chain = "add chain ip marks input { type filter hook input priority 200; meta mark != 0 drop; }";
     net.on_node("nft", &format!("add table ip marks; {chain}"));
+
     let answer = request(
         net,
         Flow::Udp,
@@ -101,7 +109,9 @@ fn packets_for_the_node_have_no_mark(net: &Net) -> Result<(), String> {
         net.destination("node", IpFamily::V4),
         "n kept",
     );
+
     net.on_node("nft", "delete table ip marks");
+
     if answer == "n kept" {
         Ok(())
     } else {
@@ -114,19 +124,25 @@ fn loopback_is_private(net: &Net) -> Result<(), String> {
     let socket = net
         .inside("node", || UdpSocket::bind("0.0.0.0:0"))
         .expect("a socket");
+
     let port = socket.local_addr().expect("an address").port();
+
     let shell = |host: &str, script: &str| {
         let status = net.inside(host, || Command::new("sh").args(["-ec", script]).status());
         assert!(status.expect("a shell").success(), "{script}");
     };
+
     let accept = |device: &str, on: u8| format!("echo {on} >/proc/sys/net/ipv4/conf/{device}/route_localnet");
+
     let send = |host: &str, to: &str| {
         net.inside(host, || {
             UdpSocket::bind("0.0.0.0:0")?.send_to(to.as_bytes(), (to, port))
         })
         .expect("sent");
     };
+
     shell("node", &accept("cni0", 1));
+
     shell(
         "a",
         &format!(
@@ -134,17 +150,21 @@ fn loopback_is_private(net: &Net) -> Result<(), String> {
             accept("eth0", 1)
         ),
     );
+
     // The datagrams take one way, so the second one arrives after the first.
     let sent = [("a", "127.0.0.2"), ("a", "10.244.0.1"), ("node", "127.0.0.3")];
     sent.iter().for_each(|(host, to)| send(host, to));
+
     socket
         .set_read_timeout(Some(Duration::from_secs(10)))
         .expect("a timeout");
+
     let mut arrived = [(); 2].map(|()| {
         let mut bytes = [0; 16];
         let length = socket.recv(&mut bytes).unwrap_or(0);
         String::from_utf8_lossy(&bytes[..length]).into_owned()
     });
+
     shell(
         "a",
         &format!(
@@ -152,8 +172,10 @@ fn loopback_is_private(net: &Net) -> Result<(), String> {
             accept("eth0", 0)
         ),
     );
+
     shell("node", &accept("cni0", 0));
     arrived.sort();
+
     if arrived == ["10.244.0.1", "127.0.0.3"] {
         Ok(())
     } else {
@@ -169,17 +191,22 @@ fn a_removed_backend_keeps_connections<P: TestedProxier>(
 ) -> Result<(), String> {
     let to = net.destination("cluster", family);
     proxied.set("a");
+
     let mut connection = net
         .inside("client", || Connection::open(to))
         .map_err(|error| outcome(&error))?;
+
     for (service, answer) in [("b", "b node"), ("-", "refused"), ("bc", "bc node")] {
         proxied.set(service);
         expect(&request(net, Flow::Tcp, "client", to, answer), answer)?;
+
         let seen = connection
             .exchange()
             .map_err(|error| format!("while {service:?}: {error}"))?;
+
         expect(&seen.letter, "a")?;
     }
+
     drop(connection);
     proxied.wait_until_drained()
 }
@@ -193,12 +220,15 @@ fn a_port_reaches_a_service_and_then_its_backend<P: TestedProxier>(
     if !P::SHARES_PORTS {
         return Ok(());
     }
+
     proxied.set("a");
     let port = next_port();
+
     for to in ["cluster", "a"] {
         let reply = net.inside("b", || {
             Connection::open_from(port, net.destination(to, family))?.exchange()
         });
+
         expect(
             &reply
                 .map_err(|error| format!("to {to}: {}", outcome(&error)))?
@@ -206,6 +236,7 @@ fn a_port_reaches_a_service_and_then_its_backend<P: TestedProxier>(
             "a",
         )?;
     }
+
     Ok(())
 }
 
@@ -218,9 +249,11 @@ fn datagrams_reach_new_backends<P: TestedProxier>(
     for to in ["cluster", "nodeport", "external"] {
         let to = net.destination(to, family);
         proxied.set("-");
+
         let flow = net
             .inside("client", || Datagrams::open(to))
             .map_err(|error| outcome(&error))?;
+
         for (service, answer) in [
             ("-", "refused"),
             ("a", "a"),
@@ -230,17 +263,21 @@ fn datagrams_reach_new_backends<P: TestedProxier>(
         ] {
             proxied.set(service);
             let mut seen = String::new();
+
             for _ in 0..DATAGRAMS_LOST_MAX {
                 seen = flow
                     .exchange()
                     .map_or_else(|error| outcome(&error), |seen| seen.letter);
+
                 if seen == answer {
                     break;
                 }
             }
+
             expect(&seen, answer).map_err(|why| format!("{to}, {service:?}: {why}"))?;
         }
     }
+
     Ok(())
 }
 
@@ -253,17 +290,22 @@ fn datagrams_keep_a_remaining_backend<P: TestedProxier>(
     for to in ["cluster", "nodeport"] {
         let to = net.destination(to, family);
         proxied.set("a");
+
         let flow = net
             .inside("client", || Datagrams::open(to))
             .map_err(|error| outcome(&error))?;
+
         for service in ["a"].into_iter().chain(["ab", "ac"].repeat(4)) {
             proxied.set(service);
+
             let seen = flow
                 .exchange()
                 .map_or_else(|error| outcome(&error), |seen| seen.letter);
+
             expect(&seen, "a").map_err(|why| format!("{to}, {service:?}: {why}"))?;
         }
     }
+
     Ok(())
 }
 
@@ -275,10 +317,12 @@ fn datagrams_follow_a_missed_change<P: TestedProxier>(
 ) -> Result<(), String> {
     proxied.set("a");
     let mut flows = Vec::new();
+
     for to in ["cluster", "nodeport", "external"] {
         let flow = net
             .inside("client", || Datagrams::open(net.destination(to, family)))
             .map_err(|error| outcome(&error))?;
+
         expect(&flow.exchange().map_err(|error| outcome(&error))?.letter, "a")?;
         flows.push(flow);
     }
@@ -290,6 +334,7 @@ fn datagrams_follow_a_missed_change<P: TestedProxier>(
         let reply = (0..DATAGRAMS_LOST_MAX).find_map(|_| flow.exchange().ok());
         expect(&reply.ok_or("no reply")?.letter, "b")?;
     }
+
     Ok(())
 }
 
@@ -301,6 +346,7 @@ fn a_node_port_outlasts_a_change_of_the_port<P: TestedProxier>(
 ) -> Result<(), String> {
     proxied.set("a");
     let to = net.destination("nodeport", family);
+
     let mut connection = net
         .inside("client", || Connection::open(to))
         .map_err(|error| outcome(&error))?;
@@ -322,12 +368,15 @@ fn affinity_ends<P: TestedProxier>(
     let to = net.destination("cluster", family);
     proxied.set("ab affinity");
     let first = net.inside("client", || once(Flow::Tcp, to))?;
+
     for _ in 0..CHOICES_MAX {
         std::thread::sleep(proxied.plane().affinity_after_close() + AFFINITY * 2);
+
         if net.inside("client", || once(Flow::Tcp, to))? != first {
             return Ok(());
         }
     }
+
     Err(format!("always {first:?}"))
 }
 
@@ -339,9 +388,11 @@ fn a_restart_interrupts_nothing<P: TestedProxier>(
 ) -> Result<(), String> {
     let to = net.destination("cluster", family);
     proxied.set("a");
+
     let mut connection = net
         .inside("client", || Connection::open(to))
         .map_err(|error| outcome(&error))?;
+
     proxied.restart();
     let seen = connection.exchange().map_err(|error| outcome(&error))?;
     expect(&seen.letter, "a")?;
@@ -361,11 +412,13 @@ fn a_restart_finds_every_node_port<P: TestedProxier>(
 ) -> Result<(), String> {
     let to = (net.address("node", family), LOW_NODE_PORT).into();
     proxied.set("a low-port");
+
     for (service, answer) in [("b low-port", "b node"), ("b", "refused")] {
         proxied.change_while_stopped(service);
         proxied.restart();
         expect(&request(net, Flow::Tcp, "client", to, answer), answer)?;
     }
+
     Ok(())
 }
 
@@ -376,9 +429,11 @@ fn node_ports_use_new_addresses<P: TestedProxier>(
 ) -> Result<(), String> {
     proxied.set("ab");
     net.add_node_address("192.0.2.77/24");
+
     if P::NEEDS_MAINTENANCE {
         proxied.maintain();
     }
+
     let to = (std::net::Ipv4Addr::new(192, 0, 2, 77), NODE_PORT).into();
     expect(&request(net, Flow::Tcp, "client", to, "ab node"), "ab node")
 }
@@ -392,14 +447,17 @@ fn a_held_address_has_no_node_ports<P: TestedProxier>(
     let held = net.destination("balancer", IpFamily::V4);
     let own = net.destination("nodeport", IpFamily::V4);
     net.add_node_address(&format!("{}/32", held.ip()));
+
     let cases = [
         (held, "ab node"),
         (own, "ab node"),
         ((held.ip(), NODE_PORT).into(), "refused"),
     ];
+
     let result = cases
         .into_iter()
         .try_for_each(|(to, answer)| expect(&request(net, Flow::Tcp, "client", to, answer), answer));
+
     net.on_node("ip", &format!("addr del {}/32 dev to-client", held.ip()));
     result
 }
@@ -411,6 +469,7 @@ fn a_probe_changes_nothing<P: TestedProxier>(
 ) -> Result<(), String> {
     proxied.set("ab");
     proxied.probe().map_err(|error| error.to_string())?;
+
     expect(
         &request(
             net,
@@ -430,8 +489,10 @@ fn one_service_gets_an_address<P: TestedProxier>(
     family: IpFamily,
 ) -> Result<(), String> {
     proxied.set("a");
+
     for (rival, answer) in [("b", "b"), ("ab", "ab"), ("", "a")] {
         proxied.set_rival(rival);
+
         expect(
             &request(
                 net,
@@ -443,6 +504,7 @@ fn one_service_gets_an_address<P: TestedProxier>(
             answer,
         )?;
     }
+
     // Both had `a` as a backend, and its connections to itself still work.
     expect(
         &request(net, Flow::Tcp, "a", net.destination("cluster", family), "a node"),
@@ -455,16 +517,19 @@ fn affinity_outlasts_a_restart<P: TestedProxier>(
     proxied: &mut ProxierFixture<'_, P>,
 ) -> Result<(), String> {
     proxied.set("abc long-affinity");
+
     let ask = |from, family| {
         net.inside(from, || once(Flow::Tcp, net.destination("cluster", family)))
             .map(|reply| reply.letter)
     };
+
     let backends = || {
         ["client", "a", "b", "c"]
             .into_iter()
             .flat_map(|from| FAMILIES.map(|family| ask(from, family)))
             .collect::<Result<String, _>>()
     };
+
     let before = backends()?;
     proxied.restart();
     expect(&backends()?, &before)

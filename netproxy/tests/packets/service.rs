@@ -30,24 +30,29 @@ pub fn objects(net: &Net, words: &str) -> (Service, SliceEndpoints) {
     let (letters, policies) = words.split_once(' ').unwrap_or((words, ""));
     let has = |policy: &str| policies.split(' ').any(|word| word == policy);
     let to = |destination: &str| FAMILIES.map(|family| net.destination(destination, family).ip());
+
     let sources = |host: &str| {
         FAMILIES.map(|family| {
             let address = net.address(host, family);
+
             IpRange::parse(&format!("{address}/{}", if address.is_ipv4() { 32 } else { 128 }))
                 .expect("a range")
         })
     };
+
     let source_ranges = match () {
         () if has("client-only") => sources("client").to_vec(),
         () if has("node-only") => sources("node").to_vec(),
         () if has("a-only") => sources("a").to_vec(),
         () => Vec::new(),
     };
+
     let balancer = match () {
         () if has("own-status") => to("hosted"),
         () if has("client-status") => to("client"),
         () => to("balancer"),
     };
+
     let service = Service {
         id: id(),
         cluster: to("cluster").to_vec(),
@@ -89,6 +94,7 @@ pub fn objects(net: &Net, words: &str) -> (Service, SliceEndpoints) {
         internal_local: has("internal-local"),
         external_local: has("external-local"),
     };
+
     let endpoints = letters
         .chars()
         .filter(|letter| *letter != '-')
@@ -99,6 +105,7 @@ pub fn objects(net: &Net, words: &str) -> (Service, SliceEndpoints) {
                     .into_iter()
                     .collect::<Vec<_>>()
             };
+
             endpoints(
                 net,
                 letter,
@@ -108,6 +115,7 @@ pub fn objects(net: &Net, words: &str) -> (Service, SliceEndpoints) {
                 },
             )
         });
+
     (
         service,
         SliceEndpoints {
@@ -125,6 +133,7 @@ fn ports(number: u16, node_port: u16) -> Vec<ServicePort> {
         port: number,
         node_port: Some(node_port),
     };
+
     vec![port(Protocol::Tcp), port(Protocol::Udp), port(Protocol::Sctp)]
 }
 
@@ -134,7 +143,9 @@ fn endpoints(net: &Net, letter: char, hints: &EndpointHints) -> Vec<PortEndpoint
     } else {
         letter.to_string()
     };
+
     let mut found = Vec::new();
+
     for family in FAMILIES {
         for protocol in [Protocol::Tcp, Protocol::Udp, Protocol::Sctp] {
             found.push(PortEndpoint {
@@ -148,5 +159,6 @@ fn endpoints(net: &Net, letter: char, hints: &EndpointHints) -> Vec<PortEndpoint
             });
         }
     }
+
     found
 }

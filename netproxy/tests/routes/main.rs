@@ -24,6 +24,7 @@ fn pods_reach_each_other_over_ipv4() {
     let Some(net) = Net::new("four", Underlay::V4) else {
         return;
     };
+
     let _routes = start(&net);
     every_pod_reaches_the_others(&net, 1450);
 }
@@ -33,6 +34,7 @@ fn pods_reach_each_other_over_ipv6() {
     let Some(net) = Net::new("six", Underlay::V6) else {
         return;
     };
+
     let _routes = start(&net);
     every_pod_reaches_the_others(&net, 1430);
 }
@@ -42,47 +44,58 @@ fn routes_follow_the_nodes() {
     let Some(net) = Net::new("both", Underlay::Both) else {
         return;
     };
+
     let mut routes = start(&net);
     every_pod_reaches_the_others(&net, 1450);
     other_hosts_see_the_address_of_the_node(&net);
     nodes_reach_pods(&net);
     the_ingress_proxy_is_recognized(&net);
     let [one, two, far] = &mut routes;
+
     // Nodes in the same network need no device.
     net.tell("one", one, WatcherEvent::Deleted(net.node("far")));
     assert!(!devices(&net, "one").contains("kontiki-vxlan"));
+
     assert_eq!(
         net.ask("pod-one", net.address("pod-far", true)),
         None,
         "the node has left"
     );
+
     assert!(
         net.ask("pod-one", net.address("pod-two", true)).is_some(),
         "this one has not"
     );
+
     net.tell("one", one, WatcherEvent::Applied(net.node("far")));
+
     assert!(
         net.ask("pod-one", net.address("pod-far", true)).is_some(),
         "the node has returned"
     );
+
     // After a restart, the kernel still has everything.
     *two = net.routes("two", true);
     net.tell("two", two, net.listed());
     every_pod_reaches_the_others(&net, 1450);
     net.tell("far", far, WatcherEvent::Deleted(net.node("one")));
     let left = net.run("far", "ip", "neigh show dev kontiki-vxlan nud permanent");
+
     assert!(
         left.contains("10.244.2.0") && !left.contains("10.244.1.0"),
         "{left}"
     );
+
     for (node, ..) in NODES {
         net.inside(node, || local_runtime().block_on(netproxy::uninstall()))
             .expect("everything can be removed");
+
         let rest = [
             net.run(node, "ip", "route show proto 107"),
             net.run(node, "ip", "-6 route show proto 107"),
             net.run(node, "nft", "list ruleset"),
         ];
+
         assert_eq!(rest.concat(), "", "left on {node}");
         assert!(!devices(&net, node).contains("kontiki"), "left on {node}");
     }
@@ -95,25 +108,31 @@ fn packets_between_pods_are_encrypted() {
     {
         return net::skip("wg or wireguard-go is missing");
     }
+
     let Some(net) = Net::new("wg", Underlay::Encrypted) else {
         return;
     };
+
     let [mut one, mut two, mut far] = start(&net);
     every_pod_reaches_the_others(&net, 1420);
     the_ingress_proxy_is_recognized(&net);
     let transfers = net.run("one", "wg", "show kontiki-wg transfer");
+
     let busy = transfers
         .lines()
         .filter(|line| line.split('\t').skip(1).all(|bytes| bytes.len() > 5));
+
     assert_eq!(
         busy.count(),
         2,
         "both peers got and sent what the pods did:\n{transfers}"
     );
+
     // `wg` refuses the whole configuration for an invalid key or a peer without a range, and merges peers with one key.
     let copied = net.run("two", "wg", "show kontiki-wg public-key");
     let invalid = "=".repeat(44);
     let valid = "B".repeat(42) + "A=";
+
     for (range, key) in [
         ("10.244.9.0/24", &*invalid),
         ("192.168.0.0/24", &valid),
@@ -124,18 +143,24 @@ fn packets_between_pods_are_encrypted() {
             &mut one,
             WatcherEvent::Applied(bad_node(range, "10.0.1.250", key)),
         );
+
         let peers = net.run("one", "wg", "show kontiki-wg endpoints");
+
         assert!(
             peers.lines().count() == 2 && !peers.contains("10.0.1.250"),
             "{key}: {peers}"
         );
     }
+
     // Without the device, for example because wireguard-go has ended, nothing is sent in plain text.
     net.run("one", "ip", "link del kontiki-wg");
+
     let route = net.inside("one", || {
         Command::new("ip").args(["route", "get", "10.244.2.5"]).output()
     });
+
     assert!(!route.expect("ip runs").status.success(), "there is no other way");
+
     for is_missing in [true, false] {
         assert_eq!(
             net.inside("one", || local_runtime().block_on(one.repair()))
@@ -143,21 +168,27 @@ fn packets_between_pods_are_encrypted() {
             is_missing
         );
     }
+
     for (node, routes) in [("one", &mut one), ("two", &mut two), ("far", &mut far)] {
         net.tell(node, routes, net.listed());
     }
+
     every_pod_reaches_the_others(&net, 1420);
     net.tell("one", &mut one, WatcherEvent::Deleted(net.node("two")));
+
     assert_eq!(
         net.ask("pod-one", net.address("pod-two", true)),
         None,
         "the node has left"
     );
+
     // A node that has published no key gets no packets, instead of readable ones.
     let route = net.run("one", "ip", "route get 10.244.2.5");
     assert!(route.contains("dev kontiki-wg"), "{route}");
+
     net.inside("one", || local_runtime().block_on(netproxy::uninstall()))
         .expect("everything can be removed");
+
     assert!(!devices(&net, "one").contains("kontiki"));
 }
 
@@ -167,16 +198,22 @@ fn a_server_without_a_node_reaches_pods() {
     let Some(net) = Net::new("none", Underlay::V4) else {
         return;
     };
+
     let [_one, _two, _far] = start(&net);
+
     net.inside("two", || local_runtime().block_on(netproxy::uninstall()))
         .expect("everything can be removed");
+
     let mut server = net.routes("two", false);
     let others = ["one", "far"].map(|node| net.node(node)).to_vec();
     net.tell("two", &mut server, WatcherEvent::Listed(others));
+
     let answer = net
         .ask("two", net.address("pod-one", true))
         .expect("an answer from the same network");
+
     assert_eq!(answer.source, net.address("two", true));
+
     assert_eq!(
         net.run("two", "nft", "list ruleset"),
         "",
@@ -189,13 +226,17 @@ fn a_server_without_a_node_keeps_the_routes_of_another_program() {
     let Some(net) = Net::new("keep", Underlay::Both) else {
         return;
     };
+
     let ip = |words: &str| net.run("two", "ip", words);
+
     let repair = |server: &mut PodRoutes| {
         net.inside("two", || local_runtime().block_on(server.repair()))
             .expect("the kernel accepts it")
     };
+
     ip("route add blackhole 10.244.0.0/16 metric 9");
     ip("route add 10.0.0.0/8 via 10.0.1.254");
+
     for (family, route) in [
         ("-4", "10.244.1.0/24 via 10.0.1.254"),
         ("-4", "10.244.1.0/24 via 10.0.1.254 metric 50"),
@@ -208,6 +249,7 @@ fn a_server_without_a_node_keeps_the_routes_of_another_program() {
         let listed = |protocol: &str| ip(&format!("{family} route show proto {protocol}"));
         ip(&format!("{family} route add {route}"));
         let kept = (listed("boot"), String::new());
+
         for event in [
             WatcherEvent::Listed(vec![one()]),
             WatcherEvent::Deleted(one()),
@@ -217,12 +259,15 @@ fn a_server_without_a_node_keeps_the_routes_of_another_program() {
             assert!(!repair(&mut server), "{route}");
             assert_eq!((listed("boot"), listed("107")), kept, "{route}");
         }
+
         ip(&format!("{family} route del {route}"));
         assert!(repair(&mut server), "{route} is gone");
+
         assert!(
             net.ask("two", net.address("pod-one", family == "-4")).is_some(),
             "{route} is gone"
         );
+
         ip(&format!("{family} route replace {route}"));
         repair(&mut server);
         assert_eq!((listed("boot"), listed("107")), kept, "{route} is back");
@@ -238,20 +283,25 @@ fn a_distant_server_without_a_node_reaches_pods() {
     let Some(net) = Net::new("away", Underlay::Both) else {
         return;
     };
+
     let nodes = || ["one", "two"].map(|node| net.node(node)).to_vec();
     let mut one = net.routes("one", true);
     net.tell("one", &mut one, WatcherEvent::Listed(nodes()));
     assert!(!devices(&net, "one").contains("kontiki-vxlan"));
     let mut server = net.routes("far", false);
     net.tell("far", &mut server, WatcherEvent::Listed(nodes()));
+
     let mut learn = |servers: &[IpAddr]| {
         net.inside("one", || local_runtime().block_on(one.on_servers(servers)))
             .expect("the kernel has VXLAN");
     };
+
     learn(&[net.address("far", true), net.address("two", true)]);
+
     let answer = net
         .ask("far", net.address("pod-one", true))
         .expect("an answer from another network");
+
     assert_eq!(
         answer,
         net::PodReply {
@@ -259,11 +309,14 @@ fn a_distant_server_without_a_node_reaches_pods() {
             segment: segment(1450, true)
         }
     );
+
     learn(&[net.address("two", true)]);
+
     assert!(
         !devices(&net, "one").contains("kontiki-vxlan"),
         "the server has gone"
     );
+
     assert_eq!(net.run("one", "ip", "rule show fwmark 0x20000/0x20000"), "");
 }
 
@@ -273,15 +326,20 @@ fn neighbours_can_use_a_tunnel() {
     let Some(net) = Net::new("drop", Underlay::Filtered) else {
         return;
     };
+
     let mut routes = NODES.map(|(node, ..)| net.routes(node, true));
+
     for ((node, ..), routes) in NODES.iter().zip(&mut routes) {
         net.tell(node, routes, net.listed());
     }
+
     let route = net.run("one", "ip", "route get 10.244.2.5");
     assert!(route.contains("dev kontiki-vxlan"), "{route}");
+
     let answer = net
         .ask("pod-one", net.address("pod-two", true))
         .expect("an answer");
+
     assert_eq!(
         answer,
         net::PodReply {
@@ -289,16 +347,21 @@ fn neighbours_can_use_a_tunnel() {
             segment: segment(1450, true)
         }
     );
+
     // A server without a node learns from the annotations that it cannot reach its neighbours directly.
     net.inside("two", || local_runtime().block_on(netproxy::uninstall()))
         .expect("everything can be removed");
+
     let mut server = net.routes("two", false);
     net.tell("two", &mut server, WatcherEvent::Listed(vec![net.node("one")]));
     let servers = [net.address("two", true)];
+
     net.inside("one", || local_runtime().block_on(routes[0].on_servers(&servers)))
         .expect("the kernel has VXLAN");
+
     let route = net.run("two", "ip", "route get 10.244.1.5");
     assert!(route.contains("dev kontiki-vxlan"), "{route}");
+
     assert!(
         net.ask("two", net.address("pod-one", true)).is_some(),
         "the pod answers"
@@ -311,6 +374,7 @@ fn a_bad_node_does_not_stop_the_routes_to_others() {
     let Some(net) = Net::new("bad", Underlay::V4) else {
         return;
     };
+
     let [mut one, _two, _far] = start(&net);
     let reaches = |pod: &str| net.ask("pod-one", net.address(pod, true)).is_some();
     let routes = || net.run("one", "ip", "route show proto 107");
@@ -320,17 +384,21 @@ fn a_bad_node_does_not_stop_the_routes_to_others() {
         &mut one,
         WatcherEvent::Applied(bad_node("10.244.2.0/25", "10.0.1.250", "")),
     );
+
     assert!(
         !routes().contains("/25") && reaches("pod-two"),
         "a part of another range: {}",
         routes()
     );
+
     net.tell("one", &mut one, WatcherEvent::Deleted(net.node("two")));
+
     assert!(
         routes().contains("10.244.2.0/25"),
         "the range is free now: {}",
         routes()
     );
+
     net.tell("one", &mut one, WatcherEvent::Applied(net.node("two")));
     assert!(!routes().contains("/25") && reaches("pod-two"), "{}", routes());
 
@@ -346,13 +414,18 @@ fn a_bad_node_does_not_stop_the_routes_to_others() {
         net.node("one"),
         net.node("far"),
     ];
+
     let listed = net.inside("one", || {
         local_runtime().block_on(one.on(WatcherEvent::Listed(nodes)))
     });
+
     assert!(listed.is_err_and(|error| error.to_string().contains("10.0.1.255")));
+
     net.inside("one", || local_runtime().block_on(one.probe()))
         .expect("that is no fault of this host");
+
     net.tell("one", &mut one, WatcherEvent::Applied(net.node("two")));
+
     assert!(
         reaches("pod-two") && reaches("pod-far"),
         "later changes are applied: {}",
@@ -367,29 +440,38 @@ fn a_missing_tunnel_is_a_fault_of_the_host_only_if_it_needs_one_itself() {
     let Some(net) = Net::new("port", Underlay::V4) else {
         return;
     };
+
     let mut one = net.routes("one", true);
     let listed = net.listed();
     let server = net.address("far", true);
+
     let routes = net.inside("one", || {
         let runtime = local_runtime();
         let taken = UdpSocket::bind("0.0.0.0:8472").expect("a free port");
+
         runtime
             .block_on(one.on(listed))
             .expect_err("the distant node gets no routes");
+
         runtime
             .block_on(one.probe())
             .expect("the host needs no tunnel itself");
+
         let routes = net.run("one", "ip", "route show proto 107");
+
         runtime
             .block_on(one.on_servers(&[server]))
             .expect_err("the server gets no routes");
+
         let fault = runtime
             .block_on(one.probe())
             .expect_err("the host needs a tunnel");
+
         assert_eq!(fault.kind(), ErrorKind::AddrInUse, "{fault}");
         drop(taken);
         routes
     });
+
     assert!(
         routes.contains("10.244.2.0/24") && !routes.contains("10.244.3.0/24"),
         "{routes}"
@@ -406,25 +488,30 @@ fn bad_node(range: &str, address: &str, key: &str) -> Node {
         "spec": {"podCIDRs": [range]},
         "status": {"addresses": [{"type": "InternalIP", "address": address}]},
     });
+
     json_tree::from_value(node).expect("a node")
 }
 
 /// Starts the routes of all nodes: first without the networks that the nodes publish, and then with them.
 fn start(net: &Net) -> [PodRoutes; 3] {
     let mut routes = NODES.map(|(node, ..)| net.routes(node, true));
+
     for _ in 0..2 {
         for ((node, ..), routes) in NODES.iter().zip(&mut routes) {
             net.tell(node, routes, net.listed());
         }
     }
+
     let published = |node: &Node| {
         let annotations = node.metadata.annotations.clone().unwrap_or_default();
         annotations.get("kontiki.local/networks").cloned()
     };
+
     assert_eq!(
         published(&net.node("far")).as_deref(),
         Some("10.0.2.0/24,fd00:2::/64")
     );
+
     routes
 }
 
@@ -438,6 +525,7 @@ fn every_pod_reaches_the_others(net: &Net, tunnel: u32) {
                 let answer = net.ask(&format!("pod-{from}"), target);
                 let answer = answer.unwrap_or_else(|| panic!("{source} gets no answer from {target}"));
                 assert_eq!(answer.source, source, "{target} sees the address of the pod");
+
                 if from == "far" || to == "far" {
                     assert_eq!(
                         answer.segment,
@@ -455,6 +543,7 @@ fn every_pod_reaches_the_others(net: &Net, tunnel: u32) {
 fn other_hosts_see_the_address_of_the_node(net: &Net) {
     for (to, expected) in [("far", "one"), ("two", "pod-one")] {
         net.inside(to, net::serve);
+
         for is_v4 in [true, false] {
             let answer = net.ask("pod-one", net.address(to, is_v4)).expect("nodes answer");
             assert_eq!(answer.source, net.address(expected, is_v4), "{to}");
@@ -469,14 +558,18 @@ fn nodes_reach_pods(net: &Net) {
             .parse()
             .expect("an address")
     };
+
     for is_v4 in [true, false] {
         let near = net
             .ask("one", net.address("pod-two", is_v4))
             .expect("an answer in the same network");
+
         assert_eq!(near.source, net.address("one", is_v4));
+
         let far = net
             .ask("one", net.address("pod-far", is_v4))
             .expect("an answer from another network");
+
         assert_eq!(far.source, first(is_v4), "the address of the tunnel");
     }
 }
@@ -488,16 +581,21 @@ fn the_ingress_proxy_is_recognized(net: &Net) {
             add rule inet test in ip saddr { 10.0.1.1, 10.244.1.0 } ip ttl 254 accept;
             add rule inet test in ip6 saddr { fd00:1::1, fd00:244:0:1:: } ip6 hoplimit 254 accept;
             add rule inet test in meta l4proto tcp reject with tcp reset";
+
         net.run(pod, "nft", rules);
+
         for is_v4 in [true, false] {
             let target = (net.address(pod, is_v4), net::PORT).into();
+
             net.inside("one", || {
                 local_runtime()
                     .block_on(netproxy::policy::connect_as_ingress(target))
                     .expect(pod);
+
                 std::net::TcpStream::connect(target).expect_err("another program of the node");
             });
         }
+
         net.run(pod, "nft", "delete table inet test");
     }
 }

@@ -31,10 +31,12 @@ pub const NODES: [(&str, u8, &str, &str); 3] = [
     ("two", 2, "10.0.1.2", "fd00:1::2"),
     ("far", 3, "10.0.2.1", "fd00:2::1"),
 ];
+
 pub const POD_CIDRS: [&str; 2] = ["10.244.0.0/16", "fd00:244::/56"];
 pub const PORT: u16 = 8080;
 /// What a request sends. It needs many packets of the largest size.
 const REQUEST: usize = 300_000;
+
 /// Strict filtering of source addresses, which some distributions have by default.
 const SETTINGS: [(&str, &str); 5] = [
     ("net/ipv4/ip_forward", "1"),
@@ -79,19 +81,24 @@ impl Net {
     /// Connects the hosts. Returns `None` if root or a program is missing.
     pub fn new(name: &str, underlay: Underlay) -> Option<Self> {
         let root = std::fs::read_to_string("/proc/self/status").is_ok_and(|text| text.contains("Uid:\t0"));
+
         let missing = ["ip", "nft"]
             .into_iter()
             .find(|tool| Command::new(tool).arg("-V").output().is_err());
+
         if !root || missing.is_some() {
             skip(&format!("it needs root, ip and nft ({missing:?} is missing)"));
             return None;
         }
+
         let api = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .build()
             .expect("a runtime");
+
         let prefix = format!("nr{}{name}", std::process::id());
         let sockets = std::env::temp_dir().join(&prefix);
+
         let net = Self {
             prefix,
             underlay,
@@ -99,9 +106,11 @@ impl Net {
             api,
             sockets,
         };
+
         for host in net.hosts() {
             ip(&format!("netns add {}", net.name(&host)));
             net.ip(&host, "link set lo up");
+
             net.inside(&host, || {
                 for (setting, value) in SETTINGS {
                     std::fs::write(format!("/proc/sys/{setting}"), value)
@@ -109,10 +118,13 @@ impl Net {
                 }
             });
         }
+
         net.wire();
+
         for (node, ..) in NODES {
             net.inside(&format!("pod-{node}"), serve);
         }
+
         Some(net)
     }
 
@@ -120,6 +132,7 @@ impl Net {
         let nodes = NODES
             .iter()
             .flat_map(|(node, ..)| [(*node).to_owned(), format!("pod-{node}")]);
+
         nodes.chain(["router".to_owned()]).collect()
     }
 
@@ -127,15 +140,19 @@ impl Net {
         self.ip("router", "link add switch type bridge");
         self.ip("router", "link set switch up");
         self.assign("router", "switch", "10.0.1.254/24", "fd00:1::fe/64");
+
         for (node, number, v4, v6) in NODES {
             let router = self.name("router");
+
             self.ip(
                 node,
                 &format!("link add eth0 type veth peer name to-{node} netns {router}"),
             );
+
             self.ip("router", &format!("link set to-{node} up"));
             self.ip(node, "link set eth0 up");
             self.assign(node, "eth0", &format!("{v4}/24"), &format!("{v6}/64"));
+
             let gateways = if node == "far" {
                 self.assign("router", "to-far", "10.0.2.254/24", "fd00:2::fe/64");
                 ("10.0.2.254", "fd00:2::fe")
@@ -143,13 +160,16 @@ impl Net {
                 self.ip("router", &format!("link set to-{node} master switch"));
                 ("10.0.1.254", "fd00:1::fe")
             };
+
             self.ip(node, &format!("route add default via {}", gateways.0));
             self.ip(node, &format!("-6 route add default via {}", gateways.1));
             let pod = format!("pod-{node}");
+
             self.ip(
                 node,
                 &format!("link add cni0 type veth peer name eth0 netns {}", self.name(&pod)),
             );
+
             self.ip(node, "link set cni0 up");
             self.ip(&pod, "link set eth0 up");
             let v4 = format!("10.244.{number}");
@@ -159,6 +179,7 @@ impl Net {
             self.ip(&pod, &format!("route add default via {v4}.1"));
             self.ip(&pod, &format!("-6 route add default via {v6}:1"));
         }
+
         for range in POD_CIDRS {
             let family = if range.contains(':') { "-6" } else { "-4" };
             self.ip("router", &format!("{family} route add blackhole {range}"));
@@ -168,10 +189,12 @@ impl Net {
     /// The address of a node or pod.
     pub fn address(&self, host: &str, is_v4: bool) -> IpAddr {
         let name = host.trim_start_matches("pod-");
+
         let (_, number, v4, v6) = NODES
             .into_iter()
             .find(|(node, ..)| *node == name)
             .expect("a node");
+
         match (host == name, is_v4) {
             (true, true) => v4.parse().expect("an address"),
             (true, false) => v6.parse().expect("an address"),
@@ -186,26 +209,31 @@ impl Net {
             .into_iter()
             .find(|(node, ..)| *node == name)
             .expect("a node");
+
         let addresses = match self.underlay {
             Underlay::V4 | Underlay::Encrypted | Underlay::Filtered => vec![v4],
             Underlay::V6 => vec![v6],
             Underlay::Both => vec![v4, v6],
         };
+
         let addresses: Vec<Value> = addresses
             .iter()
             .map(|address| json!({"type": "InternalIP", "address": address}))
             .collect();
+
         let annotations = self
             .published
             .lock()
             .expect("no panic while the lock is held")
             .get(name)
             .cloned();
+
         let node = json!({
             "metadata": {"name": name, "annotations": annotations},
             "spec": {"podCIDRs": [format!("10.244.{number}.0/24"), format!("fd00:244:0:{number}::/64")]},
             "status": {"addresses": addresses},
         });
+
         json_tree::from_value(node).expect("a node")
     }
 
@@ -217,27 +245,34 @@ impl Net {
     /// What keeps the routes of a host. `has_pods` is false for a server without a node.
     pub fn routes(&self, name: &'static str, has_pods: bool) -> PodRoutes {
         let published = self.published.clone();
+
         let api = tower::service_fn(move |request: http::Request<kube::client::Body>| {
             let published = published.clone();
+
             async move {
                 let body = request.into_body().collect_bytes().await?;
                 let patch: Value = serde_json::from_slice(&body)?;
                 let annotations = patch["metadata"]["annotations"].clone();
+
                 published
                     .lock()
                     .expect("no panic while the lock is held")
                     .insert(name.to_owned(), annotations);
+
                 let answer = json!({"metadata": {"name": name}}).to_string();
                 Ok::<_, tower::BoxError>(http::Response::new(kube::client::Body::from(answer.into_bytes())))
             }
         });
+
         // The client has a task of its own.
         let _entered = self.api.enter();
+
         let own = OwnNodeHandle {
             name: name.to_owned(),
             client: kube::Client::new(api, "default"),
             verdict: None,
         };
+
         let options = RouteOptions {
             address: self.address(name, self.underlay != Underlay::V6),
             pod_cidrs: POD_CIDRS.map(str::to_owned).to_vec(),
@@ -245,6 +280,7 @@ impl Net {
             always_tunnels: self.underlay == Underlay::Filtered && has_pods,
             node: has_pods.then_some(own),
         };
+
         self.inside(name, || PodRoutes::new(options).expect("the host has addresses"))
     }
 
@@ -265,6 +301,7 @@ impl Net {
             let mut text = String::new();
             stream.read_to_string(&mut text).ok()?;
             let segment = getsockopt(&stream, sockopt::TcpMaxSeg).ok()?;
+
             Some(PodReply {
                 source: text.parse().ok()?,
                 segment,
@@ -280,25 +317,31 @@ impl Net {
                 .output()
                 .expect("the program runs")
         });
+
         assert!(
             output.status.success(),
             "{program} {words}: {}",
             String::from_utf8_lossy(&output.stderr)
         );
+
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
     /// Runs `act` in the network namespace of a host, in a separate thread.
     pub fn inside<T: Send>(&self, host: &str, act: impl FnOnce() -> T + Send) -> T {
         let namespace = File::open(format!("/run/netns/{}", self.name(host))).expect("the host's namespace");
+
         std::thread::scope(|scope| {
             let thread = scope.spawn(move || {
                 setns(namespace, CloneFlags::CLONE_NEWNET).expect("root enters a namespace");
+
                 if self.underlay == Underlay::Encrypted {
                     self.separate_sockets(host).expect("root mounts a folder");
                 }
+
                 act()
             });
+
             thread
                 .join()
                 .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
@@ -312,9 +355,11 @@ impl Net {
         std::fs::create_dir_all(&folder)?;
         std::fs::create_dir_all(common)?;
         unshare(CloneFlags::CLONE_NEWNS)?;
+
         let mount = |source: Option<&Path>, target: &str, flags| {
             nix::mount::mount(source, target, None::<&str>, flags, None::<&str>)
         };
+
         mount(None, "/", MsFlags::MS_REC | MsFlags::MS_PRIVATE)?;
         mount(Some(&folder), common, MsFlags::MS_BIND)?;
         Ok(())
@@ -338,12 +383,15 @@ impl Drop for Net {
     fn drop(&mut self) {
         for host in self.hosts() {
             let name = self.name(&host);
+
             // Ends wireguard-go, which would keep the namespace.
             let _ = Command::new("ip")
                 .args(["-n", &name, "link", "del", "kontiki-wg"])
                 .output();
+
             let _ = Command::new("ip").args(["netns", "del", &name]).status();
         }
+
         let _ = std::fs::remove_dir_all(&self.sockets);
     }
 }
@@ -364,11 +412,13 @@ pub fn local_runtime() -> tokio::runtime::Runtime {
 /// Reads each request to its end and answers with the address of the client, for as long as the test runs.
 pub fn serve() {
     let listener = TcpListener::bind(("::", PORT)).expect("a free port in a new namespace");
+
     std::thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
             std::thread::spawn(move || {
                 let peer = stream.peer_addr().map(|peer| peer.ip().to_canonical());
                 let received = std::io::copy(&mut stream, &mut std::io::sink());
+
                 if let (Ok(peer), Ok(_)) = (peer, received) {
                     // The client may have gone.
                     let _ = stream.write_all(peer.to_string().as_bytes());
@@ -383,6 +433,7 @@ fn ip(words: &str) {
         .args(words.split_whitespace())
         .output()
         .expect("ip runs");
+
     assert!(
         output.status.success(),
         "ip {words}: {}",

@@ -28,8 +28,10 @@ fn throughput_between_nodes() {
     let Some(net) = Net::new("fast", Underlay::V4) else {
         return;
     };
+
     let _routes = crate::start(&net);
     let mut lines = Vec::new();
+
     for (what, from, to) in [
         ("bare link, same network", "one", "two"),
         ("pods, routes", "pod-one", "pod-two"),
@@ -38,13 +40,16 @@ fn throughput_between_nodes() {
     ] {
         let rounds: Vec<Figure> = (0..ROUNDS).map(|_| measure(&net, from, to)).collect();
         let gigabits = rounds.iter().map(|figure| figure.gigabits).fold(0.0, f64::max);
+
         let cost = rounds
             .iter()
             .map(|figure| figure.cost)
             .fold(f64::INFINITY, f64::min);
+
         lines.push(format!("{what:28} {gigabits:6.2} Gbit/s {cost:6.0} CPU-ns/kB"));
         assert!(gigabits > 0.0, "{what}: nothing arrived");
     }
+
     show(&lines.join("\n"));
 }
 
@@ -52,21 +57,26 @@ fn measure(net: &Net, from: &str, to: &str) -> Figure {
     let address = net.address(to, true);
     let listener = net.inside(to, || TcpListener::bind((address, 0)).expect("a free port"));
     let address = listener.local_addr().expect("the listener is bound");
+
     let receiving = std::thread::spawn(move || {
         let (mut stream, _) = listener.accept().expect("a connection");
         let mut buffer = vec![0; 1 << 18];
         let mut received = 0_u64;
+
         while let Ok(length @ 1..) = stream.read(&mut buffer) {
             received += length as u64;
         }
+
         received
     });
+
     let began = Instant::now();
     let used = cpu();
     net.inside(from, || send(address));
     let received = receiving.join().expect("the receiver ends with the connection") as f64;
     let seconds = began.elapsed().as_secs_f64();
     let used = cpu().saturating_sub(used);
+
     Figure {
         gigabits: received * 8.0 / seconds / 1e9,
         cost: used.as_nanos() as f64 / (received / 1e3),
@@ -77,10 +87,12 @@ fn send(to: SocketAddr) {
     let seconds = std::env::var("KONTIKI_SECONDS")
         .ok()
         .and_then(|text| text.parse().ok());
+
     let duration = Duration::from_secs_f64(seconds.unwrap_or(SECONDS));
     let mut stream = TcpStream::connect(to).expect("the receiver listens");
     let buffer = vec![0; 1 << 18];
     let began = Instant::now();
+
     while began.elapsed() < duration {
         stream.write_all(&buffer).expect("the receiver reads");
     }

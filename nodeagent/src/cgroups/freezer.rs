@@ -18,6 +18,7 @@ impl Freezer {
         } else {
             ("freezer.state", "THAWED")
         };
+
         (self.directory.join(file), thawed)
     }
 
@@ -25,11 +26,13 @@ impl Freezer {
     /// that cannot be interrupted. Version 1 may miss a new process, so the caller repeats this until it is true.
     pub fn freeze(&self) -> io::Result<bool> {
         self.write(if self.is_v2 { "1" } else { "FROZEN" })?;
+
         let (file, frozen) = if self.is_v2 {
             ("cgroup.events", "frozen 1")
         } else {
             ("freezer.state", "FROZEN")
         };
+
         let state = unless_removed(std::fs::read_to_string(self.directory.join(file)))?;
         Ok(state.is_none_or(|state| state.lines().any(|line| line == frozen)))
     }
@@ -49,12 +52,14 @@ impl Freezer {
             .write(true)
             .truncate(true)
             .open(self.switch().0);
+
         unless_removed(file.and_then(|mut file| file.write_all(value.as_bytes()))).map(drop)
     }
 }
 
 fn unless_removed<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     use rustix::io::Errno;
+
     match result {
         Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::NOENT | Errno::NODEV)) => Ok(None),
         other => other.map(Some),

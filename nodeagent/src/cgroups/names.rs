@@ -25,6 +25,7 @@ impl CgroupNames {
     /// Returns the cgroup that the runtime creates for a container.
     pub fn container(&self, class: QosClass, uid: &str, id: &str) -> String {
         let pod = self.pod(class, uid);
+
         match self.driver {
             CgroupDriver::Cgroupfs => format!("{pod}/{id}"),
             CgroupDriver::Systemd => format!("{pod}/cri-containerd-{id}.scope"),
@@ -46,12 +47,15 @@ impl CgroupNames {
             QosClass::Burstable => Some("burstable".to_owned()),
             QosClass::BestEffort => Some("besteffort".to_owned()),
         };
+
         let root = self
             .root
             .split('/')
             .filter(|part| !part.is_empty())
             .map(str::to_owned);
+
         let mut parts = root.chain(level).chain(pod);
+
         match self.driver {
             CgroupDriver::Cgroupfs => parts.map(|part| format!("/{part}")).collect(),
             CgroupDriver::Systemd => slices(&mut parts),
@@ -64,13 +68,16 @@ impl CgroupNames {
 fn slices(parts: &mut dyn Iterator<Item = String>) -> String {
     let mut path = String::new();
     let mut name = String::new();
+
     for part in parts {
         if !name.is_empty() {
             name.push('-');
         }
+
         name.push_str(&part.replace('-', "_"));
         path = format!("{path}/{name}.slice");
     }
+
     path
 }
 
@@ -89,16 +96,20 @@ mod tests {
             root: "/kubepods".into(),
             driver,
         };
+
         let files = names(CgroupDriver::Cgroupfs);
         assert_eq!(files.level(QosClass::Guaranteed), "/kubepods");
+
         assert_eq!(
             files.pod(QosClass::Burstable, "a-1"),
             "/kubepods/burstable/poda-1"
         );
+
         assert_eq!(
             files.container(QosClass::Guaranteed, "a-1", "x"),
             "/kubepods/poda-1/x"
         );
+
         assert_eq!(
             files.for_runtime(QosClass::BestEffort, "a-1"),
             "/kubepods/besteffort/poda-1"
@@ -106,16 +117,20 @@ mod tests {
 
         let slices = names(CgroupDriver::Systemd);
         assert_eq!(slices.level(QosClass::Guaranteed), "/kubepods.slice");
+
         assert_eq!(
             slices.level(QosClass::BestEffort),
             "/kubepods.slice/kubepods-besteffort.slice"
         );
+
         let burstable = "/kubepods.slice/kubepods-burstable.slice/kubepods-burstable-poda_1.slice";
         assert_eq!(slices.pod(QosClass::Burstable, "a-1"), burstable);
+
         assert_eq!(
             slices.container(QosClass::Burstable, "a-1", "x"),
             format!("{burstable}/cri-containerd-x.scope")
         );
+
         assert_eq!(
             slices.for_runtime(QosClass::Guaranteed, "a-1"),
             "/kubepods.slice/kubepods-poda_1.slice"
@@ -125,6 +140,7 @@ mod tests {
             root: String::new(),
             driver: CgroupDriver::Systemd,
         };
+
         assert_eq!(none.for_runtime(QosClass::Guaranteed, "a"), "");
     }
 }

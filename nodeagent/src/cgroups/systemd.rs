@@ -11,9 +11,11 @@ use crate::model::limits::{CPU_PERIOD_US, CgroupLimits};
 /// Creates a slice, or changes the limits of an existing one until the next boot.
 pub(super) async fn set(unit: &str, limits: &CgroupLimits, is_v2: bool) -> io::Result<()> {
     let properties = properties(limits, is_v2);
+
     let Err(error) = call(&start(unit, &properties)).await else {
         return Ok(());
     };
+
     // A slice that exists cannot be created again. If it does not exist, the first error says why.
     call(&update(unit, &properties)).await.map_err(|_| error)
 }
@@ -26,6 +28,7 @@ pub(super) fn storable(limits: &CgroupLimits) -> CgroupLimits {
     let cpu_quota = limits
         .cpu_quota
         .map(|quota| quota + (-quota).rem_euclid(PERCENT_US));
+
     CgroupLimits {
         cpu_quota,
         ..limits.clone()
@@ -46,18 +49,23 @@ async fn call(arguments: &[String]) -> io::Result<()> {
         "/org/freedesktop/systemd1",
         "org.freedesktop.systemd1.Manager",
     ];
+
     let output = Command::new("busctl")
         .args(MANAGER)
         .args(arguments)
         .kill_on_drop(true)
         .output()
         .await;
+
     let output =
         output.map_err(|error| io::Error::new(error.kind(), format!("cannot run busctl: {error}")))?;
+
     if output.status.success() {
         return Ok(());
     }
+
     let why = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+
     Err(io::Error::other(format!(
         "systemd refused {}: {why}",
         arguments[0]
@@ -76,9 +84,11 @@ fn start(unit: &str, properties: &[Property]) -> Vec<String> {
         ("MemoryAccounting", "b", "true".to_owned()),
         ("TasksAccounting", "b", "true".to_owned()),
     ];
+
     let mut words = ["StartTransientUnit", "ssa(sv)a(sa(sv))", unit, "replace"]
         .map(str::to_owned)
         .to_vec();
+
     words.extend(list(fixed.iter().chain(properties)));
     words.push("0".to_owned());
     words
@@ -88,6 +98,7 @@ fn update(unit: &str, properties: &[Property]) -> Vec<String> {
     let mut words = ["SetUnitProperties", "sba(sv)", unit, "true"]
         .map(str::to_owned)
         .to_vec();
+
     words.extend(list(properties.iter()));
     words
 }
@@ -96,6 +107,7 @@ fn list<'a>(properties: impl Iterator<Item = &'a Property> + Clone) -> Vec<Strin
     let words = properties
         .clone()
         .flat_map(|(name, kind, value)| [(*name).to_owned(), (*kind).to_owned(), value.clone()]);
+
     std::iter::once(properties.count().to_string())
         .chain(words)
         .collect()
@@ -104,12 +116,15 @@ fn list<'a>(properties: impl Iterator<Item = &'a Property> + Clone) -> Vec<Strin
 /// Returns the properties for the limits that systemd knows. It has none for huge pages.
 fn properties(limits: &CgroupLimits, is_v2: bool) -> Vec<Property> {
     let number = |name, value: i64| (name, "t", value.to_string());
+
     let (weight, memory) = if is_v2 {
         ("CPUWeight", "MemoryMax")
     } else {
         ("CPUShares", "MemoryLimit")
     };
+
     let shares = |shares| if is_v2 { tree::cpu_weight(shares) } else { shares };
+
     [
         limits.cpu_shares.map(|value| number(weight, shares(value))),
         limits
@@ -136,22 +151,28 @@ mod tests {
             pids: Some(100),
             ..CgroupLimits::default()
         };
+
         let text = |is_v2| update("kubepods.slice", &properties(&limits, is_v2)).join(" ");
+
         assert_eq!(
             text(true),
             "SetUnitProperties sba(sv) kubepods.slice true 4 CPUWeight t 20 CPUQuotaPerSecUSec t 250000 \
              MemoryMax t 1048576 TasksMax t 100"
         );
+
         assert_eq!(
             text(false),
             "SetUnitProperties sba(sv) kubepods.slice true 4 CPUShares t 512 CPUQuotaPerSecUSec t 250000 \
              MemoryLimit t 1048576 TasksMax t 100"
         );
+
         let words = start("kubepods.slice", &properties(&CgroupLimits::default(), true));
+
         assert_eq!(
             words[..5].join(" "),
             "StartTransientUnit ssa(sv)a(sa(sv)) kubepods.slice replace 5"
         );
+
         assert_eq!(words.len(), 5 + 5 * 3 + 1);
     }
 

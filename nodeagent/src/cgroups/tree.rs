@@ -20,14 +20,18 @@ impl CgroupHierarchy {
         if mount.join("cgroup.controllers").exists() {
             return CgroupHierarchy::V2(mount.to_owned());
         }
+
         let entries = std::fs::read_dir(mount).into_iter().flatten().flatten();
+
         // `cpu` is often a link to `cpu,cpuacct`. `unified` is a hierarchy of version 2 without controllers.
         let real = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+
         let mut found: Vec<PathBuf> = real
             .filter(|entry| entry.file_name() != "unified")
             .map(|entry| entry.path())
             .filter(|path| path.join("cgroup.procs").exists())
             .collect();
+
         found.sort();
         CgroupHierarchy::V1(found)
     }
@@ -45,6 +49,7 @@ impl CgroupHierarchy {
                     let name = path.file_name().unwrap_or_default().to_string_lossy();
                     name.split(',').any(|part| part == controller)
                 };
+
                 all.iter().find(has).map(PathBuf::as_path)
             }
         }
@@ -73,6 +78,7 @@ impl CgroupHierarchy {
             CgroupHierarchy::V1(all) => all.iter().try_for_each(|hierarchy| {
                 let directory = below(hierarchy, path);
                 std::fs::create_dir_all(&directory).map_err(|error| named(&directory, &error))?;
+
                 if hierarchy.ends_with("cpuset") {
                     inherit_cpuset(hierarchy, &directory)
                 } else {
@@ -88,17 +94,21 @@ impl CgroupHierarchy {
             let Some(directory) = self.directory(controller, path) else {
                 continue;
             };
+
             // Kernels without a controller for processes or huge pages cannot limit them.
             if matches!(controller, "pids" | "hugetlb") && !self.has(controller) {
                 continue;
             }
+
             // Linux limits the reservations of huge pages from 5.7 on.
             if file.contains(".rsvd.") && !directory.join(&file).exists() {
                 continue;
             }
+
             let file = directory.join(file);
             std::fs::write(&file, value).map_err(|error| named(&file, &error))?;
         }
+
         Ok(())
     }
 
@@ -108,14 +118,18 @@ impl CgroupHierarchy {
             let file = self
                 .directory(controller, path)?
                 .join(if self.is_v2() { v2 } else { v1 });
+
             let text = std::fs::read_to_string(file).ok()?;
+
             // `max` and -1 stand for no limit.
             let number = text.split_whitespace().next()?.parse().unwrap_or(i64::MAX);
             Some(if number < 0 { i64::MAX } else { number })
         };
+
         let higher = |wanted: Option<i64>, present: Option<i64>| {
             wanted.filter(|wanted| present.is_none_or(|present| *wanted > present))
         };
+
         CgroupLimits {
             cpu_quota: higher(limits.cpu_quota, present("cpu", "cpu.cfs_quota_us", "cpu.max")),
             memory: higher(
@@ -142,6 +156,7 @@ impl CgroupHierarchy {
         self.directories(path)
             .iter()
             .for_each(|directory| remove_tree(directory));
+
         // The runtime also uses the hierarchy of version 2 that may be mounted beside those of version 1.
         if let CgroupHierarchy::V1(all) = self
             && let Some(mount) = all.first().and_then(|hierarchy| hierarchy.parent())
@@ -159,10 +174,12 @@ impl CgroupHierarchy {
             // The root has no limits, so the file is in the cgroup of this process.
             CgroupHierarchy::V2(mount) => {
                 let own = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+
                 let own = own
                     .lines()
                     .find_map(|line| line.strip_prefix("0::"))
                     .unwrap_or_default();
+
                 below(mount, own).join("memory.swap.max").exists()
             }
         }
@@ -178,19 +195,23 @@ pub(super) fn pids_max() -> Option<i64> {
             .parse::<i64>()
             .ok()
     };
+
     [read("pid_max"), read("threads-max")].into_iter().flatten().min()
 }
 
 /// Returns the controller, the name and the content of each file that holds a limit.
 fn files(limits: &CgroupLimits, is_v2: bool) -> Vec<(&'static str, String, String)> {
     let mut files = Vec::new();
+
     let mut add = |controller, v1: &str, v2: &str, value: String| {
         files.push((controller, if is_v2 { v2 } else { v1 }.to_owned(), value));
     };
+
     if let Some(shares) = limits.cpu_shares {
         let value = if is_v2 { cpu_weight(shares) } else { shares };
         add("cpu", "cpu.shares", "cpu.weight", value.to_string());
     }
+
     if let Some(quota) = limits.cpu_quota {
         if is_v2 {
             add("cpu", "", "cpu.max", format!("{quota} {CPU_PERIOD_US}"));
@@ -199,6 +220,7 @@ fn files(limits: &CgroupLimits, is_v2: bool) -> Vec<(&'static str, String, Strin
             add("cpu", "cpu.cfs_quota_us", "", quota.to_string());
         }
     }
+
     if let Some(memory) = limits.memory {
         add(
             "memory",
@@ -207,9 +229,11 @@ fn files(limits: &CgroupLimits, is_v2: bool) -> Vec<(&'static str, String, Strin
             memory.to_string(),
         );
     }
+
     if let Some(pids) = limits.pids {
         add("pids", "pids.max", "pids.max", pids.to_string());
     }
+
     for (size, bytes) in &limits.huge_pages {
         for counter in [format!("hugetlb.{size}"), format!("hugetlb.{size}.rsvd")] {
             add(
@@ -220,6 +244,7 @@ fn files(limits: &CgroupLimits, is_v2: bool) -> Vec<(&'static str, String, Strin
             );
         }
     }
+
     files
 }
 
@@ -241,28 +266,35 @@ fn inherit_cpuset(hierarchy: &Path, dir: &Path) -> io::Result<()> {
     let Ok(relative) = dir.strip_prefix(hierarchy) else {
         return Ok(());
     };
+
     let mut level = hierarchy.to_owned();
+
     for part in relative.components() {
         let above = level.clone();
         level.push(part);
+
         for file in ["cpuset.cpus", "cpuset.mems"] {
             let own = std::fs::read_to_string(level.join(file))?;
+
             if own.trim().is_empty() {
                 let inherited = std::fs::read_to_string(above.join(file))?;
                 std::fs::write(level.join(file), inherited.trim()).map_err(|error| named(&level, &error))?;
             }
         }
     }
+
     Ok(())
 }
 
 fn create_v2(mount: &Path, path: &str) -> io::Result<()> {
     let mut level = mount.to_owned();
+
     for part in Path::new(path.trim_start_matches('/')).components() {
         delegate(&level);
         level.push(part);
         std::fs::create_dir_all(&level).map_err(|error| named(&level, &error))?;
     }
+
     // The runtime creates the containers' cgroups below, which need the controllers too.
     delegate(&level);
     Ok(())
@@ -273,6 +305,7 @@ fn delegate(dir: &Path) {
     let available = std::fs::read_to_string(dir.join("cgroup.controllers")).unwrap_or_default();
     let enabled = std::fs::read_to_string(dir.join("cgroup.subtree_control")).unwrap_or_default();
     let is_enabled = |name: &&str| enabled.split_whitespace().any(|enabled| enabled == *name);
+
     for controller in available.split_whitespace().filter(|name| !is_enabled(name)) {
         let _ = std::fs::write(dir.join("cgroup.subtree_control"), format!("+{controller}"));
     }
@@ -288,5 +321,6 @@ fn remove_tree(dir: &Path) {
             let _ = std::fs::remove_file(entry.path());
         }
     }
+
     let _ = std::fs::remove_dir(dir);
 }

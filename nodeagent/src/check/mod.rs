@@ -64,12 +64,15 @@ impl CheckPodState {
     /// Reads the status of a pod that was given these steps.
     pub fn of(status: &Value, steps: &[NetworkCheckStep]) -> Self {
         let text = |value: &Value| value.as_str().unwrap_or_default().trim().to_owned();
+
         let explained = |part: &Value| {
             format!("{}: {}", text(&part["reason"]), text(&part["message"]))
                 .trim_matches([':', ' '])
                 .to_owned()
         };
+
         let state = &status["containerStatuses"][0]["state"];
+
         match (status["reason"].as_str(), state["waiting"]["reason"].as_str()) {
             (Some("OutOfpods"), _) => Self::Unchecked("it runs its highest number of pods".to_owned()),
             (Some(_), _) if status["phase"] == "Failed" => Self::Broken(explained(status)),
@@ -100,6 +103,7 @@ fn failures(report: &str, steps: &[NetworkCheckStep]) -> Option<Vec<(NetworkChec
         let (index, error) = line.split_once(' ')?;
         Some((steps.get(index.parse::<usize>().ok()?)?.clone(), error.to_owned()))
     };
+
     report.strip_suffix("done")?.lines().map(failure).collect()
 }
 
@@ -108,31 +112,39 @@ fn failures(report: &str, steps: &[NetworkCheckStep]) -> Option<Vec<(NetworkChec
 pub fn steps_to(service: &Value, peer: Option<&str>) -> Vec<NetworkCheckStep> {
     let [name, namespace] =
         ["name", "namespace"].map(|key| service["metadata"][key].as_str().unwrap_or_default());
+
     let listed = service["spec"]["clusterIPs"].as_array().into_iter().flatten();
+
     let addresses: Vec<IpAddr> = listed
         .filter_map(|address| address.as_str()?.parse().ok())
         .collect();
+
     let port = service["spec"]["ports"][0]["port"]
         .as_u64()
         .and_then(|port| port.try_into().ok())
         .unwrap_or(PORT);
+
     let (kind, word) = if peer.is_some() {
         (NetworkCheckKind::Service, name)
     } else {
         (NetworkCheckKind::Api, "")
     };
+
     let step = |kind, target, expected| NetworkCheckStep {
         kind,
         peer: peer.unwrap_or_default().to_owned(),
         target,
         expected,
     };
+
     let connect = |address: &IpAddr| step(kind, SocketAddr::new(*address, port).to_string(), word.to_owned());
+
     let all = addresses
         .iter()
         .map(IpAddr::to_string)
         .collect::<Vec<_>>()
         .join(",");
+
     // The search domains of the pod complete the name.
     addresses
         .iter()
@@ -153,13 +165,16 @@ pub fn asking(steps: &[NetworkCheckStep], time: Duration) -> Value {
         } else {
             "connect"
         };
+
         format!("{verb}={}={}", step.target, step.expected)
     };
+
     let start = [
         "ask".to_owned(),
         "/dev/termination-log".to_owned(),
         time.as_secs().to_string(),
     ];
+
     specification(
         &start
             .into_iter()
@@ -200,9 +215,11 @@ fn specification(arguments: &[String]) -> Value {
 /// Returns why a node, given as an object, is not Ready; `None` if it is.
 pub fn unready(node: &Value) -> Option<String> {
     let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
+
     let ready = conditions
         .find(|condition| condition["type"] == "Ready")
         .unwrap_or(&Value::Null);
+
     (ready["status"] != "True").then(|| ready["message"].as_str().unwrap_or("no status yet").to_owned())
 }
 
@@ -212,6 +229,7 @@ mod tests {
 
     fn steps() -> Vec<NetworkCheckStep> {
         let spec = json!({"clusterIPs": ["10.96.0.1", "fd00::1"], "ports": [{"port": 443}]});
+
         steps_to(
             &json!({"metadata": {"name": "kubernetes", "namespace": "default"}, "spec": spec}),
             None,
@@ -237,32 +255,41 @@ mod tests {
     fn only_a_whole_report_counts() {
         let of =
             |state: Value| CheckPodState::of(&json!({"containerStatuses": [{"state": state}]}), &steps());
+
         let ended = |message: &str| of(json!({"terminated": {"reason": "Error", "message": message}}));
         assert_eq!(ended("done\n"), CheckPodState::Ended(Vec::new()));
+
         assert_eq!(
             ended("1 timed out\ndone\n"),
             CheckPodState::Ended(vec![(steps()[1].clone(), "timed out".into())])
         );
+
         assert_eq!(ended(""), CheckPodState::Broken("Error".into()));
+
         for message in ["1 timed out", "3 timed out\ndone", "ed out\ndone", "not done"] {
             assert_eq!(ended(message), CheckPodState::Broken(format!("Error: {message}")));
         }
+
         assert_eq!(of(Value::Null), CheckPodState::Starting(String::new()));
         let waiting = |reason: &str| of(json!({"waiting": {"reason": reason, "message": "why"}}));
+
         assert_eq!(
             waiting("ErrImageImport"),
             CheckPodState::Starting("ErrImageImport: why".into())
         );
+
         assert!(matches!(
             waiting("ErrImageNeverPull"),
             CheckPodState::Unchecked(_)
         ));
+
         let refused = |reason: &str| {
             CheckPodState::of(
                 &json!({"phase": "Failed", "reason": reason, "message": "why"}),
                 &[],
             )
         };
+
         assert_eq!(refused("Evicted"), CheckPodState::Broken("Evicted: why".into()));
         assert!(matches!(refused("OutOfpods"), CheckPodState::Unchecked(_)));
     }

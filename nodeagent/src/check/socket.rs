@@ -41,23 +41,29 @@ struct CheckSession<'a> {
 /// Serves one connection at a time. `wanted` receives the pod to run.
 pub async fn serve(shared: &AgentContext, pods: &PodTable, wanted: &watch::Sender<statics::Pods>) {
     let path = shared.options.pods_dir.join(SOCKET);
+
     // An earlier agent has left it.
     let _ = std::fs::remove_file(&path);
+
     let bound = UnixListener::bind(&path).and_then(|listener| {
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).map(|()| listener)
     });
+
     let listener = match bound {
         Ok(listener) => listener,
         Err(error) => {
             return tracing::info!(path = %path.display(), %error, "cannot listen for the test of `kontiki install`");
         }
     };
+
     loop {
         let Ok((stream, _)) = listener.accept().await else {
             tokio::time::sleep(POLL_PAUSE).await;
             continue;
         };
+
         let (mut reader, client) = stream.into_split();
+
         let mut session = CheckSession {
             shared,
             pods,
@@ -65,10 +71,12 @@ pub async fn serve(shared: &AgentContext, pods: &PodTable, wanted: &watch::Sende
             client,
             sent: None,
         };
+
         tokio::select! {
             _ = reader.read_u8() => {}
             () = session.run() => {}
         }
+
         wanted.send_replace(statics::Pods::new());
     }
 }
@@ -80,17 +88,22 @@ impl CheckSession<'_> {
                 Ok(prepared) => break prepared,
                 Err(why) => self.send(CheckPodState::NotReady(why)).await,
             }
+
             tokio::time::sleep(2 * POLL_PAUSE).await;
         };
+
         self.pods.listed().await;
+
         // A static pod would preempt another one.
         let room = node["status"]["allocatable"]["pods"]
             .as_str()
             .and_then(|count| count.parse::<usize>().ok());
+
         let state = match self.pods.active().len() < room.unwrap_or(0) {
             true => self.ask(&steps).await,
             false => CheckPodState::Unchecked("it runs its highest number of pods".to_owned()),
         };
+
         let state = match state {
             CheckPodState::Ended(failures) if !failures.is_empty() && self.has_policies().await => {
                 CheckPodState::Unchecked(format!(
@@ -99,6 +112,7 @@ impl CheckSession<'_> {
             }
             state => state,
         };
+
         self.send(state).await;
     }
 
@@ -106,16 +120,20 @@ impl CheckSession<'_> {
     async fn prepare(&self) -> Result<(Value, Vec<NetworkCheckStep>), String> {
         let client = self.shared.objects.client();
         let name = &self.shared.options.node_name;
+
         let node = client
             .get(&ResourceType::of::<Node>(), "", name)
             .await
             .map_err(|error| failure::message(&error))?;
+
         if let Some(why) = unready(&node) {
             return Err(why);
         }
+
         let service = client
             .get(&ResourceType::of::<Service>(), "default", "kubernetes")
             .await;
+
         Ok((
             node,
             steps_to(&service.map_err(|error| failure::message(&error))?, None),
@@ -129,16 +147,19 @@ impl CheckSession<'_> {
             .client()
             .list_metadata(&ResourceType::of::<NetworkPolicy>(), NAMESPACE)
             .await;
+
         listed.is_ok_and(|policies| !policies.items.is_empty())
     }
 
     /// Runs the pod to its end, and removes it.
     async fn ask(&mut self, steps: &[NetworkCheckStep]) -> CheckPodState {
         let now = Timestamp::now();
+
         // The time gives each pod another uid.
         let annotations = json!({"kontiki.local/requested": now.to_string()});
         let metadata = json!({"name": "kontiki-check", "namespace": NAMESPACE, "annotations": annotations});
         let text = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": asking(steps, RETRY_TIME)});
+
         let pod = match manifest::read(
             self.shared.pod_rules,
             text.to_string().as_bytes(),
@@ -149,21 +170,28 @@ impl CheckSession<'_> {
             Ok(manifest) => std::sync::Arc::new(manifest.pod),
             Err(why) => return CheckPodState::Broken(why),
         };
+
         let uid = spec::uid(&pod).to_owned();
         let mut warnings = self.shared.recorder.warnings();
         let mut warning = String::new();
         self.wanted.send_replace([(uid.clone(), pod.clone())].into());
+
         let state = loop {
             tokio::time::sleep(POLL_PAUSE).await;
+
             while let Ok((about, message)) = warnings.try_recv() {
                 warning = if about == uid { message } else { warning };
             }
+
             let entry = self.pods.find(NAMESPACE, spec::name(&pod));
             let entry = entry.filter(|entry| spec::uid(&entry.desired.borrow().pod) == uid);
+
             let status = entry
                 .map(|entry| json!(*entry.observation.borrow().status))
                 .unwrap_or_default();
+
             let waits_for = status["containerStatuses"][0]["state"]["waiting"]["reason"].as_str();
+
             match CheckPodState::of(&status, steps) {
                 state if state.is_final() => break state,
                 CheckPodState::Starting(_)
@@ -180,12 +208,15 @@ impl CheckSession<'_> {
                 state => self.send(state).await,
             }
         };
+
         self.wanted.send_replace(statics::Pods::new());
+
         let removed = async {
             while self.pods.contains(&uid) {
                 tokio::time::sleep(POLL_PAUSE).await;
             }
         };
+
         // After that time, the removal goes on without the client.
         let _ = tokio::time::timeout(REMOVAL_MAX, removed).await;
         state
@@ -198,6 +229,7 @@ impl CheckSession<'_> {
                 .client
                 .write_all(format!("{}\n", json!(state)).as_bytes())
                 .await;
+
             self.sent = Some(state);
         }
     }

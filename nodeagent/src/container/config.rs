@@ -40,23 +40,30 @@ pub fn config(
     config_inputs: ContainerConfigInputs<'_>,
 ) -> Result<ContainerConfig, String> {
     let lookup = |name: &str| config_inputs.environment.get(name).map(str::to_owned);
+
     let envs = config_inputs.environment.iter().map(|(key, value)| KeyValue {
         key: key.clone(),
         value: value.clone().into_bytes(),
     });
+
     let image = Some(config_inputs.image);
     let isolation = config_inputs.isolation;
+
     let mut security_context =
         security::of_container(pod, container, image, config_inputs.security, isolation)?;
+
     if let (Some(target), Some(namespaces)) = (config_inputs.target, &mut security_context.namespace_options)
     {
         security::join(namespaces, target);
     }
+
     let mut annotations = annotations(container, config_inputs.attempt);
     annotations.extend(for_stopping(pod, container));
+
     if config_inputs.mounts.iter().any(|mount| mount.recursive_read_only) {
         annotations.insert(labels::RECURSIVE_MOUNTS.to_owned(), "true".to_owned());
     }
+
     Ok(ContainerConfig {
         metadata: Some(ContainerMetadata {
             name: container.name.clone(),
@@ -93,10 +100,12 @@ fn mapped(mut mounts: Vec<Mount>, context: &LinuxContainerSecurityContext) -> Ve
         .namespace_options
         .as_ref()
         .and_then(|namespaces| namespaces.userns_options.as_ref());
+
     for (mount, users) in mounts.iter_mut().zip(std::iter::repeat(users)) {
         mount.uid_mappings = users.map(|users| users.uids.clone()).unwrap_or_default();
         mount.gid_mappings = users.map(|users| users.gids.clone()).unwrap_or_default();
     }
+
     mounts
 }
 
@@ -106,15 +115,18 @@ pub fn recursive_read_only(mount: &VolumeMount, isolation: &PodIsolation) -> Res
         None | Some("Disabled") => return Ok(false),
         Some(mode) => mode,
     };
+
     let refused = |why: &str| {
         Err(format!(
             "volume {:?} requested recursive read-only mode, but it is {why}",
             mount.name
         ))
     };
+
     if mount.read_only != Some(true) {
         return refused("not read-only");
     }
+
     if let Some(propagation) = mount
         .mount_propagation
         .as_deref()
@@ -122,6 +134,7 @@ pub fn recursive_read_only(mount: &VolumeMount, isolation: &PodIsolation) -> Res
     {
         return refused(&format!("not compatible with propagation {propagation:?}"));
     }
+
     match mode {
         "IfPossible" => Ok(isolation.recursive_read_only),
         "Enabled" if isolation.recursive_read_only => Ok(true),
@@ -138,6 +151,7 @@ fn labels(pod: &Pod, container: &Container, node_name: &str) -> HashMap<String, 
         (labels::CONTAINER_NAME, container.name.as_str()),
         (NODE_LABEL, node_name),
     ];
+
     pairs
         .into_iter()
         .map(|(key, value)| (key.to_owned(), value.to_owned()))
@@ -147,6 +161,7 @@ fn labels(pod: &Pod, container: &Container, node_name: &str) -> HashMap<String, 
 fn annotations(container: &Container, attempt: u32) -> HashMap<String, String> {
     let path = container.termination_message_path.clone().unwrap_or_default();
     let policy = container.termination_message_policy.clone().unwrap_or_default();
+
     [
         (labels::IMAGE, container.image.clone().unwrap_or_default()),
         (labels::RESTART_COUNT, attempt.to_string()),
@@ -164,17 +179,20 @@ fn for_stopping(pod: &Pod, container: &Container) -> Vec<(String, String)> {
         labels::GRACE_PERIOD.to_owned(),
         spec::grace_seconds(pod).to_string(),
     )];
+
     if let Some(hook) = container
         .lifecycle
         .as_ref()
         .and_then(|hooks| hooks.pre_stop.as_ref())
     {
         all.push((labels::PRE_STOP.to_owned(), json_tree::json!(hook).to_string()));
+
         all.push((
             labels::PORTS.to_owned(),
             json_tree::json!(container.ports).to_string(),
         ));
     }
+
     all
 }
 
@@ -183,16 +201,20 @@ pub fn recorded(name: String, annotations: &HashMap<String, String>) -> (Contain
     let pre_stop = annotations
         .get(labels::PRE_STOP)
         .and_then(|text| serde_json::from_str(text).ok());
+
     let ports = annotations
         .get(labels::PORTS)
         .and_then(|text| serde_json::from_str(text).ok());
+
     let lifecycle = Some(Lifecycle {
         pre_stop,
         ..Lifecycle::default()
     });
+
     let grace = annotations
         .get(labels::GRACE_PERIOD)
         .and_then(|text| text.parse().ok());
+
     (
         Container {
             name,
@@ -218,21 +240,28 @@ mod tests {
     fn recursive_read_only_mounts_need_the_runtime() {
         let check = |fields: Value, supported: bool, expected: Result<bool, &str>| {
             let mut mount = json!({"name": "v", "mountPath": "/v", "readOnly": true});
+
             mount
                 .as_object_mut()
                 .expect("a map")
                 .extend(fields.as_object().expect("a map").clone());
+
             let mount: VolumeMount = json_tree::from_value(mount).expect("a mount");
+
             let isolation = PodIsolation {
                 recursive_read_only: supported,
                 ..PodIsolation::default()
             };
+
             let expected = expected
                 .map_err(|why| format!("volume \"v\" requested recursive read-only mode, but it is {why}"));
+
             assert_eq!(recursive_read_only(&mount, &isolation), expected);
         };
+
         check(json!({}), true, Ok(false));
         check(json!({"recursiveReadOnly": "Disabled"}), true, Ok(false));
+
         for supported in [true, false] {
             check(
                 json!({"recursiveReadOnly": "IfPossible"}),
@@ -240,12 +269,15 @@ mod tests {
                 Ok(supported),
             );
         }
+
         check(json!({"recursiveReadOnly": "Enabled"}), true, Ok(true));
+
         check(
             json!({"recursiveReadOnly": "Enabled"}),
             false,
             Err("not supported by the runtime"),
         );
+
         check(
             json!({"recursiveReadOnly": "Enabled", "readOnly": false}),
             true,

@@ -33,8 +33,10 @@ impl ResolvConf {
     /// Parses a resolv.conf. The last `search` line and the last value of an option count.
     pub fn parse(text: &str) -> Self {
         let mut conf = ResolvConf::default();
+
         for line in text.lines() {
             let mut words = line.split_whitespace();
+
             match words.next() {
                 Some("nameserver") => conf.servers.extend(words.next().map(str::to_owned)),
                 Some("search") => {
@@ -45,6 +47,7 @@ impl ResolvConf {
                 _ => {}
             }
         }
+
         conf
     }
 
@@ -66,19 +69,23 @@ pub struct PodDns {
 pub fn dns(pod: &Pod, node: &ResolvConf, cluster_dns: &[IpAddr], cluster_domain: &str) -> PodDns {
     let mut dns = PodDns::default();
     let policy = spec::spec(pod).dns_policy.as_deref().unwrap_or("ClusterFirst");
+
     let wants_cluster = match policy {
         "None" | "Default" => false,
         "ClusterFirst" => !spec::host_network(pod),
         _ => true,
     };
+
     if wants_cluster && cluster_dns.is_empty() {
         let message = format!(
             "pod: {:?}. kubelet does not have ClusterDNS IP configured and cannot create Pod using \"ClusterFirst\" policy. \
              Falling back to \"Default\" policy.",
             spec::full_name(pod)
         );
+
         dns.warnings.push(("MissingClusterDNS", message));
     }
+
     dns.config = match policy {
         "None" => DnsConfig::default(),
         _ if wants_cluster && !cluster_dns.is_empty() => DnsConfig {
@@ -95,22 +102,27 @@ pub fn dns(pod: &Pod, node: &ResolvConf, cluster_dns: &[IpAddr], cluster_domain:
             options: node.options.clone(),
         },
     };
+
     if let Some(extra) = &spec::spec(pod).dns_config {
         dns.config
             .servers
             .extend(extra.nameservers.clone().unwrap_or_default());
+
         dns.config
             .searches
             .extend(extra.searches.clone().unwrap_or_default());
+
         for option in extra.options.iter().flatten() {
             let Some(name) = option.name.as_deref() else {
                 continue;
             };
+
             let value = option.value.as_deref().filter(|value| !value.is_empty());
             let text = value.map_or_else(|| name.to_owned(), |value| format!("{name}:{value}"));
             set_option(&mut dns.config.options, text);
         }
     }
+
     limit(&mut dns);
     dns
 }
@@ -141,27 +153,35 @@ fn limit(dns: &mut PodDns) {
     let DnsConfig {
         servers, searches, ..
     } = &mut dns.config;
+
     remove_duplicates(servers);
     remove_duplicates(searches);
+
     if servers.len() > SERVERS_MAX {
         servers.truncate(SERVERS_MAX);
+
         let message = format!(
             "Nameserver limits were exceeded, some nameservers have been omitted, the applied nameserver line is: {}",
             servers.join(" ")
         );
+
         dns.warnings.push(("DNSConfigForming", message));
     }
+
     let wanted = searches.len();
     searches.truncate(SEARCHES_MAX);
     searches.retain(|search| search.len() <= SEARCH_MAX);
+
     while searches.join(" ").len() > SEARCH_LINE_MAX {
         searches.pop();
     }
+
     if searches.len() < wanted {
         let message = format!(
             "Search Line limits were exceeded, some search paths have been omitted, the applied search line is: {}",
             searches.join(" ")
         );
+
         dns.warnings.push(("DNSConfigForming", message));
     }
 }
@@ -193,19 +213,23 @@ mod tests {
     fn policies() {
         let cluster =
             "10.96.0.10 | ns.svc.cluster.local svc.cluster.local cluster.local corp.example | ndots:5";
+
         let node = "192.0.2.1 | corp.example | timeout:2";
         check(json!({"containers": []}), cluster);
         check(json!({"containers": [], "dnsPolicy": "Default"}), node);
         check(json!({"containers": [], "hostNetwork": true}), node);
+
         check(
             json!({"containers": [], "hostNetwork": true, "dnsPolicy": "ClusterFirstWithHostNet"}),
             cluster,
         );
+
         check(
             json!({"containers": [], "dnsPolicy": "None", "dnsConfig": {"nameservers": ["1.2.3.4"], "searches": ["a"],
                 "options": [{"name": "ndots", "value": "2"}, {"name": "edns0"}, {"name": "rotate", "value": ""}]}}),
             "1.2.3.4 | a | ndots:2 edns0 rotate",
         );
+
         check(
             json!({"containers": [], "dnsConfig": {"options": [{"name": "ndots", "value": "1"}]}}),
             "10.96.0.10 | ns.svc.cluster.local svc.cluster.local cluster.local corp.example | ndots:1",
@@ -218,6 +242,7 @@ mod tests {
         let dns = of(servers, "", &[]);
         assert_eq!(dns.config.servers, ["1", "2", "3"]);
         assert_eq!(dns.warnings[0].0, "DNSConfigForming");
+
         assert!(
             dns.warnings[0]
                 .1
@@ -227,16 +252,20 @@ mod tests {
         );
 
         let many: Vec<String> = (0..40).map(|number| format!("{number}.example")).collect();
+
         let long: Vec<String> = (0..10)
             .map(|number| format!("{number}{}", "a".repeat(249)))
             .collect();
+
         let too_long = ["a".repeat(254), "b".to_owned()];
+
         for (searches, kept) in [(&many[..], 32), (&long, 8), (&too_long, 1)] {
             let dns = of(
                 json!({"containers": [], "dnsPolicy": "None", "dnsConfig": {"searches": searches}}),
                 "",
                 &[],
             );
+
             assert_eq!(dns.config.searches.len(), kept);
             assert_eq!(dns.warnings.len(), 1);
         }

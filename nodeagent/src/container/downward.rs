@@ -26,18 +26,21 @@ pub struct DownwardValues {
 /// Returns the value of a field. `metadata.labels` without a key gives all labels, one per line.
 pub fn field(pod: &Pod, downward_values: &DownwardValues, path: &str) -> Result<String, String> {
     let meta = &pod.metadata;
+
     if let Some((map, key)) = subscript(path) {
         let map = match map {
             "metadata.labels" => &meta.labels,
             "metadata.annotations" => &meta.annotations,
             _ => return Err(unsupported(path)),
         };
+
         return Ok(map
             .as_ref()
             .and_then(|map| map.get(key))
             .cloned()
             .unwrap_or_default());
     }
+
     Ok(match path {
         "metadata.name" => spec::name(pod).to_owned(),
         "metadata.namespace" => spec::namespace(pod).to_owned(),
@@ -71,6 +74,7 @@ fn lines(map: Option<&BTreeMap<String, String>>) -> String {
         .flatten()
         .map(|(key, value)| format!("{key}={}", go::quote(value)))
         .collect();
+
     lines.join("\n")
 }
 
@@ -85,31 +89,39 @@ pub fn resource(
         Some(name) => spec::container(pod, name).map(|(_, container)| container),
         None => own.map(std::borrow::Cow::Borrowed),
     };
+
     let container = container.ok_or_else(|| {
         format!(
             "container {:?} not found",
             selector.container_name.as_deref().unwrap_or_default()
         )
     })?;
+
     let (list, name) = selector
         .resource
         .split_once('.')
         .ok_or_else(|| format!("unsupported container resource : {}", selector.resource))?;
+
     let requirements = container.resources.clone().unwrap_or_default();
+
     let from = |list: &Option<BTreeMap<String, Quantity>>| {
         list.as_ref().and_then(|list| list.get(name)).and_then(millis)
     };
+
     let fallback = || match name {
         "cpu" => downward_values.allocatable_cpu,
         "memory" => downward_values.allocatable_memory * 1000,
         "ephemeral-storage" => downward_values.allocatable_disk * 1000,
         _ => 0,
     };
+
     let limit = |list: &Option<BTreeMap<String, Quantity>>| from(list).filter(|limit| *limit != 0);
+
     let of_pod = spec::spec(pod)
         .resources
         .as_ref()
         .filter(|_| matches!(name, "cpu" | "memory"));
+
     let value = match list {
         "limits" => limit(&requirements.limits)
             .or_else(|| limit(&of_pod?.limits))
@@ -117,12 +129,14 @@ pub fn resource(
         "requests" => from(&requirements.requests).unwrap_or(0),
         _ => return Err(format!("unsupported container resource : {}", selector.resource)),
     };
+
     let divisor = selector
         .divisor
         .as_ref()
         .and_then(millis)
         .filter(|divisor| *divisor > 0)
         .unwrap_or(1000);
+
     Ok(((value + divisor - 1) / divisor).to_string())
 }
 
@@ -144,6 +158,7 @@ mod tests {
             allocatable_disk: 7000,
             ..Default::default()
         };
+
         for (own, of_pod, name, expected) in [
             (json!({"cpu": "1"}), json!({"cpu": "2"}), "limits.cpu", "1"),
             (json!({}), json!({"cpu": "1250m"}), "limits.cpu", "2"),

@@ -13,13 +13,16 @@ const PATH_BYTES_MAX: usize = 4096;
 /// With A=1, `"$(A)-$$(A)-$(B)"` gives `"1-$(A)-$(B)"`.
 pub fn expand(text: &str, bytes_max: usize, lookup: impl Fn(&str) -> Option<String>) -> Option<String> {
     let mut out = String::with_capacity(text.len());
+
     // No reference ends in the tail, so it is not searched again for each `$(`.
     let mut rest = text;
     let tail = text.len() - text.rfind(')').map_or(0, |at| at + 1);
+
     while let Some(at) = rest.find('$').filter(|_| out.len() <= bytes_max) {
         out.push_str(&rest[..at]);
         rest = &rest[at + 1..];
         let inside = rest.strip_prefix('(').filter(|inside| inside.len() > tail);
+
         match inside.and_then(|inside| inside.find(')').map(|end| &inside[..end])) {
             Some(name) => {
                 let value = lookup(name);
@@ -33,6 +36,7 @@ pub fn expand(text: &str, bytes_max: usize, lookup: impl Fn(&str) -> Option<Stri
             None => out.push('$'),
         }
     }
+
     out.push_str(rest);
     Some(out).filter(|out| out.len() <= bytes_max)
 }
@@ -45,6 +49,7 @@ pub fn expand_words(
     let mut left = BYTES_MAX;
     let word = |word: &String| expand(word, left, &lookup).inspect(|word| left -= word.len());
     let words: Option<Vec<String>> = words.unwrap_or_default().iter().map(word).collect();
+
     words.ok_or_else(|| {
         format!(
             "the command exceeds {} MiB after its variables are expanded",
@@ -57,17 +62,23 @@ pub fn expand_words(
 /// meant. The error names every variable that is missing or empty.
 pub fn expand_path(text: &str, lookup: impl Fn(&str) -> Option<String>) -> Result<String, String> {
     let missing = std::cell::RefCell::new(std::collections::BTreeSet::new());
+
     let expanded = expand(text, PATH_BYTES_MAX, |name| {
         let value = lookup(name).filter(|value| !value.is_empty());
+
         if value.is_none() {
             missing.borrow_mut().insert(name.to_owned());
         }
+
         value
     });
+
     let missing = missing.into_inner();
+
     if missing.is_empty() {
         return expanded.ok_or_else(|| format!("the expanded path is longer than {PATH_BYTES_MAX} bytes"));
     }
+
     Err(format!(
         "missing value for {}",
         missing.into_iter().collect::<Vec<_>>().join(", ")
@@ -85,6 +96,7 @@ mod tests {
             "EMPTY" => Some(String::new()),
             _ => None,
         };
+
         let cases = [
             ("$(POD)", Ok("web-0")),
             ("logs/$(POD)/$$(POD)", Ok("logs/web-0/$(POD)")),
@@ -95,6 +107,7 @@ mod tests {
                 Err("missing value for EMPTY, NOPE"),
             ),
         ];
+
         for (text, expected) in cases {
             assert_eq!(
                 expand_path(text, lookup).as_deref().map_err(String::as_str),
@@ -112,6 +125,7 @@ mod tests {
             "EMPTY" => Some(String::new()),
             _ => None,
         };
+
         let cases = [
             ("plain", "plain"),
             ("$(A)", "1"),
@@ -130,6 +144,7 @@ mod tests {
             ("$()", "$()"),
             ("$(A)$(A$$", "1$(A$"),
         ];
+
         for (text, expected) in cases {
             assert_eq!(
                 expand(text, BYTES_MAX, lookup).as_deref(),
@@ -142,12 +157,15 @@ mod tests {
     #[test]
     fn words_and_paths_are_limited() {
         let lookup = |_: &str| Some("x".repeat(1 << 20));
+
         let words = |word: &str, count| {
             expand_words(Some(&vec![word.to_owned(); count]), lookup).map(|all| all.len())
         };
+
         assert_eq!(words("$(A)", 16), Ok(16));
         assert!(words("$(A)", 100_000).is_err() && words(&"$(A)".repeat(100_000), 1).is_err());
         assert_eq!(words(&"$(".repeat(500_000), 1), Ok(1));
+
         assert_eq!(
             expand_path("$(A)", lookup),
             Err("the expanded path is longer than 4096 bytes".into())

@@ -18,6 +18,7 @@ pub mod sysctls;
 
 /// Label with the name of the owning node, on every sandbox and container. The agent ignores all others.
 pub const NODE_LABEL: &str = "io.kontiki.node";
+
 /// Labels and annotations that log collectors and debugging tools read.
 pub mod labels {
     pub const POD_NAME: &str = "io.kubernetes.pod.name";

@@ -25,6 +25,7 @@ pub fn config(
     let name = spec::name(pod);
     let namespace = spec::namespace(pod);
     let uid = spec::uid(pod);
+
     let mut labels: HashMap<String, String> = pod
         .metadata
         .labels
@@ -32,23 +33,28 @@ pub fn config(
         .unwrap_or_default()
         .into_iter()
         .collect();
+
     labels.extend([
         (labels::POD_NAME.to_owned(), name.to_owned()),
         (labels::POD_NAMESPACE.to_owned(), namespace.to_owned()),
         (labels::POD_UID.to_owned(), uid.to_owned()),
         (NODE_LABEL.to_owned(), options.node_name.clone()),
     ]);
+
     // In the node's network, the runtime uses the node's host name and rejects any other.
     let hostname = if spec::host_network(pod) {
         String::new()
     } else {
         files::hostname(pod, &options.cluster_domain)
     };
+
     let sysctls = spec::spec(pod)
         .security_context
         .as_ref()
         .and_then(|context| context.sysctls.clone());
+
     let [overhead, resources] = resources::sandbox_resources(pod).map(Some);
+
     PodSandboxConfig {
         metadata: Some(PodSandboxMetadata {
             name: name.to_owned(),
@@ -90,7 +96,9 @@ fn port_mappings(pod: &Pod) -> Vec<PortMapping> {
     if spec::host_network(pod) {
         return Vec::new();
     }
+
     let ports = spec::containers(pod).flat_map(|(_, container)| container.ports.iter().flatten());
+
     ports
         .filter_map(|port| {
             Some(PortMapping {

@@ -36,6 +36,7 @@ const MASKED_PATHS: [&str; 12] = [
     "/sys/firmware",
     "/sys/devices/virtual/powercap",
 ];
+
 /// Paths that an unprivileged container can read but not write.
 const READONLY_PATHS: [&str; 5] = [
     "/proc/bus",
@@ -67,6 +68,7 @@ fn own_context(container: &Container) -> SecurityContext {
 /// Returns which namespaces the pod's containers share with each other and with the node.
 pub fn namespaces(pod: &Pod, isolation: &PodIsolation) -> NamespaceOption {
     let pod_spec = spec::spec(pod);
+
     let mode = |host: Option<bool>| {
         if host == Some(true) {
             NamespaceMode::Node
@@ -74,11 +76,13 @@ pub fn namespaces(pod: &Pod, isolation: &PodIsolation) -> NamespaceOption {
             NamespaceMode::Pod
         }
     };
+
     let pid = match (pod_spec.host_pid, pod_spec.share_process_namespace) {
         (Some(true), _) => NamespaceMode::Node,
         (_, Some(true)) => NamespaceMode::Pod,
         _ => NamespaceMode::Container,
     };
+
     NamespaceOption {
         network: mode(pod_spec.host_network).into(),
         ipc: mode(pod_spec.host_ipc).into(),
@@ -96,11 +100,13 @@ fn users(isolation: &PodIsolation) -> UserNamespace {
             ..UserNamespace::default()
         };
     };
+
     let ids = vec![IdMapping {
         host_id,
         container_id: 0,
         length: IDS_PER_POD,
     }];
+
     UserNamespace {
         mode: NamespaceMode::Pod.into(),
         uids: ids.clone(),
@@ -134,6 +140,7 @@ fn groups_policy(context: &PodSecurityContext) -> SupplementalGroupsPolicy {
 
 fn selinux(options: &SELinuxOptions) -> SeLinuxOption {
     let text = |value: &Option<String>| value.clone().unwrap_or_default();
+
     SeLinuxOption {
         user: text(&options.user),
         role: text(&options.role),
@@ -147,10 +154,12 @@ pub fn app_armor_profile(pod: &Pod, container: &Container) -> Option<AppArmorPro
     let annotated = || {
         let annotations = pod.metadata.annotations.as_ref()?;
         let value = annotations.get(&format!("{APP_ARMOR_ANNOTATION}{}", container.name))?;
+
         let profile = |kind: &str, name: Option<&str>| AppArmorProfile {
             type_: kind.to_owned(),
             localhost_profile: name.map(str::to_owned),
         };
+
         match (value.as_str(), value.strip_prefix("localhost/")) {
             ("runtime/default", _) => Some(profile("RuntimeDefault", None)),
             ("unconfined", _) => Some(profile("Unconfined", None)),
@@ -158,6 +167,7 @@ pub fn app_armor_profile(pod: &Pod, container: &Container) -> Option<AppArmorPro
             _ => None,
         }
     };
+
     own_context(container)
         .app_armor_profile
         .or_else(annotated)
@@ -169,11 +179,13 @@ fn app_armor(pod: &Pod, container: &Container) -> Result<(Option<SecurityProfile
     let Some(wanted) = app_armor_profile(pod, container) else {
         return Ok((None, String::new()));
     };
+
     let (found, text) = match (wanted.type_.as_str(), wanted.localhost_profile) {
         ("RuntimeDefault", _) => (profile(ProfileType::RuntimeDefault), "runtime/default".to_owned()),
         ("Unconfined", _) => (profile(ProfileType::Unconfined), "unconfined".to_owned()),
         ("Localhost", Some(name)) => {
             let text = format!("localhost/{name}");
+
             (
                 SecurityProfile {
                     profile_type: ProfileType::Localhost.into(),
@@ -185,18 +197,23 @@ fn app_armor(pod: &Pod, container: &Container) -> Result<(Option<SecurityProfile
         ("Localhost", None) => return Err("missing localhost apparmor profile name".to_owned()),
         (other, _) => return Err(format!("unknown apparmor profile type: {other:?}")),
     };
+
     Ok((Some(found), text))
 }
 
 /// Returns the security context of the pause process.
 pub fn of_sandbox(pod: &Pod, isolation: &PodIsolation) -> LinuxSandboxSecurityContext {
     let context = pod_context(pod);
+
     let privileged =
         spec::containers(pod).any(|(_, container)| own_context(container).privileged == Some(true));
+
     let namespaces = namespaces(pod, isolation);
+
     // Compiling the default profile is a tenth of the cost of a start. A container that sees the pause process could take it over
     // before that has installed its own filter.
     let needs_profile = !isolation.is_pause_confined || namespaces.pid() != NamespaceMode::Container;
+
     LinuxSandboxSecurityContext {
         namespace_options: Some(namespaces),
         selinux_options: context.se_linux_options.as_ref().map(selinux),
@@ -238,9 +255,11 @@ pub fn of_container(
     let own = own_context(container);
     let user = own.run_as_user.or(shared.run_as_user);
     let group = own.run_as_group.or(shared.run_as_group);
+
     if own.run_as_non_root.or(shared.run_as_non_root) == Some(true) {
         check_non_root(user, image, container, pod)?;
     }
+
     // An image that names no user runs as root. The runtime accepts a group only beside a user.
     let image_user = image.map(|image| image.uid.as_ref().map_or(0, |uid| uid.value));
     let image_name = image.map(|image| image.username.clone()).unwrap_or_default();
@@ -249,6 +268,7 @@ pub fn of_container(
     let run_as_user = user.or_else(|| image_user.filter(|_| image_name.is_empty()));
     let (apparmor, apparmor_profile) = app_armor(pod, container)?;
     let labels = own.se_linux_options.as_ref().or(shared.se_linux_options.as_ref());
+
     Ok(LinuxContainerSecurityContext {
         capabilities: own.capabilities.as_ref().map(|capabilities| Capability {
             add_capabilities: capabilities.add.clone().unwrap_or_default(),
@@ -288,6 +308,7 @@ pub fn of_container(
 
 fn masked_paths(node: NodeSecurity<'_>) -> Vec<String> {
     let everywhere = MASKED_PATHS.map(str::to_owned);
+
     everywhere
         .into_iter()
         .chain(node.masked_paths.iter().cloned())
@@ -309,13 +330,16 @@ fn check_non_root(
             container.name
         )
     };
+
     match user {
         Some(0) => return Err(format!("container's runAsUser breaks non-root policy {}", who())),
         Some(_) => return Ok(()),
         None => {}
     }
+
     let name = image.map(|image| image.username.as_str()).unwrap_or_default();
     let uid = image.and_then(|image| image.uid.as_ref()).map(|uid| uid.value);
+
     match (uid, name) {
         (Some(0), _) | (None, "" | "root") => Err(format!(
             "container has runAsNonRoot and image will run as root {}",
@@ -343,6 +367,7 @@ fn seccomp(
     if privileged {
         return Ok(profile(ProfileType::Unconfined));
     }
+
     match wanted.map(|wanted| (wanted.type_.as_str(), wanted.localhost_profile.as_deref())) {
         None if node.has_seccomp_default => Ok(profile(ProfileType::RuntimeDefault)),
         None | Some(("Unconfined", _)) => Ok(profile(ProfileType::Unconfined)),
@@ -377,6 +402,7 @@ mod tests {
             type_: "Unconfined".into(),
             localhost_profile: None,
         };
+
         for (wanted, privileged, is_default, expected) in [
             (None, false, true, ProfileType::RuntimeDefault),
             (None, false, false, ProfileType::Unconfined),
@@ -403,6 +429,7 @@ mod tests {
         let annotation = |value: &str| json!({"container.apparmor.security.beta.kubernetes.io/c": value});
         let own = profile("Localhost", Some("mine"));
         let pods = profile("RuntimeDefault", None);
+
         for (own, annotations, pods, expected) in [
             (&own, annotation("unconfined"), &pods, "localhost/mine"),
             (&Value::Null, annotation("unconfined"), &pods, "unconfined"),
@@ -419,13 +446,16 @@ mod tests {
                 "securityContext": {"appArmorProfile": pods},
                 "containers": [{"name": "c", "securityContext": {"appArmorProfile": own}}],
             }});
+
             let context = of(pod, &PodIsolation::default());
             assert_eq!(context.apparmor_profile, expected);
             assert_eq!(context.apparmor.is_some(), !expected.is_empty());
+
             let name = context
                 .apparmor
                 .map(|profile| profile.localhost_ref)
                 .unwrap_or_default();
+
             assert_eq!(name, expected.strip_prefix("localhost/").unwrap_or_default());
         }
     }
@@ -436,28 +466,35 @@ mod tests {
             "securityContext": {"seLinuxOptions": {"type": "a"}, "supplementalGroupsPolicy": "Strict"},
             "containers": [{"name": "c", "securityContext": {"seLinuxOptions": {"type": "b", "level": "s0"}}}],
         }});
+
         let isolation = PodIsolation {
             first_user: Some(IDS_PER_POD),
             ..PodIsolation::default()
         };
+
         let context = of(pod.clone(), &isolation);
         let labels = context.selinux_options.expect("labels");
         assert_eq!((labels.r#type.as_str(), labels.level.as_str()), ("b", "s0"));
+
         assert_eq!(
             context.supplemental_groups_policy,
             i32::from(SupplementalGroupsPolicy::Strict)
         );
+
         let users = |context: LinuxContainerSecurityContext| {
             context
                 .namespace_options
                 .and_then(|options| options.userns_options)
                 .expect("users")
         };
+
         let own = users(of(pod.clone(), &isolation));
+
         assert_eq!(
             (own.mode(), own.uids[0].host_id, &own.uids),
             (NamespaceMode::Pod, IDS_PER_POD, &own.gids)
         );
+
         assert_eq!(
             users(of(pod, &PodIsolation::default())).mode(),
             NamespaceMode::Node
@@ -467,10 +504,12 @@ mod tests {
     fn with_image(security: Value, uid: Option<i64>) -> Result<LinuxContainerSecurityContext, String> {
         let pod = json!({"spec": {"containers": [{"name": "c", "securityContext": security}]}});
         let pod: Pod = json_tree::from_value(pod).expect("a pod");
+
         let image = Image {
             uid: uid.map(|value| Int64Value { value }),
             ..Image::default()
         };
+
         let container = &spec::main_containers(&pod)[0];
         let profiles = node(false);
         of_container(&pod, container, Some(&image), profiles, &PodIsolation::default())
@@ -481,8 +520,10 @@ mod tests {
         let user = |security, uid| {
             with_image(security, uid).map(|context| context.run_as_user.map(|user| user.value))
         };
+
         assert_eq!(user(json!({}), Some(1000)), Ok(Some(1000)));
         assert_eq!(user(json!({"runAsNonRoot": true}), Some(1000)), Ok(Some(1000)));
+
         // The kernel's ids have 32 bits, so the last two are root as well.
         for root in [None, Some(0), Some(1 << 32), Some(-(1 << 32))] {
             assert!(user(json!({"runAsNonRoot": true}), root).is_err(), "{root:?}");
@@ -496,6 +537,7 @@ mod tests {
                 json!({"seccompProfile": {"type": "Localhost", "localhostProfile": name}}),
                 None,
             );
+
             assert_eq!(
                 refused,
                 Err("localhostProfile must be set if seccompProfile type is Localhost.".into())
@@ -507,14 +549,18 @@ mod tests {
     fn only_a_pause_process_that_confines_itself_out_of_reach_goes_without_a_profile() {
         let has_profile = |is_pause_confined, field: &str| {
             let pod = json_tree::json!({"spec": {"containers": [], field: true}});
+
             let isolation = PodIsolation {
                 is_pause_confined,
                 ..PodIsolation::default()
             };
+
             let context = of_sandbox(&json_tree::from_value(pod).expect("a pod"), &isolation);
             context.seccomp == Some(profile(ProfileType::RuntimeDefault))
         };
+
         assert!(!has_profile(true, "hostIPC"));
+
         assert!(
             has_profile(false, "hostIPC")
                 && has_profile(true, "hostPID")
@@ -527,6 +573,7 @@ mod tests {
         for (allowed, no_new_privs) in [(Some(false), true), (Some(true), false), (None, false)] {
             let context =
                 json!({"allowPrivilegeEscalation": allowed, "capabilities": {"add": ["SYS_ADMIN"]}});
+
             let pod = json!({"spec": {"containers": [{"name": "c", "securityContext": context}]}});
 
             assert_eq!(
@@ -541,6 +588,7 @@ mod tests {
     fn the_masked_paths_include_those_of_the_node() {
         let pod: Pod = json_tree::from_value(json!({"spec": {"containers": [{"name": "c"}]}})).unwrap();
         let counters = ["/sys/devices/system/cpu/cpu0/thermal_throttle".to_owned()];
+
         let node = NodeSecurity {
             masked_paths: &counters,
             ..node(false)

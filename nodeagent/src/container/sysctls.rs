@@ -33,30 +33,36 @@ pub fn with_dots(name: &str) -> String {
     {
         return name.to_owned();
     }
+
     let swap = |letter| match letter {
         '.' => '/',
         '/' => '.',
         other => other,
     };
+
     name.chars().map(swap).collect()
 }
 
 /// Returns the reason why the pod may not set one of its kernel parameters. `allowed` are the patterns of further ones.
 pub fn forbidden(pod: &Pod, allowed: &[String]) -> Option<String> {
     let spec = spec::spec(pod);
+
     let sysctls = spec
         .security_context
         .iter()
         .flat_map(|context| context.sysctls.iter().flatten());
+
     sysctls.into_iter().find_map(|sysctl| {
         let name = with_dots(&sysctl.name);
         let is_allowed = allowed.iter().any(|pattern| includes(&with_dots(pattern), &name));
         let safe = SAFE.into_iter().find(|(safe, _)| *safe == name);
+
         let shared = match safe.or(is_allowed.then_some(("", name.starts_with("net.")))) {
             None => return Some(format!("forbidden sysctl: {name:?} not allowlisted")),
             Some((_, true)) => (spec.host_network == Some(true)).then_some("Net"),
             Some((_, false)) => (spec.host_ipc == Some(true)).then_some("IPC"),
         };
+
         shared.map(|shared| format!("forbidden sysctl: {name:?} not allowed with host {shared} enabled"))
     })
 }
@@ -76,25 +82,30 @@ mod tests {
             let allowed = ["net/core/*".to_owned(), "kernel.sem".to_owned()];
             assert_eq!(forbidden(&pod, &allowed), expected, "{name} {host}");
         };
+
         check("kernel.shm_rmid_forced", "hostPID", None);
         check("kernel/shm_rmid_forced", "hostNetwork", None);
         check("net.core.somaxconn", "hostIPC", None);
         check("kernel.sem", "hostNetwork", None);
+
         check(
             "kernel.sem",
             "hostIPC",
             Some("\"kernel.sem\" not allowed with host IPC enabled"),
         );
+
         check(
             "net.core.somaxconn",
             "hostNetwork",
             Some("\"net.core.somaxconn\" not allowed with host Net enabled"),
         );
+
         check(
             "kernel.msgmax",
             "hostPID",
             Some("\"kernel.msgmax\" not allowlisted"),
         );
+
         let problem = "\"kernel.shm_rmid_forced\" not allowed with host IPC enabled";
         check("kernel/shm_rmid_forced", "hostIPC", Some(problem));
         let problem = "\"net.ipv4.tcp_rmem\" not allowed with host Net enabled";
@@ -107,10 +118,12 @@ mod tests {
             with_dots("net/ipv4/conf/eth0.1/forwarding"),
             "net.ipv4.conf.eth0/1.forwarding"
         );
+
         assert_eq!(
             with_dots("net.ipv4.conf.eth0/1.forwarding"),
             "net.ipv4.conf.eth0/1.forwarding"
         );
+
         assert_eq!(with_dots("plain"), "plain");
     }
 }

@@ -25,6 +25,7 @@ const PATH_BYTES_MAX: u8 = 126;
 const STATIC_ENTRIES: usize = 61;
 /// Entries that fit into the client's dynamic table of 4,096 bytes. The client never names one that it has evicted.
 const DYNAMIC_ENTRIES_MAX: usize = 128;
+
 /// The characters whose Huffman codes have 5, 6 and 7 bits, in the order of their codes. Paths of methods have no others.
 const SHORT_CODES: [(u32, &[u8]); 3] = [
     (5, b"012aceiost"),
@@ -46,27 +47,36 @@ pub(super) async fn rewrite(
     let mut table = HpackTable::default();
     client.read_exact(&mut preface).await?;
     server.write_all(&preface).await?;
+
     loop {
         let (mut head, mut payload) = frame(&mut client).await?;
+
         if head[3] == HEADERS {
             let mut block = fragment(head[4], &payload).ok_or_else(malformed)?.to_vec();
             let mut flags = head[4];
+
             while flags & END_HEADERS == 0 {
                 let (next, rest) = frame(&mut client).await?;
+
                 if next[3] != CONTINUATION || block.len() + rest.len() > BYTES_MAX {
                     return Err(malformed());
                 }
+
                 block.extend(rest);
                 flags = next[4];
             }
+
             payload = request(&table.path(&block).ok_or_else(malformed)?);
+
             let length = u16::try_from(payload.len())
                 .expect("a path is short")
                 .to_be_bytes();
+
             head[1] = length[0];
             head[2] = length[1];
             head[4] = head[4] & END_STREAM | END_HEADERS;
         }
+
         server.write_all(&[&head[..], &payload].concat()).await?;
     }
 }
@@ -75,12 +85,14 @@ async fn frame(client: &mut (impl AsyncRead + Unpin)) -> io::Result<([u8; 9], Ve
     let mut head = [0; 9];
     client.read_exact(&mut head).await?;
     let length = usize::from(u16::from_be_bytes([head[1], head[2]]));
+
     if head[0] != 0 || length > BYTES_MAX {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
             "the frame is too large",
         ));
     }
+
     let mut payload = vec![0; length];
     client.read_exact(&mut payload).await?;
     Ok((head, payload))
@@ -93,6 +105,7 @@ fn fragment(flags: u8, mut payload: &[u8]) -> Option<&[u8]> {
     } else {
         *payload.split_off_first()?
     };
+
     let start = if flags & PRIORITY == 0 { 0 } else { 5 };
     payload.get(start..payload.len().checked_sub(padding.into())?)
 }
@@ -106,6 +119,7 @@ fn request(path: &[u8]) -> Vec<u8> {
         0x04,
         u8::try_from(path.len()).expect("a path is short"),
     ];
+
     [&start[..], path, b"\x0f\x10\x10application/grpc"].concat()
 }
 
@@ -113,6 +127,7 @@ impl HpackTable {
     /// Reads a block, and returns its path: `/` if no method can have it, and `None` if the block is malformed.
     fn path(&mut self, mut block: &[u8]) -> Option<Vec<u8>> {
         let mut path = b"/".to_vec();
+
         while let Some(first) = block.first() {
             let field = match first {
                 0x80.. => self.entry(integer(&mut block, 7)?)?.map(<[u8]>::to_vec),
@@ -126,8 +141,10 @@ impl HpackTable {
                 0x20.. => integer(&mut block, 5).map(|_| None)?,
                 _ => self.literal(&mut block, 4)?,
             };
+
             path = field.filter(|value| !value.is_empty()).unwrap_or(path);
         }
+
         Some(path)
     }
 
@@ -153,6 +170,7 @@ impl HpackTable {
             0 => text(block)? == b":path",
             index => self.entry(index)?.is_some(),
         };
+
         text(block).map(|value| is_path.then_some(value))
     }
 }
@@ -161,16 +179,20 @@ impl HpackTable {
 fn integer(block: &mut &[u8], bits: u32) -> Option<usize> {
     let mask = (1 << bits) - 1;
     let mut number = usize::from(*block.split_off_first()?) & mask;
+
     if number < mask {
         return Some(number);
     }
+
     for shift in [0, 7, 14, 21] {
         let byte = *block.split_off_first()?;
         number += usize::from(byte & 0x7f) << shift;
+
         if byte < 0x80 {
             return Some(number);
         }
     }
+
     None
 }
 
@@ -179,11 +201,13 @@ fn text(block: &mut &[u8]) -> Option<Vec<u8>> {
     let is_compressed = *block.first()? >= 0x80;
     let length = integer(block, 7)?;
     let bytes = block.split_off(..length)?;
+
     let text = if is_compressed {
         decompress(bytes)
     } else {
         Some(bytes.to_vec())
     };
+
     Some(
         text.filter(|text| text.len() <= PATH_BYTES_MAX.into())
             .unwrap_or_default(),
@@ -195,26 +219,32 @@ fn decompress(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut text = Vec::new();
     let mut code = 0;
     let mut length = 0;
+
     for bit in bytes
         .iter()
         .flat_map(|byte| (0..8).rev().map(move |at| usize::from(byte >> at & 1)))
     {
         code = code << 1 | bit;
         length += 1;
+
         // The codes of one length follow those of the shorter ones.
         let mut first = 0;
+
         for (bits, characters) in SHORT_CODES {
             if let Some(character) = (bits == length).then(|| characters.get(code - first)).flatten() {
                 text.push(*character);
                 code = 0;
                 length = 0;
             }
+
             first = (first + characters.len()) << 1;
         }
+
         if length > 7 {
             return None;
         }
     }
+
     Some(text)
 }
 
@@ -225,20 +255,25 @@ mod tests {
     #[test]
     fn the_path_is_found_in_each_form_and_beside_any_authority() {
         let mut table = HpackTable::default();
+
         let mut path = |block: &[u8]| {
             table
                 .path(block)
                 .map(|path| String::from_utf8(path).expect("text"))
         };
+
         let found = |path: &str| Some(path.to_owned());
+
         // Both fields enter the table, and the next request names them by their indexes.
         assert_eq!(path(b"\x83\x44\x04/a/B\x41\x09/k/k.sock"), found("/a/B"));
         assert_eq!(path(b"\x83\xbf\xbe"), found("/a/B"));
+
         // The name comes from the entry 63, and the value is compressed.
         assert_eq!(path(b"\x7f\x00\x83\x60\x6c\x17"), found("/a/e"));
         assert_eq!(path(b"\xbe"), found("/a/e"));
         assert_eq!(path(b"\x20\x00\x05:path\x02/c\x10\x01x\x02/d"), found("/c"));
         assert_eq!(path(b"\x04\x82\xff\xff"), found("/"));
+
         for malformed in [
             &b"\x80"[..],
             b"\xfe",
@@ -268,9 +303,11 @@ mod tests {
             ]
             .concat()
         };
+
         let preface = vec![b'P'; PREFACE_BYTES];
         let data = frame(0, END_STREAM, b"data");
         let first = frame(HEADERS, PADDED | PRIORITY, b"\x02\0\0\0\0\0\x04\x04/a\0\0");
+
         let sent = [
             preface.clone(),
             first,
@@ -278,11 +315,15 @@ mod tests {
             data.clone(),
         ]
         .concat();
+
         let mut passed = Vec::new();
+
         let end = rewrite(&sent[..], &mut passed)
             .await
             .expect_err("the connection ends");
+
         assert_eq!(end.kind(), io::ErrorKind::UnexpectedEof);
+
         assert_eq!(
             passed,
             [preface, frame(HEADERS, END_HEADERS, &request(b"/a/B")), data].concat()

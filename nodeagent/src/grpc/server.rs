@@ -28,13 +28,16 @@ pub(crate) async fn serve(stream: UnixStream, methods: UnaryService) {
     let (rewritten, to_server) = tokio::io::duplex(REQUEST_BYTES_MAX);
     let service = hyper::service::service_fn(move |request| call(Arc::clone(&methods), request));
     let mut builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+
     let connection = builder
         .max_concurrent_streams(CALLS_MAX)
         .serve_connection(TokioIo::new(tokio::io::join(rewritten, to_client)), service);
+
     let ended = tokio::select! {
         ended = connection => ended.map_err(io::Error::other),
         ended = headers::rewrite(from_client, to_server) => ended,
     };
+
     if let Some(error) = ended
         .err()
         .filter(|error| error.kind() != io::ErrorKind::UnexpectedEof)
@@ -53,10 +56,12 @@ async fn call(
     request: http::Request<Incoming>,
 ) -> Result<http::Response<tonic::body::Body>, Infallible> {
     let method = request.uri().path().to_owned();
+
     let service = tower::service_fn(move |request: Request<Bytes>| {
         let response = methods(method.clone(), request.into_inner());
         async move { response.await.map(Response::new) }
     });
+
     let mut server = tonic::server::Grpc::new(RawCodec).max_decoding_message_size(REQUEST_BYTES_MAX);
     Ok(server.unary(service, request).await)
 }
@@ -76,16 +81,20 @@ mod tests {
         let folder = tempfile::tempdir().expect("a directory");
         let path = folder.path().join("socket");
         let listener = tokio::net::UnixListener::bind(&path).expect("bound");
+
         let methods: UnaryService = Arc::new(|method, request| {
             let response = match method.as_str() {
                 "/v1.Test/Repeat" => Ok(request.repeat(1 << 20)),
                 _ => Err(unknown(&method)),
             };
+
             std::future::ready(response).boxed()
         });
+
         tokio::spawn(async move { serve(listener.accept().await.expect("a client").0, methods).await });
         let channel = unix(path);
         let call = |method, request| unary(channel.clone(), method, request, Duration::from_secs(100));
+
         for _ in 0..2 {
             assert_eq!(
                 call("/v1.Test/Repeat", vec![7; 3])
@@ -94,12 +103,15 @@ mod tests {
                     .len(),
                 3 << 20
             );
+
             let refused = call("/v1.Test/Other", Vec::new()).await.expect_err("unknown");
             assert_eq!(refused.message(), "unknown method /v1.Test/Other");
         }
+
         let refused = call("/v1.Test/Repeat", vec![0; REQUEST_BYTES_MAX + 1])
             .await
             .expect_err("too large");
+
         assert_eq!(refused.code(), tonic::Code::OutOfRange);
     }
 }

@@ -24,6 +24,7 @@ const V1: [&str; 2] = [
     "/k8s.io.kubelet.pkg.apis.dra.v1.DRAPlugin/NodePrepareResources",
     "/k8s.io.kubelet.pkg.apis.dra.v1.DRAPlugin/NodeUnprepareResources",
 ];
+
 const V1_BETA: [&str; 2] = [
     "/k8s.io.kubelet.pkg.apis.dra.v1beta1.DRAPlugin/NodePrepareResources",
     "/k8s.io.kubelet.pkg.apis.dra.v1beta1.DRAPlugin/NodeUnprepareResources",
@@ -93,11 +94,13 @@ impl ClaimRecord {
     async fn driver(&self, shared: &AgentContext) -> Result<(PluginSocket, [&'static str; 2]), String> {
         let plugin = shared.plugins.find(CLAIMS, &self.driver).await;
         let plugin = plugin.ok_or_else(|| format!("DRA driver {} is not registered", self.driver))?;
+
         let is_current = plugin
             .identity
             .versions
             .iter()
             .any(|version| version == "v1.DRAPlugin");
+
         Ok((plugin.socket, if is_current { V1 } else { V1_BETA }))
     }
 
@@ -108,8 +111,10 @@ impl ClaimRecord {
             .iter()
             .zip(names)
             .filter(|((requests, _), _)| serves(requests, request));
+
         let describe = |((_, cdi), name): (&(Vec<String>, Vec<String>), &DeviceName)| {
             let (health, message) = health.of(&self.driver, name);
+
             ResourceHealth {
                 resource_id: cdi
                     .first()
@@ -119,6 +124,7 @@ impl ClaimRecord {
                 message: (!message.is_empty()).then_some(message),
             }
         };
+
         devices.map(describe).collect()
     }
 
@@ -126,10 +132,12 @@ impl ClaimRecord {
     fn check_replaced(&self, namespace: &str, name: &str, uid: &str) -> Result<(), String> {
         if self.namespace == namespace && self.name == name && self.uid != uid {
             let old = &self.uid;
+
             return Err(format!(
                 "old ResourceClaim with same name {name} and different UID {old} still exists"
             ));
         }
+
         Ok(())
     }
 
@@ -153,11 +161,13 @@ pub fn has_any(pod: &Pod) -> bool {
 /// The name of each claim in the pod and in the API. The claim for extended resources has no name in the pod.
 fn names(pod: &Pod) -> Result<Vec<(&str, &str)>, String> {
     let mut all = Vec::new();
+
     for claim in spec::spec(pod).resource_claims.iter().flatten() {
         let mut created = pod
             .status
             .iter()
             .flat_map(|status| status.resource_claim_statuses.iter().flatten());
+
         let name = match (
             &claim.resource_claim_name,
             created.find(|status| status.name == claim.name),
@@ -171,12 +181,15 @@ fn names(pod: &Pod) -> Result<Vec<(&str, &str)>, String> {
                 ));
             }
         };
+
         all.extend(name.map(|name| (claim.name.as_str(), name.as_str())));
     }
+
     let extended = pod
         .status
         .iter()
         .flat_map(|status| &status.extended_resource_claim_status);
+
     all.extend(extended.map(|claim| ("", claim.resource_claim_name.as_str())));
     Ok(all)
 }
@@ -185,29 +198,37 @@ fn names(pod: &Pod) -> Result<Vec<(&str, &str)>, String> {
 pub async fn prepare(shared: &AgentContext, pod: &Pod) -> Result<(), String> {
     let namespace = spec::namespace(pod);
     let pod_uid = spec::uid(pod);
+
     for (_, name) in names(pod)? {
         let claim = shared
             .objects
             .required(&ResourceType::of::<ResourceClaim>(), namespace, name)
             .await?;
+
         if !list_at(&claim, "status.reservedFor")
             .iter()
             .any(|user| user["uid"] == pod_uid)
         {
             return Err(format!("the ResourceClaim {name} is not reserved for this pod"));
         }
+
         let uid = str_at(&claim, "metadata.uid");
+
         let drivers: BTreeSet<&str> = list_at(&claim, "status.allocation.devices.results")
             .iter()
             .map(|one| str_at(one, "driver"))
             .collect();
+
         let guard = shared.locks.lock(uid).await;
         let known = shared.state.all::<ClaimRecord>("")?;
+
         known
             .iter()
             .try_for_each(|(_, record)| record.check_replaced(namespace, name, uid))?;
+
         for driver in drivers {
             let key = format!("{pod_uid}/{name}/{driver}");
+
             let mut record = ClaimRecord {
                 driver: driver.into(),
                 namespace: namespace.into(),
@@ -215,28 +236,36 @@ pub async fn prepare(shared: &AgentContext, pod: &Pod) -> Result<(), String> {
                 uid: uid.into(),
                 devices: Vec::new(),
             };
+
             let (socket, [method, _]) = record.driver(shared).await?;
+
             // A call without an answer may have succeeded, and must be undone too.
             if !known.iter().any(|(other, _)| *other == key) {
                 shared.state.put(&key, Some(&record)).await?;
             }
+
             let request = record.request();
+
             let preparing = async move {
                 socket
                     .call::<NodePrepareResourcesResponse>(method, &request)
                     .await
             };
+
             let outcome = guard.run_to_end(preparing).await?.claims.remove(uid);
             record.check(outcome.as_ref().map(|outcome| outcome.error.as_str()))?;
             let devices = outcome.unwrap_or_default().devices.into_iter();
             let mut names = NamesRecord::default();
+
             (record.devices, names.0) = devices
                 .map(|device| ((device.requests, device.cdi), (device.pool, device.name)))
                 .unzip();
+
             shared.state.put(&key, Some(&names)).await?;
             shared.state.put(&key, Some(&record)).await?;
         }
     }
+
     Ok(())
 }
 
@@ -252,10 +281,12 @@ pub(super) struct UsedDevice {
 /// The names for the runtime of the prepared devices that a container uses.
 pub fn devices(shared: &AgentContext, pod: &Pod, container: &Container) -> Result<Vec<CdiDevice>, String> {
     names(pod)?;
+
     let all: BTreeSet<String> = used_by(shared, pod, container)?
         .into_iter()
         .flat_map(|used| used.cdi)
         .collect();
+
     Ok(all.into_iter().map(|name| CdiDevice { name }).collect())
 }
 
@@ -269,29 +300,36 @@ pub(super) fn used_by(
         .resources
         .iter()
         .flat_map(|resources| resources.claims.iter().flatten());
+
     let mut wanted: Vec<(&str, &str)> = own
         .map(|claim| (claim.name.as_str(), claim.request.as_deref().unwrap_or_default()))
         .collect();
+
     let extended = pod
         .status
         .iter()
         .flat_map(|status| &status.extended_resource_claim_status)
         .flat_map(|claim| &claim.request_mappings);
+
     wanted.extend(
         extended
             .filter(|one| one.container_name == container.name)
             .map(|one| ("", one.request_name.as_str())),
     );
+
     let mut all = Vec::new();
+
     for (in_pod, claim) in names(pod).unwrap_or_default() {
         for (key, record) in shared
             .state
             .all::<ClaimRecord>(&format!("{}/{claim}/", spec::uid(pod)))?
         {
             let NamesRecord(names) = shared.state.get(&key)?.unwrap_or_default();
+
             let names = names
                 .into_iter()
                 .chain(std::iter::repeat_with(DeviceName::default));
+
             for ((requests, cdi), name) in record.devices.into_iter().zip(names) {
                 if wanted
                     .iter()
@@ -307,6 +345,7 @@ pub(super) fn used_by(
             }
         }
     }
+
     Ok(all)
 }
 
@@ -321,6 +360,7 @@ fn serves(requests: &[String], request: &str) -> bool {
 pub(super) fn health(shared: &AgentContext, pod: &Pod, container: &Container) -> Vec<ResourceStatus> {
     let names = names(pod).unwrap_or_default();
     let mut all = Vec::new();
+
     for claim in container
         .resources
         .iter()
@@ -329,31 +369,39 @@ pub(super) fn health(shared: &AgentContext, pod: &Pod, container: &Container) ->
         let Some((_, name)) = names.iter().find(|(in_pod, _)| *in_pod == claim.name) else {
             continue;
         };
+
         let request = claim.request.as_deref().unwrap_or_default();
+
         let records = shared
             .state
             .all::<ClaimRecord>(&format!("{}/{name}/", spec::uid(pod)))
             .unwrap_or_default();
+
         let mut devices = Vec::new();
+
         for (key, record) in records {
             let NamesRecord(names) = shared.state.get(&key).ok().flatten().unwrap_or_default();
             devices.extend(record.health(&names, request, shared.plugins.health()));
         }
+
         // The API refuses a device that is listed twice, as the shares of one device would be.
         let mut seen = BTreeSet::new();
         devices.retain(|device| seen.insert(device.resource_id.clone()));
+
         if !devices.is_empty() {
             let name = format!(
                 "claim:{}{}{request}",
                 claim.name,
                 if request.is_empty() { "" } else { "/" }
             );
+
             all.push(ResourceStatus {
                 name,
                 resources: Some(devices),
             });
         }
     }
+
     all
 }
 
@@ -361,15 +409,18 @@ pub(super) fn health(shared: &AgentContext, pod: &Pod, container: &Container) ->
 pub async fn release(shared: &AgentContext, pod_uid: &str) -> Result<(), String> {
     // A driver that fails does not keep the devices of the others.
     let mut released = Ok(());
+
     for (key, record) in shared.state.all::<ClaimRecord>(&format!("{pod_uid}/"))? {
         released = released.and(release_one(shared, &key, &record).await);
     }
+
     released
 }
 
 async fn release_one(shared: &AgentContext, key: &str, record: &ClaimRecord) -> Result<(), String> {
     let _guard = shared.locks.lock(&record.uid).await;
     let all = shared.state.all::<ClaimRecord>("")?;
+
     if all
         .iter()
         .filter(|(_, other)| other.uid == record.uid && other.driver == record.driver)
@@ -378,6 +429,7 @@ async fn release_one(shared: &AgentContext, key: &str, record: &ClaimRecord) -> 
     {
         let (socket, [_, method]) = record.driver(shared).await?;
         let answer: Unprepared = socket.call(method, &record.request()).await?;
+
         record.check(
             answer
                 .claims
@@ -385,6 +437,7 @@ async fn release_one(shared: &AgentContext, key: &str, record: &ClaimRecord) -> 
                 .map(|outcome| outcome.error.as_str()),
         )?;
     }
+
     shared.state.put::<NamesRecord>(key, None).await?;
     shared.state.put::<ClaimRecord>(key, None).await?;
     Ok(())
@@ -398,8 +451,10 @@ mod tests {
 
     fn record() -> ClaimRecord {
         let devices = json!([[["one"], ["x.io/gpu=0", "x.io/gpu=all"]], [["two/small"], []]]);
+
         let record =
             json!({ "driver": "x.io", "namespace": "a", "name": "c", "uid": "1", "devices": devices });
+
         json_tree::from_value(record).unwrap()
     }
 
@@ -408,6 +463,7 @@ mod tests {
         for (namespace, name, uid) in [("a", "c", "1"), ("b", "c", "2"), ("a", "d", "2")] {
             assert_eq!(record().check_replaced(namespace, name, uid), Ok(()));
         }
+
         let expected = "old ResourceClaim with same name c and different UID 1 still exists";
         assert_eq!(record().check_replaced("a", "c", "2"), Err(expected.to_owned()));
     }
@@ -418,11 +474,14 @@ mod tests {
             ("p".to_owned(), "d0".to_owned()),
             ("p".to_owned(), "d1".to_owned()),
         ];
+
         let health = DeviceHealthCache::default();
         let reports = [(names[0].clone(), ("Unhealthy", "hot".to_owned()))].into();
+
         health
             .reports
             .send_replace([(("x.io".to_owned(), 0), reports)].into());
+
         let record = record();
         let first = json!({ "resourceID": "x.io/gpu=0", "health": "Unhealthy", "message": "hot" });
         let second = json!({ "resourceID": "x.io/p/d1", "health": "Unknown" });

@@ -24,26 +24,32 @@ pub fn confine(
     limits: &mut LinuxContainerResources,
 ) -> Result<(), String> {
     let own = shared.state.get::<PodHardware>(pod_uid)?.unwrap_or_default();
+
     let list = |resource: &str| {
         let shares = own
             .0
             .iter()
             .filter(|share| share.container == container && share.resource == resource);
+
         shares
             .flat_map(|share| share.units.keys().cloned())
             .collect::<Vec<_>>()
             .join(",")
     };
+
     limits.cpuset_cpus = list(CPU);
     limits.cpuset_mems = list(MEMORY);
+
     if limits.cpuset_cpus.is_empty() && shared.options.kubelet.cpu_manager_policy == CpuPolicy::Static {
         let grants = shared.state.all::<PodHardware>("")?;
         let all = shared.facts.machine.cpus.iter().map(|cpu| cpu.id.to_string());
+
         limits.cpuset_cpus = all
             .filter(|cpu| grants.iter().all(|(_, grant)| grant.used(CPU, cpu) == 0))
             .collect::<Vec<_>>()
             .join(",");
     }
+
     Ok(())
 }
 
@@ -52,17 +58,23 @@ pub async fn run(shared: &AgentContext) {
     if shared.options.kubelet.cpu_manager_policy != CpuPolicy::Static {
         return;
     }
+
     let mut applied = BTreeMap::new();
+
     loop {
         let before = std::mem::take(&mut applied);
+
         let inventory = shared
             .runtime
             .inventory((NODE_LABEL.to_owned(), shared.options.node_name.clone()))
             .await;
+
         for container in inventory.unwrap_or_default().containers {
             let label = |name: &str| container.labels.get(name).map_or("", String::as_str);
+
             // The runtime keeps the limits that are zero here.
             let mut limits = LinuxContainerResources::default();
+
             if confine(
                 shared,
                 label(labels::POD_UID),
@@ -80,6 +92,7 @@ pub async fn run(shared: &AgentContext) {
                 applied.insert(container.id, limits.cpuset_cpus);
             }
         }
+
         let _ = tokio::time::timeout(CHECK_EVERY, shared.cpus_changed.notified()).await;
     }
 }

@@ -54,6 +54,7 @@ fn peak(amounts: impl Iterator<Item = (bool, u64)>) -> u64 {
         let now = steady.saturating_add(amount);
         (if is_brief { steady } else { now }, peak.max(now))
     };
+
     amounts.fold((0, 0), add).1
 }
 
@@ -95,27 +96,34 @@ fn is_device(resource: &str) -> bool {
 fn demand(shared: &AgentContext, pod: &Pod, container: &Container) -> HardwareDemand {
     let settings = &shared.options.kubelet;
     let is_guaranteed = resources::qos(pod) == QosClass::Guaranteed && spec::spec(pod).resources.is_none();
+
     let claimed = pod
         .status
         .as_ref()
         .and_then(|status| status.extended_resource_claim_status.as_ref());
+
     let is_claimed = |name: &str| {
         claimed.is_some_and(|claim| claim.request_mappings.iter().any(|one| one.resource_name == name))
     };
+
     let limits = container
         .resources
         .iter()
         .flat_map(|own| own.limits.iter().flatten());
+
     let whole = limits.filter_map(|(name, amount)| {
         let is_managed = match name.as_str() {
             CPU => is_guaranteed && settings.cpu_manager_policy == CpuPolicy::Static,
             MEMORY => is_guaranteed && settings.memory_manager_policy == MemoryPolicy::Static,
             _ => shared.devices.offers.borrow().contains_key(name) && !is_claimed(name),
         };
+
         let millis =
             quantity::millis(&amount.0).filter(|millis| is_managed && *millis > 0 && millis % 1000 == 0)?;
+
         Some((name.clone(), u64::try_from(millis / 1000).ok()?))
     });
+
     whole.collect()
 }
 
@@ -124,6 +132,7 @@ pub async fn assign(shared: &AgentContext, pod: &Pod) -> Result<(), HardwareErro
     let demands: Vec<_> = spec::containers(pod)
         .map(|(role, one)| (role == ContainerType::Init, &one.name, demand(shared, pod, one)))
         .collect();
+
     let total = |name: &String| {
         peak(
             demands
@@ -131,11 +140,13 @@ pub async fn assign(shared: &AgentContext, pod: &Pod) -> Result<(), HardwareErro
                 .map(|(is_brief, _, demand)| (*is_brief, demand.get(name).copied().unwrap_or(0))),
         )
     };
+
     let total: HardwareDemand = demands
         .iter()
         .flat_map(|(_, _, demand)| demand.keys())
         .map(|name| (name.clone(), total(name)))
         .collect();
+
     if total.is_empty()
         || shared
             .state
@@ -145,31 +156,40 @@ pub async fn assign(shared: &AgentContext, pod: &Pod) -> Result<(), HardwareErro
     {
         return Ok(());
     }
+
     let _guard = shared.locks.lock(PodHardware::KIND).await;
     let mut supply = HardwareSupply::new();
     let mut grant = PodHardware::default();
+
     for resource in total.keys() {
         supply.insert(resource.clone(), units(shared, resource).await?);
     }
+
     let policy = shared.options.kubelet.topology_manager_policy;
     let all: NumaNodeSet = shared.facts.machine.memory.keys().copied().collect();
+
     let of_pod = match shared.options.kubelet.topology_manager_scope {
         TopologyScope::Pod => Some(plan::locate(&total, &supply, &all, policy)?),
         TopologyScope::Container => None,
     };
+
     for (is_brief, container, demand) in &demands {
         let near = of_pod
             .clone()
             .map_or_else(|| plan::locate(demand, &supply, &all, policy), Ok)?;
+
         for (resource, amount) in demand {
             let units = supply.get_mut(resource).expect("read above");
+
             // Without a policy, the plugin chooses from all its devices.
             let nodes = if is_device(resource) && policy == TopologyPolicy::None {
                 &all
             } else {
                 &near
             };
+
             let share = share(shared, resource, units, (*amount, nodes)).await?;
+
             for unit in units
                 .iter_mut()
                 .filter(|unit| *is_brief && share.units.contains_key(&unit.id))
@@ -177,6 +197,7 @@ pub async fn assign(shared: &AgentContext, pod: &Pod) -> Result<(), HardwareErro
                 unit.free += share.units[&unit.id];
                 unit.is_reusable = true;
             }
+
             grant.0.push(ContainerAssignment {
                 container: (*container).clone(),
                 is_brief: *is_brief,
@@ -184,11 +205,13 @@ pub async fn assign(shared: &AgentContext, pod: &Pod) -> Result<(), HardwareErro
             });
         }
     }
+
     shared
         .state
         .put(spec::uid(pod), Some(&grant))
         .await
         .map_err(String::from)?;
+
     shared.cpus_changed.notify_one();
     Ok(())
 }
@@ -197,8 +220,10 @@ pub async fn assign(shared: &AgentContext, pod: &Pod) -> Result<(), HardwareErro
 async fn units(shared: &AgentContext, resource: &str) -> Result<Vec<HardwareUnit>, String> {
     let grants = shared.state.all::<PodHardware>("")?;
     let facts = &shared.facts;
+
     let unit = |id: String, numa: NumaNodeSet, size: u64, reserved: u64| {
         let used: u64 = grants.iter().map(|(_, grant)| grant.used(resource, &id)).sum();
+
         HardwareUnit {
             id,
             numa,
@@ -208,10 +233,13 @@ async fn units(shared: &AgentContext, resource: &str) -> Result<Vec<HardwareUnit
             is_reusable: false,
         }
     };
+
     let mut all = Vec::new();
+
     if resource == CPU {
         for cpu in &facts.machine.cpus {
             let reserved = u64::from(facts.reserved_cpus.contains(&cpu.id));
+
             all.push(HardwareUnit {
                 core: Some(cpu.core),
                 ..unit(cpu.id.to_string(), [cpu.numa].into(), 1, reserved)
@@ -241,6 +269,7 @@ async fn units(shared: &AgentContext, resource: &str) -> Result<Vec<HardwareUnit
                 .iter()
                 .flat_map(|place| &place.numa)
                 .filter_map(|node| u32::try_from(node.value).ok());
+
             all.push(unit(
                 device.id.clone(),
                 numa.filter(|node| facts.machine.memory.contains_key(node))
@@ -250,6 +279,7 @@ async fn units(shared: &AgentContext, resource: &str) -> Result<Vec<HardwareUnit
             ));
         }
     }
+
     Ok(all)
 }
 
@@ -264,12 +294,15 @@ async fn share(
     } else {
         None
     };
+
     let mut preferred = Vec::new();
+
     if let Some(offer) = offer.as_ref().filter(|offer| offer.wishes.has_preferences) {
         let free: Vec<&HardwareUnit> = units
             .iter()
             .filter(|unit| unit.free > 0 && unit.is_in(nodes))
             .collect();
+
         let choice = choices::Choice {
             available: free.iter().map(|unit| unit.id.clone()).collect(),
             required: free
@@ -280,6 +313,7 @@ async fn share(
                 .collect(),
             count: i32::try_from(amount).unwrap_or(i32::MAX),
         };
+
         let mut chosen: Chosen = offer
             .socket
             .call(
@@ -289,22 +323,28 @@ async fn share(
                 },
             )
             .await?;
+
         preferred = chosen.containers.pop().unwrap_or_default().ids;
     }
+
     let units = plan::take(units, amount, nodes, &preferred);
     let mut edits = Edits::default();
+
     if let Some(offer) = &offer {
         let chosen = Chosen {
             containers: vec![Ids {
                 ids: units.keys().cloned().collect(),
             }],
         };
+
         edits = offer
             .socket
             .call("/v1beta1.DevicePlugin/Allocate", &chosen)
             .await?;
     }
+
     let prepares_starts = offer.is_some_and(|offer| offer.wishes.prepares_starts);
+
     Ok(ContainerAssignment {
         container: String::new(),
         resource: resource.to_owned(),
@@ -324,17 +364,21 @@ pub async fn apply(
 ) -> Result<(), String> {
     let PodHardware(mut shares) = shared.state.get(spec::uid(pod))?.unwrap_or_default();
     shares.retain(|share| share.container == container);
+
     for share in shares {
         if share.prepares_starts {
             let offer = shared.devices.offer(&share.resource).await?;
+
             let ids = Ids {
                 ids: share.units.into_keys().collect(),
             };
+
             offer
                 .socket
                 .call::<()>("/v1beta1.DevicePlugin/PreStartContainer", &ids)
                 .await?;
         }
+
         for edit in Edits::decode(&share.edits[..])
             .map_err(|error| error.to_string())?
             .containers
@@ -347,6 +391,7 @@ pub async fn apply(
                     value: value.into_bytes(),
                 }),
             );
+
             for mount in edit.mounts {
                 config.mounts.push(Mount {
                     container_path: mount.inside,
@@ -355,6 +400,7 @@ pub async fn apply(
                     ..Mount::default()
                 });
             }
+
             for file in edit.devices {
                 config.devices.push(Device {
                     container_path: file.inside,
@@ -362,12 +408,15 @@ pub async fn apply(
                     permissions: file.permissions,
                 });
             }
+
             config.annotations.extend(edit.annotations);
+
             config
                 .cdi_devices
                 .extend(edit.cdi.into_iter().map(|device| CdiDevice { name: device.name }));
         }
     }
+
     Ok(())
 }
 
@@ -377,5 +426,6 @@ pub async fn release(shared: &AgentContext, pod_uid: &str) -> Result<(), String>
         shared.state.put::<PodHardware>(pod_uid, None).await?;
         shared.cpus_changed.notify_one();
     }
+
     Ok(())
 }

@@ -30,15 +30,18 @@ impl DeviceHealthWatch {
         let mut resources = spec::main_containers(pod)
             .iter()
             .flat_map(|container| &container.resources);
+
         let has_devices = resources.any(|own| {
             own.claims.is_some() || own.limits.iter().flatten().any(|(name, _)| name.contains('/'))
         });
+
         let subscribe = || {
             (
                 shared.plugins.health().reports.subscribe(),
                 shared.devices.offers.subscribe(),
             )
         };
+
         DeviceHealthWatch(has_devices.then(subscribe))
     }
 
@@ -47,6 +50,7 @@ impl DeviceHealthWatch {
         let Some((drivers, plugins)) = &mut self.0 else {
             return std::future::pending().await;
         };
+
         tokio::select! {
             Ok(()) = drivers.changed() => {}
             Ok(()) = plugins.changed() => {}
@@ -57,12 +61,14 @@ impl DeviceHealthWatch {
     /// Sets the health in the statuses of the main containers.
     pub fn report(&self, shared: &AgentContext, pod: &Pod, status: &mut PodStatus) {
         let Some((_, plugins)) = &self.0 else { return };
+
         let PodHardware(shares) = shared
             .state
             .get(spec::uid(pod))
             .ok()
             .flatten()
             .unwrap_or_default();
+
         for status in status.container_statuses.iter_mut().flatten() {
             let Some(container) = spec::main_containers(pod)
                 .iter()
@@ -70,12 +76,15 @@ impl DeviceHealthWatch {
             else {
                 continue;
             };
+
             let mut all = claims::health(shared, pod, container);
+
             for share in shares.iter().filter(|share| share.container == container.name) {
                 if let Some(offer) = plugins.borrow().get(&share.resource) {
                     all.push(of_plugin(share, offer.as_ref().map(|offer| &*offer.stock)));
                 }
             }
+
             status.allocated_resources_status = (!all.is_empty()).then_some(all);
         }
     }
@@ -89,12 +98,14 @@ fn of_plugin(share: &ContainerAssignment, stock: Option<&Stock>) -> ResourceStat
             Some(_) => "Unhealthy",
             None => "Unknown",
         };
+
         ResourceHealth {
             resource_id: id.clone(),
             health: Some(health.to_owned()),
             message: None,
         }
     });
+
     ResourceStatus {
         name: share.resource.clone(),
         resources: Some(resources.collect()),
@@ -114,21 +125,26 @@ mod tests {
             "container": "c", "resource": "x.io/gpu", "units": { "a": 1, "b": 1, "c": 1 },
             "is_brief": false, "edits": [], "prepares_starts": false,
         });
+
         let item = |id: &str, health: &str| Item {
             id: id.into(),
             health: health.into(),
             place: None,
         };
+
         let stock = Stock {
             devices: vec![item("a", "Healthy"), item("b", "broken")],
         };
+
         let status = of_plugin(&json_tree::from_value(share).unwrap(), Some(&stock));
+
         let healths: Vec<String> = status
             .resources
             .into_iter()
             .flatten()
             .filter_map(|one| one.health)
             .collect();
+
         assert_eq!(healths, ["Healthy", "Unhealthy", "Unknown"]);
     }
 }

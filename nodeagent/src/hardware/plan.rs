@@ -58,26 +58,33 @@ pub(super) fn locate(
                 .map(amount)
                 .sum::<u64>()
         };
+
         demand
             .iter()
             .find(|(resource, wanted)| has(resource) < **wanted)
             .map(|(resource, _)| resource.clone())
     };
+
     if let Some(resource) = lacking(all, |unit| unit.free) {
         return Err(HardwareShortage::Of(resource));
     }
+
     let sets = combinations(all);
+
     let fewest = |amount| {
         sets.iter()
             .find(|nodes| lacking(nodes, amount).is_none())
             .unwrap_or(all)
     };
+
     let found = fewest(|unit| unit.free);
+
     let allowed = match policy {
         TopologyPolicy::None | TopologyPolicy::BestEffort => all.len(),
         TopologyPolicy::Restricted => fewest(|unit| unit.size).len(),
         TopologyPolicy::SingleNumaNode => 1,
     };
+
     if found.len() <= allowed {
         Ok(found.clone())
     } else {
@@ -90,8 +97,10 @@ fn combinations(all: &NumaNodeSet) -> Vec<NumaNodeSet> {
     if all.len() > COMBINED_MAX {
         return all.iter().map(|node| NumaNodeSet::from([*node])).collect();
     }
+
     let mut masks: Vec<u32> = (1..1 << all.len()).collect();
     masks.sort_unstable_by_key(|mask| (mask.count_ones(), *mask));
+
     let nodes = |mask: u32| {
         all.iter()
             .enumerate()
@@ -99,6 +108,7 @@ fn combinations(all: &NumaNodeSet) -> Vec<NumaNodeSet> {
             .map(|(_, node)| *node)
             .collect()
     };
+
     masks.into_iter().map(nodes).collect()
 }
 
@@ -112,18 +122,22 @@ pub(super) fn take(
 ) -> BTreeMap<String, u64> {
     let mut taken = BTreeMap::new();
     let mut begun = None;
+
     while wanted > 0 {
         let mut cores = BTreeMap::<u32, (u64, u64)>::new();
+
         for (core, unit) in units.iter().filter_map(|unit| Some((unit.core?, unit))) {
             let (size, free) = cores.entry(core).or_default();
             *size += unit.size;
             *free += unit.free;
         }
+
         let cost = |unit: &HardwareUnit| {
             let splits = unit
                 .core
                 .map(|core| cores[&core])
                 .is_some_and(|(size, free)| (free == size) != (wanted >= size));
+
             (
                 !unit.is_reusable,
                 !preferred.contains(&unit.id),
@@ -131,6 +145,7 @@ pub(super) fn take(
                 splits,
             )
         };
+
         let Some(unit) = units
             .iter_mut()
             .filter(|unit| unit.free > 0 && unit.is_in(nodes))
@@ -138,12 +153,14 @@ pub(super) fn take(
         else {
             break;
         };
+
         let amount = wanted.min(unit.free);
         unit.free -= amount;
         wanted -= amount;
         begun = unit.core;
         taken.insert(unit.id.clone(), amount);
     }
+
     assert_eq!(wanted, 0, "the nodes were located for this amount");
     taken
 }
@@ -167,22 +184,27 @@ mod tests {
             free: u64::from(state == '.'),
             is_reusable: false,
         };
+
         let mut cpus: Vec<HardwareUnit> = (0..).zip(cpus.replace(' ', "").chars()).map(unit).collect();
+
         let supply = HardwareSupply::from([
             (CPU.to_owned(), cpus.clone()),
             ("gpu".to_owned(), vec![unit((4, '.'))]),
         ]);
+
         let nodes = locate(
             &[(CPU.to_owned(), count), ("gpu".to_owned(), gpus)].into(),
             &supply,
             &[0, 1].into(),
             policy,
         );
+
         let taken = nodes.map(|nodes| {
             take(&mut cpus, count, &nodes, &[])
                 .into_keys()
                 .collect::<String>()
         });
+
         assert_eq!(taken, expected.map(str::to_owned));
     }
 
@@ -191,6 +213,7 @@ mod tests {
         check("x... ....", (2, 0), TopologyPolicy::None, Ok("23"));
         check("..x. ....", (1, 0), TopologyPolicy::None, Ok("3"));
         check("x... ....", (4, 0), TopologyPolicy::None, Ok("4567"));
+
         check(
             "x... ....",
             (8, 0),
@@ -203,13 +226,16 @@ mod tests {
     fn the_policy_says_how_far_apart_resources_may_be() {
         check(".... ....", (2, 1), TopologyPolicy::SingleNumaNode, Ok("45"));
         check(".... xxxx", (2, 1), TopologyPolicy::BestEffort, Ok("01"));
+
         check(
             ".... xxxx",
             (2, 1),
             TopologyPolicy::Restricted,
             Err(HardwareShortage::Locality),
         );
+
         check(".... ....", (6, 0), TopologyPolicy::Restricted, Ok("012345"));
+
         check(
             ".... ....",
             (6, 0),

@@ -44,19 +44,25 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
 /// Serves the socket until it is dropped.
 pub async fn serve(shared: &Arc<AgentContext>, pods: &PodTable) {
     let path = shared.options.pods_dir.join(DIRECTORY).join("kubelet.sock");
+
     // An earlier agent has left it.
     let _ = std::fs::remove_file(&path);
+
     let listener = match UnixListener::bind(&path) {
         Ok(listener) => listener,
         Err(error) => {
             return tracing::warn!(%error, path = %path.display(), "cannot serve the PodResources API");
         }
     };
+
     let shared = Arc::clone(shared);
     let pods = pods.clone();
+
     let methods: UnaryService =
         Arc::new(move |method, request| call(Arc::clone(&shared), pods.clone(), method, request).boxed());
+
     let mut connections = FuturesUnordered::new();
+
     loop {
         tokio::select! {
             Some(()) = connections.next() => {}
@@ -75,6 +81,7 @@ async fn call(
     request: Bytes,
 ) -> Result<Vec<u8>, Status> {
     let listed = tokio::time::timeout(START_MAX, pods.listed());
+
     let selected: Vec<Arc<Pod>> = match method.as_str() {
         "/v1.PodResourcesLister/GetAllocatableResources" => return Ok(allocatable(&shared).encode_to_vec()),
         // The messages of the earlier version lack some fields, which its clients skip.
@@ -85,6 +92,7 @@ async fn call(
         "/v1.PodResourcesLister/Get" => {
             let GetPodResourcesRequest { name, namespace } = GetPodResourcesRequest::decode(request)
                 .map_err(|error| Status::invalid_argument(error.to_string()))?;
+
             let _ = listed.await;
             let missing = || Status::unknown(format!("pod {name} in namespace {namespace} not found"));
             let entry = pods.find(&namespace, &name).ok_or_else(missing)?;
@@ -92,7 +100,9 @@ async fn call(
         }
         _ => return Err(server::unknown(&method)),
     };
+
     let described: Result<_, String> = selected.iter().map(|pod| of_pod(&shared, pod)).collect();
+
     Ok(ListPodResourcesResponse {
         pods: described.map_err(Status::internal)?,
     }
@@ -103,6 +113,7 @@ async fn call(
 fn of_pod(shared: &AgentContext, pod: &Pod) -> Result<PodResources, String> {
     let grant: PodHardware = shared.state.get(spec::uid(pod))?.unwrap_or_default();
     let lasting = spec::containers(pod).filter(|(role, _)| *role != ContainerType::Init);
+
     Ok(PodResources {
         name: spec::name(pod).to_owned(),
         namespace: spec::namespace(pod).to_owned(),
@@ -122,9 +133,12 @@ fn of_container(
         name: container.name.clone(),
         ..ContainerResources::default()
     };
+
     let offers = shared.devices.offers.borrow();
+
     for share in grant.0.iter().filter(|share| share.container == container.name) {
         let numbers = share.units.keys().filter_map(|id| id.parse().ok());
+
         match share.resource.as_str() {
             CPU => own.cpus.extend(numbers),
             MEMORY => own.memory.push(memory(share.units.values().sum(), numbers)),
@@ -135,17 +149,22 @@ fn of_container(
                     .into_iter()
                     .flatten()
                     .flat_map(|offer| &offer.stock.devices);
+
                 let known: BTreeMap<&String, &Item> = stock.map(|item| (&item.id, item)).collect();
                 let ids = share.units.keys();
+
                 own.devices
                     .extend(ids.map(|id| device(resource, id, known.get(id).copied())));
             }
         }
     }
+
     let mut by_claim = BTreeMap::<String, Vec<ClaimedDevice>>::new();
+
     for used in claims::used_by(shared, pod, container)? {
         let cdi = used.cdi.into_iter().map(|name| CdiDevice { name }).collect();
         let (pool, name) = used.name;
+
         by_claim.entry(used.claim).or_default().push(ClaimedDevice {
             cdi,
             driver: used.driver,
@@ -153,11 +172,13 @@ fn of_container(
             name,
         });
     }
+
     let claim = |(name, devices)| DynamicResource {
         name,
         namespace: spec::namespace(pod).to_owned(),
         devices,
     };
+
     own.claims = by_claim.into_iter().map(claim).collect();
     Ok(own)
 }
@@ -167,31 +188,38 @@ fn allocatable(shared: &AgentContext) -> AllocatableResourcesResponse {
     let settings = &shared.options.kubelet;
     let facts = &shared.facts;
     let mut all = AllocatableResourcesResponse::default();
+
     for (resource, offer) in shared.devices.offers.borrow().iter() {
         let healthy = offer
             .iter()
             .flat_map(|offer| &offer.stock.devices)
             .filter(|item| item.health == HEALTHY);
+
         all.devices
             .extend(healthy.map(|item| device(resource, &item.id, Some(item))));
     }
+
     if settings.cpu_manager_policy == CpuPolicy::Static {
         let ids = facts.machine.cpus.iter().map(|cpu| cpu.id);
+
         all.cpus
             .extend(ids.filter(|id| !facts.reserved_cpus.contains(id)).map(i64::from));
     }
+
     if settings.memory_manager_policy == MemoryPolicy::Static {
         for (node, bytes) in &facts.machine.memory {
             let bytes = bytes.saturating_sub(settings.reserved_memory_of(*node));
             all.memory.push(memory(bytes, std::iter::once(i64::from(*node))));
         }
     }
+
     all
 }
 
 fn device(resource: &str, id: &str, item: Option<&Item>) -> ContainerDevices {
     let place = item.and_then(|item| item.place.as_ref());
     let topology = place.map(|place| topology(place.numa.iter().map(|node| node.value.into())));
+
     ContainerDevices {
         resource: resource.to_owned(),
         ids: vec![id.to_owned()],

@@ -48,6 +48,7 @@ impl HostFacts {
         let uname = rustix::system::uname();
         let memory_bytes = options.capacity.memory_bytes.unwrap_or_else(memory);
         let disk_bytes = disk(&options.pods_dir);
+
         let margin = |signal, capacity| {
             options
                 .kubelet
@@ -55,9 +56,11 @@ impl HostFacts {
                 .get(&signal)
                 .map_or(0, |amount| amount.of(capacity))
         };
+
         let machine = MachineTopology::read(memory_bytes);
         let reserved_cpus = reserved_cpus(options, &machine);
         let reserved_millis = options.reserved.cpu_millis.max(1000 * reserved_cpus.len() as u64);
+
         HostFacts {
             cpu_millis: options
                 .capacity
@@ -133,16 +136,20 @@ fn thermal_counters(cpu_directory: &Path) -> Vec<String> {
 /// The static policy keeps at least one CPU for the containers that share CPUs.
 fn reserved_cpus(options: &AgentOptions, machine: &MachineTopology) -> BTreeSet<u32> {
     let all = machine.cpus.iter().map(|cpu| cpu.id);
+
     let named: BTreeSet<u32> = all
         .clone()
         .filter(|cpu| options.kubelet.reserved_cpus.0.contains(cpu))
         .collect();
+
     if named.len() < options.kubelet.reserved_cpus.0.len() {
         tracing::warn!(reserved = ?named, "reservedSystemCPUs names CPUs that this host does not have");
     }
+
     if !named.is_empty() || options.kubelet.cpu_manager_policy == CpuPolicy::None {
         return named;
     }
+
     all.zip(0..options.reserved.cpu_millis.div_ceil(1000).max(1))
         .map(|(cpu, _)| cpu)
         .collect()
@@ -157,7 +164,9 @@ fn huge_pages(directory: &Path) -> BTreeMap<String, u64> {
             .strip_suffix("kB")?
             .parse()
             .ok()?;
+
         let pages: u64 = line(entry.path().join("nr_hugepages").to_str()?).parse().ok()?;
+
         Some((
             format!(
                 "hugepages-{}",
@@ -166,6 +175,7 @@ fn huge_pages(directory: &Path) -> BTreeMap<String, u64> {
             pages * u64::from(kib) * 1024,
         ))
     };
+
     std::fs::read_dir(directory)
         .into_iter()
         .flatten()
@@ -194,6 +204,7 @@ fn disk(path: &Path) -> u64 {
         .ancestors()
         .find(|path| path.exists())
         .unwrap_or(Path::new("/"));
+
     rustix::fs::statvfs(existing).map_or(0, |stat| stat.f_blocks * stat.f_frsize)
 }
 
@@ -201,6 +212,7 @@ fn os_image(os_release: &str) -> String {
     let name = os_release
         .lines()
         .find_map(|line| line.strip_prefix("PRETTY_NAME="));
+
     name.map_or_else(|| "Linux".to_owned(), |name| name.trim_matches('"').to_owned())
 }
 
@@ -223,11 +235,13 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         std::fs::create_dir(directory.path().join("hugepages-2048kB")).unwrap();
         std::fs::write(directory.path().join("hugepages-2048kB/nr_hugepages"), "3\n").unwrap();
+
         let facts = HostFacts {
             huge_pages: huge_pages(directory.path()),
             memory_bytes: 10 << 20,
             ..HostFacts::default()
         };
+
         assert_eq!(facts.huge_pages, [("hugepages-2Mi".to_owned(), 6 << 20)].into());
         assert_eq!(facts.allocatable_memory(), 4 << 20);
     }
@@ -238,6 +252,7 @@ mod tests {
         let unpinned = HostFacts::read(&options).cpu_millis;
 
         let status = std::fs::read_to_string("/proc/thread-self/status").unwrap();
+
         let field = |name| {
             status
                 .lines()
@@ -245,10 +260,13 @@ mod tests {
                 .unwrap()
                 .trim()
         };
+
         let first_cpu = field("Cpus_allowed_list:").split([',', '-']).next().unwrap();
+
         let pinning = std::process::Command::new("taskset")
             .args(["-cp", first_cpu, field("Pid:")])
             .output();
+
         assert!(pinning.unwrap().status.success());
 
         assert_eq!(HostFacts::read(&options).cpu_millis, unpinned);

@@ -27,36 +27,46 @@ impl MachineTopology {
     pub fn read(memory: u64) -> MachineTopology {
         let text =
             |path: &str| std::fs::read_to_string(format!("/sys/devices/system/{path}")).unwrap_or_default();
+
         let list = |path: &str| cpu_list::parse(&text(path)).unwrap_or_default();
+
         let nodes: Vec<_> = list("node/online")
             .into_iter()
             .map(|node| (node, list(&format!("node/node{node}/cpulist"))))
             .collect();
+
         let mut machine = MachineTopology {
             cpus: BTreeSet::new(),
             memory: BTreeMap::new(),
         };
+
         for id in list("cpu/online") {
             let numa = nodes
                 .iter()
                 .find(|(_, cpus)| cpus.contains(&id))
                 .map_or(0, |(node, _)| *node);
+
             let core = list(&format!("cpu/cpu{id}/topology/thread_siblings_list"))
                 .pop_first()
                 .unwrap_or(id);
+
             machine.cpus.insert(LogicalCpu { numa, core, id });
         }
+
         for (node, _) in nodes {
             // Node 0 MemTotal: 1024 kB
             let kib = text(&format!("node/node{node}/meminfo"))
                 .split_whitespace()
                 .nth(3)
                 .and_then(|kib| kib.parse::<u64>().ok());
+
             machine.memory.insert(node, kib.unwrap_or(0) * 1024);
         }
+
         if machine.memory.is_empty() {
             machine.memory.insert(0, memory);
         }
+
         machine
     }
 

@@ -74,9 +74,11 @@ impl PullRecords {
             state,
             next: std::sync::Arc::default(),
         };
+
         if let Err(error) = ledger.recover(runtime).await {
             tracing::warn!(error, "failed to check the records of pulled images");
         }
+
         ledger
     }
 
@@ -87,9 +89,12 @@ impl PullRecords {
             .state
             .all::<PullIntent>("")
             .map_err(|error| error.to_string())?;
+
         let images = runtime.images().await.map_err(|error| error.to_string())?;
+
         for (key, _) in interrupted {
             let name = key.rsplit_once('#').map_or(key.as_str(), |(name, _)| name);
+
             let is_it = |image: &&Image| {
                 image
                     .repo_tags
@@ -97,19 +102,23 @@ impl PullRecords {
                     .chain(&image.repo_digests)
                     .any(|tag| tag == name)
             };
+
             if let Some(image) = images.iter().find(is_it) {
                 let key = record_key(&image.id, &reference::repository(name));
                 let keep = |old: Option<&PullRecord>| Some(old.cloned().unwrap_or_default());
+
                 self.state
                     .update(&key, keep)
                     .await
                     .map_err(|error| error.to_string())?;
             }
+
             self.state
                 .update::<PullIntent>(&key, |_| None)
                 .await
                 .map_err(|error| error.to_string())?;
         }
+
         self.prune(&images, Timestamp::now())
             .await
             .map_err(|error| error.to_string())
@@ -118,17 +127,21 @@ impl PullRecords {
     /// Removes the records of images that the runtime did not have at `listed_at`.
     async fn prune(&self, images: &[Image], listed_at: Timestamp) -> Result<(), StateError> {
         let listed_at = listed_at.as_second();
+
         for (key, _) in self.state.all::<PullRecord>("")? {
             let belongs_to = |image: &Image| {
                 key.strip_prefix(&image.id)
                     .is_some_and(|rest| rest.starts_with('/'))
             };
+
             if images.iter().any(belongs_to) {
                 continue;
             }
+
             let if_old = move |old: Option<&PullRecord>| old.filter(|old| old.at >= listed_at).cloned();
             self.state.update(&key, if_old).await?;
         }
+
         Ok(())
     }
 
@@ -145,32 +158,39 @@ impl PullRecords {
                     PullRecord { .. } => ImageAccess::WithCredentials,
                 });
             }
+
             let listed = reference::listed(full);
+
             // A pull of a tag also creates the name with the digest.
             let by_digest = listed.contains('@');
             let repository = reference::repository(full);
+
             let creates_it = |(key, _): &(String, PullIntent)| {
                 let name = key.rsplit_once('#').map_or(key.as_str(), |(name, _)| name);
                 name == listed || (by_digest && reference::repository(name) == repository)
             };
+
             // Without a name of its own, the pod has used the id of the image, which reaches it in every repository.
             let has_name = image
                 .repo_tags
                 .iter()
                 .chain(&image.repo_digests)
                 .any(|name| *name == listed);
+
             let is_pulled = self.state.all::<PullIntent>(&repository)?.iter().any(creates_it)
                 || (!has_name
                     && !self
                         .state
                         .all::<PullRecord>(&format!("{}/", image.id))?
                         .is_empty());
+
             Ok(if is_pulled {
                 ImageAccess::AskRegistry
             } else {
                 ImageAccess::Everyone
             })
         };
+
         read().unwrap_or_else(|error| {
             tracing::warn!(%error, image = full, "asking the registry who may use an image");
             ImageAccess::AskRegistry
@@ -180,26 +200,32 @@ impl PullRecords {
     /// Whether one of the credentials gives access to the image. Remembers it if it is new.
     pub async fn admits(&self, image: &Image, full: &str, credentials: &[PullCredential]) -> bool {
         let key = record_key(&image.id, &reference::repository(full));
+
         let Ok(Some(pulled)) = self.state.get::<PullRecord>(&key) else {
             return false;
         };
+
         let is_known = |credential: &&PullCredential| {
             let mut hashes = pulled.secrets.values();
             pulled.secrets.contains_key(&credential.source) || hashes.any(|hash| *hash == credential.hash)
         };
+
         let Some(credential) = credentials.iter().find(is_known).cloned() else {
             return false;
         };
+
         if pulled.secrets.len() < SECRETS_MAX || pulled.secrets.contains_key(&credential.source) {
             let remember = move |old: Option<&PullRecord>| {
                 let mut pulled = old?.clone();
                 pulled.secrets.insert(credential.source, credential.hash);
                 Some(pulled)
             };
+
             if let Err(error) = self.state.update(&key, remember).await {
                 tracing::warn!(%error, image = full, "failed to remember who may use an image");
             }
         }
+
         true
     }
 
@@ -224,12 +250,14 @@ impl PullRecords {
             Some((image, credential)) => self.pulled(image, full, credential, runtime).await,
             None => Ok(()),
         };
+
         // If the result could not be recorded, the pull stays recorded as unfinished, so that the image is not
         // available to all pods.
         let ended = match recorded {
             Ok(()) => self.state.update::<PullIntent>(&begun.0, |_| None).await,
             Err(error) => Err(error),
         };
+
         if let Err(error) = ended {
             tracing::warn!(%error, image = full, "failed to record the pull of an image");
         }
@@ -247,10 +275,12 @@ impl PullRecords {
         let now = Timestamp::now();
         let record = move |old: Option<&PullRecord>| Some(merge(old, credential, now.as_second()));
         self.state.update(&key, record).await?;
+
         // Every new image is an occasion to remove old records, so that their number follows that of the images.
         if is_new && let Ok(images) = runtime.images().await {
             self.prune(&images, now).await?;
         }
+
         Ok(())
     }
 }
@@ -259,6 +289,7 @@ impl PullRecords {
 fn merge(old: Option<&PullRecord>, credential: Option<PullCredential>, now: i64) -> PullRecord {
     let mut pulled = old.cloned().unwrap_or_default();
     pulled.at = now;
+
     match credential {
         _ if pulled.everyone => {}
         None => {
@@ -269,9 +300,11 @@ fn merge(old: Option<&PullRecord>, credential: Option<PullCredential>, now: i64)
             if pulled.secrets.len() >= SECRETS_MAX && !pulled.secrets.contains_key(&credential.source) {
                 pulled.secrets.pop_first();
             }
+
             pulled.secrets.insert(credential.source, credential.hash);
         }
     }
+
     pulled
 }
 
@@ -286,10 +319,12 @@ mod tests {
     #[tokio::test]
     async fn a_loaded_name_stays_open_after_a_pull_of_the_same_image() {
         let dir = tempfile::tempdir().unwrap();
+
         let ledger = PullRecords {
             state: StateDb::open(dir.path()).await,
             next: std::sync::Arc::default(),
         };
+
         let image = Image {
             id: "sha256:1".to_owned(),
             repo_tags: ["a.io/loaded:1", "b.io/private:1", "c.io/running:1"]
@@ -298,17 +333,22 @@ mod tests {
             repo_digests: vec!["c.io/running@sha256:2".to_owned()],
             ..Image::default()
         };
+
         let record = PullRecord::default();
+
         ledger
             .state
             .put(&record_key(&image.id, "b.io/private"), Some(&record))
             .await
             .unwrap();
+
         let _running = [
             ledger.begin("c.io/running:1").await.unwrap(),
             ledger.begin("a.io/loaded:2").await.unwrap(),
         ];
+
         assert_eq!(ledger.access(&image, "a.io/loaded:1"), ImageAccess::Everyone);
+
         for name in [
             "b.io/private:1",
             "c.io/running:1",

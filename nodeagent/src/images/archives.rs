@@ -68,19 +68,23 @@ impl ImageArchives {
     /// Imports the files that are new or have changed, and those of which the runtime has lost an image.
     pub async fn import(&self, runtime: &dyn ContainerRuntime) {
         let mut outcome = ImportSummary::default();
+
         if let Some(folder) = &self.folder
             && let Err(error) = self.import_all(folder, runtime, &mut outcome).await
         {
             tracing::error!(folder = %folder.display(), error, "failed to read the folder of image archives");
             outcome.failed.push(folder.display().to_string());
         }
+
         // An archive that cannot be read now keeps the images of its last import.
         let records = self.state.all::<ImportedArchive>("").unwrap_or_default();
+
         outcome.ids.extend(
             records
                 .into_iter()
                 .flat_map(|(_, record)| record.images.into_values()),
         );
+
         let _ = self.outcome.set(outcome);
     }
 
@@ -91,26 +95,31 @@ impl ImageArchives {
         outcome: &mut ImportSummary,
     ) -> Result<(), String> {
         let files = files(folder).map_err(|error| error.to_string())?;
+
         for (name, _) in self.state.all::<ImportedArchive>("")? {
             if !files.contains(&name) {
                 self.state.put::<ImportedArchive>(&name, None).await?;
             }
         }
+
         for name in files {
             let path = folder.join(&name);
             let imported = tokio::time::timeout(IMPORT_MAX, self.import_one(&path, &name, runtime)).await;
+
             if let Err(error) = imported.unwrap_or_else(|_| Err(format!("it took more than {IMPORT_MAX:?}")))
             {
                 tracing::error!(file = %path.display(), error, "failed to import an image archive");
                 outcome.failed.push(path.display().to_string());
             }
         }
+
         Ok(())
     }
 
     async fn import_one(&self, path: &Path, key: &str, runtime: &dyn ContainerRuntime) -> Result<(), String> {
         let file = std::fs::metadata(path).map_err(|error| error.to_string())?;
         let version = (file.len(), file.ctime(), file.ctime_nsec());
+
         if let Some(known) = self
             .state
             .get::<ImportedArchive>(key)?
@@ -119,20 +128,26 @@ impl ImageArchives {
         {
             return Ok(());
         }
+
         tracing::info!(file = %path.display(), "importing an image archive");
         let mut images = BTreeMap::new();
         let names = ImageNameStore::new(&self.socket);
+
         for name in self.send(path).await? {
             let image = names
                 .current(runtime, &name)
                 .await
                 .map_err(|error| format!("{name}: {error}"))?;
+
             images.insert(name, image.id);
         }
+
         if images.is_empty() {
             return Err("it contains no image with a name; create it with `docker save NAME`".to_owned());
         }
+
         tracing::info!(file = %path.display(), images = ?images.keys(), "imported an image archive");
+
         Ok(self
             .state
             .put(key, Some(&ImportedArchive { version, images }))
@@ -143,6 +158,7 @@ impl ImageArchives {
     async fn send(&self, path: &Path) -> Result<BTreeSet<String>, String> {
         let archive = stream::open(path).map_err(|error| error.to_string())?;
         let (input, mut pipe) = io::pipe().map_err(|error| error.to_string())?;
+
         let child = containerd::ctr(&self.socket)
             .await
             .args(["images", "import", "-"])
@@ -152,11 +168,14 @@ impl ImageArchives {
             .kill_on_drop(true)
             .spawn()
             .map_err(|error| format!("cannot run ctr: {error}"))?;
+
         let copying = tokio::task::spawn_blocking(move || stream::copy(archive, &mut pipe));
+
         let output = child
             .wait_with_output()
             .await
             .map_err(|error| format!("cannot run ctr: {error}"))?;
+
         match copying.await.map_err(|error| error.to_string())? {
             Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(format!("cannot read it: {error}")),
             Ok(names) if output.status.success() => Ok(names),
@@ -171,6 +190,7 @@ async fn has_all(runtime: &dyn ContainerRuntime, images: &BTreeMap<String, Strin
             return false;
         }
     }
+
     true
 }
 
@@ -180,6 +200,7 @@ fn files(folder: &Path) -> io::Result<BTreeSet<String>> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(BTreeSet::new()),
         entries => entries?.collect::<io::Result<Vec<_>>>()?,
     };
+
     let files = entries.iter().filter(|entry| !entry.path().is_dir());
     let names = files.map(|entry| entry.file_name().to_string_lossy().into_owned());
     Ok(names.filter(|name| !name.starts_with('.')).collect())

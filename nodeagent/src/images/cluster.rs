@@ -36,12 +36,15 @@ impl EnsureImageRequest<'_> {
             .peers
             .as_ref()
             .filter(|_| !spec::is_static(self.wanted.pod));
+
         let Some(peers) = peers else {
             return ControlFlow::Continue(ImageOrigin::Registry);
         };
+
         let name = self.pushed_name();
         let runtime = &self.images.runtime;
         let last = || async { runtime.image(name.clone()).await.ok().flatten() };
+
         let present = match peers.lookup(&self.pod_image()).await {
             Ok(lookup) => match lookup.pushed {
                 Some(offer) => match peers.adopt(&name, &offer.digest).await {
@@ -55,6 +58,7 @@ impl EnsureImageRequest<'_> {
                     {
                         tracing::warn!(%error, name, "failed to remove the name of a pushed image");
                     }
+
                     return ControlFlow::Continue(if lookup.is_sharing {
                         ImageOrigin::Shared
                     } else {
@@ -71,7 +75,9 @@ impl EnsureImageRequest<'_> {
                         "Failed to find out whether image {:?} was pushed: {error}",
                         self.wanted.image
                     );
+
                     self.record(EventType::Warning, "InspectFailed", &message);
+
                     return ControlFlow::Break(absent(
                         "ImageInspectError",
                         message,
@@ -81,6 +87,7 @@ impl EnsureImageRequest<'_> {
                 }
             },
         };
+
         ControlFlow::Break(self.already_present(present))
     }
 
@@ -90,6 +97,7 @@ impl EnsureImageRequest<'_> {
             let (parts, _) = peers.download(&self.pod_image(), offer).await?;
             peers.install(&self.pushed_name(), &parts).await
         };
+
         pulling
             .await
             .map_err(|error| format!("it was pushed to the cluster, but {error}"))
@@ -101,23 +109,29 @@ impl EnsureImageRequest<'_> {
         peers: &Arc<ImagePeers>,
     ) -> Result<(String, Option<PullCredential>), String> {
         let wanted = self.pod_image();
+
         let Some(offer) = peers.resolve(&wanted).await else {
             return self.pull_with_any().await;
         };
+
         let runtime = &self.images.runtime;
         let name = reference::listed(&self.full);
         let by_digest = format!("{}@{}", reference::repository(&name), offer.digest);
+
         let downloaded = match runtime.image(by_digest).await {
             Ok(Some(_)) => None,
             _ => Some(peers.download(&wanted, &offer).await),
         };
+
         if let Some(Ok((_, bytes @ 1..))) = &downloaded {
             let message = format!(
                 "Got {bytes} bytes of image {:?} from other nodes",
                 self.wanted.image
             );
+
             self.record(EventType::Normal, "SharedImage", &message);
         }
+
         let pulled = match self.pull_with_any().await {
             Ok(pulled) => pulled,
             Err(failure) => {
@@ -125,6 +139,7 @@ impl EnsureImageRequest<'_> {
                     Some(hash) => Some(self.credential(hash).await.ok_or_else(|| failure.clone())?),
                     None => None,
                 };
+
                 let installed = match downloaded {
                     Some(Ok((parts, _))) => peers.install(&name, &parts).await,
                     Some(Err(error)) => Err(error),
@@ -134,22 +149,27 @@ impl EnsureImageRequest<'_> {
                         .map_err(PeerError::from)
                         .and_then(|image| image.ok_or(PeerError::NoNode)),
                 };
+
                 let image = installed.map_err(|error| match error {
                     PeerError::NoNode => format!("{failure}; no other node has the image"),
                     error => format!("{failure}; from other nodes: {error}"),
                 })?;
+
                 let message = format!(
                     "Using {}, which the registry has last named for image {:?}, because the pull has failed: {failure}",
                     offer.digest, self.wanted.image
                 );
+
                 self.record(EventType::Warning, "SharedImage", &message);
                 (image.id, credential)
             }
         };
+
         if let Ok(Some(image)) = runtime.image(pulled.0.clone()).await {
             let peers = Arc::clone(peers);
             tokio::spawn(async move { peers.announce(&wanted, &offer, &image).await });
         }
+
         Ok(pulled)
     }
 
@@ -171,6 +191,7 @@ impl EnsureImageRequest<'_> {
     /// Whether the container has run with this image before. The node would then have the image if it were a pushed one.
     fn has_run(&self) -> bool {
         let mut statuses = self.wanted.pod.status.iter().flat_map(spec::container_statuses);
+
         statuses.any(|status| {
             Some(status.name.as_str()) == self.wanted.container
                 && (status.state.as_ref().is_some_and(|state| state.waiting.is_none())

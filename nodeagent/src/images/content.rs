@@ -97,24 +97,29 @@ impl ContentStore {
         let request = IdRequest {
             id: digest.to_owned(),
         };
+
         let found = self
             .call::<ContentInfoMessage>("/containerd.services.content.v1.Content/Info", request)
             .await;
+
         Ok(unless(Code::NotFound, found)?.and_then(|found| found.info))
     }
 
     /// Adds labels to a blob.
     pub async fn label(&self, digest: &str, labels: ContentLabels) -> Result<(), RuntimeError> {
         let items = labels.keys().map(|key| format!("labels.{key}")).collect();
+
         let info = ContentInfo {
             digest: digest.to_owned(),
             size: 0,
             labels,
         };
+
         let request = ContentInfoMessage {
             info: Some(info),
             update_mask: Some(StringList { items }),
         };
+
         self.call::<IgnoredResponse>("/containerd.services.content.v1.Content/Update", request)
             .await
             .map(drop)
@@ -127,15 +132,20 @@ impl ContentStore {
             .await?
             .ok_or_else(|| ContentStoreError::Missing(digest.to_owned()))?
             .size;
+
         let method = "/containerd.services.content.v1.Content/Read";
+
         let (_, requests) = requests(&IdRequest {
             id: digest.to_owned(),
         });
+
         let messages = self.open(method, "", requests).await?;
+
         let blob = ImageBlob {
             digest: digest.to_owned(),
             size,
         };
+
         let reading = BlobRead {
             store: self.clone(),
             blob,
@@ -143,23 +153,29 @@ impl ContentStore {
             hash: Sha256::new(),
             read: 0,
         };
+
         Ok((size, futures::stream::try_unfold(reading, BlobRead::next).boxed()))
     }
 
     /// Reads a manifest, an index or a configuration.
     pub async fn read_small(&self, digest: &str) -> Result<Vec<u8>, ContentStoreError> {
         let (size, mut chunks) = self.read(digest).await?;
+
         if size > manifest::BYTES_MAX {
             let why = format!("it has more than {} MiB", manifest::BYTES_MAX >> 20);
+
             return Err(ContentStoreError::Invalid {
                 digest: digest.to_owned(),
                 why,
             });
         }
+
         let mut bytes = Vec::new();
+
         while let Some(chunk) = chunks.try_next().await? {
             bytes.extend_from_slice(&chunk);
         }
+
         Ok(bytes)
     }
 
@@ -171,47 +187,61 @@ impl ContentStore {
         mut chunks: BlobStream,
     ) -> Result<TemporaryLease, ContentStoreError> {
         let lease = self.temporary_lease().await?;
+
         let first = WriteRequest {
             action: messages::STAT,
             reference: lease.id.clone(),
             ..Default::default()
         };
+
         let (requests, sent) = requests(&first);
+
         let mut responses = self
             .open("/containerd.services.content.v1.Content/Write", &lease.id, sent)
             .await?;
+
         next_message(&mut responses).await?;
         let mut hash = Sha256::new();
         let mut offset = 0_u64;
+
         loop {
             let late = |_| {
                 ContentStoreError::Transfer(format!("less than {PIECE_BYTES} bytes in {PIECE_TIME_MAX:?}"))
             };
+
             let data = timeout(PIECE_TIME_MAX, piece(&mut chunks))
                 .await
                 .map_err(late)??;
+
             let end = offset + data.len() as u64;
+
             if end == offset || end > blob.size {
                 offset = end;
                 break;
             }
+
             hash.update(&data);
+
             let request = WriteRequest {
                 action: messages::WRITE,
                 offset,
                 data,
                 ..Default::default()
             };
+
             // If the call has ended, its response has the reason.
             let _ = requests.send(request.encode_to_vec()).await;
             next_message(&mut responses).await?;
             offset = end;
         }
+
         if offset != blob.size || digest(hash) != blob.digest {
             return Err(ContentStoreError::Mismatch(blob.clone()));
         }
+
         let total = blob.size;
         let expected = blob.digest.clone();
+
         let commit = WriteRequest {
             action: messages::COMMIT,
             offset,
@@ -219,6 +249,7 @@ impl ContentStore {
             expected,
             ..Default::default()
         };
+
         self.hold(&lease.id, CONTENT, &blob.digest).await?;
         let _ = requests.send(commit.encode_to_vec()).await;
         unless(Code::AlreadyExists, next_message(&mut responses).await)?;
@@ -230,15 +261,18 @@ impl ContentStore {
         let now = Timestamp::now();
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let id = format!("kontiki-temporary-{}-{number}", now.as_microsecond());
+
         let lease = TemporaryLease {
             id,
             store: self.clone(),
         };
+
         self.create_lease(
             &lease.id,
             [(EXPIRY.to_owned(), (now + TEMPORARY_FOR).to_string())].into(),
         )
         .await?;
+
         Ok(lease)
     }
 
@@ -248,9 +282,11 @@ impl ContentStore {
             id: id.to_owned(),
             labels,
         };
+
         let created = self
             .call::<IgnoredResponse>("/containerd.services.leases.v1.Leases/Create", request)
             .await;
+
         unless(Code::AlreadyExists, created).map(drop)
     }
 
@@ -267,6 +303,7 @@ impl ContentStore {
         let request = StringList {
             items: vec![format!("labels.{label:?}")],
         };
+
         Ok(self
             .call::<ListLeasesResponse>("/containerd.services.leases.v1.Leases/List", request)
             .await?
@@ -279,10 +316,12 @@ impl ContentStore {
             id: id.to_owned(),
             kind: kind.to_owned(),
         });
+
         let request = AddResourceRequest {
             id: lease.to_owned(),
             resource,
         };
+
         self.call::<IgnoredResponse>("/containerd.services.leases.v1.Leases/AddResource", request)
             .await
             .map(drop)
@@ -291,11 +330,13 @@ impl ContentStore {
     /// What a lease holds; `None` if it does not exist.
     pub async fn held(&self, lease: &str) -> Result<Option<Vec<String>>, RuntimeError> {
         let method = "/containerd.services.leases.v1.Leases/ListResources";
+
         let held = unless(
             Code::NotFound,
             self.call::<ListResourcesResponse>(method, IdRequest { id: lease.to_owned() })
                 .await,
         )?;
+
         Ok(held.map(|held| held.resources.into_iter().map(|resource| resource.id).collect()))
     }
 
@@ -307,6 +348,7 @@ impl ContentStore {
         request: impl Message,
     ) -> Result<A, RuntimeError> {
         let request = in_namespace(request.encode_to_vec(), lease);
+
         Ok(grpc::decode(
             grpc::unary_request(self.0.clone(), method, request, limit).await?,
         )?)
@@ -334,18 +376,23 @@ impl ContentStore {
         let deleted = self
             .call::<IgnoredResponse>("/containerd.services.leases.v1.Leases/Delete", request)
             .await;
+
         unless(Code::NotFound, deleted).map(drop)
     }
 
     /// containerd removes the file in its next garbage collection, and would use it again for a write before that.
     async fn delete_damaged(&self, digest: &str) -> Result<(), RuntimeError> {
         tracing::error!(digest, "deleting a damaged blob from the content store");
+
         let request = IdRequest {
             id: digest.to_owned(),
         };
+
         self.call::<IgnoredResponse>("/containerd.services.content.v1.Content/Delete", request)
             .await?;
+
         let lease = self.temporary_lease().await?;
+
         self.end_lease(DeleteLeaseRequest {
             id: lease.id.clone(),
             sync: true,
@@ -360,21 +407,26 @@ impl BlobRead {
         if self.read == self.blob.size {
             return Ok(None);
         }
+
         let message = timeout(CALL_MAX, self.messages.message())
             .await
             .map_err(|_| silent())??;
+
         let data = message
             .map(grpc::decode::<ReadResponse>)
             .transpose()?
             .map(|response| response.data);
+
         let is_cut = data.is_none();
         let data = data.unwrap_or_default();
         self.hash.update(&data);
         self.read += data.len() as u64;
+
         if (is_cut || self.read >= self.blob.size) && digest(self.hash.clone()) != self.blob.digest {
             self.store.delete_damaged(&self.blob.digest).await?;
             return Err(ContentStoreError::Mismatch(self.blob));
         }
+
         Ok((!is_cut).then_some((data, self)))
     }
 }
@@ -383,6 +435,7 @@ impl Drop for TemporaryLease {
     fn drop(&mut self) {
         let store = self.store.clone();
         let id = std::mem::take(&mut self.id);
+
         if let Ok(tasks) = tokio::runtime::Handle::try_current() {
             tasks.spawn(async move {
                 if let Err(error) = store.delete_lease(&id).await {
@@ -407,22 +460,27 @@ pub fn unless<T>(code: Code, result: Result<T, RuntimeError>) -> Result<Option<T
 /// The next piece of a blob; empty at its end.
 async fn piece(chunks: &mut BlobStream) -> Result<Vec<u8>, ContentStoreError> {
     let mut data = Vec::new();
+
     while data.len() < PIECE_BYTES {
         let Some(chunk) = chunks.try_next().await? else {
             *chunks = futures::stream::empty().boxed();
             break;
         };
+
         data.extend_from_slice(&chunk);
     }
+
     Ok(data)
 }
 
 /// The requests of a call, which end when the sender is dropped.
 fn requests(first: &impl Message) -> (mpsc::Sender<Vec<u8>>, ReceiverStream<Vec<u8>>) {
     let (sender, receiver) = mpsc::channel(1);
+
     sender
         .try_send(first.encode_to_vec())
         .expect("a new channel has room");
+
     (sender, ReceiverStream::new(receiver))
 }
 
@@ -430,6 +488,7 @@ async fn next_message(responses: &mut Streaming<Bytes>) -> Result<Bytes, Runtime
     let message = timeout(CALL_MAX, responses.message())
         .await
         .map_err(|_| silent())??;
+
     Ok(message.ok_or_else(|| tonic::Status::aborted("the call has ended early"))?)
 }
 
@@ -443,10 +502,12 @@ fn silent() -> RuntimeError {
 fn in_namespace<T>(message: T, lease: &str) -> Request<T> {
     let mut request = Request::new(message);
     let headers = [("containerd-namespace", "k8s.io"), ("containerd-lease", lease)];
+
     for (name, value) in headers.into_iter().filter(|(_, value)| !value.is_empty()) {
         request
             .metadata_mut()
             .insert(name, value.parse().expect("the agent's own names are ASCII"));
     }
+
     request
 }

@@ -24,15 +24,19 @@ pub fn write(folder: &Path, hosts: &BTreeMap<String, RegistryHost>) -> io::Resul
             host.to_owned()
         }
     };
+
     let mut files: BTreeMap<_, _> = hosts
         .iter()
         .map(|(host, settings)| (name(host), toml(settings)))
         .collect();
+
     for host in files.keys() {
         refuse_foreign(folder, host)?;
     }
+
     if !files.is_empty() {
         let server = Some(format!("http://{PROBE}{PROBE_PATH}"));
+
         files.insert(
             PROBE.to_owned(),
             toml(&RegistryHost {
@@ -41,6 +45,7 @@ pub fn write(folder: &Path, hosts: &BTreeMap<String, RegistryHost>) -> io::Resul
             }),
         );
     }
+
     for (host, text) in &files {
         let own = folder.join(host);
         let next = folder.join(host).join(".hosts.toml.next");
@@ -48,14 +53,18 @@ pub fn write(folder: &Path, hosts: &BTreeMap<String, RegistryHost>) -> io::Resul
         std::fs::write(&next, text)?;
         std::fs::rename(next, own.join(FILE))?;
     }
+
     for entry in std::fs::read_dir(folder).into_iter().flatten() {
         let entry = entry?;
+
         if !files.contains_key(&*entry.file_name().to_string_lossy()) && is_own(&entry.path()) {
             std::fs::remove_file(entry.path().join(FILE))?;
+
             // A folder with other files stays.
             let _ = std::fs::remove_dir(entry.path());
         }
     }
+
     Ok(())
 }
 
@@ -69,6 +78,7 @@ fn refuse_foreign(folder: &Path, host: &str) -> io::Result<()> {
     let preferred = host
         .rsplit_once(':')
         .map(|(name, port)| format!("{name}_{port}_"));
+
     for path in [Some(host.to_owned()), preferred.clone()]
         .into_iter()
         .flatten()
@@ -76,45 +86,56 @@ fn refuse_foreign(folder: &Path, host: &str) -> io::Result<()> {
     {
         let mut entries = std::fs::read_dir(&path).into_iter().flatten().flatten();
         let is_used = entries.any(|entry| !entry.file_name().to_string_lossy().starts_with('.'));
+
         let hides = preferred
             .as_ref()
             .is_some_and(|name| path.ends_with(name) && path.exists());
+
         if hides || (is_used && !is_own(&path)) {
             let why = format!(
                 "{} has other settings for this registry; remove one of the two",
                 path.display()
             );
+
             return Err(io::Error::new(ErrorKind::AlreadyExists, why));
         }
     }
+
     Ok(())
 }
 
 /// Strings and lists have the same form in JSON and in TOML.
 fn toml(host: &RegistryHost) -> String {
     let mut text = HEADER.to_owned();
+
     if let Some(server) = &host.server {
         text += &format!("server = {}\noverride_path = true\n", json!(server));
     }
+
     // containerd 1.6 needs this table even if it is empty.
     text += &format!("{}[host]\n", settings(&host.tls));
+
     for (url, tls) in &host.mirrors {
         let access = "capabilities = [\"pull\", \"resolve\"]\noverride_path = true";
         text += &format!("[host.{}]\n{access}\n{}", json!(url), settings(tls));
     }
+
     text
 }
 
 fn settings(tls: &RegistryTls) -> String {
     let quoted = |path: &Path| json!(path.to_string_lossy());
+
     let authority = tls
         .authority
         .iter()
         .map(|file| format!("ca = {}\n", quoted(file)));
+
     let client = tls
         .client
         .iter()
         .map(|(chain, key)| format!("client = [[{}, {}]]\n", quoted(chain), quoted(key)));
+
     authority
         .chain(client)
         .chain(tls.skips_verification.then(|| "skip_verify = true\n".to_owned()))
@@ -129,32 +150,38 @@ mod tests {
     fn the_files_of_the_administrator_stay() {
         let folder = tempfile::tempdir().unwrap();
         let folder = folder.path();
+
         let hosts = |names: &[&str]| {
             names
                 .iter()
                 .map(|name| ((*name).to_owned(), RegistryHost::default()))
                 .collect()
         };
+
         let listed = || {
             let entries = std::fs::read_dir(folder).unwrap();
             let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name()).collect();
             names.sort();
             names
         };
+
         for (host, file) in [("a", FILE), ("b", "ca.crt"), ("c_5000_", FILE)] {
             std::fs::create_dir(folder.join(host)).unwrap();
             std::fs::write(folder.join(host).join(file), "theirs").unwrap();
         }
+
         for host in ["a", "b", "c:5000"] {
             let error = write(folder, &hosts(&[host, "d"])).expect_err(host);
             assert!(error.to_string().contains("has other settings"), "{error}");
         }
+
         assert_eq!(listed(), ["a", "b", "c_5000_"]);
         write(folder, &hosts(&["*", "d"])).unwrap();
         write(folder, &hosts(&["*", "e"])).unwrap();
         assert_eq!(listed(), [PROBE, "_default", "a", "b", "c_5000_", "e"]);
         write(folder, &hosts(&[])).unwrap();
         assert_eq!(listed(), ["a", "b", "c_5000_"]);
+
         assert_eq!(
             std::fs::read_to_string(folder.join("a").join(FILE)).unwrap(),
             "theirs"

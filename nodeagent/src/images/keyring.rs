@@ -68,12 +68,14 @@ impl PullKeyring {
             .flatten()
             .map(|(_, data)| data.0.len())
             .sum::<usize>();
+
         if self.bytes > SECRET_BYTES_MAX {
             return Err(format!(
                 "the pull secrets of the pod exceed {} MiB",
                 SECRET_BYTES_MAX >> 20
             ));
         }
+
         let data = |key: &str| {
             secret
                 .data
@@ -81,9 +83,11 @@ impl PullKeyring {
                 .and_then(|data| data.get(key))
                 .map(|data| data.0.as_slice())
         };
+
         let parse = |data: &[u8]| -> Result<Value, String> {
             serde_json::from_slice(data).map_err(|error| format!("it is not valid JSON: {error}"))
         };
+
         let entries = match secret.type_.as_deref() {
             Some("kubernetes.io/dockerconfigjson") => data(".dockerconfigjson")
                 .map(|data| Ok::<_, String>(parse(data)?["auths"].take()))
@@ -91,24 +95,29 @@ impl PullKeyring {
             Some("kubernetes.io/dockercfg") => data(".dockercfg").map(parse).transpose()?,
             _ => None,
         };
+
         let source = SecretId {
             namespace: secret.metadata.namespace.clone().unwrap_or_default(),
             name: secret.metadata.name.clone().unwrap_or_default(),
             uid: secret.metadata.uid.clone().unwrap_or_default(),
         };
+
         let mut wrong = Ok(());
+
         for (server, entry) in entries.as_ref().and_then(Value::as_object).into_iter().flatten() {
             match credentials(entry) {
                 Ok(auth) => self.insert(server, auth, &source),
                 Err(why) => wrong = Err(format!("the entry {server:?} {why}")),
             }
         }
+
         wrong
     }
 
     /// Adds a credential for the repositories that `pattern` covers.
     pub fn insert(&mut self, pattern: &str, auth: AuthConfig, source: &SecretId) {
         let hash = hash(&auth);
+
         self.entries.push((
             RegistryScope::parse(pattern),
             PullCredential {
@@ -122,17 +131,21 @@ impl PullKeyring {
     /// Returns the credentials for a repository such as `docker.io/library/busybox`, the most specific ones first.
     pub fn matching(&self, repository: &str) -> Vec<PullCredential> {
         let wanted = RegistryScope::parse(repository);
+
         let mut found: Vec<_> = self
             .entries
             .iter()
             .filter(|(scope, _)| scope.covers(&wanted))
             .collect();
+
         if found.is_empty() && wanted.host == "docker.io" {
             let is_hub = |scope: &RegistryScope| scope.host == DOCKER_HUB && scope.path.is_empty();
             found = self.entries.iter().filter(|(scope, _)| is_hub(scope)).collect();
         }
+
         // The order is stable: for equal keys, the order of the pod's secrets decides.
         found.sort_by_key(|(scope, _)| std::cmp::Reverse(scope.key()));
+
         found
             .into_iter()
             .map(|(_, credential)| credential.clone())
@@ -148,13 +161,16 @@ impl RegistryScope {
             .strip_prefix("https://")
             .or_else(|| text.strip_prefix("http://"))
             .unwrap_or(text);
+
         let text = text.split(['?', '#']).next().unwrap_or(text);
         let (host, path) = text.split_at(text.find('/').unwrap_or(text.len()));
+
         let path = if path.starts_with("/v1/") || path.starts_with("/v2/") {
             &path[3..]
         } else {
             path
         };
+
         RegistryScope {
             host: host.to_owned(),
             path: if path == "/" {
@@ -174,6 +190,7 @@ impl RegistryScope {
         let (wanted_host, wanted_port) = split_port(&wanted.host);
         let parts = host.split('.');
         let wanted_parts = wanted_host.split('.');
+
         port == wanted_port
             && wanted.path.starts_with(&self.path)
             && parts.clone().count() == wanted_parts.clone().count()
@@ -199,15 +216,19 @@ fn fits(pattern: &str, text: &str) -> bool {
     let Some((start, rest)) = pattern.split_once('*') else {
         return pattern == text;
     };
+
     let Some(mut text) = text.strip_prefix(start) else {
         return false;
     };
+
     let mut pieces: Vec<&str> = rest.split('*').collect();
     let end = pieces.pop().unwrap_or_default();
+
     for piece in pieces {
         let Some(at) = text.find(piece) else { return false };
         text = &text[at + piece.len()..];
     }
+
     text.ends_with(end)
 }
 
@@ -216,6 +237,7 @@ pub fn credentials(entry: &Value) -> Result<AuthConfig, String> {
     let text = |name: &str| entry[name].as_str().unwrap_or_default().to_owned();
     let identity_token = text("identitytoken");
     let registry_token = text("registrytoken");
+
     if !identity_token.is_empty() || !registry_token.is_empty() {
         return Ok(AuthConfig {
             identity_token,
@@ -223,7 +245,9 @@ pub fn credentials(entry: &Value) -> Result<AuthConfig, String> {
             ..AuthConfig::default()
         });
     }
+
     let auth = text("auth");
+
     if auth.is_empty() {
         return Ok(AuthConfig {
             username: text("username"),
@@ -231,15 +255,19 @@ pub fn credentials(entry: &Value) -> Result<AuthConfig, String> {
             ..AuthConfig::default()
         });
     }
+
     let decoded = if auth.trim().ends_with('=') {
         STANDARD.decode(&auth)
     } else {
         STANDARD_NO_PAD.decode(&auth)
     };
+
     let decoded = decoded.ok().and_then(|bytes| String::from_utf8(bytes).ok());
     let pair = decoded.as_deref().and_then(|text| text.split_once(':'));
+
     let (username, password) =
         pair.ok_or("has an invalid field auth: it must be base64(username:password)")?;
+
     Ok(AuthConfig {
         username: username.to_owned(),
         password: password.to_owned(),
@@ -254,7 +282,9 @@ fn hash(auth: &AuthConfig) -> String {
         &auth.identity_token,
         &auth.registry_token,
     ];
+
     let text = serde_json::to_vec(&fields).expect("strings can always be encoded");
+
     sha2::Sha256::digest(text)
         .iter()
         .map(|byte| format!("{byte:02x}"))
@@ -268,6 +298,7 @@ mod tests {
 
     fn secret(name: &str, kind: &str, key: &str, content: &Value) -> Secret {
         let data = STANDARD.encode(content.to_string());
+
         json_tree::from_value(
             json!({"metadata": {"namespace": "shop", "name": name, "uid": format!("uid-{name}")},
             "type": format!("kubernetes.io/{kind}"), "data": {key: data}}),
@@ -281,13 +312,16 @@ mod tests {
             .iter()
             .map(|key| ((*key).to_owned(), json!({"username": key, "password": "p"})))
             .collect();
+
         let mut keyring = PullKeyring::default();
+
         let secret = secret(
             "s",
             "dockerconfigjson",
             ".dockerconfigjson",
             &json!({"auths": auths}),
         );
+
         keyring.add(&secret).expect("a valid secret");
         keyring
     }
@@ -336,6 +370,7 @@ mod tests {
             (&["https://index.docker.io/v1/"], "localhost/app", &[]),
             (&["[::1]:5000"], "[::1]:5000/a", &["[::1]:5000"]),
         ];
+
         for (keys, repository, expected) in cases {
             let found = keyring(keys).matching(repository);
             let users: Vec<&str> = found.iter().map(|found| found.auth.username.as_str()).collect();
@@ -348,29 +383,37 @@ mod tests {
     fn entries_have_several_forms() {
         let check = |entry: Value, expected: Result<[&str; 3], &str>| {
             let found = credentials(&entry);
+
             let found = found
                 .as_ref()
                 .map(|auth| [auth.username.as_str(), &auth.password, &auth.identity_token]);
+
             assert_eq!(
                 found.map_err(|error| error.split(':').next().unwrap_or_default()),
                 expected,
                 "{entry}"
             );
         };
+
         check(json!({"username": "u", "password": "p"}), Ok(["u", "p", ""]));
+
         check(
             json!({"username": "x", "auth": STANDARD.encode("u:p:q")}),
             Ok(["u", "p:q", ""]),
         );
+
         check(
             json!({"auth": STANDARD_NO_PAD.encode("u:pp")}),
             Ok(["u", "pp", ""]),
         );
+
         check(
             json!({"auth": STANDARD.encode("0000:"), "identitytoken": "t"}),
             Ok(["", "", "t"]),
         );
+
         check(json!({"auth": "?"}), Err("has an invalid field auth"));
+
         check(
             json!({"auth": STANDARD.encode("nothing")}),
             Err("has an invalid field auth"),
@@ -381,6 +424,7 @@ mod tests {
     fn both_types_of_secrets_are_read() {
         let entry = json!({"r.example": {"username": "u", "password": "p"}});
         let mut keyring = PullKeyring::default();
+
         keyring
             .add(&secret(
                 "new",
@@ -389,9 +433,11 @@ mod tests {
                 &json!({"auths": entry}),
             ))
             .expect("valid");
+
         keyring
             .add(&secret("old", "dockercfg", ".dockercfg", &entry))
             .expect("valid");
+
         // The key has to fit the type.
         keyring
             .add(&secret(
@@ -401,18 +447,22 @@ mod tests {
                 &json!({"auths": entry}),
             ))
             .expect("ignored");
+
         let found = keyring.matching("r.example/a");
         let names: Vec<&str> = found.iter().map(|found| found.source.name.as_str()).collect();
         assert_eq!(names, ["new", "old"]);
         assert_eq!(found[0].hash, found[1].hash);
         let partly = json!({"auths": {"a.example": {"auth": "?"}, "b.example": {"username": "u"}}});
+
         let error = keyring
             .add(&secret("bad", "dockerconfigjson", ".dockerconfigjson", &partly))
             .expect_err("an error");
+
         assert!(
             error.starts_with("the entry \"a.example\" has an invalid field auth"),
             "{error}"
         );
+
         assert_eq!(keyring.matching("b.example/x").len(), 1);
     }
 
@@ -420,13 +470,16 @@ mod tests {
     fn errors_quote_no_credential_and_secrets_are_limited() {
         let with = |text: &str| {
             let mut secret = secret("s", "dockercfg", ".dockercfg", &json!({}));
+
             secret
                 .data
                 .iter_mut()
                 .flatten()
                 .for_each(|(_, data)| data.0 = text.into());
+
             secret
         };
+
         for text in [
             r#"{"r": {"password": "hidden" x"#,
             r#"{"r": {"auth": "hidden!"}}"#,
@@ -435,6 +488,7 @@ mod tests {
             let error = PullKeyring::default().add(&with(text)).expect_err("an error");
             assert!(!error.contains("hidden") && !error.contains("aGlk"), "{error}");
         }
+
         let large = with(&json!({"r": {"password": "x".repeat(1_000_000)}}).to_string());
         let mut keyring = PullKeyring::default();
         assert_eq!((0..100).filter(|_| keyring.add(&large).is_ok()).count(), 4);

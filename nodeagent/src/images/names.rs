@@ -76,6 +76,7 @@ impl ImageNameStore {
         let image = self.get(alias).await?;
         let TargetDescriptor { digest } = grpc::decode(image.target.clone().into())?;
         let by_digest = |name: &str| format!("{}@{digest}", reference::repository(name));
+
         for name in [by_digest(full), reference::listed(full)] {
             self.set(ImageRecord {
                 name,
@@ -83,6 +84,7 @@ impl ImageNameStore {
             })
             .await?;
         }
+
         self.remove(by_digest(alias)).await?;
         self.remove(alias.to_owned()).await
     }
@@ -109,6 +111,7 @@ impl ImageNameStore {
                 self.remove(alias.clone()).await?;
             }
         }
+
         Ok(())
     }
 
@@ -117,6 +120,7 @@ impl ImageNameStore {
     pub async fn current(&self, runtime: &dyn ContainerRuntime, name: &str) -> Result<Image, RuntimeError> {
         let target = self.get(name).await?.target;
         let TargetDescriptor { digest } = grpc::decode(target.into())?;
+
         for _ in 0..LOOKS_MAX {
             if let Some(image) = runtime.image(name.to_owned()).await? {
                 // The id is a name, too, and CRI points it to the manifest that it has seen last.
@@ -125,12 +129,15 @@ impl ImageNameStore {
                     .await
                     .map(|named| named.target)
                     .unwrap_or_default();
+
                 if TargetDescriptor::decode(seen.as_slice()).is_ok_and(|seen| seen.digest == digest) {
                     return Ok(image);
                 }
             }
+
             tokio::time::sleep(LOOK_PAUSE).await;
         }
+
         reported(runtime, name, |_| true).await
     }
 
@@ -138,6 +145,7 @@ impl ImageNameStore {
         let request = ImageNameRequest {
             name: name.to_owned(),
         };
+
         Ok(self
             .call("/containerd.services.images.v1.Images/Get", request)
             .await?
@@ -150,6 +158,7 @@ impl ImageNameStore {
             image: Some(image),
             update_mask: None,
         };
+
         match self
             .call("/containerd.services.images.v1.Images/Create", request.clone())
             .await
@@ -158,6 +167,7 @@ impl ImageNameStore {
                 request.update_mask = Some(FieldMask {
                     paths: vec!["target".to_owned()],
                 });
+
                 self.call("/containerd.services.images.v1.Images/Update", request)
                     .await
                     .map(drop)
@@ -181,10 +191,12 @@ impl ImageNameStore {
 
     async fn call(&self, method: &'static str, request: impl Message) -> Result<ImageMessage, RuntimeError> {
         let mut request = Request::new(request.encode_to_vec());
+
         request.metadata_mut().insert(
             "containerd-namespace",
             NAMESPACE.parse().expect("a constant in ASCII"),
         );
+
         Ok(grpc::decode(
             grpc::unary_request(self.0.clone(), method, request, TIMEOUT).await?,
         )?)
@@ -202,14 +214,18 @@ pub async fn reported(
             if let Some(image) = runtime.image(name.to_owned()).await?.filter(&is_current) {
                 return Ok(image);
             }
+
             tokio::time::sleep(LOOK_PAUSE).await;
         }
     };
+
     let message = format!("the runtime does not report the image {name}");
+
     let late = RuntimeError {
         code: Code::DeadlineExceeded,
         message,
     };
+
     tokio::time::timeout(TIMEOUT, looking).await.unwrap_or(Err(late))
 }
 

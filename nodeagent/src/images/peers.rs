@@ -114,6 +114,7 @@ impl ImagePeers {
         (state, settings): (StateDb, &KubeletConfiguration),
     ) -> Self {
         let store = ContentStore::new(socket);
+
         Self {
             keeper: ImageReplicaStore::new(store.clone(), Arc::clone(&runtime), settings),
             client,
@@ -132,9 +133,11 @@ impl ImagePeers {
     /// Asks whether an image was pushed. A node that knows of no pushed image needs no response.
     pub async fn lookup(&self, wanted: &PodImage) -> Result<ImageLookup, PeerError> {
         let began = Instant::now();
+
         if self.lookups.is_paused(began) {
             return Ok(ImageLookup::default());
         }
+
         let lookup = match self
             .ask::<ImageLookup>(Method::GET, &format!("lookup?{}", wanted.0), LOOKUP_MAX)
             .await
@@ -161,6 +164,7 @@ impl ImagePeers {
             }
             Err(error) => return Err(error),
         };
+
         self.lookups.answered(lookup.has_pushed).await;
         Ok(lookup)
     }
@@ -170,6 +174,7 @@ impl ImagePeers {
         let offer = self
             .ask::<Option<ImageOffer>>(Method::POST, &format!("resolve?{}", wanted.0), RESPONSE_MAX)
             .await;
+
         offer
             .inspect_err(|error| tracing::warn!(%error, "failed to ask for a shared image"))
             .ok()
@@ -182,6 +187,7 @@ impl ImagePeers {
             .repo_digests
             .iter()
             .any(|name| name.ends_with(&offer.digest));
+
         if has_it && !offer.nodes.contains(&self.node) {
             // containerd does not fetch a layer whose files it has from a blob in another compression.
             if let Err(error) = self.download(wanted, offer).await {
@@ -189,7 +195,9 @@ impl ImagePeers {
                 tracing::warn!(digest, %error, "cannot share an image, because a layer is not in the content store");
                 return;
             }
+
             let target = format!("announce?{}&digest={}", wanted.0, offer.digest);
+
             if let Err(error) = self
                 .ask::<serde::de::IgnoredAny>(Method::POST, &target, RESPONSE_MAX)
                 .await
@@ -204,16 +212,20 @@ impl ImagePeers {
         let key = format!("{} {full}", image.id);
         let by_digest = format!("{}@", reference::repository(full));
         let mut announced = self.announced.lock().expect("no panic while held");
+
         if announced.len() >= ANNOUNCED_MAX {
             announced.clear();
         }
+
         if !image.repo_digests.iter().any(|name| name.starts_with(&by_digest))
             || !announced.insert(key.clone())
         {
             return;
         }
+
         let peers = Arc::clone(self);
         let image = image.clone();
+
         tokio::spawn(async move {
             match peers.resolve(&wanted).await {
                 Some(offer) => peers.announce(&wanted, &offer, &image).await,
@@ -229,14 +241,17 @@ impl ImagePeers {
         offer: &ImageOffer,
     ) -> Result<(ImageParts, u64), PeerError> {
         let _only = self.receiving.lock(&offer.digest).await;
+
         let nodes = offer
             .nodes
             .iter()
             .map(String::as_str)
             .filter(|node| *node != self.node)
             .collect();
+
         let lease = self.store.temporary_lease().await?;
         let offered = offer.blobs.as_deref();
+
         PeerDownload {
             peers: self,
             wanted,
@@ -252,9 +267,11 @@ impl ImagePeers {
     /// Returns the image if the runtime has this digest in the repository of `name`, and makes `name` mean it.
     pub async fn adopt(&self, name: &str, digest: &str) -> Result<Option<Image>, RuntimeError> {
         let by_digest = format!("{}@{digest}", reference::repository(name));
+
         let Some(image) = self.runtime.image(by_digest.clone()).await? else {
             return Ok(None);
         };
+
         if self
             .runtime
             .image(name.to_owned())
@@ -263,6 +280,7 @@ impl ImagePeers {
         {
             self.names.copy(&by_digest, name).await?;
         }
+
         names::reported(self.runtime.as_ref(), name, |named| named.id == image.id)
             .await
             .map(Some)
@@ -275,11 +293,13 @@ impl ImagePeers {
         unpack(&self.store, runtime, parts).await?;
         let by_digest = format!("{}@{}", reference::repository(name), parts.root.digest);
         let target = messages::LayerDescriptor::from(&parts.root).encode_to_vec();
+
         // The tag comes first, because the record of an interrupted pull names it.
         for name in [name, by_digest.as_str()] {
             self.names.point(name, target.clone()).await?;
             names::reported(runtime, name, |image| image.id == parts.config).await?;
         }
+
         Ok(names::reported(runtime, name, |image| image.id == parts.config).await?)
     }
 
@@ -292,14 +312,18 @@ impl ImagePeers {
     pub async fn release_images(&self) {
         loop {
             tokio::time::sleep(RELEASE_EVERY).await;
+
             let releasing = async {
                 let kept = self.keeper.images().await?;
+
                 if !kept.is_empty() {
                     let listed: Vec<String> = self.ask(Method::GET, "kept", RESPONSE_MAX).await?;
                     self.keeper.release(&kept, &listed).await?;
                 }
+
                 Ok::<_, PeerError>(())
             };
+
             if let Err(error) = releasing.await {
                 tracing::debug!(%error, "failed to check which pushed images the node keeps");
             }
@@ -320,27 +344,35 @@ impl ImagePeers {
                 .collect_bytes()
                 .await
                 .map_err(silent)?;
+
             serde_json::from_slice(&body).map_err(silent)
         };
+
         timeout(limit, asking).await.map_err(silent)?
     }
 
     async fn send(&self, method: Method, target: &str) -> Result<Response<Body>, PeerError> {
         let request = Request::builder().method(method).uri(format!("{PATH}/{target}"));
+
         let response = self
             .client
             .send(request.body(Body::from(Vec::new())).map_err(silent)?)
             .await
             .map_err(silent)?;
+
         let status = response.status();
+
         if status.is_success() {
             return Ok(response);
         }
+
         let body = response.into_body().collect_bytes().await.unwrap_or_default();
         let refusal: json_tree::Value = serde_json::from_slice(&body).unwrap_or_default();
+
         let message = refusal["message"]
             .as_str()
             .map_or_else(|| status.to_string(), str::to_owned);
+
         Err(PeerError::Refused { status, message })
     }
 }
@@ -349,36 +381,49 @@ impl PeerDownload<'_> {
     async fn image(mut self, offer: &ImageOffer) -> Result<(ImageParts, u64), PeerError> {
         let (mut manifest, size) = self.manifest(&offer.digest).await?;
         let media_type = manifest.media_type.clone();
+
         let root = OciDescriptor {
             media_type,
             digest: offer.digest.clone(),
             size,
             platform: None,
         };
+
         let mut chosen = (offer.digest.clone(), None);
+
         if manifest.config.is_none() {
             let architecture = &self.peers.architecture;
+
             let entry = manifest
                 .for_architecture(architecture)
                 .filter(|entry| self.is_offered(&entry.digest));
+
             let entry = entry.ok_or_else(|| PeerError::Platform(architecture.clone()))?;
+
             chosen = (
                 entry.digest.clone(),
                 manifest.parts.iter().position(|part| part == entry),
             );
+
             (manifest, _) = self.manifest(&chosen.0).await?;
         }
+
         let config = manifest
             .config
             .ok_or_else(|| invalid(&chosen.0, "it is an index in an index".to_owned()))?;
+
         self.blob(&config.digest, None).await?;
         let bytes = self.peers.store.read_small(&config.digest).await?;
+
         let ImageConfig { diff_ids, .. } =
             ImageConfig::parse(&bytes, manifest.parts.len()).map_err(|why| invalid(&config.digest, why))?;
+
         for layer in &manifest.parts {
             self.blob(&layer.digest, Some(layer.size)).await?;
         }
+
         let layers = manifest.parts.into_iter().zip(diff_ids).collect();
+
         let parts = ImageParts {
             lease: self.lease,
             root,
@@ -386,6 +431,7 @@ impl PeerDownload<'_> {
             config: config.digest,
             layers,
         };
+
         Ok((parts, self.received_bytes))
     }
 
@@ -394,8 +440,10 @@ impl PeerDownload<'_> {
         if !is_digest(digest) {
             return Err(invalid(digest, "it is no digest".to_owned()));
         }
+
         self.blob(digest, None).await?;
         let bytes = self.peers.store.read_small(digest).await?;
+
         Ok((
             ImageManifest::parse(&bytes).map_err(|why| invalid(digest, why))?,
             bytes.len() as u64,
@@ -407,13 +455,18 @@ impl PeerDownload<'_> {
         if !self.is_offered(digest) {
             return Err(invalid(digest, "it was not pushed with the image".to_owned()));
         }
+
         self.peers.store.hold(&self.lease.id, CONTENT, digest).await?;
+
         if self.peers.store.info(digest).await?.is_some() {
             return Ok(());
         }
+
         let mut errors = Vec::new();
+
         for _ in 0..self.nodes.len() {
             let node = self.nodes[0];
+
             match self.receive(node, digest, size).await {
                 Ok(bytes) => {
                     self.received_bytes += bytes;
@@ -426,6 +479,7 @@ impl PeerDownload<'_> {
                 }
             }
         }
+
         Err(if errors.is_empty() {
             PeerError::NoNode
         } else {
@@ -448,17 +502,22 @@ impl PeerDownload<'_> {
             .acquire()
             .await
             .expect("the semaphore is never closed");
+
         let target = format!("blob?{}&node={}&digest={digest}", self.wanted.0, component(node));
+
         let response = timeout(RESPONSE_MAX, self.peers.send(Method::GET, &target))
             .await
             .map_err(silent)??;
+
         let length = response.headers().get(http::header::CONTENT_LENGTH);
         let length = length.and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
         let size = size.unwrap_or(length.unwrap_or_default().min(manifest::BYTES_MAX));
         let chunks = response.into_body().into_data_stream();
+
         let chunks = chunks
             .map_err(|error| ContentStoreError::Transfer(error.to_string()))
             .boxed();
+
         self.peers
             .store
             .write(
@@ -469,6 +528,7 @@ impl PeerDownload<'_> {
                 chunks,
             )
             .await?;
+
         Ok(size)
     }
 }

@@ -95,6 +95,7 @@ impl CredentialProviders {
     ) -> (Vec<PullAuth>, Vec<&str>) {
         let mut logins = Vec::new();
         let mut failed = Vec::new();
+
         for provider in &self.all {
             if !provider
                 .match_images
@@ -103,6 +104,7 @@ impl CredentialProviders {
             {
                 continue;
             }
+
             let provided = match account(provider, pod, objects, &self.accounts).await {
                 Ok(Some(account)) => {
                     self.provide(provider, repository, Some(account), Timestamp::now())
@@ -119,6 +121,7 @@ impl CredentialProviders {
                 Ok(None) => self.provide(provider, repository, None, Timestamp::now()).await,
                 Err(error) => Err(error),
             };
+
             match provided {
                 Ok(provided) => logins.extend(provided),
                 Err(error) => {
@@ -128,10 +131,12 @@ impl CredentialProviders {
                         error,
                         "credential provider failed"
                     );
+
                     failed.push(provider.name.as_str());
                 }
             }
         }
+
         (logins, failed)
     }
 
@@ -143,10 +148,12 @@ impl CredentialProviders {
         now: Timestamp,
     ) -> Result<Vec<PullAuth>, String> {
         let mut keyring = PullKeyring::default();
+
         let source = account
             .as_ref()
             .map(|account| account.id.clone())
             .unwrap_or_default();
+
         for (pattern, AuthEntry { username, password }) in
             self.answer(provider, repository, account.as_ref(), now).await?
         {
@@ -160,12 +167,15 @@ impl CredentialProviders {
                 &source,
             );
         }
+
         // What the node may pull without the identity of a pod is available to all pods.
         let login = |found: keyring::PullCredential| PullAuth {
             auth: found.auth.clone(),
             owner: account.is_some().then_some(found),
         };
+
         let found = keyring.matching(repository).into_iter();
+
         Ok(found
             .map(|found| only_for(registry(repository), login(found)))
             .collect())
@@ -183,8 +193,10 @@ impl CredentialProviders {
             .token_attributes
             .as_ref()
             .is_some_and(|it| it.cache_type == TokenCacheType::Token);
+
         let who =
             account.map(|it| json!([it.id, it.annotations, per_token.then_some(&it.token)]).to_string());
+
         let key = |images: &str| {
             (
                 provider.name.clone(),
@@ -192,18 +204,23 @@ impl CredentialProviders {
                 who.clone().unwrap_or_default(),
             )
         };
+
         let _guard = self.locks.lock(&format!("{:?}", key(repository))).await;
+
         {
             let mut answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
             answers.retain(|_, (until, _)| now < *until);
             let scopes = [repository, registry(repository), ""];
+
             if let Some((_, auths)) = scopes.into_iter().find_map(|images| answers.get(&key(images))) {
                 return Ok(auths.clone());
             }
         }
+
         let running = tokio::time::timeout(RUN_MAX, run(provider, repository, account)).await;
         let response = running.map_err(|_| format!("no answer within {RUN_MAX:?}"))??;
         let auths = response.auth.unwrap_or_default();
+
         if !per_token
             && account.is_some_and(|account| auths.values().any(|pair| pair.password == account.token))
         {
@@ -211,23 +228,29 @@ impl CredentialProviders {
                 "it returned the token of the pod as a password, which needs cacheType: Token".to_owned(),
             );
         }
+
         let images = match &*response.cache_key_type {
             "Image" => repository,
             "Registry" => registry(repository),
             "Global" => "",
             _ => return Err("cacheKeyType must be Image, Registry or Global".to_owned()),
         };
+
         let lifetime = response
             .cache_duration
             .as_deref()
             .map_or(Ok(provider.lifetime), values::duration::parse);
+
         let until = now
             .checked_add(lifetime.map_err(|_| "cacheDuration is not a duration")?)
             .unwrap_or(now);
+
         let mut answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
+
         if answers.len() < ANSWERS_MAX {
             answers.insert(key(images), (until, auths.clone()));
         }
+
         Ok(auths)
     }
 }
@@ -243,15 +266,19 @@ fn or_last(
     read: Result<Option<Value>, String>,
 ) -> Result<Value, String> {
     let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
+
     let object = match read {
         Ok(object) => object,
         Err(error) => return known.get(pod_uid).cloned().ok_or(error),
     };
+
     known.remove(pod_uid);
     let object = object.ok_or("it does not exist")?;
+
     if known.len() >= ANSWERS_MAX {
         known.pop_first();
     }
+
     let metadata = &object["metadata"];
     let kept = json!({"metadata": {"uid": metadata["uid"], "annotations": metadata["annotations"]}});
     known.insert(pod_uid.to_owned(), kept);
@@ -269,30 +296,39 @@ async fn account(
         .service_account_name
         .clone()
         .filter(|name| !name.is_empty());
+
     let Some(wanted) = &provider.token_attributes else {
         return Ok(None);
     };
+
     let Some(name) = name else {
         return Ok(None);
     };
+
     let namespace = spec::namespace(pod).to_owned();
+
     let read = objects
         .tree(&ResourceType::of::<ServiceAccount>(), &namespace, &name)
         .await;
+
     let object = or_last(
         known,
         spec::uid(pod),
         read.map_err(|error| ::controller_runtime::failure::message(&error).to_string()),
     )
     .map_err(|why| format!("cannot read the ServiceAccount {name:?}: {why}"))?;
+
     let mut annotations = object["metadata"]["annotations"]
         .as_object()
         .cloned()
         .unwrap_or_default();
+
     if !wanted.required.iter().all(|key| annotations.contains_key(key)) {
         return Ok(None);
     }
+
     annotations.retain(|key, _| wanted.required.contains(key) || wanted.optional.contains(key));
+
     let key = TokenKey {
         namespace: namespace.clone(),
         service_account: name.clone(),
@@ -301,14 +337,18 @@ async fn account(
         audience: wanted.service_account_token_audience.clone(),
         expiration_seconds: TOKEN_SECONDS,
     };
+
     let token = objects.for_pulls().token(key, Timestamp::now()).await;
+
     let token = token.map_err(|error| {
         format!(
             "cannot get a token: {}",
             ::controller_runtime::failure::message(&error)
         )
     })?;
+
     let uid = object["metadata"]["uid"].as_str().unwrap_or_default().to_owned();
+
     // No Secret can have this name.
     Ok(Some(ProviderAccount {
         id: SecretId {
@@ -328,10 +368,12 @@ async fn run(
 ) -> Result<CredentialProviderResponse, String> {
     let mut request =
         json!({"kind": "CredentialProviderRequest", "apiVersion": provider.api_version, "image": repository});
+
     if let Some(account) = account {
         request["serviceAccountToken"] = json!(account.token);
         request["serviceAccountAnnotations"] = json!(account.annotations);
     }
+
     let mut child = tokio::process::Command::new(&provider.program)
         .args(provider.args.iter().flatten())
         .envs(
@@ -347,22 +389,30 @@ async fn run(
         .kill_on_drop(true)
         .spawn()
         .map_err(|error| format!("cannot run {}: {error}", provider.program.display()))?;
+
     let mut input = child.stdin.take().expect("a piped stdin");
+
     // A provider may answer without reading the request.
     let writing = async move { drop(input.write_all(format!("{request}\n").as_bytes()).await) };
+
     let ((), answer, errors) =
         tokio::join!(writing, output(child.stdout.take()), output(child.stderr.take()));
+
     let status = child.wait().await.map_err(|error| error.to_string())?;
+
     if !status.success() {
         let errors: String = String::from_utf8_lossy(&errors)
             .trim()
             .chars()
             .take(1000)
             .collect();
+
         return Err(format!("{status}: {errors}"));
     }
+
     // The error of the parser could quote a password.
     let response = serde_json::from_slice::<CredentialProviderResponse>(&answer).ok();
+
     response
         .filter(|response| {
             response.kind == "CredentialProviderResponse" && response.api_version == provider.api_version
@@ -377,11 +427,13 @@ async fn run(
 
 async fn output(pipe: Option<impl AsyncRead + Unpin>) -> Vec<u8> {
     let mut bytes = Vec::new();
+
     // An incomplete answer fails when it is parsed.
     let _ = pipe
         .expect("a piped output")
         .take(OUTPUT_MAX)
         .read_to_end(&mut bytes)
         .await;
+
     bytes
 }

@@ -8,16 +8,20 @@ const PUSHED: &str = "pushed.kontiki.invalid/";
 /// Adds `:latest` to a name with neither tag nor digest. Returns `None` for an invalid name.
 pub fn with_tag(image: &str) -> Option<String> {
     let rest = image.rsplit('/').next().unwrap_or(image);
+
     let valid = !image.is_empty()
         && !rest.is_empty()
         && image
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || b"./:@_-+[]".contains(&byte));
+
     // Only the repository must be in lower case; tag and host may contain capitals.
     let repository = rest.split([':', '@']).next().unwrap_or(rest);
+
     if !valid || repository.is_empty() || repository.bytes().any(|byte| byte.is_ascii_uppercase()) {
         return None;
     }
+
     Some(if rest.contains([':', '@']) {
         image.to_owned()
     } else {
@@ -30,6 +34,7 @@ pub fn repository(image: &str) -> String {
     let name = image.split('@').next().unwrap_or(image);
     let last = name.rfind('/').map_or(0, |slash| slash + 1);
     let name = name[last..].find(':').map_or(name, |colon| &name[..last + colon]);
+
     match name.split_once('/') {
         Some((host, rest)) if host == "docker.io" || host == "index.docker.io" => official(rest),
         Some((host, _)) if host.contains(['.', ':']) || host == "localhost" => name.to_owned(),
@@ -48,9 +53,11 @@ fn official(path: &str) -> String {
 /// Returns the name under which runtimes list an image: the repository with the digest, or else with the tag.
 pub fn listed(full: &str) -> String {
     let repository = repository(full);
+
     if let Some((_, digest)) = full.split_once('@') {
         return format!("{repository}@{digest}");
     }
+
     let last = full.rfind('/').map_or(0, |slash| slash + 1);
     let tag = full[last..].split_once(':').map_or("latest", |(_, tag)| tag);
     format!("{repository}:{tag}")
@@ -59,9 +66,11 @@ pub fn listed(full: &str) -> String {
 /// Returns the runtime's name for a pushed image. Two namespaces can have different images of one name.
 pub fn pushed(namespace: &str, full: &str) -> String {
     let listed = listed(full);
+
     let (registry, rest) = listed
         .split_once('/')
         .expect("a repository begins with its registry");
+
     format!("{PUSHED}{namespace}/{}/{rest}", registry.replace(':', "__"))
 }
 
@@ -74,6 +83,7 @@ pub fn shown(name: &str) -> String {
     let parts = name
         .strip_prefix(PUSHED)
         .and_then(|rest| rest.split_once('/')?.1.split_once('/'));
+
     parts.map_or_else(
         || name.to_owned(),
         |(registry, rest)| format!("{}/{rest}", registry.replace("__", ":")),
@@ -96,6 +106,7 @@ mod tests {
             ("a b", None),
             ("a/", None),
         ];
+
         for (image, expected) in cases {
             assert_eq!(with_tag(image).as_deref(), expected, "{image}");
         }
@@ -131,6 +142,7 @@ mod tests {
                 "r.example:5000/a/b:latest",
             ),
         ];
+
         for (image, expected, name) in cases {
             assert_eq!(repository(image), expected, "{image}");
             assert_eq!(listed(image), name, "{image}");

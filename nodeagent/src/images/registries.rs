@@ -94,27 +94,34 @@ impl RegistriesConfig {
     pub fn attempts(&self, full: &str, logins: &[PullAuth]) -> Vec<PullAttempt> {
         let repository = reference::repository(full);
         let listed = reference::listed(full);
+
         let (registry, path) = repository
             .split_once('/')
             .expect("a repository begins with its registry");
+
         let logins_at = |host: &str| {
             let of_pod = logins.iter().filter(|_| host == registry).cloned();
+
             let of_node = self.logins(host).iter().map(|auth| PullAuth {
                 auth: auth.clone(),
                 owner: None,
             });
+
             of_pod
                 .chain(of_node)
                 .map(|login| only_for(host, login))
                 .collect::<Vec<_>>()
         };
+
         let mut attempts = Vec::new();
         let mut hosts = Vec::new();
+
         if let Some(mirrors) = self.mirrors_of(registry) {
             for endpoint in &mirrors.endpoints {
                 if self.needs_aliases(mirrors) {
                     let version = &listed[repository.len()..];
                     let name = format!("{}/{}{version}", endpoint.alias(), mirrors.rewritten(path));
+
                     add(
                         &mut attempts,
                         &name,
@@ -126,42 +133,51 @@ impl RegistriesConfig {
                 }
             }
         }
+
         add(
             &mut attempts,
             full,
             None,
             hosts.into_iter().chain([registry]).flat_map(logins_at).collect(),
         );
+
         attempts
     }
 
     /// Returns the hosts that containerd needs a file for, by name.
     pub fn hosts(&self) -> BTreeMap<String, RegistryHost> {
         let mut hosts = BTreeMap::new();
+
         for name in self.mirrors.keys().chain(self.configs.keys()) {
             let tls = self.tls(name);
+
             // Without this, containerd speaks HTTP to a registry on the loopback interface.
             let is_secured = name != ANY
                 && self
                     .configs
                     .get(name)
                     .is_some_and(|own| own.tls != RegistryTls::default());
+
             let server = is_secured.then(|| format!("https://{}/v2", server_of(name)));
+
             let mut host = RegistryHost {
                 mirrors: Vec::new(),
                 server,
                 tls,
             };
+
             if let Some(mirrors) = self.mirrors.get(name) {
                 for endpoint in &mirrors.endpoints {
                     let url = endpoint.url.clone();
                     let tls = self.tls(&endpoint.host);
+
                     // With TLS settings, containerd would try HTTPS first.
                     let tls = if url.starts_with("https:") {
                         tls
                     } else {
                         RegistryTls::default()
                     };
+
                     if self.needs_aliases(mirrors) {
                         hosts.insert(
                             endpoint.alias(),
@@ -176,11 +192,13 @@ impl RegistriesConfig {
                     }
                 }
             }
+
             // An empty file keeps the mirrors of all registries away from this one.
             if host != RegistryHost::default() || (name != ANY && self.mirrors.contains_key(ANY)) {
                 hosts.insert(name.clone(), host);
             }
         }
+
         hosts
     }
 
@@ -188,6 +206,7 @@ impl RegistriesConfig {
     pub fn needs_hosts(&self, full: &str) -> bool {
         let repository = reference::repository(full);
         let registry = repository.split('/').next().unwrap_or_default();
+
         self.tls(registry) != RegistryTls::default()
             || self
                 .mirrors_of(registry)
@@ -240,6 +259,7 @@ impl RegistryEndpoint {
             .iter()
             .map(|byte| format!("{byte:02x}"))
             .collect();
+
         format!("mirror-{hash}{ALIAS_DOMAIN}")
     }
 }
@@ -263,12 +283,14 @@ fn server_of(registry: &str) -> &str {
 /// Adds one attempt for each login, or one without a login.
 fn add(attempts: &mut Vec<PullAttempt>, name: &str, mirror: Option<&String>, logins: Vec<PullAuth>) {
     let anonymous = logins.is_empty().then_some(None);
+
     for login in logins.into_iter().map(Some).chain(anonymous) {
         let attempt = PullAttempt {
             name: name.to_owned(),
             mirror: mirror.cloned(),
             login,
         };
+
         if !attempts.contains(&attempt) {
             attempts.push(attempt);
         }

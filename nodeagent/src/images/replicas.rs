@@ -62,6 +62,7 @@ impl IncomingBlobs {
             uploader: uploader.map(str::to_owned),
             size,
         });
+
         let mut all = self.0.lock().expect("no panic while held");
         all.retain(|other| other.strong_count() > 0);
         let earlier: Vec<_> = all.iter().filter_map(Weak::upgrade).collect();
@@ -87,6 +88,7 @@ impl ImageReplicaStore {
         settings: &KubeletConfiguration,
     ) -> Self {
         let thresholds = thresholds(settings);
+
         Self {
             store,
             runtime,
@@ -99,11 +101,13 @@ impl ImageReplicaStore {
     /// The blobs that a namespace has uploaded, and that belong to no image yet.
     pub async fn uploads(&self, uploader: &str) -> Result<Vec<ImageBlob>, ContentStoreError> {
         let mut present = Vec::new();
+
         for (_, blob) in self.upload_leases(uploader).await? {
             if self.store.info(&blob.digest).await?.is_some() {
                 present.push(blob);
             }
         }
+
         Ok(present)
     }
 
@@ -117,27 +121,35 @@ impl ImageReplicaStore {
         // A transfer is dropped only after its lease exists, so each upload is counted.
         let (_transfer, of_all, of_uploader) = self.transfers.begin(Some(uploader), blob.size);
         let leases = self.upload_leases(uploader).await?.into_iter();
+
         let others: BTreeSet<_> = leases
             .map(|(_, other)| other)
             .filter(|other| other.digest != blob.digest)
             .collect();
+
         let sizes = others.iter().map(|other| other.size).chain([of_uploader]);
+
         if sizes.fold(blob.size, u64::saturating_add) > bytes_max || others.len() >= UPLOADS_MAX {
             return Err(ContentStoreError::NoRoom(format!(
                 "the unfinished pushes of the namespace would have more than {bytes_max} bytes or {UPLOADS_MAX} \
                  blobs; they expire after {UPLOAD_KEPT:#}"
             )));
         }
+
         self.check_disk(blob.size.saturating_add(of_all)).await?;
         let _written = self.store.write(blob, chunks).await?;
+
         // The expiry of a lease cannot be changed, and a push beside this one may rely on the lease that exists. An upload in
         // another hour therefore adds a lease.
         let hour = Timestamp::now().as_second() / 3600;
+
         let hash = content::digest(Sha256::new_with_prefix(format!(
             "{uploader} {} {hour}",
             blob.digest
         )));
+
         let id = format!("kontiki-upload-{}", &hash[hash.len() - 48..]);
+
         let labels = [
             (UPLOADER, uploader.to_owned()),
             (DIGEST, blob.digest.clone()),
@@ -145,9 +157,11 @@ impl ImageReplicaStore {
             (FLAT, "true".to_owned()),
             (EXPIRY, (Timestamp::now() + UPLOAD_KEPT).to_string()),
         ];
+
         self.store
             .create_lease(&id, labels.map(|(key, value)| (key.to_owned(), value)).into())
             .await?;
+
         // If another push has ended the upload meanwhile, its image keeps the blob.
         Ok(content::unless(
             tonic::Code::NotFound,
@@ -163,6 +177,7 @@ impl ImageReplicaStore {
                 self.store.delete_lease(&id).await?;
             }
         }
+
         Ok(())
     }
 
@@ -171,23 +186,29 @@ impl ImageReplicaStore {
         self.unlisted().remove(image);
         let id = format!("kontiki-{}", image.trim_start_matches("sha256:"));
         let held = self.store.held(&id).await?;
+
         if held.is_none() {
             let labels = [
                 (LABEL.to_owned(), image.to_owned()),
                 (FLAT.to_owned(), "true".to_owned()),
             ];
+
             self.store.create_lease(&id, labels.into()).await?;
         }
+
         let held: BTreeSet<_> = held.unwrap_or_default().into_iter().collect();
         let mut missing = Vec::new();
+
         for ImageBlob { digest, .. } in blobs {
             if !held.contains(digest) {
                 self.store.hold(&id, CONTENT, digest).await?;
             }
+
             if self.store.info(digest).await?.is_none() {
                 missing.push(digest.clone());
             }
         }
+
         Ok(missing)
     }
 
@@ -226,13 +247,17 @@ impl ImageReplicaStore {
             .and_then(|disk| disk.fs_id)
             .unwrap_or_default()
             .mountpoint;
+
         let Some(disk) = crate::usage::disk::file_system(folder.as_ref()) else {
             return Ok(());
         };
+
         let reserve = reserve(&self.thresholds, disk.capacity);
+
         if disk.available >= bytes.saturating_add(reserve) {
             return Ok(());
         }
+
         Err(ContentStoreError::NoRoom(format!(
             "the disk of its images has {} MiB free, and needs {} MiB and a reserve of {} MiB",
             disk.available >> 20,
@@ -246,6 +271,7 @@ impl ImageReplicaStore {
         for lease in self.store.leases(UPLOADER).await?.into_iter().filter(is_expired) {
             self.store.delete_lease(&lease.id).await?;
         }
+
         Ok(self
             .store
             .leases(LABEL)
@@ -265,16 +291,20 @@ impl ImageReplicaStore {
         {
             self.unlisted().clear();
         }
+
         let overdue = overdue(&mut self.unlisted(), (kept, listed), Instant::now());
+
         for image in overdue {
             // A push may have asked for it again meanwhile.
             if self.unlisted().remove(&image).is_some() {
                 self.store
                     .delete_lease(&format!("kontiki-{}", image.trim_start_matches("sha256:")))
                     .await?;
+
                 tracing::info!(image, "no longer keeping a pushed image");
             }
         }
+
         Ok(())
     }
 
@@ -286,19 +316,24 @@ impl ImageReplicaStore {
                 .chain(&manifest.parts)
                 .any(|part| part.digest == digest)
         };
+
         let Ok(root) = ImageManifest::parse(&self.store.read_small(image).await?) else {
             return Ok(false);
         };
+
         if digest == image || names(&root) {
             return Ok(true);
         }
+
         for child in root.parts.iter().filter(|_| root.config.is_none()) {
             // The node has only the manifest of its platform.
             let bytes = self.store.read_small(&child.digest).await.unwrap_or_default();
+
             if ImageManifest::parse(&bytes).is_ok_and(|manifest| names(&manifest)) {
                 return Ok(true);
             }
         }
+
         Ok(false)
     }
 
@@ -306,12 +341,15 @@ impl ImageReplicaStore {
     async fn upload_leases(&self, uploader: &str) -> Result<Vec<(String, ImageBlob)>, ContentStoreError> {
         let own = |lease: ContainerdLease| {
             let label = |key: &str| lease.labels.get(key);
+
             let blob = ImageBlob {
                 digest: label(DIGEST)?.clone(),
                 size: label(SIZE)?.parse().ok()?,
             };
+
             (label(UPLOADER)? == uploader && !is_expired(&lease)).then(|| (lease.id.clone(), blob))
         };
+
         Ok(self
             .store
             .leases(UPLOADER)
@@ -335,8 +373,10 @@ fn total<'a>(transfers: impl Iterator<Item = &'a Arc<IncomingBlob>>) -> u64 {
 /// Images and pods usually share a disk, so the thresholds of both count.
 fn thresholds(settings: &KubeletConfiguration) -> Vec<ThresholdValue> {
     let all = settings.eviction_hard.iter().chain(&settings.eviction_soft);
+
     let of_disks =
         all.filter(|(signal, _)| matches!(signal, EvictionSignal::NodeSpace | EvictionSignal::ImageSpace));
+
     of_disks.map(|(_, amount)| *amount).collect()
 }
 
@@ -354,6 +394,7 @@ fn is_expired(lease: &ContainerdLease) -> bool {
         .labels
         .get(EXPIRY)
         .and_then(|time| time.parse::<Timestamp>().ok());
+
     expiry.is_some_and(|expiry| expiry < Timestamp::now())
 }
 
@@ -365,14 +406,17 @@ fn overdue(
 ) -> Vec<String> {
     let listed: BTreeSet<_> = listed.iter().collect();
     let since = |image: &String| (image.clone(), unlisted.get(image).copied().unwrap_or(now));
+
     *unlisted = kept
         .iter()
         .filter(|image| !listed.contains(image))
         .map(since)
         .collect();
+
     let overdue = unlisted
         .iter()
         .filter(|(_, since)| now.duration_since(**since) >= UNLISTED_MAX);
+
     overdue.map(|(image, _)| image.clone()).collect()
 }
 
@@ -385,10 +429,12 @@ mod tests {
         let began = Instant::now();
         let mut unlisted = BTreeMap::new();
         let words = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
+
         let mut at = |minutes: u64, kept: &str, listed: &str| {
             let now = began + Duration::from_secs(minutes * 60);
             overdue(&mut unlisted, (&words(kept), &words(listed)), now).join(" ")
         };
+
         assert_eq!(at(0, "a b c", "a"), "");
         assert_eq!(at(5, "a b c", "a b"), "");
         assert_eq!(at(15, "a b c d", "a"), "c");
@@ -398,6 +444,7 @@ mod tests {
     #[test]
     fn the_reserve_exceeds_the_thresholds_for_eviction() {
         let of = |settings: KubeletConfiguration| reserve(&thresholds(&settings), 100 << 30) >> 30;
+
         assert_eq!(
             [
                 of(KubeletConfiguration::default()),
@@ -412,10 +459,12 @@ mod tests {
         let transfers = IncomingBlobs::default();
         let first = transfers.begin(Some("a"), 1);
         let _copy = transfers.begin(None, 10);
+
         let earlier = |uploader| {
             let (_, all, own) = transfers.begin(Some(uploader), 100);
             (all, own)
         };
+
         assert_eq!([earlier("a"), earlier("b")], [(11, 1), (11, 0)]);
         drop(first);
         assert_eq!(earlier("a"), (10, 0));

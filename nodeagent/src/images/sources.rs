@@ -68,20 +68,24 @@ impl ImageFiles {
             files: self.clone(),
             ..ImageSources::default()
         };
+
         if let Some(path) = &self.registries {
             let unreadable = |source| SettingsError::Read {
                 path: path.clone(),
                 source,
             };
+
             let text = std::fs::read(path).map_err(unreadable)?;
             let whole = std::path::absolute(path).map_err(unreadable)?;
             let registries = RegistriesConfig::parse(&text, whole.parent().unwrap_or(Path::new("/")));
             sources.registries = Some(registries.map_err(|why| invalid(path, why))?);
         }
+
         if let Some((path, programs)) = &self.providers {
             sources.providers =
                 CredentialProviders::read(path, programs).map_err(|why| invalid(path, why))?;
         }
+
         Ok(sources)
     }
 
@@ -91,14 +95,17 @@ impl ImageFiles {
     /// As [`ImageFiles::read`]; or the folder of containerd cannot be written, or has other settings for a registry.
     pub fn apply(&self) -> Result<ImageSources, SettingsError> {
         let sources = self.read()?;
+
         if let Some(folder) = &self.hosts {
             let wanted = sources
                 .registries
                 .as_ref()
                 .map(RegistriesConfig::hosts)
                 .unwrap_or_default();
+
             hosts::write(folder, &wanted).map_err(|error| invalid(folder, error.to_string()))?;
         }
+
         Ok(sources)
     }
 }

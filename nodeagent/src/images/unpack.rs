@@ -53,20 +53,26 @@ pub async fn unpack(
         .and_then(|disk| disk.fs_id)
         .unwrap_or_default()
         .mountpoint;
+
     // With a wrong guess, CRI unpacks the image again for its first container.
     let snapshotter = folder
         .rsplit_once("/io.containerd.snapshotter.v1.")
         .map_or("overlayfs", |(_, name)| name);
+
     let unpacker = Unpacker {
         store,
         lease: &parts.lease.id,
         snapshotter: snapshotter.to_owned(),
     };
+
     let mut chain = String::new();
+
     for (layer, diff_id) in &parts.layers {
         chain = unpacker.apply(&chain, layer, diff_id).await?;
     }
+
     let reference = |name: &str, to: &str| (format!("containerd.io/gc.ref.{name}"), to.to_owned());
+
     if !chain.is_empty() {
         store
             .label(
@@ -75,12 +81,16 @@ pub async fn unpack(
             )
             .await?;
     }
+
     let mut of_manifest = ContentLabels::from([reference("content.config", &parts.config)]);
+
     for (index, (layer, _)) in parts.layers.iter().enumerate() {
         of_manifest.extend([reference(&format!("content.l.{index}"), &layer.digest)]);
     }
+
     let (manifest, position) = &parts.manifest;
     store.label(manifest, of_manifest).await?;
+
     if let Some(position) = position {
         store
             .label(
@@ -89,6 +99,7 @@ pub async fn unpack(
             )
             .await?;
     }
+
     Ok(())
 }
 
@@ -107,17 +118,22 @@ impl Unpacker<'_> {
         let within = (self.lease, LAYER_TIME_MAX);
         let snapshotter = &self.snapshotter;
         let chain = chain_id(parent, diff_id);
+
         store
             .hold(self.lease, &format!("snapshots/{snapshotter}"), &chain)
             .await?;
+
         let labels = store.info(&layer.digest).await?.unwrap_or_default().labels;
+
         if layer.digest == diff_id || labels.get(UNCOMPRESSED).is_some_and(|known| known == diff_id) {
             let request = PrepareSnapshotRequest {
                 snapshotter: snapshotter.clone(),
                 key: chain.clone(),
                 parent: String::new(),
             };
+
             let method = "/containerd.services.snapshots.v1.Snapshots/Stat";
+
             if unless(
                 Code::NotFound,
                 store.call_with::<IgnoredResponse>(within, method, request).await,
@@ -127,13 +143,16 @@ impl Unpacker<'_> {
                 return Ok(chain);
             }
         }
+
         // The snapshot ends with the lease unless it is committed.
         let key = format!("{} {chain}", self.lease);
+
         let request = PrepareSnapshotRequest {
             snapshotter: snapshotter.clone(),
             key: key.clone(),
             parent: parent.to_owned(),
         };
+
         let EncodedMounts { mounts } = store
             .call_with(
                 within,
@@ -141,13 +160,16 @@ impl Unpacker<'_> {
                 request,
             )
             .await?;
+
         let request = ApplyLayerMessage {
             layer: Some(layer.into()),
             mounts,
         };
+
         let applied = store
             .call_with::<ApplyLayerMessage>(within, "/containerd.services.diff.v1.Diff/Apply", request)
             .await;
+
         if !matches!(&applied, Ok(ApplyLayerMessage { layer: Some(applied), .. }) if applied.digest == diff_id)
         {
             // If the blob is damaged, reading deletes it, and the next attempt gets it from another node.
@@ -155,27 +177,33 @@ impl Unpacker<'_> {
             while chunks.next().await.transpose()?.is_some() {}
             applied?;
             let why = format!("its files do not have the digest {diff_id}, which the configuration names");
+
             return Err(ContentStoreError::Invalid {
                 digest: layer.digest.clone(),
                 why,
             });
         }
+
         store
             .label(
                 &layer.digest,
                 [(UNCOMPRESSED.to_owned(), diff_id.to_owned())].into(),
             )
             .await?;
+
         let request = CommitSnapshotRequest {
             snapshotter: snapshotter.clone(),
             name: chain.clone(),
             key,
         };
+
         let method = "/containerd.services.snapshots.v1.Snapshots/Commit";
+
         unless(
             Code::AlreadyExists,
             store.call_with::<IgnoredResponse>(within, method, request).await,
         )?;
+
         Ok(chain)
     }
 }
@@ -185,5 +213,6 @@ fn chain_id(parent: &str, diff_id: &str) -> String {
     if parent.is_empty() {
         return diff_id.to_owned();
     }
+
     content::digest(Sha256::new_with_prefix(format!("{parent} {diff_id}")))
 }

@@ -29,21 +29,26 @@ pub fn remove_runs(options: &AgentOptions, pod: &Pod, container: &str, newest: u
     let logs = options
         .pod_log_dir(spec::namespace(pod), spec::name(pod), spec::uid(pod))
         .join(container);
+
     let messages = options.pod_dir(spec::uid(pod)).join("containers").join(container);
+
     let is_obsolete = |file: &Path| {
         attempt(file)
             .is_some_and(|attempt| attempt < newest.saturating_sub(1) && !existing.contains(&attempt))
     };
+
     let files: Vec<PathBuf> = entries(&logs)
         .chain(entries(&messages))
         .filter(|file| is_obsolete(file))
         .collect();
+
     for file in &files {
         // The next restart tries again.
         if let Err(error) = std::fs::remove_file(file) {
             tracing::warn!(file = %file.display(), %error, "failed to remove a file of an earlier container");
         }
     }
+
     if !files.is_empty() {
         remove_links(options, |log| log.starts_with(&logs) && is_obsolete(log));
     }
@@ -53,6 +58,7 @@ pub fn remove_runs(options: &AgentOptions, pod: &Pod, container: &str, newest: u
 /// earlier agent has left behind.
 pub fn remove_logs(options: &AgentOptions, uid: &str) {
     let suffix = format!("_{uid}");
+
     for directory in
         entries(&options.logs_dir).filter(|directory| directory.to_string_lossy().ends_with(&suffix))
     {
@@ -60,6 +66,7 @@ pub fn remove_logs(options: &AgentOptions, uid: &str) {
             tracing::warn!(directory = %directory.display(), %error, "failed to remove logs");
         }
     }
+
     // The log of a running container is absent for a moment while it is rotated, but its directory is not.
     remove_links(options, |log| {
         log.parent()
@@ -71,6 +78,7 @@ pub fn remove_logs(options: &AgentOptions, uid: &str) {
 pub fn owners(options: &AgentOptions) -> Vec<String> {
     let name = |directory: PathBuf| Some(directory.file_name()?.to_string_lossy().into_owned());
     let of_logs = entries(&options.logs_dir).filter_map(|directory| owner(&directory).map(str::to_owned));
+
     entries(&options.pods_dir.join("pods"))
         .filter_map(name)
         .chain(of_logs)
@@ -103,6 +111,7 @@ mod tests {
         let mut names: Vec<_> = entries(directory)
             .filter_map(|path| path.file_name()?.to_str().map(str::to_owned))
             .collect();
+
         names.sort();
         names.join(" ")
     }
@@ -118,21 +127,28 @@ mod tests {
         let logs = options.logs_dir.join("x_p_u/c");
         let messages = options.pod_dir("u").join("containers/c");
         let others = ["x_q_v/c", "audit", "x_y_.."].map(|name| options.logs_dir.join(name));
+
         for directory in [&logs, &messages, &links].into_iter().chain(&others) {
             std::fs::create_dir_all(directory).expect("created");
         }
+
         let link =
             |log: PathBuf, name: &str| std::os::unix::fs::symlink(log, links.join(name)).expect("linked");
+
         for run in ["0", "1", "2", "9", "10"] {
             let log = logs.join(format!("{run}.log"));
+
             for file in [&log, &logs.join(format!("{run}.log.1")), &messages.join(run)] {
                 std::fs::write(file, "").expect("written");
             }
+
             link(log, run);
         }
+
         link(others[0].join("0.log"), "rotating");
         link(folder.path().join("elsewhere/0.log"), "foreign");
         let pod = json_tree::json!({"metadata": {"namespace": "x", "name": "p", "uid": "u"}});
+
         remove_runs(
             &options,
             &json_tree::from_value(pod).expect("a pod"),
@@ -140,6 +156,7 @@ mod tests {
             10,
             &[2],
         );
+
         assert_eq!(names(&logs), "10.log 10.log.1 2.log 2.log.1 9.log 9.log.1");
         assert_eq!(names(&messages), "10 2 9");
         assert_eq!(names(&links), "10 2 9 foreign rotating");

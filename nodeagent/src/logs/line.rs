@@ -27,13 +27,16 @@ pub fn parse(line: &[u8]) -> Option<CriLogLine<'_>> {
     let line = line.strip_suffix(b"\n").unwrap_or(line);
     let mut parts = line.splitn(4, |byte| *byte == b' ');
     let time = std::str::from_utf8(parts.next()?).ok()?;
+
     let stream = match parts.next()? {
         b"stdout" => LogStream::Stdout,
         b"stderr" => LogStream::Stderr,
         _ => return None,
     };
+
     let tags = parts.next()?;
     let partial = tags.split(|byte| *byte == b':').next() == Some(b"P");
+
     Some(CriLogLine {
         time,
         stream,
@@ -49,10 +52,12 @@ mod tests {
     #[test]
     fn lines() {
         let line = parse(b"2026-07-01T10:00:00.5Z stdout F hello  world\n").expect("a line");
+
         assert_eq!(
             (line.time, line.stream, line.partial),
             ("2026-07-01T10:00:00.5Z", LogStream::Stdout, false)
         );
+
         assert_eq!(line.text, b"hello  world");
         assert!(parse(b"t stderr P x").expect("a line").partial);
         assert_eq!(parse(b"t stdout F ").expect("a line").text, b"");

@@ -28,6 +28,7 @@ pub async fn run(
             () = shutdown.cancelled() => return,
             () = tokio::time::sleep(CHECK_EVERY) => {}
         }
+
         for (id, path) in pods.running_logs() {
             check(runtime, settings, id, &path).await;
         }
@@ -36,6 +37,7 @@ pub async fn run(
 
 async fn check(runtime: &dyn ContainerRuntime, settings: &KubeletConfiguration, id: String, path: &Path) {
     let size = std::fs::metadata(path).map(|metadata| metadata.len());
+
     // The runtime would fill the disk through a file that was deleted, and no log could be read.
     if size
         .as_ref()
@@ -57,11 +59,13 @@ async fn check(runtime: &dyn ContainerRuntime, settings: &KubeletConfiguration, 
 async fn rotate(runtime: &dyn ContainerRuntime, id: String, path: &Path, now: Timestamp) -> io::Result<()> {
     let aside = aside(path, now);
     std::fs::rename(path, &aside)?;
+
     if let Err(error) = runtime.reopen_log(id).await {
         // The runtime still writes to the old file, so the file keeps its name.
         std::fs::rename(&aside, path)?;
         return Err(io::Error::other(error));
     }
+
     Ok(())
 }
 
@@ -77,15 +81,19 @@ fn remove_oldest(path: &Path, files_max: usize) -> io::Result<()> {
     let Some(dir) = path.parent() else {
         return Ok(());
     };
+
     let Some(name) = path.file_name() else {
         return Ok(());
     };
+
     let prefix = format!("{}.", name.to_string_lossy());
+
     let mut old: Vec<PathBuf> = std::fs::read_dir(dir)?
         .flatten()
         .filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix))
         .map(|entry| entry.path())
         .collect();
+
     // The names contain the time, so that they sort by age.
     old.sort();
     let surplus = old.len().saturating_sub(files_max - 1);
@@ -100,6 +108,7 @@ mod tests {
     fn the_oldest_files_are_removed() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("0.log");
+
         for hour in 0..7 {
             std::fs::write(
                 aside(
@@ -110,8 +119,10 @@ mod tests {
             )
             .expect("written");
         }
+
         std::fs::write(dir.path().join("1.log"), "").expect("written");
         remove_oldest(&path, 5).expect("removed");
+
         let mut names: Vec<String> = std::fs::read_dir(dir.path())
             .expect("readable")
             .map(|entry| {
@@ -122,7 +133,9 @@ mod tests {
                     .into_owned()
             })
             .collect();
+
         names.sort();
+
         assert_eq!(
             names,
             [
@@ -140,6 +153,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let runtime = crate::runtime::fake::FakeRuntime::default();
         std::fs::write(dir.path().join("present"), "").expect("written");
+
         for name in ["present", "deleted"] {
             check(
                 &runtime,
@@ -149,6 +163,7 @@ mod tests {
             )
             .await;
         }
+
         assert_eq!(runtime.take_calls(), ["reopen deleted"]);
     }
 }

@@ -63,18 +63,24 @@ impl LogLineFilter {
         let Some(line) = line::parse(raw) else {
             return self.push(raw, out);
         };
+
         if !self.wants(&line) {
             return;
         }
+
         let mut text = Vec::with_capacity(raw.len());
+
         if self.timestamps && !self.continues {
             text.extend_from_slice(line.time.as_bytes());
             text.push(b' ');
         }
+
         text.extend_from_slice(line.text);
+
         if !line.partial {
             text.push(b'\n');
         }
+
         self.continues = line.partial;
         self.push(&text, out);
     }
@@ -83,12 +89,14 @@ impl LogLineFilter {
         let old = self
             .since
             .is_some_and(|since| line.time.parse::<Timestamp>().is_ok_and(|time| time < since));
+
         !old && self.stream.is_none_or(|stream| stream == line.stream)
     }
 
     fn push(&mut self, text: &[u8], out: &mut Vec<u8>) {
         let wanted = self.left.map_or(text.len(), |left| left.min(text.len()));
         out.extend_from_slice(&text[..wanted]);
+
         if let Some(left) = &mut self.left {
             *left -= wanted;
         }
@@ -112,6 +120,7 @@ impl LogFileReader {
     fn open(path: PathBuf) -> io::Result<Self> {
         let file = File::open(&path)?;
         let inode = file.metadata()?.ino();
+
         Ok(LogFileReader {
             path,
             file: Some(file),
@@ -125,14 +134,17 @@ impl LogFileReader {
         let Some(file) = &mut self.file else {
             return Ok(Vec::new());
         };
+
         let mut block = vec![0; CHUNK];
         let read = file.read(&mut block)?;
         self.rest.extend_from_slice(&block[..read]);
+
         let end = self
             .rest
             .iter()
             .rposition(|byte| *byte == b'\n')
             .map_or(0, |at| at + 1);
+
         Ok(self.rest.drain(..end).collect())
     }
 
@@ -142,17 +154,21 @@ impl LogFileReader {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
             other => other?,
         };
+
         if metadata.ino() == self.inode {
             return Ok(false);
         }
+
         // The runtime may have written to the old file until just now.
         let mut late = Vec::new();
+
         if let Some(file) = &mut self.file
             && file.read_to_end(&mut late)? > 0
         {
             self.rest.extend(late);
             return Ok(true);
         }
+
         *self = LogFileReader::open(self.path.clone())?;
         Ok(true)
     }
@@ -168,6 +184,7 @@ pub async fn send(
 ) -> io::Result<()> {
     let mut filter = LogLineFilter::new(&options);
     let mut reader = LogFileReader::open(path)?;
+
     if let (Some(lines), Some(file)) = (options.tail_lines, reader.file.as_mut()) {
         // The last lines may belong to the other stream, so the whole file is read and filtered.
         let start = tail::offset(
@@ -178,45 +195,59 @@ pub async fn send(
                 lines
             },
         )?;
+
         file.seek(SeekFrom::Start(start))?;
     }
+
     let mut last = options.stream.and(options.tail_lines).map(|lines| TailBuffer {
         lines,
         kept: VecDeque::new(),
     });
+
     loop {
         // Checked before reading, so that lines written in between are still read.
         let over = is_over();
         let block = reader.read()?;
+
         if block.is_empty() {
             if let Some(last) = last.take() {
                 send_all(&sender, last.kept.into_iter().flatten().collect()).await?;
             }
+
             if reader.follow_rotation()? {
                 continue;
             }
+
             if over || !options.follow {
                 let rest = std::mem::take(&mut reader.rest);
                 let mut out = Vec::new();
+
                 if !rest.is_empty() {
                     filter.take(&rest, &mut out);
                 }
+
                 return send_all(&sender, out).await;
             }
+
             tokio::select! {
                 () = tokio::time::sleep(CHECK_EVERY) => {}
                 () = sender.closed() => return Ok(()),
             }
+
             continue;
         }
+
         let mut out = Vec::new();
+
         for raw in block.split_inclusive(|byte| *byte == b'\n') {
             match &mut last {
                 Some(last) => last.take(raw, &mut filter),
                 None => filter.take(raw, &mut out),
             }
         }
+
         send_all(&sender, out).await?;
+
         if filter.is_full() {
             return Ok(());
         }
@@ -233,10 +264,13 @@ impl TailBuffer {
     fn take(&mut self, raw: &[u8], filter: &mut LogLineFilter) {
         let mut out = Vec::new();
         filter.take(raw, &mut out);
+
         if out.is_empty() {
             return;
         }
+
         self.kept.push_back(out);
+
         if self.kept.len() > self.lines {
             self.kept.pop_front();
         }
@@ -247,6 +281,7 @@ async fn send_all(sender: &mpsc::Sender<io::Result<Bytes>>, out: Vec<u8>) -> io:
     if out.is_empty() {
         return Ok(());
     }
+
     sender
         .send(Ok(out.into()))
         .await
@@ -269,9 +304,11 @@ mod tests {
         let (sender, mut receiver) = mpsc::channel(100);
         send(path, options, || true, sender).await.expect("readable");
         let mut text = Vec::new();
+
         while let Some(chunk) = receiver.recv().await {
             text.extend_from_slice(&chunk.expect("no error"));
         }
+
         String::from_utf8(text).expect("text")
     }
 
@@ -279,6 +316,7 @@ mod tests {
     async fn parts_of_a_log() {
         let plain = LogOptions::default();
         assert_eq!(read(plain.clone()).await, "one\ntwo\nthree\nfour\n");
+
         assert_eq!(
             read(LogOptions {
                 tail_lines: Some(1),
@@ -287,6 +325,7 @@ mod tests {
             .await,
             "four\n"
         );
+
         assert_eq!(
             read(LogOptions {
                 tail_lines: Some(0),
@@ -295,6 +334,7 @@ mod tests {
             .await,
             ""
         );
+
         assert_eq!(
             read(LogOptions {
                 limit_bytes: Some(6),
@@ -303,7 +343,9 @@ mod tests {
             .await,
             "one\ntw"
         );
+
         let since = Some("2026-07-01T10:00:03Z".parse().expect("a time"));
+
         assert_eq!(
             read(LogOptions {
                 since,
@@ -312,6 +354,7 @@ mod tests {
             .await,
             "ee\nfour\n"
         );
+
         assert_eq!(
             read(LogOptions {
                 timestamps: true,
@@ -321,6 +364,7 @@ mod tests {
             .await,
             "2026-07-01T10:00:02Z three\n2026-07-01T10:00:04Z four\n"
         );
+
         assert_eq!(
             read(LogOptions {
                 stream: Some(LogStream::Stderr),
@@ -329,6 +373,7 @@ mod tests {
             .await,
             "two\n"
         );
+
         assert_eq!(
             read(LogOptions {
                 stream: Some(LogStream::Stderr),
@@ -348,14 +393,17 @@ mod tests {
         std::fs::write(&path, "t stdout F a\n").expect("written");
         let over = Arc::new(AtomicBool::new(false));
         let (sender, mut receiver) = mpsc::channel(1);
+
         let is_over = {
             let over = Arc::clone(&over);
             move || over.load(Ordering::Relaxed)
         };
+
         let options = LogOptions {
             follow: true,
             ..LogOptions::default()
         };
+
         let task = tokio::spawn(send(path.clone(), options, is_over, sender));
         let mut next = async || receiver.recv().await.map(|chunk| chunk.expect("no error"));
         assert_eq!(next().await.expect("a chunk"), "a\n");

@@ -12,29 +12,37 @@ const BLOCK: u64 = 4096;
 /// Returns the offset at which the last `lines` lines of `file` begin. A last line without line feed counts.
 pub fn offset(file: &mut File, lines: usize) -> io::Result<u64> {
     let end = file.seek(SeekFrom::End(0))?;
+
     if lines == 0 {
         return Ok(end);
     }
+
     let mut found = 0;
     let mut at = end;
     let mut block = vec![0; BLOCK as usize];
+
     while at > 0 {
         let start = at.saturating_sub(BLOCK);
         let read = usize::try_from(at - start).expect("at most one block");
         file.seek(SeekFrom::Start(start))?;
         file.read_exact(&mut block[..read])?;
+
         for index in (0..read).rev() {
             let position = start + index as u64;
+
             // The line feed at the end of the file does not begin a new line.
             if block[index] == b'\n' && position + 1 != end {
                 found += 1;
+
                 if found == lines {
                     return Ok(position + 1);
                 }
             }
         }
+
         at = start;
     }
+
     Ok(0)
 }
 
@@ -48,17 +56,21 @@ pub fn last_lines(path: &Path, lines: usize, max: usize) -> String {
         file.read_to_end(&mut bytes)?;
         Ok(bytes)
     };
+
     let bytes = read().unwrap_or_default();
     let mut text = Vec::new();
+
     for line in bytes
         .split_inclusive(|byte| *byte == b'\n')
         .filter_map(line::parse)
     {
         text.extend_from_slice(line.text);
+
         if !line.partial {
             text.push(b'\n');
         }
     }
+
     let start = text.len().saturating_sub(max);
     String::from_utf8_lossy(&text[start..]).into_owned()
 }
@@ -85,6 +97,7 @@ mod tests {
             ("", 3, 0),
             ("\n\n", 1, 1),
         ];
+
         for (text, lines, expected) in cases {
             assert_eq!(
                 offset(&mut file(text), lines).expect("readable"),

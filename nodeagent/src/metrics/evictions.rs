@@ -64,6 +64,7 @@ impl EvictionCounts {
     pub fn write(&self, out: &mut MetricsPage) {
         let name = "kubelet_evictions";
         out.family(name, "counter", "Number of evicted pods.");
+
         for ((_, signal), count) in SIGNALS.iter().zip(&self.0) {
             out.sample(
                 name,

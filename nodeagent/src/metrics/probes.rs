@@ -30,7 +30,9 @@ impl ProbeCounts {
             ProbeResult::Failure(_) | ProbeResult::Interrupted(_) => &self.failed,
             ProbeResult::Unknown(_) => &self.unknown,
         };
+
         counter.fetch_add(1, Ordering::Relaxed);
+
         // Upstream measures successful probes only.
         if matches!(answer, ProbeResult::Success | ProbeResult::Warning(_)) {
             self.durations.observe(took);
@@ -57,6 +59,7 @@ impl ProbeMetrics {
     ) -> Arc<ProbeCounts> {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         known.retain(|(uid, ..), _| uid == spec::uid(pod) || exists(uid));
+
         let results = known
             .entry((spec::uid(pod).to_owned(), container.to_owned(), kind))
             .or_insert_with(|| {
@@ -68,33 +71,42 @@ impl ProbeMetrics {
                     durations: Histogram::new(&DEFAULT),
                 })
             });
+
         Arc::clone(results)
     }
 
     /// Writes the page.
     pub fn write(&self, out: &mut MetricsPage) {
         let known = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+
         let labels = |(_, container, kind): &ProbeKey, (namespace, name): &(String, String)| {
             let kind = kind.title();
+
             format!(
                 "container=\"{container}\",namespace=\"{namespace}\",pod=\"{name}\",probe_type=\"{kind}\""
             )
         };
+
         let name = "prober_probe_duration_seconds";
         out.family(name, "histogram", "Time of successful probes.");
+
         for (key, results) in &known {
             results.durations.write(name, &labels(key, &results.pod), out);
         }
+
         let name = "prober_probe_total";
         out.family(name, "counter", "Number of probes by their result.");
+
         for (key, results) in &known {
             let labels = format!("{},pod_uid=\"{}\"", labels(key, &results.pod), key.0);
+
             for (result, count) in [
                 ("successful", &results.successful),
                 ("failed", &results.failed),
                 ("unknown", &results.unknown),
             ] {
                 let count = count.load(Ordering::Relaxed);
+
                 if count > 0 {
                     out.sample(name, &format!("{labels},result=\"{result}\""), count);
                 }
@@ -114,6 +126,7 @@ mod tests {
             let pod = json!({"metadata": {"name": "web", "namespace": "shop", "uid": uid}});
             json_tree::from_value(pod).expect("a pod")
         };
+
         let counts = ProbeMetrics::default();
         let first = counts.of(&pod("u"), "a", ProbeType::Readiness, |_| true);
         first.count(&ProbeResult::Failure("no".into()), Duration::from_secs(1));
@@ -124,6 +137,7 @@ mod tests {
         counts.write(&mut out);
         let text = out.into_string();
         let labels = "container=\"a\",namespace=\"shop\",pod=\"web\",probe_type=\"Readiness\"";
+
         for line in [
             format!("prober_probe_total{{{labels},pod_uid=\"u\",result=\"failed\"}} 2\n"),
             format!("prober_probe_total{{{labels},pod_uid=\"u\",result=\"successful\"}} 1\n"),
@@ -131,10 +145,12 @@ mod tests {
         ] {
             assert!(text.contains(&line), "{line} in {text}");
         }
+
         assert!(!text.contains("unknown"), "{text}");
         counts.of(&pod("v"), "a", ProbeType::Readiness, |uid| uid != "u");
         let mut out = MetricsPage::default();
         counts.write(&mut out);
+
         assert!(
             !out.into_string().contains("pod_uid=\"u\""),
             "the pod no longer exists"

@@ -33,10 +33,12 @@ impl RetryBackoff {
             Some(backoff) => (backoff.delay * 2).min(LONGEST),
             None => FIRST,
         };
+
         assert!(
             (FIRST..=LONGEST).contains(&delay),
             "the delay stays between its bounds"
         );
+
         RetryBackoff { delay, updated: now }
     }
 
@@ -56,22 +58,26 @@ mod tests {
         let mut now = Timestamp::UNIX_EPOCH;
         let mut backoff = None;
         let mut delays = Vec::new();
+
         for _ in 0..7 {
             let failed = now + SignedDuration::from_secs(1);
             now = RetryBackoff::until(backoff, failed, failed).unwrap_or(failed);
             backoff = Some(RetryBackoff::next(backoff, failed, now));
             delays.push(values::duration::format(backoff.expect("set above").delay));
         }
+
         assert_eq!(delays, ["10s", "20s", "40s", "1m20s", "2m40s", "5m0s", "5m0s"]);
     }
 
     #[test]
     fn ten_minutes_of_success_reset_the_delay() {
         let start = Timestamp::UNIX_EPOCH;
+
         let backoff = Some(RetryBackoff {
             delay: LONGEST,
             updated: start,
         });
+
         let failed = start + SignedDuration::from_secs(601);
         assert_eq!(RetryBackoff::until(backoff, failed, failed), None);
         assert_eq!(RetryBackoff::next(backoff, failed, failed).delay, FIRST);

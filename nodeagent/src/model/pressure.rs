@@ -30,7 +30,9 @@ impl NodePressure {
                 message: "Pod was rejected as the node is shutting down.".into(),
             });
         }
+
         let mut tolerations = spec::spec(pod).tolerations.iter().flatten();
+
         let bears_memory = resources::qos(pod) != QosClass::BestEffort
             || tolerations.any(|one| {
                 matches!(
@@ -38,6 +40,7 @@ impl NodePressure {
                     None | Some("" | "node.kubernetes.io/memory-pressure")
                 ) && matches!(one.effect.as_deref(), None | Some("" | "NoSchedule"))
             });
+
         if resources::is_critical(pod)
             || self
                 .conditions
@@ -46,7 +49,9 @@ impl NodePressure {
         {
             return None;
         }
+
         let conditions = self.conditions.iter().copied().collect::<Vec<_>>().join(" ");
+
         Some(PodFailure {
             reason: PodFailureReason::Evicted,
             message: format!("The node had condition: [{conditions}]. "),
@@ -64,6 +69,7 @@ mod tests {
     fn pressure_keeps_new_pods_away_unless_they_can_bear_it() {
         let burstable = json!([{ "name": "a", "resources": { "requests": { "memory": "1" } } }]);
         let tolerating = |effect| json!([{ "operator": "Exists", "effect": effect }]);
+
         for (condition, spec, is_refused) in [
             (MEMORY, json!({ "containers": [] }), true),
             (MEMORY, json!({ "containers": burstable }), false),
@@ -88,6 +94,7 @@ mod tests {
                 conditions: [condition].into(),
                 ..NodePressure::default()
             };
+
             let pod = from_value(json!({ "spec": spec })).unwrap();
             assert_eq!(pressure.refusal(&pod).is_some(), is_refused, "{condition} {spec}");
         }
@@ -96,10 +103,12 @@ mod tests {
     #[test]
     fn a_node_that_shuts_down_rejects_even_critical_pods() {
         let pod = from_value(json!({"spec": {"containers": [], "priority": 2_000_000_000}})).unwrap();
+
         let pressure = NodePressure {
             is_shutting_down: true,
             ..NodePressure::default()
         };
+
         assert_eq!(
             pressure.refusal(&pod).map(|refusal| refusal.reason),
             Some(PodFailureReason::NodeShutdown)

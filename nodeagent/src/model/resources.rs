@@ -81,11 +81,13 @@ fn amount(
 /// another class.
 pub fn qos(pod: &Pod) -> QosClass {
     let stored = pod.status.as_ref().and_then(|status| status.qos_class.as_deref());
+
     let known = stored.and_then(|stored| {
         QosClass::ALL
             .into_iter()
             .find(|class| class.to_string() == stored)
     });
+
     known.unwrap_or_else(|| computed_qos(pod))
 }
 
@@ -93,19 +95,23 @@ pub fn qos(pod: &Pod) -> QosClass {
 fn computed_qos(pod: &Pod) -> QosClass {
     let pod_level = spec::spec(pod).resources.as_ref();
     let of_containers = spec::containers(pod).map(|(_, container)| container.resources.as_ref());
+
     let all: Vec<_> = if pod_level.is_some() {
         vec![pod_level]
     } else {
         of_containers.collect()
     };
+
     let mut is_declared = false;
     let mut is_guaranteed = true;
+
     for (own, resource) in all.iter().flat_map(|own| [(*own, "cpu"), (*own, "memory")]) {
         let request = amount(own, ResourceListKind::Requests, resource).unwrap_or(0);
         let limit = amount(own, ResourceListKind::Limits, resource).unwrap_or(0);
         is_declared |= request != 0 || limit != 0;
         is_guaranteed &= limit != 0 && request == limit;
     }
+
     match (is_declared, is_guaranteed) {
         (false, _) => QosClass::BestEffort,
         (true, true) => QosClass::Guaranteed,
@@ -164,22 +170,27 @@ pub fn container_resources(
 ) -> LinuxContainerResources {
     let own = container.resources.as_ref();
     let shared = spec::spec(pod).resources.as_ref();
+
     let ContainerAmounts {
         cpu_limit,
         memory_limit,
         ..
     } = amounts(pod, own);
+
     let memory_limit_in_bytes = i64::try_from(memory_limit).unwrap_or(i64::MAX);
     let adjust = oom_score_adj(pod, container, host.memory_bytes);
     let huge_pages = huge_pages([shared, own].into_iter(), ResourceListKind::Limits);
     let mut unified = HashMap::new();
+
     if host.is_v2 {
         // The kernel kills all processes of the container together. Some of them would otherwise wait for ever.
         unified.insert("memory.oom.group".to_owned(), "1".to_owned());
+
         if host.limits_swap {
             unified.insert("memory.swap.max".to_owned(), "0".to_owned());
         }
     }
+
     LinuxContainerResources {
         cpu_period: CPU_PERIOD_US,
         cpu_quota: if cpu_limit == 0 { 0 } else { quota(cpu_limit) },
@@ -215,6 +226,7 @@ fn huge_pages<'a>(
     kind: ResourceListKind,
 ) -> BTreeMap<String, u64> {
     let declared = all.flat_map(|own| list(own, kind).into_iter().flatten());
+
     declared
         .filter_map(|(name, quantity)| {
             Some((page_size(name)?, u64::try_from(millis(&quantity.0)? / 1000).ok()?))
@@ -226,6 +238,7 @@ fn huge_pages<'a>(
 pub fn page_size(resource: &str) -> Option<String> {
     const UNITS: [(i128, &str); 3] = [(1 << 30, "GB"), (1 << 20, "MB"), (1 << 10, "KB")];
     let bytes = millis(resource.strip_prefix(HUGE_PAGES)?)? / 1000;
+
     UNITS
         .iter()
         .find(|(unit, _)| bytes >= *unit)
@@ -242,13 +255,16 @@ pub fn sandbox_resources(pod: &Pod) -> [LinuxContainerResources; 2] {
         memory_limit_in_bytes: i64::try_from(bytes(memory)).unwrap_or(i64::MAX),
         ..LinuxContainerResources::default()
     };
+
     let pod_level = spec::spec(pod).resources.as_ref();
     let total = |kind, name| amount(pod_level, kind, name).unwrap_or_else(|| of_containers(pod, kind, name));
+
     let needs = convert(
         total(ResourceListKind::Requests, "cpu"),
         total(ResourceListKind::Limits, "cpu"),
         total(ResourceListKind::Limits, "memory"),
     );
+
     match spec::spec(pod).overhead {
         Some(_) => [
             convert(
@@ -268,6 +284,7 @@ fn overhead(pod: &Pod, resource: &str) -> i128 {
         .overhead
         .as_ref()
         .and_then(|all| all.get(resource));
+
     declared.and_then(|quantity| millis(&quantity.0)).unwrap_or(0)
 }
 
@@ -284,11 +301,14 @@ pub struct ContainerAmounts {
 pub fn amounts(pod: &Pod, own: Option<&ResourceRequirements>) -> ContainerAmounts {
     let shared = spec::spec(pod).resources.as_ref();
     let request = |resource| amount(own, ResourceListKind::Requests, resource).unwrap_or(0);
+
     let limit = |resource| {
         let own = amount(own, ResourceListKind::Limits, resource).filter(|limit| *limit != 0);
+
         own.or_else(|| amount(shared, ResourceListKind::Limits, resource))
             .unwrap_or(0)
     };
+
     ContainerAmounts {
         cpu_request: request("cpu"),
         cpu_limit: limit("cpu"),
@@ -306,9 +326,11 @@ fn bytes(thousandths: i128) -> i128 {
 fn oom_score_adj(pod: &Pod, container: &Container, node_memory: u64) -> i64 {
     let spec = spec::spec(pod);
     let is_critical = spec.priority.is_some_and(|priority| priority >= CRITICAL);
+
     if is_critical && spec.priority_class_name.as_deref() == Some("system-node-critical") {
         return -997;
     }
+
     match qos(pod) {
         QosClass::Guaranteed => -997,
         QosClass::BestEffort => 1000,
@@ -316,7 +338,9 @@ fn oom_score_adj(pod: &Pod, container: &Container, node_memory: u64) -> i64 {
             let of = |container: &Container| {
                 amount(container.resources.as_ref(), ResourceListKind::Requests, "memory").unwrap_or(0) / 1000
             };
+
             let mut request = of(container);
+
             // A sidecar is not killed before the containers that need it.
             if spec::init_containers(pod)
                 .iter()
@@ -324,6 +348,7 @@ fn oom_score_adj(pod: &Pod, container: &Container, node_memory: u64) -> i64 {
             {
                 request = request.max(spec::main_containers(pod).iter().map(of).min().unwrap_or(0));
             }
+
             let share = 1000 * (request + unassigned_memory(pod)) / i128::from(node_memory.max(1));
             i64::try_from(1000 - share).unwrap_or(3).clamp(3, 999)
         }
@@ -338,6 +363,7 @@ fn unassigned_memory(pod: &Pod) -> i128 {
         "memory",
     )
     .unwrap_or(0);
+
     let count = spec::containers(pod).count().max(1) as i128;
     (declared - of_containers(pod, ResourceListKind::Requests, "memory")).max(0) / 1000 / count
 }
@@ -370,10 +396,12 @@ fn declared_amounts(
 /// Returns the most of these resources that the containers need at the same time.
 fn aggregate(pod: &Pod, kind: ResourceListKind, names: &[&str]) -> ResourceList<i128> {
     let of = |container: &Container| declared_amounts(container.resources.as_ref(), kind, names);
+
     let init = |container: &Container| InitContainerResources {
         amounts: of(container),
         is_sidecar: spec::is_sidecar(container),
     };
+
     pod_resources::aggregate(
         spec::main_containers(pod).iter().map(of),
         spec::init_containers(pod).iter().map(init),
@@ -388,6 +416,7 @@ fn of_containers(pod: &Pod, kind: ResourceListKind, resource: &str) -> i128 {
 /// Returns the needs of the containers, or those that the pod itself declares, and the overhead of its runtime class.
 pub fn totals(pod: &Pod) -> PodTotals {
     let exact = totals_in_thousandths(pod);
+
     PodTotals {
         memory_request: bytes(exact.memory_request),
         memory_limit: exact.memory_limit.map(bytes),
@@ -400,32 +429,42 @@ fn totals_in_thousandths(pod: &Pod) -> PodTotals {
     const NAMES: &[&str] = &["cpu", "memory"];
     let pod_level = spec::spec(pod).resources.as_ref();
     let overhead = spec::spec(pod).overhead.iter().flatten();
+
     let overhead: ResourceList<i128> = overhead
         .filter_map(|(name, quantity)| Some((name.clone(), millis(&quantity.0)?)))
         .collect();
+
     let own_requests = declared_amounts(pod_level, ResourceListKind::Requests, NAMES);
+
     let requests = pod_resources::requests(
         aggregate(pod, ResourceListKind::Requests, NAMES),
         own_requests,
         &overhead,
     );
+
     let mut own_limits = declared_amounts(pod_level, ResourceListKind::Limits, NAMES);
     own_limits.retain(|_, limit| *limit != 0);
+
     let limits = pod_resources::limits(
         aggregate(pod, ResourceListKind::Limits, NAMES),
         own_limits.clone(),
         &overhead,
     );
+
     let request = |resource: &str| requests.get(resource).copied().unwrap_or(0);
+
     let limit = |resource: &str| {
         let is_limited = |container: &Container| {
             amount(container.resources.as_ref(), ResourceListKind::Limits, resource)
                 .is_some_and(|limit| limit != 0)
         };
+
         let has_limit = own_limits.contains_key(resource)
             || spec::containers(pod).all(|(_, container)| is_limited(container));
+
         has_limit.then(|| limits.get(resource).copied().unwrap_or(0))
     };
+
     PodTotals {
         cpu_request: request("cpu"),
         memory_request: request("memory"),
@@ -437,10 +476,13 @@ fn totals_in_thousandths(pod: &Pod) -> PodTotals {
 /// Returns the total requests and limits of the pod for its status.
 pub fn summary(pod: &Pod) -> ResourceRequirements {
     let pod_level = spec::spec(pod).resources.as_ref();
+
     let all: Vec<_> = std::iter::once(pod_level)
         .chain(spec::containers(pod).map(|(_, container)| container.resources.as_ref()))
         .collect();
+
     let totals = totals_in_thousandths(pod);
+
     let total = |kind, name: &str| match (name, kind) {
         ("cpu", ResourceListKind::Requests) => Some(totals.cpu_request),
         ("cpu", ResourceListKind::Limits) => totals.cpu_limit,
@@ -448,19 +490,24 @@ pub fn summary(pod: &Pod) -> ResourceRequirements {
         ("memory", ResourceListKind::Limits) => totals.memory_limit,
         _ => Some(amount(pod_level, kind, name).unwrap_or_else(|| of_containers(pod, kind, name))),
     };
+
     let sums = |kind| {
         let declared = all.iter().flat_map(|own| list(*own, kind).into_iter().flatten());
         let mut sums = QuantityMap::new();
+
         for (name, quantity) in declared {
             let format = values::quantity::Quantity::parse(&quantity.0).map(|quantity| quantity.format());
             let amount = total(kind, name).and_then(|amount| i64::try_from(amount).ok());
+
             if let (Ok(format), Some(amount), false) = (format, amount, sums.contains_key(name)) {
                 let sum = values::quantity::Quantity::new_milli(amount, format);
                 sums.insert(name.clone(), Quantity(sum.to_string()));
             }
         }
+
         (!sums.is_empty()).then_some(sums)
     };
+
     ResourceRequirements {
         requests: sums(ResourceListKind::Requests),
         limits: sums(ResourceListKind::Limits),
@@ -472,13 +519,17 @@ pub fn summary(pod: &Pod) -> ResourceRequirements {
 pub fn pod_limits(pod: &Pod, page_sizes: &[String]) -> CgroupLimits {
     let totals = totals(pod);
     let pod_level = spec::spec(pod).resources.as_ref();
+
     let all = spec::containers(pod)
         .map(|(_, container)| container.resources.as_ref())
         .chain([pod_level]);
+
     let lists = all
         .map(|own| list(own, ResourceListKind::Limits))
         .chain([spec::spec(pod).overhead.as_ref()]);
+
     let mut huge_pages: BTreeMap<String, u64> = page_sizes.iter().map(|size| (size.clone(), 0)).collect();
+
     for name in lists.flatten().flat_map(BTreeMap::keys) {
         if let Some(limit) = page_size(name).and_then(|size| huge_pages.get_mut(&size)) {
             let own = amount(pod_level, ResourceListKind::Limits, name);
@@ -486,6 +537,7 @@ pub fn pod_limits(pod: &Pod, page_sizes: &[String]) -> CgroupLimits {
             *limit = u64::try_from((own + overhead(pod, name)) / 1000).unwrap_or(0);
         }
     }
+
     CgroupLimits {
         cpu_shares: Some(shares(totals.cpu_request)),
         cpu_quota: totals.cpu_limit.map(quota),

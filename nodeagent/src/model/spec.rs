@@ -90,6 +90,7 @@ pub fn containers(pod: &Pod) -> impl Iterator<Item = (ContainerType, &Container)
             container,
         )
     });
+
     init.chain(
         main_containers(pod)
             .iter()
@@ -100,6 +101,7 @@ pub fn containers(pod: &Pod) -> impl Iterator<Item = (ContainerType, &Container)
 /// Finds a container of any role.
 pub fn container<'a>(pod: &'a Pod, name: &str) -> Option<(ContainerType, Cow<'a, Container>)> {
     let own = containers(pod).find(|(_, container)| container.name == name);
+
     own.map(|(role, container)| (role, Cow::Borrowed(container)))
         .or_else(|| {
             let added = ephemeral(pod).iter().find(|container| container.name == name)?;
@@ -114,6 +116,7 @@ pub fn container_statuses(status: &PodStatus) -> impl Iterator<Item = &Container
         &status.init_container_statuses,
         &status.ephemeral_container_statuses,
     ];
+
     lists.into_iter().flatten().flatten()
 }
 
@@ -125,6 +128,7 @@ pub fn ephemeral(pod: &Pod) -> &[EphemeralContainer] {
 /// Returns the name of the container whose processes an ephemeral container sees.
 pub fn target<'a>(pod: &'a Pod, name: &str) -> Option<&'a str> {
     let added = ephemeral(pod).iter().find(|container| container.name == name)?;
+
     added
         .target_container_name
         .as_deref()
@@ -134,6 +138,7 @@ pub fn target<'a>(pod: &'a Pod, name: &str) -> Option<&'a str> {
 /// Converts an ephemeral container. It has all fields of a container, and its target in addition.
 pub fn as_container(ephemeral: &EphemeralContainer) -> Container {
     let ephemeral = ephemeral.clone();
+
     Container {
         args: ephemeral.args,
         command: ephemeral.command,
@@ -184,6 +189,7 @@ pub fn restart_policy<'a>(pod: &'a Pod, container: &'a Container) -> &'a str {
         .restart_policy
         .as_deref()
         .or(spec(pod).restart_policy.as_deref());
+
     policy.unwrap_or("Always")
 }
 
@@ -201,12 +207,14 @@ pub fn restarts(pod: &Pod, role: ContainerType, container: &Container, code: i32
     if role == ContainerType::Ephemeral {
         return false;
     }
+
     match restart_rule(container, code).map(|rule| rule.action.as_str()) {
         Some("RestartAllContainers") => return true,
         // Success ends an init container, whatever its rules say.
         Some("Restart") => return role != ContainerType::Init || code != 0,
         _ => {}
     }
+
     match (restart_policy(pod, container), role) {
         ("Never", _) => false,
         // Success ends an init container even if the pod's policy is Always.
@@ -219,7 +227,9 @@ fn rule_matches(rule: &ContainerRestartRule, code: i32) -> bool {
     let Some(codes) = &rule.exit_codes else {
         return false;
     };
+
     let listed = codes.values.iter().flatten().any(|value| *value == code);
+
     match codes.operator.as_str() {
         "In" => listed,
         "NotIn" => !listed,
@@ -249,14 +259,19 @@ pub fn is_finished(pod: &Pod) -> bool {
 /// Their number grows only with ephemeral containers.
 pub fn needed_volumes(pod: &Pod) -> impl Iterator<Item = &k8s_openapi::api::core::v1::Volume> {
     let added = ephemeral(pod).iter().map(|container| &container.volume_mounts);
+
     let mounts = containers(pod)
         .map(|(_, container)| &container.volume_mounts)
         .chain(added);
+
     let devices = containers(pod).map(|(_, container)| &container.volume_devices);
     let devices = devices.chain(ephemeral(pod).iter().map(|container| &container.volume_devices));
+
     let mut names: std::collections::BTreeSet<&String> =
         mounts.flatten().flatten().map(|mount| &mount.name).collect();
+
     names.extend(devices.flatten().flatten().map(|device| &device.name));
+
     spec(pod)
         .volumes
         .iter()
@@ -279,15 +294,18 @@ mod tests {
             name: name.to_owned(),
             ..ContainerStatus::default()
         };
+
         let names = |status: &PodStatus| -> Vec<String> {
             container_statuses(status)
                 .map(|status| status.name.clone())
                 .collect()
         };
+
         let mut status = PodStatus {
             container_statuses: Some(vec![named("main")]),
             ..PodStatus::default()
         };
+
         assert_eq!(names(&status), ["main"]);
         status.init_container_statuses = Some(vec![named("init"), named("sidecar")]);
         status.ephemeral_container_statuses = Some(vec![named("debugger")]);
@@ -307,19 +325,25 @@ mod tests {
                     json_tree::json!({"action": words[0], "exitCodes": {"operator": words[1], "values": codes}})
                 })
                 .collect();
+
             let container =
                 json_tree::json!({"name": "a", "restartPolicy": own, "restartPolicyRules": rules});
+
             let pod = json_tree::json!({"spec": {"restartPolicy": pod, "containers": [container]}});
             let pod: Pod = json_tree::from_value(pod).expect("a pod");
             let container = &main_containers(&pod)[0];
+
             let found: Vec<i32> = (0..4)
                 .filter(|code| restarts(&pod, role, container, *code))
                 .collect();
+
             assert_eq!(found, expected, "{pod:?}");
         };
+
         check("Always", None, &[], ContainerType::Main, &[0, 1, 2, 3]);
         check("Always", Some("Never"), &[], ContainerType::Main, &[]);
         check("Never", Some("OnFailure"), &[], ContainerType::Main, &[1, 2, 3]);
+
         check(
             "Never",
             Some("Never"),
@@ -327,6 +351,7 @@ mod tests {
             ContainerType::Main,
             &[2],
         );
+
         check(
             "Never",
             Some("Never"),
@@ -334,6 +359,7 @@ mod tests {
             ContainerType::Main,
             &[0, 1, 3],
         );
+
         check(
             "Never",
             Some("Never"),
@@ -341,6 +367,7 @@ mod tests {
             ContainerType::Init,
             &[1, 3],
         );
+
         check(
             "Never",
             Some("Never"),

@@ -32,12 +32,15 @@ impl PodTermination {
     /// Adds the condition that marks a disruption.
     pub fn mark(&self, status: &mut PodStatus) {
         let conditions = status.conditions.get_or_insert_default();
+
         let is_marked = conditions
             .iter()
             .any(|known| known.type_ == DISRUPTION && known.status == "True");
+
         if let Some(at) = self.disrupted.filter(|_| !is_marked) {
             // The controllers set the condition to False after an eviction that did not happen.
             conditions.retain(|known| known.type_ != DISRUPTION);
+
             conditions.push(PodCondition {
                 type_: DISRUPTION.to_owned(),
                 status: "True".to_owned(),
@@ -59,6 +62,7 @@ pub fn deadline(pod: &Pod, status: &PodStatus) -> Option<Timestamp> {
 
 pub fn overdue(pod: &Pod, status: &PodStatus, now: Timestamp) -> Option<PodFailure> {
     let late = deadline(pod, status).is_some_and(|deadline| now >= deadline);
+
     (late && !is_final(status)).then(|| PodFailure {
         reason: PodFailureReason::DeadlineExceeded,
         message: "Pod was active on the node longer than the specified deadline".into(),
@@ -76,6 +80,7 @@ pub fn attach_limit(why: &str) -> PodFailure {
 /// The reason of a pod that the topology policy rejects.
 pub fn misplaced() -> PodFailure {
     let message = "Pod was rejected: Resources cannot be allocated with Topology locality".into();
+
     PodFailure {
         reason: PodFailureReason::TopologyAffinityError,
         message,

@@ -43,15 +43,19 @@ impl CniNetwork<'_> {
         let mut list = present.cloned().unwrap_or_else(|| json!({}));
         let mut plugins = list_at(&list, "plugins").to_vec();
         let bridge = place(&mut plugins, 0, &self.bridge());
+
         if self.mtu.is_none() {
             tree::remove(&mut plugins[bridge], "mtu");
         }
+
         // Most pods need neither of the next two, and each takes 2 % of a start. But the runtime reloads the file at a time of its
         // own, so with entries that are added on demand, a pod could start without its host port or its limit.
         let portmap = json!({ "type": "portmap", "capabilities": { "portMappings": true }, "snat": true });
         let portmap = place(&mut plugins, bridge + 1, &portmap);
+
         // An entry with other keys is an administrator's, and two entries would compete for the device of a pod.
         let bandwidth = json!({ "type": "bandwidth", "capabilities": { "bandwidth": true } });
+
         match self.has_bandwidth {
             Some(true) if !plugins.iter().any(|plugin| plugin["type"] == "bandwidth") => {
                 plugins.insert(portmap + 1, bandwidth);
@@ -59,6 +63,7 @@ impl CniNetwork<'_> {
             Some(false) => plugins.retain(|plugin| *plugin != bandwidth),
             _ => {}
         }
+
         // A chained plugin may need a later version.
         tree::set_default(&mut list, "cniVersion", "0.4.0");
         overlay(&mut list, &json!({ "name": NETWORK, "plugins": plugins }));
@@ -71,6 +76,7 @@ impl CniNetwork<'_> {
             .iter()
             .map(|cidr| json!([{ "subnet": cidr }]))
             .collect();
+
         let mut bridge = json!({
             "type": "bridge",
             "bridge": "cni0",
@@ -82,9 +88,11 @@ impl CniNetwork<'_> {
             "hairpinMode": true,
             "ipam": { "type": "host-local", "dataDir": self.state_dir, "ranges": ranges },
         });
+
         if let Some(mtu) = self.mtu {
             bridge["mtu"] = mtu.into();
         }
+
         bridge
     }
 }
@@ -97,33 +105,42 @@ impl CniConflist {
             .recursive(true)
             .mode(0o750)
             .create(network.state_dir)?;
+
         let path = dir.join(FILE);
         let seen = read(&path)?;
         let present = seen.as_deref().and_then(parse);
+
         if present.is_none() && (seen.is_some() || self.valid.is_some()) {
             tokio::time::sleep(WRITER_MAX).await;
         }
+
         // Deleting the file is the way to remove all chained plugins.
         let earlier = self.valid.as_ref().filter(|_| seen.is_some());
         let wanted = network.merged(present.as_ref().or(earlier));
+
         if present.as_ref() != Some(&wanted) {
             std::fs::create_dir_all(dir)?;
             let next = dir.join(format!(".{FILE}.next"));
+
             write(
                 &next,
                 &serde_json::to_vec_pretty(&wanted).map_err(io::Error::other)?,
             )?;
+
             // The next check starts from what the other program has written.
             if read(&path)? != seen {
                 return std::fs::remove_file(next);
             }
+
             if let Some(damaged) = seen.filter(|_| present.is_none()) {
                 let copy = dir.join(format!("{FILE}.damaged"));
                 write(&copy, &damaged)?;
                 tracing::warn!(copy = %copy.display(), "the CNI configuration was not a valid list, replaced it");
             }
+
             std::fs::rename(next, path)?;
         }
+
         self.valid = Some(wanted);
         Ok(())
     }
@@ -135,6 +152,7 @@ fn place(plugins: &mut Vec<Value>, at: usize, own: &Value) -> usize {
         plugins.insert(at, own.clone());
         return at;
     };
+
     overlay(&mut plugins[index], own);
     index
 }
@@ -150,6 +168,7 @@ fn overlay(present: &mut Value, own: &Value) {
 
 fn parse(text: &[u8]) -> Option<Value> {
     let list: Value = serde_json::from_slice(text).ok()?;
+
     list["plugins"]
         .as_array()?
         .iter()
@@ -172,6 +191,7 @@ fn write(path: &Path, text: &[u8]) -> io::Result<()> {
         .truncate(true)
         .mode(0o600)
         .open(path)?;
+
     file.write_all(text)?;
     file.sync_all()
 }
@@ -195,6 +215,7 @@ mod tests {
         let types = list_at(list, "plugins")
             .iter()
             .map(|plugin| tree::str_at(plugin, "type"));
+
         types.collect::<Vec<_>>().join(" ")
     }
 
@@ -208,17 +229,20 @@ mod tests {
     fn plugins_and_keys_of_others_outlast_changes_of_the_agents_part() {
         let old = ["10.244.1.0/24".to_owned()];
         let new = ["10.244.2.0/24".to_owned()];
+
         let first = CniNetwork {
             mtu: Some(1460),
             has_bandwidth: None,
             ..network(&old, Path::new("/s"))
         };
+
         let istio = json!({"type": "istio-cni", "exclude_namespaces": ["kube-system"]});
         let mut list = chained(&first.merged(None), istio.clone());
         assert_eq!(list["plugins"][0]["mtu"], 1460);
         list["plugins"][0]["promiscMode"] = true.into();
         list["plugins"][0]["bridge"] = "other".into();
         list["cniVersion"] = "1.0.0".into();
+
         list["plugins"]
             .as_array_mut()
             .expect("a list")
@@ -229,10 +253,12 @@ mod tests {
         let bridge = &list["plugins"][1];
         assert_eq!(bridge["ipam"]["ranges"], json!([[{"subnet": "10.244.2.0/24"}]]));
         assert_eq!((&bridge["bridge"], bridge.get("mtu")), (&json!("cni0"), None));
+
         assert_eq!(
             (&bridge["promiscMode"], &list["cniVersion"]),
             (&json!(true), &json!("1.0.0"))
         );
+
         assert_eq!(list["plugins"][4], istio);
     }
 
@@ -245,18 +271,23 @@ mod tests {
             }
             .merged(list)
         };
+
         let with = merged(Some(true), None);
         let without = merged(Some(false), None);
+
         assert_eq!(
             [types(&with), types(&without)],
             ["bridge portmap bandwidth", "bridge portmap"]
         );
+
         assert_eq!(merged(Some(false), Some(&with)), without);
         assert_eq!(merged(None, Some(&with)), with);
+
         let fixed = chained(
             &without,
             json!({"type": "bandwidth", "egressRate": 1000, "egressBurst": 1000}),
         );
+
         for is_found in [true, false] {
             assert_eq!(merged(Some(is_found), Some(&fixed)), fixed);
         }
@@ -269,10 +300,12 @@ mod tests {
         let ranges = ["10.244.1.0/24".to_owned()];
         let path = dir.join(FILE);
         let mut file = CniConflist::default();
+
         let network = CniNetwork {
             mtu: Some(1400),
             ..network(&ranges, dir)
         };
+
         let content = || parse(&std::fs::read(&path).expect("a file")).expect("a list");
         file.sync(dir, network).await.expect("written");
         let text = chained(&content(), json!({"type": "linkerd-cni"})).to_string();
@@ -280,29 +313,36 @@ mod tests {
         // The other program has truncated the file, and completes it a moment later.
         std::fs::write(&path, "").expect("written");
         let inode = path.metadata().expect("a file").ino();
+
         let completing = async {
             tokio::time::sleep(WRITER_MAX / 2).await;
             std::fs::write(&path, &text).expect("written");
         };
+
         tokio::join!(file.sync(dir, network), completing)
             .0
             .expect("left alone");
+
         // Neither this agent nor the next one touches it, which would make an installer start again.
         file.sync(dir, network).await.expect("left alone");
+
         CniConflist::default()
             .sync(dir, network)
             .await
             .expect("left alone");
+
         assert_eq!(std::fs::read_to_string(&path).expect("a file"), text);
         assert_eq!(path.metadata().expect("a file").ino(), inode);
 
         std::fs::write(&path, "{").expect("written");
         file.sync(dir, network).await.expect("repaired");
         assert_eq!(types(&content()), "bridge portmap bandwidth linkerd-cni");
+
         assert_eq!(
             std::fs::read(dir.join(format!("{FILE}.damaged"))).expect("a copy"),
             b"{"
         );
+
         std::fs::remove_file(&path).expect("removed");
         file.sync(dir, network).await.expect("written");
         assert_eq!(types(&content()), "bridge portmap bandwidth");

@@ -10,13 +10,16 @@ pub fn labels_patch(node: &Node, handlers: &[String]) -> Map {
     let changes = HANDLERS.into_iter().filter_map(|(name, _)| {
         let label = handler_label(name);
         let wanted = handlers.iter().any(|known| known == name).then_some("true");
+
         let present = node
             .metadata
             .labels
             .as_ref()
             .and_then(|labels| labels.get(&label));
+
         (present.map(String::as_str) != wanted).then(|| (label, wanted.into()))
     });
+
     changes.collect()
 }
 
@@ -30,8 +33,10 @@ mod tests {
     fn labels_follow_the_handlers() {
         let labels = json!({"runtime.kontiki.local/crun": "true", "runtime.kontiki.local/mine": "true"});
         let node = json_tree::from_value(json!({"metadata": {"labels": labels}})).expect("a node");
+
         let patch =
             |handlers: [&str; 2]| json_tree::Value::Object(labels_patch(&node, &handlers.map(str::to_owned)));
+
         assert_eq!(patch(["runc", "crun"]), json!({}));
         let expected = json!({"runtime.kontiki.local/crun": null, "runtime.kontiki.local/nvidia": "true"});
         assert_eq!(patch(["runc", "nvidia"]), expected);

@@ -17,6 +17,7 @@ pub type NodeLabels = BTreeMap<String, String>;
 pub fn note_taints(shared: &AgentContext, node: &Node) {
     let all = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
     let taints: Vec<_> = all.filter(|taint| taint.effect == "NoExecute").cloned().collect();
+
     if shared.node_pressure.borrow().taints != taints {
         shared
             .node_pressure
@@ -33,20 +34,24 @@ pub async fn follow(
     let own = format!("metadata.name={}", shared.options.node_name);
     let source = WatchSource::all(&ResourceType::of::<Node>()).fields(&own);
     let mut nodes = TypedWatcher::<Node>::new(shared.objects.client().clone(), source);
+
     loop {
         let event = tokio::select! {
             () = shutdown.cancelled() => return,
             event = nodes.next() => event,
         };
+
         let node = match event {
             WatcherEvent::Listed(nodes) => nodes.into_iter().next(),
             WatcherEvent::Applied(node) => Some(node),
             // The labels apply until the node is registered again.
             WatcherEvent::Deleted(_) => None,
         };
+
         let Some(node) = node else { continue };
         note_taints(&shared, &node);
         let now = Some(node.metadata.labels.unwrap_or_default());
+
         labels.send_if_modified(|known| {
             let changed = *known != now;
             *known = now;

@@ -32,8 +32,10 @@ pub async fn run(
     shutdown: CancellationToken,
 ) {
     let mut last: Option<Value> = None;
+
     loop {
         let renewed = request::within(request::SHORT, renew(&client, &node, last.take())).await;
+
         let pause = match renewed {
             Ok(lease) => {
                 last = Some(lease);
@@ -44,6 +46,7 @@ pub async fn run(
                 RETRY
             }
         };
+
         tokio::select! {
             () = shutdown.cancelled() => return,
             () = tokio::time::sleep(pause) => {}
@@ -55,17 +58,21 @@ pub async fn run(
 async fn renew(client: &Client, node: &Node, last: Option<Value>) -> Result<Value, kube::Error> {
     let resource = ResourceType::of::<Lease>();
     let name = node.metadata.name.as_deref().unwrap_or_default();
+
     let lease = match last {
         Some(lease) => Ok(lease),
         None => client.get::<Value>(&resource, NAMESPACE, name).await,
     };
+
     match lease {
         Ok(mut lease) => {
             lease["spec"] = spec(name);
             let owners = &mut lease["metadata"]["ownerReferences"];
+
             if owners.is_null() {
                 *owners = json!([owner(node)]);
             }
+
             client
                 .update_whole(&resource, (NAMESPACE, name, ""), &lease)
                 .await
@@ -77,6 +84,7 @@ async fn renew(client: &Client, node: &Node, last: Option<Value>) -> Result<Valu
                 "metadata": { "name": name, "namespace": NAMESPACE, "ownerReferences": [owner(node)] },
                 "spec": spec(name),
             });
+
             client.create_whole(&resource, (NAMESPACE, "", ""), &lease).await
         }
         Err(error) => Err(error),
@@ -102,20 +110,25 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_heartbeat_without_an_answer_is_repeated() {
         let (asked, mut requests) = tokio::sync::mpsc::unbounded_channel();
+
         let service = tower::service_fn(move |_: http::Request<kube::client::Body>| {
             asked.send(tokio::time::Instant::now()).expect("the test listens");
             std::future::pending::<Result<http::Response<kube::client::Body>, std::convert::Infallible>>()
         });
+
         let mut node = Node::default();
         node.metadata.name = Some("n".into());
+
         tokio::spawn(run(
             Client::new(kube::Client::new(service, "default")),
             node,
             |every| every,
             CancellationToken::new(),
         ));
+
         let first = requests.recv().await.expect("a request");
         let second = tokio::time::timeout(Duration::from_secs(12), requests.recv()).await;
+
         assert!(
             second
                 .ok()

@@ -18,6 +18,7 @@ use crate::runtime::support::RuntimeSupport;
 
 /// Annotation of a node whose volumes are attached by the controllers.
 pub const MANAGED: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
+
 /// The features that the scheduler and the API server may rely on, sorted. Every node has all of them.
 const DECLARED_FEATURES: [&str; 4] = [
     "ExtendWebSocketsToKubelet",
@@ -25,6 +26,7 @@ const DECLARED_FEATURES: [&str; 4] = [
     "InPlacePodVerticalScalingInitContainers",
     "RestartAllContainersOnContainerExits",
 ];
+
 /// Number of listed images. The largest ones are listed.
 const IMAGES_MAX: usize = 50;
 /// Number of listed names per image.
@@ -52,6 +54,7 @@ pub struct NodeObservation {
 /// Returns the labels that the agent sets.
 pub fn own_labels(options: &AgentOptions, facts: &HostFacts) -> BTreeMap<String, String> {
     let arch = facts.architecture.as_str();
+
     let own = [
         ("kubernetes.io/hostname", options.node_name.as_str()),
         ("kubernetes.io/os", "linux"),
@@ -59,9 +62,11 @@ pub fn own_labels(options: &AgentOptions, facts: &HostFacts) -> BTreeMap<String,
         ("beta.kubernetes.io/os", "linux"),
         ("beta.kubernetes.io/arch", arch),
     ];
+
     let own = own
         .into_iter()
         .map(|(key, value)| (key.to_owned(), value.to_owned()));
+
     own.chain(options.node_labels.iter().cloned()).collect()
 }
 
@@ -69,13 +74,16 @@ pub fn own_labels(options: &AgentOptions, facts: &HostFacts) -> BTreeMap<String,
 pub fn fresh(options: &AgentOptions, facts: &HostFacts, observation: &NodeObservation) -> Node {
     let mut annotations = BTreeMap::from([(MANAGED.to_owned(), "true".to_owned())]);
     let mut taints = options.node_taints.clone();
+
     if options.has_cloud_provider {
         let addresses = std::iter::once(options.node_ip).chain(options.node_ip_secondary);
         let addresses: Vec<String> = addresses.map(|address| address.to_string()).collect();
+
         annotations.insert(
             "alpha.kubernetes.io/provided-node-ip".to_owned(),
             addresses.join(","),
         );
+
         taints.push(k8s_openapi::api::core::v1::Taint {
             key: "node.cloudprovider.kubernetes.io/uninitialized".to_owned(),
             value: Some("true".to_owned()),
@@ -83,6 +91,7 @@ pub fn fresh(options: &AgentOptions, facts: &HostFacts, observation: &NodeObserv
             time_added: None,
         });
     }
+
     Node {
         metadata: ObjectMeta {
             name: Some(options.node_name.clone()),
@@ -111,6 +120,7 @@ pub fn status(
                 0 => (cpu_millis / 1000).to_string(),
                 _ => format!("{cpu_millis}m"),
             };
+
             [
                 ("cpu", cpu),
                 ("memory", format!("{}Ki", memory / 1024)),
@@ -140,19 +150,24 @@ pub fn status(
             .map(|(key, value)| (key.to_owned(), Quantity(value)))
             .collect()
         };
+
     let address = |type_: &str, address: String| NodeAddress {
         address,
         type_: type_.to_owned(),
     };
+
     let ips = std::iter::once(options.node_ip).chain(options.node_ip_secondary);
     let mut addresses: Vec<NodeAddress> = ips.map(|ip| address("InternalIP", ip.to_string())).collect();
+
     addresses.extend(
         options
             .external_ips
             .iter()
             .map(|ip| address("ExternalIP", ip.to_string())),
     );
+
     addresses.push(address("Hostname", options.node_name.clone()));
+
     NodeStatus {
         addresses: Some(addresses),
         capacity: Some(quantities(
@@ -205,6 +220,7 @@ fn conditions(observation: &NodeObservation, old: &[NodeCondition]) -> Vec<NodeC
         ),
         Some(why) => ("Ready", false, "KubeletNotReady", why.clone()),
     };
+
     let fine = [
         (
             "MemoryPressure",
@@ -222,6 +238,7 @@ fn conditions(observation: &NodeObservation, old: &[NodeCondition]) -> Vec<NodeC
             "kubelet has sufficient PID available",
         ),
     ];
+
     let short = [
         (
             "KubeletHasInsufficientMemory",
@@ -233,6 +250,7 @@ fn conditions(observation: &NodeObservation, old: &[NodeCondition]) -> Vec<NodeC
             "kubelet has insufficient PID available",
         ),
     ];
+
     let pressure = fine
         .into_iter()
         .zip(short)
@@ -242,12 +260,16 @@ fn conditions(observation: &NodeObservation, old: &[NodeCondition]) -> Vec<NodeC
                 false => (kind, false, reason, message.to_owned()),
             },
         );
+
     let all = pressure.chain([ready]);
+
     all.map(|(kind, status, reason, message)| {
         let status = if status { "True" } else { "False" };
+
         let before = old
             .iter()
             .find(|condition| condition.type_ == kind && condition.status == status);
+
         NodeCondition {
             type_: kind.to_owned(),
             status: status.to_owned(),
@@ -266,22 +288,27 @@ fn conditions(observation: &NodeObservation, old: &[NodeCondition]) -> Vec<NodeC
 fn images(images: &[Image]) -> Vec<ContainerImage> {
     let shown = |image: &Image| {
         let all = || image.repo_digests.iter().chain(&image.repo_tags);
+
         let names: Vec<_> = all()
             .filter(|name| !is_pushed(name))
             .take(NAMES_MAX)
             .cloned()
             .collect();
+
         (!names.is_empty() || all().next().is_none()).then(|| ContainerImage {
             names: Some(names),
             size_bytes: i64::try_from(image.size).ok(),
         })
     };
+
     let mut listed: Vec<ContainerImage> = images.iter().filter_map(shown).collect();
+
     listed.sort_by(|a, b| {
         b.size_bytes
             .cmp(&a.size_bytes)
             .then_with(|| a.names.cmp(&b.names))
     });
+
     listed.truncate(IMAGES_MAX);
     listed
 }
@@ -290,11 +317,14 @@ fn images(images: &[Image]) -> Vec<ContainerImage> {
 pub fn differs(a: &NodeStatus, b: &NodeStatus) -> bool {
     let still = |status: &NodeStatus| {
         let mut status = status.clone();
+
         for condition in status.conditions.iter_mut().flatten() {
             condition.last_heartbeat_time = None;
         }
+
         status
     };
+
     still(a) != still(b)
 }
 
@@ -308,6 +338,7 @@ mod tests {
             repo_tags: names.split(' ').map(str::to_owned).collect(),
             ..Image::default()
         };
+
         let listed = images(
             &[
                 "pushed.kontiki.invalid/a/r/b:1",
@@ -315,6 +346,7 @@ mod tests {
             ]
             .map(image),
         );
+
         assert_eq!(
             listed.into_iter().map(|image| image.names).collect::<Vec<_>>(),
             [Some(vec!["r/c:1".to_owned()])]

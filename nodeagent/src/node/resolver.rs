@@ -19,7 +19,9 @@ fn choose(path: &Path, behind_stub: &Path) -> ResolvConf {
             .ok()
             .map(|text| ResolvConf::parse(&text))
     };
+
     let found = read(path).unwrap_or_default();
+
     if found.is_stub() {
         read(behind_stub).unwrap_or(found)
     } else {
@@ -37,11 +39,13 @@ mod tests {
         let own = folder.path().join("own");
         let behind = folder.path().join("behind");
         std::fs::write(&own, "nameserver 127.0.0.53\n").expect("written");
+
         assert_eq!(
             choose(&own, &behind).servers,
             ["127.0.0.53"],
             "there is nothing better"
         );
+
         std::fs::write(&behind, "nameserver 192.0.2.1\n").expect("written");
         assert_eq!(choose(&own, &behind).servers, ["192.0.2.1"]);
         std::fs::write(&own, "nameserver 192.0.2.2\n").expect("written");

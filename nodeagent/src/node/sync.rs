@@ -37,6 +37,7 @@ const SEND_EVERY: SignedDuration = SignedDuration::from_secs(300);
 /// Registers the node and returns its object. Retries until it succeeds.
 pub async fn register(shared: &AgentContext, port: Option<u16>) -> Node {
     let mut pause = Duration::from_millis(100);
+
     loop {
         match request::within(request::LONG, register_once(shared, port)).await {
             Ok(node) => {
@@ -46,6 +47,7 @@ pub async fn register(shared: &AgentContext, port: Option<u16>) -> Node {
             }
             Err(error) => tracing::debug!(%error, "failed to register node, retrying"),
         }
+
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(Duration::from_secs(7));
     }
@@ -57,15 +59,18 @@ async fn register_once(shared: &AgentContext, port: Option<u16>) -> Result<Node,
         Err(error) if is_not_found(&error) => {}
         Err(error) => return Err(error),
     }
+
     let network = (&mut cni::CniConflist::default(), &shared.options.pod_cidrs[..]);
     let observation = observe(shared, port, network, false).await;
     let mut fresh = object::fresh(&shared.options, &shared.facts, &observation);
     let space = volumes::reclaim::first_space(shared).await;
+
     fresh
         .metadata
         .annotations
         .get_or_insert_default()
         .insert(SPACE.to_owned(), space);
+
     // Without this list, an undelete would give a claim an empty volume although the node has its data.
     if let Ok(Some(kept)) = volumes::datasets::deleted::listing().await {
         fresh
@@ -74,10 +79,12 @@ async fn register_once(shared: &AgentContext, port: Option<u16>) -> Result<Node,
             .get_or_insert_default()
             .insert(KEPT.to_owned(), kept);
     }
+
     // Without this list, the controllers would detach the mounted volumes of pods that were deleted in the meantime.
     let used = volumes::in_use(shared).map_err(|error| kube::Error::Service(error.into()))?;
     fresh.status.get_or_insert_default().volumes_in_use = Some(used).filter(|used| !used.is_empty());
     let fresh = json_tree::to_value(fresh).map_err(kube::Error::SerdeError)?;
+
     match shared
         .objects
         .client()
@@ -89,6 +96,7 @@ async fn register_once(shared: &AgentContext, port: Option<u16>) -> Result<Node,
         Err(error) if is_already_exists(&error) => {}
         Err(error) => return Err(error),
     }
+
     get(shared).await
 }
 
@@ -103,23 +111,29 @@ pub async fn get(shared: &AgentContext) -> Result<Node, kube::Error> {
 async fn relabel(shared: &AgentContext, node: Node) -> Result<Node, kube::Error> {
     let own = object::own_labels(&shared.options, &shared.facts);
     let present = node.metadata.labels.clone().unwrap_or_default();
+
     let missing: std::collections::BTreeMap<_, _> = own
         .into_iter()
         .filter(|(key, value)| present.get(key) != Some(value))
         .collect();
+
     let has = |key: &str| {
         node.metadata
             .annotations
             .as_ref()
             .is_some_and(|all| all.contains_key(key))
     };
+
     if missing.is_empty() && has(object::MANAGED) {
         return Ok(node);
     }
+
     let mut metadata = json!({ "labels": missing, "annotations": { object::MANAGED: "true" } });
+
     if !has(SPACE) {
         metadata["annotations"][SPACE] = volumes::reclaim::first_space(shared).await.into();
     }
+
     patch(shared, "", PatchKind::Merge, &json!({ "metadata": metadata })).await
 }
 
@@ -150,6 +164,7 @@ impl NodeTasks {
         let shared = Arc::clone(shared);
         let node = node.clone();
         let stop = stop.clone();
+
         let task = tokio::spawn(async move {
             let renewing = ::controller_runtime::panics::retrying("node-lease", || {
                 lease::run(
@@ -159,14 +174,17 @@ impl NodeTasks {
                     stop.clone(),
                 )
             });
+
             let restoring = async {
                 while is_successor && let Err(error) = restore(&shared).await {
                     tracing::warn!(error, "failed to complete the new Node object, retrying");
                     tokio::time::sleep(CHECK_EVERY).await;
                 }
             };
+
             tokio::join!(renewing, restoring);
         });
+
         NodeTasks {
             uid,
             _task: AbortOnDropHandle::new(task),
@@ -187,6 +205,7 @@ async fn correct_volumes(shared: &AgentContext, node: &Node) {
         .as_ref()
         .and_then(|status| status.volumes_in_use.as_deref())
         .unwrap_or_default();
+
     if volumes::in_use(shared).is_ok_and(|used| used != listed)
         && let Ok(Err(error)) = tokio::time::timeout(request::SHORT, volumes::report_in_use(shared)).await
     {
@@ -200,9 +219,11 @@ async fn correct_volumes(shared: &AgentContext, node: &Node) {
 /// Updates the status and the lease until `shutdown`.
 pub async fn run(shared: Arc<AgentContext>, node: Node, port: Option<u16>, shutdown: CancellationToken) {
     let mut dependents = NodeTasks::start(&shared, &node, false, &shutdown);
+
     shared
         .recorder
         .node(&node, EventType::Normal, "Starting", "Starting kubelet.");
+
     let mut stored = node.status.clone().unwrap_or_default();
     let mut cidrs = pod_cidrs(&shared, &node);
     let mut sent: Option<Timestamp> = None;
@@ -210,19 +231,23 @@ pub async fn run(shared: Arc<AgentContext>, node: Node, port: Option<u16>, shutd
     let mut conflist = cni::CniConflist::default();
     let mut node_pressure = shared.node_pressure.subscribe();
     let mut devices = shared.devices.offers.subscribe();
+
     loop {
         // The controllers change the conditions of a node that was silent for a while, and only the node can correct them.
         match get(&shared).await {
             Ok(node) => {
                 cidrs = pod_cidrs(&shared, &node);
                 stored = merged(stored, &node);
+
                 if own_part(&node, &stored) != accepted {
                     sent = None;
                 }
+
                 if node.metadata.uid != dependents.uid {
                     dependents = NodeTasks::start(&shared, &node, true, &shutdown);
                     sent = None;
                 }
+
                 correct_volumes(&shared, &node).await;
                 offer_extended(&shared, &node).await;
                 label_handlers(&shared, &node).await;
@@ -230,10 +255,12 @@ pub async fn run(shared: Arc<AgentContext>, node: Node, port: Option<u16>, shutd
             Err(error) if is_not_found(&error) => sent = None,
             Err(error) => tracing::debug!(%error, "failed to read the node, retrying"),
         }
+
         let observation = observe(&shared, port, (&mut conflist, &cidrs), is_ready(&stored)).await;
         let now = observation.now;
         let status = object::status(&shared.options, &shared.facts, &observation, &stored);
         let due = sent.is_none_or(|sent| now.duration_since(sent) >= SEND_EVERY);
+
         if due || object::differs(&stored, &status) {
             match send(&shared, &status).await {
                 Ok(node) => {
@@ -252,11 +279,13 @@ pub async fn run(shared: Arc<AgentContext>, node: Node, port: Option<u16>, shutd
                 Err(error) => tracing::debug!(%error, "failed to update node status, retrying"),
             }
         }
+
         let pause = if observation.not_ready.is_some() || sent.is_none() {
             CHECK_EARLY
         } else {
             CHECK_EVERY
         };
+
         tokio::select! {
             () = shutdown.cancelled() => return,
             () = tokio::time::sleep(pause) => {}
@@ -270,6 +299,7 @@ pub async fn run(shared: Arc<AgentContext>, node: Node, port: Option<u16>, shutd
 async fn offer_extended(shared: &AgentContext, node: &Node) {
     let devices = shared.devices.counts();
     let changes = extended::allocatable_patch(node, |name| devices.iter().any(|(known, ..)| known == name));
+
     if !changes.is_empty()
         && let Err(error) = patch(
             shared,
@@ -292,9 +322,11 @@ async fn label_handlers(shared: &AgentContext, node: &Node) {
         .report
         .handlers
         .clone();
+
     let changes = known
         .map(|known| handlers::labels_patch(node, &known))
         .unwrap_or_default();
+
     if !changes.is_empty()
         && let Err(error) = patch(
             shared,
@@ -311,6 +343,7 @@ async fn label_handlers(shared: &AgentContext, node: &Node) {
 /// Replaces the agent's conditions by the stored ones, which other clients may have changed.
 fn merged(mut status: NodeStatus, node: &Node) -> NodeStatus {
     let stored = node.status.as_ref().and_then(|status| status.conditions.as_ref());
+
     for own in status.conditions.iter_mut().flatten() {
         if let Some(known) = stored
             .into_iter()
@@ -320,6 +353,7 @@ fn merged(mut status: NodeStatus, node: &Node) -> NodeStatus {
             own.clone_from(known);
         }
     }
+
     status
 }
 
@@ -328,6 +362,7 @@ fn merged(mut status: NodeStatus, node: &Node) -> NodeStatus {
 fn own_part(node: &Node, own: &NodeStatus) -> NodeStatus {
     let stored = node.status.clone().unwrap_or_default();
     let is_own = |name: &String| own.capacity.as_ref().is_some_and(|all| all.contains_key(name));
+
     let [capacity, allocatable] = [stored.capacity, stored.allocatable].map(|list| {
         Some(
             list.into_iter()
@@ -336,6 +371,7 @@ fn own_part(node: &Node, own: &NodeStatus) -> NodeStatus {
                 .collect(),
         )
     });
+
     let is_stored = |kind: &String| {
         stored
             .conditions
@@ -343,12 +379,14 @@ fn own_part(node: &Node, own: &NodeStatus) -> NodeStatus {
             .flatten()
             .any(|known| known.type_ == *kind)
     };
+
     let kinds = own
         .conditions
         .iter()
         .flatten()
         .map(|condition| condition.type_.clone())
         .filter(is_stored);
+
     NodeStatus {
         conditions: Some(
             kinds
@@ -372,7 +410,9 @@ fn pod_cidrs(shared: &AgentContext, node: &Node) -> Vec<String> {
     if !shared.options.pod_cidrs.is_empty() {
         return shared.options.pod_cidrs.clone();
     }
+
     let spec = node.spec.clone().unwrap_or_default();
+
     spec.pod_cidrs
         .or(spec.pod_cidr.map(|cidr| vec![cidr]))
         .unwrap_or_default()
@@ -381,13 +421,16 @@ fn pod_cidrs(shared: &AgentContext, node: &Node) -> Vec<String> {
 /// Sends the status. The API server replaces lists and merges conditions by type.
 async fn send(shared: &AgentContext, status: &NodeStatus) -> Result<Node, kube::Error> {
     let mut status = json_tree::to_value(status).map_err(kube::Error::SerdeError)?;
+
     if let (true, Some(status)) = (shared.options.has_cloud_provider, status.as_object_mut()) {
         status.remove("addresses");
     }
+
     // Addresses are merged by type, and a node with two IP families has two addresses of one type.
     if let Some(Value::Array(addresses)) = status.get_mut("addresses") {
         addresses.insert(0, json!({ "$patch": "replace" }));
     }
+
     patch(
         shared,
         "status",
@@ -407,6 +450,7 @@ fn is_ready(status: &NodeStatus) -> bool {
 
 fn announce(shared: &AgentContext, node: &Node, old: &NodeStatus, new: &NodeStatus) {
     let name = &shared.options.node_name;
+
     match (is_ready(old), is_ready(new)) {
         (false, true) => {
             shared.recorder.node(
@@ -418,6 +462,7 @@ fn announce(shared: &AgentContext, node: &Node, old: &NodeStatus, new: &NodeStat
         }
         (true, false) => {
             let message = format!("Node {name} status is now: NodeNotReady");
+
             shared
                 .recorder
                 .node(node, EventType::Normal, "NodeNotReady", message);
@@ -435,42 +480,51 @@ async fn observe(
 ) -> NodeObservation {
     let options = &shared.options;
     let mut not_ready = None;
+
     let is_found = shared
         .support
         .read()
         .expect("no panic while held")
         .report
         .finds("bandwidth");
+
     let has_bandwidth = if shaping::missing_modules().is_empty() {
         is_found
     } else {
         Some(false)
     };
+
     let network = cni::CniNetwork {
         pod_cidrs,
         state_dir: &options.cni_state_dir,
         mtu: options.pod_mtu,
         has_bandwidth,
     };
+
     if let Some(dir) = options.cni_conf_dir.as_ref().filter(|_| !pod_cidrs.is_empty())
         && let Err(error) = conflist.sync(dir, network).await
     {
         not_ready = Some(format!("cannot write the CNI configuration: {error}"));
     }
+
     match shared.runtime.status().await {
         Err(error) => not_ready = Some(format!("container runtime is down: {}", error.message)),
         Ok(status) => {
             let support = RuntimeSupport::of(&status);
             let complaint = complaint(&status.status.unwrap_or_default().conditions);
+
             not_ready =
                 explained(complaint, &support.report, shared.options.cni_conf_dir.as_deref()).or(not_ready);
+
             *shared.support.write().expect("no panic while held") = support;
         }
     }
+
     let not_ready = not_ready.or_else(|| stalled(shared.options.metrics.since_list()?));
     let not_ready = not_ready.or_else(|| shared.options.host_check.as_ref()?.0(is_ready));
     let version = shared.runtime.version().await.unwrap_or_default();
     let node_pressure = shared.node_pressure.borrow().clone();
+
     NodeObservation {
         not_ready: not_ready.or_else(|| {
             node_pressure
@@ -503,10 +557,12 @@ fn complaint(conditions: &[proto::cri::RuntimeCondition]) -> Option<String> {
         ("RuntimeReady", "container runtime"),
         ("NetworkReady", "container runtime network"),
     ];
+
     required.into_iter().find_map(|(kind, what)| {
         let bad = conditions
             .iter()
             .find(|condition| condition.r#type == kind && !condition.status)?;
+
         Some(format!(
             "{what} not ready: {kind}=false reason:{} message:{}",
             bad.reason, bad.message
@@ -522,6 +578,7 @@ fn explained(
     written: Option<&std::path::Path>,
 ) -> Option<String> {
     let Some(written) = written else { return complaint };
+
     match (report.other_networks(written), complaint) {
         (Some(problem), complaint) => complaint.map(|complaint| format!("{complaint}: {problem}")),
         (None, complaint) => report
@@ -542,9 +599,11 @@ mod tests {
             r#type: kind.to_owned(),
             ..RuntimeCondition::default()
         };
+
         let deprecated = bad("ContainerdHasNoDeprecationWarnings");
         assert_eq!(super::complaint(std::slice::from_ref(&deprecated)), None);
         let complaint = super::complaint(&[deprecated, bad("NetworkReady")]).unwrap_or_default();
+
         assert!(
             complaint.starts_with("container runtime network not ready: NetworkReady=false"),
             "{complaint}"
@@ -554,12 +613,15 @@ mod tests {
     #[test]
     fn a_status_that_another_client_has_overwritten_is_noticed() {
         let condition = |kind: &str| json!({"type": kind, "status": "True"});
+
         let own = json!({"capacity": {"cpu": "2"}, "allocatable": {"cpu": "2"}, "conditions": [condition("Ready")],
             "addresses": [{"type": "InternalIP", "address": "10.0.0.1"}]});
+
         let part = |status: &Value| {
             let node = from_value(json!({ "status": status })).expect("a node");
             super::own_part(&node, &from_value(own.clone()).expect("a status"))
         };
+
         for (field, value, is_noticed) in [
             ("addresses", json!([]), true),
             ("allocatable", json!({"cpu": "0"}), true),

@@ -32,6 +32,7 @@ static REQUESTS: ResourceType = ResourceType::namespaced(
     "podcertificaterequests",
     "PodCertificateRequest",
 );
+
 /// The pauses before the reads of a new request. Most signers answer at once, and the pod then starts without a failed mount.
 const PAUSES_MS: [u64; 5] = [50, 150, 300, 500, 1000];
 
@@ -116,10 +117,13 @@ impl PodCertificates {
             source.place.0.to_owned(),
             source.place.1,
         );
+
         let mut progress = self.lock().entry(id.clone()).or_default().clone();
+
         if let Some(issued) = progress.issued.clone().filter(|issued| now < issued.refresh_at) {
             return Ok((issued, None));
         }
+
         let result = match (
             self.obtain(source, &mut progress.open).await.map(Arc::new),
             progress.issued.clone(),
@@ -129,11 +133,13 @@ impl PodCertificates {
                     issued: Some(new.clone()),
                     open: None,
                 };
+
                 Ok((new, None))
             }
             (Err(error), Some(old)) => Ok((old, Some(error))),
             (Err(error), None) => Err(error),
         };
+
         // The pod may have been forgotten meanwhile.
         self.lock().entry(id).and_modify(|known| *known = progress);
         result
@@ -154,15 +160,19 @@ impl PodCertificates {
         {
             return answer(source, request, &status);
         }
+
         let request = &*open.insert(self.create(source).await?);
         let mut status = Value::Null;
+
         for pause in PAUSES_MS {
             tokio::time::sleep(Duration::from_millis(pause)).await;
             status = self.status(source, request).await?.unwrap_or_default();
+
             if !list_at(&status, "conditions").is_empty() {
                 break;
             }
         }
+
         answer(source, request, &status)
     }
 
@@ -174,6 +184,7 @@ impl PodCertificates {
     ) -> Result<Option<Value>, kube::Error> {
         let selector = format!("metadata.name={},spec.nodeName={}", request.name, source.node);
         let query = [("fieldSelector", selector.as_str())];
+
         let mut found = match within(
             SHORT,
             self.client
@@ -184,6 +195,7 @@ impl PodCertificates {
             Err(error) if is_not_found(&error) => return Ok(None),
             listed => listed?.items,
         };
+
         Ok(found
             .pop()
             .filter(|object| str_at(object, "metadata.uid") == request.uid)
@@ -197,26 +209,34 @@ impl PodCertificates {
             projection,
             ..
         } = source;
+
         let namespace = spec::namespace(pod);
+
         let account = spec::spec(pod)
             .service_account_name
             .as_deref()
             .unwrap_or("default");
+
         let of_account: Value = within(
             SHORT,
             self.client
                 .get(&ResourceType::of::<ServiceAccount>(), namespace, account),
         )
         .await?;
+
         let of_node: Value = within(SHORT, self.client.get(&ResourceType::of::<Node>(), "", node)).await?;
         let key_type = projection.key_type.clone();
+
         let generated =
             tokio::task::spawn_blocking(move || generate(&key_type).map_err(|error| error.to_string())).await;
+
         let (key, stub) = generated
             .unwrap_or_else(|error| Err(error.to_string()))
             .map_err(CertificateError::Key)?;
+
         let owner =
             json!({ "apiVersion": "v1", "kind": "Pod", "name": spec::name(pod), "uid": spec::uid(pod) });
+
         let object = json!({
             "apiVersion": REQUESTS.api_version(),
             "kind": "PodCertificateRequest",
@@ -234,9 +254,11 @@ impl PodCertificates {
                 "unverifiedUserAnnotations": projection.user_annotations,
             },
         });
+
         let created = within(LONG, self.client.create(&REQUESTS, (namespace, "", ""), &object))
             .await?
             .metadata;
+
         Ok(OpenRequest {
             name: created.name,
             uid: created.uid,
@@ -256,30 +278,36 @@ fn answer(
     status: &Value,
 ) -> Result<CredentialBundle, CertificateError> {
     let name = request.name.clone();
+
     let Some(condition) = list_at(status, "conditions").first() else {
         return Err(CertificateError::Pending {
             signer: source.projection.signer_name.clone(),
             name,
         });
     };
+
     if condition["type"] != "Issued" {
         let why = format!(
             "{}: {}",
             str_at(condition, "reason"),
             str_at(condition, "message")
         );
+
         return Err(CertificateError::Refused {
             name,
             outcome: str_at(condition, "type").to_owned(),
             why,
         });
     }
+
     let [refresh_at, expires_at] =
         ["beginRefreshAt", "notAfter"].map(|name| str_at(status, name).parse().unwrap_or_default());
+
     let chain = pem::blocks(str_at(status, "certificateChain").as_bytes())
         .iter()
         .map(ToString::to_string)
         .collect();
+
     Ok(CredentialBundle {
         key: request.key.clone(),
         chain,
@@ -299,8 +327,10 @@ fn generate(key_type: &str) -> Result<(String, String), rcgen::Error> {
         "ED25519" => ed25519(),
         _ => Err(rcgen::Error::KeyGenerationUnavailable),
     }?;
+
     let mut empty = CertificateParams::default();
     empty.distinguished_name = DistinguishedName::new();
+
     Ok((
         key.serialize_pem(),
         STANDARD.encode(empty.serialize_request(&key)?.der()),

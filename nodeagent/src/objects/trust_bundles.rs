@@ -78,17 +78,21 @@ impl TrustBundleCache {
     pub async fn anchors(&self, source: &ClusterTrustBundleProjection) -> Result<String, TrustBundleError> {
         let cache = self.cache.get_or_init(|| {
             let cache = Cache::new();
+
             tokio::spawn(cache.follow(
                 self.client.clone(),
                 WatchSource::all(&BUNDLES),
                 self.shutdown.clone(),
             ));
+
             cache
         });
+
         // Also for an optional source: an empty file would replace the certificates that a running pod has.
         tokio::time::timeout(SHORT, cache.synced())
             .await
             .map_err(|_| TrustBundleError::Unlisted)?;
+
         selected(cache, source)
     }
 }
@@ -102,7 +106,9 @@ fn selected(
         .label_selector
         .as_ref()
         .and_then(|selector| json_tree::to_value(selector).ok());
+
     let selector = selector.and_then(|selector| json_tree::from_value::<LabelSelector>(selector).ok());
+
     let bundles = match (&source.name, &source.signer_name, selector) {
         (Some(name), ..) => cache
             .get(&ObjectKey::new("", name))
@@ -115,15 +121,18 @@ fn selected(
             .collect(),
         _ => Vec::new(),
     };
+
     if bundles.is_empty() && source.optional != Some(true) {
         return Err(source
             .name
             .clone()
             .map_or(TrustBundleError::NoMatch, TrustBundleError::NotFound));
     }
+
     let blocks = bundles
         .iter()
         .flat_map(|bundle| pem::blocks(bundle.spec.trust_bundle.as_bytes()));
+
     Ok(blocks
         .map(|block| block.to_string())
         .collect::<BTreeSet<_>>()
@@ -134,13 +143,17 @@ fn selected(
 #[test]
 fn a_source_gets_each_selected_certificate_once() {
     use json_tree::json;
+
     let text = |contents: &[&str]| {
         let blocks = contents
             .iter()
             .map(|one| format!("-----BEGIN CERTIFICATE-----\n{one}\n-----END CERTIFICATE-----\n"));
+
         blocks.into_iter().collect::<Vec<_>>().concat()
     };
+
     let cache = Cache::<ClusterTrustBundle>::new();
+
     for (name, signer, contents) in [
         ("a", "s", ["BBBB", "AAAA"]),
         ("b", "s", ["BBBB", "CCCC"]),
@@ -150,6 +163,7 @@ fn a_source_gets_each_selected_certificate_once() {
         let bundle = json!({ "metadata": { "name": name, "labels": { "is": name } }, "spec": spec });
         cache.insert(json_tree::from_value(bundle).unwrap());
     }
+
     for (source, expected) in [
         (json!({ "name": "c" }), Some(&["DDDD", "EEEE"][..])),
         (

@@ -95,6 +95,7 @@ impl<K: ConfigMapOrSecret> WatchedObjects<K> {
             entries: BTreeMap::new(),
             silent_until: None,
         };
+
         WatchedObjects {
             client,
             state: Arc::new(Mutex::new(state)),
@@ -111,6 +112,7 @@ impl<K: ConfigMapOrSecret> WatchedObjects<K> {
     pub fn forget(&self, pod_uid: &str) {
         let mut state = self.lock();
         state.pods.remove(pod_uid);
+
         state.entries.retain(|_, entry| {
             entry.users.remove(pod_uid);
             !entry.users.is_empty()
@@ -131,6 +133,7 @@ impl<K: ConfigMapOrSecret> WatchedObjects<K> {
             let object = self.read(key).await?;
             return Ok(self.keep(pod_uid, key, object, None));
         };
+
         if !known.is_enough {
             match tokio::time::timeout(PATIENCE, self.read(key)).await {
                 Ok(Ok(object)) => return Ok(self.keep(pod_uid, key, object, Some(position(&known.object)))),
@@ -140,14 +143,18 @@ impl<K: ConfigMapOrSecret> WatchedObjects<K> {
                 Err(_) => self.lock().silent_until = Some(Instant::now() + SILENCE),
             }
         }
+
         let mut state = self.lock();
         let changed = state.pods.get(pod_uid).cloned();
+
         let Some(entry) = state.entries.get_mut(key) else {
             return Ok(known.object.as_deref().cloned());
         };
+
         entry
             .users
             .extend(changed.map(|changed| (pod_uid.to_owned(), changed)));
+
         Ok(entry.object.as_deref().cloned())
     }
 
@@ -158,10 +165,12 @@ impl<K: ConfigMapOrSecret> WatchedObjects<K> {
         let is_user = entry.users.contains_key(pod_uid);
         let is_watched = entry.watch.is_some();
         let is_silent = state.silent_until.is_some_and(|until| Instant::now() < until);
+
         let known = CacheLookup {
             object: entry.object.clone(),
             is_enough: is_silent || (is_user && is_watched),
         };
+
         (is_user || is_watched).then_some(known)
     }
 
@@ -181,28 +190,35 @@ impl<K: ConfigMapOrSecret> WatchedObjects<K> {
     /// when the request began.
     fn keep(&self, pod_uid: &str, key: &ObjectKey, read: Option<Arc<K>>, before: Option<u64>) -> Option<K> {
         let mut state = self.lock();
+
         let Some(changed) = state.pods.get(pod_uid).cloned() else {
             return read.as_deref().cloned();
         };
+
         let watches = state
             .entries
             .values()
             .filter(|entry| entry.watch.is_some())
             .count();
+
         let new = || WatchedEntry {
             object: read.clone(),
             users: BTreeMap::new(),
             watch: None,
         };
+
         let entry = state.entries.entry(key.clone()).or_insert_with(new);
         let may_watch = entry.watch.is_some() || watches < WATCHES_MAX;
         let present = position(&entry.object);
         let is_overtaken = Some(present) != before && present > position(&read);
+
         if !is_overtaken && entry.set(read) {
             // The watch lags behind, and would deliver older states. A new one begins with a list.
             entry.watch = None;
         }
+
         entry.users.insert(pod_uid.to_owned(), changed);
+
         if may_watch && entry.watch.is_none() && !entry.is_immutable() {
             let stop = self.shutdown.child_token();
             let all = self.clone();
@@ -212,16 +228,20 @@ impl<K: ConfigMapOrSecret> WatchedObjects<K> {
             tokio::spawn(::controller_runtime::panics::retrying("object-watch", follow));
             entry.watch = Some(stop.drop_guard());
         }
+
         entry.object.as_deref().cloned()
     }
 
     async fn follow(self, key: ObjectKey, stop: CancellationToken) {
         let selector = format!("metadata.name={}", key.name);
+
         let source = WatchSource::all(&K::resource())
             .namespace(&key.namespace)
             .fields(&selector);
+
         let mut watch = TypedWatcher::<K>::new(self.client.clone(), source);
         let is_it = |object: &K| object.metadata().name.as_ref() == Some(&key.name);
+
         while let Some(event) = stop.run_until_cancelled(watch.next()).await {
             let object = match event {
                 WatcherEvent::Listed(all) if !watch.unreadable().contains_key(&key) => {
@@ -231,12 +251,16 @@ impl<K: ConfigMapOrSecret> WatchedObjects<K> {
                 WatcherEvent::Deleted(object) if is_it(&object) => None,
                 _ => continue,
             };
+
             let mut state = self.lock();
+
             // A watch is replaced under the lock, so an old one cannot write after a newer answer.
             let Some(entry) = state.entries.get_mut(&key).filter(|_| !stop.is_cancelled()) else {
                 return;
             };
+
             entry.set(object.map(Arc::new));
+
             if entry.is_immutable() {
                 entry.watch = None;
             }
@@ -253,9 +277,11 @@ impl<K: ConfigMapOrSecret> WatchedEntry<K> {
     fn set(&mut self, object: Option<Arc<K>>) -> bool {
         let is_change = self.object.as_deref().map(K::metadata) != object.as_deref().map(K::metadata);
         self.object = object;
+
         if is_change {
             self.users.values().for_each(|changed| changed.notify_one());
         }
+
         is_change
     }
 
@@ -269,6 +295,7 @@ fn position<K: ConfigMapOrSecret>(object: &Option<Arc<K>>) -> u64 {
     let version = object
         .as_deref()
         .and_then(|object| object.metadata().resource_version.as_deref());
+
     version.and_then(|version| version.parse().ok()).unwrap_or(0)
 }
 

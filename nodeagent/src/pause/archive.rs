@@ -5,11 +5,13 @@ use sha2::{Digest as _, Sha256};
 
 /// The user and the group of the process, as in upstream's pause image.
 const USER: &str = "65535:65535";
+
 const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") {
     "arm64"
 } else {
     "amd64"
 };
+
 const BLOCK: usize = 512;
 
 /// Returns an image named `name` that contains only `program`.
@@ -36,6 +38,7 @@ fn config(layer: &[u8], entrypoint: &[&str]) -> String {
 pub fn of_files(name: &str, files: &[(&str, u32, &[u8])], entrypoint: &[&str]) -> Vec<u8> {
     let layer = tar(files);
     let config = config(&layer, entrypoint);
+
     let manifest = json!({
         "schemaVersion": 2,
         "mediaType": "application/vnd.oci.image.manifest.v1+json",
@@ -43,12 +46,16 @@ pub fn of_files(name: &str, files: &[(&str, u32, &[u8])], entrypoint: &[&str]) -
         "layers": [descriptor("layer.v1.tar", &layer)],
     })
     .to_string();
+
     let mut entry = descriptor("manifest.v1+json", manifest.as_bytes());
     entry["platform"] = json!({ "os": "linux", "architecture": ARCHITECTURE });
+
     entry["annotations"] =
         json!({ "io.containerd.image.name": name, "org.opencontainers.image.ref.name": name });
+
     let index = json!({ "schemaVersion": 2, "manifests": [entry] }).to_string();
     let blob = |content: &[u8]| format!("blobs/{}", digest(content).replace(':', "/"));
+
     tar(&[
         ("oci-layout", 0o644, br#"{"imageLayoutVersion":"1.0.0"}"#),
         ("index.json", 0o644, index.as_bytes()),
@@ -68,17 +75,20 @@ fn digest(content: &[u8]) -> String {
         .iter()
         .map(|byte| format!("{byte:02x}"))
         .collect();
+
     format!("sha256:{hex}")
 }
 
 /// Packs files, given as name, mode and content. The names have at most 100 bytes.
 fn tar(files: &[(&str, u32, &[u8])]) -> Vec<u8> {
     let mut archive = Vec::new();
+
     for (name, mode, content) in files {
         archive.extend(header(name, *mode, content.len()));
         archive.extend(*content);
         archive.resize(archive.len().next_multiple_of(BLOCK), 0);
     }
+
     // Two empty blocks mark the end.
     archive.resize(archive.len() + 2 * BLOCK, 0);
     archive
@@ -96,6 +106,7 @@ fn header(name: &str, mode: u32, size: usize) -> [u8; BLOCK] {
     put(136, "00000000000");
     put(156, "0");
     put(257, "ustar\x0000");
+
     // The checksum is computed as if its own field contained spaces.
     put(148, "        ");
     let sum: u32 = header.iter().map(|byte| u32::from(*byte)).sum();

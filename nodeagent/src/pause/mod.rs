@@ -30,9 +30,11 @@ pub async fn ensure(runtime: &dyn ContainerRuntime) {
 pub async fn is_built_in(runtime: &dyn ContainerRuntime) -> bool {
     static ID: LazyLock<Option<String>> =
         LazyLock::new(|| program::for_machine(std::env::consts::ARCH).map(|program| archive::id(&program)));
+
     let Ok(Some(name)) = runtime.pause_image().await else {
         return false;
     };
+
     runtime
         .image(name)
         .await
@@ -46,12 +48,15 @@ async fn import(runtime: &dyn ContainerRuntime) -> Result<Option<String>, Runtim
     let Some(name) = runtime.pause_image().await? else {
         return Ok(None);
     };
+
     if runtime.image(name.clone()).await?.is_some() {
         return Ok(None);
     }
+
     let Some(program) = program::for_machine(std::env::consts::ARCH) else {
         return Ok(None);
     };
+
     runtime.import(archive::image(&name, &program)).await?;
     Ok(Some(name))
 }
@@ -64,10 +69,12 @@ mod tests {
     #[tokio::test]
     async fn the_image_is_imported_once() {
         let runtime = FakeRuntime::default();
+
         assert_eq!(
             import(&runtime).await.expect("an import").as_deref(),
             Some("pause:fake")
         );
+
         assert_eq!(runtime.take_calls(), ["import pause:fake"]);
         assert_eq!(import(&runtime).await.expect("a lookup"), None);
         assert!(runtime.take_calls().is_empty());

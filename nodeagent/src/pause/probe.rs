@@ -18,20 +18,26 @@ const POLL_PAUSE: Duration = Duration::from_millis(20);
 /// Imports the image if the runtime does not have it.
 pub async fn provide(runtime: &dyn ContainerRuntime) -> Result<(), String> {
     let find = || runtime.image(IMAGE.to_owned());
+
     let importing = async {
         if find().await.map_err(|error| error.message)?.is_some() {
             return Ok(());
         }
+
         let archive = tokio::task::spawn_blocking(image)
             .await
             .map_err(|error| error.to_string())??;
+
         runtime.import(archive).await.map_err(|error| error.message)?;
+
         // CRI learns of an import through an event.
         while find().await.map_err(|error| error.message)?.is_none() {
             tokio::time::sleep(POLL_PAUSE).await;
         }
+
         Ok(())
     };
+
     let result = tokio::time::timeout(IMPORT_MAX, importing).await;
     result.unwrap_or_else(|_| Err(format!("the import takes longer than {IMPORT_MAX:?}")))
 }
@@ -39,21 +45,27 @@ pub async fn provide(runtime: &dyn ContainerRuntime) -> Result<(), String> {
 fn image() -> Result<Vec<u8>, String> {
     let read =
         |path: &Path| std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()));
+
     let mut contents = Vec::new();
+
     for (name, path) in libraries(&String::from_utf8_lossy(&read(Path::new("/proc/self/maps"))?)) {
         contents.push((name, read(&path)?));
     }
+
     let mut files = vec![("probe", 0o755, PROGRAM)];
+
     files.extend(
         contents
             .iter()
             .map(|(name, content)| (*name, 0o755, content.as_slice())),
     );
+
     // A static build has no loader.
     let start: &[&str] = match contents.iter().any(|(name, _)| *name == LOADER) {
         true => &["/ld.so", "--library-path", "/", "/probe"],
         false => &["/probe"],
     };
+
     Ok(archive::of_files(IMAGE, &files, start))
 }
 
@@ -64,11 +76,13 @@ fn libraries(maps: &str) -> Vec<(&'static str, PathBuf)> {
             .filter_map(|line| line.split_whitespace().nth(5))
             .map(Path::new)
     };
+
     let find = |(name, start): (&'static str, &str)| {
         let path = paths().find(|path| {
             path.file_name()
                 .is_some_and(|file| file.to_string_lossy().starts_with(start))
         })?;
+
         // The mapped file may have a version in its name, and an upgrade may have removed it.
         Some((
             name,
@@ -79,6 +93,7 @@ fn libraries(maps: &str) -> Vec<(&'static str, PathBuf)> {
             },
         ))
     };
+
     [
         (LOADER, "ld-linux"),
         ("libc.so.6", "libc.so"),
@@ -108,17 +123,21 @@ mod tests {
                 .iter()
                 .map(|path| format!("7f00-7f01 r--p 0 fe:00 1  {path}\n"))
                 .collect();
+
             libraries(&maps)
                 .into_iter()
                 .map(|(_, path)| path.display().to_string())
                 .collect::<Vec<_>>()
         };
+
         let debian = [
             "/lib/a/ld-linux-aarch64.so.1",
             "/lib/a/libc.so.6",
             "/lib/a/libgcc_s.so.1",
         ];
+
         assert_eq!(found(&debian), debian);
+
         assert_eq!(
             found(&[
                 "",
@@ -138,6 +157,7 @@ mod tests {
         let report = dir.path().join("report");
         std::fs::write(&program, PROGRAM).expect("a file");
         std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).expect("an executable");
+
         // A process that another test starts can hold the file open for writing for a moment.
         let mut server = loop {
             match Command::new(&program)
@@ -151,11 +171,15 @@ mod tests {
                 started => break started.expect("the program starts"),
             }
         };
+
         let mut port = String::new();
+
         BufReader::new(server.stdout.take().expect("a pipe"))
             .read_line(&mut port)
             .expect("the port");
+
         let connect = |word: &str| format!("connect=127.0.0.1:{}={word}", port.trim());
+
         let ask = |seconds: &str, steps: &[&str]| {
             Command::new(&program)
                 .arg("ask")
@@ -164,12 +188,15 @@ mod tests {
                 .args(steps)
                 .output()
                 .expect("it ends");
+
             std::fs::read_to_string(&report).expect("a report")
         };
+
         let good = ask(
             "60",
             &[&connect("yes"), &connect(""), "resolve=127.0.0.1=127.0.0.1"],
         );
+
         let bad = ask(
             "0",
             &[
@@ -178,11 +205,14 @@ mod tests {
                 &connect("yet"),
             ],
         );
+
         server
             .kill()
             .and_then(|()| server.wait())
             .expect("the server ends");
+
         assert_eq!(good, "done\n");
+
         assert_eq!(
             bad,
             "0 the answer lacks ::1\n1 connection refused\n2 another program answers\ndone\n"

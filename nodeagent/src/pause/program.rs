@@ -42,6 +42,7 @@ fn filter(machine: u16, calls: [u32; 4]) -> Vec<u8> {
     const LITTLE_ENDIAN_64: u32 = 0xc000_0000;
     const FAIL_WITH_EPERM: u32 = 0x0005_0001;
     const ALLOW: u32 = 0x7fff_0000;
+
     // The operation, how many instructions it skips if it is true and if not, and its operand.
     let instructions: [(u16, [u8; 2], u32); 9] = [
         (LOAD, [0, 0], 4),
@@ -54,9 +55,11 @@ fn filter(machine: u16, calls: [u32; 4]) -> Vec<u8> {
         (RETURN, [0, 0], FAIL_WITH_EPERM),
         (RETURN, [0, 0], ALLOW),
     ];
+
     let mut bytes = [instructions.len() as u64, BASE + FILTER + 16]
         .map(u64::to_le_bytes)
         .concat();
+
     for (operation, skips, operand) in instructions {
         bytes.extend(
             operation
@@ -66,6 +69,7 @@ fn filter(machine: u16, calls: [u32; 4]) -> Vec<u8> {
                 .chain(operand.to_le_bytes()),
         );
     }
+
     bytes
 }
 
@@ -76,24 +80,30 @@ fn executable(machine: u16, calls: [u32; 4], code: &[u8]) -> Vec<u8> {
     let entry = FILTER + filter.len() as u64;
     let size = entry + code.len() as u64;
     let mut file = b"\x7fELF\x02\x01\x01\0\0\0\0\0\0\0\0\0".to_vec();
+
     let words = |file: &mut Vec<u8>, words: &[u32]| {
         words.iter().for_each(|word| file.extend(word.to_le_bytes()));
     };
+
     let longs = |file: &mut Vec<u8>, longs: &[u64]| {
         longs.iter().for_each(|long| file.extend(long.to_le_bytes()));
     };
+
     // An executable for `machine`, version 1: entry point, offset of the segment headers, no section headers, no flags.
     file.extend([2, 0]);
     file.extend(machine.to_le_bytes());
     words(&mut file, &[1]);
     longs(&mut file, &[BASE + entry, u64::from(FILE_HEADER), 0]);
     words(&mut file, &[0]);
+
     for half in [FILE_HEADER, SEGMENT_HEADER, SEGMENTS, 0, 0, 0] {
         file.extend(half.to_le_bytes());
     }
+
     // PT_LOAD, readable and executable: offset, addresses, sizes, alignment for pages of up to 64 KiB.
     words(&mut file, &[1, 5]);
     longs(&mut file, &[0, BASE, BASE, size, size, 0x1_0000]);
+
     // PT_GNU_STACK, readable and writable.
     words(&mut file, &[0x6474_e551, 6]);
     longs(&mut file, &[0, 0, 0, 0, 0, 16]);
@@ -212,9 +222,11 @@ mod tests {
         std::fs::write(&file, for_machine(std::env::consts::ARCH).expect("a program")).expect("a file");
         std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o755)).expect("an executable");
         let mut child = Command::new(&file).spawn().expect("the kernel accepts the file");
+
         let status = std::path::Path::new("/proc")
             .join(child.id().to_string())
             .join("status");
+
         // It sleeps only in rt_sigtimedwait.
         while !std::fs::read_to_string(&status)
             .expect("a running process")
@@ -222,16 +234,19 @@ mod tests {
         {
             std::thread::sleep(std::time::Duration::from_millis(1));
         }
+
         let filters = |file: &std::path::Path| -> Option<u32> {
             std::fs::read_to_string(file)
                 .ok()?
                 .lines()
                 .find_map(|line| line.strip_prefix("Seccomp_filters:\t")?.parse().ok())
         };
+
         assert_eq!(
             filters(&status),
             filters("/proc/self/status".as_ref()).map(|inherited| inherited + 1)
         );
+
         let pid = rustix::process::Pid::from_child(&child);
         rustix::process::kill_process(pid, rustix::process::Signal::TERM).expect("a signal");
         assert_eq!(child.wait().expect("an exit status").code(), Some(0));

@@ -67,6 +67,7 @@ impl DevicePlugins {
             .unwrap_or_default()
             .into_iter()
             .map(|(resource, _)| (resource, None));
+
         DevicePlugins {
             offers: watch::Sender::new(known.collect()),
             state,
@@ -77,12 +78,14 @@ impl DevicePlugins {
     pub fn counts(&self) -> Vec<(String, usize, usize)> {
         let count = |(resource, offer): (&String, &Option<DevicePlugin>)| {
             let devices = offer.iter().flat_map(|offer| &offer.stock.devices);
+
             (
                 resource.clone(),
                 devices.clone().count(),
                 devices.filter(|device| device.health == HEALTHY).count(),
             )
         };
+
         self.offers.borrow().iter().map(count).collect()
     }
 
@@ -90,10 +93,12 @@ impl DevicePlugins {
     pub async fn offer(&self, resource: &str) -> Result<DevicePlugin, String> {
         let mut changes = self.offers.subscribe();
         let arrived = changes.wait_for(|all| all.get(resource).is_some_and(Option::is_some));
+
         let all = tokio::time::timeout(ARRIVAL_MAX, arrived)
             .await
             .ok()
             .and_then(Result::ok);
+
         all.and_then(|all| all[resource].clone())
             .ok_or_else(|| format!("the device plugin for {resource} is not running"))
     }
@@ -109,16 +114,21 @@ impl DevicePlugins {
                 let _ = std::fs::remove_file(entry.path());
             }
         }
+
         let listener = match UnixListener::bind(directory.join("kubelet.sock")) {
             Ok(listener) => listener,
             Err(error) => {
                 return tracing::warn!(%error, directory = %directory.display(), "cannot listen for device plugins");
             }
         };
+
         let (sender, mut accepted) = mpsc::channel(PLUGINS_MAX);
+
         let methods: server::UnaryService =
             Arc::new(move |method, request| std::future::ready(register(&method, request, &sender)).boxed());
+
         let mut tasks = FuturesUnordered::new();
+
         loop {
             tokio::select! {
                 Some(()) = tasks.next() => {}
@@ -140,6 +150,7 @@ impl DevicePlugins {
             .watch()
             .await
             .err();
+
         tracing::warn!(resource, error, "device plugin disconnected");
     }
 }
@@ -149,6 +160,7 @@ fn register(method: &str, request: Bytes, accepted: &mpsc::Sender<Register>) -> 
     if method != "/v1beta1.Registration/Register" {
         return Err(server::unknown(method));
     }
+
     let result = Register::decode(request)
         .map_err(|_| "cannot decode the request")
         .and_then(|request| match request.version.as_str() {
@@ -158,6 +170,7 @@ fn register(method: &str, request: Bytes, accepted: &mpsc::Sender<Register>) -> 
             "v1beta1" => Err("the resource name is invalid; it must have the form example.com/name"),
             _ => Err("the only supported version is v1beta1"),
         });
+
     result.map(|()| Vec::new()).map_err(Status::invalid_argument)
 }
 
@@ -165,6 +178,7 @@ impl RegistrationGuard<'_> {
     async fn watch(&self) -> Result<(), String> {
         let RegistrationGuard(devices, resource, socket) = self;
         let mut attempts = 1..ATTEMPTS.0;
+
         let wishes: Wishes = loop {
             match socket
                 .call("/v1beta1.DevicePlugin/GetDevicePluginOptions", &())
@@ -174,23 +188,29 @@ impl RegistrationGuard<'_> {
                 answer => break answer?,
             }
         };
+
         devices.state.put(resource, Some(&ResourceRecord)).await?;
         let text = |status: Status| status.message().to_owned();
+
         let mut lists =
             grpc::server_streaming(socket.0.clone(), "/v1beta1.DevicePlugin/ListAndWatch", Vec::new())
                 .await
                 .map_err(text)?;
+
         tracing::info!(resource, "device plugin registered");
+
         while let Some(list) = lists.message().await.map_err(text)? {
             let offer = DevicePlugin {
                 socket: Arc::clone(socket),
                 wishes,
                 stock: Arc::new(grpc::decode(list).map_err(text)?),
             };
+
             devices
                 .offers
                 .send_modify(|all| drop(all.insert((*resource).to_owned(), Some(offer))));
         }
+
         Ok(())
     }
 }
@@ -198,6 +218,7 @@ impl RegistrationGuard<'_> {
 impl Drop for RegistrationGuard<'_> {
     fn drop(&mut self) {
         let is_own = |offer: &mut DevicePlugin| Arc::ptr_eq(&offer.socket, &self.2);
+
         self.0.offers.send_if_modified(|all| {
             all.get_mut(self.1)
                 .and_then(|offer| offer.take_if(is_own))

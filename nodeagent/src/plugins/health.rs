@@ -75,6 +75,7 @@ impl DeviceHealthCache {
     pub fn of(&self, driver: &str, device: &DeviceName) -> DeviceHealth {
         let reports = self.reports.borrow();
         let mut streams = reports.iter().rev().filter(|((name, _), _)| name == driver);
+
         streams
             .find_map(|(_, devices)| devices.get(device))
             .cloned()
@@ -92,6 +93,7 @@ impl DeviceHealthCache {
 
     fn stream(&self, driver: &str) -> HealthStream<'_> {
         let key = (driver.to_owned(), self.streams.fetch_add(1, Ordering::Relaxed));
+
         HealthStream {
             health: self,
             key,
@@ -103,17 +105,21 @@ impl DeviceHealthCache {
 impl HealthStream<'_> {
     async fn read(mut self, channel: Channel) -> Result<(), tonic::Status> {
         let mut responses = grpc::server_streaming(channel, METHOD, Vec::new()).await?;
+
         loop {
             let expiry = self.devices.values().map(|(_, until)| *until).min();
+
             let next = match expiry {
                 Some(expiry) => tokio::time::timeout_at(expiry, responses.message()).await.ok(),
                 None => Some(responses.message().await),
             };
+
             let response = match next.transpose()? {
                 Some(Some(bytes)) => grpc::decode(bytes)?,
                 Some(None) => return Ok(()),
                 None => WatchResourcesResponse::default(),
             };
+
             self.update(response, Instant::now());
         }
     }
@@ -128,33 +134,41 @@ impl HealthStream<'_> {
         } in response.devices
         {
             let DeviceIdentifier { pool, name } = device.unwrap_or_default();
+
             let health = match health {
                 1 => "Healthy",
                 2 => "Unhealthy",
                 _ => "Unknown",
             };
+
             if message.len() > MESSAGE_MAX {
                 let end = (0..=MESSAGE_MAX - 3)
                     .rfind(|end| message.is_char_boundary(*end))
                     .unwrap_or(0);
+
                 message.replace_range(end.., "...");
             }
+
             let seconds = if valid_seconds > 0 {
                 u32::try_from(valid_seconds).unwrap_or(u32::MAX)
             } else {
                 VALID_SECONDS
             };
+
             self.devices.insert(
                 (pool, name),
                 ((health, message), now + Duration::from_secs(seconds.into())),
             );
         }
+
         self.devices.retain(|_, (_, until)| now < *until);
+
         let valid: BTreeMap<_, _> = self
             .devices
             .iter()
             .map(|(name, (health, _))| (name.clone(), health.clone()))
             .collect();
+
         self.health.reports.send_if_modified(|all| {
             let is_new = all.get(&self.key) != Some(&valid);
             all.insert(self.key.clone(), valid);
@@ -180,6 +194,7 @@ mod tests {
             pool: "p".into(),
             name: "d".into(),
         });
+
         WatchResourcesResponse {
             devices: vec![DeviceHealthMessage {
                 device,
@@ -196,6 +211,7 @@ mod tests {
         let start = Instant::now();
         let device = ("p".to_owned(), "d".to_owned());
         let mut stream = health.stream("x.io");
+
         for (second, response, expected) in [
             (0, response(1, 0, ""), "Healthy"),
             (29, WatchResourcesResponse::default(), "Healthy"),
@@ -206,6 +222,7 @@ mod tests {
             stream.update(response, start + Duration::from_secs(second));
             assert_eq!(health.of("x.io", &device).0, expected, "{second}");
         }
+
         assert_eq!(health.of("y.io", &device).0, "Unknown");
         let mut newer = health.stream("x.io");
         newer.update(response(1, 0, "fine"), start);
@@ -222,10 +239,12 @@ mod tests {
         let now = Instant::now();
         let mut stream = health.stream("x.io");
         stream.update(response(2, 0, &"°".repeat(600)), now);
+
         assert_eq!(
             health.of("x.io", &("p".into(), "d".into())).1,
             "°".repeat(510) + "..."
         );
+
         let changes = health.reports.subscribe();
         stream.update(response(2, 0, &"°".repeat(600)), now);
         assert!(!changes.has_changed().unwrap());

@@ -94,10 +94,12 @@ impl PluginRegistry {
     pub async fn find(&self, kind: &str, name: &str) -> Option<RegisteredPlugin> {
         let is_it = |plugin: &RegisteredPlugin| plugin.identity.kind == kind && plugin.identity.name == name;
         let mut changes = self.0.subscribe();
+
         let all = tokio::time::timeout(ARRIVAL_MAX, changes.wait_for(|all| all.iter().any(is_it)))
             .await
             .ok()?
             .ok()?;
+
         all.iter().rfind(|plugin| is_it(plugin)).cloned()
     }
 }

@@ -43,13 +43,16 @@ pub fn admit_sysctls(pod: &Pod, allowed: &[String]) -> Result<(), PodFailure> {
 /// Rejects a pod whose node selector or required node affinity does not match the node.
 pub fn admit_affinity(pod: &Pod, node: NodeIdentity<'_>) -> Result<(), PodFailure> {
     let spec = spec::spec(pod);
+
     let declared = spec
         .affinity
         .as_ref()
         .and_then(|affinity| affinity.node_affinity.as_ref());
+
     let affinity: NodeAffinity = json_tree::to_value(declared)
         .and_then(json_tree::from_value)
         .unwrap_or_default();
+
     let allows = affinity.allows(&spec.node_selector.clone().unwrap_or_default(), node);
     if allows { Ok(()) } else { Err(wrong_node()) }
 }
@@ -63,17 +66,21 @@ pub fn admit_taints(pod: &Pod, taints: &[Taint]) -> Result<(), PodFailure> {
             .flatten()
             .any(|one| tolerates(one, taint))
     };
+
     if spec::is_static(pod) || taints.iter().all(is_tolerated) {
         return Ok(());
     }
+
     let message = "Predicate TaintToleration failed: node(s) had taints that the pod didn't tolerate";
     Err(refusal(PodFailureReason::TaintToleration, message.into()))
 }
 
 fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     let covers = |own: Option<&str>, of_taint: &str| own.is_none_or(|own| own.is_empty() || own == of_taint);
+
     let is_equal =
         toleration.value.as_deref().unwrap_or_default() == taint.value.as_deref().unwrap_or_default();
+
     covers(toleration.effect.as_deref(), &taint.effect)
         && covers(toleration.key.as_deref(), &taint.key)
         && (toleration.operator.as_deref() == Some("Exists") || is_equal)
@@ -85,18 +92,23 @@ pub fn admit_storage(pod: &Pod, others: &[Arc<Pod>], facts: &HostFacts) -> Resul
     let wanted = requests(pod);
     let disk = (facts.disk_bytes > 0).then(|| ("ephemeral-storage", facts.allocatable_disk()));
     let pages = HUGE_PAGES.map(|name| (name, facts.huge_pages.get(name).copied().unwrap_or(0)));
+
     for (name, capacity) in disk.into_iter().chain(pages) {
         let Some(wanted) = resources::whole(wanted.as_ref(), name).map(i128::from) else {
             continue;
         };
+
         let used = others
             .iter()
             .filter_map(|other| resources::whole(requests(other).as_ref(), name));
+
         let used: i128 = used.map(i128::from).sum();
+
         if used + wanted > i128::from(capacity) {
             return Err(out_of(name, wanted, used, capacity.into()));
         }
     }
+
     Ok(())
 }
 
@@ -113,15 +125,18 @@ pub fn admit<'a>(
     labels: &std::collections::BTreeMap<String, String>,
 ) -> Result<(), PodFailure> {
     let selector = spec::spec(pod).node_selector.iter().flatten();
+
     if selector
         .into_iter()
         .any(|(key, value)| labels.get(key) != Some(value))
     {
         return Err(wrong_node());
     }
+
     let mut used = PodTotals::default();
     let mut count = 0;
     let mut has_free_ports = true;
+
     for other in others {
         let totals = resources::totals(other);
         used.cpu_request += totals.cpu_request;
@@ -129,13 +144,17 @@ pub fn admit<'a>(
         count += 1;
         has_free_ports &= !host_ports(pod).any(|port| host_ports(other).any(|taken| collide(port, taken)));
     }
+
     let wanted = resources::totals(pod);
+
     if count + 1 > capacity.pods {
         return Err(out_of("pods", 1, count as i128, capacity.pods as i128));
     }
+
     if wanted.cpu_request > 0 && used.cpu_request + wanted.cpu_request > capacity.cpu {
         return Err(out_of("cpu", wanted.cpu_request, used.cpu_request, capacity.cpu));
     }
+
     if wanted.memory_request > 0 && used.memory_request + wanted.memory_request > capacity.memory {
         return Err(out_of(
             "memory",
@@ -144,11 +163,14 @@ pub fn admit<'a>(
             capacity.memory,
         ));
     }
+
     if !has_free_ports {
         let message =
             "Predicate NodePorts failed: node(s) didn't have free ports for the requested pod ports";
+
         return Err(refusal(PodFailureReason::NodePorts, message.into()));
     }
+
     Ok(())
 }
 
@@ -159,10 +181,13 @@ fn host_ports(pod: &Pod) -> impl Iterator<Item = HostPort<'_>> {
     let sidecars = spec::init_containers(pod)
         .iter()
         .filter(|container| spec::is_sidecar(container));
+
     let containers = spec::main_containers(pod).iter().chain(sidecars);
     let ports = containers.flat_map(|container| container.ports.iter().flatten());
+
     ports.filter_map(|port| {
         let address = port.host_ip.as_deref().unwrap_or_default();
+
         Some((
             address,
             port.protocol.as_deref().unwrap_or("TCP"),
@@ -180,6 +205,7 @@ fn out_of(resource: &'static str, wanted: i128, used: i128, capacity: i128) -> P
     let message = format!(
         "Node didn't have enough resource: {resource}, requested: {wanted}, used: {used}, capacity: {capacity}"
     );
+
     refusal(PodFailureReason::OutOf(resource), message)
 }
 
@@ -205,22 +231,28 @@ mod tests {
             memory: 1 << 30,
             pods: 3,
         };
+
         let none = std::collections::BTreeMap::new();
         let others = [pod("1"), pod("500m")];
         assert_eq!(admit(&pod("500m"), &others, capacity, &none), Ok(()));
         let refused = admit(&pod("501m"), &others, capacity, &none).expect_err("too much");
         assert_eq!(refused.reason.to_string(), "OutOfcpu");
+
         assert_eq!(
             refused.message,
             "Node didn't have enough resource: cpu, requested: 501, used: 1500, capacity: 2000"
         );
+
         let mut heavy = pod("500m");
         let overhead = json!({"cpu": "1m"});
+
         heavy.spec.as_mut().expect("a specification").overhead =
             json_tree::from_value(overhead).expect("a list");
+
         let refused = admit(&heavy, &others, capacity, &none).expect_err("too much with its overhead");
         assert_eq!(refused.reason.to_string(), "OutOfcpu");
         let three = [pod("0"), pod("0"), pod("0")];
+
         assert_eq!(
             admit(&pod("0"), &three, capacity, &none)
                 .expect_err("too many")
@@ -234,17 +266,22 @@ mod tests {
     fn a_port_of_the_node_is_used_once() {
         let pod = |address: &str, protocol: &str, port: u16| -> Pod {
             let port = json!({"containerPort": 1, "hostPort": port, "hostIP": address, "protocol": protocol});
+
             json_tree::from_value(json!({"metadata": {"name": "p"}, "spec": {"containers": [
                 {"name": "c", "ports": [port]}]}}))
             .expect("a valid pod")
         };
+
         let none = std::collections::BTreeMap::new();
+
         let capacity = NodeCapacity {
             cpu: 2000,
             memory: 1 << 30,
             pods: 3,
         };
+
         let others = [pod("127.0.0.1", "TCP", 80), pod("", "UDP", 53)];
+
         for accepted in [
             pod("127.0.0.2", "TCP", 80),
             pod("127.0.0.1", "UDP", 80),
@@ -252,6 +289,7 @@ mod tests {
         ] {
             assert_eq!(admit(&accepted, &others, capacity, &none), Ok(()));
         }
+
         for rejected in [
             pod("", "TCP", 80),
             pod("127.0.0.1", "TCP", 80),
@@ -274,21 +312,26 @@ mod tests {
             huge_pages: [("hugepages-2Mi".into(), 10)].into(),
             ..HostFacts::default()
         };
+
         let capacity = NodeCapacity {
             cpu: 0,
             memory: 10,
             pods: 3,
         };
+
         for name in ["memory", "ephemeral-storage", "hugepages-2Mi"] {
             let other = Arc::new(requesting(name, "6"));
+
             let reason = |amount| {
                 let pod = requesting(name, amount);
                 let stored = admit_storage(&pod, std::slice::from_ref(&other), &facts);
+
                 stored
                     .and(admit(&pod, [other.as_ref()], capacity, &Default::default()))
                     .err()
                     .map(|why| why.reason)
             };
+
             assert_eq!(
                 (reason("4"), reason("5")),
                 (None, Some(PodFailureReason::OutOf(name)))
@@ -304,6 +347,7 @@ mod tests {
             effect: "NoExecute".into(),
             time_added: None,
         };
+
         for (toleration, is_admitted) in [
             (json!({"operator": "Exists"}), true),
             (

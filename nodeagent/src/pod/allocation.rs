@@ -34,13 +34,16 @@ impl PendingResizes {
     /// Returns the pod with its allocated resources. If it wants others, they wait.
     pub fn hold(&mut self, pod: Pod, allocated: &Pod) -> Pod {
         let uid = spec::uid(&pod);
+
         if is_same(&pod, allocated) || spec::is_deleting(&pod) || spec::is_finished(&pod) {
             self.pods.remove(uid);
             return pod;
         }
+
         let held = with_resources(&pod, allocated);
         self.count += 1;
         let age = self.pods.get(uid).map_or(self.count, |before| before.age);
+
         self.pods.insert(
             uid.to_owned(),
             PendingResize {
@@ -49,6 +52,7 @@ impl PendingResizes {
                 pod,
             },
         );
+
         held
     }
 
@@ -66,12 +70,16 @@ impl PendingResizes {
     /// priority, class and age.
     pub fn in_order(&self) -> Vec<Pod> {
         let mut all: Vec<&PendingResize> = self.pods.values().collect();
+
         all.sort_by_key(|wanted| {
             let before = resources::totals(&wanted.allocated);
             let after = resources::totals(&wanted.pod);
+
             let grows =
                 after.cpu_request > before.cpu_request || after.memory_request > before.memory_request;
+
             let priority = spec::spec(&wanted.pod).priority.unwrap_or(0);
+
             (
                 grows,
                 Reverse(priority),
@@ -79,6 +87,7 @@ impl PendingResizes {
                 wanted.age,
             )
         });
+
         all.into_iter().map(|wanted| wanted.pod.clone()).collect()
     }
 }
@@ -88,6 +97,7 @@ pub fn of_status(pod: &Pod) -> Pod {
     let mut found = pod.clone();
     let Some(status) = &pod.status else { return found };
     let Some(spec) = &mut found.spec else { return found };
+
     if let (Some(own), Some(reported)) = (&mut spec.resources, &status.resources) {
         for (own, reported) in [
             (&mut own.requests, &reported.requests),
@@ -100,11 +110,14 @@ pub fn of_status(pod: &Pod) -> Pod {
             }
         }
     }
+
     for container in resizable(spec) {
         let mut statuses = spec::container_statuses(status);
+
         let Some(reported) = statuses.find(|status| status.name == container.name) else {
             continue;
         };
+
         // The node allocates the requests before the limits of the running container follow.
         if let (Some(resources), Some(requests)) = (&reported.resources, &reported.allocated_resources) {
             container.resources = Some(ResourceRequirements {
@@ -113,6 +126,7 @@ pub fn of_status(pod: &Pod) -> Pod {
             });
         }
     }
+
     found
 }
 
@@ -129,8 +143,10 @@ fn is_same(a: &Pod, b: &Pod) -> bool {
     let of = |pod: &Pod| {
         let containers =
             spec::containers(pod).map(|(_, container)| resources::amounts(pod, container.resources.as_ref()));
+
         (resources::totals(pod), containers.collect::<Vec<_>>())
     };
+
     of(a) == of(b)
 }
 
@@ -139,6 +155,7 @@ fn with_resources(pod: &Pod, from: &Pod) -> Pod {
     let mut pod = pod.clone();
     let Some(spec) = &mut pod.spec else { return pod };
     spec.resources.clone_from(&spec::spec(from).resources);
+
     for container in spec
         .init_containers
         .iter_mut()
@@ -149,6 +166,7 @@ fn with_resources(pod: &Pod, from: &Pod) -> Pod {
             container.resources.clone_from(&allocated.resources);
         }
     }
+
     pod
 }
 
@@ -173,9 +191,11 @@ mod tests {
         let mut waiting = PendingResizes::default();
         assert_eq!(cpu(&waiting.hold(pod("a", "2", 0), &pod("a", "1", 0))), 1000);
         assert_eq!(cpu(&waiting.take("a").expect("it waits")), 2000);
+
         // Other spellings of the same amount are no resize.
         waiting.hold(pod("a", "1000m", 0), &pod("a", "1", 0));
         assert!(waiting.take("a").is_none());
+
         // Neither is a resize that is undone before it is accepted.
         waiting.hold(pod("a", "2", 0), &pod("a", "1", 0));
         waiting.hold(pod("a", "1", 0), &pod("a", "1", 0));
@@ -185,6 +205,7 @@ mod tests {
     #[test]
     fn shrinking_pods_come_first_and_then_important_ones() {
         let mut waiting = PendingResizes::default();
+
         for (uid, wanted, priority) in [
             ("old", "2", 0),
             ("new", "2", 0),
@@ -193,19 +214,23 @@ mod tests {
         ] {
             waiting.hold(pod(uid, wanted, priority), &pod(uid, "1", priority));
         }
+
         let order: Vec<String> = waiting
             .in_order()
             .iter()
             .map(|pod| spec::uid(pod).to_owned())
             .collect();
+
         assert_eq!(order, ["less", "important", "old", "new"]);
     }
 
     #[test]
     fn a_new_agent_reads_the_allocation_from_the_status() {
         let mut resized = pod("a", "2", 0);
+
         let status = json!({"containerStatuses": [{"name": "c", "image": "", "imageID": "", "ready": true,
             "restartCount": 0, "allocatedResources": {"cpu": "1"}, "resources": {"requests": {"cpu": "1"}}}]});
+
         resized.status = Some(json_tree::from_value(status).expect("a valid status"));
         assert_eq!(cpu(&of_status(&resized)), 1000);
     }

@@ -17,6 +17,7 @@ const ANNOTATIONS: [&str; 2] = [
     "kubernetes.io/ingress-bandwidth",
     "kubernetes.io/egress-bandwidth",
 ];
+
 /// The bits per second that runtimes accept.
 const RATES: RangeInclusive<i64> = 1_000..=1_000_000_000_000_000;
 
@@ -28,18 +29,23 @@ pub async fn check(shared: &AgentContext, pod: &Pod) -> Result<(), String> {
     else {
         return Ok(());
     };
+
     let lacking;
+
     let why = if spec::host_network(pod) {
         "the pod uses the network of its host"
     } else {
         validate(pod)?;
+
         // The status that the agent has may be older than the last change of the CNI configuration.
         match RuntimeReport::of(&shared.runtime.status().await.unwrap_or_default()).limits_bandwidth {
             Some(true) => return Ok(()),
             _ if shared.options.cni_conf_dir.is_some() && !shaping::missing_modules().is_empty() => {
                 let modules = shaping::missing_modules().join(", ");
+
                 lacking =
                     format!("the kernel lacks the modules {modules}; install them, and restart kontiki");
+
                 &lacking
             }
             Some(false) if shared.options.cni_conf_dir.is_some() => {
@@ -53,10 +59,13 @@ pub async fn check(shared: &AgentContext, pod: &Pod) -> Result<(), String> {
             }
         }
     };
+
     let message = format!("The node cannot guarantee the limit in {name}: {why}");
+
     shared
         .recorder
         .pod(pod, EventType::Warning, "BandwidthNotLimited", message);
+
     Ok(())
 }
 
@@ -70,6 +79,7 @@ fn validate(pod: &Pod) -> Result<(), String> {
             ));
         }
     }
+
     Ok(())
 }
 
@@ -85,7 +95,9 @@ mod tests {
             let pod = json!({"metadata": {"annotations": {"kubernetes.io/egress-bandwidth": text}}});
             validate(&json_tree::from_value(pod).expect("a pod")).is_ok()
         };
+
         assert_eq!(["1k", "10M", "1.5Gi", "1P"].map(is_valid), [true; 4]);
+
         assert_eq!(
             ["", "999", "10m", "-1M", "2P", "10Mbit"].map(is_valid),
             [false; 6]

@@ -71,7 +71,9 @@ pub fn conditions(
         true => ConditionState::yes("PodReadyToStartContainers"),
         false => ConditionState::no("PodReadyToStartContainers", "", String::new()),
     };
+
     let containers_ready = containers_ready(pod, statuses, phase);
+
     let verdicts = [
         sandbox,
         initialized(pod, statuses, phase),
@@ -79,7 +81,9 @@ pub fn conditions(
         containers_ready,
         ConditionState::yes("PodScheduled"),
     ];
+
     let resetting = reset::is_possible(pod).then(|| resetting(phase, facts.resetting));
+
     verdicts
         .into_iter()
         .chain(resetting)
@@ -89,6 +93,7 @@ pub fn conditions(
 
 fn resetting(phase: &str, resetting: bool) -> ConditionState {
     let no = |reason| ConditionState::no(reset::CONDITION, reason, String::new());
+
     match (phase, resetting) {
         ("Succeeded", _) => no("PodCompleted"),
         ("Failed", _) => no("PodFailed"),
@@ -106,11 +111,14 @@ fn condition(pod: &Pod, verdict: ConditionState, old: &[PodCondition], now: Time
         OWNED.contains(&verdict.kind),
         "the agent sets only conditions that it owns"
     );
+
     let status = if verdict.status { "True" } else { "False" };
     let before = old.iter().find(|condition| condition.type_ == verdict.kind);
+
     let unchanged = before
         .filter(|before| before.status == status)
         .and_then(|before| before.last_transition_time.clone());
+
     PodCondition {
         type_: verdict.kind.to_owned(),
         status: status.to_owned(),
@@ -134,6 +142,7 @@ fn initialized(pod: &Pod, statuses: &[ContainerStatus], phase: &str) -> Conditio
     const KIND: &str = "Initialized";
     let mut unknown = Vec::new();
     let mut incomplete = Vec::new();
+
     for container in spec::init_containers(pod) {
         match find(statuses, &container.name) {
             None => unknown.push(container.name.as_str()),
@@ -142,16 +151,19 @@ fn initialized(pod: &Pod, statuses: &[ContainerStatus], phase: &str) -> Conditio
             Some(_) => incomplete.push(container.name.as_str()),
         }
     }
+
     if phase == "Succeeded" && unknown.is_empty() {
         return ConditionState {
             reason: "PodCompleted",
             ..ConditionState::yes(KIND)
         };
     }
+
     let any_main_started = spec::main_containers(pod)
         .iter()
         .filter_map(|container| find(statuses, &container.name))
         .any(has_started_once);
+
     match lacking(&unknown, "incomplete", &incomplete) {
         Some(message) if !any_main_started => ConditionState::no(KIND, "ContainersNotInitialized", message),
         _ => ConditionState::yes(KIND),
@@ -160,6 +172,7 @@ fn initialized(pod: &Pod, statuses: &[ContainerStatus], phase: &str) -> Conditio
 
 fn has_started_once(status: &ContainerStatus) -> bool {
     let state = status.state.as_ref();
+
     status.started == Some(true)
         || state.is_some_and(|state| state.running.is_some() || state.terminated.is_some())
         || status
@@ -170,11 +183,14 @@ fn has_started_once(status: &ContainerStatus) -> bool {
 
 fn containers_ready(pod: &Pod, statuses: &[ContainerStatus], phase: &str) -> ConditionState {
     const KIND: &str = "ContainersReady";
+
     let sidecars = spec::init_containers(pod)
         .iter()
         .filter(|container| spec::is_sidecar(container));
+
     let mut unknown = Vec::new();
     let mut unready = Vec::new();
+
     for container in sidecars.chain(spec::main_containers(pod)) {
         match find(statuses, &container.name) {
             None => unknown.push(container.name.as_str()),
@@ -182,6 +198,7 @@ fn containers_ready(pod: &Pod, statuses: &[ContainerStatus], phase: &str) -> Con
             Some(_) => unready.push(container.name.as_str()),
         }
     }
+
     match phase {
         "Succeeded" if unknown.is_empty() => ConditionState::no(KIND, "PodCompleted", String::new()),
         "Failed" => ConditionState::no(KIND, "PodFailed", String::new()),
@@ -196,30 +213,37 @@ fn lacking(unknown: &[&str], adjective: &str, names: &[&str]) -> Option<String> 
     let part = |adjective: &str, names: &[&str]| {
         (!names.is_empty()).then(|| format!("containers with {adjective} status: [{}]", names.join(" ")))
     };
+
     let parts: Vec<String> = [part("unknown", unknown), part(adjective, names)]
         .into_iter()
         .flatten()
         .collect();
+
     (!parts.is_empty()).then(|| parts.join(", "))
 }
 
 fn ready(pod: &Pod, containers_ready: &ConditionState) -> ConditionState {
     const KIND: &str = "Ready";
+
     if !containers_ready.status {
         return ConditionState {
             kind: KIND,
             ..containers_ready.clone()
         };
     }
+
     let present = pod
         .status
         .as_ref()
         .and_then(|status| status.conditions.as_deref())
         .unwrap_or_default();
+
     let gates = spec::spec(pod).readiness_gates.iter().flatten();
+
     let failures: Vec<String> = gates
         .filter_map(|gate| {
             let kind = &gate.condition_type;
+
             match present.iter().find(|condition| condition.type_ == *kind) {
                 None => Some(format!(
                     "corresponding condition of pod readiness gate {kind:?} does not exist."
@@ -232,8 +256,10 @@ fn ready(pod: &Pod, containers_ready: &ConditionState) -> ConditionState {
             }
         })
         .collect();
+
     if failures.is_empty() {
         return ConditionState::yes(KIND);
     }
+
     ConditionState::no(KIND, "ReadinessGatesNotReady", failures.join(", "))
 }

@@ -17,11 +17,14 @@ const SIZE_MAX: u64 = 1 << 20;
 /// links are followed inside the volume only.
 pub fn read(pod: &Pod, pod_dir: &Path, volume: &str, path: &str) -> Result<Option<String>, String> {
     let volumes = spec::spec(pod).volumes.iter().flatten();
+
     let root = volumes
         .into_iter()
         .find(|other| other.name == volume)
         .and_then(|found| volumes::path(pod_dir, found));
+
     let root = root.ok_or_else(|| format!("cannot find the volume {volume:?} referenced by FileKeyRef"))?;
+
     read_in(&root, path)
         .map_err(|error| format!("cannot read the file {path:?} of volume {volume:?}: {error}"))
 }
@@ -33,22 +36,29 @@ fn read_in(root: &PathBuf, path: &str) -> Result<Option<String>, String> {
         Mode::empty(),
     )
     .map_err(|error| error.to_string())?;
+
     // Without NONBLOCK, a named pipe would block the agent.
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+
     let file = match openat2(directory, path, flags, Mode::empty(), ResolveFlags::IN_ROOT) {
         Err(Errno::NOENT | Errno::NOTDIR) => return Ok(None),
         other => std::fs::File::from(other.map_err(|error| error.to_string())?),
     };
+
     if !file.metadata().is_ok_and(|metadata| metadata.is_file()) {
         return Err("it is not a regular file".into());
     }
+
     let mut bytes = Vec::new();
+
     file.take(SIZE_MAX + 1)
         .read_to_end(&mut bytes)
         .map_err(|error| error.to_string())?;
+
     if bytes.len() as u64 > SIZE_MAX {
         return Err("it is larger than 1 MiB".into());
     }
+
     String::from_utf8(bytes)
         .map(Some)
         .map_err(|_| "it is not UTF-8".into())

@@ -22,8 +22,10 @@ pub async fn run(round: PodSync, actions: Vec<PodAction>) -> Result<(), ActionFa
         if round.cancelled.is_cancelled() {
             return Ok(());
         }
+
         round.act(action).await?;
     }
+
     Ok(())
 }
 
@@ -51,6 +53,7 @@ impl PodSync {
                     .sandboxes
                     .iter()
                     .any(|observed| observed.id == sandbox);
+
                 assert!(exists, "containers start only in an observed sandbox");
                 start::start(self, sandbox, &name, role, attempt).await;
                 Ok(())
@@ -59,13 +62,16 @@ impl PodSync {
             PodAction::Replace(kills) => {
                 for kill in &kills {
                     self.send(WorkerUpdate::Replaced(kill.id.clone()));
+
                     // An exit code of zero must not look like the end of the pod.
                     let waiting = ContainerWaiting {
                         reason: "ContainerCreating".into(),
                         message: String::new(),
                     };
+
                     self.send(WorkerUpdate::Waiting(kill.name.clone(), Some(waiting)));
                 }
+
                 stop::kill_all(self, &kills).await
             }
             PodAction::Resize => {
@@ -111,38 +117,48 @@ impl PodSync {
         let pod_dir = options.pod_dir(spec::uid(pod));
         let logs = options.pod_log_dir(spec::namespace(pod), spec::name(pod), spec::uid(pod));
         let created = crate::tree::private_directory(&pod_dir).and_then(|()| std::fs::create_dir_all(&logs));
+
         let created = match created {
             Ok(()) => self.create_cgroup().await,
             Err(error) => Err(error),
         };
+
         if let Err(error) = created {
             let message = format!("error making pod data directories: {error}");
+
             self.shared
                 .recorder
                 .pod(pod, EventType::Warning, "Failed", message);
+
             self.send(WorkerUpdate::Volumes(
                 self.memory.volumes.after_failure(self.now()),
             ));
+
             return Ok(());
         }
+
         // The handler is recorded now, so that a pod of an earlier agent restarts without the API server.
         if !self.observed.containers.is_empty() {
             self.unless_cancelled(isolation::handler(&self.shared, pod, &self.observed))
                 .await;
         }
+
         // Running containers have their hardware, also while its driver is absent.
         if self.observed.running().next().is_none()
             && self.unless_cancelled(Box::pin(self.get_hardware())).await != Some(true)
         {
             return Ok(());
         }
+
         let downward_values = self.shared.downward_values(pod, &self.ips());
+
         let context = volumes::VolumeSetupContext {
             shared: &self.shared,
             pod_dir: &pod_dir,
             downward_values: &downward_values,
             now: self.now(),
         };
+
         match self.unless_cancelled(volumes::set_up(context, pod)).await {
             Some(Ok(())) => self.send(WorkerUpdate::Volumes(VolumeSetupState::Ready {
                 count: spec::needed_volumes(pod).count(),
@@ -151,9 +167,11 @@ impl PodSync {
                 self.shared
                     .recorder
                     .pod(pod, EventType::Warning, "FailedMount", failure.to_string());
+
                 if failure.is_attach_limit() && self.observed.running().next().is_none() {
                     self.send(WorkerUpdate::AttachLimit(failure.to_string()));
                 }
+
                 self.send(WorkerUpdate::Volumes(match failure.is_locked() {
                     true => VolumeSetupState::while_locked(self.now()),
                     false => self.memory.volumes.after_failure(self.now()),
@@ -161,6 +179,7 @@ impl PodSync {
             }
             None => {}
         }
+
         Ok(())
     }
 
@@ -182,12 +201,15 @@ impl PodSync {
                 return false;
             }
         };
+
         self.shared
             .recorder
             .pod(&self.pod, EventType::Warning, reason, message);
+
         self.send(WorkerUpdate::Volumes(
             self.memory.volumes.after_failure(self.now()),
         ));
+
         false
     }
 
@@ -195,16 +217,19 @@ impl PodSync {
     async fn create_cgroup(&self) -> std::io::Result<()> {
         let is_new = self.observed.containers.is_empty();
         let cgroups = &self.shared.cgroups;
+
         let size = if is_new {
             resources::totals(&self.pod)
         } else {
             PodTotals::default()
         };
+
         if is_new {
             cgroups.set(&self.pod).await?
         } else {
             cgroups.raise(&self.pod).await?
         }
+
         self.send(WorkerUpdate::PodSized(size));
         Ok(())
     }
@@ -213,23 +238,29 @@ impl PodSync {
         let options = &self.shared.options;
         let pod = &self.pod;
         options.metrics.user_namespace(pod, false);
+
         if attempt > 0 {
             let message = "Pod sandbox changed, it will be killed and re-created.";
+
             self.shared
                 .recorder
                 .pod(pod, EventType::Normal, "SandboxChanged", message);
         }
+
         let isolation = match bandwidth::check(&self.shared, pod).await {
             Ok(()) => isolation::of(&self.shared, pod, &self.observed).await,
             Err(why) => Err(why),
         };
+
         let created = match isolation {
             Ok(mut isolation) => {
                 isolation.is_pause_confined = crate::pause::is_built_in(self.shared.runtime.as_ref()).await;
                 let dns = self.dns();
+
                 for (reason, message) in dns.warnings {
                     self.shared.recorder.pod(pod, EventType::Warning, reason, message);
                 }
+
                 let cgroup_parent = self.shared.cgroups.parent(pod);
                 let config = sandbox::config(pod, attempt, dns.config, cgroup_parent, &isolation, options);
                 let created = self.shared.runtime.run_sandbox(config, isolation.handler).await;
@@ -237,17 +268,21 @@ impl PodSync {
             }
             Err(why) => Err(why),
         };
+
         match created {
             Ok(_) => self.send(WorkerUpdate::SandboxRetry(None)),
             Err(error) => {
                 options.metrics.user_namespace(pod, true);
                 let message = format!("Failed to create pod sandbox: {error}");
+
                 self.shared
                     .recorder
                     .pod(pod, EventType::Warning, "FailedCreatePodSandBox", message);
+
                 self.send(WorkerUpdate::SandboxRetry(Some(self.now() + START_RETRY)));
             }
         }
+
         Ok(())
     }
 
@@ -255,21 +290,26 @@ impl PodSync {
         let pod_dir = self.shared.options.pod_dir(spec::uid(&self.pod));
         let shared = &self.shared;
         let uid = spec::uid(&self.pod);
+
         let released = Box::pin(async {
             grant::release(shared, uid).await?;
             claims::release(shared, uid).await?;
+
             volumes::tear_down(shared, uid)
                 .await
                 .map_err(|error| error.to_string())
         });
+
         if let Err(error) = released.await {
             tracing::warn!(
                 pod = spec::full_name(&self.pod),
                 error,
                 "failed to release volumes and devices, retrying"
             );
+
             return Err(ActionFailed);
         }
+
         let runtime = self.shared.runtime.as_ref();
         let released = volumes::image::release(runtime, &pod_dir, spec::uid(&self.pod));
         self.checked("release image volumes", Box::pin(released)).await?;
@@ -285,13 +325,16 @@ impl PodSync {
             self.memory.torn_down,
             "directories are removed only after the volumes are unmounted"
         );
+
         let options = &self.shared.options;
         let pod = &self.pod;
         cleanup::remove_logs(options, spec::uid(pod));
         let removed = volumes::remove(&options.pod_dir(spec::uid(pod)));
+
         if let Err(error) = removed {
             tracing::warn!(pod = spec::full_name(pod), %error, "failed to remove pod directory");
         }
+
         Ok(())
     }
 
@@ -301,6 +344,7 @@ impl PodSync {
             self.shared.runtime.remove_container(id.to_owned()),
         )
         .await?;
+
         let Some(removed) = self
             .observed
             .containers
@@ -309,21 +353,26 @@ impl PodSync {
         else {
             return Ok(());
         };
+
         if let Some(link) = self.log_link(&removed.name, id) {
             let _ = std::fs::remove_file(link);
         }
+
         let runs = || {
             self.observed
                 .containers
                 .iter()
                 .filter(|container| container.name == removed.name)
         };
+
         let newest = runs().map(|run| run.attempt).max().unwrap_or(0);
+
         // The plan removes the runs before this one as well.
         let existing: Vec<u32> = runs()
             .filter(|run| run.attempt > removed.attempt || run.is_running())
             .map(|run| run.attempt)
             .collect();
+
         cleanup::remove_runs(&self.shared.options, &self.pod, &removed.name, newest, &existing);
         Ok(())
     }

@@ -10,6 +10,7 @@ use crate::model::spec;
 
 /// The label that selects the operating system.
 const OS_LABEL: &str = "kubernetes.io/os";
+
 /// The optional features that the node supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NodeFeatures {
@@ -28,37 +29,46 @@ pub fn has_app_armor() -> bool {
 /// Returns upstream's reason and message if the node cannot run the pod as it asks.
 pub fn refusal(pod: &Pod, supported: NodeFeatures) -> Option<PodFailure> {
     let refuse = |reason: PodFailureReason, message: String| Some(PodFailure { reason, message });
+
     let of_label = pod
         .metadata
         .labels
         .as_ref()
         .and_then(|labels| labels.get(OS_LABEL));
+
     if of_label.is_some_and(|name| name != "linux") {
         let message = "Failed to admit pod as the `kubernetes.io/os` label doesn't match node label";
+
         return refuse(
             PodFailureReason::PodOsSelectorNodeLabelDoesNotMatch,
             message.to_owned(),
         );
     }
+
     if spec::spec(pod).os.as_ref().is_some_and(|os| os.name != "linux") {
         let message = "Failed to admit pod as the OS field doesn't match node OS";
         return refuse(PodFailureReason::PodOsNotSupported, message.to_owned());
     }
+
     let context = spec::spec(pod).security_context.as_ref();
     let policy = context.and_then(|context| context.supplemental_groups_policy.as_deref());
+
     if policy == Some("Strict") && !supported.strict_groups {
         let message = "SupplementalGroupsPolicy=Strict is not supported in this node";
+
         return refuse(
             PodFailureReason::SupplementalGroupsPolicyNotSupported,
             message.to_owned(),
         );
     }
+
     if let Some(why) = app_armor(pod, supported.app_armor) {
         return refuse(
             PodFailureReason::AppArmor,
             format!("Cannot enforce AppArmor: {why}"),
         );
     }
+
     None
 }
 
@@ -67,12 +77,15 @@ fn app_armor(pod: &Pod, is_enabled: bool) -> Option<String> {
         .filter_map(|(_, container)| security::app_armor_profile(pod, container))
         .filter(|profile| profile.type_ != "Unconfined")
         .collect();
+
     if profiles.is_empty() {
         return None;
     }
+
     if !is_enabled {
         return Some("AppArmor is not enabled on the host".to_owned());
     }
+
     let is_nameless = |profile: &AppArmorProfile| {
         profile.type_ == "Localhost"
             && profile
@@ -82,6 +95,7 @@ fn app_armor(pod: &Pod, is_enabled: bool) -> Option<String> {
                 .trim()
                 .is_empty()
     };
+
     profiles
         .iter()
         .any(is_nameless)
@@ -97,6 +111,7 @@ mod tests {
         strict_groups: true,
         app_armor: true,
     };
+
     const NONE: NodeFeatures = NodeFeatures {
         strict_groups: false,
         app_armor: false,
@@ -104,10 +119,12 @@ mod tests {
 
     fn check(supported: NodeFeatures, spec: Value, expected: &str) {
         let mut tree = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c"}]}});
+
         tree["spec"]
             .as_object_mut()
             .expect("a map")
             .extend(spec.as_object().expect("a map").clone());
+
         let pod: Pod = json_tree::from_value(tree).expect("a pod");
         let refused = refusal(&pod, supported).map(|forced| format!("{}: {}", forced.reason, forced.message));
         assert_eq!(refused.unwrap_or_default(), expected, "{spec}");
@@ -116,25 +133,31 @@ mod tests {
     #[test]
     fn pods_that_the_node_cannot_run_are_refused_with_upstreams_reason() {
         check(NONE, json!({}), "");
+
         check(
             ALL,
             json!({"os": {"name": "windows"}}),
             "PodOSNotSupported: Failed to admit pod as the OS field doesn't match node OS",
         );
+
         let strict = json!({"securityContext": {"supplementalGroupsPolicy": "Strict"}});
         check(ALL, strict.clone(), "");
+
         check(
             NONE,
             strict,
             "SupplementalGroupsPolicyNotSupported: SupplementalGroupsPolicy=Strict is not supported in this node",
         );
+
         let profile = json!({"securityContext": {"appArmorProfile": {"type": "RuntimeDefault"}}});
         check(ALL, profile.clone(), "");
+
         check(
             NONE,
             profile,
             "AppArmor: Cannot enforce AppArmor: AppArmor is not enabled on the host",
         );
+
         check(
             NONE,
             json!({"securityContext": {"appArmorProfile": {"type": "Unconfined"}}}),

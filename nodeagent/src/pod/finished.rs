@@ -11,16 +11,21 @@ use crate::model::spec::{self, ContainerType};
 pub(super) fn has_finished(pod: &Pod, observed: &RuntimePod, memory: &WorkerState) -> bool {
     let exit_code = |role, container: &Spec| {
         let latest = observed.latest(&container.name)?;
+
         let is_final = latest.state == RuntimeContainerState::Exited
             && !memory.starting.contains(&container.name)
             && !spec::restarts(pod, role, container, latest.exit_code);
+
         is_final.then_some(latest.exit_code)
     };
+
     let inits = spec::init_containers(pod)
         .iter()
         .filter(|container| !spec::is_sidecar(container));
+
     let has_failed =
         |container: &Spec| exit_code(ContainerType::Init, container).is_some_and(|code| code != 0);
+
     spec::main_containers(pod)
         .iter()
         .all(|container| exit_code(ContainerType::Main, container).is_some())

@@ -22,22 +22,27 @@ pub type RuntimeMounts = BTreeMap<String, ImageSpec>;
 pub async fn pull(round: &PodSync, container: &Container) -> Option<PulledImages> {
     let pod_dir = round.shared.options.pod_dir(spec::uid(&round.pod));
     let mut pulled = PulledImages::new();
+
     for (volume, source) in used(round, container) {
         let is_mounted = volumes::path(&pod_dir, volume).is_some_and(|path| {
             // If the mounts cannot be read, mounting will fail and give the reason.
             image::is_mounted(&path).unwrap_or(false)
         });
+
         if is_mounted || pulled.contains_key(&volume.name) {
             continue;
         }
+
         let wanted = RequiredImage {
             pod: &round.pod,
             container: None,
             image: source.reference.as_deref().unwrap_or_default(),
             policy: source.pull_policy.as_deref(),
         };
+
         pulled.insert(volume.name.clone(), pull::ensure(round, container, wanted).await?);
     }
+
     Some(pulled)
 }
 
@@ -46,21 +51,27 @@ pub async fn mount(round: &PodSync, pulled: &PulledImages) -> Result<RuntimeMoun
     let pod_dir = round.shared.options.pod_dir(spec::uid(&round.pod));
     let mut by_runtime = RuntimeMounts::new();
     let volumes = spec::spec(&round.pod).volumes.iter().flatten();
+
     for volume in volumes {
         let Some(pulled) = pulled.get(&volume.name) else {
             continue;
         };
+
         let path = volumes::path(&pod_dir, volume).expect("image volumes have a path");
+
         if !mount_one(round, &volume.name, pulled, &path).await? {
             let reference = volume.image.as_ref().and_then(|source| source.reference.clone());
+
             let image = ImageSpec {
                 image: pulled.id.clone(),
                 user_specified_image: reference.unwrap_or_default(),
                 ..ImageSpec::default()
             };
+
             by_runtime.insert(volume.name.clone(), image);
         }
     }
+
     Ok(by_runtime)
 }
 
@@ -69,6 +80,7 @@ async fn mount_one(round: &PodSync, volume: &str, pulled: &Image, path: &Path) -
     let failed = |error: String| format!("ImageVolumeMountFailed: volume {volume:?}: {error}");
     let key = image::key(spec::uid(&round.pod), volume);
     let files = round.shared.runtime.image_files(pulled.id.clone(), key).await;
+
     match files.map_err(|error| failed(error.message))? {
         Some(files) => image::mount(path, &files)
             .map(|()| true)
@@ -83,6 +95,7 @@ fn used<'a>(
 ) -> impl Iterator<Item = (&'a k8s_openapi::api::core::v1::Volume, &'a ImageVolumeSource)> {
     let mounts = container.volume_mounts.as_deref().unwrap_or_default();
     let volumes = spec::spec(&round.pod).volumes.iter().flatten();
+
     volumes
         .filter(|volume| mounts.iter().any(|mount| mount.name == volume.name))
         .filter_map(|volume| Some((volume, volume.image.as_ref()?)))

@@ -30,13 +30,16 @@ static ASSIGNING: Mutex<()> = Mutex::new(());
 /// Returns the isolation of a pod, or the reason why the node cannot provide it.
 pub async fn of(shared: &AgentContext, pod: &Pod, observed: &RuntimePod) -> Result<PodIsolation, String> {
     let handler = handler(shared, pod, observed).await?;
+
     let (namespaces, recursive_read_only) = {
         let support = shared.support.read().expect("no panic while held");
+
         (
             support.user_namespaces(&handler),
             support.recursive_read_only(&handler),
         )
     };
+
     let first_user = match spec::spec(pod).host_users {
         Some(false) if !namespaces => return Err(unsupported(&handler)),
         Some(false) => {
@@ -46,6 +49,7 @@ pub async fn of(shared: &AgentContext, pod: &Pod, observed: &RuntimePod) -> Resu
         }
         _ => None,
     };
+
     Ok(PodIsolation {
         handler,
         first_user,
@@ -59,6 +63,7 @@ fn unsupported(handler: &str) -> String {
         "" => "runtime".to_owned(),
         handler => format!("RuntimeClass handler {handler:?}"),
     };
+
     format!("can't set `spec.hostUsers: false`, {who} does not support user namespaces")
 }
 
@@ -72,27 +77,34 @@ pub async fn handler(shared: &AgentContext, pod: &Pod, observed: &RuntimePod) ->
     else {
         return Ok(String::new());
     };
+
     let file = shared.options.pod_dir(spec::uid(pod)).join(HANDLER_FILE);
+
     // The line break shows that the file is complete.
     let recorded = std::fs::read_to_string(&file).unwrap_or_default();
+
     if let Some(handler) = recorded
         .strip_suffix('\n')
         .filter(|_| !observed.containers.is_empty())
     {
         return Ok(handler.to_owned());
     }
+
     let client = shared.objects.client();
     let classes = ResourceType::of::<RuntimeClass>();
     let class = request::within(request::SHORT, client.get::<RuntimeClass>(&classes, "", name)).await;
+
     let handler = class
         .map(|class| class.handler)
         .map_err(|error| match is_not_found(&error) {
             true => format!("runtimeclass.node.k8s.io {name:?} not found"),
             false => format!("failed to lookup RuntimeClass {name}: {error}"),
         })?;
+
     if let Err(error) = std::fs::write(&file, format!("{handler}\n")) {
         tracing::warn!(file = %file.display(), %error, "failed to record the runtime handler of a pod");
     }
+
     Ok(handler)
 }
 
@@ -102,11 +114,14 @@ fn assign(pods: &Path, uid: &str) -> std::io::Result<u32> {
     let _one = ASSIGNING
         .lock()
         .unwrap_or_else(std::sync::PoisonError::into_inner);
+
     if let Some(first) = assigned(&pods.join(uid)) {
         return Ok(first);
     }
+
     let others = std::fs::read_dir(pods)?.flatten();
     let used: BTreeSet<u32> = others.filter_map(|entry| assigned(&entry.path())).collect();
+
     // The first range belongs to the users of the node.
     let mut free = (1..=u32::MAX / IDS_PER_POD).map(|range| range * IDS_PER_POD);
     let first = free.find(|first| !used.contains(first));
@@ -135,9 +150,11 @@ mod tests {
     #[test]
     fn every_pod_has_ids_of_its_own_that_never_change() {
         let pods = tempfile::tempdir().expect("a temporary directory");
+
         for uid in ["a", "b", "c"] {
             std::fs::create_dir(pods.path().join(uid)).expect("created");
         }
+
         let ids = |uid: &str| assign(pods.path(), uid).expect("ids");
         assert_eq!([ids("a"), ids("b"), ids("a")], [65_536, 131_072, 65_536]);
         std::fs::remove_dir_all(pods.path().join("a")).expect("removed");
@@ -148,10 +165,12 @@ mod tests {
     #[test]
     fn the_reason_names_the_handler() {
         let end = "does not support user namespaces";
+
         assert_eq!(
             unsupported(""),
             format!("can't set `spec.hostUsers: false`, runtime {end}")
         );
+
         assert_eq!(
             unsupported("kata"),
             format!("can't set `spec.hostUsers: false`, RuntimeClass handler \"kata\" {end}")

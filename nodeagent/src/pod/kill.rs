@@ -63,6 +63,7 @@ pub fn all(pod: &Pod, observed: &RuntimePod) -> Vec<ContainerToKill> {
             KillReason::Normal,
         )
     };
+
     observed.running().map(stop).collect()
 }
 
@@ -70,17 +71,22 @@ pub fn all(pod: &Pod, observed: &RuntimePod) -> Vec<ContainerToKill> {
 fn predecessors(pod: &Pod, observed: &RuntimePod, container: &ObservedContainer) -> Vec<String> {
     let inits = spec::init_containers(pod);
     let is_this = |init: &Spec| init.name == container.name && spec::is_sidecar(init);
+
     let Some(position) = inits.iter().position(is_this) else {
         return Vec::new();
     };
+
     let later = inits[position + 1..].iter().filter(|init| spec::is_sidecar(init));
+
     let names: BTreeSet<&str> = later
         .chain(spec::main_containers(pod))
         .map(|container| container.name.as_str())
         .collect();
+
     let before = observed
         .running()
         .filter(|other| names.contains(other.name.as_str()));
+
     before.map(|other| other.id.clone()).collect()
 }
 
@@ -99,10 +105,13 @@ pub fn grace(pod: &Pod, container: Option<&Spec>, cause: KillReason) -> SignedDu
         }
         KillReason::Reset => Some(0),
     });
+
     let deleting = pod.metadata.deletion_grace_period_seconds.is_some();
+
     let seconds = own
         .filter(|_| !deleting)
         .unwrap_or_else(|| spec::grace_seconds(pod));
+
     SignedDuration::from_secs(seconds.clamp(0, GRACE_SECONDS_MAX))
 }
 
@@ -116,12 +125,15 @@ mod tests {
     fn grace_periods() {
         let check = |deletion: Option<i64>, probe: Option<i64>, cause: KillReason, expected: i64| {
             let container = json!({"name": "a", "livenessProbe": {"terminationGracePeriodSeconds": probe}});
+
             let pod = json!({"metadata": {"deletionGracePeriodSeconds": deletion},
                 "spec": {"terminationGracePeriodSeconds": 60, "containers": [container]}});
+
             let pod: Pod = json_tree::from_value(pod).expect("a pod");
             let found = grace(&pod, spec::main_containers(&pod).first(), cause);
             assert_eq!(found.as_secs(), expected, "{deletion:?} {probe:?} {cause:?}");
         };
+
         let liveness = KillReason::Probe(FailedProbe::Liveness);
         check(None, None, KillReason::Normal, 60);
         check(None, Some(5), KillReason::Normal, 60);

@@ -44,12 +44,15 @@ pub async fn observe(
     let label = (labels::POD_UID.to_owned(), spec::uid(pod).to_owned());
     let inventory = runtime.inventory(label).await?;
     let is_left = !runs_under_kubelet(&inventory);
+
     let is_ours = |labels: &std::collections::HashMap<String, String>| {
         labels
             .get(NODE_LABEL)
             .map_or(is_left, |node| *node == shared.options.node_name)
     };
+
     let mut observed = RuntimePod::default();
+
     for item in inventory
         .sandboxes
         .into_iter()
@@ -57,6 +60,7 @@ pub async fn observe(
     {
         observed.sandboxes.extend(sandbox(runtime, item, known).await?);
     }
+
     for item in inventory
         .containers
         .into_iter()
@@ -66,22 +70,27 @@ pub async fn observe(
             .containers
             .extend(container(shared, pod, item, known).await?);
     }
+
     observed
         .sandboxes
         .sort_by_key(|sandbox| std::cmp::Reverse((sandbox.created, sandbox.attempt)));
+
     observed
         .containers
         .sort_by_key(|container| std::cmp::Reverse((container.created, container.attempt)));
+
     known.sandboxes = observed
         .sandboxes
         .iter()
         .map(|item| (item.id.clone(), item.clone()))
         .collect();
+
     known.containers = observed
         .containers
         .iter()
         .map(|item| (item.id.clone(), item.clone()))
         .collect();
+
     Ok(observed)
 }
 
@@ -92,13 +101,16 @@ fn runs_under_kubelet(inventory: &RuntimeInventory) -> bool {
         .sandboxes
         .iter()
         .filter(|item| item.state() == cri::PodSandboxState::SandboxReady);
+
     let containers = inventory
         .containers
         .iter()
         .filter(|item| item.state() != cri::ContainerState::ContainerExited);
+
     let mut labels = sandboxes
         .map(|item| &item.labels)
         .chain(containers.map(|item| &item.labels));
+
     labels.any(|labels| !labels.contains_key(NODE_LABEL))
 }
 
@@ -108,22 +120,27 @@ async fn sandbox(
     known: &RuntimeStatusCache,
 ) -> Result<Option<ObservedSandbox>, RuntimeError> {
     let ready = item.state() == cri::PodSandboxState::SandboxReady;
+
     if let Some(known) = known.sandboxes.get(&item.id)
         && known.ready == ready
         && !(ready && known.ips.is_empty())
     {
         return Ok(Some(known.clone()));
     }
+
     let status = match runtime.sandbox_status(item.id.clone()).await {
         Err(error) if error.is_not_found() => return Ok(None),
         other => other?,
     };
+
     let network = status.network.unwrap_or_default();
     let further = network.additional_ips.into_iter().map(|ip| ip.ip);
+
     let ips = std::iter::once(network.ip)
         .chain(further)
         .filter(|ip| !ip.is_empty())
         .collect();
+
     Ok(Some(ObservedSandbox {
         id: item.id,
         attempt: item.metadata.map_or(0, |metadata| metadata.attempt),
@@ -140,6 +157,7 @@ async fn container(
     known: &RuntimeStatusCache,
 ) -> Result<Option<ObservedContainer>, RuntimeError> {
     let state = state(item.state());
+
     if let Some(known) = known
         .containers
         .get(&item.id)
@@ -147,11 +165,14 @@ async fn container(
     {
         return Ok(Some(known.clone()));
     }
+
     let status = match shared.runtime.container_status(item.id.clone()).await {
         Err(error) if error.is_not_found() => return Ok(None),
         other => other?,
     };
+
     let metadata = status.metadata.clone().unwrap_or_default();
+
     let mut found = ObservedContainer {
         id: status.id.clone(),
         name: metadata.name,
@@ -179,23 +200,28 @@ async fn container(
         log_path: status.log_path.clone(),
         has_recursive_mounts: status.annotations.contains_key(labels::RECURSIVE_MOUNTS),
     };
+
     if found.state == RuntimeContainerState::Exited {
         let file = start::termination_log(
             &shared.options.pod_dir(spec::uid(pod)),
             &found.name,
             found.attempt,
         );
+
         let termination_message = termination_message(&file, &status);
         let parts = [found.message.clone(), termination_message];
+
         found.message = parts
             .into_iter()
             .filter(|part| !part.is_empty())
             .collect::<Vec<_>>()
             .join(": ");
+
         found
             .message
             .truncate(found.message.floor_char_boundary(message_share(pod)));
     }
+
     Ok(Some(found))
 }
 
@@ -227,17 +253,21 @@ fn nanoseconds(value: i64) -> Option<Timestamp> {
 /// Returns the termination message that the container wrote, or the end of its log if the policy says so.
 fn termination_message(file: &std::path::Path, status: &cri::ContainerStatus) -> String {
     let text = read_end(file, MESSAGE_MAX).unwrap_or_default();
+
     if !text.is_empty() {
         return text;
     }
+
     let falls_back = status
         .annotations
         .get(labels::TERMINATION_MESSAGE_POLICY)
         .map(String::as_str)
         == Some("FallbackToLogsOnError");
+
     if !falls_back || status.exit_code == 0 {
         return String::new();
     }
+
     logs::tail::last_lines(
         std::path::Path::new(&status.log_path),
         FALLBACK_LINES,
@@ -270,9 +300,11 @@ mod tests {
         let file = folder.path().join("0");
         let log = folder.path().join("0.log");
         std::fs::write(&log, "2026-07-01T10:00:00.000000000Z stdout F last\n").expect("written");
+
         let message = |policy: &str, exit_code| {
             let annotations = [(labels::TERMINATION_MESSAGE_POLICY.to_owned(), policy.to_owned())].into();
             let log_path = log.display().to_string();
+
             termination_message(
                 &file,
                 &cri::ContainerStatus {
@@ -283,7 +315,9 @@ mod tests {
                 },
             )
         };
+
         let falling_back = "FallbackToLogsOnError";
+
         assert_eq!(
             [
                 message("File", 1),
@@ -292,6 +326,7 @@ mod tests {
             ],
             ["", "", "last\n"]
         );
+
         std::fs::write(&file, format!("first{}", "x".repeat(4096))).expect("written");
         assert_eq!(message(falling_back, 1), "x".repeat(4096));
         let pod = json_tree::json!({"spec": {"containers": vec![json_tree::json!({"name": "c"}); 6]}});

@@ -52,32 +52,41 @@ impl PhaseInputs<'_> {
 /// Returns the phase that the statuses imply. The caller has to keep a phase that is final.
 pub fn phase(pod: &Pod, statuses: &[ContainerStatus], inputs: PhaseInputs<'_>) -> &'static str {
     let init = InitContainerCounts::of(pod, statuses, inputs);
+
     if init.failed_for_good {
         return "Failed";
     }
+
     let mut tally = ContainerCounts::default();
+
     for container in spec::init_containers(pod)
         .iter()
         .filter(|container| spec::is_sidecar(container))
     {
         tally.count_sidecar(find(statuses, &container.name));
     }
+
     for container in spec::main_containers(pod) {
         let restarts = |end: &_| inputs.restarts(pod, ContainerType::Main, container, end);
         tally.count_main(find(statuses, &container.name), restarts);
     }
+
     assert!(
         tally.succeeded <= tally.stopped,
         "a container that succeeded has stopped"
     );
+
     assert!(
         tally.stopped_for_good <= tally.stopped,
         "a container that never restarts has stopped"
     );
+
     let initializing = init.pending || (init.sidecar_pending && !inputs.initialized);
+
     if initializing || tally.waiting > 0 || tally.unknown > 0 {
         return "Pending";
     }
+
     match tally {
         ContainerCounts { running: 1.., .. } => "Running",
         ContainerCounts { stopped: 0, .. } => "Pending",
@@ -98,9 +107,11 @@ struct InitContainerCounts {
 impl InitContainerCounts {
     fn of(pod: &Pod, statuses: &[ContainerStatus], inputs: PhaseInputs<'_>) -> Self {
         let mut tally = InitContainerCounts::default();
+
         for container in spec::init_containers(pod) {
             let status = find(statuses, &container.name);
             let state = status.and_then(|status| status.state.as_ref());
+
             if spec::is_sidecar(container) {
                 let started = status.is_some_and(|status| status.started == Some(true));
                 let running = state.is_some_and(|state| state.running.is_some());
@@ -108,6 +119,7 @@ impl InitContainerCounts {
                 tally.sidecar_pending |= (running && !started) || (!running && first);
                 continue;
             }
+
             match status.and_then(ended) {
                 Some(end) if end.exit_code != 0 => {
                     tally.failed_for_good |= !inputs.restarts(pod, ContainerType::Init, container, end);
@@ -118,6 +130,7 @@ impl InitContainerCounts {
                 None => tally.pending = true,
             }
         }
+
         tally
     }
 }
@@ -141,14 +154,17 @@ impl ContainerCounts {
             self.unknown += 1;
             return;
         };
+
         if is_running(status) {
             self.running += 1;
             return;
         }
+
         let Some(end) = ended(status) else {
             self.waiting += 1;
             return;
         };
+
         self.stopped += 1;
         self.stopped_for_good += u32::from(!restarts(end));
         let now = status.state.as_ref().and_then(|state| state.terminated.as_ref());
@@ -168,12 +184,15 @@ fn is_running(status: &ContainerStatus) -> bool {
 fn ended(status: &ContainerStatus) -> Option<&ContainerStateTerminated> {
     let of =
         |state: &'_ Option<ContainerState>| state.as_ref().is_some_and(|state| state.terminated.is_some());
+
     let state = if of(&status.state) {
         &status.state
     } else {
         &status.last_state
     };
+
     let waits = status.state.as_ref().is_none_or(|state| state.running.is_none());
+
     state
         .as_ref()
         .filter(|_| waits)

@@ -80,6 +80,7 @@ pub fn plan(view: &PodSyncView<'_>) -> PodSyncPlan {
         PodGoal::Stop => plan_stop(view),
         PodGoal::Forget => plan_forget(view),
     };
+
     invariants::check(view, &plan);
     plan
 }
@@ -95,24 +96,30 @@ fn plan_run(view: &PodSyncView<'_>) -> PodSyncPlan {
         }
         NextAction::Done => PodSyncPlan::default(),
     };
+
     let sources = reset::sources(view.pod, view.observed);
+
     if sources.iter().any(|source| back_off(view, source).is_none()) {
         return PodSyncPlan {
             actions: reset::actions(view.pod, view.observed),
             ..plan
         };
     }
+
     sources
         .iter()
         .for_each(|source| hold_back(view, source, &mut plan));
+
     if has_finished(view.pod, view.observed, view.memory) {
         // The status becomes final when no container runs, and then the goal becomes Stop.
         plan.actions.extend(kill_all(view));
         return plan;
     }
+
     let Some(sandbox) = view.observed.usable_sandbox(spec::host_network(view.pod)) else {
         return plan_sandbox(view, plan);
     };
+
     let (steps, retry_at) = resize::plan(view.pod, view.observed, view.memory, view.now);
     plan.actions.extend(steps);
     retry_at.into_iter().for_each(|at| plan.wake(at));
@@ -151,24 +158,30 @@ fn plan_sandbox(view: &PodSyncView<'_>, mut plan: PodSyncPlan) -> PodSyncPlan {
         plan.actions.push(kill);
         return plan;
     }
+
     if !wants_sandbox(view) {
         return plan;
     }
+
     match view.memory.sandbox_retry_at {
         Some(retry_at) if view.now < retry_at => plan.wake(retry_at),
         _ => {
             // A sandbox whose pause process has died still occupies its network.
             plan.actions.extend(stop_sandboxes(view.observed));
+
             let attempt = view
                 .observed
                 .sandboxes
                 .first()
                 .map_or(0, |sandbox| sandbox.attempt + 1);
+
             plan.actions.push(PodAction::RunSandbox { attempt });
+
             // Sandboxes that die at once would otherwise accumulate.
             plan.actions.extend(remove_surplus(view.observed));
         }
     }
+
     plan
 }
 
@@ -213,15 +226,19 @@ fn plan_containers(view: &PodSyncView<'_>, sandbox: &ObservedSandbox, plan: &mut
     for added in spec::ephemeral(view.pod) {
         let latest = view.observed.latest(&added.name);
         let container = spec::as_container(added);
+
         if should_start(view.pod, ContainerType::Ephemeral, &container, latest) {
             plan_start(view, sandbox, ContainerType::Ephemeral, &container, latest, plan);
         }
     }
+
     if !plan_init(view, sandbox, plan) {
         return;
     }
+
     for container in spec::main_containers(view.pod) {
         let latest = view.observed.latest(&container.name);
+
         if let Some(running) = latest.filter(|latest| latest.is_running()) {
             plan_running(view, sandbox, ContainerType::Main, container, running, plan);
         } else if should_start(view.pod, ContainerType::Main, container, latest)
@@ -236,6 +253,7 @@ fn plan_containers(view: &PodSyncView<'_>, sandbox: &ObservedSandbox, plan: &mut
 fn plan_init(view: &PodSyncView<'_>, sandbox: &ObservedSandbox, plan: &mut PodSyncPlan) -> bool {
     let all = spec::init_containers(view.pod);
     let latest = |container: &Spec| view.observed.latest_in(&sandbox.id, &container.name);
+
     // A container implies that those before it have succeeded, even if the runtime no longer has them. A sidecar before
     // it that restarts does not delay the others.
     let reached = match is_initialized(view, sandbox) {
@@ -245,12 +263,14 @@ fn plan_init(view: &PodSyncView<'_>, sandbox: &ObservedSandbox, plan: &mut PodSy
             .rposition(|container| latest(container).is_some())
             .unwrap_or(0),
     };
+
     for sidecar in all[..reached]
         .iter()
         .filter(|container| spec::is_sidecar(container))
     {
         plan_sidecar(view, sandbox, sidecar, latest(sidecar), plan);
     }
+
     all[reached..]
         .iter()
         .all(|container| match spec::is_sidecar(container) {
@@ -278,9 +298,11 @@ fn plan_sidecar(
         plan_running(view, sandbox, ContainerType::Sidecar, container, running, plan);
         return has_started(view.memory, container, running);
     }
+
     if should_start(view.pod, ContainerType::Sidecar, container, latest) {
         plan_start(view, sandbox, ContainerType::Sidecar, container, latest, plan);
     }
+
     false
 }
 
@@ -305,6 +327,7 @@ fn plan_once(
         }
         _ => {}
     }
+
     false
 }
 
@@ -318,6 +341,7 @@ fn plan_running(
     plan: &mut PodSyncPlan,
 ) {
     let subject = format!("{} {}", title(role), container.name);
+
     // A sidecar restarts in any case, so that its message does not say it.
     let suffix = |restarts: bool| {
         if restarts && role == ContainerType::Main {
@@ -326,30 +350,38 @@ fn plan_running(
             ""
         }
     };
+
     if running.is_outdated(container) {
         let message = format!("{subject} definition changed{}", suffix(true));
+
         plan.actions.push(PodAction::Kill(vec![ContainerToKill::new(
             running,
             message,
             KillReason::Normal,
         )]));
+
         // Planned together, because the new container starts even if the policy is Never.
         return plan.actions.push(start(view, sandbox, role, container));
     }
+
     let Some(probe) = view.memory.unhealthy.get(&running.id).copied() else {
         return;
     };
+
     let which = match probe {
         FailedProbe::Liveness => "liveness",
         FailedProbe::Startup => "startup",
     };
+
     let policy = spec::restart_policy(view.pod, container);
     let message = format!("{subject} failed {which} probe{}", suffix(policy != "Never"));
+
     plan.actions.push(PodAction::Kill(vec![ContainerToKill::new(
         running,
         message,
         KillReason::Probe(probe),
     )]));
+
     // A container that answers the stop signal with the exit code 0 has not succeeded. With the other policies, the restart is
     // planned when the container has ended.
     if policy == "OnFailure" {
@@ -376,6 +408,7 @@ fn plan_start(
     if view.memory.starting.contains(&container.name) {
         return;
     }
+
     if let Some(retry_at) = view
         .memory
         .retry_at
@@ -384,29 +417,34 @@ fn plan_start(
     {
         return plan.wake(*retry_at);
     }
+
     let exited = view
         .observed
         .containers
         .iter()
         .find(|other| other.name == container.name && other.state == RuntimeContainerState::Exited);
+
     // The failures of another image say nothing about this one.
     if let Some(exited) = exited.filter(|exited| !exited.is_outdated(container))
         && back_off(view, exited).is_some()
     {
         return hold_back(view, exited, plan);
     }
+
     if let Some(lost) = latest.filter(|latest| latest.state == RuntimeContainerState::Unknown) {
         // It may still run, and two containers of one name must not run at the same time.
         let message = format!(
             "{} is in \"unknown\" state, try killing it before restart",
             title(role)
         );
+
         plan.actions.push(PodAction::Kill(vec![ContainerToKill::new(
             lost,
             message,
             KillReason::Normal,
         )]));
     }
+
     plan.actions.push(start(view, sandbox, role, container));
 }
 
@@ -440,12 +478,14 @@ fn hold_back(view: &PodSyncView<'_>, exited: &ObservedContainer, plan: &mut PodS
     let Some((until, backoff)) = back_off(view, exited) else {
         return;
     };
+
     let message = format!(
         "back-off {} restarting failed container={} pod={}",
         duration::format(backoff.delay),
         exited.name,
         spec::full_name(view.pod)
     );
+
     plan.held_back.push((exited.name.clone(), message));
     plan.wake(until);
 }
@@ -457,9 +497,11 @@ fn remove_surplus(observed: &RuntimePod) -> Vec<PodAction> {
     let mut counts = std::collections::BTreeMap::<&str, u32>::new();
     let mut kept_sandboxes = std::collections::BTreeSet::new();
     let mut actions = Vec::new();
+
     for container in &observed.containers {
         let count = counts.entry(&container.name).or_default();
         *count += 1;
+
         if *count > 2 && !container.is_running() {
             actions.push(PodAction::Remove {
                 id: container.id.clone(),
@@ -468,14 +510,17 @@ fn remove_surplus(observed: &RuntimePod) -> Vec<PodAction> {
             kept_sandboxes.insert(container.sandbox.as_str());
         }
     }
+
     let surplus = observed.sandboxes.iter().filter(|sandbox| {
         !sandbox.ready
             && Some(sandbox.id.as_str()) != newest_sandbox
             && !kept_sandboxes.contains(sandbox.id.as_str())
     });
+
     actions.extend(surplus.map(|sandbox| PodAction::RemoveSandbox {
         id: sandbox.id.clone(),
     }));
+
     actions
 }
 
@@ -483,15 +528,19 @@ fn plan_stop(view: &PodSyncView<'_>) -> PodSyncPlan {
     if let Some(kill) = kill_all(view) {
         return PodSyncPlan::act(kill);
     }
+
     // A sandbox can become ready after the tear down if its creation was in progress.
     let late = view.observed.sandboxes.iter().any(|sandbox| sandbox.ready);
+
     if !view.memory.torn_down || late {
         let steps = stop_sandboxes(view.observed).chain([PodAction::TearDown]);
+
         return PodSyncPlan {
             actions: steps.collect(),
             ..PodSyncPlan::default()
         };
     }
+
     PodSyncPlan {
         stopped: true,
         ..PodSyncPlan::default()
@@ -500,23 +549,30 @@ fn plan_stop(view: &PodSyncView<'_>) -> PodSyncPlan {
 
 fn plan_forget(view: &PodSyncView<'_>) -> PodSyncPlan {
     let stop = plan_stop(view);
+
     if !stop.stopped {
         return stop;
     }
+
     let sandboxes = view.observed.sandboxes.iter().map(|sandbox| &sandbox.id);
+
     let mut actions: Vec<PodAction> = sandboxes
         .map(|id| PodAction::RemoveSandbox { id: id.clone() })
         .collect();
+
     let is_orphan = |container: &&ObservedContainer| {
         view.observed
             .sandboxes
             .iter()
             .all(|sandbox| sandbox.id != container.sandbox)
     };
+
     let orphans = view.observed.containers.iter().filter(is_orphan);
+
     actions.extend(orphans.map(|container| PodAction::Remove {
         id: container.id.clone(),
     }));
+
     if actions.is_empty() {
         return PodSyncPlan {
             actions: vec![PodAction::RemoveDirectories],
@@ -525,6 +581,7 @@ fn plan_forget(view: &PodSyncView<'_>) -> PodSyncPlan {
             ..PodSyncPlan::default()
         };
     }
+
     PodSyncPlan {
         actions,
         stopped: true,

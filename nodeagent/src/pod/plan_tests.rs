@@ -36,21 +36,26 @@ pub(super) fn situation(text: &str, remembered: &str) -> Situation {
     let pod = parts.next().expect("a pod");
     let sandbox = parts.next().expect("a sandbox");
     let containers = parts.next().unwrap_or_default();
+
     let unstarted: Vec<&str> = remembered
         .split(", ")
         .filter_map(|word| word.strip_prefix("unstarted "))
         .collect();
+
     let mut observed = RuntimePod {
         sandboxes: sandboxes(sandbox),
         containers: Vec::new(),
     };
+
     for (index, container) in containers.split(", ").filter(|part| !part.is_empty()).enumerate() {
         observed.containers.insert(0, container_of(container, index));
     }
+
     let outdated: Vec<&str> = remembered
         .split(", ")
         .filter_map(|word| word.strip_prefix("outdated "))
         .collect();
+
     for container in observed
         .containers
         .iter_mut()
@@ -58,6 +63,7 @@ pub(super) fn situation(text: &str, remembered: &str) -> Situation {
     {
         container.spec_image = Some("box:1".into());
     }
+
     Situation {
         pod: pod_of(pod, &unstarted),
         observed,
@@ -71,17 +77,21 @@ fn pod_of(text: &str, unstarted: &[&str]) -> Pod {
     let mut init = Vec::new();
     let mut main = Vec::new();
     let mut added = Vec::new();
+
     for word in words {
         let (kind, name) = word.split_once(':').unwrap_or(("", word));
         let (name, resets) = name.strip_suffix('!').map_or((name, false), |name| (name, true));
         let mut container = json!({"name": name, "image": "box:2"});
+
         if resets {
             let codes = json!({"operator": "In", "values": [42]});
             container["restartPolicyRules"] = json!([{"action": "RestartAllContainers", "exitCodes": codes}]);
         }
+
         if unstarted.contains(&name) {
             container["startupProbe"] = json!({});
         }
+
         match kind {
             "side" => {
                 container["restartPolicy"] = json!("Always");
@@ -92,7 +102,9 @@ fn pod_of(text: &str, unstarted: &[&str]) -> Pod {
             _ => main.push(container),
         }
     }
+
     let spec = json!({"restartPolicy": policy, "initContainers": init, "containers": main, "ephemeralContainers": added});
+
     json_tree::from_value(json!({"metadata": {"name": "p", "namespace": "ns", "uid": "u"}, "spec": spec}))
         .expect("a pod")
 }
@@ -105,6 +117,7 @@ fn sandboxes(text: &str) -> Vec<ObservedSandbox> {
         created: Timestamp::UNIX_EPOCH,
         ips: vec!["10.0.0.1".into()],
     };
+
     match text {
         "none" => Vec::new(),
         "ready" => vec![sandbox(true)],
@@ -117,12 +130,14 @@ fn container_of(text: &str, index: usize) -> ObservedContainer {
     let words: Vec<&str> = text.split(' ').collect();
     let (name, attempt) = words[0].split_once('#').expect("an attempt");
     let (sandbox, name) = name.strip_prefix('~').map_or(("s", name), |name| ("gone", name));
+
     let number = |at: usize| {
         words
             .get(at)
             .and_then(|word| word.parse::<i32>().ok())
             .unwrap_or(0)
     };
+
     let state = match words[1] {
         "created" => RuntimeContainerState::Created,
         "running" => RuntimeContainerState::Running,
@@ -130,6 +145,7 @@ fn container_of(text: &str, index: usize) -> ObservedContainer {
         "exit" => RuntimeContainerState::Exited,
         other => panic!("unknown state {other}"),
     };
+
     ObservedContainer {
         id: format!("{name}{attempt}"),
         name: name.into(),
@@ -156,6 +172,7 @@ fn memory(text: &str) -> WorkerState {
         volumes: VolumeSetupState::Ready { count: 0 },
         ..WorkerState::default()
     };
+
     for word in text.split(", ").filter(|word| !word.is_empty()) {
         match word.split(' ').collect::<Vec<_>>().as_slice() {
             ["novolumes"] => memory.volumes = VolumeSetupState::Unknown,
@@ -163,6 +180,7 @@ fn memory(text: &str) -> WorkerState {
             ["torndown"] => memory.torn_down = true,
             ["backoff", name, seconds] => {
                 let delay = SignedDuration::from_secs(seconds.parse().expect("a number"));
+
                 memory.restarts.insert(
                     (*name).into(),
                     RetryBackoff {
@@ -178,18 +196,22 @@ fn memory(text: &str) -> WorkerState {
             other => panic!("unknown word {other:?}"),
         }
     }
+
     memory
 }
 
 fn print(plan: &PodSyncPlan) -> String {
     let mut out: Vec<String> = plan.actions.iter().map(action).collect();
     out.extend(plan.held_back.iter().map(|(name, _)| format!("hold {name}")));
+
     if plan.stopped {
         out.push("stopped".into());
     }
+
     if plan.forgotten {
         out.push("forgotten".into());
     }
+
     out.join(", ")
 }
 
@@ -208,6 +230,7 @@ fn action(action: &PodAction) -> String {
                 [] => kill.name.clone(),
                 after => format!("{} after {}", kill.name, after.join(" ")),
             };
+
             format!("kill {}", kills.iter().map(one).collect::<Vec<_>>().join(" + "))
         }
         PodAction::Remove { id } => format!("remove {id}"),
@@ -224,6 +247,7 @@ fn planned(goal: PodGoal, text: &str, remembered: &str) -> PodSyncPlan {
         observed,
         memory,
     } = situation(text, remembered);
+
     plan(&PodSyncView {
         pod: &pod,
         observed: &observed,
@@ -264,6 +288,7 @@ fn from_nothing_to_running() {
     check("Always a b | ready", "", "start a, start b");
     check("Always a b | ready | a#0 running", "", "start b");
     check("Always a b | ready | a#0 running, b#0 running", "", "");
+
     // The container was created but its start failed, so a new one is needed.
     check("Always a | ready | a#0 created", "", "start a#1");
 }
@@ -288,18 +313,22 @@ fn restarts_follow_the_policy() {
 fn restarts_wait_for_their_back_off() {
     check("Always a | ready | a#1 exit 1 3", "backoff a 10", "hold a");
     check("Always a | ready | a#1 exit 1 10", "backoff a 10", "start a#2");
+
     check(
         "Always a b | ready | a#1 exit 1 3, b#0 running",
         "backoff a 10",
         "hold a",
     );
+
     // It is being started, which has updated its back-off already.
     check("Always a | ready | a#1 exit 1 3", "backoff a 10, starting a", "");
     let plan = planned(PodGoal::Run, "Always a | ready | a#1 exit 1 3", "backoff a 80");
+
     assert_eq!(
         plan.held_back[0].1,
         "back-off 1m20s restarting failed container=a pod=p_ns(u)"
     );
+
     assert_eq!(plan.wake_at, Some(now() + SignedDuration::from_secs(77)));
 }
 
@@ -308,13 +337,16 @@ fn init_containers_run_one_by_one() {
     check("Always init:x init:y a | ready", "", "start x");
     check("Always init:x init:y a | ready | x#0 running", "", "");
     check("Always init:x init:y a | ready | x#0 exit 0 1", "", "start y");
+
     check(
         "Always init:x init:y a | ready | x#0 exit 0 1, y#0 exit 0 1",
         "",
         "start a",
     );
+
     check("Always init:x a | ready | x#0 exit 1 1", "", "start x#1");
     check("Never init:x a | ready | x#0 exit 1 1", "", "");
+
     // Init containers do not run again once a main container exists in the sandbox.
     check("Always init:x a | ready | a#0 running", "", "");
     check("Always init:x a | ready | a#0 exit 1 1", "", "start a#1");
@@ -325,25 +357,31 @@ fn sidecars_start_in_order_and_keep_running() {
     check("Always side:s init:x a | ready", "", "start s");
     check("Always side:s init:x a | ready | s#0 running", "", "start x");
     check("Always side:s init:x a | ready | s#0 running", "unstarted s", "");
+
     check(
         "Always side:s init:x a | ready | s#0 running",
         "unstarted s, started s0",
         "start x",
     );
+
     check("Always side:s a | ready | s#0 running, a#0 running", "", "");
+
     // A sidecar restarts whatever the pod's policy is, and does not delay other containers.
     check(
         "Never side:s a b | ready | s#0 exit 1 1, a#0 running",
         "",
         "start s#1, start b",
     );
+
     check("Never side:s a | ready | s#0 exit 0 1", "", "start s#1");
+
     // The first sidecar does not delay an init container that has started before.
     check(
         "Always side:s init:x init:y a | ready | s#0 exit 1 1, x#0 exit 0 1",
         "",
         "start s#1, start y",
     );
+
     check(
         "Always side:s init:x a | ready | s#0 exit 1 1, x#0 running",
         "backoff s 10",
@@ -354,39 +392,47 @@ fn sidecars_start_in_order_and_keep_running() {
 #[test]
 fn sidecars_end_with_the_main_containers() {
     check("Never side:s a | ready | s#0 running, a#0 exit 0 1", "", "kill s");
+
     check(
         "OnFailure side:s a | ready | s#0 running, a#0 exit 0 1",
         "",
         "kill s",
     );
+
     check(
         "OnFailure side:s a | ready | s#0 running, a#0 exit 1 1",
         "",
         "start a#1",
     );
+
     check(
         "Always side:s a | ready | s#0 running, a#0 exit 0 1",
         "",
         "start a#1",
     );
+
     check(
         "Never side:s a b | ready | s#0 running, a#0 exit 0 1, b#0 running",
         "",
         "",
     );
+
     check(
         "Never side:s side:t a | ready | s#0 running, t#0 running, a#0 exit 1 1",
         "",
         "kill t + s after t0",
     );
+
     // They do not restart.
     check("Never side:s a | ready | s#0 exit 143 1, a#0 exit 0 1", "", "");
+
     // An init container has failed for good.
     check(
         "Never side:s init:x a | ready | s#0 running, x#0 exit 1 1",
         "",
         "kill s",
     );
+
     check(
         "Never side:s look:l a | ready | s#0 running, a#0 exit 0 1, l#0 running",
         "",
@@ -397,11 +443,13 @@ fn sidecars_end_with_the_main_containers() {
 #[test]
 fn a_lost_container_is_stopped_before_its_replacement_starts() {
     check("Always a | ready | a#0 unknown", "", "kill a, start a#1");
+
     check(
         "Always side:s a | ready | s#0 unknown, a#0 running",
         "",
         "kill s, start s#1",
     );
+
     check("Always init:x a | ready | x#0 unknown", "", "kill x, start x#1");
 }
 
@@ -412,18 +460,22 @@ fn a_new_image_replaces_the_container() {
         "outdated a0",
         "kill a, start a#1",
     );
+
     check(
         "Never side:s a | ready | s#0 running, a#0 running",
         "outdated s0",
         "kill s, start s#1",
     );
+
     check("Never init:x a | ready | x#0 running", "outdated x0", "");
+
     // It does not wait for the back-off of the earlier image.
     check(
         "Always a | ready | a#1 exit 1 3",
         "backoff a 10, outdated a1",
         "start a#2",
     );
+
     check("Never a | ready | a#0 exit 1 3", "outdated a0", "");
 }
 
@@ -431,21 +483,25 @@ fn a_new_image_replaces_the_container() {
 fn a_rule_restarts_all_containers() {
     let pod = "Never init:x side:s a! b";
     let all = |text: &str| format!("{pod} | ready | x#0 exit 0 9, s#0 running, {text}");
+
     check(
         &all("a#0 exit 42 1, b#0 running"),
         "",
         "kill b + s, remove b0, remove x0, remove s0, remove a0",
     );
+
     check(&all("a#0 exit 1 1, b#0 running"), "", "");
     check(&all("a#0 exit 42 1, b#0 running"), "backoff a 10", "hold a");
     check(&format!("{pod} | ready | a#0 exit 42 1"), "", "remove a0");
     check(&format!("{pod} | ready"), "", "start x");
     check("Never init:x! a | ready | x#0 exit 42 1", "", "remove x0");
+
     check(
         "Never side:s! a | ready | s#0 exit 42 1, a#0 running",
         "",
         "kill a, remove a0, remove s0",
     );
+
     check_stop("Never a! b | ready | a#0 exit 42 1, b#0 running", "", "kill b");
 }
 
@@ -455,8 +511,10 @@ fn ephemeral_containers_start_at_once_and_only_once() {
     check("Always init:x look:l a | ready | x#0 running", "", "start l");
     check("Always look:l a | ready | a#0 running, l#0 running", "", "");
     check("Always look:l a | ready | a#0 running, l#0 exit 1 9", "", "");
+
     // Ephemeral containers neither keep the pod alive nor cause a new sandbox.
     check("Never look:l a | dead | a#0 exit 0 1, l#0 exit 137 1", "", "");
+
     check_stop(
         "Always look:l a | ready | a#0 exit 0 1, l#0 running",
         "",
@@ -471,17 +529,21 @@ fn failed_probes_stop_the_container() {
         "liveness b0",
         "kill b",
     );
+
     check(
         "OnFailure a | ready | a#0 running",
         "liveness a0",
         "kill a, start a#1",
     );
+
     let kill = |text: &str| match planned(PodGoal::Run, text, "liveness a0").actions.as_slice() {
         [PodAction::Kill(kills)] => kills[0].message.clone(),
         other => panic!("{other:?}"),
     };
+
     let message = kill("Always a | ready | a#0 running");
     assert_eq!(message, "Container a failed liveness probe, will be restarted");
+
     assert_eq!(
         kill("Never a | ready | a#0 running"),
         "Container a failed liveness probe"
@@ -495,21 +557,26 @@ fn a_dead_sandbox_is_replaced() {
         "",
         "stop sandbox, run sandbox 1",
     );
+
     check("Always a | dead | a#0 running", "", "kill a");
+
     // No container would run in a new sandbox.
     check("Never a | dead | a#0 exit 0 1", "", "");
     check("OnFailure a | dead | a#0 exit 0 1", "", "");
+
     check(
         "Never a b | dead | a#0 exit 0 1",
         "",
         "stop sandbox, run sandbox 1",
     );
+
     // In a new sandbox all containers start again, including init containers.
     check(
         "Always init:x a | ready | ~x#0 exit 0 9, ~a#0 exit 137 9",
         "",
         "start x#1",
     );
+
     check(
         "Always init:x a | ready | ~x#0 exit 0 9, ~a#0 exit 137 9, x#1 exit 0 1",
         "",
@@ -525,10 +592,12 @@ fn a_failed_sandbox_is_retried_after_a_pause_and_dead_ones_are_removed() {
         mut observed,
         mut memory,
     } = situation("Always a | dead", "");
+
     observed.sandboxes.push(ObservedSandbox {
         id: "older".into(),
         ..observed.sandboxes[0].clone()
     });
+
     let shown = |memory: &WorkerState| {
         print(&plan(&PodSyncView {
             pod: &pod,
@@ -538,10 +607,12 @@ fn a_failed_sandbox_is_retried_after_a_pause_and_dead_ones_are_removed() {
             now: now(),
         }))
     };
+
     assert_eq!(
         shown(&memory),
         "stop sandbox, stop sandbox, run sandbox 1, remove sandbox"
     );
+
     memory.sandbox_retry_at = Some(now() + SignedDuration::from_secs(1));
     assert_eq!(shown(&memory), "");
 }
@@ -553,6 +624,7 @@ fn the_two_newest_of_each_container_are_kept() {
         "",
         "remove a0",
     );
+
     check("Always a | ready | a#1 exit 1 9, a#2 running", "", "");
 }
 
@@ -564,12 +636,14 @@ fn stopping() {
     check_stop("Always a | dead | a#0 exit 143 1", "torndown", "stopped");
     check_stop("Always a | none", "torndown", "stopped");
     check_stop("Always a | ready", "torndown", "stop sandbox, tear down");
+
     // Sidecars stop last, in reverse order.
     check_stop(
         "Always side:s side:t a | ready | s#0 running, t#0 running, a#0 running",
         "",
         "kill a + t after a0 + s after a0 t0",
     );
+
     check_stop(
         "Always side:s side:t a | ready | s#0 running, t#0 exit 0 1, a#0 running",
         "",
@@ -580,16 +654,19 @@ fn stopping() {
 #[test]
 fn removing_all_traces() {
     check_forget("Always a | ready | a#0 running", "", "kill a");
+
     check_forget(
         "Always a | dead | a#0 exit 143 1",
         "torndown",
         "remove sandbox, stopped",
     );
+
     check_forget(
         "Always a | none | ~a#0 exit 143 1",
         "torndown",
         "remove a0, stopped",
     );
+
     check_forget(
         "Always a | none",
         "torndown",

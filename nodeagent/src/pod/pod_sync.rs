@@ -62,6 +62,7 @@ impl WorkerUpdate {
                 None => map.remove(&key),
             };
         }
+
         match self {
             WorkerUpdate::Volumes(volumes) => memory.volumes = volumes,
             WorkerUpdate::SandboxRetry(at) => memory.sandbox_retry_at = at,

@@ -22,32 +22,40 @@ type ResourceVector = [i128; 3];
 pub fn victims(pod: &Pod, others: &[Arc<Pod>], capacity: NodeCapacity) -> Option<Vec<Arc<Pod>>> {
     let wanted = room(pod);
     let all = [capacity.memory, capacity.cpu, capacity.pods as i128];
+
     let missing: ResourceVector = std::array::from_fn(|at| {
         let used: i128 = others.iter().map(|other| room(other)[at]).sum();
+
         if wanted[at] > 0 {
             used + wanted[at] - all[at]
         } else {
             0
         }
     });
+
     let mut candidates: Vec<&Arc<Pod>> = others.iter().filter(|other| may_preempt(pod, other)).collect();
     candidates.sort_by(|a, b| spec::uid(a).cmp(spec::uid(b)));
     let mut victims: Vec<&Arc<Pod>> = Vec::new();
+
     for class in [QosClass::Guaranteed, QosClass::Burstable, QosClass::BestEffort] {
         let mut of_class: Vec<&Arc<Pod>> = candidates
             .extract_if(.., |other| resources::qos(other) == class)
             .collect();
+
         let mut left = candidates
             .iter()
             .chain(&victims)
             .fold(missing, |left, other| without(left, other));
+
         while left.iter().any(|amount| *amount > 0) {
             let best =
                 (0..of_class.len()).min_by_key(|at| (distance(left, of_class[*at]), room(of_class[*at])))?;
+
             left = without(left, of_class[best]);
             victims.push(of_class.remove(best));
         }
     }
+
     Some(victims.into_iter().cloned().collect())
 }
 
@@ -73,6 +81,7 @@ fn distance(missing: ResourceVector, pod: &Pod) -> i128 {
         .into_iter()
         .zip(missing)
         .filter(|(left, missing)| *left > 0 && *missing > 0);
+
     parts
         .map(|(left, missing)| (left.saturating_mul(1_000_000) / missing).pow(2))
         .sum()
@@ -88,11 +97,13 @@ mod tests {
     fn pod(name: &str) -> Arc<Pod> {
         let kind = &name[..1];
         let amounts = json!({"cpu": format!("{}m", &name[1..]), "memory": "1"});
+
         let resources = match kind {
             "g" => json!({"limits": amounts, "requests": amounts}),
             "e" => json!({}),
             _ => json!({"requests": amounts}),
         };
+
         let priority = if kind == "c" { 2_000_000_000 } else { 0 };
         let spec = json!({"priority": priority, "containers": [{"name": "c", "resources": resources}]});
         Arc::new(json_tree::from_value(json!({"metadata": {"uid": name}, "spec": spec})).expect("a pod"))
@@ -102,6 +113,7 @@ mod tests {
     #[track_caller]
     fn check(critical: &str, others: &str, expect: Option<&str>) {
         let others: Vec<Arc<Pod>> = others.split(' ').map(pod).collect();
+
         let victims = victims(
             &pod(critical),
             &others,
@@ -111,12 +123,14 @@ mod tests {
                 pods: 4,
             },
         );
+
         let names = victims.map(|pods| {
             pods.iter()
                 .map(|pod| spec::uid(pod))
                 .collect::<Vec<_>>()
                 .join(" ")
         });
+
         assert_eq!(names.as_deref(), expect);
     }
 

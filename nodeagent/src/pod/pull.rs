@@ -14,6 +14,7 @@ use crate::pause::probe;
 pub async fn ensure(round: &PodSync, container: &Container, wanted: RequiredImage<'_>) -> Option<Image> {
     let name = wanted.image.to_owned();
     let known = round.memory.pulls.get(&name).cloned();
+
     let ensure = async {
         if wanted.image == probe::IMAGE
             && let Err(message) = probe::provide(round.shared.runtime.as_ref()).await
@@ -22,14 +23,17 @@ pub async fn ensure(round: &PodSync, container: &Container, wanted: RequiredImag
                 reason: probe::IMPORT_FAILED.to_owned(),
                 message,
             };
+
             return ImageAvailability::Absent {
                 waiting,
                 pull: None,
                 retry_at: None,
             };
         }
+
         round.shared.images.ensure(wanted, known, Timestamp::now()).await
     };
+
     match round.unless_cancelled(ensure).await? {
         ImageAvailability::Present(image) => {
             round.send(WorkerUpdate::Pull(name, None));
@@ -41,10 +45,12 @@ pub async fn ensure(round: &PodSync, container: &Container, wanted: RequiredImag
             retry_at,
         } => {
             let event = format!("Error: {}", waiting.reason);
+
             round
                 .shared
                 .recorder
                 .container(&round.pod, &container.name, EventType::Warning, "Failed", event);
+
             let retry_at = retry_at.unwrap_or_else(|| Timestamp::now() + START_RETRY);
             round.send(WorkerUpdate::Pull(name, pull));
             round.send(WorkerUpdate::Waiting(container.name.clone(), Some(waiting)));

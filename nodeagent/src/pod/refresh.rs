@@ -43,11 +43,13 @@ struct RefreshTask {
 impl VolumeRefresher {
     pub fn new(shared: &Arc<AgentContext>, desired: &watch::Receiver<DesiredPod>) -> Self {
         let changed = shared.objects.register(spec::uid(&desired.borrow().pod));
+
         let task = RefreshTask {
             shared: Arc::clone(shared),
             desired: desired.clone(),
             changed,
         };
+
         VolumeRefresher { task, running: None }
     }
 
@@ -59,9 +61,11 @@ impl VolumeRefresher {
             let task = self.task.clone();
             let stop = CancellationToken::new();
             self.running = Some(stop.clone().drop_guard());
+
             tokio::spawn(panics::retrying("pod-volumes", move || {
                 let task = task.clone();
                 let stop = stop.clone();
+
                 async move {
                     stop.run_until_cancelled(task.run(&stop)).await;
                 }
@@ -79,27 +83,35 @@ impl Drop for VolumeRefresher {
 impl RefreshTask {
     async fn run(mut self, stop: &CancellationToken) {
         let mut all_at = Instant::now() + PERIOD;
+
         loop {
             let pod = self.pod();
+
             let scope = if Instant::now() < all_at {
                 VolumeUpdateScope::Generated
             } else {
                 VolumeUpdateScope::All
             };
+
             let is_complete = Box::pin(self.update(&pod, scope, stop)).await;
+
             if scope == VolumeUpdateScope::All {
                 all_at = Instant::now() + PERIOD;
             }
+
             Box::pin(self.read_ahead(&pod)).await;
+
             // A failure is repeated with the next change or period. Each one is an event.
             let token_at = self
                 .shared
                 .objects
                 .token_refresh_at(spec::uid(&pod))
                 .filter(|_| is_complete);
+
             let wait = token_at.map(|at| std_duration(at.duration_since(Timestamp::now())).max(RETRY));
             let due = wait.map_or(all_at, |wait| all_at.min(Instant::now() + wait));
             tokio::time::sleep(PAUSE).await;
+
             tokio::select! {
                 () = self.changed.notified() => {}
                 () = tokio::time::sleep_until(due) => {}
@@ -111,20 +123,25 @@ impl RefreshTask {
     /// Returns whether no volume has failed. The old content remains if a source cannot be read.
     async fn update(&self, pod: &Pod, scope: VolumeUpdateScope, stop: &CancellationToken) -> bool {
         let pod_dir = self.shared.options.pod_dir(spec::uid(pod));
+
         // A volume cannot select the addresses of its pod.
         let downward_values = self.shared.downward_values(pod, &[]);
+
         let context = volumes::VolumeSetupContext {
             shared: &self.shared,
             pod_dir: &pod_dir,
             downward_values: &downward_values,
             now: Timestamp::now(),
         };
+
         let Err(failure) = volumes::update(context, pod, scope, stop).await else {
             return true;
         };
+
         self.shared
             .recorder
             .pod(pod, EventType::Warning, "FailedMount", failure.to_string());
+
         false
     }
 
@@ -132,17 +149,21 @@ impl RefreshTask {
     async fn read_ahead(&self, pod: &Pod) {
         let objects = &self.shared.objects;
         let owner = (spec::uid(pod), spec::namespace(pod));
+
         let all: Vec<_> = spec::containers(pod)
             .map(|(_, container)| env::references(container))
             .collect();
+
         for references in &all {
             for name in &references.config_maps {
                 objects.keep_config_map(owner, name).await;
             }
+
             for name in &references.secrets {
                 objects.keep_secret(owner, name).await;
             }
         }
+
         for reference in spec::spec(pod).image_pull_secrets.as_deref().unwrap_or_default() {
             objects.keep_secret(owner, &reference.name).await;
         }

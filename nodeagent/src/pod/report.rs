@@ -51,16 +51,21 @@ impl PodStatusReport {
 pub async fn run(client: Client, pod: std::sync::Arc<Pod>, mut reports: watch::Receiver<PodStatusReport>) {
     let mut has_warned = false;
     let mut sent = PodStatusReport::default();
+
     loop {
         let is_repeated = reports.borrow().repeats(&sent);
+
         if is_repeated {
             tokio::time::sleep(REPEAT).await;
         }
+
         let report = reports.borrow_and_update().clone();
+
         match request::within(request::LONG, Box::pin(send(&client, &pod, &report))).await {
             Ok(SendOutcome::Deleted) => return,
             Ok(SendOutcome::Done) => {
                 sent = report;
+
                 if reports.changed().await.is_err() {
                     return;
                 }
@@ -71,6 +76,7 @@ pub async fn run(client: Client, pod: std::sync::Arc<Pod>, mut reports: watch::R
                 } else {
                     tracing::debug!(pod = spec::full_name(&pod), %error, "failed to update pod status, retrying");
                 }
+
                 // A newer report that arrives during the pause is sent next.
                 if tokio::time::timeout(RETRY, reports.changed())
                     .await
@@ -90,12 +96,14 @@ enum SendOutcome {
 
 async fn send(client: &Client, pod: &Pod, report: &PodStatusReport) -> Result<SendOutcome, kube::Error> {
     let resource = ResourceType::of::<Pod>();
+
     if let (Some(status), Some(object)) = (&report.status, &report.object)
         && let Some(status) = patch(&report.stored, status)
     {
         let body = json!({ "metadata": { "uid": object }, "status": status });
         let place = (spec::namespace(pod), spec::name(pod), "status");
         let result = client.patch(&resource, place, PatchKind::Strategic, &body).await;
+
         match result {
             // The watch delivers the deletion, or another version if the object exists after all.
             Err(error) if is_not_found(&error) => return Ok(SendOutcome::Done),
@@ -107,20 +115,25 @@ async fn send(client: &Client, pod: &Pod, report: &PodStatusReport) -> Result<Se
             other => drop(other?),
         }
     }
+
     // The object that shows a static pod belongs to the task of the mirrors.
     if !report.delete || spec::is_static(pod) {
         return Ok(SendOutcome::Done);
     }
+
     let options = DeleteOptions {
         grace_period_seconds: Some(0),
         ..DeleteOptions::of(spec::uid(pod))
     };
+
     let result = client
         .delete(&resource, spec::namespace(pod), spec::name(pod), &options)
         .await;
+
     if is_deleted(&result) {
         return Ok(SendOutcome::Deleted);
     }
+
     result?;
     Ok(SendOutcome::Deleted)
 }
@@ -142,14 +155,18 @@ pub fn patch(stored: &PodStatus, wanted: &PodStatus) -> Option<Value> {
         Ok(Value::Object(map)) => map,
         _ => Map::new(),
     };
+
     let old = tree(stored);
     let new = tree(wanted);
     let mut patch = Map::new();
+
     for (key, value) in &new {
         let before = old.get(key);
+
         match key.as_str() {
             "conditions" => {
                 let changed = changed_items(before, value);
+
                 if !changed.is_empty() {
                     patch.insert(key.clone(), Value::Array(changed));
                 }
@@ -163,6 +180,7 @@ pub fn patch(stored: &PodStatus, wanted: &PodStatus) -> Option<Value> {
             _ => {}
         }
     }
+
     // Other fields (nominatedNodeName, resize, claims) belong to other clients.
     for key in ["reason", "message", "podIP", "podIPs"] {
         if old.contains_key(key) && !new.contains_key(key) {
@@ -171,9 +189,11 @@ pub fn patch(stored: &PodStatus, wanted: &PodStatus) -> Option<Value> {
             } else {
                 Value::Null
             };
+
             patch.insert(key.to_owned(), removal);
         }
     }
+
     (!patch.is_empty()).then_some(Value::Object(patch))
 }
 
@@ -183,26 +203,32 @@ fn changed_items(before: Option<&Value>, after: &Value) -> Vec<Value> {
         .and_then(Value::as_array)
         .map(Vec::as_slice)
         .unwrap_or_default();
+
     let new = after.as_array().map(Vec::as_slice).unwrap_or_default();
     let changed = new.iter().filter(|item| !old.contains(item));
+
     let is_obsolete = |old: &&Value| {
         resize::CONDITIONS.iter().any(|kind| old["type"] == *kind)
             && new.iter().all(|item| item["type"] != old["type"])
     };
+
     let gone = old
         .iter()
         .filter(is_obsolete)
         .map(|old| json!({ "type": old["type"], "$patch": "delete" }));
+
     changed
         .map(|item| {
             let mut item = item.clone();
             let before = old.iter().find(|other| other["type"] == item["type"]);
+
             // A merge keeps missing fields, so an obsolete reason has to be removed explicitly.
             for key in ["reason", "message"] {
                 if before.is_some_and(|before| before.get(key).is_some()) && item.get(key).is_none() {
                     item[key] = Value::Null;
                 }
             }
+
             item
         })
         .chain(gone)
@@ -215,6 +241,7 @@ fn replaced_ips(before: Option<&Value>, after: &Value) -> Value {
         .and_then(Value::as_array)
         .map(Vec::as_slice)
         .unwrap_or_default();
+
     let new = after.as_array().map(Vec::as_slice).unwrap_or_default();
     let stale = old.iter().filter(|item| !new.contains(item));
     let stale = stale.map(|item| json!({ "ip": item["ip"], "$patch": "delete" }));
@@ -237,6 +264,7 @@ mod tests {
             json!({"phase": "Running"}),
             Value::Null,
         );
+
         check(
             json!({"phase": "Pending", "reason": "X", "podIPs": [{"ip": "1.1.1.1"}], "nominatedNodeName": "n"}),
             json!({"phase": "Running", "podIPs": [{"ip": "2.2.2.2"}]}),
@@ -266,7 +294,9 @@ mod tests {
                     json!({"kind": "Status", "status": "Failure", "code": 422, "message": "no", "reason": "Invalid"}),
                 ),
             };
+
             let body = http_body_util::Full::new(bytes::Bytes::from(status.to_string()));
+
             Ok::<_, std::convert::Infallible>(
                 http::Response::builder()
                     .status(code)
@@ -274,22 +304,28 @@ mod tests {
                     .expect("a response"),
             )
         });
+
         let client = Client::new(kube::Client::new(service, "default"));
+
         let status = Some(PodStatus {
             phase: Some("Failed".into()),
             ..PodStatus::default()
         });
+
         let object = Some("u".to_owned());
+
         let report = |delete| PodStatusReport {
             object: object.clone(),
             status: status.clone(),
             delete,
             ..PodStatusReport::default()
         };
+
         assert!(
             send(&client, &Pod::default(), &report(false)).await.is_err(),
             "it is sent again"
         );
+
         assert!(matches!(
             send(&client, &Pod::default(), &report(true)).await,
             Ok(SendOutcome::Deleted)
@@ -309,11 +345,14 @@ mod tests {
     fn only_changed_conditions_are_sent() {
         let of = |status: &str, reason: Option<&str>| {
             let mut condition = json!({"type": "Ready", "status": status});
+
             if let Some(reason) = reason {
                 condition["reason"] = json!(reason);
             }
+
             condition
         };
+
         check(
             json!({"conditions": [{"type": "Initialized", "status": "True"}, of("False", Some("ContainersNotReady"))]}),
             json!({"conditions": [{"type": "Initialized", "status": "True"}, of("True", None)]}),
@@ -328,41 +367,52 @@ mod tests {
         const CODES: [u16; 6] = [0, 409, 200, 404, 200, 200];
         let (asked, mut requests) = tokio::sync::mpsc::unbounded_channel();
         let mut codes = CODES.into_iter();
+
         let service = tower::service_fn(move |_: http::Request<kube::client::Body>| {
             let code = codes.next().expect("no further request");
             asked.send(code).expect("the test listens");
+
             async move {
                 if code == 0 {
                     std::future::pending::<()>().await;
                 }
+
                 let status = json!({"kind": "Status", "status": "Failure", "code": code, "metadata": {}});
                 let body = http_body_util::Full::new(bytes::Bytes::from(status.to_string()));
                 http::Response::builder().status(code).body(body)
             }
         });
+
         let status = PodStatus {
             phase: Some("Running".into()),
             ..PodStatus::default()
         };
+
         let first = PodStatusReport {
             object: Some("u".into()),
             status: Some(status.clone()),
             ..PodStatusReport::default()
         };
+
         let (reports, receiver) = watch::channel(first);
+
         tokio::spawn(run(
             Client::new(kube::Client::new(service, "default")),
             Default::default(),
             receiver,
         ));
+
         for (index, code) in CODES.into_iter().enumerate() {
             let request = tokio::time::timeout(request::LONG * 2, requests.recv()).await;
             assert_eq!(request.ok().flatten(), Some(code), "{index}");
+
             if matches!(code, 200 | 404) {
                 reports.send_modify(|report| report.version = Some(index.to_string()));
             }
         }
+
         reports.send_modify(|report| report.stored = status);
+
         assert!(
             tokio::time::timeout(Duration::from_secs(600), requests.recv())
                 .await
@@ -375,30 +425,37 @@ mod tests {
     async fn a_status_names_the_uid_of_its_pod() {
         let service = tower::service_fn(|request: http::Request<kube::client::Body>| async move {
             let body = request.into_body().collect_bytes().await.expect("a body");
+
             assert_eq!(
                 serde_json::from_slice::<Value>(&body).expect("JSON")["metadata"]["uid"],
                 "u"
             );
+
             let status = json!({"kind": "Status", "status": "Failure", "code": 409, "metadata": {}});
+
             http::Response::builder()
                 .status(409)
                 .body(http_body_util::Full::new(bytes::Bytes::from(status.to_string())))
         });
+
         let status = Some(PodStatus {
             phase: Some("Running".into()),
             ..PodStatus::default()
         });
+
         let report = PodStatusReport {
             object: Some("u".into()),
             status,
             ..PodStatusReport::default()
         };
+
         let sent = send(
             &Client::new(kube::Client::new(service, "default")),
             &Pod::default(),
             &report,
         )
         .await;
+
         assert!(matches!(sent, Err(kube::Error::Api(status)) if status.code == 409));
     }
 }

@@ -28,6 +28,7 @@ const ACTION: &str = "RestartAllContainers";
 pub fn is_possible(pod: &Pod) -> bool {
     let mut rules =
         spec::containers(pod).flat_map(|(_, container)| container.restart_policy_rules.iter().flatten());
+
     rules.any(|rule| rule.action == ACTION)
 }
 
@@ -40,9 +41,11 @@ pub fn is_triggered(container: &Spec, code: i32) -> bool {
 pub fn sources<'a>(pod: &Pod, observed: &'a RuntimePod) -> Vec<&'a ObservedContainer> {
     let exited = |container: &Spec| {
         let latest = observed.latest(&container.name)?;
+
         (latest.state == RuntimeContainerState::Exited && is_triggered(container, latest.exit_code))
             .then_some(latest)
     };
+
     spec::containers(pod)
         .filter_map(|(_, container)| exited(container))
         .collect()
@@ -52,9 +55,11 @@ pub fn sources<'a>(pod: &Pod, observed: &'a RuntimePod) -> Vec<&'a ObservedConta
 pub fn actions(pod: &Pod, observed: &RuntimePod) -> Vec<PodAction> {
     let sources = sources(pod, observed);
     let is_source = |container: &ObservedContainer| sources.iter().any(|source| source.id == container.id);
+
     let names = spec::main_containers(pod)
         .iter()
         .chain(spec::init_containers(pod));
+
     let all: Vec<&ObservedContainer> = names
         .flat_map(|container| {
             observed
@@ -63,12 +68,14 @@ pub fn actions(pod: &Pod, observed: &RuntimePod) -> Vec<PodAction> {
                 .filter(|other| other.name == container.name)
         })
         .collect();
+
     let may_run = all.iter().filter(|container| {
         matches!(
             container.state,
             RuntimeContainerState::Running | RuntimeContainerState::Unknown
         )
     });
+
     let kills: Vec<ContainerToKill> = may_run
         .map(|container| {
             ContainerToKill::new(
@@ -78,11 +85,14 @@ pub fn actions(pod: &Pod, observed: &RuntimePod) -> Vec<PodAction> {
             )
         })
         .collect();
+
     let (last, first): (Vec<&ObservedContainer>, Vec<&ObservedContainer>) =
         all.iter().copied().partition(|container| is_source(container));
+
     let removals = first.into_iter().chain(last).map(|container| PodAction::Remove {
         id: container.id.clone(),
     });
+
     (!kills.is_empty())
         .then_some(PodAction::Kill(kills))
         .into_iter()
@@ -97,6 +107,7 @@ pub fn is_in_progress(pod: &Pod, observed: &RuntimePod, memory: &WorkerState, ol
         let mut conditions = old.conditions.iter().flatten();
         conditions.any(|condition| condition.type_ == CONDITION && condition.status == "True")
     };
+
     let begins = || !sources(pod, observed).is_empty() && !has_finished(pod, observed, memory);
     is_possible(pod) && (reported() || begins())
 }
@@ -108,20 +119,25 @@ pub fn removed(old: &ContainerStatus) -> Option<ContainerStatus> {
         .last_state
         .as_ref()
         .and_then(|state| state.terminated.as_ref()?.container_id.as_ref());
+
     let is_held_back = last.is_some() && last == old.container_id.as_ref();
+
     old.state
         .as_ref()
         .filter(|state| state.waiting.is_none() || is_held_back)?;
+
     let waiting = ContainerStateWaiting {
         reason: Some(REASON.into()),
         message: Some(MESSAGE.into()),
     };
+
     let terminated = ContainerStateTerminated {
         exit_code: 137,
         reason: Some(REASON.into()),
         message: Some(MESSAGE.into()),
         ..Default::default()
     };
+
     Some(ContainerStatus {
         name: old.name.clone(),
         image: old.image.clone(),

@@ -28,6 +28,7 @@ fn running<'a>(
         let running = observed
             .latest(&container.name)
             .filter(|latest| latest.is_running())?;
+
         Some((
             container,
             running,
@@ -47,17 +48,22 @@ pub fn plan(
         let applied = memory.sizes.get(&running.id);
         applied.is_some_and(|applied| needs_restart(container, applied, wanted))
     });
+
     let kill = |(container, running, _): (&Spec, &ObservedContainer, ContainerAmounts)| {
         let message = format!("Container {} resize requires restart", container.name);
         ContainerToKill::new(running, message, KillReason::Normal)
     };
+
     let kills: Vec<ContainerToKill> = restarts.map(kill).collect();
+
     if !kills.is_empty() {
         return (vec![PodAction::Replace(kills)], None);
     }
+
     if !is_in_progress(pod, observed, memory) {
         return (Vec::new(), None);
     }
+
     match &memory.resize_error {
         Some((_, retry_at)) if now < *retry_at => (Vec::new(), Some(*retry_at)),
         _ => (vec![PodAction::Resize], None),
@@ -68,12 +74,14 @@ pub fn plan(
 fn needs_restart(container: &Spec, applied: &ContainerAmounts, wanted: &ContainerAmounts) -> bool {
     let cpu = |amounts: &ContainerAmounts| (amounts.cpu_request, amounts.cpu_limit);
     let memory = |amounts: &ContainerAmounts| (amounts.memory_request, amounts.memory_limit);
+
     container.resize_policy.iter().flatten().any(|policy| {
         let changed = match policy.resource_name.as_str() {
             "cpu" => cpu(applied) != cpu(wanted),
             "memory" => memory(applied) != memory(wanted),
             _ => false,
         };
+
         changed && policy.restart_policy == "RestartContainer"
     })
 }
@@ -82,6 +90,7 @@ fn needs_restart(container: &Spec, applied: &ContainerAmounts, wanted: &Containe
 fn is_in_progress(pod: &Pod, observed: &RuntimePod, memory: &WorkerState) -> bool {
     let differs =
         |id: &str, wanted: &ContainerAmounts| memory.sizes.get(id).is_some_and(|applied| applied != wanted);
+
     memory.pod_size.is_some_and(|size| size != resources::totals(pod))
         || running(pod, observed).any(|(_, running, wanted)| differs(&running.id, &wanted))
 }
@@ -92,6 +101,7 @@ pub async fn run(round: &PodSync) {
         let message = format!("{what}: {}", summary(&round.pod, error));
         round.shared.recorder.pod(&round.pod, severity, reason, message);
     };
+
     match apply(round).await {
         Ok(()) => {
             // After a start of the agent, the limits are written again without a resize.
@@ -102,6 +112,7 @@ pub async fn run(round: &PodSync) {
             {
                 record(EventType::Normal, "ResizeCompleted", "Pod resize completed", None);
             }
+
             round.send(WorkerUpdate::ResizeFailed(None));
         }
         Err(message) => {
@@ -111,6 +122,7 @@ pub async fn run(round: &PodSync) {
                 "Pod resize error",
                 Some(&message),
             );
+
             round.send(WorkerUpdate::ResizeFailed(Some((
                 message,
                 Timestamp::now() + RETRY,
@@ -122,37 +134,46 @@ pub async fn run(round: &PodSync) {
 async fn apply(round: &PodSync) -> Result<(), String> {
     let pod = &round.pod;
     let cgroups = &round.shared.cgroups;
+
     let outdated: Vec<_> = running(pod, &round.observed)
         .filter(|(_, running, wanted)| round.memory.sizes.get(&running.id) != Some(wanted))
         .collect();
+
     // The kernel would kill processes to reach a limit below the current use.
     for (container, running, wanted) in &outdated {
         let used = cgroups
             .container(pod, &running.id)
             .and_then(|path| cgroups.used_memory(&path));
+
         fits(
             &format!("container {:?}", container.name),
             used,
             Some(wanted.memory_limit),
         )?;
     }
+
     fits(
         "pod",
         cgroups.used_memory_of(pod),
         resources::totals(pod).memory_limit,
     )?;
+
     // A container's limit may not exceed the pod's at any time. The pod therefore grows first and shrinks last.
     cgroups.raise(pod).await.map_err(|error| error.to_string())?;
+
     for (container, running, wanted) in outdated {
         let limits = resources::container_resources(pod, container, cgroups.host());
+
         let resized = round
             .shared
             .runtime
             .resize_container(running.id.clone(), limits)
             .await;
+
         resized.map_err(|error| format!("container {:?}: {}", container.name, error.message))?;
         round.send(WorkerUpdate::Sized(running.id.clone(), wanted));
     }
+
     cgroups.set(pod).await.map_err(|error| error.to_string())?;
     round.send(WorkerUpdate::PodSized(resources::totals(pod)));
     Ok(())
@@ -173,16 +194,20 @@ pub fn summary(pod: &Pod, error: Option<&str>) -> String {
         let one = |container: &Spec| json!({"name": container.name, "resources": container.resources});
         containers.iter().map(one).collect()
     };
+
     let mut summary = json!({
         "containers": list(spec::main_containers(pod)),
         "generation": pod.metadata.generation,
     });
+
     if !spec::init_containers(pod).is_empty() {
         summary["initContainers"] = list(spec::init_containers(pod)).into();
     }
+
     if let Some(error) = error {
         summary["error"] = error.into();
     }
+
     summary.to_string()
 }
 
@@ -208,20 +233,25 @@ pub fn report(status: &mut PodStatus, progress: ResizeStatusInputs<'_>) {
         memory,
         ..
     } = progress;
+
     let lists = [
         &mut status.init_container_statuses,
         &mut status.container_statuses,
     ];
+
     for status in lists.into_iter().flatten().flatten() {
         let outdated = running(pod, observed).any(|(container, running, wanted)| {
             let applied = memory.sizes.get(&running.id);
             container.name == status.name && applied.is_some_and(|applied| *applied != wanted)
         });
+
         let before = spec::container_statuses(old).find(|before| same_container(before, status));
+
         if let Some(before) = before.filter(|_| outdated) {
             status.resources.clone_from(&before.resources);
         }
     }
+
     let total = resources::summary(pod);
     status.allocated_resources.clone_from(&total.requests);
     let resized = memory.pod_size.is_none_or(|size| size == resources::totals(pod));
@@ -229,9 +259,11 @@ pub fn report(status: &mut PodStatus, progress: ResizeStatusInputs<'_>) {
     let ended = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
     let conditions = status.conditions.get_or_insert_default();
     conditions.retain(|condition| !CONDITIONS.contains(&condition.type_.as_str()));
+
     if ended {
         return;
     }
+
     if let Some(message) = progress.deferred {
         conditions.push(condition(
             &progress,
@@ -240,10 +272,12 @@ pub fn report(status: &mut PodStatus, progress: ResizeStatusInputs<'_>) {
             Some(message),
         ));
     }
+
     // The first size after a start of the agent is unknown, which is no resize.
     let known = memory
         .pod_size
         .is_none_or(|size| size != resources::PodTotals::default());
+
     if known && is_in_progress(pod, observed, memory) {
         let error = memory.resize_error.as_ref().map(|(message, _)| message.as_str());
         conditions.push(condition(&progress, CONDITIONS[1], error.map(|_| "Error"), error));
@@ -266,6 +300,7 @@ fn condition(
         .iter()
         .flatten()
         .find(|old| old.type_ == kind);
+
     PodCondition {
         type_: kind.to_owned(),
         status: "True".to_owned(),

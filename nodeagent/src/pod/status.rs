@@ -49,20 +49,25 @@ pub struct PodStatusInputs<'a> {
 /// Returns the status to report.
 pub fn status(view: &PodStatusInputs<'_>) -> PodStatus {
     let ended_before_start = spec::is_final(view.old) && view.old.container_statuses.is_none();
+
     let status = if view.refused || ended_before_start {
         never_started(view)
     } else {
         from_containers(view)
     };
+
     assert!(
         !spec::is_final(view.old) || status.phase == view.old.phase,
         "a final phase never changes"
     );
+
     let started = &view.old.start_time;
+
     assert!(
         started.is_none() || status.start_time == *started,
         "the start time never changes"
     );
+
     status
 }
 
@@ -70,17 +75,22 @@ fn from_containers(view: &PodStatusInputs<'_>) -> PodStatus {
     let has_init = !spec::init_containers(view.pod).is_empty();
     let old_main = view.old.container_statuses.as_deref().unwrap_or_default();
     let old_init = view.old.init_container_statuses.as_deref().unwrap_or_default();
+
     let of = |role: ContainerType, container: &Spec, old: &[ContainerStatus]| {
         let old = old.iter().find(|status| status.name == container.name);
         let status = container_status(view, role, container, old, has_init);
+
         debug_assert!(
             old.is_none_or(|old| status.restart_count >= old.restart_count),
             "a restart count never decreases"
         );
+
         status
     };
+
     let mut init = Vec::new();
     let mut main = Vec::new();
+
     for (role, container) in spec::containers(view.pod) {
         match role {
             ContainerType::Main => main.push(of(role, container, old_main)),
@@ -89,26 +99,32 @@ fn from_containers(view: &PodStatusInputs<'_>) -> PodStatus {
             ContainerType::Ephemeral => {}
         }
     }
+
     let old_added = view
         .old
         .ephemeral_container_statuses
         .as_deref()
         .unwrap_or_default();
+
     let added: Vec<ContainerStatus> = spec::ephemeral(view.pod)
         .iter()
         .map(|added| of(ContainerType::Ephemeral, &spec::as_container(added), old_added))
         .collect();
+
     main.sort_by(|a, b| a.name.cmp(&b.name));
     let all: Vec<ContainerStatus> = init.iter().chain(&main).cloned().collect();
     let phase = decide_phase(view, &all);
     let becomes_final = !spec::is_final(view.old) && matches!(phase.name.as_str(), "Succeeded" | "Failed");
+
     debug_assert!(
         !becomes_final || view.stopped || !has_running_container(view),
         "a phase becomes final only after the containers have stopped"
     );
+
     let sandbox = view.observed.usable_sandbox(spec::host_network(view.pod));
     let old_conditions = view.old.conditions.as_deref().unwrap_or_default();
     let mut conditions = foreign_conditions(view.pod);
+
     conditions.extend(conditions::conditions(
         view.pod,
         &all,
@@ -120,7 +136,9 @@ fn from_containers(view: &PodStatusInputs<'_>) -> PodStatus {
         old_conditions,
         view.now,
     ));
+
     let ips = addresses(view);
+
     PodStatus {
         phase: Some(phase.name),
         reason: phase.reason,
@@ -146,6 +164,7 @@ pub fn adopt_final_phase(own: &mut PodStatus, pod: &Pod) {
     let Some(stored) = pod.status.as_ref().filter(|stored| spec::is_final(stored)) else {
         return;
     };
+
     if !spec::is_final(own) && !spec::is_static(pod) {
         own.phase.clone_from(&stored.phase);
         own.reason.clone_from(&stored.reason);
@@ -156,11 +175,13 @@ pub fn adopt_final_phase(own: &mut PodStatus, pod: &Pod) {
 /// Returns the status of a pod whose containers never started.
 fn never_started(view: &PodStatusInputs<'_>) -> PodStatus {
     let mut status = view.old.clone();
+
     if let Some(forced) = view.forced.filter(|_| !spec::is_final(view.old)) {
         status.phase = Some("Failed".into());
         status.reason = Some(forced.reason.to_string());
         status.message = Some(format!("Pod was rejected: {}", forced.message));
     }
+
     status.qos_class = Some(resources::qos(view.pod).to_string());
     status.start_time.get_or_insert(Time(view.now));
     status.observed_generation = view.pod.metadata.generation;
@@ -174,6 +195,7 @@ fn foreign_conditions(pod: &Pod) -> Vec<k8s_openapi::api::core::v1::PodCondition
         .as_ref()
         .and_then(|status| status.conditions.as_deref())
         .unwrap_or_default();
+
     present
         .iter()
         .filter(|condition| !conditions::OWNED.contains(&condition.type_.as_str()))
@@ -189,31 +211,37 @@ struct PhaseWithReason {
 
 fn decide_phase(view: &PodStatusInputs<'_>, statuses: &[ContainerStatus]) -> PhaseWithReason {
     let old = view.old.phase.as_deref().unwrap_or_default();
+
     let kept = |name: &str| PhaseWithReason {
         name: name.to_owned(),
         reason: view.old.reason.clone(),
         message: view.old.message.clone(),
     };
+
     if spec::is_final(view.old) {
         return kept(old);
     }
+
     if let Some(forced) = view.forced {
         // A final phase tells other components that the containers have released what they used.
         if has_running_container(view) {
             return kept(old);
         }
+
         return PhaseWithReason {
             name: "Failed".into(),
             reason: Some(forced.reason.to_string()),
             message: Some(forced.message.clone()),
         };
     }
+
     let inputs = PhaseInputs {
         ending: view.ending,
         initialized: has_started_main(view),
         resetting: awaits_removal(view),
         starting: Some(&view.memory.starting),
     };
+
     let computed = match phase::phase(view.pod, statuses, inputs) {
         "Succeeded" | "Failed" if has_running_container(view) && old.is_empty() => "Pending",
         "Succeeded" | "Failed" if has_running_container(view) => old,
@@ -221,9 +249,11 @@ fn decide_phase(view: &PodStatusInputs<'_>, statuses: &[ContainerStatus]) -> Pha
         "Pending" if view.ending && view.stopped => "Failed",
         other => other,
     };
+
     if computed == old {
         return kept(old);
     }
+
     PhaseWithReason {
         name: computed.to_owned(),
         reason: None,
@@ -250,8 +280,10 @@ fn has_started_main(view: &PodStatusInputs<'_>) -> bool {
     let Some(sandbox) = view.observed.sandboxes.first() else {
         return false;
     };
+
     spec::main_containers(view.pod).iter().any(|container| {
         let latest = view.observed.latest_in(&sandbox.id, &container.name);
+
         latest.is_some_and(|latest| {
             matches!(
                 latest.state,
@@ -265,17 +297,21 @@ fn addresses(view: &PodStatusInputs<'_>) -> Vec<String> {
     if spec::host_network(view.pod) {
         return view.node_ips.to_vec();
     }
+
     let newest = view
         .observed
         .sandboxes
         .first()
         .map(|sandbox| sandbox.ips.clone())
         .unwrap_or_default();
+
     if !newest.is_empty() {
         return newest;
     }
+
     // The status keeps the address after the sandbox is removed, because users may still look for it.
     let old = view.old.pod_ips.iter().flatten().map(|ip| ip.ip.clone());
+
     if view.observed.sandboxes.is_empty() || view.ending || view.stopped {
         old.collect()
     } else {
@@ -291,25 +327,30 @@ fn container_status(
     has_init: bool,
 ) -> ContainerStatus {
     let latest = view.observed.latest(&container.name);
+
     // A restart counts when the new container has started. Clients would take the last state for that of the new one.
     if let Some(old) =
         old.filter(|old| !view.ending && is_before_restart(latest.map(|latest| latest.state), old))
     {
         return old.clone();
     }
+
     let mut status = match latest {
         Some(latest) => observed_status(view, container, latest, old),
         None => unobserved_status(view, role, container, old, has_init),
     };
+
     status.volume_mounts = volume_mounts(
         container,
         latest.is_some_and(|latest| latest.has_recursive_mounts),
     );
+
     if waits_for_start(view, role, container, latest)
         && let Some(waiting) = view.memory.waiting.get(&container.name)
     {
         let state = status.state.take().filter(|state| state.terminated.is_some());
         status.last_state = state.or(status.last_state);
+
         status.state = Some(ContainerState {
             waiting: Some(ContainerStateWaiting {
                 reason: Some(waiting.reason.clone()),
@@ -318,7 +359,9 @@ fn container_status(
             ..Default::default()
         });
     }
+
     set_readiness(view, role, container, &mut status);
+
     // The API server adds an empty last state. Without it here, the status would always differ from the stored one.
     status.last_state.get_or_insert_default();
     status
@@ -330,6 +373,7 @@ pub(super) fn is_before_restart(latest: Option<RuntimeContainerState>, old: &Con
         .last_state
         .as_ref()
         .is_some_and(|state| state.terminated.is_some());
+
     latest == Some(RuntimeContainerState::Created) && (is_terminated(old) || (is_waiting(old) && has_ended))
 }
 
@@ -343,9 +387,11 @@ fn waits_for_start(
     if view.ending {
         return latest.is_none() && !view.stopped;
     }
+
     if latest.is_some_and(|latest| !latest.is_running() && view.memory.replaced.contains(&latest.id)) {
         return true;
     }
+
     match latest.map(|latest| (latest.state, latest.exit_code)) {
         None | Some((RuntimeContainerState::Created | RuntimeContainerState::Unknown, _)) => true,
         Some((RuntimeContainerState::Running, _)) => false,
@@ -367,6 +413,7 @@ fn observed_status(
     let previous = view.observed.previous(&container.name);
     let requirements = container.resources.clone().unwrap_or_default();
     let id = format!("{}://{}", view.runtime_name, latest.id);
+
     // The runtime may have deleted the previous container, but the last status still describes it.
     let is_earlier = |state: &&ContainerState| {
         state
@@ -374,16 +421,20 @@ fn observed_status(
             .as_ref()
             .is_some_and(|end| end.container_id.as_ref() != Some(&id))
     };
+
     let remembered = old.and_then(|old| {
         let replaced = old
             .state
             .iter()
             .filter(|_| old.container_id.as_ref() != Some(&id));
+
         replaced.chain(&old.last_state).find(is_earlier).cloned()
     });
+
     // Without this, a pod would be pending again because the runtime has lost one of its containers.
     let ran = old.filter(|old| old.container_id.as_ref() == Some(&id) && !is_waiting(old));
     let lost = ran.is_some() && latest.state == RuntimeContainerState::Unknown;
+
     ContainerStatus {
         name: container.name.clone(),
         image: if latest.image.is_empty() {
@@ -422,11 +473,13 @@ fn restart_count(latest: &ObservedContainer, id: &str, old: Option<&ContainerSta
         let replaced = old.container_id.as_deref().is_some_and(|before| before != id);
         old.restart_count + i32::from(replaced && !is_waiting(old))
     });
+
     i32::try_from(latest.attempt).unwrap_or(i32::MAX).max(before)
 }
 
 fn state_of(view: &PodStatusInputs<'_>, container: &ObservedContainer) -> ContainerState {
     let time = |at: Option<Timestamp>| at.map(Time);
+
     match container.state {
         RuntimeContainerState::Running => ContainerState {
             running: Some(ContainerStateRunning {
@@ -449,6 +502,7 @@ fn state_of(view: &PodStatusInputs<'_>, container: &ObservedContainer) -> Contai
         },
         RuntimeContainerState::Created | RuntimeContainerState::Unknown => {
             let reason = Some(waiting_reason(!spec::init_containers(view.pod).is_empty()).to_owned());
+
             ContainerState {
                 waiting: Some(ContainerStateWaiting {
                     reason,
@@ -478,15 +532,18 @@ fn unobserved_status(
     has_init: bool,
 ) -> ContainerStatus {
     let is_resetting = is_resetting(view);
+
     if let Some(old) = old.filter(|_| role != ContainerType::Ephemeral)
         && is_resetting
         && let Some(removed) = reset::removed(old)
     {
         return removed;
     }
+
     if let Some(ended) = old.filter(|old| is_terminated(old)) {
         return ended.clone();
     }
+
     let mut status = ContainerStatus {
         name: container.name.clone(),
         image: container.image.clone().unwrap_or_default(),
@@ -494,11 +551,14 @@ fn unobserved_status(
         last_state: old.and_then(|old| old.last_state.clone()),
         ..ContainerStatus::default()
     };
+
     let ran = old.is_some_and(|old| old.state.as_ref().is_some_and(|state| state.running.is_some()));
     let reason = waiting_reason(has_init);
+
     let mains_exist = spec::main_containers(view.pod)
         .iter()
         .any(|main| view.observed.latest(&main.name).is_some());
+
     status.state = Some(if view.ending && view.stopped && was_reached(view, container) {
         end(137, UNKNOWN, DISAPPEARED)
     } else if role == ContainerType::Init && mains_exist && !is_resetting {
@@ -516,6 +576,7 @@ fn unobserved_status(
             ..Default::default()
         }
     });
+
     if ran
         && status
             .last_state
@@ -524,9 +585,11 @@ fn unobserved_status(
     {
         let text =
             "The container could not be located when the pod was deleted.  The container used to be Running";
+
         status.last_state = Some(end(137, UNKNOWN, text));
         status.restart_count += i32::from(!spec::is_deleting(view.pod));
     }
+
     status
 }
 
@@ -534,6 +597,7 @@ fn unobserved_status(
 /// waiting, because they certainly have not.
 fn was_reached(view: &PodStatusInputs<'_>, container: &Spec) -> bool {
     let old = |container: &Spec| spec::container_statuses(view.old).find(|old| old.name == container.name);
+
     let has_run = |container: &Spec| {
         view.observed.latest(&container.name).is_some()
             || old(container).is_some_and(|old| {
@@ -544,10 +608,13 @@ fn was_reached(view: &PodStatusInputs<'_>, container: &Spec) -> bool {
                         .is_some_and(|state| state.terminated.is_some())
             })
     };
+
     let inits = spec::init_containers(view.pod);
+
     if let Some(position) = inits.iter().position(|init| init.name == container.name) {
         return position == 0 || inits[position..].iter().any(has_run);
     }
+
     let is_complete = |last: &Spec| {
         old(last).is_some_and(|old| {
             if spec::is_sidecar(last) {
@@ -557,6 +624,7 @@ fn was_reached(view: &PodStatusInputs<'_>, container: &Spec) -> bool {
             }
         })
     };
+
     has_run(container)
         || inits.last().is_none_or(is_complete)
         || spec::main_containers(view.pod).iter().any(has_run)
@@ -599,14 +667,18 @@ fn set_readiness(
     if role == ContainerType::Ephemeral {
         return;
     }
+
     let state = status.state.as_ref();
     let running = state.is_some_and(|state| state.running.is_some());
     let latest = view.observed.latest(&container.name);
     let id = latest.map(|latest| latest.id.as_str()).unwrap_or_default();
+
     let started = running
         && !view.memory.in_hook.contains(id)
         && (container.startup_probe.is_none() || view.memory.started.get(id) == Some(&true));
+
     status.started = Some(started);
+
     status.ready = match role {
         ContainerType::Init => state
             .and_then(|state| state.terminated.as_ref())
@@ -629,6 +701,7 @@ pub(super) fn volume_mounts(container: &Spec, is_possible: bool) -> Option<Vec<V
             recursive_read_only: (mount.read_only == Some(true)).then(|| {
                 // A container that demands the mode does not start without it.
                 let mode = mount.recursive_read_only.as_deref();
+
                 if mode == Some("Enabled") || (mode == Some("IfPossible") && is_possible) {
                     "Enabled"
                 } else {
@@ -639,5 +712,6 @@ pub(super) fn volume_mounts(container: &Spec, is_possible: bool) -> Option<Vec<V
             volume_status: None,
         })
         .collect();
+
     (!mounts.is_empty()).then_some(mounts)
 }

@@ -19,6 +19,7 @@ fn pod(text: &str) -> Pod {
     let policy = words.next().expect("a policy");
     let mut init = Vec::new();
     let mut main = Vec::new();
+
     for word in words {
         match word.split_once(':') {
             Some(("side", name)) => init.push(json!({"name": name, "restartPolicy": "Always"})),
@@ -26,6 +27,7 @@ fn pod(text: &str) -> Pod {
             None => main.push(json!({"name": word})),
         }
     }
+
     let spec = json!({"restartPolicy": policy, "initContainers": init, "containers": main});
     json_tree::from_value(json!({"metadata": {"name": "p"}, "spec": spec})).expect("a pod")
 }
@@ -41,6 +43,7 @@ fn status(text: &str) -> ContainerStatus {
     let words: Vec<&str> = text.split(' ').collect();
     let code = || words[2].parse::<i32>().expect("a code");
     let end = |code: i32| json!({"terminated": {"exitCode": code}});
+
     let (state, last, ready): (Value, Value, bool) = match words[1] {
         "waiting" => (json!({"waiting": {}}), json!({}), false),
         "running" => (json!({"running": {}}), json!({}), false),
@@ -53,7 +56,9 @@ fn status(text: &str) -> ContainerStatus {
         ),
         other => panic!("unknown state {other}"),
     };
+
     let started = matches!(words[1], "ready" | "running");
+
     json_tree::from_value(
         json!({"name": words[0], "image": "", "imageID": "", "restartCount": 0,
         "state": state, "lastState": last, "ready": ready, "started": started}),
@@ -109,10 +114,12 @@ fn phases_with_init_containers() {
 fn phases_follow_the_policies_of_containers() {
     let never =
         json!({"spec": {"restartPolicy": "Always", "containers": [{"name": "a", "restartPolicy": "Never"}]}});
+
     let never: Pod = json_tree::from_value(never).expect("a pod");
     let of = |inputs| phase::phase(&never, &statuses("a exit 1"), inputs);
     assert_eq!(of(PhaseInputs::default()), "Failed");
     let starting = ["a".to_owned()].into();
+
     assert_eq!(
         of(PhaseInputs {
             starting: Some(&starting),
@@ -129,6 +136,7 @@ fn no_container_restarts_while_the_pod_ends() {
         initialized: true,
         ..PhaseInputs::default()
     };
+
     let of = |all: &str| phase::phase(&pod("Always a b"), &statuses(all), ending);
     assert_eq!(of("a exit 0, b exit 0"), "Succeeded");
     assert_eq!(of("a exit 137, b exit 0"), "Failed");
@@ -141,6 +149,7 @@ fn shown(text: &str, all: &str, phase: &str, has_sandbox: bool) -> Vec<String> {
         has_sandbox,
         resetting: false,
     };
+
     let made = conditions::conditions(
         &pod(text),
         &statuses(all),
@@ -149,16 +158,19 @@ fn shown(text: &str, all: &str, phase: &str, has_sandbox: bool) -> Vec<String> {
         &[],
         Timestamp::UNIX_EPOCH,
     );
+
     made.into_iter()
         .map(|condition| {
             let reason = condition
                 .reason
                 .map(|reason| format!(" {reason}"))
                 .unwrap_or_default();
+
             let message = condition
                 .message
                 .map(|message| format!(": {message}"))
                 .unwrap_or_default();
+
             format!("{}={}{reason}{message}", condition.type_, condition.status)
         })
         .collect()
@@ -181,6 +193,7 @@ fn conditions_of_a_starting_pod() {
             "PodScheduled=True",
         ]
     );
+
     assert_eq!(
         shown("Always init:x a", "x exit 0, a ready", "Running", true),
         [
@@ -205,6 +218,7 @@ fn conditions_of_a_pod_that_ended() {
             "PodScheduled=True",
         ]
     );
+
     assert_eq!(
         shown("Never a", "a exit 1", "Failed", false)[2],
         "Ready=False PodFailed"
@@ -214,21 +228,26 @@ fn conditions_of_a_pod_that_ended() {
 #[test]
 fn a_condition_keeps_the_time_of_its_last_change() {
     let later = Timestamp::UNIX_EPOCH + jiff::SignedDuration::from_secs(60);
+
     let of = |all: &str, old: &[_], now| {
         let facts = ConditionInputs {
             has_sandbox: true,
             resetting: false,
         };
+
         conditions::conditions(&pod("Always a"), &statuses(all), "Running", facts, old, now)
     };
+
     let first = of("a running", &[], Timestamp::UNIX_EPOCH);
     let second = of("a ready", &first, later);
     let times = |index: usize| second[index].last_transition_time.as_ref().map(|time| time.0);
+
     assert_eq!(
         times(1),
         Some(Timestamp::UNIX_EPOCH),
         "Initialized did not change"
     );
+
     assert_eq!(times(2), Some(later), "Ready changed");
 }
 
@@ -239,11 +258,14 @@ fn next(old: &PodStatus, text: &str, held: Option<&str>, stopped: bool) -> PodSt
         observed,
         mut memory,
     } = situation(text, "");
+
     let waiting = ContainerWaiting {
         reason: "CrashLoopBackOff".into(),
         message: String::new(),
     };
+
     memory.waiting.extend(held.map(|name| (name.to_owned(), waiting)));
+
     super::status::status(&super::status::PodStatusInputs {
         pod: &pod,
         old,
@@ -263,20 +285,25 @@ fn next(old: &PodStatus, text: &str, held: Option<&str>, stopped: bool) -> PodSt
 fn containers(status: &PodStatus) -> String {
     let one = |status: &ContainerStatus| {
         let state = status.state.clone().unwrap_or_default();
+
         let state = match (state.terminated, state.running) {
             (Some(end), _) => format!("exit {}", end.exit_code),
             (None, Some(_)) => "running".to_owned(),
             (None, None) => "waiting".to_owned(),
         };
+
         let last = status
             .last_state
             .as_ref()
             .and_then(|last| last.terminated.as_ref());
+
         let last = last
             .map(|end| format!(" after {}", end.exit_code))
             .unwrap_or_default();
+
         format!("{}#{} {state}{last}", status.name, status.restart_count)
     };
+
     spec::container_statuses(status)
         .map(one)
         .collect::<Vec<_>>()
@@ -305,10 +332,12 @@ fn containers_behind_an_init_container_that_did_not_succeed_keep_waiting() {
     ] {
         let first = next(&PodStatus::default(), text, held, false);
         let ended = next(&first, text, held, true);
+
         assert_eq!(
             (ended.phase.as_deref(), containers(&ended).as_str()),
             (Some("Failed"), expected)
         );
+
         assert_eq!(next(&ended, text, held, true), ended, "{text}");
     }
 }
@@ -317,6 +346,7 @@ fn containers_behind_an_init_container_that_did_not_succeed_keep_waiting() {
 #[test]
 fn a_restart_of_all_containers_counts_once_and_leaves_a_last_state() {
     let mut status = PodStatus::default();
+
     for (observed, held) in [
         ("x#0 exit 0 9, a#0 exit 42 1, b#0 running", None),
         ("x#0 exit 0 9, a#0 exit 42 1, b#0 exit 137 0", Some("a")),
@@ -332,6 +362,7 @@ fn a_restart_of_all_containers_counts_once_and_leaves_a_last_state() {
             false,
         );
     }
+
     assert_eq!(
         containers(&status),
         "a#1 running after 137, b#1 running after 137, x#1 exit 0 after 137"
@@ -341,6 +372,7 @@ fn a_restart_of_all_containers_counts_once_and_leaves_a_last_state() {
 #[test]
 fn a_pod_does_not_end_while_a_sidecar_restarts_all_containers() {
     let mut status = PodStatus::default();
+
     for observed in [
         "s#0 running, a#0 running",
         "s#0 exit 42 1, a#0 running",
@@ -355,8 +387,10 @@ fn a_pod_does_not_end_while_a_sidecar_restarts_all_containers() {
             None,
             false,
         );
+
         assert_eq!(status.phase.as_deref(), Some("Running"), "{observed}");
     }
+
     assert_eq!(
         containers(&status),
         "a#1 running after 137, s#1 running after 137"
@@ -366,6 +400,7 @@ fn a_pod_does_not_end_while_a_sidecar_restarts_all_containers() {
 #[test]
 fn a_sidecar_that_the_node_stops_restarts_nothing() {
     let mut status = PodStatus::default();
+
     for observed in [
         "s#0 running, a#0 running",
         "s#0 running, a#0 exit 0 2",
@@ -378,15 +413,19 @@ fn a_sidecar_that_the_node_stops_restarts_nothing() {
             false,
         );
     }
+
     assert_eq!(status.phase.as_deref(), Some("Succeeded"));
+
     // The status of a pod that is deleted during a reset comes to rest.
     let text = "Never side:s! a | dead | s#0 exit 42 1";
+
     let running = next(
         &PodStatus::default(),
         "Never side:s! a | ready | s#0 exit 42 1, a#0 running",
         None,
         false,
     );
+
     let ended = next(&running, text, None, true);
     assert_eq!(next(&ended, text, None, true), ended);
 }
@@ -399,14 +438,17 @@ fn the_last_state_outlives_its_container_and_is_never_the_present_one() {
         None,
         false,
     );
+
     let restarted = next(&ended, "Always a | ready | a#1 running", None, false);
     assert_eq!(containers(&restarted), "a#1 running after 3");
     let held = next(&ended, "Always a | ready | a#0 exit 3 1", Some("a"), false);
     assert_eq!(containers(&held), "a#0 waiting after 3");
+
     assert_eq!(
         containers(&next(&held, "Always a | dead | a#0 exit 3 1", None, true)),
         "a#0 exit 3"
     );
+
     let lost = next(&restarted, "Always a | ready | a#1 unknown", None, false);
     assert_eq!(containers(&lost), "a#1 exit 137 after 3");
 }
@@ -414,10 +456,12 @@ fn the_last_state_outlives_its_container_and_is_never_the_present_one() {
 #[test]
 fn a_deadline_counts_from_the_start_of_the_pod() {
     let mut pod = pod("Always a");
+
     pod.spec
         .as_mut()
         .expect("a specification")
         .active_deadline_seconds = Some(5);
+
     let status = next(&PodStatus::default(), "Always a | none", None, false);
     let is_late = |second| termination::overdue(&pod, &status, Timestamp::constant(second, 0)).is_some();
     assert!(!is_late(4) && is_late(5));
@@ -427,18 +471,21 @@ fn a_deadline_counts_from_the_start_of_the_pod() {
 fn a_disruption_replaces_one_that_was_withdrawn() {
     let conditions = json!([{"type": "DisruptionTarget", "status": "False"}]);
     let mut status: PodStatus = json_tree::from_value(json!({ "conditions": conditions })).expect("a status");
+
     PodTermination {
         why: termination::misplaced(),
         grace: 1,
         disrupted: Some(Timestamp::UNIX_EPOCH),
     }
     .mark(&mut status);
+
     let shown: Vec<&str> = status
         .conditions
         .iter()
         .flatten()
         .map(|one| one.status.as_str())
         .collect();
+
     assert_eq!(shown, ["True"]);
 }
 
@@ -447,10 +494,12 @@ fn mounts_report_their_recursive_mode() {
     let mount = |mode| json!({"name": "v", "mountPath": "/v", "readOnly": true, "recursiveReadOnly": mode});
     let mounts = ["Enabled", "IfPossible", "Disabled"].map(mount);
     let container = json_tree::from_value(json!({"name": "c", "volumeMounts": mounts})).expect("a container");
+
     for (is_possible, second) in [(true, "Enabled"), (false, "Disabled")] {
         let mounts = super::status::volume_mounts(&container, is_possible)
             .into_iter()
             .flatten();
+
         let modes: Vec<String> = mounts.filter_map(|mount| mount.recursive_read_only).collect();
         assert_eq!(modes, ["Enabled", second, "Disabled"]);
     }
@@ -464,11 +513,14 @@ fn a_phase_is_final_only_when_no_container_runs() {
         None,
         false,
     );
+
     let phase = |text| next(&running, text, None, false).phase.unwrap_or_default();
+
     assert_eq!(
         phase("Never look:l a | ready | a#0 exit 0 1, l#0 running"),
         "Running"
     );
+
     assert_eq!(
         phase("Never look:l a | ready | a#0 exit 0 1, l#0 exit 0 1"),
         "Succeeded"
@@ -478,8 +530,10 @@ fn a_phase_is_final_only_when_no_container_runs() {
 #[test]
 fn readiness_gates_keep_a_pod_from_being_ready() {
     let mut pod = pod("Always a");
+
     pod.spec.as_mut().expect("a specification").readiness_gates =
         json_tree::from_value(json!([{"conditionType": "gate"}])).expect("gates");
+
     for (kind, state, ready) in [
         ("other", "True", "False"),
         ("gate", "False", "False"),
@@ -487,6 +541,7 @@ fn readiness_gates_keep_a_pod_from_being_ready() {
     ] {
         pod.status = json_tree::from_value(json!({"conditions": [{"type": kind, "status": state}]}))
             .expect("a status");
+
         let inputs = ConditionInputs::default();
         let now = Timestamp::UNIX_EPOCH;
         let all = conditions::conditions(&pod, &statuses("a ready"), "Running", inputs, &[], now);
@@ -500,7 +555,9 @@ fn readiness_needs_a_result_for_this_container_and_outlives_the_agent() {
         let Situation {
             mut pod, observed, ..
         } = situation(text, "");
+
         pod.spec.as_mut().expect("a specification").containers[0].readiness_probe = Some(Default::default());
+
         let status = super::status::status(&super::status::PodStatusInputs {
             pod: &pod,
             old: stored,
@@ -514,8 +571,10 @@ fn readiness_needs_a_result_for_this_container_and_outlives_the_agent() {
             stopped: false,
             now: Timestamp::UNIX_EPOCH,
         });
+
         spec::container_statuses(&status).all(|status| status.ready)
     };
+
     let first = "Always a | ready | a#0 running";
     let ready = next(&PodStatus::default(), first, None, false);
     assert!(!is_ready(first, &PodStatus::default()) && is_ready(first, &ready));

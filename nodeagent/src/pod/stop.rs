@@ -27,12 +27,15 @@ pub async fn kill_all(round: &PodSync, kills: &[ContainerToKill]) -> Result<(), 
         .iter()
         .map(|kill| (kill.id.as_str(), CancellationToken::new()))
         .collect();
+
     let ended = &ended;
+
     let stops = kills.iter().map(|kill| async move {
         stop_one(round, kill, ended).await?;
         ended[kill.id.as_str()].cancel();
         Ok(())
     });
+
     join_all(stops).await.into_iter().collect()
 }
 
@@ -45,6 +48,7 @@ async fn stop_one(
     let container = container.as_deref();
     let whole = std_duration(kill::grace(&round.pod, container, kill.cause));
     let begun = round.memory.stopping.get(&kill.id).copied();
+
     if begun.is_none() {
         round.shared.recorder.container(
             &round.pod,
@@ -53,32 +57,41 @@ async fn stop_one(
             "Killing",
             kill.message.clone(),
         );
+
         round.send(WorkerUpdate::Stopping(kill.id.clone()));
     }
+
     let since = begun.unwrap_or_else(Timestamp::now);
+
     // Rounded down, because the runtime accepts only whole seconds.
     let left = || {
         let used = std_duration(Timestamp::now().duration_since(since)).as_secs();
         whole.saturating_sub(Duration::from_secs(used))
     };
+
     if let (Some(container), None, false) = (container, begun, whole.is_zero()) {
         pre_stop(round, kill, container, whole).await;
     }
+
     let turn = join_all(
         kill.after
             .iter()
             .filter_map(|id| ended.get(id.as_str()))
             .map(|end| end.cancelled()),
     );
+
     // A container that takes too long does not prolong the life of those that wait for it.
     let _ = round.unless_cancelled(tokio::time::timeout(left(), turn)).await;
+
     if round.cancelled.is_cancelled() {
         return Ok(());
     }
+
     let stop = round
         .shared
         .runtime
         .stop_container(kill.id.clone(), left().max(GRACE_MIN));
+
     match round.unless_cancelled(stop).await {
         Some(Err(error)) if !error.is_not_found() => {
             tracing::warn!(pod = spec::full_name(&round.pod), %error, "failed to stop container");
@@ -97,25 +110,31 @@ async fn pre_stop(round: &PodSync, kill: &ContainerToKill, container: &Container
     else {
         return;
     };
+
     let ips = round
         .observed
         .sandboxes
         .first()
         .map(|sandbox| sandbox.ips.clone())
         .unwrap_or_default();
+
     let downward_values = round.shared.downward_values(&round.pod, &ips);
+
     let subject = ProbedContainer {
         runtime: std::sync::Arc::clone(&round.shared.runtime),
         id: kill.id.clone(),
         container: container.clone(),
         pod_ip: downward_values.pod_ips.first().cloned().unwrap_or_default(),
     };
+
     let run = tokio::time::timeout(limit, subject.hook(hook, limit));
     let recorder = &round.shared.recorder;
+
     match round.unless_cancelled(run).await {
         Some(Ok(Err(error))) => {
             tracing::debug!(pod = spec::full_name(&round.pod), error, "preStop hook failed");
             let message = "PreStopHook failed";
+
             recorder.container(
                 &round.pod,
                 &kill.name,

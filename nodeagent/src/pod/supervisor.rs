@@ -79,6 +79,7 @@ pub async fn run(
     let source = WatchSource::all(&ResourceType::of::<Pod>()).fields(&own);
     let mut events = TypedWatcher::<Pod>::new(shared.objects.client().clone(), source);
     let mut changes = changes::follow(Arc::clone(&shared), shutdown.clone());
+
     let mut supervisor = Supervisor {
         shared,
         pods,
@@ -92,19 +93,23 @@ pub async fn run(
         fresh_labels: None,
         shutdown: shutdown.clone(),
     };
+
     // Admission needs the labels of the node, which static pods do not wait for.
     let mut labels = supervisor.sources.labels.clone();
     let mut is_registered = false;
     let mut files = supervisor.sources.files.clone();
+
     loop {
         tokio::select! {
             () = shutdown.cancelled() => return,
             known = known(&mut labels), if !is_registered => is_registered = known,
             event = events.next(), if is_registered => {
                 supervisor.unreadable = events.unreadable().values().cloned().collect();
+
                 if let WatcherEvent::Listed(pods) = &event {
                     supervisor.adopt_before(pods).await;
                 }
+
                 supervisor.read_labels_for(&event).await;
                 supervisor.on_event(event);
                 supervisor.fresh_labels = None;
@@ -127,10 +132,12 @@ pub async fn run(
 /// Waits until the labels of the node are known.
 async fn known(labels: &mut watch::Receiver<Option<NodeLabels>>) -> bool {
     let is_known = labels.wait_for(Option::is_some).await.is_ok();
+
     if !is_known {
         // The agent is ending.
         std::future::pending::<()>().await;
     }
+
     is_known
 }
 
@@ -141,26 +148,33 @@ impl Supervisor {
             WatcherEvent::Listed(mut pods) => {
                 // New pods are admitted beside those that already run.
                 pods.sort_by_key(|pod| !has_started(pod));
+
                 let listed: BTreeSet<String> = pods
                     .iter()
                     .map(|pod| spec::uid(pod).to_owned())
                     .chain(self.unreadable.clone())
                     .collect();
+
                 self.mirrors.retain(|uid, _| listed.contains(uid));
                 pods.into_iter().for_each(|pod| self.on_pod(pod));
+
                 let is_gone = |(uid, handle): &(&String, &PodWorkerHandle)| {
                     !listed.contains(*uid) && !spec::is_static(&handle.desired.borrow().pod)
                 };
+
                 let removed = self.handles.iter().filter(is_gone).map(|(uid, _)| uid.clone());
+
                 for uid in removed.collect::<Vec<_>>() {
                     self.on_removed(&uid, None);
                 }
+
                 self.pods.is_listed.send_replace(true);
             }
             WatcherEvent::Applied(pod) => self.on_pod(pod),
             WatcherEvent::Deleted(pod) if self.mirrors.remove(spec::uid(&pod)).is_some() => {}
             WatcherEvent::Deleted(pod) => self.on_removed(spec::uid(&pod), Some(pod.clone())),
         }
+
         self.sync_mirrors();
     }
 
@@ -171,10 +185,12 @@ impl Supervisor {
             spec.init_containers.iter_mut().for_each(Vec::shrink_to_fit);
             spec.volumes.iter_mut().for_each(Vec::shrink_to_fit);
         }
+
         if spec::annotation(&pod, spec::MIRROR).is_some() {
             self.mirrors.insert(spec::uid(&pod).to_owned(), pod);
             return;
         }
+
         // Only the agent decides which pods are static.
         if let Some(source) = pod
             .metadata
@@ -184,34 +200,44 @@ impl Supervisor {
         {
             "api".clone_into(source);
         }
+
         let uid = spec::uid(&pod).to_owned();
+
         if let Some(handle) = self.handles.get(&uid) {
             let allocated = Arc::clone(&handle.desired.borrow().pod);
             let pod = Arc::new(self.resizes.hold(pod, &allocated));
             let waits = self.resizes.held(&uid).is_some();
+
             // A new resize reaches the worker with the decision about it. Before that, the worker would report the new
             // generation with the old resources and without a condition, which clients take for a complete resize.
             if waits && handle.desired.borrow().deferred.is_none() {
                 return;
             }
+
             handle.desired.send_modify(|desired| {
                 desired.pod = pod;
                 desired.deferred = desired.deferred.take().filter(|_| waits);
             });
+
             return;
         }
+
         let allocated = allocation::of_status(&pod);
         let pod = self.resizes.hold(pod, &allocated);
+
         let admitted = panics::contain("pod-admission", spec::full_name(&pod), || self.admit(&pod))
             .unwrap_or_else(|| {
                 let message = "the admission of the node agent panicked; see its log".to_owned();
+
                 Err(PodFailure {
                     reason: PodFailureReason::UnexpectedAdmissionError,
                     message,
                 })
             });
+
         let refused = admitted.clone().err();
         let victims = admitted.unwrap_or_default();
+
         if let Some(refused) = &refused {
             self.shared.recorder.pod(
                 &pod,
@@ -220,7 +246,9 @@ impl Supervisor {
                 refused.message.clone(),
             );
         }
+
         let object = Some(uid.clone());
+
         self.assign(
             uid,
             DesiredPod {
@@ -240,25 +268,31 @@ impl Supervisor {
         for wanted in self.resizes.in_order() {
             let uid = spec::uid(&wanted).to_owned();
             let mut fits = self.fits(&wanted);
+
             let Some(handle) = self.handles.get(&uid) else {
                 self.resizes.take(&uid);
                 continue;
             };
+
             let recorder = &self.shared.recorder;
+
             if grant::is_pinned(&self.shared, &wanted)
                 || grant::is_pinned(&self.shared, &handle.desired.borrow().pod)
             {
                 let message = "a pod with exclusive CPUs or memory cannot be resized; replace it".to_owned();
+
                 fits = Err(PodFailure {
                     reason: PodFailureReason::Infeasible,
                     message,
                 });
             }
+
             match fits {
                 Ok(()) => {
                     let message = format!("Pod resize started: {}", resize::summary(&wanted, None));
                     recorder.pod(&wanted, EventType::Normal, "ResizeStarted", message);
                     self.resizes.take(&uid);
+
                     handle.desired.send_modify(|desired| {
                         desired.pod = Arc::new(wanted);
                         desired.deferred = None;
@@ -271,7 +305,9 @@ impl Supervisor {
                         let message = format!("Pod resize Deferred: {summary}");
                         recorder.pod(&wanted, EventType::Warning, "ResizeDeferred", message);
                     }
+
                     let held = Arc::new(self.resizes.held(&uid).expect("the resize waits").clone());
+
                     handle.desired.send_modify(|desired| {
                         desired.pod = held;
                         desired.deferred = Some(refusal.message);
@@ -288,23 +324,28 @@ impl Supervisor {
         if !needs_admission(pod) {
             return Ok(Vec::new());
         }
+
         let strict_groups = self
             .shared
             .support
             .read()
             .expect("no panic while held")
             .strict_groups();
+
         let supported = features::NodeFeatures {
             strict_groups,
             app_armor: features::has_app_armor(),
         };
+
         if let Some(refusal) =
             features::refusal(pod, supported).or_else(|| self.shared.node_pressure.borrow().refusal(pod))
         {
             return Err(refusal);
         }
+
         admission::admit_sysctls(pod, &self.shared.options.kubelet.allowed_unsafe_sysctls)?;
         self.admit_affinity(pod)?;
+
         self.fits(pod)
             .map(|()| Vec::new())
             .or_else(|refusal| self.victims(pod, refusal))
@@ -351,8 +392,10 @@ impl Supervisor {
         let Some(handle) = self.handles.get(uid) else {
             return;
         };
+
         handle.desired.send_modify(|desired| {
             desired.removed = true;
+
             if let Some(last) = last {
                 desired.pod = Arc::new(last);
             }
@@ -363,21 +406,25 @@ impl Supervisor {
     fn assign(&mut self, uid: String, desired: DesiredPod, victims: &[Arc<Pod>]) {
         let same_name = |handle: &&PodWorkerHandle| {
             let other = handle.desired.borrow();
+
             spec::name(&other.pod) == spec::name(&desired.pod)
                 && spec::namespace(&other.pod) == spec::namespace(&desired.pod)
         };
+
         // The remains of a pod do not wait for its successor.
         let predecessor = self.handles.values().find(same_name).filter(|_| !desired.removed);
         let predecessor = predecessor.map(|handle| self.turn_after(handle, &desired.pod));
         let room = self.preempt(&desired.pod, victims);
         let (sender, receiver) = watch::channel(desired);
         let (observation, shown) = watch::channel(PodObservation::default());
+
         let handle = PodWorkerHandle {
             desired: sender,
             observation: shown.clone(),
             wake: Arc::default(),
             done: CancellationToken::new(),
         };
+
         let inputs = PodWorkerInputs {
             shared: Arc::clone(&self.shared),
             desired: receiver,
@@ -386,24 +433,30 @@ impl Supervisor {
             predecessor,
             shutdown: self.shutdown.clone(),
         };
+
         let entry = PodTableEntry {
             desired: handle.desired.clone(),
             observation: shown,
         };
+
         self.pods
             .entries
             .write()
             .expect("no panic while held")
             .insert(uid.clone(), entry);
+
         let done = handle.done.clone();
         let finished = self.finished.0.clone();
         let other = self.handles.insert(uid.clone(), handle);
         assert!(other.is_none(), "a pod has only one worker");
+
         tokio::spawn(async move {
             if inputs.shutdown.run_until_cancelled(room).await.is_some() {
                 worker::run(inputs).await;
             }
+
             done.cancel();
+
             // Fails only if the supervisor has ended.
             let _ = finished.send(uid);
         });
@@ -412,8 +465,10 @@ impl Supervisor {
     fn on_finished(&mut self, uid: &str) {
         let handle = self.handles.remove(uid);
         assert!(handle.is_some(), "a worker ends only once");
+
         self.sweep
             .after_worker(&self.shared.options.pod_dir(uid), Instant::now());
+
         self.pods
             .entries
             .write()
@@ -426,9 +481,11 @@ impl Supervisor {
     fn on_ended(&self, id: &str) {
         let is_unaware = |handle: &&PodWorkerHandle| {
             let observation = handle.observation.borrow();
+
             changes::seen(&observation.observed)
                 .any(|(other, state)| other == id && state != RuntimeContainerState::Exited)
         };
+
         self.handles
             .values()
             .filter(is_unaware)
@@ -439,15 +496,19 @@ impl Supervisor {
     /// worker.
     fn on_inventory(&mut self, inventory: &RuntimeInventory) {
         let mut listed: HashMap<&String, RuntimeStates<'_>> = HashMap::new();
+
         for (uid, item) in changes::listed(inventory) {
             listed.entry(uid).or_default().insert(item);
         }
+
         for (uid, handle) in &self.handles {
             let observed = Arc::clone(&handle.observation.borrow().observed);
+
             if listed.remove(uid).unwrap_or_default() != RuntimeStates::from_iter(changes::seen(&observed)) {
                 handle.wake.notify_one();
             }
         }
+
         if *self.pods.is_listed.borrow() && self.sources.files.is_read() {
             self.adopt_orphans(inventory, &BTreeSet::new());
         }
@@ -459,14 +520,18 @@ impl Supervisor {
         if *self.pods.is_listed.borrow() || !self.sources.files.is_read() {
             return;
         }
+
         let statics = self.sources.files.pods();
+
         let known = listed
             .iter()
             .map(spec::uid)
             .chain(statics.keys().map(String::as_str))
             .collect();
+
         // After a failure, the next list of the runtime finds them.
         let label = (NODE_LABEL.to_owned(), self.shared.options.node_name.clone());
+
         if let Ok(inventory) = self.shared.runtime.inventory(label).await {
             self.adopt_orphans(&inventory, &known);
         }
@@ -477,18 +542,23 @@ impl Supervisor {
         let sandboxes = inventory.sandboxes.iter().map(|sandbox| &sandbox.labels);
         let all = sandboxes.chain(inventory.containers.iter().map(|container| &container.labels));
         let mut uids: BTreeSet<String> = all.filter_map(|all| all.get(labels::POD_UID).cloned()).collect();
+
         if self.sweep.take_due(Instant::now()) {
             uids.extend(cleanup::owners(&self.shared.options));
         }
+
         uids.retain(|uid| {
             !self.handles.contains_key(uid) && !self.unreadable.contains(uid) && !known.contains(uid.as_str())
         });
+
         for uid in uids {
             let pod = Arc::new(orphans::remembered(&uid, inventory));
+
             tracing::info!(
                 pod = spec::full_name(&pod),
                 "pod no longer exists, removing its remains"
             );
+
             self.assign(
                 uid,
                 DesiredPod {

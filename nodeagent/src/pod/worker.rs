@@ -126,8 +126,10 @@ pub async fn run(inputs: PodWorkerInputs) {
             () = inputs.shutdown.cancelled() => return,
         }
     }
+
     let name = spec::full_name(&inputs.desired.borrow().pod);
     let mut attempts = PanicBackoff::of(COMPONENT);
+
     while attempts
         .run(&name, Box::pin(run_worker(inputs.clone())))
         .await
@@ -140,17 +142,22 @@ async fn run_worker(inputs: PodWorkerInputs) {
     let pod = Arc::clone(&inputs.desired.borrow().pod);
     let stored = pod.status.clone().unwrap_or_default();
     let memory = worker_state::seed(&pod, &stored);
+
     let report = PodStatusReport {
         stored: stored.clone(),
         ..PodStatusReport::default()
     };
+
     let (reports, receiver) = watch::channel(report);
     let client = inputs.shared.objects.client().clone();
+
     tokio::spawn(panics::retrying("pod-status", move || {
         report::run(client.clone(), Arc::clone(&pod), receiver.clone())
     }));
+
     let device_health =
         hardware::health::DeviceHealthWatch::new(&inputs.shared, &inputs.desired.borrow().pod);
+
     let worker = PodWorker {
         device_health,
         refresher: VolumeRefresher::new(&inputs.shared, &inputs.desired),
@@ -174,6 +181,7 @@ async fn run_worker(inputs: PodWorkerInputs) {
         panics: 0,
         shutdown: inputs.shutdown,
     };
+
     worker.live().await;
 }
 
@@ -184,6 +192,7 @@ fn replaces_unprobed(pod: &Pod, observed: &RuntimePod) -> bool {
             .iter()
             .chain(spec::init_containers(pod))
     };
+
     containers().all(|container| container.readiness_probe.is_none())
         && spec::main_containers(pod).iter().any(|container| {
             observed
@@ -208,14 +217,17 @@ impl PodWorker {
     async fn live(mut self) {
         let mut stale = true;
         let mut resync = tokio::time::Instant::now() + RESYNC;
+
         loop {
             if stale {
                 let pod = Arc::clone(&self.desired.borrow().pod);
+
                 match observe(&self.shared, &pod, &mut self.cache).await {
                     Ok(observed) => {
                         stale = false;
                         self.observed = Arc::new(observed);
                         let known = Arc::clone(&self.observed);
+
                         self.memory
                             .keep_only(|id| known.containers.iter().any(|container| container.id == id));
                     }
@@ -225,17 +237,21 @@ impl PodWorker {
                     }
                 }
             }
+
             let plan = if stale {
                 PodSyncPlan::default()
             } else {
                 self.decide()
             };
+
             if plan.forgotten && self.round.is_none() {
                 // Boxed, so that a waiting worker does not hold the memory of all actions.
                 Box::pin(self.finish(plan.actions)).await;
                 return;
             }
+
             let wake_at = self.begin(plan);
+
             match self.sleep(wake_at, resync).await {
                 WakeReason::Shutdown => return,
                 WakeReason::Desired => {}
@@ -246,6 +262,7 @@ impl PodWorker {
                     if tokio::time::Instant::now() >= resync {
                         resync = tokio::time::Instant::now() + RESYNC;
                     }
+
                     stale |= self.hold_until.is_some();
                 }
                 WakeReason::SyncFinished(result) => {
@@ -255,11 +272,13 @@ impl PodWorker {
                             .metrics
                             .worked(round.work, round.began.elapsed());
                     }
+
                     self.memory.starting.clear();
                     stale = true;
                     self.after_round(result);
                 }
             }
+
             while let Ok(update) = self.updates.1.try_recv() {
                 stale |= self.on_update(update);
             }
@@ -277,16 +296,20 @@ impl PodWorker {
     fn decide(&mut self) -> PodSyncPlan {
         let desired = self.desired.borrow_and_update().clone();
         let now = Timestamp::now();
+
         if desired.pod.metadata.generation != self.generation {
             // The specification has changed, for example an image that could not be pulled.
             self.generation = desired.pod.metadata.generation;
             self.memory.retry_at.clear();
         }
+
         status::adopt_final_phase(&mut self.status, &desired.pod);
+
         let forced = desired
             .refused
             .clone()
             .or_else(|| Some(desired.ending.as_ref()?.why.clone()));
+
         let forced = forced.or_else(|| self.memory.is_misplaced.then(termination::misplaced));
         let forced = forced.or_else(|| self.memory.attach_limit.as_deref().map(termination::attach_limit));
         let forced = forced.or_else(|| overdue(&desired.pod, &self.status, now));
@@ -294,6 +317,7 @@ impl PodWorker {
         let ended = |status: &PodStatus| matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
         let ending = deleting || forced.is_some() || ended(&self.status);
         let first = self.status_now(&desired, forced.as_ref(), ending, false, now);
+
         let goal = match (
             desired.removed,
             deleting || forced.is_some() || ended(&first) || ended(&self.status),
@@ -302,17 +326,22 @@ impl PodWorker {
             (false, true) => PodGoal::Stop,
             (false, false) => PodGoal::Run,
         };
+
         assert!(
             self.goal == PodGoal::Run || goal != PodGoal::Run,
             "a pod that has to end never runs again"
         );
+
         debug_assert!(
             goal != PodGoal::Run || !self.memory.torn_down,
             "a pod that should run has not been torn down"
         );
+
         self.goal = goal;
+
         self.refresher
             .set_running(goal == PodGoal::Run && self.memory.volumes.are_ready(&desired.pod));
+
         let view = plan::PodSyncView {
             pod: &desired.pod,
             observed: &self.observed,
@@ -320,13 +349,17 @@ impl PodWorker {
             goal,
             now,
         };
+
         let mut plan = plan::plan(&view);
+
         if let Some(deadline) = deadline(&desired.pod, &first).filter(|_| goal == PodGoal::Run) {
             plan.wake(deadline);
         }
+
         self.note_held_back(&desired.pod, &plan);
         let ending = ending || goal != PodGoal::Run;
         let silent_until = self.round.as_ref().and_then(|round| round.silent_until);
+
         let status = match silent_until.filter(|until| now < *until && !ending) {
             Some(until) => {
                 plan.wake(until);
@@ -334,6 +367,7 @@ impl PodWorker {
             }
             None => self.status_now(&desired, forced.as_ref(), ending, plan.stopped, now),
         };
+
         self.sync_probes(&desired.pod, goal);
         self.report(&desired, status, plan.stopped && deleting);
         plan.actions = self.without_what_runs(plan.actions, goal, &desired);
@@ -350,6 +384,7 @@ impl PodWorker {
         now: Timestamp,
     ) -> PodStatus {
         let node_ips = self.shared.node_ips();
+
         let mut status = status::status(&status::PodStatusInputs {
             pod: &desired.pod,
             old: &self.status,
@@ -363,8 +398,10 @@ impl PodWorker {
             stopped,
             now,
         });
+
         desired.ending.iter().for_each(|ending| ending.mark(&mut status));
         self.device_health.report(&self.shared, &desired.pod, &mut status);
+
         resize::report(
             &mut status,
             resize::ResizeStatusInputs {
@@ -376,6 +413,7 @@ impl PodWorker {
                 now,
             },
         );
+
         status
     }
 
@@ -386,14 +424,18 @@ impl PodWorker {
                 reason: "CrashLoopBackOff".into(),
                 message: message.clone(),
             };
+
             if self.memory.waiting.get(name) == Some(&waiting) {
                 continue;
             }
+
             self.memory.waiting.insert(name.clone(), waiting);
+
             let event = format!(
                 "Back-off restarting failed container {name} in pod {}",
                 spec::full_name(pod)
             );
+
             self.shared
                 .recorder
                 .container(pod, name, EventType::Warning, "BackOff", event);
@@ -405,24 +447,32 @@ impl PodWorker {
             !delete || self.observed.running().next().is_none(),
             "the object of a pod is deleted only after its containers have stopped"
         );
+
         let runs = |status: &PodStatus| status.phase.as_deref() == Some("Running");
+
         if runs(&status) && !runs(&self.status) {
             self.shared.options.metrics.started(self.began.elapsed());
         }
+
         self.shared.options.metrics.terminated(&self.status, &status);
         self.status = status;
+
         self.observation.send_replace(PodObservation {
             observed: Arc::clone(&self.observed),
             status: Arc::new(self.status.clone()),
         });
+
         // A final phase frees the devices of the pod's claims for other pods.
         let holds_devices = !self.memory.torn_down && hardware::claims::has_any(&desired.pod);
+
         if desired.removed || (holds_devices && spec::is_final(&self.status)) {
             return;
         }
+
         let stored = desired.pod.status.clone().unwrap_or_default();
         let object = desired.object.clone();
         let version = desired.pod.metadata.resource_version.clone();
+
         let now = PodStatusReport {
             object,
             status: Some(self.status.clone()),
@@ -430,6 +480,7 @@ impl PodWorker {
             stored,
             version,
         };
+
         self.reports.send_if_modified(|report| {
             let changed = *report != now;
             *report = now;
@@ -445,12 +496,15 @@ impl PodWorker {
         desired: &DesiredPod,
     ) -> Vec<PodAction> {
         let Some(round) = &self.round else { return actions };
+
         // An eviction also shortens the grace period of a pod that is being deleted.
         let longest = desired.ending.as_ref().map_or(i64::MAX, |ending| ending.grace);
         let hurried = goal != PodGoal::Run && spec::grace_seconds(&desired.pod).min(longest) < round.grace;
+
         if round.goal != goal && round.goal == PodGoal::Run || hurried {
             round.cancelled.cancel();
         }
+
         Vec::new()
     }
 
@@ -459,17 +513,22 @@ impl PodWorker {
         let now = Timestamp::now();
         let held = self.hold_until.filter(|until| now < *until);
         self.hold_until = held;
+
         if plan.actions.is_empty() || self.round.is_some() || held.is_some() {
             return [plan.wake_at, held].into_iter().flatten().min();
         }
+
         let DesiredPod { pod, ending, .. } = self.desired.borrow().clone();
         let pod = ending.map(|ending| ending.hurried(&pod)).unwrap_or(pod);
+
         assert!(
             self.memory.starting.is_empty(),
             "only a running round starts containers"
         );
+
         self.note_starts(&pod, &plan.actions, now);
         let cancelled = CancellationToken::new();
+
         let round = PodSync {
             shared: Arc::clone(&self.shared),
             pod: Arc::clone(&pod),
@@ -478,20 +537,25 @@ impl PodWorker {
             updates: self.updates.0.clone(),
             cancelled: cancelled.clone(),
         };
+
         let goal = self.goal;
         let silent_until = replaces_unprobed(&pod, &self.observed).then(|| now + REPLACEMENT_MAX);
+
         let handle = tokio::spawn(panics::contained(
             COMPONENT,
             spec::full_name(&pod),
             execute::run(round, plan.actions),
         ));
+
         let work = match goal {
             PodGoal::Run if self.observed.sandboxes.is_empty() => SyncPodType::Create,
             PodGoal::Run => SyncPodType::Sync,
             PodGoal::Stop | PodGoal::Forget => SyncPodType::Kill,
         };
+
         let grace = spec::grace_seconds(&pod);
         let began = Instant::now();
+
         self.round = Some(ActiveSync {
             handle,
             cancelled,
@@ -501,25 +565,30 @@ impl PodWorker {
             began,
             silent_until,
         });
+
         plan.wake_at
     }
 
     /// Updates the back-off of the containers that the round starts, or whose exit makes it start all containers.
     fn note_starts(&mut self, pod: &Pod, actions: &[PodAction], now: Timestamp) {
         let observed = Arc::clone(&self.observed);
+
         for action in actions {
             match action {
                 PodAction::Start { name, .. } => {
                     self.memory.starting.insert(name.clone());
+
                     let exited = observed.containers.iter().find(|container| {
                         container.name == *name && container.state == RuntimeContainerState::Exited
                     });
+
                     exited
                         .into_iter()
                         .for_each(|exited| self.note_restart(pod, exited, now));
                 }
                 PodAction::Remove { id } => {
                     let sources = reset::sources(pod, &observed);
+
                     if let Some(source) = sources.into_iter().find(|source| source.id == *id)
                         && self.memory.resets.insert(id.clone())
                     {
@@ -534,7 +603,9 @@ impl PodWorker {
     fn note_restart(&mut self, pod: &Pod, exited: &ObservedContainer, now: Timestamp) {
         let outdated =
             spec::container(pod, &exited.name).is_some_and(|(_, container)| exited.is_outdated(&container));
+
         let before = self.memory.restarts.remove(&exited.name).filter(|_| !outdated);
+
         self.memory.restarts.insert(
             exited.name.clone(),
             RetryBackoff::next(before, exited.ended(), now),
@@ -544,12 +615,14 @@ impl PodWorker {
     async fn sleep(&mut self, wake_at: Option<Timestamp>, resync: tokio::time::Instant) -> WakeReason {
         let wait = wake_at.map(|at| std_duration(at.duration_since(Timestamp::now())));
         let deadline = wait.map_or(resync, |wait| resync.min(tokio::time::Instant::now() + wait));
+
         let round = async {
             match &mut self.round {
                 Some(round) => (&mut round.handle).await.ok().flatten(),
                 None => std::future::pending().await,
             }
         };
+
         tokio::select! {
             biased;
             () = self.shutdown.cancelled() => WakeReason::Shutdown,
@@ -567,11 +640,13 @@ impl PodWorker {
         if result.is_none() {
             self.memory.in_hook.clear();
         }
+
         self.panics = if result.is_none() {
             self.panics.saturating_add(1)
         } else {
             0
         };
+
         match result {
             Some(Ok(())) => {}
             Some(Err(ActionFailed)) => self.hold_until = Some(Timestamp::now() + PAUSE),
@@ -582,6 +657,7 @@ impl PodWorker {
     /// Executes the last actions of the worker.
     async fn finish(self, actions: Vec<PodAction>) {
         assert!(self.round.is_none(), "the last actions run after all others");
+
         let round = PodSync {
             pod: Arc::clone(&self.desired.borrow().pod),
             shared: self.shared,
@@ -590,6 +666,7 @@ impl PodWorker {
             updates: self.updates.0,
             cancelled: CancellationToken::new(),
         };
+
         // There is no next plan. Errors were logged.
         let _ = execute::run(round, actions).await;
     }

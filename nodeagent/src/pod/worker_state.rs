@@ -97,14 +97,17 @@ impl VolumeSetupState {
     pub fn after_failure(&self, now: Timestamp) -> Self {
         const FIRST: jiff::SignedDuration = jiff::SignedDuration::from_millis(500);
         const LONGEST: jiff::SignedDuration = jiff::SignedDuration::from_secs(122);
+
         let pause = match self {
             VolumeSetupState::Failed { pause, .. } => *pause,
             VolumeSetupState::Unknown | VolumeSetupState::Ready { .. } => FIRST,
         };
+
         assert!(
             (FIRST..=LONGEST).contains(&pause),
             "the pause stays between its bounds"
         );
+
         VolumeSetupState::Failed {
             retry_at: now + pause,
             pause: (pause * 2).min(LONGEST),
@@ -114,6 +117,7 @@ impl VolumeSetupState {
     /// Returns the state while an operation has locked a volume. The pause does not grow, because it adds to the downtime.
     pub fn while_locked(now: Timestamp) -> Self {
         const PAUSE: jiff::SignedDuration = jiff::SignedDuration::from_secs(2);
+
         VolumeSetupState::Failed {
             retry_at: now + PAUSE,
             pause: PAUSE,
@@ -138,24 +142,30 @@ impl WorkerState {
 /// ready.
 pub fn seed(pod: &Pod, stored: &PodStatus) -> WorkerState {
     let mut memory = WorkerState::default();
+
     for status in spec::container_statuses(stored) {
         let id = status
             .container_id
             .as_deref()
             .and_then(|id| id.split_once("://"))
             .map(|(_, id)| id.to_owned());
+
         let Some(id) = id else { continue };
+
         if status.started == Some(true) {
             memory.started.insert(id.clone(), true);
         }
+
         if status.resources.is_some() {
             memory
                 .sizes
                 .insert(id.clone(), resources::amounts(pod, status.resources.as_ref()));
         }
+
         if status.ready {
             memory.ready.insert(id, true);
         }
     }
+
     memory
 }

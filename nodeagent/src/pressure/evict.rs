@@ -60,12 +60,15 @@ async fn watch_levels(shared: &Arc<AgentContext>, pods: &PodTable) {
         images: ImageGarbageCollector::default(),
         images_dir: None,
     };
+
     let mut collected: Option<Instant> = None;
+
     loop {
         if collected.is_none_or(|at| at.elapsed() >= COLLECT_EVERY) {
             collected = Some(Instant::now());
             guard.collect_by_threshold().await;
         }
+
         guard.enforce_limits().await;
         guard.relieve().await;
         tokio::time::sleep(CHECK_EVERY).await;
@@ -76,17 +79,22 @@ impl Evictor<'_> {
     async fn collect_by_threshold(&mut self) {
         let disk = self.shared.runtime.image_disk().await.ok().flatten();
         self.images_dir = disk.and_then(|disk| Some(disk.fs_id?.mountpoint.into()));
+
         self.images_dir
             .iter()
             .for_each(|dir| self.shared.options.metrics.set_images_dir(dir));
+
         let settings = &self.shared.options.kubelet;
+
         let disk = self
             .images_dir
             .as_deref()
             .and_then(file_system)
             .unwrap_or_default();
+
         let bytes = images::surplus(disk.capacity, disk.available, settings);
         let freed = self.collect(bytes).await;
+
         if let Some(message) = images::shortfall(bytes, freed) {
             self.warn("FreeDiskSpaceFailed", message);
         }
@@ -106,6 +114,7 @@ impl Evictor<'_> {
     fn warn(&self, reason: &str, message: String) {
         let mut node = Node::default();
         node.metadata.name = Some(self.shared.options.node_name.clone());
+
         self.shared
             .recorder
             .node(&node, EventType::Warning, reason, message);
@@ -117,11 +126,14 @@ impl Evictor<'_> {
             .evictable()
             .into_iter()
             .filter(|(pod, _)| storage::is_limited(pod));
+
         let measured = self.storage(limited.collect()).await;
+
         let evictions = measured.iter().filter_map(|(pod, (_, excess))| {
             let (cause, message) = excess.clone()?;
             Some(self.evict(pod, cause, (message, BTreeMap::new()), 1, None))
         });
+
         futures::future::join_all(evictions.collect::<Vec<_>>()).await;
     }
 
@@ -129,16 +141,20 @@ impl Evictor<'_> {
     /// shortage of another disk.
     async fn make_room(&self) {
         let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
+
         let is_short = |path: &Path| {
             let Some(disk) = file_system(path) else {
                 return false;
             };
+
             let space = (disk.available, disk.capacity);
             let inodes = (disk.inodes_free, disk.inodes);
+
             let mut levels = SignalObservations::from([
                 (EvictionSignal::NodeSpace, space),
                 (EvictionSignal::NodeInodes, inodes),
             ]);
+
             if self
                 .images_dir
                 .as_deref()
@@ -149,8 +165,10 @@ impl Evictor<'_> {
                     (EvictionSignal::ImageInodes, inodes),
                 ]);
             }
+
             disk.available < room::STORE_BYTES || plan::is_short(&levels, &self.shared.options.kubelet)
         };
+
         if let Err(error) = deleted::make_room(self.shared, "disk pressure", is_short).await {
             tracing::warn!(%error, "failed to remove the data of deleted volumes");
         }
@@ -160,27 +178,36 @@ impl Evictor<'_> {
         self.make_room().await;
         let Some(mut breach) = self.measure() else { return };
         let resource = plan::names(breach.signal).1;
+
         self.warn(
             "EvictionThresholdMet",
             format!("Attempting to reclaim {resource}"),
         );
+
         let (of_images, of_pods) = self.disks(breach.signal);
+
         if of_images || of_pods {
             self.remove_ended().await;
+
             if of_images {
                 self.collect(u64::MAX).await;
             }
+
             let Some(remaining) = self.measure() else { return };
             breach = remaining;
         }
+
         let resource = plan::names(breach.signal).1;
         let usage = self.usage(breach.signal).await.into_iter();
+
         let Some((pod, _, containers)) = usage.min_by_key(|(pod, used, _)| plan::rank(pod, resource, *used))
         else {
             return;
         };
+
         let grace = breach.grace(&self.shared.options.kubelet);
         let cause = EvictionCause::Shortage(breach.signal);
+
         self.evict(
             &pod,
             cause,
@@ -194,17 +221,20 @@ impl Evictor<'_> {
     /// See [`plan::disks`]. Unless the disks are known to be separate, they count as one.
     fn disks(&self, signal: EvictionSignal) -> (bool, bool) {
         let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
+
         let both = self
             .images_dir
             .as_deref()
             .and_then(device)
             .zip(device(&self.shared.options.pods_dir));
+
         plan::disks(signal, both.is_some_and(|(images, pods)| images != pods))
     }
 
     /// What each pod that may be evicted uses of the resource of a signal, and what its containers use.
     async fn usage(&self, signal: EvictionSignal) -> Vec<(Arc<Pod>, u64, Vec<(String, u64)>)> {
         let disks = self.disks(signal);
+
         if disks != (false, false) {
             let amount = |size: DiskUsage| {
                 if plan::names(signal).1 == "inodes" {
@@ -213,19 +243,25 @@ impl Evictor<'_> {
                     size.bytes
                 }
             };
+
             let sizes = self.storage(self.evictable()).await.into_iter();
+
             return sizes
                 .map(|(pod, (usage, _))| (pod, amount(usage.on(disks)), usage.containers))
                 .collect();
         }
+
         let cgroups = &self.shared.cgroups;
         let used = |path| self.in_cgroup(path, signal).unwrap_or(0);
+
         let of_pod = |(pod, observed): ObservedPod| {
             let containers = observed
                 .running()
                 .map(|one| (one.name.clone(), used(cgroups.container(&pod, &one.id))));
+
             (Arc::clone(&pod), used(cgroups.pod(&pod)), containers.collect())
         };
+
         self.evictable().into_iter().map(of_pod).collect()
     }
 
@@ -234,13 +270,17 @@ impl Evictor<'_> {
         let breach = self
             .history
             .on_levels(&self.levels(), &self.shared.options.kubelet, Timestamp::now());
+
         let conditions = self.history.conditions();
+
         if conditions != self.shared.node_pressure.borrow().conditions {
             tracing::warn!(?conditions, "resource pressure on the node changed");
+
             self.shared
                 .node_pressure
                 .send_modify(|node_pressure| node_pressure.conditions = conditions);
         }
+
         breach
     }
 
@@ -251,9 +291,11 @@ impl Evictor<'_> {
         let for_pods = facts.memory_bytes.saturating_sub(facts.reserved.memory_bytes);
         let memory = plan::memory_left(machine::available_memory(), for_pods, of_pods);
         levels.extend(memory.map(|available| (EvictionSignal::Memory, (available, facts.memory_bytes))));
+
         if let (Some(max), Some(used)) = machine::tasks() {
             levels.insert(EvictionSignal::Pids, (max.saturating_sub(used), max));
         }
+
         for (path, space, inodes) in [
             (
                 Some(&self.shared.options.pods_dir),
@@ -273,6 +315,7 @@ impl Evictor<'_> {
                 ]);
             }
         }
+
         // Some file systems have no fixed number of inodes.
         levels.retain(|_, (_, capacity)| *capacity > 0);
         levels
@@ -281,6 +324,7 @@ impl Evictor<'_> {
     /// The memory or the number of tasks in a cgroup.
     fn in_cgroup(&self, path: Option<String>, signal: EvictionSignal) -> Option<u64> {
         let locate = |controller: &str| self.shared.cgroups.directory(controller, path.as_ref()?);
+
         if signal == EvictionSignal::Pids {
             CgroupFiles(&locate).tasks()
         } else {
@@ -303,11 +347,14 @@ impl Evictor<'_> {
         if pods.is_empty() {
             return Vec::new();
         }
+
         let shared = Arc::clone(self.shared);
+
         let written = shared
             .runtime
             .written((NODE_LABEL.to_owned(), shared.options.node_name.clone()))
             .await;
+
         let written = written.into_iter().flatten().map(|(id, usage)| {
             (
                 id,
@@ -317,17 +364,21 @@ impl Evictor<'_> {
                 },
             )
         });
+
         let sandboxes = self.images_dir.as_ref().map(|dir| dir.with_file_name(SANDBOXES));
+
         let read = move || {
             let meter = StorageMeter {
                 options: &shared.options,
                 written: &written.collect(),
                 sandboxes: sandboxes.as_deref(),
             };
+
             pods.iter()
                 .map(|(pod, observed)| (Arc::clone(pod), meter.read(pod, observed)))
                 .collect()
         };
+
         tokio::task::spawn_blocking(read).await.unwrap_or_default()
     }
 
@@ -337,11 +388,14 @@ impl Evictor<'_> {
             if !spec::is_finished(&pod) || observed.running().next().is_some() {
                 continue;
             }
+
             // What cannot be removed is tried again while the pressure lasts.
             for container in &observed.containers {
                 let _ = self.shared.runtime.remove_container(container.id.clone()).await;
             }
+
             let shared = Arc::clone(self.shared);
+
             let _ =
                 tokio::task::spawn_blocking(move || cleanup::remove_logs(&shared.options, spec::uid(&pod)))
                     .await;
@@ -361,10 +415,13 @@ impl Evictor<'_> {
             reason = message.trim(),
             "evicting pod"
         );
+
         self.shared.options.metrics.evicted(cause);
+
         self.shared
             .recorder
             .annotated(pod, "Evicted", message.clone(), annotations);
+
         let ending = PodTermination {
             why: PodFailure {
                 reason: PodFailureReason::Evicted,
@@ -373,6 +430,7 @@ impl Evictor<'_> {
             grace,
             disrupted,
         };
+
         let _ = tokio::time::timeout(
             STOP_MAX + Duration::from_secs(grace.unsigned_abs()),
             self.pods.end(spec::uid(pod), ending),

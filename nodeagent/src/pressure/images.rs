@@ -39,10 +39,12 @@ impl ImageGarbageCollector {
         let mut needed = needed(shared, pods).await?;
         needed.extend(archives.into_iter().flat_map(|known| known.ids.iter().cloned()));
         let unused = self.unused(images, &needed, settings, now);
+
         // The images of the archives are not known before their import has ended.
         if archives.is_none() {
             return Ok(0);
         }
+
         Ok(remove(unused, bytes, |id| shared.runtime.remove_image(id)).await)
     }
 
@@ -56,18 +58,23 @@ impl ImageGarbageCollector {
     ) -> Vec<UnusedImage> {
         let before = std::mem::take(&mut self.0);
         let mut unused = BTreeSet::new();
+
         for image in images {
             let (seen, mut used) = before.get(&image.id).copied().unwrap_or((now, None));
+
             if image.pinned || needed.contains(&image.id) {
                 used = Some(now);
             } else if now.duration_since(seen) >= settings.image_age_min.0 {
                 unused.insert((used, seen, image.id.clone(), image.size));
             }
+
             self.0.insert(image.id, (seen, used));
         }
+
         let max = settings.image_age_max.0;
         let is_old = |last: Timestamp| max.is_positive() && now.duration_since(last) > max;
         let unused = unused.into_iter();
+
         unused
             .map(|(used, seen, id, size)| UnusedImage {
                 id,
@@ -85,7 +92,9 @@ pub fn surplus(capacity: u64, available: u64, settings: &KubeletConfiguration) -
             .saturating_sub(available)
             .saturating_sub(capacity / 100 * percent)
     };
+
     let is_due = settings.image_percent_high < 100 && above(settings.image_percent_high) > 0;
+
     if is_due {
         above(settings.image_percent_low)
     } else {
@@ -106,6 +115,7 @@ async fn remove<F: Future<Output = Result<(), RuntimeError>>>(
     remove_image: impl Fn(String) -> F,
 ) -> u64 {
     let mut freed = 0_u64;
+
     for UnusedImage { id, size, is_old } in unused {
         if freed < bytes || is_old {
             // An image that cannot be removed stays the oldest one, and must not protect the others.
@@ -113,16 +123,19 @@ async fn remove<F: Future<Output = Result<(), RuntimeError>>>(
                 tracing::warn!(image = id, %error, "failed to remove unused image");
                 continue;
             }
+
             tracing::info!(image = id, size, "removed unused image");
             freed = freed.saturating_add(size);
         }
     }
+
     freed
 }
 
 /// The ids of the images that containers have or that pods will need, and of the image of sandboxes.
 async fn needed(shared: &AgentContext, pods: &PodTable) -> Result<BTreeSet<String>, RuntimeError> {
     let mut names: BTreeSet<String> = shared.runtime.pause_image().await?.into_iter().collect();
+
     for (pod, observed) in pods.observed() {
         names.extend(
             observed
@@ -130,8 +143,10 @@ async fn needed(shared: &AgentContext, pods: &PodTable) -> Result<BTreeSet<Strin
                 .iter()
                 .map(|container| container.image_ref.clone()),
         );
+
         if !spec::is_finished(&pod) {
             names.extend(spec::containers(&pod).filter_map(|(_, container)| container.image.clone()));
+
             names.extend(
                 spec::spec(&pod)
                     .volumes
@@ -141,10 +156,13 @@ async fn needed(shared: &AgentContext, pods: &PodTable) -> Result<BTreeSet<Strin
             );
         }
     }
+
     let mut ids = BTreeSet::new();
+
     for name in names {
         ids.extend(shared.runtime.image(name).await?.map(|image| image.id));
     }
+
     Ok(ids)
 }
 
@@ -158,6 +176,7 @@ mod tests {
             [16, 10].map(|available| surplus(100, available, &KubeletConfiguration::default())),
             [0, 10]
         );
+
         assert!(shortfall(10, 9).is_some() && shortfall(10, 10).is_none() && shortfall(0, 0).is_none());
     }
 
@@ -165,21 +184,26 @@ mod tests {
     fn unused_images_are_ordered_by_their_last_use() {
         let settings: KubeletConfiguration =
             json_tree::from_value(json_tree::json!({"imageMaximumGCAge": "10m"})).unwrap();
+
         let mut collector = ImageGarbageCollector::default();
+
         let mut at = |second, needed: &[&str]| {
             let images = ["a", "b", "c", "pinned"].map(|id| Image {
                 id: id.into(),
                 pinned: id == "pinned",
                 ..Image::default()
             });
+
             let needed = needed.iter().map(|id| (*id).to_owned()).collect();
             let unused = collector.unused(images.into(), &needed, &settings, Timestamp::constant(second, 0));
+
             unused
                 .iter()
                 .map(|one| format!("{}{}", one.id, if one.is_old { "!" } else { "" }))
                 .collect::<Vec<_>>()
                 .join(" ")
         };
+
         assert_eq!(at(0, &[]), "");
         assert_eq!(at(119, &["b"]), "");
         assert_eq!(at(300, &["a"]), "c b");
@@ -189,11 +213,13 @@ mod tests {
     #[tokio::test]
     async fn images_are_removed_until_enough_is_free_and_despite_failures() {
         let images = [("busy", 1), ("first", 2), ("spared", 4), ("old", 8)];
+
         let unused = images.map(|(id, size)| UnusedImage {
             id: id.into(),
             size,
             is_old: id == "old",
         });
+
         let answer = |id: String| {
             std::future::ready(if id == "busy" {
                 Err(tonic::Status::internal("in use").into())
@@ -201,6 +227,7 @@ mod tests {
                 Ok(())
             })
         };
+
         assert_eq!(remove(unused.into(), 1, answer).await, 10);
     }
 }

@@ -44,26 +44,34 @@ impl ThresholdHistory {
         let before = std::mem::take(&mut self.since);
         let mut urgent = None;
         let breached = std::mem::take(&mut self.breached);
+
         self.last
             .retain(|_, at| now.duration_since(*at) < settings.eviction_pressure_transition_period.0);
+
         for (&signal, &(available, capacity)) in levels {
             for (is_soft, thresholds) in [(false, &settings.eviction_hard), (true, &settings.eviction_soft)] {
                 let Some(threshold) = thresholds.get(&signal).map(|amount| amount.of(capacity)) else {
                     continue;
                 };
+
                 let since = before.get(&(signal, is_soft)).copied();
+
                 let margin = breached
                     .get(&(signal, is_soft))
                     .and(settings.eviction_minimum_reclaim.get(&signal))
                     .map_or(0, |amount| amount.of(capacity));
+
                 if available >= threshold.saturating_add(margin) {
                     continue;
                 }
+
                 let since = since.unwrap_or(now);
                 self.since.insert((signal, is_soft), since);
                 self.last.insert(names(signal).0, now);
+
                 if !is_soft || now.duration_since(since) >= settings.eviction_soft_grace_period[&signal].0 {
                     self.breached.insert((signal, is_soft));
+
                     urgent.get_or_insert(ThresholdBreach {
                         signal,
                         is_soft,
@@ -73,6 +81,7 @@ impl ThresholdHistory {
                 }
             }
         }
+
         urgent
     }
 
@@ -109,6 +118,7 @@ pub fn names(signal: EvictionSignal) -> (&'static str, &'static str) {
 pub fn rank(pod: &Pod, resource: &str, used: u64) -> (bool, i32, Reverse<i128>) {
     let excess = i128::from(used)
         - i128::from(resources::whole(resources::summary(pod).requests.as_ref(), resource).unwrap_or(0));
+
     (
         excess <= 0,
         spec::spec(pod).priority.unwrap_or(0),
@@ -153,11 +163,14 @@ impl ThresholdBreach {
         let resource = names(self.signal).1;
         let threshold = shown(self.threshold);
         let available = shown(self.available);
+
         let mut message = format!(
             "The node was low on resource: {resource}. Threshold quantity: {threshold}, available: {available}. "
         );
+
         let mut offenders = Vec::new();
         let mut amounts = Vec::new();
+
         for (name, used) in containers
             .iter()
             .filter(|_| matches!(resource, "memory" | "ephemeral-storage"))
@@ -165,23 +178,29 @@ impl ThresholdBreach {
             let Some((_, container)) = spec::container(pod, name) else {
                 continue;
             };
+
             let requests = container.resources.as_ref().and_then(|own| own.requests.as_ref());
             let request = resources::whole(requests, resource).unwrap_or(0);
+
             if *used > request {
                 let used = shown(*used);
                 let request = shown(request);
+
                 message += &format!(
                     "Container {name} was using {used}, request is {request}, has larger consumption of {resource}. "
                 );
+
                 offenders.push(name.as_str());
                 amounts.push(used.to_string());
             }
         }
+
         let annotations = [
             ("offending_containers", offenders.join(",")),
             ("offending_containers_usage", amounts.join(",")),
             ("starved_resource", resource.to_owned()),
         ];
+
         (
             message,
             annotations.map(|(key, value)| (key.to_owned(), value)).into(),
@@ -198,12 +217,15 @@ mod tests {
     #[test]
     fn soft_thresholds_wait_and_conditions_outlast_the_shortage() {
         let of = |amount: &str| json!({ "memory.available": amount });
+
         let settings = json!({
             "evictionHard": of("10"), "evictionSoft": of("20%"), "evictionSoftGracePeriod": of("30s"),
             "evictionMinimumReclaim": of("5"), "evictionPressureTransitionPeriod": "1m",
         });
+
         let settings: KubeletConfiguration = from_value(settings).unwrap();
         let mut history = ThresholdHistory::default();
+
         // Second, available of 100, the threshold that evicts, and whether the node has the condition.
         for (second, available, threshold, has_condition) in [
             (0, 20, None, false),
@@ -224,6 +246,7 @@ mod tests {
                 &settings,
                 Timestamp::constant(second, 0),
             );
+
             assert_eq!(
                 (
                     breach.map(|one| one.threshold),
@@ -239,6 +262,7 @@ mod tests {
     fn a_disk_is_short_below_either_threshold() {
         let settings =
             json!({"evictionHard": {"nodefs.available": "10%"}, "evictionSoft": {"nodefs.inodesFree": "30"}});
+
         let settings: KubeletConfiguration = from_value(settings).unwrap();
         let short = |signal, level| is_short(&[(signal, level)].into(), &settings);
         assert!(short(EvictionSignal::NodeSpace, (9, 100)) && short(EvictionSignal::NodeInodes, (29, 100)));
@@ -250,12 +274,14 @@ mod tests {
     fn pods_within_their_requests_are_evicted_last() {
         let of = |priority: i32, request: &str, used| {
             let containers = json!([{ "name": "a", "resources": { "requests": { "memory": request } } }]);
+
             rank(
                 &from_value(json!({ "spec": { "priority": priority, "containers": containers } })).unwrap(),
                 "memory",
                 used,
             )
         };
+
         assert!(
             [
                 of(0, "1", 50),
@@ -271,6 +297,7 @@ mod tests {
     fn the_memory_of_all_pods_is_limited_too() {
         assert_eq!(memory_left(Some(50), 80, Some(70)), Some(10));
         assert_eq!(memory_left(Some(5), 80, Some(70)), Some(5));
+
         assert_eq!(
             (memory_left(Some(90), 80, None), memory_left(None, 80, None)),
             (Some(90), None)
@@ -281,6 +308,7 @@ mod tests {
     fn only_the_disk_that_is_short_counts() {
         assert_eq!(disks(EvictionSignal::NodeSpace, true), (false, true));
         assert_eq!(disks(EvictionSignal::ImageInodes, true), (true, false));
+
         assert_eq!(
             (
                 disks(EvictionSignal::NodeSpace, false),
@@ -293,12 +321,14 @@ mod tests {
     #[test]
     fn an_eviction_has_a_grace_period_and_names_the_containers_above_their_requests() {
         let settings: KubeletConfiguration = from_value(json!({"evictionMaxPodGracePeriod": 20})).unwrap();
+
         let hard = ThresholdBreach {
             signal: EvictionSignal::Memory,
             is_soft: false,
             threshold: 2048,
             available: 1024,
         };
+
         assert_eq!(
             (
                 hard.grace(&settings),
@@ -310,11 +340,14 @@ mod tests {
             ),
             (1, 20)
         );
+
         let container = |name| json!({"name": name, "resources": {"requests": {"memory": "1Mi"}}});
         let pod = from_value(json!({"spec": {"containers": [container("a"), container("b")]}})).unwrap();
         let (message, annotations) = hard.explain(&pod, &[("a".into(), 1 << 20), ("b".into(), 2 << 20)]);
+
         let end =
             "available: 1Ki. Container b was using 2Mi, request is 1Mi, has larger consumption of memory. ";
+
         assert!(message.ends_with(end), "{message}");
         assert_eq!(annotations.values().collect::<Vec<_>>(), ["b", "2Mi", "memory"]);
     }

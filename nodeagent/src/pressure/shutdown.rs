@@ -27,22 +27,28 @@ pub async fn end_pods(shared: &AgentContext, pods: &PodTable) -> Option<Instant>
     let grace = Some(shared.options.kubelet.shutdown_grace_period.0).filter(|grace| grace.is_positive())?;
     let deadline = Instant::now() + grace.unsigned_abs();
     tracing::info!("host is shutting down, ending pods");
+
     shared
         .node_pressure
         .send_modify(|node_pressure| node_pressure.is_shutting_down = true);
+
     let settings = &shared.options.kubelet;
     let last = settings.shutdown_grace_period_critical_pods.0;
+
     for (critical, time) in [(false, grace - last), (true, last)] {
         let why = PodFailure {
             reason: PodFailureReason::Terminated,
             message: "Pod was terminated in response to imminent node shutdown.".into(),
         };
+
         let ending = PodTermination {
             why,
             grace: time.as_secs(),
             disrupted: Some(Timestamp::now()),
         };
+
         let mut due = pods.active();
+
         due.retain(|(pod, _)| {
             let is_controlled = pod
                 .metadata
@@ -50,28 +56,35 @@ pub async fn end_pods(shared: &AgentContext, pods: &PodTable) -> Option<Instant>
                 .iter()
                 .flatten()
                 .any(|owner| owner.controller == Some(true));
+
             is_controlled && !spec::is_static(pod) && resources::is_critical(pod) == critical
         });
+
         let ended = join_all(
             due.iter()
                 .map(|(pod, _)| pods.end(spec::uid(pod), ending.clone())),
         );
+
         let _ = timeout_at(Instant::now() + time.unsigned_abs() + REPORT_MAX, ended).await;
     }
+
     Some(deadline)
 }
 
 /// Stops the remaining containers until the deadline. The workers must have ended, or they would start them again.
 pub async fn stop_containers(shared: &AgentContext, pods: &PodTable, deadline: Instant) {
     let mut stops = Vec::new();
+
     for (pod, observed) in pods.observed() {
         let grace = Duration::from_secs(spec::grace_seconds(&pod).unsigned_abs())
             .min((deadline - Instant::now()).max(REPORT_MAX));
+
         stops.extend(
             observed
                 .running()
                 .map(|container| shared.runtime.stop_container(container.id.clone(), grace)),
         );
     }
+
     let _ = timeout_at(deadline.max(Instant::now()) + REPORT_MAX, join_all(stops)).await;
 }

@@ -43,6 +43,7 @@ impl PodStorageUsage {
     /// What lies on the disk of the images, on that of the volumes and logs, or on both.
     pub fn on(&self, disks: (bool, bool)) -> DiskUsage {
         let PodStorageUsage { total, layers, .. } = *self;
+
         match disks {
             (true, false) => layers,
             (false, true) => DiskUsage {
@@ -70,10 +71,12 @@ fn on_disk(pod: &Pod) -> impl Iterator<Item = (&Volume, Option<u64>)> {
             .empty_dir
             .as_ref()
             .filter(|source| source.medium.as_deref().is_none_or(str::is_empty))?;
+
         let limit = source
             .size_limit
             .as_ref()
             .and_then(|limit| u64::try_from(quantity::whole(&limit.0)?).ok());
+
         Some((volume, limit.filter(|limit| *limit > 0)))
     })
 }
@@ -84,10 +87,12 @@ impl StorageMeter<'_> {
         let pod_dir = self.options.pod_dir(spec::uid(pod));
         let mut total = self.shared_files(&pod_dir, observed);
         let mut excess = None::<String>;
+
         for (volume, limit) in on_disk(pod) {
             let Some(path) = crate::volumes::path(&pod_dir, volume) else {
                 continue;
             };
+
             let used = disk::count(&path, u64::MAX).unwrap_or_else(|(counted, error)| {
                 // Otherwise, the levels below would be storage without a limit.
                 if error.get_ref().is_some_and(|cause| cause.is::<TooDeep>()) {
@@ -96,9 +101,12 @@ impl StorageMeter<'_> {
                         volume.name
                     ));
                 }
+
                 counted
             });
+
             total = total.plus(used);
+
             if let Some(limit) = limit.filter(|limit| used.bytes > *limit) {
                 excess = Some(format!(
                     "Usage of EmptyDir volume {:?} exceeds the limit \"{}\". ",
@@ -107,40 +115,55 @@ impl StorageMeter<'_> {
                 ));
             }
         }
+
         let mut excess = excess.map(|message| (EvictionCause::VolumeLimit, message));
+
         let logs = self
             .options
             .pod_log_dir(spec::namespace(pod), spec::name(pod), spec::uid(pod));
+
         let mut usage = PodStorageUsage::default();
+
         for (_, container) in spec::containers(pod) {
             let written = observed
                 .latest(&container.name)
                 .and_then(|latest| self.written.get(&latest.id));
+
             let messages = pod_dir.join("containers").join(&container.name);
+
             let used = size(&logs.join(&container.name))
                 .plus(size(&messages))
                 .plus(written.copied().unwrap_or_default());
+
             total = total.plus(used);
             usage.layers = usage.layers.plus(written.copied().unwrap_or_default());
             usage.containers.push((container.name.clone(), used.bytes));
+
             let limit = resources::whole(
                 container.resources.as_ref().and_then(|own| own.limits.as_ref()),
                 RESOURCE,
             );
+
             if let Some(limit) = limit.filter(|limit| used.bytes > *limit) {
                 let name = &container.name;
                 let limit = shown(limit);
+
                 let message =
                     format!("Container {name} exceeded its local ephemeral storage limit \"{limit}\". ");
+
                 excess.get_or_insert((EvictionCause::ContainerLimit, message));
             }
         }
+
         if let Some(limit) = limit(pod).filter(|limit| total.bytes > *limit) {
             let limit = shown(limit);
+
             let message =
                 format!("Pod ephemeral local storage usage exceeds the total limit of containers {limit}. ");
+
             excess.get_or_insert((EvictionCause::PodLimit, message));
         }
+
         (PodStorageUsage { total, ..usage }, excess)
     }
 
@@ -150,7 +173,9 @@ impl StorageMeter<'_> {
             .sandboxes
             .iter()
             .filter_map(|sandbox| Some(self.sandboxes?.join(&sandbox.id)));
+
         let files = sandboxes.flat_map(|sandbox| ["resolv.conf", "hostname"].map(|name| sandbox.join(name)));
+
         files
             .chain([pod_dir.join("etc-hosts")])
             .map(|path| size(&path))
@@ -177,13 +202,17 @@ mod tests {
         let mut options = AgentOptions::new("n", [10, 0, 0, 1].into());
         options.pods_dir = folder.path().to_owned();
         options.logs_dir = folder.path().join("logs");
+
         for directory in [SCRATCH, "pods/u/containers/c", "sandboxes/s"] {
             std::fs::create_dir_all(folder.path().join(directory)).expect("created");
         }
+
         let container = json!({"name": "c", "resources": {"limits": {"ephemeral-storage": "5Mi"}}});
         let spec = json!({"containers": [container], "volumes": [{"name": "scratch", "emptyDir": {}}]});
+
         let pod = json_tree::from_value(json!({"metadata": {"name": "p", "uid": "u"}, "spec": spec}))
             .expect("a pod");
+
         let sandbox = ObservedSandbox {
             id: "s".into(),
             attempt: 0,
@@ -191,17 +220,21 @@ mod tests {
             created: jiff::Timestamp::UNIX_EPOCH,
             ips: Vec::new(),
         };
+
         let observed = RuntimePod {
             sandboxes: vec![sandbox],
             ..RuntimePod::default()
         };
+
         write(folder.path());
         let sandboxes = folder.path().join("sandboxes");
+
         let meter = StorageMeter {
             options: &options,
             written: &BTreeMap::new(),
             sandboxes: Some(&sandboxes),
         };
+
         let excess = meter.read(&pod, &observed).1.map(|(_, message)| message);
         crate::tree::remove(folder.path()).expect("removed");
         excess
@@ -217,7 +250,9 @@ mod tests {
         ] {
             let with =
                 |bytes| excess(|node| std::fs::write(node.join(file), vec![1; bytes]).expect("written"));
+
             assert_eq!(with(1 << 20), None, "{file}");
+
             assert!(
                 with(6 << 20).is_some_and(|message| message.contains("5Mi")),
                 "{file}"
@@ -229,6 +264,7 @@ mod tests {
     fn deep_directories_hide_nothing() {
         let with =
             |levels, bytes| excess(|node| nest(&node.join(SCRATCH), levels, bytes)).unwrap_or_default();
+
         // The path of the file is longer than Linux accepts.
         assert_eq!(with(450, 1), "");
         assert!(with(450, 6 << 20).contains("exceeds the total limit"));
@@ -238,11 +274,13 @@ mod tests {
     #[test]
     fn layers_and_volumes_lie_on_different_disks() {
         let size = |bytes| DiskUsage { bytes, inodes: 1 };
+
         let usage = PodStorageUsage {
             total: size(10),
             layers: size(3),
             containers: Vec::new(),
         };
+
         assert_eq!(
             [(true, false), (false, true), (true, true)].map(|disks| usage.on(disks).bytes),
             [3, 7, 10]

@@ -68,19 +68,25 @@ pub(super) async fn run(shared: &AgentContext, pods: &PodTable) {
         pods,
         measured: BTreeMap::new(),
     };
+
     loop {
         census.round(|| false).await;
+
         if !census.measured.values().any(|last| last.had_writers) || !room::is_shared(shared) {
             tokio::time::sleep(PAUSE).await;
             continue;
         }
+
         let gauge = VolumeDiskMeter::new(shared).await;
         let began = Instant::now();
+
         while began.elapsed() < ROUND {
             let is_short = || gauge.read().is_short();
+
             if is_short() {
                 census.round(is_short).await;
             }
+
             tokio::time::sleep(GLANCE).await;
         }
     }
@@ -92,18 +98,23 @@ impl VolumeUsageMonitor<'_> {
             .unwrap_or_default()
             .into_iter()
             .filter(|copy| copy.image.is_none());
+
         let directories: Vec<Dataset> = all.map(|copy| copy.place).collect();
         self.measured.retain(|place, _| directories.contains(place));
+
         let writers = if directories.is_empty() {
             BTreeMap::new()
         } else {
             self.writers()
         };
+
         for place in &directories {
             let claim = self.measured.get(place).and_then(|last| last.claim.as_ref());
+
             let writers = claim
                 .and_then(|claim| writers.get(claim))
                 .map_or(&[][..], Vec::as_slice);
+
             let (pause, factor) = match self.measured.get(place) {
                 _ if !writers.is_empty() && is_short() => (MEASURE_SHORT, 3),
                 Some(last) if !last.is_known => (MEASURE_USED, 30),
@@ -111,6 +122,7 @@ impl VolumeUsageMonitor<'_> {
                 Some(last) if !last.had_writers => (Duration::ZERO, 0),
                 _ => (MEASURE_USED, 30),
             };
+
             if self
                 .measured
                 .get(place)
@@ -118,19 +130,24 @@ impl VolumeUsageMonitor<'_> {
             {
                 continue;
             }
+
             let has_grown = self.measure(place, !writers.is_empty()).await;
+
             let Some(excess) = self.warn(place, writers) else {
                 continue;
             };
+
             if has_grown && !writers.is_empty() && is_short() {
                 // A failure is logged with the next check for pressure.
                 let _ = deleted::make_room(self.shared, "disk pressure", |_| is_short()).await;
+
                 writers
                     .iter()
                     .filter(|_| is_short())
                     .for_each(|writer| self.evict(writer, &excess));
             }
         }
+
         self.publish();
     }
 
@@ -139,14 +156,17 @@ impl VolumeUsageMonitor<'_> {
             .measured
             .iter()
             .map(|(place, last)| (place.clone(), last.usage));
+
         self.shared.options.metrics.sizes().set_volumes(uses.collect());
     }
 
     fn writers(&self) -> BTreeMap<ClaimKey, Vec<Arc<Pod>>> {
         let mut writers = BTreeMap::<ClaimKey, Vec<Arc<Pod>>>::new();
+
         for (pod, _) in self.pods.active() {
             let is_claim =
                 |volume: &&Volume| volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some();
+
             for volume in spec::needed_volumes(&pod)
                 .filter(is_claim)
                 .filter(|volume| !is_read_only(volume))
@@ -155,6 +175,7 @@ impl VolumeUsageMonitor<'_> {
                 writers.entry(claim).or_default().push(Arc::clone(&pod));
             }
         }
+
         writers
     }
 
@@ -168,6 +189,7 @@ impl VolumeUsageMonitor<'_> {
         let answer = deleted::volume(self.shared, &place.volume).await;
         let is_known = answer.is_ok();
         let last = self.measured.remove(place);
+
         let (size, claim) = match answer {
             Ok(volume) => volume.and_then(|volume| size_and_claim(&volume, place)).unzip(),
             Err(_) => last
@@ -175,8 +197,10 @@ impl VolumeUsageMonitor<'_> {
                 .and_then(|last| last.usage.size.zip(last.claim.clone()))
                 .unzip(),
         };
+
         let usage = VolumeUse { used, size };
         let warned = last.as_ref().and_then(|last| last.warned);
+
         let measurement = Measurement {
             usage,
             claim,
@@ -186,6 +210,7 @@ impl VolumeUsageMonitor<'_> {
             had_writers,
             warned,
         };
+
         self.measured.insert(place.clone(), measurement);
         last.is_none_or(|last| used.bytes > last.usage.used.bytes)
     }
@@ -196,21 +221,26 @@ impl VolumeUsageMonitor<'_> {
         let size = last.usage.size.filter(|size| last.usage.used.bytes > *size)?;
         let claim = &last.claim.as_ref()?.1;
         let used = shown(last.usage.used.bytes.next_multiple_of(1 << 20));
+
         let excess = format!(
             "The claim {claim} holds {used}, which exceeds its size of {}.",
             shown(size)
         );
+
         if !writers.is_empty() && last.warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
             last.warned = Some(Instant::now());
+
             let message = format!(
                 "{excess} Delete files or enlarge the claim; the pod is evicted if the disk runs short."
             );
+
             for pod in writers {
                 self.shared
                     .recorder
                     .pod(pod, EventType::Warning, "VolumeSizeExceeded", message.clone());
             }
         }
+
         Some(excess)
     }
 
@@ -219,23 +249,29 @@ impl VolumeUsageMonitor<'_> {
         if resources::is_critical(pod) {
             return;
         }
+
         let message = format!("The node was low on disk space. {excess} ");
+
         tracing::warn!(
             pod = spec::full_name(pod),
             reason = message.trim(),
             "evicting pod"
         );
+
         self.shared
             .options
             .metrics
             .evicted(EvictionCause::Shortage(EvictionSignal::NodeSpace));
+
         self.shared
             .recorder
             .pod(pod, EventType::Warning, "Evicted", message.clone());
+
         let why = PodFailure {
             reason: PodFailureReason::Evicted,
             message,
         };
+
         let ending = self.pods.end(
             spec::uid(pod),
             PodTermination {
@@ -244,6 +280,7 @@ impl VolumeUsageMonitor<'_> {
                 disrupted: Some(Timestamp::now()),
             },
         );
+
         // The first poll delivers the decision.
         let _ = futures::FutureExt::now_or_never(ending);
     }

@@ -59,6 +59,7 @@ impl HttpRequest {
         purpose: RequestPurpose,
     ) -> Result<Self, String> {
         let headers = action.http_headers.iter().flatten();
+
         Ok(HttpRequest {
             purpose,
             https: action
@@ -84,6 +85,7 @@ impl HttpRequest {
         } else {
             self.host.clone()
         };
+
         format!("{host}:{}", self.port)
     }
 
@@ -155,26 +157,32 @@ enum HttpSendError {
 pub async fn get(target: &HttpRequest, timeout: Duration) -> Result<HttpResponse, HttpError> {
     let deadline = Instant::now() + timeout;
     let mut target = target.clone();
+
     for _ in 0..REDIRECTS_MAX {
         let (response, _connection) = response(&target, deadline).await?;
         let status = response.status().as_u16();
+
         let location = response
             .headers()
             .get("location")
             .filter(|value| !value.is_empty());
+
         match location
             .and_then(|value| location::resolve(&target, &String::from_utf8_lossy(value.as_bytes())))
         {
             Some(next) if matches!(status, 301 | 302 | 303 | 307 | 308) => target = next,
             _ => {
                 let body = tokio::time::timeout_at(deadline, read(response.into_body())).await;
+
                 let body = body
                     .unwrap_or_else(|_| Err(BODY_TIMEOUT.to_owned()))
                     .map_err(HttpError::Body)?;
+
                 return Ok(HttpResponse { status, body });
             }
         }
     }
+
     Err(HttpError::Request(format!(
         "Get {:?}: stopped after {REDIRECTS_MAX} redirects",
         target.url()
@@ -186,11 +194,14 @@ type OpenResponse = (hyper::Response<Incoming>, AbortOnDropHandle<()>);
 
 async fn response(target: &HttpRequest, deadline: Instant) -> Result<OpenResponse, HttpError> {
     let result = tokio::time::timeout_at(deadline, get_once(target)).await;
+
     let error = match result.unwrap_or(Err(HttpSendError::Timeout)) {
         Ok(exchange) => return Ok(exchange),
         Err(error) => error,
     };
+
     let text = format!("Get {:?}: {error}", target.url());
+
     Err(if matches!(error, HttpSendError::NoTls) {
         HttpError::NoTls(text)
     } else {
@@ -200,9 +211,11 @@ async fn response(target: &HttpRequest, deadline: Instant) -> Result<OpenRespons
 
 async fn get_once(target: &HttpRequest) -> Result<OpenResponse, HttpSendError> {
     let authority = target.authority();
+
     let stream = dialer::connect((target.host.as_str(), target.port))
         .await
         .map_err(|error| HttpSendError::Dial { authority, error })?;
+
     if target.https {
         let name = ServerName::try_from(target.host.clone()).map_err(HttpSendError::ServerName)?;
         let connector = tokio_rustls::TlsConnector::from(trusting());
@@ -217,6 +230,7 @@ fn tls_error(error: std::io::Error) -> HttpSendError {
     let cause = error
         .get_ref()
         .and_then(|cause| cause.downcast_ref::<rustls::Error>());
+
     match cause {
         Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => {
             HttpSendError::NoTls
@@ -244,20 +258,25 @@ where
         .handshake(TokioIo::new(stream))
         .await
         .map_err(HttpSendError::Protocol)?;
+
     let connection = AbortOnDropHandle::new(tokio::spawn(async move { drop(connection.await) }));
+
     let response = sender
         .send_request(request(target).map_err(HttpSendError::InvalidRequest)?)
         .await;
+
     let response = response.map_err(|error| match error.is_incomplete_message() {
         true => HttpSendError::Closed,
         false => HttpSendError::Protocol(error),
     })?;
+
     Ok((response, connection))
 }
 
 /// Reads the beginning of a body.
 async fn read(mut body: Incoming) -> Result<String, String> {
     let mut read = Vec::new();
+
     while read.len() < BODY_MAX {
         match body.frame().await {
             Some(Ok(frame)) => {
@@ -268,6 +287,7 @@ async fn read(mut body: Incoming) -> Result<String, String> {
             None => break,
         }
     }
+
     read.truncate(BODY_MAX);
     Ok(String::from_utf8_lossy(&read).into_owned())
 }
@@ -276,14 +296,17 @@ fn request(target: &HttpRequest) -> Result<hyper::Request<Empty<Bytes>>, String>
     let mut request = hyper::Request::get(&target.path)
         .body(Empty::new())
         .map_err(|error| error.to_string())?;
+
     let headers = request.headers_mut();
     let value = |text: &str| HeaderValue::from_str(text).map_err(|error| error.to_string());
     headers.insert("host", value(&target.authority())?);
     headers.insert("connection", HeaderValue::from_static("close"));
+
     for (name, text) in &target.headers {
         let name: HeaderName = name
             .parse()
             .map_err(|_| format!("invalid header name {name:?}"))?;
+
         match name.as_str() {
             ignored if COMPUTED.contains(&ignored) => {}
             "host" if text.is_empty() => {}
@@ -294,10 +317,12 @@ fn request(target: &HttpRequest) -> Result<hyper::Request<Empty<Bytes>>, String>
             }
         }
     }
+
     let agent = match target.purpose {
         RequestPurpose::Probe => k8s::version::PROBE_USER_AGENT,
         RequestPurpose::Hook => k8s::version::HOOK_USER_AGENT,
     };
+
     // An empty value removes the header.
     for (name, default) in [("user-agent", agent), ("accept", "*/*")] {
         match headers.get(name) {
@@ -306,6 +331,7 @@ fn request(target: &HttpRequest) -> Result<hyper::Request<Empty<Bytes>>, String>
             Some(_) => {}
         }
     }
+
     Ok(request)
 }
 
@@ -315,12 +341,14 @@ struct TrustAll(Arc<rustls::crypto::CryptoProvider>);
 
 fn trusting() -> Arc<rustls::ClientConfig> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+
     let config = rustls::ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .expect("the provider supports the default versions")
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(TrustAll(provider)))
         .with_no_client_auth();
+
     Arc::new(config)
 }
 
@@ -370,8 +398,10 @@ mod tests {
     async fn serve(responses: Vec<String>) -> (u16, tokio::task::JoinHandle<Vec<String>>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let port = listener.local_addr().expect("an address").port();
+
         let task = tokio::spawn(async move {
             let mut requests = Vec::new();
+
             for response in responses {
                 let (mut stream, _) = listener.accept().await.expect("a connection");
                 let mut buffer = vec![0; 4096];
@@ -379,8 +409,10 @@ mod tests {
                 requests.push(String::from_utf8_lossy(&buffer[..length]).into_owned());
                 stream.write_all(response.as_bytes()).await.expect("a response");
             }
+
             requests
         });
+
         (port, task)
     }
 
@@ -389,8 +421,10 @@ mod tests {
             .iter()
             .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
             .collect();
+
         let host = "127.0.0.1".to_owned();
         let path = "/a/b".to_owned();
+
         HttpRequest {
             purpose: RequestPurpose::Probe,
             https: false,
@@ -416,8 +450,10 @@ mod tests {
         let moved = |location: &str| {
             format!("HTTP/1.1 302 Found\r\nLocation: {location}\r\nContent-Length: 0\r\n\r\n")
         };
+
         let (port, requests) = serve(vec![moved("healthz"), with_body("500 Error", "broken")]).await;
         let answer = get(&target(port, &[]), LIMIT).await;
+
         assert_eq!(
             answer,
             Ok(HttpResponse {
@@ -425,14 +461,18 @@ mod tests {
                 body: "broken".into()
             })
         );
+
         assert!(requests.await.expect("requests")[1].starts_with("GET /a/healthz HTTP/1.1\r\n"));
         let (port, _) = serve(vec![moved("http://0.0.0.0/")]).await;
+
         assert_eq!(
             get(&target(port, &[]), LIMIT).await.map(|answer| answer.status),
             Ok(302)
         );
+
         let (port, _) = serve(vec![moved("/"); 10]).await;
         let error = format!("Get \"http://127.0.0.1:{port}/\": stopped after 10 redirects");
+
         assert_eq!(
             get(&target(port, &[]), LIMIT).await,
             Err(HttpError::Request(error))
@@ -450,6 +490,7 @@ mod tests {
         ] {
             let (port, server) =
                 serve(vec![format!("HTTP/1.1 {head}\r\n"), with_body("500 Error", "")]).await;
+
             let answer = get(&target(port, &[]), LIMIT).await;
             assert_eq!(answer.map(|answer| answer.status), Ok(expected), "{head:.40}");
             server.abort();
@@ -461,21 +502,26 @@ mod tests {
         let check = async |headers: &[(&str, &str)], expected: &str| {
             let (port, requests) = serve(vec![with_body("200 OK", "")]).await;
             get(&target(port, headers), LIMIT).await.expect("a response");
+
             let requests = requests
                 .await
                 .expect("requests")
                 .concat()
                 .replace(&port.to_string(), "PORT");
+
             let mut lines: Vec<&str> = requests.lines().skip(1).filter(|line| !line.is_empty()).collect();
             lines.sort_unstable();
             assert_eq!(lines.join(", "), expected);
         };
+
         let agent = k8s::version::PROBE_USER_AGENT;
+
         check(
             &[],
             &format!("Accept: */*, Connection: close, Host: 127.0.0.1:PORT, User-Agent: {agent}"),
         )
         .await;
+
         check(
             &[
                 ("host", "shop"),
@@ -503,6 +549,7 @@ mod tests {
     #[tokio::test]
     async fn a_server_without_tls_is_recognized() {
         let (port, _) = serve(vec![with_body("400 Bad Request", "")]).await;
+
         let failure = get(
             &HttpRequest {
                 https: true,
@@ -511,6 +558,7 @@ mod tests {
             LIMIT,
         )
         .await;
+
         assert!(matches!(failure, Err(HttpError::NoTls(_))), "{failure:?}");
     }
 }

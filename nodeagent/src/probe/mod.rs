@@ -20,15 +20,18 @@ pub fn port(port: &IntOrString, container: &Container) -> Result<u16, String> {
         IntOrString::String(name) => {
             let ports = container.ports.iter().flatten();
             let mut named = ports.filter(|port| port.name.as_deref() == Some(name));
+
             named
                 .next()
                 .map(|port| port.container_port)
                 .or_else(|| name.parse().ok())
         }
     };
+
     let number = number
         .and_then(|number| u16::try_from(number).ok())
         .filter(|number| *number > 0);
+
     number.ok_or_else(|| match port {
         IntOrString::Int(number) => format!("invalid port number: {number}"),
         IntOrString::String(name) => format!("couldn't find port: {name:?}"),

@@ -39,10 +39,12 @@ impl ProbeWorker {
     pub fn on_pod(&mut self, pod: &Arc<Pod>) {
         let old = &self.pod.metadata;
         let new = &pod.metadata;
+
         if (old.generation, &old.labels, &old.annotations) != (new.generation, &new.labels, &new.annotations)
         {
             self.hurry.notify_one();
         }
+
         self.pod = Arc::clone(pod);
     }
 }
@@ -78,6 +80,7 @@ pub fn spawn(assignment: ProbeWorkerInputs) -> ProbeWorker {
     let hurry = Arc::new(Notify::new());
     let hurried = Arc::clone(&hurry);
     let start = move || run(assignment.clone(), Arc::clone(&hurried));
+
     ProbeWorker {
         handle: tokio::spawn(::controller_runtime::panics::retrying("probe", start)),
         pod,
@@ -94,10 +97,12 @@ fn first_wait(
     inherited: Option<&str>,
 ) -> Duration {
     let delay = jiff::SignedDuration::from_secs(probe.initial_delay_seconds.unwrap_or(0).into());
+
     let hash = |id: &str| {
         id.bytes()
             .fold(0_u32, |sum, byte| (sum * 31 + u32::from(byte)) % 1000)
     };
+
     Duration::try_from(delay - age)
         .unwrap_or_default()
         .max(period / 1000 * inherited.map_or(0, hash))
@@ -123,13 +128,17 @@ async fn run(assignment: ProbeWorkerInputs, hurry: Arc<Notify>) {
         results,
         pauses,
     } = assignment;
+
     let count = |given: Option<i32>, default| u32::try_from(given.unwrap_or(default)).unwrap_or(1).max(1);
+
     let thresholds = ProbeThresholds {
         success: count(probe.success_threshold, 1),
         failure: count(probe.failure_threshold, 3),
     };
+
     let period = Duration::from_secs(u64::from(count(probe.period_seconds, 10)));
     let age = Timestamp::now().duration_since(started);
+
     tokio::time::sleep(first_wait(
         &probe,
         age,
@@ -137,25 +146,32 @@ async fn run(assignment: ProbeWorkerInputs, hurry: Arc<Notify>) {
         is_inherited.then_some(subject.id.as_str()),
     ))
     .await;
+
     let mut ticks = tokio::time::interval(period);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
     let mut series = ResultRun::default();
     let mut reported = None;
+
     loop {
         tokio::select! {
          _ = ticks.tick() => {}
          () = hurry.notified() => {}
         }
+
         let report = |reason: &str, message: String| {
             recorder.container(&pod, &subject.container.name, EventType::Warning, reason, message);
         };
+
         let title = kind.title();
+
         let attempt = || async {
             let began = Instant::now();
             (Box::pin(subject.probe(&probe)).await, began.elapsed())
         };
+
         let (answer, took) = pauses.outside(spec::uid(&pod), attempt).await;
         results.count(&answer, took);
+
         let good = match answer {
             ProbeResult::Success => true,
             ProbeResult::Warning(why) => {
@@ -171,6 +187,7 @@ async fn run(assignment: ProbeWorkerInputs, hurry: Arc<Notify>) {
                     "Unhealthy",
                     format!("{title} probe errored and resulted in unknown state: {why}"),
                 );
+
                 continue;
             }
             ProbeResult::Interrupted(why) => {
@@ -178,27 +195,34 @@ async fn run(assignment: ProbeWorkerInputs, hurry: Arc<Notify>) {
                     "Unhealthy",
                     format!("{title} probe errored and resulted in failure state: {why}"),
                 );
+
                 continue;
             }
         };
+
         let Some(good) = series.on_answer(good, thresholds) else {
             continue;
         };
+
         if reported.replace(good) == Some(good) {
             continue;
         }
+
         // Commands would compete for the processors, and miss their timeouts.
         if good && probe.exec.is_none() {
             ticks.reset_at(on_beat(tokio::time::Instant::now() + period));
         }
+
         let verdict = ProbeVerdict {
             id: subject.id.clone(),
             kind,
             good,
         };
+
         if verdicts.send(verdict).is_err() {
             return;
         }
+
         // The container has started or will be replaced, so no further result is needed.
         if kind == ProbeType::Startup || (kind == ProbeType::Liveness && !good) {
             return;
@@ -216,12 +240,15 @@ mod tests {
             initial_delay_seconds: Some(30),
             ..Probe::default()
         };
+
         let period = Duration::from_secs(10);
         let wait = |age, id| first_wait(&probe, jiff::SignedDuration::from_secs(age), period, id);
+
         assert_eq!(
             [wait(10, None), wait(99, None), wait(10, Some("a"))].map(|wait| wait.as_secs()),
             [20, 0, 20]
         );
+
         assert!(wait(99, Some("ab")) != wait(99, Some("cd")) && wait(99, Some("cd")) < period);
     }
 }

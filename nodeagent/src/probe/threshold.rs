@@ -22,12 +22,15 @@ impl ResultRun {
         } else {
             1
         };
+
         self.last = Some(good);
+
         let needed = if good {
             thresholds.success
         } else {
             thresholds.failure
         };
+
         assert!(needed > 0, "a verdict needs at least one result");
         (self.run >= needed).then_some(good)
     }
@@ -40,6 +43,7 @@ mod tests {
     /// Results are `+` and `-`, and so are verdicts; `.` stands for no verdict.
     fn check(success: u32, failure: u32, answers: &str, expected: &str) {
         let mut series = ResultRun::default();
+
         let verdicts: String = answers
             .chars()
             .map(
@@ -50,6 +54,7 @@ mod tests {
                 },
             )
             .collect();
+
         assert_eq!(verdicts, expected, "{answers}");
     }
 

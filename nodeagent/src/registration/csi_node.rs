@@ -30,6 +30,7 @@ const LIMITS_EVERY: Duration = Duration::from_secs(2);
 pub async fn follow_limits(shared: &AgentContext) {
     // A node without drivers needs no watch. The sender lives as long as `shared`.
     let has_driver = |all: &Vec<RegisteredPlugin>| all.iter().any(|plugin| plugin.identity.kind == STORAGE);
+
     shared
         .plugins
         .0
@@ -38,27 +39,34 @@ pub async fn follow_limits(shared: &AgentContext) {
         .await
         .map(drop)
         .ok();
+
     let drivers = Cache::<TypedObject<CSIDriver>>::new();
     let source = WatchSource::all(&ResourceType::of::<CSIDriver>());
     let watch = drivers.follow(shared.objects.client().clone(), source, CancellationToken::new());
+
     let updates = async {
         let mut asked = BTreeMap::<String, Instant>::new();
+
         loop {
             let mut plugins = shared.plugins.0.borrow().clone();
             plugins.retain(|plugin| plugin.identity.kind == STORAGE);
             asked.retain(|name, _| plugins.iter().any(|plugin| plugin.identity.name == *name));
+
             for name in plugins.into_iter().map(|plugin| plugin.identity.name) {
                 let driver = drivers.get(&ObjectKey::new("", name.as_str()));
                 let period = driver.and_then(|driver| driver.spec.node_allocatable_update_period_seconds);
                 let since = asked.entry(name.clone()).or_insert_with(Instant::now).elapsed();
+
                 if period.is_some_and(|seconds| seconds > 0 && since.as_secs() >= seconds.unsigned_abs()) {
                     update_limit(shared, &name).await;
                     asked.insert(name, Instant::now());
                 }
             }
+
             tokio::time::sleep(LIMITS_EVERY).await;
         }
     };
+
     tokio::join!(watch, updates);
 }
 
@@ -67,12 +75,15 @@ pub async fn update_limit(shared: &AgentContext, driver: &str) {
     let Some(plugin) = shared.plugins.find(STORAGE, driver).await else {
         return;
     };
+
     let written = async {
         let facts = plugin.socket.call("/csi.v1.Node/NodeGetInfo", &()).await?;
+
         write_limit(shared, driver, &facts)
             .await
             .map_err(|error| error.to_string())
     };
+
     if let Err(error) = written.await {
         tracing::warn!(
             driver,
@@ -86,11 +97,14 @@ async fn write_limit(shared: &AgentContext, driver: &str, facts: &StorageNode) -
     let _guard = shared.locks.lock(IDS).await;
     let resource = ResourceType::of::<CSINode>();
     let name = shared.options.node_name.as_str();
+
     let Some(stored) = shared.objects.tree(&resource, "", name).await? else {
         return Ok(());
     };
+
     let mut drivers = list_at(&stored, "spec.drivers").to_vec();
     let limit = entry(driver, facts)["allocatable"].take();
+
     match drivers
         .iter_mut()
         .find(|entry| entry["name"] == driver && entry["allocatable"] != limit)
@@ -98,8 +112,10 @@ async fn write_limit(shared: &AgentContext, driver: &str, facts: &StorageNode) -
         Some(outdated) => outdated["allocatable"] = limit,
         None => return Ok(()),
     }
+
     let version = &stored["metadata"]["resourceVersion"];
     let patch = json!({ "metadata": { "resourceVersion": version }, "spec": { "drivers": drivers } });
+
     within(
         LONG,
         shared
@@ -115,15 +131,19 @@ async fn write_limit(shared: &AgentContext, driver: &str, facts: &StorageNode) -
 pub async fn restore(shared: &AgentContext) -> Result<(), String> {
     let plugins = shared.plugins.0.borrow().clone();
     let mut result = Ok(());
+
     for plugin in plugins.iter().filter(|plugin| plugin.identity.kind == STORAGE) {
         let written = async {
             let facts = plugin.socket.call("/csi.v1.Node/NodeGetInfo", &()).await?;
+
             set(shared, &plugin.identity.name, Some(facts))
                 .await
                 .map_err(|error| error.to_string())
         };
+
         result = result.and(written.await);
     }
+
     result
 }
 
@@ -139,19 +159,23 @@ pub(super) async fn set(
     let nodes = ResourceType::of::<Node>();
     let resource = ResourceType::of::<CSINode>();
     let stored = shared.objects.tree(&resource, "", name).await?;
+
     let old = stored
         .as_ref()
         .map_or(&[][..], |stored| list_at(stored, "spec.drivers"));
+
     let others: Vec<Value> = old
         .iter()
         .filter(|entry| entry["name"] != driver)
         .cloned()
         .collect();
+
     let drivers: Vec<Value> = others
         .iter()
         .cloned()
         .chain(facts.as_ref().map(|facts| entry(driver, facts)))
         .collect();
+
     let ids: Value = drivers
         .iter()
         .map(|entry| {
@@ -161,33 +185,40 @@ pub(super) async fn set(
             )
         })
         .collect();
+
     let labels = facts.and_then(|facts| facts.topology).unwrap_or_default().labels;
     let patch = json!({ "metadata": { "labels": labels, "annotations": { IDS: (!drivers.is_empty()).then(|| ids.to_string()) } } });
+
     let node = client
         .patch(&nodes, ("", name, ""), PatchKind::Merge, &patch)
         .await?
         .metadata;
+
     let owner = OwnerReference {
         controller: None,
         block_owner_deletion: None,
         ..OwnerReference::controlled_by("v1", "Node", &node)
     };
+
     let object = |drivers: &[Value]| {
         let metadata = json!({ "name": name, "ownerReferences": [owner] });
         json!({ "apiVersion": resource.api_version(), "kind": "CSINode", "metadata": metadata, "spec": { "drivers": drivers } })
     };
+
     if stored.is_none() {
         return client
             .create(&resource, ("", "", ""), &object(&drivers))
             .await
             .map(drop);
     }
+
     // An entry cannot be changed, only removed and added.
     if !old.iter().all(|entry| drivers.contains(entry)) {
         client
             .patch(&resource, ("", name, ""), PatchKind::Merge, &object(&others))
             .await?;
     }
+
     client
         .patch(&resource, ("", name, ""), PatchKind::Merge, &object(&drivers))
         .await
@@ -200,11 +231,15 @@ fn entry(driver: &str, facts: &StorageNode) -> Value {
         .iter()
         .flat_map(|topology| topology.labels.keys())
         .collect();
+
     keys.sort_unstable();
+
     let mut entry =
         json!({ "name": driver, "nodeID": facts.id, "topologyKeys": (!keys.is_empty()).then_some(keys) });
+
     if facts.volumes_max > 0 {
         entry["allocatable"]["count"] = facts.volumes_max.min(i32::MAX.into()).into();
     }
+
     entry
 }

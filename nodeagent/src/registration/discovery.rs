@@ -35,13 +35,16 @@ pub async fn run(shared: &AgentContext) {
     let mut followed = FuturesUnordered::new();
     let mut ticks = tokio::time::interval(SCAN_EVERY);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
     loop {
         tokio::select! {
             Some(()) = followed.next() => continue,
             _ = ticks.tick() => {}
         }
+
         let found = sockets(&directory);
         known.retain(|socket, _| found.contains(socket));
+
         for socket in found {
             known
                 .entry(socket)
@@ -57,6 +60,7 @@ pub async fn run(shared: &AgentContext) {
 /// The sockets in and below a directory, with the time of their creation.
 fn sockets(directory: &Path) -> Vec<(PathBuf, (i64, i64))> {
     let mut found = Vec::new();
+
     for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
         match entry.metadata() {
             _ if entry.file_name().as_encoded_bytes().starts_with(b".") => {}
@@ -67,12 +71,14 @@ fn sockets(directory: &Path) -> Vec<(PathBuf, (i64, i64))> {
             _ => {}
         }
     }
+
     found
 }
 
 /// Keeps the plugin of one socket registered until the socket is `removed`.
 async fn follow(shared: &AgentContext, origin: PathBuf, removed: CancellationToken) {
     let mut pause = SCAN_EVERY;
+
     let plugin = loop {
         match removed.run_until_cancelled(register(shared, &origin)).await {
             None => return,
@@ -81,17 +87,21 @@ async fn follow(shared: &AgentContext, origin: PathBuf, removed: CancellationTok
                 tracing::warn!(socket = %origin.display(), error, "failed to register plugin, retrying")
             }
         }
+
         tokio::time::sleep(pause).await;
         pause = RETRY_MAX.min(pause * 2);
     };
+
     let Identity { kind, name, .. } = &plugin.identity;
     tracing::info!(kind, name, "plugin registered");
     shared.plugins.0.send_modify(|all| all.push(plugin.clone()));
+
     if kind == DEVICES {
         removed
             .run_until_cancelled(shared.devices.follow(name, plugin.socket.clone()))
             .await;
     }
+
     if kind == CLAIMS
         && plugin
             .identity
@@ -103,16 +113,21 @@ async fn follow(shared: &AgentContext, origin: PathBuf, removed: CancellationTok
             .run_until_cancelled(shared.plugins.health().follow(name, &plugin.socket.0))
             .await;
     }
+
     removed.cancelled().await;
+
     shared.plugins.0.send_if_modified(|all| {
         all.extract_if(.., |other| other.origin == origin)
             .next()
             .is_some()
     });
+
     tracing::info!(kind, name, "plugin removed");
+
     if kind == CLAIMS {
         tokio::time::sleep(ABSENCE_MAX).await;
     }
+
     while shared.plugins.find(kind, name).await.is_none()
         && let Err(error) = withdraw(shared, &plugin.identity).await
     {
@@ -123,13 +138,16 @@ async fn follow(shared: &AgentContext, origin: PathBuf, removed: CancellationTok
 
 async fn register(shared: &AgentContext, origin: &Path) -> Result<RegisteredPlugin, String> {
     let registrar = PluginSocket::at(origin);
+
     let identity: Identity = registrar
         .call("/pluginregistration.Registration/GetInfo", &())
         .await?;
+
     let socket = match identity.endpoint.trim_start_matches("unix://") {
         "" => registrar.clone(),
         path => PluginSocket::at(Path::new(path)),
     };
+
     let is_supported = identity
         .versions
         .iter()
@@ -139,28 +157,34 @@ async fn register(shared: &AgentContext, origin: &Path) -> Result<RegisteredPlug
             DEVICES => version == "v1beta1" && devices::is_resource(&identity.name),
             _ => false,
         });
+
     let mut verdict = Verdict {
         accepted: is_supported,
         error: String::new(),
     };
+
     if !is_supported {
         let Identity {
             kind, name, versions, ..
         } = &identity;
+
         verdict.error =
             format!("the plugin {name:?} of type {kind:?} with the versions {versions:?} is not supported");
     } else if identity.kind == STORAGE {
         let node = socket.call("/csi.v1.Node/NodeGetInfo", &()).await?;
+
         csi_node::set(shared, &identity.name, Some(node))
             .await
             .map_err(|error| ::controller_runtime::failure::message(&error))?;
     }
+
     registrar
         .call::<()>(
             "/pluginregistration.Registration/NotifyRegistrationStatus",
             &verdict,
         )
         .await?;
+
     if is_supported {
         Ok(RegisteredPlugin {
             identity,
@@ -177,10 +201,12 @@ async fn withdraw(shared: &AgentContext, plugin: &Identity) -> Result<(), kube::
     if plugin.kind == STORAGE {
         csi_node::set(shared, &plugin.name, None).await?;
     }
+
     if plugin.kind == CLAIMS {
         let client = shared.objects.client();
         let slices = ResourceType::of::<ResourceSlice>();
         let own = format!("spec.nodeName={}", shared.options.node_name);
+
         for slice in client
             .list::<Value>(&slices, "", &[("fieldSelector", &own)])
             .await?
@@ -198,5 +224,6 @@ async fn withdraw(shared: &AgentContext, plugin: &Identity) -> Result<(), kube::
             }
         }
     }
+
     Ok(())
 }

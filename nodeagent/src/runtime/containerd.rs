@@ -17,6 +17,7 @@ pub(super) const NAMESPACE: &str = "k8s.io";
 /// Returns the pause image that containerd 1 reports with its status.
 pub fn pause_image_of_status(info: &HashMap<String, String>) -> Option<String> {
     let config: json_tree::Value = serde_json::from_str(info.get("config")?).ok()?;
+
     config["sandboxImage"]
         .as_str()
         .filter(|name| !name.is_empty())
@@ -28,10 +29,12 @@ pub fn cgroup_driver_of_status(info: &HashMap<String, String>) -> Option<CgroupD
     let config: json_tree::Value = serde_json::from_str(info.get("config")?).ok()?;
     let containerd = &config["containerd"];
     let name = containerd["defaultRuntimeName"].as_str()?;
+
     // A runtime without the option uses the driver cgroupfs.
     let is_systemd = containerd["runtimes"][name]["options"]["SystemdCgroup"]
         .as_bool()
         .unwrap_or(false);
+
     Some(if is_systemd {
         CgroupDriver::Systemd
     } else {
@@ -44,29 +47,35 @@ pub fn cgroup_driver_of_status(info: &HashMap<String, String>) -> Option<CgroupD
 pub async fn configured_pause_image(socket: &Path) -> Option<String> {
     let process = process(socket).await;
     let mut command = Command::new(program(process.as_deref(), "containerd"));
+
     // A host may run several containerds, each with a file of its own.
     if let Some(process) = &process {
         let arguments = std::fs::read_to_string(process.join("cmdline")).unwrap_or_default();
+
         if let Some(file) = configuration_of(&arguments) {
             command.arg("--config").arg(process.join("cwd").join(file));
         }
     }
+
     let output = command
         .args(["config", "dump"])
         .kill_on_drop(true)
         .output()
         .await
         .ok()?;
+
     pause_image_of_configuration(&String::from_utf8_lossy(&output.stdout))
 }
 
 /// Returns a command for the `ctr` that belongs to the containerd at a socket, in the namespace of CRI.
 pub async fn ctr(socket: &Path) -> Command {
     let mut command = Command::new(program(process(socket).await.as_deref(), "ctr"));
+
     command
         .arg("--address")
         .arg(socket)
         .args(["--namespace", NAMESPACE]);
+
     command
 }
 
@@ -78,12 +87,14 @@ async fn process(socket: &Path) -> Option<PathBuf> {
         .peer_cred()
         .ok()?
         .pid()?;
+
     Some(format!("/proc/{pid}").into())
 }
 
 /// The program of this name beside that of a process, or else the one on the search path.
 fn program(process: Option<&Path>, name: &str) -> PathBuf {
     let own = process.and_then(|process| process.join("exe").read_link().ok());
+
     own.map(|own| own.with_file_name(name))
         .filter(|file| file.is_file())
         .unwrap_or_else(|| name.into())
@@ -92,6 +103,7 @@ fn program(process: Option<&Path>, name: &str) -> PathBuf {
 /// The value of `--config` in a command line of /proc.
 fn configuration_of(arguments: &str) -> Option<&str> {
     let mut words = arguments.split('\0');
+
     while let Some(word) = words.next() {
         match word.split_once('=') {
             Some(("--config" | "-c", file)) => return Some(file),
@@ -99,25 +111,31 @@ fn configuration_of(arguments: &str) -> Option<&str> {
             _ => {}
         }
     }
+
     None
 }
 
 /// Finds `sandbox` in the section of pinned images (version 3), or `sandbox_image` (version 2).
 fn pause_image_of_configuration(text: &str) -> Option<String> {
     let mut section = "";
+
     for line in text.lines().map(str::trim) {
         if line.starts_with('[') {
             section = line;
             continue;
         }
+
         let Some((key, value)) = line.split_once('=') else {
             continue;
         };
+
         let is_pinned = key.trim() == "sandbox" && section.contains("pinned_images");
+
         if is_pinned || key.trim() == "sandbox_image" {
             return Some(value.trim().trim_matches(['"', '\'']).to_owned()).filter(|name| !name.is_empty());
         }
     }
+
     None
 }
 
@@ -127,6 +145,7 @@ pub async fn import(socket: &Path, archive: Vec<u8>) -> Result<(), RuntimeError>
         code: tonic::Code::Internal,
         message: format!("`ctr images import` failed: {why}"),
     };
+
     let mut child = ctr(socket)
         .await
         .args(["images", "import", "-"])
@@ -136,17 +155,22 @@ pub async fn import(socket: &Path, archive: Vec<u8>) -> Result<(), RuntimeError>
         .kill_on_drop(true)
         .spawn()
         .map_err(|error| failed(error.to_string()))?;
+
     let mut input = child.stdin.take().expect("a piped stdin");
+
     // If ctr ends early, its own message says more than the broken pipe.
     let _ = input.write_all(&archive).await;
     drop(input);
+
     let output = child
         .wait_with_output()
         .await
         .map_err(|error| failed(error.to_string()))?;
+
     if output.status.success() {
         return Ok(());
     }
+
     Err(failed(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
 }
 
@@ -161,13 +185,17 @@ mod tests {
                 r#"{{"containerd": {{"defaultRuntimeName": "runc", "runtimes": {{"runc": {{"options": {options}}},
                 "other": {{"options": {{"SystemdCgroup": true}}}}}}}}}}"#
             );
+
             cgroup_driver_of_status(&HashMap::from([("config".to_owned(), config)]))
         };
+
         assert_eq!(driver(r#"{"SystemdCgroup": true}"#), Some(CgroupDriver::Systemd));
+
         assert_eq!(
             driver(r#"{"SystemdCgroup": false}"#),
             Some(CgroupDriver::Cgroupfs)
         );
+
         assert_eq!(driver("null"), Some(CgroupDriver::Cgroupfs));
         assert_eq!(cgroup_driver_of_status(&HashMap::new()), None);
     }
@@ -180,6 +208,7 @@ mod tests {
                 Some("/a b")
             );
         }
+
         assert_eq!(configuration_of("containerd\0"), None);
     }
 
@@ -189,19 +218,24 @@ mod tests {
             "config".to_owned(),
             r#"{"sandboxImage": "r/pause:3.6"}"#.to_owned(),
         )]);
+
         assert_eq!(pause_image_of_status(&status).as_deref(), Some("r/pause:3.6"));
         assert_eq!(pause_image_of_status(&HashMap::new()), None);
 
         let version_2 = "[plugins.\"io.containerd.grpc.v1.cri\"]\n  sandbox_image = \"r/pause:3.8\"\n";
+
         assert_eq!(
             pause_image_of_configuration(version_2).as_deref(),
             Some("r/pause:3.8")
         );
+
         let version_3 = "[plugins.'io.containerd.cri.v1.images'.pinned_images]\n  sandbox = 'r/pause:3.10'\n";
+
         assert_eq!(
             pause_image_of_configuration(version_3).as_deref(),
             Some("r/pause:3.10")
         );
+
         assert_eq!(pause_image_of_configuration("[x]\nsandbox = 'y'\n"), None);
     }
 }

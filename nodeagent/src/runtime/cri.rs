@@ -60,10 +60,12 @@ impl CriClient {
         let channel = grpc::unix(socket.clone());
         let events = Arc::new(EventStreamState::default());
         let stop = CancellationToken::new();
+
         tokio::spawn(
             stop.clone()
                 .run_until_cancelled_owned(listen(channel.clone(), Arc::clone(&events))),
         );
+
         CriClient {
             channel,
             socket,
@@ -91,17 +93,22 @@ async fn repeat<F: Future<Output = Result<(), tonic::Status>>>(
     subscribe: impl Fn() -> F,
 ) {
     let mut panics = 0_u32;
+
     loop {
         let ended = ::controller_runtime::panics::contained("runtime-events", "", subscribe()).await;
+
         panics = if ended.is_some() {
             0
         } else {
             panics.saturating_add(1)
         };
+
         if let Some(Err(error)) = ended {
             tracing::debug!(%error, "no event stream from containerd, polling");
         }
+
         *events.pause_image.lock().unwrap_or_else(PoisonError::into_inner) = None;
+
         // Events between two subscriptions are lost, so the caller has to look.
         events.changed.notify_one();
         tokio::time::sleep(POLL.max(::controller_runtime::panics::pause(panics))).await;
@@ -113,14 +120,17 @@ async fn subscribe(channel: Channel, events: &EventStreamState) -> Result<(), to
     let filters = ["exit", "delete"]
         .map(|what| format!("topic==\"/tasks/{what}\",namespace=={NAMESPACE}"))
         .to_vec();
+
     let request = SubscribeRequest { filters }.encode_to_vec();
     let method = "/containerd.services.events.v1.Events/Subscribe";
     let mut stream = grpc::server_streaming(channel, method, request).await?;
+
     while let Some(envelope) = stream.message().await? {
         if ended_id(&grpc::decode(envelope)?).is_some_and(|id| !events.ends.push(id)) {
             events.changed.notify_one();
         }
     }
+
     Ok(())
 }
 
@@ -128,10 +138,12 @@ async fn subscribe(channel: Channel, events: &EventStreamState) -> Result<(), to
 /// shows an end only after the deletion of the task, which a busy node reports seconds after the exit.
 fn ended_id(envelope: &Envelope) -> Option<String> {
     let event = envelope.event.as_ref()?.value.as_slice();
+
     if envelope.topic == "/tasks/delete" {
         // The id is the first field, as in protobuf's wrapper of a string.
         return String::decode(event).ok();
     }
+
     let exit = TaskExit::decode(event).ok()?;
     (exit.id == exit.container_id).then_some(exit.id)
 }
@@ -156,6 +168,7 @@ impl CriClient {
     ) -> RuntimeFuture<'a, T> {
         let response = grpc::unary(self.channel.clone(), method, request.encode_to_vec(), timeout);
         let metrics = self.metrics.clone();
+
         Box::pin(async move {
             let began = Instant::now();
             let response = response.await;
@@ -180,6 +193,7 @@ impl ContainerRuntime for CriClient {
 
     fn status(&self) -> RuntimeFuture<'_, api::StatusResponse> {
         let request = api::StatusRequest { verbose: true };
+
         self.call_within(
             STATUS_TIMEOUT,
             "/runtime.v1.RuntimeService/Status",
@@ -209,6 +223,7 @@ impl ContainerRuntime for CriClient {
                 )
             },
         );
+
         // containerd has this call since version 2, and reported its configuration with its status before.
         let reported = self.call_within(
             STATUS_TIMEOUT,
@@ -218,6 +233,7 @@ impl ContainerRuntime for CriClient {
                 containerd::cgroup_driver_of_status(&answer.info).ok_or_else(|| missing("cgroup driver"))
             },
         );
+
         Box::pin(async move {
             match configured.await {
                 Err(error) if error.code == tonic::Code::Unimplemented => reported.await,
@@ -228,24 +244,29 @@ impl ContainerRuntime for CriClient {
 
     fn inventory(&self, label: (String, String)) -> RuntimeFuture<'_, RuntimeInventory> {
         let labels = std::collections::HashMap::from([label]);
+
         let filter = api::PodSandboxFilter {
             label_selector: labels.clone(),
             ..Default::default()
         };
+
         let sandboxes = self.call(
             "/runtime.v1.RuntimeService/ListPodSandbox",
             api::ListPodSandboxRequest { filter: Some(filter) },
             |answer: api::ListPodSandboxResponse| Ok(answer.items),
         );
+
         let filter = api::ContainerFilter {
             label_selector: labels,
             ..Default::default()
         };
+
         let containers = self.call(
             "/runtime.v1.RuntimeService/ListContainers",
             api::ListContainersRequest { filter: Some(filter) },
             |answer: api::ListContainersResponse| Ok(answer.containers),
         );
+
         Box::pin(async move {
             Ok(RuntimeInventory {
                 sandboxes: sandboxes.await?,
@@ -270,6 +291,7 @@ impl ContainerRuntime for CriClient {
             config: Some(config),
             runtime_handler: handler,
         };
+
         self.call_within(
             2 * CALL_TIMEOUT,
             "/runtime.v1.RuntimeService/RunPodSandbox",
@@ -280,6 +302,7 @@ impl ContainerRuntime for CriClient {
 
     fn stop_sandbox(&self, id: String) -> RuntimeFuture<'_, ()> {
         let request = api::StopPodSandboxRequest { pod_sandbox_id: id };
+
         self.call(
             "/runtime.v1.RuntimeService/StopPodSandbox",
             request,
@@ -289,6 +312,7 @@ impl ContainerRuntime for CriClient {
 
     fn remove_sandbox(&self, id: String) -> RuntimeFuture<'_, ()> {
         let request = api::RemovePodSandboxRequest { pod_sandbox_id: id };
+
         self.call(
             "/runtime.v1.RuntimeService/RemovePodSandbox",
             request,
@@ -307,6 +331,7 @@ impl ContainerRuntime for CriClient {
             config: Some(config),
             sandbox_config: Some(sandbox_config),
         };
+
         self.call(
             "/runtime.v1.RuntimeService/CreateContainer",
             request,
@@ -316,6 +341,7 @@ impl ContainerRuntime for CriClient {
 
     fn start_container(&self, id: String) -> RuntimeFuture<'_, ()> {
         let request = api::StartContainerRequest { container_id: id };
+
         self.call(
             "/runtime.v1.RuntimeService/StartContainer",
             request,
@@ -325,10 +351,12 @@ impl ContainerRuntime for CriClient {
 
     fn stop_container(&self, id: String, grace: Duration) -> RuntimeFuture<'_, ()> {
         let timeout = i64::try_from(grace.as_secs()).unwrap_or(i64::MAX);
+
         let request = api::StopContainerRequest {
             container_id: id,
             timeout,
         };
+
         self.call_within(
             grace.saturating_add(CALL_TIMEOUT),
             "/runtime.v1.RuntimeService/StopContainer",
@@ -339,6 +367,7 @@ impl ContainerRuntime for CriClient {
 
     fn remove_container(&self, id: String) -> RuntimeFuture<'_, ()> {
         let request = api::RemoveContainerRequest { container_id: id };
+
         self.call(
             "/runtime.v1.RuntimeService/RemoveContainer",
             request,
@@ -382,6 +411,7 @@ impl ContainerRuntime for CriClient {
             cmd: command,
             timeout: i64::try_from(timeout.as_secs()).unwrap_or(i64::MAX),
         };
+
         // The runtime ends the command. A slow runtime alone must not fail a probe.
         self.call_within(
             timeout.saturating_add(CALL_TIMEOUT),
@@ -390,6 +420,7 @@ impl ContainerRuntime for CriClient {
             |answer: api::ExecSyncResponse| {
                 let stdout = answer.stdout.to_vec();
                 let stderr = answer.stderr.to_vec();
+
                 Ok(ExecOutput {
                     exit_code: answer.exit_code,
                     stdout,
@@ -420,6 +451,7 @@ impl ContainerRuntime for CriClient {
             pod_sandbox_id: sandbox,
             port: Vec::new(),
         };
+
         self.call(
             "/runtime.v1.RuntimeService/PortForward",
             request,
@@ -434,11 +466,13 @@ impl ContainerRuntime for CriClient {
                 ..Default::default()
             }),
         };
+
         self.call("/runtime.v1.ImageService/RemoveImage", request, |(): ()| Ok(()))
     }
 
     fn images(&self) -> RuntimeFuture<'_, Vec<api::Image>> {
         let request = api::ListImagesRequest {};
+
         self.call(
             "/runtime.v1.ImageService/ListImages",
             request,
@@ -451,10 +485,12 @@ impl ContainerRuntime for CriClient {
             image: name,
             ..Default::default()
         };
+
         let request = api::ImageStatusRequest {
             image: Some(image),
             verbose: false,
         };
+
         self.call(
             "/runtime.v1.ImageService/ImageStatus",
             request,
@@ -467,11 +503,13 @@ impl ContainerRuntime for CriClient {
             image: name,
             ..Default::default()
         };
+
         let request = api::PullImageRequest {
             image: Some(image),
             auth,
             sandbox_config: None,
         };
+
         self.call_within(
             PULL_TIMEOUT,
             "/runtime.v1.ImageService/PullImage",
@@ -492,6 +530,7 @@ impl ContainerRuntime for CriClient {
             },
             |answer: api::ImageStatusResponse| Ok(snapshots::chain(&answer.info)),
         );
+
         Box::pin(async move {
             match chain.await? {
                 Some(chain) => snapshots::view(&self.channel, &chain, &key).await,
@@ -506,6 +545,7 @@ impl ContainerRuntime for CriClient {
 
     fn image_disk(&self) -> RuntimeFuture<'_, Option<api::FilesystemUsage>> {
         let request = api::ImageFsInfoRequest {};
+
         self.call(
             "/runtime.v1.ImageService/ImageFsInfo",
             request,
@@ -515,15 +555,18 @@ impl ContainerRuntime for CriClient {
 
     fn written(&self, label: (String, String)) -> RuntimeFuture<'_, Vec<(String, api::FilesystemUsage)>> {
         let label_selector = std::collections::HashMap::from([label]);
+
         let filter = api::ContainerStatsFilter {
             label_selector,
             ..Default::default()
         };
+
         self.call(
             "/runtime.v1.RuntimeService/ListContainerStats",
             api::ListContainerStatsRequest { filter: Some(filter) },
             |answer: api::ListContainerStatsResponse| {
                 let known = answer.stats.into_iter();
+
                 Ok(known
                     .filter_map(|stats| Some((stats.attributes?.id, stats.writable_layer?)))
                     .collect())
@@ -538,6 +581,7 @@ impl ContainerRuntime for CriClient {
             api::StatusRequest { verbose: true },
             |answer: api::StatusResponse| Ok(containerd::pause_image_of_status(&answer.info)),
         );
+
         Box::pin(async move {
             let known = || {
                 self.events
@@ -545,13 +589,16 @@ impl ContainerRuntime for CriClient {
                     .lock()
                     .unwrap_or_else(PoisonError::into_inner)
             };
+
             if let Some(name) = known().clone() {
                 return Ok(name);
             }
+
             let name = match reported.await? {
                 Some(name) => Some(name),
                 None => containerd::configured_pause_image(&self.socket).await,
             };
+
             *known() = Some(name.clone());
             Ok(name)
         })
@@ -575,6 +622,7 @@ async fn each_failed_subscription_causes_one_list_and_a_silent_one_none() {
     let events = EventStreamState::default();
     let attempts = std::cell::Cell::new(0);
     let mut lists = 0;
+
     let repeating = repeat(&events, || async {
         match attempts.replace(attempts.get() + 1) {
             0 | 1 => panic!("an injected fault"),
@@ -582,6 +630,7 @@ async fn each_failed_subscription_causes_one_list_and_a_silent_one_none() {
             _ => std::future::pending().await,
         }
     });
+
     let listing = async {
         while tokio::time::timeout(30 * POLL, events.changed.notified())
             .await
@@ -590,9 +639,11 @@ async fn each_failed_subscription_causes_one_list_and_a_silent_one_none() {
             lists += 1;
         }
     };
+
     tokio::select! {
         () = repeating => unreachable!("it never ends"),
         () = listing => {}
     }
+
     assert_eq!((attempts.get(), lists), (4, 3));
 }

@@ -34,6 +34,7 @@ impl ExitQueue {
             {
                 return id;
             }
+
             self.added.notified().await;
         }
     }

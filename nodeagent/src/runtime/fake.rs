@@ -64,6 +64,7 @@ impl FakeRuntime {
     /// Creates a runtime that has these images.
     pub fn with_images(images: &[&str]) -> Self {
         let images = images.iter().map(|&image| image.to_owned()).collect();
+
         FakeRuntime {
             state: Mutex::new(FakeRuntimeState {
                 images,
@@ -83,10 +84,12 @@ impl FakeRuntime {
         let mut state = self.lock();
         let now = state.tick();
         let running = api::ContainerState::ContainerRunning;
+
         let held = state
             .containers
             .iter_mut()
             .filter(|(_, held)| held.state == running && held.name() == name);
+
         if let Some((id, held)) = held.last() {
             held.end(code, now);
             self.ends.push(id.clone());
@@ -134,6 +137,7 @@ impl FakeRuntime {
     pub fn newest_variables(&self) -> Vec<String> {
         let state = self.lock();
         let newest = state.containers.values().next_back().into_iter();
+
         newest
             .flat_map(|held| held.config.envs.iter().map(|variable| variable.key.clone()))
             .collect()
@@ -163,10 +167,12 @@ impl FakeRuntime {
     /// Returns the state: `sandbox ready|stopped` and `name#attempt created|running|exited(code)`.
     pub fn dump(&self) -> String {
         let state = self.lock();
+
         let sandboxes = state.sandboxes.values().map(|(_, ready, _)| match ready {
             true => "sandbox ready".to_owned(),
             false => "sandbox stopped".to_owned(),
         });
+
         let containers = state.containers.values().map(FakeContainer::dump);
         sandboxes.chain(containers).collect::<Vec<_>>().join(", ")
     }
@@ -182,9 +188,11 @@ impl FakeRuntime {
         let mut state = self.lock();
         let before = state.running();
         let result = change(&mut state);
+
         for id in before.difference(&state.running()) {
             self.ends.push(id.clone());
         }
+
         Box::pin(std::future::ready(result))
     }
 }
@@ -196,10 +204,12 @@ impl FakeRuntimeState {
             .iter()
             .filter(|(_, (_, ready, _))| *ready)
             .map(|(id, _)| id);
+
         let containers = self
             .containers
             .iter()
             .filter(|(_, held)| held.state == api::ContainerState::ContainerRunning);
+
         sandboxes.chain(containers.map(|(id, _)| id)).cloned().collect()
     }
 
@@ -248,12 +258,14 @@ impl FakeContainer {
             .metadata
             .as_ref()
             .map_or(0, |metadata| metadata.attempt);
+
         let state = match self.state {
             api::ContainerState::ContainerCreated => "created".to_owned(),
             api::ContainerState::ContainerRunning => "running".to_owned(),
             api::ContainerState::ContainerExited => format!("exited({})", self.exit_code),
             api::ContainerState::ContainerUnknown => "unknown".to_owned(),
         };
+
         format!("{}#{attempt} {state}", self.name())
     }
 
@@ -308,10 +320,12 @@ impl ContainerRuntime for FakeRuntime {
         let mut state = self.lock();
         *state.lists.entry(key.clone()).or_default() += 1;
         let has = |labels: &std::collections::HashMap<String, String>| labels.get(&key) == Some(&value);
+
         let sandboxes = state
             .sandboxes
             .iter()
             .filter(|(_, (config, ..))| has(&config.labels));
+
         let sandboxes = sandboxes.map(|(id, (config, ready, created))| api::PodSandbox {
             id: id.clone(),
             metadata: config.metadata.clone(),
@@ -320,14 +334,17 @@ impl ContainerRuntime for FakeRuntime {
             labels: config.labels.clone(),
             annotations: Default::default(),
         });
+
         let containers = state
             .containers
             .iter()
             .filter(|(_, held)| has(&held.config.labels));
+
         let inventory = RuntimeInventory {
             sandboxes: sandboxes.collect(),
             containers: containers.map(|(id, held)| held.listed(id)).collect(),
         };
+
         Box::pin(async move {
             // The sender lives as long as this borrow of it.
             let _ = self.is_held.subscribe().wait_for(|held| !held).await;
@@ -337,6 +354,7 @@ impl ContainerRuntime for FakeRuntime {
 
     fn sandbox_status(&self, id: String) -> RuntimeFuture<'_, api::PodSandboxStatus> {
         let state = self.lock();
+
         let status = state
             .sandboxes
             .get(&id)
@@ -351,6 +369,7 @@ impl ContainerRuntime for FakeRuntime {
                 }),
                 ..Default::default()
             });
+
         Box::pin(std::future::ready(status.ok_or_else(|| not_found(&id))))
     }
 
@@ -371,10 +390,12 @@ impl ContainerRuntime for FakeRuntime {
             state.calls.push("stop sandbox".into());
             state.sandboxes.get_mut(&id).ok_or_else(|| not_found(&id))?.1 = false;
             let running = api::ContainerState::ContainerRunning;
+
             let inside = state
                 .containers
                 .values_mut()
                 .filter(|held| held.sandbox == id && held.state == running);
+
             inside.for_each(|held| held.end(137, now));
             Ok(())
         })
@@ -398,6 +419,7 @@ impl ContainerRuntime for FakeRuntime {
         self.apply(|state| {
             let id = state.id("container");
             let now = state.tick();
+
             let held = FakeContainer {
                 sandbox,
                 config,
@@ -407,13 +429,16 @@ impl ContainerRuntime for FakeRuntime {
                 finished: 0,
                 exit_code: 0,
             };
+
             let images = held.config.mounts.iter().filter_map(|mount| {
                 let image = &mount.image.as_ref()?.image;
                 Some(format!(" with {image} on {}", mount.container_path))
             });
+
             state
                 .calls
                 .push(format!("create {}{}", held.name(), images.collect::<String>()));
+
             state.containers.insert(id.clone(), held);
             Ok(id)
         })
@@ -429,6 +454,7 @@ impl ContainerRuntime for FakeRuntime {
             state.calls.push(call);
             Ok(())
         };
+
         Box::pin(async move {
             let _ = self.are_starts_held.subscribe().wait_for(|held| !held).await;
             self.apply(start).await
@@ -458,8 +484,10 @@ impl ContainerRuntime for FakeRuntime {
     fn container_status(&self, id: String) -> RuntimeFuture<'_, api::ContainerStatus> {
         // Before the lock, which would be unusable after a panic.
         assert!(!self.panics.swap(false, Ordering::Relaxed), "requested by a test");
+
         self.apply(|state| {
             let held = state.container(&id)?;
+
             Ok(api::ContainerStatus {
                 id: id.clone(),
                 metadata: held.config.metadata.clone(),
@@ -485,9 +513,11 @@ impl ContainerRuntime for FakeRuntime {
             let shares = limits.cpu_shares;
             let quota = limits.cpu_quota;
             let memory = limits.memory_limit_in_bytes;
+
             state.calls.push(format!(
                 "resize {name}: shares {shares}, quota {quota}, memory {memory}"
             ));
+
             Ok(())
         })
     }
@@ -503,12 +533,14 @@ impl ContainerRuntime for FakeRuntime {
         self.apply(|state| {
             let call = format!("exec in {}: {}", state.container(&id)?.name(), command.join(" "));
             state.calls.push(call);
+
             let exit_code = match command.first().map(String::as_str) {
                 Some("false") => 1,
                 Some("hang") => return Err(tonic::Status::deadline_exceeded("hang").into()),
                 Some("broken") => return Err(unimplemented("this command")),
                 _ => 0,
             };
+
             Ok(ExecOutput {
                 exit_code,
                 stdout: Vec::new(),
@@ -552,9 +584,11 @@ impl ContainerRuntime for FakeRuntime {
     fn pull(&self, name: String, auth: Option<api::AuthConfig>) -> RuntimeFuture<'_, String> {
         self.apply(|state| {
             let password = auth.map(|auth| auth.password).unwrap_or_default();
+
             if state.registry.get(&name) != Some(&password) {
                 return Err(not_found(&name));
             }
+
             state.calls.push(format!("pull {name}"));
             state.images.insert(name.clone());
             Ok(name)

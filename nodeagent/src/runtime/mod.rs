@@ -91,6 +91,7 @@ pub trait ContainerRuntime: Send + Sync + 'static {
     fn stop_sandbox(&self, id: String) -> RuntimeFuture<'_, ()>;
     /// Deletes a sandbox and its containers.
     fn remove_sandbox(&self, id: String) -> RuntimeFuture<'_, ()>;
+
     /// Creates a container. Returns the id.
     fn create_container(
         &self,
@@ -98,6 +99,7 @@ pub trait ContainerRuntime: Send + Sync + 'static {
         config: api::ContainerConfig,
         sandbox_config: api::PodSandboxConfig,
     ) -> RuntimeFuture<'_, String>;
+
     /// Starts a container.
     fn start_container(&self, id: String) -> RuntimeFuture<'_, ()>;
     /// Sends the stop signal to a container, and kills it after `grace`.

@@ -14,6 +14,7 @@ use super::{ContainerRuntime as _, RuntimeError};
 
 /// The CNI plugins that the built-in network of pods needs.
 pub const PLUGINS: [&str; 4] = ["bridge", "host-local", "loopback", "portmap"];
+
 /// Where Kontiki's packages, Debian, the plugins' own archives and RHEL install them.
 pub const PLUGIN_DIRS: [&str; 4] = [
     "/opt/kontiki/cni",
@@ -21,10 +22,12 @@ pub const PLUGIN_DIRS: [&str; 4] = [
     "/opt/cni/bin",
     "/usr/libexec/cni",
 ];
+
 /// Where networks and service meshes install their plugins.
 pub const SHARED_PLUGIN_DIR: &str = "/opt/cni/bin";
 /// Where an installed node writes its CNI configuration.
 pub const NETWORKS_DIR: &str = "/etc/cni/net.d";
+
 /// The handlers besides runc that get a RuntimeClass of their name, with their programs.
 pub const HANDLERS: [(&str, &str); 3] = [
     ("crun", "crun"),
@@ -67,11 +70,13 @@ pub struct RuntimeProblem {
 pub async fn ask(socket: &Path) -> Result<(String, RuntimeReport), RuntimeError> {
     let runtime = CriClient::new(&socket.to_string_lossy());
     let version = runtime.version().await?;
+
     let name = format!(
         "{} {}",
         version.runtime_name,
         version.runtime_version.trim_start_matches('v')
     );
+
     Ok((name, RuntimeReport::of(&runtime.status().await?)))
 }
 
@@ -85,8 +90,10 @@ impl RuntimeReport {
                 .and_then(|text| serde_json::from_str(text).ok())
                 .unwrap_or_default()
         };
+
         let config = detail("config");
         let cni = detail("cniconfig");
+
         // containerd 1 lists its handlers in its configuration only.
         let handlers = match status.runtime_handlers.is_empty() {
             true => config["containerd"]["runtimes"]
@@ -100,10 +107,12 @@ impl RuntimeReport {
                     .collect(),
             ),
         };
+
         let has_bandwidth = |network: &Value| {
             let mut plugins = list_at(&network["Config"], "Plugins").iter();
             plugins.any(|plugin| plugin["Network"]["capabilities"]["bandwidth"] == true)
         };
+
         RuntimeReport {
             limits_bandwidth: cni["Networks"]
                 .as_array()
@@ -135,13 +144,17 @@ impl RuntimeReport {
             .filter(|plugin| !(self.has_internal_loopback && *plugin == "loopback"))
             .filter(|plugin| !self.plugin_dirs.iter().any(|folder| has(folder, plugin)))
             .collect();
+
         if self.plugin_dirs.is_empty() || missing.is_empty() {
             return None;
         }
+
         let folders = self.plugin_dirs.join(", ");
+
         let other = PLUGIN_DIRS
             .into_iter()
             .find(|folder| PLUGINS.iter().all(|plugin| has(folder, plugin)));
+
         Some(RuntimeProblem {
             what: format!(
                 "the container runtime looks for CNI plugins in {folders}, which lacks {}",
@@ -160,6 +173,7 @@ impl RuntimeReport {
     pub fn other_networks(&self, written: &Path) -> Option<RuntimeProblem> {
         let read = self.networks_dir.as_ref()?;
         let real = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
+
         (real(Path::new(read)) != real(written)).then(|| RuntimeProblem {
             what: format!("the container runtime reads its CNI configuration from {read}"),
             fix: format!(
@@ -201,6 +215,7 @@ mod tests {
             ("config".to_owned(), config.to_string()),
             ("cniconfig".to_owned(), cni.to_string()),
         ];
+
         RuntimeReport::of(&StatusResponse {
             info: info.into(),
             ..StatusResponse::default()
@@ -213,18 +228,23 @@ mod tests {
             let has = |folder: &str, plugin: &str| {
                 folder == "/usr/lib/cni" || (folder == "/few" && plugin != "loopback")
             };
+
             report(&config, &json!({"PluginDirs": folders}))
                 .missing_among(has)
                 .map(|problem| problem.to_string())
         };
+
         let text = problem(json!({}), json!(["/opt/cni/bin"])).expect("a problem");
+
         assert!(
             text.contains("in /opt/cni/bin, which lacks bridge, host-local, loopback, portmap;"),
             "{text}"
         );
+
         assert!(text.contains("bin_dir = \"/usr/lib/cni\""), "{text}");
         assert_eq!(problem(json!({}), json!(["/opt/cni/bin", "/usr/lib/cni"])), None);
         assert!(problem(json!({}), json!(["/few"])).is_some_and(|text| text.contains("lacks loopback;")));
+
         assert_eq!(
             problem(json!({"cni": {"useInternalLoopback": true}}), json!(["/few"])),
             None
@@ -235,6 +255,7 @@ mod tests {
     fn what_a_runtime_does_not_say_is_no_problem() {
         let silent = RuntimeReport::of(&StatusResponse::default());
         let ours = Path::new("/no/net.d");
+
         assert_eq!(
             (
                 silent.missing_plugins(),
@@ -243,8 +264,10 @@ mod tests {
             ),
             (None, None, None)
         );
+
         let reading =
             |folder: &str| report(&json!({}), &json!({"PluginConfDir": folder})).other_networks(ours);
+
         assert_eq!(reading("/no/net.d/"), None);
         assert!(reading("/other").is_some_and(|problem| problem.what.ends_with("from /other")));
     }

@@ -13,6 +13,7 @@ pub fn missing_modules() -> &'static [&'static str] {
         let lists = Path::new("/lib/modules").join(&*rustix::system::uname().release().to_string_lossy());
         missing(&lists, Path::new("/sys/module")).unwrap_or_default()
     });
+
     &MISSING
 }
 
@@ -22,6 +23,7 @@ fn missing(lists: &Path, loaded: &Path) -> Option<Vec<&'static str>> {
         .into_iter()
         .filter(|name| !loaded.join(name).exists())
         .collect();
+
     for list in ["modules.builtin", "modules.dep"] {
         for line in BufReader::new(File::open(lists.join(list)).ok()?).lines() {
             let line = line.ok()?;
@@ -29,6 +31,7 @@ fn missing(lists: &Path, loaded: &Path) -> Option<Vec<&'static str>> {
             missing.retain(|name| Some(*name) != listed);
         }
     }
+
     Some(missing)
 }
 
@@ -43,10 +46,12 @@ mod tests {
         let write = |name: &str, text: &str| std::fs::write(dir.join(name), text).expect("written");
         write("modules.builtin", "kernel/net/sched/sch_tbf.ko\n");
         assert_eq!(missing(dir, dir), None);
+
         write(
             "modules.dep",
             "kernel/net/sched/cls_u32.ko.xz: kernel/a.ko.xz\nkernel/video/efifb.ko:\n",
         );
+
         write("sch_ingress", "");
         assert_eq!(missing(dir, dir), Some(vec!["act_mirred", "ifb"]));
     }

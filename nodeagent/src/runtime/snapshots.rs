@@ -24,6 +24,7 @@ const KEEP: &str = "containerd.io/gc.root";
 /// Returns the name of an image's files from the verbose status; `None` if the runtime is not containerd.
 pub fn chain(info: &HashMap<String, String>) -> Option<String> {
     let info: json_tree::Value = serde_json::from_str(info.get("info")?).ok()?;
+
     info["chainID"]
         .as_str()
         .filter(|chain| !chain.is_empty())
@@ -40,24 +41,30 @@ pub async fn view(
     let Some(snapshotters) = snapshotters(channel).await? else {
         return Ok(None);
     };
+
     for snapshotter in snapshotters {
         let request = |key: &str| SnapshotRequest {
             snapshotter: snapshotter.clone(),
             key: key.to_owned(),
         };
+
         let stat = "/containerd.services.snapshots.v1.Snapshots/Stat";
+
         match call::<Ignored>(channel, stat, request(chain)).await {
             Ok(_) => {}
             Err(error) if error.is_not_found() => continue,
             Err(error) => return Err(error),
         }
+
         let view = ViewRequest {
             snapshotter: snapshotter.clone(),
             key: key.to_owned(),
             parent: chain.to_owned(),
             labels: HashMap::from([(KEEP.to_owned(), jiff::Timestamp::now().to_string())]),
         };
+
         let made = call(channel, "/containerd.services.snapshots.v1.Snapshots/View", view).await;
+
         let answer: MountsResponse = match made {
             Err(error) if error.code == Code::AlreadyExists => {
                 call(
@@ -69,9 +76,12 @@ pub async fn view(
             }
             made => made?,
         };
+
         return Ok(Some(answer.mounts));
     }
+
     let message = "the image has not been unpacked on this node".to_owned();
+
     Err(RuntimeError {
         code: Code::NotFound,
         message,
@@ -85,12 +95,15 @@ pub async fn remove(channel: &Channel, key: &str) -> Result<(), RuntimeError> {
             snapshotter,
             key: key.to_owned(),
         };
+
         let method = "/containerd.services.snapshots.v1.Snapshots/Remove";
+
         match call::<Ignored>(channel, method, request).await {
             Err(error) if !error.is_not_found() => return Err(error),
             _ => {}
         }
     }
+
     Ok(())
 }
 
@@ -98,12 +111,14 @@ pub async fn remove(channel: &Channel, key: &str) -> Result<(), RuntimeError> {
 async fn snapshotters(channel: &Channel) -> Result<Option<Vec<String>>, RuntimeError> {
     let filters = vec!["type==io.containerd.snapshotter.v1".to_owned()];
     let method = "/containerd.services.introspection.v1.Introspection/Plugins";
+
     match call::<PluginsResponse>(channel, method, PluginsRequest { filters }).await {
         Ok(answer) => {
             let started = answer
                 .plugins
                 .into_iter()
                 .filter(|plugin| plugin.init_err.is_none());
+
             Ok(Some(started.map(|plugin| plugin.id).collect()))
         }
         Err(error) if error.code == Code::Unimplemented => Ok(None),
@@ -117,10 +132,12 @@ async fn call<A: Message + Default>(
     request: impl Message,
 ) -> Result<A, RuntimeError> {
     let mut request = Request::new(request.encode_to_vec());
+
     request.metadata_mut().insert(
         "containerd-namespace",
         NAMESPACE.parse().expect("a constant in ASCII"),
     );
+
     Ok(grpc::decode(
         grpc::unary_request(channel.clone(), method, request, TIMEOUT).await?,
     )?)

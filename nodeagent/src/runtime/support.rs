@@ -51,6 +51,7 @@ impl RuntimeSupport {
     pub fn node_handlers(&self) -> Option<Vec<NodeRuntimeHandler>> {
         let handlers = self.handlers.iter().map(|handler| {
             let features = handler.features.unwrap_or_default();
+
             NodeRuntimeHandler {
                 name: Some(handler.name.clone()),
                 features: Some(NodeRuntimeHandlerFeatures {
@@ -59,12 +60,14 @@ impl RuntimeSupport {
                 }),
             }
         });
+
         Some(handlers.collect::<Vec<_>>()).filter(|handlers| !handlers.is_empty())
     }
 
     /// The features for the node's status.
     pub fn node_features(&self) -> Option<NodeFeatures> {
         let features = self.features?;
+
         Some(NodeFeatures {
             supplemental_groups_policy: Some(features.supplemental_groups_policy),
         })

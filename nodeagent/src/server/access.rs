@@ -27,6 +27,7 @@ const FINE: [(&str, &str); 4] = [
     ("/configz", "configz"),
     ("/runningpods", "pods"),
 ];
+
 const SEPARATE: [(&str, &str); 4] = [
     ("/stats", "stats"),
     ("/metrics", "metrics"),
@@ -41,11 +42,13 @@ pub fn subresources(path: &str) -> Vec<&'static str> {
             path.strip_prefix(root)
                 .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
         };
+
         table
             .iter()
             .find(|(root, _)| is_below(root))
             .map(|(_, name)| *name)
     };
+
     of(&FINE)
         .into_iter()
         .chain([of(&SEPARATE).unwrap_or("proxy")])
@@ -69,6 +72,7 @@ struct ExpiringCache<T>(Mutex<HashMap<[u8; 32], (Instant, T)>>);
 impl<T: Clone> ExpiringCache<T> {
     fn get(&self, key: &[u8; 32]) -> Option<T> {
         let known = self.0.lock().expect("no panic while held");
+
         known
             .get(key)
             .filter(|(until, _)| Instant::now() < *until)
@@ -78,13 +82,16 @@ impl<T: Clone> ExpiringCache<T> {
     fn keep(&self, key: [u8; 32], answer: T, time: Duration) {
         let mut known = self.0.lock().expect("no panic while held");
         let now = Instant::now();
+
         if known.len() >= KEPT_MAX {
             known.retain(|_, (until, _)| now < *until);
         }
+
         // A flood of different questions must not grow the memory. All answers can be requested again.
         if known.len() >= KEPT_MAX {
             known.clear();
         }
+
         known.insert(key, (now + time, answer));
     }
 }
@@ -101,6 +108,7 @@ impl DelegatedAuth {
     pub fn new(client: Client, node: &str) -> Self {
         let users = ExpiringCache(Mutex::default());
         let decisions = ExpiringCache(Mutex::default());
+
         DelegatedAuth {
             client,
             node: node.to_owned(),
@@ -113,12 +121,15 @@ impl DelegatedAuth {
     pub async fn authenticate(&self, token: &str) -> Result<Option<AuthenticatedClient>, kube::Error> {
         // The memory of the agent has no tokens of clients.
         let key: [u8; 32] = Sha256::digest(token).into();
+
         if let Some(known) = self.users.get(&key) {
             return Ok(known);
         }
+
         let answer = self
             .review(&ResourceType::of::<TokenReview>(), &json!({ "token": token }))
             .await?;
+
         let status = &answer["status"];
         let is_valid = status["authenticated"] == true;
         let user = is_valid.then(|| AuthenticatedClient::from_review(&status["user"]));
@@ -135,6 +146,7 @@ impl DelegatedAuth {
     ) -> Result<bool, kube::Error> {
         for subresource in subresources {
             let mut spec = who.to_review();
+
             spec["resourceAttributes"] = json!({
                 "verb": verb,
                 "version": "v1",
@@ -142,23 +154,30 @@ impl DelegatedAuth {
                 "subresource": subresource,
                 "name": self.node,
             });
+
             let key: [u8; 32] = Sha256::digest(spec.to_string()).into();
+
             let allowed = match self.decisions.get(&key) {
                 Some(known) => known,
                 None => {
                     let answer = self
                         .review(&ResourceType::of::<SubjectAccessReview>(), &spec)
                         .await?;
+
                     let allowed = answer["status"]["allowed"] == true;
+
                     self.decisions
                         .keep(key, allowed, if allowed { ALLOWED_KEPT } else { DENIED_KEPT });
+
                     allowed
                 }
             };
+
             if allowed {
                 return Ok(true);
             }
         }
+
         Ok(false)
     }
 
@@ -169,6 +188,7 @@ impl DelegatedAuth {
             "metadata": {},
             "spec": spec,
         });
+
         self.client.create_whole(resource, ("", "", ""), &review).await
     }
 }
@@ -201,9 +221,11 @@ mod tests {
         let key = |number: usize| <[u8; 32]>::from(Sha256::digest(number.to_le_bytes()));
         recent.keep(key(0), true, Duration::ZERO);
         assert_eq!(recent.get(&key(0)), None);
+
         for number in 0..=KEPT_MAX {
             recent.keep(key(number), true, ALLOWED_KEPT);
         }
+
         assert_eq!(recent.get(&key(KEPT_MAX)), Some(true));
         assert!(recent.0.lock().expect("no panic while held").len() <= KEPT_MAX);
     }

@@ -29,6 +29,7 @@ impl From<ContentStoreError> for HttpRefusal {
             ContentStoreError::Transfer(_) => StatusCode::REQUEST_TIMEOUT,
             ContentStoreError::NoRoom(_) => StatusCode::INSUFFICIENT_STORAGE,
         };
+
         HttpRefusal::new(status, error.to_string())
     }
 }
@@ -43,35 +44,45 @@ pub async fn serve(
         .extensions()
         .get::<AuthenticatedClient>()
         .is_some_and(AuthenticatedClient::is_server);
+
     let node = request
         .headers()
         .get(SERVER_HEADER)
         .and_then(|name| name.to_str().ok());
+
     let peers = agent.shared.images.peers.as_ref();
+
     let Some(peers) = peers.filter(|_| is_server && node == Some(&agent.shared.options.node_name)) else {
         return Err(HttpRefusal::new(
             StatusCode::FORBIDDEN,
             "only the servers of the cluster use the blobs of this node",
         ));
     };
+
     let keeper = &peers.keeper;
     let (parts, body) = request.into_parts();
+
     let invalid =
         |name: &str| HttpRefusal::bad_request(format!("the parameter {name} is missing or invalid"));
+
     let text = |name: &str| query.get(name).ok_or_else(|| invalid(name));
+
     let digest = |name: &str| {
         query
             .get(name)
             .filter(|text| is_digest(text))
             .ok_or_else(|| invalid(name))
     };
+
     let number = |name: &str| text(name)?.parse::<u64>().map_err(|_| invalid(name));
+
     let blob = || {
         Ok::<_, HttpRefusal>(ImageBlob {
             digest: digest("digest")?.to_owned(),
             size: number("size")?,
         })
     };
+
     match (parts.method.as_str(), endpoint.as_str()) {
         ("GET", "uploads") => return Ok(json(&keeper.uploads(text("uploader")?).await?)),
         ("PUT", "uploads") => {
@@ -89,6 +100,7 @@ pub async fn serve(
         }
         _ => return Err(HttpRefusal::not_found("404 page not found\n")),
     }
+
     Ok(StatusCode::OK.into_response())
 }
 
@@ -100,9 +112,11 @@ fn chunks(body: Body) -> BlobStream {
 
 async fn blobs(body: Body) -> Result<Vec<ImageBlob>, HttpRefusal> {
     let bytes = axum::body::to_bytes(body, LIST_BYTES_MAX).await;
+
     let list = bytes
         .ok()
         .and_then(|bytes| serde_json::from_slice::<PushRequest>(&bytes).ok());
+
     list.map(|list| list.blobs)
         .ok_or_else(|| HttpRefusal::bad_request("the body is no list of blobs"))
 }

@@ -74,9 +74,11 @@ impl ChannelProtocol {
             Message::Close(_) => return ClientMessage::End,
             Message::Ping(_) | Message::Pong(_) | Message::Frame(_) => return ClientMessage::Nothing,
         };
+
         let Some(&first) = payload.first() else {
             return ClientMessage::Nothing;
         };
+
         match self.form {
             ChannelEncoding::Binary if first == CLOSE && self.half_close => payload
                 .get(1)
@@ -109,6 +111,7 @@ impl ChannelProtocol {
 /// The text that protocols before version 4 send instead of a Status; empty for success.
 pub fn status_text(status: &[u8]) -> String {
     let tree: json_tree::Value = serde_json::from_slice(status).unwrap_or_default();
+
     match tree["status"].as_str() {
         Some("Failure") => tree["message"].as_str().unwrap_or_default().to_owned(),
         Some(_) => String::new(),
@@ -123,26 +126,33 @@ mod tests {
     #[test]
     fn messages_are_decoded_and_encoded() {
         let v5 = ChannelProtocol::named("v5.channel.k8s.io");
+
         assert_eq!(
             v5.read(Message::Binary(Bytes::from_static(b"\x00hi"))),
             ClientMessage::Data(0, Bytes::from_static(b"hi"))
         );
+
         assert_eq!(
             v5.read(Message::Binary(Bytes::from_static(b"\xff\x00"))),
             ClientMessage::Close(0)
         );
+
         assert_eq!(v5.read(Message::Binary(Bytes::new())), ClientMessage::Nothing);
         assert_eq!(v5.write(1, b"x"), Message::Binary(Bytes::from_static(b"\x01x")));
         let v4 = ChannelProtocol::named("v4.channel.k8s.io");
+
         assert_eq!(
             v4.read(Message::Binary(Bytes::from_static(b"\xff\x00"))),
             ClientMessage::Data(255, Bytes::from_static(b"\0"))
         );
+
         let base64 = ChannelProtocol::named("base64.channel.k8s.io");
+
         assert_eq!(
             base64.read(Message::Text("0aGk=".into())),
             ClientMessage::Data(0, Bytes::from_static(b"hi"))
         );
+
         assert_eq!(base64.write(2, b"hi"), Message::Text("2aGk=".into()));
         assert!(!base64.status && v4.status && !v4.half_close);
     }

@@ -12,18 +12,21 @@ use crate::AgentOptions;
 
 pub async fn configz(State(agent): State<RunningAgent>) -> Response {
     let mut all = configuration(&agent.shared.options);
+
     for (name, value) in &agent.shared.options.kubelet.written {
         // Flags may have replaced the value of the file. The sum of both reservations is shown as kubeReserved.
         if all.get(name).is_none() && name != "systemReserved" {
             all[name] = value.clone();
         }
     }
+
     reply::json(&json!({ "kubeletconfig": all }))
 }
 
 /// Returns the settings that the agent has. Fields without a counterpart are left out.
 fn configuration(options: &AgentOptions) -> Value {
     let reserved = options.reserved;
+
     json!({
         "kind": "KubeletConfiguration",
         "apiVersion": "kubelet.config.k8s.io/v1beta1",

@@ -70,27 +70,34 @@ async fn connect(
         pod,
         container,
     } = path;
+
     let entry = agent
         .pods
         .find_observed(namespace, pod)
         .await
         .ok_or_else(|| HttpRefusal::not_found("pod does not exist"))?;
+
     let target = entry.desired.borrow().pod.clone();
+
     let Some((_, container_spec)) = spec::container(&target, container) else {
         return Err(HttpRefusal::not_found(format!(
             "container {container} not found in pod {pod}"
         )));
     };
+
     let observed = entry.observation.borrow().observed.clone();
+
     let Some(running) = observed.latest(container).filter(|latest| latest.is_running()) else {
         return Err(HttpRefusal::not_found(format!(
             "container not found ({container:?})"
         )));
     };
+
     let tty = match process {
         ExecTarget::New { .. } => query.is_set(&["tty"]),
         ExecTarget::Main => container_spec.tty == Some(true),
     };
+
     let wanted = RequestedStreams {
         stdin: query.is_set(&["input", "stdin"]),
         stdout: query.is_set(&["output", "stdout"]),
@@ -98,15 +105,19 @@ async fn connect(
         stderr: query.is_set(&["error", "stderr"]) && !tty,
         tty,
     };
+
     if !wanted.stdin && !wanted.stdout && !wanted.stderr {
         return Err(HttpRefusal::bad_request(
             "you must specify at least 1 of stdin, stdout, stderr",
         ));
     }
+
     let url = stream_url(agent, running.id.clone(), process, wanted).await?;
+
     if websocket::is_wanted(request.headers()) {
         return translate(&url, wanted, request).await;
     }
+
     passthrough::command(&url, request).await
 }
 
@@ -118,12 +129,14 @@ async fn stream_url(
     wanted: RequestedStreams,
 ) -> Result<String, RuntimeError> {
     let runtime = &agent.shared.runtime;
+
     let RequestedStreams {
         stdin,
         stdout,
         stderr,
         tty,
     } = wanted;
+
     match process {
         ExecTarget::New { command: cmd } => {
             runtime
@@ -153,14 +166,17 @@ async fn stream_url(
 
 async fn translate(url: &str, wanted: RequestedStreams, request: Request) -> Result<Response, HttpRefusal> {
     let name = websocket::choose(request.headers(), &KNOWN)?;
+
     // Before the handshake, so that an error of the runtime still becomes an HTTP status.
     let upgraded = upstream::upgrade(url, &["v4.channel.k8s.io".to_owned()]).await?;
+
     let RequestedStreams {
         stdin,
         stdout,
         stderr,
         tty,
     } = wanted;
+
     let channels = [
         (ERROR, true),
         (STDIN, stdin),
@@ -168,10 +184,12 @@ async fn translate(url: &str, wanted: RequestedStreams, request: Request) -> Res
         (STDERR, stderr),
         (RESIZE, tty),
     ];
+
     let channels = channels
         .into_iter()
         .filter_map(|(channel, is_wanted)| is_wanted.then_some(channel))
         .collect();
+
     let serve = move |socket| translation::carry(socket, ChannelProtocol::named(name), upgraded, channels);
     websocket::accept(request, name, Box::new(move |socket| Box::pin(serve(socket))))
 }

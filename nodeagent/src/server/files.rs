@@ -32,6 +32,7 @@ pub async fn files(
     let logs = agent.shared.options.logs_dir.clone();
     let wanted = path.clone();
     let search = tokio::task::spawn_blocking(move || find(logs.parent().unwrap_or(&logs), &wanted));
+
     match search.await.map_err(io::Error::other)? {
         Ok(PathContent::Folder(names)) => {
             let kind = [(header::CONTENT_TYPE, "text/html; charset=utf-8")];
@@ -40,10 +41,12 @@ pub async fn files(
         Ok(PathContent::File(file, length)) => {
             // The file may grow while it is sent.
             let content = ReaderStream::new(tokio::fs::File::from_std(file).take(length));
+
             let headers = [
                 (header::CONTENT_TYPE, "text/plain; charset=utf-8".to_owned()),
                 (header::CONTENT_LENGTH, length.to_string()),
             ];
+
             Ok((headers, Body::from_stream(content)).into_response())
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -59,22 +62,28 @@ pub async fn files(
 fn find(root: &FilePath, path: &str) -> io::Result<PathContent> {
     let root = root.canonicalize()?;
     let found = root.join(path).canonicalize()?;
+
     // Pods can write to this folder through a hostPath volume. Their links must not reveal other files of the node.
     let kind = found.metadata()?;
+
     if !found.starts_with(&root) || !(kind.is_dir() || kind.is_file()) {
         return Err(io::ErrorKind::NotFound.into());
     }
+
     if kind.is_file() {
         let file = std::fs::File::open(&found)?;
         let length = file.metadata()?.len();
         return Ok(PathContent::File(file, length));
     }
+
     let mut names = Vec::new();
+
     for entry in found.read_dir()? {
         let entry = entry?;
         let slash = if entry.path().is_dir() { "/" } else { "" };
         names.push(format!("{}{slash}", entry.file_name().to_string_lossy()));
     }
+
     names.sort_unstable();
     Ok(PathContent::Folder(names))
 }
@@ -86,19 +95,23 @@ fn page(path: &str, names: &[String]) -> String {
         .filter(|part| !part.is_empty())
         .map(|part| format!("{part}/"))
         .collect();
+
     let mut page =
         "<!doctype html>\n<meta name=\"viewport\" content=\"width=device-width\">\n<pre>\n".to_owned();
+
     for name in names {
         let text = name
             .replace('&', "&amp;")
             .replace('<', "&lt;")
             .replace('>', "&gt;");
+
         let _ = writeln!(
             page,
             "<a href=\"/logs/{}\">{text}</a>",
             escaped(&format!("{folder}{name}"))
         );
     }
+
     page + "</pre>\n"
 }
 

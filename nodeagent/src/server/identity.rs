@@ -26,12 +26,15 @@ impl AuthenticatedClient {
     pub fn from_certificate(der: &[u8]) -> Option<Self> {
         let (_, certificate) = X509Certificate::from_der(der).ok()?;
         let subject = certificate.subject();
+
         // The last of several names counts, as in the API server: a certificate must not identify two users.
         let name = subject.iter_common_name().last()?.as_str().ok()?.to_owned();
+
         let groups = subject
             .iter_organization()
             .filter_map(|group| group.as_str().ok())
             .map(str::to_owned);
+
         Some(AuthenticatedClient {
             name,
             groups: groups.collect(),
@@ -42,6 +45,7 @@ impl AuthenticatedClient {
     /// Reads the user in the answer of a TokenReview.
     pub(crate) fn from_review(user: &Value) -> Self {
         let groups = user["groups"].as_array().into_iter().flatten();
+
         AuthenticatedClient {
             name: user["username"].as_str().unwrap_or_default().to_owned(),
             groups: groups
@@ -54,15 +58,19 @@ impl AuthenticatedClient {
     /// Returns the part of a SubjectAccessReview that names the client.
     pub(crate) fn to_review(&self) -> Value {
         let mut groups = self.groups.clone();
+
         if !groups.iter().any(|group| group == AUTHENTICATED) {
             groups.push(AUTHENTICATED.to_owned());
         }
+
         let mut spec = json!({ "user": self.name, "groups": groups });
+
         for name in ["uid", "extra"] {
             if !self.more[name].is_null() {
                 spec[name] = self.more[name].clone();
             }
         }
+
         spec
     }
 

@@ -30,6 +30,7 @@ use crate::{AgentMetrics, ServerTls};
 
 /// Time that a client has for the TLS handshake, and for the head of each request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// The command of an exec is in the request line, which can have 64 KiB. HTTP/2 is not served.
 const LIMITS: ConnectionLimits = ConnectionLimits {
     first_head: HEAD_TIMEOUT,
@@ -38,12 +39,14 @@ const LIMITS: ConnectionLimits = ConnectionLimits {
     http2_head_bytes: 0,
     streams: 0,
 };
+
 /// The API server closes its connection when its client has read the response. The end of a log would be lost in a socket
 /// that the agent has closed before a slow client reads it.
 const SERVER_LIMITS: ConnectionLimits = ConnectionLimits {
     idle: Duration::from_secs(3600),
     ..LIMITS
 };
+
 /// Number of connections that have shown no credential yet, and of the others. Each exec and each log has its own.
 const ANONYMOUS_MAX: usize = 512;
 const AUTHENTICATED_MAX: usize = 8192;
@@ -77,10 +80,13 @@ impl AgentServer {
     /// Binds the port.
     pub async fn bind(address: SocketAddr, tls: &ServerTls) -> Result<Self, AgentServerError> {
         let config = tls_config(tls)?;
+
         let listener = TcpListener::bind(address)
             .await
             .map_err(AgentServerError::Listen)?;
+
         let acceptor = TlsAcceptor::from(Arc::new(config));
+
         Ok(AgentServer {
             listener,
             acceptor,
@@ -120,10 +126,12 @@ impl AgentServer {
             pods.clone(),
             shutdown.clone(),
         ));
+
         let router = router::router(RunningAgent { shared, pods, orders });
         let anonymous = share_of_files(ANONYMOUS_MAX, 8);
         let authenticated = share_of_files(AUTHENTICATED_MAX, 4);
         let connections = ConnectionTracker::authenticating("node agent", anonymous, authenticated);
+
         loop {
             let accepted = tokio::select! {
                 () = shutdown.cancelled() => return,
@@ -133,18 +141,22 @@ impl AgentServer {
                     continue;
                 }
             };
+
             match accepted {
                 Ok((stream, from)) => {
                     let Some(connection) = connections.admit(from.ip()) else {
                         continue;
                     };
+
                     let socket = TrackedStream::new(stream, &connection);
+
                     let serving = serve(
                         socket,
                         (connection, from.ip()),
                         self.acceptor.clone(),
                         router.clone(),
                     );
+
                     tokio::spawn(shutdown.clone().run_until_cancelled_owned(serving));
                 }
                 // Usually the process has no free file descriptor. Closing connections will free some.
@@ -161,6 +173,7 @@ async fn next(renewed: &mut Option<watch::Receiver<ServerTls>>) -> ServerTls {
     {
         return receiver.borrow_and_update().clone();
     }
+
     std::future::pending().await
 }
 
@@ -170,21 +183,26 @@ fn tls_config(tls: &ServerTls) -> Result<rustls::ServerConfig, AgentServerError>
             .collect::<Result<_, _>>()
             .map_err(AgentServerError::Pem)
     };
+
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(certificates(&tls.client_ca_pem)?);
+
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
         // The router rejects clients without a certificate: an HTTP status is easier to understand than a TLS alert.
         .allow_unauthenticated()
         .build()
         .map_err(AgentServerError::ClientAuthority)?;
+
     let key = PrivateKeyDer::from_pem_slice(tls.key_pem.as_bytes()).map_err(AgentServerError::Pem)?;
+
     let mut config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(AgentServerError::Tls)?
         .with_client_cert_verifier(verifier)
         .with_single_cert(certificates(&tls.certificate_pem)?, key)
         .map_err(AgentServerError::Tls)?;
+
     // Exec, attach and port-forward upgrade the connection, which HTTP/2 does not support.
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     listener::forbid_resumption(&mut config);
@@ -200,34 +218,45 @@ async fn serve(
     let Ok(Ok(stream)) = tokio::time::timeout(HEAD_TIMEOUT, acceptor.accept(socket)).await else {
         return;
     };
+
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+
     let identity = chain
         .first()
         .and_then(|certificate| AuthenticatedClient::from_certificate(certificate));
+
     if let Some(identity) = &identity {
         connection.authenticate(&identity.name);
     }
+
     if let Some(expiry) = listener::expiry(chain) {
         connection.close_at(expiry);
     }
+
     let limits = if identity.as_ref().is_some_and(AuthenticatedClient::is_server) {
         SERVER_LIMITS
     } else {
         LIMITS
     };
+
     let own = connection.clone();
+
     let answer = move |request| {
         let answering = answer(router.clone(), identity.clone(), request);
         let connection = own.clone();
+
         async move {
             let response = answering.await;
+
             // A client with a token counts by its address.
             if response.status() != StatusCode::UNAUTHORIZED {
                 connection.authenticate(&from.to_string());
             }
+
             response
         }
     };
+
     // Directly on hyper, because axum::serve has no limits of time.
     listener::serve_http1(stream, &connection, limits, &CancellationToken::new(), answer).await;
 }
@@ -239,14 +268,18 @@ async fn answer(
 ) -> Response {
     let mut request = request.map(axum::body::Body::new);
     router::remove_empty_segments(request.uri_mut());
+
     if let Some(identity) = identity {
         request.extensions_mut().insert(identity);
     }
+
     let Ok(response) = router.call(request).await;
     let mut response = values::http_date::dated(response, jiff::Timestamp::now());
+
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         // axum adds a length to every response. After an upgrade there is no body, and the header is not allowed.
         response.headers_mut().remove(header::CONTENT_LENGTH);
     }
+
     response
 }

@@ -18,23 +18,28 @@ use super::reply::{self, HttpRefusal};
 
 pub async fn take(State(agent): State<RunningAgent>, request: Request) -> Result<Response, HttpRefusal> {
     let has = |name: &str, value: &str| request.headers().get(name).is_some_and(|given| given == value);
+
     // Only a certificate puts an identity there.
     let is_server = request
         .extensions()
         .get::<AuthenticatedClient>()
         .is_some_and(AuthenticatedClient::is_server);
+
     if !is_server || !has(SERVER_HEADER, &agent.shared.options.node_name) {
         return Err(HttpRefusal::new(
             StatusCode::FORBIDDEN,
             "only the servers of the cluster give orders to this node",
         ));
     }
+
     if !has("upgrade", PROTOCOL) {
         return Err(HttpRefusal::bad_request(format!(
             "this path needs an upgrade to {PROTOCOL}"
         )));
     }
+
     let orders = Arc::clone(&agent.orders);
+
     tokio::spawn(::controller_runtime::panics::contained(
         "volume-order",
         "",
@@ -45,6 +50,7 @@ pub async fn take(State(agent): State<RunningAgent>, request: Request) -> Result
             }
         },
     ));
+
     Ok(reply::switching(&[
         ("connection", "Upgrade"),
         ("upgrade", PROTOCOL),

@@ -64,16 +64,20 @@ async fn accept(
 ) -> Result<Response, HttpRefusal> {
     let runtime = upstream::upgrade(url, &offered_protocols(request.headers())).await?;
     let mut headers = vec![("connection", "Upgrade"), ("upgrade", "SPDY/3.1")];
+
     if !runtime.protocol.is_empty() {
         headers.push(("x-stream-protocol-version", &runtime.protocol));
     }
+
     let response = switching(&headers);
+
     tokio::spawn(async move {
         match hyper::upgrade::on(request).await {
             Ok(client) => serve(TokioIo::new(client), runtime).await,
             Err(error) => tracing::debug!(%error, "client disconnected before the upgrade"),
         }
     });
+
     Ok(response)
 }
 
@@ -83,6 +87,7 @@ fn offered_protocols(headers: &HeaderMap) -> Vec<String> {
         .get_all("x-stream-protocol-version")
         .iter()
         .filter_map(|value| value.to_str().ok());
+
     values
         .flat_map(|value| value.split(','))
         .map(|value| value.trim().to_owned())
@@ -92,14 +97,17 @@ fn offered_protocols(headers: &HeaderMap) -> Vec<String> {
 
 async fn carry(client: ClientIo, runtime: UpgradedConnection) {
     let as_status = ChannelProtocol::named(&runtime.protocol).status;
+
     let errors = ErrorStream {
         as_status,
         has_message: false,
         has_ended: false,
     };
+
     let link = SpdyConnection::new(runtime.stream, runtime.early);
     let (mut from, mut to) = tokio::io::split(client);
     let (pings, unanswered) = mpsc::channel(PINGS_MAX);
+
     if link
         .carry(
             carry_in(&mut from, &link, pings),
@@ -119,6 +127,7 @@ async fn carry(client: ClientIo, runtime: UpgradedConnection) {
 /// Passes on the frames of the client until it disconnects or sends an invalid one. The agent answers its pings.
 async fn carry_in(client: &mut ReadHalf<ClientIo>, link: &SpdyConnection, pings: mpsc::Sender<Bytes>) {
     let mut input = BytesMut::new();
+
     while let Ok(taken) = SpdyFrame::take(&mut input) {
         match taken {
             Some((SpdyFrame::Ping(id), bytes)) if id % 2 == 1 => {
@@ -129,6 +138,7 @@ async fn carry_in(client: &mut ReadHalf<ClientIo>, link: &SpdyConnection, pings:
             Some((_, bytes)) => link.send(&bytes).await,
             None => {
                 input.reserve(DATA_MAX);
+
                 let Ok(1..) = client.read_buf(&mut input).await else {
                     return;
                 };
@@ -152,11 +162,14 @@ async fn carry_out(
                 None => break,
             },
         };
+
         link.deliver(write(client, &bytes)).await?;
     }
+
     if errors.has_message || errors.has_ended {
         return Ok(());
     }
+
     write(client, &on_error_stream(link::cut(errors.as_status))).await
 }
 
@@ -188,8 +201,10 @@ impl ErrorStream {
             } => true,
             _ => false,
         };
+
         let lacks_status = ends && self.as_status && !self.has_message && !self.has_ended;
         self.has_ended |= ends;
+
         if lacks_status {
             [on_error_stream(link::cut(true)), bytes].concat().into()
         } else {

@@ -43,32 +43,42 @@ pub async fn port_forward(
         .find_observed(&namespace, &pod)
         .await
         .ok_or_else(|| HttpRefusal::not_found("pod does not exist"))?;
+
     let host_network = spec::host_network(&entry.desired.borrow().pod);
     let observed = entry.observation.borrow().observed.clone();
+
     let Some(sandbox) = observed.usable_sandbox(host_network) else {
         return Err(HttpRefusal::not_found(format!(
             "failed to find sandbox for pod {pod:?}"
         )));
     };
+
     let url = agent.shared.runtime.port_forward_url(sandbox.id.clone()).await?;
+
     if !websocket::is_wanted(request.headers()) {
         return passthrough::ports(&url, request).await;
     }
+
     let name = websocket::choose(request.headers(), &KNOWN)?;
     let ports = ports(&query).map_err(HttpRefusal::bad_request)?;
+
     if name != TUNNEL && ports.is_empty() {
         return Err(HttpRefusal::bad_request("query parameter \"port\" is required"));
     }
+
     let upgraded = upstream::upgrade(&url, &["portforward.k8s.io".to_owned()]).await?;
+
     let serve = move |socket| async move {
         let result = match name {
             TUNNEL => tunnel(socket, upgraded).await,
             name => carry(socket, ChannelProtocol::named(name), upgraded, ports).await,
         };
+
         if let Err(error) = result {
             tracing::debug!(%error, "port-forward session failed");
         }
     };
+
     websocket::accept(request, name, Box::new(move |socket| Box::pin(serve(socket))))
 }
 
@@ -78,6 +88,7 @@ fn ports(query: &AgentQuery) -> Result<Vec<u16>, String> {
         .all("ports")
         .chain(query.all("port"))
         .flat_map(|value| value.split(','));
+
     values
         .filter(|value| !value.is_empty())
         .map(|value| match value.parse() {
@@ -91,6 +102,7 @@ fn ports(query: &AgentQuery) -> Result<Vec<u16>, String> {
 async fn tunnel(socket: ChannelSocket, upgraded: UpgradedConnection) -> io::Result<()> {
     let (mut sink, mut source) = socket.split();
     let (mut read, mut write) = upgraded.stream.into_split();
+
     let inwards = async {
         while let Some(Ok(message)) = source.next().await {
             match message {
@@ -101,9 +113,11 @@ async fn tunnel(socket: ChannelSocket, upgraded: UpgradedConnection) -> io::Resu
             }
         }
     };
+
     let outwards = async {
         let mut bytes = upgraded.early;
         let mut sent_bytes = 0;
+
         loop {
             if !bytes.is_empty() {
                 let chunk = bytes.split_to(bytes.len().min(CHUNK)).freeze();
@@ -111,16 +125,20 @@ async fn tunnel(socket: ChannelSocket, upgraded: UpgradedConnection) -> io::Resu
                 sink.send(Message::Binary(chunk)).await?;
                 continue;
             }
+
             bytes.reserve(CHUNK);
+
             if !matches!(read.read_buf(&mut bytes).await, Ok(1..)) {
                 return sink.send(websocket::normal_close()).await.map(|()| sent_bytes);
             }
         }
     };
+
     let sent_bytes = tokio::select! {
         () = inwards => return Ok(()),
         sent = outwards => sent.map_err(io::Error::other)?,
     };
+
     drop((read, write));
     websocket::linger(sink, source, sent_bytes).await;
     Ok(())
@@ -137,10 +155,12 @@ async fn carry(
     let session = SpdySession::new(upgraded.stream, upgraded.early);
     let (messages, outgoing) = mpsc::channel(MESSAGES_MAX);
     let mut inputs = Vec::new();
+
     for (index, port) in ports.into_iter().enumerate() {
         let channel = u8::try_from(2 * index).map_err(|_| io::Error::other("too many ports"))?;
         let port_text = port.to_string();
         let request_id = index.to_string();
+
         let headers = |kind| {
             [
                 ("streamtype", kind),
@@ -148,25 +168,32 @@ async fn carry(
                 ("requestid", request_id.as_str()),
             ]
         };
+
         let error = session.open(&headers("error")).await?;
         error.sink.close().await?;
         let data = session.open(&headers("data")).await?;
+
         for (channel, source) in [(channel, data.source), (channel + 1, error.source)] {
             let first = protocol.write(channel, &port.to_le_bytes());
+
             // The receiver exists until this function returns.
             let _ = messages.send(first).await;
             tokio::spawn(websocket::carry_out(source, channel, protocol, messages.clone()));
         }
+
         inputs.push((channel, data.sink));
     }
+
     drop(messages);
     let (sink, mut source) = socket.split();
     let writer = tokio::spawn(websocket::write(sink, outgoing));
+
     while let Some(Ok(message)) = source.next().await {
         if !carry_in(protocol.read(message), &inputs).await? {
             break;
         }
     }
+
     writer.abort();
     drop(session);
     Ok(())
@@ -182,5 +209,6 @@ async fn carry_in(word: ClientMessage, inputs: &[(u8, SpdySink)]) -> io::Result<
         ClientMessage::Close(_) | ClientMessage::Nothing => {}
         ClientMessage::End => return Ok(false),
     }
+
     Ok(true)
 }

@@ -14,6 +14,7 @@ impl AgentQuery {
     /// Parses a query string. Invalid escapes are kept as they are.
     pub fn parse(text: &str) -> Self {
         let pairs = text.split('&').filter(|pair| !pair.is_empty());
+
         AgentQuery(
             pairs
                 .map(|pair| {
@@ -68,10 +69,12 @@ mod tests {
     #[test]
     fn queries() {
         let query = AgentQuery::parse("command=sh&command=-c&command=echo%20a%26b+c&tty=1&stdin=false&x");
+
         assert_eq!(
             query.all("command").collect::<Vec<_>>(),
             ["sh", "-c", "echo a&b c"]
         );
+
         assert!(query.is_set(&["tty"]));
         assert!(!query.is_set(&["stdin", "input"]));
         assert_eq!(query.get("x"), Some(""));

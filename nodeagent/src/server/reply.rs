@@ -58,9 +58,11 @@ pub fn json(value: &Value) -> Response {
 /// Switches the connection to another protocol.
 pub fn switching(headers: &[(&str, &str)]) -> Response {
     let builder = Response::builder().status(StatusCode::SWITCHING_PROTOCOLS);
+
     let builder = headers
         .iter()
         .fold(builder, |builder, (name, value)| builder.header(*name, *value));
+
     builder
         .body(Body::empty())
         .expect("the values come from valid headers")

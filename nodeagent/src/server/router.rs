@@ -24,6 +24,7 @@ use crate::AgentMetrics;
 pub fn router(agent: RunningAgent) -> Router {
     let client = agent.shared.objects.client().clone();
     let access = Arc::new(DelegatedAuth::new(client, &agent.shared.options.node_name));
+
     Router::new()
         .route("/healthz", any("ok"))
         .route("/healthz/ping", any("ok"))
@@ -64,6 +65,7 @@ pub fn router(agent: RunningAgent) -> Router {
 async fn authorize(State(access): State<Arc<DelegatedAuth>>, mut request: Request, next: Next) -> Response {
     let unauthorized = || HttpRefusal::new(StatusCode::UNAUTHORIZED, "Unauthorized").into_response();
     let mut identity = request.extensions().get::<AuthenticatedClient>().cloned();
+
     if let Some(token) = bearer_token(request.headers()).filter(|_| identity.is_none()) {
         identity = match access.authenticate(token).await {
             Ok(identity) => identity,
@@ -73,32 +75,41 @@ async fn authorize(State(access): State<Arc<DelegatedAuth>>, mut request: Reques
             }
         };
     }
+
     let Some(identity) = identity else {
         return unauthorized();
     };
+
     let verb = access::verb(request.method());
     let names = access::subresources(request.uri().path());
+
     let allowed = identity.has_full_access() || {
         match access.allows(&identity, verb, &names).await {
             Ok(allowed) => allowed,
             Err(error) => {
                 tracing::warn!(%error, "cannot authorize a client of the node agent");
                 let name = &identity.name;
+
                 let message = format!(
                     "Authorization error (user={name}, verb={verb}, resource=nodes, subresource={})",
                     names[0]
                 );
+
                 return HttpRefusal::new(StatusCode::INTERNAL_SERVER_ERROR, message).into_response();
             }
         }
     };
+
     if !allowed {
         let name = &identity.name;
         let names = names.join(" ");
+
         let message =
             format!("Forbidden (user={name}, verb={verb}, resource=nodes, subresource(s)=[{names}])");
+
         return HttpRefusal::new(StatusCode::FORBIDDEN, message).into_response();
     }
+
     // Handlers and the container runtime do not need the token.
     request.headers_mut().remove(header::AUTHORIZATION);
     next.run(request).await
@@ -110,6 +121,7 @@ fn bearer_token(headers: &HeaderMap) -> Option<&str> {
         .to_str()
         .ok()?
         .split_once(' ')?;
+
     Some(token.trim()).filter(|token| scheme.eq_ignore_ascii_case("bearer") && !token.is_empty())
 }
 
@@ -150,11 +162,13 @@ async fn resources(State(agent): State<RunningAgent>) -> Response {
 /// Writes a page that reads many files.
 async fn measured(agent: RunningAgent, write: fn(&AgentMetrics, &mut MetricsPage)) -> Response {
     let metrics = agent.shared.options.metrics.clone();
+
     let written = tokio::task::spawn_blocking(move || {
         let mut text = MetricsPage::default();
         write(&metrics, &mut text);
         text
     });
+
     page(written.await.unwrap_or_default())
 }
 
@@ -175,31 +189,37 @@ async fn pods(State(agent): State<RunningAgent>) -> Response {
 /// The pods that run according to the runtime, with only the names and images of their running containers.
 async fn running_pods(State(agent): State<RunningAgent>) -> Response {
     let mut items = Vec::new();
+
     for (pod, observed) in agent.pods.observed() {
         let containers: Vec<_> = observed
             .running()
             .map(|container| json!({ "name": container.name, "image": container.image }))
             .collect();
+
         if !containers.is_empty() || observed.sandboxes.iter().any(|sandbox| sandbox.ready) {
             let meta = &pod.metadata;
             let metadata = json!({ "name": meta.name, "namespace": meta.namespace, "uid": meta.uid });
             items.push(json!({ "metadata": metadata, "spec": { "containers": containers }, "status": {} }));
         }
     }
+
     reply::json(&json!({ "kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items }))
 }
 
 /// Makes `//pods/` equal to `/pods`: clients join paths carelessly, and the kubelet accepts both.
 pub fn remove_empty_segments(uri: &mut Uri) {
     let path = uri.path();
+
     if path == "/" || !(path.ends_with('/') || path.contains("//")) {
         return;
     }
+
     let segments: Vec<&str> = path.split('/').filter(|segment| !segment.is_empty()).collect();
     let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     let path_and_query = format!("/{}{query}", segments.join("/"));
     let mut parts = uri.clone().into_parts();
     parts.path_and_query = PathAndQuery::try_from(path_and_query).ok();
+
     if let Ok(shorter) = Uri::from_parts(parts) {
         *uri = shorter;
     }

@@ -56,31 +56,39 @@ const FAMILIES: [(&str, &str, VolumeMetricFn); 6] = [
 pub async fn summary(State(agent): State<RunningAgent>, query: AgentQuery) -> Result<Response, HttpRefusal> {
     let shared = agent.shared;
     let with_pods = query.get("only_node") != Some("true");
+
     if with_pods {
         shared.options.metrics.measure_pods().await;
     }
+
     let images = match query.get("only_cpu_and_memory") {
         Some("true") => None,
         _ => Some(images(&shared).await?),
     };
+
     let read = tokio::task::spawn_blocking(move || {
         let options = &shared.options;
         let memory = shared.facts.memory_bytes;
+
         let details = images.map(|images| SummaryDetails {
             images,
             sizes: options.metrics.sizes(),
         });
+
         options
             .metrics
             .usage(|source| summary::summary(&source.with_pods(with_pods), options, memory, details.as_ref()))
     });
+
     let summary = read.await.ok().flatten();
+
     let failed = || {
         HttpRefusal::new(
             http::StatusCode::INTERNAL_SERVER_ERROR,
             "cannot read the usage of the node",
         )
     };
+
     summary.as_ref().map(json).ok_or_else(failed)
 }
 
@@ -91,21 +99,27 @@ pub async fn write_volumes(agent: &RunningAgent, text: &mut MetricsPage) {
         .active()
         .into_iter()
         .filter(|(_, observed)| observed.running().next().is_some());
+
     let shared = Arc::clone(&agent.shared);
     let pods: Vec<_> = running.map(|(pod, _)| pod).collect();
+
     let read = async {
         // At most one thread waits for a file server.
         let guard = agent.shared.locks.lock("volume-stats").await;
+
         guard
             .run_to_end(async { tokio::task::spawn_blocking(move || claims(&shared, &pods)).await })
             .await
     };
+
     let Ok(Ok(claims)) = tokio::time::timeout(VOLUMES_MAX, read).await else {
         return;
     };
+
     for (name, help, figure) in FAMILIES.iter().filter(|_| !claims.is_empty()) {
         let name = format!("kubelet_volume_stats_{name}");
         text.family(&name, "gauge", help);
+
         claims
             .iter()
             .for_each(|(labels, disk)| text.sample(&name, labels, figure(disk)));
@@ -115,18 +129,25 @@ pub async fn write_volumes(agent: &RunningAgent, text: &mut MetricsPage) {
 /// The figures of each claim, by its labels. A volume without figures of its own has those of its file system.
 fn claims(shared: &AgentContext, pods: &[Arc<Pod>]) -> BTreeMap<String, FsStats> {
     let mut claims = BTreeMap::new();
+
     for pod in pods {
         let pod_dir = shared.options.pod_dir(spec::uid(pod));
+
         let is_claim =
             |volume: &&Volume| volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some();
+
         for volume in spec::needed_volumes(pod).filter(is_claim) {
             let Some(path) = volumes::path(&pod_dir, volume) else {
                 continue;
             };
+
             let metrics = &shared.options.metrics;
+
             let figures =
                 summary::known_figures((metrics.sizes(), metrics.mounted()), &pod_dir, volume, &path);
+
             let claim = label("persistentvolumeclaim", &volumes::claim_name(pod, volume));
+
             claims.extend(figures.map(|figures| {
                 (
                     format!("{},{claim}", label("namespace", spec::namespace(pod))),
@@ -135,6 +156,7 @@ fn claims(shared: &AgentContext, pods: &[Arc<Pod>]) -> BTreeMap<String, FsStats>
             }));
         }
     }
+
     claims
 }
 
@@ -144,9 +166,11 @@ async fn images(shared: &AgentContext) -> Result<ImageFsStats, RuntimeError> {
         bytes: usage.used_bytes.map(|bytes| bytes.value).unwrap_or_default(),
         inodes: usage.inodes_used.map(|inodes| inodes.value).unwrap_or_default(),
     };
+
     let label = (NODE_LABEL.to_owned(), shared.options.node_name.clone());
     let (disk, written) = tokio::try_join!(shared.runtime.image_disk(), shared.runtime.written(label))?;
     let disk = disk.unwrap_or_default();
+
     Ok(ImageFsStats {
         size: size(&disk),
         directory: disk.fs_id.map(|disk| disk.mountpoint).unwrap_or_default(),

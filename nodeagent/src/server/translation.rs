@@ -51,14 +51,17 @@ pub async fn carry(
     channels: Vec<u8>,
 ) {
     let link = SpdyConnection::new(runtime.stream, runtime.early);
+
     let session = StreamTranslator {
         link,
         protocol,
         channels,
         has_passed_input: Notify::new(),
     };
+
     session.open().await;
     let (mut sink, mut source) = socket.split();
+
     if session
         .link
         .carry(session.carry_in(&mut source), session.carry_out(&mut sink))
@@ -83,12 +86,15 @@ impl StreamTranslator {
 
     async fn open(&self) {
         let mut encoder = SpdyEncoder::default();
+
         for (stream, channel) in self.streams() {
             let headers = vec![(
                 "streamtype".to_owned(),
                 STREAM_TYPES[usize::from(channel)].to_owned(),
             )];
+
             let mut bytes = BytesMut::new();
+
             encoder.encode(
                 &SpdyFrame::Open {
                     stream,
@@ -97,6 +103,7 @@ impl StreamTranslator {
                 },
                 &mut bytes,
             );
+
             self.link.send(&bytes).await;
         }
     }
@@ -104,14 +111,17 @@ impl StreamTranslator {
     /// Passes on the messages of the client until it disconnects.
     async fn carry_in(&self, source: &mut SplitStream<ChannelSocket>) {
         let mut unreported = 0;
+
         while let Some(Ok(message)) = source.next().await {
             if message.is_ping() {
                 self.link.keep_alive().await;
             }
+
             match self.protocol.read(message) {
                 ClientMessage::Data(channel @ (STDIN | RESIZE), bytes) => {
                     for chunk in bytes.chunks(DATA_MAX) {
                         self.send(channel, bytes.slice_ref(chunk), false).await;
+
                         if self.is_pong_due(&mut unreported, chunk.len()) {
                             self.has_passed_input.notify_one();
                         }
@@ -128,6 +138,7 @@ impl StreamTranslator {
         let Some((stream, _)) = self.streams().find(|(_, own)| *own == channel) else {
             return;
         };
+
         let mut bytes = BytesMut::new();
         SpdyEncoder::default().encode(&SpdyFrame::Data { stream, fin, data }, &mut bytes);
         self.link.send(&bytes).await;
@@ -140,8 +151,10 @@ impl StreamTranslator {
                 .find(|(own, _)| *own == stream)
                 .map(|(_, channel)| channel)
         };
+
         let mut status = Vec::new();
         let mut unreported = 0;
+
         loop {
             let next = tokio::select! {
                 () = self.has_passed_input.notified() => {
@@ -154,21 +167,25 @@ impl StreamTranslator {
                 }
                 next = self.link.next() => next,
             };
+
             let (channel, data, ends) = match next {
                 Some((SpdyFrame::Data { stream, fin, data }, _)) => (channel_of(stream), data, fin),
                 Some((SpdyFrame::Reset { stream, .. }, _)) => (channel_of(stream), Bytes::new(), true),
                 Some(_) => continue,
                 None => break,
             };
+
             match channel {
                 Some(ERROR) => {
                     status.extend_from_slice(&data);
+
                     if ends || status.len() > STATUS_BYTES_MAX {
                         break;
                     }
                 }
                 Some(channel @ (STDOUT | STDERR)) if !data.is_empty() => {
                     self.deliver(sink, self.protocol.write(channel, &data)).await?;
+
                     if self.is_pong_due(&mut unreported, data.len()) {
                         self.deliver(sink, Message::Pong(Bytes::new())).await?;
                     }
@@ -176,20 +193,24 @@ impl StreamTranslator {
                 _ => {}
             }
         }
+
         // A client takes a normal close without a status for success.
         let status = if status.is_empty() {
             link::cut(true)
         } else {
             status
         };
+
         let status = if self.protocol.status {
             status
         } else {
             channels::status_text(&status).into_bytes()
         };
+
         if !status.is_empty() {
             self.deliver(sink, self.protocol.write(ERROR, &status)).await?;
         }
+
         self.deliver(sink, websocket::normal_close()).await
     }
 

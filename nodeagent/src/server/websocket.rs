@@ -56,6 +56,7 @@ pub async fn write(mut sink: SplitSink<ChannelSocket, Message>, mut outgoing: mp
             return;
         }
     }
+
     // The client may have disconnected, which is an end as well.
     let _ = sink.send(normal_close()).await;
     let _ = sink.close().await;
@@ -85,17 +86,21 @@ pub fn choose(headers: &HeaderMap, known: &[&'static str]) -> Result<&'static st
         .get_all("sec-websocket-protocol")
         .iter()
         .filter_map(|value| value.to_str().ok());
+
     let offered: Vec<String> = values
         .flat_map(|value| value.split(','))
         .map(|value| value.trim().to_owned())
         .filter(|value| !value.is_empty())
         .collect();
+
     if offered.is_empty() {
         return Ok("");
     }
+
     let mut shared = offered
         .iter()
         .filter_map(|offer| known.iter().find(|known| *known == offer));
+
     shared.next().copied().ok_or_else(|| {
         let message = format!("unable to upgrade: protocol mismatch: none of {offered:?} is supported");
         HttpRefusal::bad_request(message)
@@ -108,32 +113,40 @@ pub type SocketHandler = Box<dyn FnOnce(ChannelSocket) -> BoxFuture<'static, ()>
 /// Answers the handshake and runs `serve` on the socket.
 pub fn accept(request: Request, protocol: &str, serve: SocketHandler) -> Result<Response, HttpRefusal> {
     let headers = request.headers();
+
     let version = headers
         .get("sec-websocket-version")
         .and_then(|value| value.to_str().ok());
+
     let Some(key) = headers.get("sec-websocket-key").filter(|_| version == Some("13")) else {
         return Err(HttpRefusal::bad_request("bad WebSocket handshake"));
     };
+
     let answer = derive_accept_key(key.as_bytes());
+
     tokio::spawn(async move {
         match hyper::upgrade::on(request).await {
             Ok(upgraded) => {
                 let config = WebSocketConfig::default()
                     .max_message_size(Some(MESSAGE_MAX))
                     .max_write_buffer_size(UNWRITTEN_MAX);
+
                 let io = TokioIo::new(upgraded);
                 serve(WebSocketStream::from_raw_socket(io, Role::Server, Some(config)).await).await;
             }
             Err(error) => tracing::debug!(%error, "client disconnected before the upgrade"),
         }
     });
+
     let mut headers = vec![
         ("connection", "Upgrade"),
         ("upgrade", "websocket"),
         ("sec-websocket-accept", &answer),
     ];
+
     if !protocol.is_empty() {
         headers.push(("sec-websocket-protocol", protocol));
     }
+
     Ok(switching(&headers))
 }

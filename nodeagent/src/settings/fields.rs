@@ -95,30 +95,38 @@ pub(super) struct ClassifiedFields {
 pub(super) fn sort(tree: &Value) -> Result<ClassifiedFields, String> {
     let shape = acting();
     let mut errors = values::keys::unknown(tree, &format!("apiVersion kind {shape} {WITHOUT_EFFECT}"), "");
+
     for (pointer, protects, instead) in PROTECTIONS {
         if let Some(value) = tree.pointer(pointer).filter(|value| protects(value)) {
             let name = pointer[1..].replace('/', ".");
+
             errors.push(format!(
                 "{name}: {value} is not supported, and {instead}; remove the field to accept that"
             ));
         }
     }
+
     if !errors.is_empty() {
         return Err(errors.join("; "));
     }
+
     let mut sorted = ClassifiedFields {
         acting: Map::new(),
         without_effect: Vec::new(),
     };
+
     for (name, value) in tree.as_object().into_iter().flatten() {
         if name == "kind" || name == "apiVersion" || is_unset(tree, name, value) {
             continue;
         }
+
         if values::keys::check(&json_tree::json!({ name: null }), &shape).is_err() {
             sorted.without_effect.push(name.clone());
             continue;
         }
+
         let mut value = value.clone();
+
         for inner in INNER_WITHOUT_EFFECT {
             if value
                 .as_object_mut()
@@ -128,8 +136,10 @@ pub(super) fn sort(tree: &Value) -> Result<ClassifiedFields, String> {
                 sorted.without_effect.push(format!("{name}.{inner}"));
             }
         }
+
         sorted.acting.insert(name.clone(), value);
     }
+
     Ok(sorted)
 }
 

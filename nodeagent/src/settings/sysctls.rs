@@ -7,6 +7,7 @@ const OF_IPC: &str = "kernel.sem kernel.shm kernel.shmall kernel.shmmax kernel.s
 /// Refuses a pattern for parameters that all pods of a host share.
 pub(super) fn check(pattern: &str) -> Result<(), String> {
     let start = pattern.strip_suffix('*').unwrap_or(pattern).replace('/', ".");
+
     if !start
         .chars()
         .all(|letter| letter.is_ascii_lowercase() || letter.is_ascii_digit() || "._-".contains(letter))
@@ -15,12 +16,14 @@ pub(super) fn check(pattern: &str) -> Result<(), String> {
             "allowedUnsafeSysctls: {pattern:?} must be a name, or the beginning of one followed by *"
         ));
     }
+
     if start.starts_with("net.")
         || start.starts_with("fs.mqueue.")
         || OF_IPC.split(' ').any(|name| name == start)
     {
         return Ok(());
     }
+
     Err(format!(
         "allowedUnsafeSysctls: the sysctls {pattern:?} are not known to be namespaced; use net.*, fs.mqueue.*, kernel.sem, \
          kernel.shm* or kernel.msg*"

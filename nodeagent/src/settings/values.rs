@@ -105,6 +105,7 @@ impl TryFrom<Value> for MilliQuantity {
 
     fn try_from(value: Value) -> Result<Self, String> {
         let millis = values::quantity::millis(&text(&value)).and_then(|millis| u64::try_from(millis).ok());
+
         millis
             .map(MilliQuantity)
             .ok_or_else(|| format!("{value} is not a quantity such as 100m"))
@@ -134,9 +135,11 @@ impl TryFrom<Value> for ThresholdValue {
         let Some(percent) = value.as_str().and_then(|text| text.strip_suffix('%')) else {
             return ByteQuantity::try_from(value).map(|bytes| ThresholdValue::Units(bytes.0));
         };
+
         let share = values::quantity::millis(percent)
             .and_then(|share| u64::try_from(share).ok())
             .filter(|share| *share <= 100_000);
+
         // In upstream, 100% disables a threshold, as 0% does.
         share
             .map(|share| ThresholdValue::Share(share % 100_000))
@@ -149,6 +152,7 @@ impl TryFrom<Value> for ByteQuantity {
 
     fn try_from(value: Value) -> Result<Self, String> {
         let bytes = values::quantity::whole(&text(&value)).and_then(|bytes| u64::try_from(bytes).ok());
+
         bytes
             .map(ByteQuantity)
             .ok_or_else(|| format!("{value} is not a quantity such as 100Mi"))
@@ -162,6 +166,7 @@ impl TryFrom<Value> for DurationSetting {
         let time = values::duration::parse(&text(&value))
             .ok()
             .filter(|time| !time.is_negative());
+
         time.map(DurationSetting)
             .ok_or_else(|| format!("{value} is not a duration such as 30s"))
     }
@@ -172,6 +177,7 @@ impl TryFrom<Value> for CpuSetSetting {
 
     fn try_from(value: Value) -> Result<Self, String> {
         let cpus = super::cpu_list::parse(&text(&value));
+
         cpus.map(CpuSetSetting)
             .ok_or_else(|| format!("{value} is not a list of CPUs such as 0-1,4"))
     }

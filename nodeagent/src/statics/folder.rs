@@ -37,16 +37,20 @@ pub async fn follow(
         rules,
         files: BTreeMap::new(),
     };
+
     loop {
         let work = tokio::task::spawn_blocking(move || {
             let read = ::controller_runtime::panics::contain("static-pods", "", || folder.read());
+
             (
                 read.unwrap_or_else(|| Err(std::io::Error::other("the decoder panicked"))),
                 folder,
             )
         });
+
         let Ok((read, same)) = work.await else { return };
         folder = same;
+
         match read {
             Ok(()) => drop(pods.send_if_modified(|known| {
                 let now = Some(folder.pods());
@@ -59,6 +63,7 @@ pub async fn follow(
                 tracing::warn!(path = %folder.path.display(), %error, "cannot read the static pods");
             }
         }
+
         tokio::select! {
             () = shutdown.cancelled() => return,
             () = tokio::time::sleep(PERIOD) => {}
@@ -85,18 +90,22 @@ impl ManifestFolder {
     /// Reads the files that have changed.
     fn read(&mut self) -> io::Result<()> {
         let mut found = BTreeMap::new();
+
         for path in paths(&self.path)? {
             let metadata = match std::fs::metadata(&path) {
                 Ok(metadata) if metadata.is_file() => metadata,
                 _ => continue,
             };
+
             let stamp = (
                 metadata.ino(),
                 metadata.len(),
                 metadata.mtime(),
                 metadata.mtime_nsec(),
             );
+
             let known = self.files.remove(&path);
+
             let file = match known {
                 Some(known) if known.stamp == stamp => known,
                 known => ManifestFile {
@@ -104,8 +113,10 @@ impl ManifestFolder {
                     pod: self.parse(&path, &metadata, known.and_then(|known| known.pod)),
                 },
             };
+
             found.insert(path, file);
         }
+
         self.files = found;
         Ok(())
     }
@@ -116,11 +127,13 @@ impl ManifestFolder {
             true => std::fs::read(path).map_err(|error| error.to_string()),
             false => Err("it is larger than 10 MiB".to_owned()),
         };
+
         match text.and_then(|text| manifest::read(self.rules, &text, path, &self.node, Timestamp::now())) {
             Ok(manifest) => {
                 for problem in manifest.ignored {
                     tracing::warn!(path = %path.display(), problem, "the file of a static pod has a part without effect");
                 }
+
                 Some(Arc::new(manifest.pod))
             }
             Err(error) => {
@@ -133,12 +146,14 @@ impl ManifestFolder {
     /// The pods by uid. Of two files with the same pod, the last one counts.
     fn pods(&self) -> Pods {
         let mut named = BTreeMap::new();
+
         for pod in self.files.values().filter_map(|file| file.pod.clone()) {
             named.insert(
                 (spec::namespace(&pod).to_owned(), spec::name(&pod).to_owned()),
                 pod,
             );
         }
+
         named
             .into_values()
             .map(|pod| (spec::uid(&pod).to_owned(), pod))
@@ -154,13 +169,17 @@ fn paths(path: &Path) -> io::Result<Vec<PathBuf>> {
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => return Ok(vec![path.to_owned()]),
         Err(error) => return Err(error),
     };
+
     let mut paths = Vec::new();
+
     for entry in entries {
         let entry = entry?;
+
         if !entry.file_name().as_encoded_bytes().starts_with(b".") {
             paths.push(entry.path());
         }
     }
+
     Ok(paths)
 }
 
@@ -177,15 +196,18 @@ mod tests {
     #[test]
     fn pods_follow_their_files() {
         let dir = tempfile::tempdir().expect("a directory");
+
         let mut folder = ManifestFolder {
             path: dir.path().join("pods"),
             node: "n".into(),
             rules: manifest::API_RULES,
             files: BTreeMap::new(),
         };
+
         let mut images = |expected: &[(&str, &str)]| {
             folder.read().expect("readable");
             let pods = folder.pods();
+
             let mut found: Vec<(String, String)> = pods
                 .values()
                 .map(|pod| {
@@ -195,16 +217,21 @@ mod tests {
                     )
                 })
                 .collect();
+
             found.sort();
+
             let expected: Vec<(String, String)> = expected
                 .iter()
                 .map(|(name, image)| ((*name).to_owned(), (*image).to_owned()))
                 .collect();
+
             assert_eq!(found, expected);
         };
+
         let write = |name: &str, text: &str| {
             std::fs::write(dir.path().join("pods").join(name), text).expect("written");
         };
+
         images(&[]);
         std::fs::create_dir_all(dir.path().join("pods/sub")).expect("created");
         write("a.yaml", &pod("a", "box:1"));
@@ -212,6 +239,7 @@ mod tests {
         images(&[("a-n", "box:1")]);
         write("a.yaml", &pod("a", "box:22"));
         images(&[("a-n", "box:22")]);
+
         // An invalid change does not end a running pod.
         write("a.yaml", "kind: [");
         images(&[("a-n", "box:22")]);

@@ -47,9 +47,11 @@ pub fn read(
 ) -> Result<StaticPodManifest, String> {
     let schema = schema::kind("", "v1", "Pod").expect("a built-in kind");
     let (mut tree, mut ignored) = schema::decode::yaml(text).map_err(|error| error.to_string())?;
+
     if tree["apiVersion"] != "v1" || tree["kind"] != "Pod" {
         return Err("it describes no pod: apiVersion must be v1 and kind must be Pod".to_owned());
     }
+
     let unknown = schema::decode::conform(schema, &mut tree).map_err(|error| error.to_string())?;
     ignored.extend(unknown.iter().map(|path| format!("unknown field {path:?}")));
     let name = tree["metadata"]["name"].as_str().filter(|name| !name.is_empty());
@@ -57,6 +59,7 @@ pub fn read(
     let uid = hash(&tree, source, node);
     schema::default::built_in(schema, &mut tree);
     (rules.default)(&mut tree);
+
     complete(
         &mut tree,
         &format!("{name}-{}", node.to_lowercase()),
@@ -64,10 +67,13 @@ pub fn read(
         node,
         now,
     );
+
     (rules.validate)(&tree).map_err(|errors| format!("invalid pod: {errors}"))?;
+
     if let Some(kind) = reference(&tree["spec"]) {
         return Err(format!("static pods may not reference {kind}"));
     }
+
     let pod = ::controller_runtime::client::decode(&tree.to_string()).map_err(|error| error.to_string())?;
     Ok(StaticPodManifest { pod, ignored })
 }
@@ -77,19 +83,23 @@ fn complete(tree: &mut Value, name: &str, uid: &str, node: &str, now: Timestamp)
     let metadata = &mut tree["metadata"];
     metadata["name"] = json!(name);
     metadata["uid"] = json!(uid);
+
     if metadata["namespace"].as_str().unwrap_or_default().is_empty() {
         metadata["namespace"] = json!("default");
     }
+
     metadata["annotations"][spec::HASH] = json!(uid);
     metadata["annotations"][spec::SOURCE] = json!("file");
     metadata["annotations"]["kubernetes.io/config.seen"] = json!(now.to_string());
     tree["spec"]["nodeName"] = json!(node);
     let any = json!({ "operator": "Exists", "effect": "NoExecute" });
+
     match tree["spec"]["tolerations"].as_array_mut() {
         Some(tolerations) if tolerations.contains(&any) => {}
         Some(tolerations) => tolerations.push(any),
         None => tree["spec"]["tolerations"] = json!([any]),
     }
+
     if let Some(object) = tree.as_object_mut() {
         object.remove("status");
     }
@@ -97,6 +107,7 @@ fn complete(tree: &mut Value, name: &str, uid: &str, node: &str, now: Timestamp)
 
 fn hash(tree: &Value, source: &Path, node: &str) -> String {
     let text = format!("{tree}\nhost:{node}\nfile:{}", source.display());
+
     Sha256::digest(text)
         .iter()
         .take(16)
@@ -113,20 +124,25 @@ fn reference(spec: &Value) -> Option<&'static str> {
         Value::Array(items) => !items.is_empty(),
         _ => false,
     };
+
     let named = [
         ("serviceAccountName", "serviceaccounts"),
         ("imagePullSecrets", "secrets"),
         ("resourceClaims", "resourceclaims"),
     ];
+
     if let Some((_, kind)) = named.into_iter().find(|(field, _)| is_given(&spec[field])) {
         return Some(kind);
     }
+
     let lists = ["initContainers", "containers"]
         .into_iter()
         .filter_map(|list| spec[list].as_array());
+
     let environments = lists
         .flatten()
         .flat_map(|container| [&container["env"], &container["envFrom"]]);
+
     environments.chain([&spec["volumes"]]).find_map(nested)
 }
 
@@ -135,10 +151,12 @@ fn nested(value: &Value) -> Option<&'static str> {
         Value::Array(items) => items.iter().find_map(nested),
         Value::Object(fields) => {
             let known = |name: &str| REFERENCES.iter().find(|(field, _)| *field == name);
+
             let own = fields
                 .iter()
                 .filter(|(_, value)| value.is_object())
                 .find_map(|(name, _)| known(name));
+
             own.map(|(_, kind)| *kind)
                 .or_else(|| fields.values().find_map(nested))
         }
@@ -158,6 +176,7 @@ pub(super) const API_RULES: PodRules = PodRules {
         let errors = kinds::strategy("", "v1", "pods")
             .expect("a built-in kind")
             .validate(pod);
+
         if errors.is_empty() {
             Ok(())
         } else {
@@ -172,6 +191,7 @@ mod tests {
 
     fn read(spec: &str) -> Result<StaticPodManifest, String> {
         let text = format!("apiVersion: v1\nkind: Pod\nmetadata: {{name: web}}\nspec: {spec}\n");
+
         super::read(
             API_RULES,
             text.as_bytes(),
@@ -186,29 +206,36 @@ mod tests {
         let pod = read("{containers: [{name: a, image: 'box:1'}]}")
             .expect("valid")
             .pod;
+
         assert_eq!(
             (spec::name(&pod), spec::namespace(&pod)),
             ("web-node-1", "default")
         );
+
         assert_eq!(spec::uid(&pod).len(), 32);
         assert_eq!(spec::annotation(&pod, spec::HASH), Some(spec::uid(&pod)));
         assert!(spec::is_static(&pod));
         let given = spec::spec(&pod);
         assert_eq!(given.restart_policy.as_deref(), Some("Always"));
         assert_eq!(given.termination_grace_period_seconds, Some(30));
+
         assert_eq!(
             given.containers[0].termination_message_path.as_deref(),
             Some("/dev/termination-log")
         );
+
         let tolerations = given.tolerations.as_deref().unwrap_or_default();
+
         assert!(
             tolerations
                 .iter()
                 .any(|toleration| toleration.effect.as_deref() == Some("NoExecute"))
         );
+
         let other = read("{containers: [{name: a, image: 'box:2'}]}")
             .expect("valid")
             .pod;
+
         assert_ne!(spec::uid(&pod), spec::uid(&other));
     }
 
@@ -218,28 +245,36 @@ mod tests {
             let found = read(spec).map(|manifest| manifest.ignored.join(", "));
             assert_eq!(found.unwrap_or_else(|error| error), expected, "{spec}");
         };
+
         check("{containers: []}", "invalid pod: spec.containers: Required value");
         let with = |fields: &str| format!("{{containers: [{{name: a, image: b}}], {fields}}}");
         check(&with("color: red"), "unknown field \"spec.color\"");
+
         check(
             &with("serviceAccountName: x"),
             "static pods may not reference serviceaccounts",
         );
+
         check(
             &with("volumes: [{name: v, secret: {secretName: x}}]"),
             "static pods may not reference secrets (via secret volumes)",
         );
+
         check(
             "{containers: [{name: a, image: b, envFrom: [{configMapRef: {name: x}}]}]}",
             "static pods may not reference configmaps",
         );
+
         check(
             &with("volumes: [{name: v, hostPath: {path: /secret}}], nodeSelector: {secret: x}"),
             "",
         );
+
         let text = b"apiVersion: apps/v1\nkind: Deployment\n";
+
         let refused =
             super::read(API_RULES, text, Path::new("/x"), "n", Timestamp::UNIX_EPOCH).expect_err("no pod");
+
         assert!(refused.contains("kind must be Pod"), "{refused}");
     }
 }

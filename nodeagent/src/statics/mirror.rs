@@ -89,46 +89,57 @@ fn plan(view: &MirrorView) -> Vec<MirrorAction> {
     if !view.is_known {
         return Vec::new();
     }
+
     // The successor of a pod that is ending waits for it.
     let is_first = |shown: &&StaticPod| {
         let same = |other: &StaticPod| {
             spec::name(&other.pod) == spec::name(&shown.pod)
                 && spec::namespace(&other.pod) == spec::namespace(&shown.pod)
         };
+
         shown.ends || !view.pods.iter().any(|other| other.ends && same(other))
     };
+
     let first: Vec<&StaticPod> = view.pods.iter().filter(is_first).collect();
+
     let is_right = |mirror: &MirrorPod| {
         let pod = first.iter().find(|shown| mirror.has_name_of(&shown.pod));
         !mirror.is_deleting && pod.is_some_and(|shown| spec::uid(&shown.pod) == mirror.of)
     };
+
     let wrong = view
         .mirrors
         .iter()
         .filter(|mirror| !is_right(mirror))
         .cloned()
         .map(MirrorAction::Delete);
+
     let is_missing = |shown: &&&StaticPod| {
         !shown.ends && !view.mirrors.iter().any(|mirror| mirror.has_name_of(&shown.pod))
     };
+
     let missing = first
         .iter()
         .filter(is_missing)
         .map(|shown| MirrorAction::Create(Arc::clone(&shown.pod)));
+
     wrong.chain(missing).collect()
 }
 
 /// Keeps the objects in the API up to date until `shutdown`.
 pub async fn run(shared: Arc<AgentContext>, views: SharedMirrorView, shutdown: CancellationToken) {
     let mut changes = views.0.subscribe();
+
     loop {
         let actions = plan(&changes.borrow_and_update());
         let is_done = actions.is_empty();
+
         for action in actions {
             if let Err(error) = request::within(request::LONG, execute(&shared, &action)).await {
                 tracing::debug!(%error, ?action, "failed to show a static pod in the API, retrying");
             }
         }
+
         tokio::select! {
             () = shutdown.cancelled() => return,
             changed = changes.changed() => if changed.is_err() { return },
@@ -140,12 +151,15 @@ pub async fn run(shared: Arc<AgentContext>, views: SharedMirrorView, shutdown: C
 async fn execute(shared: &AgentContext, action: &MirrorAction) -> Result<(), kube::Error> {
     let client = shared.objects.client();
     let pods = ResourceType::of::<Pod>();
+
     match action {
         MirrorAction::Create(pod) => {
             let node: Node = client
                 .get(&ResourceType::of::<Node>(), "", &shared.options.node_name)
                 .await?;
+
             let object = object(pod, &node).map_err(kube::Error::SerdeError)?;
+
             match client
                 .create(&pods, (spec::namespace(pod), "", ""), &object)
                 .await
@@ -160,6 +174,7 @@ async fn execute(shared: &AgentContext, action: &MirrorAction) -> Result<(), kub
                 grace_period_seconds: Some(0),
                 ..DeleteOptions::of(&mirror.uid)
             };
+
             match client
                 .delete(&pods, &mirror.namespace, &mirror.name, &options)
                 .await
@@ -175,6 +190,7 @@ async fn execute(shared: &AgentContext, action: &MirrorAction) -> Result<(), kub
 fn object(pod: &Pod, node: &Node) -> Result<Value, serde_json::Error> {
     let mut object = json_tree::to_value(pod)?;
     object["metadata"]["annotations"][spec::MIRROR] = json!(spec::uid(pod));
+
     object["metadata"]["ownerReferences"] = json!([{
         "apiVersion": "v1",
         "kind": "Node",
@@ -182,9 +198,11 @@ fn object(pod: &Pod, node: &Node) -> Result<Value, serde_json::Error> {
         "uid": node.metadata.uid,
         "controller": true,
     }]);
+
     if let Some(metadata) = object["metadata"].as_object_mut() {
         metadata.remove("uid");
     }
+
     Ok(object)
 }
 
@@ -201,20 +219,25 @@ mod tests {
             let pod: Pod = json_tree::from_value(json!({ "metadata": metadata })).expect("a pod");
             (pod, word.ends_with('!'))
         };
+
         let shown = pods.split_whitespace().map(parse).map(|(pod, ends)| StaticPod {
             pod: Arc::new(pod),
             ends,
         });
+
         let mirror = |(pod, is_deleting)| MirrorPod {
             is_deleting,
             ..MirrorPod::of(&pod)
         };
+
         let mirrors = mirrors.split_whitespace().map(parse).map(mirror).collect();
+
         let actions = plan(&MirrorView {
             is_known: true,
             pods: shown.collect(),
             mirrors,
         });
+
         let found: Vec<String> = actions
             .iter()
             .map(|action| match action {
@@ -222,6 +245,7 @@ mod tests {
                 MirrorAction::Delete(mirror) => format!("-{}", mirror.of),
             })
             .collect();
+
         assert_eq!(
             found.join(" "),
             expected,
@@ -236,6 +260,7 @@ mod tests {
         check("a:1", "a:1", "");
         check("a:1", "a:1!", "-1");
         check("", "a:1", "-1");
+
         // The object of a pod remains until the pod has ended.
         check("a:1!", "a:1", "");
         check("a:1! a:2", "a:1", "");

@@ -30,8 +30,10 @@ impl Files {
         let Some(path) = shared.options.kubelet.static_pod_path.clone() else {
             return Files(watch::channel(Some(Pods::new())).1, added);
         };
+
         let (sender, receiver) = watch::channel(None);
         let node = shared.options.node_name.clone();
+
         tokio::spawn(folder::follow(
             path,
             node,
@@ -39,6 +41,7 @@ impl Files {
             sender,
             shutdown.clone(),
         ));
+
         Files(receiver, added)
     }
 

@@ -120,12 +120,14 @@ const OF_CGROUP: [(&str, &str, &str, CadvisorMetricFn<CadvisorRow>); 18] = [
         seconds(row.cpu.total)
     }),
 ];
+
 const OF_DISK: [(&str, CadvisorMetricFn<DiskIoStats>); 4] = [
     ("fs_reads_bytes_total", |disk| some(disk.read_bytes)),
     ("fs_writes_bytes_total", |disk| some(disk.write_bytes)),
     ("fs_reads_total", |disk| some(disk.reads)),
     ("fs_writes_total", |disk| some(disk.writes)),
 ];
+
 /// Metrics of pods, and their columns in the table of the kernel.
 const OF_NETWORK: [(&str, usize); 8] = [
     ("network_receive_bytes_total", 0),
@@ -153,39 +155,49 @@ pub fn write(source: &UsageSource<'_>, out: &mut MetricsPage) {
     let snapshot = source.read(jiff::Timestamp::now());
     let mut rows = vec![row(source, &snapshot.machine, labels("", MACHINE, "", "", None))];
     let mut networks = Vec::new();
+
     for usage in &snapshot.pods {
         let Some(path) = &usage.total.path else { continue };
+
         rows.push(row(
             source,
             &usage.total,
             labels("", path, "", "", Some(usage.pod)),
         ));
+
         for (container, measured) in &usage.containers {
             let name = &container.name;
             let image = &container.image;
             let id = &container.id;
             let path = measured.path.as_deref().unwrap_or_default();
             let labels = labels(name, path, image, id, Some(usage.pod));
+
             let started = container
                 .started
                 .unwrap_or(container.created)
                 .as_duration()
                 .as_secs_f64();
+
             rows.push(CadvisorRow {
                 started: Some(started),
                 ..row(source, measured, labels)
             });
         }
+
         let sandbox = usage.observed.sandboxes.iter().find(|sandbox| sandbox.ready);
+
         if let Some(sandbox) = sandbox.filter(|_| !spec::host_network(usage.pod)) {
             let Some(path) = source.cgroups.container(usage.pod, &sandbox.id) else {
                 continue;
             };
+
             let labels = labels("", &path, "", &sandbox.id, Some(usage.pod));
+
             let traffic = source
                 .cgroups
                 .directory("pids", &path)
                 .map(|directory| network::of_cgroup(&directory));
+
             networks.extend(
                 traffic
                     .into_iter()
@@ -194,12 +206,14 @@ pub fn write(source: &UsageSource<'_>, out: &mut MetricsPage) {
             );
         }
     }
+
     write_rows(&rows, out);
     write_networks(&networks, out);
 }
 
 fn labels(container: &str, id: &str, image: &str, name: &str, pod: Option<&Pod>) -> String {
     let (namespace, pod) = pod.map_or(("", ""), |pod| (spec::namespace(pod), spec::name(pod)));
+
     format!(
         "container=\"{container}\",id=\"{id}\",image=\"{image}\",name=\"{name}\",namespace=\"{namespace}\",pod=\"{pod}\""
     )
@@ -209,6 +223,7 @@ fn row(source: &UsageSource<'_>, measured: &CgroupUsage, labels: String) -> Cadv
     let locate = |controller: &str| source.cgroups.directory(controller, measured.path.as_deref()?);
     let files = CgroupFiles(&locate);
     let (cpu_quota, cpu_period, cpu_shares) = files.cpu_limit();
+
     CadvisorRow {
         labels,
         cpu: measured.cpu.unwrap_or_default(),
@@ -229,16 +244,20 @@ fn write_rows(rows: &[CadvisorRow], out: &mut MetricsPage) {
         } else {
             ""
         };
+
         let name = format!("container_{name}");
         out.family(&name, kind, help);
+
         for row in rows {
             if let Some(value) = value(row) {
                 out.sample(&name, &format!("{first}{}", row.labels), value);
             }
         }
     }
+
     let name = "container_memory_failures_total";
     out.family(name, "counter", "Page faults.");
+
     for row in rows {
         for (kind, value) in [
             ("pgfault", row.memory.faults),
@@ -248,9 +267,11 @@ fn write_rows(rows: &[CadvisorRow], out: &mut MetricsPage) {
             out.sample(name, &labels, value);
         }
     }
+
     for (name, value) in OF_DISK {
         let name = format!("container_{name}");
         out.family(&name, "counter", "Reads and writes by disk.");
+
         for row in rows {
             for disk in &row.disks {
                 let labels = format!("device=\"{}\",{}", device_name(&disk.device), row.labels);
@@ -264,6 +285,7 @@ fn write_networks(networks: &[(String, InterfaceStats)], out: &mut MetricsPage) 
     for (name, column) in OF_NETWORK {
         let name = format!("container_{name}");
         out.family(&name, "counter", "Traffic of a pod.");
+
         for (labels, traffic) in networks {
             let labels = format!("interface=\"{}\",{labels}", traffic.interface);
             out.sample(&name, &labels, traffic.column(column));
@@ -294,6 +316,7 @@ mod tests {
         let pods = [pod()];
         let rates = CpuRates::default();
         let mut out = MetricsPage::default();
+
         write(
             &UsageSource {
                 cgroups: &fixture.cgroups,
@@ -302,7 +325,9 @@ mod tests {
             },
             &mut out,
         );
+
         let text = out.into_string();
+
         for name in OF_CGROUP.map(|(name, ..)| name) {
             assert_eq!(
                 text.matches(&format!("# TYPE container_{name} ")).count(),
@@ -310,6 +335,7 @@ mod tests {
                 "{name}"
             );
         }
+
         for name in OF_DISK
             .map(|(name, _)| name)
             .into_iter()
@@ -317,9 +343,11 @@ mod tests {
         {
             assert!(text.contains(&format!("# TYPE container_{name} ")), "{name}");
         }
+
         let pod = "namespace=\"shop\",pod=\"web\"";
         let of_container = format!("container=\"a\",id=\"{path}/id-a\",image=\"box:1\",name=\"id-a\",{pod}");
         let of_pod = format!("container=\"\",id=\"{path}\",image=\"\",name=\"\",{pod}");
+
         for line in [
             format!("container_cpu_usage_seconds_total{{cpu=\"total\",{of_container}}} 1.5\n"),
             format!("container_memory_working_set_bytes{{{of_container}}} 900\n"),

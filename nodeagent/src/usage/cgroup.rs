@@ -65,6 +65,7 @@ pub struct PsiStats {
 impl CgroupFiles<'_> {
     fn text(&self, controller: &str, file: &str) -> String {
         let path = (self.0)(controller).map(|directory| directory.join(file));
+
         path.and_then(|path| std::fs::read_to_string(path).ok())
             .unwrap_or_default()
     }
@@ -92,8 +93,10 @@ impl CgroupFiles<'_> {
         let of = |name: &str| field(&text, name);
         let periods = of("nr_periods").unwrap_or_default();
         let throttled = of("nr_throttled").unwrap_or_default();
+
         if let Some(total) = of("usage_usec") {
             let nanoseconds = |name: &str| of(name).unwrap_or_default() * 1000;
+
             return Some(CpuStats {
                 total: total * 1000,
                 user: nanoseconds("user_usec"),
@@ -103,6 +106,7 @@ impl CgroupFiles<'_> {
                 throttled_time: nanoseconds("throttled_usec"),
             });
         }
+
         Some(CpuStats {
             total: self.number("cpuacct", "cpuacct.usage")?,
             user: self.number("cpuacct", "cpuacct.usage_user").unwrap_or_default(),
@@ -119,6 +123,7 @@ impl CgroupFiles<'_> {
         let is_v2 = used.is_some();
         let used = used.or_else(|| self.number("memory", "memory.usage_in_bytes"))?;
         let text = self.text("memory", "memory.stat");
+
         // Version 1 has totals that include the cgroups below.
         let of = |v2: &str, v1: &str| {
             let value = if is_v2 {
@@ -126,9 +131,12 @@ impl CgroupFiles<'_> {
             } else {
                 field(&text, &format!("total_{v1}"))
             };
+
             value.unwrap_or_default()
         };
+
         let swap = self.number("memory", "memory.swap.current");
+
         Some(MemoryStats {
             used,
             working_set: used.saturating_sub(of("inactive_file", "inactive_file")),
@@ -147,21 +155,26 @@ impl CgroupFiles<'_> {
 
     pub fn disks(&self) -> Vec<DiskIoStats> {
         let mut disks: Vec<DiskIoStats> = self.text("io", "io.stat").lines().filter_map(disk_v2).collect();
+
         for (file, is_bytes) in [("io_service_bytes", true), ("io_serviced", false)] {
             let lines = self.text("blkio", &format!("blkio.throttle.{file}"));
+
             lines
                 .lines()
                 .for_each(|line| add_disk_v1(&mut disks, line, is_bytes));
         }
+
         disks
     }
 
     /// The CPU quota and its period in microseconds, and the CPU shares of version 1.
     pub fn cpu_limit(&self) -> (Option<u64>, Option<u64>, Option<u64>) {
         let max = self.text("cpu", "cpu.max");
+
         if let Some((quota, period)) = max.trim().split_once(' ') {
             return (quota.parse().ok(), period.parse().ok(), None);
         }
+
         (
             self.number("cpu", "cpu.cfs_quota_us"),
             self.number("cpu", "cpu.cfs_period_us"),
@@ -178,6 +191,7 @@ impl CgroupFiles<'_> {
     pub fn pressure(&self, resource: &str) -> Option<PsiStats> {
         let text = self.text(resource, &format!("{resource}.pressure"));
         let stall = |name: &str| text.lines().find_map(|line| stall(line.strip_prefix(name)?));
+
         Some(PsiStats {
             some: stall("some ")?,
             full: stall("full ").unwrap_or_default(),
@@ -190,6 +204,7 @@ pub fn field(text: &str, name: &str) -> Option<u64> {
     let line = text
         .lines()
         .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
+
     line.trim().parse().ok()
 }
 
@@ -199,8 +214,10 @@ fn stall(line: &str) -> Option<PsiLine> {
         line.split(' ')
             .find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
     };
+
     let average = |name: &str| value(name).and_then(|text| text.parse().ok()).unwrap_or_default();
     let total: u64 = value("total")?.parse().ok()?;
+
     Some(PsiLine {
         total: total * 1000,
         averages: ["avg10", "avg60", "avg300"].map(average),
@@ -210,12 +227,15 @@ fn stall(line: &str) -> Option<PsiLine> {
 /// Parses a line such as `8:0 rbytes=1 wbytes=2 rios=3 wios=4`.
 fn disk_v2(line: &str) -> Option<DiskIoStats> {
     let (device, rest) = line.split_once(' ')?;
+
     let value = |name: &str| {
         let found = rest
             .split_whitespace()
             .find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
+
         found.and_then(|text| text.parse().ok()).unwrap_or_default()
     };
+
     Some(DiskIoStats {
         device: device.to_owned(),
         read_bytes: value("rbytes"),
@@ -228,11 +248,13 @@ fn disk_v2(line: &str) -> Option<DiskIoStats> {
 /// Adds a line such as `8:0 Read 1`.
 fn add_disk_v1(disks: &mut Vec<DiskIoStats>, line: &str, is_bytes: bool) {
     let mut words = line.split_whitespace();
+
     let (Some(device), Some(what), Some(Ok(value))) =
         (words.next(), words.next(), words.next().map(str::parse::<u64>))
     else {
         return;
     };
+
     let at = disks
         .iter()
         .position(|disk| disk.device == device)
@@ -241,9 +263,12 @@ fn add_disk_v1(disks: &mut Vec<DiskIoStats>, line: &str, is_bytes: bool) {
                 device: device.to_owned(),
                 ..DiskIoStats::default()
             });
+
             disks.len() - 1
         });
+
     let disk = &mut disks[at];
+
     match (what, is_bytes) {
         ("Read", true) => disk.read_bytes = value,
         ("Write", true) => disk.write_bytes = value,
@@ -261,9 +286,11 @@ mod tests {
 
     fn read(files: &[(&str, &str)]) -> Read {
         let folder = tempfile::tempdir().expect("a temporary directory");
+
         for (name, text) in files {
             std::fs::write(folder.path().join(name), text).expect("written");
         }
+
         let locate = |_: &str| Some(folder.path().to_owned());
         let files = CgroupFiles(&locate);
         assert_eq!(files.cpu_time(), files.cpu().map(|cpu| cpu.total));
@@ -280,6 +307,7 @@ mod tests {
             throttled: 3,
             throttled_time: 2000,
         };
+
         let memory = MemoryStats {
             used: 1000,
             working_set: 900,
@@ -292,6 +320,7 @@ mod tests {
             limit: Some(4096),
             swap_limit: None,
         };
+
         let disk = DiskIoStats {
             device: "8:0".into(),
             read_bytes: 10,
@@ -299,7 +328,9 @@ mod tests {
             reads: 1,
             writes: 2,
         };
+
         let want = (Some(cpu), Some(memory), vec![disk]);
+
         let v2 = read(&[
             (
                 "cpu.stat",
@@ -318,7 +349,9 @@ mod tests {
                 "8:0 rbytes=10 wbytes=20 rios=1 wios=2 dbytes=0 dios=0\n",
             ),
         ]);
+
         assert_eq!(v2, want);
+
         let v1 = read(&[
             ("cpuacct.usage", "1500000000\n"),
             ("cpuacct.usage_user", "1000000000\n"),
@@ -337,22 +370,27 @@ mod tests {
             ),
             ("blkio.throttle.io_serviced", "8:0 Read 1\n8:0 Write 2\n"),
         ]);
+
         assert_eq!(v1, want);
+
         assert_eq!(
             read(&[]),
             (None, None, Vec::new()),
             "a container that ended in the meantime"
         );
+
         let unlimited = read(&[
             ("memory.usage_in_bytes", "1\n"),
             ("memory.limit_in_bytes", "9223372036854771712\n"),
         ]);
+
         assert_eq!(unlimited.1.expect("memory").limit, None);
     }
 
     #[test]
     fn pressure_has_percentages_and_a_total() {
         let line = "avg10=1.50 avg60=0.25 avg300=0.00 total=3";
+
         assert_eq!(
             stall(line),
             Some(PsiLine {
@@ -360,6 +398,7 @@ mod tests {
                 averages: [1.5, 0.25, 0.0]
             })
         );
+
         assert_eq!(stall(""), None);
     }
 }

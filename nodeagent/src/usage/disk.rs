@@ -54,6 +54,7 @@ impl DiskUsage {
 /// The file system that contains the path.
 pub fn file_system(path: &Path) -> Option<FsStats> {
     let stat = rustix::fs::statvfs(path).ok()?;
+
     Some(FsStats {
         capacity: stat.f_blocks * stat.f_frsize,
         available: stat.f_bavail * stat.f_frsize,
@@ -100,6 +101,7 @@ impl DiskUsageCache {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .get(path)?;
+
         (now.duration_since(at) < REPORT_KEPT).then_some(figures)
     }
 
@@ -107,6 +109,7 @@ impl DiskUsageCache {
     /// many files.
     pub fn of(&self, directory: &Path, now: Instant) -> Option<DiskUsage> {
         let is_recent = |at: Instant| now.duration_since(at) < KEPT;
+
         if let Some((at, size)) = self
             .counted
             .lock()
@@ -116,6 +119,7 @@ impl DiskUsageCache {
         {
             return *size;
         }
+
         let size = count(directory, FILES_MAX).ok();
         let mut known = self.counted.lock().unwrap_or_else(PoisonError::into_inner);
         known.retain(|_, (at, _)| is_recent(*at));
@@ -132,7 +136,9 @@ pub fn count(directory: &Path, files_max: u64) -> Result<DiskUsage, (DiskUsage, 
         device: None,
         files_max,
     };
+
     let walked = tree::walk(directory, &mut counter);
+
     walked
         .map(|()| counter.size)
         .map_err(|error| (counter.size, error))
@@ -148,13 +154,16 @@ impl WalkVisitor for DiskUsageCounter {
     fn enter(&mut self, found: &WalkEntry<'_>) -> io::Result<bool> {
         // In an overlay of two file systems, the files have other device numbers than their directories.
         let is_directory = rustix::fs::FileType::from_raw_mode(found.stat.st_mode).is_dir();
+
         if *self.device.get_or_insert(found.stat.st_dev) != found.stat.st_dev && is_directory {
             return Ok(false);
         }
+
         self.size = self.size.plus(DiskUsage {
             bytes: found.stat.st_blocks.unsigned_abs() * 512,
             inodes: 1,
         });
+
         if self.size.inodes > self.files_max {
             Err(io::Error::other("too many files"))
         } else {
@@ -177,13 +186,16 @@ mod tests {
         let first = sizes.of(folder.path(), now).expect("a size");
         assert!(first.inodes == 3 && first.bytes >= 5000, "{first:?}");
         std::fs::write(folder.path().join("c"), "").expect("written");
+
         assert_eq!(
             sizes.of(folder.path(), now + Duration::from_secs(59)),
             Some(first)
         );
+
         let later = sizes
             .of(folder.path(), now + Duration::from_secs(60))
             .expect("a size");
+
         assert_eq!(later.inodes, 4);
         assert_eq!(sizes.of(&folder.path().join("nope"), now), None);
     }

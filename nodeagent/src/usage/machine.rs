@@ -17,6 +17,7 @@ fn bytes(text: &str, name: &str) -> Option<u64> {
     let line = text
         .lines()
         .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
+
     line.trim()
         .trim_end_matches("kB")
         .trim()
@@ -54,6 +55,7 @@ pub fn cpu() -> Option<CpuStats> {
 fn parse_cpu(text: &str) -> Option<CpuStats> {
     /// The kernel reports these times in hundredths of a second on every architecture.
     const TICK: u64 = 10_000_000;
+
     let times: Vec<u64> = text
         .lines()
         .next()?
@@ -61,10 +63,13 @@ fn parse_cpu(text: &str) -> Option<CpuStats> {
         .split_whitespace()
         .flat_map(str::parse)
         .collect();
+
     let of = |columns: &[usize]| columns.iter().filter_map(|at| times.get(*at)).sum::<u64>() * TICK;
+
     // user, nice, system, idle, iowait, irq, softirq, steal
     let user = of(&[0, 1]);
     let system = of(&[2, 5, 6]);
+
     Some(CpuStats {
         total: user + system,
         user,
@@ -86,15 +91,19 @@ pub fn tasks() -> (Option<u64>, Option<u64>) {
         let text = std::fs::read_to_string(format!("/proc/sys/kernel/{name}")).ok()?;
         text.trim().parse::<u64>().ok()
     };
+
     let max = [number("pid_max"), number("threads-max")]
         .into_iter()
         .flatten()
         .min();
+
     let load = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
+
     let current = load
         .split_whitespace()
         .nth(3)
         .and_then(|tasks| tasks.split('/').nth(1)?.parse().ok());
+
     (max, current)
 }
 
@@ -108,15 +117,19 @@ mod tests {
             "MemTotal: 100 kB\nMemFree: 40 kB\nBuffers: 2 kB\nCached: 30 kB\nInactive(file): 10 kB\nAnonPages: 20 kB\n",
         )
         .expect("memory");
+
         assert_eq!(
             (memory.used, memory.working_set, memory.rss),
             (52 << 10, 42 << 10, 20 << 10)
         );
+
         let cpu = parse_cpu("cpu  10 1 5 900 50 2 3 7 0 0\ncpu0 1 1\n").expect("times");
+
         assert_eq!(
             (cpu.user, cpu.system, cpu.total),
             (110_000_000, 100_000_000, 210_000_000)
         );
+
         assert!(boot_time().is_some_and(|time| time < Timestamp::now()));
         let (max, current) = tasks();
         assert!(current.is_some() && current <= max, "{current:?} of {max:?}");

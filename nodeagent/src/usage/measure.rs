@@ -69,6 +69,7 @@ impl<'a> UsageSource<'a> {
         let mut machine = self.cgroup(Some(MACHINE.to_owned()));
         machine.cpu = machine.cpu.or_else(machine::cpu);
         machine.memory = machine.memory.or_else(machine::memory);
+
         let pods = self.running().map(|(pod, observed)| PodUsage {
             containers: observed
                 .running()
@@ -78,6 +79,7 @@ impl<'a> UsageSource<'a> {
             pod,
             observed,
         });
+
         UsageSample {
             at: now,
             machine,
@@ -90,19 +92,23 @@ impl<'a> UsageSource<'a> {
     pub fn cpu_times(&self) -> Vec<(String, u64)> {
         let mut paths = vec![MACHINE.to_owned()];
         paths.extend(self.cgroups.all());
+
         for (pod, observed) in self.running() {
             paths.extend(
                 observed
                     .running()
                     .filter_map(|container| self.cgroups.container(pod, &container.id)),
             );
+
             paths.extend(self.cgroups.pod(pod));
         }
+
         let read = |path: String| {
             let time = CgroupFiles(&|controller| self.cgroups.directory(controller, &path)).cpu_time();
             let time = time.or_else(|| machine::cpu().filter(|_| path == MACHINE).map(|cpu| cpu.total))?;
             Some((path, time))
         };
+
         paths.into_iter().filter_map(read).collect()
     }
 
@@ -117,11 +123,13 @@ impl<'a> UsageSource<'a> {
         let Some(path) = path else {
             return CgroupUsage::default();
         };
+
         let locate = |controller: &str| self.cgroups.directory(controller, &path);
         let files = CgroupFiles(&locate);
         let cpu = files.cpu();
         let memory = files.memory();
         let pressure = ["cpu", "memory", "io"].map(|resource| files.pressure(resource));
+
         CgroupUsage {
             cpu,
             memory,
@@ -141,6 +149,7 @@ mod tests {
     #[test]
     fn usage_is_read_where_the_driver_creates_cgroups() {
         let slice = "/kubepods.slice/kubepods-besteffort.slice/kubepods-besteffort-podu.slice";
+
         let cases = [
             (
                 CgroupDriver::Cgroupfs,
@@ -155,32 +164,44 @@ mod tests {
                 &*format!("{slice}/cri-containerd-id-a.scope"),
             ),
         ];
+
         for (driver, all, of_pod, of_container) in cases {
             let fixture = CgroupFixture::new(driver);
+
             for (path, cpu) in [(all, 3), (of_pod, 2), (of_container, 1)] {
                 fixture.add(path, cpu, 1000);
             }
+
             let pods = [pod()];
             let rates = CpuRates::default();
+
             let source = UsageSource {
                 cgroups: &fixture.cgroups,
                 pods: &pods,
                 rates: &rates,
             };
+
             let snapshot = source.read(Timestamp::UNIX_EPOCH);
+
             let [usage] = snapshot.pods.as_slice() else {
                 panic!("one pod")
             };
+
             let measured = [&snapshot.all, &usage.total, &usage.containers[0].1];
+
             let found =
                 measured.map(|measured| (measured.path.as_deref(), measured.cpu.map(|cpu| cpu.total)));
+
             let expected = [(all, 3000), (of_pod, 2000), (of_container, 1000)];
+
             assert_eq!(
                 found,
                 expected.map(|(path, cpu)| (Some(path), Some(cpu))),
                 "{driver:?}"
             );
+
             let times = source.cpu_times();
+
             for (path, cpu) in expected {
                 assert!(times.contains(&(path.to_owned(), cpu)), "{path} in {times:?}");
             }

@@ -54,16 +54,21 @@ pub mod fixture {
             let folder = self.mount.path().join(path.trim_start_matches('/'));
             std::fs::create_dir_all(&folder).expect("created");
             let write = |name: &str, text: String| std::fs::write(folder.join(name), text).expect("written");
+
             write(
                 "cpu.stat",
                 format!("usage_usec {cpu}\nuser_usec 1\nsystem_usec 2\n"),
             );
+
             write("memory.current", format!("{memory}\n"));
+
             write(
                 "memory.stat",
                 "anon 300\nfile 200\ninactive_file 100\npgfault 7\npgmajfault 1\n".into(),
             );
+
             write("memory.max", "4096\n".into());
+
             write(
                 "cpu.pressure",
                 "some avg10=1.50 avg60=0.00 avg300=0.00 total=3\n".into(),
@@ -75,7 +80,9 @@ pub mod fixture {
     pub fn pod() -> (Arc<Pod>, Arc<RuntimePod>) {
         let pod = json!({"metadata": {"name": "web", "namespace": "shop", "uid": "u"},
             "spec": {"containers": [{"name": "a"}, {"name": "b"}]}});
+
         let time = "2026-07-01T10:00:00Z".parse().expect("a time");
+
         let container = |name: &str, state| ObservedContainer {
             id: format!("id-{name}"),
             name: name.to_owned(),
@@ -95,6 +102,7 @@ pub mod fixture {
             log_path: String::new(),
             has_recursive_mounts: false,
         };
+
         let sandbox = ObservedSandbox {
             id: "s".into(),
             attempt: 0,
@@ -102,11 +110,14 @@ pub mod fixture {
             created: time,
             ips: Vec::new(),
         };
+
         let containers = vec![
             container("a", RuntimeContainerState::Running),
             container("b", RuntimeContainerState::Exited),
         ];
+
         let pod = json_tree::from_value(pod).expect("a pod");
+
         (
             Arc::new(pod),
             Arc::new(RuntimePod {

@@ -45,6 +45,7 @@ impl MountStatsCache {
             let (sender, ended) = mpsc::channel::<()>();
             let mounted = self.clone();
             let own = path.to_owned();
+
             // The process would wait for a thread of the runtime when it stops.
             let thread = std::thread::Builder::new()
                 .name("statfs".to_owned())
@@ -53,11 +54,14 @@ impl MountStatsCache {
                     mounted.end(own, figures);
                     drop(sender);
                 });
+
             if thread.is_err() {
                 self.end(path.to_owned(), None);
             }
+
             let _ = ended.recv_timeout(limit);
         }
+
         self.readings().get(path)?.recent(now)
     }
 
@@ -70,6 +74,7 @@ impl MountStatsCache {
 
     fn end(&self, path: PathBuf, figures: Option<FsStats>) {
         let last = figures.map(|figures| (Instant::now(), figures));
+
         self.readings().insert(
             path,
             MountReading {
@@ -104,34 +109,42 @@ mod tests {
         let now = Instant::now();
         let dead = Path::new("/dead");
         let other = Path::new("/other");
+
         let figures = |used: u64| {
             Some(FsStats {
                 used,
                 ..FsStats::default()
             })
         };
+
         assert_eq!(mounted.ask(dead, now, PATIENT, move |_| figures(1)), figures(1));
 
         let (answer, answered) = mpsc::channel::<Option<FsStats>>();
+
         assert_eq!(
             mounted.ask(dead, now, Duration::ZERO, move |_| answered.recv().ok().flatten()),
             figures(1)
         );
+
         assert_eq!(
             mounted.ask(dead, now, PATIENT, move |_| figures(2)),
             figures(1),
             "asked twice"
         );
+
         assert_eq!(mounted.ask(other, now, PATIENT, move |_| figures(3)), figures(3));
+
         assert_eq!(
             mounted.ask(dead, Instant::now() + KEPT, PATIENT, move |_| figures(4)),
             None
         );
 
         answer.send(figures(5)).expect("the thread waits");
+
         while mounted.readings()[dead].is_pending {
             std::thread::yield_now();
         }
+
         assert_eq!(mounted.ask(dead, now, PATIENT, move |_| figures(6)), figures(6));
     }
 }

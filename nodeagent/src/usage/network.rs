@@ -18,6 +18,7 @@ impl InterfaceStats {
 /// The traffic in the network of the first process of a cgroup.
 pub fn of_cgroup(directory: &Path) -> Vec<InterfaceStats> {
     let processes = std::fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default();
+
     processes
         .lines()
         .next()
@@ -42,10 +43,12 @@ fn of_table(path: &str) -> Vec<InterfaceStats> {
 fn traffic(line: &str) -> Option<InterfaceStats> {
     let (interface, columns) = line.split_once(':')?;
     let interface = interface.trim().to_owned();
+
     let columns = columns
         .split_whitespace()
         .map(|column| column.parse().unwrap_or_default())
         .collect();
+
     (interface != "lo").then_some(InterfaceStats { interface, columns })
 }
 

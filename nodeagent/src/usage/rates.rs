@@ -21,9 +21,11 @@ impl RecentUsageRequests {
     /// Notes a request. Returns how long it has to wait between two readings, unless earlier requests have caused them.
     pub fn note(&self, now: Instant) -> Option<Duration> {
         let mut requests = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+
         let first = requests
             .filter(|(_, last)| now - *last < DEMAND_LASTS)
             .map_or(now, |(first, _)| first);
+
         *requests = Some((first, now));
         (now - first < 2 * WINDOW_MIN).then_some(WINDOW_MIN)
     }
@@ -49,14 +51,18 @@ impl CpuRates {
     /// Replaces the readings. `times` has the path and the CPU time of every cgroup.
     pub fn update(&self, times: impl IntoIterator<Item = (String, u64)>, now: Instant) {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+
         let next = times.into_iter().map(|(path, total)| {
             let before = known.get(&path);
+
             if let Some(before) = before.filter(|before| now - before.at < WINDOW_MIN / 2) {
                 return (path, *before);
             }
+
             let rate = before.and_then(|before| rate(before, total, now));
             (path, CpuReading { at: now, total, rate })
         });
+
         *known = next.collect();
     }
 
@@ -84,10 +90,12 @@ mod tests {
     fn a_rate_needs_two_readings() {
         let rates = CpuRates::default();
         let start = Instant::now();
+
         let read = |seconds, times: &[(&str, u64)]| {
             let times = times.iter().map(|(path, total)| ((*path).to_owned(), *total));
             rates.update(times, start + Duration::from_secs(seconds));
         };
+
         read(0, &[("/a", 5_000_000_000), ("/b", 1)]);
         assert_eq!(rates.of("/a"), None);
         read(10, &[("/a", 10_000_000_000)]);
@@ -102,10 +110,12 @@ mod tests {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         assert!(!demand.lasts(start));
+
         assert_eq!(
             [0, 0, 15, 600, 1200].map(|seconds| demand.note(at(seconds)).is_some()),
             [true, true, false, false, true]
         );
+
         assert_eq!(
             [1799, 1800].map(|seconds| demand.lasts(at(seconds))),
             [true, false]

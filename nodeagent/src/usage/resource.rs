@@ -111,6 +111,7 @@ pub fn write(snapshot: &UsageSample<'_>, out: &mut MetricsPage) {
         .iter()
         .map(|usage| (labels(usage.pod), &usage.total))
         .collect();
+
     let of_containers: Vec<(String, &CgroupUsage, &ObservedContainer)> = snapshot
         .pods
         .iter()
@@ -128,15 +129,19 @@ pub fn write(snapshot: &UsageSample<'_>, out: &mut MetricsPage) {
             )
         })
         .collect();
+
     let time = snapshot.at.as_millisecond();
+
     for (prefix, name, kind, help, value) in METRICS {
         let name = format!("{prefix}_{name}");
         out.family(&name, kind, help);
+
         let mut sample = |labels: &str, usage: &CgroupUsage| {
             if let Some(value) = value(usage) {
                 out.sample(&name, labels, format_args!("{value} {time}"));
             }
         };
+
         match prefix {
             "container" => of_containers
                 .iter()
@@ -145,17 +150,22 @@ pub fn write(snapshot: &UsageSample<'_>, out: &mut MetricsPage) {
             _ => sample("", &snapshot.machine),
         }
     }
+
     let name = "container_start_time_seconds";
+
     out.family(
         name,
         "gauge",
         "Time at which a container started, in seconds since 1970.",
     );
+
     for (labels, _, container) in &of_containers {
         let started = container.started.unwrap_or(container.created);
         out.sample(name, labels, started.as_duration().as_secs_f64());
     }
+
     let failed = u8::from(snapshot.machine.cpu.is_none());
+
     for name in ["resource_scrape_error", "scrape_error"] {
         out.family(name, "gauge", "1 if the usage could not be read.");
         out.sample(name, "", failed);
@@ -187,17 +197,22 @@ mod tests {
         fixture.add("/kubepods/besteffort/podu/id-a", 1_500_000, 1000);
         let pods = [pod()];
         let rates = CpuRates::default();
+
         let source = UsageSource {
             cgroups: &fixture.cgroups,
             pods: &pods,
             rates: &rates,
         };
+
         let mut out = MetricsPage::default();
+
         write(
             &source.read("2026-07-01T10:00:01Z".parse().expect("a time")),
             &mut out,
         );
+
         let text = out.into_string();
+
         for line in [
             "node_cpu_usage_seconds_total 9 1782900001000\n",
             "node_memory_working_set_bytes 2900 1782900001000\n",
@@ -210,6 +225,7 @@ mod tests {
         ] {
             assert!(text.contains(line), "{line} in {text}");
         }
+
         assert!(!text.contains("container=\"b\""), "b has ended");
     }
 }

@@ -65,6 +65,7 @@ impl VolumeCommandExecutor {
     pub fn new(shared: Arc<AgentContext>, pods: PodTable, stop: CancellationToken) -> Self {
         let [all, backups, restores, senders, receivers] =
             [ORDERS_MAX, WORKERS_MAX, WORKERS_MAX, WORKERS_MAX, RECEIVERS_MAX].map(Semaphore::new);
+
         VolumeCommandExecutor {
             shared,
             pods,
@@ -83,22 +84,29 @@ impl VolumeCommandExecutor {
         let work = |order: VolumeCommand, mut link: CommandStream| async move {
             let lost = link.lost.clone();
             let mut pause = None;
+
             let result = lost
                 .run_until_cancelled(Box::pin(self.execute(order, &mut link, &mut pause)))
                 .await;
+
             // The `VolumeWorker` has ended. The server learns the result when the pods have continued and their hooks have run.
             let report = match &mut pause {
                 Some(pause) => pause.end().await.map(Some),
                 None => Ok(None),
             };
+
             let mut outcome = result.unwrap_or(Err(VolumeCommandError::Lost))?;
+
             if let Some(report) = report? {
                 outcome.pause_ms =
                     u64::try_from(report.frozen_for.as_micros().div_ceil(1000)).unwrap_or(u64::MAX);
+
                 outcome.warnings.extend(report.warnings);
             }
+
             Ok(outcome)
         };
+
         stream::serve(stream, self.stop.child_token(), work).await;
     }
 
@@ -112,16 +120,20 @@ impl VolumeCommandExecutor {
             limit: ORDERS_MAX,
             what: "orders",
         })?;
+
         let places = places(&order)?;
+
         let subject = PauseTarget {
             shared: Arc::clone(&self.shared),
             pods: self.pods.clone(),
             places,
         };
+
         match order {
             VolumeCommand::Backup(sources) => {
                 let _turn = self.turn_to_back_up(&subject).await;
                 let _guards = self.exclude(&subject).await;
+
                 self.back_up(link, sources, pause.insert(VolumePause::new(subject).await?))
                     .await
             }
@@ -132,6 +144,7 @@ impl VolumeCommandExecutor {
             } => {
                 let _turn = turn(&self.restores).await;
                 let _guards = self.exclude(&subject).await;
+
                 self.fill(link, &subject, &target, |files| WorkerJob::Restore {
                     files,
                     key,
@@ -142,14 +155,17 @@ impl VolumeCommandExecutor {
             VolumeCommand::Send { place, stillness } => {
                 let turn = turn(&self.senders).await;
                 let opened = self.open(&place).await?;
+
                 let job = |source| WorkerJob::Send {
                     source,
                     scratch: scratch(&opened),
                     stillness,
                 };
+
                 if stillness == QuiesceMode::Stopped {
                     return work(link, &job(source(&opened, None)), PauseOwner::Server(Some(turn))).await;
                 }
+
                 let pause = pause.insert(VolumePause::new(subject).await?);
                 work(link, &job(source(&opened, Some(pause))), PauseOwner::Node(pause)).await
             }
@@ -157,21 +173,26 @@ impl VolumeCommandExecutor {
                 let _turn = turn(&self.senders).await;
                 let _guards = self.exclude(&subject).await;
                 let opened = self.open_kept(&subject, &place, changed).await?;
+
                 let job = WorkerJob::Send {
                     source: source(&opened, None),
                     scratch: scratch(&opened),
                     stillness: QuiesceMode::Paused,
                 };
+
                 let sent = work(
                     link,
                     &job,
                     PauseOwner::Node(pause.insert(VolumePause::new(subject).await?)),
                 )
                 .await;
+
                 drop(opened);
+
                 if let Err(error) = datasets::lock(&self.shared, &place).await.give_back().await {
                     tracing::debug!(%error, "failed to set kept data aside again, which the sweep repeats");
                 }
+
                 sent
             }
             VolumeCommand::LastChange(place) => self.last_change(place).await,
@@ -180,8 +201,10 @@ impl VolumeCommandExecutor {
                     limit: RECEIVERS_MAX,
                     what: "incoming volumes",
                 };
+
                 let _turn = self.receivers.try_acquire().map_err(|_| busy)?;
                 let _guards = self.exclude(&subject).await;
+
                 self.fill(link, &subject, &target, |files| WorkerJob::Receive { files })
                     .await
             }
@@ -192,10 +215,12 @@ impl VolumeCommandExecutor {
             VolumeCommand::Retire(place) => {
                 let _guards = self.exclude(&subject).await;
                 self.unneeded(&subject, &place).await?.retire().await?;
+
                 // An undo may follow at once. The periodic report repeats this.
                 if let Err(error) = datasets::deleted::report(&self.shared).await {
                     tracing::debug!(%error, "failed to report retired data");
                 }
+
                 Ok(VolumeCommandOutcome::default())
             }
             VolumeCommand::Discard(place) => {
@@ -212,6 +237,7 @@ impl VolumeCommandExecutor {
             .iter()
             .map(|place| datasets::used_bytes(&self.shared, place))
             .sum();
+
         tokio::select! {
             biased;
             turn = turn(&self.backups) => turn,
@@ -222,6 +248,7 @@ impl VolumeCommandExecutor {
     async fn last_change(&self, place: Dataset) -> Result<VolumeCommandOutcome, VolumeCommandError> {
         let opened = datasets::lock(&self.shared, &place).await.open().await?;
         let opened = opened.ok_or(VolumeCommandError::Missing { volume: place.volume })?;
+
         Ok(VolumeCommandOutcome {
             last_change: datasets::last_change(opened).await,
             ..VolumeCommandOutcome::default()
@@ -231,6 +258,7 @@ impl VolumeCommandExecutor {
     /// Waits for the other orders that back up, fill or remove the same data, such as an attempt whose server is gone.
     async fn exclude(&self, subject: &PauseTarget) -> Vec<KeyedGuard> {
         let mut guards = Vec::new();
+
         for place in &subject.places {
             guards.push(
                 self.shared
@@ -239,6 +267,7 @@ impl VolumeCommandExecutor {
                     .await,
             );
         }
+
         guards
     }
 
@@ -250,21 +279,27 @@ impl VolumeCommandExecutor {
     ) -> Result<VolumeCommandOutcome, VolumeCommandError> {
         let mut volumes = Vec::new();
         let mut all = Vec::new();
+
         for BackupSource { place, key, tags } in sources {
             let opened = self.open(&place).await?;
+
             volumes.push(BackupVolume {
                 source: source(&opened, Some(pause)),
                 key,
                 tags,
             });
+
             all.push(opened);
         }
+
         let scratch = scratch(all.first().ok_or(VolumeCommandError::InvalidVolumes)?);
+
         let job = WorkerJob::Backup {
             volumes,
             scratch,
             host: self.shared.options.node_name.clone(),
         };
+
         work(link, &job, PauseOwner::Node(pause)).await
     }
 
@@ -277,56 +312,70 @@ impl VolumeCommandExecutor {
         job: impl FnOnce(PathBuf) -> WorkerJob,
     ) -> Result<VolumeCommandOutcome, VolumeCommandError> {
         let lock = self.unneeded(subject, &target.place).await?;
+
         let opened = lock
             .create(target.bytes, target.file_system.as_deref(), true)
             .await?;
+
         drop(lock);
         let job = job(opened.files.clone());
+
         let filled = tokio::select! {
             outcome = work(link, &job, PauseOwner::Server(None)) => Ok(outcome?),
             error = datasets::overflow(&self.shared, &target.place, target.bytes) => Err(error),
         };
+
         let outcome = match filled {
             Ok(outcome) => outcome,
             Err(error) => {
                 drop(opened);
+
                 // The disk needs the space now. The sweep repeats a removal that fails.
                 let _ = datasets::lock(&self.shared, &target.place).await.discard().await;
                 return Err(error.into());
             }
         };
+
         datasets::lock(&self.shared, &target.place)
             .await
             .complete(opened)
             .await?;
+
         Ok(outcome)
     }
 
     /// Opens the `Dataset` that a volume names. A volume that no pod has used yet gets an empty one.
     async fn open(&self, place: &Dataset) -> Result<OpenDataset, VolumeCommandError> {
         let lock = datasets::lock(&self.shared, place).await;
+
         let volume = self
             .shared
             .objects
             .required(&ResourceType::of::<PersistentVolume>(), "", &place.volume)
             .await?;
+
         if Dataset::of(&volume).as_ref() != Some(place) {
             return Err(VolumeCommandError::NotNamed {
                 directory: place.directory(),
             });
         }
+
         // A `Dataset` that came back now would not be set aside again, and an undelete would not find it.
         if directories::is_released(&volume, &self.shared.options.node_name) {
             return Err(VolumeCommandError::Deleted {
                 volume: place.volume.clone(),
             });
         }
+
         volumes::check_node(&self.shared, &volume["spec"]).await?;
+
         if let Some(opened) = lock.open().await? {
             return Ok(opened);
         }
+
         // This brings back the data of an undeleted volume, and fails if the volume has lost its data.
         lock.open_for_pod(&volume, None).await?;
+
         lock.open().await?.ok_or_else(|| VolumeCommandError::Missing {
             volume: place.volume.clone(),
         })
@@ -340,10 +389,12 @@ impl VolumeCommandExecutor {
         changed: Option<Timestamp>,
     ) -> Result<OpenDataset, VolumeCommandError> {
         let lock = self.unneeded(subject, place).await?;
+
         let opened = match changed {
             Some(changed) => lock.open_kept(changed).await?,
             None => lock.open().await?,
         };
+
         opened.ok_or_else(|| VolumeCommandError::NotKept {
             directory: place.directory(),
         })
@@ -360,6 +411,7 @@ impl VolumeCommandExecutor {
         let directory = place.directory();
         let client = self.shared.objects.client();
         let volumes = ResourceType::of::<PersistentVolume>();
+
         match within(SHORT, client.get::<Value>(&volumes, "", &place.volume)).await {
             Ok(volume) if Dataset::of(&volume).as_ref() == Some(place) => {
                 return Err(VolumeCommandError::Named { directory });
@@ -372,6 +424,7 @@ impl VolumeCommandExecutor {
             }
             _ => {}
         }
+
         match subject.uids().await?.pop_first() {
             Some(uid) => Err(VolumeCommandError::InUse { directory, uid }),
             None => Ok(lock),
@@ -381,12 +434,14 @@ impl VolumeCommandExecutor {
     /// Waits until no pod has the `Dataset`, and no container of a pod that had it runs.
     async fn await_idle(&self, subject: &PauseTarget, place: &Dataset) -> Result<(), VolumeCommandError> {
         let mut seen = BTreeSet::new();
+
         loop {
             let lock = datasets::lock(&self.shared, place).await;
             let uids = subject.uids().await?;
             let is_released = uids.is_empty() && !lock.is_used_by_pods().await?;
             drop(lock);
             seen.extend(uids);
+
             if is_released
                 && !hooks::running(&self.shared)
                     .await?
@@ -395,6 +450,7 @@ impl VolumeCommandExecutor {
             {
                 return Ok(());
             }
+
             tokio::time::sleep(IDLE_POLL).await;
         }
     }
@@ -414,13 +470,16 @@ fn places(order: &VolumeCommand) -> Result<Vec<Dataset>, VolumeCommandError> {
             vec![place.clone()]
         }
     };
+
     if let Some(place) = places.iter().find(|place| !place.is_valid()) {
         return Err(VolumeCommandError::InvalidPlace {
             directory: place.directory(),
         });
     }
+
     places.sort();
     let is_repeated = places.windows(2).any(|pair| pair[0].volume == pair[1].volume);
+
     if places.is_empty() || is_repeated {
         Err(VolumeCommandError::InvalidVolumes)
     } else {
@@ -438,6 +497,7 @@ fn source(opened: &OpenDataset, pause: Option<&VolumePause>) -> SourceVolume {
         .scratch
         .clone()
         .filter(|_| !pause.is_some_and(VolumePause::expects_hook));
+
     SourceVolume {
         files: opened.files.clone(),
         reflinks,
@@ -464,6 +524,7 @@ async fn work(
     } = VolumeWorker::spawn(job)
         .await
         .map_err(VolumeCommandError::Spawn)?;
+
     match relay::run(link, (&mut input, &mut output), holder).await? {
         Some(outcome) => Ok(outcome),
         None => Err(VolumeCommandError::Worker(process.failure().await)),

@@ -54,19 +54,25 @@ impl BackupHook {
             spec::annotation(pod, &format!("{phase}hook.backup.velero.io/{key}"))
                 .filter(|text| !text.is_empty())
         };
+
         let text = value("command")?;
+
         let words = Some(text)
             .filter(|text| text.starts_with('['))
             .and_then(|text| serde_json::from_str(text).ok());
+
         let first = spec::main_containers(pod)
             .first()
             .map(|container| container.name.as_str());
+
         let timeout = match value("timeout").and_then(|text| values::duration::parse(text).ok()) {
             Some(given) if !given.is_zero() => Duration::try_from(given).unwrap_or(TIMEOUT_MAX),
             _ => TIMEOUT,
         };
+
         // The runtime counts whole seconds, and takes zero for no limit.
         let seconds = timeout.as_secs() + u64::from(timeout.subsec_nanos() > 0);
+
         Some(BackupHook {
             container: value("container").or(first).unwrap_or_default().to_owned(),
             command: words.unwrap_or_else(|| vec![text.to_owned()]),
@@ -79,9 +85,11 @@ impl BackupHook {
     pub(super) async fn run(&self, shared: &AgentContext, running: &RunningContainers) -> Result<(), String> {
         let id = running.get(&self.container);
         let id = id.ok_or_else(|| format!("no container with the name {:?} is running", self.container))?;
+
         if self.command.is_empty() {
             return Err("its command is empty".to_owned());
         }
+
         match shared
             .runtime
             .exec(id.clone(), self.command.clone(), self.timeout)
@@ -94,7 +102,9 @@ impl BackupHook {
                 } else {
                     output.stderr
                 };
+
                 let end = String::from_utf8_lossy(&printed[printed.len().saturating_sub(OUTPUT_MAX)..]);
+
                 Err(format!(
                     "its command exited with {} and printed {:?}",
                     output.exit_code,
@@ -118,15 +128,19 @@ pub(super) async fn running(
         .runtime
         .inventory((NODE_LABEL.to_owned(), shared.options.node_name.clone()))
         .await;
+
     let mut pods: BTreeMap<String, RunningContainers> = BTreeMap::new();
+
     for container in inventory.map_err(VolumeCommandError::Containers)?.containers {
         let label = |key: &str| container.labels.get(key).cloned().unwrap_or_default();
+
         if container.state == ContainerState::ContainerRunning as i32 {
             pods.entry(label(labels::POD_UID))
                 .or_default()
                 .insert(label(labels::CONTAINER_NAME), container.id.clone());
         }
     }
+
     Ok(pods)
 }
 
@@ -138,11 +152,14 @@ mod tests {
 
     fn pre(phase: &str, fields: &[(&str, &str)]) -> String {
         let mut pod = json!({ "spec": { "containers": [{ "name": "first" }, { "name": "second" }] } });
+
         for (key, value) in fields {
             pod["metadata"]["annotations"][format!("{phase}hook.backup.velero.io/{key}")] =
                 Value::from(*value);
         }
+
         let hook = BackupHook::pre(&json_tree::from_value(pod).expect("a pod"));
+
         hook.map(|hook| {
             format!(
                 "{} {:?} {:?} {}",
@@ -160,10 +177,12 @@ mod tests {
             ("on-error", "Fail"),
             ("timeout", "1m"),
         ];
+
         assert_eq!(
             [pre("pre.", &all), pre("", &all)],
             [r#"second ["a", "b"] 60s true"#; 2]
         );
+
         assert_eq!(
             [
                 pre("post.", &all),
@@ -172,13 +191,17 @@ mod tests {
             ],
             [""; 3]
         );
+
         assert_eq!(
             pre("pre.", &[("command", "a b"), ("on-error", "fail")]),
             r#"first ["a b"] 30s false"#
         );
+
         assert_eq!(pre("pre.", &[("command", "[a")]), r#"first ["[a"] 30s false"#);
+
         for (given, seconds) in [("5", 30), ("0s", 30), ("10ms", 1), ("99h", 600), ("-1s", 600)] {
             let expected = format!(r#"first ["a"] {seconds}s false"#);
+
             assert_eq!(
                 pre("pre.", &[("command", "a"), ("timeout", given)]),
                 expected,

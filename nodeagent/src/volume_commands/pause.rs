@@ -37,6 +37,7 @@ const FREEZE_AFTER_HOOK_MAX: Duration = Duration::from_secs(2);
 const FREEZE_POLL: Duration = Duration::from_millis(2);
 /// The time by which the limit of the agent exceeds that of the `Worker`, and the limit of the shell that of the agent.
 const MARGIN: Duration = Duration::from_secs(5);
+
 /// Waits for the end of its input, at most for `$1` seconds, and writes `$2` to the files that follow. It ignores the signals
 /// with which a service manager ends the remaining processes of a service.
 const WATCHDOG: &str = r#"trap '' HUP INT TERM
@@ -93,15 +94,18 @@ impl PauseTarget {
     pub(super) async fn uids(&self) -> Result<BTreeSet<String>, VolumeCommandError> {
         let shared = Arc::clone(&self.shared);
         let places = self.places.clone();
+
         let search = move || {
             places
                 .iter()
                 .map(|place| volumes::pods_with(&shared, place))
                 .collect::<std::io::Result<Vec<_>>>()
         };
+
         let found = tokio::task::spawn_blocking(search)
             .await?
             .map_err(VolumeCommandError::Pods)?;
+
         Ok(found.into_iter().flatten().collect())
     }
 }
@@ -110,13 +114,16 @@ impl VolumePause {
     /// Prepares a pause. Nothing happens to the pods yet.
     pub(super) async fn new(subject: PauseTarget) -> Result<VolumePause, VolumeCommandError> {
         subject.pods.listed().await;
+
         let has_hook = |uid: &String| {
             subject
                 .pods
                 .get(uid)
                 .is_some_and(|pod| BackupHook::pre(&pod).is_some())
         };
+
         let expects_hook = subject.uids().await?.iter().any(has_hook);
+
         Ok(VolumePause {
             subject,
             expects_hook,
@@ -132,12 +139,14 @@ impl VolumePause {
     /// Returns when the pods are frozen.
     pub(super) async fn begin(&mut self) -> Result<(), VolumeCommandError> {
         let (held, is_held) = oneshot::channel();
+
         self.task = Some(tokio::spawn(run(
             self.subject.clone(),
             self.expects_hook,
             held,
             self.released.clone(),
         )));
+
         match is_held.await {
             Ok(()) => Ok(()),
             Err(_) => self.end().await.and(Err(VolumeCommandError::Lost)),
@@ -152,9 +161,11 @@ impl VolumePause {
     /// Lets the pods continue, and waits for their post hooks. Fails unless they were frozen until their release.
     pub(super) async fn end(&mut self) -> Result<PauseReport, VolumeCommandError> {
         self.release();
+
         let Some(task) = &mut self.task else {
             return Ok(PauseReport::default());
         };
+
         let result = task.await;
         self.task = None;
         result?
@@ -180,21 +191,27 @@ pub fn recover(shared: &AgentContext) -> impl Future<Output = ()> {
             thaw(&pod_dir.file_name().to_string_lossy(), &freezer);
         }
     }
+
     let due = shared.state.all::<BackupHook>("").unwrap_or_default();
+
     let is_affected = |place: &Dataset| {
         due.iter()
             .any(|(uid, _)| volumes::pods_with(shared, place).is_ok_and(|uids| uids.contains(uid)))
     };
+
     let places = datasets::list()
         .unwrap_or_default()
         .into_iter()
         .map(|copy| copy.place);
+
     let images: Vec<FreezableMount> = places
         .filter(is_affected)
         .filter_map(|place| FreezableMount::of(&place))
         .collect();
+
     let complete = move |(uid, _): (String, BackupHook)| async move {
         let _guard = shared.pauses.lock(&uid).await;
+
         // A new pause may have come first, and has run the hook.
         if let Ok(Some(hook)) = shared.state.get::<BackupHook>(&uid)
             && let Err(error) = run_post(shared, &uid, &hook).await
@@ -202,6 +219,7 @@ pub fn recover(shared: &AgentContext) -> impl Future<Output = ()> {
             tracing::warn!(uid, error, "failed to run the post hook of an interrupted backup");
         }
     };
+
     async move {
         join_all(due.into_iter().map(complete)).await;
         join_all(images.into_iter().map(FreezableMount::thaw)).await;
@@ -217,22 +235,27 @@ async fn run(
     let shared = subject.shared.as_ref();
     let mut members = Vec::new();
     let mut report = PauseReport::default();
+
     let images: Vec<FreezableMount> = subject
         .places
         .iter()
         .filter(|_| expects_hook)
         .filter_map(FreezableMount::of)
         .collect();
+
     let preparing = async {
         // No further pod gets the volumes while these are held.
         let mut locks = Vec::new();
+
         for place in &subject.places {
             locks.push(datasets::lock(shared, place).await);
         }
+
         for uid in subject.uids().await? {
             let _guard = shared.pauses.lock(&uid).await;
             let pod = subject.pods.get(&uid);
             let freezer = shared.cgroups.freezer(&uid);
+
             members.push(PausedPod {
                 uid,
                 pod,
@@ -242,28 +265,34 @@ async fn run(
                 _guard,
             });
         }
+
         prepare(shared, &mut members, expects_hook, &mut report.warnings)
             .await
             .map(|()| locks)
     };
+
     let result = match released.run_until_cancelled(preparing).await {
         Some(Ok(_locks)) => hold(&members, held, &released, &mut report).await,
         Some(Err(error)) => Err(error),
         None => Err(VolumeCommandError::Lost),
     };
+
     let completions = members.iter().map(|member| async move {
         let error = run_post(shared, &member.uid, member.post.as_ref()?).await.err()?;
         Some(member.report(shared, "post", &error))
     });
+
     report
         .warnings
         .extend(join_all(completions).await.into_iter().flatten());
+
     if members
         .iter()
         .any(|member| member.pod.as_deref().and_then(BackupHook::pre).is_some())
     {
         join_all(images.into_iter().map(FreezableMount::thaw)).await;
     }
+
     result.map(|()| report)
 }
 
@@ -275,19 +304,24 @@ async fn prepare(
     warnings: &mut Vec<String>,
 ) -> Result<(), VolumeCommandError> {
     let running = hooks::running(shared).await?;
+
     let mut active: Vec<(&mut PausedPod, &RunningContainers)> = members
         .iter_mut()
         .filter_map(|member| running.get(&member.uid).map(|own| (member, own)))
         .collect();
+
     for (member, _) in &active {
         if member.freezer.is_none() {
             return Err(VolumeCommandError::NoFreezer { pod: member.name() });
         }
+
         if !expects_hook && member.pod.as_deref().and_then(BackupHook::pre).is_some() {
             return Err(VolumeCommandError::LateHook { pod: member.name() });
         }
     }
+
     let results = join_all(active.iter_mut().map(|(member, own)| member.run_pre(shared, own))).await;
+
     results
         .into_iter()
         .try_for_each(|result| result.map(|warning| warnings.extend(warning)))
@@ -305,20 +339,26 @@ async fn hold(
         released.cancelled().await;
         return Ok(());
     };
+
     let began = Instant::now();
+
     let holding = async {
         freeze(members, &mut report.warnings).await?;
+
         // The order may have ended.
         let _ = held.send(());
         tokio::time::sleep(PAUSE_MAX + MARGIN).await;
         Err(VolumeCommandError::PauseEnded(PAUSE_MAX))
     };
+
     let result = released
         .run_until_cancelled(holding)
         .await
         .unwrap_or_else(|| frozen.check());
+
     frozen.thaw();
     report.frozen_for = began.elapsed();
+
     // This closes the input of the shell. It must have ended before another order freezes the same pods.
     let _ = timeout(MARGIN, frozen.watchdog.wait()).await;
     result
@@ -326,10 +366,13 @@ async fn hold(
 
 async fn freeze(members: &[PausedPod], warnings: &mut Vec<String>) -> Result<(), VolumeCommandError> {
     let began = Instant::now();
+
     loop {
         let mut late = Vec::new();
+
         for member in members {
             let is_frozen = member.freezer.as_ref().map_or(Ok(true), Freezer::freeze);
+
             if !is_frozen.map_err(|error| VolumeCommandError::Freeze {
                 pod: member.name(),
                 error,
@@ -337,6 +380,7 @@ async fn freeze(members: &[PausedPod], warnings: &mut Vec<String>) -> Result<(),
                 late.push(member);
             }
         }
+
         match late.iter().find(|member| !member.is_prepared) {
             Some(member) if began.elapsed() > FREEZE_MAX => {
                 return Err(VolumeCommandError::NotFrozen {
@@ -347,10 +391,12 @@ async fn freeze(members: &[PausedPod], warnings: &mut Vec<String>) -> Result<(),
             None if late.is_empty() || began.elapsed() > FREEZE_AFTER_HOOK_MAX => {
                 let text =
                     "was still in a system call, which is expected if its pre hook freezes the file system";
+
                 warnings.extend(
                     late.iter()
                         .map(|member| format!("a process of the pod {} {text}", member.name())),
                 );
+
                 return Ok(());
             }
             _ => tokio::time::sleep(FREEZE_POLL).await,
@@ -361,10 +407,12 @@ async fn freeze(members: &[PausedPod], warnings: &mut Vec<String>) -> Result<(),
 /// Runs a post hook, unless its pod has no running container any more, and removes its record.
 async fn run_post(shared: &AgentContext, uid: &str, hook: &BackupHook) -> Result<(), String> {
     let running = hooks::running(shared).await.map_err(|error| error.to_string())?;
+
     let result = match running.get(uid) {
         Some(own) => hook.run(shared, own).await,
         None => Ok(()),
     };
+
     result.and(
         shared
             .state
@@ -393,21 +441,26 @@ impl PausedPod {
         running: &RunningContainers,
     ) -> Result<Option<String>, VolumeCommandError> {
         self.post = self.pod.as_deref().and_then(BackupHook::post);
+
         // A full disk must not prevent a backup.
         if let Some(post) = &self.post
             && let Err(error) = shared.state.put(&self.uid, Some(post)).await
         {
             tracing::warn!(pod = self.name(), %error, "cannot record a post hook, so a crash would skip it");
         }
+
         let Some(hook) = self.pod.as_deref().and_then(BackupHook::pre) else {
             return Ok(None);
         };
+
         let failure = hook
             .run(shared, running)
             .await
             .err()
             .map(|error| self.report(shared, "pre", &error));
+
         self.is_prepared = failure.is_none();
+
         match failure {
             Some(text) if hook.is_required => Err(VolumeCommandError::Hook(text)),
             other => Ok(other),
@@ -417,11 +470,13 @@ impl PausedPod {
     /// Records the failure of a hook as an event, and returns its text.
     fn report(&self, shared: &AgentContext, phase: &str, error: &str) -> String {
         let text = format!("the {phase} hook of the pod {} failed: {error}", self.name());
+
         if let Some(pod) = &self.pod {
             shared
                 .recorder
                 .pod(pod, EventType::Warning, "FailedBackupHook", text.clone());
         }
+
         text
     }
 }
@@ -433,18 +488,22 @@ impl FreezeGuard {
             .iter()
             .filter_map(|member| Some((member.name(), member.freezer.clone()?)))
             .collect();
+
         let Some((_, first)) = freezers.first() else {
             return Ok(None);
         };
+
         let limit = (FREEZE_MAX + PAUSE_MAX + MARGIN * 2).as_secs().to_string();
         let mut command = Command::new("/bin/sh");
         command.args(["-c", WATCHDOG, "kontiki-thaw", &limit, first.switch().1]);
         command.args(freezers.iter().map(|(_, freezer)| freezer.switch().0));
+
         command
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .process_group(0);
+
         Ok(Some(FreezeGuard {
             watchdog: command.spawn().map_err(VolumeCommandError::Watchdog)?,
             freezers,

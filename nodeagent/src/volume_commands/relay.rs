@@ -30,18 +30,22 @@ pub(super) async fn run(
         to_worker,
         ..
     } = link;
+
     let down = async {
         while let Some(frame) = for_worker.recv().await {
             // The output of a `Worker` that has ended says why.
             let _ = frame.write(input).await;
         }
     };
+
     let up = async {
         loop {
             let read = timeout(SILENCE_MAX, VolumeFrame::read(output)).await;
+
             let Ok(Some(frame)) = read.map_err(|_| VolumeCommandError::WorkerSilent(SILENCE_MAX))? else {
                 return Ok(None);
             };
+
             match (frame, &mut holder) {
                 (VolumeFrame::Control(ControlMessage::Done(outcome)), _) => return Ok(Some(outcome)),
                 (VolumeFrame::Control(ControlMessage::Failed(text)), _) => {
@@ -49,6 +53,7 @@ pub(super) async fn run(
                 }
                 (VolumeFrame::Control(ControlMessage::Hold), PauseOwner::Node(pause)) => {
                     pause.begin().await?;
+
                     to_worker
                         .send(VolumeFrame::Control(ControlMessage::Held))
                         .await
@@ -65,6 +70,7 @@ pub(super) async fn run(
                     {
                         drop(turn.take());
                     }
+
                     to_server
                         .send(frame)
                         .await
@@ -73,6 +79,7 @@ pub(super) async fn run(
             }
         }
     };
+
     tokio::select! {
         result = up => result,
         () = down => Err(VolumeCommandError::Lost),

@@ -39,20 +39,24 @@ pub(super) async fn serve<F: Future<Output = Result<VolumeCommandOutcome, Volume
     work: impl FnOnce(VolumeCommand, CommandStream) -> F,
 ) {
     let (mut reader, mut writer) = tokio::io::split(stream);
+
     let Some(first) = lost
         .run_until_cancelled(timeout(SILENCE_MAX, VolumeFrame::read(&mut reader)))
         .await
     else {
         return;
     };
+
     let (to_server, outgoing) = mpsc::channel(OUTGOING_MAX);
     let (to_worker, for_worker) = mpsc::channel(INCOMING_MAX);
+
     let link = CommandStream {
         to_server: to_server.clone(),
         for_worker,
         to_worker: to_worker.clone(),
         lost: lost.clone(),
     };
+
     let working = async move {
         let result = match first {
             Ok(Ok(Some(VolumeFrame::Control(ControlMessage::Order(order))))) => work(order, link).await,
@@ -61,21 +65,26 @@ pub(super) async fn serve<F: Future<Output = Result<VolumeCommandOutcome, Volume
                 Err(VolumeCommandError::Unknown)
             }
         };
+
         let last = result.map_or_else(
             |error| ControlMessage::Failed(error.to_string()),
             ControlMessage::Done,
         );
+
         // The server may be gone.
         let _ = to_server.send(VolumeFrame::Control(last)).await;
     };
+
     let talking = async {
         tokio::select! {
             () = receive(&mut reader, &to_worker) => {}
             _ = send(&mut writer, outgoing) => {}
             () = lost.cancelled() => {}
         }
+
         lost.cancel();
     };
+
     tokio::join!(working, talking);
 }
 
@@ -97,6 +106,7 @@ async fn send(
     mut frames: mpsc::Receiver<VolumeFrame>,
 ) -> std::io::Result<()> {
     let mut progress = CommandProgress::default();
+
     while let Some(frame) = timeout(HEARTBEAT, frames.recv())
         .await
         .unwrap_or(Some(VolumeFrame::Control(ControlMessage::Progress(progress))))
@@ -104,8 +114,10 @@ async fn send(
         if let VolumeFrame::Control(ControlMessage::Progress(latest)) = frame {
             progress = latest;
         }
+
         frame.write(writer).await?;
     }
+
     writer.shutdown().await?;
     tokio::time::sleep(LINGER).await;
     Ok(())

@@ -25,11 +25,14 @@ async fn give(bench: &VolumeFixture, order: VolumeCommand) -> (DuplexStream, Joi
         PodTable::default(),
         CancellationToken::new(),
     );
+
     let (mut server, node) = tokio::io::duplex(1 << 16);
+
     VolumeFrame::Control(ControlMessage::Order(order))
         .write(&mut server)
         .await
         .unwrap();
+
     (server, tokio::spawn(async move { orders.serve(node).await }))
 }
 
@@ -51,6 +54,7 @@ async fn last(server: &mut DuplexStream) -> ControlMessage {
 
 async fn check_refused(bench: &VolumeFixture, order: VolumeCommand, expected: &str) {
     let answer = last(&mut give(bench, order.clone()).await.0).await;
+
     assert!(
         matches!(&answer, ControlMessage::Failed(text) if text.contains(expected)),
         "{order:?}: {answer:?}"
@@ -64,15 +68,18 @@ fn changes(place: &Dataset) -> [VolumeCommand; 5] {
         bytes: 1,
         file_system: None,
     };
+
     let restore = VolumeCommand::Restore {
         target: target.clone(),
         key: RepositoryKey(String::new()),
         snapshot: SnapshotId::new("a"),
     };
+
     let send = VolumeCommand::SendKept {
         place: place.clone(),
         changed: None,
     };
+
     [
         restore,
         send,
@@ -87,14 +94,18 @@ async fn no_order_changes_a_copy_that_a_volume_names_or_a_pod_has() {
     let bench = VolumeFixture::new().await;
     let named = Dataset::parse("pvc-test_named").unwrap();
     let used = bench.give_copy("u", "pvc-test_used");
+
     let mut volume =
         json!({ "metadata": { "name": "pvc-test", "annotations": { PROVISIONED_BY: PROVISIONER } } });
+
     named.assign(&mut volume, "elsewhere");
     bench.api.put("/api/v1/persistentvolumes", volume);
+
     let invalid = Dataset {
         copy: Some(DatasetId::new("../a")),
         ..named.clone()
     };
+
     for (place, expected) in [
         (&named, "present data"),
         (&used, "the uid u still has"),
@@ -104,17 +115,21 @@ async fn no_order_changes_a_copy_that_a_volume_names_or_a_pod_has() {
             check_refused(&bench, order, expected).await;
         }
     }
+
     let send = |place: &Dataset| VolumeCommand::Send {
         place: place.clone(),
         stillness: QuiesceMode::Stopped,
     };
+
     check_refused(&bench, send(&used), "no longer the data").await;
     check_refused(&bench, send(&named), "on another node").await;
+
     let source = BackupSource {
         place: named,
         key: RepositoryKey(String::new()),
         tags: Vec::new(),
     };
+
     for count in [0, 2] {
         check_refused(
             &bench,
@@ -129,19 +144,24 @@ async fn no_order_changes_a_copy_that_a_volume_names_or_a_pod_has() {
 async fn a_late_order_does_not_bring_back_the_data_of_a_deleted_claim() {
     let bench = VolumeFixture::new().await;
     let place = Dataset::parse("pvc-test_first").unwrap();
+
     let mut volume = json!({
         "metadata": { "name": "pvc-test", "annotations": { PROVISIONED_BY: PROVISIONER } },
         "spec": { "claimRef": { "uid": "a" }, "persistentVolumeReclaimPolicy": "Delete" },
     });
+
     place.assign(&mut volume, "elsewhere");
     let release = directories::release(&volume, &bench.shared.options.node_name);
     volume["metadata"]["annotations"][RELEASED] = release.into();
     bench.api.put("/api/v1/persistentvolumes", volume.clone());
+
     let send = VolumeCommand::Send {
         place,
         stillness: QuiesceMode::Stopped,
     };
+
     check_refused(&bench, send.clone(), "has been deleted").await;
+
     // An undeleted claim has another uid, so the order gets as far as the next check.
     directories::pass_on(&mut volume, "b");
     bench.api.put("/api/v1/persistentvolumes", volume);
@@ -155,16 +175,19 @@ async fn a_copy_is_idle_when_its_last_pod_is_torn_down_and_a_silent_server_ends_
     tokio::time::pause();
     let (mut silent, serving) = give(&bench, order.clone()).await;
     serving.await.unwrap();
+
     while let Some(frame) = VolumeFrame::read(&mut silent).await.unwrap() {
         assert!(
             matches!(frame, VolumeFrame::Control(ControlMessage::Progress(_))),
             "{frame:?}"
         );
     }
+
     let (mut server, _serving) = give(&bench, order).await;
     assert!(matches!(next(&mut server).await, ControlMessage::Progress(_)));
     tokio::time::resume();
     crate::volumes::tear_down(&bench.shared, "u").await.unwrap();
+
     assert_eq!(
         last(&mut server).await,
         ControlMessage::Done(VolumeCommandOutcome::default())

@@ -46,20 +46,26 @@ pub fn write(
     for path in payload.keys() {
         check_path(path)?;
     }
+
     let old = std::fs::read_link(dir.join(DATA)).ok();
+
     if old.as_ref().is_some_and(|old| holds(&dir.join(old), payload)) {
         link_names(dir, Path::new(""), payload, points)?;
         return Ok(false);
     }
+
     let version = now.strftime("..%Y_%m_%d_%H_%M_%S.%9f").to_string();
     let target = dir.join(&version);
+
     // An earlier attempt with the same timestamp may have been interrupted.
     remove_any(&target)?;
     std::fs::create_dir(&target)?;
     std::fs::set_permissions(&target, Permissions::from_mode(0o755))?;
+
     for (path, file) in payload {
         write_file(&target, Path::new(path), file)?;
     }
+
     prepare()?;
     remove_any(&dir.join(DATA_NEXT))?;
     symlink(&version, dir.join(DATA_NEXT))?;
@@ -73,12 +79,14 @@ fn check_path(path: &str) -> io::Result<()> {
     let relative = Path::new(path)
         .components()
         .all(|part| matches!(part, Component::Normal(_)));
+
     if path.is_empty() || !relative || path.starts_with("..") {
         return Err(io::Error::new(
             io::ErrorKind::InvalidInput,
             format!("invalid path: {path}"),
         ));
     }
+
     Ok(())
 }
 
@@ -86,11 +94,14 @@ fn check_path(path: &str) -> io::Result<()> {
 fn write_file(version: &Path, relative: &Path, file: &FileProjection) -> io::Result<()> {
     let path = &version.join(relative);
     path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+
     for parent in relative.ancestors().skip(1) {
         std::fs::set_permissions(version.join(parent), Permissions::from_mode(0o755))?;
     }
+
     std::fs::write(path, &file.data)?;
     std::fs::set_permissions(path, Permissions::from_mode(file.mode))?;
+
     match file.owner {
         Some(owner) => chown(path, Some(owner), None),
         None => Ok(()),
@@ -100,10 +111,13 @@ fn write_file(version: &Path, relative: &Path, file: &FileProjection) -> io::Res
 /// Whether a version directory has exactly these files with these contents.
 fn holds(version: &Path, payload: &VolumePayload) -> bool {
     let mut found = BTreeSet::new();
+
     if files_below(version, version, &mut found).is_err() {
         return false;
     }
+
     let expected: BTreeSet<String> = payload.keys().cloned().collect();
+
     found == expected
         && payload
             .iter()
@@ -113,12 +127,14 @@ fn holds(version: &Path, payload: &VolumePayload) -> bool {
 fn files_below(root: &Path, dir: &Path, found: &mut BTreeSet<String>) -> io::Result<()> {
     for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
+
         if path.is_dir() {
             files_below(root, &path, found)?;
         } else if let Ok(relative) = path.strip_prefix(root) {
             found.insert(relative.to_string_lossy().into_owned());
         }
     }
+
     Ok(())
 }
 
@@ -134,16 +150,20 @@ fn link_names(
     let names: BTreeSet<PathBuf> = payload.keys().filter_map(|path| next(Path::new(path))).collect();
     let kept: BTreeSet<PathBuf> = points.iter().filter_map(|point| next(point)).collect();
     let top: PathBuf = level.iter().map(|_| "..").collect();
+
     for name in &names {
         let link = dir.join(name);
+
         if std::fs::symlink_metadata(&link).is_err() {
             symlink(top.join(DATA).join(name), link)?;
         }
     }
+
     for entry in std::fs::read_dir(dir.join(level))? {
         let entry = entry?;
         let name = level.join(entry.file_name());
         let kind = entry.file_type()?;
+
         if kept.contains(&name) && !kind.is_symlink() {
             if kind.is_dir() {
                 link_names(dir, &name, payload, points)?;
@@ -152,6 +172,7 @@ fn link_names(
             remove_any(&entry.path())?;
         }
     }
+
     Ok(())
 }
 
@@ -159,10 +180,12 @@ fn remove_old_versions(dir: &Path, current: &str) -> io::Result<()> {
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
+
         if name.starts_with("..") && name != DATA && name != current {
             remove_any(&entry.path())?;
         }
     }
+
     Ok(())
 }
 
@@ -172,6 +195,7 @@ fn remove_any(path: &Path) -> io::Result<()> {
         Ok(_) => std::fs::remove_file(path),
         Err(error) => Err(error),
     };
+
     match result {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
@@ -192,6 +216,7 @@ mod tests {
             mode: 0o644,
             owner: None,
         };
+
         files
             .iter()
             .map(|(path, data)| ((*path).to_owned(), file(data)))
@@ -202,29 +227,35 @@ mod tests {
     fn shown(dir: &Path) -> String {
         let mut out = Vec::new();
         let mut versions = 0;
+
         for entry in std::fs::read_dir(dir).expect("the directory is there") {
             let name = entry
                 .expect("an entry")
                 .file_name()
                 .to_string_lossy()
                 .into_owned();
+
             if name.starts_with("..") {
                 versions += usize::from(name != DATA);
                 continue;
             }
+
             let target = std::fs::read_link(dir.join(&name)).expect("a link");
             assert!(target.starts_with(DATA), "{name} leads to {}", target.display());
             let mut files = BTreeSet::new();
+
             if dir.join(&name).is_dir() {
                 files_below(dir, &dir.join(&name), &mut files).expect("readable");
             } else {
                 files.insert(name);
             }
+
             for file in files {
                 let content = std::fs::read_to_string(dir.join(&file)).expect("readable");
                 out.push(format!("{file}={content}"));
             }
         }
+
         out.sort();
         format!("{} ({versions})", out.join(" "))
     }
@@ -233,11 +264,13 @@ mod tests {
     fn writes_changes_and_removes() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut now = Timestamp::UNIX_EPOCH;
+
         let mut step = |files: &[(&str, &str)]| {
             now += jiff::SignedDuration::from_secs(1);
             let changed = write(dir.path(), &payload(files), now).expect("written");
             format!("{changed} {}", shown(dir.path()))
         };
+
         assert_eq!(step(&[("a", "1"), ("b/c", "2")]), "true a=1 b/c=2 (1)");
         assert_eq!(step(&[("a", "1"), ("b/c", "2")]), "false a=1 b/c=2 (1)");
         assert_eq!(step(&[("a", "3"), ("d", "4")]), "true a=3 d=4 (1)");
@@ -254,6 +287,7 @@ mod tests {
         let mut text = String::new();
         io::Read::read_to_string(&mut reader, &mut text).expect("readable");
         assert_eq!(text, "old");
+
         assert_eq!(
             std::fs::read_to_string(dir.path().join("a")).expect("readable"),
             "new"
@@ -263,6 +297,7 @@ mod tests {
     #[test]
     fn paths_stay_inside() {
         let dir = tempfile::tempdir().expect("a directory");
+
         for path in ["../x", "/x", "a/../../x", "", "..data"] {
             let result = write(dir.path(), &payload(&[(path, "x")]), Timestamp::UNIX_EPOCH);
             assert!(result.is_err(), "{path} was accepted");
@@ -278,6 +313,7 @@ mod tests {
         let later = Timestamp::constant(1, 0);
         let mut seen = String::new();
         let prepare = || read().map(|text| seen = text);
+
         super::write(
             dir.path(),
             &payload(&[("a", "new")]),
@@ -286,6 +322,7 @@ mod tests {
             prepare,
         )
         .expect("written");
+
         assert_eq!([seen, read().expect("readable")], ["old", "new"]);
     }
 }

@@ -31,6 +31,7 @@ impl<'a> PayloadBudget<'a> {
     /// Accounts for a file, before its content is copied.
     pub fn spend(&self, path: &str, bytes: usize) -> Result<(), VolumeContentError> {
         let space = bytes + path.split('/').count() * BLOCK_BYTES;
+
         if self.volume.fetch_add(bytes, Relaxed) + bytes > VOLUME_BYTES_MAX {
             Err(VolumeContentError::VolumeTooLarge {
                 bytes_max: VOLUME_BYTES_MAX,

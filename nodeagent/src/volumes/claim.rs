@@ -80,9 +80,11 @@ pub fn groups(pod_dir: &Path) -> Vec<i64> {
         .into_iter()
         .flatten()
         .flatten();
+
     let mut groups: Vec<i64> = entries
         .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
         .collect();
+
     groups.sort_unstable();
     groups
 }
@@ -115,37 +117,47 @@ pub fn pods_with(shared: &AgentContext, place: &Dataset) -> std::io::Result<BTre
 async fn set_up(request: VolumeSetupRequest<'_>) -> Result<(), VolumeError> {
     let pod = request.pod;
     let files = files(&request);
+
     if files.is_mounted()? {
         holders::adopt(&request, &claim_name(pod, request.volume)).await?;
+
         return if request.is_update {
             expand_mounted(request).await
         } else {
             Ok(())
         };
     }
+
     files.convert()?;
     let (claim, volume) = bound_volume(&request).await?;
     let spec = &volume["spec"];
     let place = Dataset::of(&volume);
+
     // A volume of the default class counts as used, and must have its directory, when a pod that names it has run.
     if place.is_none() && !spec::needed_volumes(pod).any(|needed| needed.name == request.volume.name) {
         return Ok(());
     }
+
     if !files.is_linked() {
         check_kept(&claim)?;
         check_mode(&request, spec).and(check_node(request.context.shared, spec).await)?;
     }
+
     holders::acquire(&request, (&claim, &volume), |other| has_mounted(&request, other)).await?;
+
     if let Some(group) = directories::annotation(&volume, GROUP).and_then(|group| group.parse::<u32>().ok()) {
         empty_dir::directory(&files.pod_dir.join(GROUPS).join(group.to_string()))?;
     }
+
     if place.is_none()
         && (spec["local"].is_object() || spec["csi"].is_object() || disk::source(spec).is_some())
     {
         labels::permit(&request)?;
     }
+
     let name = str_at(&volume, "metadata.name");
     files.set(ClaimFact::Volume, name)?;
+
     match place {
         Some(place) => of_copy(request, &place).await,
         None if spec["csi"].is_object() || spec["volumeMode"] == "Block" => {
@@ -182,20 +194,25 @@ async fn of_copy(request: VolumeSetupRequest<'_>, place: &Dataset) -> Result<(),
     check_node(request.context.shared, &volume["spec"]).await?;
     let path = &mount_point(&request, &volume)?;
     files.set(ClaimFact::Copy, place.directory())?;
+
     // Another volume of the pod may have the same claim.
     if !files.is_mounted()? {
         let writer = Some(request.pod).filter(|_| !only_reads(&request));
+
         if place.copy.is_some() {
             expansion::await_ending_pods(&request, &lock, &volume, |other| has_mounted(&request, other))
                 .await?;
         }
+
         let opened = lock.open_for_pod(&volume, writer).await?;
         labels::of_built_in(&request, &opened).await?;
         mount(&opened, path)?;
+
         if place.copy.is_some() {
             mounts::restrict(path, &strings_at(&volume, "spec.mountOptions"))?;
         }
     }
+
     drop(lock);
     expansion::of_copy(VolumeSetupRequest { path, ..request }, &claim, &volume).await
 }
@@ -205,11 +222,13 @@ async fn linked(request: VolumeSetupRequest<'_>, claim: &Value, volume: &Value) 
     let files = files(&request);
     let spec = &volume["spec"];
     let name = str_at(volume, "metadata.name");
+
     // The link tells an expansion whether the pod has had the volume before.
     let request = VolumeSetupRequest {
         path: &files.file(ClaimFact::Link),
         ..request
     };
+
     let target = if spec["csi"].is_object() {
         csi::persistent(request, claim, volume).await?
     } else if disk::source(spec).is_some() {
@@ -220,11 +239,13 @@ async fn linked(request: VolumeSetupRequest<'_>, claim: &Value, volume: &Value) 
         host_path::check(&source)?;
         std::fs::canonicalize(&source.path).map_err(VolumeError::io("open", Path::new(&source.path)))?
     };
+
     if spec["volumeMode"] == "Block" {
         files.set_device(&layout::plugin(spec), name, &target)?;
     } else {
         files.set(ClaimFact::Link, target)?;
     }
+
     expand_local(request, claim, volume).await
 }
 
@@ -232,16 +253,20 @@ async fn linked(request: VolumeSetupRequest<'_>, claim: &Value, volume: &Value) 
 async fn mounted(request: VolumeSetupRequest<'_>, claim: &Value, volume: &Value) -> Result<(), VolumeError> {
     let spec = &volume["spec"];
     let name = str_at(volume, "metadata.name");
+
     if spec["nfs"].is_object() {
         return nfs::mount(&spec["nfs"], strings_at(spec, "mountOptions"), request.path).await;
     }
+
     if spec["flexVolume"].is_object() {
         return flex::mount(request, &spec["flexVolume"], name).await;
     }
+
     if disk::source(spec).is_some() {
         csi::acquire(request.context.shared, request.pod, name).await?;
         return disk::mount(request, spec, only_reads(&request)).await;
     }
+
     of_node(request, spec).await?;
     expand_local(request, claim, volume).await
 }
@@ -253,22 +278,28 @@ async fn of_node(request: VolumeSetupRequest<'_>, spec: &Value) -> Result<(), Vo
     let files = files(&request);
     let named = Path::new(&source.path);
     let has_file_system = may_hang(|| named.metadata()).is_ok_and(|file| file.file_type().is_block_device());
+
     if !has_file_system {
         host_path::check(&source)?;
     }
+
     let from = may_hang(|| std::fs::canonicalize(named)).map_err(VolumeError::io("open", named))?;
     files.set(ClaimFact::Source, &from)?;
+
     if files.is_mounted()? {
         return Ok(());
     }
+
     if has_file_system {
         return disk::mount_device(request, &from, (spec, &spec["local"]), is_read_only).await;
     }
+
     if !is_read_only {
         ownership::give_to_pod(&request.context.shared.recorder, &from, request.pod)
             .await
             .map_err(VolumeError::io("change the group of", &from))?;
     }
+
     mount(&from, request.path)?;
     mounts::restrict(request.path, &strings_at(spec, "mountOptions"))
 }
@@ -277,10 +308,13 @@ async fn of_node(request: VolumeSetupRequest<'_>, spec: &Value) -> Result<(), Vo
 async fn expand_mounted(request: VolumeSetupRequest<'_>) -> Result<(), VolumeError> {
     let files = files(&request);
     let place = files.place().filter(|place| place.copy.is_some());
+
     if place.is_none() && files.get(ClaimFact::Source).is_none() {
         return Ok(());
     }
+
     let (claim, volume) = bound_volume(&request).await?;
+
     match place {
         None => expand_local(request, &claim, &volume).await,
         Some(_) if place == Dataset::of(&volume) => expansion::of_copy(request, &claim, &volume).await,
@@ -295,20 +329,25 @@ async fn expand_local(
     volume: &Value,
 ) -> Result<(), VolumeError> {
     let source = &volume["spec"]["local"];
+
     if !source.is_object() || ClaimVolume.is_read_only(request.volume) {
         return Ok(());
     }
+
     let grow = |_| async move {
         let device = files(&request)
             .get(ClaimFact::Source)
             .filter(|source| !may_hang(|| source.is_dir()));
+
         let Some(device) = device else { return Ok(()) };
         let grown = disk::grow(&device, source, request.path).await;
+
         grown.map_err(|error| ExpansionError::Failed {
             kind: VolumeFailureKind::Final,
             message: error.to_string(),
         })
     };
+
     expansion::if_due(request, (claim, volume), grow).await
 }
 
@@ -323,8 +362,10 @@ fn mount_point(request: &VolumeSetupRequest<'_>, volume: &Value) -> Result<PathB
     let plugin = layout::plugin(&volume["spec"]);
     let name = str_at(volume, "metadata.name");
     let mut own = spec::spec(request.pod).volumes.iter().flatten();
+
     let is_contested =
         plugin != layout::LOCAL && own.any(|own| own.name == name && layout::plugin(&json!(own)) == plugin);
+
     files(request).mount_point(&plugin, name, is_contested)
 }
 
@@ -346,6 +387,7 @@ fn only_reads(request: &VolumeSetupRequest<'_>) -> bool {
 /// Whether a pod of the same namespace has set up the claim of the request, and has not released it.
 fn has_mounted(request: &VolumeSetupRequest<'_>, pod: &Pod) -> bool {
     let pod_dir = &request.context.shared.options.pod_dir(spec::uid(pod));
+
     with_claim(request, pod).any(|volume| {
         ClaimFiles {
             pod_dir,
@@ -360,6 +402,7 @@ async fn bound_volume(request: &VolumeSetupRequest<'_>) -> Result<(Value, Value)
     let objects = &request.context.shared.objects;
     let pod = request.pod;
     let name = claim_name(request.pod, request.volume);
+
     let claim = objects
         .required(
             &ResourceType::of::<PersistentVolumeClaim>(),
@@ -367,11 +410,14 @@ async fn bound_volume(request: &VolumeSetupRequest<'_>) -> Result<(Value, Value)
             &name,
         )
         .await?;
+
     let phase = str_at(&claim, "status.phase");
     let unbound = ClaimError::NotBound { claim: name.clone() };
+
     if phase == "Lost" || str_at(&claim, "spec.volumeName").is_empty() {
         return Err(unbound.into());
     }
+
     if request.volume.ephemeral.is_some()
         && !list_at(&claim, "metadata.ownerReferences")
             .iter()
@@ -379,6 +425,7 @@ async fn bound_volume(request: &VolumeSetupRequest<'_>) -> Result<(Value, Value)
     {
         return Err(ClaimError::NotOwned { claim: name }.into());
     }
+
     let volume = objects
         .required(
             &ResourceType::of::<PersistentVolume>(),
@@ -386,6 +433,7 @@ async fn bound_volume(request: &VolumeSetupRequest<'_>) -> Result<(Value, Value)
             str_at(&claim, "spec.volumeName"),
         )
         .await?;
+
     // The references decide. The phase lags behind them after an undelete, and is outdated after a restore.
     match directories::claim_uid(&volume) {
         "" if phase == "Bound" => Ok((claim, volume)),
@@ -409,9 +457,11 @@ pub fn claim_name(pod: &Pod, volume: &Spec) -> String {
 /// A claim that is being deleted stays for its pods only while it has the finalizer that protects it.
 fn check_kept(claim: &Value) -> Result<(), ClaimError> {
     let is_protected = strings_at(claim, "metadata.finalizers").contains(&"kubernetes.io/pvc-protection");
+
     if is_protected || str_at(claim, "metadata.deletionTimestamp").is_empty() {
         return Ok(());
     }
+
     Err(ClaimError::Deleted {
         claim: str_at(claim, "metadata.name").to_owned(),
     })
@@ -424,6 +474,7 @@ fn check_copy(volume: &Value, place: &Dataset) -> Result<(), ClaimError> {
             operation: operation.to_owned(),
         });
     }
+
     if Dataset::of(volume).as_ref() == Some(place) {
         Ok(())
     } else {
@@ -434,6 +485,7 @@ fn check_copy(volume: &Value, place: &Dataset) -> Result<(), ClaimError> {
 fn check_mode(request: &VolumeSetupRequest<'_>, volume: &Value) -> Result<(), VolumeError> {
     let name = &request.volume.name;
     let mode = str_at(volume, "volumeMode");
+
     let wrong = spec::containers(request.pod).find_map(|(_, container)| match mode {
         "Block" => container
             .volume_mounts
@@ -448,6 +500,7 @@ fn check_mode(request: &VolumeSetupRequest<'_>, volume: &Value) -> Result<(), Vo
             .any(|device| device.name == *name)
             .then_some("volumeDevices"),
     });
+
     wrong.map_or(Ok(()), |field| {
         Err(ClaimError::WrongMode {
             volume: name.clone(),
@@ -461,26 +514,32 @@ fn check_mode(request: &VolumeSetupRequest<'_>, volume: &Value) -> Result<(), Vo
 /// A pod that names its node was never checked by the scheduler. On a wrong node, it would start with an empty directory.
 pub async fn check_node(shared: &AgentContext, volume: &Value) -> Result<(), VolumeError> {
     let terms = list_at(volume, "nodeAffinity.required.nodeSelectorTerms");
+
     if terms.is_empty() {
         return Ok(());
     }
+
     let node = shared
         .objects
         .required(&ResourceType::of::<Node>(), "", &shared.options.node_name)
         .await?;
+
     if terms.iter().any(|term| selects(term, &node)) {
         return Ok(());
     }
+
     Err(ClaimError::WrongNode.into())
 }
 
 /// Applies the shared matcher to a term and a node in JSON. A term that cannot be read selects no node.
 fn selects(term: &Value, node: &Value) -> bool {
     let labels = json_tree::from_value(node["metadata"]["labels"].clone()).unwrap_or_default();
+
     let node = NodeIdentity {
         name: str_at(node, "metadata.name"),
         labels: &labels,
     };
+
     NodeSelectorTerm::deserialize(term).is_ok_and(|term| term.matches(node))
 }
 
@@ -489,6 +548,7 @@ fn source(volume: &Value) -> Result<HostPathVolumeSource, ClaimError> {
     let mut fields = volume.as_object().into_iter().flatten();
     let found = fields.find(|(key, value)| value.is_object() && !NOT_SOURCES.contains(&key.as_str()));
     let (kind, source) = found.map_or(("unknown", volume), |(kind, source)| (kind.as_str(), source));
+
     let type_ = match kind {
         "local" if volume["volumeMode"] == "Block" => "BlockDevice",
         "local" => "Directory",
@@ -499,6 +559,7 @@ fn source(volume: &Value) -> Result<HostPathVolumeSource, ClaimError> {
             });
         }
     };
+
     Ok(HostPathVolumeSource {
         path: str_at(source, "path").to_owned(),
         type_: Some(type_.to_owned()),
@@ -520,14 +581,17 @@ mod tests {
     #[test]
     fn a_volume_names_its_node_by_labels_or_by_name() {
         let node = json!({ "metadata": { "name": "a", "labels": { "rack": "a" } } });
+
         for (kind, key) in [("matchExpressions", "rack"), ("matchFields", "metadata.name")] {
             let term = |value: &str| json!({ kind: [{ "key": key, "operator": "In", "values": [value] }] });
+
             assert_eq!(
                 [selects(&term("a"), &node), selects(&term("b"), &node)],
                 [true, false],
                 "{kind}"
             );
         }
+
         assert!(!selects(&json!({}), &node));
     }
 
@@ -536,6 +600,7 @@ mod tests {
         let bench = VolumeFixture::new().await;
         let source = bench.folder.path();
         let pod_dir = bench.shared.options.pod_dir("u");
+
         // The first link stands for the mount.
         for record in [ClaimFact::HostPath, ClaimFact::Source] {
             ClaimFiles {
@@ -545,6 +610,7 @@ mod tests {
             .set(record, source)
             .expect("a link");
         }
+
         let mut objects = objects(json!({ "local": { "path": source } }));
         objects["volume"]["spec"]["capacity"]["storage"] = "2".into();
         assert_eq!(bench.update(&objects).await, Ok(()));
@@ -569,6 +635,7 @@ mod tests {
         locked["metadata"]["annotations"][LOCK] = "move-1".into();
         second.assign(&mut replaced, "a");
         first.assign(&mut moved, "b");
+
         for (changed, expected) in [
             (locked, "operation move-1"),
             (replaced, "just been"),
@@ -578,19 +645,25 @@ mod tests {
                 pod_dir: &bench.shared.options.pod_dir("u"),
                 name: "v",
             };
+
             let lock = datasets::lock(&bench.shared, &first).await;
+
             let operation = async {
                 while files.get(ClaimFact::Volume).is_none() {
                     tokio::task::yield_now().await;
                 }
+
                 bench.api.put("/api/v1/persistentvolumes", changed);
                 drop(lock);
             };
+
             let (result, ()) = tokio::join!(bench.set_up(&objects), operation);
+
             assert!(
                 result.as_ref().is_err_and(|text| text.contains(expected)),
                 "{result:?}"
             );
+
             assert_eq!(pods_with(&bench.shared, &first).expect("readable").len(), 0);
             std::fs::remove_file(files.file(ClaimFact::Volume)).expect("removed");
         }
@@ -601,18 +674,24 @@ mod tests {
         let bench = VolumeFixture::new().await;
         let mut objects = objects(json!({ "hostPath": { "path": "/dev/null" } }));
         objects["volume"]["spec"]["volumeMode"] = "Block".into();
+
         objects["pod"]["spec"]["containers"] =
             json!([{ "name": "a", "volumeDevices": [{ "name": "v", "devicePath": "/v" }] }]);
+
         assert_eq!(bench.set_up(&objects).await, Ok(()));
+
         let link = bench
             .shared
             .options
             .pod_dir("u")
             .join("volumeDevices/kubernetes.io~local-volume/disk");
+
         assert_eq!(link.read_link().expect("a link"), Path::new("/dev/null"));
+
         crate::volumes::tear_down(&bench.shared, "u")
             .await
             .expect("released");
+
         assert!(!link.is_symlink());
     }
 
@@ -623,14 +702,19 @@ mod tests {
                 Ok(source) => format!("{} {}", source.path, source.type_.unwrap()),
                 Err(error) => error.to_string(),
             };
+
             assert_eq!(result, expect);
         };
+
         check(json!({ "local": { "path": "/a" } }), "/a Directory");
+
         check(
             json!({ "local": { "path": "/a" }, "volumeMode": "Block" }),
             "/a BlockDevice",
         );
+
         check(json!({ "hostPath": { "path": "/b", "type": "File" } }), "/b File");
+
         check(
             json!({ "glusterfs": { "path": "b" }, "nodeAffinity": {} }),
             "persistent volumes of type glusterfs are not supported by this node",
@@ -643,6 +727,7 @@ mod tests {
             check_kept(&json!({ "metadata": { "deletionTimestamp": time, "finalizers": [finalizer] } }))
                 .is_ok()
         };
+
         let deleted = Some("2026-01-01T00:00:00Z");
         assert!(is_kept(None, "other") && is_kept(deleted, "kubernetes.io/pvc-protection"));
         assert!(!is_kept(deleted, "other"));
@@ -657,6 +742,7 @@ mod tests {
         let ephemeral = json!({ "name": "v", "ephemeral": {} });
         let device = json!([{ "name": "a", "volumeDevices": [{ "name": "v", "devicePath": "/v" }] }]);
         let owners = |uid: &str| json!([{ "uid": uid }]);
+
         let cases = [
             (vec![], ""),
             (vec![("claim.spec.volumeName", json!(""))], "is not bound"),
@@ -695,18 +781,24 @@ mod tests {
                 "is not a directory",
             ),
         ];
+
         for (changes, expected) in cases {
             let mut objects = objects(json!({ "hostPath": { "path": bench.folder.path() } }));
+
             changes
                 .iter()
                 .for_each(|(path, value)| api_objects::tree::set(&mut objects, path, value.clone()));
+
             let refusal = bench.set_up(&objects).await.err().unwrap_or_default();
+
             assert!(
                 refusal.ends_with(expected) && refusal.is_empty() == expected.is_empty(),
                 "{changes:?}: {refusal}"
             );
+
             layout::release(&bench.shared.options.pod_dir("u")).expect("released");
         }
+
         assert!(!absent.exists());
     }
 

@@ -31,6 +31,7 @@ impl VolumePlugin for ConfigMapVolume {
                 .config_map
                 .as_ref()
                 .expect("the volume matches this type");
+
             let mode = content::mode(source.default_mode);
             let items = ProjectedKeys::new(source.items.as_deref(), source.optional, mode);
             let payload = payload(request, &source.name, items).await?;
@@ -52,22 +53,26 @@ pub async fn payload(
     let owner = (spec::uid(request.pod), spec::namespace(request.pod));
     let found = request.context.shared.objects.pod_config_map(owner, name).await;
     let found = found.map_err(|error| VolumeContentError::Read(Box::new(error)))?;
+
     let Some(ConfigMap {
         data, binary_data, ..
     }) = found
     else {
         return items.without_object("configmap", name);
     };
+
     let mut all: BTreeMap<String, Vec<u8>> = data
         .unwrap_or_default()
         .into_iter()
         .map(|(key, value)| (key, value.into_bytes()))
         .collect();
+
     all.extend(
         binary_data
             .unwrap_or_default()
             .into_iter()
             .map(|(key, value)| (key, value.0)),
     );
+
     items.of(request.budget, all, "config")
 }

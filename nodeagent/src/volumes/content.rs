@@ -66,16 +66,20 @@ impl<'a> ProjectedKeys<'a> {
         let Some(chosen) = self.chosen.filter(|chosen| !chosen.is_empty()) else {
             all.iter()
                 .try_for_each(|(key, data)| budget.spend(key, data.len()))?;
+
             return Ok(all
                 .into_iter()
                 .map(|(key, data)| (key, file(data, self.mode)))
                 .collect());
         };
+
         let mut payload = VolumePayload::new();
+
         for item in chosen {
             match all.get(&item.key) {
                 Some(data) => {
                     budget.spend(&item.path, data.len())?;
+
                     payload.insert(
                         item.path.clone(),
                         file(data.clone(), item.mode.unwrap_or(self.mode)),
@@ -90,6 +94,7 @@ impl<'a> ProjectedKeys<'a> {
                 }
             }
         }
+
         Ok(payload)
     }
 }
@@ -115,16 +120,20 @@ pub fn write(
 ) -> Result<(), VolumeError> {
     let path = request.path;
     empty_dir::directory(path)?;
+
     if medium == VolumeMedium::Memory {
         mounts::tmpfs(path, None)?;
     }
+
     let change_group = || match spec::fs_group(request.pod) {
         Some(group) => ownership::change_group(path, group, ownership::GroupAccess::ReadOnly),
         None => Ok(()),
     };
+
     let pod = request.pod;
     let name = &request.volume.name;
     nested::create(pod, name, path, payload).map_err(VolumeError::io("create the mount points in", path))?;
+
     let written = atomic::write(
         path,
         payload,
@@ -132,6 +141,7 @@ pub fn write(
         request.context.now,
         change_group,
     );
+
     // The links are created after the files.
     written
         .and_then(|_| change_group())
@@ -152,23 +162,31 @@ mod tests {
                 path: format!("{path}{at}"),
                 mode: None,
             };
+
             let chosen: Vec<KeyToPath> = (0..count).map(item).collect();
             let all = [("k".to_owned(), vec![0; bytes])].into();
+
             let payload =
                 ProjectedKeys::new(Some(&chosen), None, 0o644).of(&PayloadBudget::new(used), all, "secret");
+
             payload
                 .map(|payload| payload.len())
                 .map_err(|error| error.to_string())
         };
+
         let refusal = files(&AtomicUsize::new(0), 50_000, "", 1 << 20);
+
         assert_eq!(
             refusal,
             Err("the files of the volume exceed 64 MiB; select fewer keys".into())
         );
+
         let used = AtomicUsize::new(0);
+
         let volumes = (0..1000)
             .take_while(|_| files(&used, 1, "", 1 << 20) == Ok(1))
             .count();
+
         assert_eq!(volumes, 255);
         let directories = files(&AtomicUsize::new(0), 100, &"a/".repeat(2000), 0);
         assert!(directories.is_err_and(|text| text.contains("exceed 256 MiB")));
@@ -182,10 +200,12 @@ mod tests {
                 path: format!("x/{key}"),
                 mode: Some(0o400),
             };
+
             let chosen: Vec<KeyToPath> = keys.iter().map(item).collect();
             let all = [("a".to_owned(), vec![1]), ("b".to_owned(), vec![2])].into();
             let items = ProjectedKeys::new(Some(&chosen), Some(optional), 0o644);
             assert_eq!(items.without_object("secret", "s").is_ok(), optional);
+
             match items.of(&PayloadBudget::new(&AtomicUsize::new(0)), all, "secret") {
                 Ok(files) => files
                     .iter()
@@ -195,6 +215,7 @@ mod tests {
                 Err(error) => error.to_string(),
             }
         };
+
         assert_eq!(files(&[], false), "a 644, b 644");
         assert_eq!(files(&["a", "c"], true), "x/a 400");
         assert_eq!(files(&["a", "c"], false), "references non-existent secret key: c");

@@ -83,6 +83,7 @@ impl FreezableMount {
     /// `None` for a plain directory, whose file system is that of the host.
     pub fn of(place: &Dataset) -> Option<Self> {
         let path = directory(Path::new(""), place.clone()).path();
+
         has_image(place).then(|| Self {
             _lease: DatasetLease::take(&path),
             path,
@@ -95,6 +96,7 @@ impl FreezableMount {
             volume_file::thaw(&self.path);
             drop(self);
         };
+
         let _ = tokio::task::spawn_blocking(thaw).await;
     }
 }
@@ -105,6 +107,7 @@ pub async fn lock<'a>(shared: &'a AgentContext, place: &Dataset) -> DatasetLock<
         .locks
         .lock(&format!("{ALLOCATION}/{}", place.directory()))
         .await;
+
     DatasetLock {
         shared,
         directory: directory(&shared.options.pods_dir, place.clone()),
@@ -118,6 +121,7 @@ impl DatasetLock<'_> {
     pub async fn open_for_pod(&self, volume: &Value, writer: Option<&Pod>) -> Result<PathBuf, VolumeError> {
         let path = self.directory.files();
         let own = volume.clone();
+
         if self.directory.place.copy.is_some() {
             self.provide(volume).await?;
         } else {
@@ -126,40 +130,51 @@ impl DatasetLock<'_> {
                     .open(&copy.place.volume, &own)
                     .map_err(VolumeError::io("open", &copy.files()))
             };
+
             self.run(open).await?;
         }
+
         let is_for_user = writer.is_some_and(ownership::names_user);
+
         let opened = self.run(move |copy| {
             let opened = if is_for_user {
                 copy.root().open_to_all(&copy.files())
             } else {
                 Ok(())
             };
+
             opened
                 .and_then(|()| copy.files().metadata())
                 .map_err(VolumeError::io("open", &copy.files()))
         });
+
         // An application that has restricted its directory may depend on the permissions in it.
         let is_open_to_all = opened.await?.mode() & 0o002 != 0;
+
         if let Some(pod) = writer.filter(|_| is_open_to_all) {
             ownership::give_to_pod(&self.shared.recorder, &path, pod)
                 .await
                 .map_err(VolumeError::io("change the group of", &path))?;
         }
+
         Ok(path)
     }
 
     /// Mounts the present `Dataset`, the deleted one, or a new one if the volume never had data.
     async fn provide(&self, volume: &Value) -> Result<(), VolumeError> {
         let own = volume.clone();
+
         let stage = self.run(move |copy| {
             let taken = copy.root().take_back(&copy.place.directory(), &own);
+
             taken
                 .map_err(VolumeError::io("open", &copy.path()))
                 .and_then(|_| copy.stage())
         });
+
         let place = &self.directory.place;
         let bytes = datasets::bytes(volume);
+
         match stage.await? {
             DatasetStage::Absent
                 if place.copy.as_deref() == Some(FIRST) && annotation(volume, USED).is_none() =>
@@ -170,11 +185,14 @@ impl DatasetLock<'_> {
             DatasetStage::Absent | DatasetStage::Incomplete => return Err(missing(place, volume).into()),
             DatasetStage::Unserved | DatasetStage::Served => self.mount().await?,
         }
+
         // Some nodes can enlarge a file system only now. The expansion of the claim reports a failure.
         if self.grow(bytes).await.is_err() {
             self.mount().await?;
         }
+
         let namespace = str_at(volume, "spec.claimRef.namespace").to_owned();
+
         self.run(move |copy| {
             copy.serve()
                 .inspect(|()| deleted::note_namespace(&copy.path(), &namespace))
@@ -190,6 +208,7 @@ impl DatasetLock<'_> {
         ) {
             return Ok(None);
         }
+
         self.mount().await?;
         self.lease().await.map(Some)
     }
@@ -218,12 +237,15 @@ impl DatasetLock<'_> {
         replace: bool,
     ) -> Result<OpenDataset, VolumeError> {
         let copy = self.directory.place.directory();
+
         if self.directory.place.copy.is_none() {
             return Err(DatasetError::InvalidName { copy }.into());
         }
+
         if !replace && self.run(DatasetDirectory::stage).await? == DatasetStage::Unserved {
             return Err(DatasetError::Complete { copy }.into());
         }
+
         self.discard().await?;
         self.build(bytes, file_system, DatasetStage::Incomplete).await?;
         self.lease().await
@@ -255,6 +277,7 @@ impl DatasetLock<'_> {
         let Some(length) = self.run(move |copy| copy.length_for(bytes)).await? else {
             return Ok(());
         };
+
         self.allocate(length).await?;
         self.run(move |copy| copy.grow(bytes)).await
     }
@@ -281,24 +304,29 @@ impl DatasetLock<'_> {
         stage: DatasetStage,
     ) -> Result<(), VolumeError> {
         let format = geometry::choose(file_system, bytes, volume_file::support(&self.directory.root))?;
+
         let blueprint = DatasetSpec {
             format,
             is_demanded: file_system.is_some(),
             bytes,
             stage,
         };
+
         let _room = self
             .make_room(format.map_or(0, |format| format.image_bytes(blueprint.capacity())))
             .await?;
+
         self.run(move |copy| copy.build(blueprint)).await
     }
 
     async fn mount(&self) -> Result<(), VolumeError> {
         self.run(DatasetDirectory::unmount_if_broken).await?;
+
         // A mounted volume file is usable with the few holes that it may have, also on a full disk.
         if !self.directory.is_mounted() {
             self.allocate(0).await?;
         }
+
         self.run(DatasetDirectory::mount).await
     }
 
@@ -307,10 +335,13 @@ impl DatasetLock<'_> {
         let Some((present, allocated)) = self.directory.extent() else {
             return Ok(());
         };
+
         let missing = length.max(present) - allocated;
+
         if missing == 0 {
             return Ok(());
         }
+
         // Filling the holes of a volume file in use matters more than the distance to the threshold.
         let is_urgent = length <= present && (missing <= geometry::MIB || self.directory.is_mounted());
         let _room = self.make_room(if is_urgent { 0 } else { missing }).await?;
@@ -322,26 +353,34 @@ impl DatasetLock<'_> {
         if bytes == 0 {
             return Ok(None);
         }
+
         let gauge = VolumeDiskMeter::new(self.shared).await;
         let guard = self.shared.locks.lock(ALLOCATION).await;
+
         // The holes that fstrim has made in mounted volume files are filled with the next sweep.
         let is_mounted = |copy: &&ListedDataset| directory(Path::new(""), copy.place.clone()).is_mounted();
+
         let holes: u64 = list()
             .unwrap_or_default()
             .iter()
             .filter(is_mounted)
             .filter_map(|copy| Some(copy.image?.holes))
             .sum();
+
         let room = |freed: u64| {
             let room = gauge.read();
+
             VolumeDiskSpace {
                 available: (room.available + freed).saturating_sub(holes),
                 ..room
             }
         };
+
         let is_short = |freed: u64| room(freed).spare() < bytes;
+
         if is_short(0) {
             let held = deleted::on_disk(|root| Ok(root.deleted()?.iter().map(deleted::bytes).sum())).await;
+
             if !is_short(held.unwrap_or(0))
                 && let Err(error) =
                     deleted::make_room(self.shared, "a volume needs the space", |_| is_short(0)).await
@@ -349,7 +388,9 @@ impl DatasetLock<'_> {
                 tracing::warn!(%error, "failed to remove the data of deleted volumes");
             }
         }
+
         let room = room(0);
+
         if room.spare() < bytes {
             return Err(DatasetError::NoRoom {
                 needed: bytes,
@@ -358,6 +399,7 @@ impl DatasetLock<'_> {
             }
             .into());
         }
+
         Ok(Some(guard))
     }
 
@@ -371,21 +413,27 @@ impl DatasetLock<'_> {
         work: impl FnOnce(&DatasetDirectory) -> Result<T, VolumeError> + Send + 'static,
     ) -> Result<T, VolumeError> {
         let directory = self.directory.clone();
+
         if !directory.place.is_valid() {
             return Err(DatasetError::InvalidName {
                 copy: directory.place.directory(),
             }
             .into());
         }
+
         let disk = self.shared.options.volume_disk.clone();
+
         let work = move || {
             disk.map_or(Ok(()), |disk| disk.0())
                 .map_err(DatasetError::NoDisk)?;
+
             work(&directory)
         };
+
         let ended = self
             .guard
             .run_to_end(async { tokio::task::spawn_blocking(work).await });
+
         ended
             .await
             .map_err(VolumeError::io("change", &self.directory.path()))?
@@ -406,6 +454,7 @@ pub async fn overflow(shared: &AgentContext, place: &Dataset, bytes: u64) -> Vol
     if has_image(place) {
         return std::future::pending().await;
     }
+
     let gauge = VolumeDiskMeter::new(shared).await;
     exhausted(|| gauge.read(), bytes).await.into()
 }
@@ -413,13 +462,16 @@ pub async fn overflow(shared: &AgentContext, place: &Dataset, bytes: u64) -> Vol
 async fn exhausted(mut read: impl FnMut() -> VolumeDiskSpace, bytes: u64) -> DatasetError {
     let first = read();
     let mut room = first;
+
     while room.spare() > 0 {
         tokio::time::sleep(ROOM_POLL).await;
         room = read();
     }
+
     let needed = bytes
         .saturating_sub(first.available.saturating_sub(room.available))
         .max(1);
+
     DatasetError::NoRoom {
         needed,
         available: room.available,
@@ -431,47 +483,62 @@ async fn exhausted(mut read: impl FnMut() -> VolumeDiskSpace, bytes: u64) -> Dat
 /// locked are left for the next call.
 pub async fn sweep(shared: &AgentContext) -> io::Result<()> {
     let files = deleted::on_disk(|root| root.files()).await?;
+
     let places = files
         .iter()
         .filter_map(|file| Dataset::parse(file.strip_prefix(NEW).unwrap_or(file)));
+
     let places: Vec<Dataset> = places.filter(|place| place.copy.is_some()).collect();
+
     let table = if places.is_empty() {
         Vec::new()
     } else {
         tokio::fs::read(mountinfo::PATH).await?
     };
+
     let mounts = Arc::new(mountinfo::parse(&table).collect::<Vec<_>>());
     let mut result = Ok(());
+
     for place in places {
         let Some(copy) = lock(shared, &place).now_or_never() else {
             continue;
         };
+
         let mounts = Arc::clone(&mounts);
         let is_unbuilt = files.contains(&format!("{NEW}{}", place.directory()));
+
         let swept = copy.run(move |copy| {
             if is_unbuilt {
                 copy.remove_unbuilt()?;
             }
+
             // The table is older than the lock, so only a new one can show that the `Dataset` is idle.
             copy.sweep(|| Ok(copy.is_bound_in(&mounts) || copy.is_used_by_pods()?))
         });
+
         result = result.and(swept.await);
+
         if copy.directory.is_mounted() {
             result = result.and(copy.allocate(0).await);
         }
     }
+
     let is_left = |file: &String| {
         file.strip_prefix(HOST_SCRATCH)
             .is_some_and(|id| !leases::exists(id))
     };
+
     let left: Vec<String> = files.into_iter().filter(is_left).collect();
+
     deleted::on_disk(move |root| {
         freezing::arrange();
+
         left.iter()
             .try_for_each(|file| root.remove(file))
             .and(root.finish())
     })
     .await?;
+
     result.map_err(io::Error::other)
 }
 
@@ -479,16 +546,19 @@ pub async fn sweep(shared: &AgentContext) -> io::Result<()> {
 pub fn list() -> io::Result<Vec<ListedDataset>> {
     let listed = |place: Dataset| {
         let copy = directory(Path::new(""), place);
+
         let image = copy.extent().map(|(length, allocated)| ListedVolumeFile {
             size: copy.size(),
             holes: length - allocated,
         });
+
         ListedDataset {
             is_complete: !matches!(copy.stage(), Ok(DatasetStage::Incomplete)),
             image,
             place: copy.place,
         }
     };
+
     Ok(VolumeRoot(Path::new(ROOT))
         .places()?
         .into_iter()
@@ -510,6 +580,7 @@ pub async fn missing_disk(shared: &AgentContext) -> Option<String> {
 /// The space that the files of a `Dataset` take at most, if that is known without reading them. Blocks briefly.
 pub fn used_bytes(shared: &AgentContext, place: &Dataset) -> Option<u64> {
     let copy = directory(Path::new(""), place.clone());
+
     match copy.extent() {
         Some(_) if copy.is_mounted() => file_system(&copy.files()).map(|disk| disk.used),
         Some((_, allocated)) => Some(allocated),
@@ -525,9 +596,12 @@ pub fn obstacle_to_sized_volumes() -> Option<&'static str> {
 /// What the node reports. `loose` is the space that deleted data and plain directories take.
 pub fn space(room: VolumeDiskSpace, copies: &[ListedDataset], loose: u64) -> VolumeSpace {
     let images = || copies.iter().filter_map(|copy| copy.image);
+
     let free =
         (room.available + loose).saturating_sub(room.kept() + images().map(|image| image.holes).sum::<u64>());
+
     let bytes = geometry::sizes_within(free) + images().map(|image| image.size).sum::<u64>();
+
     VolumeSpace {
         bytes,
         has_images: volume_file::support(Path::new(ROOT)).obstacle.is_none(),
@@ -544,9 +618,11 @@ pub fn unmount_all() -> Result<(), VolumeError> {
         let Some(place) = Dataset::parse(file.strip_prefix(NEW).unwrap_or(&file)) else {
             continue;
         };
+
         let copy = directory(Path::new(""), place);
         copy.remove_unbuilt().and_then(|()| copy.detach())?;
     }
+
     Ok(())
 }
 
@@ -561,14 +637,17 @@ fn directory(pods_dir: &Path, place: Dataset) -> DatasetDirectory {
 fn missing(place: &Dataset, volume: &Value) -> DatasetError {
     let [namespace, claim] =
         ["spec.claimRef.namespace", "spec.claimRef.name"].map(|path| str_at(volume, path));
+
     let mut advice =
         format!("restore it with `kontiki restore --volumes --at TIME pvc/{claim} -n {namespace}`");
+
     if place.copy.as_deref() == Some(FIRST) {
         advice += &format!(
             ", or start with an empty one: kubectl annotate pv {} {USED}-",
             place.volume
         );
     }
+
     DatasetError::Missing {
         path: Path::new(ROOT).join(place.directory()),
         advice,

@@ -29,11 +29,13 @@ impl VolumePlugin for DownwardApiVolume {
                 .downward_api
                 .as_ref()
                 .expect("the volume matches this type");
+
             let payload = payload(
                 request,
                 source.items.as_deref(),
                 content::mode(source.default_mode),
             )?;
+
             content::write(request, VolumeMedium::Disk, &payload)
         })
     }
@@ -52,18 +54,22 @@ pub fn payload(
     let pod = request.pod;
     let downward_values = request.context.downward_values;
     let mut payload = VolumePayload::new();
+
     for item in items.unwrap_or_default() {
         let text = match (&item.field_ref, &item.resource_field_ref) {
             (Some(field), _) => downward::field(pod, downward_values, &field.field_path),
             (None, Some(resource)) => downward::resource(pod, None, downward_values, resource),
             (None, None) => Ok(String::new()),
         };
+
         let text = text.map_err(VolumeContentError::DownwardApi)?;
         request.budget.spend(&item.path, text.len())?;
+
         payload.insert(
             item.path.clone(),
             content::file(text.into_bytes(), item.mode.unwrap_or(mode)),
         );
     }
+
     Ok(payload)
 }

@@ -31,6 +31,7 @@ impl VolumePlugin for EmptyDirVolume {
             .empty_dir
             .as_ref()
             .expect("the volume matches this type");
+
         Box::pin(std::future::ready(create(request, source)))
     }
 }
@@ -40,6 +41,7 @@ fn create(request: VolumeSetupRequest<'_>, source: &EmptyDirVolumeSource) -> Res
     let VolumeSetupRequest { path, pod, .. } = request;
     let is_new = is_new(path, source)?;
     directory(path)?;
+
     match source.medium.as_deref() {
         None | Some("") => {}
         // A new tmpfs is open to all users, with the sticky bit.
@@ -60,6 +62,7 @@ fn create(request: VolumeSetupRequest<'_>, source: &EmptyDirVolumeSource) -> Res
             .into());
         }
     }
+
     // Only a new directory: later, containers may have changed the ownership of their files on purpose.
     match spec::fs_group(pod).filter(|_| is_new) {
         Some(group) => ownership::change_group(path, group, ownership::GroupAccess::ReadWrite)
@@ -73,6 +76,7 @@ fn is_new(path: &Path, source: &EmptyDirVolumeSource) -> Result<bool, VolumeErro
     if !path.exists() || source.medium.as_deref().is_none_or(str::is_empty) {
         return Ok(!path.exists());
     }
+
     Ok(!mounts::is_mount_point(path).map_err(VolumeError::io("read the metadata of", path))?)
 }
 
@@ -83,7 +87,9 @@ fn memory_size(source: &EmptyDirVolumeSource, pod: &Pod, allocatable: i128) -> O
         .as_ref()
         .and_then(|size| quantity::whole(&size.0))
         .map(i128::from);
+
     let limits = [own, resources::totals(pod).memory_limit, Some(allocatable)];
+
     limits
         .into_iter()
         .flatten()
@@ -96,9 +102,11 @@ fn memory_size(source: &EmptyDirVolumeSource, pod: &Pod, allocatable: i128) -> O
 fn page_size(medium: &str, pod: &Pod) -> Result<i64, MediumError> {
     let named = medium.strip_prefix("HugePages-").map(quantity::whole);
     let requests = resources::summary(pod).requests.unwrap_or_default();
+
     let sizes = requests
         .keys()
         .filter_map(|name| quantity::whole(name.strip_prefix("hugepages-")?));
+
     match sizes
         .filter(|size| named.is_none_or(|named| named == Some(*size)))
         .collect::<Vec<_>>()[..]
@@ -115,6 +123,7 @@ pub fn directory(path: &Path) -> Result<(), VolumeError> {
     if path.is_dir() {
         return Ok(());
     }
+
     std::fs::create_dir_all(path).map_err(VolumeError::io("create", path))?;
     allow_all(path)
 }
@@ -141,6 +150,7 @@ mod tests {
             let source = json_tree::from_value(json!({"sizeLimit": own})).expect("a source");
             memory_size(&source, &pod(json!({"limits": limits})), 8192)
         };
+
         assert_eq!(size(None, json!({})), Some(8192));
         assert_eq!(size(Some("0"), json!({"memory": "4Ki"})), Some(4096));
         assert_eq!(size(Some("2Ki"), json!({"memory": "4Ki"})), Some(2048));
@@ -151,21 +161,26 @@ mod tests {
     fn a_directory_is_open_to_all_and_new_once_unless_its_memory_is_gone() {
         let folder = tempfile::tempdir().expect("a directory");
         let path = folder.path().join("a/b");
+
         let are_new = || {
             ["", "Memory"].map(|medium| {
                 let source = EmptyDirVolumeSource {
                     medium: Some(medium.into()),
                     size_limit: None,
                 };
+
                 is_new(&path, &source).expect("readable")
             })
         };
+
         assert_eq!(are_new(), [true, true]);
         directory(&path).expect("created");
+
         assert_eq!(
             path.metadata().expect("it exists").permissions().mode() & 0o777,
             0o777
         );
+
         assert_eq!(are_new(), [false, true]);
     }
 

@@ -27,6 +27,7 @@ use crate::request::{LONG, within};
 /// How long after its grace period a pod may keep its successor waiting.
 const ENDING_MAX: SignedDuration = SignedDuration::from_mins(1);
 const ERROR: &str = "NodeResizeError";
+
 /// The conditions of a claim that end with the expansion.
 const CONDITIONS: [&str; 4] = [
     "FileSystemResizePending",
@@ -34,6 +35,7 @@ const CONDITIONS: [&str; 4] = [
     "ControllerResizeError",
     ERROR,
 ];
+
 /// Annotation of a claim: its driver has nothing to do on the nodes.
 const NOT_REQUIRED: &str = "volume.kubernetes.io/node-expansion-not-required";
 /// The directory of a pod with a file for each volume with ReadWriteMany: the size in bytes that it has on this node.
@@ -56,20 +58,26 @@ pub(super) async fn if_due<F: Future<Output = Result<(), ExpansionError>>>(
     let is_shared = strings_at(claim, "spec.accessModes").contains(&"ReadWriteMany");
     let directory = request.context.pod_dir.join(SIZES);
     let file = directory.join(&request.volume.name);
+
     let known = std::fs::read_to_string(&file)
         .ok()
         .and_then(|text| text.parse::<i64>().ok());
+
     let mut size = known.or_else(|| quantity::whole(str_at(claim, "status.capacity.storage")));
     let mut result = Ok(());
+
     if let Some(due) = due(claim, volume, known.filter(|_| is_shared)) {
         result = expand(request, claim, due, grow).await;
         size = quantity::whole(due.size).filter(|_| result.is_ok()).or(size);
     }
+
     if let Some(size) = size.filter(|_| is_shared && size != known) {
         empty_dir::directory(&directory)?;
         std::fs::write(&file, size.to_string()).map_err(VolumeError::io("write", &file))?;
     }
+
     let Err(error) = result else { return Ok(()) };
+
     let is_in_use = matches!(
         error,
         ExpansionError::Failed {
@@ -77,16 +85,20 @@ pub(super) async fn if_due<F: Future<Output = Result<(), ExpansionError>>>(
             ..
         }
     );
+
     if !is_in_use && request.path.symlink_metadata().is_err() {
         return Err(error.into());
     }
+
     let name = str_at(claim, "spec.volumeName");
     let text = format!("NodeExpandVolume.NodeExpandVolume failed for volume {name:?} : {error}");
+
     request
         .context
         .shared
         .recorder
         .pod(request.pod, EventType::Warning, "VolumeResizeFailed", text);
+
     Ok(())
 }
 
@@ -99,6 +111,7 @@ pub(super) async fn of_copy(
     let Some(place) = Dataset::of(volume).filter(|place| place.copy.is_some()) else {
         return Ok(());
     };
+
     if_due(request, (claim, volume), |bytes| {
         grow_copy(request.context.shared, &place, volume, bytes)
     })
@@ -114,26 +127,32 @@ pub(super) async fn await_ending_pods(
     has_mounted: impl Fn(&Pod) -> bool,
 ) -> Result<(), VolumeError> {
     let bytes = api_objects::datasets::bytes(volume);
+
     if !lock.grows_only_without_its_pods(bytes).await {
         return Ok(());
     }
+
     let shared = request.context.shared;
     let own = format!("spec.nodeName={}", shared.options.node_name);
     let resource = ResourceType::of::<Pod>();
     let namespace = spec::namespace(request.pod);
+
     let listed = shared
         .objects
         .client()
         .list::<Pod>(&resource, namespace, &[("fieldSelector", &own)])
         .await;
+
     let Ok(pods) = listed else { return Ok(()) };
     let holders: Vec<_> = pods.items.iter().filter(|pod| has_mounted(pod)).collect();
+
     let is_ending = |pod: &&Pod| {
         pod.metadata
             .deletion_timestamp
             .as_ref()
             .is_some_and(|end| Timestamp::now() - ENDING_MAX < end.0)
     };
+
     if !holders.is_empty() && holders.iter().all(is_ending) {
         Err(DatasetError::AwaitsPods.into())
     } else {
@@ -149,14 +168,18 @@ pub(super) async fn of_requested(
 ) -> Result<(), VolumeError> {
     let [namespace, name] =
         ["spec.claimRef.namespace", "spec.claimRef.name"].map(|path| str_at(volume, path));
+
     let claim = shared
         .objects
         .required(&ResourceType::of::<PersistentVolumeClaim>(), namespace, name)
         .await?;
+
     let is_bound = str_at(&claim, "metadata.uid") == directories::claim_uid(volume);
+
     let Some(due) = due(&claim, volume, None).filter(|_| is_bound) else {
         return Ok(());
     };
+
     grow_copy(
         shared,
         place,
@@ -164,6 +187,7 @@ pub(super) async fn of_requested(
         quantity::whole(due.size).unwrap_or_default(),
     )
     .await?;
+
     Ok(report(shared, &claim, completed(&claim, due)).await.map(drop)?)
 }
 
@@ -178,10 +202,13 @@ async fn grow_copy(
         kind: VolumeFailureKind::InUse,
         message,
     };
+
     let bytes = u64::try_from(bytes).unwrap_or(0);
+
     if bytes > api_objects::datasets::bytes(volume) {
         return Err(failed("the volume does not have the new size yet".to_owned()));
     }
+
     datasets::lock(shared, place)
         .await
         .grow(bytes)
@@ -193,8 +220,10 @@ async fn grow_copy(
 fn due<'a>(claim: &'a Value, volume: &'a Value, on_node: Option<i64>) -> Option<PendingExpansion<'a>> {
     let [reported, allocated] =
         ["status.capacity.storage", "status.allocatedResources.storage"].map(|path| str_at(claim, path));
+
     let capacity = str_at(volume, "spec.capacity.storage");
     let size = if allocated.is_empty() { capacity } else { allocated };
+
     match phase(claim) {
         "NodeResizePending" | "NodeResizeInProgress" => Some(PendingExpansion {
             size,
@@ -224,28 +253,35 @@ async fn expand<F: Future<Output = Result<(), ExpansionError>>>(
     grow: impl FnOnce(i64) -> F,
 ) -> Result<(), ExpansionError> {
     let mut claim = claim.clone();
+
     if phase(&claim) == "NodeResizePending" {
         let status = json!({ "allocatedResourceStatuses": { "storage": "NodeResizeInProgress" } });
         claim["metadata"]["resourceVersion"] = report(request.context.shared, &claim, status).await?.into();
     }
+
     if let Err(error) = grow(quantity::whole(due.size).unwrap_or_default()).await {
         if let Some(status) = failed(&claim, due, &error, &Time(request.context.now)) {
             report(request.context.shared, &claim, status).await?;
         }
+
         return Err(error);
     }
+
     if due.is_reported {
         report(request.context.shared, &claim, completed(&claim, due)).await?;
     }
+
     let text = format!(
         "MountVolume.NodeExpandVolume succeeded for volume {:?}",
         str_at(&claim, "spec.volumeName")
     );
+
     request
         .context
         .shared
         .recorder
         .pod(request.pod, EventType::Normal, "FileSystemResizeSuccessful", text);
+
     Ok(())
 }
 
@@ -259,28 +295,36 @@ fn failed(claim: &Value, due: PendingExpansion<'_>, error: &ExpansionError, now:
     let ExpansionError::Failed { kind, message } = error else {
         return None;
     };
+
     if *kind == VolumeFailureKind::Uncertain || phase(claim).is_empty() {
         return None;
     }
+
     let earlier = list_at(claim, "status.conditions")
         .iter()
         .find(|condition| condition["type"] == ERROR);
+
     // The resizer takes up a changed request only after the node has given up.
     let is_outdated =
         quantity::whole(str_at(claim, "spec.resources.requests.storage")) != quantity::whole(due.size);
+
     let is_infeasible = *kind == VolumeFailureKind::Infeasible || (is_outdated && earlier.is_some());
     let message = format!("failed to expand pvc with {message}");
+
     if !is_infeasible && earlier.is_some_and(|condition| condition["message"] == message) {
         return None;
     }
+
     let condition = json!({ "type": ERROR, "status": "True", "lastTransitionTime": now, "message": message });
     let mut conditions = conditions_without(claim, &[ERROR]);
     conditions.push(&condition);
+
     let phase = if is_infeasible {
         "NodeResizeInfeasible"
     } else {
         "NodeResizeInProgress"
     };
+
     Some(json!({ "conditions": conditions, "allocatedResourceStatuses": { "storage": phase } }))
 }
 
@@ -299,14 +343,17 @@ fn conditions_without<'a>(claim: &'a Value, kinds: &[&str]) -> Vec<&'a Value> {
 async fn report(shared: &AgentContext, claim: &Value, status: Value) -> Result<String, ExpansionError> {
     let patch =
         json!({ "metadata": { "resourceVersion": claim["metadata"]["resourceVersion"] }, "status": status });
+
     let place = (
         str_at(claim, "metadata.namespace"),
         str_at(claim, "metadata.name"),
         "status",
     );
+
     let client = shared.objects.client();
     let claims = ResourceType::of::<PersistentVolumeClaim>();
     let written = within(LONG, client.patch(&claims, place, PatchKind::Merge, &patch)).await;
+
     written
         .map(|claim| claim.metadata.resource_version)
         .map_err(|error| ExpansionError::Report(Box::new(error)))
@@ -330,6 +377,7 @@ mod tests {
     #[test]
     fn the_phase_of_the_claim_and_the_sizes_decide_about_an_expansion() {
         let volume = json!({ "spec": { "capacity": { "storage": "9" } } });
+
         for (claim, on_node, expected) in [
             (claim("9", "", ""), None, None),
             (claim("1", "", ""), None, Some(("9", true))),
@@ -344,6 +392,7 @@ mod tests {
             let found = due(&claim, &volume, on_node).map(|due| (due.size, due.is_reported));
             assert_eq!(found, expected, "{claim} {on_node:?}");
         }
+
         let mut done = claim("9", "9", "");
         done["metadata"]["annotations"][NOT_REQUIRED] = "true".into();
         assert_eq!(due(&done, &volume, Some(1)), None);
@@ -356,6 +405,7 @@ mod tests {
                 kind,
                 message: "no".into(),
             };
+
             failed(
                 claim,
                 PendingExpansion {
@@ -366,22 +416,29 @@ mod tests {
                 &Time(jiff::Timestamp::UNIX_EPOCH),
             )
         };
+
         let phase =
             |status: Option<Value>| status.expect("a change")["allocatedResourceStatuses"]["storage"].take();
+
         let mut claim = claim("1", "5", "NodeResizeInProgress");
         assert_eq!(status(&claim, "5", VolumeFailureKind::Uncertain), None);
+
         assert_eq!(
             phase(status(&claim, "5", VolumeFailureKind::Infeasible)),
             "NodeResizeInfeasible"
         );
+
         assert_eq!(
             phase(status(&claim, "9", VolumeFailureKind::Final)),
             "NodeResizeInProgress"
         );
+
         claim["status"]["conditions"] =
             status(&claim, "5", VolumeFailureKind::Final).expect("a change")["conditions"].take();
+
         assert_eq!(claim["status"]["conditions"][0]["type"], ERROR);
         assert_eq!(status(&claim, "5", VolumeFailureKind::Final), None);
+
         assert_eq!(
             phase(status(&claim, "9", VolumeFailureKind::Final)),
             "NodeResizeInfeasible"

@@ -74,23 +74,30 @@ pub(super) async fn mount(
 ) -> Result<(), VolumeError> {
     let shared = request.context.shared;
     let path = request.path;
+
     if mounts::is_mounted(path).map_err(VolumeError::io("read the mounts of", path))? {
         return Ok(());
     }
+
     let driver = location(str_at(source, "driver"))?;
     let capabilities = call(&driver, &["init"]).await?["capabilities"].take();
+
     if capabilities["attach"] != false {
         return Err(FlexError::Attaches { driver }.into());
     }
+
     if source["readOnly"] != true && capabilities["selinuxRelabel"] != false {
         labels::permit(&request)?;
     }
+
     let options = options(request, source, name).await?.to_string();
     empty_dir::directory(path)?;
+
     let mounted = FlexRecord {
         driver,
         path: path.to_string_lossy().into_owned(),
     };
+
     shared
         .state
         .put(
@@ -98,15 +105,20 @@ pub(super) async fn mount(
             Some(&mounted),
         )
         .await?;
+
     call(&mounted.driver, &["mount", &mounted.path, &options]).await?;
+
     if source["readOnly"] != true && capabilities["fsGroup"] != false {
         let changed = ownership::give_to_pod(&shared.recorder, path, request.pod).await;
+
         if changed.is_err() {
             // A volume that stays mounted counts as set up, and the pod would start without its group.
             call(&mounted.driver, &["unmount", &mounted.path]).await?;
         }
+
         changed.map_err(VolumeError::io("change the group of", path))?;
     }
+
     Ok(())
 }
 
@@ -114,12 +126,15 @@ pub(super) async fn mount(
 pub(super) async fn release(shared: &AgentContext, pod_uid: &str) -> Result<(), VolumeError> {
     for (key, FlexRecord { driver, path }) in shared.state.all(&format!("{pod_uid}/"))? {
         let answer = call(&driver, &["unmount", &path]).await;
+
         // Drivers refuse what they have not mounted.
         if mounts::is_mounted(Path::new(&path)).unwrap_or(true) {
             answer?;
         }
+
         shared.state.put::<FlexRecord>(&key, None).await?;
     }
+
     Ok(())
 }
 
@@ -133,6 +148,7 @@ fn location(driver: &str) -> Result<PathBuf, FlexError> {
             name: driver.to_owned(),
         });
     }
+
     Ok(Path::new(DRIVERS)
         .join(driver.replace('/', "~"))
         .join(driver.rsplit('/').next().unwrap_or(driver)))
@@ -140,16 +156,20 @@ fn location(driver: &str) -> Result<PathBuf, FlexError> {
 
 async fn call(driver: &Path, arguments: &[&str]) -> Result<Value, FlexError> {
     let output = program::output(driver.as_os_str(), arguments).await?;
+
     // Drivers answer on either stream.
     let printed = [output.stdout, output.stderr].concat();
     let answer: Value = serde_json::from_slice(&printed).unwrap_or_default();
+
     if answer["status"] == "Success" {
         return Ok(answer);
     }
+
     let why = answer["message"]
         .as_str()
         .or(answer["status"].as_str())
         .unwrap_or("its answer is not JSON");
+
     Err(FlexError::Call {
         driver: driver.to_owned(),
         operation: arguments[0].to_owned(),
@@ -159,6 +179,7 @@ async fn call(driver: &Path, arguments: &[&str]) -> Result<Value, FlexError> {
 
 async fn options(request: VolumeSetupRequest<'_>, source: &Value, name: &str) -> Result<Value, VolumeError> {
     let pod = request.pod;
+
     let mut all = json!({
         "kubernetes.io/fsType": str_at(source, "fsType"),
         "kubernetes.io/readwrite": if source["readOnly"] == true { "ro" } else { "rw" },
@@ -168,9 +189,11 @@ async fn options(request: VolumeSetupRequest<'_>, source: &Value, name: &str) ->
         "kubernetes.io/pod.uid": spec::uid(pod),
         "kubernetes.io/serviceAccount.name": spec::spec(pod).service_account_name,
     });
+
     if let Some(group) = spec::fs_group(pod) {
         all["kubernetes.io/mounterArgs.FsGroup"] = group.to_string().into();
     }
+
     if let Some(secret) =
         super::secret_ref::referenced_secret(request.context.shared, pod, &source["secretRef"]).await?
     {
@@ -181,14 +204,17 @@ async fn options(request: VolumeSetupRequest<'_>, source: &Value, name: &str) ->
             }
             .into());
         }
+
         for (key, value) in secret.data.into_iter().flatten() {
             all[format!("kubernetes.io/secret/{key}")] =
                 base64::engine::general_purpose::STANDARD.encode(value.0).into();
         }
     }
+
     entries_at(source, "options")
         .into_iter()
         .for_each(|(key, value)| all[key] = value.into());
+
     Ok(all)
 }
 
@@ -202,6 +228,7 @@ mod tests {
             location("example.com/lvm").ok(),
             Some(Path::new(DRIVERS).join("example.com~lvm/lvm"))
         );
+
         for name in ["..", "a/..", "/bin/sh", "a/"] {
             assert!(location(name).is_err(), "{name}");
         }

@@ -26,15 +26,20 @@ pub(super) fn arrange() {
     if !AGENTS.iter().any(|program| Path::new(program).exists()) {
         return;
     }
+
     let _held = ORDER.lock().unwrap_or_else(PoisonError::into_inner);
+
     let (Ok(root), Ok(table)) = (Path::new(ROOT).canonicalize(), std::fs::read(mountinfo::PATH)) else {
         return;
     };
+
     for directory in too_early(&table, &root) {
         remove(&directory);
         let latest = directory.join(LATEST);
+
         let bound =
             std::fs::create_dir_all(&latest).and_then(|()| Ok(mount_bind(directory.join(MOUNT), &latest)?));
+
         if let Err(error) = bound {
             tracing::warn!(%error, path = %latest.display(), "failed to reorder mounts, so a snapshot may hang this host");
         }
@@ -54,6 +59,7 @@ fn remove(directory: &Path) {
         directory.join(LATEST),
         UnmountFlags::DETACH | UnmountFlags::NOFOLLOW,
     );
+
     let _ = std::fs::remove_dir(directory.join(LATEST));
 }
 
@@ -63,23 +69,29 @@ fn too_early(table: &[u8], root: &Path) -> Vec<PathBuf> {
     else {
         return Vec::new();
     };
+
     let mounts: Vec<MountEntry> = mountinfo::parse(table).collect();
+
     let last = mounts
         .iter()
         .rposition(|mount| mount.source == disk.source)
         .unwrap_or(0);
+
     let (before, after) = mounts.split_at(last);
+
     let early = before.iter().filter(|mount| {
         mount.point.ends_with(MOUNT)
             && mount.point.ancestors().nth(2) == Some(root)
             && after.iter().all(|later| later.source != mount.source)
     });
+
     // A `VolumeCopy` that is being built has a name with a dot. Its directory is about to be renamed, and a pod mounts it next.
     let is_built = |directory: &&Path| {
         directory
             .file_name()
             .is_some_and(|name| !name.as_encoded_bytes().starts_with(b"."))
     };
+
     early
         .filter_map(|mount| mount.point.parent().filter(is_built))
         .map(Path::to_owned)
@@ -101,9 +113,12 @@ mod tests {
             ("/pods/2/claim", "/dev/loop1", &["/v/a"]),
             ("/v/a/latest", "/dev/loop0", &[]),
         ];
+
         let mut table = String::new();
+
         for (point, source, expected) in lines {
             table += &format!("1 1 8:1 / {point} rw - ext4 {source} rw\n");
+
             assert_eq!(
                 too_early(table.as_bytes(), Path::new("/v")),
                 expected.iter().map(PathBuf::from).collect::<Vec<_>>()

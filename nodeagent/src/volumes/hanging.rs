@@ -27,11 +27,13 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn other_tasks_run_while_a_call_hangs() {
         let (answer, answered) = std::sync::mpsc::channel();
+
         let waiting = tokio::spawn(async move {
             // The only worker thread can begin this task only after the present one.
             tokio::spawn(async move { answer.send(()) });
             may_hang(move || answered.recv_timeout(Duration::from_mins(1)))
         });
+
         assert_eq!(waiting.await.expect("no panic"), Ok(()));
     }
 }

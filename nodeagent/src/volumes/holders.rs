@@ -30,17 +30,21 @@ impl HoldRecord {
     fn of(claim: &Value, volume: &Value) -> HoldRecord {
         let spec = &volume["spec"];
         let mut names = disk::links(&volume["spec"]);
+
         names.push(claim_name(
             str_at(claim, "metadata.namespace"),
             str_at(claim, "metadata.name"),
         ));
+
         if spec["csi"].is_object() {
             names.push(values::csi::unique_name(
                 str_at(spec, "csi.driver"),
                 str_at(spec, "csi.volumeHandle"),
             ));
         }
+
         let is_exclusive = |object: &Value| strings_at(object, "spec.accessModes") == ["ReadWriteOncePod"];
+
         HoldRecord {
             names,
             is_exclusive: is_exclusive(claim) || is_exclusive(volume),
@@ -71,22 +75,28 @@ pub(super) async fn acquire(
     let shared = request.context.shared;
     let uid = spec::uid(request.pod);
     let record = HoldRecord::of(claim, volume);
+
     if shared.state.get::<HoldRecord>(&key(request))?.is_some() {
         return Ok(());
     }
+
     if has_mounted(request.pod) {
         return Ok(shared.state.put(&key(request), Some(&record)).await?);
     }
+
     if record.is_exclusive {
         let own = format!("spec.nodeName={}", shared.options.node_name);
         let resource = ResourceType::of::<Pod>();
         let namespace = spec::namespace(request.pod);
+
         let pods = shared
             .objects
             .client()
             .list::<Pod>(&resource, namespace, &[("fieldSelector", &own)])
             .await;
+
         let pods = pods.map_err(|error| VolumeError::ListPods(Box::new(error)))?;
+
         if pods
             .items
             .iter()
@@ -95,9 +105,12 @@ pub(super) async fn acquire(
             return Err(VolumeError::InUse);
         }
     }
+
     let _guard = shared.locks.lock(HoldRecord::KIND).await;
+
     for (key, other) in shared.state.all::<HoldRecord>("")? {
         let holder = key.split('/').next().unwrap_or_default();
+
         // An earlier version removes a pod and leaves its records.
         if holder != uid
             && record.excludes(&other)
@@ -106,19 +119,23 @@ pub(super) async fn acquire(
             return Err(VolumeError::InUse);
         }
     }
+
     Ok(shared.state.put(&key(request), Some(&record)).await?)
 }
 
 /// Records a claim that is mounted, if an earlier version has done that.
 pub(super) async fn adopt(request: &VolumeSetupRequest<'_>, claim: &str) -> Result<(), VolumeError> {
     let state = &request.context.shared.state;
+
     if state.get::<HoldRecord>(&key(request))?.is_none() {
         let record = HoldRecord {
             names: vec![claim_name(spec::namespace(request.pod), claim)],
             is_exclusive: false,
         };
+
         state.put(&key(request), Some(&record)).await?;
     }
+
     Ok(())
 }
 
@@ -127,5 +144,6 @@ pub(super) async fn release(shared: &AgentContext, pod_uid: &str) -> Result<(), 
     for (key, _) in shared.state.all::<HoldRecord>(&format!("{pod_uid}/"))? {
         shared.state.put::<HoldRecord>(&key, None).await?;
     }
+
     Ok(())
 }

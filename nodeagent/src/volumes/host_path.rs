@@ -38,6 +38,7 @@ impl VolumePlugin for HostPathVolume {
             .host_path
             .as_ref()
             .expect("the volume matches this type");
+
         Box::pin(std::future::ready(check(source)))
     }
 }
@@ -53,27 +54,32 @@ pub fn check(source: &HostPathVolumeSource) -> Result<(), VolumeError> {
 fn check_type(source: &HostPathVolumeSource, wanted: &str) -> Result<(), VolumeError> {
     let path = Path::new(&source.path);
     let kind = std::fs::metadata(path).ok().map(|metadata| metadata.file_type());
+
     let is = |ok: bool, expected: &'static str| -> Result<(), VolumeError> {
         if ok {
             return Ok(());
         }
+
         Err(HostPathError::WrongType {
             path: source.path.clone(),
             expected,
         }
         .into())
     };
+
     match wanted {
         "DirectoryOrCreate" => {
             if kind.is_none() {
                 create_directory(path)?;
             }
+
             is(path.is_dir(), "a directory")
         }
         "FileOrCreate" => {
             if kind.is_none() {
                 create_file(path)?;
             }
+
             is(path.is_file(), "a file")
         }
         "Directory" => is(kind.is_some_and(|kind| kind.is_dir()), "a directory"),
@@ -93,6 +99,7 @@ fn check_type(source: &HostPathVolumeSource, wanted: &str) -> Result<(), VolumeE
 
 fn create_directory(path: &Path) -> Result<(), VolumeError> {
     std::fs::create_dir_all(path).map_err(VolumeError::io("create", path))?;
+
     std::fs::set_permissions(path, Permissions::from_mode(0o755))
         .map_err(VolumeError::io("change the mode of", path))
 }
@@ -104,6 +111,7 @@ fn create_file(path: &Path) -> Result<(), VolumeError> {
         .append(true)
         .open(path)
         .map_err(VolumeError::io("create", path))?;
+
     std::fs::set_permissions(path, Permissions::from_mode(0o644))
         .map_err(VolumeError::io("change the mode of", path))
 }
@@ -115,6 +123,7 @@ mod tests {
     #[test]
     fn the_type_decides_what_must_exist_and_what_is_created() {
         let folder = tempfile::tempdir().expect("a directory");
+
         for (name, kind, expected) in [
             ("a/b", "", true),
             ("a/b", "Directory", false),
@@ -131,6 +140,7 @@ mod tests {
             ("/dev/null", "BlockDevice", false),
         ] {
             let path = folder.path().join(name).display().to_string();
+
             assert_eq!(
                 check(&HostPathVolumeSource {
                     path,

@@ -30,6 +30,7 @@ impl VolumePlugin for ImageVolume {
 
     fn set_up<'a>(&'a self, request: VolumeSetupRequest<'a>) -> BoxFuture<'a, Result<(), VolumeError>> {
         let created = std::fs::create_dir_all(request.path);
+
         Box::pin(std::future::ready(
             created.map_err(VolumeError::io("create", request.path)),
         ))
@@ -63,10 +64,12 @@ pub async fn release(
     pod_uid: &str,
 ) -> Result<(), RuntimeError> {
     let volumes = std::fs::read_dir(volumes_dir(pod_dir, DIRECTORY));
+
     for volume in volumes.into_iter().flatten().flatten() {
         runtime
             .release_files(key(pod_uid, &volume.file_name().to_string_lossy()))
             .await?;
     }
+
     Ok(())
 }

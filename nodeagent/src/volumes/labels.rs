@@ -31,12 +31,14 @@ fn is_of_the_agent(volume: &Spec) -> bool {
 /// Whether the runtime has to relabel a volume that is mounted at `path`. The host has SELinux.
 pub fn is_wanted(pod_dir: &Path, volume: &Spec, path: &Path, is_read_only: bool) -> bool {
     let table = || std::fs::read(mountinfo::PATH).unwrap_or_default();
+
     let has_labels = || {
         !is_read_only
             && path
                 .canonicalize()
                 .is_ok_and(|path| takes_labels(&table(), &path))
     };
+
     is_of_the_agent(volume) || (is_permitted(pod_dir, volume) && has_labels())
 }
 
@@ -49,6 +51,7 @@ pub(super) fn permit(request: &VolumeSetupRequest<'_>) -> Result<(), VolumeError
     if !request.context.shared.options.has_selinux {
         return Ok(());
     }
+
     let file = marker(request.context.pod_dir, request.volume);
     std::fs::create_dir_all(&file).map_err(VolumeError::io("create", &file))
 }
@@ -58,7 +61,9 @@ pub(super) async fn of_built_in(request: &VolumeSetupRequest<'_>, files: &Path) 
     if !request.context.shared.options.has_selinux || names_level(request.pod) {
         return permit(request);
     }
+
     let own = files.to_owned();
+
     let shared = tokio::task::spawn_blocking(move || {
         if crate::selinux::knows_containers() {
             share(&own)
@@ -66,6 +71,7 @@ pub(super) async fn of_built_in(request: &VolumeSetupRequest<'_>, files: &Path) 
             Ok(())
         }
     });
+
     shared
         .await
         .map_err(io::Error::from)
@@ -78,8 +84,10 @@ fn names_level(pod: &Pod) -> bool {
         .security_context
         .as_ref()
         .map(|context| &context.se_linux_options);
+
     let own = spec::containers(pod)
         .filter_map(|(_, container)| Some(&container.security_context.as_ref()?.se_linux_options));
+
     own.chain(of_pod)
         .flatten()
         .any(|SELinuxOptions { level, .. }| level.as_ref().is_some_and(|level| !level.is_empty()))
@@ -89,22 +97,27 @@ fn names_level(pod: &Pod) -> bool {
 /// the pod that creates it, so the label of the top directory says nothing about the others.
 fn share(files: &Path) -> io::Result<()> {
     struct RelabelVisitor;
+
     impl WalkVisitor for RelabelVisitor {
         fn leave(&mut self, found: &WalkEntry<'_>) -> io::Result<()> {
             // The name of the top directory is absolute, and replaces the parent.
             let parent = PathBuf::from(format!("/proc/self/fd/{}", found.parent.as_raw_fd()));
             let path = parent.join(OsStr::from_bytes(found.name.to_bytes()));
+
             // Setting the same label would change the ctime, by which backups find changed files.
             let mut label = [0; 256];
+
             if lgetxattr(&path, ATTRIBUTE, &mut label).is_ok_and(|length| label[..length] == *SHARED) {
                 return Ok(());
             }
+
             match lsetxattr(&path, ATTRIBUTE, SHARED, XattrFlags::empty()) {
                 Ok(()) | Err(Errno::NOENT) => Ok(()),
                 Err(error) => Err(error.into()),
             }
         }
     }
+
     tree::walk(files, &mut RelabelVisitor).or_else(|error| match Errno::from_io_error(&error) {
         // A file system with one fixed label.
         Some(Errno::NOTSUP) => Ok(()),
@@ -129,10 +142,12 @@ mod tests {
     #[test]
     fn a_claim_is_not_relabelled_until_its_volume_is_known() {
         let pod_dir = tempfile::tempdir().expect("a directory");
+
         let volume = |kind: &str| -> Spec {
             let source = json_tree::json!({"driver": "d", "claimName": "c", "path": "/", "server": "s"});
             json_tree::from_value(json_tree::json!({"name": kind, kind: source})).expect("a volume")
         };
+
         let kinds = ["csi", "fc", "hostPath", "nfs", "image", "persistentVolumeClaim"];
         let permitted = || kinds.map(|kind| is_permitted(pod_dir.path(), &volume(kind)));
         assert_eq!(permitted(), [true, true, false, false, false, false]);
@@ -143,13 +158,18 @@ mod tests {
     #[test]
     fn a_built_in_volume_gets_a_shared_label_and_no_link_is_followed() {
         let folder = tempfile::tempdir().expect("a directory");
+
         let [volume, file, outside] =
             ["volume", "volume/a/file", "outside"].map(|name| folder.path().join(name));
+
         std::fs::create_dir_all(volume.join("a")).expect("created");
+
         [&file, &outside]
             .into_iter()
             .for_each(|path| std::fs::write(path, "").expect("written"));
+
         std::os::unix::fs::symlink(&outside, volume.join("link")).expect("linked");
+
         if lsetxattr(
             &volume,
             ATTRIBUTE,
@@ -160,15 +180,19 @@ mod tests {
         {
             return skipped::report!("only root can set SELinux contexts");
         }
+
         share(&volume).expect("labelled");
+
         let is_shared = |path: &Path| {
             let mut label = [0; 256];
             lgetxattr(path, ATTRIBUTE, &mut label).is_ok_and(|length| label[..length] == *SHARED)
         };
+
         assert_eq!(
             [&volume, &file, &outside].map(|path| is_shared(path)),
             [true, true, false]
         );
+
         let of_creator = b"system_u:object_r:container_file_t:s0:c3,c4\0";
         lsetxattr(&file, ATTRIBUTE, of_creator, XattrFlags::empty()).expect("labelled");
         share(&volume).expect("labelled");
@@ -183,6 +207,7 @@ mod tests {
                      4 1 8:3 / /v/read\\040only ro - ext4 /dev/sdc rw,seclabel\n\
                      5 1 0:6 / /v/twice rw - fuse a rw\n\
                      6 5 8:4 / /v/twice rw - ext4 /dev/sdd rw,seclabel\n";
+
         let paths = [
             "/v/cifs2",
             "/v/cifs/below",
@@ -190,6 +215,7 @@ mod tests {
             "/v/read only",
             "/v/twice",
         ];
+
         assert_eq!(
             paths.map(|path| takes_labels(table.as_bytes(), Path::new(path))),
             [true, false, false, false, true]

@@ -95,6 +95,7 @@ impl ClaimFiles<'_> {
         let recorded = [ClaimFact::HostPath, ClaimFact::Link, ClaimFact::Mount]
             .into_iter()
             .find_map(|one| self.get(one));
+
         recorded
             .or_else(|| self.earlier().read_link().ok())
             .unwrap_or_else(|| self.earlier())
@@ -105,6 +106,7 @@ impl ClaimFiles<'_> {
         if self.get(ClaimFact::HostPath).is_some() && may_hang(|| self.file(ClaimFact::HostPath).exists()) {
             return Ok(true);
         }
+
         match self.get(ClaimFact::Mount) {
             Some(path) => is_mounted(&path),
             None => Ok(is_mounted(&self.earlier())? && !self.is_recorded(&self.earlier())?),
@@ -127,13 +129,16 @@ impl ClaimFiles<'_> {
     /// Removes the link or the unused mount point of an earlier version, which a backup tool could take for a volume.
     pub(super) fn convert(self) -> Result<(), VolumeError> {
         let earlier = self.earlier();
+
         if let Ok(target) = earlier.read_link() {
             self.set(ClaimFact::Link, target)?;
             return std::fs::remove_file(&earlier).map_err(VolumeError::io("remove", &earlier));
         }
+
         if !self.is_recorded(&earlier)? {
             let _ = std::fs::remove_dir(earlier);
         }
+
         Ok(())
     }
 
@@ -176,6 +181,7 @@ impl ClaimFiles<'_> {
         let all = ClaimFact::Mount
             .all(self.pod_dir)
             .map_err(VolumeError::io("read", self.pod_dir))?;
+
         Ok(all.iter().any(|known| known == path))
     }
 }
@@ -185,12 +191,14 @@ pub(super) fn plugin(volume: &Value) -> String {
     if volume["flexVolume"].is_object() {
         return str_at(volume, "flexVolume.driver").replace('/', "~");
     }
+
     let plugins = [
         ("csi", "kubernetes.io~csi"),
         ("nfs", "kubernetes.io~nfs"),
         ("iscsi", ISCSI),
         ("fc", FC),
     ];
+
     plugins
         .into_iter()
         .find(|(field, _)| volume[*field].is_object())
@@ -202,8 +210,10 @@ pub(super) fn plugin(volume: &Value) -> String {
 pub(super) fn inline(pod_dir: &Path, earlier: &str, volume: &Value) -> PathBuf {
     let name = str_at(volume, "name");
     let earlier = volumes_dir(pod_dir, earlier);
+
     // The list of the directory does not touch a file system that has stopped answering.
     let is_earlier = entries(&earlier).is_ok_and(|all| all.contains(&earlier.join(name)));
+
     if is_earlier {
         earlier
     } else {
@@ -215,6 +225,7 @@ pub(super) fn inline(pod_dir: &Path, earlier: &str, volume: &Value) -> PathBuf {
 /// Removes the links that make a pod a user of its volumes, which must be unmounted.
 pub(super) fn release(pod_dir: &Path) -> Result<(), VolumeError> {
     let records = [ClaimFact::HostPath, ClaimFact::Link, ClaimFact::Copy].map(ClaimFact::directory);
+
     for directory in records
         .into_iter()
         .chain([DEVICES])
@@ -222,6 +233,7 @@ pub(super) fn release(pod_dir: &Path) -> Result<(), VolumeError> {
     {
         crate::tree::remove(&directory).map_err(VolumeError::io("remove", &directory))?;
     }
+
     Ok(())
 }
 
@@ -235,17 +247,21 @@ pub(super) fn pods_with(pods: &Path, place: &Dataset, files: &Path) -> io::Resul
             Err(error)
         }
     })?;
+
     let mut found = BTreeSet::new();
+
     for pod_dir in entries(pods)? {
         let mut has = ClaimFact::Copy.all(&pod_dir)?.contains(&place.directory().into())
             || ClaimFact::HostPath
                 .all(&pod_dir)?
                 .iter()
                 .any(|path| path.starts_with(files));
+
         // Earlier versions have no record. The root of a bind mount is the same file as its source.
         for point in entries(&volumes_dir(&pod_dir, LOCAL))? {
             has |= own.is_some() && identity(&point).is_ok_and(|other| other == own);
         }
+
         found.extend(
             pod_dir
                 .file_name()
@@ -253,12 +269,14 @@ pub(super) fn pods_with(pods: &Path, place: &Dataset, files: &Path) -> io::Resul
                 .map(|uid| uid.to_string_lossy().into_owned()),
         );
     }
+
     Ok(found)
 }
 
 /// The device and the inode of a file, if it exists. A file server is not asked, because it may never answer.
 fn identity(path: &Path) -> io::Result<Option<(u32, u32, u64)>> {
     let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::STATX_DONT_SYNC;
+
     match rustix::fs::statx(CWD, path, flags, StatxFlags::INO) {
         Ok(file) => Ok(Some((file.stx_dev_major, file.stx_dev_minor, file.stx_ino))),
         Err(rustix::io::Errno::NOENT) => Ok(None),
@@ -289,6 +307,7 @@ fn link(target: &Path, path: &Path) -> Result<(), VolumeError> {
     if path.read_link().is_ok_and(|known| known == target) {
         return Ok(());
     }
+
     path.parent().map_or(Ok(()), empty_dir::directory)?;
     let _ = std::fs::remove_file(path);
     std::os::unix::fs::symlink(target, path).map_err(VolumeError::io("create", path))
@@ -303,20 +322,25 @@ mod tests {
     #[test]
     fn a_claim_is_mounted_under_the_name_of_its_volume_unless_another_volume_has_that_path() {
         let folder = tempfile::tempdir().expect("a directory");
+
         let files = |name| ClaimFiles {
             pod_dir: folder.path(),
             name,
         };
+
         let point = |name, source: Value, is_contested| {
             let path = files(name)
                 .mount_point(&plugin(&source), "pv", is_contested)
                 .expect("recorded");
+
             assert_eq!(files(name).path(), path);
+
             path.strip_prefix(folder.path().join("volumes"))
                 .expect("below it")
                 .display()
                 .to_string()
         };
+
         for (source, expected) in [
             (json!({ "local": {} }), "kubernetes.io~local-volume/pv"),
             (json!({ "nfs": {} }), "kubernetes.io~nfs/pv"),
@@ -332,11 +356,14 @@ mod tests {
                 [expected; 2]
             );
         }
+
         assert_eq!(
             point("a", json!({ "nfs": {} }), true),
             "kubernetes.io~nfs/pv~claim"
         );
+
         link(Path::new("/dev/null"), &files("pv").earlier()).expect("a link");
+
         assert_eq!(
             point("a", json!({ "local": {} }), false),
             "kubernetes.io~local-volume/pv~claim"
@@ -346,30 +373,38 @@ mod tests {
     #[test]
     fn the_link_and_the_unused_directories_of_an_earlier_version_give_way() {
         let folder = tempfile::tempdir().expect("a directory");
+
         let [linked, unmounted] = ["a", "b"].map(|name| ClaimFiles {
             pod_dir: folder.path(),
             name,
         });
+
         link(Path::new("/dev/null"), &linked.earlier()).expect("a link");
         std::fs::create_dir(unmounted.earlier()).expect("a directory");
+
         for _ in 0..2 {
             assert_eq!((linked.path(), linked.is_set_up()), ("/dev/null".into(), true));
             assert!(!unmounted.is_set_up());
+
             [linked, unmounted]
                 .map(ClaimFiles::convert)
                 .into_iter()
                 .for_each(Result::unwrap);
+
             assert_eq!(
                 entries(&volumes_dir(folder.path(), LOCAL)).expect("a list").len(),
                 0
             );
         }
+
         let disk = json!({ "name": "d", "fc": {} });
         let earlier = volumes_dir(folder.path(), EARLIER_DISKS);
+
         assert_eq!(
             inline(folder.path(), EARLIER_DISKS, &disk),
             volumes_dir(folder.path(), FC).join("d")
         );
+
         std::fs::create_dir_all(earlier.join("d")).expect("a directory");
         assert_eq!(inline(folder.path(), EARLIER_DISKS, &disk), earlier.join("d"));
     }
@@ -379,11 +414,14 @@ mod tests {
         let folder = tempfile::tempdir().expect("a directory");
         let place = Dataset::parse("pvc-a_first").expect("valid");
         let pod_dir = |uid| folder.path().join(uid);
+
         // One directory stands for the source and for the bind mount of an earlier version.
         let source = volumes_dir(&pod_dir("earlier"), LOCAL).join("v");
+
         for directory in [&source, &volumes_dir(&pod_dir("other"), LOCAL).join("v")] {
             std::fs::create_dir_all(directory).expect("a directory");
         }
+
         for (uid, copy) in [("new", "pvc-a_first"), ("other", "pvc-a_second")] {
             ClaimFiles {
                 pod_dir: &pod_dir(uid),
@@ -392,12 +430,14 @@ mod tests {
             .set(ClaimFact::Copy, copy)
             .expect("recorded");
         }
+
         let found = || {
             pods_with(folder.path(), &place, &source)
                 .expect("readable")
                 .into_iter()
                 .collect::<Vec<_>>()
         };
+
         assert_eq!(found(), ["earlier", "new"]);
         release(&pod_dir("new")).expect("released");
         assert_eq!(found(), ["earlier"]);

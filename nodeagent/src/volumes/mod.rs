@@ -126,6 +126,7 @@ pub async fn set_up(context: VolumeSetupContext<'_>, pod: &Pod) -> Result<(), Mo
     let _guard = lock(context.shared, spec::uid(pod)).await;
     let mut volumes: Vec<&Spec> = spec::needed_volumes(pod).collect();
     volumes.retain(|volume| !claim::ClaimVolume.matches(volume));
+
     // The source of a claim decides whether it is set up although no container mounts it.
     volumes.extend(
         spec::spec(pod)
@@ -134,6 +135,7 @@ pub async fn set_up(context: VolumeSetupContext<'_>, pod: &Pod) -> Result<(), Mo
             .flatten()
             .filter(|volume| claim::ClaimVolume.matches(volume)),
     );
+
     set_up_each(context, pod, volumes, false).await
 }
 
@@ -145,14 +147,17 @@ pub async fn update(
     stop: &CancellationToken,
 ) -> Result<(), MountFailure> {
     let _guard = lock(context.shared, spec::uid(pod)).await;
+
     // The volumes may have been released while this task waited for the lock.
     if stop.is_cancelled() {
         return Ok(());
     }
+
     let is_due = |volume: &&Spec| {
         type_of(volume).is_some_and(VolumePlugin::changes)
             && (scope == VolumeUpdateScope::All || is_generated(volume))
     };
+
     set_up_each(
         context,
         pod,
@@ -166,12 +171,15 @@ pub async fn update(
 pub async fn tear_down(shared: &AgentContext, pod_uid: &str) -> Result<(), VolumeError> {
     let _guard = lock(shared, pod_uid).await;
     let pod_dir = &shared.options.pod_dir(pod_uid);
+
     // Mounts of subPaths hold files of the volumes open, so they are removed first.
     unmount_in(&subpath::directory(pod_dir))?;
     flex::release(shared, pod_uid).await?;
+
     // A disk is unmounted before another node may have it, and before its session ends.
     for kind in [layout::ISCSI, layout::FC, layout::EARLIER_DISKS, layout::LOCAL] {
         unmount_in(&volumes_dir(pod_dir, kind))?;
+
         // Removing a mount point also ends the copies of its mount in other mount namespaces.
         for point in std::fs::read_dir(volumes_dir(pod_dir, kind))
             .into_iter()
@@ -181,17 +189,22 @@ pub async fn tear_down(shared: &AgentContext, pod_uid: &str) -> Result<(), Volum
             let _ = std::fs::remove_dir(point.path());
         }
     }
+
     disk::release(shared, pod_uid).await?;
     csi::release(shared, pod_uid).await?;
+
     for kind in TYPES {
         let volumes = std::fs::read_dir(volumes_dir(pod_dir, kind.directory()));
+
         for volume in volumes.into_iter().flatten().flatten() {
             kind.tear_down(&volume.path())?;
         }
     }
+
     unmount_below(pod_dir)?;
     layout::release(pod_dir)?;
     holders::release(shared, pod_uid).await?;
+
     // The object of an evicted pod remains, but its space is needed. What is left is removed with the pod's directory.
     let scratch = volumes_dir(pod_dir, empty_dir::EmptyDirVolume.directory());
     let _ = tokio::task::spawn_blocking(move || crate::tree::remove(&scratch)).await;
@@ -224,12 +237,14 @@ async fn set_up_each(
     volumes.sort_by_key(|volume| !is_generated(volume));
     let mut result = Ok(());
     let used = AtomicUsize::new(0);
+
     for volume in volumes {
         match set_up_one(context, pod, volume, &PayloadBudget::new(&used), is_update).await {
             Err(failure) if failure.is_attach_limit() && !is_update => return Err(failure),
             other => result = result.and(other),
         }
     }
+
     result
 }
 
@@ -244,6 +259,7 @@ async fn set_up_one(
         Some(kind) => {
             kind.convert(context.pod_dir, volume);
             let path = kind.path(context.pod_dir, volume);
+
             kind.set_up(VolumeSetupRequest {
                 context,
                 pod,
@@ -256,6 +272,7 @@ async fn set_up_one(
         }
         None => Err(unsupported(volume)),
     };
+
     result.map_err(|error| MountFailure {
         name: volume.name.clone(),
         error,
@@ -265,9 +282,11 @@ async fn set_up_one(
 /// Names the first source of the volume that is set.
 fn unsupported(volume: &Spec) -> VolumeError {
     let tree = json_tree::to_value(volume).unwrap_or_default();
+
     let kind = tree
         .as_object()
         .and_then(|map| map.keys().find(|key| *key != "name").cloned());
+
     VolumeError::UnsupportedType {
         kind: kind.unwrap_or_else(|| "unknown".into()),
     }
@@ -293,9 +312,11 @@ mod tests {
 
     fn volume(source: json_tree::Value) -> Spec {
         let mut tree = json!({"name": "v"});
+
         tree.as_object_mut()
             .expect("a map")
             .extend(source.as_object().expect("a map").clone());
+
         json_tree::from_value(tree).expect("a volume")
     }
 
@@ -340,9 +361,11 @@ mod tests {
                 "/pod/volumes/kubernetes.io~csi/v/mount",
             ),
         ];
+
         for (source, expected) in cases {
             let volume = volume(source);
             assert_eq!(path(Path::new("/pod"), &volume), Some(PathBuf::from(expected)));
+
             assert_eq!(
                 TYPES.iter().filter(|kind| kind.matches(&volume)).count(),
                 1,
@@ -360,8 +383,10 @@ mod tests {
             ),
             None
         );
+
         let volume = volume(json!({"glusterfs": {"endpoints": "a", "path": "b"}}));
         assert_eq!(path(Path::new("/pod"), &volume), None);
+
         assert_eq!(
             unsupported(&volume).to_string(),
             "volumes of type glusterfs are not supported by this node"

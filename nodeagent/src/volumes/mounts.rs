@@ -41,12 +41,14 @@ pub fn tmpfs(path: &Path, size: Option<u64>) -> Result<(), VolumeError> {
 
 fn without_swap<E>(size: Option<u64>, mut mount: impl FnMut(String) -> Result<(), E>) -> Result<(), E> {
     let size = size.map(|size| format!("size={size}"));
+
     let options = size
         .as_deref()
         .into_iter()
         .chain(["noswap"])
         .collect::<Vec<_>>()
         .join(",");
+
     // Kernels before 6.4 and user namespaces refuse the option.
     mount(options).or_else(|_| mount(size.unwrap_or_default()))
 }
@@ -60,7 +62,9 @@ fn in_memory(kind: &str, path: &Path, data: String) -> Result<(), VolumeError> {
     if is_mount_point(path).map_err(VolumeError::io("read the metadata of", path))? {
         return Ok(());
     }
+
     let data = std::ffi::CString::new(data).expect("digits hold no zero byte");
+
     mount(kind, path, kind, MountFlags::empty(), Some(data.as_c_str()))
         .map_err(VolumeError::io("mount memory on", path))
 }
@@ -77,18 +81,23 @@ pub fn bind_fd(source: &std::os::fd::OwnedFd, target: &Path) -> Result<(), Volum
 pub fn restrict(path: &Path, options: &[&str]) -> Result<(), VolumeError> {
     let wanted = restrictions(options);
     let preferred = named(options, PREFERENCES);
+
     if (wanted | preferred).is_empty() {
         return Ok(());
     }
+
     let restricted = may_hang(|| rustix::fs::statvfs(path)).and_then(|system| {
         let present = RESTRICTIONS
             .iter()
             .filter(|(_, _, shown)| system.f_flag.contains(*shown));
+
         let flags = present.fold(MountFlags::BIND | wanted, |all, (_, flag, _)| all | *flag);
+
         // A user namespace cannot change how the times of access are kept.
         let permitted = flags | (preferred & MountFlags::NOSYMFOLLOW);
         mount_remount(path, flags | preferred, "").or_else(|_| mount_remount(path, permitted, ""))
     });
+
     restricted
         .inspect_err(|_| drop(detach(path)))
         .map_err(VolumeError::io("apply the mount options to", path))
@@ -100,9 +109,11 @@ fn restrictions(options: &[&str]) -> MountFlags {
 
 fn named<const N: usize>(options: &[&str], table: [(&str, MountFlags); N]) -> MountFlags {
     let words = || options.iter().flat_map(|option| option.split(','));
+
     let found = table
         .into_iter()
         .filter(|(name, _)| words().any(|word| word == *name));
+
     found.map(|(_, flag)| flag).collect()
 }
 
@@ -111,6 +122,7 @@ pub fn is_mount_point(path: &Path) -> io::Result<bool> {
     let Some(parent) = path.parent() else {
         return Ok(true);
     };
+
     Ok(std::fs::metadata(path)?.dev() != std::fs::metadata(parent)?.dev())
 }
 
@@ -120,6 +132,7 @@ const OPTIONS_MAX: usize = 4095;
 /// Mounts a file system so that nothing in it can be changed or has special rights.
 pub fn read_only(path: &Path, system: &FileSystem) -> io::Result<()> {
     let flags = MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV;
+
     if system
         .options
         .iter()
@@ -128,7 +141,9 @@ pub fn read_only(path: &Path, system: &FileSystem) -> io::Result<()> {
         mount_bind(&*system.source, path)?;
         return Ok(mount_remount(path, MountFlags::BIND | flags, "")?);
     }
+
     let is_data = |option: &&String| !matches!(option.as_str(), "ro" | "rw" | "nosuid" | "nodev");
+
     let mut data = system
         .options
         .iter()
@@ -136,8 +151,10 @@ pub fn read_only(path: &Path, system: &FileSystem) -> io::Result<()> {
         .cloned()
         .collect::<Vec<_>>()
         .join(",");
+
     // Stays open until the file system is mounted.
     let mut directory = None;
+
     if data.len() > OPTIONS_MAX
         && let Some(common) = common_directory(&data)
     {
@@ -146,7 +163,9 @@ pub fn read_only(path: &Path, system: &FileSystem) -> io::Result<()> {
         data = data.replace(&common, &short);
         directory = Some(opened);
     }
+
     let data = std::ffi::CString::new(data)?;
+
     let mounted = mount(
         &*system.source,
         path,
@@ -154,6 +173,7 @@ pub fn read_only(path: &Path, system: &FileSystem) -> io::Result<()> {
         flags,
         Some(data.as_c_str()),
     );
+
     drop(directory);
     Ok(mounted?)
 }
@@ -163,6 +183,7 @@ fn common_directory(options: &str) -> Option<String> {
     let layers = options
         .split(',')
         .find_map(|option| option.strip_prefix("lowerdir="))?;
+
     let directory = Path::new(layers.split(':').next()?).parent()?.parent()?;
     Some(directory.to_string_lossy().into_owned())
 }
@@ -185,10 +206,13 @@ pub fn detach(path: &Path) -> io::Result<()> {
 /// Unmounts everything on and below a directory, the newest mount first. Fails if a mount remains.
 pub fn unmount_below(dir: &Path) -> io::Result<()> {
     let points = mounts_below(dir)?;
+
     if points.is_empty() {
         return Ok(());
     }
+
     points.iter().rev().try_for_each(|point| detach(point))?;
+
     match mounts_below(dir)?.first() {
         None => Ok(()),
         Some(point) => Err(io::Error::other(format!("{} is still mounted", point.display()))),
@@ -202,9 +226,11 @@ fn mounts_below(dir: &Path) -> io::Result<Vec<PathBuf>> {
         .parent()
         .and_then(|parent| parent.canonicalize().ok())
         .zip(dir.file_name());
+
     let real = real.map_or_else(|| dir.to_owned(), |(parent, name)| parent.join(name));
     let table = std::fs::read(mountinfo::PATH)?;
     let points = mountinfo::parse(&table).map(|mount| mount.point);
+
     Ok(points
         .filter_map(|point| Some(dir.iter().chain(point.strip_prefix(&real).ok()?).collect()))
         .collect())
@@ -217,6 +243,7 @@ mod tests {
     #[test]
     fn options_that_forbid_something_become_flags() {
         assert_eq!(restrictions(&["noatime", "rw"]), MountFlags::empty());
+
         assert_eq!(
             restrictions(&["ro", "noatime,noexec"]),
             MountFlags::RDONLY | MountFlags::NOEXEC
@@ -229,6 +256,7 @@ mod tests {
             .iter()
             .map(|one| one.0)
             .chain(PREFERENCES.iter().map(|one| one.0));
+
         assert_eq!(
             names.into_iter().collect::<Vec<_>>(),
             api_objects::provisioning::MOUNT_OPTIONS
@@ -239,14 +267,17 @@ mod tests {
     fn memory_is_mounted_without_swap_unless_the_kernel_refuses_that() {
         let attempts = |size, has_option: bool| {
             let mut all = Vec::new();
+
             let mounted = without_swap(size, |options| {
                 let is_accepted = has_option || !options.contains("noswap");
                 all.push(options);
                 is_accepted.then_some(()).ok_or(())
             });
+
             assert_eq!(mounted, Ok(()));
             all
         };
+
         assert_eq!(attempts(None, true), ["noswap"]);
         assert_eq!(attempts(Some(9), false), ["size=9,noswap", "size=9"]);
     }

@@ -44,6 +44,7 @@ pub(super) async fn mount(source: &Value, mut options: Vec<&str>, path: &Path) -
     if mounts::is_mounted(path).map_err(VolumeError::io("read the mounts of", path))? {
         return Ok(());
     }
+
     let remote = match (str_at(source, "server"), str_at(source, "path")) {
         (server, _) if server.starts_with('-') => {
             return Err(NfsError::InvalidServer {
@@ -54,18 +55,23 @@ pub(super) async fn mount(source: &Value, mut options: Vec<&str>, path: &Path) -
         (server, export) if server.parse::<std::net::Ipv6Addr>().is_ok() => format!("[{server}]:{export}"),
         (server, export) => format!("{server}:{export}"),
     };
+
     options.extend((source["readOnly"] == true).then_some("ro"));
     empty_dir::directory(path)?;
+
     // The helper is started directly, so that it ends with the pod and cannot mount after the volume is released.
     let mut command = tokio::process::Command::new("/sbin/mount.nfs");
     command.arg(&remote).arg(path).kill_on_drop(true);
+
     if !options.is_empty() {
         command.arg("-o").arg(options.join(","));
     }
+
     let error = match tokio::time::timeout(MOUNT_MAX, command.output()).await {
         Ok(Ok(output)) if output.status.success() => return Ok(()),
         Ok(Ok(output)) => {
             let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+
             NfsError::Mount {
                 remote,
                 stderr: if stderr.is_empty() {
@@ -78,5 +84,6 @@ pub(super) async fn mount(source: &Value, mut options: Vec<&str>, path: &Path) -
         Ok(Err(error)) => NfsError::Spawn { remote, error },
         Err(_) => NfsError::Timeout { remote },
     };
+
     Err(error.into())
 }

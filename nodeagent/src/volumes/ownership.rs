@@ -35,6 +35,7 @@ pub enum GroupAccess {
 pub async fn give_to_pod(recorder: &NodeEventRecorder, path: &Path, pod: &Pod) -> io::Result<()> {
     let files = Arc::<AtomicU64>::default();
     let report = |text| recorder.pod(pod, EventType::Warning, "VolumePermissionChangeInProgress", text);
+
     tokio::select! {
         result = apply_policy(path, pod, Arc::clone(&files)) => result,
         never = report_progress(path, &files, report) => match never {},
@@ -48,9 +49,11 @@ async fn report_progress(
 ) -> std::convert::Infallible {
     let subject = format!("Setting volume ownership for {}", path.display());
     tokio::time::sleep(FIRST_REPORT).await;
+
     report(format!(
         "{subject} is taking longer than expected, consider using OnRootMismatch"
     ));
+
     loop {
         tokio::time::sleep(REPORT_EVERY).await;
         report(format!("{subject}, processed {} files.", files.load(Relaxed)));
@@ -61,21 +64,26 @@ async fn apply_policy(path: &Path, pod: &Pod, files: Arc<AtomicU64>) -> io::Resu
     let Some(group) = spec::fs_group(pod) else {
         return Ok(());
     };
+
     let policy = spec::spec(pod)
         .security_context
         .as_ref()
         .and_then(|context| context.fs_group_change_policy.as_deref());
+
     let path = path.to_owned();
     let trusts_top = policy == Some("OnRootMismatch");
+
     let change = move || {
         let top = std::fs::metadata(&path)?;
         let is_done = trusts_top && i64::from(top.gid()) == group && top.mode() & 0o2770 == 0o2770;
+
         if is_done {
             Ok(())
         } else {
             walk(&path, group, GroupAccess::ReadWrite, files)
         }
     };
+
     tokio::task::spawn_blocking(change).await?
 }
 
@@ -83,8 +91,10 @@ async fn apply_policy(path: &Path, pod: &Pod, files: Arc<AtomicU64>) -> io::Resu
 pub fn names_user(pod: &Pod) -> bool {
     let is_other =
         |user: Option<i64>, is_not_root| user.is_some_and(|user| user != 0) || is_not_root == Some(true);
+
     let mut own = spec::containers(pod).filter_map(|(_, container)| container.security_context.as_ref());
     let shared = spec::spec(pod).security_context.as_ref();
+
     shared.is_some_and(|shared| {
         shared.fs_group.is_some() || is_other(shared.run_as_user, shared.run_as_non_root)
     }) || own.any(|own| is_other(own.run_as_user, own.run_as_non_root))
@@ -99,6 +109,7 @@ fn walk(path: &Path, group: i64, access: GroupAccess, files: Arc<AtomicU64>) -> 
     let group = i32::try_from(group)
         .and_then(u32::try_from)
         .map_err(io::Error::other)?;
+
     tree::walk(
         path,
         &mut GroupChange {
@@ -122,14 +133,18 @@ impl WalkVisitor for GroupChange {
     fn leave(&mut self, found: &WalkEntry<'_>) -> io::Result<()> {
         self.files.fetch_add(1, Relaxed);
         let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+
         let file = match openat(found.parent, found.name, flags, Mode::empty()) {
             Err(Errno::NOENT) => return Ok(()),
             other => other?,
         };
+
         let mode = fstat(&file)?.st_mode;
+
         unless_refused(
             chownat(&file, "", None, Some(self.group), AtFlags::EMPTY_PATH).map_err(io::Error::from),
         )?;
+
         let added = match (FileType::from_raw_mode(mode), self.access) {
             (FileType::Symlink, _) => return Ok(()),
             (FileType::Directory, GroupAccess::ReadOnly) => 0o2550,
@@ -137,8 +152,10 @@ impl WalkVisitor for GroupChange {
             (_, GroupAccess::ReadOnly) => 0o440,
             (_, GroupAccess::ReadWrite) => 0o660,
         };
+
         // fchmod does not accept a file that was opened as a path.
         let path = format!("/proc/self/fd/{}", file.as_raw_fd());
+
         unless_refused(std::fs::set_permissions(
             path,
             Permissions::from_mode(mode & 0o7777 | added),
@@ -168,6 +185,7 @@ mod tests {
                 rustix::fs::unlinkat(found.parent, found.name, AtFlags::empty())?;
                 rustix::fs::symlinkat(self.1, found.parent, found.name)?;
             }
+
             self.0.leave(found)
         }
     }
@@ -177,17 +195,21 @@ mod tests {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let [volume, outside] = ["volume", "outside"].map(|name| folder.path().join(name));
         std::fs::create_dir(&volume).expect("created");
+
         for path in [&outside, &volume.join("swapped"), &volume.join("plain")] {
             std::fs::write(path, "").expect("written");
             std::fs::set_permissions(path, Permissions::from_mode(0o600)).expect("changed");
         }
+
         let change = GroupChange {
             group: rustix::process::getegid(),
             access: GroupAccess::ReadWrite,
             files: Arc::default(),
         };
+
         tree::walk(&volume, &mut Swap(change, &outside)).expect("changed");
         let mode = |path: &Path| std::fs::metadata(path).expect("exists").mode() & 0o7777;
+
         assert_eq!(
             [
                 mode(&outside),
@@ -201,6 +223,7 @@ mod tests {
     #[test]
     fn a_refusal_of_the_file_system_is_no_failure() {
         let passes = |error: Errno| unless_refused(Err(error.into())).is_ok();
+
         assert_eq!(
             [Errno::PERM, Errno::ROFS, Errno::NOTSUP, Errno::IO].map(passes),
             [true, true, true, false]
@@ -212,6 +235,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("a temporary directory");
         let file = folder.path().join("file");
         std::fs::write(&file, "").expect("written");
+
         for (policy, expected) in [
             ("OnRootMismatch", 0o660),
             ("OnRootMismatch", 0o600),
@@ -220,6 +244,7 @@ mod tests {
             std::fs::set_permissions(&file, Permissions::from_mode(0o600)).expect("changed");
             let context = json_tree::json!({"fsGroup": rustix::process::getegid().as_raw(), "fsGroupChangePolicy": policy});
             let pod = json_tree::json!({"spec": {"containers": [], "securityContext": context}});
+
             apply_policy(
                 folder.path(),
                 &json_tree::from_value(pod).expect("a pod"),
@@ -227,6 +252,7 @@ mod tests {
             )
             .await
             .expect("changed");
+
             assert_eq!(
                 file.metadata().expect("exists").mode() & 0o7777,
                 expected,
@@ -245,6 +271,7 @@ mod tests {
         ] {
             let container = format!(r#"{{"name": "a", "securityContext": {own}}}"#);
             let pod = format!(r#"{{"spec": {{"securityContext": {shared}, "containers": [{container}]}}}}"#);
+
             assert_eq!(
                 names_user(&serde_json::from_str(&pod).expect("a pod")),
                 expected,
@@ -257,16 +284,20 @@ mod tests {
     async fn a_long_change_is_reported_after_half_a_minute_and_then_every_minute() {
         let files = AtomicU64::new(7);
         let texts = std::cell::RefCell::new(Vec::new());
+
         for (seconds, count) in [(29, 0), (31, 1), (151, 3)] {
             texts.take();
             let reports = report_progress(Path::new("/v"), &files, |text| texts.borrow_mut().push(text));
+
             assert!(
                 tokio::time::timeout(Duration::from_secs(seconds), reports)
                     .await
                     .is_err()
             );
+
             assert_eq!(texts.borrow().len(), count);
         }
+
         assert_eq!(
             texts.borrow()[2],
             "Setting volume ownership for /v, processed 7 files."

@@ -26,6 +26,7 @@ pub enum ProgramError {
 pub(super) async fn output(program: &OsStr, arguments: &[&str]) -> Result<Output, ProgramError> {
     let mut command = tokio::process::Command::new(program);
     command.args(arguments).stdin(Stdio::null()).kill_on_drop(true);
+
     match tokio::time::timeout(RUN_MAX, command.output()).await {
         Ok(Ok(output)) => Ok(output),
         Ok(Err(error)) => Err(ProgramError::Spawn {
@@ -41,6 +42,7 @@ pub(super) async fn output(program: &OsStr, arguments: &[&str]) -> Result<Output
 /// Runs a program that must succeed, or end with one of the `harmless` codes. Returns what it has printed.
 pub(super) async fn run(program: &str, arguments: &[&str], harmless: &[i32]) -> Result<String, ProgramError> {
     let output = output(program.as_ref(), arguments).await?;
+
     if output
         .status
         .code()
@@ -48,7 +50,9 @@ pub(super) async fn run(program: &str, arguments: &[&str], harmless: &[i32]) -> 
     {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
+
     let stderr = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+
     Err(ProgramError::Exit {
         program: program.to_owned(),
         status: output.status,

@@ -40,11 +40,14 @@ impl VolumePlugin for ProjectedVolume {
                 .projected
                 .as_ref()
                 .expect("the volume matches this type");
+
             let mode = content::mode(source.default_mode);
             let mut all = VolumePayload::new();
+
             for projection in source.sources.iter().flatten().enumerate() {
                 all.extend(payload(request, projection, mode).await?);
             }
+
             content::write(request, VolumeMedium::Memory, &all)
         })
     }
@@ -63,16 +66,20 @@ async fn payload(
         let items = ProjectedKeys::new(source.items.as_deref(), source.optional, mode);
         return config_map::payload(request, &source.name, items).await;
     }
+
     if let Some(source) = &projection.secret {
         let items = ProjectedKeys::new(source.items.as_deref(), source.optional, mode);
         return secret::payload(request, &source.name, items).await;
     }
+
     if let Some(source) = &projection.downward_api {
         return downward_api::payload(request, source.items.as_deref(), mode);
     }
+
     if let Some(source) = &projection.service_account_token {
         return token(request, source, mode).await;
     }
+
     if let Some(source) = &projection.cluster_trust_bundle {
         let anchors = request
             .context
@@ -81,11 +88,14 @@ async fn payload(
             .trust_bundles
             .anchors(source)
             .await?;
+
         return Ok([(source.path.clone(), credential_file(request.pod, anchors, mode))].into());
     }
+
     if let Some(source) = &projection.pod_certificate {
         return Box::pin(certificate(request, index, source, mode)).await;
     }
+
     Err(VolumeContentError::UnsupportedProjection)
 }
 
@@ -98,19 +108,23 @@ async fn certificate(
     let pod = request.pod;
     let shared = request.context.shared;
     let now = request.context.now;
+
     let source = CertificateSource {
         node: &shared.options.node_name,
         pod,
         place: (&request.volume.name, index),
         projection,
     };
+
     let (credentials, failure) = shared
         .objects
         .certificates
         .get(source, now)
         .await
         .map_err(Box::new)?;
+
     let is_overdue = now.duration_since(credentials.refresh_at) > OVERDUE;
+
     if let Some(failure) =
         failure.filter(|failure| is_overdue || matches!(failure, CertificateError::Refused { .. }))
     {
@@ -119,10 +133,12 @@ async fn certificate(
         } else {
             "CertificateOverdueForRefresh"
         };
+
         shared
             .recorder
             .pod(pod, EventType::Warning, reason, failure.to_string());
     }
+
     let files = [
         (
             &projection.credential_bundle_path,
@@ -131,6 +147,7 @@ async fn certificate(
         (&projection.key_path, credentials.key.clone()),
         (&projection.certificate_chain_path, credentials.chain.clone()),
     ];
+
     Ok(files
         .into_iter()
         .filter_map(|(path, text)| Some((path.clone()?, credential_file(pod, text, mode))))
@@ -143,6 +160,7 @@ async fn token(
     mode: i32,
 ) -> Result<VolumePayload, VolumeContentError> {
     let pod = request.pod;
+
     let key = TokenKey {
         namespace: spec::namespace(pod).to_owned(),
         service_account: spec::spec(pod)
@@ -154,24 +172,28 @@ async fn token(
         audience: source.audience.clone().unwrap_or_default(),
         expiration_seconds: source.expiration_seconds.unwrap_or(3600),
     };
+
     let token = request
         .context
         .shared
         .objects
         .token(key, request.context.now)
         .await;
+
     let token = token.map_err(|error| VolumeContentError::Token(Box::new(error)))?;
     Ok([(source.path.clone(), credential_file(pod, token, mode))].into())
 }
 
 fn credential_file(pod: &Pod, text: String, mode: i32) -> FileProjection {
     let owner = common_user(pod);
+
     // The containers read the file as its owner or through fsGroup, so that other users need no permission.
     let mode = if owner.is_some() || spec::fs_group(pod).is_some() {
         0o600
     } else {
         mode
     };
+
     FileProjection {
         owner,
         ..content::file(text.into_bytes(), mode)
@@ -184,6 +206,7 @@ fn common_user(pod: &Pod) -> Option<u32> {
         .security_context
         .as_ref()
         .and_then(|context| context.run_as_user);
+
     let mut users = spec::containers(pod).map(|(_, container)| {
         container
             .security_context
@@ -191,7 +214,9 @@ fn common_user(pod: &Pod) -> Option<u32> {
             .and_then(|own| own.run_as_user)
             .or(shared)
     });
+
     let first = users.next()??;
+
     users
         .all(|user| user == Some(first))
         .then(|| u32::try_from(first).ok())

@@ -55,6 +55,7 @@ pub async fn run(shared: Arc<AgentContext>, shutdown: CancellationToken) {
     let own = format!("metadata.name={}", shared.options.node_name);
     let source = WatchSource::all(&ResourceType::of::<Node>()).fields(&own);
     let mut nodes = TypedWatcher::<Node>::new(shared.objects.client().clone(), source);
+
     let mut reclaimer = Reclaimer {
         shared: &shared,
         gone: BTreeSet::new(),
@@ -62,15 +63,18 @@ pub async fn run(shared: Arc<AgentContext>, shutdown: CancellationToken) {
         is_busy: false,
         resized: None,
     };
+
     let mut node = None;
     let mut has_failed = false;
     let mut reporter = VolumeDiskReporter::default();
+
     loop {
         let pause = if std::mem::take(&mut reclaimer.is_busy) {
             PAUSE_BUSY
         } else {
             PAUSE
         };
+
         tokio::select! {
             () = shutdown.cancelled() => return,
             () = tokio::time::sleep(pause) => {}
@@ -80,19 +84,25 @@ pub async fn run(shared: Arc<AgentContext>, shutdown: CancellationToken) {
                 WatcherEvent::Deleted(_) => None,
             },
         }
+
         let Some(node) = &node else { continue };
+
         // A report that fails is repeated with the next look.
         if !report::has_disk(&shared, node).await.unwrap_or(false) {
             continue;
         }
+
         let result = reclaimer.sync_node(node).await.and(reclaimer.expire().await);
         reclaimer.expand(node).await;
+
         let result = result
             .and(datasets::sweep(&shared).await)
             .and(reporter.sync(&shared, node).await);
+
         if let Some(error) = result.as_ref().err().filter(|_| !has_failed) {
             tracing::warn!(%error, "failed to maintain the data of volumes, retrying");
         }
+
         has_failed = result.is_err();
     }
 }
@@ -104,26 +114,31 @@ impl Reclaimer<'_> {
         let names = annotation(UNUSED).map_or("", String::as_str).split(',');
         let mut open = Vec::new();
         let mut result = Ok(());
+
         for name in names.filter(|name| rules::is_name(name)) {
             let answered = set_aside(self.shared, name).await;
             self.is_busy |= answered.is_ok();
             open.extend((!matches!(answered, Ok(true))).then_some(name));
             result = result.and(answered.map(drop));
         }
+
         let unused = (!open.is_empty()).then(|| open.join(","));
         let deleted = listing().await?;
         let copies = deleted::copies().await?;
+
         if [unused.as_ref(), deleted.as_ref(), copies.as_ref()]
             != [UNUSED, KEPT, kept::COPIES].map(annotation)
         {
             let annotations = json!({ UNUSED: unused, KEPT: deleted, kept::COPIES: copies });
             let version = &node.metadata.resource_version;
+
             patch_node(
                 self.shared,
                 json!({ "resourceVersion": version, "annotations": annotations }),
             )
             .await?;
         }
+
         result
     }
 
@@ -135,9 +150,11 @@ impl Reclaimer<'_> {
             .as_ref()
             .and_then(|all| all.get(RESIZED))
             .cloned();
+
         if std::mem::replace(&mut self.resized, resized.clone()) == resized {
             return;
         }
+
         // The annotation names only the last of several volumes.
         for copy in datasets::list()
             .unwrap_or_default()
@@ -159,21 +176,28 @@ impl Reclaimer<'_> {
         let all: BTreeSet<DeletedVolume> = deleted::all().await?.into_iter().collect();
         self.gone.retain(|deleted| all.contains(deleted));
         self.first_seen.retain(|deleted, _| all.contains(deleted));
+
         if all.is_empty() {
             return result;
         }
+
         let age = age(self.shared).await?;
         let now = Timestamp::now().as_second();
+
         for deleted in all {
             let by_date = Duration::from_secs(u64::try_from(now.saturating_sub(deleted.since)).unwrap_or(0));
+
             let (seen, at_first) = *self
                 .first_seen
                 .entry(deleted.clone())
                 .or_insert((Instant::now(), by_date));
+
             let is_due = has_expired(age, by_date, at_first, seen.elapsed());
+
             if !is_due && self.gone.contains(&deleted) {
                 continue;
             }
+
             match object_state(self.shared, &deleted).await {
                 Ok(VolumeObjectState::Gone) if is_due => {
                     result = result.and(remove(self.shared, deleted, SETTING.0).await)
@@ -184,6 +208,7 @@ impl Reclaimer<'_> {
                 Err(error) => result = Err(error),
             }
         }
+
         result
     }
 }
@@ -200,15 +225,19 @@ async fn set_aside(shared: &AgentContext, name: &str) -> io::Result<bool> {
     let Some(volume) = deleted::volume(shared, name).await? else {
         return Ok(true);
     };
+
     if !rules::is_released(&volume, &shared.options.node_name) {
         let is_next = rules::goes_with_claim(&volume) && str_at(&volume, "status.phase") == "Released";
         return Ok(!rules::is_marked(&volume) && !is_next);
     }
+
     tracing::info!(volume = name, "setting aside the data of a deleted volume");
+
     let place = Dataset::of(&volume).unwrap_or_else(|| Dataset {
         volume: VolumeName::new(name),
         copy: None,
     });
+
     datasets::lock(shared, &place)
         .await
         .set_aside(volume)
@@ -224,8 +253,10 @@ async fn age(shared: &AgentContext) -> io::Result<Duration> {
         .config_map("kube-system", SETTINGS)
         .await
         .map_err(io::Error::other)?;
+
     let value = settings.and_then(|settings| settings.data?.remove(SETTING.0));
     let value = value.as_deref().unwrap_or(SETTING.1);
+
     rules::age(value)
         .ok_or_else(|| io::Error::other(format!("cannot read the setting {}={value}", SETTING.0)))
 }
@@ -237,6 +268,7 @@ mod tests {
     #[test]
     fn data_expires_after_its_time_and_not_when_the_date_jumps() {
         let hours = Duration::from_hours;
+
         for (case, age, by_date, at_first, watched, expected) in [
             ("no time", 0, 0, 0, 0, true),
             ("before its time", 24, 23, 0, 23, false),

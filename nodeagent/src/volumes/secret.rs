@@ -29,6 +29,7 @@ impl VolumePlugin for SecretVolume {
                 .secret
                 .as_ref()
                 .expect("the volume matches this type");
+
             let mode = content::mode(source.default_mode);
             let items = ProjectedKeys::new(source.items.as_deref(), source.optional, mode);
             let name = source.secret_name.as_deref().unwrap_or_default();
@@ -51,9 +52,11 @@ pub async fn payload(
     let owner = (spec::uid(request.pod), spec::namespace(request.pod));
     let found = request.context.shared.objects.pod_secret(owner, name).await;
     let found = found.map_err(|error| VolumeContentError::Read(Box::new(error)))?;
+
     let Some(Secret { data, .. }) = found else {
         return items.without_object("secret", name);
     };
+
     items.of(
         request.budget,
         data.unwrap_or_default()

@@ -15,12 +15,15 @@ pub(super) async fn referenced_secret(
     let Some(name) = reference["name"].as_str() else {
         return Ok(None);
     };
+
     let namespace = reference["namespace"].as_str().unwrap_or(spec::namespace(pod));
+
     let secret = shared
         .objects
         .secret(namespace, name)
         .await
         .map_err(|error| SecretRefError::Read(Box::new(error)))?;
+
     secret.map(Some).ok_or_else(|| SecretRefError::NotFound {
         namespace: namespace.to_owned(),
         name: name.to_owned(),

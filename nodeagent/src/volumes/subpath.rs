@@ -34,12 +34,15 @@ pub fn resolve(
         }
         _ => mount.sub_path.clone().unwrap_or_default(),
     };
+
     if path.starts_with('/') {
         return Err(SubPathError::Absolute { path });
     }
+
     if path.split('/').any(|part| part == "..") {
         return Err(SubPathError::Backstep { path });
     }
+
     Ok(Some(path).filter(|path| !path.is_empty()))
 }
 
@@ -59,16 +62,19 @@ fn open(volume: &Path, relative: &Path) -> Result<OwnedFd, VolumeError> {
         Mode::empty(),
     )
     .map_err(VolumeError::io("open", volume))?;
+
     let open_or_make = |path: &Path| match open_beneath(&root, path, OFlags::PATH) {
         Err(Errno::NOENT) => make_beneath(&root, path).and_then(|()| open_beneath(&root, path, OFlags::PATH)),
         other => other,
     };
+
     let found = match open_or_make(relative) {
         Err(Errno::XDEV) => {
             without_links(volume, relative).map_or(Err(Errno::XDEV), |path| open_or_make(&path))
         }
         other => other,
     };
+
     found.map_err(|error| match error {
         // The same answer whether or not the target of the link exists on the node.
         Errno::XDEV => SubPathError::LeavesVolume {
@@ -92,6 +98,7 @@ fn without_links(volume: &Path, relative: &Path) -> Option<PathBuf> {
             relative.strip_prefix(part).ok()?,
         ))
     };
+
     let (existing, missing) = relative.ancestors().find_map(resolve)?;
     let inside = existing.strip_prefix(volume.canonicalize().ok()?).ok()?;
     Some(Path::new(".").iter().chain(inside).chain(missing).collect())
@@ -113,12 +120,15 @@ fn make_beneath(root: &OwnedFd, relative: &Path) -> Result<(), Errno> {
     let mode = Mode::from_raw_mode(fstat(root)?.st_mode & 0o7777);
     let mut walked = PathBuf::new();
     let mut parent = open_beneath(root, Path::new("."), OFlags::PATH)?;
+
     for part in relative.components() {
         let Component::Normal(name) = part else { continue };
         walked.push(name);
+
         match mkdirat(parent.as_fd(), name, Mode::RWXU) {
             Ok(()) => {
                 let made = open_beneath(root, &walked, OFlags::DIRECTORY | OFlags::NOFOLLOW)?;
+
                 // Set explicitly, because the umask restricts the mode at creation.
                 fchmod(&made, mode)?;
                 parent = made;
@@ -127,6 +137,7 @@ fn make_beneath(root: &OwnedFd, relative: &Path) -> Result<(), Errno> {
             Err(error) => return Err(error),
         }
     }
+
     Ok(())
 }
 
@@ -137,22 +148,27 @@ fn prepare_target(found: &OwnedFd, target: &Path) -> Result<(), VolumeError> {
     if target.try_exists().unwrap_or(true) {
         mounts::unmount_below(target).map_err(VolumeError::io("unmount", target))?;
     }
+
     let metadata = fstat(found).map_err(VolumeError::io("read the metadata of", target))?;
     let is_directory = rustix::fs::FileType::from_raw_mode(metadata.st_mode).is_dir();
+
     if let Some(parent) = target.parent() {
         std::fs::create_dir_all(parent).map_err(VolumeError::io("create", parent))?;
     }
+
     // The container may have replaced a file with a directory, or the reverse, before it restarted.
     let _ = if is_directory {
         std::fs::remove_file(target)
     } else {
         std::fs::remove_dir(target)
     };
+
     let result = if is_directory {
         std::fs::create_dir_all(target)
     } else {
         std::fs::File::create(target).map(drop)
     };
+
     result.map_err(VolumeError::io("create", target))
 }
 
@@ -169,6 +185,7 @@ mod tests {
             sub_path_expr: Some(expression.to_owned()),
             ..VolumeMount::default()
         };
+
         let lookup = |name: &str| match name {
             "POD" => Some("web-0".to_owned()),
             "UP" => Some("..".to_owned()),
@@ -176,6 +193,7 @@ mod tests {
             "EMPTY" => Some(String::new()),
             _ => None,
         };
+
         let cases = [
             (mount("", ""), Ok(None)),
             (mount("a/..b", ""), Ok(Some("a/..b"))),
@@ -195,6 +213,7 @@ mod tests {
                 Err("unable to provision SubPath `../x`: must not contain '..'"),
             ),
         ];
+
         for (mount, expected) in cases {
             let found = resolve(&mount, lookup).map_err(|error| error.to_string());
             let found = found.as_ref().map(|path| path.as_deref()).map_err(String::as_str);
@@ -207,11 +226,13 @@ mod tests {
         let volume = tempfile::tempdir().expect("a directory");
         std::fs::set_permissions(volume.path(), std::fs::Permissions::from_mode(0o2777)).expect("a mode");
         open(volume.path(), Path::new("a/b")).expect("created");
+
         for path in ["a", "a/b"] {
             let mode = std::fs::metadata(volume.path().join(path))
                 .expect("a directory")
                 .permissions()
                 .mode();
+
             assert_eq!(mode & 0o7777, 0o2777, "{path}");
         }
     }
@@ -232,6 +253,7 @@ mod tests {
         open(&volume, Path::new("full/new")).expect("an absolute link that stays inside");
         open(&volume, Path::new("full/a/b")).expect("a new path behind such a link");
         assert!(volume.join("inside/a/b").is_dir());
+
         for path in [
             "relative",
             "relative/new",
@@ -243,6 +265,7 @@ mod tests {
             let error = open(&volume, Path::new(path)).expect_err(path).to_string();
             assert!(error.ends_with("leads out of the volume"), "{error}");
         }
+
         assert!(!dir.path().join("secret/new").exists());
     }
 
@@ -251,6 +274,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("a directory");
         let target = folder.path().join("mounts/0");
         std::fs::write(folder.path().join("file"), "").expect("a file");
+
         for name in ["file", "directory", "file"] {
             prepare_target(&open(folder.path(), Path::new(name)).expect("opened"), &target).expect(name);
             assert_eq!(target.is_dir(), name == "directory");

@@ -31,6 +31,7 @@ pub fn objects(mut source: Value) -> Value {
     source["claimRef"] = json!({ "name": "web-v", "uid": "c" });
     source["volumeMode"] = "Filesystem".into();
     source["capacity"] = json!({ "storage": "1" });
+
     json!({
         "pod": { "metadata": { "name": "web", "namespace": "default", "uid": "u" }, "spec": {
             "serviceAccountName": "default",
@@ -57,12 +58,15 @@ impl VolumeFixture {
         options.cgroup_root = String::new();
         std::fs::create_dir_all(options.pods_dir.join("plugins_registry")).expect("a directory");
         let client = api.client();
+
         let rules = PodRules {
             default: |_| (),
             validate: |_| Ok(()),
         };
+
         let runtime = Arc::new(FakeRuntime::with_images(&["box:1"]));
         let shared = crate::shared(client, runtime.clone(), options, rules, &CancellationToken::new()).await;
+
         VolumeFixture {
             api,
             shared: Arc::new(shared),
@@ -77,6 +81,7 @@ impl VolumeFixture {
             pod_dir: &self.shared.options.pod_dir(uid),
             name: "v",
         };
+
         files.set(ClaimFact::Copy, directory).expect("recorded");
         files.place().expect("the name of a copy")
     }
@@ -93,19 +98,24 @@ impl VolumeFixture {
 
     async fn run(&self, objects: &Value, scope: Option<VolumeUpdateScope>) -> Result<(), String> {
         self.api.put(CLAIMS, objects["claim"].clone());
+
         self.api
             .put("/api/v1/persistentvolumes", objects["volume"].clone());
+
         let pod: Pod = json_tree::from_value(objects["pod"].clone()).expect("a pod");
+
         let context = VolumeSetupContext {
             shared: &self.shared,
             pod_dir: &self.shared.options.pod_dir(crate::model::spec::uid(&pod)),
             downward_values: &self.shared.downward_values(&pod, &[]),
             now: jiff::Timestamp::now(),
         };
+
         let result = match scope {
             Some(scope) => super::update(context, &pod, scope, &CancellationToken::new()).await,
             None => super::set_up(context, &pod).await,
         };
+
         result.map_err(|failure| failure.to_string())
     }
 }

@@ -9,10 +9,12 @@ use super::{Bench, PODS, is_ready, pod, single_threaded};
 /// Runs a pod with these fields and returns it when `check` accepts it.
 async fn isolated(bench: &Bench, name: &str, fields: Value, check: impl Fn(&Value) -> bool) -> Value {
     let mut isolated = pod(name, "Always", &["a"]);
+
     isolated["spec"]
         .as_object_mut()
         .expect("a map")
         .extend(fields.as_object().expect("a map").clone());
+
     bench.api.put(PODS, isolated);
     bench.until(name, "the pod is accepted or refused", check).await
 }
@@ -25,6 +27,7 @@ fn reported(namespaces: bool) -> proto::cri::StatusResponse {
             user_namespaces: namespaces,
         }),
     };
+
     proto::cri::StatusResponse {
         runtime_handlers: vec![handler(""), handler("kata")],
         features: Some(proto::cri::RuntimeFeatures {
@@ -49,25 +52,32 @@ fn a_pod_gets_its_user_namespace_and_its_handler() {
         let (context, handler) = bench.runtime.newest_sandbox().expect("a sandbox");
         assert_eq!(handler, "kata");
         assert_eq!(context.selinux_options.expect("labels").level, "s0:c1");
+
         assert_eq!(
             context.supplemental_groups_policy,
             i32::from(proto::cri::SupplementalGroupsPolicy::Strict)
         );
+
         let users = context
             .namespace_options
             .and_then(|options| options.userns_options)
             .expect("users");
+
         assert_eq!(users.mode, i32::from(proto::cri::NamespaceMode::Pod));
         assert_eq!((users.uids[0].host_id, users.uids[0].length), (65_536, 65_536));
+
         let node = bench
             .api
             .get("/api/v1/nodes/node-a")
             .expect("the node is registered");
+
         assert_eq!(node["status"]["runtimeHandlers"][1]["name"], "kata");
+
         assert_eq!(
             node["status"]["runtimeHandlers"][1]["features"]["userNamespaces"],
             true
         );
+
         assert_eq!(node["status"]["features"]["supplementalGroupsPolicy"], true);
         agent.stop().await;
     });
@@ -81,10 +91,12 @@ fn what_the_runtime_cannot_isolate_does_not_run() {
         let agent = bench.start();
         let strict = json!({"securityContext": {"supplementalGroupsPolicy": "Strict"}});
         let refused = isolated(&bench, "strict", strict, |pod| pod["status"]["phase"] == "Failed").await;
+
         assert_eq!(
             refused["status"]["reason"],
             "SupplementalGroupsPolicyNotSupported"
         );
+
         for (name, fields, why) in [
             (
                 "users",
@@ -100,6 +112,7 @@ fn what_the_runtime_cannot_isolate_does_not_run() {
             isolated(&bench, name, fields, |pod| pod["status"]["phase"] == "Pending").await;
             let begun = Instant::now();
             let message = format!("Failed to create pod sandbox: {why}");
+
             while !bench
                 .api
                 .all("/api/v1/namespaces/default/events")
@@ -110,10 +123,12 @@ fn what_the_runtime_cannot_isolate_does_not_run() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         }
+
         assert!(
             bench.runtime.newest_sandbox().is_none(),
             "nothing runs with the node's users"
         );
+
         agent.stop().await;
     });
 }
@@ -121,27 +136,34 @@ fn what_the_runtime_cannot_isolate_does_not_run() {
 #[test]
 fn with_selinux_the_runtime_relabels_the_files_of_a_pod_and_none_of_the_node() {
     let own = ["/scratch", "/fields", "/etc/hosts", "/dev/termination-log"];
+
     for (has_selinux, expected) in [(true, &own[..]), (false, &[])] {
         single_threaded().block_on(async {
             let bench = Bench::new();
+
             let agent = bench.start_with(nodeagent::AgentOptions {
                 has_selinux,
                 ..bench.options()
             });
+
             let mut web = pod("web", "Always", &["a"]);
+
             web["spec"]["volumes"] = json!([
                 {"name": "scratch", "emptyDir": {}},
                 {"name": "node", "hostPath": {"path": bench.dir.path()}},
                 {"name": "fields", "downwardAPI": {"items": []}},
             ]);
+
             let mounts = ["scratch", "node", "fields"]
                 .map(|name| json!({"name": name, "mountPath": format!("/{name}")}));
+
             web["spec"]["containers"][0]["volumeMounts"] = json!(mounts);
             bench.api.put(PODS, web);
             bench.until("web", "it runs", is_ready).await;
             let mut mounts = bench.runtime.mounts();
             assert_eq!(mounts.len(), 5);
             mounts.retain(|mount| mount.selinux_relabel);
+
             assert_eq!(
                 mounts
                     .iter()
@@ -149,6 +171,7 @@ fn with_selinux_the_runtime_relabels_the_files_of_a_pod_and_none_of_the_node() {
                     .collect::<Vec<_>>(),
                 expected
             );
+
             agent.stop().await;
         });
     }

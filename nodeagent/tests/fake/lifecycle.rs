@@ -38,21 +38,27 @@ fn each_container_fails_on_its_own() {
         let options = bench.options();
         let metrics = options.metrics.clone();
         let agent = bench.start_with(options);
+
         bench
             .until_dump("sandbox ready, b#0 running, c#0 exited(143), d#0 exited(143)")
             .await;
+
         let is_reported = |pod: &Value| {
             let statuses = &pod["status"]["containerStatuses"];
+
             statuses[0]["state"]["waiting"]["reason"] == "InvalidImageName"
                 && statuses[3]["state"]["terminated"].is_object()
         };
+
         bench
             .until("web", "a has no image and d has ended", is_reported)
             .await;
+
         until("the secret is missed", || {
             has_event(&bench, "FailedToRetrieveImagePullSecret")
         })
         .await;
+
         assert!(
             !bench
                 .runtime
@@ -60,6 +66,7 @@ fn each_container_fails_on_its_own() {
                 .iter()
                 .any(|call| call.ends_with("early"))
         );
+
         let mut text = values::metrics::MetricsPage::default();
         metrics.write(&mut text);
         let counted = r#"kubelet_terminated_containers_total{container_type="container",exit_code="143","#;
@@ -86,24 +93,29 @@ fn an_ending_pod_is_probed_only_for_readiness_and_can_be_hurried() {
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
         bench.runtime.take_calls();
         let calls = RefCell::new(Vec::new());
+
         until("readiness is probed twice", || {
             calls.borrow_mut().extend(bench.runtime.take_calls());
             calls.borrow().len() >= 2
         })
         .await;
+
         assert!(
             calls.borrow().iter().all(|call| call == "exec in a: ready"),
             "{calls:?}"
         );
+
         // The hook has used more than one of these three seconds.
         bench.api.delete(&path, 3);
         bench.until_dump("").await;
+
         assert!(
             bench
                 .runtime
                 .take_calls()
                 .contains(&"stop a within 2s".to_owned())
         );
+
         agent.stop().await;
     });
 }
@@ -113,20 +125,26 @@ fn a_container_that_is_not_ready_is_probed_when_its_pod_changes() {
     single_threaded().block_on(async {
         let bench = Bench::new();
         let mut web = pod("web", "Always", &["a"]);
+
         web["spec"]["containers"][0]["readinessProbe"] =
             json!({"exec": {"command": ["true"]}, "periodSeconds": 3600, "successThreshold": 2});
+
         bench.api.put(PODS, web);
         let agent = bench.start();
+
         until("it is probed", || {
             bench.runtime.take_calls().contains(&"exec in a: true".to_owned())
         })
         .await;
+
         let mut web = bench.api.get(&format!("{PODS}/web")).expect("the pod");
         web["metadata"]["annotations"] = json!({"changed": "yes"});
         bench.api.put(PODS, web);
+
         bench
             .until("web", "the second probe has succeeded", is_ready)
             .await;
+
         agent.stop().await;
     });
 }
@@ -146,10 +164,12 @@ fn a_pod_that_was_deleted_while_no_agent_ran_gets_its_hook_and_its_grace_period(
         bench.api.delete(&format!("{PODS}/web"), 0);
         let agent = bench.start();
         bench.until_dump("").await;
+
         assert_eq!(
             bench.runtime.take_calls()[..2],
             ["exec in a: bye", "stop a within 2s"]
         );
+
         agent.stop().await;
     });
 }
@@ -186,23 +206,28 @@ fn a_node_declares_its_features_and_rejects_new_pods_for_its_taints() {
         let agent = bench.start();
         bench.until("old", "it runs", is_ready).await;
         agent.stop().await;
+
         let mut node = bench
             .api
             .get("/api/v1/nodes/node-a")
             .expect("the node is registered");
+
         assert_eq!(
             node["status"]["declaredFeatures"][3],
             "RestartAllContainersOnContainerExits"
         );
+
         node["spec"]["taints"] = json!([{"key": "repair", "effect": "NoExecute"}]);
         bench.api.put("/api/v1/nodes", node);
         bench.api.put(PODS, pod("new", "Always", &["b"]));
         let agent = bench.start();
+
         bench
             .until("new", "it is rejected", |pod| {
                 pod["status"]["reason"] == "TaintToleration"
             })
             .await;
+
         assert_eq!(bench.runtime.dump(), "sandbox ready, a#0 running");
         agent.stop().await;
     });
@@ -213,12 +238,14 @@ fn a_full_disk_costs_unused_images_first_and_then_one_pod() {
     single_threaded().block_on(async {
         let bench = Bench::new();
         let agent = bench.start();
+
         for (name, priority) in [("low", 0), ("high", 1)] {
             let mut pod = pod(name, "Always", &[name]);
             pod["spec"]["priority"] = json!(priority);
             bench.api.put(PODS, pod);
             bench.until(name, "it runs", is_ready).await;
         }
+
         agent.stop().await;
         bench.runtime.publish("unused:1", "");
         bench.runtime.pull("unused:1".into(), None).await.expect("pulled");
@@ -226,21 +253,25 @@ fn a_full_disk_costs_unused_images_first_and_then_one_pod() {
         let settings = json!({"evictionHard": {"nodefs.available": "1Ei"}, "imageMinimumGCAge": "0s"});
         options.kubelet = json_tree::from_value(settings).expect("settings");
         let agent = bench.start_with(options);
+
         bench
             .until("low", "it is evicted", |pod| pod["status"]["reason"] == "Evicted")
             .await;
+
         assert!(
             bench
                 .runtime
                 .dump()
                 .ends_with("low#0 exited(143), high#0 running")
         );
+
         assert!(
             bench
                 .runtime
                 .take_calls()
                 .contains(&"stop low within 2s".to_owned())
         );
+
         assert!(
             bench
                 .runtime
@@ -249,6 +280,7 @@ fn a_full_disk_costs_unused_images_first_and_then_one_pod() {
                 .expect("an answer")
                 .is_none()
         );
+
         agent.stop().await;
     });
 }
@@ -259,23 +291,29 @@ fn a_pod_continues_after_the_stopped_sandbox_of_a_kubelet() {
     single_threaded().block_on(async {
         let bench = Bench::new();
         bench.api.put(PODS, pod("web", "Always", &["a"]));
+
         let uid = bench.api.all(PODS)[0]["metadata"]["uid"]
             .as_str()
             .expect("a uid")
             .to_owned();
+
         let label = ("io.kubernetes.pod.uid".to_owned(), uid);
+
         let config = proto::cri::PodSandboxConfig {
             labels: [label.clone()].into(),
             ..Default::default()
         };
+
         let left = bench
             .runtime
             .run_sandbox(config, String::new())
             .await
             .expect("a sandbox");
+
         bench.runtime.stop_sandbox(left).await.expect("stopped");
         let agent = bench.start();
         bench.until_dump("sandbox ready, a#0 running").await;
+
         let sandbox = bench
             .runtime
             .inventory(label)
@@ -283,6 +321,7 @@ fn a_pod_continues_after_the_stopped_sandbox_of_a_kubelet() {
             .expect("listed")
             .sandboxes
             .remove(0);
+
         assert_eq!(sandbox.metadata.map(|metadata| metadata.attempt), Some(1));
         agent.stop().await;
     });
@@ -291,21 +330,26 @@ fn a_pod_continues_after_the_stopped_sandbox_of_a_kubelet() {
 #[test]
 fn the_start_and_the_end_of_a_pod_list_only_that_pod() {
     const COUNT: u64 = 20;
+
     single_threaded().block_on(async {
         let bench = Bench::new();
         let began = std::time::Instant::now();
         let agent = bench.start();
+
         for name in (0..COUNT).map(|number| format!("job-{number}")) {
             bench.api.put(PODS, pod(&name, "Never", &["a"]));
             bench.until(&name, "the pod is ready", is_ready).await;
             bench.runtime.exit("a", 0);
+
             bench
                 .until(&name, "the pod has ended", |pod| {
                     pod["status"]["phase"] == "Succeeded"
                 })
                 .await;
         }
+
         let [of_node, of_pods] = bench.runtime.lists();
+
         // Five belong to the start of the agent, and one to each period, however slow the machine is.
         assert!(of_node <= 5 + began.elapsed().as_secs() / 30, "{of_node}");
         assert!(of_pods <= 8 * COUNT, "{of_pods}");

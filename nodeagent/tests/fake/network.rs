@@ -11,17 +11,21 @@ fn no_container_is_created_before_the_gate_agrees() {
     single_threaded().block_on(async {
         let bench = Bench::new();
         let mut options = bench.options();
+
         options.network_gate = Some(nodeagent::NetworkGate(Arc::new(|pod, _, addresses| {
             Box::pin(async move { Err(format!("{pod} {}", addresses.len())) })
         })));
+
         bench.api.put(PODS, pod("p", "Always", &["a"]));
         let agent = bench.start_with(options);
         let waiting = json!({"reason": "NetworkNotReady", "message": "default/p 1"});
+
         bench
             .until("p", "it waits", |pod| {
                 pod["status"]["containerStatuses"][0]["state"]["waiting"] == waiting
             })
             .await;
+
         assert!(!bench.runtime.take_calls().contains(&"create a".to_owned()));
         agent.stop().await;
     });
@@ -31,26 +35,32 @@ fn no_container_is_created_before_the_gate_agrees() {
 fn a_node_of_a_cloud_waits_to_be_initialized() {
     single_threaded().block_on(async {
         let bench = Bench::new();
+
         let options = nodeagent::AgentOptions {
             has_cloud_provider: true,
             ..bench.options()
         };
+
         bench.api.put(PODS, pod("p", "Always", &["a"]));
         let address = options.node_ip.to_string();
         let agent = bench.start_with(options);
         bench.until("p", "it runs", is_ready).await;
+
         let node = bench
             .api
             .get("/api/v1/nodes/node-a")
             .expect("the node is registered");
+
         assert_eq!(
             node["spec"]["taints"][0]["key"],
             "node.cloudprovider.kubernetes.io/uninitialized"
         );
+
         assert_eq!(
             node["metadata"]["annotations"]["alpha.kubernetes.io/provided-node-ip"],
             address
         );
+
         agent.stop().await;
     });
 }

@@ -18,6 +18,7 @@ pub(super) fn mount(container: &mut Value, volumes: &[&str]) {
     let mounts = volumes
         .iter()
         .map(|name| json!({"name": name, "mountPath": format!("/{name}")}));
+
     container["volumeMounts"] = mounts.collect();
 }
 
@@ -39,6 +40,7 @@ fn directory(bench: &Bench, pod: &Value) -> PathBuf {
 /// Gives up long before the periodic update of the volumes.
 async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let begun = Instant::now();
+
     while !holds() {
         assert!(begun.elapsed() < Duration::from_secs(30), "{what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -47,6 +49,7 @@ async fn until(what: &str, mut holds: impl FnMut() -> bool) {
 
 async fn until_file(bench: &Bench, pod: &Value, path: &str, text: &str) {
     let file = directory(bench, pod).join(format!("volumes/kubernetes.io~{path}"));
+
     until(path, || {
         std::fs::read_to_string(&file).is_ok_and(|read| read == text)
     })
@@ -60,19 +63,23 @@ fn volumes_follow_their_objects_and_containers_restart_without_the_api() {
         ["files", "variables"].into_iter().for_each(|name| set(&bench, name, "old"));
         let mut web = pod("web", "Always", &["a"]);
         let field = json!({"path": "v", "fieldRef": {"fieldPath": "metadata.annotations['v']"}});
+
         web["spec"]["volumes"] =
             json!([{"name": "c", "configMap": {"name": "files"}}, {"name": "d", "downwardAPI": {"items": [field]}}]);
+
         web["spec"]["containers"][0]["envFrom"] = json!([{"configMapRef": {"name": "variables"}}]);
         mount(&mut web["spec"]["containers"][0], &["c", "d"]);
         bench.api.put(PODS, web);
         let agent = bench.start();
         bench.until("web", "it runs", is_ready).await;
+
         // The next agent has started no container, and needs the variables nevertheless.
         agent.stop().await;
         let mut web = bench.until("web", "it runs", is_ready).await;
         set(&bench, "files", "between");
         let agent = bench.start();
         until_file(&bench, &web, "configmap/c/v", "between").await;
+
         // Each update shows that the previous one has ended, with its reads of the variables.
         web["metadata"]["annotations"] = json!({"v": "new"});
         bench.api.put(PODS, web.clone());
@@ -95,14 +102,17 @@ fn only_mounted_volumes_are_set_up_and_one_failure_stops_no_other() {
     single_threaded().block_on(async {
         let bench = Bench::new();
         set(&bench, "files", "text");
+
         let volumes = json!([
             {"name": "absent", "configMap": {"name": "absent"}}, {"name": "c", "configMap": {"name": "files"}}]);
+
         let [web, stuck] = [("web", &[][..]), ("stuck", &["absent", "c"])].map(|(name, mounts)| {
             let mut one = pod(name, "Always", &[name]);
             one["spec"]["volumes"] = volumes.clone();
             mount(&mut one["spec"]["containers"][0], mounts);
             bench.api.put(PODS, one)
         });
+
         let agent = bench.start();
         until_file(&bench, &stuck, "configmap/c/v", "text").await;
         let mut running = bench.until("web", "it runs", is_ready).await;
@@ -187,33 +197,43 @@ fn a_failed_update_keeps_the_files_and_a_pull_needs_no_server() {
 fn an_update_that_waits_for_the_server_delays_no_container() {
     single_threaded().block_on(async {
         let bench = Bench::new();
+
         let claim =
             json!({"metadata": {"name": "raw"}, "spec": {"volumeName": "raw"}, "status": {"phase": "Bound"}});
+
         bench
             .api
             .put("/api/v1/namespaces/default/persistentvolumeclaims", claim);
+
         let spec = json!({"hostPath": {"path": "/dev/null"}, "volumeMode": "Block"});
+
         bench.api.put(
             "/api/v1/persistentvolumes",
             json!({"metadata": {"name": "raw"}, "spec": spec}),
         );
+
         // The update reads the claim for each volume, so that it takes several time limits to fail.
         let mut web = pod("web", "Always", &["a"]);
         let names = ["b", "c", "d", "e"];
+
         web["spec"]["volumes"] =
             json!(names.map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": "raw"}})));
+
         web["spec"]["containers"][0]["volumeDevices"] =
             json!(names.map(|name| json!({"name": name, "devicePath": format!("/{name}")})));
+
         bench.api.put(PODS, web);
         let hangs = Arc::<AtomicBool>::default();
         let waiting = Arc::<AtomicUsize>::default();
         let client = bench.api.client();
         let switch = Arc::clone(&hangs);
         let count = Arc::clone(&waiting);
+
         let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
             let is_held = switch.load(Relaxed) && request.uri().path().contains("persistentvolumeclaims");
             count.fetch_add(is_held.into(), Relaxed);
             let client = client.clone();
+
             async move {
                 if is_held {
                     std::future::pending().await
@@ -222,9 +242,11 @@ fn an_update_that_waits_for_the_server_delays_no_container() {
                 }
             }
         });
+
         let client = kube::Client::new(service, "default");
         let stop = CancellationToken::new();
         let rules = super::rules::POD_RULES;
+
         let agent = tokio::spawn(nodeagent::run_with(
             client,
             bench.runtime.clone(),
@@ -232,21 +254,26 @@ fn an_update_that_waits_for_the_server_delays_no_container() {
             rules,
             stop.clone(),
         ));
+
         bench.until("web", "it runs", is_ready).await;
         hangs.store(true, Relaxed);
+
         for _ in (0..1000).take_while(|_| waiting.load(Relaxed) == 0) {
             tokio::time::pause();
             tokio::time::advance(Duration::from_secs(4)).await;
             tokio::time::resume();
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
+
         assert!(waiting.load(Relaxed) > 0);
         bench.runtime.take_calls();
         bench.runtime.exit("a", 1);
+
         until("it starts again", || {
             bench.runtime.take_calls().iter().any(|call| call == "start a")
         })
         .await;
+
         assert!(!has_failed_mount(&bench));
         stop.cancel();
         agent.await.expect("no panic").expect("the agent runs");

@@ -17,20 +17,24 @@ fn a_pod_without_probes_stays_ready_while_its_image_changes() {
         bench.runtime.hold_starts(true);
         web["spec"]["containers"][0]["image"] = json!("box:2");
         bench.api.put(PODS, web.clone());
+
         bench
             .until_dump("sandbox ready, a#0 exited(143), a#1 created")
             .await;
+
         // Time for a report that must not come.
         tokio::time::sleep(Duration::from_millis(500)).await;
         let during = bench.until("web", "the pod exists", |_| true).await;
         assert!(is_ready(&during), "{during:#}");
         bench.runtime.hold_starts(false);
         let restarted = |pod: &json_tree::Value| pod["status"]["containerStatuses"][0]["restartCount"] == 1;
+
         assert!(is_ready(
             &bench
                 .until("web", "the new container is reported", restarted)
                 .await
         ));
+
         agent.stop().await;
     });
 }

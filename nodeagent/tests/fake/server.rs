@@ -29,11 +29,14 @@ impl ServedAgent {
         let agent = bench.start_with(options);
         bench.api.put(PODS, pod("web", "Always", &["a"]));
         bench.until("web", "the pod is ready", is_ready).await;
+
         let node = bench
             .api
             .get("/api/v1/nodes/node-a")
             .expect("the node is registered");
+
         let port = &node["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"];
+
         ServedAgent {
             bench,
             agent,
@@ -53,10 +56,12 @@ impl ServedAgent {
         let head = format!("{request} HTTP/1.1\r\nhost: node\r\nconnection: close\r\n{headers}\r\n");
         stream.write_all(head.as_bytes()).await.expect("sent");
         let mut answer = Vec::new();
+
         stream
             .read_to_end(&mut answer)
             .await
             .expect("the server closes the connection in order");
+
         shown(&String::from_utf8(answer).expect("text"))
     }
 
@@ -69,11 +74,13 @@ impl ServedAgent {
 fn shown(answer: &str) -> String {
     let (head, body) = answer.split_once("\r\n\r\n").expect("a head");
     let mut lines = head.lines();
+
     let status = lines
         .next()
         .expect("a status line")
         .trim_start_matches("HTTP/1.1 ")
         .to_owned();
+
     let mut headers: Vec<String> = lines.map(str::to_lowercase).collect();
     headers.retain(|line| !line.starts_with("date: ") && line != "connection: close");
     headers.sort();
@@ -90,6 +97,7 @@ fn text(status: &str, body: &str) -> String {
 fn only_the_api_server_and_masters_are_served() {
     single_threaded().block_on(async {
         let served = ServedAgent::start().await;
+
         // An unknown path reveals nothing to a client without permission.
         for request in ["GET /healthz", "GET /nope", "POST /exec/default/web/a"] {
             assert_eq!(
@@ -97,6 +105,7 @@ fn only_the_api_server_and_masters_are_served() {
                 text("401 Unauthorized", "Unauthorized")
             );
         }
+
         for (method, verb) in [
             ("GET", "get"),
             ("POST", "create"),
@@ -106,11 +115,14 @@ fn only_the_api_server_and_masters_are_served() {
         ] {
             let message =
                 format!("Forbidden (user=eve, verb={verb}, resource=nodes, subresource(s)=[proxy])");
+
             let answer = served
                 .ask(Some(("eve", "people")), &format!("{method} /nope"))
                 .await;
+
             assert_eq!(answer, text("403 Forbidden", &message));
         }
+
         let answer = served.ask(Some(("root", "system:masters")), "GET /healthz").await;
         assert_eq!(answer, text("200 OK", "ok"));
         served.agent.stop().await;
@@ -124,6 +136,7 @@ fn only_a_server_itself_gives_orders() {
         let served = ServedAgent::start().await;
         let own = "kontiki-relay: node-a\r\n";
         let upgrade = "upgrade: kontiki-volumes.v1\r\n";
+
         for (who, headers, expected) in [
             (Some(API_SERVER), upgrade.to_owned(), "403"),
             (
@@ -142,28 +155,38 @@ fn only_a_server_itself_gives_orders() {
             let answer = served.ask_with(who, "POST /kontiki/volumes", &headers).await;
             assert!(answer.starts_with(expected), "{who:?} {headers}: {answer}");
         }
+
         let mut stream = served.pki.connect(&served.address, Some(API_SERVER)).await;
+
         let head =
             format!("POST /kontiki/volumes HTTP/1.1\r\nhost: n\r\nconnection: upgrade\r\n{upgrade}{own}\r\n");
+
         stream.write_all(head.as_bytes()).await.expect("sent");
         let place = api_objects::datasets::Dataset::parse("pvc-test_a").expect("valid");
+
         let order = volume_data::volume_commands::ControlMessage::Order(
             volume_data::volume_commands::VolumeCommand::AwaitIdle(place),
         );
+
         volume_data::frames::VolumeFrame::Control(order)
             .write(&mut stream)
             .await
             .expect("sent");
+
         let mut answer = Vec::new();
+
         stream
             .read_to_end(&mut answer)
             .await
             .expect("the node closes the stream in order");
+
         let answer = String::from_utf8_lossy(&answer);
+
         assert!(
             answer.starts_with("HTTP/1.1 101") && answer.contains(r#"{"done":"#),
             "{answer}"
         );
+
         served.agent.stop().await;
     });
 }
@@ -173,12 +196,14 @@ fn only_a_server_itself_gives_orders() {
 fn tokens_are_checked_by_the_api_server() {
     single_threaded().block_on(async {
         let served = ServedAgent::start().await;
+
         let ask = |path: &str, token: &str| {
             let request = format!("GET {path}");
             let header = format!("authorization: Bearer {token}\r\n");
             let served = &served;
             async move { served.ask_with(None, &request, &header).await }
         };
+
         for path in [
             "/metrics",
             "/metrics/cadvisor",
@@ -188,22 +213,29 @@ fn tokens_are_checked_by_the_api_server() {
             let answer = ask(path, "monitoring").await;
             assert!(answer.starts_with("200 OK | "), "{path}: {answer}");
         }
+
         let own = ask("/metrics", "monitoring").await;
+
         assert!(
             own.contains("process_resident_memory_bytes ") && own.contains("go_goroutines "),
             "{own}"
         );
+
         let refused = "Forbidden (user=prometheus, verb=get, resource=nodes, subresource(s)=[stats])";
+
         assert_eq!(
             ask("/stats/summary", "monitoring").await,
             text("403 Forbidden", refused)
         );
+
         let refused = "Forbidden (user=prometheus, verb=get, resource=nodes, subresource(s)=[pods proxy])";
         assert_eq!(ask("/pods", "monitoring").await, text("403 Forbidden", refused));
+
         assert_eq!(
             ask("/metrics", "stolen").await,
             text("401 Unauthorized", "Unauthorized")
         );
+
         served.agent.stop().await;
     });
 }
@@ -212,8 +244,10 @@ fn tokens_are_checked_by_the_api_server() {
 fn monitoring_reads_the_usage_of_the_node() {
     single_threaded().block_on(async {
         let served = ServedAgent::start().await;
+
         let get = |path: &'static str| {
             let served = &served;
+
             async move {
                 let answer = served.ask(Some(API_SERVER), &format!("GET {path}")).await;
                 let (status, body) = answer.split_once(" | ").expect("a status");
@@ -221,39 +255,49 @@ fn monitoring_reads_the_usage_of_the_node() {
                 body.split_once(" | ").expect("headers").1.to_owned()
             }
         };
+
         let json = |text: String| serde_json::from_str::<json_tree::Value>(&text).expect("JSON");
         let summary = json(get("/stats/summary").await);
         assert_eq!(summary["node"]["nodeName"], "node-a");
+
         assert!(
             summary["node"]["memory"]["workingSetBytes"].as_u64() > Some(0),
             "{summary}"
         );
+
         assert!(
             summary["node"]["fs"]["capacityBytes"].as_u64() > Some(0),
             "{summary}"
         );
+
         assert_eq!(summary["pods"][0]["podRef"]["name"], "web");
         assert_eq!(summary["pods"][0]["containers"][0]["name"], "a");
         let short = json(get("/stats/summary?only_cpu_and_memory=true").await);
+
         assert!(
             short["node"]["fs"].is_null() && short["node"]["cpu"].is_object(),
             "{short}"
         );
+
         let totals = json(get("/stats/summary?only_cpu_and_memory=true&only_node=true").await);
+
         assert!(
             totals["pods"][0].is_null() && totals["node"]["cpu"].is_object(),
             "{totals}"
         );
+
         assert!(
             get("/metrics/resource")
                 .await
                 .contains("\nnode_cpu_usage_seconds_total ")
         );
+
         assert!(
             get("/metrics/probes")
                 .await
                 .contains("# TYPE prober_probe_total counter\n")
         );
+
         let settings = json(get("/configz").await);
         assert_eq!(settings["kubeletconfig"]["maxPods"], 110);
         served.agent.stop().await;
@@ -264,6 +308,7 @@ fn monitoring_reads_the_usage_of_the_node() {
 fn paths_and_their_answers() {
     single_threaded().block_on(async {
         let served = ServedAgent::start().await;
+
         for request in [
             "GET /healthz",
             "GET /healthz/",
@@ -273,7 +318,9 @@ fn paths_and_their_answers() {
         ] {
             served.check(request, &text("200 OK", "ok")).await;
         }
+
         let unknown = text("404 Not Found", "404 page not found\n");
+
         for request in [
             "GET /",
             "GET /nope",
@@ -285,7 +332,9 @@ fn paths_and_their_answers() {
         ] {
             served.check(request, &unknown).await;
         }
+
         let missing = text("404 Not Found", "pod does not exist");
+
         for request in [
             "POST /exec/default/nope/a",
             "GET /attach/default/nope/uid/a",
@@ -293,45 +342,57 @@ fn paths_and_their_answers() {
         ] {
             served.check(request, &missing).await;
         }
+
         served
             .check(
                 "GET /containerLogs/default/nope/a",
                 &text("404 Not Found", "pod \"nope\" does not exist\n"),
             )
             .await;
+
         served
             .check(
                 "GET /containerLogs/default/web/a?tailLines=x",
                 &text("400 Bad Request", "invalid value for tailLines"),
             )
             .await;
+
         let none = "you must specify at least 1 of stdin, stdout, stderr";
+
         served
             .check(
                 "POST /exec/default/web/a?command=x",
                 &text("400 Bad Request", none),
             )
             .await;
+
         let refused = text("500 Internal Server Error", "exec needs a real runtime");
+
         served
             .check("POST /exec/default/web/a?command=x&output=1", &refused)
             .await;
+
         served
             .check("POST /exec/default/web/uid/a?command=x&output=1", &refused)
             .await;
+
         let pods = served.ask(Some(API_SERVER), "GET /pods").await;
         assert!(pods.starts_with("200 OK | content-length: "), "{pods}");
         assert!(pods.contains(", content-type: application/json | {"), "{pods}");
         let running = served.ask(Some(API_SERVER), "GET /runningpods/").await;
+
         assert!(
             running.contains(r#""name":"web""#) && running.contains(r#""name":"a""#),
             "{running}"
         );
+
         let head = served.ask(Some(API_SERVER), "HEAD /healthz").await;
+
         assert_eq!(
             head,
             "200 OK | content-length: 2, content-type: text/plain; charset=utf-8 | "
         );
+
         served.agent.stop().await;
     });
 }
@@ -346,22 +407,28 @@ fn the_files_with_logs_can_be_read() {
         std::os::unix::fs::symlink("a b/0.log", logs.join("inside")).expect("a link");
         std::os::unix::fs::symlink("/etc/hostname", logs.join("outside")).expect("a link");
         let root = served.ask(Some(API_SERVER), "GET /logs/").await;
+
         assert!(
             root.contains("content-type: text/html; charset=utf-8 | <!doctype html>\n"),
             "{root}"
         );
+
         assert!(root.contains("\n<a href=\"/logs/pods/\">pods/</a>\n"), "{root}");
         let folder = served.ask(Some(API_SERVER), "GET /logs/pods/a%20b").await;
+
         assert!(
             folder.contains("<a href=\"/logs/pods/a%20b/0.log\">0.log</a>"),
             "{folder}"
         );
+
         served
             .check("GET /logs/pods/a%20b/0.log", &text("200 OK", "one\n"))
             .await;
+
         served
             .check("GET /logs/pods/inside", &text("200 OK", "one\n"))
             .await;
+
         for path in ["pods/outside", "pods/nope", "..", "%2Fetc%2Fhostname"] {
             served
                 .check(
@@ -370,6 +437,7 @@ fn the_files_with_logs_can_be_read() {
                 )
                 .await;
         }
+
         served.agent.stop().await;
     });
 }
@@ -378,22 +446,29 @@ fn the_files_with_logs_can_be_read() {
 async fn echoing_streams() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
+
     tokio::spawn(async move {
         let (mut stream, _) = listener.accept().await.expect("a connection");
         let mut head = Vec::new();
+
         while !head.ends_with(b"\r\n\r\n") {
             head.push(stream.read_u8().await.expect("a head"));
         }
+
         let head = String::from_utf8(head).expect("text");
         assert!(head.starts_with("POST /exec/token HTTP/1.1\r\n"), "{head}");
+
         // The greeting follows the head at once, so that it arrives with it.
         let answer = "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: SPDY/3.1\r\n\
             X-Stream-Protocol-Version: v4.channel.k8s.io\r\n\r\nhello ";
+
         stream.write_all(answer.as_bytes()).await.expect("sent");
         let (mut read, mut write) = stream.split();
+
         // The client may hang up first.
         let _ = tokio::io::copy(&mut read, &mut write).await;
     });
+
     format!("http://{address}/exec/token")
 }
 
@@ -403,15 +478,20 @@ fn port_forward_passes_spdy_through() {
         let served = ServedAgent::start().await;
         served.bench.runtime.stream_from(&echoing_streams().await);
         let mut stream = served.pki.connect(&served.address, Some(API_SERVER)).await;
+
         let request = "POST /portForward/default/web HTTP/1.1\r\nhost: node\r\nconnection: Upgrade\r\n\
             upgrade: SPDY/3.1\r\nx-stream-protocol-version: v4.channel.k8s.io\r\n\r\nworld";
+
         stream.write_all(request.as_bytes()).await.expect("sent");
         let mut answer = Vec::new();
+
         while !answer.ends_with(b"hello world") {
             answer.push(stream.read_u8().await.expect("more bytes"));
         }
+
         let expected = "101 Switching Protocols | connection: upgrade, upgrade: spdy/3.1, \
             x-stream-protocol-version: v4.channel.k8s.io | hello world";
+
         assert_eq!(shown(&String::from_utf8(answer).expect("text")), expected);
         served.agent.stop().await;
     });
@@ -427,39 +507,49 @@ fn a_restarted_agent_answers_for_the_containers_of_before() {
             pki,
             address,
         } = ServedAgent::start().await;
+
         agent.stop().await;
         let mut options = bench.options();
         options.listen = address.parse().expect("an address");
         options.tls = Some(pki.server());
+
         // The first agent may still wait for a list, with its state open.
         options.pods_dir = bench.dir.path().join("again");
         bench.runtime.hold_lists(true);
         let agent = bench.start_with(options);
+
         while tokio::net::TcpStream::connect(&address).await.is_err() {
             tokio::task::yield_now().await;
         }
+
         let served = ServedAgent {
             bench,
             agent,
             pki,
             address,
         };
+
         served.check("GET /healthz", &text("200 OK", "ok")).await;
+
         let none = text(
             "400 Bad Request",
             "you must specify at least 1 of stdin, stdout, stderr",
         );
+
         let release = async {
             tokio::time::sleep(Duration::from_millis(200)).await;
             served.bench.runtime.hold_lists(false);
         };
+
         tokio::join!(served.check("POST /exec/default/web/a?command=x", &none), release);
+
         served
             .check(
                 "POST /exec/default/other/a?command=x",
                 &text("404 Not Found", "pod does not exist"),
             )
             .await;
+
         served.agent.stop().await;
     });
 }
@@ -472,18 +562,24 @@ fn port_forward_tunnels_spdy_in_a_websocket() {
         let url = format!("wss://{}/portForward/default/web", served.address);
         let mut request = url.into_client_request().expect("a request");
         let tunnel = "SPDY/3.1+portforward.k8s.io";
+
         request
             .headers_mut()
             .insert("sec-websocket-protocol", tunnel.parse().expect("a value"));
+
         let stream = served.pki.connect(&served.address, Some(API_SERVER)).await;
+
         let (mut socket, response) = tokio_tungstenite::client_async(request, stream)
             .await
             .expect("an upgrade");
+
         assert_eq!(response.headers()["sec-websocket-protocol"], tunnel);
         socket.send(Message::Binary("world".into())).await.expect("sent");
         let mut received = Vec::new();
+
         while received != b"hello world" {
             let next = tokio::time::timeout(Duration::from_secs(10), socket.next()).await;
+
             match next
                 .expect("an answer in time")
                 .expect("no end")
@@ -493,6 +589,7 @@ fn port_forward_tunnels_spdy_in_a_websocket() {
                 other => panic!("{other:?} after {received:?}"),
             }
         }
+
         served.agent.stop().await;
     });
 }

@@ -25,6 +25,7 @@ impl Folder {
             "apiVersion: v1\nkind: Pod\nmetadata: {{name: web, labels: {{app: web}}}}\n\
              spec: {{terminationGracePeriodSeconds: 7, containers: [{{name: {container}, image: 'box:1'}}]}}\n"
         );
+
         std::fs::write(self.0.join(".next"), text).expect("written");
         std::fs::rename(self.0.join(".next"), self.0.join("web.yaml")).expect("renamed");
     }
@@ -43,11 +44,13 @@ impl Folder {
 async fn until_calls(bench: &Bench, expected: &[&str]) {
     let begun = Instant::now();
     let mut calls = Vec::new();
+
     while calls != expected {
         assert!(
             begun.elapsed() < Duration::from_secs(20),
             "{calls:?} is not {expected:?}"
         );
+
         tokio::time::sleep(Duration::from_millis(10)).await;
         calls.extend(bench.runtime.take_calls());
     }
@@ -61,11 +64,13 @@ fn a_static_pod_starts_without_an_api_server_and_is_shown_later() {
         bench.api.refuse(true);
         folder.put("a");
         let agent = folder.start(&bench);
+
         until_calls(
             &bench,
             &["import pause:fake", "run sandbox", "create a", "start a"],
         )
         .await;
+
         bench.api.refuse(false);
         let shown = bench.until(NAME, "the pod is shown", is_ready).await;
         let annotations = &shown["metadata"]["annotations"];
@@ -74,20 +79,25 @@ fn a_static_pod_starts_without_an_api_server_and_is_shown_later() {
         assert_eq!(&annotations["kubernetes.io/config.mirror"], hash);
         assert_eq!(annotations["kubernetes.io/config.source"], "file");
         assert_eq!(shown["metadata"]["labels"]["app"], "web");
+
         let node = bench
             .api
             .get("/api/v1/nodes/node-a")
             .expect("the node is registered");
+
         let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "node-a",
             "uid": node["metadata"]["uid"], "controller": true});
+
         assert_eq!(shown["metadata"]["ownerReferences"], json!([owner]));
         assert_eq!(shown["spec"]["nodeName"], "node-a");
+
         // The next agent adopts the container, also while no API server answers.
         agent.stop().await;
         bench.api.refuse(true);
         let agent = folder.start(&bench);
         tokio::time::sleep(Duration::from_millis(300)).await;
         bench.api.refuse(false);
+
         // Deleting the object does not end the pod.
         bench.api.delete(&format!("{PODS}/{NAME}"), 30);
         let uid = shown["metadata"]["uid"].clone();
@@ -112,6 +122,7 @@ fn a_static_pod_follows_its_file() {
         let second = bench.until(NAME, "the changed pod is shown", runs_b).await;
         let hash = |pod: &Value| pod["metadata"]["annotations"]["kubernetes.io/config.hash"].clone();
         assert_ne!(hash(&first), hash(&second));
+
         let expected = [
             "stop a within 7s",
             "stop sandbox",
@@ -120,10 +131,12 @@ fn a_static_pod_follows_its_file() {
             "create b",
             "start b",
         ];
+
         assert_eq!(bench.runtime.take_calls(), expected);
         folder.remove();
         bench.until(NAME, "the object is deleted", Value::is_null).await;
         bench.until_dump("").await;
+
         // While no agent runs, the file returns and is removed again.
         folder.put("c");
         bench.until(NAME, "the pod is back", is_ready).await;

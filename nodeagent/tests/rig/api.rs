@@ -33,6 +33,7 @@ struct Inner {
 impl Api {
     pub fn new() -> Self {
         let (changes, _) = broadcast::channel(4096);
+
         Api(Arc::new(Inner {
             objects: Mutex::default(),
             revision: Mutex::new(1),
@@ -44,10 +45,12 @@ impl Api {
 
     pub fn client(&self) -> kube::Client {
         let api = self.clone();
+
         let service = tower::service_fn(move |request: Request<kube::client::Body>| {
             let api = api.clone();
             async move { Ok::<_, Infallible>(api.answer(request).await) }
         });
+
         kube::Client::new(service, "default")
     }
 
@@ -62,16 +65,20 @@ impl Api {
         let name = object["metadata"]["name"].as_str().expect("a name").to_owned();
         let path = format!("{collection}/{name}");
         let known = self.0.objects.lock().expect("lock").contains_key(&path);
+
         if object["metadata"]["uid"].is_null() {
             object["metadata"]["uid"] = json!(format!("uid-{}", self.next()));
         }
+
         if object["metadata"]["creationTimestamp"].is_null() {
             object["metadata"]["creationTimestamp"] = json!("2026-07-01T10:00:00Z");
         }
+
         if let Some(start) = collection.find("/namespaces/") {
             let rest = &collection[start + 12..];
             object["metadata"]["namespace"] = json!(rest.split('/').next().expect("a namespace"));
         }
+
         self.store(&path, object, if known { "MODIFIED" } else { "ADDED" })
     }
 
@@ -83,6 +90,7 @@ impl Api {
         let prefix = format!("{collection}/");
         let objects = self.0.objects.lock().expect("lock");
         let belongs = |path: &str| path.starts_with(&prefix) || matches_all(collection, path);
+
         objects
             .iter()
             .filter(|(path, _)| belongs(path))
@@ -93,12 +101,14 @@ impl Api {
     /// Deletes an object like `kubectl delete`. A grace period of zero removes it at once.
     pub fn delete(&self, path: &str, grace: i64) {
         let Some(mut object) = self.get(path) else { return };
+
         if grace == 0 {
             self.0.objects.lock().expect("lock").remove(path);
             object["metadata"]["resourceVersion"] = json!(self.next().to_string());
             self.publish(path, json!({"type": "DELETED", "object": object}));
             return;
         }
+
         object["metadata"]["deletionTimestamp"] = json!("2026-07-01T10:00:00Z");
         object["metadata"]["deletionGracePeriodSeconds"] = json!(grace);
         self.store(path, object, "MODIFIED");
@@ -112,11 +122,13 @@ impl Api {
 
     fn store(&self, path: &str, mut object: Value, kind: &str) -> Value {
         object["metadata"]["resourceVersion"] = json!(self.next().to_string());
+
         self.0
             .objects
             .lock()
             .expect("lock")
             .insert(path.to_owned(), object.clone());
+
         self.publish(path, json!({"type": kind, "object": object}));
         object
     }
@@ -132,36 +144,47 @@ impl Api {
             let status = json!({"kind": "Status", "status": "Failure", "code": 503, "message": "starting"});
             return reply(StatusCode::SERVICE_UNAVAILABLE, &status);
         }
+
         let (parts, body) = request.into_parts();
+
         let bytes = body
             .collect()
             .await
             .map(|body| body.to_bytes())
             .unwrap_or_default();
+
         let body: Value = serde_json::from_slice(&bytes).unwrap_or_default();
         let path = parts.uri.path().to_owned();
         let query = parts.uri.query().unwrap_or_default().to_owned();
+
         if parts.method == Method::GET && query.contains("watch=true") {
             let from = query
                 .split('&')
                 .find_map(|part| part.strip_prefix("resourceVersion="));
+
             return self.watch(path, from.and_then(|from| from.parse().ok()).unwrap_or(u64::MAX));
         }
+
         if parts.method == Method::POST && path.ends_with("/token") {
             let status = json!({"token": "a.b.c", "expirationTimestamp": "2099-01-01T00:00:00Z"});
+
             return reply(
                 StatusCode::CREATED,
                 &json!({"kind": "TokenRequest", "metadata": {}, "spec": {"audiences": []}, "status": status}),
             );
         }
+
         if parts.method == Method::POST && path.ends_with("reviews") {
             return reply(StatusCode::CREATED, &review(&body["spec"]));
         }
+
         let object = path.strip_suffix("/status").unwrap_or(&path).to_owned();
+
         match parts.method {
             Method::GET if is_collection(&path) => {
                 let revision = self.0.revision.lock().expect("lock").to_string();
                 let items = self.all(&path);
+
                 reply(
                     StatusCode::OK,
                     &json!({"kind": "List", "metadata": {"resourceVersion": revision}, "items": items}),
@@ -182,6 +205,7 @@ impl Api {
             Method::DELETE => {
                 let grace = body["gracePeriodSeconds"].as_i64().unwrap_or(30);
                 self.delete(&object, grace);
+
                 reply(
                     StatusCode::OK,
                     &json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success"}),
@@ -193,21 +217,26 @@ impl Api {
 
     fn watch(&self, collection: String, from: u64) -> Response<Body> {
         let prefix = format!("{collection}/");
+
         // The agent itself makes changes between its list and its watch.
         let past = self.0.past.lock().expect("lock");
+
         let version = |event: &Value| {
             event["object"]["metadata"]["resourceVersion"]
                 .as_str()?
                 .parse::<u64>()
                 .ok()
         };
+
         let missed: Vec<_> = past
             .iter()
             .filter(|(_, event)| version(event) > Some(from))
             .cloned()
             .map(Ok)
             .collect();
+
         let changes = futures::stream::iter(missed).chain(BroadcastStream::new(self.0.changes.subscribe()));
+
         let frames = changes.filter_map(move |change| {
             let line = match change {
                 Ok((path, event)) if path.starts_with(&prefix) || matches_all(&collection, &path) => {
@@ -215,8 +244,10 @@ impl Api {
                 }
                 _ => None,
             };
+
             std::future::ready(line)
         });
+
         Response::new(BodyExt::boxed(StreamBody::new(frames)))
     }
 }
@@ -225,12 +256,14 @@ impl Api {
 fn review(spec: &Value) -> Value {
     let user = json!({"username": "prometheus", "uid": "7", "groups": ["system:serviceaccounts"]});
     let wanted = &spec["resourceAttributes"];
+
     let allowed = spec["user"] == "prometheus"
         && spec["uid"] == "7"
         && wanted["resource"] == "nodes"
         && wanted["name"] == "node-a"
         && wanted["subresource"] == "metrics"
         && wanted["verb"] == "get";
+
     let is_valid = spec["token"] == "monitoring";
     let user = if is_valid { user } else { Value::Null };
     json!({"status": {"authenticated": is_valid, "user": user, "allowed": allowed}})
@@ -240,6 +273,7 @@ fn review(spec: &Value) -> Value {
 fn matches_all(collection: &str, path: &str) -> bool {
     let kind = collection.rsplit('/').next().unwrap_or_default();
     let parts: Vec<&str> = path.split('/').collect();
+
     !collection.contains("/namespaces/")
         && parts.contains(&"namespaces")
         && parts.iter().rev().nth(1) == Some(&kind)
@@ -256,6 +290,7 @@ fn is_collection(path: &str) -> bool {
         "leases",
         "serviceaccounts",
     ];
+
     path.rsplit('/').next().is_some_and(|last| KINDS.contains(&last))
 }
 
@@ -279,6 +314,7 @@ fn merge(into: &mut Value, patch: Value) {
         }
         (into, patch) => {
             *into = patch;
+
             if let Value::Object(map) = into {
                 map.retain(|_, value| !value.is_null());
             }
@@ -288,11 +324,13 @@ fn merge(into: &mut Value, patch: Value) {
 
 fn merge_conditions(into: &mut Value, items: Vec<Value>) {
     let list = into.as_array_mut().expect("a list");
+
     for item in items {
         if item["$patch"] == "delete" {
             list.retain(|other| other["type"] != item["type"]);
             continue;
         }
+
         match list.iter_mut().find(|other| other["type"] == item["type"]) {
             Some(other) => merge(other, item),
             None => list.push(item),
@@ -302,14 +340,17 @@ fn merge_conditions(into: &mut Value, items: Vec<Value>) {
 
 fn reply(status: StatusCode, body: &Value) -> Response<Body> {
     let body = Full::new(Bytes::from(body.to_string())).boxed();
+
     let builder = Response::builder()
         .status(status)
         .header("content-type", "application/json");
+
     builder.body(body).expect("a response")
 }
 
 fn not_found() -> Response<Body> {
     let status = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
         "message": "not found", "reason": "NotFound", "code": 404});
+
     reply(StatusCode::NOT_FOUND, &status)
 }

@@ -20,6 +20,7 @@ pub fn write_files(path: &Path, name: &str, layers: usize) -> std::io::Result<()
     let layer = |number: usize| {
         let mut tar = Vec::new();
         entry(&mut tar, "data/", &[], 0o755, b'5', "");
+
         entry(
             &mut tar,
             &format!("data/{number}"),
@@ -28,9 +29,11 @@ pub fn write_files(path: &Path, name: &str, layers: usize) -> std::io::Result<()
             b'0',
             "",
         );
+
         tar.extend([0; 1024]);
         tar
     };
+
     write_layers(path, name, &[], &(0..layers).map(layer).collect::<Vec<_>>())
 }
 
@@ -44,6 +47,7 @@ pub fn config(command: &[&str], layers: &[Vec<u8>]) -> String {
         .iter()
         .map(|layer| format!("sha256:{}", digest(layer)))
         .collect();
+
     json!({
         "architecture": if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" }, "os": "linux",
         "config": {"Cmd": command, "Env": ["PATH=/bin"]},
@@ -57,13 +61,17 @@ fn write_layers(path: &Path, name: &str, command: &[&str], layers: &[Vec<u8>]) -
         .iter()
         .map(|layer| format!("{}/layer.tar", digest(layer)))
         .collect();
+
     let config = config(command, layers);
     let config_digest = digest(config.as_bytes());
+
     let manifest = json!([{
         "Config": format!("{config_digest}.json"), "RepoTags": [name], "Layers": files,
     }])
     .to_string();
+
     let mut archive = Vec::new();
+
     entry(
         &mut archive,
         &format!("{config_digest}.json"),
@@ -72,9 +80,11 @@ fn write_layers(path: &Path, name: &str, command: &[&str], layers: &[Vec<u8>]) -
         b'0',
         "",
     );
+
     for (file, layer) in files.iter().zip(layers) {
         entry(&mut archive, file, layer, 0o644, b'0', "");
     }
+
     entry(
         &mut archive,
         "manifest.json",
@@ -83,6 +93,7 @@ fn write_layers(path: &Path, name: &str, command: &[&str], layers: &[Vec<u8>]) -
         b'0',
         "",
     );
+
     archive.extend([0; 1024]);
     std::fs::File::create(path)?.write_all(&archive)
 }
@@ -90,13 +101,17 @@ fn write_layers(path: &Path, name: &str, command: &[&str], layers: &[Vec<u8>]) -
 pub fn layer() -> std::io::Result<Vec<u8>> {
     let busybox = std::fs::read("/bin/busybox")?;
     let mut tar = Vec::new();
+
     for dir in ["bin/", "etc/", "tmp/", "dev/", "proc/", "sys/"] {
         entry(&mut tar, dir, &[], 0o1777, b'5', "");
     }
+
     entry(&mut tar, "bin/busybox", &busybox, 0o755, b'0', "");
+
     for applet in APPLETS {
         entry(&mut tar, &format!("bin/{applet}"), &[], 0o777, b'2', "busybox");
     }
+
     entry(
         &mut tar,
         "etc/passwd",
@@ -105,6 +120,7 @@ pub fn layer() -> std::io::Result<Vec<u8>> {
         b'0',
         "",
     );
+
     entry(&mut tar, "etc/group", b"root:x:0:\n", 0o644, b'0', "");
     tar.extend([0; 1024]);
     Ok(tar)
@@ -128,6 +144,7 @@ fn entry(tar: &mut Vec<u8>, name: &str, data: &[u8], mode: u32, kind: u8, link: 
     head[148..156].copy_from_slice(format!("{sum:06o}\0 ").as_bytes());
     tar.extend(head);
     tar.extend(data);
+
     tar.extend(std::iter::repeat_n(
         0,
         data.len().next_multiple_of(512) - data.len(),

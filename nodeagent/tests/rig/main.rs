@@ -37,15 +37,19 @@ fn on_a_host(test: &str, steps: fn(&Path)) {
     if let Some(dir) = std::env::var_os(INSIDE) {
         return steps(Path::new(&dir));
     }
+
     if let Some(missing) = missing() {
         return skip(&missing);
     }
+
     let dir = tempfile::Builder::new()
         .prefix("rig")
         .tempdir()
         .expect("a directory");
+
     let host = Host::up(dir.path());
     let mount = format!("--mount={}/ns/mnt", dir.path().display());
+
     let status = Command::new("nsenter")
         .args([&format!("--net=/run/netns/kr-{}", host.name()), &mount, "--"])
         .arg(std::env::current_exe().expect("a path"))
@@ -53,6 +57,7 @@ fn on_a_host(test: &str, steps: fn(&Path)) {
         .env(INSIDE, dir.path())
         .status()
         .expect("nsenter runs");
+
     assert!(status.success(), "the run inside the namespaces failed");
 }
 
@@ -70,17 +75,22 @@ fn missing() -> Option<String> {
     if !rustix::process::geteuid().is_root() {
         return Some("root".into());
     }
+
     let needed = ["/usr/lib/cni/bridge", "/usr/lib/cni/portmap", "/bin/busybox"];
+
     let found = |name: &str| {
         ["/usr/bin", "/usr/sbin", "/bin", "/sbin"]
             .iter()
             .any(|dir| Path::new(dir).join(name).exists())
     };
+
     let programs = ["containerd", "runc", "ctr", "nsenter", "ip"];
+
     let path = needed
         .into_iter()
         .find(|path| !Path::new(path).exists())
         .map(str::to_owned);
+
     path.or_else(|| {
         programs
             .into_iter()
@@ -104,10 +114,12 @@ impl Host {
         image::write(&images.join("box.tar"), "docker.io/library/box:1", &["/bin/sh"]).expect("an image");
         image::write_files(&images.join("files.tar"), "docker.io/library/files:1", 70).expect("an image");
         let host = Host { dir: dir.to_owned() };
+
         assert!(
             host.script("up"),
             "the namespaces and containerd cannot be started"
         );
+
         host
     }
 
@@ -121,6 +133,7 @@ impl Host {
 
     fn script(&self, verb: &str) -> bool {
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/rig/host.sh");
+
         Command::new("sh")
             .args([script, verb])
             .arg(&self.dir)

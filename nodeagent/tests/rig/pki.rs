@@ -25,6 +25,7 @@ impl Pki {
         let mut params = CertificateParams::new(Vec::new()).expect("parameters");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let authority_pem = params.self_signed(&key).expect("a certificate").pem();
+
         Pki {
             authority: Issuer::new(params, key),
             authority_pem,
@@ -37,6 +38,7 @@ impl Pki {
         let mut params = CertificateParams::new(addresses).expect("parameters");
         params.distinguished_name.push(DnType::CommonName, name);
         params.distinguished_name.push(DnType::OrganizationName, group);
+
         (
             params
                 .signed_by(&key, &self.authority)
@@ -48,6 +50,7 @@ impl Pki {
 
     pub fn server(&self) -> ServerTls {
         let (certificate_pem, key_pem) = self.issue("system:node:node-a", "system:nodes");
+
         ServerTls {
             certificate_pem,
             key_pem,
@@ -59,13 +62,18 @@ impl Pki {
     #[allow(dead_code, reason = "only tests/rig uses it")]
     pub fn demanding(&self) -> tokio_rustls::TlsAcceptor {
         let mut roots = rustls::RootCertStore::empty();
+
         roots
             .add(CertificateDer::from_pem_slice(self.authority_pem.as_bytes()).expect("pem"))
             .expect("a root");
+
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+
         let verifier =
             rustls::server::WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
+
         let (certificate, key) = self.issue("registry", "servers");
+
         let config = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("versions")
@@ -74,34 +82,42 @@ impl Pki {
                 vec![CertificateDer::from_pem_slice(certificate.as_bytes()).expect("pem")],
                 PrivateKeyDer::from_pem_slice(key.as_bytes()).expect("pem"),
             );
+
         Arc::new(config.expect("an identity")).into()
     }
 
     /// Connects to `address` (`ip:port`). `who` is the name and group of the client certificate, if one is presented.
     pub async fn connect(&self, address: &str, who: Option<(&str, &str)>) -> TlsStream<TcpStream> {
         let mut roots = rustls::RootCertStore::empty();
+
         roots
             .add(CertificateDer::from_pem_slice(self.authority_pem.as_bytes()).expect("pem"))
             .expect("a root");
+
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+
         let builder = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("versions")
             .with_root_certificates(roots);
+
         let config = match who {
             None => builder.with_no_client_auth(),
             Some((name, group)) => {
                 let (certificate, key) = self.issue(name, group);
                 let certificate = CertificateDer::from_pem_slice(certificate.as_bytes()).expect("pem");
                 let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).expect("pem");
+
                 builder
                     .with_client_auth_cert(vec![certificate], key)
                     .expect("an identity")
             }
         };
+
         let stream = TcpStream::connect(address).await.expect("the server listens");
         let host = address.split(':').next().expect("an address").to_owned();
         let name = ServerName::try_from(host).expect("a name");
+
         TlsConnector::from(Arc::new(config))
             .connect(name, stream)
             .await

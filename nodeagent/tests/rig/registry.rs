@@ -36,21 +36,27 @@ impl Registry {
     pub async fn start(users: &'static [&'static str], tls: Option<TlsAcceptor>) -> Self {
         let listener = TcpListener::bind("172.30.0.1:0").await.expect("a port");
         let host = listener.local_addr().expect("an address").to_string();
+
         let registry = Self {
             host,
             users,
             files: Arc::default(),
             asked: Arc::default(),
         };
+
         let serving = registry.clone();
+
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let registry = serving.clone();
                 let tls = tls.clone();
+
                 let answer =
                     move |request| std::future::ready(Ok::<_, Infallible>(registry.answer(&request)));
+
                 let service = hyper::service::service_fn(answer);
                 let http = hyper::server::conn::http1::Builder::new();
+
                 tokio::spawn(async move {
                     match tls {
                         Some(tls) => {
@@ -63,6 +69,7 @@ impl Registry {
                 });
             }
         });
+
         registry
     }
 
@@ -71,18 +78,21 @@ impl Registry {
         let layer = image::layer().expect("a busybox");
         let config = image::config(&["sh", "-c", "true", mark], std::slice::from_ref(&layer)).into_bytes();
         let mut files = self.files.lock().expect("lock");
+
         let mut add = |folder: &str, kind: &str, content: Vec<u8>| {
             let digest = format!("sha256:{}", image::digest(&content));
             let described = json!({"mediaType": kind, "digest": digest, "size": content.len()});
             files.insert(format!("/v2/{repository}/{folder}/{digest}"), content.into());
             described
         };
+
         let manifest = json!({
             "schemaVersion": 2, "mediaType": MANIFEST,
             "config": add("blobs", "application/vnd.oci.image.config.v1+json", config),
             "layers": [add("blobs", "application/vnd.oci.image.layer.v1.tar", layer)],
         })
         .to_string();
+
         let digest = add("manifests", MANIFEST, manifest.clone().into_bytes())["digest"].take();
         files.insert(format!("/v2/{repository}/manifests/1"), manifest.into());
         digest.as_str().expect("a text").to_owned()
@@ -100,6 +110,7 @@ impl Registry {
     /// The logins that this registry has received although they are not for it.
     pub fn foreign_logins(&self) -> Vec<String> {
         let asked = self.asked.lock().expect("lock");
+
         asked
             .iter()
             .filter_map(|(_, login)| login.clone())
@@ -116,19 +127,24 @@ impl Registry {
             let decoded = STANDARD
                 .decode(&value.as_bytes()["Basic ".len()..])
                 .unwrap_or_default();
+
             String::from_utf8_lossy(&decoded).into_owned()
         });
+
         self.asked
             .lock()
             .expect("lock")
             .push((request.uri().to_string(), login.clone()));
+
         let response = Response::builder();
+
         let file = self
             .files
             .lock()
             .expect("lock")
             .get(request.uri().path())
             .cloned();
+
         match file {
             _ if !login.is_some_and(|login| self.accepts(&login)) => response
                 .status(401)

@@ -23,10 +23,12 @@ fn pod(size: Size) -> Value {
                 {"resourceName": "cpu", "restartPolicy": "NotRequired"},
                 {"resourceName": "memory", "restartPolicy": policy}]})
     };
+
     let containers = [
         container("keeps", "NotRequired"),
         container("restarts", "RestartContainer"),
     ];
+
     json!({"metadata": {"name": "sized"}, "spec": {"nodeName": "node-a", "restartPolicy": "OnFailure", "hostNetwork": true,
         "terminationGracePeriodSeconds": 1, "containers": containers}})
 }
@@ -43,15 +45,18 @@ pub async fn resize(api: &Api, dir: &Path) {
 
     // The node cannot have that much, so the pod keeps what it has.
     change(api, (1_000_000, 48));
+
     eventually(api, &format!("{PODS}/sized"), "the resize is deferred", |pod| {
         (condition(pod, "PodResizePending") == Some("True")).then_some(())
     })
     .await;
+
     assert_eq!(cgroup(api, dir, 0).await, expected((100, 48)));
     change(api, (100, 48));
     assert_eq!(settled(api, dir, (100, 48)).await, [0, 2]);
 
     api.delete(&format!("{PODS}/sized"), 1);
+
     eventually(api, &format!("{PODS}/sized"), "the pod is deleted", |pod| {
         pod.is_null().then_some(())
     })
@@ -60,9 +65,11 @@ pub async fn resize(api: &Api, dir: &Path) {
 
 fn change(api: &Api, size: Size) {
     let mut pod = api.get(&format!("{PODS}/sized")).expect("the pod");
+
     for container in pod["spec"]["containers"].as_array_mut().expect("containers") {
         container["resources"] = resources(size);
     }
+
     api.put(PODS, pod);
 }
 
@@ -70,20 +77,25 @@ fn change(api: &Api, size: Size) {
 async fn settled(api: &Api, dir: &Path, size: Size) -> Vec<u64> {
     let statuses = eventually(api, &format!("{PODS}/sized"), "the pod has its new size", |pod| {
         let statuses = pod["status"]["containerStatuses"].as_array()?;
+
         let has_size = |status: &Value| {
             status["resources"] == resources(size)
                 && status["allocatedResources"] == resources(size)["requests"]
                 && status["state"]["running"].is_object()
         };
+
         let ended = ["PodResizePending", "PodResizeInProgress"]
             .iter()
             .all(|kind| condition(pod, kind).is_none());
+
         (ended && statuses.len() == 2 && statuses.iter().all(has_size)).then(|| statuses.clone())
     })
     .await;
+
     for index in 0..2 {
         assert_eq!(cgroup(api, dir, index).await, expected(size), "container {index}");
     }
+
     statuses
         .iter()
         .map(|status| status["restartCount"].as_u64().expect("a number"))
@@ -99,6 +111,7 @@ fn expected((cpu, memory): Size) -> String {
     let shares = cpu * 1024 / 1000;
     let quota = cpu * 100;
     let bytes = u64::from(memory) << 20;
+
     match is_v2() {
         true => format!("{}\n{quota} 100000\n{bytes}\n", weight(shares)),
         false => format!("{shares}\n{quota}\n{bytes}\n"),
@@ -112,23 +125,30 @@ fn weight(shares: u32) -> f64 {
         .output()
         .expect("runc runs")
         .stdout;
+
     let printed = String::from_utf8_lossy(&printed);
+
     let numbers = printed
         .split(|c: char| !c.is_ascii_digit())
         .filter_map(|number| number.parse::<u32>().ok());
+
     if numbers.take(3).lt([1, 3, 2]) {
         return f64::from(1 + (shares - 2) * 9999 / 262_142);
     }
+
     let log = f64::from(shares).log2();
     10_f64.powf((log * log + 125.0 * log) / 612.0 - 7.0 / 34.0).ceil()
 }
 
 async fn cgroup(api: &Api, dir: &Path, index: usize) -> String {
     let pod = api.get(&format!("{PODS}/sized")).expect("the pod");
+
     let id = pod["status"]["containerStatuses"][index]["containerID"]
         .as_str()
         .expect("an id");
+
     let id = id.strip_prefix("containerd://").expect("an id of containerd");
+
     let files = match is_v2() {
         true => ["cpu.weight", "cpu.max", "memory.max"],
         false => [
@@ -137,6 +157,7 @@ async fn cgroup(api: &Api, dir: &Path, index: usize) -> String {
             "memory/memory.limit_in_bytes",
         ],
     };
+
     let files = files.map(|file| format!("/sys/fs/cgroup/{file}"));
     exec(dir, id, &["cat", &files[0], &files[1], &files[2]]).await
 }

@@ -12,6 +12,7 @@ pub const POD_RULES: PodRules = PodRules {
         let errors = kinds::strategy("", "v1", "pods")
             .expect("a built-in kind")
             .validate(pod);
+
         if errors.is_empty() {
             Ok(())
         } else {

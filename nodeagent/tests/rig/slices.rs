@@ -24,15 +24,19 @@ fn pod(name: &str, resources: &Value) -> Value {
 
 pub fn run() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+
     runtime.block_on(async {
         image::write(Path::new("/run/box.tar"), "docker.io/library/box:1", &["/bin/sh"]).expect("an image");
+
         let import = Command::new("ctr")
             .args(["-n", "k8s.io", "images", "import", "/run/box.tar"])
             .status();
+
         assert!(
             import.is_ok_and(|status| status.success()),
             "the image cannot be imported"
         );
+
         let api = Api::new();
         let stop = CancellationToken::new();
         let mut options = AgentOptions::new("node-a", [127, 0, 0, 1].into());
@@ -40,12 +44,14 @@ pub fn run() {
         options.pod_cidrs = vec!["10.244.1.0/24".into()];
         options.kubelet.pod_pids_limit = 100;
         std::fs::write("/proc/sys/vm/nr_hugepages", "3").expect("the machine has huge pages");
+
         let agent = tokio::spawn(nodeagent::run(
             api.client(),
             options,
             crate::rules::POD_RULES,
             stop.clone(),
         ));
+
         classes(&api).await;
         huge_pages(&api).await;
         resize::resize(&api, Path::new(RUNTIME)).await;
@@ -57,6 +63,7 @@ pub fn run() {
 /// Runs one pod of each class.
 async fn classes(api: &Api) {
     let both = json!({"cpu": "500m", "memory": "32Mi"});
+
     // The name of the pod, its resources, its slice, its weight, and its OOM score.
     let all = [
         (
@@ -81,46 +88,59 @@ async fn classes(api: &Api) {
             "1000\n",
         ),
     ];
+
     for (name, resources, ..) in &all {
         api.put(PODS, pod(name, resources));
     }
+
     for (name, _, slice, weight, score) in &all {
         let pod = eventually(api, &format!("{PODS}/{name}"), "the pod is ready", |pod| {
             (condition(pod, "Ready") == Some("True")).then(|| pod.clone())
         })
         .await;
+
         let id = pod["status"]["containerStatuses"][0]["containerID"]
             .as_str()
             .expect("an id");
+
         let id = id.strip_prefix("containerd://").expect("an id of containerd");
+
         assert_eq!(
             read(&format!("{slice}/cpu.weight")),
             format!("{weight}\n"),
             "{name}"
         );
+
         assert_ne!(
             read(&format!("{slice}/cri-containerd-{id}.scope/cgroup.procs")),
             "",
             "{name}"
         );
+
         assert_eq!(
             exec(Path::new(RUNTIME), id, &["cat", "/proc/self/oom_score_adj"]).await,
             *score,
             "{name}"
         );
+
         let link = format!("/var/log/containers/{name}_default_c-{id}.log");
         assert!(Path::new(&link).exists(), "log collectors find {link}");
     }
+
     assert_eq!(read("kubepods-burstable.slice/cpu.weight"), "10\n");
     assert_eq!(read("kubepods-besteffort.slice/cpu.weight"), "1\n");
+
     for (name, _, slice, ..) in &all {
         api.delete(&format!("{PODS}/{name}"), 1);
+
         eventually(api, &format!("{PODS}/{name}"), "the pod is deleted", |pod| {
             pod.is_null().then_some(())
         })
         .await;
+
         assert!(!Path::new(ROOT).join(slice).exists(), "{slice} is left");
     }
+
     assert_eq!(read("kubepods-burstable.slice/cpu.weight"), "1\n");
 }
 
@@ -131,24 +151,32 @@ async fn huge_pages(api: &Api) {
     pod["spec"]["volumes"] = json!([{"name": "pages", "emptyDir": {"medium": "HugePages"}}]);
     pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "pages", "mountPath": "/pages"}]);
     api.put(PODS, pod);
+
     let id = eventually(api, &format!("{PODS}/huge"), "the pod is ready", |pod| {
         let id = pod["status"]["containerStatuses"][0]["containerID"]
             .as_str()?
             .strip_prefix("containerd://")?;
+
         (condition(pod, "Ready") == Some("True")).then(|| id.to_owned())
     })
     .await;
+
     let script = "for page in 1 2 3; do busybox fallocate -l 2097152 /pages/$page 2>/dev/null && echo $page; done; true";
+
     assert_eq!(
         exec(Path::new(RUNTIME), &id, &["sh", "-c", script]).await,
         "1\n2\n"
     );
+
     assert_eq!(read("hugetlb.2MB.max"), format!("{}\n", 6 << 20));
+
     assert_eq!(
         read("kubepods-burstable.slice/kubepods-burstable-podhuge_1.slice/pids.max"),
         "100\n"
     );
+
     api.delete(&format!("{PODS}/huge"), 1);
+
     eventually(api, &format!("{PODS}/huge"), "the pod is deleted", |pod| {
         pod.is_null().then_some(())
     })

@@ -47,10 +47,12 @@ pub fn options(pki: &Pki, dir: &Path) -> AgentOptions {
     options.cni_conf_dir = Some(dir.join("cni/net.d"));
     options.cni_state_dir = dir.join("cni/ipam");
     options.runtime_endpoint = dir.join("containerd.sock").to_string_lossy().into_owned();
+
     options.cgroup_root = format!(
         "/kontiki-rig/{}/kubepods",
         dir.file_name().expect("a name").to_string_lossy()
     );
+
     options.restrict_oom_score_adj = true;
     options.tls = Some(pki.server());
     options
@@ -62,25 +64,30 @@ pub fn play(steps: impl Future<Output = ()>) {
         .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
         .with_test_writer()
         .init();
+
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
         .build()
         .expect("a runtime");
+
     runtime.block_on(steps);
 }
 
 pub fn run(dir: &Path) {
     play(async {
         let api = Api::new();
+
         api.put(
             "/api/v1/namespaces/default/configmaps",
             json!({"metadata": {"name": "settings"}, "data": {"color": "blue"}}),
         );
+
         api.put(
             "/api/v1/namespaces/default/secrets",
             json!({"metadata": {"name": "keys"}, "data": {"token": "czNjcjN0"}}),
         );
+
         let pki = Pki::new();
         let agent = Agent::start(&api, &pki, dir);
         registration(&api).await;
@@ -105,20 +112,27 @@ pub async fn eventually<T>(api: &Api, path: &str, what: &str, check: impl Fn(&Va
     } else {
         40
     };
+
     let start = Instant::now();
+
     loop {
         let object = api.get(path).unwrap_or_default();
+
         if let Some(found) = check(&object) {
             return found;
         }
+
         if start.elapsed() > Duration::from_secs(seconds) {
             let events = api.all("/api/v1/namespaces/default/events");
+
             let texts: Vec<String> = events
                 .iter()
                 .map(|event| format!("{} {}", event["reason"], event["message"]))
                 .collect();
+
             panic!("{what}: {object:#}\n{}", texts.join("\n"));
         }
+
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -133,16 +147,21 @@ async fn registration(api: &Api) {
         (condition(node, "Ready") == Some("True")).then(|| node.clone())
     })
     .await;
+
     assert_eq!(node["metadata"]["labels"]["kubernetes.io/hostname"], "node-a");
+
     assert_eq!(
         node["status"]["addresses"][0],
         json!({"type": "InternalIP", "address": "172.30.0.1"})
     );
+
     let lease = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/node-a";
+
     let holder = eventually(api, lease, "a lease", |lease| {
         lease["spec"]["holderIdentity"].as_str().map(str::to_owned)
     })
     .await;
+
     assert_eq!(holder, "node-a");
 }
 
@@ -176,20 +195,25 @@ fn web() -> Value {
 /// Creates a pod and checks its volumes, logs and environment. Returns the container's id.
 async fn a_pod_runs(api: &Api, dir: &Path) -> String {
     api.put(PODS, web());
+
     let pod = eventually(api, &format!("{PODS}/web"), "the pod is ready", |pod| {
         (condition(pod, "Ready") == Some("True")).then(|| pod.clone())
     })
     .await;
+
     let status = &pod["status"];
     assert_eq!(status["phase"], "Running");
     assert_eq!(status["qosClass"], "Burstable");
+
     assert!(
         status["podIP"]
             .as_str()
             .is_some_and(|ip| ip.starts_with("10.244.1.")),
         "{status:#}"
     );
+
     let container = &status["containerStatuses"][0];
+
     assert_eq!(
         (
             &container["ready"],
@@ -198,28 +222,34 @@ async fn a_pod_runs(api: &Api, dir: &Path) -> String {
         ),
         (&json!(true), &json!(true), &json!(0))
     );
+
     let uid = pod["metadata"]["uid"].as_str().expect("a uid");
     let log = std::fs::read_to_string(dir.join(format!("pods/default_web_{uid}/web/0.log"))).expect("a log");
     assert!(log.contains(" stdout F hello from blue\n"), "{log}");
     assert!(log.contains(" stderr F bad\n"), "{log}");
     let volumes = dir.join(format!("kubelet/pods/{uid}/volumes"));
+
     assert_eq!(
         std::fs::read_to_string(volumes.join("kubernetes.io~configmap/settings/color")).expect("a file"),
         "blue"
     );
+
     assert_eq!(
         std::fs::read_to_string(volumes.join("kubernetes.io~secret/keys/token")).expect("a file"),
         "s3cr3t"
     );
+
     assert_eq!(
         std::fs::read_to_string(volumes.join("kubernetes.io~projected/api/labels")).expect("a file"),
         "app=\"web\""
     );
+
     let id = container["containerID"]
         .as_str()
         .and_then(|id| id.strip_prefix("containerd://"))
         .expect("an id")
         .to_owned();
+
     for (command, expected) in [
         (vec!["cat", "/settings/color"], "blue"),
         (vec!["cat", "/one"], "blue"),
@@ -229,6 +259,7 @@ async fn a_pod_runs(api: &Api, dir: &Path) -> String {
     ] {
         assert_eq!(exec(dir, &id, &command).await, expected, "{command:?}");
     }
+
     let hosts = exec(dir, &id, &["cat", "/etc/hosts"]).await;
     assert!(hosts.contains("\tweb\n"), "{hosts}");
     id
@@ -238,10 +269,12 @@ pub async fn exec(dir: &Path, id: &str, command: &[&str]) -> String {
     use nodeagent::runtime::ContainerRuntime;
     let cri = nodeagent::runtime::cri::CriClient::new(&dir.join("containerd.sock").to_string_lossy());
     let command = command.iter().map(|&word| word.to_owned()).collect();
+
     let output = cri
         .exec(id.to_owned(), command, Duration::from_secs(5))
         .await
         .expect("exec");
+
     String::from_utf8(output.stdout).expect("text")
 }
 
@@ -253,10 +286,12 @@ async fn adoption(api: &Api, pki: &Pki, dir: &Path, agent: Agent, id: &str) -> A
     let pod = api.get(&format!("{PODS}/web")).expect("the pod");
     let container = &pod["status"]["containerStatuses"][0];
     assert_eq!(container["containerID"], json!(format!("containerd://{id}")));
+
     assert_eq!(
         (&container["restartCount"], &container["ready"]),
         (&json!(0), &json!(true))
     );
+
     agent
 }
 
@@ -264,17 +299,21 @@ async fn deletion(api: &Api, dir: &Path) {
     let pod = api.get(&format!("{PODS}/web")).expect("the pod");
     let uid = pod["metadata"]["uid"].as_str().expect("a uid").to_owned();
     api.delete(&format!("{PODS}/web"), 5);
+
     eventually(api, &format!("{PODS}/web"), "the pod is deleted", |pod| {
         pod.is_null().then_some(())
     })
     .await;
+
     let start = Instant::now();
+
     while dir.join(format!("kubelet/pods/{uid}")).exists()
         || dir.join(format!("pods/default_web_{uid}")).exists()
     {
         assert!(start.elapsed() < Duration::from_secs(20), "directories remain");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
+
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").expect("mounts");
     assert!(!mounts.contains(&uid), "a volume of the pod is still mounted");
 }
@@ -289,41 +328,54 @@ async fn image_volumes(api: &Api, dir: &Path) {
     let checks = "cat /files/data/0 /files/data/69 /one; /box/bin/echo; touch /files/x /box/x 2>&1 | head -n 1; sleep 1000";
     let mut pod = simple("images", "Never", checks);
     pod["spec"]["terminationGracePeriodSeconds"] = json!(1);
+
     pod["spec"]["containers"][0]["volumeMounts"] = json!([
         {"name": "files", "mountPath": "/files"}, {"name": "box", "mountPath": "/box"},
         {"name": "files", "mountPath": "/one", "subPath": "data/1"}]);
+
     pod["spec"]["volumes"] = json!([
         {"name": "files", "image": {"reference": "files:1", "pullPolicy": "IfNotPresent"}},
         {"name": "box", "image": {"reference": "docker.io/library/box:1", "pullPolicy": "Never"}}]);
+
     api.put(PODS, pod);
+
     let pod = eventually(api, &format!("{PODS}/images"), "the pod is ready", |pod| {
         (condition(pod, "Ready") == Some("True")).then(|| pod.clone())
     })
     .await;
+
     let uid = pod["metadata"]["uid"].as_str().expect("a uid");
     let log = dir.join(format!("pods/default_images_{uid}/c/0.log"));
     let start = Instant::now();
+
     let log = loop {
         let log = std::fs::read_to_string(&log).unwrap_or_default();
+
         if log.contains("Read-only file system") {
             break log;
         }
+
         assert!(start.elapsed() < Duration::from_secs(20), "{log}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     };
+
     assert!(log.contains("file 0file 69file 1"), "{log}");
     api.delete(&format!("{PODS}/images"), 1);
+
     eventually(api, &format!("{PODS}/images"), "the pod is deleted", |pod| {
         pod.is_null().then_some(())
     })
     .await;
+
     let snapshots = std::process::Command::new("ctr")
         .arg("-a")
         .arg(dir.join("containerd.sock"))
         .args(["-n", "k8s.io", "snapshots", "ls"])
         .output()
         .expect("ctr runs");
+
     let snapshots = String::from_utf8_lossy(&snapshots.stdout).into_owned();
+
     assert!(
         snapshots.contains("sha256:") && !snapshots.contains(uid),
         "{snapshots}"
@@ -339,25 +391,32 @@ async fn crash_loop(api: &Api) {
             "echo last words > /dev/termination-log; exit 3",
         ),
     );
+
     let container = eventually(api, &format!("{PODS}/crash"), "a crash loop", |pod| {
         let container = &pod["status"]["containerStatuses"][0];
         (container["state"]["waiting"]["reason"] == "CrashLoopBackOff").then(|| container.clone())
     })
     .await;
+
     assert_eq!(container["restartCount"], 1);
     let end = &container["lastState"]["terminated"];
+
     assert_eq!(
         (&end["exitCode"], &end["reason"], &end["message"]),
         (&json!(3), &json!("Error"), &json!("last words\n"))
     );
+
     let message = container["state"]["waiting"]["message"]
         .as_str()
         .expect("a message");
+
     assert!(
         message.starts_with("back-off 10s restarting failed container=c pod=crash_default("),
         "{message}"
     );
+
     api.delete(&format!("{PODS}/crash"), 1);
+
     eventually(api, &format!("{PODS}/crash"), "the pod is deleted", |pod| {
         pod.is_null().then_some(())
     })
@@ -367,18 +426,23 @@ async fn crash_loop(api: &Api) {
 async fn init_and_completion(api: &Api) {
     let mut pod = simple("job", "Never", "test \"$(cat /shared/file)\" = made");
     pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "work", "mountPath": "/shared"}]);
+
     pod["spec"]["initContainers"] = json!([{"name": "make", "image": "docker.io/library/box:1",
         "command": ["sh", "-c", "echo made > /shared/file"], "volumeMounts": [{"name": "work", "mountPath": "/shared"}]}]);
+
     pod["spec"]["volumes"] = json!([{"name": "work", "emptyDir": {"medium": "Memory"}}]);
     api.put(PODS, pod);
+
     let pod = eventually(api, &format!("{PODS}/job"), "the pod has succeeded", |pod| {
         (pod["status"]["phase"] == "Succeeded").then(|| pod.clone())
     })
     .await;
+
     assert_eq!(
         pod["status"]["containerStatuses"][0]["state"]["terminated"]["reason"],
         "Completed"
     );
+
     assert_eq!(pod["status"]["initContainerStatuses"][0]["ready"], true);
     assert_eq!(condition(&pod, "Initialized"), Some("True"));
     assert_eq!(condition(&pod, "Ready"), Some("False"));
@@ -387,15 +451,19 @@ async fn init_and_completion(api: &Api) {
 async fn failing_probe_restarts(api: &Api) {
     let mut pod = simple("sick", "Always", "sleep 1000");
     pod["spec"]["terminationGracePeriodSeconds"] = json!(1);
+
     pod["spec"]["containers"][0]["livenessProbe"] =
         json!({"exec": {"command": ["false"]}, "periodSeconds": 1, "failureThreshold": 1});
+
     api.put(PODS, pod);
+
     eventually(
         api,
         &format!("{PODS}/sick"),
         "the container is restarted",
         |pod| {
             let container = &pod["status"]["containerStatuses"][0];
+
             (container["restartCount"] == 1 && container["lastState"]["terminated"]["exitCode"] == 137)
                 .then_some(())
         },
@@ -408,27 +476,33 @@ async fn sandbox_is_killed(api: &Api, dir: &Path) {
     let mut pod = simple("pausing", "Always", "sleep 1000");
     pod["spec"]["terminationGracePeriodSeconds"] = json!(1);
     api.put(PODS, pod);
+
     let pod = eventually(api, &format!("{PODS}/pausing"), "the pod is ready", |pod| {
         (condition(pod, "Ready") == Some("True")).then(|| pod.clone())
     })
     .await;
+
     let uid = pod["metadata"]["uid"].as_str().expect("a uid").to_owned();
     let sandbox = sandbox_of(dir, &uid).await;
     pause_confines_itself(dir, &sandbox);
+
     let ctr = std::process::Command::new("ctr")
         .arg("-a")
         .arg(dir.join("containerd.sock"))
         .args(["-n", "k8s.io", "tasks", "kill", "-s", "KILL", &sandbox])
         .status();
+
     assert!(
         ctr.is_ok_and(|status| status.success()),
         "the sandbox could not be killed"
     );
+
     eventually(api, &format!("{PODS}/pausing"), "the pod runs again", |pod| {
         let container = &pod["status"]["containerStatuses"][0];
         (condition(pod, "Ready") == Some("True") && container["restartCount"] == 1).then_some(())
     })
     .await;
+
     assert_ne!(sandbox_of(dir, &uid).await, sandbox);
 }
 
@@ -436,26 +510,34 @@ async fn sandbox_is_killed(api: &Api, dir: &Path) {
 fn pause_confines_itself(dir: &Path, sandbox: &str) {
     let ctr = |words: &[&str]| {
         let mut ctr = std::process::Command::new("ctr");
+
         let ended = ctr
             .arg("-a")
             .arg(dir.join("containerd.sock"))
             .args(["-n", "k8s.io"])
             .args(words)
             .output();
+
         String::from_utf8(ended.expect("ctr runs").stdout).expect("text")
     };
+
     let info: Value = serde_json::from_str(&ctr(&["containers", "info", sandbox])).expect("JSON");
+
     assert!(
         info["Spec"]["linux"].is_object() && info["Spec"]["linux"]["seccomp"].is_null(),
         "{info:#}"
     );
+
     let tasks = ctr(&["tasks", "list"]);
+
     let pid = tasks
         .split_whitespace()
         .skip_while(|word| *word != sandbox)
         .nth(1)
         .expect("a task");
+
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("a process");
+
     assert!(
         status.contains("Name:\tpause\n") && status.contains("\nSeccomp:\t2\n"),
         "{status}"
@@ -468,9 +550,11 @@ async fn sandbox_of(dir: &Path, uid: &str) -> String {
     let cri = nodeagent::runtime::cri::CriClient::new(&dir.join("containerd.sock").to_string_lossy());
     let label = ("io.kubernetes.pod.uid".to_owned(), uid.to_owned());
     let inventory = cri.inventory(label).await.expect("an inventory");
+
     let newest = inventory
         .sandboxes
         .into_iter()
         .max_by_key(|sandbox| sandbox.created_at);
+
     newest.expect("a sandbox").id
 }

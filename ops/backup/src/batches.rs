@@ -22,6 +22,7 @@ const DEPTH_MAX: usize = 16;
 const NAMESPACES: &str = "namespaces";
 const CLAIMS: &str = "persistentvolumeclaims";
 const VOLUMES: &str = "persistentvolumes";
+
 /// The resources that come first, in this order. A controller would create the account `default` and missing claims anew.
 const FIRST: [&str; 7] = [
     NAMESPACES,
@@ -53,17 +54,20 @@ pub(crate) async fn write(
     if whole.operations.is_empty() {
         return Ok(true);
     }
+
     if written.is_empty() {
         match propose(store, whole.clone(), written).await {
             Err(ProposeError::TooLarge { .. }) => {}
             result => return result,
         }
     }
+
     for part in split(whole, states, written) {
         if !propose(store, part, written).await? {
             return Ok(false);
         }
     }
+
     Ok(true)
 }
 
@@ -73,10 +77,13 @@ async fn propose(store: &Store, part: Transaction, written: &mut WrittenKeys) ->
         .iter()
         .map(|operation| operation.key().clone())
         .collect();
+
     let is_applied = matches!(store.propose(part).await?, CommandOutcome::Applied { .. });
+
     if is_applied {
         written.extend(keys);
     }
+
     Ok(is_applied)
 }
 
@@ -84,17 +91,21 @@ fn split(whole: Transaction, states: RestoreStates<'_>, written: &WrittenKeys) -
     let origin = whole.origin.clone();
     let (mut items, shared) = itemized(whole, states);
     items.retain(|item| !written.contains(&item.object.key));
+
     let created = items
         .iter()
         .map(|item| &item.object.key)
         .find(|key| &*key.resource == NAMESPACES)
         .cloned();
+
     let room = GROUP_BYTES_MAX.saturating_sub(shared.len() * SMALL_BYTES);
     let mut parts = Vec::<Transaction>::new();
     let mut used = 0;
+
     for group in grouped(items, states) {
         let mut is_new =
             parts.is_empty() || used + group.iter().map(ObjectOperations::bytes).sum::<usize>() > PART_BYTES;
+
         for item in group {
             if std::mem::take(&mut is_new) || used + item.bytes() > room {
                 // The namespace may be deleted again between two parts.
@@ -103,21 +114,26 @@ fn split(whole: Transaction, states: RestoreStates<'_>, written: &WrittenKeys) -
                     name: "status.phase".into(),
                     value: "Active".into(),
                 };
+
                 let guard = created.clone().filter(|_| !parts.is_empty()).map(active);
                 let preconditions = shared.iter().cloned().chain(guard).collect();
+
                 parts.push(Transaction {
                     preconditions,
                     origin: origin.clone(),
                     ..Transaction::default()
                 });
+
                 used = 0;
             }
+
             used += item.bytes();
             let part = parts.last_mut().expect("pushed above");
             part.preconditions.extend(item.part.preconditions);
             part.operations.extend(item.part.operations);
         }
     }
+
     parts
 }
 
@@ -127,25 +143,32 @@ fn itemized(
     RestoreStates { now, .. }: RestoreStates<'_>,
 ) -> (Vec<ObjectOperations>, Vec<Precondition>) {
     let mut items = BTreeMap::new();
+
     for operation in whole.operations {
         let key = operation.key();
+
         let object = match &operation {
             WriteOperation::Put(object) => object,
             WriteOperation::Delete(key) => &now.entry(key).expect("a plan deletes present objects").object,
         };
+
         // The deletion of a replaced object precedes its restored version.
         let part = items
             .remove(key)
             .map(|item: ObjectOperations| item.part)
             .unwrap_or_default();
+
         let item = items.entry(key.clone()).or_insert(ObjectOperations {
             object: object.clone(),
             part,
         });
+
         item.part.operations.push(operation);
     }
+
     let mut shared = BTreeMap::<Option<Key>, Vec<Precondition>>::new();
     let services = Key::new("services", "", "");
+
     for precondition in whole.preconditions {
         let item = match &precondition {
             Precondition::Unchanged { range, .. } if precondition.subject().is_none() => items
@@ -154,14 +177,17 @@ fn itemized(
                 .find(|item| range.covers(&item.object)),
             _ => precondition.subject().and_then(|key| items.get_mut(key)),
         };
+
         let list = match item {
             Some(item) => &mut item.part.preconditions,
             None => shared.entry(precondition.subject().cloned()).or_default(),
         };
+
         if !list.contains(&precondition) {
             list.push(precondition);
         }
     }
+
     (
         items.into_values().collect(),
         shared.into_values().flatten().collect(),
@@ -171,55 +197,69 @@ fn itemized(
 /// The groups of items that depend on each other, in the order in which they are written.
 fn grouped(items: Vec<ObjectOperations>, states: RestoreStates<'_>) -> Vec<Vec<ObjectOperations>> {
     let objects: Vec<StoredObject> = items.iter().map(|item| item.object.clone()).collect();
+
     let by_uid: BTreeMap<&str, usize> = objects
         .iter()
         .zip(0..)
         .map(|(object, at)| (&*object.uid, at))
         .collect();
+
     let by_key: BTreeMap<&Key, usize> = objects
         .iter()
         .zip(0..)
         .map(|(object, at)| (&object.key, at))
         .collect();
+
     let owners = |at: usize| {
         objects[at]
             .owners
             .iter()
             .filter_map(|uid| by_uid.get(&**uid).copied())
     };
+
     let mut leaders = (0..objects.len()).collect::<Vec<_>>();
     let mut is_owner = vec![false; objects.len()];
+
     for (at, object) in objects.iter().enumerate() {
         owners(at).for_each(|owner| is_owner[owner] = true);
+
         for other in owners(at).chain(holder(object, states).and_then(|key| by_key.get(&key).copied())) {
             let one = leader(&mut leaders, at);
             let other = leader(&mut leaders, other);
             leaders[one] = other;
         }
     }
+
     let mut groups = BTreeMap::<usize, Vec<_>>::new();
+
     for (at, item) in items.into_iter().enumerate() {
         // If a group is divided after all, owners come before their dependents, and claims with them.
         let depth = std::iter::successors(Some(at), |at| owners(*at).next())
             .take(DEPTH_MAX)
             .count();
+
         let may_wait = !is_owner[at] && ![CLAIMS, VOLUMES].contains(&&*item.object.key.resource);
+
         groups
             .entry(leader(&mut leaders, at))
             .or_default()
             .push(((may_wait, depth), item));
     }
+
     let ordered = |mut group: Vec<((bool, usize), ObjectOperations)>| {
         group.sort_by_key(|(order, _)| *order);
         group.into_iter().map(|(_, item)| item).collect::<Vec<_>>()
     };
+
     let mut groups: Vec<_> = groups.into_values().map(ordered).collect();
+
     groups.sort_by_cached_key(|group| {
         (
             group.iter().map(ObjectOperations::rank).min(),
             group.iter().map(ObjectOperations::rank).max(),
         )
     });
+
     groups
 }
 
@@ -229,6 +269,7 @@ fn leader(leaders: &mut [usize], mut at: usize) -> usize {
         leaders[at] = leaders[leaders[at]];
         at = leaders[at];
     }
+
     at
 }
 
@@ -239,7 +280,9 @@ fn holder(object: &StoredObject, RestoreStates { open, .. }: RestoreStates<'_>) 
         "ipaddresses.networking.k8s.io" => ("services", "parentRef"),
         _ => return None,
     };
+
     let reference = open(object)?["spec"][field].take();
+
     Some(Key::new(
         resource,
         reference["namespace"].as_str()?,
@@ -256,6 +299,7 @@ impl ObjectOperations {
                 SMALL_BYTES
             }
         };
+
         self.part.operations.iter().map(bytes).sum::<usize>() + self.part.preconditions.len() * SMALL_BYTES
     }
 

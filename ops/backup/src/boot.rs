@@ -14,22 +14,28 @@ use raft_store::{Env, Store, StoreOptions, Transaction};
 /// Without keys, encrypted objects are listed by their names.
 pub async fn boot(state: &FrozenState, keyring: Option<Keyring>) -> Result<ObjectCensus, Failure> {
     let dir = std::env::temp_dir().join(format!("kontiki-verify-{}", Env::system().random.next()));
+
     std::fs::DirBuilder::new()
         .mode(0o700)
         .create(&dir)
         .step("cannot create a temporary directory")?;
+
     let booted = async {
         let options = StoreOptions::in_dir(&dir);
+
         state
             .create_cluster(&dir, options.member)
             .step("cannot create a store from the backup")?;
+
         let store = Store::open(options, Env::system())
             .await
             .step("cannot start a store from the backup")?;
+
         let listed = list(&store, state, keyring).await;
         store.shutdown().await;
         listed
     };
+
     let booted = booted.await;
     let removed = std::fs::remove_dir_all(&dir).step("cannot remove the temporary directory");
     booted.and_then(|census| removed.map(|()| census))
@@ -40,21 +46,25 @@ async fn list(store: &Store, state: &FrozenState, keyring: Option<Keyring>) -> R
         .propose(Transaction::default())
         .await
         .step("a store from the backup accepts no write")?;
+
     if !state.view().hashes().any(|hash| hash == store.hash()) {
         return Err(Failure::new(
             FailureCode::Damaged,
             "a store from the backup has another state",
         ));
     }
+
     let config = ApiServerConfig {
         accepts_lost: keyring.is_none(),
         keyring: keyring.map(Arc::new),
         is_front_proxy: false,
         ..ApiServerConfig::new(ServiceAccountSigner::generate())
     };
+
     let api = ApiServer::new(config, store.clone());
     let census = api.census().await;
     api.stop();
+
     census.map_err(|why| {
         Failure::new(FailureCode::Damaged, "an API server cannot serve the backup")
             .why(why)

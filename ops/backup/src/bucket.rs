@@ -85,21 +85,26 @@ fn split(url: &str) -> Option<(&str, &str, Name)> {
     let (scheme, rest) = url
         .split_once("://")
         .filter(|(scheme, _)| SCHEMES.contains(scheme))?;
+
     let (bucket, name) = rest.split_once('/').unwrap_or((rest, ""));
+
     let is_valid = !bucket.is_empty()
         && bucket
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte));
+
     Some((scheme, bucket, Name::parse(name).ok().filter(|_| is_valid)?))
 }
 
 fn failed(error: object_store::Error) -> io::Error {
     use object_store::Error::{NotFound, PermissionDenied, Unauthenticated};
+
     let kind = match error {
         NotFound { .. } => io::ErrorKind::NotFound,
         PermissionDenied { .. } | Unauthenticated { .. } => io::ErrorKind::PermissionDenied,
         _ => io::ErrorKind::Other,
     };
+
     io::Error::new(kind, error)
 }
 
@@ -107,18 +112,24 @@ impl Bucket {
     /// The bucket of a URL with the name in it; `None` for another path. A client is kept, with its connections and tokens.
     pub(crate) fn of(path: &Path) -> io::Result<Option<(&'static Self, Name)>> {
         static KNOWN: Mutex<BTreeMap<(String, String), &'static Bucket>> = Mutex::new(BTreeMap::new());
+
         let Some((scheme, bucket, name)) = path.to_str().and_then(split) else {
             return Ok(None);
         };
+
         let mut known = KNOWN.lock().expect("no holder panics");
         let key = (scheme.to_owned(), bucket.to_owned());
+
         if !known.contains_key(&key) {
             let client = |silence| connect(scheme, bucket, silence).map_err(failed);
             let mut connected = Self::new(client(SILENCE_MAX)?, client(UPLOAD_MAX)?)?;
+
             connected.connect_with_checksums = (scheme == "s3")
                 .then(|| with_checksums(aws::AmazonS3Builder::from_env().with_bucket_name(bucket)));
+
             known.insert(key.clone(), Box::leak(Box::new(connected)));
         }
+
         Ok(Some((known[&key], name)))
     }
 
@@ -127,6 +138,7 @@ impl Bucket {
             .worker_threads(1)
             .enable_all()
             .build()?;
+
         Ok(Self {
             store,
             uploads,
@@ -146,6 +158,7 @@ impl Bucket {
             .runtime
             .block_on(self.store.list_with_delimiter(Some(prefix)))
             .map_err(failed)?;
+
         Ok(listed
             .objects
             .iter()
@@ -159,6 +172,7 @@ impl Bucket {
             .runtime
             .block_on(self.store.list_with_delimiter(Some(prefix)))
             .map_err(failed)?;
+
         Ok(listed
             .common_prefixes
             .iter()
@@ -181,6 +195,7 @@ impl Bucket {
                 None => self.store.get(name).await?.bytes().await,
             }
         };
+
         self.runtime.block_on(reading).map_err(failed)
     }
 
@@ -200,25 +215,32 @@ impl Bucket {
     /// at which the reader begins.
     pub(crate) fn open_parts(&self, prefix: &Name, is_last_only: bool) -> io::Result<(u64, Box<dyn Read>)> {
         let sizes = self.sizes(prefix)?;
+
         if sizes.is_empty() {
             return match self.open(prefix) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok((0, Box::new(io::empty()))),
                 whole => Ok((0, whole?)),
             };
         }
+
         let ArchiveParts { offsets, gap } = ArchiveParts::of(sizes, is_last_only);
         let first = offsets.first().copied().unwrap_or(0);
         let store = self.store.clone();
         let prefix = prefix.clone();
+
         let fetch = move |offset: u64| {
             let download =
                 ObjectDownload::new(store.clone(), prefix.clone().join(&*part_name(offset)), STALL_MAX);
+
             download.into_stream().try_collect::<Vec<Bytes>>()
         };
+
         let parts = futures::stream::iter(offsets).map(fetch).buffered(AHEAD);
+
         let parts = parts
             .map_ok(|pieces| Bytes::from(pieces.concat()))
             .map_err(failed);
+
         Ok((
             first,
             self.reader(parts.chain(futures::stream::iter(gap.map(Err))).boxed()),
@@ -249,20 +271,26 @@ impl Bucket {
         if let Some(clients) = self.with_checksums.get() {
             return send(&clients[usize::from(is_large)]);
         }
+
         let Err(error) = send(if is_large { &self.uploads } else { &self.store }) else {
             return Ok(());
         };
+
         let text = error.to_string().to_lowercase();
+
         let is_demand = ["object lock", "content-md5"]
             .iter()
             .any(|words| text.contains(words));
+
         let Some(connect) = self.connect_with_checksums.as_ref().filter(|_| is_demand) else {
             return Err(error);
         };
+
         let clients = [
             connect(SILENCE_MAX).map_err(failed)?,
             connect(UPLOAD_MAX).map_err(failed)?,
         ];
+
         send(&clients[usize::from(is_large)])?;
         self.with_checksums.get_or_init(|| clients);
         Ok(())
@@ -277,16 +305,20 @@ impl Bucket {
         self.upload(true, &|store| {
             let upload =
                 BufWriter::with_capacity(store.clone(), name.clone(), PIECE_BYTES).with_max_concurrency(2);
+
             let mut writer = io::BufWriter::new(SyncIoBridge::new_with_handle(
                 upload,
                 self.runtime.handle().clone(),
             ));
+
             content(&mut writer)?;
+
             writer
                 .into_inner()
                 .map_err(io::IntoInnerError::into_error)?
                 .shutdown()
         })?;
+
         Ok(self.runtime.block_on(self.store.head(name)).map_err(failed)?.size)
     }
 
@@ -297,6 +329,7 @@ impl Bucket {
             .into_iter()
             .map(|part| Ok(name.clone().join(&*part)))
             .collect();
+
         let removing = async {
             match parts.is_empty() {
                 true => self.store.delete(name).await,
@@ -308,6 +341,7 @@ impl Bucket {
                     .map(drop),
             }
         };
+
         self.runtime.block_on(removing).map_err(failed)
     }
 }
@@ -315,6 +349,7 @@ impl Bucket {
 fn connect(scheme: &str, bucket: &str, silence: &str) -> object_store::Result<Arc<dyn ObjectStore>> {
     let total = ClientConfigKey::Timeout;
     let read = ClientConfigKey::ReadTimeout;
+
     Ok(match scheme {
         "s3" => Arc::new(s3(
             aws::AmazonS3Builder::from_env().with_bucket_name(bucket),
@@ -382,6 +417,7 @@ impl ArchiveAppender {
     pub(crate) fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.bucket
             .put(&self.prefix.clone().join(&*part_name(self.offset)), bytes)?;
+
         self.offset += bytes.len() as u64;
         Ok(())
     }

@@ -33,6 +33,7 @@ impl KnownDirectory {
             self.forget();
             return Ok(());
         };
+
         guarded.check()?;
         guarded.adopt().map_err(|error| failed(directory, &error))
     }
@@ -45,6 +46,7 @@ impl KnownDirectory {
 
     fn guarded(&self, directory: &Path) -> Option<GuardedDirectory> {
         let record = self.0.clone().filter(|_| !is_url(directory))?;
+
         Some(GuardedDirectory {
             purpose: "the directory of backups",
             directory: directory.to_owned(),

@@ -43,6 +43,7 @@ impl ObjectDownload {
     /// Requests the bytes from the present offset on. It fails if the object was replaced since the first request.
     pub(crate) async fn connect(&mut self) -> Result<(), Error> {
         let range = (self.offset > 0).then_some(GetRange::Offset(self.offset));
+
         let response = self
             .store
             .get_opts(
@@ -53,14 +54,18 @@ impl ObjectDownload {
                 },
             )
             .await?;
+
         let first = self.object.get_or_insert_with(|| response.meta.clone());
+
         if (&first.e_tag, first.size) != (&response.meta.e_tag, response.meta.size) {
             let source = "it was replaced during the download".into();
+
             return Err(Error::Precondition {
                 path: self.name.to_string(),
                 source,
             });
         }
+
         self.body = Some(response.into_stream());
         Ok(())
     }
@@ -68,12 +73,14 @@ impl ObjectDownload {
     pub(crate) fn into_stream(self) -> BoxStream<'static, Result<Bytes, Error>> {
         let next =
             |mut download: Self| async move { Ok(download.next().await?.map(|bytes| (bytes, download))) };
+
         futures::stream::try_unfold(self, next).boxed()
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>, Error> {
         let began = Instant::now();
         let mut pause = PAUSE_MIN;
+
         loop {
             match self.attempt().await {
                 // The other kinds are answers of the store that will not change.
@@ -92,17 +99,21 @@ impl ObjectDownload {
         if self.body.is_none() && !self.is_complete() {
             self.connect().await?;
         }
+
         let Some(body) = &mut self.body else {
             return Ok(None);
         };
+
         let bytes = body.next().await.transpose()?;
         self.offset += bytes.as_ref().map_or(0, |bytes| bytes.len() as u64);
+
         if bytes.is_none() && !self.is_complete() {
             return Err(Error::Generic {
                 store: "download",
                 source: "the response ended early".into(),
             });
         }
+
         Ok(bytes)
     }
 

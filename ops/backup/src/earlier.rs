@@ -37,7 +37,9 @@ impl EarlierState {
             Failure::new(FailureCode::NotFound, "this server has made no backup")
                 .fix("name a directory with --from, or a time that the history has with --at")
         });
+
         let saved = place.and_then(|place| history::locate(place, Some(&RunningServer::of(store)), at));
+
         // An archive that goes on after the moment has it exactly, by the clocks of most servers.
         let revision = match (at, &saved) {
             _ if from.is_some() => None,
@@ -50,33 +52,42 @@ impl EarlierState {
             }
             _ => None,
         };
+
         let recent = revision
             .map(|revision| server_history::state_at(store, namespace, revision))
             .transpose();
+
         let recent = recent.step("cannot read the history")?.flatten();
+
         let described = |source, revision, time| ObjectsAtRevision {
             source,
             revision,
             time,
         };
+
         let of_history = recent
             .iter()
             .map(|(view, time)| described(ObjectSource::History, view.revision().0, *time));
+
         let of_backup = saved
             .iter()
             .map(|(_, reach, _)| described(ObjectSource::Backup, reach.revision, reach.time));
+
         let inventory = RestoreInventory {
             objects: of_history.chain(of_backup).collect(),
             ..RestoreInventory::default()
         };
+
         let request = RestoreRequest {
             command: RestoreCommand::RestoreObjects,
             scope: RestoreScope::Whole,
             moment: Default::default(),
         };
+
         let chosen = restore_plan::plan(&request, &inventory)
             .objects
             .map(|state| state.source);
+
         let (source, view, time) = match recent.filter(|_| chosen == Some(ObjectSource::History)) {
             Some((view, time)) => (ObjectSource::History, view, time),
             None => {
@@ -84,11 +95,14 @@ impl EarlierState {
                 (ObjectSource::Backup, loaded.state.view().clone(), loaded.time)
             }
         };
+
         let moment = at.for_plan(time, from.map(history::named).transpose()?.flatten());
         let destinations = from.map(history::directory_of).into_iter().chain(default);
+
         let destinations = destinations
             .map(|dir| (dir.to_owned(), OnceCell::new()))
             .collect();
+
         Ok(Self {
             state: described(source, view.revision().0, time),
             view,
@@ -105,18 +119,22 @@ impl EarlierState {
     ) -> Option<PathBuf> {
         let list = |dir: &Path| {
             let listed = key().map(|key| ImageBackups::new(dir, key).stored()).transpose();
+
             listed
                 .inspect_err(|failure| tracing::warn!(%failure, "cannot list the backups of images"))
                 .ok()
                 .flatten()
         };
+
         let has_it = |(dir, stored): &&(PathBuf, OnceCell<StoredBlobs>)| {
             stored
                 .get_or_init(|| list(dir).unwrap_or_default())
                 .has_image(record)
         };
+
         let known = self.destinations.iter().find(has_it).map(|(dir, _)| dir.clone());
         let is_other = |dir: &PathBuf| self.destinations.iter().all(|(own, _)| own != dir);
+
         known.or_else(|| {
             record
                 .backup

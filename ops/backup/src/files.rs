@@ -74,12 +74,16 @@ pub(crate) fn write(path: &Path, content: WriteContent<'_>) -> io::Result<u64> {
     if let Some((bucket, name)) = Bucket::of(path)? {
         return bucket.write(&name, content);
     }
+
     let path = &*machine::path(path)?;
+
     // A command and the schedule can write one description at the same time.
     let unfinished = path.with_extension(format!("{:016x}.unfinished", Env::system().random.next()));
     let dir = path.parent().unwrap_or(path);
+
     let written = || {
         machine::create_directory(dir)?;
+
         let mut file = BufWriter::new(
             File::options()
                 .create_new(true)
@@ -87,6 +91,7 @@ pub(crate) fn write(path: &Path, content: WriteContent<'_>) -> io::Result<u64> {
                 .mode(0o600)
                 .open(&unfinished)?,
         );
+
         machine::give(&unfinished);
         content(&mut file)?;
         file.into_inner()?.sync_all()?;
@@ -94,6 +99,7 @@ pub(crate) fn write(path: &Path, content: WriteContent<'_>) -> io::Result<u64> {
         File::open(dir)?.sync_all()?;
         fs::metadata(path).map(|metadata| metadata.len())
     };
+
     // It may not exist.
     written().inspect_err(|_| drop(fs::remove_file(&unfinished)))
 }
@@ -103,17 +109,22 @@ pub(crate) fn remove_unfinished(dir: &Path) {
     if is_url(dir) {
         return;
     }
+
     let is_temporary = |path: &PathBuf| {
         let stem = path.to_str().and_then(|path| path.strip_suffix(".unfinished"));
+
         let number = stem
             .and_then(|stem| stem.rsplit_once('.'))
             .map_or("", |(_, number)| number);
+
         number.len() == 16 && number.bytes().all(|digit| digit.is_ascii_hexdigit())
     };
+
     for path in list(dir).into_iter().flatten().filter(is_temporary) {
         let modified = machine::path(&path)
             .and_then(fs::metadata)
             .and_then(|file| file.modified());
+
         if modified.is_ok_and(|at| at.elapsed().is_ok_and(|pause| pause > WRITE_PAUSE_MAX))
             && let Err(error) = remove(&path)
         {
@@ -125,11 +136,13 @@ pub(crate) fn remove_unfinished(dir: &Path) {
 /// Removes a file or an archive, if it exists.
 pub(crate) fn remove(path: &Path) -> io::Result<()> {
     let is_archive = path.extension().is_some_and(|end| end == "archive");
+
     let removed = match Bucket::of(path)? {
         Some((bucket, name)) => bucket.remove(&name),
         None if is_archive && machine::path(path)?.is_dir() => fs::remove_dir_all(machine::path(path)?),
         None => fs::remove_file(machine::path(path)?),
     };
+
     removed.or_else(|error| {
         if error.kind() == io::ErrorKind::NotFound {
             Ok(())
@@ -145,10 +158,13 @@ impl ArchiveSink {
         if !is_url(path) {
             return put(path, frames).map(|()| Self::File(path.to_owned()));
         }
+
         let mut archive = Self::resume(path, 0)?;
+
         if !frames.is_empty() {
             archive.append(frames)?;
         }
+
         Ok(archive)
     }
 
@@ -158,12 +174,15 @@ impl ArchiveSink {
             if length > 0 && bucket.names(&prefix)?.is_empty() {
                 return Err(io::Error::other("the archive is one object, which cannot grow"));
             }
+
             return Ok(Self::Parts(ArchiveAppender::new(bucket, prefix, length)));
         }
+
         File::options()
             .write(true)
             .open(machine::path(path)?)?
             .set_len(length)?;
+
         Ok(Self::File(path.to_owned()))
     }
 
@@ -189,10 +208,12 @@ mod tests {
     fn two_writers_of_one_file_both_succeed() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("backup.json");
+
         write(&path, &|file| {
             put(&path, b"second").and_then(|()| file.write_all(b"first"))
         })
         .unwrap();
+
         assert_eq!(fs::read(&path).unwrap(), b"first");
         assert_eq!(list(dir.path()).unwrap(), [path]);
     }
@@ -201,6 +222,7 @@ mod tests {
     #[test]
     fn only_old_temporary_files_are_removed() {
         let dir = tempfile::tempdir().unwrap();
+
         let cases = [
             ("a.0123456789abcdef.unfinished", 25, false),
             ("b.0123456789abcdef.unfinished", 23, true),
@@ -208,14 +230,18 @@ mod tests {
             ("notes.of-my-next-steps.unfinished", 25, true),
             ("notes.unfinished", 25, true),
         ];
+
         for (name, hours, _) in cases {
             let modified = std::time::SystemTime::now() - Duration::from_hours(hours);
+
             File::create(dir.path().join(name))
                 .unwrap()
                 .set_modified(modified)
                 .unwrap();
         }
+
         remove_unfinished(dir.path());
+
         for (name, _, is_kept) in cases {
             assert_eq!(dir.path().join(name).exists(), is_kept, "{name}");
         }

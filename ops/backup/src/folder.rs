@@ -143,6 +143,7 @@ pub fn failed(path: &Path, error: &io::Error) -> Failure {
             "check that the directory can be written and has free space",
         ),
     };
+
     Failure::new(code, format!("cannot use {}", path.display()))
         .why(error)
         .fix(fix)
@@ -152,16 +153,19 @@ pub fn failed(path: &Path, error: &io::Error) -> Failure {
 pub fn list(dir: &Path) -> Result<Vec<Backup>, Failure> {
     let paths = files::list(dir).map_err(|error| failed(dir, &error))?;
     let mut backups = Vec::new();
+
     for path in &paths {
         if path.extension().is_some_and(|end| end == "json")
             && paths.contains(&path.with_extension("snapshot"))
         {
             let mut text = Vec::new();
+
             match files::open(path).and_then(|mut file| file.read_to_end(&mut text)) {
                 // A server has just removed it.
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 read => read.map_err(|error| failed(path, &error))?,
             };
+
             match serde_json::from_slice(&text) {
                 Ok(backup) => backups.push(Backup {
                     path: path.clone(),
@@ -173,6 +177,7 @@ pub fn list(dir: &Path) -> Result<Vec<Backup>, Failure> {
             }
         }
     }
+
     backups.sort_by_key(|backup| (backup.revision, backup.time));
     Ok(backups)
 }
@@ -185,9 +190,11 @@ pub fn amend(
 ) -> Result<(), Failure> {
     static AMENDING: Mutex<()> = Mutex::new(());
     let _held = AMENDING.lock().unwrap_or_else(PoisonError::into_inner);
+
     let Some(mut backup) = list(dir)?.into_iter().find(is_it) else {
         return Ok(());
     };
+
     change(&mut backup);
     backup.save()
 }
@@ -222,11 +229,14 @@ impl Backup {
         let path = dir.join(&name).with_extension("json");
         let snapshot = path.with_extension("snapshot");
         files::remove_unfinished(dir);
+
         // The snapshot is compressed, so this is an upper bound.
         let has_room = |disk| check_room(&disk, view.bytes() as u64, BackupContent::Objects);
+
         file_system(dir)
             .and_then(|disk| disk.map_or(Ok(()), has_room))
             .map_err(|error| failed(dir, &error))?;
+
         Ok(Self {
             bytes: files::write(&snapshot, &|file| seen.state.write(file))
                 .map_err(|error| failed(&snapshot, &error))?,
@@ -256,6 +266,7 @@ impl Backup {
     /// Deletes the description, the snapshot and the archive.
     pub fn remove(&self) -> Result<(), Failure> {
         let paths = ["json", "snapshot", "archive"].map(|end| self.path.with_extension(end));
+
         paths
             .iter()
             .try_for_each(|path| files::remove(path).map_err(|error| failed(path, &error)))
@@ -286,42 +297,54 @@ impl Backup {
             hash: self.hash.clone(),
             ..ArchivePosition::default()
         };
+
         if !self.scheduled {
             return Ok(reach);
         }
+
         let mut read = || {
             let (offset, mut file) =
                 files::open_archive(&self.archive(), visit.is_none() && at == RestoreTarget::Latest)?;
+
             reach.bytes = offset;
+
             while !matches!(at, RestoreTarget::Revision(wanted) if reach.revision >= wanted) {
                 let Some(frame) = ArchiveFrame::read(&mut file)? else {
                     break;
                 };
+
                 let time = Timestamp::from_millisecond(frame.time_ms).map_err(io::Error::other)?;
+
                 if matches!(at, RestoreTarget::Time(wanted) if time > wanted) {
                     reach.next = Some(frame.revision.0);
                     break;
                 }
+
                 visit.as_mut().map(|visit| visit(&frame)).transpose()?;
                 reach.time = time;
                 reach.revision = frame.revision.0;
                 reach.hash = frame.hash.to_string();
                 reach.bytes += frame.bytes();
             }
+
             io::Result::Ok(())
         };
+
         let Err(error) = read() else { return Ok(reach) };
         let failure = failed(&self.archive(), &error);
+
         if !matches!(
             error.kind(),
             ErrorKind::InvalidData | ErrorKind::UnexpectedEof | ErrorKind::NotFound
         ) {
             return Err(failure);
         }
+
         let fix = format!(
             "use another copy, name the backup of another server with --from DIR/NAME.json, or restore what precedes the error with --at rev:{}",
             reach.revision
         );
+
         Ok(ArchivePosition {
             damage: Some(failure.fix(fix)),
             ..reach
@@ -336,9 +359,11 @@ impl Backup {
     /// Reads and verifies the snapshot, and the archive up to a moment.
     pub fn load(&self, at: RestoreTarget) -> Result<LoadedState, Failure> {
         let path = self.path.with_extension("snapshot");
+
         let mut state = files::open(&path)
             .and_then(|mut file| FrozenState::read(&mut file))
             .map_err(|error| failed(&path, &error))?;
+
         if state.view().hash().to_string() != self.hash {
             return Err(failed(
                 &path,
@@ -348,17 +373,20 @@ impl Backup {
                 ),
             ));
         }
+
         let reach = self
             .frames(
                 at,
                 Some(&mut |frame: &ArchiveFrame| state.after(frame).map(|next| state = next)),
             )?
             .whole()?;
+
         if let RestoreTarget::Revision(revision) = at {
             state = state
                 .rewound(Revision(revision))
                 .expect("the last frame contains the revision");
         }
+
         Ok(LoadedState {
             state,
             time: reach.time,

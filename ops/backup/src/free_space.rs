@@ -38,19 +38,23 @@ pub fn check_room(disk: &StatFs, bytes: u64, writing: BackupContent) -> io::Resu
     let free = disk.f_bavail.saturating_mul(unit);
     let total = disk.f_blocks.saturating_mul(unit);
     let reserve = reserve(total, OF_NODE.get().and_then(|of_node| of_node(total)), writing);
+
     // Some file systems report no size.
     if total == 0 || reserve == 0 || free >= reserve.saturating_add(bytes) {
         return Ok(());
     }
+
     let text = format!(
         "the destination is full: backups leave {} MiB of its disk free",
         reserve.div_ceil(1 << 20)
     );
+
     Err(io::Error::new(ErrorKind::StorageFull, text))
 }
 
 fn reserve(total: u64, of_node: Option<(u64, u64)>, writing: BackupContent) -> u64 {
     let (threshold, kept) = of_node.unwrap_or_default();
+
     match writing {
         BackupContent::Objects => threshold.midpoint(kept),
         BackupContent::Data => kept.max(RESERVE_BYTES_MAX.min(total / 20)),
@@ -70,8 +74,10 @@ mod tests {
             (10_000, Some((0, 128)), 64, 500),
         ] {
             let of_node = of_node.map(|(threshold, kept): (u64, u64)| (threshold << 20, kept << 20));
+
             let reserves = [BackupContent::Objects, BackupContent::Data]
                 .map(|writing| reserve(total << 20, of_node, writing) >> 20);
+
             assert_eq!(reserves, [of_objects, of_data], "{total}");
         }
     }

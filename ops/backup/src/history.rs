@@ -49,6 +49,7 @@ impl RunningServer {
     /// Reads the identity and the current revision of a server from its store.
     pub fn of(store: &Store) -> Self {
         let view = store.view();
+
         Self {
             cluster: folder::cluster_of(&view),
             identity: store.identity().unwrap_or_default().to_owned(),
@@ -85,6 +86,7 @@ pub(crate) fn locate(
     let highest = Revision(backups.last().map_or(0, |last| last.revision));
     backups.retain(|backup| !is_one || backup.path == from);
     backups.retain(|backup| member.is_none_or(|member| backup.cluster == member.cluster));
+
     if backups.iter().any(|backup| backup.cluster != backups[0].cluster) {
         return Err(Failure::new(
             FailureCode::Conflict,
@@ -92,6 +94,7 @@ pub(crate) fn locate(
         )
         .fix("copy those of one to another directory, or name one backup with --from DIR/NAME.json"));
     }
+
     let (backup, reach) = find(&backups, member, at, &Backup::reach)?.ok_or_else(|| {
         Failure::new(
             FailureCode::NotFound,
@@ -99,26 +102,34 @@ pub(crate) fn locate(
         )
         .fix(format!("see what they cover: kontiki backup list {shown}"))
     })?;
+
     Ok((backup.clone(), reach, highest))
 }
 
 /// The backup that `from` names; `None` if that is a directory.
 pub fn named(from: &Path) -> Result<Option<NamedBackup>, Failure> {
     let dir = directory_of(from);
+
     if dir == from {
         return Ok(None);
     }
+
     let backups = folder::list(dir)?;
     let gone = || folder::failed(from, &std::io::ErrorKind::NotFound.into());
+
     let own = backups
         .iter()
         .find(|backup| backup.path == from)
         .ok_or_else(gone)?;
+
     let end = own.reach(RestoreTarget::Latest)?.time;
+
     let later = backups
         .iter()
         .filter(|other| !other.scheduled && other.cluster == own.cluster && other.time > end);
+
     let next = later.map(|other| other.time).min().unwrap_or(Timestamp::MAX);
+
     Ok(Some(NamedBackup {
         end,
         manual_until: if own.scheduled { end } else { next },
@@ -129,20 +140,25 @@ pub fn named(from: &Path) -> Result<Option<NamedBackup>, Failure> {
 pub fn directory_of(from: &Path) -> &Path {
     let is_one = from.extension().is_some_and(|end| end == "json")
         && !command::machine::path(from).is_ok_and(|from| from.is_dir());
+
     from.parent().filter(|_| is_one).unwrap_or(from)
 }
 
 /// The last backup of a server's history, or of the history that follows the others. No archive is read.
 pub fn newest<'a>(backups: &'a [Backup], member: Option<&RunningServer>) -> Option<&'a Backup> {
     let histories = BackupHistory::all(backups);
+
     let is_followed =
         |old: &BackupHistory<'_>| histories.iter().any(|new| new.follows(old, old.last().revision));
+
     let own = member.and_then(|member| BackupHistory::own(&histories, member));
+
     let present = own.or_else(|| {
         histories
             .iter()
             .max_by_key(|one| (!is_followed(one), one.last().revision))
     });
+
     present.map(BackupHistory::last)
 }
 
@@ -156,14 +172,17 @@ pub(crate) fn lineage(
     let histories = BackupHistory::all(backups);
     let mut own = BackupHistory::own(&histories, member);
     let mut rewinds = 0;
+
     if let Some(history) = own {
         let mut is_rewound = false;
+
         for last in history
             .last_ones(RestoreTarget::Latest)
             .filter(|last| last.server == member.server)
         {
             is_rewound |= is_lost(&read(last, RestoreTarget::Latest)?);
         }
+
         match history.lineages().next() {
             _ if is_rewound => {
                 own = None;
@@ -173,12 +192,15 @@ pub(crate) fn lineage(
             None => {}
         }
     }
+
     let others = histories
         .iter()
         .filter(|history| own.is_none_or(|own| own.name != history.name));
+
     let follows = others
         .map(|other| Ok((other.name.clone(), other.end(read)?)))
         .collect::<Result<_, Failure>>()?;
+
     Ok(BackupLineage {
         identity: member.identity.clone(),
         rewinds,
@@ -194,6 +216,7 @@ fn find<'a>(
 ) -> Result<Option<BackupAtMoment<'a>>, Failure> {
     let histories = BackupHistory::all(backups);
     let mut candidates = Vec::new();
+
     for history in histories
         .iter()
         .filter(|history| history.last_ones(at).next().is_some())
@@ -204,17 +227,23 @@ fn find<'a>(
             }
             _ => true,
         };
+
         candidates.extend(has_it.then_some(history));
     }
+
     let own = member.and_then(|member| BackupHistory::own(&histories, member));
+
     let present = match own.filter(|own| candidates.iter().any(|candidate| candidate.name == own.name)) {
         Some(own) => vec![own],
         None => not_followed(candidates, read)?,
     };
+
     let mut found = Vec::new();
+
     for history in &present {
         found.extend(history.find(at, read)?);
     }
+
     if let [only] = present[..]
         && only.lineages().next().is_none()
         && let Some(rival) = out_of_order(backups, at)
@@ -222,6 +251,7 @@ fn find<'a>(
         found.push((rival, read(rival, at)?));
         found.dedup_by(|one, other| one.0.name == other.0.name);
     }
+
     if found.len() > 1 {
         Err(ambiguous(&found))
     } else {
@@ -235,12 +265,15 @@ fn not_followed<'h, 'a>(
     read: ReadPosition<'_>,
 ) -> Result<Vec<&'h BackupHistory<'a>>, Failure> {
     let mut present = Vec::new();
+
     for old in &histories {
         let is_followed = |end| histories.iter().any(|new| new.follows(old, end));
+
         if !(is_followed(old.last().revision) && is_followed(old.end(read)?)) {
             present.push(*old);
         }
     }
+
     Ok(if present.is_empty() { histories } else { present })
 }
 
@@ -250,11 +283,14 @@ fn out_of_order(backups: &[Backup], at: RestoreTarget) -> Option<&Backup> {
     let is_relevant = |backup: &&Backup| {
         backup.history.is_none() && backup.precedes(at) && !matches!(at, RestoreTarget::Revision(_))
     };
+
     let unnamed = || backups.iter().filter(is_relevant);
+
     unnamed().find_map(|one| {
         let last = unnamed()
             .filter(|other| other.server == one.server)
             .max_by_key(|other| other.time)?;
+
         (last.revision < one.revision).then_some(last)
     })
 }
@@ -268,6 +304,7 @@ fn ambiguous(found: &[BackupAtMoment<'_>]) -> Failure {
             reach.time
         )
     };
+
     Failure::new(
         FailureCode::Conflict,
         "the backups have several histories of the cluster, and none replaces the others",
@@ -281,6 +318,7 @@ impl<'a> BackupHistory<'a> {
     pub(crate) fn all(backups: &'a [Backup]) -> Vec<Self> {
         let mut named = BTreeMap::<String, Vec<&Backup>>::new();
         let mut unnamed = Vec::new();
+
         for backup in backups {
             match &backup.history {
                 Some(BackupLineage {
@@ -292,23 +330,28 @@ impl<'a> BackupHistory<'a> {
                 None => unnamed.push(backup),
             }
         }
+
         let mut histories: Vec<Self> = named
             .into_iter()
             .map(|(name, backups)| Self { name, backups })
             .collect();
+
         for run in unnamed.chunk_by(|one, next| next.revision - one.revision < NEAR) {
             let first = run[0].revision;
             let last = run[run.len() - 1].revision;
             let name = format!("unnamed-{}", last / GAP);
             let distance = |history: &Self| history.distance(history.last().revision.clamp(first, last));
             let fits = |history: &&mut Self| distance(history) < NEAR && history.seen(&name).is_none();
+
             let nearest = histories
                 .iter_mut()
                 .filter(fits)
                 .min_by_key(|history| distance(history));
+
             match nearest {
                 Some(history) => {
                     history.backups.extend(run);
+
                     history
                         .backups
                         .sort_by_key(|backup| (backup.revision, backup.time));
@@ -319,6 +362,7 @@ impl<'a> BackupHistory<'a> {
                 }),
             }
         }
+
         histories
     }
 
@@ -327,11 +371,13 @@ impl<'a> BackupHistory<'a> {
         let named = histories
             .iter()
             .filter(|one| one.lineages().any(|lineage| lineage.identity == member.identity));
+
         let unnamed = || {
             histories
                 .iter()
                 .find(|one| one.lineages().next().is_none() && one.distance(member.revision) < NEAR)
         };
+
         named.max_by_key(|one| one.rewinds()).or_else(unnamed)
     }
 
@@ -382,19 +428,24 @@ impl<'a> BackupHistory<'a> {
     /// For each server, the last scheduled and the last single backup before a moment. The earlier ones lead no further.
     fn last_ones(&self, at: RestoreTarget) -> impl Iterator<Item = &'a Backup> + use<'a> {
         let before = self.backups.iter().copied().filter(|backup| backup.precedes(at));
+
         let last: BTreeMap<_, _> = before
             .map(|backup| ((&backup.server, backup.scheduled), backup))
             .collect();
+
         last.into_values()
     }
 
     fn find(&self, at: RestoreTarget, read: ReadPosition<'_>) -> Result<Option<BackupAtMoment<'a>>, Failure> {
         let mut found = Vec::new();
+
         for backup in self.last_ones(at) {
             found.push((backup, read(backup, at)?));
         }
+
         // A damaged archive may have led further than the others.
         let damage = found.iter().find_map(|(_, reach)| reach.damage.clone());
+
         match (at, damage) {
             (RestoreTarget::Revision(wanted), damage) => {
                 found.retain(|(_, reach)| reach.revision >= wanted);
@@ -415,17 +466,22 @@ impl<'a> BackupHistory<'a> {
                 (&next.server, next.scheduled) == (&backup.server, backup.scheduled)
                     && next.revision > reach.revision
             };
+
             let next = reach
                 .next
                 .or_else(|| self.backups.iter().find(is_next).map(|next| next.revision));
+
             reach.revision..=next.unwrap_or(u64::MAX)
         };
+
         let ranges: Vec<_> = found.iter().map(range).collect();
+
         found.into_iter().max_by_key(|(backup, reach)| {
             let fitting = ranges
                 .iter()
                 .filter(|range| range.contains(&reach.revision))
                 .count();
+
             (fitting, Reverse(reach.revision), backup.revision)
         })
     }

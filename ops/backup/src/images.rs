@@ -105,6 +105,7 @@ pub fn all_with_keys(
             .find("namespaces", "", name)
             .is_some_and(|entry| record.belongs_to(&entry.object.uid)),
     };
+
     with_prefix(view, PUSHED, open)
         .into_iter()
         .filter(|(_, record)| is_live(record))
@@ -119,7 +120,9 @@ fn with_prefix(
     let maps = view
         .list("configmaps", Some(SYSTEM), Some((SYSTEM, prefix)))
         .map(|entry| &entry.object);
+
     let maps = maps.take_while(|map| map.key.name.starts_with(prefix));
+
     maps.filter_map(|map| Some((map.key.clone(), PushedImageRecord::of(&open(map)?)?)))
         .collect()
 }
@@ -138,6 +141,7 @@ impl ImageKey {
             &hmac::Key::new(hmac::HMAC_SHA256, password.as_bytes()),
             b"kontiki pushed images",
         );
+
         Self(tag.as_ref().try_into().expect("SHA-256 has 32 bytes"))
     }
 
@@ -157,6 +161,7 @@ impl ImageBackups {
     /// Derives the folder from a hash of the key, without accessing the destination.
     pub fn new(destination: &Path, key: ImageKey) -> Self {
         let id = hexadecimal(&digest::digest(&digest::SHA256, &key.0).as_ref()[..8]);
+
         Self {
             tree: BackupFolder(destination.join("images").join(id)),
             key,
@@ -171,6 +176,7 @@ impl ImageBackups {
     /// Lists the files of all blobs with their sizes, without reading their content.
     pub fn stored(&self) -> Result<StoredBlobs, Failure> {
         let mut stored = StoredBlobs::default();
+
         for file in self.explained(self.tree.list(BLOBS))? {
             if let [_, digits, number] = file.path.split('/').collect::<Vec<_>>()[..]
                 && let Ok(number) = number.parse()
@@ -182,6 +188,7 @@ impl ImageBackups {
                     .insert(number, file.bytes);
             }
         }
+
         Ok(stored)
     }
 
@@ -198,6 +205,7 @@ impl ImageBackups {
     /// Reads and decrypts one of the [`parts`] of a blob.
     pub fn read(&self, blob: &ImageBlob, number: u64) -> Result<Vec<u8>, Failure> {
         let path = path(blob, number);
+
         let opened = self.tree.read(&path, None).and_then(|sealed| {
             let damaged = || {
                 io::Error::new(
@@ -205,18 +213,22 @@ impl ImageBackups {
                     format!("{path} has other content than was written"),
                 )
             };
+
             let (nonce, rest) = sealed.split_at_checked(NONCE_LEN).ok_or_else(damaged)?;
             let nonce = Nonce::try_assume_unique_for_key(nonce).map_err(|_| damaged())?;
             let mut part = rest.to_vec();
+
             let length = self
                 .key
                 .cipher()
                 .open_in_place(nonce, Aad::from(&path), &mut part)
                 .map_err(|_| damaged())?
                 .len();
+
             part.truncate(length);
             Ok(part)
         });
+
         self.explained(opened)
     }
 
@@ -254,6 +266,7 @@ impl ImageRestoreNote {
     /// `None` if this server has no images to restore.
     pub fn read(server_dir: &Path) -> Result<Option<Self>, Failure> {
         let what = format!("cannot read {}", server_dir.join(NOTE).display());
+
         match std::fs::read(server_dir.join(NOTE)) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             read => serde_json::from_slice(&read.step(&what)?).step(&what),
@@ -280,6 +293,7 @@ impl StoredBlobs {
             (0..parts(blob))
                 .all(|number| found.get(&number) == Some(&(part_bytes(blob, number) + SEAL_BYTES)))
         };
+
         self.0.get(digits(blob)).is_some_and(is_whole)
     }
 
@@ -304,16 +318,19 @@ impl BlobWriter {
     /// Writes the next part. The last one is refused unless all match the digest, so a node cannot put other bytes into a backup.
     pub fn write(&mut self, mut part: Vec<u8>) -> Result<(), Failure> {
         assert_eq!(Some(part.len()), self.wanted());
+
         let Self {
             backups,
             blob,
             written,
             hash,
         } = self;
+
         let mut nonce = [0; NONCE_LEN];
         let path = path(blob, *written);
         hash.update(&part);
         *written += 1;
+
         let mut writing = || {
             if *written == parts(blob)
                 && let Err(error) = check_digest(blob, hash.clone())
@@ -322,16 +339,20 @@ impl BlobWriter {
                 (0..*written).try_for_each(|number| backups.tree.remove(&self::path(blob, number)))?;
                 return Err(error);
             }
+
             aws_lc_rs::rand::fill(&mut nonce).map_err(io::Error::other)?;
             let cipher = backups.key.cipher();
             let once = Nonce::assume_unique_for_key(nonce);
+
             cipher
                 .seal_in_place_append_tag(once, Aad::from(&path), &mut part)
                 .map_err(io::Error::other)?;
+
             backups
                 .tree
                 .put_leaving_room(&path, &[&nonce[..], &part].concat())
         };
+
         let written = writing();
         backups.explained(written)
     }
@@ -363,6 +384,7 @@ fn check_digest(blob: &ImageBlob, hash: digest::Context) -> io::Result<()> {
     if hexadecimal(hash.finish().as_ref()) == digits(blob) {
         return Ok(());
     }
+
     Err(io::Error::new(
         ErrorKind::InvalidData,
         format!("the bytes of {} do not match that digest", blob.digest),

@@ -23,6 +23,7 @@ const LAYOUTS: [&str; 8] = [
     "%d/%b/%Y:%H:%M:%S",
     "%d %b %Y %H:%M:%S%.f",
 ];
+
 const EXPECTED: &str = "expected latest, rev:NUMBER, \"10m ago\", the output of `date`, 2026-11-22T11:57:00Z, or an unambiguous \
     local time such as \"2026-11-22 11:57\" or 11:57; write the zone of another place as an offset such as +0100";
 
@@ -54,33 +55,41 @@ impl RestoreTarget {
             Self::Time(time) => (Some(time), None),
             Self::Revision(revision) => (Some(recorded), Some(revision).filter(|_| named.is_none())),
         };
+
         restore_plan::RestorePoint { at, revision, named }
     }
 
     fn parse(text: &str, now: &Zoned) -> Option<Self> {
         let text = text.trim();
         let lower = text.to_lowercase();
+
         if lower == "latest" {
             return Some(Self::Latest);
         }
+
         if let Some(number) = lower.strip_prefix("rev:") {
             return number.parse().ok().map(Self::Revision);
         }
+
         if let Some(span) = lower.strip_suffix(" ago") {
             let duration = span
                 .parse::<Span>()
                 .ok()?
                 .to_duration(SpanRelativeTo::days_are_24_hours())
                 .ok()?;
+
             return now.timestamp().checked_sub(duration).ok().map(Self::Time);
         }
+
         let today = || {
             let time = text.parse().ok().filter(|_| text.find(':') == Some(2))?;
+
             now.time_zone()
                 .to_ambiguous_timestamp(now.date().to_datetime(time))
                 .unambiguous()
                 .ok()
         };
+
         text.parse()
             .ok()
             .or_else(today)
@@ -97,19 +106,24 @@ fn pasted(text: &str, local: &TimeZone) -> Option<Timestamp> {
         .strip_prefix('[')
         .and_then(|text| text.strip_suffix(']'))
         .unwrap_or(text);
+
     let is_zone = |word: &&str| {
         word.starts_with(['+', '-'])
             || (word.bytes().all(|byte| byte.is_ascii_uppercase()) && !["AM", "PM"].contains(word))
     };
+
     let (zones, words): (Vec<&str>, Vec<&str>) = text.split_whitespace().partition(is_zone);
     let rest = words.join(" ");
+
     // The parser of civil times would drop an offset that is attached to the seconds.
     if let Ok(time) = rest.parse() {
         return Some(time);
     }
+
     let in_layout = |layout: &&str| DateTime::strptime(layout, &rest).ok();
     let civil: DateTime = rest.parse().ok().or_else(|| LAYOUTS.iter().find_map(in_layout))?;
     let candidates = local.to_ambiguous_timestamp(civil);
+
     match zones[..] {
         [] => candidates.unambiguous().ok(),
         // Go prints the abbreviation after the offset.
@@ -151,9 +165,11 @@ mod tests {
             let before = Timestamp::now();
             let moment = text.parse();
             let after = Timestamp::now();
+
             let Ok(RestoreTarget::Time(time)) = moment else {
                 panic!("{text}: {moment:?}")
             };
+
             assert!(
                 (before..=after).contains(&(time + jiff::SignedDuration::from_secs(seconds))),
                 "{text}"
@@ -164,12 +180,15 @@ mod tests {
     #[test]
     fn a_time_is_read_as_programs_print_it() {
         let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
+
         let now = "2027-01-01T12:00:00Z"
             .parse::<Timestamp>()
             .unwrap()
             .to_zoned(zone);
+
         let read =
             |text| RestoreTarget::parse(text, &now).map_or("refused".to_owned(), |moment| moment.to_string());
+
         for text in [
             "2027-01-01T08:32:00Z",
             " 2027-01-01 08:32:00 UTC\n",
@@ -193,6 +212,7 @@ mod tests {
         ] {
             assert_eq!(read(text), "2027-01-01T08:32:00Z", "{text}");
         }
+
         for (text, expected) in [
             ("Latest", "latest"),
             ("REV:7", "rev:7"),
@@ -211,6 +231,7 @@ mod tests {
     #[test]
     fn a_time_of_today_that_the_zone_skips_or_repeats_is_refused() {
         let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
+
         for day in ["2026-03-29T12:00:00Z", "2026-10-25T12:00:00Z"] {
             let now = day.parse::<Timestamp>().unwrap().to_zoned(zone.clone());
             assert!(RestoreTarget::parse("02:30", &now).is_none(), "{day}");

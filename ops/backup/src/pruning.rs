@@ -35,20 +35,26 @@ impl<'a> ServerBackups<'_, 'a> {
     ) -> Result<Vec<&'a Backup>, Failure> {
         let own = self.own.scheduled_by(self.server);
         let is_old = |time| now.duration_since(time) > keep;
+
         // A clock that jumps ahead makes every backup seem old, so the number that the kept time needs stays in any case.
         let needed = usize::try_from(keep.as_secs() / every.as_secs()).unwrap_or(usize::MAX);
         let candidates = &own[..(own.len() + 1).saturating_sub(needed.max(1))];
+
         let Some(anchor) = candidates.iter().rposition(|backup| is_old(backup.time)) else {
             return Ok(Vec::new());
         };
+
         let mut expired = own[..anchor].to_vec();
         let position = own[anchor].revision;
+
         for history in self.histories {
             let is_own = history.name == self.own.name;
+
             // A history that went on beside this one belongs to another cluster.
             if !is_own && !self.own.follows(history, history.end(read)?) {
                 continue;
             }
+
             for backup in history.backups.iter().copied().filter(|backup| backup.scheduled) {
                 let is_expired = match is_own {
                     true if backup.server == self.server || self.servers.contains(&backup.server) => false,
@@ -58,9 +64,11 @@ impl<'a> ServerBackups<'_, 'a> {
                     }
                     false => is_old(read(backup, RestoreTarget::Latest)?.time),
                 };
+
                 expired.extend(is_expired.then_some(backup));
             }
         }
+
         Ok(expired)
     }
 }
@@ -76,23 +84,28 @@ mod tests {
         let folder = Folder::of(backups);
         let histories = BackupHistory::all(&folder.backups);
         let own = BackupHistory::own(&histories, &member("b", 0)).unwrap();
+
         let place = ServerBackups {
             histories: &histories,
             own,
             server: "1",
             servers: &["1".into(), "2".into()],
         };
+
         let retention = BackupRetention {
             every: SignedDuration::from_secs(10),
             keep: SignedDuration::from_secs(20),
         };
+
         let expired = place
             .expired(retention, time(now), &|backup, at| folder.read(backup, at))
             .unwrap();
+
         let mut lines: Vec<usize> = expired
             .iter()
             .map(|backup| backup.name.parse().unwrap())
             .collect();
+
         lines.sort();
         assert_eq!(lines, expected);
     }
@@ -126,6 +139,7 @@ mod tests {
             "b 2 5@0 15@5",
             "b 7 single 5@0",
         ];
+
         check(&[&OWN[..], &others[..]].concat(), 41, &[0, 1, 4, 5]);
     }
 

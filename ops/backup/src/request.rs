@@ -138,7 +138,9 @@ fn directory(view: &View, data: &Path) -> Option<PathBuf> {
         .ok()
         .flatten()
         .map(|schedule| schedule.directory);
+
     let last = |dir: &Path| std::fs::read_to_string(dir.join(LAST)).ok().map(PathBuf::from);
+
     scheduled
         .or_else(|| last(machine::memory(data)))
         .or_else(|| last(data))
@@ -150,13 +152,16 @@ impl BackupReport {
         let view = backups.store.view();
         let directory = directory(&view, data);
         let cluster = folder::cluster_of(&view);
+
         let LastScheduledRun {
             archives_to,
             archived_until,
             failure,
             backup,
         } = backups.last_step();
+
         let open = backup.filter(|_| archives_to == directory);
+
         let (mut all, unlisted) = match directory.as_deref().map(|dir| (dir, folder::list(dir))) {
             Some((_, Ok(all))) => (all, None),
             Some((dir, Err(failure)))
@@ -169,7 +174,9 @@ impl BackupReport {
             }
             _ => (Vec::new(), None),
         };
+
         all.retain(|backup| backup.cluster == cluster);
+
         // A backup is removed only after the next one has been written.
         let is_lost = |open: &Backup| {
             unlisted.is_none()
@@ -177,9 +184,11 @@ impl BackupReport {
                     .iter()
                     .any(|one| one.server == open.server && one.scheduled && one.revision >= open.revision)
         };
+
         let lost = open.filter(is_lost).map(|open| open.name);
         let verification = backups.verification();
         let passed = verification.as_ref().and_then(|own| own.passed);
+
         Self {
             schedule: BackupSchedule::of(&view).unwrap_or_default(),
             directory,
@@ -210,25 +219,30 @@ impl BackupRequest {
         read_keyring: impl FnOnce() -> Result<Keyring, Failure>,
     ) -> Result<Value, Failure> {
         let store = &backups.store;
+
         match self {
             Self::Report => Ok(json!(BackupReport::of(backups, data))),
             Self::Create(dir) => {
                 crate::schedule::refuse_in_copy(&current(store)?)?;
                 backups.known.check(&dir)?;
+
                 let seen = LoadedState {
                     state: store.frozen(),
                     time: Timestamp::now(),
                 };
+
                 let existing = folder::existing(&dir, &folder::cluster_of(seen.state.view()))?;
                 let lineage = writer::lineage(store, &existing)?;
                 let backup = Backup::begin(&dir, &seen, &RunningServer::of(store).server, lineage)?;
                 backup.save()?;
+
                 if let Err(error) = std::fs::write(
                     machine::memory(data).join(LAST),
                     dir.as_os_str().as_encoded_bytes(),
                 ) {
                     tracing::warn!(%error, "cannot record the directory of the last backup");
                 }
+
                 Ok(json!(backup))
             }
             Self::Images(dir, name) => {
@@ -242,16 +256,20 @@ impl BackupRequest {
                 dry_run,
             } => {
                 let default = directory(&store.view(), data);
+
                 // The history must have the revision that an earlier command has just printed.
                 current(store)?;
+
                 let earlier = EarlierState::find(
                     store,
                     (from.as_deref(), default.as_deref()),
                     at,
                     &selection.namespace,
                 )?;
+
                 let keyring = Arc::new(read_keyring()?);
                 let mut written = WrittenKeys::default();
+
                 match restore(store, (&earlier, &keyring), &selection, dry_run, &mut written) {
                     Ok(restored) => Ok(json!(restored)),
                     Err(failure) if written.is_empty() => Err(failure),
@@ -269,6 +287,7 @@ fn save_images(
     keyring: &Keyring,
 ) -> Result<SavedImages, Failure> {
     let records_in = |view: &View| images::all_records(view, &|object| open(object, Some(keyring)));
+
     let Some(saver) = backups
         .image_saver
         .get()
@@ -276,17 +295,22 @@ fn save_images(
     else {
         return Ok(SavedImages::default());
     };
+
     // Credentials that allow only writes cannot read the backup, whose state is nearly the present one.
     let backup = folder::existing(&dir, &folder::cluster_of(&backups.store.view()))?
         .into_iter()
         .find(|one| one.name == name);
+
     let view = backup
         .as_ref()
         .map(|backup| backup.load(RestoreTarget::Latest))
         .transpose()?;
+
     let records =
         records_in(&view.map_or_else(|| backups.store.view(), |loaded| loaded.state.view().clone()));
+
     let saved = tokio::runtime::Handle::current().block_on(saver(dir.clone(), name.clone(), records))?;
+
     if backup.is_some() {
         folder::amend(
             &dir,
@@ -294,6 +318,7 @@ fn save_images(
             |backup| backup.images.extend(saved.digests.iter().cloned()),
         )?;
     }
+
     Ok(saved)
 }
 
@@ -315,29 +340,37 @@ fn restore(
     let mut first = None::<RestoreReport>;
     let mut attempts = 0;
     let revision = then.revision().0;
+
     while attempts < ATTEMPTS_MAX {
         let now = current(store)?;
+
         let states = RestoreStates {
             now: &now,
             then,
             open: &|object| open(object, Some(keyring)),
         };
+
         let backup_of =
             |record: &PushedImageRecord| earlier.backup_of(record, &|| ImageKey::in_state(&now, states.open));
+
         let sources = RestoreSources {
             moment: earlier.moment,
             past: store,
             backup_of: &backup_of,
         };
+
         let plan = selection.plan(states, &sources, keyring)?;
+
         let replaces = plan
             .effects
             .values()
             .any(|effect| matches!(effect, RestoreEffect::Updated | RestoreEffect::Deleted));
+
         let of_objects = earlier.state.part(replaces.then(|| now.revision().0));
         let objects = plan.effects;
         let warnings = plan.warnings;
         let before = written.len();
+
         let restored = match first.take().filter(|_| before > 0) {
             Some(first) => RestoreReport {
                 objects: objects.into_iter().chain(first.objects).collect(),
@@ -357,29 +390,36 @@ fn restore(
                 undo_revision: (!dry_run && !plan.creates_scope).then(|| now.revision().0),
             },
         };
+
         if dry_run {
             return Ok(restored);
         }
+
         let writing = batches::write(store, plan.transaction, states, written);
+
         if tokio::runtime::Handle::current()
             .block_on(writing)
             .map_err(unavailable)?
         {
             tracing::info!(?selection, revision, objects = written.len(), "restored objects");
+
             let afterwards = || {
                 current(store)
                     .ok()
                     .filter(|_| selection.with_data)
                     .map(|view| view.revision().0)
             };
+
             return Ok(RestoreReport {
                 undo_revision: restored.undo_revision.or_else(afterwards),
                 ..restored
             });
         }
+
         first = Some(restored);
         attempts = if written.len() > before { 0 } else { attempts + 1 };
     }
+
     Err(Failure::new(FailureCode::Conflict, "nothing was restored")
         .why("the objects keep changing")
         .fix("stop their writer, and repeat the command"))
@@ -392,10 +432,13 @@ fn incomplete(failure: &Failure, objects: usize, then: &View) -> Failure {
     } else {
         FailureCode::Conflict
     };
+
     let summary = failure.summary();
+
     let why = summary
         .trim_start_matches("nothing was restored: ")
         .trim_end_matches(": nothing was restored");
+
     Failure::new(code, format!("the restore is incomplete after {objects} objects"))
         .why(why)
         .fix(format!(

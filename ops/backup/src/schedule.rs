@@ -116,7 +116,9 @@ pub fn is_copy(view: &View) -> bool {
     let Some(entry) = view.find("configmaps", "kube-system", apiserver::SETTINGS_NAME) else {
         return false;
     };
+
     let settings: json_tree::Value = serde_json::from_slice(&entry.object.bytes.read()).unwrap_or_default();
+
     settings["data"][api_objects::rehearsal::SETTING]
         .as_str()
         .is_some_and(|of| !of.trim().is_empty())
@@ -127,6 +129,7 @@ pub fn refuse_in_copy(view: &View) -> Result<(), Failure> {
     if !is_copy(view) {
         return Ok(());
     }
+
     Err(Failure::new(FailureCode::Conflict, "cannot back up this cluster")
         .why("it is a copy, which must not write to the backups of its original")
         .fix("to keep it as a cluster of its own, run `kontiki config set copy-of=`, and choose a new directory"))
@@ -136,17 +139,21 @@ impl BackupSchedule {
     /// Reads the schedule of a cluster. A copy has none.
     pub fn of(view: &View) -> Result<Option<Self>, Failure> {
         let entry = view.find("configmaps", "kube-system", CONFIG_MAP);
+
         let Some(entry) = entry.filter(|_| !is_copy(view)) else {
             return Ok(None);
         };
+
         let read = serde_json::from_slice::<json_tree::Value>(&entry.object.bytes.read())
             .and_then(|object| Self::deserialize(&object["data"]));
+
         let valid = read.ok().filter(|read| {
             (read.directory.is_absolute() || is_url(&read.directory))
                 && read.every >= EVERY_MIN
                 && read.keep.is_positive()
                 && read.verify_every.is_none_or(|every| every >= EVERY_MIN)
         });
+
         valid.map(Some).ok_or_else(|| {
             Failure::new(
                 FailureCode::Usage,
@@ -181,6 +188,7 @@ impl BackupRunner {
     /// Writes nothing until [`Self::run`] is polled.
     pub fn new(store: Store, known: KnownDirectory) -> Self {
         let (images_failure, verification, image_saver) = Default::default();
+
         Self {
             store,
             known,
@@ -221,6 +229,7 @@ impl BackupRunner {
         let mut writer = None;
         let mut confirmation = QuorumCheck::default();
         let mut is_last = false;
+
         loop {
             let began = Instant::now();
             let view = self.store.view();
@@ -228,6 +237,7 @@ impl BackupRunner {
             let seen = view.revision();
             drop(view);
             let is_scheduled = !matches!(schedule, Ok(None));
+
             let (step, pause) = match schedule {
                 Ok(Some(schedule)) if self.store.is_sound() => {
                     let confirmed = if is_last {
@@ -235,15 +245,18 @@ impl BackupRunner {
                     } else {
                         confirmation.take(&self.store).await
                     };
+
                     self.step(schedule, &mut writer, confirmed, is_last).await
                 }
                 other => {
                     if !is_scheduled && writer.is_some() {
                         self.known.forget();
                     }
+
                     writer = None;
                     confirmation = QuorumCheck::default();
                     let archived_until = self.last_step().archived_until.filter(|_| other.is_err());
+
                     (
                         LastScheduledRun {
                             archived_until,
@@ -254,18 +267,23 @@ impl BackupRunner {
                     )
                 }
             };
+
             if let (None, Some(failure)) = (self.last_step().failure, &step.failure) {
                 tracing::error!(%failure, "cannot write a backup, retrying");
             }
+
             *self.last_step.lock().expect("no holder panics") = step;
+
             if is_last {
                 return;
             }
+
             let waiting = async {
                 if is_scheduled || !self.has_changed(seen).await {
                     tokio::time::sleep_until(began + pause).await;
                 }
             };
+
             is_last = stop.run_until_cancelled(waiting).await.is_none();
         }
     }
@@ -286,12 +304,15 @@ impl BackupRunner {
         let (asked, confirmed) = confirmed.unzip();
         let before = self.last_step().archived_until;
         let kept = writer.take().filter(|writer| writer.directory == directory);
+
         let mut working = kept
             .unwrap_or_else(|| BackupWriter::new(self.store.clone(), directory.clone(), self.known.clone()));
+
         let stepping = tokio::task::spawn_blocking(move || {
             let archived = working.step(BackupRetention { every, keep }, confirmed, is_last);
             (working, archived)
         });
+
         let archived = match stepping.await {
             Ok((working, archived)) => {
                 *writer = Some(working);
@@ -299,27 +320,33 @@ impl BackupRunner {
             }
             Err(error) => Err(Failure::new(FailureCode::Other, "the backup was interrupted").why(error)),
         };
+
         let pause = match &archived {
             Err(_) => RETRY,
             Ok(_) if is_url(&directory) => UPLOAD_EVERY,
             Ok(_) => FRAME_EVERY,
         };
+
         let is_archived = matches!(archived, Ok(true));
+
         let step = LastScheduledRun {
             archives_to: is_archived.then_some(directory),
             archived_until: asked.filter(|_| is_archived).or(before),
             failure: archived.err().or_else(|| writer.as_ref()?.failure()),
             backup: writer.as_ref().and_then(BackupWriter::backup),
         };
+
         (step, pause)
     }
 
     /// Waits for a change of the schedule after a revision. Returns false if the watch has ended.
     async fn has_changed(&self, after: Revision) -> bool {
         let schedule = Interest::Object(Key::new("configmaps", "kube-system", CONFIG_MAP));
+
         let Ok(mut watcher) = self.store.watch(schedule, after) else {
             return false;
         };
+
         watcher.next().await.is_ok()
     }
 }
@@ -328,10 +355,12 @@ impl QuorumCheck {
     /// The answer, if it is there soon.
     async fn take(&mut self, store: &Store) -> Option<(Timestamp, LoadedState)> {
         let store = store.clone();
+
         let asking = self.0.get_or_insert_with(|| {
             tokio::spawn(async move {
                 let asked = Timestamp::now();
                 store.linearizable().await.ok()?;
+
                 Some((
                     asked,
                     LoadedState {
@@ -341,6 +370,7 @@ impl QuorumCheck {
                 ))
             })
         });
+
         let answer = tokio::time::timeout(CONFIRMATION_WAIT, asking).await.ok()?;
         self.0 = None;
         answer.ok().flatten()

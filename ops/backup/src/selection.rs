@@ -127,6 +127,7 @@ pub fn open(object: &StoredObject, keyring: Option<&Keyring>) -> Option<Value> {
         namespace,
         name,
     } = &object.key;
+
     match object.sealing {
         None => serde_json::from_slice(&object.bytes.read()).ok(),
         Some(_) => serde_json::from_slice(
@@ -152,9 +153,11 @@ pub fn revived(from: &Path, at: RestoreTarget, then: &View, keyring: &Keyring) -
     let open = |object: &StoredObject| open(object, Some(keyring));
     let mut warnings = Vec::new();
     let mut since = "the last backup";
+
     if at != RestoreTarget::Latest || directory != from {
         let latest = history::load(directory, None, RestoreTarget::Latest).map(|(latest, _)| latest);
         let cluster = crate::folder::cluster_of(then);
+
         match latest
             .ok()
             .filter(|latest| crate::folder::cluster_of(latest.state.view()) == cluster)
@@ -162,14 +165,17 @@ pub fn revived(from: &Path, at: RestoreTarget, then: &View, keyring: &Keyring) -
             Some(latest) => {
                 let [then, latest] =
                     [then, latest.state.view()].map(|view| StateAtRevision { view, open: &open });
+
                 warnings.extend(restoration::revived(then, latest).iter().map(ToString::to_string));
             }
             None => since = "the restored state",
         }
     }
+
     warnings.push(format!(
         "secrets/* and other objects are as they were: tokens and permissions that were revoked after {since} are valid again, and Jobs that have ended since then run again"
     ));
+
     warnings
 }
 
@@ -182,21 +188,26 @@ fn refused(what: String, fix: &str) -> Failure {
 impl RestoreSelection {
     fn keys(&self, RestoreStates { now, then, .. }: RestoreStates<'_>) -> Result<BTreeSet<Key>, Failure> {
         let namespace = self.namespace.as_str();
+
         let missing =
             |what: String| Failure::new(FailureCode::NotFound, format!("{what} did not exist then"));
+
         let Some((wanted, name)) = &self.object else {
             let own = then.find("namespaces", "", namespace).ok_or_else(|| {
                 missing(format!("the namespace {namespace}")).fix("choose another time with --at")
             })?;
+
             let inside = now
                 .entries()
                 .chain(then.entries())
                 .filter(|entry| *entry.object.key.namespace == *namespace);
+
             return Ok(inside
                 .chain([own])
                 .map(|entry| entry.object.key.clone())
                 .collect());
         };
+
         let fits = |resource: &str| {
             resource == wanted
                 || resource
@@ -204,6 +215,7 @@ impl RestoreSelection {
                     .next()
                     .is_some_and(|plural| plural == wanted || plural.strip_suffix('s') == Some(wanted))
         };
+
         let found = then
             .resources()
             .filter(|resource| fits(resource))
@@ -211,7 +223,9 @@ impl RestoreSelection {
                 then.find(resource, namespace, name)
                     .or_else(|| then.find(resource, "", name))
             });
+
         let keys: Vec<&Key> = found.map(|entry| &entry.object.key).collect();
+
         match (keys.iter().find(|key| *key.resource == **wanted), &keys[..]) {
             (Some(key), _) | (None, [key]) => Ok([(*key).clone()].into()),
             (None, []) => Err(missing(format!("{wanted}/{name}"))
@@ -236,6 +250,7 @@ impl RestoreSelection {
         let mut plan = SelectionPlan::default();
         let mut keys = volumes::with_claims(keys, states);
         plan.require_namespace(named.as_ref(), &self.namespace, states)?;
+
         let rules = restoration::plan(restoration::RestorationRequest {
             way: RestoreMode::Restore,
             now: StateAtRevision { view: now, open },
@@ -248,9 +263,12 @@ impl RestoreSelection {
             new_uid: &new_uid,
             may_list: &|_, _| true,
         });
+
         let mut rules = rules.map_err(|RestorationRefusal { what, fix }| refused(what, &fix))?;
+
         plan.warnings
             .extend(rules.warnings.iter().map(ToString::to_string));
+
         // An object that is left out needs no volume.
         keys.retain(|key| rules.decisions.contains_key(key) || now.entry(key).is_some());
         plan.add_volumes(&keys, self.with_data, states, sources.past)?;
@@ -258,20 +276,25 @@ impl RestoreSelection {
         let images = plan.choose_sources(self, named.as_ref(), sources, states);
         let scope = named.unwrap_or_else(|| Key::new(NAMESPACES, "", &*self.namespace));
         plan.creates_scope = now.entry(&scope).is_none() || (self.with_data && !plan.returning.is_empty());
+
         for owner in rules.owners.iter().filter_map(|key| now.entry(key)) {
             let StoredObject { key, uid, .. } = &owner.object;
+
             plan.transaction
                 .preconditions
                 .push(Precondition::Uid(key.clone(), uid.clone()));
         }
+
         let mut encoder = RestoreEncoder {
             converter: StorageConverter::new(keyring.clone()),
             states,
             defined: BTreeSet::new(),
         };
+
         plan.execute(rules.decisions, &mut encoder)?;
         plan.write_images(&images, time, &mut encoder)?;
         let [user, client, request] = ["kontiki-restore", "kontiki", "restore"].map(Into::into);
+
         plan.transaction.origin = Some(
             WriteOrigin {
                 time_us: time.as_microsecond(),
@@ -281,6 +304,7 @@ impl RestoreSelection {
             }
             .into(),
         );
+
         Ok(plan)
     }
 }
@@ -300,21 +324,25 @@ impl SelectionPlan {
         let inner = named.filter(|key| &*key.resource != NAMESPACES);
         let name = inner.map_or(named.map_or(selected, |key| &key.name), |key| &key.namespace);
         let namespace = Key::new(NAMESPACES, "", name);
+
         let Some(entry) = now.entry(&namespace) else {
             return inner.filter(|_| !name.is_empty()).map_or(Ok(()), |key| {
                 let what = format!("{} needs {}, which is gone", shown(key), shown(&namespace));
                 Err(refused(what, "restore or create that first"))
             });
         };
+
         if open(&entry.object).is_some_and(|tree| tree["metadata"]["deletionTimestamp"].is_string()) {
             return Err(refused(
                 format!("the namespace {name} is being deleted"),
                 "wait until it is gone, and repeat the command",
             ));
         }
+
         self.transaction
             .preconditions
             .push(Precondition::AtRevision(namespace, entry.revision));
+
         Ok(())
     }
 
@@ -324,13 +352,16 @@ impl SelectionPlan {
         encoder: &mut RestoreEncoder<'_>,
     ) -> Result<(), Failure> {
         let RestoreStates { now, then, .. } = encoder.states;
+
         // Namespaces have no namespace, and so come before their objects.
         let mut ordered: Vec<_> = decisions.into_iter().collect();
         ordered.sort_by(|(one, _), (other, _)| one.namespace.cmp(&other.namespace));
         let mut services = BTreeMap::new();
         let mut resources = BTreeSet::new();
+
         for (key, decision) in ordered {
             let present = now.entry(&key).map(AsRef::as_ref);
+
             let effect = match &decision {
                 ObjectDecision::Write(_) => {
                     present.map_or(RestoreEffect::Created, |_| RestoreEffect::Updated)
@@ -338,19 +369,24 @@ impl SelectionPlan {
                 ObjectDecision::Delete | ObjectDecision::Collect => RestoreEffect::Deleted,
                 ObjectDecision::Keep => RestoreEffect::Kept,
             };
+
             self.effects.insert(shown(&key), effect);
+
             let wanted = match decision {
                 ObjectDecision::Write(Some(tree)) => Some(encoder.encode(&key, tree)?),
                 ObjectDecision::Write(None) => then.entry(&key).map(|entry| entry.object.clone()),
                 ObjectDecision::Delete => None,
                 ObjectDecision::Collect | ObjectDecision::Keep => continue,
             };
+
             self.write(&key, present, wanted.as_ref());
             resources.insert(key.resource.clone());
+
             if &*key.resource == "services" {
                 services.insert(key, wanted);
             }
         }
+
         for entry in resources
             .iter()
             .filter_map(|resource| now.find(DEFINITIONS, "", resource))
@@ -358,6 +394,7 @@ impl SelectionPlan {
             let unchanged = Precondition::AtRevision(entry.object.key.clone(), entry.revision);
             self.transaction.preconditions.push(unchanged);
         }
+
         self.move_addresses(&services, encoder)
     }
 
@@ -368,14 +405,18 @@ impl SelectionPlan {
             operations,
             ..
         } = &mut self.transaction;
+
         preconditions.push(present.map_or_else(
             || Precondition::Absent(key.clone()),
             |entry| Precondition::AtRevision(key.clone(), entry.revision),
         ));
+
         let present = present.map(|entry| &entry.object);
+
         if present.is_some_and(|present| wanted.is_none_or(|wanted| wanted.uid != present.uid)) {
             operations.push(WriteOperation::Delete(key.clone()));
         }
+
         operations.extend(
             wanted
                 .filter(|_| wanted != present)
@@ -389,12 +430,14 @@ impl RestoreEncoder<'_> {
     fn encode(&mut self, key: &Key, tree: Value) -> Result<StoredObject, Failure> {
         let RestoreStates { now, then, open } = self.states;
         let version = str_at(&tree, "apiVersion").to_owned();
+
         let failed = |error| {
             refused(
                 format!("cannot encode {} of {version}: {error}", shown(key)),
                 "restore the other objects by their names",
             )
         };
+
         if self.defined.insert(key.resource.clone())
             && let Some(definition) = now
                 .find(DEFINITIONS, "", &key.resource)
@@ -402,11 +445,14 @@ impl RestoreEncoder<'_> {
         {
             self.converter.adopt(definition).map_err(failed)?;
         }
+
         let is_sealed = [now, then]
             .iter()
             .any(|view| view.entry(key).is_some_and(|it| it.object.sealing.is_some()));
+
         self.converter
             .encrypt(is_sealed.then(|| key.resource.to_string()).into_iter().collect());
+
         self.converter
             .adopt(tree)
             .and_then(|decoded| self.converter.object(&decoded))

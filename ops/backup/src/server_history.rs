@@ -22,12 +22,14 @@ pub(crate) trait ServerHistory {
 impl ServerHistory for Store {
     fn last_version(&self, key: &Key) -> Option<Arc<Entry>> {
         let mut last = None;
+
         read(self, |reader| {
             reader.changes_of(key, &mut |record| {
                 last = record.previous()?;
                 Ok(false)
             })
         })?;
+
         last
     }
 
@@ -39,8 +41,10 @@ impl ServerHistory for Store {
 
 fn read<T>(store: &Store, work: impl FnOnce(&mut HistoryReader) -> io::Result<T>) -> Option<T> {
     let mut reader = store.past().reader();
+
     // The recent changes can be read also while the older deletions are being written.
     drop(reader.include_deletions());
+
     work(&mut reader)
         .inspect_err(|error| tracing::warn!(%error, "cannot read the history for a restore"))
         .ok()
@@ -64,13 +68,17 @@ pub(crate) fn state_at(
     let mut reader = store.past().reader();
     let oldest = reader.oldest();
     let newest = reader.now().revision();
+
     if !(oldest.revision..=newest).contains(&revision) {
         return Ok(None);
     }
+
     let mut changed = BTreeSet::new();
     let mut time_us = oldest.time_us;
+
     reader.changes(newest, &mut |record| {
         let key = &record.key;
+
         if record.revision <= revision {
             time_us = record.time_us;
         } else if (["", namespace].contains(&&*key.namespace) || key.name.starts_with(PUSHED))
@@ -78,14 +86,18 @@ pub(crate) fn state_at(
         {
             changed.insert((key.resource.clone(), key.namespace.clone()));
         }
+
         Ok(record.revision > revision)
     })?;
+
     let scopes = changed.iter().map(|(resource, namespace)| HistoryScope {
         resource,
         namespace: Some(namespace),
         name: None,
     });
+
     let time = Timestamp::from_microsecond(time_us).map_err(io::Error::other)?;
+
     Ok(reader
         .view_at(&scopes.into_iter().collect::<Vec<_>>(), revision)?
         .map(|view| (view, time)))

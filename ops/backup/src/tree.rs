@@ -44,9 +44,11 @@ impl BackupFolder {
                 let folders = entries(&self.0)?
                     .into_iter()
                     .filter(|(_, metadata)| metadata.is_dir());
+
                 folders.map(|(name, _)| name).collect()
             }
         };
+
         names.sort();
         Ok(names)
     }
@@ -55,6 +57,7 @@ impl BackupFolder {
     pub fn list(&self, folder: &str) -> io::Result<Vec<BackupFile>> {
         let inside = |folder: &str, name: &str| format!("{folder}/{name}").trim_start_matches('/').to_owned();
         let mut files = Vec::new();
+
         if let Some((bucket, prefix)) = Bucket::of(&self.join(folder)?)? {
             for object in bucket.below(&prefix)? {
                 let name = object
@@ -62,20 +65,26 @@ impl BackupFolder {
                     .as_ref()
                     .strip_prefix(prefix.as_ref())
                     .unwrap_or_default();
+
                 let modified =
                     Timestamp::from_second(object.last_modified.timestamp()).unwrap_or(Timestamp::MAX);
+
                 files.push(BackupFile {
                     path: inside(folder, name.trim_start_matches('/')),
                     bytes: object.size,
                     modified,
                 });
             }
+
             return Ok(files);
         }
+
         let mut open = vec![folder.to_owned()];
+
         while let Some(folder) = open.pop() {
             for (name, metadata) in entries(&self.join(&folder)?)? {
                 let modified = Timestamp::try_from(metadata.modified()?).unwrap_or(Timestamp::MAX);
+
                 match metadata.is_dir() {
                     true => open.push(inside(&folder, &name)),
                     false => files.push(BackupFile {
@@ -86,6 +95,7 @@ impl BackupFolder {
                 }
             }
         }
+
         Ok(files)
     }
 
@@ -93,12 +103,14 @@ impl BackupFolder {
     pub fn read(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Bytes> {
         let path = self.join(path)?;
         let length = range.as_ref().map(|range| range.end.saturating_sub(range.start));
+
         let short = || {
             io::Error::new(
                 ErrorKind::UnexpectedEof,
                 format!("{} is too short", path.display()),
             )
         };
+
         match (Bucket::of(&path)?, range.zip(length)) {
             (_, Some((_, 0))) => Ok(Bytes::new()),
             (Some((bucket, name)), None) => bucket.read(&name, None),
@@ -108,9 +120,11 @@ impl BackupFolder {
             (None, None) => fs::read(machine::path(&path)?).map(Bytes::from),
             (None, Some((range, length))) => {
                 let file = File::open(machine::path(&path)?)?;
+
                 if range.end > file.metadata()?.len() {
                     return Err(short());
                 }
+
                 let mut part = vec![0; usize::try_from(length).map_err(io::Error::other)?];
                 file.read_exact_at(&mut part, range.start).map(|()| part.into())
             }
@@ -120,9 +134,11 @@ impl BackupFolder {
     /// Writes a file durably, and completely or not at all.
     pub fn put(&self, path: &str, content: &[u8]) -> io::Result<()> {
         let path = self.join(path)?;
+
         if let Some((bucket, name)) = Bucket::of(&path)? {
             return bucket.put(&name, content);
         }
+
         let path = machine::path(&path)?;
         let folder = self.0.join(UNFINISHED);
         let dir = path.parent().unwrap_or(&path);
@@ -130,17 +146,21 @@ impl BackupFolder {
         let unfinished = folder.join(format!("{:016x}", Env::system().random.next()));
         create_durably(dir)?;
         machine::create_directory(&folder)?;
+
         let mut file = File::options()
             .create_new(true)
             .write(true)
             .mode(0o600)
             .open(&unfinished)?;
+
         machine::give(&unfinished);
         let written = file.write_all(content).and_then(|()| file.sync_all());
+
         // The first error is the one to report.
         written
             .and_then(|()| fs::rename(&unfinished, &path))
             .inspect_err(|_| drop(fs::remove_file(&unfinished)))?;
+
         File::open(dir)?.sync_all()
     }
 
@@ -149,12 +169,14 @@ impl BackupFolder {
         file_system(&self.0)?.map_or(Ok(()), |disk| {
             check_room(&disk, content.len() as u64, BackupContent::Data)
         })?;
+
         self.put(path, content)
     }
 
     /// Removes a file durably, if it exists.
     pub fn remove(&self, path: &str) -> io::Result<()> {
         let path = self.join(path)?;
+
         let removed = match Bucket::of(&path)? {
             Some((bucket, name)) => bucket.delete(&name),
             None => {
@@ -162,6 +184,7 @@ impl BackupFolder {
                 fs::remove_file(&path).and_then(|()| File::open(path.parent().unwrap_or(&path))?.sync_all())
             }
         };
+
         or_default(removed)
     }
 
@@ -170,9 +193,11 @@ impl BackupFolder {
         if Bucket::of(&self.0)?.is_some() {
             return Ok(());
         }
+
         self.folders()?
             .iter()
             .try_for_each(|name| Self(self.0.join(name)).remove_empty())?;
+
         or_default(fs::remove_dir(machine::path(&self.0)?))
     }
 
@@ -196,7 +221,9 @@ pub fn file_system(path: &Path) -> io::Result<Option<StatFs>> {
     if is_url(path) {
         return Ok(None);
     }
+
     let path = machine::path(path)?;
+
     Ok(Some(rustix::fs::statfs(
         path.ancestors().find(|folder| folder.exists()).unwrap_or(&path),
     )?))
@@ -205,11 +232,13 @@ pub fn file_system(path: &Path) -> io::Result<Option<StatFs>> {
 /// What a directory has, without what is removed meanwhile. Links are not followed.
 fn entries(dir: &Path) -> io::Result<Vec<(String, fs::Metadata)>> {
     let mut found = Vec::new();
+
     for entry in or_default(fs::read_dir(machine::path(dir)?).map(Some))?
         .into_iter()
         .flatten()
     {
         let entry = entry?;
+
         found.extend(
             entry
                 .file_name()
@@ -218,12 +247,14 @@ fn entries(dir: &Path) -> io::Result<Vec<(String, fs::Metadata)>> {
                 .zip(or_default(entry.metadata().map(Some))?),
         );
     }
+
     Ok(found)
 }
 
 fn create_durably(dir: &Path) -> io::Result<()> {
     let missing = dir.ancestors().take_while(|folder| !folder.exists()).count();
     machine::create_directory(dir)?;
+
     dir.ancestors()
         .skip(1)
         .take(missing)
@@ -248,6 +279,7 @@ mod tests {
     fn files_are_written_listed_read_and_removed_beside_the_backups_of_objects() {
         let dir = std::env::temp_dir().join(format!("kontiki-tree-{}", std::process::id()));
         let tree = BackupFolder(dir.join("volumes/pvc-a"));
+
         let paths = |folder| {
             let mut paths: Vec<_> = tree
                 .list(folder)
@@ -255,9 +287,11 @@ mod tests {
                 .into_iter()
                 .map(|file| file.path)
                 .collect();
+
             paths.sort();
             paths
         };
+
         assert!(paths("").is_empty());
         tree.put("data/ab/abc", b"012345").unwrap();
         tree.put("config", b"c").unwrap();
@@ -267,6 +301,7 @@ mod tests {
         assert!(crate::folder::list(&dir).unwrap().is_empty());
 
         assert_eq!(tree.read("data/ab/abc", Some(2..6)).unwrap(), "2345");
+
         for (path, range, kind) in [
             ("data/ab/abc", Some(2..u64::MAX), ErrorKind::UnexpectedEof),
             ("data/ab/other", None, ErrorKind::NotFound),
@@ -280,9 +315,11 @@ mod tests {
         assert!(tree.put("data", b"a folder has this name").is_err());
         assert!(paths(UNFINISHED).is_empty());
         assert!(tree.remove_empty().is_err());
+
         for path in ["config", "config", "data/ab/abc"] {
             tree.remove(path).unwrap();
         }
+
         BackupFolder(dir.clone()).remove_empty().unwrap();
         assert!(!dir.exists());
     }

@@ -97,21 +97,27 @@ impl BackupWriter {
     ) -> Result<bool, Failure> {
         let may_begin =
             self.next.is_none() && self.failed.as_ref().is_none_or(|(_, at)| at.elapsed() >= RETRY);
+
         let mut confirmed = confirmed.filter(|_| may_begin);
         confirmed.take_if(|_| self.open.is_none() && !self.claim());
+
         if self.open.is_none() && confirmed.is_some() {
             self.open = self.resumed();
             self.failed.take_if(|_| self.open.is_some());
         }
+
         let present = LoadedState {
             state: self.store.frozen(),
             time: Timestamp::now(),
         };
+
         let mut archived = self.append(&present);
+
         let is_due = |open: &OpenArchive| {
             open.form != present.state.form()
                 || present.time.duration_since(open.backup.time).abs() >= retention.every
         };
+
         if let Some(confirmed) = confirmed.filter(|_| self.open.as_ref().is_none_or(is_due))
             && self.claim()
         {
@@ -122,10 +128,13 @@ impl BackupWriter {
                 confirmed,
             )?);
         }
+
         self.next.iter_mut().for_each(|next| next.follow(&present));
+
         let is_ready = |next: &mut PendingBackup| {
             next.snapshot.is_finished() || is_last || next.frames.len() > WAITING_BYTES_MAX
         };
+
         match self.next.take_if(is_ready).map(PendingBackup::finish) {
             Some(Ok(open)) => {
                 archived = Ok(open.end == end_of(&present.state.hashed_in(open.form)));
@@ -135,17 +144,20 @@ impl BackupWriter {
             Some(Err(failure)) => self.failed = Some((failure, Instant::now())),
             None => {}
         }
+
         match &archived {
             Ok(true) => self.stopped = None,
             Ok(false) => {}
             Err(failure) => self.stopped = Some(failure.clone()),
         }
+
         archived
     }
 
     /// Whether files may be created in the directory. An archive needs no such check, because it fails without its file.
     fn claim(&mut self) -> bool {
         let claimed = self.known.claim(&self.directory);
+
         claimed
             .map_err(|failure| self.failed = Some((failure, Instant::now())))
             .is_ok()
@@ -153,6 +165,7 @@ impl BackupWriter {
 
     fn append(&mut self, present: &LoadedState) -> Result<bool, Failure> {
         let appended = self.open.as_mut().map_or(Ok(false), |open| open.append(present));
+
         // A file may now end inside a frame, which `resumed` cuts off.
         if !appended
             .as_ref()
@@ -161,6 +174,7 @@ impl BackupWriter {
         {
             self.open = None;
         }
+
         appended
     }
 
@@ -169,25 +183,32 @@ impl BackupWriter {
         let member = RunningServer::of(&self.store);
         let backups = folder::existing(&self.directory, &member.cluster).ok()?;
         let histories = BackupHistory::all(&backups);
+
         let backup = *BackupHistory::own(&histories, &member)?
             .scheduled_by(&member.server)
             .last()?;
+
         let reach = backup
             .reach(RestoreTarget::Latest)
             .and_then(ArchivePosition::whole)
             .ok()?;
+
         let revision = Revision(reach.revision);
         let state = self.store.frozen();
+
         let form = if reach.hash.len() == SHA256_DIGITS {
             HashForm::Sha256
         } else {
             state.form()
         };
+
         let hash = state
             .hashed_in(form)
             .hash_at(revision)
             .filter(|hash| hash.to_string() == reach.hash)?;
+
         let archive = ArchiveSink::resume(&backup.archive(), reach.bytes).ok()?;
+
         Some(OpenArchive {
             backup: backup.clone(),
             archive,
@@ -212,13 +233,16 @@ impl OpenArchive {
     fn append(&mut self, present: &LoadedState) -> Result<bool, Failure> {
         self.send()?;
         let present = &hashed_in(present, self.form);
+
         if self.end != end_of(&present.state) {
             let Some(frame) = frame(present, self.end) else {
                 return Ok(false);
             };
+
             self.unsent = Some((frame, end_of(&present.state)));
             self.send()?;
         }
+
         Ok(true)
     }
 
@@ -227,9 +251,11 @@ impl OpenArchive {
             self.archive
                 .append(frame)
                 .map_err(|error| failed(&self.backup.archive(), &error))?;
+
             self.end = *end;
             self.unsent = None;
         }
+
         Ok(())
     }
 }
@@ -244,10 +270,12 @@ impl PendingBackup {
         let form = seen.state.form();
         let end = end_of(&seen.state);
         let writing = move || snapshot(&store, &directory, retention, &seen);
+
         let snapshot = std::thread::Builder::new()
             .name("backup".into())
             .spawn(writing)
             .step("cannot start a backup")?;
+
         Ok(Self {
             snapshot,
             frames: Vec::new(),
@@ -258,6 +286,7 @@ impl PendingBackup {
 
     fn follow(&mut self, present: &LoadedState) {
         let present = &hashed_in(present, self.form);
+
         if self.end != end_of(&present.state)
             && let Some(frame) = frame(present, self.end)
         {
@@ -271,22 +300,27 @@ impl PendingBackup {
             .snapshot
             .join()
             .map_err(|_| Failure::new(FailureCode::Other, "the backup was interrupted"))??;
+
         let backup = Backup {
             scheduled: true,
             ..backup
         };
+
         let created = ArchiveSink::create(&backup.archive(), &self.frames)
             .map_err(|error| failed(&backup.archive(), &error));
+
         // The first error is the one to report.
         let archive = created
             .and_then(|archive| backup.save().map(|()| archive))
             .inspect_err(|_| drop(backup.remove()))?;
+
         tracing::info!(
             name = backup.name,
             revision = backup.revision,
             bytes = backup.bytes,
             "wrote a backup"
         );
+
         Ok(OpenArchive {
             backup,
             archive,
@@ -308,13 +342,16 @@ fn snapshot(
     let backups = folder::existing(directory, &member.cluster)?;
     let lineage = lineage(store, &backups)?;
     let histories = BackupHistory::all(&backups);
+
     let servers: Vec<String> = store
         .servers()
         .iter()
         .map(|member| member.id.to_string())
         .collect();
+
     // A history that begins with this backup has nothing to replace the others with.
     let is_continued = |own: &&BackupHistory<'_>| own.rewinds() == lineage.rewinds;
+
     if let Some(own) = BackupHistory::own(&histories, &member).filter(is_continued) {
         let place = pruning::ServerBackups {
             histories: &histories,
@@ -322,11 +359,14 @@ fn snapshot(
             server: &member.server,
             servers: &servers,
         };
+
         let expired = place.expired(retention, seen.time, &Backup::reach);
+
         if let Err(failure) = expired.and_then(|expired| expired.into_iter().try_for_each(Backup::remove)) {
             tracing::warn!(%failure, "cannot remove an old backup");
         }
     }
+
     Backup::begin(directory, seen, &member.server, lineage)
 }
 
@@ -338,7 +378,9 @@ pub(crate) fn lineage(store: &Store, existing: &[Backup]) -> Result<BackupLineag
         let revision = Revision(reach.revision);
         revision > state.view().revision() || state.contradicts(revision, &reach.hash)
     };
+
     let is_alone = store.members().len() == 1;
+
     history::lineage(
         existing,
         &RunningServer::of(store),
@@ -387,6 +429,7 @@ mod tests {
             revision_at: 0,
             bytes: "{}".into(),
         };
+
         store
             .propose(Transaction {
                 operations: vec![WriteOperation::Put(object)],
@@ -394,16 +437,19 @@ mod tests {
             })
             .await
             .unwrap();
+
         store.revision().0
     }
 
     /// Each backup seems to be from 1970, so the next one is due at once.
     fn step(writer: &mut BackupWriter, has_quorum: bool, is_last: bool) -> Result<bool, Failure> {
         let time = Timestamp::from_second(writer.store.revision().0 as i64).unwrap();
+
         let confirmed = has_quorum.then(|| LoadedState {
             state: writer.store.frozen(),
             time,
         });
+
         writer.step(
             BackupRetention {
                 every: SignedDuration::from_secs(10),
@@ -419,8 +465,10 @@ mod tests {
         let store = Store::open(StoreOptions::in_memory(), Env::system())
             .await
             .unwrap();
+
         let dir = std::env::temp_dir().join(format!("kontiki-writer-forms-{}", std::process::id()));
         let first = write(&store).await;
+
         assert!(
             step(
                 &mut BackupWriter::new(store.clone(), dir.clone(), KnownDirectory::default()),
@@ -429,6 +477,7 @@ mod tests {
             )
             .unwrap()
         );
+
         write(&store).await;
         assert_eq!(store.frozen().form(), HashForm::Sha256);
         store.raise_feature_level().await.unwrap();
@@ -439,18 +488,23 @@ mod tests {
         writer.open = writer.resumed();
         assert!(step(&mut writer, false, true).unwrap());
         let last = write(&store).await;
+
         let confirmed = LoadedState {
             state: store.frozen(),
             time: Timestamp::now(),
         };
+
         let never = BackupRetention {
             every: SignedDuration::MAX,
             keep: SignedDuration::MAX,
         };
+
         assert!(writer.step(never, Some(confirmed), true).unwrap());
+
         let [old, new] = &folder::list(&dir).unwrap()[..] else {
             panic!("no new backup has begun")
         };
+
         for revision in first..=last {
             assert_eq!(
                 old.load(RestoreTarget::Revision(revision))
@@ -462,10 +516,12 @@ mod tests {
                 revision
             );
         }
+
         assert_eq!(
             new.load(RestoreTarget::Latest).unwrap().state.form(),
             HashForm::Xxh3
         );
+
         std::fs::remove_dir_all(&dir).unwrap();
     }
 
@@ -474,7 +530,9 @@ mod tests {
         let store = Store::open(StoreOptions::in_memory(), Env::system())
             .await
             .unwrap();
+
         let dir = std::env::temp_dir().join(format!("kontiki-writer-{}", std::process::id()));
+
         let end = |backup: &Backup| {
             backup
                 .load(RestoreTarget::Latest)
@@ -484,14 +542,17 @@ mod tests {
                 .revision()
                 .0
         };
+
         let mut writer = BackupWriter::new(store.clone(), dir.clone(), KnownDirectory::default());
         assert!(!step(&mut writer, false, true).unwrap() && !dir.exists());
         assert!(step(&mut writer, true, true).unwrap());
         let revision = write(&store).await;
         assert!(step(&mut writer, false, true).unwrap());
+
         let [first] = &folder::list(&dir).unwrap()[..] else {
             panic!("a backup without a quorum")
         };
+
         assert_eq!(end(first), revision);
 
         // The next backup waits while it lists the directory.

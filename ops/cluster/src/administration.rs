@@ -50,6 +50,7 @@ impl AdminAccess {
         let identity = RenewableCertificate::of(&admin).step(WHAT)?;
         let tls = roots.client(&identity).step(WHAT)?;
         let certificate = watch::Sender::new(admin.certificate);
+
         Ok(Self {
             servers: ServerPool::new(servers, tls.clone()),
             tls,
@@ -65,14 +66,17 @@ impl AdminAccess {
     /// The keys cannot be read, for example while the server replaces them. The present ones stay in use.
     pub fn reload(&self, dir: &Path) -> Result<(), Failure> {
         let (admin, authorities) = keys(dir)?;
+
         if *self.certificate.borrow() != admin.certificate {
             self.identity
                 .replace(&admin)
                 .step("cannot use the keys of the administrator")?;
+
             self.roots.replace(&authorities);
             self.certificate.send_replace(admin.certificate);
             self.servers.reconnect();
         }
+
         Ok(())
     }
 
@@ -89,6 +93,7 @@ impl AdminAccess {
     /// Gives up a server that does not answer, for as long as this is polled.
     pub async fn check(&self) {
         let mut certificate = self.certificate.subscribe();
+
         loop {
             // The check keeps a connection of its own.
             tokio::select! {
@@ -101,6 +106,7 @@ impl AdminAccess {
     /// A probe for one server, `HOST:PORT`.
     pub fn probe(&self, address: String) -> ServerProbe {
         let servers = ServerPool::new(vec![address.clone()], self.tls.clone());
+
         ServerProbe {
             servers,
             address,
@@ -113,14 +119,18 @@ impl AdminAccess {
 /// The certificate of the administrator and the authority, from the data directory of a server.
 fn keys(dir: &Path) -> Result<(IssuedCertificate, Vec<CertificateDer<'static>>), Failure> {
     let read = |name: &str| read_key(dir, name);
+
     let admin = IssuedCertificate::from_pem(&read("pki/admin.crt")?, &read("pki/admin.key")?)
         .ok_or("the certificate in pki/admin.crt is not valid PEM")
         .step("cannot use the keys of the administrator")?;
+
     let authorities = certificates(&String::from_utf8_lossy(&read("pki/ca.crt")?));
+
     authorities
         .first()
         .ok_or("pki/ca.crt contains no certificate")
         .step("cannot use the cluster CA")?;
+
     Ok((admin, authorities))
 }
 
@@ -142,18 +152,22 @@ impl ServerProbe {
         if self.certificate.borrow_and_update().has_changed() {
             self.connection = None;
         }
+
         self.servers.probe(&self.address, &mut self.connection).await
     }
 
     /// Waits for `most`, or until the server closes the connection, which means that it stops.
     pub async fn pause(&self, most: Duration) {
         let end = tokio::time::Instant::now() + most;
+
         let is_open = || {
             self.connection
                 .as_ref()
                 .is_some_and(|(_, connection)| !connection.is_closed())
         };
+
         let was_open = is_open();
+
         while tokio::time::Instant::now() < end && is_open() == was_open {
             tokio::time::sleep(LOOK_EVERY).await;
         }

@@ -55,6 +55,7 @@ impl EndpointAdvertiser {
     /// `own` is the address of this server's API, and `moved_from` the address before its last change.
     pub fn new(store: &Store, own: SocketAddr, moved_from: Option<SocketAddr>, names: ServerNames) -> Self {
         let moved = moved_from.map(|from| (from, own));
+
         Self {
             store: store.clone(),
             own: own.ip(),
@@ -68,17 +69,22 @@ impl EndpointAdvertiser {
     /// Returns the endpoints' addresses: the hosts of the members that serve the API.
     pub fn addresses(&self) -> AdvertisedAddresses {
         let advertising = self.clone();
+
         Arc::new(move || {
             let silent = advertising.silent();
             let members = advertising.store.members().into_iter();
+
             let members = members
                 .filter(|member| member.is_voter && !member.is_witness && !silent.contains(&member.id));
+
             let mut hosts: Vec<IpAddr> = members
                 .filter_map(|member| Some(member.address.parse::<SocketAddr>().ok()?.ip()))
                 .collect();
+
             if hosts.is_empty() {
                 hosts.push(advertising.own);
             }
+
             // The API refuses loopback addresses in endpoints.
             hosts.retain(|host| !host.is_loopback() && !host.is_unspecified());
             hosts.sort_unstable();
@@ -99,6 +105,7 @@ impl EndpointAdvertiser {
         let stop = stop.clone();
         let user = access::UserInfo::authenticated(access::users::APISERVER, &[access::groups::MASTERS]);
         let client = client::local(&api, user, "kontiki", None);
+
         if let Some((from, to)) = self.moved {
             tasks.spawn(
                 stop.clone()
@@ -106,19 +113,26 @@ impl EndpointAdvertiser {
                     .map(drop),
             );
         }
+
         let client = controller_runtime::Client::new(client);
+
         if let Some(pem) = self.authority_pem.clone() {
             let client = client.clone();
+
             let publishing = retrying("authority", move || {
                 authority::publish(client.clone(), pem.clone())
             });
+
             tasks.spawn(stop.clone().run_until_cancelled_owned(publishing).map(drop));
         }
+
         let store = self.store.clone();
         let names = self.names.clone();
+
         let publishing = retrying("server-names", move || {
             servers::publish(client.clone(), store.clone(), names.clone(), host.clone())
         });
+
         tasks.spawn(stop.clone().run_until_cancelled_owned(publishing).map(drop));
         let following = retrying("server-endpoints", move || self.clone().follow(api.clone()));
         tasks.spawn(stop.run_until_cancelled_owned(following).map(drop));
@@ -129,18 +143,21 @@ impl EndpointAdvertiser {
         let mut leadership = self.store.leadership();
         let mut leads_since = None;
         let mut seen = None;
+
         loop {
             tokio::select! {
                 _ = membership.changed() => {}
                 _ = leadership.changed() => {}
                 () = tokio::time::sleep(self.until_next_check()) => {}
             }
+
             let Some(_) = self.store.term() else {
                 leads_since = None;
                 seen = None;
                 self.silent().clear();
                 continue;
             };
+
             let since = *leads_since.get_or_insert_with(Instant::now);
             let mut silent = silent_members(&self.store.answered(), since.elapsed());
             let servers = self.store.servers();
@@ -153,6 +170,7 @@ impl EndpointAdvertiser {
 
     fn until_next_check(&self) -> Duration {
         let is_alone = self.store.members().len() < 2;
+
         if is_alone {
             until_renewal(Timestamp::now(), CHECK_INTERVAL_ALONE)
         } else {
@@ -168,6 +186,7 @@ impl EndpointAdvertiser {
 /// The members that have been silent for too long, as seen by a leader that has led for the duration `led`.
 fn silent_members(answered: &[(MemberId, Option<Duration>)], led: Duration) -> BTreeSet<MemberId> {
     let is_silent = |since: Option<Duration>| since.unwrap_or(led).min(led) >= SILENCE_MAX;
+
     answered
         .iter()
         .filter(|(_, since)| is_silent(*since))
@@ -192,6 +211,7 @@ mod tests {
     #[test]
     fn a_member_is_left_out_after_fifteen_silent_seconds() {
         let seconds = Duration::from_secs;
+
         for (since, led, is_gone) in [
             (Some(0), 100, false),
             (Some(14), 100, false),
@@ -202,6 +222,7 @@ mod tests {
             (Some(20), 3, false),
         ] {
             let answered = [(MemberId(2), since.map(seconds))];
+
             assert_eq!(
                 silent_members(&answered, seconds(led)).contains(&MemberId(2)),
                 is_gone,

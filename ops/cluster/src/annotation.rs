@@ -16,12 +16,14 @@ pub async fn keep(client: kube::Client, name: &str, key: &str, value: &str) {
     let source = WatchSource::all(&ResourceType::of::<Node>()).fields(&format!("metadata.name={name}"));
     let mut nodes = TypedWatcher::<Node>::new(client.clone(), source);
     let differs = |node: &Node| value_of(node, key) != Some(value);
+
     loop {
         let is_due = match nodes.next().await {
             WatcherEvent::Listed(nodes) => nodes.iter().any(differs),
             WatcherEvent::Applied(node) => differs(&node),
             WatcherEvent::Deleted(_) => false,
         };
+
         if is_due {
             write(&client, name, key, Some(value)).await;
             tokio::time::sleep(PAUSE).await;
@@ -32,6 +34,7 @@ pub async fn keep(client: kube::Client, name: &str, key: &str, value: &str) {
 /// Removes an annotation. It writes nothing if the Node has none.
 pub async fn remove(client: kube::Client, name: &str, key: &str) {
     let client = controller_runtime::Client::new(client);
+
     loop {
         match client.get::<Node>(&ResourceType::of::<Node>(), "", name).await {
             Ok(node) if value_of(&node, key).is_some() => return write(&client, name, key, None).await,
@@ -48,6 +51,7 @@ fn value_of<'a>(node: &'a Node, key: &str) -> Option<&'a str> {
 async fn write(client: &controller_runtime::Client, name: &str, key: &str, value: Option<&str>) {
     let resource = ResourceType::of::<Node>();
     let patch = json!({"metadata": {"annotations": {key: value}}});
+
     while let Err(error) = client
         .patch(&resource, ("", name, ""), PatchKind::Merge, &patch)
         .await

@@ -46,6 +46,7 @@ pub struct ListedCertificate {
 /// There are none, or they cannot be read.
 pub fn list(data_dir: &Path, now: Timestamp) -> Result<Vec<ListedCertificate>, Failure> {
     let found = read(&folders(data_dir), now)?;
+
     if found.is_empty() {
         return Err(Failure::new(
             FailureCode::NotFound,
@@ -53,6 +54,7 @@ pub fn list(data_dir: &Path, now: Timestamp) -> Result<Vec<ListedCertificate>, F
         )
         .fix("run the command on a host with `kontiki server`, `agent` or `witness`, or set --data-dir"));
     }
+
     Ok(found)
 }
 
@@ -67,14 +69,17 @@ pub fn of_server(dir: &Path, now: Timestamp) -> Result<Vec<ListedCertificate>, F
 /// The next to expire come first.
 fn read(folders: &[(PathBuf, RenewalTime)], now: Timestamp) -> Result<Vec<ListedCertificate>, Failure> {
     let mut found = Vec::new();
+
     for (dir, renewal) in folders {
         for file in files(dir)? {
             let pem = std::fs::read(&file).step(&format!("cannot read {}", file.display()))?;
+
             found.extend(
                 CertificateSummary::from_pem(&pem).map(|described| listed(described, file, *renewal, now)),
             );
         }
     }
+
     found.sort_by(|one, other| (one.expires, &one.identity).cmp(&(other.expires, &other.identity)));
     Ok(found)
 }
@@ -85,23 +90,30 @@ fn read(folders: &[(PathBuf, RenewalTime)], now: Timestamp) -> Result<Vec<Listed
 /// There are no certificates, or the process does not renew them.
 pub fn rotate(data_dir: &Path) -> Result<(), Failure> {
     let asked = Timestamp::now();
+
     let leaves = || -> Result<Vec<PathBuf>, Failure> {
         let all = list(data_dir, asked)?.into_iter();
+
         Ok(all
             .filter(|listed| listed.next_renewal.is_some())
             .map(|listed| listed.file)
             .collect())
     };
+
     for file in leaves()? {
         let marker = file.with_file_name(ROTATE);
         std::fs::write(&marker, "").step(&format!("cannot write {}", marker.display()))?;
     }
+
     let began = Instant::now();
+
     loop {
         let is_old = |file: &PathBuf| file.parent().is_some_and(|dir| is_rotated(dir, file));
+
         let Some(old) = leaves()?.into_iter().find(is_old) else {
             return Ok(());
         };
+
         if began.elapsed() > ROTATED_MAX {
             return Err(Failure::new(
                 FailureCode::TimedOut,
@@ -110,6 +122,7 @@ pub fn rotate(data_dir: &Path) -> Result<(), Failure> {
             .why("the server or worker node that uses it does not run, or cannot renew it")
             .fix("see its log: journalctl -u kontiki; the certificates are renewed when it runs again"));
         }
+
         std::thread::sleep(POLL_PAUSE);
     }
 }
@@ -140,7 +153,9 @@ fn files(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
         }
         entries => entries.step(&format!("cannot read {}", dir.display()))?,
     };
+
     let paths = entries.flatten().map(|entry| entry.path());
+
     Ok(paths
         .filter(|path| path.extension().is_some_and(|end| end == "crt" || end == "pem"))
         .collect())
@@ -153,18 +168,21 @@ fn listed(
     now: Timestamp,
 ) -> ListedCertificate {
     let next_renewal = described.purpose.map(|_| renewal(&described));
+
     let state = match next_renewal {
         _ if described.until <= now => "expired",
         Some(renewal) if renewal <= now => "due",
         None if described.until - AUTHORITY_WARNING <= now => "expiring",
         _ => "ok",
     };
+
     let usage = match described.purpose {
         None => "ca",
         Some(CertificateUsage::Server) => "server",
         Some(CertificateUsage::Client) => "client",
         Some(CertificateUsage::Peer) => "peer",
     };
+
     ListedCertificate {
         identity: described.name,
         usage,
@@ -183,6 +201,7 @@ mod tests {
     fn the_state_follows_the_time() {
         let from = Timestamp::UNIX_EPOCH;
         let day = SignedDuration::from_hours(24);
+
         let state = |purpose, days: i32| {
             let described = CertificateSummary {
                 name: "a".into(),
@@ -190,6 +209,7 @@ mod tests {
                 from,
                 until: from + day * 365,
             };
+
             listed(
                 described,
                 "a.crt".into(),
@@ -198,11 +218,14 @@ mod tests {
             )
             .state
         };
+
         let client = Some(CertificateUsage::Client);
+
         assert_eq!(
             [0, 274, 276, 366].map(|days| state(client, days)),
             ["ok", "ok", "due", "expired"]
         );
+
         assert_eq!([0, 366].map(|days| state(None, days)), ["expiring", "expired"]);
     }
 }

@@ -21,6 +21,7 @@ pub fn local(api: &ApiServer, identity: UserInfo, user_agent: &str, term: Option
         inner: api.local(identity, user_agent),
         fence: term.map(Fence),
     };
+
     Client::new(service, "default")
 }
 
@@ -42,6 +43,7 @@ impl tower::Service<http::Request<kube::client::Body>> for FencedService {
         if let Some(fence) = self.fence {
             request.extensions_mut().insert(fence);
         }
+
         self.inner.call(request)
     }
 }

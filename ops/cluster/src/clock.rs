@@ -53,9 +53,11 @@ fn refused(server: &str, ahead: SignedDuration) -> Failure {
 /// The clock is implausible.
 pub(crate) fn refuse_if_implausible() -> Result<(), Failure> {
     let now = Timestamp::now();
+
     if is_plausible(now) {
         return Ok(());
     }
+
     Err(Failure::new(
         FailureCode::Unfit,
         format!("the clock of this host shows {now:.0}, which cannot be right"),
@@ -67,6 +69,7 @@ pub(crate) fn refuse_if_implausible() -> Result<(), Failure> {
 /// A server with data starts with any clock, because the time may come from a pod of its cluster.
 pub(crate) fn warn_if_implausible() {
     let now = Timestamp::now();
+
     if !is_plausible(now) {
         tracing::warn!(%now, fix = SYNCHRONIZE, "the clock of this host cannot be right, certificates and tokens may be refused");
     }
@@ -79,11 +82,13 @@ pub const SYNCHRONIZE: &str =
 /// Says how much a clock is ahead of or behind that of a server.
 pub fn difference(ahead: SignedDuration, server: &str) -> String {
     let direction = if ahead.is_negative() { "behind" } else { "ahead of" };
+
     let unit = if ahead.abs() > MINUTES_FROM {
         Unit::Minute
     } else {
         Unit::Second
     };
+
     let amount = ahead.abs().round(unit).unwrap_or(ahead.abs());
     format!("is {amount:#} {direction} the clock of {server}")
 }
@@ -106,6 +111,7 @@ pub async fn ahead_of(server: &str) -> Result<SignedDuration, Failure> {
 fn certain(asked: Timestamp, date: Timestamp, answered: Timestamp) -> SignedDuration {
     let ahead = asked.duration_since(date) - SignedDuration::from_secs(1);
     let behind = date.duration_since(answered);
+
     match () {
         () if ahead.is_positive() => ahead,
         () if behind.is_positive() => -behind,
@@ -116,20 +122,26 @@ fn certain(asked: Timestamp, date: Timestamp, answered: Timestamp) -> SignedDura
 async fn date(server: &str) -> Result<Timestamp, BoxError> {
     let tcp = dialer::connect(server).await?;
     let name = ServerName::try_from(SERVER_NAME)?;
+
     // The validity of a certificate depends on the clock that is in question. The request contains no secret.
     let tls = TlsConnector::from(Arc::new(unverified(None)?))
         .connect(name, tcp)
         .await?;
+
     let (mut sender, connection) = http1::handshake(TokioIo::new(tls)).await?;
     tokio::spawn(connection);
+
     let request = Request::get("/readyz")
         .header(header::HOST, SERVER_NAME)
         .body(Empty::<Bytes>::new())?;
+
     let answer = sender.send_request(request).await?;
+
     let date = answer
         .headers()
         .get(header::DATE)
         .and_then(|date| date.to_str().ok());
+
     let date = date.ok_or("the answer has no date")?;
     let date = jiff::civil::DateTime::strptime("%a, %d %b %Y %H:%M:%S GMT", date)?;
     Ok(date.to_zoned(jiff::tz::TimeZone::UTC)?.timestamp())
@@ -142,6 +154,7 @@ mod tests {
     #[test]
     fn missing_fractions_are_no_difference() {
         let at = |milliseconds| Timestamp::from_millisecond(milliseconds).expect("a time");
+
         for (asked, date, answered, expected) in [
             (10_000, 10_000, 10_010, 0),
             (10_990, 10_000, 11_000, 0),
@@ -157,6 +170,7 @@ mod tests {
     #[test]
     fn a_refusal_names_the_difference() {
         let text = refused("10.0.0.11:6443", SignedDuration::from_secs(-3600)).to_string();
+
         assert!(
             text.contains("is 1h behind the clock of 10.0.0.11:6443"),
             "{text}"

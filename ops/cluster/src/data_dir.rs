@@ -32,13 +32,17 @@ pub fn check(dir: &Path) -> Result<(), Failure> {
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
         access(dir, AccessFlags::R_OK | AccessFlags::W_OK | AccessFlags::X_OK)?;
         raft_store::check_unused(dir)?;
+
         // A server that has data starts on a full disk: it has a reserve, and its objects can be deleted.
         let is_new = !dir.join("raft").exists();
+
         if is_new && MountedFileSystem::free_bytes(dir)? < FREE_BYTES_MIN {
             return Err(ErrorKind::StorageFull.into());
         }
+
         Ok(())
     };
+
     usable().map_err(|error| explained(dir, "cannot use the data directory", &error))
 }
 
@@ -64,12 +68,15 @@ pub fn unopened(dir: &Path, error: &OpenError) -> Failure {
 /// own.
 pub fn explained(dir: &Path, what: &str, error: &(dyn Error + 'static)) -> Failure {
     let mut causes = vec![error];
+
     while let Some(cause) = causes.last().copied().and_then(Error::source) {
         causes.push(cause);
     }
+
     let known = causes
         .iter()
         .find_map(|cause| known(dir, cause.downcast_ref::<io::Error>()?));
+
     known.unwrap_or_else(|| {
         let texts: Vec<String> = causes.iter().map(ToString::to_string).collect();
         Failure::new(FailureCode::Other, what).why(texts.join(": "))
@@ -83,6 +90,7 @@ const VERSION: &str = "version";
 pub fn note_version(dir: &Path) {
     let path = dir.join(VERSION);
     let text = concat!(env!("CARGO_PKG_VERSION"), "\n");
+
     if std::fs::read_to_string(&path).ok().as_deref() != Some(text)
         && let Err(error) = std::fs::write(&path, text)
     {
@@ -94,8 +102,10 @@ pub fn note_version(dir: &Path) {
 fn known(dir: &Path, error: &io::Error) -> Option<Failure> {
     let path = dir.display();
     let volume = || MountedFileSystem::of(dir);
+
     // Our own errors have a kind, but no number.
     let is_ours = error.raw_os_error().is_none();
+
     Some(match error.kind() {
         ErrorKind::StorageFull => no_space(dir),
         ErrorKind::QuotaExceeded => Failure::new(
@@ -129,9 +139,11 @@ fn known(dir: &Path, error: &io::Error) -> Option<Failure> {
             .fix("stop that process, or choose another directory with --data-dir"),
         ErrorKind::Unsupported if is_ours => {
             let noted = std::fs::read_to_string(dir.join(VERSION));
+
             let version = noted.map_or("the version that this server ran before".to_owned(), |text| {
                 format!("kontiki {}", text.trim())
             });
+
             Failure::new(
                 FailureCode::Other,
                 format!("the data in {path} needs a newer version of kontiki"),
@@ -155,6 +167,7 @@ fn known(dir: &Path, error: &io::Error) -> Option<Failure> {
 /// Causes for which the standard library has no kind.
 fn by_number(dir: &Path, error: &io::Error) -> Option<Failure> {
     use nix::errno::Errno;
+
     match Errno::from_raw(error.raw_os_error()?) {
         Errno::EIO => Some(
             Failure::new(FailureCode::Other, format!("input/output error on {}", MountedFileSystem::of(dir)))
@@ -173,6 +186,7 @@ fn by_number(dir: &Path, error: &io::Error) -> Option<Failure> {
 fn no_space(dir: &Path) -> Failure {
     let volume = MountedFileSystem::of(dir);
     let mount = volume.mount.display();
+
     Failure::new(FailureCode::Other, format!("no space left on {volume}")).why(need(dir)).fix(format!(
         "delete files that are not needed; this lists the largest directories: du -xhd2 {mount} | sort -h | tail"
     ))
@@ -181,8 +195,10 @@ fn no_space(dir: &Path) -> Failure {
 fn need(dir: &Path) -> String {
     let free = MountedFileSystem::free_bytes(dir.ancestors().find(|dir| dir.exists()).unwrap_or(dir))
         .unwrap_or_default();
+
     let needed = FREE_BYTES_MIN / MEBIBYTE;
     let free = free / MEBIBYTE;
+
     format!(
         "{} needs at least {needed} MiB of free space, and there are {free} MiB",
         dir.display()
@@ -207,6 +223,7 @@ mod tests {
         let os = |number| io::Error::from_raw_os_error(number);
         let ours = |kind: ErrorKind| io::Error::new(kind, "our text");
         let dir = std::env::temp_dir();
+
         for (error, code, what) in [
             (os(28), 1, "no space left on "),
             (os(122), 1, "the disk quota on "),
@@ -233,10 +250,12 @@ mod tests {
     fn a_file_is_no_data_directory() {
         let path = std::env::temp_dir().join(format!("kontiki-data-dir-{}", std::process::id()));
         std::fs::write(&path, "").expect("a writable folder");
+
         for dir in [path.clone(), path.join("below")] {
             let refused = check(&dir).expect_err("it is a file").to_string();
             assert!(refused.contains("is not a directory"), "{refused}");
         }
+
         std::fs::remove_file(&path).expect("our own file");
         check(&path).expect("it is created");
         std::fs::remove_dir(&path).expect("our own folder");

@@ -30,19 +30,23 @@ impl FreeSpaceTrend {
         if std::mem::replace(&mut self.device, device) != device {
             self.free.clear();
         }
+
         let trend = |index: usize| {
             let past = self
                 .free
                 .iter()
                 .rev()
                 .map(|(time, free)| (now.duration_since(*time).as_secs(), free[index]));
+
             full_in(
                 &std::iter::once((0, present[index]))
                     .chain(past)
                     .collect::<Vec<_>>(),
             )
         };
+
         let seconds = [trend(0), trend(1)].into_iter().flatten().min();
+
         // The timer of the samples is not exact.
         if self
             .free
@@ -51,9 +55,11 @@ impl FreeSpaceTrend {
         {
             self.free.push_back((now, present));
         }
+
         if self.free.len() > SAMPLES_MAX {
             self.free.pop_front();
         }
+
         seconds
     }
 }
@@ -75,19 +81,24 @@ fn is_below(free: u64, total: u64, percent: u64) -> bool {
 /// The seconds until nothing is left at the slowest rate of the last periods. `samples` has ages and amounts, newest first.
 fn full_in(samples: &[(u64, u64)]) -> Option<u64> {
     let (_, present) = *samples.first()?;
+
     let within = |&(period, horizon): &(u64, u64)| {
         let mut later = samples[0];
         let mut seconds = 0;
+
         for _ in 0..PERIODS {
             let earlier = *samples
                 .iter()
                 .find(|(age, _)| *age >= later.0 + period * 9 / 10)?;
+
             let lost = earlier.1.checked_sub(later.1)?;
             seconds = seconds.max(present.saturating_mul(earlier.0 - later.0).checked_div(lost)?);
             later = earlier;
         }
+
         (seconds <= horizon).then_some(seconds)
     };
+
     TRENDS.iter().filter_map(within).min()
 }
 
@@ -100,9 +111,11 @@ mod tests {
         let mut trend = FreeSpaceTrend::default();
         let began = Instant::now();
         let mut last = None;
+
         for second in (0..=seconds).step_by(5) {
             last = trend.extend(0, [free(second), 0], began + Duration::from_secs(second));
         }
+
         assert!(trend.free.len() <= SAMPLES_MAX);
         last
     }
@@ -110,27 +123,33 @@ mod tests {
     #[test]
     fn only_a_steady_decline_is_a_trend() {
         assert_eq!(trend(40, |second| 1000 - 10 * second), Some(60));
+
         assert_eq!(
             trend(30, |second| 1000 - 10 * second),
             None,
             "the server is young"
         );
+
         assert_eq!(trend(720, |second| 7920 - second), Some(2 * 3600));
         assert_eq!(trend(7200, |second| 79_200 - second), Some(20 * 3600));
+
         assert_eq!(
             trend(7200, |second| 200_000 - second),
             None,
             "more than a day is left"
         );
+
         for burst in (0..7200).step_by(45) {
             let free = |second: u64| 10_000_000 - second - 600_000 * second.saturating_sub(burst).min(15);
             assert_eq!(trend(7200, free), None, "one burst at {burst}");
         }
+
         assert_eq!(
             trend(725, |second| if second > 720 { 7920 } else { 7920 - second }),
             None,
             "files were deleted"
         );
+
         assert_eq!(
             trend(7200, |second| 1000 - second % 300),
             None,

@@ -39,12 +39,14 @@ impl FlagSettings {
             Failure::new(FailureCode::Usage, "cannot use --admission-control-config-file")
                 .why(with_causes(&error))
         };
+
         let file = self
             .admission
             .as_deref()
             .map(apiserver::read_admission)
             .transpose()
             .map_err(failed)?;
+
         let file = file.unwrap_or_default();
         let credentials = WebhookCredentials::read(&file).map_err(failed)?;
         Ok((file, credentials))
@@ -63,6 +65,7 @@ impl FlagSettings {
         let is_founded = store.revision().0 == 0 && store.term().is_some() && store.members().len() == 1;
         let mut given = self.values.clone();
         given.extend(self.admission()?.0.settings);
+
         // No server of an earlier version belongs to a new cluster, and none may join it and ignore its settings.
         if is_founded {
             store
@@ -70,12 +73,16 @@ impl FlagSettings {
                 .await
                 .step("cannot raise the feature level of the new cluster")?;
         }
+
         bootstrap.await?;
         let path = dir.map(|dir| dir.join(FILE));
+
         let before = path
             .as_ref()
             .and_then(|path| serde_json::from_slice(&std::fs::read(path).ok()?).ok());
+
         let before: SettingValues = before.unwrap_or_default();
+
         match change(api, &given, &before).await {
             Ok(()) if given == before => Ok(()),
             Ok(()) => path.map_or(Ok(()), |path| {
@@ -87,6 +94,7 @@ impl FlagSettings {
                     why,
                     "the cluster refuses the settings in the flags of this server, they have no effect"
                 );
+
                 Ok(())
             }
             Err(why) => Err(Failure::new(
@@ -103,9 +111,11 @@ async fn change(api: &ApiServer, given: &SettingValues, before: &SettingValues) 
     if given.is_empty() {
         return Ok(());
     }
+
     loop {
         if let Some(stored) = api.stored_settings().await {
             let (changes, outdated) = plan(given, before, &stored);
+
             if changes.is_empty() || api.change_settings(&json!(changes)).await? {
                 for (setting, value) in changes {
                     tracing::info!(
@@ -114,9 +124,11 @@ async fn change(api: &ApiServer, given: &SettingValues, before: &SettingValues) 
                         "changed a setting of the cluster to the flag of this server"
                     );
                 }
+
                 for (setting, flag) in outdated {
                     let cluster = stored[&setting].as_str();
                     let fix = "correct the flag, or run `kontiki config set`";
+
                     tracing::warn!(
                         setting,
                         flag,
@@ -125,9 +137,11 @@ async fn change(api: &ApiServer, given: &SettingValues, before: &SettingValues) 
                         "a flag differs from the cluster's setting, which applies"
                     );
                 }
+
                 return Ok(());
             }
         }
+
         tracing::warn!("failed to apply the settings in the flags of this server, retrying");
         tokio::time::sleep(RETRY).await;
     }
@@ -139,6 +153,7 @@ fn plan(given: &SettingValues, before: &SettingValues, stored: &Value) -> (Setti
         .clone()
         .into_iter()
         .filter(|(name, value)| stored[name] != **value);
+
     different.partition(|(name, value)| {
         stored[name].is_null() || before.get(name).is_some_and(|before| before != value)
     })
@@ -153,6 +168,7 @@ mod tests {
         let values = |value: Option<&str>| {
             SettingValues::from_iter(value.map(|value| ("s".to_owned(), value.to_owned())))
         };
+
         for (before, stored, expected) in [
             (None, None, (1, 0)),
             (Some("new"), None, (1, 0)),

@@ -67,10 +67,13 @@ impl CheckedDataDir {
             last: read_identity(dir),
             is_new: false,
         };
+
         let is_filled =
             |name| std::fs::read_dir(dir.join(name)).is_ok_and(|mut files| files.next().is_some());
+
         let has_store = ["raft", "raft.old", "snapshots"].into_iter().any(is_filled);
         let has_run = inventory.has(IDENTITY) || inventory.has(MEMBER);
+
         if has_run || (has_store && !inventory.has(FOUNDING)) {
             inventory.check(start, joins)?;
             clock::warn_if_implausible();
@@ -79,6 +82,7 @@ impl CheckedDataDir {
             inventory.begin(start, joins)?;
             inventory.is_new = true;
         }
+
         Ok(inventory)
     }
 
@@ -86,6 +90,7 @@ impl CheckedDataDir {
     fn begin(&self, start: &ServerStart<'_>, joins: bool) -> Result<(), Failure> {
         for needed in [RequiredFiles::Authority, RequiredFiles::PeerAuthority] {
             let is_begun = needed.files().iter().any(|name| self.has(name));
+
             match needed.flaw(&self.dir)?.filter(|_| is_begun) {
                 // An interrupted first start has written the key, and no certificate was issued with it.
                 Some(_) if (joins || self.has(FOUNDING)) && !self.has(needed.files()[0]) => {
@@ -96,6 +101,7 @@ impl CheckedDataDir {
                 None => {}
             }
         }
+
         Ok(())
     }
 
@@ -110,6 +116,7 @@ impl CheckedDataDir {
 
     fn check(&self, start: &ServerStart<'_>, joins: bool) -> Result<(), Failure> {
         let mut given_up = Vec::new();
+
         for needed in self.needed() {
             match needed.flaw(&self.dir)? {
                 Some(flaw) if flaw.is_given_up() => given_up.push(flaw),
@@ -119,31 +126,40 @@ impl CheckedDataDir {
                 Some(_) | None => {}
             }
         }
+
         raft_store::inspect(&self.dir).map_err(|damage| self.damaged_store(&damage))?;
+
         let repairs = [
             (cluster::FILE, self.repaired_settings()?),
             (MEMBER, self.repaired_member(joins)?),
         ];
+
         raft_store::make_room_to_start(&self.dir);
+
         for (name, text) in repairs.into_iter().filter_map(|(name, text)| Some((name, text?))) {
             self.write(name, &text)?;
             tracing::warn!(file = %self.dir.join(name).display(), "repaired a missing or damaged file");
         }
+
         given_up.iter().try_for_each(|flaw| flaw.give_up(&self.dir))?;
+
         self.needed()
             .into_iter()
             .for_each(|needed| needed.unmark(&self.dir));
+
         Ok(())
     }
 
     /// `kontiki dev` has no files for other servers, and a restored directory gets them at its first start.
     fn needed(&self) -> Vec<RequiredFiles> {
         let is_member = self.has(MEMBER) || self.member().is_some();
+
         let mut needed = vec![
             RequiredFiles::Authority,
             RequiredFiles::TokenKey,
             RequiredFiles::EncryptionKey,
         ];
+
         needed.extend(is_member.then_some(RequiredFiles::PeerAuthority));
         needed.extend((is_member || self.has(joining::TOKEN_FILE)).then_some(RequiredFiles::JoinToken));
         needed
@@ -162,6 +178,7 @@ impl CheckedDataDir {
     fn damaged_store(&self, damage: &DamagedStoreFile) -> Failure {
         let history = self.dir.join("history");
         let dir = self.dir.display();
+
         let otherwise = match damage.path.starts_with(&history) {
             true => format!(
                 "or discard the earlier versions of objects that this server has: rm -r {}",
@@ -176,12 +193,15 @@ impl CheckedDataDir {
                     .map_or("ID".to_owned(), |id| id.to_string()),
             ),
         };
+
         let is_missing = !damage.path.is_file();
+
         let what = if damage.path.is_dir() {
             damage.path.join("*.snapshot")
         } else {
             damage.path.clone()
         };
+
         unusable(&what, is_missing).why(&damage.why).fix(format!(
             "put it back as it was when this server stopped; an older copy is not safe\n{otherwise}"
         ))
@@ -190,6 +210,7 @@ impl CheckedDataDir {
     /// The new content of the file with the settings, if it needs one.
     fn repaired_settings(&self) -> Result<Option<String>, Failure> {
         let found = ClusterSettings::read(&self.dir);
+
         match &self.last {
             Some(last) if found.is_err() || !self.has(cluster::FILE) => Ok(Some(last.cluster.text())),
             _ => found.map(|_| None),
@@ -200,6 +221,7 @@ impl CheckedDataDir {
     /// vote as another one.
     fn repaired_member(&self, joins: bool) -> Result<Option<String>, Failure> {
         let path = self.dir.join(MEMBER);
+
         match (read_member(&self.dir), self.member()) {
             (Some(found), Some(known)) if found != known => Err(unusable(&path, false)
                 .why(format!(
@@ -218,7 +240,9 @@ impl CheckedDataDir {
         let members = StoppedMember::open(&self.dir)
             .map(|data| data.members())
             .unwrap_or_default();
+
         let path = self.dir.join(MEMBER);
+
         match &members[..] {
             [] => Ok(None),
             // The log of a server that joins begins with the founder alone.
@@ -227,6 +251,7 @@ impl CheckedDataDir {
                 let choices = all
                     .iter()
                     .map(|one| format!("\nif it was {}: echo {} >{}", one.address, one.id, path.display()));
+
                 Err(unusable(&path, !path.exists())
                     .why("it says which server of the cluster this one is")
                     .fix(format!(
@@ -249,10 +274,13 @@ impl CheckedDataDir {
             let text = object["data"][cluster::FILE].as_str()?;
             (serde_json::from_str::<ClusterSettings>(text).ok()? != *used).then(|| text.to_owned())
         };
+
         let path = self.dir.join(cluster::FILE);
+
         let Some(text) = (!path.exists()).then(stored).flatten() else {
             return Ok(());
         };
+
         Err(unusable(&path, true)
             .why("the cluster has other settings than the defaults")
             .fix(format!("echo '{text}' >{}", path.display())))
@@ -261,6 +289,7 @@ impl CheckedDataDir {
     /// The address that the server had before its last change of address, which may be that of this start.
     pub fn moved_from(&self, address: SocketAddr) -> Option<SocketAddr> {
         let last = self.last.as_ref()?;
+
         if last.address == address {
             last.moved_from
         } else {
@@ -282,7 +311,9 @@ impl CheckedDataDir {
             address: start.advertise,
             moved_from: self.moved_from(start.advertise),
         };
+
         let text = serde_json::to_string_pretty(&identity).expect("texts and numbers") + "\n";
+
         if self.last.as_ref() != Some(&identity)
             && let Err(failure) = self.write(IDENTITY, &text)
         {
@@ -291,8 +322,10 @@ impl CheckedDataDir {
                 "cannot record the identity of this server"
             );
         }
+
         let mark = self.dir.join(FOUNDING);
         let tokens = tokens.clone();
+
         if tokens.ready() {
             // It exists only at the first start.
             let _ = std::fs::remove_file(mark);
@@ -311,6 +344,7 @@ impl CheckedDataDir {
 
     fn write(&self, name: &str, text: &str) -> Result<(), Failure> {
         let path = self.dir.join(name);
+
         access::private_file::write(&path, text.as_bytes()).map_err(|error| {
             crate::data_dir::explained(&self.dir, &format!("cannot write {}", path.display()), &error)
         })
@@ -318,6 +352,7 @@ impl CheckedDataDir {
 
     fn remove(&self, name: &str) -> Result<(), Failure> {
         let path = self.dir.join(name);
+
         std::fs::remove_file(&path).map_err(|error| {
             Failure::new(FailureCode::Other, format!("cannot remove {}", path.display()))
                 .why(error)
@@ -332,8 +367,10 @@ pub fn last_node(dir: &Path) -> Option<String> {
     let certificate = std::fs::read(dir.join("pki/kubelet.crt"))
         .ok()
         .and_then(|pem| CertificateSummary::from_pem(&pem));
+
     let name =
         certificate.and_then(|certificate| Some(certificate.name.strip_prefix("system:node:")?.to_owned()));
+
     name.or_else(|| read_identity(dir)?.node)
 }
 

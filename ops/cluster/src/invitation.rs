@@ -69,6 +69,7 @@ impl Invitation {
     /// The invitation in a Secret and its Lease.
     pub(crate) fn of(secret: &Secret, lease: Option<&ObjectMetadata>) -> Option<Self> {
         let counted = lease.and_then(|lease| lease.annotations.get(USED)?.parse().ok());
+
         Some(Self {
             expires: text(secret, "expiration")
                 .map(|time| time.parse())
@@ -92,6 +93,7 @@ impl Invitation {
     /// The role is among them, so that a version without witnesses gives no keys for such a token.
     fn terms(&self) -> String {
         let role = if self.is_for_witness { WITNESS } else { "" };
+
         format!(
             "{role}{} {}",
             self.uses,
@@ -104,6 +106,7 @@ impl InvitationIssuer {
     /// The issuer of the server with this data directory.
     pub(crate) fn read(join: JoinToken, dir: &Path) -> std::io::Result<Self> {
         let peers = SigningLineages::peers(&dir.join("pki")).map_err(std::io::Error::other)?;
+
         Ok(Self {
             join,
             cluster: peers.all().take(1).map(|first| &*first.certificate).collect(),
@@ -120,22 +123,28 @@ impl InvitationIssuer {
             true => self.join.another_for_witness(),
             false => self.join.another_sealed(),
         };
+
         let mut data = json!({
             "uses": invitation.uses.to_string(), USED: "0", "description": invitation.description,
             "proof": self.join.vouch(&token, &invitation.terms()),
         });
+
         if invitation.is_for_witness {
             data["role"] = WITNESS.into();
         }
+
         if let Some(expires) = invitation.expires {
             data["expiration"] = json!(expires);
         }
+
         let metadata = json!({"name": name(&token), "namespace": NAMESPACE});
         let secret = json!({"apiVersion": "v1", "kind": "Secret", "type": TYPE, "metadata": metadata, "stringData": data});
+
         let created = client
             .create(&ResourceType::of::<Secret>(), (NAMESPACE, "", ""), &secret)
             .await?
             .metadata;
+
         self.count(client, &token, (0, None), (&created.uid, None))
             .await
             .map(|()| token)
@@ -162,24 +171,33 @@ impl InvitationIssuer {
                 }
                 found => found?,
             };
+
             let lease = lease(client, &name(token)).await?;
+
             let proves = |key, terms: &str| {
                 self.join
                     .has_vouched(token, terms, &text(&secret, key).unwrap_or_default())
             };
+
             let invitation =
                 Invitation::of(&secret, lease.as_ref()).filter(|found| proves("proof", &found.terms()));
+
             let Some(mut invitation) = invitation else {
                 return Ok(InvitationUse::Unknown);
             };
+
             let last = lease.as_ref().and_then(|lease| lease.annotations.get(CLAIMANT));
+
             let is_repeated = last
                 .zip(claimant)
                 .is_some_and(|(last, own)| repeats(last, own, Timestamp::now()));
+
             invitation.used = invitation.used.saturating_sub(usize::from(is_repeated));
+
             if !invitation.is_usable(Timestamp::now()) {
                 return Ok(InvitationUse::Ended("it has expired or is used up"));
             }
+
             // A token of an older version gets its Lease with its first use.
             if lease
                 .as_ref()
@@ -187,17 +205,21 @@ impl InvitationIssuer {
             {
                 let used = invitation.used + 1;
                 let uid = secret.metadata.uid.unwrap_or_default();
+
                 if !is_repeated {
                     self.count(client, token, (used, claimant), (&uid, lease.as_ref()))
                         .await?;
                 }
+
                 return Ok(InvitationUse::Counted {
                     used,
                     uses: invitation.uses,
                 });
             }
+
             tokio::time::sleep(READ_PAUSE).await;
         }
+
         Ok(InvitationUse::Ended(
             "its Secret or its Lease was changed or restored",
         ))
@@ -214,17 +236,22 @@ impl InvitationIssuer {
         let name = name(token);
         let owner = json!({"apiVersion": "v1", "kind": "Secret", "name": name, "uid": secret_uid});
         let mut metadata = json!({"annotations": {USED: used.to_string()}});
+
         if let Some(claimant) = claimant {
             metadata["annotations"][CLAIMANT] = format!("{claimant} {}", Timestamp::now().as_second()).into();
         }
+
         // Without its Lease, a token of an older version would be valid again.
         if token.is_sealed() {
             metadata["ownerReferences"] = json!([owner]);
         }
+
         let lease = write_lease(client, (&name, lease), metadata).await?;
         let seal = self.join.vouch(token, &self.sealed(&lease));
+
         let patch: Value =
             json!({"data": {USED: STANDARD.encode(used.to_string()), "seal": STANDARD.encode(seal)}});
+
         client
             .patch(
                 &ResourceType::of::<Secret>(),
@@ -247,6 +274,7 @@ fn repeats(last: &str, claimant: &str, now: Timestamp) -> bool {
     let second = last
         .strip_prefix(claimant)
         .and_then(|rest| rest.strip_prefix(' ')?.parse::<i64>().ok());
+
     second.is_some_and(|second| now.as_second().saturating_sub(second) <= REPEAT_SECONDS)
 }
 

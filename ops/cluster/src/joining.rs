@@ -56,8 +56,10 @@ pub fn prepare(
 ) -> Result<Vec<Value>, Failure> {
     let token = JoinToken::load_or_create(&dir.join("join-token"), authority)
         .step("cannot prepare the join token")?;
+
     let token = AgentToken::of(&token);
     write_private(&dir.join(TOKEN_FILE), &format!("{token}\n"))?;
+
     Ok(objects(&token, &authority.certificate_pem(), cluster)
         .into_iter()
         .chain(following())
@@ -68,14 +70,17 @@ fn objects(token: &AgentToken, authority_pem: &str, cluster: &ClusterSettings) -
     let settings = serde_json::to_string(cluster).expect("texts");
     let rule = |group: &str, resource: &str, verbs: &[&str]| json!({"apiGroups": [group], "resources": [resource], "verbs": verbs});
     let certificates = "certificates.k8s.io";
+
     // A kubelet waits for its certificate with a list and a watch.
     let requests = rule(
         certificates,
         "certificatesigningrequests",
         &["create", "get", "list", "watch"],
     );
+
     let mut read_settings = rule("", "configmaps", &["get"]);
     read_settings["resourceNames"] = json!([CONFIG_MAP]);
+
     let bind = |name: &str, role: &str, group: &str| {
         json!({
             "apiVersion": format!("{RBAC}/v1"), "kind": "ClusterRoleBinding", "metadata": {"name": name},
@@ -83,6 +88,7 @@ fn objects(token: &AgentToken, authority_pem: &str, cluster: &ClusterSettings) -
             "subjects": [{"apiGroup": RBAC, "kind": "Group", "name": group}],
         })
     };
+
     vec![
         json!({
             "apiVersion": "v1", "kind": "ConfigMap",
@@ -132,9 +138,11 @@ fn following() -> [Value; 2] {
     let version = format!("{RBAC}/v1");
     let name = "kontiki:node-authorities";
     let metadata = json!({"name": name, "namespace": "kube-system"});
+
     let rule = json!({
         "apiGroups": [""], "resources": ["configmaps"], "resourceNames": [CONFIG_MAP], "verbs": ["get", "list", "watch"],
     });
+
     [
         json!({"apiVersion": version, "kind": "Role", "metadata": metadata, "rules": [rule]}),
         json!({
@@ -157,6 +165,7 @@ pub(crate) struct TokenLimits {
 /// The Secret of a bootstrap token that lets nodes join.
 pub(crate) fn token_secret(token: &str, description: &str, limits: TokenLimits) -> Value {
     let (id, secret) = token.split_once('.').unwrap_or_default();
+
     let mut fields = vec![
         ("token-id", id.to_owned()),
         ("token-secret", secret.to_owned()),
@@ -172,12 +181,15 @@ pub(crate) fn token_secret(token: &str, description: &str, limits: TokenLimits) 
         ),
         ("description", description.to_owned()),
     ];
+
     fields.extend(limits.expiration.map(|at| ("expiration", at)));
     fields.extend(limits.uses.map(|uses| (counted::USES, uses.to_string())));
+
     let data: json_tree::Map = fields
         .into_iter()
         .map(|(key, value)| (key.to_owned(), STANDARD.encode(value).into()))
         .collect();
+
     json!({
         "apiVersion": "v1", "kind": "Secret", "type": "bootstrap.kubernetes.io/token",
         "metadata": {"name": format!("{SECRET_PREFIX}{id}"), "namespace": "kube-system"},
@@ -195,6 +207,7 @@ pub async fn approve(client: kube::Client, cluster: ClusterSettings, server_name
     let requests = WatchSource::all(&ResourceType::of::<CertificateSigningRequest>());
     let mut watch = TypedWatcher::<CertificateSigningRequest>::new(client.clone(), requests);
     let mut forget = tokio::time::interval(FORGET_EVERY);
+
     loop {
         let event = tokio::select! {
             event = watch.next() => event,
@@ -202,9 +215,11 @@ pub async fn approve(client: kube::Client, cluster: ClusterSettings, server_name
                 if let Err(error) = counted::forget_expired(&client).await {
                     tracing::warn!(%error, "cannot delete the uses of expired tokens");
                 }
+
                 continue;
             }
         };
+
         let requests = match event {
             WatcherEvent::Listed(requests) => requests,
             WatcherEvent::Applied(request) => {
@@ -213,8 +228,10 @@ pub async fn approve(client: kube::Client, cluster: ClusterSettings, server_name
             }
             WatcherEvent::Deleted(_) => continue,
         };
+
         for request in requests.into_iter().filter(is_open) {
             let name = request.metadata.name.clone().unwrap_or_default();
+
             match approve_one(&client, &name, &request, (&cluster, &reserved)).await {
                 Ok(None) => {}
                 Ok(Some(why)) => {
@@ -235,11 +252,13 @@ fn log_join(request: &CertificateSigningRequest) {
         .status
         .as_ref()
         .is_some_and(|status| status.certificate.is_some());
+
     let token = request
         .spec
         .username
         .as_deref()
         .filter(|user| user.starts_with("system:bootstrap:"));
+
     if let Some(token) = token.filter(|_| is_signed && request.spec.signer_name == counted::SIGNER)
         && let Ok(asked) = signing::read(&json!(request))
     {
@@ -252,6 +271,7 @@ fn is_open(request: &CertificateSigningRequest) -> bool {
         .status
         .as_ref()
         .and_then(|status| status.conditions.as_ref());
+
     let is_ours = request.spec.signer_name == SERVING_SIGNER || counted::is_counted(request);
     is_ours && conditions.is_none_or(Vec::is_empty)
 }
@@ -264,19 +284,24 @@ async fn approve_one(
     (cluster, reserved): (&ClusterSettings, &[String]),
 ) -> Result<Option<String>, kube::Error> {
     let tree = json_tree::to_value(request).map_err(kube::Error::SerdeError)?;
+
     let asked = match signing::read(&tree) {
         Ok(asked) => asked,
         Err(why) => return Ok(Some(why)),
     };
+
     if let Some(why) = asked.refusal {
         return Ok(Some(why));
     }
+
     if counted::is_counted(request) {
         return counted::answer(client, name, request, (&asked.common_name, tree))
             .await
             .map(|()| None);
     }
+
     let user = request.spec.username.as_deref().unwrap_or_default();
+
     let Some(node) = user
         .strip_prefix("system:node:")
         .filter(|_| user == asked.common_name)
@@ -286,12 +311,15 @@ async fn approve_one(
             asked.common_name
         )));
     };
+
     let nodes = client
         .list::<Node>(&ResourceType::of::<Node>(), "", &[])
         .await?
         .items;
+
     let mut servers = servers::names(client).await?;
     servers.extend_from_slice(reserved);
+
     if let Some(why) = (NameOwners {
         cluster,
         servers: &servers,
@@ -301,7 +329,9 @@ async fn approve_one(
     {
         return Ok(Some(why));
     }
+
     let message = "The names and addresses are those of the node.";
+
     answered(client, name, tree, ("Approved", "AutoApproved", message))
         .await
         .map(|()| None)
@@ -319,6 +349,7 @@ async fn answered(
     tree["apiVersion"] = "certificates.k8s.io/v1".into();
     tree["kind"] = "CertificateSigningRequest".into();
     let place = ("", name, "approval");
+
     client
         .update(&ResourceType::of::<CertificateSigningRequest>(), place, &tree)
         .await

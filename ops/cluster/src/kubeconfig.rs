@@ -78,11 +78,14 @@ impl KubeconfigClient {
             next.current_context.take_if(|name| name.is_empty());
             merged.merge(next).map_err(failed)
         };
+
         let merged = files.iter().try_fold(Kubeconfig::default(), merge);
+
         merged
             .and_then(|merged| Self::of(merged, overrides))
             .map_err(|why| {
                 let names: Vec<String> = files.iter().map(|path| path.display().to_string()).collect();
+
                 Failure::new(
                     FailureCode::Usage,
                     format!("cannot use the kubeconfig {}", names.join(", ")),
@@ -99,10 +102,12 @@ impl KubeconfigClient {
     pub fn with_keys(url: &str, [authority, certificate, key]: [&[u8]; 3]) -> Result<Self, String> {
         let cluster = json!({"server": url, "certificate-authority-data": STANDARD.encode(authority)});
         let user = json!({"client-certificate-data": STANDARD.encode(certificate), "client-key-data": STANDARD.encode(key)});
+
         let file = json!({
             "current-context": "own", "contexts": [{"name": "own", "context": {"cluster": "own", "user": "own"}}],
             "clusters": [{"name": "own", "cluster": cluster}], "users": [{"name": "own", "user": user}],
         });
+
         Self::of(
             json_tree::from_value(file).map_err(|error| error.to_string())?,
             KubeconfigOverrides::default(),
@@ -114,13 +119,16 @@ impl KubeconfigClient {
             .context
             .map(str::to_owned)
             .or(file.current_context.take());
+
         let name = name.ok_or("current-context is missing")?;
         let missing = |what: &str, name: &str| format!("{what} {name:?} does not exist");
+
         let context = file
             .contexts
             .iter()
             .find(|one| one.name == name)
             .and_then(|one| one.context.clone());
+
         let context = context.ok_or_else(|| missing("context", &name))?;
         let cluster = file.clusters.iter_mut().find(|one| one.name == context.cluster);
         let cluster = cluster.and_then(|one| one.cluster.as_mut());
@@ -128,24 +136,31 @@ impl KubeconfigClient {
         let (url, authority) = prepare_cluster(cluster, overrides.server)?;
         let route = route(cluster)?;
         let mut token_file = None;
+
         if let Some(user) = context.user.as_deref().filter(|user| !user.is_empty()) {
             let found = file.auth_infos.iter_mut().find(|one| one.name == user);
             let found = found.ok_or_else(|| missing("user", user))?;
             token_file = prepare_user(found.auth_info.get_or_insert_default())?;
         }
+
         file.current_context = Some(name);
         let mut config = kube::Config::try_from(file).map_err(|error| first_line(&error))?;
+
         let credential = config
             .auth_layer()
             .map_err(|error| refusal_of_plugin(&config.auth_info, &error))?;
+
         if credential.is_some() {
             // The crate would run the plugin again, to see whether it returns a certificate.
             config.auth_info.exec = None;
             config.auth_info.auth_provider = None;
         }
+
         let impersonation = Some(config.extra_headers_layer().map_err(|error| first_line(&error))?);
+
         let [transport, anonymous] =
             transports(&url, &authority, &mut config)?.map(|client| client.with_route(route.clone()));
+
         Ok(Self {
             namespace: context
                 .namespace
@@ -189,6 +204,7 @@ impl KubeconfigClient {
     /// A client for the objects of the API. It needs a runtime.
     pub fn client(&self, user_agent: &'static str) -> kube::Client {
         let remote = self.clone();
+
         kube::Client::new(
             tower::service_fn(move |request| remote.send(request, user_agent)),
             "default",
@@ -199,6 +215,7 @@ impl KubeconfigClient {
     pub fn send(&self, request: Request<Body>, user_agent: &'static str) -> PendingResponse {
         let sending = self.send_unlimited(request, user_agent, transmit);
         let server = self.server().to_owned();
+
         Box::pin(async move {
             match tokio::time::timeout(ANSWER_MAX, sending).await {
                 Ok(answer) => answer,
@@ -228,6 +245,7 @@ impl KubeconfigClient {
         let transmit = |transport: apiserver::RemoteApiClient, request| -> PendingResponse {
             Box::pin(async move { Ok(transport.upload(request).await?) })
         };
+
         self.read_answer(self.send_unlimited(request, COMMAND, transmit), None)
             .await
     }
@@ -237,9 +255,11 @@ impl KubeconfigClient {
         let (head, body) = request.into_parts();
         let began = tokio::time::Instant::now();
         let body = body.collect().await?.to_bytes();
+
         loop {
             let request = Request::from_parts(head.clone(), Body::from(body.clone()));
             let answer = self.send_unlimited(request, COMMAND, transmit).await?;
+
             match pause_after(&answer).filter(|pause| began.elapsed() + *pause < BUSY_MAX) {
                 Some(pause) => tokio::time::sleep(pause).await,
                 None => return Ok(answer),
@@ -257,7 +277,9 @@ impl KubeconfigClient {
             let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await?;
             Ok::<_, BoxError>(Response::from_parts(head, body.to_bytes()))
         };
+
         let within = within.unwrap_or(Duration::MAX);
+
         let why = match tokio::time::timeout(within, asking).await {
             Ok(Ok(answer)) => return Ok(answer),
             Ok(Err(error)) => first_line(&error)
@@ -265,6 +287,7 @@ impl KubeconfigClient {
                 .to_owned(),
             Err(_) => format!("no response within {within:?}"),
         };
+
         Err(Failure::new(
             FailureCode::Unavailable,
             format!("{} does not answer", self.server()),
@@ -282,17 +305,21 @@ impl KubeconfigClient {
         request
             .headers_mut()
             .insert(header::USER_AGENT, HeaderValue::from_static(user_agent));
+
         if let Some(path) = &self.user.token_file {
             match bearer(path) {
                 Ok(token) => drop(request.headers_mut().insert(header::AUTHORIZATION, token)),
                 Err(why) => return std::future::ready(Err(why.into())).boxed(),
             }
         }
+
         let transport = self.transport.clone();
         let send = tower::service_fn(move |request| transmit(transport.clone(), request));
+
         let layers = ServiceBuilder::new()
             .option_layer(self.user.credential.as_ref())
             .option_layer(self.user.impersonation.as_ref());
+
         layers.service(send).oneshot(request).boxed()
     }
 }
@@ -315,6 +342,7 @@ fn pause_after(answer: &Response<Incoming>) -> Option<Duration> {
         .headers()
         .get(header::RETRY_AFTER)
         .filter(|_| answer.status() == 429)?;
+
     Some(Duration::from_secs(
         seconds.to_str().ok()?.parse::<u16>().ok()?.max(1).into(),
     ))
@@ -328,20 +356,26 @@ fn transports(
 ) -> Result<[apiserver::RemoteApiClient; 2], String> {
     // Only the client's certificate is taken from the crate, and its verifier that accepts every server.
     config.root_cert = Some(Vec::new());
+
     let identified = config
         .rustls_client_config()
         .map_err(|error| first_line(&error))?;
+
     let mut anonymous = apiserver::RemoteApiClient::trusting(authority)?;
+
     if config.accept_invalid_certs {
         let without = anonymous.client_auth_cert_resolver;
         anonymous = identified.clone();
         anonymous.client_auth_cert_resolver = without;
     }
+
     let mut tls = anonymous.clone();
     tls.client_auth_cert_resolver = identified.client_auth_cert_resolver;
+
     // A resumed session has the identity of the first connection.
     tls.resumption = Resumption::default();
     let name = config.tls_server_name.as_deref().unwrap_or_default();
+
     Ok([
         apiserver::RemoteApiClient::new(url, name, tls)?,
         apiserver::RemoteApiClient::new(url, name, anonymous)?,
@@ -365,16 +399,20 @@ fn prepare_cluster(cluster: &mut Cluster, server: Option<&str>) -> Result<(Strin
         .or(cluster.server.as_deref())
         .unwrap_or_default()
         .to_owned();
+
     // Credentials are sent there.
     if !url.starts_with("https://") {
         return Err(format!(
             "server is {url:?}, but must be a URL that starts with https://"
         ));
     }
+
     let authority = material(&json!(cluster), "certificate-authority")?;
+
     if authority.is_some() && cluster.insecure_skip_tls_verify == Some(true) {
         return Err("certificate-authority and insecure-skip-tls-verify exclude each other".to_owned());
     }
+
     cluster.server = Some(url.clone());
     cluster.certificate_authority = None;
     cluster.certificate_authority_data = authority.as_ref().map(|pem| STANDARD.encode(pem));
@@ -386,30 +424,37 @@ fn prepare_user(user: &mut AuthInfo) -> Result<Option<PathBuf>, String> {
     let fields = json!(user);
     let certificate = material(&fields, "client-certificate")?;
     let key = material(&fields, "client-key")?;
+
     if certificate.is_some() != key.is_some() {
         return Err("client-certificate and client-key must be set together".to_owned());
     }
+
     user.client_certificate = None;
     user.client_key = None;
     user.client_certificate_data = certificate.map(|pem| STANDARD.encode(pem));
     user.client_key_data = key.map(|pem| STANDARD.encode(pem).into());
+
     let token = fields["token"]
         .as_str()
         .map(str::trim)
         .filter(|token| !token.is_empty());
+
     let token_file = user
         .token_file
         .take()
         .filter(|path| !path.is_empty())
         .map(PathBuf::from);
+
     user.token = token
         .filter(|_| token_file.is_none())
         .map(|token| token.to_owned().into());
+
     if token.is_some() || token_file.is_some() {
         user.username = None;
         user.exec = None;
         user.auth_provider = None;
     }
+
     if let Some(exec) = &mut user.exec
         && exec.interactive_mode != Some(ExecInteractiveMode::Always)
         && !std::io::stdin().is_terminal()
@@ -417,6 +462,7 @@ fn prepare_user(user: &mut AuthInfo) -> Result<Option<PathBuf>, String> {
     {
         exec.interactive_mode = Some(ExecInteractiveMode::Never);
     }
+
     token_file.as_deref().map(bearer).transpose()?;
     Ok(token_file)
 }
@@ -424,15 +470,19 @@ fn prepare_user(user: &mut AuthInfo) -> Result<Option<PathBuf>, String> {
 /// PEM from the kubeconfig (`NAME-data`) or from another file (`NAME`), also as editors and Windows save it.
 fn material(fields: &Value, name: &str) -> Result<Option<String>, String> {
     let text = |name: &str| fields[name].as_str().filter(|text| !text.is_empty());
+
     let Some(inline) = text(&format!("{name}-data")) else {
         return text(name)
             .map(|path| text_file::read(path.as_ref()).map_err(|error| with_causes(&error)))
             .transpose();
     };
+
     let decoded = STANDARD
         .decode(inline.split_whitespace().collect::<String>())
         .ok();
+
     let pem = decoded.and_then(|bytes| text_file::decode(&bytes).ok());
+
     pem.map(Some)
         .ok_or_else(|| format!("{name}-data is not PEM encoded as base64"))
 }
@@ -450,7 +500,9 @@ fn refusal_of_plugin(user: &AuthInfo, error: &kube::Error) -> String {
     let Some(exec) = &user.exec else {
         return first_line(error);
     };
+
     let program = exec.command.as_deref().unwrap_or_default();
+
     match error {
         kube::Error::Auth(AuthError::AuthExecStart(error)) => {
             format!(

@@ -80,6 +80,7 @@ impl ManifestController {
     pub fn new(client: Client, store: Store, name: String, path: PathBuf) -> Self {
         let folder = ManifestDirectory::new(path);
         let changed_at = Instant::now();
+
         Self {
             client,
             store,
@@ -93,29 +94,34 @@ impl ManifestController {
     /// Runs for as long as it is polled.
     pub async fn run(mut self) {
         let mut caches = CacheGroup::new(self.client.clone());
+
         caches.follow::<UntypedObject>(
             WatchSource::metadata(&CONFIG_MAPS)
                 .namespace(NAMESPACE)
                 .labels(LABEL),
             |_| true,
         );
+
         let mut membership = self.store.membership();
         let mut leadership = self.store.leadership();
         let mut is_due = false;
         let mut has_failed = false;
         let mut scan_at = Instant::now();
+
         loop {
             if scan_at <= Instant::now() {
                 if self.folder.scan().await {
                     is_due = true;
                     self.changed_at = Instant::now();
                 }
+
                 scan_at = Instant::now()
                     + match self.folder.files().is_empty() && !has_failed {
                         true => apiserver::until_renewal(jiff::Timestamp::now(), SCAN_EMPTY_EVERY),
                         false => SCAN_EVERY,
                     };
             }
+
             if is_due
                 || has_failed
                 || self
@@ -124,13 +130,17 @@ impl ManifestController {
                     .any(|attempt| attempt.due <= Instant::now())
             {
                 let failed = self.sync().await.err();
+
                 let is_race =
                     |error: &&kube::Error| failure::is_conflict(error) || failure::is_overtaken(error);
+
                 if let Some(error) = failed.as_ref().filter(|error| !has_failed && !is_race(error)) {
                     tracing::warn!(error = %failure::message(error), "failed to update the records of the manifests, retrying");
                 }
+
                 has_failed = failed.is_some();
             }
+
             is_due = tokio::select! {
                 () = caches.changed() => true,
                 Ok(()) = membership.changed() => true,
@@ -144,6 +154,7 @@ impl ManifestController {
         let mut records = records(&self.client).await?;
         self.publish(&mut records).await?;
         let mut agreed = BTreeMap::new();
+
         for (file, content) in self.folder.files() {
             if let ManifestContent::Read(checksum) = content
                 && records
@@ -153,11 +164,14 @@ impl ManifestController {
                 agreed.insert(file, checksum);
             }
         }
+
         self.attempts
             .retain(|file, attempt| agreed.get(file) == Some(&attempt.checksum));
+
         for (file, checksum) in agreed {
             let due = Instant::now();
             let pause = SCAN_EVERY / 2;
+
             let new = || ApplyAttempt {
                 checksum,
                 due,
@@ -165,18 +179,22 @@ impl ManifestController {
                 started: BTreeSet::new(),
                 left: Vec::new(),
             };
+
             let attempt = self.attempts.entry(file.clone()).or_insert_with(new);
+
             // An object that the other file has dropped must name this one before this one can drop it.
             let is_inherited = |(id, is_namespaced): &(ObjectId, bool)| {
                 records[&file]
                     .preceding(records.values(), id, *is_namespaced)
                     .is_none()
             };
+
             if attempt.due <= due || attempt.left.iter().any(is_inherited) {
                 attempt.left.clear();
                 self.attempt(&file, &mut records).await?;
             }
         }
+
         Ok(())
     }
 
@@ -187,6 +205,7 @@ impl ManifestController {
             .own_member()
             .map(|member| member.id.to_string())
             .unwrap_or_default();
+
         let members: Option<BTreeSet<String>> = self.store.term().map(|_| {
             self.store
                 .members()
@@ -194,7 +213,9 @@ impl ManifestController {
                 .map(|member| member.id.to_string())
                 .collect()
         });
+
         let files = self.folder.files();
+
         for file in files
             .keys()
             .chain(records.keys())
@@ -203,14 +224,17 @@ impl ManifestController {
         {
             let before = records.remove(&file).unwrap_or_else(|| ManifestRecord::of(&file));
             let mut record = before.clone();
+
             record
                 .copies
                 .retain(|id, _| *id == own || members.as_ref().is_none_or(|all| all.contains(id)));
+
             let copy = |checksum: &str, problem: &str| ServerFile {
                 server: self.name.clone(),
                 checksum: checksum.to_owned(),
                 problem: problem.to_owned(),
             };
+
             match files.get(&file) {
                 Some(ManifestContent::Read(checksum)) => {
                     drop(record.copies.insert(own.clone(), copy(checksum, "")))
@@ -222,13 +246,16 @@ impl ManifestController {
                 None if !self.folder.is_complete() => {}
                 None => drop(record.copies.remove(&own)),
             }
+
             if record.copies.is_empty() && !files.contains_key(&file) && self.folder.is_complete() {
                 self.forget(&record).await?;
                 continue;
             }
+
             self.write(&before, &mut record).await?;
             records.extend((!record.version.is_empty()).then_some((file, record)));
         }
+
         Ok(())
     }
 
@@ -239,22 +266,27 @@ impl ManifestController {
         records: &mut BTreeMap<String, ManifestRecord>,
     ) -> Result<(), kube::Error> {
         let checksum = self.attempts[file].checksum.clone();
+
         let Some(parsed) = self.folder.parse(file, &checksum).await else {
             return Ok(());
         };
+
         let mut before = records.remove(file).expect("the caller has found it");
         let mut record = before.clone();
         let mut problems = Vec::new();
         let mut is_waiting = false;
+
         match parsed.and_then(|manifest| record.list(&checksum, &manifest).map(|()| manifest)) {
             Ok(manifest) => {
                 // The record names each object before it exists, so that a crash loses none.
                 self.write(&before, &mut record).await?;
                 before = record.clone();
                 let mut writer = ManifestApplier::new(&self.client, file);
+
                 problems = self
                     .apply(&mut writer, &mut record, records, &manifest.objects)
                     .await;
+
                 if problems.is_empty() {
                     record.applied.clone_from(&checksum);
                     is_waiting = self.prune(&mut writer, &mut record).await?;
@@ -262,27 +294,34 @@ impl ManifestController {
             }
             Err(why) => problems.push(why),
         }
+
         record.report(&checksum, problems);
+
         if (&record.problems, &record.applied) != (&before.problems, &before.applied) {
             match record.problems.first() {
                 Some(problem) => tracing::warn!(file, problem, "failed to apply a manifest, retrying"),
                 None => tracing::info!(file, objects = record.objects.len(), "applied a manifest"),
             }
         }
+
         let attempt = self.attempts.get_mut(file).expect("the caller has inserted it");
+
         attempt.due = match (record.problems.is_empty(), record.dropped.is_empty()) {
             (true, false) if is_waiting => self.changed_at + QUIET_MIN,
             (true, false) => Instant::now() + RETRY_MAX,
             (true, true) => Instant::now() + REPEAT_EVERY,
             (false, _) => Instant::now() + attempt.pause,
         };
+
         attempt.pause = (attempt.pause * 2).min(RETRY_MAX);
         let written = self.write(&before, &mut record).await;
+
         if written.is_err() {
             self.attempts
                 .entry(file.to_owned())
                 .and_modify(|attempt| attempt.due = Instant::now());
         }
+
         records.insert(file.to_owned(), record);
         written
     }
@@ -299,32 +338,41 @@ impl ManifestController {
             .attempts
             .get_mut(&record.file)
             .expect("the caller has inserted it");
+
         let mut problems = Vec::new();
         record.remarks.clear();
+
         for object in objects {
             let id = ObjectId::of(object);
+
             let has_run =
                 id.runs_once() && (record.applied == attempt.checksum || attempt.started.contains(&id));
+
             let applying = async {
                 let resource = writer.resource(object).await?;
+
                 match record.preceding(others.values(), &id, resource.namespaced) {
                     Some(other) => Ok(Some((other, resource.namespaced))),
                     None if has_run => writer.mark(&resource, &id).await.map(|()| None),
                     None => writer.apply(&resource, &id, object).await.map(|()| None),
                 }
             };
+
             let applied: Result<Option<(&str, bool)>, String> = applying.await;
+
             match applied {
                 Ok(Some((other, is_namespaced))) => {
                     record
                         .remarks
                         .push(format!("{id} is left to {other}, which has it too"));
+
                     attempt.left.push((id, is_namespaced));
                 }
                 Ok(None) => attempt.started.extend(id.runs_once().then_some(id)),
                 Err(why) => problems.push(format!("{id}: {why}")),
             }
         }
+
         problems
     }
 
@@ -335,30 +383,38 @@ impl ManifestController {
         record: &mut ManifestRecord,
     ) -> Result<bool, kube::Error> {
         record.held.clear();
+
         for id in record.kept.clone() {
             if writer.is_gone(&id).await {
                 record.kept.remove(&id);
             }
         }
+
         if record.dropped.is_empty() {
             return Ok(false);
         }
+
         // Applying may have taken long, so the folder and the records are read again.
         if !self.folder.is_unchanged().await {
             self.changed_at = Instant::now();
         }
+
         if self.changed_at.elapsed() < QUIET_MIN {
             record.held = format!(
                 "the directory must stay unchanged for {} seconds",
                 QUIET_MIN.as_secs()
             );
+
             return Ok(true);
         }
+
         let present = records(&self.client).await?;
+
         if let Some(doubt) = record.doubt(&present) {
             record.held = doubt;
             return Ok(false);
         }
+
         for id in record.dropped.clone() {
             match writer
                 .prune(&id, |is_namespaced| {
@@ -373,6 +429,7 @@ impl ManifestController {
                 Err(why) => record.held = format!("cannot delete {id}: {why}"),
             }
         }
+
         Ok(false)
     }
 
@@ -381,12 +438,15 @@ impl ManifestController {
         if before == record {
             return Ok(());
         }
+
         let name = record.name();
         let object = record.config_map();
+
         let written = match record.version.is_empty() {
             true => self.client.create(&CONFIG_MAPS, (NAMESPACE, "", ""), &object),
             false => self.client.update(&CONFIG_MAPS, (NAMESPACE, &name, ""), &object),
         };
+
         record.version = written.await?.metadata.resource_version;
         Ok(())
     }
@@ -396,19 +456,23 @@ impl ManifestController {
             uid: None,
             resource_version: Some(record.version.clone()),
         };
+
         let options = DeleteOptions {
             preconditions: Some(preconditions),
             ..DeleteOptions::default()
         };
+
         self.client
             .delete(&CONFIG_MAPS, NAMESPACE, &record.name(), &options)
             .await?;
+
         if !record.objects.is_empty() {
             tracing::info!(
                 file = record.file,
                 "no server has this manifest any more, its objects stay"
             );
         }
+
         Ok(())
     }
 }
@@ -418,6 +482,7 @@ async fn records(client: &Client) -> Result<BTreeMap<String, ManifestRecord>, ku
     let listed = client
         .list::<UntypedObject>(&CONFIG_MAPS, NAMESPACE, &[("labelSelector", LABEL)])
         .await?;
+
     Ok(listed
         .items
         .iter()

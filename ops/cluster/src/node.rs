@@ -11,6 +11,7 @@ pub const AGENT_PORT: u16 = 10_250;
 /// Whether the Node object has the condition Ready.
 pub fn is_ready(node: &core::Node) -> bool {
     let conditions = node.status.as_ref().and_then(|status| status.conditions.as_ref());
+
     conditions
         .into_iter()
         .flatten()
@@ -23,9 +24,11 @@ pub fn unready_message(node: &core::Node) -> String {
         .status
         .iter()
         .flat_map(|status| status.conditions.iter().flatten());
+
     let ready = conditions
         .into_iter()
         .find(|condition| condition.type_ == "Ready");
+
     ready
         .and_then(|condition| condition.message.clone())
         .unwrap_or_else(|| "no status yet".to_owned())

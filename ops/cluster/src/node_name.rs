@@ -24,6 +24,7 @@ pub async fn taken(
         Err(error) if controller_runtime::failure::is_not_found(&error) => return Ok(None),
         Err(error) => return Err(error),
     };
+
     Ok(conflict(known, name, own))
 }
 
@@ -35,13 +36,17 @@ pub fn check_renamed(store: &Store, before: &str, (name, address): (&str, IpAddr
     if before == name {
         return Ok(());
     }
+
     let view = store.view();
+
     let known = view
         .find("nodes", "", name)
         .and_then(|entry| serde_json::from_slice(&entry.object.bytes.read()).ok());
+
     known
         .and_then(|known| conflict(known, name, address))
         .map_or(Ok(()), Err)?;
+
     tracing::warn!(
         name,
         before,
@@ -50,26 +55,33 @@ pub fn check_renamed(store: &Store, before: &str, (name, address): (&str, IpAddr
         ),
         "this server registers a node with another name; the pods and local volumes of the earlier one do not move to it"
     );
+
     Ok(())
 }
 
 fn conflict(known: Node, name: &str, own: IpAddr) -> Option<Failure> {
     let is_ready = is_ready(&known);
+
     let addresses = known
         .status
         .and_then(|status| status.addresses)
         .unwrap_or_default();
+
     let address = addresses
         .into_iter()
         .find(|address| address.type_ == "InternalIP");
+
     let address = address.map_or_else(|| "another host".to_owned(), |address| address.address);
+
     if !is_ready || address == own.to_string() {
         return None;
     }
+
     let failure = Failure::new(FailureCode::Conflict, format!("the cluster already has a node {name}"))
         .why(format!("the node is Ready and has the address {address}"))
         .fix(format!(
             "choose another name with --name\nif it was this machine: kubectl delete node {name}, then start again"
         ));
+
     Some(failure)
 }

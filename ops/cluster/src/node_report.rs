@@ -102,8 +102,10 @@ pub async fn keep(client: kube::Client, host: NodeReportSources) {
     let mut stored = None::<(String, Instant)>;
     let mut pause = RETRY_MIN;
     let mut runtime_seen = Instant::now();
+
     loop {
         let agent_dir = host.agent_dir.clone();
+
         let mut report = match tokio::task::spawn_blocking(move || sample(agent_dir.as_deref())).await {
             Ok(sampled) => sampled,
             Err(error) => {
@@ -112,38 +114,50 @@ pub async fn keep(client: kube::Client, host: NodeReportSources) {
                     .map_or((), |panic| std::panic::resume_unwind(panic));
             }
         };
+
         report.disks = sample_disks(&host, &mut disks).await;
+
         if tokio::net::UnixStream::connect(&host.runtime).await.is_ok() {
             runtime_seen = Instant::now();
         }
+
         report.dead_runtime =
             (runtime_seen.elapsed() >= RUNTIME_GRACE).then(|| host.runtime.display().to_string());
+
         let text = serde_json::to_string(&report).expect("plain data");
+
         if stored
             .as_ref()
             .is_none_or(|(known, read)| *known != text || read.elapsed() >= VERIFY_EVERY)
         {
             let result = tokio::time::timeout(REQUEST_MAX, store(&client, &host.name, &text)).await;
+
             if let Ok(Err(error)) = &result {
                 tracing::debug!(%error, "failed to report the state of this host, retrying");
             }
+
             stored = matches!(result, Ok(Ok(()))).then(|| (text, Instant::now()));
         }
+
         pause = if stored.is_some() {
             SAMPLE_EVERY
         } else {
             (pause * 2).min(SAMPLE_EVERY)
         };
+
         tokio::time::sleep(pause).await;
     }
 }
 
 async fn store(client: &Client, node: &str, text: &str) -> Result<(), kube::Error> {
     let present = client.get_metadata(&NODES, "", node).await?.metadata.annotations;
+
     if present.get(ANNOTATION).is_some_and(|present| present == text) {
         return Ok(());
     }
+
     let patch = json!({"metadata": {"annotations": {ANNOTATION: text}}});
+
     client
         .patch(&NODES, ("", node, ""), PatchKind::Merge, &patch)
         .await
@@ -156,11 +170,14 @@ async fn sample_disks(host: &NodeReportSources, disks: &mut DiskMonitor) -> BTre
         (DiskPurpose::Images, host.metrics.images_dir()),
         (DiskPurpose::Volumes, Some(api_objects::directories::ROOT.into())),
     ];
+
     let mut states = BTreeMap::new();
+
     for (disk, path) in paths {
         let Some(path) = path else { continue };
         states.extend(disks.sample(disk, path).await.map(|state| (disk, state)));
     }
+
     states
 }
 
@@ -169,24 +186,30 @@ fn sample(agent_dir: Option<&Path>) -> NodeReport {
     let troubles = problems::lasting()
         .into_iter()
         .map(|(trouble, detail)| (format!("{trouble:?}"), detail));
+
     let version = k8s::version::GIT_VERSION.to_owned();
+
     let mut report = NodeReport {
         version,
         troubles: troubles.collect(),
         ..NodeReport::default()
     };
+
     if let Some(dir) = agent_dir {
         report.certificate = first_certificate(dir);
         report.has_unreadable_certificates = report.certificate.is_none();
+
         report.panics.extend(
             controller_runtime::panics::series()
                 .into_iter()
                 .map(|(component, _)| component.to_owned()),
         );
+
         report.panics.extend(
             (!controller_runtime::panics::set_aside().is_empty()).then(|| "service-proxy".to_owned()),
         );
     }
+
     report
 }
 
@@ -194,6 +217,7 @@ fn sample(agent_dir: Option<&Path>) -> NodeReport {
 fn first_certificate(dir: &Path) -> Option<CertificateDates> {
     let all = certificates::list(dir.parent()?, Timestamp::now()).ok()?;
     let mut own = all.iter().filter(|certificate| certificate.file.starts_with(dir));
+
     own.find_map(|certificate| {
         Some(CertificateDates {
             renewal: certificate.next_renewal?,

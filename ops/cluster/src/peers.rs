@@ -103,8 +103,10 @@ impl ClusterPeers {
     /// A file cannot be read or written.
     pub fn load(dir: &Path, config: PeersConfig) -> Result<Self, Failure> {
         let now = jiff::Timestamp::now();
+
         let material = PeerCertificates::load_or_create(&dir.join("pki"), PEER_NAME, now)
             .step("cannot prepare the peer certificates")?;
+
         let member = member_id(dir, config.join.is_some())?;
         Self::new(dir, config, (member, Arc::new(material)))
     }
@@ -128,6 +130,7 @@ impl ClusterPeers {
         (member, material): (MemberId, Arc<PeerCertificates>),
     ) -> Result<Self, Failure> {
         let tls = material.client().step("cannot use the peer certificate")?;
+
         Ok(Self {
             dir: dir.to_owned(),
             member,
@@ -178,9 +181,11 @@ impl ClusterPeers {
     /// The file cannot be written.
     pub fn keep(&self) -> Result<(), Failure> {
         let path = self.dir.join(MEMBER);
+
         if path.exists() {
             return Ok(());
         }
+
         write_private(&path, &format!("{}\n", self.member))
     }
 
@@ -209,18 +214,22 @@ impl ClusterPeers {
             .listener
             .try_clone()
             .step("cannot listen on the peer port")?;
+
         listener
             .set_nonblocking(true)
             .step("cannot listen on the peer port")?;
+
         let tls = self.material.server().step("cannot use the peer certificate")?;
         let served = store.clone();
         let logged = store.clone();
         let stopping = stop.clone();
+
         tokio::spawn(async move {
             let serving = restarting("peer-port", stopping, |stop| {
                 let listener = listener.try_clone();
                 let store = served.clone();
                 let tls = tls.clone();
+
                 async move {
                     serve(
                         store,
@@ -232,16 +241,20 @@ impl ClusterPeers {
                     .await
                 }
             });
+
             if let Some(Err(error)) = serving.await {
                 tracing::error!(%error, "failed to serve the peer port");
             }
         });
+
         let logging = retrying("peer-events", move || events::log(logged.clone()));
         tokio::spawn(stop.clone().run_until_cancelled_owned(logging));
+
         // Only the pages and the status of a server use the contacts.
         if self.is_witness() {
             return Ok(());
         }
+
         let contacts = self.contacts.clone();
         let store = store.clone();
         let asking = async move { retrying("peer-contacts", || contacts.keep(&store)).await };
@@ -258,33 +271,42 @@ impl ClusterPeers {
         if store.members().len() == 1 {
             store.announce(Vec::new()).await;
         }
+
         // Without a leader, a restarted server would refuse its first requests.
         let deadline = tokio::time::Instant::now() + CONTACT_WAIT_MAX;
+
         while !store.in_contact(ELECTION_MAX) && tokio::time::Instant::now() < deadline {
             if store.members().len() < 2 {
                 break;
             }
+
             tokio::time::sleep(CONTACT_PAUSE).await;
         }
+
         let is_voter = || {
             store
                 .members()
                 .iter()
                 .any(|member| member.id == self.member && member.is_voter)
         };
+
         if is_voter() || (self.config.join.is_none() && !self.is_witness()) {
             return Ok(());
         }
+
         // Only a server that already was a member knows the others.
         if !store.members().is_empty() && store.is_removed().await {
             return Err(self.removed());
         }
+
         let mut known = match &self.config.join {
             Some(join) => join.members(&self.dir).await?,
             None => self.introduced.clone().unwrap_or_default(),
         };
+
         let deadline = tokio::time::Instant::now() + ADMISSION_MAX;
         let mut reason = "the cluster has no voter with an address".to_owned();
+
         while tokio::time::Instant::now() < deadline {
             for index in 0..known.len() {
                 match self.ask(&known[index]).await {
@@ -298,13 +320,16 @@ impl ClusterPeers {
                         if !known.iter().any(|member| member.address == leader.address) {
                             known.push(leader);
                         }
+
                         "the cluster has no leader yet".clone_into(&mut reason);
                     }
                     AdmissionResult::Unanswered(why) => reason = why,
                 }
             }
+
             tokio::time::sleep(RETRY_PAUSE).await;
         }
+
         let fix = "check the log of the server named with --join, and that each host reaches the peer port of each other";
         Err(self.not_admitted(FailureCode::TimedOut, &reason).fix(fix))
     }
@@ -318,6 +343,7 @@ impl ClusterPeers {
         let address = self.config.address.to_string();
         let clean = format!("rm -r {}", self.dir.display());
         let noun = self.noun();
+
         match known
             .iter()
             .find(|member| member.address == address && member.id != self.member.0)
@@ -345,18 +371,23 @@ impl ClusterPeers {
     /// The other servers are asked only while this one has no contact with the leader.
     async fn exclusion(&self, store: &Store) -> Failure {
         let mut membership = store.membership();
+
         loop {
             // No other server can exclude one that is alone. The sender lives as long as `store`.
             let _ = membership
                 .wait_for(|members| !matches!(&members[..], [only] if only.id == self.member))
                 .await;
+
             tokio::time::sleep(ELECTION_MAX).await;
+
             if store.in_contact(ELECTION_MAX) {
                 continue;
             }
+
             if store.is_removed().await {
                 return self.removed();
             }
+
             // Servers of a recovered cluster do not answer the old ones.
             if let Some(join) = &self.config.join
                 && store.leader().is_none()
@@ -383,16 +414,19 @@ impl ClusterPeers {
             from: self.member.0,
             to: member.id,
         };
+
         let newcomer = Member {
             id: self.member.0,
             address: self.config.address.to_string(),
             is_witness: self.is_witness(),
         };
+
         let calling = self.transport.call(
             MemberId(member.id),
             &member.address,
             admission(envelope, newcomer),
         );
+
         match tokio::time::timeout(ATTEMPT_MAX, calling).await {
             Ok(Ok(PeerReply::Admit(reply))) if reply.admitted => AdmissionResult::Admitted,
             Ok(Ok(PeerReply::Admit(reply))) if !reply.refused.is_empty() => {
@@ -421,7 +455,9 @@ impl ClusterPeers {
     ) -> Result<(OwnPages, AcceptedToken), Failure> {
         let token = JoinToken::load_or_create(&self.dir.join(server_token::FILE), authority)
             .step("cannot prepare the join token")?;
+
         let token = AcceptedToken::new(token);
+
         let pages = pages::pages(
             token.clone(),
             self.dir.clone(),
@@ -429,6 +465,7 @@ impl ClusterPeers {
             keys,
             (self.contacts.clone(), status),
         );
+
         Ok((pages, token))
     }
 }
@@ -446,6 +483,7 @@ enum AdmissionResult {
 /// This server's number, which never changes. The inventory of the data directory has checked the file.
 fn member_id(dir: &Path, joins: bool) -> Result<MemberId, Failure> {
     let path = dir.join(MEMBER);
+
     match std::fs::read_to_string(&path) {
         Ok(text) => text.trim().parse().map(MemberId).map_err(|error| {
             Failure::new(

@@ -88,9 +88,11 @@ impl OriginalCluster<'_> {
         let published = self
             .object("configmaps", "kube-system", joining::CONFIG_MAP)
             .unwrap_or_default();
+
         let Some(text) = published["data"][cluster::FILE].as_str() else {
             return Ok(ClusterSettings::default());
         };
+
         serde_json::from_str(text).step("cannot read the address ranges in the backup")
     }
 }
@@ -111,8 +113,10 @@ impl ClusterCopy {
             volumes,
             ..
         } = CopyPlan::new(original, data);
+
         let before = cluster_of(original.view);
         let after = uid();
+
         let mut namespace = original.object("namespaces", "", "kube-system").ok_or_else(|| {
             Failure::new(
                 FailureCode::Conflict,
@@ -120,9 +124,11 @@ impl ClusterCopy {
             )
             .fix("pass the keys of the cluster with --keys")
         })?;
+
         set(&mut namespace, "metadata.uid", after.as_str());
         edits.insert(Key::new("namespaces", "", "kube-system"), Some(namespace));
         let mark = format!("{before} at {:.0}", original.time);
+
         edits.insert(
             Key::new("configmaps", "kube-system", apiserver::SETTINGS_NAME),
             Some(marked_settings(original, mark)),
@@ -130,22 +136,27 @@ impl ClusterCopy {
 
         let keyring = Arc::new(Keyring::generate(&mut OsRandom));
         let mut converter = StorageConverter::new(keyring.clone());
+
         let sealed = original
             .view
             .entries()
             .filter(|entry| entry.object.sealing.is_some());
+
         converter.encrypt(
             sealed
                 .map(|entry| entry.object.key.resource.to_string())
                 .collect(),
         );
+
         let mut entries = Vec::new();
         let mut revision = original.view.revision();
+
         let rekeying = Reencryptor {
             old: original.keyring,
             new: &keyring,
             identities: (&before, &after),
         };
+
         for entry in original
             .view
             .entries()
@@ -153,28 +164,36 @@ impl ClusterCopy {
         {
             entries.push(rekeying.entry(entry)?);
         }
+
         for (key, mut tree) in edits.into_iter().filter_map(|(key, tree)| Some((key, tree?))) {
             let owners = api_objects::tree::list_at_mut(&mut tree, "metadata.ownerReferences").iter_mut();
+
             owners
                 .filter(|owner| owner["uid"] == before.as_str())
                 .for_each(|owner| {
                     owner["uid"] = after.as_str().into();
                 });
+
             if PushedImageRecord::of(&tree).is_some_and(|record| record.belongs_to(&before)) {
                 PushedImageRecord::pass_on(&mut tree, &after);
             }
+
             let object = converter
                 .adopt(tree)
                 .and_then(|decoded| converter.object(&decoded));
+
             revision = revision.next();
             let created = original.view.entry(&key).map_or(revision, |entry| entry.created);
+
             entries.push(Arc::new(Entry::new(
                 object.step(&format!("cannot copy {key}"))?,
                 revision,
                 created,
             )));
         }
+
         let cluster = cluster.map_or_else(|| original.cluster(), Ok)?;
+
         Ok(Self {
             changes,
             cluster,
@@ -197,6 +216,7 @@ impl ClusterCopy {
         const KEYS: &str = "cannot create the keys of the copy";
         let authority = CertificateAuthority::create("kubernetes", Timestamp::now()).step(KEYS)?;
         let tokens = access::tokens::TokenSigningKey::generate().step(KEYS)?;
+
         for (name, text) in [
             ("pki/ca.crt", authority.issued().certificate_pem()),
             ("pki/ca.key", authority.issued().key_pem()),
@@ -206,7 +226,9 @@ impl ClusterCopy {
         ] {
             write_private(&dir.join(name), &text)?;
         }
+
         JoinToken::load_or_create(&dir.join("join-token"), &authority).step(KEYS)?;
+
         self.state
             .create_cluster(dir, FOUNDER)
             .map_err(|error| data_dir::explained(dir, "cannot write the copy", &error))
@@ -224,44 +246,54 @@ struct Reencryptor<'a> {
 impl Reencryptor<'_> {
     fn entry(&self, entry: &Arc<Entry>) -> Result<Arc<Entry>, Failure> {
         let (before, after) = self.identities;
+
         // The offsets in an object stay valid only with a uid of the same length.
         let is_owned =
             entry.object.owners.iter().any(|owner| **owner == *before) && before.len() == after.len();
+
         if entry.object.sealing.is_none() && !is_owned {
             return Ok(entry.clone());
         }
+
         let mut object: StoredObject = entry.object.clone();
+
         let Key {
             resource,
             namespace,
             name,
         } = &entry.object.key;
+
         let bond = || AssociatedData {
             resource,
             namespace,
             name,
             uid: &entry.object.uid,
         };
+
         let mut bytes = match self.old.filter(|_| object.sealing.is_some()) {
             Some(old) => old
                 .open(bond(), &object.bytes.read())
                 .step(&format!("cannot decrypt {}", object.key))?,
             None => object.bytes.read().into_owned(),
         };
+
         if is_owned {
             bytes = String::from_utf8_lossy(&bytes)
                 .replace(before, after)
                 .into_bytes();
+
             object
                 .owners
                 .iter_mut()
                 .filter(|owner| ***owner == *before)
                 .for_each(|owner| *owner = after.into());
         }
+
         if object.sealing.is_some() {
             bytes = self.new.seal(bond(), &bytes, &mut OsRandom);
             object.sealing = Some(self.new.current().into());
         }
+
         object.bytes = bytes.into();
         Ok(Arc::new(Entry::new(object, entry.revision, entry.created)))
     }
@@ -272,16 +304,21 @@ fn marked_settings(original: OriginalCluster<'_>, mark: String) -> Value {
     let new = || {
         let created = format!("{:.0}", Timestamp::now());
         let name = apiserver::SETTINGS_NAME;
+
         let metadata =
             json!({"namespace": "kube-system", "name": name, "uid": uid(), "creationTimestamp": created});
+
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata})
     };
+
     let mut settings = original
         .object("configmaps", "kube-system", apiserver::SETTINGS_NAME)
         .unwrap_or_else(new);
+
     for (name, _) in plan::OUTWARD_SETTINGS {
         remove(&mut settings["data"], name);
     }
+
     settings["data"][api_objects::rehearsal::SETTING] = mark.into();
     settings
 }
@@ -292,6 +329,7 @@ fn uid() -> String {
     let high = random.next() & !0xf000 | 0x4000;
     let low = random.next() >> 2 | 1 << 63;
     let text = format!("{high:016x}{low:016x}");
+
     [
         &text[..8],
         &text[8..12],

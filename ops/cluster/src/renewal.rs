@@ -70,6 +70,7 @@ impl AdminKubeconfig {
             authority_pem: &material.lineage.bundle(),
             client: &material.admin,
         });
+
         write_private(&self.path, &text)
     }
 }
@@ -116,29 +117,36 @@ impl CertificateRenewer {
         let Some(dir) = self.dir.clone() else { return };
         let mut attempts = controller_runtime::panics::PanicBackoff::of("certificate-renewal");
         let mut checked = Timestamp::now();
+
         loop {
             // At the times at which Leases are renewed, so that an idle server wakes up once for both.
             tokio::select! {
                 () = tokio::time::sleep(apiserver::until_renewal(Timestamp::now(), CHECK_EVERY)) => {}
                 Some((state, answer)) = adoptions.recv() => {
                     let adopting = async { users.adopt(&dir, &state, || self.renew(&dir, Timestamp::now())) };
+
                     if let Some(adopted) = attempts.run("", adopting).await {
                         // The server may be stopping.
                         let _ = answer.send(adopted.map(|due| self.due = due));
                     }
                 }
             }
+
             let now = Timestamp::now();
+
             // After the clock was set back, the certificates may not be valid yet.
             if now < std::mem::replace(&mut checked, now) {
                 self.due = Timestamp::MIN;
             }
+
             if now < self.due && !any_rotated(&dir) {
                 continue;
             }
+
             let Some(renewed) = attempts.run("", async { self.renew(&dir, now) }).await else {
                 continue;
             };
+
             match renewed {
                 Ok(due) => {
                     self.due = due;
@@ -154,17 +162,21 @@ impl CertificateRenewer {
     /// Renews what is due, and returns when the next certificate is.
     fn renew(&self, dir: &Path, now: Timestamp) -> Result<Timestamp, Failure> {
         let what = "cannot renew a certificate";
+
         // Without both files of an authority, a new one would be created.
         let authorities = ["ca.crt"]
             .into_iter()
             .chain(self.peers.as_ref().map(|_| "peer-ca.crt"));
+
         if let Some(lost) = authorities.map(|name| dir.join(name)).find(|path| !path.exists()) {
             return Err(
                 Failure::new(FailureCode::Conflict, format!("{} is missing", lost.display()))
                     .fix("copy it from another server of the cluster, or from a copy of the data directory"),
             );
         }
+
         let material = ServerCertificates::load_or_create(dir, &self.identity, now).step(what)?;
+
         for (used, issued, issuers) in [
             (
                 &self.serving,
@@ -181,16 +193,21 @@ impl CertificateRenewer {
                 .map_or(Ok(()), |used| used.replace_chain(issued, &issuers))
                 .step(what)?;
         }
+
         let mut due = material.due();
+
         if let Some(peers) = &self.peers {
             due = due.min(peers.renew(dir, PEER_NAME, now).step(what)?);
         }
+
         if let Some(node) = &self.node {
             let issued = material
                 .node_server(Some(dir), &node.node, &node.names, now)
                 .step(what)?;
+
             node.used.send_replace(server_tls(&issued, &material));
         }
+
         self.kubeconfig.write(&material)?;
         Ok(due)
     }

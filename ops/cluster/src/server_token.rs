@@ -53,8 +53,10 @@ impl AcceptedToken {
     ) -> Result<InvitationUse, String> {
         let client = self.client.get().ok_or("the server is starting")?.clone();
         let issuer = InvitationIssuer::read(self.current(), dir).map_err(|error| error.to_string())?;
+
         // A client that disconnects between the two writes would end the token.
         let redeemed = tokio::spawn(async move { issuer.redeem(&client, &token, claimant.as_deref()).await });
+
         redeemed
             .await
             .map_err(|error| error.to_string())?
@@ -74,27 +76,35 @@ impl AcceptedToken {
             .client
             .get_or_init(|| controller_runtime::Client::new(client))
             .clone();
+
         let source = WatchSource::all(&ResourceType::of::<Secret>()).fields(&format!("metadata.name={NAME}"));
         let mut secrets = TypedWatcher::<Secret>::new(client.clone(), source);
+
         loop {
             let found = match secrets.next().await {
                 WatcherEvent::Listed(found) => found,
                 WatcherEvent::Applied(found) => vec![found],
                 WatcherEvent::Deleted(_) => continue,
             };
+
             let own = |secret: &&Secret| secret.metadata.namespace.as_deref() == Some(NAMESPACE);
+
             let Some(secret) = found.iter().find(own) else {
                 continue;
             };
+
             let before = self.current();
+
             match opened(secret, dir) {
                 // A rotation changes the authority in the file, and not that in the Secret.
                 Ok(token) if before.is(&token.to_string()) => {}
                 Ok(token) => {
                     *self.token.write().expect("no panic while the lock is held") = token.clone();
+
                     if let Err(failure) = stored(dir, &token) {
                         tracing::error!(%failure, "cannot store the new join token");
                     }
+
                     // A server that starts creates the Secret of the token in its file again.
                     revoke(&client, &AgentToken::of(&before)).await;
                     tracing::info!("the join token of servers was replaced");
@@ -109,6 +119,7 @@ impl AcceptedToken {
 async fn revoke(client: &controller_runtime::Client, token: &AgentToken) {
     let (id, _) = token.bootstrap_token().split_once('.').unwrap_or_default();
     let name = format!("{}{id}", joining::SECRET_PREFIX);
+
     let deleted = client
         .delete(
             &ResourceType::of::<Secret>(),
@@ -117,6 +128,7 @@ async fn revoke(client: &controller_runtime::Client, token: &AgentToken) {
             &DeleteOptions::default(),
         )
         .await;
+
     if let Err(error) = deleted.or_else(|error| {
         if controller_runtime::failure::is_not_found(&error) {
             Ok(())
@@ -134,5 +146,6 @@ pub(crate) fn stored(dir: &Path, token: &JoinToken) -> Result<(), Failure> {
         &dir.join(joining::TOKEN_FILE),
         &format!("{}\n", AgentToken::of(token)),
     )?;
+
     write_private(&dir.join(FILE), &format!("{token}\n"))
 }

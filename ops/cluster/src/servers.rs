@@ -58,6 +58,7 @@ impl ServerPool {
     /// `known` contains at least one address, `HOST:PORT`.
     pub(crate) fn new(known: Vec<String>, tls: ClientConfig) -> Arc<Self> {
         let used = known.first().cloned().unwrap_or_default();
+
         let state = PoolState {
             known,
             others: [None, None],
@@ -65,6 +66,7 @@ impl ServerPool {
             lost: CancellationToken::new(),
             steady: CancellationToken::new(),
         };
+
         Arc::new(Self {
             tls: RwLock::new(connector(tls)),
             state: Mutex::new(state),
@@ -119,12 +121,14 @@ impl ServerPool {
     /// No server answers. The error is that of the last one.
     pub(crate) async fn connect(&self) -> io::Result<ServerStream> {
         let mut last = io::Error::new(io::ErrorKind::NotFound, "no server is known");
+
         for address in self.in_order() {
             match self.dial(&address).await {
                 Ok(stream) => return Ok(ServerStream::new(stream, self.adopt(&address))),
                 Err(error) => last = error,
             }
         }
+
         Err(last)
     }
 
@@ -132,17 +136,21 @@ impl ServerPool {
     pub(crate) async fn check(&self) {
         let mut failures = 0;
         let mut probe = None;
+
         loop {
             tokio::time::sleep(CHECK_EVERY).await;
             let used = self.state().used.clone();
+
             if self.is_ready(&used, &mut probe).await
                 || (failures + 1 >= FAILURES_MAX && self.leave(&used).await)
             {
                 failures = 0;
                 continue;
             }
+
             failures += 1;
             self.state().steady.cancel();
+
             if failures == FAILURES_MAX {
                 let fix = "if the servers have other addresses now and cannot reach this node, start it with --join and one of them";
                 tracing::warn!(server = used, fix, "no server of the cluster is ready, retrying");
@@ -159,6 +167,7 @@ impl ServerPool {
                 return true;
             }
         }
+
         std::mem::take(&mut self.state().lost).cancel();
         false
     }
@@ -197,10 +206,12 @@ impl ServerPool {
                 sender
             }
         };
+
         let request = Request::get("/readyz").header(http::header::HOST, SERVER_NAME);
         sender.ready().await?;
         let answer = sender.send_request(request.body(Empty::<Bytes>::new())?).await?;
         let status = answer.status();
+
         // The connection can be used again after the body was read.
         let _ = http_body_util::BodyExt::collect(answer.into_body()).await?;
         *probe = Some((address.to_owned(), sender));
@@ -209,11 +220,14 @@ impl ServerPool {
 
     async fn dial(&self, address: &str) -> io::Result<TlsStream<TcpStream>> {
         let tls = self.tls.read().expect("no panic while the lock is held").clone();
+
         let dialing = async {
             let tcp = dialer::connect(address).await?;
+
             tls.connect(ServerName::try_from(SERVER_NAME).expect("a valid name"), tcp)
                 .await
         };
+
         match tokio::time::timeout(CONNECT_MAX, dialing).await {
             Ok(result) => result,
             Err(_) => Err(io::Error::new(
@@ -226,31 +240,37 @@ impl ServerPool {
     /// The server in use, then the others.
     fn in_order(&self) -> Vec<String> {
         let state = self.state();
+
         let unlisted = state
             .others
             .iter()
             .flatten()
             .filter(|address| !state.known.contains(address));
+
         let others = state
             .known
             .iter()
             .chain(unlisted)
             .filter(|address| **address != state.used);
+
         std::iter::once(&state.used).chain(others).cloned().collect()
     }
 
     /// Makes a server the one in use. Returns what is cancelled when it is given up.
     fn adopt(&self, address: &str) -> CancellationToken {
         let mut state = self.state();
+
         if state.used != address {
             tracing::info!(
                 server = address,
                 before = state.used,
                 "using another server of the cluster"
             );
+
             address.clone_into(&mut state.used);
             std::mem::take(&mut state.lost).cancel();
         }
+
         state.lost.clone()
     }
 
@@ -315,8 +335,10 @@ impl ServerStream {
 
     fn poll_lost(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
         ready!(self.lost.as_mut().poll(context));
+
         // The future must not be polled again after it has ended.
         self.lost = Box::pin(cancelled().cancelled_owned());
+
         Poll::Ready(io::Error::new(
             io::ErrorKind::ConnectionReset,
             "the connection was closed because the server failed",
@@ -345,6 +367,7 @@ impl AsyncRead for ServerStream {
         if let Poll::Ready(error) = self.poll_lost(context) {
             return Poll::Ready(Err(error));
         }
+
         Pin::new(&mut self.inner).poll_read(context, buffer)
     }
 }
@@ -358,6 +381,7 @@ impl AsyncWrite for ServerStream {
         if let Poll::Ready(error) = self.poll_lost(context) {
             return Poll::Ready(Err(error));
         }
+
         Pin::new(&mut self.inner).poll_write(context, bytes)
     }
 
@@ -373,12 +397,15 @@ impl AsyncWrite for ServerStream {
 /// `HOST:PORT` of each server.
 pub(crate) fn addresses(endpoints: &Endpoints) -> Vec<String> {
     let subsets = endpoints.subsets.iter().flatten();
+
     let pairs =
         subsets.filter_map(|subset| Some((subset.ports.as_ref()?.first()?.port, subset.addresses.as_ref()?)));
+
     let address = |port: i32, host: &str| match host.contains(':') {
         true => format!("[{host}]:{port}"),
         false => format!("{host}:{port}"),
     };
+
     pairs
         .flat_map(|(port, hosts)| hosts.iter().map(move |host| address(port, &host.ip)))
         .collect()

@@ -44,19 +44,24 @@ fn fits(joining: JoiningRole, own: &str, theirs: &str) -> Result<(), (&'static s
     let (Some(own), Some(server)) = (minor(own), minor(theirs)) else {
         return Ok(());
     };
+
     let install = format!("install the version of the servers on this host: {theirs}");
     let newer_max = if joining == JoiningRole::Server { 1 } else { 0 };
+
     let older_max = if joining == JoiningRole::Server {
         1
     } else {
         NODE_BEHIND_MAX
     };
+
     if own > server + newer_max {
         return Err(("new", format!("upgrade the servers first, or {install}")));
     }
+
     if own + older_max < server {
         return Err(("old", install));
     }
+
     Ok(())
 }
 
@@ -72,6 +77,7 @@ mod tests {
     #[test]
     fn versions_fit_as_in_upstream() {
         use JoiningRole::{Node, Server};
+
         for (joining, own, server, refused) in [
             (Node, "v1.36.1+kontiki.0.1.0", "v1.36.0", None),
             (Node, "v1.36.1", "v1.39.0", None),

@@ -33,6 +33,7 @@ pub struct ControllerIssuer {
 impl ControllerIssuer {
     fn of(cluster: &KeyLineage, retired_keys: usize) -> Result<Self, Failure> {
         let authority = Arc::new(cluster.signing.authority().step("cannot use the cluster CA")?);
+
         Ok(Self {
             authority,
             bundle: cluster.bundle(),
@@ -50,17 +51,20 @@ impl KeyConsumers {
         tokens: &access::tokens::ServiceAccountSigner,
     ) -> Result<Self, Failure> {
         let controllers = watch::Sender::new(ControllerIssuer::of(cluster, 0)?);
+
         let users = Self {
             api: api.clone(),
             tokens: tokens.clone(),
             controllers,
         };
+
         if let Some(dir) = dir
             && let Some(succession) =
                 SigningLineages::read(&dir.join("pki")).map_err(|error| explained(dir, &error))?
         {
             users.apply(&succession)?;
         }
+
         Ok(users)
     }
 
@@ -77,21 +81,25 @@ impl KeyConsumers {
         renew: impl FnOnce() -> Result<T, Failure>,
     ) -> Result<T, Failure> {
         let dir = pki.parent().unwrap_or(pki);
+
         state
             .succession
             .store(pki, Some(&state.peers))
             .map_err(|error| explained(dir, &error))?;
+
         self.apply(&state.succession)?;
         let renewed = renew()?;
         repin(dir, &state.succession.cluster)?;
         let authority = state.succession.cluster.phase();
         let token_key = state.succession.tokens.phase();
+
         tracing::info!(
             step = state.succession.serial,
             ?authority,
             ?token_key,
             "using a step of a rotation"
         );
+
         Ok(renewed)
     }
 
@@ -102,13 +110,16 @@ impl KeyConsumers {
                 "cannot use the new key that signs tokens",
             ));
         }
+
         self.api.trust(&succession.cluster, &succession.front_proxy);
         let issuer = ControllerIssuer::of(&succession.cluster, succession.tokens.former().len())?;
+
         self.controllers.send_if_modified(|known| {
             let is_changed = (&known.bundle, known.retired_keys) != (&issuer.bundle, issuer.retired_keys);
             *known = issuer;
             is_changed
         });
+
         Ok(())
     }
 }
@@ -124,6 +135,7 @@ fn repin(dir: &Path, cluster: &KeyLineage) -> Result<(), Failure> {
     let token = std::fs::read_to_string(dir.join(server_token::FILE))
         .ok()
         .and_then(|text| JoinToken::parse(&text));
+
     match token.filter(|token| token.is_for_any(cluster) && token.repinned(cluster) != *token) {
         Some(token) => server_token::stored(dir, &token.repinned(cluster)),
         None => Ok(()),
@@ -138,5 +150,6 @@ fn explained(dir: &Path, error: &PkiError) -> Failure {
         }
         _ => return data_dir::explained(dir, "cannot store the keys of a rotation", error),
     };
+
     Failure::new(FailureCode::Conflict, error.to_string()).fix(fix)
 }

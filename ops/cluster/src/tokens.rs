@@ -85,9 +85,11 @@ impl TokenAdmin {
     /// The join token cannot be read.
     pub fn at(client: controller_runtime::Client, dir: &Path) -> Result<Self, Failure> {
         let join = String::from_utf8_lossy(&read_key(dir, "join-token")?).into_owned();
+
         let join = JoinToken::parse(&join)
             .ok_or("it is not a token")
             .step("cannot use the file join-token")?;
+
         Ok(Self {
             client,
             source: TokenOrigin::Files(join, dir.to_owned()),
@@ -116,6 +118,7 @@ impl TokenAdmin {
             TokenOrigin::Files(join, _) => MembersClient::draft_of(join),
             TokenOrigin::Server(members, _) => members.draft_token().await?,
         };
+
         Ok((
             AgentToken::parse(&token)
                 .ok_or("it is not a token")
@@ -135,21 +138,26 @@ impl TokenAdmin {
         description: &str,
     ) -> Result<AgentToken, Failure> {
         let (token, _) = self.draft().await?;
+
         let expiration = lifetime.map(|lifetime| {
             (Timestamp::now() + lifetime)
                 .strftime("%Y-%m-%dT%H:%M:%SZ")
                 .to_string()
         });
+
         let secret = joining::token_secret(
             token.bootstrap_token(),
             description,
             TokenLimits { expiration, uses },
         );
+
         let place = (NAMESPACE, "", "");
+
         self.client
             .create(&ResourceType::of::<Secret>(), place, &secret)
             .await
             .map_err(|error| refused("create the token", &error))?;
+
         Ok(token)
     }
 
@@ -165,6 +173,7 @@ impl TokenAdmin {
         description: &str,
     ) -> Result<JoinToken, Failure> {
         let expires = lifetime.map(|lifetime| Timestamp::now() + lifetime);
+
         let invitation = Invitation {
             expires,
             uses: uses as usize,
@@ -172,8 +181,10 @@ impl TokenAdmin {
             description: description.to_owned(),
             is_for_witness: invitee == InvitedRole::Witness,
         };
+
         let (join, dir) = self.files()?;
         let issuer = InvitationIssuer::read(join.clone(), dir).step("cannot read the peer CA")?;
+
         issuer
             .invite(&self.client, &invitation)
             .await
@@ -194,6 +205,7 @@ impl TokenAdmin {
             Err(error) if controller_runtime::failure::is_not_found(&error) => return Ok(None),
             found => found.map_err(|error| refused("read the addresses of the servers", &error))?,
         };
+
         Ok(crate::servers::addresses(&endpoints)
             .first()
             .map(|address| format!("https://{address}")))
@@ -202,17 +214,21 @@ impl TokenAdmin {
     /// The URL at which hosts outside the network of the servers reach one, if it has another address than `server`.
     pub async fn external_server(&self, server: &str) -> Option<String> {
         let inner: std::net::SocketAddr = server.strip_prefix("https://")?.parse().ok()?;
+
         let servers: ConfigMap = self
             .client
             .get(&ResourceType::of::<ConfigMap>(), NAMESPACE, SERVERS)
             .await
             .ok()?;
+
         let external: Vec<_> = servers
             .data?
             .values()
             .flat_map(|text| ServerNames::parse(text).external)
             .collect();
+
         let first = external.first().filter(|_| !external.contains(&inner.ip()))?;
+
         Some(format!(
             "https://{}",
             std::net::SocketAddr::new(*first, inner.port())
@@ -225,31 +241,40 @@ impl TokenAdmin {
     /// The server does not answer or refuses the request.
     pub async fn list(&self) -> Result<Vec<ListedToken>, Failure> {
         let query = [("fieldSelector", "type=bootstrap.kubernetes.io/token")];
+
         let found = self
             .client
             .list::<Secret>(&ResourceType::of::<Secret>(), NAMESPACE, &query)
             .await;
+
         let found = found.map_err(|error| refused("list the tokens", &error))?;
         let leases = self.client.list_metadata(&LEASES, NAMESPACE).await;
+
         let leases = leases
             .map_err(|error| refused("list the tokens", &error))?
             .items
             .into_iter();
+
         let leases: BTreeMap<String, ObjectMetadata> = leases
             .map(|lease| (lease.metadata.name.clone(), lease.metadata))
             .collect();
+
         let tokens = found.items.into_iter().filter_map(|secret| {
             let id = secret.metadata.name.as_ref()?.trim_start_matches(SECRET_PREFIX);
             let uses = TokenUses::of(&secret, leases.get(&format!("{LEASE_PREFIX}{id}")));
             let data = secret.data?;
+
             let text = |key: &str| {
                 data.get(key)
                     .map(|value| String::from_utf8_lossy(&value.0).into_owned())
             };
+
             let groups = text("auth-extra-groups").unwrap_or_default();
+
             let is_ours = groups
                 .split(',')
                 .any(|group| [joining::GROUP, counted::GROUP].contains(&group));
+
             is_ours.then(|| ListedToken {
                 role: "agent",
                 used: uses.as_ref().map_or(0, |uses| uses.nodes.len()),
@@ -261,6 +286,7 @@ impl TokenAdmin {
                 description: text("description").unwrap_or_default(),
             })
         });
+
         Ok(tokens.chain(self.invitations(&leases).await?).collect())
     }
 
@@ -270,12 +296,15 @@ impl TokenAdmin {
     ) -> Result<Vec<ListedToken>, Failure> {
         let selector = format!("type={}", invitation::TYPE);
         let query = [("fieldSelector", &*selector)];
+
         let found = self
             .client
             .list::<Secret>(&ResourceType::of::<Secret>(), NAMESPACE, &query)
             .await;
+
         let listed = |secret: &Secret| {
             let invitation = Invitation::of(secret, leases.get(secret.metadata.name.as_ref()?))?;
+
             Some(ListedToken {
                 id: secret
                     .metadata
@@ -296,6 +325,7 @@ impl TokenAdmin {
                 description: invitation.description,
             })
         };
+
         Ok(found
             .map_err(|error| refused("list the tokens", &error))?
             .items
@@ -311,21 +341,27 @@ impl TokenAdmin {
     /// The server does not answer or refuses the request.
     pub async fn replace(&self) -> Result<JoinToken, Failure> {
         let (_, dir) = self.files()?;
+
         let read = |name: &str| {
             let path = dir.join("pki").join(name);
             std::fs::read(&path).step(&format!("cannot read {}", path.display()))
         };
+
         let authority = IssuedCertificate::from_pem(&read("ca.crt")?, &read("ca.key")?)
             .and_then(|issued| CertificateAuthority::from_issued(issued).ok());
+
         let authority = authority
             .ok_or("its files are damaged")
             .step("cannot use the cluster CA")?;
+
         let token = JoinToken::generate(&authority).step("cannot create a token")?;
+
         let agents = joining::token_secret(
             AgentToken::of(&token).bootstrap_token(),
             "Lets worker nodes join, see the file agent-token of a server",
             TokenLimits::default(),
         );
+
         let secrets = ResourceType::of::<Secret>();
         let what = "replace the join token";
         let created = self.client.create(&secrets, (NAMESPACE, "", ""), &agents).await;
@@ -333,6 +369,7 @@ impl TokenAdmin {
         let secret = join_token::secret(&token, dir)?;
         let patch = json!({"data": secret["data"]});
         let place = (join_token::NAMESPACE, join_token::NAME, "");
+
         let result = match self
             .client
             .patch(&secrets, place, PatchKind::Merge, &patch)
@@ -346,8 +383,10 @@ impl TokenAdmin {
                 .map(drop),
             result => result,
         };
+
         result.map_err(|error| refused(what, &error))?;
         let deadline = tokio::time::Instant::now() + ACCEPTED_MAX;
+
         while !std::fs::read_to_string(dir.join(server_token::FILE)).is_ok_and(|text| token.is(&text)) {
             if tokio::time::Instant::now() >= deadline {
                 return Err(Failure::new(
@@ -356,8 +395,10 @@ impl TokenAdmin {
                 )
                 .fix("see its log: journalctl -u kontiki"));
             }
+
             tokio::time::sleep(POLL_PAUSE).await;
         }
+
         Ok(token)
     }
 
@@ -380,6 +421,7 @@ impl TokenAdmin {
     pub async fn revoke(&self, token: &str) -> Result<String, Failure> {
         let given = AgentToken::parse(token).map(|token| token.bootstrap_token().to_owned());
         let given = JoinToken::parse(token).map(|token| token.id()).or(given);
+
         let id = given
             .as_deref()
             .unwrap_or(token)
@@ -387,26 +429,32 @@ impl TokenAdmin {
             .next()
             .unwrap_or_default()
             .to_owned();
+
         let Some(known) = self.list().await?.into_iter().find(|known| known.id == id) else {
             return Err(
                 Failure::new(FailureCode::NotFound, format!("no such token: {id}"))
                     .fix("list the tokens with: kontiki token list"),
             );
         };
+
         let prefix = if known.role != "agent" {
             invitation::PREFIX
         } else {
             SECRET_PREFIX
         };
+
         let name = format!("{prefix}{id}");
         let secrets = ResourceType::of::<Secret>();
+
         if known.role != "agent" {
             // Any write breaks the seal, so the token stays revoked if its Secret is restored.
             let patch = json!({"metadata": {"annotations": {"revoked": Timestamp::now()}}});
+
             let broken = self
                 .client
                 .patch(&LEASES, (NAMESPACE, &name, ""), PatchKind::Merge, &patch)
                 .await;
+
             if let Some(error) = broken
                 .err()
                 .filter(|error| !controller_runtime::failure::is_not_found(error))
@@ -414,9 +462,11 @@ impl TokenAdmin {
                 return Err(refused("revoke the token", &error));
             }
         }
+
         // The servers would create the Secret of their own token again.
         let result = if self.draft().await?.1 == id {
             let patch = json!({"data": {ACCEPTED: STANDARD.encode("false")}});
+
             self.client
                 .patch(&secrets, (NAMESPACE, &name, ""), PatchKind::Merge, &patch)
                 .await
@@ -426,6 +476,7 @@ impl TokenAdmin {
                 .delete(&secrets, NAMESPACE, &name, &DeleteOptions::default())
                 .await
         };
+
         result.map_err(|error| refused("revoke the token", &error))?;
         Ok(id)
     }
@@ -436,6 +487,7 @@ fn refused(what: &str, error: &kube::Error) -> Failure {
         kube::Error::Api(_) => controller_runtime::failure::message(error),
         _ => command::failure::with_causes(error),
     };
+
     let fix = match error {
         kube::Error::Api(status) if matches!(status.code, 401 | 403) => {
             "use the kubeconfig of a user with the role cluster-admin"
@@ -443,6 +495,7 @@ fn refused(what: &str, error: &kube::Error) -> Failure {
         kube::Error::Api(_) => "see `kontiki status`",
         _ => "check that the server runs, or set --server",
     };
+
     Failure::new(FailureCode::Other, format!("cannot {what}"))
         .why(why)
         .fix(fix)

@@ -27,11 +27,13 @@ pub(crate) fn client(
         .pool_timer(TokioTimer::new())
         .pool_max_idle_per_host(IDLE_MAX)
         .build(ServerConnector(servers.clone()));
+
     let authorization = token.map(|token| {
         let mut value = HeaderValue::from_str(&format!("Bearer {token}")).expect("letters and digits");
         value.set_sensitive(true);
         value
     });
+
     kube::Client::new(
         ApiTransport {
             connections,
@@ -68,14 +70,18 @@ impl tower::Service<Request<Body>> for ApiTransport {
             .uri()
             .path_and_query()
             .map_or("/", |target| target.as_str());
+
         *request.uri_mut() = format!("https://kubernetes.default.svc{target}")
             .parse()
             .expect("a valid target");
+
         let headers = request.headers_mut();
         headers.insert(header::USER_AGENT, HeaderValue::from_static(self.user_agent));
+
         if let Some(authorization) = &self.authorization {
             headers.insert(header::AUTHORIZATION, authorization.clone());
         }
+
         self.connections.request(request)
     }
 }

@@ -88,6 +88,7 @@ impl Witness {
             address,
             enrolment,
         } = config;
+
         if !peers::members::is_plain_name(&name) {
             return Err(Failure::new(
                 FailureCode::Usage,
@@ -95,6 +96,7 @@ impl Witness {
             )
             .fix("pass one of at most 253 letters, digits, dashes and dots with --name"));
         }
+
         let enrolment = match (is_enrolled(&dir), enrolment) {
             (true, _) => None,
             (false, Some(enrolment)) => Some(enrolment),
@@ -106,23 +108,30 @@ impl Witness {
                 );
             }
         };
+
         data_dir::check(&dir)?;
+
         // It is left after a crash.
         let _ = std::fs::remove_file(dir.join(READY));
+
         if let Some(enrolment) = enrolment {
             credentials::enrol(&dir, &enrolment).await?;
         }
+
         let credentials = WitnessCredentials::read(&dir, &name)?;
         check_log(&dir, credentials.member())?;
         let member = credentials.member();
         let material = credentials.material();
         let introduced: Vec<Member> = credentials::introduced(&dir);
+
         let config = PeersConfig {
             listener,
             address,
             join: None,
         };
+
         let peers = ClusterPeers::of_witness(&dir, config, (member, material), introduced)?;
+
         Ok(Self {
             dir,
             name,
@@ -135,6 +144,7 @@ impl Witness {
     pub fn options(&self) -> StoreOptions {
         let member = self.peers.member();
         let peering = Some(self.peers.peering());
+
         StoreOptions {
             member,
             peering,
@@ -152,15 +162,18 @@ impl Witness {
         stop: &CancellationToken,
     ) -> Result<(), Failure> {
         self.peers.keep()?;
+
         if !self.dir.join(VOTED).exists() {
             write_private(&self.dir.join(VOTED), "")?;
         }
+
         data_dir::note_version(&self.dir);
         let checks = C::new(store.clone(), self.dir.clone(), self.name.clone(), &self.peers);
         let answering = answer(store.summaries().requests(), checks, self.credentials.clone());
         tokio::spawn(stop.clone().run_until_cancelled_owned(answering.boxed()));
         self.peers.serve(store, stop)?;
         self.peers.admitted(store).await?;
+
         // A witness starts on a full disk.
         if let Err(failure) = write_private(&self.dir.join(READY), &format!("{}\n", self.description())) {
             tracing::warn!(
@@ -168,6 +181,7 @@ impl Witness {
                 "cannot record that the witness is ready"
             );
         }
+
         Ok(())
     }
 
@@ -193,7 +207,9 @@ fn check_log(dir: &Path, member: MemberId) -> Result<(), Failure> {
     if !peers::has_joined(dir) && !dir.join(VOTED).exists() {
         return Ok(());
     }
+
     let is_filled = |name| std::fs::read_dir(dir.join(name)).is_ok_and(|mut files| files.next().is_some());
+
     let (path, why) = match raft_store::inspect(dir) {
         Err(damage) => (damage.path.clone(), damage.why.clone()),
         Ok(()) if is_filled("raft") || is_filled("raft.old") => {
@@ -205,6 +221,7 @@ fn check_log(dir: &Path, member: MemberId) -> Result<(), Failure> {
             "it has the votes and the log of this witness".to_owned(),
         ),
     };
+
     let failure = data_dir::required::unusable(&path, !path.exists());
     Err(failure.why(why).fix(credentials::join_again(dir, Some(member))))
 }
@@ -217,24 +234,30 @@ async fn answer(
 ) {
     let checks = &checks;
     let credentials = &credentials;
+
     let requests = futures::stream::unfold(requests, async |mut requests| {
         Some((requests.recv().await?, requests))
     });
+
     let answering = requests.for_each_concurrent(REQUESTS_MAX, |(message, reply)| async move {
         let answer = if message.is_empty() {
             controller_runtime::panics::contained("status", "", checks.summary().boxed()).await
         } else {
             let credentials = credentials.clone();
+
             let taking = tokio::task::spawn_blocking(move || {
                 let grant = serde_json::from_slice(&message).ok()?;
                 let mut credentials = credentials.lock().unwrap_or_else(PoisonError::into_inner);
                 serde_json::to_vec(&credentials.take(&grant, jiff::Timestamp::now())).ok()
             });
+
             taking.await.ok().flatten()
         };
+
         // The server may have given up.
         let _ = reply.send(answer.unwrap_or_default().into());
     });
+
     tokio::join!(
         answering.boxed(),
         controller_runtime::panics::retrying("status", || checks.sample()).boxed()

@@ -84,21 +84,27 @@ impl JoinedWorker {
         let known = JoinedCluster::obtain(dir, join.as_ref(), (name, address)).await?;
         known.cluster.compare(requested)?;
         let now = Timestamp::now();
+
         let certificate =
             NodeCertificate::load(dir, NodeCertificateKind::Client, now).ok_or_else(|| expired(dir))?;
+
         known.check_name(&certificate, name)?;
         let host_key = host_key::load_or_create(dir)?.id();
         let tls = known.tls(&certificate.issued)?;
         let mut addresses = read_servers(dir);
         let joined = join.map(|join| join.server().to_owned());
         addresses.extend(joined.clone());
+
         // The first one has worked, and may not be among the endpoints.
         let joined = joined.or_else(|| addresses.first().cloned());
+
         if addresses.is_empty() {
             return Err(no_server(dir));
         }
+
         let servers = ServerPool::new(addresses, tls);
         joined.into_iter().for_each(|address| servers.set_joined(address));
+
         Ok(Self {
             known,
             servers,
@@ -152,6 +158,7 @@ impl JoinedWorker {
         serving: watch::Sender<nodeagent::ServerTls>,
     ) {
         let tunnel = NodeTunnel::new(mode, agent);
+
         Arc::new(self.known)
             .keep(client, self.servers, (names, self.host_key, tunnel), serving)
             .await;
@@ -164,16 +171,21 @@ impl JoinedWorker {
 /// The node has not joined yet, or no server answers.
 pub async fn readiness(dir: &Path) -> Result<WorkerReadiness, Failure> {
     let known = JoinedCluster::read(dir)?;
+
     let certificate = NodeCertificate::load(dir, NodeCertificateKind::Client, Timestamp::now())
         .ok_or_else(|| expired(dir))?;
+
     let name = certificate.issued.common_name().unwrap_or_default();
     let name = name.trim_start_matches("system:node:").to_owned();
     let servers = ServerPool::new(read_servers(dir), known.tls(&certificate.issued)?);
     let client = controller_runtime::Client::new(transport::client(&servers, "kontiki", None));
+
     let found = client
         .get::<NodeObject>(&ResourceType::of::<NodeObject>(), "", &name)
         .await;
+
     let found = found.step(&format!("cannot read the node {name}"))?;
+
     Ok(WorkerReadiness {
         unready_message: (!node::is_ready(&found)).then(|| node::unready_message(&found)),
         name,
@@ -195,9 +207,11 @@ impl WorkerReadiness {
             name,
             unready_message,
         } = self;
+
         let Some(message) = unready_message else {
             return Ok(name);
         };
+
         Err(
             Failure::new(FailureCode::Other, format!("node {name} is not Ready"))
                 .why(message)
@@ -211,11 +225,14 @@ impl JoinedCluster {
     async fn obtain(dir: &Path, join: Option<&JoinTarget>, own: (&str, IpAddr)) -> Result<Self, Failure> {
         let authority = dir.join(join::AUTHORITY);
         let now = Timestamp::now();
+
         let certificate =
             NodeCertificate::load(dir, NodeCertificateKind::Client, now).filter(|_| authority.exists());
+
         let is_early = certificate
             .as_ref()
             .is_some_and(|certificate| certificate.issued.is_early(now));
+
         let replaced = match join {
             Some(target) if certificate.is_none() => {
                 return target.join(dir, own).await.and_then(|()| Self::read(dir));
@@ -223,16 +240,19 @@ impl JoinedCluster {
             Some(target) if is_early => target.join(dir, own).await.is_ok(),
             Some(_) | None => false,
         };
+
         // The clock of this host may be the wrong one, and the certificate works then.
         if is_early && !replaced {
             let fix = "compare `date` here and on a server; if both are right, start with --join URL --token-file FILE";
             tracing::warn!(fix, "the certificate of this node is not valid yet");
         }
+
         Self::read(dir)
     }
 
     fn read(dir: &Path) -> Result<Self, Failure> {
         let authority = dir.join(join::AUTHORITY);
+
         if !authority.exists() {
             return Err(
                 Failure::new(FailureCode::Usage, "this node belongs to no cluster yet").fix(
@@ -240,10 +260,14 @@ impl JoinedCluster {
                 ),
             );
         }
+
         let authority_pem = std::fs::read_to_string(&authority).step("cannot read the cluster CA")?;
+
         CertificateDer::from_pem_slice(authority_pem.as_bytes())
             .step(&format!("cannot use {}", authority.display()))?;
+
         let cluster = ClusterSettings::read(dir)?.unwrap_or_default();
+
         Ok(Self {
             dir: dir.to_owned(),
             authorities: TrustedAuthorities::new(&authority, authority_pem),
@@ -254,9 +278,11 @@ impl JoinedCluster {
     fn check_name(&self, certificate: &NodeCertificate, name: &str) -> Result<(), Failure> {
         let user = certificate.issued.common_name().unwrap_or_default();
         let before = user.trim_start_matches("system:node:");
+
         if before == name {
             return Ok(());
         }
+
         Err(Failure::new(
             FailureCode::Conflict,
             format!("this node has joined the cluster as {before}, not as {name}"),
@@ -285,6 +311,7 @@ impl JoinedCluster {
         Failure,
     > {
         let now = Timestamp::now();
+
         let issued = match NodeCertificate::load(&self.dir, NodeCertificateKind::Serving, now) {
             Some(certificate) => certificate.issued,
             None => {
@@ -294,6 +321,7 @@ impl JoinedCluster {
                 issued.step("cannot create a temporary certificate")?
             }
         };
+
         Ok(watch::channel(self.server_tls(&issued)))
     }
 
@@ -314,13 +342,16 @@ impl JoinedCluster {
         serving: watch::Sender<nodeagent::ServerTls>,
     ) {
         let name = names[0].clone();
+
         let trust = || {
             serving.send_modify(|tls| tls.client_ca_pem = self.authorities.pem());
             let own = NodeCertificate::load(&self.dir, NodeCertificateKind::Client, Timestamp::now());
+
             if let Some(Ok(tls)) = own.map(|own| self.tls(&own.issued)) {
                 servers.set_tls(tls);
             }
         };
+
         tokio::join!(
             retrying("authorities", || self.authorities.follow(client.clone(), &trust)),
             retrying("authority-report", || self.authorities.report(
@@ -355,23 +386,30 @@ impl JoinedCluster {
     async fn follow_servers(self: Arc<Self>, client: kube::Client, servers: Arc<ServerPool>) {
         let source = WatchSource::all(&ResourceType::of::<Endpoints>()).fields("metadata.name=kubernetes");
         let mut endpoints = TypedWatcher::<Endpoints>::new(controller_runtime::Client::new(client), source);
+
         loop {
             let found = match endpoints.next().await {
                 WatcherEvent::Listed(found) => found,
                 WatcherEvent::Applied(found) => vec![found],
                 WatcherEvent::Deleted(_) => continue,
             };
+
             let found = found
                 .iter()
                 .find(|found| found.metadata.namespace.as_deref() == Some("default"));
+
             let addresses = found.map(servers::addresses).unwrap_or_default();
+
             if addresses.is_empty() {
                 continue;
             }
+
             let kept = servers.to_keep(&addresses).join("\n") + "\n";
+
             if let Err(failure) = write_private(&self.dir.join(SERVERS), &kept) {
                 tracing::warn!(%failure, "cannot store the addresses of the servers");
             }
+
             servers.set_known(addresses);
         }
     }
@@ -380,8 +418,10 @@ impl JoinedCluster {
     async fn renew_client(self: Arc<Self>, client: kube::Client, servers: Arc<ServerPool>, name: String) {
         let client = controller_runtime::Client::new(client);
         let mut current = NodeCertificate::load(&self.dir, NodeCertificateKind::Client, Timestamp::now());
+
         loop {
             self.authorities.due(current.as_ref()).await;
+
             match NodeCertificate::request(&client, &self.dir, NodeCertificateKind::Client, (&name, &[]))
                 .await
             {
@@ -390,6 +430,7 @@ impl JoinedCluster {
                         Ok(tls) => servers.set_tls(tls),
                         Err(failure) => tracing::error!(%failure, "cannot use the renewed certificate"),
                     }
+
                     tracing::info!("renewed the client certificate of this node");
                     current = Some(renewed);
                 }
@@ -411,10 +452,13 @@ impl JoinedCluster {
     ) {
         let mut current = NodeCertificate::load(&self.dir, NodeCertificateKind::Serving, Timestamp::now())
             .filter(|known| known.issued.is_for(names) && !known.issued.is_early(Timestamp::now()));
+
         registered(client.clone(), &names[0], &names[1..]).await;
         let client = controller_runtime::Client::new(client);
+
         loop {
             self.authorities.due(current.as_ref()).await;
+
             match self.request_serving(&client, names, tunnel).await {
                 Ok(renewed) => {
                     serving.send_replace(self.server_tls(&renewed.issued));
@@ -444,14 +488,17 @@ impl JoinedCluster {
                 (&names[0], &names[..count]),
             )
         };
+
         if names.len() > 2 {
             if let Ok(answer) = tokio::time::timeout(OPTIONAL_MAX, request(names.len())).await {
                 return answer;
             }
+
             tracing::info!(
                 "the external addresses of this node were not approved, asking for a certificate without them"
             );
         }
+
         tokio::select! {
             answer = request(2) => answer,
             _ = futures::future::join(tokio::time::sleep(OPTIONAL_MAX), tunnel.needed()) => request(1).await,
@@ -463,8 +510,10 @@ impl JoinedCluster {
 async fn registered(client: kube::Client, name: &str, wanted: &[String]) {
     let source = WatchSource::all(&ResourceType::of::<NodeObject>()).fields(&format!("metadata.name={name}"));
     let mut nodes = TypedWatcher::<NodeObject>::new(controller_runtime::Client::new(client), source);
+
     let has_address = |node: &NodeObject| {
         let addresses = node.status.as_ref().and_then(|status| status.addresses.as_ref());
+
         wanted.iter().all(|address| {
             addresses
                 .into_iter()
@@ -472,12 +521,14 @@ async fn registered(client: kube::Client, name: &str, wanted: &[String]) {
                 .any(|known| known.address == *address)
         })
     };
+
     loop {
         let is_there = match nodes.next().await {
             WatcherEvent::Listed(nodes) => nodes.iter().any(has_address),
             WatcherEvent::Applied(node) => has_address(&node),
             WatcherEvent::Deleted(_) => false,
         };
+
         if is_there {
             return;
         }
@@ -486,6 +537,7 @@ async fn registered(client: kube::Client, name: &str, wanted: &[String]) {
 
 fn read_servers(dir: &Path) -> Vec<String> {
     let text = std::fs::read_to_string(dir.join(SERVERS)).unwrap_or_default();
+
     // A line without its end may be cut.
     text.split_inclusive('\n')
         .filter_map(|line| line.strip_suffix('\n'))
@@ -496,6 +548,7 @@ fn read_servers(dir: &Path) -> Vec<String> {
 
 fn no_server(dir: &Path) -> Failure {
     let path = dir.join(SERVERS).display().to_string();
+
     Failure::new(FailureCode::Usage, "no server of the cluster is known")
         .why(format!("{path} is missing or has no address"))
         .fix(format!("name one: echo HOST:6443 >{path}"))

@@ -30,14 +30,18 @@ impl Resolve for ScopedResolver {
     fn resolve(&self, name: Name) -> Resolving {
         let is_proxy = self.proxies.iter().any(|proxy| proxy == name.as_str());
         let reach = self.reach;
+
         Box::pin(async move {
             let all = tokio::net::lookup_host((name.as_str(), 0)).await?;
+
             let usable: Vec<_> = all
                 .filter(|address| is_proxy || AddressScope::of(address.ip()) <= reach)
                 .collect();
+
             if usable.is_empty() {
                 return Err(refusal(name.as_str()).into());
             }
+
             Ok(Box::new(usable.into_iter()) as Addrs)
         })
     }
@@ -47,19 +51,23 @@ impl Resolve for ScopedResolver {
 /// both are among the `named` hosts of registries.yaml, it may have any.
 pub(crate) fn check(named: &[String], source: &Url, target: &Url) -> Result<AddressScope, String> {
     let host = target.host_str().unwrap_or_default();
+
     if target.scheme() != "https" && source.scheme() == "https" {
         return Err(format!("it refers to {host} without HTTPS"));
     }
+
     let allowed = match () {
         () if is_named(named, source) && is_named(named, target) => AddressScope::Local,
         () if source.origin() == target.origin() => AddressScope::Private,
         () => AddressScope::Public,
     };
+
     let needed = match host.trim_matches(['[', ']']).parse() {
         Ok(address) => AddressScope::of(address),
         Err(_) if host.trim_end_matches('.').rsplit('.').next() == Some("localhost") => AddressScope::Local,
         Err(_) => AddressScope::Public,
     };
+
     if needed <= allowed {
         Ok(allowed)
     } else {
@@ -70,6 +78,7 @@ pub(crate) fn check(named: &[String], source: &Url, target: &Url) -> Result<Addr
 /// The host of a proxy, whose variable may lack the scheme.
 pub(crate) fn proxy_host(proxy: &str) -> Option<String> {
     let rest = proxy.split_once("://").map_or(proxy, |(_, rest)| rest);
+
     Url::parse(&format!("http://{rest}"))
         .ok()?
         .host_str()
@@ -79,6 +88,7 @@ pub(crate) fn proxy_host(proxy: &str) -> Option<String> {
 fn is_named(named: &[String], url: &Url) -> bool {
     let host = url.host_str().unwrap_or_default();
     let with_port = format!("{host}:{}", url.port_or_known_default().unwrap_or_default());
+
     named
         .iter()
         .any(|name| *name == with_port || (name == host && url.port().is_none()))
@@ -137,6 +147,7 @@ mod tests {
             }
             .resolve("localhost".parse().unwrap())
             .await;
+
             assert_eq!(resolved.is_ok(), is_allowed, "{reach:?}");
         }
     }
@@ -144,12 +155,15 @@ mod tests {
     #[test]
     fn an_address_that_is_not_public_needs_an_entry_in_the_file() {
         let named = ["localhost:5000", "mirror.example"].map(str::to_owned);
+
         let verdict = |source: &str, target: &str| {
             check(&named, &source.parse().unwrap(), &target.parse().unwrap()).ok()
         };
+
         for host in "127.0.0.2 0x7f.1 0.0.0.0 169.254.1.1 [::1] [::] [fe80::1] [::ffff:127.0.0.1] a.localhost. localhost:5000".split(' ') {
             assert_eq!(verdict("https://r.example", &format!("https://{host}")), None, "{host}");
         }
+
         for host in
             "10.0.0.1 172.31.0.1 192.168.1.1 100.64.0.1 [fd00::1] [::ffff:10.0.0.1] [64:ff9b::10.0.0.1]"
                 .split(' ')
@@ -157,12 +171,14 @@ mod tests {
             let own = format!("https://{host}");
             assert_eq!(verdict("https://r.example", &own), None, "{host}");
             assert_eq!(verdict(&own, &format!("{own}:6443")), None, "{host}");
+
             assert_eq!(
                 verdict(&own, &format!("{own}/token")),
                 Some(AddressScope::Private),
                 "{host}"
             );
         }
+
         for (source, target, expected) in [
             (
                 "https://r.example",
@@ -200,6 +216,7 @@ mod tests {
         ] {
             assert_eq!(verdict(source, target), expected, "{source} {target}");
         }
+
         assert_eq!(
             ["http://u:p@proxy:1", "proxy:1"].map(|text| proxy_host(text).unwrap()),
             ["proxy"; 2]

@@ -46,17 +46,21 @@ impl BlobReader<'_> {
     pub(crate) async fn next(&mut self, length: usize) -> Result<Vec<u8>, EndpointError> {
         let agent = self.agent;
         let mut part = Vec::with_capacity(length);
+
         while part.len() < length {
             if self.unread.is_empty() {
                 let read = timeout(RESPONSE_MAX, self.chunks.try_next())
                     .await
                     .map_err(|error| agent.failure(error))?;
+
                 self.unread = read
                     .map_err(|error| agent.failure(error))?
                     .ok_or_else(|| agent.failure("a blob is too short"))?;
             }
+
             part.extend_from_slice(&self.unread.split_to(self.unread.len().min(length - part.len())));
         }
+
         Ok(part)
     }
 }
@@ -84,6 +88,7 @@ impl<'a> NodeImageClient<'a> {
         body: Body,
     ) -> Result<(), EndpointError> {
         let ImageBlob { digest, size } = blob;
+
         self.put(
             format!("uploads?uploader={uploader}&limit={bytes_max}&digest={digest}&size={size}"),
             body,
@@ -118,7 +123,9 @@ impl<'a> NodeImageClient<'a> {
         let response = self
             .ask(Method::POST, format!("keep?image={image}"), Some(blobs), KEEP_MAX)
             .await?;
+
         let missing: Vec<String> = self.decode(response).await?;
+
         Ok(blobs
             .iter()
             .filter(|blob| missing.contains(&blob.digest))
@@ -146,6 +153,7 @@ impl<'a> NodeImageClient<'a> {
     /// Begins to read a blob, which is not verified.
     pub(crate) async fn reader(self, digest: &str) -> Result<BlobReader<'a>, EndpointError> {
         let chunks = self.open(digest, None).await?.into_body().into_data_stream();
+
         Ok(BlobReader {
             agent: self,
             chunks,
@@ -160,6 +168,7 @@ impl<'a> NodeImageClient<'a> {
         image: Option<&str>,
     ) -> Result<Response<Body>, EndpointError> {
         let image = image.map(|image| format!("&image={image}")).unwrap_or_default();
+
         let (parts, body) = self
             .ask(
                 Method::GET,
@@ -169,18 +178,22 @@ impl<'a> NodeImageClient<'a> {
             )
             .await?
             .into_parts();
+
         let mut response = Response::new(body);
         let headers = response.headers_mut();
+
         headers.insert(
             header::CONTENT_TYPE,
             header::HeaderValue::from_static("application/octet-stream"),
         );
+
         headers.extend(
             parts
                 .headers
                 .get(header::CONTENT_LENGTH)
                 .map(|length| (header::CONTENT_LENGTH, length.clone())),
         );
+
         Ok(response)
     }
 
@@ -189,9 +202,11 @@ impl<'a> NodeImageClient<'a> {
         let bytes = self
             .bytes(self.open(digest, None).await?, manifest::BYTES_MAX as usize)
             .await?;
+
         if format!("sha256:{:x}", Sha256::digest(&bytes)) != digest {
             return Err(self.failure(format!("what it has sent is not {digest}")));
         }
+
         Ok(bytes)
     }
 
@@ -200,6 +215,7 @@ impl<'a> NodeImageClient<'a> {
         let moved = progress.clone();
         let body = Body::from_stream(body.into_data_stream().inspect_ok(move |_| moved.notify_one()));
         let mut sending = pin!(self.send(Method::PUT, target, body));
+
         loop {
             tokio::select! {
                 response = &mut sending => return response.map(drop),
@@ -223,7 +239,9 @@ impl<'a> NodeImageClient<'a> {
             })
             .into()
         });
+
         let late = |_| self.failure(format!("no response within {limit:?}"));
+
         timeout(limit, self.send(method, target, body))
             .await
             .map_err(late)?
@@ -234,14 +252,18 @@ impl<'a> NodeImageClient<'a> {
             .method(method)
             .uri(format!("{AGENT_PATH}/{target}"))
             .body(body);
+
         let request = request.map_err(|error| EndpointError::invalid(error.to_string()))?;
         let response = self.api.node_request(self.node, request).await;
         let response = response.map_err(|error| EndpointError::unavailable(error.to_string()))?;
         let status = response.status();
+
         if status == StatusCode::OK {
             return Ok(response);
         }
+
         let text = self.bytes(response, TEXT_BYTES_MAX).await.unwrap_or_default();
+
         let text = match String::from_utf8_lossy(&text)
             .replace(char::is_control, " ")
             .trim()
@@ -249,8 +271,10 @@ impl<'a> NodeImageClient<'a> {
             "404 page not found" => "its agent is of an earlier version; upgrade it".to_owned(),
             text => text.to_owned(),
         };
+
         let is_passed_on = [StatusCode::BAD_REQUEST, StatusCode::INSUFFICIENT_STORAGE].contains(&status);
         let failure = self.failure(text);
+
         Err(if is_passed_on {
             EndpointError { status, ..failure }
         } else {
@@ -269,6 +293,7 @@ impl<'a> NodeImageClient<'a> {
             axum::body::to_bytes(response.into_body(), bytes_max),
         )
         .await;
+
         read.map_err(|error| self.failure(error))?
             .map_err(|error| self.failure(error))
     }

@@ -62,12 +62,15 @@ impl RepositoryRecord {
     pub(crate) fn read(state: &RevisionObjects, repository: &str) -> (Self, Option<Revision>) {
         let entry = state.view.find(STORED_AS, SYSTEM, &key(repository));
         let secret = entry.and_then(|entry| state.decode(entry)).unwrap_or_default();
+
         let bytes = secret["data"]["record"]
             .as_str()
             .and_then(|text| STANDARD.decode(text).ok());
+
         let answers: Self = bytes
             .and_then(|bytes| serde_json::from_slice(&bytes).ok())
             .unwrap_or_default();
+
         (
             Self {
                 repository: repository.to_owned(),
@@ -84,17 +87,22 @@ impl RepositoryRecord {
         change: impl Fn(&mut Self),
     ) -> Self {
         let mut attempts = 1..WRITES_MAX;
+
         loop {
             let state = cluster.recent().await;
             let (mut old, revision) = Self::read(&state, repository);
+
             if revision.is_none() {
                 namespace.clone_into(&mut old.creator);
             }
+
             let mut new = old.clone();
             change(&mut new);
+
             if new == old {
                 return new;
             }
+
             match new.write(cluster, &state, revision).await {
                 Ok(()) => return new,
                 Err(refusal) if refusal.status == StatusCode::CONFLICT && attempts.next().is_some() => {}
@@ -119,12 +127,15 @@ impl RepositoryRecord {
             .find_map(|name| {
                 let is_accepted =
                     |login: &&PullLogin| name.credentials.iter().any(|known| is_same(known, login));
+
                 let credential = if name.is_public {
                     None
                 } else {
                     Some(logins.iter().find(is_accepted)?.hash.clone())
                 };
+
                 let nodes = self.nodes.get(&name.digest).cloned().unwrap_or_default();
+
                 Some(ImageOffer {
                     digest: name.digest.clone(),
                     nodes,
@@ -141,6 +152,7 @@ impl RepositoryRecord {
             DigestResolution::Refused => {
                 for name in self.names.iter_mut().filter(|name| name.has(version)) {
                     name.is_public = false;
+
                     name.credentials
                         .retain(|known| !logins.iter().any(|login| is_same(known, login)));
                 }
@@ -150,9 +162,11 @@ impl RepositoryRecord {
                     .names
                     .iter()
                     .find(|name| name.version == version && name.digest == *digest);
+
                 // A credential counts only for the image for which it was accepted.
                 let mut credentials = old.map(|old| old.credentials.clone()).unwrap_or_default();
                 let login = login.map(|index| &logins[index]);
+
                 if let Some(login) =
                     login.filter(|login| credentials.iter().all(|(_, hash)| *hash != login.hash))
                 {
@@ -160,16 +174,19 @@ impl RepositoryRecord {
                     credentials.insert(0, (login.secret.clone(), login.hash.clone()));
                     credentials.truncate(CREDENTIALS_MAX);
                 }
+
                 let new = ResolvedName {
                     version: version.to_owned(),
                     digest: digest.clone(),
                     is_public: login.is_none(),
                     credentials,
                 };
+
                 if old != Some(&new) {
                     self.names.retain(|name| name.version != version);
                     self.names.insert(0, new);
                     self.names.truncate(NAMES_MAX);
+
                     self.nodes
                         .retain(|digest, _| self.names.iter().any(|name| name.digest == *digest));
                 }
@@ -181,6 +198,7 @@ impl RepositoryRecord {
     pub(crate) fn announce(&mut self, digest: &str, node: &str) {
         if self.names.iter().any(|name| name.digest == digest) {
             let nodes = self.nodes.entry(digest.to_owned()).or_default();
+
             if !nodes.iter().any(|known| known == node) {
                 nodes.insert(0, node.to_owned());
                 nodes.truncate(NODES_MAX);
@@ -197,6 +215,7 @@ impl RepositoryRecord {
         if revision.is_none() {
             let mut all: Vec<_> = state.with_prefix(STORED_AS, SHARED).collect();
             all.sort_by_key(|entry| entry.revision);
+
             let creators: Vec<_> = all
                 .iter()
                 .map(|entry| {
@@ -208,17 +227,20 @@ impl RepositoryRecord {
                         .map_or("", |(_, value)| &**value)
                 })
                 .collect();
+
             if let Some(index) = displaced(&creators, &self.creator) {
                 cluster
                     .delete(&SECRETS, &all[index].object.key.name, all[index].revision)
                     .await?;
             }
         }
+
         let mut secret = json!({
             "metadata": {"name": key(&self.repository)},
             "type": "kontiki.local/shared-image",
             "data": {"record": STANDARD.encode(encoded(self))},
         });
+
         secret["metadata"]["labels"] = json!({});
         secret["metadata"]["labels"][CREATOR] = self.creator.clone().into();
         cluster.write(&SECRETS, secret, revision).await
@@ -236,16 +258,21 @@ impl ResolvedName {
 /// loses a record only to one that has fewer.
 fn displaced(creators: &[&str], namespace: &str) -> Option<usize> {
     let mut counts = BTreeMap::from([(namespace, 0)]);
+
     for &creator in creators {
         *counts.entry(creator).or_default() += 1;
     }
+
     if counts[namespace] < OF_NAMESPACE_MAX && creators.len() < REPOSITORIES_MAX {
         return None;
     }
+
     let rank = |name: &str, count: usize| (count.min(OF_NAMESPACE_MAX), name == namespace);
+
     let (loser, _) = counts
         .into_iter()
         .max_by_key(|&(name, count)| rank(name, count))?;
+
     creators.iter().position(|creator| *creator == loser)
 }
 
@@ -269,6 +296,7 @@ mod tests {
             secret: word[..1].into(),
             hash: word[1..].into(),
         };
+
         text.split_whitespace().map(login).collect()
     }
 
@@ -288,6 +316,7 @@ mod tests {
         let mut answers = RepositoryRecord::default();
         answers.learn(":1", &logins("a0 b1"), &found("x", Some(1)));
         answers.learn(":1", &logins("c2"), &DigestResolution::Unavailable);
+
         for (with, is_offered) in [
             ("", false),
             ("a0", false),
@@ -299,11 +328,14 @@ mod tests {
             assert_eq!(digest(&answers, ":1", with).is_some(), is_offered, "{with}");
             assert_eq!(digest(&answers, "@x", with).is_some(), is_offered, "{with}");
         }
+
         answers.learn(":1", &logins("c2"), &found("y", Some(0)));
+
         assert_eq!(
             [digest(&answers, ":1", "b1"), digest(&answers, ":1", "c2")],
             [None, Some("y".into())]
         );
+
         answers.learn(":1", &logins("c2"), &DigestResolution::Refused);
         assert_eq!(digest(&answers, ":1", "c2"), None);
     }
@@ -327,10 +359,12 @@ mod tests {
         (0..2 * NODES_MAX).for_each(|_| answers.announce("x", "liar"));
         answers.announce("y", "liar");
         let offer = answers.offer(":1", &[]).unwrap();
+
         assert_eq!(
             (offer.digest.as_str(), offer.nodes.join(" ").as_str()),
             ("x", "liar honest")
         );
+
         assert_eq!(answers.offer("@y", &[]), None);
         (0..NAMES_MAX).for_each(|number| answers.learn(&format!(":v{number}"), &[], &found("z", None)));
         assert_eq!((answers.names.len(), answers.nodes.len()), (NAMES_MAX, 0));
@@ -340,16 +374,19 @@ mod tests {
     fn a_namespace_with_many_repositories_displaces_its_own() {
         let mut creators = vec!["small"];
         creators.extend(["large"; OF_NAMESPACE_MAX]);
+
         assert_eq!(
             [displaced(&creators, "large"), displaced(&creators, "small")],
             [Some(1), None]
         );
+
         creators.extend(
             ["a", "b", "c", "d"]
                 .into_iter()
                 .cycle()
                 .take(REPOSITORIES_MAX - creators.len()),
         );
+
         assert_eq!(
             [displaced(&creators, "large"), displaced(&creators, "new")],
             [Some(1); 2]

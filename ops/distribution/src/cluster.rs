@@ -62,6 +62,7 @@ impl ClusterAccess {
                 "cannot read the current state of the cluster: {error}; see `kontiki status`"
             ))
         })?;
+
         Ok(RevisionObjects {
             view,
             keyring: self.keyring.clone(),
@@ -78,26 +79,32 @@ impl ClusterAccess {
     pub(crate) async fn await_change(&self, seen: Revision, pause: Option<Duration>) {
         let mut leadership = self.store.leadership();
         leadership.mark_unchanged();
+
         let of_records = async {
             let interest = Interest::Namespace {
                 resource: "configmaps".into(),
                 namespace: SYSTEM.into(),
             };
+
             let Ok(mut watcher) = self.store.watch(interest, seen) else {
                 return;
             };
+
             let is_relevant = |name: &str| name.starts_with(PUSHED) || name == CONFIG_MAP;
+
             while watcher
                 .next()
                 .await
                 .is_ok_and(|all| !all.iter().any(|one| is_relevant(&one.key().name)))
             {}
         };
+
         tokio::select! {
             () = of_records => {}
             Ok(()) = leadership.changed() => {}
             () = tokio::time::sleep(pause.unwrap_or_default()), if pause.is_some() => {}
         }
+
         tokio::time::sleep(CHANGE_GAP).await;
     }
 
@@ -110,13 +117,17 @@ impl ClusterAccess {
     ) -> Result<(), EndpointError> {
         object["apiVersion"] = "v1".into();
         object["kind"] = resource.kind.to_string().into();
+
         let Some(revision) = revision else {
             return Ok(self.client.submit(resource, (SYSTEM, "", ""), &object).await?);
         };
+
         object["metadata"]["resourceVersion"] = revision.0.to_string().into();
+
         self.client
             .update(resource, (SYSTEM, str_at(&object, "metadata.name"), ""), &object)
             .await?;
+
         Ok(())
     }
 
@@ -129,6 +140,7 @@ impl ClusterAccess {
     ) -> Result<(), EndpointError> {
         let mut options = controller_runtime::DeleteOptions::default();
         options.preconditions.get_or_insert_default().resource_version = Some(revision.0.to_string());
+
         match self.client.delete(resource, SYSTEM, name, &options).await {
             Err(error) if !controller_runtime::failure::is_not_found(&error) => Err(error.into()),
             _ => Ok(()),
@@ -202,6 +214,7 @@ impl RevisionObjects {
         entries.sort_by_cached_key(|entry| hash(&format!("{namespace} {}", entry.object.key.name)));
         let mut schedulable = Vec::new();
         let mut cordoned = Vec::new();
+
         for node in entries.into_iter().filter_map(|entry| self.decode(entry)) {
             if has_condition(&node, "Ready")
                 && !has_condition(&node, "DiskPressure")
@@ -213,12 +226,15 @@ impl RevisionObjects {
                 } else {
                     &mut schedulable
                 };
+
                 list.push(str_at(&node, "metadata.name").to_owned());
             }
+
             if schedulable.len() == count {
                 break;
             }
         }
+
         schedulable.into_iter().chain(cordoned).take(count).collect()
     }
 
@@ -226,6 +242,7 @@ impl RevisionObjects {
         let settings = self
             .object("configmaps", SYSTEM, SETTINGS_NAME)
             .unwrap_or_default();
+
         settings["data"][name].as_str().unwrap_or(default).to_owned()
     }
 }

@@ -51,8 +51,10 @@ impl ImageDistribution {
     pub fn keep_copies(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let mut leadership = self.cluster.store.leadership();
+
             while leadership.wait_for(Option::is_some).await.is_ok() {
                 let ended = async { drop(leadership.wait_for(Option::is_none).await) };
+
                 tokio::select! {
                     () = replicas::lead(&self.cluster) => {}
                     () = ended => {}
@@ -64,11 +66,13 @@ impl ImageDistribution {
     /// Lets `kontiki backup create` save the pushed images, as long as this value exists.
     pub fn serve_manual_backups(self: &Arc<Self>, backups: &BackupRunner) {
         let weak = Arc::downgrade(self);
+
         backups.image_saver.get_or_init(|| {
             Box::new(move |dir, name, records| {
                 let own = weak
                     .upgrade()
                     .ok_or_else(|| Failure::new(FailureCode::Unavailable, "the server is stopping"));
+
                 Box::pin(async move { saving::save_manual(&own?.cluster, (&dir, &name), records).await })
             })
         });
@@ -90,6 +94,7 @@ impl ImageDistribution {
 
     async fn route(&self, call: &ImageCall, body: Body) -> Result<Response<Body>, EndpointError> {
         let cluster = &self.cluster;
+
         Ok(match (call.0.method.as_str(), call.0.endpoint.as_str()) {
             ("GET", "") => {
                 call.authorize("list", call.text("namespace"), "").await?;
@@ -105,10 +110,12 @@ impl ImageDistribution {
             }
             ("PUT", "blob") => {
                 let push = call.push(cluster).await?;
+
                 let size = call
                     .text("size")
                     .parse()
                     .map_err(|_| EndpointError::invalid("the parameter size needs a number of bytes"))?;
+
                 push.upload(
                     call.text("node"),
                     &ImageBlob {
@@ -118,10 +125,12 @@ impl ImageDistribution {
                     body,
                 )
                 .await?;
+
                 json(&json!({}))
             }
             ("POST", "commit") => {
                 let push = call.push(cluster).await?;
+
                 json(
                     &push
                         .commit(call.text("node"), call.digest()?, &call.0.user.name)
@@ -134,6 +143,7 @@ impl ImageDistribution {
                     .await?
                     .resolve(&self.resolver)
                     .await;
+
                 json(&offer)
             }
             ("POST", "announce") => {
@@ -141,6 +151,7 @@ impl ImageDistribution {
                     .await?
                     .announce(call.digest()?)
                     .await?;
+
                 json(&json!({}))
             }
             ("GET", "blob") => {
@@ -179,14 +190,17 @@ impl ImageCall {
     /// The namespace and the image of a change that the user may make.
     async fn authorized(&self, verb: &str) -> Result<(&str, ImageName), EndpointError> {
         let namespace = self.text("namespace");
+
         if namespace.is_empty() != (self.text("allNamespaces") == "true") {
             return Err(EndpointError::invalid(
                 "the request needs either namespace=NAME or allNamespaces=true",
             ));
         }
+
         if !self.text("dryRun").is_empty() {
             return Err(EndpointError::invalid("requests for images have no dry run"));
         }
+
         let name = records::pushed_name(self.text("name"))?;
         self.authorize(verb, namespace, &name.repository).await?;
         Ok((namespace, name))
@@ -196,6 +210,7 @@ impl ImageCall {
         let attributes = RequestAttributes::resource(verb, GROUP, "images")
             .in_namespace(namespace)
             .named(repository);
+
         (self.0.authorize)(attributes)
             .await
             .map_err(|message| EndpointError::new(StatusCode::FORBIDDEN, message))
@@ -204,8 +219,10 @@ impl ImageCall {
     /// No role permits the requests of nodes.
     fn claim(&self) -> Result<RequestedImage<'_>, EndpointError> {
         let node = access::node::identity(&self.0.user).filter(|node| !node.is_empty());
+
         let node =
             node.ok_or_else(|| EndpointError::new(StatusCode::FORBIDDEN, "only nodes use this endpoint"))?;
+
         Ok(RequestedImage {
             node,
             namespace: self.text("namespace"),
@@ -220,6 +237,7 @@ impl ImageCall {
                 "the parameter digest needs sha256: and 64 hexadecimal digits in lower case",
             )
         };
+
         Some(self.text("digest"))
             .filter(|text| is_digest(text))
             .ok_or_else(invalid)
@@ -237,10 +255,13 @@ impl ImageCall {
 async fn blobs(body: Body) -> Result<Vec<ImageBlob>, EndpointError> {
     let invalid =
         |why: &dyn std::fmt::Display| EndpointError::invalid(format!("cannot read the list of blobs: {why}"));
+
     let bytes = tokio::time::timeout(LIST_TIME_MAX, axum::body::to_bytes(body, LIST_BYTES_MAX)).await;
+
     let bytes = bytes
         .map_err(|error| invalid(&error))?
         .map_err(|error| invalid(&error))?;
+
     Ok(serde_json::from_slice::<PushRequest>(&bytes)
         .map_err(|error| invalid(&error))?
         .blobs)

@@ -54,7 +54,9 @@ pub(crate) fn fate(
     let Some(since) = record.orphaned else {
         return is_orphan.then_some(OrphanAction::Mark);
     };
+
     let age = Duration::try_from(now.duration_since(since)).unwrap_or_default();
+
     match record.image.nodes.is_empty() {
         _ if !is_orphan => Some(OrphanAction::Unmark),
         false => (age >= blob_age).then_some(OrphanAction::Release),
@@ -69,15 +71,19 @@ mod tests {
     #[test]
     fn a_new_leader_does_not_trust_its_date() {
         let [minute, hour, day] = [1, 60, 1440].map(Duration::from_mins);
+
         assert_eq!(
             [trusted(day, minute), trusted(day, hour), trusted(minute, minute)],
             [Duration::MAX, day, minute]
         );
+
         let mut record = PushedImageRecord {
             replaced: vec![Default::default()],
             ..PushedImageRecord::default()
         };
+
         let next_day = Timestamp::UNIX_EPOCH + day;
+
         assert!(
             !release_replaced(&mut record, Duration::MAX, next_day)
                 && release_replaced(&mut record, day, next_day)
@@ -87,6 +93,7 @@ mod tests {
     #[test]
     fn the_blobs_stay_for_their_time_and_the_name_for_longer() {
         let hour = |hour: i64| Timestamp::constant(hour * 3600, 0);
+
         for (is_orphan, marked, nodes, now, expected) in [
             (false, None, 2, 9999, None),
             (true, None, 2, 9999, Some(OrphanAction::Mark)),
@@ -101,7 +108,9 @@ mod tests {
                 orphaned: marked.map(hour),
                 ..PushedImageRecord::default()
             };
+
             record.image.nodes = vec![String::new(); nodes];
+
             assert_eq!(
                 fate(&record, is_orphan, Duration::from_hours(24), hour(now)),
                 expected,

@@ -51,6 +51,7 @@ pub(crate) async fn lookup(
     let state = cluster.recent().await;
     let has_pushed = records::entries(&state).next().is_some();
     let is_sharing = is_sharing(cluster, &state);
+
     if !has_pushed {
         return Ok(ImageLookup {
             pushed: None,
@@ -58,13 +59,16 @@ pub(crate) async fn lookup(
             is_sharing,
         });
     }
+
     let pull = AuthorizedPull::at(cluster, state, claim)?;
+
     let offer = |StoredImageRecord { record, .. }| ImageOffer {
         digest: record.image.digest,
         nodes: pull.ordered(&record.image.nodes),
         credential: None,
         blobs: Some(record.blobs.into_iter().map(|blob| blob.digest).collect()),
     };
+
     Ok(ImageLookup {
         pushed: pull.pushed().map(offer),
         has_pushed,
@@ -76,17 +80,22 @@ pub(crate) async fn lookup(
 pub(crate) async fn kept(cluster: &ClusterAccess, node: &str) -> Result<BTreeSet<String>, EndpointError> {
     let state = cluster.current().await?;
     let mut digests = BTreeSet::new();
+
     for entry in records::entries(&state) {
         let unreadable =
             || EndpointError::unavailable(format!("cannot read the record {}", entry.object.key.name));
+
         let record = StoredImageRecord::of(&state, entry)
             .ok_or_else(unreadable)?
             .record;
+
         let own = record
             .kept()
             .filter(|(_, nodes)| nodes.iter().any(|keeper| keeper == node));
+
         digests.extend(own.map(|(digest, _)| digest.to_owned()));
     }
+
     Ok(digests)
 }
 
@@ -101,17 +110,21 @@ impl<'a> AuthorizedPull<'a> {
     /// Asks the registry what the name means. While it is away, its last answer counts.
     pub(crate) async fn resolve(&self, resolver: &DigestResolver) -> Option<ImageOffer> {
         let ImageName { repository, version } = &self.name;
+
         let is_valid = repository.split_once('/').is_some_and(|(_, path)| is_path(path))
             && repository.len() <= 255
             && version
                 .strip_prefix(':')
                 .map_or_else(|| is_digest(&version[1..]), is_tag);
+
         if !is_valid || !is_sharing(self.cluster, &self.state) {
             return None;
         }
+
         let logins = self.logins();
         let known = RepositoryRecord::read(&self.state, repository).0.digests();
         let (answer, new) = resolver.resolve(&self.name, &logins, &known).await;
+
         // A node would find the blobs of that image in its own content store.
         if !new.is_empty()
             && is_foreign(
@@ -123,9 +136,11 @@ impl<'a> AuthorizedPull<'a> {
             tracing::info!(image = %self.name, "not sharing an image that was pushed to another namespace");
             return None;
         }
+
         let learn = |answers: &mut RepositoryRecord| answers.learn(version, &logins, &answer);
         let answers = RepositoryRecord::change(self.cluster, (repository, self.claim.namespace), learn).await;
         let offer = answers.offer(version, &logins)?;
+
         Some(ImageOffer {
             nodes: self.ordered(&offer.nodes),
             ..offer
@@ -137,12 +152,14 @@ impl<'a> AuthorizedPull<'a> {
         self.shared()
             .filter(|offer| offer.digest == digest)
             .ok_or_else(|| self.not_offered(digest))?;
+
         RepositoryRecord::change(
             self.cluster,
             (&self.name.repository, self.claim.namespace),
             |answers| answers.announce(digest, self.claim.node),
         )
         .await;
+
         Ok(())
     }
 
@@ -161,9 +178,11 @@ impl<'a> AuthorizedPull<'a> {
                 .map(|offer| (offer.nodes, Some(offer.digest)))
                 .unwrap_or_default(),
         };
+
         if !nodes.iter().any(|offered| offered == node) {
             return Err(self.not_offered(digest));
         }
+
         NodeImageClient {
             api: &self.cluster.api,
             node,
@@ -183,6 +202,7 @@ impl<'a> AuthorizedPull<'a> {
             pod,
             image,
         } = claim;
+
         // A node takes 400, 403 and 404 for the responses of a server that has no such endpoint.
         let refusal = || {
             EndpointError::new(
@@ -190,10 +210,12 @@ impl<'a> AuthorizedPull<'a> {
                 format!("the node {node} has no pod {namespace}/{pod} with the image {image}"),
             )
         };
+
         let pod = state
             .object("pods", namespace, pod)
             .filter(|pod| runs(pod, node, image))
             .ok_or_else(refusal)?;
+
         Ok(Self {
             cluster,
             state,
@@ -208,6 +230,7 @@ impl<'a> AuthorizedPull<'a> {
         let scopes = ImageScope::of(&self.state, self.claim.namespace)
             .into_iter()
             .chain([ImageScope::default()]);
+
         scopes
             .into_iter()
             .find_map(|scope| scope.find(&self.state, &self.name))
@@ -215,6 +238,7 @@ impl<'a> AuthorizedPull<'a> {
 
     fn shared(&self) -> Option<ImageOffer> {
         let (answers, _) = RepositoryRecord::read(&self.state, &self.name.repository);
+
         answers
             .offer(&self.name.version, &self.logins())
             .filter(|_| is_sharing(self.cluster, &self.state))
@@ -224,10 +248,12 @@ impl<'a> AuthorizedPull<'a> {
         let names = list_at(&self.pod, "spec.imagePullSecrets")
             .iter()
             .take(LOGINS_MAX);
+
         let secrets = names.filter_map(|secret| {
             self.state
                 .object("secrets", self.claim.namespace, str_at(secret, "name"))
         });
+
         let mut logins = self.name.logins(secrets);
         logins.truncate(LOGINS_MAX);
         logins
@@ -261,6 +287,7 @@ fn is_foreign(
     let manifests: BTreeSet<_> = manifests.iter().collect();
     let mut own = BTreeSet::new();
     let mut foreign = BTreeSet::new();
+
     for PushedImageRecord {
         image,
         blobs,
@@ -274,12 +301,15 @@ fn is_foreign(
             None if image.namespace.is_empty() || image.namespace == namespace => &mut own,
             _ => &mut foreign,
         };
+
         let digests = blobs
             .into_iter()
             .map(|blob| blob.digest)
             .chain(replaced.into_iter().map(|one| one.digest));
+
         found.extend(digests.filter(|digest| manifests.contains(digest)));
     }
+
     !foreign.is_subset(&own)
 }
 
@@ -290,13 +320,16 @@ fn runs(pod: &Value, node: &str, image: &str) -> bool {
         "spec.initContainers",
         "spec.ephemeralContainers",
     ];
+
     let of_containers = lists
         .into_iter()
         .flat_map(|list| list_at(pod, list))
         .map(|container| &container["image"]);
+
     let of_volumes = list_at(pod, "spec.volumes")
         .iter()
         .map(|volume| &volume["image"]["reference"]);
+
     str_at(pod, "spec.nodeName") == node
         && pod["metadata"]["annotations"][MIRROR].is_null()
         && of_containers
@@ -323,7 +356,9 @@ mod tests {
             }],
             ..PushedImageRecord::default()
         };
+
         let records = [("a", "x"), ("b", "y"), ("b", "z"), ("", "z")];
+
         for (manifests, expected) in [
             ("x", false),
             ("y", true),
@@ -332,6 +367,7 @@ mod tests {
             ("x y", true),
         ] {
             let manifests: Vec<_> = manifests.split(' ').map(str::to_owned).collect();
+
             assert_eq!(
                 is_foreign(records.into_iter().map(record), "a", &manifests),
                 expected,

@@ -52,19 +52,24 @@ impl<'a> AuthorizedPush<'a> {
         name: ImageName,
     ) -> Result<Self, EndpointError> {
         let state = cluster.current().await?;
+
         if !cluster.store.has(Feature::Images) {
             let why = "servers of the previous version would not know pushed images; first run `kontiki upgrade commit`, which \
                 keeps them out of the cluster";
+
             return Err(EndpointError::new(StatusCode::CONFLICT, why));
         }
+
         let scope = ImageScope::of(&state, namespace)?;
         let object = state.object("namespaces", "", namespace).unwrap_or_default();
+
         if !object["metadata"]["deletionTimestamp"].is_null() {
             return Err(EndpointError::new(
                 StatusCode::CONFLICT,
                 format!("the namespace {namespace} is being deleted"),
             ));
         }
+
         Ok(Self { cluster, scope, name })
     }
 
@@ -75,19 +80,24 @@ impl<'a> AuthorizedPush<'a> {
                 "an image has at most {BLOBS_MAX} blobs, each with a digest of SHA-256"
             )));
         }
+
         let blobs: BTreeSet<_> = blobs.into_iter().collect();
         self.check_limits(&self.cluster.state(), &blobs)?;
         let mut refusals = Vec::new();
+
         for node in self.candidates() {
             let planning = async {
                 let sources = self.sources(&node).await?;
+
                 let missing: Vec<_> = blobs
                     .iter()
                     .filter(|blob| !is_available(&sources, blob))
                     .collect();
+
                 self.agent(&node)
                     .check_room(total(missing.iter().copied()))
                     .await?;
+
                 Ok::<_, EndpointError>(
                     missing
                         .into_iter()
@@ -95,6 +105,7 @@ impl<'a> AuthorizedPush<'a> {
                         .collect::<Vec<_>>(),
                 )
             };
+
             match planning.await {
                 Ok(missing) => {
                     return Ok(PushResponse {
@@ -106,6 +117,7 @@ impl<'a> AuthorizedPush<'a> {
                 Err(refusal) => refusals.push(refusal),
             }
         }
+
         let why = match refusals.first() {
             None => "none is Ready, runs containerd and has room on its disk".to_owned(),
             Some(_) => refusals
@@ -115,9 +127,11 @@ impl<'a> AuthorizedPush<'a> {
                 .collect::<Vec<_>>()
                 .join("; "),
         };
+
         let status = refusals
             .first()
             .map_or(StatusCode::SERVICE_UNAVAILABLE, |refusal| refusal.status);
+
         Err(EndpointError::new(
             status,
             format!("no node can take the image: {why}; see `kontiki status`"),
@@ -128,6 +142,7 @@ impl<'a> AuthorizedPush<'a> {
         self.check_node(node)?;
         let bytes_max = self.cluster.state().bytes_max();
         self.check_size(blob.size, bytes_max)?;
+
         self.agent(node)
             .upload((&self.scope.uploader(), bytes_max), blob, body)
             .await
@@ -142,21 +157,26 @@ impl<'a> AuthorizedPush<'a> {
     ) -> Result<PushedImage, EndpointError> {
         self.check_node(node)?;
         let sources = self.sources(node).await?;
+
         let mut walk = ManifestWalk {
             cluster: self.cluster,
             sources: &sources,
             blobs: BTreeSet::new(),
             platforms: BTreeSet::new(),
         };
+
         walk.root(digest).await?;
+
         let ManifestWalk {
             blobs: distinct,
             platforms,
             ..
         } = walk;
+
         self.check_limits(&self.cluster.state(), &distinct)?;
         let blobs: Vec<_> = distinct.iter().cloned().collect();
         replicas::copy(self.agent(node), (digest, &blobs), |blob| sources[blob].clone()).await?;
+
         let image = PushedImage {
             namespace: self.scope.namespace.clone(),
             name: self.name.to_string(),
@@ -167,13 +187,16 @@ impl<'a> AuthorizedPush<'a> {
             pushed_by: user.chars().take(256).collect(),
             nodes: vec![node.to_owned()],
         };
+
         let record = PushedImageRecord {
             image,
             namespace_uid: self.scope.uid.clone(),
             blobs,
             ..PushedImageRecord::default()
         };
+
         self.write(&record, &distinct).await?;
+
         if let Err(error) = self
             .agent(node)
             .end_uploads(&self.scope.uploader(), &record.blobs)
@@ -181,6 +204,7 @@ impl<'a> AuthorizedPush<'a> {
         {
             tracing::debug!(%error, "failed to end the uploads of an image, which will expire");
         }
+
         Ok(self.complete(record.image).await)
     }
 
@@ -191,17 +215,20 @@ impl<'a> AuthorizedPush<'a> {
     ) -> Result<(), EndpointError> {
         let key = self.scope.key(&self.name);
         let mut attempts = 1..WRITES_MAX;
+
         loop {
             let state = self.cluster.current().await?;
             self.check_limits(&state, blobs)?;
             let old = StoredImageRecord::read(&state, &key);
             let mut record = record.clone();
             let revision = old.as_ref().and_then(|old| old.revision);
+
             if let Some(old) = old.as_ref().filter(|old| old.record.belongs_to(&self.scope.uid)) {
                 record.namespace_uid.clone_from(&old.record.namespace_uid);
                 record.former_uids.clone_from(&old.record.former_uids);
                 record.replaced.clone_from(&old.record.replaced);
             }
+
             // The same image keeps its replicas.
             if let Some(old) = old.filter(|old| {
                 old.record.blobs == record.blobs && old.record.image.digest == record.image.digest
@@ -212,14 +239,17 @@ impl<'a> AuthorizedPush<'a> {
                     .nodes
                     .into_iter()
                     .filter(|node| *node != record.image.nodes[0]);
+
                 let others: Vec<_> = others.take(api_objects::images::COPIES).collect();
                 record.image.nodes.extend(others);
             }
+
             let stored = StoredImageRecord {
                 key: key.clone(),
                 revision,
                 record,
             };
+
             match stored.write(self.cluster).await {
                 Err(refusal) if refusal.status == StatusCode::CONFLICT && attempts.next().is_some() => {}
                 written => return written,
@@ -234,48 +264,63 @@ impl<'a> AuthorizedPush<'a> {
                 .find(state, &self.name)
                 .filter(|stored| stored.record.image.digest == image.digest)
         };
+
         let stored = read(&self.cluster.recent().await);
+
         if let Some(stored) = stored
             && let Err(error) = replicas::repair(self.cluster, stored).await
         {
             tracing::warn!(image = image.name, %error, "failed to record the second replica of a pushed image");
         }
+
         let state = self.cluster.recent().await;
+
         if let Some(stored) = read(&state) {
             image.nodes = state.ready(&stored.record.image.nodes);
         }
+
         image
     }
 
     async fn sources(&self, node: &str) -> Result<BlobSources, EndpointError> {
         let uploads = self.agent(node).uploads(&self.scope.uploader()).await?;
+
         let mut sources =
             BlobSources::from_iter(uploads.into_iter().map(|blob| (blob, vec![node.to_owned()])));
+
         // Another push ends its uploads after it has written its record, so the records are read last.
         let state = self.cluster.current().await?;
+
         let of_all = if self.scope.namespace.is_empty() {
             Vec::new()
         } else {
             ImageScope::default().images(&state)
         };
+
         let mut is_ready = BTreeMap::new();
+
         for StoredImageRecord { record, .. } in self.scope.images(&state).into_iter().chain(of_all) {
             let mut nodes = record.image.nodes;
+
             nodes.retain(|node| {
                 *is_ready
                     .entry(node.clone())
                     .or_insert_with(|| state.is_ready(node))
             });
+
             for blob in record.blobs {
                 let known = sources.entry(blob).or_default();
+
                 let new: Vec<_> = nodes
                     .iter()
                     .filter(|node| !known.contains(node))
                     .cloned()
                     .collect();
+
                 known.extend(new);
             }
         }
+
         Ok(sources)
     }
 
@@ -284,6 +329,7 @@ impl<'a> AuthorizedPush<'a> {
         if self.candidates().iter().any(|candidate| candidate == node) {
             return Ok(());
         }
+
         Err(EndpointError::unavailable(format!(
             "the node {node:?} cannot take the image; begin the push again"
         )))
@@ -303,21 +349,27 @@ impl<'a> AuthorizedPush<'a> {
         let key = self.scope.key(&self.name);
         let mut others = self.scope.images(state);
         others.retain(|other| other.key != key);
+
         let counted = records::entries(state)
             .filter(|entry| entry.object.label(LABEL).is_none_or(|value| **value != *ORPHANED));
+
         let all = counted.filter(|entry| *entry.object.key.name != *key).count();
+
         if others.len() >= IMAGES_MAX || all >= ALL_IMAGES_MAX {
             let why = format!(
                 "a namespace can have {IMAGES_MAX} pushed images, and a cluster {ALL_IMAGES_MAX}; remove some with \
                  `kontiki image remove`"
             );
+
             return Err(EndpointError::new(StatusCode::INSUFFICIENT_STORAGE, why));
         }
+
         let distinct: BTreeSet<_> = others
             .iter()
             .flat_map(|other| &other.record.blobs)
             .chain(blobs)
             .collect();
+
         self.check_size(total(distinct), state.bytes_max())
     }
 
@@ -325,16 +377,19 @@ impl<'a> AuthorizedPush<'a> {
         if bytes <= bytes_max && bytes_max > 0 {
             return Ok(());
         }
+
         let owner = if self.scope.namespace.is_empty() {
             "for all namespaces"
         } else {
             "of the namespace"
         };
+
         let why = format!(
             "the pushed images {owner} would have {bytes} bytes, and may have {bytes_max}; remove some with `kontiki image \
              remove`, or raise the limit with `kontiki config set {}=SIZE`",
             SIZE.0
         );
+
         Err(EndpointError::new(StatusCode::INSUFFICIENT_STORAGE, why))
     }
 
@@ -350,9 +405,11 @@ impl ManifestWalk<'_> {
     async fn root(&mut self, digest: &str) -> Result<(), EndpointError> {
         let root = self.sources.keys().find(|blob| blob.digest == digest).cloned();
         let root = self.manifest(&root.ok_or_else(|| not_sent(digest))?).await?;
+
         if root.config.is_some() {
             self.image(&root, None).await?;
         }
+
         // An index may name platforms that the user does not have.
         for entry in root.parts.iter().filter(|_| root.config.is_none()) {
             if is_available(self.sources, &entry.blob()) && !self.blobs.contains(&entry.blob()) {
@@ -360,11 +417,13 @@ impl ManifestWalk<'_> {
                 self.image(&manifest, Some(entry)).await?;
             }
         }
+
         if self.platforms.is_empty() {
             return Err(EndpointError::invalid(
                 "the image has no variant for Linux whose blobs were sent",
             ));
         }
+
         Ok(())
     }
 
@@ -377,9 +436,11 @@ impl ManifestWalk<'_> {
         let Some(config) = &manifest.config else {
             return Err(EndpointError::invalid("an index cannot contain another index"));
         };
+
         for part in manifest.parts.iter().chain([config]) {
             self.add(&part.blob())?;
         }
+
         // Such as an attestation.
         if entry
             .and_then(|entry| entry.platform.as_ref())
@@ -387,11 +448,15 @@ impl ManifestWalk<'_> {
         {
             return Ok(());
         }
+
         let bytes = self.read(&config.blob()).await?;
+
         let parsed =
             ImageConfig::parse(&bytes, manifest.parts.len()).map_err(|why| invalid(&config.digest, &why))?;
+
         self.platforms
             .extend(Some(parsed.platform.name()).filter(|_| parsed.platform.os == "linux"));
+
         Ok(())
     }
 
@@ -404,18 +469,22 @@ impl ManifestWalk<'_> {
         if !self.sources.contains_key(blob) {
             return Err(not_sent(&format!("{} with {} bytes", blob.digest, blob.size)));
         }
+
         if !is_available(self.sources, blob) {
             return Err(EndpointError::unavailable(format!(
                 "no Ready node has {}; push the image again",
                 blob.digest
             )));
         }
+
         self.blobs.insert(blob.clone());
+
         if self.blobs.len() > BLOBS_MAX {
             return Err(EndpointError::invalid(format!(
                 "the image has more than {BLOBS_MAX} blobs; push fewer platforms"
             )));
         }
+
         Ok(())
     }
 
@@ -425,9 +494,12 @@ impl ManifestWalk<'_> {
                 "a manifest or a configuration has at most {} MiB",
                 manifest::BYTES_MAX >> 20
             );
+
             return Err(invalid(&blob.digest, &why));
         }
+
         let mut result = Err(not_sent(&blob.digest));
+
         for node in &self.sources[blob] {
             result = NodeImageClient {
                 api: &self.cluster.api,
@@ -435,10 +507,12 @@ impl ManifestWalk<'_> {
             }
             .read_small(&blob.digest)
             .await;
+
             if result.is_ok() {
                 break;
             }
         }
+
         result
     }
 }
@@ -446,14 +520,17 @@ impl ManifestWalk<'_> {
 /// The images of a namespace and those for all namespaces; without a namespace, every image.
 pub(crate) async fn list(cluster: &ClusterAccess, namespace: &str) -> Result<PushedImageList, EndpointError> {
     let state = cluster.current().await?;
+
     let records = match ImageScope::of(&state, namespace)? {
         scope if scope.namespace.is_empty() => records::all(&state)
             .filter(|stored| !stored.is_orphan(&state))
             .collect(),
         scope => [scope.images(&state), ImageScope::default().images(&state)].concat(),
     };
+
     let mut items: Vec<_> = records.into_iter().map(|stored| stored.record.image).collect();
     let mut is_ready = BTreeMap::new();
+
     for image in &mut items {
         image.nodes.retain(|node| {
             *is_ready
@@ -461,6 +538,7 @@ pub(crate) async fn list(cluster: &ClusterAccess, namespace: &str) -> Result<Pus
                 .or_insert_with(|| state.is_ready(node))
         });
     }
+
     items.sort_by(|one, other| (&one.namespace, &one.name).cmp(&(&other.namespace, &other.name)));
     Ok(PushedImageList { items })
 }
@@ -471,17 +549,21 @@ pub(crate) async fn remove(
     name: &ImageName,
 ) -> Result<PushedImage, EndpointError> {
     let mut attempts = 1..WRITES_MAX;
+
     loop {
         let state = cluster.current().await?;
+
         let Some(stored) = ImageScope::of(&state, namespace)?.find(&state, name) else {
             let place = if namespace.is_empty() {
                 "for all namespaces".to_owned()
             } else {
                 format!("to the namespace {namespace}")
             };
+
             let why = format!("no image {name} was pushed {place}; see `kontiki image list`");
             return Err(EndpointError::new(StatusCode::NOT_FOUND, why));
         };
+
         match stored.delete(cluster).await {
             Err(refusal) if refusal.status == StatusCode::CONFLICT && attempts.next().is_some() => {}
             deleted => return deleted.map(|()| stored.record.image),

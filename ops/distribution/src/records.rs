@@ -45,16 +45,19 @@ impl ImageRecordCache {
     /// Returns the revision of the state.
     pub(crate) fn refresh(&mut self, state: &RevisionObjects) -> Revision {
         let mut before = std::mem::take(&mut self.0);
+
         for entry in entries(state) {
             let unchanged = before
                 .remove(&*entry.object.key.name)
                 .filter(|one| one.revision == Some(entry.revision));
+
             self.0.extend(
                 unchanged
                     .or_else(|| StoredImageRecord::of(state, entry))
                     .map(|one| (one.key.clone(), one)),
             );
         }
+
         state.view.revision()
     }
 
@@ -73,13 +76,16 @@ impl ImageScope {
         if namespace.is_empty() {
             return Ok(Self::default());
         }
+
         let missing = || {
             EndpointError::new(
                 StatusCode::NOT_FOUND,
                 format!("namespaces {namespace:?} not found"),
             )
         };
+
         let entry = state.view.find("namespaces", "", namespace).ok_or_else(missing)?;
+
         Ok(Self {
             namespace: namespace.to_owned(),
             uid: entry.object.uid.to_string(),
@@ -111,7 +117,9 @@ impl ImageScope {
             return StoredImageRecord::read(state, &self.key(name))
                 .filter(|stored| stored.record.belongs_to(&self.uid));
         };
+
         let tagged = self.with_prefix(state, &format!("{}{}.", self.prefix(), hash(&name.repository)));
+
         tagged
             .into_iter()
             .find(|stored| stored.record.image.digest == digest)
@@ -121,6 +129,7 @@ impl ImageScope {
         let all = state
             .with_prefix(STORED_AS, prefix)
             .filter_map(|entry| StoredImageRecord::of(state, entry));
+
         all.filter(|stored| stored.record.belongs_to(&self.uid)).collect()
     }
 
@@ -136,6 +145,7 @@ impl StoredImageRecord {
 
     pub(crate) fn of(state: &RevisionObjects, entry: &Entry) -> Option<Self> {
         let record = PushedImageRecord::of(&state.decode(entry)?)?;
+
         Some(Self {
             key: entry.object.key.name.to_string(),
             revision: Some(entry.revision),
@@ -177,20 +187,24 @@ pub(crate) fn all(state: &RevisionObjects) -> impl Iterator<Item = StoredImageRe
 pub(crate) fn pushed_name(text: &str) -> Result<ImageName, EndpointError> {
     let invalid =
         |why: &str| EndpointError::invalid(format!("cannot use {text:?} as the name of an image: {why}"));
+
     let name =
         ImageName::parse(text).ok_or_else(|| invalid("use a name such as shop/web:1.2, in lower case"))?;
+
     if !is_repository(&name.repository) || name.repository.len() > REPOSITORY_CHARS_MAX {
         return Err(invalid(&format!(
             "its repository may have {REPOSITORY_CHARS_MAX} characters: words of lower-case letters and digits, with . _ - or / \
              between them"
         )));
     }
+
     if !name.version.strip_prefix(':').is_some_and(is_tag) {
         return Err(invalid(&format!(
             "it needs no digest, and a tag of at most {TAG_CHARS_MAX} letters, digits and characters of ._- that does not \
              begin with . or -"
         )));
     }
+
     Ok(name)
 }
 
@@ -206,6 +220,7 @@ pub(crate) fn is_tag(tag: &str) -> bool {
 pub(crate) fn is_path(path: &str) -> bool {
     let is_letter = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit();
     let is_separator = |text: &str| matches!(text, "." | "_" | "__") || text.bytes().all(|byte| byte == b'-');
+
     path.split('/').all(|part| {
         part.starts_with(is_letter) && part.ends_with(is_letter) && part.split(is_letter).all(is_separator)
     })
@@ -215,6 +230,7 @@ pub(crate) fn is_path(path: &str) -> bool {
 fn is_repository(repository: &str) -> bool {
     let (registry, path) = repository.split_once('/').unwrap_or_default();
     let (host, port) = registry.split_once(':').unwrap_or((registry, "0"));
+
     is_path(host)
         && !host.contains('_')
         && port.bytes().all(|byte| byte.is_ascii_digit())
@@ -230,6 +246,7 @@ mod tests {
     fn names_are_completed_or_refused() {
         let long = "a".repeat(REPOSITORY_CHARS_MAX);
         let digest = format!("a@sha256:{}", "0".repeat(64));
+
         for (text, expected) in [
             ("app", Some("docker.io/library/app:latest")),
             (
@@ -263,7 +280,9 @@ mod tests {
             namespace: name.to_owned(),
             uid: String::new(),
         });
+
         let name = pushed_name("app").unwrap();
+
         for (one, other) in scopes
             .iter()
             .flat_map(|one| scopes.iter().map(move |other| (one, other)))

@@ -32,6 +32,7 @@ impl EndpointError {
             .canonical_reason()
             .unwrap_or_default()
             .replace(' ', "");
+
         let status = apiserver::failure_status(self.status.as_u16(), &reason, &self.message, None);
         let mut response = json(&status);
         *response.status_mut() = self.status;
@@ -49,11 +50,13 @@ impl From<kube::Error> for EndpointError {
     fn from(error: kube::Error) -> Self {
         let is_conflict = controller_runtime::failure::is_conflict(&error)
             || controller_runtime::failure::is_already_exists(&error);
+
         let status = if is_conflict {
             StatusCode::CONFLICT
         } else {
             StatusCode::SERVICE_UNAVAILABLE
         };
+
         Self::new(
             status,
             format!(
@@ -66,10 +69,12 @@ impl From<kube::Error> for EndpointError {
 
 pub(crate) fn json(value: &impl serde::Serialize) -> Response<Body> {
     let mut response = Response::new(Body::from(encoded(value)));
+
     response.headers_mut().insert(
         header::CONTENT_TYPE,
         header::HeaderValue::from_static("application/json"),
     );
+
     response
 }
 

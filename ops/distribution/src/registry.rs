@@ -81,6 +81,7 @@ impl DigestResolver {
             .as_ref()
             .map(ImageSources::named_hosts)
             .unwrap_or_default();
+
         Self {
             sources,
             named,
@@ -99,6 +100,7 @@ impl DigestResolver {
     ) -> (DigestResolution, Vec<String>) {
         // A refusal counts also if another address of the registry is silent.
         let mut failed = DigestResolution::Unavailable;
+
         let asking = async {
             for source in self
                 .sources
@@ -107,13 +109,16 @@ impl DigestResolver {
                 .unwrap_or_default()
             {
                 let of_pod = logins.iter().enumerate().filter(|_| source.is_registry);
+
                 let mut attempts: Vec<_> = source
                     .logins
                     .iter()
                     .map(|login| (None, Some(login.clone())))
                     .collect();
+
                 attempts.extend(source.logins.is_empty().then_some((None, None)));
                 attempts.extend(of_pod.map(|(index, entry)| (Some(index), Some(entry.login.clone()))));
+
                 for (index, login) in attempts {
                     match self.ask(&source, login.as_ref(), known).await {
                         Ok((digest, new))
@@ -130,6 +135,7 @@ impl DigestResolver {
                         Ok(_) | Err(DigestError::Refused) => {}
                         Err(DigestError::Unavailable(why)) => {
                             tracing::info!(image = %name, why, "a registry or a mirror does not respond");
+
                             // The author of a pod can make its login fail, which must not undo the refusal before it.
                             if index.is_none() {
                                 failed = DigestResolution::Unavailable;
@@ -139,8 +145,10 @@ impl DigestResolver {
                     }
                 }
             }
+
             None
         };
+
         let found = tokio::time::timeout(RESOLVE_MAX, asking).await;
         found.ok().flatten().unwrap_or((failed, Vec::new()))
     }
@@ -156,29 +164,38 @@ impl DigestResolver {
             tls: &source.tls,
             url: Url::parse(&source.url)?,
         };
+
         let mut response = session.manifest(Method::HEAD, &[]).await?;
         let mut grants: Vec<(Url, RegistryGrant<'_>)> = Vec::new();
+
         // A host to which the registry redirects may have a challenge of its own. Each host is answered once.
         while response.status() == StatusCode::UNAUTHORIZED && grants.len() <= REDIRECTS_MAX {
             let origin = response.url().origin();
+
             if grants.iter().any(|(answered, _)| answered.origin() == origin) {
                 break;
             }
+
             // As on a node, credentials go only to their host and to the token service that it names.
             let login = login.filter(|_| origin == session.url.origin());
             let challenges = response.headers().get_all(header::WWW_AUTHENTICATE).into_iter();
+
             let challenge = challenges
                 .filter_map(|value| value.to_str().ok())
                 .find_map(bearer_challenge);
+
             let grant = match challenge {
                 Some(challenge) => RegistryGrant::Token(session.token(&challenge, login).await?),
                 None => RegistryGrant::Password(login.ok_or(DigestError::Refused)?),
             };
+
             grants.push((response.url().clone(), grant));
             response = session.manifest(Method::HEAD, &grants).await?;
         }
+
         if response.status() != StatusCode::METHOD_NOT_ALLOWED {
             let named = checked(response)?.headers().get("docker-content-digest").cloned();
+
             // Registries count a GET as a pull.
             if let Some(digest) = known
                 .iter()
@@ -187,40 +204,49 @@ impl DigestResolver {
                 return Ok((digest.clone(), Vec::new()));
             }
         }
+
         let response = checked(session.manifest(Method::GET, &grants).await?)?;
         let bytes = body(response, manifest::BYTES_MAX).await?;
+
         // A proxy may respond with a page of its own.
         let root = manifest::ImageManifest::parse(&bytes).map_err(DigestError::Unavailable)?;
         let digest = format!("sha256:{:x}", Sha256::digest(&bytes));
+
         let entries = root
             .parts
             .iter()
             .filter(|_| root.config.is_none())
             .map(|entry| entry.digest.clone());
+
         let new = entries
             .chain([digest.clone()])
             .filter(|_| !known.contains(&digest))
             .collect();
+
         Ok((digest, new))
     }
 
     fn client(&self, tls: &RegistryTls, reach: AddressScope) -> Result<Client, DigestError> {
         let mut clients = self.clients.lock().expect("no panic while held");
+
         if let Some((.., client)) = clients
             .iter()
             .find(|(settings, own, _)| settings == tls && *own == reach)
         {
             return Ok(client.clone());
         }
+
         let roots = match &tls.authority {
             Some(file) => reqwest::Certificate::from_pem_bundle(&std::fs::read(file)?)?,
             None => Vec::new(),
         };
+
         let client = match self.builder(tls, reach)?.tls_certs_merge(roots.clone()).build() {
             Ok(client) => client,
             // The host has no CA certificates.
             Err(_) => self.builder(tls, reach)?.tls_certs_only(roots).build()?,
         };
+
         clients.push((tls.clone(), reach, client.clone()));
         Ok(client)
     }
@@ -229,15 +255,20 @@ impl DigestResolver {
         let builder = Client::builder()
             .connect_timeout(CONNECT_MAX)
             .pool_max_idle_per_host(0);
+
         let builder = builder.redirect(reqwest::redirect::Policy::none());
+
         let mut builder = builder
             .user_agent("kontiki")
             .tls_danger_accept_invalid_certs(tls.skips_verification);
+
         if let Some((chain, key)) = &tls.client {
             let pem = [std::fs::read(chain)?, std::fs::read(key)?].join(&b'\n');
             builder = builder.identity(reqwest::Identity::from_pem(&pem)?);
         }
+
         let proxies = self.proxies.urls().filter_map(addresses::proxy_host).collect();
+
         Ok(self
             .proxies
             .apply(builder)?
@@ -250,6 +281,7 @@ impl RegistrySession<'_> {
     fn request(&self, method: Method, target: Url) -> Result<RequestBuilder, DigestError> {
         let reach =
             addresses::check(&self.resolver.named, &self.url, &target).map_err(DigestError::Unavailable)?;
+
         Ok(self.resolver.client(self.tls, reach)?.request(method, target))
     }
 
@@ -260,24 +292,30 @@ impl RegistrySession<'_> {
         grants: &[(Url, RegistryGrant<'_>)],
     ) -> Result<Response, DigestError> {
         let mut target = self.url.clone();
+
         for _ in 0..=REDIRECTS_MAX {
             let request = self.request(method.clone(), target.clone())?;
             let request = request.header(header::ACCEPT, manifest::MEDIA_TYPES.join(", "));
+
             let request = match grants.iter().find(|(host, _)| host.origin() == target.origin()) {
                 Some((_, RegistryGrant::Token(token))) => request.bearer_auth(token),
                 Some((_, RegistryGrant::Password(login))) => with_password(request, Some(login)),
                 None => request,
             };
+
             let response = send(request).await?;
+
             let location = response
                 .headers()
                 .get(header::LOCATION)
                 .and_then(|value| value.to_str().ok());
+
             match location.filter(|_| response.status().is_redirection()) {
                 Some(location) => target = target.join(location)?,
                 None => return Ok(response),
             }
         }
+
         Err(DigestError::Unavailable(format!(
             "it redirects more than {REDIRECTS_MAX} times"
         )))
@@ -292,7 +330,9 @@ impl RegistrySession<'_> {
         if let Some(login) = login.filter(|login| !login.registry_token.is_empty()) {
             return Ok(login.registry_token.clone());
         }
+
         let mut realm = Url::parse(challenge.get("realm").map_or("", String::as_str))?;
+
         let repository = self
             .url
             .path()
@@ -300,16 +340,21 @@ impl RegistrySession<'_> {
             .unwrap_or_default()
             .0
             .trim_start_matches("/v2/");
+
         let scope = challenge
             .get("scope")
             .cloned()
             .unwrap_or_else(|| format!("repository:{repository}:pull"));
+
         let service = challenge.get("service").map_or("", String::as_str);
+
         let request = if let Some(login) = login.filter(|login| !login.identity_token.is_empty()) {
             let [token, service, scope] = [login.identity_token.as_str(), service, &scope].map(component);
+
             let form = format!(
                 "grant_type=refresh_token&client_id=kontiki&refresh_token={token}&service={service}&scope={scope}"
             );
+
             self.request(Method::POST, realm)?
                 .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded")
                 .body(form)
@@ -318,13 +363,17 @@ impl RegistrySession<'_> {
                 .query_pairs_mut()
                 .append_pair("service", service)
                 .append_pair("scope", &scope);
+
             with_password(self.request(Method::GET, realm)?, login)
         };
+
         let granted: json_tree::Value =
             serde_json::from_slice(&body(checked(send(request).await?)?, TOKEN_BYTES_MAX).await?)?;
+
         let token = ["token", "access_token"]
             .into_iter()
             .find_map(|field| granted[field].as_str().filter(|text| !text.is_empty()));
+
         token
             .map(str::to_owned)
             .ok_or_else(|| DigestError::Unavailable("its token service has sent no token".to_owned()))
@@ -362,14 +411,17 @@ fn checked(response: Response) -> Result<Response, DigestError> {
 
 async fn body(mut response: Response, bytes_max: u64) -> Result<Vec<u8>, DigestError> {
     let mut bytes = Vec::new();
+
     while let Some(chunk) = response.chunk().await? {
         bytes.extend_from_slice(&chunk);
+
         if bytes.len() as u64 > bytes_max {
             return Err(DigestError::Unavailable(format!(
                 "its response has more than {bytes_max} bytes"
             )));
         }
     }
+
     Ok(bytes)
 }
 
@@ -378,18 +430,23 @@ fn bearer_challenge(header: &str) -> Option<BTreeMap<String, String>> {
     let (_, mut rest) = header
         .split_once(' ')
         .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"))?;
+
     let mut parameters = BTreeMap::new();
+
     while let Some((name, tail)) = rest.split_once('=') {
         let value;
+
         (value, rest) = match tail.strip_prefix('"') {
             Some(quoted) => quoted.split_once('"')?,
             None => tail.split_once(',').unwrap_or((tail, "")),
         };
+
         parameters.insert(
             name.trim_matches([',', ' ']).to_ascii_lowercase(),
             value.to_owned(),
         );
     }
+
     Some(parameters)
 }
 
@@ -410,12 +467,15 @@ mod tests {
                 .and_then(|value| value.to_str().ok())
                 .unwrap_or_default()
         };
+
         let path = request.uri().path();
         let credential = header(header::AUTHORIZATION);
+
         let challenge = format!(
             r#"Bearer realm="http://{}/token", service=r,scope="a:b:pull,push""#,
             header(header::HOST)
         );
+
         match (path.split('/').nth(2).unwrap_or(path), credential) {
             ("/token", _) if request.uri().query() != Some("service=r&scope=a%3Ab%3Apull%2Cpush") => {
                 StatusCode::IM_A_TEAPOT.into_response()
@@ -449,28 +509,36 @@ mod tests {
     async fn a_redirect_leads_only_to_an_allowed_host_and_without_the_login() {
         let requests = std::sync::Arc::new(Mutex::new(0));
         let counter = requests.clone();
+
         let counting = move |request: axum::extract::Request| {
             *counter.lock().unwrap() += 1;
             respond(request)
         };
+
         let back = serve(axum::Router::new().fallback(counting)).await;
+
         let redirect = move |uri: http::Uri| async move {
             axum::response::Redirect::temporary(&format!("http://{back}{uri}"))
         };
+
         let front = serve(axum::Router::new().fallback(redirect)).await;
         let mut resolver = DigestResolver::new(Some(ImageSources::default()), Proxies::default());
         let name = |image: &str| ImageName::parse(&format!("{front}/{image}:1")).unwrap();
         resolver.named.push(front.to_string());
+
         assert_eq!(
             resolver.resolve(&name("public"), &[], &[]).await.0,
             DigestResolution::Unavailable
         );
+
         assert_eq!(*requests.lock().unwrap(), 0);
         resolver.named.push(back.to_string());
+
         assert!(matches!(
             resolver.resolve(&name("public"), &[], &[]).await.0,
             DigestResolution::Found { login: None, .. }
         ));
+
         assert_eq!(
             resolver.resolve(&name("private"), &[login("ann")], &[]).await.0,
             DigestResolution::Refused
@@ -483,6 +551,7 @@ mod tests {
             password: user.into(),
             ..RegistryLogin::default()
         };
+
         PullLogin {
             login,
             secret: user.into(),
@@ -495,25 +564,32 @@ mod tests {
         let address = serve(axum::Router::new().fallback(respond)).await;
         let mut resolver = DigestResolver::new(Some(ImageSources::default()), Proxies::default());
         let public = ImageName::parse(&format!("{address}/public:1")).unwrap();
+
         assert_eq!(
             resolver.resolve(&public, &[], &[]).await.0,
             DigestResolution::Unavailable
         );
+
         resolver.named.push(address.to_string());
+
         // The digest in the header counts only if its manifest was read before.
         let claimed = format!("sha256:{}", "a".repeat(64));
         let digest = format!("sha256:{:x}", Sha256::digest(INDEX));
+
         let found = |login| DigestResolution::Found {
             digest: digest.clone(),
             login,
         };
+
         assert_eq!(
             resolver.resolve(&public, &[], &[]).await,
             (found(None), vec![digest.clone()])
         );
+
         let again = resolver
             .resolve(&public, &[], std::slice::from_ref(&claimed))
             .await;
+
         assert_eq!(
             again,
             (
@@ -524,7 +600,9 @@ mod tests {
                 Vec::new()
             )
         );
+
         let other = format!("public@sha256:{}", "b".repeat(64));
+
         for (image, users, expected) in [
             ("public:1", "ann", found(None)),
             ("private:1", "eve ann", found(Some(1))),
@@ -540,6 +618,7 @@ mod tests {
         ] {
             let name = ImageName::parse(&format!("{address}/{image}"));
             let logins = users.split_whitespace().map(login);
+
             assert_eq!(
                 resolver
                     .resolve(&name.unwrap(), &logins.into_iter().collect::<Vec<_>>(), &[])

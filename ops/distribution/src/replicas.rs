@@ -52,16 +52,19 @@ pub(crate) async fn lead(cluster: &ClusterAccess) {
     let mut looks = tokio::time::interval(LOOK_EVERY);
     let began = Instant::now();
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     loop {
         tokio::select! {
             _ = looks.tick() => waiting = survey.due(&cluster.state(), &busy, Instant::now()),
             Some(key) = running.next() => {
                 busy.remove(&key);
+
                 if let Some((_, checked)) = survey.images.get_mut(&key) {
                     *checked = Instant::now();
                 }
             }
         }
+
         while running.len() < RUNNING_MAX
             && let Some(key) = waiting.pop_front()
         {
@@ -82,11 +85,13 @@ pub(crate) async fn repair(
     let ready = cluster.state().ready(&image.nodes);
     let mut complete = Vec::new();
     let mut emptied = Vec::new();
+
     for node in &ready {
         let agent = NodeImageClient {
             api: &cluster.api,
             node,
         };
+
         match agent.keep(&image.digest, blobs).await {
             Ok(missing) if missing.is_empty() => complete.push(node.clone()),
             Ok(_) => match copy(agent, (&image.digest, blobs), |_| ready.clone()).await {
@@ -101,12 +106,15 @@ pub(crate) async fn repair(
             }
         }
     }
+
     let lacks_copy = (1..COPIES).contains(&complete.len());
+
     let candidates = if lacks_copy {
         cluster.state().candidates(&image.namespace, CANDIDATES_MAX)
     } else {
         Vec::new()
     };
+
     for node in candidates.iter().filter(|node| !image.nodes.contains(node)) {
         match copy(
             NodeImageClient {
@@ -125,16 +133,20 @@ pub(crate) async fn repair(
                     node,
                     "copied a pushed image"
                 );
+
                 complete.push(node.clone());
                 break;
             }
             Err(error) => tracing::warn!(image = image.name, %error, "failed to copy a pushed image"),
         }
     }
+
     stored.record.image.nodes = next_nodes(&image.nodes, complete, &emptied);
+
     if stored.record.image.nodes != image.nodes {
         stored.write(cluster).await?;
     }
+
     Ok(stored)
 }
 
@@ -147,10 +159,13 @@ pub(crate) async fn copy(
     let lacks = |blob: &ImageBlob| {
         EndpointError::unavailable(format!("node {} does not have {}", agent.node, blob.digest))
     };
+
     let missing = agent.keep(image, blobs).await?;
+
     if missing.is_empty() {
         return Ok(());
     }
+
     agent
         .check_room(
             missing
@@ -158,17 +173,22 @@ pub(crate) async fn copy(
                 .fold(0, |sum: u64, blob| sum.saturating_add(blob.size)),
         )
         .await?;
+
     for blob in missing {
         let mut result = Err(lacks(blob));
+
         for source in sources(blob).iter().filter(|source| *source != agent.node) {
             result = agent.copy_from(source, blob).await;
+
             if result.is_ok() {
                 break;
             }
         }
+
         // The request of the user was valid.
         result.map_err(|error| EndpointError::unavailable(error.message))?;
     }
+
     agent
         .keep(image, blobs)
         .await?
@@ -180,10 +200,13 @@ pub(crate) async fn copy(
 async fn check(cluster: &ClusterAccess, key: String, is_surplus: bool, led: Duration) -> String {
     let checking = async {
         let state = cluster.state();
+
         let Some(mut stored) = StoredImageRecord::read(&state, &key) else {
             return Ok(());
         };
+
         let is_orphan = stored.is_orphan(&state);
+
         let is_in_the_way = is_orphan
             && stored
                 .record
@@ -191,13 +214,16 @@ async fn check(cluster: &ClusterAccess, key: String, is_surplus: bool, led: Dura
                 .nodes
                 .iter()
                 .any(|node| state.lacks_space(node));
+
         let blob_age = if is_in_the_way {
             Duration::ZERO
         } else {
             orphans::trusted(state.blob_age(), led)
         };
+
         drop(state);
         let fate = orphans::fate(&stored.record, is_orphan, blob_age, Timestamp::now());
+
         match (is_orphan && is_surplus).then_some(OrphanAction::Delete).or(fate) {
             Some(OrphanAction::Mark) => stored.record.orphaned = Some(Timestamp::now()),
             Some(OrphanAction::Unmark) => stored.record.orphaned = None,
@@ -209,11 +235,14 @@ async fn check(cluster: &ClusterAccess, key: String, is_surplus: bool, led: Dura
             None if is_orphan => return Ok(()),
             None => return repair(cluster, stored).await.map(drop),
         }
+
         stored.write(cluster).await
     };
+
     if let Err(error) = checking.await {
         tracing::warn!(record = key, %error, "failed to update the record of a pushed image");
     }
+
     key
 }
 
@@ -223,6 +252,7 @@ fn next_nodes(recorded: &[String], mut complete: Vec<String>, emptied: &[String]
         complete.truncate(COPIES);
         return complete;
     }
+
     recorded
         .iter()
         .filter(|node| !emptied.contains(node))
@@ -238,50 +268,63 @@ impl ReplicaSurvey {
             nodes: mut known_nodes,
             ..
         } = std::mem::take(self);
+
         let mut urgent = Vec::new();
         let mut others = Vec::new();
         let wanted = COPIES.min(state.view.count("nodes", None));
         let blob_age = LazyCell::new(|| state.blob_age());
         let mut orphaned = Vec::new();
+
         for entry in records::entries(state) {
             let known = known_images.remove(&*entry.object.key.name);
             let unchanged = known.filter(|(stored, _)| stored.revision == Some(entry.revision));
+
             // A new record waits, too, because its push makes the second replica.
             let read = || Some((StoredImageRecord::of(state, entry)?, now));
+
             let Some((mut stored, checked)) = unchanged.or_else(read) else {
                 continue;
             };
+
             stored.record.blobs = Vec::new();
             let nodes = stored.record.image.nodes.iter();
+
             let ready = nodes
                 .filter(|node| self.is_ready(state, node, &mut known_nodes))
                 .count();
+
             let is_older = |age| !busy.contains(&stored.key) && now.duration_since(checked) >= age;
             let is_orphan = stored.is_orphan(state);
             let fate = orphans::fate(&stored.record, is_orphan, *blob_age, Timestamp::now());
             orphaned.extend(stored.record.orphaned.map(|since| (since, stored.key.clone())));
+
             if (fate.is_some() || (!is_orphan && (1..wanted).contains(&ready))) && is_older(RETRY_AFTER) {
                 urgent.push((checked, stored.key.clone()));
             } else if ready > 0 && is_older(CHECK_AFTER) {
                 others.push((checked, stored.key.clone()));
             }
+
             self.images.insert(stored.key.clone(), (stored, checked));
         }
+
         urgent.sort();
         others.sort();
         others.truncate(CHECKS_MAX);
         orphaned.sort();
+
         self.surplus = orphaned
             .into_iter()
             .rev()
             .skip(ORPHANS_MAX)
             .map(|(_, key)| key)
             .collect();
+
         let checks = urgent
             .into_iter()
             .chain(others)
             .map(|(_, key)| key)
             .filter(|key| !self.surplus.contains(key));
+
         checks.chain(self.surplus.difference(busy).cloned()).collect()
     }
 
@@ -294,12 +337,15 @@ impl ReplicaSurvey {
         let Some(entry) = state.view.find("nodes", "", node) else {
             return false;
         };
+
         let read = || {
             let unchanged = known
                 .remove(node)
                 .filter(|(revision, _)| *revision == entry.revision);
+
             unchanged.unwrap_or_else(|| (entry.revision, state.is_ready(node)))
         };
+
         self.nodes.entry(node.to_owned()).or_insert_with(read).1
     }
 }
@@ -311,6 +357,7 @@ mod tests {
     #[test]
     fn a_silent_node_stays_until_two_others_have_the_image() {
         let words = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
+
         for (recorded, complete, emptied, expected) in [
             ("a b", "a b", "", "a b"),
             ("a b", "b c", "", "b c"),

@@ -48,21 +48,25 @@ enum SaveImageError {
 pub(crate) async fn follow(cluster: &ClusterAccess, reports: &BackupRunner) {
     let mut known = ImageRecordCache::default();
     let mut saver = None;
+
     loop {
         let seen = known.refresh(&cluster.state());
         let result = step(cluster, (&known, &reports.known), &mut saver).await;
+
         let pause = match &result {
             Ok(true) => saver
                 .as_ref()
                 .map(|saver| saver.next_sweep.saturating_duration_since(Instant::now())),
             Ok(false) | Err(_) => Some(RETRY),
         };
+
         if let (None, Err(failure)) = (reports.images_failure(), &result) {
             tracing::warn!(
                 failure = failure.summary(),
                 "cannot back up the pushed images, retrying"
             );
         }
+
         reports.set_images_failure(result.err());
         cluster.await_change(seen, pause).await;
     }
@@ -78,6 +82,7 @@ pub(crate) async fn save_manual(
     let mut stored = list(&backups).await?.unwrap_or_default();
     let mut saved = SavedImages::default();
     let mut blobs = BTreeSet::new();
+
     for record in &records {
         match save(cluster, (&backups, &mut stored), record).await {
             Ok(()) => {
@@ -88,15 +93,19 @@ pub(crate) async fn save_manual(
             Err(SaveImageError::Destination(failure)) => return Err(failure),
         }
     }
+
     let name = name.to_owned();
     blocking(move || backups.pin(&name, &blobs)).await?;
+
     // As for volumes, a manual backup does not hide those of the schedule.
     if BackupSchedule::of(&cluster.store.view()).is_ok_and(|schedule| schedule.is_none()) {
         let all: Vec<_> = crate::records::all(&cluster.state()).collect();
+
         for one in all.iter().filter(|one| stored.has_image(&one.record)) {
             note(cluster, one, Some(dir)).await;
         }
     }
+
     Ok(saved)
 }
 
@@ -107,36 +116,47 @@ async fn step<'a>(
     saver: &mut Option<ImageBackupTask<'a>>,
 ) -> Result<bool, Failure> {
     let state = cluster.state();
+
     // The restore of a lost cluster needs the password, also if only a later manual backup has the images.
     let key = match state.image_key() {
         None if known.all().next().is_some() => Some(establish_key(cluster).await?),
         key => key,
     };
+
     let is_in_charge =
         |schedule: &BackupSchedule| !is_url(&schedule.directory) || cluster.store.term().is_some();
+
     let schedule = BackupSchedule::of(&state.view)
         .ok()
         .flatten()
         .filter(is_in_charge);
+
     let live: Vec<_> = known.all().filter(|one| !one.is_orphan(&state)).collect();
     drop(state);
+
     let Some((schedule, key)) = schedule.zip(key) else {
         *saver = None;
         return Ok(true);
     };
+
     let destination = destination.clone();
     let directory = schedule.directory.clone();
+
     // The disk that comes back may lack what was saved.
     blocking(move || destination.check(&directory))
         .await
         .inspect_err(|_| *saver = None)?;
+
     let working = match saver.take().filter(|saver| saver.schedule == schedule) {
         Some(own) => own,
         None => ImageBackupTask::new(cluster, schedule, key).await?,
     };
+
     let working = saver.insert(working);
+
     if working.next_sweep <= Instant::now() {
         working.next_sweep = Instant::now() + working.schedule.sweep_every();
+
         if let Err(failure) = working.sweep(known).await {
             tracing::warn!(
                 failure = failure.summary(),
@@ -144,6 +164,7 @@ async fn step<'a>(
             );
         }
     }
+
     working.save_all(&live).await
 }
 
@@ -156,6 +177,7 @@ impl<'a> ImageBackupTask<'a> {
         let backups = ImageBackups::new(&schedule.directory, key);
         let stored = list(&backups).await?;
         let next_sweep = Instant::now() + schedule.first_sweep_after();
+
         Ok(Self {
             cluster,
             schedule,
@@ -169,8 +191,10 @@ impl<'a> ImageBackupTask<'a> {
     async fn save_all(&mut self, live: &[&StoredImageRecord]) -> Result<bool, Failure> {
         let directory = self.schedule.directory.clone();
         let mut is_complete = true;
+
         for one in live {
             let is_noted = one.record.backup.as_ref() == Some(&directory);
+
             match self.save(&one.record, is_noted).await {
                 Ok(()) if is_noted || self.cluster.store.term().is_none() => {}
                 Ok(()) => is_complete &= note(self.cluster, one, Some(&directory)).await,
@@ -181,6 +205,7 @@ impl<'a> ImageBackupTask<'a> {
                 Err(SaveImageError::Destination(failure)) => return Err(failure),
             }
         }
+
         Ok(is_complete)
     }
 
@@ -192,13 +217,16 @@ impl<'a> ImageBackupTask<'a> {
                 save(self.cluster, (&self.backups, &mut StoredBlobs::default()), record).await
             };
         };
+
         if !self.marked.contains(&record.image.digest) && record.blobs.iter().any(|blob| stored.has(blob)) {
             let backups = self.backups.clone();
             let blobs = record.blobs.clone();
+
             blocking(move || backups.mark_used(&blobs))
                 .await
                 .map_err(SaveImageError::Destination)?;
         }
+
         self.marked.insert(record.image.digest.clone());
         save(self.cluster, (&self.backups, stored), record).await
     }
@@ -206,34 +234,43 @@ impl<'a> ImageBackupTask<'a> {
     /// Also notices blobs that were removed from the destination, which the next step saves again.
     async fn sweep(&mut self, known: &ImageRecordCache) -> Result<(), Failure> {
         self.stored = list(&self.backups).await?;
+
         if self.stored.as_ref().is_none_or(StoredBlobs::is_empty) {
             return Ok(());
         }
+
         let state = self
             .cluster
             .current()
             .await
             .step("cannot read the pushed images")?;
+
         let live = images::all_records(&state.view, &|object| state.open(object));
         let cluster = folder::cluster_of(&state.view);
         let BackupSchedule { directory, keep, .. } = self.schedule.clone();
         drop(state);
+
         self.marked = live
             .iter()
             .map(|record| record.image.digest.clone())
             .filter(|one| self.marked.contains(one))
             .collect();
+
         let used = live.into_iter().flat_map(|record| record.blobs).collect();
         let backups = self.backups.clone();
+
         let left = blocking(move || {
             let mut objects = folder::list(&directory)?;
             objects.retain(|backup| backup.cluster == cluster);
             backups.sweep(&used, &objects, keep, Timestamp::now())
         });
+
         let left = self.stored.insert(left.await?);
+
         let is_gone = |one: &&StoredImageRecord| {
             one.record.backup.as_ref() == Some(&self.schedule.directory) && !left.has_image(&one.record)
         };
+
         // The record of a live image keeps its note, so that a verification reports the loss.
         for one in known
             .all()
@@ -242,6 +279,7 @@ impl<'a> ImageBackupTask<'a> {
         {
             note(self.cluster, one, None).await;
         }
+
         Ok(())
     }
 }
@@ -256,8 +294,10 @@ async fn save(
         if stored.has(blob) {
             continue;
         }
+
         let mut result = Err(SaveImageError::Nodes("no Ready node has it".to_owned()));
         let ready = cluster.state().ready(&record.image.nodes);
+
         for node in &ready {
             result = save_blob(
                 NodeImageClient {
@@ -268,13 +308,16 @@ async fn save(
                 blob,
             )
             .await;
+
             if !matches!(result, Err(SaveImageError::Nodes(_))) {
                 break;
             }
         }
+
         result?;
         stored.add(blob);
     }
+
     Ok(())
 }
 
@@ -286,8 +329,10 @@ async fn save_blob(
     let of_node = |refusal: crate::refusal::EndpointError| SaveImageError::Nodes(refusal.message);
     let mut reader = agent.reader(&blob.digest).await.map_err(of_node)?;
     let mut writer = backups.writer(blob);
+
     while let Some(length) = writer.wanted() {
         let part = reader.next(length).await.map_err(of_node)?;
+
         writer = blocking(move || writer.write(part).map(|()| writer))
             .await
             .map_err(|failure| match failure.code() == FailureCode::Damaged as u8 {
@@ -298,6 +343,7 @@ async fn save_blob(
                 false => SaveImageError::Destination(failure),
             })?;
     }
+
     Ok(())
 }
 
@@ -306,6 +352,7 @@ async fn note(cluster: &ClusterAccess, stored: &StoredImageRecord, destination: 
     let mut stored = stored.clone();
     stored.record.backup = destination.map(PathBuf::from);
     let written = stored.write(cluster).await;
+
     written
         .inspect_err(|error| tracing::debug!(%error, "failed to record the backup of a pushed image"))
         .is_ok()
@@ -320,6 +367,7 @@ async fn establish_key(cluster: &ClusterAccess) -> Result<ImageKey, Failure> {
 /// `None` if the credentials of a bucket allow only writes.
 async fn list(backups: &ImageBackups) -> Result<Option<StoredBlobs>, Failure> {
     let backups = backups.clone();
+
     match blocking(move || backups.stored()).await {
         Err(failure) if failure.code() == FailureCode::Permission as u8 => Ok(None),
         listed => listed.map(Some),

@@ -83,12 +83,14 @@ impl Receivers {
         let settings = ledger::stored(view, SETTINGS_NAME)
             .map(|(data, _)| data)
             .unwrap_or_default();
+
         // The API has refused invalid values.
         let [notify, heartbeat] = [NOTIFY, HEARTBEAT].map(|name| {
             NotificationReceiver::parse(name, text(&settings[name]))
                 .ok()
                 .flatten()
         });
+
         Self {
             notify,
             heartbeat,
@@ -117,6 +119,7 @@ impl DeliveryAttempts {
 
     fn note(&mut self, setting: &str, began: Instant, outcome: Result<(), DeliveryError>) {
         self.last = Some(began);
+
         match outcome {
             Ok(()) => {
                 self.failures = 0;
@@ -159,35 +162,45 @@ impl Notifier {
         let mut next = began;
         let mut tried = None;
         let mut ledger = DeliveryLog::open(&self.dir);
+
         loop {
             let view = self.store.view();
+
             let watch = |name| {
                 self.store
                     .watch(Interest::Object(ledger::key(name)), view.revision())
                     .ok()
             };
+
             let watches = watch(SETTINGS_NAME).zip(watch(trial::NAME));
             let present = Receivers::of(&view);
+
             if present != receivers {
                 receivers = present;
                 next = Instant::now();
                 memory = NotifierState::default();
                 self.reporter.set_notification_failure(None);
             }
+
             if self.leads() {
                 self.answer_trial(&view, &receivers, &mut tried).await;
             }
+
             drop(view);
+
             if receivers.are_used() && Instant::now() >= next {
                 next = Instant::now() + EVERY;
                 self.round(&receivers, &mut memory, &mut ledger, began).await;
             }
+
             let changed = async {
                 let Some((mut settings, mut trial)) = watches else {
                     return false;
                 };
+
                 tokio::select! { ended = settings.next() => ended.is_ok(), ended = trial.next() => ended.is_ok() }
             };
+
             tokio::select! {
                 // A watch ends when the server installs a snapshot or stops.
                 is_change = changed => if !is_change { tokio::time::sleep(Duration::from_secs(1)).await },
@@ -203,6 +216,7 @@ impl Notifier {
     /// Whether this server would speak for those that have no leader. An only server is in contact also if its disk has failed.
     fn deputizes(&self) -> bool {
         let own = self.store.own_member().map(|member| member.id);
+
         self.store.members().len() == 1
             || (!self.store.in_contact(CONTACT) && self.reporter.reachable().first().copied() == own)
     }
@@ -215,29 +229,36 @@ impl Notifier {
         began: Instant,
     ) {
         let leads = self.leads();
+
         if leads || self.deputizes() {
             let now = began.elapsed();
             let findings = self.reporter.findings(self.connection.clone(), EVERY / 3).await;
+
             // Findings of a server that has lost the lead meanwhile may be about its own isolation.
             let leads = leads && self.leads();
+
             // A server that has only lost its own disk leaves the findings to the leader.
             let is_leaderless = self.store.members().len() == 1
                 || findings
                     .iter()
                     .any(|finding| finding.is(FindingName::NoQuorum) || finding.is(FindingName::NoLeader));
+
             if let Some(receiver) = receivers.notify.as_ref().filter(|_| leads || is_leaderless) {
                 self.notify(receiver, (&findings, now), leads, (memory, ledger))
                     .await;
             }
+
             // The heartbeat is the only sign that the cluster lives, so no tenant may be able to stop it.
             let is_well = memory.notifications.failures < FAILURES_REPORTED
                 && findings.iter().all(|finding| {
                     finding.health == ClusterHealth::Healthy || finding.is(OWN) || finding.is_of_tenants()
                 });
+
             if let Some(receiver) = receivers.heartbeat.as_ref().filter(|_| leads && is_well)
                 && has_passed(memory.heartbeats.succeeded, receiver.every)
             {
                 let began = Instant::now();
+
                 memory
                     .heartbeats
                     .note(HEARTBEAT, began, self.beat(receiver).await);
@@ -245,13 +266,17 @@ impl Notifier {
         } else {
             *memory = NotifierState::default();
         }
+
         if self.store.in_contact(CONTACT) {
             ledger.save(&self.client, self.store.view()).await;
         }
+
         let failing = [(NOTIFY, &memory.notifications), (HEARTBEAT, &memory.heartbeats)];
+
         let failing = failing
             .into_iter()
             .find(|(_, attempts)| attempts.failures >= FAILURES_REPORTED);
+
         self.reporter
             .set_notification_failure(failing.map(|(setting, DeliveryAttempts { reason, .. })| {
                 (
@@ -281,27 +306,35 @@ impl Notifier {
             shortenings,
             ..
         } = memory;
+
         let began = Instant::now();
+
         let destination = match ReceiverEndpoint::of(receiver, &self.client).await {
             Ok(destination) => destination,
             Err(reason) => return notifications.note(NOTIFY, began, Err(reason.into())),
         };
+
         let cluster = self.name(receiver);
+
         if ledger.select(destination.fingerprint(&cluster)).await {
             *notifications = DeliveryAttempts::default();
         }
+
         let is_sent = |finding: &&HealthFinding| match finding.severity {
             FindingSeverity::Critical => true,
             FindingSeverity::Warning => leads && !finding.is(OWN),
             FindingSeverity::Info => leads && receiver.includes_info,
         };
+
         let found = findings.iter().filter(is_sent).flat_map(alerts).collect();
+
         let is_checked = |id: &AlertId| {
             leads
                 && !findings
                     .iter()
                     .any(|finding| finding.hides(&id.name, &id.subject))
         };
+
         let mut message = tracker.plan(
             &ledger.sent(&self.store.view()),
             AlertEvaluation {
@@ -310,21 +343,25 @@ impl Notifier {
                 is_checked: &is_checked,
             },
         );
+
         if !leads {
             // The leader may have resolved the others since this server was cut off.
             message
                 .lasting
                 .retain(|sent| findings.iter().flat_map(alerts).any(|alert| alert.id == sent.id));
+
             let own = self
                 .store
                 .own_member()
                 .map(|member| member.address.to_string())
                 .unwrap_or_default();
+
             message
                 .new
                 .iter_mut()
                 .for_each(|alert| alert.what += &format!(" (reported by {own})"));
         }
+
         let is_wanted = match destination.format {
             NotificationFormat::Alertmanager => {
                 message.has_changes()
@@ -334,17 +371,20 @@ impl Notifier {
                 formats::has_text(&message)
             }
         };
+
         if !is_wanted {
             notifications.failures = 0;
             ledger.add(message).await;
         } else if notifications.may_retry() {
             formats::shorten(&mut message, destination.format, &cluster, *shortenings);
             let outcome = self.post(&destination, &cluster, &message).await;
+
             match &outcome {
                 Ok(()) => ledger.add(message).await,
                 Err(error) if error.may_be_too_long() => *shortenings = shortenings.saturating_add(1),
                 Err(_) => {}
             }
+
             notifications.note(NOTIFY, began, outcome);
         }
     }
@@ -363,9 +403,11 @@ impl Notifier {
     fn name(&self, receiver: &NotificationReceiver) -> String {
         receiver.cluster.clone().unwrap_or_else(|| {
             let view = self.store.view();
+
             let uid = view
                 .find("namespaces", "", "kube-system")
                 .map_or("", |entry| &entry.object.uid);
+
             uid.chars().take(8).collect()
         })
     }
@@ -375,16 +417,19 @@ impl Notifier {
 fn alerts(finding: &HealthFinding) -> Vec<Alert> {
     let alert = |subject: &str, what: &str| {
         let severity = finding.severity.as_str().to_owned();
+
         let id = AlertId {
             name: finding.name.clone(),
             subject: subject.to_owned(),
             severity,
         };
+
         Alert {
             cause: finding.cause.clone(),
             ..Alert::new(id, what, &finding.fix, Timestamp::now())
         }
     };
+
     match &finding.items[..] {
         [] => vec![alert(&finding.subject, &finding.what)],
         items => items

@@ -56,35 +56,47 @@ impl IntendedUse {
     /// A port is no number, or the address of the server to join is not valid.
     pub fn new(role: ServiceRole, value: impl Fn(&str) -> Option<String>) -> Result<Self, Failure> {
         let has_node = role.has_node(value("no-agent").as_deref());
+
         let port = |name: &str, default: u16| match value(name) {
             Some(port) => port.parse().step(&format!("cannot use --{name} {port}")),
             None => Ok(default),
         };
+
         let mut ports = Vec::new();
+
         if role == ServiceRole::Server {
             ports.push((port("port", 6443)?, Some("--port")));
         }
+
         if role != ServiceRole::Agent {
             ports.push((port("peer-port", 6444)?, Some("--peer-port")));
         }
+
         if has_node {
             ports.extend([(AGENT_PORT, None), (DNS_PORT, None)]);
         }
+
         let path =
             |name: &str, default: &str| PathBuf::from(value(name).unwrap_or_else(|| default.to_owned()));
+
         let data_dir = path("data-dir", "/var/lib/kontiki");
         let is_new = !data_dir.join(role.to_string()).exists();
+
         let join = value("join")
             .filter(|_| is_new)
             .map(|url| kontiki_cluster::peers::server_of(&url))
             .transpose()?;
+
         let has_own_runtime =
             RuntimeChoice::of_host(has_node, value("runtime-endpoint").as_deref()) == RuntimeChoice::Own;
+
         let runtime_endpoint = path(
             "runtime-endpoint",
             if has_own_runtime { SOCKET } else { HOST_SOCKET },
         );
+
         let has_own_network = value("cni").as_deref() != Some("none");
+
         Ok(Self {
             role,
             has_node,
@@ -103,12 +115,14 @@ impl IntendedUse {
 /// Checks this host for the intended use. The kernel, the programs and the runtime are checked only if it runs pods.
 pub fn check(wanted: &IntendedUse) -> Vec<HostFinding> {
     let mut findings = Vec::new();
+
     if wanted.has_node {
         findings.extend(kernel::check(wanted));
         findings.push(programs::check(wanted));
         findings.push(programs::check_volumes());
         findings.extend(runtime::check(wanted));
     }
+
     findings.extend(ports::check(&wanted.ports));
     findings.extend(wanted.join.as_deref().map(check_clock));
     findings.extend(disk::check(&wanted.data_dir, wanted.is_new));
@@ -127,26 +141,32 @@ pub fn repair(findings: &[HostFinding]) -> Result<Vec<String>, Failure> {
 pub fn refusal(findings: &[HostFinding], role: ServiceRole) -> Option<Failure> {
     let count = |result| findings.iter().filter(|finding| finding.result == result).count();
     let failed = count(HostCheckResult::Fail);
+
     if failed == 0 {
         return None;
     }
+
     let noun = if failed == 1 { "check" } else { "checks" };
     let what = format!("this host cannot run `kontiki {role}`: {failed} {noun} failed");
     let can_repair = findings.iter().any(|finding| finding.repair.is_some());
+
     let fix = match can_repair {
         true => format!(
             "follow the fixes above; `kontiki check {role} --fix` applies those of modules and sysctls"
         ),
         false => "follow the fixes above".to_owned(),
     };
+
     Some(Failure::new(FailureCode::Unfit, what).fix(fix))
 }
 
 fn check_clock(server: &str) -> HostFinding {
     const NAME: &str = "clock";
+
     match run(clock::ahead_of(server)) {
         Ok(ahead) => {
             let difference = format!("clock {}", clock::difference(ahead, server));
+
             match ahead.abs() {
                 much if much > clock::DIFFERENCE_MAX => {
                     HostFinding::fail(NAME, difference, clock::SYNCHRONIZE)
@@ -177,15 +197,18 @@ mod tests {
                     .map(|(_, value)| (*value).to_owned())
             })
         };
+
         let ports = |wanted: &IntendedUse| wanted.ports.iter().map(|(port, _)| *port).collect::<Vec<_>>();
         let server = wanted(ServiceRole::Server, &[("port", "7443"), ("no-agent", "true")]).expect("valid");
         assert_eq!((ports(&server), server.has_node), (vec![7443, 6444], false));
         let agent = [("join", "https://10.0.0.11"), ("data-dir", "/no/such/directory")];
         let agent = wanted(ServiceRole::Agent, &agent).expect("valid");
+
         assert_eq!(
             (ports(&agent), agent.join.as_deref()),
             (vec![10_250, 10_053], Some("10.0.0.11:6443"))
         );
+
         let witness = wanted(ServiceRole::Witness, &[]).expect("valid");
         assert_eq!((ports(&witness), witness.has_node), (vec![6444], false));
         assert!(wanted(ServiceRole::Server, &[("port", "x")]).is_err());
@@ -196,10 +219,12 @@ mod tests {
         let warning = HostFinding::warn("swap", "swap is on", "swapoff -a");
         assert_eq!(warning.to_string(), "warn  swap is on\n        fix: swapoff -a");
         assert!(refusal(&[warning], ServiceRole::Server).is_none());
+
         let refused = refusal(
             &[HostFinding::fail("ports", "port 1 is in use", "stop it")],
             ServiceRole::Agent,
         );
+
         let refused = refused.expect("a failure");
         assert_eq!(refused.code(), FailureCode::Unfit as u8);
         assert!(refused.to_string().contains("1 check failed"), "{refused}");

@@ -23,6 +23,7 @@ const POLL_PAUSE: Duration = Duration::from_millis(2);
 /// Why the built-in network cannot use the plugins in `folder`. The node also lists bandwidth if it exists.
 pub(crate) fn problem(folder: &Path) -> Option<String> {
     let optional = Some(folder.join("bandwidth")).filter(|file| file.exists());
+
     PLUGINS
         .into_iter()
         .map(|name| folder.join(name))
@@ -37,35 +38,44 @@ pub(crate) fn problem(folder: &Path) -> Option<String> {
 /// The answer of a plugin to the command VERSION. It fits into the pipe.
 fn versions(plugin: &Path) -> io::Result<String> {
     let mut command = Command::new(plugin);
+
     command
         .env("CNI_COMMAND", "VERSION")
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::null());
+
     let mut child = command.spawn()?;
     let began = Instant::now();
+
     while child.try_wait()?.is_none() {
         if began.elapsed() > ANSWER_MAX {
             child.kill()?;
             child.wait()?;
             return Err(io::ErrorKind::TimedOut.into());
         }
+
         std::thread::sleep(POLL_PAUSE);
     }
+
     let output = child.wait_with_output()?;
+
     if !output.status.success() {
         return Err(io::Error::other(output.status.to_string()));
     }
+
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// Adds the programs of `standard` that `folder` lacks, and renews the copies whose original has changed.
 pub(crate) fn complete(folder: &Path, standard: &Path, record: &Path) -> io::Result<()> {
     let recorded = std::fs::read_to_string(record).unwrap_or_default();
+
     for entry in std::fs::read_dir(standard)? {
         let entry = entry?;
         let from = entry.path();
         let to = folder.join(entry.file_name());
+
         let Some(original) = from
             .metadata()
             .ok()
@@ -73,19 +83,24 @@ pub(crate) fn complete(folder: &Path, standard: &Path, record: &Path) -> io::Res
         else {
             continue;
         };
+
         let wanted = line(&from, &original);
         let present = to.symlink_metadata().ok().map(|file| line(&to, &file));
+
         if present.is_some_and(|present| present == wanted || !recorded.lines().any(|own| own == present)) {
             continue;
         }
+
         // The record comes first, so that an interrupted start leaves no copy that counts as another program's.
         let mut file = std::fs::File::options().create(true).append(true).open(record)?;
         writeln!(file, "{wanted}").and_then(|()| file.sync_all())?;
+
         replace(&to, 0o755, |path| {
             std::fs::copy(&from, path)?;
             std::fs::File::open(path)?.set_modified(original.modified()?)
         })?;
     }
+
     Ok(())
 }
 
@@ -94,18 +109,22 @@ pub(crate) fn remove(folder: &Path, record: &Path) -> io::Result<()> {
     let Ok(recorded) = std::fs::read_to_string(record) else {
         return Ok(());
     };
+
     let files: Vec<PathBuf> = std::fs::read_dir(folder)
         .into_iter()
         .flatten()
         .flatten()
         .map(|file| file.path())
         .collect();
+
     for path in files {
         let present = line(&path, &path.symlink_metadata()?);
+
         if recorded.lines().any(|own| own == present) {
             std::fs::remove_file(path)?;
         }
     }
+
     // Both fail for a folder with other files.
     let _ = std::fs::remove_dir(folder).and_then(|()| folder.parent().map_or(Ok(()), std::fs::remove_dir));
     std::fs::remove_file(record)
@@ -128,20 +147,27 @@ mod tests {
     #[test]
     fn a_plugin_must_run_and_support_the_version() {
         let root = tempfile::tempdir().expect("a directory");
+
         // A program that this process has written is busy while another test starts a child.
         let put = |name: &str, mode: &str, answer: &str| {
             let script = r#"printf '#!/bin/sh\n%s\n' "$2" >"$0" && chmod "$1" "$0""#;
             let mut shell = Command::new("sh");
+
             shell
                 .args(["-c", script, name, mode, answer])
                 .current_dir(root.path());
+
             assert!(shell.status().expect("a shell").success());
         };
+
         let good = r#"[ "$CNI_COMMAND" = VERSION ] && echo '{"supportedVersions":["0.3.1","0.4.0"]}'"#;
+
         for name in PLUGINS {
             put(name, "755", good);
         }
+
         assert_eq!(problem(root.path()), None);
+
         for (name, mode, answer, expected) in [
             ("bandwidth", "755", "exit 1", "bandwidth: exit status: 1"),
             (
@@ -162,17 +188,22 @@ mod tests {
     fn copies_follow_their_originals_and_the_plugins_of_others_stay() {
         let root = tempfile::tempdir().expect("a directory");
         let [folder, standard, record] = ["cni/bin", "standard", "record"].map(|name| root.path().join(name));
+
         let put = |path: PathBuf, text: &str| {
             replace(&path, 0o755, |path| std::fs::write(path, text)).expect("written");
         };
+
         let names = ["bridge", "istio-cni", "loopback", "portmap"];
         let texts = || names.map(|name| std::fs::read_to_string(folder.join(name)).unwrap_or_default());
+
         let release = |version: &str| {
             for name in ["bridge", "loopback", "portmap"] {
                 put(standard.join(name), version);
             }
+
             complete(&folder, &standard, &record).expect("copied");
         };
+
         put(folder.join("loopback"), "cilium");
         release("1.1");
         assert_eq!(texts(), ["1.1", "", "cilium", "1.1"]);

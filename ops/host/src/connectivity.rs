@@ -52,29 +52,38 @@ pub async fn check(
         "cannot list the nodes",
         client.list::<Value>(&NODES, "", &[]),
     ));
+
     let (ready, mut results) = select(&listing.await.ok_or_else(interrupted)??.items, named)?;
+
     // The first failure ends the other groups too.
     let stop = &stop.child_token();
+
     let run = |nodes| async move {
         group::run(client, nodes, limits, stop)
             .await
             .inspect_err(|_| stop.cancel())
     };
+
     let outcomes: Vec<_> = stream::iter(groups(&ready))
         .map(run)
         .buffer_unordered(GROUPS_MAX)
         .collect()
         .await;
+
     // Groups that end because of another one say that they were interrupted.
     let failures = outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
+
     if let Some(failure) = failures.min_by_key(|failure| failure.code()) {
         return Err(failure.clone());
     }
+
     results.extend(outcomes.into_iter().flatten().flatten());
     let mut by_node: BTreeMap<String, Vec<CheckPodState>> = BTreeMap::new();
+
     for (node, state) in results {
         by_node.entry(node).or_default().push(state);
     }
+
     Ok(by_node
         .into_iter()
         .flat_map(|(node, states)| report::findings(&node, states))
@@ -87,6 +96,7 @@ type ProbeStates = Vec<(String, CheckPodState)>;
 /// The nodes that can run the pods, and why the others cannot.
 fn select(nodes: &[Value], named: &[String]) -> Result<(Vec<String>, ProbeStates), Failure> {
     let name = |node: &Value| text(&node["metadata"]["name"]).to_owned();
+
     if let Some(unknown) = named
         .iter()
         .find(|named| nodes.iter().all(|node| name(node) != **named))
@@ -97,13 +107,16 @@ fn select(nodes: &[Value], named: &[String]) -> Result<(Vec<String>, ProbeStates
         )
         .fix("list them with: kubectl get nodes"));
     }
+
     let mut ready = Vec::new();
     let mut others = Vec::new();
+
     for node in nodes
         .iter()
         .filter(|node| named.is_empty() || named.contains(&name(node)))
     {
         let runtime = text(&node["status"]["nodeInfo"]["containerRuntimeVersion"]);
+
         match unready(node) {
             Some(why) => others.push((name(node), CheckPodState::NotReady(why))),
             None if runtime.starts_with("containerd:") => ready.push(name(node)),
@@ -113,6 +126,7 @@ fn select(nodes: &[Value], named: &[String]) -> Result<(Vec<String>, ProbeStates
             )),
         }
     }
+
     Ok((ready, others))
 }
 
@@ -139,7 +153,9 @@ async fn request<T>(what: &str, answer: impl Future<Output = Result<T, kube::Err
             .why(why)
             .fix("see: kontiki status")
     };
+
     let answer = tokio::time::timeout(ANSWER_MAX, answer).await;
+
     answer.map_err(|_| unavailable(format!("no answer within {ANSWER_MAX:?}")))?.map_err(|error| match &error {
         kube::Error::Api(status) if status.code == 401 || failure::is_refusal(&error) => {
             Failure::new(FailureCode::Permission, what).why(&status.message).fix(
@@ -162,11 +178,13 @@ mod tests {
             let nodes: Vec<String> = (0..count).map(|number| format!("{number:04}")).collect();
             let groups = groups(&nodes);
             assert_eq!(groups.len(), expected);
+
             assert!(
                 groups
                     .iter()
                     .all(|group| group.len() <= GROUP_MAX && group[0] == nodes[0])
             );
+
             let members: std::collections::BTreeSet<String> = groups.into_iter().flatten().collect();
             assert_eq!(members.into_iter().collect::<Vec<_>>(), nodes);
         }
@@ -179,13 +197,16 @@ mod tests {
             let status = json!({"conditions": conditions, "nodeInfo": {"containerRuntimeVersion": runtime}});
             json!({"metadata": {"name": name}, "status": status})
         };
+
         let nodes = [
             node("a", "True", "containerd://2"),
             node("b", "Unknown", ""),
             node("c", "True", "cri-o://1"),
         ];
+
         let (ready, others) = select(&nodes, &[]).expect("no names");
         assert_eq!(ready, ["a"]);
+
         assert!(
             matches!(
                 &others[..],
@@ -193,10 +214,12 @@ mod tests {
             ),
             "{others:?}"
         );
+
         assert_eq!(
             select(&nodes, &["a".into()]).expect("a known name"),
             (ready, Vec::new())
         );
+
         assert_eq!(
             select(&nodes, &["d".into()]).expect_err("unknown").code(),
             FailureCode::NotFound as u8

@@ -46,6 +46,7 @@ pub struct ContainerdConfig {
 /// The path of containerd or of one of the programs that belong to it.
 pub(crate) fn program(name: &str) -> Option<PathBuf> {
     let find = |folder: &str| Some(Path::new(folder).join(name)).filter(|file| is_program(file));
+
     find(BUNDLE)
         .or_else(|| shell::find(name).filter(|file| is_program(file)))
         .or_else(|| find(TOOLKIT))
@@ -56,6 +57,7 @@ pub fn handlers() -> Vec<(&'static str, PathBuf)> {
     let others = HANDLERS
         .into_iter()
         .filter_map(|(name, file)| Some((name, program(file)?)));
+
     std::iter::once(("runc", program("runc").unwrap_or_else(|| "runc".into())))
         .chain(others)
         .collect()
@@ -67,6 +69,7 @@ pub fn plugin_folder() -> Option<&'static Path> {
     let others = PLUGIN_DIRS
         .into_iter()
         .filter(|folder| *folder != SHARED_PLUGIN_DIR);
+
     others
         .chain([SHARED_PLUGIN_DIR])
         .map(Path::new)
@@ -140,6 +143,7 @@ default_runtime_name = "runc"
             plugins = quoted(&self.plugins, ""),
             networks = quoted(&self.networks, ""),
         )?;
+
         self.handlers.iter().try_for_each(|(name, program)| {
             write!(
                 f,
@@ -180,7 +184,9 @@ mod tests {
             has_apparmor: false,
             has_selinux: true,
         };
+
         let text = setup.to_string();
+
         for part in [
             "\nroot = \"/a \\\"b\\\"/root\"\n",
             "\nenable_selinux = true\n",

@@ -34,11 +34,13 @@ impl DataDisk {
         let settings = || Path::new(SETTINGS).is_dir().then(|| PathBuf::from(SETTINGS));
         let beside = kubeconfig.and_then(|file| Some(std::path::absolute(file).ok()?.parent()?.to_owned()));
         let places = beside.or_else(settings).zip(std::path::absolute(data_dir).ok());
+
         let guarded = places.map(|(records, top)| {
             [top.clone(), top.join(role.to_string())].map(|directory| {
                 let directory: PathBuf = directory.components().collect();
                 let name = directory.to_string_lossy().trim_matches('/').replace('/', "-");
                 let record = records.join(RECORDS).join(format!("{name}.json"));
+
                 GuardedDirectory {
                     purpose: "the data directory",
                     directory,
@@ -47,6 +49,7 @@ impl DataDisk {
                 }
             })
         });
+
         Self { guarded }
     }
 
@@ -66,6 +69,7 @@ impl DataDisk {
     pub(crate) fn forget(&self) {
         for guarded in self.guarded.iter().flatten() {
             guarded.forget();
+
             // It stays while it has other records.
             let _ = guarded.record.parent().map(std::fs::remove_dir);
         }
@@ -74,6 +78,7 @@ impl DataDisk {
     /// Returns when the directory is that of the last start, and records it for the next one.
     pub fn wait(&self) {
         let mut pauses = 0_u32;
+
         while let Err(failure) = self.check() {
             if pauses.is_multiple_of(REPEAT_AFTER) {
                 tracing::warn!(
@@ -82,23 +87,30 @@ impl DataDisk {
                     "waiting for a disk"
                 );
             }
+
             std::thread::sleep(POLL_PAUSE);
             pauses = pauses.wrapping_add(1);
         }
+
         let Some([top, own]) = &self.guarded else { return };
+
         [top, own]
             .into_iter()
             .filter(|guarded| guarded.was_deleted())
             .for_each(GuardedDirectory::forget);
+
         // Manuals and messages tell users to move the folder of a role away, so it has an identity only with a disk of its own.
         let has_own_disk = || own.directory.is_dir() && own.mount() != top.mount();
+
         let adopted = top
             .adopt()
             .and_then(|()| if has_own_disk() { own.adopt() } else { Ok(()) });
+
         // The start explains a directory that cannot be written, or goes on with a full disk.
         if let Err(error) = adopted {
             tracing::debug!(%error, "cannot record the disk of the data directory");
         }
+
         if ServiceRole::installed().is_some() && std::env::var_os("INVOCATION_ID").is_some() {
             refresh_drop_in(&own.directory);
         }
@@ -114,11 +126,13 @@ pub(crate) fn drop_in(folder: &Path) -> String {
         .replace('"', "\\\"")
         .replace('%', "%%")
         .replace('\n', " ");
+
     let path = if path.contains([' ', '\\', '\'']) {
         format!("\"{path}\"")
     } else {
         path
     };
+
     format!(
         "# Kontiki replaces this file.\n[Unit]\nRequiresMountsFor={path}\nAfter=var-lib-kontiki-volumes.mount remote-fs.target\n"
     )
@@ -127,11 +141,14 @@ pub(crate) fn drop_in(folder: &Path) -> String {
 /// Follows a changed data directory, and gives the file to installations of earlier versions.
 fn refresh_drop_in(folder: &Path) {
     let text = drop_in(folder);
+
     if std::fs::read_to_string(DROP_IN).ok().as_ref() == Some(&text) {
         return;
     }
+
     let written = replace(Path::new(DROP_IN), 0o600, |path| std::fs::write(path, &text));
     let reload = |()| shell::run("systemctl daemon-reload").map_err(|failure| failure.summary());
+
     if let Err(error) = written.map_err(|error| error.to_string()).and_then(reload) {
         tracing::warn!(
             error,
@@ -173,9 +190,11 @@ mod tests {
         std::fs::remove_dir_all(&data).unwrap();
         std::os::unix::fs::symlink("absent", &data).unwrap();
         assert!(disk.check().is_err());
+
         std::fs::remove_file(&data)
             .and_then(|()| std::fs::create_dir(&data))
             .unwrap();
+
         assert!(disk.check().is_err());
     }
 }

@@ -20,16 +20,21 @@ pub(crate) fn replace(
 ) -> std::io::Result<()> {
     let folder = path.parent().unwrap_or(Path::new("/"));
     std::fs::create_dir_all(folder)?;
+
     let next = folder.join(format!(
         ".{}.next",
         path.file_name().unwrap_or_default().to_string_lossy()
     ));
+
     let _ = std::fs::remove_file(&next);
+
     // Created with its mode, so that a token is never readable by others.
     std::os::unix::fs::OpenOptionsExt::mode(std::fs::OpenOptions::new().write(true).create_new(true), mode)
         .open(&next)?;
+
     write(&next)?;
     std::fs::set_permissions(&next, Permissions::from_mode(mode))?;
+
     // Otherwise a power cut can leave an empty file in the place of the program.
     std::fs::File::open(&next)?.sync_all()?;
     std::fs::rename(next, path)

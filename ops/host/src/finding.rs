@@ -82,7 +82,9 @@ impl fmt::Display for HostFinding {
             HostCheckResult::Warn => "warn",
             HostCheckResult::Fail => "FAIL",
         };
+
         write!(f, "{result:<4}  {}", self.message)?;
+
         match &self.fix {
             Some(fix) => write!(f, "\n        fix: {fix}"),
             None => Ok(()),

@@ -62,23 +62,29 @@ impl Installation {
         let role = configuration.role;
         role.refuse_other()?;
         let own = std::env::current_exe().step("cannot find the binary of this process")?;
+
         // A program in /usr/bin belongs to a package.
         let is_packaged = own.parent() == Some(Path::new("/usr/bin"));
+
         let (binary, program) = if is_packaged {
             (None, own)
         } else {
             (Some(BINARY.into()), BINARY.into())
         };
+
         let mut files = Vec::new();
+
         if !configuration.is_empty() {
             let text = configuration.yaml();
             refuse_other(&text, role, force)?;
+
             files.push(InstalledFile {
                 path: CONFIG.into(),
                 mode: mode_of(CONFIG),
                 text,
             });
         }
+
         if let Some(token) = &configuration.token {
             files.push(InstalledFile {
                 path: TOKEN.into(),
@@ -86,18 +92,22 @@ impl Installation {
                 text: format!("{token}\n"),
             });
         }
+
         let proxy =
             proxy::plan(force || (ServiceRole::installed().is_none() && !Path::new(proxy::FILE).exists()))?;
+
         files.extend(proxy.map(|text| InstalledFile {
             path: proxy::FILE.into(),
             mode: 0o600,
             text,
         }));
+
         // An invalid configuration is reported by the check and by the start, and `force` replaces it.
         let settings = HostSettings::read(None).unwrap_or_default();
         let value = |name: &str| effective(configuration, &settings, name);
         let has_node = role.has_node(value("no-agent").as_deref());
         let choice = RuntimeChoice::of_host(has_node, value("runtime-endpoint").as_deref());
+
         // Before the other unit, so that an interrupted installation makes the same choice again.
         if choice == RuntimeChoice::Own {
             files.push(InstalledFile {
@@ -106,22 +116,28 @@ impl Installation {
                 text: own_runtime::unit(),
             });
         }
+
         let text = choice
             .adapt(&role.unit())
             .replace(BINARY, &program.to_string_lossy());
+
         files.push(InstalledFile {
             path: UNIT.into(),
             mode: mode_of(UNIT),
             text,
         });
+
         let data = PathBuf::from(value("data-dir").unwrap_or_else(|| "/var/lib/kontiki".to_owned()));
+
         // The service starts in the root directory.
         let text = data_disk::drop_in(&Path::new("/").join(data).join(role.to_string()));
+
         files.push(InstalledFile {
             path: DROP_IN.into(),
             mode: mode_of(DROP_IN),
             text,
         });
+
         Ok(Self { files, binary })
     }
 
@@ -132,21 +148,26 @@ impl Installation {
     pub fn write(&self, progress: &ProgressReporter) -> Result<(), Failure> {
         need_root("install")?;
         need_systemd()?;
+
         for file in &self.files {
             let step = format!("cannot write {}", file.path.display());
             replace(&file.path, file.mode, |path| std::fs::write(path, &file.text)).step(&step)?;
+
             progress
                 .step("")
                 .done(&format!("{} written", file.path.display()));
         }
+
         if let Some(binary) = &self.binary {
             let own = std::env::current_exe().step("cannot find the binary of this process")?;
+
             if std::fs::canonicalize(binary).ok() != std::fs::canonicalize(&own).ok() {
                 let step = format!("cannot write {}", binary.display());
                 replace(binary, 0o755, |path| std::fs::copy(&own, path).map(drop)).step(&step)?;
                 progress.step("").done(&format!("{} written", binary.display()));
             }
         }
+
         Ok(())
     }
 }
@@ -157,14 +178,18 @@ impl Installation {
 /// The host does not meet the requirements.
 pub fn check(configuration: &InstallSettings) -> Result<(), Failure> {
     need_root("install")?;
+
     let settings = match HostSettings::read(None) {
         Err(_) if !configuration.is_empty() => HostSettings::default(),
         settings => settings?,
     };
+
     let wanted = IntendedUse::new(configuration.role, |name| {
         effective(configuration, &settings, name)
     })?;
+
     let findings = crate::check::check(&wanted);
+
     for finding in findings
         .iter()
         .filter(|finding| finding.result != HostCheckResult::Ok)
@@ -172,6 +197,7 @@ pub fn check(configuration: &InstallSettings) -> Result<(), Failure> {
         // A closed stderr does not change the result.
         let _ = writeln!(std::io::stderr(), "{finding}");
     }
+
     let refusal = crate::check::refusal(&findings, configuration.role);
     refusal.map_or(Ok(()), Err)
 }
@@ -182,6 +208,7 @@ fn effective(configuration: &InstallSettings, present: &HostSettings, name: &str
         .node
         .get(name)
         .filter(|setting| configuration.is_empty() || setting.origin != CONFIG);
+
     stays
         .and_then(|setting| setting.values.first().cloned())
         .or_else(|| configuration.value(name))
@@ -194,13 +221,16 @@ fn effective(configuration: &InstallSettings, present: &HostSettings, name: &str
 /// The service does not start. The failure contains the end of its log.
 pub fn start(role: ServiceRole, progress: &ProgressReporter) -> Result<String, Failure> {
     let settings = HostSettings::read(None)?;
+
     let value = |name: &str, default: &str| {
         let setting = settings.node.get(name).and_then(|setting| setting.values.first());
         setting.map_or_else(|| default.to_owned(), Clone::clone)
     };
+
     let data = PathBuf::from(value("data-dir", "/var/lib/kontiki"));
     shell::run("systemctl daemon-reload")?;
     let has_node = role.has_node(Some(&value("no-agent", "false")));
+
     // A server without the program serves the API, and the check has said so.
     if has_node
         && own_runtime::is_used(Path::new(&value(
@@ -213,20 +243,25 @@ pub fn start(role: ServiceRole, progress: &ProgressReporter) -> Result<String, F
         own_runtime::start(value("cni", "builtin") != "none")?;
         running.done(&format!("the service {} works", own_runtime::SERVICE));
     }
+
     let running = progress.step("starting the service kontiki");
     shell::run("systemctl enable kontiki")?;
     let ready = data.join(witness::FOLDER).join(witness::READY);
+
     // Only a witness has it, and one that has crashed leaves it.
     let _ = std::fs::remove_file(&ready);
     shell::run("systemctl restart kontiki")?;
+
     let result = match role {
         ServiceRole::Server => {
             let url = kontiki_cluster::config::own_url::configured(&settings);
             let token = data.join("server/join-token");
             let kubeconfig = PathBuf::from(value("kubeconfig", "/etc/kontiki/kubeconfig"));
+
             wait("the server does not answer", || {
                 let members = MembersClient::at(&url, &token)?;
                 run(async { members.list().await })?;
+
                 // Written last.
                 std::fs::metadata(&kubeconfig).step("the API is not ready")?;
                 Ok(format!("export KUBECONFIG={}", kubeconfig.display()))
@@ -240,10 +275,12 @@ pub fn start(role: ServiceRole, progress: &ProgressReporter) -> Result<String, F
         }),
         ServiceRole::Agent => joined(&data.join("agent"), value("cni", "builtin") != "none"),
     };
+
     match result {
         Ok(_) => running.done("the service kontiki works"),
         Err(_) => running.failed(),
     }
+
     result
 }
 
@@ -251,11 +288,14 @@ pub fn start(role: ServiceRole, progress: &ProgressReporter) -> Result<String, F
 fn joined(dir: &Path, has_own_network: bool) -> Result<String, Failure> {
     let ask = || run(worker::readiness(dir));
     let ready = || ask()?.require_ready().map(|node| format!("node {node} is Ready"));
+
     wait("the node does not become Ready", ready).or_else(|failure| {
         let lacks_network = || ask().is_ok_and(|readiness| readiness.lacks_network());
+
         if !has_own_network && failure.code() == FailureCode::TimedOut as u8 && lacks_network() {
             return Ok("the node has joined, and waits for the network of pods".to_owned());
         }
+
         Err(failure)
     })
 }
@@ -263,30 +303,37 @@ fn joined(dir: &Path, has_own_network: bool) -> Result<String, Failure> {
 /// Waits until `works` succeeds. `what` is the text of the failure.
 fn wait(what: &str, works: impl Fn() -> Result<String, Failure>) -> Result<String, Failure> {
     let began = Instant::now();
+
     loop {
         let why = match works() {
             Ok(result) => return Ok(result),
             Err(why) => why,
         };
+
         // systemd starts a service that has failed again and again.
         let restarts = shell::run("systemctl show --property NRestarts --value kontiki").unwrap_or_default();
         let has_ended = !matches!(restarts.trim(), "" | "0");
+
         if has_ended || began.elapsed() > START_MAX {
             let log = shell::run("journalctl --unit kontiki --lines 10 --output cat").unwrap_or_default();
+
             let code = if has_ended {
                 FailureCode::Other
             } else {
                 FailureCode::TimedOut
             };
+
             let why = if log.trim().is_empty() {
                 why.to_string()
             } else {
                 log.trim().to_owned()
             };
+
             return Err(Failure::new(code, what)
                 .why(why)
                 .fix("read its log with: journalctl -u kontiki"));
         }
+
         std::thread::sleep(POLL_PAUSE);
     }
 }
@@ -298,12 +345,15 @@ impl fmt::Display for Installation {
             let is_secret = [TOKEN, proxy::FILE]
                 .iter()
                 .any(|secret| file.path == Path::new(secret));
+
             let text = if is_secret { "(hidden)\n" } else { &file.text };
             writeln!(f, "==> {} (mode {:04o})\n{text}", file.path.display(), file.mode)?;
         }
+
         if let Some(binary) = &self.binary {
             writeln!(f, "==> {} (mode 0755)\n(this program)", binary.display())?;
         }
+
         Ok(())
     }
 }
@@ -334,6 +384,7 @@ fn need_root(verb: &str) -> Result<(), Failure> {
     if nix::unistd::geteuid().is_root() {
         return Ok(());
     }
+
     Err(
         Failure::new(FailureCode::Permission, format!("kontiki {verb} needs root"))
             .why("it changes files of the system and starts a service")
@@ -345,6 +396,7 @@ fn need_systemd() -> Result<(), Failure> {
     if shell::find("systemctl").is_some() {
         return Ok(());
     }
+
     Err(Failure::new(FailureCode::Unfit, "this host does not run systemd")
         .why("there is no program systemctl")
         .fix("start `kontiki server` with the init system of this host"))

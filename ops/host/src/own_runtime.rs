@@ -63,6 +63,7 @@ impl RuntimeChoice {
         let unit = std::fs::read_to_string(NODE_UNIT).unwrap_or_default();
         let node = nodeagent::AgentOptions::new("", std::net::Ipv4Addr::LOCALHOST.into());
         let has_foreign = unit.contains(" containerd.service") || leftovers::has_run(&node);
+
         Self::of(
             has_node,
             endpoint,
@@ -122,6 +123,7 @@ pub(crate) fn has_systemd_cgroups() -> bool {
 pub(crate) fn unit() -> String {
     let program = containerd::program("containerd").unwrap_or_else(|| "/usr/bin/containerd".into());
     let folder = program.parent().unwrap_or(Path::new("/usr/bin")).display();
+
     format!(
         "[Unit]
 Description=containerd for Kontiki
@@ -166,6 +168,7 @@ pub(crate) fn start(has_own_network: bool) -> Result<(), Failure> {
         .map_err(|failure| {
             let log = shell::run(&format!("journalctl --unit {SERVICE} --lines 10 --output cat"));
             let why = format!("{}\n{}", failure.summary(), log.unwrap_or_default());
+
             Failure::new(FailureCode::Other, "containerd does not start")
                 .why(why.trim())
                 .fix(format!("read its log with: journalctl -u {SERVICE}"))
@@ -175,28 +178,35 @@ pub(crate) fn start(has_own_network: bool) -> Result<(), Failure> {
 /// Writes the configuration, and restarts containerd only if that has changed.
 fn apply(has_own_network: bool) -> Result<(), Failure> {
     let has_selinux = selinux::is_enabled() && selinux::knows_containers();
+
     for (folder, kind) in [(DIR, "container_var_lib_t"), (STATE, "container_var_run_t")] {
         // Pods in user namespaces pass through both folders.
         let mut builder = std::fs::DirBuilder::new();
         let created = std::os::unix::fs::DirBuilderExt::mode(builder.recursive(true), 0o711).create(folder);
         created.step(&format!("cannot create {folder}"))?;
+
         if has_selinux {
             selinux::label(Path::new(folder), kind);
         }
     }
+
     let setup = of_host(plugins(has_own_network)?, has_selinux);
+
     let text = format!(
         "# Kontiki replaces this file. Program, unit and proxy: {:016x}\n{setup}",
         inputs()
     );
+
     if std::fs::read_to_string(CONFIG).ok().as_ref() != Some(&text) {
         std::fs::write(OUTDATED, "")
             .and_then(|()| replace(Path::new(CONFIG), 0o600, |path| std::fs::write(path, &text)))
             .step(&format!("cannot write {CONFIG}"))?;
     }
+
     if !Path::new(OUTDATED).exists() {
         return shell::run(&format!("systemctl start {SERVICE}")).map(drop);
     }
+
     tracing::debug!("the configuration of containerd has changed, restarting it");
     shell::run(&format!("systemctl restart {SERVICE}"))?;
     std::fs::remove_file(OUTDATED).step(&format!("cannot remove {OUTDATED}"))
@@ -212,6 +222,7 @@ fn inputs() -> u64 {
 /// The version of the installed program.
 pub(crate) fn version() -> Option<String> {
     let output = shell::run_parts(&[containerd::program("containerd")?.to_str()?, "--version"]).ok()?;
+
     Some(
         output
             .split_whitespace()
@@ -223,6 +234,7 @@ pub(crate) fn version() -> Option<String> {
 
 fn of_host(plugins: &Path, has_selinux: bool) -> ContainerdConfig {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+
     ContainerdConfig {
         root: Path::new(DIR).join("root"),
         state: STATE.into(),
@@ -242,33 +254,41 @@ fn of_host(plugins: &Path, has_selinux: bool) -> ContainerdConfig {
 /// also runs without the latter.
 fn plugins(has_own_network: bool) -> Result<&'static Path, Failure> {
     let shared = Path::new(SHARED_PLUGIN_DIR);
+
     let Some(standard) = containerd::plugin_folder().filter(|folder| *folder != shared) else {
         return Ok(shared);
     };
+
     let copied = cni_plugins::complete(shared, standard, Path::new(COPIES));
+
     if has_own_network && let Some(problem) = cni_plugins::problem(shared) {
         let error = copied
             .err()
             .map(|error| format!("cannot copy them: {error}"))
             .unwrap_or(problem);
+
         tracing::warn!(
             error,
             "cannot use the CNI plugins in {SHARED_PLUGIN_DIR}, so containerd does not search it"
         );
+
         return Ok(standard);
     }
+
     match copied {
         Err(error) if containerd::has_plugins(shared) => {
             tracing::warn!(%error, "cannot update the CNI plugins in {SHARED_PLUGIN_DIR}");
         }
         copied => copied.step(&format!("cannot copy the CNI plugins to {SHARED_PLUGIN_DIR}"))?,
     }
+
     Ok(shared)
 }
 
 /// Root in a container often may not. `status` is the text of /proc/self/status.
 fn may_lower_oom_scores(status: &str) -> bool {
     let set = status.lines().find_map(|line| line.strip_prefix("CapBnd:"));
+
     set.and_then(|set| u64::from_str_radix(set.trim(), 16).ok())
         .is_none_or(|set| (set >> CAP_SYS_RESOURCE) & 1 == 1)
 }
@@ -276,6 +296,7 @@ fn may_lower_oom_scores(status: &str) -> bool {
 fn answering() -> Result<(), Failure> {
     run(async {
         let began = Instant::now();
+
         loop {
             match report::ask(Path::new(SOCKET)).await {
                 Ok(_) => return Ok(()),
@@ -295,6 +316,7 @@ pub(crate) fn remove_pods() -> Result<usize, Failure> {
     if !is_installed() {
         return Ok(0);
     }
+
     // Containers outlast a containerd that was stopped.
     let started = match Path::new(CONFIG).exists() && containerd::program("containerd").is_some() {
         true => shell::run(&format!("systemctl start {SERVICE}")).and_then(|_| answering()),
@@ -303,6 +325,7 @@ pub(crate) fn remove_pods() -> Result<usize, Failure> {
             "containerd or its configuration is missing",
         )),
     };
+
     let Err(failure) = started else {
         return run(async {
             leftovers::remove_pods(Path::new(SOCKET))
@@ -310,7 +333,9 @@ pub(crate) fn remove_pods() -> Result<usize, Failure> {
                 .step("cannot remove the pods")
         });
     };
+
     let tasks = std::fs::read_dir(Path::new(STATE).join("io.containerd.runtime.v2.task/k8s.io"));
+
     if tasks.is_ok_and(|mut tasks| tasks.next().is_some()) {
         return Err(
             Failure::new(FailureCode::Other, "cannot stop the containers of this host")
@@ -320,6 +345,7 @@ pub(crate) fn remove_pods() -> Result<usize, Failure> {
                 )),
         );
     }
+
     // The caller takes a socket for a runtime that runs.
     let _ = std::fs::remove_file(SOCKET);
     Ok(0)
@@ -329,21 +355,26 @@ pub(crate) fn remove_pods() -> Result<usize, Failure> {
 pub(crate) fn remove(keep_images: bool) -> Result<(), Failure> {
     if is_installed() {
         let stopped = shell::run(&format!("systemctl stop {SERVICE}"));
+
         // Stopping fails for a service that is not loaded, which is no obstacle.
         if std::os::unix::net::UnixStream::connect(SOCKET).is_ok() {
             stopped?;
         }
     }
+
     cni_plugins::remove(Path::new(SHARED_PLUGIN_DIR), Path::new(COPIES)).step(&format!(
         "cannot remove the copies of the CNI plugins from {SHARED_PLUGIN_DIR}"
     ))?;
+
     for folder in [STATE].into_iter().chain((!keep_images).then_some(DIR)) {
         leftovers::remove_folder(Path::new(folder)).step(&format!("cannot remove {folder}"))?;
     }
+
     if is_installed() {
         std::fs::remove_file(UNIT).step(&format!("cannot remove {UNIT}"))?;
         let _ = shell::run("systemctl daemon-reload");
     }
+
     Ok(())
 }
 
@@ -355,6 +386,7 @@ mod tests {
     fn only_a_host_without_a_past_gets_the_service_by_default() {
         let past = |has_own, has_foreign| EarlierRuntimes { has_own, has_foreign };
         let url = format!("unix://{SOCKET}");
+
         for (endpoint, past, expected) in [
             (None, past(false, false), RuntimeChoice::Own),
             (None, past(true, true), RuntimeChoice::Own),
@@ -373,6 +405,7 @@ mod tests {
                 expected,
                 "{endpoint:?} {past:?}"
             );
+
             assert_eq!(RuntimeChoice::of(false, endpoint, past), RuntimeChoice::NoNode);
         }
     }

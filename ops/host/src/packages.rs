@@ -21,22 +21,27 @@ fn with_dnf(packages: &[&str]) -> String {
         "mount" => Some("util-linux".to_owned()),
         other => Some(other.to_owned()),
     };
+
     let usual: Vec<String> = packages.iter().filter_map(name).collect();
+
     let mut steps: Vec<_> = (!usual.is_empty())
         .then(|| format!("dnf install {}", usual.join(" ")))
         .into_iter()
         .collect();
+
     if packages.contains(&"containerd") || packages.contains(&"runc") {
         steps.push(
             "dnf install containerd (RHEL: containerd.io from Docker's repository, which includes runc)"
                 .to_owned(),
         );
     }
+
     if packages.contains(&CNI_PLUGINS) {
         steps.push(format!(
             "dnf install {CNI_PLUGINS} (RHEL 10: kubernetes-cni from pkgs.k8s.io, or unpack a release of \
              github.com/containernetworking/plugins in /opt/cni/bin)"
         ));
     }
+
     steps.join("; ")
 }

@@ -29,6 +29,7 @@ impl ServiceRole {
     pub fn installed() -> Option<Self> {
         let unit = std::fs::read_to_string(UNIT).ok()?;
         let others = [(AGENT_START, Self::Agent), (WITNESS_START, Self::Witness)];
+
         Some(
             others
                 .into_iter()
@@ -95,18 +96,22 @@ mod tests {
     fn the_unit_runs_the_command_of_the_role() {
         let start = |role: ServiceRole| {
             let unit = role.unit();
+
             unit.lines()
                 .find(|line| line.starts_with("ExecStart="))
                 .map(str::to_owned)
         };
+
         assert_eq!(
             start(ServiceRole::Server).as_deref(),
             Some("ExecStart=/usr/local/bin/kontiki server")
         );
+
         assert_eq!(
             start(ServiceRole::Agent).as_deref(),
             Some("ExecStart=/usr/local/bin/kontiki agent")
         );
+
         assert_eq!(
             start(ServiceRole::Witness).as_deref(),
             Some("ExecStart=/usr/local/bin/kontiki witness")

@@ -58,6 +58,7 @@ pub struct UpgradePlan {
 /// Warns of the unfinished operations on volumes, given by kind and id. One outlasts the restart of a server, but not that of its nodes.
 pub fn of_operations(listed: Result<Vec<(String, String)>, String>) -> Option<HostFinding> {
     let fix = "run `kontiki volume wait` first, or repeat the operation afterwards";
+
     let open = match listed {
         Ok(open) => open,
         Err(why) => {
@@ -65,12 +66,15 @@ pub fn of_operations(listed: Result<Vec<(String, String)>, String>) -> Option<Ho
             return Some(HostFinding::warn("volumes", what, fix));
         }
     };
+
     let (kind, id) = open.first()?;
+
     let more = if open.len() > 1 {
         format!(" with {} other operations", open.len() - 1)
     } else {
         String::new()
     };
+
     Some(HostFinding::warn(
         "volumes",
         format!(
@@ -91,6 +95,7 @@ impl UpgradeFacts {
                     format!("{resource} {version}"),
                 ))
                 .or_default();
+
             if objects.last() != Some(&object) {
                 objects.push(object);
             }
@@ -103,6 +108,7 @@ impl UpgradeFacts {
         findings.extend(self.of_apis());
         findings.extend([self.of_backup(now), self.of_disk()]);
         findings.extend(self.operations.clone());
+
         UpgradePlan {
             to: env!("CARGO_PKG_VERSION"),
             findings,
@@ -118,6 +124,7 @@ impl UpgradeFacts {
             .filter(|one| one.reachable == Some(false))
             .map(ListedMember::label)
             .collect();
+
         match self.servers.may_fail() {
             _ if !silent.is_empty() => HostFinding::fail(
                 "servers",
@@ -142,12 +149,14 @@ impl UpgradeFacts {
                 "the cluster uses feature level {}, which this version cannot read",
                 self.level
             );
+
             return HostFinding::fail(
                 "versions",
                 message,
                 "use at least the version that the servers run",
             );
         }
+
         match self.skews.first() {
             Some(skew) => HostFinding::fail(
                 "versions",
@@ -165,18 +174,22 @@ impl UpgradeFacts {
             } else {
                 "which is deprecated"
             };
+
             let message = format!(
                 "{} objects were written as {api}, {state}; for example {}",
                 objects.len(),
                 objects[0]
             );
+
             HostFinding::warn(
                 "apis",
                 message,
                 "the objects stay readable; change the manifests and programs that write them",
             )
         };
+
         let found: Vec<HostFinding> = self.old_apis.iter().map(finding).collect();
+
         if found.is_empty() {
             vec![HostFinding::ok(
                 "apis",
@@ -215,7 +228,9 @@ impl UpgradeFacts {
                 "run `kontiki check` on each server",
             );
         };
+
         let message = format!("{} MiB are free on this server", free >> 20);
+
         match FREE_BYTES_MIN + 2 * objects {
             needed if free < needed => {
                 HostFinding::fail("disk", message, format!("make {} MiB free", needed >> 20))
@@ -227,6 +242,7 @@ impl UpgradeFacts {
     /// The leader comes last, so that the leadership changes once.
     fn steps(&self) -> Vec<String> {
         let mut servers: Vec<&ListedMember> = self.servers.members.iter().collect();
+
         servers.sort_by_key(|server| {
             (
                 server.role == MemberRole::Leader,
@@ -234,12 +250,14 @@ impl UpgradeFacts {
                 &server.address,
             )
         });
+
         let server = |server: &&ListedMember| {
             let version = match &server.version {
                 Some(version) => version,
                 None if server.reachable == Some(false) => "unreachable, version unknown",
                 None => "an earlier version",
             };
+
             format!(
                 "{} {} ({version}): replace the binary, restart it, wait until `kontiki status` is healthy or unknown",
                 server.noun(),
@@ -250,10 +268,13 @@ impl UpgradeFacts {
                     .unwrap_or(&server.address)
             )
         };
+
         let agents = (!self.agents.is_empty())
             .then(|| format!("worker nodes, one at a time: {}", self.agents.join(", ")));
+
         let commit =
             "kontiki upgrade commit; until then, each host can roll back to its previous version".to_owned();
+
         servers.iter().map(server).chain(agents).chain([commit]).collect()
     }
 }
@@ -278,7 +299,9 @@ mod tests {
             )
             .unwrap()
         };
+
         let members = vec![server("a", "leader"), server("c", "voter"), server("b", "voter")];
+
         UpgradeFacts {
             servers: MemberList { members },
             disk: Some((1 << 30, 1 << 20)),
@@ -289,26 +312,31 @@ mod tests {
     #[test]
     fn the_leader_is_the_last_server() {
         let plan = facts().plan(Timestamp::UNIX_EPOCH);
+
         assert_eq!(
             plan.steps.iter().map(|step| &step[..8]).collect::<Vec<_>>(),
             ["server b", "server c", "server a", "kontiki "]
         );
+
         assert!(!plan.is_blocked());
     }
 
     #[test]
     fn an_unfinished_move_is_a_warning() {
         let operations = of_operations(Ok(vec![("move".into(), "ab".into())]));
+
         let plan = UpgradeFacts {
             operations,
             ..facts()
         }
         .plan(Timestamp::UNIX_EPOCH);
+
         assert!(
             plan.findings
                 .iter()
                 .any(|one| one.message.starts_with("the move ab is under way"))
         );
+
         assert!(!plan.is_blocked());
         assert!(of_operations(Ok(Vec::new())).is_none());
         let unknown = of_operations(Err("forbidden".into())).unwrap();
@@ -324,10 +352,12 @@ mod tests {
         silent.name = Some("second".into());
         silent.reachable = Some(false);
         let steps = facts.plan(Timestamp::UNIX_EPOCH).steps;
+
         assert!(
             steps[0].starts_with("server second (unreachable, version unknown)"),
             "{steps:?}"
         );
+
         assert!(steps[1].starts_with("server c (an earlier version)"), "{steps:?}");
     }
 
@@ -335,10 +365,12 @@ mod tests {
     fn a_silent_server_a_newer_cluster_and_a_full_disk_block_the_upgrade() {
         let mut silent = facts();
         silent.servers.members[1].reachable = Some(false);
+
         let newer = UpgradeFacts {
             level: raft_store::FEATURE_LEVEL_MAX + 1,
             ..facts()
         };
+
         for facts in [
             silent,
             newer,

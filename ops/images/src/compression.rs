@@ -26,11 +26,13 @@ impl Compression {
     /// Reads the first bytes, and returns the whole stream.
     pub(crate) fn detect(mut stream: BoxedReader) -> Result<(Self, BoxedReader), ArchiveError> {
         let mut head = Vec::new();
+
         stream
             .by_ref()
             .take(8)
             .read_to_end(&mut head)
             .map_err(ArchiveError::Read)?;
+
         let compression = match head[..] {
             [0x1f, 0x8b, ..] => Self::Gzip,
             // The second form is a frame that readers skip.
@@ -46,6 +48,7 @@ impl Compression {
             }
             _ => Self::None,
         };
+
         Ok((compression, Box::new(Cursor::new(head).chain(stream))))
     }
 
@@ -63,11 +66,13 @@ impl Compression {
 impl DecompressorProcess {
     fn start(program: &'static str, mut stream: BoxedReader) -> Result<Self, ArchiveError> {
         let mut command = Command::new(program);
+
         command
             .arg("-dc")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::null());
+
         let mut child = command.spawn().map_err(|error| match error.kind() {
             ErrorKind::NotFound => ArchiveError::refused(
                 format!("it is compressed with {program}, which is not installed"),
@@ -75,7 +80,9 @@ impl DecompressorProcess {
             ),
             _ => ArchiveError::Read(error),
         })?;
+
         let mut input = child.stdin.take().expect("a piped stdin");
+
         // After an error, the program sees an incomplete input and fails.
         std::thread::spawn(move || io::copy(&mut stream, &mut input));
         Ok(Self { program, child })
@@ -85,9 +92,11 @@ impl DecompressorProcess {
 impl Read for DecompressorProcess {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.child.stdout.as_mut().expect("a piped stdout").read(buffer)?;
+
         if count == 0 && !buffer.is_empty() && !self.child.wait()?.success() {
             return Err(io::Error::other(format!("{} cannot decompress it", self.program)));
         }
+
         Ok(count)
     }
 }

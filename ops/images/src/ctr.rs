@@ -8,6 +8,7 @@ use command::shell;
 /// the end. That of containerd 1.6 refuses the flag.
 pub fn export_words() -> &'static [&'static str] {
     let help = shell::run("ctr images export --help").unwrap_or_default();
+
     if help.split_whitespace().any(|word| word == "--local") {
         &["images", "export", "--local"]
     } else {

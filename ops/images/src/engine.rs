@@ -52,6 +52,7 @@ impl ContainerEngine {
     fn commands(self, image: &str) -> Vec<Vec<String>> {
         let words = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
         let is_id = names::is_id(image);
+
         if self != Self::Containerd {
             // For a name without a tag, Docker would write all tags of the repository.
             let tag = if is_id || names::tag(image).is_some() {
@@ -59,28 +60,35 @@ impl ContainerEngine {
             } else {
                 ":latest"
             };
+
             return vec![words(&[self.name(), "save", &format!("{image}{tag}")])];
         }
+
         let image = if is_id {
             image.to_owned()
         } else {
             names::complete(image)
         };
+
         let own = std::env::var("CONTAINERD_NAMESPACE")
             .ok()
             .filter(|namespace| !namespace.is_empty());
+
         let namespaces = own.as_deref().map_or(NAMESPACES.to_vec(), |own| vec![own]);
         let verb = ctr::export_words();
+
         // A pulled image usually has only the platform of this machine, and the export of all then fails. So does the list for
         // Docker if indexes are nested.
         let exports = namespaces.into_iter().flat_map(|namespace| {
             let export =
                 |flags: &[&str]| words(&[&["ctr", "-n", namespace], verb, flags, &["-", &image]].concat());
+
             [
                 export(&["--skip-manifest-json", "--all-platforms"]),
                 export(&["--skip-manifest-json"]),
             ]
         });
+
         exports.collect()
     }
 }
@@ -92,6 +100,7 @@ pub(crate) fn export(
     progress: &mut dyn FnMut(u64),
 ) -> Result<(ArchiveFiles, String), Failure> {
     let mut reasons = Vec::new();
+
     for engine in engines {
         if *engine == ContainerEngine::Containerd
             && let Err(reason) = reach_containerd()
@@ -99,8 +108,10 @@ pub(crate) fn export(
             reasons.push(reason);
             continue;
         }
+
         let origin = format!("{image} of {}", engine.name());
         let mut begun = None;
+
         for words in engine.commands(image) {
             match run(&words, &origin, progress)? {
                 Ok(files) => return Ok((files, origin)),
@@ -111,12 +122,15 @@ pub(crate) fn export(
                 Err(EngineError { message, .. }) => reasons.push(format!("{}: {message}", words[0])),
             }
         }
+
         // Another engine may have an older image of the same name.
         if let Some(message) = begun {
             return Err(Failure::new(FailureCode::Other, format!("cannot export {origin}")).why(message));
         }
     }
+
     reasons.dedup();
+
     Err(Failure::new(
         FailureCode::NotFound,
         format!("no such file, and no such image on this machine: {image}"),
@@ -130,9 +144,11 @@ fn reach_containerd() -> Result<(), String> {
     let own = std::env::var("CONTAINERD_ADDRESS")
         .ok()
         .filter(|address| !address.is_empty());
+
     let socket = own
         .as_deref()
         .map_or(SOCKET, |address| address.trim_start_matches("unix://"));
+
     UnixStream::connect(socket)
         .map(drop)
         .map_err(|error| format!("containerd: {socket}: {error}"))
@@ -144,11 +160,13 @@ fn run(
     progress: &mut dyn FnMut(u64),
 ) -> Result<Result<ArchiveFiles, EngineError>, Failure> {
     let mut command = Command::new(&words[0]);
+
     command
         .args(&words[1..])
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
+
     let mut child = match command.spawn() {
         Ok(child) => child,
         Err(error) => {
@@ -157,40 +175,52 @@ fn run(
             } else {
                 error.to_string()
             };
+
             return Ok(Err(EngineError {
                 message,
                 has_begun: false,
             }));
         }
     };
+
     let mut messages = child.stderr.take().expect("a piped stderr");
+
     let listener = std::thread::spawn(move || {
         let mut kept = Vec::new();
         let _ = messages.by_ref().take(MESSAGES_BYTES_MAX).read_to_end(&mut kept);
         let _ = io::copy(&mut messages, &mut io::sink());
         kept
     });
+
     let mut archive = BufReader::new(child.stdout.take().expect("a piped stdout"));
     let has_begun = archive.fill_buf().is_ok_and(|first| !first.is_empty());
+
     // The pipe is closed afterwards, so a program that still writes ends.
     let scanned = scan::stream(Box::new(archive), progress);
+
     let status = child
         .wait()
         .map_err(|error| Failure::new(FailureCode::Other, format!("cannot export {origin}")).why(error))?;
+
     // If this side has given up, the program has only failed because of that.
     let is_own_fault = has_begun && !matches!(scanned, Ok(_) | Err(crate::error::ArchiveError::Damaged(_)));
+
     if status.success() || is_own_fault {
         return scanned.map(Ok).map_err(|fault| fault.failure(origin));
     }
+
     let messages = listener.join().unwrap_or_default();
+
     let last = String::from_utf8_lossy(&messages)
         .trim()
         .lines()
         .last()
         .map(str::to_owned);
+
     let message = last.map_or_else(
         || status.to_string(),
         |line| line.trim_start_matches("ctr: ").to_owned(),
     );
+
     Ok(Err(EngineError { message, has_begun }))
 }

@@ -34,6 +34,7 @@ impl ArchiveError {
     /// `origin` names the archive for the user.
     pub(crate) fn failure(self, origin: &str) -> Failure {
         let unreadable = |code| Failure::new(code, format!("cannot read {origin}"));
+
         match self {
             Self::Damaged(why) => Failure::new(FailureCode::Damaged, format!("{origin} is damaged"))
                 .why(why)
@@ -59,6 +60,7 @@ impl ArchiveError {
 /// A text from an archive, in quotes and short enough for a message.
 pub(crate) fn shown(text: &str) -> String {
     const CHARS_MAX: usize = 120;
+
     match text.char_indices().nth(CHARS_MAX) {
         Some((end, _)) => format!("{:?}…", &text[..end]),
         None => format!("{text:?}"),

@@ -63,10 +63,12 @@ impl ArchiveFiles {
     pub(crate) fn find(&self, name: &str) -> Result<Option<EntryContent>, ArchiveError> {
         let wrong = |what: &str| ArchiveError::Damaged(format!("{} {what}", shown(name)));
         let mut path = within("", name).ok_or_else(|| wrong("is a path outside the archive"))?;
+
         let (file, entries) = match self {
             Self::Tar(file, entries) => (file, entries),
             Self::Directory(root) => return in_directory(root, &path),
         };
+
         for _ in 0..=LINKS_MAX {
             match entries.get(&path) {
                 None => return Ok(None),
@@ -83,6 +85,7 @@ impl ArchiveFiles {
                 Some(ArchiveEntry::Other) => return Err(wrong("is not a regular file")),
             }
         }
+
         Err(wrong(&format!("leads through more than {LINKS_MAX} links")))
     }
 
@@ -110,6 +113,7 @@ impl EntryContent {
                 end: position + self.size,
             })
         };
+
         Ok(match &self.storage {
             ContentLocation::Tar(file, offset) => section(file.clone(), *offset),
             ContentLocation::Path(path) => section(Arc::new(File::open(path)?), 0),
@@ -132,10 +136,13 @@ impl Read for FileSection {
         let wanted = buffer
             .len()
             .min(usize::try_from(self.end - self.position).unwrap_or(usize::MAX));
+
         let count = self.file.read_at(&mut buffer[..wanted], self.position)?;
+
         if count == 0 && wanted > 0 {
             return Err(io::Error::other("the file has become shorter"));
         }
+
         self.position += count as u64;
         Ok(count)
     }
@@ -144,6 +151,7 @@ impl Read for FileSection {
 /// The name that a relative path has when it starts in a folder of the archive. `None` if it leaves the archive.
 pub(crate) fn within(folder: &str, path: &str) -> Option<String> {
     let mut parts = Vec::new();
+
     for part in folder.split('/').chain(path.split('/')) {
         match part {
             "" | "." => {}
@@ -151,6 +159,7 @@ pub(crate) fn within(folder: &str, path: &str) -> Option<String> {
             name => parts.push(name),
         }
     }
+
     (!path.starts_with('/')).then(|| parts.join("/"))
 }
 
@@ -158,25 +167,30 @@ fn in_directory(root: &std::path::Path, name: &str) -> Result<Option<EntryConten
     let unreadable = |error: io::Error| {
         ArchiveError::Read(io::Error::new(error.kind(), format!("{}: {error}", shown(name))))
     };
+
     let path = match root.join(name).canonicalize() {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
             return Ok(None);
         }
         path => path.map_err(unreadable)?,
     };
+
     if !path.starts_with(root) {
         return Err(ArchiveError::refused(
             format!("{} is a link that leads outside the directory", shown(name)),
             "if you trust its links: tar -chf - -C DIRECTORY . | kontiki image push -",
         ));
     }
+
     let metadata = path.metadata().map_err(unreadable)?;
+
     if !metadata.is_file() {
         return Err(ArchiveError::Damaged(format!(
             "{} is not a regular file",
             shown(name)
         )));
     }
+
     Ok(Some(EntryContent {
         storage: ContentLocation::Path(path),
         size: metadata.len(),

@@ -64,25 +64,31 @@ pub(crate) fn images(
     let mut reader = ImageReader::new(files, progress);
     let ImageListing { entries, mut labels } = list(&mut reader)?;
     let mut warnings = Vec::new();
+
     if labels.len() > 1
         && let Some(unnamed) = labels.remove(&ImageLabel::None)
         && !unnamed.is_subset(&labels.values().flatten().copied().collect())
     {
         warnings.push("entries without a name are not pushed".to_owned());
     }
+
     let (labels, groups): (Vec<&ImageLabel>, Vec<&BTreeSet<usize>>) = labels.iter().unzip();
     let is_one_image = groups.iter().all(|group| *group == groups[0]);
     let mut images = Vec::new();
+
     for (name, label) in names::assign(&labels, is_one_image, name)? {
         let mut parts = CollectedParts::default();
+
         for at in groups[label] {
             match &entries[*at] {
                 ListedImage::Manifest(descriptor) => reader.collect(descriptor, 0, &mut parts)?,
                 ListedImage::Files { config, layers } => reader.collect_files(config, layers, &mut parts)?,
             }
         }
+
         images.push(parts.into_image(name)?);
     }
+
     Ok((images, warnings))
 }
 
@@ -90,17 +96,21 @@ pub(crate) fn images(
 fn list(reader: &mut ImageReader<'_>) -> Result<ImageListing, ArchiveError> {
     let index = read(reader, "index.json")?;
     let manifest = read(reader, "manifest.json")?;
+
     // apko adds an index to the list of Docker, without the names and directories of a layout. containerd ignores it, too.
     let is_list = manifest
         .as_ref()
         .is_some_and(|bytes| bytes.trim_ascii_start().starts_with(b"["));
+
     let is_layout = !is_list || reader.files.find("oci-layout")?.is_some();
+
     let mut listing = index
         .as_deref()
         .filter(|_| is_layout)
         .map(of_index)
         .transpose()?
         .unwrap_or_default();
+
     match &manifest {
         _ if !listing.labels.is_empty() => {}
         Some(bytes) if bytes.trim_ascii_start().starts_with(b"{") => {
@@ -110,10 +120,13 @@ fn list(reader: &mut ImageReader<'_>) -> Result<ImageListing, ArchiveError> {
         Some(bytes) => listing = of_saved(bytes)?,
         None => {}
     }
+
     if !listing.labels.is_empty() {
         return Ok(listing);
     }
+
     let save = "write it with `docker save` or `podman save`; `docker export` writes no image";
+
     Err(match reader.files.inner_archive() {
         _ if index.is_some() || manifest.is_some() => {
             ArchiveError::refused("its list of images is empty", save)
@@ -129,6 +142,7 @@ fn list(reader: &mut ImageReader<'_>) -> Result<ImageListing, ArchiveError> {
 fn of_index(bytes: &[u8]) -> Result<ImageListing, ArchiveError> {
     let mut listing = ImageListing::default();
     let mut positions = BTreeMap::new();
+
     for entry in parse::<OciIndex>("index.json", bytes)?
         .manifests
         .unwrap_or_default()
@@ -140,11 +154,14 @@ fn of_index(bytes: &[u8]) -> Result<ImageListing, ArchiveError> {
             platform,
             annotations,
         } = entry;
+
         let annotation = |key: &str| annotations.as_ref()?.get(key);
+
         // containerd lists the signatures and attestations that refer to an image beside it.
         if annotation("io.containerd.manifest.subject").is_some() {
             continue;
         }
+
         let label = match (
             annotation("io.containerd.image.name"),
             annotation("org.opencontainers.image.ref.name"),
@@ -153,6 +170,7 @@ fn of_index(bytes: &[u8]) -> Result<ImageListing, ArchiveError> {
             (None, Some(reference)) => ImageLabel::of_reference(reference),
             (None, None) => ImageLabel::None,
         };
+
         let position = *positions.entry(digest.clone()).or_insert_with(|| {
             listing.entries.push(ListedImage::Manifest(OciDescriptor {
                 media_type,
@@ -160,16 +178,20 @@ fn of_index(bytes: &[u8]) -> Result<ImageListing, ArchiveError> {
                 size,
                 platform,
             }));
+
             listing.entries.len() - 1
         });
+
         listing.labels.entry(label).or_default().insert(position);
     }
+
     Ok(listing)
 }
 
 fn of_saved(bytes: &[u8]) -> Result<ImageListing, ArchiveError> {
     let mut listing = ImageListing::default();
     let mut positions = BTreeMap::new();
+
     for SavedImage {
         config,
         repo_tags,
@@ -181,9 +203,12 @@ fn of_saved(bytes: &[u8]) -> Result<ImageListing, ArchiveError> {
                 config,
                 layers: layers.unwrap_or_default(),
             });
+
             listing.entries.len() - 1
         });
+
         let names = repo_tags.unwrap_or_default();
+
         for label in names
             .iter()
             .map(|name| ImageLabel::of_name(name))
@@ -192,6 +217,7 @@ fn of_saved(bytes: &[u8]) -> Result<ImageListing, ArchiveError> {
             listing.labels.entry(label).or_default().insert(position);
         }
     }
+
     Ok(listing)
 }
 

@@ -29,10 +29,12 @@ const DEPTH_MAX: usize = 4;
 const DOCUMENT_BYTES_MAX: u64 = 256 << 20;
 /// Number of omitted platforms that are named. Official images have about ten.
 const OMITTED_MAX: usize = 32;
+
 const CONFIG_TYPES: [&str; 2] = [
     "application/vnd.oci.image.config.v1+json",
     "application/vnd.docker.container.image.v1+json",
 ];
+
 const LAYER_TYPE: &str = "application/vnd.oci.image.layer.v1.tar";
 
 /// A verified image, whose blobs stay in its archive.
@@ -81,6 +83,7 @@ pub(crate) struct ImageReader<'a> {
 impl<'a> ImageReader<'a> {
     pub(crate) fn new(files: &'a ArchiveFiles, progress: &'a mut dyn FnMut(u64)) -> Self {
         let (added, digests) = Default::default();
+
         Self {
             files,
             added,
@@ -99,15 +102,20 @@ impl<'a> ImageReader<'a> {
                 BYTES_MAX >> 20
             )));
         }
+
         self.document_bytes += content.size.max(64 << 10);
+
         if self.document_bytes > DOCUMENT_BYTES_MAX {
             return Err(ArchiveError::limit("it has too many manifests".to_owned()));
         }
+
         let mut bytes = Vec::new();
+
         content
             .open()
             .and_then(|mut stream| stream.read_to_end(&mut bytes))
             .map_err(ArchiveError::Read)?;
+
         Ok(bytes)
     }
 
@@ -116,6 +124,7 @@ impl<'a> ImageReader<'a> {
         let digest = digest_of(&bytes);
         let size = bytes.len() as u64;
         self.added.insert(digest.clone(), EntryContent::in_memory(bytes));
+
         OciDescriptor {
             media_type: MEDIA_TYPES[2].to_owned(),
             digest,
@@ -132,32 +141,39 @@ impl<'a> ImageReader<'a> {
         parts: &mut CollectedParts,
     ) -> Result<(), ArchiveError> {
         let files = self.files;
+
         let find = |name: &str| {
             files
                 .find(name)?
                 .ok_or_else(|| ArchiveError::Damaged(format!("{} is missing", shown(name))))
         };
+
         let content = find(config)?;
         let bytes = self.document(&shown(config), &content)?;
         let digest = digest_of(&bytes);
+
         // All writers name the file by its digest, but readers do not require that.
         let named = config
             .trim_end_matches(".json")
             .rsplit(['/', ':'])
             .next()
             .unwrap_or_default();
+
         if api_objects::images::is_digest(&format!("sha256:{named}")) && !digest.ends_with(named) {
             return Err(ArchiveError::Damaged(format!(
                 "{} has the digest {digest}",
                 shown(config)
             )));
         }
+
         let parsed = ImageConfig::parse(&bytes, layers.len()).map_err(|why| invalid(&shown(config), &why))?;
         let config = json!({"mediaType": CONFIG_TYPES[0], "digest": digest, "size": content.size});
         self.added.insert(digest, content);
         let mut described = Vec::new();
+
         for (name, expected) in layers.iter().zip(&parsed.diff_ids).take(BLOBS_MAX + 1) {
             let content = find(name)?;
+
             let suffix = match compression_of(&content)? {
                 Compression::None => "",
                 Compression::Gzip => "+gzip",
@@ -166,21 +182,28 @@ impl<'a> ImageReader<'a> {
                     return Err(unusable(&format!("a layer that is compressed with {program}")));
                 }
             };
+
             let unpacked = self.digest(&content, !suffix.is_empty())?;
+
             if unpacked != *expected {
                 return Err(ArchiveError::Damaged(format!(
                     "the layer {} has the digest {unpacked} instead of {expected}",
                     shown(name)
                 )));
             }
+
             let digest = self.digest(&content, false)?;
+
             described.push(
                 json!({"mediaType": format!("{LAYER_TYPE}{suffix}"), "digest": digest, "size": content.size}),
             );
+
             self.added.insert(digest, content);
         }
+
         let manifest =
             json!({"schemaVersion": 2, "mediaType": MEDIA_TYPES[2], "config": config, "layers": described});
+
         let manifest = self.add(manifest.to_string().into_bytes());
         self.collect(&manifest, 0, parts)
     }
@@ -193,57 +216,71 @@ impl<'a> ImageReader<'a> {
         parts: &mut CollectedParts,
     ) -> Result<(), ArchiveError> {
         let platform = descriptor.platform.as_ref().map(Platform::name);
+
         // BuildKit gives this platform to attestations.
         if platform.as_deref() == Some("unknown/unknown") || !MEDIA_TYPES.contains(&&*descriptor.media_type) {
             return Ok(());
         }
+
         let platform = platform.as_deref().unwrap_or(&descriptor.digest);
+
         let Some((content, bytes)) = self.verified_document("manifest", descriptor)? else {
             parts.omit(platform);
+
             return if depth == 0 {
                 Err(missing("manifest", descriptor))
             } else {
                 Ok(())
             };
         };
+
         let manifest = ImageManifest::parse(&bytes)
             .map_err(|why| invalid(&format!("the manifest {}", descriptor.digest), &why))?;
+
         let Some(config) = &manifest.config else {
             if depth == DEPTH_MAX {
                 return Err(ArchiveError::Damaged(format!(
                     "its indexes are nested more than {DEPTH_MAX} deep"
                 )));
             }
+
             parts.is_nested |= parts
                 .index
                 .replace((descriptor.digest.clone(), content))
                 .is_some();
+
             return manifest
                 .parts
                 .iter()
                 .try_for_each(|child| self.collect(child, depth + 1, parts));
         };
+
         // Signatures, charts and other artifacts have manifests, too.
         if !CONFIG_TYPES.contains(&&*config.media_type)
             || !manifest.parts.iter().all(|part| part.media_type.contains(".tar"))
         {
             return Ok(());
         }
+
         // containerd exports only the manifest of a platform that it has not pulled.
         let Some((config_content, bytes)) = self.verified_document("configuration", config)? else {
             parts.omit(platform);
+
             return if depth == 0 {
                 Err(missing("configuration", config))
             } else {
                 Ok(())
             };
         };
+
         let parsed = ImageConfig::parse(&bytes, manifest.parts.len());
         let parsed = parsed.map_err(|why| invalid(&format!("the configuration {}", config.digest), &why))?;
+
         if parsed.platform.os != "linux" {
             parts.omit(&parsed.platform.name());
             return Ok(());
         }
+
         for layer in &manifest.parts {
             parts.blobs.insert(
                 layer.digest.clone(),
@@ -253,6 +290,7 @@ impl<'a> ImageReader<'a> {
                 },
             );
         }
+
         for (digest, content) in [(&config.digest, config_content), (&descriptor.digest, content)] {
             parts.blobs.insert(
                 digest.clone(),
@@ -262,25 +300,30 @@ impl<'a> ImageReader<'a> {
                 },
             );
         }
+
         if parts.blobs.len() >= BLOBS_MAX {
             return Err(ArchiveError::limit(format!(
                 "an image has more than {} layers and manifests",
                 BLOBS_MAX - 1
             )));
         }
+
         parts.is_nested |= depth == 0;
+
         if parts
             .manifests
             .iter()
             .all(|known| known.digest != descriptor.digest)
         {
             let platform = descriptor.platform.clone().or(Some(parsed.platform));
+
             parts.manifests.push(OciDescriptor {
                 media_type: manifest.media_type,
                 platform,
                 ..descriptor.clone()
             });
         }
+
         Ok(())
     }
 
@@ -292,6 +335,7 @@ impl<'a> ImageReader<'a> {
         let Some(content) = self.find(kind, descriptor)? else {
             return Ok(None);
         };
+
         let bytes = self.document(&format!("the {kind} {}", descriptor.digest), &content)?;
         compare(kind, descriptor, &digest_of(&bytes))?;
         Ok(Some((content, bytes)))
@@ -301,9 +345,11 @@ impl<'a> ImageReader<'a> {
         if layer.media_type.ends_with("+encrypted") {
             return Err(unusable("an encrypted layer"));
         }
+
         let content = self
             .find("layer", layer)?
             .ok_or_else(|| missing("layer", layer))?;
+
         compare("layer", layer, &self.digest(&content, false)?)?;
         Ok(content)
     }
@@ -311,14 +357,17 @@ impl<'a> ImageReader<'a> {
     /// Looks in the place of an OCI layout, and in those of the transport `dir` of Podman and Skopeo.
     fn find(&self, kind: &str, descriptor: &OciDescriptor) -> Result<Option<EntryContent>, ArchiveError> {
         let digest = &descriptor.digest;
+
         if !api_objects::images::is_digest(digest) {
             return Err(ArchiveError::Damaged(format!(
                 "the digest {} is not sha256: and 64 hexadecimal digits",
                 shown(digest)
             )));
         }
+
         let hex = &digest["sha256:".len()..];
         let mut found = self.added.get(digest).cloned();
+
         for name in [
             format!("blobs/sha256/{hex}"),
             hex.to_owned(),
@@ -328,6 +377,7 @@ impl<'a> ImageReader<'a> {
                 found = self.files.find(&name)?;
             }
         }
+
         match found {
             Some(EntryContent { size, .. }) if size != descriptor.size => {
                 Err(ArchiveError::Damaged(format!(
@@ -342,16 +392,21 @@ impl<'a> ImageReader<'a> {
     /// Reads each file once, however many names and images it has.
     fn digest(&mut self, content: &EntryContent, is_decompressed: bool) -> Result<String, ArchiveError> {
         let key = (content.identity(), is_decompressed);
+
         if let Some(known) = self.digests.get(&key).filter(|_| key.0.is_some()) {
             return Ok(known.clone());
         }
+
         let mut stream: BoxedReader = content.open().map_err(ArchiveError::Read)?;
+
         if is_decompressed {
             stream = compression_of(content)?.decompress(stream)?;
         }
+
         let mut hash = Sha256::new();
         let mut buffer = vec![0; 256 << 10];
         let before = self.verified_bytes;
+
         loop {
             let count = stream
                 .read(&mut buffer)
@@ -361,19 +416,24 @@ impl<'a> ImageReader<'a> {
                     }
                     _ => ArchiveError::Read(error),
                 })?;
+
             if count == 0 {
                 break;
             }
+
             hash.update(&buffer[..count]);
             self.verified_bytes += count as u64;
+
             if self.verified_bytes - before > scan::BYTES_MAX {
                 return Err(ArchiveError::limit(format!(
                     "a layer has more than {} GiB",
                     scan::BYTES_MAX >> 30
                 )));
             }
+
             (self.progress)(self.verified_bytes);
         }
+
         let digest = format!("sha256:{:x}", hash.finalize());
         self.digests.insert(key, digest.clone());
         Ok(digest)
@@ -384,13 +444,16 @@ impl CollectedParts {
     /// The image keeps the digest of its index or manifest. Only manifests that no single index names get a new one.
     pub(crate) fn into_image(mut self, name: String) -> Result<VerifiedImage, ArchiveError> {
         let omitted: Vec<_> = self.omitted.into_iter().collect();
+
         let digest = match (self.index.filter(|_| !self.is_nested), &self.manifests[..]) {
             (_, []) => {
                 let platforms = match omitted.is_empty() {
                     true => String::new(),
                     false => format!(", but only names {}", shown(&omitted.join(", "))),
                 };
+
                 let why = format!("{} contains no image for Linux{platforms}", shown(&name));
+
                 return Err(ArchiveError::refused(
                     why,
                     "build or pull the image with --platform linux/ARCHITECTURE, and save it again",
@@ -399,6 +462,7 @@ impl CollectedParts {
             (None, [only]) => only.digest.clone(),
             (own, manifests) => {
                 let (digest, content) = own.map_or_else(|| index(&name, manifests), Ok)?;
+
                 self.blobs.insert(
                     digest.clone(),
                     ArchiveBlob {
@@ -406,9 +470,11 @@ impl CollectedParts {
                         is_layer: false,
                     },
                 );
+
                 digest
             }
         };
+
         Ok(VerifiedImage {
             name,
             omitted,
@@ -426,6 +492,7 @@ impl CollectedParts {
 
 fn index(name: &str, manifests: &[OciDescriptor]) -> Result<(String, EntryContent), ArchiveError> {
     let mut entries: BTreeMap<String, Value> = BTreeMap::new();
+
     for OciDescriptor {
         media_type,
         digest,
@@ -435,26 +502,33 @@ fn index(name: &str, manifests: &[OciDescriptor]) -> Result<(String, EntryConten
     {
         let platform = platform.clone().unwrap_or_default();
         let mut fields = json!({"architecture": platform.architecture, "os": platform.os});
+
         if let Some(variant) = &platform.variant {
             fields["variant"] = json!(variant);
         }
+
         let entry = json!({"mediaType": media_type, "digest": digest, "size": size, "platform": fields});
+
         if entries.insert(platform.name(), entry).is_some() {
             let why = format!(
                 "several of its images for {} would get the name {}",
                 shown(&platform.name()),
                 shown(name)
             );
+
             return Err(ArchiveError::refused(
                 why,
                 "save each image with a name of its own, or in an archive of its own",
             ));
         }
     }
+
     let entries: Vec<_> = entries.into_values().collect();
+
     let bytes = json!({"schemaVersion": 2, "mediaType": MEDIA_TYPES[0], "manifests": entries})
         .to_string()
         .into_bytes();
+
     Ok((digest_of(&bytes), EntryContent::in_memory(bytes)))
 }
 

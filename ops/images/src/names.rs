@@ -21,9 +21,11 @@ impl ImageLabel {
     /// Reads a name. One with a digest in the place of its tag, or an id, is not what a pod would ask for.
     pub(crate) fn of_name(name: &str) -> Self {
         let (tagged, digest) = name.split_once('@').unwrap_or((name, ""));
+
         if name.is_empty() || is_id(name) || (!digest.is_empty() && tag(tagged).is_none()) {
             return Self::None;
         }
+
         Self::Name(complete(tagged))
     }
 
@@ -42,6 +44,7 @@ pub fn is_path(text: &str) -> bool {
     let endings = [
         ".tar", ".tgz", ".gz", ".zst", ".tzst", ".xz", ".bz2", ".tbz", ".lz4", "/",
     ];
+
     text.starts_with(['/', '.', '~'])
         || (!text.contains(':') && endings.iter().any(|end| text.ends_with(end)))
 }
@@ -63,6 +66,7 @@ pub(crate) fn assign(
     given: Option<&str>,
 ) -> Result<Vec<(String, usize)>, ArchiveError> {
     let position = |label: ImageLabel| labels.iter().position(|one| **one == label);
+
     let each = |name: &dyn Fn(&ImageLabel) -> Option<String>| -> Option<Vec<_>> {
         labels
             .iter()
@@ -70,6 +74,7 @@ pub(crate) fn assign(
             .map(|(at, label)| Some((name(label)?, at)))
             .collect()
     };
+
     let assigned = match given {
         None => each(&|label| {
             if let ImageLabel::Name(name) = label {
@@ -81,17 +86,21 @@ pub(crate) fn assign(
         Some(given) => {
             let selected = position(ImageLabel::Name(complete(given)))
                 .or_else(|| position(ImageLabel::Tag(tag(given)?.to_owned())));
+
             let in_repository = |label: &ImageLabel| match label {
                 ImageLabel::Tag(own) if tag(given).is_none() => Some(complete(&format!("{given}:{own}"))),
                 _ => None,
             };
+
             let only = |at| vec![(complete(given), at)];
+
             selected
                 .map(only)
                 .or_else(|| each(&in_repository))
                 .or_else(|| is_one_image.then(|| only(0)))
         }
     };
+
     match assigned {
         Some(names) if names.len() <= NAMES_MAX => Ok(names),
         Some(_) => Err(ArchiveError::limit(format!(
@@ -106,7 +115,9 @@ fn undecided(labels: &[&ImageLabel], given: Option<&str>) -> ArchiveError {
         ImageLabel::Name(text) | ImageLabel::Tag(text) => Some(shown(text)),
         ImageLabel::None => None,
     });
+
     let list = texts.collect::<Vec<_>>().join(", ") + if labels.len() > 10 { ", …" } else { "" };
+
     match (given, labels) {
         (_, [ImageLabel::None]) => {
             ArchiveError::refused("its image has no name", "give it one with --name REPOSITORY:TAG")
@@ -142,6 +153,7 @@ mod tests {
             assert_eq!(complete(name), full);
             assert!(!is_path(name), "{name}");
         }
+
         assert!(
             ["./hello", "/tmp/hello", "hello.tar", "out/hello.tar.zst", "out/"]
                 .into_iter()
@@ -180,6 +192,7 @@ mod tests {
                 .split(' ')
                 .map(|text| ImageLabel::of_reference(text.trim_matches('-')))
                 .collect();
+
             match assign(&read.iter().collect::<Vec<_>>(), is_one_image, given) {
                 Ok(names) => {
                     assert_eq!(

@@ -43,6 +43,7 @@ pub(crate) fn file(mut file: File, progress: &mut dyn FnMut(u64)) -> Result<Arch
     if file.metadata().map_err(ArchiveError::Read)?.is_file() {
         let (compression, _) = Compression::detect(Box::new(file.try_clone().map_err(ArchiveError::Read)?))?;
         file.rewind().map_err(ArchiveError::Read)?;
+
         if compression == Compression::None {
             return TarScanner {
                 file,
@@ -55,6 +56,7 @@ pub(crate) fn file(mut file: File, progress: &mut dyn FnMut(u64)) -> Result<Arch
             .list();
         }
     }
+
     stream(Box::new(file), progress)
 }
 
@@ -65,6 +67,7 @@ pub(crate) fn stream(
     let (compression, stream) = Compression::detect(stream)?;
     let (file, folder) = temporary_file()?;
     let stream = Some((compression.decompress(stream)?, folder));
+
     TarScanner {
         file,
         stream,
@@ -82,6 +85,7 @@ fn temporary_file() -> Result<(File, PathBuf), ArchiveError> {
         Ok(file) => Ok((file, folder)),
         Err(error) => Err(ArchiveError::Spool(format!("{}: {error}", folder.display()))),
     };
+
     match std::env::var_os("TMPDIR").filter(|folder| !folder.is_empty()) {
         Some(folder) => create(folder.into()),
         None => create("/var/tmp".into()).or_else(|_| create("/tmp".into())),
@@ -93,6 +97,7 @@ impl TarScanner<'_> {
         let mut entries = BTreeMap::new();
         let mut last = None;
         let listed = read_entries(&mut self, &mut entries, &mut last);
+
         match (listed, self.fault.take(), last) {
             (Ok(listed), ..) => listed?,
             (Err(_), None, None) if self.position == 0 => {
@@ -116,11 +121,13 @@ impl TarScanner<'_> {
             }
             (Err(_), Some(fault), _) => return Err(fault),
         }
+
         if let Some((stream, _)) = &mut self.stream {
             // The checksum of the compression follows the padding of the archive, and a writer fails if its pipe closes early.
             let rest = io::copy(&mut stream.take(16 * HEADER_BYTES_MAX), &mut io::sink());
             rest.map_err(|error| ArchiveError::Damaged(error.to_string()))?;
         }
+
         Ok(ArchiveFiles::Tar(Arc::new(self.file), entries))
     }
 
@@ -133,32 +140,39 @@ impl TarScanner<'_> {
                     Some(_) => ArchiveError::Read(error),
                     None => ArchiveError::Damaged(error.to_string()),
                 })?;
+
                 let written = self.file.write_all(&buffer[..count]);
                 written.map_err(|error| ArchiveError::Spool(format!("{}: {error}", folder.display())))?;
                 (self.progress)(self.position);
                 count
             }
         };
+
         self.position += count as u64;
         Ok(count)
     }
 
     fn skip(&mut self, count: u64) -> Result<(), ArchiveError> {
         let end = self.position.saturating_add(count);
+
         let Some((_, folder)) = &self.stream else {
             let size = self.file.metadata().map_err(ArchiveError::Read)?.len();
+
             if end > size {
                 return Err(cut_off(size));
             }
+
             self.position = self.file.seek(SeekFrom::Start(end)).map_err(ArchiveError::Read)?;
             return Ok(());
         };
+
         if end > BYTES_MAX {
             return Err(ArchiveError::limit(format!(
                 "it has more than {} GiB without its compression",
                 BYTES_MAX >> 30
             )));
         }
+
         // Some file systems report no size.
         if let Ok(disk) = rustix::fs::fstatvfs(&self.file)
             && disk.f_blocks > 0
@@ -167,20 +181,25 @@ impl TarScanner<'_> {
             && count + RESERVE_BYTES > free
         {
             let [free, needed] = [free, count + RESERVE_BYTES].map(|bytes| bytes >> 20);
+
             return Err(ArchiveError::Spool(format!(
                 "{} has {free} MiB free, and the next entry needs {needed} MiB",
                 folder.display()
             )));
         }
+
         let mut buffer = vec![0; PIECE_BYTES.min(usize::try_from(count).unwrap_or(PIECE_BYTES))];
+
         while self.position < end {
             let wanted = buffer
                 .len()
                 .min(usize::try_from(end - self.position).unwrap_or(usize::MAX));
+
             if self.consume(&mut buffer[..wanted])? == 0 {
                 return Err(cut_off(self.position));
             }
         }
+
         Ok(())
     }
 
@@ -196,9 +215,11 @@ impl Read for TarScanner<'_> {
             let why = format!("a header has more than {} MiB", HEADER_BYTES_MAX >> 20);
             return Err(self.failed(ArchiveError::Damaged(why)));
         }
+
         let wanted = buffer
             .len()
             .min(usize::try_from(self.allowance).unwrap_or(usize::MAX));
+
         match self.consume(&mut buffer[..wanted]) {
             // What is shorter than one header is no archive.
             Ok(0) if wanted > 0 && self.position < 512 => Err(io::ErrorKind::UnexpectedEof.into()),
@@ -219,7 +240,9 @@ impl Seek for TarScanner<'_> {
         let SeekFrom::Current(count @ 0..) = to else {
             return Err(io::ErrorKind::Unsupported.into());
         };
+
         self.allowance = HEADER_BYTES_MAX;
+
         self.skip(count.unsigned_abs())
             .map(|()| self.position)
             .map_err(|fault| self.failed(fault))
@@ -236,24 +259,30 @@ fn read_entries(
         let entry = entry?;
         let given = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
         let last = last.insert(shown(&given));
+
         if count == ENTRIES_MAX {
             return Ok(Err(ArchiveError::limit(format!(
                 "it has more than {ENTRIES_MAX} entries"
             ))));
         }
+
         let kind = entry.header().entry_type();
+
         if matches!(kind, EntryType::Directory | EntryType::XGlobalHeader) {
             continue;
         }
+
         let Some(name) = within("", &given) else {
             return Ok(Err(ArchiveError::Damaged(format!(
                 "the entry {last} has a path outside the archive"
             ))));
         };
+
         let target = |folder| {
             let target = within(folder, &String::from_utf8_lossy(&entry.link_name_bytes()?));
             target.filter(|target| target.len() <= NAME_BYTES_MAX)
         };
+
         let found = match kind {
             EntryType::Regular => ArchiveEntry::File {
                 offset: entry.raw_file_position(),
@@ -265,12 +294,15 @@ fn read_entries(
             EntryType::Link => ArchiveEntry::Link(target("")),
             _ => ArchiveEntry::Other,
         };
+
         // Some builders write a layer twice. Its digest decides whether the last copy is right, but the lists have no digest.
         let is_list = name == "index.json" || name == "manifest.json";
+
         if name.len() <= NAME_BYTES_MAX && entries.insert(name, found).is_some() && is_list {
             return Ok(Err(ArchiveError::Damaged(format!("it has two entries {last}"))));
         }
     }
+
     Ok(Ok(()))
 }
 

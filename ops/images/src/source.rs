@@ -33,18 +33,22 @@ impl ImageArchive {
         progress: &mut dyn FnMut(u64),
     ) -> Result<Self, Failure> {
         let path = Path::new(source);
+
         let is_absent = path
             .symlink_metadata()
             .is_err_and(|error| error.kind() == ErrorKind::NotFound);
+
         // The directory with the sources of an image often has its name.
         let is_other_directory = path.is_dir()
             && !["index.json", "oci-layout", "version"]
                 .iter()
                 .any(|file| path.join(file).exists());
+
         if engine.is_some() || (source != "-" && !names::is_path(source) && (is_absent || is_other_directory))
         {
             return Self::export(source, engine, progress);
         }
+
         let (origin, files) = match source {
             "-" if std::io::stdin().is_terminal() => {
                 return Err(
@@ -69,6 +73,7 @@ impl ImageArchive {
                     .and_then(|file| scan::file(file, progress)),
             ),
         };
+
         Ok(Self {
             files: files.map_err(|fault| fault.failure(origin))?,
             origin: origin.to_owned(),
@@ -88,15 +93,19 @@ impl ImageArchive {
                 format!("{image:?} is not the name of an image"),
             ));
         }
+
         let engines = engine
             .as_ref()
             .map_or(&ContainerEngine::ALL[..], std::slice::from_ref);
+
         let (files, origin) = engine::export(engines, image, progress)?;
+
         let name = if let ImageLabel::Name(name) = ImageLabel::of_name(image) {
             Some(name)
         } else {
             None
         };
+
         Ok(Self { files, origin, name })
     }
 

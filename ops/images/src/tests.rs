@@ -53,6 +53,7 @@ impl Sample {
     fn blob(&mut self, media_type: &str, content: &str) -> Value {
         self.0
             .push((blob_name(content), EntryType::Regular, content.into()));
+
         json!({"mediaType": media_type, "digest": digest_of(content.as_bytes()), "size": content.len()})
     }
 
@@ -76,19 +77,23 @@ impl Sample {
     /// The names are written without the checks of the library.
     fn tar(&self) -> Vec<u8> {
         let mut builder = tar::Builder::new(Vec::new());
+
         for (name, kind, content) in &self.0 {
             let mut header = Header::new_gnu();
             header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
             header.set_entry_type(*kind);
             let is_link = kind.is_symlink() || kind.is_hard_link();
+
             if is_link {
                 header.as_old_mut().linkname[..content.len()].copy_from_slice(content);
             }
+
             let content = if is_link { &[][..] } else { content };
             header.set_size(content.len() as u64);
             header.set_cksum();
             builder.append(&header, content).unwrap();
         }
+
         builder.into_inner().unwrap()
     }
 }
@@ -100,6 +105,7 @@ fn blob_name(content: &str) -> String {
 fn config(platform: &str, layers: &[&str]) -> String {
     let (os, architecture) = platform.split_once('/').unwrap();
     let digests: Vec<_> = layers.iter().map(|layer| digest_of(layer.as_bytes())).collect();
+
     json!({"os": os, "architecture": architecture, "rootfs": {"type": "layers", "diff_ids": digests}})
         .to_string()
 }

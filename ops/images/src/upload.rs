@@ -98,23 +98,31 @@ pub async fn push(
         image,
         sent: BTreeSet::new(),
     };
+
     let mut failures = 0;
+
     let stored = loop {
         let before = push.sent.len();
+
         let failure = match push.attempt(report).await {
             Ok(stored) => break stored,
             Err(failure) => failure,
         };
+
         failures = if push.sent.len() > before { 1 } else { failures + 1 };
+
         if failures > retries
             || ![FailureCode::Unavailable as u8, FailureCode::TimedOut as u8].contains(&failure.code())
         {
             return Err(failure);
         }
+
         report(PushStage::Retrying(&failure));
         sleep(Duration::from_secs(1 << (failures - 1).min(8)).min(PAUSE_MAX)).await;
     };
+
     let sent = || push.sent.iter().map(|digest| (*digest, &image.blobs[*digest]));
+
     Ok(PushReport {
         image: stored,
         layers: image.blobs.values().filter(|blob| blob.is_layer).count(),
@@ -140,17 +148,22 @@ impl<S: PushTransport> ImageUpload<'_, S> {
     ) -> Result<images::PushedImage, Failure> {
         let server = self.server;
         let image = self.image;
+
         let blobs = image.blobs.iter().map(|(digest, blob)| images::ImageBlob {
             digest: digest.clone(),
             size: blob.content.size,
         });
+
         let begin = PushRequest {
             blobs: blobs.collect(),
         };
+
         let body = serde_json::to_vec(&begin).step("cannot encode the request")?;
+
         let upload: PushResponse = self
             .post("begin", &[("name", &image.name)], body, SILENCE_MAX)
             .await?;
+
         let target = [("name", &*image.name), ("node", &*upload.node)];
 
         let missing: Vec<_> = image
@@ -158,8 +171,10 @@ impl<S: PushTransport> ImageUpload<'_, S> {
             .iter()
             .filter(|(digest, _)| upload.missing.contains(digest))
             .collect();
+
         let total = missing.iter().map(|(_, blob)| blob.content.size).sum();
         let counters: Vec<_> = missing.iter().map(|_| Arc::new(AtomicU64::new(0))).collect();
+
         let transfers = missing
             .iter()
             .zip(&counters)
@@ -168,12 +183,15 @@ impl<S: PushTransport> ImageUpload<'_, S> {
                     .await
                     .map(|()| digest.as_str())
             });
+
         let mut transfers = stream::iter(transfers).buffer_unordered(PARALLEL_MAX);
+
         loop {
             report(PushStage::Sending {
                 bytes: counters.iter().map(|counter| counter.load(Relaxed)).sum(),
                 total,
             });
+
             match timeout(REPORT_EVERY, transfers.next()).await {
                 Ok(Some(digest)) => _ = self.sent.insert(digest?),
                 Ok(None) => break,
@@ -184,10 +202,13 @@ impl<S: PushTransport> ImageUpload<'_, S> {
         let size: u64 = begin.blobs.iter().map(|blob| blob.size).sum();
         let patience = 5 * SILENCE_MAX + Duration::from_secs(size / COPY_RATE_MIN);
         let query = [target[0], target[1], ("digest", image.digest.as_str())];
+
         let mut committing =
             std::pin::pin!(self.post::<images::PushedImage>("commit", &query, Vec::new(), patience));
+
         loop {
             report(PushStage::Copying);
+
             if let Ok(committed) = timeout(REPORT_EVERY, &mut committing).await {
                 return committed;
             }
@@ -202,11 +223,13 @@ impl<S: PushTransport> ImageUpload<'_, S> {
         patience: Duration,
     ) -> Result<T, Failure> {
         let path = format!("{PATH}/{step}");
+
         let answer = timeout(
             patience,
             self.server.send(Method::POST, &path, query, whole(body)),
         )
         .await;
+
         let answer = answer.map_err(|_| silence(&self.image.name, patience))??;
         serde_json::from_slice(&answer).step("cannot read the answer of the server")
     }
@@ -222,27 +245,35 @@ async fn send_blob(
 ) -> Result<(), Failure> {
     let unreadable = format!("cannot read the blob {digest} again");
     let read_error = Arc::new(OnceLock::new());
+
     let pieces = stream::try_unfold(blob.content.open().step(&unreadable)?, async |mut content| {
         let reading = tokio::task::spawn_blocking(move || {
             let mut piece = Vec::with_capacity(PIECE_BYTES as usize);
             content.by_ref().take(PIECE_BYTES).read_to_end(&mut piece)?;
             io::Result::Ok((!piece.is_empty()).then(|| (Bytes::from(piece), content)))
         });
+
         reading.await?
     });
+
     let counting = counter.clone();
     let noting = read_error.clone();
+
     let frames = pieces
         .inspect_ok(move |piece| _ = counting.fetch_add(piece.len() as u64, Relaxed))
         .inspect_err(move |error: &io::Error| drop(noting.set(error.to_string())))
         .map_ok(Frame::data);
+
     let path = format!("{PATH}/blob");
     let size = blob.content.size.to_string();
     let query = [target[0], target[1], ("digest", digest), ("size", &size)];
+
     let mut sending =
         std::pin::pin!(server.send(Method::PUT, &path, &query, StreamBody::new(frames).boxed_unsync()));
+
     loop {
         let before = counter.load(Relaxed);
+
         match (timeout(SILENCE_MAX, &mut sending).await, read_error.get()) {
             (_, Some(error)) => return Err(Failure::new(FailureCode::Other, unreadable).why(error)),
             (Ok(answer), None) => return answer.map(drop),

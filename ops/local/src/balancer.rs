@@ -62,13 +62,16 @@ pub struct BalancerArgs {
 pub fn ensure(cluster: &ClusterLayout) -> Result<(), Failure> {
     // A server of an older version owns the ports itself until it is started again.
     let is_older = running(&cluster.server()).is_some() && cluster.server().dir().join("ports.sock").exists();
+
     if is_older || process(cluster).is_some() {
         return Ok(());
     }
+
     let log = File::options()
         .create(true)
         .append(true)
         .open(cluster.balancer_log());
+
     let log = log.step("cannot open the log of the load balancer")?;
     let tracked = cgroup::ensure(&format!("{}/balancer", cluster.cgroup()))?;
     let program = std::env::current_exe().step("cannot determine the path of the kontiki binary")?;
@@ -76,15 +79,18 @@ pub fn ensure(cluster: &ClusterLayout) -> Result<(), Failure> {
     let mut command = Command::new("sh");
     command.args(["-c", &script, "kontiki"]).arg(program);
     command.args(["local", "balancer", "--name", &cluster.name]);
+
     command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(log)
         .process_group(0);
+
     let mut child = command.spawn().step("cannot start the load balancer")?;
     let mut line = String::new();
     let reported = BufReader::new(child.stdout.take().expect("a piped stdout")).read_line(&mut line);
     reported.step("cannot read the progress of the load balancer")?;
+
     match serde_json::from_str(&line) {
         Ok(HostProgress::Failed(failure)) => Err(failure),
         Ok(_) => Ok(()),
@@ -99,6 +105,7 @@ pub fn ensure(cluster: &ClusterLayout) -> Result<(), Failure> {
 /// Stops the load balancer. One that does not run is not an error.
 pub fn stop(cluster: &ClusterLayout) {
     let began = Instant::now();
+
     while let Some(pid) = process(cluster).filter(|_| began.elapsed() < STOP_MAX) {
         // The process may exit between the check and the signal.
         let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
@@ -122,9 +129,11 @@ impl BalancerArgs {
     pub fn run(self) -> Result<(), Failure> {
         let cluster = existing(&self.name)?;
         let result = balance(&cluster);
+
         if let Err(failure) = &result {
             report(&HostProgress::Failed(failure.clone()));
         }
+
         let _ = std::fs::remove_file(pid_file(&cluster));
         result
     }
@@ -134,38 +143,47 @@ fn balance(cluster: &ClusterLayout) -> Result<(), Failure> {
     let mut settings = LocalSettings::read(cluster)?;
     let api = bind_near(settings.selected_port.unwrap_or(settings.api_port))?;
     let port = api.local_addr().step("cannot read the port of the API")?.port();
+
     if settings.selected_port != Some(port) {
         settings.selected_port = Some(port);
         settings.write(cluster)?;
     }
+
     let published = publish::bind(&settings.ports, cluster)?;
     let switch = Path::new("/run/netns").join(cluster.switch());
     let switch = File::open(switch).step("cannot open the network namespace of the cluster")?;
     setns(&switch, CloneFlags::CLONE_NEWNET).step("cannot enter the network namespace of the cluster")?;
     std::fs::write(pid_file(cluster), std::process::id().to_string()).step("cannot write the pid file")?;
     done("balancer", &format!("https://127.0.0.1:{port}"));
+
     // This is the only process that runs as long as the cluster does.
     let rotated = cluster.clone();
     std::thread::spawn(move || log_rotation::run(&rotated));
+
     command::process::run(async {
         let backends = Arc::new(BalancerBackends::new(cluster.clone()));
         let stop = CancellationToken::new();
         let api = tokio::net::TcpListener::from_std(api).step("cannot listen for API requests")?;
         tokio::spawn(serve_api(api, backends.clone()));
+
         let forwarding = async {
             let access = Arc::new(administration(cluster).await);
             published.start(backends.clone(), access.client(), stop.clone())?;
+
             tokio::join!(
                 access.check(),
                 backends.follow(&access),
                 follow_keys(cluster, &access)
             );
+
             Ok(())
         };
+
         let result = tokio::select! {
             signal = command::process::signalled() => signal,
             failed = forwarding => failed,
         };
+
         stop.cancel();
         result
     })
@@ -178,16 +196,20 @@ async fn administration(cluster: &ClusterLayout) -> AdminAccess {
             .into_iter()
             .filter(|host| host.role == LocalRole::Server)
             .collect();
+
         let addresses: Vec<String> = servers
             .iter()
             .map(|host| format!("{}:{API_PORT}", host.address()))
             .collect();
+
         let read = |host: &crate::layout::HostLayout| {
             AdminAccess::read(&host.dir().join("server"), addresses.clone()).ok()
         };
+
         if let Some(access) = servers.iter().find_map(read) {
             return access;
         }
+
         tokio::time::sleep(KEYS_PAUSE).await;
     }
 }
@@ -196,17 +218,21 @@ async fn administration(cluster: &ClusterLayout) -> AdminAccess {
 async fn follow_keys(cluster: &ClusterLayout, access: &AdminAccess) {
     loop {
         tokio::time::sleep(KEYS_EVERY).await;
+
         let servers = hosts(cluster)
             .into_iter()
             .filter(|host| host.role == LocalRole::Server);
+
         let renewed = |host: &crate::layout::HostLayout| {
             std::fs::metadata(host.dir().join("server/pki/admin.crt"))
                 .and_then(|file| file.modified())
                 .ok()
         };
+
         let Some(newest) = servers.max_by_key(renewed) else {
             continue;
         };
+
         // The server may be between two files.
         let _ = access.reload(&newest.dir().join("server"));
     }
@@ -214,12 +240,14 @@ async fn follow_keys(cluster: &ClusterLayout, access: &AdminAccess) {
 
 async fn serve_api(listener: tokio::net::TcpListener, backends: Arc<BalancerBackends>) {
     let connections = ConnectionTracker::public("API", share_of_files(CONNECTIONS_MAX, 3));
+
     loop {
         match listener.accept().await {
             Ok((client, from)) => {
                 let Some(connection) = connections.admit(from.ip()) else {
                     continue;
                 };
+
                 tokio::spawn(forward_api(
                     TrackedStream::new(client, &connection),
                     backends.clone(),
@@ -238,14 +266,18 @@ async fn serve_api(listener: tokio::net::TcpListener, backends: Arc<BalancerBack
 /// connection is closed, so that the client tries again.
 async fn forward_api(mut client: TrackedStream, backends: Arc<BalancerBackends>) {
     let mut opening = ReplayBuffer::default();
+
     for (host, given_up) in backends.servers() {
         let connecting = TcpStream::connect((host.address(), API_PORT));
+
         let Ok(Ok(mut server)) = tokio::time::timeout(CONNECT_MAX, connecting).await else {
             // When it accepts connections again, it may not be ready yet.
             backends.learn(&host, ProbeResponse::Unready);
             continue;
         };
+
         let _ = server.set_nodelay(true);
+
         match given_up
             .run_until_cancelled(opening.play(&mut client, &mut server))
             .await
@@ -255,9 +287,11 @@ async fn forward_api(mut client: TrackedStream, backends: Arc<BalancerBackends>)
             Some(ReplayOutcome::Refused) | None => continue,
             Some(ReplayOutcome::Left) => return,
         }
+
         given_up
             .run_until_cancelled(listener::relay_to_server(client, server))
             .await;
+
         return;
     }
 }
@@ -269,6 +303,7 @@ fn bind_near(wanted: u16) -> Result<TcpListener, Failure> {
             return Ok(listener);
         }
     }
+
     Err(Failure::new(
         FailureCode::Conflict,
         format!(

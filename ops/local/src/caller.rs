@@ -14,6 +14,7 @@ fn sudo() -> Option<(u32, u32)> {
     if !geteuid().is_root() {
         return None;
     }
+
     let id = |name: &str| std::env::var(name).ok()?.parse().ok();
     Some((id("SUDO_UID")?, id("SUDO_GID")?)).filter(|(user, _)| *user != 0)
 }
@@ -30,17 +31,20 @@ pub fn command(words: &str) -> String {
 /// Neither HOME nor XDG_DATA_HOME is set.
 pub fn data_homes() -> Result<Vec<PathBuf>, Failure> {
     let home = sudo().and_then(|(user, _)| User::from_uid(Uid::from_raw(user)).ok().flatten());
+
     let homes = candidates(
         std::env::var_os("XDG_DATA_HOME"),
         home.map(|user| user.dir.into_os_string()),
         std::env::var_os("HOME"),
     );
+
     if homes.is_empty() {
         return Err(
             Failure::new(FailureCode::Usage, "cannot determine the data directory")
                 .why("neither HOME nor XDG_DATA_HOME is set"),
         );
     }
+
     Ok(homes)
 }
 
@@ -48,6 +52,7 @@ pub fn data_homes() -> Result<Vec<PathBuf>, Failure> {
 fn candidates(data: Option<OsString>, caller: Option<OsString>, home: Option<OsString>) -> Vec<PathBuf> {
     let below = |home: OsString| Path::new(&home).join(".local/share").into_os_string();
     let mut found = Vec::new();
+
     for folder in [
         data,
         caller.map(below),
@@ -57,6 +62,7 @@ fn candidates(data: Option<OsString>, caller: Option<OsString>, home: Option<OsS
         let folder = folder.map(PathBuf::from).filter(|folder| folder.is_absolute());
         found.extend(folder.filter(|folder| !found.contains(folder)));
     }
+
     found
 }
 
@@ -64,11 +70,13 @@ fn candidates(data: Option<OsString>, caller: Option<OsString>, home: Option<OsS
 pub fn create_directory(path: &Path) -> io::Result<()> {
     let missing: Vec<&Path> = path.ancestors().take_while(|folder| !folder.exists()).collect();
     std::fs::create_dir_all(path)?;
+
     if let Some((user, group)) = sudo() {
         for folder in missing {
             lchown(folder, Some(user), Some(group))?;
         }
     }
+
     Ok(())
 }
 
@@ -80,24 +88,30 @@ mod tests {
     fn a_cluster_is_in_the_home_of_the_user_who_called_sudo() {
         let homes = |data: &str, caller: Option<&str>, home: &str| -> Vec<String> {
             let given = |text: &str| Some(OsString::from(text));
+
             candidates(given(data), caller.and_then(given), given(home))
                 .iter()
                 .map(|path| path.display().to_string())
                 .collect()
         };
+
         assert_eq!(homes("", None, "/home/ann"), ["/home/ann/.local/share"]);
+
         assert_eq!(
             homes("", Some("/home/ann"), "/root"),
             ["/home/ann/.local/share", "/root/.local/share"]
         );
+
         assert_eq!(
             homes("", Some("/home/ann"), "/home/ann"),
             ["/home/ann/.local/share"]
         );
+
         assert_eq!(
             homes("/data", None, "/home/ann"),
             ["/data", "/home/ann/.local/share"]
         );
+
         assert_eq!(homes("data", None, ""), [""; 0]);
     }
 }

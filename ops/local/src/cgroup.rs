@@ -17,9 +17,11 @@ fn hierarchies() -> Vec<PathBuf> {
     if Path::new(ROOT).join("cgroup.controllers").exists() {
         return vec![PathBuf::from(ROOT)];
     }
+
     let Ok(entries) = std::fs::read_dir(ROOT) else {
         return Vec::new();
     };
+
     entries
         .flatten()
         .map(|entry| entry.path())
@@ -50,11 +52,14 @@ pub fn ensure(cgroup: &str) -> Result<PathBuf, Failure> {
 /// A process is still running.
 pub fn remove(cgroup: &str) -> Result<(), Failure> {
     kill_all(cgroup)?;
+
     for hierarchy in hierarchies() {
         remove_tree(&hierarchy.join(cgroup));
+
         // This fails while other clusters have cgroups in it.
         let _ = std::fs::remove_dir(hierarchy.join("kontiki"));
     }
+
     Ok(())
 }
 
@@ -67,23 +72,29 @@ pub fn kill_all(cgroup: &str) -> Result<(), Failure> {
         if signal(cgroup, Signal::SIGKILL) == 0 {
             return Ok(());
         }
+
         thaw(&Path::new(ROOT).join("freezer").join(cgroup));
         std::thread::sleep(Duration::from_millis(20));
     }
+
     let running = processes_below(&tracking().join(cgroup));
+
     if running.is_empty() {
         return Ok(());
     }
+
     Err(format!("still running: {running:?}")).step("cannot stop the processes")
 }
 
 /// Sends a signal to all processes of a cluster or a host. Returns how many there are.
 pub fn signal(cgroup: &str, signal: Signal) -> usize {
     let processes = processes_below(&tracking().join(cgroup));
+
     for process in &processes {
         // The process may have exited in the meantime.
         let _ = kill(Pid::from_raw(*process), signal);
     }
+
     processes.len()
 }
 
@@ -96,9 +107,11 @@ fn processes_below(cgroup: &Path) -> Vec<i32> {
     let mut processes: Vec<i32> = std::fs::read_to_string(cgroup.join("cgroup.procs"))
         .map(|text| text.lines().filter_map(|line| line.parse().ok()).collect())
         .unwrap_or_default();
+
     for child in children(cgroup) {
         processes.extend(processes_below(&child));
     }
+
     processes
 }
 
@@ -113,6 +126,7 @@ fn remove_tree(cgroup: &Path) {
     for child in children(cgroup) {
         remove_tree(&child);
     }
+
     let _ = std::fs::remove_dir(cgroup);
 }
 
@@ -120,6 +134,7 @@ fn children(cgroup: &Path) -> Vec<PathBuf> {
     let Ok(entries) = std::fs::read_dir(cgroup) else {
         return Vec::new();
     };
+
     entries
         .flatten()
         .map(|entry| entry.path())

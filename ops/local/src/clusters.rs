@@ -23,15 +23,20 @@ pub(crate) const ORDERLY_STOP_MAX: Duration = command::process::STOP_MAX.saturat
 /// The clusters on this machine, in the order of their names.
 pub(crate) fn all() -> Result<Vec<ClusterLayout>, Failure> {
     let homes = caller::data_homes()?;
+
     let folders = homes
         .iter()
         .filter_map(|home| std::fs::read_dir(home.join("kontiki")).ok());
+
     let entries = folders.flatten().flatten().filter(|entry| entry.path().is_dir());
+
     let mut names: Vec<String> = entries
         .map(|entry| entry.file_name().to_string_lossy().into_owned())
         .collect();
+
     names.sort();
     names.dedup();
+
     // Other files in the directory are not clusters.
     Ok(names.iter().filter_map(|name| cluster(name).ok()).collect())
 }
@@ -39,9 +44,11 @@ pub(crate) fn all() -> Result<Vec<ClusterLayout>, Failure> {
 /// The cluster with this name. It is an error if there is none.
 pub fn existing(name: &str) -> Result<ClusterLayout, Failure> {
     let cluster = cluster(name)?;
+
     if cluster.dir().exists() {
         return Ok(cluster);
     }
+
     Err(
         Failure::new(FailureCode::NotFound, format!("no such cluster: {name}")).fix(format!(
             "list the clusters: {}\ncreate it: {}",
@@ -58,14 +65,17 @@ pub(crate) fn cluster(name: &str) -> Result<ClusterLayout, Failure> {
             .bytes()
             .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-')
         && !name.starts_with('-');
+
     if !label {
         return Err(
             Failure::new(FailureCode::Usage, format!("invalid cluster name {name:?}"))
                 .fix("use at most 30 lower-case letters, digits and dashes, and do not begin with a dash"),
         );
     }
+
     let homes = caller::data_homes()?;
     let mut known = homes.iter().map(|home| ClusterLayout::new(home, name));
+
     Ok(known
         .find(|cluster| cluster.dir().exists())
         .unwrap_or_else(|| ClusterLayout::new(&homes[0], name)))
@@ -74,12 +84,15 @@ pub(crate) fn cluster(name: &str) -> Result<ClusterLayout, Failure> {
 /// The hosts of a cluster: the first server, and those that have a folder. Servers come first.
 pub fn hosts(cluster: &ClusterLayout) -> Vec<HostLayout> {
     let entries = std::fs::read_dir(cluster.dir()).into_iter().flatten().flatten();
+
     let mut hosts: Vec<HostLayout> = entries
         .filter_map(|entry| cluster.named(&entry.file_name().to_string_lossy()))
         .collect();
+
     if hosts.iter().all(|host| host.name != cluster.server().name) {
         hosts.push(cluster.server());
     }
+
     hosts.sort_by_key(|host| (host.role, host.address()));
     hosts
 }
@@ -90,10 +103,13 @@ pub(crate) fn stop_processes(hosts: &[HostLayout], patience: Duration) {
     for pid in hosts.iter().filter_map(running) {
         // The process may exit between the check and the signal.
         let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
+
         // A paused process acts on it when it goes on.
         let _ = kill(Pid::from_raw(pid), Signal::SIGCONT);
     }
+
     let began = std::time::Instant::now();
+
     while hosts.iter().any(|host| running(host).is_some()) && began.elapsed() < patience {
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -114,6 +130,7 @@ pub(crate) fn running(host: &HostLayout) -> Option<i32> {
 pub(crate) fn running_process(pid_file: &Path, words: &[&str]) -> Option<i32> {
     let pid: i32 = std::fs::read_to_string(pid_file).ok()?.trim().parse().ok()?;
     let command = command_line(pid)?;
+
     words
         .iter()
         .all(|word| command.iter().any(|given| given == word))
@@ -122,9 +139,11 @@ pub(crate) fn running_process(pid_file: &Path, words: &[&str]) -> Option<i32> {
 
 fn command_line(pid: i32) -> Option<Vec<String>> {
     let command = std::fs::read(processes::file(pid, "cmdline")).ok()?;
+
     if command.is_empty() {
         exiting::wait(pid);
     }
+
     Some(
         command
             .split(|byte| *byte == 0)
@@ -148,6 +167,7 @@ pub fn about(verb: &str, name: &str) -> String {
     } else {
         format!(" --name {name}")
     };
+
     caller::command(&format!("local {verb}{flag}"))
 }
 
@@ -167,7 +187,9 @@ pub(crate) fn need_root(why: &str) -> Result<(), Failure> {
     if nix::unistd::geteuid().is_root() {
         return Ok(());
     }
+
     let words: Vec<String> = std::env::args().map(|word| quoted(&word)).collect();
+
     Err(Failure::new(FailureCode::Permission, "kontiki local needs root")
         .why(why)
         .fix(format!(

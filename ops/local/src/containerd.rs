@@ -41,15 +41,19 @@ pub(crate) fn check() -> Result<(), Failure> {
         .into_iter()
         .filter(|(program, _)| shell::find(program).is_none())
         .collect();
+
     if containerd::plugin_folder().is_none() {
         missing.push(("CNI plugins", "containernetworking-plugins"));
     }
+
     if missing.is_empty() {
         return Ok(());
     }
+
     let names: Vec<&str> = missing.iter().map(|(program, _)| *program).collect();
     let mut packages: Vec<&str> = missing.iter().map(|(_, package)| *package).collect();
     packages.dedup();
+
     Err(Failure::new(
         FailureCode::Unfit,
         "host does not meet the requirements for a node",
@@ -65,6 +69,7 @@ pub(crate) fn check() -> Result<(), Failure> {
 pub fn keep_running(host: &HostLayout) -> Result<(), Failure> {
     ensure(host)?;
     let host = host.clone();
+
     std::thread::spawn(move || {
         loop {
             // The connection ends when containerd exits, or when it has been idle for too long.
@@ -72,12 +77,15 @@ pub fn keep_running(host: &HostLayout) -> Result<(), Failure> {
                 let _ = connection.write_all(GREETING);
                 let _ = std::io::copy(&mut connection, &mut std::io::sink());
             }
+
             std::thread::sleep(RESTART_PAUSE);
+
             if let Err(failure) = ensure(&host) {
                 tracing::warn!(?failure, "failed to restart containerd");
             }
         }
     });
+
     Ok(())
 }
 
@@ -86,14 +94,18 @@ fn ensure(host: &HostLayout) -> Result<(), Failure> {
     if is_running(host) {
         return Ok(());
     }
+
     let dir = host.dir();
+
     for folder in ["containerd/root", "containerd/state", "log", "cni/net.d"] {
         std::fs::create_dir_all(dir.join(folder)).step("cannot create containerd's directories")?;
     }
+
     let config = dir.join("containerd/config.toml");
     std::fs::write(&config, setup(host).to_string()).step("cannot write containerd's configuration")?;
     spawn(host, &config)?;
     let began = Instant::now();
+
     while !is_running(host) {
         if began.elapsed() > START_MAX {
             return Err(Failure::new(FailureCode::TimedOut, "containerd did not start")
@@ -103,8 +115,10 @@ fn ensure(host: &HostLayout) -> Result<(), Failure> {
                 ))
                 .fix(format!("see {}", host.runtime_log().display())));
         }
+
         std::thread::sleep(Duration::from_millis(5));
     }
+
     Ok(())
 }
 
@@ -114,16 +128,20 @@ fn spawn(host: &HostLayout, config: &Path) -> Result<(), Failure> {
         .append(true)
         .open(host.runtime_log())
         .step("cannot open containerd's log")?;
+
     let tracked = cgroup::ensure(&host.cgroup())?;
+
     // The shell enters the cgroup before it executes containerd, so that all shims start in that cgroup too.
     let script = format!(
         "echo $$ >'{}' && exec containerd --config '{}'",
         tracked.display(),
         config.display()
     );
+
     let errors = log
         .try_clone()
         .step("cannot duplicate the handle of containerd's log")?;
+
     Command::new("sh")
         .args(["-c", &script])
         .env("PATH", shell::path())
@@ -146,16 +164,20 @@ fn is_running(host: &HostLayout) -> bool {
 pub fn may_lower_oom_scores() -> bool {
     static ANSWER: std::sync::LazyLock<bool> = std::sync::LazyLock::new(|| {
         let mut trial = Command::new("sh");
+
         trial
             .args(["-c", "echo -999 >/proc/self/oom_score_adj"])
             .env("PATH", shell::path());
+
         trial.output().is_ok_and(|output| output.status.success())
     });
+
     *ANSWER
 }
 
 fn setup(host: &HostLayout) -> ContainerdConfig {
     let dir = host.dir().join("containerd");
+
     ContainerdConfig {
         root: dir.join("root"),
         state: dir.join("state"),

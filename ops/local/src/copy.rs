@@ -18,11 +18,13 @@ const TABLE: &str = "kontiki-copy";
 /// one on this machine may have the same ranges.
 pub(crate) fn adopt(settings: LocalSettings, cluster: &ClusterSettings) -> Result<LocalSettings, Failure> {
     let hosts = HOSTS.map(|text| IpRange::parse(text).expect("a constant range"));
+
     let overlaps = |range: &IpRange| {
         hosts
             .iter()
             .any(|own| own.contains(range.first()) || range.contains(own.first()))
     };
+
     if let Some(range) = cluster
         .cluster_cidr
         .all()
@@ -36,11 +38,13 @@ pub(crate) fn adopt(settings: LocalSettings, cluster: &ClusterSettings) -> Resul
         .why(format!("its range {range} overlaps the network of local hosts"))
         .fix("use `kontiki dev --from`, or `kontiki restore --cluster --copy` on another host"));
     }
+
     let ip_family = match cluster.cluster_cidr.families()[..] {
         [IpFamily::V4] => ClusterIpFamily::Ipv4,
         [IpFamily::V6] => ClusterIpFamily::Ipv6,
         _ => ClusterIpFamily::Dual,
     };
+
     Ok(LocalSettings {
         ip_family,
         copy: Some(cluster.clone()),
@@ -52,6 +56,7 @@ pub(crate) fn adopt(settings: LocalSettings, cluster: &ClusterSettings) -> Resul
 pub(crate) fn volumes(host: &HostLayout) -> Result<HostMount, Failure> {
     let source = host.dir().join("volumes");
     command::machine::create_directory(&source).step("cannot create the directory for volumes")?;
+
     Ok(HostMount {
         source,
         target: "/var/lib/kontiki/volumes".into(),
@@ -62,13 +67,16 @@ pub(crate) fn volumes(host: &HostLayout) -> Result<HostMount, Failure> {
 /// images, are not forwarded. Only IPv4 has a way out.
 pub(crate) fn filter_egress(host: &HostLayout, gateway: &str, is_allowed: bool) -> Result<(), Failure> {
     let mut script = format!("add table ip {TABLE}; delete table ip {TABLE}");
+
     if !is_allowed {
         script += &format!(
             "; add table ip {TABLE}; add chain ip {TABLE} forward {{ type filter hook forward priority 0; }}; \
              add rule ip {TABLE} forward rt ip nexthop {gateway} ip daddr != {gateway} reject with icmp type admin-prohibited"
         );
     }
+
     let namespace = format!("--net={}", host.namespace_file().display());
+
     run_for(
         "cannot set the rule for the traffic of pods",
         &["nsenter", &namespace, "nft", &script],

@@ -27,16 +27,21 @@ const PAUSE: Duration = Duration::from_millis(200);
 pub fn drain(host: &HostLayout, within: Duration) -> Result<(), Failure> {
     run(async {
         let client = client(host.cluster())?;
+
         match cordon(&client, host, true).await {
             Err(error) if failure::is_not_found(&error) => return Ok(()),
             cordoned => cordoned.step(&format!("cannot close {} for new pods", host.name))?,
         };
+
         let deadline = Instant::now() + within;
+
         loop {
             let left = evict(&client, &host.name).await?;
+
             if left.is_empty() {
                 return Ok(());
             }
+
             if Instant::now() > deadline {
                 return Err(
                     Failure::new(FailureCode::TimedOut, format!("{} still has pods", host.name))
@@ -47,6 +52,7 @@ pub fn drain(host: &HostLayout, within: Duration) -> Result<(), Failure> {
                         )),
                 );
             }
+
             tokio::time::sleep(PAUSE).await;
         }
     })
@@ -56,10 +62,13 @@ pub fn drain(host: &HostLayout, within: Duration) -> Result<(), Failure> {
 async fn evict(client: &Client, node: &str) -> Result<Vec<String>, Failure> {
     let resource = ResourceType::of::<Pod>();
     let active = format!("spec.nodeName={node},status.phase!=Succeeded,status.phase!=Failed");
+
     let pods = client
         .list::<PartialObject>(&resource, "", &[("fieldSelector", &active)])
         .await;
+
     let mut left = Vec::new();
+
     for pod in pods
         .step("cannot list the pods")?
         .items
@@ -68,12 +77,15 @@ async fn evict(client: &Client, node: &str) -> Result<Vec<String>, Failure> {
         .filter(moves)
     {
         let ObjectMetadata { namespace, name, .. } = &pod;
+
         if !pod.deleting() {
             let eviction =
                 json!({ "apiVersion": "policy/v1", "kind": "Eviction", "metadata": { "name": name } });
+
             let evicted = client
                 .create(&resource, (namespace, name, "eviction"), &eviction)
                 .await;
+
             match evicted {
                 Ok(_) => {}
                 // A disruption budget does not allow it now, or the pod has just ended.
@@ -86,8 +98,10 @@ async fn evict(client: &Client, node: &str) -> Result<Vec<String>, Failure> {
                 }
             }
         }
+
         left.push(format!("{namespace}/{name}"));
     }
+
     Ok(left)
 }
 
@@ -100,6 +114,7 @@ fn moves(pod: &ObjectMetadata) -> bool {
 
 async fn cordon(client: &Client, host: &HostLayout, is_closed: bool) -> Result<(), kube::Error> {
     let patch = json!({ "spec": { "unschedulable": is_closed } });
+
     client
         .patch(
             &ResourceType::of::<Node>(),
@@ -130,6 +145,7 @@ pub fn uncordon(host: &HostLayout) -> Result<(), Failure> {
 pub fn forget(host: &HostLayout) -> Result<(), Failure> {
     run(async {
         let client = client(host.cluster())?;
+
         match client
             .delete(
                 &ResourceType::of::<Node>(),
@@ -148,17 +164,22 @@ pub fn forget(host: &HostLayout) -> Result<(), Failure> {
 /// A client with the permissions of the administrator, through the load balancer. Must be called in a runtime.
 fn client(cluster: &ClusterLayout) -> Result<Client, Failure> {
     let settings = LocalSettings::read(cluster)?;
+
     let address = format!(
         "127.0.0.1:{}",
         settings.selected_port.unwrap_or(settings.api_port)
     );
+
     let keys = |host: &HostLayout| host.dir().join("server");
+
     let servers = hosts(cluster)
         .into_iter()
         .filter(|host| host.role == LocalRole::Server);
+
     let known = servers
         .map(|host| keys(&host))
         .find(|dir| dir.join("pki/admin.crt").exists());
+
     let dir = known.unwrap_or_else(|| keys(&cluster.server()));
     Ok(Client::new(AdminAccess::read(&dir, vec![address])?.client()))
 }

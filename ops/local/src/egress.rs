@@ -50,18 +50,23 @@ pub fn connect(cluster: &ClusterLayout, host: &HostLayout) -> Result<(), Failure
             Some(link) => link,
             None => EgressLink::create(cluster)?,
         };
+
         forward_packets()?;
+
         for rule in link.rules() {
             if run_parts(&rule.command("-C")).is_err() {
                 run_parts(&rule.command("-I"))?;
             }
         }
+
         run(&format!(
             "ip -n {} route replace default via {SWITCH_GATEWAY}",
             host.namespace()
         ))?;
+
         name_server(host)
     };
+
     connected().map_err(|failure: Failure| {
         failure
             .or_fix("create the cluster without a way to registries and the internet: --offline".to_owned())
@@ -71,13 +76,17 @@ pub fn connect(cluster: &ClusterLayout, host: &HostLayout) -> Result<(), Failure
 /// Removes the way out. Missing parts of it are not an error.
 pub fn disconnect(cluster: &ClusterLayout, host: &HostLayout) {
     disconnect_host(host);
+
     let Ok(Some(link)) = EgressLink::of(cluster) else {
         return;
     };
+
     for rule in link.rules() {
         let _ = run_parts(&rule.command("-D"));
     }
+
     let _ = run(&format!("ip link del {}", link.name()));
+
     if interfaces().is_ok_and(|left| left.is_empty())
         && let Ok(before) = std::fs::read(FORWARDING_BEFORE)
     {
@@ -96,6 +105,7 @@ impl EgressLink {
     /// The link of a cluster. The interface's alias names the cluster.
     fn of(cluster: &ClusterLayout) -> Result<Option<Self>, Failure> {
         let switch = cluster.switch();
+
         Ok(interfaces()?
             .into_iter()
             .find(|(_, alias)| *alias == switch)
@@ -105,9 +115,11 @@ impl EgressLink {
     fn create(cluster: &ClusterLayout) -> Result<Self, Failure> {
         let switch = cluster.switch();
         let used = interfaces()?;
+
         let mut free = (1..=LINKS_MAX)
             .map(Self)
             .filter(|link| used.iter().all(|(known, _)| known != link));
+
         let link = free.next().ok_or_else(|| {
             Failure::new(
                 FailureCode::Conflict,
@@ -115,11 +127,14 @@ impl EgressLink {
             )
             .fix("delete clusters that are not needed: kontiki local list")
         })?;
+
         let name = link.name();
         let [machine, inside] = link.addresses();
+
         run(&format!(
             "ip link add {name} type veth peer name {UPLINK} netns {switch}"
         ))?;
+
         run(&format!("ip link set {name} alias {switch}"))?;
         run(&format!("ip addr add {machine}/30 dev {name}"))?;
         run(&format!("ip link set {name} up"))?;
@@ -128,9 +143,11 @@ impl EgressLink {
         run(&format!("ip -n {switch} route replace default via {machine}"))?;
         let enter = format!("nsenter --net=/run/netns/{switch}");
         run(&format!("{enter} sysctl -q -w net.ipv4.ip_forward=1"))?;
+
         run(&format!(
             "{enter} iptables -w -t nat -A POSTROUTING -o {UPLINK} -j MASQUERADE"
         ))?;
+
         Ok(link)
     }
 
@@ -147,6 +164,7 @@ impl EgressLink {
     fn rules(self) -> [FirewallRule; 3] {
         let name = self.name();
         let [_, inside] = self.addresses();
+
         [
             FirewallRule {
                 table: "filter",
@@ -186,27 +204,35 @@ impl FirewallRule {
 /// The links of all clusters, with their aliases.
 fn interfaces() -> Result<Vec<(EgressLink, String)>, Failure> {
     let text = run("ip -j link show type veth")?;
+
     // Without interfaces, some versions print nothing.
     let text = if text.trim().is_empty() { "[]" } else { &*text };
+
     let all: Vec<ListedInterface> =
         serde_json::from_str(text).step("cannot read the output of `ip -j link`")?;
+
     let link = |interface: ListedInterface| {
         let number = interface.ifname.strip_prefix(LINK)?.parse().ok()?;
         Some((EgressLink(number), interface.ifalias))
     };
+
     Ok(all.into_iter().filter_map(link).collect())
 }
 
 fn forward_packets() -> Result<(), Failure> {
     let before =
         std::fs::read_to_string(FORWARDING).step("cannot read whether this machine forwards packets")?;
+
     if before.trim() != "0" {
         return Ok(());
     }
+
     let record = Path::new(FORWARDING_BEFORE);
+
     std::fs::create_dir_all(record.parent().expect("a file in a folder"))
         .and_then(|()| std::fs::write(record, before))
         .step("cannot record the network settings of this machine")?;
+
     std::fs::write(FORWARDING, "1\n").step("cannot let this machine forward packets")
 }
 
@@ -216,18 +242,24 @@ fn name_server(host: &HostLayout) -> Result<(), Failure> {
     let Ok(machine) = std::fs::read_to_string(RESOLV_CONF) else {
         return Ok(());
     };
+
     let file = host.dir().join("resolv.conf");
+
     let others = machine
         .lines()
         .filter(|line| line.starts_with("search ") || line.starts_with("options "));
+
     let lines: Vec<String> = others
         .map(str::to_owned)
         .chain([format!("nameserver {}", host.address())])
         .collect();
+
     std::fs::write(&file, lines.join("\n") + "\n").step("cannot write the host's resolv.conf")?;
+
     in_mounts(host, || {
         // The one of an earlier start.
         let _ = umount(RESOLV_CONF);
+
         mount(
             Some(&file),
             RESOLV_CONF,
@@ -246,10 +278,12 @@ mod tests {
     #[test]
     fn a_rule_is_deleted_as_it_was_inserted() {
         let [accept, _, hide] = EgressLink(7).rules();
+
         assert_eq!(
             accept.command("-I").join(" "),
             "iptables -w -t filter -I FORWARD -i kontiki7 -j ACCEPT"
         );
+
         assert_eq!(
             hide.command("-D").join(" "),
             "iptables -w -t nat -D POSTROUTING -s 169.254.7.2/32 ! -o kontiki7 -j MASQUERADE"

@@ -11,6 +11,7 @@ const EXIT_MAX: Duration = Duration::from_secs(10);
 /// Returns when a process without a command line has closed its files.
 pub(crate) fn wait(pid: i32) {
     let began = Instant::now();
+
     while std::fs::read_to_string(processes::file(pid, "status")).is_ok_and(|status| holds_files(&status))
         && began.elapsed() < EXIT_MAX
     {

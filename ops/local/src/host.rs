@@ -53,22 +53,27 @@ pub fn admitting(newcomer: &HostLayout, file: &str) -> Result<(String, String), 
     let url = |host: &HostLayout| format!("https://{}", SocketAddr::new(host.address_in(family), API_PORT));
     let began = Instant::now();
     let token = |host: &HostLayout| std::fs::read_to_string(host.dir().join("server").join(file));
+
     loop {
         let others = hosts(cluster)
             .into_iter()
             .filter(|host| host.role == LocalRole::Server);
+
         let others: Vec<HostLayout> = others.filter(|host| host.name != newcomer.name).collect();
         let mut running = others.iter().filter(|host| running(host).is_some());
         let found = running.find_map(|host| Some((host, token(host).ok()?)));
+
         if let Some((host, token)) = found {
             return Ok((url(host), token));
         }
+
         // A host that has joined needs no server to start.
         if began.elapsed() > SERVER_MAX
             && let Some((host, token)) = others.iter().find_map(|host| Some((host, token(host).ok()?)))
         {
             return Ok((url(host), token));
         }
+
         if began.elapsed() > TOKEN_MAX {
             return Err(
                 Failure::new(FailureCode::TimedOut, "no server of the cluster has started").fix(format!(
@@ -77,6 +82,7 @@ pub fn admitting(newcomer: &HostLayout, file: &str) -> Result<(String, String), 
                 )),
             );
         }
+
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -90,21 +96,27 @@ pub async fn ready(
 ) -> Result<(), Failure> {
     let settings = LocalSettings::read(host.cluster())?;
     let is_empty = |mut files: std::fs::ReadDir| files.next().is_none();
+
     let lacks_plugin =
         settings.cni == LocalCni::None && std::fs::read_dir(host.dir().join("cni/net.d")).is_ok_and(is_empty);
+
     if !lacks_plugin {
         readiness.await?;
     }
+
     let client = controller_runtime::Client::new(client);
     let nodes = controller_runtime::ResourceType::of::<NodeObject>();
     let deadline = tokio::time::Instant::now() + if lacks_plugin { timeout } else { LEADER_MAX };
+
     let node = loop {
         match client.get::<NodeObject>(&nodes, "", &host.name).await {
             Err(_) if tokio::time::Instant::now() < deadline => tokio::time::sleep(LEADER_PAUSE).await,
             node => break node.step("cannot read the node")?,
         }
     };
+
     let only = CidrRanges::selected(ONLY_PODS, settings.ip_family.families());
+
     for range in node
         .spec
         .and_then(|spec| spec.pod_cidrs)
@@ -112,11 +124,13 @@ pub async fn ready(
     {
         report(&HostProgress::Pods(range));
     }
+
     let state = if lacks_plugin {
         "waits for a CNI plugin"
     } else {
         "Ready"
     };
+
     done("node", &format!("{} {state}", host.name));
     Ok(())
 }

@@ -41,15 +41,20 @@ impl PidNamespace {
         if let Some(pid) = running(host) {
             return Ok(Self::Own(pid));
         }
+
         let is_older = !host.init_pid_file().exists() && cgroup::has_processes(&host.cgroup());
+
         if is_older || !host.has_own_root() {
             return Ok(Self::Machine);
         }
+
         // What is left belongs to a namespace that is ending, or to a start that was interrupted.
         cgroup::kill_all(&host.cgroup())?;
+
         let record = |text: &str| {
             std::fs::write(host.init_pid_file(), text).step("cannot write the pid file of process 1")
         };
+
         record("")?;
         let pid = start(host)?;
         record(&pid.to_string())?;
@@ -70,6 +75,7 @@ impl PidNamespace {
                 }
                 Self::Machine => name(host)?,
             }
+
             command.spawn().step("cannot start the host's process")
         })
     }
@@ -98,23 +104,29 @@ fn running(host: &HostLayout) -> Option<i32> {
         .trim()
         .parse()
         .ok()?;
+
     let identity = |file: &Path| {
         std::fs::metadata(file)
             .ok()
             .map(|found| (found.dev(), found.ino()))
     };
+
     let wanted = [
         ("ns/mnt", host.mounts_file()),
         ("ns/net", host.namespace_file()),
         ("ns/pid", processes::file(pid, "root/proc/1/ns/pid")),
     ];
+
     let is_in = |kind: &str, file: &Path| {
         identity(&processes::file(pid, kind)).is_some_and(|own| Some(own) == identity(file))
     };
+
     let status = std::fs::read_to_string(processes::file(pid, "status")).ok()?;
+
     let is_first = status
         .lines()
         .any(|line| line.starts_with("NSpid:") && line.ends_with("\t1"));
+
     (is_first && wanted.iter().all(|(kind, file)| is_in(kind, file))).then_some(pid)
 }
 
@@ -124,35 +136,44 @@ fn start(host: &HostLayout) -> Result<i32, Failure> {
     std::fs::write(&script, SCRIPT).step("cannot write the script of process 1")?;
     let net = File::open(host.namespace_file()).step("cannot open the host's network namespace")?;
     let mut command = Command::new("sh");
+
     command
         .arg(script)
         .arg(tracked)
         .env_clear()
         .env("PATH", shell::path());
+
     command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
         .process_group(0);
+
     in_mounts(host, || {
         setns(&net, CloneFlags::CLONE_NEWNET).step("cannot enter the host's network namespace")?;
+
         unshare(CloneFlags::CLONE_NEWPID | CloneFlags::CLONE_NEWIPC)
             .step("cannot create the host's PID namespace")?;
+
         name(host)?;
         std::fs::create_dir_all(NEW_PROC).step("cannot create a directory for the host's /proc")?;
         let mut child = command.spawn().step("cannot start process 1 of the host")?;
         let mut said = String::new();
+
         let read = child
             .stdout
             .take()
             .expect("a piped stdout")
             .read_to_string(&mut said);
+
         read.step("cannot read the progress of process 1")?;
+
         if !said.ends_with("ready\n") {
             return Err(
                 Failure::new(FailureCode::Other, "process 1 of the host did not start").why(said.trim()),
             );
         }
+
         replace_proc().step("cannot mount the host's /proc")?;
         i32::try_from(child.id()).step("cannot read the id of process 1")
     })
@@ -161,6 +182,7 @@ fn start(host: &HostLayout) -> Result<i32, Failure> {
 /// Removes the /proc of the machine or of an earlier namespace, so that no pod finds it below the new one.
 fn replace_proc() -> std::io::Result<()> {
     while umount2("/proc", MntFlags::MNT_DETACH).is_ok() {}
+
     mount(
         Some(NEW_PROC),
         "/proc",
@@ -168,6 +190,7 @@ fn replace_proc() -> std::io::Result<()> {
         MsFlags::MS_BIND,
         None::<&str>,
     )?;
+
     while umount2(NEW_PROC, MntFlags::MNT_DETACH).is_ok() {}
     std::fs::remove_dir(NEW_PROC)
 }

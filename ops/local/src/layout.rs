@@ -86,6 +86,7 @@ impl ClusterLayout {
             LocalRole::Agent => ("agent", FIRST_AGENT),
             LocalRole::Witness => ("witness", FIRST_WITNESS),
         };
+
         HostLayout {
             name: format!("{word}-{index}"),
             role,
@@ -101,9 +102,11 @@ impl ClusterLayout {
             ("agent-", LocalRole::Agent, AGENTS_MAX),
             ("witness-", LocalRole::Witness, WITNESSES_MAX),
         ];
+
         let (index, role, max) = roles.into_iter().find_map(|(prefix, role, max)| {
             Some((name.strip_prefix(prefix)?.parse::<u8>().ok()?, role, max))
         })?;
+
         Some(self.host(role, index)).filter(|host| index < max && host.name == name)
     }
 
@@ -225,6 +228,7 @@ mod tests {
     #[test]
     fn hosts_are_found_by_their_names() {
         let cluster = ClusterLayout::new(Path::new("/data"), "demo");
+
         for (name, address) in [
             ("server-2", Some("172.30.0.3")),
             ("agent-0", Some("172.30.0.101")),

@@ -57,19 +57,23 @@ use settings::LocalSettings;
 /// Root is missing, or a process could not be stopped.
 pub fn delete(name: &str, progress: &ProgressReporter) -> Result<(), Failure> {
     let cluster = cluster(name)?;
+
     if !cluster.dir().exists() {
         return Ok(());
     }
+
     need_root("it removes namespaces, mounts and cgroups")?;
     let step = progress.step("stopping");
     let hosts = hosts(&cluster);
     stop_processes(&hosts, STOP_MAX);
     balancer::stop(&cluster);
     cgroup::remove(&cluster.cgroup())?;
+
     for host in &hosts {
         egress::disconnect(&cluster, host);
         network::remove_host(host);
     }
+
     network::remove_switch(&cluster);
     std::fs::remove_dir_all(cluster.dir()).step("cannot delete the cluster's directory")?;
     step.done(&format!("cluster {name} deleted"));
@@ -86,8 +90,10 @@ pub fn stop(name: &str, progress: &ProgressReporter) -> Result<(), Failure> {
     let hosts = hosts(&cluster);
     let step = progress.step("stopping");
     stop_processes(&hosts, ORDERLY_STOP_MAX);
+
     if let Some(pid) = hosts.iter().find_map(running) {
         step.failed();
+
         return Err(
             Failure::new(FailureCode::TimedOut, format!("cluster {name} did not stop"))
                 .why(format!(
@@ -96,6 +102,7 @@ pub fn stop(name: &str, progress: &ProgressReporter) -> Result<(), Failure> {
                 .fix(format!("see the log: {}", about("logs", name))),
         );
     }
+
     balancer::stop(&cluster);
     step.done(&format!("cluster {name} stopped; its containers keep running"));
     Ok(())
@@ -120,6 +127,7 @@ struct ListedHost {
 impl ListedCluster {
     fn new(cluster: ClusterLayout) -> Self {
         let state = |is_running: bool| if is_running { "running" } else { "stopped" };
+
         let hosts: Vec<ListedHost> = hosts(&cluster)
             .into_iter()
             .map(|host| ListedHost {
@@ -128,13 +136,16 @@ impl ListedCluster {
                 name: host.name,
             })
             .collect();
+
         let count = hosts.iter().filter(|host| host.state == "running").count();
         let is_partial = count > 0 && count < hosts.len();
+
         let state = if is_partial {
             "partly running"
         } else {
             state(count > 0)
         };
+
         Self {
             name: cluster.name,
             state,
@@ -149,9 +160,11 @@ impl ListedCluster {
 /// Neither HOME nor XDG_DATA_HOME is set, or stdout cannot be written to.
 pub fn list(json: bool) -> Result<(), Failure> {
     let listed: Vec<ListedCluster> = all()?.into_iter().map(ListedCluster::new).collect();
+
     if json {
         return answer(&serde_json::to_string_pretty(&listed).step("cannot encode the list of clusters")?);
     }
+
     listed
         .iter()
         .try_for_each(|cluster| answer(&format!("{}\t{}", cluster.name, cluster.state)))
@@ -183,11 +196,13 @@ pub fn add_ports(name: &str, ports: &[PublishedPort], progress: &ProgressReporte
 pub fn remove_ports(name: &str, ports: &[u16], progress: &ProgressReporter) -> Result<(), Failure> {
     let cluster = existing(name)?;
     let mut settings = LocalSettings::read(&cluster)?;
+
     if let Some(unknown) = ports
         .iter()
         .find(|port| settings.ports.iter().all(|known| known.port != **port))
     {
         let known: Vec<String> = settings.ports.iter().map(ToString::to_string).collect();
+
         return Err(Failure::new(
             FailureCode::NotFound,
             format!("cluster {name} does not publish port {unknown}"),
@@ -201,6 +216,7 @@ pub fn remove_ports(name: &str, ports: &[u16], progress: &ProgressReporter) -> R
             }
         )));
     }
+
     settings.ports.retain(|known| !ports.contains(&known.port));
     publish_ports(&cluster, &settings, progress)
 }
@@ -213,12 +229,15 @@ fn publish_ports(
 ) -> Result<(), Failure> {
     need_root("the cluster's files belong to root")?;
     let step = progress.step("published ports");
+
     if hosts(cluster).iter().any(|host| running(host).is_some()) {
         balancer::ensure(cluster)?;
         balancer::publish::change(cluster, &wanted.ports)?;
     }
+
     wanted.write(cluster)?;
     let ports: Vec<String> = wanted.ports.iter().map(ToString::to_string).collect();
+
     step.done(&format!(
         "published ports: {}",
         if ports.is_empty() {
@@ -227,6 +246,7 @@ fn publish_ports(
             ports.join(", ")
         }
     ));
+
     Ok(())
 }
 
@@ -243,6 +263,7 @@ pub fn load_images(name: &str, images: &[String], progress: &ProgressReporter) -
 fn load(cluster: &ClusterLayout, given: &[String], progress: &ProgressReporter) -> Result<(), Failure> {
     let mut hosts = hosts(cluster);
     hosts.retain(layout::HostLayout::has_node);
+
     for from in given {
         let shown = match from.as_str() {
             "-" => "from standard input",
@@ -251,11 +272,13 @@ fn load(cluster: &ClusterLayout, given: &[String], progress: &ProgressReporter) 
                 .filter(|_| Path::new(from).is_file())
                 .map_or(from, |(_, file)| file),
         };
+
         let step = progress.step(&format!("image {shown}"));
         images::load(&hosts, from)?;
         let names: Vec<&str> = hosts.iter().map(|host| host.name.as_str()).collect();
         step.done(&format!("image {shown} loaded into {}", names.join(", ")));
     }
+
     Ok(())
 }
 
@@ -267,8 +290,10 @@ pub fn list_images(name: &str, json: bool) -> Result<(), Failure> {
     let cluster = existing(name)?;
     need_root("the container runtime belongs to root")?;
     let images = images::list(&cluster.server())?;
+
     if json {
         return answer(&serde_json::to_string_pretty(&images).step("cannot encode the list of images")?);
     }
+
     images.iter().try_for_each(|image| answer(&image.to_string()))
 }

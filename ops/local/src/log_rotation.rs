@@ -19,9 +19,11 @@ const INTERVAL: Duration = Duration::from_secs(10);
 pub fn run(cluster: &ClusterLayout) -> ! {
     loop {
         std::thread::sleep(INTERVAL);
+
         let of_hosts = hosts(cluster)
             .into_iter()
             .flat_map(|host| [host.log(), host.runtime_log()]);
+
         for log in of_hosts.chain([cluster.balancer_log()]) {
             match rotate(&log, BYTES_MAX) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -40,15 +42,19 @@ fn rotate(path: &Path, bytes_max: u64) -> io::Result<()> {
         .write(true)
         .custom_flags(nix::libc::O_NOFOLLOW)
         .open(path)?;
+
     let metadata = log.metadata()?;
+
     if metadata.len() < bytes_max {
         return Ok(());
     }
+
     let mut copy = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;
     copy.as_file().set_permissions(metadata.permissions())?;
     log.seek(SeekFrom::Start(metadata.len().saturating_sub(2 * bytes_max)))?;
     io::copy(&mut log, &mut copy)?;
     let mut copy = copy.persist(path.with_added_extension("1"))?;
+
     // The lines that were written meanwhile.
     io::copy(&mut log, &mut copy)?;
     log.set_len(0)
@@ -66,6 +72,7 @@ mod tests {
         let read = |name| std::fs::read_to_string(folder.path().join(name)).unwrap_or_default();
         let path = folder.path().join("a.log");
         let mut writer = File::options().create(true).append(true).open(&path)?;
+
         for (written, expected) in [
             ("ab", ["ab", ""]),
             ("cd", ["", "abcd"]),
@@ -76,6 +83,7 @@ mod tests {
             rotate(&path, 3)?;
             assert_eq!(["a.log", "a.log.1"].map(read), expected);
         }
+
         assert_eq!(std::fs::read_dir(folder.path())?.count(), 2);
         Ok(())
     }

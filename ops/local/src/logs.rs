@@ -44,10 +44,12 @@ impl LogsArgs {
     /// There is no such cluster, host or log.
     pub fn run(&self) -> Result<(), Failure> {
         let host = self.host()?;
+
         let file = match self.unit {
             LogUnit::Kontiki => host.log(),
             LogUnit::Containerd => host.runtime_log(),
         };
+
         match print(&file, self.follow) {
             // The reader, for example `head`, has all that it wants.
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
@@ -62,11 +64,14 @@ impl LogsArgs {
         {
             return Ok(cluster.server());
         }
+
         let hosts = hosts(&existing(&self.name)?);
         let names: Vec<&str> = hosts.iter().map(|host| host.name.as_str()).collect();
+
         let unknown = Failure::new(FailureCode::NotFound, format!("no such host: {}", self.host)).fix(
             format!("the hosts of cluster {}: {}", self.name, names.join(", ")),
         );
+
         hosts
             .into_iter()
             .find(|host| host.name == self.host)
@@ -77,13 +82,17 @@ impl LogsArgs {
 fn print(path: &Path, follow: bool) -> io::Result<()> {
     let mut file = File::open(path)?;
     let mut stdout = io::stdout().lock();
+
     loop {
         io::copy(&mut file, &mut stdout)?;
         stdout.flush()?;
+
         if !follow {
             return Ok(());
         }
+
         std::thread::sleep(INTERVAL);
+
         // The file was truncated.
         if file.metadata()?.len() < file.stream_position()? {
             file.rewind()?;

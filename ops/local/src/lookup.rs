@@ -28,6 +28,7 @@ impl ExistingCluster {
         let mut clusters = all().unwrap_or_default();
         clusters.retain(|cluster| cluster.kubeconfig().exists());
         let is_only = clusters.len() == 1;
+
         clusters
             .into_iter()
             .find(|cluster| is_only || cluster.name == DEFAULT_NAME)
@@ -41,11 +42,13 @@ impl ExistingCluster {
             .strip_prefix("https://127.0.0.1:")?
             .parse::<u16>()
             .ok()?;
+
         let is_behind = |cluster: &ClusterLayout| {
             LocalSettings::read(cluster).is_ok_and(|settings| settings.selected_port == Some(port))
                 && KubeconfigClient::read(&[cluster.kubeconfig()], KubeconfigOverrides::default())
                     .is_ok_and(|own| own.authority() == remote.authority())
         };
+
         all().ok()?.into_iter().find(is_behind).map(Self)
     }
 
@@ -97,6 +100,7 @@ impl ExistingCluster {
             .0
             .named(host)
             .filter(|host| host.dir().exists() && running(host).is_none())?;
+
         Some(self.restart(&host.name))
     }
 

@@ -34,6 +34,7 @@ impl MachineNamespaces {
     /// They cannot be opened.
     pub fn current() -> Result<Self, Failure> {
         let open = |name: &str| File::open(format!("/proc/self/ns/{name}")).step("cannot open a namespace");
+
         Ok(Self {
             net: open("net")?,
             mounts: open("mnt")?,
@@ -46,11 +47,13 @@ impl MachineNamespaces {
     /// The port is in use.
     pub fn serve(self, host: Ipv4Addr, stop: CancellationToken) -> Result<(), Failure> {
         let sockets = DnsSockets::bind(server(host)).step("cannot start the name server of the host")?;
+
         let serving = move || {
             if let Err(error) = self.forward(sockets, stop) {
                 tracing::error!(%error, "failed to forward DNS queries to the machine's name servers");
             }
         };
+
         std::thread::Builder::new()
             .name("names".into())
             .spawn(serving)
@@ -65,9 +68,11 @@ impl MachineNamespaces {
         setns(&self.mounts, CloneFlags::CLONE_NEWNS)?;
         setns(&self.net, CloneFlags::CLONE_NEWNET)?;
         let resolver = Arc::new(DnsResolver::new(DnsZone::new(NO_DOMAIN), Vec::new()));
+
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
+
         runtime.block_on(async {
             let reading = async {
                 loop {
@@ -75,6 +80,7 @@ impl MachineNamespaces {
                     tokio::time::sleep(INTERVAL).await;
                 }
             };
+
             tokio::select! {
                 result = serve(resolver.clone(), sockets, stop) => result,
                 () = reading => Ok(()),

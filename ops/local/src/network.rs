@@ -26,11 +26,14 @@ const SWITCH_IPV6: &str = "fd00:172:30::fe";
 /// `ip` failed.
 pub fn ensure_switch(cluster: &ClusterLayout) -> Result<(), Failure> {
     let switch = cluster.switch();
+
     if Path::new("/run/netns").join(&switch).exists() {
         return Ok(());
     }
+
     run(&format!("ip netns add {switch}"))?;
     let address = format!("addr add {SWITCH_GATEWAY}/24 dev br0");
+
     ip_batch(
         &switch,
         &[
@@ -49,9 +52,11 @@ pub fn ensure_switch(cluster: &ClusterLayout) -> Result<(), Failure> {
 pub fn ensure_pins(cluster: &ClusterLayout) -> Result<(), Failure> {
     let folder = cluster.dir().join("ns");
     std::fs::create_dir_all(&folder).step("cannot create the directory for namespaces")?;
+
     if is_mount(&folder)? {
         return Ok(());
     }
+
     let folder = folder.to_string_lossy().into_owned();
     run_parts(&["mount", "--bind", &folder, &folder])?;
     run_parts(&["mount", "--make-private", &folder]).map(drop)
@@ -65,13 +70,16 @@ pub fn ensure_host(host: &HostLayout, settings: &LocalSettings) -> Result<(), Fa
     std::thread::scope(|scope| {
         // Both consist of short programs that wait for each other, so they are faster side by side.
         let network = scope.spawn(|| ensure_network(host, settings));
+
         if !has_mounts(host)? {
             let volumes = settings.copy.as_ref().map(|_| copy::volumes(host)).transpose()?;
+
             create_mounts(
                 host,
                 &settings.mounts.iter().cloned().chain(volumes).collect::<Vec<_>>(),
             )?;
         }
+
         network.join().expect("the thread does not panic")
     })
 }
@@ -80,12 +88,15 @@ fn ensure_network(host: &HostLayout, settings: &LocalSettings) -> Result<(), Fai
     if !host.namespace_file().exists() {
         create_network(host, settings)?;
     }
+
     if settings.ip_family.families().contains(&IpFamily::V6) {
         add_ipv6(host, settings)?;
     }
+
     if settings.copy.is_some() {
         copy::filter_egress(host, SWITCH_GATEWAY, settings.allow_egress)?;
     }
+
     Ok(())
 }
 
@@ -108,6 +119,7 @@ fn create_network(host: &HostLayout, settings: &LocalSettings) -> Result<(), Fai
     let route = format!("route add {} dev eth0", settings.services(IpFamily::V4));
     ip_batch(&net, &["link set lo up", &address, "link set eth0 up", &route])?;
     let namespace = format!("--net={}", host.namespace_file().display());
+
     // An ICMP redirect to a neighbour would use up the rate limit that the rejection by a Service without endpoints
     // needs.
     let settings = [
@@ -115,8 +127,10 @@ fn create_network(host: &HostLayout, settings: &LocalSettings) -> Result<(), Fai
         "conf.all.send_redirects=0",
         "conf.eth0.send_redirects=0",
     ];
+
     let settings = settings.map(|setting| format!("net.ipv4.{setting}"));
     let set = ["nsenter", &namespace, "sysctl", "-q", "-w"].into_iter();
+
     run_parts(
         &set.chain(settings.iter().map(|setting| &**setting))
             .collect::<Vec<_>>(),
@@ -127,17 +141,21 @@ fn create_network(host: &HostLayout, settings: &LocalSettings) -> Result<(), Fai
 fn add_ipv6(host: &HostLayout, settings: &LocalSettings) -> Result<(), Failure> {
     let switch = host.cluster().switch();
     let net = host.namespace();
+
     // Duplicate address detection would delay each new device by a second or two.
     run(&format!(
         "nsenter --net=/run/netns/{net} sysctl -q -w net.ipv6.conf.all.forwarding=1 net.ipv6.conf.default.accept_dad=0"
     ))?;
+
     run(&format!(
         "ip -n {switch} addr replace {SWITCH_IPV6}/64 dev br0 nodad"
     ))?;
+
     run(&format!(
         "ip -n {net} addr replace {}/64 dev eth0 nodad",
         host.address_in(IpFamily::V6)
     ))?;
+
     run(&format!(
         "ip -n {net} route replace {} dev eth0",
         settings.services(IpFamily::V6)
@@ -155,6 +173,7 @@ pub fn route_pods(host: &HostLayout, range: &str) -> Result<(), Failure> {
     } else {
         IpFamily::V4
     });
+
     run(&format!(
         "ip -n {} route replace {range} via {gateway}",
         host.cluster().switch()
@@ -169,10 +188,12 @@ fn create_mounts(host: &HostLayout, shared: &[HostMount]) -> Result<(), Failure>
     for state in ["containerd/state", "containerd/runc", "netns", "run"] {
         let _ = std::fs::remove_dir_all(host.dir().join(state));
     }
+
     let file = host.mounts_file();
     std::fs::write(&file, b"").step("cannot create the file of the mount namespace")?;
     let pinned = file.to_string_lossy().into_owned();
     pin_new_mounts(&pinned)?;
+
     root::create(host, &pinned, shared).inspect_err(|_| {
         // The namespace still has the machine's root.
         let _ = run_parts(&["umount", &pinned]);
@@ -186,16 +207,20 @@ fn create_mounts(host: &HostLayout, shared: &[HostMount]) -> Result<(), Failure>
 fn pin_new_mounts(pinned: &str) -> Result<(), Failure> {
     let file = format!("--mount={pinned}");
     let unshare = ["unshare", &file, "--propagation", "private", "true"];
+
     let Err(failure) = run_parts(&unshare) else {
         return Ok(());
     };
+
     let allowed = sched_getaffinity(Pid::from_raw(0)).step("cannot read the CPUs of this process")?;
+
     let is_pinned = (0..CpuSet::count())
         .filter(|cpu| allowed.is_set(*cpu) == Ok(true))
         .any(|cpu| {
             let cpu = cpu.to_string();
             run_parts(&[&["taskset", "-c", &cpu], unshare.as_slice()].concat()).is_ok()
         });
+
     if is_pinned { Ok(()) } else { Err(failure) }
 }
 

@@ -21,22 +21,27 @@ const PROGRAMS: &str = "/opt/cni/bin";
 pub fn prepare(host: &HostLayout) -> Result<(), Failure> {
     let networks = share(&host.dir().join("cni/net.d"), "/etc/cni/net.d");
     let programs = plugin_folder().map_or(Ok(()), |programs| share(programs, PROGRAMS));
+
     let Err(failure) = networks.and(programs) else {
         return Ok(());
     };
+
     if LocalSettings::read(host.cluster())?.cni == LocalCni::None {
         return Err(failure);
     }
+
     tracing::warn!(
         error = failure.summary(),
         "other programs cannot add CNI plugins to this host"
     );
+
     Ok(())
 }
 
 /// The folder in which the host's containerd looks for plugins. Must be called inside the host's namespaces.
 pub(crate) fn programs() -> &'static Path {
     let usual = Path::new(PROGRAMS);
+
     plugin_folder()
         .filter(|folder| !is_same(folder, usual))
         .unwrap_or(usual)
@@ -48,6 +53,7 @@ fn is_same(one: &Path, other: &Path) -> bool {
             .ok()
             .map(|found| (found.dev(), found.ino()))
     };
+
     identity(one).is_some_and(|one| identity(other) == Some(one))
 }
 
@@ -55,10 +61,13 @@ fn share(source: &Path, target: &str) -> Result<(), Failure> {
     let shared = || -> std::io::Result<()> {
         std::fs::create_dir_all(source)?;
         std::fs::create_dir_all(target)?;
+
         if !is_same(source, target.as_ref()) {
             mount(Some(source), target, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
         }
+
         Ok(())
     };
+
     shared().step(&format!("cannot prepare {target} for a CNI plugin"))
 }

@@ -40,6 +40,7 @@ impl FromStr for PublishedPort {
     fn from_str(text: &str) -> Result<Self, String> {
         let given = on_loopback(text)?;
         let (port, target) = given.split_once(':').unwrap_or((given, ""));
+
         let Some(port) = port.parse().ok().filter(|port| *port != 0) else {
             return Err(
                 if target.parse::<u16>().is_ok() && is_label(port) && port.parse::<u64>().is_err() {
@@ -49,9 +50,11 @@ impl FromStr for PublishedPort {
                 },
             );
         };
+
         if target.is_empty() {
             return Err(format!("the Service is missing, for example {port}:web"));
         }
+
         Ok(Self {
             port,
             to: PortTarget::of(port, target)?,
@@ -64,6 +67,7 @@ fn on_loopback(text: &str) -> Result<&str, String> {
     let Some((address, rest)) = text.split_once(':') else {
         return Ok(text);
     };
+
     match address.parse::<std::net::Ipv4Addr>() {
         Ok(address) if address != std::net::Ipv4Addr::LOCALHOST => {
             Err(format!("ports are published on 127.0.0.1 only; write {rest}"))
@@ -80,24 +84,30 @@ impl PortTarget {
             .strip_suffix("/tcp")
             .or(text.strip_suffix("/udp"))
             .unwrap_or(text);
+
         if let Ok(port) = number.parse::<u16>() {
             if text.ends_with("/udp") {
                 return Err("only TCP ports can be published".to_owned());
             }
+
             if NODE_PORTS.contains(&port) {
                 return Ok(Self::NodePort(port));
             }
+
             return Err(format!(
                 "{port} is a port, and a cluster has many pods with that port. Name the Service that selects them: \
                  {host_port}:SERVICE, or {host_port}:SERVICE:{port} if it has several ports. This command creates a \
                  Service for a Deployment named web: kubectl expose deployment web --port={port}"
             ));
         }
+
         let (path, port) = match text.split_once(':') {
             Some((path, port)) => (path, Some(port)),
             None => (text, None),
         };
+
         let (namespace, name) = path.split_once('/').unwrap_or(("default", path));
+
         for label in [namespace, name].into_iter().chain(port) {
             if !is_label(label) {
                 return Err(format!(
@@ -106,6 +116,7 @@ impl PortTarget {
                 ));
             }
         }
+
         Ok(Self::Service {
             namespace: namespace.to_owned(),
             name: name.to_owned(),
@@ -117,6 +128,7 @@ impl PortTarget {
 /// Whether the text can be the name of a namespace, a Service or a port.
 fn is_label(text: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
+
     (1..=63).contains(&text.len())
         && text.bytes().all(|byte| plain(byte) || byte == b'-')
         && text.bytes().next().is_some_and(plain)

@@ -159,6 +159,7 @@ impl LocalSettings {
     /// The file cannot be read or is invalid.
     pub fn read(cluster: &ClusterLayout) -> Result<Self, Failure> {
         let file = file(cluster);
+
         match std::fs::read(&file) {
             Ok(text) => serde_json::from_slice(&text).map_err(|error| {
                 Failure::new(
@@ -181,6 +182,7 @@ impl LocalSettings {
         let file = file(cluster);
         let written = file.with_extension("json.new");
         let text = serde_json::to_string_pretty(self).expect("settings are valid JSON");
+
         // A crash leaves either the old file or the new one.
         std::fs::write(&written, text + "\n")
             .and_then(|()| std::fs::rename(&written, &file))
@@ -190,18 +192,22 @@ impl LocalSettings {
     /// These settings, changed to the values that were given.
     pub(crate) fn with(mut self, given: &SettingsFlags) -> Self {
         self.publish(&given.ports);
+
         for mount in &given.mounts {
             match self.mounts.iter_mut().find(|known| known.target == mount.target) {
                 Some(known) => known.clone_from(mount),
                 None => self.mounts.push(mount.clone()),
             }
         }
+
         if let Some(port) = given.api_port.filter(|port| self.selected_port != Some(*port)) {
             if port != self.api_port {
                 self.selected_port = None;
             }
+
             self.api_port = port;
         }
+
         self.proxy_mode = given.proxy_mode.unwrap_or(self.proxy_mode);
         self.ip_family = given.ip_family.unwrap_or(self.ip_family);
         self.cni = given.cni.unwrap_or(self.cni);
@@ -218,6 +224,7 @@ impl LocalSettings {
             .iter()
             .flat_map(|copy| copy.service_cidr.all())
             .find(|range| range.family() == family);
+
         own.map_or_else(
             || SERVICES[usize::from(family == IpFamily::V6)].to_owned(),
             |range| range.to_string(),
@@ -237,26 +244,33 @@ impl LocalSettings {
     /// The flags that change these settings to `wanted`, without those that a running cluster can apply.
     pub(crate) fn fixed_changes(&self, wanted: &Self) -> Vec<String> {
         let mut changes = Vec::new();
+
         if self.api_port != wanted.api_port {
             changes.push(format!("--api-port {}", wanted.api_port));
         }
+
         if self.proxy_mode != wanted.proxy_mode {
             changes.push(format!("--proxy-mode {}", wanted.proxy_mode));
         }
+
         if self.offline != wanted.offline {
             changes.push(format!("--offline={}", wanted.offline));
         }
+
         if self.allow_egress != wanted.allow_egress {
             changes.push(format!("--allow-egress={}", wanted.allow_egress));
         }
+
         if self.disable != wanted.disable {
             let names: Vec<String> = wanted
                 .disable
                 .iter()
                 .filter_map(|part| Some(part.to_possible_value()?.get_name().to_owned()))
                 .collect();
+
             changes.push(format!("--disable {}", names.join(",")));
         }
+
         let mounts = wanted.mounts.iter().filter(|mount| !self.mounts.contains(mount));
         changes.extend(mounts.map(|mount| format!("--mount {mount}")));
         changes
@@ -275,10 +289,13 @@ impl FromStr for HostMount {
         let (source, target) = given.rsplit_once(':').ok_or(wanted)?;
         let target = Path::new(target);
         let plain = target.is_absolute() && !target.components().any(|part| part == Component::ParentDir);
+
         if source.is_empty() || !plain || target == Path::new("/") {
             return Err(format!("{wanted}; TARGET is an absolute path"));
         }
+
         let source = std::path::absolute(source).map_err(|error| error.to_string())?;
+
         Ok(Self {
             source,
             target: target.to_owned(),
@@ -358,6 +375,7 @@ mod tests {
         let folder = std::env::temp_dir().join(format!("kontiki-settings-{}", std::process::id()));
         let cluster = ClusterLayout::new(&folder, "demo");
         std::fs::create_dir_all(cluster.dir()).expect("a temporary directory");
+
         assert_eq!(
             LocalSettings::read(&cluster).expect("no file"),
             LocalSettings::default()
@@ -368,6 +386,7 @@ mod tests {
         first.write(&cluster).expect("a writable directory");
         let read = LocalSettings::read(&cluster).expect("a valid file");
         assert_eq!(read, first);
+
         assert_eq!(
             read.clone().with(&given("")),
             first,
@@ -389,9 +408,11 @@ mod tests {
             selected_port: Some(6444),
             ..LocalSettings::default()
         };
+
         for same in ["", "--api-port 6443", "--api-port 6444"] {
             assert_eq!(running.clone().with(&given(same)), running, "{same}");
         }
+
         let other = running.clone().with(&given("--api-port 7000"));
         assert_eq!((other.api_port, other.selected_port), (7000, None));
         assert_eq!(running.fixed_changes(&other), ["--api-port 7000"]);
@@ -400,6 +421,7 @@ mod tests {
     #[test]
     fn a_mount_has_an_absolute_target() {
         let mount: HostMount = "/srv/a:/data".parse().expect("a valid mount");
+
         assert_eq!(
             mount,
             HostMount {
@@ -407,6 +429,7 @@ mod tests {
                 target: "/data".into()
             }
         );
+
         for wrong in [
             "",
             "/srv",

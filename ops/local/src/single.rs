@@ -57,12 +57,14 @@ impl HostArgs {
         let cluster = existing(&self.name)?;
         let known = hosts(&cluster);
         need_root("the cluster's processes belong to root")?;
+
         known
             .iter()
             .find(|host| host.name == self.host)
             .cloned()
             .ok_or_else(|| {
                 let names: Vec<&str> = known.iter().map(|host| host.name.as_str()).collect();
+
                 Failure::new(
                     FailureCode::NotFound,
                     format!("no such host in cluster {}: {}", self.name, self.host),
@@ -81,15 +83,19 @@ impl FaultScope {
         let host = self.host.find()?;
         let step = progress.step("killing");
         let process = running(&host);
+
         if self.containers {
             cgroup::kill_all(&host.cgroup())?;
         } else {
             signal(&host, process, Signal::SIGKILL)?;
         }
+
         let began = Instant::now();
+
         while running(&host).is_some() && began.elapsed() < STOP_MAX {
             std::thread::sleep(Duration::from_millis(5));
         }
+
         let again = about(&format!("restart {}", host.name), &host.cluster().name);
         step.done(&format!("{} killed; start it again: {again}", host.name));
         Ok(())
@@ -103,9 +109,11 @@ impl FaultScope {
         let host = self.host.find()?;
         let step = progress.step("pausing");
         signal(&host, running(&host), Signal::SIGSTOP)?;
+
         if self.containers {
             cgroup::signal(&host.cgroup(), Signal::SIGSTOP);
         }
+
         let on = about(&format!("resume {}", host.name), &host.cluster().name);
         step.done(&format!("{} paused; let it go on: {on}", host.name));
         Ok(())
@@ -118,13 +126,17 @@ impl FaultScope {
     pub fn restart(&self, timeout: u64, progress: &ProgressReporter) -> Result<(), Failure> {
         let host = self.host.find()?;
         let moves = self.containers && host.has_node() && running(&host).is_some();
+
         if moves {
             moved(&host, progress)?;
         }
+
         let step = progress.step("stopping");
         stop_processes(std::slice::from_ref(&host), ORDERLY_STOP_MAX);
+
         if let Some(pid) = running(&host) {
             step.failed();
+
             return Err(
                 Failure::new(FailureCode::TimedOut, format!("{} did not stop", host.name))
                     .why(format!(
@@ -133,9 +145,11 @@ impl FaultScope {
                     .fix(about(&format!("kill {}", host.name), &host.cluster().name)),
             );
         }
+
         if self.containers {
             cgroup::kill_all(&host.cgroup())?;
         }
+
         step.done(&format!("{} stopped", host.name));
         StartArgs::again(&host.cluster().name, timeout).start(host.cluster(), &[&host], progress)?;
         if moves { drain::uncordon(&host) } else { Ok(()) }
@@ -159,16 +173,19 @@ pub fn resume(host: &HostArgs, progress: &ProgressReporter) -> Result<(), Failur
 /// There is no such host, or `ip` failed.
 pub fn connect(host: &HostArgs, is_connected: bool, progress: &ProgressReporter) -> Result<(), Failure> {
     let host = host.find()?;
+
     let (state, text) = if is_connected {
         ("up", "connected")
     } else {
         ("down", "disconnected")
     };
+
     run(&format!(
         "ip -n {} link set {} {state}",
         host.cluster().switch(),
         host.port()
     ))?;
+
     progress.step("network").done(&format!("{} {text}", host.name));
     Ok(())
 }
@@ -181,6 +198,7 @@ pub fn add(name: &str, role: NewRole, timeout: u64, progress: &ProgressReporter)
     let cluster = existing(name)?;
     need_root("it creates namespaces, mounts and cgroups")?;
     let known = hosts(&cluster);
+
     let Some(running) = known
         .iter()
         .find(|host| host.has_node() && running(host).is_some())
@@ -190,12 +208,15 @@ pub fn add(name: &str, role: NewRole, timeout: u64, progress: &ProgressReporter)
                 .fix(format!("start it first: {}", crate::clusters::start(name))),
         );
     };
+
     let (role, max) = match role {
         NewRole::Agent => (LocalRole::Agent, AGENTS_MAX),
         NewRole::Server => (LocalRole::Server, SERVERS_MAX),
         NewRole::Witness => (LocalRole::Witness, WITNESSES_MAX),
     };
+
     let mut free = (0..max).map(|index| cluster.host(role, index));
+
     let host = free
         .find(|host| known.iter().all(|known| known.name != host.name))
         .ok_or_else(|| {
@@ -204,16 +225,21 @@ pub fn add(name: &str, role: NewRole, timeout: u64, progress: &ProgressReporter)
                 format!("cluster {name} has {max} hosts of this kind already"),
             )
         })?;
+
     StartArgs::again(name, timeout).start(&cluster, &[&host], progress)?;
+
     if !host.has_node() {
         return Ok(());
     }
+
     let step = progress.step("images");
     let count = images::copy_all(running, &host)?;
+
     step.done(&format!(
         "{count} images copied from {} to {}",
         running.name, host.name
     ));
+
     Ok(())
 }
 
@@ -224,6 +250,7 @@ pub fn add(name: &str, role: NewRole, timeout: u64, progress: &ProgressReporter)
 pub fn remove(host: &HostArgs, progress: &ProgressReporter) -> Result<(), Failure> {
     let host = host.find()?;
     let cluster = host.cluster();
+
     if host.name == cluster.server().name {
         return Err(Failure::new(
             FailureCode::Conflict,
@@ -235,18 +262,24 @@ pub fn remove(host: &HostArgs, progress: &ProgressReporter) -> Result<(), Failur
             caller::command(&format!("local delete {}", cluster.name))
         )));
     }
+
     if host.has_node() && running(&host).is_some() {
         moved(&host, progress)?;
     }
+
     let step = progress.step("removing");
+
     if host.role != LocalRole::Agent {
         leave(&host)?;
     }
+
     stop_processes(std::slice::from_ref(&host), STOP_MAX);
     cgroup::remove(&host.cgroup())?;
+
     if host.has_node() {
         drain::forget(&host)?;
     }
+
     egress::disconnect_host(&host);
     network::remove_host(&host);
     std::fs::remove_dir_all(host.dir()).step("cannot delete the host's directory")?;
@@ -258,13 +291,17 @@ pub fn remove(host: &HostArgs, progress: &ProgressReporter) -> Result<(), Failur
 fn leave(host: &HostLayout) -> Result<(), Failure> {
     let cluster = host.cluster();
     let settings = crate::settings::LocalSettings::read(cluster)?;
+
     let url = format!(
         "https://127.0.0.1:{}",
         settings.selected_port.unwrap_or(settings.api_port)
     );
+
     let members = MembersClient::at(&url, &cluster.server().dir().join("server/join-token"))?;
+
     command::process::run(async {
         let membership = members.list().await?;
+
         match membership.find_one(&host.address_in(settings.ip_family.families()[0]).to_string())? {
             Some(member) => members.remove(member).await,
             None => Ok(()),
@@ -291,5 +328,6 @@ fn signal(host: &HostLayout, process: Option<i32>, signal: Signal) -> Result<(),
                 .fix(about(&format!("restart {}", host.name), &host.cluster().name)),
         );
     };
+
     kill(Pid::from_raw(pid), signal).step(&format!("cannot signal {}", host.name))
 }

@@ -16,8 +16,10 @@ pub fn files(host: &HostLayout) -> ImageFiles {
             .filter(|value| !value.is_empty())
             .map(PathBuf::from)
     };
+
     let programs =
         path("KONTIKI_IMAGE_CREDENTIAL_PROVIDER_BIN_DIR").unwrap_or(nodeagent::PROVIDERS_DIR.into());
+
     ImageFiles {
         registries: path("KONTIKI_PRIVATE_REGISTRY"),
         // Without a root directory of its own, the host would change the settings of the machine.
@@ -32,12 +34,16 @@ pub(crate) fn proxy_exceptions(host: &HostLayout) -> Option<(&'static str, Strin
     let settings = LocalSettings::read(host.cluster())
         .ok()
         .filter(|_| proxy::is_set())?;
+
     let families = settings.ip_family.families();
+
     let wishes = RequestedSettings {
         flags: ClusterFlags::of_families(families),
         ..RequestedSettings::default()
     };
+
     let cluster = settings.copy.or_else(|| ClusterSettings::new(&wishes).ok())?;
+
     Some((
         "NO_PROXY",
         proxy::exceptions_of_runtime(&cluster, &host.name, host.address_in(families[0])),

@@ -71,14 +71,17 @@ impl CreateArgs {
     pub fn check_new(&self) -> Result<(), Failure> {
         let cluster = cluster(&self.start.name)?;
         need_root("it creates namespaces, mounts and cgroups")?;
+
         if cluster.dir().exists() {
             let delete = caller::command(&format!("local delete {}", cluster.name));
+
             return Err(
                 Failure::new(FailureCode::Conflict, format!("cluster {} exists", cluster.name))
                     .why("a copy never replaces a cluster")
                     .fix(format!("give the copy another name, or first run: {delete}")),
             );
         }
+
         containerd::check()
     }
 
@@ -88,6 +91,7 @@ impl CreateArgs {
     /// A local cluster cannot have the ranges, or the flags ask for other address families.
     pub fn settings_of_copy(&self, ranges: &ClusterSettings) -> Result<LocalSettings, Failure> {
         let settings = copy::adopt(LocalSettings::default().with(&self.start.given), ranges)?;
+
         if settings.clone().with(&self.start.given) != settings {
             return Err(Failure::new(
                 FailureCode::Usage,
@@ -95,6 +99,7 @@ impl CreateArgs {
             )
             .fix("omit --ip-family"));
         }
+
         Ok(settings)
     }
 
@@ -111,6 +116,7 @@ impl CreateArgs {
         self.check_new()?;
         let cluster = cluster(&self.start.name)?;
         caller::create_directory(cluster.dir()).step("cannot create the cluster's directory")?;
+
         // The settings come first, so that the pods of the copy never start without their rule.
         settings
             .write(&cluster)
@@ -119,6 +125,7 @@ impl CreateArgs {
                 // Otherwise the same command would be refused.
                 let _ = std::fs::remove_dir_all(cluster.dir());
             })?;
+
         self.start.up(&cluster, &self.hosts(&cluster)?, progress)?;
         load(&cluster, &self.images, progress)?;
         Ok(cluster)
@@ -137,11 +144,13 @@ impl CreateArgs {
     /// The hosts that the cluster has, and those that it gets.
     fn hosts(&self, cluster: &ClusterLayout) -> Result<Vec<HostLayout>, Failure> {
         let mut hosts = hosts(cluster);
+
         for (role, word, wanted) in [
             (LocalRole::Server, "servers", self.servers),
             (LocalRole::Agent, "agents", self.agents),
         ] {
             let known: Vec<&HostLayout> = hosts.iter().filter(|host| host.role == role).collect();
+
             if let Some(wanted) = wanted.filter(|wanted| usize::from(*wanted) < known.len())
                 && let Some(last) = known.last()
             {
@@ -150,21 +159,27 @@ impl CreateArgs {
                     cluster.name,
                     known.len()
                 );
+
                 return Err(Failure::new(FailureCode::Conflict, what)
                     .why("`create` adds hosts, but removes none")
                     .fix(about(&format!("node remove {}", last.name), &cluster.name)));
             }
+
             let missing = usize::from(wanted.unwrap_or_default()).saturating_sub(known.len());
             let new = (0..).map(|index| cluster.host(role, index));
+
             let new = new
                 .filter(|host| hosts.iter().all(|known| known.name != host.name))
                 .take(missing);
+
             let new: Vec<HostLayout> = new.collect();
             hosts.extend(new);
         }
+
         if self.witness && hosts.iter().all(HostLayout::has_node) {
             hosts.push(cluster.host(LocalRole::Witness, 0));
         }
+
         hosts.sort_by_key(|host| (host.role, host.address()));
         Ok(hosts)
     }
@@ -208,6 +223,7 @@ impl StartArgs {
         containerd::check()?;
         let before = LocalSettings::read(cluster)?;
         let wanted = before.clone().with(&self.given);
+
         if wanted.allow_egress && wanted.copy.is_none() {
             return Err(Failure::new(
                 FailureCode::Usage,
@@ -215,21 +231,26 @@ impl StartArgs {
             )
             .fix("add --from, or omit it"));
         }
+
         if cluster.server().dir().join("server").exists() {
             check_permanent(cluster, &before, &wanted)?;
         }
+
         for host in hosts {
             if wanted.mounts != before.mounts && network::has_mounts(host)? {
                 return Err(mounted(cluster));
             }
         }
+
         if let Some((host, pid)) = hosts.iter().find_map(|host| Some((host, running(host)?))) {
             adjust(cluster, host, &before, &wanted, pid, progress)?;
         } else {
             caller::create_directory(cluster.dir()).step("cannot create the cluster's directory")?;
             wanted.write(cluster)?;
         }
+
         let stopped: Vec<&HostLayout> = hosts.iter().filter(|host| running(host).is_none()).collect();
+
         self.start(cluster, &stopped, progress).inspect_err(|_| {
             // Otherwise the next attempt would fail for the same reason, for example a port that is in use.
             if hosts.iter().all(|host| running(host).is_none()) {
@@ -254,37 +275,47 @@ impl StartArgs {
         let Some(first) = hosts.first() else { return Ok(()) };
         let step = progress.step("network");
         let settings = LocalSettings::read(cluster)?;
+
         // The folders show the process of each host how many there are.
         for host in hosts {
             std::fs::create_dir_all(host.dir()).step("cannot create the host's directory")?;
         }
+
         network::ensure_pins(cluster)?;
         let one_by_one = std::sync::Mutex::new(());
+
         let prepare = |host| {
             network::ensure_host(host, &settings)?;
             let init = PidNamespace::ensure(host)?;
+
             {
                 // The first host that has a way out creates the one of the cluster.
                 let _turn = one_by_one.lock().expect("no panic while the lock is held");
+
                 match settings.offline {
                     true => egress::disconnect(cluster, host),
                     false => egress::connect(cluster, host)?,
                 }
             }
+
             Ok(StartingHost {
                 host,
                 init,
                 lines: self.spawn(host, init)?,
             })
         };
+
         let starting: Vec<Result<StartingHost<'_>, Failure>> = std::thread::scope(|scope| {
             let threads: Vec<_> = hosts.iter().map(|host| scope.spawn(|| prepare(*host))).collect();
+
             threads
                 .into_iter()
                 .map(|thread| thread.join().expect("the thread does not panic"))
                 .collect()
         });
+
         let starting = starting.into_iter().collect::<Result<Vec<_>, Failure>>()?;
+
         let way_out = match settings.offline {
             true => "without a way out",
             false if settings.copy.is_some() && !settings.allow_egress => {
@@ -292,6 +323,7 @@ impl StartArgs {
             }
             false => "with a way to registries and the internet",
         };
+
         step.done(&match hosts.len() {
             1 => format!(
                 "network: {} in a separate network namespace, {way_out}",
@@ -299,6 +331,7 @@ impl StartArgs {
             ),
             count => format!("network: {count} hosts in separate network namespaces, {way_out}"),
         });
+
         starting
             .into_iter()
             .try_for_each(|starting| followed(starting, progress))
@@ -310,11 +343,13 @@ impl StartArgs {
             .append(true)
             .open(host.log())
             .step("cannot open the host's log")?;
+
         let tracked = cgroup::ensure(&host.cgroup())?;
         let program = std::env::current_exe().step("cannot determine the path of the kontiki binary")?;
         let script = format!("echo $$ >'{}' && exec \"$@\"", tracked.display());
         let mut command = Command::new("sh");
         command.args(["-c", &script, "kontiki"]).arg(program);
+
         command.args([
             "local",
             "host",
@@ -323,12 +358,15 @@ impl StartArgs {
             "--host",
             &host.name,
         ]);
+
         command.args(["--timeout", &self.timeout.to_string()]);
+
         command
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(log)
             .process_group(0);
+
         let mut child = init.spawn(host, &mut command)?;
         Ok(BufReader::new(child.stdout.take().expect("a piped stdout")).lines())
     }
@@ -337,19 +375,24 @@ impl StartArgs {
 /// Shows the progress of a host until its node is Ready.
 fn followed(starting: StartingHost<'_>, progress: &ProgressReporter) -> Result<(), Failure> {
     let host = starting.host;
+
     if starting.init == PidNamespace::Machine && host.has_own_root() {
         let fix = about(
             &format!("restart --containers {}", host.name),
             &host.cluster().name,
         );
+
         let text = format!(
             "{} is of an older version and sees the processes of this machine",
             host.name
         );
+
         progress.step(&host.name).done(&format!("{text}, until: {fix}"));
     }
+
     starting.follow(progress).map_err(|failure| {
         let name = &host.cluster().name;
+
         failure.or_fix(format!(
             "see the log: {}\ndelete the cluster: {}",
             about(&format!("logs {}", host.name), name),
@@ -365,8 +408,10 @@ impl StartingHost<'_> {
         let host = self.host;
         let is_first = host.name == host.cluster().server().name;
         let mut step = progress.step(&host.name);
+
         for line in self.lines.by_ref() {
             let line = line.step("cannot read the progress of the host's process")?;
+
             match serde_json::from_str(&line) {
                 Ok(HostProgress::Failed(failure)) => {
                     step.failed();
@@ -384,12 +429,15 @@ impl StartingHost<'_> {
                 Ok(HostProgress::Done { .. }) | Err(_) => {}
             }
         }
+
         step.failed();
+
         let awaited = if host.has_node() {
             "its node was Ready"
         } else {
             "it had a vote"
         };
+
         Err(Failure::new(
             FailureCode::Other,
             format!("{} exited before {awaited}", host.name),
@@ -418,6 +466,7 @@ fn check_permanent(
     } else {
         return Ok(());
     };
+
     Err(Failure::new(
         FailureCode::Conflict,
         format!("cluster {} has {what}", cluster.name),
@@ -448,6 +497,7 @@ fn adjust(
     progress: &ProgressReporter,
 ) -> Result<(), Failure> {
     let fixed = settings.fixed_changes(wanted).join(" ");
+
     if !fixed.is_empty() {
         return Err(Failure::new(
             FailureCode::Conflict,
@@ -456,11 +506,14 @@ fn adjust(
         .why(format!("{fixed} cannot change while it runs"))
         .fix(restart(&cluster.name, &fixed)));
     }
+
     if wanted == settings {
         progress
             .step(&host.name)
             .done(&format!("{} is already running (pid {pid})", host.name));
+
         return Ok(());
     }
+
     publish_ports(cluster, wanted, progress)
 }

@@ -42,6 +42,7 @@ pub const SNAPSHOT: &str = "snapshot.db";
 pub(crate) const FRONT_PROXY: &str = "front-proxy-ca";
 /// The distance from the last revision of this server to the first of etcd. Another server may have been ahead.
 const REVISION_GAP: u64 = 1_000_000_000;
+
 /// The settings of a running cluster that kube-apiserver has as flags.
 const FLAGS: [(&str, &str); 7] = [
     ("api-audiences", "api-audiences"),
@@ -62,18 +63,21 @@ fn flags_of_preview<'a>(setting: impl Fn(&str) -> Option<&'a str>) -> Vec<String
     let mut gates = listed.unwrap_or_default();
     let mut flags = Vec::new();
     gates.is_preview = setting("preview") == Some(kinds::gates::PREVIEW);
+
     for gate in gates.enabled() {
         flags.extend(
             gates
                 .is_preview
                 .then(|| format!("--feature-gates={}=true", gate.name)),
         );
+
         flags.extend(
             gate.resources
                 .iter()
                 .map(|(group, version, plural)| format!("--runtime-config={group}/{version}/{plural}=true")),
         );
     }
+
     flags
 }
 
@@ -101,9 +105,11 @@ pub(crate) fn is_of_servers(key: &Key, tree: &Value) -> bool {
     let groups = STANDARD
         .decode(tree["data"]["auth-extra-groups"].as_str().unwrap_or_default())
         .unwrap_or_default();
+
     let is_token = apiserver::signing::TOKEN_GROUPS
         .iter()
         .any(|group| group.as_bytes() == groups);
+
     restoration::is_of_servers(key) || (&*key.resource == "secrets" && is_token)
 }
 
@@ -120,8 +126,10 @@ pub async fn to_etcd(
                 .fix("name a new directory"),
         );
     }
+
     let member = StoppedMember::open(server).map_err(|error| {
         let failure = data_dir::explained(server, "cannot read the data of the server", &error);
+
         match error.kind() {
             io::ErrorKind::ResourceBusy => {
                 failure.fix("stop all servers first, so that no write is left behind")
@@ -134,9 +142,11 @@ pub async fn to_etcd(
             _ => failure,
         }
     })?;
+
     let converter = StorageConverter::new(Arc::new(KeyFile::read(server)?.keyring));
     let unfinished = to.with_added_extension("unfinished");
     let what = format!("cannot write {}", to.display());
+
     DirBuilder::new()
         .mode(0o700)
         .create(&unfinished)
@@ -144,53 +154,67 @@ pub async fn to_etcd(
         .map_err(|failure| {
             failure.fix("create its parent directory, or remove what an interrupted export has left")
         })?;
+
     let fill = async {
         let mut report = ExportReport {
             revision: member.revision().0,
             ..ExportReport::default()
         };
+
         write_snapshot(
             member.view(),
             &converter,
             (encryption, &unfinished.join(SNAPSHOT)),
             &mut report,
         )?;
+
         write_keys(
             server,
             front_proxy(member.view(), &converter)?,
             &unfinished.join("pki"),
             &mut report,
         )?;
+
         note_settings(server, member.view(), &mut report)?;
         let stored = member.view().list("persistentvolumes", None, None);
+
         // The snapshot has been written, so each can be read.
         report.warnings.extend(volumes::warnings(
             stored.filter_map(|entry| converter.tree(&entry.object).ok()),
         ));
+
         let written = read_back(&unfinished.join(SNAPSHOT), report.objects).step(&what)?;
+
         if let Some(etcd) = running {
             etcd.fill(&written).await?;
             report.endpoint = Some(etcd.url);
+
             let text = "The objects have new resourceVersions in etcd. Restart the kubelets and all other clients that watch, \
                         or they miss changes.";
+
             report.warnings.push(text.to_owned());
         }
+
         rename_durably(&unfinished, to).step(&what)?;
         Ok(report)
     };
+
     // The failure says more than one of the removal would.
     let mut report = fill
         .await
         .inspect_err(|_: &Failure| drop(std::fs::remove_dir_all(&unfinished)))?;
+
     if member.members().len() > 1 {
         let text = "The cluster has several servers. This one has every write only if it was stopped last.";
         report.warnings.push(text.to_owned());
     }
+
     Ok(report)
 }
 
 fn read_back(path: &Path, objects: usize) -> io::Result<snapshot::EtcdSnapshot> {
     let written = snapshot::EtcdSnapshot::open(path)?;
+
     match written.keys().count() {
         keys if keys == objects => Ok(written),
         keys => Err(io::Error::other(format!(
@@ -215,6 +239,7 @@ fn write_snapshot(
     report: &mut ExportReport,
 ) -> Result<(), Failure> {
     let what = format!("cannot write {}", path.display());
+
     let file = File::options()
         .create_new(true)
         .read(true)
@@ -222,10 +247,12 @@ fn write_snapshot(
         .mode(0o600)
         .open(path)
         .step(&what)?;
+
     let mut writer = snapshot::EtcdSnapshotWriter::new(file);
     let mut exposed = BTreeSet::<&str>::new();
     let mut entries: Vec<&Arc<Entry>> = view.entries().collect();
     entries.sort_by_key(|entry| entry.revision);
+
     for Entry {
         object,
         revision,
@@ -235,33 +262,42 @@ fn write_snapshot(
     {
         let resource = &*object.key.resource;
         let key = converter.etcd_key(&object.key);
+
         let unreadable = |error| {
             Failure::new(FailureCode::Damaged, format!("cannot export {}", object.key)).why(error).fix(
                 "start the server, delete the object or put its encryption key back, and repeat the command",
             )
         };
+
         let is_suspect =
             &*object.key.namespace == "kube-system" || resource == "apiservices.apiregistration.k8s.io";
+
         if is_suspect && is_left_out(&object.key, &converter.tree(object).map_err(unreadable)?) {
             continue;
         }
+
         exposed.extend((object.sealing.is_some() && !encryption.covers(resource)).then_some(resource));
         let value = encryption.seal(resource, &key, converter.etcd_value(object).map_err(unreadable)?)?;
+
         let record = EtcdRecord {
             key,
             revision: revision.0,
             created: created.0,
             value,
         };
+
         writer.put(record, resource == "events").step(&what)?;
         report.objects += 1;
     }
+
     if !exposed.is_empty() {
         let names = exposed.into_iter().collect::<Vec<_>>().join(", ");
+
         report.warnings.push(format!(
             "The snapshot has these resources without encryption: {names}. See --encryption-config."
         ));
     }
+
     writer.finish(view.revision().0 + REVISION_GAP).step(&what)
 }
 
@@ -281,9 +317,11 @@ fn front_proxy(view: &View, converter: &StorageConverter) -> Result<Option<[Stri
     let Some(entry) = view.find("secrets", "kube-system", FRONT_PROXY) else {
         return Ok(None);
     };
+
     let secret = converter
         .tree(&entry.object)
         .step("cannot read the front-proxy CA")?;
+
     let text = |name: &str| String::from_utf8(STANDARD.decode(secret["data"][name].as_str()?).ok()?).ok();
     Ok(text("tls.crt").zip(text("tls.key")).map(Into::into))
 }
@@ -296,10 +334,12 @@ fn write_keys(
     report: &mut ExportReport,
 ) -> Result<(), Failure> {
     let pki = server.join("pki");
+
     let (cluster, tokens) = match SigningLineages::read(&pki).step("cannot read the CAs")? {
         Some(SigningLineages { cluster, tokens, .. }) => (cluster, tokens),
         None => {
             let read = |name: &str| access::text_file::read(&pki.join(name)).step("cannot read the keys");
+
             let single = |certificate, key| {
                 KeyLineage::new(KeyGeneration {
                     id: String::new(),
@@ -308,16 +348,19 @@ fn write_keys(
                     link: String::new(),
                 })
             };
+
             (
                 single(read("ca.crt")?, read("ca.key")?),
                 single(String::new(), read("service-account.key")?),
             )
         }
     };
+
     let public: Option<String> = tokens
         .trusted()
         .map(|generation| public_key(&generation.key))
         .collect();
+
     let mut files = vec![
         ("ca.crt", cluster.signing.certificate.clone()),
         ("ca.key", cluster.signing.key.clone()),
@@ -329,16 +372,19 @@ fn write_keys(
                 .step("cannot read the key that signs tokens")?,
         ),
     ];
+
     files.extend(
         ["front-proxy-ca.crt", "front-proxy-ca.key"]
             .into_iter()
             .zip(front_proxy.into_iter().flatten()),
     );
+
     if cluster.trusted().count() > 1 {
         files.push(("trusted.crt", cluster.bundle()));
         let text = "Two CAs are trusted. Use pki/trusted.crt for --client-ca-file and --root-ca-file.";
         report.warnings.push(text.to_owned());
     }
+
     files
         .into_iter()
         .try_for_each(|(name, text)| write_private(&to.join(name), &text))
@@ -348,19 +394,23 @@ fn public_key(private: &str) -> Option<String> {
     let private = access::tokens::TokenSigningKey::from_pem(private.as_bytes())?
         .to_pem()
         .ok()?;
+
     let pair = RsaKeyPair::from_pkcs8(
         PrivatePkcs8KeyDer::from_pem_slice(private.as_bytes())
             .ok()?
             .secret_pkcs8_der(),
     )
     .ok()?;
+
     let public: PublicKeyX509Der<'_> = pair.public_key().as_der().ok()?;
+
     // A line has 64 characters.
     let lines: String = public
         .as_ref()
         .chunks(48)
         .map(|chunk| STANDARD.encode(chunk) + "\n")
         .collect();
+
     Some(format!(
         "-----BEGIN PUBLIC KEY-----\n{lines}-----END PUBLIC KEY-----\n"
     ))
@@ -369,40 +419,51 @@ fn public_key(private: &str) -> Option<String> {
 fn note_settings(server: &Path, view: &View, report: &mut ExportReport) -> Result<(), Failure> {
     let cluster = ClusterSettings::read(server)?.unwrap_or_default();
     let stored = view.find("configmaps", "kube-system", apiserver::SETTINGS_NAME);
+
     let stored = stored
         .and_then(|entry| json_tree::parse(&entry.object.bytes.read()).ok())
         .unwrap_or_default();
+
     let settings: BTreeMap<&str, &str> = entries_at(&stored, "data")
         .into_iter()
         .filter(|(_, value)| !value.is_empty())
         .collect();
+
     let issuers = settings
         .get("service-account-issuer")
         .copied()
         .unwrap_or(access::tokens::DEFAULT_ISSUER);
+
     let flags = &mut report.api_server_flags;
     flags.push(format!("--service-cluster-ip-range={}", cluster.service_cidr));
+
     flags.extend(
         issuers
             .split(',')
             .map(|issuer| format!("--service-account-issuer={}", issuer.trim())),
     );
+
     flags.extend(flags_of_preview(|name| settings.get(name).copied()));
+
     flags.extend(
         FLAGS
             .iter()
             .filter_map(|(name, flag)| Some(format!("--{flag}={}", settings.get(name)?))),
     );
+
     report.controller_manager_flags = vec![
         "--allocate-node-cidrs".to_owned(),
         format!("--cluster-cidr={}", cluster.cluster_cidr),
         format!("--service-cluster-ip-range={}", cluster.service_cidr),
     ];
+
     let gates = report
         .api_server_flags
         .iter()
         .filter(|flag| flag.starts_with("--feature-gates"));
+
     report.controller_manager_flags.extend(gates.cloned());
+
     for name in ["pod-security", "required-quotas"]
         .into_iter()
         .filter(|name| settings.contains_key(name))
@@ -411,5 +472,6 @@ fn note_settings(server: &Path, view: &View, report: &mut ExportReport) -> Resul
             "The setting {name} has no effect on upstream. Put it into --admission-control-config-file."
         ));
     }
+
     Ok(())
 }

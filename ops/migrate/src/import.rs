@@ -110,14 +110,18 @@ impl ImportedCluster {
     pub fn read(request: ImportRequest, progress: &ProgressReporter) -> Result<Self, Failure> {
         let keyring = Arc::new(Keyring::generate(&mut OsRandom));
         let mut objects = ObjectCollector::new(keyring.clone(), &request.encryption, request.pki.is_some());
+
         if let Some((name, options)) = request.k3s {
             objects.survey.note_server(name, options);
         }
+
         let step = progress.step("reading the source");
+
         let read = match &request.source {
             ImportSource::File(path) => files::read(path, &request.encryption, &mut objects),
             ImportSource::Api(remote) => run(api::read(remote, &mut objects)),
         };
+
         let revision = match read.and_then(|revision| objects.adapt().map(|()| revision)) {
             Ok(revision) => revision,
             Err(failure) => {
@@ -125,17 +129,21 @@ impl ImportedCluster {
                 return Err(failure);
             }
         };
+
         step.done(&format!(
             "read {} objects",
             objects.counts.values().sum::<usize>()
         ));
+
         let ObjectCollector { survey, findings, .. } = &mut objects;
         let release = survey.release()?;
         let cluster = settings::fixed(survey, &request.cluster)?;
+
         request
             .pki
             .as_ref()
             .map_or(Ok(()), |pki| pki.check(&survey.authorities))?;
+
         let settings = settings::running(survey, &cluster, request.settings, findings)?;
         inspection::of_cluster(survey, request.pki.as_ref(), findings);
         inspection::of_encryption(survey, &cluster, &request.encryption, findings);
@@ -144,6 +152,7 @@ impl ImportedCluster {
         let resources = objects.counts.clone();
         let front_proxy = request.pki.as_ref().and_then(SourcePki::front_proxy_secret);
         let (state, settings, findings) = objects.finish(revision, settings, front_proxy)?;
+
         let report = ImportReport {
             release,
             is_k3s,
@@ -154,6 +163,7 @@ impl ImportedCluster {
             server_flags,
             findings,
         };
+
         Ok(Self {
             report,
             state,
@@ -168,6 +178,7 @@ impl ImportedCluster {
         let failed = |error: io::Error| data_dir::explained(parent, "cannot write the imported data", &error);
         std::fs::create_dir_all(parent).map_err(failed)?;
         let lock = File::open(parent).map_err(failed)?;
+
         if let Err(std::fs::TryLockError::WouldBlock) = lock.try_lock() {
             return Err(Failure::new(
                 FailureCode::Conflict,
@@ -175,38 +186,47 @@ impl ImportedCluster {
             )
             .fix("wait until it has finished"));
         }
+
         check_vacant(parent)?;
         let unfinished = parent.join("server.importing");
+
         // What an interrupted attempt has left.
         unfinished
             .exists()
             .then(|| std::fs::remove_dir_all(&unfinished))
             .transpose()
             .map_err(failed)?;
+
         DirBuilder::new()
             .mode(0o700)
             .create(&unfinished)
             .map_err(failed)?;
+
         let revision = self.fill(&unfinished, &failed).inspect_err(|_| {
             // The next attempt removes it otherwise.
             let _ = std::fs::remove_dir_all(&unfinished);
         })?;
+
         std::fs::rename(&unfinished, parent.join("server"))
             .and_then(|()| lock.sync_all())
             .map_err(failed)?;
+
         command::disk_identity::consent(parent).map(|()| revision)
     }
 
     fn fill(self, dir: &Path, failed: &dyn Fn(io::Error) -> Failure) -> Result<u64, Failure> {
         self.pki.map_or_else(SourcePki::generate, Ok)?.install(dir)?;
+
         write_private(
             &dir.join(kontiki_cluster::keys::file::NAME),
             &self.keyring.to_text(),
         )?;
+
         write_private(&dir.join(cluster::FILE), &self.report.cluster.text())?;
         let hash = self.state.view().hash();
         let revision = self.state.create_cluster(dir, FOUNDER).map_err(failed)?;
         drop(self.state);
+
         if StoppedMember::open(dir).map_err(failed)?.view().hash() != hash {
             return Err(Failure::new(
                 FailureCode::Damaged,
@@ -214,10 +234,12 @@ impl ImportedCluster {
             )
             .fix("see the messages of the kernel with `dmesg`, and repeat the command"));
         }
+
         [&*dir.join("pki"), dir]
             .into_iter()
             .try_for_each(|dir| File::open(dir)?.sync_all())
             .map_err(failed)?;
+
         Ok(revision.0)
     }
 }
@@ -225,9 +247,11 @@ impl ImportedCluster {
 /// Refuses a data directory that has a server.
 pub fn check_vacant(parent: &Path) -> Result<(), Failure> {
     let dir = parent.join("server");
+
     if dir.symlink_metadata().is_err() {
         return Ok(());
     }
+
     Err(
         Failure::new(FailureCode::Conflict, format!("{} exists", dir.display()))
             .why("an import never replaces the data of a server")

@@ -78,6 +78,7 @@ impl VolumeOpsContext {
         let original_password = Arc::default();
         let recorder = Arc::default();
         let server_dir = server_dir.into();
+
         Self {
             store,
             api,
@@ -120,6 +121,7 @@ impl VolumeOpsContext {
             .why(error)
             .fix("see `kontiki status`")
         })?;
+
         Ok(DecryptingView::new(view, Some(self.keyring.clone())))
     }
 
@@ -127,6 +129,7 @@ impl VolumeOpsContext {
     pub(crate) async fn check_destination(&self, destination: &Path) -> Result<(), Failure> {
         let known = KnownDirectory::new(Some(&self.server_dir));
         let destination = destination.to_owned();
+
         tokio::task::spawn_blocking(move || known.check(&destination))
             .await
             .step("cannot check the destination")?
@@ -144,7 +147,9 @@ impl VolumeOpsContext {
             .own_member()
             .map(|member| member.id.to_string())
             .unwrap_or_default();
+
         let listed = self.servers().into_iter().find(|server| server.id == id);
+
         listed.unwrap_or_else(|| MemberServer {
             name: id.clone(),
             id,
@@ -158,6 +163,7 @@ impl VolumeOpsContext {
         let own = self.store.own_member().map(|member| member.id);
         let members = self.store.servers().into_iter();
         let members = members.map(|member| (member.id, Some(member.id) == own || (self.is_live)(member.id)));
+
         named(
             members,
             &self
@@ -172,6 +178,7 @@ impl VolumeOpsContext {
         if volume.claim.is_empty() {
             return;
         }
+
         let claim = ObjectReference {
             api_version: "v1".to_owned(),
             kind: "PersistentVolumeClaim".to_owned(),
@@ -180,6 +187,7 @@ impl VolumeOpsContext {
             uid: volume.claim_uid.to_string(),
             resource_version: String::new(),
         };
+
         let start = || {
             EventRecorder::start(
                 self.client.clone(),
@@ -188,6 +196,7 @@ impl VolumeOpsContext {
                 self.stop.clone(),
             )
         };
+
         self.recorder
             .get_or_init(start)
             .event(claim, severity, reason, message);
@@ -198,16 +207,20 @@ impl VolumeOpsContext {
 fn named(members: impl Iterator<Item = (MemberId, bool)>, published: &Value) -> Vec<MemberServer> {
     let server = |(id, is_live): (MemberId, bool)| {
         let id = id.to_string();
+
         let entry: Value = published["data"][id.as_str()]
             .as_str()
             .and_then(|text| serde_json::from_str(text).ok())
             .unwrap_or_default();
+
         let node = entry["node"].as_str().map(str::to_owned);
+
         let name = node
             .as_deref()
             .or(entry["host"].as_str())
             .unwrap_or(&id)
             .to_owned();
+
         MemberServer {
             id,
             name,
@@ -215,16 +228,20 @@ fn named(members: impl Iterator<Item = (MemberId, bool)>, published: &Value) -> 
             is_live,
         }
     };
+
     let servers: Vec<MemberServer> = members.map(server).collect();
+
     let distinct = |server: &MemberServer| {
         let is_shared = servers
             .iter()
             .any(|other| other.name == server.name && other.id != server.id);
+
         MemberServer {
             name: if is_shared { &server.id } else { &server.name }.clone(),
             ..server.clone()
         }
     };
+
     servers.iter().map(distinct).collect()
 }
 
@@ -240,10 +257,12 @@ mod tests {
         let node = r#"{"node": "a"}"#;
         let published = json!({"data": {"1": node, "2": host, "3": host, "4": r#"{"host": "i"}"#}});
         let servers = named((1..=5).map(|id| (MemberId(id), true)), &published);
+
         assert_eq!(
             servers.iter().map(|server| &*server.name).collect::<Vec<_>>(),
             ["a", "2", "3", "i", "5"]
         );
+
         assert_eq!(
             servers
                 .iter()

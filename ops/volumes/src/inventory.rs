@@ -109,6 +109,7 @@ impl BuiltInVolume {
     pub fn of(state: &DecryptingView, entry: &Entry) -> Option<Self> {
         let object = state.decode(entry)?;
         let text = |path| str_at(&object, path).to_owned();
+
         Some(Self {
             name: VolumeName::new(&*entry.object.key.name),
             uid: entry.object.uid.to_string(),
@@ -131,6 +132,7 @@ impl BuiltInVolume {
     /// The claim that it is bound to. A claim that was created again with the same name does not count.
     pub fn bound_claim(&self, state: &DecryptingView) -> Option<Value> {
         let entry = state.find(CLAIMS, &self.namespace, &self.claim)?;
+
         state
             .decode(entry)
             .filter(|_| *entry.object.uid == *self.claim_uid)
@@ -173,9 +175,11 @@ impl VolumeNode {
             let label = entry.object.labels.iter().find(|(key, _)| &**key == HOSTNAME);
             &**label.map_or(&entry.object.key.name, |(_, value)| value) == hostname
         };
+
         let named = state.find("nodes", "", hostname).filter(is_it);
         let node = state.decode(named.or_else(|| state.list("nodes", None, None).find(is_it))?)?;
         let is_ready = |one: &Value| str_at(one, "type") == "Ready" && str_at(one, "status") == "True";
+
         Some(Self {
             name: str_at(&node, "metadata.name").to_owned(),
             is_ready: list_at(&node, "status.conditions").iter().any(is_ready),
@@ -196,6 +200,7 @@ pub fn claims_of(pod: &Value) -> Vec<String> {
             .as_str()
             .map(str::to_owned),
     };
+
     list_at(pod, "spec.volumes").iter().filter_map(claim).collect()
 }
 
@@ -207,16 +212,20 @@ pub fn group(
     includes: &dyn Fn(&BuiltInVolume) -> bool,
 ) -> Vec<BuiltInVolume> {
     let node = VolumeNode::of_host(state, &volume.hostname).map(|node| node.name);
+
     let pods = node
         .iter()
         .flat_map(|node| state.by_attribute("pods", "spec.nodeName", node));
+
     let pods: Vec<Vec<String>> = pods
         .filter(|entry| *entry.object.key.namespace == *volume.namespace)
         .filter_map(|entry| state.decode(entry))
         .filter(|pod| !matches!(str_at(pod, "status.phase"), "Succeeded" | "Failed"))
         .map(|pod| claims_of(&pod))
         .collect();
+
     let mut found = BTreeMap::from([(volume.name.clone(), volume.clone())]);
+
     // A later claim may have the name of the one that the volume had.
     if volume.bound_claim(state).is_some() {
         visit_linked(&pods, &volume.claim, &mut |claim| {
@@ -224,11 +233,13 @@ pub fn group(
                 .object(CLAIMS, &volume.namespace, claim)
                 .and_then(|claim| BuiltInVolume::of_claim(state, &claim))
                 .filter(|other| other.hostname == volume.hostname && includes(other));
+
             other
                 .map(|other| found.insert(other.name.clone(), other))
                 .is_some()
         });
     }
+
     found.into_values().collect()
 }
 
@@ -236,15 +247,19 @@ pub fn group(
 pub fn groups(state: &DecryptingView, volumes: Vec<BuiltInVolume>) -> Vec<Vec<BuiltInVolume>> {
     let mut left: BTreeSet<VolumeName> = volumes.iter().map(|volume| volume.name.clone()).collect();
     let mut groups = Vec::new();
+
     for volume in volumes {
         if left.contains(&volume.name) {
             let members = group(state, &volume, &|other| left.contains(&other.name));
+
             for member in &members {
                 left.remove(&member.name);
             }
+
             groups.push(members);
         }
     }
+
     groups
 }
 
@@ -252,6 +267,7 @@ pub fn groups(state: &DecryptingView, volumes: Vec<BuiltInVolume>) -> Vec<Vec<Bu
 fn visit_linked(pods: &[Vec<String>], first: &str, accepts: &mut dyn FnMut(&str) -> bool) {
     let mut seen = BTreeSet::from([first]);
     let mut open = vec![first];
+
     while let Some(claim) = open.pop() {
         for other in pods
             .iter()
@@ -277,10 +293,13 @@ mod tests {
             .split(' ')
             .map(|pod| pod.chars().map(String::from).collect())
             .collect();
+
         let mut found = BTreeSet::from([first.to_owned()]);
+
         visit_linked(&pods, first, &mut |claim| {
             claim != "x" && found.insert(claim.to_owned())
         });
+
         found.into_iter().collect()
     }
 
@@ -308,6 +327,7 @@ mod tests {
             {"name": "b", "ephemeral": {}},
             {"name": "c", "emptyDir": {}},
         ]);
+
         assert_eq!(
             claims_of(&json!({"metadata": {"name": "p"}, "spec": {"volumes": volumes}})),
             ["data", "p-b"]

@@ -19,14 +19,17 @@ impl VolumeLocks {
     /// Takes all volumes at once, so that two tasks never wait for each other.
     pub(crate) async fn take(&self, volumes: Vec<VolumeName>) -> VolumeLockGuard {
         let mut changes = self.0.subscribe();
+
         let take = |taken: &mut BTreeSet<VolumeName>| {
             let is_free = !volumes.iter().any(|volume| taken.contains(volume));
             taken.extend(volumes.iter().filter(|_| is_free).cloned());
             is_free
         };
+
         while !self.0.send_if_modified(take) {
             changes.changed().await.expect("the sender is borrowed");
         }
+
         VolumeLockGuard {
             locks: self.clone(),
             volumes,

@@ -68,6 +68,7 @@ pub async fn execute(
     order: VolumeCommand,
 ) -> Result<VolumeCommandOutcome, NodeCommandError> {
     let (_, mut receiver) = open(context, node, order).await?;
+
     loop {
         if let VolumeFrame::Control(ControlMessage::Done(outcome)) = receiver.next().await? {
             return Ok(outcome);
@@ -92,9 +93,11 @@ pub(crate) async fn open_stream(
 ) -> Result<NodeStream, NodeCommandError> {
     let mut stream = connect(context, node).await?;
     let order = VolumeFrame::Control(ControlMessage::Order(order));
+
     let written = timeout(SILENCE_MAX, order.write(&mut stream))
         .await
         .unwrap_or_else(|late| Err(late.into()));
+
     written.map(|()| stream).map_err(|error| unreachable(node, error))
 }
 
@@ -103,6 +106,7 @@ async fn connect(context: &VolumeOpsContext, node: &str) -> Result<NodeStream, N
         .api
         .node_stream(node, volume_commands::PATH, volume_commands::PROTOCOL)
         .await;
+
     stream.map_err(|error| unreachable(node, error))
 }
 
@@ -113,20 +117,25 @@ pub(crate) fn begin(
 ) -> (NodeSender, NodeReceiver) {
     let (sender, outgoing) = mpsc::channel(WAITING_MAX);
     let (incoming, frames) = mpsc::channel(WAITING_MAX);
+
     let relay = tokio::spawn(async move {
         let (from, to) = tokio::io::split(stream);
+
         // After a failed write, the reason of the node may still arrive.
         let writing = async {
             let Err(error) = write_all(to, order, outgoing).await;
             tracing::debug!(%error, "cannot write to the stream of an order");
             std::future::pending().await
         };
+
         tokio::select! {
             () = read_all(from, incoming) => {}
             () = writing => {}
         }
     });
+
     let node = node.to_owned();
+
     (
         NodeSender {
             node: node.clone(),
@@ -146,8 +155,10 @@ async fn write_all(
     mut frames: mpsc::Receiver<VolumeFrame>,
 ) -> io::Result<Infallible> {
     let mut frame = VolumeFrame::Control(ControlMessage::Order(order));
+
     loop {
         frame.write(&mut to).await?;
+
         frame = tokio::select! {
             Some(frame) = frames.recv() => frame,
             () = tokio::time::sleep(ALIVE_EVERY) => VolumeFrame::Control(ControlMessage::Alive),
@@ -157,12 +168,14 @@ async fn write_all(
 
 async fn read_all(mut from: impl AsyncRead + Unpin, frames: mpsc::Sender<io::Result<VolumeFrame>>) {
     let silent = || io::Error::other(format!("it has sent nothing for {SILENCE_MAX:?}"));
+
     while let Some(read) = timeout(SILENCE_MAX, VolumeFrame::read(&mut from))
         .await
         .unwrap_or_else(|_| Err(silent()))
         .transpose()
     {
         let is_last = read.is_err();
+
         if frames.send(read).await.is_err() || is_last {
             return;
         }
@@ -233,6 +246,7 @@ mod tests {
     async fn the_server_is_heard_while_it_waits_and_gives_up_a_silent_node() {
         let (own, mut node) = tokio::io::duplex(1 << 16);
         let (_, mut receiver) = begin(own, "n", order());
+
         for expected in [
             ControlMessage::Order(order()),
             ControlMessage::Alive,
@@ -243,6 +257,7 @@ mod tests {
                 Some(VolumeFrame::Control(expected))
             );
         }
+
         assert_eq!(
             receiver.next().await,
             Err(unreachable("n", "it has sent nothing for 60s"))
@@ -252,12 +267,15 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_reason_of_a_node_arrives_although_writes_fail() {
         let (own, mut node) = tokio::io::duplex(1 << 16);
+
         VolumeFrame::Control(ControlMessage::Failed("full".to_owned()))
             .write(&mut node)
             .await
             .unwrap();
+
         drop(node);
         let (_, mut receiver) = begin(own, "n", order());
+
         assert_eq!(
             receiver.next().await,
             Err(NodeCommandError::Failed {
@@ -274,6 +292,7 @@ mod tests {
         assert!(VolumeFrame::read(&mut node).await.unwrap().is_some());
         drop(receiver);
         assert_eq!(VolumeFrame::read(&mut node).await.unwrap(), None);
+
         assert!(
             sender
                 .send(VolumeFrame::Control(ControlMessage::Held))

@@ -57,8 +57,10 @@ pub fn run(
     Box::pin(async move {
         let live = Arc::new(LiveOperationEnv::new(context, filters));
         let changed = Notify::new();
+
         let working = async {
             let restore = restored::begin(&live, &server_dir).await;
+
             tokio::join!(
                 restored::finish(&live, &server_dir, restore),
                 live.report_changes(&changed),
@@ -66,6 +68,7 @@ pub fn run(
                 triggers::run(&live, &stop),
             )
         };
+
         stop.run_until_cancelled(working).await;
     })
 }

@@ -18,14 +18,17 @@ const FIELD_DEPTH: usize = 20;
 /// Returns the descriptions of each definition in the files below a folder.
 pub fn read(folder: &Path) -> Result<BTreeMap<String, Descriptions>, Box<dyn Error>> {
     let mut schemas = BTreeMap::new();
+
     for entry in fs::read_dir(folder).map_err(|error| format!("cannot read {}: {error}", folder.display()))? {
         let path = entry?.path();
+
         if path.is_dir() {
             schemas.extend(read(&path)?);
         } else if let Some((_, schema)) = fs::read_to_string(&path)?.split_once("fn schema_name()") {
             schemas.extend([parse(schema).map_err(|error| format!("{}: {error}", path.display()))?]);
         }
     }
+
     Ok(schemas)
 }
 
@@ -34,8 +37,10 @@ fn parse(schema: &str) -> Result<(String, Descriptions), Box<dyn Error>> {
     let name = first_string(schema)?;
     let mut descriptions = Descriptions::new();
     let mut field = String::new();
+
     for line in schema.lines() {
         let depth = line.len() - line.trim_start().len();
+
         match (depth, line.split_once("\"description\"")) {
             (FIELD_NAME_DEPTH, _) if line.trim_start().starts_with('"') => field = first_string(line)?,
             (DEFINITION_DEPTH, Some((_, rest))) => {
@@ -45,12 +50,14 @@ fn parse(schema: &str) -> Result<(String, Descriptions), Box<dyn Error>> {
             _ => {}
         }
     }
+
     Ok((name, descriptions))
 }
 
 /// The value of the first string literal in a text. The literals use only escapes that JSON has too.
 fn first_string(text: &str) -> Result<String, Box<dyn Error>> {
     let literal = &text[text.find('"').ok_or("a string is missing")?..];
+
     Ok(serde_json::Deserializer::from_str(literal)
         .into_iter()
         .next()

@@ -9,6 +9,7 @@ pub const MAJOR: &str = env!("KUBERNETES_MAJOR");
 pub const MINOR: &str = env!("KUBERNETES_MINOR");
 /// The minor version of the release before. `/version` reports it as the oldest compatible one.
 pub const PREVIOUS_MINOR: &str = env!("KUBERNETES_PREVIOUS_MINOR");
+
 /// The version in `/version` and in the status of a node: `v`, upstream's release, `+kontiki.` and Kontiki's release.
 pub const GIT_VERSION: &str = concat!(
     "v",
@@ -16,6 +17,7 @@ pub const GIT_VERSION: &str = concat!(
     "+kontiki.",
     env!("CARGO_PKG_VERSION")
 );
+
 /// The user agent of HTTP and gRPC probes.
 pub const PROBE_USER_AGENT: &str = concat!(
     "kube-probe/",
@@ -23,6 +25,7 @@ pub const PROBE_USER_AGENT: &str = concat!(
     ".",
     env!("KUBERNETES_MINOR")
 );
+
 /// The user agent of HTTP lifecycle hooks.
 pub const HOOK_USER_AGENT: &str = concat!(
     "kube-lifecycle/",
@@ -40,14 +43,17 @@ mod tests {
         let release = include_str!("../VERSION").trim();
         let (major_minor, _) = release.rsplit_once('.').expect("three numbers");
         assert_eq!(format!("{MAJOR}.{MINOR}"), major_minor);
+
         assert_eq!(
             PREVIOUS_MINOR.parse::<u32>().map(|minor| minor + 1),
             MINOR.parse()
         );
+
         assert_eq!(
             GIT_VERSION,
             format!("v{release}+kontiki.{}", env!("CARGO_PKG_VERSION"))
         );
+
         assert_eq!(PROBE_USER_AGENT, format!("kube-probe/{major_minor}"));
         assert_eq!(HOOK_USER_AGENT, format!("kube-lifecycle/{major_minor}"));
     }

@@ -50,20 +50,27 @@ impl Bases {
         if object.sealing.is_some() || !(TEXT_BYTES_MIN..=TEXT_BYTES_MAX).contains(&text.len()) {
             return object.bytes.to_bytes().into();
         }
+
         let earlier = previous.and_then(|previous| previous.bytes.base());
+
         if let Some(bytes) = earlier.and_then(|base| edited(base, text)) {
             return bytes;
         }
+
         self.slots.resize_with(SLOTS, BaseSlot::default);
         let of_resource = mix(size_class(text.len()), &object.key.resource);
+
         let of_owner = object
             .owners
             .first()
             .map_or(of_resource, |owner| mix(of_resource, owner));
+
         let is_known = self.slot(of_owner).is_some();
+
         let recent = self
             .slot(if is_known { of_owner } else { of_resource })
             .and_then(Weak::upgrade);
+
         if let Some(base) = recent.filter(|base| earlier.is_none_or(|tried| !Arc::ptr_eq(tried, base)))
             && let Some(bytes) = edited(&base, text)
         {
@@ -72,16 +79,21 @@ impl Bases {
                 let fits = bytes.own_len() <= text.len() / 8;
                 self.remember(of_owner, if fits { Arc::downgrade(&base) } else { Weak::new() });
             }
+
             return bytes;
         }
+
         self.count += 1;
+
         let base = Arc::new(EditBase {
             bytes: object.bytes.to_bytes(),
             number: self.count,
         });
+
         [of_resource, of_owner]
             .into_iter()
             .for_each(|group| self.remember(group, Arc::downgrade(&base)));
+
         ObjectBytes(BytesLayout::Base(base))
     }
 
@@ -99,12 +111,15 @@ fn edited(base: &Arc<EditBase>, text: &[u8]) -> Option<ObjectBytes> {
     if base.bytes.len().abs_diff(text.len()) > text.len() / 8 {
         return None;
     }
+
     let script = edits::between(&base.bytes, text, text.len() / 3)?.into();
+
     let bytes = ObjectBytes(BytesLayout::Edited {
         base: base.clone(),
         script,
         len: text.len().try_into().ok()?,
     });
+
     debug_assert!(*bytes.read() == *text, "a script makes its text");
     Some(bytes)
 }

@@ -46,6 +46,7 @@ impl<'a> FieldReader<'a> {
     #[inline]
     fn varint(&self, field: u8, kind: WireType) -> Option<(u64, &'a [u8])> {
         let rest = self.rest.strip_prefix(&[field << 3 | kind as u8])?;
+
         match rest {
             [small @ ..0x80, rest @ ..] => Some((u64::from(*small), rest)),
             _ => long_varint(rest),
@@ -63,9 +64,11 @@ impl<'a> FieldReader<'a> {
     fn repeated<T>(&mut self, field: u8, mut read: impl FnMut(&'a [u8]) -> Option<T>) -> Option<Vec<T>> {
         let mut ahead = Self { rest: self.rest };
         let mut all = Vec::with_capacity(std::iter::from_fn(|| ahead.element(field)).count());
+
         while let Some(element) = self.element(field) {
             all.push(read(element)?);
         }
+
         Some(all)
     }
 }
@@ -82,10 +85,12 @@ impl TransactionDecoder {
     /// Reads a `Command` message, which must be a part of `buffer`. The bytes of objects are slices of that buffer.
     pub fn read(&mut self, buffer: &Bytes, message: &[u8]) -> Option<Command> {
         self.begin();
+
         FieldReader::of(message, |fields| {
             let proposal = ProposalId(u128::from_be_bytes(fields.bytes(1).try_into().ok()?));
             let feature_level = fields.small(2)?;
             let body = CommandBody::Transact(self.transaction(buffer, fields.element(3)?)?);
+
             Some(Command {
                 proposal,
                 feature_level,
@@ -112,11 +117,13 @@ impl TransactionDecoder {
 
     fn precondition(&mut self, message: &[u8]) -> Option<Precondition> {
         let number = message.first()? >> 3;
+
         let usual = FieldReader::of(message, |fields| match (number, fields.element(number)?) {
             (1, key) => self.key(key).map(Precondition::Absent),
             (2, key) => self.key(key).map(Precondition::Exists),
             (3..=5, nested) => FieldReader::of(nested, |fields| {
                 let key = self.key(fields.element(1)?)?;
+
                 Some(match number {
                     3 => Precondition::AtRevision(key, Revision(fields.number(2).unwrap_or(0))),
                     4 => Precondition::Uid(key, self.text(fields.bytes(2))?),
@@ -129,6 +136,7 @@ impl TransactionDecoder {
             }),
             _ => None,
         });
+
         usual.or_else(|| wire::read_precondition(proto::store::Precondition::decode(message).ok()?).ok())
     }
 
@@ -159,6 +167,7 @@ impl TransactionDecoder {
     fn key(&mut self, message: &[u8]) -> Option<Key> {
         FieldReader::of(message, |fields| {
             let mut text = |field| self.text(fields.bytes(field));
+
             Some(Key {
                 resource: text(1)?,
                 namespace: text(2)?,
@@ -177,6 +186,7 @@ impl TransactionDecoder {
         FieldReader::of(message, |fields| {
             let time_us = fields.number(1).unwrap_or(0).cast_signed();
             let mut text = |field| self.text(fields.bytes(field));
+
             Some(Arc::new(WriteOrigin {
                 time_us,
                 user: text(2)?,
@@ -189,11 +199,13 @@ impl TransactionDecoder {
     fn text(&mut self, bytes: &[u8]) -> Option<Arc<str>> {
         let position = self.position;
         self.position += 1;
+
         match self.strings.get_mut(position) {
             Some(known) if known.as_bytes() == bytes => {}
             Some(known) => *known = str::from_utf8(bytes).ok()?.into(),
             None => self.strings.push(str::from_utf8(bytes).ok()?.into()),
         }
+
         Some(self.strings[position].clone())
     }
 }

@@ -41,31 +41,39 @@ pub(crate) fn between(base: &[u8], text: &[u8], bytes_max: usize) -> Option<Vec<
         base.len().max(text.len()) <= TEXT_BYTES_MAX,
         "all positions have 16 bits"
     );
+
     let mut comparison = EditSearch {
         base,
         text,
         searches: 4 + text.len() / 1024,
     };
+
     let mut script = Vec::with_capacity(bytes_max);
     let mut done = 0;
     let mut next = Alignment { from: 0, at: 0 };
+
     loop {
         let ahead = comparison.common(next);
         let behind = common_suffix(&base[..next.from], &text[done..next.at]);
         let literal = &text[done..next.at - behind];
         let room = bytes_max.checked_sub(script.len() + HEAD + literal.len())?;
+
         let head =
             literal.len() as u64 | ((next.from - behind) as u64) << 16 | ((behind + ahead) as u64) << 32;
+
         script.extend_from_slice(&head.to_le_bytes()[..HEAD]);
         script.extend_from_slice(literal);
         done = next.at + ahead;
+
         if done == text.len() {
             return Some(script);
         }
+
         let ends = Alignment {
             from: base.len(),
             at: text.len(),
         };
+
         next = comparison
             .realign(
                 Alignment {
@@ -89,21 +97,26 @@ pub(crate) fn for_each_part<'a>(
         let number = |at: usize| usize::from(u16::from_le_bytes([head[at], head[at + 1]]));
         let (literal, rest) = rest.split_at_checked(number(0))?;
         let copy = base.get(number(2)..number(2) + number(4))?;
+
         if !visit(literal) || !visit(copy) {
             break;
         }
+
         script = rest;
     }
+
     Some(())
 }
 
 /// The length of the text. `None` if the script is not valid for the base.
 pub(crate) fn text_len(base: &[u8], script: &[u8]) -> Option<u16> {
     let mut len = 0;
+
     for_each_part(base, script, |part| {
         len += part.len();
         len <= TEXT_BYTES_MAX
     })?;
+
     len.try_into().ok()
 }
 
@@ -120,22 +133,28 @@ impl EditSearch<'_> {
     /// Finds equal bytes after a difference. A literal of more than `room` bytes is of no use.
     fn realign(&mut self, difference: Alignment, room: usize) -> Option<Alignment> {
         let mut next = self.quotes(difference)?;
+
         loop {
             let first = next;
+
             for _ in 0..QUOTES {
                 let anchor = self.text[next.at..].first_chunk::<ANCHOR>()?;
+
                 if self.base[next.from..].first_chunk()? == anchor {
                     return Some(next);
                 }
+
                 next = self.quotes(Alignment {
                     from: next.from + 1,
                     at: next.at + 1,
                 })?;
             }
+
             self.searches = self
                 .searches
                 .checked_sub(1)
                 .filter(|_| first.at - difference.at <= room)?;
+
             if let Some(found) = self.search(difference, first, room) {
                 return Some(found);
             }
@@ -155,10 +174,13 @@ impl EditSearch<'_> {
             let end = within.len().min(start + room + NEEDLE);
             Some(start + memmem::find(&within[start..end], needle.get(..NEEDLE)?)?)
         };
+
         let insertion =
             find(self.text, difference.at, &self.base[needles.from..]).map(|at| Alignment { at, ..needles });
+
         let deletion = find(self.base, difference.from, &self.text[needles.at..])
             .map(|from| Alignment { from, ..needles });
+
         match (insertion, deletion) {
             (Some(insertion), Some(deletion)) if self.common(deletion) > self.common(insertion) => {
                 Some(deletion)
@@ -172,6 +194,7 @@ impl EditSearch<'_> {
 fn equal_chunks<const N: usize>(one: &[u8], other: &[u8]) -> usize {
     let one = one.as_chunks::<N>().0;
     let other = other.as_chunks::<N>().0;
+
     N * one
         .iter()
         .zip(other)
@@ -186,10 +209,13 @@ fn common_suffix(one: &[u8], other: &[u8]) -> usize {
         .iter()
         .rev()
         .zip(other.as_rchunks::<8>().1.iter().rev());
+
     let len = 8 * chunks.take_while(|(one, other)| one == other).count();
+
     let bytes = one[..one.len() - len]
         .iter()
         .rev()
         .zip(other[..other.len() - len].iter().rev());
+
     len + bytes.take_while(|(one, other)| one == other).count()
 }

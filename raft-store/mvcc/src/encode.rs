@@ -15,6 +15,7 @@ impl FieldWriter<'_> {
         let CommandBody::Transact(transaction) = &command.body else {
             return self.generated(field, &wire::command(command));
         };
+
         self.message(field, |fields| {
             fields.bytes(1, &command.proposal.0.to_be_bytes());
             fields.number(2, command.feature_level.into());
@@ -30,6 +31,7 @@ impl FieldWriter<'_> {
             created,
             ..
         } = entry;
+
         self.message(field, |fields| {
             fields.version(object, Some(&object.bytes), *revision, *created)
         });
@@ -47,15 +49,18 @@ impl FieldWriter<'_> {
         preconditions
             .iter()
             .for_each(|condition| self.precondition(1, condition));
+
         for operation in operations {
             self.message(2, |fields| match operation {
                 WriteOperation::Put(object) => fields.object(1, object, Some(&object.bytes)),
                 WriteOperation::Delete(key) => fields.key(2, key),
             });
         }
+
         fence
             .iter()
             .for_each(|term| prost::encoding::uint64::encode(3, &term.0, self.0));
+
         origin.iter().for_each(|origin| self.origin(4, origin));
     }
 
@@ -63,6 +68,7 @@ impl FieldWriter<'_> {
         let mut nested = |number, write: &dyn Fn(&mut FieldWriter<'_>)| {
             self.short_message(field, |fields| fields.short_message(number, write));
         };
+
         match condition {
             Precondition::Absent(key) => self.short_message(field, |fields| fields.key(1, key)),
             Precondition::Exists(key) => self.short_message(field, |fields| fields.key(2, key)),

@@ -49,6 +49,7 @@ impl Entry {
     /// Creates a stored version and computes its digest for the state hash, which is needed more than once.
     pub fn new(object: StoredObject, revision: Revision, created: Revision) -> Self {
         let xxh3 = hash::xxh3(&object, &object.bytes.read(), revision, created);
+
         Self {
             cost: object.cost(),
             object,
@@ -67,6 +68,7 @@ impl Entry {
         created: Revision,
     ) -> Self {
         let xxh3 = hash::xxh3(&object, text, revision, created);
+
         Self {
             cost: object.cost(),
             object,
@@ -86,10 +88,12 @@ impl Entry {
     /// pass the same check.
     pub fn passes(&self, check: impl FnOnce(&StoredObject) -> bool) -> bool {
         let has_passed = self.known.is_checked.load(Ordering::Relaxed);
+
         if !has_passed && check(&self.object) {
             self.known.is_checked.store(true, Ordering::Relaxed);
             return true;
         }
+
         has_passed
     }
 
@@ -106,6 +110,7 @@ impl Entry {
     /// The digest that this version adds to the state hash.
     pub(crate) fn digest(&self, form: HashForm) -> &[u64] {
         let sha256 = || Box::new(hash::sha256(&self.object, self.revision, self.created));
+
         match form {
             HashForm::Xxh3 => &self.xxh3,
             HashForm::Sha256 => &**self.known.sha256.get_or_init(sha256),

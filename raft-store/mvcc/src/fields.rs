@@ -21,6 +21,7 @@ fn with_length<const GUESS: usize>(buffer: &mut Vec<u8>, fields: impl FnOnce(&mu
     let start = buffer.len();
     buffer.extend_from_slice(&[0; GUESS]);
     fields(&mut FieldWriter(buffer));
+
     match (GUESS, buffer.len() - start - GUESS) {
         (1, length @ ..0x80) => buffer[start] = length as u8,
         (2, length @ 0x80..0x4000) => {
@@ -101,19 +102,24 @@ impl<'a> FieldWriter<'a> {
             fields.key(1, &object.key);
             fields.bytes(2, object.uid.as_bytes());
             fields.bytes(3, object.version.as_bytes());
+
             object
                 .sealing
                 .iter()
                 .for_each(|sealing| fields.element(4, sealing.as_bytes()));
+
             fields.pairs(5, &object.labels);
             fields.pairs(6, &object.attributes);
+
             object
                 .owners
                 .iter()
                 .for_each(|owner| fields.element(7, owner.as_bytes()));
+
             fields.number(8, object.metadata.start.into());
             fields.number(9, object.metadata.end.into());
             fields.number(10, object.revision_at.into());
+
             if let Some(content) = content.filter(|content| !content.is_empty()) {
                 fields.head(11, WireType::LengthDelimited, content.len() as u64);
                 content.append_to(0..content.len(), fields.0);
@@ -160,10 +166,12 @@ impl<'a> FieldWriter<'a> {
     #[inline(never)]
     fn long_head(&mut self, tag: u8, mut number: u64) {
         self.0.push(tag);
+
         while number >= 0x80 {
             self.0.push(number as u8 | 0x80);
             number >>= 7;
         }
+
         self.0.push(number as u8);
     }
 }

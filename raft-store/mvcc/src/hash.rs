@@ -62,9 +62,11 @@ impl StateHash {
     /// The hash as bytes, for snapshots and peers.
     pub fn to_bytes(self) -> [u8; 32] {
         let mut bytes = [0; 32];
+
         for (chunk, lane) in bytes.chunks_exact_mut(8).zip(self.0) {
             chunk.copy_from_slice(&lane.to_le_bytes());
         }
+
         bytes
     }
 
@@ -78,6 +80,7 @@ impl StateHash {
 impl fmt::Display for StateHash {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let is_short = self.0[2..] == [0, 0] && *self != Self::default();
+
         self.0[..if is_short { 2 } else { 4 }]
             .iter()
             .try_for_each(|lane| write!(formatter, "{lane:016x}"))
@@ -137,28 +140,37 @@ pub(crate) fn xxh3(object: &StoredObject, text: &[u8], revision: Revision, creat
         revision_at,
         bytes: _,
     } = object;
+
     let mut all = Vec::with_capacity(1024);
     all.extend_from_slice(&XxHash3_128::oneshot(text).to_le_bytes());
+
     [revision, created]
         .iter()
         .for_each(|revision| all.extend_from_slice(&revision.0.to_le_bytes()));
+
     let counts =
         [sealing.iter().len(), labels.len(), attributes.len(), owners.len()].map(|count| count as u32);
+
     for number in [metadata.start, metadata.end, *revision_at].iter().chain(&counts) {
         all.extend_from_slice(&number.to_le_bytes());
     }
+
     let mut add = |text: &str| {
         all.extend_from_slice(&(text.len() as u32).to_le_bytes());
         all.extend_from_slice(text.as_bytes());
     };
+
     [&key.resource, &key.namespace, &key.name, uid, version]
         .into_iter()
         .for_each(|text| add(text));
+
     sealing.iter().chain(owners).for_each(|text| add(text));
+
     for (name, value) in labels.iter().chain(attributes) {
         add(name);
         add(value);
     }
+
     let digest = XxHash3_128::oneshot(&all);
     [digest as u64, (digest >> 64) as u64]
 }
@@ -167,9 +179,11 @@ pub(crate) fn xxh3(object: &StoredObject, text: &[u8], revision: Revision, creat
 /// that encoding, then the bytes.
 pub(crate) fn sha256(object: &StoredObject, revision: Revision, created: Revision) -> [u64; 4] {
     let mut header = Vec::with_capacity(512);
+
     delimited(&mut header, |fields| {
         fields.version(object, None, revision, created)
     });
+
     lanes(
         &Sha256::new()
             .chain_update(&header)

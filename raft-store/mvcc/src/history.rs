@@ -36,9 +36,11 @@ impl RecentHistory {
             compacted,
             ..Self::default()
         };
+
         for change in changes {
             history.push(change);
         }
+
         history
     }
 
@@ -75,6 +77,7 @@ impl RecentHistory {
     /// The change of one revision.
     pub fn at(&self, revision: Revision) -> Option<&Arc<Change>> {
         let index = revision.0.checked_sub(self.compacted.0 + 1)?;
+
         self.changes
             .get(usize::try_from(index).ok()?)
             .map(|(_, change)| change)
@@ -91,6 +94,7 @@ impl RecentHistory {
                 oldest: self.compacted,
             });
         }
+
         Ok(self.between(revision, self.newest()))
     }
 
@@ -103,15 +107,19 @@ impl RecentHistory {
         let start = after.0.checked_sub(self.compacted.0).ok_or(Compacted {
             oldest: self.compacted,
         })?;
+
         let start = usize::try_from(start)
             .ok()
             .filter(|start| *start < self.changes.len());
+
         let later = start.map(|start| self.changes.focus().narrow(start..));
         let wanted = InterestBloom::of_interest(interest);
+
         let marked = later
             .into_iter()
             .flatten()
             .filter(move |(marks, _)| marks.include(wanted));
+
         Ok(marked
             .map(|(_, change)| change)
             .filter(|change| interest.concerns(change)))
@@ -127,6 +135,7 @@ impl RecentHistory {
             after >= self.compacted,
             "changes below the compaction point are not available"
         );
+
         let start = usize::try_from(after.0 - self.compacted.0).expect("an index into memory");
         let end = usize::try_from(until.0 - self.compacted.0).expect("an index into memory");
         let end = end.min(self.changes.len());
@@ -140,6 +149,7 @@ impl RecentHistory {
                 oldest: self.compacted,
             });
         }
+
         Ok(self.at(at).map_or(at.min(self.newest()), |change| change.visible))
     }
 
@@ -147,26 +157,32 @@ impl RecentHistory {
     /// current compaction point.
     pub fn compaction_point(&self, bytes_max: usize, changes_max: usize) -> Revision {
         let mut at = Revision(self.newest().0.saturating_sub(changes_max as u64)).max(self.compacted);
+
         let mut bytes = self.bytes
             - self
                 .between(self.compacted, at)
                 .map(|change| change.cost())
                 .sum::<usize>();
+
         while bytes > bytes_max {
             let Some(change) = self.at(at.next()) else { break };
             bytes -= change.cost();
             at = change.revision;
         }
+
         at
     }
 
     pub(crate) fn push(&mut self, change: Arc<Change>) {
         assert_eq!(change.revision, self.newest().next(), "history has no gaps");
+
         assert!(
             change.visible >= change.revision,
             "a change is visible at the end of its transaction"
         );
+
         self.bytes += change.cost();
+
         self.changes
             .push_back((InterestBloom::of_change(&change), change));
     }
@@ -175,11 +191,13 @@ impl RecentHistory {
     /// the compaction point would see half of that transaction.
     pub(crate) fn compact(&mut self, at: Revision) {
         let at = self.at(at).map_or(at.min(self.newest()), |change| change.visible);
+
         while self.compacted < at {
             let (_, change) = self.changes.pop_front().expect("a change for each revision");
             self.bytes -= change.cost();
             self.compacted = change.revision;
         }
+
         assert!(
             !self.changes.is_empty() || self.bytes == 0,
             "an empty history has no size"

@@ -49,14 +49,17 @@ impl ViewIndex {
     /// The index of objects that are in key order.
     pub(crate) fn of<'a>(objects: impl Iterator<Item = &'a StoredObject>) -> Self {
         let mut postings = Vec::new();
+
         for object in objects {
             let mut key = None;
+
             postings.extend(
                 hashes(object)
                     .into_iter()
                     .map(|hash| Posting::new(hash, object, &mut key)),
             );
         }
+
         // The sort is stable, so it need not compare the keys.
         postings.sort_by_key(|posting| posting.hash);
         Self(BTree::from_sorted(postings))
@@ -75,6 +78,7 @@ impl ViewIndex {
         let postings = self
             .0
             .iter_from(|own| own.hash < hash || (own.hash == hash && is_before(&own.key)));
+
         postings
             .take_while(move |posting| posting.hash == hash)
             .map(|posting| &*posting.key)
@@ -89,17 +93,21 @@ impl ViewIndex {
     /// Follows a change from one version of an object to another.
     pub(crate) fn replace(&mut self, before: Option<&StoredObject>, after: Option<&StoredObject>) {
         let Some(object) = after.or(before) else { return };
+
         if before
             .zip(after)
             .is_some_and(|(before, after)| has_same_values(before, after))
         {
             return;
         }
+
         let [old, new] = [before, after].map(|version| version.map(hashes).unwrap_or_default());
         let mut key = None;
+
         for hash in old.iter().filter(|hash| new.binary_search(hash).is_err()) {
             self.0.remove(|own| own.order(*hash, &object.key));
         }
+
         for hash in new.iter().filter(|hash| old.binary_search(hash).is_err()) {
             self.0.insert(
                 |own| own.order(*hash, &object.key),
@@ -126,6 +134,7 @@ impl Posting {
                 own.cmp(other)
             }
         };
+
         self.hash.cmp(&hash).then_with(|| {
             part(&self.key.resource, &key.resource)
                 .then_with(|| part(&self.key.namespace, &key.namespace))
@@ -137,14 +146,18 @@ impl Posting {
 /// Ascending and distinct.
 fn hashes(object: &StoredObject) -> Vec<u64> {
     let resource = &*object.key.resource;
+
     let indexed = object
         .attributes
         .iter()
         .filter(|(name, value)| is_indexed(resource, name, value));
+
     let attributes = indexed.map(|(name, value)| attribute_hash(resource, name, value));
+
     let mut hashes: Vec<_> = attributes
         .chain(object.owners.iter().map(|uid| owner_hash(uid)))
         .collect();
+
     hashes.sort_unstable();
     hashes.dedup();
     hashes

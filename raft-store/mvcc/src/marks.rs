@@ -16,6 +16,7 @@ impl InterestBloom {
         let versions = std::iter::once(&change.entry).chain(&change.previous);
         let attributes = versions.flat_map(|version| &version.object.attributes);
         let indexed = attributes.filter(|(name, value)| is_indexed(&key.resource, name, value));
+
         Self(
             indexed.fold(bits(&key.resource) | bits(&key.name), |all, (_, value)| {
                 all | bits(value)
@@ -45,6 +46,7 @@ impl InterestBloom {
 
 fn bits(text: &str) -> u64 {
     let hash = mix(0, text);
+
     [26, 20, 14]
         .into_iter()
         .fold(0, |bits, shift| bits | (1 << ((hash >> shift) & 63)))
@@ -60,20 +62,26 @@ fn the_watch_of_a_node_reads_few_pods_of_others() {
             &format!("node-{at}"),
             &format!("10.0.{at}.2"),
         ];
+
         InterestBloom(texts.into_iter().fold(0, |all, text| all | bits(text)))
     };
+
     let pods: Vec<_> = (0..500).map(pod).collect();
+
     let read = |node: usize| {
         let resource = "pods".into();
         let name = "spec.nodeName".into();
         let value = format!("node-{node}").into();
+
         let wanted = InterestBloom::of_interest(&Interest::Attribute {
             resource,
             name,
             value,
         });
+
         assert!(pods[node].include(wanted));
         pods.iter().filter(|pod| pod.include(wanted)).count()
     };
+
     assert!((0..500).map(read).sum::<usize>() < 500 * 500 / 40);
 }

@@ -58,6 +58,7 @@ impl ObjectBytes {
         if let Some(whole) = self.whole() {
             return Cow::Borrowed(&whole[range]);
         }
+
         let mut part = Vec::with_capacity(range.len());
         self.append_to(range, &mut part);
         Cow::Owned(part)
@@ -76,22 +77,26 @@ impl ObjectBytes {
             BytesLayout::Base(base) => return out.extend_from_slice(&base.bytes[range]),
             BytesLayout::Edited { base, script, .. } => (base, script),
         };
+
         assert!(range.start <= range.end, "the range is in order");
         assert!(range.end <= self.len(), "the range lies within the object");
         out.reserve(range.len());
         let mut skipped = range.start;
         let mut wanted = range.len();
+
         let visited = edits::for_each_part(&base.bytes, script, |part| {
             let Some(part) = part.get(skipped..) else {
                 skipped -= part.len();
                 return true;
             };
+
             let part = &part[..part.len().min(wanted)];
             out.extend_from_slice(part);
             skipped = 0;
             wanted -= part.len();
             wanted > 0
         });
+
         visited.expect("the script was made for this base, or checked against it");
     }
 

@@ -30,15 +30,18 @@ pub(crate) fn check(
             current: None,
         });
     }
+
     for (index, precondition) in transaction.preconditions.iter().enumerate() {
         if !holds(view, history, precondition) {
             let current = precondition.subject().and_then(|key| view.get(key));
+
             return Err(FailedPrecondition {
                 precondition: index,
                 current,
             });
         }
     }
+
     match absent_deletion(view, &transaction.operations) {
         Some(index) => Err(FailedPrecondition {
             precondition: transaction.preconditions.len() + index,
@@ -83,14 +86,18 @@ fn absent_deletion(view: &View, operations: &[WriteOperation]) -> Option<usize> 
     {
         return None;
     }
+
     let mut written: BTreeMap<&Key, bool> = BTreeMap::new();
+
     operations.iter().position(|operation| {
         let key = operation.key();
         let deletes = matches!(operation, WriteOperation::Delete(_));
+
         let present = written
             .get(key)
             .copied()
             .unwrap_or_else(|| deletes && view.entry(key).is_some());
+
         written.insert(key, !deletes);
         deletes && !present
     })

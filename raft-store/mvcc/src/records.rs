@@ -37,12 +37,15 @@ pub fn write<E>(state: &StoreState, mut emit: impl FnMut(&[u8]) -> Result<(), E>
     let mut writer = RecordEncoder::default();
     let mut record = Vec::new();
     writer.shares = state.has(Feature::CompactState);
+
     for entry in state.view().entries() {
         record.clear();
         writer.entry(&mut FieldWriter::after(&mut record), entry);
         emit(&record)?;
     }
+
     let mut known: BTreeSet<Revision> = state.view().entries().map(|entry| entry.revision).collect();
+
     for change in state.history().iter() {
         record.clear();
         let mut fields = FieldWriter::after(&mut record);
@@ -50,24 +53,30 @@ pub fn write<E>(state: &StoreState, mut emit: impl FnMut(&[u8]) -> Result<(), E>
         fields.number(2, change.visible.0);
         fields.number(3, kind(change.kind) as u64);
         fields.number(4, change.entry.revision.0);
+
         fields.number(
             5,
             change.previous.as_ref().map_or(0, |previous| previous.revision.0),
         );
+
         // A deletion has one version twice, and writes it as the previous one.
         let previous = change
             .previous
             .as_ref()
             .filter(|previous| known.insert(previous.revision));
+
         let entry = known.insert(change.entry.revision).then_some(&change.entry);
+
         for (field, version) in [(6, entry), (7, previous)] {
             version
                 .iter()
                 .for_each(|version| fields.message(field, |fields| writer.entry(fields, version)));
         }
+
         change.origin.iter().for_each(|origin| fields.origin(8, origin));
         emit(&record)?;
     }
+
     Ok(())
 }
 
@@ -93,6 +102,7 @@ impl RecordEncoder {
         let shared = self
             .shares
             .then(|| self.bases.share(object, &object.bytes.read(), None));
+
         match shared.map(|bytes| bytes.0) {
             Some(BytesLayout::Edited { base, script, .. }) => {
                 let last = self.window.back().expect("the base is in the window");
@@ -116,6 +126,7 @@ fn keep(window: &mut VecDeque<Arc<EditBase>>, base: Arc<EditBase>) {
     if window.len() == WINDOW {
         window.pop_front();
     }
+
     window.push_back(base);
 }
 
@@ -134,49 +145,61 @@ impl RecordDecoder {
         let (mut object, message) = self.decode(record)?;
         let revision = Revision(message.revision);
         let created = Revision(message.created);
+
         if let Some(distance) = message.base_distance.checked_sub(1) {
             let base = self.window.iter().nth_back(distance as usize);
+
             let base = base
                 .ok_or(MalformedMessage {
                     what: "the base of an entry is missing",
                 })?
                 .clone();
+
             let len = edits::text_len(&base.bytes, &message.edits)
                 .filter(|_| object.bytes.is_empty() && !message.is_base);
+
             let len = len.ok_or(MalformedMessage {
                 what: "the edits of an entry do not fit its base",
             })?;
+
             object.bytes = ObjectBytes(BytesLayout::Edited {
                 base,
                 script: message.edits[..].into(),
                 len,
             });
+
             self.text.clear();
             object.bytes.append_to(0..len.into(), &mut self.text);
             return Ok(Entry::with_text(object, &self.text, revision, created));
         }
+
         let text = object.bytes.to_bytes();
+
         if !message.edits.is_empty() || (message.is_base && text.len() > TEXT_BYTES_MAX) {
             return Err(MalformedMessage {
                 what: "the fields of an entry contradict each other",
             });
         }
+
         if message.is_base {
             let base = Arc::new(EditBase {
                 bytes: text.clone(),
                 number: 0,
             });
+
             object.bytes = ObjectBytes(BytesLayout::Base(base.clone()));
             keep(&mut self.window, base);
         } else if let Some(bases) = bases {
             object.bytes = bases.share(&object, &text, None);
         }
+
         Ok(Entry::with_text(object, &text, revision, created))
     }
 
     /// The object of an `Entry`, and its other fields.
     fn decode(&mut self, record: &Bytes) -> Result<(StoredObject, wire::Entry), MalformedMessage> {
         self.strings.begin();
+
         let usual = decode::FieldReader::of(record, |fields| {
             let object = self.strings.object(record, fields.element(1)?)?;
             let revision = fields.number(2).unwrap_or(0);
@@ -184,6 +207,7 @@ impl RecordDecoder {
             let base_distance = fields.small(5)?;
             let edits = record.slice_ref(fields.bytes(6));
             let is_base = fields.small(7)? != 0;
+
             Some((
                 object,
                 wire::Entry {
@@ -196,10 +220,13 @@ impl RecordDecoder {
                 },
             ))
         });
+
         if let Some(usual) = usual {
             return Ok(usual);
         }
+
         let mut message = wire::Entry::decode(record.clone()).map_err(|_| UNDECODABLE)?;
+
         Ok((
             read_object(message.object.take().ok_or(MalformedMessage {
                 what: "an entry has no object",
@@ -236,9 +263,11 @@ impl StateHasher {
     /// Checks the versions of a change, and returns its revision.
     pub fn change(&mut self, record: Bytes) -> Result<Revision, MalformedMessage> {
         let message = wire::Change::decode(record).map_err(|_| UNDECODABLE)?;
+
         for version in message.entry.iter().chain(&message.previous) {
             self.reader.entry(version, None)?;
         }
+
         Ok(Revision(message.revision))
     }
 
@@ -263,6 +292,7 @@ impl StateRestorer {
     /// Begins a state of a feature level.
     pub fn new(feature_level: u32) -> Self {
         let (reader, bases, known) = Default::default();
+
         Self {
             feature_level,
             reader,
@@ -276,6 +306,7 @@ impl StateRestorer {
     /// Adds an object.
     pub fn entry(&mut self, record: &Bytes) -> Result<(), MalformedMessage> {
         let entry = self.learn(record)?;
+
         // The state needs it at the end. Here it is computed while another thread can read the file.
         entry.digest(HashForm::at(self.feature_level));
         self.entries.push(entry);
@@ -286,6 +317,7 @@ impl StateRestorer {
     pub fn change(&mut self, record: Bytes) -> Result<(), MalformedMessage> {
         let message = wire::Change::decode(record).map_err(|_| UNDECODABLE)?;
         let revision = Revision(message.revision);
+
         if self
             .changes
             .last()
@@ -295,31 +327,40 @@ impl StateRestorer {
                 what: "the history has a gap",
             });
         }
+
         let kind = read_kind(message.kind())?;
+
         for version in message.entry.iter().chain(&message.previous) {
             self.learn(version)?;
         }
+
         let previous = match message.previous_revision {
             0 => None,
             revision => Some(self.version(revision)?),
         };
+
         let entry = self.version(message.entry_revision)?;
         let visible = Revision(message.visible);
+
         let fits = match (kind, &previous) {
             (ChangeKind::Created, None) => entry.revision == revision,
             (ChangeKind::Updated, Some(_)) => entry.revision == revision,
             (ChangeKind::Deleted, Some(previous)) => entry.revision == previous.revision,
             _ => false,
         };
+
         let came_before = previous
             .as_ref()
             .is_none_or(|previous| previous.revision < revision);
+
         if !fits || !came_before || visible < revision {
             return Err(MalformedMessage {
                 what: "the fields of a change contradict each other",
             });
         }
+
         let origin = message.origin.map(read_origin);
+
         self.changes.push(Arc::new(Change {
             revision,
             visible,
@@ -328,6 +369,7 @@ impl StateRestorer {
             previous,
             origin,
         }));
+
         Ok(())
     }
 
@@ -337,13 +379,17 @@ impl StateRestorer {
             .changes
             .first()
             .map_or(revision.next(), |change| change.revision);
+
         let last = self.changes.last().map_or(compacted, |change| change.revision);
+
         if first != compacted.next() || last != revision {
             return Err(MalformedMessage {
                 what: "the history does not end at the revision of the state",
             });
         }
+
         let ahead = |visible: Revision| visible > revision;
+
         if self.entries.iter().any(|entry| ahead(entry.revision))
             || self.changes.iter().any(|change| ahead(change.visible))
         {
@@ -351,11 +397,13 @@ impl StateRestorer {
                 what: "an object is newer than the state",
             });
         }
+
         if !self.leads_to_the_state(compacted) {
             return Err(MalformedMessage {
                 what: "the history does not lead to the state",
             });
         }
+
         Ok(StoreState::restored(
             self.feature_level,
             revision,
@@ -374,20 +422,26 @@ impl StateRestorer {
             .iter()
             .map(|entry| (&entry.object.key, entry.revision))
             .collect();
+
         let is_once_each = now.len() == self.entries.len();
+
         let is_undone = is_once_each
             && self.changes.iter().rev().all(|change| {
                 let key = &change.entry.object.key;
                 let left = (change.kind != ChangeKind::Deleted).then_some(change.entry.revision);
                 let found = change.previous.as_ref();
+
                 let is_same =
                     now.get(key).copied() == left && found.is_none_or(|previous| previous.object.key == *key);
+
                 match found {
                     Some(previous) => now.insert(key, previous.revision),
                     None => now.remove(key),
                 };
+
                 is_same
             });
+
         is_undone && now.values().all(|revision| *revision <= compacted)
     }
 
@@ -399,6 +453,7 @@ impl StateRestorer {
 
     fn version(&self, revision: u64) -> Result<Arc<Entry>, MalformedMessage> {
         let known = self.known.get(&Revision(revision)).cloned();
+
         known.ok_or(MalformedMessage {
             what: "a change refers to a version that is missing",
         })

@@ -74,6 +74,7 @@ impl StoreState {
     ) -> Self {
         let view = View::restored(revision, entries.into_iter().collect::<Vec<_>>());
         let history = RecentHistory::restored(compacted, changes);
+
         Self {
             view,
             history,
@@ -87,6 +88,7 @@ impl StoreState {
     /// tried on it.
     pub fn branch(mut view: View, revision: Revision) -> Self {
         view.advance(revision);
+
         Self {
             view,
             history: RecentHistory::restored(revision, []),
@@ -153,6 +155,7 @@ impl StoreState {
         let before = self.revision();
         let oldest = self.history.oldest();
         let level = self.feature_level;
+
         let applied = if command.feature_level > self.feature_level {
             refused(REFUSED_BY_LEVEL, None)
         } else {
@@ -168,20 +171,25 @@ impl StoreState {
             before.0 + applied.changes.len() as u64,
             "every change has one revision, without gaps"
         );
+
         assert_eq!(
             self.history.newest(),
             self.revision(),
             "history ends at the newest revision"
         );
+
         assert!(self.feature_level >= level, "the feature level never goes down");
+
         debug_assert!(
             self.history.oldest() >= oldest,
             "the compaction point never goes back"
         );
+
         debug_assert!(
             self.history.oldest() <= self.revision(),
             "the compaction point is not above the revision"
         );
+
         self.view.check_totals();
         applied
     }
@@ -190,23 +198,29 @@ impl StoreState {
         if let Err(refusal) = precondition::check(&self.view, &self.history, transaction, term) {
             return refused(refusal.precondition, refusal.current);
         }
+
         let first = self.revision().next();
         let last = Revision(self.revision().0 + transaction.operations.len() as u64);
         let mut revision = self.revision();
         let mut changes = Vec::with_capacity(transaction.operations.len());
+
         for operation in &transaction.operations {
             revision = revision.next();
             let origin = transaction.origin.clone();
+
             let change = Arc::new(Change {
                 origin,
                 ..self.change(operation, revision, last)
             });
+
             self.view.redo(&change);
             self.history.push(change.clone());
             changes.push(change);
         }
+
         self.view.advance(last);
         let entries = changes.iter().map(|change| change.entry.clone()).collect();
+
         ApplyResult {
             outcome: CommandOutcome::Applied { first, last, entries },
             changes,
@@ -216,34 +230,42 @@ impl StoreState {
     fn change(&mut self, operation: &WriteOperation, revision: Revision, visible: Revision) -> Change {
         let nearest = self.view.search(operation.key());
         let previous = nearest.and_then(Result::ok).cloned();
+
         debug_assert!(
             previous
                 .as_ref()
                 .is_none_or(|previous| previous.revision < revision),
             "the revision of an object only grows"
         );
+
         match operation {
             WriteOperation::Put(object) => {
                 let text = object.bytes.read();
                 let earlier = previous.as_ref().map(|previous| &previous.object);
+
                 let shared = self
                     .bases
                     .as_mut()
                     .map(|bases| bases.share(object, &text, earlier));
+
                 let bytes = shared.unwrap_or_else(|| object.bytes.clone());
                 let similar = nearest.map_or(object, |(Ok(entry) | Err(entry))| &entry.object);
+
                 let kind = if previous.is_some() {
                     ChangeKind::Updated
                 } else {
                     ChangeKind::Created
                 };
+
                 let created = previous.as_ref().map_or(revision, |previous| previous.created);
+
                 let entry = Arc::new(Entry::with_text(
                     object.sharing(similar, bytes),
                     &text,
                     revision,
                     created,
                 ));
+
                 Change {
                     revision,
                     visible,
@@ -257,6 +279,7 @@ impl StoreState {
                 let entry = previous.expect("the preconditions found the object to delete");
                 let kind = ChangeKind::Deleted;
                 let previous = Some(entry.clone());
+
                 Change {
                     revision,
                     visible,
@@ -283,6 +306,7 @@ impl StoreState {
     fn applied_without_changes(&self) -> ApplyResult {
         let first = self.revision().next();
         let last = self.revision();
+
         ApplyResult {
             outcome: CommandOutcome::Applied {
                 first,

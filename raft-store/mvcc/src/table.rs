@@ -35,11 +35,14 @@ impl ResourceTable {
     /// The table of entries that belong to the resource and are in key order.
     pub(crate) fn of(resource: Arc<str>, entries: &[Arc<Entry>]) -> Self {
         let namespaces = entries.chunk_by(|one, next| one.object.key.namespace == next.object.key.namespace);
+
         let namespaces = namespaces.map(|entries| NamespaceEntries {
             name: entries[0].object.key.namespace.clone(),
             entries: BTree::from_sorted(entries.to_vec()),
         });
+
         let bytes = entries.iter().map(|entry| entry.cost()).sum();
+
         Self {
             resource,
             namespaces: BTree::from_sorted(namespaces.collect()),
@@ -71,6 +74,7 @@ impl ResourceTable {
         let start = namespace
             .max(after.map(|(namespace, _)| namespace))
             .unwrap_or_default();
+
         let (first, rest) = match namespace {
             Some(wanted) => (
                 self.namespaces
@@ -83,12 +87,14 @@ impl ResourceTable {
                 (rest.next(), Some(rest))
             }
         };
+
         let first = first.map(
             |first| match after.filter(|(namespace, _)| **namespace == *first.name) {
                 Some((_, name)) => first.entries.iter_from(|entry| *entry.object.key.name <= *name),
                 None => first.entries.iter(),
             },
         );
+
         first
             .into_iter()
             .chain(
@@ -101,6 +107,7 @@ impl ResourceTable {
 
     pub(crate) fn insert(&mut self, entry: &Arc<Entry>) {
         let Key { namespace, name, .. } = &entry.object.key;
+
         match self.namespaces.get_mut(in_namespace(namespace)) {
             Some(namespace) => namespace.entries.insert(named(name), entry.clone()),
             None => {
@@ -108,14 +115,17 @@ impl ResourceTable {
                     name: namespace.clone(),
                     entries: BTree::from_sorted(vec![entry.clone()]),
                 };
+
                 self.namespaces.insert(in_namespace(namespace), new);
             }
         }
+
         self.len += 1;
     }
 
     pub(crate) fn update(&mut self, entry: &Arc<Entry>) {
         let key = &entry.object.key;
+
         *self
             .entries_mut(key)
             .get_mut(named(&key.name))
@@ -125,9 +135,11 @@ impl ResourceTable {
     pub(crate) fn remove(&mut self, key: &Key) {
         let entries = self.entries_mut(key);
         entries.remove(named(&key.name));
+
         if entries.is_empty() {
             self.namespaces.remove(in_namespace(&key.namespace));
         }
+
         self.len -= 1;
     }
 

@@ -45,9 +45,11 @@ impl<T: Clone> BTree<T> {
     pub(crate) fn from_sorted(elements: Vec<T>) -> Self {
         let len = elements.len();
         let mut nodes = grouped(elements, BTreeNode::Leaf);
+
         while nodes.len() > 1 {
             nodes = grouped(nodes, BTreeNode::Branch);
         }
+
         Self {
             root: nodes.pop(),
             len,
@@ -69,11 +71,13 @@ impl<T: Clone> BTree<T> {
     /// The element, or else one that is next to its position. `None` if the tree is empty.
     pub(crate) fn search(&self, order: impl Fn(&T) -> Ordering) -> Option<Result<&T, &T>> {
         let mut node = self.root.as_ref()?;
+
         loop {
             match node {
                 BTreeNode::Branch(children) => node = &children[child_at(children, &order)],
                 BTreeNode::Leaf(elements) => {
                     let found = position(elements, &order);
+
                     return Some(
                         found
                             .map(|at| &elements[at])
@@ -87,6 +91,7 @@ impl<T: Clone> BTree<T> {
     /// The caller must not change the position of the element in the order.
     pub(crate) fn get_mut(&mut self, order: impl Fn(&T) -> Ordering) -> Option<&mut T> {
         let mut node = self.root.as_mut()?;
+
         loop {
             match node {
                 BTreeNode::Branch(children) => {
@@ -104,6 +109,7 @@ impl<T: Clone> BTree<T> {
     /// Adds an element that the tree does not have.
     pub(crate) fn insert(&mut self, order: impl Fn(&T) -> Ordering, element: T) {
         self.len += 1;
+
         self.root = Some(match self.root.take() {
             None => BTreeNode::Leaf([element].into()),
             Some(mut root) => match root.insert(&order, element) {
@@ -118,6 +124,7 @@ impl<T: Clone> BTree<T> {
         let mut root = self.root.take().expect("the element to remove is in the tree");
         root.remove(&order);
         self.len -= 1;
+
         self.root = match root {
             BTreeNode::Leaf(elements) if elements.is_empty() => None,
             BTreeNode::Branch(children) if children.len() == 1 => Some(children[0].clone()),
@@ -130,6 +137,7 @@ impl<T: Clone> BTree<T> {
             leaf: [].iter(),
             above: Vec::new(),
         };
+
         self.root.iter().for_each(|root| iter.descend(root));
         iter
     }
@@ -140,7 +148,9 @@ impl<T: Clone> BTree<T> {
             leaf: [].iter(),
             above: Vec::new(),
         };
+
         let mut next = self.root.as_ref();
+
         while let Some(node) = next.take() {
             match node {
                 BTreeNode::Leaf(elements) => {
@@ -153,6 +163,7 @@ impl<T: Clone> BTree<T> {
                 }
             }
         }
+
         iter
     }
 }
@@ -160,6 +171,7 @@ impl<T: Clone> BTree<T> {
 impl<T: Clone> BTreeNode<T> {
     fn first(&self) -> &T {
         let mut node = self;
+
         loop {
             match node {
                 Self::Branch(children) => node = &children[0],
@@ -203,6 +215,7 @@ impl<T: Clone> BTreeNode<T> {
                 let at = child_at(children, order);
                 let own = Arc::make_mut(children);
                 own[at].remove(order);
+
                 if own[at].width() < WIDTH_MIN {
                     let first = at.saturating_sub(1);
                     let second = own[first + 1].clone();
@@ -219,6 +232,7 @@ impl<T: Clone> BTreeNode<T> {
             *own = own.iter().chain(next).cloned().collect();
             split(own)
         }
+
         match (self, next) {
             (Self::Leaf(own), Self::Leaf(next)) => append(own, next).map(Self::Leaf),
             (Self::Branch(own), Self::Branch(next)) => append(own, next).map(Self::Branch),
@@ -249,6 +263,7 @@ impl<'a, T> Iterator for BTreeIter<'a, T> {
             if let Some(element) = self.leaf.next() {
                 return Some(element);
             }
+
             match self.above.last_mut()?.next() {
                 Some(node) => self.descend(node),
                 None => drop(self.above.pop()),
@@ -261,14 +276,17 @@ impl<'a, T> Iterator for BTreeIter<'a, T> {
 fn position<E>(items: &[E], order: impl Fn(&E) -> Ordering) -> Result<usize, usize> {
     let mut start = 0;
     let mut end = items.len();
+
     while start < end {
         let middle = (start + end) / 2;
+
         match order(&items[middle]) {
             Ordering::Less => start = middle + 1,
             Ordering::Equal => return Ok(middle),
             Ordering::Greater => end = middle,
         }
     }
+
     Err(start)
 }
 
@@ -290,6 +308,7 @@ fn split<E: Clone>(items: &mut Arc<[E]>) -> Option<Arc<[E]>> {
     if items.len() <= WIDTH_MAX {
         return None;
     }
+
     let (first, second) = items.split_at(items.len() / 2);
     let first = first.into();
     let second = second.into();
@@ -301,10 +320,12 @@ fn split<E: Clone>(items: &mut Arc<[E]>) -> Option<Arc<[E]>> {
 fn grouped<E, T>(items: Vec<E>, node: fn(Arc<[E]>) -> BTreeNode<T>) -> Vec<BTreeNode<T>> {
     let count = items.len().div_ceil(WIDTH_BUILT);
     let mut items = items.into_iter();
+
     let mut take = |left: usize| {
         let width = items.len() / left;
         node((0..width).map(|_| items.next().expect("counted above")).collect())
     };
+
     (1..=count).rev().map(&mut take).collect()
 }
 
@@ -321,9 +342,11 @@ mod tests {
             "{}",
             node.width()
         );
+
         let BTreeNode::Branch(children) = node else {
             return 1;
         };
+
         let depths: Vec<_> = children.iter().map(|child| depth(child, WIDTH_MIN)).collect();
         assert!(depths.len() > 1 && depths.iter().all(|depth| *depth == depths[0]));
         depths[0] + 1
@@ -342,10 +365,12 @@ mod tests {
         let mut tree = BTree::<(u64, u64)>::default();
         let mut model = BTreeMap::new();
         let mut clones = Vec::new();
+
         for step in 0..30_000_u64 {
             let random = crate::hash::mix(step, "");
             let key = random % 4000;
             let grows = step < 12_000;
+
             let key = if grows {
                 key
             } else {
@@ -355,8 +380,10 @@ mod tests {
                     .next()
                     .map_or(key, |(key, _)| *key)
             };
+
             let order = |own: &(u64, u64)| own.0.cmp(&key);
             assert_eq!(tree.get(order).map(|own| own.1), model.get(&key).copied());
+
             if (random >> 32).is_multiple_of(if grows { 8 } else { 2 }) && model.remove(&key).is_some() {
                 tree.remove(order);
             } else if model.insert(key, step).is_some() {
@@ -364,14 +391,17 @@ mod tests {
             } else {
                 tree.insert(order, (key, step));
             }
+
             if step % 397 == 0 {
                 clones.push((tree.clone(), model.clone(), key));
             }
         }
+
         let depths: Vec<_> = clones
             .iter()
             .map(|(tree, model, key)| check(tree, model, *key))
             .collect();
+
         assert!(depths.contains(&4) && depths.last() <= Some(&1), "{depths:?}");
     }
 
@@ -379,6 +409,7 @@ mod tests {
     fn a_tree_of_any_size_is_built_at_once() {
         for len in (0..320).chain([1728, 1729]) {
             let model: BTreeMap<_, _> = (0..len).map(|key| (key, key)).collect();
+
             check(
                 &BTree::from_sorted(model.clone().into_iter().collect::<Vec<_>>()),
                 &model,

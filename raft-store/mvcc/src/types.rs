@@ -114,6 +114,7 @@ impl StoredObject {
     /// memory has them once.
     pub(crate) fn sharing(&self, other: &Self, bytes: ObjectBytes) -> Self {
         type Pair = (Arc<str>, Arc<str>);
+
         fn text(own: &Arc<str>, other: &Arc<str>) -> Arc<str> {
             if is_same(own, other) {
                 other.clone()
@@ -121,13 +122,16 @@ impl StoredObject {
                 own.clone()
             }
         }
+
         fn list<T>(own: &[T], other: &[T], share: impl Fn(&T, &T) -> T) -> Vec<T> {
             own.iter()
                 .enumerate()
                 .map(|(at, own)| share(own, other.get(at).unwrap_or(own)))
                 .collect()
         }
+
         let pair = |own: &Pair, other: &Pair| (text(&own.0, &other.0), text(&own.1, &other.1));
+
         Self {
             key: Key {
                 resource: text(&self.key.resource, &other.key.resource),
@@ -286,6 +290,7 @@ impl Interest {
     /// Whether a version of an object belongs to the set.
     pub fn covers(&self, object: &StoredObject) -> bool {
         let key = &object.key;
+
         match self {
             Self::Resource(resource) => key.resource == *resource,
             Self::Namespace { resource, namespace } => {

@@ -110,21 +110,26 @@ impl View {
     ) -> impl Iterator<Item = &'a Arc<Entry>> + use<'a> {
         let found = self.table(resource).map(|table| {
             let listed = (!is_indexed(resource, name, value)).then(|| table.list(namespace, None));
+
             let indexed = listed.is_none().then(|| {
                 let start = (resource, namespace.unwrap_or_default());
                 let is_before = |key: &Key| (&*key.resource, &*key.namespace) < start;
                 let only: Option<Box<str>> = namespace.map(Box::from);
                 let keys = self.index.keys(attribute_hash(resource, name, value), &is_before);
+
                 let keys = keys.take_while(move |key| {
                     *key.resource == *table.resource
                         && only.as_ref().is_none_or(|only| **only == *key.namespace)
                 });
+
                 keys.filter_map(|key| table.search(&key.namespace, &key.name)?.ok())
             });
+
             let wanted: (Arc<str>, Arc<str>) = (name.into(), value.into());
             let candidates = listed.into_iter().flatten().chain(indexed.into_iter().flatten());
             candidates.filter(move |entry| entry.object.attributes.contains(&wanted))
         });
+
         found.into_iter().flatten()
     }
 
@@ -132,6 +137,7 @@ impl View {
     pub fn by_owner<'a>(&'a self, uid: &str) -> impl Iterator<Item = &'a Arc<Entry>> + use<'a> {
         let keys = self.index.keys(owner_hash(uid), &|_| false);
         let uid = Arc::<str>::from(uid);
+
         keys.filter_map(|key| self.entry(key))
             .filter(move |entry| entry.object.owners.contains(&uid))
     }
@@ -186,11 +192,14 @@ impl View {
             self.revision <= history.newest(),
             "the history has every change that is to be undone"
         );
+
         let wanted = history.visible(at)?;
         let mut view = self.clone();
+
         for change in history.between(wanted, self.revision).rev() {
             view.undo(change);
         }
+
         view.revision = wanted;
         Ok(view)
     }
@@ -202,9 +211,11 @@ impl View {
             revision,
             ..self.clone()
         };
+
         for (key, version) in versions {
             view.replace(self.entry(key), version.as_ref());
         }
+
         view
     }
 
@@ -212,23 +223,28 @@ impl View {
     pub(crate) fn restored(revision: Revision, mut entries: Vec<Arc<Entry>>) -> Self {
         let is_ascending =
             |entries: &[Arc<Entry>]| entries.is_sorted_by(|one, next| one.object.key < next.object.key);
+
         if !is_ascending(&entries) {
             entries.sort_by(|one, other| one.object.key.cmp(&other.object.key));
             assert!(is_ascending(&entries), "no two objects have the same key");
         }
+
         let tables = entries.chunk_by(|one, next| one.object.key.resource == next.object.key.resource);
         let tables = tables.map(|entries| ResourceTable::of(entries[0].object.key.resource.clone(), entries));
         let tables = BTree::from_sorted(tables.collect());
         let index = ViewIndex::of(entries.iter().map(|entry| &entry.object));
+
         let mut view = Self {
             revision,
             tables,
             index,
             ..Self::default()
         };
+
         entries
             .iter()
             .for_each(|entry| view.count_totals(None, Some(entry)));
+
         view
     }
 
@@ -270,56 +286,72 @@ impl View {
             before.is_none_or(|entry| self.is_stored_and_indexed(entry)),
             "a version that is replaced is in its table and in the index"
         );
+
         let Some(key) = after.or(before).map(|entry| &entry.object.key) else {
             return;
         };
+
         let order = of_resource(&key.resource);
+
         let table = match self.tables.get_mut(&order) {
             Some(table) => table,
             None => {
                 self.tables
                     .insert(&order, ResourceTable::of(key.resource.clone(), &[]));
+
                 self.tables.get_mut(&order).expect("inserted above")
             }
         };
+
         match (before, after) {
             (None, Some(entry)) => table.insert(entry),
             (Some(_), Some(entry)) => table.update(entry),
             (_, None) => table.remove(key),
         }
+
         table.bytes = table.bytes + cost(after) - cost(before);
+
         if table.len == 0 {
             self.tables.remove(&order);
         }
+
         self.index.replace(
             before.map(|entry| &entry.object),
             after.map(|entry| &entry.object),
         );
+
         self.count_totals(before, after);
     }
 
     fn count_totals(&mut self, before: Option<&Arc<Entry>>, after: Option<&Arc<Entry>>) {
         self.bytes = self.bytes + cost(after) - cost(before);
+
         if let Some(entry) = after.or(before) {
             self.namespace_sizes
                 .change(&entry.object.key.namespace, cost(after), cost(before));
         }
+
         if let Some(entry) = after {
             self.xxh3.add(entry.digest(HashForm::Xxh3));
+
             self.sha256
                 .iter_mut()
                 .for_each(|hash| hash.add(entry.digest(HashForm::Sha256)));
+
             entry
                 .object
                 .sealing
                 .iter()
                 .for_each(|id| self.sealings.change(id, 1, 0));
         }
+
         if let Some(entry) = before {
             self.xxh3.remove(entry.digest(HashForm::Xxh3));
+
             self.sha256
                 .iter_mut()
                 .for_each(|hash| hash.remove(entry.digest(HashForm::Sha256)));
+
             entry
                 .object
                 .sealing
@@ -334,6 +366,7 @@ impl View {
 
     fn is_stored_and_indexed(&self, version: &Entry) -> bool {
         let stored = self.entry(&version.object.key);
+
         stored
             .is_some_and(|stored| stored.revision == version.revision && self.index.contains(&stored.object))
     }
@@ -341,16 +374,20 @@ impl View {
     /// Checks that the counts, the index and the hash keep nothing of objects that are gone.
     pub(crate) fn check_totals(&self) {
         debug_assert_eq!(self.bytes == 0, self.is_empty(), "every object has a cost");
+
         if self.is_empty() {
             debug_assert!(
                 self.namespace_sizes.0.is_empty(),
                 "only namespaces with objects have a size"
             );
+
             debug_assert!(self.index.is_empty(), "the index has only stored objects");
+
             debug_assert!(
                 self.sealings.0.is_empty(),
                 "only stored objects use an encryption key"
             );
+
             debug_assert!(
                 self.hashes().all(|hash| hash == StateHash::default()),
                 "the hash covers only stored objects"
@@ -364,7 +401,9 @@ impl NamedTotals {
         if added == removed {
             return;
         }
+
         let order = |own: &(Arc<str>, usize)| compare(&own.0, name);
+
         match self.0.get_mut(order) {
             Some((_, total)) if *total + added == removed => self.0.remove(order),
             Some((_, total)) => *total = *total + added - removed,

@@ -44,6 +44,7 @@ pub fn command(command: &Command) -> wire::Command {
             command::Body::RaiseFeatureLevel(wire::RaiseFeatureLevel { level, membership })
         }
     };
+
     wire::Command {
         proposal: Bytes::copy_from_slice(&command.proposal.0.to_be_bytes()),
         feature_level: command.feature_level,
@@ -56,6 +57,7 @@ pub fn read_command(message: wire::Command) -> Result<Command, MalformedMessage>
     let proposal: [u8; 16] = message.proposal[..].try_into().map_err(|_| MalformedMessage {
         what: "the proposal id has not 16 bytes",
     })?;
+
     let body = match need(message.body, "the command is of an unknown kind")? {
         command::Body::Transact(transact) => CommandBody::Transact(read_transaction(transact)?),
         command::Body::Compact(compact) => CommandBody::Compact(Revision(compact.at)),
@@ -64,7 +66,9 @@ pub fn read_command(message: wire::Command) -> Result<Command, MalformedMessage>
             membership: raise.membership,
         },
     };
+
     let proposal = ProposalId(u128::from_be_bytes(proposal));
+
     Ok(Command {
         proposal,
         feature_level: message.feature_level,
@@ -103,6 +107,7 @@ fn operation(operation: &WriteOperation) -> wire::Operation {
         WriteOperation::Put(put) => operation::Operation::Put(object(put)),
         WriteOperation::Delete(deleted) => operation::Operation::Delete(key(deleted)),
     };
+
     wire::Operation {
         operation: Some(operation),
     }
@@ -117,6 +122,7 @@ fn read_operation(message: wire::Operation) -> Result<WriteOperation, MalformedM
 
 pub(crate) fn precondition(condition: &Precondition) -> wire::Precondition {
     use precondition::Precondition as Wire;
+
     let precondition = match condition {
         Precondition::Absent(absent) => Wire::Absent(key(absent)),
         Precondition::Exists(present) => Wire::Exists(key(present)),
@@ -143,6 +149,7 @@ pub(crate) fn precondition(condition: &Precondition) -> wire::Precondition {
             since: since.0,
         }),
     };
+
     wire::Precondition {
         precondition: Some(precondition),
     }
@@ -150,6 +157,7 @@ pub(crate) fn precondition(condition: &Precondition) -> wire::Precondition {
 
 pub(crate) fn read_precondition(message: wire::Precondition) -> Result<Precondition, MalformedMessage> {
     use precondition::Precondition as Wire;
+
     Ok(
         match need(message.precondition, "a precondition is of an unknown kind")? {
             Wire::Absent(key) => Precondition::Absent(read_key(Some(key))?),
@@ -178,6 +186,7 @@ pub(crate) fn read_precondition(message: wire::Precondition) -> Result<Precondit
 
 fn interest(range: &Interest) -> wire::Interest {
     use interest::Interest as Wire;
+
     let interest = match range {
         Interest::Resource(resource) => Wire::Resource(text(resource)),
         Interest::Namespace { resource, namespace } => Wire::Namespace(wire::NamespaceRange {
@@ -196,6 +205,7 @@ fn interest(range: &Interest) -> wire::Interest {
         }),
         Interest::Owner(uid) => Wire::Owner(text(uid)),
     };
+
     wire::Interest {
         interest: Some(interest),
     }
@@ -203,6 +213,7 @@ fn interest(range: &Interest) -> wire::Interest {
 
 fn read_interest(message: wire::Interest) -> Result<Interest, MalformedMessage> {
     use interest::Interest as Wire;
+
     Ok(match need(message.interest, "a range is of an unknown kind")? {
         Wire::Resource(resource) => Interest::Resource(resource.into()),
         Wire::Namespace(range) => Interest::Namespace {
@@ -239,6 +250,7 @@ fn pairs(pairs: &[(Arc<str>, Arc<str>)]) -> Vec<wire::Pair> {
         name: text(name),
         value: text(value),
     };
+
     pairs.iter().map(pair).collect()
 }
 
@@ -284,6 +296,7 @@ pub(crate) fn read_object(message: wire::Object) -> Result<StoredObject, Malform
 pub fn entry(entry: &Entry) -> wire::Entry {
     let revision = entry.revision.0;
     let created = entry.created.0;
+
     wire::Entry {
         object: Some(object(&entry.object)),
         revision,
@@ -299,7 +312,9 @@ pub fn read_entry(message: wire::Entry) -> Result<Entry, MalformedMessage> {
             what: "an entry outside of a snapshot is not whole",
         });
     }
+
     let object = read_object(need(message.object, "an entry has no object")?)?;
+
     Ok(Entry::new(
         object,
         Revision(message.revision),
@@ -336,6 +351,7 @@ pub fn origin(origin: &WriteOrigin) -> wire::Origin {
         client,
         request,
     } = origin;
+
     wire::Origin {
         time_us: *time_us,
         user: text(user),

@@ -44,6 +44,7 @@ impl HistoryReader {
             .generations
             .iter()
             .flat_map(|(extent, _)| [extent.from, extent.until]);
+
         let Some(start) = starts
             .chain([self.oldest])
             .filter(|start| start.revision < until)
@@ -54,25 +55,31 @@ impl HistoryReader {
                 ..HistoryReply::default()
             });
         };
+
         let mut encoded = Vec::new();
         let mut bytes = 0;
         let mut after = start.revision;
+
         self.changes(until, &mut |record| {
             if record.revision <= start.revision {
                 return Ok(false);
             }
+
             if bytes >= PAGE_BYTES {
                 after = record.revision;
                 return Ok(false);
             }
+
             let mut fields = Vec::new();
             record.encode(&mut fields);
             bytes += fields.len();
             encoded.push(fields);
             Ok(true)
         })?;
+
         encoded.reverse();
         let start_time_us = (after == start.revision).then_some(start.time_us);
+
         Ok(HistoryReply {
             after: after.0,
             start_time_us,
@@ -88,17 +95,22 @@ impl IncomingGeneration {
         let oldest = past.oldest();
         let retention = past.retention();
         let is_behind = past.inventory().is_behind;
+
         let is_wanted = oldest.revision > Revision::ZERO
             && !is_behind
             && past.now_us() - oldest.time_us < micros(retention.age)
             && past.has_room_for(retention.bytes / u64::from(super::GENERATIONS));
+
         let dir = past.dir.as_deref().filter(|_| is_wanted)?;
+
         // One of them may have the name that the copy gets.
         past.remove_dropped(dir);
+
         let generation = Some(Arc::new(HistoryGeneration::at(HistoryGeneration::folder(
             dir,
             oldest.revision,
         ))));
+
         Some(Self {
             past: past.clone(),
             generation,
@@ -120,30 +132,39 @@ impl IncomingGeneration {
         let after = Revision(page.after);
         let _writing = past.writing.lock().unwrap_or_else(PoisonError::into_inner);
         let generation = self.generation.clone().expect("a complete copy takes no page");
+
         if after >= self.wanted() || !past.has_room_for(generation.bytes()) {
             return Ok(PageOutcome::NotNeeded);
         }
+
         let records = self.checked(after, HistoryRecord::decode_all(page.changes)?)?;
         generation.insert(&records)?;
+
         let first_us = records
             .first()
             .map_or(self.extent.from.time_us, |record| record.time_us);
+
         let time_us = page.start_time_us.unwrap_or(first_us).min(first_us);
+
         self.extent.from = RevisionTime {
             revision: after,
             time_us,
         };
+
         if page.start_time_us.is_none() {
             generation.close();
             return Ok(PageOutcome::Incomplete(self));
         }
+
         generation.commit(self.extent)?;
         generation.close();
         let mut inventory = past.inventory();
+
         // The history may have begun again meanwhile.
         if inventory.oldest() != self.extent.until || inventory.is_behind {
             return Ok(PageOutcome::NotNeeded);
         }
+
         inventory.generations.insert(0, (self.extent, generation));
         self.generation = None;
         Ok(PageOutcome::Complete)
@@ -155,16 +176,20 @@ impl IncomingGeneration {
             revision: self.wanted().next(),
             ..self.extent.from
         };
+
         for record in records.iter_mut().rev() {
             if record.revision <= after || record.revision >= next.revision {
                 return Err(damaged(format!("revision {} is out of order", record.revision)));
             }
+
             record.time_us = record.time_us.min(next.time_us);
+
             next = RevisionTime {
                 revision: record.revision,
                 time_us: record.time_us,
             };
         }
+
         Ok(records)
     }
 }
@@ -182,6 +207,7 @@ impl History {
         let is_failing = self.inventory().is_failing;
         let volume = self.dir.as_deref().and_then(|dir| dir.parent());
         let is_free = |dir| MountedFileSystem::free_bytes(dir).is_ok_and(|free| free >= 2 * FREE_BYTES_MIN);
+
         retention.keeps_any()
             && !is_failing
             && self.bytes().saturating_add(bytes) <= retention.fitting_bytes()

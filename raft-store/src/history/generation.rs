@@ -78,6 +78,7 @@ fn number(bytes: &[u8], at: usize) -> io::Result<u64> {
         .get(at..)
         .and_then(<[u8]>::first_chunk)
         .ok_or_else(|| damaged("a key is too short"))?;
+
     Ok(u64::from_be_bytes(*bytes))
 }
 
@@ -98,16 +99,19 @@ impl HistoryGeneration {
 
     pub(super) fn read_extent(dir: &Path) -> Option<RevisionRange> {
         let text = fs::read_to_string(dir.join(EXTENT)).ok()?;
+
         let mut numbers = ["3 ", "2 ", "1 "]
             .iter()
             .find_map(|format| text.strip_prefix(format))?
             .split_whitespace();
+
         let mut mark = || {
             Some(RevisionTime {
                 revision: Revision(numbers.next()?.parse().ok()?),
                 time_us: numbers.next()?.parse().ok()?,
             })
         };
+
         Some(RevisionRange {
             from: mark()?,
             until: mark()?,
@@ -117,6 +121,7 @@ impl HistoryGeneration {
     /// The size of the files.
     pub(super) fn bytes(&self) -> u64 {
         let files = fs::read_dir(&self.dir).into_iter().flatten().flatten();
+
         files
             .filter_map(|file| file.metadata().ok())
             .map(|file| file.len())
@@ -131,9 +136,11 @@ impl HistoryGeneration {
         extent: RevisionRange,
     ) -> io::Result<()> {
         let has_removed = remove_after(&*self.tree()?, known)?;
+
         if records.is_empty() && !has_removed && extent.from.revision < known {
             return self.write_extent(extent);
         }
+
         self.insert(records)?;
         self.commit(extent)
     }
@@ -144,30 +151,38 @@ impl HistoryGeneration {
             records.is_sorted_by(|a, b| a.revision_and_time().0 < b.revision_and_time().0),
             "a chunk is searched by revision"
         );
+
         let tree = self.tree()?;
         let mut chunk = Vec::with_capacity(2 * CHUNK_BYTES);
         let mut first = 0;
         let mut compressed = Vec::new();
         let mut index = index::IndexAdditions::default();
+
         for (at, record) in records.iter().enumerate() {
             record.encode(&mut chunk);
             index.add(record.key(), record.revision_and_time().0);
+
             if chunk.len() >= CHUNK_BYTES || at + 1 == records.len() {
                 let (revision, time_us) = records[first].revision_and_time();
+
                 for (part, bytes) in (0_u32..).zip(compress(&chunk, &mut compressed).chunks(PART_BYTES)) {
                     tree.insert(numbered(b'c', revision.0, &part.to_be_bytes()), bytes)?;
                     self.cached_bytes.fetch_add(bytes.len(), Ordering::Relaxed);
                 }
+
                 tree.insert(
                     numbered(b't', time_us.cast_unsigned(), &revision.0.to_be_bytes()),
                     &[],
                 )?;
+
                 chunk.clear();
                 first = at + 1;
             }
         }
+
         self.cached_bytes
             .fetch_add(index.write(&tree)?, Ordering::Relaxed);
+
         tree.flush().map(drop).map_err(io::Error::from)
     }
 
@@ -176,9 +191,11 @@ impl HistoryGeneration {
         // sled's flush is not durable.
         File::open(self.dir.join("db"))?.sync_data()?;
         self.write_extent(extent)?;
+
         if self.cached_bytes.load(Ordering::Relaxed) >= CACHED_BYTES_MAX {
             self.close();
         }
+
         Ok(())
     }
 
@@ -187,6 +204,7 @@ impl HistoryGeneration {
             "3 {} {} {} {}\n",
             from.revision, from.time_us, until.revision, until.time_us
         );
+
         // A disk writes a sector completely or not at all. A new file would cost a dozen blocks of metadata.
         if let Ok(mut file) = File::options().write(true).open(self.dir.join(EXTENT))
             && file.metadata()?.len() == text.len() as u64
@@ -194,6 +212,7 @@ impl HistoryGeneration {
             file.write_all(text.as_bytes())?;
             return file.sync_data();
         }
+
         let unfinished = self.dir.join("extent.new");
         let mut file = File::create(&unfinished)?;
         file.write_all(text.as_bytes())?;
@@ -204,27 +223,34 @@ impl HistoryGeneration {
     /// The records of the last chunk that begins at or before a revision.
     pub(super) fn chunk(&self, revision: Revision) -> io::Result<Vec<HistoryRecord>> {
         let tree = self.tree()?;
+
         let last = tree
             .range(vec![b'c']..=numbered(b'c', revision.0, &[0xff; 4]))
             .next_back()
             .transpose()?;
+
         let Some((key, _)) = last else {
             return Ok(Vec::new());
         };
+
         let mut chunk = Vec::new();
+
         for part in tree.scan_prefix(numbered(b'c', number(&key, 1)?, &[])).values() {
             chunk.extend_from_slice(&part?);
         }
+
         HistoryRecord::decode_all(decompress(chunk)?.into())
     }
 
     /// The first revision of each chunk, oldest first.
     pub(super) fn chunks(&self) -> io::Result<Vec<Revision>> {
         let tree = self.tree()?;
+
         let firsts = tree
             .scan_prefix(b"t")
             .keys()
             .map(|key| number(&key?, 9).map(Revision));
+
         let mut firsts = firsts.collect::<io::Result<Vec<_>>>()?;
         firsts.sort_unstable();
         firsts.dedup();
@@ -246,6 +272,7 @@ impl HistoryGeneration {
     /// Closes the database, unless it is being read: opening it again would have to wait for the reader.
     pub(super) fn close(&self) {
         let mut handle = self.handle();
+
         if matches!(&*handle, DatabaseHandle::Open(database) if Arc::strong_count(database) == 1) {
             self.cached_bytes.store(0, Ordering::Relaxed);
             *handle = DatabaseHandle::Closed;
@@ -259,6 +286,7 @@ impl HistoryGeneration {
 
     pub(super) fn remove(&self) {
         *self.handle() = DatabaseHandle::Removed;
+
         if let Err(error) = fs::remove_dir_all(&self.dir)
             && error.kind() != io::ErrorKind::NotFound
         {
@@ -268,13 +296,16 @@ impl HistoryGeneration {
 
     fn tree(&self) -> io::Result<Arc<SledDatabase>> {
         let mut handle = self.handle();
+
         if matches!(*handle, DatabaseHandle::Closed) {
             fs::create_dir_all(&self.dir)?;
             *handle = DatabaseHandle::Open(Arc::new(SledDatabase::open(&self.dir, SEGMENT_BYTES)?));
+
             for file in ["conf", "db", "."] {
                 File::open(self.dir.join(file))?.sync_all()?;
             }
         }
+
         match &*handle {
             DatabaseHandle::Open(database) => Ok(database.clone()),
             _ => Err(io::Error::new(
@@ -295,20 +326,25 @@ impl HistoryGeneration {
 /// Compresses into a buffer that is used for one chunk after the other.
 pub(super) fn compress<'a>(records: &[u8], buffer: &'a mut Vec<u8>) -> &'a [u8] {
     const HEAD: usize = 5;
+
     buffer.resize(
         buffer
             .len()
             .max(HEAD + lz4_flex::block::get_maximum_output_size(records.len())),
         0,
     );
+
     buffer[0] = COMPRESSED;
+
     buffer[1..HEAD].copy_from_slice(
         &u32::try_from(records.len())
             .expect("a chunk is small")
             .to_le_bytes(),
     );
+
     let bytes =
         lz4_flex::block::compress_into(records, &mut buffer[HEAD..]).expect("it has the maximum size");
+
     &buffer[..HEAD + bytes]
 }
 
@@ -316,10 +352,13 @@ pub(super) fn decompress(chunk: Vec<u8>) -> io::Result<Vec<u8>> {
     let [COMPRESSED, block @ ..] = &chunk[..] else {
         return Ok(chunk);
     };
+
     let (bytes, block) = lz4_flex::block::uncompressed_size(block).map_err(damaged)?;
+
     if bytes > block.len() * RATIO_MAX {
         return Err(damaged("a chunk has an impossible size"));
     }
+
     lz4_flex::block::decompress(block, bytes).map_err(damaged)
 }
 
@@ -327,6 +366,7 @@ pub(super) fn decompress(chunk: Vec<u8>) -> io::Result<Vec<u8>> {
 /// Returns whether there were any.
 fn remove_after(tree: &sled::Tree, known: Revision) -> io::Result<bool> {
     let mut has_removed = false;
+
     for (tag, at) in [(b'c', 1), (b't', 9)] {
         while let Some((key, _)) = tree.range([tag]..[tag + 1]).next_back().transpose()?
             && number(&key, at)? > known.0
@@ -335,5 +375,6 @@ fn remove_after(tree: &sled::Tree, known: Revision) -> io::Result<bool> {
             has_removed = true;
         }
     }
+
     Ok(has_removed)
 }

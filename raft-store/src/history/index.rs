@@ -35,10 +35,12 @@ fn bucket(name: &str) -> u8 {
 
 fn prefix(tag: u8, parts: &[&str]) -> Vec<u8> {
     let mut prefix = vec![tag];
+
     for part in parts {
         prefix.extend_from_slice(part.as_bytes());
         prefix.push(0);
     }
+
     prefix
 }
 
@@ -51,9 +53,11 @@ impl<'a> IndexAdditions<'a> {
     pub(super) fn add(&mut self, key: &'a Key, revision: Revision) {
         let buckets = self.0.entry([&key.resource, &key.namespace]).or_default();
         let values = &mut buckets[usize::from(bucket(&key.name))];
+
         if values.last().is_none_or(|(_, value)| value.len() >= VALUE_BYTES) {
             values.push((revision.0, Vec::new()));
         }
+
         let (first, value) = values.last_mut().expect("added above");
         encode_varint(key.name.len() as u64, value);
         value.extend_from_slice(key.name.as_bytes());
@@ -63,8 +67,10 @@ impl<'a> IndexAdditions<'a> {
     /// Returns an estimate of the cache that the values have filled, in bytes.
     pub(super) fn write(self, tree: &sled::Tree) -> io::Result<usize> {
         let mut cached = 0;
+
         for (place, buckets) in self.0 {
             let place = prefix(b'n', &place);
+
             for (bucket, values) in (0_u8..).zip(buckets) {
                 for (first, value) in values {
                     cached += value.len() + OVERHEAD_BYTES;
@@ -72,6 +78,7 @@ impl<'a> IndexAdditions<'a> {
                 }
             }
         }
+
         Ok(cached)
     }
 }
@@ -81,25 +88,33 @@ pub(super) fn find(tree: &sled::Tree, parts: &[&str], visit: IndexVisitor<'_>) -
     for found in tree.scan_prefix(prefix(b'o', parts)) {
         let (key, revisions) = found?;
         let object = key.get(1..key.len().saturating_sub(9)).ok_or_else(too_short)?;
+
         for bytes in revisions.as_chunks().0 {
             visit(object, Revision(u64::from_be_bytes(*bytes)));
         }
     }
+
     let wanted = parts.get(2);
     let mut start = prefix(b'n', &parts[..parts.len().min(2)]);
     start.extend(wanted.map(|name| bucket(name)));
+
     for found in tree.scan_prefix(start) {
         let (key, value) = found?;
+
         let Some(([_, place @ .., _], first)) = key.split_last_chunk() else {
             return Err(too_short());
         };
+
         let mut object = place.to_vec();
         let mut rest = &value[..];
+
         while !rest.is_empty() {
             let length = usize::try_from(decode_varint(&mut rest).map_err(damaged)?).map_err(damaged)?;
             let name = rest.split_off(..length).ok_or_else(too_short)?;
+
             let revision =
                 u64::from_be_bytes(*first).saturating_add(decode_varint(&mut rest).map_err(damaged)?);
+
             if wanted.is_none_or(|wanted| wanted.as_bytes() == name) {
                 object.truncate(place.len());
                 object.extend_from_slice(name);
@@ -107,6 +122,7 @@ pub(super) fn find(tree: &sled::Tree, parts: &[&str], visit: IndexVisitor<'_>) -
             }
         }
     }
+
     Ok(())
 }
 

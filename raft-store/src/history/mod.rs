@@ -115,9 +115,11 @@ struct HistoryInventory {
 impl History {
     pub(crate) fn open(dir: Option<PathBuf>, shared: Arc<PublishedState>, clock: Arc<dyn Clock>) -> Self {
         let inventory = dir.as_deref().map(HistoryInventory::read).unwrap_or_default();
+
         if dir.is_some() {
             shared.unread.subscribe();
         }
+
         Self {
             dir,
             shared,
@@ -156,11 +158,13 @@ impl History {
     /// The size of the files.
     pub fn bytes(&self) -> u64 {
         let generations = self.inventory().generations.clone();
+
         let deletions = self
             .inventory()
             .deletions
             .as_ref()
             .map_or(0, |deletions| deletions.bytes());
+
         deletions
             + generations
                 .iter()
@@ -171,13 +175,16 @@ impl History {
     /// The history up to the published state. Its methods block on the disk.
     pub fn reader(&self) -> HistoryReader {
         let (inventory, state) = self.look();
+
         let recent = inventory
             .recent
             .iter()
             .map(|recent| HistoryRecord::of(&recent.change, recent.time_us))
             .collect();
+
         let generations = inventory.generations.clone();
         let oldest = inventory.oldest();
+
         let older = match inventory.deletions.clone() {
             _ if inventory.is_behind => OlderDeletions::Unwritten,
             Some(deletions) if deletions.until().revision >= oldest.revision => {
@@ -185,6 +192,7 @@ impl History {
             }
             _ => OlderDeletions::Nothing,
         };
+
         HistoryReader {
             oldest,
             state,
@@ -206,19 +214,24 @@ impl History {
         let Env { clock, hash_seed, .. } = Env::system();
         let revision = last.revision();
         let past = Self::open(Some(dir), PublishedState::new(last, hash_seed), clock);
+
         // The running server applies its limits.
         past.retain(HistoryRetention {
             age: Duration::MAX,
             bytes: u64::MAX,
         });
+
         {
             let (mut inventory, _) = past.look();
+
             // Files that are ahead of the log describe changes that are lost. The next start finds a gap, and removes them.
             let Some(seen) = inventory.seen.as_mut().filter(|seen| seen.revision == revision) else {
                 return;
             };
+
             seen.revision = next;
         }
+
         past.write();
     }
 
@@ -227,12 +240,14 @@ impl History {
         let mut applied = self.shared.applied();
         let mut writing = None::<tokio::task::JoinHandle<()>>;
         let mut tidied = tokio::time::Instant::now();
+
         loop {
             let age = if self.is_failing() { RETRY_AGE } else { WRITE_AGE };
             let _ = tokio::time::timeout(age, applied.changed()).await;
             tokio::time::sleep(LOOK_PAUSE).await;
             applied.mark_unchanged();
             let is_full = self.look().0.changed_bytes >= WRITE_BYTES;
+
             if (is_full || tidied.elapsed() >= age) && writing.as_ref().is_none_or(|task| task.is_finished())
             {
                 let past = self.clone();
@@ -247,17 +262,22 @@ impl History {
         if self.dir.is_none() {
             return;
         }
+
         let past = self.clone();
+
         let closing = tokio::task::spawn_blocking(move || {
             let is_compacted = past.look().0.recent_from.revision < past.shared.state().history().oldest();
             let is_behind = past.inventory().is_behind;
+
             if is_compacted || is_behind {
                 past.write();
             }
+
             let _writing = past.writing.lock().unwrap_or_else(PoisonError::into_inner);
             let generations = past.inventory().generations.clone();
             generations.iter().for_each(|(_, generation)| generation.close());
         });
+
         // A panic has been logged, and the history is not needed for anything else.
         let _ = closing.await;
     }
@@ -267,21 +287,27 @@ impl History {
         let mut inventory = self.inventory();
         let state = Arc::clone(&self.shared.state());
         let now_us = self.now_us();
+
         for change in self.shared.unread.take(state.revision()) {
             inventory.add(change, now_us);
         }
+
         let is_written = self.dir.is_some()
             && !inventory.is_failing
             && inventory.retention.is_some_and(HistoryRetention::keeps_any);
+
         if is_written && inventory.recent_bytes > RECENT_BYTES_MAX {
             inventory.shed(state.view());
         }
+
         if inventory.follow(&state, now_us) {
             self.shortened.notify_one();
         }
+
         if !is_written {
             inventory.forget_before(state.history().oldest());
         }
+
         (inventory, state)
     }
 
@@ -290,17 +316,22 @@ impl History {
         let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         self.inventory().changed_bytes = 0;
         let retention = self.inventory().retention;
+
         let Some(dir) = &self.dir else {
             return;
         };
+
         let Some(retention) = retention else {
             return;
         };
+
         let is_short = MountedFileSystem::free_bytes(dir.parent().unwrap_or(dir))
             .is_ok_and(|free| free < FREE_BYTES_MIN);
+
         if retention.keeps_any() && !is_short {
             self.retire_backlog(dir, retention);
         }
+
         let written = match retention.keeps_any() {
             true if is_short => Err(io::ErrorKind::StorageFull.into()),
             // sled panics on some damaged files.
@@ -308,35 +339,45 @@ impl History {
                 .unwrap_or_else(|_| Err(io::Error::other("sled has panicked"))),
             false => Ok(()),
         };
+
         let generations = self.inventory().generations.clone();
+
         generations
             .iter()
             .rev()
             .skip(1)
             .for_each(|(_, full)| full.close());
+
         let was_failing = std::mem::replace(&mut self.inventory().is_failing, written.is_err());
+
         if let Some(error) = written.as_ref().err().filter(|_| !was_failing) {
             tracing::warn!(%error, "failed to write the history, keeping only that in memory");
         }
+
         if was_failing && written.is_ok() {
             self.shortened.notify_one();
         }
+
         if written.is_ok() && retention.keeps_any() {
             self.retire(dir, retention);
         } else {
             self.inventory().drop_files();
         }
+
         self.remove_dropped(dir);
     }
 
     fn append(&self, dir: &Path, retention: HistoryRetention) -> io::Result<()> {
         let (records, from, until, last, has_deletions) = {
             let (inventory, _) = self.look();
+
             // A generation must not get ahead of the deletions before it: a start would take that for a gap.
             if inventory.is_behind {
                 return Ok(());
             }
+
             let records: Vec<RecentChange> = inventory.recent.iter().cloned().collect();
+
             (
                 records,
                 inventory.recent_from,
@@ -345,26 +386,32 @@ impl History {
                 inventory.deletions.is_some(),
             )
         };
+
         // Without records, the extent still has to follow, or the next start would find a gap.
         if until.revision == from.revision || (records.is_empty() && last.is_none() && !has_deletions) {
             return Ok(());
         }
+
         let has_room = |(extent, generation): &(RevisionRange, Arc<HistoryGeneration>)| {
             generation.bytes() < retention.bytes / u64::from(GENERATIONS)
                 && until.time_us - extent.from.time_us < micros(retention.age / GENERATIONS)
         };
+
         let (extent, generation) = match last.filter(has_room) {
             Some((extent, generation)) => (RevisionRange { until, ..extent }, generation),
             None => {
                 let folder = HistoryGeneration::folder(dir, until.revision);
+
                 (
                     RevisionRange { from, until },
                     Arc::new(HistoryGeneration::at(folder)),
                 )
             }
         };
+
         let appended = generation.append(from.revision, &records, extent);
         let mut inventory = self.inventory();
+
         // The history may have begun again meanwhile.
         if appended.is_ok() && inventory.recent_from == from {
             debug_assert!(
@@ -374,14 +421,17 @@ impl History {
                     .is_none_or(|(last, _)| last.until == from),
                 "the generations and the recent changes have no gap between them"
             );
+
             inventory
                 .generations
                 .retain(|(_, other)| !Arc::ptr_eq(other, &generation));
+
             inventory.generations.push((extent, generation));
             inventory.take_recent(until);
         } else if extent.from == from {
             inventory.dropped.push(generation);
         }
+
         appended
     }
 
@@ -414,26 +464,34 @@ impl HistoryInventory {
             .flatten()
             .map(|folder| folder.path())
             .collect();
+
         folders.sort();
         let mut inventory = Self::default();
         let deletions = dir.join(deletions::FOLDER);
+
         for folder in folders.into_iter().filter(|folder| *folder != deletions) {
             let extent = HistoryGeneration::read_extent(&folder);
             let generation = Arc::new(HistoryGeneration::at(folder));
+
             let Some(extent) = extent else {
                 generation.remove();
                 continue;
             };
+
             if inventory.seen != Some(extent.from) {
                 inventory.drop_files();
             }
+
             inventory.generations.push((extent, generation));
             inventory.recent_from = extent.until;
             inventory.seen = Some(extent.until);
         }
+
         let oldest = inventory.oldest().revision;
+
         let deletions =
             KeptDeletions::open(&deletions).filter(|deletions| deletions.until().revision >= oldest);
+
         // The deletions are ahead if all generations have left for them, or were about to.
         if let Some(until) = deletions.as_ref().map(KeptDeletions::until)
             && inventory.seen.is_none_or(|seen| seen.revision < until.revision)
@@ -442,6 +500,7 @@ impl HistoryInventory {
             inventory.recent_from = until;
             inventory.seen = Some(until);
         }
+
         inventory.deletions = deletions.map(Arc::new);
         inventory
     }
@@ -455,28 +514,36 @@ impl HistoryInventory {
     /// Returns whether the history has begun again.
     fn follow(&mut self, state: &StoreState, now_us: i64) -> bool {
         let history = state.history();
+
         let is_whole =
             |seen: &RevisionTime| seen.revision >= history.oldest() && self.recent_bytes <= RECENT_BYTES_MAX;
+
         let continued = self.seen.filter(is_whole);
+
         let seen = continued.unwrap_or_else(|| {
             let first = history.iter().find_map(|change| change.origin.as_ref());
             let time_us = first.map_or(now_us, |origin| origin.time_us.clamp(0, now_us));
+
             let start = RevisionTime {
                 revision: history.oldest(),
                 time_us,
             };
+
             self.drop_files();
             self.recent = VecDeque::new();
             self.recent_bytes = 0;
             self.recent_from = start;
             start
         });
+
         self.seen = Some(seen);
+
         history
             .after(seen.revision)
             .into_iter()
             .flatten()
             .for_each(|change| self.add(change.clone(), now_us));
+
         continued.is_none()
     }
 
@@ -489,11 +556,14 @@ impl HistoryInventory {
         else {
             return;
         };
+
         *seen = RevisionTime {
             revision: change.revision,
             time_us: time_of(&change, now_us).max(seen.time_us),
         };
+
         self.changed_bytes += change.cost();
+
         if !FLEETING.contains(&&*change.key().resource) {
             let recent = RecentChange::new(change, seen.time_us);
             self.recent_bytes += recent.cost;
@@ -509,6 +579,7 @@ impl HistoryInventory {
                 .iter()
                 .take_while(|record| record.change.revision <= revision)
                 .last();
+
             let time_us = forgotten.map_or(self.recent_from.time_us, |record| record.time_us);
             self.take_recent(RevisionTime { revision, time_us });
         }
@@ -519,16 +590,19 @@ impl HistoryInventory {
             self.recent_from.revision <= until.revision,
             "the start of the recent changes never goes back"
         );
+
         while let Some(record) = self
             .recent
             .pop_front_if(|record| record.change.revision <= until.revision)
         {
             self.recent_bytes -= record.cost;
         }
+
         assert!(
             !self.recent.is_empty() || self.recent_bytes == 0,
             "only the recent changes are counted"
         );
+
         self.recent.shrink_to(2 * self.recent.len());
         self.recent_from = until;
     }

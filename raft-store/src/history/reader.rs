@@ -100,6 +100,7 @@ impl HistoryReader {
             OlderDeletions::Unused(deletions) => self.older = OlderDeletions::Included(deletions.clone()),
             OlderDeletions::Nothing | OlderDeletions::Included(_) => {}
         }
+
         Ok(self)
     }
 
@@ -121,22 +122,28 @@ impl HistoryReader {
     pub fn revision_at(&self, resource: &str, time_us: i64) -> io::Result<Option<Revision>> {
         if FLEETING.contains(&resource) {
             let mut changes = self.state.history().iter().rev();
+
             let is_before =
                 |change: &&Arc<mvcc::Change>| change.origin.as_ref().is_some_and(|at| at.time_us <= time_us);
+
             return Ok(changes.find(is_before).map(|change| change.revision));
         }
+
         let last = |records: &[HistoryRecord]| {
             records
                 .iter()
                 .rfind(|record| record.time_us <= time_us)
                 .map(|record| record.revision)
         };
+
         if time_us < self.oldest.time_us {
             return Ok(None);
         }
+
         if let Some(revision) = last(&self.recent) {
             return Ok(Some(revision));
         }
+
         for (extent, generation) in self
             .generations
             .iter()
@@ -147,6 +154,7 @@ impl HistoryReader {
                 return Ok(last(&generation.chunk(first.min(extent.until.revision))?));
             }
         }
+
         Ok(Some(self.oldest.revision))
     }
 
@@ -163,10 +171,13 @@ impl HistoryReader {
         {
             return self.older_view(&deletions, scopes, revision);
         }
+
         let revision = self.end_of_transaction(revision.min(self.state.revision()));
         let mut versions = BTreeMap::new();
+
         for scope in scopes {
             let is_fleeting = FLEETING.contains(&scope.resource);
+
             if revision
                 < if is_fleeting {
                     self.state.history().oldest()
@@ -176,8 +187,10 @@ impl HistoryReader {
             {
                 return Ok(None);
             }
+
             let parts = scope.parts();
             let mut first = BTreeMap::<Vec<u8>, Revision>::new();
+
             self.revisions(
                 &parts,
                 revision,
@@ -186,7 +199,9 @@ impl HistoryReader {
                     None => drop(first.insert(object.to_vec(), changed)),
                 },
             )?;
+
             self.spend(first.keys().map(|object| object.len() + KEY_BYTES).sum())?;
+
             // In the order of the revisions, so that each chunk is read once.
             for changed in first.into_values().collect::<BTreeSet<_>>() {
                 let record = self.record(changed)?;
@@ -195,6 +210,7 @@ impl HistoryReader {
                 self.spend(previous.as_ref().map_or(0, |entry| entry.object.cost()))?;
                 versions.insert(key, previous);
             }
+
             for record in self
                 .in_memory(scope)
                 .iter()
@@ -205,6 +221,7 @@ impl HistoryReader {
                 }
             }
         }
+
         Ok(Some(self.now().rewritten(revision, &versions)))
     }
 
@@ -214,25 +231,34 @@ impl HistoryReader {
     /// The disk cannot be read, or the visitor fails.
     pub fn changes_of(&mut self, key: &Key, visit: RecordVisitor<'_>) -> io::Result<()> {
         let scope = HistoryScope::of(key);
+
         for record in self.in_memory(&scope).iter().rev() {
             self.spend(0)?;
+
             if !visit(record)? {
                 return Ok(());
             }
         }
+
         let mut revisions = BTreeSet::new();
+
         self.revisions(&scope.parts(), Revision::ZERO, &mut |_, changed| {
             revisions.insert(changed);
         })?;
+
         for changed in revisions.into_iter().rev() {
             self.spend(0)?;
+
             if !visit(self.record(changed)?)? {
                 return Ok(());
             }
         }
+
         let blocks = self.deletions().into_iter();
+
         let blocks =
             blocks.flat_map(|kept| kept.of(&key.resource, &key.namespace, Some(&key.name), Revision::ZERO));
+
         self.visit_older(blocks.rev(), &|record| record.key == *key, visit)
     }
 
@@ -243,16 +269,20 @@ impl HistoryReader {
     pub fn changes(&self, until: Revision, visit: RecordVisitor<'_>) -> io::Result<()> {
         let mut wants_more = |records: &[HistoryRecord]| {
             self.spend(0)?;
+
             for record in records.iter().rev().filter(|record| record.revision <= until) {
                 if !visit(record)? {
                     return Ok::<_, io::Error>(false);
                 }
             }
+
             Ok(true)
         };
+
         if !wants_more(&self.recent)? {
             return Ok(());
         }
+
         for (extent, generation) in self
             .generations
             .iter()
@@ -260,15 +290,18 @@ impl HistoryReader {
             .filter(|(extent, _)| extent.from.revision < until)
         {
             let mut next = until.min(extent.until.revision).min(self.state.revision());
+
             while let chunk = generation.chunk(next)?
                 && let Some(first) = chunk.first()
             {
                 if !wants_more(&chunk)? {
                     return Ok(());
                 }
+
                 next = Revision(first.revision.0 - 1);
             }
         }
+
         let blocks = self.deletions().into_iter().flat_map(|deletions| deletions.all());
         self.visit_older(blocks, &|record| record.revision <= until, visit)
     }
@@ -281,12 +314,15 @@ impl HistoryReader {
         if let Some(before) = change.before {
             return Ok(before);
         }
+
         let mut first = change.revision;
+
         self.changes(change.revision, &mut |record| {
             let is_part = record.visible >= change.revision;
             first = if is_part { record.revision } else { first };
             Ok(is_part)
         })?;
+
         Ok(Revision(first.0.saturating_sub(1)))
     }
 
@@ -307,6 +343,7 @@ impl HistoryReader {
     ) -> io::Result<()> {
         for block in blocks {
             self.spend(0)?;
+
             for record in block?
                 .iter()
                 .rev()
@@ -317,6 +354,7 @@ impl HistoryReader {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -330,10 +368,13 @@ impl HistoryReader {
         if self.oldest.revision > self.state.revision() {
             return Ok(None);
         }
+
         let Some(mut view) = self.view_at(scopes, self.oldest.revision)? else {
             return Ok(None);
         };
+
         let undone = revision.next()..=self.oldest.revision;
+
         for scope in scopes {
             let HistoryScope {
                 resource,
@@ -343,14 +384,18 @@ impl HistoryReader {
             else {
                 return Ok(None);
             };
+
             // Each namespace is kept with its own contents, so there is no list of them.
             if FLEETING.contains(&resource) || (namespace.is_empty() && name.is_none()) {
                 return Ok(None);
             }
+
             let parts = scope.parts();
             let mut versions = BTreeMap::new();
+
             for block in deletions.of(resource, namespace, name, revision) {
                 self.spend(0)?;
+
                 for record in block?.iter().filter(|record| undone.contains(&record.revision)) {
                     if begins_with(&record.key, &parts) && !versions.contains_key(&record.key) {
                         let previous = record.previous()?;
@@ -359,6 +404,7 @@ impl HistoryReader {
                     }
                 }
             }
+
             let unchanged = match name {
                 Some(name) => view
                     .find(resource, namespace, name)
@@ -366,22 +412,28 @@ impl HistoryReader {
                     .collect::<Vec<_>>(),
                 None => view.list(resource, Some(namespace), None).collect::<Vec<_>>(),
             };
+
             for entry in unchanged {
                 versions
                     .entry(entry.object.key.clone())
                     .or_insert_with(|| Some(entry.clone()));
             }
+
             for version in versions.values_mut() {
                 version.take_if(|entry| entry.created > revision);
             }
+
             let is_complete = revision
                 >= deletions.complete_after(resource, namespace, name.unwrap_or_default())
                 || (name.is_some() && versions.values().any(Option::is_some));
+
             if !is_complete || versions.values().flatten().any(|entry| entry.revision > revision) {
                 return Ok(None);
             }
+
             view = view.rewritten(revision, &versions);
         }
+
         Ok(Some(view))
     }
 
@@ -394,11 +446,13 @@ impl HistoryReader {
         if let Ok(visible) = self.state.history().visible(revision) {
             return visible;
         }
+
         self.record(revision).map_or(revision, |record| record.visible)
     }
 
     fn in_memory(&self, scope: &HistoryScope<'_>) -> Vec<HistoryRecord> {
         let parts = scope.parts();
+
         if !FLEETING.contains(&scope.resource) {
             return self
                 .recent
@@ -407,11 +461,13 @@ impl HistoryReader {
                 .cloned()
                 .collect();
         }
+
         let changes = self
             .state
             .history()
             .iter()
             .filter(|change| begins_with(change.key(), &parts));
+
         changes
             .map(|change| {
                 HistoryRecord::of(change, change.origin.as_ref().map_or(0, |origin| origin.time_us))
@@ -432,12 +488,14 @@ impl HistoryReader {
             .filter(|(extent, _)| extent.until.revision > after)
         {
             let wanted = after.next()..=extent.until.revision.min(self.state.revision());
+
             generation.revisions(parts, &mut |object, changed| {
                 if wanted.contains(&changed) {
                     visit(object, changed);
                 }
             })?;
         }
+
         Ok(())
     }
 
@@ -447,9 +505,11 @@ impl HistoryReader {
                 .binary_search_by_key(&revision, |record| record.revision)
                 .ok()
         };
+
         if let Some(at) = find(&self.recent) {
             return Ok(&self.recent[at]);
         }
+
         if find(&self.chunk).is_none()
             && let Some((_, generation)) = self
                 .generations
@@ -458,6 +518,7 @@ impl HistoryReader {
         {
             self.chunk = generation.chunk(revision)?;
         }
+
         find(&self.chunk)
             .map(|at| &self.chunk[at])
             .ok_or_else(|| damaged(format!("revision {revision} is missing")))

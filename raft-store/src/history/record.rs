@@ -66,6 +66,7 @@ impl RecentChange {
             .previous
             .as_ref()
             .map_or(0, |previous| previous.object.cost());
+
         Self {
             change,
             time_us,
@@ -85,6 +86,7 @@ impl StorableChange for RecentChange {
 
     fn encode(&self, chunk: &mut Vec<u8>) {
         let change = &*self.change;
+
         encode::delimited(chunk, |fields| {
             fields.number(1, change.revision.0);
             fields.number(2, wire::kind(change.kind) as u64);
@@ -112,6 +114,7 @@ impl StorableChange for HistoryRecord {
             PreviousVersion::Shared(Some(entry)) => wire::entry(entry).encode_to_vec().into(),
             PreviousVersion::Encoded(bytes) => bytes.clone(),
         };
+
         let message = PastChange {
             revision: self.revision.0,
             kind: wire::kind(self.kind).into(),
@@ -121,6 +124,7 @@ impl StorableChange for HistoryRecord {
             previous,
             visible: self.visible.0,
         };
+
         message.encode_length_delimited(chunk).expect("a vector grows");
     }
 }
@@ -133,6 +137,7 @@ impl HistoryRecord {
         let previous = PreviousVersion::Shared(change.previous.clone());
         let visible = change.visible;
         let key = change.key().clone();
+
         Self {
             revision,
             visible,
@@ -164,8 +169,10 @@ impl HistoryRecord {
     /// Reads all records of a chunk.
     pub(super) fn decode_all(mut chunk: Bytes) -> io::Result<Vec<Self>> {
         let mut records = Vec::new();
+
         while !chunk.is_empty() {
             let message = PastChange::decode_length_delimited(&mut chunk).map_err(damaged)?;
+
             records.push(Self {
                 revision: Revision(message.revision),
                 visible: Revision(message.visible),
@@ -177,6 +184,7 @@ impl HistoryRecord {
                 before: None,
             });
         }
+
         Ok(records)
     }
 }

@@ -23,16 +23,19 @@ impl HistoryInventory {
     /// Begins the history again at the last change that was seen, to free the memory of the recent changes.
     pub(super) fn shed(&mut self, now: &View) {
         let Some(until) = self.seen else { return };
+
         let extent = RevisionRange {
             from: self.recent_from,
             until,
         };
+
         // No generation is added while a backlog waits, so the unwritten changes stay consecutive.
         let backlog = self.backlog.get_or_insert_with(|| RetirementBacklog {
             generations: std::mem::take(&mut self.generations),
             extent,
             unwritten: UnwrittenChanges::default(),
         });
+
         backlog.extent.until = until;
         backlog.unwritten.extend(std::mem::take(&mut self.recent), now);
         self.recent_bytes = 0;
@@ -47,11 +50,13 @@ impl HistoryInventory {
             .take()
             .into_iter()
             .flat_map(|backlog| backlog.generations);
+
         self.dropped.extend(
             waiting
                 .chain(self.generations.drain(..))
                 .map(|(_, generation)| generation),
         );
+
         self.deletions = None;
         self.is_behind = false;
         self.incarnation += 1;
@@ -64,11 +69,13 @@ impl History {
         let bounds = self.bounds(retention);
         self.retire_backlog(dir, retention);
         let deletions = self.inventory().deletions.clone();
+
         if let Some(until) = deletions
             .filter(|deletions| deletions.exceed(bounds))
             .map(|kept| kept.until())
         {
             let incarnation = self.inventory().incarnation;
+
             self.keep_deletions(
                 dir,
                 incarnation,
@@ -77,19 +84,25 @@ impl History {
                 |_| Ok(()),
             );
         }
+
         loop {
             let (oldest, incarnation) = {
                 let inventory = self.inventory();
                 (inventory.generations.first().cloned(), inventory.incarnation)
             };
+
             let Some((extent, generation)) = oldest else { break };
+
             if extent.until.time_us >= bounds.expired_us {
                 if self.bytes() <= retention.fitting_bytes() {
                     break;
                 }
+
                 self.keep_generation(dir, incarnation, extent, &generation, bounds);
             }
+
             let mut inventory = self.inventory();
+
             if inventory
                 .generations
                 .first()
@@ -98,9 +111,11 @@ impl History {
                 inventory.generations.remove(0);
                 inventory.dropped.push(generation);
             }
+
             drop(inventory);
             self.remove_dropped(dir);
         }
+
         self.retire_backlog(dir, retention);
         let mut inventory = self.inventory();
         let is_outdated = |deletions: &mut Arc<KeptDeletions>| deletions.until().time_us < bounds.expired_us;
@@ -113,6 +128,7 @@ impl History {
             let mut inventory = self.inventory();
             (inventory.backlog.take(), inventory.incarnation)
         };
+
         let Some(RetirementBacklog {
             generations,
             extent,
@@ -121,14 +137,18 @@ impl History {
         else {
             return;
         };
+
         let bounds = self.bounds(retention);
+
         for (extent, generation) in generations {
             self.keep_generation(dir, incarnation, extent, &generation, bounds);
             generation.remove();
         }
+
         self.keep_deletions(dir, incarnation, extent, bounds, |draft| {
             draft.add_unwritten(&unwritten)
         });
+
         let mut inventory = self.inventory();
         inventory.is_behind = inventory.backlog.is_some();
         self.shortened.notify_one();
@@ -138,14 +158,17 @@ impl History {
     pub(super) fn remove_dropped(&self, dir: &Path) {
         let (dropped, has_deletions) = {
             let mut inventory = self.inventory();
+
             (
                 std::mem::take(&mut inventory.dropped),
                 inventory.deletions.is_some(),
             )
         };
+
         if !has_deletions {
             deletions::remove(&dir.join(deletions::FOLDER));
         }
+
         dropped.iter().for_each(|generation| generation.remove());
     }
 
@@ -172,16 +195,21 @@ impl History {
         add: impl FnOnce(&mut DeletionsDraft) -> io::Result<()>,
     ) {
         let earlier = self.inventory().deletions.clone();
+
         let extend = || {
             let mut draft =
                 DeletionsDraft::begin(&dir.join(deletions::FOLDER), earlier.as_deref(), extent.from)?;
+
             add(&mut draft)?;
             draft.commit(extent.until, bounds)
         };
+
         // sled panics on some damaged files.
         let extended = std::panic::catch_unwind(AssertUnwindSafe(extend))
             .unwrap_or_else(|_| Err(io::Error::other("sled has panicked")));
+
         let mut inventory = self.inventory();
+
         // The history may have begun again meanwhile.
         if inventory.incarnation == incarnation {
             let warn = |error: &io::Error| tracing::warn!(%error, "failed to keep the older deletions of the history");
@@ -193,6 +221,7 @@ impl History {
     fn bounds(&self, retention: HistoryRetention) -> DeletionLimits {
         let expired_us = self.now_us().saturating_sub(micros(retention.age));
         let overdue_us = expired_us.saturating_sub(micros(retention.age / GENERATIONS));
+
         DeletionLimits {
             bytes_max: retention.bytes / u64::from(GENERATIONS),
             expired_us,

@@ -12,6 +12,7 @@ use crate::machine::StateMachine;
 use crate::tests::fixture::{key, object};
 
 const DAY: Duration = Duration::from_secs(86_400);
+
 const ALL: HistoryScope<'static> = HistoryScope {
     resource: "configmaps",
     namespace: None,
@@ -42,12 +43,15 @@ impl Rig {
         let dir = tempfile::tempdir().unwrap();
         let machine = StateMachine::new(StoreState::default(), HashSeed(0));
         let clock = Arc::<Seconds>::default();
+
         let past = History::open(
             Some(dir.path().join("history")),
             machine.shared().clone(),
             clock.clone(),
         );
+
         past.retain(retention);
+
         Self {
             dir,
             machine,
@@ -60,11 +64,13 @@ impl Rig {
 
     fn restart(&mut self) {
         let dir = Some(self.dir.path().join("history"));
+
         self.past = Arc::new(History::open(
             dir,
             self.machine.shared().clone(),
             self.clock.clone(),
         ));
+
         self.past.retain(self.retention);
     }
 
@@ -77,16 +83,19 @@ impl Rig {
     fn commit(&mut self, operations: Vec<WriteOperation>) {
         self.clock.0.fetch_add(1, Ordering::Relaxed);
         let time_us = self.past.now_us();
+
         let origin = Some(Arc::new(WriteOrigin {
             time_us,
             user: "ann".into(),
             ..WriteOrigin::default()
         }));
+
         self.apply(CommandBody::Transact(Transaction {
             operations,
             origin,
             ..Transaction::default()
         }));
+
         self.states.push((time_us, self.machine.state().view().clone()));
     }
 
@@ -102,9 +111,11 @@ impl Rig {
     /// A member that has received the present state in a snapshot.
     fn newcomer(&self, retention: HistoryRetention) -> Self {
         let mut rig = Self::new(retention);
+
         rig.clock
             .0
             .store(self.clock.0.load(Ordering::Relaxed), Ordering::Relaxed);
+
         rig.machine.replace(self.machine.state().clone());
         rig.states.clone_from(&self.states);
         rig
@@ -113,17 +124,21 @@ impl Rig {
     /// Copies at most this many pages from another member, and returns their number.
     fn copy_from(&self, other: &Self, most: usize) -> usize {
         let mut unfinished = None;
+
         for pages in 0..most {
             let Some(arrival) = unfinished.or_else(|| IncomingGeneration::begin(&self.past)) else {
                 return pages;
             };
+
             let page = other.past.reader().page(arrival.wanted()).unwrap();
+
             unfinished = match arrival.take(page).unwrap() {
                 PageOutcome::Incomplete(arrival) => Some(arrival),
                 PageOutcome::Complete => None,
                 PageOutcome::NotNeeded => return pages,
             };
         }
+
         most
     }
 
@@ -131,19 +146,23 @@ impl Rig {
     fn check(&self) -> usize {
         let mut reader = self.past.reader();
         let mut checked = 0;
+
         for (time_us, view) in &self.states {
             let found = reader.view_at(&[ALL], view.revision()).unwrap();
             assert_eq!(found.is_some(), view.revision() >= reader.oldest().revision);
             let Some(found) = found else { continue };
             assert_eq!(found.hash(), view.hash(), "at revision {}", view.revision());
+
             if *time_us >= reader.oldest().time_us && view.revision() > reader.oldest().revision {
                 assert_eq!(
                     reader.revision_at("configmaps", time_us + 1).unwrap(),
                     Some(view.revision())
                 );
             }
+
             checked += 1;
         }
+
         checked
     }
 }
@@ -151,6 +170,7 @@ impl Rig {
 /// A text that cannot be compressed by finding repetitions.
 fn noise(seed: u64, bytes: usize) -> String {
     let random = Env::seeded(seed).random;
+
     (0..bytes)
         .map(|_| char::from(b'0' + (random.next() % 64) as u8))
         .collect()
@@ -162,9 +182,11 @@ fn similar_versions_take_little_space() {
         age: DAY,
         bytes: 1 << 30,
     });
+
     let content = noise(1, 4096);
     (0..4096).for_each(|round| rig.put("a", &format!("{content}{round}")));
     rig.past.write();
+
     assert!(
         rig.past.bytes() < 8 << 20,
         "{} bytes for 16 MiB of versions",
@@ -178,13 +200,16 @@ fn the_cache_is_freed_after_many_writes_and_nothing_is_lost() {
         age: DAY,
         bytes: 1 << 30,
     });
+
     let mut closings = 0;
+
     for round in 0..40 {
         rig.put("a", &noise(round, 1 << 19));
         rig.past.write();
         rig.compact();
         closings += usize::from(!rig.past.inventory().generations[0].1.is_open());
     }
+
     assert_eq!((closings, rig.check()), (2, 40));
 }
 
@@ -194,9 +219,12 @@ fn every_state_is_readable_after_it_has_left_the_memory_and_after_restarts() {
         age: DAY / 64,
         bytes: 1 << 30,
     });
+
     let random = Env::seeded(7).random;
+
     for round in 0..400 {
         let names: std::collections::BTreeSet<u64> = (0..3).map(|_| random.next() % 12).collect();
+
         let operation = |name: u64| match rig.machine.state().view().entry(&key(&name.to_string())) {
             Some(entry) if random.next().is_multiple_of(3) => {
                 WriteOperation::Delete(entry.object.key.clone())
@@ -211,8 +239,10 @@ fn every_state_is_readable_after_it_has_left_the_memory_and_after_restarts() {
                 &format!("{round} ").repeat(1 << (random.next() % 15)),
             )),
         };
+
         let operations = names.into_iter().map(operation).collect();
         rig.commit(operations);
+
         match random.next() % 40 {
             0 => rig.restart(),
             1..4 => {
@@ -222,20 +252,25 @@ fn every_state_is_readable_after_it_has_left_the_memory_and_after_restarts() {
             _ => {}
         }
     }
+
     assert!(rig.past.inventory().generations.len() > 1);
     assert_eq!(rig.check(), 400);
     let mut reader = rig.past.reader();
     let mut revisions = Vec::new();
+
     reader
         .changes(Revision(u64::MAX), &mut |record| {
             Ok((revisions.push(record.revision.0), true).1)
         })
         .unwrap();
+
     assert_eq!(
         revisions,
         (1..=rig.machine.state().revision().0).rev().collect::<Vec<_>>()
     );
+
     let inside = reader.view_at(&[ALL], Revision(1)).unwrap().unwrap();
+
     assert_eq!(
         inside.hash(),
         rig.states[0].1.hash(),
@@ -249,6 +284,7 @@ fn the_changes_of_an_object_have_their_origin_and_the_replaced_version() {
         age: DAY,
         bytes: 1 << 30,
     });
+
     rig.put("a", "one");
     rig.put("ab", "other");
     rig.put("a", "two");
@@ -256,17 +292,22 @@ fn the_changes_of_an_object_have_their_origin_and_the_replaced_version() {
     rig.compact();
     rig.commit(vec![WriteOperation::Delete(key("a"))]);
     let mut seen = Vec::new();
+
     let mut visit = |record: &HistoryRecord| {
         let previous = record.previous()?.map(|entry| entry.object.bytes.clone());
+
         seen.push(format!(
             "{} {:?} {} {previous:?}",
             record.revision,
             record.kind,
             record.origin.as_ref().unwrap().user
         ));
+
         Ok(true)
     };
+
     rig.past.reader().changes_of(&key("a"), &mut visit).unwrap();
+
     assert_eq!(
         seen,
         [
@@ -283,27 +324,32 @@ fn the_oldest_changes_go_when_they_exceed_the_size_or_the_age() {
         age: DAY,
         bytes: 32 << 20,
     });
+
     for round in 0..100 {
         rig.put("a", &noise(round, 1 << 19));
         rig.past.write();
         rig.compact();
+
         assert!(
             rig.past.bytes() <= rig.retention.bytes,
             "{} bytes",
             rig.past.bytes()
         );
     }
+
     assert!(
         (8..64).contains(&rig.check()),
         "{} states of 512 KiB",
         rig.check()
     );
+
     rig.clock.0.fetch_add(2 * DAY.as_secs(), Ordering::Relaxed);
     rig.put("a", "new");
     rig.past.write();
     assert_eq!(rig.check(), 2);
     rig.past.retain(HistoryRetention { age: DAY, bytes: 0 });
     rig.past.write();
+
     assert_eq!(
         std::fs::read_dir(rig.dir.path().join("history")).unwrap().count(),
         0
@@ -316,10 +362,12 @@ fn after_a_gap_no_wrong_state_is_shown() {
         age: DAY,
         bytes: 1 << 30,
     });
+
     rig.put("a", "one");
     rig.past.write();
     rig.put("a", "missed");
     rig.compact();
+
     // As if the member had received this state in a snapshot.
     rig.machine.replace(rig.machine.state().clone());
     rig.put("a", "three");
@@ -335,6 +383,7 @@ fn changes_that_are_compacted_before_the_next_look_leave_no_gap() {
         age: DAY,
         bytes: 1 << 30,
     });
+
     rig.put("a", "one");
     rig.past.write();
     rig.put("a", "burst");
@@ -349,6 +398,7 @@ fn data_without_its_extent_is_written_again() {
         age: DAY,
         bytes: 1 << 30,
     });
+
     rig.put("a", "one");
     rig.past.write();
     let extent = rig.dir.path().join(format!("history/{:020}/extent", 1));
@@ -369,19 +419,23 @@ fn damaged_files_are_given_up() {
         age: DAY,
         bytes: 1 << 30,
     });
+
     rig.put("a", "one");
     rig.past.write();
     rig.restart();
+
     std::fs::write(
         rig.dir.path().join(format!("history/{:020}/conf", 1)),
         "segment_size: 3\n____",
     )
     .unwrap();
+
     for content in ["two", "three"] {
         rig.put("a", content);
         rig.past.write();
         rig.compact();
     }
+
     assert_eq!(rig.check(), 2);
     assert!(!rig.past.inventory().is_failing);
 }
@@ -392,19 +446,23 @@ fn leases_are_only_in_the_memory() {
         age: DAY,
         bytes: 1 << 30,
     });
+
     let lease = Key::new(FLEETING[0], "default", "a");
+
     for content in ["one", "two"] {
         rig.commit(vec![WriteOperation::Put(mvcc::StoredObject {
             key: lease.clone(),
             ..object("a", content)
         })]);
     }
+
     let first = |rig: &Rig| {
         rig.past
             .reader()
             .view_at(&[HistoryScope::of(&lease)], Revision(1))
             .unwrap()
     };
+
     assert_eq!(first(&rig).unwrap().get(&lease).unwrap().object.bytes, "one");
     rig.past.write();
     rig.compact();
@@ -417,26 +475,32 @@ fn the_extent_follows_leases_across_a_restart() {
         age: DAY,
         bytes: 1 << 30,
     });
+
     rig.put("a", "one");
     rig.put("a", "two");
+
     let lease = mvcc::StoredObject {
         key: Key::new(FLEETING[0], "default", "a"),
         ..object("a", "renewed")
     };
+
     // The text of the extent keeps its length in most rounds, and grows in one.
     for _ in 0..10 {
         rig.past.write();
         rig.commit(vec![WriteOperation::Put(lease.clone())]);
     }
+
     rig.past.write();
     rig.compact();
     rig.restart();
+
     let first = rig
         .past
         .reader()
         .view_at(&[ALL], Revision(1))
         .unwrap()
         .expect("the history has no gap");
+
     assert_eq!(first.get(&key("a")).unwrap().object.bytes, "one");
 }
 
@@ -446,8 +510,10 @@ fn the_index_tells_objects_apart_that_share_its_values() {
         age: DAY,
         bytes: 1 << 30,
     });
+
     // So many that each bucket has several values.
     let names: Vec<String> = (0..600).map(|number| format!("{number:0>250}")).collect();
+
     for content in ["one", "two"] {
         rig.commit(
             names
@@ -456,18 +522,23 @@ fn the_index_tells_objects_apart_that_share_its_values() {
                 .collect(),
         );
     }
+
     rig.past.write();
     rig.compact();
     let mut reader = rig.past.reader();
+
     for (first, name) in (1..).zip(&names).step_by(7) {
         let mut seen = Vec::new();
+
         reader
             .changes_of(&key(name), &mut |record| {
                 Ok((seen.push(record.revision.0), true).1)
             })
             .unwrap();
+
         assert_eq!(seen, [first + 600, first]);
     }
+
     assert_eq!(rig.check(), 2);
 }
 
@@ -481,21 +552,26 @@ fn veteran() -> Rig {
     let mut rig = Rig::new(AMPLE);
     assert_eq!(rig.past.oldest().revision, Revision::ZERO);
     let content = noise(1, 1 << 16);
+
     for round in 0..40 {
         let names = ["a", "b", "c"].into_iter();
+
         rig.commit(
             names
                 .map(|name| WriteOperation::Put(object(name, &format!("{content}{round}"))))
                 .collect(),
         );
+
         if round % 12 == 11 {
             rig.past.write();
             rig.clock.0.fetch_add(DAY.as_secs() / 8, Ordering::Relaxed);
         }
+
         if round < 38 {
             rig.compact();
         }
     }
+
     assert_eq!(rig.past.inventory().generations.len(), 3);
     assert_eq!(rig.check(), 40);
     rig
@@ -521,10 +597,12 @@ fn a_copy_has_every_state_also_after_an_interruption_and_a_restart() {
 #[test]
 fn a_copy_stays_within_the_limits() {
     let veteran = veteran();
+
     let young = veteran.newcomer(HistoryRetention {
         age: DAY / 6,
         ..AMPLE
     });
+
     young.copy_from(&veteran, 100);
     assert_eq!(young.check(), 17);
     let none = veteran.newcomer(HistoryRetention { bytes: 0, ..AMPLE });
@@ -538,11 +616,13 @@ fn a_page_with_other_revisions_than_the_wanted_ones_is_refused() {
     let rig = veteran.newcomer(AMPLE);
     let arrival = IncomingGeneration::begin(&rig.past).unwrap();
     let page = veteran.past.reader().page(arrival.wanted().next()).unwrap();
+
     assert!(
         arrival
             .take(page)
             .is_err_and(|error| error.to_string().contains("out of order"))
     );
+
     assert_eq!(rig.check(), 3);
 }
 
@@ -553,14 +633,17 @@ fn a_bridge_keeps_every_state_unless_the_files_are_ahead_of_the_log() {
         rig.past.write();
         rig.put("a", "only in the log");
         let last = rig.machine.state().clone();
+
         if is_ahead {
             rig.put("a", "lost");
             rig.states.pop();
             rig.past.write();
         }
+
         rig.restart();
         let next = Revision(1_000_000);
         History::bridge(rig.dir.path().join("history"), last.clone(), next);
+
         rig.machine.replace(StoreState::restored(
             0,
             next,
@@ -568,6 +651,7 @@ fn a_bridge_keeps_every_state_unless_the_files_are_ahead_of_the_log() {
             last.view().entries().cloned(),
             [],
         ));
+
         rig.restart();
         rig.put("a", "new");
         assert_eq!(rig.check(), if is_ahead { 1 } else { 42 });

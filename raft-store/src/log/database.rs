@@ -28,6 +28,7 @@ impl std::ops::Deref for SledDatabase {
 impl Drop for SledDatabase {
     fn drop(&mut self) {
         let database = self.0.take();
+
         if std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| drop(database))).is_err() {
             tracing::warn!("failed to sync a database while closing it");
         }
@@ -38,6 +39,7 @@ impl SledDatabase {
     /// Opens or creates a database. The size of its segments must never change.
     pub(crate) fn open(dir: &Path, segment_bytes: usize) -> io::Result<Self> {
         remove_unfinished(dir)?;
+
         let attempt = || {
             let config = ::sled::Config::new()
                 .path(dir)
@@ -46,8 +48,10 @@ impl SledDatabase {
                 .use_compression(false)
                 .flush_every_ms(None)
                 .segment_size(segment_bytes);
+
             Ok(Self(Some(config.open()?)))
         };
+
         // sled has no error code for this.
         lock::patiently(
             dir,
@@ -62,13 +66,16 @@ impl SledDatabase {
 fn remove_unfinished(dir: &Path) -> io::Result<()> {
     for file in fs::read_dir(dir)? {
         let path = file?.path();
+
         let name = path
             .file_name()
             .and_then(|name| name.to_str())
             .unwrap_or_default();
+
         if name.starts_with(SNAPSHOT) && name.ends_with(".generating") {
             fs::remove_file(&path)?;
         }
     }
+
     Ok(())
 }

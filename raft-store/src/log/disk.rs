@@ -93,9 +93,11 @@ impl DiskLog {
     pub(super) fn open_with(dir: &Path, segment_bytes: usize) -> io::Result<Self> {
         rebuild::finish(dir)?;
         let opened = Self::open_as_it_is(dir, segment_bytes)?;
+
         if !dir.join(DOUBTED).exists() {
             return Ok(opened);
         }
+
         tracing::info!(dir = %dir.display(), "copying the log into new files after a failed sync");
         opened.copy(&rebuild::copy_dir(dir)?)?;
         rebuild::swap(dir)?;
@@ -108,27 +110,34 @@ impl DiskLog {
                 "the log was written by an earlier version, which is not supported",
             ));
         }
+
         fs::create_dir_all(dir)?;
         let lock = lock::take(dir)?;
         let segment_list = SegmentList::open(dir)?;
         let contents = segment_list.contents().clone();
+
         if segment_list.index.is_none() {
             prepare_first(dir, segment_bytes)?;
         }
+
         let mut replay = Replay::after(contents.marks);
         let mut segments = contents.segments.iter().peekable();
+
         let active = loop {
             let (number, extent) = segments.next().ok_or_else(|| damaged("the log has no segment"))?;
             let mut segment = LogSegment::open(dir, *number).map_err(missing)?;
             let mut position = extent.begin;
             segment.read(&mut position, |frames, ops| replay.take(frames, ops))?;
+
             match segments.peek() {
                 Some((_, next)) if next.begin == position => {}
                 Some(_) => return Err(damaged("a segment of the log ends early")),
                 None => break (segment, position),
             }
         };
+
         let (active, position) = active;
+
         let opened = Self {
             dir: dir.to_owned(),
             segment_list,
@@ -146,6 +155,7 @@ impl DiskLog {
             space: None,
             _lock: lock,
         };
+
         opened.tidy()?;
         Ok(opened)
     }
@@ -165,6 +175,7 @@ impl DiskLog {
                 fs::remove_file(segment::path(&self.dir, number))?;
             }
         }
+
         Ok(())
     }
 
@@ -174,17 +185,21 @@ impl DiskLog {
         sled::drop_ballast(&self.dir)?;
         let mut copy = Self::open_as_it_is(to, self.segment_bytes)?;
         let records = self.load()?.records;
+
         let LogMarks {
             vote,
             committed,
             purged,
         } = self.marks;
+
         let purge = purged.map(|(through, marker)| LogOp::Purge { through, marker });
         let marks = [vote.map(LogOp::Vote), purge].into_iter().flatten().collect();
         copy.commit(marks)?;
+
         for records in records.chunks(COPY_RECORDS) {
             copy.commit(vec![LogOp::Append(records.to_vec())])?;
         }
+
         copy.commit(committed.map(LogOp::Committed).into_iter().collect())
     }
 
@@ -194,8 +209,10 @@ impl DiskLog {
             let bytes = self.segment_bytes.max(frame_bytes) as u64;
             let _ = space.make_room(bytes + BESIDE_BYTES) || space.make_room(bytes);
         }
+
         let created = self.segment_list.ensure_index().map(drop);
         created.map_err(|error| self.unless_full(error))?;
+
         let number = self
             .segment_list
             .contents()
@@ -203,12 +220,15 @@ impl DiskLog {
             .keys()
             .next_back()
             .map_or(0, |last| last + 1);
+
         let spare = if frame_bytes <= self.segment_bytes {
             self.spares.pop()
         } else {
             None
         };
+
         let bytes = self.segment_bytes.max(frame_bytes);
+
         let next = match spare
             .is_none()
             .then(|| self.large_segment(number, bytes))
@@ -218,11 +238,14 @@ impl DiskLog {
             None => LogSegment::create(&self.dir, number, bytes, spare)
                 .map_err(|error| self.unless_full(error))?,
         };
+
         let mut contents = self.segment_list.contents().clone();
         contents.marks = self.marks.clone();
+
         if let Some(extent) = contents.segments.get_mut(&self.active.number) {
             extent.end = self.end;
         }
+
         contents.segments.insert(
             number,
             SegmentExtent {
@@ -230,6 +253,7 @@ impl DiskLog {
                 end: 0,
             },
         );
+
         self.store(contents)?;
         self.active = next;
         Ok(())
@@ -243,16 +267,21 @@ impl DiskLog {
             .segments
             .get(&self.active.number)?
             .begin;
+
         let frames = usize::try_from(self.position.sequence - begin.sequence).ok()?;
+
         if frames == 0 || self.active.offset() / frames < LARGE_FRAME_BYTES || !self.has_plenty() {
             return None;
         }
+
         let large = LARGE_SEGMENT_FACTOR * self.segment_bytes;
+
         let spare = if bytes <= large {
             self.large_spares.pop()
         } else {
             None
         };
+
         // If this fails, the usual way either works or reports the error.
         LogSegment::allocate(&self.dir, number, bytes.max(large), spare).ok()
     }
@@ -266,10 +295,13 @@ impl DiskLog {
         if frame_bytes >= LARGE_FRAME_BYTES {
             self.busy_at = Instant::now();
         }
+
         let is_over = || self.busy_at.elapsed() >= LARGE_PAUSE || !self.has_plenty();
+
         let Some(&number) = self.large_spares.last().filter(|_| is_over()) else {
             return Ok(());
         };
+
         self.large_spares.pop();
         fs::remove_file(segment::path(&self.dir, number))
     }
@@ -279,28 +311,37 @@ impl DiskLog {
         let Some((through, _)) = self.marks.purged else {
             return Ok(());
         };
+
         let mut contents = self.segment_list.contents().clone();
         let active = self.active.number;
         let is_gone = |number: &u64, extent: &SegmentExtent| *number != active && extent.end <= through + 1;
+
         let gone = contents
             .segments
             .iter()
             .take_while(|(number, extent)| is_gone(number, extent));
+
         let gone: Vec<u64> = gone.map(|(number, _)| *number).collect();
+
         if gone.is_empty() {
             return Ok(());
         }
+
         contents.segments.retain(|number, _| !gone.contains(number));
         contents.marks = self.marks.clone();
         self.store(contents)?;
+
         let sizes = gone
             .iter()
             .map(|number| Ok(fs::metadata(segment::path(&self.dir, *number))?.len()));
+
         let sizes = sizes.collect::<io::Result<Vec<u64>>>()?;
         let large = (LARGE_SEGMENT_FACTOR * self.segment_bytes) as u64;
         let has_lasted = sizes.iter().filter(|bytes| **bytes == large).count() >= LARGE_SPARES_MIN;
+
         for (number, bytes) in gone.into_iter().zip(sizes) {
             let path = segment::path(&self.dir, number);
+
             if bytes == self.segment_bytes as u64 && self.spares.len() < SPARES_MAX {
                 self.spares.push(number);
             } else if bytes == large && has_lasted {
@@ -309,6 +350,7 @@ impl DiskLog {
                 fs::remove_file(path)?;
             }
         }
+
         Ok(())
     }
 
@@ -316,6 +358,7 @@ impl DiskLog {
         self.segment_list
             .write(contents)
             .map_err(|error| self.unless_full(error))?;
+
         self.segment_list.sync().map_err(|error| self.doubt(error))
     }
 
@@ -332,6 +375,7 @@ impl DiskLog {
             // A file system that accepts no writes has to be mounted again, and that discards the pages.
             tracing::error!(%error, %unmarked, "failed to sync the log, and to mark it");
         }
+
         error
     }
 }
@@ -342,6 +386,7 @@ fn prepare_first(dir: &Path, segment_bytes: usize) -> io::Result<()> {
     if segment::all(dir)?.iter().any(|number| *number != 0) {
         return Err(damaged("the index of the log is missing or empty"));
     }
+
     let is_used = match LogSegment::open(dir, 0) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => false,
         segment => {
@@ -350,9 +395,11 @@ fn prepare_first(dir: &Path, segment_bytes: usize) -> io::Result<()> {
             position != FramePosition::default()
         }
     };
+
     if !is_used {
         LogSegment::create(dir, 0, segment_bytes, None)?;
     }
+
     Ok(())
 }
 
@@ -368,31 +415,41 @@ impl LogBackend for DiskLog {
         if ops.is_empty() {
             return Ok(());
         }
+
         debug_assert!(
             ops.iter().all(has_consecutive_indexes),
             "a frame stores only the first index of an append"
         );
+
         self.found = None;
         let bytes = frame::bytes(&ops);
+
         if !self.active.has_room(bytes) {
             self.begin_segment(bytes)?;
         }
+
         let before = self.position;
         self.position = frame::write(&mut self.frame, before, &ops);
         let frames = self.active.frames(self.frame.len(), before);
+
         self.active
             .write(&self.frame)
             .map_err(|error| self.unless_full(error))?;
+
         self.active.sync().map_err(|error| self.doubt(error))?;
+
         if self.frame.capacity() > FRAME_BYTES_KEPT {
             self.frame = Vec::new();
         }
+
         self.spans.note(frames, &ops);
         let mut purges = false;
+
         for op in &ops {
             purges |= matches!(op, LogOp::Purge { .. });
             note(op, &mut self.marks, &mut self.end);
         }
+
         self.release_spare(bytes)?;
         if purges { self.drop_purged() } else { Ok(()) }
     }
@@ -401,24 +458,30 @@ impl LogBackend for DiskLog {
         if self.segment_list.index.is_some() {
             sled::keep_ballast(&self.dir);
         }
+
         let mut found = match self.found.take() {
             Some(found) => found,
             None => {
                 let mut replay = Replay::after(self.segment_list.contents().marks.clone());
+
                 for (number, extent) in &self.segment_list.contents().segments {
                     let mut position = extent.begin;
                     let mut segment = LogSegment::open(&self.dir, *number)?;
                     segment.read(&mut position, |frames, ops| replay.take(frames, ops))?;
                 }
+
                 replay.log
             }
         };
+
         let recovered = found.load()?;
+
         let LogMarks {
             vote,
             committed,
             purged,
         } = self.marks.clone();
+
         Ok(RecoveredLog {
             vote,
             committed,
@@ -429,14 +492,17 @@ impl LogBackend for DiskLog {
 
     fn read(&mut self, indexes: Range<u64>) -> io::Result<Vec<LogRecord>> {
         let mut found = Vec::new();
+
         for span in self.spans.of(&indexes) {
             let records = segment::records(&self.dir, span).map_err(missing)?;
+
             found.extend(
                 records
                     .into_iter()
                     .filter(|record| indexes.contains(&record.index)),
             );
         }
+
         Ok(found)
     }
 
@@ -448,8 +514,10 @@ impl LogBackend for DiskLog {
             .keys()
             .chain(&self.spares)
             .chain(&self.large_spares);
+
         let files = numbers.filter_map(|number| fs::metadata(segment::path(&self.dir, *number)).ok());
         let segments: u64 = files.map(|file| file.len()).sum();
+
         LogStats {
             disk_bytes: self.segment_list.disk_bytes() + segments,
             stray_files: self.segment_list.stray_files(),
@@ -477,6 +545,7 @@ impl Replay {
     /// segments are ever removed, so the last value of a mark in the remaining ones is the newest.
     fn after(marks: LogMarks) -> Self {
         let end = marks.purged.as_ref().map_or(0, |(through, _)| through + 1);
+
         Self {
             log: MemBackend::default(),
             marks,
@@ -491,10 +560,12 @@ impl Replay {
             if self.log.would_leave_gap(&op) {
                 return Err(damaged("entries are missing in the middle of the log"));
             }
+
             self.spans.note(frames, std::slice::from_ref(&op));
             note(&op, &mut self.marks, &mut self.end);
             self.log.apply(op);
         }
+
         Ok(())
     }
 }
@@ -511,6 +582,7 @@ fn note(op: &LogOp, marks: &mut LogMarks, end: &mut u64) {
         LogOp::Truncate { from } => *end = (*end).min(*from),
         LogOp::Purge { through, marker } => {
             *end = (*end).max(through + 1);
+
             if marks.purged.as_ref().is_none_or(|(before, _)| before <= through) {
                 marks.purged = Some((*through, marker.clone()));
             }

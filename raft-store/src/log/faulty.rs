@@ -77,9 +77,11 @@ impl FaultyDisk {
     pub fn tear(&self, operations: usize) {
         let mut image = self.image();
         let volatile = std::mem::take(&mut image.volatile);
+
         for op in volatile.into_iter().flatten().take(operations) {
             image.durable.apply(op);
         }
+
         image.forgetful = false;
         image.incarnation += 1;
     }
@@ -104,6 +106,7 @@ impl FaultyDiskState {
         if self.forgetful {
             return;
         }
+
         for op in std::mem::take(&mut self.volatile).into_iter().flatten() {
             self.durable.apply(op);
         }
@@ -112,9 +115,11 @@ impl FaultyDiskState {
     /// The log as a running system reads it, which includes writes that are not synced.
     fn seen(&self) -> Cow<'_, MemBackend> {
         let mut seen = Cow::Borrowed(&self.durable);
+
         for op in self.volatile.iter().flatten() {
             seen.to_mut().apply(op.clone());
         }
+
         seen
     }
 }
@@ -131,6 +136,7 @@ impl FaultyBackend {
     /// Opens a disk.
     pub fn open(disk: &FaultyDisk) -> Self {
         let incarnation = disk.image().incarnation;
+
         Self {
             disk: disk.clone(),
             incarnation,
@@ -151,22 +157,29 @@ impl FaultyBackend {
 impl LogBackend for FaultyBackend {
     fn commit(&mut self, ops: Vec<LogOp>) -> io::Result<()> {
         let mut image = self.disk.image();
+
         if image.incarnation != self.incarnation {
             return Err(io::Error::other("the simulated computer has no power"));
         }
+
         image.commits += 1;
         let fault = image.next.take();
+
         if image.full || fault == Some(CommitFault::NoSpace) {
             return Err(io::ErrorKind::StorageFull.into());
         }
+
         image.volatile.push(ops);
+
         if fault == Some(CommitFault::InputOutput) {
             image.forgetful = true;
             return Err(io::Error::other("input/output error"));
         }
+
         if self.syncs {
             image.sync();
         }
+
         Ok(())
     }
 
@@ -174,21 +187,26 @@ impl LogBackend for FaultyBackend {
     /// files.
     fn load(&mut self) -> io::Result<RecoveredLog> {
         let mut image = self.disk.image();
+
         if self.syncs {
             if image.forgetful && image.full {
                 return Err(io::ErrorKind::StorageFull.into());
             }
+
             image.forgetful = false;
             image.sync();
         }
+
         image.seen().into_owned().load()
     }
 
     fn read(&mut self, indexes: Range<u64>) -> io::Result<Vec<LogRecord>> {
         let mut image = self.disk.image();
+
         if image.incarnation != self.incarnation {
             return Err(io::Error::other("the simulated computer has no power"));
         }
+
         image.reads += 1;
         Ok(image.seen().range(&indexes))
     }

@@ -77,6 +77,7 @@ pub(super) fn bytes(ops: &[LogOp]) -> usize {
         LogOp::Purge { marker, .. } => 13 + marker.len(),
         LogOp::Vote(bytes) | LogOp::Committed(bytes) => 5 + bytes.len(),
     };
+
     HEADER_BYTES + 1 + ops.iter().map(op).sum::<usize>()
 }
 
@@ -89,9 +90,11 @@ pub(super) fn read(
     let Some((position, length)) = header(bytes, before.sequence + 1) else {
         return Ok(None);
     };
+
     if chained(before.crc, &bytes[CRC_BYTES..length]) != position.crc {
         // A crash can only leave the last frame incomplete. If a valid frame follows, this one was damaged later.
         let later = bytes.slice(length..);
+
         if let Some((next, length)) = header(&later, position.sequence + 1)
             && chained(position.crc, &later[CRC_BYTES..length]) == next.crc
         {
@@ -99,8 +102,10 @@ pub(super) fn read(
                 "a frame of the log has a wrong checksum, and valid frames follow it",
             ));
         }
+
         return Ok(None);
     }
+
     Ok(Some((
         position,
         read_ops(bytes.slice(HEADER_BYTES..length))?,
@@ -112,6 +117,7 @@ fn header(bytes: &Bytes, sequence: u64) -> Option<(FramePosition, usize)> {
     let mut header = bytes.get(..HEADER_BYTES)?;
     let crc = header.get_u32();
     let length = HEADER_BYTES + header.get_u32() as usize;
+
     (header.get_u64() == sequence && length <= bytes.len())
         .then_some((FramePosition { sequence, crc }, length))
 }
@@ -163,7 +169,9 @@ fn read_ops(mut bytes: Bytes) -> io::Result<Vec<LogOp>> {
     if bytes.try_get_u8().map_err(ends_early)? != FORMAT_VERSION {
         return Err(damaged("a frame of the log has an unknown format"));
     }
+
     let mut ops = Vec::new();
+
     while !bytes.is_empty() {
         ops.push(match bytes.get_u8() {
             APPEND => LogOp::Append(read_records(&mut bytes)?),
@@ -172,6 +180,7 @@ fn read_ops(mut bytes: Bytes) -> io::Result<Vec<LogOp>> {
             },
             PURGE => {
                 let through = bytes.try_get_u64().map_err(ends_early)?;
+
                 LogOp::Purge {
                     through,
                     marker: read_bytes(&mut bytes)?,
@@ -182,6 +191,7 @@ fn read_ops(mut bytes: Bytes) -> io::Result<Vec<LogOp>> {
             _ => return Err(damaged("a frame of the log has an unknown operation")),
         });
     }
+
     Ok(ops)
 }
 
@@ -189,15 +199,18 @@ fn read_records(bytes: &mut Bytes) -> io::Result<Vec<LogRecord>> {
     let first = bytes.try_get_u64().map_err(ends_early)?;
     let count = u64::from(bytes.try_get_u32().map_err(ends_early)?);
     let mut records = Vec::new();
+
     for offset in 0..count {
         let index = first
             .checked_add(offset)
             .ok_or_else(|| damaged("a log index exceeds 64 bits"))?;
+
         records.push(LogRecord {
             index,
             bytes: read_bytes(bytes)?,
         });
     }
+
     Ok(records)
 }
 
@@ -205,9 +218,11 @@ fn read_records(bytes: &mut Bytes) -> io::Result<Vec<LogRecord>> {
 /// memory.
 fn read_bytes(bytes: &mut Bytes) -> io::Result<Bytes> {
     let length = bytes.try_get_u32().map_err(ends_early)? as usize;
+
     if bytes.len() < length {
         return Err(damaged(INCOMPLETE));
     }
+
     Ok(Bytes::copy_from_slice(&bytes.split_to(length)))
 }
 
@@ -226,6 +241,7 @@ mod tests {
             index,
             bytes: Bytes::from(vec![7; 100]),
         };
+
         vec![
             LogOp::Vote(Bytes::from_static(b"vote")),
             LogOp::Append(vec![record(3), record(4)]),
@@ -250,6 +266,7 @@ mod tests {
     fn a_decoded_frame_equals_the_encoded_one() {
         let (position, frame) = frame(BEGIN);
         assert_eq!(frame.len(), bytes(&ops()));
+
         assert_eq!(
             read(&frame, BEGIN).expect("whole"),
             Some((position, ops(), frame.len()))
@@ -259,6 +276,7 @@ mod tests {
     #[test]
     fn only_the_next_frame_is_read() {
         let (position, frame) = frame(BEGIN);
+
         for before in [
             FramePosition { sequence: 8, ..BEGIN },
             FramePosition { crc: 78, ..BEGIN },
@@ -272,14 +290,17 @@ mod tests {
     #[test]
     fn an_incomplete_frame_ends_the_sequence() {
         let (_, frame) = frame(BEGIN);
+
         for position in 0..frame.len() {
             let mut torn = frame.to_vec();
             torn[position] ^= 1;
+
             assert_eq!(
                 read(&torn.into(), BEGIN).expect("an end"),
                 None,
                 "byte {position}"
             );
+
             assert_eq!(
                 read(&frame.slice(..position), BEGIN).expect("an end"),
                 None,

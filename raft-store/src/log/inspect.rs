@@ -46,18 +46,22 @@ pub(crate) fn inspect(dir: &Path) -> Result<Option<InspectedLog>, DamagedStoreFi
     let Ok(numbers) = segment::all(dir) else {
         // A crash has interrupted the replacement of the folder, which the next opening completes.
         let is_lost = !dir.exists() && !dir.with_added_extension("old").exists();
+
         return if is_lost {
             Err(DamagedStoreFile::of(dir.to_owned(), "it contains the log"))
         } else {
             Ok(None)
         };
     };
+
     let has_index = SegmentIndex::exists(dir) && !dir.join(FOUNDING).exists();
+
     let found = if has_index {
         read_copy(dir, "")
     } else {
         Ok(Some(first_only()))
     };
+
     let contents = match found {
         Ok(Some(contents)) if is_current(dir, &contents, &numbers) => contents,
         Ok(_) => {
@@ -68,8 +72,10 @@ pub(crate) fn inspect(dir: &Path) -> Result<Option<InspectedLog>, DamagedStoreFi
         }
         Err(_) => return Ok(None),
     };
+
     for number in contents.segments.keys() {
         let path = segment::path(dir, *number);
+
         match fs::metadata(&path) {
             Ok(file) if is_whole(&path, file.len()) => {}
             Ok(file) => {
@@ -86,6 +92,7 @@ pub(crate) fn inspect(dir: &Path) -> Result<Option<InspectedLog>, DamagedStoreFi
             Err(_) => return Err(DamagedStoreFile::of(path, "it contains the log")),
         }
     }
+
     Ok(Some(InspectedLog {
         dir: dir.to_owned(),
         contents,
@@ -97,14 +104,17 @@ pub(crate) fn inspect(dir: &Path) -> Result<Option<InspectedLog>, DamagedStoreFi
 pub(crate) fn inspect_open(dir: &Path) -> Result<(), DamagedStoreFile> {
     let numbers =
         segment::all(dir).map_err(|error| DamagedStoreFile::of(dir.to_owned(), error.to_string()))?;
+
     if numbers.is_empty() {
         return Err(DamagedStoreFile::of(
             dir.to_owned(),
             "it contains no segment of the log",
         ));
     }
+
     // The last one may be the next segment, which is allocated in advance.
     let last = numbers.iter().max().filter(|_| numbers.len() > 1);
+
     for path in numbers
         .iter()
         .filter(|number| Some(*number) != last)
@@ -121,6 +131,7 @@ pub(crate) fn inspect_open(dir: &Path) -> Result<(), DamagedStoreFile> {
             ));
         }
     }
+
     Ok(())
 }
 
@@ -130,15 +141,19 @@ impl InspectedLog {
         let purges = |(number, extent): (&u64, &SegmentExtent)| {
             let mut bytes = Bytes::from(fs::read(segment::path(&self.dir, *number)).unwrap_or_default());
             let mut position = extent.begin;
+
             while let Ok(Some((next, ops, length))) = frame::read(&bytes, position) {
                 if ops.iter().any(|op| matches!(op, LogOp::Purge { .. })) {
                     return true;
                 }
+
                 position = next;
                 bytes.advance(length);
             }
+
             false
         };
+
         self.contents.marks.purged.is_some() || self.contents.segments.iter().any(purges)
     }
 }
@@ -155,17 +170,21 @@ fn first_only() -> LogIndexContents {
 /// left out. Returns `None` if sled refuses the files.
 fn read_copy(dir: &Path, without: &str) -> io::Result<Option<LogIndexContents>> {
     let copy = dir.with_added_extension("inspected");
+
     let read = || {
         if fs::read_dir(dir.join(BLOBS)).is_ok_and(|mut blobs| blobs.next().is_some()) {
             return Err(io::ErrorKind::Unsupported.into());
         }
+
         fs::create_dir(&copy)?;
+
         for name in index_files(dir)
             .into_iter()
             .filter(|name| without.is_empty() || !name.starts_with(without))
         {
             fs::copy(dir.join(&name), copy.join(&name))?;
         }
+
         // sled panics on some damaged files.
         match catch_unwind(AssertUnwindSafe(|| {
             SegmentIndex::open(&copy).map(|index| index.contents().clone())
@@ -183,6 +202,7 @@ fn read_copy(dir: &Path, without: &str) -> io::Result<Option<LogIndexContents>> 
             Ok(Err(_)) | Err(_) => Ok(None),
         }
     };
+
     // It exists only after a crash.
     let _ = fs::remove_dir_all(&copy);
     let contents = read();
@@ -196,6 +216,7 @@ fn index_files(dir: &Path) -> Vec<String> {
         .flatten()
         .flatten()
         .filter_map(|file| file.file_name().into_string().ok());
+
     names
         .filter(|name| name == DATA || name == SETTINGS || name.starts_with(SNAPSHOT))
         .collect()
@@ -207,9 +228,11 @@ fn is_current(dir: &Path, contents: &LogIndexContents, numbers: &[u64]) -> bool 
     let Some((last, extent)) = contents.segments.last_key_value() else {
         return false;
     };
+
     let is_unused = |number: u64| {
         first_frame(&segment::path(dir, number)).is_none_or(|(_, sequence)| sequence <= extent.begin.sequence)
     };
+
     numbers
         .iter()
         .all(|number| number <= last || (*number == last + 1 && is_unused(*number)))
@@ -219,6 +242,7 @@ fn is_current(dir: &Path, contents: &LogIndexContents, numbers: &[u64]) -> bool 
 fn culprit(dir: &Path, numbers: &[u64]) -> PathBuf {
     let is_right_without = |name: &&String| matches!(read_copy(dir, name), Ok(Some(contents)) if is_current(dir, &contents, numbers));
     let files = index_files(dir);
+
     dir.join(
         files
             .iter()
@@ -231,10 +255,13 @@ fn culprit(dir: &Path, numbers: &[u64]) -> PathBuf {
 /// A segment gets its size before its first frame: one of two usual sizes, or that of a frame that is larger.
 fn is_whole(path: &Path, bytes: u64) -> bool {
     let usual = SEGMENT_BYTES as u64;
+
     let is_filled_by = |(length, sequence): (u64, u64)| {
         sequence == 0 || (length..length + BLOCK_BYTES as u64).contains(&bytes)
     };
+
     let first = first_frame(path);
+
     match bytes {
         // The first frame fitted when it was written.
         _ if first.is_some_and(|(length, _)| length > bytes) => false,
@@ -246,10 +273,13 @@ fn is_whole(path: &Path, bytes: u64) -> bool {
 /// The length and the sequence number of the first frame in a file. The number is 0 if there is none.
 fn first_frame(path: &Path) -> Option<(u64, u64)> {
     let mut header = [0; HEADER_BYTES];
+
     File::open(path)
         .and_then(|mut file| file.read_exact(&mut header))
         .ok()?;
+
     let mut fields = &header[4..];
+
     Some((
         HEADER_BYTES as u64 + u64::from(fields.get_u32()),
         fields.get_u64(),

@@ -15,6 +15,7 @@ const PAUSE: Duration = Duration::from_millis(5);
 /// Locks a directory until the returned file is closed.
 pub(super) fn take(dir: &Path) -> io::Result<File> {
     let handle = File::open(dir)?;
+
     patiently(
         dir,
         |error| error.kind() == io::ErrorKind::WouldBlock,
@@ -25,6 +26,7 @@ pub(super) fn take(dir: &Path) -> io::Result<File> {
             })
         },
     )?;
+
     Ok(handle)
 }
 
@@ -35,6 +37,7 @@ pub(super) fn patiently<T>(
     mut attempt: impl FnMut() -> io::Result<T>,
 ) -> io::Result<T> {
     let mut waited = Duration::ZERO;
+
     loop {
         match attempt() {
             Err(error) if is_locked(&error) && waited < WAIT_MAX => {
@@ -71,6 +74,7 @@ impl fmt::Display for InUse {
             "the data directory {} is in use by ",
             self.dir.display()
         )?;
+
         match &self.process {
             Some(LockOwner { id, command }) if !command.is_empty() => {
                 write!(formatter, "process {id} ({command})")
@@ -95,13 +99,16 @@ fn holder(dir: &Path) -> Option<LockOwner> {
     let found = fs::metadata(dir).ok()?;
     let device = found.dev();
     let inode = found.ino();
+
     let file = format!(
         "{:02x}:{:02x}:{inode}",
         rustix::fs::major(device),
         rustix::fs::minor(device)
     );
+
     let id = locker(&fs::read_to_string("/proc/locks").ok()?, &file)?;
     let command = fs::read(format!("/proc/{id}/cmdline")).unwrap_or_default();
+
     Some(LockOwner {
         id,
         command: shortened(&command),
@@ -113,7 +120,9 @@ fn locker(locks: &str, file: &str) -> Option<u32> {
     let fields = locks
         .lines()
         .map(|line| line.split_whitespace().collect::<Vec<_>>());
+
     let held = fields.filter(|fields| fields.get(1) == Some(&"FLOCK") && fields.get(5) == Some(&file));
+
     held.filter_map(|fields| fields[4].parse().ok())
         .find(|id| *id > 0)
 }
@@ -124,11 +133,14 @@ fn shortened(command: &[u8]) -> String {
         .split(|byte| *byte == 0)
         .filter(|word| !word.is_empty())
         .map(String::from_utf8_lossy);
+
     let program = words.next().unwrap_or_default();
     let program = program.rsplit('/').next().unwrap_or_default().to_owned();
+
     let Some(first) = words.next().filter(|word| !word.starts_with('-')) else {
         return program;
     };
+
     let rest = if words.next().is_some() { " …" } else { "" };
     format!("{program} {first}{rest}")
 }
@@ -141,19 +153,24 @@ mod tests {
     fn the_owner_of_a_lock_is_named() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let _lock = take(dir.path()).expect("free");
+
         if let Some(process) = holder(dir.path()) {
             assert_eq!(process.id, std::process::id());
         }
+
         let locks =
             "1: FLOCK  ADVISORY  WRITE 708 fe:00:53 0 EOF\n2: POSIX  ADVISORY  WRITE 9 fe:00:54 0 EOF";
+
         assert_eq!(
             (locker(locks, "fe:00:53"), locker(locks, "fe:00:54")),
             (Some(708), None)
         );
+
         assert_eq!(
             shortened(b"/usr/bin/kontiki\0server\0--token\0secret\0"),
             "kontiki server …"
         );
+
         assert_eq!(shortened(b"kontiki\0--quiet\0"), "kontiki");
     }
 }

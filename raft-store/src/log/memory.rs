@@ -33,6 +33,7 @@ impl MemBackend {
                 while self.records.front().is_some_and(|first| first.index <= through) {
                     self.records.pop_front();
                 }
+
                 self.kept.purged = Some(marker);
             }
             LogOp::Vote(vote) => self.kept.vote = Some(vote),
@@ -43,6 +44,7 @@ impl MemBackend {
     /// Whether the operation appends records that do not continue the log.
     pub(super) fn would_leave_gap(&self, op: &LogOp) -> bool {
         let LogOp::Append(records) = op else { return false };
+
         self.records
             .back()
             .zip(records.first())
@@ -54,6 +56,7 @@ impl MemBackend {
         let first = self
             .records
             .partition_point(|record| record.index < indexes.start);
+
         let end = self.records.partition_point(|record| record.index < indexes.end);
         self.records.range(first..end.max(first)).cloned().collect()
     }

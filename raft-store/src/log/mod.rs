@@ -50,11 +50,13 @@ pub(crate) fn frames(bytes: &Bytes) -> io::Result<Vec<Vec<LogOp>>> {
     let mut position = frame::FramePosition::default();
     let mut offset = 0;
     let mut batches = Vec::new();
+
     while let Some((next, ops, length)) = frame::read(&bytes.slice(offset..), position)? {
         position = next;
         offset += length;
         batches.push(ops);
     }
+
     Ok(batches)
 }
 
@@ -63,10 +65,12 @@ pub(crate) fn framed(batches: &[Vec<LogOp>]) -> Bytes {
     let mut position = frame::FramePosition::default();
     let mut frame = Vec::new();
     let mut all = Vec::new();
+
     for ops in batches {
         position = frame::write(&mut frame, position, ops);
         all.extend_from_slice(&frame);
     }
+
     all.into()
 }
 
@@ -111,6 +115,7 @@ pub enum LogOp {
 /// the batch, because it may be stored late but not early.
 fn join(ops: &mut Vec<LogOp>, op: LogOp) {
     let committed = ops.pop_if(|last| matches!(last, LogOp::Committed(_)));
+
     let committed = match (ops.last_mut(), op) {
         (_, newer @ LogOp::Committed(_)) => Some(newer),
         (Some(LogOp::Append(records)), LogOp::Append(more)) => {
@@ -122,6 +127,7 @@ fn join(ops: &mut Vec<LogOp>, op: LogOp) {
             committed
         }
     };
+
     ops.extend(committed);
 }
 

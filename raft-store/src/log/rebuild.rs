@@ -29,9 +29,11 @@ pub(super) fn swap(dir: &Path) -> io::Result<()> {
 pub(super) fn finish(dir: &Path) -> io::Result<()> {
     let copy = beside(dir, "new");
     let old = beside(dir, "old");
+
     if old.exists() && !dir.exists() {
         rename(if copy.exists() { &copy } else { &old }, dir)?;
     }
+
     remove(&copy)?;
     remove(&old)
 }
@@ -42,6 +44,7 @@ fn beside(dir: &Path, suffix: &str) -> PathBuf {
 
 fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
+
     to.parent()
         .map_or(Ok(()), |parent| File::open(parent)?.sync_all())
 }

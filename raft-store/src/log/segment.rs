@@ -39,13 +39,17 @@ pub(super) fn path(dir: &Path, number: u64) -> PathBuf {
 /// The numbers of all segment files in a directory, including those that do not belong to the log.
 pub(super) fn all(dir: &Path) -> io::Result<Vec<u64>> {
     let mut numbers = Vec::new();
+
     for file in fs::read_dir(dir)? {
         let name = file?.file_name();
+
         let number = name
             .to_str()
             .and_then(|name| name.strip_prefix(PREFIX)?.parse::<u64>().ok());
+
         numbers.extend(number);
     }
+
     Ok(numbers)
 }
 
@@ -57,23 +61,29 @@ pub(super) fn records(dir: &Path, span: &RecordSpan) -> io::Result<Vec<LogRecord
         bytes,
         before,
     } = span.frames;
+
     let encoded = read_at(&File::open(path(dir, segment))?, offset as u64, bytes)?;
     let mut position = before;
     let mut read = 0;
     let mut found = BTreeMap::new();
+
     while read < bytes {
         let frame = frame::read(&encoded.slice(read..), position)?;
         let (next, ops, length) = frame.ok_or_else(|| damaged("a frame of the log has changed on disk"))?;
         position = next;
         read += length;
+
         for op in ops {
             let LogOp::Append(records) = op else { continue };
+
             let wanted = records
                 .into_iter()
                 .filter(|record| span.indexes.contains(&record.index));
+
             found.extend(wanted.map(|record| (record.index, record.bytes)));
         }
     }
+
     Ok(found
         .into_iter()
         .map(|(index, bytes)| LogRecord { index, bytes })
@@ -91,6 +101,7 @@ impl LogSegment {
     /// one.
     pub(super) fn create(dir: &Path, number: u64, bytes: usize, spare: Option<u64>) -> io::Result<Self> {
         let path = path(dir, number);
+
         let file = match spare {
             Some(spare) => {
                 fs::rename(self::path(dir, spare), &path)?;
@@ -103,15 +114,20 @@ impl LogSegment {
                     .create(true)
                     .truncate(true)
                     .open(&path)?;
+
                 let zeros = vec![0; ZEROS_BYTES];
+
                 for at in (0..bytes).step_by(ZEROS_BYTES) {
                     file.write_all_at(&zeros[..ZEROS_BYTES.min(bytes - at)], at as u64)?;
                 }
+
                 file.sync_all()?;
                 file
             }
         };
+
         File::open(dir)?.sync_all()?;
+
         Ok(Self {
             number,
             file,
@@ -124,17 +140,20 @@ impl LogSegment {
     /// As [`LogSegment::create`], but only reserves the blocks of a new file, which read as zeros, and writes without the page cache.
     pub(super) fn allocate(dir: &Path, number: u64, bytes: usize, spare: Option<u64>) -> io::Result<Self> {
         spare.map_or(Ok(()), |spare| fs::rename(path(dir, spare), path(dir, number)))?;
+
         let file = File::options()
             .read(true)
             .write(true)
             .create(true)
             .truncate(spare.is_none())
             .open(path(dir, number))?;
+
         let bytes = bytes.next_multiple_of(BLOCK_BYTES);
         rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes as u64)?;
         let direct = DirectWriter::open(&path(dir, number));
         file.sync_all()?;
         File::open(dir)?.sync_all()?;
+
         Ok(Self {
             number,
             file,
@@ -148,9 +167,11 @@ impl LogSegment {
     pub(super) fn open(dir: &Path, number: u64) -> io::Result<Self> {
         let file = File::options().read(true).write(true).open(path(dir, number))?;
         file.sync_all()?;
+
         // Reading ahead would cache the file in large units. Without the advice, only more is written.
         let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::Random);
         let bytes = usize::try_from(file.metadata()?.len()).unwrap_or(usize::MAX);
+
         Ok(Self {
             number,
             file,
@@ -168,11 +189,13 @@ impl LogSegment {
     ) -> io::Result<()> {
         let bytes = read_at(&self.file, 0, self.bytes)?;
         self.offset = 0;
+
         while let Some((next, ops, length)) = frame::read(&bytes.slice(self.offset..), *position)? {
             take(self.frames(length, *position), ops)?;
             *position = next;
             self.offset += length;
         }
+
         Ok(())
     }
 
@@ -194,10 +217,12 @@ impl LogSegment {
     /// Writes a frame, which must fit. It is durable after [`LogSegment::sync`].
     pub(super) fn write(&mut self, frame: &[u8]) -> io::Result<()> {
         assert!(self.has_room(frame.len()), "a frame never extends its segment");
+
         match &mut self.direct {
             Some(direct) => direct.append(frame)?,
             None => self.file.write_all_at(frame, self.offset as u64)?,
         }
+
         self.offset += frame.len();
         Ok(())
     }

@@ -29,30 +29,38 @@ impl SegmentList {
     /// Reads the list of segments in a directory. The returned data is durable.
     pub(super) fn open(dir: &Path) -> io::Result<Self> {
         let mark = dir.join(FOUNDING);
+
         if mark.exists() {
             SegmentIndex::remove(dir)?;
+
             // The mark must not be removed before the files that it refers to.
             sync_dir(dir)?;
             fs::remove_file(mark)?;
         }
+
         sync_dir(dir)?;
         dir.parent().map_or(Ok(()), sync_dir)?;
+
         let index = if SegmentIndex::exists(dir) {
             Some(SegmentIndex::open(dir)?)
         } else {
             None
         };
+
         let index = index.filter(|index| !index.contents().segments.is_empty());
+
         let contents = match &index {
             Some(index) => index.contents().clone(),
             None => {
                 let segments = BTreeMap::from([(0, SegmentExtent::default())]);
+
                 LogIndexContents {
                     marks: LogMarks::default(),
                     segments,
                 }
             }
         };
+
         Ok(Self {
             dir: dir.to_owned(),
             index,
@@ -70,6 +78,7 @@ impl SegmentList {
             Some(index) => index,
             None => self.create_index()?,
         };
+
         Ok(self.index.insert(index))
     }
 
@@ -93,6 +102,7 @@ impl SegmentList {
             !contents.segments.is_empty(),
             "the active segment is always listed"
         );
+
         self.ensure_index()?.write(contents.clone())?;
         self.contents = contents;
         Ok(())
@@ -137,6 +147,7 @@ mod tests {
                 index,
                 bytes: Bytes::from(vec![b'r'; 300]),
             };
+
             log.commit(vec![LogOp::Append(vec![record])]).expect("writable");
         }
     }
@@ -157,6 +168,7 @@ mod tests {
         let files = fs::read_dir(dir)
             .expect("readable")
             .map(|file| file.expect("readable").file_name());
+
         let mut names: Vec<_> = files.filter_map(|name| name.into_string().ok()).collect();
         names.retain(|name| !name.starts_with("segment-") && name != "ballast");
         names.sort();
@@ -198,6 +210,7 @@ mod tests {
                     .expect("writable");
             },
         ];
+
         for (number, crash) in states.into_iter().enumerate() {
             let dir = written(5);
             crash(dir.path());
@@ -212,9 +225,11 @@ mod tests {
     fn a_lost_index_is_detected() {
         let dir = written(40);
         SegmentIndex::remove(dir.path()).expect("writable");
+
         let error = DiskLog::open_with(dir.path(), SMALL)
             .err()
             .expect("it is refused");
+
         assert!(error.to_string().contains("index"), "{error}");
     }
 
@@ -224,9 +239,11 @@ mod tests {
         let dir = tempfile::tempdir().expect("a writable temporary directory");
         drop(LogSegment::create(dir.path(), 0, 100, None).expect("writable"));
         append(&mut log(&dir), 0..5);
+
         let length = fs::metadata(segment::path(dir.path(), 0))
             .expect("it is there")
             .len();
+
         assert_eq!((found(&dir), length), (5, SMALL as u64));
     }
 

@@ -90,10 +90,12 @@ impl SegmentIndex {
     pub(super) fn remove(dir: &Path) -> io::Result<()> {
         for file in fs::read_dir(dir)? {
             let path = file?.path();
+
             let name = path
                 .file_name()
                 .and_then(|name| name.to_str())
                 .unwrap_or_default();
+
             match name {
                 BLOBS => fs::remove_dir_all(path)?,
                 DATA | SETTINGS => fs::remove_file(path)?,
@@ -101,6 +103,7 @@ impl SegmentIndex {
                 _ => {}
             }
         }
+
         Ok(())
     }
 
@@ -113,11 +116,13 @@ impl SegmentIndex {
             }
             opened => opened?,
         };
+
         let data = File::open(dir.join(DATA))?;
         data.sync_all()?;
         File::open(dir.join(SETTINGS))?.sync_all()?;
         File::open(dir)?.sync_all()?;
         let stored = read(&database)?;
+
         Ok(Self {
             dir: dir.to_owned(),
             database,
@@ -134,6 +139,7 @@ impl SegmentIndex {
     /// Replaces the stored data atomically. It is durable after [`SegmentIndex::sync`].
     pub(super) fn write(&mut self, contents: LogIndexContents) -> io::Result<()> {
         let mut batch = ::sled::Batch::default();
+
         let marks = [
             (VOTE, contents.marks.vote.clone()),
             (COMMITTED, contents.marks.committed.clone()),
@@ -146,11 +152,13 @@ impl SegmentIndex {
                     .map(|(through, marker)| purged(*through, marker)),
             ),
         ];
+
         for (name, value) in marks {
             if let Some(value) = value {
                 batch.insert(name, &value[..]);
             }
         }
+
         for number in self
             .stored
             .segments
@@ -159,11 +167,13 @@ impl SegmentIndex {
         {
             batch.remove(&key(*number)[..]);
         }
+
         for (number, extent) in &contents.segments {
             if self.stored.segments.get(number) != Some(extent) {
                 batch.insert(&key(*number)[..], &extent.to_bytes()[..]);
             }
         }
+
         self.database.apply_batch(batch)?;
         self.database.flush()?;
         self.stored = contents;
@@ -190,10 +200,12 @@ impl SegmentIndex {
 pub(super) fn keep_ballast(dir: &Path) {
     let path = dir.join(BALLAST);
     let space = rustix::fs::statvfs(dir).map_or(0, |fs| fs.f_bavail * fs.f_frsize);
+
     // On a disk that has been full recently, the log itself needs the space.
     if path.exists() || space < 4 * BALLAST_BYTES {
         return;
     }
+
     if let Err(error) = File::create(&path).and_then(|file| {
         let flags = rustix::fs::FallocateFlags::empty();
         rustix::fs::fallocate(&file, flags, 0, BALLAST_BYTES).map_err(io::Error::from)
@@ -220,10 +232,13 @@ impl SegmentExtent {
 
     fn read(bytes: &[u8]) -> io::Result<Self> {
         let begin = FramePosition::read(bytes)?;
+
         let end = bytes
             .get(FramePosition::BYTES..)
             .and_then(|end| end.try_into().ok());
+
         let end = end.ok_or_else(|| damaged("the index entry of a segment is incomplete"))?;
+
         Ok(Self {
             begin,
             end: u64::from_be_bytes(end),
@@ -245,24 +260,32 @@ fn read(database: &::sled::Db) -> io::Result<LogIndexContents> {
     let mark = |name: &[u8]| -> io::Result<Option<Bytes>> {
         Ok(database.get(name)?.map(|value| Bytes::copy_from_slice(&value)))
     };
+
     let split = |mut mark: Bytes| {
         let through = mark
             .try_get_u64()
             .map_err(|_| damaged("the purge mark of the log is incomplete"))?;
+
         Ok::<_, io::Error>((through, mark))
     };
+
     let marks = LogMarks {
         vote: mark(VOTE)?,
         committed: mark(COMMITTED)?,
         purged: mark(PURGED)?.map(split).transpose()?,
     };
+
     let mut segments = BTreeMap::new();
+
     for item in database.scan_prefix([SEGMENT_PREFIX]) {
         let (key, value) = item?;
+
         let number = key[1..]
             .try_into()
             .map_err(|_| damaged("the index key of a segment has a wrong length"))?;
+
         segments.insert(u64::from_be_bytes(number), SegmentExtent::read(&value)?);
     }
+
     Ok(LogIndexContents { marks, segments })
 }

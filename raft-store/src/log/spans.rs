@@ -52,6 +52,7 @@ impl SpanIndex {
     /// The spans that contain records of a range.
     pub(super) fn of(&self, indexes: &Range<u64>) -> impl Iterator<Item = &RecordSpan> {
         let first = self.0.partition_point(|span| span.indexes.end <= indexes.start);
+
         self.0
             .range(first..)
             .take_while(move |span| span.indexes.start < indexes.end)
@@ -62,6 +63,7 @@ impl SpanIndex {
             self.0.back().is_none_or(|last| last.indexes.end == indexes.start),
             "the log has no gaps"
         );
+
         if let Some(last) = self.0.back_mut()
             && last.indexes.end == indexes.start
             && last.frames.is_continued_by(frames)
@@ -70,11 +72,13 @@ impl SpanIndex {
             last.frames.bytes = frames.offset + frames.bytes - last.frames.offset;
             return;
         }
+
         self.0.push_back(RecordSpan { indexes, frames });
     }
 
     fn truncate(&mut self, from: u64) {
         while self.0.pop_back_if(|last| last.indexes.start >= from).is_some() {}
+
         if let Some(last) = self.0.back_mut() {
             last.indexes.end = last.indexes.end.min(from);
         }
@@ -86,6 +90,7 @@ impl SpanIndex {
             .pop_front_if(|first| first.indexes.end <= through + 1)
             .is_some()
         {}
+
         if let Some(first) = self.0.front_mut() {
             first.indexes.start = first.indexes.start.max(through + 1);
         }
@@ -138,6 +143,7 @@ mod tests {
                 span.frames.bytes,
             )
         };
+
         index.0.iter().map(span).collect()
     }
 
@@ -156,13 +162,16 @@ mod tests {
             (4..5, 1, 300, 100),
             (5..6, 1, 400, SPAN_BYTES),
         ];
+
         assert_eq!(spans(&index), expected);
+
         let of = |range: Range<u64>| {
             index
                 .of(&range)
                 .map(|span| span.indexes.start)
                 .collect::<Vec<_>>()
         };
+
         assert_eq!(of(2..5), [0, 3, 4]);
         assert_eq!(of(3..4), [3]);
         assert_eq!(of(6..9), [0; 0]);
@@ -171,12 +180,15 @@ mod tests {
     #[test]
     fn removed_records_have_no_position() {
         let mut index = SpanIndex::default();
+
         index.note(
             frames(0, 0, 100),
             &[append(0..5), LogOp::Truncate { from: 3 }, append(3..4)],
         );
+
         index.note(frames(2, 0, 100), &[append(4..9)]);
         index.note(frames(2, 100, 100), &[LogOp::Truncate { from: 6 }]);
+
         index.note(
             frames(2, 200, 100),
             &[LogOp::Purge {
@@ -184,7 +196,9 @@ mod tests {
                 marker: Bytes::new(),
             }],
         );
+
         assert_eq!(spans(&index), [(1..4, 0, 0, 100), (4..6, 2, 0, 100)]);
+
         index.note(
             frames(2, 300, 100),
             &[
@@ -195,6 +209,7 @@ mod tests {
                 append(8..9),
             ],
         );
+
         assert_eq!(spans(&index), [(8..9, 2, 300, 100)]);
     }
 }

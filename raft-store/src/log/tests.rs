@@ -25,8 +25,10 @@ enum LogStep {
 
 fn step() -> impl Strategy<Value = LogStep> {
     let small = prop::collection::vec(0_usize..3000, 1..40);
+
     // Around and above the size of a small segment.
     let large = prop::collection::vec(prop_oneof![65_500_usize..65_560, 100_000_usize..300_000], 1..3);
+
     prop_oneof![
         4 => small.prop_map(LogStep::Append),
         1 => large.prop_map(LogStep::Append),
@@ -53,6 +55,7 @@ impl Model {
             .last_key_value()
             .map(|(index, _)| *index)
             .max(self.purged);
+
         last.map_or(0, |last| last + 1)
     }
 
@@ -61,12 +64,15 @@ impl Model {
         match step {
             LogStep::Append(sizes) => {
                 let first = self.next_index();
+
                 let records: Vec<LogRecord> = (first..)
                     .zip(sizes)
                     .map(|(index, size)| record(index, *size))
                     .collect();
+
                 self.records
                     .extend(records.iter().map(|record| (record.index, record.bytes.clone())));
+
                 Some(LogOp::Append(records))
             }
             LogStep::Truncate { back } => {
@@ -79,6 +85,7 @@ impl Model {
                 let through = self.purged.map_or(*ahead, |purged| purged + ahead);
                 self.records.retain(|index, _| *index > through);
                 self.purged = Some(through);
+
                 Some(LogOp::Purge {
                     through,
                     marker: marker(through),
@@ -107,7 +114,9 @@ impl Model {
         if indexes.is_empty() {
             return Vec::new();
         }
+
         let records = self.records.range(indexes);
+
         records
             .map(|(index, bytes)| LogRecord {
                 index: *index,
@@ -118,6 +127,7 @@ impl Model {
 
     fn expected(&self) -> RecoveredLog {
         let records = self.records.iter();
+
         RecoveredLog {
             vote: self.vote.clone(),
             committed: self.committed.clone(),
@@ -134,6 +144,7 @@ impl Model {
 
 fn record(index: u64, size: usize) -> LogRecord {
     let seed = index.wrapping_mul(31).to_le_bytes();
+
     LogRecord {
         index,
         bytes: seed
@@ -161,11 +172,13 @@ fn holds<StoreThread>(
         failure_persistence: None,
         ..Config::default()
     });
+
     let outcome = runner.run(&prop::collection::vec(step(), 1..25), |steps| {
         let mut home = home();
         let mut model = Model::default();
         let mut backend = open(&mut home, None);
         prop_assert_eq!(backend.load()?, RecoveredLog::default());
+
         for step in steps.iter().chain([&LogStep::Reopen]) {
             match model.take(step) {
                 Some(op) => {
@@ -180,9 +193,11 @@ fn holds<StoreThread>(
                 }
             }
         }
+
         prop_assert_eq!(backend.stats().stray_files, 0);
         Ok(())
     });
+
     outcome.unwrap_or_else(|failure| panic!("{failure}"));
 }
 
@@ -207,6 +222,7 @@ fn a_faulty_disk_fulfils_the_contract_across_power_cuts() {
 #[test]
 fn a_directory_fulfils_the_contract_across_reopening() {
     let dir = || tempfile::tempdir().expect("a writable temporary directory");
+
     holds(24, dir, |dir, before| {
         drop(before);
         Box::new(DiskLog::open(dir.path()).expect("the directory is free and whole"))
@@ -217,6 +233,7 @@ fn a_directory_fulfils_the_contract_across_reopening() {
 #[test]
 fn a_directory_with_small_segments_fulfils_the_contract_across_reopening() {
     let dir = || tempfile::tempdir().expect("a writable temporary directory");
+
     holds(24, dir, |dir, before| {
         drop(before);
         Box::new(DiskLog::open_with(dir.path(), 50_000).expect("the directory is free and whole"))
@@ -229,9 +246,11 @@ fn an_incomplete_file_of_sled_does_not_prevent_opening() {
     let dir = tempfile::tempdir().expect("a writable temporary directory");
     let mut backend = DiskLog::open(dir.path()).expect("an empty directory");
     backend.load().expect("readable");
+
     backend
         .commit(vec![LogOp::Append(vec![record(0, 10)])])
         .expect("writable");
+
     drop(backend);
     std::fs::write(dir.path().join("snap.0000000000000FFF.generating"), b"half").expect("writable");
 
@@ -247,18 +266,22 @@ fn a_purge_releases_disk_space() {
     let dir = home.path().join("raft");
     let mut backend = DiskLog::open(&dir).expect("an empty directory");
     backend.load().expect("readable");
+
     for first in (0..640).step_by(64) {
         let records = (first..first + 64).map(|index| record(index, 60_000)).collect();
         backend.commit(vec![LogOp::Append(records)]).expect("writable");
     }
+
     let before = backend.stats().disk_bytes;
     assert!(before > 32 << 20, "{before}");
+
     backend
         .commit(vec![LogOp::Purge {
             through: 637,
             marker: marker(637),
         }])
         .expect("writable");
+
     let after = backend.stats().disk_bytes;
     assert!(after < before / 2, "{after} of {before}");
     assert_eq!(backend.stats().stray_files, 0);
@@ -275,6 +298,7 @@ fn an_interrupted_replacement_is_completed() {
         (&["raft.old", "raft"], "raft"),
     ] {
         let home = tempfile::tempdir().expect("a writable temporary directory");
+
         for name in left {
             let dir = home.path().join(name);
             std::fs::create_dir(&dir).expect("writable");
@@ -285,6 +309,7 @@ fn an_interrupted_replacement_is_completed() {
 
         let kept = std::fs::read_to_string(home.path().join("raft/is")).expect("there is a log");
         assert_eq!(kept, found, "after {left:?}");
+
         assert_eq!(
             std::fs::read_dir(home.path()).expect("readable").count(),
             1,
@@ -298,32 +323,42 @@ fn large_batches_are_read_from_large_segments_and_small_ones_return_to_the_usual
     let dir = tempfile::tempdir().expect("a writable temporary directory");
     let open = || DiskLog::open_with(dir.path(), 256 << 10).expect("the directory is free and whole");
     let size = |index| if index < 40 { 50_001 } else { 4001 };
+
     let record = |index: u64| LogRecord {
         index,
         bytes: vec![index.to_le_bytes()[0]; size(index)].into(),
     };
+
     let mut log = open();
+
     for index in 0..400 {
         log.commit(vec![LogOp::Append(vec![record(index)])])
             .expect("writable");
+
         assert_eq!(log.read(index..index + 1).expect("readable"), [record(index)]);
+
         if index % 30 == 29 {
             drop(log);
             log = open();
         }
     }
+
     drop(log);
+
     assert_eq!(
         open().load().expect("readable").records,
         (0..400).map(record).collect::<Vec<_>>()
     );
+
     let count = super::segment::all(dir.path()).expect("readable").len() as u64;
+
     let kib = |number| {
         std::fs::metadata(super::segment::path(dir.path(), number))
             .expect("a segment")
             .len()
             >> 10
     };
+
     assert_eq!(
         [kib(0), kib(1), kib(count - 1)],
         [256, 1024, 256],

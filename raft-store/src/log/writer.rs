@@ -85,12 +85,15 @@ impl LogWriter {
             failed: None,
             vitals,
         };
+
         let (sender, receiver) = mpsc::unbounded_channel();
+
         let handle = match committer.backend.pause() {
             Some(_) => tokio::spawn(run_paused(committer, receiver, alarm)),
             None if committer.backend.is_inline() => return Self::Inline(Mutex::new(committer)),
             None => tokio::spawn(run(committer, receiver, own_thread, alarm)),
         };
+
         Self::Task(Mutex::new(Some(LogWriterTask { sender, handle })))
     }
 
@@ -124,6 +127,7 @@ impl LogWriter {
                     Some(task) => task.sender.send(request).err().map(|unsent| unsent.0),
                     None => Some(request),
                 };
+
                 if let Some(request) = unsent {
                     request.refuse();
                 }
@@ -137,8 +141,10 @@ impl LogWriter {
             Self::Task(task) => lock(task).take(),
             Self::Inline(_) | Self::Discard => None,
         };
+
         if let Some(LogWriterTask { sender, handle }) = task {
             drop(sender);
+
             if handle.await.is_err() {
                 tracing::error!("log task panicked");
             }
@@ -191,25 +197,32 @@ async fn run(
 ) {
     let _guard = alarm.guard(PART);
     let mut took = Duration::MAX;
+
     while let Some(first) = requests.recv().await {
         let is_small = |bytes: Option<usize>| bytes.is_some_and(|bytes| bytes <= QUICK_BYTES_MAX);
+
         let is_alone = own_thread
             .as_ref()
             .is_some_and(|is_alone| is_alone.load(Ordering::Relaxed));
+
         let quick_max = if is_alone { QUICK_ALONE_MAX } else { QUICK_MAX };
         let is_quick = own_thread.is_some() && took <= quick_max && is_small(first.bytes());
+
         if is_quick && !is_alone {
             // The appends to other members and the answers to earlier writes must not wait for this sync.
             tokio::task::yield_now().await;
         }
+
         let mut group = vec![first];
         group.extend(std::iter::from_fn(|| requests.try_recv().ok()).take(GROUP_MAX - 1));
         let is_quick = is_quick && is_small(group.iter().map(LogRequest::bytes).sum());
+
         let serve = move || {
             let began = Instant::now();
             committer.serve(group);
             (committer, began.elapsed())
         };
+
         (committer, took) = match if is_quick {
             Ok(serve())
         } else {
@@ -231,6 +244,7 @@ async fn run_paused(
 ) {
     let _guard = alarm.guard(PART);
     let mut group = Vec::new();
+
     while requests.recv_many(&mut group, GROUP_MAX).await > 0 {
         tokio::time::sleep(committer.backend.pause().unwrap_or(Duration::ZERO)).await;
         committer.serve(std::mem::take(&mut group));
@@ -242,17 +256,21 @@ impl Committer {
         let mut ops = Vec::new();
         let mut waiting = Vec::new();
         let mut bytes = 0;
+
         for request in group {
             match request {
                 LogRequest::Commit { build, done, .. } => {
                     let built = build();
                     bytes += built.iter().map(size).sum::<usize>();
+
                     if ops.is_empty() {
                         ops = built;
                     } else {
                         built.into_iter().for_each(|op| join(&mut ops, op));
                     }
+
                     waiting.push(done);
+
                     if bytes >= GROUP_BYTES_MAX {
                         self.finish(std::mem::take(&mut ops), std::mem::take(&mut waiting));
                         bytes = 0;
@@ -264,6 +282,7 @@ impl Committer {
                 }
             }
         }
+
         self.finish(ops, waiting);
     }
 
@@ -271,8 +290,10 @@ impl Committer {
         if waiting.is_empty() {
             return;
         }
+
         let began = Instant::now();
         self.vitals.on_sync_begun();
+
         let result = match self.failed {
             Some(kind) => Err(kind),
             None => self.backend.commit(ops).map_err(|error| {
@@ -280,8 +301,10 @@ impl Committer {
                 error.kind()
             }),
         };
+
         self.vitals.on_sync(began.elapsed());
         self.failed = result.err();
+
         for done in waiting {
             done(result.map_err(io::Error::from));
         }

@@ -40,14 +40,17 @@ impl AddressBook {
     pub(super) fn follow<'a>(&self, members: impl Iterator<Item = (u64, &'a str)>) {
         let mut entries = self.entries();
         let mut before = std::mem::take(&mut *entries);
+
         for (member, listed) in members {
             let kept = before
                 .remove(&member)
                 .filter(|addresses| addresses.listed == listed);
+
             let new = || MemberAddresses {
                 listed: listed.to_owned(),
                 used: listed.to_owned(),
             };
+
             entries.insert(member, kept.unwrap_or_else(new));
         }
     }

@@ -45,6 +45,7 @@ impl AppliedState {
         let last_applied = None;
         let membership = StoredMembership::default();
         let marks = Vec::new();
+
         Arc::new(Mutex::new(Self {
             machine,
             last_applied,
@@ -59,11 +60,13 @@ impl AppliedState {
             Some(entry.log_id) > self.last_applied,
             "entries are applied once, in the order of the log"
         );
+
         debug_assert!(
             self.last_applied
                 .is_none_or(|last| last.index() < entry.log_id.index()),
             "the applied index only grows"
         );
+
         match &entry.payload {
             EntryPayload::Blank => {}
             EntryPayload::Normal(proposal) => {
@@ -73,12 +76,15 @@ impl AppliedState {
             EntryPayload::Membership(_) => {
                 let membership = entry.payload.get_membership().expect("matched above");
                 self.membership = StoredMembership::new(Some(entry.log_id), membership);
+
                 self.soundness
                     .ledger()
                     .set_voters(self.membership.membership().voter_ids().collect());
             }
         }
+
         self.last_applied = Some(entry.log_id);
+
         if StateMark::is_due(entry.log_id.index()) {
             self.marks
                 .push(StateMark::of(self.machine.state(), entry.log_id.index()));
@@ -93,10 +99,12 @@ impl AppliedState {
                 level <= FEATURE_LEVEL_MAX,
                 "a command that this version does not support is refused on arrival"
             );
+
             if membership != membership_index(&self.membership) {
                 return self.machine.refuse(command);
             }
         }
+
         self.machine.apply(command, term);
     }
 
@@ -107,10 +115,12 @@ impl AppliedState {
 
     fn publish(&mut self) {
         self.machine.publish();
+
         if let Some(last) = self.last_applied {
             let newest = StateMark::of(self.machine.state(), last.index());
             self.soundness.ledger().note(&self.marks, newest);
         }
+
         self.marks.clear();
     }
 
@@ -173,6 +183,7 @@ impl Applier {
     /// Saves a snapshot of the current state.
     pub(super) async fn save(&self) -> io::Result<()> {
         let contents = self.core().contents();
+
         SnapshotBuilder {
             snapshots: self.snapshots.clone(),
             contents,
@@ -203,30 +214,38 @@ impl RaftStateMachine<TypeConfig> for Applier {
     {
         let _guard = self.alarm.guard("apply");
         let mut entries = entries.fuse();
+
         while let Some(first) = entries.next().await {
             let ready = std::iter::from_fn(|| entries.next().now_or_never().flatten());
             let mut responders = Vec::new();
+
             let applied = {
                 let mut core = self.core();
+
                 for item in std::iter::once(first).chain(ready).take(BATCH_MAX) {
                     let (entry, responder) = item?;
                     core.apply(&entry);
                     responders.extend(responder);
                 }
+
                 core.publish();
                 core.last_applied
             };
+
             if let Some(applied) = applied {
                 self.log.applied(applied.index());
             }
+
             responders.into_iter().for_each(|responder| responder.send(()));
         }
+
         Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         let snapshots = self.snapshots.clone();
         let contents = self.core().contents();
+
         SnapshotBuilder {
             snapshots,
             contents,
@@ -237,11 +256,13 @@ impl RaftStateMachine<TypeConfig> for Applier {
     async fn install_snapshot(&mut self, _meta: &SnapshotMeta, image: SnapshotBytes) -> io::Result<()> {
         let _guard = self.alarm.guard("the snapshot installation");
         let snapshots = self.snapshots.clone();
+
         let install = move || {
             let contents = image.load()?;
             snapshots.adopt(&image, &contents)?;
             Ok::<_, io::Error>(contents)
         };
+
         let contents = if self.snapshots.waits() {
             tokio::task::spawn_blocking(install)
                 .await
@@ -249,10 +270,12 @@ impl RaftStateMachine<TypeConfig> for Applier {
         } else {
             install()?
         };
+
         debug_assert!(
             self.last_applied() <= contents.last_applied,
             "a snapshot never undoes applied entries"
         );
+
         self.core().replace(contents);
         Ok(())
     }

@@ -28,19 +28,23 @@ impl RequestDeduplicator {
     /// Records a request. Returns whether it is the first one with its number.
     pub(crate) fn is_new(&mut self, sender: u64, sequence: u64) -> bool {
         let now = Instant::now();
+
         if !self.windows.contains_key(&sender) && self.windows.len() == SENDERS_MAX {
             let oldest = self
                 .windows
                 .iter()
                 .min_by_key(|(sender, window)| (window.used, **sender));
+
             let oldest = *oldest.expect("the map is full").0;
             self.windows.remove(&oldest);
         }
+
         let window = self.windows.entry(sender).or_insert(Window {
             newest: 0,
             seen: 0,
             used: now,
         });
+
         window.used = now;
         window.is_new(sequence)
     }
@@ -53,10 +57,13 @@ impl Window {
             self.seen = if ahead < 64 { self.seen << ahead } else { 0 };
             self.newest = sequence;
         }
+
         let behind = self.newest - sequence;
+
         if behind >= 64 || self.seen & (1 << behind) != 0 {
             return false;
         }
+
         self.seen |= 1 << behind;
         true
     }
@@ -69,10 +76,12 @@ mod tests {
     /// `arrivals` contains request numbers in the order of their arrival; `!` marks those that must be refused.
     fn check(arrivals: &str) {
         let mut seen = RequestDeduplicator::default();
+
         for word in arrivals.split_whitespace() {
             let (number, expected) = word
                 .strip_suffix('!')
                 .map_or((word, true), |number| (number, false));
+
             let number: u64 = number.parse().expect("a number");
             assert_eq!(seen.is_new(7, number), expected, "{word} in {arrivals}");
         }

@@ -55,6 +55,7 @@ impl FrozenState {
             entries.iter().all(|entry| entry.revision <= revision),
             "no entry is newer than its state"
         );
+
         Self(StoreState::restored(
             mvcc::FEATURE_LEVEL_MAX,
             revision,
@@ -82,10 +83,12 @@ impl FrozenState {
 
     fn without_history(&self) -> StoreState {
         let mut state = self.0.clone();
+
         state.apply(
             &Command::new(ProposalId(0), CommandBody::Compact(state.revision())),
             Term(0),
         );
+
         state
     }
 
@@ -113,23 +116,28 @@ impl FrozenState {
             .view_at(after.min(self.0.revision()))
             .ok()
             .filter(|view| view.revision() == after && view.hash() == hash)?;
+
         let mut body = Vec::new();
         let mut transaction = Transaction::default();
+
         for change in self.0.history().after(after).ok()? {
             transaction.operations.push(match change.kind {
                 ChangeKind::Deleted => WriteOperation::Delete(change.key().clone()),
                 ChangeKind::Created | ChangeKind::Updated => WriteOperation::Put(change.entry.object.clone()),
             });
+
             if change.revision == change.visible {
                 let command = Command::new(
                     ProposalId(0),
                     CommandBody::Transact(std::mem::take(&mut transaction)),
                 );
+
                 mvcc::wire::command(&command)
                     .encode_length_delimited(&mut body)
                     .expect("a vector grows");
             }
         }
+
         Some(ArchiveFrame {
             time_ms,
             revision: self.0.revision(),
@@ -145,18 +153,22 @@ impl FrozenState {
     pub fn after(&self, frame: &ArchiveFrame) -> io::Result<Self> {
         let mut state = self.without_history();
         let mut body = &frame.body[..];
+
         while !body.is_empty() {
             let command = proto::store::Command::decode_length_delimited(&mut body)
                 .ok()
                 .and_then(|read| mvcc::wire::read_command(read).ok());
+
             state.apply(
                 &command.ok_or_else(|| damaged("a transaction of the archive cannot be decoded"))?,
                 Term(0),
             );
         }
+
         if (state.revision(), state.hash()) != (frame.revision, frame.hash) {
             return Err(damaged("the archive does not lead to the state that it names"));
         }
+
         Ok(Self(state))
     }
 
@@ -165,6 +177,7 @@ impl FrozenState {
         let view = self.0.view_at(revision.min(self.0.revision())).ok()?;
         let level = self.0.feature_level();
         let revision = view.revision();
+
         Some(Self(StoreState::restored(
             level,
             revision,
@@ -186,7 +199,9 @@ impl FrozenState {
         let Ok(view) = self.0.view_at(revision.min(self.0.revision())) else {
             return false;
         };
+
         let mut known = view.hashes().map(|own| own.to_string());
+
         view.revision() == revision
             && known
                 .find(|own| own.len() == hash.len())
@@ -216,12 +231,14 @@ impl ArchiveFrame {
     /// The bytes to append to an archive.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(HEAD + self.body.len());
+
         bytes.put_u32(
             self.body
                 .len()
                 .try_into()
                 .expect("the history is far smaller than 4 GiB"),
         );
+
         bytes.put_i64(self.time_ms);
         bytes.put_u64(self.revision.0);
         bytes.put_slice(&self.hash.to_bytes());
@@ -240,27 +257,34 @@ impl ArchiveFrame {
     pub fn read(reader: &mut dyn Read) -> io::Result<Option<Self>> {
         let mut take = |length: u64| {
             let mut bytes = Vec::new();
+
             (&mut *reader)
                 .take(length)
                 .read_to_end(&mut bytes)
                 .map(|read| (read as u64 == length).then(|| Bytes::from(bytes)))
         };
+
         let Some(mut head) = take(HEAD as u64)? else {
             return Ok(None);
         };
+
         if head.split_off(HEAD - 4).get_u32() != crc32fast::hash(&head) {
             return Err(damaged("a frame of the archive has a wrong checksum"));
         }
+
         let length = head.get_u32();
         let time_ms = head.get_i64();
         let revision = Revision(head.get_u64());
         let hash = StateHash::from_bytes(&head.split_to(32)).expect("32 bytes");
+
         let Some(body) = take(length.into())? else {
             return Ok(None);
         };
+
         if head.get_u32() != crc32fast::hash(&body) {
             return Err(damaged("transactions in the archive have a wrong checksum"));
         }
+
         Ok(Some(Self {
             time_ms,
             revision,

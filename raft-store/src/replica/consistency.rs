@@ -43,18 +43,21 @@ impl ConsistencyCheck {
         if marks.is_empty() {
             return;
         }
+
         let mut ledger = self.ledger();
         ledger.receive(member, marks.iter().filter_map(StateMark::read).collect());
         let agreed = ledger.agreed(self.me);
         let disputed = ledger.disputes(self.me);
         let differs = agreed.filter(|agreed| ledger.differs(agreed));
         drop(ledger);
+
         for member in disputed {
             tracing::error!(
                 member,
                 "state differs from that of another server, and there is no majority for either"
             );
         }
+
         self.judge(differs);
     }
 
@@ -63,17 +66,21 @@ impl ConsistencyCheck {
         let Some(agreed) = agreed.and_then(StateMark::read) else {
             return;
         };
+
         let differs = self.ledger().differs(&agreed);
         self.judge(differs.then_some(agreed));
     }
 
     fn judge(&self, differs: Option<StateMark>) {
         let Some(agreed) = differs else { return };
+
         let is_new = self
             .wrong
             .send_if_modified(|wrong| wrong.is_none() && wrong.replace(agreed.index).is_none());
+
         if is_new {
             let index = agreed.index;
+
             tracing::error!(
                 index,
                 "state differs from that of the majority, refusing requests until it is replaced"

@@ -35,6 +35,7 @@ pub(super) fn read_record<M: Message + Default>(mut bytes: Bytes) -> io::Result<
     if bytes.first() != Some(&FORMAT_VERSION) {
         return Err(damaged("a record has an unknown format"));
     }
+
     let _ = bytes.split_to(1);
     M::decode(bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
@@ -77,11 +78,13 @@ pub(super) fn read_vote(vote: wire::Vote) -> Vote {
 
 pub(super) fn membership(membership: &Membership) -> wire::Membership {
     let voters = membership.get_joint_config().iter();
+
     let members = membership.nodes().map(|(id, peer)| wire::Member {
         id: *id,
         address: peer.address.clone(),
         is_witness: peer.is_witness,
     });
+
     wire::Membership {
         position: None,
         voters: voters
@@ -98,6 +101,7 @@ pub(super) fn read_membership(message: wire::Membership) -> io::Result<Membershi
         .voters
         .into_iter()
         .map(|set| set.ids.into_iter().collect::<BTreeSet<u64>>());
+
     let members = message.members.into_iter().map(
         |wire::Member {
              id,
@@ -105,7 +109,9 @@ pub(super) fn read_membership(message: wire::Membership) -> io::Result<Membershi
              is_witness,
          }| (id, RaftNode { address, is_witness }),
     );
+
     let members: std::collections::BTreeMap<u64, RaftNode> = members.collect();
+
     Membership::new(voters.collect(), members)
         .map_err(|_| damaged("a membership has voters that are no members"))
 }
@@ -119,19 +125,23 @@ pub(super) fn stored_membership(stored: &StoredMembership) -> wire::Membership {
 
 pub(super) fn read_stored_membership(message: wire::Membership) -> io::Result<StoredMembership> {
     let log_id = message.position.map(read_position);
+
     if log_id.is_none() && message.voters.is_empty() {
         return Ok(StoredMembership::default());
     }
+
     Ok(StoredMembership::new(log_id, read_membership(message)?))
 }
 
 pub(super) fn entry(entry: &RaftEntry) -> wire::LogEntry {
     use wire::log_entry::Payload;
+
     let payload = match &entry.payload {
         EntryPayload::Blank => Payload::Blank(true),
         EntryPayload::Normal(proposal) => Payload::Command(mvcc::wire::command(proposal.command())),
         EntryPayload::Membership(changed) => Payload::Membership(membership(changed)),
     };
+
     wire::LogEntry {
         position: Some(position(&entry.log_id())),
         payload: Some(payload),
@@ -173,6 +183,7 @@ pub(super) fn read_transaction_record(stored: &Bytes, reader: &mut TransactionDe
         let log_id = read_position(wire::LogPosition::decode(fields.element(1)?).ok()?);
         let command = reader.read(stored, fields.element(3)?)?;
         check_supported(command.feature_level).ok()?;
+
         Some(RaftEntry::new(
             log_id,
             EntryPayload::Normal(Proposal::new(Arc::new(command))),
@@ -185,28 +196,34 @@ fn read_entry_record(stored: Bytes, reader: &mut TransactionDecoder) -> io::Resu
         Some(entry) => entry,
         None => read_entry(read_record(stored.clone())?)?,
     };
+
     if let EntryPayload::Normal(proposal) = &entry.payload {
         proposal.record(|| stored);
     }
+
     Ok(entry)
 }
 
 /// Decodes a log entry and checks that it is stored at its own index.
 pub(super) fn read_log_record(stored: LogRecord, reader: &mut TransactionDecoder) -> io::Result<RaftEntry> {
     let entry = read_entry_record(stored.bytes, reader)?;
+
     if entry.log_id.index() != stored.index {
         return Err(damaged("a log entry is stored at the index of another one"));
     }
+
     Ok(entry)
 }
 
 pub(super) fn read_entry(message: wire::LogEntry) -> io::Result<RaftEntry> {
     use wire::log_entry::Payload;
+
     let log_id = read_position(
         message
             .position
             .ok_or_else(|| damaged("a log entry has no position"))?,
     );
+
     let payload = match message
         .payload
         .ok_or_else(|| damaged("a log entry has no payload"))?
@@ -215,6 +232,7 @@ pub(super) fn read_entry(message: wire::LogEntry) -> io::Result<RaftEntry> {
         Payload::Command(command) => EntryPayload::Normal(Proposal::new(Arc::new(read_command(command)?))),
         Payload::Membership(changed) => EntryPayload::Membership(read_membership(changed)?),
     };
+
     Ok(RaftEntry::new(log_id, payload))
 }
 
@@ -225,6 +243,7 @@ pub(super) fn read_command(message: wire::Command) -> io::Result<Command> {
         Some(wire::command::Body::RaiseFeatureLevel(raise)) => raise.level,
         _ => 0,
     };
+
     check_supported(message.feature_level.max(raised))?;
     mvcc::wire::read_command(message).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }

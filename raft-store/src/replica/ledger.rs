@@ -37,6 +37,7 @@ impl StateMark {
     pub(crate) fn of(state: &StoreState, index: u64) -> Self {
         let revision = state.revision();
         let compacted = state.history().oldest();
+
         Self {
             index,
             revision,
@@ -68,6 +69,7 @@ impl StateMark {
         let hash = is_comparable.then(|| StateHash::from_bytes(&mark.state_hash))??;
         let revision = Revision(mark.revision);
         let compacted = Revision(mark.compacted);
+
         Some(Self {
             index: mark.index,
             revision,
@@ -98,15 +100,19 @@ impl ConsistencyLedger {
                 StateMark::is_due(mark.index),
                 "only multiples of the interval are kept"
             );
+
             assert!(
                 self.own.back().is_none_or(|last| last.index < mark.index),
                 "marks are in order of index"
             );
+
             if self.own.len() == KEPT {
                 self.own.pop_front();
             }
+
             self.own.push_back(*mark);
         }
+
         let last = self
             .own
             .back()
@@ -114,6 +120,7 @@ impl ConsistencyLedger {
             .chain(&self.newest)
             .map(|mark| mark.index)
             .max();
+
         assert!(last <= Some(newest.index), "applying never goes back in the log");
         self.newest = Some(newest);
     }
@@ -140,6 +147,7 @@ impl ConsistencyLedger {
         if self.voters.contains(&member) {
             self.received.insert(member, marks);
         }
+
         assert!(
             self.received.len() <= self.voters.len(),
             "only the marks of voters are kept"
@@ -154,6 +162,7 @@ impl ConsistencyLedger {
             .flatten()
             .chain(self.newest.iter())
             .copied();
+
         let is_agreed = |mark: &StateMark| 2 * self.supporters(me, mark) > self.voters.len();
         candidates.filter(is_agreed).max_by_key(|mark| mark.index)
     }
@@ -170,12 +179,15 @@ impl ConsistencyLedger {
                 .iter()
                 .any(|mark| self.differs(mark) && 2 * self.supporters(me, mark) <= self.voters.len())
         };
+
         let agreed = self.agreed(me).map_or(0, |agreed| agreed.index);
         let is_open = |marks: &Vec<StateMark>| marks.iter().any(|mark| mark.index > agreed);
+
         let now = self
             .received
             .iter()
             .filter(|(_, marks)| is_open(marks) && contradicts(marks));
+
         let now: BTreeSet<u64> = now.map(|(member, _)| *member).collect();
         let new = now.difference(&self.disputed).copied().collect();
         self.disputed = now;
@@ -190,6 +202,7 @@ impl ConsistencyLedger {
                 self.received.get(voter).is_some_and(|marks| marks.contains(mark))
             }
         };
+
         self.voters.iter().filter(supports).count()
     }
 
@@ -211,10 +224,12 @@ mod tests {
     fn mark(index: u64, content: char) -> StateMark {
         let mut state = StoreState::default();
         let Transaction { operations, .. } = fixture::put("c", &content.to_string());
+
         let body = CommandBody::Transact(Transaction {
             operations,
             ..Transaction::default()
         });
+
         state.apply(
             &Command {
                 proposal: ProposalId(0),
@@ -223,6 +238,7 @@ mod tests {
             },
             Term(1),
         );
+
         StateMark::of(&state, index)
     }
 
@@ -230,11 +246,13 @@ mod tests {
     fn marks(text: &str) -> Vec<StateMark> {
         let read = |word: &str| {
             let (index, content) = word.split_at(word.len() - 1);
+
             mark(
                 index.parse().expect("a number"),
                 content.chars().next().expect("a letter"),
             )
         };
+
         text.split_whitespace().map(read).collect()
     }
 
@@ -242,12 +260,15 @@ mod tests {
         let mut ledger = ConsistencyLedger::default();
         ledger.set_voters((1..=voters).collect());
         let own = marks(own);
+
         if let Some((newest, older)) = own.split_last() {
             ledger.note(older, *newest);
         }
+
         for (member, text) in (2..).zip(received) {
             ledger.receive(member, marks(text));
         }
+
         ledger
     }
 
@@ -257,11 +278,13 @@ mod tests {
         let mut ledger = ledger(voters, own, received);
         let found = ledger.agreed(1);
         assert_eq!(found, marks(agreed).pop(), "{own} and {received:?}");
+
         assert_eq!(
             found.is_some_and(|agreed| ledger.differs(&agreed)),
             differs,
             "{own} and {received:?}"
         );
+
         assert_eq!(ledger.disputes(1), disputes, "{own} and {received:?}");
         assert_eq!(ledger.disputes(1), [0; 0], "a difference is reported once");
     }
@@ -291,10 +314,12 @@ mod tests {
         assert_eq!(StateMark::read(&received), Some(mark(64, 'a')));
         received.form += 1;
         assert_eq!(StateMark::read(&received), None);
+
         let short = wire::StateMark {
             state_hash: Bytes::new(),
             ..mark(64, 'a').to_wire()
         };
+
         assert_eq!(StateMark::read(&short), None);
     }
 

@@ -78,6 +78,7 @@ impl MemberLevel {
     pub(crate) fn check(&self, wanted: u32) -> Result<(), RaiseLevelError> {
         let member = self.member.id;
         let address = self.member.address.clone();
+
         match self.supported.clone() {
             Ok(supported) if supported >= wanted => Ok(()),
             Ok(supported) => Err(RaiseLevelError::Unsupported {
@@ -101,21 +102,26 @@ impl Member {
         let (membership, members) = {
             let metrics = self.metrics();
             let now = metrics.borrow_watched();
+
             (
                 membership_index(&now.membership_config),
                 infos(&now.membership_config),
             )
         };
+
         let asking = members.into_iter().map(|member| async {
             let asked = self.ask(member.id, &member.address).await;
+
             let last_index = asked
                 .as_ref()
                 .ok()
                 .map(|reply| reply.last_index)
                 .filter(|index| *index > 0);
+
             let reply = asked.as_ref().ok().filter(|reply| !reply.version.is_empty());
             let version = reply.map(|reply| reply.version.clone());
             let skew_ms = reply.and_then(|reply| reply.time_ms.checked_signed_diff(self.time_ms()));
+
             MemberLevel {
                 member,
                 supported: asked.map(|reply| reply.feature_level),
@@ -124,6 +130,7 @@ impl Member {
                 skew_ms,
             }
         });
+
         (membership, join_all(asking).await)
     }
 
@@ -132,15 +139,19 @@ impl Member {
         let (known, members) = {
             let metrics = self.metrics();
             let now = metrics.borrow_watched();
+
             (
                 membership_index(&now.membership_config),
                 infos(&now.membership_config),
             )
         };
+
         let was_member = members.iter().any(|member| member.id == self.id());
         let others = members.into_iter().filter(|member| member.id != self.id());
+
         let replies =
             join_all(others.map(|member| async move { self.ask(member.id, &member.address).await }));
+
         replies.await.into_iter().flatten().any(|reply| match was_member {
             true => reply.excluded_at > known,
             // This member may have been admitted again after the membership that it knows. Only the leader is certain.
@@ -160,6 +171,7 @@ impl Member {
                 ..wire::ReadIndexReply::default()
             });
         }
+
         // Servers ask regularly, which corrects a member that has followed this one to an address that was never listed.
         read_index(
             self.peers().client(id, address),
@@ -188,9 +200,11 @@ impl Member {
         let used = self.feature_level();
         let address = &peer.address;
         let wanted = role(peer.is_witness);
+
         if used == 0 {
             return Ok(());
         }
+
         match self
             .ask(id, address)
             .await

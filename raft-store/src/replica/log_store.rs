@@ -46,6 +46,7 @@ impl LogStore {
         let writer = LogWriter::Discard;
         let held_bytes_max = usize::MAX;
         let (is_alone, vitals) = Default::default();
+
         Self {
             shared: Arc::new(LogStoreInner {
                 tail,
@@ -67,12 +68,14 @@ impl LogStore {
     ) -> io::Result<Self> {
         let tail = Mutex::new(LogTail::recovered(backend.load()?)?);
         let is_alone = Arc::<AtomicBool>::default();
+
         let writer = LogWriter::start(
             backend,
             may_block.then(|| is_alone.clone()),
             alarm,
             vitals.clone(),
         );
+
         Ok(Self {
             shared: Arc::new(LogStoreInner {
                 tail,
@@ -126,6 +129,7 @@ impl LogStore {
     /// Releases applied entries from memory if there are more than the limit allows.
     pub(super) fn applied(&self, through: u64) {
         let released = self.tail().release(through, self.shared.held_bytes_max);
+
         // Dropping large entries takes time, so the lock must not be held.
         drop(released);
     }
@@ -137,11 +141,14 @@ impl LogStore {
     /// Writes operations and waits until they are durable.
     async fn commit(&self, build: impl FnOnce() -> Vec<LogOp> + Send + 'static) -> io::Result<()> {
         let (sender, receiver) = oneshot::channel();
+
         let done = Box::new(move |result| {
             // The receiver is dropped if the engine stops in the meantime.
             let _ = sender.send(result);
         });
+
         self.shared.writer.submit(build, None, done);
+
         receiver
             .await
             .unwrap_or_else(|_| Err(io::Error::other("the log has been closed")))
@@ -154,20 +161,26 @@ impl RaftLogReader<TypeConfig> for LogStore {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let (older, entries) = self.tail().range(&range);
+
         if older.is_empty() {
             return Ok(entries);
         }
+
         let records = self.shared.writer.read(older.clone()).await?;
+
         // Entries that were purged in the meantime are left out, as if the request had come later.
         let first = older.start.max(self.tail().first());
         let found = records.into_iter().filter(|record| record.index >= first);
         let mut reader = mvcc::decode::TransactionDecoder::default();
+
         let found = found
             .map(|record| convert::read_log_record(record, &mut reader))
             .collect::<io::Result<Vec<RaftEntry>>>()?;
+
         if found.len() as u64 != older.end.saturating_sub(first) {
             return Err(convert::damaged("an entry of the log is missing on disk"));
         }
+
         Ok(found.into_iter().chain(entries).collect())
     }
 
@@ -186,6 +199,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
         let tail = self.tail();
+
         Ok(LogState {
             last_purged_log_id: tail.purged,
             last_log_id: tail.last(),
@@ -198,10 +212,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let stored = self.tail().vote;
+
         debug_assert!(
             stored.is_none_or(|stored| stored.leader_id.term <= vote.leader_id.term),
             "the term only grows"
         );
+
         let record = convert::record(&convert::vote(vote));
         self.commit(move || vec![LogOp::Vote(record)]).await?;
         self.tail().vote = Some(*vote);
@@ -223,32 +239,40 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<RaftEntry> = entries.into_iter().collect();
+
         let (committed, bytes) = {
             let mut tail = self.tail();
             let before = tail.bytes();
             entries.iter().for_each(|entry| tail.push(entry.clone()));
             (tail.committed, tail.bytes() - before)
         };
+
         let build = move || {
             let committed =
                 committed.map(|log_id| LogOp::Committed(convert::record(&convert::position(&log_id))));
+
             let records = entries.iter().map(record).collect();
             [LogOp::Append(records)].into_iter().chain(committed).collect()
         };
+
         let vitals = self.shared.vitals.clone();
         let began = std::time::Instant::now();
         let (ending, ended) = self.is_alone().then(oneshot::channel::<()>).unzip();
+
         let done = move |result| {
             vitals.append.observe(began.elapsed());
             callback.io_completed(result);
             drop(ending);
         };
+
         self.shared.writer.submit(build, Some(bytes), Box::new(done));
+
         // An engine without other members has nothing to do meanwhile. If it waits here, it commits the entries in the same round
         // of its loop, which saves a third of its work.
         if let Some(ended) = ended {
             let _ = ended.await;
         }
+
         Ok(())
     }
 
@@ -260,10 +284,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
         self.tail().purge(log_id);
+
         let op = LogOp::Purge {
             through: log_id.index(),
             marker: convert::record(&convert::position(&log_id)),
         };
+
         self.commit(move || vec![op]).await
     }
 }

@@ -53,10 +53,13 @@ impl RaftStorage {
     fn opened(dir: &Path, space: &Arc<DiskSpace>) -> io::Result<Self> {
         let log = dir.join(LOG);
         let snapshots = dir.join(SNAPSHOTS);
+
         for path in [dir, &log, &snapshots] {
             DirBuilder::new().recursive(true).mode(0o700).create(path)?;
         }
+
         let backend: Box<dyn LogBackend> = Box::new(DiskLog::open(&log)?.with_reserve(space.clone()));
+
         Ok(Self {
             backend: Some(backend),
             snapshots: SnapshotStorage::in_dir(&snapshots)?,

@@ -119,55 +119,67 @@ impl Member {
     ) -> Result<Self, OpenError> {
         let RaftStorage { backend, snapshots } = medium;
         let is_witness = peers.is_witness();
+
         if is_witness && peers.begin() == BootstrapMode::NewCluster {
             return Err(OpenError::Role {
                 what: "a witness cannot found a cluster".into(),
             });
         }
+
         if let Err(error) = snapshots.current()
             && error.kind() == io::ErrorKind::Unsupported
         {
             return Err(OpenError::Medium(error));
         }
+
         let log = open_log(backend, &context).await?;
         let core = context.core.clone();
         let alarm = context.alarm.clone();
         let applier = Applier::new(core, log.clone(), snapshots.clone(), alarm);
+
         if applier.last_applied() > log.last() {
             // Entries were committed by the other members and applied here, but the failed disk did not store them. The
             // engine is about to purge the log up to the applied position, so a snapshot must contain these entries
             // first. Otherwise a power loss would remove them.
             applier.save().await.map_err(OpenError::from)?;
         }
+
         let config = Arc::new(
             config(is_witness)
                 .validate()
                 .expect("the constants are consistent"),
         );
+
         let starting = Raft::new(id.0, config, peers.clone(), log.clone(), applier);
+
         let raft = DeterministicRng::<EngineRuntime>::scope(seed, starting)
             .await
             .map_err(refused)?;
+
         if peers.begin() == BootstrapMode::NewCluster && !raft.is_initialized().await.map_err(refused)? {
             let address = peers
                 .own_address()
                 .map(|address| address.to_string())
                 .unwrap_or_default();
+
             raft.initialize(BTreeMap::from([(id.0, RaftNode { address, is_witness })]))
                 .await
                 .map_err(refused)?;
         }
+
         // Read from the engine itself, because its metrics may not contain a membership that was just initialized.
         let asking = raft.with_raft_state(move |state| {
             let members = state.membership_state.effective();
             let listed = members.membership().get_node(&id.0).map(|peer| peer.is_witness);
             (members.voter_ids().collect(), members.nodes().count(), listed)
         });
+
         let (voters, members, listed): (Vec<u64>, usize, Option<bool>) = asking.await.map_err(refused)?;
         let is_sole = AtomicBool::new(voters == [id.0]);
         log.set_alone(voters == [id.0] && members == 1);
         let heard = Mutex::default();
         let metrics = raft.metrics();
+
         let member = Self {
             raft,
             metrics,
@@ -179,6 +191,7 @@ impl Member {
             heard,
             context,
         };
+
         let recovered = match listed.filter(|listed| *listed != is_witness) {
             Some(listed) => Err(OpenError::Role {
                 what: format!(
@@ -189,6 +202,7 @@ impl Member {
             }),
             None => member.recover(members > 1).await,
         };
+
         match recovered {
             Ok(()) => Ok(member),
             Err(error) => {
@@ -203,16 +217,19 @@ impl Member {
         if !self.is_sole() {
             return Ok(());
         }
+
         // No other member can lead, so there is no election timeout to wait for. Without learners there are no
         // heartbeats to send either, and without ticks an idle store uses no CPU time.
         self.raft.runtime_config().tick(is_heard);
         self.raft.trigger().elect(false).await.map_err(refused)?;
         let mut metrics = self.metrics();
+
         loop {
             {
                 let now = metrics.borrow_watched();
                 now.running_state.clone().map_err(refused)?;
                 let applied = now.last_applied.as_ref();
+
                 // The first entry of its own term is the last one in the log.
                 if now.current_leader == Some(self.id.0)
                     && applied.is_some_and(|applied| applied.committed_leader_id().term == now.current_term)
@@ -220,6 +237,7 @@ impl Member {
                     return Ok(());
                 }
             }
+
             metrics.changed().await.map_err(refused)?;
         }
     }
@@ -241,10 +259,12 @@ impl Member {
     /// From now on reads are confirmed by a quorum, and the leader sends heartbeats.
     pub(super) fn give_up_soleness(&self) {
         self.log.set_alone(false);
+
         // Until now, this member was a quorum by itself.
         if self.is_sole() {
             self.hear();
         }
+
         if self.is_sole.swap(false, Ordering::AcqRel) {
             self.raft.runtime_config().tick(true);
         }
@@ -310,6 +330,7 @@ impl Member {
     fn since_quorum(&self) -> Option<Duration> {
         self.leads()?;
         let now = self.metrics.borrow_watched();
+
         // The engine records a quorum only when a follower answers. None does after a removal or a failed admission.
         if now
             .membership_config
@@ -321,6 +342,7 @@ impl Member {
         {
             return Some(Duration::ZERO);
         }
+
         now.last_quorum_acked.map(|acked| acked.elapsed())
     }
 
@@ -330,6 +352,7 @@ impl Member {
             tokio::time::sleep(KEEP_CONTACT_EVERY).await;
             self.keep_contact();
         }
+
         std::future::pending().await
     }
 
@@ -338,10 +361,12 @@ impl Member {
         if self.is_sole() {
             return true;
         }
+
         // A new leader was in contact with the last one, or was alone, until it has the first answers of its own quorum.
         let heard = *self.heard.lock().expect("no panic while the lock is held");
         let heard = heard.map(|heard| heard.elapsed());
         let acked = self.since_quorum();
+
         heard
             .into_iter()
             .chain(acked)
@@ -359,12 +384,14 @@ impl Member {
         let metrics = self.metrics();
         let now = metrics.borrow_watched();
         let leader = now.current_leader.filter(|leader| *leader != self.id.0)?;
+
         let address = now
             .membership_config
             .membership()
             .get_node(&leader)?
             .address
             .clone();
+
         Some((
             self.peers.client(MemberId(leader), &address),
             now.vote.leader_id.term,
@@ -381,13 +408,16 @@ impl Member {
     /// Returns when the leader of a later term is known, or the engine has stopped.
     pub(super) async fn led_after(&self, term: u64) {
         let mut metrics = self.metrics();
+
         loop {
             {
                 let now = metrics.borrow_watched();
+
                 if (now.current_term > term && now.current_leader.is_some()) || now.running_state.is_err() {
                     return;
                 }
             }
+
             if metrics.changed().await.is_err() {
                 return;
             }
@@ -405,19 +435,24 @@ impl Member {
         let mut metrics = self.metrics();
         let mut part = self.raft.server_metrics();
         let mut has_part = true;
+
         loop {
             let is_current = {
                 let part = part.borrow_and_update().clone();
                 let now = metrics.borrow_and_update();
+
                 (part.vote, part.state, part.current_leader) == (now.vote, now.state, now.current_leader)
                     && part.membership_config == now.membership_config
                     && part.committed_membership_config == now.committed_membership_config
             };
+
             changed();
             let failed = metrics.borrow_watched().running_state.clone().err();
+
             if let Some(error) = failed {
                 return error;
             }
+
             if is_current && has_part {
                 has_part = tokio::select! {
                     biased;
@@ -433,14 +468,17 @@ impl Member {
     /// Writes a command if this member is the leader, and returns once the command is applied here.
     pub(super) async fn write(&self, command: Arc<Command>) -> Result<(), ProposeError> {
         let mut waited = Duration::ZERO;
+
         loop {
             if !self.runs() {
                 return Err(ProposeError::Stopped);
             }
+
             let error = match self.raft.client_write(Proposal::new(command.clone())).await {
                 Ok(_) => return Ok(()),
                 Err(error) => error,
             };
+
             match error {
                 // This member was just elected and no quorum has answered yet. Nothing was appended.
                 RaftError::APIError(ClientWriteError::ForwardToLeader(ForwardToLeader {
@@ -473,6 +511,7 @@ impl Member {
         let index = match self.leader() {
             None => {
                 let asking = self.raft.get_read_log_id(ReadPolicy::ReadIndex);
+
                 match tokio::time::timeout(READ_INDEX_MAX, asking).await {
                     Ok(Ok((read, _))) => read.index(),
                     Ok(Err(RaftError::Fatal(_))) => return Err(StoreReadError::Stopped),
@@ -484,12 +523,14 @@ impl Member {
                     envelope: leader.envelope(),
                     address: String::new(),
                 });
+
                 let reply = tokio::select! {
                     biased;
                     reply = leader.call(request, READ_INDEX_MAX) => reply,
                     // A leader that was lost without an error would keep all reads waiting after the election.
                     () = self.led_after(term) => return Err(StoreReadError::NoLeader),
                 };
+
                 match reply {
                     Ok(PeerReply::ReadIndex(wire::ReadIndexReply {
                         position: Some(position),
@@ -499,22 +540,27 @@ impl Member {
                 }
             }
         };
+
         self.applied(index, deadline).await
     }
 
     /// Waits until an index is applied and therefore published.
     async fn applied(&self, index: u64, deadline: Instant) -> Result<(), StoreReadError> {
         let mut metrics = self.metrics();
+
         loop {
             {
                 let now = metrics.borrow_watched();
+
                 if now.last_applied.is_some_and(|applied| applied.index() >= index) {
                     return Ok(());
                 }
+
                 if now.running_state.is_err() {
                     return Err(StoreReadError::Stopped);
                 }
             }
+
             match tokio::time::timeout_at(deadline, metrics.changed()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) => return Err(StoreReadError::Stopped),
@@ -532,17 +578,21 @@ impl Member {
     pub(super) async fn snapshot(&self, limits: &StoreLimits) -> Result<(), StoreReadError> {
         let wanted = self.metrics().borrow_watched().last_applied;
         let taken = self.snapshot_of(wanted).await?;
+
         let keep_from = self
             .log
             .purge_point(limits.log_keep_bytes, limits.log_keep_entries);
+
         if let (Some(taken), Some(through)) = (taken, keep_from) {
             let through = through.min(taken.index());
+
             self.raft
                 .trigger()
                 .purge_log(through)
                 .await
                 .map_err(|_| StoreReadError::Stopped)?;
         }
+
         Ok(())
     }
 
@@ -551,25 +601,31 @@ impl Member {
         for _ in 0..SNAPSHOT_STEPS_MAX {
             let mut metrics = self.metrics();
             let before = metrics.borrow_watched().snapshot;
+
             self.raft
                 .trigger()
                 .snapshot()
                 .await
                 .map_err(|_| StoreReadError::Stopped)?;
+
             let newer = async {
                 loop {
                     {
                         let now = metrics.borrow_watched();
+
                         if now.running_state.is_err() {
                             return Err(StoreReadError::Stopped);
                         }
+
                         if now.snapshot >= wanted || now.snapshot > before {
                             return Ok(now.snapshot);
                         }
                     }
+
                     metrics.changed().await.map_err(|_| StoreReadError::Stopped)?;
                 }
             };
+
             match tokio::time::timeout(SNAPSHOT_STEP_MAX, newer).await {
                 Ok(Ok(taken)) if taken < wanted => {}
                 Ok(taken) => return taken,
@@ -578,6 +634,7 @@ impl Member {
                 }
             }
         }
+
         Err(StoreReadError::Stopped)
     }
 
@@ -586,6 +643,7 @@ impl Member {
         if let Err(error) = self.raft.shutdown().await {
             tracing::error!(%error, "failed to stop replication");
         }
+
         self.log.close().await;
     }
 }
@@ -597,17 +655,21 @@ async fn open_log(
     let Some(backend) = backend else {
         return Ok(LogStore::in_memory());
     };
+
     let held = context.log_held_bytes_max;
     let alarm = context.alarm.clone();
     let vitals = context.vitals.clone();
     let has_own_thread = context.has_own_thread;
+
     let opened = if backend.is_inline() {
         LogStore::open(backend, held, has_own_thread, alarm, vitals)
     } else {
         let opening =
             tokio::task::spawn_blocking(move || LogStore::open(backend, held, has_own_thread, alarm, vitals));
+
         opening.await.expect("loading does not panic and is not aborted")
     };
+
     opened.map_err(|error| match error.kind() {
         io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput => OpenError::Damaged {
             what: error.to_string(),

@@ -127,6 +127,7 @@ impl Member {
     pub(super) fn is_settled(&self) -> bool {
         let metrics = self.metrics();
         let now = metrics.borrow_watched();
+
         !is_joint(&now.membership_config)
             && now.membership_config.log_id() == now.committed_membership_config.log_id()
     }
@@ -137,14 +138,17 @@ impl Member {
         let nodes = {
             let metrics = self.metrics();
             let now = metrics.borrow_watched();
+
             now.membership_config
                 .membership()
                 .nodes()
                 .map(|(id, peer)| (*id, peer.clone()))
                 .collect()
         };
+
         let nodes: std::collections::BTreeMap<u64, RaftNode> = nodes;
         let joint = Membership::new(voters, nodes).expect("voters that are members");
+
         self.raft()
             .append_membership(joint, EntryPayload::Blank, [])
             .await
@@ -156,14 +160,18 @@ impl Member {
     pub(super) async fn settle(&self) -> Result<(), MembershipError> {
         self.lead_or_say()?;
         let mut metrics = self.metrics();
+
         if is_joint(&metrics.borrow_watched().membership_config) {
             // A voter that was removed must not stay as a learner: if it is the leader, it would go on leading.
             self.change(ChangeMembers::AddVoterIds(BTreeSet::new()), false)
                 .await?;
         }
+
         let deadline = Instant::now() + CHANGE_MAX;
+
         while !self.is_settled() {
             self.lead_or_say()?;
+
             if !matches!(
                 tokio::time::timeout_at(deadline, metrics.changed()).await,
                 Ok(Ok(()))
@@ -173,6 +181,7 @@ impl Member {
                 });
             }
         }
+
         self.lead_or_say()
     }
 
@@ -180,56 +189,74 @@ impl Member {
     pub(super) async fn admit(&self, id: MemberId, peer: RaftNode) -> Result<(), MembershipError> {
         self.settle().await?;
         let members = self.members();
+
         let other = members
             .iter()
             .find(|member| (member.id == id) != (member.address == peer.address));
+
         if let Some(other) = other {
             return Err(MembershipError::Taken {
                 member: other.id,
                 address: other.address.clone(),
             });
         }
+
         let known = members.iter().find(|member| member.id == id);
+
         if let Some(known) = known.filter(|known| known.is_witness != peer.is_witness) {
             let is = role(known.is_witness);
             let wanted = role(peer.is_witness);
+
             let reason = format!(
                 "member {id} is a {is}; to make it a {wanted}, remove it and let it join without data"
             );
+
             return Err(MembershipError::Refused { reason });
         }
+
         if known.is_some_and(|known| known.is_voter) {
             return Ok(());
         }
+
         if peer.is_witness && known.is_none() {
             self.check_new_witness().await?;
         }
+
         self.give_up_soleness();
         self.tell_own_address(&members).await?;
+
         if known.is_none() {
             self.check_newcomer(id, &peer).await?;
+
             self.change(ChangeMembers::AddNodes([(id.0, peer.clone())].into()), true)
                 .await?;
         }
+
         let promoted = self.promote(id, &peer).await;
+
         if matches!(promoted, Err(MembershipError::Refused { .. })) {
             self.change(ChangeMembers::RemoveNodes([id.0].into()), false)
                 .await?;
         }
+
         promoted
     }
 
     /// Checks that the cluster can take one more witness.
     async fn check_new_witness(&self) -> Result<(), MembershipError> {
         let needed = Feature::Witnesses.level();
+
         if self.feature_level() < needed {
             // A new leader may not have applied the entry that raised the level.
             let confirmed = self.confirm(Instant::now() + CHANGE_MAX).await;
+
             confirmed.map_err(|error| MembershipError::Unknown {
                 reason: error.to_string(),
             })?;
         }
+
         let used = self.feature_level();
+
         if used < needed {
             return Err(MembershipError::Refused {
                 reason: format!(
@@ -238,6 +265,7 @@ impl Member {
                 ),
             });
         }
+
         witness::check_room(self.membership().membership()).map_err(refusal)
     }
 
@@ -256,16 +284,19 @@ impl Member {
         let Some(address) = self.own_address() else {
             return Ok(());
         };
+
         if members
             .iter()
             .any(|member| member.id == self.id() && *member.address == *address)
         {
             return Ok(());
         }
+
         let peer = RaftNode {
             address: address.to_string(),
             is_witness: self.peers().is_witness(),
         };
+
         self.change(ChangeMembers::SetNodes([(self.id().0, peer)].into()), true)
             .await
     }
@@ -274,15 +305,19 @@ impl Member {
     pub(super) async fn remove(&self, id: MemberId) -> Result<(), MembershipError> {
         self.settle().await?;
         let members = self.members();
+
         if !members.iter().any(|member| member.id == id) {
             return Ok(());
         }
+
         if members.iter().any(|member| member.is_voter && member.id == id) {
             if members.iter().filter(|member| member.is_voter).count() == 1 {
                 return Err(MembershipError::Last { member: id });
             }
+
             witness::check_removal(self.membership().membership(), id.0).map_err(refusal)?;
             self.stays_able(id, &members).await?;
+
             self.change(ChangeMembers::RemoveVoters([id.0].into()), false)
                 .await
         } else {
@@ -299,21 +334,28 @@ impl Member {
             .filter(|member| member.is_voter && member.id != id)
             .map(|member| member.id)
             .collect();
+
         let voters = left.len();
         let deadline = Instant::now() + HEARING_MAX;
+
         loop {
             let answered = self.answered();
+
             let is_live = |voter: &&MemberId| {
                 let since = answered
                     .iter()
                     .find(|(other, _)| other == *voter)
                     .and_then(|(_, since)| *since);
+
                 **voter == self.id() || since.is_some_and(|since| since < LIVE_MAX)
             };
+
             let live = left.iter().filter(is_live).count();
+
             if live > voters / 2 {
                 return Ok(());
             }
+
             if Instant::now() >= deadline {
                 return Err(MembershipError::Unsafe {
                     member: id,
@@ -321,6 +363,7 @@ impl Member {
                     voters,
                 });
             }
+
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
@@ -329,11 +372,13 @@ impl Member {
     pub(super) fn answered(&self) -> Vec<(MemberId, Option<Duration>)> {
         let metrics = self.metrics();
         let now = metrics.borrow_watched();
+
         let all = now
             .heartbeat
             .iter()
             .flatten()
             .filter(|(id, _)| **id != self.id().0);
+
         all.map(|(id, acked)| (MemberId(*id), acked.map(|acked| acked.elapsed())))
             .collect()
     }
@@ -341,24 +386,29 @@ impl Member {
     /// Handles another member's request to remove a member.
     pub(super) async fn answer_removal(&self, request: wire::RemoveRequest) -> wire::RemoveReply {
         use wire::remove_reply::Reply;
+
         if request.id == self.id().0 {
             if let Err(reason) = witness::check_removal(self.membership().membership(), request.id) {
                 return wire::RemoveReply {
                     reply: Some(Reply::Refused(reason)),
                 };
             }
+
             // The next leader removes this one.
             self.hand_over(HANDOVER_MAX).await;
+
             return wire::RemoveReply {
                 reply: Some(Reply::NotLeader(true)),
             };
         }
+
         let reply = match self.remove(MemberId(request.id)).await {
             Ok(()) => Reply::Removed(true),
             Err(MembershipError::NotLeader { .. }) => Reply::NotLeader(true),
             Err(MembershipError::Unknown { reason }) => Reply::Unknown(reason),
             Err(refused) => Reply::Refused(refused.to_string()),
         };
+
         wire::RemoveReply { reply: Some(reply) }
     }
 
@@ -369,14 +419,17 @@ impl Member {
         retain: bool,
     ) -> Result<(), MembershipError> {
         let before = self.membership_position();
+
         let changing = async {
             loop {
                 let now = self.membership();
                 witness::check_change(now.membership(), &change).map_err(refusal)?;
+
                 // Two changes may each be allowed, but not both.
                 let unchanged = Precondition::LastMembershipLogId {
                     last_membership_log_id: *now.log_id(),
                 };
+
                 match self
                     .raft()
                     .change_membership_if(change.clone(), retain, [unchanged])
@@ -406,11 +459,14 @@ impl Member {
                         });
                     }
                 }
+
                 tokio::time::sleep(RETRY_PAUSE).await;
+
                 // The change in progress may have removed this member.
                 self.lead_or_say()?;
             }
         };
+
         tokio::time::timeout(CHANGE_MAX, changing)
             .await
             .unwrap_or_else(|_| {
@@ -426,12 +482,14 @@ impl Member {
                 leader: self.leader_id().map(MemberId),
             });
         }
+
         // A removed member can still be elected by members that do not have that log entry yet. It must not change the
         // membership.
         let is_voter = self
             .members()
             .iter()
             .any(|member| member.id == self.id() && member.is_voter);
+
         if is_voter {
             Ok(())
         } else {
@@ -443,23 +501,28 @@ impl Member {
         let mut metrics = self.metrics();
         let behind = || MembershipError::Behind { member: id };
         let deadline = Instant::now() + CATCH_UP_MAX;
+
         loop {
             {
                 let now = metrics.borrow_watched();
                 let last = now.last_log_index.unwrap_or_default();
                 let replication = now.replication.as_ref();
+
                 let matched = replication
                     .and_then(|all| all.get(&id.0))
                     .and_then(Option::as_ref);
+
                 if matched.is_some_and(|matched| matched.index() + LAG_MAX >= last) {
                     return Ok(());
                 }
+
                 if replication.is_none() {
                     return Err(MembershipError::NotLeader {
                         leader: now.current_leader.map(MemberId),
                     });
                 }
             }
+
             match tokio::time::timeout_at(deadline, metrics.changed()).await {
                 Ok(Ok(())) => {}
                 Ok(Err(_)) | Err(_) => return Err(behind()),
@@ -473,18 +536,23 @@ impl Member {
         let mut metrics = self.metrics();
         let Some(heir) = self.heir() else { return false };
         self.keep_contact();
+
         if self.raft().trigger().transfer_leader(heir).await.is_err() {
             return false;
         }
+
         let deadline = Instant::now() + within;
+
         loop {
             {
                 let now = metrics.borrow_watched();
                 let others_lead = now.current_leader.is_some_and(|leader| leader != self.id().0);
+
                 if now.current_term > term.0 && others_lead {
                     return true;
                 }
             }
+
             if !matches!(
                 tokio::time::timeout_at(deadline, metrics.changed()).await,
                 Ok(Ok(()))
@@ -498,18 +566,23 @@ impl Member {
     /// false if this member stops leading before that.
     pub(super) async fn server_caught_up(&self) -> bool {
         let mut metrics = self.metrics();
+
         loop {
             {
                 let now = metrics.borrow_watched();
+
                 if now.running_state.is_err() || now.state != ServerState::Leader {
                     return false;
                 }
+
                 let membership = now.membership_config.membership();
                 let is_current = |matched: &LogId| matched.committed_leader_id().term == now.current_term;
+
                 let has_all = |id: u64| {
                     let matched = now.replication.as_ref().and_then(|all| all.get(&id));
                     matched.and_then(Option::as_ref).is_some_and(is_current)
                 };
+
                 if membership
                     .voter_ids()
                     .any(|id| !witness::is_witness(membership, id) && has_all(id))
@@ -517,6 +590,7 @@ impl Member {
                     return true;
                 }
             }
+
             if metrics.changed().await.is_err() {
                 return false;
             }
@@ -526,27 +600,33 @@ impl Member {
     fn heir(&self) -> Option<u64> {
         let members = self.members();
         let answered = self.answered();
+
         // A witness keeps up the quorum while all other servers are down. A transfer to one of them would only interrupt writes.
         let has_witness = members.iter().any(|member| member.is_witness && member.is_voter);
+
         let is_live = |id| {
             answered
                 .iter()
                 .any(|(other, since)| *other == id && since.is_some_and(|since| since < LIVE_MAX))
         };
+
         let may_lead = |member: &&MemberInfo| {
             member.id != self.id()
                 && member.is_voter
                 && !member.is_witness
                 && (!has_witness || is_live(member.id))
         };
+
         let metrics = self.metrics();
         let now = metrics.borrow_watched();
+
         let matched = |member: &MemberInfo| {
             Some((
                 *now.replication.as_ref()?.get(&member.id.0)?,
                 Reverse(member.id.0),
             ))
         };
+
         members
             .iter()
             .filter(may_lead)
@@ -562,9 +642,11 @@ impl Member {
     ) -> Result<wire::AdmitReply, PeerRefusal> {
         let is_witness = request.witness.is_some();
         let newcomer = request.witness.or(request.member);
+
         let stored::Member { id, address, .. } = newcomer.ok_or_else(|| PeerRefusal::Malformed {
             what: "`member` is missing".into(),
         })?;
+
         match self.admit(MemberId(id), RaftNode { address, is_witness }).await {
             Ok(()) => Ok(wire::AdmitReply {
                 admitted: true,
@@ -573,6 +655,7 @@ impl Member {
             Err(MembershipError::NotLeader { leader }) => {
                 let members = self.members();
                 let leader = members.into_iter().find(|member| Some(member.id) == leader);
+
                 let leader = leader.map(
                     |MemberInfo {
                          id,
@@ -585,6 +668,7 @@ impl Member {
                         is_witness,
                     },
                 );
+
                 Ok(wire::AdmitReply {
                     leader,
                     ..wire::AdmitReply::default()
@@ -614,12 +698,14 @@ fn refusal(reason: String) -> MembershipError {
 pub(super) fn infos(membership: &StoredMembership) -> Vec<MemberInfo> {
     let membership = membership.membership();
     let voters: BTreeSet<u64> = membership.voter_ids().collect();
+
     let info = |(id, peer): (&u64, &RaftNode)| MemberInfo {
         id: MemberId(*id),
         address: peer.address.clone(),
         is_voter: voters.contains(id),
         is_witness: peer.is_witness,
     };
+
     membership.nodes().map(info).collect()
 }
 

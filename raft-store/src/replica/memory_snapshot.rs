@@ -24,6 +24,7 @@ impl MemorySnapshot {
     pub(crate) fn open(&self) -> Self {
         let mut slot = self.slot();
         slot.openings += 1;
+
         Self {
             slot: self.slot.clone(),
             opening: slot.openings,
@@ -40,9 +41,11 @@ impl MemorySnapshot {
         choose: impl FnOnce(Option<Bytes>) -> io::Result<Option<Bytes>>,
     ) -> io::Result<()> {
         let mut slot = self.slot();
+
         if slot.openings != self.opening {
             return Err(io::Error::other("another store has opened the shelf"));
         }
+
         slot.snapshot = choose(slot.snapshot.clone())?;
         Ok(())
     }
@@ -59,8 +62,10 @@ mod tests {
     #[test]
     fn only_the_last_store_can_write() {
         let storage = MemorySnapshot::default();
+
         let put =
             |storage: &MemorySnapshot, text: &'static str| storage.replace(|_| Ok(Some(Bytes::from(text))));
+
         let first = storage.open();
         put(&first, "first").expect("it was opened last");
         let second = storage.open();

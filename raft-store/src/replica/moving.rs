@@ -43,41 +43,52 @@ impl Member {
     /// Tells the address of this member to the others. `elsewhere` has further addresses at which they may answer.
     pub(super) async fn announce(&self, elsewhere: Vec<stored::Member>) -> AnnounceOutcome {
         let members = self.members();
+
         let Some(own) = self.own_address() else {
             return AnnounceOutcome::Listed;
         };
+
         if members
             .iter()
             .all(|member| member.id != self.id() || *member.address == *own)
         {
             return AnnounceOutcome::Listed;
         }
+
         let others: Vec<&MemberInfo> = members.iter().filter(|member| member.id != self.id()).collect();
+
         let telling = others.iter().map(|member| async {
             let reply = read_index(self.peers().client(member.id, &member.address), &own, TELL_MAX).await;
             reply.ok().map(|reply| (member.id.0, reply))
         });
+
         let mut replies: Vec<_> = join_all(telling).await.into_iter().flatten().collect();
+
         // The leader may have moved or joined while this member was away.
         let leaders: Vec<_> = replies
             .iter()
             .filter_map(|(_, reply)| reply.leader.clone())
             .collect();
+
         for other in leaders.into_iter().chain(elsewhere) {
             if other.id != self.id().0 && replies.iter().all(|(id, _)| *id != other.id) {
                 replies.extend(self.tell_at(&other, &own).await.map(|reply| (other.id, reply)));
             }
         }
+
         let announced = verdict(&own, replies.iter().map(|(_, reply)| reply));
+
         // A leader needs no incoming connections, so only another voter can confirm that the address works.
         let is_confirmed =
             announced == AnnounceOutcome::Accepted || others.iter().all(|member| !member.is_voter);
+
         if is_confirmed && self.leads().is_some() {
             return self
                 .list_address(self.id(), &own)
                 .await
                 .map_or_else(AnnounceOutcome::Refused, |()| AnnounceOutcome::Listed);
         }
+
         announced
     }
 
@@ -85,28 +96,35 @@ impl Member {
     async fn tell_at(&self, other: &stored::Member, own: &str) -> Option<wire::ReadIndexReply> {
         let client = self.peers().client_at(MemberId(other.id), &other.address);
         let reply = read_index(client, own, TELL_MAX).await.ok()?;
+
         if let Some(listed) = self.listed(other.id) {
             self.peers().book().redirect(other.id, &listed, &other.address);
         }
+
         Some(reply)
     }
 
     /// Handles the address in a request, and returns the fields of the reply that concern addresses.
     pub(super) async fn answer_address(&self, from: u64, address: &str) -> wire::ReadIndexReply {
         let own = self.own_address().map(|own| own.to_string()).unwrap_or_default();
+
         let mut reply = wire::ReadIndexReply {
             address: own,
             ..wire::ReadIndexReply::default()
         };
+
         if address.is_empty() || from == self.id().0 {
             return reply;
         }
+
         reply.sender_refused = self
             .follow_address(MemberId(from), address)
             .await
             .err()
             .unwrap_or_default();
+
         reply.sender_address = self.used(from).unwrap_or_default();
+
         reply.leader = self.leader_id().and_then(|id| {
             Some(stored::Member {
                 id,
@@ -114,6 +132,7 @@ impl Member {
                 is_witness: self.is_listed_as_witness(id),
             })
         });
+
         reply
     }
 
@@ -121,14 +140,17 @@ impl Member {
         let (Some(listed), Some(used)) = (self.listed(member.0), self.used(member.0)) else {
             return Ok(());
         };
+
         if used != address {
             self.check_move(member, &used, address).await?;
             tracing::info!(server = %member, address, before = used, "server answers at another address");
             self.peers().book().redirect(member.0, &listed, address);
         }
+
         if listed != address && self.leads().is_some() {
             self.list_address(member, address).await?;
         }
+
         Ok(())
     }
 
@@ -137,6 +159,7 @@ impl Member {
     async fn check_move(&self, member: MemberId, old: &str, new: &str) -> Result<(), String> {
         let confirmed = self.confirmed_by(member);
         let ask = |address| read_index(self.peers().client_at(member, address), "", CHECK_MAX);
+
         match tokio::join!(ask(old), ask(new)) {
             (_, Err(error)) => Err(format!("server {} cannot reach it at {new}: {error}", self.id())),
             // The process listens on both addresses.
@@ -156,29 +179,36 @@ impl Member {
     fn confirmed_by(&self, member: MemberId) -> u64 {
         let metrics = self.metrics();
         let now = metrics.borrow_watched();
+
         let matched = now
             .replication
             .as_ref()
             .and_then(|all| all.get(&member.0))
             .and_then(Option::as_ref);
+
         matched.map_or(0, |matched| matched.index())
     }
 
     /// Writes an address into the membership. The precondition keeps it from adding a member that is being removed.
     async fn list_address(&self, member: MemberId, address: &str) -> Result<(), String> {
         self.settle().await.map_err(|error| error.to_string())?;
+
         let unchanged = Precondition::LastMembershipLogId {
             last_membership_log_id: self.membership_position(),
         };
+
         if self.listed(member.0).is_none_or(|listed| listed == address) {
             return Ok(());
         }
+
         let peer = RaftNode {
             address: address.to_owned(),
             is_witness: self.is_listed_as_witness(member.0),
         };
+
         let change = ChangeMembers::SetNodes([(member.0, peer)].into());
         let changing = self.raft().change_membership_if(change, true, [unchanged]);
+
         match tokio::time::timeout(CHANGE_MAX, changing).await {
             Ok(changed) => changed.map(drop).map_err(|error| error.to_string()),
             Err(_) => Err(format!("the new address was not committed within {CHANGE_MAX:?}")),
@@ -214,6 +244,7 @@ pub(super) async fn read_index(
         envelope: client.envelope(),
         address: own.to_owned(),
     };
+
     match client.call(PeerRequest::ReadIndex(request), within).await {
         Ok(PeerReply::ReadIndex(reply)) => Ok(reply),
         Ok(_) => Err(OTHER_REPLY.into()),
@@ -224,12 +255,14 @@ pub(super) async fn read_index(
 /// What the replies of the other members mean together.
 fn verdict<'a>(own: &str, replies: impl Iterator<Item = &'a wire::ReadIndexReply>) -> AnnounceOutcome {
     let mut announced = AnnounceOutcome::Unanswered;
+
     for reply in replies {
         let refusal = match reply.sender_refused.as_str() {
             "" if reply.address.is_empty() => "another server runs a version that cannot change addresses",
             "" if reply.sender_address != own => "it is not a member any more",
             refusal => refusal,
         };
+
         match (refusal, reply.position.is_some()) {
             ("", _) => announced = AnnounceOutcome::Accepted,
             // Only the leader's answer is final.
@@ -240,5 +273,6 @@ fn verdict<'a>(own: &str, replies: impl Iterator<Item = &'a wire::ReadIndexReply
             (_, false) => {}
         }
     }
+
     announced
 }

@@ -116,8 +116,10 @@ impl PeerClientFactory {
             pace,
             book,
         } = self.clone();
+
         let address = address.to_owned();
         let book = Some(book);
+
         PeerClient {
             me,
             member,
@@ -150,11 +152,15 @@ impl PeerClient {
         let Some(peering) = &self.peering else {
             return Err(unsent("this store has no peers"));
         };
+
         let address = self.address();
+
         if address.is_empty() {
             return Err(unsent("the address of the member is not known"));
         }
+
         let calling = peering.transport.call(self.member, &address, request);
+
         tokio::time::timeout(within, calling).await.unwrap_or_else(|_| {
             Err(TransportError {
                 reason: format!("no reply within {within:?}"),
@@ -170,6 +176,7 @@ impl PeerClient {
             .as_ref()
             .map(|peering| peering.cluster.to_string())
             .unwrap_or_default();
+
         Some(wire::Envelope {
             cluster,
             from: self.me.0,
@@ -200,6 +207,7 @@ impl PeerClient {
             last: rpc.last_log_id.as_ref().map(convert::position),
             leadership_transfer: rpc.leadership_transfer_from.is_some(),
         };
+
         match self.call(request(message), option.hard_ttl()).await {
             Ok(PeerReply::Vote(wire::VoteReply {
                 vote: Some(vote),
@@ -251,12 +259,14 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     ) -> EngineAppendResult {
         // `limited_get_log_entries` limits the entries to the size of a message.
         let entries: Vec<_> = rpc.entries.iter().map(convert::sent_entry).collect();
+
         // Only heartbeats carry the mark. They are sent under load too, and the other appends stay small.
         let agreed = if entries.is_empty() {
             self.soundness.agreed()
         } else {
             None
         };
+
         let message = wire::AppendRequest {
             agreed,
             envelope: self.envelope(),
@@ -265,17 +275,20 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             committed: rpc.leader_commit.as_ref().map(convert::position),
             entries,
         };
+
         let within = if self.is_for_heartbeats {
             HEARTBEAT_WAIT_MAX
         } else {
             APPEND_WAIT_MAX
         };
+
         match self.call(PeerRequest::Append(message), within).await {
             Ok(PeerReply::Append(wire::AppendReply {
                 reply: Some(reply),
                 marks,
             })) => {
                 self.soundness.hear_of(self.member.0, &marks);
+
                 Ok(match reply {
                     wire::append_reply::Reply::Success(_) => Ok(rpc.last_log_id()),
                     wire::append_reply::Reply::Partial(last) => Ok(Some(convert::read_position(last))),
@@ -283,6 +296,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                         let log_id = rpc.prev_log_id.ok_or_else(|| {
                             self.unreachable("it reports a conflict before the first entry")
                         })?;
+
                         Err(AppendError::Conflict { log_id, hint: None })
                     }
                     wire::append_reply::Reply::HigherVote(vote) => {
@@ -339,8 +353,10 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             id: String::new(),
             bytes: 0,
         };
+
         let request = PeerRequest::Snapshot(offer, SnapshotBody(snapshot.snapshot));
         let sending = self.call(request, SNAPSHOT_WAIT_MAX);
+
         tokio::select! {
             closed = cancel => Err(closed.into()),
             reply = sending => match reply {
@@ -364,12 +380,14 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                 .unreachable("a witness does not take over the leadership")
                 .into());
         }
+
         let message = wire::TransferRequest {
             envelope: self.envelope(),
             from: Some(convert::vote(req.from_leader())),
             to: *req.to_node_id(),
             last: req.last_log_id().map(convert::position),
         };
+
         match self
             .call(PeerRequest::Transfer(message), option.hard_ttl())
             .boxed()
@@ -378,6 +396,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             Ok(PeerReply::Transfer(wire::TransferReply { accepted: true })) => Ok(Ok(())),
             Ok(PeerReply::Transfer(_)) => {
                 let expected = req.last_log_id().copied();
+
                 Ok(Err(TransferLeaderError::LogNotFlushed {
                     expected,
                     actual: None,

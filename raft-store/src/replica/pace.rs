@@ -55,15 +55,18 @@ impl AppendPacer {
     /// Sets the voters, the leader included, each with whether it is a witness. Without any, nothing is delayed.
     pub(super) fn set_voters(&self, voters: impl Iterator<Item = (u64, bool)> + Clone) {
         let mut members = self.members();
+
         members
             .followers
             .values_mut()
             .for_each(|follower| follower.acknowledged = None);
+
         members.witnesses = voters
             .clone()
             .filter(|(_, is_witness)| *is_witness)
             .map(|(id, _)| id)
             .collect();
+
         members.voters = voters.map(|(id, _)| id).collect();
     }
 
@@ -83,6 +86,7 @@ impl AppendPacer {
     /// Whether an append to a member may wait at all.
     pub(super) fn may_wait(&self, member: u64) -> bool {
         let members = self.members();
+
         !members.voters.is_empty()
             && !members
                 .followers
@@ -98,6 +102,7 @@ impl AppendPacer {
             witnesses,
             followers,
         } = &mut *self.members();
+
         let is_ahead = |voter: &&u64| {
             **voter != member
                 && !witnesses.contains(voter)
@@ -105,6 +110,7 @@ impl AppendPacer {
                     .get(*voter)
                     .is_some_and(|other| other.acknowledged >= Some(index))
         };
+
         let is_spare = voters.iter().filter(is_ahead).count() >= voters.len() / 2;
         let follower = followers.entry(member).or_default();
         let rests = is_spare && !voters.is_empty() && !follower.is_urgent();
@@ -131,17 +137,21 @@ mod tests {
     /// Member 1 leads, and member 9 is a witness. Each step is `MEMBER:INDEX`, followed by `z` if the member may rest.
     fn check(voters: u64, steps: &str) {
         let pace = AppendPacer::default();
+
         pace.set_voters(
             (1..=voters)
                 .map(|id| (id, false))
                 .chain(steps.contains("9:").then_some((9, true))),
         );
+
         for step in steps.split_whitespace() {
             let (member, index) = step.trim_end_matches('z').split_once(':').expect("a colon");
+
             let rests = pace.acknowledge(
                 member.parse().expect("a member"),
                 index.parse().expect("an index"),
             );
+
             assert_eq!(rests, step.ends_with('z'), "{step} in {steps}");
         }
     }

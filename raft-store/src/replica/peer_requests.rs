@@ -25,11 +25,13 @@ impl Member {
             PeerRequest::Append(request) => self.append(request).await.map(PeerReply::Append),
             PeerRequest::Vote(request) => {
                 let own = self.metrics().borrow_watched().vote;
+
                 let answer = self
                     .raft()
                     .vote(read_vote_request(request, Some(own))?)
                     .await
                     .map_err(stopped)?;
+
                 Ok(PeerReply::Vote(vote_reply(&answer)))
             }
             PeerRequest::PreVote(request) => {
@@ -38,14 +40,17 @@ impl Member {
                     .pre_vote(read_vote_request(request, None)?)
                     .await
                     .map_err(stopped)?;
+
                 Ok(PeerReply::Vote(vote_reply(&answer)))
             }
             PeerRequest::Snapshot(offer, body) => {
                 let (vote, meta) = read_offer(offer)?;
+
                 // Verified before the engine installs it: the engine treats a failed installation as a disk failure.
                 if body.0.verified().map_err(malformed)? != meta {
                     return Err(malformed("the snapshot does not match its description"));
                 }
+
                 let vote = match self.follow_to(vote, &meta).await? {
                     Some(vote) => vote,
                     None => {
@@ -53,6 +58,7 @@ impl Member {
                             meta,
                             snapshot: body.0,
                         };
+
                         self.raft()
                             .install_full_snapshot(vote, snapshot)
                             .await
@@ -60,7 +66,9 @@ impl Member {
                             .vote
                     }
                 };
+
                 self.hear();
+
                 Ok(PeerReply::Snapshot(wire::SnapshotReply {
                     vote: Some(convert::vote(&vote)),
                 }))
@@ -69,15 +77,19 @@ impl Member {
                 if request.to == self.id().0 && self.peers().is_witness() {
                     return Ok(PeerReply::Transfer(wire::TransferReply { accepted: false }));
                 }
+
                 let request = read_transfer(request)?;
+
                 self.context()
                     .vitals
                     .expect(crate::raft_metrics::ElectionCause::Transfer);
+
                 let answer = self
                     .raft()
                     .handle_transfer_leader(request)
                     .await
                     .map_err(stopped)?;
+
                 Ok(PeerReply::Transfer(wire::TransferReply {
                     accepted: answer.is_ok(),
                 }))
@@ -85,6 +97,7 @@ impl Member {
             PeerRequest::ReadIndex(request) => {
                 let from = request.envelope.map_or(0, |envelope| envelope.from);
                 let addresses = self.answer_address(from, &request.address).await;
+
                 let position = match self
                     .urged(from, self.raft().get_read_log_id(ReadPolicy::ReadIndex))
                     .await
@@ -93,6 +106,7 @@ impl Member {
                     Err(RaftError::APIError(_)) => None,
                     Err(RaftError::Fatal(fatal)) => return Err(stopped(fatal)),
                 };
+
                 Ok(PeerReply::ReadIndex(wire::ReadIndexReply {
                     position,
                     feature_level: FEATURE_LEVEL_MAX,
@@ -136,15 +150,18 @@ impl Member {
         let request = read_append(request)?;
         let last = request.last_log_id();
         let answer = self.raft().append_entries(request).await.map_err(stopped)?;
+
         if !matches!(answer, Err(AppendError::HigherVote(_))) {
             self.hear();
             self.soundness().hear(agreed.as_ref());
         }
+
         let marks = if is_heartbeat {
             self.soundness().own_marks()
         } else {
             Vec::new()
         };
+
         let reply = match answer {
             Ok(accepted) if accepted == last => Reply::Success(true),
             Ok(Some(accepted)) => Reply::Partial(convert::position(&accepted)),
@@ -152,6 +169,7 @@ impl Member {
             Ok(None) | Err(AppendError::Conflict { .. }) => Reply::Conflict(true),
             Err(AppendError::HigherVote(vote)) => Reply::HigherVote(convert::vote(&vote)),
         };
+
         Ok(wire::AppendReply {
             reply: Some(reply),
             marks,
@@ -165,12 +183,14 @@ impl Member {
     /// follower. Installing it would be useless, and the engine's position of submitted writes would go back.
     async fn follow_to(&self, vote: Vote, meta: &SnapshotMeta) -> Result<Option<Vote>, PeerRefusal> {
         let end = meta.last_log_id;
+
         let nothing = AppendEntriesRequest {
             vote,
             prev_log_id: end,
             entries: Vec::new(),
             leader_commit: end,
         };
+
         match self.raft().append_entries(nothing).await.map_err(stopped)? {
             Ok(accepted) if accepted == end => Ok(Some(vote)),
             Err(AppendError::HigherVote(higher)) => Ok(Some(higher)),
@@ -181,10 +201,12 @@ impl Member {
     /// Appends the proposals that a follower has forwarded. A repeated request is accepted only once.
     async fn take(&self, request: wire::ProposeRequest) -> Result<wire::ProposeReply, PeerRefusal> {
         let commands = read_commands(request.commands)?;
+
         // The request is recorded even if this member is not the leader. Otherwise one copy could be accepted and the
         // other one answered with "not appended", and the sender would propose the command again.
         let is_new = self.arrivals().is_new(request.sender, request.sequence);
         let leads = self.leads().is_some_and(|term| term.0 == request.term);
+
         let outcomes = if !is_new {
             commands
                 .iter()
@@ -195,16 +217,20 @@ impl Member {
         } else {
             join_all(commands.into_iter().map(|command| self.take_one(command))).await
         };
+
         Ok(wire::ProposeReply { outcomes })
     }
 
     async fn take_one(&self, command: Command) -> wire::ProposeOutcome {
         use wire::propose_outcome::Outcome;
+
         // The follower has stopped waiting by then.
         let appending = tokio::time::timeout(COMMIT_WAIT_MAX, self.append_command(command));
+
         let Ok(appended) = appending.await else {
             return outcome(Outcome::Unknown(true));
         };
+
         match appended {
             Ok(position) => outcome(Outcome::Position(position)),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
@@ -231,11 +257,13 @@ pub(super) fn read_append(
     request: wire::AppendRequest,
 ) -> Result<AppendEntriesRequest<TypeConfig>, PeerRefusal> {
     let mut reader = mvcc::decode::TransactionDecoder::default();
+
     let entries = request
         .entries
         .iter()
         .map(|entry| convert::read_sent_entry(entry, &mut reader))
         .collect::<Result<_, _>>();
+
     Ok(AppendEntriesRequest {
         vote: convert::read_vote(request.vote.ok_or_else(|| malformed("`vote` is missing"))?),
         prev_log_id: request.previous.map(convert::read_position),
@@ -247,8 +275,10 @@ pub(super) fn read_append(
 pub(super) fn read_offer(offer: wire::SnapshotOffer) -> Result<(Vote, SnapshotMeta), PeerRefusal> {
     let vote = convert::read_vote(offer.vote.ok_or_else(|| malformed("`vote` is missing"))?);
     let last_log_id = offer.last.map(convert::read_position);
+
     let last_membership =
         convert::read_stored_membership(offer.membership.unwrap_or_default()).map_err(malformed)?;
+
     Ok((
         vote,
         SnapshotMeta {
@@ -262,6 +292,7 @@ pub(super) fn read_transfer(
     request: wire::TransferRequest,
 ) -> Result<TransferLeaderRequest<TypeConfig>, PeerRefusal> {
     let from = convert::read_vote(request.from.ok_or_else(|| malformed("`from` is missing"))?);
+
     Ok(TransferLeaderRequest::new(
         from,
         request.to,
@@ -285,6 +316,7 @@ fn detached(mut command: Command) -> Command {
             }
         }
     }
+
     command
 }
 
@@ -295,8 +327,10 @@ pub(super) fn read_vote_request(
     own: Option<Vote>,
 ) -> Result<VoteRequest<TypeConfig>, PeerRefusal> {
     let vote = convert::read_vote(request.vote.ok_or_else(|| malformed("`vote` is missing"))?);
+
     let is_predecessor =
         |own: &Vote| own.committed && own.leader_id.term.checked_add(1) == Some(vote.leader_id.term);
+
     Ok(VoteRequest {
         vote,
         last_log_id: request.last.map(convert::read_position),
@@ -306,6 +340,7 @@ pub(super) fn read_vote_request(
 
 fn vote_reply(answer: &VoteResponse<TypeConfig>) -> wire::VoteReply {
     let last: Option<stored::LogPosition> = answer.last_log_id.as_ref().map(convert::position);
+
     wire::VoteReply {
         vote: Some(convert::vote(&answer.vote)),
         granted: answer.vote_granted,
@@ -337,11 +372,13 @@ mod tests {
             (true, Vote::new_committed(5, 3), false),
         ] {
             let vote = Some(convert::vote(&Vote::new(5, 2)));
+
             let request = wire::VoteRequest {
                 vote,
                 leadership_transfer,
                 ..wire::VoteRequest::default()
             };
+
             let read = read_vote_request(request, Some(own)).expect("a vote");
             assert_eq!(read.leadership_transfer_from, ends.then_some(own), "{own}");
         }

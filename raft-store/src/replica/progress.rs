@@ -13,11 +13,13 @@ impl Member {
         let now = metrics.borrow_watched();
         let index = |position: &Option<super::types::LogId>| position.as_ref().map_or(0, |id| id.index());
         let last_index = now.last_log_index.unwrap_or_default();
+
         let others = now
             .replication
             .iter()
             .flatten()
             .filter(|(id, _)| **id != self.id().0);
+
         RaftProgress {
             term: now.current_term,
             last_index,
@@ -35,8 +37,10 @@ impl Member {
     pub(super) fn note_leader(&self, noted: &mut u64) {
         let metrics = self.metrics();
         let now = metrics.borrow_watched();
+
         if let Some(leader) = now.current_leader.filter(|_| now.current_term > *noted) {
             *noted = now.current_term;
+
             self.context()
                 .vitals
                 .on_leader(self.context().clock.now(), *noted, leader);

@@ -56,35 +56,46 @@ impl StoppedMember {
     /// The directory contains no store, or it is in use or damaged.
     pub fn open(dir: &Path) -> io::Result<Self> {
         let log = dir.join(LOG);
+
         if !log.exists() {
             return Err(io::Error::new(
                 io::ErrorKind::NotFound,
                 format!("{} does not exist", log.display()),
             ));
         }
+
         let mut log = DiskLog::open(&log)?;
         let snapshots = SnapshotStorage::in_dir(&dir.join(SNAPSHOTS))?;
         let tail = LogTail::recovered(log.load()?)?;
+
         let core = AppliedState::new(
             StateMachine::new(StoreState::default(), HashSeed(0)),
             Arc::new(ConsistencyCheck::new(0)),
         );
+
         if let Some(snapshot) = snapshots.current()? {
             lock(&core).replace(snapshot.snapshot.load()?);
         }
+
         let applied = lock(&core).contents().last_applied;
+
         if tail.purged > applied {
             return Err(damaged("the snapshot for the beginning of the log is missing"));
         }
+
         let (_, entries) = tail.range(&(..));
+
         for entry in entries.iter().filter(|entry| Some(entry.log_id) > applied) {
             lock(&core).apply(entry);
         }
+
         let contents = lock(&core).contents();
+
         let last = tail
             .last()
             .max(contents.last_applied)
             .ok_or_else(|| damaged("the log is empty"))?;
+
         Ok(Self {
             log,
             snapshots,
@@ -100,11 +111,13 @@ impl StoppedMember {
         assert!(!dir.join(LOG).exists(), "a backup replaces no data");
         let mut log = DiskLog::open(&dir.join(LOG))?;
         log.load()?;
+
         let last = convert::read_position(proto::store::LogPosition {
             term: 1,
             leader: 1,
             index: 0,
         });
+
         Ok(Self {
             log,
             snapshots: SnapshotStorage::in_dir(&dir.join(SNAPSHOTS))?,
@@ -118,6 +131,7 @@ impl StoppedMember {
     /// The last entry of the log.
     pub fn last(&self) -> LogPosition {
         let position = convert::position(&self.last);
+
         LogPosition {
             term: position.term,
             index: position.index,
@@ -161,17 +175,21 @@ impl StoppedMember {
             .into_iter()
             .flatten()
             .map(|vote| vote.leader_id.term);
+
         let term = terms
             .chain([self.last().term, newer.last().term])
             .max()
             .unwrap_or_default();
+
         // The own log may be longer, with entries of an earlier term that were never committed.
         let index = self.last().index.max(newer.last().index);
+
         self.last = convert::read_position(proto::store::LogPosition {
             term,
             leader: 0,
             index,
         });
+
         self.contents = newer.contents;
     }
 
@@ -184,19 +202,23 @@ impl StoppedMember {
     /// The data cannot be written.
     pub fn force_new_cluster(mut self, id: MemberId) -> io::Result<Revision> {
         let last = convert::position(&self.last);
+
         let term = last
             .term
             .max(self.vote.as_ref().map_or(0, |vote| vote.leader_id.term))
             + 1;
+
         let next = proto::store::LogPosition {
             term,
             leader: id.0,
             index: last.index + 1,
         };
+
         let position = convert::read_position(next);
         let contents = self.alone(id, position)?;
         let revision = contents.state.revision();
         self.snapshots.save(&contents)?;
+
         self.log.commit(vec![
             LogOp::Vote(convert::record(&convert::vote(&Vote::new(term, id.0)))),
             LogOp::Purge {
@@ -204,10 +226,12 @@ impl StoppedMember {
                 marker: convert::record(&convert::position(&position)),
             },
         ])?;
+
         // Last, because a history that is ahead of the state would miss the next changes.
         if let Some(history) = self.history {
             History::bridge(history, self.contents.state, revision);
         }
+
         Ok(revision)
     }
 
@@ -217,18 +241,23 @@ impl StoppedMember {
         let revision = Revision(state.revision().0 + REVISION_GAP);
         let entries = state.view().entries().cloned();
         let state = StoreState::restored(state.feature_level(), revision, revision, entries, []);
+
         let address = self
             .members()
             .into_iter()
             .find(|member| member.id == id)
             .map(|member| member.address);
+
         let peer = RaftNode {
             address: address.unwrap_or_default(),
             is_witness: false,
         };
+
         let membership = Membership::new(vec![BTreeSet::from([id.0])], BTreeMap::from([(id.0, peer)]))
             .map_err(|_| damaged("a membership of one member is refused"))?;
+
         let membership = StoredMembership::new(Some(position), membership);
+
         Ok(SnapshotContents {
             state,
             last_applied: Some(position),

@@ -20,13 +20,17 @@ impl Member {
     pub(super) async fn fetch_state(&self) -> Result<SnapshotContents, String> {
         let at_least = self.log().purged();
         let mut reason = "there is no other member".to_owned();
+
         for other in self.members().iter().filter(|other| other.id != self.id()) {
             let client = self.peers().client(other.id, &other.address);
+
             let request = wire::FetchRequest {
                 envelope: client.envelope(),
                 at_least: at_least.as_ref().map(convert::position),
             };
+
             let destination = SnapshotDestination(self.snapshots().clone());
+
             match client
                 .call(PeerRequest::Fetch(request, destination), SNAPSHOT_WAIT_MAX)
                 .await
@@ -36,6 +40,7 @@ impl Member {
                 Err(error) => reason = error.to_string(),
             }
         }
+
         Err(reason)
     }
 
@@ -46,14 +51,18 @@ impl Member {
     ) -> Result<SnapshotContents, String> {
         let snapshots = self.snapshots().clone();
         let waits = snapshots.waits();
+
         let take = move || {
             let contents = body.0.load()?;
+
             if contents.last_applied < at_least {
                 return Err(convert::damaged("the snapshot ends before the log begins"));
             }
+
             snapshots.reset(&body.0, &contents)?;
             Ok(contents)
         };
+
         let taken = if waits {
             tokio::task::spawn_blocking(take)
                 .await
@@ -61,6 +70,7 @@ impl Member {
         } else {
             take()
         };
+
         taken.map_err(|error| error.to_string())
     }
 
@@ -73,13 +83,17 @@ impl Member {
         if self.leads().is_none() || !self.soundness().is_sound() {
             return Err(PeerRefusal::NotLeader);
         }
+
         // A new snapshot, so that the member applies as few entries as possible: one of them may have caused the error.
         let applied = self.metrics().borrow_watched().last_applied;
         let at_least = request.at_least.map(convert::read_position);
+
         self.snapshot_of(applied.max(at_least))
             .await
             .map_err(|_| PeerRefusal::Stopped)?;
+
         let current = self.snapshots().current().map_err(|_| PeerRefusal::Stopped)?;
+
         current
             .map(|snapshot| SnapshotBody(snapshot.snapshot))
             .ok_or(PeerRefusal::Stopped)

@@ -118,6 +118,7 @@ impl SnapshotBytes {
             Self::File(_) | Self::Spooled(_) | Self::Memory(_) => {
                 let contents = decode(self.reader()?)?;
                 let form = HashForm::at(contents.state.feature_level());
+
                 Ok(SnapshotContents {
                     state: contents.state.hashed_in(form),
                     ..contents
@@ -130,6 +131,7 @@ impl SnapshotBytes {
         if let Self::Frozen(contents) = self {
             return Ok(contents.meta());
         }
+
         meta_of(read_header(self.reader()?)?.0)
     }
 
@@ -167,12 +169,15 @@ impl SnapshotStorage {
     /// Snapshots in a directory. Incomplete files that a crash has left are removed.
     pub(crate) fn in_dir(dir: &Path) -> io::Result<Self> {
         fs::create_dir_all(dir)?;
+
         for file in fs::read_dir(dir)? {
             let path = file?.path();
+
             if path.extension().is_some_and(|extension| extension == UNFINISHED) {
                 fs::remove_file(path)?;
             }
         }
+
         Ok(Self::Dir(dir.to_owned()))
     }
 
@@ -190,6 +195,7 @@ impl SnapshotStorage {
         let Some(image) = self.newest()? else {
             return Ok(None);
         };
+
         Ok(Some(RaftSnapshot {
             meta: image.meta()?,
             snapshot: image,
@@ -213,6 +219,7 @@ impl SnapshotStorage {
             }
             _ => None,
         };
+
         header
             .map_or(0, |(header, _)| header.whole_bytes)
             .max(self.bytes())
@@ -228,14 +235,17 @@ impl SnapshotStorage {
         if let Self::Frozen(current) = self {
             let contents = Box::new(contents.clone());
             let mut current = lock(current);
+
             if current
                 .as_ref()
                 .is_none_or(|current| current.last_applied <= contents.last_applied)
             {
                 *current = Some(contents.clone());
             }
+
             return Ok(SnapshotBytes::Frozen(contents));
         }
+
         self.install(contents.last_applied, |writer| encode(contents, writer))
     }
 
@@ -250,14 +260,17 @@ impl SnapshotStorage {
         {
             return Ok(image.clone());
         }
+
         if let (Self::Dir(dir), SnapshotBytes::Spooled(_)) = (self, image) {
             let adopted = self.adopt_file(dir, image, contents)?;
             remove_older(dir)?;
             return Ok(adopted);
         }
+
         if let Self::Frozen(_) = self {
             return self.save(contents);
         }
+
         let copy = |mut writer: &mut dyn Write| io::copy(&mut image.reader()?, &mut writer).map(drop);
         self.install(contents.last_applied, copy)
     }
@@ -271,14 +284,17 @@ impl SnapshotStorage {
                 let SnapshotBytes::File(kept) = self.adopt_file(dir, image, contents)? else {
                     unreachable!("a directory holds files")
                 };
+
                 // A crash in between leaves a newer snapshot. Its wrong state is then detected again.
                 files(dir)?
                     .iter()
                     .filter(|path| **path != kept)
                     .try_for_each(fs::remove_file)?;
+
                 return File::open(dir)?.sync_all();
             }
         }
+
         self.adopt(image, contents).map(drop)
     }
 
@@ -290,12 +306,14 @@ impl SnapshotStorage {
         contents: &SnapshotContents,
     ) -> io::Result<SnapshotBytes> {
         let name = dir.join(file_name(contents.last_applied));
+
         if let SnapshotBytes::Spooled(spooled) = image {
             // The file is complete and synced, see `IncomingSnapshot`.
             fs::rename(spooled.path(), &name)?;
             File::open(dir)?.sync_all()?;
             return Ok(SnapshotBytes::File(name));
         }
+
         let unfinished = name.with_extension(UNFINISHED);
         let mut writer = BufWriter::new(File::create(&unfinished)?);
         io::copy(&mut image.reader()?, &mut writer)?;
@@ -316,14 +334,17 @@ impl SnapshotStorage {
                 let mut bytes = Vec::new();
                 write(&mut bytes)?;
                 let bytes = Bytes::from(bytes);
+
                 memory_snapshot.replace(|kept| {
                     let before = kept
                         .clone()
                         .map(|bytes| SnapshotBytes::Memory(bytes).meta())
                         .transpose()?;
+
                     let is_newer = before.is_none_or(|before| before.last_log_id <= last_applied);
                     Ok(if is_newer { Some(bytes.clone()) } else { kept })
                 })?;
+
                 Ok(SnapshotBytes::Memory(bytes))
             }
             Self::Dir(dir) => {
@@ -362,6 +383,7 @@ fn file_name(last_applied: Option<LogId>) -> String {
 fn files(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let paths = fs::read_dir(dir)?.map(|file| file.map(|file| file.path()));
     let is_snapshot = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "snapshot");
+
     paths
         .filter(|path| path.as_ref().is_ok_and(is_snapshot))
         .collect()
@@ -390,16 +412,19 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         let snapshots = self.snapshots.clone();
         let contents = self.contents.clone();
         let guard = self.alarm.guard("the snapshot builder");
+
         let image = if snapshots.waits() {
             let save = move || {
                 let _guard = guard;
                 snapshots.save(&contents)
             };
+
             let save = tokio::task::spawn_blocking(save);
             save.await.map_err(io::Error::other)??
         } else {
             snapshots.save(&contents)?
         };
+
         Ok(RaftSnapshot {
             meta: self.contents.meta(),
             snapshot: image,
@@ -410,6 +435,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
 pub(super) fn encode(contents: &SnapshotContents, writer: &mut dyn Write) -> io::Result<()> {
     let form = HashForm::at(contents.state.feature_level());
     let state = &contents.state.clone().hashed_in(form);
+
     let (hash_form, whole_bytes) = match form {
         HashForm::Xxh3 => (
             form as u32,
@@ -417,6 +443,7 @@ pub(super) fn encode(contents: &SnapshotContents, writer: &mut dyn Write) -> io:
         ),
         HashForm::Sha256 => (0, 0),
     };
+
     let header = wire::SnapshotHeader {
         revision: state.revision().0,
         compacted: state.history().oldest().0,
@@ -430,16 +457,20 @@ pub(super) fn encode(contents: &SnapshotContents, writer: &mut dyn Write) -> io:
         whole_bytes,
         hash_form,
     };
+
     let mut writer = HashingStream {
         inner: writer,
         hash: Checksum::new(form),
     };
+
     writer.write_all(MAGIC)?;
+
     writer.write_all(&[if state.has(Feature::LeveledSnapshots) {
         FORMAT_LEVELED
     } else {
         FORMAT_VERSION
     }])?;
+
     write_record(&mut writer, &header.encode_to_vec())?;
     records::write(state, |record| write_record(&mut writer, record))?;
     writer.inner.write_all(&writer.hash.value())
@@ -460,26 +491,34 @@ pub(super) fn again(file: &[u8]) -> io::Result<Vec<u8>> {
 /// The hash of the state has the form that the file uses, as the description and the archive of a backup do.
 pub(super) fn decode(reader: impl Read) -> io::Result<SnapshotContents> {
     let (header, mut reader) = read_header(reader)?;
+
     let mut restorer = read_objects(
         &mut reader,
         StateRestorer::new(header.feature_level),
         header.entries,
     )?;
+
     for _ in 0..header.changes {
         restorer.change(read_record(&mut reader)?).map_err(invalid)?;
     }
+
     let mut checksum = [0; CHECKSUM];
     reader.inner.read_exact(&mut checksum)?;
+
     if reader.hash.value() != checksum {
         return Err(damaged("a snapshot has a wrong checksum"));
     }
+
     let state = restorer
         .finish(Revision(header.revision), Revision(header.compacted))
         .map_err(invalid)?;
+
     let state = state.hashed_in(reader.hash.form());
+
     if state.hash().to_bytes()[..] != header.state_hash[..] {
         return Err(damaged("a snapshot has a wrong state hash"));
     }
+
     Ok(SnapshotContents {
         state,
         last_applied: header.last_applied.map(convert::read_position),
@@ -494,6 +533,7 @@ fn read_objects(
     count: u64,
 ) -> io::Result<StateRestorer> {
     const BATCH: u64 = 1024;
+
     let restore = move |batches: &mut dyn Iterator<Item = io::Result<Vec<Bytes>>>| {
         for batch in batches {
             batch?
@@ -501,22 +541,29 @@ fn read_objects(
                 .try_for_each(|entry| restorer.entry(entry))
                 .map_err(invalid)?;
         }
+
         Ok(restorer)
     };
+
     let mut batches = (0..count.div_ceil(BATCH)).map(|at| {
         (0..BATCH.min(count - at * BATCH))
             .map(|_| read_record(reader))
             .collect()
     });
+
     if count <= 2 * BATCH {
         return restore(&mut batches);
     }
+
     std::thread::scope(|scope| {
         let (sender, receiver) = std::sync::mpsc::sync_channel(2);
+
         let restoring =
             std::thread::Builder::new().spawn_scoped(scope, move || restore(&mut receiver.into_iter()))?;
+
         // The other thread ends at the first error, and returns it.
         let _ = batches.try_for_each(move |batch| sender.send(batch));
+
         restoring
             .join()
             .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
@@ -545,12 +592,15 @@ pub(crate) fn check_head(head: &[u8]) -> io::Result<()> {
 fn checked_header(head: &[u8], record: &[u8]) -> io::Result<(wire::SnapshotHeader, Checksum)> {
     let header = wire::SnapshotHeader::decode(record).map_err(invalid)?;
     convert::check_supported(header.feature_level)?;
+
     let form = if header.hash_form == 0 {
         HashForm::Sha256
     } else {
         HashForm::at(header.feature_level)
     };
+
     let is_leveled = head.last() == Some(&FORMAT_LEVELED);
+
     if is_leveled != (header.feature_level >= Feature::LeveledSnapshots.level())
         || header.hash_form.max(1) != form as u32
     {
@@ -558,10 +608,12 @@ fn checked_header(head: &[u8], record: &[u8]) -> io::Result<(wire::SnapshotHeade
             "the format of a snapshot does not match its feature level",
         ));
     }
+
     let mut hashing = HashingStream {
         inner: io::sink(),
         hash: Checksum::new(form),
     };
+
     hashing.write_all(head)?;
     write_record(&mut hashing, record)?;
     Ok((header, hashing.hash))
@@ -578,13 +630,16 @@ fn read_record(reader: &mut impl Read) -> io::Result<Bytes> {
     let mut length = [0; 4];
     reader.read_exact(&mut length)?;
     let length = u64::from(u32::from_be_bytes(length));
+
     // A large buffer grows while it is filled, so that a damaged length does not allocate memory. Others have their exact size,
     // because the object keeps its buffer.
     let mut bytes = Vec::with_capacity(length.min(1 << 20) as usize);
     reader.take(length).read_to_end(&mut bytes)?;
+
     if bytes.len() as u64 != length {
         return Err(damaged("a snapshot is incomplete"));
     }
+
     Ok(bytes.into())
 }
 

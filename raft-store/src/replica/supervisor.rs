@@ -124,6 +124,7 @@ impl Replica {
         let arrivals = Arc::default();
         let seams = seams.clone();
         let half_changed = watch::Sender::new(false);
+
         let factory = Arc::new(EngineFactory {
             opener,
             id,
@@ -139,10 +140,12 @@ impl Replica {
             seams,
             half_changed,
         });
+
         let running = Arc::new(ArcSwap::from_pointee(factory.member().await?));
         let (forwarder, forwarding) = ProposalForwarder::new(factory.seams.random.next());
         let (gate, reading) = ReadGate::new();
         let (submitter, batcher) = ProposalSubmitter::new();
+
         Ok((
             Self {
                 running,
@@ -181,14 +184,18 @@ impl Replica {
         if !self.has_peers() {
             return;
         }
+
         let mut half_changed = self.factory.half_changed.subscribe();
         let mut found = None;
+
         loop {
             let _ = half_changed.wait_for(|is_half| *is_half).await;
             tokio::time::sleep(SETTLE_INTERVAL).await;
             let member = self.member();
+
             let half =
                 (member.leads().is_some() && !member.is_settled()).then(|| member.membership_position());
+
             // Only if it was already there one interval ago: otherwise its initiator may be about to complete it.
             if half.is_some()
                 && half == found
@@ -196,6 +203,7 @@ impl Replica {
             {
                 tracing::warn!(%error, "membership change incomplete, retrying");
             }
+
             found = half;
         }
     }
@@ -271,19 +279,23 @@ impl Replica {
     /// Writes a command here or through the leader, and returns once the leader has applied it.
     async fn write(&self, command: Arc<Command>) -> Result<(), ProposeError> {
         let deadline = Instant::now() + LEADER_WAIT_MAX;
+
         loop {
             let member = self.member();
             let own = member.clone();
             let proposed = command.clone();
             let writing = self.uncancellable(async move { own.write(proposed).await });
+
             let written = tokio::time::timeout(COMMIT_WAIT_MAX, writing)
                 .await
                 .ok()
                 .flatten();
+
             let refused = match written.unwrap_or(Err(ProposeError::Unknown)) {
                 Err(refused @ ProposeError::NotLeader { .. }) if self.has_peers() => refused,
                 result => return result,
             };
+
             if member.leader().is_some() {
                 match self.forwarder.forward(command.clone()).await {
                     ForwardOutcome::Appended => return Ok(()),
@@ -291,9 +303,11 @@ impl Replica {
                     ForwardOutcome::NotAppended => {}
                 }
             }
+
             if Instant::now() >= deadline {
                 return Err(refused);
             }
+
             tokio::time::sleep(FORWARD_PAUSE).await;
         }
     }
@@ -303,16 +317,19 @@ impl Replica {
         if !self.is_sound() {
             return Err(StoreReadError::Wrong);
         }
+
         if self.running.load().is_sole() {
             // A sole voter publishes a write before it acknowledges it, so this is true even if the engine has stopped.
             return Ok(());
         }
+
         self.gate.pass().await
     }
 
     /// One attempt at [`Replica::confirm`].
     pub(super) async fn confirm_once(&self, deadline: Instant) -> Result<(), StoreReadError> {
         let member = self.member();
+
         self.uncancellable(async move { member.confirm(deadline).await })
             .await
             .unwrap_or(Err(StoreReadError::Stopped))
@@ -354,10 +371,12 @@ impl Replica {
     /// A client for each other member that is not a witness.
     pub(crate) fn other_servers(&self) -> Vec<PeerClient> {
         let member = self.running.load();
+
         let others = member
             .members()
             .into_iter()
             .filter(|other| other.id != self.factory.id && !other.is_witness);
+
         others
             .map(|other| member.peers().client(other.id, &other.address))
             .collect()
@@ -368,15 +387,19 @@ impl Replica {
         let Some(peering) = &self.factory.peering else {
             return Err(PeerRefusal::Stopped);
         };
+
         let envelope = request.envelope();
+
         let envelope = envelope.ok_or_else(|| PeerRefusal::Malformed {
             what: "`envelope` is missing".into(),
         })?;
+
         if *envelope.cluster != *peering.cluster {
             let theirs = envelope.cluster.clone();
             let ours = peering.cluster.to_string();
             return Err(PeerRefusal::Cluster { theirs, ours });
         }
+
         // A new member does not know the ids of the others yet.
         if envelope.to != self.factory.id.0 && !matches!(request, PeerRequest::Admit(_)) {
             return Err(PeerRefusal::Member {
@@ -384,6 +407,7 @@ impl Replica {
                 ours: self.factory.id.0,
             });
         }
+
         Ok(())
     }
 
@@ -391,9 +415,11 @@ impl Replica {
     pub(crate) async fn answer(&self, request: PeerRequest) -> Result<PeerReply, PeerRefusal> {
         self.check_addressee(&request)?;
         let member = self.member();
+
         if !member.runs() {
             return Err(PeerRefusal::Stopped);
         }
+
         let answered = match request {
             // The future of the other requests is many times as large.
             PeerRequest::Append(request) => {
@@ -405,6 +431,7 @@ impl Replica {
                     .await
             }
         };
+
         answered.unwrap_or(Err(PeerRefusal::Stopped))
     }
 
@@ -426,14 +453,17 @@ impl Replica {
         is_witness: bool,
     ) -> Result<(), MembershipError> {
         let member = self.member();
+
         let admitting =
             self.uncancellable(async move { member.admit(id, RaftNode { address, is_witness }).await });
+
         admitting.await.unwrap_or_else(|| Err(unknown(ENGINE_STOPPED)))
     }
 
     /// Tells the address of this member to the others.
     pub(crate) async fn announce(&self, elsewhere: Vec<proto::store::Member>) -> AnnounceOutcome {
         let member = self.member();
+
         self.uncancellable(async move { member.announce(elsewhere).await })
             .await
             .unwrap_or(AnnounceOutcome::Unanswered)
@@ -454,15 +484,19 @@ impl Replica {
         if id == self.factory.id {
             self.hand_over().await;
         }
+
         let member = self.member();
+
         let Some((leader, _)) = member.leader() else {
             let removing = self.uncancellable(async move { member.remove(id).await });
             return removing.await.unwrap_or_else(|| Err(unknown(ENGINE_STOPPED)));
         };
+
         let request = wire::RemoveRequest {
             envelope: leader.envelope(),
             id: id.0,
         };
+
         match leader.call(PeerRequest::Remove(request), 2 * CHANGE_MAX).await {
             Ok(PeerReply::Remove(wire::RemoveReply { reply: Some(reply) })) => match reply {
                 wire::remove_reply::Reply::Removed(_) => Ok(()),
@@ -495,6 +529,7 @@ impl Replica {
     pub(crate) async fn snapshot(&self, limits: &StoreLimits) -> Result<(), StoreReadError> {
         let member = self.member();
         let limits = *limits;
+
         self.uncancellable(async move { member.snapshot(&limits).await })
             .await
             .unwrap_or(Err(StoreReadError::Stopped))
@@ -517,35 +552,44 @@ impl Replica {
             let member = self.member();
             let mut seen = None;
             let mut noted = 0;
+
             let changed = || {
                 member.note_leader(&mut noted);
                 publish(&leadership, member.leads());
                 let position = member.membership_position();
                 let is_settled = member.is_settled();
+
                 publish(
                     &self.factory.half_changed,
                     member.leads().is_some() && !is_settled,
                 );
+
                 if seen.replace((position, is_settled)) != Some((position, is_settled)) {
                     let members = member.members();
                     let voters = members.iter().filter(|member| member.is_voter && is_settled);
+
                     member
                         .peers()
                         .pace()
                         .set_voters(voters.map(|voter| (voter.id.0, voter.is_witness)));
+
                     member
                         .peers()
                         .book()
                         .follow(members.iter().map(|member| (member.id.0, &*member.address)));
+
                     publish(&membership, members);
                 }
             };
+
             let cause = tokio::select! {
                 biased;
                 cause = member.follow(changed) => RestartCause::Engine(cause),
                 () = self.factory.soundness.found_wrong() => RestartCause::Wrong,
             };
+
             publish(&leadership, None);
+
             match &cause {
                 RestartCause::Engine(Fatal::Stopped) => return,
                 RestartCause::Engine(Fatal::Panicked) => return self.factory.alarm.raise("replication"),
@@ -555,13 +599,17 @@ impl Replica {
                 }
                 RestartCause::Wrong => self.factory.core().disown(),
             }
+
             member.stop().await;
+
             if let RestartCause::Wrong = cause {
                 self.factory.reinstall(&member).await;
             }
+
             drop(member);
             self.running.store(Arc::new(self.factory.again().await));
             self.factory.vitals.on_reopened();
+
             match cause {
                 RestartCause::Engine(_) => tracing::info!("disk recovered, accepting writes"),
                 RestartCause::Wrong => {
@@ -578,6 +626,7 @@ impl EngineFactory {
         let medium = (self.opener)().await.map_err(OpenError::from)?;
         let seed = self.seams.random.next();
         let peers = PeerClientFactory::new(self.id, self.peering.clone(), self.soundness.clone());
+
         let context = EngineContext {
             core: self.core.clone(),
             arrivals: self.arrivals.clone(),
@@ -588,6 +637,7 @@ impl EngineFactory {
             vitals: self.vitals.clone(),
             clock: self.seams.clock.clone(),
         };
+
         Member::start(medium, self.id, peers, context, seed).await
     }
 
@@ -604,6 +654,7 @@ impl EngineFactory {
                 Ok(contents) => return self.core().restore(contents),
                 Err(error) => tracing::warn!(%error, "failed to fetch the leader's state, retrying"),
             }
+
             tokio::time::sleep(REOPEN_PAUSE).await;
         }
     }
@@ -612,6 +663,7 @@ impl EngineFactory {
     async fn again(&self) -> Member {
         loop {
             tokio::time::sleep(REOPEN_PAUSE).await;
+
             match self.member().await {
                 Ok(member) => return member,
                 Err(error) => tracing::warn!(%error, "disk has not recovered, retrying"),

@@ -34,6 +34,7 @@ impl LogTail {
             .map(convert::read_record)
             .transpose()?
             .map(convert::read_position);
+
         let mut tail = Self {
             vote: recovered
                 .vote
@@ -49,10 +50,13 @@ impl LogTail {
             first: purged.map_or(0, |purged| purged.index() + 1),
             ..Self::default()
         };
+
         let mut reader = mvcc::decode::TransactionDecoder::default();
+
         for record in recovered.records {
             tail.push(convert::read_log_record(record, &mut reader)?);
         }
+
         Ok(tail)
     }
 
@@ -78,11 +82,14 @@ impl LogTail {
         if self.weights.is_empty() {
             self.first = entry.log_id.index();
         }
+
         assert_eq!(entry.log_id.index(), self.end(), "the log has no gaps");
+
         assert!(
             Some(entry.log_id) > self.purged,
             "a purged entry is never written again"
         );
+
         let weight = weight(&entry);
         self.bytes += weight as usize;
         self.held_bytes += weight as usize;
@@ -97,11 +104,13 @@ impl LogTail {
             Bound::Excluded(start) => start + 1,
             Bound::Unbounded => 0,
         };
+
         let end = match range.end_bound() {
             Bound::Included(end) => end + 1,
             Bound::Excluded(end) => *end,
             Bound::Unbounded => u64::MAX,
         };
+
         let held = self.held();
         let start = start.clamp(self.first, self.end());
         let end = end.clamp(start, self.end());
@@ -114,6 +123,7 @@ impl LogTail {
     pub(super) fn limited(&self, indexes: Range<u64>, bytes_max: usize) -> u64 {
         let start = indexes.start.clamp(self.first, self.end());
         let mut bytes = 0;
+
         let fitting = self
             .weights
             .range(offset(start - self.first)..)
@@ -121,6 +131,7 @@ impl LogTail {
                 bytes += **weight as usize;
                 bytes <= bytes_max
             });
+
         let most = offset(indexes.end.saturating_sub(start));
         indexes.end.min(start + fitting.take(most).count().max(1) as u64)
     }
@@ -128,10 +139,12 @@ impl LogTail {
     /// The last index to purge so that at most this many bytes and entries remain.
     pub(super) fn purge_point(&self, bytes_max: usize, entries_max: usize) -> Option<u64> {
         let mut bytes = 0;
+
         let kept = self.weights.iter().rev().take(entries_max).take_while(|weight| {
             bytes += **weight as usize;
             bytes <= bytes_max
         });
+
         let gone = self.weights.len() - kept.count();
         Some(self.first + gone.checked_sub(1)? as u64)
     }
@@ -140,6 +153,7 @@ impl LogTail {
     /// disk. The caller drops the returned entries outside of the lock.
     pub(super) fn release(&mut self, through: u64, bytes_max: usize) -> Vec<RaftEntry> {
         let mut gone = Vec::new();
+
         while self.held_bytes > bytes_max
             && let Some(entry) = self.entries.pop_front_if(|first| first.log_id.index() <= through)
         {
@@ -147,6 +161,7 @@ impl LogTail {
             self.held_bytes -= weight(&entry) as usize;
             gone.push(entry);
         }
+
         self.check();
         gone
     }
@@ -154,12 +169,15 @@ impl LogTail {
     /// Removes all entries after `last`.
     pub(super) fn truncate_after(&mut self, last: Option<LogId>) {
         let end = last.map_or(0, |last| last.index() + 1).max(self.first);
+
         while self.end() > end {
             self.bytes -= self.weights.pop_back().map_or(0, |weight| weight as usize);
+
             if let Some(entry) = self.entries.pop_back() {
                 self.held_bytes -= weight(&entry) as usize;
             }
         }
+
         self.released = self.released.min(last);
         self.check();
     }
@@ -171,13 +189,16 @@ impl LogTail {
             self.bytes -= weight as usize;
             self.first += 1;
         }
+
         self.first = self.first.max(through.index() + 1);
+
         while let Some(entry) = self
             .entries
             .pop_front_if(|first| first.log_id.index() <= through.index())
         {
             self.held_bytes -= weight(&entry) as usize;
         }
+
         self.purged = self.purged.max(Some(through));
         self.check();
     }
@@ -188,14 +209,17 @@ impl LogTail {
             self.entries.len() <= self.weights.len(),
             "an entry in memory is also in the log"
         );
+
         assert!(
             self.held_bytes <= self.bytes,
             "the size of the log includes the entries in memory"
         );
+
         assert!(
             !self.weights.is_empty() || self.bytes == 0,
             "an empty log has no size"
         );
+
         assert!(
             self.purged.is_none_or(|purged| purged.index() < self.first),
             "the log begins after the purged entries"
@@ -221,10 +245,12 @@ fn offset(index: u64) -> usize {
 fn weight(entry: &RaftEntry) -> u32 {
     /// Position, checksum and key of an entry.
     const OVERHEAD: usize = 64;
+
     let payload = match &entry.payload {
         openraft::EntryPayload::Normal(proposal) => crate::proposal::cost(proposal.command()),
         openraft::EntryPayload::Blank | openraft::EntryPayload::Membership(_) => 0,
     };
+
     u32::try_from(payload + OVERHEAD).expect("a transaction is far below 4 GiB")
 }
 
@@ -246,9 +272,11 @@ mod tests {
     #[test]
     fn a_range_is_limited_to_a_size() {
         let mut tail = LogTail::default();
+
         for index in 0..20 {
             tail.push(RaftEntry::new(at(index), EntryPayload::Blank));
         }
+
         let three = 3 * tail.bytes() / 20;
         assert_eq!(tail.limited(0..10, three), 3);
         assert_eq!(tail.limited(0..2, three), 2);

@@ -49,12 +49,14 @@ async fn agrees_with_memory(mut log: LogStore, steps: &[LogStoreStep]) -> Result
     let mut next = 0_u64;
     let mut applied = 0_u64;
     let mut purged = 0_u64;
+
     for step in steps {
         match step {
             LogStoreStep::Append(count) => {
                 let entries: Vec<RaftEntry> = (next..next + count)
                     .map(|index| RaftEntry::new(log_id(index), EntryPayload::Blank))
                     .collect();
+
                 log.append(entries.clone(), IOFlushed::noop()).await?;
                 whole.append(entries, IOFlushed::noop()).await?;
                 next += count;
@@ -81,12 +83,15 @@ async fn agrees_with_memory(mut log: LogStore, steps: &[LogStoreStep]) -> Result
             }
             LogStoreStep::Apply { .. } | LogStoreStep::Truncate { .. } | LogStoreStep::Purge { .. } => {}
         }
+
         prop_assert_eq!(
             (log.last(), log.purged(), log.bytes()),
             (whole.last(), whole.purged(), whole.bytes())
         );
+
         prop_assert_eq!(log.purge_point(500, 5), whole.purge_point(500, 5));
     }
+
     Ok(())
 }
 
@@ -99,22 +104,28 @@ fn reads_do_not_depend_on_how_much_is_in_memory() {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .build()
         .expect("a thread");
+
     let mut runner = TestRunner::new(Config {
         cases: 60,
         failure_persistence: None,
         ..Config::default()
     });
+
     let sequences = (
         prop::collection::vec(step(), 1..60),
         prop::sample::select(vec![0, 300, 1000]),
     );
+
     let outcome = runner.run(&sequences, |(steps, held)| {
         let dir = tempfile::tempdir().expect("a writable temporary directory");
+
         let backends: [Box<dyn LogBackend>; 2] = [
             Box::new(FaultyBackend::open(&FaultyDisk::default())),
             Box::new(DiskLog::open(dir.path()).expect("an empty directory")),
         ];
+
         let _entered = runtime.enter();
+
         for backend in backends {
             let log = LogStore::open(
                 backend,
@@ -124,10 +135,13 @@ fn reads_do_not_depend_on_how_much_is_in_memory() {
                 std::sync::Arc::default(),
             )
             .expect("a fresh log is readable");
+
             runtime.block_on(agrees_with_memory(log, &steps))?;
         }
+
         Ok(())
     });
+
     outcome.unwrap_or_else(|failure| panic!("{failure}"));
 }
 
@@ -139,6 +153,7 @@ struct Fresh<G>(fn() -> (G, Box<dyn LogBackend>));
 impl<G: Send + Sync + 'static> StoreBuilder<TypeConfig, LogStore, Applier, G> for Fresh<G> {
     async fn build(&self) -> Result<(G, LogStore, Applier), StorageError<TypeConfig>> {
         let (guard, backend) = (self.0)();
+
         let log = LogStore::open(
             backend,
             0,
@@ -147,20 +162,24 @@ impl<G: Send + Sync + 'static> StoreBuilder<TypeConfig, LogStore, Applier, G> fo
             std::sync::Arc::default(),
         )
         .expect("a fresh log is readable");
+
         let machine = StateMachine::new(mvcc::StoreState::default(), HashSeed(0));
         let core = AppliedState::new(machine, Arc::new(ConsistencyCheck::new(1)));
+
         let applier = Applier::new(
             core,
             log.clone(),
             SnapshotStorage::nowhere(),
             PanicAlarm::default(),
         );
+
         Ok((guard, log, applier))
     }
 }
 
 async fn passes<G: Send + Sync + 'static>(fresh: fn() -> (G, Box<dyn LogBackend>)) {
     let suite = Suite::test_all(Fresh(fresh));
+
     DeterministicRng::<EngineRuntime>::scope(1, suite)
         .await
         .expect("the suite passes");
@@ -191,23 +210,28 @@ async fn in_a_directory() {
 #[test]
 fn an_older_snapshot_does_not_replace_a_newer_one() {
     let dir = tempfile::tempdir().expect("a writable temporary directory");
+
     let places = [
         SnapshotStorage::nowhere(),
         SnapshotStorage::Memory(MemorySnapshot::default()),
         SnapshotStorage::in_dir(dir.path()).expect("a writable directory"),
     ];
+
     for snapshots in places {
         let at = |index| SnapshotContents {
             state: mvcc::StoreState::default(),
             last_applied: Some(LogId::new(LeaderId::new(1, 0).to_committed(), index)),
             membership: StoredMembership::default(),
         };
+
         for (index, newest) in [(80, 80), (92, 92), (85, 92), (93, 93)] {
             snapshots.save(&at(index)).expect("the place takes it");
+
             let current = snapshots
                 .current()
                 .expect("it is readable")
                 .expect("there is one");
+
             assert_eq!(
                 current.meta.last_log_id.map(|id| id.index()),
                 Some(newest),

@@ -258,6 +258,7 @@ impl fmt::Debug for PeerConfig {
             begin,
             ..
         } = self;
+
         write!(formatter, "Peering {{ {cluster}, {address}, {begin:?} }}")
     }
 }

@@ -35,10 +35,12 @@ pub fn framed(batches: &[Vec<LogOp>]) -> Bytes {
 pub fn log_entry(stored: Bytes) -> io::Result<Bytes> {
     let direct = convert::read_transaction_record(&stored, &mut mvcc::decode::TransactionDecoder::default());
     let read = convert::read_record(stored).and_then(convert::read_entry);
+
     assert!(
         direct.is_none() || direct.as_ref() == read.as_ref().ok(),
         "both decoders read the same entry"
     );
+
     Ok(convert::entry_record(&read?))
 }
 
@@ -91,6 +93,7 @@ pub fn peer_request(method: u8, message: Bytes) -> io::Result<Bytes> {
         3 => again(message, transfer),
         _ => again(message, propose),
     };
+
     again.map_err(io::Error::other)
 }
 
@@ -101,6 +104,7 @@ fn again<M: Message + Default>(
     let message = M::decode(message).map_err(|error| PeerRefusal::Malformed {
         what: error.to_string(),
     })?;
+
     Ok(read(message)?.encode_to_vec().into())
 }
 
@@ -108,6 +112,7 @@ fn append(request: wire::AppendRequest) -> Result<wire::AppendRequest, PeerRefus
     let envelope = request.envelope.clone();
     let agreed = request.agreed.as_ref().and_then(StateMark::read);
     let read = peer_requests::read_append(request)?;
+
     Ok(wire::AppendRequest {
         envelope,
         agreed: agreed.map(StateMark::to_wire),
@@ -124,6 +129,7 @@ fn append(request: wire::AppendRequest) -> Result<wire::AppendRequest, PeerRefus
 
 fn vote_request(request: wire::VoteRequest) -> Result<wire::VoteRequest, PeerRefusal> {
     let read = peer_requests::read_vote_request(request.clone(), None)?;
+
     Ok(wire::VoteRequest {
         vote: Some(convert::vote(&read.vote)),
         last: read.last_log_id.as_ref().map(convert::position),
@@ -133,6 +139,7 @@ fn vote_request(request: wire::VoteRequest) -> Result<wire::VoteRequest, PeerRef
 
 fn offer(offer: wire::SnapshotOffer) -> Result<wire::SnapshotOffer, PeerRefusal> {
     let (vote, meta) = peer_requests::read_offer(offer.clone())?;
+
     Ok(wire::SnapshotOffer {
         vote: Some(convert::vote(&vote)),
         last: meta.last_log_id.as_ref().map(convert::position),
@@ -144,6 +151,7 @@ fn offer(offer: wire::SnapshotOffer) -> Result<wire::SnapshotOffer, PeerRefusal>
 fn transfer(request: wire::TransferRequest) -> Result<wire::TransferRequest, PeerRefusal> {
     let envelope = request.envelope.clone();
     let read = peer_requests::read_transfer(request)?;
+
     Ok(wire::TransferRequest {
         envelope,
         from: Some(convert::vote(read.from_leader())),
@@ -154,6 +162,7 @@ fn transfer(request: wire::TransferRequest) -> Result<wire::TransferRequest, Pee
 
 fn propose(request: wire::ProposeRequest) -> Result<wire::ProposeRequest, PeerRefusal> {
     let read = peer_requests::read_commands(request.commands)?;
+
     Ok(wire::ProposeRequest {
         commands: read.iter().map(mvcc::wire::command).collect(),
         ..request

@@ -20,6 +20,7 @@ pub fn admission(envelope: wire::Envelope, newcomer: stored::Member) -> PeerRequ
     } else {
         (Some(newcomer), None)
     };
+
     PeerRequest::Admit(wire::AdmitRequest {
         envelope: Some(envelope),
         member,
@@ -38,6 +39,7 @@ pub(super) fn check_change(now: &Membership, change: &ChangeMembers<u64, RaftNod
         ChangeMembers::AddVoterIds(ids) => {
             let voters = next_voters(now);
             let is_new = |id: &u64| is_witness(now, *id) && !voters.contains(id);
+
             if ids.iter().any(is_new) {
                 check_room(now)
             } else {
@@ -52,20 +54,25 @@ pub(super) fn check_change(now: &Membership, change: &ChangeMembers<u64, RaftNod
 /// Checks that one more witness may vote.
 pub(super) fn check_room(now: &Membership) -> Result<(), String> {
     let (servers, witnesses) = counts(now);
+
     if witnesses < servers {
         return Ok(());
     }
+
     let reason =
         "the cluster would have more witnesses than servers; first add a server, or remove a witness";
+
     Err(reason.to_owned())
 }
 
 /// Checks that the witnesses do not need this member.
 pub(super) fn check_removal(now: &Membership, id: u64) -> Result<(), String> {
     let (servers, witnesses) = counts(now);
+
     if witnesses < servers || is_witness(now, id) || !next_voters(now).contains(&id) {
         return Ok(());
     }
+
     let reason = if servers == 1 {
         format!(
             "server {id} is the last server, and a witness cannot run a cluster; first add another server"
@@ -76,6 +83,7 @@ pub(super) fn check_removal(now: &Membership, id: u64) -> Result<(), String> {
              remove a witness"
         )
     };
+
     Err(reason)
 }
 
@@ -108,6 +116,7 @@ mod tests {
                 .map(|digit| u64::from(digit - b'0'))
                 .collect::<BTreeSet<u64>>()
         };
+
         let peers: BTreeMap<u64, RaftNode> = (1..=9)
             .map(|id| {
                 (
@@ -119,6 +128,7 @@ mod tests {
                 )
             })
             .collect();
+
         Membership::new(voters.split(' ').map(ids).collect(), peers).expect("voters that are members")
     }
 
@@ -126,6 +136,7 @@ mod tests {
     fn witnesses_never_outnumber_servers() {
         let add = |id: u64| ChangeMembers::AddVoterIds([id].into());
         let remove = |id: u64| ChangeMembers::RemoveVoters([id].into());
+
         for (voters, change, refusal) in [
             ("1", add(7), ""),
             ("127", add(8), ""),
@@ -143,6 +154,7 @@ mod tests {
             let found = check_change(&membership(voters), &change)
                 .err()
                 .unwrap_or_default();
+
             assert!(
                 found.contains(refusal) && found.is_empty() == refusal.is_empty(),
                 "{voters} {change:?}: {found}"

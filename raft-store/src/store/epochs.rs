@@ -64,8 +64,10 @@ impl EpochCounter {
     /// a rewind waits.
     pub(super) fn refusal(&self, planned: Option<RewindEpoch>) -> Option<CommandOutcome> {
         let present = *self.0.borrow();
+
         let is_allowed = planned.map_or(present.is_open(), |planned| planned == present)
             && PLANNED_IN.try_with(|planned| *planned == present).unwrap_or(true);
+
         (!is_allowed).then_some(CommandOutcome::Refused {
             precondition: REFUSED_BY_FENCE,
             current: None,
@@ -77,6 +79,7 @@ impl Store {
     /// The present epoch. During a rewind, this waits for the next one.
     pub async fn epoch(&self) -> RewindEpoch {
         let mut epochs = self.inner.epochs.0.subscribe();
+
         *epochs
             .wait_for(|epoch| epoch.is_open())
             .await
@@ -91,6 +94,7 @@ impl Store {
     /// Returns when a rewind has ended an epoch.
     pub async fn epoch_ended(&self, epoch: RewindEpoch) {
         let mut epochs = self.inner.epochs.0.subscribe();
+
         epochs
             .wait_for(|present| *present != epoch)
             .await
@@ -101,6 +105,7 @@ impl Store {
     /// Runs work that reads the store and then writes to it. A rewind drops the work, and none of its writes follows the rewind.
     pub async fn until_rewind<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let epoch = self.epoch().await;
+
         tokio::select! {
             biased;
             () = self.epoch_ended(epoch) => None,
@@ -115,12 +120,14 @@ impl Store {
         transaction: Transaction,
     ) -> Result<CommandOutcome, ProposeError> {
         let bytes = transaction_cost(&transaction);
+
         if bytes > TRANSACTION_BYTES_MAX {
             return Err(ProposeError::TooLarge {
                 bytes,
                 bytes_max: TRANSACTION_BYTES_MAX,
             });
         }
+
         self.submit_in(epoch, CommandBody::Transact(transaction), bytes)
             .await
     }
@@ -135,15 +142,19 @@ impl Store {
     pub async fn begin_rewind(&self) -> Result<RewindGuard<'_>, ProposeError> {
         assert!(self.identity().is_none(), "only a store without peers is rewound");
         self.inner.epochs.0.send_modify(|epoch| epoch.0 += 1);
+
         let rewind = RewindGuard {
             store: self,
             epoch: *self.inner.epochs.0.borrow(),
         };
+
         assert!(!rewind.epoch.is_open(), "one rewind runs at a time");
         self.inner.replica.submitter().drained().await?;
+
         // The last of these writes may not be published yet.
         self.propose_in(Some(rewind.epoch), Transaction::default())
             .await?;
+
         Ok(rewind)
     }
 }
@@ -161,30 +172,37 @@ impl RewindGuard<'_> {
     ) -> Result<RewindSummary, ProposeError> {
         let state = StoreState::clone(&self.store.inner.shared.state());
         let (mut operations, mut rewound) = difference(&state, earlier);
+
         if operations.is_empty() {
             let any = earlier
                 .list("namespaces", None, None)
                 .chain(earlier.entries())
                 .next();
+
             operations.extend(any.map(|entry| WriteOperation::Put(entry.object.clone())));
         }
+
         for operations in parts(operations) {
             let part = Transaction {
                 operations,
                 origin: Some(origin.clone()),
                 ..Transaction::default()
             };
+
             let outcome = self.store.propose_in(Some(self.epoch), part).await?;
+
             // Only a write whose outcome was unknown can have come in between.
             let CommandOutcome::Applied { first, entries, .. } = outcome else {
                 return Err(ProposeError::Unknown);
             };
+
             for (revision, entry) in (first.0..).zip(entries) {
                 rewound
                     .written
                     .insert(entry.object.key.resource.clone(), Revision(revision));
             }
         }
+
         Ok(rewound)
     }
 }
@@ -199,12 +217,15 @@ impl Drop for RewindGuard<'_> {
 /// compared.
 fn difference(state: &StoreState, earlier: &View) -> (Vec<WriteOperation>, RewindSummary) {
     let present = state.view();
+
     let keys: BTreeSet<&Key> = match state.history().after(earlier.revision()) {
         Ok(changes) => changes.map(|change| change.key()).collect(),
         Err(_) => written_keys(present, earlier),
     };
+
     let mut operations = Vec::new();
     let mut counts = RewindSummary::default();
+
     for key in keys {
         let (operation, count) = match (present.entry(key), earlier.entry(key)) {
             (Some(present), Some(earlier)) if present.object == earlier.object => continue,
@@ -213,23 +234,28 @@ fn difference(state: &StoreState, earlier: &View) -> (Vec<WriteOperation>, Rewin
             (None, Some(earlier)) => (WriteOperation::Put(earlier.object.clone()), &mut counts.created),
             (Some(_), None) => (WriteOperation::Delete(key.clone()), &mut counts.deleted),
         };
+
         operations.push(operation);
         *count += 1;
     }
+
     (operations, counts)
 }
 
 /// The keys that were written between two views. The other entries are the same in both, and in the same order.
 fn written_keys<'a>(present: &'a View, earlier: &'a View) -> BTreeSet<&'a Key> {
     let is_old = |revision: Revision| revision <= earlier.revision();
+
     let mut kept = present
         .entries()
         .map(|entry| entry.revision)
         .filter(|at| is_old(*at))
         .peekable();
+
     let replaced = earlier
         .entries()
         .filter(|entry| kept.next_if_eq(&entry.revision).is_none());
+
     let new = present.entries().filter(|entry| !is_old(entry.revision));
     replaced.chain(new).map(|entry| &entry.object.key).collect()
 }
@@ -239,16 +265,20 @@ fn parts(operations: Vec<WriteOperation>) -> Vec<Vec<WriteOperation>> {
     let mut parts = Vec::new();
     let mut part = Vec::new();
     let mut bytes = 0;
+
     for operation in operations {
         if let WriteOperation::Put(object) = &operation {
             bytes += object.cost();
         }
+
         part.push(operation);
+
         if bytes >= PART_BYTES || part.len() == PART_OPERATIONS {
             parts.push(std::mem::take(&mut part));
             bytes = 0;
         }
     }
+
     parts.extend((!part.is_empty()).then_some(part));
     parts
 }
@@ -266,10 +296,12 @@ mod tests {
     async fn write(store: &Store, pairs: &[(&str, &str)]) {
         for (name, value) in pairs {
             let mut transaction = put(name, value);
+
             if value.is_empty() {
                 transaction.operations =
                     vec![WriteOperation::Delete(transaction.operations[0].key().clone())];
             }
+
             assert!(matches!(
                 store.propose(transaction).await,
                 Ok(CommandOutcome::Applied { .. })
@@ -283,12 +315,15 @@ mod tests {
             let store = Store::open(StoreOptions::in_memory(), Env::system())
                 .await
                 .unwrap();
+
             write(
                 &store,
                 &[("a", "1"), ("b", "1"), ("c", "1"), ("d", "1"), ("e", "1")],
             )
             .await;
+
             let earlier = store.view();
+
             write(
                 &store,
                 &[
@@ -302,23 +337,31 @@ mod tests {
                 ],
             )
             .await;
+
             let before = store.revision();
+
             if is_compacted {
                 store.compact(before).await.unwrap();
             }
+
             let rewind = store.begin_rewind().await.unwrap();
+
             let RewindSummary {
                 created,
                 updated,
                 deleted,
                 ..
             } = rewind.restore(&earlier, Arc::default()).await.unwrap();
+
             assert_eq!([created, updated, deleted], [1, 1, 1]);
+
             assert_eq!(
                 (content(&store.view()), store.revision().0),
                 (content(&earlier), before.0 + 3)
             );
+
             rewind.restore(&earlier, Arc::default()).await.unwrap();
+
             assert_eq!(
                 (content(&store.view()), store.revision().0),
                 (content(&earlier), before.0 + 4)
@@ -331,21 +374,27 @@ mod tests {
         let store = Store::open(StoreOptions::in_memory(), Env::system())
             .await
             .unwrap();
+
         let is_applied = |outcome| matches!(outcome, Ok(CommandOutcome::Applied { .. }));
         let first = store.epoch().await;
+
         let rewinding = async {
             let _rewind = store.begin_rewind().await.unwrap();
             assert!(!is_applied(store.propose(put("during", "1")).await));
         };
+
         let (work, ()) = tokio::join!(biased; store.until_rewind(std::future::pending::<()>()), rewinding);
         assert_eq!(work, None);
         assert!(!is_applied(store.propose_in(Some(first), put("late", "1")).await));
+
         assert!(!is_applied(
             PLANNED_IN.scope(first, store.propose(put("late", "1"))).await
         ));
+
         assert!(is_applied(
             store.propose_in(Some(store.epoch().await), put("new", "1")).await
         ));
+
         assert_eq!(store.view().len(), 1);
     }
 }

@@ -20,6 +20,7 @@ fn renewal(name: &str) -> Transaction {
         key: Key::new(LEASES, "default", name),
         ..object(name, "renewed")
     };
+
     Transaction {
         operations: vec![WriteOperation::Put(lease)],
         ..Transaction::default()
@@ -31,10 +32,12 @@ async fn in_turn(computer: &Computer, store: &Store, transactions: Vec<Transacti
     sleep(10 * SECOND).await;
     let syncs = computer.disk.commits();
     let began = Instant::now();
+
     let propose = async |(place, transaction)| {
         sleep(2 * place * MILLISECOND).await;
         applied(store, transaction).await
     };
+
     join_all((0_u32..).zip(transactions).map(propose)).await;
     (computer.disk.commits() - syncs, began.elapsed())
 }
@@ -49,6 +52,7 @@ async fn renewals_share_a_sync_and_delay_no_other_write() {
     assert!(syncs == 1 && took < 5 * MILLISECOND, "{syncs} in {took:?}");
     let began = Instant::now();
     applied(&store, renewal("a")).await;
+
     assert!(
         began.elapsed() < 5 * MILLISECOND,
         "a renewal has waited in a busy store"
@@ -69,17 +73,22 @@ async fn a_compaction_for_age_shares_the_next_sync_or_takes_its_own() {
     let disk = computer.disk.clone();
     let snapshot = computer.memory_snapshot.clone();
     let medium = move || Ok(RaftStorage::new(Box::new(FaultyBackend::open(&disk)), &snapshot));
+
     let seams = Env {
         clock: std::sync::Arc::new(VirtualClock(Instant::now())),
         ..Env::seeded(1)
     };
+
     let store = Store::open_on(medium, StoreOptions::in_memory(), seams)
         .await
         .unwrap();
+
     let before = computer.disk.commits();
+
     for _ in 0..80 {
         in_turn(&computer, &store, vec![renewal("a")]).await;
     }
+
     assert!(store.oldest() > Revision(10), "{}", store.oldest());
     assert_eq!(computer.disk.commits() - before, 80);
     sleep(720 * SECOND).await;
@@ -91,18 +100,23 @@ async fn each_batch_without_a_quorum_ends_at_its_own_deadline() {
     let trio = ThreeVoters::new().await;
     applied(&trio.stores[0], put("c", "committed")).await;
     sleep(3 * SECOND).await;
+
     [2, 3]
         .into_iter()
         .for_each(|other| trio.wires.cut(MemberId(other)));
+
     let propose = async |place: u32| {
         sleep(100 * (place / 2) * MILLISECOND).await;
         let began = Instant::now();
+
         assert_eq!(
             trio.stores[0].propose(put("c", "alone")).await,
             Err(ProposeError::Unknown)
         );
+
         // Ten seconds for the commit, and two for an outcome.
         assert_eq!(began.elapsed().as_secs(), 12);
     };
+
     join_all((0..6).map(propose)).await;
 }

@@ -16,6 +16,7 @@ async fn write_some(store: &Store) {
     for number in 0..WRITES {
         applied(store, put(&format!("c{}", number % 10), &format!("v{number}"))).await;
     }
+
     applied(store, delete("c3")).await;
 }
 
@@ -24,6 +25,7 @@ fn survivors(store: &Store) -> usize {
         let wanted = (*number != 3).then(|| format!("v{}", WRITES - 10 + number));
         content(store, &format!("c{number}")) == wanted
     });
+
     found.count()
 }
 
@@ -65,9 +67,11 @@ async fn an_incomplete_batch_leaves_a_prefix() {
     for operations in 0..12 {
         let computer = Computer::default();
         let store = computer.boot_without_sync().await;
+
         for number in 0..6 {
             applied(&store, create(&format!("c{number}"), "v")).await;
         }
+
         drop(store);
         computer.disk.tear(operations);
 
@@ -76,6 +80,7 @@ async fn an_incomplete_batch_leaves_a_prefix() {
         let there: Vec<bool> = (0..6)
             .map(|number| content(&store, &format!("c{number}")).is_some())
             .collect();
+
         assert!(
             there.is_sorted_by(|before, after| before >= after),
             "{operations}: {there:?} has a hole"
@@ -88,9 +93,11 @@ async fn writes_are_refused_on_a_full_disk_until_it_has_space() {
     let computer = Computer::default();
     let store = computer.boot().await;
     applied(&store, put("kept", "v")).await;
+
     let mut watcher = store
         .watch(Interest::Resource("configmaps".into()), Revision::ZERO)
         .expect("from the start");
+
     assert_eq!(watcher.next().await.expect("one change").len(), 1);
     let term = store.term();
 
@@ -106,6 +113,7 @@ async fn writes_are_refused_on_a_full_disk_until_it_has_space() {
     assert_eq!(watcher.try_next(), Ok(Vec::new()));
 
     computer.disk.free();
+
     store
         .leadership()
         .wait_for(|leads| leads.is_some())
@@ -116,6 +124,7 @@ async fn writes_are_refused_on_a_full_disk_until_it_has_space() {
         store.term() > term,
         "writes that are fenced by the old term are refused"
     );
+
     applied(&store, put("after", "v")).await;
     let changes = watcher.next().await.expect("the watch goes on");
     assert_eq!(&*changes[0].entry.object.key.name, "after");
@@ -158,15 +167,18 @@ async fn a_sole_voter_is_known_as_such_from_its_first_start() {
     let computer = Computer::default();
     let disk = computer.disk.clone();
     let memory_snapshot = computer.memory_snapshot.clone();
+
     let medium = move || {
         Ok(RaftStorage::new(
             Box::new(Slow(FaultyBackend::open(&disk))),
             &memory_snapshot,
         ))
     };
+
     let store = Store::open_on(medium, StoreOptions::in_memory(), Env::seeded(1))
         .await
         .expect("an empty disk");
+
     applied(&store, put("kept", "v")).await;
     computer.disk.fill();
     assert_eq!(store.propose(put("lost", "v")).await, Err(ProposeError::Unknown));
@@ -188,6 +200,7 @@ async fn a_write_whose_sync_failed_is_not_visible() {
         store.propose(put("unknown", "v")).await,
         Err(ProposeError::Unknown)
     );
+
     assert_eq!(content(&store, "unknown"), None);
 }
 
@@ -199,15 +212,18 @@ async fn writes_after_a_failed_sync_survive_a_power_cut() {
     let store = computer.boot().await;
     applied(&store, put("before", "v")).await;
     computer.disk.inject(CommitFault::InputOutput);
+
     assert_eq!(
         store.propose(put("unknown", "v")).await,
         Err(ProposeError::Unknown)
     );
+
     store
         .leadership()
         .wait_for(|leads| leads.is_some())
         .await
         .expect("the store lives");
+
     applied(&store, put("after", "v")).await;
     let before = (store.view().revision(), store.hash());
     drop(store);
@@ -241,14 +257,18 @@ async fn a_restart_restores_state_and_history() {
     assert_eq!(survivors(&store), 10);
     assert_eq!(content(&store, "large"), Some(large));
     assert_eq!((store.view().revision(), store.hash()), (last, before));
+
     let mut watcher = store
         .watch(Interest::Object(key("c3")), Revision(90))
         .expect("history survives");
+
     let changes = watcher.next().await.expect("the change and the deletion");
+
     assert_eq!(
         changes.iter().map(|change| change.revision.0).collect::<Vec<_>>(),
         [94, 101]
     );
+
     assert_eq!(
         store
             .view_at(Revision(94))
@@ -258,6 +278,7 @@ async fn a_restart_restores_state_and_history() {
             .map(text),
         Some("v93".into())
     );
+
     store.shutdown().await;
 }
 
@@ -280,9 +301,11 @@ async fn a_restart_after_snapshot_and_purge_restores_state_and_history() {
     assert_eq!((store.view().revision(), store.hash()), before);
     assert_eq!(store.oldest(), Revision(50));
     assert!(store.watch(Interest::Object(key("c3")), Revision(49)).is_err());
+
     let mut watcher = store
         .watch(Interest::Object(key("c3")), Revision(50))
         .expect("history survives");
+
     assert_eq!(watcher.next().await.expect("changes").len(), 6);
     store.shutdown().await;
 }
@@ -294,22 +317,27 @@ async fn a_snapshot_that_is_requested_during_another_one_is_built_after_it() {
     let dir = tempfile::tempdir().expect("a writable temporary directory");
     let store = reopened(dir.path()).await;
     let large = "x".repeat(4 << 20);
+
     for name in ["a", "b", "c", "d"] {
         applied(&store, put(name, &large)).await;
     }
+
     let first = tokio::spawn({
         let store = store.clone();
         async move { store.snapshot().await }
     });
+
     let asking = async {
         for number in 0..10 {
             applied(&store, put("e", &number.to_string())).await;
             store.snapshot().await.expect("the disk is writable");
         }
     };
+
     tokio::time::timeout(Duration::from_secs(60), asking)
         .await
         .expect("each is made");
+
     first.await.expect("no panic").expect("the disk is writable");
     store.shutdown().await;
 }
@@ -320,6 +348,7 @@ async fn a_snapshot_shortens_a_log_in_memory() {
     let store = Store::open(StoreOptions::in_memory(), Env::seeded(1))
         .await
         .expect("nothing can fail");
+
     write_some(&store).await;
     store.snapshot().await.expect("nothing can fail");
     store.snapshot().await.expect("a second one of the same state");
@@ -348,10 +377,12 @@ async fn a_damaged_snapshot_is_refused() {
     store.shutdown().await;
     drop(store);
     let snapshots = std::fs::read_dir(dir.path().join("snapshots")).expect("a directory");
+
     let path = snapshots
         .map(|file| file.expect("a file").path())
         .next()
         .expect("one snapshot");
+
     let mut bytes = std::fs::read(&path).expect("readable");
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
@@ -378,6 +409,7 @@ async fn a_sole_member_leads_at_once_and_in_a_new_term() {
 
     assert!(store.term() > first);
     applied(&store, put("c", "v")).await;
+
     // A heartbeat interval is 100 ms, and an election timeout at least 300 ms.
     assert!(begun.elapsed() < Duration::from_millis(50));
 }

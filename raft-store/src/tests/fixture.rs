@@ -82,6 +82,7 @@ impl Computer {
         let disk = self.disk.clone();
         let memory_snapshot = self.memory_snapshot.clone();
         let medium = move || Ok(RaftStorage::new(Box::new(open(&disk)), &memory_snapshot));
+
         Store::open_on(medium, StoreOptions::in_memory(), Env::seeded(1))
             .await
             .expect("the disk is readable")

@@ -24,12 +24,15 @@ fn a_kill_neither_loses_writes_nor_restores_deleted_objects() {
     if let Some(dir) = env::var_os(CHILD) {
         return write_forever(Path::new(&dir));
     }
+
     let dir = tempfile::tempdir().expect("a writable temporary directory");
     let mut acknowledged = 0;
+
     for writes in WRITES {
         acknowledged = killed_after(writes, dir.path());
         check(dir.path(), acknowledged);
     }
+
     assert!(acknowledged >= WRITES.iter().sum());
 }
 
@@ -38,16 +41,20 @@ fn killed_after(writes: usize, dir: &Path) -> usize {
     let mut child = writer(dir);
     let lines = BufReader::new(child.stdout.take().expect("piped")).lines();
     let mut last = 0;
+
     // The test harness prints other lines too.
     let numbers = lines
         .map_while(Result::ok)
         .filter_map(|line| line.strip_prefix("ack ")?.parse().ok());
+
     for (count, number) in numbers.enumerate() {
         last = number;
+
         if count + 1 == writes {
             child.kill().expect("a child of our own");
         }
     }
+
     child.wait().expect("a child of our own");
     last
 }
@@ -71,23 +78,30 @@ async fn write_forever(dir: &Path) {
         log_keep_entries: 10,
         ..StoreLimits::default()
     };
+
     let options = StoreOptions {
         limits,
         ..StoreOptions::in_dir(dir)
     };
+
     let store = Store::open(options, Env::system())
         .await
         .expect("the directory is free and whole");
+
     let mut number = newest(&store).map_or(0, |newest| newest + 1);
+
     // The previous writer may have been killed between the newest number and the deletion that belongs to it.
     if number > 10 && content(&store, &name(number - 11)).is_some() {
         applied(&store, delete(&name(number - 11))).await;
     }
+
     loop {
         applied(&store, put(&name(number), &number.to_string())).await;
+
         if number >= 10 && content(&store, &name(number - 10)).is_some() {
             applied(&store, delete(&name(number - 10))).await;
         }
+
         writeln!(std::io::stdout(), "ack {number}").expect("the parent reads");
         number += 1;
     }
@@ -99,6 +113,7 @@ fn name(number: usize) -> String {
 
 fn newest(store: &Store) -> Option<usize> {
     let entries = store.view();
+
     entries
         .list("configmaps", None, None)
         .last()
@@ -111,14 +126,18 @@ async fn check(dir: &Path, acknowledged: usize) {
     let store = Store::open(StoreOptions::in_dir(dir), Env::system())
         .await
         .expect("the directory is whole");
+
     let newest = newest(&store).expect("something was acknowledged");
+
     assert!(
         (acknowledged..=acknowledged + 1).contains(&newest),
         "{newest} after {acknowledged}"
     );
+
     for number in acknowledged.saturating_sub(8)..=acknowledged {
         assert_eq!(content(&store, &name(number)), Some(number.to_string()));
     }
+
     for number in 0..acknowledged.saturating_sub(9) {
         assert_eq!(
             content(&store, &name(number)),
@@ -126,5 +145,6 @@ async fn check(dir: &Path, acknowledged: usize) {
             "{number} was deleted, {acknowledged} acknowledged"
         );
     }
+
     store.shutdown().await;
 }

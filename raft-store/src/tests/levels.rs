@@ -15,6 +15,7 @@ async fn levels(trio: &ThreeVoters) -> [u32; 3] {
     for store in &trio.stores {
         store.linearizable().await.expect("a leader");
     }
+
     trio.stores.each_ref().map(Store::feature_level)
 }
 
@@ -31,7 +32,9 @@ async fn a_raised_level_is_replicated_and_survives_restarts_and_snapshots() {
         trio.stores[follower].raise_feature_level().await,
         Ok(FEATURE_LEVEL_MAX)
     );
+
     assert_eq!(levels(&trio).await, [FEATURE_LEVEL_MAX; 3]);
+
     assert_eq!(
         trio.stores[other].raise_feature_level().await,
         Ok(FEATURE_LEVEL_MAX),
@@ -42,20 +45,25 @@ async fn a_raised_level_is_replicated_and_survives_restarts_and_snapshots() {
     trio.wires.kill(&trio.stores[other], id).await;
     applied(&trio.stores[leader], put("c", "w")).await;
     trio.stores[leader].snapshot().await.expect("it runs");
+
     trio.stores[other] = trio
         .wires
         .boot(&trio.computers[other], id.0, BootstrapMode::Join)
         .await;
+
     assert_eq!(
         levels(&trio).await,
         [FEATURE_LEVEL_MAX; 3],
         "one member has received a snapshot"
     );
+
     let _newcomer = trio
         .wires
         .boot(&Computer::default(), 4, BootstrapMode::Join)
         .await;
+
     let leader = trio.leader(&[0, 1, 2]).await;
+
     trio.stores[leader]
         .admit(MemberId(4), "member-4")
         .await
@@ -72,17 +80,20 @@ async fn the_level_is_not_raised_while_a_member_does_not_support_it() {
 
     trio.wires.set_old(member, true);
     let refused = trio.stores[leader].raise_feature_level().await;
+
     let unsupported = RaiseLevelError::Unsupported {
         member,
         address: address.clone(),
         supported: 0,
         wanted: FEATURE_LEVEL_MAX,
     };
+
     assert_eq!(refused, Err(unsupported));
 
     trio.wires.set_old(member, false);
     trio.wires.cut(member);
     let refused = trio.stores[leader].raise_feature_level().await;
+
     assert_eq!(
         refused,
         Err(RaiseLevelError::Unanswered {
@@ -94,6 +105,7 @@ async fn the_level_is_not_raised_while_a_member_does_not_support_it() {
 
     trio.wires.mend(member);
     assert_eq!(levels(&trio).await, [0; 3]);
+
     assert_eq!(
         trio.stores[leader].raise_feature_level().await,
         Ok(FEATURE_LEVEL_MAX)
@@ -105,10 +117,12 @@ async fn a_server_that_does_not_support_the_level_cannot_join() {
     let trio = ThreeVoters::new().await;
     let leader = trio.leader(&[0, 1, 2]).await;
     trio.wires.set_old(MemberId(4), true);
+
     let _newcomer = trio
         .wires
         .boot(&Computer::default(), 4, BootstrapMode::Join)
         .await;
+
     trio.stores[leader]
         .raise_feature_level()
         .await
@@ -119,10 +133,12 @@ async fn a_server_that_does_not_support_the_level_cannot_join() {
     let Err(MembershipError::Refused { reason }) = refused else {
         panic!("{refused:?}")
     };
+
     assert!(
         reason.contains(&format!("uses feature level {FEATURE_LEVEL_MAX}")) && reason.contains("up to 0"),
         "{reason}"
     );
+
     assert_eq!(trio.stores[leader].members().len(), 3);
 }
 
@@ -131,16 +147,20 @@ async fn a_server_that_does_not_support_the_level_cannot_join() {
 async fn the_level_is_not_raised_if_the_members_have_changed() {
     let trio = ThreeVoters::new().await;
     let leader = &trio.stores[trio.leader(&[0, 1, 2]).await];
+
     let raise = Body::RaiseFeatureLevel(RaiseFeatureLevel {
         level: FEATURE_LEVEL_MAX,
         membership: 1,
     });
+
     let command = Command {
         proposal: vec![7; 16].into(),
         feature_level: 0,
         body: Some(raise),
     };
+
     let to = leader.own_member().expect("it has peers").id.0;
+
     let request = message::ProposeRequest {
         envelope: Some(message::Envelope {
             cluster: "test".into(),
@@ -152,10 +172,12 @@ async fn the_level_is_not_raised_if_the_members_have_changed() {
         sender: 9,
         sequence: 1,
     };
+
     leader
         .answer(PeerRequest::Propose(request))
         .await
         .expect("it runs");
+
     applied(leader, put("c", "after")).await;
     assert_eq!(levels(&trio).await, [0; 3]);
 }
@@ -168,27 +190,33 @@ async fn a_store_does_not_start_with_a_level_that_it_does_not_support() {
     applied(&store, put("c", "v")).await;
     store.shutdown().await;
     let mut backend = FaultyBackend::open(&computer.disk);
+
     let last = backend
         .load()
         .expect("readable")
         .records
         .pop()
         .expect("there was a write");
+
     let mut entry = LogEntry::decode(last.bytes.slice(1..)).expect("a log entry");
     let position = entry.position.as_mut().expect("every entry has one");
     position.index += 1;
     let index = position.index;
     let level = FEATURE_LEVEL_MAX + 1;
+
     let body = Some(Body::RaiseFeatureLevel(RaiseFeatureLevel {
         level,
         membership: 0,
     }));
+
     entry.payload = Some(log_entry::Payload::Command(Command {
         proposal: vec![7; 16].into(),
         feature_level: 0,
         body,
     }));
+
     let bytes = [&last.bytes[..1], &entry.encode_to_vec()].concat().into();
+
     backend
         .commit(vec![LogOp::Append(vec![LogRecord { index, bytes }])])
         .expect("writable");
@@ -199,12 +227,15 @@ async fn a_store_does_not_start_with_a_level_that_it_does_not_support() {
             &computer.memory_snapshot,
         ))
     };
+
     let opened = Store::open_on(medium, StoreOptions::in_memory(), Env::seeded(1)).await;
 
     let Err(OpenError::Medium(error)) = opened else {
         panic!("{opened:?}")
     };
+
     assert_eq!(error.kind(), std::io::ErrorKind::Unsupported);
+
     assert!(
         error
             .to_string()

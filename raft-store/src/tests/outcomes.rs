@@ -22,6 +22,7 @@ async fn a_refusal_names_the_precondition_and_the_current_object() {
     else {
         panic!("{outcome:?}")
     };
+
     assert_eq!(names(&[current]), ["c"]);
     assert_eq!(content(&store, "c").as_deref(), Some("first"));
 }
@@ -30,6 +31,7 @@ async fn a_refusal_names_the_precondition_and_the_current_object() {
 async fn a_fence_of_another_term_is_refused() {
     let store = Computer::default().boot().await;
     let term = store.term().expect("a sole member leads");
+
     let fenced = |fence| Transaction {
         fence: Some(fence),
         ..put("c", "v")
@@ -86,12 +88,15 @@ async fn concurrent_increments_are_all_counted_once() {
     const INCREMENTS: usize = 25;
     let store = Computer::default().boot().await;
     applied(&store, create("counter", "0")).await;
+
     let writers: Vec<_> = (0..WRITERS)
         .map(|_| tokio::spawn(increment(store.clone(), INCREMENTS)))
         .collect();
+
     for writer in writers {
         writer.await.expect("no panic");
     }
+
     assert_eq!(
         content(&store, "counter"),
         Some((WRITERS * INCREMENTS).to_string())
@@ -100,6 +105,7 @@ async fn concurrent_increments_are_all_counted_once() {
 
 async fn increment(store: Store, times: usize) {
     let mut done = 0;
+
     while done < times {
         let read = store
             .linearizable()
@@ -107,12 +113,15 @@ async fn increment(store: Store, times: usize) {
             .expect("a leader")
             .get(&key("counter"))
             .expect("created");
+
         let next = super::fixture::text(&read).parse::<usize>().expect("a number") + 1;
+
         let transaction = Transaction {
             preconditions: vec![Precondition::AtRevision(key("counter"), read.revision)],
             operations: vec![mvcc::WriteOperation::Put(object("counter", &next.to_string()))],
             ..Transaction::default()
         };
+
         if matches!(
             store.propose(transaction).await,
             Ok(CommandOutcome::Applied { .. })
@@ -129,14 +138,18 @@ async fn a_cancelled_shutdown_does_not_damage_the_store() {
     let store = Store::open(StoreOptions::in_memory(), Env::seeded(1))
         .await
         .expect("nothing can fail");
+
     let replica = store.clone();
+
     // Polled once, and dropped while it waits.
     tokio::select! {
         biased;
         () = store.shutdown() => panic!("stopping the engine takes longer than one poll"),
         () = std::future::ready(()) => {}
     }
+
     drop(store);
+
     // The engine stops in the meantime.
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
 
@@ -144,6 +157,7 @@ async fn a_cancelled_shutdown_does_not_damage_the_store() {
         replica.propose(put("late", "v")).await,
         Err(ProposeError::Stopped)
     );
+
     assert_eq!(replica.snapshot().await, Err(StoreReadError::Stopped));
     replica.shutdown().await;
 }

@@ -14,6 +14,7 @@ use crate::{MemberId, Store, StoreReadError, WatchEnd};
 fn appear(machine: &mut StateMachine) {
     machine.spoil(|state: &mut StoreState| {
         let body = CommandBody::Transact(put("from nowhere", "v"));
+
         state.apply(
             &Command {
                 proposal: ProposalId(7),
@@ -28,9 +29,11 @@ fn appear(machine: &mut StateMachine) {
 async fn alike(trio: &ThreeVoters) {
     loop {
         let hashes = trio.stores.each_ref().map(Store::hash);
+
         if hashes.iter().all(|hash| *hash == hashes[0]) && trio.stores.iter().all(Store::is_sound) {
             return;
         }
+
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
@@ -38,26 +41,34 @@ async fn alike(trio: &ThreeVoters) {
 /// Corrupts the state of one of three members and waits until it agrees with the others again.
 async fn spoiled(trio: &ThreeVoters, which: usize) {
     applied(&trio.stores[0], put("c", "before")).await;
+
     for store in &trio.stores {
         store.linearizable().await.expect("a leader");
     }
+
     let mut watcher = trio.stores[which]
         .watch(
             Interest::Resource("configmaps".into()),
             trio.stores[which].view().revision(),
         )
         .expect("history is there");
+
     trio.stores[which].spoil(appear);
+
     // Without further writes the marks of the newest index are compared.
     applied(&trio.stores[(which + 1) % 3], put("c", "after")).await;
+
     while trio.stores[which].is_sound() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
+
     assert_eq!(
         trio.stores[which].linearizable().await.err(),
         Some(StoreReadError::Wrong)
     );
+
     assert!(!trio.stores[which].in_contact(Duration::from_secs(60)));
+
     // The other members are not affected.
     let other = (which + 1) % 3;
     assert!(trio.stores[other].is_sound());
@@ -100,20 +111,25 @@ async fn a_wrong_state_does_not_survive_in_a_snapshot() {
     trio.stores[which].spoil(appear);
     trio.stores[which].snapshot().await.expect("it runs");
     applied(&trio.stores[leader], put("c", "after")).await;
+
     tokio::time::timeout(Duration::from_secs(60), async {
         while trio.stores[which].is_sound() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
+
         alike(&trio).await;
     })
     .await
     .expect("it takes the others' state");
+
     let id = MemberId(which as u64 + 1);
     trio.wires.kill(&trio.stores[which], id).await;
+
     let again = trio
         .wires
         .boot(&trio.computers[which], id.0, crate::peers::BootstrapMode::Join)
         .await;
+
     again.linearizable().await.expect("a leader");
     assert_eq!(content(&again, "from nowhere"), None);
     assert_eq!(again.hash(), trio.stores[leader].hash());
@@ -136,15 +152,18 @@ async fn the_state_of_a_sole_voter_is_never_wrong() {
 async fn a_panic_in_apply_is_reported() {
     let store = Computer::default().boot().await;
     applied(&store, put("c", "v")).await;
+
     store.spoil(|machine| {
         machine.spoil(|state| *state = StoreState::restored(0, Revision(5), Revision::ZERO, [], []))
     });
+
     // The history ends before the revision of the state, so the next change causes a panic. The proposal is never
     // answered.
     let proposing = tokio::spawn({
         let store = store.clone();
         async move { store.propose(put("c", "w")).await }
     });
+
     let failed = tokio::time::timeout(Duration::from_secs(5), store.failed()).await;
     assert_eq!(failed.expect("it is reported").part, "apply");
     proposing.abort();

@@ -66,12 +66,15 @@ impl SentRequests {
                     .appends
                     .entry(append.envelope.as_ref().map_or(0, |envelope| envelope.to))
                     .or_default() += 1;
+
                 let mut entries = std::mem::take(&mut self.append.entries);
+
                 for entry in &append.entries {
                     let index = |entry: &bytes::Bytes| position(entry).map(|position| position.index);
                     while entries.pop_if(|last| index(last) >= index(entry)).is_some() {}
                     entries.push(entry.clone());
                 }
+
                 self.append = message::AppendRequest {
                     entries,
                     ..append.clone()
@@ -99,34 +102,44 @@ impl PeerTransport for End {
         let wires = self.wires.clone();
         let me = self.me;
         let address = address.to_owned();
+
         let lost = |may_have_arrived| TransportError {
             reason: "cut".into(),
             may_have_arrived,
         };
+
         async move {
             tokio::time::sleep(DELAY).await;
             wires.swallow(me, to.0).await;
+
             if wires.is_cut(me) || wires.is_cut(to.0) {
                 return Err(lost(false));
             }
+
             wires.sent.lock().expect("not poisoned").note(&request);
             let store = wires.stores.lock().expect("not poisoned").get(&address).cloned();
             let store = store.ok_or_else(|| lost(false))?;
             let request = wires.garble(request);
+
             let is_doubled =
                 wires.twice.load(Ordering::Relaxed) && matches!(request, PeerRequest::Propose(_));
+
             if is_doubled {
                 let again = request.clone();
                 let store = store.clone();
                 tokio::spawn(async move { store.answer(again).await });
             }
+
             let reply = store.answer(request).await;
             tokio::time::sleep(DELAY).await;
             wires.swallow(me, to.0).await;
+
             if wires.is_cut(me) || wires.is_cut(to.0) {
                 return Err(lost(true));
             }
+
             let reply = reply.map(|reply| wires.age(to.0, reply));
+
             reply.map_err(|refused| TransportError {
                 reason: refused.to_string(),
                 may_have_arrived: false,
@@ -166,6 +179,7 @@ impl TestNetwork {
     /// Sets whether a member runs a version without feature levels.
     pub(super) fn set_old(&self, member: MemberId, is_old: bool) {
         let mut old = self.old.lock().expect("not poisoned");
+
         if is_old {
             old.insert(member.0)
         } else {
@@ -180,6 +194,7 @@ impl TestNetwork {
     /// Never returns if the messages of one of the two members are lost.
     async fn swallow(&self, one: u64, other: u64) {
         let silent = |member| self.silent.lock().expect("not poisoned").contains(&member);
+
         if silent(one) || silent(other) {
             std::future::pending::<()>().await;
         }
@@ -227,12 +242,14 @@ impl TestNetwork {
     ) -> Result<Store, OpenError> {
         let disk = computer.disk.clone();
         let memory_snapshot = computer.memory_snapshot.clone();
+
         let medium = move || {
             Ok(RaftStorage::new(
                 Box::new(FaultyBackend::open(&disk)),
                 &memory_snapshot,
             ))
         };
+
         let options = StoreOptions {
             data_dir: None,
             member: MemberId(member),
@@ -243,6 +260,7 @@ impl TestNetwork {
                 ..StoreLimits::default()
             },
         };
+
         let store = Store::open_on(medium, options, Env::seeded(member)).await?;
         self.plug(&store);
         Ok(store)
@@ -260,6 +278,7 @@ impl TestNetwork {
             wires: self.clone(),
             me: member,
         });
+
         PeerConfig {
             cluster: "test".into(),
             address: address.into(),
@@ -272,6 +291,7 @@ impl TestNetwork {
     /// Makes a store reachable at its address.
     pub(super) fn plug(&self, store: &Store) {
         let address = store.own_member().expect("it has peers").address;
+
         self.stores
             .lock()
             .expect("not poisoned")
@@ -281,10 +301,12 @@ impl TestNetwork {
     /// Ends the process of a member. Its disk is kept.
     pub(super) async fn kill(&self, store: &Store, member: MemberId) {
         self.cut(member);
+
         self.stores
             .lock()
             .expect("not poisoned")
             .remove(&store.own_member().expect("it has peers").address);
+
         store.shutdown().await;
         self.mend(member);
     }
@@ -304,12 +326,14 @@ impl ThreeVoters {
         let first = wires.boot(&computers[0], 1, BootstrapMode::NewCluster).await;
         let second = wires.boot(&computers[1], 2, BootstrapMode::Join).await;
         let third = wires.boot(&computers[2], 3, BootstrapMode::Join).await;
+
         for member in [2, 3] {
             first
                 .admit(MemberId(member), format!("member-{member}"))
                 .await
                 .expect("it catches up");
         }
+
         Self {
             wires,
             computers,
@@ -323,6 +347,7 @@ impl ThreeVoters {
             if let Some(leader) = among.iter().find(|index| self.stores[**index].term().is_some()) {
                 return *leader;
             }
+
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }

@@ -38,21 +38,29 @@ impl VolumeRepositories<'_> {
     /// those of the files.
     pub(super) async fn summary(&self) -> Result<String, Failure> {
         let repositories = self.repositories().await?;
+
         if repositories.is_empty() {
             return Ok(String::new());
         }
+
         let password = self.password().await;
         let mut rows = Vec::new();
+
         for repository in repositories {
             let snapshots = opened(&repository, password.as_ref()).await.unwrap_or_default();
             let mut times: Vec<Timestamp> = snapshots.iter().map(|snapshot| snapshot.time).collect();
+
             if times.is_empty() {
                 times.extend(repository.backup_files().await?.iter().map(|file| file.modified));
             }
+
             let stored: u64 = repository.files().await?.iter().map(|file| file.bytes).sum();
+
             let [from, until] = [times.iter().min(), times.iter().max()]
                 .map(|time| time.map_or("-".to_owned(), |time| format!("{time:.0}")));
+
             let claim = snapshots.last().map_or("-".to_owned(), claim_of);
+
             rows.push(vec![
                 repository.volume.to_string(),
                 claim,
@@ -62,6 +70,7 @@ impl VolumeRepositories<'_> {
                 size(&stored.into()),
             ]);
         }
+
         Ok(format!(
             "\n\n{}",
             table(&["VOLUME", "CLAIM", "BACKUPS", "FROM", "UNTIL", "STORED"], rows)
@@ -71,14 +80,17 @@ impl VolumeRepositories<'_> {
     /// Each backup of each volume.
     pub(super) async fn list(&self) -> CommandOutput {
         let repositories = self.repositories().await?;
+
         let password = if repositories.is_empty() {
             None
         } else {
             self.password().await
         };
+
         let mut listed = Vec::new();
         let mut rows = Vec::new();
         let mut unread = None;
+
         for repository in &repositories {
             let snapshots = opened(repository, password.as_ref())
                 .await
@@ -88,20 +100,26 @@ impl VolumeRepositories<'_> {
                         failure = failure.summary(),
                         "cannot list a volume"
                     );
+
                     unread = Some(failure);
                     Vec::new()
                 });
+
             for snapshot in snapshots {
                 let ResticSnapshot { id, time, bytes, .. } = &snapshot;
                 let kind = backups::kind_tag(backups::described(&snapshot).kind);
+
                 let [namespace, claim, node] =
                     ["namespace", "claim", "node"].map(|name| backups::tag(&snapshot, name));
+
                 listed.push(json!({
                     "volume": repository.volume, "namespace": namespace, "claim": claim, "node": node,
                     "time": time, "bytes": bytes, "kind": kind, "snapshot": id,
                 }));
+
                 let time = format!("{time:.0}");
                 let id = id.chars().take(8).collect();
+
                 rows.push(vec![
                     claim_of(&snapshot),
                     time,
@@ -112,6 +130,7 @@ impl VolumeRepositories<'_> {
                 ]);
             }
         }
+
         match unread {
             Some(failure) if listed.is_empty() => Err(failure),
             _ => Ok((
@@ -130,8 +149,10 @@ impl VolumeRepositories<'_> {
         progress: &ProgressReporter,
     ) -> CommandOutput {
         let repositories = self.repositories().await?;
+
         let needs_password =
             !repositories.is_empty() || !images::all_records(view, &|object| open(object, None)).is_empty();
+
         let keyring = match self.keys {
             Some(keys) => Some(keys.keyring()?),
             None if !needs_password => None,
@@ -142,19 +163,25 @@ impl VolumeRepositories<'_> {
                 .ok()
                 .map(|file| file.keyring),
         };
+
         let state = DecryptingView::new(view.clone(), keyring.map(Arc::new));
+
         let own = self
             .keys
             .and_then(ExportedKeys::volume_password)
             .or_else(|| RepositoryPassword::in_state(&state));
+
         let is_own = own.is_some();
+
         let password = if is_own || !needs_password {
             own
         } else {
             self.password().await
         };
+
         let dir = self.dir;
         let password = password.as_ref();
+
         let verifier = CompletenessCheck {
             dir,
             backup,
@@ -163,12 +190,16 @@ impl VolumeRepositories<'_> {
             is_own_password: is_own,
             share: DataSubset::ALL,
         };
+
         let mut checked = Vec::new();
         let mut failures = Vec::new();
+
         for repository in &repositories {
             let label = BuiltInVolume::read(&state, &repository.volume)
                 .map_or(repository.volume.to_string(), |one| one.label());
+
             let step = progress.step(&format!("reading the backups of {label}"));
+
             match verifier.check(repository).await {
                 Ok(one) => {
                     step.done(&format!("read the backups of {label}"));
@@ -180,20 +211,24 @@ impl VolumeRepositories<'_> {
                 }
             }
         }
+
         failures.into_iter().next().map_or(Ok(()), Err)?;
         let CompletenessReport { images, unchecked } = verifier.check_complete(&repositories).await?;
         let mut text = described(&checked);
+
         text.extend((images > 0).then(|| {
             format!(
                 "\n{images} pushed {} whole",
                 if images == 1 { "image is" } else { "images are" }
             )
         }));
+
         text.extend(
             unchecked
                 .iter()
                 .map(|what| format!("\nnot checked: {}", safe(what))),
         );
+
         Ok((json!(checked), text))
     }
 
@@ -206,7 +241,9 @@ impl VolumeRepositories<'_> {
         if let Some(password) = self.keys.and_then(ExportedKeys::volume_password) {
             return Some(password);
         }
+
         let client = self.connection.client().ok()?;
+
         tokio::time::timeout(PASSWORD_WAIT_MAX, RepositoryPassword::read(&client))
             .await
             .ok()?
@@ -222,6 +259,7 @@ async fn opened(
         Failure::new(FailureCode::Permission, "the password of the volumes is unknown")
             .fix("pass the file of `kontiki backup export-keys` with --keys, or run the command on a server")
     };
+
     repository.snapshots(password.ok_or_else(unknown)?).await
 }
 
@@ -231,6 +269,7 @@ fn described(checked: &[VerifiedRepository]) -> String {
         let volumes = these.clone().count();
         let backups = these.map(|one| one.backups).sum::<usize>();
         let plural = |count: usize| if count == 1 { "" } else { "s" };
+
         (volumes > 0).then(|| {
             format!(
                 "{backups} backup{} of {volumes} volume{}",
@@ -239,10 +278,13 @@ fn described(checked: &[VerifiedRepository]) -> String {
             )
         })
     };
+
     let whole = count(true).map(|count| format!("\nthe data is whole in {count}"));
+
     let unread = count(false).map(|count| {
         format!("\nthe checksums are right in {count}; without their password, a missing file is not noticed: pass --keys")
     });
+
     whole.into_iter().chain(unread).collect()
 }
 

@@ -44,10 +44,12 @@ pub(super) fn create(
     progress: &ProgressReporter,
 ) -> Result<(), Failure> {
     connection.note_foreign(dir)?;
+
     run(async {
         let members = connection.members()?;
         let coverage = inclusion.prepare(connection).await;
         let backup: Backup = members.backups(&BackupRequest::Create(dir.to_owned())).await?;
+
         let Backup {
             name,
             objects,
@@ -55,10 +57,13 @@ pub(super) fn create(
             bytes,
             ..
         } = &backup;
+
         let mut json = json!(backup);
+
         let mut lines = vec![format!(
             "backup {name}: {objects} objects at revision {revision}, {bytes} bytes"
         )];
+
         let of_images = match inclusion.no_volumes {
             true => Ok(SavedImages::default()),
             false => {
@@ -67,25 +72,33 @@ pub(super) fn create(
                     .await
             }
         };
+
         let of_images = describe_images(of_images, &mut json, &mut lines);
+
         let saving = async {
             let Some(coverage) = coverage? else {
                 lines.push("the data in volumes is not included".to_owned());
                 return Ok(());
             };
+
             lines.extend(omissions(&coverage, "add --volumes"));
+
             if coverage.included.is_empty() {
                 return Ok(());
             }
+
             let ended = volume::back_up(connection, &coverage.included, dir, &backup, progress).await?;
             json["operations"] = ended.json();
             lines.insert(1, ended.text());
             ended.result()
         };
+
         let saved = saving.await;
+
         if saved.is_err() {
             lines.push("the objects are saved, but not the data of all volumes".to_owned());
         }
+
         output.print(&json, &lines.join("\n")).and(saved).and(of_images)
     })
 }
@@ -104,20 +117,24 @@ fn describe_images(
         saved => saved
             .inspect_err(|_| lines.push("the objects are saved, but not the pushed images".to_owned()))?,
     };
+
     lines.extend(match digests.len() {
         0 => None,
         1 => Some("1 pushed image is included".to_owned()),
         count => Some(format!("{count} pushed images are included")),
     });
+
     lines.extend(
         missing
             .iter()
             .map(|why| safe(&format!("! the backup lacks the pushed image {why}"))),
     );
+
     if !digests.is_empty() || !missing.is_empty() {
         json["images"] = json!(digests);
         json["missingImages"] = json!(missing);
     }
+
     Ok(())
 }
 
@@ -130,10 +147,13 @@ impl VolumeInclusionFlags {
             Ok(client) if !self.no_volumes => client,
             _ => return Ok(None),
         };
+
         let coverage = BackupCoverage::read(&client, self.volumes.then_some("1h")).await?;
+
         if !coverage.included.is_empty() {
             RepositoryPassword::establish(&client).await?;
         }
+
         Ok(Some(coverage))
     }
 }
@@ -142,8 +162,10 @@ impl VolumeInclusionFlags {
 pub(super) async fn set_interval(connection: &ConnectionFlags, interval: &str) -> Result<(), Failure> {
     let client = connection.client()?;
     let data = json!({SETTING.0: interval});
+
     let object =
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": SETTINGS_NAME}, "data": data});
+
     let applied = client
         .apply(
             &CONFIG_MAPS,
@@ -152,6 +174,7 @@ pub(super) async fn set_interval(connection: &ConnectionFlags, interval: &str) -
             &object,
         )
         .await;
+
     applied
         .map(drop)
         .map_err(|error| controller_runtime::failure::message(&error))
@@ -165,10 +188,13 @@ pub(super) async fn describe_schedule(
     (mut json, text): (Value, String),
 ) -> CommandOutput {
     let coverage = BackupCoverage::read(&connection.client()?, None).await?;
+
     let every = coverage
         .interval
         .and_then(|interval| SignedDuration::try_from(interval).ok());
+
     let mut lines = vec![text];
+
     lines.push(match every {
         Some(every) => format!(
             "the data of each built-in volume is backed up every {every:#}, unless its claim says otherwise"
@@ -179,21 +205,26 @@ pub(super) async fn describe_schedule(
         None => "the data of a volume is backed up only if its claim has an interval; add --volumes-every 1h"
             .to_owned(),
     });
+
     lines.extend(every.iter().flat_map(|_| omissions(&coverage, "")));
+
     if (every.is_some() || !coverage.included.is_empty()) && !is_shared(dir) {
         let is_here = connection.is_on_server()? || connection.local()?.is_some();
         let is_remote = is_here && !VolumeBackupDestination::new(dir).is_on_this_host().await;
+
         lines.extend((!is_remote).then_some(match connection.members()?.list().await?.members.iter().filter(|one| !one.is_witness).count() {
             1 => "warning: a directory on the only server does not protect the volumes of that host against its loss; use a bucket or a network file system",
             _ => "each volume is in the directory of one server, on another host than the volume",
         }.to_owned()));
     }
+
     let BackupCoverage {
         included,
         excluded,
         foreign,
         ..
     } = coverage;
+
     json["volumes"] = json!({"every": every, "included": included.len(), "excluded": excluded, "ofOtherProvisioners": foreign});
     Ok((json, lines.join("\n")))
 }
@@ -203,6 +234,7 @@ pub(super) fn password(connection: &ConnectionFlags) -> Option<RepositoryPasswor
     let asking = async {
         let client = connection.client()?;
         let answer = tokio::time::timeout(PASSWORD_WAIT_MAX, RepositoryPassword::establish(&client)).await;
+
         answer.unwrap_or_else(|_| {
             Err(Failure::new(
                 FailureCode::Unavailable,
@@ -210,12 +242,14 @@ pub(super) fn password(connection: &ConnectionFlags) -> Option<RepositoryPasswor
             ))
         })
     };
+
     let warn = |failure: &Failure| {
         tracing::warn!(
             failure = failure.summary(),
             "cannot export the password that restic needs for the volumes; repeat the command while the cluster runs"
         );
     };
+
     run(asking).inspect_err(warn).ok()
 }
 
@@ -225,12 +259,15 @@ fn omissions(coverage: &BackupCoverage, fix: &str) -> Vec<String> {
         Some(_) => "the claim has the interval never".to_owned(),
         None => format!("the setting {} is never; {fix}", SETTING.0),
     };
+
     let line = |(count, why): (usize, String)| match count {
         0 => None,
         1 => Some(format!("the data of 1 volume is not included: {why}")),
         _ => Some(format!("the data of {count} volumes is not included: {why}")),
     };
+
     let foreign = "volumes of other provisioners are not backed up".to_owned();
+
     [(coverage.excluded, why), (coverage.foreign, foreign)]
         .into_iter()
         .filter_map(line)

@@ -38,31 +38,38 @@ impl CheckClusterArgs {
             start: Duration::from_secs(self.timeout),
             retry: Duration::from_secs(self.retry),
         };
+
         let findings = run(async {
             let client = self.connection.client()?;
             let stop = CancellationToken::new();
             let ended = signals()?;
             let cancel = stop.clone();
             let mut hangup = signal(SignalKind::hangup()).step("cannot wait for SIGHUP")?;
+
             tokio::spawn(async move {
                 tokio::select! {
                     _ = ended => cancel.cancel(),
                     _ = hangup.recv() => cancel.cancel(),
                 }
             });
+
             let running = progress.step("running pods on the nodes");
             let findings = Box::pin(connectivity::check(&client, &self.nodes, limits, &stop)).await;
+
             match findings {
                 Ok(_) => running.done("the pods have terminated"),
                 Err(_) => running.failed(),
             }
+
             findings
         })?;
+
         let text = findings
             .iter()
             .map(ConnectivityFinding::to_string)
             .collect::<Vec<_>>()
             .join("\n");
+
         (if outer.is_json() { outer } else { self.output }).print(&json!(findings), &text)?;
         connectivity::verdict(&findings)
     }

@@ -150,23 +150,29 @@ struct ApiServerDescription {
 pub(super) fn run() -> Result<(), Failure> {
     let mut words: Vec<OsString> = std::env::args_os().collect();
     let is_exact = words.get(1).is_some_and(|word| word == EXACT);
+
     if is_exact {
         words.remove(1);
     }
+
     tracing_subscriber::fmt()
         .with_env_filter("warn")
         .with_writer(std::io::stderr)
         .with_ansi(false)
         .init();
+
     // envtest calls the program with --help first, which must succeed whatever the variable says.
     let nodes = nodes(std::env::var(NODES).ok().as_deref(), is_exact);
+
     let (described, nodes) = match describe(&words, is_exact).and_then(|described| Ok((described, nodes?))) {
         Err(failure) if is_log_discarded() => (refusing(&words, &failure).ok_or(failure)?, None),
         described => described?,
     };
+
     if let Some(FlagNotice::Warning(text)) = &described.test.switches.notice {
         tracing::warn!("{text}");
     }
+
     let config = described.config(nodes)?;
     run_server(async { ServerHandle::start(config).await?.until_stopped().await })
 }
@@ -176,7 +182,9 @@ fn nodes(value: Option<&str>, is_exact: bool) -> Result<Option<u32>, Failure> {
     let Some(value) = value.filter(|value| !value.is_empty()) else {
         return Ok(None);
     };
+
     let failure = Failure::new(FailureCode::Usage, format!("cannot use {NODES}={value}"));
+
     match node_count(value) {
         Ok(_) if is_exact => Err(failure
             .why("simulated nodes need the controllers and the scheduler, which do not run with --exact")
@@ -189,14 +197,18 @@ fn describe(words: &[OsString], is_exact: bool) -> Result<ApiServerDescription, 
     let matches = command(is_exact)
         .try_get_matches_from(words)
         .map_err(|error| unparsed(&error))?;
+
     let flags = ApiServerFlags::from_arg_matches(&matches).map_err(|error| unparsed(&error))?;
+
     if flags.insecure_port != 0 {
         return Err(Failure::new(FailureCode::Usage, "cannot serve without TLS")
             .why("--insecure-port is not 0")
             .fix("use the secure port, as every Kubernetes since 1.20"));
     }
+
     let mut test = flags.test()?;
     let mut access = flags.access.read()?;
+
     if is_exact {
         let shared = SharedFlags {
             disabled_plugins: &flags.disable_admission_plugins,
@@ -204,8 +216,10 @@ fn describe(words: &[OsString], is_exact: bool) -> Result<ApiServerDescription, 
             client_ca_file: flags.client_ca_file.as_deref(),
             matches: &matches,
         };
+
         let own = ExactFlags::from_arg_matches(&matches).map_err(|error| unparsed(&error))?;
         own.apply(&shared, &mut test, &mut access)?;
+
         return Ok(ApiServerDescription {
             flags,
             test,
@@ -213,6 +227,7 @@ fn describe(words: &[OsString], is_exact: bool) -> Result<ApiServerDescription, 
             cluster: ClusterFlags::default(),
         });
     }
+
     if flags
         .disable_admission_plugins
         .iter()
@@ -223,8 +238,10 @@ fn describe(words: &[OsString], is_exact: bool) -> Result<ApiServerDescription, 
             .disable(SERVICE_ACCOUNT)
             .expect("a plugin of upstream");
     }
+
     test.switches.notice = ignored(&matches, &flags).map(FlagNotice::Warning);
     let cluster = wanted(&flags.service_cluster_ip_range)?;
+
     Ok(ApiServerDescription {
         flags,
         test,
@@ -236,12 +253,14 @@ fn describe(words: &[OsString], is_exact: bool) -> Result<ApiServerDescription, 
 fn command(is_exact: bool) -> Command {
     let about = "Stands in for kube-apiserver in tests of operators.";
     let command = ApiServerFlags::augment_args(Command::new("kube-apiserver"));
+
     let command = if is_exact {
         let command = ExactFlags::augment_args(command).args_override_self(true);
         command.args(exact::fixed()).args(etcd::without_effect(&TUNING))
     } else {
         command.args(etcd::without_effect(&WITHOUT_EFFECT))
     };
+
     command.about(about)
 }
 
@@ -256,11 +275,13 @@ fn unparsed(error: &clap::Error) -> Failure {
         }
         _ => {
             let text = error.to_string();
+
             let first = text
                 .trim_start_matches("error: ")
                 .split("\n\n")
                 .next()
                 .unwrap_or_default();
+
             Failure::new(FailureCode::Usage, "cannot use the flags of kube-apiserver")
                 .why(first.split_whitespace().collect::<Vec<_>>().join(" "))
                 .fix("correct the flag; `kube-apiserver --help` lists all")
@@ -274,6 +295,7 @@ fn ignored(matches: &ArgMatches, flags: &ApiServerFlags) -> Option<String> {
         "https://{}/",
         SocketAddr::new(flags.bind_address, flags.secure_port)
     );
+
     let is_default = |name: &str, value: &str| match name {
         "allow-privileged" => value == "true",
         "authorization-mode" => value == "RBAC",
@@ -281,21 +303,26 @@ fn ignored(matches: &ArgMatches, flags: &ApiServerFlags) -> Option<String> {
         "service-account-key-file" | "service-account-signing-key-file" => value.contains("sa-signer."),
         _ => false,
     };
+
     let matters = |name: &&str| {
         let mut values = matches.get_many::<String>(name).into_iter().flatten().peekable();
         !TUNING.contains(name) && (values.peek().is_none() || !values.all(|value| is_default(name, value)))
     };
+
     let given = etcd::given(matches, &WITHOUT_EFFECT)
         .into_iter()
         .filter(matters)
         .map(|name| format!("--{name}"));
+
     let plugins = flags
         .disable_admission_plugins
         .iter()
         .filter(|name| !name.is_empty() && *name != SERVICE_ACCOUNT);
+
     let all: Vec<String> = given
         .chain(plugins.map(|name| format!("--disable-admission-plugins={name}")))
         .collect();
+
     (!all.is_empty()).then(|| {
         format!(
             "kontiki ignores these flags of kube-apiserver: {}; with `kontiki dev assets --exact` they have their effect or \
@@ -311,6 +338,7 @@ fn is_log_discarded() -> bool {
         .as_fd()
         .try_clone_to_owned()
         .and_then(|log| std::fs::File::from(log).metadata());
+
     let both = log.ok().zip(std::fs::metadata("/dev/null").ok());
     both.is_some_and(|(log, null)| (log.dev(), log.ino()) == (null.dev(), null.ino()))
 }
@@ -322,18 +350,22 @@ fn refusing(words: &[OsString], failure: &Failure) -> Option<ApiServerDescriptio
             .and_then(|word| word.split_once('='))
             .is_some_and(|(name, _)| ESSENTIAL.contains(&name))
     };
+
     let words: Vec<OsString> = words
         .iter()
         .take(1)
         .chain(words.iter().filter(is_essential))
         .cloned()
         .collect();
+
     let mut described = describe(&words, true).ok()?;
+
     let lines: Vec<String> = failure
         .to_string()
         .lines()
         .map(|line| line.trim().replacen("   ", ": ", 1))
         .collect();
+
     let text = lines.join("; ").replacen("error: ", "kontiki: ", 1);
     described.test.switches.notice = Some(FlagNotice::Refusal(text));
     Some(described)
@@ -347,18 +379,24 @@ impl ApiServerDescription {
             access,
             cluster,
         } = self;
+
         let address = SocketAddr::new(flags.bind_address, flags.secure_port);
+
         let listener = TcpListener::bind(address).map_err(|error| {
             Failure::new(FailureCode::Conflict, format!("cannot listen on {address}")).why(error)
         })?;
+
         let public = listener
             .local_addr()
             .step("cannot read the port of the API server")?;
+
         let data_dir = etcd::data_dir(&flags.etcd_servers)?.join("kontiki");
         let advertise = flags.advertise_address.unwrap_or_else(super::advertised);
         let mut audit = flags.audit.options();
+
         // Upstream writes no log without a path.
         audit.disabled |= test.switches.standalone.is_some() && audit.log_path.is_none();
+
         Ok(ServerConfig {
             features: None,
             listeners: vec![listener],
@@ -392,20 +430,25 @@ impl ApiServerDescription {
 impl ApiServerFlags {
     fn test(&self) -> Result<TestServer, Failure> {
         let in_dir = |name: &str| self.cert_dir.join(name);
+
         let certificate = self
             .tls_cert_file
             .clone()
             .unwrap_or_else(|| in_dir("apiserver.crt"));
+
         let key = self
             .tls_private_key_file
             .clone()
             .unwrap_or_else(|| in_dir("apiserver.key"));
+
         let serving = exact::certificate(&certificate, &key)?;
         let mut client_authorities = Vec::new();
+
         if let Some(path) = &self.client_ca_file {
             let read = CertificateDer::pem_slice_iter(&read(path)?).collect::<Result<Vec<_>, _>>();
             client_authorities = read.step(&format!("cannot use {}", path.display()))?;
         }
+
         Ok(TestServer {
             serving,
             client_authorities,
@@ -420,6 +463,7 @@ impl ApiServerFlags {
 /// The settings of a new cluster with this range of Services.
 fn wanted(range: &str) -> Result<ClusterFlags, Failure> {
     let first = range.split(',').next().unwrap_or_default();
+
     json_tree::from_value(json_tree::json!({"service-cidr": first}))
         .map_err(|error| Failure::new(FailureCode::Usage, format!("cannot use the range {range}")).why(error))
 }

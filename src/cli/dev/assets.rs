@@ -24,6 +24,7 @@ const KUBECTL: &str = "kubectl";
 pub fn named() -> Option<Result<(), Failure>> {
     let mut words = std::env::args_os();
     let name = PathBuf::from(words.next()?);
+
     match name.file_name()?.to_str()? {
         ETCD => Some(etcd::run()),
         APISERVER => Some(apiserver::run()),
@@ -43,15 +44,18 @@ fn exact_folder() -> Result<PathBuf, Failure> {
     let ordinary = folder()?;
     let folder = ordinary.join("exact");
     std::fs::create_dir_all(&folder).step(&format!("cannot create {}", folder.display()))?;
+
     for name in [ETCD, KUBECTL] {
         replace(&folder, name, |new| {
             std::os::unix::fs::symlink(ordinary.join(name), new)
         })?;
     }
+
     replace(&folder, APISERVER, |new| {
         std::fs::write(new, script(&ordinary.join(APISERVER)))?;
         std::fs::set_permissions(new, std::fs::Permissions::from_mode(0o755))
     })?;
+
     Ok(folder)
 }
 
@@ -62,7 +66,9 @@ fn script(program: &Path) -> Vec<u8> {
         .as_bytes()
         .split(|byte| *byte == b'\'')
         .collect();
+
     let end = format!("' {} \"$@\"\n", apiserver::EXACT);
+
     [
         b"#!/bin/sh\nexec '".to_vec(),
         parts.join(&b"'\\''"[..]),
@@ -79,6 +85,7 @@ fn replace(
 ) -> Result<(), Failure> {
     let new = folder.join(format!(".{name}-{}", std::process::id()));
     let program = folder.join(name);
+
     create(&new)
         .and_then(|()| std::fs::rename(&new, &program))
         .step(&format!("cannot create {}", program.display()))
@@ -89,17 +96,23 @@ pub(super) fn folder() -> Result<PathBuf, Failure> {
     let program = std::env::current_exe().step("cannot find the kontiki binary")?;
     let mut hasher = DefaultHasher::new();
     program.hash(&mut hasher);
+
     let folder = cache()?
         .join("kontiki")
         .join(format!("assets-{:016x}", hasher.finish()));
+
     std::fs::create_dir_all(&folder).step(&format!("cannot create {}", folder.display()))?;
+
     for name in [ETCD, APISERVER, KUBECTL] {
         let link = folder.join(name);
+
         if std::fs::read_link(&link).is_ok_and(|target| target == program) {
             continue;
         }
+
         replace(&folder, name, |new| std::os::unix::fs::symlink(&program, new))?;
     }
+
     Ok(folder)
 }
 
@@ -110,6 +123,7 @@ fn cache() -> Result<PathBuf, Failure> {
             .map(PathBuf::from)
             .filter(|path| path.is_absolute())
     };
+
     absolute("XDG_CACHE_HOME")
         .or_else(|| Some(absolute("HOME")?.join(".cache")))
         .ok_or_else(|| {
@@ -122,11 +136,13 @@ fn cache() -> Result<PathBuf, Failure> {
 fn kubectl(words: impl Iterator<Item = OsString>) -> Result<(), Failure> {
     let own = std::env::current_exe().and_then(std::fs::canonicalize).ok();
     let path = std::env::var_os("PATH").unwrap_or_default();
+
     let program = installed(&path, own.as_deref()).ok_or_else(|| {
         Failure::new(FailureCode::NotFound, "kubectl is not installed")
             .why("kontiki has no kubectl of its own, and no directory in PATH contains one")
             .fix("install kubectl, or set TEST_ASSET_KUBECTL to its path")
     })?;
+
     let error = Command::new(&program).args(words).exec();
     Err(Failure::new(FailureCode::Other, format!("cannot run {}", program.display())).why(error))
 }
@@ -134,6 +150,7 @@ fn kubectl(words: impl Iterator<Item = OsString>) -> Result<(), Failure> {
 /// The first kubectl in PATH that is not `kontiki` itself.
 fn installed(path: &OsStr, own: Option<&Path>) -> Option<PathBuf> {
     let programs = std::env::split_paths(path).map(|folder| folder.join(KUBECTL));
+
     programs.into_iter().find(|program| {
         std::fs::canonicalize(program).is_ok_and(|real| real.is_file() && Some(real.as_path()) != own)
     })
@@ -146,6 +163,7 @@ mod tests {
     #[test]
     fn the_script_quotes_the_path() {
         let text = script(Path::new("/it's here/kube-apiserver"));
+
         assert_eq!(
             text,
             b"#!/bin/sh\nexec '/it'\\''s here/kube-apiserver' --exact \"$@\"\n"
@@ -157,9 +175,11 @@ mod tests {
         let folder = std::env::temp_dir().join(format!("kontiki-assets-{}", std::process::id()));
         let own = folder.join("own");
         let other = folder.join("other");
+
         for folder in [&own, &other] {
             std::fs::create_dir_all(folder).expect("a folder");
         }
+
         let program = folder.join("kontiki");
         std::fs::write(&program, "").expect("a file");
         std::os::unix::fs::symlink(&program, own.join(KUBECTL)).expect("a link");

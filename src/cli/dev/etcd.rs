@@ -35,34 +35,43 @@ const WITHOUT_EFFECT: [&str; 13] = [
 
 pub(super) fn run() -> Result<(), Failure> {
     let matches = command().get_matches();
+
     let urls = matches
         .get_one::<String>("listen-client-urls")
         .expect("it has a default");
+
     let dir = matches.get_one::<PathBuf>("data-dir").expect("it has a default");
     std::fs::create_dir_all(dir).step(&format!("cannot create {}", dir.display()))?;
     let dir = std::fs::canonicalize(dir).step(&format!("cannot use {}", dir.display()))?;
     let mut listeners = Vec::new();
+
     for url in urls.split(',') {
         let address = address(url)?;
+
         let listener = TcpListener::bind(address).map_err(|error| {
             Failure::new(FailureCode::Conflict, format!("cannot listen on {address}")).why(error)
         })?;
+
         listeners.push(listener);
     }
+
     std::thread::scope(|scope| {
         for listener in &listeners {
             scope.spawn(|| serve(listener, &dir));
         }
     });
+
     Ok(())
 }
 
 fn command() -> Command {
     let text = |name: &'static str| Arg::new(name).long(name);
     let urls = text("listen-client-urls").default_value("http://localhost:2379");
+
     let dir = text("data-dir")
         .default_value("default.etcd")
         .value_parser(clap::value_parser!(PathBuf));
+
     Command::new("etcd")
         .about("Stands in for etcd in tests of operators; kontiki keeps the data.")
         .arg(urls.help("URL to listen on; several are separated by commas"))
@@ -79,6 +88,7 @@ pub(super) fn without_effect(names: &[&'static str]) -> Vec<Arg> {
             .action(ArgAction::Append)
             .help("Has no effect")
     };
+
     names.iter().map(flag).collect()
 }
 
@@ -94,6 +104,7 @@ fn address(url: &str) -> Result<&str, Failure> {
         .trim()
         .strip_prefix("http://")
         .map(|rest| rest.split('/').next().unwrap_or_default());
+
     address.filter(|address| address.contains(':')).ok_or_else(|| {
         Failure::new(FailureCode::Usage, format!("cannot use the URL {url}"))
             .why("it does not have the form http://HOST:PORT")
@@ -114,18 +125,22 @@ fn respond(mut stream: TcpStream, dir: &Path) -> std::io::Result<()> {
     stream.set_write_timeout(Some(CLIENT_MAX))?;
     let mut lines = BufReader::new((&stream).take(BYTES_MAX)).lines();
     let first = lines.next().transpose()?.unwrap_or_default();
+
     // The client may not see the response if the connection is closed before its request was read.
     for line in lines {
         if line?.is_empty() {
             break;
         }
     }
+
     let (status, body) = match first.split(' ').nth(1).unwrap_or_default() {
         "/health" => ("200 OK", r#"{"health":"true","reason":""}"#.to_owned()),
         DIRECTORY => ("200 OK", dir.display().to_string()),
         _ => ("404 Not Found", "404 page not found\n".to_owned()),
     };
+
     let length = body.len();
+
     write!(
         stream,
         "HTTP/1.1 {status}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}"
@@ -135,6 +150,7 @@ fn respond(mut stream: TcpStream, dir: &Path) -> std::io::Result<()> {
 /// The data directory that the program at a URL owns.
 pub(super) fn data_dir(url: &str) -> Result<PathBuf, Failure> {
     let address = address(url)?;
+
     let asked = || -> std::io::Result<String> {
         let mut stream = TcpStream::connect(address)?;
         stream.set_read_timeout(Some(CLIENT_MAX))?;
@@ -143,10 +159,13 @@ pub(super) fn data_dir(url: &str) -> Result<PathBuf, Failure> {
         stream.take(BYTES_MAX).read_to_string(&mut answer)?;
         Ok(answer)
     };
+
     let answer = asked().step(&format!("cannot ask {url} for its data directory"))?;
+
     let found = answer
         .split_once("\r\n\r\n")
         .filter(|_| answer.starts_with("HTTP/1.1 200 "));
+
     found.map(|(_, path)| PathBuf::from(path)).ok_or_else(|| {
         Failure::new(FailureCode::Usage, format!("cannot use the store at {url}"))
             .why("kontiki stores its data itself and cannot use a real etcd")
@@ -161,6 +180,7 @@ mod tests {
     #[test]
     fn the_help_names_the_flag_that_envtest_looks_for() {
         let help = command().render_help().to_string();
+
         assert!(
             help.lines()
                 .any(|line| line.trim_start().starts_with("--unsafe-no-fsync")),

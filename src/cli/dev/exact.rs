@@ -161,6 +161,7 @@ pub(super) struct SharedFlags<'a> {
 pub(super) fn fixed() -> Vec<Arg> {
     let flag = |(name, values): &(&'static str, &[&str])| {
         let help = format!("Must be {}", values[0]);
+
         Arg::new(*name)
             .long(*name)
             .num_args(0..=1)
@@ -168,6 +169,7 @@ pub(super) fn fixed() -> Vec<Arg> {
             .action(ArgAction::Set)
             .help(help)
     };
+
     FIXED.iter().map(flag).collect()
 }
 
@@ -181,6 +183,7 @@ impl ExactFlags {
     ) -> Result<(), Failure> {
         for (name, values) in FIXED {
             let given = shared.matches.get_one::<String>(name);
+
             if let Some(value) = given.filter(|value| !values.contains(&value.as_str())) {
                 return Err(refused(
                     name,
@@ -189,14 +192,17 @@ impl ExactFlags {
                 ));
             }
         }
+
         let file = FlagSettings {
             admission: self.admission_control_config_file.clone(),
             ..Default::default()
         };
+
         let (admission, credentials) = file.admission()?;
         let mut settings = self.settings()?;
         settings.extend(admission.settings);
         let authentication = authentication(shared, access)?;
+
         test.switches = ServerOptions {
             plugins: self.plugins(shared.disabled_plugins)?,
             collects_garbage: self.enable_garbage_collector.unwrap_or(true),
@@ -210,6 +216,7 @@ impl ExactFlags {
             }),
             notice: None,
         };
+
         test.webhook_credentials = Some(credentials);
         test.signer = self.signer()?;
         test.service_ranges = Some(ranges(shared.service_ranges)?);
@@ -218,23 +225,28 @@ impl ExactFlags {
 
     fn plugins(&self, disabled: &[String]) -> Result<AdmissionPlugins, Failure> {
         let mut plugins = AdmissionPlugins::of_upstream();
+
         for name in self
             .enable_admission_plugins
             .iter()
             .filter(|name| !name.is_empty())
         {
             let refused = |why: &dyn std::fmt::Display| refused("enable-admission-plugins", name, why);
+
             if disabled.contains(name) {
                 return Err(refused(&"--disable-admission-plugins names it too")
                     .fix("remove it from one of the flags; envtest disables ServiceAccount by default"));
             }
+
             plugins.enable(name).map_err(|error| refused(&error))?;
         }
+
         for name in disabled.iter().filter(|name| !name.is_empty()) {
             plugins
                 .disable(name)
                 .map_err(|error| refused("disable-admission-plugins", name, error))?;
         }
+
         Ok(plugins)
     }
 
@@ -242,13 +254,16 @@ impl ExactFlags {
     fn settings(&self) -> Result<BTreeMap<String, String>, Failure> {
         let joined = |values: &[String]| (!values.is_empty()).then(|| values.join(","));
         let gates = gates::setting(&self.feature_gates, &self.runtime_config)?;
+
         let extends = self
             .service_account_extend_token_expiration
             .map(|extends| extends.to_string());
+
         let same = |name: &'static str, value: Option<String>| (name, name, value);
         let not_ready = self.default_not_ready_toleration_seconds.clone();
         let unreachable = self.default_unreachable_toleration_seconds.clone();
         let mut settings = BTreeMap::new();
+
         for (flag, setting, value) in [
             same("api-audiences", joined(&self.api_audiences)),
             same("feature-gates", Some(gates)),
@@ -272,22 +287,28 @@ impl ExactFlags {
             ),
         ] {
             let Some(value) = value else { continue };
+
             apiserver::check_setting(setting, &value)
                 .map_err(|why| refused(flag, &value, why).fix("correct the value"))?;
+
             settings.insert(setting.to_owned(), value);
         }
+
         Ok(settings)
     }
 
     fn authorize(&self, has_file: bool, access: &mut AccessConfig) -> Result<(), Failure> {
         let refused = |name: &str, why: &str| refused("authorization-mode", name, why);
+
         if has_file {
             let Some(name) = self.authorization_mode.first() else {
                 return Ok(());
             };
+
             return Err(refused(name, "--authorization-config names the authorizers too")
                 .fix("remove this flag, in envtest with Configure().Disable(\"authorization-mode\")"));
         }
+
         let mode = |name: &String| match name.as_str() {
             "RBAC" => Ok(AuthorizationMode::Rbac),
             "Node" => Ok(AuthorizationMode::Node),
@@ -299,14 +320,17 @@ impl ExactFlags {
             )
             .fix("use one of them, or name a webhook in --authorization-config")),
         };
+
         access.authorizers = self
             .authorization_mode
             .iter()
             .map(mode)
             .collect::<Result<_, _>>()?;
+
         if access.authorizers.is_empty() {
             access.authorizers.push(AuthorizationMode::AlwaysAllow);
         }
+
         // Upstream then refuses all anonymous requests. This path stays open, because envtest waits for it.
         if access.authorizers.contains(&AuthorizationMode::AlwaysAllow)
             && access.anonymous.conditions.is_empty()
@@ -315,6 +339,7 @@ impl ExactFlags {
                 path: "/healthz".to_owned(),
             });
         }
+
         Ok(())
     }
 
@@ -327,6 +352,7 @@ impl ExactFlags {
             seconds if TOKEN_SECONDS.contains(&seconds) => Ok(seconds.try_into().ok()),
             seconds => {
                 let why = "it must be between 1 hour and 2^32 seconds";
+
                 Err(refused(
                     "service-account-max-token-expiration",
                     &format!("{seconds}s"),
@@ -341,20 +367,24 @@ impl ExactFlags {
     fn signer(&self) -> Result<Option<ServiceAccountSigner>, Failure> {
         if let Some(second) = self.service_account_key_file.get(1) {
             let why = "kontiki accepts only the tokens that it has signed itself";
+
             return Err(refused(
                 "service-account-key-file",
                 &second.display().to_string(),
                 why,
             ));
         }
+
         let Some(path) = &self.service_account_signing_key_file else {
             return Ok(None);
         };
+
         match TokenSigningKey::from_pem(&read(path)?) {
             Some(key) => Ok(Some(ServiceAccountSigner::with_key(key))),
             None if path.ends_with(ENVTEST_KEY) => Ok(None),
             None => {
                 let why = "it is not an RSA key in PEM format";
+
                 Err(refused(
                     "service-account-signing-key-file",
                     &path.display().to_string(),
@@ -370,6 +400,7 @@ impl ExactFlags {
             .proxy_client_cert_file
             .as_ref()
             .zip(self.proxy_client_key_file.as_ref());
+
         files.map(|(file, key)| certificate(file, key)).transpose()
     }
 }
@@ -392,10 +423,12 @@ fn authentication(
     access: &AccessConfig,
 ) -> Result<BTreeMap<String, String>, Failure> {
     let mut data = BTreeMap::new();
+
     let proxies = shared
         .matches
         .get_one::<PathBuf>("requestheader_client_ca_file")
         .map(PathBuf::as_path);
+
     for (name, path) in [
         ("client-ca-file", shared.client_ca_file),
         ("requestheader-client-ca-file", proxies),
@@ -407,6 +440,7 @@ fn authentication(
             );
         }
     }
+
     if let Some(headers) = &access.request_header {
         for (name, values) in [
             ("allowed-names", &headers.allowed_names),
@@ -421,6 +455,7 @@ fn authentication(
             );
         }
     }
+
     Ok(data)
 }
 
@@ -431,6 +466,7 @@ fn ranges(text: &str) -> Result<Vec<(IpAddr, u8)>, Failure> {
             .ok()
             .map(|range| (range.network(), range.prefix_len()))
     };
+
     match text.split(',').map(range).collect::<Option<Vec<_>>>().as_deref() {
         Some(&[only]) => Ok(vec![only]),
         Some(&[first, second]) if first.0.is_ipv4() != second.0.is_ipv4() => Ok(vec![first, second]),

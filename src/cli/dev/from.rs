@@ -22,6 +22,7 @@ impl FromBackupFlags {
         temporary: &Path,
     ) -> Result<Option<PathBuf>, Failure> {
         let is_used = |dir: &&PathBuf| std::fs::read_dir(dir).is_ok_and(|mut files| files.next().is_some());
+
         if let Some(dir) = data_dir
             .as_ref()
             .filter(|_| self.flags.is_given())
@@ -33,18 +34,22 @@ impl FromBackupFlags {
                     .fix("omit --from to continue with that data, or choose another --data-dir"),
             );
         }
+
         let Some(source) = self.flags.read()? else {
             return Ok(data_dir);
         };
+
         let rehearsal = source.copy(CopyVolumesFlag::Simulated)?;
         rehearsal.tell()?;
         let dir = data_dir.unwrap_or_else(|| temporary.join("data"));
+
         // An existing directory may be a mount point, or in a folder that this user cannot write.
         if dir.is_dir() {
             rehearsal.write(&dir)
         } else {
             create_server_dir(&dir, |dir| rehearsal.write(dir))
         }?;
+
         Ok(Some(dir))
     }
 }

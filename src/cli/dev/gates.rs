@@ -15,14 +15,17 @@ const FIX: &str = "remove the entry, or run these tests with upstream's kube-api
 /// Checks the entries of both flags. Returns the value of the setting `feature-gates`.
 pub(super) fn setting(gates: &[String], apis: &[String]) -> Result<String, Failure> {
     let mut enabled = Vec::new();
+
     for (name, value) in entries(gates) {
         let refused = |why: String| refused("feature-gates", name, value, why);
         let wanted = switch(value).ok_or_else(|| refused("the value must be true or false".into()))?;
+
         match (GATES.iter().find(|gate| gate.name == name), default(name)) {
             (Some(gate), _) => enabled.extend(wanted.then(|| format!("{}=true", gate.name))),
             (None, Some(default)) if default == wanted => {}
             (None, Some(default)) => {
                 let settable = GATES.iter().map(|gate| gate.name).collect::<Vec<_>>().join(", ");
+
                 return Err(refused(format!(
                     "in kontiki it is always {default}; only {settable} can be changed"
                 )));
@@ -36,17 +39,22 @@ pub(super) fn setting(gates: &[String], apis: &[String]) -> Result<String, Failu
             }
         }
     }
+
     let setting = enabled.join(",");
+
     let enabled = FeatureGates::default()
         .with_list(&setting)
         .map_err(|why| refused("feature-gates", &setting, "", why))?;
+
     for (name, value) in entries(apis) {
         let refused = |why: &str| refused("runtime-config", name, value, why.to_owned());
+
         let wanted = if value.is_empty() {
             Some(true)
         } else {
             switch(value)
         };
+
         match (
             wanted.ok_or_else(|| refused("the value must be true or false"))?,
             serves(name, enabled),
@@ -60,6 +68,7 @@ pub(super) fn setting(gates: &[String], apis: &[String]) -> Result<String, Failu
             (false, _) => return Err(refused("kontiki cannot stop serving an API")),
         }
     }
+
     Ok(setting)
 }
 
@@ -69,6 +78,7 @@ fn entries(list: &[String]) -> BTreeMap<&str, &str> {
         .iter()
         .map(|entry| entry.trim_start_matches("kube:"))
         .filter(|entry| !entry.trim().is_empty());
+
     let pairs = entries.map(|entry| entry.split_once('=').unwrap_or((entry, "")));
     pairs.map(|(name, value)| (name.trim(), value.trim())).collect()
 }
@@ -87,6 +97,7 @@ fn default(gate: &str) -> Option<bool> {
         .lines()
         .filter(|line| !line.starts_with('#'))
         .filter_map(|line| line.split_once(' '));
+
     lines
         .find(|(_, names)| names.split(' ').any(|name| name == gate))
         .map(|(state, _)| state == "on")
@@ -97,16 +108,20 @@ fn serves(name: &str, enabled: FeatureGates) -> Option<bool> {
     let mut served = kinds::resource::catalogue()
         .iter()
         .filter(|resource| enabled.serves(resource));
+
     let (group, rest) = name.split_once('/').unwrap_or(("", name));
+
     let (version, plural) = rest
         .split_once('/')
         .map_or((rest, None), |(version, plural)| (version, Some(plural)));
+
     match (group, version) {
         ("api", "all") => None,
         ("api", "ga") => Some(true),
         ("api", "alpha" | "beta") => (!served.any(|one| one.version.contains(version))).then_some(false),
         _ => {
             let group = if group == "api" { "" } else { group };
+
             Some(served.any(|one| {
                 one.group == group && one.version == version && plural.is_none_or(|name| one.plural == name)
             }))
@@ -120,6 +135,7 @@ fn refused(flag: &str, name: &str, value: &str, why: String) -> Failure {
     } else {
         format!("{name}={value}")
     };
+
     Failure::new(FailureCode::Usage, format!("cannot use --{flag}={entry}"))
         .why(why)
         .fix(FIX)
@@ -133,6 +149,7 @@ mod tests {
     fn an_entry_has_its_effect_or_is_refused() {
         let list = |text: &str| text.split(',').map(str::to_owned).collect::<Vec<_>>();
         let migrations = "StorageVersionMigrator=true";
+
         for (gates, apis, expected) in [
             ("", "", Ok("")),
             (

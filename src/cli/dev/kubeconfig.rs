@@ -34,12 +34,16 @@ impl KubeconfigArgs {
                     .fix("name the file that `kontiki dev` writes with --kubeconfig FILE"),
             );
         };
+
         run(self.ready())?;
         let text = std::fs::read_to_string(path).step(&format!("cannot read {}", path.display()))?;
+
         let Some(server) = &self.server else {
             return answer(text.trim_end());
         };
+
         let lines: Vec<_> = text.lines().filter(|line| line.starts_with(SERVER)).collect();
+
         let ([line], false) = (&lines[..], text.contains("tls-server-name")) else {
             return Err(Failure::new(
                 FailureCode::Usage,
@@ -48,6 +52,7 @@ impl KubeconfigArgs {
             .why("it is not the file that `kontiki dev` has written")
             .fix("name that file with --kubeconfig FILE"));
         };
+
         // The certificate cannot know the names of the machine outside.
         answer(
             text.replace(
@@ -61,14 +66,17 @@ impl KubeconfigArgs {
     /// The command may run directly after the start of the container, before the file exists.
     async fn ready(&self) -> Result<(), Failure> {
         let began = Instant::now();
+
         loop {
             let asking = async { self.api.connect()?.send("/readyz", &[], "*/*", None).await };
             let Err(failure) = asking.await else { return Ok(()) };
+
             if began.elapsed() >= self.timeout {
                 return Err(Failure::new(FailureCode::TimedOut, "the cluster is not ready")
                     .why(failure.summary())
                     .fix("read the log of `kontiki dev`, or wait longer with --timeout"));
             }
+
             tokio::time::sleep(POLL_PAUSE).await;
         }
     }
@@ -82,11 +90,13 @@ fn url(text: &str) -> Result<String, &'static str> {
         .next()
         .unwrap_or_default()
         .trim_end_matches('/');
+
     let address = first
         .strip_prefix("https://")
         .unwrap_or(first)
         .parse::<http::uri::Authority>()
         .ok();
+
     match address
         .as_ref()
         .map(|address| (address.host(), address.port_u16()))

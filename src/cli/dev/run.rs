@@ -48,6 +48,7 @@ impl DevRunArgs {
         let kubeconfig = folder.0.join("kubeconfig");
         let mut config = DevArgs::config(([127, 0, 0, 1], 0).into(), &kubeconfig)?;
         config.extras.dev = Some(DevOptions { nodes: self.nodes });
+
         let status = run_server(async {
             let server = ServerHandle::start(config).await?;
             define(&server.admin(), &definitions).await?;
@@ -55,14 +56,18 @@ impl DevRunArgs {
             let count = definitions.len();
             tracing::info!("ready in {ms} ms, {count} CustomResourceDefinitions established");
             let mut command = Command::new(&self.command[0]);
+
             command
                 .args(&self.command[1..])
                 .env("KUBECONFIG", &kubeconfig)
                 .env("KUBEBUILDER_ASSETS", assets);
+
             command.envs(self.nodes.map(|count| (NODES, count.to_string())));
             server.until(ended(command, &self.command[0])).await
         })?;
+
         drop(folder);
+
         match status.code() {
             Some(0) => Ok(()),
             Some(code) => std::process::exit(code),
@@ -73,28 +78,35 @@ impl DevRunArgs {
     /// The definitions in all files.
     fn definitions(&self) -> Result<Vec<String>, Failure> {
         let mut found = Vec::new();
+
         for path in &self.crds {
             let mut files = vec![path.clone()];
+
             if path.is_dir() {
                 let entries = std::fs::read_dir(path).step(&format!("cannot read {}", path.display()))?;
+
                 files = entries
                     .flatten()
                     .map(|entry| entry.path())
                     .filter(|path| is_manifest(path))
                     .collect();
+
                 files.sort();
             }
+
             for file in files {
                 let text = std::fs::read_to_string(&file).step(&format!("cannot read {}", file.display()))?;
                 found.extend(definitions_in(&text));
             }
         }
+
         if found.is_empty() && !self.crds.is_empty() {
             return Err(
                 Failure::new(FailureCode::Usage, "found no CustomResourceDefinition")
                     .why("--crds names no YAML or JSON file with one"),
             );
         }
+
         Ok(found)
     }
 }
@@ -102,6 +114,7 @@ impl DevRunArgs {
 /// The documents of a file that are CustomResourceDefinitions.
 fn definitions_in(text: &str) -> Vec<String> {
     let mut documents = vec![String::new()];
+
     for line in text.lines() {
         if line == "---" || line.starts_with("--- ") {
             documents.push(String::new());
@@ -110,11 +123,13 @@ fn definitions_in(text: &str) -> Vec<String> {
             document.push('\n');
         }
     }
+
     let is_definition = |document: &String| {
         let names_kind = |line: &str| line.trim().trim_start_matches('"').starts_with("kind");
         let mut lines = document.lines().filter(|line| names_kind(line));
         lines.any(|line| line.contains("CustomResourceDefinition"))
     };
+
     documents.retain(is_definition);
     documents
 }
@@ -122,15 +137,19 @@ fn definitions_in(text: &str) -> Vec<String> {
 /// Creates the definitions, and waits until their resources are served.
 async fn define(client: &kube::Client, definitions: &[String]) -> Result<(), Failure> {
     let mut names = Vec::new();
+
     for definition in definitions {
         let request = Request::post(DEFINITIONS).header("content-type", "application/yaml");
+
         let request = request
             .body(definition.clone().into_bytes())
             .expect("a constant path and header");
+
         let created: Value = client
             .request(request)
             .await
             .step("cannot create a CustomResourceDefinition of --crds")?;
+
         names.push(
             created["metadata"]["name"]
                 .as_str()
@@ -138,6 +157,7 @@ async fn define(client: &kube::Client, definitions: &[String]) -> Result<(), Fai
                 .to_owned(),
         );
     }
+
     for name in names {
         let established = async {
             loop {
@@ -145,14 +165,18 @@ async fn define(client: &kube::Client, definitions: &[String]) -> Result<(), Fai
                 let request = request.expect("names of objects are valid in paths");
                 let definition: Value = client.request(request).await.step("cannot read a definition")?;
                 let conditions = definition["status"]["conditions"].as_array();
+
                 let is_established =
                     |condition: &Value| condition["type"] == "Established" && condition["status"] == "True";
+
                 if conditions.is_some_and(|conditions| conditions.iter().any(is_established)) {
                     return Ok::<_, Failure>(());
                 }
+
                 tokio::time::sleep(LOOK).await;
             }
         };
+
         tokio::time::timeout(ESTABLISHED_MAX, established)
             .await
             .map_err(|_| {
@@ -163,6 +187,7 @@ async fn define(client: &kube::Client, definitions: &[String]) -> Result<(), Fai
                 .why("another definition may have the same names")
             })??;
     }
+
     Ok(())
 }
 
@@ -171,12 +196,14 @@ async fn ended(mut command: Command, name: &OsString) -> Result<ExitStatus, Fail
     let mut terminate = signal(SignalKind::terminate()).step("cannot wait for SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).step("cannot wait for SIGINT")?;
     let mut child = command.spawn().step(&format!("cannot run {}", name.display()))?;
+
     loop {
         tokio::select! {
             status = child.wait() => return status.step("cannot wait for the command"),
             _ = interrupt.recv() => {}
             _ = terminate.recv() => {
                 let pid = child.id().and_then(|pid| i32::try_from(pid).ok());
+
                 if let Some(pid) = pid {
                     // If it has just ended, there is nothing to do.
                     let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);

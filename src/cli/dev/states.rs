@@ -48,12 +48,14 @@ impl StateArgs {
         self.api.run(async |api| {
             // Without this, a cluster that lacks the endpoint would seem to lack the state.
             let all = states(api).await?;
+
             let query: Vec<_> = self
                 .name
                 .as_deref()
                 .map(|name| ("name", name))
                 .into_iter()
                 .collect();
+
             let done = api
                 .post(&format!("{PATH}/{verb}"), &query, &Value::Null)
                 .await
@@ -62,11 +64,13 @@ impl StateArgs {
                         .iter()
                         .map(|state| text(&state["name"]))
                         .collect();
+
                     match failure.code() == FailureCode::NotFound as u8 {
                         true => failure.fix(format!("name one of these: {}", names.join(", "))),
                         false => failure,
                     }
                 })?;
+
             answer(&shown(&done))
         })
     }
@@ -76,6 +80,7 @@ impl StateArgs {
 pub(super) fn list(api: &ApiFlags) -> Result<(), Failure> {
     api.run(async |api| {
         let all = states(api).await?;
+
         let row = |state: &Value| {
             [
                 text(&state["name"]).to_owned(),
@@ -83,9 +88,11 @@ pub(super) fn list(api: &ApiFlags) -> Result<(), Failure> {
                 state["objects"].to_string(),
             ]
         };
+
         let rows = std::iter::once(["NAME", "SAVED", "OBJECTS"].map(str::to_owned));
         let rows: Vec<[String; 3]> = rows.chain(items(&all["items"]).iter().map(row)).collect();
         let width = rows.iter().map(|[name, ..]| name.len()).max().unwrap_or(0);
+
         rows.iter()
             .try_for_each(|[name, time, objects]| answer(&format!("{name:width$}   {time:20}   {objects}")))
     })

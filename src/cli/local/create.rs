@@ -28,17 +28,21 @@ pub(in crate::cli) struct CreateFlags {
 impl CreateFlags {
     pub(super) fn run(self, progress: &ProgressReporter) -> Result<(), Failure> {
         let Self { create, copy } = self;
+
         if copy.is_given() {
             create.check_new()?;
         }
+
         let Some(source) = copy.read()? else {
             return create.run(progress);
         };
+
         let wait = if create.has_several_hosts() {
             JOINING
         } else {
             SignedDuration::ZERO
         };
+
         let rehearsal = source.copy(CopyVolumesFlag::Restored(wait))?;
         drop(source);
         let settings = create.settings_of_copy(&rehearsal.copy.cluster)?;
@@ -47,14 +51,18 @@ impl CreateFlags {
         let write = |dir: &std::path::Path| create_server_dir(dir, |dir| rehearsal.write(dir));
         let cluster = create.run_as_copy(&settings, write, progress)?;
         let name = &cluster.name;
+
         if has_volumes {
             let remote = KubeconfigClient::read(&[cluster.kubeconfig()], KubeconfigOverrides::default())?;
             let patience = create.timeout() + wait.unsigned_abs();
+
             let ended = run(async {
                 let client = controller_runtime::Client::new(remote.client("kontiki"));
                 volume::follow_restore(&client, name, patience, progress).await
             })?;
+
             writeln!(std::io::stderr(), "{}", ended.text()).step("cannot write to stderr")?;
+
             // A new operation lacks the password of the original's backups.
             ended.result().map_err(|failure| {
                 failure.fix(format!(
@@ -62,7 +70,9 @@ impl CreateFlags {
                 ))
             })?;
         }
+
         usage(&cluster)?;
+
         writeln!(
             std::io::stderr(),
             "! pass --local {name} to commands of kontiki: on a server, some use that server instead of KUBECONFIG"

@@ -71,25 +71,31 @@ impl HostProcessArgs {
     /// A port is in use, a namespace is missing, or a component of the server failed.
     pub(super) fn run(self) -> Result<(), Failure> {
         let cluster = existing(&self.name)?;
+
         let unknown = || {
             Failure::new(
                 FailureCode::Usage,
                 format!("{} is not the name of a host", self.host),
             )
         };
+
         let host = cluster.named(&self.host).ok_or_else(unknown)?;
+
         // The socket of an older version, whose server owned the published ports.
         let _ = std::fs::remove_file(host.dir().join("ports.sock"));
         let pid = processes::remember().step("cannot read the id of this process")?;
         std::fs::write(host.pid_file(), pid).step("cannot write the pid file")?;
+
         let result = match host.role {
             LocalRole::Server => self.serve(&cluster, &host),
             LocalRole::Agent => self.serve_agent(&cluster, &host),
             LocalRole::Witness => self.serve_witness(&cluster, &host),
         };
+
         if let Err(failure) = &result {
             report(&HostProgress::Failed(failure.clone()));
         }
+
         let _ = std::fs::remove_file(host.pid_file());
         result
     }
@@ -97,6 +103,7 @@ impl HostProcessArgs {
     fn audit(&self) -> compose::AuditConfig {
         let file_bytes_max = self.audit_log_maxsize << 20;
         let backups_max = self.audit_log_maxbackup;
+
         compose::AuditConfig {
             file_bytes_max,
             backups_max,
@@ -110,12 +117,14 @@ impl HostProcessArgs {
             .as_ref()
             .map(|path| KubeletConfiguration::read(path.as_ref()))
             .transpose();
+
         read.map_err(|error| unusable("KONTIKI_KUBELET_CONFIG", &error.to_string()))
     }
 
     fn features(&self, settings: &LocalSettings) -> EnabledComponents {
         // Another CNI plugin enforces policies itself.
         let left = (settings.cni == LocalCni::None).then_some(OptionalComponent::NetworkPolicy);
+
         EnabledComponents {
             disable: settings.disable.iter().copied().chain(left).collect(),
             cloud_provider: None,
@@ -128,24 +137,31 @@ impl HostProcessArgs {
         let port = settings.selected_port.unwrap_or(settings.api_port);
         let machine = names::MachineNamespaces::current()?;
         let shared = settings.mounts.iter().map(|mount| mount.target.clone()).collect();
+
         command::machine::remember(cluster.dir(), shared)
             .step("cannot open the root directory of the machine")?;
+
         enter(host)?;
+
         // The API does not need containerd, and the node agent waits for it.
         let runtime = std::thread::spawn({
             let host = host.clone();
             move || containerd::keep_running(&host).inspect(|()| done("runtime", "containerd is running"))
         });
+
         let address = self
             .server_address
             .unwrap_or(host.address_in(settings.ip_family.families()[0]));
+
         let inside = listen(address, API_PORT).step("cannot listen on the API port inside the host")?;
         let is_first = host.name == cluster.server().name;
+
         let kubeconfig = if is_first {
             cluster.kubeconfig()
         } else {
             host.dir().join("kubeconfig")
         };
+
         let config = compose::ServerConfig {
             test: None,
             audit: self.audit(),
@@ -187,13 +203,16 @@ impl HostProcessArgs {
             node_grace: Some(self.node_monitor_grace_period),
             peers: Some(peers(cluster, host, address)?),
         };
+
         run(async {
             let server = compose::ServerHandle::start(config).await;
             tokio::task::block_in_place(|| runtime.join()).expect("the thread does not panic")?;
             let server = server?;
+
             if !settings.offline {
                 machine.serve(host.address(), server.stopping())?;
             }
+
             done("api", &format!("https://127.0.0.1:{port}"));
             let timeout = Duration::from_secs(self.timeout);
             ready((server.node_ready(timeout), timeout), server.admin(), host).await?;
@@ -207,17 +226,21 @@ impl HostProcessArgs {
         enter(host)?;
         containerd::keep_running(host)?;
         let (server, token) = admitting(host, "agent-token")?;
+
         let config = compose::AgentConfig {
             data_dir: host.dir().join("agent"),
             join: Some(JoinTarget::new(&server, &token)?),
             node: node(host, &settings, self.kubelet()?, self.features(&settings)),
             cluster: RequestedSettings::default(),
         };
+
         run(async {
             let agent = compose::AgentHandle::start(config).await?;
+
             if !settings.offline {
                 machine.serve(host.address(), agent.stopping())?;
             }
+
             let timeout = Duration::from_secs(self.timeout);
             ready((agent.ready(timeout), timeout), agent.client(), host).await?;
             agent.until_stopped().await
@@ -229,13 +252,16 @@ impl HostProcessArgs {
         enter(host)?;
         let dir = host.dir().join(witness::FOLDER);
         let address = host.address_in(settings.ip_family.families()[0]);
+
         let enrolment = match witness::is_enrolled(&dir) {
             true => None,
             false => Some(enrolment(host, Duration::from_secs(self.timeout))?),
         };
+
         let listener = listen(address, PEER_PORT).step("cannot listen on the peer port inside the host")?;
         let name = host.name.clone();
         let address = (address, PEER_PORT).into();
+
         run(compose::witness::run(
             WitnessConfig {
                 dir,
@@ -255,19 +281,25 @@ impl HostProcessArgs {
 /// Creates the token of a new witness with the files of a server, as soon as that one answers.
 fn enrolment(host: &HostLayout, timeout: Duration) -> Result<WitnessEnrolment, Failure> {
     let (url, _) = admitting(host, "join-token")?;
+
     let dir = ExistingCluster::named(&host.cluster().name)?
         .server_dir()
         .join("server");
+
     let invite = async || {
         let client =
             controller_runtime::Client::new(AdminAccess::read(&dir, vec![server_of(&url)?])?.client());
+
         let lifetime = Some(jiff::SignedDuration::from_hours(1));
+
         TokenAdmin::at(client, &dir)?
             .invite(InvitedRole::Witness, lifetime, 1, &host.name)
             .await
     };
+
     run(async {
         let deadline = tokio::time::Instant::now() + timeout;
+
         loop {
             match invite().await {
                 Err(_) if tokio::time::Instant::now() < deadline => {
@@ -285,6 +317,7 @@ fn requested(settings: &LocalSettings) -> RequestedSettings {
         .copy
         .is_none()
         .then(|| ClusterFlags::of_families(settings.ip_family.families()));
+
     RequestedSettings {
         file: file.unwrap_or_default(),
         ..RequestedSettings::default()
@@ -312,7 +345,9 @@ fn peers(cluster: &ClusterLayout, host: &HostLayout, address: IpAddr) -> Result<
             Some(JoinClient::new(&server, &token)?)
         }
     };
+
     let listener = listen(address, PEER_PORT).step("cannot listen on the peer port inside the host")?;
+
     Ok(PeersConfig {
         listener,
         address: (address, PEER_PORT).into(),
@@ -335,12 +370,15 @@ fn node(
     let load = about("image load FILE", &host.cluster().name);
     let dir = host.dir();
     let families = settings.ip_family.families();
+
     let (pods_dir, logs_dir) = match host.has_own_root() {
         true => ("/var/lib/kubelet".into(), "/var/log/pods".into()),
         false => (dir.join("kubelet"), dir.join("log/pods")),
     };
+
     let mut kubelet = kubelet.unwrap_or_default().on_shared_disk();
     kubelet.static_pod_path.get_or_insert(dir.join("static-pods"));
+
     NodeConfig {
         name: host.name.clone(),
         address: host.address_in(families[0]),

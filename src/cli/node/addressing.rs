@@ -30,6 +30,7 @@ impl AddressFlags {
         let mut external = self.node_external_ip.clone();
         let mut seen = std::collections::BTreeSet::new();
         external.retain(|address| seen.insert(*address));
+
         NodeAddressing {
             external,
             ..self.ports.addressing()
@@ -51,10 +52,13 @@ fn external(text: &str) -> Result<IpAddr, String> {
         .trim()
         .parse::<IpAddr>()
         .map_err(|_| "it is not an IP address; give names to --tls-san")?;
+
     let address = address.to_canonical();
+
     if address.is_unspecified() || address.is_loopback() || address.is_multicast() {
         return Err("other hosts cannot reach this one at such an address".to_owned());
     }
+
     Ok(address)
 }
 
@@ -73,6 +77,7 @@ mod tests {
     #[test]
     fn only_addresses_of_hosts_and_ranges_are_accepted() {
         assert_eq!(external("::ffff:203.0.113.9"), Ok([203, 0, 113, 9].into()));
+
         for wrong in [
             "",
             "api.example",
@@ -84,11 +89,14 @@ mod tests {
         ] {
             assert!(external(wrong).is_err(), "{wrong}");
         }
+
         assert_eq!(node_ports("primary"), Ok(NodePortAddresses::Primary));
+
         assert!(matches!(
             node_ports("fd00::/64"),
             Ok(NodePortAddresses::Within(_))
         ));
+
         for wrong in ["", "10.0.0.5", "10.0.0.0/33", "all"] {
             assert!(node_ports(wrong).is_err(), "{wrong}");
         }

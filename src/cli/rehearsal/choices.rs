@@ -37,6 +37,7 @@ impl BackupState {
             revision: self.state.revision().0,
             time: self.loaded.time,
         };
+
         ClusterPlan {
             parts: vec![objects.part(None)],
             warnings: Vec::new(),
@@ -48,15 +49,18 @@ impl BackupState {
     /// The data of volumes is included only with `volumes`.
     pub(in crate::cli) fn plan(&self, volumes: Option<&VolumeRestore>) -> Result<ClusterPlan, Failure> {
         let mut plan = self.plan_of_objects();
+
         if let Some(restore) = volumes {
             plan.backed_up = run(self.add_volumes(restore, &mut plan.parts));
         }
+
         plan.warnings.extend(plan.backed_up.as_ref().err().map(|failure| {
             format!(
                 "persistentvolumes/* get their backups once the server can list them: {}",
                 failure.summary()
             )
         }));
+
         self.add_images(&mut plan).map(|()| plan)
     }
 
@@ -68,6 +72,7 @@ impl BackupState {
         let folder = VolumeBackupDestination::new(&restore.destination);
         let password = self.password();
         let mut by_namespace = BTreeMap::<String, BTreeMap<String, VolumeStates>>::new();
+
         for volume in
             BuiltInVolume::all(&self.state).filter(|volume| volume.bound_claim(&self.state).is_some())
         {
@@ -75,8 +80,10 @@ impl BackupState {
                 Some(password) => folder.repository(&volume.name)?.snapshots(password).await?,
                 None => Vec::new(),
             };
+
             let claim = volume.claim.clone();
             let backups = Some(snapshots.iter().map(described).collect());
+
             let states = VolumeStates {
                 claim,
                 name: volume.name,
@@ -85,26 +92,32 @@ impl BackupState {
                 held: Vec::new(),
                 backups,
             };
+
             by_namespace
                 .entry(volume.namespace)
                 .or_default()
                 .insert(volume.claim, states);
         }
+
         let moment = RestorePoint {
             at: Some(restore.at),
             revision: None,
             named: restore.named,
         };
+
         let mut backed_up = BTreeSet::new();
+
         for (namespace, all) in by_namespace {
             let groups = restore_plan::groups(
                 &claims_of_each(&self.state, &namespace),
                 &all.keys().cloned().collect::<Vec<_>>(),
             );
+
             let volumes = groups
                 .iter()
                 .map(|group| group.iter().map(|claim| all[claim].clone()).collect())
                 .collect();
+
             for (claim, data) in choose(
                 moment,
                 &RestoreInventory {
@@ -118,21 +131,26 @@ impl BackupState {
                 backed_up.extend((data != DataChoice::Nothing).then(|| all[&claim].name.to_string()));
             }
         }
+
         Ok(backed_up)
     }
 
     fn add_images(&self, plan: &mut ClusterPlan) -> Result<(), Failure> {
         let records = images::all_with_keys(&self.state, &|object| self.state.open(object));
+
         let key = self
             .password()
             .filter(|_| !records.is_empty())
             .map(|password| ImageKey::derive(password.text()));
+
         let destination = destination(&self.from);
+
         let stored = key
             .clone()
             .map(|key| ImageBackups::new(&destination, key).stored())
             .transpose()?
             .unwrap_or_default();
+
         let described = |(_, record): &(_, PushedImageRecord)| {
             ImageStates::new(
                 record.clone(),
@@ -141,16 +159,20 @@ impl BackupState {
                 stored.has_image(record).then(|| destination.clone()),
             )
         };
+
         let inventory = RestoreInventory {
             images: records.iter().map(described).collect(),
             ..RestoreInventory::default()
         };
+
         let mut saved = BTreeSet::new();
+
         for ((key, record), image) in records
             .iter()
             .zip(choose(RestorePoint::default(), &inventory).images)
         {
             plan.parts.push(image.part(&record.image.namespace));
+
             plan.warnings.extend(match self.keys {
                 Some(_) => image.warning(&record.image.namespace, self.state.revision().0),
                 None => Some(format!(
@@ -158,13 +180,16 @@ impl BackupState {
                     record.label()
                 )),
             });
+
             saved.extend(matches!(image.source, BlobLocation::Backup(_)).then(|| key.name.to_string()));
         }
+
         plan.images = key.filter(|_| !saved.is_empty()).map(|key| ImageRestoreNote {
             destination,
             key,
             records: saved,
         });
+
         Ok(())
     }
 }

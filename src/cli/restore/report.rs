@@ -15,10 +15,13 @@ pub(super) fn report(restored: &RestoreReport) -> String {
         warnings,
         ..
     } = restored;
+
     let mut lines = vec![format!(
         "revision {revision} of {time:.0}, compared with revision {previous_revision}:"
     )];
+
     let mut counts = Vec::new();
+
     for (effect, sign, words) in [
         (RestoreEffect::Created, '+', "come back"),
         (RestoreEffect::Updated, '~', "change"),
@@ -26,20 +29,24 @@ pub(super) fn report(restored: &RestoreReport) -> String {
         (RestoreEffect::Kept, '=', "stay as they are"),
     ] {
         let before = lines.len();
+
         lines.extend(
             objects
                 .iter()
                 .filter(|(_, own)| **own == effect)
                 .map(|(name, _)| format!("  {sign} {name}")),
         );
+
         counts.push(format!("{} {words}", lines.len() - before));
     }
+
     lines.extend(
         warnings
             .iter()
             .map(|warning| format!("  ! {warning}"))
             .chain([counts.join(", ")]),
     );
+
     lines.iter().map(|line| safe(line)).collect::<Vec<_>>().join("\n")
 }
 
@@ -62,7 +69,9 @@ mod tests {
             is_undo: false,
             plan: Vec::new(),
         };
+
         let text = report(&restored);
+
         assert_eq!(
             text.lines().skip(1).take(2).collect::<Vec<_>>(),
             ["  + roles/r [2J   - pods/p", "  ! a b"]

@@ -14,27 +14,33 @@ fn merged(files: &[&str], variables: &[(&str, &str)], given: &[&str]) -> Result<
     root.build();
     let server = root.find_subcommand("server").expect("the command exists");
     let mut settings = HostSettings::default();
+
     for (number, text) in files.iter().enumerate() {
         let path = dir.join(format!("{number}.yaml"));
         std::fs::write(&path, text).expect("a writable folder");
         settings.add_file(&path).map_err(|failure| failure.to_string())?;
     }
+
     settings.add_environment(server, |name| {
         variables
             .iter()
             .find(|(known, _)| *known == name)
             .map(|(_, value)| (*value).to_owned())
     });
+
     let words = ["kontiki", "server"].iter().chain(given);
     let matches = root.clone().try_get_matches_from(words).expect("valid arguments");
     let given = matches.subcommand_matches("server");
+
     let arguments = settings
         .arguments(&root, server, given)
         .map_err(|failure| failure.to_string())?;
+
     let texts: Vec<_> = arguments
         .iter()
         .map(|argument| argument.to_string_lossy())
         .collect();
+
     Ok(texts.join(" "))
 }
 
@@ -49,6 +55,7 @@ fn tempfile() -> PathBuf {
 #[test]
 fn flags_precede_variables_and_these_precede_files() {
     let first = "port: 1\nname: a\ntls-san: [one, two]\nno-agent: true\n";
+
     for (files, variables, given, expected) in [
         (
             vec![first],
@@ -125,6 +132,7 @@ fn errors_name_the_place_of_a_setting() {
     ] {
         let refused = merged(&[file], &[("KONTIKI_PORT", variable)], &[]).expect_err(file);
         assert!(refused.contains(part), "{file}: {refused}");
+
         assert!(
             refused.contains("0.yaml") || refused.contains("KONTIKI_PORT"),
             "{refused}"

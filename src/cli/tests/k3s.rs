@@ -9,6 +9,7 @@ fn every_row_names_what_exists() {
     let mut root = crate::cli::Cli::command();
     root.build();
     let server = root.find_subcommand("server").expect("the command exists");
+
     for K3sMapping {
         key,
         action,
@@ -18,6 +19,7 @@ fn every_row_names_what_exists() {
     {
         let name = setting.split('=').next().unwrap_or_default();
         let flag = server.get_arguments().find(|flag| flag.get_long() == Some(name));
+
         let is_valid = match action {
             "node" | "cluster" => flag.is_some_and(|flag| {
                 let is_list = matches!(flag.get_action(), clap::ArgAction::Append);
@@ -31,6 +33,7 @@ fn every_row_names_what_exists() {
             "none" | "manual" => name.is_empty() && !remark.is_empty(),
             _ => false,
         };
+
         assert!(is_valid, "{key}");
         let page = remark.split([' ', ';']).find(|word| word.starts_with("docs/"));
         let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR"));

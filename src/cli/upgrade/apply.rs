@@ -39,35 +39,45 @@ impl UpgradeApplyArgs {
         let mut release = KontikiRelease::open(&self.release, self.sha256.as_deref())?;
         let mut fleet = self.fleet.reach(progress)?;
         self.check(&fleet, &release)?;
+
         let is_done =
             |one: &ReachedHost| one.found.get("release") == release.id && one.found.get("running") == "new";
+
         let pending: Vec<_> = fleet.hosts.iter().filter(|one| !is_done(one)).collect();
+
         for one in &pending {
             let processor = one.found.get("processor");
             release.archive(processor)?;
+
             one.found
                 .package()
                 .map(|format| release.package(processor, format))
                 .transpose()?;
         }
+
         if self.fleet.dry_run {
             return print_order(&pending, &format!("install kontiki {}", release.version));
         }
+
         if !pending.is_empty() {
             self.prepare(&pending, &mut release, progress)?;
         }
+
         let step: Vec<_> = ["switch", "new", "previous"]
             .into_iter()
             .chain(self.no_check.then_some("--no-check"))
             .collect();
+
         for (done, one) in pending.iter().enumerate() {
             let running = progress.step(&format!("upgrading {}", one.host.label()));
+
             let mut upgrade = || {
                 self.fleet.wait_for_others(&one.host)?;
                 fleet.holds.iter_mut().try_for_each(HostLock::check)?;
                 one.login.run("upgrade", &step)?;
                 self.fleet.wait_after(one)
             };
+
             upgrade().map_err(|failure| {
                 failure.fix(format!(
                     "{} of {} hosts are upgraded; repeat the command to continue, or roll back with `kontiki upgrade rollback`",
@@ -75,12 +85,15 @@ impl UpgradeApplyArgs {
                     fleet.hosts.len()
                 ))
             })?;
+
             running.done(&format!("{} upgraded", one.host.label()));
         }
+
         fleet
             .hosts
             .iter()
             .try_for_each(|one| one.login.run("finish the upgrade of", &["finish"]).map(drop))?;
+
         answer(&format!(
             "{} of {} hosts run kontiki {}; `kontiki upgrade rollback` works until `kontiki upgrade commit`",
             fleet.hosts.len(),
@@ -94,6 +107,7 @@ impl UpgradeApplyArgs {
             .skipped
             .iter()
             .filter(|host| host.role == ServiceRole::Server);
+
         if let Some(old) = servers.find(|host| host.version.as_ref() != Some(&release.version)) {
             return Err(Failure::new(
                 FailureCode::Skew,
@@ -102,6 +116,7 @@ impl UpgradeApplyArgs {
             .why("no node may be newer than a server")
             .fix("upgrade a server before you leave it out"));
         }
+
         run(async {
             for one in &fleet.hosts {
                 if let Some(why) = self.fleet.fault(&one.host).await? {
@@ -110,6 +125,7 @@ impl UpgradeApplyArgs {
                     ));
                 }
             }
+
             Ok(())
         })
     }
@@ -122,34 +138,45 @@ impl UpgradeApplyArgs {
         progress: &ProgressReporter,
     ) -> Result<(), Failure> {
         let id = release.id.clone();
+
         for one in pending.iter().filter(|one| one.found.get("release") != id) {
             let running = progress.step(&format!("copying the release to {}", one.host.label()));
             let (archive, sum) = release.archive(one.found.get("processor"))?;
+
             one.login
                 .run_with("copy the release to", &["receive", &id, &sum], archive.into())?;
+
             if let Some(format) = one.found.package() {
                 let (package, sum) = release.package(one.found.get("processor"), format)?;
+
                 one.login
                     .run_with("copy the package to", &["receive_package", &sum], package.into())?;
             }
+
             running.done(&format!("{} has the release", one.host.label()));
         }
+
         // Only the new program knows what it can follow, and each server has its own disk.
         for one in pending.iter().filter(|one| one.host.role == ServiceRole::Server) {
             one.login.run("plan the upgrade on", &["plan", &id])?;
         }
+
         let running = progress.step("writing a backup");
+
         let backup: Backup = run(self
             .fleet
             .connection
             .members()?
             .backups(&BackupRequest::Create(self.backup.clone())))?;
+
         running.done(&format!(
             "backup {} written to {}",
             backup.name,
             self.backup.display()
         ));
+
         let level = self.fleet.feature_level()?.to_string();
+
         pending.iter().try_for_each(|one| {
             one.login
                 .run("save the binary of", &["keep", &id, &one.host.id, &level])
@@ -168,11 +195,14 @@ pub(super) fn roll_back(flags: &FleetFlags, progress: &ProgressReporter) -> Resu
         false => failure,
     }
     })?;
+
     let mut fleet = flags.reach(progress)?;
+
     fleet
         .hosts
         .iter()
         .try_for_each(|one| one.host.check_rollback(&one.found, level))?;
+
     if let Some([one, other]) = fleet
         .hosts
         .windows(2)
@@ -189,26 +219,34 @@ pub(super) fn roll_back(flags: &FleetFlags, progress: &ProgressReporter) -> Resu
         ))
         .fix("leave out with --skip those that the last upgrade has not reached"));
     }
+
     let mut pending: Vec<_> = fleet
         .hosts
         .iter()
         .filter(|one| one.found.get("running") != "previous")
         .collect();
+
     // No node may be newer than a server, but a server that is down cannot wait.
     pending.sort_by_key(|one| (!one.host.is_down, one.host.role == ServiceRole::Server));
+
     if flags.dry_run {
         return print_order(&pending, "install the previous program");
     }
+
     for one in pending {
         let running = progress.step(&format!("returning {} to its previous program", one.host.label()));
+
         let mut go_back = || {
             if !one.host.is_down {
                 flags.wait_for_others(&one.host)?;
             }
+
             fleet.holds.iter_mut().try_for_each(HostLock::check)?;
             one.host.check_rollback(&one.found, flags.feature_level()?)?;
+
             one.login
                 .run("roll back", &["switch", "previous", "new", "--no-check"])?;
+
             // Further servers may be down, and come next.
             if one.host.is_down {
                 Ok(())
@@ -216,10 +254,13 @@ pub(super) fn roll_back(flags: &FleetFlags, progress: &ProgressReporter) -> Resu
                 flags.wait_after(one)
             }
         };
+
         go_back().map_err(|failure| failure.or_fix("remove the cause, and repeat the command"))?;
         running.done(&format!("{} rolled back", one.host.label()));
     }
+
     let all = fleet.hosts.len() + fleet.skipped.len();
+
     answer(&format!(
         "{} of {all} hosts run their previous program",
         fleet.hosts.len()

@@ -57,6 +57,7 @@ fn destination(text: &str) -> Result<(String, String), &'static str> {
     let pair = text
         .split_once('=')
         .filter(|(name, place)| !name.is_empty() && !place.is_empty());
+
     pair.map(|(name, place)| (name.to_owned(), place.to_owned()))
         .ok_or("expected NAME=DESTINATION, such as worker=admin@192.0.2.7")
 }
@@ -71,20 +72,26 @@ impl FleetFlags {
             )
             .fix("replace the binary on this machine, and run `kontiki local restart HOST` for each host"));
         }
+
         let all = run(async {
             let servers = self
                 .connection
                 .members()?
                 .with_quorum(FailureCode::Unavailable)
                 .await?;
+
             let api = self.connection.api()?;
             let nodes = api.get("/api/v1/nodes", &[]).await?;
+
             if let Some(warning) = survey::operations(&api).await {
                 eprintln!("{warning}");
             }
+
             Ok(hosts::list(&servers, items(&nodes["items"])))
         })?;
+
         let mut named = self.skip.iter().chain(self.host.iter().map(|(name, _)| name));
+
         if let Some(name) = named.find(|name| all.iter().all(|host| host.name != **name)) {
             return Err(Failure::new(
                 FailureCode::NotFound,
@@ -92,11 +99,13 @@ impl FleetFlags {
             )
             .fix("use a name of `kontiki member list` or `kubectl get nodes`"));
         }
+
         let mut fleet = UpgradeFleet {
             hosts: Vec::new(),
             skipped: Vec::new(),
             holds: Vec::new(),
         };
+
         for host in all {
             if self.skip.contains(&host.name) || (host.role == ServiceRole::Agent && host.version.is_none()) {
                 let why = if self.skip.contains(&host.name) {
@@ -104,22 +113,28 @@ impl FleetFlags {
                 } else {
                     "it runs another kubelet"
                 };
+
                 progress
                     .step("")
                     .done(&format!("{} left out: {why}", host.label()));
+
                 fleet.skipped.push(host);
                 continue;
             }
+
             let running = progress.step(&format!("inspecting {}", host.label()));
             let login = self.login(&host)?;
+
             if host.role == ServiceRole::Server || fleet.holds.is_empty() {
                 fleet.holds.push(login.hold()?);
             }
+
             let found = HostInspection::parse(&login.run("inspect", &["inspect"])?);
             host.check(&found)?;
             running.done(&format!("{} inspected", host.label()));
             fleet.hosts.push(ReachedHost { host, login, found });
         }
+
         Ok(fleet)
     }
 
@@ -129,6 +144,7 @@ impl FleetFlags {
             .iter()
             .rfind(|(name, _)| *name == host.name)
             .map(|(_, destination)| destination);
+
         let destination = given.or(host.address.as_ref()).ok_or_else(|| {
             Failure::new(
                 FailureCode::NotFound,
@@ -136,8 +152,10 @@ impl FleetFlags {
             )
             .fix(format!("add --host {}=DESTINATION", host.name))
         })?;
+
         let own = kontiki_cluster::config::address::HostAddresses::read();
         let is_own = given.is_none() && own.usable().any(|address| destination.parse() == Ok(address));
+
         Ok(HostLogin {
             label: host.label(),
             ssh: (!is_own).then(|| (self.ssh.clone(), destination.clone())),
@@ -168,7 +186,9 @@ impl FleetFlags {
             "the cluster is not healthy after the restart of {}",
             one.host.label()
         );
+
         self.wait(&what, self.settle, async || self.fault(&one.host).await)?;
+
         one.login
             .run("keep the service running on", &["verify"])
             .map(drop)
@@ -178,11 +198,13 @@ impl FleetFlags {
     pub(super) async fn fault(&self, host: &UpgradeHost) -> Result<Option<String>, Failure> {
         let api = self.connection.api()?;
         api.send("/readyz", &[], "*/*", None).await?;
+
         if let Some(node) = &host.node
             && !hosts::is_ready(&api.get(&format!("/api/v1/nodes/{node}"), &[]).await?)
         {
             return Ok(Some(format!("node {node} is not Ready")));
         }
+
         Ok(hosts::unhealthy(&self.connection.members()?.list().await?, None))
     }
 
@@ -194,6 +216,7 @@ impl FleetFlags {
     ) -> Result<(), Failure> {
         let began = Instant::now();
         let mut healthy_since = None;
+
         run(async {
             loop {
                 match fault().await.unwrap_or_else(|failure| Some(failure.summary())) {
@@ -206,6 +229,7 @@ impl FleetFlags {
                     }
                     Some(_) => healthy_since = None,
                 }
+
                 tokio::time::sleep(POLL_PAUSE).await;
             }
         })
@@ -218,6 +242,7 @@ pub(super) fn print_order(hosts: &[&ReachedHost], action: &str) -> Result<(), Fa
         .iter()
         .zip(1..)
         .map(|(one, number)| format!("{number:3}  {}: {action}\n", one.host.label()));
+
     command::output::answer(&format!(
         "{}nothing was changed (--dry-run)",
         lines.into_iter().collect::<String>()

@@ -25,12 +25,15 @@ pub(super) async fn run(
     output: OutputFormat,
 ) -> Result<(), Failure> {
     let members = connection.members()?;
+
     let mut facts = UpgradeFacts {
         servers: members.with_quorum(FailureCode::Unavailable).await?,
         ..UpgradeFacts::default()
     };
+
     // Servers of the first version have neither feature levels nor backups.
     facts.level = members.feature_levels().await.map_or(0, |levels| levels.used);
+
     let backups: BackupReport = match members.backups(&BackupRequest::Report).await {
         Ok(report) => report,
         // Earlier versions show them to a kubeconfig only as a part of the status.
@@ -38,13 +41,16 @@ pub(super) async fn run(
             BackupReport::deserialize(&api.status().await.unwrap_or_default()["backups"]).unwrap_or_default()
         }
     };
+
     facts.backup = backups.last;
     facts.is_archived = backups.archives_to.is_some();
     let store = api.get("/kontiki/v1/store", &[]).await.unwrap_or_default();
+
     let own = connection
         .server_dir()
         .ok()
         .and_then(|dir| raft_store::MountedFileSystem::free_bytes(&dir).ok());
+
     let free = store["freeBytes"].as_u64().or(own);
     facts.disk = free.map(|free| (free, store["bytes"].as_u64().unwrap_or(0)));
     facts.operations = operations(api).await;
@@ -52,18 +58,22 @@ pub(super) async fn run(
     old_apis(api, &mut facts).await?;
     let plan = facts.plan(jiff::Timestamp::now());
     let findings = plan.findings.iter().map(ToString::to_string);
+
     let steps = plan
         .steps
         .iter()
         .zip(1..)
         .map(|(step, number)| format!("{number:3}  {step}"));
+
     let lines: Vec<String> = [format!("upgrade to kontiki {}\n", plan.to)]
         .into_iter()
         .chain(findings)
         .chain([String::new()])
         .chain(steps)
         .collect();
+
     output.print(&json!(plan), &lines.join("\n"))?;
+
     if plan.is_blocked() {
         Err(Failure::new(
             FailureCode::Conflict,
@@ -82,28 +92,34 @@ pub(super) async fn operations(api: &UserClient) -> Option<HostFinding> {
             &[("labelSelector", LABEL)],
         )
         .await;
+
     of_operations(listed.map_err(|failure| safe(&failure.summary())).map(|records| {
         let open = items(&records["items"])
             .iter()
             .filter_map(OperationSummary::of)
             .filter(|one| !one.is_finished());
+
         open.map(|one| (safe(&one.kind), safe(&one.id))).collect()
     }))
 }
 
 async fn versions(api: &UserClient, facts: &mut UpgradeFacts) -> Result<(), Failure> {
     let served = api.get("/version", &[]).await?;
+
     if !can_follow(text(&served["gitVersion"]), false) {
         facts
             .skews
             .push(format!("the servers run {}", safe(text(&served["gitVersion"]))));
     }
+
     for node in items(&api.get("/api/v1/nodes", &[]).await?["items"]) {
         let name = text(&node["metadata"]["name"]);
         let version = text(&node["status"]["nodeInfo"]["kubeletVersion"]);
+
         if !can_follow(version, true) {
             facts.skews.push(format!("node {name} runs {}", safe(version)));
         }
+
         if items(&node["status"]["addresses"])
             .iter()
             .all(|address| facts.servers.find(text(&address["address"])).is_empty())
@@ -111,6 +127,7 @@ async fn versions(api: &UserClient, facts: &mut UpgradeFacts) -> Result<(), Fail
             facts.agents.push(name.to_owned());
         }
     }
+
     Ok(())
 }
 
@@ -120,14 +137,18 @@ async fn old_apis(api: &UserClient, facts: &mut UpgradeFacts) -> Result<(), Fail
         .get("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", &[])
         .await
         .unwrap_or_default();
+
     for resource in api.resources().await? {
         let name = resource.qualified();
         let mut resume = Value::Null;
+
         let definition = items(&defined["items"])
             .iter()
             .find(|one| one["metadata"]["name"] == name);
+
         loop {
             let query = [("limit", "2000"), ("continue", text(&resume))];
+
             let page = match api.quietly(&resource.path(""), &query, METADATA).await {
                 Ok(page) => page,
                 Err(failure) => {
@@ -138,16 +159,20 @@ async fn old_apis(api: &UserClient, facts: &mut UpgradeFacts) -> Result<(), Fail
                     );
                 }
             };
+
             for metadata in items(&page["items"]).iter().map(|object| &object["metadata"]) {
                 let entries = items(&metadata["managedFields"])
                     .iter()
                     .filter(|entry| !OWN_MANAGERS.contains(&text(&entry["manager"])));
+
                 for version in entries.map(|entry| text(&entry["apiVersion"])) {
                     let support = definition.map_or_else(
                         || apiserver::support(version, &resource.plural),
                         |found| custom(found, version),
                     );
+
                     let object = format!("{}/{}", text(&metadata["namespace"]), text(&metadata["name"]));
+
                     facts.note_api(
                         support,
                         &name,
@@ -156,17 +181,21 @@ async fn old_apis(api: &UserClient, facts: &mut UpgradeFacts) -> Result<(), Fail
                     );
                 }
             }
+
             resume = page["metadata"]["continue"].clone();
+
             if text(&resume).is_empty() {
                 break;
             }
         }
     }
+
     Ok(())
 }
 
 fn custom(definition: &Value, api_version: &str) -> VersionSupport {
     let name = api_version.rsplit('/').next().unwrap_or_default();
+
     match items(&definition["spec"]["versions"])
         .iter()
         .find(|version| version["name"] == name && version["served"] == true)

@@ -27,6 +27,7 @@ use crate::cli::table::{size, table};
 const ANSWER_MAX: Duration = Duration::from_secs(6);
 /// Number of requests for the use of volumes at the same time.
 const REQUESTS_MAX: usize = 32;
+
 const HEAD: [&str; 7] = [
     "NAMESPACE",
     "CLAIM",
@@ -75,6 +76,7 @@ type ClaimName = (String, String);
 impl VolumeListArgs {
     pub(in crate::cli) fn run(self) -> Result<(), Failure> {
         let api = self.connection.api()?;
+
         let within = match self.namespace.as_deref().unwrap_or(api.namespace()) {
             _ if self.all_namespaces => "/api/v1".to_owned(),
             name if name.is_empty() || name.contains('/') => {
@@ -85,12 +87,14 @@ impl VolumeListArgs {
             }
             name => format!("/api/v1/namespaces/{name}"),
         };
+
         run(Box::pin(self.list(&api, &within)))
     }
 
     async fn list(&self, api: &UserClient, within: &str) -> Result<(), Failure> {
         let claims = api.get(&format!("{within}/persistentvolumeclaims"), &[]).await?;
         let pods = format!("{within}/pods");
+
         let (volumes, records, pods) = futures::try_join!(
             permitted(api, "/api/v1/persistentvolumes", &[]),
             permitted(
@@ -100,27 +104,35 @@ impl VolumeListArgs {
             ),
             permitted(api, &pods, &[("fieldSelector", "status.phase=Running")]),
         )?;
+
         let volumes = api_objects::tree::by_text(list_at(&volumes, "items"), "spec.claimRef.uid");
+
         let operations: Vec<OperationSummary> = list_at(&records, "items")
             .iter()
             .filter_map(OperationSummary::of)
             .collect();
+
         let users = users(list_at(&pods, "items"));
         let operations = latest(&operations);
         let used = measure(api, &users).await;
+
         let rows = list_at(&claims, "items").iter().map(|claim| {
             let name = name_of(&claim["metadata"]);
             let mut row = ClaimRow::of(claim, volumes.get(str_at(claim, "metadata.uid")).copied());
+
             row.node = row
                 .node
                 .or_else(|| users.get(&name).map(|pod| str_at(pod, "spec.nodeName")));
+
             ClaimRow {
                 used_bytes: used.get(&name).copied(),
                 operation: operations.get(&name).copied(),
                 ..row
             }
         });
+
         let rows: Vec<ClaimRow<'_>> = rows.collect();
+
         self.output
             .print(&json!({ "claims": rows }), &self.text(&rows, Timestamp::now()))
     }
@@ -132,17 +144,23 @@ impl VolumeListArgs {
             } else {
                 " in this namespace; -A lists all namespaces"
             };
+
             return format!("There are no claims{more}.");
         }
+
         let first = usize::from(!self.all_namespaces);
+
         let mut text = table(
             &HEAD[first..],
             rows.iter().map(|row| row.cells(now)[first..].to_vec()),
         );
+
         let notes: Vec<String> = rows.iter().flat_map(ClaimRow::notes).collect();
+
         if !notes.is_empty() {
             text = format!("{text}\n\n{}", notes.join("\n"));
         }
+
         text
     }
 }
@@ -151,6 +169,7 @@ impl<'a> ClaimRow<'a> {
     fn of(claim: &'a Value, volume: Option<&'a Value>) -> Self {
         let bytes = |path: &str| values::quantity::whole(str_at(claim, path));
         let own = volume.filter(|volume| Dataset::of(volume).is_some());
+
         Self {
             namespace: str_at(claim, "metadata.namespace"),
             claim: str_at(claim, "metadata.name"),
@@ -172,12 +191,14 @@ impl<'a> ClaimRow<'a> {
                 let last = last
                     .as_ref()
                     .map(|last| format!("{} ago, paused {} ms", age(last.time, now), last.pause_ms));
+
                 format!(
                     "{}{}",
                     last.as_deref().unwrap_or("none"),
                     if failure.is_some() { ", failing" } else { "" }
                 )
             });
+
         let operation = self.operation.map(|operation| {
             let OperationSummary {
                 id,
@@ -186,12 +207,16 @@ impl<'a> ClaimRow<'a> {
                 progress,
                 ..
             } = operation;
+
             let percent = progress.bytes.saturating_mul(100).checked_div(progress.total);
+
             let percent = percent
                 .filter(|_| !operation.is_finished())
                 .map(|percent| format!(" {} %", percent.min(100)));
+
             format!("{kind} {id}: {phase}{}", percent.unwrap_or_default())
         });
+
         let scheduled = self
             .backup
             .as_ref()
@@ -202,6 +227,7 @@ impl<'a> ClaimRow<'a> {
                     None => "scheduled backup".to_owned(),
                 },
             );
+
         [
             Some(self.namespace.to_owned()),
             Some(self.claim.to_owned()),
@@ -219,13 +245,16 @@ impl<'a> ClaimRow<'a> {
         let failure = self.backup.as_ref().and_then(|status| status.failure.as_ref());
         let failure = failure.map(|text| format!("the backup has failed: {text}"));
         let operation = self.operation.filter(|operation| !operation.message.is_empty());
+
         let message = operation.map(
             |OperationSummary {
                  kind, id, message, ..
              }| format!("{kind} {id}: {message}"),
         );
+
         let line =
             |text: String| command::terminal::line(&format!("{}/{}: {text}", self.namespace, self.claim));
+
         failure.into_iter().chain(message).map(line).collect()
     }
 }
@@ -250,19 +279,23 @@ fn users(pods: &[Value]) -> BTreeMap<ClaimName, &Value> {
     let claims = pods.iter().flat_map(|pod| {
         list_at(pod, "spec.volumes").iter().filter_map(move |volume| {
             let (namespace, name) = name_of(&pod["metadata"]);
+
             let claim = match volume["ephemeral"].is_object() {
                 true => format!("{name}-{}", str_at(volume, "name")),
                 false => volume["persistentVolumeClaim"]["claimName"].as_str()?.to_owned(),
             };
+
             Some(((namespace, claim), pod))
         })
     });
+
     claims.collect()
 }
 
 /// The operation to show for each claim. One that has begun hides those that wait for it.
 fn latest(operations: &[OperationSummary]) -> BTreeMap<ClaimName, &OperationSummary> {
     let mut sorted: Vec<&OperationSummary> = operations.iter().collect();
+
     sorted.sort_by_key(|one| {
         (
             !one.is_finished(),
@@ -270,11 +303,13 @@ fn latest(operations: &[OperationSummary]) -> BTreeMap<ClaimName, &OperationSumm
             one.updated,
         )
     });
+
     let claims = sorted.into_iter().flat_map(|one| {
         one.claims
             .iter()
             .map(move |claim| ((one.namespace.clone(), claim.name.clone()), one))
     });
+
     let mut all: BTreeMap<ClaimName, &OperationSummary> = claims.collect();
     all.retain(|_, one| !one.is_finished() || one.phase == "failed");
     all
@@ -283,14 +318,17 @@ fn latest(operations: &[OperationSummary]) -> BTreeMap<ClaimName, &OperationSumm
 /// The bytes in use, from the nodes of the pods.
 async fn measure(api: &UserClient, users: &BTreeMap<ClaimName, &Value>) -> BTreeMap<ClaimName, u64> {
     let mut nodes = BTreeMap::<&str, BTreeMap<&str, &str>>::new();
+
     for ((namespace, _), pod) in users {
         nodes
             .entry(str_at(pod, "spec.nodeName"))
             .or_default()
             .insert(namespace, str_at(pod, "metadata.name"));
     }
+
     let asked = futures::stream::iter(&nodes)
         .map(|(node, pods)| tokio::time::timeout(ANSWER_MAX, ask(api, node, pods)));
+
     let answers: Vec<_> = asked.buffer_unordered(REQUESTS_MAX).collect().await;
     answers.into_iter().flatten().flatten().collect()
 }
@@ -304,18 +342,24 @@ async fn ask(api: &UserClient, node: &str, pods: &BTreeMap<&str, &str>) -> BTree
         let volumes = list_at(&summary, "pods")
             .iter()
             .flat_map(|pod| list_at(pod, "volume"));
+
         let claims = volumes.filter(|volume| volume["pvcRef"].is_object());
+
         return claims
             .filter_map(|volume| Some((name_of(&volume["pvcRef"]), volume["usedBytes"].as_u64()?)))
             .collect();
     }
+
     let mut used = BTreeSet::new();
+
     for (namespace, pod) in pods {
         let query = [("namespace", *namespace), ("pod", *pod)];
+
         let answer = api
             .quietly("/kontiki/v1/claim-usage", &query, JSON)
             .await
             .unwrap_or_default();
+
         used.extend(list_at(&answer, "claims").iter().filter_map(|claim| {
             Some((
                 ((*namespace).to_owned(), str_at(claim, "name").to_owned()),
@@ -323,6 +367,7 @@ async fn ask(api: &UserClient, node: &str, pods: &BTreeMap<&str, &str>) -> BTree
             ))
         }));
     }
+
     used
 }
 
@@ -337,7 +382,9 @@ mod tests {
             "kind": "move", "phase": phase, "namespace": "shop", "claims": [{"name": "data"}],
             "updated": Timestamp::constant(second, 0), "progress": {"bytes": 1, "total": 4},
         });
+
         let name = format!("{}{id}", datasets::OPERATION);
+
         OperationSummary::of(&json!({"metadata": {"name": name}, "data": {"record": record.to_string()}}))
             .expect("a record")
     }
@@ -348,35 +395,44 @@ mod tests {
             "metadata": {"namespace": "shop", "name": "data", "uid": "u"},
             "spec": {"resources": {"requests": {"storage": "1Gi"}}},
         });
+
         let cells = |row: &ClaimRow<'_>| row.cells(Timestamp::constant(600, 0)).join("|");
         assert_eq!(cells(&ClaimRow::of(&claim, None)), "shop|data|1.0 GiB|-|-|-|-");
         let mut volume = provisioning::volume(&claim, &json!({}), "n", Some(datasets::FIRST));
+
         assert_eq!(
             cells(&ClaimRow::of(&claim, Some(&volume))),
             "shop|data|1.0 GiB|-|n|none|-"
         );
+
         let last = json!({
             "time": "1970-01-01T00:05:00Z", "destination": "/b", "server": "s", "isOnSameHost": false, "pauseMs": 7, "bytes": 1,
         });
+
         let status = json!({"last": last, "failure": "no room"}).to_string();
         volume["metadata"]["annotations"][volume_backups::STATUS] = status.into();
         let moving = operation("a1", "copying", 0);
+
         let row = ClaimRow {
             used_bytes: Some(2048),
             operation: Some(&moving),
             ..ClaimRow::of(&claim, Some(&volume))
         };
+
         assert_eq!(
             cells(&row),
             "shop|data|1.0 GiB|2.0 KiB|n|5m ago, paused 7 ms, failing|move a1: copying 25 %"
         );
+
         assert_eq!(row.notes(), ["shop/data: the backup has failed: no room"]);
+
         for (updated, cell) in [
             ("1970-01-01T00:09:55Z", "scheduled backup: 50 %"),
             ("1970-01-01T00:09:00Z", "-"),
         ] {
             let status = json!({"running": {"updated": updated, "bytes": 1, "total": 2}}).to_string();
             volume["metadata"]["annotations"][volume_backups::STATUS] = status.into();
+
             assert_eq!(
                 cells(&ClaimRow::of(&claim, Some(&volume))),
                 format!("shop|data|1.0 GiB|-|n|none|{cell}")
@@ -393,6 +449,7 @@ mod tests {
             (["failed", "done"], None),
         ] {
             let all = [operation("0", phases[0], 0), operation("1", phases[1], 1)];
+
             assert_eq!(
                 latest(&all).into_values().next().map(|one| one.id.as_str()),
                 expected,

@@ -25,37 +25,48 @@ pub(in crate::cli) async fn follow_restore(
     let mut active = Instant::now();
     let resource = ResourceType::namespaced("", "v1", "configmaps", "ConfigMap");
     let mut why = "the server has not begun the restore".to_owned();
+
     while active.elapsed() < patience {
         let listing = client.list::<Value>(&resource, NAMESPACE, &SELECTOR);
+
         // The cluster may have no leader for a moment while servers join.
         let listed = tokio::time::timeout(patience, listing)
             .await
             .ok()
             .and_then(Result::ok);
+
         let records = listed
             .into_iter()
             .flat_map(|list| list.items)
             .filter_map(StoredOperation::of);
+
         let all: Vec<_> = records
             .filter(|one| one.record.request.cluster().is_some())
             .collect();
+
         if !all.is_empty() {
             why = state(&all);
+
             if all.iter().all(|one| one.record.phase.is_finished()) {
                 step.done(&format!("data of the volumes: {why}"));
                 return Ok(OperationResults::of(all));
             }
+
             step.update(&why);
         }
+
         if all
             .iter()
             .any(|one| one.record.phase != OperationPhase::Pending && !one.record.phase.is_finished())
         {
             active = Instant::now();
         }
+
         tokio::time::sleep(POLL_EVERY).await;
     }
+
     step.failed();
+
     Err(Failure::new(
         FailureCode::TimedOut,
         "the copy runs, but not all volumes have their data",

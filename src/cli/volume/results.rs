@@ -57,7 +57,9 @@ impl OperationResults {
                     .iter()
                     .all(|claim| is_gone(&record.namespace, &claim.name))
         };
+
         self.excused = self.operations.extract_if(.., is_excused).collect();
+
         for StoredOperation { record, .. } in &self.excused {
             let line = |claim: &ClaimEntry| {
                 format!(
@@ -65,6 +67,7 @@ impl OperationResults {
                     record.namespace, claim.name
                 )
             };
+
             self.notes.extend(record.claims.iter().map(line));
         }
     }
@@ -77,13 +80,16 @@ impl OperationResults {
                 .iter()
                 .map(|pod| pod["metadata"]["name"].clone())
                 .collect();
+
             let mut shown = json!(OperationRecord {
                 pods,
                 ..record.clone().without_offers()
             });
+
             shown["id"] = id.as_str().into();
             shown
         };
+
         self.operations.iter().chain(&self.excused).map(shown).collect()
     }
 
@@ -93,10 +99,12 @@ impl OperationResults {
             .operations
             .iter()
             .flat_map(|operation| lines(operation, Timestamp::now()));
+
         let foreign = self
             .foreign
             .iter()
             .map(|claim| format!("! {claim} has no built-in volume, and stays untouched"));
+
         own.chain(foreign)
             .chain(self.notes.iter().cloned())
             .map(|line| safe(&line))
@@ -107,6 +115,7 @@ impl OperationResults {
     /// The rows of the restored and recovered claims.
     pub(in crate::cli) fn parts(&self) -> Vec<RestoreReportRow> {
         let mut parts = Vec::new();
+
         for record in self.done().filter(|record| record.request.search().is_some()) {
             parts.extend(
                 record
@@ -114,6 +123,7 @@ impl OperationResults {
                     .iter()
                     .filter_map(|claim| claim.part(&record.namespace)),
             );
+
             parts.extend(
                 record
                     .skipped()
@@ -121,6 +131,7 @@ impl OperationResults {
                     .map(|name| DataChoice::Nothing.part(&record.namespace, name, None)),
             );
         }
+
         parts
     }
 
@@ -134,24 +145,30 @@ impl OperationResults {
     /// A command for each claim, which changes no other object. A restored cluster expects no lost node back.
     pub(super) fn undo_commands(&self, flags: &str) -> Vec<UndoHint> {
         let mut all = Vec::new();
+
         for record in self.done().filter(|record| !record.is_dry_run) {
             let Some(revision) = record.undo_revision() else {
                 continue;
             };
+
             let has_way_back = |claim: &&ClaimEntry| {
                 is_replaced(claim) && (!claim.is_lost || record.kind() == OperationKind::Recover)
             };
+
             for claim in record.claims.iter().filter(has_way_back) {
                 let namespace = quoted(&record.namespace);
                 let name = quoted(&format!("pvc/{}", claim.name));
+
                 let command =
                     format!("kontiki restore --volumes -n {namespace} {name} --at rev:{revision}{flags}");
+
                 all.push(UndoHint {
                     command,
                     absent: claim.from.clone().filter(|_| claim.is_lost).map(|from| from.node),
                 });
             }
         }
+
         all
     }
 
@@ -167,6 +184,7 @@ impl OperationResults {
         if let Some(failure) = self.operations.iter().find_map(|one| one.record.failure.clone()) {
             return Err(failure);
         }
+
         if let Some(cancelled) = self
             .operations
             .iter()
@@ -177,6 +195,7 @@ impl OperationResults {
                 format!("the operation {} was cancelled", cancelled.id),
             ));
         }
+
         match self.foreign.len()
             + self
                 .operations
@@ -221,17 +240,21 @@ pub(super) fn state(operations: &[StoredOperation]) -> String {
         .iter()
         .filter(|one| one.record.phase.is_finished())
         .count();
+
     let rank = |one: &&StoredOperation| {
         (
             one.record.phase.is_finished(),
             one.record.phase == OperationPhase::Pending,
         )
     };
+
     let Some(StoredOperation { id, record, .. }) = operations.iter().min_by_key(rank) else {
         return String::new();
     };
+
     let bytes = size(&record.progress.bytes.into());
     let total = size(&record.progress.total.into());
+
     let doing = match record.phase {
         OperationPhase::Pending if record.message.is_empty() => "waiting".to_owned(),
         OperationPhase::Pending => record.message.clone(),
@@ -244,22 +267,26 @@ pub(super) fn state(operations: &[StoredOperation]) -> String {
         OperationPhase::Failed => "failed".to_owned(),
         OperationPhase::Cancelled => "cancelled".to_owned(),
     };
+
     let count = if operations.len() > 1 {
         format!(" ({ended} of {} ended)", operations.len())
     } else {
         String::new()
     };
+
     format!("operation {id}{count}: {doing}")
 }
 
 fn lines(StoredOperation { id, record, .. }: &StoredOperation, now: Timestamp) -> Vec<String> {
     let label = |name: &str| format!("{}/{name}", record.namespace);
+
     let all = record
         .claims
         .iter()
         .map(|claim| label(&claim.name))
         .collect::<Vec<_>>()
         .join(", ");
+
     let mut lines = match record.phase {
         OperationPhase::Done => record
             .claims
@@ -270,48 +297,58 @@ fn lines(StoredOperation { id, record, .. }: &StoredOperation, now: Timestamp) -
         OperationPhase::Cancelled => vec![format!("{all}: cancelled, nothing was changed")],
         _ => vec![format!("{all}: follow it with `kontiki volume wait {id}`")],
     };
+
     let until = record
         .request
         .moment()
         .at
         .map(|at| format!(" at or before {at:.0}"))
         .unwrap_or_default();
+
     let stays = if record.kind() == OperationKind::Recover {
         "stays on the lost node"
     } else {
         "stays untouched"
     };
+
     lines.extend(
         record
             .skipped()
             .iter()
             .map(|name| format!("! {} has no backup{until}, and {stays}", label(name))),
     );
+
     let pods = record
         .pods
         .iter()
         .map(|pod| label(pod["metadata"]["name"].as_str().unwrap_or("")));
+
     let missing = pods.map(|pod| format!("the pod {pod} is not back yet; the servers will create it"));
+
     lines.extend(
         missing
             .chain(record.warnings.iter().cloned())
             .map(|warning| format!("! {warning}")),
     );
+
     lines
 }
 
 fn done(record: &OperationRecord, claim: &ClaimEntry, now: Timestamp) -> String {
     let [from, to] =
         [&claim.from, &claim.to].map(|location| location.as_ref().map_or("", |location| &location.node));
+
     if let DataOrigin::Unchanged { unchanged } = claim.origin {
         return format!(
             "{}/{} keeps its data, in which no file has changed since {unchanged:.0}",
             record.namespace, claim.name
         );
     }
+
     let time = claim.origin.time().unwrap_or(now);
     let age = SignedDuration::from_secs(now.duration_since(time).as_secs().max(0));
     let is = if record.is_dry_run { "would be" } else { "is" };
+
     let what = match record.kind() {
         OperationKind::Move if from == to => format!("converted on {to}"),
         OperationKind::Move => format!("moved from {from} to {to}"),
@@ -323,6 +360,7 @@ fn done(record: &OperationRecord, claim: &ClaimEntry, now: Timestamp) -> String 
             } else {
                 format!(" on {to}")
             };
+
             let kept = if claim.is_lost && from != kontiki_cluster::rehearsal::GONE {
                 format!("; its data on {from} is kept and never served")
             } else if matches!(claim.origin, DataOrigin::Kept { .. }) {
@@ -330,9 +368,11 @@ fn done(record: &OperationRecord, claim: &ClaimEntry, now: Timestamp) -> String 
             } else {
                 String::new()
             };
+
             format!("restored{node} with its data of {time:.0} ({age:#} ago){kept}")
         }
     };
+
     format!("{}/{} {is} {what}", record.namespace, claim.name)
 }
 
@@ -344,14 +384,17 @@ mod tests {
     #[track_caller]
     fn check(mut record: Value, text: &str, code: u8) {
         record["namespace"] = "a".into();
+
         let claim = json!({
             "name": "data", "from": {"node": "n", "host": "n"}, "to": {"node": "m", "host": "m"},
             "snapshot": "s", "time": "1970-01-01T00:00:30Z", "isLost": record["kind"] == "recover",
         });
+
         record["claims"] = json!([claim]);
         let record: OperationRecord = json_tree::from_value(record).expect("a record");
         let operation = StoredOperation::of(record.config_map("x")).expect("an operation");
         assert_eq!(lines(&operation, Timestamp::constant(120, 0)).join("\n"), text);
+
         assert_eq!(
             OperationResults::of(vec![operation])
                 .result()
@@ -364,21 +407,25 @@ mod tests {
     #[test]
     fn the_result_names_each_claim_and_the_time_of_its_data() {
         let restored = "restored on m with its data of 1970-01-01T00:00:30Z (1m 30s ago)";
+
         check(
             json!({"kind": "move", "phase": "done"}),
             "a/data is moved from n to m",
             0,
         );
+
         check(
             json!({"kind": "move", "phase": "cancelled"}),
             "a/data: cancelled, nothing was changed",
             7,
         );
+
         check(
             json!({"kind": "restore", "phase": "done", "isDryRun": true}),
             &format!("a/data would be {restored}"),
             0,
         );
+
         check(
             json!({"kind": "recover", "lost": "n", "phase": "done", "skipped": ["cache"]}),
             &format!(
@@ -387,7 +434,9 @@ mod tests {
             ),
             3,
         );
+
         let failure = json!(Failure::new(FailureCode::Unavailable, "cut"));
+
         check(
             json!({"kind": "move", "phase": "failed", "message": "cut", "failure": failure}),
             "! a/data: nothing was changed: cut",

@@ -50,6 +50,7 @@ impl<'a> VolumeSession<'a> {
         progress: &'a ProgressReporter,
     ) -> Result<Self, Failure> {
         let id = format!("{:08x}", Env::system().random.next() >> 32);
+
         Ok(Self {
             client: connection.client()?,
             connection,
@@ -64,6 +65,7 @@ impl<'a> VolumeSession<'a> {
         progress: &'a ProgressReporter,
     ) -> Result<Self, Failure> {
         let session = Self::new(connection, progress)?;
+
         if session
             .read(&[NODES], "")
             .await?
@@ -76,27 +78,32 @@ impl<'a> VolumeSession<'a> {
                     .fix("upgrade the servers and the agents, or add a node"),
             );
         }
+
         Ok(session)
     }
 
     /// Lists resources of the core group, in one namespace or in all.
     pub(super) async fn read(&self, resources: &[&str], namespace: &str) -> Result<InMemoryObjects, Failure> {
         let mut listed = InMemoryObjects::default();
+
         for resource in resources {
             let within = if namespace.is_empty() {
                 String::new()
             } else {
                 format!("namespaces/{}/", values::percent::component(namespace))
             };
+
             let path = format!("/api/v1/{within}{resource}");
             let reading = || -> ResponseFuture<'_, Value> { Box::pin(self.client.get_path(&path)) };
             let mut list = ask(&format!("cannot list the {resource}"), PATIENCE[0], &reading).await?;
+
             list["items"]
                 .as_array_mut()
                 .into_iter()
                 .flatten()
                 .for_each(|item| listed.insert(resource, item.take()));
         }
+
         Ok(listed)
     }
 
@@ -109,18 +116,21 @@ impl<'a> VolumeSession<'a> {
         earlier: &[Vec<String>],
     ) -> Result<Vec<OperationRecord>, Failure> {
         let mut records = Vec::new();
+
         for (namespace, claims) in claims {
             let pods = if claims.len() > 1 {
                 self.read(&[PODS], &namespace).await?
             } else {
                 InMemoryObjects::default()
             };
+
             for group in
                 restore_plan::groups(&[&claims_of_each(&pods, &namespace), earlier].concat(), &claims)
             {
                 let OperationRecord {
                     namespace, claims, ..
                 } = OperationRecord::new(request.request.clone(), &namespace, group);
+
                 records.push(OperationRecord {
                     namespace,
                     claims,
@@ -128,6 +138,7 @@ impl<'a> VolumeSession<'a> {
                 });
             }
         }
+
         Ok(records)
     }
 
@@ -136,12 +147,14 @@ impl<'a> VolumeSession<'a> {
         records: Vec<OperationRecord>,
     ) -> Result<Vec<StoredOperation>, Failure> {
         let mut created = Vec::new();
+
         for (record, number) in records.iter().zip(1..) {
             let id = if records.len() == 1 {
                 self.id.clone()
             } else {
                 format!("{}-{number}", self.id)
             };
+
             if record
                 .request
                 .destination()
@@ -152,10 +165,13 @@ impl<'a> VolumeSession<'a> {
                     "the name of the directory is not UTF-8",
                 ));
             }
+
             let mut object = record.config_map(&id);
+
             if record.kind() == OperationKind::Backup {
                 object["data"][FOLLOWED] = "0".into();
             }
+
             let creating = || -> ResponseFuture<'_, ()> {
                 Box::pin(async {
                     match self
@@ -169,12 +185,14 @@ impl<'a> VolumeSession<'a> {
                     }
                 })
             };
+
             let asked = ask(
                 "cannot request the operation",
                 PATIENCE[usize::from(number > 1)],
                 &creating,
             )
             .await;
+
             asked.map_err(|failure| {
                 if number > 1 {
                     failure.fix(self.advice(&self.id))
@@ -182,20 +200,25 @@ impl<'a> VolumeSession<'a> {
                     failure
                 }
             })?;
+
             created.extend(StoredOperation::of(object));
         }
+
         Ok(created)
     }
 
     pub(super) async fn cancel(&self, id: &str) -> Result<OperationResults, Failure> {
         let operations = self.named(id).await?;
         let patch = json!({"data": {CANCEL: "true"}});
+
         for operation in operations.iter().filter(|one| !one.record.phase.is_finished()) {
             let name = format!("{OPERATION}{}", operation.id);
+
             let patching = || {
                 self.client
                     .patch(&CONFIG_MAPS, (NAMESPACE, &name, ""), PatchKind::Merge, &patch)
             };
+
             ask(
                 &format!("cannot cancel the operation {}", operation.id),
                 PATIENCE[0],
@@ -203,6 +226,7 @@ impl<'a> VolumeSession<'a> {
             )
             .await?;
         }
+
         self.follow(&operations).await
     }
 
@@ -210,13 +234,17 @@ impl<'a> VolumeSession<'a> {
         if let Some(id) = id {
             return self.follow(&self.named(id).await?).await;
         }
+
         let began = Instant::now();
+
         loop {
             let mut operations = self.operations(PATIENCE[1]).await?;
             operations.retain(|one| !one.record.phase.is_finished() || one.id.starts_with(OF_CLUSTER));
+
             if !operations.is_empty() || began.elapsed() >= FIRST_WAIT {
                 return self.follow(&operations).await;
             }
+
             sleep(POLL_EVERY).await;
         }
     }
@@ -226,44 +254,58 @@ impl<'a> VolumeSession<'a> {
         let Some(first) = operations.first() else {
             return Ok(OperationResults::of(Vec::new()));
         };
+
         let id = if operations.len() == 1 {
             &first.id
         } else {
             first.id.rsplit_once('-').map_or(&*first.id, |(id, _)| id)
         };
+
         // A failed step shows its first text again, so that names no state.
         let mut step = self.progress.step(&format!("operation {id}"));
         let mut latest = operations.to_vec();
+
         let following = async {
             let mut signed = Instant::now();
+
             while !latest.iter().all(|one| one.record.phase.is_finished()) {
                 sleep(POLL_EVERY).await;
+
                 self.refresh(&mut latest)
                     .await
                     .map_err(|failure| failure.fix(self.advice(id)))?;
+
                 step.update(&state(&latest));
+
                 if signed.elapsed() >= SIGN_EVERY {
                     signed = Instant::now();
+
                     let running = latest
                         .iter()
                         .filter(|one| one.record.phase == OperationPhase::Copying);
+
                     self.tell_own_backups(running, json!({FOLLOWED: jiff::Timestamp::now()}))
                         .await;
                 }
             }
+
             Ok(())
         };
+
         let interrupted =
             Failure::new(FailureCode::Interrupted, "the operation keeps running").fix(self.advice(id));
+
         let result = tokio::select! {
             result = following => Some(result),
             _ = signals()? => None,
         };
+
         let result = match result {
             Some(result) => result,
             None if self.is_own_backup(first) => {
                 let open = latest.iter().filter(|one| !one.record.phase.is_finished());
                 self.tell_own_backups(open, json!({CANCEL: "true"})).await;
+
                 Err(Failure::new(
                     FailureCode::Interrupted,
                     "the backup of the volumes is cancelled",
@@ -271,6 +313,7 @@ impl<'a> VolumeSession<'a> {
             }
             None => Err(interrupted),
         };
+
         match result.is_ok()
             && latest
                 .iter()
@@ -279,16 +322,20 @@ impl<'a> VolumeSession<'a> {
             true => step.done(&state(&latest)),
             false => step.failed(),
         }
+
         result?;
+
         // No user looks these up later. A server removes them if this fails.
         let is_spent =
             |one: &&StoredOperation| one.record.is_dry_run || one.record.kind() == OperationKind::Backup;
+
         for operation in latest
             .iter()
             .filter(is_spent)
             .filter(|one| one.id.starts_with(&self.id))
         {
             let name = format!("{OPERATION}{}", operation.id);
+
             drop(
                 timeout(
                     ANSWER_MAX,
@@ -298,6 +345,7 @@ impl<'a> VolumeSession<'a> {
                 .await,
             );
         }
+
         Ok(OperationResults::of(latest))
     }
 
@@ -308,11 +356,14 @@ impl<'a> VolumeSession<'a> {
     /// A server cancels a backup that hears nothing, so a request that fails needs no report.
     async fn tell_own_backups(&self, operations: impl Iterator<Item = &StoredOperation>, data: Value) {
         let patch = json!({ "data": data });
+
         for operation in operations.filter(|one| self.is_own_backup(one)) {
             let name = format!("{OPERATION}{}", operation.id);
+
             let patching = self
                 .client
                 .patch(&CONFIG_MAPS, (NAMESPACE, &name, ""), PatchKind::Merge, &patch);
+
             if timeout(SIGN_EVERY, patching).await.is_err() {
                 return;
             }
@@ -326,6 +377,7 @@ impl<'a> VolumeSession<'a> {
             .into_iter()
             .map(|one| (one.id.clone(), one))
             .collect();
+
         for operation in operations
             .iter_mut()
             .filter(|one| !one.record.phase.is_finished())
@@ -336,8 +388,10 @@ impl<'a> VolumeSession<'a> {
                     format!("the record of the operation {} was deleted", operation.id),
                 )
             };
+
             *operation = all.remove(&operation.id).ok_or_else(gone)?;
         }
+
         Ok(())
     }
 
@@ -345,12 +399,14 @@ impl<'a> VolumeSession<'a> {
         let mut all = self.operations(PATIENCE[0]).await?;
         let id = id.strip_prefix(OPERATION).unwrap_or(id);
         all.retain(|one| one.id == id || one.id.rsplit_once('-').is_some_and(|(command, _)| command == id));
+
         if all.is_empty() {
             return Err(
                 Failure::new(FailureCode::NotFound, format!("no such operation: {id}"))
                     .fix("see `kontiki volume list -A`"),
             );
         }
+
         Ok(all)
     }
 
@@ -364,6 +420,7 @@ impl<'a> VolumeSession<'a> {
                     .items)
             })
         };
+
         Ok(ask("cannot read the operations", patience, &listing)
             .await?
             .into_iter()
@@ -386,15 +443,18 @@ async fn ask<'a, T>(
     request: &dyn Fn() -> ResponseFuture<'a, T>,
 ) -> Result<T, Failure> {
     let began = Instant::now();
+
     loop {
         let (code, why) = match timeout(ANSWER_MAX, request()).await {
             Ok(Ok(answer)) => return Ok(answer),
             Ok(Err(error)) => (code(&error), failure::message(&error)),
             Err(error) => (FailureCode::Unavailable, error.to_string()),
         };
+
         if code != FailureCode::Unavailable || began.elapsed() >= patience {
             return Err(Failure::new(code, what).why(why));
         }
+
         sleep(POLL_EVERY).await;
     }
 }

@@ -35,14 +35,18 @@ pub(super) fn spawn(
     remove_empty_records(Path::new(CNI_RESULTS));
     free_unrecorded_addresses(&node.cni_data_dir.join(nodeagent::CNI_NETWORK));
     let folder = node.cni_conf_dir.as_ref();
+
     if clients.is_separate && folder.is_none() {
         return None;
     }
+
     let has_services = !clients.is_separate && node.features.has(OptionalComponent::Proxy);
+
     let bridge = folder.map(|folder| PodBridge {
         configuration: folder.join(CNI_FILE),
         results: CNI_RESULTS.into(),
     });
+
     let requirements = NetworkRequirements {
         pods: cluster
             .cluster_cidr
@@ -55,13 +59,16 @@ pub(super) fn spawn(
         encrypts: cluster.pod_encryption,
         prefers_ipvs: has_services && matches!(node.proxy_mode, ProxyMode::Auto | ProxyMode::Ipvs),
     };
+
     let verdict = NetworkReadiness::new(options.state_dir());
     let client = clients.proxy.clone();
     let asked = verdict.clone();
     let kept = verdict.clone();
+
     options.host_check = Some(nodeagent::HostCheck(Arc::new(move |is_ready| {
         asked.complaint(is_ready)
     })));
+
     let keep = move || {
         netproxy::host::keep(
             client.clone(),
@@ -69,11 +76,13 @@ pub(super) fn spawn(
             kept.clone(),
         )
     };
+
     tasks.spawn(
         stop.clone()
             .run_until_cancelled_owned(retrying("host-network", keep))
             .map(drop),
     );
+
     Some(verdict)
 }
 
@@ -85,12 +94,14 @@ fn remove_empty_records(folder: &Path) {
         .flatten()
         .flatten()
         .filter(|entry| entry.file_name() != IPAM_LOCK);
+
     for entry in entries.filter(|entry| {
         entry
             .metadata()
             .is_ok_and(|found| found.is_file() && found.len() == 0)
     }) {
         let path = entry.path();
+
         match std::fs::remove_file(&path) {
             Ok(()) => tracing::info!(file = %path.display(), "removed an empty record of a pod's network"),
             Err(error) => {
@@ -124,8 +135,10 @@ pub(super) fn spawn_report(
         metrics: metrics.agent.clone(),
         agent_dir: clients.agent_dir.clone(),
     };
+
     let client = clients.agent.clone();
     let keep = move || node_report::keep(client.clone(), host.clone());
+
     tasks.spawn(
         stop.clone()
             .run_until_cancelled_owned(retrying("host-report", keep))

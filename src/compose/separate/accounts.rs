@@ -54,11 +54,13 @@ impl AccountClientBuilder {
         let name = user
             .strip_prefix("system:serviceaccount:kube-system:")?
             .to_owned();
+
         let account = Arc::new(AccountTokenSource {
             name,
             accounts: self.clone(),
             token: None.into(),
         });
+
         Some(kube::Client::new(
             tower::service_fn(move |request| account.clone().send(request)),
             "default",
@@ -72,19 +74,24 @@ impl AccountClientBuilder {
                 failure::message(&error)
             )
         };
+
         let resource = ResourceType::of::<ServiceAccount>();
+
         let request = json!({
             "apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest",
             "spec": {"expirationSeconds": LIFETIME.as_secs()},
         });
+
         let ask = || {
             self.own
                 .create_whole(&resource, (NAMESPACE, &name, "token"), &request)
         };
+
         let answer = match ask().await {
             Err(error) if failure::is_not_found(&error) => {
                 let account =
                     json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": name}});
+
                 match self.own.create(&resource, (NAMESPACE, "", ""), &account).await {
                     Err(error) if !failure::is_already_exists(&error) => Err(error),
                     _ => ask().await,
@@ -92,10 +99,13 @@ impl AccountClientBuilder {
             }
             answer => answer,
         };
+
         let answer = answer.map_err(failed)?;
         let token = answer["status"]["token"].as_str().unwrap_or_default();
+
         let mut value =
             HeaderValue::from_str(&format!("Bearer {token}")).map_err(|error| error.to_string())?;
+
         value.set_sensitive(true);
         Ok(value)
     }
@@ -105,27 +115,32 @@ impl AccountTokenSource {
     async fn send(self: Arc<Self>, mut request: Request<Body>) -> Result<Response<Incoming>, BoxError> {
         let token = self.token().await.inspect_err(|_| self.forget())?;
         request.headers_mut().insert(header::AUTHORIZATION, token);
+
         let answer = self
             .accounts
             .anonymous
             .send(request, self.accounts.user_agent)
             .await?;
+
         // The account may have been deleted.
         if answer.status() == StatusCode::UNAUTHORIZED {
             self.forget();
         }
+
         Ok(answer)
     }
 
     fn token(&self) -> SharedToken {
         let mut kept = self.token.lock().expect("no panic while the lock is held");
         kept.take_if(|(_, since)| since.elapsed() > RENEW_AFTER);
+
         let issue = || {
             (
                 self.accounts.clone().issue(self.name.clone()).boxed().shared(),
                 Instant::now(),
             )
         };
+
         kept.get_or_insert_with(issue).0.clone()
     }
 

@@ -17,6 +17,7 @@ static SCHEMA: LazyLock<Arc<DeclType>> = LazyLock::new(|| {
         "t": {"type": "string", "format": "date-time"},
         "p": {"x-kubernetes-int-or-string": true},
     }});
+
     Arc::new(DeclType::from_openapi(&schema, true).expect("an object"))
 });
 
@@ -29,14 +30,18 @@ pub fn expression(input: &[u8]) {
     let Ok(source) = std::str::from_utf8(input) else {
         return;
     };
+
     let typed = || CelValue::typed(&OBJECT, &SCHEMA).expect("the object matches its schema");
     let rules = CelEnvironment::for_rules(SCHEMA.clone(), false);
+
     check(
         &rules,
         source,
         &Variables::new().with("self", typed()).with("oldSelf", typed()),
     );
+
     let policy = CelEnvironment::for_admission().with_mutations();
+
     check(
         &policy,
         source,
@@ -49,12 +54,15 @@ fn check(environment: &CelEnvironment, source: &str, variables: &Variables<'_>) 
         Ok(program) => program,
         Err(error) => return assert!(!error.to_string().is_empty()),
     };
+
     let [first, second] = [(); 2].map(|()| program.evaluate(variables, COST_MAX));
     let text = |result: &Result<CelValue<'_>, cel_k8s::EvalError>| format!("{result:?}");
+
     assert_eq!(
         (first.cost, text(&first.result)),
         (second.cost, text(&second.result))
     );
+
     assert!(
         first.cost <= COST_MAX || first.result.is_err(),
         "cost {} without an error",

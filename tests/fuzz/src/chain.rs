@@ -22,9 +22,11 @@ pub fn chain(data: &[u8]) {
     write(kind, &tree);
     let Some(stored) = create(kind, tree) else { return };
     write(kind, &stored);
+
     let Ok((patch, _)) = decode::json(patch) else {
         return;
     };
+
     let patched = [
         patch::merge(&stored, &patch).ok(),
         patch::strategic(kind.schema, &stored, &patch)
@@ -35,6 +37,7 @@ pub fn chain(data: &[u8]) {
             }),
         patch::json(&stored, &patch).ok(),
     ];
+
     for new in patched.into_iter().flatten() {
         replace(kind, &stored, new);
     }
@@ -51,7 +54,9 @@ fn read(kind: FuzzedKind, body: &[u8]) -> Option<Tree> {
         tree["kind"] = resource.kind.as_str().into();
         return Some(tree);
     }
+
     let is_json = body.iter().find(|byte| !byte.is_ascii_whitespace()) == Some(&b'{');
+
     conformed(
         kind,
         if is_json {
@@ -72,9 +77,12 @@ fn replace(kind: FuzzedKind, stored: &Tree, mut new: Tree) {
     if !new.is_object() || decode::conform(kind.schema, &mut new).is_err() {
         return;
     }
+
     complete(kind, &mut new);
+
     for sub in [kinds::Subresource::None, kinds::Subresource::Status] {
         let mut new = new.clone();
+
         kinds::write::prepare_update(
             kind.strategy,
             kinds::FeatureGates::default(),
@@ -82,6 +90,7 @@ fn replace(kind: FuzzedKind, stored: &Tree, mut new: Tree) {
             &mut new,
             stored,
         );
+
         kinds::write::validate_update(kind.strategy, sub, &new, stored);
         kind.strategy.warnings(&new, Some(stored));
         write(kind, &new);
@@ -95,6 +104,7 @@ fn write(kind: FuzzedKind, tree: &Tree) {
     let encoder = ProtobufEncoder::of(&kind.schema.name).expect("a known definition");
     encoder.encode(&json, &mut message).expect("JSON");
     let text = apiserver::untrusted::yaml_of(tree);
+
     for (encoding, length) in [("protobuf", message.len()), ("YAML", text.len())] {
         assert!(
             length <= (json.len() + 1024) * GROWTH_MAX,
@@ -102,10 +112,12 @@ fn write(kind: FuzzedKind, tree: &Tree) {
             json.len()
         );
     }
+
     let stored = kind.strategy.to_stored(tree.clone());
     kind.strategy.attributes(&stored);
     kind.strategy.row(&stored, jiff::Timestamp::UNIX_EPOCH);
     kind.strategy.row_conditions(&stored);
+
     assert!(
         kind.strategy.from_stored(stored).is_object(),
         "the stored form converts back to an object"

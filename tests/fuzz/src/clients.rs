@@ -16,25 +16,30 @@ use crate::document::cut;
 /// A label selector as text and as an object.
 pub fn label_selector(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
+
     if let Ok(selector) = labels::ParsedLabelSelector::parse(&text) {
         let keys: BTreeSet<&str> = selector
             .requirements()
             .iter()
             .map(|requirement| &*requirement.key)
             .collect();
+
         for value in [None, Some(""), Some("a"), Some("7")] {
             let each = selector
                 .requirements()
                 .iter()
                 .all(|requirement| requirement.holds(value));
+
             assert_eq!(
                 selector.matches(|key| value.filter(|_| keys.contains(key))),
                 each,
                 "{text}"
             );
         }
+
         assert_eq!(selector.is_everything(), selector.requirements().is_empty());
     }
+
     if let Ok((tree, _)) = schema::decode::json(data) {
         let _ = labels::ParsedLabelSelector::from_tree(Some(&tree));
     }
@@ -43,8 +48,10 @@ pub fn label_selector(data: &[u8]) {
 /// A field selector.
 pub fn field_selector(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
+
     if let Ok(selector) = fields::FieldSelector::parse(&text) {
         selector.matches(|_| Some("a"));
+
         if let Some(name) = selector.required("metadata.name") {
             assert!(!selector.matches(|_| Some("")) || name.is_empty());
         }
@@ -55,16 +62,19 @@ pub fn field_selector(data: &[u8]) {
 pub fn options(data: &[u8]) {
     let (query, rest) = cut(data, b"\n");
     let (content_type, body) = cut(rest, b"\n");
+
     let refused = untrusted::options(
         &String::from_utf8_lossy(query),
         body,
         &String::from_utf8_lossy(content_type),
     );
+
     for status in refused {
         let code = status["code"].as_u64().expect("a code");
         assert!((400..500).contains(&code), "{status}");
         assert_ne!(status["message"], Tree::from(""), "{status}");
     }
+
     untrusted::accepted(&String::from_utf8_lossy(content_type));
 }
 
@@ -74,11 +84,14 @@ pub fn request_line(data: &[u8]) {
     let (method, target) = text.split_once(' ').unwrap_or(("GET", &text));
     let (path, raw_query) = target.split_once('?').unwrap_or((target, ""));
     let [verb, ..] = untrusted::request(method, path, raw_query);
+
     assert!(
         !verb.is_empty() || !matches!(method, "GET" | "POST" | "PUT" | "PATCH" | "DELETE"),
         "{text}"
     );
+
     let on_node = query::AgentQuery::parse(raw_query);
+
     for (name, value) in untrusted::query(raw_query) {
         // The node agent has no rule for semicolons. Without them, both parse the query alike.
         if !raw_query.contains(';') {
@@ -93,6 +106,7 @@ pub fn request_line(data: &[u8]) {
 /// A continue token.
 pub fn continue_token(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
+
     if let Ok((revision, start)) = untrusted::continue_token(&text) {
         let again = untrusted::continue_token(&untrusted::continue_token_of(revision, &start));
         assert_eq!(again, Ok((revision, start)));
@@ -105,9 +119,11 @@ pub fn token(data: &[u8]) {
         let signer = ServiceAccountSigner::with_key(TokenSigningKey::generate().expect("a key"));
         TokenVerifier::new(signer, "https://kubernetes.default.svc", &["api".to_owned()])
     });
+
     let text = String::from_utf8_lossy(data);
     let verified = VERIFIER.verify(&text, &[], jiff::Timestamp::UNIX_EPOCH, &NoObjects);
     assert!(verified.is_err(), "accepted without a valid signature: {text}");
+
     if let Some(claims) = TokenClaims::from_payload(data) {
         assert_eq!(TokenClaims::from_payload(&claims.payload()), Some(claims.clone()));
         assert!(claims.user().name.starts_with("system:serviceaccount:"));
@@ -138,6 +154,7 @@ impl BoundObjects for NoObjects {
 pub fn certificate(data: &[u8]) {
     let on_server = access::authn::user_of_certificate(data);
     let on_node = AuthenticatedClient::from_certificate(data);
+
     if let (Some(user), Some(identity)) = (on_server, on_node) {
         assert_eq!(user.name, identity.name);
     }
@@ -147,9 +164,11 @@ pub fn certificate(data: &[u8]) {
 pub fn certificate_request(data: &[u8]) {
     use base64::Engine as _;
     let request = base64::engine::general_purpose::STANDARD.encode(data);
+
     let csr = json_tree::json!({"spec": {
         "request": request, "signerName": "kubernetes.io/kubelet-serving", "usages": ["server auth"],
     }});
+
     if let Ok(read) = apiserver::signing::read(&csr) {
         assert_eq!(apiserver::signing::read(&csr), Ok(read));
     }

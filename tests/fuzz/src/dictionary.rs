@@ -16,20 +16,25 @@ const DEPTH_MAX: usize = 14;
 pub fn dictionary() -> String {
     let mut words = BTreeSet::new();
     let mut seen = BTreeSet::new();
+
     for strategy in kinds::all() {
         let resource = strategy.resource();
         words.insert(format!("{} {}\n", resource.api_version(), resource.kind));
+
         if let Some(schema) = schema::kind(&resource.group, &resource.version, &resource.kind) {
             collect(schema, 0, &mut seen, &mut words);
         }
     }
+
     words.extend(mutate::words().map(str::to_owned));
     words.extend(grow::texts().map(|text| format!("\"{text}\"")));
+
     let escaped = |word: &String| {
         word.bytes()
             .map(|byte| format!("\\x{byte:02x}"))
             .collect::<String>()
     };
+
     let words = words.iter().filter(|word| (1..=LENGTH_MAX).contains(&word.len()));
     words.map(|word| format!("\"{}\"\n", escaped(word))).collect()
 }
@@ -39,6 +44,7 @@ fn collect(schema: &Schema, depth: usize, seen: &mut BTreeSet<String>, words: &m
     if depth > DEPTH_MAX {
         return;
     }
+
     match &schema.shape {
         SchemaShape::Struct(inner) if seen.insert(schema.name.to_string()) => {
             for field in &inner.fields {
@@ -60,6 +66,7 @@ mod tests {
             .bytes()
             .map(|byte| format!("\\x{byte:02x}"))
             .collect();
+
         assert!(
             super::dictionary()
                 .lines()

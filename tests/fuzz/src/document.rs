@@ -26,10 +26,13 @@ impl FuzzedKind {
     /// input is useless.
     pub(crate) fn of(data: &[u8]) -> (FuzzedKind, &[u8]) {
         let (line, rest) = cut(data, b"\n");
+
         let sum = line.iter().fold(0_usize, |sum, byte| {
             sum.wrapping_mul(31).wrapping_add((*byte).into())
         });
+
         let all = kinds::all();
+
         (
             Self::named(line).unwrap_or_else(|| Self::served(all[sum % all.len()])),
             rest,
@@ -39,10 +42,12 @@ impl FuzzedKind {
     /// The kind that a line names.
     pub(crate) fn named(line: &[u8]) -> Option<FuzzedKind> {
         let (version, name) = std::str::from_utf8(line).ok()?.split_once(' ')?;
+
         let is_named = |strategy: &&&'static dyn Strategy| {
             let resource = strategy.resource();
             name == resource.kind && version == resource.api_version()
         };
+
         kinds::all()
             .iter()
             .find(is_named)
@@ -52,6 +57,7 @@ impl FuzzedKind {
     fn served(strategy: &'static dyn Strategy) -> FuzzedKind {
         let resource = strategy.resource();
         let schema = schema::kind(&resource.group, &resource.version, &resource.kind);
+
         FuzzedKind {
             strategy,
             schema: schema.expect("every served kind has a schema"),
@@ -62,6 +68,7 @@ impl FuzzedKind {
 /// Splits the data at a line of four dashes. Without such a line, both parts are the complete data.
 pub(crate) fn two(data: &[u8]) -> (&[u8], &[u8]) {
     const LINE: &[u8] = b"\n----\n";
+
     if data.windows(LINE.len()).any(|window| window == LINE) {
         cut(data, LINE)
     } else {

@@ -79,6 +79,7 @@ const TEXTS: [&str; 64] = [
     "kubernetes.io/service-account-token",
     "\u{fc}\u{0}\u{1f600}",
 ];
+
 const KEYS: [&str; 10] = [
     "a",
     "b",
@@ -91,6 +92,7 @@ const KEYS: [&str; 10] = [
     "memory",
     "example.com/gpu",
 ];
+
 const NUMBERS: [i64; 16] = [
     0,
     1,
@@ -121,6 +123,7 @@ pub fn objects(data: &[u8]) {
     let both = [&alone[..], b"\n----\n", &bytes(&new)].concat();
     objects::body_json(&alone);
     objects::update(&both);
+
     for target in [patches::merge, patches::strategic, patches::apply] {
         target(&both);
     }
@@ -148,17 +151,22 @@ fn object(kind: FuzzedKind, entropy: &[u8]) -> Tree {
     let mut grower = Grower {
         entropy: entropy.iter(),
     };
+
     let mut tree = grower.tree(kind.schema, 0);
     let resource = kind.strategy.resource();
     tree["apiVersion"] = json!(resource.api_version());
     tree["kind"] = json!(resource.kind);
+
     if !tree["metadata"].is_object() {
         tree["metadata"] = json!({});
     }
+
     tree["metadata"]["name"] = json!("a");
+
     if resource.namespaced {
         tree["metadata"]["namespace"] = json!("ns");
     }
+
     tree
 }
 
@@ -170,9 +178,11 @@ impl Grower<'_> {
     /// A number below a bound. It is 0 when no bytes are left, which ends the generation.
     fn below(&mut self, bound: usize) -> usize {
         let next = usize::from(self.entropy.next().copied().unwrap_or_default());
+
         if bound > 256 {
             return (next << 8 | usize::from(self.entropy.next().copied().unwrap_or_default())) % bound;
         }
+
         next % bound.max(1)
     }
 
@@ -188,6 +198,7 @@ impl Grower<'_> {
         if depth > DEPTH_MAX {
             return Tree::Null;
         }
+
         match &schema.shape {
             SchemaShape::Struct(inner) => self.structure(inner, depth),
             SchemaShape::Map(map) => {
@@ -197,10 +208,12 @@ impl Grower<'_> {
                         grower.tree(&map.value, depth + 1),
                     )
                 };
+
                 Tree::Object((0..self.below(4)).map(|_| entry(self)).collect())
             }
             SchemaShape::List(list) => {
                 let atomic_bonus = usize::from(list.kind == ListKind::Atomic);
+
                 (0..self.below(4) + atomic_bonus)
                     .map(|_| self.tree(&list.item, depth + 1))
                     .collect()
@@ -220,9 +233,11 @@ impl Grower<'_> {
     /// Nearly always includes the required fields, and a few of the others.
     fn structure(&mut self, inner: &schema::StructSchema, depth: usize) -> Tree {
         let mut object = schema::JsonObject::new();
+
         if self.entropy.len() == 0 {
             return Tree::Object(object);
         }
+
         for field in inner
             .fields
             .iter()
@@ -232,12 +247,15 @@ impl Grower<'_> {
                 object.insert(String::from(&*field.name), self.tree(&field.child, depth + 1));
             }
         }
+
         // A structure without fields has no others.
         let others = if inner.fields.is_empty() { 0 } else { self.below(5) };
+
         for _ in 0..others {
             let field = &inner.fields[self.below(inner.fields.len())];
             object.insert(String::from(&*field.name), self.tree(&field.child, depth + 1));
         }
+
         Tree::Object(object)
     }
 }

@@ -85,24 +85,29 @@ pub fn within(input_bytes: usize, work: impl FnOnce() + Send) {
     let time = processor_time();
     assert!(memory > 0, "PeakAlloc is not the global allocator");
     PeakAlloc.reset_peak_usage();
+
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new()
             .stack_size(STACK_BYTES)
             .spawn_scoped(scope, work);
+
         thread
             .expect("a thread")
             .join()
             .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     });
+
     let memory = PeakAlloc.peak_usage().saturating_sub(memory);
     let time = processor_time() - time;
     let memory_max = BYTES_PER_BYTE * input_bytes.min(PROPORTIONAL_BYTES_MAX) + BYTES_BESIDES;
     let time_max = TIME_PER_BYTE * u32::try_from(input_bytes).unwrap_or(u32::MAX) + TIME_BESIDES;
+
     assert!(
         memory <= memory_max,
         "{input_bytes} bytes took {} MiB",
         memory >> 20
     );
+
     assert!(
         time <= time_max,
         "{input_bytes} bytes took {time:.1?} of CPU time"
@@ -129,6 +134,7 @@ fn pick<'a, T>(numbers: &mut SplitMix64, choices: &'a [T]) -> &'a T {
 
 fn processor_time() -> Duration {
     let now = clock_gettime(ClockId::ProcessCPUTime);
+
     Duration::new(
         now.tv_sec.unsigned_abs(),
         u32::try_from(now.tv_nsec).expect("below a second"),

@@ -27,11 +27,13 @@ libfuzzer_sys::fuzz_target!(
 // Half of the changes are those of libFuzzer. The other half keep the input well formed, if it names a kind.
 libfuzzer_sys::fuzz_mutator!(|data: &mut [u8], size: usize, max_size: usize, seed: u32| {
     let mut numbers = SplitMix64::new(seed.into());
+
     let changed = if numbers.below(2) == 0 {
         structured::mutate(&data[..size], &mut numbers)
     } else {
         None
     };
+
     match changed {
         Some(changed) if changed.len() <= max_size => {
             data[..changed.len()].copy_from_slice(&changed);

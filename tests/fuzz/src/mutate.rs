@@ -83,8 +83,10 @@ impl SplitMix64 {
 /// Changes an input in one to four places. Some changes insert pieces of `other`.
 pub fn mutate(input: &[u8], other: &[u8], numbers: &mut SplitMix64) -> Vec<u8> {
     let mut out = input.to_vec();
+
     for _ in 0..=numbers.below(4) {
         let place = numbers.range(out.len());
+
         match numbers.below(7) {
             0 if !out.is_empty() => {
                 let at = numbers.below(out.len());
@@ -113,5 +115,6 @@ pub fn mutate(input: &[u8], other: &[u8], numbers: &mut SplitMix64) -> Vec<u8> {
             }
         }
     }
+
     out
 }

@@ -16,10 +16,12 @@ const PLAIN_DEPTH: usize = 100;
 pub fn json(data: &[u8]) {
     let ours = decode::json(data);
     let theirs = serde_json::from_slice::<Tree>(data);
+
     if let Ok((tree, _)) = &ours {
         let again = decode::json(&bytes(tree)).expect("an encoded tree can be decoded");
         assert_eq!(again, (tree.clone(), Vec::new()));
     }
+
     match (&ours, &theirs) {
         (Ok((ours, _)), Ok(theirs)) => assert!(same_but_numbers(ours, theirs), "{ours} and {theirs}"),
         (Err(error), Ok(theirs)) => panic!("refused with `{error}`, but serde_json reads {theirs}"),
@@ -27,9 +29,11 @@ pub fn json(data: &[u8]) {
         // largest one here.
         (Ok((ours, _)), Err(error)) if depth(ours) < PLAIN_DEPTH => {
             let text = String::from_utf8_lossy(data);
+
             let is_doubtful = text.contains("\\u")
                 || text.contains('\u{fffd}')
                 || error.to_string().starts_with("number out of range");
+
             assert!(is_doubtful, "read as {ours}, but serde_json refuses it: {error}");
         }
         _ => {}
@@ -46,10 +50,12 @@ pub fn yaml(data: &[u8]) {
 
 fn survives_yaml(tree: &Tree) {
     let text = apiserver::untrusted::yaml_of(tree);
+
     let (again, complaints) = match decode::yaml(text.as_bytes()) {
         Ok(again) => again,
         Err(error) => panic!("{error} in the YAML of {tree}:\n{text}"),
     };
+
     assert_eq!((&again, complaints.len()), (tree, 0), "through YAML:\n{text}");
 }
 
@@ -69,6 +75,7 @@ fn body_of(kind: FuzzedKind, syntax: BodySyntax, body: &[u8]) {
     let Some(tree) = conformed(kind, syntax, body) else {
         return;
     };
+
     is_conformed(kind, &tree);
     survives_protobuf(kind, &tree);
     survives_yaml(&tree);
@@ -80,10 +87,13 @@ fn body_of(kind: FuzzedKind, syntax: BodySyntax, body: &[u8]) {
 pub fn update(data: &[u8]) {
     let (kind, body) = FuzzedKind::of(data);
     let (old, new) = two(body);
+
     let Some(old) = object(kind, old).and_then(|old| create(kind, old)) else {
         return;
     };
+
     unchanged(kind, &old);
+
     if let Some(mut new) = object(kind, new) {
         kinds::write::prepare_update(
             kind.strategy,
@@ -92,8 +102,10 @@ pub fn update(data: &[u8]) {
             &mut new,
             &old,
         );
+
         let errors = kinds::write::validate_update(kind.strategy, kinds::Subresource::None, &new, &old);
         kind.strategy.warnings(&new, Some(&old));
+
         if errors.is_empty() {
             unchanged(kind, &new);
         }
@@ -103,6 +115,7 @@ pub fn update(data: &[u8]) {
 /// Checks that an object can be replaced by itself.
 fn unchanged(kind: FuzzedKind, tree: &Tree) {
     let mut new = tree.clone();
+
     kinds::write::prepare_update(
         kind.strategy,
         kinds::FeatureGates::default(),
@@ -110,12 +123,15 @@ fn unchanged(kind: FuzzedKind, tree: &Tree) {
         &mut new,
         tree,
     );
+
     assert_eq!(&new, tree, "an update that changes nothing");
     let errors = kinds::write::validate_update(kind.strategy, kinds::Subresource::None, &new, tree);
+
     // A kind that is not stored cannot be updated. The name of an object requires a resourceVersion.
     let other = errors
         .iter()
         .find(|error| error.field != "metadata.resourceVersion");
+
     assert!(
         other.is_none() || !kind.strategy.resource().is_stored(),
         "{errors:?} for {tree}"
@@ -129,15 +145,19 @@ pub(crate) fn object(kind: FuzzedKind, body: &[u8]) -> Option<Tree> {
 
 pub(crate) fn conformed(kind: FuzzedKind, syntax: BodySyntax, body: &[u8]) -> Option<Tree> {
     let mut tree = decode::typed(kind.schema, syntax, body).ok()?.tree;
+
     if tree.is_null() {
         tree = decode::zero(kind.schema);
     }
+
     let (version, name) = decode::type_meta(&tree).ok()?;
     let resource = kind.strategy.resource();
     let is_other = |have: &str, want: &str| !have.is_empty() && have != want;
+
     if is_other(version, &resource.api_version()) || is_other(name, &resource.kind) {
         return None;
     }
+
     tree["apiVersion"] = json!(resource.api_version());
     tree["kind"] = json!(resource.kind);
     Some(tree)
@@ -158,6 +178,7 @@ fn defaulted(kind: FuzzedKind, mut tree: Tree) -> Tree {
 fn is_conformed(kind: FuzzedKind, tree: &Tree) {
     let again =
         decode::typed(kind.schema, BodySyntax::Json, &bytes(tree)).expect("an encoded tree can be decoded");
+
     assert_eq!(again.tree, *tree);
     assert_eq!(again.strict, Vec::<String>::new());
 }
@@ -165,27 +186,34 @@ fn is_conformed(kind: FuzzedKind, tree: &Tree) {
 /// Runs the steps of a strategy for a create. Returns the object if it is valid.
 pub(crate) fn create(kind: FuzzedKind, mut tree: Tree) -> Option<Tree> {
     let strategy = kind.strategy;
+
     if strategy.bad_request(&tree).is_some() {
         return None;
     }
+
     kinds::write::prepare_create(strategy, kinds::FeatureGates::default(), &mut tree);
     let errors = kinds::write::validate_create(strategy, &tree);
     strategy.warnings(&tree, None);
+
     if !errors.is_empty() {
         return None;
     }
+
     let stored = strategy.to_stored(tree.clone());
     strategy.attributes(&stored);
     let row = strategy.row(&stored, jiff::Timestamp::UNIX_EPOCH);
+
     if strategy.resource().is_stored() {
         // Upstream does not declare the column with the age of an IPAddress.
         let undeclared = usize::from(strategy.resource().kind == "IPAddress");
+
         assert_eq!(
             row.len(),
             strategy.columns().len() + undeclared,
             "cells of {tree}"
         );
     }
+
     strategy.row_conditions(&stored);
     Some(tree)
 }
@@ -193,17 +221,21 @@ pub(crate) fn create(kind: FuzzedKind, mut tree: Tree) -> Option<Tree> {
 /// A protobuf message of any kind. A decoded message can be encoded and decoded again, and both encoders agree.
 pub fn protobuf(data: &[u8]) {
     let (kind, message) = FuzzedKind::of(data);
+
     if let Ok(envelope) = protobuf::unwrap(message) {
         let again = protobuf::wrap(&envelope.api_version, &envelope.kind, envelope.raw);
         assert_eq!(protobuf::unwrap(&again).expect("own envelope").raw, envelope.raw);
     }
+
     let Ok(tree) = protobuf::decode(&kind.schema.name, message) else {
         return;
     };
+
     let written = encoded(kind, &tree);
     let again = protobuf::decode(&kind.schema.name, &written).expect("own message");
     assert_eq!(encoded(kind, &again), written, "{tree} and {again}");
     let mut form = tree;
+
     if decode::conform(kind.schema, &mut form).is_ok() {
         is_conformed(kind, &form);
         survives_protobuf(kind, &form);
@@ -212,21 +244,27 @@ pub fn protobuf(data: &[u8]) {
 
 fn survives_protobuf(kind: FuzzedKind, tree: &Tree) {
     let mut again = protobuf::decode(&kind.schema.name, &encoded(kind, tree)).expect("own message");
+
     for name in ["apiVersion", "kind"] {
         if let Some(value) = tree.get(name) {
             again[name] = value.clone();
         }
     }
+
     // As in upstream, a message has no field for the type of an object inside it. The defaults set that of these claims.
     let mut tree = tree.clone();
+
     let claims = tree
         .pointer_mut("/spec/volumeClaimTemplates")
         .and_then(Tree::as_array_mut);
+
     for claim in claims.into_iter().flatten().filter_map(Tree::as_object_mut) {
         claim.remove("apiVersion");
         claim.remove("kind");
     }
+
     decode::conform(kind.schema, &mut again).expect("a conformed tree still conforms");
+
     assert!(
         same_in_protobuf(&again, &tree),
         "{tree}\nbecomes in protobuf\n{again}"
@@ -238,6 +276,7 @@ fn survives_protobuf(kind: FuzzedKind, tree: &Tree) {
 fn same_in_protobuf(a: &Tree, b: &Tree) -> bool {
     let is_nothing = |tree: &Tree| tree.is_null() || tree.as_array().is_some_and(Vec::is_empty);
     let is_empty = |tree: &Tree| tree.as_object().is_some_and(schema::JsonObject::is_empty);
+
     match (a, b) {
         (Tree::Object(a), Tree::Object(b)) => {
             let same = |key: &String| match (a.get(key), b.get(key)) {
@@ -245,6 +284,7 @@ fn same_in_protobuf(a: &Tree, b: &Tree) -> bool {
                 // An empty struct behind a pointer differs from a missing one.
                 (one, other) => one.or(other).is_none_or(is_nothing),
             };
+
             a.keys().chain(b.keys()).all(same)
         }
         (Tree::Array(a), Tree::Array(b)) if !a.is_empty() => {
@@ -270,17 +310,21 @@ fn encoded(kind: FuzzedKind, tree: &Tree) -> Vec<u8> {
 /// Quantities and times.
 pub fn scalars(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
+
     if let Ok(quantity) = Quantity::parse(&text) {
         let written = quantity.to_string();
         let again = Quantity::parse(&written).expect("a quantity that was formatted");
         assert_eq!(again.to_string(), written, "from {text}");
+
         assert_eq!(
             (again.value(), again.sign()),
             (quantity.value(), quantity.sign()),
             "{text} as {written}"
         );
+
         assert_eq!(quantity.plus(&quantity).sign(), quantity.sign());
     }
+
     for micro in [false, true] {
         if let Ok(at) = time::parse(&text, micro) {
             let written = if micro {
@@ -288,12 +332,15 @@ pub fn scalars(data: &[u8]) {
             } else {
                 time::format(at)
             };
+
             let again = time::parse(&written, micro).expect("a time that was formatted");
+
             let twice = if micro {
                 time::format_micro(again)
             } else {
                 time::format(again)
             };
+
             assert_eq!(twice, written, "from {text}");
         }
     }

@@ -19,6 +19,7 @@ pub fn json(data: &[u8]) {
     let Some((kind, old, patch)) = read(data) else {
         return;
     };
+
     if let Ok(new) = patch::json(&old, &patch) {
         let bound = bytes(&old).len() + bytes(&patch).len() + GROWTH_MAX;
         let have = bytes(&new).len();
@@ -33,12 +34,15 @@ pub fn merge(data: &[u8]) {
     let Some((kind, old, patch)) = read(data) else {
         return;
     };
+
     if !patch.is_object() {
         return;
     }
+
     let Ok(new) = patch::merge(&old, &patch) else {
         return;
     };
+
     let mut model = old;
     merged(&mut model, &patch);
     assert_eq!(without_nulls(new.clone()), without_nulls(model), "{patch}");
@@ -51,10 +55,13 @@ fn merged(target: &mut Tree, patch: &Tree) {
         *target = patch.clone();
         return;
     };
+
     if !target.is_object() {
         *target = Tree::Object(schema::JsonObject::new());
     }
+
     let object = target.as_object_mut().expect("replaced above");
+
     for (key, value) in patch {
         if value.is_null() {
             object.remove(key);
@@ -87,13 +94,17 @@ pub fn strategic(data: &[u8]) {
     let Some((kind, old, patch)) = read(data) else {
         return;
     };
+
     let Ok(new) = patch::strategic(kind.schema, &old, &patch) else {
         return;
     };
+
     reads_again(&new);
+
     let Some(new) = restored(kind.schema, new) else {
         return;
     };
+
     if is_plain(&patch) {
         let twice = patch::strategic(kind.schema, &new, &patch).expect("it was applied before");
         let twice = restored(kind.schema, twice).expect("it conformed before");
@@ -123,8 +134,10 @@ pub fn apply(data: &[u8]) {
     let Some((kind, mut live, config)) = read(data) else {
         return;
     };
+
     let reset = FieldSet::default();
     let api_version = kind.api_version();
+
     let write = ManagedUpdate {
         manager: "writer",
         api_version: &api_version,
@@ -133,25 +146,31 @@ pub fn apply(data: &[u8]) {
         reset: &reset,
         others: &[],
     };
+
     update_managers(kind.schema, None, &mut live, &write);
+
     for (manager, force) in [("one", false), ("two", true), ("kubectl", false)] {
         let Ok(applied) = applied(kind, &live, &config, manager, force) else {
             continue;
         };
+
         in_form(kind.schema, applied.object.clone());
         let before = applied.object.clone();
         live = completed(kind, applied);
+
         // If the key of a list item contains an empty text or a null, the value is omitted or defaulted, so that the
         // item gets another key. This also happens upstream. The same is true if defaults contradict the applied
         // values, as for the podCIDRs of a node.
         if has_empty_key(&config) || !is_within(&before, &live) {
             continue;
         }
+
         // An empty list of items with keys has no owner, so the next apply treats the object as if it had never been
         // applied.
         if live["metadata"].get("managedFields").is_none() {
             continue;
         }
+
         let again = self::applied(kind, &live, &config, manager, force);
         let again = again.expect("the manager owns these fields");
         assert_eq!(completed(kind, again), live, "{manager} applies {config} twice");
@@ -161,10 +180,12 @@ pub fn apply(data: &[u8]) {
 /// Adds the defaults to a changed object.
 fn completed(kind: FuzzedKind, applied: apply::AppliedObject) -> Tree {
     let apply::AppliedObject { mut object, changed } = applied;
+
     if changed {
         default::built_in(kind.schema, &mut object);
         kind.strategy.default(&mut object);
     }
+
     object
 }
 
@@ -187,6 +208,7 @@ fn has_empty_key(tree: &Tree) -> bool {
         item.as_object()
             .is_some_and(|item| item.is_empty() || item.values().any(Tree::is_null))
     };
+
     match tree {
         Tree::Object(object) => object.values().any(has_empty_key),
         Tree::Array(items) => items.iter().any(|item| has_empty_key(item) || has_null(item)),
@@ -204,6 +226,7 @@ fn applied(
     let resource = kind.strategy.resource();
     let api_version = kind.api_version();
     let convert = |tree: &Tree, _: &str, to: &str| (to == api_version).then(|| (kind.schema, tree.clone()));
+
     let request = ApplyRequest {
         manager,
         force,
@@ -216,12 +239,14 @@ fn applied(
         convert: &convert,
         is_conformed: true,
     };
+
     apply::apply(kind.schema, live, config, &request)
 }
 
 /// Field sets and managedFields as a client may send them.
 pub fn managed_fields(data: &[u8]) {
     let Ok((tree, _)) = decode::json(data) else { return };
+
     if let Ok(set) = FieldSet::from_tree(&tree) {
         let again = FieldSet::from_tree(&set.to_tree()).expect("an encoded value can be decoded");
         assert_eq!(again, set);
@@ -233,6 +258,7 @@ pub fn managed_fields(data: &[u8]) {
         assert!(paths.keys().all(|path| set.contains(path)));
         paths.keys().for_each(|path| drop(FieldSet::describe(path)));
     }
+
     if let Ok(managers) = decode_managers(&tree) {
         let written = encode_managers(managers);
         let again = decode_managers(&written).expect("an encoded value can be decoded");

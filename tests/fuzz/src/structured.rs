@@ -30,21 +30,26 @@ pub fn mutate(data: &[u8], numbers: &mut SplitMix64) -> Option<Vec<u8>> {
     let (line, rest) = cut(data, b"\n");
     let kind = FuzzedKind::named(line)?;
     let mut parts: Vec<&[u8]> = vec![rest];
+
     if rest.windows(LINE.len()).any(|window| window == LINE) {
         let (body, patch) = cut(rest, LINE);
         parts = vec![body, patch];
     }
+
     let at = numbers.below(parts.len());
     let changed = change_part(kind, parts[at], at > 0, numbers)?;
     parts[at] = &changed;
+
     // Sometimes the same body is used with another kind.
     let all = kinds::all();
     let other = all[numbers.below(all.len())].resource();
+
     let line = if numbers.below(32) == 0 {
         format!("{} {}", other.api_version(), other.kind).into_bytes()
     } else {
         line.to_vec()
     };
+
     Some([&line[..], b"\n", &parts.join(LINE)].concat())
 }
 
@@ -57,12 +62,15 @@ fn change_part(kind: FuzzedKind, part: &[u8], is_patch: bool, numbers: &mut Spli
     } else {
         (decode::yaml(part).ok()?.0, Syntax::Yaml)
     };
+
     for _ in 0..=numbers.below(3) {
         change(&mut tree, kind.schema, is_patch, 0, numbers);
     }
+
     if numbers.below(8) == 0 {
         syntax = [Syntax::Json, Syntax::Yaml, Syntax::Protobuf][numbers.below(3)];
     }
+
     Some(match syntax {
         Syntax::Json => bytes(&tree),
         Syntax::Yaml => apiserver::untrusted::yaml_of(&tree).into_bytes(),
@@ -85,13 +93,16 @@ fn change(tree: &mut Tree, schema: &Schema, is_patch: bool, depth: usize, number
     if depth > DEPTH_MAX {
         return;
     }
+
     match (&schema.shape, &mut *tree) {
         (SchemaShape::Struct(inner), Tree::Object(object)) if !inner.fields.is_empty() => {
             let known = inner
                 .fields
                 .iter()
                 .filter(|field| object.contains_key(&field.name));
+
             let known: Vec<_> = known.collect();
+
             match numbers.below(8) {
                 0 | 1 => {
                     let field = &inner.fields[numbers.below(inner.fields.len())];
@@ -107,6 +118,7 @@ fn change(tree: &mut Tree, schema: &Schema, is_patch: bool, depth: usize, number
                 }
                 _ if !known.is_empty() => {
                     let field = known[numbers.below(known.len())];
+
                     change(
                         object.get_mut(&field.name).expect("a field of the object"),
                         &field.child,
@@ -120,6 +132,7 @@ fn change(tree: &mut Tree, schema: &Schema, is_patch: bool, depth: usize, number
         }
         (SchemaShape::List(list), Tree::Array(items)) if !items.is_empty() => {
             let at = numbers.below(items.len());
+
             match numbers.below(6) {
                 0 => items.push(items[at].clone()),
                 1 => drop(items.remove(at)),
@@ -134,6 +147,7 @@ fn change(tree: &mut Tree, schema: &Schema, is_patch: bool, depth: usize, number
                 .nth(numbers.below(object.len()))
                 .cloned()
                 .unwrap_or_default();
+
             match numbers.below(3) {
                 0 => drop(object.remove(&key)),
                 1 => drop(object.insert(grow::key(numbers).to_owned(), grown(&map.value, numbers))),
@@ -157,6 +171,7 @@ fn change(tree: &mut Tree, schema: &Schema, is_patch: bool, depth: usize, number
 /// Adds a directive of a strategic merge patch.
 fn direct(object: &mut JsonObject, field: &str, numbers: &mut SplitMix64) {
     let directive = DIRECTIVES[numbers.below(DIRECTIVES.len())];
+
     let (name, value) = match directive {
         "$patch" => (
             directive.to_owned(),
@@ -168,6 +183,7 @@ fn direct(object: &mut JsonObject, field: &str, numbers: &mut SplitMix64) {
             object.get(field).cloned().unwrap_or_else(|| json!(["a"])),
         ),
     };
+
     object.insert(name, value);
 }
 
@@ -185,16 +201,20 @@ mod tests {
         let input = b"v1 ConfigMap\n{\"metadata\":{\"name\":\"a\"},\"data\":{\"k\":\"v\"}}\n----\n{\"data\":{\"k\":\"w\"}}";
         let mut numbers = SplitMix64::new(1);
         let mut others = 0;
+
         for _ in 0..500 {
             let changed = mutate(input, &mut numbers).expect("a kind and two trees");
             let (line, rest) = cut(&changed, b"\n");
             assert!(FuzzedKind::named(line).is_some(), "{}", changed.escape_ascii());
             let (body, _) = cut(rest, LINE);
+
             let is_read =
                 body.starts_with(&MAGIC) || decode::json(body).is_ok() || decode::yaml(body).is_ok();
+
             assert!(is_read, "{}", changed.escape_ascii());
             others += usize::from(changed != input);
         }
+
         assert!(others > 400, "{others} of 500 are changed");
         assert_eq!(mutate(b"not a kind", &mut numbers), None);
     }

@@ -24,6 +24,7 @@ fn from_env<T: std::str::FromStr>(variable: &str) -> Option<T> {
 #[test]
 fn no_input_costs_more_than_its_size_and_the_limits_allow() {
     let limit = Some(MEMORY_BYTES_MAX);
+
     setrlimit(
         Resource::Data,
         Rlimit {
@@ -32,28 +33,35 @@ fn no_input_costs_more_than_its_size_and_the_limits_allow() {
         },
     )
     .expect("a lower limit");
+
     let wanted: Option<String> = from_env("KONTIKI_FUZZ_TARGET");
     let first = from_env("KONTIKI_FUZZ_SEED").unwrap_or(0);
     let seconds = from_env("KONTIKI_FUZZ_SECONDS");
     let mut failed = Vec::new();
+
     for (name, generate, seeds) in GENERATORS
         .iter()
         .filter(|(name, ..)| wanted.as_ref().is_none_or(|wanted| wanted == name))
     {
         let began = Instant::now();
+
         let goes_on = |seed: &u64| {
             seconds.map_or(*seed < first + seeds, |seconds| {
                 began.elapsed() < Duration::from_secs(seconds)
             })
         };
+
         for seed in (first..).take_while(goes_on) {
             println!("== {name}, seed {seed}");
+
             if catch_unwind(|| generate(&mut SplitMix64::new(seed))).is_err() {
                 failed.push(format!("KONTIKI_FUZZ_TARGET={name} KONTIKI_FUZZ_SEED={seed}"));
             }
         }
     }
+
     assert!(failed.is_empty(), "{}", failed.join("\n"));
+
     if from_env::<usize>("KONTIKI_FUZZ_FILL").is_none() && wanted.is_none_or(|wanted| wanted == "traffic") {
         many_groups();
     }

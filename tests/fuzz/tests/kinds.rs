@@ -40,20 +40,25 @@ const DEPTH_MAX: usize = 9;
 fn recorded() -> BTreeMap<(String, String), Vec<Tree>> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../upstream/recorded/scenarios");
     let mut found: BTreeMap<_, Vec<Tree>> = BTreeMap::new();
+
     let mut files: Vec<_> = std::fs::read_dir(folder)
         .expect("the recorded requests")
         .flatten()
         .map(|entry| entry.path())
         .collect();
+
     files.sort();
+
     for file in files
         .iter()
         .filter(|file| !file.to_string_lossy().contains("answers"))
     {
         let text = std::fs::read_to_string(file).unwrap_or_default();
+
         for line in text.lines().filter(|line| line.starts_with('{')) {
             let step: Tree = serde_json::from_str(line).expect("JSON");
             let text = |field: &str| step["b"][field].as_str().unwrap_or_default().to_owned();
+
             if step["b"].is_object() {
                 found
                     .entry((text("apiVersion"), text("kind")))
@@ -62,12 +67,14 @@ fn recorded() -> BTreeMap<(String, String), Vec<Tree>> {
             }
         }
     }
+
     // The recordings have no kinds that need a feature gate.
     for line in include_str!("../../upstream/recorded/gated.jsonl").lines() {
         let body: Tree = serde_json::from_str(line).expect("JSON");
         let text = |field: &str| body[field].as_str().unwrap_or_default().to_owned();
         found.insert((text("apiVersion"), text("kind")), vec![body.clone()]);
     }
+
     found
 }
 
@@ -81,6 +88,7 @@ fn fill_bytes() -> usize {
 
 fn processor_time() -> Duration {
     let now = clock_gettime(ClockId::ThreadCPUTime);
+
     Duration::new(
         now.tv_sec.unsigned_abs(),
         u32::try_from(now.tv_nsec).expect("below a second"),
@@ -106,11 +114,13 @@ fn failure(input: &[u8]) -> Option<String> {
 fn each<T: Sync>(work: &[T], find: impl Fn(&T) -> Vec<String> + Sync) -> Vec<String> {
     let next = AtomicUsize::new(0);
     let found = Mutex::new(BTreeMap::new());
+
     thread::scope(|scope| {
         for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
             scope.spawn(|| {
                 while let Some((at, one)) = take(&next, work) {
                     let texts = find(one);
+
                     found
                         .lock()
                         .expect("no panic while the lock is held")
@@ -119,6 +129,7 @@ fn each<T: Sync>(work: &[T], find: impl Fn(&T) -> Vec<String> + Sync) -> Vec<Str
             });
         }
     });
+
     found
         .into_inner()
         .expect("every thread has ended")
@@ -140,9 +151,11 @@ fn input(line: &str, body: &[u8], patch: &str) -> Vec<u8> {
 fn every_kind_in_every_encoding_changed() {
     let recorded = recorded();
     let kinds: Vec<(u64, &dyn Strategy)> = (0..).zip(kinds::all().iter().copied()).collect();
+
     let failed = each(&kinds, |(number, strategy)| {
         changed(&recorded, *strategy, *number)
     });
+
     assert!(failed.is_empty(), "{}", failed.join("\n"));
 }
 
@@ -158,32 +171,41 @@ fn changed(
     let resource = strategy.resource();
     let line = format!("{} {}", resource.api_version(), resource.kind);
     let schema = schema::kind(&resource.group, &resource.version, &resource.kind).expect("a schema");
+
     let Some(bodies) = recorded.get(&(resource.api_version(), resource.kind.clone())) else {
         if resource.verbs.iter().any(|verb| verb == "create") {
             failed.push(format!("{line}: no recorded request creates this kind"));
         }
+
         return failed;
     };
+
     for body in bodies.iter().take(BODIES_MAX) {
         let raw = protobuf::encode(&schema.name, body).expect("a known definition");
+
         let encodings = [
             body.to_string().into_bytes(),
             apiserver::untrusted::yaml_of(body).into_bytes(),
             protobuf::wrap(&resource.api_version(), &resource.kind, &raw),
         ];
+
         let other = bodies[numbers.below(bodies.len())].to_string();
+
         for encoded in encodings {
             let whole = input(&line, &encoded, &other);
             failed.extend(failure(&whole).map(|why| format!("{line}: {why} as recorded")));
+
             for _ in 0..mutations {
                 let changed = mutate(&encoded, other.as_bytes(), &mut numbers);
                 let whole = input(&line, &changed, &other);
+
                 if let Some(why) = failure(&whole) {
                     failed.push(format!("{line} {why}:\n{}", whole.escape_ascii()));
                 }
             }
         }
     }
+
     failed
 }
 
@@ -192,23 +214,29 @@ fn changed(
 fn every_kind_filled_to_the_limit() {
     let mut places: Vec<(String, Place)> = Vec::new();
     let mut seen = std::collections::BTreeSet::new();
+
     for strategy in kinds::all() {
         let resource = strategy.resource();
         let line = format!("{} {}", resource.api_version(), resource.kind);
         let schema = schema::kind(&resource.group, &resource.version, &resource.kind).expect("a schema");
         let mut of_kind = Vec::new();
         collect(schema, &mut Vec::new(), &mut of_kind);
+
         // Several kinds contain the spec of a pod, and all contain object metadata. Each definition is tested once.
         of_kind.retain(|place| seen.insert(place.last_two()));
         places.extend(of_kind.into_iter().map(|place| (line.clone(), place)));
     }
+
     println!("{} places", places.len());
+
     let failed = each(&places, |(line, place)| {
         let why = filled(line, place);
+
         why.map(|why| format!("{line}: {} {why}", place.name()))
             .into_iter()
             .collect()
     });
+
     assert!(failed.is_empty(), "{}", failed.join("\n"));
 }
 
@@ -217,12 +245,14 @@ fn filled(line: &str, place: &Place) -> Option<String> {
     let body = |fill_bytes| {
         let mut tree = json!({"metadata": {"name": "a"}});
         place.fill(&mut tree, fill_bytes);
+
         input(
             line,
             tree.to_string().as_bytes(),
             r#"{"metadata":{"labels":{"a":"b"}}}"#,
         )
     };
+
     match time_of(&body(fill_bytes() / FIRST_PART)) {
         Ok(took) if took < SUSPICIOUS && number_from_env("KONTIKI_FUZZ_FILL").is_none() => None,
         Ok(_) => failure(&body(fill_bytes())),
@@ -250,6 +280,7 @@ impl Place {
 
     fn fill(&self, tree: &mut Tree, bytes: usize) {
         let mut at = tree;
+
         for step in &self.path {
             at = match step.as_str() {
                 "[]" => {
@@ -264,10 +295,12 @@ impl Place {
                     if !at.is_object() {
                         *at = json!({});
                     }
+
                     &mut at[field]
                 }
             };
         }
+
         *at = much(self.schema, bytes);
     }
 }
@@ -277,11 +310,14 @@ fn collect(schema: &'static Schema, path: &mut Vec<String>, places: &mut Vec<Pla
     let SchemaShape::Struct(inner) = &schema.shape else {
         return;
     };
+
     if path.len() > DEPTH_MAX {
         return;
     }
+
     for field in &inner.fields {
         path.push(field.name.to_string());
+
         let mut add = || {
             places.push(Place {
                 path: path.clone(),
@@ -289,6 +325,7 @@ fn collect(schema: &'static Schema, path: &mut Vec<String>, places: &mut Vec<Pla
                 schema: &field.child,
             });
         };
+
         match &field.child.shape {
             SchemaShape::List(list) => {
                 add();
@@ -306,6 +343,7 @@ fn collect(schema: &'static Schema, path: &mut Vec<String>, places: &mut Vec<Pla
             SchemaShape::Any | SchemaShape::Embedded => add(),
             _ => collect(&field.child, path, places),
         }
+
         path.pop();
     }
 }
@@ -336,6 +374,7 @@ fn descend(child: &'static ChildSchema, step: &str, path: &mut Vec<String>, plac
 fn many(item: &Schema, bytes: usize) -> Tree {
     let one = small(item);
     let count = bytes / (one.to_string().len() + 8);
+
     let number = |at: usize| match &one {
         Tree::String(_) => json!(format!("a{at}")),
         Tree::Object(fields) if fields.contains_key("name") => {
@@ -345,6 +384,7 @@ fn many(item: &Schema, bytes: usize) -> Tree {
         }
         other => other.clone(),
     };
+
     (0..count).map(number).collect()
 }
 

@@ -21,12 +21,15 @@ fn nested(open: &str, middle: &str, close: &str, depth: usize) -> String {
 /// Decodes a body in all formats. The results do not matter here.
 fn read(body: &str) {
     assert!(body.len() <= BODY_BYTES_MAX, "{} bytes", body.len());
+
     for syntax in [BodySyntax::Json, BodySyntax::Yaml] {
         let _ = decode::typed(pod(), syntax, body.as_bytes());
     }
+
     for definition in ["io.k8s.api.core.v1.Pod", "io.k8s.api.core.v1.ConfigMap"] {
         let _ = protobuf::decode(definition, body.as_bytes());
         let mut out = Vec::new();
+
         let _ = protobuf::ProtobufEncoder::of(definition)
             .expect("a known one")
             .encode(body.as_bytes(), &mut out);
@@ -51,6 +54,7 @@ fn a_hundred_thousand_levels() {
     read(&nested("[", "1", "]", 100_000));
     read(&nested("{\"a\":", "1", "}", 100_000));
     read(&format!("{{\"spec\":{}}}", nested("{\"a\":", "1", "}", 100_000)));
+
     read(&format!(
         "{{\"metadata\":{{\"managedFields\":[{{\"fieldsV1\":{}}}]}}}}",
         nested("{\"f:a\":", "{}", "}", 100_000)
@@ -64,16 +68,20 @@ fn as_deep_as_accepted() {
         let fields = nested("{\"f:a\":", "{}", "}", depth);
         let body = format!("{{\"metadata\":{{\"managedFields\":[{{\"fieldsV1\":{fields}}}]}}}}");
         read(&body);
+
         let Ok((tree, _)) = decode::json(body.as_bytes()) else {
             continue;
         };
+
         let _ = tree.to_string();
         let _ = patch::merge(&tree, &tree);
         let _ = patch::strategic(pod(), &tree, &tree);
+
         let _ = patch::json(
             &tree,
             &json!([{"op": "copy", "from": "/metadata", "path": "/spec"}]),
         );
+
         let _ = patch::go_text(&tree);
         let _ = schema::fields::FieldSet::from_tree(&tree);
         let _ = schema::fields::of(pod(), &tree);
@@ -98,10 +106,12 @@ fn long_lists() {
         "{{\"metadata\":{{\"finalizers\":[{}\"a\"]}}}}",
         "\"a\",".repeat(BODY_BYTES_MAX / 4 - 20)
     ));
+
     read(&format!(
         "{{\"spec\":{{\"containers\":[{}{{}}]}}}}",
         "{},".repeat(BODY_BYTES_MAX / 3 - 20)
     ));
+
     read_selector(&format!("a in ({}b)", "b,".repeat(BODY_BYTES_MAX / 2 - 10)));
     read_selector(&"a=b,".repeat(BODY_BYTES_MAX / 4));
     read_selector(&"a,".repeat(BODY_BYTES_MAX / 2));
@@ -115,9 +125,11 @@ fn long_lists_meet() {
             .map(|name| json!({"name": format!("c{name}"), "image": "a"}))
             .collect()
     };
+
     let old = json!({"spec": {"containers": containers(0)}});
     let new = json!({"spec": {"containers": containers(5_000)}});
     let merged = patch::strategic(pod(), &old, &new).expect("two lists of containers");
+
     assert_eq!(
         merged["spec"]["containers"].as_array().map(Vec::len),
         Some(15_000)
@@ -130,7 +142,9 @@ fn the_paths_of_a_long_list() {
     let containers: Vec<_> = (0..100_000)
         .map(|name| json!({"name": format!("c{name}")}))
         .collect();
+
     let paths = schema::fields::of(pod(), &json!({"spec": {"containers": containers}})).to_tree();
+
     assert_eq!(
         paths["f:spec"]["f:containers"]
             .as_object()
@@ -145,9 +159,11 @@ fn the_paths_of_a_long_list() {
 fn an_order_of_nothing() {
     let container = |name: usize| json!({"name": format!("c{name}"), "image": "a"});
     let old: Vec<_> = (0..60).map(container).collect();
+
     let new: Vec<_> = (0..60)
         .flat_map(|at| [container(at * 37 % 60), container(60 + at)])
         .collect();
+
     let old = json!({"spec": {"containers": old}});
     let new = json!({"spec": {"$setElementOrder/containers": [], "containers": new}});
     let merged = patch::strategic(pod(), &old, &new).expect("two lists of containers");
@@ -160,10 +176,12 @@ fn long_texts() {
     read(&format!("\"{}\"", "\\".repeat(BODY_BYTES_MAX - 3)));
     read(&"9".repeat(BODY_BYTES_MAX));
     read(&format!("1e{}", "9".repeat(BODY_BYTES_MAX - 2)));
+
     read(&format!(
         "{{\"spec\":{{\"containers\":[{{\"resources\":{{\"limits\":{{\"cpu\":\"1e{}\"}}}}}}]}}}}",
         "9".repeat(1 << 20)
     ));
+
     read(&" ".repeat(BODY_BYTES_MAX));
     read(&"a: >\n".repeat(BODY_BYTES_MAX / 5));
     read(&"#".repeat(BODY_BYTES_MAX));
@@ -173,9 +191,11 @@ fn long_texts() {
 #[test]
 fn a_billion_laughs() {
     let mut text = String::from("a0: &a0 [\"lol\",\"lol\"]\n");
+
     for level in 1..40 {
         text += &format!("a{level}: &a{level} [*a{},*a{}]\n", level - 1, level - 1);
     }
+
     assert!(decode::yaml(text.as_bytes()).is_err());
 }
 
@@ -185,7 +205,9 @@ fn copies_of_copies() {
     let operations: Vec<_> = (0..1_000)
         .map(|at| json!({"op": "copy", "from": "", "path": format!("/a{at}")}))
         .collect();
+
     let old = json!({"a": "b"});
+
     assert!(
         patch::json(&old, &json!(operations)).is_err(),
         "the copies would need 2^1000 bytes"
@@ -196,15 +218,19 @@ fn copies_of_copies() {
 #[test]
 fn lengths_that_lie() {
     let lie = [0x0a, 0xff, 0xff, 0xff, 0xff, 0x0f];
+
     for definition in ["io.k8s.api.core.v1.Pod", "io.k8s.api.core.v1.Secret"] {
         assert!(protobuf::decode(definition, &lie).is_err());
         let repeated = lie.repeat(BODY_BYTES_MAX / lie.len());
         let _ = protobuf::decode(definition, &repeated);
     }
+
     for definition in ["io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps"] {
         let mut message = Vec::new();
+
         for _ in 0..10_000 {
             let length = u32::try_from(message.len()).expect("small");
+
             let mut outer = vec![
                 0xf2,
                 0x01,
@@ -212,9 +238,11 @@ fn lengths_that_lie() {
                 0x80 | (length >> 7 & 0x7f) as u8,
                 (length >> 14) as u8,
             ];
+
             outer.extend_from_slice(&message);
             message = outer;
         }
+
         let _ = protobuf::decode(definition, &message);
     }
 }

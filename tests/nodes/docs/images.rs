@@ -13,9 +13,11 @@ fn an_installation_pulls_through_its_proxy_and_its_mirrors() -> Result<()> {
         skipped::report!("the images of an installation ({reason})");
         return Ok(());
     }
+
     let folder = tempfile::tempdir()?;
     let hosts = Hosts::make(1)?;
     let mut machine = Machine::start(&hosts, 0, "images", &folder.path().join("images"))?;
+
     machine.play(&CommandBlock::new(
         0,
         "bash tests/nodes/docs/images.sh".to_owned(),

@@ -26,16 +26,20 @@ impl Machine {
     pub fn start(hosts: &Hosts, host: usize, name: &str, folder: &Path) -> Result<Self> {
         let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
         fs::create_dir_all(folder.join("home"))?;
+
         let tools = kubectl(KUBECTLS[KUBECTLS.len() - 1], folder)
             .map_or_else(|_| String::new(), |tools| format!("{}:", tools.display()));
+
         let programs = tests.join("scripts/programs");
         let kontiki = kontiki()?;
+
         // `kontiki` is on the search path, as after its installation.
         let installed = folder.join("bin");
         fs::create_dir_all(&installed)?;
         std::os::unix::fs::symlink(&kontiki, installed.join("kontiki"))?;
         let path = std::env::var("PATH").unwrap_or_default();
         let path = format!("{}:{}:{tools}{path}", programs.display(), installed.display());
+
         let mut child = hosts
             .command(host, Path::new("sh"))
             .arg(tests.join("scripts/machine.sh"))
@@ -59,8 +63,10 @@ impl Machine {
             .stdout(Stdio::piped())
             .spawn()
             .context("starting a machine")?;
+
         let scripts = child.stdin.take();
         let answers = BufReader::new(child.stdout.take().context("a piped stdout")?);
+
         let mut machine = Self {
             child,
             scripts,
@@ -68,6 +74,7 @@ impl Machine {
             folder: folder.to_owned(),
             steps: 0,
         };
+
         ensure!(machine.answer()? == "ready", "the machine did not start");
         Ok(machine)
     }
@@ -78,22 +85,28 @@ impl Machine {
         let script = self.folder.join(format!("{}.sh", self.steps));
         let log = self.folder.join(format!("{}.log", self.steps));
         fs::write(&script, self.script(step, &log))?;
+
         writeln!(
             self.scripts.as_mut().context("the machine runs")?,
             "{}",
             script.display()
         )?;
+
         let answer = self.answer()?;
+
         let code = answer
             .strip_prefix("exit ")
             .and_then(|code| code.parse::<i32>().ok());
+
         let read = || String::from_utf8_lossy(&fs::read(&log).unwrap_or_default()).into_owned();
         let mut output = read();
+
         ensure!(
             code == Some(step.code),
             "{answer} instead of {}:\n{output}",
             step.code
         );
+
         if step.in_background {
             // After a timeout, the comparison below fails.
             let _ = Wait::MINUTE.block_until("the output appears", || {
@@ -101,11 +114,14 @@ impl Machine {
                 Ok(step.is_shown(&output))
             });
         }
+
         let expected = step.output.as_deref().unwrap_or_default();
+
         ensure!(
             step.is_shown(&output),
             "expected\n{expected}\n\nbut the output is\n{output}"
         );
+
         Ok(())
     }
 
@@ -114,13 +130,17 @@ impl Machine {
         let state = self.folder.join("state");
         let log = log.display();
         let state = state.display();
+
         let begin = format!(
             "[ ! -e {state} ] || . {state}\nexec >{log} 2>&1\n. \"$REPOSITORY/tests/nodes/docs/prepare.sh\"\n"
         );
+
         if step.in_background {
             return format!("{begin}(\n{}\n) &\n", step.script);
         }
+
         let save = format!("{{ export -p; echo \"cd $PWD\"; }} >{state}");
+
         format!(
             "{begin}trap 'code=$?; {save}; exit $code' EXIT\nset -e\n{}\n",
             step.script

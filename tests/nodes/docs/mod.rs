@@ -31,6 +31,7 @@ fn root() -> &'static Path {
 /// The pages, in the order of their paths.
 fn pages() -> Vec<DocsPage> {
     let mut paths = Vec::new();
+
     for folder in [
         "docs",
         "docs/start",
@@ -41,9 +42,11 @@ fn pages() -> Vec<DocsPage> {
         let entries = std::fs::read_dir(root().join(folder)).expect(folder).flatten();
         paths.extend(entries.map(|entry| Path::new(folder).join(entry.file_name())));
     }
+
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
     paths.push("README.md".into());
     paths.sort();
+
     paths
         .into_iter()
         .map(|path| page::read(root(), path).unwrap_or_else(|error| panic!("{error:#}")))
@@ -57,18 +60,23 @@ fn sequences(pages: &[DocsPage]) -> Vec<Vec<&DocsPage>> {
             .iter()
             .find(|page| page.after.as_ref() == Some(&previous.path))
     };
+
     let firsts = pages.iter().filter(|page| page.after.is_none());
+
     let sequences: Vec<Vec<&DocsPage>> = firsts
         .map(|first| std::iter::successors(Some(first), |page| next(page)).collect())
         .collect();
+
     for page in pages {
         let is_played = sequences.iter().flatten().any(|played| played.path == page.path);
+
         assert!(
             is_played,
             "{} follows a missing page, or one that another page follows",
             page.path.display()
         );
     }
+
     sequences
 }
 
@@ -82,11 +90,13 @@ fn pages_can_be_played() {
 fn commands_of_the_documentation_work() {
     let pages = pages();
     let mut sequences = sequences(&pages);
+
     if let Some(only) = std::env::var_os("PAGE").map(PathBuf::from) {
         for sequence in &mut sequences {
             let position = sequence.iter().position(|page| page.path == only);
             sequence.truncate(position.map_or(0, |position| position + 1));
         }
+
         assert!(
             sequences.iter().any(|sequence| !sequence.is_empty()),
             "there is no page {}",
@@ -95,10 +105,12 @@ fn commands_of_the_documentation_work() {
     } else {
         sequences.retain(|sequence| !sequence.iter().any(|page| page.is_long));
     }
+
     if let Some(reason) = LocalCluster::unfit().or_else(Hosts::unfit) {
         skipped::report!("commands of the documentation ({reason})");
         return;
     }
+
     sequences.retain(|sequence| sequence.iter().any(|page| !page.steps.is_empty()));
     let errors = sequences.iter().filter_map(|sequence| play(sequence).err());
     let failed: Vec<String> = errors.map(|error| format!("{error:#}")).collect();
@@ -112,35 +124,44 @@ fn play(pages: &[&DocsPage]) -> Result<()> {
             .iter()
             .flat_map(|page| page.steps.iter().map(move |step| (page.path.display(), step)))
     };
+
     let mut names: Vec<String> = Vec::new();
+
     for (_, step) in steps() {
         if !names.contains(&step.machine) {
             names.push(step.machine.clone());
         }
     }
+
     let folder = tempfile::tempdir()?;
     let hosts = Hosts::make(names.len())?;
     let mut machines = BTreeMap::new();
+
     for (host, name) in names.into_iter().enumerate() {
         let shown = if name.is_empty() { "server" } else { &*name };
         let machine = Machine::start(&hosts, host, shown, &folder.path().join(shown))?;
         machines.insert(name, machine);
     }
+
     for (page, step) in steps() {
         if let Some(reason) = &step.skipped {
             eprintln!("{page}:{}: not played: {reason}", step.line);
             continue;
         }
+
         if step.is_lost {
             machines.remove(&step.machine);
             continue;
         }
+
         let machine = machines
             .get_mut(&step.machine)
             .context("a machine for each name")?;
+
         machine
             .play(step)
             .with_context(|| format!("{page}:{}:\n{}\n", step.line, step.script))?;
     }
+
     Ok(())
 }

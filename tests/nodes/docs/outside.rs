@@ -167,16 +167,19 @@ fn a_node_has_its_own_files() {
         skipped::report!("files of a local cluster ({reason})");
         return;
     }
+
     let played = || -> Result<()> {
         let folder = tempfile::tempdir()?;
         let hosts = Hosts::make(1)?;
         let mut machine = Machine::start(&hosts, 0, "server", &folder.path().join("server"))?;
+
         FILES.into_iter().try_for_each(|(name, script)| {
             machine
                 .play(&CommandBlock::new(0, script.to_owned(), "")?)
                 .context(name)
         })
     };
+
     played().unwrap_or_else(|error| panic!("{error:#}"));
 }
 
@@ -186,6 +189,7 @@ fn a_local_cluster_reaches_registries_and_the_internet() {
         skipped::report!("the way out of a local cluster ({reason})");
         return;
     }
+
     play().unwrap_or_else(|error| panic!("{error:#}"));
 }
 
@@ -194,12 +198,15 @@ fn play() -> Result<()> {
     let hosts = Hosts::make(2)?;
     let mut machine = Machine::start(&hosts, 0, "server", &folder.path().join("server"))?;
     let mut internet = Machine::start(&hosts, 1, "internet", &folder.path().join("internet"))?;
+
     internet
         .play(&CommandBlock::new(0, INTERNET.to_owned(), "")?)
         .context("starting the internet")?;
+
     for (name, script) in WAY_OUT {
         let script = format!("{STATE}{script}");
         machine.play(&CommandBlock::new(0, script, "")?).context(name)?;
     }
+
     Ok(())
 }

@@ -72,12 +72,14 @@ impl CommandBlock {
             skipped: None,
             output: None,
         };
+
         for directive in directives
             .split(';')
             .map(str::trim)
             .filter(|directive| !directive.is_empty())
         {
             let (name, value) = directive.split_once(' ').unwrap_or((directive, ""));
+
             match name {
                 "skip:" => step.skipped = Some(value.to_owned()),
                 "on" => step.machine = value.to_owned(),
@@ -90,16 +92,19 @@ impl CommandBlock {
                 _ => bail!("unknown directive {directive:?}"),
             }
         }
+
         Ok(step)
     }
 
     /// Whether the output is the one that the page shows. Both are masked.
     pub fn is_shown(&self, output: &str) -> bool {
         let Some(shown) = &self.output else { return true };
+
         let lines = tests::mask::mask(shown)
             .lines()
             .map(line_pattern)
             .collect::<String>();
+
         let pattern = Regex::new(&format!("(?m)^{lines}")).expect("an escaped text is a valid expression");
         pattern.is_match(&format!("{}\n", tests::mask::mask(output)))
     }
@@ -107,9 +112,11 @@ impl CommandBlock {
 
 fn line_pattern(line: &str) -> String {
     let line = line.trim_end();
+
     if line == "…" {
         return r"(?:.*\n)*?".to_owned();
     }
+
     // `$` before the line feed allows for spaces at the end of a line.
     format!("{} *\n", regex::escape(line).replace('…', ".*"))
 }
@@ -118,11 +125,15 @@ fn line_pattern(line: &str) -> String {
 pub fn read(root: &Path, path: PathBuf) -> Result<DocsPage> {
     let text =
         std::fs::read_to_string(root.join(&path)).with_context(|| format!("reading {}", path.display()))?;
+
     let steps = steps(&text).with_context(|| path.display().to_string())?;
+
     let after = text
         .lines()
         .find_map(|line| line.strip_prefix("<!-- test: after ")?.strip_suffix(" -->"));
+
     let is_long = text.lines().any(|line| line == "<!-- test: long -->");
+
     Ok(DocsPage {
         path,
         after: after.map(PathBuf::from),
@@ -136,10 +147,12 @@ fn steps(text: &str) -> Result<Vec<CommandBlock>> {
     let mut steps: Vec<CommandBlock> = Vec::new();
     let mut directives = String::new();
     let mut lines = text.lines().enumerate();
+
     while let Some((number, line)) = lines.next() {
         let Some(language) = line.trim_start().strip_prefix("```") else {
             if let Some(comment) = line.trim().strip_prefix("<!-- test: ") {
                 let comment = comment.trim_end_matches("-->").trim();
+
                 if let Some((before, commands)) = comment.split_once("prepare: ") {
                     steps.push(CommandBlock::new(number + 1, commands.to_owned(), before)?);
                 } else if comment.starts_with("off ") {
@@ -150,21 +163,27 @@ fn steps(text: &str) -> Result<Vec<CommandBlock>> {
             } else if !line.trim().is_empty() {
                 directives.clear();
             }
+
             continue;
         };
+
         // A block in a list is indented as a whole.
         let indent = line.len() - line.trim_start().len();
+
         let body: Vec<&str> = lines
             .by_ref()
             .map(|(_, line)| line.get(indent..).unwrap_or_default())
             .take_while(|line| line.trim() != "```")
             .collect();
+
         let directives = std::mem::take(&mut directives);
+
         match (language.trim(), steps.last_mut()) {
             ("sh", _) => steps.push(CommandBlock::new(number + 1, body.join("\n"), &directives)?),
             ("text", Some(step)) if step.output.is_none() => step.output = Some(body.join("\n")),
             _ => {
                 let typed = body.iter().find(|line| command.is_match(line));
+
                 if let Some(typed) = typed.filter(|_| !directives.starts_with("skip: ")) {
                     bail!(
                         "line {}: `{typed}` is not in a block with the language sh",
@@ -174,6 +193,7 @@ fn steps(text: &str) -> Result<Vec<CommandBlock>> {
             }
         }
     }
+
     Ok(steps)
 }
 
@@ -181,13 +201,16 @@ fn steps(text: &str) -> Result<Vec<CommandBlock>> {
 fn reads_commands_with_their_output() {
     let text = "Run:\n<!-- test: on b; exit 7 -->\n```sh\na\nb\n```\nIt prints:\n```text\nc …\n```\n```yaml\nd: e\n```\n";
     let steps = steps(text).expect("a valid page");
+
     let [step] = steps.as_slice() else {
         panic!("{steps:?}")
     };
+
     assert_eq!(
         (step.line, step.script.as_str(), step.machine.as_str(), step.code),
         (3, "a\nb", "b", 7)
     );
+
     assert!(step.is_shown("before\nc 1\nafter"));
     assert!(!step.is_shown("before c 1"));
 }
@@ -198,6 +221,7 @@ fn every_command_is_played_or_skipped_with_a_reason() {
     let indented = steps("1. Run:\n\n   ```sh\n   a\n\n   b\n   ```\n").expect("a valid page");
     assert_eq!(indented[0].script, "a\n\nb");
     let skipped = steps("<!-- test: skip: it needs a registry -->\n```sh\ndocker push a\n```\n");
+
     assert_eq!(
         skipped.expect("a valid page")[0].skipped.as_deref(),
         Some("it needs a registry")

@@ -13,6 +13,7 @@ fn installations_start_their_own_containerd_or_keep_the_runtime_they_have() {
         skipped::report!("the containerd of an installation ({reason})");
         return;
     }
+
     play().unwrap_or_else(|error| panic!("{error:#}"));
 }
 
@@ -22,8 +23,10 @@ fn play() -> Result<()> {
     let hosts = Hosts::make(2)?;
     let programs = std::env::var("CONTAINERD").unwrap_or_default();
     let mut parts = Vec::new();
+
     for (host, name) in ["own", "foreign"].into_iter().enumerate() {
         let machine = Machine::start(&hosts, host, name, &folder.path().join(name))?;
+
         parts.push((
             machine,
             CommandBlock::new(
@@ -33,11 +36,13 @@ fn play() -> Result<()> {
             )?,
         ));
     }
+
     std::thread::scope(|scope| {
         let threads: Vec<_> = parts
             .iter_mut()
             .map(|(machine, step)| scope.spawn(|| machine.play(step)))
             .collect();
+
         threads
             .into_iter()
             .try_for_each(|thread| thread.join().expect("no panic"))

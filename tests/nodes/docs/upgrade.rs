@@ -18,6 +18,7 @@ fn one_command_upgrades_all_hosts_and_another_goes_back() -> Result<()> {
     if std::env::var_os("KONTIKI_DOCS_FULL").is_none() {
         return play(&HOSTS[..2], &old(), &["start_pod", "short", "back"]);
     }
+
     let story = [
         "start_pod",
         "refusals",
@@ -26,7 +27,9 @@ fn one_command_upgrades_all_hosts_and_another_goes_back() -> Result<()> {
         "resumption",
         "back",
     ];
+
     play(&HOSTS[..4], &old(), &story)?;
+
     play(
         &["first", "worker", "second", "witness"],
         "",
@@ -40,11 +43,14 @@ fn an_older_cluster_keeps_its_containers_writes_history_and_backups() -> Result<
         skipped::report!("OLD is not set");
         return Ok(());
     }
+
     if is_early()? {
         let story = "fill install_databases back_up start_load forward intact backward intact forward intact \
             commit switch_on recall restore_cluster";
+
         return play(&HOSTS, &old(), &story.split(' ').collect::<Vec<_>>());
     }
+
     play_with_volumes("third")
 }
 
@@ -59,8 +65,10 @@ fn two_older_servers_and_a_witness_keep_the_same() -> Result<()> {
                 "has no witnesses"
             }
         );
+
         return Ok(());
     }
+
     play_with_volumes("witness")
 }
 
@@ -71,6 +79,7 @@ fn play_with_volumes(third_voter: &'static str) -> Result<()> {
         back_up_again begin_move backward repeat_move uses_new_backup intact \
         forward_without_spare move_between_versions forward intact \
         commit switch_on_preview restore_volume recall restore_on_fresh_host";
+
     let hosts = ["first", "worker", "second", third_voter, "spare", "fresh"];
     play(&hosts, &old(), &story.split(' ').collect::<Vec<_>>())
 }
@@ -84,6 +93,7 @@ fn is_early() -> Result<bool> {
             .context("OLD")?
             .stdout,
     )?;
+
     Ok(version.contains(" 0.1.") || version.contains(" 0.2."))
 }
 
@@ -95,12 +105,15 @@ fn old() -> String {
 fn play(names: &[&'static str], old: &str, story: &[&'static str]) -> Result<()> {
     let has_ssh = cache()?.join("hosts/ssh").exists();
     let lacks_ssh = || (!has_ssh).then(|| ".ci/deps hosts unpacks an SSH server".into());
+
     if let Some(reason) = LocalCluster::unfit().or_else(Hosts::unfit).or_else(lacks_ssh) {
         skipped::report!("the upgrade of all hosts ({reason})");
         return Ok(());
     }
+
     let folder = tempfile::tempdir()?;
     let hosts = Hosts::make(names.len())?;
+
     let step = |part: &str| {
         CommandBlock::new(
             0,
@@ -111,11 +124,14 @@ fn play(names: &[&'static str], old: &str, story: &[&'static str]) -> Result<()>
             "",
         )
     };
+
     let mut machines = Vec::new();
+
     for (host, name) in names.iter().enumerate() {
         machines.push(Machine::start(&hosts, host, name, &folder.path().join(name))?);
         machines[host].play(&step("prepare")?).context(*name)?;
     }
+
     story
         .iter()
         .try_for_each(|part| machines[0].play(&step(part)?).context(*part))

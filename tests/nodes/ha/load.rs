@@ -60,6 +60,7 @@ impl fmt::Display for ClientLosses {
             relists,
             restarted,
         } = self;
+
         write!(
             f,
             "writes pause {:>5} ms, {} failed, {} retried, {restarted} restarted, {relists} relists",
@@ -67,9 +68,11 @@ impl fmt::Display for ClientLosses {
             failed.len(),
             retried.len()
         )?;
+
         failed
             .iter()
             .try_for_each(|reason| write!(f, "\n    failed: {reason}"))?;
+
         retried
             .iter()
             .try_for_each(|reason| write!(f, "\n    retried: {reason}"))
@@ -85,23 +88,29 @@ impl Load {
             .send(Method::GET, CONFIGMAPS, None)
             .await?
             .1;
+
         let after = list["metadata"]["resourceVersion"]
             .as_str()
             .context("a list has a revision")?
             .to_owned();
+
         let tally = Arc::<Mutex<Tally>>::default();
         let over = Arc::<AtomicBool>::default();
+
         let mut clients: Vec<JoinHandle<()>> = (0..WRITERS)
             .map(|number| tokio::spawn(write(access.clone(), number, tally.clone(), over.clone())))
             .collect();
+
         clients.push(tokio::spawn(visit(port, tally.clone(), over.clone())));
         let watcher = tokio::spawn(watch(access.clone(), after, tally.clone(), over.clone()));
+
         let load = Self {
             tally,
             over,
             clients,
             watcher,
         };
+
         load.has_progress().await?;
         Ok(load)
     }
@@ -121,20 +130,25 @@ impl Load {
     /// Ends the clients, and compares the acknowledged writes with the watched events.
     pub async fn end(self) -> Result<()> {
         self.over.store(true, Ordering::Release);
+
         for client in self.clients {
             client.await?;
         }
+
         let seen = self.watcher.await??;
         let written = std::mem::take(&mut lock(&self.tally).written);
+
         for (name, revision) in &written {
             let watched = seen
                 .get(name)
                 .with_context(|| format!("{name} was acknowledged, not watched"))?;
+
             ensure!(
                 revision.is_none_or(|revision| revision == *watched),
                 "{name} was watched at {watched}"
             );
         }
+
         eprintln!("{} writes were acknowledged and watched", written.len());
         Ok(())
     }
@@ -147,17 +161,21 @@ fn lock(tally: &Mutex<Tally>) -> MutexGuard<'_, Tally> {
 /// Creates one object after the other. An object that exists already at the second attempt was created by the first one.
 async fn write(access: ApiAccess, number: usize, tally: Arc<Mutex<Tally>>, over: Arc<AtomicBool>) {
     let mut connection = None;
+
     for count in 0.. {
         if over.load(Ordering::Acquire) {
             return;
         }
+
         let name = format!("ha-{number}-{count}");
         let body = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
         let first = create(&access, &mut connection, &body).await;
+
         let answer = match &first {
             Ok(_) => None,
             Err(_) => Some(create(&access, &mut connection, &body).await),
         };
+
         lock(&tally).record(name, first, answer);
         tokio::time::sleep(PAUSE).await;
     }
@@ -174,6 +192,7 @@ impl Tally {
             }
             (Err(first), second) => {
                 let second = second.and_then(Result::err);
+
                 self.losses
                     .failed
                     .push(format!("{name}: {first:#}; then {second:?}"));
@@ -184,6 +203,7 @@ impl Tally {
     fn acknowledge(&mut self, name: String, revision: Option<u64>) {
         self.written.insert(name, revision);
         let now = Instant::now();
+
         if let Some(last) = self.last.replace(now) {
             self.losses.pause = self.losses.pause.max(now - last);
         }
@@ -198,12 +218,16 @@ async fn create(access: &ApiAccess, kept: &mut Option<ApiConnection>, body: &Val
             Some(api) => api,
             None => access.connect().await?,
         };
+
         let answer = api.send(Method::POST, CONFIGMAPS, Some(body)).await?;
+
         if matches!(answer.0, StatusCode::CREATED | StatusCode::CONFLICT) {
             *kept = Some(api);
         }
+
         anyhow::Ok(answer)
     };
+
     match tokio::time::timeout(ANSWER_MAX, sending)
         .await
         .context("no answer")??
@@ -223,11 +247,13 @@ async fn visit(port: u16, tally: Arc<Mutex<Tally>>, over: Arc<AtomicBool>) {
         if let Err(first) = request(port).await {
             let second = request(port).await;
             let losses = &mut lock(&tally).losses;
+
             match second {
                 Ok(()) => losses.retried.push(format!("GET /: {first:#}")),
                 Err(second) => losses.failed.push(format!("GET /: {first:#}; then {second:#}")),
             }
         }
+
         tokio::time::sleep(PAUSE).await;
     }
 }
@@ -238,12 +264,15 @@ async fn request(port: u16) -> Result<()> {
         stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await?;
         let mut answer = String::new();
         stream.read_to_string(&mut answer).await?;
+
         ensure!(
             answer.contains(" 200 ") && answer.ends_with("works\n"),
             "the answer is {answer:?}"
         );
+
         Ok(())
     };
+
     tokio::time::timeout(ANSWER_MAX, asking)
         .await
         .context("no answer")?
@@ -259,46 +288,59 @@ async fn watch(
 ) -> Result<BTreeMap<String, u64>> {
     let mut seen = BTreeMap::new();
     let mut silent = 0;
+
     // After the end of the load, it continues until no more events arrive.
     while silent < 3 {
         let path = format!("{CONFIGMAPS}?watch=1&resourceVersion={after}");
         let opening = async { access.connect().await?.watch(&path).await };
+
         let Ok(Ok(mut watch)) = tokio::time::timeout(ANSWER_MAX, opening).await else {
             continue;
         };
+
         let mut came = false;
+
         while let Ok(Ok(Some(event))) = tokio::time::timeout(Duration::from_secs(2), watch.next()).await {
             if event["type"] == "ERROR" {
                 lock(&tally).losses.relists += 1;
+
                 let list = access
                     .connect()
                     .await?
                     .send(Method::GET, CONFIGMAPS, None)
                     .await?
                     .1;
+
                 after = list["metadata"]["resourceVersion"]
                     .as_str()
                     .context("a revision")?
                     .to_owned();
+
                 break;
             }
+
             let metadata = &event["object"]["metadata"];
+
             after = metadata["resourceVersion"]
                 .as_str()
                 .context("a revision")?
                 .to_owned();
+
             let name = metadata["name"].as_str().context("a name")?.to_owned();
             came = true;
+
             ensure!(
                 seen.insert(name.clone(), after.parse()?).is_none(),
                 "{name} was watched twice"
             );
         }
+
         silent = if over.load(Ordering::Acquire) && !came {
             silent + 1
         } else {
             0
         };
     }
+
     Ok(seen)
 }

@@ -53,23 +53,28 @@ async fn hosts_fail_without_lost_requests() {
         skipped::report!("hosts fail without lost requests ({reason})");
         return;
     }
+
     story().await.unwrap_or_else(|error| panic!("{error:?}"));
 }
 
 async fn story() -> Result<()> {
     let began = Instant::now();
+
     let cluster = Cluster {
         local: LocalCluster::create_hosts("ha", 3, 2)?,
     };
+
     eprintln!("5 nodes are Ready after {:.1?}", began.elapsed());
     cluster.run_application().await?;
     let load = Load::begin(&cluster.access()?, cluster.local.published).await?;
     let mut all = Vec::new();
+
     for (fault, victim) in plan() {
         let losses = cluster.suffer(&load, fault, victim).await?;
         eprintln!("{:<40} {losses}", format!("{fault:?} {victim:?}"));
         all.push((fault, victim, losses));
     }
+
     if is_full() {
         for fault in [Fault::Stop, Fault::StopAll] {
             let losses = cluster.restart_all(&load, fault).await?;
@@ -77,17 +82,21 @@ async fn story() -> Result<()> {
             all.push((fault, Victim::Leader, losses));
         }
     }
+
     load.end().await?;
+
     for (fault, victim, losses) in all {
         ensure!(
             losses.failed.is_empty(),
             "{fault:?} {victim:?} failed requests: {:?}",
             losses.failed
         );
+
         ensure!(
             losses.relists == 0,
             "{fault:?} {victim:?}: a watch had to list again"
         );
+
         // Pods that move to another host do not restart.
         ensure!(
             losses.restarted == 0,
@@ -95,6 +104,7 @@ async fn story() -> Result<()> {
             losses.restarted
         );
     }
+
     let left = cluster.local.delete()?;
     ensure!(left.is_empty(), "left behind: {}", left.join("\n"));
     Ok(())
@@ -107,6 +117,7 @@ fn is_full() -> bool {
 /// The faults in their order.
 fn plan() -> Vec<(Fault, Victim)> {
     let chosen = std::env::var("KONTIKI_HA").unwrap_or_default();
+
     if chosen.is_empty() {
         return vec![
             (Fault::Nothing, Victim::Leader),
@@ -116,7 +127,9 @@ fn plan() -> Vec<(Fault, Victim)> {
             (Fault::CutOff, Victim::Follower),
         ];
     }
+
     let victims = [Victim::Leader, Victim::Follower, Victim::Agent];
+
     let faults = [
         Fault::Nothing,
         Fault::Kill,
@@ -124,9 +137,11 @@ fn plan() -> Vec<(Fault, Victim)> {
         Fault::CutOff,
         Fault::Stop,
     ];
+
     let all = faults
         .into_iter()
         .flat_map(|fault| victims.map(|victim| (fault, victim)));
+
     all.filter(|(fault, victim)| is_full() || format!("{fault:?} {victim:?}") == chosen)
         .collect()
 }
@@ -143,6 +158,7 @@ impl Cluster {
     /// A web server with several pods and the Service to which the published port leads.
     async fn run_application(&self) -> Result<()> {
         let mut api = self.access()?.connect().await?;
+
         let container = json!({
             "name": "web", "image": "busybox:1.36",
             "command": ["sh", "-c", "echo works >/tmp/index.html; exec httpd -f -p 8080 -h /tmp"],
@@ -150,8 +166,10 @@ impl Cluster {
             // The proxies need a moment to learn that the pod ends.
             "lifecycle": {"preStop": {"exec": {"command": ["sleep", "3"]}}},
         });
+
         let spread = json!([{"maxSkew": 1, "topologyKey": "kubernetes.io/hostname",
             "whenUnsatisfiable": "ScheduleAnyway", "labelSelector": {"matchLabels": {"app": "web"}}}]);
+
         let deployment = json!({
             "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"},
             "spec": {"replicas": 5, "selector": {"matchLabels": {"app": "web"}}, "template": {
@@ -159,10 +177,12 @@ impl Cluster {
                 "spec": {"containers": [container], "topologySpreadConstraints": spread,
                     "terminationGracePeriodSeconds": 5}}},
         });
+
         let service = json!({
             "apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"},
             "spec": {"selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": 8080}]},
         });
+
         for (path, object) in [
             ("/apis/apps/v1/namespaces/default/deployments", deployment),
             ("/api/v1/namespaces/default/services", service),
@@ -170,18 +190,21 @@ impl Cluster {
             let (status, answer) = api.send(Method::POST, path, Some(&object)).await?;
             ensure!(status == StatusCode::CREATED, "{path}: {status} {answer}");
         }
+
         self.application_is_ready().await
     }
 
     async fn application_is_ready(&self) -> Result<()> {
         until("the application is ready", async || {
             let path = "/apis/apps/v1/namespaces/default/deployments/web";
+
             let (_, web) = self
                 .access()?
                 .connect()
                 .await?
                 .send(Method::GET, path, None)
                 .await?;
+
             Ok(web["status"]["readyReplicas"] == 5)
         })
         .await
@@ -190,6 +213,7 @@ impl Cluster {
     /// Lets a host fail, waits until writes succeed, repairs the host, and returns what was lost meanwhile.
     async fn suffer(&self, load: &Load, fault: Fault, victim: Victim) -> Result<ClientLosses> {
         let leader = self.leader().await?;
+
         let host = match victim {
             Victim::Leader => leader,
             Victim::Follower => SERVERS
@@ -198,6 +222,7 @@ impl Cluster {
                 .context("three servers")?,
             Victim::Agent => "agent-0",
         };
+
         let restarts = self.restarts().await?;
         load.take();
         self.inflict(fault, host)?;
@@ -206,6 +231,7 @@ impl Cluster {
         self.repair(fault, host)?;
         self.is_whole().await?;
         let restarted = self.restarts().await?.saturating_sub(restarts);
+
         Ok(ClientLosses {
             restarted,
             ..load.take()
@@ -215,11 +241,13 @@ impl Cluster {
     /// Restarts all hosts, one after the other.
     async fn restart_all(&self, load: &Load, fault: Fault) -> Result<ClientLosses> {
         load.take();
+
         for host in SERVERS.into_iter().chain(["agent-0", "agent-1"]) {
             self.inflict(fault, host)?;
             self.is_whole().await?;
             self.application_is_ready().await?;
         }
+
         Ok(load.take())
     }
 
@@ -248,6 +276,7 @@ impl Cluster {
         let number: u8 = host.strip_prefix("server-").context("a server")?.parse()?;
         let switch = PathBuf::from("/run/netns").join(self.local.outside());
         let address = format!("172.30.0.{}:6443", number + 1);
+
         self.access()?
             .over(Hosts::connect_through(&switch, &address).await?)
             .await
@@ -255,6 +284,7 @@ impl Cluster {
 
     async fn leader(&self) -> Result<&'static str> {
         let mut found = None;
+
         until("there is a leader", async || {
             for host in SERVERS {
                 let (_, text) = self
@@ -262,6 +292,7 @@ impl Cluster {
                     .await?
                     .fetch(Method::GET, "/metrics", None)
                     .await?;
+
                 if String::from_utf8_lossy(&text)
                     .lines()
                     .any(|line| line == "kontiki_raft_is_leader 1")
@@ -269,9 +300,11 @@ impl Cluster {
                     found = Some(host);
                 }
             }
+
             Ok(found.is_some())
         })
         .await?;
+
         found.context("waited for above")
     }
 
@@ -284,10 +317,12 @@ impl Cluster {
                     .await?
                     .fetch(Method::GET, "/readyz", None)
                     .await?;
+
                 if status != StatusCode::OK {
                     return Ok(false);
                 }
             }
+
             let nodes = self
                 .access()?
                 .connect()
@@ -295,6 +330,7 @@ impl Cluster {
                 .send(Method::GET, "/api/v1/nodes", None)
                 .await?
                 .1;
+
             Ok(items(&nodes).iter().filter(|node| is_ready(node)).count() == 5)
         })
         .await
@@ -303,6 +339,7 @@ impl Cluster {
     /// The number of times that containers were restarted.
     async fn restarts(&self) -> Result<u64> {
         let path = "/api/v1/namespaces/default/pods";
+
         let pods = self
             .access()?
             .connect()
@@ -310,12 +347,14 @@ impl Cluster {
             .send(Method::GET, path, None)
             .await?
             .1;
+
         let statuses = items(&pods).iter().flat_map(|pod| {
             pod["status"]["containerStatuses"]
                 .as_array()
                 .map(Vec::as_slice)
                 .unwrap_or_default()
         });
+
         Ok(statuses
             .filter_map(|status| status["restartCount"].as_u64())
             .sum())
@@ -331,6 +370,7 @@ fn is_ready(node: &Value) -> bool {
         .as_array()
         .map(Vec::as_slice)
         .unwrap_or_default();
+
     conditions
         .iter()
         .any(|condition| condition["type"] == "Ready" && condition["status"] == "True")

@@ -13,8 +13,10 @@ async fn the_address_in_the_kubeconfig_answers() -> Result<()> {
         skipped::report!("{reason}");
         return Ok(());
     }
+
     let hosts = Hosts::make(1)?;
     let folder = tempfile::tempdir()?;
+
     for (number, (flags, address)) in [
         ("", "172.31.7.1:6443"),
         ("--bind 127.0.0.1", "127.0.0.1:6443"),
@@ -32,21 +34,26 @@ async fn the_address_in_the_kubeconfig_answers() -> Result<()> {
     {
         let flags: Vec<&str> = flags.split_whitespace().collect();
         let mut server = ServerProcess::on(&hosts, 0, folder.path(), &number.to_string());
+
         server
             .serve(server.with_flags(&flags)?)
             .with_context(|| format!("{flags:?}"))?;
+
         let mut api = server
             .api()
             .await
             .with_context(|| format!("{flags:?}: {}", server.log()))?;
+
         assert_eq!(
             ApiAccess::read(&server.endpoint.kubeconfig)?.address(),
             address,
             "{flags:?}"
         );
+
         let (status, _) = api.fetch(Method::GET, "/readyz", None).await?;
         assert_eq!(status, StatusCode::OK, "{flags:?}");
         server.stop()?;
     }
+
     Ok(())
 }

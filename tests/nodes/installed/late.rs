@@ -21,21 +21,26 @@ async fn a_node_joins_when_its_runtime_appears() -> Result<()> {
     let Some(mut machine) = Machine::new("late", &["containerd"])? else {
         return Ok(());
     };
+
     let mut command = machine.command()?;
     let configuration = machine.folder.path().join("config.yaml");
     std::fs::write(&configuration, CONFIGURATION)?;
     command.env("KONTIKI_CONFIG", configuration);
+
     command.env(
         "KONTIKI_KUBELET_CONFIG",
         concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/kubelet.yaml"),
     );
+
     machine.server.serve(command)?;
     let nodes = machine.server.must(Method::GET, "/api/v1/nodes", None).await?;
+
     assert_eq!(
         nodes["items"].as_array().map(Vec::len),
         Some(0),
         "there is no node without a runtime"
     );
+
     machine
         .server
         .process()?
@@ -43,10 +48,12 @@ async fn a_node_joins_when_its_runtime_appears() -> Result<()> {
 
     machine.start_runtime()?;
     check_settings(&machine.node(is_ready).await?);
+
     machine
         .server
         .process()?
         .runs_until(|log| log.contains("node is Ready"))?;
+
     machine.server.stop()
 }
 
@@ -57,13 +64,16 @@ fn check_settings(node: &Value) {
     assert!(taints.contains(&own), "{taints:?}");
     assert_eq!(node["spec"]["podCIDR"], "10.20.0.0/24");
     assert_eq!(node["status"]["allocatable"]["pods"], "20");
+
     let millis = |list: &str| {
         let text = node["status"][list]["cpu"].as_str().unwrap_or_default();
+
         text.strip_suffix('m').map_or_else(
             || text.parse().unwrap_or(0) * 1000,
             |text| text.parse().unwrap_or(0),
         )
     };
+
     assert_eq!(
         millis("capacity") - 150,
         millis("allocatable"),

@@ -52,7 +52,9 @@ impl Machine {
                 .status()
                 .is_ok()
         };
+
         let missing = programs.iter().find(|program| !runs(program));
+
         if let Some(reason) = missing
             .map(|program| format!("{program} is missing"))
             .or_else(Hosts::unfit)
@@ -60,6 +62,7 @@ impl Machine {
             skipped::report!("{reason}");
             return Ok(None);
         }
+
         let _kubepods = lock_kubepods()?;
         let _hosts = Hosts::make(1)?;
         let folder = tempfile::tempdir()?;
@@ -67,6 +70,7 @@ impl Machine {
         let disk = folder.path().join("machine");
         std::fs::create_dir(&disk)?;
         succeed(Command::new("mount").args(["-t", "tmpfs", "tmpfs"]).arg(&disk))?;
+
         Ok(Some(Self {
             server,
             disk,
@@ -81,13 +85,16 @@ impl Machine {
     /// The command for the server.
     pub fn command(&self) -> Result<Command> {
         let mut command = self.server.command(Path::new("unshare"));
+
         command
             .args(["--mount", "sh", "-c", OWN_FOLDERS])
             .arg(&self.disk)
             .arg(kontiki()?);
+
         command
             .args(["server", "--name", self.name, "--runtime-endpoint"])
             .arg(self.socket());
+
         Ok(command)
     }
 
@@ -95,6 +102,7 @@ impl Machine {
     pub fn start_runtime(&mut self) -> Result<()> {
         let dir = self.disk.display();
         let config = self.disk.join("containerd.toml");
+
         let text = format!(
             r#"version = 2
 root = "{dir}/root"
@@ -112,6 +120,7 @@ bin_dir = "/usr/lib/cni"
 "#,
             socket = self.socket().display()
         );
+
         std::fs::write(&config, text)?;
         let mounts = format!("--mount=/proc/{}/ns/mnt", self.server.process()?.pid());
         let mut command = self.server.command(Path::new("nsenter"));
@@ -124,13 +133,16 @@ bin_dir = "/usr/lib/cni"
     pub async fn node(&self, holds: impl Fn(&Value) -> bool) -> Result<Value> {
         let path = format!("/api/v1/nodes/{}", self.name);
         let mut node = Value::Null;
+
         let reached = Wait::MINUTE.until("the node has a state", async || {
             node = self.server.must(Method::GET, &path, None).await?;
             Ok(holds(&node))
         });
+
         reached
             .await
             .with_context(|| format!("{node} {}", self.server.log()))?;
+
         Ok(node)
     }
 
@@ -143,6 +155,7 @@ impl Drop for Machine {
     fn drop(&mut self) {
         self.runtime = None;
         self.server.kill();
+
         // A failure to clean up does not change the result of the test.
         let _ = Command::new("sh").args(["-c", REMOVE_CGROUPS]).status();
         let _ = Command::new("umount").arg("--lazy").arg(&self.disk).status();
@@ -152,6 +165,7 @@ impl Drop for Machine {
 /// Whether a node is Ready and has the range for its pods, which a controller assigns.
 pub fn is_ready(node: &Value) -> bool {
     let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
+
     node["spec"]["podCIDR"].is_string()
         && conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
 }

@@ -27,10 +27,12 @@ struct Installed {
 impl Installed {
     fn start() -> Result<Self> {
         let folder = tempfile::tempdir()?;
+
         let mut installed = Self {
             server: ServerProcess::new(folder.path(), "data"),
             folder,
         };
+
         installed.server.wait = WAIT;
         installed.run()?;
         Ok(installed)
@@ -48,11 +50,13 @@ impl Installed {
 
 fn run(scratch: &tempfile::TempDir, kubeconfig: &Path, arguments: &[&str]) -> Result<String> {
     let program = kubectl("1.36", scratch.path())?.join("kubectl");
+
     let output = Command::new(program)
         .arg("--kubeconfig")
         .arg(kubeconfig)
         .args(arguments)
         .output()?;
+
     if !output.status.success() {
         bail!(
             "kubectl {}: {}",
@@ -60,6 +64,7 @@ fn run(scratch: &tempfile::TempDir, kubeconfig: &Path, arguments: &[&str]) -> Re
             String::from_utf8_lossy(&output.stderr)
         );
     }
+
     Ok(String::from_utf8(output.stdout)?)
 }
 
@@ -74,6 +79,7 @@ fn the_administrator_gets_permissions_from_a_role() -> Result<()> {
     let dev = DevServer::start(&[])?;
     let scratch = tempfile::tempdir()?;
     let privileged = who(&run(&scratch, &dev.kubeconfig, &WHOAMI)?)?;
+
     assert_eq!(
         privileged["groups"],
         json!(["system:masters", "system:authenticated"]),
@@ -83,17 +89,21 @@ fn the_administrator_gets_permissions_from_a_role() -> Result<()> {
     let mut installed = Installed::start()?;
     let admin = who(&installed.admin(&WHOAMI)?)?;
     assert_eq!(admin["username"], "kubernetes-admin");
+
     assert_eq!(
         admin["groups"],
         json!(["kontiki:cluster-admins", "system:authenticated"])
     );
+
     installed.admin(&["get", "nodes,secrets", "-A"])?;
 
     installed.admin(&["delete", "clusterrolebinding", "kontiki:cluster-admins"])?;
+
     let refused = installed
         .admin(&["get", "nodes"])
         .expect_err("the binding is deleted")
         .to_string();
+
     assert!(
         refused.contains("(Forbidden): nodes is forbidden: User \"kubernetes-admin\""),
         "{refused}"
@@ -101,6 +111,7 @@ fn the_administrator_gets_permissions_from_a_role() -> Result<()> {
 
     installed.server.stop()?;
     installed.run()?;
+
     installed
         .admin(&["get", "nodes"])
         .context("a restart restores the binding")
@@ -110,6 +121,7 @@ fn the_administrator_gets_permissions_from_a_role() -> Result<()> {
 #[test]
 fn a_bootstrap_token_authenticates_a_new_node() -> Result<()> {
     let installed = Installed::start()?;
+
     let token = |name: &str, more: &[&str]| {
         let mut arguments: Vec<String> = [
             "create",
@@ -121,18 +133,22 @@ fn a_bootstrap_token_authenticates_a_new_node() -> Result<()> {
         ]
         .map(str::to_owned)
         .into();
+
         arguments.push(format!("bootstrap-token-{name}"));
         arguments.push(format!("--from-literal=token-id={name}"));
         let fields = ["token-secret=0123456789abcdef", "usage-bootstrap-signing=true"];
+
         arguments.extend(
             fields
                 .iter()
                 .chain(more)
                 .map(|field| format!("--from-literal={field}")),
         );
+
         let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
         installed.admin(&arguments)
     };
+
     token(
         "abcdef",
         &[
@@ -140,6 +156,7 @@ fn a_bootstrap_token_authenticates_a_new_node() -> Result<()> {
             "auth-extra-groups=system:bootstrappers:team",
         ],
     )?;
+
     let info = || -> Result<Value> {
         let text = installed.admin(&[
             "get",
@@ -150,47 +167,60 @@ fn a_bootstrap_token_authenticates_a_new_node() -> Result<()> {
             "-o",
             "json",
         ])?;
+
         Ok(serde_json::from_str::<Value>(&text)?["data"].take())
     };
+
     WAIT.block_until("cluster-info is signed", || {
         Ok(info()?["jws-kubeconfig-abcdef"].is_string())
     })?;
 
     let kubeconfig = info()?["kubeconfig"].as_str().context("a kubeconfig")?.to_owned();
     let trusted = installed.folder.path().join("trusted");
+
     let named = kubeconfig
         .replace("name: \"\"", "name: k")
         .replace("contexts: null", "contexts: [{name: c, context: {cluster: k}}]")
         .replace("current-context: \"\"", "current-context: c");
+
     std::fs::write(&trusted, named)?;
     let raw = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
     let read = installed.admin(&["get", "--raw", raw, "--as", "system:anonymous"])?;
+
     assert!(
         read.contains("jws-kubeconfig-abcdef"),
         "anonymous users can read it: {read}"
     );
+
     let shown = [&WHOAMI[..], &["--token", "abcdef.0123456789abcdef"]].concat();
     let user = who(&run(&installed.folder, &trusted, &shown)?)?;
     assert_eq!(user["username"], "system:bootstrap:abcdef");
+
     let groups = json!([
         "system:bootstrappers",
         "system:bootstrappers:team",
         "system:authenticated"
     ]);
+
     assert_eq!(user["groups"], groups);
 
     token("fedcba", &["expiration=2020-01-01T00:00:00Z"])?;
+
     WAIT.block_until("the expired token is deleted", || {
         let names = installed.admin(&["get", "secrets", "-n", "kube-system", "-o", "name"])?;
         Ok(!names.contains("bootstrap-token-fedcba"))
     })?;
+
     installed.admin(&["delete", "secret", "bootstrap-token-abcdef", "-n", "kube-system"])?;
+
     WAIT.block_until("the signature of the deleted token is removed", || {
         Ok(info()?["jws-kubeconfig-abcdef"].is_null())
     })?;
+
     let refused = run(&installed.folder, &trusted, &shown)
         .expect_err("the token is deleted")
         .to_string();
+
     assert!(refused.contains("Unauthorized"), "{refused}");
     Ok(())
 }

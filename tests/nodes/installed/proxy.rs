@@ -24,10 +24,12 @@ struct Outside {
 impl Outside {
     fn start() -> Result<Self> {
         let (sender, asked) = mpsc::channel();
+
         let listen = |name: &'static str| -> Result<u16> {
             let listener = TcpListener::bind("127.0.0.1:0")?;
             let sender = sender.clone();
             let port = listener.local_addr()?.port();
+
             std::thread::spawn(move || {
                 for mut stream in listener.incoming().flatten() {
                     let _ = sender.send(name);
@@ -35,8 +37,10 @@ impl Outside {
                     let _ = stream.write_all(b"HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n");
                 }
             });
+
             Ok(port)
         };
+
         Ok(Self {
             proxy: listen("proxy")?,
             destination: listen("destination")?,
@@ -47,11 +51,13 @@ impl Outside {
     fn command(&self, variables: &[(&str, &str)]) -> Result<Command> {
         let mut command = Command::new(kontiki()?);
         let url = format!("http://me:hidden@127.0.0.1:{}", self.proxy);
+
         command
             .env_clear()
             .env("HTTPS_PROXY", &url)
             .env("http_proxy", url)
             .envs(variables.iter().copied());
+
         command.stdin(Stdio::null()).stdout(Stdio::null());
         Ok(command)
     }
@@ -66,11 +72,13 @@ fn serve(dir: &Path, variables: &[(&str, &str)]) -> Result<(&'static str, String
     std::fs::write(dir.join("issuer.json"), file.to_string())?;
     let mut server = ServerProcess::new(dir, "data");
     let mut command = outside.command(variables)?;
+
     command
         .args(["server", "--no-agent"])
         .args(LOOPBACK)
         .arg("--authentication-config")
         .arg(dir.join("issuer.json"));
+
     server.wait = WAIT;
     server.serve(command)?;
     let asked = outside.asked.recv_timeout(WAIT.limit);
@@ -85,25 +93,32 @@ fn an_upgraded_server_uses_the_proxy_only_with_consent() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let dir = folder.path();
     assert_eq!(serve(dir, &[])?.0, "proxy");
+
     // Earlier versions have not written this file.
     std::fs::remove_file(dir.join("data/server/follows-proxy"))?;
     let (asked, log) = serve(dir, &[])?;
+
     assert!(
         asked == "destination" && log.contains("KONTIKI_USE_PROXY=true"),
         "{asked}: {log}"
     );
+
     assert_eq!(
         serve(dir, &[("KONTIKI_USE_PROXY", "true"), ("no_proxy", "0.0.0.0/8")])?.0,
         "destination"
     );
+
     assert_eq!(serve(dir, &[])?.0, "proxy");
+
     // Versions that ignored SOCKS have left the file empty.
     std::fs::write(dir.join("data/server/follows-proxy"), "")?;
     let (asked, log) = serve(dir, &[("HTTPS_PROXY", "socks5://127.0.0.1:0")])?;
+
     assert!(
         asked == "destination" && log.contains("KONTIKI_USE_PROXY=true"),
         "{asked}: {log}"
     );
+
     Ok(())
 }
 
@@ -118,25 +133,32 @@ fn commands_use_the_proxy_of_their_kubeconfig_or_prefer_that_of_the_environment(
         let outside = Outside::start()?;
         let file = tempfile::NamedTempFile::new()?;
         let proxy = has_own.then(|| format!("http://me:hidden@127.0.0.1:{}", outside.proxy));
+
         let cluster =
             json!({"server": format!("https://{host}:{}", outside.destination), "proxy-url": proxy});
+
         let kubeconfig = json!({"current-context": "c", "contexts": [{"name": "c", "context": {"cluster": "c"}}],
             "clusters": [{"name": "c", "cluster": cluster}]});
+
         std::fs::write(file.path(), kubeconfig.to_string())?;
+
         let mut command = outside.command(&[(
             "NO_PROXY",
             &exceptions.replace("PORT", &outside.destination.to_string()),
         )])?;
+
         let output = command
             .args(["config", "get", "--kubeconfig"])
             .arg(file.path())
             .output()?;
+
         let errors = String::from_utf8_lossy(&output.stderr);
         let mut asked: Vec<_> = outside.asked.try_iter().into_iter().collect();
         asked.dedup();
         assert_eq!(asked, expected, "{host} with {exceptions:?}: {errors}");
         assert!(!errors.contains("hidden"), "{errors}");
     }
+
     Ok(())
 }
 
@@ -149,21 +171,26 @@ fn object_stores_use_the_proxy_unless_they_are_local() -> Result<()> {
     ] {
         let outside = Outside::start()?;
         let endpoint = format!("http://{host}:{}", outside.destination);
+
         let store = [
             ("AWS_ACCESS_KEY_ID", "a"),
             ("AWS_SECRET_ACCESS_KEY", "b"),
             ("AWS_ALLOW_HTTP", "true"),
         ];
+
         let mut command = outside.command(&store)?;
         command.env("AWS_ENDPOINT", endpoint).env("NO_PROXY", exceptions);
         let output = command.args(["backup", "list", "s3://bucket/folder"]).output()?;
         let errors = String::from_utf8_lossy(&output.stderr);
+
         assert_eq!(
             outside.asked.try_recv().ok(),
             Some(expected),
             "{host} with {exceptions:?}: {errors}"
         );
+
         assert!(!errors.contains("hidden"), "{errors}");
     }
+
     Ok(())
 }

@@ -92,6 +92,7 @@ impl Load {
     /// Adds clients that send the inputs in turn, each beginning with another one.
     pub fn repeat(&mut self, count: usize, client: &OverloadClient, mut inputs: Vec<Input>) {
         self.inputs.extend(inputs.iter().map(|input| input.name));
+
         for _ in 0..count {
             inputs.rotate_left(1);
             self.add(client.clone().repeat(inputs.clone(), self.tally.clone()));
@@ -102,11 +103,13 @@ impl Load {
     pub async fn rehearse(&self, client: &OverloadClient, inputs: &[Input]) -> Result<()> {
         for input in inputs {
             let mut sender = client.connect(None).await?;
+
             client
                 .exchange(&mut sender, input, &self.tally)
                 .await
                 .with_context(|| input.name)?;
         }
+
         Ok(())
     }
 
@@ -116,11 +119,13 @@ impl Load {
             let client = client.clone();
             let input = input.clone();
             let tally = self.tally.clone();
+
             self.add_unread(async move {
                 let ask = || async {
                     let mut sender = client.connect(Some(UNREAD_BUFFER_BYTES)).await?;
                     Ok((client.send(&mut sender, &input).await?, sender))
                 };
+
                 hold(input.name, &tally, ask).await;
             });
         }
@@ -137,16 +142,20 @@ impl Load {
             let client = client.clone();
             let input = input.clone();
             let tally = self.tally.clone();
+
             self.add_unread(async move {
                 let Ok(sender) = client.connect_http2().await else {
                     return tally.count(input.name, NO_CONNECTION);
                 };
+
                 let scheme = if client.access.is_some() { "https" } else { "http" };
                 let origin = format!("{scheme}://{}", client.host(&input));
+
                 let ask = || {
                     let sent = sender.clone().send_request(client.request(&input, &origin));
                     async { Ok((sent.await?, ())) }
                 };
+
                 let all: FuturesUnordered<_> = (0..streams).map(|_| hold(input.name, &tally, ask)).collect();
                 all.count().await;
             });
@@ -159,6 +168,7 @@ impl Load {
 
     fn add_unread(&mut self, client: impl Future<Output = ()> + Send + 'static) {
         let delay = self.unread_after;
+
         self.add(async move {
             tokio::time::sleep(delay).await;
             client.await;
@@ -173,23 +183,29 @@ impl Load {
     pub fn check(&self, is_full: bool) -> Result<()> {
         let role = self.role;
         let tally = self.tally.0.lock().expect("no panic");
+
         for (name, code) in tally.keys() {
             ensure!(
                 self.expected.contains(code),
                 "{role}: \"{name}\" has missed its handler, or broken it: {code}"
             );
         }
+
         let is_handled = |code: &u16| !matches!(*code, NO_CONNECTION | 429 | 504);
+
         let handled: BTreeSet<&str> = tally
             .keys()
             .filter(|(_, code)| is_handled(code))
             .map(|(name, _)| *name)
             .collect();
+
         let missing: Vec<_> = self.inputs.difference(&handled).collect();
+
         ensure!(
             missing.is_empty() || (!is_full && !handled.is_empty()),
             "{role}: never handled: {missing:?}"
         );
+
         Ok(())
     }
 }
@@ -237,6 +253,7 @@ impl OverloadClient {
     pub fn of_api(cluster: &OverloadedCluster, tokens: Vec<String>) -> Self {
         let access = Some(cluster.access.clone());
         let tokens = Arc::new((tokens, AtomicUsize::new(0)));
+
         Self {
             access,
             tokens,
@@ -276,9 +293,11 @@ impl OverloadClient {
 
     pub async fn dial(&self, buffer_bytes: Option<u32>) -> Result<TcpStream> {
         let socket = TcpSocket::new_v4()?;
+
         buffer_bytes
             .map(|bytes| socket.set_recv_buffer_size(bytes))
             .transpose()?;
+
         socket.bind((self.source, 0).into())?;
         Ok(socket.connect(self.address).await?)
     }
@@ -303,17 +322,21 @@ impl OverloadClient {
     /// The server may close the connection of a body that it has refused.
     async fn repeat(self, inputs: Vec<Input>, tally: ResponseCounts) {
         let mut kept = None;
+
         for input in inputs.iter().cycle() {
             tokio::time::sleep(self.pause).await;
+
             let connected = match kept.take() {
                 Some(sender) => Ok(sender),
                 None => self.connect(None).await,
             };
+
             let Ok(mut sender) = connected else {
                 tally.count(input.name, NO_CONNECTION);
                 tokio::time::sleep(PAUSE).await;
                 continue;
             };
+
             let exchange = self.exchange(&mut sender, input, &tally);
             let is_usable = matches!(tokio::time::timeout(self.patience, exchange).await, Ok(Ok(())));
             kept = is_usable.then_some(sender);
@@ -335,16 +358,19 @@ impl OverloadClient {
     async fn connect_http2(&self) -> Result<http2::SendRequest<Full<Bytes>>> {
         let stream = self.open("h2", None).await?;
         let mut builder = http2::Builder::new(TokioExecutor::new());
+
         let (sender, connection) = builder
             .initial_stream_window_size(UNREAD_BUFFER_BYTES)
             .handshake(stream)
             .await?;
+
         tokio::spawn(connection);
         Ok(sender)
     }
 
     async fn open(&self, protocol: &str, buffer_bytes: Option<u32>) -> Result<TokioIo<Box<dyn Stream>>> {
         let tcp = self.dial(buffer_bytes).await?;
+
         Ok(TokioIo::new(match &self.access {
             Some(access) => Box::new(access.secure(tcp, &[protocol]).await?),
             None => Box::new(tcp),
@@ -353,17 +379,22 @@ impl OverloadClient {
 
     fn request(&self, input: &Input, origin: &str) -> Request<Full<Bytes>> {
         let (method, path) = input.line.split_once(' ').expect("a method and a path");
+
         let mut request = Request::builder()
             .method(method)
             .uri(format!("{origin}{path}"))
             .header("host", self.host(input));
+
         for (name, value) in input.headers.iter().filter(|(name, _)| *name != "host") {
             request = request.header(*name, value);
         }
+
         let (tokens, turn) = &*self.tokens;
+
         if let Some(next) = turn.fetch_add(1, Ordering::Relaxed).checked_rem(tokens.len()) {
             request = request.header("authorization", format!("Bearer {}", tokens[next]));
         }
+
         request
             .body(Full::new(input.body.clone()))
             .expect("a valid request")
@@ -382,13 +413,17 @@ where
 {
     loop {
         let answer = ask().await;
+
         let code = answer
             .as_ref()
             .map_or(NO_CONNECTION, |(response, _)| response.status().as_u16());
+
         tally.count(name, code);
+
         if code == 200 {
             std::future::pending::<()>().await;
         }
+
         drop(answer);
         tokio::time::sleep(RETRY).await;
     }

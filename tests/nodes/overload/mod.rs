@@ -25,11 +25,13 @@ use tests::local::LocalCluster;
 fn others_are_served_while_some_parties_overload_a_server() -> Result<()> {
     let is_full = std::env::var("KONTIKI_OVERLOAD").is_ok_and(|form| form == "full");
     let lack = LocalCluster::unfit().inspect(|why| skipped::report!("the clients of the ingress: {why}"));
+
     let server = if lack.is_none() && plays("ingress") {
         ServerSetup::with_node()?
     } else {
         ServerSetup::alone()?
     };
+
     server.run(async |cluster| overload(cluster, is_full).await)
 }
 
@@ -37,10 +39,12 @@ async fn overload(cluster: &OverloadedCluster, is_full: bool) -> Result<()> {
     // The lease is that of an elected leader, or that of a node where other tests share the machine.
     let [during, lease_duration] = if is_full { [60, 15] } else { [10, 40] }.map(Duration::from_secs);
     let began = Instant::now();
+
     let (bystanders, mut loads) = tokio::try_join!(
         Bystanders::prepare(cluster, lease_duration),
         prepare(cluster, is_full)
     )?;
+
     eprintln!(
         "prepared in {:.1?}, with a peak of {} MiB",
         began.elapsed(),
@@ -48,11 +52,13 @@ async fn overload(cluster: &OverloadedCluster, is_full: bool) -> Result<()> {
     );
 
     let mut clients = tokio::task::JoinSet::new();
+
     let served = bystanders
         .run(during, || {
             clients.extend(loads.iter_mut().flat_map(Load::take_clients))
         })
         .await;
+
     clients.shutdown().await;
     loads.iter().for_each(|load| eprintln!("{load}"));
     let peak_kib = cluster.peak_kib()?;
@@ -66,16 +72,20 @@ async fn prepare(cluster: &OverloadedCluster, is_full: bool) -> Result<Vec<Load>
     let has_others = ["viewer", "editor", "strangers", "ingress"]
         .into_iter()
         .any(plays);
+
     let loads = tokio::try_join!(
         if_played("writers", writers::prepare(cluster, is_full && has_others)),
         if_played("viewer", viewer::prepare(cluster, is_full)),
         if_played("editor", editor::prepare(cluster, is_full)),
         if_played("strangers", async { Ok(strangers::prepare(cluster)) }),
     )?;
+
     let mut loads: Vec<Load> = <[_; 4]>::from(loads).into_iter().flatten().collect();
+
     if cluster.has_node {
         loads.push(ingress::prepare(cluster, is_full).await?);
     }
+
     Ok(loads)
 }
 
@@ -83,6 +93,7 @@ async fn if_played(role: &str, preparing: impl Future<Output = Result<Load>>) ->
     if !plays(role) {
         return Ok(None);
     }
+
     let began = Instant::now();
     let load = preparing.await?;
     eprintln!("{role}: prepared in {:.1?}", began.elapsed());

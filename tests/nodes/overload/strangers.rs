@@ -21,10 +21,13 @@ const BEGINNING: [u8; 5] = [22, 3, 1, 2, 0];
 pub fn prepare(cluster: &OverloadedCluster) -> Load {
     let client = OverloadClient::plain(cluster.address).with_source(SOURCE);
     let mut load = Load::new("strangers", &[]);
+
     for number in 0..CONNECTIONS {
         let client = client.clone();
+
         load.add(async move {
             tokio::time::sleep(INTERVAL * number).await;
+
             loop {
                 // The server ends each of these connections, in one way or another.
                 let _ = begin_handshake(&client).await;
@@ -32,6 +35,7 @@ pub fn prepare(cluster: &OverloadedCluster) -> Load {
             }
         });
     }
+
     load
 }
 

@@ -24,12 +24,16 @@ pub async fn prepare(cluster: &OverloadedCluster, is_full: bool) -> Result<Load>
     let mut admin = cluster.admin().await?;
     let (_, one) = admin.send(Method::GET, &format!("{MAPS}/one"), None).await?;
     let before = one["metadata"]["resourceVersion"].as_str().unwrap_or_default();
+
     for number in 0..OBJECTS {
         let large =
             json!({"metadata": {"name": format!("large-{number}")}, "data": {"a": "x".repeat(OBJECT_BYTES)}});
+
         create(&mut admin, MAPS, &large).await?;
     }
+
     let get = |name, rest: &str| Input::new(name, &format!("GET {MAPS}{rest}"));
+
     let reads = vec![
         get("list", ""),
         get("pretty list", "?pretty=true"),
@@ -42,12 +46,15 @@ pub async fn prepare(cluster: &OverloadedCluster, is_full: bool) -> Result<Load>
         get("blame", "/large-0?history=blame"),
         Input::new("timeline", "GET /kontiki/v1/changes?limit=5000"),
     ];
+
     let client = OverloadClient::of_api(cluster, vec![token]).with_source(SOURCE);
     let mut load = Load::new("viewer", &[NO_CONNECTION, 200, 429, 504]);
+
     if is_full {
         load.rehearse(&client, &reads).await?;
         load.unread_after = READING;
     }
+
     load.repeat(READERS, &client, reads.clone());
     load.repeat(READERS / 4, &client.impatient(), reads);
 
@@ -57,11 +64,13 @@ pub async fn prepare(cluster: &OverloadedCluster, is_full: bool) -> Result<Load>
     load.hold_connections(150 * scale, &client, &watch);
     load.hold_streams([scale, STREAMS], &client, &watch);
     load.hold_streams([scale, STREAMS], &client, &get("unread changes", &replay));
+
     load.hold_streams(
         [scale, STREAMS],
         &client,
         &get("unread tables", "?watch=true&includeObject=Object").with_header("accept", TABLE),
     );
+
     load.hold_streams([scale, STREAMS / 5], &client, &get("unread get", "/large-0"));
     load.hold_connections(10 * scale, &client, &get("unread list", ""));
     Ok(load)

@@ -22,44 +22,54 @@ pub async fn prepare(cluster: &OverloadedCluster, rehearses: bool) -> Result<Loa
     let anything = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
     create(&mut admin, DEFINITIONS, &definition("things", &anything)).await?;
     let large = json!({"apiVersion": "example.net/v1", "kind": "Thing", "metadata": {"name": "large"}, "x": vec![json!({"": 0}); 30_000]});
+
     for tenant in 0..TENANTS {
         let name = format!("tenant-{tenant}");
         let token = cluster.tenant(&name, "edit").await?;
+
         create(
             &mut admin,
             "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings",
             &binding(&name, "cluster-admin"),
         )
         .await?;
+
         create(
             &mut admin,
             &format!("/apis/example.net/v1/namespaces/{name}/things"),
             &large,
         )
         .await?;
+
         let mut inputs = inputs(&name);
         inputs.rotate_left(tenant);
         let client = OverloadClient::of_api(cluster, vec![token]).without_pauses();
+
         if rehearses && tenant == 0 {
             load.rehearse(&client, &inputs).await?;
         }
+
         load.repeat(CLIENTS / TENANTS, &client, inputs);
     }
+
     Ok(load)
 }
 
 /// The worst writes for a tenant.
 pub fn inputs(namespace: &str) -> Vec<Input> {
     let tiny = |count| format!("[{}0]", r#"{"":0},"#.repeat(count));
+
     let object = |version: &str, kind: &str, rest: &str| {
         format!(r#"{{"apiVersion":"{version}","kind":"{kind}","metadata":{{"name":"a"}},"x":{rest}}}"#)
     };
+
     let item = |count| {
         format!(
             r#"{{"items":[{{"create":{}}}]}}"#,
             object("v1", "ConfigMap", &tiny(count))
         )
     };
+
     let level = |at: usize| {
         format!(
             "a{at}: &a{at} {}*a{} {}\n",
@@ -68,22 +78,27 @@ pub fn inputs(namespace: &str) -> Vec<Input> {
             "}".repeat(100)
         )
     };
+
     let copies = r#",{"op":"copy","from":"/x","path":"/x/-"}"#.repeat(30);
     let rule = format!("[1]{}.size()>0", ".map(a,{a:a})".repeat(28));
+
     let typed = definition(
         "types",
         &json!({"type": "object", "x-kubernetes-validations": [{"rule": rule}]}),
     );
+
     let pod = |count| {
         format!(
             r#"{{"metadata":{{"name":"a"}},"spec":{{"containers":[{}{{}}]}}}}"#,
             "{},".repeat(count)
         )
     };
+
     let pods = "POST /api/v1/namespaces/OWN/pods?dryRun=All";
     let map = "PATCH /api/v1/namespaces/OWN/configmaps/one";
     let things = "POST /apis/example.net/v1/namespaces/OWN/things?dryRun=All";
     let large = "PATCH /apis/example.net/v1/namespaces/OWN/things/large?dryRun=All";
+
     let inputs = [
         (
             "aliases of a text",
@@ -142,14 +157,17 @@ pub fn inputs(namespace: &str) -> Vec<Input> {
             r#"{"y":1}"#.to_owned(),
         ),
     ];
+
     let input = |(name, line, media, body): (_, &str, _, String)| {
         Input::new(name, &line.replace("OWN", namespace)).with_body(media, body)
     };
+
     inputs.into_iter().map(input).collect()
 }
 
 fn definition(plural: &str, schema: &Value) -> Value {
     let kind = plural[..1].to_uppercase() + &plural[1..plural.len() - 1];
+
     json!({"metadata": {"name": format!("{plural}.example.net")}, "spec": {
         "group": "example.net", "scope": "Namespaced", "names": {"plural": plural, "kind": kind},
         "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}}],

@@ -22,9 +22,11 @@ fn play(name: &str, agents: u8) -> Result<()> {
 /// Whether the folder of published projects is given. Otherwise the test is reported as skipped.
 fn has_projects() -> bool {
     let is_set = std::env::var_os("PROJECTS").is_some();
+
     if !is_set {
         skipped::report!("PROJECTS is not set");
     }
+
     is_set
 }
 
@@ -60,16 +62,21 @@ fn play_with(
         skipped::report!("{reason}");
         return Ok(());
     }
+
     let here = Path::new(env!("CARGO_MANIFEST_DIR")).join("nodes/scenarios");
     let work = tempfile::tempdir()?;
     let environment = vec![(variable, value.to_owned()), ("PATH", path.clone())];
+
     let (purpose, functions) = match name.strip_prefix("addons/") {
         Some(purpose) => (purpose, r#". "$HERE/prelude.sh"; . "$HERE/addons/common.sh""#),
         None => (name, r#". "$HERE/prelude.sh""#),
     };
+
     let local = LocalCluster::create_hosts_with(purpose, hosts, environment)?;
+
     // A file, because processes that the script leaves behind would keep a pipe open.
     let log = tempfile::NamedTempFile::new()?;
+
     let status = Command::new("bash")
         .args(["-c", &format!(r#"{functions}; . "$HERE/$0.sh""#), name])
         .env(
@@ -88,18 +95,23 @@ fn play_with(
         .stdout(log.as_file().try_clone()?)
         .stderr(log.as_file().try_clone()?)
         .status()?;
+
     let said = String::from_utf8_lossy(&std::fs::read(log.path())?).into_owned();
     eprint!("{said}");
+
     // The script prints the state of the cluster after the step that has failed.
     let steps: Vec<_> = said
         .lines()
         .take_while(|line| !line.starts_with("== state"))
         .collect();
+
     let last = steps[steps.len().saturating_sub(LINES_OF_FAILURE)..].join("\n");
+
     ensure!(
         status.success(),
         "tests/nodes/scenarios/{name}.sh failed:\n{last}"
     );
+
     assert_eq!(local.delete()?, Vec::<String>::new());
     Ok(())
 }
@@ -160,6 +172,7 @@ fn pods_have_their_own_users_on_containerd_2() -> Result<()> {
         skipped::report!("CONTAINERD is not set");
         return Ok(());
     };
+
     play_with(
         "users",
         (1, 0),

@@ -14,9 +14,11 @@ fn read(path: &str) -> Result<String> {
 /// The first cells of all tables, without their headers.
 fn rows(page: &str) -> BTreeSet<&str> {
     let lines: Vec<&str> = page.lines().map(str::trim).chain([""]).collect();
+
     let rows = lines
         .windows(2)
         .filter(|pair| !pair.iter().any(|line| line.starts_with("|---")));
+
     rows.filter_map(|pair| Some(pair[0].strip_prefix("| ")?.split_once(" |")?.0))
         .collect()
 }
@@ -29,14 +31,18 @@ fn every_row_has_a_provocation_or_a_reason() -> Result<()> {
     let script = read("nodes/scenarios/troubles.sh")?;
     let faults = read("../chaos/suite/src/nemesis/diagnosis.rs")?.to_lowercase();
     let script = script.replace("\\\n", " ");
+
     let played: BTreeSet<&str> = script
         .lines()
         .filter_map(|line| line.strip_prefix("together "))
         .flat_map(str::split_whitespace)
         .collect();
+
     let mut listed = BTreeSet::new();
+
     for line in table.lines().filter(|line| !line.starts_with('#')) {
         let cells: Vec<&str> = line.split('\t').collect();
+
         let is_valid = match cells[1..] {
             ["-", reason] => reason.ends_with('.'),
             ["chaos", fault] => faults.contains(&format!("fault::{} =>", fault.replace('-', ""))),
@@ -45,18 +51,23 @@ fn every_row_has_a_provocation_or_a_reason() -> Result<()> {
             }
             _ => false,
         };
+
         assert!(
             is_valid,
             "troubles.tsv names no reason, fault, or provocation with a finding: {line}"
         );
+
         listed.extend(Some(cells[0]).filter(|row| !row.starts_with('(')));
     }
+
     let rows = rows(&page);
     let differing: Vec<_> = rows.symmetric_difference(&listed).into_iter().collect();
+
     assert!(
         differing.is_empty(),
         "only one of troubleshooting.md and troubles.tsv has the rows {differing:?}"
     );
+
     Ok(())
 }
 
@@ -67,5 +78,6 @@ fn every_server_names_each_trouble_until_its_repair() -> Result<()> {
         skipped::report!("KONTIKI_FULL is not set");
         return Ok(());
     }
+
     super::play_in("ipv4", "troubles", (3, 1))
 }

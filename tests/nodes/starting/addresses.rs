@@ -17,8 +17,10 @@ const CLOUD: &str =
     for host in 11 12; do ip addr add 10.0.0.$host/32 dev lo; done
     nft 'table ip cloud { chain output { type nat hook output priority -50
         dnat to ip daddr map { 203.0.113.11 : 10.0.0.11, 203.0.113.12 : 10.0.0.12 }; }; }'";
+
 /// A runtime with a configuration of the network lets its node become Ready.
 const NETWORK: &str = r#"{"cniVersion": "0.3.1", "name": "none", "plugins": [{"type": "loopback"}]}"#;
+
 const RUNTIME: [&str; 4] = [
     "--runtime-endpoint",
     "/run/containerd/containerd.sock",
@@ -31,16 +33,20 @@ fn cloud() -> Result<Option<(Site, Process)>> {
     let Some(site) = Site::enter()? else {
         return Ok(None);
     };
+
     if site.shell("containerd --version && nft --version").is_err() {
         skipped::report!("hosts in a cloud (containerd or nft is missing)");
         return Ok(None);
     }
+
     site.shell(&format!("{CLOUD}\nmkdir cni"))?;
     std::fs::write(site.path("cni/none.conflist"), NETWORK)?;
+
     let folder = format!(
         "[plugins.\"io.containerd.grpc.v1.cri\".cni]\nconf_dir = {:?}\n",
         site.path("cni")
     );
+
     std::fs::write(site.path("containerd.toml"), format!("{CONTAINERD}{folder}"))?;
     let mut containerd = Command::new("containerd");
     containerd.args(["--config", "containerd.toml"]);
@@ -51,6 +57,7 @@ fn cloud() -> Result<Option<(Site, Process)>> {
 /// Waits until a part of an object of the server `a` has a value.
 async fn shows(site: &Site, path: &str, pointer: &str, wanted: Value) -> Result<()> {
     let admin = site.admin("a")?;
+
     until(&format!("{path} has {wanted} at {pointer}"), async || {
         let object = call(&admin, Method::GET, path, None).await?;
         let found = object.pointer(pointer).unwrap_or(&Value::Null);
@@ -64,6 +71,7 @@ async fn shows(site: &Site, path: &str, pointer: &str, wanted: Value) -> Result<
 async fn reaches(site: &Site, server: &str, node: &str) -> Result<()> {
     let admin = site.admin(server)?;
     let path = format!("/api/v1/nodes/{node}/proxy/pods");
+
     until(&path, async || {
         Ok(call(&admin, Method::GET, &path, None).await?["kind"] == "PodList")
     })
@@ -74,6 +82,7 @@ async fn reaches(site: &Site, server: &str, node: &str) -> Result<()> {
 fn is_for(site: &Site, file: &str, addresses: &[[u8; 4]]) -> Result<()> {
     let der = format!("sed -n '2,/^-/p' {file} | grep -v ^- | base64 -d | od -An -v -tu1 | tr -s ' \\n' ' '");
     let bytes = site.shell(&der)?;
+
     for [a, b, c, d] in addresses {
         // An address among the alternative names has the tag 135 and the length 4.
         ensure!(
@@ -81,6 +90,7 @@ fn is_for(site: &Site, file: &str, addresses: &[[u8; 4]]) -> Result<()> {
             "{file} lacks {a}.{b}.{c}.{d}"
         );
     }
+
     Ok(())
 }
 
@@ -91,11 +101,13 @@ async fn ingress_answers_only_at_the_other_address(site: &Site) -> Result<()> {
     let ingress = json!({"metadata": {"name": "web"}, "spec": {"defaultBackend": backend}});
     let path = "/apis/networking.k8s.io/v1/namespaces/default/ingresses";
     call(&admin, Method::POST, path, Some(&ingress)).await?;
+
     let status = |to: &str| {
         site.shell(&format!(
             "curl -s --noproxy '*' -m 5 -o /dev/null -w '%{{http_code}}' {to} || true"
         ))
     };
+
     until("the ingress proxy answers within the range only", async || {
         let services = call(
             &admin,
@@ -104,7 +116,9 @@ async fn ingress_answers_only_at_the_other_address(site: &Site) -> Result<()> {
             None,
         )
         .await?;
+
         let port = &services["items"][0]["spec"]["ports"][0]["nodePort"];
+
         let to = [
             "10.0.0.12:80",
             &format!("10.0.0.12:{port}"),
@@ -112,11 +126,14 @@ async fn ingress_answers_only_at_the_other_address(site: &Site) -> Result<()> {
             &format!("10.0.0.11:{port}"),
         ]
         .map(str::to_owned);
+
         let answers = to.iter().map(|to| status(to)).collect::<Result<Vec<_>>>()?;
+
         ensure!(
             answers == ["503", "503", "000", "000"],
             "{to:?} answer {answers:?}"
         );
+
         Ok(true)
     })
     .await
@@ -127,7 +144,9 @@ async fn servers_are_reached_at_public_addresses() -> Result<()> {
     let Some((site, _runtime)) = cloud()? else {
         return Ok(());
     };
+
     let refusal = ExitOutput::of(site.attempt("a", site.server("a", 11, &["--node-ip", "203.0.113.11"])?)?)?;
+
     ensure!(
         refusal.fix_for("203.0.113.11")?.contains("--node-external-ip"),
         "{refusal:?}"
@@ -141,10 +160,13 @@ async fn servers_are_reached_at_public_addresses() -> Result<()> {
         "--node-external-ip",
         "203.0.113.11",
     ];
+
     let ranges = ["--nodeport-addresses", "10.0.0.12/32"];
     let server = site.start("a", 11, &[&RUNTIME[..], &own, &ranges].concat())?;
+
     let addresses = json!([{"type": "InternalIP", "address": "10.0.0.11"},
         {"type": "ExternalIP", "address": "203.0.113.11"}, {"type": "Hostname", "address": "a"}]);
+
     shows(&site, "/api/v1/nodes/a", "/status/addresses", addresses).await?;
     let services = "/api/v1/namespaces/default/services";
     let ports = json!([{"port": 81}]);
@@ -156,11 +178,14 @@ async fn servers_are_reached_at_public_addresses() -> Result<()> {
     ingress_answers_only_at_the_other_address(&site).await?;
     let create = "$0 token create --data-dir a 2>&1";
     let commands = site.shell(create)?;
+
     let urls = [
         "--join https://10.0.0.11:6443",
         "--join https://203.0.113.11:6443",
     ];
+
     ensure!(urls.iter().all(|url| commands.contains(url)), "{commands}");
+
     for file in ["apiserver.crt", "kubelet.crt"] {
         is_for(
             &site,
@@ -168,23 +193,28 @@ async fn servers_are_reached_at_public_addresses() -> Result<()> {
             &[[10, 0, 0, 11], [203, 0, 113, 11]],
         )?;
     }
+
     server.stop()?;
 
     // To advertise the public address is a change of address. The node keeps the private one.
     let own = ["--name", "a", "--advertise-address", "203.0.113.11"];
     let _a = site.start("a", 11, &[&RUNTIME[..], &own].concat())?;
+
     let join = [
         "--join",
         "https://203.0.113.11:6443",
         "--token-file",
         "a/server/join-token",
     ];
+
     let _b = site.start(
         "b",
         12,
         &[&join[..], &["--advertise-address", "203.0.113.12"]].concat(),
     )?;
+
     let public = json!([{"ip": "203.0.113.11"}, {"ip": "203.0.113.12"}]);
+
     shows(
         &site,
         "/api/v1/namespaces/default/endpoints/kubernetes",
@@ -192,27 +222,33 @@ async fn servers_are_reached_at_public_addresses() -> Result<()> {
         public,
     )
     .await?;
+
     shows(&site, &web, ingress, json!("10.0.0.11")).await?;
     reaches(&site, "b", "a").await?;
     let shown = site.shell(&format!("$0 member list --data-dir a && {create}"))?;
+
     ensure!(
         shown.contains("203.0.113.12:6444") && !shown.contains("10.0.0."),
         "{shown}"
     );
+
     until(
         "the pods of the server reach it without the NAT device",
         async || {
             let rules = site.shell("nft list table ip kontiki; cat /proc/thread-self/net/ip_vs || true")?;
+
             // IPVS prints addresses in hexadecimal.
             let has = |address: &str, hex: &str| {
                 rules.contains(&format!("{address} . 6443")) || rules.contains(&format!("{hex}:192B"))
             };
+
             ensure!(
                 has("10.0.0.11", "0A00000B")
                     && has("203.0.113.12", "CB00710C")
                     && !has("203.0.113.11", "CB00710B"),
                 "{rules}"
             );
+
             Ok(true)
         },
     )
@@ -225,17 +261,23 @@ async fn a_node_with_a_tunnel_needs_no_address_of_its_own_and_keeps_the_one_that
     let Some((site, _runtime)) = cloud()? else {
         return Ok(());
     };
+
     let _server = site.start("a", 11, &[])?;
+
     let agent = |flags: &[&str]| {
         let mut command = Command::new(kontiki()?);
+
         command
             .args(["agent", "--name", "worker", "--data-dir", "worker"])
             .args(RUNTIME)
             .args(flags);
+
         site.spawn("worker", command)
     };
+
     let node = "/api/v1/nodes/worker";
     let annotation = "/metadata/annotations/kontiki.local~1tunnel";
+
     // In another private network, the node may have the address of a server.
     let join = [
         "--join",
@@ -243,6 +285,7 @@ async fn a_node_with_a_tunnel_needs_no_address_of_its_own_and_keeps_the_one_that
         "--token-file",
         "a/server/agent-token",
     ];
+
     let mut worker = agent(&[&join[..], &["--node-ip", "10.0.0.11", "--tunnel", "always"]].concat())?;
     shows(&site, node, annotation, json!("true")).await?;
     reaches(&site, "a", "worker").await?;

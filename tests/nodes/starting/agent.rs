@@ -18,6 +18,7 @@ restrict_oom_score_adj = true
 
 fn agent(site: &Site, flags: &[&str]) -> Result<Process> {
     let mut command = Command::new(kontiki()?);
+
     command
         .args([
             "agent",
@@ -29,6 +30,7 @@ fn agent(site: &Site, flags: &[&str]) -> Result<Process> {
             "none",
         ])
         .args(flags);
+
     command.arg("--data-dir").arg(site.path("worker"));
     site.spawn("worker", command)
 }
@@ -36,20 +38,25 @@ fn agent(site: &Site, flags: &[&str]) -> Result<Process> {
 #[tokio::test]
 async fn a_worker_node_names_each_lost_file_and_follows_its_only_server() -> Result<()> {
     let Some(site) = Site::enter()? else { return Ok(()) };
+
     if site.shell("containerd --version").is_err() {
         skipped::report!("a worker node follows its server (containerd is missing)");
         return Ok(());
     }
+
     std::fs::write(site.path("containerd.toml"), CONTAINERD)?;
     let mut containerd = Command::new("containerd");
     containerd.args(["--config", "containerd.toml"]);
     let _runtime = site.spawn("containerd", containerd)?;
     let server = site.start("a", 11, &[])?;
     let dir = site.path("worker/agent");
+
     let has = |name: &str, text: &str| {
         std::fs::read_to_string(dir.join(name)).is_ok_and(|file| file.contains(text))
     };
+
     let has_certificate = |_: &str| has("serving.pem", "END PRIVATE KEY") && has("servers", "10.0.0.11");
+
     let mut worker = agent(
         &site,
         &[
@@ -59,6 +66,7 @@ async fn a_worker_node_names_each_lost_file_and_follows_its_only_server() -> Res
             "a/server/agent-token",
         ],
     )?;
+
     worker.runs_until(has_certificate)?;
     worker.stop()?;
 
@@ -73,9 +81,11 @@ async fn a_worker_node_names_each_lost_file_and_follows_its_only_server() -> Res
             damaged.put_back_after(&ExitOutput(refused.log()))?;
         }
     }
+
     // Earlier versions had no key of the host.
     site.shell("cd worker/agent && : >serving.pem && rm host.key bound")?;
     let mut worker = agent(&site, &[])?;
+
     worker
         .runs_until(|log| has_certificate(log) && has("host.key", "END PRIVATE KEY") && has("bound", ""))?;
 

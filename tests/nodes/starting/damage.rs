@@ -28,11 +28,13 @@ pub struct Damaged {
 impl Damage {
     pub fn inflict(self, dir: &Path, path: &Path) -> Result<Damaged> {
         let whole = std::fs::read(path)?;
+
         match self {
             Self::Removed => std::fs::remove_file(path)?,
             Self::Emptied => std::fs::write(path, "")?,
             Self::Halved => std::fs::write(path, &whole[..whole.len() / 2])?,
         }
+
         Ok(Damaged {
             dir: dir.to_owned(),
             path: path.to_owned(),
@@ -46,10 +48,12 @@ impl Damaged {
     /// Checks that a refusal names the file and a fix and has changed nothing, and puts the file back.
     pub fn put_back_after(self, refusal: &ExitOutput) -> Result<()> {
         refusal.fix_for(&self.path.to_string_lossy())?;
+
         ensure!(
             state(&self.dir)? == self.others,
             "a file has changed: {refusal:?}"
         );
+
         Ok(std::fs::write(&self.path, &self.whole)?)
     }
 }
@@ -60,5 +64,6 @@ fn state(dir: &Path) -> Result<BTreeMap<PathBuf, (u64, SystemTime)>> {
         let file = path.metadata()?;
         Ok((path, (file.len(), file.modified()?)))
     };
+
     files(dir)?.into_iter().map(state).collect()
 }

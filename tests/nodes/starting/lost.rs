@@ -22,6 +22,7 @@ const KEYS: [&str; 7] = [
     "pki/peer-ca.key",
     "pki/service-account.key",
 ];
+
 /// The files that a server gets back exactly.
 const DERIVED: [&str; 4] = ["agent-token", "cluster.json", "member", "version"];
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
@@ -51,13 +52,17 @@ impl<'a> Victim<'a> {
         let dir = site.path(name).join("server");
         let secret = json!({"metadata": {"name": "kept"}, "stringData": {"answer": "42"}});
         call(&admin, Method::POST, SECRETS, Some(&secret)).await?;
+
         // With these, the log has several segments and an index, and the history is on disk.
         for _ in 0..if is_full() { 12 } else { 0 } {
             let large =
                 json!({"metadata": {"generateName": "large-"}, "stringData": {"x": "x".repeat(600_000)}});
+
             call(&admin, Method::POST, SECRETS, Some(&large)).await?;
         }
+
         let accounts = "/api/v1/namespaces/default/serviceaccounts";
+
         call(
             &admin,
             Method::POST,
@@ -65,6 +70,7 @@ impl<'a> Victim<'a> {
             Some(&json!({"metadata": {"name": "app"}})),
         )
         .await?;
+
         let issued = call(
             &admin,
             Method::POST,
@@ -72,9 +78,12 @@ impl<'a> Victim<'a> {
             Some(&json!({"spec": {}})),
         )
         .await?;
+
         server
             .runs_until(|_| !dir.join("founding").exists() && (!is_full() || dir.join("history").exists()))?;
+
         server.stop()?;
+
         Ok(Self {
             site,
             name,
@@ -89,19 +98,24 @@ impl<'a> Victim<'a> {
     /// `step`th of the files that are repaired.
     async fn lose_each_file(&self, step: usize) -> Result<()> {
         let dir = self.site.path(self.name).join("server");
+
         for (number, path) in files(&dir)?.iter().enumerate() {
             let name = path.strip_prefix(&dir)?.to_string_lossy();
             let is_needed = KEYS.contains(&&*name) || name.starts_with("raft/segment-");
+
             for (kind, damage) in ALL.into_iter().enumerate() {
                 let is_chosen =
                     kind == number % ALL.len() && (number % step == 0 || DERIVED.contains(&&*name));
+
                 // sled gives some of its files another name at each start.
                 if (is_needed || is_chosen || name == "member" || is_full()) && path.exists() {
                     let is_refused = self
                         .lose(&dir, path, damage)
                         .await
                         .with_context(|| format!("{name} {damage:?}"))?;
+
                     let is_store = name.starts_with("raft/") || name.starts_with("history/");
+
                     ensure!(
                         is_refused == is_needed || (is_refused && is_store),
                         "{name} {damage:?}: {is_refused}"
@@ -109,12 +123,14 @@ impl<'a> Victim<'a> {
                 }
             }
         }
+
         self.works(self.site.start(self.name, self.host, &[])?).await
     }
 
     /// Returns whether the start was refused.
     async fn lose(&self, dir: &Path, path: &Path, damage: Damage) -> Result<bool> {
         let damaged = damage.inflict(dir, path)?;
+
         match self
             .site
             .attempt(self.name, self.site.server(self.name, self.host, &[])?)?
@@ -122,9 +138,11 @@ impl<'a> Victim<'a> {
             Ok(server) => self.works(server).await.map(|()| false),
             Err(refusal) => {
                 damaged.put_back_after(&refusal)?;
+
                 if is_full() {
                     self.works(self.site.start(self.name, self.host, &[])?).await?;
                 }
+
                 Ok(true)
             }
         }
@@ -135,6 +153,7 @@ impl<'a> Victim<'a> {
         let secret = call(&self.admin, Method::GET, &format!("{SECRETS}/kept"), None).await?;
         ensure!(secret["data"]["answer"] == "NDI=", "{secret}");
         let review = json!({"spec": {"token": self.token}});
+
         let review = call(
             &self.admin,
             Method::POST,
@@ -142,20 +161,25 @@ impl<'a> Victim<'a> {
             Some(&review),
         )
         .await?;
+
         ensure!(review["status"]["authenticated"] == true, "{review}");
         let renewed = self.site.admin(self.name)?;
         let new = json!({"metadata": {"generateName": "new-"}});
+
         until("a write succeeds", async || {
             call(&renewed, Method::POST, SECRETS, Some(&new))
                 .await
                 .map(|_| true)
         })
         .await?;
+
         server.stop()?;
+
         ensure!(
             kept(&self.site.path(self.name).join("server"))? == self.kept,
             "a key or a setting has changed"
         );
+
         Ok(())
     }
 }
@@ -184,10 +208,12 @@ async fn one_of_three_servers_repairs_or_names_each_lost_file() -> Result<()> {
     let member = site.shell("cat c/server/member; rm c/server/member c/server/identity.json")?;
     let refusal = ExitOutput::of(site.attempt("c", site.server("c", 13, &[])?)?)?;
     let fix = refusal.fix_for("c/server/member is missing")?;
+
     ensure!(
         fix.contains(&format!("if it was 10.0.0.13:6444: echo {} >", member.trim())),
         "{fix}"
     );
+
     Ok(())
 }
 
@@ -197,6 +223,7 @@ fn command_in<'a>(fix: &'a str, word: &str) -> Result<&'a str> {
         .lines()
         .rfind(|line| line.contains(word))
         .with_context(|| format!("no {word}: {fix}"))?;
+
     Ok(&line[line.find(word).unwrap_or_default()..])
 }
 
@@ -205,15 +232,18 @@ async fn the_commands_in_the_fixes_work() -> Result<()> {
     let Some(site) = Site::enter()? else { return Ok(()) };
     let server = site.start("a", 11, &SETTINGS)?;
     let victim = Victim::of(&site, "a", 11, server).await?;
+
     let follow = |loss: &str, file: &str, word: &str| {
         site.shell(&format!("cd a/server; {loss}"))?;
         let refusal = ExitOutput::of(site.attempt("a", site.server("a", 11, &[])?)?)?;
         site.shell(command_in(refusal.fix_for(file)?, word)?)?;
         site.start("a", 11, &[])
     };
+
     victim
         .works(follow("rm pki/ca.crt; touch pki/ca.key.lost", "ca.crt", "sed ")?)
         .await?;
+
     ensure!(
         !site.path("a/server/pki/ca.key.lost").exists(),
         "the mark of a file that is whole stays"
@@ -227,14 +257,18 @@ async fn the_commands_in_the_fixes_work() -> Result<()> {
     let authority = site.shell("cat a/server/pki/ca.crt")?;
     call(&admin, Method::GET, &format!("{SECRETS}/kept"), None).await?;
     let settings = "/api/v1/namespaces/kube-system/configmaps/kontiki-cluster";
+
     let is_published =
         async || Ok(call(&admin, Method::GET, settings, None).await?["data"]["ca.crt"] == *authority);
+
     until("joining nodes get the new authority", is_published).await?;
     let keys = site.shell("ls a/server/pki")?;
+
     ensure!(
         !keys.lines().any(|file| file.ends_with(".lost")),
         "a mark stays after the repair: {keys}"
     );
+
     site.shell("ls a/server/pki/ca.crt.old-*; $0 member list --data-dir a --server https://10.0.0.11:6443")?;
     Ok(())
 }
@@ -247,9 +281,12 @@ async fn a_server_starts_on_a_disk_that_was_filled_in_its_first_second() -> Resu
     let mut server = site.start("a", 11, &[])?;
     server.runs_until(|_| site.path("a/server/pki/service-account.key").exists())?;
     let deployments = "/apis/apps/v1/namespaces/default/deployments";
+
     let template =
         json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "a", "image": "a"}]}});
+
     let spec = json!({"replicas": 3, "selector": {"matchLabels": {"a": "b"}}, "template": template});
+
     call(
         &site.admin("a")?,
         Method::POST,
@@ -257,6 +294,7 @@ async fn a_server_starts_on_a_disk_that_was_filled_in_its_first_second() -> Resu
         Some(&json!({"metadata": {"name": "old"}, "spec": spec})),
     )
     .await?;
+
     // An object that each start creates.
     call(
         &site.admin("a")?,
@@ -265,6 +303,7 @@ async fn a_server_starts_on_a_disk_that_was_filled_in_its_first_second() -> Resu
         None,
     )
     .await?;
+
     site.shell(FILL)?;
     drop(server);
 
@@ -273,6 +312,7 @@ async fn a_server_starts_on_a_disk_that_was_filled_in_its_first_second() -> Resu
     site.shell(FILL)?;
     let admin = site.admin("a")?;
     call(&admin, Method::DELETE, "/api/v1/namespaces/default/pods", None).await?;
+
     for _ in 0..20 {
         let refused = call(
             &admin,
@@ -281,16 +321,20 @@ async fn a_server_starts_on_a_disk_that_was_filled_in_its_first_second() -> Resu
             Some(&json!({"metadata": {"name": "new"}})),
         )
         .await;
+
         ensure!(refused.is_err_and(|error| error.to_string().contains("no space left")));
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     }
+
     call(&admin, Method::DELETE, &format!("{deployments}/old"), None).await?;
     let log = server.log();
     let count = |text: &str| log.lines().filter(|line| line.contains(text)).count();
+
     ensure!(
         (count("accepting only deletions"), count("the audit log")) == (1, 1),
         "{log}"
     );
+
     // The third line is about the names of this server, which have changed with its address.
     ensure!(count("space left") <= 3, "{log}");
     Ok(())

@@ -9,6 +9,7 @@ use super::site::{Site, call};
 
 const MAPS: &str = "/api/v1/namespaces/shop/configmaps";
 const STORAGE: &str = "/apis/storage.k8s.io/v1/storageclasses";
+
 /// An object precedes its definition and its namespace.
 const THING: &str = "{apiVersion: test.example/v1, kind: Thing, metadata: {name: one, namespace: shop}}
 ---
@@ -26,6 +27,7 @@ fn maps(names: &str, value: &str) -> String {
             "---\n{{apiVersion: v1, kind: ConfigMap, metadata: {{name: {name}, namespace: shop}}, data: {{v: {value}}}}}\n"
         )
     };
+
     names.split(' ').map(map).collect()
 }
 
@@ -43,6 +45,7 @@ async fn get(site: &Site, path: &str) -> Result<Value> {
 async fn has_maps(site: &Site, wanted: &str) -> Result<()> {
     until(wanted, async || {
         let listed = get(site, MAPS).await?;
+
         let shown = |map: &Value| {
             Some(format!(
                 "{}={}",
@@ -50,12 +53,14 @@ async fn has_maps(site: &Site, wanted: &str) -> Result<()> {
                 map["data"]["v"].as_str()?
             ))
         };
+
         let found: Vec<String> = listed["items"]
             .as_array()
             .into_iter()
             .flatten()
             .filter_map(shown)
             .collect();
+
         ensure!(found.join(" ") == wanted, "{found:?}");
         Ok(true)
     })
@@ -75,8 +80,10 @@ async fn status_has(site: &Site, parts: &[&str]) -> Result<()> {
 async fn forge_record(site: &Site) -> Result<()> {
     let marks =
         json!({"kontiki.local/created-by-manifest": "true", "kontiki.local/manifest-file": "removed.yaml"});
+
     let admin = site.admin("a")?;
     let guard = json!({"metadata": {"name": "guard", "annotations": marks}});
+
     call(
         &admin,
         Method::POST,
@@ -84,18 +91,25 @@ async fn forge_record(site: &Site) -> Result<()> {
         Some(&guard),
     )
     .await?;
+
     let records = "/api/v1/namespaces/kube-system/configmaps";
+
     until("the forged record", async || {
         let mut map =
             get(site, &format!("{records}?labelSelector=kontiki.local/manifest")).await?["items"][0].take();
+
         let mut record: Value = serde_json::from_str(map["data"]["record"].as_str().unwrap_or_default())?;
+
         record["dropped"] =
             json!([{"group": "", "kind": "ConfigMap", "name": "guard", "namespace": "default"}]);
+
         map["data"]["record"] = record.to_string().into();
+
         let path = format!(
             "{records}/{}",
             map["metadata"]["name"].as_str().unwrap_or_default()
         );
+
         call(&admin, Method::PUT, &path, Some(&map)).await.map(|_| true)
     })
     .await
@@ -104,8 +118,10 @@ async fn forge_record(site: &Site) -> Result<()> {
 #[tokio::test]
 async fn manifests_are_applied_and_pruned_only_without_doubt() -> Result<()> {
     let Some(site) = Site::enter()? else { return Ok(()) };
+
     let own =
         "---\n{apiVersion: storage.k8s.io/v1, kind: StorageClass, metadata: {name: local, labels: {a: b}}}\n";
+
     let first = format!("{THING}{own}{}", maps("dropped moved stays", "one"));
     write(&site, "a", "shop.yaml", &first)?;
     let a = site.start("a", 11, &[])?;
@@ -123,6 +139,7 @@ async fn manifests_are_applied_and_pruned_only_without_doubt() -> Result<()> {
     forge_record(&site).await?;
     write(&site, "b", "shop.yaml", &maps("stays", "two"))?;
     write(&site, "b", "other.yaml", "{apiVersion: v1, kind: Con")?;
+
     let _b = site.start(
         "b",
         12,
@@ -133,6 +150,7 @@ async fn manifests_are_applied_and_pruned_only_without_doubt() -> Result<()> {
             "a/server/join-token",
         ],
     )?;
+
     status_has(
         &site,
         &[
@@ -141,11 +159,13 @@ async fn manifests_are_applied_and_pruned_only_without_doubt() -> Result<()> {
         ],
     )
     .await?;
+
     has_maps(&site, "dropped=one moved=one stays=one").await?;
 
     write(&site, "a", "shop.yaml", &maps("stays", "two"))?;
     write(&site, "b", "other.yaml", &maps("moved", "two"))?;
     has_maps(&site, "moved=two stays=two").await?;
+
     let kept = [
         "2 of 2 applied",
         "Namespace shop is no longer in the file, and stays because its deletion would destroy data",
@@ -153,6 +173,7 @@ async fn manifests_are_applied_and_pruned_only_without_doubt() -> Result<()> {
         "StorageClass local is no longer in the file, and stays because no manifest has created it",
         "ConfigMap guard is no longer in the file, and stays",
     ];
+
     status_has(&site, &kept).await?;
     get(&site, &format!("{STORAGE}/local")).await?;
     ensure!(get(&site, "/apis/test.example/v1/things").await?["items"] == json!([]));
@@ -166,18 +187,21 @@ async fn manifests_are_applied_and_pruned_only_without_doubt() -> Result<()> {
 async fn the_names_that_charts_expect_replace_no_object() -> Result<()> {
     let Some(site) = Site::enter()? else { return Ok(()) };
     let dns = "/api/v1/namespaces/kube-system/services/kube-dns";
+
     let shows = async |path: &str, pointer: &str, wanted: &str| {
         until(path, async || {
             Ok(get(&site, path).await?.pointer(pointer) == Some(&json!(wanted)))
         })
         .await
     };
+
     let first = site.start("a", 11, &["--cluster-dns", "10.96.0.53"])?;
     shows(dns, "/spec/clusterIP", "10.96.0.53").await?;
     let admin = site.admin("a")?;
     let class = format!("{STORAGE}/local-path");
     call(&admin, Method::DELETE, dns, None).await?;
     let own = json!({"metadata": {"name": "kube-dns"}, "spec": {"clusterIP": "None"}});
+
     call(
         &admin,
         Method::POST,
@@ -185,9 +209,11 @@ async fn the_names_that_charts_expect_replace_no_object() -> Result<()> {
         Some(&own),
     )
     .await?;
+
     let own = json!({"metadata": {"name": "local-path"}, "provisioner": "other.example/path"});
     call(&admin, Method::POST, STORAGE, Some(&own)).await?;
     site.shell("$0 config set k3s-classes=true --kubeconfig a.kubeconfig")?;
+
     shows(
         "/apis/networking.k8s.io/v1/ingressclasses/traefik",
         "/spec/controller",

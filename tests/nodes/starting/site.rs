@@ -28,14 +28,19 @@ impl Site {
             skipped::report!("{reason}");
             return Ok(None);
         }
+
         unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWUTS)?;
+
         let site = Self {
             folder: tempfile::tempdir()?,
         };
+
         site.shell("mount --make-rprivate / && ip link set lo up && ip addr add 10.0.0.1/24 dev lo")?;
+
         site.shell(
             "for folder in $PWD /var/lib /var/log /run /sys/fs/cgroup; do mount -t tmpfs tmpfs $folder; done",
         )?;
+
         Ok(Some(site))
     }
 
@@ -50,26 +55,32 @@ impl Site {
             .arg(kontiki()?)
             .current_dir(self.path(""))
             .output()?;
+
         ensure!(
             output.status.success(),
             "{script}: {}",
             String::from_utf8_lossy(&output.stderr)
         );
+
         Ok(String::from_utf8(output.stdout)?)
     }
 
     /// The command for a server with the data directory `name` at 10.0.0.`host`. It has a node if `flags` name a runtime.
     pub fn server(&self, name: &str, host: u8, flags: &[&str]) -> Result<Command> {
         let mut command = Command::new(kontiki()?);
+
         command
             .args(["server", "--bind", &format!("10.0.0.{host}")])
             .args(flags);
+
         command.args((!flags.contains(&"--runtime-endpoint")).then_some("--no-agent"));
+
         command
             .arg("--data-dir")
             .arg(self.path(name))
             .arg("--kubeconfig")
             .arg(self.kubeconfig(name));
+
         Ok(command)
     }
 
@@ -82,12 +93,14 @@ impl Site {
     /// Starts the servers `a`, `b` and `c` at the hosts 11, 12 and 13.
     pub fn three(&self) -> Result<[Process; 3]> {
         let first = self.start("a", 11, &[])?;
+
         let join = [
             "--join",
             "https://10.0.0.11:6443",
             "--token-file",
             "a/server/join-token",
         ];
+
         Ok([first, self.start("b", 12, &join)?, self.start("c", 13, &join)?])
     }
 
@@ -95,6 +108,7 @@ impl Site {
     pub fn attempt(&self, name: &str, command: Command) -> Result<Result<Process, ExitOutput>> {
         let mut process = self.spawn(name, command)?;
         let status = process.until(|log| log.contains("export KUBECONFIG"))?;
+
         Ok(if status.is_some() {
             Err(ExitOutput(process.log()))
         } else {
@@ -143,9 +157,11 @@ impl ExitOutput {
             .0
             .split_once("error: ")
             .with_context(|| format!("no error: {}", self.0))?;
+
         let (cause, fix) = error
             .split_once("\n  fix   ")
             .with_context(|| format!("no fix: {error}"))?;
+
         ensure!(cause.contains(text), "{text} is not named: {error}");
         Ok(fix)
     }
@@ -161,10 +177,12 @@ pub async fn call(access: &ApiAccess, method: Method, path: &str, body: Option<&
 /// All files below a directory.
 pub fn files(dir: &Path) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
+
     for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
         found.extend(if path.is_dir() { files(&path)? } else { vec![path] });
     }
+
     found.sort();
     Ok(found)
 }

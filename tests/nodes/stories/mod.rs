@@ -18,13 +18,16 @@ fn folder() -> PathBuf {
 
 fn stories(on: &str) -> Vec<(PathBuf, Story)> {
     let only = std::env::var("STORY").ok();
+
     let mut files: Vec<PathBuf> = std::fs::read_dir(folder())
         .expect("tests/nodes/stories")
         .flatten()
         .map(|entry| entry.path())
         .filter(|path| path.extension().is_some_and(|extension| extension == "txt"))
         .collect();
+
     files.sort();
+
     files
         .into_iter()
         .map(|file| {
@@ -41,7 +44,9 @@ fn plan(given: &[&'static str]) -> (bool, Vec<&'static str>) {
         Ok(only) => KUBECTLS.into_iter().filter(|version| *version == only).collect(),
         Err(_) => given.to_vec(),
     };
+
     assert!(!versions.is_empty(), "KUBECTL must be one of {KUBECTLS:?}");
+
     // The newest first, because its output is the expected one.
     versions.reverse();
     (std::env::var_os("UPDATE").is_some(), versions)
@@ -59,9 +64,11 @@ fn play(
     let tools = kubectl(version, scratch.path())?;
     let newest = KUBECTLS.last() == Some(&version);
     let mut differences = Vec::new();
+
     for (file, mut story) in stories {
         let folder = scratch.path().join(&story.name);
         std::fs::create_dir_all(&folder)?;
+
         let shell = Shell {
             tools: &tools,
             version,
@@ -69,16 +76,20 @@ fn play(
             folder: &folder,
             environment,
         };
+
         let found = story.play(&shell, update, newest);
+
         if update && !found.is_empty() {
             std::fs::write(&file, story.print()).context("rewriting a story")?;
         }
+
         differences.extend(
             found
                 .into_iter()
                 .map(|difference| format!("{} with kubectl {version}\n{difference}", story.name)),
         );
     }
+
     Ok(differences)
 }
 
@@ -87,12 +98,15 @@ fn with_each(versions: &[&str], update: bool, play: impl Fn(&str) -> Vec<String>
     if update {
         return versions.iter().flat_map(|version| play(version)).collect();
     }
+
     let play = &play;
+
     std::thread::scope(|scope| {
         let played: Vec<_> = versions
             .iter()
             .map(|version| scope.spawn(move || play(version)))
             .collect();
+
         played
             .into_iter()
             .flat_map(|version| version.join().expect("a version plays"))
@@ -108,6 +122,7 @@ fn stories_without_a_node() {
     } else {
         KUBECTLS.len() - 1
     };
+
     play_without_a_node(&KUBECTLS[first..]);
 }
 
@@ -119,21 +134,25 @@ fn stories_with_older_kubectls() {
     {
         return skipped::report!("UPDATE and KUBECTL apply to stories_without_a_node");
     }
+
     play_without_a_node(&KUBECTLS[..KUBECTLS.len() - 1]);
 }
 
 fn play_without_a_node(versions: &[&'static str]) {
     let (update, versions) = plan(versions);
+
     let with = |version: &str| {
         let logs = tempfile::tempdir().expect("a folder");
         let log = logs.path().join("audit.log");
         let dev = DevServer::start(&["--audit-log-path", &log.display().to_string()]).expect("kontiki dev");
         let mut found = play(version, &dev.kubeconfig, stories("dev"), &[], update).expect("stories play");
+
         // The log is complete once the server has ended.
         drop(dev);
         found.extend(audit::refused_writes(logs.path()).expect("an audit log"));
         found
     };
+
     let differences = with_each(&versions, update, with);
     assert!(update || differences.is_empty(), "{}", differences.join("\n"));
 }
@@ -141,12 +160,15 @@ fn play_without_a_node(versions: &[&'static str]) {
 #[test]
 fn next_kubectl_plays_the_stories_with_and_without_the_preview() {
     const NEXT: &str = "1.37";
+
     let with = |preview: &str| {
         let dev = DevServer::start(&[]).expect("kontiki dev");
         let scratch = tempfile::tempdir().expect("a folder");
+
         if !preview.is_empty() {
             let mut create =
                 std::process::Command::new(kubectl(NEXT, scratch.path()).expect("kubectl").join("kubectl"));
+
             create.args([
                 "create",
                 "-n",
@@ -155,6 +177,7 @@ fn next_kubectl_plays_the_stories_with_and_without_the_preview() {
                 "kontiki-settings",
                 &format!("--from-literal=preview={preview}"),
             ]);
+
             assert!(
                 create
                     .env("KUBECONFIG", &dev.kubeconfig)
@@ -163,25 +186,33 @@ fn next_kubectl_plays_the_stories_with_and_without_the_preview() {
                     .success()
             );
         }
+
         let found = play(NEXT, &dev.kubeconfig, stories("dev"), &[], false).expect("stories play");
+
         found
             .iter()
             .map(|difference| format!("preview={preview}: {difference}"))
             .collect()
     };
+
     let differences = with_each(&["", NEXT], false, with);
+
     // The stories are recorded without the gate MaxUnavailableStatefulSet, which adds a default.
     let [only] = &differences[..] else {
         panic!("expected one difference:\n{}", differences.join("\n"))
     };
+
     assert!(
         only.starts_with(&format!("preview={NEXT}: statefulset ")),
         "{only}"
     );
+
     let outputs = only
         .split_once("--- want\n")
         .and_then(|(_, outputs)| outputs.split_once("--- got\n"));
+
     let (recorded, got) = outputs.expect("both outputs");
+
     assert_eq!(
         got.trim(),
         recorded
@@ -196,6 +227,7 @@ fn stories_on_upstream() {
         skipped::report!("stories on upstream (the variable UPSTREAM is not set)");
         return;
     };
+
     let peer = UpstreamControlPlane::start(&binaries).expect("upstream's control plane");
     let differences = play("1.36", &peer.kubeconfig, stories("dev"), &[], false).expect("stories play");
     assert!(differences.is_empty(), "{}", differences.join("\n"));
@@ -217,12 +249,15 @@ fn play_on_a_node(purpose: &str, versions: &[&'static str], is_wanted: fn(&Story
         skipped::report!("stories on a node ({reason})");
         return;
     }
+
     let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples");
     let (update, versions) = plan(versions);
+
     // A cluster for each version: Events remain after their objects, so the next version would list them.
     let with = |version: &str| {
         let local = LocalCluster::create(&format!("{purpose}-{}", version.replace('.', "-")))
             .expect("kontiki local create");
+
         let environment = [
             ("OUTSIDE", local.outside()),
             // A free port, because each version forwards one.
@@ -230,20 +265,25 @@ fn play_on_a_node(purpose: &str, versions: &[&'static str], is_wanted: fn(&Story
             ("PUBLISHED", format!("http://127.0.0.1:{}", local.published)),
             ("EXAMPLES", examples.display().to_string()),
         ];
+
         let wanted = stories("node")
             .into_iter()
             .filter(|(_, story)| is_wanted(story))
             .collect();
+
         let played = play(version, &local.kubeconfig, wanted, &environment, update);
         let refused = audit::refused_writes(&local.folder()).expect("an audit log");
         let left = local.delete().expect("kontiki local delete");
+
         assert!(
             left.is_empty(),
             "left after the deletion of the cluster:\n{}",
             left.join("\n")
         );
+
         played.expect("stories play").into_iter().chain(refused).collect()
     };
+
     let differences = with_each(&versions, update, with);
     assert!(update || differences.is_empty(), "{}", differences.join("\n"));
 }
@@ -253,12 +293,15 @@ fn the_page_on_testing_lists_every_story() {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/internals/testing.md");
     let page = std::fs::read_to_string(page).expect("docs/internals/testing.md");
     let mut missing = Vec::new();
+
     for (_, story) in ["dev", "node"].into_iter().flat_map(stories) {
         let row = format!("| {} | {} |", story.name, story.title);
+
         if !page.contains(&row) {
             missing.push(row);
         }
     }
+
     assert!(
         missing.is_empty(),
         "docs/internals/testing.md lacks these rows:\n{}",

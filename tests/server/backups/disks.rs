@@ -15,6 +15,7 @@ pub async fn a_missing_disk_is_not_an_empty_one(hosts: &Hosts, folder: &Path) ->
     let data = server.data.clone();
     let backups = folder.join("backups");
     let unmount = |dir: &Path| fs::rename(dir, dir.with_extension("disk")).and_then(|()| fs::create_dir(dir));
+
     // Only an empty directory can be replaced.
     let mount = |dir: &Path| fs::rename(dir.with_extension("disk"), dir);
     start(&mut server, None).await?;
@@ -26,38 +27,47 @@ pub async fn a_missing_disk_is_not_an_empty_one(hosts: &Hosts, folder: &Path) ->
     unmount(&data).and_then(|()| unmount(&backups))?;
     server.start(None)?;
     let reason = format!("the data directory {} is missing", data.display());
+
     until("the server says what it waits for", async || {
         Ok(server.log().contains(&reason))
     })
     .await?;
+
     ensure!(
         fs::read(&server.endpoint.kubeconfig)? == kubeconfig,
         "the kubeconfig was replaced"
     );
+
     mount(&data)?;
     server.ready().await?;
     ensure!(written(&server).await? == "first");
 
     let status = || {
         let mut command = server.command(&tests::cluster::kontiki()?);
+
         anyhow::Ok(String::from_utf8(
             command.args(["status", "--data-dir"]).arg(&data).output()?.stdout,
         )?)
     };
+
     let reason = format!("the directory of backups {} is missing", backups.display());
+
     until("the status names the directory", async || {
         Ok(status()?.contains(&reason))
     })
     .await?;
+
     ensure!(
         status()?.contains(".kontiki-new"),
         "the status does not say how to start anew"
     );
+
     ensure!(
         server
             .ask("backup create backups")
             .is_err_and(|error| error.to_string().contains(&reason))
     );
+
     mount(&backups)?;
     write(&server, "second").await?;
 

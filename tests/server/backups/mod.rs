@@ -25,7 +25,9 @@ fn backups_are_ordered_by_the_log() -> Result<()> {
         skipped::report!("{reason}");
         return Ok(());
     }
+
     let hosts = &Hosts::make(8)?;
+
     std::thread::scope(|scope| {
         let stories = [
             scope.spawn(|| play(hosts, a_server_without_a_quorum_hides_no_write)),
@@ -34,6 +36,7 @@ fn backups_are_ordered_by_the_log() -> Result<()> {
             scope.spawn(|| play(hosts, a_large_namespace_is_verified_and_restored)),
             scope.spawn(|| play(hosts, disks::a_missing_disk_is_not_an_empty_one)),
         ];
+
         stories
             .into_iter()
             .try_for_each(|story| story.join().expect("the story does not panic"))
@@ -43,9 +46,11 @@ fn backups_are_ordered_by_the_log() -> Result<()> {
 fn play(hosts: &Hosts, story: impl AsyncFnOnce(&Hosts, &Path) -> Result<()>) -> Result<()> {
     let name = std::any::type_name_of_val(&story);
     let folder = tempfile::tempdir()?;
+
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
+
     runtime.block_on(story(hosts, folder.path())).context(name)
 }
 
@@ -53,6 +58,7 @@ fn play(hosts: &Hosts, story: impl AsyncFnOnce(&Hosts, &Path) -> Result<()>) -> 
 async fn a_server_without_a_quorum_hides_no_write(hosts: &Hosts, folder: &Path) -> Result<()> {
     let [mut first, mut second, mut lonely] =
         [0, 1, 2].map(|host| ServerProcess::on(hosts, host, folder, &format!("data-{host}")));
+
     start(&mut first, None).await?;
     start(&mut second, Some(&first)).await?;
     start(&mut lonely, Some(&first)).await?;
@@ -65,25 +71,32 @@ async fn a_server_without_a_quorum_hides_no_write(hosts: &Hosts, folder: &Path) 
     first.kill();
     second.kill();
     let second_of = |time: &Value| time.as_str().and_then(|time| time.get(..19)).map(str::to_owned);
+
     let lost = backups_of(&first, &steps::id(&first)?)?
         .iter()
         .filter_map(|one| second_of(&one["until"]["time"]))
         .max();
+
     // A backup is due within this time.
     tokio::time::sleep(Duration::from_secs(11)).await;
+
     let last = backups_of(&lonely, &steps::id(&lonely)?)?
         .iter()
         .filter_map(|one| second_of(&one["time"]))
         .max();
+
     ensure!(
         last.is_some() && last <= lost,
         "a server without a quorum wrote a backup"
     );
+
     lonely.kill();
 
     let text =
         first.with_data("restore --cluster --from backups --keys keys --at latest --dry-run -o json")?;
+
     let restored: Value = serde_json::from_str(&text)?;
+
     ensure!(
         restored["revision"].as_u64() >= Some(confirmed),
         "{restored} lacks revision {confirmed}"
@@ -95,38 +108,48 @@ async fn a_server_without_a_quorum_hides_no_write(hosts: &Hosts, folder: &Path) 
     lonely.kill();
     restore(&mut first, "latest").await?;
     let written = steps::written(&first).await?;
+
     ensure!(
         written.ends_with("recovered") && !written.contains("confirmed"),
         "after recover: {written}"
     );
+
     Ok(())
 }
 
 async fn backups_of_a_removed_server_go(hosts: &Hosts, folder: &Path) -> Result<()> {
     let [mut first, mut former] =
         [3, 4].map(|host| ServerProcess::on(hosts, host, folder, &format!("data-{host}")));
+
     start(&mut first, None).await?;
     start(&mut former, Some(&first)).await?;
     former.ask("backup schedule backups --every 10s --keep 10s")?;
+
     for words in ["backups", "--every 10s", "--volumes-every 1h"] {
         let said = former.ask(&format!("backup schedule {words}"))?;
+
         ensure!(
             said.contains("every 10s, archives all changes, and keeps 10s"),
             "{words}: {said}"
         );
     }
+
     let id = steps::id(&former)?;
     first.ask(&format!("member remove {id}"))?;
     former.kill();
+
     ensure!(
         !backups_of(&first, &id)?.is_empty(),
         "its backup is within the kept time"
     );
+
     while_files(&folder.join("backups"), &format!("-{id}.")).await?;
+
     ensure!(
         !backups_of(&first, &steps::id(&first)?)?.is_empty(),
         "the backups of the remaining server stay"
     );
+
     Ok(())
 }
 
@@ -136,6 +159,7 @@ async fn while_files(dir: &Path, part: &str) -> Result<()> {
             .flatten()
             .any(|file| file.file_name().to_string_lossy().contains(part)))
     };
+
     until("the backups of the removed server are gone", is_gone).await
 }
 
@@ -144,6 +168,7 @@ async fn latest_follows_restores_and_backups_of_the_released_version(
     folder: &Path,
 ) -> Result<()> {
     let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("server/backups/released.tar.gz");
+
     ensure!(
         Command::new("tar")
             .arg("-xzf")
@@ -152,6 +177,7 @@ async fn latest_follows_restores_and_backups_of_the_released_version(
             .status()?
             .success()
     );
+
     let mut server = ServerProcess::on(hosts, 5, folder, "data");
     let oldest = backups_of(&server, "1")?[0]["until"]["revision"].clone();
     restore(&mut server, "latest").await?;
@@ -159,11 +185,14 @@ async fn latest_follows_restores_and_backups_of_the_released_version(
     ensure!(steps::written(&server).await? == "archived restored second");
 
     restore(&mut server, &format!("rev:{oldest}")).await?;
+
     ensure!(
         write(&server, "third").await? > second,
         "a client may have seen the revisions of the second history"
     );
+
     server.kill();
+
     ensure!(
         Command::new("cp")
             .arg("-a")
@@ -172,7 +201,9 @@ async fn latest_follows_restores_and_backups_of_the_released_version(
             .status()?
             .success()
     );
+
     start(&mut server, None).await?;
+
     for number in 0..3 {
         write(&server, &format!("forgotten-{number}")).await?;
     }
@@ -183,10 +214,12 @@ async fn latest_follows_restores_and_backups_of_the_released_version(
     std::fs::rename(folder.join("copy"), &server.data)?;
     let before = backups_of(&server, "1")?.len();
     start(&mut server, None).await?;
+
     until("the copy has a backup", async || {
         Ok(backups_of(&server, "1")?.len() > before)
     })
     .await?;
+
     restore(&mut server, "latest").await?;
     let written = steps::written(&server).await?;
     ensure!(written == "abandoned archived third", "{written}");
@@ -197,6 +230,7 @@ async fn a_large_namespace_is_verified_and_restored(hosts: &Hosts, folder: &Path
     const CONFIGMAPS: &str = "/api/v1/namespaces/large/configmaps";
     let mut server = ServerProcess::on(hosts, 6, folder, "data");
     start(&mut server, None).await?;
+
     server
         .must(
             Method::POST,
@@ -204,11 +238,14 @@ async fn a_large_namespace_is_verified_and_restored(hosts: &Hosts, folder: &Path
             Some(&json!({"metadata": {"name": "large"}})),
         )
         .await?;
+
     for number in 0..19 {
         let object =
             json!({"metadata": {"name": format!("part-{number}")}, "data": {"text": "x".repeat(1_000_000)}});
+
         server.must(Method::POST, CONFIGMAPS, Some(&object)).await?;
     }
+
     server
         .must(
             Method::POST,
@@ -216,11 +253,13 @@ async fn a_large_namespace_is_verified_and_restored(hosts: &Hosts, folder: &Path
             Some(&json!({"metadata": {"name": "key"}})),
         )
         .await?;
+
     custom_resources(&server).await?;
     server.ask("backup create backups")?;
     let verified: Value = serde_json::from_str(&server.run("backup verify backups --boot -o json")?)?;
     let listed = &verified["listed"];
     let objects = verified["objects"].as_u64().context("a number")?;
+
     ensure!(
         listed["skipped"] == json!(["converted.example.com"]) && listed["objects"] == objects - 1,
         "{verified}"
@@ -229,9 +268,11 @@ async fn a_large_namespace_is_verified_and_restored(hosts: &Hosts, folder: &Path
     let before = server
         .must(Method::GET, &format!("{CONFIGMAPS}/part-18"), None)
         .await?;
+
     server
         .must(Method::DELETE, "/api/v1/namespaces/large", None)
         .await?;
+
     let is_gone = async || {
         Ok(!server
             .must(Method::GET, "/api/v1/namespaces", None)
@@ -239,18 +280,22 @@ async fn a_large_namespace_is_verified_and_restored(hosts: &Hosts, folder: &Path
             .to_string()
             .contains("\"large\""))
     };
+
     until("the namespace is gone", is_gone).await?;
     let report = server.ask("restore --namespace large --at latest")?;
     ensure!(report.matches("+ configmaps/part-").count() == 19, "{report}");
+
     for number in 0..19 {
         let after = server
             .must(Method::GET, &format!("{CONFIGMAPS}/part-{number}"), None)
             .await?;
+
         ensure!(
             after["data"] == before["data"]
                 && (number < 18 || after["metadata"]["uid"] == before["metadata"]["uid"])
         );
     }
+
     Ok(())
 }
 
@@ -258,8 +303,10 @@ async fn a_large_namespace_is_verified_and_restored(hosts: &Hosts, folder: &Path
 async fn custom_resources(server: &ServerProcess) -> Result<()> {
     const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
     let version = |name: &str, is_stored: bool| json!({"name": name, "served": is_stored, "storage": is_stored, "schema": {"openAPIV3Schema": {"type": "object"}}});
+
     for (plural, kind) in [("plains", "Plain"), ("converted", "Convert")] {
         let spec = json!({"group": "example.com", "scope": "Cluster", "names": {"plural": plural, "kind": kind}, "versions": [version("v1", true)]});
+
         server
             .must(
                 Method::POST,
@@ -267,8 +314,10 @@ async fn custom_resources(server: &ServerProcess) -> Result<()> {
                 Some(&json!({"metadata": {"name": format!("{plural}.example.com")}, "spec": spec})),
             )
             .await?;
+
         let path = format!("/apis/example.com/v1/{plural}");
         let object = json!({"apiVersion": "example.com/v1", "kind": kind, "metadata": {"name": "one"}});
+
         until("the kind is served", async || {
             server
                 .must(Method::POST, &path, Some(&object))
@@ -277,16 +326,20 @@ async fn custom_resources(server: &ServerProcess) -> Result<()> {
         })
         .await?;
     }
+
     let path = format!("{DEFINITIONS}/converted.example.com");
+
     let changed = async || {
         let mut definition = server.must(Method::GET, &path, None).await?;
         let webhook = json!({"conversionReviewVersions": ["v1"], "clientConfig": {"url": "https://127.0.0.1:6443/convert"}});
         definition["spec"]["versions"] = json!([version("v1", false), version("v2", true)]);
         definition["spec"]["conversion"] = json!({"strategy": "Webhook", "webhook": webhook});
+
         server
             .must(Method::PUT, &path, Some(&definition))
             .await
             .map(|_| true)
     };
+
     until("the definition has a webhook", changed).await
 }

@@ -33,6 +33,7 @@ pub(crate) enum Helm {
 pub(crate) async fn play(binary: &Path, helm: Helm, target: &Target) -> Result<()> {
     let client = https::client(&target.kubeconfig())?;
     let node = tokio::spawn(kubelet::run(client.clone()));
+
     let scene = Scene {
         binary: binary.to_owned(),
         helm,
@@ -41,12 +42,15 @@ pub(crate) async fn play(binary: &Path, helm: Helm, target: &Target) -> Result<(
         chart: folder("helm").join("chart").display().to_string(),
         client,
     };
+
     let played = scene.play().await;
+
     if node.is_finished() {
         node.await??;
     } else {
         node.abort();
     }
+
     played
 }
 
@@ -81,6 +85,7 @@ impl Scene {
             .env("HOME", self.home.path())
             .output()
             .context("starting helm")?;
+
         if !output.status.success() {
             bail!(
                 "helm {}: {}",
@@ -88,6 +93,7 @@ impl Scene {
                 String::from_utf8_lossy(&output.stderr).trim()
             );
         }
+
         Ok(String::from_utf8(output.stdout)?)
     }
 
@@ -105,6 +111,7 @@ impl Scene {
 
     async fn greeting(&self) -> Result<String> {
         let settings = self.api::<ConfigMap>().get("shop-settings").await?;
+
         settings
             .data
             .unwrap_or_default()
@@ -117,6 +124,7 @@ impl Scene {
         let history = self.json(&["history", "shop"])?;
         let rows = history.as_array().context("a list")?;
         let row = |row: &Value| Some((row["revision"].as_u64()?, row["status"].as_str()?.to_owned()));
+
         rows.iter()
             .map(row)
             .collect::<Option<_>>()
@@ -132,13 +140,16 @@ impl Scene {
             "--dry-run=server",
             "--create-namespace",
         ])?;
+
         ensure!(
             dry.contains("kind: RoleBinding"),
             "the dry run contains roles: {dry}"
         );
+
         if self.helm == Helm::Three {
             self.run(&["template", "shop", &self.chart, "--validate"])?;
         }
+
         let listed = self.json(&["list", "-A"])?;
         ensure!(listed == json!([]), "a dry run creates no release: {listed}");
         Ok(())
@@ -154,54 +165,71 @@ impl Scene {
             "--timeout",
             WAIT,
         ];
+
         let release = self.json(&install)?;
         ensure!(release["info"]["status"] == "deployed", "installed: {release}");
         let notes = release["info"]["notes"].as_str().unwrap_or_default();
+
         ensure!(
             notes.trim() == "shop says hello on port 80 (revision 1).",
             "notes: {notes}"
         );
+
         let deployment = self.api::<Deployment>().get("shop").await?;
+
         let ready = deployment
             .status
             .as_ref()
             .and_then(|status| status.ready_replicas);
+
         ensure!(
             ready == Some(2),
             "helm waited until both pods were ready: {ready:?}"
         );
+
         ensure!(
             deployment.labels()["app.kubernetes.io/managed-by"] == "Helm",
             "the label of helm"
         );
+
         ensure!(
             deployment.annotations()["meta.helm.sh/release-name"] == "shop",
             "the annotation with the release"
         );
+
         let settings = self.api::<ConfigMap>().get("shop-settings").await?;
+
         let system = Api::<Namespace>::all(self.client.clone())
             .get("kube-system")
             .await?;
+
         let looked_up = settings.data.as_ref().and_then(|data| data.get("cluster"));
+
         ensure!(
             looked_up == system.uid().as_ref(),
             "the result of lookup: {looked_up:?}"
         );
+
         self.hooks("1", "false").await?;
         let listed = self.json(&["list", "-A"])?;
+
         ensure!(
             listed[0]["chart"] == "shop-1.0.0" && listed[0]["revision"] == "1",
             "listed: {listed}"
         );
+
         let secrets = self
             .api::<Secret>()
             .list(&ListParams::default().labels("owner=helm,name=shop"))
             .await?;
+
         let kept = secrets.items.first().and_then(|secret| secret.type_.clone());
+
         ensure!(
             kept.as_deref() == Some("helm.sh/release.v1"),
             "the Secret of the release: {kept:?}"
         );
+
         Ok(())
     }
 
@@ -209,10 +237,12 @@ impl Scene {
     async fn hooks(&self, revision: &str, upgrade: &str) -> Result<()> {
         let before = self.api::<ConfigMap>().get("shop-before").await?;
         let data = before.data.unwrap_or_default();
+
         ensure!(
             data["revision"] == revision && data["upgrade"] == upgrade,
             "the first hook: {data:?}"
         );
+
         let job = self.api::<Job>().get_opt("shop-migrate").await?;
         ensure!(job.is_none(), "the job that succeeded is deleted");
         Ok(())
@@ -220,15 +250,19 @@ impl Scene {
 
     async fn tests(&self) -> Result<()> {
         let output = self.run(&["test", "shop", "--timeout", WAIT])?;
+
         ensure!(
             output.contains("Phase:          Succeeded"),
             "the release's test: {output}"
         );
+
         let pod = self.api::<Pod>().get("shop-answers").await?;
+
         ensure!(
             pod.status.and_then(|status| status.phase).as_deref() == Some("Succeeded"),
             "its pod ended"
         );
+
         Ok(())
     }
 
@@ -236,10 +270,13 @@ impl Scene {
     async fn upgrades(&self) -> Result<()> {
         let patch = json!({"metadata": {"labels": {"team": "blue"}}});
         let service = self.api::<Service>();
+
         service
             .patch("shop", &PatchParams::default(), &Patch::Merge(&patch))
             .await?;
+
         let cluster_ip = service.get("shop").await?.spec.and_then(|spec| spec.cluster_ip);
+
         let values = [
             "--set",
             "greeting=good day",
@@ -248,11 +285,13 @@ impl Scene {
             "--set",
             "service.port=81",
         ];
+
         let upgrade = [
             &["upgrade", "shop", &self.chart, "--wait", "--timeout", WAIT],
             &values[..],
         ]
         .concat();
+
         let release = self.json(&upgrade)?;
         ensure!(release["version"] == 2, "the second revision: {release}");
         ensure!(self.greeting().await? == "good day", "the new value");
@@ -260,18 +299,22 @@ impl Scene {
         let updated = deployment.status.and_then(|status| status.updated_replicas);
         ensure!(updated == Some(3), "helm waited for the new pods: {updated:?}");
         let service = service.get("shop").await?;
+
         ensure!(
             service.labels().get("team").map(String::as_str) == Some("blue"),
             "the label of another client remains"
         );
+
         let spec = service.spec.context("a spec")?;
         ensure!(spec.cluster_ip == cluster_ip, "the cluster IP remains");
+
         let ports: Vec<i32> = spec
             .ports
             .unwrap_or_default()
             .iter()
             .map(|port| port.port)
             .collect();
+
         ensure!(ports == [81], "ports after the upgrade: {ports:?}");
         self.hooks("2", "true").await?;
         let given = self.json(&["get", "values", "shop"])?;
@@ -288,6 +331,7 @@ impl Scene {
         } else {
             "--rollback-on-failure"
         };
+
         let failing = [
             "upgrade",
             "shop",
@@ -296,27 +340,34 @@ impl Scene {
             back,
             "--timeout",
         ];
+
         let refused = self.run(&[&failing[..], &[WAIT, "--set", "broken=true"]].concat());
         let words = refused.expect_err("an invalid port is refused").to_string();
+
         ensure!(
             words.contains("livenessProbe.httpGet.port: Invalid value: 70000: must be between 1 and 65535"),
             "the server's reason: {words}"
         );
+
         let nowhere = "image=registry.example/nowhere:1";
         let late = self.run(&[&failing[..], &[SHORT_WAIT, "--set", nowhere]].concat());
         let words = late.expect_err("the pods never run").to_string();
         ensure!(words.contains("rolled back"), "the failed upgrade: {words}");
         ensure!(self.greeting().await? == "good day", "the previous values");
         let deployment = self.api::<Deployment>().get("shop").await?;
+
         let image = deployment
             .spec
             .and_then(|spec| spec.template.spec)
             .and_then(|pod| pod.containers.into_iter().next()?.image);
+
         ensure!(
             image.as_deref() == Some("registry.example/shop:1"),
             "the previous image: {image:?}"
         );
+
         let states: Vec<String> = self.history()?.into_iter().map(|(_, state)| state).collect();
+
         let expected = [
             "superseded",
             "superseded",
@@ -325,6 +376,7 @@ impl Scene {
             "failed",
             "deployed",
         ];
+
         ensure!(states == expected, "the history: {states:?}");
         Ok(())
     }
@@ -333,15 +385,19 @@ impl Scene {
         self.run(&["rollback", "shop", "1", "--wait", "--timeout", WAIT])?;
         ensure!(self.greeting().await? == "hello", "the first greeting");
         let deployment = self.api::<Deployment>().get("shop").await?;
+
         ensure!(
             deployment.spec.and_then(|spec| spec.replicas) == Some(2),
             "the first number of replicas"
         );
+
         let history = self.history()?;
+
         ensure!(
             history.last() == Some(&(7, "deployed".to_owned())),
             "the history: {history:?}"
         );
+
         self.hooks("1", "false").await
     }
 
@@ -352,14 +408,17 @@ impl Scene {
         self.api().create(&PostParams::default(), &mine).await?;
         let taken = self.run(&["upgrade", "--install", "other", &self.chart, "--no-hooks"]);
         let words = taken.expect_err("the object exists already").to_string();
+
         ensure!(
             words.contains("ConfigMap \"other-settings\" in namespace \"market\" exists"),
             "{words}"
         );
+
         ensure!(
             self.api::<Service>().get_opt("other").await?.is_none(),
             "no object of the release was created"
         );
+
         Ok(())
     }
 
@@ -367,6 +426,7 @@ impl Scene {
         let refused = self
             .run(&["list", "--kube-as-user", "joe"])
             .expect_err("joe may not read secrets");
+
         let words = "secrets is forbidden: User \"joe\" cannot list resource \"secrets\" in API group \"\" in the namespace \"market\"";
         ensure!(refused.to_string().contains(words), "{refused}");
         Ok(())
@@ -374,32 +434,40 @@ impl Scene {
 
     async fn uninstalls(&self) -> Result<()> {
         self.run(&["uninstall", "shop", "--wait", "--timeout", WAIT])?;
+
         ensure!(
             self.api::<Deployment>().get_opt("shop").await?.is_none(),
             "the deployment is gone"
         );
+
         ensure!(
             self.api::<Service>().get_opt("shop").await?.is_none(),
             "the service is gone"
         );
+
         let pods = self
             .api::<Pod>()
             .list(&ListParams::default().labels("shop=shop"))
             .await?;
+
         ensure!(pods.items.is_empty(), "its pods are gone: {}", pods.items.len());
+
         // Hooks do not belong to the release: the last one has run, and the first ones still exist.
         self.api::<ConfigMap>()
             .get("shop-farewell")
             .await
             .context("the last hook")?;
+
         self.api::<ConfigMap>()
             .get("shop-before")
             .await
             .context("the first hook")?;
+
         let kept = self
             .api::<Secret>()
             .list(&ListParams::default().labels("owner=helm"))
             .await?;
+
         ensure!(kept.items.is_empty(), "revisions left: {}", kept.items.len());
         Ok(())
     }

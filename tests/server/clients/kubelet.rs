@@ -18,10 +18,12 @@ const NOWHERE: &str = "nowhere";
 pub(crate) async fn run(client: Client) -> Result<()> {
     let pods = watcher(Api::<Pod>::all(client.clone()), watcher::Config::default());
     let mut pods = std::pin::pin!(pods.default_backoff().touched_objects());
+
     while let Some(pod) = pods.try_next().await? {
         let Some(status) = status(&pod) else { continue };
         let namespace = pod.namespace().context("a pod has a namespace")?;
         let patch = json!({ "status": status });
+
         let patched = Api::<Pod>::namespaced(client.clone(), &namespace)
             .patch_status(
                 &pod.name_any(),
@@ -29,14 +31,17 @@ pub(crate) async fn run(client: Client) -> Result<()> {
                 &Patch::Strategic(&patch),
             )
             .await;
+
         // A pod that was deleted in the meantime needs no status.
         if let Err(kube::Error::Api(refused)) = &patched
             && refused.is_not_found()
         {
             continue;
         }
+
         patched?;
     }
+
     Ok(())
 }
 
@@ -46,17 +51,21 @@ fn status(pod: &Pod) -> Option<Value> {
     let known = pod.status.as_ref()?;
     let container = spec.containers.first()?;
     let image = container.image.as_deref().unwrap_or_default();
+
     if known.phase.as_deref() != Some("Pending") || image.contains(NOWHERE) {
         return None;
     }
+
     let ends = pod.annotations().contains_key(ENDS);
     let now = k8s_openapi::jiff::Timestamp::now().to_string();
     let condition = |kind: &str, is: bool| json!({"type": kind, "status": if is { "True" } else { "False" }, "lastTransitionTime": now});
+
     let state = if ends {
         json!({"terminated": {"exitCode": 0, "reason": "Completed", "startedAt": now, "finishedAt": now}})
     } else {
         json!({"running": {"startedAt": now}})
     };
+
     Some(json!({
         "phase": if ends { "Succeeded" } else { "Running" },
         "startTime": now,

@@ -27,12 +27,15 @@ fn client_go() -> Result<()> {
     let Some(binary) = go_program("client-go")? else {
         return Ok(());
     };
+
     let mut target = Target::start()?;
     let mut command = Command::new(binary);
+
     if !target.restarts() {
         // After a restart, upstream does not resume watches, and it compacts its history only by time.
         command.arg("-ours=false");
     }
+
     program::run("client-go", &mut command, &mut target)
 }
 
@@ -41,6 +44,7 @@ fn controller_runtime() -> Result<()> {
     let Some(binary) = go_program("controller-runtime")? else {
         return Ok(());
     };
+
     program::run(
         "controller-runtime",
         &mut Command::new(binary),
@@ -53,14 +57,17 @@ fn next_client_go_writes_and_reads_the_kinds_of_the_preview() -> Result<()> {
     let Some(binary) = go_program("preview")? else {
         return Ok(());
     };
+
     let dev = tests::cluster::DevServer::start(&[])?;
     let objects = Path::new(env!("CARGO_MANIFEST_DIR")).join("upstream/recorded/gated.jsonl");
     let ended = Command::new(binary).arg(&dev.kubeconfig).arg(objects).output()?;
+
     anyhow::ensure!(
         ended.status.success(),
         "{}",
         String::from_utf8_lossy(&ended.stderr)
     );
+
     assert_eq!(String::from_utf8(ended.stdout)?.lines().count(), 4);
     Ok(())
 }
@@ -71,26 +78,33 @@ fn envtest() -> Result<()> {
     let Some(binary) = go_program("envtest")? else {
         return Ok(());
     };
+
     let assets = Command::new(kontiki()?)
         .args(["dev", "assets"])
         .output()
         .context("kontiki dev assets")?;
+
     anyhow::ensure!(
         assets.status.success(),
         "{}",
         String::from_utf8_lossy(&assets.stderr)
     );
+
     let folder = String::from_utf8(assets.stdout)?;
+
     let ended = Command::new(binary)
         .env("KUBEBUILDER_ASSETS", folder.trim_end())
         .output()?;
+
     let output = String::from_utf8_lossy(&ended.stdout);
     eprint!("{output}");
+
     anyhow::ensure!(
         ended.status.success(),
         "{output}{}",
         String::from_utf8_lossy(&ended.stderr)
     );
+
     anyhow::ensure!(output.contains("ok stop"), "the suite did not end: {output}");
     Ok(())
 }
@@ -116,12 +130,15 @@ fn python() -> Result<()> {
     let Some(packages) = fetched("python")? else {
         return Ok(());
     };
+
     let mut command = Command::new("python3");
     let modules = std::env::join_paths([packages, Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts")])?;
+
     command
         .arg("-B")
         .arg(folder("python").join("check.py"))
         .env("PYTHONPATH", modules);
+
     program::run("python", &mut command, &mut Target::start()?)
 }
 
@@ -130,12 +147,15 @@ fn javascript() -> Result<()> {
     let Some(packages) = fetched("javascript")? else {
         return Ok(());
     };
+
     // node only finds modules in the folder of the program.
     let beside = tempfile::tempdir()?;
+
     std::fs::copy(
         folder("javascript").join("check.mjs"),
         beside.path().join("check.mjs"),
     )?;
+
     std::os::unix::fs::symlink(packages.join("node_modules"), beside.path().join("node_modules"))?;
     let mut command = Command::new("node");
     command.arg(beside.path().join("check.mjs"));
@@ -146,6 +166,7 @@ fn helm(name: &str, helm: Helm) -> Result<()> {
     let Some(binary) = fetched(name)? else {
         return Ok(());
     };
+
     runtime()?.block_on(helm::play(&binary, helm, &Target::start()?))
 }
 
@@ -158,13 +179,16 @@ fn folder(client: &str) -> PathBuf {
 /// The path of a client that `.ci/deps clients` has installed.
 fn fetched(name: &str) -> Result<Option<PathBuf>> {
     let path = cache()?.join("clients").join(name);
+
     if !path.exists() {
         skipped::report!(
             "{name} was not tested: {} does not exist (.ci/deps clients installs it)",
             path.display()
         );
+
         return Ok(None);
     }
+
     Ok(Some(path))
 }
 
@@ -172,10 +196,12 @@ fn fetched(name: &str) -> Result<Option<PathBuf>> {
 fn go_program(name: &str) -> Result<Option<PathBuf>> {
     let Some(go) = fetched("go")? else { return Ok(None) };
     let cache = cache()?;
+
     // The programs use the same modules, so each build waits for the results of the others.
     let lock = std::fs::File::open(cache.join("clients"))?;
     lock.lock().context("cannot lock the folder of the clients")?;
     let binary = cache.join("clients").join(format!("program-{name}"));
+
     let built = Command::new(go)
         .args(["build", "-mod=readonly", "-o"])
         .arg(&binary)
@@ -186,9 +212,11 @@ fn go_program(name: &str) -> Result<Option<PathBuf>> {
         .env("GOTOOLCHAIN", "local")
         .status()
         .context("go build")?;
+
     if !built.success() {
         bail!("tests/server/clients/{name} does not build");
     }
+
     Ok(Some(binary))
 }
 

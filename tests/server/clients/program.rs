@@ -18,6 +18,7 @@ const PROGRAM_MAX: Duration = Duration::from_secs(300);
 /// Runs a program to its end. Fails if the program fails, takes too long or checks nothing.
 pub(crate) fn run(name: &str, command: &mut Command, target: &mut Target) -> Result<()> {
     let log = tempfile::NamedTempFile::new()?;
+
     let mut child = command
         .env("KUBECONFIG", target.kubeconfig())
         .stdin(Stdio::piped())
@@ -25,23 +26,29 @@ pub(crate) fn run(name: &str, command: &mut Command, target: &mut Target) -> Res
         .stderr(log.reopen()?)
         .spawn()
         .with_context(|| format!("starting {name}"))?;
+
     let (mut stdin, stdout) = child
         .stdin
         .take()
         .zip(child.stdout.take())
         .context("stdin and stdout are pipes")?;
+
     let ended = mpsc::channel::<()>();
     let guard = child.id();
+
     let watchdog = std::thread::spawn(move || {
         if ended.1.recv_timeout(PROGRAM_MAX) == Err(mpsc::RecvTimeoutError::Timeout) {
             let _ = Command::new("kill").args(["-9", &guard.to_string()]).status();
         }
     });
+
     let mut passed = 0;
     let mut output = String::new();
+
     for line in BufReader::new(stdout).lines() {
         let line = line?;
         eprintln!("{name}: {line}");
+
         if line == "! restart" {
             target.restart()?;
             writeln!(stdin, "done")?;
@@ -52,19 +59,24 @@ pub(crate) fn run(name: &str, command: &mut Command, target: &mut Target) -> Res
             output.push('\n');
         }
     }
+
     let status = child.wait()?;
     drop(ended.0);
+
     watchdog
         .join()
         .map_err(|_| anyhow::anyhow!("the watchdog panicked"))?;
+
     if !status.success() {
         bail!(
             "{name} ended with {status}:\n{output}\n{}",
             std::fs::read_to_string(log.path())?
         );
     }
+
     if passed == 0 {
         bail!("{name} has checked nothing");
     }
+
     Ok(())
 }

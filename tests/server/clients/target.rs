@@ -30,6 +30,7 @@ impl Target {
             Ok("upstream") => {
                 let binaries = upstream::folder()
                     .context("the variable UPSTREAM must name the folder of upstream's programs")?;
+
                 Ok(Self::Upstream(UpstreamControlPlane::start(&binaries)?))
             }
             Ok("kontiki") | Err(_) => Ok(Self::Kontiki(Kontiki::start()?)),
@@ -66,6 +67,7 @@ impl Kontiki {
             folder: tempfile::tempdir()?,
             port: "0".to_owned(),
         };
+
         kontiki.run()?;
         kontiki.port = port(&kontiki.kubeconfig())?;
         Ok(kontiki)
@@ -83,12 +85,14 @@ impl Kontiki {
     fn run(&mut self) -> Result<()> {
         let command = Command::new(kontiki()?);
         let folder = self.folder.path();
+
         self.dev = Some(DevServer::with_data(
             command,
             &folder.join("data"),
             folder,
             &["--port", &self.port],
         )?);
+
         Ok(())
     }
 }
@@ -96,10 +100,12 @@ impl Kontiki {
 /// The port of the server in a kubeconfig.
 fn port(kubeconfig: &Path) -> Result<String> {
     let text = std::fs::read_to_string(kubeconfig)?;
+
     let server = text
         .lines()
         .find_map(|line| line.trim().strip_prefix("server: "))
         .context("a server")?;
+
     let (_, port) = server.trim_matches('"').rsplit_once(':').context("a port")?;
     Ok(port.to_owned())
 }

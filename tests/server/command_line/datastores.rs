@@ -37,14 +37,18 @@ pub fn enveloped(api_version: &str, kind: &str, message: &[u8]) -> Vec<u8> {
 
 pub fn sqlite(path: &Path, writes: &[Write]) -> Result<()> {
     let database = rusqlite::Connection::open(path)?;
+
     database.execute_batch(
         "PRAGMA journal_mode = WAL; BEGIN;
          CREATE TABLE kine (id INTEGER PRIMARY KEY, name INTEGER, deleted INTEGER, create_revision INTEGER, value BLOB)",
     )?;
+
     let mut insert = database.prepare("INSERT INTO kine VALUES (?, ?, ?, 0, ?)")?;
+
     for ((key, value), id) in writes.iter().zip(FIRST_REVISION as i64 + 1..) {
         insert.execute((id, key, value.is_none(), value))?;
     }
+
     Ok(database.execute_batch("COMMIT")?)
 }
 
@@ -52,18 +56,23 @@ pub fn sqlite(path: &Path, writes: &[Write]) -> Result<()> {
 pub fn snapshot(path: &Path, writes: &[Write]) -> Result<()> {
     let version = |((key, value), revision): (&Write, u64)| {
         let mark: &[u8] = if value.is_some() { b"" } else { b"t" };
+
         let pair = value
             .iter()
             .flat_map(|value| [vec![3 << 3], varint(revision), field(5, value)].concat());
+
         let pair = field(1, key.as_bytes()).into_iter().chain(pair).collect();
+
         (
             [&revision.to_be_bytes()[..], b"_\0\0\0\0\0\0\0\0", mark].concat(),
             pair,
         )
     };
+
     let versions: Vec<(Vec<u8>, Vec<u8>)> = writes.iter().zip(FIRST_REVISION + 1..).map(version).collect();
     let mut file = vec![0; 2 * PAGE];
     let mut branch = Vec::new();
+
     for elements in versions.chunks(8) {
         // The keys of a branch are not needed to walk through it.
         branch.extend(
@@ -74,23 +83,30 @@ pub fn snapshot(path: &Path, writes: &[Write]) -> Result<()> {
             .concat(),
         );
     }
+
     let keys = append(&mut file, 1, branch.len() / 16, &branch);
     let bucket = (b"key".to_vec(), [keys.to_le_bytes(), [0; 8]].concat());
+
     let roots = [
         append(&mut file, 2, 0, &[]),
         append(&mut file, 2, 1, &leaf(&[bucket], 1)),
     ];
+
     let pages = (file.len() / PAGE) as u64;
+
     for (id, root) in (0..).zip(roots) {
         let small = [0xED0C_DAED, 2, PAGE as u32, 0].map(u32::to_le_bytes).concat();
+
         let meta = [
             small,
             [root, 0, u64::MAX, pages, id].map(u64::to_le_bytes).concat(),
         ]
         .concat();
+
         let sum = meta.iter().fold(14_695_981_039_346_656_037, |sum: u64, byte| {
             (sum ^ u64::from(*byte)).wrapping_mul(1_099_511_628_211)
         });
+
         let page = [
             &id.to_le_bytes()[..],
             &[4, 0, 0, 0, 0, 0, 0, 0],
@@ -98,8 +114,10 @@ pub fn snapshot(path: &Path, writes: &[Write]) -> Result<()> {
             &sum.to_le_bytes(),
         ]
         .concat();
+
         file[id as usize * PAGE..][..page.len()].copy_from_slice(&page);
     }
+
     let sum = Sha256::digest(&file);
     file.extend(sum);
     Ok(std::fs::write(path, file)?)
@@ -107,12 +125,15 @@ pub fn snapshot(path: &Path, writes: &[Write]) -> Result<()> {
 
 fn leaf(elements: &[(Vec<u8>, Vec<u8>)], flags: usize) -> Vec<u8> {
     let mut body = vec![0; 16 * elements.len()];
+
     for (at, (key, value)) in (0..).step_by(16).zip(elements) {
         let head =
             [flags, body.len() - at, key.len(), value.len()].map(|number| (number as u32).to_le_bytes());
+
         body[at..at + 16].copy_from_slice(&head.concat());
         body.extend_from_slice(&[&key[..], value].concat());
     }
+
     body
 }
 

@@ -36,6 +36,7 @@ fn a_log_that_is_not_on_a_terminal_has_no_colours() {
     let plain = log(&["-v"]);
     assert!(plain.contains(" DEBUG "), "{plain}");
     assert!(!plain.contains('\u{1b}'), "colour codes in a file");
+
     assert!(
         log(&["-v", "--color", "always"]).contains('\u{1b}'),
         "--color always"
@@ -52,15 +53,19 @@ async fn the_most_verbose_log_has_no_token() -> anyhow::Result<()> {
     let flags = ["-vvv", "--token-auth-file", &tokens.to_string_lossy()];
     let dev = DevServer::logging(&flags, Stdio::from(std::fs::File::create(&path)?))?;
     let mut api = ApiAccess::read(&dev.kubeconfig)?.connect().await?;
+
     for token in ["accepted0123456789", "abcdef.refuse0123456789"] {
         let review = serde_json::json!({"spec": {"token": token}});
+
         api.send(
             http::Method::POST,
             "/apis/authentication.k8s.io/v1/tokenreviews",
             Some(&review),
         )
         .await?;
+
         let request = http::Request::get("/api/v1/namespaces/marked").header("host", "localhost");
+
         api.exchange(
             request
                 .header("authorization", format!("Bearer {token}"))
@@ -68,6 +73,7 @@ async fn the_most_verbose_log_has_no_token() -> anyhow::Result<()> {
         )
         .await?;
     }
+
     drop((api, dev));
     let log = std::fs::read_to_string(path)?;
     assert!(log.contains("namespaces/marked"), "the requests are logged");
@@ -79,24 +85,31 @@ async fn the_most_verbose_log_has_no_token() -> anyhow::Result<()> {
 #[test]
 fn verbose_logs_contain_the_messages_of_kontiki_as_json() {
     let log = log(&["-v", "--log-format", "json"]);
+
     let lines: Vec<Value> = log
         .lines()
         .map(|line| serde_json::from_str(line).unwrap_or_else(|_| panic!("{line}")))
         .collect();
+
     assert!(!lines.is_empty());
+
     for line in lines.iter().filter(|line| line["level"] == "DEBUG") {
         let target = line["target"].as_str().unwrap_or_default();
+
         let library = [
             "h2", "hyper", "kube", "openraft", "rustls", "sled", "tokio", "tonic", "tower",
         ];
+
         assert!(
             !library.iter().any(|library| target.starts_with(library)),
             "{line}"
         );
     }
+
     let failed = run(&["local", "kubeconfig", "no-such-cluster", "--log-format", "json"]);
     let failure: Value = serde_json::from_slice(&failed.stderr).expect("one JSON value");
     assert_eq!(failure["message"], "no such cluster: no-such-cluster");
+
     assert_eq!(
         (failure["exit_code"].as_i64(), failed.status.code()),
         (Some(6), Some(6))
@@ -106,12 +119,14 @@ fn verbose_logs_contain_the_messages_of_kontiki_as_json() {
 #[test]
 fn versions_and_completions_are_printed() {
     let version: Value = serde_json::from_slice(&run(&["version", "-o", "json"]).stdout).expect("JSON");
+
     assert!(
         version["kubernetes"]
             .as_str()
             .is_some_and(|version| version.starts_with("v1.36.")),
         "{version}"
     );
+
     for shell in ["bash", "zsh", "fish", "powershell"] {
         let script = text(&run(&["completion", shell]).stdout);
         assert!(script.contains("kubeconfig"), "{shell}: {script}");
@@ -125,6 +140,7 @@ fn a_host_that_cannot_run_a_server_is_refused_with_the_reason() {
     let port = listener.local_addr().expect("an address").port().to_string();
     let folder = tempfile::tempdir().expect("a temporary directory");
     let data = folder.path().join("data").display().to_string();
+
     let arguments = [
         "check",
         "server",
@@ -135,32 +151,40 @@ fn a_host_that_cannot_run_a_server_is_refused_with_the_reason() {
         "-o",
         "json",
     ];
+
     let output = run(&arguments);
     assert_eq!(output.status.code(), Some(4), "{}", text(&output.stderr));
     let findings: Vec<Value> = serde_json::from_slice(&output.stdout).expect("JSON");
+
     let ports = findings
         .iter()
         .find(|finding| finding["check"] == "ports")
         .expect("ports are checked");
+
     assert_eq!(ports["result"], "fail");
     let message = ports["message"].as_str().unwrap_or_default();
+
     assert!(
         message.contains(&format!("{port} is in use by pid {}", std::process::id())),
         "{message}"
     );
+
     assert!(
         ports["fix"].as_str().is_some_and(|fix| fix.contains("--port")),
         "{ports}"
     );
+
     for check in ["cgroups", "swap", "inotify", "containerd", "disk", "fsync"] {
         assert!(
             findings.iter().any(|finding| finding["check"] == check),
             "{check}: {findings:?}"
         );
     }
+
     drop(listener);
     let output = run(&arguments);
     let findings: Vec<Value> = serde_json::from_slice(&output.stdout).expect("JSON");
+
     assert!(
         findings
             .iter()

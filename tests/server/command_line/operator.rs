@@ -23,12 +23,15 @@ struct Servers {
 #[tokio::test]
 async fn commands_find_their_cluster_and_give_advice_that_works() -> Result<()> {
     let folder = tempfile::tempdir()?;
+
     let mut servers = Servers {
         all: ["s1", "s2", "s3"].map(|name| ServerProcess::new(folder.path(), name)),
         folder,
     };
+
     servers.start(&[1])?;
     servers.start(&[2, 3])?;
+
     until("all servers have names", async || {
         Ok(servers
             .run("member list --data-dir s2", 0)?
@@ -37,10 +40,12 @@ async fn commands_find_their_cluster_and_give_advice_that_works() -> Result<()> 
             == 3)
     })
     .await?;
+
     for number in 1..=3 {
         let log = servers.read(&format!("s{number}.log"))?;
         ensure!(!log.contains("ERROR"), "a healthy start: {log}");
     }
+
     // The port was a flag of the server.
     servers.run("backup create copy --data-dir s3", 0)?;
     an_administrator_needs_no_file_of_a_server(&servers)?;
@@ -51,6 +56,7 @@ async fn commands_find_their_cluster_and_give_advice_that_works() -> Result<()> 
 
 fn an_administrator_needs_no_file_of_a_server(servers: &Servers) -> Result<()> {
     let admin = |words: &str, code| servers.run(&format!("{words} --kubeconfig s1.kubeconfig"), code);
+
     for (words, expected) in [
         ("status", "3 voting, 1 may fail"),
         ("member list", "reachable"),
@@ -67,20 +73,26 @@ fn an_administrator_needs_no_file_of_a_server(servers: &Servers) -> Result<()> {
         let said = admin(words, 0)?;
         ensure!(said.contains(expected), "{words}: {said}");
     }
+
     let token = admin("-q token create", 0)?;
     let own = servers.read("s1/server/agent-token")?;
+
     ensure!(
         token.split('.').nth(1) == own.split('.').nth(1),
         "{token} names another authority"
     );
+
     admin(&format!("token revoke {token}"), 0)?;
+
     // The servers would create a deleted Secret of their own token again.
     admin(&format!("token revoke {own}"), 0)?;
     let listed = admin("token list", 0)?;
+
     ensure!(
         listed.lines().count() == 2 && listed.contains("revoked"),
         "{listed}"
     );
+
     for words in [
         "token create --role server",
         "token replace",
@@ -90,6 +102,7 @@ fn an_administrator_needs_no_file_of_a_server(servers: &Servers) -> Result<()> {
         let said = admin(words, 8)?;
         ensure!(said.contains("needs the files of a server"), "{words}: {said}");
     }
+
     Ok(())
 }
 
@@ -98,18 +111,23 @@ async fn the_claims_of_a_lost_node_are_named(servers: &Servers) -> Result<()> {
     let last = json!({
         "time": "2020-01-01T00:00:00Z", "destination": "/b", "server": "s1", "isOnSameHost": false, "pauseMs": 7, "bytes": 1,
     });
+
     let own = json!({
         "pv.kubernetes.io/provisioned-by": "kontiki.local/directory", "kontiki.local/backup": json!({"last": last}).to_string(),
     });
+
     for (name, annotations) in [("pvc-orders", own), ("by-hand", json!({}))] {
         let modes = json!(["ReadWriteOnce"]);
         let size = json!({"storage": "1Mi"});
         let term = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["burnt"]}]});
+
         let volume = json!({
             "accessModes": modes, "capacity": size, "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}},
             "local": {"path": format!("/var/lib/kontiki/volumes/{name}_first/mount/data")},
         });
+
         let claim = json!({"accessModes": modes, "resources": {"requests": size}, "volumeName": name, "storageClassName": ""});
+
         for (path, spec, annotations) in [
             ("/api/v1/persistentvolumes", volume, annotations),
             (
@@ -122,30 +140,38 @@ async fn the_claims_of_a_lost_node_are_named(servers: &Servers) -> Result<()> {
             servers.all[0].must(Method::POST, path, Some(&object)).await?;
         }
     }
+
     let advice = "kontiki volume recover --from-node burnt --kubeconfig s1.kubeconfig";
+
     until("the status names both claims", async || {
         let said = servers.run("status --kubeconfig s1.kubeconfig", 3)?;
+
         let parts = [
             "warning VolumeLost",
             "default/pvc-orders (backup ",
             advice,
             "default/by-hand (on burnt)",
         ];
+
         ensure!(parts.iter().all(|part| said.contains(part)), "{said}");
         Ok(true)
     })
     .await?;
+
     let listed = servers.run("volume list --kubeconfig s1.kubeconfig", 0)?;
+
     ensure!(
         ["by-hand", "1.0 MiB", "burnt", "d ago, paused 7 ms"]
             .iter()
             .all(|part| listed.contains(part)),
         "{listed}"
     );
+
     for name in ["pvc-orders", "by-hand"] {
         let claim = format!("/api/v1/namespaces/default/persistentvolumeclaims/{name}");
         servers.all[0].must(Method::DELETE, &claim, None).await?;
     }
+
     let is_healthy = async || servers.run("status --kubeconfig s1.kubeconfig", 0).map(|_| true);
     until("the cluster is healthy without the claims", is_healthy).await
 }
@@ -155,15 +181,18 @@ async fn kubeconfigs_are_merged_and_run_plugins(servers: &Servers) -> Result<()>
     let pem = |name: &str| servers.read(&format!("s1/server/pki/{name}"));
     let certificate = json!({"clientCertificateData": pem("admin.crt")?, "clientKeyData": pem("admin.key")?});
     let api = "client.authentication.k8s.io/v1";
+
     for (name, status) in [("certificate", certificate), ("token", json!({"token": token}))] {
         servers.write(
             name,
             &json!({"apiVersion": api, "kind": "ExecCredential", "status": status}).to_string(),
         )?;
     }
+
     servers.write("plugin", "#!/bin/sh\necho \"$1\" >>calls\ncat \"$1\"\n")?;
     servers.write("token-file", &format!("{token}\n"))?;
     let plugin = |command: &str, name: &str| json!({"exec": {"apiVersion": api, "command": command, "args": [name], "installHint": "ask Ann"}});
+
     let users = [
         ("certificate", plugin("./plugin", "certificate")),
         ("token", plugin("./plugin", "token")),
@@ -171,17 +200,23 @@ async fn kubeconfigs_are_merged_and_run_plugins(servers: &Servers) -> Result<()>
         ("uninstalled", plugin("./absent", "")),
         ("file", json!({"tokenFile": "token-file"})),
     ];
+
     let contexts = users
         .each_ref()
         .map(|(name, _)| json!({"name": name, "context": {"cluster": "c", "user": name}}));
+
     let users = users.map(|(name, user)| json!({"name": name, "user": user}));
+
     let cluster =
         json!({"server": servers.url(1)?, "certificate-authority-data": STANDARD.encode(pem("ca.crt")?)});
+
     let shadowed = json!({"name": "c", "cluster": {"server": "http://127.0.0.1:1"}});
+
     servers.write(
         "first",
         &json!({"current-context": "", "clusters": [{"name": "c", "cluster": cluster}]}).to_string(),
     )?;
+
     let second = json!({"current-context": "certificate", "clusters": [shadowed], "contexts": contexts, "users": users});
     servers.write("second", &second.to_string())?;
     let merged = |words: &str, code| servers.run_with(words, "absent:first:second", code);
@@ -189,11 +224,14 @@ async fn kubeconfigs_are_merged_and_run_plugins(servers: &Servers) -> Result<()>
     merged("top objects", 0)?;
     servers.write("calls", "")?;
     merged("member list --context token", 0)?;
+
     ensure!(
         servers.read("calls")? == "token\n",
         "a plugin may ask for a password, so it runs once"
     );
+
     merged("status --context file", 0)?;
+
     for (words, code, expected) in [
         ("status --context failing", 2, "absent: No such file"),
         ("status --context uninstalled", 2, "ask Ann"),
@@ -210,6 +248,7 @@ async fn kubeconfigs_are_merged_and_run_plugins(servers: &Servers) -> Result<()>
         let said = merged(words, code)?;
         ensure!(said.contains(expected), "{words}: {said}");
     }
+
     ensure!(!servers.path("refused").exists());
     Ok(())
 }
@@ -221,6 +260,7 @@ async fn user_with_all_paths(servers: &Servers) -> Result<String> {
     let metadata = json!({"name": "paths"});
     let account = json!({"kind": "ServiceAccount", "namespace": "default", "name": "paths"});
     let mut answer = Value::Null;
+
     for (path, object) in [
         (
             format!("{rbac}/clusterroles"),
@@ -243,6 +283,7 @@ async fn user_with_all_paths(servers: &Servers) -> Result<String> {
         ensure!(status.is_success(), "{path}: {created}");
         answer = created;
     }
+
     let (status, _) = api.fetch(Method::POST, "/kontiki/v1/join", None).await?;
     ensure!(status == 401, "an administrator gets no keys: {status}");
     Ok(answer["status"]["token"].as_str().context("a token")?.to_owned())
@@ -251,23 +292,30 @@ async fn user_with_all_paths(servers: &Servers) -> Result<String> {
 async fn advice_follows_the_quorum(servers: &mut Servers) -> Result<()> {
     servers.all[2].kill();
     let said = servers.run("status --kubeconfig s2.kubeconfig", 3)?;
+
     ensure!(
         said.contains("kontiki member remove s3 --kubeconfig s2.kubeconfig"),
         "{said}"
     );
+
     let said = servers.run("upgrade plan --data-dir s2", 7)?;
+
     ensure!(
         said.contains("s3 (unreachable, version unknown)") && !said.contains("earlier version"),
         "{said}"
     );
+
     // The first server has founded the cluster, and leads.
     servers.all[0].kill();
+
     for flags in ["--kubeconfig s2.kubeconfig", "--data-dir s2"] {
         let said = servers.run(&format!("status {flags}"), 9)?;
+
         ensure!(
             said.contains("kontiki recover") && said.contains("server s1 (127.0.0.1:"),
             "{said}"
         );
+
         ensure!(
             ["member remove", "leader", "does not answer"]
                 .iter()
@@ -275,13 +323,17 @@ async fn advice_follows_the_quorum(servers: &mut Servers) -> Result<()> {
             "{said}"
         );
     }
+
     let said = servers.run("member remove s3 --data-dir s2", 7)?;
+
     ensure!(
         said.contains("no quorum") && !said.contains("does not answer"),
         "{said}"
     );
+
     servers.start(&[1])?;
     let remove = "member remove s3 --kubeconfig s2.kubeconfig";
+
     until("the advice works", async || {
         Ok(servers.run(remove, 0)?.contains("removed server s3"))
     })
@@ -293,34 +345,42 @@ impl Servers {
     fn start(&mut self, numbers: &[usize]) -> Result<()> {
         for number in numbers {
             let name = format!("s{number}");
+
             if !self.path(&format!("{name}.ports")).exists() {
                 let api = tests::local::free_port()?;
                 let peer = tests::local::free_port()?;
+
                 self.write(
                     &format!("{name}.ports"),
                     &format!("--port {api} --peer-port {peer}"),
                 )?;
             }
+
             let mut words = format!(
                 "server --no-agent --bind 127.0.0.1 --name {name} {}",
                 self.read(&format!("{name}.ports"))?
             );
+
             if *number > 1 {
                 words += &format!(" --join {} --token-file s1/server/join-token", self.url(1)?);
             }
+
             let command = self.command(&words, "")?;
             self.all[number - 1].spawn(command)?;
         }
+
         for number in numbers {
             self.all[number - 1]
                 .process()?
                 .runs_until(|log| log.contains("export KUBECONFIG"))?;
         }
+
         Ok(())
     }
 
     fn url(&self, number: usize) -> Result<String> {
         let ports = self.read(&format!("s{number}.ports"))?;
+
         Ok(format!(
             "https://127.0.0.1:{}",
             ports.split(' ').nth(1).context("a port")?
@@ -335,11 +395,13 @@ impl Servers {
     fn run_with(&self, words: &str, kubeconfigs: &str, code: i32) -> Result<String> {
         let output = self.command(words, kubeconfigs)?.output()?;
         let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+
         ensure!(
             output.status.code() == Some(code),
             "{words}: {}\n{said}",
             output.status
         );
+
         Ok(said)
     }
 
@@ -347,14 +409,17 @@ impl Servers {
     fn command(&self, words: &str, kubeconfigs: &str) -> Result<Command> {
         self.write("config.yaml", "data-dir: none")?;
         let mut command = Command::new(kontiki()?);
+
         command
             .args(words.split_whitespace())
             .current_dir(self.path(""))
             .stdin(Stdio::null());
+
         command
             .env("KUBECONFIG", kubeconfigs)
             .env("HOME", self.path(""))
             .env("KONTIKI_CONFIG", "config.yaml");
+
         Ok(command)
     }
 
@@ -368,6 +433,7 @@ impl Servers {
 
     fn write(&self, name: &str, text: &str) -> Result<()> {
         std::fs::write(self.path(name), text)?;
+
         Ok(std::fs::set_permissions(
             self.path(name),
             std::fs::Permissions::from_mode(0o700),

@@ -28,6 +28,7 @@ const SHARED: [(&str, &str); 4] = [
     ("kontiki server", "kontiki server"),
     ("kontiki agent", "kontiki agent"),
 ];
+
 const SELECTION: &str = "Flags that select a cluster";
 /// A flag that so many commands have, with the same text, is described once.
 const COMMON_FROM: usize = 8;
@@ -39,6 +40,7 @@ const NAME_INDENT_MAX: usize = 6;
 static NOTE: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(r" ?\[(default|env|possible values): ([^\]]*)\]").expect("a constant expression")
 });
+
 /// A possible value that has a text of its own.
 static VALUE: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"(?: Possible values:)? - ([a-z-]+): ").expect("a constant expression"));
@@ -47,14 +49,18 @@ static VALUE: LazyLock<Regex> =
 fn the_reference_of_commands_is_that_of_the_program() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/commands.md");
     let generated = page(&Help::of(&kontiki().expect("kontiki"), "kontiki"));
+
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(&path, &generated).expect("a writable page");
     }
+
     let written = std::fs::read_to_string(&path).expect("docs/reference/commands.md");
+
     let difference = written
         .lines()
         .zip(generated.lines())
         .find(|(old, new)| old != new);
+
     assert!(
         written == generated,
         "docs/reference/commands.md is outdated; run this test with UPDATE=1\n{difference:#?}"
@@ -66,8 +72,10 @@ fn reads_both_layouts_of_the_help() {
     let text = "Run a\nserver\n\nUsage: kontiki server [OPTIONS]\n\nOptions:\n  -p, --peer-port <N>  Port of\n           \
                 peers [default: 1]\n\nNode:\n      --cni <NAME>\n          Network\n\n          [env: CNI=]\n          \
                 [possible values: a, b]\n";
+
     let (help, commands) = Help::parse("kontiki server", text);
     assert_eq!((help.about.as_str(), commands.len()), ("Run a server.", 0));
+
     assert_eq!(
         tables(&help.flags, true),
         "\n| Flag | Meaning | Default | Variable |\n|---|---|---|---|\n\
@@ -107,12 +115,15 @@ impl Help {
             .args(name.split(' ').skip(1))
             .arg("--help")
             .output();
+
         let output = output.expect("kontiki runs");
         assert!(output.status.success(), "{name} --help failed");
         let (help, commands) = Self::parse(name, &String::from_utf8_lossy(&output.stdout));
+
         let commands = commands
             .iter()
             .map(|command| Self::of(program, &format!("{name} {command}")));
+
         Self {
             commands: commands.collect(),
             ..help
@@ -125,8 +136,10 @@ impl Help {
         let (usage, rest) = rest.split_once("\n\n").expect("a list of flags");
         let mut entries: Vec<(&str, &str, String)> = Vec::new();
         let mut section = "";
+
         for line in rest.lines().filter(|line| !line.trim().is_empty()) {
             let content = line.trim_start();
+
             match (line.len() - content.len(), entries.last_mut()) {
                 (0, _) => section = line.trim_end_matches(':'),
                 (indent, Some((_, _, text))) if indent > NAME_INDENT_MAX => text.extend([" ", content]),
@@ -136,7 +149,9 @@ impl Help {
                 }
             }
         }
+
         let (commands, flags): (Vec<_>, Vec<_>) = entries.iter().partition(|entry| entry.0 == "Commands");
+
         let help = Self {
             name: name.to_owned(),
             about: sentence(about),
@@ -147,6 +162,7 @@ impl Help {
                 .collect(),
             commands: Vec::new(),
         };
+
         (
             help,
             commands
@@ -169,19 +185,24 @@ impl Help {
 impl Flag {
     fn new(section: &str, syntax: &str, text: &str) -> Self {
         let text = format!(" {}", one_line(text));
+
         let note = |name: &str| {
             NOTE.captures_iter(&text)
                 .find(|note| &note[1] == name)
                 .map(|note| note[2].to_owned())
         };
+
         let plain = NOTE.replace_all(&text, "");
+
         let mut meaning = sentence(&VALUE.replace_all(&plain, |value: &Captures<'_>| {
             let is_first = value.get(0).is_some_and(|all| all.start() == 0);
             format!("{}`{}`: ", if is_first { "" } else { ". " }, &value[1])
         }));
+
         if let Some(values) = note("possible values") {
             meaning = format!("{meaning} Values: `{}`.", values.replace(", ", "`, `"));
         }
+
         Self {
             section: if matches!(section, "Options" | "Arguments") {
                 ""
@@ -202,6 +223,7 @@ impl Flag {
             .syntax
             .split([' ', '['])
             .find_map(|word| word.strip_prefix("--"));
+
         match long {
             Some(long) if is_configurable && self.variable.is_empty() => {
                 format!("KONTIKI_{}", long.replace('-', "_").to_uppercase())
@@ -213,8 +235,10 @@ impl Flag {
 
 fn page(root: &Help) -> String {
     let commands = root.descendants();
+
     let own_flags = |command: &Help| -> Vec<Flag> {
         let is_global = |flag: &&Flag| root.flags.iter().any(|global| global.syntax == flag.syntax);
+
         command
             .flags
             .iter()
@@ -222,22 +246,26 @@ fn page(root: &Help) -> String {
             .cloned()
             .collect()
     };
+
     let shared = SHARED.map(|(name, heading)| {
         (
             heading,
             own_flags(commands.iter().find(|command| command.name == name).expect(name)),
         )
     });
+
     let common = common_flags(
         &commands
             .iter()
             .flat_map(|command| own_flags(command))
             .collect::<Vec<_>>(),
     );
+
     let mut parts = vec![
         INTRODUCTION.to_owned(),
         "\n| Command | Purpose |\n|---|---|\n".to_owned(),
     ];
+
     parts.extend(root.commands.iter().map(|command| {
         format!(
             "| [`{}`](#{}) | {} |\n",
@@ -246,41 +274,54 @@ fn page(root: &Help) -> String {
             command.about
         )
     }));
+
     parts.push(format!(
         "\n## Flags of all commands\n{}",
         tables(&root.flags, false)
     ));
+
     parts.push(format!("\n## {SELECTION}\n{}", tables(&shared[0].1, false)));
     parts.push(format!("\n## Common flags\n{}", tables(&common, false)));
+
     for command in &commands {
         let level = if command.name.matches(' ').count() == 1 {
             "##"
         } else {
             "###"
         };
+
         parts.push(format!("\n{level} {}\n\n{}\n", command.name, command.about));
+
         // A command that only groups others has no flags that they do not list.
         if command.usage.ends_with("<COMMAND>") && !command.commands.is_empty() {
             continue;
         }
+
         parts.push(format!("\n`{}`\n", command.usage));
         let mut flags = own_flags(command);
+
         for (heading, list) in shared.iter().filter(|(heading, _)| *heading != command.name) {
             if list.iter().all(|flag| flags.contains(flag)) {
                 flags.retain(|flag| !list.contains(flag));
+
                 let title = if *heading == SELECTION {
                     heading.to_lowercase()
                 } else {
                     format!("flags of `{heading}`")
                 };
+
                 parts.push(format!("\nIt takes the [{title}](#{}).\n", anchor(heading)));
             }
         }
+
         let named = flags.extract_if(.., |flag| common.contains(flag));
+
         let names: Vec<_> = named
             .filter_map(|flag| flag.syntax.split([' ', ',']).next().map(str::to_owned))
             .collect();
+
         parts.push(tables(&flags, CONFIGURABLE.contains(&command.name.as_str())));
+
         if !names.is_empty() {
             parts.push(format!(
                 "\n[Common flags](#common-flags): `{}`\n",
@@ -288,21 +329,25 @@ fn page(root: &Help) -> String {
             ));
         }
     }
+
     parts.concat()
 }
 
 /// Commands refer to these by their names, so each has one meaning. `--name` has two frequent ones, and is left out.
 fn common_flags(all: &[Flag]) -> Vec<Flag> {
     let mut common: Vec<Flag> = Vec::new();
+
     for flag in all
         .iter()
         .filter(|flag| flag.syntax.starts_with('-') && !flag.syntax.starts_with("--name "))
     {
         let is_frequent = all.iter().filter(|other| *other == flag).count() >= COMMON_FROM;
+
         if is_frequent && !common.iter().any(|other| other.syntax == flag.syntax) {
             common.push(flag.clone());
         }
     }
+
     common
 }
 
@@ -315,15 +360,19 @@ fn tables(flags: &[Flag], is_configurable: bool) -> String {
             format!("`{text}`")
         }
     };
+
     let mut parts = Vec::new();
+
     for section in flags.chunk_by(|one, other| one.section == other.section) {
         if !section[0].section.is_empty() {
             parts.push(format!("\n**{}**\n", section[0].section));
         }
+
         let rows: Vec<[String; 4]> = section
             .iter()
             .map(|flag| {
                 let variable = flag.variable(is_configurable);
+
                 [
                     code(&flag.syntax),
                     flag.meaning.clone(),
@@ -332,20 +381,25 @@ fn tables(flags: &[Flag], is_configurable: bool) -> String {
                 ]
             })
             .collect();
+
         let columns: Vec<usize> = (0..4)
             .filter(|column| rows.iter().any(|row| !row[*column].is_empty()))
             .collect();
+
         let line = |row: &[String; 4]| {
             let cells: Vec<String> = columns
                 .iter()
                 .map(|column| row[*column].replace('|', r"\|"))
                 .collect();
+
             format!("| {} |\n", cells.join(" | "))
         };
+
         let head = line(&["Flag", "Meaning", "Default", "Variable"].map(str::to_owned));
         parts.push(format!("\n{head}{}|\n", "|---".repeat(columns.len())));
         parts.extend(rows.iter().map(line));
     }
+
     parts.concat()
 }
 

@@ -12,11 +12,13 @@ use tests::cluster::{kontiki, kubectl};
 fn a_copy_has_its_own_credentials_and_touches_nothing_of_its_original() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let log = tempfile::NamedTempFile::new()?;
+
     let path = format!(
         "{}:{}",
         kubectl("1.36", folder.path())?.display(),
         std::env::var("PATH")?
     );
+
     let status = Command::new("bash")
         .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("server/copies/copies.sh"))
         .env("PATH", path)
@@ -25,10 +27,12 @@ fn a_copy_has_its_own_credentials_and_touches_nothing_of_its_original() -> Resul
         .stdout(log.as_file().try_clone()?)
         .stderr(log.as_file().try_clone()?)
         .status()?;
+
     ensure!(
         status.success(),
         "copies.sh failed:\n{}",
         std::fs::read_to_string(log.path())?
     );
+
     Ok(())
 }

@@ -92,6 +92,7 @@ fn missing(page: &str, names: &[&str]) -> Vec<String> {
                 .is_some_and(|rest| rest.starts_with(['{', ' ']))
         })
     };
+
     let names = names.iter().chain(&OF_ALL).filter(|name| !is_there(name));
     names.map(|name| (*name).to_owned()).collect()
 }
@@ -106,25 +107,31 @@ async fn each_component_has_the_metrics_of_its_dashboard() -> Result<()> {
     let container = json!({"name": "a", "image": "a"});
     let spec = json!({"containers": [container], "tolerations": [{"operator": "Exists"}]});
     let pod = json!({"metadata": {"name": "a"}, "spec": spec});
+
     // The service account of the pod is created in the background.
     let wait = Wait::seconds(10);
+
     wait.until("the pod is created", async || {
         post(&mut api, "/api/v1/namespaces/default/pods", &pod)
             .await
             .map(|()| true)
     })
     .await?;
+
     for (component, names) in METRICS {
         let mut left = Vec::new();
+
         let is_complete = async || {
             left = missing(&page(&mut api, component).await?, names);
             Ok(left.is_empty())
         };
+
         wait.strict()
             .until(component, is_complete)
             .await
             .with_context(|| format!("{component} has no {left:?}"))?;
     }
+
     let (status, text) = api.fetch(Method::GET, "/metrics?component=kubelet", None).await?;
     assert_eq!(status, StatusCode::NOT_FOUND, "no worker node runs here");
     assert!(std::str::from_utf8(&text)?.contains("does not run the component \"kubelet\""));
@@ -142,6 +149,7 @@ async fn a_token_file_may_come_from_windows() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let text = "\u{feff}secret, jane , u1, \"system:masters\"\r\n";
     let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+
     for (name, bytes) in [("utf8.csv", text.as_bytes()), ("utf16.csv", &utf16)] {
         let file = written(folder.path(), name, bytes)?;
         let dev = DevServer::start(&["--token-auth-file", file.to_str().context("a path")?])?;
@@ -151,6 +159,7 @@ async fn a_token_file_may_come_from_windows() -> Result<()> {
         let (_, answer) = api.send(Method::POST, path, Some(&review)).await?;
         assert_eq!(answer["status"]["user"]["username"], "jane", "{name}: {answer}");
     }
+
     Ok(())
 }
 
@@ -158,11 +167,13 @@ async fn a_token_file_may_come_from_windows() -> Result<()> {
 async fn flags_become_settings_of_the_cluster() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let data = folder.path().to_str().context("a path")?;
+
     for range in ["20000-20010", "21000-21010"] {
         let issuers = [
             "--service-account-issuer=https://a.example",
             "--service-account-issuer=b",
         ];
+
         let dev = DevServer::start(
             &[
                 &["--data-dir", data, "--service-node-port-range", range],
@@ -170,28 +181,37 @@ async fn flags_become_settings_of_the_cluster() -> Result<()> {
             ]
             .concat(),
         )?;
+
         let mut api = ApiAccess::read(&dev.kubeconfig)?.connect().await?;
         let path = "/api/v1/namespaces/kube-system/configmaps/kontiki-settings";
         let (_, stored) = api.send(Method::GET, path, None).await?;
+
         let expected =
             json!({"service-account-issuer": "https://a.example,b", "service-node-port-range": range});
+
         assert_eq!(stored["data"], expected, "{stored}");
     }
+
     Ok(())
 }
 
 #[test]
 fn a_broken_file_is_an_error_that_names_it() -> Result<()> {
     let folder = tempfile::tempdir()?;
+
     let policy = written(
         folder.path(),
         "audit.yaml",
         b"apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: []\n",
     )?;
+
     let latin = written(folder.path(), "tokens.csv", b"t1,jane,u1\nt2,j\xf6rg,u2\n")?;
+
     let hook = "current-context: a\ncontexts: [{name: a, context: {cluster: a, user: a}}]\n\
         clusters: [{name: a, cluster: {server: 'https://a'}}]\nusers: [{name: a, user: {exec: {command: a}}}]\n";
+
     let hook = written(folder.path(), "hook.yaml", hook.as_bytes())?;
+
     for (flag, file, why) in [
         ("--audit-policy-file", &policy, "rules must not be empty"),
         (
@@ -217,20 +237,25 @@ fn a_broken_file_is_an_error_that_names_it() -> Result<()> {
         ),
     ] {
         let mut command = Command::new(kontiki()?);
+
         let output = command
             .arg("dev")
             .arg(flag)
             .arg(file)
             .stdin(Stdio::null())
             .output()?;
+
         let said = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(2), "{flag}: {said}");
+
         assert!(
             said.contains(&file.display().to_string()),
             "{flag} names the file: {said}"
         );
+
         assert!(said.contains(why), "{flag}: {said}");
     }
+
     Ok(())
 }
 
@@ -252,16 +277,20 @@ async fn an_object_can_be_deleted_before_any_controller_sees_it() -> Result<()> 
     let data = folder.path().join("data");
     let log = folder.path().join("log");
     let data = ["--data-dir", data.to_str().context("a path in UTF-8")?];
+
     let dev = DevServer::logging(
         &[&data[..], &["--no-controllers"]].concat(),
         std::fs::File::create(&log)?.into(),
     )?;
+
     let mut api = ApiAccess::read(&dev.kubeconfig)?.connect().await?;
     let jobs = "/apis/batch/v1/namespaces/default/jobs";
     let pods = "/api/v1/namespaces/default/pods";
+
     for name in ["bad", "good"] {
         let template =
             json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "a", "image": "a"}]}});
+
         post(
             &mut api,
             jobs,
@@ -269,18 +298,22 @@ async fn an_object_can_be_deleted_before_any_controller_sees_it() -> Result<()> 
         )
         .await?;
     }
+
     let options = json!({"propagationPolicy": "Background"});
+
     assert_eq!(
         api.send(Method::DELETE, &format!("{jobs}/bad"), Some(&options))
             .await?
             .0,
         StatusCode::OK
     );
+
     assert!(
         !page(&mut api, "kube-controller-manager")
             .await?
             .contains("workqueue_depth{")
     );
+
     let lease = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/kube-scheduler";
     assert_eq!(api.send(Method::GET, lease, None).await?.0, StatusCode::NOT_FOUND);
     drop((api, dev));
@@ -288,14 +321,18 @@ async fn an_object_can_be_deleted_before_any_controller_sees_it() -> Result<()> 
 
     let dev = DevServer::start(&data)?;
     let mut api = ApiAccess::read(&dev.kubeconfig)?.connect().await?;
+
     let has_pod = async || {
         let (_, list) = api.send(Method::GET, pods, None).await?;
+
         let [pod] = list["items"].as_array().map_or(&[][..], Vec::as_slice) else {
             return Ok(false);
         };
+
         assert_eq!(pod["metadata"]["labels"]["job-name"], "good");
         Ok(true)
     };
+
     Wait::seconds(30)
         .strict()
         .until("the controllers have created one pod", has_pod)

@@ -20,6 +20,7 @@ pub(super) struct Session {
 impl Session {
     pub(super) async fn start(flags: &[&str]) -> Result<Self> {
         let dev = DevServer::start(flags)?;
+
         Ok(Self {
             api: ApiAccess::read(&dev.kubeconfig)?.connect().await?,
             dev,
@@ -37,6 +38,7 @@ impl Session {
 
     pub(super) async fn list(&mut self, path: &str) -> Result<Vec<Value>> {
         let list = self.get(path).await?;
+
         list["items"]
             .as_array()
             .cloned()
@@ -68,15 +70,19 @@ impl Session {
     pub(super) async fn patch(&mut self, path: &str, patch: Value) -> Result<()> {
         let request =
             Request::patch(path).header(header::CONTENT_TYPE, "application/strategic-merge-patch+json");
+
         let request = request
             .header(header::USER_AGENT, "operator.test")
             .body(patch.to_string().into())?;
+
         let answer = self.api.exchange(request).await?;
+
         ensure!(
             answer.status().is_success(),
             "{path}: {}",
             String::from_utf8_lossy(answer.body())
         );
+
         Ok(())
     }
 
@@ -89,10 +95,12 @@ impl Session {
     ) -> Result<Value> {
         let expected = expected.into();
         let mut last = Value::Null;
+
         let holds = async || {
             last = self.get(path).await?;
             Ok(last.pointer(pointer).unwrap_or(&Value::Null) == &expected)
         };
+
         let waited = until(&format!("{path} has {expected} at {pointer}"), holds).await;
         waited.with_context(|| last.to_string())?;
         Ok(last)
@@ -116,11 +124,13 @@ impl Session {
 pub(super) fn run(program: &Path, kubeconfig: &Path, words: &str) -> Result<(i32, String)> {
     let home = tempfile::tempdir()?;
     let mut command = Command::new(program);
+
     let output = command
         .args(words.split(' '))
         .env("KUBECONFIG", kubeconfig)
         .env("HOME", home.path())
         .output()?;
+
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     Ok((output.status.code().unwrap_or(-1), text))
 }

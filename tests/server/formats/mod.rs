@@ -44,19 +44,25 @@ const MAINTAINED: (&str, &str) = ("kube-system", "extension-apiserver-authentica
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_format_can_be_opened() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("server/formats");
+
     let files = std::fs::read_dir(folder)
         .expect("the folder of this test")
         .flatten()
         .map(|file| file.path());
+
     let archives: Vec<PathBuf> = files
         .filter(|path| path.to_string_lossy().ends_with(".tar.gz"))
         .collect();
+
     assert!(!archives.is_empty(), "there is no data directory to test with");
+
     for archive in archives {
         let began = Instant::now();
+
         let compared = opens(&archive)
             .await
             .unwrap_or_else(|error| panic!("{}: {error:?}", archive.display()));
+
         eprintln!(
             "{}: {compared} objects are unchanged ({:?})",
             archive.display(),
@@ -82,44 +88,56 @@ async fn the_history_of_format_3_is_read_and_continued() -> Result<()> {
 
 async fn history_is_continued(archive: &str, recorded: [u64; 7]) -> Result<()> {
     let folder = tempfile::tempdir()?;
+
     let archive = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("server/formats")
         .join(archive);
+
     let path = "/api/v1/namespaces/default/configmaps/versions";
     let server = start(&archive, folder.path())?;
     server.ready().await?;
     let mut api = server.api().await?;
+
     let check = async |api: &mut ApiConnection, added: usize| {
         let report = get(api, &format!("{path}?history=versions")).await?;
         let versions = report["versions"].as_array().context("a list of versions")?;
         let revisions: Vec<&Value> = versions.iter().map(|version| &version["revision"]).collect();
         assert_eq!(revisions[added..], recorded);
+
         assert_eq!(
             get(api, &format!("{path}?at=rev:{}", recorded[6])).await?["data"]["version"],
             "1"
         );
+
         anyhow::Ok(())
     };
+
     check(&mut api, 0).await?;
+
     // Enough to be written to the disk at once.
     for digit in ["1", "2", "3"] {
         let object =
             serde_json::json!({"metadata": {"name": "versions"}, "data": {"version": digit.repeat(900_000)}});
+
         let (status, _) = api.send(Method::PUT, path, Some(&object)).await?;
         assert_eq!(status, StatusCode::OK);
     }
+
     let is_current = |generation: std::fs::DirEntry| {
         std::fs::read_to_string(generation.path().join("extent")).is_ok_and(|extent| extent.starts_with("3 "))
     };
+
     let is_written = async || {
         Ok(std::fs::read_dir(server.data.join("server/history"))?
             .flatten()
             .any(is_current))
     };
+
     Wait::MINUTE
         .strict()
         .until("the history is written", is_written)
         .await?;
+
     check(&mut api, 3).await
 }
 
@@ -127,6 +145,7 @@ async fn opens(archive: &Path) -> Result<usize> {
     let recorded = recorded(&archive.with_extension("").with_extension("objects.jsonl.gz"))?;
     let folder = tempfile::tempdir()?;
     let server = start(archive, folder.path())?;
+
     compare_all(&server, &recorded)
         .await
         .with_context(|| server.log())
@@ -136,34 +155,43 @@ async fn opens(archive: &Path) -> Result<usize> {
 async fn compare_all(server: &ServerProcess, recorded: &BTreeMap<Kind, Objects>) -> Result<usize> {
     server.ready().await?;
     let mut api = server.api().await?;
+
     for (kind, objects) in recorded {
         let served = served(&mut api, kind).await?;
         compare(objects, &served).with_context(|| format!("{} {}", kind.0, kind.1))?;
     }
+
     Ok(recorded.values().map(BTreeMap::len).sum())
 }
 
 /// Reads the recorded objects of every kind.
 fn recorded(file: &Path) -> Result<BTreeMap<Kind, Objects>> {
     let mut kinds: BTreeMap<Kind, Objects> = BTreeMap::new();
+
     for line in BufReader::new(GzDecoder::new(File::open(file)?)).lines() {
         let mut object: Map<String, Value> = serde_json::from_str(&line?)?;
+
         // The items of a list do not contain these fields; kubectl adds them.
         let mut take = |field| {
             object
                 .remove(field)
                 .and_then(|value| value.as_str().map(str::to_owned))
         };
+
         let kind = take("apiVersion")
             .zip(take("kind"))
             .context("an object has a version and a kind")?;
+
         let mut object = Value::Object(object);
         let (namespace, name) = key(&object);
+
         if RECONCILED.contains(&kind.1.as_str()) || (&*namespace, &*name) == MAINTAINED {
             without_status(&mut object)?;
         }
+
         kinds.entry(kind).or_default().insert(key(&object), object);
     }
+
     Ok(kinds)
 }
 
@@ -171,10 +199,12 @@ fn recorded(file: &Path) -> Result<BTreeMap<Kind, Objects>> {
 fn without_status(object: &mut Value) -> Result<()> {
     let fields = object.as_object_mut().context("an object")?;
     fields.remove("status");
+
     let metadata = fields
         .get_mut("metadata")
         .and_then(Value::as_object_mut)
         .context("its metadata")?;
+
     metadata.remove("resourceVersion");
     metadata.remove("managedFields");
     Ok(())
@@ -191,6 +221,7 @@ fn unpack(archive: &Path, folder: &Path) -> Result<()> {
         .arg(folder)
         .stdin(Stdio::piped())
         .spawn()?;
+
     let mut input = tar.stdin.take().context("a piped input")?;
     std::io::copy(&mut GzDecoder::new(File::open(archive)?), &mut input)?;
     drop(input);
@@ -205,20 +236,26 @@ async fn served(api: &mut ApiConnection, (version, kind): &Kind) -> Result<Objec
     } else {
         format!("/api/{version}")
     };
+
     let resources = get(api, &root).await?;
     let resources = resources["resources"].as_array().context("a list of resources")?;
+
     let is_it = |resource: &&Value| {
         resource["kind"] == kind.as_str() && !resource["name"].as_str().unwrap_or_default().contains('/')
     };
+
     let resource = resources
         .iter()
         .find(is_it)
         .context("the kind is not served any more")?;
+
     let plural = resource["name"].as_str().context("a resource has a name")?;
     let mut list = get(api, &format!("{root}/{plural}")).await?;
+
     let Value::Array(items) = list["items"].take() else {
         bail!("a list has items")
     };
+
     Ok(items.into_iter().map(|item| (key(&item), item)).collect())
 }
 
@@ -232,10 +269,12 @@ fn compare(recorded: &Objects, served: &Objects) -> Result<()> {
     for ((namespace, name), object) in recorded {
         let found = served.get(&(namespace.clone(), name.clone()));
         let found = found.with_context(|| format!("{namespace}/{name} is missing"))?;
+
         if let Some(difference) = difference(object, found) {
             bail!("{namespace}/{name}: {difference}");
         }
     }
+
     Ok(())
 }
 
@@ -245,6 +284,7 @@ fn difference(recorded: &Value, served: &Value) -> Option<String> {
         Some(served) => difference(recorded, served).map(|inner| format!(".{name}{inner}")),
         None => Some(format!(".{name} was {recorded} and is missing")),
     };
+
     match (recorded, served) {
         (Value::Object(recorded), Value::Object(served)) => recorded
             .iter()
@@ -262,24 +302,30 @@ fn start(archive: &Path, folder: &Path) -> Result<ServerProcess> {
     let mut server = ServerProcess::new(folder, "data");
     std::fs::create_dir(&server.data)?;
     unpack(archive, &server.data)?;
+
     let generations = std::fs::read_dir(server.data.join("server/history"))
         .into_iter()
         .flatten()
         .flatten();
+
     for extent in generations
         .map(|generation| generation.path().join("extent"))
         .filter(|file| file.exists())
     {
         // The history would expire a week after it was recorded. The last number is the time of its end.
         let recorded = std::fs::read_to_string(&extent)?;
+
         let (rest, _) = recorded
             .rsplit_once(' ')
             .context("an extent has several numbers")?;
+
         std::fs::write(extent, format!("{rest} {}\n", UNIX_EPOCH.elapsed()?.as_micros()))?;
     }
+
     // The load balancer would write the status of stored Services before they are compared.
     let flags = ["--name", "first", "--disable", "servicelb"];
     server.spawn(server.with_flags(&[flags, LOOPBACK].concat())?)?;
+
     // The controllers may change objects soon after the start.
     server.wait = Wait::MINUTE.every_ms(50);
     Ok(server)
@@ -288,6 +334,7 @@ fn start(archive: &Path, folder: &Path) -> Result<ServerProcess> {
 #[test]
 fn only_changed_and_missing_fields_are_differences() {
     let value = |text: &str| serde_json::from_str(text).expect("JSON");
+
     for (recorded, served, expected) in [
         (r#"{"a": 1}"#, r#"{"a": 1, "b": 2}"#, None),
         (r#"{"a": [{"b": 1}]}"#, r#"{"a": [{"b": 1, "c": 2}]}"#, None),

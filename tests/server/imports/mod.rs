@@ -10,11 +10,13 @@ use tests::cluster::{kontiki, kubectl};
 fn play(program: &str, script: &str) -> Result<()> {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
     let work = tempfile::tempdir()?;
+
     let path = format!(
         "{}:{}",
         kubectl("1.36", work.path())?.display(),
         std::env::var("PATH")?
     );
+
     let status = Command::new(program)
         .arg(tests.join("server/imports").join(script))
         .env("PATH", path)
@@ -25,10 +27,12 @@ fn play(program: &str, script: &str) -> Result<()> {
         ])
         .current_dir(work.path())
         .status()?;
+
     ensure!(
         status.success(),
         "tests/server/imports/{script} has ended with {status}"
     );
+
     Ok(())
 }
 

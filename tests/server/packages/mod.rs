@@ -66,15 +66,18 @@ struct Packages {
 impl Packages {
     fn file(&self, end: &str) -> Result<PathBuf> {
         let files = std::fs::read_dir(self.folder.path().join("packages"))?.flatten();
+
         let found = files
             .map(|file| file.path())
             .find(|path| path.to_string_lossy().ends_with(end));
+
         found.with_context(|| format!("no package {end}"))
     }
 
     fn run(&self, script: &str, arguments: &[&Path]) -> Result<String> {
         let scratch = tempfile::tempdir()?;
         let mut command = self.hosts.command(0, Path::new("unshare"));
+
         command.args([
             "--mount",
             "--pid",
@@ -86,19 +89,23 @@ impl Packages {
             "-c",
             script,
         ]);
+
         let output = command
             .arg(scratch.path())
             .args(arguments)
             .stdin(Stdio::null())
             .output()?;
+
         let said = format!(
             "{}{}",
             String::from_utf8_lossy(&output.stdout),
             String::from_utf8_lossy(&output.stderr)
         );
+
         if !output.status.success() {
             bail!("{}: {said}", output.status);
         }
+
         Ok(said)
     }
 
@@ -107,6 +114,7 @@ impl Packages {
         let repository = Path::new(env!("CARGO_MANIFEST_DIR"))
             .parent()
             .context("tests/ is in the root")?;
+
         let packages = self.folder.path().join("packages");
         self.run(MACHINE, &[&packages, repository, Path::new(commands)])
     }
@@ -114,10 +122,12 @@ impl Packages {
     /// Runs the installation, and starts a server.
     fn install(&self, installation: &str) -> Result<()> {
         let said = self.on_machine(&format!("{installation}\n{SERVE}"))?;
+
         assert!(
             said.contains("leader") && said.contains("KT1.") && said.contains("kube-apiserver"),
             "{said}"
         );
+
         Ok(())
     }
 }
@@ -126,25 +136,32 @@ impl Packages {
 fn build(folder: &Path) -> Result<()> {
     let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let runtime = folder.join("runtime");
+
     let package = || -> Result<_> {
         let mut command = Command::new("sh");
+
         command
             .arg(repository.join("packaging/build"))
             .arg("--fast")
             .arg("--binary")
             .arg(kontiki()?);
+
         command
             .arg("--runtime")
             .arg(&runtime)
             .arg("--output")
             .arg(folder.join("packages"));
+
         let output = command.output()?;
+
         Ok((
             output.status.code(),
             String::from_utf8_lossy(&output.stderr).into_owned(),
         ))
     };
+
     std::fs::create_dir_all(runtime.join("below"))?;
+
     for name in [
         "containerd",
         "containerd-shim-runc-v2",
@@ -156,26 +173,32 @@ fn build(folder: &Path) -> Result<()> {
     ] {
         std::fs::copy("/bin/true", runtime.join(name))?;
     }
+
     let (code, said) = package()?;
+
     assert!(
         code == Some(6) && said.contains("has no program portmap"),
         "{code:?} {said}"
     );
+
     std::fs::copy("/bin/true", runtime.join("below/portmap"))?;
     let (code, said) = package()?;
     assert_eq!(code, Some(0), "{said}");
     std::fs::create_dir(folder.join("packages/programs"))?;
+
     for file in ["programs/systemctl", "kubelet.yaml"] {
         std::fs::copy(
             repository.join("tests/scripts").join(file),
             folder.join("packages").join(file),
         )?;
     }
+
     Ok(())
 }
 
 fn check_lists(packages: &Packages) -> Result<()> {
     let sums = std::fs::read_to_string(packages.file("SHA256SUMS")?)?;
+
     for end in [
         "install.sh",
         ".deb",
@@ -187,16 +210,20 @@ fn check_lists(packages: &Packages) -> Result<()> {
     ] {
         assert!(sums.lines().any(|line| line.ends_with(end)), "no {end} in {sums}");
     }
+
     let list: Value = serde_json::from_slice(&std::fs::read(packages.file(".cdx.json")?)?)?;
     let components = list["components"].as_array().context("a list of components")?;
+
     let find = |name: &str| {
         components
             .iter()
             .find(|one| one["name"] == name)
             .unwrap_or(&Value::Null)
     };
+
     let tokio = find("tokio");
     assert_eq!(tokio["licenses"][0]["expression"], "MIT");
+
     assert_eq!(
         tokio["purl"],
         format!(
@@ -204,7 +231,9 @@ fn check_lists(packages: &Packages) -> Result<()> {
             tokio["version"].as_str().context("a version")?
         )
     );
+
     let source = |name: &str| find(name)["properties"][0]["value"].as_str();
+
     assert_eq!(
         ["sled", "runc", "glibc", "nftables", "criterion", "apiserver"].map(source),
         [
@@ -216,6 +245,7 @@ fn check_lists(packages: &Packages) -> Result<()> {
             None
         ]
     );
+
     Ok(())
 }
 
@@ -225,33 +255,42 @@ fn a_server_starts_from_each_package() -> Result<()> {
         skipped::report!("a server starts from each package ({reason})");
         return Ok(());
     }
+
     let packages = Packages {
         hosts: Hosts::make(1)?,
         folder: tempfile::tempdir()?,
     };
+
     build(packages.folder.path())?;
     check_lists(&packages)?;
 
     let installed = "[ \"$(command -v kontiki)\" = /usr/bin/kontiki ]; [ -x /opt/kontiki/bin/runc ]";
+
     packages
         .install(&format!(
             "dpkg --force-unsafe-io --install /mnt/*.deb; {installed}"
         ))
         .context("deb")?;
+
     packages
         .install(&format!("rpm --install --nodeps /mnt/*.rpm; {installed}"))
         .context("rpm")?;
+
     packages
         .install("tar -C /tmp -xzf /mnt/*.tar.gz; /tmp/kontiki-*/install.sh; [ -x /usr/local/bin/kontiki ]")
         .context("archive")?;
+
     let said = packages
         .run(IMAGE, &[&packages.file("64.oci.tar")?])
         .context("container image")?;
+
     assert!(said.contains("leader"), "{said}");
     let image = packages.file(".dev.oci.tar")?;
+
     packages
         .run(include_str!("dev-image.sh"), &[&image, &kontiki()?])
         .context("image of kontiki dev")?;
+
     packages
         .on_machine(include_str!("install.sh"))
         .context("install.sh")

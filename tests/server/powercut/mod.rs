@@ -38,15 +38,19 @@ async fn nothing_acknowledged_is_lost() {
         skipped::report!("power cuts ({reason})");
         return;
     }
+
     let cuts = std::env::var("KONTIKI_CUTS")
         .ok()
         .and_then(|cuts| cuts.parse().ok())
         .unwrap_or(CUTS);
+
     let seed = seed();
     eprintln!("seed {seed}, {cuts} power cuts");
+
     let written = rig(cuts, seed, None)
         .await
         .unwrap_or_else(|error| panic!("seed {seed}: {error:?}"));
+
     assert!(
         written as u64 > cuts * 4,
         "only {written} writes were acknowledged, which is too few for this test"
@@ -59,8 +63,10 @@ async fn lost_writes_are_found_on_a_kernel_that_does_not_sync() {
         skipped::report!("power cuts without sync ({reason})");
         return;
     }
+
     let folder = tempfile::tempdir().expect("a temporary folder");
     let liar = build_liar(folder.path()).expect("a C compiler");
+
     match rig(CUTS_OF_A_LIAR, seed(), Some(&liar)).await {
         Ok(written) => panic!("{CUTS_OF_A_LIAR} cuts lost none of {written} writes that were never synced"),
         Err(error) => eprintln!("found as expected: {error:#}"),
@@ -73,6 +79,7 @@ async fn a_full_disk_refuses_writes_and_recovers() {
         skipped::report!("a full disk ({reason})");
         return;
     }
+
     full_disk().await.unwrap_or_else(|error| panic!("{error:?}"));
 }
 
@@ -82,6 +89,7 @@ async fn leases_and_deletions_pass_from_the_reserve_of_a_full_disk() {
         skipped::report!("a full disk ({reason})");
         return;
     }
+
     reserve().await.unwrap_or_else(|error| panic!("{error:?}"));
 }
 
@@ -91,14 +99,17 @@ async fn rig(cuts: u64, seed: u64, kernel: Option<&Path>) -> Result<usize> {
     let aside = tempfile::tempdir()?;
     let mut random = Random(seed);
     let mut ledger = WriteLedger::new(random.draw());
+
     for cut in 0..cuts {
         let dev = start(&disk, aside.path(), kernel)?;
         let access = ApiAccess::read(&dev.kubeconfig)?;
         let mut api = access.connect().await?;
+
         ledger
             .check(&mut api)
             .await
             .with_context(|| format!("after cut {cut}"))?;
+
         let mut shift = ledger.begin(&access, RefusalPolicy::Stop);
         shift.until_acknowledged().await;
         let life = LIFE_MS.0 + random.below(LIFE_MS.1 - LIFE_MS.0);
@@ -110,6 +121,7 @@ async fn rig(cuts: u64, seed: u64, kernel: Option<&Path>) -> Result<usize> {
         disk.unmount()?;
         disk.mount()?;
     }
+
     let dev = start(&disk, aside.path(), kernel)?;
     let mut api = ApiAccess::read(&dev.kubeconfig)?.connect().await?;
     ledger.check(&mut api).await.context("after the last cut")?;
@@ -126,35 +138,46 @@ async fn full_disk() -> Result<()> {
     let dev = start(&disk, aside.path(), None)?;
     let mut api = ApiAccess::read(&dev.kubeconfig)?.connect().await?;
     let (status, answer) = create(&mut api, "before", 10).await?;
+
     if status != StatusCode::CREATED {
         bail!("before: {status} {answer}");
     }
+
     let filler = disk.root().join("filler");
     fill(&filler)?;
     let mut acknowledged = 1_usize;
+
     let refused = loop {
         let (status, answer) = create(&mut api, &format!("big-{acknowledged}"), 500_000).await?;
+
         if status != StatusCode::CREATED {
             break (status, answer);
         }
+
         acknowledged += 1;
+
         if acknowledged > 200 {
             bail!("100 MB were written to a full disk");
         }
     };
+
     eprintln!(
         "{acknowledged} objects were written, then: {} {}",
         refused.0, refused.1
     );
+
     if !refused.0.is_server_error() || refused.1["kind"] != "Status" {
         bail!("a write to a full disk returned {} {}", refused.0, refused.1);
     }
+
     let (status, answer) = api
         .send(Method::GET, &format!("{CONFIGMAPS}/before"), None)
         .await?;
+
     if status != StatusCode::OK {
         bail!("a read with a full disk returned {status} {answer}");
     }
+
     std::fs::remove_file(filler)?;
     recovers(async || create(&mut api, "after", 10).await).await?;
     let count = count(&mut api).await?;
@@ -163,11 +186,13 @@ async fn full_disk() -> Result<()> {
     let again = self::count(&mut ApiAccess::read(&dev.kubeconfig)?.connect().await?).await?;
     drop(dev);
     disk.unmount()?;
+
     if count < acknowledged + 1 || again != count {
         bail!(
             "{acknowledged} objects and one more were acknowledged, {count} were there, and {again} after a restart"
         );
     }
+
     Ok(())
 }
 
@@ -179,30 +204,39 @@ async fn reserve() -> Result<()> {
     let mut api = ApiAccess::read(&dev.kubeconfig)?.connect().await?;
     let reserve = disk.root().join("data/reserve");
     let mut count = 0;
+
     tests::wait::until("the reserve is allocated", async || {
         Ok(reserve.metadata()?.len() >= 64 << 20)
     })
     .await?;
+
     fill(&disk.root().join("filler"))?;
+
     let (status, answer) = loop {
         match create(&mut api, &format!("big-{count}"), 500_000).await? {
             (StatusCode::CREATED, _) => count += 1,
             refused => break refused,
         }
     };
+
     if status != StatusCode::SERVICE_UNAVAILABLE
         || !answer["message"].to_string().contains("no space left on")
     {
         bail!("a write to a full disk returned {status} {answer}");
     }
+
     let leases = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
+
     let created = api
         .send(Method::POST, leases, Some(&json!({"metadata": {"name": "lock"}})))
         .await?;
+
     let deleted = api.send(Method::DELETE, &format!("{leases}/lock"), None).await?;
+
     if (created.0, deleted.0) != (StatusCode::CREATED, StatusCode::OK) {
         bail!("with a full disk, a lease returned {created:?}, and its deletion {deleted:?}");
     }
+
     drop(dev);
     disk.unmount()
 }
@@ -214,6 +248,7 @@ async fn create(
 ) -> Result<(StatusCode, serde_json::Value)> {
     let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name},
         "data": {"c": "x".repeat(bytes)}});
+
     api.send(Method::POST, CONFIGMAPS, Some(&object)).await
 }
 
@@ -229,10 +264,12 @@ async fn count(api: &mut ApiConnection) -> Result<usize> {
 fn fill(path: &Path) -> Result<()> {
     use std::io::Write as _;
     let mut file = File::create(path)?;
+
     for size in [1 << 20, 4096] {
         let block = vec![b'f'; size];
         while file.write_all(&block).is_ok() {}
     }
+
     Ok(())
 }
 
@@ -245,6 +282,7 @@ fn start(disk: &LoopDisk, aside: &Path, kernel: Option<&Path>) -> Result<DevServ
             command
         }
     };
+
     DevServer::with_data(command, &disk.root().join("data"), aside, &[])
 }
 
@@ -259,8 +297,10 @@ fn private_disk(mebibytes: u64) -> Result<LoopDisk> {
 /// Repeats the creation of an object until it exists.
 async fn recovers(mut create: impl AsyncFnMut() -> Result<(StatusCode, serde_json::Value)>) -> Result<()> {
     let mut last = None;
+
     let exists =
         async || Ok([StatusCode::CREATED, StatusCode::CONFLICT].contains(&last.insert(create().await?).0));
+
     RECOVERY
         .until("writes succeed again", exists)
         .await
@@ -271,14 +311,17 @@ fn build_liar(folder: &Path) -> Result<PathBuf> {
     let source = folder.join("liar.c");
     let program = folder.join("liar");
     std::fs::write(&source, include_str!("liar.c"))?;
+
     let built = Command::new("cc")
         .arg("-o")
         .arg(&program)
         .arg(&source)
         .status()
         .context("running cc")?;
+
     if !built.success() {
         bail!("cc: {built}");
     }
+
     Ok(program)
 }

@@ -57,9 +57,11 @@ impl Sick {
 
     fn start(&self) -> Result<DevServer> {
         let mut command = Command::new(kontiki()?);
+
         command
             .env("LD_PRELOAD", &self.shim)
             .env("SICK_DISK", self.path("disk"));
+
         DevServer::with_data(command, &self.path("data"), self.folder.path(), &[])
     }
 
@@ -81,15 +83,18 @@ impl Sick {
 fn find(folder: &Path, name: &str) -> Result<Option<PathBuf>> {
     for entry in std::fs::read_dir(folder)? {
         let path = entry?.path();
+
         if path.ends_with(name) {
             return Ok(Some(path));
         }
+
         if path.is_dir()
             && let Some(found) = find(&path, name)?
         {
             return Ok(Some(found));
         }
     }
+
     Ok(None)
 }
 
@@ -99,13 +104,16 @@ async fn failing() -> Result<()> {
     let sick = Sick::new()?;
     let mut ledger = WriteLedger::new(seed());
     let mut dev = sick.start()?;
+
     for failure in 0..FAILURES {
         let access = ApiAccess::read(&dev.kubeconfig)?;
         let mut api = access.connect().await?;
+
         ledger
             .check(&mut api)
             .await
             .with_context(|| format!("before failure {failure}"))?;
+
         let before = sick.log_folder()?;
         let mut shift = ledger.begin(&access, RefusalPolicy::Stop);
         shift.until_acknowledged().await;
@@ -113,32 +121,41 @@ async fn failing() -> Result<()> {
         sick.is("fail")?;
         let written = ledger.end(shift).await?;
         let (status, answer) = create(&mut api, &format!("refused-{failure}")).await?;
+
         if !status.is_server_error() || answer["kind"] != "Status" {
             bail!("a write to a failing disk returned {status} {answer}");
         }
+
         eprintln!("failure {failure}: {written} acknowledged writes, then: {status} {answer}");
         let (status, answer) = api.send(Method::GET, ASIDE, None).await?;
+
         if status != StatusCode::OK {
             bail!("a read with a failing disk returned {status} {answer}");
         }
+
         tokio::time::sleep(FAILING * u32::try_from(failure)? / u32::try_from(FAILURES - 1)?).await;
         sick.is("healthy")?;
+
         recovers(async || create(&mut api, &format!("after-{failure}")).await)
             .await
             .with_context(|| sick.log())?;
+
         ledger
             .check(&mut api)
             .await
             .with_context(|| format!("after failure {failure}"))?;
+
         if sick.log_folder()? == before {
             bail!(
                 "the log still uses the files whose sync has failed\n{}",
                 sick.log()
             );
         }
+
         dev.kill()?;
         dev = sick.start()?;
     }
+
     let mut api = ApiAccess::read(&dev.kubeconfig)?.connect().await?;
     ledger.check(&mut api).await.context("after the last start")
 }
@@ -159,20 +176,27 @@ async fn slow() -> Result<()> {
     sick.is("slow 1000000")?;
     let writing = tokio::spawn(async move { create(&mut writer, "slowly").await });
     let mut reads = 0;
+
     while !writing.is_finished() {
         let (status, answer) = reader.send(Method::GET, &format!("{ASIDE}/before"), None).await?;
+
         if status != StatusCode::OK {
             bail!("a read with a slow disk returned {status} {answer}");
         }
+
         reads += 1;
     }
+
     let (status, answer) = writing.await??;
     eprintln!("{reads} reads while a write waited for the disk");
+
     if status != StatusCode::CREATED {
         bail!("a write to a slow disk returned {status} {answer}");
     }
+
     if reads < 10 {
         bail!("only {reads} reads while a write waited a second for the disk");
     }
+
     Ok(())
 }

@@ -21,12 +21,15 @@ pub fn write(reason: &str) {
         "SKIPPED: {}: {reason}\n",
         std::thread::current().name().unwrap_or("a test")
     );
+
     // The harness hides what `eprintln!` prints in a test that passes.
     std::io::stderr()
         .write_all(line.as_bytes())
         .expect("standard error is open");
+
     if let Some(path) = std::env::var_os("KONTIKI_SKIPS").filter(|path| !path.is_empty()) {
         let file = std::fs::File::options().append(true).create(true).open(path);
+
         file.and_then(|mut file| file.write_all(line.as_bytes()))
             .expect("KONTIKI_SKIPS names a writable file");
     }

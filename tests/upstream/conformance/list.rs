@@ -51,6 +51,7 @@ fn path(table: &str) -> PathBuf {
 /// Returns all rows in the order of the file.
 pub fn read(table: &str) -> Result<Vec<ListedTest>> {
     let text = std::fs::read_to_string(path(table)).context("reading the table")?;
+
     text.lines()
         .filter(|line| !line.starts_with('#'))
         .map(parse)
@@ -59,19 +60,23 @@ pub fn read(table: &str) -> Result<Vec<ListedTest>> {
 
 fn parse(line: &str) -> Result<ListedTest> {
     let mut columns = line.splitn(3, '\t');
+
     let mut column = || {
         columns
             .next()
             .with_context(|| format!("three columns in {line:?}"))
     };
+
     let needs = column()?;
     let verdict = column()?;
     let name = column()?;
+
     let verdict = if verdict == PASSES {
         ExpectedResult::Passes
     } else {
         ExpectedResult::Fails(verdict.to_owned())
     };
+
     Ok(ListedTest {
         needs: needs.to_owned(),
         verdict,
@@ -94,13 +99,17 @@ pub fn update(table: &str, rows: &mut [ListedTest], outcomes: &TestOutcomes) -> 
             _ => {}
         }
     }
+
     let mut text = "# needs\tpasses, or why not\tname\n".to_owned();
+
     for row in rows {
         let verdict = match &row.verdict {
             ExpectedResult::Passes => PASSES,
             ExpectedResult::Fails(why) => why,
         };
+
         writeln!(text, "{}\t{verdict}\t{}", row.needs, row.name)?;
     }
+
     std::fs::write(path(table), text).context("writing the table")
 }

@@ -90,19 +90,24 @@ struct Options {
 
 fn main() -> Result<ExitCode> {
     let mut options = Options::parse();
+
     let Some(binaries) = upstream::folder() else {
         println!(
             "skipped: the variable UPSTREAM must name a folder with e2e.test, ginkgo, kubectl and agnhost"
         );
+
         return Ok(ExitCode::SUCCESS);
     };
+
     let binaries = std::path::absolute(binaries)?;
+
     if options.needs.is_none()
         && let Some(reason) = LocalCluster::unfit()
     {
         println!("only tests that need no node: {reason}");
         options.needs = Some("api".to_owned());
     }
+
     let table = match (&options.network, options.beyond) {
         (Some(_), _) => "network",
         (None, true) => "beyond",
@@ -110,8 +115,10 @@ fn main() -> Result<ExitCode> {
         (None, false) if options.preview => "preview",
         (None, false) => "tests",
     };
+
     let rows = list::read(table)?;
     let chosen: Vec<&ListedTest> = rows.iter().filter(|row| is_chosen(&options, row)).collect();
+
     let output = match &options.output {
         Some(folder) => std::path::absolute(folder)?,
         None => std::env::current_exe()?
@@ -120,21 +127,26 @@ fn main() -> Result<ExitCode> {
             .context("the target folder")?
             .join("conformance"),
     };
+
     let mut wrong = 0;
     let outcomes = run(&options, &binaries, &output, &chosen, &mut wrong)?;
+
     if options.update {
         // Another run may have changed the table meanwhile.
         list::update(table, &mut list::read(table)?, &outcomes)?;
         return Ok(ExitCode::SUCCESS);
     }
+
     println!(
         "{} passed, {wrong} differ from what is expected",
         passed(&outcomes)
     );
+
     if table == "tests" && wrong == 0 && passed(&outcomes) == rows.len() && options.kubeconfig.is_none() {
         let folder = submission::write(&output, &run_name(options.runs), options.hosts())?;
         println!("the files of a submission are in {}", folder.display());
     }
+
     Ok(if wrong == 0 {
         ExitCode::SUCCESS
     } else {
@@ -180,17 +192,21 @@ fn run(
         output,
         network: None,
     };
+
     if options.rest {
         let gaps = coverage::gaps(&suite.names()?)?;
+
         anyhow::ensure!(
             gaps.is_empty(),
             "the tables differ from the suite:\n{}",
             gaps.join("\n")
         );
     }
+
     if let Some(kubeconfig) = &options.kubeconfig {
         return repeated(options, &suite, (kubeconfig, &[]), chosen, None, wrong);
     }
+
     if options.needs.as_deref() != Some("api") {
         let node = ConformanceCluster::create(
             binaries,
@@ -198,16 +214,21 @@ fn run(
             options.network.as_deref(),
             options.rest,
         )?;
+
         if options.beyond {
             node.add_zones(binaries)?;
+
             // The tests of StatefulSets claim about 200 GiB at once, and a volume with a size takes all of it from the disk.
             node.set("sized-volumes=false")?;
         }
+
         if options.preview {
             node.set("preview=1.37")?;
         }
+
         suite.network = Some(node.network());
         suite.nodes = node.hosts().len();
+
         let outcomes = repeated(
             options,
             &suite,
@@ -216,15 +237,19 @@ fn run(
             Some(&node),
             wrong,
         )?;
+
         for left in node.delete()? {
             println!("left after the deletion of the cluster: {left}");
             *wrong += 1;
         }
+
         return Ok(outcomes);
     }
+
     std::fs::create_dir_all(output)?;
     let log = std::fs::File::create(output.join("kontiki.log")).context("kontiki's log")?;
     let dev = DevServer::logging(&[], Stdio::from(log))?;
+
     let outcomes = repeated(
         options,
         &suite,
@@ -233,14 +258,18 @@ fn run(
         None,
         wrong,
     )?;
+
     if options.beside {
         let peer = UpstreamControlPlane::start(binaries)?;
         let pids = peer.processes();
+
         let theirs = measured("upstream", &pids, || {
             suite.run(&peer.kubeconfig, chosen, "upstream")
         })?;
+
         println!("upstream: {} of {} pass", passed(&theirs), chosen.len());
     }
+
     Ok(outcomes)
 }
 
@@ -253,25 +282,32 @@ fn repeated(
     wrong: &mut usize,
 ) -> Result<TestOutcomes> {
     let mut outcomes = TestOutcomes::new();
+
     for number in 1..=options.runs.max(1) {
         if let Some(node) = node.filter(|_| options.rest) {
             node.add_snapshots(suite.binaries)?;
         }
+
         outcomes = measured("kontiki", pids, || {
             suite.run(kubeconfig, chosen, &run_name(number))
         })?;
+
         println!("run {number}: {} of {} pass", passed(&outcomes), chosen.len());
         *wrong += compare(chosen, &outcomes);
         print_slowest(&outcomes);
+
         if let Some(node) = node.filter(|_| options.rest) {
             node.remove_snapshots(suite.binaries)?;
         }
+
         let left = node.map(|node| leftovers::find(node, &suite.binaries.join("kubectl")));
+
         for left in left.transpose()?.into_iter().flatten() {
             println!("left on the node after run {number}: {left}");
             *wrong += 1;
         }
     }
+
     Ok(outcomes)
 }
 
@@ -301,7 +337,9 @@ fn print_slowest(outcomes: &TestOutcomes) {
         .iter()
         .map(|(name, (_, took))| (took.as_secs(), name))
         .collect();
+
     times.sort_unstable_by(|one, other| other.cmp(one));
+
     for (seconds, name) in times.into_iter().take(SLOWEST) {
         println!("{seconds:>5} s  {name}");
     }
@@ -310,6 +348,7 @@ fn print_slowest(outcomes: &TestOutcomes) {
 /// Prints and counts the tests whose result differs from their row.
 fn compare(chosen: &[&ListedTest], outcomes: &TestOutcomes) -> usize {
     let mut wrong = 0;
+
     for row in chosen {
         let (line, is_wrong) = match (outcomes.get(&row.name).map(|(outcome, _)| outcome), &row.verdict) {
             (Some(TestOutcome::Passed), ExpectedResult::Passes) => continue,
@@ -321,8 +360,10 @@ fn compare(chosen: &[&ListedTest], outcomes: &TestOutcomes) -> usize {
             (None, ExpectedResult::Passes) => ("did not run".to_owned(), true),
             (None, ExpectedResult::Fails(_)) => ("did not run".to_owned(), false),
         };
+
         wrong += usize::from(is_wrong);
         println!("{}\n    {line}", row.name);
     }
+
     wrong
 }

@@ -39,10 +39,12 @@ impl ConformanceCluster {
         keeps_few_pods: bool,
     ) -> Result<Self> {
         let images = images(binaries)?;
+
         let mut environment: Vec<_> = family
             .map(|family| ("KONTIKI_IP_FAMILY", family.to_owned()))
             .into_iter()
             .collect();
+
         environment.extend(keeps_few_pods.then(|| ("KONTIKI_TERMINATED_POD_GC_THRESHOLD", "100".to_owned())));
         let local = LocalCluster::create_hosts_with("conformance", (servers, agents), environment)?;
         local.load(&images)?;
@@ -50,6 +52,7 @@ impl ConformanceCluster {
         let text = std::fs::read_to_string(&local.kubeconfig).context("the kubeconfig of the cluster")?;
         std::fs::write(&kubeconfig, inside(&text))?;
         let registry = registry(&network(&local, "server-0"), &images)?;
+
         let node = Self {
             registry,
             local,
@@ -58,36 +61,44 @@ impl ConformanceCluster {
             is_outside: family.is_some(),
             kubeconfig,
         };
+
         for host in node.hosts() {
             node.check_apart(&host)?;
             node.pull_from_registry(&host)?;
         }
+
         if let Some(family) = family {
             node.move_client(family)?;
             node.add_zones(binaries)?;
+
             node.kubectl(
                 binaries,
                 &format!("-n kube-system create configmap load-balancer {POOL}"),
             )?;
         }
+
         Ok(node)
     }
 
     /// Tests of volumes and of nodes enter process 1 of a node from a pod. That must not be process 1 of the machine.
     fn check_apart(&self, host: &str) -> Result<()> {
         let pid = self.pid_of(host)?;
+
         for kind in ["pid", "mnt", "net"] {
             let read = |process: &str| std::fs::read_link(format!("/proc/{process}/ns/{kind}"));
             let own = read(&pid.to_string())?;
+
             anyhow::ensure!(
                 own != read("self")?,
                 "{host} has the {kind} namespace of the machine"
             );
+
             anyhow::ensure!(
                 own == read(&format!("{pid}/root/proc/1"))?,
                 "process 1 of {host} is outside of it"
             );
         }
+
         Ok(())
     }
 
@@ -95,6 +106,7 @@ impl ConformanceCluster {
     pub fn add_zones(&self, binaries: &Path) -> Result<()> {
         let role = "node-role.kubernetes.io/control-plane";
         let label = |host: &String| format!("label node {host} topology.kubernetes.io/zone={host} {role}-");
+
         self.hosts()
             .iter()
             .try_for_each(|host| self.kubectl(binaries, &label(host)))
@@ -103,9 +115,11 @@ impl ConformanceCluster {
     /// Changes a setting of the cluster, given as `NAME=VALUE`.
     pub fn set(&self, setting: &str) -> Result<()> {
         let mut command = Command::new(::tests::cluster::kontiki()?);
+
         command
             .args(["config", "set", setting, "--kubeconfig"])
             .arg(&self.local.kubeconfig);
+
         anyhow::ensure!(command.status()?.success(), "cannot set {setting}");
         Ok(())
     }
@@ -123,10 +137,12 @@ impl ConformanceCluster {
 
     fn kubectl(&self, binaries: &Path, words: &str) -> Result<()> {
         let mut kubectl = Command::new(binaries.join("kubectl"));
+
         kubectl
             .current_dir(binaries)
             .env("KUBECONFIG", &self.local.kubeconfig)
             .args(words.split(' '));
+
         anyhow::ensure!(kubectl.status()?.success(), "kubectl {words} failed");
         Ok(())
     }
@@ -137,16 +153,20 @@ impl ConformanceCluster {
             "ipv6" => ("2001:db8::1", "nodad", "fd00:172:30::200/120", "fd00:172:30::fe"),
             _ => ("198.51.100.1", "", "172.30.0.192/26", "172.30.0.254"),
         };
+
         let outside = self.local.outside();
+
         let mut commands = vec![
             format!("{outside} addr add {client} dev lo {flags}"),
             format!("{outside} route add {pool} dev br0 src {client}"),
         ];
+
         commands.extend(
             self.hosts()
                 .iter()
                 .map(|host| format!("{outside}-{host} route add {client} via {gateway}")),
         );
+
         for words in commands {
             anyhow::ensure!(
                 Command::new("ip")
@@ -157,6 +177,7 @@ impl ConformanceCluster {
                 "ip -n {words} failed"
             );
         }
+
         Ok(())
     }
 
@@ -166,7 +187,9 @@ impl ConformanceCluster {
         let script = format!(
             "d=/etc/containerd/certs.d/registry.k8s.io; mkdir -p $d && echo '[host.\"http://{HOST}:{REGISTRY}\"]' >$d/hosts.toml"
         );
+
         let mut write = Command::new("nsenter");
+
         write.args([
             "-t",
             &self.pid_of(host)?.to_string(),
@@ -176,9 +199,11 @@ impl ConformanceCluster {
             "-c",
             &script,
         ]);
+
         if !write.status().context("nsenter")?.success() {
             bail!("cannot configure the registry of {host}");
         }
+
         Ok(())
     }
 
@@ -190,6 +215,7 @@ impl ConformanceCluster {
     /// The process id of kontiki on a host.
     pub fn pid_of(&self, host: &str) -> Result<u32> {
         let text = std::fs::read_to_string(self.local.folder().join(host).join("kontiki.pid"))?;
+
         text.trim()
             .parse()
             .with_context(|| format!("the process id of {host}"))
@@ -208,6 +234,7 @@ impl ConformanceCluster {
     /// The names of all hosts.
     pub fn hosts(&self) -> Vec<String> {
         let agents = (0..self.agents).map(|number| format!("agent-{number}"));
+
         (0..self.servers)
             .map(|number| format!("server-{number}"))
             .chain(agents)
@@ -243,11 +270,13 @@ fn network(local: &LocalCluster, host: &str) -> PathBuf {
 fn registry(network: &Path, archive: &Path) -> Result<Process> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("upstream/conformance/registry.py");
     let mut serve = Command::new("nsenter");
+
     serve
         .arg(format!("--net={}", network.display()))
         .arg("python3")
         .arg(script)
         .arg(archive);
+
     Ok(Process::from(
         serve
             .args([HOST, &REGISTRY.to_string()])
@@ -259,18 +288,23 @@ fn registry(network: &Path, archive: &Path) -> Result<Process> {
 /// The archive with the suite's images, which is created once.
 fn images(binaries: &Path) -> Result<PathBuf> {
     let archive = binaries.join("images.tar");
+
     if !archive.exists() {
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("upstream/conformance/images.py");
         let mut pack = Command::new("python3");
+
         pack.arg(script)
             .arg(&archive)
             .arg("--agnhost")
             .arg(binaries.join("agnhost"));
+
         pack.arg("--rootfs").arg(binaries.join("rootfs"));
+
         if !pack.status().context("python3")?.success() {
             bail!("cannot create the images of the suite");
         }
     }
+
     Ok(archive)
 }
 
@@ -280,6 +314,7 @@ fn inside(kubeconfig: &str) -> String {
         Some((before, _)) => format!("{before}server: https://{API}\n"),
         None => format!("{line}\n"),
     };
+
     kubeconfig.lines().map(line).collect()
 }
 

@@ -68,6 +68,7 @@ fn parse(text: &[u8]) -> Result<TestOutcomes> {
 
 fn specs(text: &[u8]) -> Result<impl Iterator<Item = Spec>> {
     let runs: Vec<Run> = serde_json::from_slice(text).context("ginkgo's report")?;
+
     Ok(runs
         .into_iter()
         .flat_map(|run| run.spec_reports)
@@ -81,12 +82,14 @@ impl Spec {
             .iter()
             .flatten()
             .chain([&self.leaf_node_text]);
+
         parts.map(String::as_str).collect::<Vec<_>>().join(" ")
     }
 }
 
 fn outcome(spec: Spec) -> Option<(String, (TestOutcome, Duration))> {
     let name = spec.name();
+
     let outcome = match spec.state.as_str() {
         "pending" => return None,
         // A test that was not selected has no message.
@@ -98,6 +101,7 @@ fn outcome(spec: Spec) -> Option<(String, (TestOutcome, Duration))> {
             TestOutcome::Failed(format!("{state}: {short}"))
         }
     };
+
     Some((name, (outcome, Duration::from_nanos(spec.run_time))))
 }
 
@@ -116,7 +120,9 @@ mod tests {
             {"ContainerHierarchyTexts": ["[sig-a] A"], "LeafNodeType": "It", "LeafNodeText": "leaves", "State": "skipped",
              "Failure": {"Message": "no cloud"}},
             {"ContainerHierarchyTexts": null, "LeafNodeType": "BeforeSuite", "LeafNodeText": "", "State": "passed"}]}]"#;
+
         let outcomes = parse(text).expect("a report");
+
         let expected = [
             (
                 "[sig-a] A breaks".to_owned(),
@@ -134,6 +140,7 @@ mod tests {
                 (TestOutcome::Passed, Duration::from_secs(2)),
             ),
         ];
+
         assert_eq!(outcomes.into_iter().collect::<Vec<_>>(), expected);
     }
 }

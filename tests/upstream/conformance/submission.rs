@@ -14,19 +14,24 @@ const JUNIT: &str = "junit_01.xml";
 pub fn write(output: &Path, run: &str, hosts: (u8, u8)) -> Result<PathBuf> {
     let folder = output.join("submission");
     std::fs::create_dir_all(&folder)?;
+
     for name in [LOG, JUNIT] {
         std::fs::copy(output.join(run).join(name), folder.join(name))
             .with_context(|| format!("copying {name}"))?;
     }
+
     let printed = Command::new(tests::cluster::kontiki()?)
         .arg("--version")
         .output()?
         .stdout;
+
     let printed = String::from_utf8_lossy(&printed);
+
     let version = printed
         .split_whitespace()
         .last()
         .context("the version of kontiki")?;
+
     std::fs::write(folder.join("PRODUCT.yaml"), product(version))?;
     std::fs::write(folder.join("README.md"), instructions(hosts))?;
     Ok(folder)

@@ -40,11 +40,13 @@ impl Suite<'_> {
     pub fn run(&self, kubeconfig: &Path, rows: &[&ListedTest], name: &str) -> Result<TestOutcomes> {
         anyhow::ensure!(!rows.is_empty(), "the options select no test");
         let folder = self.output.join(name);
+
         // The report of an earlier run must not count if ginkgo fails to write one.
         let _ = std::fs::remove_dir_all(&folder);
         std::fs::create_dir_all(&folder)?;
         let log = File::create(folder.join(LOG))?;
         let mut ginkgo = self.ginkgo();
+
         ginkgo
             .args([format!("--procs={}", self.procs), format!("--timeout={TIMEOUT}")])
             .args([
@@ -71,6 +73,7 @@ impl Suite<'_> {
                 "--kubectl-path={}",
                 self.binaries.join("kubectl").display()
             ));
+
         // The exit status only says that some test has failed; the report says which.
         ginkgo
             .stdin(Stdio::null())
@@ -78,6 +81,7 @@ impl Suite<'_> {
             .stderr(log)
             .status()
             .context("ginkgo starts")?;
+
         report::read(&folder.join("report.json"))
             .with_context(|| format!("the suite's output is in {}", folder.display()))
     }
@@ -87,21 +91,26 @@ impl Suite<'_> {
         let folder = tempfile::tempdir()?;
         let report = folder.path().join("report.json");
         let mut list = Command::new(self.binaries.join("e2e.test"));
+
         list.args(OPTIONS)
             .arg("--ginkgo.dry-run")
             .arg(format!("--ginkgo.json-report={}", report.display()));
+
         list.stdout(Stdio::null())
             .stderr(Stdio::null())
             .status()
             .context("e2e.test starts")?;
+
         report::names(&report)
     }
 
     fn ginkgo(&self) -> Command {
         let program = self.binaries.join("ginkgo");
+
         let Some(network) = &self.network else {
             return Command::new(program);
         };
+
         let mut enter = Command::new("nsenter");
         enter.arg(format!("--net={}", network.display())).arg(program);
         enter
@@ -115,5 +124,6 @@ fn focus(rows: &[&ListedTest]) -> String {
         .iter()
         .map(|row| regex::escape(&row.name).replace("  ", " +"))
         .collect();
+
     format!("--focus=^Kubernetes e2e suite (?:{})$", names.join("|"))
 }

@@ -24,6 +24,7 @@ pub(crate) struct Kubelet {
 impl Drop for Kubelet {
     fn drop(&mut self) {
         self.stopping.store(true, Ordering::Relaxed);
+
         if let Some(writer) = self.writer.take() {
             let _ = writer.join();
         }
@@ -34,6 +35,7 @@ impl Drop for Kubelet {
 pub(crate) fn serve(stage: &OperatorCluster) -> Result<Kubelet> {
     let folder = stage.folder.path().join("kubelet");
     std::fs::create_dir_all(folder.join("metrics"))?;
+
     let made = Command::new("openssl")
         .args([
             "req",
@@ -51,8 +53,10 @@ pub(crate) fn serve(stage: &OperatorCluster) -> Result<Kubelet> {
         .stderr(Stdio::null())
         .status()
         .context("creating a certificate with openssl")?;
+
     ensure!(made.success(), "openssl req: {made}");
     write(&folder)?;
+
     // With -HTTP, the files contain whole responses.
     let server = stage
         .command(Path::new("openssl"))
@@ -72,9 +76,12 @@ pub(crate) fn serve(stage: &OperatorCluster) -> Result<Kubelet> {
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()?;
+
     let stopping = Arc::new(AtomicBool::new(false));
+
     let writer = std::thread::spawn({
         let stopping = stopping.clone();
+
         move || {
             while !stopping.load(Ordering::Relaxed) {
                 write(&folder).expect("the folder exists until the test ends");
@@ -82,6 +89,7 @@ pub(crate) fn serve(stage: &OperatorCluster) -> Result<Kubelet> {
             }
         }
     });
+
     Ok(Kubelet {
         _server: server.into(),
         stopping,
@@ -93,6 +101,7 @@ pub(crate) fn serve(stage: &OperatorCluster) -> Result<Kubelet> {
 fn write(folder: &Path) -> Result<()> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis();
     let used = (now % 1_000_000_000) as f64 / 2000.0;
+
     let text = format!(
         "HTTP/1.0 200 OK\r\nContent-Type: text/plain; version=0.0.4\r\n\r\n\
          # TYPE node_cpu_usage_seconds_total counter\n\
@@ -100,7 +109,9 @@ fn write(folder: &Path) -> Result<()> {
          # TYPE node_memory_working_set_bytes gauge\n\
          node_memory_working_set_bytes 1073741824 {now}\n"
     );
+
     std::fs::write(folder.join("new"), text)?;
+
     Ok(std::fs::rename(
         folder.join("new"),
         folder.join("metrics/resource"),

@@ -5,6 +5,7 @@ use anyhow::{Result, ensure};
 use super::stage::OperatorCluster;
 
 const NAMESPACE: &str = "kyverno";
+
 const POLICIES: &str = "
 apiVersion: kyverno.io/v1
 kind: ClusterPolicy
@@ -33,43 +34,54 @@ pub(crate) fn enforces_policies(stage: &mut OperatorCluster) -> Result<()> {
     stage.kubectl(&["label", "namespace", "default", "team=shop"])?;
     stage.install("kyverno")?;
     stage.lead_to_process(NAMESPACE, "kyverno-svc")?;
+
     stage.operate(
         NAMESPACE,
         "kyverno-admission-controller",
         &["--webhookServerPort=443"],
     )?;
+
     let kubectl = |words: &str| stage.kubectl(&words.split(' ').collect::<Vec<_>>());
+
     let refuses = |words: &str, cause: &str| {
         stage.eventually(|_| {
             let answer =
                 kubectl(&format!("{words} --dry-run=server")).unwrap_or_else(|error| error.to_string());
+
             ensure!(
                 answer.contains("denied the request") && answer.contains(cause),
                 "{answer}"
             );
+
             Ok(())
         })
     };
+
     stage.eventually(|_| {
         kubectl("get validatingwebhookconfiguration kyverno-policy-validating-webhook-cfg")
     })?;
+
     stage.eventually(|stage| stage.apply(POLICIES))?;
     stage.wait(&["--for=condition=Ready", "clusterpolicy/pods"])?;
 
     refuses("run web --image web:latest", "name a version")?;
+
     // Kyverno derives the rules for workloads from those for pods.
     refuses("create deployment web --image web:latest", "autogen-version")?;
     refuses("create service nodeport web --tcp 80", "use an Ingress")?;
     kubectl("create service clusterip web --tcp 80")?;
+
     stage.eventually(|_| {
         let team = kubectl("run web --image web:1 --dry-run=server -o jsonpath={.metadata.labels.team}")?;
         ensure!(team == "shop", "the label of the pod is {team:?}");
         Ok(())
     })?;
+
     kubectl("create deployment web --image web:1")?;
     stage.eventually(|_| kubectl("get pods -l team=shop -o jsonpath={.items[0].metadata.name}"))?;
 
     kubectl("delete clusterpolicy pods")?;
+
     stage
         .eventually(|_| kubectl("run other --image web:latest"))
         .map(drop)

@@ -67,6 +67,7 @@ fn manifests_have_the_same_results_as_upstream() -> Result<()> {
         skipped::report!("the comparison with upstream needs PROJECTS and UPSTREAM");
         return Ok(());
     };
+
     with_stage(|stage| same::results(stage, &projects.join("manifests"), &binaries))
 }
 

@@ -32,25 +32,31 @@ pub(crate) fn envtest(folder: &Path) -> Result<()> {
     let programs = suites::find(folder)?;
     ensure!(!programs.is_empty(), "{} contains no suite", folder.display());
     let mut problems = Vec::new();
+
     for program in programs {
         let package = program.parent().context("a folder")?;
         let mut command = isolated(&program);
+
         command
             .args(["-test.v", "-test.timeout=900s"])
             .current_dir(package);
+
         command
             .env("KUBEBUILDER_ASSETS", &assets)
             .env("GINKGO_NO_COLOR", "true");
+
         command.env(
             "TEST_ASSET_KUBECTL",
             tests::cluster::cache()?.join("clients/kubectl-1.36"),
         );
+
         problems.extend(run(
             &package.strip_prefix(folder)?.display().to_string(),
             command,
             of_go,
         )?);
     }
+
     ensure!(problems.is_empty(), "{}", problems.join("\n"));
     Ok(())
 }
@@ -61,8 +67,10 @@ pub(crate) fn kubectl(source: &Path) -> Result<()> {
         Some(folder) => vec![folder.join("kube-controller-manager").into()],
         None => vec![kontiki()?.into(), "controllers".into()],
     };
+
     let mut command =
         isolated(&Path::new(env!("CARGO_MANIFEST_DIR")).join("upstream/projects/kubectl-suite.sh"));
+
     command.arg(source).arg(servers()?).args(controllers);
     let problems = run("kubectl", command, of_kubectl)?;
     ensure!(problems.is_empty(), "{}", problems.join("\n"));
@@ -71,6 +79,7 @@ pub(crate) fn kubectl(source: &Path) -> Result<()> {
 
 fn upstream() -> Result<Option<PathBuf>> {
     let is_wanted = std::env::var_os("KONTIKI_CLIENTS_ON").is_some_and(|on| on == "upstream");
+
     is_wanted
         .then(|| tests::upstream::folder().context("UPSTREAM is not set"))
         .transpose()
@@ -84,6 +93,7 @@ fn servers() -> Result<PathBuf> {
 /// A command with a network and process ids of its own: it reaches no other host, and all that it starts ends with it.
 fn isolated(program: &Path) -> Command {
     let mut command = Command::new("unshare");
+
     command.args([
         "--net",
         "--pid",
@@ -95,6 +105,7 @@ fn isolated(program: &Path) -> Command {
         ISOLATED,
         "sh",
     ]);
+
     command.arg(program).stdin(Stdio::null()).stderr(Stdio::inherit());
     command
 }
@@ -103,26 +114,32 @@ fn isolated(program: &Path) -> Command {
 fn run(suite: &str, mut command: Command, parse: fn(&str) -> Results) -> Result<Vec<String>> {
     let ended = command.output().with_context(|| format!("starting {suite}"))?;
     let results = parse(&String::from_utf8_lossy(&ended.stdout));
+
     eprintln!(
         "{suite}: {} passed, {} failed",
         results.passed,
         results.failed.len()
     );
+
     let mut problems = compare(suite, &results, FAILING);
+
     if results.passed == 0 || (!ended.status.success() && results.failed.is_empty()) {
         problems.push(format!(
             "{suite} ended with {} before its tests did",
             ended.status
         ));
     }
+
     if !problems.is_empty() {
         let (_, log) = tempfile::Builder::new()
             .prefix("kontiki-suite-")
             .tempfile()?
             .keep()?;
+
         std::fs::write(&log, &ended.stdout)?;
         problems.push(format!("the output of {suite} is in {}", log.display()));
     }
+
     Ok(problems)
 }
 
@@ -130,14 +147,18 @@ fn compare(suite: &str, results: &Results, table: &str) -> Vec<String> {
     let rows = table
         .lines()
         .filter_map(|line| line.strip_prefix(suite)?.strip_prefix('\t')?.split_once('\t'));
+
     let listed: BTreeSet<String> = rows.map(|(test, _why)| test.to_owned()).collect();
+
     let new = results
         .failed
         .difference(&listed)
         .map(|test| format!("{suite}: {test} fails"));
+
     let stale = listed
         .difference(&results.failed)
         .map(|test| format!("{suite}: {test} is listed, and does not fail"));
+
     new.chain(stale).collect()
 }
 
@@ -145,6 +166,7 @@ fn compare(suite: &str, results: &Results, table: &str) -> Vec<String> {
 fn of_go(output: &str) -> Results {
     let mut results = Results::default();
     let mut is_of_ginkgo = false;
+
     for line in output.lines().map(str::trim) {
         if let Some(spec) = line.strip_prefix("[FAIL] ") {
             results.failed.insert(spec.to_owned());
@@ -154,6 +176,7 @@ fn of_go(output: &str) -> Results {
                 .next()
                 .and_then(|count| count.parse().ok())
                 .unwrap_or(0);
+
             is_of_ginkgo = true;
         } else if let Some((result, test)) = line.strip_prefix("--- ").and_then(|rest| rest.split_once(": "))
         {
@@ -164,6 +187,7 @@ fn of_go(output: &str) -> Results {
             }
         }
     }
+
     results
 }
 
@@ -174,6 +198,7 @@ fn of_kubectl(output: &str) -> Results {
         .lines()
         .filter_map(|line| line.strip_prefix("FAILED TESTS: "))
         .flat_map(|all| all.split(','));
+
     Results {
         passed: output.lines().filter(|line| line.contains("Successful")).count(),
         failed: names
@@ -188,7 +213,9 @@ fn of_kubectl(output: &str) -> Results {
 fn results_are_read_and_compared_with_the_table() {
     let output = "  [FAIL] Client [It] lists\nFAIL! -- 7 Passed | 1 Failed | 0 Pending | 0 Skipped\n--- FAIL: TestSpecs (1s)\n\
         --- FAIL: TestA (1s)\n    --- PASS: TestA/one (1s)\n    --- SKIP: TestA/two (1s)\n";
+
     let results = of_go(output);
+
     assert_eq!(
         results,
         Results {
@@ -196,7 +223,9 @@ fn results_are_read_and_compared_with_the_table() {
             failed: ["Client [It] lists".into(), "TestA".into()].into()
         }
     );
+
     let table = "a\tTestA\twhy\na\tTestB\twhy\nab\tClient [It] lists\twhy\n";
+
     assert_eq!(
         compare("a", &results, table),
         [
@@ -204,7 +233,9 @@ fn results_are_read_and_compared_with_the_table() {
             "a: TestB is listed, and does not fail"
         ]
     );
+
     let results = of_kubectl("core.sh:1: Successful get\nFAILED TESTS: run_a_tests, \n");
+
     assert_eq!(
         results,
         Results {
@@ -212,7 +243,9 @@ fn results_are_read_and_compared_with_the_table() {
             failed: ["run_a_tests".into()].into()
         }
     );
+
     let rows = FAILING.lines().filter(|line| !line.starts_with('#'));
+
     assert!(
         rows.into_iter()
             .all(|row| row.split('\t').filter(|cell| !cell.is_empty()).count() == 3)

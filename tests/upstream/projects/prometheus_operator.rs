@@ -20,16 +20,20 @@ pub(crate) fn creates_a_stateful_set(stage: &mut OperatorCluster) -> Result<()> 
     stage.eventually(|stage| stage.apply(PROMETHEUS))?;
     stage.wait(&["--for=create", "statefulset/prometheus-shop"])?;
     let set = stage.get(&["statefulset", "prometheus-shop"])?;
+
     ensure!(
         set["spec"]["replicas"] == 2,
         "replicas: {}",
         set["spec"]["replicas"]
     );
+
     let owner = &set["metadata"]["ownerReferences"][0];
+
     ensure!(
         owner["kind"] == "Prometheus" && owner["name"] == "shop",
         "the owner: {owner}"
     );
+
     stage.wait(&["--for=condition=Reconciled", "prometheus/shop"])?;
 
     // The scale subresource of the definition is the number of shards. Each has a StatefulSet.
@@ -37,10 +41,12 @@ pub(crate) fn creates_a_stateful_set(stage: &mut OperatorCluster) -> Result<()> 
     stage.wait(&["--for=create", "statefulset/prometheus-shop-shard-1"])?;
 
     stage.kubectl(&["delete", "prometheus", "shop"])?;
+
     stage.wait(&[
         "--for=delete",
         "statefulset/prometheus-shop",
         "statefulset/prometheus-shop-shard-1",
     ])?;
+
     Ok(())
 }

@@ -12,6 +12,7 @@ use tests::process::Process;
 use tests::wait::Wait;
 
 const WAIT: Wait = Wait::seconds(180);
+
 /// Starts a program as in a pod: the files of its service account are in the usual folder.
 const IN_POD: &str = r#"
 mount -t tmpfs tmpfs /var/run && mkdir -p /var/run/secrets/kubernetes.io &&
@@ -36,12 +37,14 @@ impl OperatorCluster {
         let Some((projects, alone)) = alone() else {
             return Ok(None);
         };
+
         let folder = tempfile::tempdir()?;
         let hosts = Hosts::make(1)?;
         let command = hosts.command(0, &kontiki()?);
         let kubeconfig = folder.path().join("kubeconfig").display().to_string();
         let log = std::fs::File::create(folder.path().join("kontiki.log"))?;
         let dev = DevServer::of(command, &["--kubeconfig", &kubeconfig], Stdio::from(log))?;
+
         Ok(Some(Self {
             operators: Vec::new(),
             dev,
@@ -58,14 +61,18 @@ impl OperatorCluster {
             .operators
             .iter()
             .map(|(name, process)| (name.as_str(), process.log()));
+
         let own = std::fs::read_to_string(self.folder.path().join("kontiki.log")).unwrap_or_default();
+
         let ends = logs.chain([("kontiki", own)]).map(|(name, text)| {
             let lines: Vec<&str> = text.lines().collect();
+
             format!(
                 "--- {name}\n{}",
                 lines[lines.len().saturating_sub(25)..].join("\n")
             )
         });
+
         let ends: Vec<String> = ends.collect();
         error.context(ends.join("\n"))
     }
@@ -73,9 +80,11 @@ impl OperatorCluster {
     /// A command in the network of the cluster.
     pub(crate) fn command(&self, program: &Path) -> Command {
         let mut command = self.hosts.command(0, program);
+
         command
             .env("KUBECONFIG", &self.dev.kubeconfig)
             .env("HOME", self.folder.path());
+
         command
     }
 
@@ -102,6 +111,7 @@ impl OperatorCluster {
             .command(&cache()?.join("clients").join(name))
             .args(arguments)
             .output()?;
+
         if !output.status.success() {
             bail!(
                 "{name} {}: {}",
@@ -109,6 +119,7 @@ impl OperatorCluster {
                 String::from_utf8_lossy(&output.stderr).trim()
             );
         }
+
         Ok(String::from_utf8(output.stdout)?)
     }
 
@@ -145,16 +156,19 @@ impl OperatorCluster {
     /// Repeats a step until it succeeds. The last error is that of the step.
     pub(crate) fn eventually<T>(&self, step: impl Fn(&Self) -> Result<T>) -> Result<T> {
         let mut result = None;
+
         WAIT.block_until("the step succeeds", || {
             result = Some(step(self)?);
             Ok(true)
         })?;
+
         result.context("waited for above")
     }
 
     /// Lets a Service lead to the processes of this machine.
     pub(crate) fn lead_to_process(&self, namespace: &str, service: &str) -> Result<()> {
         let patch = r#"{"spec": {"type": "ExternalName", "externalName": "localhost"}}"#;
+
         self.kubectl(&[
             "patch",
             "service",
@@ -165,6 +179,7 @@ impl OperatorCluster {
             "-p",
             patch,
         ])?;
+
         Ok(())
     }
 
@@ -175,15 +190,19 @@ impl OperatorCluster {
         let pod = &deployment["spec"]["template"]["spec"];
         let container = &pod["containers"][0];
         let environment = environment(namespace, name, container);
+
         let list = container["args"]
             .as_array()
             .map(Vec::as_slice)
             .unwrap_or_default();
+
         let arguments = list.iter().filter_map(Value::as_str).map(|argument| {
             let expand =
                 |text: String, (name, value): &(String, String)| text.replace(&format!("$({name})"), value);
+
             environment.iter().fold(argument.to_owned(), expand)
         });
+
         let arguments: Vec<String> = arguments.chain(more.iter().map(ToString::to_string)).collect();
         let account = pod["serviceAccountName"].as_str().unwrap_or("default");
         self.run_as((namespace, account), name, &arguments, &environment)
@@ -198,15 +217,18 @@ impl OperatorCluster {
         environment: &[(String, String)],
     ) -> Result<()> {
         let program = self.projects.join("bin").join(name);
+
         ensure!(
             program.exists(),
             "{} does not exist: build the operator there",
             program.display()
         );
+
         let account = self.account(namespace, account)?;
         let server = self.kubectl(&["config", "view", "-o", "jsonpath={.clusters[0].cluster.server}"])?;
         let (_, port) = server.rsplit_once(':').context("a port")?;
         let mut command = self.command(Path::new("unshare"));
+
         command
             .args(["--mount", "sh", "-c", IN_POD])
             .arg(account)
@@ -216,14 +238,17 @@ impl OperatorCluster {
             .env("KUBERNETES_SERVICE_HOST", "127.0.0.1")
             .env("KUBERNETES_SERVICE_PORT", port)
             .envs(environment.iter().cloned());
+
         self.spawn(name, command)
     }
 
     /// Starts a program that runs until the test ends.
     pub(crate) fn spawn(&mut self, name: &str, mut command: Command) -> Result<()> {
         let log = self.folder.path().join(format!("{name}.log"));
+
         self.operators
             .push((name.to_owned(), Process::spawn(&mut command, &log)?));
+
         Ok(())
     }
 
@@ -234,10 +259,12 @@ impl OperatorCluster {
         let authority = ["-n", namespace, "configmap", "kube-root-ca.crt"];
         let authority = self.eventually(|stage| stage.get(&authority))?;
         let token = self.kubectl(&["create", "token", account, "-n", namespace])?;
+
         std::fs::write(
             folder.join("ca.crt"),
             authority["data"]["ca.crt"].as_str().context("a certificate")?,
         )?;
+
         std::fs::write(folder.join("token"), token.trim())?;
         std::fs::write(folder.join("namespace"), namespace)?;
         Ok(folder)
@@ -248,32 +275,39 @@ impl OperatorCluster {
 pub(crate) fn alone() -> Option<(PathBuf, MutexGuard<'static, ()>)> {
     static ALONE: Mutex<()> = Mutex::new(());
     let projects = projects()?;
+
     if let Some(why) = Hosts::unfit() {
         skipped::report!("published operators, because {why}");
         return None;
     }
+
     Some((projects, ALONE.lock().unwrap_or_else(PoisonError::into_inner)))
 }
 
 /// The folder of published projects, or a message that they are skipped.
 pub(crate) fn projects() -> Option<PathBuf> {
     let folder = std::env::var_os("PROJECTS").map(PathBuf::from);
+
     if folder.is_none() {
         skipped::report!("published projects, because PROJECTS is not set");
     }
+
     folder
 }
 
 /// The variables of a container: values, and the namespace and the name of the pod.
 fn environment(namespace: &str, name: &str, container: &Value) -> Vec<(String, String)> {
     let list = container["env"].as_array().map(Vec::as_slice).unwrap_or_default();
+
     let each = list.iter().filter_map(|variable| {
         let value = match variable["valueFrom"]["fieldRef"]["fieldPath"].as_str() {
             Some("metadata.namespace") => namespace,
             Some("metadata.name") => name,
             _ => variable["value"].as_str()?,
         };
+
         Some((variable["name"].as_str()?.to_owned(), value.to_owned()))
     });
+
     each.collect()
 }

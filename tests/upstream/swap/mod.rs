@@ -25,6 +25,7 @@ enum Source {
     Separate,
     Upstream,
 }
+
 use Source::{BuiltIn, Separate, Upstream};
 
 /// The variables that tell the scripts the source of each component.
@@ -45,34 +46,44 @@ fn play_scripts(scripts: &[&str], sources: [Source; 5]) -> Result<()> {
     static ALONE: Mutex<()> = Mutex::new(());
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     let upstream = tests::upstream::folder();
+
     let missing =
         (upstream.is_none() && sources.contains(&Upstream)).then(|| "UPSTREAM is not set".to_owned());
+
     if let Some(reason) = missing.or_else(LocalCluster::unfit) {
         skipped::report!("{reason}");
         return Ok(());
     }
+
     let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
     let work = tempfile::tempdir()?;
     let hosts = Hosts::make(scripts.len())?;
+
     let names = sources.map(|source| match source {
         BuiltIn => "built-in",
         Separate => "separate",
         Upstream => "upstream",
     });
+
     let pipes = Command::new("mkfifo")
         .args(["commands", "answers"])
         .current_dir(&work)
         .status()?;
+
     ensure!(pipes.success(), "cannot create the pipes");
+
     let path = format!(
         "{}:{}",
         kubectl("1.36", work.path())?.display(),
         std::env::var("PATH")?
     );
+
     let mut machines = Vec::new();
+
     for (host, (script, (name, address))) in scripts.iter().zip(MACHINES).enumerate() {
         let folder = work.path().join(name);
         let mut command = hosts.command(host, Path::new("sh"));
+
         command
             .arg(tests.join("scripts/machine.sh"))
             .arg(&folder)
@@ -90,16 +101,20 @@ fn play_scripts(scripts: &[&str], sources: [Source; 5]) -> Result<()> {
                     std::path::absolute(upstream.clone().unwrap_or(".".into()))?,
                 ),
             ]);
+
         machines.push((start(command, &folder, script)?, folder));
     }
+
     let codes: Vec<String> = machines
         .into_iter()
         .map(|(machine, folder)| finish(machine, &folder))
         .collect::<Result<_>>()?;
+
     ensure!(
         codes.iter().all(|code| code == "0\n"),
         "{scripts:?} ended with {codes:?}"
     );
+
     Ok(())
 }
 
@@ -108,23 +123,28 @@ fn start(mut machine: Command, folder: &Path, script: &str) -> Result<Child> {
     let text = format!(
         "(timeout {SCRIPT_SECONDS_MAX} bash tests/upstream/swap/{script}; echo $? >\"$HOME/code\") >&2 &\n"
     );
+
     std::fs::create_dir(folder)?;
     std::fs::write(folder.join("start"), text)?;
     let mut machine = machine.stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
+
     writeln!(
         machine.stdin.as_mut().context("a piped stdin")?,
         "{}",
         folder.join("start").display()
     )?;
+
     Ok(machine)
 }
 
 /// Waits for the exit code of the script, and ends the machine.
 fn finish(mut machine: Child, folder: &Path) -> Result<String> {
     let code = || std::fs::read_to_string(folder.join("home/code")).unwrap_or_default();
+
     while code().is_empty() && machine.try_wait()?.is_none() {
         std::thread::sleep(Duration::from_millis(200));
     }
+
     machine.wait()?;
     Ok(code())
 }

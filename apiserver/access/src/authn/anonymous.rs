@@ -54,12 +54,14 @@ mod tests {
                     path: (*path).to_owned(),
                 })
                 .collect();
+
             assert_eq!(
                 AnonymousAuthConfig { enabled, conditions }.allows(path),
                 want,
                 "{enabled} {paths:?} {path}"
             );
         };
+
         check(true, &[], "/api", true);
         check(false, &[], "/livez", false);
         check(true, &["/livez", "/readyz"], "/readyz", true);

@@ -43,15 +43,19 @@ pub fn bearer(headers: &HeaderMap) -> Result<BearerCredential, MalformedBearer> 
         .and_then(|value| value.to_str().ok())
         .unwrap_or_default()
         .trim();
+
     let mut parts = header.splitn(3, ' ');
     let scheme = parts.next().unwrap_or_default();
     let token = parts.next().unwrap_or_default();
+
     if scheme.eq_ignore_ascii_case("bearer") && !token.is_empty() {
         return Ok(BearerCredential::Token(token.to_owned()));
     }
+
     let is_websocket = headers
         .get(UPGRADE)
         .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"websocket"));
+
     if is_websocket {
         websocket_bearer(headers)
     } else {
@@ -61,9 +65,11 @@ pub fn bearer(headers: &HeaderMap) -> Result<BearerCredential, MalformedBearer> 
 
 fn websocket_bearer(headers: &HeaderMap) -> Result<BearerCredential, MalformedBearer> {
     let protocols = protocols(headers);
+
     let (tokens, others): (Vec<_>, Vec<_>) = protocols
         .iter()
         .partition(|name| name.starts_with(PROTOCOL_PREFIX));
+
     let [encoded] = tokens.as_slice() else {
         return if tokens.is_empty() {
             Ok(BearerCredential::None)
@@ -71,10 +77,13 @@ fn websocket_bearer(headers: &HeaderMap) -> Result<BearerCredential, MalformedBe
             Err(MalformedBearer::Multiple)
         };
     };
+
     let decoded = URL_SAFE_NO_PAD
         .decode(&encoded[PROTOCOL_PREFIX.len()..])
         .map_err(|_| MalformedBearer::Encoding)?;
+
     let token = String::from_utf8(decoded).map_err(|_| MalformedBearer::Text)?;
+
     match (token.is_empty(), others.is_empty()) {
         (true, _) => Ok(BearerCredential::None),
         (false, true) => Err(MalformedBearer::Alone),
@@ -86,14 +95,17 @@ fn websocket_bearer(headers: &HeaderMap) -> Result<BearerCredential, MalformedBe
 pub fn strip(headers: &mut HeaderMap) {
     headers.remove(AUTHORIZATION);
     let all = protocols(headers);
+
     let rest: Vec<&str> = all
         .iter()
         .map(String::as_str)
         .filter(|name| !name.starts_with(PROTOCOL_PREFIX))
         .collect();
+
     if rest.len() == all.len() {
         return;
     }
+
     match HeaderValue::from_str(&rest.join(",")) {
         Ok(value) if !rest.is_empty() => drop(headers.insert(SEC_WEBSOCKET_PROTOCOL, value)),
         _ => drop(headers.remove(SEC_WEBSOCKET_PROTOCOL)),
@@ -105,6 +117,7 @@ fn protocols(headers: &HeaderMap) -> Vec<String> {
         .get_all(SEC_WEBSOCKET_PROTOCOL)
         .iter()
         .filter_map(|value| value.to_str().ok());
+
     values
         .flat_map(|value| value.split(','))
         .map(|name| name.trim().to_owned())

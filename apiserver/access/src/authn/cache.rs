@@ -39,6 +39,7 @@ impl From<SignedClaims> for CachedToken {
             SignedClaims::Bound(claims) => claims.user(),
             SignedClaims::Legacy(claims) => claims.user(),
         };
+
         Self {
             signed,
             user: Arc::new(user),
@@ -67,13 +68,16 @@ impl TokenCache {
 
     pub(super) fn put(&self, key: TokenHash, checked: Arc<CachedToken>, now: Timestamp) {
         let mut tokens = self.lock();
+
         if tokens.known.len() >= TOKENS_MAX || !is_fresh(tokens.swept, now) {
             tokens.known.retain(|_, (at, _)| is_fresh(*at, now));
             tokens.swept = now;
         }
+
         if tokens.known.len() >= TOKENS_MAX {
             tokens.known.clear();
         }
+
         tokens.known.insert(key, (now, checked));
     }
 

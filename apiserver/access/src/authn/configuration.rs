@@ -22,14 +22,17 @@ const KIND: &str = "AuthenticationConfiguration";
 const VERSIONS: [&str; 3] = ["v1", "v1beta1", "v1alpha1"];
 /// Maximum number of issuers, as in upstream.
 const ISSUERS_MAX: usize = 64;
+
 const SHAPE: &str = "apiVersion kind anonymous{enabled conditions{path}} jwt{
     issuer{url discoveryURL certificateAuthority audiences audienceMatchPolicy egressSelectorType}
     claimValidationRules{claim requiredValue expression message} userValidationRules{expression message}
     claimMappings{username{claim prefix expression} groups{claim prefix expression} uid{claim expression}
         extra{key valueExpression}}}";
+
 const UNVERIFIED: &str = "claims.email_verified must be used in claimMappings.username.expression or \
     claimMappings.extra[*].valueExpression or claimValidationRules[*].expression when claims.email is used in \
     claimMappings.username.expression";
+
 const MATCH_ANY: &str = "MatchAny";
 
 /// The content of the file.
@@ -188,6 +191,7 @@ impl AuthenticationConfiguration {
         let read = AuthenticationConfiguration::deserialize(tree);
         let configuration = read.map_err(|error| ConfigurationError::Shape(error.to_string()))?;
         let errors = configuration.errors(own_issuers);
+
         if errors.is_empty() {
             Ok(configuration)
         } else {
@@ -202,22 +206,27 @@ impl AuthenticationConfiguration {
                 self.jwt.len()
             )];
         }
+
         let mut errors = Vec::new();
         let mut urls = BTreeSet::new();
         let mut discovery_urls = BTreeSet::new();
+
         for (at, jwt) in self.jwt.iter().enumerate() {
             let path = format!("jwt[{at}]");
             jwt.check(&path, own_issuers, &mut errors);
             let issuer = &jwt.issuer;
+
             if !urls.insert(&issuer.url) {
                 errors.push(duplicate(&format!("{path}.issuer.url"), &issuer.url));
             }
+
             if let Some(url) = issuer.discovery_url.as_ref().filter(|url| !url.is_empty())
                 && !discovery_urls.insert(url)
             {
                 errors.push(duplicate(&format!("{path}.issuer.discoveryURL"), url));
             }
         }
+
         if let Some(anonymous) = self.anonymous.as_ref().filter(|anonymous| !anonymous.enabled)
             && !anonymous.conditions.is_empty()
         {
@@ -226,11 +235,13 @@ impl AuthenticationConfiguration {
                 .iter()
                 .map(|one| json_tree::json!({"Path": one.path}))
                 .collect();
+
             errors.push(format!(
                 "anonymous.conditions: Invalid value: {}: enabled should be set to true when conditions are defined",
                 Tree::from(paths)
             ));
         }
+
         errors
     }
 }
@@ -240,13 +251,17 @@ pub(crate) fn check_kind(tree: &Tree, kind: &str) -> Result<(), ConfigurationErr
     if !tree.is_object() {
         return Err(ConfigurationError::Shape("empty config data".to_owned()));
     }
+
     let text = |key: &str| tree[key].as_str().unwrap_or_default();
+
     let version = text("apiVersion")
         .split_once('/')
         .filter(|(group, _)| *group == GROUP);
+
     if text("kind") == kind && version.is_some_and(|(_, version)| VERSIONS.contains(&version)) {
         return Ok(());
     }
+
     Err(ConfigurationError::Kind {
         kind: text("kind").to_owned(),
         version: text("apiVersion").to_owned(),
@@ -257,13 +272,17 @@ impl JwtConfiguration {
     fn check(&self, path: &str, own_issuers: &[&str], errors: &mut Vec<String>) {
         self.issuer.check(&format!("{path}.issuer"), own_issuers, errors);
         self.check_claim_rules(&format!("{path}.claimValidationRules"), errors);
+
         self.claim_mappings
             .check(&format!("{path}.claimMappings"), errors);
+
         self.compile(path, errors);
         self.check_email(path, errors);
         let mut seen = BTreeSet::new();
+
         for (at, rule) in self.user_validation_rules.iter().enumerate() {
             let path = format!("{path}.userValidationRules[{at}].expression");
+
             if rule.expression.is_empty() {
                 errors.push(required(&path, ""));
             } else if !seen.insert(&rule.expression) {
@@ -276,6 +295,7 @@ impl JwtConfiguration {
     pub(crate) fn compile(&self, path: &str, errors: &mut Vec<String>) -> CompiledExpressions {
         let mappings = &self.claim_mappings;
         let mut programs = CompiledExpressions::default();
+
         let mut add = |place, field: &str, source: &str| {
             if !source.is_empty()
                 && let Err(why) = programs.add(place, source)
@@ -283,21 +303,25 @@ impl JwtConfiguration {
                 errors.push(invalid(&format!("{path}.{field}"), source, &why));
             }
         };
+
         add(
             ExpressionKind::ClaimMapping,
             "claimMappings.username.expression",
             &mappings.username.expression,
         );
+
         add(
             ExpressionKind::ClaimMapping,
             "claimMappings.groups.expression",
             &mappings.groups.expression,
         );
+
         add(
             ExpressionKind::ClaimMapping,
             "claimMappings.uid.expression",
             &mappings.uid.expression,
         );
+
         for (at, extra) in mappings.extra.iter().enumerate() {
             add(
                 ExpressionKind::ClaimMapping,
@@ -305,6 +329,7 @@ impl JwtConfiguration {
                 &extra.value_expression,
             );
         }
+
         for (at, rule) in self.claim_validation_rules.iter().enumerate() {
             add(
                 ExpressionKind::ClaimRule,
@@ -312,6 +337,7 @@ impl JwtConfiguration {
                 &rule.expression,
             );
         }
+
         for (at, rule) in self.user_validation_rules.iter().enumerate() {
             add(
                 ExpressionKind::UserRule,
@@ -319,22 +345,27 @@ impl JwtConfiguration {
                 &rule.expression,
             );
         }
+
         programs
     }
 
     /// Some issuers let users enter any address, so an address alone must not name a user.
     fn check_email(&self, path: &str, errors: &mut Vec<String>) {
         let name = &self.claim_mappings.username.expression;
+
         let extra = self
             .claim_mappings
             .extra
             .iter()
             .map(|extra| &extra.value_expression);
+
         let rules = self.claim_validation_rules.iter().map(|rule| &rule.expression);
+
         let is_verified = extra
             .chain(rules)
             .chain([name])
             .any(|source| selects(source, "email_verified"));
+
         if selects(name, "email") && !is_verified {
             errors.push(invalid(
                 &format!("{path}.claimMappings.username.expression"),
@@ -347,8 +378,10 @@ impl JwtConfiguration {
     fn check_claim_rules(&self, path: &str, errors: &mut Vec<String>) {
         let mut claims = BTreeSet::new();
         let mut expressions = BTreeSet::new();
+
         for (at, rule) in self.claim_validation_rules.iter().enumerate() {
             let path = format!("{path}[{at}]");
+
             match (rule.claim.is_empty(), rule.expression.is_empty()) {
                 (false, false) => {
                     errors.push(invalid(
@@ -361,12 +394,14 @@ impl JwtConfiguration {
                 (false, true) => {
                     if !rule.message.is_empty() {
                         let path = format!("{path}.message");
+
                         errors.push(invalid(
                             &path,
                             &rule.message,
                             "may not be specified when claim is set",
                         ));
                     }
+
                     if !claims.insert(&rule.claim) {
                         errors.push(duplicate(&format!("{path}.claim"), &rule.claim));
                     }
@@ -374,12 +409,14 @@ impl JwtConfiguration {
                 (true, false) => {
                     if !rule.required_value.is_empty() {
                         let why = "may not be specified when expression is set";
+
                         errors.push(invalid(
                             &format!("{path}.requiredValue"),
                             &rule.required_value,
                             why,
                         ));
                     }
+
                     if !expressions.insert(&rule.expression) {
                         errors.push(duplicate(&format!("{path}.expression"), &rule.expression));
                     }
@@ -392,24 +429,31 @@ impl JwtConfiguration {
 impl IssuerConfiguration {
     fn check(&self, path: &str, own_issuers: &[&str], errors: &mut Vec<String>) {
         let url_path = format!("{path}.url");
+
         if self.url.is_empty() {
             errors.push(required(&url_path, ""));
         } else {
             check_url(&self.url, &url_path, own_issuers, errors);
         }
+
         if let Some(url) = self.discovery_url.as_deref().filter(|url| !url.is_empty()) {
             let path = format!("{path}.discoveryURL");
+
             if self.url.trim_end_matches('/') == url.trim_end_matches('/') && !self.url.is_empty() {
                 errors.push(invalid(&path, url, "discoveryURL must be different from URL"));
             }
+
             check_url(url, &path, &[], errors);
         }
+
         self.check_audiences(path, errors);
+
         if !matches!(
             self.egress_selector_type.as_str(),
             "" | "controlplane" | "cluster"
         ) {
             let why = "egress selector must be either controlplane or cluster";
+
             errors.push(invalid(
                 &format!("{path}.egressSelectorType"),
                 &self.egress_selector_type,
@@ -420,28 +464,36 @@ impl IssuerConfiguration {
 
     fn check_audiences(&self, path: &str, errors: &mut Vec<String>) {
         let audiences = format!("{path}.audiences");
+
         if self.audiences.is_empty() {
             return errors.push(required(
                 &audiences,
                 &format!("at least one {audiences} is required"),
             ));
         }
+
         let mut seen = BTreeSet::new();
+
         for (at, audience) in self.audiences.iter().enumerate() {
             let path = format!("{audiences}[{at}]");
+
             if audience.is_empty() {
                 errors.push(required(&path, ""));
             }
+
             if !seen.insert(audience) {
                 errors.push(duplicate(&path, audience));
             }
         }
+
         let policy = &self.audience_match_policy;
+
         let why = match (self.audiences.len(), policy.as_str()) {
             (_, MATCH_ANY) | (1, "") => return,
             (1, _) => "audienceMatchPolicy must be empty or MatchAny for single audience",
             _ => "audienceMatchPolicy must be MatchAny for multiple audiences",
         };
+
         errors.push(invalid(&format!("{path}.audienceMatchPolicy"), policy, why));
     }
 }
@@ -456,34 +508,42 @@ fn selects(source: &str, claim: &str) -> bool {
             let mut words = rest
                 .trim_start_matches(['?', ' '])
                 .split(|c: char| !c.is_alphanumeric() && c != '_');
+
             words.next() == Some(claim)
         })
 }
 
 fn check_url(url: &str, path: &str, own_issuers: &[&str], errors: &mut Vec<String>) {
     let mut refuse = |why: &str| errors.push(invalid(path, url, why));
+
     if own_issuers.contains(&url) {
         refuse(&format!(
             "URL must not overlap with disallowed issuers: [{}]",
             own_issuers.join(" ")
         ));
     }
+
     let (rest, fragment) = url.split_once('#').unwrap_or((url, ""));
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
     let (scheme, rest) = rest.split_once("://").unwrap_or(("", rest));
     let authority = rest.split('/').next().unwrap_or_default();
+
     if scheme != "https" {
         refuse("URL scheme must be https");
     }
+
     if authority.contains('@') {
         refuse("URL must not contain a username or password");
     }
+
     if !query.is_empty() {
         refuse("URL must not contain a query");
     }
+
     if !fragment.is_empty() {
         refuse("URL must not contain a fragment");
     }
+
     if url.parse::<http::Uri>().is_err() {
         refuse("not a URL");
     }
@@ -492,13 +552,16 @@ fn check_url(url: &str, path: &str, own_issuers: &[&str], errors: &mut Vec<Strin
 impl ClaimMappings {
     fn check(&self, path: &str, errors: &mut Vec<String>) {
         self.username.check(&format!("{path}.username"), errors);
+
         if self.username.claim.is_empty() && self.username.expression.is_empty() {
             errors.push(required(
                 &format!("{path}.username"),
                 "claim or expression is required",
             ));
         }
+
         self.groups.check(&format!("{path}.groups"), errors);
+
         if !self.uid.claim.is_empty() && !self.uid.expression.is_empty() {
             errors.push(invalid(
                 &format!("{path}.uid"),
@@ -506,10 +569,13 @@ impl ClaimMappings {
                 "claim and expression can't both be set",
             ));
         }
+
         let mut seen = BTreeSet::new();
+
         for (at, mapping) in self.extra.iter().enumerate() {
             let path = format!("{path}.extra[{at}]");
             mapping.check(&path, errors);
+
             if !seen.insert(&mapping.key) {
                 errors.push(duplicate(&format!("{path}.key"), &mapping.key));
             } else if mapping.value_expression.is_empty() {
@@ -542,6 +608,7 @@ impl ExtraMapping {
     fn check(&self, path: &str, errors: &mut Vec<String>) {
         let path = format!("{path}.key");
         let (domain, name) = self.key.split_once('/').unwrap_or((&self.key, ""));
+
         if self.key.is_empty() {
             errors.push(required(&path, ""));
         } else if !user::is_dns_subdomain(domain) || name.is_empty() {
@@ -551,10 +618,13 @@ impl ExtraMapping {
                 "must be a domain-prefixed path (such as \"acme.io/foo\")",
             ));
         }
+
         if self.key.to_lowercase() != self.key {
             errors.push(invalid(&path, &self.key, "must be lowercase"));
         }
+
         let reserved = |suffix: &str| domain == suffix || domain.ends_with(&format!(".{suffix}"));
+
         if self.key.contains('/') && (reserved("kubernetes.io") || reserved("k8s.io")) {
             let why = "k8s.io, kubernetes.io and their subdomains are reserved for Kubernetes use";
             errors.push(invalid(&path, &self.key, why));

@@ -45,24 +45,30 @@ pub fn wanted(headers: &HeaderMap) -> Result<Option<UserInfo>, MissingUser> {
     if !headers.keys().any(|name| is_impersonation(name.as_str())) {
         return Ok(None);
     }
+
     let text = |value: &http::HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
     let one = |name: &str| headers.get(name).map(text).unwrap_or_default();
     let mut extra: BTreeMap<String, Vec<String>> = BTreeMap::new();
+
     for (name, value) in headers {
         if let Some(key) = name.as_str().strip_prefix(EXTRA_PREFIX) {
             extra.entry(unescape(key)).or_default().push(text(value));
         }
     }
+
     let groups = headers.get_all(GROUP).iter().map(text).collect();
+
     let wanted = UserInfo {
         name: one(USER),
         uid: one(UID),
         groups,
         extra,
     };
+
     if !wanted.name.is_empty() {
         return Ok(Some(wanted));
     }
+
     if wanted == UserInfo::default() {
         Ok(None)
     } else {
@@ -79,6 +85,7 @@ pub fn strip(headers: &mut HeaderMap) {
         .filter(|name| is_impersonation(name.as_str()))
         .cloned()
         .collect();
+
     for name in names {
         headers.remove(name);
     }
@@ -91,6 +98,7 @@ fn is_impersonation(name: &str) -> bool {
 /// Decodes the percent encoding of an extra attribute's key. A key that is not encoded correctly is used unchanged.
 fn unescape(key: &str) -> String {
     let decoded = percent::decode_strict(key, |_| true).ok();
+
     decoded
         .and_then(|bytes| String::from_utf8(bytes.into_owned()).ok())
         .unwrap_or_else(|| key.to_owned())
@@ -103,10 +111,12 @@ fn go_literal(user: &UserInfo) -> String {
         .iter()
         .map(|(key, values)| format!("{}:{}", go::quote(key), go::literal_list(values)))
         .collect();
+
     let extra = match extra.is_empty() {
         true => "map[string][]string(nil)".to_owned(),
         false => format!("map[string][]string{{{}}}", extra.join(", ")),
     };
+
     format!(
         "&user.DefaultInfo{{Name:{}, UID:{}, Groups:{}, Extra:{extra}}}",
         go::quote(&user.name),
@@ -154,8 +164,10 @@ impl Impersonation {
             .unwrap_or_else(PoisonError::into_inner)
             .get(&requester.name)
             .copied();
+
         let others = MODES.into_iter().filter(|mode| Some(*mode) != last);
         let mut refusal = None;
+
         for mode in last.into_iter().chain(others) {
             let attempt = ImpersonationAttempt {
                 authorizer,
@@ -163,6 +175,7 @@ impl Impersonation {
                 wanted,
                 mode,
             };
+
             match attempt.run(request) {
                 None => {}
                 Some(Ok(user)) => {
@@ -172,14 +185,17 @@ impl Impersonation {
                 Some(Err(forbidden)) => refusal = refusal.or(Some(forbidden)),
             }
         }
+
         Err(refusal.expect("the legacy mode applies to every request"))
     }
 
     fn remember(&self, requester: &UserInfo, mode: ImpersonationMode) {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+
         if last.len() >= REMEMBERED_MAX && !last.contains_key(&requester.name) {
             last.clear();
         }
+
         last.insert(requester.name.clone(), mode);
     }
 }
@@ -201,6 +217,7 @@ impl ImpersonationMode {
         let only_name = wanted.uid.is_empty() && wanted.groups.is_empty() && wanted.extra.is_empty();
         let node = node_of(&wanted.name);
         let is_account = wanted.as_service_account().is_some();
+
         match self {
             ImpersonationMode::AssociatedNode => {
                 only_name && node.is_some() && associated_node(requester) == node
@@ -220,6 +237,7 @@ fn node_of(username: &str) -> Option<&str> {
 /// Returns the node that a service account's token is bound to.
 fn associated_node(requester: &UserInfo) -> Option<&str> {
     requester.as_service_account()?;
+
     match requester.extra.get(NODE_NAME_KEY).map(Vec::as_slice) {
         Some([node]) => Some(node),
         _ => None,
@@ -248,18 +266,23 @@ impl ImpersonationAttempt<'_> {
     fn check(&self, request: &RequestAttributes) -> Result<UserInfo, Forbidden> {
         if self.is_narrow() {
             let verb = format!("impersonate-on:{}:{}", self.mode.name(), request.verb);
+
             self.ask(&RequestAttributes {
                 verb,
                 ..request.clone()
             })?;
         }
+
         let mut user = self.wanted.clone();
         self.check_name(&mut user)?;
+
         if !self.wanted.uid.is_empty() {
             self.ask(&self.right(AUTHENTICATION, "uids").named(&self.wanted.uid))?;
         }
+
         self.check_groups()?;
         self.check_extra()?;
+
         if user.name == users::ANONYMOUS {
             if !user.in_group(groups::UNAUTHENTICATED) {
                 user.groups.push(groups::UNAUTHENTICATED.to_owned());
@@ -267,6 +290,7 @@ impl ImpersonationAttempt<'_> {
         } else if !user.in_group(groups::UNAUTHENTICATED) {
             user.mark_authenticated();
         }
+
         Ok(user)
     }
 
@@ -274,10 +298,12 @@ impl ImpersonationAttempt<'_> {
     /// mode.
     fn check_name(&self, user: &mut UserInfo) -> Result<(), Forbidden> {
         let group = self.user_group();
+
         if let Some((namespace, name)) = self.wanted.as_service_account() {
             if self.wanted.groups.is_empty() {
                 user.groups = user::service_account_groups(namespace).into();
             }
+
             return self.ask(
                 &self
                     .right(group, "serviceaccounts")
@@ -285,15 +311,18 @@ impl ImpersonationAttempt<'_> {
                     .named(name),
             );
         }
+
         match node_of(&self.wanted.name).filter(|_| self.is_narrow()) {
             Some(node) => {
                 user.groups = vec![groups::NODES.to_owned()];
+
                 // The permission to impersonate the own node has no node name: it is granted for all nodes at once.
                 let name = if self.mode == ImpersonationMode::AssociatedNode {
                     "*"
                 } else {
                     node
                 };
+
                 self.ask(&self.right(group, "nodes").named(name))
             }
             None => self.ask(&self.right(group, "users").named(&self.wanted.name)),
@@ -303,16 +332,20 @@ impl ImpersonationAttempt<'_> {
     fn check_groups(&self) -> Result<(), Forbidden> {
         let wanted = &self.wanted.groups;
         let right = self.right(self.user_group(), "groups");
+
         if self.is_narrow() && wanted.iter().any(String::is_empty) {
             return Err(self.refuse(&right, "impersonating the empty string group is not allowed"));
         }
+
         if self.is_narrow() && self.wanted.is_privileged() {
             let right = right.named(groups::MASTERS);
             return Err(self.refuse(&right, "impersonating the system:masters group is not allowed"));
         }
+
         if self.is_narrow() && wanted.len() >= MANY && self.ask(&right.clone().named("*")).is_ok() {
             return Ok(());
         }
+
         wanted
             .iter()
             .try_for_each(|group| self.ask(&right.clone().named(group)))
@@ -321,18 +354,23 @@ impl ImpersonationAttempt<'_> {
     fn check_extra(&self) -> Result<(), Forbidden> {
         let wanted = &self.wanted.extra;
         let right = self.right(AUTHENTICATION, "userextras");
+
         if self.is_narrow() {
             if let Some(why) = wanted.iter().find_map(|(key, values)| extra_fault(key, values)) {
                 return Err(self.refuse(&right, &why));
             }
+
             let count: usize = wanted.values().map(Vec::len).sum();
+
             if count >= MANY && self.ask(&right.clone().subresource("*").named("*")).is_ok() {
                 return Ok(());
             }
         }
+
         let values = wanted
             .iter()
             .flat_map(|(key, values)| values.iter().map(move |value| (key, value)));
+
         values
             .into_iter()
             .try_for_each(|(key, value)| self.ask(&right.clone().subresource(key).named(value)))
@@ -349,6 +387,7 @@ impl ImpersonationAttempt<'_> {
             ImpersonationMode::Legacy => "impersonate".to_owned(),
             mode => format!("impersonate:{}", mode.name()),
         };
+
         RequestAttributes::resource(&verb, group, resource)
     }
 
@@ -366,16 +405,20 @@ fn extra_fault(key: &str, values: &[String]) -> Option<String> {
     let is_prefixed = key
         .split_once('/')
         .is_some_and(|(domain, path)| user::is_dns_subdomain(domain) && !path.is_empty());
+
     if key.is_empty() {
         return Some("impersonating the empty string key in extra is not allowed".to_owned());
     }
+
     if !is_prefixed {
         let value = go::quote(key);
+
         return Some(format!(
             "impersonating an invalid key in extra is not allowed: extra.key: Invalid value: {value}: \
              must be a domain-prefixed path (such as \"acme.io/foo\")"
         ));
     }
+
     let has_empty = values.iter().any(String::is_empty);
     has_empty.then(|| "impersonating the empty string value in extra is not allowed".to_owned())
 }

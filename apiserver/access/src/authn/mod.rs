@@ -121,12 +121,15 @@ impl Authenticator {
             audiences: Vec::new(),
             secret: None,
         };
+
         if let Some(der) = credentials.certificate {
             let user = user_of_certificate(der).ok_or(Unauthorized::Certificate)?;
+
             if !user.name.is_empty() {
                 return Ok(plain(user));
             }
         }
+
         match bearer(credentials.headers)? {
             BearerCredential::Token(token) => Ok(self.identify(&token, &[], now, objects)?),
             BearerCredential::None if self.anonymous.allows(credentials.path) => {
@@ -148,13 +151,17 @@ impl Authenticator {
             Ok(identified) => return Ok(identified),
             Err(error) => error,
         };
+
         let audiences = self.agnostic(audiences);
+
         let bootstrapper =
             BootstrapToken::parse(token).filter(|_| self.accepts_bootstrap_tokens && !audiences.is_empty());
+
         let user = bootstrapper.and_then(|token| {
             let stored = objects.whole_secret(BOOTSTRAP_NAMESPACE, &token.secret_name())?;
             token.user(&stored, now)
         });
+
         user.map(|user| TokenIdentity {
             user: Arc::new(user),
             audiences,
@@ -167,9 +174,11 @@ impl Authenticator {
     /// far as they are in `wanted`.
     pub fn agnostic(&self, wanted: &[String]) -> Vec<String> {
         let own = self.verifier.audiences();
+
         if wanted.is_empty() {
             return own.to_vec();
         }
+
         wanted
             .iter()
             .filter(|audience| own.contains(audience))
@@ -187,6 +196,7 @@ impl Authenticator {
         objects: &dyn AuthnObjects,
     ) -> Result<TokenIdentity, TokenVerifyError> {
         let key = cache::key(token);
+
         let checked = match self.cache.get(&key, now) {
             Some(checked) => checked,
             None => {
@@ -195,10 +205,13 @@ impl Authenticator {
                 checked
             }
         };
+
         let user = checked.user.clone();
+
         match &checked.signed {
             SignedClaims::Bound(claims) => {
                 let audiences = self.verifier.check_claims(claims, audiences, now, objects)?;
+
                 Ok(TokenIdentity {
                     user,
                     audiences,
@@ -209,8 +222,10 @@ impl Authenticator {
                 let named = claims
                     .audiences()
                     .unwrap_or_else(|| self.verifier.audiences().to_vec());
+
                 let audiences = self.verifier.common(&named, audiences)?;
                 let secret = check_legacy(claims, token, objects)?;
+
                 Ok(TokenIdentity {
                     user,
                     audiences,
@@ -232,6 +247,7 @@ pub fn review_status(identified: Result<TokenIdentity, Vec<String>>) -> Tree {
                 .into_iter()
                 .chain(errors)
                 .collect();
+
             json!({"user": {}, "error": go::aggregate(&all)})
         }
     }

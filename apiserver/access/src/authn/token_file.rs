@@ -20,6 +20,7 @@ impl TokenFile {
     /// Returns the line and what is wrong with it.
     pub fn read(text: &str) -> Result<TokenFile, String> {
         let mut tokens = HashMap::new();
+
         for (at, line) in text
             .lines()
             .enumerate()
@@ -27,33 +28,41 @@ impl TokenFile {
         {
             let wrong = |why: String| format!("line {}: {why}", at + 1);
             let columns = columns(line).ok_or_else(|| wrong("unclosed quote".to_owned()))?;
+
             let [token, name, uid, rest @ ..] = columns.as_slice() else {
                 return Err(wrong(too_few(line, columns.len())));
             };
+
             if token.is_empty() || (at == 0 && is_header(token, name)) {
                 continue;
             }
+
             if let Some(quoted) = columns.iter().find(|column| column.starts_with(['“', '”', '„'])) {
                 return Err(wrong(format!("{quoted} has typographic quotes; use \" instead")));
             }
+
             let groups = rest
                 .first()
                 .into_iter()
                 .flat_map(|groups| groups.split(','))
                 .map(str::trim);
+
             let groups = groups
                 .filter(|group| !group.is_empty())
                 .map(str::to_owned)
                 .collect();
+
             let mut user = UserInfo {
                 name: name.clone(),
                 uid: uid.clone(),
                 groups,
                 ..UserInfo::default()
             };
+
             user.mark_authenticated();
             tokens.insert(key(token), user);
         }
+
         Ok(TokenFile(tokens))
     }
 
@@ -78,9 +87,11 @@ fn key(token: &str) -> [u8; 32] {
 /// What is wrong with a line that has fewer than three columns. Spreadsheets also separate columns in other ways.
 fn too_few(line: &str, found: usize) -> String {
     let separator = [(';', "semicolons"), ('\t', "tabs")];
+
     let other = separator
         .iter()
         .find(|(separator, _)| line.matches(*separator).count() >= 2);
+
     match other {
         Some((_, name)) => format!("columns are separated by {name}; separate them by commas"),
         None => format!("must have at least 3 columns (token, user name, user uid), found {found}"),
@@ -99,9 +110,11 @@ fn columns(line: &str) -> Option<Vec<String>> {
     let mut columns = Vec::new();
     let mut column = String::new();
     let mut quoted = false;
+
     // The part of the column that came from quotes and is not trimmed.
     let mut kept = 0;
     let mut chars = line.chars().peekable();
+
     while let Some(next) = chars.next() {
         match next {
             '"' if quoted && chars.peek() == Some(&'"') => {
@@ -120,17 +133,20 @@ fn columns(line: &str) -> Option<Vec<String>> {
             other => column.push(other),
         }
     }
+
     columns.push(finished(&mut column, &mut kept));
     (!quoted).then_some(columns)
 }
 
 fn finished(column: &mut String, kept: &mut usize) -> String {
     let (quoted, open) = column.split_at(*kept);
+
     let text = if quoted.is_empty() {
         open.trim().to_owned()
     } else {
         format!("{quoted}{}", open.trim_end())
     };
+
     column.clear();
     *kept = 0;
     text
@@ -144,16 +160,20 @@ mod tests {
     fn lines_are_read_as_tokens_and_users() {
         let text = "t1,jane,u1\nt2,joe,u2,\"a,b\"\n\n,jill,u3\nt3,\"say \"\"hi\"\"\",u4,c\nt1,jim,u5,\n";
         let file = TokenFile::read(text).expect("a file");
+
         let told = |token: &str| {
             let user = file.user(token)?;
             Some(format!("{} {} {}", user.name, user.uid, user.groups.join(" ")))
         };
+
         assert_eq!(told("t1").as_deref(), Some("jim u5 system:authenticated"));
         assert_eq!(told("t2").as_deref(), Some("joe u2 a b system:authenticated"));
+
         assert_eq!(
             told("t3").as_deref(),
             Some("say \"hi\" u4 c system:authenticated")
         );
+
         assert_eq!((told(""), told("t4")), (None, None));
         assert!(TokenFile::read("").expect("an empty file").is_empty());
     }
@@ -161,14 +181,17 @@ mod tests {
     #[test]
     fn incomplete_lines_are_refused() {
         let error = |text: &str| TokenFile::read(text).expect_err("refused");
+
         assert_eq!(
             error("t1,jane"),
             "line 1: must have at least 3 columns (token, user name, user uid), found 2"
         );
+
         assert_eq!(error("t,a,b\nt1,\"jane,u1"), "line 2: unclosed quote");
         let semicolons = "line 1: columns are separated by semicolons; separate them by commas";
         assert_eq!(error("t1;jane;u1;\"a,b\""), semicolons);
         assert_eq!(error("t1\tjane\tu1"), semicolons.replace("semicolons", "tabs"));
+
         assert_eq!(
             error("t1,jane,u1,“a,b”"),
             "line 1: “a has typographic quotes; use \" instead"
@@ -180,10 +203,12 @@ mod tests {
         let text = "Token,User,UID,Groups\n t1 , jane ,u1 , \"a, b\" \n,,,\n  \nt2,\" joe \",u2,\n";
         let file = TokenFile::read(text).expect("a file");
         let jane = file.user("t1").expect("jane");
+
         assert_eq!(
             (&*jane.name, &*jane.uid, &*jane.groups.join("+")),
             ("jane", "u1", "a+b+system:authenticated")
         );
+
         assert_eq!(file.user("t2").expect("joe").name, " joe ", "quoted spaces stay");
         assert_eq!(file.0.len(), 2, "the header is no token");
     }

@@ -74,22 +74,30 @@ impl AuthorizationWebhookConfig {
             errors.push(required(path, "required when type=Webhook"));
             return None;
         }
+
         let written = RawConfiguration::deserialize(tree)
             .map_err(|error| errors.push(format!("{path}: {error}")))
             .ok()?;
+
         let mut time = |field: &str, text: &str| {
             let time = values::duration::parse(if text.is_empty() { "0s" } else { text });
             let time = time.ok().and_then(|time| Duration::try_from(time).ok());
+
             errors.extend(
                 time.is_none()
                     .then(|| invalid(&format!("{path}.{field}"), text, "must be a time such as 3s")),
             );
+
             time.filter(|time| !time.is_zero())
         };
+
         let authorized = time("authorizedTTL", &written.authorized_ttl).unwrap_or(Duration::from_secs(300));
+
         let unauthorized =
             time("unauthorizedTTL", &written.unauthorized_ttl).unwrap_or(Duration::from_secs(30));
+
         let timeout = time("timeout", &written.timeout).filter(|timeout| *timeout <= TIMEOUT_MAX);
+
         if timeout.is_none() {
             errors.push(invalid(
                 &format!("{path}.timeout"),
@@ -97,7 +105,9 @@ impl AuthorizationWebhookConfig {
                 "must be > 0s and <= 30s",
             ));
         }
+
         written.check_choices(path, errors);
+
         let cached = |is_cached: Option<bool>, time| {
             if is_cached == Some(false) {
                 Duration::ZERO
@@ -105,7 +115,9 @@ impl AuthorizationWebhookConfig {
                 time
             }
         };
+
         let conditions = written.match_conditions.iter().flatten();
+
         let mut webhook = Self {
             name: name.to_owned(),
             kubeconfig: written.kubeconfig(&format!("{path}.connectionInfo"), errors),
@@ -119,6 +131,7 @@ impl AuthorizationWebhookConfig {
                 .collect(),
             programs: CompiledExpressions::default(),
         };
+
         webhook.compile(&format!("{path}.matchConditions"), errors);
         Some(webhook)
     }
@@ -126,13 +139,16 @@ impl AuthorizationWebhookConfig {
     fn compile(&mut self, path: &str, errors: &mut Vec<String>) {
         let count = self.conditions.len();
         let mut seen = BTreeSet::new();
+
         if count > CONDITIONS_MAX {
             return errors.push(format!(
                 "{path}: Too many: {count}: must have at most {CONDITIONS_MAX} items"
             ));
         }
+
         for (at, source) in self.conditions.iter().enumerate() {
             let path = format!("{path}[{at}].expression");
+
             if source.trim().is_empty() {
                 errors.push(required(&path, ""));
             } else if !seen.insert(source) {
@@ -150,6 +166,7 @@ impl AuthorizationWebhookConfig {
     pub fn review(&self, user: &UserInfo, attributes: &RequestAttributes) -> Result<String, WebhookVerdict> {
         let mut spec = specification(user, attributes);
         let mut errors = Vec::new();
+
         for source in &self.conditions {
             match self
                 .programs
@@ -163,15 +180,19 @@ impl AuthorizationWebhookConfig {
                 Err(why) => errors.push(format!("cel evaluation error: {why}")),
             }
         }
+
         if !errors.is_empty() {
             return Err(self.failure(&go::aggregate(&errors)));
         }
+
         if self.version == "v1beta1" {
             spec["group"] = spec["groups"].take();
         }
+
         omit_empty(&mut spec);
         let version = format!("authorization.k8s.io/{}", self.version);
         let status = json!({"allowed": false});
+
         Ok(json!({"kind": "SubjectAccessReview", "apiVersion": version, "metadata": {}, "spec": spec, "status": status})
             .to_string())
     }
@@ -179,6 +200,7 @@ impl AuthorizationWebhookConfig {
     /// Returns what the failure policy makes of an error.
     pub fn failure(&self, why: &str) -> WebhookVerdict {
         let error = format!("authorization webhook {}: {why}", go::quote(&self.name));
+
         WebhookVerdict {
             denied: self.denies_on_failure,
             ..WebhookVerdict::failed(error)
@@ -197,16 +219,19 @@ impl AuthorizationWebhookConfig {
         {
             return Err("the answer is not a SubjectAccessReview with a status".to_owned());
         }
+
         let AccessReviewStatus {
             allowed,
             denied,
             reason,
         } = AccessReviewStatus::deserialize(&answer["status"]).map_err(|error| error.to_string())?;
+
         if allowed && denied {
             return Ok(WebhookVerdict::failed(
                 "webhook subject access review returned both allow and deny response",
             ));
         }
+
         Ok(WebhookVerdict {
             allowed,
             denied,
@@ -227,22 +252,28 @@ impl RawConfiguration {
                     .map(|name| go::quote(name))
                     .collect::<Vec<_>>()
                     .join(", ");
+
                 errors.push(format!(
                     "{path}.{field}: Unsupported value: {}: supported values: {known}",
                     go::quote(value)
                 ));
             }
         };
+
         choice(
             "subjectAccessReviewVersion",
             &self.subject_access_review_version,
             &["v1", "v1beta1"],
         );
+
         let version = &self.match_condition_subject_access_review_version;
+
         if !version.is_empty() || self.match_conditions.as_ref().is_some_and(|all| !all.is_empty()) {
             choice("matchConditionSubjectAccessReviewVersion", version, &["v1"]);
         }
+
         choice("failurePolicy", &self.failure_policy, &["NoOpinion", "Deny"]);
+
         // kube-apiserver refuses InClusterConfig too.
         choice(
             "connectionInfo.type",
@@ -255,6 +286,7 @@ impl RawConfiguration {
         let file = self.connection_info["kubeConfigFile"]
             .as_str()
             .unwrap_or_default();
+
         if !file.starts_with('/') {
             errors.push(invalid(
                 &format!("{path}.kubeConfigFile"),
@@ -262,6 +294,7 @@ impl RawConfiguration {
                 "must be an absolute path",
             ));
         }
+
         file.into()
     }
 }
@@ -269,6 +302,7 @@ impl RawConfiguration {
 /// The spec of a review as match conditions see it, with the empty fields.
 fn specification(user: &UserInfo, attributes: &RequestAttributes) -> Tree {
     let mut spec = json!({"user": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra});
+
     let RequestAttributes {
         verb,
         namespace,
@@ -280,14 +314,17 @@ fn specification(user: &UserInfo, attributes: &RequestAttributes) -> Tree {
         path,
         ..
     } = attributes;
+
     if !attributes.is_resource {
         spec["nonResourceAttributes"] = json!({"verb": verb, "path": path});
         return spec;
     }
+
     spec["resourceAttributes"] = json!({
         "namespace": namespace, "verb": verb, "group": group, "version": version, "resource": resource,
         "subresource": subresource, "name": name,
     });
+
     for (field, requirements) in [
         ("fieldSelector", &attributes.fields),
         ("labelSelector", &attributes.labels),
@@ -297,6 +334,7 @@ fn specification(user: &UserInfo, attributes: &RequestAttributes) -> Tree {
                 json!({"requirements": Tree::from_iter(requirements.iter().map(requirement))});
         }
     }
+
     spec
 }
 
@@ -313,18 +351,21 @@ fn requirement(
         RequirementOperator::Exists => "Exists",
         RequirementOperator::DoesNotExist => "DoesNotExist",
     };
+
     json!({"key": key, "operator": operator, "values": values})
 }
 
 /// Removes the fields that Go does not write.
 fn omit_empty(tree: &mut Tree) {
     let Tree::Object(fields) = tree else { return };
+
     fields.retain(|_, value| match value {
         Tree::String(text) => !text.is_empty(),
         Tree::Array(items) => !items.is_empty(),
         Tree::Object(fields) => !fields.is_empty(),
         other => !other.is_null(),
     });
+
     fields
         .get_mut("resourceAttributes")
         .into_iter()
@@ -341,9 +382,11 @@ mod tests {
             "matchConditionSubjectAccessReviewVersion": "v1",
             "connectionInfo": {"type": "KubeConfigFile", "kubeConfigFile": "/hook"},
         });
+
         tree.as_object_mut()
             .unwrap()
             .extend(more.as_object().unwrap().clone());
+
         let mut errors = Vec::new();
         let webhook = AuthorizationWebhookConfig::read("hook", &tree, "w", &mut errors);
         webhook.filter(|_| errors.is_empty()).ok_or(errors.join("; "))
@@ -356,6 +399,7 @@ mod tests {
     #[test]
     fn settings_are_checked() {
         let webhook = read(json!({"authorizedTTL": "0s", "cacheUnauthorizedRequests": false})).unwrap();
+
         assert_eq!(
             (
                 webhook.authorized_ttl.as_secs(),
@@ -363,6 +407,7 @@ mod tests {
             ),
             (300, 0)
         );
+
         for (more, part) in [
             (
                 json!({"timeout": "31s"}),
@@ -394,6 +439,7 @@ mod tests {
         let user = UserInfo::new("una", &["team"]);
         let pods = RequestAttributes::resource("get", "", "pods").in_namespace("a");
         let review = |more: Tree| read(more).unwrap().review(&user, &pods);
+
         assert!(
             review(conditions(&[
                 "request.resourceAttributes.namespace == 'a'",
@@ -401,15 +447,21 @@ mod tests {
             ]))
             .is_ok()
         );
+
         let failing = "request.nonResourceAttributes.path == '/'";
+
         assert_eq!(
             review(conditions(&[failing, "request.uid != ''"])),
             Err(WebhookVerdict::default())
         );
+
         assert!(review(conditions(&[failing, "true"])).is_err_and(|verdict| verdict.denied));
+
         let old: Tree =
             serde_json::from_str(&review(json!({"subjectAccessReviewVersion": "v1beta1"})).unwrap()).unwrap();
+
         let attributes = json!({"namespace": "a", "verb": "get", "version": "*", "resource": "pods"});
+
         assert_eq!(
             old["spec"],
             json!({"user": "una", "group": ["team"], "resourceAttributes": attributes})

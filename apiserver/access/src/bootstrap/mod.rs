@@ -35,12 +35,14 @@ pub fn objects_of(table: &str) -> Vec<Tree> {
     let entries = table::entries(table);
     let mut roles: Vec<Tree> = Vec::new();
     let mut bindings: Vec<Tree> = Vec::new();
+
     for entry in entries {
         match entry {
             BootstrapObject::Role(role) => roles.push(role_tree(role)),
             BootstrapObject::Binding(binding) => bindings.push(binding_tree(binding)),
         }
     }
+
     aggregate(&mut roles);
     let is_cluster = |tree: &Tree| tree["metadata"]["namespace"].is_null();
     roles.sort_by_key(|tree| !is_cluster(tree));
@@ -76,10 +78,13 @@ pub fn installed(server: &str, authority_pem: &str) -> Vec<Tree> {
 pub fn cluster_info(server: &str, authority_pem: &str) -> Vec<Tree> {
     const NAME: &str = "kontiki:bootstrap-signer-clusterinfo";
     let authority = base64::engine::general_purpose::STANDARD.encode(authority_pem);
+
     let kubeconfig = format!(
         "apiVersion: v1\nclusters:\n- cluster:\n    certificate-authority-data: {authority}\n    server: {server}\n  name: \"\"\ncontexts: null\ncurrent-context: \"\"\nkind: Config\nusers: null\n"
     );
+
     let metadata = |name: &str| json!({"name": name, "namespace": "kube-public"});
+
     vec![
         json!({
             "apiVersion": "v1",
@@ -122,14 +127,17 @@ fn cluster_admins_binding() -> Tree {
 /// Returns the rules of the ClusterRole `system:node`, which hold for every node regardless of its pods.
 pub(crate) fn node_rules() -> &'static [PolicyRule] {
     static RULES: OnceLock<Vec<PolicyRule>> = OnceLock::new();
+
     RULES.get_or_init(|| {
         let is_node = |role: &BootstrapRole| role.namespace.is_none() && role.name == "system:node";
+
         let found = table::entries(table::TABLE)
             .into_iter()
             .find_map(|entry| match entry {
                 BootstrapObject::Role(role) if is_node(&role) => Some(role.rules),
                 _ => None,
             });
+
         found.expect("the table has system:node")
     })
 }
@@ -139,12 +147,15 @@ pub(crate) fn node_rules() -> &'static [PolicyRule] {
 fn aggregate(roles: &mut [Tree]) {
     loop {
         let before = roles.to_vec();
+
         for role in roles.iter_mut() {
             let cluster_roles = before.iter().filter(|other| other["kind"] == "ClusterRole");
+
             if let Some(rules) = aggregated_rules(role, cluster_roles) {
                 role["rules"] = rules.iter().map(PolicyRule::to_tree).collect();
             }
         }
+
         if before == roles {
             return;
         }
@@ -157,19 +168,23 @@ fn role_tree(role: BootstrapRole) -> Tree {
     } else {
         "ClusterRole"
     };
+
     let mut tree = json!({
         "apiVersion": API_VERSION,
         "kind": kind,
         "metadata": metadata(role.namespace.as_deref(), &role.name),
         "rules": role.rules.iter().map(PolicyRule::to_tree).collect::<Vec<_>>(),
     });
+
     for target in &role.aggregated_to {
         tree["metadata"]["labels"][aggregation_label(target)] = "true".into();
     }
+
     if let Some(target) = &role.aggregates {
         let labels = json!({aggregation_label(target): "true"});
         tree["aggregationRule"] = json!({"clusterRoleSelectors": [{"matchLabels": labels}]});
     }
+
     tree
 }
 
@@ -178,15 +193,18 @@ fn binding_tree(binding: BootstrapBinding) -> Tree {
         Some(_) => ("RoleBinding", "Role"),
         None => ("ClusterRoleBinding", "ClusterRole"),
     };
+
     let mut tree = json!({
         "apiVersion": API_VERSION,
         "kind": kind,
         "metadata": metadata(binding.namespace.as_deref(), &binding.name),
         "roleRef": {"apiGroup": GROUP, "kind": role_kind, "name": binding.role},
     });
+
     if !binding.subjects.is_empty() {
         tree["subjects"] = binding.subjects.iter().map(subject_tree).collect();
     }
+
     tree
 }
 
@@ -206,9 +224,11 @@ fn metadata(namespace: Option<&str>, name: &str) -> Tree {
         "labels": {"kubernetes.io/bootstrapping": "rbac-defaults"},
         "annotations": {"rbac.authorization.kubernetes.io/autoupdate": "true"},
     });
+
     if let Some(namespace) = namespace {
         metadata["namespace"] = namespace.into();
     }
+
     metadata
 }
 

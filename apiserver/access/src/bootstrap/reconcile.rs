@@ -26,19 +26,24 @@ pub fn reconcile(stored: &Tree, shipped: &Tree) -> ReconcileOperation {
     if stored["metadata"]["annotations"][AUTOUPDATE] == "false" {
         return ReconcileOperation::Keep;
     }
+
     if stored["roleRef"] != shipped["roleRef"] {
         return ReconcileOperation::Recreate(shipped.clone());
     }
+
     let mut merged = stored.clone();
+
     for field in ["labels", "annotations"] {
         merge(&mut merged["metadata"], field, &shipped["metadata"][field]);
     }
+
     if shipped["roleRef"].is_null() {
         add_rules(&mut merged, shipped);
         add_selectors(&mut merged, shipped);
     } else {
         add_missing(&mut merged, "subjects", items(&shipped["subjects"]));
     }
+
     if merged == *stored {
         ReconcileOperation::Keep
     } else {
@@ -49,6 +54,7 @@ pub fn reconcile(stored: &Tree, shipped: &Tree) -> ReconcileOperation {
 /// Adds missing keys. Existing values remain.
 fn merge(metadata: &mut Tree, field: &str, wanted: &Tree) {
     let Some(wanted) = wanted.as_object() else { return };
+
     for (key, value) in wanted {
         if metadata[field].get(key).is_none() {
             metadata[field][key] = value.clone();
@@ -61,6 +67,7 @@ fn add_rules(merged: &mut Tree, shipped: &Tree) {
     if shipped["aggregationRule"].is_object() && merged["aggregationRule"].is_object() {
         return;
     }
+
     let missing = covers(&PolicyRule::of_role(merged), &PolicyRule::of_role(shipped));
     let missing: Vec<Tree> = missing.iter().map(PolicyRule::to_tree).collect();
     add_missing(merged, "rules", &missing);
@@ -68,6 +75,7 @@ fn add_rules(merged: &mut Tree, shipped: &Tree) {
 
 fn add_selectors(merged: &mut Tree, shipped: &Tree) {
     let wanted = &shipped["aggregationRule"];
+
     if wanted.is_object() {
         let selectors = items(&wanted["clusterRoleSelectors"]).to_vec();
         add_missing(&mut merged["aggregationRule"], "clusterRoleSelectors", &selectors);
@@ -81,11 +89,13 @@ fn add_selectors(merged: &mut Tree, shipped: &Tree) {
 
 fn add_missing(owner: &mut Tree, field: &str, wanted: &[Tree]) {
     let have = items(&owner[field]).to_vec();
+
     let missing: Vec<Tree> = wanted
         .iter()
         .filter(|item| !have.contains(item))
         .cloned()
         .collect();
+
     if !missing.is_empty() {
         owner[field] = [have, missing].concat().into();
     }

@@ -40,6 +40,7 @@ pub(super) enum SubjectRef {
 /// Returns the entries in the order of the table.
 pub(super) fn entries(table: &str) -> Vec<BootstrapObject> {
     let mut entries = Vec::new();
+
     for line in table
         .lines()
         .filter(|line| !line.is_empty() && !line.starts_with('#'))
@@ -48,11 +49,14 @@ pub(super) fn entries(table: &str) -> Vec<BootstrapObject> {
             role_above(&mut entries).rules.push(read_rule(rule));
             continue;
         }
+
         let (keyword, rest) = line.split_once(' ').expect("a keyword and a name");
+
         match keyword {
             "role" => entries.push(BootstrapObject::Role(read_role(rest))),
             "controller" => {
                 entries.push(BootstrapObject::Binding(controller_binding(rest)));
+
                 entries.push(BootstrapObject::Role(read_role(&format!(
                     "system:controller:{rest}"
                 ))));
@@ -61,6 +65,7 @@ pub(super) fn entries(table: &str) -> Vec<BootstrapObject> {
             other => panic!("unknown keyword {other} in the table of roles"),
         }
     }
+
     entries
 }
 
@@ -74,6 +79,7 @@ fn role_above(entries: &mut [BootstrapObject]) -> &mut BootstrapRole {
 fn read_role(text: &str) -> BootstrapRole {
     let mut words = text.split(' ');
     let (namespace, name) = split_namespace(words.next().expect("a name"));
+
     let mut role = BootstrapRole {
         namespace,
         name,
@@ -81,6 +87,7 @@ fn read_role(text: &str) -> BootstrapRole {
         aggregates: None,
         aggregated_to: Vec::new(),
     };
+
     for word in words {
         match word.split_once('=') {
             Some(("aggregates", target)) => role.aggregates = Some(target.to_owned()),
@@ -88,15 +95,18 @@ fn read_role(text: &str) -> BootstrapRole {
             _ => panic!("unknown word {word} in the table of roles"),
         }
     }
+
     role
 }
 
 fn controller_binding(name: &str) -> BootstrapBinding {
     let role = format!("system:controller:{name}");
+
     let account = SubjectRef::ServiceAccount {
         namespace: "kube-system".to_owned(),
         name: name.to_owned(),
     };
+
     BootstrapBinding {
         namespace: None,
         name: role.clone(),
@@ -107,12 +117,15 @@ fn controller_binding(name: &str) -> BootstrapBinding {
 
 fn read_binding(text: &str) -> BootstrapBinding {
     let mut words = text.split(' ');
+
     let (name, role) = match words.next().expect("a name").split_once('=') {
         Some((name, role)) => (name, Some(role)),
         None => (text.split(' ').next().expect("a name"), None),
     };
+
     let (namespace, name) = split_namespace(name);
     let role = role.map_or_else(|| name.clone(), str::to_owned);
+
     BootstrapBinding {
         namespace,
         name,
@@ -127,6 +140,7 @@ fn read_subject(word: &str) -> SubjectRef {
         ("group", name) => SubjectRef::Group(name.to_owned()),
         ("serviceaccount", account) => {
             let (namespace, name) = account.split_once('/').expect("namespace/name");
+
             SubjectRef::ServiceAccount {
                 namespace: namespace.to_owned(),
                 name: name.to_owned(),
@@ -141,6 +155,7 @@ fn read_rule(text: &str) -> PolicyRule {
     let verbs = read_verbs(words.next().expect("verbs"));
     let scope = words.next().expect("groups or path");
     let rest: Vec<String> = words.map(str::to_owned).collect();
+
     if scope == "path" {
         return PolicyRule {
             verbs,
@@ -148,7 +163,9 @@ fn read_rule(text: &str) -> PolicyRule {
             ..PolicyRule::default()
         };
     }
+
     let mut parts = rest.split(|word| word == "named").map(<[String]>::to_vec);
+
     PolicyRule {
         verbs,
         api_groups: scope
@@ -169,6 +186,7 @@ fn read_verbs(word: &str) -> Vec<String> {
         "manage" => "create,delete,deletecollection,get,list,patch,update,watch",
         verbs => verbs,
     };
+
     verbs.split(',').map(str::to_owned).collect()
 }
 

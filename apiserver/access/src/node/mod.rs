@@ -63,6 +63,7 @@ pub fn authorize(
     let Some(node) = identity(user) else {
         return no_opinion("");
     };
+
     if node.is_empty() {
         return no_opinion(&format!(
             "unknown node for user {}",
@@ -71,9 +72,11 @@ pub fn authorize(
     }
 
     let asked = NodeRequest { graph, node, request };
+
     if !request.is_resource {
         return asked.by_fixed_rules();
     }
+
     match (request.group.as_str(), request.resource.as_str()) {
         ("", "secrets") => asked.read_one(RelatedKind::Secret),
         ("", "configmaps")
@@ -126,17 +129,21 @@ impl NodeRequest<'_> {
         let allowed = bootstrap::node_rules()
             .iter()
             .any(|rule| rule.allows(self.request));
+
         if allowed { allow() } else { no_opinion("") }
     }
 
     fn related(&self, kind: RelatedKind) -> AuthorizationDecision {
         let RequestAttributes { namespace, name, .. } = self.request;
+
         if name.is_empty() {
             return no_opinion("No Object name found");
         }
+
         if self.graph.relates(self.node, kind, namespace, name) {
             return allow();
         }
+
         no_opinion(&format!(
             "no relationship found between node '{}' and this object",
             self.node
@@ -147,9 +154,11 @@ impl NodeRequest<'_> {
         if self.request.verb != "get" {
             return no_opinion("can only get individual resources of this type");
         }
+
         if !self.request.subresource.is_empty() {
             return no_opinion("cannot get subresource");
         }
+
         self.related(kind)
     }
 
@@ -157,12 +166,15 @@ impl NodeRequest<'_> {
         if !self.verb_in(&["get", "list", "watch"]) {
             return no_opinion("can only read resources of this type");
         }
+
         if !self.request.subresource.is_empty() {
             return no_opinion("cannot read subresource");
         }
+
         if self.request.namespace.is_empty() {
             return no_opinion("can only read namespaced object of this type");
         }
+
         self.related(kind)
     }
 
@@ -170,20 +182,25 @@ impl NodeRequest<'_> {
         if !self.verb_in(&["update", "patch"]) {
             return no_opinion("can only get/update/patch this type");
         }
+
         self.related(kind)
     }
 
     fn service_account(&self) -> AuthorizationDecision {
         let request = self.request;
+
         if request.verb == "get" && request.subresource.is_empty() {
             return self.read_one(RelatedKind::ServiceAccount);
         }
+
         if request.verb != "create" || request.name.is_empty() {
             return no_opinion("can only create tokens for individual service accounts");
         }
+
         if request.subresource != "token" {
             return no_opinion("can only create token subresource of serviceaccount");
         }
+
         self.related(RelatedKind::ServiceAccount)
     }
 
@@ -191,12 +208,15 @@ impl NodeRequest<'_> {
         if !self.verb_in(&["get", "create", "update", "patch", "delete"]) {
             return no_opinion("can only get, create, update, patch, or delete a node lease");
         }
+
         if self.request.namespace != LEASE_NAMESPACE {
             return no_opinion("can only access leases in the \"kube-node-lease\" system namespace");
         }
+
         if self.request.verb != "create" && self.request.name != self.node {
             return no_opinion("can only access node lease with the same name as the requesting node");
         }
+
         allow()
     }
 
@@ -204,12 +224,15 @@ impl NodeRequest<'_> {
         if !self.verb_in(&["get", "create", "update", "patch", "delete"]) {
             return no_opinion("can only get, create, update, patch, or delete a CSINode");
         }
+
         if !self.request.subresource.is_empty() {
             return no_opinion("cannot authorize CSINode subresources");
         }
+
         if self.request.verb != "create" && self.request.name != self.node {
             return no_opinion("can only access CSINode with the same name as the requesting node");
         }
+
         allow()
     }
 
@@ -217,6 +240,7 @@ impl NodeRequest<'_> {
         if !self.request.subresource.is_empty() {
             return no_opinion("nodes may not access the status subresource of PodCertificateRequests");
         }
+
         match self.request.verb.as_str() {
             "create" => allow(),
             "get" => self.related(RelatedKind::CertificateRequest),
@@ -232,6 +256,7 @@ impl NodeRequest<'_> {
         if !self.request.subresource.is_empty() {
             return no_opinion("cannot authorize ResourceSlice subresources");
         }
+
         match self.request.verb.as_str() {
             "create" => allow(),
             "get" | "update" | "patch" | "delete" => self.related(RelatedKind::ResourceSlice),
@@ -254,6 +279,7 @@ impl NodeRequest<'_> {
     fn node_object(&self) -> AuthorizationDecision {
         let node = self.node;
         let name = self.request.name.as_str();
+
         match (self.request.subresource.as_str(), self.request.verb.as_str()) {
             ("", "create" | "update" | "patch") | ("status", "update" | "patch") => allow(),
             ("", "get" | "list" | "watch") if name == node => allow(),

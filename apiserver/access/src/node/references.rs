@@ -37,31 +37,39 @@ fn of_kinds(pod: &Tree, kinds: &[RelatedKey]) -> BTreeSet<(RelatedKey, String)> 
     if is_mirror(pod) {
         return BTreeSet::new();
     }
+
     let spec = &pod["spec"];
     let mut found = PodReferences::default();
     found.add(RelatedKind::ServiceAccount, &spec["serviceAccountName"]);
+
     if kinds.contains(&RelatedKey::Secret) || kinds.contains(&RelatedKey::ConfigMap) {
         for secret in items(&spec["imagePullSecrets"]) {
             found.add(RelatedKind::Secret, &secret["name"]);
         }
+
         for list in ["initContainers", "containers", "ephemeralContainers"] {
             items(&spec[list])
                 .iter()
                 .for_each(|container| found.container(container));
         }
+
         items(&spec["volumes"])
             .iter()
             .for_each(|volume| found.volume(volume));
     }
+
     if kinds.contains(&RelatedKey::VolumeClaim) {
         let name = pod["metadata"]["name"].as_str().unwrap_or_default();
+
         items(&spec["volumes"])
             .iter()
             .for_each(|volume| found.claim(volume, name));
     }
+
     if kinds.contains(&RelatedKey::ResourceClaim) {
         found.resource_claims(pod);
     }
+
     found.0
 }
 
@@ -81,10 +89,12 @@ pub(super) fn is_mirror(pod: &Tree) -> bool {
 pub(super) fn secrets_of_volume(volume: &Tree) -> Vec<(String, String)> {
     let spec = &volume["spec"];
     let claim_namespace = text(&spec["claimRef"]["namespace"]);
+
     let mut references: Vec<&Tree> = VOLUMES_WITH_SECRET_REF
         .iter()
         .map(|source| &spec[*source]["secretRef"])
         .collect();
+
     for field in [
         "nodePublishSecretRef",
         "nodeStageSecretRef",
@@ -92,11 +102,14 @@ pub(super) fn secrets_of_volume(volume: &Tree) -> Vec<(String, String)> {
     ] {
         references.push(&spec["csi"][field]);
     }
+
     let azure = &spec["azureFile"];
     let azure = (text(&azure["secretNamespace"]), text(&azure["secretName"]));
+
     let named = references
         .into_iter()
         .map(|reference| (text(&reference["namespace"]), text(&reference["name"])));
+
     named
         .chain([azure])
         .filter(|(_, name)| !name.is_empty())
@@ -147,6 +160,7 @@ struct PodReferences(BTreeSet<(RelatedKey, String)>);
 impl PodReferences {
     fn add(&mut self, kind: RelatedKind, name: &Tree) {
         let key = RelatedKey::of(kind);
+
         if let (Some(key), Some(name)) = (key, name.as_str().filter(|name| !name.is_empty())) {
             self.0.insert((key, name.to_owned()));
         }
@@ -157,11 +171,13 @@ impl PodReferences {
             self.add(RelatedKind::Secret, &source["secretRef"]["name"]);
             self.add(RelatedKind::ConfigMap, &source["configMapRef"]["name"]);
         }
+
         for variable in items(&container["env"]) {
             self.add(
                 RelatedKind::Secret,
                 &variable["valueFrom"]["secretKeyRef"]["name"],
             );
+
             self.add(
                 RelatedKind::ConfigMap,
                 &variable["valueFrom"]["configMapKeyRef"]["name"],
@@ -172,14 +188,18 @@ impl PodReferences {
     fn volume(&mut self, volume: &Tree) {
         self.add(RelatedKind::Secret, &volume["secret"]["secretName"]);
         self.add(RelatedKind::Secret, &volume["azureFile"]["secretName"]);
+
         self.add(
             RelatedKind::Secret,
             &volume["csi"]["nodePublishSecretRef"]["name"],
         );
+
         self.add(RelatedKind::ConfigMap, &volume["configMap"]["name"]);
+
         for source in VOLUMES_WITH_SECRET_REF {
             self.add(RelatedKind::Secret, &volume[source]["secretRef"]["name"]);
         }
+
         for source in items(&volume["projected"]["sources"]) {
             self.add(RelatedKind::Secret, &source["secret"]["name"]);
             self.add(RelatedKind::ConfigMap, &source["configMap"]["name"]);
@@ -192,6 +212,7 @@ impl PodReferences {
             RelatedKind::VolumeClaim,
             &volume["persistentVolumeClaim"]["claimName"],
         );
+
         if volume["ephemeral"].is_object() {
             let name = format!("{pod}-{}", text(&volume["name"]));
             self.add(RelatedKind::VolumeClaim, &name.into());
@@ -202,13 +223,16 @@ impl PodReferences {
     fn resource_claims(&mut self, pod: &Tree) {
         for claim in items(&pod["spec"]["resourceClaims"]) {
             self.add(RelatedKind::ResourceClaim, &claim["resourceClaimName"]);
+
             let made = items(&pod["status"]["resourceClaimStatuses"])
                 .iter()
                 .find(|status| status["name"] == claim["name"]);
+
             if let Some(status) = made.filter(|_| claim["resourceClaimTemplateName"].is_string()) {
                 self.add(RelatedKind::ResourceClaim, &status["resourceClaimName"]);
             }
         }
+
         self.add(
             RelatedKind::ResourceClaim,
             &pod["status"]["extendedResourceClaimStatus"]["resourceClaimName"],

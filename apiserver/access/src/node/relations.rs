@@ -66,6 +66,7 @@ impl NodeRelations {
     pub fn upsert(&mut self, object: &Tree) {
         let key = key_of(object);
         self.remove(object);
+
         match object["kind"].as_str().unwrap_or_default() {
             "PersistentVolume" => self.add_volume(key.1, object),
             "VolumeAttachment" => add_to(&mut self.attachments, key.1, &object["spec"]["nodeName"]),
@@ -77,6 +78,7 @@ impl NodeRelations {
     /// Removes a deleted object. Only its kind, namespace and name are used.
     pub fn remove(&mut self, object: &Tree) {
         let key = key_of(object);
+
         match object["kind"].as_str().unwrap_or_default() {
             "PersistentVolume" => self.remove_volume(&key.1),
             "VolumeAttachment" => drop(self.attachments.remove(&key.1)),
@@ -118,19 +120,25 @@ impl NodeRelations {
         if name.starts_with(PROVISIONED) && !is_built_in(object) {
             self.foreign.insert(name.clone());
         }
+
         let claim = &object["spec"]["claimRef"];
+
         if !claim.is_object() {
             return;
         }
+
         let field = |name: &str| Arc::from(claim[name].as_str().unwrap_or_default());
         let secrets = references::secrets_of_volume(object).into_iter();
+
         let secrets: Vec<NamespacedName> = secrets
             .map(|(namespace, name)| (namespace.into(), name.into()))
             .collect();
+
         let volume = VolumeRelations {
             claim: (field("namespace"), field("name")),
             secrets,
         };
+
         for secret in &volume.secrets {
             *self
                 .claims_by_secret
@@ -139,23 +147,29 @@ impl NodeRelations {
                 .entry(volume.claim.clone())
                 .or_default() += 1;
         }
+
         self.volumes.insert(name, Arc::new(volume));
     }
 
     fn remove_volume(&mut self, name: &Arc<str>) {
         self.foreign.remove(name);
+
         let Some(volume) = self.volumes.remove(name) else {
             return;
         };
+
         for secret in &volume.secrets {
             let claims = self
                 .claims_by_secret
                 .get_mut(secret)
                 .expect("counted when the volume was added");
+
             let count = claims
                 .remove(&volume.claim)
                 .expect("counted when the volume was added");
+
             claims.extend((count > 1).then(|| (volume.claim.clone(), count - 1)));
+
             if claims.is_empty() {
                 self.claims_by_secret.remove(secret);
             }
@@ -171,6 +185,7 @@ impl NodeRelations {
 
     fn has_volume(&self, pods: &dyn PodLookup, node: &str, name: &str) -> bool {
         let claim = self.volumes.get(name).map(|volume| &volume.claim);
+
         claim
             .is_some_and(|(namespace, name)| is_named(pods, node, RelatedKey::VolumeClaim, (namespace, name)))
     }
@@ -180,6 +195,7 @@ impl NodeRelations {
         let Some(claims) = self.claims_by_secret.get(secret) else {
             return false;
         };
+
         pods.any(
             node,
             PodFilter {
@@ -219,10 +235,12 @@ fn is_named(pods: &dyn PodLookup, node: &str, kind: RelatedKey, (namespace, name
     } else {
         &[name]
     };
+
     let filter = PodFilter {
         namespace: Some(namespace),
         strings,
     };
+
     pods.any(node, filter, &|pod| {
         references::of_kind(pod, kind).any(|found| found == name)
     })

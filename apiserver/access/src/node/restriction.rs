@@ -82,18 +82,21 @@ pub fn admit(
     write: &NodeWrite<'_>,
 ) -> Result<(), NodeRestrictionError> {
     let Some(node) = identity(user) else { return Ok(()) };
+
     let admission = NodeRestriction {
         objects,
         user,
         node,
         write,
     };
+
     if node.is_empty() {
         return admission.refuse(format!(
             "could not determine node from user {}",
             quote(&user.name)
         ));
     }
+
     match (write.group, write.resource, write.subresource) {
         ("", "pods", "") => admission.pod(),
         ("", "pods", "status") => admission.pod_status(),
@@ -141,6 +144,7 @@ impl NodeRestriction<'_> {
             name,
             ..
         } = self.write;
+
         Err(Forbidden::new(group, resource, name, &why).into())
     }
 
@@ -155,6 +159,7 @@ impl NodeRestriction<'_> {
 
     fn stored_pod(&self, name: &str) -> Result<Tree, NodeRestrictionError> {
         let pod = self.objects.pod(self.write.namespace, name);
+
         pod.ok_or_else(|| NodeRestrictionError::NotFound {
             resource: "pods",
             name: name.to_owned(),
@@ -163,10 +168,12 @@ impl NodeRestriction<'_> {
 
     fn pod(&self) -> RestrictionResult {
         let node = Quoted(self.node);
+
         match self.write.operation {
             RestrictedOperation::Create => self.mirror_pod(),
             RestrictedOperation::Delete => {
                 let pod = self.stored_pod(self.write.name)?;
+
                 self.require(self.is_self(&pod["spec"]["nodeName"]), || {
                     format!("node {node} can only delete pods with spec.nodeName set to itself")
                 })
@@ -182,15 +189,19 @@ impl NodeRestriction<'_> {
     fn mirror_pod(&self) -> RestrictionResult {
         let pod = self.write.object;
         let node = quote(self.node);
+
         self.require(references::is_mirror(pod), || {
             let annotation = quote(references::MIRROR_ANNOTATION);
             format!("pod does not have {annotation} annotation, node {node} can only create mirror pods")
         })?;
+
         self.require(self.is_self(&pod["spec"]["nodeName"]), || {
             format!("node {node} can only create pods with spec.nodeName set to itself")
         })?;
+
         let owners = items(&pod["metadata"]["ownerReferences"]);
         let itself = || format!("node {node} can only create pods with an owner reference set to itself");
+
         let [owner] = owners else {
             let why = match owners.is_empty() {
                 true => itself(),
@@ -198,27 +209,36 @@ impl NodeRestriction<'_> {
                     format!("node {node} can only create pods with a single owner reference set to itself")
                 }
             };
+
             return self.refuse(why);
         };
+
         let is_node = owner["apiVersion"] == "v1" && owner["kind"] == "Node" && self.is_self(&owner["name"]);
         self.require(is_node, itself)?;
+
         self.require(owner["controller"] == true, || {
             format!("node {node} can only create pods with a controller owner reference set to itself")
         })?;
+
         self.require(owner["blockOwnerDeletion"] != true, || {
             format!("node {node} must not set blockOwnerDeletion on an owner reference")
         })?;
+
         let stored = self.objects.node(self.node);
+
         let stored = stored.ok_or_else(|| NodeRestrictionError::NotFound {
             resource: "nodes",
             name: self.node.to_owned(),
         })?;
+
         let uid = |tree: &Tree| tree["uid"].as_str().unwrap_or_default().to_owned();
         let claimed = uid(owner);
         let real = uid(&stored["metadata"]);
+
         self.require(claimed == real, || {
             format!("node {} UID mismatch: expected {claimed} got {real}", self.node)
         })?;
+
         match foreign_reference(pod) {
             Ok(None) => Ok(()),
             Ok(Some(resource)) => self.refuse(format!(
@@ -232,23 +252,29 @@ impl NodeRestriction<'_> {
         let node = Quoted(self.node);
         let new = self.write.object;
         let old = self.write.old;
+
         match self.write.operation {
             RestrictedOperation::Update => {}
             RestrictedOperation::Create => return self.refuse("unexpected operation \"CREATE\"".to_owned()),
             RestrictedOperation::Delete => return self.refuse("unexpected operation \"DELETE\"".to_owned()),
         }
+
         self.require(self.is_self(&old["spec"]["nodeName"]), || {
             format!("node {node} can only update pod status for pods with spec.nodeName set to itself")
         })?;
+
         self.require(
             same(&new["metadata"]["labels"], &old["metadata"]["labels"]),
             || format!("node {node} cannot update labels through pod status"),
         )?;
+
         let status = |field: &str| same(&new["status"][field], &old["status"][field]);
+
         // The spelling mistake is upstream's, and clients see it.
         self.require(status("resourceClaimStatuses"), || {
             format!("node {node} cannot update resource claim statues")
         })?;
+
         self.require(status("extendedResourceClaimStatus"), || {
             format!("node {node} cannot update extended resource claim status")
         })
@@ -258,16 +284,21 @@ impl NodeRestriction<'_> {
         if self.write.operation != RestrictedOperation::Create {
             return self.refuse("unexpected operation".to_owned());
         }
+
         let named = self.write.object["metadata"]["name"].as_str().unwrap_or_default();
+
         let name = if self.write.name.is_empty() {
             named
         } else {
             self.write.name
         };
+
         self.require(!name.is_empty(), || {
             "could not determine pod from request data".to_owned()
         })?;
+
         let pod = self.stored_pod(name)?;
+
         self.require(self.is_self(&pod["spec"]["nodeName"]), || {
             format!(
                 "node {} can only evict pods with spec.nodeName set to itself",
@@ -280,18 +311,22 @@ impl NodeRestriction<'_> {
         let node = Quoted(self.node);
         let new = self.write.object;
         let old = self.write.old;
+
         self.require(self.write.name == self.node, || {
             format!(
                 "node {node} is not allowed to modify node {}",
                 quote(self.write.name)
             )
         })?;
+
         match self.write.operation {
             RestrictedOperation::Create => {
                 self.require(new["spec"]["configSource"].is_null(), || {
                     format!("node {node} is not allowed to create pods with a non-nil configSource")
                 })?;
+
                 let labels = forbidden_labels(&new["metadata"]["labels"], &Tree::Null);
+
                 self.require(labels.is_empty(), || {
                     format!(
                         "node {node} is not allowed to set the following labels: {}",
@@ -301,17 +336,23 @@ impl NodeRestriction<'_> {
             }
             RestrictedOperation::Update => {
                 let source = &new["spec"]["configSource"];
+
                 self.require(source.is_null() || source == &old["spec"]["configSource"], || {
                     format!("node {node} is not allowed to update configSource to a new non-nil configSource")
                 })?;
+
                 self.require(same(&new["spec"]["taints"], &old["spec"]["taints"]), || {
                     format!("node {node} is not allowed to modify taints")
                 })?;
+
                 let owners = |tree: &'_ Tree| tree["metadata"]["ownerReferences"].clone();
+
                 self.require(same(&owners(new), &owners(old)), || {
                     format!("node {node} is not allowed to modify ownerReferences")
                 })?;
+
                 let labels = forbidden_labels(&new["metadata"]["labels"], &old["metadata"]["labels"]);
+
                 self.require(labels.is_empty(), || {
                     format!("is not allowed to modify labels: {}", labels.join(", "))
                 })
@@ -326,8 +367,10 @@ impl NodeRestriction<'_> {
         if self.write.operation != RestrictedOperation::Update {
             return self.refuse("unexpected operation".to_owned());
         }
+
         let rest = |claim: &Tree| {
             let mut claim = claim.clone();
+
             for field in [
                 "capacity",
                 "conditions",
@@ -336,13 +379,17 @@ impl NodeRestriction<'_> {
             ] {
                 remove(&mut claim["status"], field);
             }
+
             remove(&mut claim["metadata"], "resourceVersion");
             remove(&mut claim["metadata"], "managedFields");
+
             if claim["status"].as_object().is_none_or(json_tree::Map::is_empty) {
                 remove(&mut claim, "status");
             }
+
             claim
         };
+
         self.require(rest(self.write.object) == rest(self.write.old), || {
             let node = quote(self.node);
             format!("node {node} is not allowed to update fields other than status.quantity and status.conditions: ")
@@ -357,19 +404,24 @@ impl NodeRestriction<'_> {
         let is_pod = bound["apiVersion"] == "v1" && bound["kind"] == "Pod" && !name.is_empty();
         self.require(is_pod, || "node requested token not bound to a pod".to_owned())?;
         let uid = bound["uid"].as_str().unwrap_or_default();
+
         self.require(!uid.is_empty(), || {
             "node requested token with a pod binding without a uid".to_owned()
         })?;
+
         let pod = self.stored_pod(name)?;
+
         self.require(pod["metadata"]["uid"] == uid, || {
             format!(
                 "the UID in the bound object reference ({uid}) does not match the UID in record. \
                  The object might have been deleted and then recreated"
             )
         })?;
+
         self.require(self.is_self(&pod["spec"]["nodeName"]), || {
             "node requested token bound to a pod scheduled on a different node".to_owned()
         })?;
+
         self.token_audience(&pod, items(&spec["audiences"]))
     }
 
@@ -377,14 +429,19 @@ impl NodeRestriction<'_> {
         self.require(audiences.len() <= 1, || {
             "node may only request 0 or 1 audiences".to_owned()
         })?;
+
         let audience = audiences.first().and_then(Tree::as_str).unwrap_or_default();
+
         let projected = items(&pod["spec"]["volumes"])
             .iter()
             .flat_map(|volume| items(&volume["projected"]["sources"]));
+
         let mut tokens = projected
             .map(|source| &source["serviceAccountToken"])
             .filter(|token| token.is_object());
+
         let in_pod = tokens.any(|token| token["audience"].as_str().unwrap_or_default() == audience);
+
         if in_pod
             || self
                 .objects
@@ -394,9 +451,11 @@ impl NodeRestriction<'_> {
         {
             return Ok(());
         }
+
         let right = RequestAttributes::resource("request-serviceaccounts-token-audience", "", audience)
             .in_namespace(self.write.namespace)
             .named(self.write.name);
+
         self.require(self.objects.authorize(self.user, &right).is_allowed(), || {
             format!(
                 "audience {} not found in pod spec volume, {} is not authorized to request tokens for this audience",
@@ -413,6 +472,7 @@ impl NodeRestriction<'_> {
                 quote(LEASE_NAMESPACE)
             )
         })?;
+
         self.require(self.write.name == self.node, || {
             "can only access node lease with the same name as the requesting node".to_owned()
         })
@@ -430,6 +490,7 @@ impl NodeRestriction<'_> {
             RestrictedOperation::Delete => (self.write.old, "delete"),
             RestrictedOperation::Update => return Ok(()),
         };
+
         self.require(self.is_self(&slice["spec"]["nodeName"]), || {
             format!("can only {verb} ResourceSlice with the same NodeName as the requesting node")
         })
@@ -444,6 +505,7 @@ fn same(left: &Tree, right: &Tree) -> bool {
         Tree::Object(fields) => fields.is_empty(),
         _ => false,
     };
+
     left == right || (is_empty(left) && is_empty(right))
 }
 
@@ -485,11 +547,13 @@ fn foreign_reference(pod: &Tree) -> Result<Option<&'static str>, String> {
     let named: BTreeSet<_> = {
         let mut plain = pod.clone();
         remove(&mut plain["metadata"], "annotations");
+
         references::of_pod(&plain)
             .into_iter()
             .map(|(kind, _)| kind)
             .collect()
     };
+
     for (kind, text) in [
         (references::RelatedKey::ServiceAccount, "serviceaccounts"),
         (references::RelatedKey::Secret, "secrets"),
@@ -499,39 +563,47 @@ fn foreign_reference(pod: &Tree) -> Result<Option<&'static str>, String> {
             return Ok(Some(text));
         }
     }
+
     if !items(&pod["spec"]["resourceClaims"]).is_empty() {
         return Ok(Some("resourceclaims"));
     }
+
     for volume in items(&pod["spec"]["volumes"]) {
         if let Some(found) = foreign_volume(volume)? {
             return Ok(Some(found));
         }
     }
+
     Ok(None)
 }
 
 fn foreign_volume(volume: &Tree) -> Result<Option<&'static str>, String> {
     let has = |source: &str| !volume[source].is_null();
+
     let sources = [
         ("csi", "csidrivers (via CSI volumes)"),
         ("glusterfs", "endpoints (via glusterFS volumes)"),
         ("persistentVolumeClaim", "persistentvolumeclaims"),
         ("ephemeral", "persistentvolumeclaims (via ephemeral volumes)"),
     ];
+
     if let Some((_, text)) = sources.into_iter().find(|(source, _)| has(source)) {
         return Ok(Some(text));
     }
+
     if has("projected") {
         return items(&volume["projected"]["sources"])
             .iter()
             .find_map(projected_source)
             .transpose();
     }
+
     let known = volume.as_object().is_some_and(|fields| {
         fields
             .keys()
             .any(|field| field != "name" && PLAIN_VOLUMES.contains(&field.as_str()))
     });
+
     if known {
         Ok(None)
     } else {
@@ -548,6 +620,7 @@ fn projected_source(source: &Tree) -> Option<Result<&'static str, String>> {
         ("clusterTrustBundle", "clustertrustbundles"),
         ("podCertificate", "podcertificates"),
     ];
+
     let found = sources.into_iter().find(|(field, _)| !source[*field].is_null());
     found.map(|(_, text)| Ok(text))
 }
@@ -571,11 +644,13 @@ fn forbidden_labels(new: &Tree, old: &Tree) -> Vec<String> {
     if new == old {
         return Vec::new();
     }
+
     let map = |tree: &Tree| -> BTreeMap<String, Tree> {
         tree.as_object()
             .map(|fields| fields.clone().into_iter().collect())
             .unwrap_or_default()
     };
+
     let new = map(new);
     let old = map(old);
     let keys: BTreeSet<&String> = new.keys().chain(old.keys()).collect();
@@ -591,12 +666,15 @@ pub fn is_forbidden_label(label: &str) -> bool {
                 .strip_suffix(parent)
                 .is_some_and(|rest| rest.ends_with('.'))
     };
+
     let Some((namespace, _)) = label.split_once('/') else {
         return false;
     };
+
     if within(namespace, "node-restriction.kubernetes.io") {
         return true;
     }
+
     let is_kubernetes = within(namespace, "kubernetes.io") || within(namespace, "k8s.io");
     let is_kubelet = within(namespace, "kubelet.kubernetes.io") || within(namespace, "node.kubernetes.io");
     is_kubernetes && !is_kubelet && !NODE_LABELS.contains(&label)

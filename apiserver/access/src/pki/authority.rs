@@ -45,6 +45,7 @@ impl IssuedCertificate {
         let certificate = decode(certificate).ok()?;
         let key = decode(key).ok()?;
         let certificate = CertificateDer::from_pem_slice(certificate.as_bytes()).ok()?;
+
         Some(IssuedCertificate {
             certificate,
             key: pkcs8(&key)?,
@@ -71,6 +72,7 @@ impl IssuedCertificate {
 pub(super) fn pkcs8(pem: &str) -> Option<Vec<u8>> {
     use aws_lc_rs::encoding::{AsDer as _, Pkcs8V1Der};
     use aws_lc_rs::signature::{self, EcdsaKeyPair, RsaKeyPair};
+
     match PrivateKeyDer::from_pem_slice(pem.as_bytes()).ok()? {
         PrivateKeyDer::Pkcs8(key) => Some(key.secret_pkcs8_der().to_vec()),
         PrivateKeyDer::Pkcs1(key) => {
@@ -82,9 +84,11 @@ pub(super) fn pkcs8(pem: &str) -> Option<Vec<u8>> {
                 &signature::ECDSA_P256_SHA256_ASN1_SIGNING,
                 &signature::ECDSA_P384_SHA384_ASN1_SIGNING,
             ];
+
             let pair = curves
                 .into_iter()
                 .find_map(|curve| EcdsaKeyPair::from_private_key_der(curve, key.secret_der()).ok());
+
             Some(pair?.to_pkcs8v1().ok()?.as_ref().to_vec())
         }
     }
@@ -101,10 +105,12 @@ impl CertificateAuthority {
     pub fn create(name: &str, now: Timestamp) -> Result<CertificateAuthority, PkiError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let certificate = authority_params(name, now)?.self_signed(&key)?;
+
         let issued = IssuedCertificate {
             certificate: certificate.der().clone(),
             key: key.serialize_der(),
         };
+
         CertificateAuthority::from_issued(issued)
     }
 
@@ -202,8 +208,10 @@ impl CertificateAuthority {
         now: Timestamp,
     ) -> Result<IssuedCertificate, PkiError> {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+
         let certificate =
             leaf_params(purpose, (name, organization), names, now)?.signed_by(&key, &self.issuer)?;
+
         Ok(IssuedCertificate {
             certificate: certificate.der().clone(),
             key: key.serialize_der(),
@@ -219,8 +227,10 @@ impl CertificateAuthority {
         now: Timestamp,
     ) -> Result<String, PkiError> {
         let key = rcgen::SubjectPublicKeyInfo::from_pem(public_key)?;
+
         let certificate =
             leaf_params(CertificateUsage::Peer, (name, None), names, now)?.signed_by(&key, &self.issuer)?;
+
         Ok(pem("CERTIFICATE", certificate.der()))
     }
 }
@@ -232,13 +242,16 @@ fn leaf_params(
     now: Timestamp,
 ) -> Result<CertificateParams, PkiError> {
     let mut params = params(name, organization, now, LEAF_DAYS);
+
     // States explicitly that this is not an authority. Otherwise rcgen does not write the subject key identifier.
     params.is_ca = IsCa::ExplicitNoCa;
     params.use_authority_key_identifier_extension = true;
+
     params.key_usages = vec![
         KeyUsagePurpose::DigitalSignature,
         KeyUsagePurpose::KeyEncipherment,
     ];
+
     params.extended_key_usages = match purpose {
         CertificateUsage::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],
         CertificateUsage::Server => vec![ExtendedKeyUsagePurpose::ServerAuth],
@@ -249,6 +262,7 @@ fn leaf_params(
             ]
         }
     };
+
     params.subject_alt_names = alternative_names(names)?;
     Ok(params)
 }
@@ -256,12 +270,14 @@ fn leaf_params(
 fn authority_params(name: &str, now: Timestamp) -> Result<CertificateParams, PkiError> {
     let mut params = params(name, None, now, AUTHORITY_DAYS);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+
     params.key_usages = vec![
         KeyUsagePurpose::DigitalSignature,
         KeyUsagePurpose::KeyEncipherment,
         KeyUsagePurpose::KeyCertSign,
         KeyUsagePurpose::CrlSign,
     ];
+
     // kubeadm adds the authority's name as a DNS name, too.
     params.subject_alt_names = vec![SanType::DnsName(name.try_into()?)];
     Ok(params)
@@ -269,14 +285,18 @@ fn authority_params(name: &str, now: Timestamp) -> Result<CertificateParams, Pki
 
 fn params(name: &str, organization: Option<&str>, now: Timestamp, days: i32) -> CertificateParams {
     let mut subject = DistinguishedName::new();
+
     if let Some(organization) = organization {
         subject.push(DnType::OrganizationName, organization);
     }
+
     subject.push(DnType::CommonName, name);
+
     let date = |at: Timestamp| {
         let seconds = u64::try_from(at.as_second()).unwrap_or_default();
         rcgen::date_time_ymd(1970, 1, 1) + std::time::Duration::from_secs(seconds)
     };
+
     let mut params = CertificateParams::default();
     params.distinguished_name = subject;
     params.not_before = date(now - BACKDATE);
@@ -289,6 +309,7 @@ pub(super) fn alternative_names(names: &[String]) -> Result<Vec<SanType>, PkiErr
         Ok(address) => Ok(SanType::IpAddress(address)),
         Err(_) => Ok(SanType::DnsName(name.as_str().try_into()?)),
     };
+
     names.iter().map(to_san).collect()
 }
 
@@ -297,10 +318,12 @@ pub(crate) fn pem(label: &str, der: &[u8]) -> String {
     use base64::Engine;
     let text = base64::engine::general_purpose::STANDARD.encode(der);
     let mut out = format!("-----BEGIN {label}-----\n");
+
     for line in text.as_bytes().chunks(64) {
         out.push_str(std::str::from_utf8(line).expect("base64 is ASCII"));
         out.push('\n');
     }
+
     out.push_str(&format!("-----END {label}-----\n"));
     out
 }

@@ -44,14 +44,17 @@ pub(super) fn redate(
         path: path.to_owned(),
         source,
     };
+
     if !authority.is_early(now)
         || std::fs::read(path).map_err(failed)? != authority.certificate_pem().as_bytes()
     {
         return Ok(authority);
     }
+
     let Some(redated) = redated(&authority, now - REDATED_BEFORE) else {
         return Ok(authority);
     };
+
     private_file::write(path, redated.certificate_pem().as_bytes()).map_err(failed)?;
     Ok(redated)
 }
@@ -59,15 +62,18 @@ pub(super) fn redate(
 fn redated(authority: &IssuedCertificate, from: Timestamp) -> Option<IssuedCertificate> {
     let (_, old) = parse_x509_certificate(&authority.certificate).ok()?;
     let name = old.subject().iter_common_name().next()?.as_str().ok()?;
+
     let key_id = old
         .iter_extensions()
         .find_map(|extension| match extension.parsed_extension() {
             ParsedExtension::SubjectKeyIdentifier(key) => Some(key.0.to_vec()),
             _ => None,
         })?;
+
     let date = |seconds: i64| {
         Some(rcgen::date_time_ymd(1970, 1, 1) + std::time::Duration::from_secs(seconds.try_into().ok()?))
     };
+
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, name);
@@ -75,21 +81,27 @@ fn redated(authority: &IssuedCertificate, from: Timestamp) -> Option<IssuedCerti
     params.not_after = date(old.validity().not_after.timestamp())?;
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_identifier_method = KeyIdMethod::PreSpecified(key_id);
+
     params.key_usages = vec![
         KeyUsagePurpose::DigitalSignature,
         KeyUsagePurpose::KeyEncipherment,
         KeyUsagePurpose::KeyCertSign,
         KeyUsagePurpose::CrlSign,
     ];
+
     params.subject_alt_names = vec![SanType::DnsName(name.try_into().ok()?)];
+
     let signed = params
         .self_signed(&KeyPair::try_from(authority.key().secret_der()).ok()?)
         .ok()?;
+
     let (_, new) = parse_x509_certificate(signed.der()).ok()?;
+
     let is_same = new.issuer().as_raw() == old.issuer().as_raw()
         && new.subject().as_raw() == old.subject().as_raw()
         && new.public_key().raw == old.public_key().raw
         && new.extensions().len() == old.extensions().len();
+
     let text = is_same.then(|| pem("CERTIFICATE", signed.der()))?;
     IssuedCertificate::from_pem(text.as_bytes(), authority.key_pem().as_bytes())
 }
@@ -101,6 +113,7 @@ mod tests {
 
     fn load(directory: &Path, time: &str) -> ServerCertificates {
         let identity = CertificateNames::privileged(vec!["localhost".to_owned()]);
+
         ServerCertificates::load_or_create(directory, &identity, time.parse().expect("a time"))
             .expect("material")
     }
@@ -111,19 +124,24 @@ mod tests {
         let now = "2027-01-01T00:00:00Z";
         let ahead = load(directory.path(), "2028-01-01T00:00:00Z");
         let corrected = load(directory.path(), now);
+
         for issued in [corrected.authority.issued(), &corrected.serving, &corrected.admin] {
             assert!(!issued.is_early(now.parse().expect("a time")));
         }
+
         assert_eq!(
             corrected.authority.issued().key_pem(),
             ahead.authority.issued().key_pem()
         );
+
         let parsed = |der| parse_x509_certificate(der).expect("a certificate").1;
         let root = parsed(corrected.authority.certificate());
         let leaf = parsed(&ahead.admin.certificate);
         assert_eq!(leaf.issuer().as_raw(), root.subject().as_raw());
+
         leaf.verify_signature(Some(root.public_key()))
             .expect("earlier certificates stay valid");
+
         let again = load(directory.path(), now);
         assert_eq!(again.authority.certificate(), corrected.authority.certificate());
         assert_eq!(again.admin.certificate, corrected.admin.certificate);

@@ -57,6 +57,7 @@ impl JoinToken {
     pub fn another(&self) -> JoinToken {
         let mut secret = [0; SECRET_BYTES];
         aws_lc_rs::rand::fill(&mut secret).expect("the operating system has randomness");
+
         JoinToken {
             pin: self.pin.clone(),
             secret: hex(&secret),
@@ -117,10 +118,13 @@ impl JoinToken {
         let prefix = parts.next()?;
         let pin = parts.next()?;
         let secret = parts.next()?;
+
         let is_hex =
             |text: &str, bytes| text.len() == 2 * bytes && text.bytes().all(|b| b.is_ascii_hexdigit());
+
         let fits =
             prefix == PREFIX && is_hex(pin, 32) && is_hex(secret, SECRET_BYTES) && parts.next().is_none();
+
         fits.then(|| JoinToken {
             pin: pin.to_lowercase(),
             secret: secret.to_lowercase(),
@@ -136,6 +140,7 @@ impl JoinToken {
             path: path.to_owned(),
             source,
         };
+
         match private_file::read(path).map_err(failed)? {
             Some(text) => crate::text_file::decode(&text)
                 .ok()
@@ -158,6 +163,7 @@ impl JoinToken {
         let Some(shown) = JoinToken::parse(shown) else {
             return false;
         };
+
         let same = aws_lc_rs::constant_time::verify_slices_are_equal;
         same(shown.secret.as_bytes(), self.secret.as_bytes()).is_ok()
     }
@@ -206,11 +212,13 @@ impl fmt::Debug for JoinToken {
 /// The TLS configuration of a client that knows only the hash of the authority's public key.
 fn pinned(pin: &str) -> Result<ClientConfig, PkiError> {
     let verifier = Arc::new(PinVerifier { pin: pin.to_owned() });
+
     let mut config = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .dangerous()
         .with_custom_certificate_verifier(verifier)
         .with_no_client_auth();
+
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(config)
 }
@@ -231,6 +239,7 @@ impl PinVerifier {
         let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else {
             return false;
         };
+
         let key = parsed.tbs_certificate.subject_pki.raw;
         hex(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, key).as_ref()) == self.pin
     }
@@ -248,6 +257,7 @@ impl ServerCertVerifier for PinVerifier {
         let pinned = intermediates
             .iter()
             .find(|certificate| self.is_pinned(certificate));
+
         let pinned = pinned.ok_or(Error::InvalidCertificate(CertificateError::UnknownIssuer))?;
         let trust = TrustStore::new([pinned.clone().into_owned()]);
         trust.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
@@ -290,13 +300,17 @@ mod tests {
         let after = before.repinned(&lineage);
         let new = lineage.signing.authority().expect("it has a key");
         assert!(after.is_for(&new) && after.is(&before.to_string()) && before.is_for_any(&lineage));
+
         let leaf = new
             .server("kube-apiserver", &["localhost".to_owned()], now)
             .expect("a certificate");
+
         let name = ServerName::try_from("localhost").expect("a name");
         let issuers = lineage.server_issuers();
+
         for token in [before, after] {
             let verifier = PinVerifier { pin: token.pin };
+
             verifier
                 .verify_server_cert(&leaf.certificate, &issuers, &name, &[], UnixTime::now())
                 .expect("valid");
@@ -309,21 +323,27 @@ mod tests {
         let ours = authority();
         let theirs = authority();
         let token = JoinToken::generate(&ours).expect("a token");
+
         let verifier = PinVerifier {
             pin: token.pin.clone(),
         };
+
         let check = |issuer: &CertificateAuthority, shown: &CertificateAuthority| {
             let leaf = issuer
                 .server("kube-apiserver", &["localhost".to_owned()], now)
                 .expect("a certificate");
+
             let name = ServerName::try_from("localhost").expect("a name");
             let chain = [shown.certificate().clone()];
+
             verifier
                 .verify_server_cert(&leaf.certificate, &chain, &name, &[], UnixTime::now())
                 .is_ok()
         };
+
         assert!(check(&ours, &ours));
         assert!(!check(&theirs, &theirs), "another authority");
+
         assert!(
             !check(&theirs, &ours),
             "a certificate of another authority, sent with ours"

@@ -23,6 +23,7 @@ pub struct Kubeconfig<'a> {
 /// Returns the content of the file. Names are quoted, so that they may contain any character.
 pub fn kubeconfig(config: &Kubeconfig<'_>) -> String {
     let quoted = |text: &str| json_tree::Value::from(text).to_string();
+
     let Kubeconfig {
         cluster,
         user,
@@ -30,6 +31,7 @@ pub fn kubeconfig(config: &Kubeconfig<'_>) -> String {
         authority_pem,
         client,
     } = config;
+
     format!(
         "apiVersion: v1\n\
          kind: Config\n\

@@ -77,6 +77,7 @@ impl KeyGeneration {
     /// The key of this authority cannot be used.
     pub fn successor(&self, name: &str, now: Timestamp) -> Result<Self, PkiError> {
         let (successor, link) = self.authority()?.successor(name, now)?;
+
         Ok(Self {
             link,
             ..Self::of(successor.issued())
@@ -196,10 +197,12 @@ impl KeyLineage {
         let signed = self.all().rev().skip(usize::from(self.next.is_some()));
         let recent: Vec<&KeyGeneration> = signed.take(LINKS_MAX + 1).collect();
         let (oldest, later) = recent.split_last().expect("one generation signs");
+
         let texts = later
             .iter()
             .map(|generation| &generation.link)
             .chain([&oldest.certificate]);
+
         texts.flat_map(|text| certificates(text)).collect()
     }
 }
@@ -212,6 +215,7 @@ pub fn certificates(pem: &str) -> Vec<CertificateDer<'static>> {
 /// The SHA-256 of the public key in a certificate, in hexadecimal.
 pub fn key_id(certificate: &CertificateDer<'_>) -> Option<String> {
     let (_, parsed) = parse_x509_certificate(certificate).ok()?;
+
     Some(hex(aws_lc_rs::digest::digest(
         &aws_lc_rs::digest::SHA256,
         parsed.public_key().raw,
@@ -222,6 +226,7 @@ pub fn key_id(certificate: &CertificateDer<'_>) -> Option<String> {
 /// The common name of the subject of a certificate.
 pub fn subject_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let (_, parsed) = parse_x509_certificate(certificate).ok()?;
+
     Some(
         parsed
             .subject()
@@ -236,6 +241,7 @@ pub fn subject_name(certificate: &CertificateDer<'_>) -> Option<String> {
 /// The common name of the issuer of a certificate.
 pub fn issuer_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let (_, parsed) = parse_x509_certificate(certificate).ok()?;
+
     Some(
         parsed
             .issuer()
@@ -263,17 +269,21 @@ pub fn is_signed_by(certificate: &CertificateDer<'_>, authority: &CertificateDer
 pub fn is_endorsed(trusted: &str, offered: &str, links: &str) -> bool {
     let mut known = certificates(trusted);
     let offered = certificates(offered);
+
     for link in certificates(links) {
         let is_authority = parse_x509_certificate(&link).is_ok_and(|(_, parsed)| parsed.is_ca());
+
         if is_authority && known.iter().any(|signer| is_signed_by(&link, signer)) {
             known.push(link);
         }
     }
+
     let is_known = |root: &CertificateDer<'_>| {
         known
             .iter()
             .any(|one| **one == **root || (key_id(one) == key_id(root) && is_signed_by(root, one)))
     };
+
     !offered.is_empty() && offered.iter().all(is_known)
 }
 

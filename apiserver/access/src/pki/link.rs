@@ -19,10 +19,12 @@ impl KeyLineage {
     /// `None` if the name of the first authority cannot be reproduced.
     pub fn of_two(servers: &CertificateAuthority, clients: &CertificateAuthority) -> Option<Self> {
         let mut lineage = Self::new(KeyGeneration::of(clients.issued()));
+
         lineage.introduce(KeyGeneration {
             link: link(clients, servers)?,
             ..KeyGeneration::of(servers.issued())
         });
+
         lineage.switch();
         Some(lineage)
     }
@@ -38,13 +40,16 @@ fn link(signer: &CertificateAuthority, signed: &CertificateAuthority) -> Option<
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyCertSign];
     params.use_authority_key_identifier_extension = true;
+
     for extension in original.iter_extensions() {
         if let ParsedExtension::SubjectKeyIdentifier(id) = extension.parsed_extension() {
             params.key_identifier_method = KeyIdMethod::PreSpecified(id.0.to_vec());
         }
     }
+
     let issuer = Issuer::from_ca_cert_der(signer.certificate(), key(signer)?).ok()?;
     let link = params.signed_by(&key(signed)?, &issuer).ok()?;
+
     // Verifiers compare the bytes of names.
     let (_, made) = parse_x509_certificate(link.der()).ok()?;
     (made.subject().as_raw() == original.subject().as_raw()).then(|| pem("CERTIFICATE", link.der()))
@@ -52,15 +57,19 @@ fn link(signer: &CertificateAuthority, signed: &CertificateAuthority) -> Option<
 
 fn name(certificate: &X509Certificate<'_>) -> Option<DistinguishedName> {
     let mut name = DistinguishedName::new();
+
     for attribute in certificate.subject().iter_attributes() {
         let id = attribute.attr_type().iter()?.collect::<Vec<u64>>();
         let text = attribute.as_str().ok()?;
+
         let value = match attribute.attr_value().tag() == Tag::PrintableString {
             true => DnValue::PrintableString(PrintableString::try_from(text).ok()?),
             false => DnValue::Utf8String(text.to_owned()),
         };
+
         name.push(DnType::from_oid(&id), value);
     }
+
     Some(name)
 }
 
@@ -74,13 +83,17 @@ mod tests {
     #[test]
     fn a_party_that_trusts_only_the_authority_of_clients_accepts_new_certificates() {
         let now = Timestamp::now();
+
         let [servers, clients] =
             ["servers", "clients"].map(|name| CertificateAuthority::create(name, now).expect("an authority"));
+
         let lineage = KeyLineage::of_two(&servers, &clients).expect("a lineage");
+
         let leaf = servers
             .client("user", None, now)
             .expect("a certificate")
             .certificate;
+
         let roots = TrustedRoots::new(std::slice::from_ref(clients.certificate()));
         assert!(!roots.accepts_client(std::slice::from_ref(&leaf)));
         assert!(roots.accepts_client(&[vec![leaf], lineage.client_issuers()].concat()));

@@ -22,6 +22,7 @@ const RENEW_BEFORE: SignedDuration = SignedDuration::from_hours(24 * 90);
 
 /// Certificates that are older than this file are replaced by new ones.
 pub const ROTATE: &str = "rotate";
+
 /// The certificates that [`ServerCertificates`] issues.
 const LEAVES: [&str; 6] = [
     "apiserver",
@@ -31,6 +32,7 @@ const LEAVES: [&str; 6] = [
     "apiserver-kubelet-client",
     NODE,
 ];
+
 /// The server certificate of the node agent in the process of the server.
 const NODE: &str = "kubelet";
 
@@ -85,14 +87,17 @@ pub fn serving_names(service_address: IpAddr, domain: &str, own: &[String]) -> V
     let mut names: Vec<String> = ["kubernetes", "kubernetes.default", "kubernetes.default.svc"]
         .map(String::from)
         .into();
+
     names.push(format!("kubernetes.default.svc.{domain}"));
     names.extend(["localhost", "127.0.0.1", "::1"].map(String::from));
     names.push(service_address.to_string());
+
     for name in own {
         if !names.contains(name) {
             names.push(name.clone());
         }
     }
+
     names
 }
 
@@ -120,15 +125,19 @@ impl ServerCertificates {
                 authority
             }
         };
+
         let rotated = SigningLineages::read(directory)?;
+
         let material = ServerCertificates::complete(authority, identity, now, &mut |wanted, issue| {
             if let Some(issued) = wanted.stored(directory, now)? {
                 return Ok(issued);
             }
+
             let issued = issue()?;
             save(directory, wanted.file, &issued)?;
             Ok(issued)
         })?;
+
         Ok(match rotated {
             Some(succession) => ServerCertificates {
                 lineage: succession.cluster,
@@ -147,6 +156,7 @@ impl ServerCertificates {
             &self.scheduler,
             &self.kubelet_client,
         ];
+
         issued
             .into_iter()
             .map(renewal_of)
@@ -165,8 +175,10 @@ impl ServerCertificates {
         let Some(directory) = directory else {
             return self.authority.node_server(node, names, now);
         };
+
         let name = format!("system:node:{node}");
         let authority = self.authority.certificate();
+
         let wanted = CertificateSpec {
             file: NODE,
             authority,
@@ -174,9 +186,11 @@ impl ServerCertificates {
             group: Some(groups::NODES),
             names,
         };
+
         if let Some(issued) = wanted.stored(directory, now)? {
             return Ok(issued);
         }
+
         let issued = self.authority.node_server(node, names, now)?;
         save(directory, NODE, &issued)?;
         Ok(issued)
@@ -196,8 +210,10 @@ impl ServerCertificates {
                 group,
                 names,
             };
+
             obtain(&wanted, &mut || authority.issue(purpose, name, group, names, now))
         };
+
         let serving = get(
             "apiserver",
             CertificateUsage::Server,
@@ -205,6 +221,7 @@ impl ServerCertificates {
             None,
             &identity.serving_names,
         )?;
+
         let admin = get(
             "admin",
             CertificateUsage::Client,
@@ -212,6 +229,7 @@ impl ServerCertificates {
             Some(identity.admin_group),
             &[],
         )?;
+
         let controller_manager = get(
             "controller-manager",
             CertificateUsage::Client,
@@ -219,7 +237,9 @@ impl ServerCertificates {
             None,
             &[],
         )?;
+
         let scheduler = get("scheduler", CertificateUsage::Client, users::SCHEDULER, None, &[])?;
+
         let kubelet_client = get(
             "apiserver-kubelet-client",
             CertificateUsage::Client,
@@ -227,7 +247,9 @@ impl ServerCertificates {
             Some(groups::MASTERS),
             &[],
         )?;
+
         let lineage = KeyLineage::new(KeyGeneration::of(authority.issued()));
+
         Ok(ServerCertificates {
             authority,
             lineage,
@@ -266,8 +288,10 @@ impl CertificateSpec<'_> {
         if is_rotated(directory, &paths(directory, self.file).0) {
             return Ok(None);
         }
+
         // After a crash between the two writes of a renewal, the key is that of the successor.
         let is_pair = |issued: &IssuedCertificate| RenewableCertificate::of(issued).is_ok();
+
         match load(directory, self.file) {
             Ok(found) => Ok(found.filter(|issued| self.is_met_by(issued, now) && is_pair(issued))),
             Err(PkiError::Malformed { .. } | PkiError::Unpaired { .. } | PkiError::KeyAlone { .. }) => {
@@ -280,22 +304,29 @@ impl CertificateSpec<'_> {
     fn is_met_by(&self, issued: &IssuedCertificate, now: Timestamp) -> bool {
         let parsed = x509_parser::parse_x509_certificate(&issued.certificate);
         let authority = x509_parser::parse_x509_certificate(self.authority);
+
         let Ok((_, certificate)) = parsed else {
             return false;
         };
+
         let Ok((_, authority)) = authority else {
             return false;
         };
+
         let subject = certificate.subject();
+
         let common_name = subject
             .iter_common_name()
             .next()
             .and_then(|name| name.as_str().ok());
+
         let groups: Vec<&str> = subject
             .iter_organization()
             .filter_map(|group| group.as_str().ok())
             .collect();
+
         let fresh = certificate.validity().not_after.timestamp() > (now + RENEW_BEFORE).as_second();
+
         fresh
             && !issued.is_early(now)
             && common_name == Some(self.name)
@@ -309,9 +340,11 @@ impl CertificateSpec<'_> {
 /// Whether a certificate is valid for all these host names and addresses.
 pub(super) fn has_names(certificate: &X509Certificate<'_>, names: &[String]) -> bool {
     let extension = certificate.subject_alternative_name().ok().flatten();
+
     let general = extension
         .map(|extension| extension.value.general_names.as_slice())
         .unwrap_or_default();
+
     names.iter().all(|name| match name.parse::<IpAddr>() {
         Ok(IpAddr::V4(address)) => general.contains(&GeneralName::IPAddress(&address.octets())),
         Ok(IpAddr::V6(address)) => general.contains(&GeneralName::IPAddress(&address.octets())),
@@ -350,12 +383,14 @@ fn paths(directory: &Path, name: &str) -> (PathBuf, PathBuf) {
 
 pub(super) fn load(directory: &Path, name: &str) -> Result<Option<IssuedCertificate>, PkiError> {
     let (certificate_path, key_path) = paths(directory, name);
+
     let read = |path: &PathBuf| {
         private_file::read(path).map_err(|source| PkiError::File {
             path: path.clone(),
             source,
         })
     };
+
     match (read(&certificate_path)?, read(&key_path)?) {
         (Some(certificate), Some(key)) => {
             IssuedCertificate::from_pem(&certificate, &key)
@@ -377,12 +412,14 @@ pub(super) fn load(directory: &Path, name: &str) -> Result<Option<IssuedCertific
 
 pub(super) fn save(directory: &Path, name: &str, issued: &IssuedCertificate) -> Result<(), PkiError> {
     let (certificate_path, key_path) = paths(directory, name);
+
     for (path, content) in [
         (key_path, issued.key_pem()),
         (certificate_path, issued.certificate_pem()),
     ] {
         private_file::write(&path, content.as_bytes()).map_err(|source| PkiError::File { path, source })?;
     }
+
     Ok(())
 }
 
@@ -410,6 +447,7 @@ pub fn any_rotated(directory: &Path) -> bool {
 /// Whether a certificate is older than the file [`ROTATE`] in a directory.
 pub fn is_rotated(directory: &Path, certificate: &Path) -> bool {
     let modified = |path: &Path| std::fs::metadata(path).and_then(|file| file.modified()).ok();
+
     match (modified(&directory.join(ROTATE)), modified(certificate)) {
         (Some(asked), Some(written)) => written < asked,
         _ => false,

@@ -49,7 +49,9 @@ impl PeerCertificates {
                 authority
             }
         };
+
         let names = [name.to_owned()];
+
         let wanted = CertificateSpec {
             file: "peer",
             authority: authority.certificate(),
@@ -57,6 +59,7 @@ impl PeerCertificates {
             group: None,
             names: &names,
         };
+
         let member = match wanted.stored(directory, now)? {
             Some(issued) => issued,
             None => {
@@ -65,11 +68,13 @@ impl PeerCertificates {
                 issued
             }
         };
+
         let due = renewal_of(&member);
         let lineage = SigningLineages::peers(directory)?;
         let chain = [vec![member.certificate.clone()], lineage.client_issuers()].concat();
         let cluster = cluster_of(authority.certificate());
         let roots = TrustedRoots::new(&lineage.roots());
+
         Ok(PeerCertificates {
             cluster,
             roots,
@@ -87,6 +92,7 @@ impl PeerCertificates {
         let cluster = cluster_of(roots.first().ok_or(PkiError::Request)?);
         let chain = [vec![own.issued.certificate.clone()], own.issuers.clone()].concat();
         let member = RenewableCertificate::new(chain, own.issued.key())?;
+
         Ok(PeerCertificates {
             cluster,
             roots: TrustedRoots::new(&roots),
@@ -130,12 +136,14 @@ impl PeerCertificates {
     /// A file cannot be read or written.
     pub fn replace(directory: &Path, name: &str, now: Timestamp) -> Result<PeerCertificates, PkiError> {
         SigningLineages::forget_peers(directory)?;
+
         // After a crash between the two files, they do not match. The server does not start until this is repeated.
         save(
             directory,
             "peer-ca",
             CertificateAuthority::create("kontiki-peers", now)?.issued(),
         )?;
+
         PeerCertificates::load_or_create(directory, name, now)
     }
 
@@ -145,6 +153,7 @@ impl PeerCertificates {
     /// The key of the present one cannot be used.
     pub fn successor(lineage: &KeyLineage, now: Timestamp) -> Result<KeyGeneration, PkiError> {
         let cluster = cluster_id(&lineage.signing.certificate).ok_or(PkiError::Request)?;
+
         lineage
             .signing
             .successor(&format!("{SUCCESSOR}{cluster}.{}", now.as_millisecond()), now)
@@ -182,6 +191,7 @@ pub fn cluster_id(authority: &str) -> Option<String> {
 
 fn cluster_of(authority: &CertificateDer<'_>) -> String {
     let name = subject_name(authority).unwrap_or_default();
+
     match name.strip_prefix(SUCCESSOR).and_then(|rest| rest.split_once('.')) {
         Some((cluster, _)) => cluster.to_owned(),
         None => hex(&aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, authority).as_ref()[..16]),

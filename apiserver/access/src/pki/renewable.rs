@@ -57,6 +57,7 @@ impl RenewableCertificate {
             .chain(issuers)
             .cloned()
             .collect();
+
         let certified = CertifiedKey::from_der(chain, issued.key(), &provider())?;
         *self.0.write().expect("no panic while the lock is held") = Arc::new(certified);
         Ok(())
@@ -92,22 +93,27 @@ mod tests {
     fn the_leaf_is_replaced_and_the_chain_stays() {
         let now = jiff::Timestamp::now();
         let authority = CertificateAuthority::create("kubernetes", now).expect("an authority");
+
         let issue = || {
             authority
                 .server("a", &["a".to_owned()], now)
                 .expect("a certificate")
         };
+
         let first = issue();
         let second = issue();
         let chain = vec![first.certificate.clone(), authority.certificate().clone()];
         let renewable = RenewableCertificate::new(chain, first.key()).expect("a certificate with its key");
         let shared = renewable.clone();
         renewable.replace(&second).expect("a certificate with its key");
+
         assert_eq!(
             shared.current().cert,
             [second.certificate.clone(), authority.certificate().clone()]
         );
+
         let chain = vec![first.certificate.clone()];
+
         assert!(
             RenewableCertificate::new(chain, second.key()).is_err(),
             "the key of another certificate"

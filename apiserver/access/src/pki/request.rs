@@ -86,12 +86,15 @@ impl CertificateRequest {
     ) -> Result<CertificateRequest, PkiError> {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
+
         params
             .distinguished_name
             .push(DnType::OrganizationName, organization);
+
         params.distinguished_name.push(DnType::CommonName, name);
         params.subject_alt_names = alternative_names(names)?;
         let request = params.serialize_request(&key.0)?;
+
         Ok(CertificateRequest {
             request_pem: pem("CERTIFICATE REQUEST", request.der()),
             key_pem: key.pem(),

@@ -27,9 +27,11 @@ impl Verifiers {
     fn new(roots: &[CertificateDer<'static>]) -> Arc<Self> {
         let mut store = RootCertStore::empty();
         store.add_parsable_certificates(roots.iter().cloned());
+
         let clients = WebPkiClientVerifier::builder_with_provider(Arc::new(store), provider())
             .build()
             .ok();
+
         Arc::new(Self {
             servers: TrustStore::new(roots.iter().cloned()),
             clients,
@@ -106,6 +108,7 @@ impl ClientCertVerifier for TrustedRoots {
             .clients
             .clone()
             .ok_or(CertificateError::UnknownIssuer)?;
+
         clients.verify_client_cert(leaf, issuers, now)
     }
 

@@ -109,20 +109,26 @@ impl CertificateAuthority {
         now: Timestamp,
     ) -> Result<String, PkiError> {
         let (_, request) = X509CertificationRequest::from_der(request).map_err(|_| PkiError::Request)?;
+
         let (_, own) =
             x509_parser::parse_x509_certificate(self.certificate()).map_err(|_| PkiError::Request)?;
+
         let authority_end =
             Timestamp::from_second(own.validity().not_after.timestamp()).unwrap_or(Timestamp::MAX);
+
         let (from, until) = validity(seconds, now, authority_end);
+
         if now >= authority_end {
             return Err(PkiError::Request);
         }
+
         let info = &request.certification_request_info;
         let key = KeyPair::try_from(&self.issued().key())?;
         let known = ALGORITHMS.iter().find(|(known, ..)| *known == key.algorithm());
         let (_, id, parameters) = known.ok_or(rcgen::Error::UnsupportedSignatureAlgorithm)?;
         let algorithm = tagged(SEQUENCE, &[&tagged(OBJECT_ID, &[id]), parameters]);
         let extensions = extensions(&request, usages, subject_key(&own)).concat();
+
         let parts: [&[u8]; 8] = [
             VERSION_3,
             &serial()?,
@@ -133,12 +139,15 @@ impl CertificateAuthority {
             info.subject_pki.raw,
             &tagged(0xa3, &[&tagged(SEQUENCE, &[&extensions])]),
         ];
+
         let body = tagged(SEQUENCE, &parts);
         let signature = key.sign(&body)?;
+
         let certificate = tagged(
             SEQUENCE,
             &[&body, &algorithm, &tagged(BIT_STRING, &[&[0], &signature])],
         );
+
         Ok(pem("CERTIFICATE", &certificate))
     }
 }
@@ -154,6 +163,7 @@ fn validity(seconds: Option<i64>, now: Timestamp, authority_end: Timestamp) -> (
 fn serial() -> Result<Vec<u8>, PkiError> {
     let mut bytes = [0u8; SERIAL_BYTES];
     aws_lc_rs::rand::fill(&mut bytes).map_err(|_| PkiError::Request)?;
+
     // DER requires a positive number without a leading zero byte.
     bytes[0] = (bytes[0] & 0x7f) | 0x40;
     Ok(tagged(INTEGER, &[&bytes]))
@@ -163,6 +173,7 @@ fn serial() -> Result<Vec<u8>, PkiError> {
 fn tagged(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     let length: usize = parts.iter().map(|part| part.len()).sum();
     let mut der = vec![tag];
+
     if length < 0x80 {
         der.push(u8::try_from(length).expect("below 128"));
     } else {
@@ -171,6 +182,7 @@ fn tagged(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
         der.push(0x80 | u8::try_from(significant.len()).expect("eight at most"));
         der.extend_from_slice(significant);
     }
+
     parts.iter().for_each(|part| der.extend_from_slice(part));
     der
 }
@@ -178,16 +190,19 @@ fn tagged(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
 /// Encodes a time. Years until 2049 have two digits, later ones four.
 fn time(at: Timestamp) -> Vec<u8> {
     let at = at.to_zoned(jiff::tz::TimeZone::UTC);
+
     let (tag, format) = if at.year() < 2050 {
         (UTC_TIME, "%y%m%d%H%M%SZ")
     } else {
         (GENERALIZED_TIME, "%Y%m%d%H%M%SZ")
     };
+
     tagged(tag, &[at.strftime(format).to_string().as_bytes()])
 }
 
 fn extension(id: &[u8], critical: bool, value: &[u8]) -> Vec<u8> {
     let flag: &[u8] = if critical { &[0x01, 1, 0xff] } else { &[] };
+
     tagged(
         SEQUENCE,
         &[&tagged(OBJECT_ID, &[id]), flag, &tagged(OCTET_STRING, &[value])],
@@ -203,17 +218,21 @@ fn extensions(
     extensions.extend(key_usage(usages).map(|bits| extension(KEY_USAGE, true, &bits)));
     extensions.extend(extended_usage(usages).map(|list| extension(EXTENDED_USAGE, false, &list)));
     extensions.push(extension(BASIC_CONSTRAINTS, true, &tagged(SEQUENCE, &[])));
+
     extensions.extend(
         authority_key
             .map(|key| extension(AUTHORITY_KEY, false, &tagged(SEQUENCE, &[&tagged(0x80, &[&key])]))),
     );
+
     let names = alternative_names(request);
+
     if !names.is_empty() {
         // The extension is critical if the subject is empty, because then only these names identify the certificate.
         let nameless = request.certification_request_info.subject.iter().next().is_none();
         let names: Vec<&[u8]> = names.iter().map(Vec::as_slice).collect();
         extensions.push(extension(ALTERNATIVE_NAMES, nameless, &tagged(SEQUENCE, &names)));
     }
+
     extensions
 }
 
@@ -222,10 +241,12 @@ fn key_usage(usages: &[&str]) -> Option<Vec<u8>> {
     let known = KEY_USAGES.iter().filter(|(name, _)| usages.contains(name));
     let mut bytes = [0u8; 2];
     let mut last = None;
+
     for (_, bit) in known {
         bytes[usize::from(bit / 8)] |= 0x80 >> (bit % 8);
         last = last.max(Some(*bit));
     }
+
     let last = last?;
     let used = &bytes[..=usize::from(last / 8)];
     Some(tagged(BIT_STRING, &[&[7 - last % 8], used]))
@@ -241,10 +262,12 @@ fn extended_usage(usages: &[&str]) -> Option<Vec<u8>> {
 
 fn alternative_names(request: &X509CertificationRequest<'_>) -> Vec<Vec<u8>> {
     let mut names = Vec::new();
+
     for extension in request.requested_extensions().into_iter().flatten() {
         let ParsedExtension::SubjectAlternativeName(list) = extension else {
             continue;
         };
+
         names.extend(list.general_names.iter().filter_map(|name| match name {
             GeneralName::RFC822Name(text) => Some(tagged(0x81, &[text.as_bytes()])),
             GeneralName::DNSName(text) => Some(tagged(0x82, &[text.as_bytes()])),
@@ -253,6 +276,7 @@ fn alternative_names(request: &X509CertificationRequest<'_>) -> Vec<Vec<u8>> {
             _ => None,
         }));
     }
+
     names
 }
 
@@ -285,16 +309,20 @@ mod tests {
     fn request() -> Vec<u8> {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
+
         params
             .distinguished_name
             .push(DnType::CommonName, "system:node:a");
+
         params
             .distinguished_name
             .push(DnType::OrganizationName, "system:nodes");
+
         params.subject_alt_names = vec![
             SanType::DnsName("a.b".try_into().expect("a name")),
             SanType::IpAddress([10, 0, 0, 1].into()),
         ];
+
         let key = KeyPair::generate().expect("a key");
         params.serialize_request(&key).expect("a request").der().to_vec()
     }
@@ -303,32 +331,41 @@ mod tests {
     fn a_signed_certificate_has_the_requested_content() {
         let authority = CertificateAuthority::create("kubernetes", now()).expect("an authority");
         let usages = ["digital signature", "key encipherment", "server auth"];
+
         let pem = authority
             .sign_request(&request(), &usages, Some(3600), now())
             .expect("a certificate");
+
         let der = CertificateDer::from_pem_slice(pem.as_bytes()).expect("PEM");
         let (rest, certificate) = x509_parser::parse_x509_certificate(&der).expect("a certificate");
         assert!(rest.is_empty());
         let (_, own) = x509_parser::parse_x509_certificate(authority.certificate()).expect("its own");
+
         certificate
             .verify_signature(Some(own.public_key()))
             .expect("the authority's signature");
+
         assert_eq!(
             certificate.subject().to_string(),
             "CN=system:node:a, O=system:nodes"
         );
+
         assert_eq!(certificate.issuer(), own.subject());
         let usage = certificate.key_usage().expect("parses").expect("is there");
         assert_eq!(usage.value.to_string(), "Digital Signature, Key Encipherment");
+
         let extended = certificate
             .extended_key_usage()
             .expect("parses")
             .expect("is there");
+
         assert!(extended.value.server_auth && !extended.value.client_auth);
+
         let names = certificate
             .subject_alternative_name()
             .expect("parses")
             .expect("is there");
+
         assert_eq!(names.value.general_names.len(), 2);
         assert!(!certificate.is_ca());
         let validity = certificate.validity();
@@ -341,21 +378,27 @@ mod tests {
     fn an_authority_signs_with_any_kind_of_key() {
         for (algorithm, ..) in ALGORITHMS {
             let key = KeyPair::generate_for(algorithm).expect("a key");
+
             let own = CertificateParams::default()
                 .self_signed(&key)
                 .expect("a certificate");
+
             let issued = IssuedCertificate::from_pem(own.pem().as_bytes(), key.serialize_pem().as_bytes());
             let authority = CertificateAuthority::from_issued(issued.expect("PEM")).expect("an authority");
+
             let pem = authority
                 .sign_request(&request(), &["client auth"], None, now())
                 .expect("a certificate");
+
             let der = CertificateDer::from_pem_slice(pem.as_bytes()).expect("PEM");
             let (_, signed) = x509_parser::parse_x509_certificate(&der).expect("a certificate");
             let (_, own) = x509_parser::parse_x509_certificate(own.der()).expect("its own");
+
             assert_eq!(
                 signed.signature_algorithm, own.signature_algorithm,
                 "{algorithm:?}"
             );
+
             // The parser cannot verify this curve.
             if algorithm != &rcgen::PKCS_ECDSA_P521_SHA512 {
                 signed
@@ -380,10 +423,12 @@ mod tests {
     #[test]
     fn bit_strings_have_the_shortest_encoding() {
         assert_eq!(key_usage(&["client auth"]), None);
+
         assert_eq!(
             key_usage(&["digital signature"]),
             Some(vec![BIT_STRING, 2, 7, 0x80])
         );
+
         assert_eq!(
             key_usage(&["decipher only"]),
             Some(vec![BIT_STRING, 3, 7, 0, 0x80])

@@ -53,6 +53,7 @@ impl SigningLineages {
     pub fn first(directory: &Path, front_proxy: &IssuedCertificate) -> Result<Self, PkiError> {
         let path = directory.join(TOKEN_KEY);
         let key = read(&path)?.and_then(|text| TokenSigningKey::from_pem(&text)?.generation().ok());
+
         Ok(Self {
             serial: 0,
             tokens_serial: 0,
@@ -79,19 +80,23 @@ impl SigningLineages {
     /// A file cannot be written, or it has a key that is none of the generations. Nothing is written in that case.
     pub fn store(&self, directory: &Path, peers: Option<&KeyLineage>) -> Result<(), PkiError> {
         let mut files = self.outdated(directory)?;
+
         if let Some(peers) = peers {
             files.extend(outdated_authority(directory, "peer-ca", peers)?);
+
             write(
                 directory,
                 Self::PEERS_FILE,
                 &serde_json::to_string(peers).expect("texts"),
             )?;
         }
+
         write(
             directory,
             Self::FILE,
             &serde_json::to_string(self).expect("texts and numbers"),
         )?;
+
         files
             .iter()
             .try_for_each(|(name, text)| write(directory, name, text))
@@ -103,21 +108,26 @@ impl SigningLineages {
     /// See [`SigningLineages::store`].
     pub fn settle(directory: &Path) -> Result<Option<Self>, PkiError> {
         let succession = Self::read(directory)?;
+
         let mut files = succession
             .as_ref()
             .map_or(Ok(Vec::new()), |known| known.outdated(directory))?;
+
         if let Some(peers) = parse(&directory.join(Self::PEERS_FILE))? {
             files.extend(outdated_authority(directory, "peer-ca", &peers)?);
         }
+
         files
             .iter()
             .try_for_each(|(name, text)| write(directory, name, text))?;
+
         Ok(succession)
     }
 
     /// Forgets the generations of the peers' authority, before that is replaced by an unrelated one.
     pub(super) fn forget_peers(directory: &Path) -> Result<(), PkiError> {
         let path = directory.join(Self::PEERS_FILE);
+
         match std::fs::remove_file(&path) {
             Err(source) if source.kind() != std::io::ErrorKind::NotFound => {
                 Err(PkiError::File { path, source })
@@ -130,12 +140,15 @@ impl SigningLineages {
     fn outdated(&self, directory: &Path) -> Result<Vec<(String, String)>, PkiError> {
         let mut files = outdated_authority(directory, "ca", &self.cluster)?;
         let path = directory.join(TOKEN_KEY);
+
         let id = read(&path)?
             .and_then(|text| TokenSigningKey::from_pem(&text))
             .map(|key| key.id().to_owned());
+
         if !is_signing(&self.tokens, id, &path)? {
             files.push((TOKEN_KEY.to_owned(), self.tokens.signing.key.clone()));
         }
+
         Ok(files)
     }
 }
@@ -151,15 +164,19 @@ fn outdated_authority(
     let text = String::from_utf8_lossy(&read(&path)?.unwrap_or_default()).into_owned();
     let is_current = is_signing(lineage, certificates(&text).first().and_then(key_id), &path)?;
     let KeyGeneration { certificate, key, .. } = lineage.signing.clone();
+
     let stored = IssuedCertificate::from_pem(
         certificate.as_bytes(),
         &read(&directory.join(&key_name))?.unwrap_or_default(),
     );
+
     let has_key = stored.is_some_and(|stored| stored.key_pem() == key);
+
     let files = [
         (!has_key).then_some((key_name, key)),
         (!is_current).then_some((certificate_name, certificate)),
     ];
+
     Ok(files.into_iter().flatten().collect())
 }
 
@@ -176,18 +193,22 @@ fn is_signing(lineage: &KeyLineage, id: Option<String>, path: &Path) -> Result<b
 fn single(directory: &Path, name: &str) -> Result<KeyLineage, PkiError> {
     let path = directory.join(format!("{name}.crt"));
     let key = read(&directory.join(format!("{name}.key")))?;
+
     let issued = read(&path)?
         .zip(key)
         .and_then(|(certificate, key)| IssuedCertificate::from_pem(&certificate, &key));
+
     let issued = issued.ok_or(PkiError::Malformed {
         path,
         expected: "certificate with its key",
     })?;
+
     Ok(KeyLineage::new(KeyGeneration::of(&issued)))
 }
 
 fn parse<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, PkiError> {
     let parsed = read(path)?.map(|text| serde_json::from_slice(&text)).transpose();
+
     parsed.map_err(|_| PkiError::Generations {
         path: path.to_owned(),
     })
@@ -202,8 +223,10 @@ fn read(path: &Path) -> Result<Option<Vec<u8>>, PkiError> {
 
 fn write(directory: &Path, name: &str, text: &str) -> Result<(), PkiError> {
     let path = directory.join(name);
+
     if read(&path)?.as_deref() == Some(text.as_bytes()) {
         return Ok(());
     }
+
     private_file::write(&path, text.as_bytes()).map_err(|source| PkiError::File { path, source })
 }

@@ -26,15 +26,18 @@ impl CertificateSummary {
         let certificate = CertificateDer::from_pem_slice(pem).ok()?;
         let (_, parsed) = x509_parser::parse_x509_certificate(&certificate).ok()?;
         let usage = parsed.extended_key_usage().ok().flatten();
+
         let (server, client) = usage.map_or((false, false), |usage| {
             (usage.value.server_auth, usage.value.client_auth)
         });
+
         let purpose = match (parsed.is_ca(), server, client) {
             (true, _, _) => None,
             (false, true, true) => Some(CertificateUsage::Peer),
             (false, true, false) => Some(CertificateUsage::Server),
             (false, false, _) => Some(CertificateUsage::Client),
         };
+
         let name = parsed
             .subject()
             .iter_common_name()
@@ -42,9 +45,11 @@ impl CertificateSummary {
             .as_str()
             .ok()?
             .to_owned();
+
         let time = |at: ASN1Time| Timestamp::from_second(at.timestamp()).ok();
         let from = time(parsed.validity().not_before)?;
         let until = time(parsed.validity().not_after)?;
+
         Some(CertificateSummary {
             name,
             purpose,
@@ -65,6 +70,7 @@ mod tests {
         let authority = CertificateAuthority::create("kubernetes", now).expect("an authority");
         let described = |pem: String| CertificateSummary::from_pem(pem.as_bytes()).expect("a certificate");
         assert_eq!(described(authority.certificate_pem()).purpose, None);
+
         for purpose in [
             CertificateUsage::Client,
             CertificateUsage::Server,
@@ -73,10 +79,12 @@ mod tests {
             let issued = authority
                 .issue(purpose, "a", None, &[], now)
                 .expect("a certificate");
+
             let found = described(issued.certificate_pem() + &issued.key_pem());
             assert_eq!((found.name.as_str(), found.purpose), ("a", Some(purpose)));
             assert!(found.from < now && found.until > now);
         }
+
         assert_eq!(CertificateSummary::from_pem(b"no certificate"), None);
     }
 }

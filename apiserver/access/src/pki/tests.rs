@@ -17,6 +17,7 @@ fn now() -> Timestamp {
 
 fn names() -> Vec<String> {
     let address = "10.96.0.1".parse().expect("an address");
+
     serving_names(
         address,
         "cluster.local",
@@ -42,6 +43,7 @@ fn describe(certificate: &X509Certificate<'_>) -> Vec<String> {
             other => format!("{other:?}"),
         })
         .collect();
+
     lines.sort();
     lines
 }
@@ -49,10 +51,12 @@ fn describe(certificate: &X509Certificate<'_>) -> Vec<String> {
 #[test]
 fn certificates_have_the_extensions_that_strict_verifiers_require() {
     let authority = CertificateAuthority::create("kubernetes", now()).expect("an authority");
+
     let check = |issued: &IssuedCertificate, want: &[&str]| {
         let (_, certificate) = X509Certificate::from_der(&issued.certificate).expect("a certificate");
         assert_eq!(describe(&certificate), want);
     };
+
     check(
         authority.issued(),
         &[
@@ -62,10 +66,13 @@ fn certificates_have_the_extensions_that_strict_verifiers_require() {
             "usage Digital Signature, Key Encipherment, Key Cert Sign, CRL Sign critical=true",
         ],
     );
+
     let leaf = "usage Digital Signature, Key Encipherment critical=true";
+
     let server = authority
         .server("kube-apiserver", &names(), now())
         .expect("issued");
+
     check(
         &server,
         &[
@@ -77,9 +84,11 @@ fn certificates_have_the_extensions_that_strict_verifiers_require() {
             leaf,
         ],
     );
+
     let client = authority
         .client("admin", Some("system:masters"), now())
         .expect("issued");
+
     check(
         &client,
         &[
@@ -107,14 +116,17 @@ fn a_client_certificate_identifies_a_user_with_groups() {
 #[test]
 fn certificates_are_replaced_when_they_no_longer_match() {
     let directory = tempfile::tempdir().expect("a temporary directory");
+
     let load = |identity: &CertificateNames, at: Timestamp| {
         ServerCertificates::load_or_create(directory.path(), identity, at).expect("material")
     };
+
     let identity = CertificateNames::privileged(names());
     let first = load(&identity, now());
     let again = load(&identity, now());
     assert_eq!(first.serving.certificate, again.serving.certificate);
     assert_eq!(first.admin.certificate, again.admin.certificate);
+
     assert_eq!(
         first.authority.pin().expect("a pin"),
         again.authority.pin().expect("a pin")
@@ -123,23 +135,28 @@ fn certificates_are_replaced_when_they_no_longer_match() {
     let mut more = identity.clone();
     more.serving_names.push("other.example".to_owned());
     let named = load(&more, now());
+
     assert_ne!(
         named.serving.certificate, again.serving.certificate,
         "a name was missing"
     );
+
     assert_eq!(named.admin.certificate, again.admin.certificate);
     let installed = load(&CertificateNames::installed(more.serving_names.clone()), now());
+
     assert_ne!(
         installed.admin.certificate, again.admin.certificate,
         "other groups"
     );
 
     let later = load(&more, now() + SignedDuration::from_hours(24 * 300));
+
     assert_eq!(
         later.authority.certificate(),
         first.authority.certificate(),
         "the authority stays"
     );
+
     assert_ne!(
         later.scheduler.certificate, again.scheduler.certificate,
         "expires soon"
@@ -156,6 +173,7 @@ fn certificates_are_replaced_when_they_no_longer_match() {
 fn half_of_an_authority_is_never_replaced() {
     for (lost, kept) in [("ca.crt", "ca.key"), ("ca.key", "ca.crt")] {
         let directory = tempfile::tempdir().expect("a temporary directory");
+
         let load = || {
             ServerCertificates::load_or_create(
                 directory.path(),
@@ -163,14 +181,17 @@ fn half_of_an_authority_is_never_replaced() {
                 now(),
             )
         };
+
         let read = || std::fs::read(directory.path().join(kept)).expect("it is there");
         load().expect("material");
         let before = read();
         std::fs::remove_file(directory.path().join(lost)).expect("removed");
+
         assert!(matches!(
             load(),
             Err(PkiError::Unpaired { .. } | PkiError::KeyAlone { .. })
         ));
+
         assert_eq!(read(), before);
     }
 }
@@ -178,9 +199,11 @@ fn half_of_an_authority_is_never_replaced() {
 #[test]
 fn a_renewal_that_was_interrupted_after_the_key_is_repeated() {
     let directory = tempfile::tempdir().expect("a temporary directory");
+
     let load = || {
         ServerCertificates::load_or_create(directory.path(), &CertificateNames::privileged(names()), now())
     };
+
     let first = load().expect("material");
     std::fs::write(directory.path().join("apiserver.key"), first.admin.key_pem()).expect("written");
     let second = load().expect("material");
@@ -192,30 +215,39 @@ fn a_renewal_that_was_interrupted_after_the_key_is_repeated() {
 fn a_rotation_leaves_each_certificate_until_its_successor_is_written() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let path = |name: &str| directory.path().join(name);
+
     let load = || {
         ServerCertificates::load_or_create(directory.path(), &CertificateNames::privileged(names()), now())
     };
+
     let first = load().expect("material");
     std::fs::write(path(ROTATE), "").expect("written");
+
     for name in ["admin.crt", "scheduler.crt"] {
         let file = std::fs::File::open(path(name)).expect("a certificate");
+
         file.set_modified(std::time::SystemTime::UNIX_EPOCH)
             .expect("dated back");
     }
+
     // The rotation stops at the first of the two.
     std::fs::create_dir(path("admin.key.new")).expect("created");
     assert!(matches!(load(), Err(PkiError::File { .. })));
+
     for (name, issued) in [("admin.crt", &first.admin), ("scheduler.crt", &first.scheduler)] {
         assert_eq!(
             std::fs::read_to_string(path(name)).expect("still there"),
             issued.certificate_pem()
         );
     }
+
     std::fs::remove_dir(path("admin.key.new")).expect("removed");
+
     assert_ne!(
         load().expect("material").scheduler.certificate,
         first.scheduler.certificate
     );
+
     assert!(!any_rotated(directory.path()));
 }
 
@@ -223,6 +255,7 @@ fn a_rotation_leaves_each_certificate_until_its_successor_is_written() {
 fn a_kubeconfig_contains_the_certificates() {
     let material =
         ServerCertificates::in_memory(&CertificateNames::privileged(names()), now()).expect("material");
+
     let text = kubeconfig(&Kubeconfig {
         cluster: "kontiki",
         user: "kubernetes-admin",
@@ -230,13 +263,16 @@ fn a_kubeconfig_contains_the_certificates() {
         authority_pem: &material.authority.certificate_pem(),
         client: &material.admin,
     });
+
     assert!(text.contains("current-context: \"kontiki\""));
     assert!(text.contains("    server: \"https://127.0.0.1:6443\""));
     assert!(text.contains("client-key-data: "));
+
     let parsed = IssuedCertificate::from_pem(
         material.admin.certificate_pem().as_bytes(),
         material.admin.key_pem().as_bytes(),
     );
+
     assert_eq!(
         parsed.expect("PEM of our own").certificate,
         material.admin.certificate
@@ -249,6 +285,7 @@ fn shake(server: rustls::ServerConfig, client: rustls::ClientConfig) -> Option<O
     let name = "kubernetes.default.svc".try_into().expect("a name");
     let mut client = ClientConnection::new(Arc::new(client), name).expect("a client");
     let mut server = ServerConnection::new(Arc::new(server)).expect("a server");
+
     for _ in 0..10 {
         let mut wire = Vec::new();
         client.write_tls(&mut wire).expect("written");
@@ -259,6 +296,7 @@ fn shake(server: rustls::ServerConfig, client: rustls::ClientConfig) -> Option<O
         client.read_tls(&mut wire.as_slice()).expect("read");
         client.process_new_packets().ok()?;
     }
+
     client.writer().write_all(b"x").expect("written");
     let mut wire = Vec::new();
     client.write_tls(&mut wire).expect("written");
@@ -275,30 +313,38 @@ fn tls_accepts_only_certificates_of_the_authority() {
     let ours = CertificateAuthority::create("kubernetes", now()).expect("an authority");
     let other = CertificateAuthority::create("kubernetes", now()).expect("an authority");
     let serving = ours.server("kube-apiserver", &names(), now()).expect("issued");
+
     let check = |authority: &CertificateAuthority, identity: Option<IssuedCertificate>| {
         let server = server_config(ours.certificate(), &serving).expect("a server");
         let mut client = client_config(authority.certificate(), identity.as_ref()).expect("a client");
         client.alpn_protocols = vec![b"h2".to_vec()];
         shake(server, client)
     };
+
     let admin = ours.client("admin", None, now()).expect("issued");
+
     assert_eq!(
         check(&ours, Some(admin.clone())),
         Some(Some(admin.certificate.to_vec()))
     );
+
     assert_eq!(check(&ours, None), Some(None));
+
     assert_eq!(
         check(&ours, Some(other.client("admin", None, now()).expect("issued"))),
         None,
         "another authority's client"
     );
+
     assert_eq!(
         check(&ours, Some(serving.clone())),
         None,
         "a serving certificate is not a client certificate"
     );
+
     assert_eq!(check(&other, None), None, "the client trusts another authority");
     let old = now() - SignedDuration::from_hours(24 * 400);
+
     assert_eq!(
         check(&ours, Some(ours.client("admin", None, old).expect("issued"))),
         None,

@@ -66,6 +66,7 @@ impl TokenSigningKey {
     pub fn to_pem(&self) -> Result<String, SignerError> {
         let der: aws_lc_rs::encoding::Pkcs8V1Der<'_> =
             self.pair.as_der().map_err(|_| SignerError::Generate)?;
+
         Ok(pem("PRIVATE KEY", der.as_ref()))
     }
 
@@ -81,13 +82,17 @@ impl TokenSigningKey {
 
     fn of(pair: KeyPair) -> Result<TokenSigningKey, SignerError> {
         let public = pair.public_key();
+
         let spki: aws_lc_rs::encoding::PublicKeyX509Der<'_> =
             public.as_der().map_err(|_| SignerError::Generate)?;
+
         let id = URL_SAFE_NO_PAD.encode(digest::digest(&digest::SHA256, spki.as_ref()));
         let modulus = public.modulus().big_endian_without_leading_zero().to_vec();
         let exponent = public.exponent().big_endian_without_leading_zero().to_vec();
+
         let verifying = ParsedPublicKey::new(&signature::RSA_PKCS1_2048_8192_SHA256, public.as_ref())
             .map_err(|_| SignerError::Generate)?;
+
         Ok(TokenSigningKey {
             pair,
             verifying,
@@ -110,6 +115,7 @@ impl TokenSigningKey {
     /// Signs a message with RSA, PKCS #1 and SHA-256.
     pub(crate) fn signature(&self, message: &[u8]) -> Vec<u8> {
         let mut signature = vec![0; self.pair.public_modulus_len()];
+
         self.pair
             .sign(
                 &signature::RSA_PKCS1_SHA256,
@@ -118,6 +124,7 @@ impl TokenSigningKey {
                 &mut signature,
             )
             .expect("a PKCS #1 signature of SHA-256 fits any RSA key of 2048 bits");
+
         signature
     }
 

@@ -41,6 +41,7 @@ pub fn trusting(
         .with_safe_default_protocol_versions()?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(TrustStore::new(roots)));
+
     Ok(match client {
         Some((chain, key)) => builder.with_client_auth_cert(chain, key)?,
         None => builder.with_no_client_auth(),
@@ -50,6 +51,7 @@ pub fn trusting(
 /// Returns the reason for which a TLS connection failed. If the server is not trusted, it names the server's certificate.
 pub fn connect_error(error: &std::io::Error) -> String {
     let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
+
     match tls {
         Some(Error::InvalidCertificate(CertificateError::Other(OtherError(why)))) => why.to_string(),
         _ => error.to_string(),
@@ -122,9 +124,11 @@ impl TrustStore {
                 cause: DistrustReason::Malformed,
             });
         };
+
         let checked = in_time(&leaf, "it", now)
             .and_then(|()| self.check_issuer(der, &leaf, intermediates, now))
             .and_then(|()| check_name(der, &leaf, name));
+
         checked.map_err(|cause| UntrustedCertificate {
             subject: leaf.subject().to_string(),
             cause,
@@ -141,13 +145,17 @@ impl TrustStore {
         if self.roots.iter().any(|root| **root == **der) {
             return check_purpose(leaf);
         }
+
         if leaf.is_ca() {
             return self.check_authority_as_leaf(leaf, now);
         }
+
         let parsed = ParsedCertificate::try_from(der).map_err(DistrustReason::Other)?;
         let algorithms = ALGORITHMS.all;
+
         verify_server_cert_signed_by_trust_anchor(&parsed, &self.anchors, intermediates, now, algorithms)
             .map_err(|error| self.chain_cause(error, leaf))?;
+
         self.check_root_dates(leaf, intermediates, now)
     }
 
@@ -159,31 +167,40 @@ impl TrustStore {
         now: UnixTime,
     ) -> Result<(), DistrustReason> {
         let issuer = leaf.issuer().to_string();
+
         let mut cause = DistrustReason::UnknownAuthority {
             issuer: issuer.clone(),
         };
+
         for root in &self.roots {
             let Ok((_, root)) = parse_x509_certificate(root) else {
                 continue;
             };
+
             if root.subject().as_raw() != leaf.issuer().as_raw() {
                 continue;
             }
+
             if leaf.verify_signature(Some(root.public_key())).is_err() {
                 cause = DistrustReason::OtherKey {
                     issuer: issuer.clone(),
                 };
+
                 continue;
             }
+
             let constrained = root.name_constraints().map_or(true, |found| found.is_some());
+
             if !root.is_ca() || constrained {
                 continue;
             }
+
             match in_time(&root, "the authority's certificate", now) {
                 Ok(()) => return check_purpose(leaf),
                 Err(late) => cause = late,
             }
         }
+
         Err(cause)
     }
 
@@ -196,36 +213,45 @@ impl TrustStore {
         now: UnixTime,
     ) -> Result<(), DistrustReason> {
         let mut issuers = vec![leaf.issuer().as_raw().to_vec()];
+
         let parsed = intermediates
             .iter()
             .filter_map(|der| parse_x509_certificate(der).ok());
+
         issuers.extend(parsed.map(|(_, one)| one.issuer().as_raw().to_vec()));
         let mut outcome = Ok(());
+
         for root in &self.roots {
             let Ok((_, root)) = parse_x509_certificate(root) else {
                 continue;
             };
+
             if issuers.iter().any(|issuer| issuer == root.subject().as_raw()) {
                 outcome = in_time(&root, "the authority's certificate", now);
+
                 if outcome.is_ok() {
                     break;
                 }
             }
         }
+
         outcome
     }
 
     fn chain_cause(&self, error: Error, leaf: &X509Certificate<'_>) -> DistrustReason {
         let issuer = leaf.issuer().to_string();
+
         let known = || {
             let roots = self
                 .roots
                 .iter()
                 .filter_map(|root| parse_x509_certificate(root).ok());
+
             roots
                 .into_iter()
                 .any(|(_, root)| root.subject().as_raw() == leaf.issuer().as_raw())
         };
+
         match error {
             Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
                 if known() {
@@ -247,9 +273,11 @@ fn in_time(certificate: &X509Certificate<'_>, whose: &str, now: UnixTime) -> Res
         not_before,
         not_after,
     } = certificate.validity();
+
     let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
     let at = |seconds: i64| Timestamp::from_second(seconds).unwrap_or(Timestamp::MAX);
     let whose = || whose.to_owned();
+
     if now > not_after.timestamp() {
         return Err(DistrustReason::Expired {
             whose: whose(),
@@ -257,6 +285,7 @@ fn in_time(certificate: &X509Certificate<'_>, whose: &str, now: UnixTime) -> Res
             now: at(now),
         });
     }
+
     if now < not_before.timestamp() {
         return Err(DistrustReason::Early {
             whose: whose(),
@@ -264,6 +293,7 @@ fn in_time(certificate: &X509Certificate<'_>, whose: &str, now: UnixTime) -> Res
             now: at(now),
         });
     }
+
     Ok(())
 }
 
@@ -283,10 +313,13 @@ fn check_name(
 ) -> Result<(), DistrustReason> {
     let names = names(leaf);
     let wanted_text = wanted.to_str().into_owned();
+
     if names.is_empty() {
         return Err(DistrustReason::Nameless { wanted: wanted_text });
     }
+
     let parsed = ParsedCertificate::try_from(der).map_err(DistrustReason::Other)?;
+
     verify_server_name(&parsed, wanted).map_err(|_| DistrustReason::OtherName {
         names: names.join(", "),
         wanted: wanted_text,
@@ -296,9 +329,11 @@ fn check_name(
 /// The host names and addresses that a certificate is valid for.
 fn names(certificate: &X509Certificate<'_>) -> Vec<String> {
     let extension = certificate.subject_alternative_name().ok().flatten();
+
     let general = extension
         .map(|extension| extension.value.general_names.as_slice())
         .unwrap_or_default();
+
     let name = |name: &GeneralName<'_>| match name {
         GeneralName::DNSName(name) => Some((*name).to_owned()),
         GeneralName::IPAddress(bytes) => {
@@ -308,6 +343,7 @@ fn names(certificate: &X509Certificate<'_>) -> Vec<String> {
         }
         _ => None,
     };
+
     general.iter().filter_map(name).collect()
 }
 
@@ -322,6 +358,7 @@ impl ServerCertVerifier for TrustStore {
     ) -> Result<ServerCertVerified, Error> {
         let checked = self.check(end_entity, intermediates, server_name, now);
         let refused = |error| CertificateError::Other(OtherError(Arc::new(error)));
+
         checked
             .map(|()| ServerCertVerified::assertion())
             .map_err(|error| refused(error).into())

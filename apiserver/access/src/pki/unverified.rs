@@ -21,6 +21,7 @@ pub fn unverified(client: Option<ClientIdentity>) -> Result<ClientConfig, Error>
         .expect("the provider supports the default versions")
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(AcceptAll));
+
     match client {
         Some((chain, key)) => builder.with_client_auth_cert(chain, key),
         None => Ok(builder.with_no_client_auth()),

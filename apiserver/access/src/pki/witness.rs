@@ -35,6 +35,7 @@ impl WitnessCertificate {
         let leaf = authority
             .authority()?
             .peer_for_key(public_key, &Self::name(member), names, now)?;
+
         Ok(leaf + &authority.link)
     }
 
@@ -43,6 +44,7 @@ impl WitnessCertificate {
         let issued = IssuedCertificate::from_pem(text.as_bytes(), text.as_bytes())?;
         RenewableCertificate::of(&issued).ok()?;
         let member = issued.common_name()?.strip_prefix(NAME_PREFIX)?.parse().ok()?;
+
         Some(Self {
             issued,
             issuers: certificates(text).into_iter().skip(1).collect(),
@@ -76,8 +78,10 @@ mod tests {
     #[test]
     fn a_certificate_belongs_to_one_key_and_one_authority() {
         let now = Timestamp::now();
+
         let [peers, cluster] =
             ["peers", "cluster"].map(|name| CertificateAuthority::create(name, now).unwrap());
+
         let [key, other] = [(); 2].map(|()| RequestKey::generate().unwrap());
         let signer = KeyGeneration::of(peers.issued());
         let names = ["peer.example".to_owned()];
@@ -85,15 +89,19 @@ mod tests {
         let read = WitnessCertificate::from_pem(&(chain.clone() + &key.pem())).unwrap();
         assert_eq!(read.member(), 8);
         assert!(read.issued.is_for(&names));
+
         let accepts = |authority: &CertificateAuthority| {
             TrustedRoots::new(std::slice::from_ref(authority.certificate()))
                 .accepts_client(std::slice::from_ref(read.leaf()))
         };
+
         assert!(accepts(&peers) && !accepts(&cluster));
+
         assert!(
             WitnessCertificate::from_pem(&(chain + &other.pem())).is_none(),
             "another key"
         );
+
         assert!(WitnessCertificate::sign(&signer, (8, "no key"), &names, now).is_err());
     }
 }

@@ -136,11 +136,13 @@ impl Forbidden {
             (resource, "") => resource.to_owned(),
             (resource, group) => format!("{resource}.{group}"),
         };
+
         let message = match (qualified.as_str(), name) {
             ("", _) => format!("forbidden: {why}"),
             (resource, "") => format!("{resource} is forbidden: {why}"),
             (resource, name) => format!("{resource} {} is forbidden: {why}", go::quote(name)),
         };
+
         Forbidden {
             group: group.to_owned(),
             resource: resource.to_owned(),
@@ -159,22 +161,27 @@ impl Forbidden {
 pub fn forbidden(user: &UserInfo, attributes: &RequestAttributes, reason: &str) -> Forbidden {
     let user = go::quote(&user.name);
     let verb = &attributes.verb;
+
     let mut why = if attributes.is_resource {
         let resource = match attributes.subresource.as_str() {
             "" => go::quote(&attributes.resource),
             sub => go::quote(&format!("{}/{sub}", attributes.resource)),
         };
+
         let scope = match attributes.namespace.as_str() {
             "" => "at the cluster scope".to_owned(),
             namespace => format!("in the namespace {}", go::quote(namespace)),
         };
+
         let group = go::quote(&attributes.group);
         format!("User {user} cannot {verb} resource {resource} in API group {group} {scope}")
     } else {
         format!("User {user} cannot {verb} path {}", go::quote(&attributes.path))
     };
+
     if !reason.is_empty() {
         why = format!("{why}: {reason}");
     }
+
     Forbidden::new(&attributes.group, &attributes.resource, &attributes.name, &why)
 }

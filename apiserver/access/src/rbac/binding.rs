@@ -32,14 +32,17 @@ impl IndexedBinding {
     /// Reads the binding with this name. Subjects that cannot match a user are left out.
     pub(super) fn read(object: &Tree, namespace: Arc<str>, name: Arc<str>) -> IndexedBinding {
         let reference = &object["roleRef"];
+
         let subjects = object["subjects"]
             .as_array()
             .map(Vec::as_slice)
             .unwrap_or_default();
+
         let subjects: Vec<RbacSubject> = subjects
             .iter()
             .filter_map(|subject| RbacSubject::read(subject, &namespace))
             .collect();
+
         IndexedBinding {
             role_kind: text(reference, "kind").to_owned(),
             role: text(reference, "name").to_owned(),
@@ -60,6 +63,7 @@ impl IndexedBinding {
             "" => ("ClusterRoleBinding", self.name.to_string()),
             namespace => ("RoleBinding", format!("{}/{namespace}", self.name)),
         };
+
         let (subject_kind, subject) = match &self.subjects[subject] {
             RbacSubject::User(name) => ("User", name.clone()),
             RbacSubject::Group(name) => ("Group", name.clone()),
@@ -67,6 +71,7 @@ impl IndexedBinding {
                 ("ServiceAccount", format!("{name}/{namespace}"))
             }
         };
+
         let [binding, role, subject] = [&binding, &self.role, &subject].map(|text| go::quote(text));
         let role_kind = &self.role_kind;
         format!("RBAC: allowed by {kind} {binding} of {role_kind} {role} to {subject_kind} {subject}")
@@ -76,6 +81,7 @@ impl IndexedBinding {
 impl RbacSubject {
     fn read(subject: &Tree, binding_namespace: &str) -> Option<RbacSubject> {
         let name = text(subject, "name").to_owned();
+
         match text(subject, "kind") {
             "User" => Some(RbacSubject::User(name)),
             "Group" => Some(RbacSubject::Group(name)),
@@ -84,6 +90,7 @@ impl RbacSubject {
                     "" => binding_namespace,
                     namespace => namespace,
                 };
+
                 (!namespace.is_empty()).then(|| RbacSubject::ServiceAccount {
                     namespace: namespace.to_owned(),
                     name,

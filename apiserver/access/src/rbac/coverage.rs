@@ -27,6 +27,7 @@ pub fn covers(held: &[PolicyRule], wanted: &[PolicyRule]) -> Vec<PolicyRule> {
         count: usize::MAX,
         bytes: usize::MAX,
     };
+
     search.run(held, wanted);
     search.missing
 }
@@ -42,7 +43,9 @@ pub(crate) fn first_missing(
         count: MISSING_MAX,
         bytes: MISSING_BYTES_MAX,
     };
+
     let is_complete = search.run(held, wanted).is_some();
+
     if is_complete || !search.missing.is_empty() {
         Ok(search.missing)
     } else {
@@ -61,6 +64,7 @@ struct CoverageSearch {
 impl CoverageSearch {
     fn run(&mut self, held: &[PolicyRule], wanted: &[PolicyRule]) -> Option<()> {
         let held: Vec<&PolicyRule> = held.iter().collect();
+
         wanted
             .iter()
             .try_for_each(|rule| self.resources(&held, rule).and_then(|()| self.paths(&held, rule)))
@@ -69,20 +73,25 @@ impl CoverageSearch {
     fn resources(&mut self, held: &[&PolicyRule], wanted: &PolicyRule) -> Option<()> {
         for group in &wanted.api_groups {
             let held = self.having(held, |rule| &rule.api_groups, group, is_or_all)?;
+
             for resource in &wanted.resources {
                 let held = self.having(&held, |rule| &rule.resources, resource, covers_resource)?;
+
                 for verb in &wanted.verbs {
                     let held = self.having(&held, |rule| &rule.verbs, verb, is_or_all)?;
+
                     let part = || PolicyRule {
                         api_groups: vec![group.clone()],
                         resources: vec![resource.clone()],
                         verbs: vec![verb.clone()],
                         ..PolicyRule::default()
                     };
+
                     self.names(&held, &wanted.resource_names, part)?;
                 }
             }
         }
+
         Some(())
     }
 
@@ -91,9 +100,11 @@ impl CoverageSearch {
         if held.iter().any(|rule| rule.resource_names.is_empty()) {
             return Some(());
         }
+
         if names.is_empty() {
             return self.note(part());
         }
+
         for name in names {
             if self
                 .having(held, |rule| &rule.resource_names, name, |have, name| have == name)?
@@ -105,14 +116,17 @@ impl CoverageSearch {
                 })?;
             }
         }
+
         Some(())
     }
 
     fn paths(&mut self, held: &[&PolicyRule], wanted: &PolicyRule) -> Option<()> {
         for path in &wanted.non_resource_urls {
             let held = self.having(held, |rule| &rule.non_resource_urls, path, path_matches)?;
+
             for verb in &wanted.verbs {
                 let held = self.having(&held, |rule| &rule.verbs, verb, is_or_all)?;
+
                 self.names(&held, &[], || PolicyRule {
                     non_resource_urls: vec![path.clone()],
                     verbs: vec![verb.clone()],
@@ -120,6 +134,7 @@ impl CoverageSearch {
                 })?;
             }
         }
+
         Some(())
     }
 
@@ -135,9 +150,11 @@ impl CoverageSearch {
         const CALL: usize = 16;
         const BYTES: usize = 256;
         let texts: usize = held.iter().map(|rule| 1 + list(rule).len()).sum();
+
         self.steps = self
             .steps
             .checked_sub(CALL + texts * (1 + wanted.len() / BYTES))?;
+
         Some(
             held.iter()
                 .copied()
@@ -173,6 +190,7 @@ mod tests {
 
     fn product(count: usize, text: impl Fn(usize) -> String) -> PolicyRule {
         let list = || (0..count).map(&text).collect();
+
         PolicyRule {
             verbs: list(),
             api_groups: list(),
@@ -188,10 +206,12 @@ mod tests {
         let held = [product(1, |_| "a".to_owned())];
         let missing = first_missing(&held, &[product(1000, |number| number.to_string())]);
         assert_eq!(missing.map(|missing| missing.len()), Ok(MISSING_MAX));
+
         assert_eq!(
             first_missing(&held, &[product(1000, |_| "a".to_owned())]),
             Err(CoverageTooLarge)
         );
+
         assert_eq!(
             first_missing(&held, &[product(20, |_| "a".to_owned())]),
             Ok(Vec::new())
@@ -206,6 +226,7 @@ mod tests {
             verbs: (0..8).map(|verb| format!("v{verb}")).collect(),
             ..PolicyRule::default()
         };
+
         let rules: Vec<PolicyRule> = (0..500).map(rule).collect();
         assert_eq!(first_missing(&rules, &rules), Ok(Vec::new()));
     }

@@ -41,9 +41,11 @@ impl RbacIndex {
     /// Creates an index of these objects. Objects of other kinds are ignored.
     pub fn of<'a>(objects: impl IntoIterator<Item = &'a Tree>) -> RbacIndex {
         let mut index = RbacIndex::default();
+
         for object in objects {
             index.upsert(object);
         }
+
         index
     }
 
@@ -53,8 +55,10 @@ impl RbacIndex {
         let Some(identity) = RbacObjectName::of(object) else {
             return false;
         };
+
         let namespace: Arc<str> = identity.namespace.into();
         let scope = self.scopes.entry(namespace.clone()).or_default();
+
         if identity.is_role {
             scope
                 .roles
@@ -63,6 +67,7 @@ impl RbacIndex {
             scope.forget_binding(identity.name);
             scope.add_binding(IndexedBinding::read(object, namespace, identity.name.into()));
         }
+
         true
     }
 
@@ -72,17 +77,21 @@ impl RbacIndex {
         let Some(identity) = RbacObjectName::of(object) else {
             return false;
         };
+
         let Some(scope) = self.scopes.get_mut(identity.namespace) else {
             return true;
         };
+
         if identity.is_role {
             scope.roles.remove(identity.name);
         } else {
             scope.forget_binding(identity.name);
         }
+
         if scope.roles.is_empty() && scope.bindings.is_empty() {
             self.scopes.remove(identity.namespace);
         }
+
         true
     }
 
@@ -92,6 +101,7 @@ impl RbacIndex {
             "ClusterRole" => "",
             _ => return None,
         };
+
         self.scopes.get(namespace)?.roles.get(name)
     }
 
@@ -104,12 +114,14 @@ impl RbacIndex {
         let subject = binding
             .subject_of(user)
             .expect("looked up by one of the user's subjects");
+
         let Some(rules) = self.rules(&binding.role_kind, &binding.role, &binding.namespace) else {
             return visit(BindingItem::Missing {
                 kind: &binding.role_kind,
                 name: &binding.role,
             });
         };
+
         rules.iter().all(|rule| {
             visit(BindingItem::Rule {
                 rule,
@@ -123,6 +135,7 @@ impl RbacIndex {
 impl RuleResolver for RbacIndex {
     fn visit(&self, user: &UserInfo, namespace: &str, visit: &mut dyn FnMut(BindingItem<'_>) -> bool) {
         let namespaced = Some(namespace).filter(|namespace| !namespace.is_empty());
+
         for scope in [""]
             .into_iter()
             .chain(namespaced)
@@ -144,16 +157,19 @@ impl RuleResolver for RbacIndex {
 impl NamespaceRoles {
     fn add_binding(&mut self, binding: IndexedBinding) {
         let binding = Arc::new(binding);
+
         for subject in &binding.subjects {
             let (map, name) = self.map_of(subject);
             let had = map.get(&name).map(|bindings| &**bindings).unwrap_or_default();
             let before = had.partition_point(|other| other.name < binding.name);
+
             // A binding may contain the same subject twice.
             if had.get(before).is_none_or(|other| other.name != binding.name) {
                 let new = [&had[..before], std::slice::from_ref(&binding), &had[before..]].concat();
                 map.insert(name, new.into());
             }
         }
+
         self.bindings.insert(binding.name.clone(), binding);
     }
 
@@ -161,10 +177,12 @@ impl NamespaceRoles {
         let Some(binding) = self.bindings.remove(name) else {
             return;
         };
+
         for subject in &binding.subjects {
             let (map, subject) = self.map_of(subject);
             let had = map.get(&subject).map(|bindings| &**bindings).unwrap_or_default();
             let left: SubjectBindings = had.iter().filter(|other| *other.name != *name).cloned().collect();
+
             if left.is_empty() {
                 map.remove(&subject);
             } else {
@@ -191,12 +209,16 @@ impl NamespaceRoles {
             .groups
             .iter()
             .filter_map(|group| self.groups.get(group.as_str()));
+
         let own = self.users.get(user.name.as_str());
+
         // Most users have three bindings through `system:authenticated`, and a few of their own.
         let mut found: Vec<&Arc<IndexedBinding>> = Vec::with_capacity(8);
+
         own.into_iter()
             .chain(groups)
             .for_each(|list| found.extend(list.iter()));
+
         found.sort_unstable_by(|one, other| one.name.cmp(&other.name));
         found.dedup_by(|one, other| one.name == other.name);
         found
@@ -214,6 +236,7 @@ struct RbacObjectName<'a> {
 impl RbacObjectName<'_> {
     fn of(object: &Tree) -> Option<RbacObjectName<'_>> {
         let metadata = &object["metadata"];
+
         let (is_role, is_namespaced) = match text(object, "kind") {
             "ClusterRole" => (true, false),
             "Role" => (true, true),
@@ -221,11 +244,13 @@ impl RbacObjectName<'_> {
             "RoleBinding" => (false, true),
             _ => return None,
         };
+
         let namespace = if is_namespaced {
             text(metadata, "namespace")
         } else {
             ""
         };
+
         Some(RbacObjectName {
             is_role,
             namespace,

@@ -173,6 +173,7 @@ pub fn authorize(
 ) -> AuthorizationDecision {
     let mut allowed = None;
     let mut errors = Vec::new();
+
     roles.visit(user, &attributes.namespace, &mut |found| match found {
         BindingItem::Rule {
             rule,
@@ -180,9 +181,11 @@ pub fn authorize(
             subject,
         } => {
             let allows = rule.allows(attributes);
+
             if allows {
                 allowed = Some(RuleSource::new(binding, subject));
             }
+
             !allows
         }
         BindingItem::Missing { kind, name } => {
@@ -190,6 +193,7 @@ pub fn authorize(
             true
         }
     });
+
     match allowed {
         Some(source) => AuthorizationDecision::Allow(Some(source)),
         None if errors.is_empty() => AuthorizationDecision::NoOpinion(String::new()),

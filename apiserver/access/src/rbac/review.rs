@@ -41,10 +41,13 @@ pub fn specification(spec: &Tree, requester: Option<&UserInfo>) -> AccessReviewS
             })
             .unwrap_or_default(),
     });
+
     let resource = &spec["resourceAttributes"];
+
     if !resource.is_object() {
         let path = &spec["nonResourceAttributes"];
         let attributes = RequestAttributes::path(&text(path, "verb"), &text(path, "path"));
+
         return AccessReviewSpec {
             user,
             attributes,
@@ -53,6 +56,7 @@ pub fn specification(spec: &Tree, requester: Option<&UserInfo>) -> AccessReviewS
     }
 
     let mut errors = Vec::new();
+
     let fields = selector(
         &resource["fieldSelector"],
         "fieldSelector",
@@ -60,6 +64,7 @@ pub fn specification(spec: &Tree, requester: Option<&UserInfo>) -> AccessReviewS
         parse_fields,
         field_requirement,
     );
+
     let labels = selector(
         &resource["labelSelector"],
         "labelSelector",
@@ -67,10 +72,12 @@ pub fn specification(spec: &Tree, requester: Option<&UserInfo>) -> AccessReviewS
         parse_labels,
         label_requirement,
     );
+
     let version = match text(resource, "version") {
         version if version.is_empty() => "*".to_owned(),
         version => version,
     };
+
     let attributes = RequestAttributes {
         verb: text(resource, "verb"),
         is_resource: true,
@@ -84,6 +91,7 @@ pub fn specification(spec: &Tree, requester: Option<&UserInfo>) -> AccessReviewS
         fields,
         labels,
     };
+
     AccessReviewSpec {
         user,
         attributes,
@@ -95,21 +103,27 @@ pub fn specification(spec: &Tree, requester: Option<&UserInfo>) -> AccessReviewS
 pub fn status(specification: &AccessReviewSpec, decision: &AuthorizationDecision) -> Tree {
     let mut status = Map::new();
     status.insert("allowed".into(), decision.is_allowed().into());
+
     if decision.is_denied() {
         status.insert("denied".into(), true.into());
     }
+
     let reason = decision.reason();
+
     if !reason.is_empty() {
         status.insert("reason".into(), reason.into());
     }
+
     let errors: Vec<&str> = decision
         .error()
         .into_iter()
         .chain(specification.errors.iter().map(String::as_str))
         .collect();
+
     if !errors.is_empty() {
         status.insert("evaluationError".into(), errors.join("; ").into());
     }
+
     Tree::Object(status)
 }
 
@@ -127,19 +141,24 @@ pub struct UserRules {
 /// Returns the rules that apply to `user` in `namespace`. The node authorizer cannot list what it allows.
 pub fn rules_for(roles: &dyn RuleResolver, user: &UserInfo, namespace: &str) -> UserRules {
     let mut resolved = UserRules::default();
+
     if node_identity(user).is_some() {
         resolved.incomplete = true;
+
         resolved
             .errors
             .push("node authorizer does not support user rule resolution".to_owned());
     }
+
     roles.visit(user, namespace, &mut |found| {
         match found {
             BindingItem::Rule { rule, .. } => resolved.rules.push(rule.clone()),
             BindingItem::Missing { kind, name } => resolved.errors.push(missing_role(kind, name)),
         }
+
         true
     });
+
     resolved
 }
 
@@ -148,6 +167,7 @@ pub fn rules_review_status(roles: &dyn RuleResolver, user: &UserInfo, namespace:
     let resolved = rules_for(roles, user, namespace);
     let mut resource_rules: Vec<Tree> = Vec::new();
     let mut path_rules: Vec<Tree> = Vec::new();
+
     for rule in &resolved.rules {
         if !rule.resources.is_empty() {
             resource_rules.push(
@@ -158,18 +178,22 @@ pub fn rules_review_status(roles: &dyn RuleResolver, user: &UserInfo, namespace:
                 .to_tree(),
             );
         }
+
         if !rule.non_resource_urls.is_empty() {
             path_rules.push(json!({"verbs": rule.verbs, "nonResourceURLs": rule.non_resource_urls}));
         }
     }
+
     let mut status = json!({
         "resourceRules": resource_rules,
         "nonResourceRules": path_rules,
         "incomplete": resolved.incomplete,
     });
+
     if !resolved.errors.is_empty() {
         status["evaluationError"] = go::aggregate(&resolved.errors).into();
     }
+
     status
 }
 
@@ -183,10 +207,12 @@ fn selector(
     requirement: fn(&Tree) -> Option<SelectorRequirement>,
 ) -> Vec<SelectorRequirement> {
     let raw = text(tree, "rawSelector");
+
     let listed = tree["requirements"]
         .as_array()
         .map(Vec::as_slice)
         .unwrap_or_default();
+
     let (found, complete) = if listed.is_empty() {
         match parse(&raw) {
             Some(found) => (found, true),
@@ -197,20 +223,24 @@ fn selector(
         let complete = found.len() == listed.len();
         (found, complete)
     };
+
     if !complete {
         let how = if found.is_empty() {
             "ignored"
         } else {
             "partially ignored"
         };
+
         errors.push(format!("spec.resourceAttributes.{name} {how} due to parse error"));
     }
+
     found
 }
 
 /// Parses a field selector such as `a=b,c!=d`. Returns `None` if it is malformed.
 pub fn parse_fields(raw: &str) -> Option<Vec<SelectorRequirement>> {
     let terms = raw.split(',').filter(|term| !term.is_empty());
+
     terms
         .map(|term| {
             let (key, operator, value) = [
@@ -220,6 +250,7 @@ pub fn parse_fields(raw: &str) -> Option<Vec<SelectorRequirement>> {
             ]
             .into_iter()
             .find_map(|(sign, operator)| term.split_once(sign).map(|(key, value)| (key, operator, value)))?;
+
             Some(SelectorRequirement {
                 key: key.to_owned(),
                 operator,
@@ -239,6 +270,7 @@ fn split_terms(raw: &str) -> Vec<&str> {
     let mut depth = 0_i32;
     let mut terms = Vec::new();
     let mut start = 0;
+
     for (at, ch) in raw.char_indices() {
         match ch {
             '(' => depth += 1,
@@ -250,6 +282,7 @@ fn split_terms(raw: &str) -> Vec<&str> {
             _ => {}
         }
     }
+
     terms.push(raw[start..].trim());
     if terms == [""] { Vec::new() } else { terms }
 }
@@ -262,9 +295,11 @@ fn parse_label_term(term: &str) -> Option<SelectorRequirement> {
             values,
         })
     };
+
     if let Some(key) = term.strip_prefix('!') {
         return make(key.trim(), RequirementOperator::DoesNotExist, Vec::new());
     }
+
     for (sign, operator) in [
         ("!=", RequirementOperator::NotEquals),
         ("==", RequirementOperator::Equals),
@@ -275,18 +310,23 @@ fn parse_label_term(term: &str) -> Option<SelectorRequirement> {
             return is_label_value(value).then(|| make(key.trim(), operator, vec![value.to_owned()]))?;
         }
     }
+
     let mut words = term.splitn(2, char::is_whitespace);
     let key = words.next()?;
+
     let Some(rest) = words.next().map(str::trim) else {
         return make(key, RequirementOperator::Exists, Vec::new());
     };
+
     let (operator, set) = match (rest.strip_prefix("in"), rest.strip_prefix("notin")) {
         (Some(set), _) => (RequirementOperator::In, set),
         (_, Some(set)) => (RequirementOperator::NotIn, set),
         _ => return None,
     };
+
     let set = set.trim().strip_prefix('(')?.strip_suffix(')')?;
     let values: Vec<String> = set.split(',').map(|value| value.trim().to_owned()).collect();
+
     values
         .iter()
         .all(|value| is_label_value(value))
@@ -306,17 +346,20 @@ fn is_label_value(value: &str) -> bool {
     let inner = value
         .bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+
     let ends = |edge: Option<u8>| edge.is_none_or(|byte| byte.is_ascii_alphanumeric());
     value.len() <= 63 && inner && ends(value.bytes().next()) && ends(value.bytes().last())
 }
 
 fn field_requirement(tree: &Tree) -> Option<SelectorRequirement> {
     let values = strings(&tree["values"]);
+
     let operator = match (tree["operator"].as_str()?, values.len()) {
         ("In", 1) => RequirementOperator::Equals,
         ("NotIn", 1) => RequirementOperator::NotEquals,
         _ => return None,
     };
+
     Some(SelectorRequirement {
         key: text(tree, "key"),
         operator,
@@ -326,6 +369,7 @@ fn field_requirement(tree: &Tree) -> Option<SelectorRequirement> {
 
 fn label_requirement(tree: &Tree) -> Option<SelectorRequirement> {
     let values = strings(&tree["values"]);
+
     let operator = match (tree["operator"].as_str()?, values.is_empty()) {
         ("In", false) => RequirementOperator::In,
         ("NotIn", false) => RequirementOperator::NotIn,
@@ -333,7 +377,9 @@ fn label_requirement(tree: &Tree) -> Option<SelectorRequirement> {
         ("DoesNotExist", true) => RequirementOperator::DoesNotExist,
         _ => return None,
     };
+
     let key = text(tree, "key");
+
     is_label_key(&key).then_some(SelectorRequirement {
         key,
         operator,

@@ -55,24 +55,30 @@ pub fn review_faults(kind: &str, review: &Tree, namespace: &str) -> Vec<ReviewFi
     let resource = &spec["resourceAttributes"];
     let path = &spec["nonResourceAttributes"];
     let mut faults = Vec::new();
+
     if resource.is_object() && path.is_object() {
         let detail = "cannot be specified in combination with resourceAttributes";
+
         faults.push(ReviewFieldError::invalid(
             "spec.nonResourceAttributes",
             path_value(path),
             detail,
         ));
     }
+
     if !resource.is_object() && !path.is_object() {
         let detail = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
+
         faults.push(ReviewFieldError::invalid(
             "spec.resourceAttributes",
             Tree::Null,
             detail,
         ));
     }
+
     let has_user = spec["user"].as_str().is_some_and(|user| !user.is_empty());
     let has_groups = spec["groups"].as_array().is_some_and(|groups| !groups.is_empty());
+
     if kind != "SelfSubjectAccessReview" && !has_user && !has_groups {
         faults.push(ReviewFieldError::invalid(
             "spec.user",
@@ -80,22 +86,29 @@ pub fn review_faults(kind: &str, review: &Tree, namespace: &str) -> Vec<ReviewFi
             "at least one of user or group must be specified",
         ));
     }
+
     for selector in ["fieldSelector", "labelSelector"] {
         selector_faults(selector, &resource[selector], &mut faults);
     }
+
     metadata_faults(kind, review, namespace, &mut faults);
+
     if kind == "LocalSubjectAccessReview" {
         let asked = resource["namespace"].as_str().unwrap_or_default();
+
         if resource.is_object() && asked != namespace {
             let field = "spec.resourceAttributes.namespace";
+
             faults.push(ReviewFieldError::invalid(
                 field,
                 asked.into(),
                 "must match metadata.namespace",
             ));
         }
+
         if path.is_object() {
             let detail = "disallowed on this kind of request";
+
             faults.push(ReviewFieldError::invalid(
                 "spec.nonResourceAttributes",
                 path_value(path),
@@ -103,17 +116,20 @@ pub fn review_faults(kind: &str, review: &Tree, namespace: &str) -> Vec<ReviewFi
             ));
         }
     }
+
     faults
 }
 
 /// Checks the metadata, which may contain only managed fields and, for a LocalSubjectAccessReview, the namespace.
 fn metadata_faults(kind: &str, review: &Tree, namespace: &str, faults: &mut Vec<ReviewFieldError>) {
     let is_local = kind == "LocalSubjectAccessReview";
+
     let allowed = |(field, value): (&String, &Tree)| match field.as_str() {
         "managedFields" | "creationTimestamp" => true,
         "namespace" => is_local && *value == namespace,
         _ => value.is_null(),
     };
+
     if !review["metadata"]
         .as_object()
         .is_none_or(|fields| fields.iter().all(allowed))
@@ -123,6 +139,7 @@ fn metadata_faults(kind: &str, review: &Tree, namespace: &str, faults: &mut Vec<
         } else {
             "must be empty"
         };
+
         faults.push(ReviewFieldError::invalid(
             "metadata",
             review["metadata"].clone(),
@@ -135,27 +152,34 @@ fn selector_faults(name: &str, selector: &Tree, faults: &mut Vec<ReviewFieldErro
     if !selector.is_object() {
         return;
     }
+
     let path = format!("spec.resourceAttributes.{name}");
     let raw = selector["rawSelector"].as_str().unwrap_or_default();
+
     let requirements = selector["requirements"]
         .as_array()
         .map(Vec::as_slice)
         .unwrap_or_default();
+
     if !raw.is_empty() && !requirements.is_empty() {
         let detail = "may not specified at the same time as requirements";
+
         faults.push(ReviewFieldError::invalid(
             &format!("{path}.rawSelector"),
             raw.into(),
             detail,
         ));
     }
+
     if raw.is_empty() && requirements.is_empty() {
         let detail = format!("when {path} is specified, requirements or rawSelector is required");
+
         faults.push(ReviewFieldError::required(
             format!("{path}.requirements"),
             &detail,
         ));
     }
+
     for (index, requirement) in requirements.iter().enumerate() {
         requirement_faults(&format!("{path}.requirements[{index}]"), requirement, faults);
     }
@@ -169,9 +193,11 @@ fn requirement_faults(path: &str, requirement: &Tree, faults: &mut Vec<ReviewFie
             "must be specified",
         ));
     }
+
     let has_values = requirement["values"]
         .as_array()
         .is_some_and(|values| !values.is_empty());
+
     match requirement["operator"].as_str().unwrap_or_default() {
         "In" | "NotIn" if !has_values => {
             let detail = "must be specified when `operator` is 'In' or 'NotIn'";

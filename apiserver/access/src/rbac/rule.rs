@@ -32,6 +32,7 @@ impl PolicyRule {
     /// Returns the rules that allow every verb on every resource and on every path.
     pub fn full_authority() -> [PolicyRule; 2] {
         let all = || vec!["*".to_owned()];
+
         [
             PolicyRule {
                 verbs: all(),
@@ -51,6 +52,7 @@ impl PolicyRule {
     /// stored.
     pub fn of_role(role: &Tree) -> Vec<PolicyRule> {
         let rules = role.get("rules").and_then(Tree::as_array);
+
         rules
             .map(|rules| rules.iter().filter_map(PolicyRule::from_tree).collect())
             .unwrap_or_default()
@@ -71,12 +73,14 @@ impl PolicyRule {
         if !has_or_all(&self.verbs, &request.verb) {
             return false;
         }
+
         if !request.is_resource {
             return self
                 .non_resource_urls
                 .iter()
                 .any(|url| path_matches(url, &request.path));
         }
+
         has_or_all(&self.api_groups, &request.group)
             && self
                 .resources
@@ -94,11 +98,13 @@ impl PolicyRule {
             ("ResourceNames", &self.resource_names),
             ("Verbs", &self.verbs),
         ];
+
         let parts: Vec<String> = fields
             .into_iter()
             .filter(|(_, values)| !values.is_empty())
             .map(|(name, values)| format!("{name}:{}", go::quote_list(values)))
             .collect();
+
         format!("{{{}}}", parts.join(", "))
     }
 }
@@ -113,6 +119,7 @@ fn resource_matches(rule: &str, resource: &str, subresource: &str) -> bool {
     if rule == "*" {
         return true;
     }
+
     match subresource {
         "" => rule == resource,
         sub => rule

@@ -21,6 +21,7 @@ fn rule(text: &str) -> PolicyRule {
                 .collect()
         })
         .collect();
+
     match words.as_slice() {
         [verbs, urls] => PolicyRule {
             verbs: verbs.clone(),
@@ -45,11 +46,14 @@ fn rule(text: &str) -> PolicyRule {
 /// Parses `verb group resource[/sub] [name]` or `verb /path`.
 fn request(text: &str) -> RequestAttributes {
     let words: Vec<&str> = text.split(' ').collect();
+
     if let [verb, path] = words.as_slice() {
         return RequestAttributes::path(verb, path);
     }
+
     let group = if words[1] == "-" { "" } else { words[1] };
     let (resource, sub) = words[2].split_once('/').unwrap_or((words[2], ""));
+
     RequestAttributes::resource(words[0], group, resource)
         .subresource(sub)
         .named(words.get(3).copied().unwrap_or_default())
@@ -60,6 +64,7 @@ fn rules_match_the_same_requests_as_in_upstream() {
     let check = |text: &str, asked: &str, want: bool| {
         assert_eq!(rule(text).allows(&request(asked)), want, "{text} | {asked}");
     };
+
     check("get,list - pods -", "get - pods a", true);
     check("get,list - pods -", "watch - pods", false);
     check("get - pods -", "get apps pods a", false);
@@ -89,11 +94,13 @@ fn role(kind: &str, namespace: &str, name: &str, rules: &[&str]) -> Tree {
 fn binding(kind: &str, namespace: &str, name: &str, role_kind: &str, role: &str, subjects: &[&str]) -> Tree {
     let subject = |text: &&str| {
         let (kind, name) = text.split_once(':').expect("kind:name");
+
         match name.split_once('/') {
             Some((namespace, name)) => json!({"kind": kind, "namespace": namespace, "name": name}),
             None => json!({"kind": kind, "name": name}),
         }
     };
+
     json!({
         "kind": kind,
         "metadata": {"namespace": namespace, "name": name},
@@ -105,6 +112,7 @@ fn binding(kind: &str, namespace: &str, name: &str, role_kind: &str, role: &str,
 /// Returns the roles of a new cluster and those of a few users.
 fn cluster() -> RbacIndex {
     let mut index = RbacIndex::of(&bootstrap::objects());
+
     for object in [
         role(
             "ClusterRole",
@@ -157,14 +165,17 @@ fn cluster() -> RbacIndex {
     ] {
         assert!(index.upsert(&object));
     }
+
     index
 }
 
 #[test]
 fn the_reason_contains_the_binding_the_role_and_the_subject() {
     let index = cluster();
+
     let check = |user: UserInfo, asked: RequestAttributes, want: (bool, String)| {
         let decision = authorize(&index, &user, &asked);
+
         assert_eq!(
             (decision.is_allowed(), decision.reason().to_owned()),
             want,
@@ -172,6 +183,7 @@ fn the_reason_contains_the_binding_the_role_and_the_subject() {
             user.name
         );
     };
+
     let allow = |reason: &str| (true, format!("RBAC: allowed by {reason}"));
     let none = |reason: &str| (false, reason.to_owned());
     let user = |name: &str| UserInfo::authenticated(name, &[]);
@@ -182,28 +194,34 @@ fn the_reason_contains_the_binding_the_role_and_the_subject() {
         pods(),
         allow(r#"ClusterRoleBinding "editor" of ClusterRole "editor" to User "alice""#),
     );
+
     check(
         user("alice"),
         request("list - pods"),
         allow(r#"ClusterRoleBinding "editor" of ClusterRole "editor" to User "alice""#),
     );
+
     check(
         user("dave"),
         pods(),
         allow(r#"RoleBinding "dave/ns" of Role "r" to User "dave""#),
     );
+
     check(user("dave"), pods().in_namespace("other"), none(""));
     check(user("dave"), request("list - pods"), none(""));
+
     check(
         UserInfo::service_account("ns", "default", "1"),
         pods(),
         allow(r#"RoleBinding "dave/ns" of Role "r" to ServiceAccount "default/ns""#),
     );
+
     check(
         UserInfo::service_account("other", "default", "1"),
         pods(),
         none(""),
     );
+
     check(
         UserInfo::anonymous(),
         request("get /healthz"),
@@ -211,7 +229,9 @@ fn the_reason_contains_the_binding_the_role_and_the_subject() {
             r#"ClusterRoleBinding "system:public-info-viewer" of ClusterRole "system:public-info-viewer" to Group "system:unauthenticated""#,
         ),
     );
+
     check(UserInfo::anonymous(), request("get /api"), none(""));
+
     check(
         user("carol"),
         request("get /api"),
@@ -219,6 +239,7 @@ fn the_reason_contains_the_binding_the_role_and_the_subject() {
             r#"ClusterRoleBinding "system:discovery" of ClusterRole "system:discovery" to Group "system:authenticated""#,
         ),
     );
+
     check(
         user("lost"),
         pods(),
@@ -226,6 +247,7 @@ fn the_reason_contains_the_binding_the_role_and_the_subject() {
             r#"RBAC: [clusterrole.rbac.authorization.k8s.io "nope" not found, role.rbac.authorization.k8s.io "gone" not found]"#,
         ),
     );
+
     check(
         UserInfo::new("m", &["mixed"]),
         pods(),
@@ -256,43 +278,53 @@ fn changes_of_an_index_do_not_affect_its_clones() {
         "none",
         &["User:erin", "User:erin"],
     ));
+
     assert!(allowed(&index, &UserInfo::authenticated("erin", &[])));
     index.remove(&json!({"kind": "RoleBinding", "metadata": {"namespace": "ns", "name": "also"}}));
+
     assert!(
         allowed(&index, &UserInfo::authenticated("erin", &[])),
         "the other binding remains"
     );
 
     index.upsert(&role("Role", "ns", "r", &["get - pods -"]));
+
     assert!(
         !allowed(&index, &UserInfo::authenticated("erin", &[])),
         "the role no longer allows list"
     );
+
     index.upsert(&role("Role", "ns", "r", &["list - pods -"]));
     index.remove(&json!({"kind": "RoleBinding", "metadata": {"namespace": "ns", "name": "dave"}}));
+
     assert!(
         !allowed(&index, &UserInfo::authenticated("erin", &[])),
         "the binding was deleted"
     );
+
     assert!(!index.upsert(&json!({"kind": "Pod", "metadata": {"name": "x"}})));
 }
 
 #[test]
 fn messages_of_refusals_are_those_of_upstream() {
     let carol = UserInfo::authenticated("carol", &[]);
+
     let check = |asked: RequestAttributes, reason: &str, want: &str| {
         assert_eq!(forbidden(&carol, &asked, reason).message, want);
     };
+
     check(
         request("get - pods/log p").in_namespace("ns"),
         "",
         r#"pods "p" is forbidden: User "carol" cannot get resource "pods/log" in API group "" in the namespace "ns""#,
     );
+
     check(
         request("list apps deployments"),
         "why",
         r#"deployments.apps is forbidden: User "carol" cannot list resource "deployments" in API group "apps" at the cluster scope: why"#,
     );
+
     check(
         request("get /metrics"),
         "",
@@ -305,11 +337,13 @@ fn users_cannot_write_roles_with_permissions_they_do_not_have() {
     let index = cluster();
     let graph = NodeRelations::default();
     let chain = AuthorizerChain::new(&index, &graph);
+
     let check = |user: &str, role: Tree, want: &str| {
         let user = UserInfo::authenticated(user, &[]);
         let got = check_role(&chain, &user, &role, None).map_err(|refusal| refusal.to_string());
         assert_eq!(got.err().unwrap_or_default(), want);
     };
+
     let held = "is attempting to grant RBAC permissions not currently held:";
     let alice = format!(r#"user "alice" (groups=["system:authenticated"]) {held}"#);
 
@@ -327,7 +361,9 @@ fn users_cannot_write_roles_with_permissions_they_do_not_have() {
          {{APIGroups:[\"\"], Resources:[\"secrets\"], Verbs:[\"get\"]}}"
         ),
     );
+
     check("alice", role("Role", "ns", "ok", &["get - pods -"]), "");
+
     check(
         "alice",
         role(
@@ -342,6 +378,7 @@ fn users_cannot_write_roles_with_permissions_they_do_not_have() {
          {{APIGroups:[\"\"], Resources:[\"pods/log\"], Verbs:[\"get\" \"list\"]}}"
         ),
     );
+
     check(
         "alice",
         role("ClusterRole", "", "esc", &["get /metrics"]),
@@ -350,6 +387,7 @@ fn users_cannot_write_roles_with_permissions_they_do_not_have() {
          {{NonResourceURLs:[\"/metrics\"], Verbs:[\"get\"]}}"
         ),
     );
+
     check(
         "alice",
         role("ClusterRole", "", "esc", &["* * * -"]),
@@ -358,29 +396,37 @@ fn users_cannot_write_roles_with_permissions_they_do_not_have() {
          {{APIGroups:[\"*\"], Resources:[\"*\"], Verbs:[\"*\"]}}"
         ),
     );
+
     let mut aggregated = role("ClusterRole", "", "esc", &[]);
     aggregated["aggregationRule"] = json!({"clusterRoleSelectors": [{"matchLabels": {"a": "b"}}]});
+
     check(
         "alice",
         aggregated,
         "clusterroles.rbac.authorization.k8s.io \"esc\" is forbidden: must have cluster-admin privileges to use the aggregationRule",
     );
+
     let strong = role("Role", "ns", "r", &["get - secrets -"]);
     let mut owned = strong.clone();
     owned["metadata"]["finalizers"] = json!(["x"]);
     let user = UserInfo::authenticated("alice", &[]);
+
     assert_eq!(
         check_role(&chain, &user, &owned, Some(&strong)),
         Ok(()),
         "finalizers are not checked"
     );
+
     owned["metadata"]["labels"] = json!({"a": "b"});
+
     assert!(
         check_role(&chain, &user, &owned, Some(&strong)).is_err(),
         "labels are checked even if the rules are unchanged"
     );
+
     check("bob", role("Role", "ns", "escalated", &["* - secrets -"]), "");
     let root = UserInfo::authenticated("root", &[crate::groups::MASTERS]);
+
     assert_eq!(
         check_role(&chain, &root, &role("ClusterRole", "", "x", &["* * * -"]), None),
         Ok(())
@@ -392,26 +438,32 @@ fn users_cannot_bind_roles_with_permissions_they_do_not_have() {
     let index = cluster();
     let graph = NodeRelations::default();
     let chain = AuthorizerChain::new(&index, &graph);
+
     let check = |user: &str, binding: Tree, want: &str| {
         let user = UserInfo::authenticated(user, &[]);
         let got = check_binding(&chain, &user, &binding, None).map_err(|refusal| refusal.to_string());
         let got = got.err().unwrap_or_default();
+
         assert!(
             got.starts_with(want) && got.is_empty() == want.is_empty(),
             "{got}"
         );
     };
+
     let to = |role_kind: &str, role: &str| binding("RoleBinding", "ns", "b", role_kind, role, &["User:x"]);
+
     check(
         "alice",
         to("Role", "r"),
         "rolebindings.rbac.authorization.k8s.io \"b\" is forbidden: user \"alice\" (groups=[\"system:authenticated\"]) is attempting",
     );
+
     check(
         "alice",
         to("Role", "nope"),
         "rolebindings.rbac.authorization.k8s.io \"nope\" not found",
     );
+
     check(
         "alice",
         binding(
@@ -424,12 +476,14 @@ fn users_cannot_bind_roles_with_permissions_they_do_not_have() {
         ),
         "",
     );
+
     check("bob", to("ClusterRole", "cluster-admin"), "");
 }
 
 #[test]
 fn a_rules_review_lists_the_rules_in_order() {
     let status = rules_review_status(&cluster(), &UserInfo::authenticated("dave", &[]), "ns");
+
     assert_eq!(
         status["resourceRules"],
         json!([
@@ -439,10 +493,12 @@ fn a_rules_review_lists_the_rules_in_order() {
             {"verbs": ["update"], "apiGroups": [""], "resources": ["configmaps"], "resourceNames": ["a"]},
         ]),
     );
+
     assert_eq!(status["incomplete"], false);
     assert!(status.get("evaluationError").is_none());
     let node = rules_review_status(&cluster(), &UserInfo::node("n1"), "ns");
     assert_eq!(node["incomplete"], true);
+
     assert_eq!(
         node["evaluationError"],
         "node authorizer does not support user rule resolution"
@@ -453,27 +509,33 @@ fn a_rules_review_lists_the_rules_in_order() {
 fn an_access_review_contains_the_reason() {
     let index = cluster();
     let graph = NodeRelations::default();
+
     let check = |spec: Tree, want: Tree| {
         let asked = specification(&spec, None);
         let decision = AuthorizerChain::new(&index, &graph).authorize(&asked.user, &asked.attributes);
         assert_eq!(status(&asked, &decision), want, "{spec}");
     };
+
     check(
         json!({"user": "x", "groups": ["system:masters"], "resourceAttributes": {"verb": "*", "resource": "*", "group": "*"}}),
         json!({"allowed": true}),
     );
+
     check(
         json!({"user": "x", "resourceAttributes": {"verb": "list", "resource": "pods"}}),
         json!({"allowed": false}),
     );
+
     check(
         json!({"user": "alice", "resourceAttributes": {"verb": "list", "resource": "pods", "namespace": "ns"}}),
         json!({"allowed": true, "reason": r#"RBAC: allowed by ClusterRoleBinding "editor" of ClusterRole "editor" to User "alice""#}),
     );
+
     check(
         json!({"user": "system:node:n1", "groups": ["system:nodes"], "resourceAttributes": {"verb": "get", "resource": "secrets", "namespace": "default", "name": "s"}}),
         json!({"allowed": false, "reason": "no relationship found between node 'n1' and this object"}),
     );
+
     check(
         json!({"user": "x", "resourceAttributes": {"verb": "list", "resource": "pods", "labelSelector": {"rawSelector": "bad selector ==="}}}),
         json!({"allowed": false, "evaluationError": "spec.resourceAttributes.labelSelector ignored due to parse error"}),
@@ -483,6 +545,7 @@ fn an_access_review_contains_the_reason() {
 #[test]
 fn selectors_are_parsed() {
     let fields = parse_fields("spec.nodeName=n1,status.phase!=Running").expect("a selector");
+
     assert_eq!(
         fields
             .iter()
@@ -493,13 +556,16 @@ fn selectors_are_parsed() {
             ("status.phase", RequirementOperator::NotEquals),
         ]
     );
+
     assert_eq!(parse_fields("nonsense"), None);
     let labels = parse_labels("a=b, c in (x, y),!d,e,f!=g,h notin (z)").expect("a selector");
     assert_eq!(labels.len(), 6);
     assert_eq!(labels[1].values, ["x", "y"]);
+
     for bad in ["bad selector ===", "a b", "a in x", "-a", "a=b c"] {
         assert_eq!(parse_labels(bad), None, "{bad}");
     }
+
     assert_eq!(parse_labels(""), Some(Vec::new()));
 }
 
@@ -507,17 +573,22 @@ fn selectors_are_parsed() {
 fn reviews_with_an_invalid_spec_are_refused() {
     let check = |kind: &str, review: Tree, want: &[(&str, &str)]| {
         let faults = review_faults(kind, &review, "ns");
+
         let got: Vec<(&str, &str)> = faults
             .iter()
             .map(|fault| (fault.field.as_str(), fault.detail.as_str()))
             .collect();
+
         assert_eq!(got, want, "{review}");
     };
+
     let neither = (
         "spec.resourceAttributes",
         "exactly one of nonResourceAttributes or resourceAttributes must be specified",
     );
+
     let pods = json!({"verb": "get", "resource": "pods", "namespace": "ns"});
+
     check(
         "SubjectAccessReview",
         json!({"spec": {}}),
@@ -526,7 +597,9 @@ fn reviews_with_an_invalid_spec_are_refused() {
             ("spec.user", "at least one of user or group must be specified"),
         ],
     );
+
     check("SelfSubjectAccessReview", json!({"spec": {}}), &[neither]);
+
     check(
         "SubjectAccessReview",
         json!({"spec": {"user": "x", "nonResourceAttributes": {"path": "/"}, "resourceAttributes": pods}}),
@@ -535,8 +608,10 @@ fn reviews_with_an_invalid_spec_are_refused() {
             "cannot be specified in combination with resourceAttributes",
         )],
     );
+
     let selector =
         json!({"rawSelector": "a=b", "requirements": [{"key": "k", "operator": "In", "values": ["v"]}]});
+
     check(
         "SubjectAccessReview",
         json!({"spec": {"user": "x", "resourceAttributes": {"verb": "list", "resource": "pods", "fieldSelector": selector}}}),
@@ -545,17 +620,21 @@ fn reviews_with_an_invalid_spec_are_refused() {
             "may not specified at the same time as requirements",
         )],
     );
+
     check(
         "SubjectAccessReview",
         json!({"metadata": {"name": "n", "managedFields": []}, "spec": {"user": "x", "resourceAttributes": pods}}),
         &[("metadata", "must be empty")],
     );
+
     let local = "LocalSubjectAccessReview";
+
     check(
         local,
         json!({"metadata": {"namespace": "ns"}, "spec": {"user": "x", "resourceAttributes": pods}}),
         &[],
     );
+
     check(
         local,
         json!({"metadata": {"namespace": "ns"}, "spec": {"user": "x", "resourceAttributes": {"namespace": "other"}}}),
@@ -564,6 +643,7 @@ fn reviews_with_an_invalid_spec_are_refused() {
             "must match metadata.namespace",
         )],
     );
+
     check(
         local,
         json!({"spec": {"user": "x", "nonResourceAttributes": {"path": "/", "verb": "get"}}}),

@@ -68,6 +68,7 @@ impl TokenClaims {
     /// Returns the user that the token identifies.
     pub fn user(&self) -> UserInfo {
         let mut user = UserInfo::service_account(&self.namespace, &self.account.name, &self.account.uid);
+
         let mut extra = |key: &str, value: &str| {
             if !value.is_empty() {
                 user.extra.insert(
@@ -76,9 +77,11 @@ impl TokenClaims {
                 );
             }
         };
+
         if !self.id.is_empty() {
             extra("credential-id", &format!("JTI={}", self.id));
         }
+
         let node = match &self.bound {
             BoundTo::Pod { pod, node } => {
                 extra("pod-name", &pod.name);
@@ -88,10 +91,12 @@ impl TokenClaims {
             BoundTo::Node(node) => Some(node),
             BoundTo::Account | BoundTo::Secret(_) => None,
         };
+
         if let Some(node) = node {
             extra("node-name", &node.name);
             extra("node-uid", &node.uid);
         }
+
         user
     }
 
@@ -103,6 +108,7 @@ impl TokenClaims {
             BoundTo::Secret(secret) => (None, Some(secret.clone()), None),
             BoundTo::Node(node) => (None, None, Some(node.clone())),
         };
+
         let payload = TokenPayload {
             aud: Audiences::Many(self.audiences.clone()),
             exp: Some(self.expires),
@@ -120,6 +126,7 @@ impl TokenClaims {
             nbf: Some(self.not_before),
             sub: self.subject(),
         };
+
         serde_json::to_vec(&payload).expect("claims are plain strings and numbers")
     }
 
@@ -127,6 +134,7 @@ impl TokenClaims {
     /// claims.
     pub fn from_payload(payload: &[u8]) -> Option<TokenClaims> {
         let payload: TokenPayload = serde_json::from_slice(payload).ok()?;
+
         let KubernetesClaims {
             namespace,
             node,
@@ -135,12 +143,14 @@ impl TokenClaims {
             serviceaccount,
             warnafter,
         } = payload.kubernetes;
+
         let bound = match (pod, secret, node) {
             (Some(pod), _, node) => BoundTo::Pod { pod, node },
             (None, Some(secret), _) => BoundTo::Secret(secret),
             (None, None, Some(node)) => BoundTo::Node(node),
             (None, None, None) => BoundTo::Account,
         };
+
         let claims = TokenClaims {
             audiences: payload.aud.into_list(),
             expires: payload.exp?,
@@ -153,6 +163,7 @@ impl TokenClaims {
             bound,
             warn_after: warnafter.filter(|at| *at != 0),
         };
+
         (payload.sub == claims.subject()).then_some(claims)
     }
 }
@@ -164,6 +175,7 @@ pub(crate) fn peek_issuer(payload: &[u8]) -> Option<String> {
         #[serde(default)]
         iss: String,
     }
+
     serde_json::from_slice::<IssuerClaim>(payload)
         .ok()
         .map(|payload| payload.iss)

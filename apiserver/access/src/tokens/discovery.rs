@@ -52,6 +52,7 @@ pub fn configuration_with_keys(issuer: &str, jwks_uri: &str) -> Vec<u8> {
         subject_types_supported: ["public"],
         id_token_signing_alg_values_supported: ["RS256"],
     };
+
     serde_json::to_vec(&document).expect("plain strings")
 }
 
@@ -65,6 +66,7 @@ pub fn jwks<'a>(keys: impl IntoIterator<Item = &'a TokenSigningKey>) -> Vec<u8> 
 
 fn web_key(key: &TokenSigningKey) -> PublishedKey {
     let (modulus, exponent) = key.public();
+
     PublishedKey {
         usage: "sig",
         kty: "RSA",

@@ -33,6 +33,7 @@ impl CompactJws<'_> {
         let (signed, signature) = token.rsplit_once('.')?;
         let (header, payload) = signed.split_once('.')?;
         let decode = |part: &str| URL_SAFE_NO_PAD.decode(part).ok();
+
         Some(CompactJws {
             signed: signed.as_bytes(),
             header: serde_json::from_slice(&decode(header)?).ok()?,
@@ -45,6 +46,7 @@ impl CompactJws<'_> {
 /// Returns `HEADER.PAYLOAD`, which has to be signed.
 pub(super) fn signing_input(key_id: &str, payload: &[u8]) -> String {
     let header = format!("{{\"alg\":\"RS256\",\"kid\":{}}}", json_tree::Value::from(key_id));
+
     format!(
         "{}.{}",
         URL_SAFE_NO_PAD.encode(header),

@@ -118,11 +118,13 @@ impl SecretClaims {
     /// Returns the audiences of the token. Most tokens have none; they are valid for the API server's own audiences.
     pub(crate) fn audiences(&self) -> Option<Vec<String>> {
         let texts = |list: &[Tree]| list.iter().filter_map(Tree::as_str).map(str::to_owned).collect();
+
         let named: Vec<String> = match self.aud.as_ref()? {
             Tree::String(one) => vec![one.clone()],
             Tree::Array(many) => texts(many),
             _ => Vec::new(),
         };
+
         Some(named).filter(|named| !named.is_empty())
     }
 }

@@ -114,6 +114,7 @@ pub fn prepare(
     let stored = &account["metadata"];
     let uid = text(&stored["uid"]);
     let wanted = text(&request["metadata"]["uid"]);
+
     if !wanted.is_empty() && wanted != uid {
         return Err(TokenRequestError::Conflict {
             resource: "TokenRequest.authentication.k8s.io".to_owned(),
@@ -125,13 +126,17 @@ pub fn prepare(
             ),
         });
     }
+
     for field in ["name", "namespace", "uid"] {
         request["metadata"][field] = stored[field].clone();
     }
+
     request["metadata"]["creationTimestamp"] = seconds(terms.now).to_string().into();
+
     if request["spec"]["audiences"].as_array().is_none_or(Vec::is_empty) {
         request["spec"]["audiences"] = terms.audiences.to_vec().into();
     }
+
     default(request);
     check_lifetime(&request["spec"]["expirationSeconds"])
 }
@@ -152,8 +157,10 @@ pub fn check_names(request: &Tree, namespace: &str, name: &str) -> Result<(), To
             "must match the service account namespace if specified",
         ),
     ];
+
     for (key, field, path, detail) in checks {
         let given = text(&request["metadata"][key]);
+
         if !given.is_empty() && given != path {
             return Err(TokenRequestError::Invalid {
                 name: name.to_owned(),
@@ -163,16 +170,19 @@ pub fn check_names(request: &Tree, namespace: &str, name: &str) -> Result<(), To
             });
         }
     }
+
     Ok(())
 }
 
 fn check_lifetime(value: &Tree) -> Result<(), TokenRequestError> {
     let seconds = value.as_i64().unwrap_or_default();
+
     let detail = match seconds {
         ..SECONDS_MIN => "may not specify a duration less than 10 minutes",
         SECONDS_MIN..=SECONDS_MAX => return Ok(()),
         _ => "may not specify a duration larger than 2^32 seconds",
     };
+
     Err(TokenRequestError::Invalid {
         name: String::new(),
         field: "spec.expirationSeconds",
@@ -190,13 +200,16 @@ pub fn grant(
 ) -> Result<TokenGrant, TokenRequestError> {
     let metadata = &account["metadata"];
     let namespace = text(&metadata["namespace"]);
+
     let bound = bind(
         &request["spec"]["boundObjectRef"],
         namespace,
         text(&metadata["name"]),
         objects,
     )?;
+
     let audiences: Vec<String> = strings(&request["spec"]["audiences"]);
+
     let asked = request["spec"]["expirationSeconds"]
         .as_i64()
         .unwrap_or(DEFAULT_SECONDS);
@@ -204,9 +217,12 @@ pub fn grant(
     let for_api = audiences
         .iter()
         .all(|audience| terms.audiences.contains(audience));
+
     let extend =
         terms.extends && asked == POD_TOKEN_SECONDS && for_api && matches!(bound, BoundTo::Pod { .. });
+
     let now = terms.now.as_second();
+
     let claims = TokenClaims {
         audiences,
         expires: now + if extend { EXTENDED_SECONDS } else { asked },
@@ -219,6 +235,7 @@ pub fn grant(
         bound,
         warn_after: extend.then_some(now + asked),
     };
+
     Ok(TokenGrant {
         claims,
         expiration: seconds(terms.now) + SignedDuration::from_secs(asked),
@@ -234,9 +251,11 @@ fn bind(
     if !wanted.is_object() {
         return Ok(BoundTo::Account);
     }
+
     let version = text(&wanted["apiVersion"]);
     let kind = text(&wanted["kind"]);
     let name = text(&wanted["name"]);
+
     let missing = |resource| match name {
         "" => TokenRequestError::BadRequest("Name parameter required.".to_owned()),
         name => TokenRequestError::NotFound {
@@ -244,20 +263,25 @@ fn bind(
             name: name.to_owned(),
         },
     };
+
     let (group, version) = version.split_once('/').unwrap_or(("", version));
+
     let (kind, object, bound) = match (group, kind) {
         ("", "Pod") => {
             let pod = objects.pod(namespace, name).ok_or_else(|| missing("pods"))?;
+
             if text(&pod["spec"]["serviceAccountName"]) != account {
                 return Err(TokenRequestError::BadRequest(format!(
                     "cannot bind token for serviceaccount {} to pod running with different serviceaccount name.",
                     go::quote(account)
                 )));
             }
+
             let bound = BoundTo::Pod {
                 pod: reference(&pod),
                 node: node_of(&pod, objects),
             };
+
             ("Pod", pod, bound)
         }
         ("", "Node") => {
@@ -269,6 +293,7 @@ fn bind(
             let secret = objects
                 .secret(namespace, name)
                 .ok_or_else(|| missing("secrets"))?;
+
             let bound = BoundTo::Secret(reference(&secret));
             ("Secret", secret, bound)
         }
@@ -277,7 +302,9 @@ fn bind(
             return Err(TokenRequestError::BadRequest(why));
         }
     };
+
     let uid = text(&wanted["uid"]);
+
     if !uid.is_empty() && uid != text(&object["metadata"]["uid"]) {
         return Err(TokenRequestError::Conflict {
             resource: kind.to_owned(),
@@ -290,21 +317,25 @@ fn bind(
             ),
         });
     }
+
     Ok(bound)
 }
 
 /// Returns the node of a pod, without a uid if the node does not exist.
 fn node_of(pod: &Tree, objects: &dyn BindableObjects) -> Option<BoundObjectRef> {
     let name = Some(text(&pod["spec"]["nodeName"])).filter(|name| !name.is_empty())?;
+
     let unknown = || BoundObjectRef {
         name: name.to_owned(),
         uid: String::new(),
     };
+
     Some(objects.node(name).map_or_else(unknown, |node| reference(&node)))
 }
 
 fn reference(object: &Tree) -> BoundObjectRef {
     let field = |name: &str| text(&object["metadata"][name]).to_owned();
+
     BoundObjectRef {
         name: field("name"),
         uid: field("uid"),

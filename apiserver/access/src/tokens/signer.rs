@@ -58,6 +58,7 @@ impl ServiceAccountSigner {
     /// Creates a signer with an existing key.
     pub fn with_key(key: TokenSigningKey) -> ServiceAccountSigner {
         let (_, receiver) = watch::channel(Some(Ok(Arc::new(key))));
+
         ServiceAccountSigner {
             key: receiver,
             rotated: Arc::default(),
@@ -77,19 +78,25 @@ impl ServiceAccountSigner {
             path: path.to_owned(),
             source: Arc::new(source),
         };
+
         if let Some(text) = private_file::read(path).map_err(access)? {
             let key = TokenSigningKey::from_pem(&text).ok_or_else(|| SignerError::Malformed {
                 path: path.to_owned(),
             })?;
+
             return Ok(ServiceAccountSigner::with_key(key));
         }
+
         let path = path.to_owned();
+
         Ok(ServiceAccountSigner::spawn(move || {
             let key = TokenSigningKey::generate()?;
+
             private_file::write(&path, key.to_pem()?.as_bytes()).map_err(|source| SignerError::File {
                 path,
                 source: Arc::new(source),
             })?;
+
             Ok(key)
         }))
     }
@@ -99,10 +106,12 @@ impl ServiceAccountSigner {
     ) -> ServiceAccountSigner {
         let (sender, key) = watch::channel(None);
         let (seeded, seeding) = std::sync::mpsc::sync_channel(1);
+
         let generate = move || {
             let _ = seeded.send(aws_lc_rs::rand::fill(&mut [0]));
             sender.send_replace(Some(make().map(Arc::new)))
         };
+
         std::thread::Builder::new()
             .name("token-key".to_owned())
             .spawn(generate)
@@ -125,14 +134,17 @@ impl ServiceAccountSigner {
         let keys = lineage
             .trusted()
             .map(|generation| TokenSigningKey::from_pem(generation.key.as_bytes()).map(Arc::new));
+
         let Some(trusted) = keys.collect() else {
             return false;
         };
+
         let former = lineage
             .former()
             .iter()
             .map(|generation| generation.id.clone())
             .collect();
+
         *self.rotated.write().unwrap_or_else(PoisonError::into_inner) = RotatedKeys { trusted, former };
         true
     }
@@ -140,6 +152,7 @@ impl ServiceAccountSigner {
     /// Returns the keys whose tokens are valid. The first one signs.
     pub fn trusted(&self) -> Vec<Arc<TokenSigningKey>> {
         let rotated = self.rotated().trusted.clone();
+
         if rotated.is_empty() {
             self.key().into_iter().collect()
         } else {
@@ -150,6 +163,7 @@ impl ServiceAccountSigner {
     /// Returns whether a token names a key that a rotation has retired.
     pub fn is_retired(&self, token: &str) -> bool {
         let rotated = self.rotated();
+
         !rotated.former.is_empty()
             && TokenSigningKey::id_in(token).is_some_and(|id| rotated.former.contains(&id))
     }
@@ -171,6 +185,7 @@ impl ServiceAccountSigner {
     /// Returns the key if it is available.
     pub fn key(&self) -> Option<Arc<TokenSigningKey>> {
         let rotated = self.rotated().trusted.first().cloned();
+
         rotated.or_else(|| {
             self.key
                 .borrow()
@@ -185,11 +200,14 @@ impl ServiceAccountSigner {
         if let Some(key) = self.key() {
             return Ok(key);
         }
+
         let mut receiver = self.key.clone();
+
         let found = receiver
             .wait_for(Option::is_some)
             .await
             .map_err(|_| SignerError::Abandoned)?;
+
         found.clone().expect("waited for")
     }
 }

@@ -37,6 +37,7 @@ struct Objects(HashMap<&'static str, BoundObject>);
 impl Objects {
     fn all() -> Objects {
         let names = ["sa/default", "pod/p", "secret/s", "node/n"];
+
         Objects(
             names
                 .into_iter()
@@ -62,12 +63,15 @@ impl BoundObjects for Objects {
     fn service_account(&self, _: &str, name: &str) -> Option<BoundObject> {
         self.get(&format!("sa/{name}"))
     }
+
     fn pod(&self, _: &str, name: &str) -> Option<BoundObject> {
         self.get(&format!("pod/{name}"))
     }
+
     fn secret(&self, _: &str, name: &str) -> Option<BoundObject> {
         self.get(&format!("secret/{name}"))
     }
+
     fn node(&self, name: &str) -> Option<BoundObject> {
         self.get(&format!("node/{name}"))
     }
@@ -107,17 +111,22 @@ fn the_payload_has_the_format_of_upstream() {
             uid: String::new(),
         }),
     };
+
     let token = key().sign(&TokenClaims {
         warn_after: Some(7),
         ..claims(bound)
     });
+
     let parts: Vec<&str> = token.split('.').collect();
+
     let decode =
         |part: &str| String::from_utf8(URL_SAFE_NO_PAD.decode(part).expect("base64url")).expect("text");
+
     assert_eq!(
         decode(parts[0]),
         format!(r#"{{"alg":"RS256","kid":"{}"}}"#, key().id())
     );
+
     assert_eq!(
         decode(parts[1]),
         concat!(
@@ -128,6 +137,7 @@ fn the_payload_has_the_format_of_upstream() {
             r#""nbf":1800000000,"sub":"system:serviceaccount:ns:default"}"#,
         ),
     );
+
     assert_eq!(key().id().len(), 43);
 }
 
@@ -136,13 +146,16 @@ fn a_token_identifies_its_user() {
     let check = |bound: BoundTo, want: Value| {
         let verifier = TokenVerifier::new(signer(), DEFAULT_ISSUER, &api());
         let token = key().sign(&claims(bound));
+
         let verified = verifier
             .verify(&token, &[], at(1), &Objects::all())
             .expect("good");
+
         assert_eq!(verified.audiences, api());
         let user = verified.claims.user();
         assert_eq!(user.name, "system:serviceaccount:ns:default");
         assert_eq!(user.uid, "uid-sa/default");
+
         assert_eq!(
             user.groups,
             [
@@ -151,18 +164,23 @@ fn a_token_identifies_its_user() {
                 "system:authenticated"
             ]
         );
+
         let extra: Vec<(&str, &str)> = user
             .extra
             .iter()
             .map(|(key, values)| (&key[29..], values[0].as_str()))
             .collect();
+
         assert_eq!(json!(extra), want);
     };
+
     check(BoundTo::Account, json!([["credential-id", "JTI=3f0c"]]));
+
     check(
         BoundTo::Secret(reference("secret", "s")),
         json!([["credential-id", "JTI=3f0c"]]),
     );
+
     check(
         BoundTo::Node(reference("node", "n")),
         json!([
@@ -171,10 +189,12 @@ fn a_token_identifies_its_user() {
             ["node-uid", "uid-node/n"]
         ]),
     );
+
     let unknown_node = Some(BoundObjectRef {
         name: "gone".to_owned(),
         uid: String::new(),
     });
+
     check(
         BoundTo::Pod {
             pod: reference("pod", "p"),
@@ -192,13 +212,16 @@ fn a_token_identifies_its_user() {
 #[test]
 fn invalid_tokens_are_refused_with_the_reason() {
     let verifier = TokenVerifier::new(signer(), DEFAULT_ISSUER, &api());
+
     let check = |token: &str, now: Timestamp, objects: &Objects, want: &str| {
         let got = verifier.verify(token, &[], now, objects).map(|_| ());
+
         assert_eq!(
             got.map_err(|error| error.to_string()).err().unwrap_or_default(),
             want
         );
     };
+
     let all = Objects::all();
     let good = key().sign(&claims(BoundTo::Account));
     check(&good, at(0), &all, "");
@@ -207,6 +230,7 @@ fn invalid_tokens_are_refused_with_the_reason() {
     check(&good, at(-60), &all, "");
     check(&good, at(-61), &all, "service account token is not valid yet");
     check("garbage", at(0), &all, "invalid bearer token");
+
     check(
         "eyJhbGciOiJub25lIn0.eyJpc3MiOiJ4In0.",
         at(0),
@@ -218,11 +242,14 @@ fn invalid_tokens_are_refused_with_the_reason() {
         issuer: "https://other".to_owned(),
         ..claims(BoundTo::Account)
     });
+
     check(&other, at(0), &all, "invalid bearer token");
+
     let audience = key().sign(&TokenClaims {
         audiences: vec!["a.example".into(), "b.example".into()],
         ..claims(BoundTo::Account)
     });
+
     check(
         &audience,
         at(0),
@@ -235,85 +262,106 @@ fn invalid_tokens_are_refused_with_the_reason() {
     let none = format!("{}.{}.", URL_SAFE_NO_PAD.encode(r#"{"alg":"none"}"#), parts[1]);
     check(&none, at(0), &all, "invalid bearer token");
     let payload = String::from_utf8(URL_SAFE_NO_PAD.decode(parts[1]).expect("base64url")).expect("text");
+
     let forged = URL_SAFE_NO_PAD.encode(
         payload
             .replace("ns:default", "kube-system:default")
             .replace("\"ns\"", "\"kube-system\""),
     );
+
     check(
         &format!("{}.{forged}.{}", parts[0], parts[2]),
         at(0),
         &all,
         "go-jose/go-jose: error in cryptographic primitive",
     );
+
     let stranger = TokenSigningKey::generate()
         .expect("a key")
         .sign(&claims(BoundTo::Account));
+
     check(&stranger, at(0), &all, "invalid signature, no keys found");
 }
 
 #[test]
 fn a_token_is_revoked_when_its_object_is_deleted() {
     let verifier = TokenVerifier::new(signer(), DEFAULT_ISSUER, &api());
+
     let check = |bound: BoundTo, change: &dyn Fn(&mut Objects), want: &str| {
         let mut objects = Objects::all();
         change(&mut objects);
+
         let got = verifier
             .verify(&key().sign(&claims(bound)), &[], at(100), &objects)
             .map(|_| ());
+
         assert_eq!(
             got.map_err(|error| error.to_string()).err().unwrap_or_default(),
             want
         );
     };
+
     let pod = || BoundTo::Pod {
         pod: reference("pod", "p"),
         node: None,
     };
+
     let remove = |name: &'static str| move |objects: &mut Objects| drop(objects.0.remove(name));
+
     let replace = |name: &'static str| {
         move |objects: &mut Objects| objects.0.get_mut(name).expect("there").uid = "new".to_owned()
     };
+
     let delete = |name: &'static str, when: i64| {
         move |objects: &mut Objects| objects.0.get_mut(name).expect("there").deleted = Some(at(when))
     };
+
     check(
         BoundTo::Account,
         &remove("sa/default"),
         "serviceaccounts \"default\" not found",
     );
+
     check(
         BoundTo::Account,
         &replace("sa/default"),
         "service account UID (new) does not match claim (uid-sa/default)",
     );
+
     check(
         BoundTo::Account,
         &delete("sa/default", 39),
         "service account ns/default has been deleted",
     );
+
     check(BoundTo::Account, &remove("pod/p"), "");
+
     check(
         pod(),
         &remove("pod/p"),
         "service account token has been invalidated",
     );
+
     check(
         pod(),
         &replace("pod/p"),
         "pod UID (new) does not match service account pod ref claim (uid-pod/p)",
     );
+
     check(
         pod(),
         &delete("pod/p", 39),
         "service account token has been invalidated",
     );
+
     check(pod(), &delete("pod/p", 41), "");
+
     check(
         BoundTo::Secret(reference("secret", "s")),
         &remove("secret/s"),
         "service account token has been invalidated",
     );
+
     check(
         BoundTo::Node(reference("node", "n")),
         &replace("node/n"),
@@ -332,6 +380,7 @@ async fn a_key_is_generated_in_the_background_and_stored() {
     assert!(again.ready(), "a stored key is available immediately");
     assert_eq!(again.key().expect("a key").id(), made.id());
     std::fs::write(&path, "nonsense").expect("written");
+
     assert!(matches!(
         ServiceAccountSigner::load_or_generate(&path),
         Err(SignerError::Malformed { .. })
@@ -341,6 +390,7 @@ async fn a_key_is_generated_in_the_background_and_stored() {
 #[test]
 fn the_discovery_documents_have_the_format_of_upstream() {
     let text = String::from_utf8(discovery::configuration(DEFAULT_ISSUER, "192.0.2.1:6443")).expect("text");
+
     assert_eq!(
         text,
         concat!(
@@ -349,6 +399,7 @@ fn the_discovery_documents_have_the_format_of_upstream() {
             r#""id_token_signing_alg_values_supported":["RS256"]}"#,
         ),
     );
+
     let keys: Value = serde_json::from_slice(&discovery::jwks([key()])).expect("JSON");
     let web_key = &keys["keys"][0];
     assert_eq!(web_key["e"], "AQAB");
@@ -367,9 +418,11 @@ impl BindableObjects for Store {
             })
         })
     }
+
     fn secret(&self, _: &str, _: &str) -> Option<Tree> {
         None
     }
+
     fn node(&self, _: &str) -> Option<Tree> {
         None
     }
@@ -378,6 +431,7 @@ impl BindableObjects for Store {
 /// Returns the response to a TokenRequest with this spec for the account `name`.
 fn ask(name: &str, spec: Value) -> Result<request::TokenGrant, String> {
     let audiences = api();
+
     let terms = TokenIssueOptions {
         issuer: DEFAULT_ISSUER,
         audiences: &audiences,
@@ -385,6 +439,7 @@ fn ask(name: &str, spec: Value) -> Result<request::TokenGrant, String> {
         id: "j",
         extends: true,
     };
+
     let account = json!({"metadata": {"namespace": "ns", "name": name, "uid": "sa-uid"}});
     let mut body = json!({"spec": spec});
     prepare(&mut body, &account, &terms).map_err(|error| error.to_string())?;
@@ -395,41 +450,50 @@ fn ask(name: &str, spec: Value) -> Result<request::TokenGrant, String> {
 #[test]
 fn a_request_gets_the_same_token_as_in_upstream() {
     let holder = || json!({"kind": "Pod", "apiVersion": "v1", "name": "holder"});
+
     let check = |spec: Value, expires: i64, told: i64, warn: Option<i64>| {
         let grant = ask("default", spec).expect("granted");
         assert_eq!(grant.claims.expires, at(expires).as_second());
         assert_eq!(grant.expiration, at(0) + SignedDuration::from_secs(told));
         assert_eq!(grant.claims.warn_after, warn.map(|after| at(after).as_second()));
     };
+
     let year = 365 * 24 * 3600;
     check(json!({}), 3600, 3600, None);
+
     check(
         json!({"expirationSeconds": 600, "audiences": ["a"]}),
         600,
         600,
         None,
     );
+
     check(json!({"expirationSeconds": 3607}), 3607, 3607, None);
+
     check(
         json!({"expirationSeconds": 3607, "boundObjectRef": holder()}),
         year,
         3607,
         Some(3607),
     );
+
     check(
         json!({"expirationSeconds": 3607, "boundObjectRef": holder(), "audiences": ["a"]}),
         3607,
         3607,
         None,
     );
+
     let bound = ask("default", json!({"boundObjectRef": holder()}))
         .expect("granted")
         .claims
         .bound;
+
     let node = Some(BoundObjectRef {
         name: "n1".to_owned(),
         uid: String::new(),
     });
+
     assert_eq!(
         bound,
         BoundTo::Pod {
@@ -446,39 +510,49 @@ fn a_request_gets_the_same_token_as_in_upstream() {
 fn requests_are_refused_with_the_message_of_upstream() {
     let check = |name: &str, spec: Value, want: &str| assert_eq!(ask(name, spec).expect_err("refused"), want);
     let bound = |kind: &str, name: &str, uid: &str| json!({"boundObjectRef": {"kind": kind, "apiVersion": "v1", "name": name, "uid": uid}});
+
     check(
         "default",
         json!({"expirationSeconds": 599}),
         "spec.expirationSeconds: Invalid value: 599: may not specify a duration less than 10 minutes",
     );
+
     check(
         "default",
         json!({"expirationSeconds": 4_294_967_297_i64}),
         "spec.expirationSeconds: Invalid value: 4294967297: may not specify a duration larger than 2^32 seconds",
     );
+
     check(
         "default",
         bound("ConfigMap", "x", ""),
         "cannot bind token to object of type /v1, Kind=ConfigMap",
     );
+
     check("default", bound("Pod", "nope", ""), "pods \"nope\" not found");
+
     check(
         "default",
         bound("Secret", "nope", ""),
         "secrets \"nope\" not found",
     );
+
     check("default", bound("Node", "nope", ""), "nodes \"nope\" not found");
+
     check(
         "default",
         bound("Pod", "holder", "1111"),
         "Operation cannot be fulfilled on Pod \"holder\": the UID in the bound object reference (1111) does not match the UID in record. The object might have been deleted and then recreated",
     );
+
     check(
         "second",
         bound("Pod", "holder", ""),
         "cannot bind token for serviceaccount \"second\" to pod running with different serviceaccount name.",
     );
+
     let refused = check_names(&json!({"metadata": {"name": "other"}}), "ns", "default").expect_err("refused");
+
     assert_eq!(
         refused.to_string(),
         "metadata.name: Invalid value: \"other\": must match the service account name if specified"
@@ -495,6 +569,7 @@ impl legacy::SecretObjects for LegacyObjects {
     fn whole_secret(&self, namespace: &str, name: &str) -> Option<Tree> {
         ((namespace, name) == ("ns", "s") && !self.secret.is_null()).then(|| self.secret.clone())
     }
+
     fn whole_account(&self, namespace: &str, name: &str) -> Option<Tree> {
         ((namespace, name) == ("ns", "a") && !self.account.is_null()).then(|| self.account.clone())
     }
@@ -506,7 +581,9 @@ fn a_token_in_a_secret_has_the_format_of_upstream() {
         name: "a".to_owned(),
         uid: "1".to_owned(),
     };
+
     let payload = String::from_utf8(legacy::SecretClaims::new("ns", &account, "s").payload()).expect("text");
+
     assert_eq!(
         payload,
         concat!(
@@ -524,54 +601,70 @@ fn a_token_is_valid_while_its_secret_contains_it() {
         name: "a".to_owned(),
         uid: "1".to_owned(),
     };
+
     let token = key().sign_legacy(&legacy::SecretClaims::new("ns", &account, "s"));
+
     let check = |change: fn(&mut LegacyObjects), want: Result<bool, &str>| {
         let data = base64::engine::general_purpose::STANDARD.encode(&token);
+
         let mut objects = LegacyObjects {
             secret: json!({"metadata": {"labels": {legacy::LAST_USED: "2026-01-01"}}, "data": {"token": data}}),
             account: json!({"metadata": {"uid": "1"}}),
         };
+
         change(&mut objects);
+
         let Ok(SignedClaims::Legacy(claims)) =
             TokenVerifier::new(signer(), DEFAULT_ISSUER, &api()).check_signature(&token)
         else {
             panic!("one of ours")
         };
+
         let checked = check_legacy(&claims, &token, &objects).map(|secret| secret.auto_generated);
+
         assert_eq!(
             checked.map_err(|error| error.to_string()),
             want.map_err(str::to_owned)
         );
     };
+
     check(|_| {}, Ok(false));
+
     check(
         |objects| objects.account["secrets"] = json!([{"name": "s"}]),
         Ok(true),
     );
+
     check(
         |objects| objects.secret = Value::Null,
         Err("Token has been invalidated"),
     );
+
     check(
         |objects| objects.secret["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into(),
         Err("Token has been invalidated"),
     );
+
     check(
         |objects| objects.secret["data"]["token"] = "eA==".into(),
         Err("Token does not match server's copy"),
     );
+
     check(
         |objects| objects.account = Value::Null,
         Err("serviceaccounts \"a\" not found"),
     );
+
     check(
         |objects| objects.account["metadata"]["uid"] = "2".into(),
         Err("ServiceAccount UID (2) does not match claim (1)"),
     );
+
     check(
         |objects| objects.account["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into(),
         Err("ServiceAccount ns/a has been deleted"),
     );
+
     check(
         |objects| objects.secret["metadata"]["labels"][legacy::INVALID_SINCE] = "2025-01-01".into(),
         Err(
@@ -588,12 +681,15 @@ fn the_use_of_a_token_in_a_secret_is_recorded_once_a_day() {
         auto_generated: false,
         last_used: last_used.to_owned(),
     };
+
     let now: Timestamp = "2026-03-31T23:59:59Z".parse().expect("a time");
     assert_eq!(secret("").day_to_note(now).as_deref(), Some("2026-03-31"));
+
     assert_eq!(
         secret("2026-03-30").day_to_note(now).as_deref(),
         Some("2026-03-31")
     );
+
     assert_eq!(secret("2026-03-31").day_to_note(now), None);
     assert_eq!(secret("2026-04-01").day_to_note(now), None);
 }

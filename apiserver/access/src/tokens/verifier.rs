@@ -232,17 +232,20 @@ impl TokenVerifier {
         } else {
             wanted
         };
+
         let common: Vec<String> = named
             .iter()
             .filter(|audience| wanted.contains(audience))
             .cloned()
             .collect();
+
         if common.is_empty() {
             return Err(TokenVerifyError::Audience {
                 token: named.to_vec(),
                 wanted: wanted.to_vec(),
             });
         }
+
         Ok(common)
     }
 
@@ -251,40 +254,49 @@ impl TokenVerifier {
         let token = CompactJws::parse(token).ok_or(TokenVerifyError::NotOurs)?;
         let issuer = claims::peek_issuer(&token.payload).unwrap_or_default();
         let is_legacy = issuer == legacy::ISSUER;
+
         if (!self.issuers.contains(&issuer) && !is_legacy)
             || token.header.alg != "RS256"
             || !token.header.crit.is_empty()
         {
             return Err(TokenVerifyError::NotOurs);
         }
+
         let mut keys = self.signer.trusted();
         let is_rotating = keys.len() > 1;
         keys.retain(|key| token.header.kid.is_empty() || key.id() == token.header.kid);
         let key = keys.iter().find(|key| key.verify(token.signed, &token.signature));
+
         let key = key.ok_or(if keys.is_empty() {
             TokenVerifyError::NoKey
         } else {
             TokenVerifyError::Signature
         })?;
+
         let signed = if is_legacy {
             SecretClaims::from_payload(&token.payload).map(SignedClaims::Legacy)
         } else {
             TokenClaims::from_payload(&token.payload).map(SignedClaims::Bound)
         };
+
         if is_rotating && let Some(SignedClaims::Bound(claims)) = &signed {
             self.signer.sightings().note(sighting(claims, key.id()));
         }
+
         signed.ok_or(TokenVerifyError::NotOurs)
     }
 }
 
 fn sighting(claims: &TokenClaims, key: &str) -> CredentialUse {
     let account = format!("service account {}/{}", claims.namespace, claims.account.name);
+
     let (client, pod) = match &claims.bound {
         BoundTo::Pod { pod, .. } => (format!("{account} in pod {}", pod.name), Some(pod.uid.clone())),
         _ => (account, None),
     };
+
     let expires = Timestamp::from_second(claims.expires).unwrap_or(Timestamp::MAX);
+
     CredentialUse {
         client,
         signer: key.to_owned(),
@@ -296,15 +308,19 @@ fn sighting(claims: &TokenClaims, key: &str) -> CredentialUse {
 fn check_time(claims: &TokenClaims, now: Timestamp) -> Result<(), TokenVerifyError> {
     let early = (now - LEEWAY).as_second();
     let late = (now + LEEWAY).as_second();
+
     if late < claims.not_before {
         return Err(TokenVerifyError::NotYetValid);
     }
+
     if early > claims.expires {
         return Err(TokenVerifyError::Expired);
     }
+
     if late < claims.issued {
         return Err(TokenVerifyError::IssuedInFuture);
     }
+
     Ok(())
 }
 
@@ -316,11 +332,15 @@ fn check_bound(
     let TokenClaims {
         namespace, account, ..
     } = claims;
+
     let stored = objects.service_account(namespace, &account.name);
+
     let stored = stored.ok_or_else(|| TokenVerifyError::AccountNotFound {
         name: account.name.clone(),
     })?;
+
     same_uid("service account", "claim", &stored, account)?;
+
     if stored.is_gone(now) {
         return Err(TokenVerifyError::AccountDeleted {
             namespace: namespace.clone(),
@@ -331,12 +351,14 @@ fn check_bound(
     let check = |kind, claim, stored: Option<BoundObject>, reference: &BoundObjectRef| {
         let stored = stored.ok_or(TokenVerifyError::Invalidated)?;
         same_uid(kind, claim, &stored, reference)?;
+
         if stored.is_gone(now) {
             Err(TokenVerifyError::Invalidated)
         } else {
             Ok(())
         }
     };
+
     match &claims.bound {
         BoundTo::Account => Ok(()),
         BoundTo::Secret(secret) => {
@@ -367,6 +389,7 @@ fn same_uid(
     if stored.uid == reference.uid {
         return Ok(());
     }
+
     Err(TokenVerifyError::OtherUid {
         kind,
         claim,
@@ -382,39 +405,50 @@ pub(crate) fn check_legacy(
     objects: &dyn SecretObjects,
 ) -> Result<LegacyTokenSecret, TokenVerifyError> {
     check_legacy_claims(claims)?;
+
     let secret = objects
         .whole_secret(&claims.namespace, &claims.secret)
         .filter(|secret| !is_deleted(secret));
+
     let secret = secret.ok_or(TokenVerifyError::SecretGone)?;
+
     if !holds(&secret, token) {
         return Err(TokenVerifyError::SecretDiffers);
     }
+
     let account = objects.whole_account(&claims.namespace, &claims.account);
+
     let account = account.ok_or_else(|| TokenVerifyError::AccountNotFound {
         name: claims.account.clone(),
     })?;
+
     if is_deleted(&account) {
         let namespace = claims.namespace.clone();
         let name = claims.account.clone();
         return Err(TokenVerifyError::AccountBeingDeleted { namespace, name });
     }
+
     let uid = account["metadata"]["uid"].as_str().unwrap_or_default();
+
     if uid != claims.uid {
         return Err(TokenVerifyError::AccountReplaced {
             stored: uid.to_owned(),
             claimed: claims.uid.clone(),
         });
     }
+
     let label = |name: &str| {
         secret["metadata"]["labels"][name]
             .as_str()
             .unwrap_or_default()
             .to_owned()
     };
+
     let listed = account["secrets"]
         .as_array()
         .map(Vec::as_slice)
         .unwrap_or_default();
+
     let token_secret = LegacyTokenSecret {
         namespace: claims.namespace.clone(),
         name: claims.secret.clone(),
@@ -423,9 +457,11 @@ pub(crate) fn check_legacy(
             .any(|reference| reference["name"] == claims.secret.as_str()),
         last_used: label(legacy::LAST_USED),
     };
+
     if label(legacy::INVALID_SINCE).is_empty() {
         return Ok(token_secret);
     }
+
     Err(TokenVerifyError::MarkedInvalid {
         secret: Box::new(token_secret),
         account: claims.account.clone(),
@@ -440,9 +476,11 @@ fn check_legacy_claims(claims: &SecretClaims) -> Result<(), TokenVerifyError> {
         (&claims.account, "serviceAccountName"),
         (&claims.uid, "serviceAccountUID"),
     ];
+
     if let Some((_, claim)) = missing.iter().find(|(value, _)| value.is_empty()) {
         return Err(TokenVerifyError::MissingClaim { claim });
     }
+
     match split_service_account(&claims.sub) {
         Some((namespace, name)) if namespace == claims.namespace && name == claims.account => Ok(()),
         _ => Err(TokenVerifyError::WrongSubject),
@@ -457,8 +495,10 @@ fn holds(secret: &Tree, token: &str) -> bool {
     use aws_lc_rs::constant_time::verify_slices_are_equal;
     use base64::Engine;
     use base64::engine::general_purpose::STANDARD;
+
     let stored = STANDARD
         .decode(secret["data"]["token"].as_str().unwrap_or_default())
         .unwrap_or_default();
+
     verify_slices_are_equal(&stored, token.as_bytes()).is_ok()
 }

@@ -37,8 +37,10 @@ impl Unifier {
     /// Counts a type that an operation visits. Returns whether the operation may go on.
     fn visit(&self, of: &CelType) -> bool {
         let has_parts = matches!(of, CelType::Parameter(_)) || of.first_parameter().is_some();
+
         if has_parts && !self.is_exhausted() {
             self.parts.update(|parts| parts + 1);
+
             self.steps.update(|steps| {
                 if self.parts.get() > PARTS_MAX {
                     STEPS_MAX + 1
@@ -47,12 +49,14 @@ impl Unifier {
                 }
             });
         }
+
         !self.is_exhausted()
     }
 
     /// Returns the type, or the type of errors if it is too large.
     pub(super) fn limited(&self, of: CelType) -> CelType {
         self.parts.set(0);
+
         // No type contains this parameter, so all parts are visited.
         if self.contains(&of, &CelType::Parameter(u32::MAX)) {
             CelType::Error
@@ -83,11 +87,13 @@ impl Unifier {
     /// Like [`Self::is_assignable`], for lists of types.
     pub(super) fn are_assignable(&mut self, from: &[CelType], to: &[CelType]) -> bool {
         let before = self.changes.len();
+
         let fits = from.len() == to.len()
             && from.iter().zip(to).all(|(from, to)| {
                 self.parts.set(0);
                 self.assign(from, to)
             });
+
         if !fits {
             for (parameter, previous) in self.changes.drain(before..).rev() {
                 match previous {
@@ -96,6 +102,7 @@ impl Unifier {
                 };
             }
         }
+
         fits
     }
 
@@ -107,18 +114,23 @@ impl Unifier {
         }) {
             return false;
         }
+
         if let CelType::Parameter(parameter) = to {
             let (fits, is_bound) = self.bind(*parameter, to, from);
+
             if fits || is_bound {
                 return fits;
             }
         }
+
         if let CelType::Parameter(parameter) = from {
             return self.bind(*parameter, from, to).0;
         }
+
         if from.is_any() || to.is_any() {
             return true;
         }
+
         match (from, to) {
             (CelType::Null, _) => to.is_nullable(),
             (_, CelType::Null) => from.is_nullable(),
@@ -139,22 +151,29 @@ impl Unifier {
         if this == of {
             return (true, true);
         }
+
         if let Some(bound) = self.bound.get(&parameter).cloned() {
             if *of == bound {
                 return (true, true);
             }
+
             if !self.assign(of, &bound) {
                 return (false, true);
             }
+
             let general = if is_general(of, &bound) { of } else { &bound };
+
             if !self.contains(general, this) {
                 self.set(parameter, general.clone());
             }
+
             return (true, true);
         }
+
         if self.contains(of, this) {
             return (false, false);
         }
+
         self.set(parameter, of.clone());
         (true, false)
     }
@@ -169,6 +188,7 @@ impl Unifier {
         if within == parameter || !self.visit(within) {
             return true;
         }
+
         match within {
             CelType::Parameter(other) => self
                 .bound
@@ -190,6 +210,7 @@ impl Unifier {
 
     fn resolved(&self, of: &CelType, finally: bool) -> CelType {
         let inner = |of: &CelType| self.resolved(of, finally);
+
         match of {
             _ if !self.visit(of) => CelType::Error,
             CelType::Parameter(parameter) => match self.bound.get(parameter) {
@@ -222,6 +243,7 @@ pub(super) fn is_general(first: &CelType, second: &CelType) -> bool {
     if matches!(first, CelType::Dyn | CelType::Parameter(_)) {
         return true;
     }
+
     match (first, second) {
         (_, CelType::Dyn | CelType::Parameter(_)) => false,
         (CelType::List(first), CelType::List(second))

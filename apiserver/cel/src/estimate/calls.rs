@@ -25,15 +25,19 @@ pub(super) fn estimate(
             .or_else(|| size_at(&part.path, sizes))
             .unwrap_or(SizeEstimate::UNKNOWN)
     };
+
     if let Some(estimate) = of_extension(overload, target, arguments, &of) {
         return Some(estimate);
     }
+
     let first = arguments.first().map(&of);
     let read = |factor: f64| first.map(|size| CallEstimate::of(size.cost(factor)));
+
     match function {
         "check" => Some(CallEstimate::of(AUTHORIZATION)),
         "fieldSelector" | "labelSelector" => first.map(|size| {
             let requirements = scaled(size.cost(0.5), (LIST + STRUCT) as f64);
+
             CallEstimate::of(
                 LIST.saturating_add(size.cost(CHARACTER))
                     .saturating_add(requirements),
@@ -41,6 +45,7 @@ pub(super) fn estimate(
         }),
         "isSorted" | "sum" | "max" | "min" | "indexOf" | "lastIndexOf" => {
             let target = target?;
+
             Some(CallEstimate::of(match element(target, sizes) {
                 Some((is_text, element)) => {
                     let compared = if is_text {
@@ -48,6 +53,7 @@ pub(super) fn estimate(
                     } else {
                         1
                     };
+
                     of(target).max.saturating_mul(compared)
                 }
                 None => of(target).cost(CHARACTER),
@@ -60,10 +66,12 @@ pub(super) fn estimate(
         "replace" => Some(replace(of(target?), first?, of(arguments.get(1)?))),
         "split" => {
             let size = of(target?);
+
             let most = arguments
                 .get(1)
                 .and_then(|count| count.integer)
                 .map_or(size.max, |count| count as u64);
+
             Some(CallEstimate::sized(
                 size.cost(2.0 * CHARACTER),
                 SizeEstimate { min: 0, max: most },
@@ -74,6 +82,7 @@ pub(super) fn estimate(
             let size = of(target?);
             let text = size.plus(SizeEstimate::fixed(1)).cost(CHARACTER);
             let cost = text.saturating_mul(first?.cost(PATTERN));
+
             Some(CallEstimate::sized(
                 cost,
                 SizeEstimate {
@@ -89,10 +98,13 @@ pub(super) fn estimate(
         "ip.isCanonical" => read(2.0 * CHARACTER),
         "containsIP" | "containsCIDR" => {
             let mut cost = scaled(2 * ADDRESS, CHARACTER);
+
             if function == "containsCIDR" {
                 cost += scaled(ADDRESS, CHARACTER) + 1;
             }
+
             let parses = ["cidr_contains_ip_string", "cidr_contains_cidr_string"].contains(&overload);
+
             Some(CallEstimate::of(cost.saturating_add(if parses {
                 first?.cost(CHARACTER)
             } else {
@@ -111,6 +123,7 @@ pub(super) fn estimate(
 pub(super) fn size_at(path: &[String], sizes: Option<&DeclType>) -> Option<SizeEstimate> {
     let sizes = sizes?;
     let (variable, steps) = path.split_first()?;
+
     let found = match steps.split_first() {
         // Below the fields of a device are only maps, whose entries have a size also if they are selected by name.
         Some((field, entries)) if variable == "device" && !entries.iter().any(|step| step == "@keys") => {
@@ -119,6 +132,7 @@ pub(super) fn size_at(path: &[String], sizes: Option<&DeclType>) -> Option<SizeE
         }
         _ => sizes.at_path(steps)?,
     };
+
     Some(SizeEstimate {
         min: 0,
         max: found.max(),
@@ -129,9 +143,11 @@ pub(super) fn size_at(path: &[String], sizes: Option<&DeclType>) -> Option<SizeE
 fn element(list: &OperandEstimate, sizes: Option<&DeclType>) -> Option<(bool, SizeEstimate)> {
     let of = list.of.first_parameter()?;
     let mut path = list.path.clone();
+
     if !path.is_empty() {
         path.push("@items".to_owned());
     }
+
     let size = size_at(&path, sizes).unwrap_or(SizeEstimate::UNKNOWN);
     Some((matches!(of, CelType::String | CelType::Bytes), size))
 }
@@ -140,6 +156,7 @@ fn replace(text: SizeEstimate, old: SizeEstimate, new: SizeEstimate) -> CallEsti
     let divided = |text: u64, by: u64| (text as f64 / by as f64).ceil() as u64;
     let mut count = SizeEstimate::fixed(0);
     let mut kept = SizeEstimate::fixed(0);
+
     // The longest result.
     if old.min == 0 {
         count.max = text.max.saturating_add(1);
@@ -149,6 +166,7 @@ fn replace(text: SizeEstimate, old: SizeEstimate, new: SizeEstimate) -> CallEsti
     } else {
         count.max = divided(text.max, old.min);
     }
+
     // The shortest result.
     if old.max == 0 {
         count.min = text.min.saturating_add(1);
@@ -158,6 +176,7 @@ fn replace(text: SizeEstimate, old: SizeEstimate, new: SizeEstimate) -> CallEsti
     } else {
         count.min = divided(text.min, old.max);
     }
+
     CallEstimate::sized(text.cost(2.0 * CHARACTER), count.times(new).plus(kept))
 }
 
@@ -169,25 +188,31 @@ fn join(
 ) -> CallEstimate {
     let length = of(list);
     let mut size = element(list, sizes).map_or(SizeEstimate::fixed(0), |(_, element)| length.times(element));
+
     if let Some(separator) = separator {
         let count = SizeEstimate {
             min: length.min.saturating_sub(1),
             max: length.max.saturating_sub(1),
         };
+
         size = size.plus(separator.times(count));
     }
+
     CallEstimate::sized(size.cost(CHARACTER), size)
 }
 
 /// Equality of the types that the Kubernetes libraries have.
 fn equality(arguments: &[OperandEstimate]) -> Option<CallEstimate> {
     let [left, right] = arguments else { return None };
+
     let CelType::Named(name) = &left.of else {
         return None;
     };
+
     if left.of != right.of {
         return None;
     }
+
     Some(CallEstimate::of(match *name {
         "kubernetes.NamedFormat" => scaled(FORMAT_NAME, CHARACTER),
         "kubernetes.URL" => scaled(right.size.map_or(1, |size| size.max), CHARACTER),
@@ -205,9 +230,12 @@ fn of_extension(
     let creates = |factor: f64, size: SizeEstimate| {
         CallEstimate::sized(size.cost(factor).saturating_add(1 + LIST), size)
     };
+
     let integer =
         |part: &OperandEstimate, otherwise: u64| part.integer.map_or(otherwise, |value| value.max(0) as u64);
+
     let squared = |size: SizeEstimate| size.times(size);
+
     if let Some((kind, function)) = overload
         .strip_prefix("list_")
         .and_then(|rest| rest.rsplit_once('_'))
@@ -217,12 +245,14 @@ fn of_extension(
         } else {
             2.0
         };
+
         match function {
             "sort" => return Some(creates(factor, squared(of(target?)))),
             "sortByAssociatedKeys" => return Some(creates(factor, squared(of(arguments.first()?)))),
             _ => {}
         }
     }
+
     match overload {
         "list_slice" => {
             let [start, end] = arguments else { return None };
@@ -241,11 +271,13 @@ fn of_extension(
         "list_distinct" => Some(creates(2.0, squared(of(target?)))),
         "list_sets_contains_list" | "list_sets_intersects_list" | "list_sets_equivalent_list" => {
             let [left, right] = arguments else { return None };
+
             let factor = if overload == "list_sets_equivalent_list" {
                 2.0
             } else {
                 1.0
             };
+
             Some(CallEstimate::of(
                 of(left).times(of(right)).cost(factor).saturating_add(1),
             ))

@@ -9,6 +9,7 @@ impl<'a> AuthzValue<'a> {
     fn describe(&self, function: &str, text: &str, second: &str) -> Result<CelValue<'a>, EvalError> {
         let mut next = self.clone();
         let is_blank = text.trim().is_empty();
+
         let field = match function {
             "path" if is_blank => return Err(EvalError::new("path must not be empty")),
             "resource" if is_blank => return Err(EvalError::new("resource must not be empty")),
@@ -33,14 +34,17 @@ impl<'a> AuthzValue<'a> {
                 if !formats::is_subdomain(second) {
                     return Err(EvalError::new("Invalid service account name"));
                 }
+
                 if !formats::is_label(text) {
                     return Err(EvalError::new("Invalid service account namespace"));
                 }
+
                 next.check.service_account = Some((text.to_owned(), second.to_owned()));
                 return Ok(CelValue::access(next));
             }
             _ => return self.decide(text),
         };
+
         text.clone_into(field);
         Ok(CelValue::access(next))
     }
@@ -56,6 +60,7 @@ impl<'a> AuthzValue<'a> {
         let AuthzStage::Decision(decision) = &self.stage else {
             return Err(EvalError::NO_OVERLOAD);
         };
+
         Ok(match function {
             "allowed" => CelValue::Bool(decision.allowed),
             "errored" => CelValue::Bool(decision.error.is_some()),
@@ -73,7 +78,9 @@ pub(crate) fn call<'a>(
     let Some(CelValue::Access(access)) = arguments.first() else {
         return Err(EvalError::NO_OVERLOAD);
     };
+
     let text = |index: usize| arguments.get(index).and_then(CelValue::as_str);
+
     match text(1) {
         Some(first) => access.describe(function, first, text(2).unwrap_or_default()),
         None => access.read(function),

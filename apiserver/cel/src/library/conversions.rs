@@ -21,6 +21,7 @@ pub(crate) fn call<'a>(
     let [value] = arguments else {
         return Err(EvalError::NO_OVERLOAD);
     };
+
     match function {
         "type" => Ok(CelValue::Type(match value {
             // Upstream's objects of mutations do not know their type.
@@ -83,9 +84,11 @@ fn to_double<'a>(value: &CelValue<'a>) -> Result<CelValue<'a>, EvalError> {
         CelValue::String(text) => {
             let number: f64 = text.parse().map_err(|_| impossible("string", "double"))?;
             let names_infinity = text.contains(['i', 'I']);
+
             if number.is_infinite() && !names_infinity {
                 return Err(impossible("string", "double"));
             }
+
             number
         }
         _ => return Err(EvalError::NO_OVERLOAD),
@@ -97,6 +100,7 @@ fn to_text<'a>(value: &CelValue<'a>) -> Result<CelValue<'a>, EvalError> {
         CelValue::String(_) => value.clone(),
         CelValue::Bytes(bytes) => {
             let text = std::str::from_utf8(bytes);
+
             CelValue::text(
                 text.map_err(|_| EvalError::new("invalid UTF-8 in bytes, cannot convert to string"))?,
             )
@@ -152,11 +156,14 @@ pub(crate) fn time<'a>(
                 "getMilliseconds" => 1_000_000,
                 _ => return Err(EvalError::NO_OVERLOAD),
             };
+
             return Ok(CelValue::Int(length / nanoseconds));
         }
         _ => return Err(EvalError::NO_OVERLOAD),
     };
+
     let civil = time.civil(zone)?;
+
     Ok(CelValue::Int(match function {
         "getFullYear" => civil.year().into(),
         "getMonth" => i64::from(civil.month()) - 1,

@@ -20,31 +20,40 @@ pub(crate) fn read(text: &str) -> Result<(Placeholder, usize), String> {
     let failed = |why: String| Err(format!("could not parse formatting clause: {why}"));
     let mut length = 0;
     let mut precision = None;
+
     if let Some(rest) = text.strip_prefix('.') {
         let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
+
         if digits == rest.len() {
             return failed(
                 "error while parsing precision: could not find end of precision specifier".to_owned(),
             );
         }
+
         let Ok(number) = rest[..digits].parse() else {
             let number = quote(&rest[..digits]);
+
             let why = if digits == 0 {
                 "invalid syntax"
             } else {
                 "value out of range"
             };
+
             return failed(format!(
                 "error while parsing precision: error while converting precision to integer: strconv.Atoi: parsing {number}: {why}"
             ));
         };
+
         precision = Some(number);
         length = 1 + digits;
     }
+
     let letter = text[length..].chars().next().unwrap_or_default();
+
     if !"sdfebxXo".contains(letter) {
         return failed(format!("unrecognized formatting clause \"{letter}\""));
     }
+
     Ok((Placeholder { letter, precision }, length + letter.len_utf8()))
 }
 
@@ -53,32 +62,41 @@ pub(crate) fn format<'a>(arguments: &[CelValue<'a>]) -> Result<CelValue<'a>, Eva
     let [CelValue::String(template), CelValue::List(values)] = arguments else {
         return Err(EvalError::NO_OVERLOAD);
     };
+
     let mut text = String::with_capacity(template.len());
     let mut rest: &str = template;
     let mut index = 0;
+
     while let Some(percent) = rest.find('%') {
         text.push_str(&rest[..percent]);
         rest = &rest[percent + 1..];
+
         if let Some(after) = rest.strip_prefix('%') {
             text.push('%');
             rest = after;
             continue;
         }
+
         let value = values
             .get(index)
             .ok_or_else(|| EvalError::new(format!("index {index} out of range")))??;
+
         if rest.is_empty() {
             return Err(EvalError::new("unexpected end of string"));
         }
+
         let (placeholder, length) = read(rest).map_err(EvalError::new)?;
         let shown = show(&placeholder, &value);
         text.push_str(&shown.map_err(|why| EvalError::new(format!("error during formatting: {why}")))?);
+
         if text.len() > LENGTH_MAX {
             return Err(EvalError::MEMORY);
         }
+
         rest = &rest[length..];
         index += 1;
     }
+
     text.push_str(rest);
     Ok(CelValue::text(text))
 }
@@ -96,12 +114,14 @@ pub(crate) fn unfit(letter: char, type_name: &str) -> String {
         'o' => "octal clause can only be used on integers",
         _ => "only integers, byte buffers, and strings can be formatted as hex",
     };
+
     format!("{rule}, was given {type_name}")
 }
 
 fn show(placeholder: &Placeholder, value: &CelValue<'_>) -> Result<String, String> {
     let Placeholder { letter, precision } = placeholder;
     let precision = precision.unwrap_or(PRECISION).min(PRECISION_MAX);
+
     Ok(match (letter, value) {
         ('s', _) => return show_text(value),
         ('d', CelValue::Int(_) | CelValue::Uint(_)) => value.to_string(),
@@ -139,6 +159,7 @@ fn hexadecimal(letter: char, bytes: &[u8]) -> String {
             format!("{byte:02X}")
         }
     };
+
     bytes.iter().map(digits).collect()
 }
 
@@ -166,18 +187,24 @@ fn fixed(number: f64, precision: usize) -> String {
     if let Some(text) = infinity(number) {
         return text.to_owned();
     }
+
     let text = format!("{number:.precision$}");
+
     let (sign, digits) = text
         .strip_prefix('-')
         .map_or(("", &*text), |digits| ("-", digits));
+
     let whole = digits.find('.').unwrap_or(digits.len());
     let mut grouped = sign.to_owned();
+
     for (index, letter) in digits.char_indices() {
         if index > 0 && index < whole && (whole - index).is_multiple_of(3) {
             grouped.push(',');
         }
+
         grouped.push(letter);
     }
+
     grouped
 }
 
@@ -186,17 +213,21 @@ fn scientific(number: f64, width: usize) -> String {
     if let Some(text) = infinity(number) {
         return format!("{text:>width$}");
     }
+
     let text = format!("{number:.PRECISION$e}");
     let (digits, exponent) = text.split_once('e').unwrap_or((&text, "0"));
+
     let (sign, exponent) = exponent
         .strip_prefix('-')
         .map_or(("", exponent), |exponent| ("⁻", exponent));
+
     let raised = |digit: char| {
         "⁰¹²³⁴⁵⁶⁷⁸⁹"
             .chars()
             .nth(digit as usize - '0' as usize)
             .unwrap_or(digit)
     };
+
     let exponent: String = format!("{exponent:0>2}").chars().map(raised).collect();
     format!("{:>width$}", format!("{digits}×10{sign}{exponent}"))
 }
@@ -240,14 +271,17 @@ fn show_element(value: &CelValue<'_>) -> Result<String, String> {
 /// Collects the printed parts of a list or map, until they are too long together.
 fn within_length(parts: impl Iterator<Item = Result<String, String>>) -> Result<Vec<String>, String> {
     let mut length = 0;
+
     let counted = parts.map(|part| {
         length += part.as_ref().map_or(0, String::len) + size_of::<String>();
+
         if length > LENGTH_MAX {
             Err(EvalError::MEMORY.to_string())
         } else {
             part
         }
     });
+
     counted.collect()
 }
 
@@ -256,6 +290,7 @@ fn show_list(list: &ListValue<'_>) -> Result<String, String> {
         list.iter()
             .map(|item| show_element(&item.map_err(|error| error.to_string())?)),
     )?;
+
     Ok(format!("[{}]", items.join(", ")))
 }
 
@@ -270,9 +305,11 @@ fn show_map(map: &MapValue<'_>) -> Result<String, String> {
                 key.type_name()
             ));
         }
+
         let value = value.map_err(|error| error.to_string())?;
         Ok(format!("{}:{}", show_element(&key)?, show_element(&value)?))
     }))?;
+
     entries.sort();
     Ok(format!("{{{}}}", entries.join(", ")))
 }

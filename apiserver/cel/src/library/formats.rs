@@ -72,6 +72,7 @@ pub(crate) fn named<'a>(arguments: &[CelValue<'a>]) -> Result<CelValue<'a>, Eval
     let [CelValue::String(name)] = arguments else {
         return Err(EvalError::NO_OVERLOAD);
     };
+
     Ok(CelValue::optional(find(name).map(CelValue::Format)))
 }
 
@@ -80,7 +81,9 @@ pub(crate) fn validate<'a>(arguments: &[CelValue<'a>]) -> Result<CelValue<'a>, E
     let [CelValue::Format(format), CelValue::String(text)] = arguments else {
         return Err(EvalError::NO_OVERLOAD);
     };
+
     let violations: Vec<CelValue<'a>> = (format.validate)(text).into_iter().map(CelValue::text).collect();
+
     Ok(CelValue::optional(
         (!violations.is_empty()).then(|| CelValue::List(violations.into())),
     ))
@@ -107,6 +110,7 @@ fn limited(text: &str, max: usize, is_valid: bool, message: &str) -> Vec<String>
         text.len() <= max,
         &format!("must be no more than {max} characters"),
     );
+
     violations.extend(check(is_valid, message));
     violations
 }
@@ -114,6 +118,7 @@ fn limited(text: &str, max: usize, is_valid: bool, message: &str) -> Vec<String>
 /// Whether a text has only the given characters and begins and ends with a letter or digit.
 fn is_word(text: &str, inner: fn(u8) -> bool, outer: fn(u8) -> bool) -> bool {
     let bytes = text.as_bytes();
+
     bytes.first().is_some_and(|first| outer(*first))
         && bytes.last().is_some_and(|last| outer(*last))
         && bytes.iter().all(|byte| inner(*byte))
@@ -160,6 +165,7 @@ fn label_value(text: &str) -> Vec<String> {
 fn qualified_name(text: &str) -> Vec<String> {
     let parts: Vec<&str> = text.split('/').collect();
     let mut violations = Vec::new();
+
     let name = match parts[..] {
         [name] => name,
         [prefix, name] => {
@@ -172,6 +178,7 @@ fn qualified_name(text: &str) -> Vec<String> {
                         .map(|message| format!("prefix part {message}")),
                 );
             }
+
             name
         }
         _ => {
@@ -180,11 +187,13 @@ fn qualified_name(text: &str) -> Vec<String> {
             )];
         }
     };
+
     if name.is_empty() {
         violations.push("name part must be non-empty".to_owned());
     } else if name.len() > LABEL_MAX {
         violations.push(format!("name part must be no more than {LABEL_MAX} characters"));
     }
+
     violations.extend(check(is_name_shaped(name), &format!("name part {KEY}")));
     violations
 }
@@ -202,21 +211,25 @@ fn as_prefix(text: &str) -> String {
 
 fn is_uuid(text: &str) -> bool {
     let mut rest = text.as_bytes();
+
     for (index, length) in [8, 4, 4, 4, 12].into_iter().enumerate() {
         if index > 0 {
             rest = rest.strip_prefix(b"-").unwrap_or(rest);
         }
+
         match rest.split_at_checked(length) {
             Some((digits, after)) if digits.iter().all(u8::is_ascii_hexdigit) => rest = after,
             _ => return false,
         }
     }
+
     rest.is_empty()
 }
 
 fn is_base64(text: &str) -> bool {
     let digits = text.trim_end_matches('=');
     let is_digit = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'+' || byte == b'/';
+
     !text.is_empty()
         && text.len().is_multiple_of(4)
         && text.len() - digits.len() <= 2
@@ -229,6 +242,7 @@ pub(crate) fn is_global_unicast(address: &IpAddr) -> bool {
         IpAddr::V4(address) => address.is_link_local() || address.is_broadcast(),
         IpAddr::V6(address) => address.is_unicast_link_local(),
     };
+
     !is_link_local && !address.is_unspecified() && !address.is_loopback() && !address.is_multicast()
 }
 

@@ -21,9 +21,11 @@ pub(crate) fn call<'a>(
             (0..*end).map(CelValue::Int).collect::<Vec<_>>().into(),
         ));
     }
+
     let Some(CelValue::List(list)) = arguments.first() else {
         return Err(EvalError::NO_OVERLOAD);
     };
+
     Ok(match (function, &arguments[1..]) {
         ("isSorted", []) => CelValue::Bool(is_sorted(list)?),
         ("min", []) => extreme(list, "min", Ordering::Greater)?,
@@ -44,12 +46,15 @@ pub(crate) fn call<'a>(
         }
         ("distinct", []) => {
             let mut kept: Vec<CelValue<'a>> = Vec::new();
+
             for item in list.iter() {
                 let item = item?;
+
                 if !kept.iter().any(|other| item.equals(other) == Ok(true)) {
                     kept.push(item);
                 }
             }
+
             CelValue::List(kept.into())
         }
         ("flatten", rest) => {
@@ -58,9 +63,11 @@ pub(crate) fn call<'a>(
             } else {
                 1
             };
+
             if depth < 0 {
                 return Err(EvalError::new("level must be non-negative"));
             }
+
             let mut items = Vec::new();
             flatten(list, depth.min(DEPTH_MAX), &mut items)?;
             CelValue::List(items.into())
@@ -70,6 +77,7 @@ pub(crate) fn call<'a>(
         ("@sortByAssociatedKeys", [CelValue::List(keys)]) => sort(list, keys)?,
         ("unwrapOpt" | "optional.unwrap", []) => {
             let mut items = Vec::new();
+
             for item in list.iter() {
                 match item? {
                     CelValue::Optional(Some(value)) => items.push((*value).clone()),
@@ -77,6 +85,7 @@ pub(crate) fn call<'a>(
                     other => return Err(EvalError::new(format!("value {other} is not optional"))),
                 }
             }
+
             CelValue::List(items.into())
         }
         _ => return Err(EvalError::NO_OVERLOAD),
@@ -85,27 +94,35 @@ pub(crate) fn call<'a>(
 
 fn is_sorted(list: &ListValue<'_>) -> Result<bool, EvalError> {
     let mut previous: Option<CelValue<'_>> = None;
+
     for item in list.iter() {
         let item = item?;
+
         if !item.has_order() {
             return Err(EvalError::NO_OVERLOAD);
         }
+
         // An impossible comparison does not count as wrong order, as in upstream.
         if previous.is_some_and(|previous| previous.order(&item) == Ok(Ordering::Greater)) {
             return Ok(false);
         }
+
         previous = Some(item);
     }
+
     Ok(true)
 }
 
 fn extreme<'a>(list: &ListValue<'a>, name: &str, replace: Ordering) -> Result<CelValue<'a>, EvalError> {
     let mut found: Option<CelValue<'a>> = None;
+
     for item in list.iter() {
         let item = item?;
+
         if !item.has_order() {
             return Err(EvalError::NO_OVERLOAD);
         }
+
         if found
             .as_ref()
             .is_none_or(|found| found.order(&item) == Ok(replace))
@@ -113,6 +130,7 @@ fn extreme<'a>(list: &ListValue<'a>, name: &str, replace: Ordering) -> Result<Ce
             found = Some(item);
         }
     }
+
     found.ok_or_else(|| EvalError::new(format!("{name} called on empty list")))
 }
 
@@ -121,6 +139,7 @@ pub(crate) fn sum<'a>(arguments: &[CelValue<'a>], overload: &str) -> Result<CelV
     let [CelValue::List(list)] = arguments else {
         return Err(EvalError::NO_OVERLOAD);
     };
+
     let zero = match overload {
         "list_uint_sum_uint" => CelValue::Uint(0),
         "list_double_sum_double" => CelValue::Double(0.0),
@@ -134,6 +153,7 @@ pub(crate) fn sum<'a>(arguments: &[CelValue<'a>], overload: &str) -> Result<CelV
             _ => CelValue::Int(0),
         },
     };
+
     list.iter()
         .try_fold(zero, |sum, item| operators::add("_+_", &[sum, item?]))
 }
@@ -150,11 +170,13 @@ fn position(
             return Ok(place as i64);
         }
     }
+
     Ok(-1)
 }
 
 fn flatten<'a>(list: &ListValue<'a>, depth: i64, items: &mut Vec<CelValue<'a>>) -> Result<(), EvalError> {
     reading::values(list.len())?;
+
     for item in list.iter() {
         match item? {
             CelValue::List(inner) if depth > 0 => flatten(&inner, depth - 1, items)?,
@@ -162,46 +184,59 @@ fn flatten<'a>(list: &ListValue<'a>, depth: i64, items: &mut Vec<CelValue<'a>>) 
             item => items.push(item),
         }
     }
+
     Ok(())
 }
 
 fn slice<'a>(list: &ListValue<'a>, start: i64, end: i64) -> Result<CelValue<'a>, EvalError> {
     let failed = |why: String| Err(EvalError::new(format!("cannot slice({start}, {end}), {why}")));
+
     if start < 0 || end < 0 {
         return failed("negative indexes not supported".to_owned());
     }
+
     if start > end {
         return failed("start index must be less than or equal to end index".to_owned());
     }
+
     if end > list.len() as i64 {
         return failed(format!("list is length {}", list.len()));
     }
+
     let items: Result<Vec<_>, _> = list
         .iter()
         .skip(start as usize)
         .take((end - start) as usize)
         .collect();
+
     Ok(CelValue::List(items?.into()))
 }
 
 fn sort<'a>(list: &ListValue<'a>, keys: &ListValue<'a>) -> Result<CelValue<'a>, EvalError> {
     let keys = keys.to_vec()?;
+
     let Some(first) = keys.first() else {
         return Ok(CelValue::List(list.clone()));
     };
+
     if !first.has_order() {
         return Err(EvalError::new("list elements must be comparable"));
     }
+
     if keys.iter().any(|key| key.type_name() != first.type_name()) {
         return Err(EvalError::new("list elements must have the same type"));
     }
+
     let mut items: Vec<(CelValue<'a>, CelValue<'a>)> = keys.into_iter().zip(list.to_vec()?).collect();
+
     // NaN comes last. Without a total order, the sort may panic.
     let is_nan = |key: &CelValue<'_>| matches!(key, CelValue::Double(number) if number.is_nan());
+
     items.sort_by(|(left, _), (right, _)| {
         left.order(right)
             .unwrap_or_else(|_| is_nan(left).cmp(&is_nan(right)))
     });
+
     Ok(CelValue::List(
         items.into_iter().map(|(_, item)| item).collect::<Vec<_>>().into(),
     ))
@@ -215,14 +250,17 @@ pub(crate) fn sets<'a>(
     let [CelValue::List(left), CelValue::List(right)] = arguments else {
         return Err(EvalError::NO_OVERLOAD);
     };
+
     let has = |list: &ListValue<'a>, item: &CelValue<'a>| {
         position(list, item, 0..list.len()).map(|place| place >= 0)
     };
+
     let has_all = |list: &ListValue<'a>, others: &ListValue<'a>| {
         others.iter().try_fold(true, |so_far, item| {
             Ok::<_, EvalError>(so_far && has(list, &item?)?)
         })
     };
+
     Ok(CelValue::Bool(match function {
         "sets.contains" => has_all(left, right)?,
         "sets.equivalent" => has_all(left, right)? && has_all(right, left)?,

@@ -48,6 +48,7 @@ pub(crate) fn call<'a>(
                 CelValue::String(text) => range(text)?,
                 _ => return Err(EvalError::NO_OVERLOAD),
             };
+
             CelValue::Bool(outer.contains(&inner))
         }
         _ => return Err(EvalError::NO_OVERLOAD),
@@ -61,11 +62,13 @@ fn range(text: &str) -> Result<IpNet, EvalError> {
 
 fn parse_ip(text: &str) -> Result<IpAddr, EvalError> {
     let quoted = quote(text);
+
     let address = parse_address(text).map_err(|why| {
         EvalError::new(format!(
             "IP Address {quoted} parse error during conversion from string: ParseAddr({quoted}): {why}"
         ))
     })?;
+
     match address {
         None => Err(EvalError::new(format!(
             "IP address {quoted} with zone value is not allowed"
@@ -79,27 +82,36 @@ fn parse_ip(text: &str) -> Result<IpAddr, EvalError> {
 
 fn parse_cidr(text: &str) -> Result<IpNet, String> {
     let quoted = quote(text);
+
     let failed = |why: &str| {
         format!(
             "network address parse error during conversion from string: netip.ParsePrefix({quoted}): {why}"
         )
     };
+
     let (address, bits) = text.rsplit_once('/').ok_or_else(|| failed("no '/'"))?;
+
     let address = parse_address(address)
         .map_err(|why| failed(&format!("ParseAddr({}): {why}", quote(address))))?
         .ok_or_else(|| failed("IPv6 zones cannot be present in a prefix"))?;
+
     let is_canonical = !bits.is_empty() && bits.bytes().all(|byte| byte.is_ascii_digit());
+
     if !is_canonical || (bits.len() > 1 && bits.starts_with('0')) {
         return Err(failed(&format!("bad bits after slash: {}", quote(bits))));
     }
+
     let range = bits
         .parse()
         .ok()
         .and_then(|length| IpNet::new(address, length).ok());
+
     let range = range.ok_or_else(|| failed("prefix length out of range"))?;
+
     if matches!(address, IpAddr::V6(address) if address.to_ipv4_mapped().is_some()) {
         return Err(format!("IPv4-mapped IPv6 address {quoted} is not allowed"));
     }
+
     Ok(range)
 }
 
@@ -111,9 +123,11 @@ fn parse_address(text: &str) -> Result<Option<IpAddr>, String> {
             let (address, zone) = text
                 .split_once('%')
                 .map_or((text, None), |(address, zone)| (address, Some(zone)));
+
             if zone == Some("") {
                 return Err("zone must be a non-empty string".to_owned());
             }
+
             let address = parse_v6(address)?;
             Ok(zone.is_none().then_some(IpAddr::V6(address)))
         }
@@ -127,14 +141,17 @@ fn parse_v4(text: &str) -> Result<Ipv4Addr, String> {
     let mut position = 0;
     let mut value = 0_u32;
     let mut digits = 0;
+
     for (at, byte) in text.bytes().enumerate() {
         match byte {
             b'0'..=b'9' => {
                 if digits == 1 && value == 0 {
                     return Err("IPv4 field has octet with leading zero".to_owned());
                 }
+
                 value = value * 10 + u32::from(byte - b'0');
                 digits += 1;
+
                 if value > 255 {
                     return Err("IPv4 field has value >255".to_owned());
                 }
@@ -144,9 +161,11 @@ fn parse_v4(text: &str) -> Result<Ipv4Addr, String> {
                     let rest = quote(&text[at..]);
                     return Err(format!("IPv4 field must have at least one digit (at {rest})"));
                 }
+
                 if position == 3 {
                     return Err("IPv4 address too long".to_owned());
                 }
+
                 octets[position] = value as u8;
                 position += 1;
                 value = 0;
@@ -155,9 +174,11 @@ fn parse_v4(text: &str) -> Result<Ipv4Addr, String> {
             _ => return Err(format!("unexpected character (at {})", quote(&text[at..]))),
         }
     }
+
     if position < 3 {
         return Err("IPv4 address too short".to_owned());
     }
+
     octets[3] = value as u8;
     Ok(octets.into())
 }
@@ -167,21 +188,26 @@ fn parse_v6(text: &str) -> Result<Ipv6Addr, String> {
     let mut ellipsis = None;
     let mut rest = text;
     let at = |rest: &str| quote(rest);
+
     if let Some(after) = rest.strip_prefix("::") {
         ellipsis = Some(0);
         rest = after;
     }
+
     while !rest.is_empty() && groups.len() < 8 {
         let length = rest.bytes().take_while(u8::is_ascii_hexdigit).count();
+
         if length > 4 {
             return Err(format!("each group must have 4 or less digits (at {})", at(rest)));
         }
+
         if length == 0 {
             return Err(format!(
                 "each colon-separated field must have at least one digit (at {})",
                 at(rest)
             ));
         }
+
         if rest[length..].starts_with('.') {
             if ellipsis.is_none() && groups.len() != 6 {
                 return Err(format!(
@@ -189,40 +215,50 @@ fn parse_v6(text: &str) -> Result<Ipv6Addr, String> {
                     at(rest)
                 ));
             }
+
             if groups.len() > 6 {
                 return Err(format!(
                     "too many hex fields to fit an embedded IPv4 at the end of the address (at {})",
                     at(rest)
                 ));
             }
+
             let [a, b, c, d] = parse_v4(rest)?.octets();
             groups.extend([u16::from_be_bytes([a, b]), u16::from_be_bytes([c, d])]);
             rest = "";
             break;
         }
+
         groups.push(u16::from_str_radix(&rest[..length], 16).unwrap_or_default());
         rest = &rest[length..];
+
         if rest.is_empty() {
             break;
         }
+
         let Some(after) = rest.strip_prefix(':') else {
             return Err(format!("unexpected character, want colon (at {})", at(rest)));
         };
+
         if after.is_empty() {
             return Err(format!(
                 "colon must be followed by more characters (at {})",
                 at(rest)
             ));
         }
+
         rest = after;
+
         if let Some(after) = rest.strip_prefix(':') {
             if ellipsis.is_some() {
                 return Err(format!("multiple :: in address (at {})", at(rest)));
             }
+
             ellipsis = Some(groups.len());
             rest = after;
         }
     }
+
     finish_v6(groups, ellipsis, rest)
 }
 
@@ -230,6 +266,7 @@ fn finish_v6(mut groups: Vec<u16>, ellipsis: Option<usize>, rest: &str) -> Resul
     if !rest.is_empty() {
         return Err(format!("trailing garbage after address (at {})", quote(rest)));
     }
+
     match ellipsis {
         None if groups.len() < 8 => return Err("address string too short".to_owned()),
         Some(_) if groups.len() == 8 => {
@@ -241,9 +278,11 @@ fn finish_v6(mut groups: Vec<u16>, ellipsis: Option<usize>, rest: &str) -> Resul
         }
         None => {}
     }
+
     let groups: [u16; 8] = groups
         .try_into()
         .map_err(|_| "address string too short".to_owned())?;
+
     Ok(groups.into())
 }
 
@@ -265,6 +304,7 @@ mod tests {
         ] {
             assert_eq!(parse_address(text), Ok(Some(text.parse().unwrap())), "{text}");
         }
+
         for text in [
             "",
             "1",

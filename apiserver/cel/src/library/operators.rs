@@ -52,6 +52,7 @@ pub(crate) fn add<'a>(operator: &'static str, operands: &[CelValue<'a>]) -> Resu
                     | CelValue::Bytes(_)
                     | CelValue::List(_)
             );
+
             return Err(unsupported(operator, has_sum, left));
         }
         [] => return Err(EvalError::NO_OVERLOAD),
@@ -83,6 +84,7 @@ pub(crate) fn subtract<'a>(
 
 fn unsupported_number(operator: &str, operands: &[CelValue<'_>]) -> EvalError {
     let left = operands.first().unwrap_or(&CelValue::Null);
+
     unsupported(
         operator,
         matches!(left, CelValue::Int(_) | CelValue::Uint(_) | CelValue::Double(_)),
@@ -172,10 +174,13 @@ pub(crate) fn compare<'a>(
     let [left, right] = operands else {
         return Err(EvalError::NO_OVERLOAD);
     };
+
     if !left.has_order() {
         return Err(unsupported(operator, false, left));
     }
+
     let order = left.order(right)?;
+
     Ok(CelValue::Bool(match operator {
         "_<_" => order == Ordering::Less,
         "_<=_" => order != Ordering::Greater,
@@ -193,6 +198,7 @@ pub(crate) fn is_in<'a>(_: &'static str, operands: &[CelValue<'a>]) -> Result<Ce
                     return Ok(CelValue::Bool(true));
                 }
             }
+
             Ok(CelValue::Bool(false))
         }
         [key, CelValue::Map(map)] => Ok(CelValue::Bool(map.contains(key)?)),
@@ -219,6 +225,7 @@ pub(crate) fn insert<'a>(_: &'static str, operands: &[CelValue<'a>]) -> Result<C
             let added = entries
                 .entries()
                 .try_fold(map.clone(), |map, (key, value)| map.insert(key, value?));
+
             Ok(CelValue::Map(added?))
         }
         _ => Err(EvalError::NO_OVERLOAD),

@@ -24,8 +24,10 @@ pub(crate) fn call<'a>(
         Some(CelValue::Quantity(quantity)) => quantity,
         _ => return Err(EvalError::NO_OVERLOAD),
     };
+
     let whole = quantity.value();
     let is_whole = Quantity::new(whole, QuantityFormat::DecimalSi) == **quantity;
+
     Ok(match (function, arguments.get(1)) {
         ("sign", None) => CelValue::Int(quantity.sign().into()),
         ("isInteger", None) => CelValue::Bool(is_whole),
@@ -38,6 +40,7 @@ pub(crate) fn call<'a>(
                 CelValue::Int(other) => Quantity::new(*other, QuantityFormat::DecimalExponent),
                 _ => return Err(EvalError::NO_OVERLOAD),
             };
+
             let other = if function == "sub" { other.times(-1) } else { other };
             CelValue::Quantity(Arc::new(quantity.plus(&other)))
         }
@@ -55,6 +58,7 @@ pub(crate) fn compare<'a>(
         [CelValue::Semver(left), CelValue::Semver(right)] => left.cmp(right),
         _ => return Err(EvalError::NO_OVERLOAD),
     };
+
     Ok(match function {
         "isGreaterThan" => CelValue::Bool(order == Ordering::Greater),
         "isLessThan" => CelValue::Bool(order == Ordering::Less),

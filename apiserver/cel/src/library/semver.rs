@@ -17,12 +17,15 @@ pub(crate) fn call<'a>(
             Semver::parse(text)
         }
     };
+
     Ok(match (function, arguments) {
         ("semver" | "isSemver", [CelValue::String(text), rest @ ..]) => {
             let version = parse(text, matches!(rest, [CelValue::Bool(true)]));
+
             if function == "isSemver" {
                 return Ok(CelValue::Bool(version.is_ok()));
             }
+
             CelValue::Semver(Arc::new(version.map_err(EvalError::new)?))
         }
         ("major", [CelValue::Semver(version)]) => CelValue::Int(version.numbers[0] as i64),

@@ -17,11 +17,13 @@ pub(crate) fn call<'a>(
         [CelValue::String(text)] => {
             let failed =
                 |why| EvalError::new(format!("URL parse error during conversion from string: {why}"));
+
             return Ok(CelValue::Url(Arc::new(UrlValue::parse(text).map_err(failed)?)));
         }
         [CelValue::Url(url)] => url,
         _ => return Err(EvalError::NO_OVERLOAD),
     };
+
     Ok(match function {
         "getScheme" => CelValue::text(url.scheme.as_str()),
         "getHost" => CelValue::text(url.host()),
@@ -35,10 +37,12 @@ pub(crate) fn call<'a>(
 fn query_map<'a>(url: &UrlValue) -> CelValue<'a> {
     let entries = url.query_values().into_iter().filter_map(|(key, values)| {
         let values: Vec<CelValue<'a>> = values.into_iter().map(CelValue::text).collect();
+
         Some((
             CelMapKey::new(CelValue::text(key))?,
             CelValue::List(values.into()),
         ))
     });
+
     CelValue::Map(MapValue::Shared(Arc::new(entries.collect())))
 }

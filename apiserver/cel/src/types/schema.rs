@@ -87,6 +87,7 @@ impl ObjectDecl {
             name,
             fields: HashMap::new(),
         };
+
         fields.into_iter().for_each(|(key, of)| object.declare(&key, of));
         object
     }
@@ -94,6 +95,7 @@ impl ObjectDecl {
     /// Adds or replaces a field.
     pub(crate) fn declare(&mut self, key: &str, of: CelType) {
         let schema = Arc::new(DeclType::simple(of, DeclShape::Any, 0, 0));
+
         self.fields.insert(
             key.to_owned(),
             DeclField {
@@ -115,6 +117,7 @@ impl ObjectDecl {
                 .then(|| self.fields.get(&format!("__{name}__")))
                 .flatten()
         };
+
         self.fields.get(name).or_else(escaped)
     }
 
@@ -169,6 +172,7 @@ impl DeclType {
     /// Walks along a path as the cost estimation writes it.
     pub(crate) fn at_path<'a>(&'a self, path: &[String]) -> Option<SizeSource<'a>> {
         let mut node = self;
+
         for (position, step) in path.iter().enumerate() {
             node = match (step.as_str(), &node.shape) {
                 ("@items" | "@values", _) => node.items()?,
@@ -179,6 +183,7 @@ impl DeclType {
                 _ => return None,
             };
         }
+
         Some(SizeSource::Of(node))
     }
 
@@ -224,6 +229,7 @@ fn read(schema: &Tree, is_resource: bool, name: &str) -> Option<DeclType> {
             _ => return None,
         }
     };
+
     found.nullable = is_true(schema, "nullable");
     Some(found)
 }
@@ -235,11 +241,13 @@ fn read_child(schema: &Tree, name: &str) -> Option<DeclType> {
 fn read_array(schema: &Tree, name: &str) -> Option<DeclType> {
     let item = read_child(schema.get("items")?, &format!("{name}.@idx"))?;
     let size = limit(schema, "maxItems").unwrap_or((REQUEST_BYTES_MAX - 2) / (item.bytes_min + 1));
+
     let kind = match schema["x-kubernetes-list-type"].as_str() {
         Some("set") => ListSemantics::Set,
         Some("map") => ListSemantics::Map(strings(&schema["x-kubernetes-list-map-keys"])),
         _ => ListSemantics::Atomic,
     };
+
     Some(DeclType::simple(
         CelType::list(item.of.clone()),
         DeclShape::List(Arc::new(item), kind),
@@ -258,18 +266,23 @@ fn read_object(schema: &Tree, is_resource: bool, name: &str) -> Option<DeclType>
         let of = CelType::map(CelType::String, value.of.clone());
         return Some(DeclType::simple(of, DeclShape::Map(Arc::new(value)), size, 2));
     }
+
     let required: BTreeSet<_> = strings(&schema["required"]).into_iter().collect();
     let mut bytes_min = 2;
     let mut fields = HashMap::new();
+
     let mut add = |key: &str, property: &Tree| {
         let escaped = escape(key);
         let field_name = format!("{name}.{}", escaped.as_deref().unwrap_or(key));
+
         let Some(field) = read_child(property, &field_name) else {
             return;
         };
+
         if required.contains(key) && property.get("default").is_none() {
             bytes_min += key.len() as u64 + field.bytes_min + 4;
         }
+
         if let Some(escaped) = escaped {
             fields.insert(
                 escaped,
@@ -280,21 +293,26 @@ fn read_object(schema: &Tree, is_resource: bool, name: &str) -> Option<DeclType>
             );
         }
     };
+
     let resource = (is_resource && !describes_resource(schema)).then(resource_properties);
     let always = resource.iter().flat_map(|tree| tree.as_object()).flatten();
     let declared = schema["properties"].as_object().into_iter().flatten();
+
     let hidden = |key: &str| {
         resource
             .as_ref()
             .is_some_and(|resource| resource.get(key).is_some())
     };
+
     for (key, property) in declared.filter(|(key, _)| !hidden(key)).chain(always) {
         add(key, property);
     }
+
     let object = Arc::new(ObjectDecl {
         name: name.to_owned(),
         fields,
     });
+
     Some(DeclType::simple(
         CelType::Object(object.clone()),
         DeclShape::Object(object),
@@ -313,18 +331,21 @@ fn resource_properties() -> Tree {
 fn describes_resource(schema: &Tree) -> bool {
     let properties = &schema["properties"];
     let metadata = &properties["metadata"]["properties"];
+
     let texts = [
         &properties["apiVersion"],
         &properties["kind"],
         &metadata["name"],
         &metadata["generateName"],
     ];
+
     texts.iter().all(|property| property["type"] == "string")
 }
 
 fn read_string(schema: &Tree) -> DeclType {
     let length = limit(schema, "maxLength");
     let any = REQUEST_BYTES_MAX - 2;
+
     match schema["format"].as_str() {
         Some("byte") => DeclType::simple(CelType::Bytes, DeclShape::Bytes, length.unwrap_or(any), 2),
         Some("duration") => DeclType::simple(CelType::Duration, DeclShape::Duration, 32, 3),
@@ -333,10 +354,12 @@ fn read_string(schema: &Tree) -> DeclType {
         _ => {
             let choices = strings(&schema["enum"]);
             let longest = choices.iter().map(|choice| choice.len() as u64).max();
+
             let size = length
                 .map(|length| length.saturating_mul(4))
                 .or(longest)
                 .unwrap_or(any);
+
             DeclType::simple(CelType::String, DeclShape::String, size, 2)
         }
     }
@@ -388,11 +411,14 @@ pub fn escape(key: &str) -> Option<String> {
     if key.is_empty() || key.starts_with(|first: char| first.is_ascii_digit()) {
         return None;
     }
+
     if KEYWORDS.contains(&key) {
         return Some(format!("__{key}__"));
     }
+
     let mut escaped = String::with_capacity(key.len());
     let mut rest = key;
+
     while let Some(letter) = rest.chars().next() {
         let (text, length) = match letter {
             '_' if rest.starts_with("__") => ("__underscores__", 2),
@@ -402,9 +428,11 @@ pub fn escape(key: &str) -> Option<String> {
             '_' | 'a'..='z' | 'A'..='Z' | '0'..='9' => (&rest[..1], 1),
             _ => return None,
         };
+
         escaped.push_str(text);
         rest = &rest[length..];
     }
+
     Some(escaped)
 }
 
@@ -435,12 +463,16 @@ mod tests {
             "list": {"type": "array", "items": {"type": "object", "properties": {"n": {"type": "integer"}}}},
             "unseen": {"x-kubernetes-preserve-unknown-fields": true},
         }});
+
         let schema = DeclType::from_openapi(&schema, true).unwrap();
+
         assert_eq!(
             schema.property("list").unwrap().of.to_string(),
             "list(selfType.list.@idx)"
         );
+
         assert!(schema.property("unseen").is_none());
+
         assert_eq!(
             schema.property("metadata").unwrap().property("name").unwrap().of,
             CelType::String
@@ -450,6 +482,7 @@ mod tests {
     #[test]
     fn knows_how_often_a_value_occurs() {
         let schema = json!({"type": "object", "required": ["a"], "properties": {"a": {"type": "string"}}});
+
         assert_eq!(
             DeclType::from_openapi(&schema, false).unwrap().cardinality_max(),
             REQUEST_BYTES_MAX / 10

@@ -40,6 +40,7 @@ fn to_json(value: &CelValue<'_>, level: usize, budget: &mut TreeBudget) -> Resul
         | CelValue::Semver(_) => value.to_string().into(),
         CelValue::List(list) => {
             budget.container(level)?;
+
             return list
                 .iter()
                 .map(|item| to_json(&item?, level + 1, budget))
@@ -55,6 +56,7 @@ fn to_json(value: &CelValue<'_>, level: usize, budget: &mut TreeBudget) -> Resul
                 .fields
                 .iter()
                 .map(|(name, value)| (CelValue::text(name.clone()), Ok(value.clone())));
+
             return object(fields, level, budget);
         }
         CelValue::Optional(Some(value)) => return to_json(value, level, budget),
@@ -65,6 +67,7 @@ fn to_json(value: &CelValue<'_>, level: usize, budget: &mut TreeBudget) -> Resul
             )));
         }
     };
+
     budget.tree(&scalar, level)?;
     Ok(scalar)
 }
@@ -76,6 +79,7 @@ fn object<'a>(
 ) -> Result<Tree, EvalError> {
     budget.container(level)?;
     let mut fields = json_tree::Map::new();
+
     for (key, value) in entries {
         let CelValue::String(key) = &key else {
             return Err(EvalError::new(format!(
@@ -83,8 +87,10 @@ fn object<'a>(
                 key.type_name()
             )));
         };
+
         budget.key(key, fields.len())?;
         fields.insert(key.to_string(), to_json(&value?, level + 1, budget)?);
     }
+
     Ok(Tree::Object(fields))
 }

@@ -35,6 +35,7 @@ impl<'a> From<Vec<CelValue<'a>>> for ListValue<'a> {
 impl<'a> ListValue<'a> {
     pub(super) fn json(items: &'a [Tree], schema: Option<(&'a DeclType, &'a ListSemantics)>) -> Self {
         let kind = schema.map_or(&ListSemantics::Atomic, |(_, kind)| kind);
+
         Self {
             items: ListItems::Json(items, schema.map(|(item, _)| item)),
             kind,
@@ -93,23 +94,29 @@ impl<'a> ListValue<'a> {
         if other.len() == 0 {
             return Ok(self);
         }
+
         if self.len() == 0 && *self.kind == ListSemantics::Atomic {
             return Ok(other.clone());
         }
+
         let added = other.to_vec()?;
         let mut places = HashMap::new();
+
         if *self.kind != ListSemantics::Atomic {
             for (place, item) in self.iter().enumerate() {
                 places.insert(self.identity(&item?)?, place);
             }
         }
+
         let kind = self.kind;
         let items = self.make_mut()?;
+
         for value in added {
             if *kind == ListSemantics::Atomic {
                 items.push(value);
                 continue;
             }
+
             match places.get(&identity(kind, &value)?) {
                 Some(place) if matches!(kind, ListSemantics::Map(_)) => items[*place] = value,
                 Some(_) => {}
@@ -119,6 +126,7 @@ impl<'a> ListValue<'a> {
                 }
             }
         }
+
         Ok(self)
     }
 
@@ -133,6 +141,7 @@ impl<'a> ListValue<'a> {
         if let ListItems::Json(..) = self.items {
             self.items = ListItems::Shared(Arc::new(self.to_vec()?));
         }
+
         match &mut self.items {
             ListItems::Shared(items) => Ok(Arc::make_mut(items)),
             ListItems::Json(..) => Err(EvalError::NO_OVERLOAD),
@@ -143,6 +152,7 @@ impl<'a> ListValue<'a> {
         if self.len() != other.len() {
             return Ok(false);
         }
+
         if *self.kind == ListSemantics::Atomic {
             for (left, right) in self.iter().zip(other.iter()) {
                 // An error of a comparison counts as equal, as in upstream.
@@ -150,20 +160,26 @@ impl<'a> ListValue<'a> {
                     return Ok(false);
                 }
             }
+
             return Ok(true);
         }
+
         let mut items = HashMap::new();
+
         for item in self.iter() {
             let item = item?;
             items.insert(self.identity(&item)?, item);
         }
+
         for other in other.iter() {
             let other = other?;
+
             match items.get(&self.identity(&other)?) {
                 Some(item) if *self.kind == ListSemantics::Set || item.equals(&other)? => {}
                 _ => return Ok(false),
             }
         }
+
         Ok(true)
     }
 
@@ -176,6 +192,7 @@ impl<'a> ListValue<'a> {
 fn identity(kind: &ListSemantics, value: &CelValue<'_>) -> Result<String, EvalError> {
     let tree = value.to_json()?;
     reading::tree(&tree)?;
+
     Ok(match kind {
         ListSemantics::Map(keys) => keys
             .iter()

@@ -68,6 +68,7 @@ impl Ord for CelMapKey<'_> {
             CelValue::Timestamp(_) => 4,
             _ => 5,
         };
+
         self.0
             .order(&other.0)
             .unwrap_or_else(|_| rank(self).cmp(&rank(other)))
@@ -106,6 +107,7 @@ impl<'a> MapValue<'a> {
             let key = CelMapKey::new(key.clone());
             return Ok(key.and_then(|key| entries.get(&key).cloned()));
         }
+
         let CelValue::String(name) = key else {
             return if matches!(self, Self::Json(_)) {
                 Ok(None)
@@ -113,6 +115,7 @@ impl<'a> MapValue<'a> {
                 Err(EvalError::NO_OVERLOAD)
             };
         };
+
         self.field(name)
     }
 
@@ -136,12 +139,14 @@ impl<'a> MapValue<'a> {
                 let Some(field) = object.field(name) else {
                     return Ok(None);
                 };
+
                 let tree = json.get(&field.key).filter(|tree| !tree.is_null());
                 tree.map(|tree| CelValue::typed(tree, &field.schema)).transpose()
             }
             Self::Shared(_) => self.get(&CelValue::text(name)),
             Self::Domains(entries) => {
                 let known = entries.get(&CelMapKey(CelValue::text(name))).cloned();
+
                 Ok(Some(
                     known.unwrap_or_else(|| CelValue::Map(Self::Shared(Arc::default()))),
                 ))
@@ -153,6 +158,7 @@ impl<'a> MapValue<'a> {
     /// Returns all keys in a fixed order.
     pub(crate) fn keys(&self) -> Vec<CelValue<'a>> {
         let borrowed = |name: &'a str| CelValue::String(StringValue::Borrowed(name));
+
         match self {
             Self::Json(json) | Self::Typed(json, _) => json.keys().map(|key| borrowed(key)).collect(),
             Self::Object(json, object) => json
@@ -178,14 +184,18 @@ impl<'a> MapValue<'a> {
     /// Adds an entry. The map is copied only if it is used elsewhere.
     pub(crate) fn insert(self, key: CelValue<'a>, value: CelValue<'a>) -> Result<Self, EvalError> {
         let exists = || EvalError::new(format!("insert failed: key {key} already exists"));
+
         let mut entries = match self {
             Self::Shared(entries) => entries,
             other => Arc::new(collect(other.entries())?),
         };
+
         let new = CelMapKey::new(key.clone()).ok_or_else(|| not_a_key(&key))?;
+
         if entries.contains_key(&new) {
             return Err(exists());
         }
+
         Arc::make_mut(&mut entries).insert(new, value);
         Ok(Self::Shared(entries))
     }
@@ -194,7 +204,9 @@ impl<'a> MapValue<'a> {
         if self.len() != other.len() {
             return Ok(false);
         }
+
         reading::values(self.len())?;
+
         for key in self.keys() {
             match (self.get(&key)?, other.get(&key)?) {
                 // An error of a comparison counts as equal, as in upstream.
@@ -203,16 +215,20 @@ impl<'a> MapValue<'a> {
                 _ => return Ok(false),
             }
         }
+
         // Fields without a declaration are compared as JSON.
         match (self, other) {
             (Self::Object(left, object), Self::Object(right, _)) => {
                 let hidden = left.iter().filter(|(key, _)| object.field_of_key(key).is_none());
+
                 for (key, value) in hidden {
                     reading::tree(value)?;
+
                     if right.get(key).is_some_and(|other| other != value) {
                         return Ok(false);
                     }
                 }
+
                 Ok(true)
             }
             _ => Ok(true),

@@ -35,16 +35,20 @@ pub(crate) fn shortest(number: f64) -> String {
     if number.is_nan() {
         return "NaN".to_owned();
     }
+
     if number.is_infinite() {
         return if number > 0.0 { "+Inf" } else { "-Inf" }.to_owned();
     }
+
     let text = format!("{number:e}");
     let (digits, exponent) = text.split_once('e').unwrap_or((&text, "0"));
     let exponent: i32 = exponent.parse().unwrap_or_default();
+
     if number != 0.0 && !(-4..6).contains(&exponent) {
         let sign = if exponent < 0 { '-' } else { '+' };
         return format!("{digits}e{sign}{:02}", exponent.abs());
     }
+
     format!("{number}")
 }
 
@@ -73,6 +77,7 @@ mod tests {
     #[test]
     fn compares_numbers_of_different_types() {
         use Ordering::{Equal, Greater, Less};
+
         for (left, right, expected) in [
             (CelValue::Int(-1), CelValue::Uint(1), Some(Less)),
             (CelValue::Uint(u64::MAX), CelValue::Int(i64::MAX), Some(Greater)),

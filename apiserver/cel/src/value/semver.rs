@@ -27,13 +27,16 @@ impl fmt::Display for Semver {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [major, minor, patch] = self.numbers;
         write!(f, "{major}.{minor}.{patch}")?;
+
         for (index, part) in self.prerelease.iter().enumerate() {
             f.write_str(if index == 0 { "-" } else { "." })?;
+
             match part {
                 PrereleaseIdentifier::Number(number) => number.fmt(f)?,
                 PrereleaseIdentifier::Text(text) => f.write_str(text)?,
             }
         }
+
         if self.build.is_empty() {
             Ok(())
         } else {
@@ -46,6 +49,7 @@ impl Semver {
     pub(crate) fn cmp(&self, other: &Self) -> Ordering {
         // A version without prerelease parts is the newest.
         let release = |version: &Self| version.prerelease.is_empty();
+
         self.numbers
             .cmp(&other.numbers)
             .then_with(|| release(self).cmp(&release(other)))
@@ -56,23 +60,30 @@ impl Semver {
         if text.is_empty() {
             return Err("Version string empty".to_owned());
         }
+
         let parts: Vec<&str> = text.splitn(3, '.').collect();
+
         let [major, minor, rest] = parts[..] else {
             return Err("No Major.Minor.Patch elements found".to_owned());
         };
+
         let (rest, build) = rest
             .split_once('+')
             .map_or((rest, None), |(rest, build)| (rest, Some(build)));
+
         let (patch, prerelease) = rest
             .split_once('-')
             .map_or((rest, None), |(patch, prerelease)| (patch, Some(prerelease)));
+
         let numbers = [
             number("Major", major)?,
             number("Minor", minor)?,
             number("Patch", patch)?,
         ];
+
         let prerelease = prerelease.map(|text| text.split('.').map(prerelease_part).collect());
         let build = build.map(|text| text.split('.').map(build_part).collect());
+
         Ok(Self {
             numbers,
             prerelease: prerelease.transpose()?.unwrap_or_default(),
@@ -83,11 +94,13 @@ impl Semver {
     /// Reads a version that may begin with `v`, have leading zeros and lack numbers.
     pub(crate) fn parse_tolerant(text: &str) -> Result<Self, String> {
         let text = text.strip_prefix('v').unwrap_or(text);
+
         let mut parts: Vec<String> = text
             .splitn(3, '.')
             .map(|part| {
                 let trimmed = part.trim_start_matches('0');
                 let keeps_zero = !trimmed.starts_with(|first: char| first.is_ascii_digit());
+
                 if part.len() > 1 && keeps_zero {
                     format!("0{trimmed}")
                 } else if part.len() > 1 {
@@ -97,9 +110,11 @@ impl Semver {
                 }
             })
             .collect();
+
         if parts.len() < 3 && parts.last().is_some_and(|last| last.contains(['+', '-'])) {
             return Err("short version cannot contain PreRelease/Build meta data".to_owned());
         }
+
         parts.resize(3, "0".to_owned());
         Self::parse(&parts.join("."))
     }
@@ -113,12 +128,14 @@ fn number(which: &str, text: &str) -> Result<u64, String> {
             quote(text)
         ));
     }
+
     if text.len() > 1 && text.starts_with('0') {
         return Err(format!(
             "{which} number must not contain leading zeroes {}",
             quote(text)
         ));
     }
+
     parse_number(text)
 }
 
@@ -128,6 +145,7 @@ fn parse_number(text: &str) -> Result<u64, String> {
     } else {
         "value out of range"
     };
+
     text.parse()
         .map_err(|_| format!("strconv.ParseUint: parsing {}: {why}", quote(text)))
 }
@@ -141,6 +159,7 @@ fn prerelease_part(text: &str) -> Result<PrereleaseIdentifier, String> {
     if text.is_empty() {
         return Err("Prerelease is empty".to_owned());
     }
+
     if text.bytes().all(|byte| byte.is_ascii_digit()) {
         if text.len() > 1 && text.starts_with('0') {
             return Err(format!(
@@ -148,14 +167,17 @@ fn prerelease_part(text: &str) -> Result<PrereleaseIdentifier, String> {
                 quote(text)
             ));
         }
+
         return parse_number(text).map(PrereleaseIdentifier::Number);
     }
+
     if !is_identifier(text) {
         return Err(format!(
             "Invalid character(s) found in prerelease {}",
             quote(text)
         ));
     }
+
     Ok(PrereleaseIdentifier::Text(text.to_owned()))
 }
 
@@ -163,11 +185,13 @@ fn build_part(text: &str) -> Result<String, String> {
     if text.is_empty() {
         return Err("Build meta data is empty".to_owned());
     }
+
     if !is_identifier(text) {
         return Err(format!(
             "Invalid character(s) found in build meta data {}",
             quote(text)
         ));
     }
+
     Ok(text.to_owned())
 }

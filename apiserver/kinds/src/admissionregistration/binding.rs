@@ -47,10 +47,12 @@ impl Strategy for ValidatingBindingStrategy {
 
     fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = validate(obj);
+
         errors.extend(validate_actions(
             obj,
             &FieldPath::new("spec").child("validationActions"),
         ));
+
         errors
     }
 
@@ -99,10 +101,12 @@ impl Strategy for MutatingBindingStrategy {
     fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = validate(obj);
         let path = FieldPath::new("spec.matchResources");
+
         errors.extend(match_resources::validate_operations(
             at(obj, "spec.matchResources"),
             &path,
         ));
+
         errors
     }
 
@@ -129,6 +133,7 @@ impl Strategy for MutatingBindingStrategy {
 
 fn row(obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
     let policy = str_at(obj, "spec.policyName");
+
     vec![
         columns::name(obj),
         json!(policy),
@@ -144,40 +149,51 @@ fn validate(obj: &Value) -> FieldErrors {
     let path = FieldPath::new("spec");
     let name = str_at(spec, "policyName");
     let name_path = path.child("policyName");
+
     if name.is_empty() {
         errors.push(field::required(&name_path, ""));
     } else {
         errors.extend(field::invalid_each(&name_path, name, dns_subdomain(name)));
     }
+
     errors.extend(params::validate_ref(spec, &path));
+
     if let Some(resources) = at(spec, "matchResources") {
         errors.extend(match_resources::validate(
             resources,
             &path.child("matchResources"),
         ));
     }
+
     errors
 }
 
 fn validate_actions(obj: &Value, path: &FieldPath) -> FieldErrors {
     let actions = strings_at(obj, "spec.validationActions");
+
     if actions.is_empty() {
         return field::required(path, "at least one validation action is required").into();
     }
+
     let mut errors = FieldErrors::new();
     let mut known = HashSet::new();
+
     for (index, action) in actions.iter().enumerate() {
         let path = path.index(index);
+
         if !ACTIONS.contains(action) {
             errors.push(field::not_supported(&path, *action, &ACTIONS));
         }
+
         if !known.insert(*action) {
             errors.push(field::duplicate(&path, *action));
         }
     }
+
     if known.contains("Deny") && known.contains("Warn") {
         let text = "must not contain both Deny and Warn (repeating the same validation failure information in the API response and headers serves no purpose)";
         errors.push(field::invalid(path, BadValue::Json(json!(actions)), text));
     }
+
     errors
 }

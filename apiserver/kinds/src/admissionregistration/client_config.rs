@@ -34,30 +34,38 @@ struct UrlParts<'a> {
 impl<'a> UrlParts<'a> {
     fn parse(text: &'a str) -> Result<Self, String> {
         let failed = |why: &str| Err(format!("parse {}: {why}", field::quote(text)));
+
         if text.chars().any(char::is_control) {
             return failed("net/url: invalid control character in URL");
         }
+
         let (rest, fragment) = text.split_once('#').unwrap_or((text, ""));
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+
         let is_scheme = |scheme: &str| {
             scheme.starts_with(|c: char| c.is_ascii_alphabetic())
                 && scheme
                     .bytes()
                     .all(|b| b.is_ascii_alphanumeric() || b"+-.".contains(&b))
         };
+
         let (scheme, rest) = match rest.split_once(':') {
             Some(("", _)) => return failed("missing protocol scheme"),
             Some((scheme, rest)) if is_scheme(scheme) => (scheme, rest),
             _ => ("", rest),
         };
+
         let authority = rest
             .strip_prefix("//")
             .map_or("", |rest| rest.split('/').next().unwrap_or(rest));
+
         let (user, host) = match authority.rsplit_once('@') {
             Some((user, host)) => (Some(user), host),
             None => (None, authority),
         };
+
         let after_brackets = host.rsplit_once(']').map_or(host, |(_, port)| port);
+
         if let Some((_, port)) = after_brackets.rsplit_once(':')
             && !port.bytes().all(|byte| byte.is_ascii_digit())
         {
@@ -66,6 +74,7 @@ impl<'a> UrlParts<'a> {
                 field::quote(&format!(":{port}"))
             ));
         }
+
         Ok(Self {
             scheme,
             user,
@@ -81,11 +90,14 @@ fn validate_url(text: &str, path: &FieldPath) -> FieldErrors {
         Ok(url) => url,
         Err(why) => return field::required(path, format!("url must be a valid URL: {why}{FORM}")).into(),
     };
+
     let mut errors = FieldErrors::new();
+
     if url.scheme != "https" {
         let text = format!("'https' is the only allowed URL scheme{FORM}");
         errors.push(field::invalid(path, url.scheme, text));
     }
+
     if url.host.is_empty() {
         errors.push(field::invalid(
             path,
@@ -93,6 +105,7 @@ fn validate_url(text: &str, path: &FieldPath) -> FieldErrors {
             format!("host must be specified{FORM}"),
         ));
     }
+
     if let Some(user) = url.user {
         errors.push(field::invalid(
             path,
@@ -100,6 +113,7 @@ fn validate_url(text: &str, path: &FieldPath) -> FieldErrors {
             "user information is not permitted in the URL",
         ));
     }
+
     if !url.fragment.is_empty() {
         errors.push(field::invalid(
             path,
@@ -107,6 +121,7 @@ fn validate_url(text: &str, path: &FieldPath) -> FieldErrors {
             "fragments are not permitted in the URL",
         ));
     }
+
     if !url.query.is_empty() {
         errors.push(field::invalid(
             path,
@@ -114,6 +129,7 @@ fn validate_url(text: &str, path: &FieldPath) -> FieldErrors {
             "query parameters are not permitted in the URL",
         ));
     }
+
     errors
 }
 
@@ -123,7 +139,9 @@ fn validate_service(service: &Value, path: &FieldPath) -> FieldErrors {
         .filter(|name| str_at(service, name).is_empty())
         .map(|name| field::required(&path.child(name), ""))
         .collect();
+
     let port = int_at(service, "port").unwrap_or(DEFAULT_PORT);
+
     if let Some(why) = port_number(port) {
         errors.push(field::invalid(
             &path.child("port"),
@@ -131,6 +149,7 @@ fn validate_service(service: &Value, path: &FieldPath) -> FieldErrors {
             format!("port is not valid: {why}"),
         ));
     }
+
     errors.extend(validate_path(str_at(service, "path"), &path.child("path")));
     errors
 }
@@ -141,12 +160,16 @@ fn validate_path(text: &str, path: &FieldPath) -> FieldErrors {
         "//" => return field::invalid(path, text, "segment[0] may not be empty").into(),
         _ => {}
     }
+
     let mut errors = FieldErrors::new();
+
     if !text.starts_with('/') {
         errors.push(field::invalid(path, text, "must start with a '/'"));
     }
+
     // As upstream, the first character is not looked at again, even if it is no slash.
     let rest = text.chars().next().map_or("", |first| &text[first.len_utf8()..]);
+
     for (index, step) in rest.strip_suffix('/').unwrap_or(rest).split('/').enumerate() {
         if step.is_empty() {
             errors.push(field::invalid(
@@ -154,12 +177,16 @@ fn validate_path(text: &str, path: &FieldPath) -> FieldErrors {
                 text,
                 format!("segment[{index}] may not be empty"),
             ));
+
             continue;
         }
+
         let problems = dns_subdomain(step)
             .into_iter()
             .map(|why| format!("segment[{index}]: {why}"));
+
         errors.extend(field::invalid_each(path, text, problems));
     }
+
     errors
 }

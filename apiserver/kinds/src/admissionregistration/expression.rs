@@ -29,10 +29,13 @@ pub(super) fn check(
         Ok(program) => program,
         Err(error) => return Some(error),
     };
+
     let found = program.result_type();
+
     if types.contains(found) {
         return None;
     }
+
     let text = match types {
         [wanted] => format!("must evaluate to {wanted} but got {found}"),
         _ => {
@@ -40,5 +43,6 @@ pub(super) fn check(
             format!("must evaluate to one of [{}] but got {found}", wanted.join(" "))
         }
     };
+
     Some(field::invalid(path, shown, text))
 }

@@ -21,9 +21,11 @@ pub(super) fn default(obj: &mut Value, place: &str) {
     let Some(resources) = at_mut(obj, place).filter(|resources| resources.is_object()) else {
         return;
     };
+
     set_default(resources, "matchPolicy", "Equivalent");
     set_default(resources, "namespaceSelector", json!({}));
     set_default(resources, "objectSelector", json!({}));
+
     for name in RULES {
         for rule in list_at_mut(resources, name) {
             set_default(rule, "scope", "*");
@@ -33,10 +35,12 @@ pub(super) fn default(obj: &mut Value, place: &str) {
 
 pub(super) fn validate(resources: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     match str_at(resources, "matchPolicy") {
         "Equivalent" | "Exact" => {}
         policy => {
             let supported = ["Equivalent", "Exact"];
+
             errors.push(field::not_supported(
                 &path.child("matchPolicy"),
                 policy,
@@ -44,6 +48,7 @@ pub(super) fn validate(resources: &Value, path: &FieldPath) -> FieldErrors {
             ));
         }
     }
+
     for name in ["namespaceSelector", "objectSelector"] {
         errors.extend(validate_label_selector(
             resources,
@@ -52,24 +57,29 @@ pub(super) fn validate(resources: &Value, path: &FieldPath) -> FieldErrors {
             &path.child(name),
         ));
     }
+
     for name in RULES {
         for (index, rule) in list_at(resources, name).iter().enumerate() {
             errors.extend(validate_rule(rule, &path.child(name).index(index)));
         }
     }
+
     errors
 }
 
 fn validate_rule(rule: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
     let mut names = HashSet::new();
+
     for (index, name) in strings_at(rule, "resourceNames").into_iter().enumerate() {
         let path = path.item("resourceNames", index);
         errors.extend(field::invalid_each(&path, name, path_segment_rule(name, false)));
+
         if !names.insert(name) {
             errors.push(field::duplicate(&path, name));
         }
     }
+
     errors.extend(rule::validate(rule, path));
     errors
 }
@@ -77,13 +87,17 @@ fn validate_rule(rule: &Value, path: &FieldPath) -> FieldErrors {
 /// Validates the match constraints of a policy, which are required. `path` is that of the spec.
 pub(super) fn validate_constraints(spec: &Value, path: &FieldPath) -> FieldErrors {
     let path = path.child("matchConstraints");
+
     let Some(constraints) = at(spec, "matchConstraints") else {
         return field::required(&path, "").into();
     };
+
     let mut errors = validate(constraints, &path);
+
     if list_at(constraints, "resourceRules").is_empty() {
         errors.push(field::required(&path.child("resourceRules"), ""));
     }
+
     errors
 }
 
@@ -92,6 +106,7 @@ pub(super) fn validate_operations(resources: Option<&Value>, path: &FieldPath) -
     let path = path.child("resourceRules.operations");
     let rules = resources.map_or(&[][..], |resources| list_at(resources, "resourceRules"));
     let operations = rules.iter().flat_map(|rule| strings_at(rule, "operations"));
+
     operations
         .filter(|operation| !MUTATING_OPERATIONS.contains(operation))
         .map(|operation| field::not_supported(&path, operation, &MUTATING_OPERATIONS))

@@ -62,6 +62,7 @@ impl Strategy for MutatingPolicyStrategy {
 
     fn row(&self, obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
         let mutations = list_at(obj, "spec.mutations").len();
+
         vec![
             columns::name(obj),
             json!(mutations),
@@ -75,19 +76,23 @@ fn validate(obj: &Value, old: Option<&Value>) -> FieldErrors {
     let path = FieldPath::new("spec");
     let mut errors = policy::validate(obj);
     let constraints = at(obj, "spec.matchConstraints");
+
     errors.extend(match_resources::validate_operations(
         constraints,
         &path.child("matchConstraints"),
     ));
+
     errors.extend(policy::validate_conditions(obj, old));
     let mut environment = policy::environment(obj).composed();
     errors.extend(policy::validate_variables(obj, &mut environment));
     let environment = environment.with_mutations();
     let mutations = list_at(obj, "spec.mutations");
+
     if mutations.is_empty() {
         let text = "mutations must contain at least one item";
         errors.push(field::required(&path.child("mutations"), text));
     }
+
     for (index, mutation) in mutations.iter().enumerate() {
         errors.extend(validate_mutation(
             mutation,
@@ -95,17 +100,21 @@ fn validate(obj: &Value, old: Option<&Value>) -> FieldErrors {
             &path.child("mutations").index(index),
         ));
     }
+
     let path = path.child("reinvocationPolicy");
+
     match str_at(obj, "spec.reinvocationPolicy") {
         "" => errors.push(field::required(&path, "")),
         policy if REINVOCATION_POLICIES.contains(&policy) => {}
         policy => errors.push(field::not_supported(&path, policy, &REINVOCATION_POLICIES)),
     }
+
     errors
 }
 
 fn validate_mutation(mutation: &Value, environment: &CelEnvironment, path: &FieldPath) -> FieldErrors {
     let ty = str_at(mutation, "patchType");
+
     let (wanted, other, result) = match ty {
         "JSONPatch" => (
             "jsonPatch",
@@ -116,7 +125,9 @@ fn validate_mutation(mutation: &Value, environment: &CelEnvironment, path: &Fiel
         "" => return field::required(&path.child("patchType"), "").into(),
         _ => return field::not_supported(&path.child("patchType"), ty, &PATCH_TYPES).into(),
     };
+
     let mut errors = FieldErrors::new();
+
     match at(mutation, wanted) {
         None => {
             let text = format!("must be specified when patchType is {ty}");
@@ -125,15 +136,18 @@ fn validate_mutation(mutation: &Value, environment: &CelEnvironment, path: &Fiel
         Some(patch) => {
             let path = path.child(wanted);
             let path = path.child("expression");
+
             match str_at(patch, "expression").trim() {
                 "" => errors.push(field::required(&path, "")),
                 source => errors.extend(expression::check(environment, source, source, &[result], &path)),
             }
         }
     }
+
     if at(mutation, other).is_some() {
         let text = format!("must not be specified when patchType is {ty}");
         errors.push(field::invalid(&path.child(other), format!("{{{other}}}"), text));
     }
+
     errors
 }

@@ -47,7 +47,9 @@ pub(super) fn warn_of_name(obj: &Value) -> Vec<String> {
     if !str_at(obj, "metadata.name").ends_with(RESERVED_SUFFIX) {
         return Vec::new();
     }
+
     let suffix = field::quote(RESERVED_SUFFIX);
+
     vec![format!(
         "metadata.name: names ending with {suffix} are reserved for static manifest-based configurations and cannot be managed via the API"
     )]
@@ -59,6 +61,7 @@ pub(super) fn validate(obj: &Value) -> FieldErrors {
     let spec = at(obj, "spec").unwrap_or(&Value::Null);
     let path = FieldPath::new("spec");
     let policy = str_at(spec, "failurePolicy");
+
     if !["Fail", "Ignore"].contains(&policy) {
         errors.push(field::not_supported(
             &path.child("failurePolicy"),
@@ -66,6 +69,7 @@ pub(super) fn validate(obj: &Value) -> FieldErrors {
             &["Fail", "Ignore"],
         ));
     }
+
     errors.extend(params::validate_kind(spec, &path));
     errors.extend(match_resources::validate_constraints(spec, &path));
     errors
@@ -78,10 +82,13 @@ pub(super) fn validate_conditions(obj: &Value, old: Option<&Value>) -> FieldErro
             .iter()
             .all(|place| same_at(obj, old, place))
     };
+
     if old.is_some_and(is_same) {
         return FieldErrors::new();
     }
+
     let conditions = list_at(obj, "spec.matchConditions");
+
     match_conditions::validate(
         conditions,
         has_params(obj),
@@ -96,6 +103,7 @@ fn has_params(obj: &Value) -> bool {
 /// The environment of the expressions of a policy, before its variables are added.
 pub(super) fn environment(obj: &Value) -> CelEnvironment {
     let environment = CelEnvironment::for_admission();
+
     if has_params(obj) {
         environment.with("params", CelType::Dyn)
     } else {
@@ -106,11 +114,13 @@ pub(super) fn environment(obj: &Value) -> CelEnvironment {
 /// Validates the variables and adds them to the environment, so that later expressions can use them.
 pub(super) fn validate_variables(obj: &Value, environment: &mut CelEnvironment) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     for (index, variable) in list_at(obj, "spec.variables").iter().enumerate() {
         let path = FieldPath::new("spec.variables");
         let path = path.index(index);
         let name = str_at(variable, "name");
         let source = str_at(variable, "expression");
+
         if name.trim().is_empty() {
             errors.push(field::required(&path.child("name"), "name is not specified"));
         } else if !is_identifier(name) {
@@ -120,20 +130,25 @@ pub(super) fn validate_variables(obj: &Value, environment: &mut CelEnvironment) 
                 "must be a valid CEL identifier",
             ));
         }
+
         let path = path.child("expression");
+
         if source.trim().is_empty() {
             errors.push(field::required(&path, "expression is not specified"));
             continue;
         }
+
         let program = expression::compile(environment, source, source, &path);
         environment.compose(name, program.as_ref().ok().map(cel_k8s::Program::result_type));
         errors.extend(program.err());
     }
+
     errors
 }
 
 fn is_identifier(name: &str) -> bool {
     let is_letter = |letter: char| letter == '_' || letter.is_ascii_alphabetic();
+
     name.starts_with(is_letter)
         && name
             .chars()

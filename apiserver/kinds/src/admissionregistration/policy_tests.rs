@@ -10,20 +10,24 @@ use crate::{Strategy, Subresource};
 /// A valid object of a kind with changes in its spec.
 fn object(spec: Value, change: Value) -> Value {
     let mut object = json!({"metadata": {"name": "x"}, "spec": spec});
+
     for (key, value) in change.as_object().expect("an object") {
         object["spec"][key] = value.clone();
     }
+
     object
 }
 
 fn constraints(operation: &str) -> Value {
     let rule =
         json!({"operations": [operation], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]});
+
     json!({"resourceRules": [rule]})
 }
 
 fn validating(change: Value) -> Value {
     let constraints = constraints("CREATE");
+
     object(
         json!({"matchConstraints": constraints, "validations": [{"expression": "true"}]}),
         change,
@@ -33,7 +37,9 @@ fn validating(change: Value) -> Value {
 fn mutating(change: Value) -> Value {
     let mutation =
         json!({"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": "Object{}"}});
+
     let constraints = constraints("CREATE");
+
     object(
         json!({"matchConstraints": constraints, "mutations": [mutation], "reinvocationPolicy": "Never"}),
         change,
@@ -43,10 +49,12 @@ fn mutating(change: Value) -> Value {
 fn check(strategy: &dyn Strategy, mut object: Value, texts: &[&str]) {
     strategy.default(&mut object);
     let errors = strategy.validate(&object);
+
     let found: Vec<String> = errors
         .iter()
         .map(|error| error.to_string().replacen("spec.", "", 1))
         .collect();
+
     assert_eq!(found, texts, "{object}");
 }
 
@@ -56,13 +64,16 @@ fn defaults() {
     ValidatingPolicyStrategy.default(&mut policy);
     assert_eq!(policy["spec"]["failurePolicy"], "Fail");
     let expected = json!({"matchPolicy": "Equivalent", "namespaceSelector": {}, "objectSelector": {}});
+
     for (key, value) in expected.as_object().expect("an object") {
         assert_eq!(&policy["spec"]["matchConstraints"][key], value, "{key}");
     }
+
     assert_eq!(
         policy["spec"]["matchConstraints"]["resourceRules"][0]["scope"],
         "*"
     );
+
     let mut binding = json!({"spec": {"policyName": "p"}});
     ValidatingBindingStrategy.default(&mut binding);
     assert_eq!(binding, json!({"spec": {"policyName": "p"}}));
@@ -72,12 +83,15 @@ fn defaults() {
 fn variables_are_known_to_later_expressions() {
     let two = json!([{"name": "a", "expression": "1"}, {"name": "b", "expression": "variables.a + 1"}]);
     let uses = json!([{"expression": "variables.b > 1"}]);
+
     check(
         &ValidatingPolicyStrategy,
         validating(json!({"variables": two, "validations": uses})),
         &[],
     );
+
     let unknown = json!([{"expression": "variables.a && variables.c"}]);
+
     check(
         &ValidatingPolicyStrategy,
         validating(json!({"variables": [{"name": "a", "expression": "true"}], "validations": unknown})),
@@ -85,6 +99,7 @@ fn variables_are_known_to_later_expressions() {
             "validations[0].expression: Invalid value: \"variables.a && variables.c\": compilation failed: ERROR: <input>:1:25: undefined field 'c'\n | variables.a && variables.c\n | ........................^",
         ],
     );
+
     check(
         &ValidatingPolicyStrategy,
         validating(json!({"variables": [{"name": "if", "expression": " "}]})),
@@ -104,27 +119,34 @@ fn expressions_have_their_types_and_variables() {
             texts,
         );
     };
+
     let error = |place: &str, name: &str, source: &str| {
         let dots = ".".repeat(source.find(name).expect("the name is in the source"));
         let column = dots.len() + 1;
+
         format!(
             "validations[0].{place}: Invalid value: \"{source}\": compilation failed: ERROR: <input>:1:{column}: undeclared reference to '{name}' (in container '')\n | {source}\n | {dots}^"
         )
     };
+
     check(
         json!({"expression": "authorizer.path('/').check('get').allowed()"}),
         &[],
     );
+
     let text = "authorizer.path('/').check('get').reason()";
     let expected = error("messageExpression", "authorizer", text);
+
     check(
         json!({"expression": "true", "messageExpression": text}),
         &[&expected],
     );
+
     check(
         json!({"expression": "params.x"}),
         &[&error("expression", "params", "params.x")],
     );
+
     check(
         json!({"expression": "1", "message": "a\nb", "reason": "Unauthorized"}),
         &[
@@ -138,6 +160,7 @@ fn expressions_have_their_types_and_variables() {
 #[test]
 fn audit_annotations() {
     let annotations = json!([{"key": "k", "valueExpression": "1"}, {"key": "k", "valueExpression": "null"}]);
+
     check(
         &ValidatingPolicyStrategy,
         validating(json!({"auditAnnotations": annotations, "validations": []})),
@@ -152,6 +175,7 @@ fn audit_annotations() {
 fn mutations() {
     check(&MutatingPolicyStrategy, mutating(json!({})), &[]);
     let both = json!([{"patchType": "JSONPatch", "jsonPatch": {"expression": "[]"}, "applyConfiguration": {"expression": "Object{}"}}]);
+
     check(
         &MutatingPolicyStrategy,
         mutating(json!({"mutations": both, "reinvocationPolicy": "Sometimes"})),
@@ -161,6 +185,7 @@ fn mutations() {
             "reinvocationPolicy: Unsupported value: \"Sometimes\": supported values: \"IfNeeded\", \"Never\"",
         ],
     );
+
     check(
         &MutatingPolicyStrategy,
         mutating(json!({"matchConstraints": constraints("DELETE")})),
@@ -174,6 +199,7 @@ fn mutations() {
 fn bindings() {
     let binding = |change: Value| object(json!({"policyName": "p", "validationActions": ["Deny"]}), change);
     check(&ValidatingBindingStrategy, binding(json!({})), &[]);
+
     check(
         &ValidatingBindingStrategy,
         binding(
@@ -184,6 +210,7 @@ fn bindings() {
             "validationActions: Invalid value: [\"Deny\",\"Warn\"]: must not contain both Deny and Warn (repeating the same validation failure information in the API response and headers serves no purpose)",
         ],
     );
+
     check(
         &MutatingBindingStrategy,
         binding(json!({"policyName": ""})),
@@ -196,12 +223,15 @@ fn columns_show_parameters() {
     let cell = |strategy: &dyn Strategy, spec: Value| {
         strategy.row(&json!({"spec": spec}), jiff::Timestamp::UNIX_EPOCH)[2].clone()
     };
+
     assert_eq!(cell(&ValidatingPolicyStrategy, json!({})), "<unset>");
     let kind = json!({"apiVersion": "v1", "kind": "ConfigMap"});
+
     assert_eq!(
         cell(&MutatingPolicyStrategy, json!({"paramKind": kind})),
         "v1/ConfigMap"
     );
+
     for (reference, expected) in [
         (json!({"name": "a"}), "*/a"),
         (json!({"name": "a", "namespace": "b"}), "b/a"),
@@ -223,12 +253,15 @@ fn unchanged_match_conditions_are_not_checked_again() {
     let mut new = old.clone();
     ValidatingPolicyStrategy.default(&mut new);
     new["metadata"]["resourceVersion"] = json!("1");
+
     assert!(
         ValidatingPolicyStrategy
             .validate_update(Subresource::None, &new, &old)
             .is_empty()
     );
+
     new["spec"]["paramKind"] = json!({"apiVersion": "v1", "kind": "ConfigMap"});
+
     assert_eq!(
         ValidatingPolicyStrategy
             .validate_update(Subresource::None, &new, &old)

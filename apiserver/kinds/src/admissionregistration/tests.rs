@@ -12,18 +12,22 @@ fn configuration(change: Value) -> Value {
         "sideEffects": "None",
         "admissionReviewVersions": ["v1"],
     });
+
     for (key, value) in change.as_object().expect("an object") {
         webhook[key] = value.clone();
     }
+
     json!({"metadata": {"name": "x"}, "webhooks": [webhook]})
 }
 
 fn check(change: Value, texts: &[&str]) {
     let errors = ValidatingWebhookStrategy.validate(&configuration(change.clone()));
+
     let found: Vec<String> = errors
         .iter()
         .map(|error| error.to_string().replace("webhooks[0].", ""))
         .collect();
+
     assert_eq!(found, texts, "{change}");
 }
 
@@ -31,10 +35,12 @@ fn check(change: Value, texts: &[&str]) {
 fn defaults() {
     let rules =
         json!([{"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]}]);
+
     let client = json!({"service": {"name": "s", "namespace": "n"}});
     let mut object = configuration(json!({"rules": rules, "clientConfig": client}));
     MutatingWebhookStrategy.default(&mut object);
     let webhook = &object["webhooks"][0];
+
     for (name, value) in [
         ("/failurePolicy", json!("Fail")),
         ("/matchPolicy", json!("Equivalent")),
@@ -47,6 +53,7 @@ fn defaults() {
     ] {
         assert_eq!(webhook.pointer(name), Some(&value), "{name}");
     }
+
     assert!(MutatingWebhookStrategy.validate(&object).is_empty());
 }
 
@@ -54,12 +61,14 @@ fn defaults() {
 fn names_and_values() {
     check(json!({}), &[]);
     check(json!({"name": ""}), &["name: Required value"]);
+
     check(
         json!({"name": "short"}),
         &[
             "name: Invalid value: \"short\": should be a domain with at least three segments separated by dots",
         ],
     );
+
     check(
         json!({"timeoutSeconds": 31, "failurePolicy": "Shrug"}),
         &[
@@ -67,10 +76,12 @@ fn names_and_values() {
             "timeoutSeconds: Invalid value: 31: the timeout value must be between 1 and 30 seconds",
         ],
     );
+
     check(
         json!({"sideEffects": "Some"}),
         &["sideEffects: Unsupported value: \"Some\": supported values: \"None\", \"NoneOnDryRun\""],
     );
+
     check(
         json!({"admissionReviewVersions": ["v2", "v2"]}),
         &[
@@ -78,6 +89,7 @@ fn names_and_values() {
             "admissionReviewVersions: Invalid value: [\"v2\",\"v2\"]: must include at least one of v1, v1beta1",
         ],
     );
+
     check(
         json!({"matchConditions": [{"name": "a", "expression": "object.x == 1"}, {"name": "a", "expression": "1"}, {"expression": " "}]}),
         &[
@@ -94,23 +106,29 @@ fn rules() {
     let check = |change: Value, texts: &[&str]| {
         let mut rule =
             json!({"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*"]});
+
         for (key, value) in change.as_object().expect("an object") {
             rule[key] = value.clone();
         }
+
         let texts: Vec<String> = texts.iter().map(|text| format!("rules[0].{text}")).collect();
+
         super::tests::check(
             json!({"rules": [rule]}),
             &texts.iter().map(String::as_str).collect::<Vec<_>>(),
         );
     };
+
     check(json!({}), &[]);
     check(json!({"resources": ["*", "*/scale", "pods/*"]}), &[]);
+
     check(
         json!({"operations": ["*", "CREATE"]}),
         &[
             "operations: Invalid value: [\"*\",\"CREATE\"]: if '*' is present, must not specify other operations",
         ],
     );
+
     check(
         json!({"apiVersions": [], "scope": "Near"}),
         &[
@@ -118,10 +136,12 @@ fn rules() {
             "scope: Unsupported value: \"Near\": supported values: \"*\", \"Cluster\", \"Namespaced\"",
         ],
     );
+
     check(
         json!({"resources": ["pods/*", "pods/log"]}),
         &["resources[1]: Invalid value: \"pods/log\": if 'pods/*' is present, must not specify pods/log"],
     );
+
     check(
         json!({"resources": ["*", "pods"]}),
         &[
@@ -135,21 +155,26 @@ fn client_configurations() {
     let check = |client: Value, texts: &[&str]| check(json!({"clientConfig": client}), texts);
     let neither = "clientConfig: Required value: exactly one of url or service is required";
     check(json!({}), &[neither]);
+
     check(
         json!({"url": "https://a", "service": {"name": "s", "namespace": "n"}}),
         &[neither],
     );
+
     check(
         json!({"service": {"name": "s", "namespace": "n", "path": "/a/b/"}}),
         &[],
     );
+
     check(json!({"url": "https://[::1]:8443/a"}), &[]);
+
     check(
         json!({"url": "ftp://x"}),
         &[
             "clientConfig.url: Invalid value: \"ftp\": 'https' is the only allowed URL scheme; desired format: https://host[/path]",
         ],
     );
+
     check(
         json!({"url": "https://a:b@c/?d#e"}),
         &[
@@ -158,6 +183,7 @@ fn client_configurations() {
             "clientConfig.url: Invalid value: \"d\": query parameters are not permitted in the URL",
         ],
     );
+
     check(
         json!({"service": {"name": "s", "namespace": "n", "port": 0, "path": "a//b"}}),
         &[

@@ -83,6 +83,7 @@ impl Strategy for ValidatingPolicyStrategy {
 
     fn row(&self, obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
         let validations = list_at(obj, "spec.validations").len();
+
         vec![
             columns::name(obj),
             json!(validations),
@@ -96,29 +97,38 @@ fn validate(obj: &Value, old: Option<&Value>) -> FieldErrors {
     let mut errors = policy::validate(obj);
     errors.extend(policy::validate_conditions(obj, old));
     let mut environment = policy::environment(obj);
+
     if !list_at(obj, "spec.variables").is_empty() {
         environment = environment.composed();
     }
+
     errors.extend(policy::validate_variables(obj, &mut environment));
     let path = FieldPath::new("spec");
     let validations = list_at(obj, "spec.validations");
     let annotations = list_at(obj, "spec.auditAnnotations");
+
     if validations.is_empty() && annotations.is_empty() {
         let text = "validations or auditAnnotations must contain at least one item";
+
         errors
             .extend(["validations", "auditAnnotations"].map(|name| field::required(&path.child(name), text)));
+
         return errors;
     }
+
     let messages = environment.clone().without_authorizer();
+
     for (index, validation) in validations.iter().enumerate() {
         let path = path.item("validations", index);
         errors.extend(validate_validation(validation, &environment, &messages, &path));
     }
+
     errors.extend(validate_annotations(
         obj,
         &environment,
         &path.child("auditAnnotations"),
     ));
+
     errors
 }
 
@@ -134,6 +144,7 @@ fn validate_validation(
     let mut errors = FieldErrors::new();
     let source = text("expression");
     let place = path.child("expression");
+
     if source.trim().is_empty() {
         errors.push(field::required(&place, "expression is not specified"));
     } else {
@@ -145,8 +156,10 @@ fn validate_validation(
             &place,
         ));
     }
+
     let source = text("messageExpression");
     let place = path.child("messageExpression");
+
     if is_blank(source) {
         errors.push(field::invalid(&place, source, BLANK));
     } else if !source.is_empty() {
@@ -158,18 +171,22 @@ fn validate_validation(
             &place,
         ));
     }
+
     let message = text("message");
     let place = path.child("message");
+
     if is_blank(message) {
         errors.push(field::invalid(&place, message, BLANK));
     } else if message.trim().contains(['\n', '\r']) {
         errors.push(field::invalid(&place, message, "must not contain line breaks"));
     }
+
     if let Some(reason) = at(validation, "reason").and_then(Value::as_str)
         && !REASONS.contains(&reason)
     {
         errors.push(field::not_supported(&path.child("reason"), reason, &REASONS));
     }
+
     errors
 }
 
@@ -178,22 +195,27 @@ fn validate_annotations(obj: &Value, environment: &CelEnvironment, path: &FieldP
     let annotations = list_at(obj, "spec.auditAnnotations");
     let mut errors = FieldErrors::new();
     let mut keys = HashSet::new();
+
     if annotations.len() > ANNOTATIONS_MAX {
         let text = format!("must not have more than {ANNOTATIONS_MAX} auditAnnotations");
         errors.push(field::invalid(path, BadValue::Json(json!(annotations)), text));
     }
+
     for (index, annotation) in annotations.iter().enumerate() {
         let path = path.index(index);
         let key = str_at(annotation, "key");
         let place = path.child("key");
+
         if name.is_empty() {
             errors.push(field::invalid(&place, key, "requires metadata.name be non-empty"));
         } else {
             let full = format!("{name}/{key}");
             errors.extend(field::invalid_each(&place, &full, qualified_name(&full)));
         }
+
         let source = str_at(annotation, "valueExpression");
         let value = path.child("valueExpression");
+
         match source.trim() {
             "" => errors.push(field::required(&value, "valueExpression is not specified")),
             trimmed if trimmed.len() > ANNOTATION_BYTES_MAX => {
@@ -205,32 +227,39 @@ fn validate_annotations(obj: &Value, environment: &CelEnvironment, path: &FieldP
                 errors.extend(expression::check(environment, trimmed, source, &types, &value));
             }
         }
+
         if !keys.insert(key) {
             errors.push(field::duplicate(&place, key));
         }
     }
+
     errors
 }
 
 fn validate_status(obj: &Value) -> FieldErrors {
     let path = FieldPath::new("status");
     let mut errors = FieldErrors::new();
+
     for (index, warning) in list_at(obj, "status.typeChecking.expressionWarnings")
         .iter()
         .enumerate()
     {
         let path = path.item("typeChecking.expressionWarnings", index);
+
         if str_at(warning, "warning").is_empty() {
             errors.push(field::required(&path.child("warning"), ""));
         }
+
         let place = str_at(warning, "fieldRef").trim();
         let path = path.child("fieldRef");
+
         if place.is_empty() {
             errors.push(field::required(&path, ""));
         } else if JsonPath::parse(&format!(".{place}")).is_none() {
             errors.push(field::invalid(&path, place, "invalid JSONPath"));
         }
     }
+
     let status = at(obj, "status").unwrap_or(&Value::Null);
     errors.extend(conditions::validate(status, &path.child("conditions")));
     errors

@@ -41,6 +41,7 @@ impl Strategy for MutatingWebhookStrategy {
 
     fn default(&self, obj: &mut Value) {
         default(obj);
+
         for webhook in list_at_mut(obj, "webhooks") {
             set_default(webhook, "reinvocationPolicy", "Never");
         }
@@ -140,9 +141,11 @@ fn default(obj: &mut Value) {
         set_default(webhook, "namespaceSelector", json!({}));
         set_default(webhook, "objectSelector", json!({}));
         set_default(webhook, "timeoutSeconds", DEFAULT_TIMEOUT_SECONDS);
+
         if at(webhook, "clientConfig.service").is_some() {
             set_default(webhook, "clientConfig.service.port", client_config::DEFAULT_PORT);
         }
+
         for rule in list_at_mut(webhook, "rules") {
             set_default(rule, "scope", "*");
         }
@@ -164,9 +167,11 @@ impl RelaxedRules {
     fn of(old: &Value, new: &Value) -> Self {
         let webhooks = list_at(old, "webhooks");
         let mut names = HashSet::new();
+
         let any_values = webhooks.iter().any(|webhook| {
             has_invalid_value(webhook, "namespaceSelector") || has_invalid_value(webhook, "objectSelector")
         });
+
         Self {
             has_side_effects: webhooks
                 .iter()
@@ -200,46 +205,58 @@ fn validate_update(new: &Value, old: &Value) -> FieldErrors {
 fn validate(obj: &Value, stored: RelaxedRules) -> FieldErrors {
     let mut errors = meta::validate(obj, false, subdomain_rule);
     let mut names = HashSet::new();
+
     for (index, webhook) in list_at(obj, "webhooks").iter().enumerate() {
         let path = FieldPath::new("webhooks");
         let path = path.index(index);
         errors.extend(validate_webhook(webhook, stored, &path));
+
         errors.extend(validate_versions(
             webhook,
             stored,
             &path.child("admissionReviewVersions"),
         ));
+
         let name = str_at(webhook, "name");
+
         if !stored.has_repeated_names && !name.is_empty() && !names.insert(name) {
             errors.push(field::duplicate(&path.child("name"), name));
         }
     }
+
     errors
 }
 
 fn validate_webhook(webhook: &Value, stored: RelaxedRules, path: &FieldPath) -> FieldErrors {
     let mut errors = validate_name(str_at(webhook, "name"), &path.child("name"));
+
     for (index, rule) in list_at(webhook, "rules").iter().enumerate() {
         errors.extend(rule::validate(rule, &path.child("rules").index(index)));
     }
+
     errors.extend(one_of(webhook, "failurePolicy", &["Fail", "Ignore"], path));
     errors.extend(one_of(webhook, "matchPolicy", &["Equivalent", "Exact"], path));
+
     let side_effects: &[&str] = if stored.has_side_effects {
         &OLD_SIDE_EFFECTS
     } else {
         &SIDE_EFFECTS
     };
+
     if str_at(webhook, "sideEffects").is_empty() {
         let text = format!("must specify one of {}", side_effects.join(", "));
         errors.push(field::required(&path.child("sideEffects"), text));
     }
+
     errors.extend(one_of(webhook, "sideEffects", side_effects, path));
+
     if let Some(seconds) =
         int_at(webhook, "timeoutSeconds").filter(|s| !(1..=TIMEOUT_SECONDS_MAX).contains(s))
     {
         let text = format!("the timeout value must be between 1 and {TIMEOUT_SECONDS_MAX} seconds");
         errors.push(field::invalid(&path.child("timeoutSeconds"), seconds, text));
     }
+
     for name in ["namespaceSelector", "objectSelector"] {
         errors.extend(validate_label_selector(
             webhook,
@@ -248,22 +265,27 @@ fn validate_webhook(webhook: &Value, stored: RelaxedRules, path: &FieldPath) -> 
             &path.child(name),
         ));
     }
+
     errors.extend(one_of(
         webhook,
         "reinvocationPolicy",
         &["IfNeeded", "Never"],
         path,
     ));
+
     let client = at(webhook, "clientConfig").unwrap_or(&Value::Null);
     errors.extend(client_config::validate(client, &path.child("clientConfig")));
+
     if !stored.has_same_conditions {
         let conditions = list_at(webhook, "matchConditions");
+
         errors.extend(match_conditions::validate(
             conditions,
             false,
             &path.child("matchConditions"),
         ));
     }
+
     errors
 }
 
@@ -272,14 +294,18 @@ fn validate_name(name: &str, path: &FieldPath) -> FieldErrors {
     if name.is_empty() {
         return field::required(path, "").into();
     }
+
     let problems = dns_subdomain(name);
+
     if !problems.is_empty() {
         return field::invalid(path, name, problems.join(",")).into();
     }
+
     if name.split('.').count() < 3 {
         let text = "should be a domain with at least three segments separated by dots";
         return field::invalid(path, name, text).into();
     }
+
     FieldErrors::new()
 }
 
@@ -298,22 +324,28 @@ fn has_known_version(webhook: &Value) -> bool {
 fn validate_versions(webhook: &Value, stored: RelaxedRules, path: &FieldPath) -> FieldErrors {
     let versions = strings_at(webhook, "admissionReviewVersions");
     let known = REVIEW_VERSIONS.join(", ");
+
     if versions.is_empty() {
         return field::required(path, format!("must specify one of {known}")).into();
     }
+
     let mut errors = FieldErrors::new();
     let mut seen = HashSet::new();
+
     for (index, version) in versions.iter().enumerate() {
         let path = path.index(index);
+
         if !seen.insert(version) {
             errors.push(field::invalid(&path, *version, "duplicate version"));
         } else {
             errors.extend(field::invalid_each(&path, version, dns_1035_label(version)));
         }
     }
+
     if !stored.has_unknown_versions && !has_known_version(webhook) {
         let text = format!("must include at least one of {known}");
         errors.push(field::invalid(path, BadValue::Json(json!(versions)), text));
     }
+
     errors
 }

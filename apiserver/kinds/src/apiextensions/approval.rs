@@ -29,10 +29,12 @@ pub(super) fn is_protected(group: &str) -> bool {
 pub(super) fn approval(definition: &Value) -> (ApiApproval, String) {
     const PROPOSAL: &str = "see https://github.com/kubernetes/enhancements/pull/1111";
     let text = annotation(definition, APPROVED).unwrap_or_default();
+
     let needed = format!(
         "protected groups must have approval annotation {}",
         quote(APPROVED)
     );
+
     if text.is_empty() {
         (ApiApproval::Missing, format!("{needed}, {PROPOSAL}"))
     } else if text.starts_with("unapproved") {
@@ -53,12 +55,16 @@ pub(super) fn validate(new: &Value, old: Option<&Value>) -> Option<FieldError> {
     if !is_protected(str_at(new, "spec.group")) {
         return None;
     }
+
     let (approval, text) = approval(new);
+
     if old.is_some_and(|old| self::approval(old).0 == approval) {
         return None;
     }
+
     let path = FieldPath::new("metadata.annotations");
     let path = path.key(APPROVED);
+
     match approval {
         ApiApproval::Given | ApiApproval::Bypassed => None,
         ApiApproval::Missing => Some(field::required(&path, text)),

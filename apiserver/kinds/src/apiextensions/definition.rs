@@ -19,11 +19,14 @@ impl Strategy for CrdStrategy {
 
     fn default(&self, obj: &mut Value) {
         let kind = str_at(obj, "spec.names.kind").to_owned();
+
         if !kind.is_empty() {
             set_text_default(obj, "spec.names.singular", kind.to_lowercase());
             set_text_default(obj, "spec.names.listKind", format!("{kind}List"));
         }
+
         set_default(obj, "spec.conversion", json!({"strategy": "None"}));
+
         if at(obj, "spec.conversion.webhook.clientConfig.service").is_some() {
             set_default(obj, "spec.conversion.webhook.clientConfig.service.port", 443);
         }
@@ -32,11 +35,13 @@ impl Strategy for CrdStrategy {
     fn prepare_create(&self, obj: &mut Value) {
         meta::start_generation(obj);
         let names = json!({"kind": "", "plural": ""});
+
         set(
             obj,
             "status",
             json!({"acceptedNames": names, "conditions": null, "storedVersions": null}),
         );
+
         add_stored_version(obj);
     }
 
@@ -44,11 +49,14 @@ impl Strategy for CrdStrategy {
         if sub == Subresource::Status {
             carry_over(new, old, "spec");
             meta::keep_for_status(new, old);
+
             if strings_at(new, "status.storedVersions").is_empty() {
                 add_stored_version(new);
             }
+
             return;
         }
+
         carry_over(new, old, "status");
         meta::count_generation(new, old, &["spec"]);
         add_stored_version(new);
@@ -80,16 +88,20 @@ fn set_text_default(obj: &mut Value, path: &str, value: String) {
 /// Adds the storage version to those in which objects may be stored.
 fn add_stored_version(obj: &mut Value) {
     let versions = list_at(obj, "spec.versions").iter();
+
     let storage = versions
         .clone()
         .find(|version| bool_at(version, "storage") == Some(true));
+
     let Some(storage) = storage.map(|version| str_at(version, "name").to_owned()) else {
         return;
     };
+
     let mut stored: Vec<String> = strings_at(obj, "status.storedVersions")
         .into_iter()
         .map(str::to_owned)
         .collect();
+
     if !stored.contains(&storage) {
         stored.push(storage);
         remove(obj, "status.storedVersions");

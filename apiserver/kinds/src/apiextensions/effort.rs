@@ -24,6 +24,7 @@ pub(super) fn limited<T>(steps: u64, path: &FieldPath, checks: impl FnOnce() -> 
             "validation takes more than {steps} steps; use shorter lists and texts, or simplify the patterns, enumerations, \
              alternatives and rules of the schema"
         );
+
         field::forbidden(path, text).into()
     })
 }

@@ -24,6 +24,7 @@ fn below(schema: &StructuralSchema, value: &Value, path: &FieldPath, errors: &mu
             if schema.embedded && !errors.is_full() {
                 errors.extend(own(value, path));
             }
+
             for (key, value) in object {
                 if let Some(known) = schema.property(key) {
                     below(known, value, &path.child(key), errors);
@@ -45,8 +46,10 @@ fn below(schema: &StructuralSchema, value: &Value, path: &FieldPath, errors: &mu
 
 fn own(object: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     for name in ["apiVersion", "kind"] {
         let place = path.child(name);
+
         match object.get(name) {
             None => errors.push(field::required(&place, "")),
             Some(Value::String(text)) if text.is_empty() => {
@@ -61,11 +64,13 @@ fn own(object: &Value, path: &FieldPath) -> FieldErrors {
             }
             Some(Value::String(text)) if name == "kind" => {
                 let problems = dns_1035_label(&text.to_lowercase());
+
                 if !problems.is_empty() {
                     let detail = format!(
                         "may have mixed case, but should otherwise match: {}",
                         problems.join(",")
                     );
+
                     errors.push(field::invalid(&place, text, detail));
                 }
             }
@@ -73,19 +78,24 @@ fn own(object: &Value, path: &FieldPath) -> FieldErrors {
             Some(other) => errors.push(field::invalid(&place, other, "must be a string")),
         }
     }
+
     if object.get("metadata").is_some() {
         // Embedded objects can be nested, so only the metadata is copied.
         let mut named = json!({"metadata": object["metadata"]});
+
         if str_at(&named, "metadata.name").is_empty() {
             // The object need not have a name.
             crate::tree::set(&mut named, "metadata.name", "unnamed");
         }
+
         let namespaced = !str_at(&named, "metadata.namespace").is_empty();
         let found = meta::validate_plain(&named, namespaced, path_segment_rule).into_iter();
+
         errors.extend(found.map(|error| FieldError {
             field: path.child(&error.field).to_string(),
             ..error
         }));
     }
+
     errors
 }

@@ -14,11 +14,14 @@ pub(super) fn find<'a>(
     let mut names = Vec::new();
     let mut schema = root;
     let mut rest = path;
+
     while let Some(mark) = rest.chars().next() {
         let name;
+
         match mark {
             '.' => {
                 let end = rest[1..].find(['.', '[', ']']).map_or(rest.len(), |end| end + 1);
+
                 if end == 1 {
                     return Err(if rest.len() == 1 {
                         END
@@ -27,6 +30,7 @@ pub(super) fn find<'a>(
                     }
                     .to_owned());
                 }
+
                 name = rest[1..end].to_owned();
                 rest = &rest[end..];
             }
@@ -36,17 +40,21 @@ pub(super) fn find<'a>(
                     let token = rest[1..].split(['.', '[', ']']).next().unwrap_or_default();
                     return Err(format!("expected single quoted string but got {token}"));
                 };
+
                 let end = closing(inner).ok_or(END)?;
                 name = inner[..end].replace("\\'", "'").replace("\\\\", "\\");
+
                 rest = inner[end + 1..]
                     .strip_prefix(']')
                     .ok_or("expected ] after the name")?;
             }
             other => return Err(format!("expected [ or . but got: {other}")),
         }
+
         schema = member(schema, &name).ok_or("does not refer to a valid field")?;
         names.push(name);
     }
+
     if names.is_empty() {
         Err(END.to_owned())
     } else {
@@ -59,16 +67,20 @@ pub(super) fn place(path: &str, root: &StructuralSchema) -> Option<String> {
     let (names, _) = find(path, root, true).ok()?;
     let mut place = String::new();
     let mut schema = root;
+
     for name in names {
         let above = FieldPath::new(&place);
+
         place = if schema.properties.is_empty() {
             above.key(&name)
         } else {
             above.child(&name)
         }
         .to_string();
+
         schema = member(schema, &name)?;
     }
+
     Some(place)
 }
 
@@ -76,6 +88,7 @@ fn member<'a>(schema: &'a StructuralSchema, name: &str) -> Option<&'a Structural
     if !schema.properties.is_empty() {
         return schema.property(name);
     }
+
     match &schema.additional {
         AdditionalProperties::Schema(schema) => Some(schema),
         _ => None,
@@ -85,6 +98,7 @@ fn member<'a>(schema: &'a StructuralSchema, name: &str) -> Option<&'a Structural
 /// The end of a text in single quotes.
 fn closing(text: &str) -> Option<usize> {
     let mut escaped = false;
+
     text.char_indices().find_map(|(at, next)| {
         let ends = next == '\'' && !escaped;
         escaped = next == '\\' && !escaped;
@@ -101,11 +115,13 @@ mod tests {
     fn paths_lead_to_fields() {
         let schema = StructuralSchema::read(&json!({"type": "object", "properties": {
             "a": {"type": "string"}, "x.y": {"type": "integer"}, "m": {"type": "object", "additionalProperties": {"type": "boolean"}}}}));
+
         let check = |path: &str, wanted: Result<&[&str], &str>| match (find(path, &schema, true), wanted) {
             (Ok((names, _)), Ok(wanted)) => assert_eq!(names, wanted, "{path}"),
             (Err(error), Err(wanted)) => assert_eq!(error, wanted, "{path}"),
             (found, _) => panic!("{path}: {:?}", found.map(|(names, _)| names)),
         };
+
         check(".a", Ok(&["a"]));
         check("['x.y']", Ok(&["x.y"]));
         check(".m['k']", Ok(&["m", "k"]));

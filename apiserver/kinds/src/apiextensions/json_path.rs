@@ -64,7 +64,9 @@ impl JsonPath {
         if filters > FILTERS_NESTED_MAX {
             return None;
         }
+
         let mut steps = Vec::new();
+
         while !text.is_empty() {
             if let Some(rest) = text.strip_prefix("..") {
                 let (name, rest) = name(rest);
@@ -72,11 +74,13 @@ impl JsonPath {
                 text = rest;
             } else if let Some(rest) = text.strip_prefix('.') {
                 let (name, rest) = name(rest);
+
                 match name.as_str() {
                     "" => {}
                     "*" => steps.push(JsonPathStep::All),
                     _ => steps.push(JsonPathStep::Field(name)),
                 }
+
                 text = rest;
             } else {
                 let inner = text.strip_prefix('[')?;
@@ -85,6 +89,7 @@ impl JsonPath {
                 text = &inner[end + 1..];
             }
         }
+
         Some(Self(steps))
     }
 }
@@ -93,6 +98,7 @@ impl JsonPath {
 fn name(text: &str) -> (String, &str) {
     let mut name = String::new();
     let mut escaped = false;
+
     for (at, next) in text.char_indices() {
         match next {
             '\\' if !escaped => escaped = true,
@@ -103,6 +109,7 @@ fn name(text: &str) -> (String, &str) {
             }
         }
     }
+
     (name, "")
 }
 
@@ -110,6 +117,7 @@ fn name(text: &str) -> (String, &str) {
 fn closing(text: &str) -> Option<usize> {
     let mut depth = 0;
     let mut quote = None;
+
     for (at, next) in text.char_indices() {
         match (next, quote) {
             ('\'' | '"', None) => quote = Some(next),
@@ -121,6 +129,7 @@ fn closing(text: &str) -> Option<usize> {
             _ => {}
         }
     }
+
     None
 }
 
@@ -133,20 +142,25 @@ fn bracket(text: &str, filters: usize) -> Option<JsonPathStep> {
     if text == "*" {
         return Some(JsonPathStep::All);
     }
+
     if let Some(name) = unquoted(text) {
         return Some(JsonPathStep::Field(name.to_owned()));
     }
+
     if let Ok(index) = text.parse() {
         return Some(JsonPathStep::Index(index));
     }
+
     let condition = text
         .strip_prefix("?(")?
         .strip_suffix(')')?
         .trim()
         .strip_prefix('@')?;
+
     let operator = OPERATORS
         .iter()
         .filter_map(|(word, operator)| Some((condition.find(word)?, *word, *operator)));
+
     let Some((at, word, operator)) =
         operator.min_by_key(|(at, word, _)| (*at, std::cmp::Reverse(word.len())))
     else {
@@ -155,12 +169,16 @@ fn bracket(text: &str, filters: usize) -> Option<JsonPathStep> {
             comparison: None,
         });
     };
+
     let literal = condition[at + word.len()..].trim();
+
     let value = match unquoted(literal) {
         Some(text) => text.into(),
         None => serde_json::from_str(literal).ok()?,
     };
+
     let path = JsonPath::parse_within(condition[..at].trim(), filters + 1)?;
+
     Some(JsonPathStep::Filter {
         path,
         comparison: Some((operator, value)),
@@ -170,11 +188,14 @@ fn bracket(text: &str, filters: usize) -> Option<JsonPathStep> {
 /// Searches depth first. Each call goes one level down, so the depth of the tree bounds the recursion.
 fn first<'a>(steps: &[JsonPathStep], value: &'a Value, budget: &mut TreeBudget) -> SearchResult<'a> {
     budget.spend(1, 0)?;
+
     let Some((step, rest)) = steps.split_first() else {
         return Ok(Some(value));
     };
+
     let members = value.as_object().into_iter().flat_map(|object| object.values());
     let items = value.as_array().map_or(&[][..], Vec::as_slice);
+
     match step {
         JsonPathStep::Field(name) => first_of(value.get(name), |member| first(rest, member, budget)),
         JsonPathStep::Index(index) => {
@@ -183,6 +204,7 @@ fn first<'a>(steps: &[JsonPathStep], value: &'a Value, budget: &mut TreeBudget) 
             } else {
                 *index
             };
+
             first_of(usize::try_from(at).ok().and_then(|at| items.get(at)), |item| {
                 first(rest, item, budget)
             })
@@ -198,6 +220,7 @@ fn first<'a>(steps: &[JsonPathStep], value: &'a Value, budget: &mut TreeBudget) 
                     .as_ref()
                     .is_none_or(|(operator, wanted)| operator.holds(found, wanted))
             };
+
             if path.first(item, budget)?.is_some_and(holds) {
                 first(rest, item, budget)
             } else {
@@ -228,6 +251,7 @@ impl FilterOperator {
             (Value::Bool(left), Value::Bool(right)) => Some(left.cmp(right)),
             _ => None,
         };
+
         order.is_some_and(|order| match self {
             Self::Equal => order.is_eq(),
             Self::Unequal => order.is_ne(),
@@ -249,14 +273,17 @@ mod tests {
     fn the_first_value_is_found() {
         let tree = json!({"a": {"b": [1, 2], "x.y/z": "q"}, "conditions": [
             {"type": "Other", "status": "no"}, {"type": "Ready", "status": "yes", "n": 3}]});
+
         let check = |path: &str, wanted: Value| {
             let found = JsonPath::parse(path).and_then(|path| {
                 path.first(&tree, &mut TreeBudget::new(DOCUMENT))
                     .unwrap()
                     .cloned()
             });
+
             assert_eq!(found.unwrap_or(Value::Null), wanted, "{path}");
         };
+
         check(".a.b[0]", json!(1));
         check(".a.b[-1]", json!(2));
         check(".a.b[*]", json!(1));

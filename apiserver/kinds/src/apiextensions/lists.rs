@@ -34,6 +34,7 @@ fn below(schema: &StructuralSchema, value: &Value, path: &FieldPath, errors: &mu
             match &schema.list {
                 Some(ListKind::Set) => {
                     let repeated = repeated(items.iter().map(Value::to_string));
+
                     errors.extend(
                         repeated
                             .into_iter()
@@ -43,6 +44,7 @@ fn below(schema: &StructuralSchema, value: &Value, path: &FieldPath, errors: &mu
                 Some(ListKind::Map(keys)) => keyed(keys, items, path, errors),
                 _ => {}
             }
+
             if let Some(schema) = &schema.items {
                 for (index, item) in items.iter().enumerate() {
                     below(schema, item, &path.index(index), errors);
@@ -56,21 +58,27 @@ fn below(schema: &StructuralSchema, value: &Value, path: &FieldPath, errors: &mu
 fn keyed(keys: &[Box<str>], items: &[Value], path: &FieldPath, errors: &mut FieldErrors) {
     if let Some(at) = items.iter().position(|item| !item.is_object() && !item.is_null()) {
         let text = "must be an object for an array of list-type map";
+
         return errors.extend(std::iter::once_with(|| {
             field::invalid(&path.index(at), &items[at], text)
         }));
     }
+
     if !effort::spend(LOOKUP * keys.len() * items.len()) || items.len() < 2 {
         return;
     }
+
     let key = |item: &Value| -> Value {
         let present = keys
             .iter()
             .filter_map(|key| Some((key.to_string(), item.get(&**key)?.clone())));
+
         Value::Object(present.collect::<Map>())
     };
+
     let identities: Vec<Value> = items.iter().map(key).collect();
     let repeated = repeated(identities.iter().map(Value::to_string));
+
     errors.extend(
         repeated
             .into_iter()
@@ -82,13 +90,16 @@ fn keyed(keys: &[Box<str>], items: &[Value], path: &FieldPath, errors: &mut Fiel
 fn repeated(values: impl Iterator<Item = String>) -> Vec<usize> {
     let mut seen: HashMap<String, usize> = HashMap::new();
     let mut found = Vec::new();
+
     for (at, value) in values.enumerate() {
         effort::spend(VISIT + value.len() / 4);
         let times = seen.entry(value).or_default();
         *times += 1;
+
         if *times == 2 {
             found.push(at);
         }
     }
+
     found
 }

@@ -108,39 +108,49 @@ impl CustomDefinition {
         if !is_true(definition, "Established") {
             return None;
         }
+
         let names = at(definition, "status.acceptedNames")?;
         let name = |key: &str| str_at(names, key).to_owned();
         let owned = |key: &str| strings_at(names, key).into_iter().map(str::to_owned).collect();
         let group = str_at(definition, "spec.group").to_owned();
         let all = list_at(definition, "spec.versions");
+
         let storage = all
             .iter()
             .position(|version| bool_at(version, "storage") == Some(true))?;
+
         let generation = int_at(definition, "metadata.generation").unwrap_or(0);
         let schemas = schema_loader(source, all.len());
+
         let mut versions: Vec<DefinitionVersion> = (0..all.len())
             .map(|place| DefinitionVersion::read(&all[place], place, &group, names, &schemas))
             .collect();
+
         let is_current = |version: &&Value| {
             bool_at(version, "served") == Some(true) && bool_at(version, "deprecated") != Some(true)
         };
+
         let newest = all
             .iter()
             .filter(is_current)
             .map(|version| str_at(version, "name"))
             .max_by_key(|name| version_rank(name));
+
         for place in 0..versions.len() {
             if bool_at(&all[place], "deprecated") == Some(true) {
                 versions[place].deprecation =
                     Some(deprecation(&all[place], newest, &group, str_at(names, "kind")));
             }
         }
+
         let mut selectable = Vec::new();
         let mut seen = BTreeSet::new();
+
         for field in versions.iter().flat_map(|version| &version.fields) {
             if seen.insert(field) {
                 let stored = format!("{field}@{generation}");
                 let path = JsonPath::parse(&format!(".{field}"));
+
                 selectable.push(SelectableField {
                     name: field.clone(),
                     stored,
@@ -148,6 +158,7 @@ impl CustomDefinition {
                 });
             }
         }
+
         Some(Self {
             plural: name("plural"),
             singular: name("singular"),
@@ -173,9 +184,11 @@ fn deprecation(version: &Value, newest: Option<&str>, group: &str, kind: &str) -
     if let Some(text) = at(version, "deprecationWarning").and_then(Value::as_str) {
         return text.to_owned();
     }
+
     let name = str_at(version, "name");
     let newer = newest.filter(|newest| version_rank(newest) > version_rank(name));
     let instead = newer.map(|newer| format!("; use {group}/{newer} {kind}"));
+
     format!(
         "{group}/{name} {kind} is deprecated{}",
         instead.unwrap_or_default()
@@ -185,23 +198,29 @@ fn deprecation(version: &Value, newest: Option<&str>, group: &str, kind: &str) -
 impl DefinitionVersion {
     fn read(version: &Value, place: usize, group: &str, names: &Value, source: &SchemaLoader) -> Self {
         let mut columns = list_at(version, "additionalPrinterColumns").to_vec();
+
         if columns.is_empty() {
             columns.push(json!({"name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp"}));
         }
+
         let fields = list_at(version, "selectableFields").iter();
         let fields = fields.map(|field| str_at(field, "jsonPath").trim_start_matches('.').to_owned());
         let name = str_at(version, "name").to_owned();
         let reversed: Vec<&str> = group.split('.').rev().collect();
         let definition = format!("{}.{name}.{}", reversed.join("."), str_at(names, "kind"));
         let later = source.clone();
+
         let schema: BoxedLazy<Schema> = LazyLock::new(Box::new(move || {
             Schema::from_structural(definition, StructuralSchema::read(&later(place)))
         }));
+
         let later = source.clone();
+
         // The rules are kept, so the limit of the write that needs them first must not cut them short.
         let rules: BoxedLazy<Option<RuleNode>> = LazyLock::new(Box::new(move || {
             work::uninterrupted(|| RuleNode::read(&later(place), true))
         }));
+
         Self {
             name,
             served: bool_at(version, "served") == Some(true),
@@ -262,6 +281,7 @@ impl ScalePaths {
     fn read(scale: &Value) -> Self {
         let path = |name: &str| str_at(scale, name).trim_start_matches('.').to_owned();
         let selector = Some(path("labelSelectorPath")).filter(|path| !path.is_empty());
+
         Self {
             replicas: path("specReplicasPath"),
             status: path("statusReplicasPath"),
@@ -274,6 +294,7 @@ impl ScalePaths {
 fn schema_loader(source: &DefinitionLoader, versions: usize) -> SchemaLoader {
     let source = source.clone();
     let schema = |version: &Value| at(version, "schema.openAPIV3Schema").cloned().unwrap_or_default();
+
     if versions <= RELOADS_MAX {
         return Arc::new(move |place| {
             list_at(&source(), "spec.versions")
@@ -282,12 +303,14 @@ fn schema_loader(source: &DefinitionLoader, versions: usize) -> SchemaLoader {
                 .unwrap_or_default()
         });
     }
+
     let texts: BoxedLazy<Vec<String>> = LazyLock::new(Box::new(move || {
         list_at(&source(), "spec.versions")
             .iter()
             .map(|version| schema(version).to_string())
             .collect()
     }));
+
     Arc::new(move |place| {
         texts
             .get(place)
@@ -299,6 +322,7 @@ fn schema_loader(source: &DefinitionLoader, versions: usize) -> SchemaLoader {
 /// A column as a Table defines it.
 fn column(column: &Value) -> Value {
     let text = |name: &str| str_at(column, name);
+
     let description = match text("description") {
         "" => format!(
             "Custom resource definition column (in JSONPath format): {}",
@@ -306,6 +330,7 @@ fn column(column: &Value) -> Value {
         ),
         own => own.to_owned(),
     };
+
     json!({
         "name": text("name"),
         "type": text("type"),

@@ -21,15 +21,19 @@ struct NamesInUse<'a> {
 impl<'a> NamesInUse<'a> {
     fn by(others: impl Iterator<Item = &'a Value>) -> Self {
         let mut taken = Self::default();
+
         for names in others.filter_map(|other| at(other, "status.acceptedNames")) {
             taken
                 .resources
                 .extend([str_at(names, "plural"), str_at(names, "singular")]);
+
             taken.resources.extend(strings_at(names, "shortNames"));
+
             taken
                 .kinds
                 .extend([str_at(names, "kind"), str_at(names, "listKind")]);
         }
+
         taken.resources.remove("");
         taken.kinds.remove("");
         taken
@@ -45,10 +49,13 @@ struct AcceptedNames {
 impl AcceptedNames {
     fn check(&mut self, name: &str, reason: &'static str, wanted: &str, have: &str, taken: &BTreeSet<&str>) {
         let free = wanted == have || !taken.contains(wanted);
+
         if !free {
             self.conflict = Some((reason, in_use(wanted)));
         }
+
         let value = if free { wanted } else { have };
+
         if !value.is_empty() || matches!(name, "plural" | "kind") {
             self.accepted.insert(name.to_owned(), value.into());
         }
@@ -63,10 +70,12 @@ fn names<'a>(definition: &Value, others: impl Iterator<Item = &'a Value>) -> Acc
     let taken = NamesInUse::by(others);
     let wanted = |name: &str| str_at(definition, &format!("spec.names.{name}"));
     let have = |name: &str| str_at(definition, &format!("status.acceptedNames.{name}"));
+
     let mut names = AcceptedNames {
         accepted: Map::new(),
         conflict: None,
     };
+
     names.check(
         "plural",
         "PluralConflict",
@@ -74,6 +83,7 @@ fn names<'a>(definition: &Value, others: impl Iterator<Item = &'a Value>) -> Acc
         have("plural"),
         &taken.resources,
     );
+
     names.check(
         "singular",
         "SingularConflict",
@@ -81,21 +91,28 @@ fn names<'a>(definition: &Value, others: impl Iterator<Item = &'a Value>) -> Acc
         have("singular"),
         &taken.resources,
     );
+
     let short = strings_at(definition, "spec.names.shortNames");
     let had = strings_at(definition, "status.acceptedNames.shortNames");
+
     let conflicts: Vec<String> = short
         .iter()
         .filter(|name| !had.contains(name) && taken.resources.contains(**name))
         .map(|name| in_use(name))
         .collect();
+
     let short = if conflicts.is_empty() { short } else { had };
+
     if !conflicts.is_empty() {
         names.conflict = Some(("ShortNamesConflict", schema::go::aggregate(&conflicts)));
     }
+
     if !short.is_empty() {
         names.accepted.insert("shortNames".to_owned(), json!(short));
     }
+
     names.check("kind", "KindConflict", wanted("kind"), have("kind"), &taken.kinds);
+
     names.check(
         "listKind",
         "ListKindConflict",
@@ -103,9 +120,11 @@ fn names<'a>(definition: &Value, others: impl Iterator<Item = &'a Value>) -> Acc
         have("listKind"),
         &taken.kinds,
     );
+
     if let Some(categories) = at(definition, "spec.names.categories") {
         names.accepted.insert("categories".to_owned(), categories.clone());
     }
+
     names
 }
 
@@ -118,15 +137,19 @@ pub fn settle<'a>(definition: &Value, others: impl Iterator<Item = &'a Value>, n
     let is_accepted = conflict.is_none();
     let (reason, message) = conflict.unwrap_or_else(|| ("NoConflicts", "no conflicts found".to_owned()));
     set_condition(&mut settled, "NamesAccepted", is_accepted, reason, &message, now);
+
     if is_protected(str_at(definition, "spec.group")) {
         let (approval, message) = approval(definition);
+
         let reason = match approval {
             ApiApproval::Given => "ApprovedAnnotation",
             ApiApproval::Bypassed => "UnapprovedAnnotation",
             ApiApproval::Missing => "MissingAnnotation",
             ApiApproval::Invalid => "InvalidAnnotation",
         };
+
         let given = approval == ApiApproval::Given;
+
         set_condition(
             &mut settled,
             "KubernetesAPIApprovalPolicyConformant",
@@ -136,14 +159,17 @@ pub fn settle<'a>(definition: &Value, others: impl Iterator<Item = &'a Value>, n
             now,
         );
     }
+
     if !is_true(definition, "Established") {
         let (reason, message) = if is_accepted {
             ("InitialNamesAccepted", "the initial names have been accepted")
         } else {
             ("NotAccepted", "not all names are accepted")
         };
+
         set_condition(&mut settled, "Established", is_accepted, reason, message, now);
     }
+
     (settled != *definition).then_some(settled)
 }
 
@@ -152,11 +178,14 @@ pub fn mark(definition: &Value, now: &str) -> Value {
     let mut marked = definition.clone();
     set(&mut marked, "metadata.deletionTimestamp", now);
     let mut finalizers = strings_at(definition, "metadata.finalizers");
+
     if !finalizers.contains(&CLEANUP) {
         finalizers.push(CLEANUP);
     }
+
     set(&mut marked, "metadata.finalizers", json!(finalizers));
     let message = "CustomResourceDefinition marked for deletion; CustomResource deletion will begin soon";
+
     set_condition(
         &mut marked,
         "Terminating",
@@ -165,6 +194,7 @@ pub fn mark(definition: &Value, now: &str) -> Value {
         message,
         now,
     );
+
     marked
 }
 
@@ -172,6 +202,7 @@ pub fn mark(definition: &Value, now: &str) -> Value {
 pub fn proceed(definition: &Value, now: &str) -> Option<Value> {
     let mut proceeding = definition.clone();
     let message = "CustomResource deletion is in progress";
+
     set_condition(
         &mut proceeding,
         "Terminating",
@@ -180,6 +211,7 @@ pub fn proceed(definition: &Value, now: &str) -> Option<Value> {
         message,
         now,
     );
+
     (proceeding != *definition).then_some(proceeding)
 }
 
@@ -190,6 +222,7 @@ pub fn finish(definition: &Value, now: &str) -> Value {
     finalizers.retain(|name| *name != CLEANUP);
     set(&mut finished, "metadata.finalizers", json!(finalizers));
     let message = "removed all instances";
+
     set_condition(
         &mut finished,
         "Terminating",
@@ -198,6 +231,7 @@ pub fn finish(definition: &Value, now: &str) -> Value {
         message,
         now,
     );
+
     finished
 }
 
@@ -211,20 +245,26 @@ pub(super) fn is_true(definition: &Value, ty: &str) -> bool {
 fn set_condition(definition: &mut Value, ty: &str, status: bool, reason: &str, message: &str, now: &str) {
     let status = if status { "True" } else { "False" };
     let mut conditions = list_at(definition, "status.conditions").to_vec();
+
     let place = conditions
         .iter()
         .position(|condition| str_at(condition, "type") == ty);
+
     let old = place
         .map(|place| &conditions[place])
         .filter(|old| str_at(old, "status") == status);
+
     let since = old.map_or(now, |old| str_at(old, "lastTransitionTime"));
+
     let condition = json!({
         "type": ty, "status": status, "reason": reason, "message": message, "lastTransitionTime": since,
     });
+
     match place {
         Some(place) => conditions[place] = condition,
         None => conditions.push(condition),
     }
+
     set(definition, "status.conditions", Value::Array(conditions));
 }
 
@@ -239,10 +279,12 @@ mod tests {
 
     fn condition<'a>(definition: &'a Value, ty: &str) -> (&'a str, &'a str, &'a str) {
         let all = list_at(definition, "status.conditions").iter();
+
         let found = all
             .clone()
             .find(|condition| str_at(condition, "type") == ty)
             .expect(ty);
+
         (
             str_at(found, "status"),
             str_at(found, "reason"),
@@ -263,16 +305,19 @@ mod tests {
             assert_eq!(condition(&settled, "NamesAccepted"), ("False", reason, message));
             assert_eq!(condition(&settled, "Established").1, "NotAccepted");
         };
+
         check(
             definition("pearls", "Pear", "pearl", &[]),
             "ListKindConflict",
             "\"PearList\" is already in use",
         );
+
         check(
             definition("pecans", "Pecan", "pecan", &["pr"]),
             "ShortNamesConflict",
             "\"pr\" is already in use",
         );
+
         check(
             definition("plums", "Plum", "pear", &[]),
             "SingularConflict",

@@ -44,7 +44,9 @@ impl CustomStrategy {
             "update",
             "watch",
         ];
+
         let stored_as = format!("{}.{}", definition.plural, definition.group);
+
         let resource = ResourceDescriptor {
             group: definition.group.clone(),
             version: definition.versions[place].name.clone(),
@@ -59,12 +61,16 @@ impl CustomStrategy {
             position: 0,
             stored_as,
         };
+
         let name = columns::TableColumn::NAME;
+
         let mut all = vec![json!({
             "name": name.name, "type": name.r#type, "format": name.format, "description": name.description,
             "priority": name.priority,
         })];
+
         all.extend(definition.versions[place].columns.iter().cloned());
+
         Self {
             columns: Value::Array(all),
             definition,
@@ -92,6 +98,7 @@ impl CustomStrategy {
     /// Why an object cannot be converted between this version and another one.
     fn needs_webhook(&self, other: usize) -> Option<String> {
         let definition = &self.definition;
+
         (definition.converted_by_webhook && other != self.place).then(|| {
             format!(
                 "conversion webhook for {}/{}, Kind={} failed: it was not asked",
@@ -104,6 +111,7 @@ impl CustomStrategy {
     fn check_update(&self, sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let schema = self.structural();
         let mut errors = meta::validate_update(new, old);
+
         if sub == Subresource::Status {
             if let (Some(status), Some(schema)) = (new.get("status"), schema.property("status")) {
                 errors.extend(value::validate(schema, status, old.get("status"), "status"));
@@ -111,18 +119,23 @@ impl CustomStrategy {
         } else {
             errors.extend(value::validate(schema, new, Some(old), ""));
         }
+
         errors.extend(scale(
             self.version().scale.as_ref(),
             new,
             sub != Subresource::Status,
         ));
+
         if sub != Subresource::Status {
             errors.extend(embedded::validate(schema, new, ""));
         }
+
         let repeated = lists::validate(schema, new);
+
         if !repeated.is_empty() && lists::validate(schema, old).is_empty() {
             errors.extend(repeated);
         }
+
         errors
     }
 
@@ -132,6 +145,7 @@ impl CustomStrategy {
         let Some(rules) = self.version().rules() else {
             return Vec::new();
         };
+
         let blocks = |error: &FieldError| {
             matches!(
                 error.ty,
@@ -142,18 +156,22 @@ impl CustomStrategy {
                     | FieldErrorType::TypeInvalid
             )
         };
+
         if errors.iter().any(blocks) {
             let text = "some validation rules were not checked because the object was invalid; correct the existing errors to complete validation";
             errors.push(field::invalid(&FieldPath::new(NOWHERE), None, text));
             return Vec::new();
         }
+
         let old = old.map(|old| (old, Some(self.structural())));
         let evaluate = || rules::evaluate(rules, &FieldPath::root(), new, old, rules::BUDGET);
+
         let evaluation = effort::limited(rules::STEPS_MAX, &FieldPath::new(NOWHERE), evaluate)
             .unwrap_or_else(|errors| rules::RuleEvaluation {
                 errors,
                 ..Default::default()
             });
+
         errors.extend(evaluation.errors);
         evaluation.ignored.iter().map(FieldError::to_string).collect()
     }
@@ -164,19 +182,23 @@ fn scale(scale: Option<&ScalePaths>, object: &Value, with_spec: bool) -> FieldEr
     let Some(scale) = scale else {
         return FieldErrors::new();
     };
+
     let count = |path: &str| {
         let replicas = at(object, path).and_then(Value::as_i64)?;
+
         let text = match replicas {
             ..0 => "should be a non-negative integer",
             2_147_483_648.. => "should be less than or equal to 2147483647",
             _ => return None,
         };
+
         Some(field::invalid(
             &FieldPath::new(&format!(".{path}")),
             replicas,
             text,
         ))
     };
+
     with_spec
         .then(|| count(&scale.replicas))
         .flatten()
@@ -191,29 +213,35 @@ fn finalizer_warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
         .into_iter()
         .flat_map(|old| strings_at(old, "metadata.finalizers"))
         .collect();
+
     let mut added = strings_at(new, "metadata.finalizers");
     added.retain(|name| !known.contains(name));
     added.sort_unstable();
     added.dedup();
     let mut warnings = Vec::new();
+
     for name in added.into_iter().take(FINDINGS_MAX) {
         let place = format!("metadata.finalizers: {}", field::quote(name));
+
         warnings.extend(
             qualified_name(name)
                 .into_iter()
                 .map(|text| format!("{place}: {text}")),
         );
+
         if !name.contains('/') && !["kubernetes", meta::ORPHAN, meta::FOREGROUND].contains(&name) {
             let path = if name.contains('.') {
                 " including a path (/)"
             } else {
                 ""
             };
+
             warnings.push(format!(
                 "{place}: prefer a domain-qualified finalizer name{path} to avoid accidental conflicts with other finalizer writers"
             ));
         }
     }
+
     warnings
 }
 
@@ -225,6 +253,7 @@ fn differs(new: &Value, old: &Value) -> bool {
             .flatten()
             .filter(|(key, _)| *key != "metadata")
     }
+
     !content(new).eq(content(old))
 }
 
@@ -237,28 +266,34 @@ impl Strategy for CustomStrategy {
         if self.version().status {
             remove(obj, "status");
         }
+
         meta::start_generation(obj);
     }
 
     fn prepare_update(&self, sub: Subresource, new: &mut Value, old: &Value) {
         if sub == Subresource::Status {
             let mut updated = old.clone();
+
             match new.get_mut("status") {
                 Some(status) => updated["status"] = status.take(),
                 None => drop(remove(&mut updated, "status")),
             }
+
             for name in ["managedFields", "resourceVersion"] {
                 carry_over(&mut updated, new, &format!("metadata.{name}"));
             }
+
             *new = updated;
             return;
         }
+
         if self.version().status {
             match old.get("status") {
                 Some(status) => new["status"] = status.clone(),
                 None => drop(remove(new, "status")),
             }
         }
+
         if differs(new, old) {
             set(new, "metadata.generation", meta::next(meta::generation(old)));
         }
@@ -266,15 +301,18 @@ impl Strategy for CustomStrategy {
 
     fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate_plain(obj, self.resource.namespaced, subdomain_rule);
+
         let checked = effort::limited(effort::STEPS_MAX, &FieldPath::new(NOWHERE), || {
             errors.extend(value::validate(self.structural(), obj, None, ""));
             errors.extend(scale(self.version().scale.as_ref(), obj, true));
             errors.extend(embedded::validate(self.structural(), obj, ""));
             errors.extend(lists::validate(self.structural(), obj));
         });
+
         if let Err(excess) = checked {
             return excess;
         }
+
         self.check_rules(obj, None, &mut errors);
         errors
     }
@@ -285,10 +323,12 @@ impl Strategy for CustomStrategy {
 
     fn review_update(&self, sub: Subresource, new: &Value, old: &Value) -> (FieldErrors, Vec<String>) {
         let checks = || self.check_update(sub, new, old);
+
         let mut errors = match effort::limited(effort::STEPS_MAX, &FieldPath::new(NOWHERE), checks) {
             Ok(errors) => errors,
             Err(excess) => return (excess, Vec::new()),
         };
+
         let warnings = self.check_rules(new, Some(old), &mut errors);
         (errors, warnings)
     }
@@ -307,10 +347,12 @@ impl Strategy for CustomStrategy {
 
     fn row(&self, obj: &Value, now: Timestamp) -> Vec<Value> {
         let mut budget = row_budget(obj, self.version().cells.len());
+
         let cells = self.version().cells.iter().map(|(ty, path)| {
             let found = path
                 .as_ref()
                 .map_or(Ok(None), |path| path.first(obj, &mut budget));
+
             match found.and_then(|found| {
                 found
                     .map(|found| budget.tree(found, 0).map(|()| found))
@@ -320,6 +362,7 @@ impl Strategy for CustomStrategy {
                 Err(_) => json!("<omitted>"),
             }
         });
+
         std::iter::once(columns::name(obj)).chain(cells).collect()
     }
 
@@ -330,6 +373,7 @@ impl Strategy for CustomStrategy {
 
     fn attributes(&self, obj: &Value) -> Vec<(&str, String)> {
         let selectable = self.definition.selectable.iter();
+
         selectable
             .map(|field| (field.stored.as_str(), text_of(field.path.as_ref(), obj)))
             .collect()
@@ -354,9 +398,11 @@ impl Strategy for CustomStrategy {
 
     fn to_stored(&self, mut obj: Value) -> Value {
         let storage = &self.definition.versions[self.definition.storage];
+
         if self.place != self.definition.storage {
             storage.structural().fit(&mut obj);
         }
+
         obj["apiVersion"] = Value::String([&*self.definition.group, "/", &storage.name].concat());
         obj
     }
@@ -365,10 +411,13 @@ impl Strategy for CustomStrategy {
         let Some((place, version)) = self.version_of(str_at(&stored, "apiVersion")) else {
             return stored;
         };
+
         version.structural().revive(&mut stored);
+
         if place != self.place {
             self.structural().fit(&mut stored);
         }
+
         stored
     }
 }
@@ -379,6 +428,7 @@ impl CustomStrategy {
         if let Some((_, version)) = self.version_of(str_at(&stored, "apiVersion")) {
             version.structural().revive(&mut stored);
         }
+
         stored
     }
 
@@ -421,6 +471,7 @@ fn row_budget(obj: &Value, columns: usize) -> TreeBudget {
     const FREE: usize = 16 << 10;
     let size = TreeSize::of(obj);
     let free = FREE + 64 * columns;
+
     TreeBudget::new(TreeSize {
         values: free + PASSES * size.values,
         bytes: free + PASSES * size.bytes,
@@ -440,6 +491,7 @@ fn cell(ty: &str, found: &Value, now: Timestamp) -> Value {
                 reason = "as upstream, an integer column cuts off the fraction"
             )]
             let whole = || number.as_f64().map(|float| float as i64);
+
             json!(number.as_i64().or_else(whole))
         }
         ("number", Value::Number(_)) | ("boolean", Value::Bool(_)) => found.clone(),

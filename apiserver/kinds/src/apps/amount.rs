@@ -12,6 +12,7 @@ pub(crate) fn validate(amount: Option<&Value>, path: &FieldPath) -> FieldErrors 
         Value::String(share) => field::invalid_each(path, share.as_str(), percent(share)),
         number => {
             let number = number.as_i64().unwrap_or(0);
+
             (number < 0)
                 .then(|| field::invalid(path, number, NOT_NEGATIVE))
                 .into_iter()
@@ -29,9 +30,11 @@ pub(crate) fn at_most_all(amount: Option<&Value>, path: &FieldPath) -> Option<Fi
 /// Whether the amount is zero, as a number or as a percentage.
 pub(crate) fn is_zero(amount: Option<&Value>) -> bool {
     let amount = amount.unwrap_or(&Value::Null);
+
     let value = percentage(amount)
         .or_else(|| amount.as_i64())
         .or_else(|| amount.as_str()?.parse().ok());
+
     value.unwrap_or(0) == 0
 }
 

@@ -10,6 +10,7 @@ use crate::tree::int_at;
 pub(super) fn not_decremented(new: &Value, old: &Value) -> Option<FieldError> {
     let count = int_at(new, "status.collisionCount");
     let before = int_at(old, "status.collisionCount");
+
     before
         .filter(|before| count.is_none_or(|count| count < *before))
         .map(|_| {

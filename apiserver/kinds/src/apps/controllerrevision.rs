@@ -35,11 +35,13 @@ impl Strategy for ControllerRevisionStrategy {
     fn validate(&self, obj: &Tree) -> FieldErrors {
         let mut errors = own_errors(obj);
         let path = FieldPath::new("data");
+
         match at(obj, "data") {
             Some(Value::Object(_)) => {}
             Some(_) => errors.push(field::required(&path, "data must be a valid JSON object")),
             None => errors.push(field::required(&path, "data is mandatory")),
         }
+
         errors
     }
 
@@ -48,10 +50,12 @@ impl Strategy for ControllerRevisionStrategy {
         errors.extend(own_errors(new));
         let data = at(new, "data");
         let before = at(old, "data");
+
         if data != before {
             let value = BadValue::Json(data.cloned().unwrap_or(Value::Null));
             errors.push(field::invalid(&FieldPath::new("data"), value, meta::IMMUTABLE));
         }
+
         errors
     }
 
@@ -78,16 +82,20 @@ fn own_errors(obj: &Value) -> FieldErrors {
 /// `kind.group/name` of the controller, in lower case as kubectl prints resources.
 fn controller(obj: &Value) -> String {
     let owners = list_at(obj, "metadata.ownerReferences");
+
     let Some(owner) = owners
         .iter()
         .find(|owner| bool_at(owner, "controller") == Some(true))
     else {
         return "<none>".to_owned();
     };
+
     let kind = str_at(owner, "kind").to_lowercase();
+
     let group = str_at(owner, "apiVersion")
         .split_once('/')
         .map_or("", |(group, _)| group);
+
     let dot = if group.is_empty() { "" } else { "." };
     format!("{kind}{dot}{group}/{}", str_at(owner, "name"))
 }

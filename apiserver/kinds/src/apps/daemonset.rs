@@ -55,13 +55,16 @@ impl Strategy for DaemonSetStrategy {
 
     fn default(&self, obj: &mut Tree) {
         template::default(obj);
+
         if str_at(obj, "spec.updateStrategy.type").is_empty() {
             set(obj, "spec.updateStrategy.type", "RollingUpdate");
         }
+
         if str_at(obj, "spec.updateStrategy.type") == "RollingUpdate" {
             set_default(obj, "spec.updateStrategy.rollingUpdate.maxUnavailable", 1);
             set_default(obj, "spec.updateStrategy.rollingUpdate.maxSurge", 0);
         }
+
         set_default(obj, "spec.revisionHistoryLimit", 10);
         self.default_status(obj);
     }
@@ -77,6 +80,7 @@ impl Strategy for DaemonSetStrategy {
         let status = json!({
             "currentNumberScheduled": 0, "numberMisscheduled": 0, "desiredNumberScheduled": 0, "numberReady": 0,
         });
+
         set(obj, "status", status);
         meta::start_generation(obj);
         set_template_generation(obj, template_generation(obj).max(1));
@@ -85,11 +89,13 @@ impl Strategy for DaemonSetStrategy {
 
     fn prepare_update(&self, sub: Subresource, new: &mut Tree, old: &Tree) {
         let before = template_generation(old);
+
         if sub == Subresource::Status {
             carry_over(new, old, "spec");
             set_template_generation(new, before);
             return;
         }
+
         template::drop_disabled(new, Some(old));
         carry_over(new, old, "status");
         let same = same_at(new, old, "spec.template");
@@ -99,8 +105,10 @@ impl Strategy for DaemonSetStrategy {
 
     fn bad_request(&self, obj: &Tree) -> Option<String> {
         let text = meta::annotation(obj, TEMPLATE_GENERATION)?;
+
         text.parse::<i64>().is_err().then(|| {
             let quoted = field::quote(text);
+
             format!(
                 "DaemonSet in version \"v1\" cannot be handled as a DaemonSet: strconv.ParseInt: parsing {quoted}: invalid syntax"
             )
@@ -109,27 +117,33 @@ impl Strategy for DaemonSetStrategy {
 
     fn validate(&self, obj: &Tree) -> FieldErrors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
+
         errors.extend(spec_errors(
             obj,
             &template::options(None),
             SelectorValidationOptions::default(),
         ));
+
         errors
     }
 
     fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
+
         if sub == Subresource::Status {
             errors.extend(status_errors(new));
             errors.extend(collisions::not_decremented(new, old));
             return errors;
         }
+
         let null = Value::Null;
         let any_values = has_invalid_value(at(old, "spec").unwrap_or(&null), "selector");
+
         let leniency = SelectorValidationOptions {
             any_values,
             ..SelectorValidationOptions::default()
         };
+
         errors.extend(selector::immutable(new, old));
         errors.extend(spec_errors(new, &template::options(Some(old)), leniency));
         errors
@@ -148,6 +162,7 @@ impl Strategy for DaemonSetStrategy {
 
     fn row(&self, obj: &Tree, now: Timestamp) -> Vec<Tree> {
         let number = |name: &str| json!(int_at(obj, &format!("status.{name}")).unwrap_or(0));
+
         vec![
             columns::name(obj),
             number("desiredNumberScheduled"),
@@ -188,17 +203,21 @@ fn spec_errors(
     let selector_path = path.child("selector");
     let mut errors = validate_label_selector(spec, "selector", leniency, &selector_path);
     let template = at(spec, "template").unwrap_or(&null);
+
     if selector::is_usable(spec) {
         errors.extend(selector::mismatch(spec, template, &path.child("template")));
     }
+
     if selector::selects_all(spec) {
         let value = selector::printed(at(spec, "selector"));
+
         errors.push(field::invalid(
             &selector_path,
             value,
             "empty selector is invalid for daemonset",
         ));
     }
+
     errors.extend(validate::template(template, &path.child("template"), options));
     errors.extend(template::runs_always(spec, &path.child("template"), "DaemonSet"));
     errors.extend(not_negative(spec, "minReadySeconds", &path));
@@ -210,6 +229,7 @@ fn spec_errors(
 fn strategy_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
     let null = Value::Null;
     let strategy = at(spec, "updateStrategy").unwrap_or(&null);
+
     match (str_at(strategy, "type"), at(strategy, "rollingUpdate")) {
         ("OnDelete", _) => FieldErrors::new(),
         ("RollingUpdate", Some(rolling)) => rolling_errors(rolling, &path.child("rollingUpdate")),
@@ -230,6 +250,7 @@ fn rolling_errors(rolling: &Value, path: &FieldPath) -> FieldErrors {
     errors.extend(amount::validate(surge, &surge_path));
     errors.extend(amount::at_most_all(unavailable, &unavailable_path));
     errors.extend(amount::at_most_all(surge, &surge_path));
+
     match (amount::is_zero(unavailable), amount::is_zero(surge)) {
         (false, false) => {
             errors.push(field::invalid(
@@ -246,12 +267,14 @@ fn rolling_errors(rolling: &Value, path: &FieldPath) -> FieldErrors {
         }
         _ => {}
     }
+
     errors
 }
 
 fn status_errors(obj: &Value) -> FieldErrors {
     let status = Value::Object(map_at(obj, "status").cloned().unwrap_or_default());
     let path = FieldPath::new("status");
+
     [
         "currentNumberScheduled",
         "numberMisscheduled",

@@ -46,13 +46,16 @@ impl Strategy for DeploymentStrategy {
 
     fn default(&self, obj: &mut Tree) {
         set_default(obj, "spec.replicas", 1);
+
         if str_at(obj, "spec.strategy.type").is_empty() {
             set(obj, "spec.strategy.type", "RollingUpdate");
         }
+
         if str_at(obj, "spec.strategy.type") == "RollingUpdate" {
             set_default(obj, "spec.strategy.rollingUpdate.maxUnavailable", "25%");
             set_default(obj, "spec.strategy.rollingUpdate.maxSurge", "25%");
         }
+
         set_default(obj, "spec.revisionHistoryLimit", 10);
         set_default(obj, "spec.progressDeadlineSeconds", 600);
         template::default(obj);
@@ -72,8 +75,10 @@ impl Strategy for DeploymentStrategy {
             carry_over(new, old, "metadata.labels");
             return;
         }
+
         carry_over(new, old, "status");
         template::drop_disabled(new, Some(old));
+
         // A change of the annotations counts too, because the controller copies them to the ReplicaSets.
         meta::count_generation(new, old, &["spec", "metadata.annotations"]);
     }
@@ -86,12 +91,14 @@ impl Strategy for DeploymentStrategy {
 
     fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
+
         if sub == Subresource::Status {
             errors.extend(status_errors(new, old));
         } else {
             errors.extend(spec_errors(new, &template::options(Some(old))));
             errors.extend(selector::immutable(new, old));
         }
+
         errors
     }
 
@@ -105,11 +112,13 @@ impl Strategy for DeploymentStrategy {
 
     fn row(&self, obj: &Tree, now: Timestamp) -> Vec<Tree> {
         let number = |name: &str| int_at(obj, name).unwrap_or(0);
+
         let selector = match columns::label_selector(obj, "spec.selector").as_str() {
             "<none>" => String::new(),
             "<error>" => "<invalid>".to_owned(),
             text => text.to_owned(),
         };
+
         vec![
             columns::name(obj),
             json!(format!(
@@ -134,6 +143,7 @@ fn spec_errors(obj: &Value, options: &PodValidationOptions) -> FieldErrors {
     let mut errors: FieldErrors = not_negative(spec, "replicas", &path).into_iter().collect();
     errors.extend(template::selected(spec, &path, options));
     errors.extend(strategy_errors(spec, &path.child("strategy")));
+
     for name in [
         "minReadySeconds",
         "revisionHistoryLimit",
@@ -141,16 +151,19 @@ fn spec_errors(obj: &Value, options: &PodValidationOptions) -> FieldErrors {
     ] {
         errors.extend(not_negative(spec, name, &path));
     }
+
     if let Some(deadline) = int_at(spec, "progressDeadlineSeconds")
         && deadline <= int_at(spec, "minReadySeconds").unwrap_or(0)
     {
         let path = path.child("progressDeadlineSeconds");
+
         errors.push(field::invalid(
             &path,
             deadline,
             "must be greater than minReadySeconds",
         ));
     }
+
     errors
 }
 
@@ -159,6 +172,7 @@ fn strategy_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
     let strategy = at(spec, "strategy").unwrap_or(&null);
     let rolling = at(strategy, "rollingUpdate");
     let rolling_path = path.child("rollingUpdate");
+
     match (str_at(strategy, "type"), rolling) {
         ("Recreate", Some(_)) => field::forbidden(
             &rolling_path,
@@ -183,6 +197,7 @@ fn rolling_errors(rolling: &Value, path: &FieldPath) -> FieldErrors {
     let unavailable_path = path.child("maxUnavailable");
     let mut errors = amount::validate(unavailable, &unavailable_path);
     errors.extend(amount::validate(surge, &path.child("maxSurge")));
+
     if amount::is_zero(unavailable) && amount::is_zero(surge) {
         errors.push(field::invalid(
             &unavailable_path,
@@ -190,6 +205,7 @@ fn rolling_errors(rolling: &Value, path: &FieldPath) -> FieldErrors {
             "may not be 0 when `maxSurge` is 0",
         ));
     }
+
     errors.extend(amount::at_most_all(unavailable, &unavailable_path));
     errors
 }
@@ -199,6 +215,7 @@ fn status_errors(new: &Value, old: &Value) -> FieldErrors {
     let status = at(new, "status").unwrap_or(&null);
     let path = FieldPath::new("status");
     let mut errors = FieldErrors::new();
+
     for name in [
         "observedGeneration",
         "replicas",
@@ -211,11 +228,13 @@ fn status_errors(new: &Value, old: &Value) -> FieldErrors {
     ] {
         errors.extend(not_negative(status, name, &path));
     }
+
     errors.extend(count_errors(
         status,
         &["updatedReplicas", "readyReplicas", "availableReplicas"],
         &path,
     ));
+
     errors.extend(collisions::not_decremented(new, old));
     errors
 }

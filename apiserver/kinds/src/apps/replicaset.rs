@@ -57,6 +57,7 @@ impl Strategy for ReplicaSetStrategy {
             carry_over(new, old, "spec");
             return;
         }
+
         carry_over(new, old, "status");
         template::drop_disabled(new, Some(old));
         meta::count_generation(new, old, &["spec"]);
@@ -70,12 +71,14 @@ impl Strategy for ReplicaSetStrategy {
 
     fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
+
         if sub == Subresource::Status {
             errors.extend(status_errors(new));
         } else {
             errors.extend(spec_errors(new, &template::options(Some(old))));
             errors.extend(selector::immutable(new, old));
         }
+
         errors
     }
 
@@ -89,6 +92,7 @@ impl Strategy for ReplicaSetStrategy {
 
     fn row(&self, obj: &Tree, now: Timestamp) -> Vec<Tree> {
         let number = |name: &str| json!(int_at(obj, name).unwrap_or(0));
+
         vec![
             columns::name(obj),
             number("spec.replicas"),
@@ -107,9 +111,11 @@ fn spec_errors(obj: &Value, options: &PodValidationOptions) -> FieldErrors {
     let spec = at(obj, "spec").unwrap_or(&null);
     let path = FieldPath::new("spec");
     let mut errors = FieldErrors::new();
+
     for name in ["replicas", "minReadySeconds"] {
         errors.extend(not_negative(spec, name, &path));
     }
+
     errors.extend(template::selected(spec, &path, options));
     errors
 }

@@ -12,6 +12,7 @@ pub fn selector(obj: &Value) -> String {
     let is_map = at(obj, "spec.selector")
         .and_then(Value::as_object)
         .is_some_and(|fields| fields.values().all(Value::is_string));
+
     let text = if is_map {
         label_selector(
             &json!({"selector": {"matchLabels": at(obj, "spec.selector")}}),
@@ -20,6 +21,7 @@ pub fn selector(obj: &Value) -> String {
     } else {
         label_selector(obj, "spec.selector")
     };
+
     if matches!(text.as_str(), "<none>" | "<error>") {
         String::new()
     } else {

@@ -59,24 +59,30 @@ impl Strategy for StatefulSetStrategy {
         if str_at(obj, "spec.podManagementPolicy").is_empty() {
             set(obj, "spec.podManagementPolicy", "OrderedReady");
         }
+
         if str_at(obj, "spec.updateStrategy.type").is_empty() {
             set(obj, "spec.updateStrategy.type", "RollingUpdate");
             set_default(obj, "spec.updateStrategy.rollingUpdate", json!({}));
         }
+
         if str_at(obj, "spec.updateStrategy.type") == "RollingUpdate"
             && at(obj, "spec.updateStrategy.rollingUpdate").is_some()
         {
             set_default(obj, "spec.updateStrategy.rollingUpdate.partition", 0);
         }
+
         for when in ["whenDeleted", "whenScaled"] {
             let path = format!("spec.persistentVolumeClaimRetentionPolicy.{when}");
+
             if str_at(obj, &path).is_empty() {
                 set(obj, &path, "Retain");
             }
         }
+
         set_default(obj, "spec.replicas", 1);
         set_default(obj, "spec.revisionHistoryLimit", 10);
         template::default(obj);
+
         list_at_mut(obj, "spec.volumeClaimTemplates")
             .iter_mut()
             .for_each(default_claim);
@@ -95,6 +101,7 @@ impl Strategy for StatefulSetStrategy {
             carry_over(new, old, "spec");
             return;
         }
+
         carry_over(new, old, "status");
         template::drop_disabled(new, Some(old));
         meta::count_generation(new, old, &["spec"]);
@@ -102,11 +109,13 @@ impl Strategy for StatefulSetStrategy {
 
     fn validate(&self, obj: &Tree) -> FieldErrors {
         let mut errors = meta::validate(obj, true, label_rule);
+
         errors.extend(spec_errors(
             obj,
             &template::options(None),
             SkippedRules::default(),
         ));
+
         errors
     }
 
@@ -117,13 +126,16 @@ impl Strategy for StatefulSetStrategy {
             errors.extend(collisions::not_decremented(new, old));
             return errors;
         }
+
         let mut errors = meta::validate_update(new, old);
         let options = template::options(Some(old));
+
         let mut skipped = SkippedRules {
             any_service_name: true,
             any_claims: true,
             any_template: false,
         };
+
         // The stored object may violate a rule that was added later. The template is then not validated.
         skipped.any_template = !spec_errors(old, &options, skipped).is_empty();
         errors.extend(spec_errors(new, &options, skipped));
@@ -133,16 +145,20 @@ impl Strategy for StatefulSetStrategy {
 
     fn warnings(&self, new: &Tree, old: Option<&Tree>) -> Vec<String> {
         let mut warnings = template::content_warnings(new, old);
+
         for (index, claim) in list_at(new, "spec.volumeClaimTemplates").iter().enumerate() {
             let path = FieldPath::new("spec.volumeClaimTemplates");
             let path = path.index(index);
+
             // For an update, upstream adds `Spec` to the path of this warning.
             let path = if old.is_some() { path.child("Spec") } else { path };
             warnings.extend(claims::fractional(claim, &path));
         }
+
         if int_at(new, "spec.revisionHistoryLimit").is_some_and(|limit| limit < 0) {
             warnings.push("spec.revisionHistoryLimit: a negative value retains all historical revisions; a value >= 0 is recommended".to_owned());
         }
+
         warnings
     }
 
@@ -152,6 +168,7 @@ impl Strategy for StatefulSetStrategy {
 
     fn row(&self, obj: &Tree, now: Timestamp) -> Vec<Tree> {
         let number = |name: &str| int_at(obj, name).unwrap_or(0);
+
         vec![
             columns::name(obj),
             json!(format!(
@@ -172,6 +189,7 @@ fn default_claim(claim: &mut Value) {
     set(claim, "kind", "PersistentVolumeClaim");
     set(claim, "apiVersion", "v1");
     set_default(claim, "spec.volumeMode", "Filesystem");
+
     if str_at(claim, "status.phase").is_empty() {
         set(claim, "status.phase", "Pending");
     }
@@ -191,15 +209,19 @@ fn spec_errors(obj: &Value, options: &PodValidationOptions, skipped: SkippedRule
     let path = FieldPath::new("spec");
     let mut errors: FieldErrors = management_error(spec, &path).into_iter().collect();
     errors.extend(strategy_errors(spec, &path.child("updateStrategy")));
+
     errors.extend(retention_errors(
         spec,
         &path.child("persistentVolumeClaimRetentionPolicy"),
     ));
+
     if !skipped.any_claims {
         let claims = volume_claims::ClaimValidationOptions::default();
+
         for (index, claim) in list_at(spec, "volumeClaimTemplates").iter().enumerate() {
             let path = path.item("volumeClaimTemplates", index);
             let path = path.child("spec");
+
             errors.extend(volume_claims::claim_spec(
                 at(claim, "spec").unwrap_or(&null),
                 claims,
@@ -207,15 +229,20 @@ fn spec_errors(obj: &Value, options: &PodValidationOptions, skipped: SkippedRule
             ));
         }
     }
+
     for name in ["replicas", "minReadySeconds", "ordinals.start"] {
         errors.extend(not_negative(spec, name, &path));
     }
+
     let service = str_at(spec, "serviceName");
+
     if !skipped.any_service_name && !service.is_empty() {
         let path = path.child("serviceName");
         errors.extend(field::invalid_each(&path, service, dns_label(service)));
     }
+
     errors.extend(selector_errors(spec, &path.child("selector")));
+
     if selector::is_usable(spec) {
         errors.extend(template_errors(spec, &path.child("template"), options, skipped));
     } else {
@@ -225,16 +252,19 @@ fn spec_errors(obj: &Value, options: &PodValidationOptions, skipped: SkippedRule
             "",
         ));
     }
+
     errors.extend(template::runs_always(
         spec,
         &path.child("template"),
         "StatefulSet",
     ));
+
     errors
 }
 
 fn management_error(spec: &Value, path: &FieldPath) -> Option<FieldError> {
     let path = path.child("podManagementPolicy");
+
     match str_at(spec, "podManagementPolicy") {
         "OrderedReady" | "Parallel" => None,
         "" => Some(field::required(&path, "")),
@@ -251,10 +281,12 @@ fn strategy_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
     let strategy = at(spec, "updateStrategy").unwrap_or(&null);
     let rolling = at(strategy, "rollingUpdate");
     let rolling_path = path.child("rollingUpdate");
+
     match (str_at(strategy, "type"), rolling) {
         ("", _) => field::required(path, "").into(),
         ("OnDelete", Some(rolling)) => {
             let value = internal::bad_value("RollingUpdateStatefulSetStrategy", Some(rolling));
+
             field::invalid(
                 &rolling_path,
                 value,
@@ -274,14 +306,18 @@ fn strategy_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
 fn rolling_errors(rolling: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors: FieldErrors = not_negative(rolling, "partition", path).into_iter().collect();
     let unavailable = at(rolling, "maxUnavailable");
+
     if unavailable.is_some() {
         let path = path.child("maxUnavailable");
         errors.extend(amount::validate(unavailable, &path));
+
         if amount::is_zero(unavailable) {
             errors.push(field::invalid(&path, unavailable, "cannot be 0"));
         }
+
         errors.extend(amount::at_most_all(unavailable, &path));
     }
+
     errors
 }
 
@@ -289,6 +325,7 @@ fn retention_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
     let Some(policy) = at(spec, "persistentVolumeClaimRetentionPolicy") else {
         return FieldErrors::new();
     };
+
     ["whenDeleted", "whenScaled"]
         .into_iter()
         .filter(|when| !matches!(str_at(policy, when), "Retain" | "Delete"))
@@ -300,15 +337,19 @@ fn selector_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
     let Some(selector) = at(spec, "selector") else {
         return field::required(path, "").into();
     };
+
     let mut errors = validate_label_selector(spec, "selector", SelectorValidationOptions::default(), path);
+
     if selector::selects_all(spec) {
         let value = selector::printed(Some(selector));
+
         errors.push(field::invalid(
             path,
             value,
             "empty selector is invalid for statefulset",
         ));
     }
+
     errors
 }
 
@@ -320,9 +361,11 @@ fn template_errors(
 ) -> FieldErrors {
     let template = completed_template(spec);
     let mut errors: FieldErrors = selector::mismatch(spec, &template, path).into_iter().collect();
+
     if !skipped.any_template {
         errors.extend(validate::template(&template, path, options));
     }
+
     errors.extend(validate::template_metadata(&template, path, options));
     errors
 }
@@ -332,40 +375,50 @@ fn template_errors(
 fn completed_template(spec: &Value) -> Value {
     let mut template = at(spec, "template").cloned().unwrap_or(Value::Null);
     let claims = list_at(spec, "volumeClaimTemplates");
+
     if !template.is_object() {
         return template;
     }
+
     remove(&mut template, "spec.subdomain");
     remove(&mut template, "spec.hostname");
+
     if claims.is_empty() {
         return template;
     }
+
     let names: Vec<&str> = claims
         .iter()
         .map(|claim| str_at(claim, "metadata.name"))
         .collect();
+
     let mut volumes: Vec<Value> = names
         .iter()
         .map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}))
         .collect();
+
     volumes.dedup();
     let others = list_at(&template, "spec.volumes");
     let names: BTreeSet<_> = names.into_iter().collect();
+
     volumes.extend(
         others
             .iter()
             .filter(|volume| !names.contains(&str_at(volume, "name")))
             .cloned(),
     );
+
     set(&mut template, "spec.volumes", volumes);
     template
 }
 
 fn fixed(new: &Value, old: &Value) -> Option<FieldError> {
     let mut new = new.clone();
+
     for name in CHANGEABLE {
         carry_over(&mut new, old, &format!("spec.{name}"));
     }
+
     // Stored claim templates contain a default status that the client may omit.
     (!same_at(&new, old, "spec")).then(|| field::forbidden(&FieldPath::new("spec"), FIXED))
 }
@@ -375,6 +428,7 @@ fn status_errors(obj: &Value) -> FieldErrors {
     let path = FieldPath::new("status");
     let number = |name: &str| int_at(&status, name).unwrap_or(0);
     let mut errors = FieldErrors::new();
+
     for name in [
         "replicas",
         "readyReplicas",
@@ -386,12 +440,14 @@ fn status_errors(obj: &Value) -> FieldErrors {
     ] {
         errors.extend(not_negative(&status, name, &path));
     }
+
     let mut at_most = |name: &str, limit: &str| {
         if number(name) > number(limit) {
             let text = format!("cannot be greater than status.{limit}");
             errors.push(field::invalid(&path.child(name), number(name), text));
         }
     };
+
     for name in [
         "readyReplicas",
         "currentReplicas",
@@ -400,6 +456,7 @@ fn status_errors(obj: &Value) -> FieldErrors {
     ] {
         at_most(name, "replicas");
     }
+
     at_most("availableReplicas", "readyReplicas");
     errors
 }

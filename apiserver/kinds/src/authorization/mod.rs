@@ -61,25 +61,31 @@ impl Strategy for LocalSubjectAccessReviewStrategy {
         let mut errors: FieldErrors = validate_attributes(obj).into_iter().collect();
         errors.extend(validate_subject(obj));
         errors.extend(validate_selectors(obj));
+
         errors.extend(validate_metadata(
             obj,
             &["namespace"],
             "must be empty except for namespace",
         ));
+
         let namespace = str_at(obj, "spec.resourceAttributes.namespace");
+
         if at(obj, "spec.resourceAttributes").is_some() && namespace != str_at(obj, "metadata.namespace") {
             let path = FieldPath::new("spec.resourceAttributes.namespace");
             errors.push(field::invalid(&path, namespace, "must match metadata.namespace"));
         }
+
         if let Some(attributes) = at(obj, "spec.nonResourceAttributes") {
             let path = FieldPath::new("spec.nonResourceAttributes");
             let printed = print_non_resource(Some(attributes));
+
             errors.push(field::invalid(
                 &path,
                 printed,
                 "disallowed on this kind of request",
             ));
         }
+
         errors
     }
 
@@ -137,12 +143,14 @@ impl Strategy for SelfSubjectRulesReviewStrategy {
 fn validate_attributes(obj: &Value) -> Option<FieldError> {
     let spec = FieldPath::new("spec");
     let non_resource = at(obj, "spec.nonResourceAttributes");
+
     match (
         at(obj, "spec.resourceAttributes").is_some(),
         non_resource.is_some(),
     ) {
         (true, true) => {
             let text = "cannot be specified in combination with resourceAttributes";
+
             Some(field::invalid(
                 &spec.child("nonResourceAttributes"),
                 print_non_resource(non_resource),
@@ -151,6 +159,7 @@ fn validate_attributes(obj: &Value) -> Option<FieldError> {
         }
         (false, false) => {
             let text = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
+
             Some(field::invalid(
                 &spec.child("resourceAttributes"),
                 print_non_resource(None),
@@ -165,6 +174,7 @@ fn print_non_resource(attributes: Option<&Value>) -> BadValue {
     let Some(attributes) = attributes else {
         return BadValue::Json(Value::Null);
     };
+
     let json = |name: &str| field::go_json(&json!(str_at(attributes, name)));
     BadValue::Printed(format!("{{\"Path\":{},\"Verb\":{}}}", json("path"), json("verb")))
 }
@@ -181,8 +191,10 @@ fn validate_selectors(obj: &Value) -> FieldErrors {
         any_operator: true,
         any_values: false,
     };
+
     let path = FieldPath::new("spec.resourceAttributes");
     let mut errors = FieldErrors::new();
+
     for (name, rule) in [
         (
             "fieldSelector",
@@ -191,11 +203,14 @@ fn validate_selectors(obj: &Value) -> FieldErrors {
         ("labelSelector", validate_label_requirement),
     ] {
         let path = path.child(name);
+
         let Some(selector) = at(&obj["spec"]["resourceAttributes"], name) else {
             continue;
         };
+
         let requirements = list_at(selector, "requirements");
         let raw = str_at(selector, "rawSelector");
+
         match (raw.is_empty(), requirements.is_empty()) {
             (false, false) => {
                 let text = "may not specified at the same time as requirements";
@@ -207,6 +222,7 @@ fn validate_selectors(obj: &Value) -> FieldErrors {
             }
             _ => {}
         }
+
         for (index, requirement) in requirements.iter().enumerate() {
             errors.extend(rule(
                 requirement,
@@ -215,18 +231,22 @@ fn validate_selectors(obj: &Value) -> FieldErrors {
             ));
         }
     }
+
     errors
 }
 
 /// A review must have no metadata. `managedFields`, which the server adds, are ignored.
 fn validate_metadata(obj: &Value, allowed: &[&str], text: &str) -> Option<FieldError> {
     let metadata = at(obj, "metadata")?.as_object()?;
+
     let empty = |value: &Value| {
         matches!(value, Value::Null) || *value == json!("") || *value == json!({}) || *value == json!([])
     };
+
     let is_empty = metadata
         .iter()
         .all(|(name, value)| name == "managedFields" || allowed.contains(&name.as_str()) || empty(value));
+
     (!is_empty).then(|| {
         field::invalid(
             &FieldPath::new("metadata"),

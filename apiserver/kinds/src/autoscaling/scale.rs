@@ -25,6 +25,7 @@ pub const COLUMNS: &[TableColumn] = &[
 /// The cells of one Table row.
 pub fn row(scale: &Value, now: jiff::Timestamp) -> Vec<Value> {
     let count = |path: &str| json!(int_at(scale, path).unwrap_or(0));
+
     vec![
         columns::name(scale),
         count("spec.replicas"),
@@ -42,11 +43,13 @@ pub fn of(parent: &Value, selector: &str) -> Value {
 /// selector.
 pub fn of_fields(parent: &Value, wanted: &str, present: &str, selector: &str) -> Value {
     let mut metadata = json_tree::Map::new();
+
     for name in ["name", "namespace", "uid", "resourceVersion", "creationTimestamp"] {
         if let Some(value) = at(parent, &format!("metadata.{name}")) {
             metadata.insert(name.to_owned(), value.clone());
         }
     }
+
     let mut scale = json!({
         "kind": "Scale",
         "apiVersion": "autoscaling/v1",
@@ -54,14 +57,18 @@ pub fn of_fields(parent: &Value, wanted: &str, present: &str, selector: &str) ->
         "spec": {},
         "status": {"replicas": int_at(parent, present).unwrap_or(0)},
     });
+
     // Upstream omits the field when it is zero.
     let replicas = int_at(parent, wanted).unwrap_or(0);
+
     if replicas != 0 {
         set(&mut scale, "spec.replicas", replicas);
     }
+
     if !selector.is_empty() {
         set(&mut scale, "status.selector", selector);
     }
+
     scale
 }
 
@@ -69,6 +76,7 @@ pub fn of_fields(parent: &Value, wanted: &str, present: &str, selector: &str) ->
 pub fn apply(scale: &Value, parent: &mut Value, wanted: &str) {
     set(parent, wanted, int_at(scale, "spec.replicas").unwrap_or(0));
     let version = str_at(scale, "metadata.resourceVersion");
+
     if !version.is_empty() {
         set(parent, "metadata.resourceVersion", version);
     }
@@ -78,6 +86,7 @@ pub fn apply(scale: &Value, parent: &mut Value, wanted: &str) {
 pub fn validate(scale: &Value) -> FieldErrors {
     let mut errors = meta::validate(scale, true, subdomain_rule);
     let replicas = int_at(scale, "spec.replicas").unwrap_or(0);
+
     if replicas < 0 {
         errors.push(field::invalid(
             &FieldPath::new("spec.replicas"),
@@ -85,5 +94,6 @@ pub fn validate(scale: &Value) -> FieldErrors {
             NOT_NEGATIVE,
         ));
     }
+
     errors
 }

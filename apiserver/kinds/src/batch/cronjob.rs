@@ -52,10 +52,12 @@ impl Strategy for CronJobStrategy {
         if str_at(obj, "spec.concurrencyPolicy").is_empty() {
             set(obj, "spec.concurrencyPolicy", "Allow");
         }
+
         set_default(obj, "spec.suspend", false);
         set_default(obj, "spec.successfulJobsHistoryLimit", 3);
         set_default(obj, "spec.failedJobsHistoryLimit", 1);
         set_default(obj, JOB_SPEC, json!({}));
+
         if let Some(job) = at_mut(obj, JOB_SPEC) {
             spec::default_template(job);
         }
@@ -64,6 +66,7 @@ impl Strategy for CronJobStrategy {
     fn prepare_create(&self, obj: &mut Tree) {
         set(obj, "status", json!({}));
         meta::start_generation(obj);
+
         if let Some(template) = at_mut(obj, TEMPLATE) {
             features::drop_disabled(template, None);
         }
@@ -74,10 +77,13 @@ impl Strategy for CronJobStrategy {
             carry_over(new, old, "spec");
             return;
         }
+
         carry_over(new, old, "status");
+
         if let Some(template) = at_mut(new, TEMPLATE) {
             features::drop_disabled(template, at(old, TEMPLATE));
         }
+
         meta::count_generation(new, old, &["spec"]);
     }
 
@@ -85,10 +91,12 @@ impl Strategy for CronJobStrategy {
         let mut errors = meta::validate(obj, true, subdomain_rule);
         errors.extend(spec_errors(obj, None));
         let name = str_at(obj, "metadata.name");
+
         if name.len() > NAME_LENGTH_MAX {
             let text = format!("must be no more than {NAME_LENGTH_MAX} characters");
             errors.push(field::invalid(&FieldPath::new("metadata.name"), name, text));
         }
+
         errors
     }
 
@@ -96,6 +104,7 @@ impl Strategy for CronJobStrategy {
         if sub == Subresource::Status {
             return FieldErrors::new();
         }
+
         let mut errors = meta::validate_update(new, old);
         errors.extend(spec_errors(new, Some(old)));
         errors
@@ -107,13 +116,17 @@ impl Strategy for CronJobStrategy {
         } else {
             Vec::new()
         };
+
         let changed = old.is_none_or(|old| meta::generation(old) != meta::generation(new));
+
         if let (true, Some(job)) = (changed, at(new, JOB_SPEC)) {
             warnings.extend(spec::warnings(job, &FieldPath::new(JOB_SPEC)));
         }
+
         if old.is_some() && str_at(new, "spec.schedule").contains("TZ") {
             warnings.push("cannot use TZ or CRON_TZ in spec.spec.schedule, use timeZone instead, see https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/ for more details".to_owned());
         }
+
         warnings
     }
 
@@ -127,13 +140,16 @@ impl Strategy for CronJobStrategy {
             Some(true) => "True",
             Some(false) => "False",
         };
+
         let last = match str_at(obj, "status.lastScheduleTime") {
             "" => "<none>".to_owned(),
             time => columns::since(time, now),
         };
+
         let zone = at(obj, "spec.timeZone")
             .and_then(Value::as_str)
             .unwrap_or("<none>");
+
         vec![
             columns::name(obj),
             json!(str_at(obj, "spec.schedule")),
@@ -166,32 +182,42 @@ fn spec_errors(obj: &Value, old: Option<&Value>) -> FieldErrors {
     errors.extend(not_negative(spec, "startingDeadlineSeconds", &path));
     let zone = at(spec, "timeZone").and_then(Value::as_str);
     let zone_changed = old.is_none_or(|old| at(old, "spec.timeZone").and_then(Value::as_str) != zone);
+
     if let (true, Some(zone)) = (zone_changed, zone) {
         errors.extend(zone_errors(zone, &path.child("timeZone")));
     }
+
     errors.extend(concurrency_error(spec, &path.child("concurrencyPolicy")));
+
     errors.extend(job_errors(
         spec,
         &path.child("jobTemplate").child("spec"),
         &options,
     ));
+
     for name in ["successfulJobsHistoryLimit", "failedJobsHistoryLimit"] {
         errors.extend(not_negative(spec, name, &path));
     }
+
     errors
 }
 
 fn schedule_errors(spec: &Value, old: Option<&Value>, path: &FieldPath) -> FieldErrors {
     let schedule = str_at(spec, "schedule");
+
     if schedule.is_empty() {
         return field::required(path, "").into();
     }
+
     let mut errors = FieldErrors::new();
+
     if let Err(text) = cron::CronSchedule::parse(schedule) {
         errors.push(field::invalid(path, schedule, text));
     }
+
     let has_zone = schedule.contains("TZ");
     let had_zone = old.is_some_and(|old| str_at(old, "spec.schedule").contains("TZ"));
+
     if has_zone && had_zone && at(spec, "timeZone").is_some() {
         let text = "cannot use both timeZone field and TZ or CRON_TZ in schedule";
         errors.push(field::invalid(path, schedule, text));
@@ -199,6 +225,7 @@ fn schedule_errors(spec: &Value, old: Option<&Value>, path: &FieldPath) -> Field
         let text = "cannot use TZ or CRON_TZ in schedule, use timeZone field instead";
         errors.push(field::invalid(path, schedule, text));
     }
+
     errors
 }
 
@@ -206,29 +233,37 @@ fn zone_errors(zone: &str, path: &FieldPath) -> FieldErrors {
     if zone.is_empty() {
         return field::invalid(path, zone, "timeZone must be nil or non-empty string").into();
     }
+
     let fits = |c: char| c.is_ascii_alphanumeric() || ".-_+".contains(c);
+
     let is_part = |part: &str| {
         !matches!(part, "." | "..")
             && !part.starts_with('-')
             && (1..=14).contains(&part.len())
             && part.chars().all(fits)
     };
+
     if !zone.split('/').all(is_part) {
         return field::invalid(path, zone, format!("unknown time zone {zone}")).into();
     }
+
     let mut errors = FieldErrors::new();
+
     if zone.eq_ignore_ascii_case("Local") {
         let text = "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones";
         errors.push(field::invalid(path, zone, text));
     }
+
     if let Err(text) = cron::zone(zone) {
         errors.push(field::invalid(path, zone, text));
     }
+
     errors
 }
 
 fn concurrency_error(spec: &Value, path: &FieldPath) -> Option<FieldError> {
     const POLICIES: [&str; 3] = ["Allow", "Forbid", "Replace"];
+
     match str_at(spec, "concurrencyPolicy") {
         "" => Some(field::required(path, "")),
         policy if POLICIES.contains(&policy) => None,
@@ -240,21 +275,26 @@ fn job_errors(spec: &Value, path: &FieldPath, options: &PodValidationOptions) ->
     let null = Value::Null;
     let job = at(spec, "jobTemplate.spec").unwrap_or(&null);
     let mut errors = spec::content_errors(job, path, options);
+
     if at(job, "selector").is_some() {
         let value = crate::core::workload::selector::printed(at(job, "selector"));
+
         errors.push(field::invalid(
             &path.child("selector"),
             value,
             "`selector` will be auto-generated",
         ));
     }
+
     if bool_at(job, "manualSelector") == Some(true) {
         let value = BadValue::Json(Value::Bool(true));
+
         errors.push(field::not_supported(
             &path.child("manualSelector"),
             value,
             &["nil", "false"],
         ));
     }
+
     errors
 }

@@ -52,17 +52,20 @@ impl Strategy for JobStrategy {
         if at(obj, "spec.completions").is_none() && at(obj, "spec.parallelism").is_none() {
             set(obj, "spec.completions", 1);
         }
+
         set_default(obj, "spec.parallelism", 1);
         let per_index = at(obj, "spec.backoffLimitPerIndex").is_some();
         set_default(obj, "spec.backoffLimit", if per_index { i32::MAX } else { 6 });
         set_default(obj, "spec.completionMode", "NonIndexed");
         set_default(obj, "spec.suspend", false);
         let has_policy = at(obj, "spec.podFailurePolicy").is_some();
+
         let replacement = if has_policy {
             "Failed"
         } else {
             "TerminatingOrFailed"
         };
+
         set_default(obj, "spec.podReplacementPolicy", replacement);
         set_default(obj, "spec.manualSelector", false);
         set_default(obj, "spec", json!({}));
@@ -80,6 +83,7 @@ impl Strategy for JobStrategy {
         if bool_at(obj, "spec.manualSelector") != Some(true) {
             generate_selector(obj);
         }
+
         set(obj, "status", json!({}));
         meta::start_generation(obj);
         template::drop_disabled(obj, None);
@@ -88,6 +92,7 @@ impl Strategy for JobStrategy {
     /// The labels that defaulting has copied from the template also get those that were generated.
     fn inherit_labels(&self, obj: &mut Tree) {
         let both = map_at(obj, "metadata.labels").zip(map_at(obj, "spec.template.metadata.labels"));
+
         if both.is_some_and(|(own, all)| own.iter().all(|(name, value)| all.get(name) == Some(value))) {
             copy_template_labels(obj);
         }
@@ -98,6 +103,7 @@ impl Strategy for JobStrategy {
             carry_over(new, old, "spec");
             return;
         }
+
         carry_over(new, old, "status");
         template::drop_disabled(new, Some(old));
         meta::count_generation(new, old, &["spec"]);
@@ -113,6 +119,7 @@ impl Strategy for JobStrategy {
             errors.extend(status::update_errors(new, old));
             return errors;
         }
+
         let waivers = spec::JobValidationOptions::of(old);
         let mut errors = job_errors(new, &waivers);
         errors.extend(meta::validate_update(new, old));
@@ -123,14 +130,17 @@ impl Strategy for JobStrategy {
 
     fn warnings(&self, new: &Tree, old: Option<&Tree>) -> Vec<String> {
         let mut warnings = Vec::new();
+
         match old {
             Some(old) if meta::generation(old) == meta::generation(new) => return warnings,
             Some(_) => {}
             None => warnings.extend(template::name_warning(new)),
         }
+
         if let Some(spec) = at(new, "spec") {
             warnings.extend(spec::warnings(spec, &FieldPath::new("spec")));
         }
+
         warnings
     }
 
@@ -185,19 +195,25 @@ fn copy_template_labels(obj: &mut Value) {
 fn generate_selector(obj: &mut Value) {
     let name = str_at(obj, "metadata.name").to_owned();
     let uid = str_at(obj, "metadata.uid").to_owned();
+
     let mut labels = map_at(obj, "spec.template.metadata.labels")
         .cloned()
         .unwrap_or_default();
+
     for label in NAME_LABELS {
         labels.entry(label).or_insert_with(|| json!(name));
     }
+
     for label in UID_LABELS {
         labels.entry(label).or_insert_with(|| json!(uid));
     }
+
     set(obj, "spec.template.metadata.labels", labels);
+
     let mut selected = map_at(obj, "spec.selector.matchLabels")
         .cloned()
         .unwrap_or_default();
+
     selected.entry(UID_LABEL).or_insert_with(|| json!(uid));
     set(obj, "spec.selector.matchLabels", selected);
 }
@@ -207,14 +223,17 @@ fn job_errors(obj: &Value, waivers: &spec::JobValidationOptions) -> FieldErrors 
     errors.extend(generated_errors(obj, waivers));
     errors.extend(spec::errors(obj, waivers));
     let completions = int_at(obj, "spec.completions").unwrap_or(0);
+
     if str_at(obj, "spec.completionMode") == "Indexed" && completions > 0 {
         let name = str_at(obj, "metadata.name");
         let hostname = format!("{name}-{}", completions - 1);
+
         if !dns_label(&hostname).is_empty() {
             let text = format!("will not able to create pod with invalid DNS label: {hostname}");
             errors.push(field::invalid(&FieldPath::new("metadata.name"), name, text));
         }
     }
+
     errors
 }
 
@@ -223,34 +242,44 @@ fn generated_errors(obj: &Value, waivers: &spec::JobValidationOptions) -> FieldE
     if bool_at(obj, "spec.manualSelector") == Some(true) || at(obj, "spec.selector").is_none() {
         return FieldErrors::new();
     }
+
     let name = str_at(obj, "metadata.name");
     let uid = str_at(obj, "metadata.uid");
     let mut errors = FieldErrors::new();
+
     if uid.is_empty() {
         errors.push(field::required(&FieldPath::new("metadata.uid"), ""));
     }
+
     let legacy_uid = UID_LABELS[0];
     let legacy_name = NAME_LABELS[0];
     let mut expected = vec![(legacy_uid, uid), (legacy_name, name)];
+
     if !waivers.old_labels {
         expected.extend([(UID_LABELS[1], uid), (NAME_LABELS[1], name)]);
     }
+
     for (label, value) in &expected {
         errors.extend(label_error(obj, label, value));
     }
+
     let labels: Map = expected
         .iter()
         .map(|(label, value)| ((*label).to_owned(), json!(value)))
         .collect();
+
     let selector = schema::selectors::labels::ParsedLabelSelector::from_tree(at(obj, "spec.selector"));
+
     if selector.is_ok_and(|selector| !selector.matches(|key| labels.get(key)?.as_str())) {
         let value = crate::core::workload::selector::printed(at(obj, "spec.selector"));
+
         errors.push(field::invalid(
             &FieldPath::new("spec.selector"),
             value,
             "`selector` not auto-generated",
         ));
     }
+
     errors
 }
 
@@ -258,6 +287,7 @@ fn label_error(obj: &Value, label: &str, expected: &str) -> Option<FieldError> {
     let path = FieldPath::new("spec.template.metadata.labels");
     let path = path.key(label);
     let labels = map_at(obj, "spec.template.metadata.labels");
+
     match labels
         .and_then(|labels| labels.get(label))
         .and_then(Value::as_str)
@@ -273,17 +303,21 @@ fn label_error(obj: &Value, label: &str, expected: &str) -> Option<FieldError> {
 
 fn phase(obj: &Value) -> &'static str {
     let first = |words: &[&'static str]| words.iter().copied().find(|word| has_condition(obj, word));
+
     if let Some(end) = first(&["Complete", "Failed"]) {
         return end;
     }
+
     if at(obj, "metadata.deletionTimestamp").is_some() {
         return "Terminating";
     }
+
     first(&["Suspended", "FailureTarget", "SuccessCriteriaMet"]).unwrap_or("Running")
 }
 
 fn completions(obj: &Value) -> String {
     let succeeded = int_at(obj, "status.succeeded").unwrap_or(0);
+
     match (
         int_at(obj, "spec.completions"),
         int_at(obj, "spec.parallelism").unwrap_or(0),
@@ -297,6 +331,7 @@ fn completions(obj: &Value) -> String {
 fn duration(obj: &Value, now: Timestamp) -> String {
     let start = str_at(obj, "status.startTime");
     let end = str_at(obj, "status.completionTime");
+
     match (start.is_empty(), end.parse::<Timestamp>()) {
         (true, _) => String::new(),
         (false, Ok(end)) => columns::since(start, end),

@@ -40,6 +40,7 @@ impl JobValidationOptions {
         let null = Value::Null;
         let labels = map_at(old, "spec.template.metadata.labels");
         let has = |label: &str| labels.is_some_and(|labels| labels.contains_key(label));
+
         JobValidationOptions {
             template: template::options(Some(old)),
             old_labels: !has("batch.kubernetes.io/job-name") || !has("batch.kubernetes.io/controller-uid"),
@@ -51,9 +52,11 @@ impl JobValidationOptions {
 /// Sets the defaults inside the spec that also apply in CronJobs.
 pub(super) fn default_template(spec: &mut Value) {
     set_default(spec, "template", json!({}));
+
     if let Some(template) = at_mut(spec, "template") {
         defaults::template(template);
     }
+
     for rule in list_at_mut(spec, "podFailurePolicy.rules") {
         for condition in list_at_mut(rule, "onPodConditions") {
             if str_at(condition, "status").is_empty() {
@@ -69,29 +72,36 @@ pub(super) fn errors(job: &Value, waivers: &JobValidationOptions) -> FieldErrors
     let spec = at(job, "spec").unwrap_or(&null);
     let path = FieldPath::new("spec");
     let mut errors = content_errors(spec, &path, &waivers.template);
+
     let leniency = SelectorValidationOptions {
         any_values: waivers.any_values,
         ..SelectorValidationOptions::default()
     };
+
     if at(spec, "selector").is_none() {
         errors.push(field::required(&path.child("selector"), ""));
     }
+
     errors.extend(validate_label_selector(
         spec,
         "selector",
         leniency,
         &path.child("selector"),
     ));
+
     let template = at(spec, "template").unwrap_or(&null);
+
     if selector::is_usable(spec) {
         errors.extend(selector::mismatch(spec, template, &path.child("template")));
     }
+
     errors
 }
 
 /// Validates a spec without its selector, which a CronJob's template does not have.
 pub(super) fn content_errors(spec: &Value, path: &FieldPath, options: &PodValidationOptions) -> FieldErrors {
     let null = Value::Null;
+
     let mut errors: FieldErrors = [
         "parallelism",
         "completions",
@@ -104,25 +114,30 @@ pub(super) fn content_errors(spec: &Value, path: &FieldPath, options: &PodValida
     .into_iter()
     .filter_map(|name| not_negative(spec, name, path))
     .collect();
+
     if at(spec, "maxFailedIndexes").is_some() && at(spec, "backoffLimitPerIndex").is_none() {
         let path = path.child("backoffLimitPerIndex");
         errors.push(field::required(&path, "when maxFailedIndexes is specified"));
     }
+
     errors.extend(managed_by_errors(spec, &path.child("managedBy")));
     errors.extend(mode_errors(spec, path));
     errors.extend(policies::failure_errors(spec, &path.child("podFailurePolicy")));
     errors.extend(policies::success_errors(spec, &path.child("successPolicy")));
     errors.extend(replacement_error(spec, &path.child("podReplacementPolicy")));
     let template_path = path.child("template");
+
     errors.extend(validate::template(
         at(spec, "template").unwrap_or(&null),
         &template_path,
         options,
     ));
+
     errors.extend(restart_error(
         spec,
         &template_path.child("spec").child("restartPolicy"),
     ));
+
     errors
 }
 
@@ -130,16 +145,20 @@ fn managed_by_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
     let Some(name) = at(spec, "managedBy").and_then(Value::as_str) else {
         return FieldErrors::new();
     };
+
     let mut errors = domain_path::validate(name, path);
+
     if name.len() > MANAGED_BY_BYTES_MAX {
         errors.push(field::too_long(path, MANAGED_BY_BYTES_MAX));
     }
+
     errors
 }
 
 fn mode_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
     let mode = at(spec, "completionMode").and_then(Value::as_str);
     let mut errors = FieldErrors::new();
+
     if let Some(unknown) = mode.filter(|mode| !matches!(*mode, "NonIndexed" | "Indexed")) {
         errors.push(field::not_supported(
             &path.child("completionMode"),
@@ -147,6 +166,7 @@ fn mode_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
             &["NonIndexed", "Indexed"],
         ));
     }
+
     match mode {
         Some("Indexed") => errors.extend(indexed_errors(spec, path)),
         None | Some("NonIndexed") => {
@@ -162,6 +182,7 @@ fn mode_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
         }
         Some(_) => {}
     }
+
     errors
 }
 
@@ -172,16 +193,19 @@ fn indexed_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
     let failed_path = path.child("maxFailedIndexes");
     let parallelism_path = path.child("parallelism");
     let mut errors = FieldErrors::new();
+
     if completions.is_none() {
         errors.push(field::required(
             &path.child("completions"),
             "when completion mode is Indexed",
         ));
     }
+
     if let Some(number) = parallelism.filter(|number| *number > PARALLELISM_MAX) {
         let text = format!("must be less than or equal to {PARALLELISM_MAX} when completion mode is Indexed");
         errors.push(field::invalid(&parallelism_path, number, text));
     }
+
     if let (Some(completions), Some(failed)) = (completions, failed)
         && failed > completions
     {
@@ -191,24 +215,29 @@ fn indexed_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
             "must be less than or equal to completions",
         ));
     }
+
     if let Some(number) = failed.filter(|number| *number > FAILED_INDEXES_MAX) {
         let text = format!("must be less than or equal to {FAILED_INDEXES_MAX}");
         errors.push(field::invalid(&failed_path, number, text));
     }
+
     if completions.is_none_or(|number| number <= COMPLETIONS_SOFT)
         || at(spec, "backoffLimitPerIndex").is_none()
     {
         return errors;
     }
+
     let beyond = |limit: i64| {
         format!(
             "must be less than or equal to {limit} when completions are above {COMPLETIONS_SOFT} and used with backoff limit per index"
         )
     };
+
     if failed.is_none() {
         let text = format!("must be specified when completions is above {COMPLETIONS_SOFT}");
         errors.push(field::required(&failed_path, text));
     }
+
     if let Some(number) = parallelism.filter(|number| *number > PARALLELISM_BEYOND) {
         errors.push(field::invalid(
             &parallelism_path,
@@ -216,6 +245,7 @@ fn indexed_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
             beyond(PARALLELISM_BEYOND),
         ));
     }
+
     if let Some(number) = failed.filter(|number| *number > FAILED_INDEXES_BEYOND) {
         errors.push(field::invalid(
             &failed_path,
@@ -223,17 +253,20 @@ fn indexed_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
             beyond(FAILED_INDEXES_BEYOND),
         ));
     }
+
     errors
 }
 
 fn replacement_error(spec: &Value, path: &FieldPath) -> Option<FieldError> {
     let policy = at(spec, "podReplacementPolicy")?.as_str()?;
     let has_failure_policy = at(spec, "podFailurePolicy").is_some();
+
     let allowed: &[&str] = if has_failure_policy {
         &["Failed"]
     } else {
         &["Failed", "TerminatingOrFailed"]
     };
+
     (!allowed.contains(&policy)).then(|| field::not_supported(path, policy, allowed))
 }
 
@@ -253,6 +286,7 @@ fn restart_error(spec: &Value, path: &FieldPath) -> Option<FieldError> {
 pub(super) fn warnings(spec: &Value, path: &FieldPath) -> Vec<String> {
     let mut warnings = Vec::new();
     let number = |name: &str| int_at(spec, name).unwrap_or(0);
+
     if str_at(spec, "completionMode") == "Indexed"
         && number("completions") > COMPLETIONS_SOFT
         && number("parallelism") > PARALLELISM_BEYOND
@@ -261,8 +295,10 @@ pub(super) fn warnings(spec: &Value, path: &FieldPath) -> Vec<String> {
             "{path}: In Indexed Jobs with a number of completions higher than 10^5 and a parallelism higher than 10^4, Kubernetes might not be able to track completedIndexes when a big number of indexes fail"
         ));
     }
+
     if let Some(template) = at(spec, "template") {
         warnings.extend(pod_warnings::template(template, &path.child("template")));
     }
+
     warnings
 }

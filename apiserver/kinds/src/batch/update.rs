@@ -46,9 +46,11 @@ fn completions_error(new: &Value, old: &Value) -> Option<FieldError> {
     if str_at(new, "spec.completionMode") != "Indexed" {
         return fixed(new, old, "completions", None);
     }
+
     let completions = int_at(new, "spec.completions")?;
     let is_same = int_at(old, "spec.completions") == Some(completions);
     let in_tandem = int_at(new, "spec.parallelism") == Some(completions);
+
     (!is_same && !in_tandem).then(|| {
         let text = "can only be modified in tandem with spec.parallelism";
         field::invalid(&FieldPath::new("spec.completions"), completions, text)
@@ -61,14 +63,18 @@ fn template_error(new: &Value, old: &Value) -> Option<FieldError> {
     let null = Value::Null;
     let template = at(new, "spec.template").unwrap_or(&null);
     let mut expected = at(old, "spec.template").cloned().unwrap_or(Value::Null);
+
     if !is_suspended(old) {
         let same = same(Some(template), Some(&expected));
+
         return (!same)
             .then(|| field::invalid(&FieldPath::new("spec.template"), printed(template), IMMUTABLE));
     }
+
     allow_directives(&mut expected, template);
     allow_resources(&mut expected, template);
     let same = same(at(template, "spec"), at(&expected, "spec"));
+
     (!same).then(|| {
         let value = internal::bad_value("PodSpec", at(template, "spec"));
         field::invalid(&FieldPath::new("spec.template.spec"), value, IMMUTABLE)
@@ -77,6 +83,7 @@ fn template_error(new: &Value, old: &Value) -> Option<FieldError> {
 
 fn is_suspended(job: &Value) -> bool {
     let has_stopped = at(job, "status.startTime").is_none() || has_condition(job, "Suspended");
+
     bool_at(job, "spec.suspend") == Some(true)
         && has_stopped
         && int_at(job, "status.active").unwrap_or(0) == 0
@@ -85,9 +92,11 @@ fn is_suspended(job: &Value) -> bool {
 fn allow_directives(expected: &mut Value, template: &Value) {
     const AFFINITY: &str = "spec.affinity";
     const NODE_AFFINITY: &str = "spec.affinity.nodeAffinity";
+
     for path in DIRECTIVES {
         carry_over(expected, template, path);
     }
+
     match (at(template, AFFINITY).is_some(), at(expected, AFFINITY).is_some()) {
         (false, false) => {}
         (false, true) => {
@@ -103,9 +112,11 @@ fn allow_directives(expected: &mut Value, template: &Value) {
 fn allow_resources(expected: &mut Value, template: &Value) {
     for path in ["spec.containers", "spec.initContainers"] {
         let wanted = list_at(template, path);
+
         if wanted.len() != list_at(expected, path).len() {
             continue;
         }
+
         for (container, wanted) in list_at_mut(expected, path).iter_mut().zip(wanted) {
             if str_at(container, "name") == str_at(wanted, "name") {
                 carry_over(container, wanted, "resources");
@@ -117,13 +128,16 @@ fn allow_resources(expected: &mut Value, template: &Value) {
 /// The template as Go prints it: the fields of the metadata are embedded in the outer struct.
 fn printed(template: &Value) -> BadValue {
     let metadata = meta::print(template);
+
     let metadata = metadata
         .strip_prefix('{')
         .and_then(|rest| rest.strip_suffix('}'))
         .unwrap_or("");
+
     let BadValue::Printed(spec) = internal::bad_value("PodSpec", at(template, "spec")) else {
         return BadValue::Omitted;
     };
+
     let comma = if metadata.is_empty() { "" } else { "," };
     BadValue::Printed(format!("{{{metadata}{comma}\"Spec\":{spec}}}"))
 }

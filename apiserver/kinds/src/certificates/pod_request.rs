@@ -69,11 +69,14 @@ impl Strategy for PodCertificateRequestStrategy {
         let spec = &obj["spec"];
         let path = FieldPath::new("spec");
         let mut errors = meta::validate(obj, true, subdomain_rule);
+
         errors.extend(signer_name::validate(
             str_at(spec, "signerName"),
             &path.child("signerName"),
         ));
+
         errors.extend(annotation_errors(spec, "unverifiedUserAnnotations", &path));
+
         for [name, uid] in [
             ["podName", "podUID"],
             ["serviceAccountName", "serviceAccountUID"],
@@ -81,14 +84,17 @@ impl Strategy for PodCertificateRequestStrategy {
         ] {
             let text = str_at(spec, name);
             errors.extend(field::invalid_each(&path.child(name), text, dns_subdomain(text)));
+
             match str_at(spec, uid).len() {
                 0 => errors.push(field::invalid(&path.child(uid), "", "must not be empty")),
                 1..=UID_BYTES_MAX => {}
                 _ => errors.push(field::too_long(&path.child(uid), UID_BYTES_MAX)),
             }
         }
+
         let seconds = int_at(obj, SECONDS).unwrap_or(0);
         let max = seconds_max(str_at(spec, "signerName"));
+
         if !(3600..=max).contains(&seconds) {
             errors.push(field::invalid(
                 &FieldPath::new(SECONDS),
@@ -96,15 +102,18 @@ impl Strategy for PodCertificateRequestStrategy {
                 format!("must be in the range [3600, {max}]"),
             ));
         }
+
         errors.extend(key::proven(spec).err().map(|error| *error));
         errors
     }
 
     fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
+
         if sub == Subresource::Status && errors.is_empty() {
             return status_errors(new, old);
         }
+
         if !given(&new["spec"]).eq(given(&old["spec"])) {
             errors.push(field::invalid(
                 &FieldPath::new("spec"),
@@ -112,6 +121,7 @@ impl Strategy for PodCertificateRequestStrategy {
                 meta::IMMUTABLE,
             ));
         }
+
         errors
     }
 
@@ -144,6 +154,7 @@ impl Strategy for PodCertificateRequestStrategy {
 /// The longest lifetime that can be requested from a signer.
 pub(crate) fn seconds_max(signer: &str) -> i64 {
     let domain = signer.split('/').next().unwrap_or_default();
+
     if domain == "kubernetes.io" || domain.ends_with(".kubernetes.io") {
         DAY_SECONDS
     } else {
@@ -156,8 +167,10 @@ pub(crate) fn annotation_errors(owner: &Value, name: &str, path: &FieldPath) -> 
     let entries = entries_at(owner, name);
     let path = path.child(name);
     let mut errors = FieldErrors::new();
+
     for key in entries.iter().map(|(key, _)| key.to_lowercase()) {
         let faults = meta::validate_label_name(&key, &path);
+
         if key.is_empty() {
             errors.push(field::required(&path, ""));
         } else if faults.is_empty() && !key.contains('/') {
@@ -170,6 +183,7 @@ pub(crate) fn annotation_errors(owner: &Value, name: &str, path: &FieldPath) -> 
             errors.extend(faults);
         }
     }
+
     if entries
         .iter()
         .map(|(key, value)| key.len() + value.len())
@@ -178,6 +192,7 @@ pub(crate) fn annotation_errors(owner: &Value, name: &str, path: &FieldPath) -> 
     {
         errors.push(field::too_long(&path, ANNOTATION_BYTES_MAX));
     }
+
     errors
 }
 
@@ -185,6 +200,7 @@ pub(crate) fn annotation_errors(owner: &Value, name: &str, path: &FieldPath) -> 
 fn given(spec: &Value) -> impl Iterator<Item = (&str, &Value)> {
     let is_empty =
         |value: &Value| value.as_str() == Some("") || value.as_object().is_some_and(json_tree::Map::is_empty);
+
     crate::members::present(spec).filter(move |(_, value)| !is_empty(value))
 }
 
@@ -196,9 +212,11 @@ fn outcome(obj: &Value) -> Option<&str> {
 fn status_errors(new: &Value, old: &Value) -> FieldErrors {
     let errors = condition_errors(&new["status"]);
     let is_changed = |name: &str| !same_at(&new["status"], &old["status"], name);
+
     let has_certificate = ["certificateChain", "notBefore", "beginRefreshAt", "notAfter"]
         .into_iter()
         .any(is_changed);
+
     let text = match (outcome(old), outcome(new)) {
         _ if !errors.is_empty() || same_at(new, old, "status") => return errors,
         (Some(_), _) => "immutable after PodCertificateRequest is issued, denied, or failed",
@@ -209,30 +227,36 @@ fn status_errors(new: &Value, old: &Value) -> FieldErrors {
         }
         (None, None) => r#"status is immutable unless transitioning to "Issued", "Denied", or "Failed""#,
     };
+
     field::invalid(&FieldPath::new("status"), BadValue::Omitted, text).into()
 }
 
 fn condition_errors(status: &Value) -> FieldErrors {
     let mut errors = FieldErrors::new();
     let mut has_outcome = false;
+
     for (index, condition) in list_at(status, "conditions").iter().enumerate() {
         // Upstream's path has this dot too.
         let place = format!("status.conditions.[{index}]");
         let path = FieldPath::new(&place);
         let kind = str_at(condition, "type");
         let state = str_at(condition, "status");
+
         if !OUTCOMES.contains(&kind) {
             errors.push(field::not_supported(&path.child("type"), kind, &OUTCOMES));
             continue;
         }
+
         if std::mem::replace(&mut has_outcome, true) {
             let text = r#"There may be at most one condition with type "Issued", "Denied", or "Failed""#;
             errors.push(field::invalid(&path.child("type"), kind, text));
         }
+
         if state != "True" {
             errors.push(field::not_supported(&path.child("status"), state, &["True"]));
         }
     }
+
     errors.extend(conditions::validate(status, &FieldPath::new("status.conditions")));
     errors
 }
@@ -241,13 +265,16 @@ fn condition_errors(status: &Value) -> FieldErrors {
 fn printed(spec: &Value) -> BadValue {
     const NAMES: &str = "SignerName PodName PodUID ServiceAccountName ServiceAccountUID NodeName NodeUID MaxExpirationSeconds \
         PKIXPublicKey ProofOfPossession StubPKCS10Request UnverifiedUserAnnotations";
+
     let members = NAMES.split(' ').map(|name| {
         let found = crate::members::present(spec).find(|(own, _)| own.eq_ignore_ascii_case(name));
+
         format!(
             "\"{name}\":{}",
             field::go_json(found.map_or(&Value::Null, |(_, value)| value))
         )
     });
+
     BadValue::Printed(format!(
         "{{{}}}",
         members.into_iter().collect::<Vec<_>>().join(",")

@@ -30,19 +30,25 @@ pub struct VerifiedCsr {
 /// Parses the request in `spec.request` and verifies its signature.
 pub fn parse(csr: &Value) -> Result<VerifiedCsr, String> {
     let pem = STANDARD.decode(str_at(csr, "spec.request")).unwrap_or_default();
+
     let block = pem::blocks(&pem)
         .into_iter()
         .next()
         .filter(|block| block.label == "CERTIFICATE REQUEST");
+
     let block = block.ok_or("PEM block type must be CERTIFICATE REQUEST")?;
+
     let (rest, request) = X509CertificationRequest::from_der(&block.bytes)
         .map_err(|_| "asn1: structure error: tags don't match".to_owned())?;
+
     if !rest.is_empty() {
         return Err("asn1: syntax error: trailing data".to_owned());
     }
+
     request
         .verify_signature()
         .map_err(|_| signature_text(&request).to_owned())?;
+
     let mut parsed = read(&request);
     parsed.der = block.bytes;
     Ok(parsed)
@@ -60,22 +66,28 @@ fn signature_text(request: &X509CertificationRequest<'_>) -> &'static str {
 
 fn read(request: &X509CertificationRequest<'_>) -> VerifiedCsr {
     let subject = &request.certification_request_info.subject;
+
     let common_name = subject
         .iter_common_name()
         .last()
         .and_then(|name| name.as_str().ok());
+
     let organizations = subject.iter_organization().filter_map(|name| name.as_str().ok());
+
     let mut parsed = VerifiedCsr {
         common_name: common_name.unwrap_or_default().to_owned(),
         organizations: organizations.map(str::to_owned).collect(),
         ..VerifiedCsr::default()
     };
+
     let extensions = request.requested_extensions().into_iter().flatten();
+
     for extension in extensions {
         if let ParsedExtension::SubjectAlternativeName(names) = extension {
             names.general_names.iter().for_each(|name| parsed.add(name));
         }
     }
+
     parsed
 }
 
@@ -102,10 +114,13 @@ pub(super) fn certificate_problem(base64: &str) -> Option<String> {
     if base64.is_empty() {
         return None;
     }
+
     let blocks = pem::blocks(&STANDARD.decode(base64).unwrap_or_default());
+
     if blocks.is_empty() {
         return Some("must contain at least one CERTIFICATE PEM block".to_owned());
     }
+
     blocks.iter().find_map(block_problem)
 }
 
@@ -114,18 +129,23 @@ fn block_problem(block: &pem::PemBlock) -> Option<String> {
         let label = crate::field::quote(&block.label);
         return Some(format!("only CERTIFICATE PEM blocks are allowed, found {label}"));
     }
+
     if block.has_headers {
         return Some("no PEM block headers are permitted".to_owned());
     }
+
     if block.bytes.is_empty() {
         return Some("found CERTIFICATE PEM block containing 0 certificates".to_owned());
     }
+
     let mut rest = block.bytes.as_slice();
+
     while !rest.is_empty() {
         match x509_parser::parse_x509_certificate(rest) {
             Ok((after, _)) => rest = after,
             Err(_) => return Some("x509: malformed certificate".to_owned()),
         }
     }
+
     None
 }

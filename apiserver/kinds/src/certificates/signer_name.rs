@@ -12,24 +12,33 @@ pub(crate) fn validate(name: &str, at: &FieldPath) -> FieldErrors {
     if name.is_empty() {
         return field::required(at, "").into();
     }
+
     let segments: Vec<&str> = name.split('/').collect();
+
     let [domain, path] = segments[..] else {
         let text = "must be a fully qualified domain and path of the form 'example.com/signer-name'";
         return field::invalid(at, name, text).into();
     };
+
     let mut errors = FieldErrors::new();
+
     if domain.len() > DOMAIN_BYTES_MAX {
         errors.push(field::too_long(at, DOMAIN_BYTES_MAX));
     }
+
     errors.extend(first_bad_label(domain, dns_label, at));
+
     if !domain.contains('.') {
         let text = "should be a domain with at least two segments separated by dots";
         errors.push(field::invalid(at, domain, text));
     }
+
     errors.extend(first_bad_label(path, dns_subdomain, at));
+
     if name.len() > BYTES_MAX {
         errors.push(field::too_long(at, BYTES_MAX));
     }
+
     errors
 }
 
@@ -38,11 +47,14 @@ fn first_bad_label(segment: &str, rule: fn(&str) -> Vec<String>, at: &FieldPath)
         .split('.')
         .map(|label| (label, rule(label)))
         .find(|(_, texts)| !texts.is_empty());
+
     let Some((label, texts)) = bad else {
         return FieldErrors::new();
     };
+
     let label = field::quote(label);
     let errors = texts.into_iter();
+
     errors
         .map(|text| field::invalid(at, segment, format!("validating label {label}: {text}")))
         .collect()

@@ -37,9 +37,11 @@ pub fn is_kubelet_client(request: &VerifiedCsr, usages: &[&str]) -> bool {
 fn client(usages: &[&str]) -> Option<String> {
     const REQUIRED: &str = "client auth";
     const ALLOWED: &[&str] = &[REQUIRED, "digital signature", "key encipherment"];
+
     if let Some(other) = usages.iter().find(|usage| !ALLOWED.contains(usage)) {
         return Some(format!("invalid usage for client certificate: {other}"));
     }
+
     let is_missing = !usages.contains(&REQUIRED);
     is_missing.then(|| format!("missing required usage for client certificate: {REQUIRED}"))
 }
@@ -48,18 +50,22 @@ fn kubelet_client(request: &VerifiedCsr, usages: &[&str]) -> Option<String> {
     if request.organizations != [NODES] {
         return Some("subject organization is not system:nodes".to_owned());
     }
+
     let names = [
         (request.dns_names.is_empty(), "DNS"),
         (request.emails.is_empty(), "Email"),
         (request.addresses.is_empty(), "IP"),
         (request.uris.is_empty(), "URI"),
     ];
+
     if let Some((_, what)) = names.iter().find(|(is_empty, _)| !is_empty) {
         return Some(format!("{what} subjectAltNames are not allowed"));
     }
+
     if !request.common_name.starts_with(NODE_PREFIX) {
         return Some("subject common name does not begin with system:node:".to_owned());
     }
+
     usages_problem(usages, "client auth")
 }
 
@@ -67,15 +73,19 @@ fn kubelet_serving(request: &VerifiedCsr, usages: &[&str]) -> Option<String> {
     if request.organizations != [NODES] {
         return Some("subject organization is not system:nodes".to_owned());
     }
+
     if request.dns_names.is_empty() && request.addresses.is_empty() {
         return Some("DNS or IP subjectAltName is required".to_owned());
     }
+
     if !request.emails.is_empty() {
         return Some("Email subjectAltNames are not allowed".to_owned());
     }
+
     if !request.uris.is_empty() {
         return Some("URI subjectAltNames are not allowed".to_owned());
     }
+
     usages_problem(usages, "server auth").or_else(|| {
         (!request.common_name.starts_with(NODE_PREFIX))
             .then(|| "subject common name does not begin with system:node:".to_owned())

@@ -16,11 +16,13 @@ fn pem(common_name: &str, organizations: &[&str], names: &[&str]) -> String {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, common_name);
+
     for organization in organizations {
         params
             .distinguished_name
             .push(DnType::OrganizationName, *organization);
     }
+
     params.subject_alt_names = names
         .iter()
         .map(|name| match name.parse() {
@@ -28,7 +30,9 @@ fn pem(common_name: &str, organizations: &[&str], names: &[&str]) -> String {
             Err(_) => SanType::DnsName((*name).try_into().expect("a DNS name")),
         })
         .collect();
+
     let key = KeyPair::generate().expect("a key");
+
     params
         .serialize_request(&key)
         .expect("a request")
@@ -54,9 +58,11 @@ fn a_request_contains_subject_and_names() {
         &["a.b", "10.0.0.1"],
     )))
     .expect("a good request");
+
     assert_eq!(parsed.common_name, "system:node:a");
     assert_eq!(parsed.organizations, ["system:nodes"]);
     assert_eq!(parsed.dns_names, ["a.b"]);
+
     assert_eq!(
         parsed.addresses,
         ["10.0.0.1".parse::<std::net::IpAddr>().expect("an address")]
@@ -66,6 +72,7 @@ fn a_request_contains_subject_and_names() {
 #[test]
 fn a_request_with_an_invalid_signature_is_rejected() {
     let text = pem("a", &[], &[]);
+
     let good = STANDARD
         .decode(
             text.lines()
@@ -73,13 +80,16 @@ fn a_request_with_an_invalid_signature_is_rejected() {
                 .collect::<String>(),
         )
         .expect("base64");
+
     let mut bad = good.clone();
     let last = bad.len() - 1;
     bad[last] ^= 1;
+
     let bad = format!(
         "-----BEGIN CERTIFICATE REQUEST-----\n{}\n-----END CERTIFICATE REQUEST-----\n",
         STANDARD.encode(bad)
     );
+
     assert_eq!(
         request::parse(&csr(&bad)),
         Err("x509: ECDSA verification failure".to_owned())
@@ -106,19 +116,23 @@ fn decisions_can_only_be_changed_through_approval() {
         change(Subresource::Approval, json!({}), approved()),
         (approved(), String::new())
     );
+
     assert_eq!(
         change(Subresource::None, json!({}), approved()),
         (json!({}), String::new())
     );
+
     assert_eq!(
         change(Subresource::Status, json!({}), approved()).1,
         "status.conditions: Forbidden: updates may not add a condition of type \"Approved\""
     );
+
     // A signer's change of an existing decision is dropped.
     assert_eq!(
         change(Subresource::Status, approved(), renamed()),
         (approved(), String::new())
     );
+
     assert_eq!(
         change(Subresource::Approval, approved(), json!({})).1,
         "status.conditions: Forbidden: updates may not remove a condition of type \"Approved\""
@@ -136,41 +150,51 @@ fn each_signer_checks_names_and_usages() {
     let node = |names: &[&str]| {
         request::parse(&csr(&pem("system:node:a", &["system:nodes"], names))).expect("a good request")
     };
+
     let client: &[&str] = &["digital signature", "client auth"];
     let server: &[&str] = &["digital signature", "key encipherment", "server auth"];
+
     let check = |signer: &str, request: &request::VerifiedCsr, usages: &[&str], expected: &str| {
         assert_eq!(
             signers::refusal(signer, request, usages).unwrap_or_default(),
             expected
         );
     };
+
     check(signers::KUBELET_CLIENT, &node(&[]), client, "");
+
     check(
         signers::KUBELET_CLIENT,
         &node(&["a.b"]),
         client,
         "DNS subjectAltNames are not allowed",
     );
+
     check(
         signers::KUBELET_CLIENT,
         &node(&[]),
         server,
         "usages did not match [client auth digital signature key encipherment]",
     );
+
     check(signers::KUBELET_SERVING, &node(&["10.0.0.1"]), server, "");
+
     check(
         signers::KUBELET_SERVING,
         &node(&[]),
         server,
         "DNS or IP subjectAltName is required",
     );
+
     check(signers::CLIENT, &node(&[]), client, "");
+
     check(
         signers::CLIENT,
         &node(&[]),
         server,
         "invalid usage for client certificate: server auth",
     );
+
     check(signers::LEGACY, &node(&[]), server, "");
     assert!(signers::refusal("example.com/s", &node(&[]), client).is_some());
 }

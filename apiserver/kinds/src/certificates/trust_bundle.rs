@@ -16,6 +16,7 @@ use crate::{ResourceDescriptor, Strategy, Subresource, meta};
 const BYTES_MAX: usize = 1 << 20;
 const SIGNER: &str = "spec.signerName";
 const BUNDLE: &str = "spec.trustBundle";
+
 const COLUMNS: &[TableColumn] = &[
     TableColumn::NAME,
     TableColumn::text("SignerName", "Name of the signer."),
@@ -40,6 +41,7 @@ impl Strategy for TrustBundleStrategy {
         } else {
             self.validate(new)
         };
+
         errors.extend(meta::validate_update(new, old));
         errors.extend(meta::validate_immutable_text(new, old, SIGNER));
         errors
@@ -70,13 +72,16 @@ impl Strategy for TrustBundleStrategy {
 fn name_errors(obj: &Value) -> FieldErrors {
     let signer = str_at(obj, SIGNER);
     let mut errors = FieldErrors::new();
+
     let prefix = if signer.is_empty() {
         String::new()
     } else {
         signer.replace('/', ":") + ":"
     };
+
     for (path, is_prefix) in [("metadata.generateName", true), ("metadata.name", false)] {
         let name = str_at(obj, path);
+
         let faults = match name.strip_prefix(&prefix) {
             _ if name.is_empty() => continue,
             None => {
@@ -89,35 +94,45 @@ fn name_errors(obj: &Value) -> FieldErrors {
             }
             Some(own) => subdomain_rule(own, is_prefix),
         };
+
         errors.extend(field::invalid_each(&FieldPath::new(path), name, faults));
     }
+
     errors.extend(meta::validate(obj, false, |_, _| Vec::new()));
+
     if !signer.is_empty() {
         errors.extend(signer_name::validate(signer, &FieldPath::new(SIGNER)));
     }
+
     errors
 }
 
 fn bundle_errors(text: &str) -> FieldErrors {
     let path = FieldPath::new(BUNDLE);
+
     if text.len() > BYTES_MAX {
         return field::too_long(&path, BYTES_MAX).into();
     }
+
     let blocks = pem::blocks(text.as_bytes());
     let mut faults = Vec::new();
     let mut places = BTreeMap::<&[u8], Vec<String>>::new();
+
     for (index, block) in blocks.iter().enumerate() {
         faults.extend(fault_of(block).map(|fault| format!("entry {index} {fault}")));
         places.entry(&block.bytes).or_default().push(index.to_string());
     }
+
     if blocks.is_empty() {
         faults.push("at least one trust anchor must be provided".to_owned());
     } else if faults.is_empty() {
         let repeated = places.values().filter(|indices| indices.len() > 1);
+
         faults.extend(
             repeated.map(|indices| format!("duplicate trust anchor (indices [{}])", indices.join(" "))),
         );
     }
+
     field::invalid_each(&path, "<value omitted>", faults)
 }
 
@@ -129,5 +144,6 @@ fn fault_of(block: &pem::PemBlock) -> Option<String> {
         Some(certificate) if !certificate.is_ca() => "does not have the CA bit set",
         Some(_) => return None,
     };
+
     Some(fault.to_owned())
 }

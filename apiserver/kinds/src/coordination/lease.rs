@@ -76,6 +76,7 @@ impl Strategy for LeaseStrategy {
 fn validate_spec(obj: &Value) -> FieldErrors {
     let spec = FieldPath::new("spec");
     let mut errors = FieldErrors::new();
+
     if let Some(seconds) = int_at(obj, "spec.leaseDurationSeconds").filter(|seconds| *seconds <= 0) {
         errors.push(field::invalid(
             &spec.child("leaseDurationSeconds"),
@@ -83,6 +84,7 @@ fn validate_spec(obj: &Value) -> FieldErrors {
             "must be greater than 0",
         ));
     }
+
     if let Some(count) = int_at(obj, "spec.leaseTransitions").filter(|count| *count < 0) {
         errors.push(field::invalid(
             &spec.child("leaseTransitions"),
@@ -90,5 +92,6 @@ fn validate_spec(obj: &Value) -> FieldErrors {
             meta::NOT_NEGATIVE,
         ));
     }
+
     errors
 }

@@ -35,10 +35,12 @@ mod tests {
     fn leases_are_renewed_at_the_same_times() {
         let at = |text: &str| until_renewal(text.parse().expect("a time"), Duration::from_secs(10));
         assert_eq!(at("2026-01-01T00:00:00Z"), Duration::from_secs(10));
+
         assert_eq!(
             at("2026-01-01T00:00:00.000000001Z"),
             Duration::from_nanos(9_999_999_999)
         );
+
         assert_eq!(at("2026-01-01T00:00:12.75Z"), Duration::from_millis(7_250));
         assert_eq!(at("2026-01-01T00:00:19.75Z"), Duration::from_millis(10_250));
         assert_eq!(at("1969-12-31T23:59:59Z"), Duration::from_secs(1));

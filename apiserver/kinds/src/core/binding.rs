@@ -16,6 +16,7 @@ pub fn validate(binding: &Value) -> FieldErrors {
     let path = FieldPath::new("target");
     let kind = str_at(binding, "target.kind");
     let mut errors = FieldErrors::new();
+
     if !kind.is_empty() && kind != "Node" {
         errors.push(field::not_supported(
             &path.child("kind"),
@@ -23,8 +24,10 @@ pub fn validate(binding: &Value) -> FieldErrors {
             &["Node", "<empty>"],
         ));
     }
+
     if str_at(binding, "target.name").is_empty() {
         errors.push(field::required(&path.child("name"), ""));
     }
+
     errors
 }

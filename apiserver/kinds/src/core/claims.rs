@@ -18,19 +18,24 @@ const ACCESS_MODES: [&str; 4] = [
 /// Validates the access modes in `spec`. `ReadWriteOncePod` cannot be combined with others.
 pub(crate) fn access_mode_errors(spec: &Value, path: &FieldPath) -> FieldErrors {
     let modes = strings_at(spec, "accessModes");
+
     let (known, unknown): (Vec<&str>, Vec<&str>) =
         modes.into_iter().partition(|mode| ACCESS_MODES.contains(mode));
+
     let mut errors: FieldErrors = unknown
         .into_iter()
         .map(|mode| field::not_supported(path, mode, &ACCESS_MODES))
         .collect();
+
     let is_exclusive = |mode: &&str| *mode == "ReadWriteOncePod";
+
     if known.iter().any(is_exclusive) && !known.iter().all(is_exclusive) {
         errors.push(field::forbidden(
             path,
             "may not use ReadWriteOncePod with other access modes",
         ));
     }
+
     errors
 }
 
@@ -67,17 +72,21 @@ pub(crate) fn short_modes(obj: &Value, path: &str) -> String {
         ("ReadWriteMany", "RWX"),
         ("ReadWriteOncePod", "RWOP"),
     ];
+
     let modes = strings_at(obj, path);
+
     let short = SHORT
         .iter()
         .filter(|(mode, _)| modes.contains(mode))
         .map(|(_, short)| *short);
+
     short.collect::<Vec<_>>().join(",")
 }
 
 /// The phase as a table cell. An object that is being deleted is shown as `Terminating`.
 pub(crate) fn phase(obj: &Value) -> &str {
     let is_deleted = at(obj, "metadata.deletionTimestamp").is_some();
+
     if is_deleted {
         "Terminating"
     } else {
@@ -94,9 +103,11 @@ pub(crate) fn or_unset<'a>(obj: &'a Value, path: &str) -> &'a str {
 pub(crate) fn fractional(claim: &Value, path: &FieldPath) -> Vec<String> {
     let amounts =
         ["requests", "limits"].map(|list| (list, storage(claim, &format!("spec.resources.{list}"))));
+
     let odd = amounts
         .into_iter()
         .filter(|(_, amount)| !quantity::is_whole(amount));
+
     odd.map(|(list, amount)| {
         let path = path.child("resources");
         let path = path.child(list);

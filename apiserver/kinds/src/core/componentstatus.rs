@@ -44,14 +44,17 @@ impl Strategy for ComponentStatusStrategy {
         let healthy = list_at(obj, "conditions")
             .iter()
             .find(|condition| str_at(condition, "type") == "Healthy");
+
         let Some(condition) = healthy else {
             return vec![columns::name(obj), json!("Unknown"), json!(""), json!("")];
         };
+
         let status = if str_at(condition, "status") == "True" {
             "Healthy"
         } else {
             "Unhealthy"
         };
+
         vec![
             columns::name(obj),
             json!(status),

@@ -30,9 +30,11 @@ impl Strategy for ConfigMapStrategy {
         let mut bytes = 0;
         let data_path = FieldPath::new("data");
         let binary_path = FieldPath::new("binaryData");
+
         for (key, value) in map_at(obj, "data").into_iter().flatten() {
             let path = data_path.key(key);
             errors.extend(field::invalid_each(&path, key, config_key(key)));
+
             if binary.is_some_and(|binary| binary.contains_key(key)) {
                 errors.push(field::invalid(
                     &path,
@@ -40,17 +42,21 @@ impl Strategy for ConfigMapStrategy {
                     "duplicate of key present in binaryData",
                 ));
             }
+
             bytes += value.as_str().map_or(0, str::len);
         }
+
         for (key, value) in binary.into_iter().flatten() {
             let path = binary_path.key(key);
             errors.extend(field::invalid_each(&path, key, config_key(key)));
             bytes += value.as_str().map_or(0, decoded_len);
         }
+
         if bytes > DATA_BYTES_MAX {
             // The error concerns the whole object, which has no path. Upstream prints an empty name as `[]`.
             errors.push(field::too_long(&FieldPath::new("[]"), DATA_BYTES_MAX));
         }
+
         errors
     }
 
@@ -69,6 +75,7 @@ impl Strategy for ConfigMapStrategy {
         let entries = ["data", "binaryData"]
             .iter()
             .map(|name| map_at(obj, name).map_or(0, json_tree::Map::len));
+
         vec![
             columns::name(obj),
             json!(entries.sum::<usize>()),
@@ -85,11 +92,13 @@ mod tests {
     #[test]
     fn the_error_for_too_much_data_has_an_empty_path() {
         let large = json!({"metadata": {"name": "a", "namespace": "b"}, "data": {"k": "x".repeat(DATA_BYTES_MAX + 1)}});
+
         let errors: Vec<String> = ConfigMapStrategy
             .validate(&large)
             .iter()
             .map(ToString::to_string)
             .collect();
+
         assert_eq!(errors, ["[]: Too long: may not be more than 1048576 bytes"]);
     }
 }

@@ -50,30 +50,39 @@ impl Strategy for EndpointsStrategy {
     fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
         errors.extend(meta::validate(new, true, subdomain_rule));
+
         // Errors in a stored object are ignored until the client changes the subsets.
         let subsets = validate_subsets(new);
+
         if !subsets.is_empty() && !same_at(new, old, "subsets") {
             errors.extend(subsets);
         }
+
         errors
     }
 
     fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
         let labels = entries_at(new, "metadata.labels");
+
         if labels.contains(&("endpoints.kubernetes.io/managed-by", "endpoint-controller")) {
             return Vec::new();
         }
+
         let mut warnings = Vec::new();
         let path = FieldPath::new("subsets");
+
         for (index, subset) in list_at(new, "subsets").iter().enumerate() {
             let subset_path = path.index(index);
+
             for name in ["addresses", "notReadyAddresses"] {
                 let path = subset_path.child(name);
+
                 for (index, address) in list_at(subset, name).iter().enumerate() {
                     warnings.extend(ip_warning(&path.index(index).child("ip"), str_at(address, "ip")));
                 }
             }
         }
+
         warnings
     }
 
@@ -100,16 +109,20 @@ impl Strategy for EndpointsStrategy {
 
 fn print_endpoints(obj: &Value) -> String {
     let subsets = list_at(obj, "subsets");
+
     if subsets.is_empty() {
         return "<none>".to_owned();
     }
+
     // Each address counts once for each port, so there can be far more than the object has bytes.
     let count = |subset: &Value| list_at(subset, "addresses").len() * list_at(subset, "ports").len().max(1);
+
     let shown: Vec<String> = subsets
         .iter()
         .flat_map(subset_addresses)
         .take(SHOWN_MAX)
         .collect();
+
     columns::some_of(&shown, subsets.iter().map(count).sum(), ",")
 }
 
@@ -117,6 +130,7 @@ fn subset_addresses(subset: &Value) -> impl Iterator<Item = String> {
     let addresses = list_at(subset, "addresses");
     let ports = list_at(subset, "ports");
     let numbers = ports.iter().map(|port| Some(int_at(port, "port").unwrap_or(0)));
+
     numbers
         .chain(ports.is_empty().then_some(None))
         .flat_map(move |port| {
@@ -132,22 +146,27 @@ fn subset_addresses(subset: &Value) -> impl Iterator<Item = String> {
 
 fn validate_subsets(obj: &Value) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     for (index, subset) in list_at(obj, "subsets").iter().enumerate() {
         let path = FieldPath::new("subsets");
         let path = path.index(index);
         let lists = ["addresses", "notReadyAddresses"];
+
         if lists.iter().all(|name| list_at(subset, name).is_empty()) {
             errors.push(field::required(
                 &path,
                 "must specify `addresses` or `notReadyAddresses`",
             ));
         }
+
         for name in lists {
             for (index, address) in list_at(subset, name).iter().enumerate() {
                 errors.extend(validate_address(address, &path.child(name).index(index)));
             }
         }
+
         let ports = list_at(subset, "ports");
+
         for (index, port) in ports.iter().enumerate() {
             errors.extend(validate_port(
                 port,
@@ -156,6 +175,7 @@ fn validate_subsets(obj: &Value) -> FieldErrors {
             ));
         }
     }
+
     errors
 }
 
@@ -163,6 +183,7 @@ fn validate_address(address: &Value, path: &FieldPath) -> FieldErrors {
     let ip = str_at(address, "ip");
     let hostname = str_at(address, "hostname");
     let ip_path = path.child("ip");
+
     let (mut errors, range_errors) = match ip.parse::<Ipv4Addr>() {
         Ok(parsed) => (
             FieldErrors::new(),
@@ -173,25 +194,30 @@ fn validate_address(address: &Value, path: &FieldPath) -> FieldErrors {
             validate_endpoint_ip(&ip_path, ip),
         ),
     };
+
     if !hostname.is_empty() {
         let path = path.child("hostname");
         errors.extend(field::invalid_each(&path, hostname, dns_label(hostname)));
     }
+
     if let Some(node) = at(address, "nodeName").and_then(Value::as_str) {
         let path = path.child("nodeName");
         errors.extend(field::invalid_each(&path, node, dns_subdomain(node)));
     }
+
     errors.extend(range_errors);
     errors
 }
 
 fn validate_port(port: &Value, needs_name: bool, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     match str_at(port, "name") {
         "" if needs_name => errors.push(field::required(&path.child("name"), "")),
         "" => {}
         name => errors.extend(field::invalid_each(&path.child("name"), name, dns_label(name))),
     }
+
     let number = int_at(port, "port").unwrap_or(0);
     errors.extend(port_number(number).map(|text| field::invalid(&path.child("port"), number, text)));
     errors.extend(validate_protocol(port, path));
@@ -201,6 +227,7 @@ fn validate_port(port: &Value, needs_name: bool, path: &FieldPath) -> FieldError
 /// Validates the protocols of a port.
 fn validate_protocol(port: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     match str_at(port, "protocol") {
         "" => errors.push(field::required(&path.child("protocol"), "")),
         "TCP" | "UDP" | "SCTP" => {}
@@ -210,10 +237,12 @@ fn validate_protocol(port: &Value, path: &FieldPath) -> FieldErrors {
             &["SCTP", "TCP", "UDP"],
         )),
     }
+
     if let Some(protocol) = at(port, "appProtocol").and_then(Value::as_str) {
         let path = path.child("appProtocol");
         errors.extend(field::invalid_each(&path, protocol, qualified_name(protocol)));
     }
+
     errors
 }
 
@@ -228,16 +257,20 @@ mod tests {
             let port = json!({"port": 80});
             json!({"addresses": vec![address; addresses], "ports": vec![port; ports]})
         };
+
         let subsets = [
             subset("", 0, 2),
             subset("10.0.0.1", 1, 0),
             subset("fd00::1", 1, 1),
         ];
+
         assert_eq!(
             print_endpoints(&json!({"subsets": subsets})),
             "10.0.0.1,[fd00::1]:80"
         );
+
         let large = json!({"subsets": [subset("10.0.0.1", 2, 0), subset("10.0.0.2", 50_000, 50_000)]});
+
         assert_eq!(
             print_endpoints(&large),
             "10.0.0.1,10.0.0.1,10.0.0.2:80 + 2499999999 more..."

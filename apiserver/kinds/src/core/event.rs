@@ -101,8 +101,10 @@ pub(crate) fn event_attributes(obj: &Value) -> Vec<(&'static str, String)> {
             },
             other => str_at(obj, other),
         };
+
         (field, value.to_owned())
     };
+
     CORE_FIELDS.iter().map(|field| value(field)).collect()
 }
 
@@ -115,7 +117,9 @@ pub(crate) fn event_row(obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
             .find(|time| !time.is_empty())
             .unwrap_or("")
     };
+
     let first = since(first_of(&["firstTimestamp", "eventTime"]), now);
+
     let (last, count) = match at(obj, "series") {
         Some(series) => (
             since(str_at(series, "lastObservedTime"), now),
@@ -123,11 +127,13 @@ pub(crate) fn event_row(obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
         ),
         None => {
             let last = str_at(obj, "lastTimestamp");
+
             let last = if last.is_empty() {
                 first.clone()
             } else {
                 since(last, now)
             };
+
             // Events of the newer group do not have a count when they occurred once.
             (
                 last,
@@ -135,11 +141,14 @@ pub(crate) fn event_row(obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
             )
         }
     };
+
     let kind = str_at(obj, "involvedObject.kind").to_lowercase();
+
     let target = match str_at(obj, "involvedObject.name") {
         "" => kind,
         name => format!("{kind}/{name}"),
     };
+
     vec![
         json!(last),
         json!(str_at(obj, "type")),
@@ -159,7 +168,9 @@ fn source(obj: &Value) -> String {
         "" => str_at(obj, right).to_owned(),
         value => value.to_owned(),
     };
+
     let component = first_of("source.component", "reportingComponent");
+
     match first_of("source.host", "reportingInstance") {
         host if host.is_empty() => component,
         host => format!("{component}, {host}"),
@@ -171,10 +182,12 @@ fn source(obj: &Value) -> String {
 fn validate_legacy(obj: &Value, reporter: &str) -> FieldErrors {
     let namespace = str_at(obj, "metadata.namespace");
     let mut errors: FieldErrors = validate_namespace(obj, namespace).into_iter().collect();
+
     if at(obj, "eventTime").is_some() {
         errors.extend(validate_reporter(obj, reporter));
         errors.extend(validate_texts(obj));
     }
+
     let path = FieldPath::new("namespace");
     errors.extend(field::invalid_each(&path, namespace, dns_subdomain(namespace)));
     errors
@@ -182,12 +195,14 @@ fn validate_legacy(obj: &Value, reporter: &str) -> FieldErrors {
 
 fn validate_namespace(obj: &Value, namespace: &str) -> Option<FieldError> {
     let involved = str_at(obj, "involvedObject.namespace");
+
     let agrees = match (at(obj, "eventTime").is_some(), involved.is_empty()) {
         (false, true) => namespace.is_empty() || namespace == "default",
         (false, false) => namespace == involved,
         (true, true) => namespace == "default" || namespace == "kube-system",
         (true, false) => true,
     };
+
     let path = FieldPath::new("involvedObject.namespace");
     (!agrees).then(|| field::invalid(&path, involved, "does not match event.namespace"))
 }
@@ -196,15 +211,18 @@ fn validate_reporter(obj: &Value, reporter: &str) -> FieldErrors {
     let controller = str_at(obj, "reportingComponent");
     let path = FieldPath::new(reporter);
     let mut errors = FieldErrors::new();
+
     if controller.is_empty() {
         errors.push(field::required(&path, ""));
     }
+
     errors.extend(field::invalid_each(&path, controller, qualified_name(controller)));
     errors
 }
 
 fn validate_texts(obj: &Value) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     for (name, max) in [
         ("reportingInstance", SHORT_BYTES_MAX),
         ("action", SHORT_BYTES_MAX),
@@ -213,8 +231,10 @@ fn validate_texts(obj: &Value) -> FieldErrors {
         if str_at(obj, name).is_empty() {
             errors.push(field::required(&FieldPath::new(name), ""));
         }
+
         errors.extend(at_most(obj, name, max));
     }
+
     errors.extend(at_most(obj, "message", MESSAGE_BYTES_MAX));
     errors
 }
@@ -229,10 +249,13 @@ pub(crate) fn validate_strict(obj: &Value) -> FieldErrors {
     let mut errors = validate_legacy(obj, "reportingController");
     errors.extend(meta::validate(obj, true, subdomain_rule));
     errors.extend(validate_series(obj));
+
     if at(obj, "eventTime").is_none() {
         errors.push(field::required(&FieldPath::new("eventTime"), ""));
     }
+
     let kind = str_at(obj, "type");
+
     if kind != "Normal" && kind != "Warning" {
         errors.push(field::invalid(
             &FieldPath::new("type"),
@@ -240,6 +263,7 @@ pub(crate) fn validate_strict(obj: &Value) -> FieldErrors {
             format!("has invalid value: {kind}"),
         ));
     }
+
     let deprecated = [
         ("firstTimestamp", at(obj, "firstTimestamp").is_some()),
         ("lastTimestamp", at(obj, "lastTimestamp").is_some()),
@@ -249,6 +273,7 @@ pub(crate) fn validate_strict(obj: &Value) -> FieldErrors {
             !str_at(obj, "source.component").is_empty() || !str_at(obj, "source.host").is_empty(),
         ),
     ];
+
     let set = deprecated.into_iter().filter(|(_, is_set)| *is_set);
     errors.extend(set.map(|(name, _)| field::invalid(&FieldPath::new(name), "", "needs to be unset")));
     errors
@@ -258,9 +283,11 @@ pub(crate) fn validate_strict(obj: &Value) -> FieldErrors {
 pub(crate) fn validate_strict_update(new: &Value, old: &Value) -> FieldErrors {
     let mut errors = validate_legacy(new, "reportingController");
     errors.extend(meta::validate_update(new, old));
+
     if !same_at(new, old, "series") {
         errors.extend(validate_series(new));
     }
+
     let fixed = [
         ("involvedObject", "involvedObject"),
         ("reason", "reason"),
@@ -277,6 +304,7 @@ pub(crate) fn validate_strict_update(new: &Value, old: &Value) -> FieldErrors {
         ("reportingComponent", "reportingController"),
         ("reportingInstance", "reportingInstance"),
     ];
+
     const TEXTS: [&str; 6] = [
         "message",
         "reason",
@@ -285,18 +313,23 @@ pub(crate) fn validate_strict_update(new: &Value, old: &Value) -> FieldErrors {
         "reportingComponent",
         "reportingInstance",
     ];
+
     for (stored, shown) in fixed {
         if let Some(mut error) = validate_immutable(new, old, stored) {
             error.field = shown.to_owned();
+
             if TEXTS.contains(&stored) {
                 error.bad_value = BadValue::from(str_at(new, stored));
             }
+
             if let Some(printed) = print_struct(new, stored) {
                 error.bad_value = BadValue::Printed(printed);
             }
+
             errors.push(error);
         }
     }
+
     errors
 }
 
@@ -311,21 +344,28 @@ fn print_struct(obj: &Value, name: &str) -> Option<String> {
         ("ResourceVersion", "resourceVersion"),
         ("FieldPath", "fieldPath"),
     ];
+
     const SOURCE: &[(&str, &str)] = &[("Component", "component"), ("Host", "host")];
+
     let fields = match name {
         "involvedObject" | "related" => REFERENCE,
         "source" => SOURCE,
         _ => return None,
     };
+
     let value = at(obj, name);
+
     if value.is_none() && name == "related" {
         return None;
     }
+
     let text = |field: &str| value.map_or("", |value| str_at(value, field));
+
     let printed: Vec<String> = fields
         .iter()
         .map(|(shown, field)| format!("\"{shown}\":{}", field::go_json(&json!(text(field)))))
         .collect();
+
     Some(format!("{{{}}}", printed.join(",")))
 }
 
@@ -333,7 +373,9 @@ fn validate_series(obj: &Value) -> FieldErrors {
     let Some(series) = at(obj, "series") else {
         return FieldErrors::new();
     };
+
     let mut errors = FieldErrors::new();
+
     if int_at(series, "count").unwrap_or(0) < 2 {
         errors.push(field::invalid(
             &FieldPath::new("series.count"),
@@ -341,8 +383,10 @@ fn validate_series(obj: &Value) -> FieldErrors {
             "should be at least 2",
         ));
     }
+
     if str_at(series, "lastObservedTime").is_empty() {
         errors.push(field::required(&FieldPath::new("series.lastObservedTime"), ""));
     }
+
     errors
 }

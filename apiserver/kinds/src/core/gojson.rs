@@ -5,9 +5,11 @@
 /// Returns why `bytes` are not a JSON object, or `None` when they are one.
 pub(super) fn object_error(bytes: &[u8]) -> Option<String> {
     let mut scanner = SyntaxScanner { bytes, at: 0 };
+
     if let Err(error) = scanner.document() {
         return Some(error);
     }
+
     let kind = match bytes.iter().find(|byte| !byte.is_ascii_whitespace())? {
         b'{' | b'n' => return None,
         b'[' => "array",
@@ -15,6 +17,7 @@ pub(super) fn object_error(bytes: &[u8]) -> Option<String> {
         b't' | b'f' => "bool",
         _ => "number",
     };
+
     Some(format!(
         "json: cannot unmarshal {kind} into Go value of type map[string]interface {{}}"
     ))
@@ -35,6 +38,7 @@ impl SyntaxScanner<'_> {
     fn document(&mut self) -> Result<(), String> {
         self.value(0)?;
         self.blanks();
+
         match self.peek() {
             None => Ok(()),
             Some(_) => Err(self.unexpected("after top-level value")),
@@ -65,6 +69,7 @@ impl SyntaxScanner<'_> {
 
     fn value(&mut self, depth: usize) -> Result<(), String> {
         self.blanks();
+
         match self.peek() {
             Some(b'{' | b'[') if depth >= DEPTH_MAX => Err(self.unexpected("exceeded max depth")),
             Some(b'{') => self.object(depth),
@@ -81,29 +86,37 @@ impl SyntaxScanner<'_> {
     fn object(&mut self, depth: usize) -> Result<(), String> {
         self.at += 1;
         self.blanks();
+
         if self.peek() == Some(b'}') {
             self.at += 1;
             return Ok(());
         }
+
         loop {
             self.blanks();
+
             if self.peek() != Some(b'"') {
                 return Err(self.unexpected("looking for beginning of object key string"));
             }
+
             self.string()?;
             self.blanks();
+
             if self.peek() != Some(b':') {
                 return Err(self.unexpected("after object key"));
             }
+
             self.at += 1;
             self.value(depth + 1)?;
             self.blanks();
+
             match self.peek() {
                 Some(b',') => self.at += 1,
                 Some(b'}') => break,
                 _ => return Err(self.unexpected("after object key:value pair")),
             }
         }
+
         self.at += 1;
         Ok(())
     }
@@ -111,25 +124,30 @@ impl SyntaxScanner<'_> {
     fn array(&mut self, depth: usize) -> Result<(), String> {
         self.at += 1;
         self.blanks();
+
         if self.peek() == Some(b']') {
             self.at += 1;
             return Ok(());
         }
+
         loop {
             self.value(depth + 1)?;
             self.blanks();
+
             match self.peek() {
                 Some(b',') => self.at += 1,
                 Some(b']') => break,
                 _ => return Err(self.unexpected("after array element")),
             }
         }
+
         self.at += 1;
         Ok(())
     }
 
     fn string(&mut self) -> Result<(), String> {
         self.at += 1;
+
         loop {
             match self.peek() {
                 Some(b'"') => break,
@@ -138,37 +156,45 @@ impl SyntaxScanner<'_> {
                 Some(_) => self.at += 1,
             }
         }
+
         self.at += 1;
         Ok(())
     }
 
     fn escape(&mut self) -> Result<(), String> {
         self.at += 1;
+
         match self.peek() {
             Some(b'b' | b'f' | b'n' | b'r' | b't' | b'\\' | b'/' | b'"') => self.at += 1,
             Some(b'u') => {
                 self.at += 1;
+
                 for _ in 0..4 {
                     if !self.peek().is_some_and(|byte| byte.is_ascii_hexdigit()) {
                         return Err(self.unexpected("in \\u hexadecimal character escape"));
                     }
+
                     self.at += 1;
                 }
             }
             _ => return Err(self.unexpected("in string escape code")),
         }
+
         Ok(())
     }
 
     fn literal(&mut self, word: &str) -> Result<(), String> {
         self.at += 1;
+
         for expected in word.bytes().skip(1) {
             if self.peek() != Some(expected) {
                 let expected = char::from(expected);
                 return Err(self.unexpected(&format!("in literal {word} (expecting '{expected}')")));
             }
+
             self.at += 1;
         }
+
         Ok(())
     }
 
@@ -176,22 +202,28 @@ impl SyntaxScanner<'_> {
         if self.peek() == Some(b'-') {
             self.at += 1;
         }
+
         match self.peek() {
             Some(b'0') => self.at += 1,
             Some(b'1'..=b'9') => self.digits(),
             _ => return Err(self.unexpected("in numeric literal")),
         }
+
         if self.peek() == Some(b'.') {
             self.at += 1;
             self.some_digits("after decimal point in numeric literal")?;
         }
+
         if matches!(self.peek(), Some(b'e' | b'E')) {
             self.at += 1;
+
             if matches!(self.peek(), Some(b'+' | b'-')) {
                 self.at += 1;
             }
+
             self.some_digits("in exponent of numeric literal")?;
         }
+
         Ok(())
     }
 
@@ -199,6 +231,7 @@ impl SyntaxScanner<'_> {
         if !self.peek().is_some_and(|byte| byte.is_ascii_digit()) {
             return Err(self.unexpected(place));
         }
+
         self.digits();
         Ok(())
     }

@@ -34,6 +34,7 @@ impl Strategy for LimitRangeStrategy {
                     round_quantities(quantities);
                 }
             }
+
             if str_at(item, "type") == "Container" {
                 default_container(item);
             }
@@ -51,16 +52,20 @@ impl Strategy for LimitRangeStrategy {
     fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
         let mut seen = BTreeSet::new();
+
         for (index, item) in list_at(obj, "spec.limits").iter().enumerate() {
             let path = FieldPath::new("spec.limits");
             let path = path.index(index);
             let ty = str_at(item, "type");
             errors.extend(type_errors(ty, &path.child("type")));
+
             if !seen.insert(ty) {
                 errors.push(field::duplicate(&path.child("type"), ty));
             }
+
             errors.extend(item_errors(item, &path));
         }
+
         errors
     }
 
@@ -76,15 +81,18 @@ impl Strategy for LimitRangeStrategy {
 /// The default limit is the maximum. The default request is the default limit, or else the minimum.
 fn default_container(item: &mut Value) {
     let entries = |item: &Value, name: &str| map_at(item, name).cloned().unwrap_or_default();
+
     for (name, source) in [
         ("default", "max"),
         ("defaultRequest", "default"),
         ("defaultRequest", "min"),
     ] {
         let mut filled: Map = entries(item, name);
+
         for (resource, amount) in entries(item, source) {
             filled.entry(resource).or_insert(amount);
         }
+
         if !filled.is_empty() {
             set(item, name, filled);
         }
@@ -94,9 +102,11 @@ fn default_container(item: &mut Value) {
 fn type_errors(ty: &str, path: &FieldPath) -> FieldErrors {
     let errors: FieldErrors = field::invalid_each(path, ty, qualified_name(ty));
     let known = ["Pod", "Container", "PersistentVolumeClaim"].contains(&ty);
+
     if errors.is_empty() && !ty.contains('/') && !known {
         return field::invalid(path, ty, "must be a standard limit type or fully qualified").into();
     }
+
     errors
 }
 
@@ -113,6 +123,7 @@ fn item_errors(item: &Value, path: &FieldPath) -> FieldErrors {
     let of_pod = str_at(item, "type") == "Pod";
     let mut errors = names(item, "max", path);
     errors.extend(names(item, "min", path));
+
     for name in ["default", "defaultRequest"] {
         if !of_pod {
             errors.extend(names(item, name, path));
@@ -123,13 +134,16 @@ fn item_errors(item: &Value, path: &FieldPath) -> FieldErrors {
             ));
         }
     }
+
     let is_bounded = ["min", "max"]
         .iter()
         .any(|name| resources_at(item, name).contains_key("storage"));
+
     if str_at(item, "type") == "PersistentVolumeClaim" && !is_bounded {
         let text = "either minimum or maximum storage value is required, but neither was provided";
         errors.push(field::required(&path.child("limits"), text));
     }
+
     errors.extend(names(item, "maxLimitRequestRatio", path));
 
     let defaults = |name| {
@@ -139,6 +153,7 @@ fn item_errors(item: &Value, path: &FieldPath) -> FieldErrors {
             resources_at(item, name)
         }
     };
+
     let item = LimitRangeItem {
         min: resources_at(item, "min"),
         max: resources_at(item, "max"),
@@ -146,6 +161,7 @@ fn item_errors(item: &Value, path: &FieldPath) -> FieldErrors {
         default_request: defaults("defaultRequest"),
         ratio: resources_at(item, "maxLimitRequestRatio"),
     };
+
     let lists = [
         &item.min,
         &item.max,
@@ -153,31 +169,39 @@ fn item_errors(item: &Value, path: &FieldPath) -> FieldErrors {
         &item.default_request,
         &item.ratio,
     ];
+
     let resources: BTreeSet<&String> = lists.into_iter().flat_map(ResourceQuantities::keys).collect();
+
     for resource in resources {
         errors.extend(order_errors(&item, resource, path));
+
         errors.extend(ratio_errors(
             &item,
             resource,
             &path.child("maxLimitRequestRatio").key(resource),
         ));
+
         errors.extend(overcommit_error(
             &item,
             resource,
             &path.child("defaultRequest").key(resource),
         ));
     }
+
     errors
 }
 
 fn names(item: &Value, list: &str, path: &FieldPath) -> FieldErrors {
     let of_container = matches!(str_at(item, "type"), "Pod" | "Container");
+
     let rule = if of_container {
         container_name
     } else {
         resource_name
     };
+
     let names = map_at(item, list).into_iter().flatten().map(|(name, _)| name);
+
     names
         .flat_map(|name| rule(name, &path.child(list).key(name)))
         .collect()
@@ -190,8 +214,10 @@ fn order_errors(item: &LimitRangeItem, resource: &str, path: &FieldPath) -> Fiel
     let max = of(&item.max);
     let default = of(&item.default);
     let request = of(&item.default_request);
+
     // The smaller value, the greater value, their names, the value in the error, and its list.
     let min_default = ("min value", "default value");
+
     let pairs = [
         (&min, &max, ("min value", "max value"), &min, "min"),
         (
@@ -218,12 +244,15 @@ fn order_errors(item: &LimitRangeItem, resource: &str, path: &FieldPath) -> Fiel
         (&min, &default, min_default, &min, "default"),
         (&default, &max, ("default value", "max value"), &max, "default"),
     ];
+
     let mut errors = FieldErrors::new();
+
     for (lesser, greater, (lesser_name, greater_name), shown, list) in pairs {
         if let (Some(lesser), Some(greater), Some(shown)) = (lesser, greater, shown)
             && lesser > greater
         {
             let text = format!("{lesser_name} {lesser} is greater than {greater_name} {greater}");
+
             errors.push(field::invalid(
                 &path.child(list).key(resource),
                 shown.to_string(),
@@ -231,6 +260,7 @@ fn order_errors(item: &LimitRangeItem, resource: &str, path: &FieldPath) -> Fiel
             ));
         }
     }
+
     errors
 }
 
@@ -238,7 +268,9 @@ fn ratio_errors(item: &LimitRangeItem, resource: &str, path: &FieldPath) -> Fiel
     let Some(ratio) = item.ratio.get(resource) else {
         return FieldErrors::new();
     };
+
     let mut errors = FieldErrors::new();
+
     if ratio.milli_value() < 1000 {
         errors.push(field::invalid(
             path,
@@ -246,10 +278,12 @@ fn ratio_errors(item: &LimitRangeItem, resource: &str, path: &FieldPath) -> Fiel
             format!("ratio {ratio} is less than 1"),
         ));
     }
+
     if let (Some(min), Some(max)) = (item.min.get(resource), item.max.get(resource)) {
         let fine = [ratio, min, max]
             .iter()
             .all(|quantity| quantity.value() < MILLI_MAX);
+
         let units = |quantity: &Quantity| {
             if fine {
                 quantity.milli_value() as f64 / 1000.0
@@ -257,12 +291,15 @@ fn ratio_errors(item: &LimitRangeItem, resource: &str, path: &FieldPath) -> Fiel
                 quantity.value() as f64
             }
         };
+
         let most = units(max) / units(min);
+
         if units(ratio) > most {
             let text = format!("ratio {ratio} is greater than max/min = {most:.6}");
             errors.push(field::invalid(path, ratio.to_string(), text));
         }
     }
+
     errors
 }
 
@@ -285,6 +322,7 @@ mod tests {
         let mut range = json!({"spec": {"limits": [item]}});
         LimitRangeStrategy.default(&mut range);
         let item = &range["spec"]["limits"][0];
+
         assert_eq!(
             (&item["default"], &item["defaultRequest"]),
             (&default, &request),
@@ -296,16 +334,19 @@ mod tests {
     fn defaults_are_derived_from_the_bounds() {
         let cpu = |amount: &str| json!({"cpu": amount});
         check(json!({"type": "Container", "max": cpu("2")}), cpu("2"), cpu("2"));
+
         check(
             json!({"type": "Container", "max": cpu("2"), "default": cpu("1")}),
             cpu("1"),
             cpu("1"),
         );
+
         check(
             json!({"type": "Container", "min": cpu("1")}),
             Value::Null,
             cpu("1"),
         );
+
         check(json!({"type": "Pod", "max": cpu("2")}), Value::Null, Value::Null);
     }
 
@@ -313,11 +354,13 @@ mod tests {
     fn defaults_must_be_equal_without_overcommitment() {
         let range = json!({"metadata": {"name": "l", "namespace": "n"}, "spec": {"limits": [
             {"type": "Container", "default": {"example.com/gpu": "2"}, "defaultRequest": {"example.com/gpu": "1"}}]}});
+
         let errors: Vec<String> = LimitRangeStrategy
             .validate(&range)
             .iter()
             .map(ToString::to_string)
             .collect();
+
         assert_eq!(
             errors,
             [

@@ -25,22 +25,27 @@ pub fn default_pod(pod: &mut Value, ranges: &[Value]) {
         let requests = defaults(range, "defaultRequest");
         let limits = defaults(range, "default");
         let mut set_here: Vec<String> = Vec::new();
+
         for (list, noun) in [
             ("spec.containers", "container"),
             ("spec.initContainers", "init container"),
         ] {
             for container in list_at_mut(pod, list) {
                 let name = str_at(container, "name").to_owned();
+
                 for (which, wanted) in [("request", &requests), ("limit", &limits)] {
                     let filled = fill(container, &format!("resources.{which}s"), wanted);
+
                     if !filled.is_empty() {
                         set_here.push(format!("{} {which} for {noun} {name}", filled.join(", ")));
                     }
                 }
             }
         }
+
         if !set_here.is_empty() {
             crate::tree::set_default(pod, "metadata.annotations", json!({}));
+
             pod["metadata"]["annotations"][ANNOTATION] =
                 json!(format!("LimitRanger plugin set: {}", set_here.join("; ")));
         }
@@ -52,25 +57,30 @@ fn defaults(range: &Value, list: &str) -> ResourceQuantities {
     let items = list_at(range, "spec.limits")
         .iter()
         .filter(|item| str_at(item, "type") == "Container");
+
     items.flat_map(|item| resources_at(item, list)).collect()
 }
 
 /// Adds the missing resources at a path and returns their names.
 fn fill(container: &mut Value, path: &str, wanted: &ResourceQuantities) -> Vec<String> {
     let mut have = map_at(container, path).cloned().unwrap_or_default();
+
     let missing: Vec<String> = wanted
         .keys()
         .filter(|name| !have.contains_key(name))
         .cloned()
         .collect();
+
     if !missing.is_empty() {
         have.extend(
             missing
                 .iter()
                 .map(|name| (name.clone(), json!(wanted[name].to_string()))),
         );
+
         set(container, path, have);
     }
+
     missing
 }
 
@@ -78,11 +88,13 @@ fn fill(container: &mut Value, path: &str, wanted: &ResourceQuantities) -> Vec<S
 /// that the pod violates.
 pub fn check_pod(pod: &Value, ranges: &[Value]) -> Result<(), String> {
     let spec = at(pod, "spec").unwrap_or(&Value::Null);
+
     first_failure(ranges, |item, errors| match str_at(item, "type") {
         "Container" => {
             let containers = ["containers", "initContainers"]
                 .into_iter()
                 .flat_map(|list| list_at(spec, list));
+
             for container in containers {
                 let requests = resources_at(container, "resources.requests");
                 let limits = resources_at(container, "resources.limits");
@@ -97,14 +109,18 @@ pub fn check_pod(pod: &Value, ranges: &[Value]) -> Result<(), String> {
 /// Checks that a claim is within the bounds of all ranges.
 pub fn check_claim(claim: &Value, ranges: &[Value]) -> Result<(), String> {
     let requests = resources_at(claim, "spec.resources.requests");
+
     first_failure(ranges, |item, errors| {
         if str_at(item, "type") != "PersistentVolumeClaim" {
             return;
         }
+
         let kind = str_at(item, "type");
+
         for (name, enforced) in resources_at(item, "min") {
             errors.extend(at_least(kind, &name, &enforced, requests.get(&name), None));
         }
+
         for (name, enforced) in resources_at(item, "max") {
             errors.extend(request_at_most(kind, &name, &enforced, requests.get(&name)));
         }
@@ -114,17 +130,21 @@ pub fn check_claim(claim: &Value, ranges: &[Value]) -> Result<(), String> {
 fn first_failure(ranges: &[Value], check: impl Fn(&Value, &mut Vec<String>)) -> Result<(), String> {
     for range in ranges {
         let mut errors = Vec::new();
+
         list_at(range, "spec.limits")
             .iter()
             .for_each(|item| check(item, &mut errors));
+
         let mut seen = BTreeSet::new();
         errors.retain(|text| seen.insert(text.clone()));
+
         match errors.as_slice() {
             [] => {}
             [only] => return Err(only.clone()),
             several => return Err(format!("[{}]", several.join(", "))),
         }
     }
+
     Ok(())
 }
 
@@ -133,10 +153,12 @@ fn first_failure(ranges: &[Value], check: impl Fn(&Value, &mut Vec<String>)) -> 
 fn of_pod(spec: &Value, which: &str) -> ResourceQuantities {
     let mut total = aggregate(spec, &format!("resources.{which}"));
     let own = resources_at(spec, &format!("resources.{which}"));
+
     total.extend(
         own.into_iter()
             .filter(|(name, _)| matches!(name.as_str(), "cpu" | "memory")),
     );
+
     total
 }
 
@@ -147,6 +169,7 @@ fn bounds(
     errors: &mut Vec<String>,
 ) {
     let kind = str_at(item, "type");
+
     for (name, enforced) in resources_at(item, "min") {
         errors.extend(at_least(
             kind,
@@ -156,6 +179,7 @@ fn bounds(
             limits.get(&name),
         ));
     }
+
     for (name, enforced) in resources_at(item, "max") {
         errors.extend(at_most(
             kind,
@@ -165,6 +189,7 @@ fn bounds(
             limits.get(&name),
         ));
     }
+
     for (name, enforced) in resources_at(item, "maxLimitRequestRatio") {
         errors.extend(ratio(
             kind,
@@ -180,6 +205,7 @@ fn bounds(
 fn comparable<const N: usize>(amounts: [Option<&Quantity>; N]) -> [i64; N] {
     let value = |amount: &Quantity| amount.value();
     let whole = amounts.map(|amount| amount.map_or(0, value));
+
     if whole.iter().all(|value| *value <= MILLI_MAX) {
         amounts.map(|amount| amount.map_or(0, Quantity::milli_value))
     } else {
@@ -196,12 +222,15 @@ fn at_least(
 ) -> Option<String> {
     let [request_value, limit_value, enforced_value] = comparable([request, limit, Some(enforced)]);
     let rule = format!("minimum {name} usage per {kind} is {enforced}");
+
     let Some(request) = request else {
         return Some(format!("{rule}.  No request is specified"));
     };
+
     if request_value < enforced_value {
         return Some(format!("{rule}, but request is {request}"));
     }
+
     limit
         .filter(|_| limit_value < enforced_value)
         .map(|limit| format!("{rule}, but limit is {limit}"))
@@ -216,12 +245,15 @@ fn at_most(
 ) -> Option<String> {
     let [request_value, limit_value, enforced_value] = comparable([request, limit, Some(enforced)]);
     let rule = format!("maximum {name} usage per {kind} is {enforced}");
+
     let Some(limit) = limit else {
         return Some(format!("{rule}.  No limit is specified"));
     };
+
     if limit_value > enforced_value {
         return Some(format!("{rule}, but limit is {limit}"));
     }
+
     request
         .filter(|_| request_value > enforced_value)
         .map(|request| format!("{rule}, but request is {request}"))
@@ -236,6 +268,7 @@ fn request_at_most(
 ) -> Option<String> {
     let [request_value, enforced_value] = comparable([request, Some(enforced)]);
     let rule = format!("maximum {name} usage per {kind} is {enforced}");
+
     match request {
         None => Some(format!("{rule}.  No request is specified")),
         Some(request) => {
@@ -253,18 +286,23 @@ fn ratio(
 ) -> Option<String> {
     let rule = format!("{name} max limit to request ratio per {kind} is {enforced}");
     let [request, limit, _] = comparable([request, limit, Some(enforced)]);
+
     if request == 0 {
         return Some(format!("{rule}, but no request is specified or request is 0"));
     }
+
     if limit == 0 {
         return Some(format!("{rule}, but no limit is specified or limit is 0"));
     }
+
     let provided = limit as f64 / request as f64;
+
     let too_large = if enforced.value() <= MILLI_MAX {
         provided * 1000.0 > enforced.milli_value() as f64
     } else {
         provided > enforced.value() as f64
     };
+
     too_large.then(|| format!("{rule}, but provided ratio is {provided:.6}"))
 }
 
@@ -290,10 +328,12 @@ mod tests {
         let mut pod = pod(json!([{"name": "a"}, {"name": "b", "resources": {"requests": {"cpu": "1"}}}]));
         let items = json!([{"type": "Container", "default": {"cpu": "2", "memory": "1Gi"}, "defaultRequest": {"cpu": "500m"}}]);
         default_pod(&mut pod, &[range(items)]);
+
         assert_eq!(
             pod["metadata"]["annotations"][ANNOTATION],
             "LimitRanger plugin set: cpu request for container a; cpu, memory limit for container a; cpu, memory limit for container b"
         );
+
         assert_eq!(
             pod["spec"]["containers"],
             json!([
@@ -307,35 +347,44 @@ mod tests {
     fn violated_bounds_are_reported_as_upstream_does() {
         let cpu =
             |amount: &str| json!([{"resources": {"requests": {"cpu": amount}, "limits": {"cpu": amount}}}]);
+
         let container = |list: &str| json!([{"type": "Container", list: {"cpu": "1"}}]);
         check(container("min"), cpu("1"), "");
+
         check(
             container("min"),
             cpu("900m"),
             "minimum cpu usage per Container is 1, but request is 900m",
         );
+
         check(
             container("min"),
             json!([{}]),
             "minimum cpu usage per Container is 1.  No request is specified",
         );
+
         check(
             container("max"),
             cpu("2"),
             "maximum cpu usage per Container is 1, but limit is 2",
         );
+
         check(
             container("max"),
             json!([{}]),
             "maximum cpu usage per Container is 1.  No limit is specified",
         );
+
         let ratio = json!([{"type": "Pod", "maxLimitRequestRatio": {"cpu": "2"}}]);
+
         check(
             ratio.clone(),
             json!([{}]),
             "cpu max limit to request ratio per Pod is 2, but no request is specified or request is 0",
         );
+
         let uneven = json!([{"resources": {"requests": {"cpu": "1"}, "limits": {"cpu": "3"}}}]);
+
         check(
             ratio,
             uneven,
@@ -348,12 +397,15 @@ mod tests {
         let ranges = [range(
             json!([{"type": "Container", "default": {"cpu": "2"}, "max": {"cpu": "1"}}]),
         )];
+
         let mut pod = json!({"metadata": {}, "spec": {"initContainers": [{"name": "i"}]}});
         default_pod(&mut pod, &ranges);
+
         assert_eq!(
             pod["metadata"]["annotations"][ANNOTATION],
             "LimitRanger plugin set: cpu limit for init container i"
         );
+
         assert_eq!(
             check_pod(&pod, &ranges).unwrap_err(),
             "maximum cpu usage per Container is 1, but limit is 2"
@@ -364,6 +416,7 @@ mod tests {
     fn sidecars_add_to_the_amount_of_a_pod_and_its_own_amount_replaces_it() {
         let ranges = [range(json!([{"type": "Pod", "max": {"cpu": "2"}}]))];
         let cpu = |amount: &str| json!({"limits": {"cpu": amount}});
+
         for (policy, own, exceeding) in [
             (Value::Null, Value::Null, None),
             (json!("Always"), Value::Null, Some(3)),
@@ -372,8 +425,10 @@ mod tests {
         ] {
             let pod = json!({"spec": {"resources": own, "containers": [{"resources": cpu("2")}],
                 "initContainers": [{"restartPolicy": policy, "resources": cpu("1")}]}});
+
             let expected =
                 exceeding.map(|limit| format!("maximum cpu usage per Pod is 2, but limit is {limit}"));
+
             assert_eq!(check_pod(&pod, &ranges).err(), expected, "{pod}");
         }
     }
@@ -382,8 +437,10 @@ mod tests {
     fn all_violations_of_the_first_violated_range_are_reported() {
         let first =
             range(json!([{"type": "Container", "max": {"cpu": "1"}}, {"type": "Pod", "max": {"cpu": "1"}}]));
+
         let second = range(json!([{"type": "Pod", "max": {"memory": "1"}}]));
         let pod = pod(json!([{"resources": {"limits": {"cpu": "2", "memory": "2"}}}]));
+
         assert_eq!(
             check_pod(&pod, &[first, second]).err().unwrap_or_default(),
             "[maximum cpu usage per Container is 1, but limit is 2, maximum cpu usage per Pod is 1, but limit is 2]"

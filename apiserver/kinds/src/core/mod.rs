@@ -47,6 +47,7 @@ pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
         &service::ServiceStrategy,
         &serviceaccount::ServiceAccountStrategy,
     ];
+
     strategies.extend(pod::strategies());
     strategies.extend(podtemplate::strategies());
     strategies

@@ -33,6 +33,7 @@ impl Strategy for NamespaceStrategy {
 
     fn default(&self, obj: &mut Value) {
         label(obj);
+
         if str_at(obj, "status.phase").is_empty() {
             set(obj, "status.phase", "Active");
         }
@@ -42,9 +43,11 @@ impl Strategy for NamespaceStrategy {
         label(obj);
         set(obj, "status", json!({"phase": "Active"}));
         let mut finalizers = strings_at(obj, "spec.finalizers");
+
         if !finalizers.contains(&CONTENT_FINALIZER) {
             finalizers.push(CONTENT_FINALIZER);
         }
+
         let finalizers = json!(finalizers);
         set(obj, "spec.finalizers", finalizers);
     }
@@ -58,6 +61,7 @@ impl Strategy for NamespaceStrategy {
                 carry_over(new, old, "status");
             }
         }
+
         set_default(new, "spec", json!({}));
         label(new);
     }
@@ -65,9 +69,11 @@ impl Strategy for NamespaceStrategy {
     fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, false, label_rule);
         let path = FieldPath::new("spec.finalizers");
+
         for finalizer in strings_at(obj, "spec.finalizers") {
             errors.extend(validate_finalizer(finalizer, &path));
         }
+
         errors
     }
 
@@ -81,9 +87,11 @@ impl Strategy for NamespaceStrategy {
             Subresource::Finalize => {
                 let mut errors = meta::validate_update(new, old);
                 let path = FieldPath::new("spec.finalizers");
+
                 for (index, finalizer) in strings_at(new, "spec.finalizers").into_iter().enumerate() {
                     errors.extend(validate_finalizer(finalizer, &path.index(index)));
                 }
+
                 errors
             }
             _ => {
@@ -122,9 +130,11 @@ impl Strategy for NamespaceStrategy {
 /// Sets the label with the namespace's name, unless the name has not been generated yet.
 fn label(obj: &mut Value) {
     let name = str_at(obj, "metadata.name").to_owned();
+
     if name.is_empty() {
         return;
     }
+
     set_default(obj, "metadata.labels", json!({}));
     obj["metadata"]["labels"][NAME_LABEL] = json!(name);
 }
@@ -137,6 +147,7 @@ fn validate_finalizer(finalizer: &str, path: &FieldPath) -> FieldErrors {
 
 fn validate_phase(new: &Value) -> Option<FieldError> {
     let phase = str_at(new, "status.phase");
+
     let (expected, text) = if at(new, "metadata.deletionTimestamp").is_none() {
         ("Active", "may only be 'Active' if `deletionTimestamp` is empty")
     } else {
@@ -145,5 +156,6 @@ fn validate_phase(new: &Value) -> Option<FieldError> {
             "may only be 'Terminating' if `deletionTimestamp` is not empty",
         )
     };
+
     (phase != expected).then(|| field::invalid(&FieldPath::new("status.Phase"), phase, text))
 }

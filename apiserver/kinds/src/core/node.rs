@@ -64,12 +64,16 @@ impl Strategy for NodeStrategy {
     fn prepare_update(&self, sub: Subresource, new: &mut Value, old: &Value) {
         if sub == Subresource::Status {
             carry_over(new, old, "spec");
+
             if at(old, "status.config").is_none() {
                 remove(new, "status.config");
             }
+
             return;
         }
+
         carry_over(new, old, "status");
+
         if at(old, "spec.configSource").is_none() {
             remove(new, "spec.configSource");
         }
@@ -80,10 +84,12 @@ impl Strategy for NodeStrategy {
         errors.extend(validate_taints(obj));
         errors.extend(validate_resources(obj));
         let swap = int_at(obj, "status.nodeInfo.swap.capacity");
+
         if let Some(bytes) = swap.filter(|bytes| *bytes <= 0) {
             let path = FieldPath::new("metadata.nodeSwapStatus.capacity");
             errors.push(field::invalid(&path, bytes, "must be greater than 0"));
         }
+
         errors.extend(validate_features(obj));
         errors.extend(validate_pod_cidrs(obj));
         errors
@@ -95,34 +101,42 @@ impl Strategy for NodeStrategy {
         } else {
             self.validate(new)
         };
+
         errors.extend(meta::validate_update(new, old));
         errors.extend(validate_resources(new));
         errors.extend(validate_features(new));
         errors.extend(validate_addresses(new));
         errors.extend(validate_fixed(new, old));
         errors.extend(validate_taints(new));
+
         if str_at(new, "spec.externalID") != str_at(old, "spec.externalID") {
             errors.push(field::forbidden(
                 &FieldPath::new("spec.externalID"),
                 "may not be updated",
             ));
         }
+
         errors
     }
 
     fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
         let mut warnings = Vec::new();
+
         if at(new, "spec.configSource").is_some() {
             warnings.push("spec.configSource: the feature is removed".to_owned());
         }
+
         if !str_at(new, "spec.externalID").is_empty() {
             warnings
                 .push("spec.externalID: this field is deprecated, and is unused by Kubernetes".to_owned());
         }
+
         let path = FieldPath::new("spec.podCIDRs");
+
         for (index, cidr) in strings_at(new, "spec.podCIDRs").into_iter().enumerate() {
             warnings.extend(cidr_warnings(&path.index(index), cidr));
         }
+
         warnings
     }
 
@@ -161,9 +175,11 @@ impl Strategy for NodeStrategy {
 /// older clients only set that field.
 fn mirror_pod_cidr(obj: &mut Value) {
     let single = str_at(obj, "spec.podCIDR").to_owned();
+
     let first = strings_at(obj, "spec.podCIDRs")
         .first()
         .map(|cidr| (*cidr).to_owned());
+
     match first {
         Some(first) if first == single => {}
         Some(first) if single.is_empty() => set(obj, "spec.podCIDR", first),
@@ -177,11 +193,13 @@ fn status(obj: &Value) -> String {
         .iter()
         .rev()
         .find(|condition| str_at(condition, "type") == "Ready");
+
     let ready = match ready.map(|condition| str_at(condition, "status")) {
         Some("True") => "Ready",
         Some(_) => "NotReady",
         None => "Unknown",
     };
+
     if bool_at(obj, "spec.unschedulable") == Some(true) {
         format!("{ready},SchedulingDisabled")
     } else {
@@ -198,6 +216,7 @@ fn roles(obj: &Value) -> String {
         })
         .filter(|role| !role.is_empty())
         .collect();
+
     roles.sort_unstable();
     roles.dedup();
     roles.join(",")
@@ -205,6 +224,7 @@ fn roles(obj: &Value) -> String {
 
 fn address<'a>(obj: &'a Value, kind: &str) -> &'a str {
     let addresses = list_at(obj, "status.addresses").iter();
+
     addresses
         .into_iter()
         .find(|address| str_at(address, "type") == kind)
@@ -220,6 +240,7 @@ fn or_unknown<'a>(obj: &'a Value, path: &str) -> &'a str {
 
 fn kernel(obj: &Value) -> String {
     let kernel = or_unknown(obj, "status.nodeInfo.kernelVersion");
+
     match str_at(obj, "status.nodeInfo.architecture") {
         "" => kernel.to_owned(),
         architecture => format!("{kernel} ({architecture})"),
@@ -231,6 +252,7 @@ fn validate_taints(obj: &Value) -> FieldErrors {
     let path = FieldPath::new("metadata.taints");
     let mut seen = SeenSet::new();
     let mut errors = FieldErrors::new();
+
     for (index, taint) in list_at(obj, "spec.taints").iter().enumerate() {
         let path = path.index(index);
         let key = str_at(taint, "key");
@@ -238,26 +260,31 @@ fn validate_taints(obj: &Value) -> FieldErrors {
         let effect = str_at(taint, "effect");
         errors.extend(validate_label_name(key, &path.child("key")));
         let texts = label_value(value);
+
         if !texts.is_empty() {
             errors.push(field::invalid(&path.child("value"), value, texts.join(";")));
         }
+
         if effect.is_empty() {
             errors.push(field::required(&path.child("effect"), ""));
         } else if !EFFECTS.contains(&effect) {
             errors.push(field::not_supported(&path.child("effect"), effect, EFFECTS));
         }
+
         if !seen.insert((effect, key)) {
             let mut error = field::duplicate(&path, BadValue::Printed(print_taint(taint)));
             error.detail = "taints must be unique by key and effect pair".to_owned();
             errors.push(error);
         }
     }
+
     errors
 }
 
 fn print_taint(taint: &Value) -> String {
     let text = |name: &str| field::go_json(&json!(str_at(taint, name)));
     let added = field::go_json(at(taint, "timeAdded").unwrap_or(&Value::Null));
+
     format!(
         "{{\"Key\":{},\"Value\":{},\"Effect\":{},\"TimeAdded\":{added}}}",
         text("key"),
@@ -268,26 +295,32 @@ fn print_taint(taint: &Value) -> String {
 
 fn validate_resources(obj: &Value) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     for list in ["capacity", "allocatable"] {
         let path = FieldPath::new("status");
         let path = path.child(list);
+
         for (name, value) in map_at(&obj["status"], list).into_iter().flatten() {
             let path = path.child(name);
             let amount = quantity::of(value);
+
             if quantity::is_negative(&amount) {
                 errors.push(field::invalid(&path, value, meta::NOT_NEGATIVE));
             }
+
             if is_counted(name) && !quantity::is_whole(&amount) {
                 errors.push(field::invalid(&path, value, "must be an integer"));
             }
         }
     }
+
     errors
 }
 
 fn validate_features(obj: &Value) -> FieldErrors {
     let path = FieldPath::new("status.declaredFeatures");
     let features = strings_at(obj, "status.declaredFeatures");
+
     let mut errors: FieldErrors = features
         .iter()
         .enumerate()
@@ -298,8 +331,10 @@ fn validate_features(obj: &Value) -> FieldErrors {
             field::invalid(&path.index(index), *feature, text)
         })
         .collect();
+
     for (index, pair) in features.windows(2).enumerate() {
         let path = path.index(index + 1);
+
         match pair[0].cmp(pair[1]) {
             std::cmp::Ordering::Less => {}
             std::cmp::Ordering::Equal => errors.push(field::duplicate(&path, pair[1])),
@@ -312,6 +347,7 @@ fn validate_features(obj: &Value) -> FieldErrors {
             }
         }
     }
+
     errors
 }
 
@@ -325,6 +361,7 @@ fn validate_pod_cidrs(obj: &Value) -> FieldErrors {
     let path = FieldPath::new("spec.podCIDRs");
     let cidrs = strings_at(obj, "spec.podCIDRs");
     let mut errors = FieldErrors::new();
+
     for (index, cidr) in cidrs.iter().enumerate() {
         errors.extend(validate_legacy_cidr(
             &path.index(index),
@@ -333,25 +370,31 @@ fn validate_pod_cidrs(obj: &Value) -> FieldErrors {
             &Default::default(),
         ));
     }
+
     if cidrs.len() > 1 {
         let parsed: Vec<_> = cidrs.iter().map(|cidr| parse_sloppy(cidr)).collect();
+
         if parsed.iter().any(Option::is_none) {
             let bad = cidrs
                 .iter()
                 .zip(&parsed)
                 .find(|(_, parsed)| parsed.is_none())
                 .map_or("", |(cidr, _)| *cidr);
+
             let text = format!(
                 "invalid PodCIDRs. failed to check with dual stack with error:invalid CIDR[0]: {bad} (invalid CIDR address: {bad})"
             );
+
             errors.push(field::internal(&path, text));
         }
+
         let has = |is_v4: bool| {
             parsed
                 .iter()
                 .flatten()
                 .any(|range| range.addr().is_ipv4() == is_v4)
         };
+
         if !(has(true) && has(false)) || cidrs.len() > 2 {
             errors.push(field::invalid(
                 &path,
@@ -360,6 +403,7 @@ fn validate_pod_cidrs(obj: &Value) -> FieldErrors {
             ));
         }
     }
+
     errors
 }
 
@@ -367,17 +411,21 @@ fn validate_addresses(obj: &Value) -> FieldErrors {
     let path = FieldPath::new("status.addresses");
     let mut seen = SeenSet::new();
     let mut errors = FieldErrors::new();
+
     for (index, address) in list_at(obj, "status.addresses").iter().enumerate() {
         let pair = (str_at(address, "type"), str_at(address, "address"));
+
         if !seen.insert(pair) {
             let printed = format!(
                 "{{\"Type\":{},\"Address\":{}}}",
                 field::go_json(&json!(pair.0)),
                 field::go_json(&json!(pair.1))
             );
+
             errors.push(field::duplicate(&path.index(index), BadValue::Printed(printed)));
         }
     }
+
     errors
 }
 
@@ -387,6 +435,7 @@ fn validate_fixed(new: &Value, old: &Value) -> FieldErrors {
     let before = strings_at(old, "spec.podCIDRs");
     let after = strings_at(new, "spec.podCIDRs");
     let path = FieldPath::new("spec.podCIDRs");
+
     if !before.is_empty() && before.len() != after.len() {
         errors.push(field::forbidden(&path, text("podCIDR")));
     } else {
@@ -394,14 +443,18 @@ fn validate_fixed(new: &Value, old: &Value) -> FieldErrors {
             .iter()
             .zip(&after)
             .filter(|(before, after)| before != after);
+
         errors.extend(changed.map(|_| field::forbidden(&path, text("podCIDR"))));
     }
+
     let provider = str_at(old, "spec.providerID");
+
     if !provider.is_empty() && provider != str_at(new, "spec.providerID") {
         errors.push(field::forbidden(
             &FieldPath::new("spec.providerID"),
             text("providerID"),
         ));
     }
+
     errors
 }

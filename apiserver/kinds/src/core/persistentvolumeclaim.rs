@@ -58,7 +58,9 @@ impl Strategy for PvcStrategy {
         if str_at(obj, "status.phase").is_empty() {
             set(obj, "status.phase", "Pending");
         }
+
         set_default(obj, "spec.volumeMode", "Filesystem");
+
         for list in [
             "spec.resources.limits",
             "spec.resources.requests",
@@ -81,6 +83,7 @@ impl Strategy for PvcStrategy {
             carry_over(new, old, "spec");
             return;
         }
+
         carry_over(new, old, "status");
         sync_sources(new, Some(old));
     }
@@ -91,10 +94,12 @@ impl Strategy for PvcStrategy {
 
     fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
+
         if sub == Subresource::Status {
             errors.extend(status_errors(new));
             return errors;
         }
+
         errors.extend(validate(new, leniency(old)));
         errors.extend(spec_update_errors(new, old));
         errors
@@ -102,12 +107,14 @@ impl Strategy for PvcStrategy {
 
     fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
         let mut warnings = Vec::new();
+
         if annotation(new, BETA_CLASS).is_some() {
             let path = FieldPath::new("metadata.annotations");
             let path = path.key(BETA_CLASS);
             let text = r#"deprecated since v1.8; use "storageClassName" attribute instead"#;
             warnings.push(format!("{path}: {text}"));
         }
+
         warnings.extend(claims::fractional(new, &FieldPath::new("spec")));
         warnings
     }
@@ -118,12 +125,14 @@ impl Strategy for PvcStrategy {
 
     fn row(&self, obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
         let volume = str_at(obj, "spec.volumeName");
+
         let (capacity, modes) = if volume.is_empty() {
             (String::new(), String::new())
         } else {
             let capacity = claims::storage(obj, "status.capacity").to_string();
             (capacity, claims::short_modes(obj, "status.accessModes"))
         };
+
         vec![
             columns::name(obj),
             json!(claims::phase(obj)),
@@ -148,13 +157,17 @@ fn sync_sources(claim: &mut Value, old: Option<&Value>) {
     const SOURCE: &str = "spec.dataSource";
     const REFERENCE: &str = "spec.dataSourceRef";
     let old_has = |path: &str| old.is_some_and(|old| at(old, path).is_some());
+
     if !str_at(claim, "spec.dataSourceRef.namespace").is_empty() && !old_has(REFERENCE) {
         remove(claim, REFERENCE);
     }
+
     let in_use = old_has(SOURCE) || old_has(REFERENCE);
+
     if !in_use && at(claim, REFERENCE).is_none() && !is_claim_or_snapshot(claim) {
         remove(claim, SOURCE);
     }
+
     match (at(claim, SOURCE).cloned(), at(claim, REFERENCE).cloned()) {
         (Some(source), None) => set(claim, REFERENCE, source),
         (None, Some(mut reference)) if str_at(&reference, "namespace").is_empty() => {
@@ -170,6 +183,7 @@ fn is_claim_or_snapshot(claim: &Value) -> bool {
         str_at(claim, "spec.dataSource.kind"),
         str_at(claim, "spec.dataSource.apiGroup"),
     );
+
     matches!(
         source,
         ("PersistentVolumeClaim", "") | ("VolumeSnapshot", "snapshot.storage.k8s.io")
@@ -188,6 +202,7 @@ fn leniency(old: &Value) -> ClaimValidationOptions {
     let strict = crate::selector::SelectorValidationOptions::default();
     let null = Value::Null;
     let spec = at(old, "spec").unwrap_or(&null);
+
     ClaimValidationOptions {
         any_values: !validate_label_selector(spec, "selector", strict, &FieldPath::root()).is_empty(),
         any_groups: ["dataSource.apiGroup", "dataSourceRef.apiGroup"]
@@ -200,23 +215,29 @@ fn spec_update_errors(new: &Value, old: &Value) -> FieldErrors {
     let mut errors = FieldErrors::new();
     let mut wanted = new.clone();
     let mut stored = old.clone();
+
     if str_at(old, "spec.volumeName").is_empty() {
         carry_over(&mut stored, new, "spec.volumeName");
     }
+
     if moves_class_to_field(new, old) {
         remove(&mut wanted, "spec.storageClassName");
     } else {
         errors.extend(fixed_class_annotation(new, old));
+
         if sets_class_late(new, old) {
             carry_over(&mut wanted, old, "spec.storageClassName");
         }
     }
+
     if str_at(new, "status.phase") == "Bound" {
         if at(&wanted, "spec.resources.requests").is_some() {
             carry_over(&mut wanted, old, SIZE);
         }
+
         carry_over(&mut wanted, old, "spec.volumeAttributesClassName");
     }
+
     if !same_at(&wanted, &stored, "spec") {
         let pretty = |claim| {
             internal::pretty(
@@ -224,24 +245,30 @@ fn spec_update_errors(new: &Value, old: &Value) -> FieldErrors {
                 at(claim, "spec").unwrap_or(&Value::Null),
             )
         };
+
         let diff = diff::unified(&pretty(&stored), &pretty(&wanted));
+
         errors.push(field::forbidden(
             &FieldPath::new("spec"),
             format!("{FIXED_SPEC}\n{diff}"),
         ));
     }
+
     let now = claims::requested(new);
     let before = claims::requested(old);
+
     if now < before && now <= claims::storage(old, "status.capacity") {
         errors.push(field::forbidden(
             &FieldPath::new(SIZE),
             "field can not be less than status.capacity",
         ));
     }
+
     if !same_at(new, old, "spec.volumeMode") {
         let path = FieldPath::new("volumeMode");
         errors.push(field::invalid(&path, at(new, "spec.volumeMode"), meta::IMMUTABLE));
     }
+
     errors.extend(attributes_class_stays(new, old));
     errors
 }
@@ -251,6 +278,7 @@ fn moves_class_to_field(new: &Value, old: &Value) -> bool {
     let Some(class) = annotation(old, BETA_CLASS) else {
         return false;
     };
+
     at(old, "spec.storageClassName").is_none()
         && at(new, "spec.storageClassName").and_then(Value::as_str) == Some(class)
         && annotation(new, BETA_CLASS).is_none_or(|annotated| annotated == class)
@@ -267,6 +295,7 @@ fn fixed_class_annotation(new: &Value, old: &Value) -> Option<FieldError> {
 /// now.
 fn sets_class_late(new: &Value, old: &Value) -> bool {
     let class = at(new, "spec.storageClassName").and_then(Value::as_str);
+
     class.is_some()
         && at(old, "spec.storageClassName").is_none()
         && annotation(old, BETA_CLASS).is_none_or(|annotated| Some(annotated) == class)
@@ -275,45 +304,59 @@ fn sets_class_late(new: &Value, old: &Value) -> bool {
 /// Once a VolumeAttributesClass has been applied to the volume, the field can be changed but not cleared.
 fn attributes_class_stays(new: &Value, old: &Value) -> Option<FieldError> {
     const CLASS: &str = "spec.volumeAttributesClassName";
+
     if same(at(new, CLASS), at(old, CLASS)) || at(old, "status.currentVolumeAttributesClassName").is_none() {
         return None;
     }
+
     let what = match at(new, CLASS).and_then(Value::as_str) {
         None => "nil",
         Some("") => "empty string",
         Some(_) => return None,
     };
+
     let text =
         format!("update to {what} is forbidden when status.currentVolumeAttributesClassName is not nil");
+
     Some(field::forbidden(&FieldPath::new(CLASS), text))
 }
 
 fn status_errors(new: &Value) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     if strings_at(new, "spec.accessModes").is_empty() {
         errors.push(field::required(&FieldPath::new("Spec.accessModes"), ""));
     }
+
     for (name, amount) in map_at(new, "status.capacity").into_iter().flatten() {
         errors.extend(not_negative(
             &quantity::of(amount),
             &FieldPath::new("status.capacity").key(name),
         ));
     }
+
     let path = FieldPath::new("status.allocatedResourceStatuses");
+
     for (name, state) in entries_at(new, "status.allocatedResourceStatuses") {
         errors.extend(resource_name(name, &path));
+
         if !RESIZE_STATES.contains(&state) {
             errors.push(field::not_supported(&path, name, &RESIZE_STATES));
         }
     }
+
     let path = FieldPath::new("status.allocatedResources");
+
     for (name, amount) in map_at(new, "status.allocatedResources").into_iter().flatten() {
         let wrong = resource_name(name, &path);
+
         if wrong.is_empty() {
             errors.extend(not_negative(&quantity::of(amount), &path.key(name)));
         }
+
         errors.extend(wrong);
     }
+
     errors
 }
 
@@ -325,8 +368,10 @@ fn not_negative(amount: &quantity::Quantity, path: &FieldPath) -> Option<FieldEr
 /// Validates a resource name. Of the resources that Kubernetes defines, a claim only supports `storage`.
 fn resource_name(name: &str, path: &FieldPath) -> FieldErrors {
     let errors: FieldErrors = field::invalid_each(path, name, qualified_name(name));
+
     if errors.is_empty() && super::pod::resource_names::is_native(name) && name != "storage" {
         return field::not_supported(path, name, &["storage"]).into();
     }
+
     errors
 }

@@ -38,6 +38,7 @@ impl Strategy for PodTemplateStrategy {
 
     fn default(&self, obj: &mut Tree) {
         set_default(obj, "template", json!({}));
+
         if let Some(template) = at_mut(obj, "template") {
             defaults::template(template);
         }
@@ -45,6 +46,7 @@ impl Strategy for PodTemplateStrategy {
 
     fn prepare_create(&self, obj: &mut Tree) {
         meta::start_generation(obj);
+
         if let Some(template) = at_mut(obj, "template") {
             features::drop_disabled(template, None);
         }
@@ -54,6 +56,7 @@ impl Strategy for PodTemplateStrategy {
         if let Some(template) = at_mut(new, "template") {
             features::drop_disabled(template, at(old, "template"));
         }
+
         meta::count_generation(new, old, &["template"]);
     }
 
@@ -73,6 +76,7 @@ impl Strategy for PodTemplateStrategy {
         if old.is_some_and(|old| meta::generation(old) == meta::generation(new)) {
             return Vec::new();
         }
+
         at(new, "template").map_or_else(Vec::new, |template| {
             warnings::template(template, &FieldPath::new("template"))
         })
@@ -98,6 +102,7 @@ impl Strategy for PodTemplateStrategy {
 
 fn template_errors(obj: &Value, old: Option<&Value>) -> FieldErrors {
     let template = at(obj, "template").unwrap_or(&Value::Null);
+
     validate::template(
         template,
         &FieldPath::new("template"),
@@ -111,5 +116,6 @@ pub(crate) fn container_cell(obj: &Value, path: &str, field: &str) -> String {
         .iter()
         .map(|container| str_at(container, field))
         .collect();
+
     cells.join(",")
 }

@@ -46,7 +46,9 @@ impl Strategy for ReplicationControllerStrategy {
                 }
             }
         }
+
         set_default(obj, "spec.replicas", 1);
+
         if at(obj, "spec.template").is_some() {
             template::default(obj);
         }
@@ -63,6 +65,7 @@ impl Strategy for ReplicationControllerStrategy {
             carry_over(new, old, "spec");
             return;
         }
+
         carry_over(new, old, "status");
         template::drop_disabled(new, Some(old));
         meta::count_generation(new, old, &["spec"]);
@@ -76,11 +79,13 @@ impl Strategy for ReplicationControllerStrategy {
 
     fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
+
         if sub == Subresource::Status {
             errors.extend(counts::status_errors(new));
         } else {
             errors.extend(spec_errors(new, &template::options(Some(old))));
         }
+
         errors
     }
 
@@ -98,6 +103,7 @@ impl Strategy for ReplicationControllerStrategy {
 
     fn row(&self, obj: &Tree, now: Timestamp) -> Vec<Tree> {
         let number = |name: &str| json!(int_at(obj, name).unwrap_or(0));
+
         vec![
             columns::name(obj),
             number("spec.replicas"),
@@ -131,9 +137,11 @@ fn spec_errors(obj: &Value, options: &PodValidationOptions) -> FieldErrors {
     let spec = at(obj, "spec").unwrap_or(&null);
     let path = FieldPath::new("spec");
     let mut errors: FieldErrors = not_negative(spec, "minReadySeconds", &path).into_iter().collect();
+
     if entries_at(spec, "selector").is_empty() {
         errors.push(field::required(&path.child("selector"), ""));
     }
+
     errors.extend(not_negative(spec, "replicas", &path));
     errors.extend(template_errors(spec, &path.child("template"), options));
     errors
@@ -143,16 +151,20 @@ fn template_errors(spec: &Value, path: &FieldPath, options: &PodValidationOption
     let Some(template) = at(spec, "template") else {
         return field::required(path, "").into();
     };
+
     let mut errors = FieldErrors::new();
     let labels = map_at(template, "metadata.labels");
+
     let has =
         |(key, value): (&str, &str)| labels.is_some_and(|labels| labels.get(key) == Some(&json!(value)));
+
     if !entries_at(spec, "selector").into_iter().all(has) {
         let labels = labels.map_or(Value::Null, |labels| Value::Object(labels.clone()));
         let path = path.child("metadata.labels");
         let text = "`selector` does not match template `labels`";
         errors.push(field::invalid(&path, BadValue::Json(labels), text));
     }
+
     errors.extend(validate::template(template, path, options));
     errors.extend(template::runs_always(spec, path, "ReplicationController"));
     errors

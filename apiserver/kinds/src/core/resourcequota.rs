@@ -84,16 +84,20 @@ impl Strategy for ResourceQuotaStrategy {
 
     fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
+
         if sub == Subresource::Status {
             errors.extend(status_errors(new));
             return errors;
         }
+
         errors.extend(spec_errors(new));
+
         let scopes = |quota| {
             strings_at(quota, "spec.scopes")
                 .into_iter()
                 .collect::<BTreeSet<_>>()
         };
+
         if scopes(new) != scopes(old) {
             errors.push(field::invalid(
                 &FieldPath::new("spec.scopes"),
@@ -101,6 +105,7 @@ impl Strategy for ResourceQuotaStrategy {
                 meta::IMMUTABLE,
             ));
         }
+
         errors
     }
 
@@ -108,15 +113,20 @@ impl Strategy for ResourceQuotaStrategy {
         if old.is_some() {
             return Vec::new();
         }
+
         let hard = resources_at(new, "spec.hard");
         let mut warnings = Vec::new();
+
         for name in ["cpu", "memory", "storage", "ephemeral-storage"] {
             let requests = format!("requests.{name}");
             let limits = format!("limits.{name}");
+
             let short = hard
                 .get_key_value(name)
                 .filter(|_| matches!(name, "cpu" | "memory"));
+
             let request = hard.get_key_value(&requests).or(short);
+
             if let (Some((name, request)), Some(limit)) = (request, hard.get(&limits))
                 && request > limit
             {
@@ -125,6 +135,7 @@ impl Strategy for ResourceQuotaStrategy {
                 ));
             }
         }
+
         warnings
     }
 
@@ -134,15 +145,19 @@ impl Strategy for ResourceQuotaStrategy {
 
     fn row(&self, obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
         let used = resources_at(obj, "status.used");
+
         let cell = |of_limits: bool| {
             let hard = map_at(obj, "status.hard").into_iter().flatten();
             let shown = hard.filter(|(name, _)| name.starts_with("limits.") == of_limits);
+
             let texts = shown.map(|(name, hard)| {
                 let used = used.get(name).unwrap_or(&Quantity::ZERO);
                 format!("{name}: {used}/{}", quantity::of(hard))
             });
+
             texts.collect::<Vec<_>>().join(", ")
         };
+
         vec![
             columns::name(obj),
             json!(cell(false)),
@@ -159,12 +174,14 @@ impl Strategy for ResourceQuotaStrategy {
 fn spec_errors(obj: &Value) -> FieldErrors {
     let mut errors = quantities(obj, "spec.hard");
     errors.extend(scopes(obj, &FieldPath::new("spec.scopes")));
+
     if at(obj, "spec.scopeSelector").is_some() {
         errors.extend(scope_selector(
             obj,
             &FieldPath::new("spec.scopeSelector.matchExpressions"),
         ));
     }
+
     errors
 }
 
@@ -177,10 +194,12 @@ fn status_errors(obj: &Value) -> FieldErrors {
 fn quantities(obj: &Value, list: &str) -> FieldErrors {
     let path = FieldPath::new(list);
     let mut errors = FieldErrors::new();
+
     for (name, amount) in map_at(obj, list).into_iter().flatten() {
         let path = path.key(name);
         let amount = quantity::of(amount);
         errors.extend(resource_name(name, &path));
+
         if !name.contains('/') && !is_standard(name) {
             errors.push(field::invalid(
                 &path,
@@ -188,13 +207,16 @@ fn quantities(obj: &Value, list: &str) -> FieldErrors {
                 "must be a standard resource for quota",
             ));
         }
+
         if quantity::is_negative(&amount) {
             errors.push(field::invalid(&path, amount.to_string(), NOT_NEGATIVE));
         }
+
         if is_counted(name) && !quantity::is_whole(&amount) {
             errors.push(field::invalid(&path, amount.to_string(), "must be an integer"));
         }
     }
+
     errors
 }
 
@@ -216,6 +238,7 @@ fn fits(scope: &str, resource: &str) -> bool {
         "requests.memory",
     ]
     .contains(&resource);
+
     match scope {
         "BestEffort" => resource == "pods",
         "VolumeAttributesClass" => matches!(resource, "persistentvolumeclaims" | "requests.storage"),
@@ -232,6 +255,7 @@ fn misfits(obj: &Value) -> BTreeMap<&'static str, usize> {
             .flatten()
             .map(|(name, _)| name)
     };
+
     SCOPES
         .iter()
         .map(|scope| {
@@ -250,15 +274,19 @@ fn scopes(obj: &Value, path: &FieldPath) -> FieldErrors {
     let invalid = |text: &str| field::invalid(path, at(obj, "spec.scopes"), text);
     let mut errors = FieldErrors::new();
     let misfits = LazyCell::new(|| misfits(obj));
+
     for scope in &listed {
         let (count, text) = misfits.get(scope).map_or((1, "unsupported scope"), |count| {
             (*count, "unsupported scope applied to resource")
         });
+
         errors.extend((0..count).map(|_| invalid(text)));
     }
+
     let opposed = OPPOSITES
         .iter()
         .filter(|pair| pair.iter().all(|scope| listed.contains(scope)));
+
     errors.extend(opposed.map(|_| invalid("conflicting scopes")));
     errors
 }
@@ -267,8 +295,10 @@ fn scope_selector(obj: &Value, path: &FieldPath) -> FieldErrors {
     let requirements = list_at(obj, "spec.scopeSelector.matchExpressions");
     let mut errors = FieldErrors::new();
     let misfits = misfits(obj);
+
     for requirement in requirements {
         let scope = str_at(requirement, "scopeName");
+
         if !SCOPES.contains(&scope) {
             errors.push(field::invalid(
                 &path.child("scopeName"),
@@ -276,20 +306,26 @@ fn scope_selector(obj: &Value, path: &FieldPath) -> FieldErrors {
                 "unsupported scope",
             ));
         }
+
         let selector = || internal::bad_value("ScopeSelector", at(obj, "spec.scopeSelector"));
+
         errors.extend(
             (0..misfits.get(scope).copied().unwrap_or(0))
                 .map(|_| field::invalid(path, selector(), "unsupported scope applied to resource")),
         );
+
         errors.extend(requirement_errors(requirement, path));
     }
+
     let names: Vec<&str> = requirements
         .iter()
         .map(|requirement| str_at(requirement, "scopeName"))
         .collect();
+
     let opposed = OPPOSITES
         .iter()
         .filter(|pair| pair.iter().all(|scope| names.contains(scope)));
+
     errors.extend(opposed.map(|_| field::invalid(path, at(obj, "spec.scopes"), "conflicting scopes")));
     errors
 }
@@ -300,9 +336,11 @@ fn requirement_errors(requirement: &Value, path: &FieldPath) -> FieldErrors {
     let values = strings_at(requirement, "values");
     let mut errors = FieldErrors::new();
     let takes_values = matches!(scope, "PriorityClass" | "VolumeAttributesClass");
+
     if !takes_values && SCOPES.contains(&scope) && operator != "Exists" {
         errors.push(field::invalid(&path.child("operator"), operator, EXISTS_ONLY));
     }
+
     match operator {
         "In" | "NotIn" if values.is_empty() => {
             let text = "must be at least one value when `operator` is 'In' or 'NotIn' for scope selector";
@@ -310,6 +348,7 @@ fn requirement_errors(requirement: &Value, path: &FieldPath) -> FieldErrors {
         }
         "Exists" | "DoesNotExist" if !values.is_empty() => {
             let text = "must be no value when `operator` is 'Exist' or 'DoesNotExist' for scope selector";
+
             errors.push(field::invalid(
                 &path.child("values"),
                 BadValue::Json(json!(values)),
@@ -323,5 +362,6 @@ fn requirement_errors(requirement: &Value, path: &FieldPath) -> FieldErrors {
             "not a valid selector operator",
         )),
     }
+
     errors
 }

@@ -36,6 +36,7 @@ impl Strategy for SecretStrategy {
         if str_at(obj, "type").is_empty() {
             set(obj, "type", "Opaque");
         }
+
         merge_string_data(obj);
     }
 
@@ -49,19 +50,23 @@ impl Strategy for SecretStrategy {
         let mut errors = meta::validate(obj, true, subdomain_rule);
         let data = FieldPath::new("data");
         let mut bytes = 0;
+
         for (key, value) in entries_at(obj, "data") {
             errors.extend(field::invalid_each(&data.key(key), key, config_key(key)));
             bytes += decoded_len(value);
         }
+
         if bytes > DATA_BYTES_MAX {
             errors.push(field::too_long(&data, DATA_BYTES_MAX));
         }
+
         errors.extend(validate_type(obj, &data));
         errors
     }
 
     fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
+
         if str_at(new, "type") != str_at(old, "type") {
             // The value is a string type in Go, which is printed with JSON's escapes.
             errors.push(field::invalid(
@@ -70,6 +75,7 @@ impl Strategy for SecretStrategy {
                 meta::IMMUTABLE,
             ));
         }
+
         errors.extend(validate_frozen(new, old, &["data"]));
         errors.extend(self.validate(new));
         errors
@@ -79,7 +85,9 @@ impl Strategy for SecretStrategy {
         if str_at(new, "type") != "kubernetes.io/tls" {
             return Vec::new();
         }
+
         let bytes = |key: &str| decode(entry(new, key).unwrap_or(""));
+
         super::keypair::check(&bytes("tls.crt"), &bytes("tls.key"))
             .err()
             .into_iter()
@@ -92,6 +100,7 @@ impl Strategy for SecretStrategy {
 
     fn row(&self, obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
         let entries = map_at(obj, "data").map_or(0, json_tree::Map::len);
+
         vec![
             columns::name(obj),
             json!(str_at(obj, "type")),
@@ -112,13 +121,17 @@ impl Strategy for SecretStrategy {
 /// Rejects changes of the given fields, and of `immutable` itself, once `immutable` is set.
 pub(super) fn validate_frozen(new: &Value, old: &Value, fields: &[&str]) -> FieldErrors {
     const TEXT: &str = "field is immutable when `immutable` is set";
+
     if bool_at(old, "immutable") != Some(true) {
         return FieldErrors::new();
     }
+
     let mut errors = FieldErrors::new();
+
     if bool_at(new, "immutable") != Some(true) {
         errors.push(field::forbidden(&FieldPath::new("immutable"), TEXT));
     }
+
     let changed = fields.iter().filter(|name| !same_at(new, old, name));
     errors.extend(changed.map(|name| field::forbidden(&FieldPath::new(name), TEXT)));
     errors
@@ -139,10 +152,13 @@ fn merge_string_data(obj: &mut Value) {
     let Some(Value::Object(texts)) = remove(obj, "stringData") else {
         return;
     };
+
     if texts.is_empty() {
         return;
     }
+
     set_default(obj, "data", json!({}));
+
     for (key, text) in texts {
         obj["data"][key] = json!(STANDARD.encode(text.as_str().unwrap_or("")));
     }
@@ -160,11 +176,13 @@ fn validate_type(obj: &Value, data: &FieldPath) -> FieldErrors {
             .is_none()
             .then(|| field::required(&data.key(key), ""))
     };
+
     match str_at(obj, "type") {
         "kubernetes.io/service-account-token" => {
             let is_set = meta::annotation(obj, ACCOUNT_ANNOTATION).is_some_and(|name| !name.is_empty());
             let path = FieldPath::new("metadata.annotations");
             let path = path.key(ACCOUNT_ANNOTATION);
+
             if is_set {
                 FieldErrors::new()
             } else {
@@ -175,6 +193,7 @@ fn validate_type(obj: &Value, data: &FieldPath) -> FieldErrors {
         "kubernetes.io/dockerconfigjson" => validate_json(obj, ".dockerconfigjson", data),
         "kubernetes.io/basic-auth" => {
             let missing: FieldErrors = ["username", "password"].into_iter().filter_map(require).collect();
+
             if missing.len() == 2 {
                 missing
             } else {
@@ -183,6 +202,7 @@ fn validate_type(obj: &Value, data: &FieldPath) -> FieldErrors {
         }
         "kubernetes.io/ssh-auth" => {
             let key = "ssh-privatekey";
+
             if entry(obj, key).unwrap_or("").is_empty() {
                 field::required(&data.key(key), "").into()
             } else {
@@ -196,9 +216,11 @@ fn validate_type(obj: &Value, data: &FieldPath) -> FieldErrors {
 
 fn validate_json(obj: &Value, key: &str, data: &FieldPath) -> FieldErrors {
     let path = data.key(key);
+
     let Some(text) = entry(obj, key) else {
         return field::required(&path, "").into();
     };
+
     match super::gojson::object_error(&decode(text)) {
         Some(error) => field::invalid(&path, "<secret contents redacted>", error).into(),
         None => FieldErrors::new(),

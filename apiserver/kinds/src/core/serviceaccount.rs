@@ -47,9 +47,11 @@ impl Strategy for ServiceAccountStrategy {
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
         let has = |obj: &Value| meta::annotation(obj, MOUNTABLE_SECRETS).is_some();
+
         if !has(new) || old.is_some_and(has) {
             return Vec::new();
         }
+
         vec![format!(
             "metadata.annotations[{MOUNTABLE_SECRETS}]: deprecated in v1.32+; prefer separate namespaces to isolate access to mounted secrets"
         )]
@@ -75,6 +77,7 @@ pub(crate) fn token_validity_error(seconds: i64, path: &FieldPath) -> Option<Fie
         TOKEN_SECONDS_MIN..=TOKEN_SECONDS_MAX => return None,
         _ => "may not specify a duration larger than 2^32 seconds",
     };
+
     Some(field::invalid(path, seconds, text))
 }
 
@@ -82,8 +85,10 @@ fn keep_secret_names(obj: &mut Value) {
     if at(obj, "secrets").is_none() {
         return;
     }
+
     for secret in list_at_mut(obj, "secrets") {
         let name = str_at(secret, "name");
+
         *secret = if name.is_empty() {
             json!({})
         } else {

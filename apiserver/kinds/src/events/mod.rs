@@ -77,6 +77,7 @@ impl Strategy for EventStrategy {
         if field == "metadata.name" || field == "metadata.namespace" {
             return Some(field);
         }
+
         FIELDS
             .iter()
             .find(|(shown, _)| *shown == field)
@@ -157,6 +158,7 @@ pub(crate) fn to_core(event: &Value) -> Value {
     static TO_CORE: LazyLock<EventConversion> = LazyLock::new(|| {
         EventConversion::new("v1", CONVERTED.map(|(own, core, _, absent)| (own, core, absent)))
     });
+
     TO_CORE.apply(event)
 }
 
@@ -168,6 +170,7 @@ pub(crate) fn from_core(core: &Value) -> Value {
             CONVERTED.map(|(own, core, absent, _)| (core, own, absent)),
         )
     });
+
     FROM_CORE.apply(core)
 }
 
@@ -184,21 +187,25 @@ impl EventConversion {
         let mut members = Vec::from(
             fields.map(|(from, to, absent)| (JsonKey::from(to), MemberSource::Field(from.into(), absent))),
         );
+
         members.extend([
             ("apiVersion".into(), MemberSource::Fixed(api_version)),
             ("kind".into(), MemberSource::Fixed("Event")),
         ]);
+
         members.sort_by(|one, other| one.0.cmp(&other.0));
         Self(members)
     }
 
     fn apply(&self, event: &Value) -> Value {
         let mut members = Vec::with_capacity(self.0.len());
+
         members.extend(
             self.0
                 .iter()
                 .filter_map(|(key, source)| Some((key.clone(), source.read(event)?))),
         );
+
         Map::from_sorted(members.into_iter(), 0).into()
     }
 }
@@ -209,6 +216,7 @@ impl MemberSource {
             Self::Fixed(text) => return Some(Value::from(*text)),
             Self::Field(key, absent) => (key, absent),
         };
+
         match (
             event
                 .as_object()
@@ -236,7 +244,9 @@ mod tests {
             "involvedObject": {"kind": "Pod", "name": "p"}, "source": {"component": "c"}, "type": "Normal", "reason": "R",
             "firstTimestamp": "2020-01-01T00:00:00Z", "lastTimestamp": null, "eventTime": null,
             "reportingComponent": "", "reportingInstance": ""});
+
         let event = from_core(&core);
+
         assert_eq!(
             event,
             json!({"apiVersion": "events.k8s.io/v1", "kind": "Event", "metadata": {"name": "e"}, "deprecatedCount": 3,
@@ -244,6 +254,7 @@ mod tests {
                 "type": "Normal", "reason": "R", "deprecatedFirstTimestamp": "2020-01-01T00:00:00Z",
                 "deprecatedLastTimestamp": null, "eventTime": null})
         );
+
         assert_eq!(to_core(&event), core);
     }
 }

@@ -91,6 +91,7 @@ impl Extend<FieldError> for FieldErrors {
     #[inline]
     fn extend<T: IntoIterator<Item = FieldError>>(&mut self, errors: T) {
         let errors = errors.into_iter();
+
         if errors.size_hint().1 != Some(0) {
             self.append(errors);
         }
@@ -130,6 +131,7 @@ impl IntoIterator for FieldErrors {
         fn unpack(list: Box<ErrorList>) -> Box<std::vec::IntoIter<FieldError>> {
             Box::new(list.kept.into_iter())
         }
+
         IntoIter(self.0.map(unpack))
     }
 }

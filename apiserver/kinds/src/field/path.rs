@@ -75,8 +75,10 @@ impl<'a> FieldPath<'a> {
 
     pub(super) fn text(&self) -> String {
         let mut text = self.parent.map_or_else(String::new, Self::text);
+
         // The middle of a long name is never shown, and many errors can have the name in their path.
         let ends = |name| abridged(name, 4 * PATH_BYTES_MAX);
+
         match self.step {
             FieldPathStep::Child(name) | FieldPathStep::Item(name, _) => {
                 let dot = if text.is_empty() { "" } else { "." };
@@ -89,9 +91,11 @@ impl<'a> FieldPath<'a> {
             }
             FieldPathStep::Index(_) => {}
         }
+
         if let FieldPathStep::Index(index) | FieldPathStep::Item(_, index) = self.step {
             write!(text, "[{index}]").expect("a string accepts all text");
         }
+
         text
     }
 }
@@ -116,10 +120,12 @@ mod tests {
                 .to_string(),
             "spec.ports[2].name"
         );
+
         assert_eq!(
             FieldPath::new("spec").item("ports", 2).to_string(),
             "spec.ports[2]"
         );
+
         assert_eq!(FieldPath::new("data").key("a/b").to_string(), "data[a/b]");
         assert_eq!(FieldPath::root().child("spec").to_string(), "spec");
     }
@@ -128,6 +134,7 @@ mod tests {
     fn a_long_path_is_abridged_after_each_name() {
         let lengths = [0, 1, 509, 1022, 1024, 1025, 4096, 4097, 20_000];
         let name = |length| "aé€b0".chars().cycle().take(length).collect::<String>();
+
         for (first, second) in lengths
             .iter()
             .flat_map(|&first| lengths.map(|second| (first, second)))
@@ -137,6 +144,7 @@ mod tests {
             let mut expected = budget::path(format!("spec.{first}"));
             expected = budget::path(format!("{expected}[7][{second}]"));
             expected = budget::path(format!("{expected}.{first}")) + "[3]";
+
             assert_eq!(
                 FieldPath::new("spec")
                     .item(&first, 7)

@@ -41,6 +41,7 @@ pub(super) fn mandatory_spec(kind: &str, name: &str) -> Option<&'static Value> {
         .iter()
         .filter(|shipped| shipped.mandatory)
         .map(|shipped| &shipped.object);
+
     objects
         .into_iter()
         .find(|object| str_at(object, "kind") == kind && str_at(object, "metadata.name") == name)
@@ -49,6 +50,7 @@ pub(super) fn mandatory_spec(kind: &str, name: &str) -> Option<&'static Value> {
 /// The default object with the same kind and name.
 pub fn of(object: &Value) -> Option<&'static DefaultObject> {
     let same = |path: &str, shipped: &DefaultObject| str_at(&shipped.object, path) == str_at(object, path);
+
     shipped()
         .iter()
         .find(|shipped| same("kind", shipped) && same("metadata.name", shipped))
@@ -59,21 +61,27 @@ pub fn revised(stored: &Value, shipped: &DefaultObject) -> Option<Value> {
     let follows = shipped.mandatory || follows_table(stored);
     let is_marked = auto_update(stored) == Some(follows);
     let is_changed = follows && !same_at(stored, &shipped.object, "spec");
+
     if is_marked && !is_changed {
         return None;
     }
+
     let mut revised = stored.clone();
+
     if is_changed {
         carry_over(&mut revised, &shipped.object, "spec");
+
         set(
             &mut revised,
             "metadata.generation",
             crate::meta::next(crate::meta::generation(stored)),
         );
     }
+
     let mut annotations = map_at(&revised, "metadata.annotations")
         .cloned()
         .unwrap_or_default();
+
     annotations.insert(AUTO_UPDATE.to_owned(), json!(follows.to_string()));
     set(&mut revised, "metadata.annotations", Value::Object(annotations));
     Some(revised)
@@ -99,8 +107,10 @@ fn auto_update(stored: &Value) -> Option<bool> {
 
 fn parse(table: &str) -> Vec<DefaultObject> {
     let mut shipped: Vec<DefaultObject> = Vec::new();
+
     for line in table.lines().filter(|line| !line.starts_with('#')) {
         let words: Vec<&str> = line.split_whitespace().collect();
+
         match words[..] {
             ["level", name, rank, kind, ref numbers @ ..] => {
                 shipped.push(object(
@@ -124,6 +134,7 @@ fn parse(table: &str) -> Vec<DefaultObject> {
             }
         }
     }
+
     shipped
 }
 
@@ -134,6 +145,7 @@ fn object(kind: &str, name: &str, rank: &str, spec: Value) -> DefaultObject {
         "metadata": {"name": name, "annotations": {AUTO_UPDATE: "true"}},
         "spec": spec,
     });
+
     DefaultObject {
         object,
         mandatory: rank == "mandatory",
@@ -145,11 +157,15 @@ fn level(kind: &str, numbers: &[&str]) -> Value {
         .iter()
         .map(|number| number.parse().expect("a number"))
         .collect();
+
     let shares = json!({"nominalConcurrencyShares": numbers[0], "lendablePercent": numbers[1]});
+
     if kind == "Exempt" {
         return json!({"type": kind, "exempt": shares});
     }
+
     let mut limited = shares;
+
     limited["limitResponse"] = match numbers[2..] {
         [queues, hand, length] => {
             let queuing = json!({"queues": queues, "handSize": hand, "queueLengthLimit": length});
@@ -157,24 +173,29 @@ fn level(kind: &str, numbers: &[&str]) -> Value {
         }
         _ => json!({"type": "Reject"}),
     };
+
     json!({"type": kind, "limited": limited})
 }
 
 fn schema(level: &str, precedence: &str, method: &str) -> Value {
     let precedence: i64 = precedence.parse().expect("a number");
+
     let mut spec = json!({
         "priorityLevelConfiguration": {"name": level},
         "matchingPrecedence": precedence,
         "rules": [{}],
     });
+
     if method != "-" {
         spec["distinguisherMethod"] = json!({"type": method});
     }
+
     spec
 }
 
 fn add_rule(schema: &mut Value, words: &[&str]) {
     let rule = &mut list_at_mut(schema, "spec.rules")[0];
+
     match words {
         ["who", subjects @ ..] => {
             rule["subjects"] = subjects.iter().map(|subject| self::subject(subject)).collect();
@@ -184,9 +205,11 @@ fn add_rule(schema: &mut Value, words: &[&str]) {
                 "verbs": list(verbs), "apiGroups": list(groups), "resources": list(resources),
                 "namespaces": list(namespaces),
             });
+
             if !scope.is_empty() {
                 may["clusterScope"] = json!(true);
             }
+
             append(rule, "resourceRules", may);
         }
         ["gets", verbs, urls] => {
@@ -215,6 +238,7 @@ fn subject(text: &str) -> Value {
             let (namespace, name) = account
                 .split_once('/')
                 .expect("a service account has a namespace");
+
             json!({"kind": "ServiceAccount", "serviceAccount": {"namespace": namespace, "name": name}})
         }
     }

@@ -54,6 +54,7 @@ impl Strategy for FlowSchemaStrategy {
             keep_all_but_status(new, old);
             return;
         }
+
         crate::tree::carry_over(new, old, "status");
         meta::count_generation(new, old, &["spec"]);
     }
@@ -62,12 +63,14 @@ impl Strategy for FlowSchemaStrategy {
         let mut errors = meta::validate(obj, false, subdomain_rule);
         errors.extend(validate_spec(obj));
         let name = str_at(obj, "metadata.name");
+
         if bootstrap::mandatory_spec("FlowSchema", name).is_some_and(|shipped| !same_at(obj, shipped, "spec"))
         {
             let spec = internal::bad_value("FlowSchemaSpec", at(obj, "spec"));
             let text = format!("spec of '{name}' must equal the fixed value");
             errors.push(field::invalid(&FieldPath::new("spec"), spec, text));
         }
+
         errors.extend(validate_conditions(obj));
         errors
     }
@@ -86,10 +89,12 @@ impl Strategy for FlowSchemaStrategy {
 
     fn row(&self, obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
         let method = at(obj, "spec.distinguisherMethod.type").and_then(Value::as_str);
+
         let dangling = list_at(obj, "status.conditions")
             .iter()
             .find(|condition| str_at(condition, "type") == "Dangling")
             .map_or("?", |condition| str_at(condition, "status"));
+
         vec![
             columns::name(obj),
             json!(str_at(obj, "spec.priorityLevelConfiguration.name")),
@@ -108,18 +113,22 @@ fn precedence(obj: &Value) -> i64 {
 fn validate_spec(obj: &Value) -> FieldErrors {
     let path = FieldPath::new("spec");
     let mut errors = validate_precedence(obj, &path.child("matchingPrecedence"));
+
     if let Some(method) = at(obj, "spec.distinguisherMethod")
         && !METHODS.contains(&str_at(method, "type"))
     {
         let value = internal::bad_value("*FlowDistinguisherMethod", Some(method));
+
         errors.push(field::not_supported(
             &path.child("distinguisherMethod").child("type"),
             value,
             METHODS,
         ));
     }
+
     let level = str_at(obj, "spec.priorityLevelConfiguration.name");
     let level_path = path.child("priorityLevelConfiguration.name");
+
     if level.is_empty() {
         errors.push(field::required(&level_path, "must reference a priority level"));
     } else {
@@ -129,15 +138,18 @@ fn validate_spec(obj: &Value) -> FieldErrors {
             subdomain_rule(level, false),
         ));
     }
+
     for (index, rule) in list_at(obj, "spec.rules").iter().enumerate() {
         errors.extend(rules::validate(rule, &path.child("rules").index(index)));
     }
+
     errors
 }
 
 fn validate_precedence(obj: &Value, path: &FieldPath) -> FieldErrors {
     let precedence = precedence(obj);
     let is_exempt = str_at(obj, "metadata.name") == "exempt";
+
     let rules = [
         (precedence <= 0, "must be a positive value".to_owned()),
         (
@@ -149,7 +161,9 @@ fn validate_precedence(obj: &Value, path: &FieldPath) -> FieldErrors {
             "only the schema named 'exempt' may have matchingPrecedence 1".to_owned(),
         ),
     ];
+
     let broken = rules.into_iter().filter(|(is_broken, _)| *is_broken);
+
     broken
         .map(|(_, text)| field::invalid(path, precedence, text))
         .collect()

@@ -27,6 +27,7 @@ fn keep_all_but_status(new: &mut Value, old: &Value) {
     carry_over(new, old, "spec");
     let managed = at(new, "metadata.managedFields").cloned();
     carry_over(new, old, "metadata");
+
     if let Some(managed) = managed {
         set(new, "metadata.managedFields", managed);
     }
@@ -36,17 +37,21 @@ fn validate_conditions(obj: &Value) -> FieldErrors {
     let path = FieldPath::new("status.conditions");
     let mut seen = HashSet::new();
     let mut errors = FieldErrors::new();
+
     for (index, condition) in list_at(obj, "status.conditions").iter().enumerate() {
         let name = str_at(condition, "type");
         let path = path.index(index);
         let path = path.child("type");
+
         if !seen.insert(name) {
             errors.push(field::duplicate(&path, name));
         }
+
         if name.is_empty() {
             errors.push(field::required(&path, ""));
         }
     }
+
     errors
 }
 

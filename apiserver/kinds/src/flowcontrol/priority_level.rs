@@ -50,10 +50,12 @@ impl Strategy for PriorityLevelConfigurationStrategy {
             set_default(exempt, "nominalConcurrencyShares", 0);
             set_default(exempt, "lendablePercent", 0);
         }
+
         if let Some(limited) = at_mut(obj, "spec.limited") {
             set_default(limited, "nominalConcurrencyShares", 30);
             set_default(limited, "lendablePercent", 0);
         }
+
         if let Some(queuing) = at_mut(obj, "spec.limited.limitResponse.queuing") {
             for (name, number) in [("queues", 64), ("handSize", 8), ("queueLengthLimit", 50)] {
                 if int_at(queuing, name).unwrap_or(0) == 0 {
@@ -73,16 +75,19 @@ impl Strategy for PriorityLevelConfigurationStrategy {
             keep_all_but_status(new, old);
             return;
         }
+
         carry_over(new, old, "status");
         meta::count_generation(new, old, &["spec"]);
     }
 
     fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
+
         if meta::annotation(obj, ZERO_SHARES_ANNOTATION).is_some() {
             let text = format!("annotation '{ZERO_SHARES_ANNOTATION}' is forbidden");
             errors.push(field::forbidden(&FieldPath::new("metadata.annotations"), text));
         }
+
         errors.extend(validate_spec(obj));
         errors.extend(validate_mandatory(obj));
         errors.extend(validate_conditions(obj));
@@ -103,6 +108,7 @@ impl Strategy for PriorityLevelConfigurationStrategy {
 
     fn row(&self, obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
         let number = |path: &str| int_at(obj, path).map_or(json!("<none>"), |number| json!(number));
+
         vec![
             columns::name(obj),
             json!(str_at(obj, "spec.type")),
@@ -122,10 +128,12 @@ fn validate_mandatory(obj: &Value) -> Option<FieldError> {
     let shipped = bootstrap::mandatory_spec("PriorityLevelConfiguration", name)?;
     let mut compared = obj.clone();
     let mut except = "";
+
     if name == "exempt" {
         carry_over(&mut compared, shipped, "spec.exempt");
         except = " except the 'spec.exempt' field";
     }
+
     (!same_at(&compared, shipped, "spec")).then(|| {
         let spec = internal::bad_value("PriorityLevelConfigurationSpec", at(obj, "spec"));
         let text = format!("spec of '{name}'{except} must equal the fixed value");
@@ -142,10 +150,12 @@ fn validate_spec(obj: &Value) -> FieldErrors {
     let exempt_path = path.child("exempt");
     let limited_path = path.child("limited");
     let mut errors = FieldErrors::new();
+
     if (str_at(obj, "metadata.name") == "exempt") != (kind == "Exempt") {
         let text = "must be 'Exempt' if and only if `name` is 'exempt'";
         errors.push(field::invalid(&type_path, kind, text));
     }
+
     match kind {
         "Exempt" => {
             if limited.is_some() {
@@ -154,6 +164,7 @@ fn validate_spec(obj: &Value) -> FieldErrors {
                     "must be nil if the type is not Limited",
                 ));
             }
+
             if let Some(exempt) = exempt {
                 errors.extend(validate_shares(exempt, &exempt_path));
                 errors.extend(validate_lendable(exempt, &exempt_path));
@@ -166,6 +177,7 @@ fn validate_spec(obj: &Value) -> FieldErrors {
                     "must be nil if the type is Limited",
                 ));
             }
+
             match limited {
                 None => {
                     errors.push(field::required(
@@ -178,11 +190,13 @@ fn validate_spec(obj: &Value) -> FieldErrors {
         }
         other => errors.push(field::not_supported(&type_path, other, &["Exempt", "Limited"])),
     }
+
     errors
 }
 
 fn validate_shares(owner: &Value, path: &FieldPath) -> Option<FieldError> {
     let shares = int_at(owner, "nominalConcurrencyShares").filter(|shares| *shares < 0)?;
+
     Some(field::invalid(
         &path.child("nominalConcurrencyShares"),
         shares,
@@ -192,6 +206,7 @@ fn validate_shares(owner: &Value, path: &FieldPath) -> Option<FieldError> {
 
 fn validate_lendable(owner: &Value, path: &FieldPath) -> Option<FieldError> {
     let percent = int_at(owner, "lendablePercent").filter(|percent| !(0..=100).contains(percent))?;
+
     Some(field::invalid(
         &path.child("lendablePercent"),
         percent,
@@ -204,19 +219,23 @@ fn validate_limited(limited: &Value, path: &FieldPath) -> FieldErrors {
     let response = at(limited, "limitResponse").unwrap_or(&Value::Null);
     errors.extend(validate_response(response, &path.child("limitResponse")));
     errors.extend(validate_lendable(limited, path));
+
     if let Some(percent) = int_at(limited, "borrowingLimitPercent").filter(|percent| *percent < 0) {
         let text = "if specified, must be a non-negative integer";
+
         errors.push(field::invalid(
             &path.child("borrowingLimitPercent"),
             percent,
             text,
         ));
     }
+
     errors
 }
 
 fn validate_response(response: &Value, path: &FieldPath) -> FieldErrors {
     let queuing_path = path.child("queuing");
+
     match (str_at(response, "type"), at(response, "queuing")) {
         ("Reject", None) => FieldErrors::new(),
         ("Reject", Some(_)) => {
@@ -238,6 +257,7 @@ fn validate_queuing(queuing: &Value, path: &FieldPath) -> FieldErrors {
     let hand = number("handSize");
     let length = number("queueLengthLimit");
     let mut errors = FieldErrors::new();
+
     if length <= 0 {
         errors.push(field::invalid(
             &path.child("queueLengthLimit"),
@@ -245,13 +265,16 @@ fn validate_queuing(queuing: &Value, path: &FieldPath) -> FieldErrors {
             "must be positive",
         ));
     }
+
     let queues_path = path.child("queues");
+
     if queues <= 0 {
         errors.push(field::invalid(&queues_path, queues, "must be positive"));
     } else if queues > QUEUES_MAX {
         let text = format!("must not be greater than {QUEUES_MAX}");
         errors.push(field::invalid(&queues_path, queues, text));
     }
+
     let problem = hand_problem(queues, hand);
     errors.extend(problem.map(|text| field::invalid(&path.child("handSize"), hand, text)));
     errors
@@ -261,9 +284,11 @@ fn hand_problem(queues: i64, hand: i64) -> Option<String> {
     if hand <= 0 {
         return Some("must be positive".to_owned());
     }
+
     if hand > queues {
         return Some(format!("should not be greater than queues ({queues})"));
     }
+
     (entropy_bits(queues, hand) > HASH_BITS_MAX).then(|| {
         format!(
             "required entropy bits of deckSize {queues} and handSize {hand} should not be greater than {HASH_BITS_MAX}"

@@ -21,6 +21,7 @@ pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
             storage::strategies(),
         ]
         .concat();
+
         let promote = |beta: &'static dyn Strategy| {
             let ResourceDescriptor {
                 group,
@@ -28,11 +29,14 @@ pub(crate) fn strategies() -> Vec<&'static dyn Strategy> {
                 plural,
                 ..
             } = beta.resource();
+
             let resource = ResourceDescriptor::find(group, "v1", plural).filter(|_| version != "v1")?;
             Some(PromotedStrategy { resource, beta })
         };
+
         all.into_iter().filter_map(promote).collect()
     });
+
     ALL.iter().map(|promoted| promoted as &dyn Strategy).collect()
 }
 
@@ -73,6 +77,7 @@ impl Strategy for PromotedStrategy {
             let text = "the request has a pkixPublicKey, which v1 would lose; update it in v1beta1";
             return field::forbidden(&FieldPath::new("spec"), text).into();
         }
+
         self.beta.validate_update(sub, new, old)
     }
 
@@ -81,6 +86,7 @@ impl Strategy for PromotedStrategy {
             remove(&mut stored, "spec.pkixPublicKey");
             remove(&mut stored, "spec.proofOfPossession");
         }
+
         stored
     }
 
@@ -90,6 +96,7 @@ impl Strategy for PromotedStrategy {
             obj["spec"]["pkixPublicKey"] = Value::Null;
             obj["spec"]["proofOfPossession"] = Value::Null;
         }
+
         obj
     }
 

@@ -58,6 +58,7 @@ const NEW: FeatureGate = FeatureGate {
     is_in_preview: true,
     is_older: false,
 };
+
 const OLDER: FeatureGate = FeatureGate {
     is_older: true,
     ..NEW

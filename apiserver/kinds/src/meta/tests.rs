@@ -10,12 +10,14 @@ fn check(meta: Value, texts: &[&str]) {
         .iter()
         .map(FieldError::to_string)
         .collect();
+
     assert_eq!(errors, texts);
 }
 
 #[test]
 fn new_metadata() {
     check(json!({"name": "a", "namespace": "b"}), &[]);
+
     check(
         json!({}),
         &[
@@ -23,22 +25,26 @@ fn new_metadata() {
             "metadata.namespace: Required value",
         ],
     );
+
     check(
         json!({"name": "a", "namespace": "b", "generation": -1}),
         &["metadata.generation: Invalid value: -1: must be greater than or equal to 0"],
     );
+
     check(
         json!({"name": "a", "namespace": "b", "finalizers": ["orphan", "foregroundDeletion"]}),
         &[
             "metadata.finalizers: Invalid value: [\"orphan\",\"foregroundDeletion\"]: finalizer orphan and foregroundDeletion cannot be both set",
         ],
     );
+
     check(
         json!({"name": "a", "namespace": "b", "ownerReferences": [{"apiVersion": "v1", "kind": "Event", "name": "e", "uid": "u"}]}),
         &[
             r#"metadata.ownerReferences: Invalid value: {"apiVersion":"v1","kind":"Event","name":"e","uid":"u"}: /v1, Kind=Event is disallowed from being an owner"#,
         ],
     );
+
     check(
         json!({"name": "a", "namespace": "b", "managedFields": [{"operation": "Eat", "fieldsType": "X"}]}),
         &[
@@ -54,10 +60,12 @@ fn updated_metadata() {
     let mut new = old.clone();
     new["metadata"]["finalizers"] = json!(["x/y"]);
     new["metadata"]["uid"] = json!("2");
+
     let errors: Vec<String> = validate_update(&new, &old)
         .iter()
         .map(FieldError::to_string)
         .collect();
+
     assert_eq!(
         errors,
         [
@@ -66,6 +74,7 @@ fn updated_metadata() {
             "metadata.uid: Invalid value: \"2\": field is immutable",
         ]
     );
+
     assert_eq!(
         missing_resource_version().to_string(),
         "metadata.resourceVersion: Invalid value: 0: must be specified for an update"

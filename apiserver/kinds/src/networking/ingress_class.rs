@@ -48,16 +48,20 @@ impl Strategy for IngressClassStrategy {
         let mut errors = meta::validate(obj, false, subdomain_rule);
         let controller = str_at(obj, "spec.controller");
         let path = FieldPath::new("spec.controller");
+
         if controller.len() > CONTROLLER_BYTES_MAX {
             errors.push(field::too_long(&path, CONTROLLER_BYTES_MAX));
         }
+
         errors.extend(domain_path::validate(controller, &path));
+
         if let Some(parameters) = at(obj, "spec.parameters") {
             errors.extend(validate_parameters(
                 parameters,
                 &FieldPath::new("spec.parameters"),
             ));
         }
+
         errors
     }
 
@@ -74,6 +78,7 @@ impl Strategy for IngressClassStrategy {
 
     fn row(&self, obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
         let mark = if is_default(obj) { " (default)" } else { "" };
+
         vec![
             json!(format!("{}{mark}", str_at(obj, "metadata.name"))),
             json!(str_at(obj, "spec.controller")),
@@ -92,8 +97,10 @@ fn parameters_cell(obj: &Value) -> String {
     let Some(parameters) = at(obj, "spec.parameters") else {
         return "<none>".to_owned();
     };
+
     let group = at(parameters, "apiGroup").and_then(Value::as_str);
     let group = group.map(|group| format!(".{group}")).unwrap_or_default();
+
     format!(
         "{}{group}/{}",
         str_at(parameters, "kind"),
@@ -106,6 +113,7 @@ fn validate_parameters(parameters: &Value, path: &FieldPath) -> FieldErrors {
     let scope = path.child("scope");
     let namespace_path = path.child("namespace");
     let namespace = at(parameters, "namespace").and_then(Value::as_str);
+
     match (at(parameters, "scope").and_then(Value::as_str), namespace) {
         (None, _) => errors.push(field::required(&scope, "")),
         (Some("Namespace"), None) => {
@@ -128,5 +136,6 @@ fn validate_parameters(parameters: &Value, path: &FieldPath) -> FieldErrors {
         }
         (Some(other), _) => errors.push(field::not_supported(&scope, other, &["Cluster", "Namespace"])),
     }
+
     errors
 }

@@ -36,14 +36,17 @@ impl Strategy for IpAddressStrategy {
     fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = self.validate(new);
         errors.extend(meta::validate_update(new, old));
+
         if !same_at(new, old, "spec.parentRef") {
             let value = internal::bad_value("*ParentReference", at(new, "spec.parentRef"));
+
             errors.push(field::invalid(
                 &FieldPath::new("spec.parentRef"),
                 value,
                 IMMUTABLE,
             ));
         }
+
         errors
     }
 
@@ -70,19 +73,24 @@ fn address_rule(name: &str, _prefix: bool) -> Vec<String> {
 
 fn validate_parent(obj: &Value) -> FieldErrors {
     let path = FieldPath::new("spec.parentRef");
+
     let Some(parent) = at(obj, "spec.parentRef") else {
         return field::required(&path, "").into();
     };
+
     let optional = |name: &str, rule: &dyn Fn(&str) -> Vec<String>| {
         let value = str_at(parent, name);
         let path = path.child(name);
         let texts = if value.is_empty() { Vec::new() } else { rule(value) };
         field::invalid_each(&path, value, texts)
     };
+
     let mut errors = optional("group", &dns_subdomain);
+
     for name in ["resource", "name"] {
         errors.extend(validate_segment(str_at(parent, name), &path.child(name)));
     }
+
     errors.extend(optional("namespace", &|value| path_segment_rule(value, false)));
     errors
 }
@@ -91,10 +99,12 @@ fn parent_cell(obj: &Value) -> String {
     let Some(parent) = at(obj, "spec.parentRef") else {
         return "<none>".to_owned();
     };
+
     let part = |name: &str, mark: &str| match str_at(parent, name) {
         "" => String::new(),
         value => format!("{mark}{value}"),
     };
+
     let resource = format!("{}{}", str_at(parent, "resource"), part("group", ".")).to_lowercase();
     format!("{resource}{}/{}", part("namespace", "/"), str_at(parent, "name"))
 }

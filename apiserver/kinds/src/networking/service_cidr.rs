@@ -58,9 +58,11 @@ impl Strategy for ServiceCidrStrategy {
 
     fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
+
         if sub != Subresource::Status {
             errors.extend(validate_change(new, old));
         }
+
         errors
     }
 
@@ -85,6 +87,7 @@ pub fn ranges(obj: &Value) -> Vec<(IpAddr, u8)> {
 pub fn is_usable(obj: &Value) -> bool {
     let conditions = list_at(obj, "status.conditions").iter();
     let mut ready = conditions.filter(|condition| str_at(condition, "type") == "Ready");
+
     at(obj, "metadata.deletionTimestamp").is_none()
         && ready.all(|condition| str_at(condition, "status") == "True")
 }
@@ -92,18 +95,24 @@ pub fn is_usable(obj: &Value) -> bool {
 fn validate_cidrs(obj: &Value) -> FieldErrors {
     let path = FieldPath::new("spec.cidrs");
     let cidrs = strings_at(obj, "spec.cidrs");
+
     if cidrs.is_empty() {
         return field::required(&path, "at least one CIDR required").into();
     }
+
     if cidrs.len() > CIDRS_MAX {
         let spec = internal::bad_value("ServiceCIDRSpec", at(obj, "spec"));
         return field::invalid(&path, spec, "may only hold up to 2 values").into();
     }
+
     let each = cidrs.iter().enumerate();
+
     let mut errors: FieldErrors = each
         .flat_map(|(index, cidr)| validate_cidr(&path.index(index), cidr))
         .collect();
+
     let family = |cidr: &str| parse_sloppy(cidr).map(|range| range.addr().is_ipv4());
+
     if let [first, second] = cidrs[..]
         && let (Some(first), Some(second)) = (family(first), family(second))
         && first == second
@@ -111,6 +120,7 @@ fn validate_cidrs(obj: &Value) -> FieldErrors {
         let text = "may specify no more than one IP for each IP family, i.e 192.168.0.0/24 and 2001:db8::/64";
         errors.push(field::invalid(&path, at(obj, "spec.cidrs"), text));
     }
+
     errors
 }
 
@@ -119,9 +129,11 @@ fn validate_change(new: &Value, old: &Value) -> FieldErrors {
     let path = FieldPath::new("spec.cidrs");
     let after = strings_at(new, "spec.cidrs");
     let before = strings_at(old, "spec.cidrs");
+
     let changed = |(index, (after, before)): (usize, (&&str, &&str))| {
         (after != before).then(|| field::invalid(&path.index(index), *after, IMMUTABLE))
     };
+
     match (before.len(), after.len()) {
         (before_count, after_count) if before_count == after_count => after
             .iter()
@@ -136,6 +148,7 @@ fn validate_change(new: &Value, old: &Value) -> FieldErrors {
                 .enumerate()
                 .filter_map(changed)
                 .collect();
+
             errors.extend(validate_cidrs(new));
             errors
         }

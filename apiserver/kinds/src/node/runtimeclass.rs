@@ -40,22 +40,27 @@ impl Strategy for RuntimeClassStrategy {
         let mut errors = meta::validate(obj, false, subdomain_rule);
         let handler = str_at(obj, "handler");
         let path = FieldPath::new("handler");
+
         if handler.is_empty() {
             errors.push(field::required(&path, ""));
         } else {
             errors.extend(field::invalid_each(&path, handler, label_rule(handler, false)));
         }
+
         if let Some(overhead) = at(obj, "overhead") {
             let limits = at(overhead, "podFixed").cloned().unwrap_or_default();
+
             errors.extend(resources::limits(
                 &limits,
                 &PodValidationOptions::default(),
                 &FieldPath::new("overhead"),
             ));
         }
+
         if let Some(scheduling) = at(obj, "scheduling") {
             errors.extend(scheduling_errors(scheduling, &FieldPath::new("scheduling")));
         }
+
         errors
     }
 
@@ -68,6 +73,7 @@ impl Strategy for RuntimeClassStrategy {
 
     fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
         let texts = entries_at(new, "scheduling.nodeSelector").into_iter();
+
         texts
             .filter_map(|(key, _)| old_node_label(key))
             .map(|text| format!("scheduling.nodeSelector: {text}"))
@@ -99,18 +105,23 @@ fn scheduling_errors(scheduling: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = validate_labels(scheduling, "nodeSelector", &path.child("nodeSelector"));
     let tolerations = list_at(scheduling, "tolerations");
     let path = path.child("tolerations");
+
     errors.extend(scheduling::tolerations(
         tolerations,
         &PodValidationOptions::default(),
         &path,
     ));
+
     let mut seen = BTreeSet::new();
+
     for (index, toleration) in tolerations.iter().enumerate() {
         let key = ["key", "operator", "value", "effect"].map(|name| str_at(toleration, name));
+
         if !seen.insert(key) {
             let value = internal::bad_value("Toleration", Some(toleration));
             errors.push(field::duplicate(&path.index(index), value));
         }
     }
+
     errors
 }

@@ -58,35 +58,44 @@ pub(super) fn is_confined(profile: &Value) -> bool {
 fn app_armor(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     const PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
     let mut types = Vec::new();
+
     let mut setters = subject.bad_setters("appArmorProfile", |profile| {
         let is_bad = !is_confined(profile);
         types.extend(is_bad.then(|| str_at(profile, "type").to_owned()));
         is_bad
     });
+
     let is_fine =
         |value: &str| value.is_empty() || value == "runtime/default" || value.starts_with("localhost/");
+
     let annotations = subject
         .annotations()
         .into_iter()
         .filter(|(key, value)| key.starts_with(PREFIX) && !is_fine(value));
+
     let annotations = sorted(
         annotations
             .map(|(key, value)| format!("{key}={value:?}"))
             .collect::<Vec<_>>(),
     );
+
     let mut values = sorted(types);
+
     if !annotations.is_empty() {
         setters.push(plural("annotation", annotations.len()));
         values.extend(annotations);
     }
+
     if setters.is_empty() {
         return None;
     }
+
     let detail = format!(
         "{} must not set AppArmor profile type to {}",
         setters.join(" and "),
         quoted(&values)
     );
+
     violation(plural("forbidden AppArmor profile", values.len()), detail)
 }
 
@@ -110,18 +119,23 @@ const DEFAULT_CAPABILITIES: [&str; 13] = [
 /// none.
 pub(super) fn added_capabilities(subject: &CheckedPod<'_>, allowed: &[&str]) -> Option<String> {
     let mut forbidden = Vec::new();
+
     let names = subject.bad_containers(|container| {
         let added = strings_at(container, "securityContext.capabilities.add");
         let before = forbidden.len();
+
         forbidden.extend(
             added
                 .into_iter()
                 .filter(|capability| !allowed.contains(capability)),
         );
+
         forbidden.len() > before
     });
+
     let forbidden = quoted(&sorted(forbidden));
     let who = counted("container", &names);
+
     (!names.is_empty())
         .then(|| format!("{who} must not include {forbidden} in securityContext.capabilities.add"))
 }
@@ -137,7 +151,9 @@ fn host_namespaces(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     let shared = ["hostNetwork", "hostPID", "hostIPC"]
         .into_iter()
         .filter(|name| bool_at(subject.spec(), name) == Some(true));
+
     let shared: Vec<String> = shared.map(|name| format!("{name}=true")).collect();
+
     if shared.is_empty() {
         None
     } else {
@@ -150,7 +166,9 @@ fn host_paths(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
         .volumes()
         .iter()
         .filter(|volume| at(volume, "hostPath").is_some());
+
     let names: Vec<&str> = volumes.map(|volume| str_at(volume, "name")).collect();
+
     if names.is_empty() {
         None
     } else {
@@ -160,21 +178,26 @@ fn host_paths(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
 
 fn host_ports(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     let mut ports: Vec<String> = Vec::new();
+
     let names = subject.bad_containers(|container| {
         let own = list_at(container, "ports")
             .iter()
             .filter_map(|port| int_at(port, "hostPort"))
             .filter(|port| *port != 0);
+
         let before = ports.len();
         ports.extend(own.map(|port| port.to_string()));
         ports.len() > before
     });
+
     if names.is_empty() {
         return None;
     }
+
     let ports = sorted(ports);
     let who = counted("container", &names);
     let verb = if names.len() == 1 { "uses" } else { "use" };
+
     violation(
         "hostPort",
         format!(
@@ -193,22 +216,29 @@ fn hosts_of_probes(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
         "lifecycle.postStart",
         "lifecycle.preStop",
     ];
+
     let mut hosts = Vec::new();
+
     let names = subject.bad_containers(|container| {
         let handlers = PLACES.into_iter().filter_map(|place| at(container, place));
+
         let own =
             handlers.flat_map(|handler| [str_at(handler, "httpGet.host"), str_at(handler, "tcpSocket.host")]);
+
         let before = hosts.len();
         hosts.extend(own.filter(|host| !host.is_empty()));
         hosts.len() > before
     });
+
     if names.is_empty() {
         return None;
     }
+
     let names = sorted(names);
     let hosts = sorted(hosts);
     let who = counted("container", &names);
     let verb = if names.len() == 1 { "uses" } else { "use" };
+
     violation(
         "probe or lifecycle host",
         format!("{who} {verb} {}", counted("probe or lifecycle host", &hosts)),
@@ -218,9 +248,11 @@ fn hosts_of_probes(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
 fn privileged(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     let names =
         subject.bad_containers(|container| bool_at(container, "securityContext.privileged") == Some(true));
+
     if names.is_empty() {
         return None;
     }
+
     violation(
         "privileged",
         format!(
@@ -233,18 +265,23 @@ fn privileged(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
 /// Requires the default masks for `/proc`.
 pub(super) fn proc_mount(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     let mut types = Vec::new();
+
     let names = subject.bad_containers(|container| {
         let own = own_setting(container, "procMount")
             .and_then(Value::as_str)
             .filter(|own| *own != "Default");
+
         types.extend(own);
         own.is_some()
     });
+
     if names.is_empty() {
         return None;
     }
+
     let who = counted("container", &names);
     let types = quoted(&sorted(types));
+
     violation(
         "procMount",
         format!("{who} must not set securityContext.procMount to {types}"),
@@ -283,6 +320,7 @@ fn se_linux_types(subject: &CheckedPod<'_>, allowed: &[&str]) -> Option<Security
     let mut types = Vec::new();
     let mut sets_user = false;
     let mut sets_role = false;
+
     let setters = subject.bad_setters("seLinuxOptions", |options| {
         let kind = str_at(options, "type");
         let user = !str_at(options, "user").is_empty();
@@ -293,21 +331,27 @@ fn se_linux_types(subject: &CheckedPod<'_>, allowed: &[&str]) -> Option<Security
         sets_role |= role;
         is_foreign || user || role
     });
+
     if setters.is_empty() {
         return None;
     }
+
     let types = sorted(types);
     let mut what = Vec::new();
+
     if !types.is_empty() {
         what.push(counted("type", &types));
     }
+
     what.extend(sets_user.then(|| "user may not be set".to_owned()));
     what.extend(sets_role.then(|| "role may not be set".to_owned()));
+
     let detail = format!(
         "{} set forbidden securityContext.seLinuxOptions: {}",
         setters.join(" and "),
         what.join("; ")
     );
+
     violation("seLinuxOptions", detail)
 }
 
@@ -315,45 +359,57 @@ fn se_linux_types(subject: &CheckedPod<'_>, allowed: &[&str]) -> Option<Security
 fn seccomp_annotations(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     const POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
     const CONTAINER: &str = "container.seccomp.security.alpha.kubernetes.io/";
+
     let names = subject
         .containers()
         .map(|container| format!("{CONTAINER}{}", str_at(container, "name")));
+
     let keys: Vec<String> = std::iter::once(POD.to_owned()).chain(names).collect();
+
     let is_fine = |value: &str| {
         matches!(value, "runtime/default" | "docker/default") || value.starts_with("localhost/")
     };
+
     let own = subject
         .annotations()
         .into_iter()
         .filter(|(key, value)| keys.iter().any(|known| known == key) && !is_fine(value));
+
     let forbidden = sorted(
         own.map(|(key, value)| format!("{key}={value:?}"))
             .collect::<Vec<_>>(),
     );
+
     if forbidden.is_empty() {
         return None;
     }
+
     let detail = format!(
         "forbidden {} {}",
         plural("annotation", forbidden.len()),
         forbidden.join(", ")
     );
+
     violation("seccompProfile", detail)
 }
 
 /// If a seccomp profile is specified, it must not be `Unconfined`.
 pub(super) fn seccomp(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     let mut types = Vec::new();
+
     let setters = subject.bad_setters("seccompProfile", |profile| {
         let is_bad = !is_confined(profile);
         types.extend(is_bad.then(|| str_at(profile, "type")));
         is_bad
     });
+
     if setters.is_empty() {
         return None;
     }
+
     let who = setters.join(" and ");
     let types = quoted(&sorted(types));
+
     violation(
         "seccompProfile",
         format!("{who} must not set securityContext.seccompProfile.type to {types}"),
@@ -390,10 +446,13 @@ fn sysctls(subject: &CheckedPod<'_>, allowed: usize) -> Option<SecurityViolation
         .and_then(Value::as_array)
         .map(Vec::as_slice)
         .unwrap_or_default();
+
     let names = list.iter().map(|sysctl| str_at(sysctl, "name"));
+
     let forbidden: Vec<&str> = names
         .filter(|name| !SAFE_SYSCTLS[..allowed].contains(name))
         .collect();
+
     if forbidden.is_empty() {
         None
     } else {
@@ -405,9 +464,11 @@ fn host_process(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     let setters = subject.bad_setters("windowsOptions", |options| {
         bool_at(options, "hostProcess") == Some(true)
     });
+
     if setters.is_empty() {
         return None;
     }
+
     violation(
         "hostProcess",
         format!(

@@ -65,22 +65,27 @@ impl SecurityRule {
 /// Returns all violations of a standard in a pod, in the order of the rules.
 pub fn violations(standard: SecurityStandard, subject: &CheckedPod<'_>) -> Vec<SecurityViolation> {
     let minor = standard.version.minor().min(NEWEST);
+
     let is_restricted = match standard.level {
         SecurityLevel::Privileged => return Vec::new(),
         SecurityLevel::Baseline => false,
         SecurityLevel::Restricted => true,
     };
+
     let stricter: &[SecurityRule] = if is_restricted { restricted::RULES } else { &[] };
+
     let replaced = |index: usize| {
         stricter
             .iter()
             .any(|rule| rule.instead_of == Some(index) && rule.at(minor).is_some())
     };
+
     let kept = baseline::RULES
         .iter()
         .enumerate()
         .filter(|(index, _)| !replaced(*index))
         .map(|(_, rule)| rule);
+
     kept.chain(stricter)
         .filter_map(|rule| rule.at(minor))
         .filter_map(|check| check(subject))
@@ -95,6 +100,7 @@ pub fn details(violations: &[SecurityViolation]) -> String {
             "" => violation.reason.clone(),
             detail => format!("{} ({detail})", violation.reason),
         });
+
     texts.collect::<Vec<_>>().join(", ")
 }
 
@@ -113,19 +119,23 @@ pub fn is_significant(new: &Value, old: &Value) -> bool {
     let differs = |path: &str| {
         let new = list_at(new, path);
         let old = list_at(old, path);
+
         new.len() != old.len()
             || new
                 .iter()
                 .zip(old)
                 .any(|(new, old)| str_at(new, "image") != str_at(old, "image"))
     };
+
     let ephemeral = "spec.ephemeralContainers";
     let before = by_text(list_at(old, ephemeral), "name");
+
     let changed = |container: &Value| {
         before
             .get(str_at(container, "name"))
             .is_none_or(|old| str_at(old, "image") != str_at(container, "image"))
     };
+
     differs("spec.containers")
         || differs("spec.initContainers")
         || list_at(new, ephemeral).iter().any(changed)

@@ -43,15 +43,20 @@ pub enum SecurityVersion {
 impl SecurityVersion {
     fn parse(text: &str) -> Result<Self, &'static str> {
         const WRONG: &str = "must be \"latest\" or \"v1.x\"";
+
         if text == "latest" {
             return Ok(SecurityVersion::Latest);
         }
+
         let digits = text.strip_prefix("v1.").ok_or(WRONG)?;
+
         let is_number =
             digits.bytes().all(|byte| byte.is_ascii_digit()) && (digits == "0" || !digits.starts_with('0'));
+
         if !is_number {
             return Err(WRONG);
         }
+
         digits.parse().map(SecurityVersion::Minor).map_err(|_| WRONG)
     }
 
@@ -92,6 +97,7 @@ impl fmt::Display for SecurityStandard {
             SecurityLevel::Baseline => "baseline",
             SecurityLevel::Restricted => "restricted",
         };
+
         match self.version {
             SecurityVersion::Minor(minor) => write!(f, "{level}:v1.{minor}"),
             SecurityVersion::Latest => write!(f, "{level}:latest"),
@@ -124,12 +130,16 @@ impl SecurityDefaults {
         let mode = |name: &str| {
             let key = format!("{name}-version");
             let or = |text: &'a str, default| if text.is_empty() { default } else { text };
+
             let level = SecurityLevel::parse(or(value(name), "privileged"))
                 .map_err(|why| format!("defaults.{name} {why}"))?;
+
             let version = SecurityVersion::parse(or(value(&key), "latest"))
                 .map_err(|why| format!("defaults.{key} {why}"))?;
+
             Ok::<_, String>(SecurityStandard { level, version })
         };
+
         Ok(Self {
             enforce: mode("enforce")?,
             audit: mode("audit")?,
@@ -167,8 +177,10 @@ impl SecurityPolicy {
             .into_iter()
             .filter_map(|(key, value)| Some((key.strip_prefix(PREFIX)?, value)))
             .collect();
+
         if own.is_empty() {
             let SecurityDefaults { enforce, audit, warn } = defaults;
+
             return SecurityPolicy {
                 enforce,
                 audit,
@@ -176,45 +188,57 @@ impl SecurityPolicy {
                 errors: FieldErrors::new(),
             };
         }
+
         let value = |name: &str| own.iter().find(|(key, _)| *key == name).map(|(_, value)| *value);
         let mut errors = FieldErrors::new();
+
         let mut mode = |name: &str, key: &str, mut standard: SecurityStandard, fallback: SecurityLevel| {
             let level = value(name).map(SecurityLevel::parse);
+
             if let Some(level) = level {
                 standard.level = level.unwrap_or_else(|text| {
                     errors.push(invalid_label(name, value(name), text));
                     fallback
                 });
             }
+
             let is_given = level.is_some();
+
             if let Some(version) = value(key).map(SecurityVersion::parse) {
                 standard.version = version.unwrap_or_else(|text| {
                     errors.push(invalid_label(key, value(key), text));
                     SecurityVersion::Latest
                 });
             }
+
             (standard, is_given, level.is_some_and(|level| level.is_ok()))
         };
+
         let (enforce, _, is_enforced) = mode(
             "enforce",
             "enforce-version",
             defaults.enforce,
             SecurityLevel::Restricted,
         );
+
         let (audit, ..) = mode(
             "audit",
             "audit-version",
             defaults.audit,
             SecurityLevel::Privileged,
         );
+
         let (mut warn, has_warn, _) = mode("warn", "warn-version", defaults.warn, SecurityLevel::Privileged);
+
         // If only `enforce` is specified, clients also get warnings for objects with a pod template.
         if !has_warn && is_enforced && enforce.level > warn.level {
             warn.level = enforce.level;
+
             if value("warn-version").is_none() {
                 warn.version = enforce.version;
             }
         }
+
         SecurityPolicy {
             enforce,
             audit,

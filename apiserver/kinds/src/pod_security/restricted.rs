@@ -42,11 +42,15 @@ pub(super) const RULES: &[SecurityRule] = &[
 fn privilege_escalation(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     let forbids =
         |container: &Value| bool_at(container, "securityContext.allowPrivilegeEscalation") == Some(false);
+
     let names = subject.bad_containers(|container| !forbids(container));
+
     if names.is_empty() {
         return None;
     }
+
     let who = counted("container", &names);
+
     violation(
         "allowPrivilegeEscalation != false",
         format!("{who} must set securityContext.allowPrivilegeEscalation=false"),
@@ -64,13 +68,17 @@ fn privilege_escalation_on_linux(subject: &CheckedPod<'_>) -> Option<SecurityVio
 fn capabilities(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     let drops_all =
         |container: &Value| strings_at(container, "securityContext.capabilities.drop").contains(&"ALL");
+
     let keeping = subject.bad_containers(|container| !drops_all(container));
+
     let keeping = (!keeping.is_empty()).then(|| {
         let who = counted("container", &keeping);
         format!("{who} must set securityContext.capabilities.drop=[\"ALL\"]")
     });
+
     let adding = added_capabilities(subject, &["NET_BIND_SERVICE"]);
     let details: Vec<String> = keeping.into_iter().chain(adding).collect();
+
     if details.is_empty() {
         None
     } else {
@@ -124,25 +132,30 @@ const FORBIDDEN_SOURCES: [&str; 21] = [
 
 fn volumes(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     let has = |volume: &Value, source: &str| at(volume, source).is_some();
+
     let bad: Vec<&Value> = subject
         .volumes()
         .iter()
         .filter(|volume| !ALLOWED_SOURCES.iter().any(|source| has(volume, source)))
         .collect();
+
     if bad.is_empty() {
         return None;
     }
+
     let source = |volume: &&Value| {
         FORBIDDEN_SOURCES
             .into_iter()
             .find(|source| has(volume, source))
             .unwrap_or("unknown")
     };
+
     let sources = sorted(bad.iter().map(source).collect::<Vec<_>>());
     let names: Vec<&str> = bad.iter().map(|volume| str_at(volume, "name")).collect();
     let who = counted("volume", &names);
     let verb = if names.len() == 1 { "uses" } else { "use" };
     let what = plural("restricted volume type", sources.len());
+
     violation(
         "restricted volume types",
         format!("{who} {verb} {what} {}", quoted(&sources)),
@@ -152,6 +165,7 @@ fn volumes(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
 fn non_root(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     const REASON: &str = "runAsNonRoot != true";
     let setters = subject.bad_setters("runAsNonRoot", |value| value == &Value::Bool(false));
+
     if !setters.is_empty() {
         return violation(
             REASON,
@@ -161,14 +175,19 @@ fn non_root(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
             ),
         );
     }
+
     if subject.setting("runAsNonRoot").is_some() {
         return None;
     }
+
     let unset = subject.bad_containers(|container| own_setting(container, "runAsNonRoot").is_none());
+
     if unset.is_empty() {
         return None;
     }
+
     let who = counted("container", &unset);
+
     violation(
         REASON,
         format!("pod or {who} must set securityContext.runAsNonRoot=true"),
@@ -185,9 +204,11 @@ fn non_root_of_host_users(subject: &CheckedPod<'_>) -> Option<SecurityViolation>
 
 fn user(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     let setters = subject.bad_setters("runAsUser", |value| value.as_i64() == Some(0));
+
     if setters.is_empty() {
         return None;
     }
+
     violation(
         "runAsUser=0",
         format!("{} must not set runAsUser=0", setters.join(" and ")),
@@ -207,13 +228,17 @@ fn seccomp(subject: &CheckedPod<'_>) -> Option<SecurityViolation> {
     if let Some(violation) = baseline::seccomp(subject) {
         return Some(violation);
     }
+
     if subject.setting("seccompProfile").is_some() {
         return None;
     }
+
     let unset = subject.bad_containers(|container| own_setting(container, "seccompProfile").is_none());
+
     if unset.is_empty() {
         return None;
     }
+
     let who = counted("container", &unset);
     let text = "must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\"";
     violation("seccompProfile", format!("pod or {who} {text}"))

@@ -55,6 +55,7 @@ impl<'a> CheckedPod<'a> {
     /// The names of the containers for which `is_bad` returns true.
     pub(super) fn bad_containers(&self, is_bad: impl FnMut(&'a Value) -> bool) -> Vec<&'a str> {
         let mut is_bad = is_bad;
+
         self.containers()
             .filter(|container| is_bad(container))
             .map(|container| str_at(container, "name"))
@@ -66,13 +67,17 @@ impl<'a> CheckedPod<'a> {
     pub(super) fn bad_setters(&self, path: &str, is_bad: impl FnMut(&'a Value) -> bool) -> Vec<String> {
         let mut is_bad = is_bad;
         let mut setters = Vec::new();
+
         if self.setting(path).is_some_and(&mut is_bad) {
             setters.push("pod".to_owned());
         }
+
         let names = self.bad_containers(|container| own_setting(container, path).is_some_and(&mut is_bad));
+
         if !names.is_empty() {
             setters.push(counted("container", &names));
         }
+
         setters
     }
 }

@@ -40,6 +40,7 @@ impl Strategy for PdbStrategy {
     fn prepare_create(&self, obj: &mut Tree) {
         let status =
             json!({"disruptionsAllowed": 0, "currentHealthy": 0, "desiredHealthy": 0, "expectedPods": 0});
+
         set(obj, "status", status);
         meta::start_generation(obj);
     }
@@ -49,6 +50,7 @@ impl Strategy for PdbStrategy {
             carry_over(new, old, "spec");
             return;
         }
+
         carry_over(new, old, "status");
         meta::count_generation(new, old, &["spec"]);
     }
@@ -61,8 +63,10 @@ impl Strategy for PdbStrategy {
         if sub == Subresource::Status {
             return status_errors(new);
         }
+
         let null = Value::Null;
         let any_values = has_invalid_value(at(old, "spec").unwrap_or(&null), "selector");
+
         spec_errors(
             new,
             SelectorValidationOptions {
@@ -82,6 +86,7 @@ impl Strategy for PdbStrategy {
             Some(number) => json!(number.to_string()),
             None => json!("N/A"),
         };
+
         vec![
             columns::name(obj),
             bound("spec.minAvailable"),
@@ -102,25 +107,31 @@ fn spec_errors(obj: &Value, leniency: SelectorValidationOptions) -> FieldErrors 
     let path = FieldPath::new("spec");
     let bounds = ["minAvailable", "maxUnavailable"].map(|name| (name, at(spec, name)));
     let mut errors = FieldErrors::new();
+
     if bounds.iter().all(|(_, bound)| bound.is_some()) {
         let value = internal::bad_value("PodDisruptionBudgetSpec", Some(spec));
+
         errors.push(field::invalid(
             &path,
             value,
             "minAvailable and maxUnavailable cannot be both set",
         ));
     }
+
     for (name, bound) in bounds.into_iter().filter(|(_, bound)| bound.is_some()) {
         errors.extend(amount::validate(bound, &path.child(name)));
         errors.extend(amount::at_most_all(bound, &path.child(name)));
     }
+
     errors.extend(validate_label_selector(
         spec,
         "selector",
         leniency,
         &path.child("selector"),
     ));
+
     let policy = at(spec, "unhealthyPodEvictionPolicy").and_then(Value::as_str);
+
     if let Some(policy) = policy.filter(|policy| !UNHEALTHY_POLICIES.contains(policy)) {
         errors.push(field::not_supported(
             &path.child("unhealthyPodEvictionPolicy"),
@@ -128,6 +139,7 @@ fn spec_errors(obj: &Value, leniency: SelectorValidationOptions) -> FieldErrors 
             &UNHEALTHY_POLICIES,
         ));
     }
+
     errors
 }
 
@@ -136,6 +148,7 @@ fn status_errors(obj: &Value) -> FieldErrors {
     let status = at(obj, "status").unwrap_or(&null);
     let path = FieldPath::new("status");
     let mut errors = conditions::validate(status, &path.child("conditions"));
+
     for name in [
         "disruptionsAllowed",
         "currentHealthy",
@@ -144,6 +157,7 @@ fn status_errors(obj: &Value) -> FieldErrors {
     ] {
         errors.extend(not_negative(status, name, &path));
     }
+
     errors
 }
 
@@ -155,21 +169,26 @@ mod tests {
     fn a_budget_has_at_most_one_bound() {
         let check = |spec: Value, errors: &[&str]| {
             let budget = json!({"metadata": {"name": "b", "namespace": "n"}, "spec": spec});
+
             let texts: Vec<String> = PdbStrategy
                 .validate(&budget)
                 .iter()
                 .map(ToString::to_string)
                 .collect();
+
             assert_eq!(texts, errors);
         };
+
         check(json!({}), &[]);
         check(json!({"minAvailable": "50%", "selector": {}}), &[]);
+
         check(
             json!({"minAvailable": 1, "maxUnavailable": "5%", "selector": {"matchLabels": {"a": "b"}}}),
             &[
                 r#"spec: Invalid value: {"MinAvailable":1,"Selector":{"matchLabels":{"a":"b"}},"MaxUnavailable":"5%","UnhealthyPodEvictionPolicy":null}: minAvailable and maxUnavailable cannot be both set"#,
             ],
         );
+
         check(
             json!({"maxUnavailable": -1}),
             &["spec.maxUnavailable: Invalid value: -1: must be greater than or equal to 0"],

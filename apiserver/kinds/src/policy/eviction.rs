@@ -18,9 +18,11 @@ pub fn bad_request(eviction: &Value, name: &str) -> Option<String> {
 /// Validates the options in the eviction.
 pub fn validate(eviction: &Value) -> FieldErrors {
     let name = "ignoreStoreReadErrorWithClusterBreakingPotential";
+
     if bool_at(eviction, &format!("deleteOptions.{name}")) != Some(true) {
         return FieldErrors::new();
     }
+
     let text = "can not be set for pod eviction, try after removing the option";
     field::invalid(&FieldPath::new("deleteOptions").child(name), true, text).into()
 }
@@ -28,12 +30,15 @@ pub fn validate(eviction: &Value) -> FieldErrors {
 /// Whether this is a dry run. The option can be in the request, in the eviction, or the same in both.
 pub fn dry_run(eviction: &Value, request: &[&str]) -> Result<bool, String> {
     let inside = strings_at(eviction, "deleteOptions.dryRun");
+
     if !inside.is_empty() && !request.is_empty() && inside != request {
         let request = request.join(" ");
         let inside = inside.join(" ");
+
         return Err(format!(
             "Non-matching dry-run options in request and content: [{request}] and [{inside}]"
         ));
     }
+
     Ok(!inside.is_empty() || !request.is_empty())
 }

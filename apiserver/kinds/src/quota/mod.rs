@@ -80,6 +80,7 @@ impl QuotaRequest<'_> {
         if IGNORED.contains(&(self.group, self.plural)) {
             return false;
         }
+
         match (self.group, self.plural, self.sub, self.old) {
             ("", "pods", Subresource::Resize, Some(_)) => true,
             ("", "pods", Subresource::None, Some(old)) => {
@@ -101,6 +102,7 @@ impl QuotaRequest<'_> {
         let tracked = hard(quota)
             .keys()
             .any(|name| tracks(self.group, self.plural, name));
+
         tracked && scope::covers(quota, self.group, self.plural, object)
     }
 }
@@ -111,38 +113,48 @@ pub fn check(quotas: &[Value], write: &QuotaRequest<'_>) -> Result<Vec<QuotaUpda
     if !write.counts() {
         return Ok(Vec::new());
     }
+
     let mut concerned = Vec::new();
+
     for (index, quota) in quotas.iter().enumerate() {
         if write.falls_under(quota, write.object) {
             check_ready(quota, write)?;
             concerned.push((index, quota));
         }
     }
+
     if concerned.is_empty() {
         return Ok(Vec::new());
     }
+
     let wanted = write.usage(write.object);
+
     let negative: Vec<&str> = wanted
         .iter()
         .filter(|(_, amount)| amount.sign() < 0)
         .map(|(name, _)| name.as_str())
         .collect();
+
     if !negative.is_empty() {
         return Err(format!(
             "quota usage is negative for resource(s): {}",
             negative.join(",")
         ));
     }
+
     let mut changes = Vec::new();
+
     for (index, quota) in concerned {
         let before = write
             .old
             .filter(|old| write.falls_under(quota, old))
             .map(|old| write.usage(old));
+
         if let Some(used) = charge(quota, write, increase(&wanted, before))? {
             changes.push((index, with_usage(quota, used)));
         }
     }
+
     Ok(changes)
 }
 
@@ -151,20 +163,24 @@ pub fn check(quotas: &[Value], write: &QuotaRequest<'_>) -> Result<Vec<QuotaUpda
 fn check_ready(quota: &Value, write: &QuotaRequest<'_>) -> Result<(), String> {
     let name = str_at(quota, "metadata.name");
     let used = used(quota);
+
     let tracked: Vec<String> = hard(quota)
         .into_keys()
         .filter(|name| tracks(write.group, write.plural, name))
         .collect();
+
     if let ("", "pods") = (write.group, write.plural) {
         pod::check_specified(write.object, &tracked)
             .map_err(|text| format!("failed quota: {name}: {text}"))?;
     }
+
     if tracked.iter().any(|resource| !used.contains_key(resource)) {
         return Err(format!(
             "status unknown for quota: {name}, resources: {}",
             tracked.join(",")
         ));
     }
+
     Ok(())
 }
 
@@ -172,12 +188,15 @@ fn check_ready(quota: &Value, write: &QuotaRequest<'_>) -> Result<(), String> {
 /// left out, because only the quota controller reduces the usage.
 fn increase(wanted: &QuotaAmounts, before: Option<QuotaAmounts>) -> QuotaAmounts {
     let before = before.unwrap_or_default();
+
     let more = |(name, amount): (&String, &Quantity)| {
         let amount = before
             .get(name)
             .map_or_else(|| amount.clone(), |old| amount.plus(&old.times(-1)));
+
         (amount.sign() > 0).then(|| (name.clone(), amount))
     };
+
     wanted.iter().filter_map(more).collect()
 }
 
@@ -189,36 +208,46 @@ fn charge(
 ) -> Result<Option<QuotaAmounts>, String> {
     let hard = hard(quota);
     let mut used = used(quota);
+
     let requested: QuotaAmounts = more
         .into_iter()
         .filter(|(name, _)| hard.contains_key(name))
         .collect();
+
     if requested.is_empty() {
         return Ok(None);
     }
+
     let was = used.clone();
+
     for (name, amount) in &requested {
         let sum = used
             .get(name)
             .map_or_else(|| amount.clone(), |used| used.plus(amount));
+
         used.insert(name.clone(), sum);
     }
+
     let exceeded: Vec<&String> = requested
         .keys()
         .filter(|name| used[*name] > hard[*name])
         .collect();
+
     // Status updates are never rejected, because they report what has already happened.
     if exceeded.is_empty() || write.sub == Subresource::Status {
         return Ok(Some(used));
     }
+
     let print = |amounts: &QuotaAmounts| {
         let amount = |name: &&String| amounts.get(*name).cloned().unwrap_or(Quantity::ZERO);
+
         exceeded
             .iter()
             .map(|name| format!("{name}={}", amount(name)))
             .collect::<Vec<_>>()
             .join(",")
     };
+
     Err(format!(
         "exceeded quota: {}, requested: {}, used: {}, limited: {}",
         str_at(quota, "metadata.name"),
@@ -271,12 +300,15 @@ struct RelatedIndex<'a> {
 impl<'a> RelatedIndex<'a> {
     fn new(counted: &'a dyn CountedObjects) -> Self {
         let mut claims: BTreeMap<&str, Vec<&Value>> = BTreeMap::new();
+
         for claim in counted.objects("resource.k8s.io", "resourceclaims") {
             if let Some(owner) = devices::extended_owner(claim) {
                 claims.entry(str_at(owner, "uid")).or_default().push(claim);
             }
         }
+
         let by_name = |group, plural| by_text(counted.objects(group, plural), "metadata.name");
+
         Self {
             classes: by_name("resource.k8s.io", "deviceclasses"),
             pods: by_name("", "pods"),
@@ -311,33 +343,41 @@ impl RelatedObjects for RelatedIndex<'_> {
 /// could not be read keep their usage.
 pub fn recount(quota: &Value, counted: &dyn CountedObjects, now: Timestamp) -> Value {
     let hard = resources_at(quota, "spec.hard");
+
     let is_known = |name: &&String| {
         is_counted_alone(name).is_some()
             || measured()
                 .iter()
                 .any(|(group, plural)| tracks(group, plural, name))
     };
+
     let mut used: QuotaAmounts = hard
         .keys()
         .filter(is_known)
         .map(|name| (name.clone(), Quantity::ZERO))
         .collect();
+
     let related = RelatedIndex::new(counted);
+
     for (group, plural) in usage::measured() {
         if !hard.keys().any(|name| tracks(group, plural, name)) {
             continue;
         }
+
         for object in counted.objects(group, plural) {
             if scope::covers(quota, group, plural, object) {
                 add_tracked(&mut used, &usage(group, plural, object, &related, now));
             }
         }
     }
+
     let scoped = at(quota, "spec.scopes").is_some() || at(quota, "spec.scopeSelector").is_some();
+
     for name in hard.keys() {
         let Some((group, plural)) = is_counted_alone(name) else {
             continue;
         };
+
         // Scopes only apply to pods and claims. A quota with scopes does not count other objects.
         match counted.count(&group, &plural) {
             None => drop(used.remove(name)),
@@ -348,7 +388,9 @@ pub fn recount(quota: &Value, counted: &dyn CountedObjects, now: Timestamp) -> V
             }
         }
     }
+
     let before = resources_at(quota, "status.used");
+
     for name in hard.keys().filter(|name| {
         counted
             .failed()
@@ -360,6 +402,7 @@ pub fn recount(quota: &Value, counted: &dyn CountedObjects, now: Timestamp) -> V
             None => used.remove(name),
         };
     }
+
     let hard = map_at(quota, "spec.hard").cloned().unwrap_or_default();
     json!({"hard": hard, "used": printed(&used)})
 }

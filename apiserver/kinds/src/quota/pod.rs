@@ -59,9 +59,11 @@ pub(super) fn is_extended_request(name: &str) -> bool {
 pub(super) fn usage(pod: &Value, now: Timestamp) -> QuotaAmounts {
     let one = || Quantity::new(1, quantity::DECIMAL);
     let mut used = QuotaAmounts::from([("count/pods".to_owned(), one())]);
+
     if has_ended(pod, now) {
         return used;
     }
+
     let requests = requests(pod, ResizeBasis::SpecAndStatus);
     let limits = limits(pod, ResizeBasis::SpecAndStatus);
     used.extend(names(&requests, &limits));
@@ -81,6 +83,7 @@ pub(super) fn is_best_effort(pod: &Value) -> bool {
 /// Whether the pod has affinity or anti-affinity to pods in other namespaces.
 pub(super) fn has_cross_namespace_affinity(pod: &Value) -> bool {
     let spec = at(pod, "spec").unwrap_or(&Value::Null);
+
     pod_affinity_terms(spec)
         .any(|term| !list_at(term, "namespaces").is_empty() || at(term, "namespaceSelector").is_some())
 }
@@ -88,13 +91,16 @@ pub(super) fn has_cross_namespace_affinity(pod: &Value) -> bool {
 /// Rejects a pod whose containers do not specify a resource that a quota counts.
 pub(super) fn check_specified(pod: &Value, tracked: &[String]) -> Result<(), String> {
     let of_pod = ["spec.resources.requests", "spec.resources.limits"];
+
     if of_pod
         .iter()
         .any(|list| resources_at(pod, list).keys().any(|name| is_pod_level(name)))
     {
         return Ok(());
     }
+
     let mut missing: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+
     for container in ["spec.containers", "spec.initContainers"]
         .iter()
         .flat_map(|list| list_at(pod, list))
@@ -102,23 +108,28 @@ pub(super) fn check_specified(pod: &Value, tracked: &[String]) -> Result<(), Str
         let requests = resources_at(container, "resources.requests");
         let limits = resources_at(container, "resources.limits");
         let specified = names(&requests, &limits);
+
         let wanted = tracked
             .iter()
             .map(String::as_str)
             .filter(|name| REQUIRED.contains(name));
+
         for name in wanted.filter(|name| !specified.contains_key(*name)) {
             missing.entry(name).or_default().insert(str_at(container, "name"));
         }
     }
+
     if missing.is_empty() {
         return Ok(());
     }
+
     let texts = missing.iter().map(|(name, containers)| {
         format!(
             "{name} for: {}",
             containers.iter().copied().collect::<Vec<_>>().join(",")
         )
     });
+
     Err(format!("must specify {}", texts.collect::<Vec<_>>().join("; ")))
 }
 
@@ -126,8 +137,10 @@ fn has_ended(pod: &Value, now: Timestamp) -> bool {
     if matches!(str_at(pod, "status.phase"), "Failed" | "Succeeded") {
         return true;
     }
+
     let marked = str_at(pod, "metadata.deletionTimestamp").parse::<Timestamp>();
     let grace = int_at(pod, "metadata.deletionGracePeriodSeconds");
+
     match (marked, grace) {
         (Ok(marked), Some(grace)) => marked
             .checked_add(SignedDuration::from_secs(grace))
@@ -139,23 +152,28 @@ fn has_ended(pod: &Value, now: Timestamp) -> bool {
 /// The requests and limits by their names in quotas.
 fn names(requests: &ResourceQuantities, limits: &ResourceQuantities) -> QuotaAmounts {
     let mut named = QuotaAmounts::from([("pods".to_owned(), Quantity::new(1, quantity::DECIMAL))]);
+
     for name in ["cpu", "memory", "ephemeral-storage"] {
         if let Some(request) = requests.get(name) {
             named.insert(name.to_owned(), request.clone());
             named.insert(format!("requests.{name}"), request.clone());
         }
+
         if let Some(limit) = limits.get(name) {
             named.insert(format!("limits.{name}"), limit.clone());
         }
     }
+
     for (name, request) in requests {
         if is_huge_page(name) {
             named.insert(name.clone(), request.clone());
             named.insert(format!("requests.{name}"), request.clone());
         }
+
         if is_extended(name) || name.starts_with("deviceclass.resource.kubernetes.io/") {
             named.insert(format!("requests.{name}"), request.clone());
         }
     }
+
     named
 }

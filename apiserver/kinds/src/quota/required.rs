@@ -35,57 +35,74 @@ pub fn check_required(
     quotas: impl FnOnce() -> Vec<Value>,
 ) -> Result<(), MissingQuota> {
     let is_in = |one: &Value| scope::includes(one, write.group, write.plural, write.object);
+
     let mut scopes: Vec<&Value> = required
         .iter()
         .flat_map(|one| &one.scopes)
         .filter(|one| is_in(one))
         .collect();
+
     let own = required
         .iter()
         .filter(|one| one.group == write.group && one.plural == write.plural);
+
     let parts: Vec<&String> = own.flat_map(|one| &one.parts).collect();
+
     if !write.counts() || (scopes.is_empty() && parts.is_empty()) {
         return Ok(());
     }
+
     let usage = write.usage(write.object);
     let quotas = quotas();
+
     let applying: Vec<&Value> = quotas
         .iter()
         .filter(|quota| write.falls_under(quota, write.object))
         .collect();
+
     let enters = |old: &Value| applying.iter().any(|quota| !write.falls_under(quota, old));
     let before = write.old.filter(|old| !enters(old)).map(|old| write.usage(old));
+
     if increase(&usage, before).is_empty() {
         return Ok(());
     }
+
     let used = usage
         .iter()
         .filter(|(_, amount)| amount.sign() > 0)
         .map(|(name, _)| name.as_str());
+
     let names: Vec<&str> = used
         .filter(|name| parts.iter().any(|part| name.contains(part.as_str())))
         .filter(|name| !applying.iter().any(|quota| hard(quota).contains_key(*name)))
         .collect();
+
     if !names.is_empty() {
         return Err(MissingQuota::Resources(format!(
             "insufficient quota to consume: {}",
             names.join(",")
         )));
     }
+
     let covered: Vec<Value> = quotas.iter().flat_map(scope::of).filter(is_in).collect();
     scopes.retain(|one| !covered.iter().any(|own| own["scopeName"] == one["scopeName"]));
+
     if scopes.is_empty() {
         return Ok(());
     }
+
     let print = |one: &Value| {
         let values = strings_at(one, "values").join(" ");
+
         format!(
             "{{{} {} [{values}]}}",
             str_at(one, "scopeName"),
             str_at(one, "operator")
         )
     };
+
     let printed: Vec<String> = scopes.into_iter().map(print).collect();
+
     Err(MissingQuota::Scopes(format!(
         "insufficient quota to match these scopes: [{}]",
         printed.join(" ")

@@ -16,6 +16,7 @@ pub(super) fn of(quota: &Value) -> impl Iterator<Item = Value> {
     let plain = strings_at(quota, "spec.scopes")
         .into_iter()
         .map(|scope| json!({"scopeName": scope, "operator": "Exists"}));
+
     plain.chain(
         list_at(quota, "spec.scopeSelector.matchExpressions")
             .iter()
@@ -40,6 +41,7 @@ fn pod_is_in(requirement: &Value, pod: &Value) -> bool {
         "NotBestEffort" => !pod::is_best_effort(pod),
         "PriorityClass" => {
             let class = str_at(pod, "spec.priorityClassName");
+
             holds(
                 requirement,
                 if class.is_empty() {
@@ -61,17 +63,20 @@ fn claim_is_in(requirement: &Value, claim: &Value) -> bool {
         "status.currentVolumeAttributesClassName",
         "status.modifyVolumeStatus.targetVolumeAttributesClassName",
     ];
+
     let names: Vec<&str> = CLASSES
         .iter()
         .map(|path| str_at(claim, path))
         .filter(|name| !name.is_empty())
         .collect();
+
     str_at(requirement, "scopeName") == "VolumeAttributesClass" && holds(requirement, &names)
 }
 
 /// Whether one of the names, or the absence of names, satisfies the requirement.
 fn holds(requirement: &Value, names: &[&str]) -> bool {
     let values = strings_at(requirement, "values");
+
     match str_at(requirement, "operator") {
         "In" => names.iter().any(|name| values.contains(name)),
         "NotIn" => names.is_empty() || names.iter().any(|name| !values.contains(name)),

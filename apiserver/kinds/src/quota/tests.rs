@@ -57,33 +57,40 @@ fn pod(requests: Value) -> Value {
 #[test]
 fn a_write_adds_to_the_usage_or_is_rejected() {
     let hard = json!({"pods": "2", "requests.cpu": "1"});
+
     let check = |used: Value, pod: Value, expected: &str| {
         assert_eq!(
             outcome(&quota(hard.clone(), used), &create("", "pods", &pod)),
             expected
         );
     };
+
     let used = || json!({"pods": "1", "requests.cpu": "500m"});
+
     check(
         used(),
         pod(json!({"cpu": "500m"})),
         r#"{"pods":"2","requests.cpu":"1"}"#,
     );
+
     check(
         used(),
         pod(json!({"cpu": "600m"})),
         "exceeded quota: q, requested: requests.cpu=600m, used: requests.cpu=500m, limited: requests.cpu=1",
     );
+
     check(
         json!({"pods": "2", "requests.cpu": "1"}),
         pod(json!({"cpu": "1"})),
         "exceeded quota: q, requested: pods=1,requests.cpu=1, used: pods=2,requests.cpu=1, limited: pods=2,requests.cpu=1",
     );
+
     check(
         used(),
         pod(json!({})),
         "failed quota: q: must specify requests.cpu for: c",
     );
+
     check(
         json!({"pods": "1"}),
         pod(json!({"cpu": "1"})),
@@ -97,22 +104,29 @@ fn an_update_adds_the_difference() {
     let hard = json!({"services": "1", "services.nodeports": "2", "services.loadbalancers": "0"});
     let used = json!({"services": "1", "services.nodeports": "0", "services.loadbalancers": "0"});
     let quota = quota(hard, used);
+
     let check = |from: &str, to: &str, expected: &str| {
         let old = service(from);
         let new = service(to);
+
         let write = QuotaRequest {
             old: Some(&old),
             ..create("", "services", &new)
         };
+
         assert_eq!(outcome(&quota, &write), expected);
     };
+
     check("ClusterIP", "ClusterIP", "");
+
     check(
         "ClusterIP",
         "NodePort",
         r#"{"services":"1","services.loadbalancers":"0","services.nodeports":"2"}"#,
     );
+
     check("NodePort", "ClusterIP", "");
+
     check(
         "NodePort",
         "LoadBalancer",
@@ -123,14 +137,17 @@ fn an_update_adds_the_difference() {
 #[test]
 fn objects_are_counted_by_resource_and_group() {
     let object = json!({});
+
     let check = |group: &str, plural: &str, name: &str, counted: bool| {
         let quota = quota(json!({name: "5"}), json!({name: "0"}));
+
         assert_eq!(
             !outcome(&quota, &create(group, plural, &object)).is_empty(),
             counted,
             "{plural} {name}"
         );
     };
+
     check("", "secrets", "secrets", true);
     check("", "secrets", "count/secrets", true);
     check("apps", "deployments", "count/deployments.apps", true);
@@ -139,12 +156,14 @@ fn objects_are_counted_by_resource_and_group() {
     check("events.k8s.io", "events", "count/events.events.k8s.io", false);
     check("example.com", "events", "count/events.example.com", true);
     check("example.com", "bindings", "count/bindings.example.com", true);
+
     check(
         "resource.k8s.io",
         "resourceclaims",
         "count/resourceclaims.resource.k8s.io",
         true,
     );
+
     check("", "services", "count/services", true);
     check("", "pods", "count/pods", true);
 }
@@ -154,12 +173,14 @@ fn scopes_restrict_a_quota_to_some_pods() {
     let check = |spec: Value, pod: Value, covered: bool| {
         let mut quota = quota(json!({"pods": "9"}), json!({"pods": "0"}));
         quota["spec"]["scopeSelector"] = json!({"matchExpressions": [spec]});
+
         assert_eq!(
             !outcome(&quota, &create("", "pods", &pod)).is_empty(),
             covered,
             "{spec} {pod}"
         );
     };
+
     let scope = |name: &str| json!({"scopeName": name, "operator": "Exists"});
     let busy = || pod(json!({"cpu": "1"}));
     check(scope("BestEffort"), pod(json!({})), true);
@@ -184,10 +205,12 @@ fn an_update_can_move_a_pod_into_a_scope() {
     quota["spec"]["scopes"] = json!(["Terminating"]);
     let old = pod(json!({}));
     let new = json!({"spec": {"activeDeadlineSeconds": 5, "containers": []}});
+
     let write = QuotaRequest {
         old: Some(&old),
         ..create("", "pods", &new)
     };
+
     assert_eq!(outcome(&quota, &write), r#"{"pods":"1"}"#);
 }
 
@@ -216,6 +239,7 @@ impl CountedObjects for Namespace {
 fn recounting_returns_the_actual_usage() {
     let ended = json!({"spec": {"containers": []}, "status": {"phase": "Succeeded"}});
     let stuck = json!({"metadata": {"deletionTimestamp": "2025-12-31T23:00:00Z", "deletionGracePeriodSeconds": 30}, "spec": {}});
+
     let pods = || {
         vec![
             pod(json!({"cpu": "300m"})),
@@ -224,14 +248,18 @@ fn recounting_returns_the_actual_usage() {
             stuck.clone(),
         ]
     };
+
     let hard = json!({"pods": "5", "requests.cpu": "2", "count/pods": "9", "count/jobs.batch": "1", "secrets": "3", "services": "1"});
     let quota = quota(hard.clone(), json!({}));
     let status = recount(&quota, &Namespace(pods(), Some(7)), now());
+
     assert_eq!(
         status,
         json!({"hard": hard, "used": {"pods": "2", "requests.cpu": "1300m", "count/pods": "4", "count/jobs.batch": "7", "secrets": "7", "services": "0"}})
     );
+
     let unknown = recount(&quota, &Namespace(pods(), None), now());
+
     assert_eq!(
         unknown["used"],
         json!({"pods": "2", "requests.cpu": "1300m", "count/pods": "4", "services": "0"})
@@ -242,11 +270,14 @@ fn recounting_returns_the_actual_usage() {
 fn a_claim_also_counts_for_its_storage_class() {
     let claim =
         json!({"spec": {"storageClassName": "gold", "resources": {"requests": {"storage": "1500m"}}}});
+
     let used = usage("", "persistentvolumeclaims", &claim, &Unrelated, now());
+
     let printed: Vec<String> = used
         .iter()
         .map(|(name, amount)| format!("{name}={amount}"))
         .collect();
+
     assert_eq!(
         printed,
         [
@@ -286,19 +317,24 @@ fn what_is_unknown_or_unreadable_does_not_count_as_zero() {
         recounted(json!({"example.com/odd": "1", "pods": "1"}), json!({})),
         json!({"pods": "0"})
     );
+
     let hard =
         json!({"pods": "5", "services": "5", "count/pots.example.com": "5", "count/pans.example.com": "5"});
+
     let quota = quota(
         hard,
         json!({"pods": "3", "services": "3", "count/pots.example.com": "3"}),
     );
+
     let failed = [("", "services"), ("example.com", "pots"), ("example.com", "pans")];
+
     let listed = Listed(
         json!({}),
         failed
             .map(|(group, plural)| (group.to_owned(), plural.to_owned()))
             .to_vec(),
     );
+
     assert_eq!(
         recount(&quota, &listed, now())["used"],
         json!({"pods": "0", "services": "3", "count/pots.example.com": "3"})
@@ -315,20 +351,25 @@ fn gpus(count: i64) -> Value {
 fn a_resource_claim_counts_the_most_devices_that_it_can_get() {
     let check = |requests: Value, expected: &str| {
         let claim = json!({"spec": {"devices": {"requests": requests}}});
+
         assert_eq!(
             recounted(json!({GPUS: "2"}), json!({"resourceclaims": [claim]}))[GPUS],
             expected
         );
     };
+
     check(json!([{"exactly": gpus(2)}, {"exactly": gpus(3)}]), "5");
+
     check(
         json!([{"exactly": {"deviceClassName": "gpu", "allocationMode": "All"}}]),
         "32",
     );
+
     check(
         json!([{"firstAvailable": [gpus(1), gpus(4), {"deviceClassName": "nic", "count": 9}]}]),
         "4",
     );
+
     check(json!([{"exactly": {"deviceClassName": "nic", "count": 9}}]), "0");
 }
 
@@ -337,11 +378,14 @@ fn devices_count_once_as_extended_resources() {
     let named = "requests.example.com/gpu";
     let implicit = "requests.deviceclass.resource.kubernetes.io/gpu";
     let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "u", "controller": true});
+
     let claim = |name: &str, count: i64, is_extended: bool| {
         let annotations = json!({"resource.kubernetes.io/extended-resource-claim": is_extended.to_string()});
+
         json!({"metadata": {"name": name, "annotations": annotations, "ownerReferences": [owner]},
             "spec": {"devices": {"requests": [{"exactly": gpus(count)}]}}})
     };
+
     let check = |claims: Value, (uid, in_status): (&str, &str), expected: [&str; 2]| {
         let mut pod = pod(json!({"example.com/gpu": "2"}));
         pod["metadata"] = json!({"name": "p", "uid": uid});
@@ -349,21 +393,25 @@ fn devices_count_once_as_extended_resources() {
         let class = json!({"metadata": {"name": "gpu"}, "spec": {"extendedResourceName": "example.com/gpu"}});
         let objects = json!({"pods": [pod], "deviceclasses": [class], "resourceclaims": claims});
         let used = recounted(json!({named: "9", implicit: "9"}), objects);
+
         assert_eq!(
             used,
             json!({named: expected[0], implicit: expected[1]}),
             "{claims} {uid} {in_status}"
         );
     };
+
     check(json!([claim("a", 2, true)]), ("u", ""), ["2", "2"]);
     check(json!([claim("a", 2, true)]), ("u", "deleted"), ["2", "2"]);
     check(json!([claim("a", 2, false)]), ("u", ""), ["4", "2"]);
     check(json!([claim("a", 2, true)]), ("other", ""), ["4", "2"]);
+
     check(
         json!([claim("a", 2, true), claim("b", 1, true)]),
         ("u", ""),
         ["3", "3"],
     );
+
     check(
         json!([claim("a", 2, true), claim("b", 1, true)]),
         ("u", "b"),
@@ -380,19 +428,24 @@ fn pods_use_what_their_containers_have_or_what_they_request_as_a_whole() {
             "{pod}"
         );
     };
+
     let cpu = |amount: &str| json!({"requests": {"cpu": amount}});
     let mut shrinking = pod(json!({"cpu": "1"}));
     shrinking["status"] = json!({"containerStatuses": [{"name": "c", "resources": cpu("2")}]});
     check(shrinking, "requests.cpu", "2");
+
     // As in upstream, the pod-level amounts in the status do not count.
     let whole =
         json!({"spec": {"resources": cpu("3"), "overhead": {"cpu": "1"}}, "status": {"resources": cpu("8")}});
+
     check(whole, "cpu", "4");
+
     check(
         pod(json!({"hugepages-2Mi": "4Mi"})),
         "requests.hugepages-2Mi",
         "4Mi",
     );
+
     check(
         pod(json!({"ephemeral-storage": "1Ki"})),
         "ephemeral-storage",
@@ -405,6 +458,7 @@ fn a_growing_claim_is_charged_and_its_status_is_never_refused() {
     let claim = |size: &str, allocated: &str| json!({"spec": {"resources": {"requests": {"storage": size}}}, "status": {"allocatedResources": {"storage": allocated}}});
     let quota = quota(json!({"requests.storage": "3"}), json!({"requests.storage": "2"}));
     let old = claim("2", "2");
+
     let check = |sub, new: Value| {
         outcome(
             &quota,
@@ -415,12 +469,15 @@ fn a_growing_claim_is_charged_and_its_status_is_never_refused() {
             },
         )
     };
+
     assert_eq!(
         check(Subresource::None, claim("3", "2")),
         r#"{"requests.storage":"3"}"#
     );
+
     assert_eq!(check(Subresource::None, claim("1", "2")), "");
     assert!(check(Subresource::None, claim("4", "2")).starts_with("exceeded quota"));
+
     assert_eq!(
         check(Subresource::Status, claim("2", "5")),
         r#"{"requests.storage":"5"}"#
@@ -433,8 +490,10 @@ fn claims_are_in_the_scope_of_every_attributes_class_that_they_name() {
         json!({"persistentvolumeclaims": "9"}),
         json!({"persistentvolumeclaims": "0"}),
     );
+
     let scope = json!({"scopeName": "VolumeAttributesClass", "operator": "In", "values": ["gold"]});
     quota["spec"]["scopeSelector"] = json!({"matchExpressions": [scope]});
+
     for (claim, is_covered) in [
         (json!({"spec": {"volumeAttributesClassName": "gold"}}), true),
         (
@@ -461,11 +520,14 @@ fn only_what_a_write_uses_can_exceed_a_quota_and_never_by_a_negative_amount() {
         json!({"pods": "9", "requests.example.com/gpu": "1"}),
         json!({"pods": "0", "requests.example.com/gpu": "2"}),
     );
+
     let admitted = |requests: Value| outcome(&exceeded, &create("", "pods", &pod(requests)));
+
     assert_eq!(
         admitted(json!({"example.com/gpu": "0"})),
         r#"{"pods":"1","requests.example.com/gpu":"2"}"#
     );
+
     assert_eq!(
         admitted(json!({"example.com/gpu": "-1"})),
         "quota usage is negative for resource(s): requests.example.com/gpu"
@@ -477,11 +539,13 @@ fn a_resize_is_charged_and_pod_level_resources_need_none_of_containers() {
     let quota = quota(json!({"cpu": "3"}), json!({"cpu": "1"}));
     let old = pod(json!({"cpu": "1"}));
     let new = pod(json!({"cpu": "3"}));
+
     let resize = QuotaRequest {
         sub: Subresource::Resize,
         old: Some(&old),
         ..create("", "pods", &new)
     };
+
     assert_eq!(outcome(&quota, &resize), r#"{"cpu":"3"}"#);
     let mut whole = pod(json!({}));
     whole["spec"]["resources"] = json!({"requests": {"cpu": "1"}});
@@ -494,8 +558,10 @@ fn a_scope_selects_affinity_to_other_namespaces_and_no_other_kinds() {
     let mut quota = quota(hard, json!({"pods": "0", "count/secrets": "0"}));
     quota["spec"]["scopes"] = json!(["CrossNamespacePodAffinity"]);
     let required = |term: Value| json!({"requiredDuringSchedulingIgnoredDuringExecution": [term]});
+
     let preferred =
         |term: Value| json!({"preferredDuringSchedulingIgnoredDuringExecution": [{"podAffinityTerm": term}]});
+
     for (affinity, is_covered) in [
         (
             json!({"podAffinity": required(json!({"topologyKey": "a"}))}),
@@ -511,14 +577,17 @@ fn a_scope_selects_affinity_to_other_namespaces_and_no_other_kinds() {
         ),
     ] {
         let pod = json!({"spec": {"affinity": affinity}});
+
         assert_eq!(
             !outcome(&quota, &create("", "pods", &pod)).is_empty(),
             is_covered,
             "{affinity}"
         );
     }
+
     assert_eq!(outcome(&quota, &create("", "secrets", &json!({}))), "");
     quota["spec"]["hard"] = json!({"count/secrets": "0"});
+
     assert_eq!(
         recount(&quota, &Secrets, now())["used"],
         json!({"count/secrets": "0"})
@@ -548,9 +617,11 @@ fn a_load_balancer_without_node_ports_counts_those_that_it_names() {
         json!({"services.nodeports": "9"}),
         json!({"services.nodeports": "0"}),
     );
+
     for (allocates, expected) in [(true, "2"), (false, "1")] {
         let ports = json!([{"port": 1}, {"port": 2, "nodePort": 30_002}]);
         let service = json!({"spec": {"type": "LoadBalancer", "allocateLoadBalancerNodePorts": allocates, "ports": ports}});
+
         assert_eq!(
             outcome(&quota, &create("", "services", &service)),
             json!({"services.nodeports": expected}).to_string()
@@ -561,34 +632,41 @@ fn a_load_balancer_without_node_ports_counts_those_that_it_names() {
 #[test]
 fn a_required_resource_or_scope_needs_a_quota_that_covers_it() {
     let class = |name: &str| json!({"scopeName": "PriorityClass", "operator": "In", "values": [name, "top"]});
+
     let required = [QuotaRequirement {
         group: String::new(),
         plural: "pods".into(),
         parts: vec!["cpu".into()],
         scopes: vec![class("high")],
     }];
+
     let refusal = |quotas: &[Value], write: &QuotaRequest<'_>| match check_required(&required, write, || {
         quotas.to_vec()
     }) {
         Ok(()) => String::new(),
         Err(MissingQuota::Resources(text) | MissingQuota::Scopes(text)) => text,
     };
+
     let limiting = |hard: Value| quota(hard.clone(), hard);
     let with_cpu = pod(json!({"cpu": "1"}));
     let without = pod(json!({"cpu": "0", "memory": "1"}));
     let write = create("", "pods", &with_cpu);
+
     assert_eq!(
         refusal(&[], &write),
         "insufficient quota to consume: cpu,requests.cpu"
     );
+
     assert_eq!(
         refusal(&[limiting(json!({"cpu": "1"}))], &write),
         "insufficient quota to consume: requests.cpu"
     );
+
     assert_eq!(
         refusal(&[limiting(json!({"cpu": "1", "requests.cpu": "1"}))], &write),
         ""
     );
+
     assert_eq!(
         refusal(
             &[],
@@ -600,9 +678,11 @@ fn a_required_resource_or_scope_needs_a_quota_that_covers_it() {
         ),
         ""
     );
+
     assert_eq!(refusal(&[], &create("", "pods", &without)), "");
     let high = json!({"spec": {"priorityClassName": "high"}});
     let lacking = "insufficient quota to match these scopes: [{PriorityClass In [high top]}]";
+
     for (name, expected) in [("low", lacking), ("high", "")] {
         let mut quota = limiting(json!({"pods": "1"}));
         quota["spec"]["scopeSelector"] = json!({"matchExpressions": [class(name)]});

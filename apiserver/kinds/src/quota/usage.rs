@@ -76,6 +76,7 @@ pub fn is_counted_alone(resource: &str) -> Option<(String, String)> {
         Some(name) => name,
         None => ALIASED.into_iter().find(|plural| *plural == resource)?,
     };
+
     let (plural, group) = name.split_once('.').unwrap_or((name, ""));
     (!measured().contains(&(group, plural))).then(|| (group.to_owned(), plural.to_owned()))
 }
@@ -87,6 +88,7 @@ fn names(group: &str, plural: &str) -> impl Iterator<Item = String> {
     } else {
         format!("count/{plural}.{group}")
     };
+
     let alias = (group.is_empty() && ALIASED.contains(&plural)).then(|| plural.to_owned());
     std::iter::once(own).chain(alias)
 }
@@ -102,18 +104,22 @@ fn number(count: usize) -> Quantity {
 /// Counts the node ports that the service will get, because they are allocated after this check.
 fn service(service: &Value) -> QuotaAmounts {
     let ports = list_at(service, "spec.ports");
+
     let (balancers, node_ports) = match str_at(service, "spec.type") {
         "NodePort" => (0, ports.len()),
         "LoadBalancer" if bool_at(service, "spec.allocateLoadBalancerNodePorts") == Some(false) => {
             let requested = ports
                 .iter()
                 .filter(|port| int_at(port, "nodePort").unwrap_or(0) != 0);
+
             (1, requested.count())
         }
         "LoadBalancer" => (1, ports.len()),
         _ => (0, 0),
     };
+
     let amounts = [1, 1, balancers, node_ports].map(number);
+
     OF_SERVICES
         .iter()
         .map(|name| (*name).to_owned())
@@ -125,24 +131,32 @@ fn claim(claim: &Value) -> QuotaAmounts {
     let mut used = QuotaAmounts::from(
         ["persistentvolumeclaims", "count/persistentvolumeclaims"].map(|name| (name.to_owned(), one())),
     );
+
     let class = claims::class(claim).filter(|class| !class.is_empty());
+
     if let Some(class) = class {
         used.insert(format!("{class}{OF_CLASS}persistentvolumeclaims"), one());
     }
+
     let asks =
         map_at(claim, "spec.resources.requests").is_some_and(|requests| requests.contains_key("storage"));
+
     if asks {
         let requested = claims::requested(claim);
         let allocated = claims::storage(claim, "status.allocatedResources");
+
         let storage = quantity::rounded_to_whole(if allocated > requested {
             &allocated
         } else {
             &requested
         });
+
         if let Some(class) = class {
             used.insert(format!("{class}{OF_CLASS}requests.storage"), storage.clone());
         }
+
         used.insert("requests.storage".to_owned(), storage);
     }
+
     used
 }

@@ -96,8 +96,10 @@ fn default_groups(obj: &mut Value) {
     if str_at(obj, "roleRef.apiGroup").is_empty() {
         set(obj, "roleRef.apiGroup", GROUP);
     }
+
     for subject in list_at_mut(obj, "subjects") {
         let is_group_kind = matches!(str_at(subject, "kind"), "User" | "Group");
+
         if is_group_kind && str_at(subject, "apiGroup").is_empty() {
             set(subject, "apiGroup", GROUP);
         }
@@ -106,13 +108,16 @@ fn default_groups(obj: &mut Value) {
 
 fn row(obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
     let role = format!("{}/{}", str_at(obj, "roleRef.kind"), str_at(obj, "roleRef.name"));
+
     let names = |kind: &str| {
         let of_kind = list_at(obj, "subjects")
             .iter()
             .filter(|subject| str_at(subject, "kind") == kind);
+
         let names: Vec<String> = of_kind.map(print_subject).collect();
         json!(names.join(", "))
     };
+
     vec![
         columns::name(obj),
         json!(role),
@@ -125,6 +130,7 @@ fn row(obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
 
 fn print_subject(subject: &Value) -> String {
     let name = str_at(subject, "name");
+
     match str_at(subject, "kind") {
         "ServiceAccount" => format!("{}/{name}", str_at(subject, "namespace")),
         _ => name.to_owned(),
@@ -137,18 +143,23 @@ fn validate(obj: &Value, namespaced: bool, kinds: &[&str]) -> FieldErrors {
     let group = str_at(obj, "roleRef.apiGroup");
     let kind = str_at(obj, "roleRef.kind");
     let name = str_at(obj, "roleRef.name");
+
     if group != GROUP {
         errors.push(field::not_supported(&path.child("apiGroup"), group, &[GROUP]));
     }
+
     if !kinds.contains(&kind) {
         errors.push(field::not_supported(&path.child("kind"), kind, kinds));
     }
+
     let path = path.child("name");
+
     if name.is_empty() {
         errors.push(field::required(&path, ""));
     } else {
         errors.extend(field::invalid_each(&path, name, path_segment_rule(name, false)));
     }
+
     for (index, subject) in list_at(obj, "subjects").iter().enumerate() {
         errors.extend(validate_subject(
             subject,
@@ -156,6 +167,7 @@ fn validate(obj: &Value, namespaced: bool, kinds: &[&str]) -> FieldErrors {
             &FieldPath::new("subjects").index(index),
         ));
     }
+
     errors
 }
 
@@ -163,18 +175,22 @@ fn validate_subject(subject: &Value, namespaced: bool, path: &FieldPath) -> Fiel
     let name = str_at(subject, "name");
     let group = str_at(subject, "apiGroup");
     let mut errors = FieldErrors::new();
+
     if name.is_empty() {
         errors.push(field::required(&path.child("name"), ""));
     }
+
     match str_at(subject, "kind") {
         "ServiceAccount" => {
             if !name.is_empty() {
                 let path = path.child("name");
                 errors.extend(field::invalid_each(&path, name, subdomain_rule(name, false)));
             }
+
             if !group.is_empty() {
                 errors.push(field::not_supported(&path.child("apiGroup"), group, &[""]));
             }
+
             if !namespaced && str_at(subject, "namespace").is_empty() {
                 errors.push(field::required(&path.child("namespace"), ""));
             }
@@ -189,28 +205,33 @@ fn validate_subject(subject: &Value, namespaced: bool, path: &FieldPath) -> Fiel
             &["ServiceAccount", "User", "Group"],
         )),
     }
+
     errors
 }
 
 fn validate_change(new: &Value, old: &Value) -> FieldErrors {
     let mut errors = meta::validate_update(new, old);
     let part = |obj: &Value, name: &str| str_at(obj, &format!("roleRef.{name}")).to_owned();
+
     if ["apiGroup", "kind", "name"]
         .iter()
         .any(|name| part(new, name) != part(old, name))
     {
         let json = |name: &str| field::go_json(&json!(part(new, name)));
+
         let printed = format!(
             "{{\"APIGroup\":{},\"Kind\":{},\"Name\":{}}}",
             json("apiGroup"),
             json("kind"),
             json("name")
         );
+
         errors.push(field::invalid(
             &FieldPath::new("roleRef"),
             BadValue::Printed(printed),
             "cannot change roleRef",
         ));
     }
+
     errors
 }

@@ -49,6 +49,7 @@ impl Strategy for ClusterRoleStrategy {
         let any_values = selectors(old)
             .iter()
             .any(|selector| has_invalid_value(&wrap(selector), "selector"));
+
         let mut errors = validate_cluster_role(
             new,
             SelectorValidationOptions {
@@ -56,6 +57,7 @@ impl Strategy for ClusterRoleStrategy {
                 any_operator: false,
             },
         );
+
         errors.extend(meta::validate_update(new, old));
         errors
     }
@@ -77,22 +79,27 @@ fn wrap(selector: &Value) -> Value {
 fn validate_cluster_role(obj: &Value, leniency: SelectorValidationOptions) -> FieldErrors {
     let mut errors = meta::validate(obj, false, name_rule);
     errors.extend(validate_rules(obj, false));
+
     if at(obj, "aggregationRule").is_none() {
         return errors;
     }
+
     let path = FieldPath::new("aggregationRule.clusterRoleSelectors");
     let selectors = selectors(obj);
+
     if selectors.is_empty() {
         errors.push(field::required(
             &path,
             "at least one clusterRoleSelector required if aggregationRule is non-nil",
         ));
     }
+
     for (index, selector) in selectors.iter().enumerate() {
         let path = path.index(index);
         let broken = validate_label_selector(&wrap(selector), "selector", leniency, &path);
         let unusable = !broken.is_empty() && !is_usable(selector);
         errors.extend(broken);
+
         if unusable {
             errors.push(field::invalid(
                 &path,
@@ -101,6 +108,7 @@ fn validate_cluster_role(obj: &Value, leniency: SelectorValidationOptions) -> Fi
             ));
         }
     }
+
     errors
 }
 
@@ -108,12 +116,14 @@ fn validate_cluster_role(obj: &Value, leniency: SelectorValidationOptions) -> Fi
 fn is_usable(selector: &Value) -> bool {
     let strict = SelectorValidationOptions::default();
     let has_labels = map_at(selector, "matchLabels").is_some();
+
     let known = |requirement: &Value| {
         matches!(
             str_at(requirement, "operator"),
             "In" | "NotIn" | "Exists" | "DoesNotExist"
         )
     };
+
     list_at(selector, "matchExpressions").iter().all(known)
         && (!has_labels
             || validate_label_selector(&wrap(selector), "selector", strict, &FieldPath::root()).is_empty())
@@ -121,6 +131,7 @@ fn is_usable(selector: &Value) -> bool {
 
 fn validate_rules(obj: &Value, namespaced: bool) -> FieldErrors {
     let rules = list_at(obj, "rules").iter().enumerate();
+
     rules
         .flat_map(|(index, rule)| validate_rule(rule, namespaced, &FieldPath::new("rules").index(index)))
         .collect()
@@ -129,15 +140,18 @@ fn validate_rules(obj: &Value, namespaced: bool) -> FieldErrors {
 fn validate_rule(rule: &Value, namespaced: bool, path: &FieldPath) -> FieldErrors {
     let is_empty = |name: &str| list_at(rule, name).is_empty();
     let mut errors = FieldErrors::new();
+
     if is_empty("verbs") {
         errors.push(field::required(
             &path.child("verbs"),
             "verbs must contain at least one value",
         ));
     }
+
     if !is_empty("nonResourceURLs") {
         let path = path.child("nonResourceURLs");
         let urls = at(rule, "nonResourceURLs");
+
         if namespaced {
             errors.push(field::invalid(
                 &path,
@@ -145,23 +159,28 @@ fn validate_rule(rule: &Value, namespaced: bool, path: &FieldPath) -> FieldError
                 "namespaced rules cannot apply to non-resource URLs",
             ));
         }
+
         if !(is_empty("apiGroups") && is_empty("resources") && is_empty("resourceNames")) {
             let text = "rules cannot apply to both regular resources and non-resource URLs";
             errors.push(field::invalid(&path, urls, text));
         }
+
         return errors;
     }
+
     if is_empty("apiGroups") {
         errors.push(field::required(
             &path.child("apiGroups"),
             "resource rules must supply at least one api group",
         ));
     }
+
     if is_empty("resources") {
         errors.push(field::required(
             &path.child("resources"),
             "resource rules must supply at least one resource",
         ));
     }
+
     errors
 }

@@ -14,10 +14,13 @@ pub fn admin_request(obj: &Value) -> Option<String> {
     } else {
         "spec"
     };
+
     let requests = list_at(obj, &format!("{spec}.devices.requests"));
+
     let index = requests
         .iter()
         .position(|request| bool_at(request, "exactly.adminAccess") == Some(true))?;
+
     Some(
         FieldPath::new("spec.devices.requests")
             .index(index)
@@ -30,9 +33,11 @@ pub fn admin_request(obj: &Value) -> Option<String> {
 pub fn admin_result(claim: &Value) -> Option<String> {
     const RESULTS: &str = "status.allocation.devices.results";
     let results = list_at(claim, RESULTS);
+
     let index = results
         .iter()
         .position(|result| bool_at(result, "adminAccess") == Some(true))?;
+
     Some(
         FieldPath::new(RESULTS)
             .index(index)
@@ -46,12 +51,15 @@ pub fn allocated_node(claim: &Value) -> Option<&str> {
     let [term] = list_at(claim, "status.allocation.nodeSelector.nodeSelectorTerms") else {
         return None;
     };
+
     let [requirement] = list_at(term, "matchFields") else {
         return None;
     };
+
     let fits = list_at(term, "matchExpressions").is_empty()
         && str_at(requirement, "key") == "metadata.name"
         && str_at(requirement, "operator") == "In";
+
     match strings_at(requirement, "values")[..] {
         [node] if fits => Some(node),
         _ => None,
@@ -63,15 +71,19 @@ pub fn changed_drivers<'a>(new: &'a Value, old: &'a Value) -> BTreeSet<&'a str> 
     let key = |device: &'a Value| ["driver", "pool", "device", "shareID"].map(|name| str_at(device, name));
     let after = list_at(new, "status.devices");
     let before = list_at(old, "status.devices");
+
     let [by_key_after, by_key_before] =
         [after, before].map(|all| all.iter().rev().map(|device| (key(device), device)).collect());
+
     let differs = |device: &'a Value, others: &BTreeMap<_, &'a Value>| {
         others
             .get(&key(device))
             .is_none_or(|other| !crate::tree::same(Some(other), Some(device)))
     };
+
     let added = after.iter().filter(|device| differs(device, &by_key_before));
     let removed = before.iter().filter(|device| differs(device, &by_key_after));
+
     added
         .chain(removed)
         .map(|device| str_at(device, "driver"))

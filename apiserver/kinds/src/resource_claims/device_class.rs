@@ -58,30 +58,36 @@ impl Strategy for DeviceClassStrategy {
 fn validate_spec(obj: &Value, old: Option<&Value>) -> FieldErrors {
     let path = FieldPath::new("spec");
     let is_stored = |part: &str| old.is_some_and(|old| same_at(obj, old, part));
+
     // Earlier versions stored expressions that do not compile.
     let selectors = if is_stored("spec.selectors") {
         &[]
     } else {
         list_at(obj, "spec.selectors")
     };
+
     let mut errors = device_request::selectors(selectors, &path.child("selectors"));
     let stored = is_stored("spec.config");
     let configs = list_at(obj, "spec.config");
+
     errors.extend(items::list(
         configs,
         device_request::CONFIGS_MAX,
         &path.child("config"),
         |config, path| device_request::configuration(config, stored, path),
     ));
+
     if let Some(name) = at(obj, "spec.extendedResourceName").and_then(Value::as_str)
         && !is_extended(name)
     {
         let path = path.child("extendedResourceName");
+
         errors.push(field::invalid(
             &path,
             name,
             "must be a valid extended resource name",
         ));
     }
+
     errors
 }

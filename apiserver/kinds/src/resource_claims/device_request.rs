@@ -22,6 +22,7 @@ const EXPRESSION_BYTES_MAX: usize = 10 * 1024;
 const PARAMETERS_BYTES_MAX: usize = 10 * 1024;
 const EFFECTS: &[&str] = &["NoExecute", "NoSchedule", "None"];
 const ONE_KIND: &str = "exactly one of `exactly` or `firstAvailable` is required";
+
 const NO_REQUEST: &str =
     "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'";
 
@@ -31,6 +32,7 @@ pub(super) fn default(spec: &mut Value) {
         if let Some(exactly) = crate::tree::at_mut(request, "exactly") {
             default_amount(exactly);
         }
+
         list_at_mut(request, "firstAvailable")
             .iter_mut()
             .for_each(default_amount);
@@ -41,6 +43,7 @@ fn default_amount(request: &mut Value) {
     if str_at(request, "allocationMode").is_empty() {
         set(request, "allocationMode", "ExactCount");
     }
+
     if str_at(request, "allocationMode") == "ExactCount" && int_at(request, "count").unwrap_or(0) == 0 {
         set(request, "count", 1);
     }
@@ -54,13 +57,16 @@ pub(super) fn validate_spec(spec: &Value, path: &FieldPath) -> FieldErrors {
     let by_name = |request: &Value| str_at(request, "name").to_owned();
     let mut errors = items::set(requests, REQUESTS_MAX, &path.child("requests"), request, by_name);
     let constraints = list_at(spec, "devices.constraints");
+
     errors.extend(items::list(
         constraints,
         CONSTRAINTS_MAX,
         &path.child("constraints"),
         |constraint, path| validate_constraint(constraint, &known, path),
     ));
+
     let configs = list_at(spec, "devices.config");
+
     errors.extend(items::list(
         configs,
         CONFIGS_MAX,
@@ -71,6 +77,7 @@ pub(super) fn validate_spec(spec: &Value, path: &FieldPath) -> FieldErrors {
             errors
         },
     ));
+
     errors
 }
 
@@ -81,28 +88,34 @@ impl RequestNames {
     /// The names in the spec of a claim.
     pub(super) fn of(spec: &Value) -> RequestNames {
         let mut names = BTreeSet::new();
+
         for request in list_at(spec, "devices.requests") {
             let name = str_at(request, "name");
             let alternatives = list_at(request, "firstAvailable").iter();
             names.extend(alternatives.map(|other| format!("{name}/{}", str_at(other, "name"))));
             names.insert(name.to_owned());
         }
+
         RequestNames(names)
     }
 
     /// Validates a reference to a request.
     pub(super) fn reference(&self, name: &str, path: &FieldPath) -> FieldErrors {
         let segments: Vec<&str> = name.split('/').collect();
+
         if segments.len() > 2 {
             return field::invalid(path, name, NO_REQUEST).into();
         }
+
         let mut errors: FieldErrors = segments
             .into_iter()
             .flat_map(|segment| names::label(segment, path))
             .collect();
+
         if !self.0.contains(name) {
             errors.push(field::invalid(path, name, NO_REQUEST));
         }
+
         errors
     }
 
@@ -110,6 +123,7 @@ impl RequestNames {
     pub(super) fn references(&self, owner: &Value, path: &FieldPath) -> FieldErrors {
         let listed = strings_at(owner, "requests");
         let rule = |name: &&str, path: &FieldPath| self.reference(name, path);
+
         items::set(&listed, REQUESTS_MAX, &path.child("requests"), rule, |name| {
             (*name).to_owned()
         })
@@ -119,6 +133,7 @@ impl RequestNames {
 fn request(request: &Value, path: &FieldPath) -> FieldErrors {
     let alternatives = list_at(request, "firstAvailable");
     let mut errors = names::label(str_at(request, "name"), &path.child("name"));
+
     match (at(request, "exactly"), alternatives.is_empty()) {
         (None, true) => errors.push(field::required(path, ONE_KIND)),
         (Some(_), false) => {
@@ -129,6 +144,7 @@ fn request(request: &Value, path: &FieldPath) -> FieldErrors {
         (None, false) => {
             let path = path.child("firstAvailable");
             let by_name = |other: &Value| str_at(other, "name").to_owned();
+
             errors.extend(items::set(
                 alternatives,
                 ALTERNATIVES_MAX,
@@ -138,6 +154,7 @@ fn request(request: &Value, path: &FieldPath) -> FieldErrors {
             ));
         }
     }
+
     errors
 }
 
@@ -151,24 +168,29 @@ fn alternative(request: &Value, path: &FieldPath) -> FieldErrors {
 fn wanted(request: &Value, path: &FieldPath) -> FieldErrors {
     let class = str_at(request, "deviceClassName");
     let class_path = path.child("deviceClassName");
+
     let mut errors = if class.is_empty() {
         FieldErrors::from(field::required(&class_path, ""))
     } else {
         names::subdomain(class, &class_path)
     };
+
     errors.extend(selectors(list_at(request, "selectors"), &path.child("selectors")));
     errors.extend(amount(request, path));
+
     for (index, toleration) in list_at(request, "tolerations").iter().enumerate() {
         errors.extend(validate_toleration(
             toleration,
             &path.child("tolerations").index(index),
         ));
     }
+
     errors
 }
 
 fn amount(request: &Value, path: &FieldPath) -> Option<FieldError> {
     let count = int_at(request, "count").unwrap_or(0);
+
     match str_at(request, "allocationMode") {
         "All" => (count != 0).then(|| {
             let text = "must not be specified when allocationMode is 'All'";
@@ -189,9 +211,11 @@ fn amount(request: &Value, path: &FieldPath) -> Option<FieldError> {
 pub(super) fn selectors(selectors: &[Value], path: &FieldPath) -> FieldErrors {
     items::list(selectors, SELECTORS_MAX, path, |selector, path| {
         let path = path.child("cel");
+
         let Some(cel) = at(selector, "cel") else {
             return field::required(&path, "").into();
         };
+
         validate_expression(str_at(cel, "expression"), &path.child("expression"))
             .into_iter()
             .collect()
@@ -202,6 +226,7 @@ fn validate_expression(expression: &str, path: &FieldPath) -> Option<FieldError>
     if expression.len() > EXPRESSION_BYTES_MAX {
         return Some(field::too_long(path, EXPRESSION_BYTES_MAX));
     }
+
     match super::CelDeviceSelector::compile(expression) {
         Ok(selector) => selector
             .is_too_complex()
@@ -213,6 +238,7 @@ fn validate_expression(expression: &str, path: &FieldPath) -> Option<FieldError>
 fn validate_constraint(constraint: &Value, known: &RequestNames, path: &FieldPath) -> FieldErrors {
     let mut errors = known.references(constraint, path);
     let attribute = |name: &str| at(constraint, name).and_then(Value::as_str);
+
     if let Some(name) = attribute("matchAttribute") {
         errors.extend(names::fully_qualified(name, &path.child("matchAttribute")));
     } else if let Some(name) = attribute("distinctAttribute") {
@@ -221,22 +247,27 @@ fn validate_constraint(constraint: &Value, known: &RequestNames, path: &FieldPat
         let text = "exactly one of \"matchAttribute\" or \"distinctAttribute\" is required, but multiple fields are set";
         errors.push(field::required(path, text));
     }
+
     errors
 }
 
 /// Validates a configuration for a driver. The size limit does not apply to one that is already stored.
 pub(super) fn configuration(config: &Value, stored: bool, path: &FieldPath) -> FieldErrors {
     let path = path.child("opaque");
+
     let Some(opaque) = at(config, "opaque") else {
         return field::required(&path, "").into();
     };
+
     let mut errors = driver_name(str_at(opaque, "driver"), &path.child("driver"));
     let max = if stored { usize::MAX } else { PARAMETERS_BYTES_MAX };
+
     errors.extend(raw_object(
         opaque.get("parameters"),
         max,
         &path.child("parameters"),
     ));
+
     errors
 }
 
@@ -261,12 +292,15 @@ fn value_errors(value: &str, path: &FieldPath) -> FieldErrors {
 fn validate_toleration(toleration: &Value, path: &FieldPath) -> FieldErrors {
     let part = |name: &str| str_at(toleration, name);
     let mut errors = FieldErrors::new();
+
     if !part("key").is_empty() {
         errors.extend(validate_label_name(part("key"), &path.child("key")));
     }
+
     let value = part("value");
     let value_path = path.child("value");
     let operator_path = path.child("operator");
+
     match part("operator") {
         "Exists" if value.is_empty() => {}
         "Exists" => {
@@ -280,10 +314,13 @@ fn validate_toleration(toleration: &Value, path: &FieldPath) -> FieldErrors {
         "" => errors.push(field::required(&operator_path, "")),
         other => errors.push(field::not_supported(&operator_path, other, &["Equal", "Exists"])),
     }
+
     let effect = part("effect");
+
     if !effect.is_empty() && !EFFECTS.contains(&effect) {
         errors.push(field::not_supported(&path.child("effect"), effect, EFFECTS));
     }
+
     errors
 }
 
@@ -293,13 +330,16 @@ pub(super) fn validate_taint(taint: &Value, path: &FieldPath) -> FieldErrors {
     let effect = str_at(taint, "effect");
     let effect_path = path.child("effect");
     let mut errors = validate_label_name(str_at(taint, "key"), &path.child("key"));
+
     if !value.is_empty() {
         errors.extend(value_errors(value, &path.child("value")));
     }
+
     if effect.is_empty() {
         errors.push(field::required(&effect_path, ""));
     } else if !EFFECTS.contains(&effect) {
         errors.push(field::not_supported(&effect_path, effect, EFFECTS));
     }
+
     errors
 }

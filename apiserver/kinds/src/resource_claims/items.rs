@@ -16,6 +16,7 @@ pub(super) fn list<'a, T>(
     if items.len() > max {
         return field::too_many(path, items.len(), max).into();
     }
+
     items
         .iter()
         .enumerate()
@@ -32,16 +33,21 @@ pub(super) fn set<'a, T, K: Into<BadValue> + Clone + Eq + std::hash::Hash>(
     key: impl Fn(&'a T) -> K,
 ) -> FieldErrors {
     let mut errors = list(items, max, path, rule);
+
     if items.len() > max {
         return errors;
     }
+
     let mut seen = HashSet::new();
+
     for (index, item) in items.iter().enumerate() {
         let key = key(item);
+
         if !seen.insert(key.clone()) {
             errors.push(field::duplicate(&path.index(index), key));
         }
     }
+
     errors
 }
 
@@ -57,14 +63,17 @@ pub(super) fn map(
     let Some(items) = items else {
         return FieldErrors::new();
     };
+
     if items.len() > max {
         return field::too_many(path, items.len(), max).into();
     }
+
     let each = |(key, value): (&String, &Value)| {
         let mut errors = key_rule(key, path);
         errors.extend(rule(value, &path.key(&shortened(key))));
         errors
     };
+
     items.iter().flat_map(each).collect()
 }
 
@@ -75,6 +84,7 @@ fn shortened(key: &str) -> String {
     if key.len() <= KEY_SHOWN_MAX || !key.is_ascii() {
         return key.to_owned();
     }
+
     let kept = KEY_SHOWN_MAX - 3;
     format!("{}...{}", &key[..kept.div_ceil(2)], &key[key.len() - kept / 2..])
 }

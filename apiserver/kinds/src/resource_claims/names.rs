@@ -24,10 +24,13 @@ pub(super) fn pool(name: &str, path: &FieldPath) -> FieldErrors {
     if name.is_empty() {
         return field::required(path, "").into();
     }
+
     let mut errors = FieldErrors::new();
+
     if name.len() > POOL_BYTES_MAX {
         errors.push(field::too_long(path, POOL_BYTES_MAX));
     }
+
     errors.extend(name.split('/').flat_map(|part| subdomain(part, path)));
     errors
 }
@@ -43,11 +46,13 @@ pub(super) fn qualified(name: &str, path: &FieldPath) -> FieldErrors {
             } else {
                 driver_name(domain, path)
             };
+
             errors.extend(if id.is_empty() {
                 FieldErrors::from(field::invalid(path, "", "the name must not be empty"))
             } else {
                 identifier(id, path)
             });
+
             errors
         }
         _ => FieldErrors::new(),
@@ -57,29 +62,36 @@ pub(super) fn qualified(name: &str, path: &FieldPath) -> FieldErrors {
 /// Like [`qualified`], but the domain is required.
 pub(super) fn fully_qualified(name: &str, path: &FieldPath) -> FieldErrors {
     let mut errors = qualified(name, path);
+
     if !name.contains('/') {
         let text = "a fully qualified name must be a domain and a name separated by a slash";
         errors.push(field::invalid(path, name, text));
     }
+
     errors
 }
 
 fn identifier(id: &str, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     if id.len() > IDENTIFIER_BYTES_MAX {
         errors.push(field::too_long(path, IDENTIFIER_BYTES_MAX));
     }
+
     let is_word = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
+
     if id.is_empty() || !id.bytes().all(is_word) || id.starts_with(|first: char| first.is_ascii_digit()) {
         let text = pattern(IDENTIFIER_TEXT, IDENTIFIER, &["my_name", "MY_NAME", "MyName"]);
         errors.push(field::invalid(path, id, text));
     }
+
     errors
 }
 
 /// Validates the ID of a share, which is a UUID in lower case.
 pub(super) fn share_id(id: &str, path: &FieldPath) -> FieldErrors {
     let dashes = [8, 13, 18, 23];
+
     let is_hex = id.bytes().enumerate().all(|(at, byte)| {
         if dashes.contains(&at) {
             byte == b'-'
@@ -87,16 +99,20 @@ pub(super) fn share_id(id: &str, path: &FieldPath) -> FieldErrors {
             byte.is_ascii_hexdigit()
         }
     });
+
     if id.len() != 36 {
         let text = format!("error validating uid: invalid UUID length: {}", id.len());
         return field::invalid(path, id, text).into();
     }
+
     if !is_hex {
         return field::invalid(path, id, "error validating uid: invalid UUID format").into();
     }
+
     if id != id.to_lowercase() {
         let text = "uid must be in RFC 4122 normalized form, `xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx` with lowercase hexadecimal characters";
         return field::invalid(path, id, text).into();
     }
+
     FieldErrors::new()
 }

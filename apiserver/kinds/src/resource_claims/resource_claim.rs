@@ -74,15 +74,19 @@ impl Strategy for ResourceClaimStrategy {
 
     fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
+
         if sub == Subresource::Status {
             errors.extend(validate_status(new, old));
             return errors;
         }
+
         errors.extend(meta::validate(new, true, subdomain_rule));
+
         if !same_at(new, old, "spec") {
             let spec = internal::bad_value("ResourceClaimSpec", at(new, "spec"));
             errors.push(field::invalid(&FieldPath::new("spec"), spec, IMMUTABLE));
         }
+
         errors
     }
 
@@ -103,17 +107,20 @@ fn state(obj: &Value) -> String {
     let is_deleted = at(obj, "metadata.deletionTimestamp").is_some();
     let is_allocated = at(obj, "status.allocation").is_some();
     let is_reserved = is_allocated && !list_at(obj, "status.reservedFor").is_empty();
+
     let states = [
         (is_deleted, "deleted"),
         (!is_deleted && !is_allocated, "pending"),
         (is_allocated, "allocated"),
         (is_reserved, "reserved"),
     ];
+
     let held: Vec<&str> = states
         .into_iter()
         .filter(|(holds, _)| *holds)
         .map(|(_, name)| name)
         .collect();
+
     held.join(",")
 }
 
@@ -130,11 +137,13 @@ impl DeviceId {
 impl From<DeviceId> for BadValue {
     fn from(id: DeviceId) -> BadValue {
         let names = ["Driver", "Pool", "Device", "ShareID"];
+
         let parts: Vec<String> = names
             .iter()
             .zip(&id.0)
             .map(|(name, value)| format!("\"{name}\":{}", field::go_json(&json!(value))))
             .collect();
+
         BadValue::Printed(format!("{{{}}}", parts.join(",")))
     }
 }
@@ -152,10 +161,12 @@ fn drop_deallocated(new: &mut Value, old: &Value) {
     let after = allocated(new);
     let deallocated: BTreeSet<DeviceId> = before.difference(&after).cloned().collect();
     let devices = list_at(new, "status.devices").iter();
+
     let kept: Vec<Value> = devices
         .filter(|device| !deallocated.contains(&DeviceId::of(device)))
         .cloned()
         .collect();
+
     if kept.is_empty() {
         remove(new, "status.devices");
     } else {
@@ -172,6 +183,7 @@ fn validate_status(new: &Value, old: &Value) -> FieldErrors {
     let known = allocated(new);
     let devices = list_at(new, "status.devices");
     let rule = |device: &Value, path: &FieldPath| validate_device(device, &known, path);
+
     errors.extend(items::set(
         devices,
         usize::MAX,
@@ -182,18 +194,23 @@ fn validate_status(new: &Value, old: &Value) -> FieldErrors {
 
     let allocation = at(new, "status.allocation");
     let before = at(old, "status.allocation");
+
     if !reserved.is_empty() && allocation.is_none() {
         let text = "may not be specified when `allocated` is not set";
         errors.push(field::forbidden(&reserved_path, text));
     } else if at(new, "metadata.deletionTimestamp").is_some() {
         let stored = list_at(old, "status.reservedFor");
+
         if reserved.iter().any(|consumer| !stored.contains(consumer)) {
             let text =
                 "new entries may not be added while `deallocationRequested` or `deletionTimestamp` are set";
+
             errors.push(field::forbidden(&reserved_path, text));
         }
     }
+
     let path = path.child("allocation");
+
     match (allocation, before) {
         (Some(allocation), Some(_)) => {
             if !same_at(new, old, "status.allocation") {
@@ -207,6 +224,7 @@ fn validate_status(new: &Value, old: &Value) -> FieldErrors {
         }
         (None, _) => {}
     }
+
     errors
 }
 
@@ -214,6 +232,7 @@ fn validate_consumer(consumer: &Value, path: &FieldPath) -> FieldErrors {
     let missing = ["resource", "name", "uid"]
         .into_iter()
         .filter(|name| str_at(consumer, name).is_empty());
+
     missing
         .map(|name| field::required(&path.child(name), ""))
         .collect()
@@ -222,10 +241,13 @@ fn validate_consumer(consumer: &Value, path: &FieldPath) -> FieldErrors {
 fn validate_allocation(allocation: &Value, known: &RequestNames, path: &FieldPath) -> FieldErrors {
     let devices = path.child("devices");
     let results = list_at(allocation, "devices.results");
+
     let mut errors = items::list(results, RESULTS_MAX, &devices.child("results"), |result, path| {
         validate_result(result, known, path)
     });
+
     let configs = list_at(allocation, "devices.config");
+
     errors.extend(items::list(
         configs,
         2 * CONFIGS_MAX,
@@ -234,14 +256,17 @@ fn validate_allocation(allocation: &Value, known: &RequestNames, path: &FieldPat
             let mut errors: FieldErrors = validate_source(config, &path.child("source"))
                 .into_iter()
                 .collect();
+
             errors.extend(known.references(config, path));
             errors.extend(device_request::configuration(config, false, path));
             errors
         },
     ));
+
     if let Some(selector) = at(allocation, "nodeSelector") {
         errors.extend(node_selector(selector, false, &path.child("nodeSelector")));
     }
+
     errors
 }
 
@@ -251,9 +276,11 @@ fn validate_result(result: &Value, known: &RequestNames, path: &FieldPath) -> Fi
     errors.extend(names::pool(str_at(result, "pool"), &path.child("pool")));
     errors.extend(names::label(str_at(result, "device"), &path.child("device")));
     errors.extend(binding_conditions(result, path));
+
     if let Some(id) = at(result, "shareID").and_then(Value::as_str) {
         errors.extend(names::share_id(id, &path.child("shareID")));
     }
+
     errors
 }
 
@@ -269,10 +296,13 @@ fn validate_device(device: &Value, known: &BTreeSet<DeviceId>, path: &FieldPath)
     let mut errors = driver_name(str_at(device, "driver"), &path.child("driver"));
     errors.extend(names::pool(str_at(device, "pool"), &path.child("pool")));
     errors.extend(names::label(str_at(device, "device"), &path.child("device")));
+
     if let Some(id) = at(device, "shareID").and_then(Value::as_str) {
         errors.extend(names::share_id(id, &path.child("shareID")));
     }
+
     let id = DeviceId::of(device);
+
     if !known.contains(&id) {
         errors.push(field::invalid(
             path,
@@ -280,12 +310,16 @@ fn validate_device(device: &Value, known: &BTreeSet<DeviceId>, path: &FieldPath)
             "must be an allocated device in the claim",
         ));
     }
+
     let count = list_at(device, "conditions").len();
     let conditions_path = path.child("conditions");
+
     if count > DEVICE_CONDITIONS_MAX {
         errors.push(field::too_many(&conditions_path, count, DEVICE_CONDITIONS_MAX));
     }
+
     errors.extend(conditions::validate(device, &conditions_path));
+
     if let Some(data) = at(device, "data") {
         errors.extend(device_request::raw_object(
             Some(data),
@@ -293,9 +327,11 @@ fn validate_device(device: &Value, known: &BTreeSet<DeviceId>, path: &FieldPath)
             &path.child("data"),
         ));
     }
+
     if let Some(network) = at(device, "networkData") {
         errors.extend(validate_network(network, &path.child("networkData")));
     }
+
     errors
 }
 
@@ -304,14 +340,18 @@ fn validate_network(network: &Value, path: &FieldPath) -> FieldErrors {
         ("interfaceName", INTERFACE_BYTES_MAX),
         ("hardwareAddress", HARDWARE_BYTES_MAX),
     ];
+
     let long = limits
         .into_iter()
         .filter(|(name, max)| str_at(network, name).len() > *max);
+
     let mut errors: FieldErrors = long
         .map(|(name, max)| field::too_long(&path.child(name), max))
         .collect();
+
     let ips = strings_at(network, "ips");
     let key = |ip: &&str| (*ip).to_owned();
+
     errors.extend(items::set(
         &ips,
         IPS_MAX,
@@ -319,6 +359,7 @@ fn validate_network(network: &Value, path: &FieldPath) -> FieldErrors {
         |ip, path| interface_ip(ip, path),
         key,
     ));
+
     errors
 }
 
@@ -328,9 +369,12 @@ fn interface_ip(text: &str, path: &FieldPath) -> FieldErrors {
         let rule = "must be a valid address in CIDR form, (e.g. 10.9.8.7/24 or 2001:db8::1/64)";
         return field::invalid(path, text, rule).into();
     };
+
     let canonical = range.to_string();
+
     if text == canonical {
         return FieldErrors::new();
     }
+
     field::invalid(path, text, format!("must be in canonical form (\"{canonical}\")")).into()
 }

@@ -45,11 +45,14 @@ impl Strategy for ResourceClaimTemplateStrategy {
         } else {
             self.validate(new)
         };
+
         errors.extend(meta::validate_update(new, old));
+
         if !same_at(new, old, "spec") {
             let spec = internal::bad_value("ResourceClaimTemplateSpec", at(new, "spec"));
             errors.push(field::invalid(&FieldPath::new("spec"), spec, IMMUTABLE));
         }
+
         errors
     }
 
@@ -71,14 +74,18 @@ fn validate_metadata(obj: &Value, path: &FieldPath) -> FieldErrors {
     let Some(metadata) = at(obj, "spec.metadata") else {
         return FieldErrors::new();
     };
+
     let mut errors = validate_annotations(metadata, &path.child("annotations"));
     errors.extend(validate_labels(metadata, "labels", &path.child("labels")));
     let others = map_at(obj, "spec.metadata").into_iter().flatten();
+
     let others = others
         .filter(|(name, value)| !value.is_null() && !["annotations", "labels"].contains(&name.as_str()));
+
     errors.extend(others.map(|(name, _)| {
         let printed = if name == "uid" { "uID" } else { name };
         field::forbidden(&path.child(printed), "cannot be set")
     }));
+
     errors
 }

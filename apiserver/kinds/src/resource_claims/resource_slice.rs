@@ -18,6 +18,7 @@ const DEVICES_MAX: usize = 128;
 const RICH_DEVICES_MAX: usize = 64;
 const COUNTER_SETS_MAX: usize = 8;
 const COUNTERS_MAX: usize = 32;
+
 const WHERE: &str =
     "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";
 
@@ -60,10 +61,13 @@ impl Strategy for ResourceSliceStrategy {
 
     fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
         let driver = str_at(new, "spec.driver");
+
         if driver == driver.to_lowercase() {
             return Vec::new();
         }
+
         let driver = field::quote(driver);
+
         vec![format!(
             "spec.driver: driver names should be lowercase; {driver} contains uppercase characters"
         )]
@@ -103,17 +107,21 @@ fn validate_spec(obj: &Value, old: Option<&Value>) -> FieldErrors {
     let spec = at(obj, "spec").unwrap_or(&Value::Null);
     let mut errors = driver_name(str_at(spec, "driver"), &path.child("driver"));
     errors.extend(validate_pool(spec, &path.child("pool")));
+
     if let Some(old) = old {
         let fixed = ["spec.pool.name", "spec.driver", "spec.nodeName"];
+
         errors.extend(
             fixed
                 .iter()
                 .filter_map(|path| meta::validate_immutable(obj, old, path)),
         );
     }
+
     errors.extend(validate_place(spec, &path));
     let devices = list_at(spec, "devices");
     let counters = list_at(spec, "sharedCounters");
+
     if at(spec, "devices").is_some() && at(spec, "sharedCounters").is_some() {
         errors.push(field::invalid(
             &path,
@@ -121,22 +129,28 @@ fn validate_spec(obj: &Value, old: Option<&Value>) -> FieldErrors {
             "only one of `sharedCounters` or `devices` is allowed",
         ));
     }
+
     let max = if devices.iter().any(has_taints_or_counters) {
         RICH_DEVICES_MAX
     } else {
         DEVICES_MAX
     };
+
     let per_device = bool_at(spec, "perDeviceNodeSelection") == Some(true);
     let stored = old.map_or(&[][..], |old| list_at(old, "spec.devices"));
     let by_name = |item: &Value| str_at(item, "name").to_owned();
+
     let rule = |device: &Value, path: &FieldPath| {
         let old = stored
             .iter()
             .find(|old| str_at(old, "name") == str_at(device, "name"));
+
         slice_devices::validate(device, old, per_device, path)
     };
+
     errors.extend(items::set(devices, max, &path.child("devices"), rule, by_name));
     let path = path.child("sharedCounters");
+
     errors.extend(items::set(
         counters,
         COUNTER_SETS_MAX,
@@ -144,6 +158,7 @@ fn validate_spec(obj: &Value, old: Option<&Value>) -> FieldErrors {
         validate_counter_set,
         by_name,
     ));
+
     errors
 }
 
@@ -155,18 +170,22 @@ fn validate_pool(spec: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = names::pool(str_at(spec, "pool.name"), &path.child("name"));
     let slices = int_at(spec, "pool.resourceSliceCount").unwrap_or(0);
     let generation = int_at(spec, "pool.generation").unwrap_or(0);
+
     if slices <= 0 {
         let path = path.child("resourceSliceCount");
         errors.push(field::invalid(&path, slices, "must be greater than zero"));
     }
+
     if generation < 0 {
         let path = path.child("generation");
+
         errors.push(field::invalid(
             &path,
             generation,
             "must be greater than or equal to zero",
         ));
     }
+
     errors
 }
 
@@ -174,6 +193,7 @@ fn validate_pool(spec: &Value, path: &FieldPath) -> FieldErrors {
 fn validate_place(spec: &Value, path: &FieldPath) -> FieldErrors {
     let mut specified: Vec<&str> = Vec::new();
     let mut errors = FieldErrors::new();
+
     match at(spec, "nodeName").and_then(Value::as_str) {
         None => {}
         Some("") => {
@@ -185,19 +205,23 @@ fn validate_place(spec: &Value, path: &FieldPath) -> FieldErrors {
             errors.extend(names::subdomain(name, &path.child("nodeName")));
         }
     }
+
     if let Some(selector) = at(spec, "nodeSelector") {
         specified.push("`nodeSelector`");
         let path = path.child("nodeSelector");
         errors.extend(node_selector(selector, false, &path));
+
         if list_at(selector, "nodeSelectorTerms").len() != 1 {
             let terms = crate::core::pod::internal::bad_value(
                 "[]NodeSelectorTerm",
                 at(selector, "nodeSelectorTerms"),
             );
+
             let text = "must have exactly one node selector term";
             errors.push(field::invalid(&path.child("nodeSelectorTerms"), terms, text));
         }
     }
+
     for (name, quoted) in [
         ("allNodes", "`allNodes`"),
         ("perDeviceNodeSelection", "`perDeviceNodeSelection`"),
@@ -211,11 +235,13 @@ fn validate_place(spec: &Value, path: &FieldPath) -> FieldErrors {
             }
         }
     }
+
     match specified.len() {
         0 => errors.push(field::required(path, WHERE)),
         1 => {}
         _ => {
             let text = format!("{WHERE}, but multiple fields are set");
+
             errors.push(field::invalid(
                 path,
                 format!("{{{}}}", specified.join(", ")),
@@ -223,17 +249,20 @@ fn validate_place(spec: &Value, path: &FieldPath) -> FieldErrors {
             ));
         }
     }
+
     errors
 }
 
 fn validate_counter_set(set: &Value, path: &FieldPath) -> FieldErrors {
     let name = str_at(set, "name");
     let name_path = path.child("name");
+
     let mut errors = if name.is_empty() {
         FieldErrors::from(field::required(&name_path, ""))
     } else {
         names::label(name, &name_path)
     };
+
     errors.extend(slice_devices::counters(set, COUNTERS_MAX, path));
     errors
 }

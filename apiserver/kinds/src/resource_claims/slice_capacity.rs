@@ -16,20 +16,25 @@ pub(super) fn validate(capacity: &Value, is_shared: bool, path: &FieldPath) -> F
     let Some(policy) = at(capacity, "requestPolicy") else {
         return FieldErrors::new();
     };
+
     let path = path.child("requestPolicy");
+
     if !is_shared {
         return field::forbidden(&path, "allowMultipleAllocations must be true").into();
     }
+
     let whole = quantity(capacity, "value").unwrap_or(Quantity::ZERO);
     let options = list_at(policy, "validValues");
     let range = at(policy, "validRange");
     let default = quantity(policy, "default");
+
     let required = |name: &str| {
         FieldErrors::from(field::required(
             &path.child("default"),
             format!("required when {name} is defined"),
         ))
     };
+
     match (options.is_empty(), range, default) {
         (false, Some(_), _) => {
             let text = "exactly one policy can be specified, cannot specify \"validValues\" and \"validRange\" at the same time";
@@ -63,35 +68,44 @@ fn validate_options(
 ) -> FieldErrors {
     let amounts: Vec<Quantity> = options.iter().map(of).collect();
     let mut errors = FieldErrors::new();
+
     for (index, pair) in amounts.windows(2).enumerate() {
         if is_more(&pair[0], &pair[1]) {
             let text = "values must be sorted in ascending order";
             errors.push(field::invalid(&path.index(index + 1), pair[1].to_string(), text));
         }
     }
+
     let rule = |amount: &Quantity, path: &FieldPath| {
         let error = is_more(amount, whole).then(|| {
             let text = format!("option is larger than capacity value: {whole}");
             field::invalid(path, amount.to_string(), text)
         });
+
         error.into_iter().collect()
     };
+
     let by_value = |amount: &Quantity| amount.value().to_string();
     errors.extend(items::set(&amounts, OPTIONS_MAX, path, rule, by_value));
+
     if amounts.len() > OPTIONS_MAX || !amounts.iter().any(|amount| amount == default) {
         let text = "default value is not valid according to the requestPolicy";
         errors.push(field::invalid(path, default.to_string(), text));
     }
+
     errors
 }
 
 fn validate_range(range: &Value, default: &Quantity, whole: &Quantity, path: &FieldPath) -> FieldErrors {
     let min_path = path.child("min");
     let max_path = path.child("max");
+
     let Some(min) = quantity(range, "min") else {
         return field::required(&min_path, "required when validRange is defined").into();
     };
+
     let max = quantity(range, "max");
+
     let mut rules = vec![
         (
             is_more(&min, whole),
@@ -106,6 +120,7 @@ fn validate_range(range: &Value, default: &Quantity, whole: &Quantity, path: &Fi
             format!("default is less than min: {min}"),
         ),
     ];
+
     if let Some(max) = &max {
         rules.extend([
             (
@@ -128,10 +143,13 @@ fn validate_range(range: &Value, default: &Quantity, whole: &Quantity, path: &Fi
             ),
         ]);
     }
+
     let broken = rules.into_iter().filter(|(is_broken, ..)| *is_broken);
+
     let mut errors: FieldErrors = broken
         .map(|(_, path, value, text)| field::invalid(path, value.to_string(), text))
         .collect();
+
     if let Some(step) = quantity(range, "step") {
         errors.extend(validate_step(
             &step,
@@ -141,6 +159,7 @@ fn validate_range(range: &Value, default: &Quantity, whole: &Quantity, path: &Fi
             &path.child("step"),
         ));
     }
+
     errors
 }
 
@@ -153,17 +172,21 @@ fn validate_step(
 ) -> FieldErrors {
     let next = min.plus(step);
     let mut errors = FieldErrors::new();
+
     if is_more(&next, whole) {
         let text = format!("one step {next} is larger than capacity value: {whole}");
         errors.push(field::invalid(path, step.to_string(), text));
     }
+
     for value in fitting.into_iter().flatten() {
         let distance = value.value().saturating_sub(min.value());
+
         // No value is a multiple of zero. Upstream would fail with a division by zero.
         if distance.checked_rem(step.value()) != Some(0) {
             let text = format!("value is not a multiple of a given step ({step}) from ({min})");
             errors.push(field::invalid(path, value.to_string(), text));
         }
     }
+
     errors
 }

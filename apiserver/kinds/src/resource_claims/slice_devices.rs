@@ -35,13 +35,17 @@ pub(super) fn drop_disabled(slice: &mut Value, old: Option<&Value>) {
     let uses = |holds: &dyn Fn(&Value) -> bool| {
         old.is_some_and(|old| list_at(old, "spec.devices").iter().any(holds))
     };
+
     let uses_mappings = uses(&|device| map_at(device, "nodeAllocatableResourceMappings").is_some());
+
     let uses_lists = uses(&|device| {
         let attributes = map_at(device, "attributes").into_iter().flatten();
+
         attributes
             .into_iter()
             .any(|(_, value)| LISTS.iter().any(|name| at(value, name).is_some()))
     });
+
     for device in list_at_mut(slice, "spec.devices")
         .iter_mut()
         .filter_map(Value::as_object_mut)
@@ -49,7 +53,9 @@ pub(super) fn drop_disabled(slice: &mut Value, old: Option<&Value>) {
         if !uses_mappings {
             device.remove("nodeAllocatableResourceMappings");
         }
+
         let attributes = device.get_mut("attributes").and_then(Value::as_object_mut);
+
         if let (false, Some(attributes)) = (uses_lists, attributes) {
             let attributes = attributes.values_mut().filter_map(Value::as_object_mut);
             attributes.for_each(|attribute| LISTS.iter().for_each(|name| drop(attribute.remove(name))));
@@ -68,13 +74,17 @@ pub(super) fn validate(
     let attributes = map_at(device, "attributes");
     let capacities = map_at(device, "capacity");
     let total = attributes.map_or(0, Map::len) + capacities.map_or(0, Map::len);
+
     if total > ATTRIBUTES_AND_CAPACITIES_MAX {
         let text = format!(
             "the total number of attributes and capacities must not exceed {ATTRIBUTES_AND_CAPACITIES_MAX}"
         );
+
         errors.push(field::invalid(path, total, text));
     }
+
     let attributes_path = path.child("attributes");
+
     errors.extend(items::map(
         attributes,
         usize::MAX,
@@ -82,8 +92,10 @@ pub(super) fn validate(
         names::qualified,
         attribute,
     ));
+
     let is_shared = bool_at(device, "allowMultipleAllocations") == Some(true);
     let capacity = |capacity: &Value, path: &FieldPath| slice_capacity::validate(capacity, is_shared, path);
+
     errors.extend(items::map(
         capacities,
         usize::MAX,
@@ -91,8 +103,10 @@ pub(super) fn validate(
         names::qualified,
         capacity,
     ));
+
     if old.is_none_or(|old| !same_at(old, device, "taints")) {
         let taints = list_at(device, "taints");
+
         errors.extend(items::list(
             taints,
             TAINTS_MAX,
@@ -100,9 +114,11 @@ pub(super) fn validate(
             device_request::validate_taint,
         ));
     }
+
     let consumptions = list_at(device, "consumesCounters");
     let by_set = |item: &Value| str_at(item, "counterSet").to_owned();
     let consumptions_path = path.child("consumesCounters");
+
     errors.extend(items::set(
         consumptions,
         CONSUMPTIONS_MAX,
@@ -110,6 +126,7 @@ pub(super) fn validate(
         consumption,
         by_set,
     ));
+
     errors.extend(place(device, per_device, path));
     errors.extend(binding_conditions(device, path));
     errors
@@ -118,33 +135,42 @@ pub(super) fn validate(
 fn consumption(item: &Value, path: &FieldPath) -> FieldErrors {
     let set = str_at(item, "counterSet");
     let set_path = path.child("counterSet");
+
     let mut errors = if set.is_empty() {
         FieldErrors::from(field::required(&set_path, ""))
     } else {
         names::label(set, &set_path)
     };
+
     errors.extend(counters(item, COUNTERS_MAX, path));
     errors
 }
 
 fn attribute(attribute: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     if let Some(text) = at(attribute, "string").and_then(Value::as_str) {
         errors.extend(too_long(text, &path.child("string")));
     }
+
     if let Some(text) = at(attribute, "version").and_then(Value::as_str) {
         errors.extend(version(text, &path.child("version")));
     }
+
     for name in LISTS {
         let Some(values) = at(attribute, name) else {
             continue;
         };
+
         let path = path.child(name);
+
         if list_at(attribute, name).is_empty() {
             errors.push(field::invalid(&path, values, "must not be empty if specified"));
         }
+
         for (index, text) in strings_at(attribute, name).into_iter().enumerate() {
             let path = path.index(index);
+
             errors.extend(if name == "versions" {
                 version(text, &path)
             } else {
@@ -152,7 +178,9 @@ fn attribute(attribute: &Value, path: &FieldPath) -> FieldErrors {
             });
         }
     }
+
     let kinds = ["bool", "int", "string", "version"].into_iter().chain(LISTS);
+
     match kinds.filter(|name| at(attribute, name).is_some()).count() {
         0 => errors.push(field::invalid(path, "", "exactly one value must be specified")),
         1 => {}
@@ -161,6 +189,7 @@ fn attribute(attribute: &Value, path: &FieldPath) -> FieldErrors {
             errors.push(field::invalid(path, value, "exactly one value must be specified"));
         }
     }
+
     errors
 }
 
@@ -171,6 +200,7 @@ fn too_long(text: &str, path: &FieldPath) -> FieldErrors {
 
 fn version(text: &str, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     if !is_semver(text) {
         errors.push(field::invalid(
             path,
@@ -178,6 +208,7 @@ fn version(text: &str, path: &FieldPath) -> FieldErrors {
             "must be a string compatible with semver.org spec 2.0.0",
         ));
     }
+
     errors.extend(too_long(text, path));
     errors
 }
@@ -189,18 +220,22 @@ fn is_semver(text: &str) -> bool {
         Some((rest, build)) => (rest, Some(build)),
         None => (text, None),
     };
+
     let (core, pre) = match rest.split_once('-') {
         Some((core, pre)) => (core, Some(pre)),
         None => (rest, None),
     };
+
     let is_word = |part: &str| {
         !part.is_empty()
             && part
                 .bytes()
                 .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
     };
+
     let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
     let is_number = |part: &str| is_digits(part) && (part == "0" || !part.starts_with('0'));
+
     core.split('.').count() == 3
         && core.split('.').all(is_number)
         && pre.is_none_or(|pre| {
@@ -212,13 +247,16 @@ fn is_semver(text: &str) -> bool {
 
 fn place(device: &Value, per_device: bool, path: &FieldPath) -> FieldErrors {
     let has = |name: &str| at(device, name).is_some();
+
     if !per_device {
         let is_specified = ["nodeName", "nodeSelector", "allNodes"].into_iter().any(has);
         let error = is_specified.then(|| field::invalid(path, BadValue::Json(Value::Null), NO_PLACE));
         return error.into_iter().collect();
     }
+
     let mut specified: Vec<&str> = Vec::new();
     let mut errors = FieldErrors::new();
+
     match at(device, "nodeName").and_then(Value::as_str) {
         None => {}
         Some("") => errors.push(field::invalid(&path.child("nodeName"), "", "must not be empty")),
@@ -227,10 +265,12 @@ fn place(device: &Value, per_device: bool, path: &FieldPath) -> FieldErrors {
             errors.extend(names::subdomain(name, &path.child("nodeName")));
         }
     }
+
     if let Some(selector) = at(device, "nodeSelector") {
         specified.push("`nodeSelector`");
         errors.extend(node_selector(selector, false, &path.child("nodeSelector")));
     }
+
     match bool_at(device, "allNodes") {
         None => {}
         Some(true) => specified.push("`allNodes`"),
@@ -239,6 +279,7 @@ fn place(device: &Value, per_device: bool, path: &FieldPath) -> FieldErrors {
             errors.push(field::invalid(&path.child("allNodes"), false, text));
         }
     }
+
     match specified.len() {
         0 => errors.push(field::required(path, ONE_PLACE)),
         1 => {}
@@ -248,6 +289,7 @@ fn place(device: &Value, per_device: bool, path: &FieldPath) -> FieldErrors {
             ONE_PLACE,
         )),
     }
+
     errors
 }
 
@@ -259,29 +301,37 @@ pub(super) fn binding_conditions(owner: &Value, path: &FieldPath) -> FieldErrors
     let failed = strings_at(owner, FAILED);
     let rule = |name: &&str, path: &FieldPath| validate_label_name(name, path);
     let mut errors = items::list(&wanted, BINDING_CONDITIONS_MAX, &path.child(WANTED), rule);
+
     errors.extend(items::list(
         &failed,
         BINDING_CONDITIONS_MAX,
         &path.child(FAILED),
         rule,
     ));
+
     let mut seen = BTreeSet::new();
+
     for (index, name) in wanted.iter().enumerate() {
         if !seen.insert(*name) {
             errors.push(field::duplicate(&path.child(WANTED).index(index), *name));
         }
     }
+
     let mut seen_failed = BTreeSet::new();
+
     for (index, name) in failed.iter().enumerate() {
         let path = path.item(FAILED, index);
+
         if !seen_failed.insert(*name) {
             errors.push(field::duplicate(&path, *name));
         }
+
         if seen.contains(name) {
             let text = "bindingFailureConditions must not overlap with bindingConditions";
             errors.push(field::invalid(&path, *name, text));
         }
     }
+
     let missing = match (wanted.is_empty(), failed.is_empty()) {
         (true, false) => Some((
             WANTED,
@@ -293,6 +343,7 @@ pub(super) fn binding_conditions(owner: &Value, path: &FieldPath) -> FieldErrors
         )),
         _ => None,
     };
+
     errors.extend(missing.map(|(name, text)| field::invalid(&path.child(name), at(owner, name), text)));
     errors
 }
@@ -301,8 +352,10 @@ pub(super) fn binding_conditions(owner: &Value, path: &FieldPath) -> FieldErrors
 pub(super) fn counters(owner: &Value, max: usize, path: &FieldPath) -> FieldErrors {
     let counters = map_at(owner, "counters");
     let path = path.child("counters");
+
     if counters.is_none_or(Map::is_empty) {
         return field::required(&path, "").into();
     }
+
     items::map(counters, max, &path, names::label, |_, _| FieldErrors::new())
 }

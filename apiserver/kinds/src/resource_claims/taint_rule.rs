@@ -49,9 +49,11 @@ impl Strategy for TaintRuleStrategy {
     /// Tolerations count from this time, so a rule that begins to evict gets a new one.
     fn stamp(&self, _: Subresource, new: &mut Value, old: Option<&Value>, now: &str) {
         let is_outdated = old.is_some_and(|old| !same_at(new, old, EFFECT) && same_at(new, old, ADDED));
+
         if is_outdated || at(new, ADDED).is_none() {
             set(new, ADDED, now);
         }
+
         if let Some(old) = old {
             meta::count_generation(new, old, &["spec"]);
         }
@@ -65,6 +67,7 @@ impl Strategy for TaintRuleStrategy {
 
     fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
+
         if sub == Subresource::Status {
             let path = FieldPath::new("status.conditions");
             let count = list_at(new, "status.conditions").len();
@@ -73,6 +76,7 @@ impl Strategy for TaintRuleStrategy {
         } else {
             errors.extend(spec_errors(&new["spec"]));
         }
+
         errors
     }
 
@@ -87,7 +91,9 @@ impl Strategy for TaintRuleStrategy {
     fn row(&self, obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
         let [key, value, effect] =
             ["spec.taint.key", "spec.taint.value", EFFECT].map(|path| json!(str_at(obj, path)));
+
         let added = json!(columns::since(str_at(obj, ADDED), now));
+
         vec![
             columns::name(obj),
             key,
@@ -102,17 +108,21 @@ impl Strategy for TaintRuleStrategy {
 fn spec_errors(spec: &Value) -> FieldErrors {
     let path = FieldPath::new("spec.deviceSelector");
     let mut errors = FieldErrors::new();
+
     let mut check = |name: &str, rule: fn(&str, &FieldPath) -> FieldErrors| {
         if let Some(value) = spec["deviceSelector"][name].as_str() {
             errors.extend(rule(value, &path.child(name)));
         }
     };
+
     check("driver", driver_name);
     check("pool", names::pool);
     check("device", names::label);
+
     errors.extend(device_request::validate_taint(
         &spec["taint"],
         &FieldPath::new("spec.taint"),
     ));
+
     errors
 }

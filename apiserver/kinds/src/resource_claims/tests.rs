@@ -22,9 +22,11 @@ fn slice_errors(devices: Value) -> String {
 #[test]
 fn versions_follow_semver() {
     let version = |text: &str| slice_errors(json!([{"name": "x", "attributes": {"v": {"version": text}}}]));
+
     for good in ["1.0.0", "0.0.1-alpha.1", "1.2.3-0a.b+001.x", "1.2.3+b-c"] {
         assert_eq!(version(good), "", "{good}");
     }
+
     for bad in ["1", "1.0", "01.0.0", "1.0.0-01", "1.0.0-", "1.0.0+", "1.0.0-a..b"] {
         assert!(version(bad).contains("semver.org"), "{bad}");
     }
@@ -36,15 +38,19 @@ fn request_policies_must_be_consistent() {
         slice_errors(json!([{"name": "x", "allowMultipleAllocations": true,
             "capacity": {"m": {"value": "10", "requestPolicy": policy}}}]))
     };
+
     assert_eq!(
         policy(json!({"default": "4", "validRange": {"min": "2", "max": "8", "step": "2"}})),
         ""
     );
+
     assert_eq!(
         policy(json!({"default": "5", "validRange": {"min": "2", "step": "2"}})),
         "spec.devices[0].capacity[m].requestPolicy.validRange.step: Invalid value: \"5\": value is not a multiple of a given step (2) from (2)"
     );
+
     assert_eq!(policy(json!({"default": "2", "validValues": ["1", "2"]})), "");
+
     assert_eq!(
         policy(json!({"default": "3", "validValues": ["2", "1"]})),
         "[spec.devices[0].capacity[m].requestPolicy.validValues[1]: Invalid value: \"1\": values must be sorted in ascending order, spec.devices[0].capacity[m].requestPolicy.validValues: Invalid value: \"3\": default value is not valid according to the requestPolicy]"
@@ -55,15 +61,18 @@ fn request_policies_must_be_consistent() {
 fn disabled_fields_are_dropped_unless_they_are_stored() {
     let device = json!([{"name": "x", "attributes": {"l": {"strings": ["a"]}}}]);
     let mut new = slice(device.clone());
+
     write::prepare_create(
         strategy("resourceslices"),
         crate::FeatureGates::default(),
         &mut new,
     );
+
     assert_eq!(new["spec"]["devices"][0]["attributes"], json!({"l": {}}));
 
     let mut new = slice(device.clone());
     let old = slice(device.clone());
+
     write::prepare_update(
         strategy("resourceslices"),
         crate::FeatureGates::default(),
@@ -71,6 +80,7 @@ fn disabled_fields_are_dropped_unless_they_are_stored() {
         &mut new,
         &old,
     );
+
     assert_eq!(new["spec"]["devices"], device);
 }
 
@@ -90,6 +100,7 @@ fn change(before: Value, after: Value) -> (Value, String) {
     let old = claim(before);
     let mut new = claim(after);
     let strategy = strategy("resourceclaims");
+
     write::prepare_update(
         strategy,
         crate::FeatureGates::default(),
@@ -97,6 +108,7 @@ fn change(before: Value, after: Value) -> (Value, String) {
         &mut new,
         &old,
     );
+
     let errors = strategy.validate_update(Subresource::Status, &new, &old);
     (new["status"].clone(), field::summary(&errors))
 }
@@ -107,6 +119,7 @@ fn the_status_of_a_deallocated_device_is_removed() {
     let with = json!({"allocation": allocation("x"), "devices": report});
     let without = json!({"devices": report});
     assert_eq!(change(with, without), (json!({}), String::new()));
+
     assert_eq!(
         change(json!({}), json!({"devices": report})).1,
         "status.devices[0]: Invalid value: {\"Driver\":\"d.example.com\",\"Pool\":\"p\",\"Device\":\"x\",\"ShareID\":\"\"}: must be an allocated device in the claim"
@@ -125,10 +138,13 @@ fn an_allocation_must_refer_to_a_request_of_the_claim() {
 #[test]
 fn drivers_with_changed_device_statuses_are_found() {
     let status = |devices: Value| json!({"status": {"devices": devices}});
+
     let device =
         |driver: &str, data: i32| json!({"driver": driver, "pool": "p", "device": "x", "data": {"n": data}});
+
     let old = status(json!([device("a", 1), device("b", 1), device("c", 1)]));
     let new = status(json!([device("a", 1), device("b", 2), device("d", 1)]));
+
     assert_eq!(
         access::changed_drivers(&new, &old)
             .into_iter()

@@ -47,8 +47,10 @@ impl Strategy for PodGroupStrategy {
 
     fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
+
         if let Some(template) = at(obj, "spec.podGroupTemplateRef") {
             let path = FieldPath::new("spec.podGroupTemplateRef");
+
             match at(template, "workload") {
                 None => errors.push(field::invalid(&path, "", "must specify one of: `workload`")),
                 Some(workload) => {
@@ -58,21 +60,25 @@ impl Strategy for PodGroupStrategy {
                 }
             }
         }
+
         errors.extend(policy(&obj["spec"], &FieldPath::new("spec")));
         errors
     }
 
     fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
+
         errors.extend(immutable(
             new,
             old,
             ["spec.podGroupTemplateRef", "spec.schedulingPolicy"],
         ));
+
         errors.extend(conditions::validate(
             &new["status"],
             &FieldPath::new("status.conditions"),
         ));
+
         errors
     }
 
@@ -86,18 +92,22 @@ impl Strategy for PodGroupStrategy {
         } else {
             "Basic"
         };
+
         let workload = columns::or_none(str_at(obj, "spec.podGroupTemplateRef.workload.workloadName"));
+
         let condition = |name| {
             list_at(obj, "status.conditions")
                 .iter()
                 .find(|one| one["type"] == name)
         };
+
         let status = match (condition("DisruptionTarget"), condition("PodGroupScheduled")) {
             (Some(disruption), _) => str_at(disruption, "reason"),
             (_, Some(scheduled)) if scheduled["status"] == "True" => "Scheduled",
             (_, Some(_)) => "Unschedulable",
             (None, None) => "Pending",
         };
+
         vec![
             columns::name(obj),
             json!(policy),
@@ -111,6 +121,7 @@ impl Strategy for PodGroupStrategy {
 fn prepare(obj: &mut Value) {
     if let Some(spec) = at_mut(obj, "spec") {
         drop_disabled(spec);
+
         // Upstream drops it as well, and reads the default.
         set(spec, "disruptionMode", "Pod");
     }

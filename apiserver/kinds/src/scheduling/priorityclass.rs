@@ -67,6 +67,7 @@ impl Strategy for PriorityClassStrategy {
         let mut errors = meta::validate(obj, false, subdomain_rule);
         errors.extend(reserved(obj));
         let path = FieldPath::new("preemptionPolicy");
+
         match at(obj, "preemptionPolicy").and_then(Value::as_str) {
             None | Some("PreemptLowerPriority" | "Never") => {}
             Some("") => errors.push(field::required(&path, "")),
@@ -78,17 +79,20 @@ impl Strategy for PriorityClassStrategy {
                 ));
             }
         }
+
         errors
     }
 
     fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
+
         if int_at(new, "value").unwrap_or(0) != int_at(old, "value").unwrap_or(0) {
             errors.push(field::forbidden(
                 &FieldPath::new("value"),
                 "may not be changed in an update.",
             ));
         }
+
         errors.extend(validate_immutable(new, old, "preemptionPolicy"));
         errors
     }
@@ -134,25 +138,30 @@ pub fn system_objects() -> Vec<Value> {
             "value": value, "description": description,
         })
     };
+
     SYSTEM.iter().map(class).collect()
 }
 
 fn reserved(obj: &Value) -> Option<FieldError> {
     let name = str_at(obj, "metadata.name");
     let value = int_at(obj, "value").unwrap_or(0);
+
     if !name.starts_with(SYSTEM_PREFIX) {
         let text = format!("maximum allowed value of a user defined priority is {VALUE_MAX}");
         return (value > VALUE_MAX).then(|| field::forbidden(&FieldPath::new("value"), text));
     }
+
     let reason = match SYSTEM.iter().find(|(known, ..)| *known == name) {
         None => format!("{name} is not a known system priority class"),
         Some((_, known, _)) if *known != value => format!("value of {name} PriorityClass must be {known}"),
         Some(_) if is_default(obj) => format!("globalDefault of {name} PriorityClass must be false"),
         Some(_) => return None,
     };
+
     let text = format!(
         "priority class names with '{SYSTEM_PREFIX}' prefix are reserved for system use only. error: {reason}"
     );
+
     Some(field::forbidden(&FieldPath::new("metadata.name"), text))
 }
 
@@ -162,13 +171,16 @@ mod tests {
 
     fn check(name: &str, value: i64, default: bool, text: &str) {
         let class = json!({"metadata": {"name": name}, "value": value, "globalDefault": default});
+
         let errors: Vec<String> = PriorityClassStrategy
             .validate(&class)
             .iter()
             .map(|error| error.detail.clone())
             .collect();
+
         let texts: Vec<&str> = text.split('|').filter(|text| !text.is_empty()).collect();
         assert_eq!(errors.len(), texts.len(), "{errors:?}");
+
         assert!(
             errors
                 .iter()
@@ -184,18 +196,21 @@ mod tests {
         check("a", VALUE_MAX + 1, false, "is 1000000000");
         check("a", -5, false, "");
         check("system-node-critical", 2_000_001_000, false, "");
+
         check(
             "system-node-critical",
             1,
             false,
             "error: value of system-node-critical PriorityClass must be 2000001000",
         );
+
         check(
             "system-node-critical",
             2_000_001_000,
             true,
             "error: globalDefault of system-node-critical PriorityClass must be false",
         );
+
         check(
             "system-x",
             1,

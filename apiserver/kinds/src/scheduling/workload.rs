@@ -34,17 +34,21 @@ impl Strategy for WorkloadStrategy {
 
     fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, true, subdomain_rule);
+
         if let Some(controller) = at(obj, "spec.controllerRef") {
             let path = FieldPath::new("spec.controllerRef");
+
             if !str_at(controller, "apiGroup").is_empty() {
                 errors.extend(named(controller, "apiGroup", &path, dns_subdomain));
             }
+
             for name in ["kind", "name"] {
                 errors.extend(named(controller, name, &path, |text| {
                     path_segment_rule(text, false)
                 }));
             }
         }
+
         errors.extend(templates(list_at(obj, TEMPLATES)));
         errors
     }
@@ -66,27 +70,36 @@ impl Strategy for WorkloadStrategy {
 
 fn templates(all: &[Value]) -> FieldErrors {
     let path = FieldPath::new(TEMPLATES);
+
     if all.is_empty() {
         return field::required(&path, "").into();
     }
+
     if all.len() > TEMPLATES_MAX {
         return field::too_many(&path, all.len(), TEMPLATES_MAX).into();
     }
+
     let mut errors = FieldErrors::new();
+
     for (index, template) in all.iter().enumerate() {
         let path = path.index(index);
+
         if all[..index]
             .iter()
             .any(|earlier| earlier["name"] == template["name"])
         {
             let name = &template["name"];
             let policy = &template["schedulingPolicy"];
+
             let text =
                 format!(r#"{{"name":{name},"schedulingPolicy":{policy},"schedulingConstraints":null}}"#);
+
             errors.push(field::duplicate(&path, field::BadValue::Printed(text)));
         }
+
         errors.extend(named(template, "name", &path, dns_label));
         errors.extend(policy(template, &path));
     }
+
     errors
 }

@@ -55,6 +55,7 @@ impl Strategy for CsiDriverStrategy {
     fn default(&self, obj: &mut Value) {
         set_default(obj, "spec.attachRequired", true);
         set_default(obj, "spec.fsGroupPolicy", "ReadWriteOnceWithFSType");
+
         for name in [
             "podInfoOnMount",
             "storageCapacity",
@@ -63,6 +64,7 @@ impl Strategy for CsiDriverStrategy {
         ] {
             set_default(obj, &format!("spec.{name}"), false);
         }
+
         if list_at(obj, "spec.volumeLifecycleModes").is_empty() {
             set(obj, "spec.volumeLifecycleModes", json!(["Persistent"]));
         }
@@ -81,12 +83,14 @@ impl Strategy for CsiDriverStrategy {
     fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
         errors.extend(spec_errors(new));
+
         // Upstream's error contains a slightly different name for the first of them.
         for (name, printed) in [
             ("attachRequired", "attachedRequired"),
             ("volumeLifecycleModes", "volumeLifecycleModes"),
         ] {
             let path = format!("spec.{name}");
+
             if !same_at(new, old, &path) {
                 errors.push(field::invalid(
                     &FieldPath::new("spec").child(printed),
@@ -95,6 +99,7 @@ impl Strategy for CsiDriverStrategy {
                 ));
             }
         }
+
         errors
     }
 
@@ -102,6 +107,7 @@ impl Strategy for CsiDriverStrategy {
         let changed = old.is_none_or(|old| !same_at(new, old, "spec.tokenRequests"));
         let asks = !list_at(new, "spec.tokenRequests").is_empty();
         let unset = at(new, "spec.serviceAccountTokenInSecrets").is_none();
+
         if changed && asks && unset {
             vec![TOKENS_IN_SECRETS.to_owned()]
         } else {
@@ -116,14 +122,17 @@ impl Strategy for CsiDriverStrategy {
     fn row(&self, obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
         let flag =
             |name: &str, default: bool| json!(bool_at(obj, &format!("spec.{name}")).unwrap_or(default));
+
         let audiences: Vec<&str> = list_at(obj, "spec.tokenRequests")
             .iter()
             .map(|request| str_at(request, "audience"))
             .collect();
+
         let tokens = match at(obj, "spec.tokenRequests") {
             Some(_) => audiences.join(","),
             None => "<unset>".to_owned(),
         };
+
         vec![
             columns::name(obj),
             flag("attachRequired", true),
@@ -150,6 +159,7 @@ impl Strategy for CsiDriverStrategy {
 fn spec_errors(obj: &Value) -> FieldErrors {
     let path = FieldPath::new("spec");
     let mut errors = FieldErrors::new();
+
     for (name, printed) in [
         ("attachRequired", "attachedRequired"),
         ("podInfoOnMount", "podInfoOnMount"),
@@ -159,10 +169,13 @@ fn spec_errors(obj: &Value) -> FieldErrors {
             errors.push(field::required(&path.child(printed), ""));
         }
     }
+
     errors.extend(group_policy(obj, &path.child("fsGroupPolicy")));
     errors.extend(token_requests(obj, &path.child("tokenRequests")));
+
     for mode in strings_at(obj, "spec.volumeLifecycleModes") {
         let modes = ["Persistent", "Ephemeral"];
+
         if !modes.contains(&mode) {
             errors.push(field::not_supported(
                 &path.child("volumeLifecycleModes"),
@@ -171,20 +184,25 @@ fn spec_errors(obj: &Value) -> FieldErrors {
             ));
         }
     }
+
     if at(obj, "spec.seLinuxMount").is_none() {
         errors.push(field::required(&path.child("seLinuxMount"), ""));
     }
+
     let period = "nodeAllocatableUpdatePeriodSeconds";
+
     if let Some(seconds) =
         int_at(obj, &format!("spec.{period}")).filter(|seconds| *seconds < UPDATE_SECONDS_MIN)
     {
         let text = "must be greater than or equal to 10 seconds";
         errors.push(field::invalid(&path.child(period), seconds, text));
     }
+
     errors.extend(tokens_in_secrets(
         obj,
         &path.child("serviceAccountTokenInSecrets"),
     ));
+
     errors
 }
 
@@ -197,24 +215,30 @@ fn group_policy(obj: &Value, path: &FieldPath) -> Option<FieldError> {
 fn token_requests(obj: &Value, path: &FieldPath) -> FieldErrors {
     let mut seen = BTreeSet::new();
     let mut errors = FieldErrors::new();
+
     for (index, request) in list_at(obj, "spec.tokenRequests").iter().enumerate() {
         let path = path.index(index);
         let audience = str_at(request, "audience");
+
         if !seen.insert(audience) {
             errors.push(field::duplicate(&path.child("audience"), audience));
             continue;
         }
+
         let Some(seconds) = int_at(request, "expirationSeconds") else {
             continue;
         };
+
         errors.extend(token_validity_error(seconds, &path.child("expirationSeconds")));
     }
+
     errors
 }
 
 fn tokens_in_secrets(obj: &Value, path: &FieldPath) -> Option<FieldError> {
     let value = at(obj, "spec.serviceAccountTokenInSecrets")?;
     let text = "serviceAccountTokenInSecrets is set but no tokenRequests are specified";
+
     list_at(obj, "spec.tokenRequests")
         .is_empty()
         .then(|| field::invalid(path, BadValue::Json(value.clone()), text))

@@ -34,6 +34,7 @@ impl Strategy for CsiNodeStrategy {
     fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
         let mut seen = BTreeSet::new();
+
         for (index, driver) in list_at(obj, "spec.drivers").iter().enumerate() {
             errors.extend(driver_errors(
                 driver,
@@ -41,19 +42,23 @@ impl Strategy for CsiNodeStrategy {
                 &FieldPath::new("spec.drivers").index(index),
             ));
         }
+
         errors
     }
 
     fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = self.validate(new);
         let mut by_name: BTreeMap<&str, Vec<&Value>> = BTreeMap::new();
+
         for now in list_at(new, "spec.drivers") {
             by_name.entry(str_at(now, "name")).or_default().push(now);
         }
+
         for before in list_at(old, "spec.drivers") {
             let same_name = by_name.remove(str_at(before, "name")).into_iter().flatten();
             errors.extend(same_name.filter_map(|now| fixed_driver(now, before)));
         }
+
         errors
     }
 
@@ -83,9 +88,11 @@ fn driver_errors<'a>(driver: &'a Value, seen: &mut BTreeSet<&'a str>, path: &Fie
     let node = str_at(driver, "nodeID");
     let mut errors = driver_name(name, &path.child("name"));
     let node_path = path.child("nodeID");
+
     if node.is_empty() {
         errors.push(field::required(&node_path, ""));
     }
+
     if node.len() > NODE_ID_MAX {
         errors.push(field::invalid(
             &node_path,
@@ -93,6 +100,7 @@ fn driver_errors<'a>(driver: &'a Value, seen: &mut BTreeSet<&'a str>, path: &Fie
             format!("must be {NODE_ID_MAX} characters or less"),
         ));
     }
+
     if let Some(count) = int_at(driver, "allocatable.count").filter(|count| *count < 0) {
         errors.push(field::invalid(
             &path.child("allocatable").child("count"),
@@ -100,9 +108,11 @@ fn driver_errors<'a>(driver: &'a Value, seen: &mut BTreeSet<&'a str>, path: &Fie
             NOT_NEGATIVE,
         ));
     }
+
     if !seen.insert(name) {
         errors.push(field::duplicate(&path.child("name"), name));
     }
+
     errors.extend(topology_keys(driver, path));
     errors
 }
@@ -111,15 +121,19 @@ fn driver_errors<'a>(driver: &'a Value, seen: &mut BTreeSet<&'a str>, path: &Fie
 fn topology_keys(driver: &Value, path: &FieldPath) -> FieldErrors {
     let mut seen = BTreeSet::new();
     let mut errors = FieldErrors::new();
+
     for key in strings_at(driver, "topologyKeys") {
         if key.is_empty() {
             errors.push(field::required(path, ""));
         }
+
         if !seen.insert(key) {
             errors.push(field::duplicate(path, key));
         }
+
         errors.extend(field::invalid_each(path, key, qualified_name(key)));
     }
+
     errors
 }
 
@@ -127,10 +141,13 @@ fn topology_keys(driver: &Value, path: &FieldPath) -> FieldErrors {
 fn fixed_driver(now: &Value, before: &Value) -> Option<FieldError> {
     let mut now = now.clone();
     let mut before = before.clone();
+
     for driver in [&mut now, &mut before] {
         remove(driver, "allocatable");
     }
+
     let value = || internal::bad_value("CSINodeDriver", Some(&now));
+
     (!same(Some(&now), Some(&before)))
         .then(|| field::invalid(&FieldPath::new("spec.drivers"), value(), IMMUTABLE))
 }

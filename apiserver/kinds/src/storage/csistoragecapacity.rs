@@ -27,9 +27,11 @@ impl Strategy for CsiStorageCapacityStrategy {
 
     fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let path = FieldPath::new("nodeTopology");
+
         let broken =
             !validate_label_selector(old, "nodeTopology", SelectorValidationOptions::default(), &path)
                 .is_empty();
+
         let mut errors = validate(
             new,
             SelectorValidationOptions {
@@ -37,7 +39,9 @@ impl Strategy for CsiStorageCapacityStrategy {
                 any_operator: false,
             },
         );
+
         errors.extend(meta::validate_update(new, old));
+
         if !same_at(new, old, "nodeTopology") {
             errors.push(field::invalid(
                 &path,
@@ -45,6 +49,7 @@ impl Strategy for CsiStorageCapacityStrategy {
                 IMMUTABLE,
             ));
         }
+
         errors.extend(validate_immutable(new, old, "storageClassName"));
         errors
     }
@@ -52,19 +57,23 @@ impl Strategy for CsiStorageCapacityStrategy {
     fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
         let path = FieldPath::new("nodeTopology");
         let mut warnings = Vec::new();
+
         for (index, expression) in list_at(new, "nodeTopology.matchExpressions").iter().enumerate() {
             let key = str_at(expression, "key");
+
             if let Some(text) = old_node_label(key) {
                 let path = path.item("matchExpressions", index);
                 let path = path.child("key");
                 warnings.push(format!("{path}: {key} is {text}"));
             }
         }
+
         for (label, _) in entries_at(new, "nodeTopology.matchLabels") {
             if let Some(text) = old_node_label(label) {
                 warnings.push(format!("{}: {text}", path.child("matchLabels").child(label)));
             }
         }
+
         warnings
     }
 
@@ -75,15 +84,18 @@ impl Strategy for CsiStorageCapacityStrategy {
 
 fn validate(obj: &Value, leniency: SelectorValidationOptions) -> FieldErrors {
     let mut errors = meta::validate(obj, true, subdomain_rule);
+
     errors.extend(validate_label_selector(
         obj,
         "nodeTopology",
         leniency,
         &FieldPath::new("nodeTopology"),
     ));
+
     let class = str_at(obj, "storageClassName");
     let path = FieldPath::new("storageClassName");
     errors.extend(field::invalid_each(&path, class, dns_subdomain(class)));
+
     if let Some(capacity) = at(obj, "capacity")
         .map(quantity::of)
         .filter(quantity::is_negative)
@@ -94,5 +106,6 @@ fn validate(obj: &Value, leniency: SelectorValidationOptions) -> FieldErrors {
             NOT_NEGATIVE,
         ));
     }
+
     errors
 }

@@ -42,18 +42,22 @@ impl Strategy for StorageMigrationStrategy {
 
     fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
+
         let check = |path: &str, rule: fn(&str) -> Vec<String>| {
             let text = str_at(obj, path);
             let faults = rule(str_at(obj, path));
+
             (!text.is_empty() && !faults.is_empty())
                 .then(|| field::invalid(&FieldPath::new(path), text, faults.join(",")))
         };
+
         if str_at(obj, "spec.resource.resource").is_empty() {
             errors.push(field::required(
                 &FieldPath::new("spec.resource.resource"),
                 "resource is required to be set",
             ));
         }
+
         errors.extend(check("spec.resource.resource", dns_1035_label));
         errors.extend(check("spec.resource.group", dns_subdomain));
         errors
@@ -65,13 +69,16 @@ impl Strategy for StorageMigrationStrategy {
         } else {
             self.validate(new)
         };
+
         errors.extend(meta::validate_update(new, old));
+
         if sub == Subresource::Status {
             errors.extend(validate_status(new, old));
         } else if !same_at(new, old, "spec") {
             let value = BadValue::Printed(json!({"Resource": new["spec"]["resource"]}).to_string());
             errors.push(field::invalid(&FieldPath::new("spec"), value, IMMUTABLE));
         }
+
         errors
     }
 
@@ -87,6 +94,7 @@ impl Strategy for StorageMigrationStrategy {
         let state = ["Failed", "Succeeded", "Running"]
             .into_iter()
             .find(|state| is(obj, state));
+
         vec![
             columns::name(obj),
             json!(resource_of(obj)),
@@ -99,6 +107,7 @@ impl Strategy for StorageMigrationStrategy {
 pub fn resource_of(obj: &Value) -> String {
     let plural = str_at(obj, "spec.resource.resource");
     let group = str_at(obj, "spec.resource.group");
+
     if group.is_empty() {
         plural.to_owned()
     } else {
@@ -118,16 +127,21 @@ fn validate_status(new: &Value, old: &Value) -> FieldErrors {
     let version = str_at(new, VERSION);
     let before = str_at(old, VERSION);
     let mut errors = FieldErrors::new();
+
     if version.starts_with('0') || !version.bytes().all(|byte| byte.is_ascii_digit()) {
         let text = format!("resource version is not well formed: {version}");
         errors.push(field::invalid(&FieldPath::new(VERSION), version, text));
     }
+
     let path = FieldPath::new("status.conditions");
     errors.extend(conditions::validate(&new["status"], &path));
+
     if !before.is_empty() && before != version {
         errors.push(field::invalid(&FieldPath::new(VERSION), version, IMMUTABLE));
     }
+
     let is_undone = |condition| is(old, condition) && !is(new, condition);
+
     let rules = [
         (
             is(new, "Succeeded") && is(new, "Failed"),
@@ -142,6 +156,7 @@ fn validate_status(new: &Value, old: &Value) -> FieldErrors {
             "Failed condition cannot be set to false once it is true",
         ),
     ];
+
     let broken = rules.into_iter().filter(|(is_broken, _)| *is_broken);
     errors.extend(broken.map(|(_, text)| field::invalid(&path, new["status"]["conditions"].clone(), text)));
     errors

@@ -24,6 +24,7 @@ pub(super) fn provisioner(name: &str, path: &FieldPath) -> FieldErrors {
     if name.is_empty() {
         return field::required(path, "").into();
     }
+
     let lower = name.to_lowercase();
     field::invalid_each(path, &lower, qualified_name(&lower))
 }
@@ -32,14 +33,17 @@ pub(super) fn provisioner(name: &str, path: &FieldPath) -> FieldErrors {
 pub(super) fn validate(class: &Value, emptiness: EmptyParameters) -> FieldErrors {
     let path = FieldPath::new("parameters");
     let entries = entries_at(class, "parameters");
+
     if entries.len() > ENTRIES_MAX {
         return field::too_long(&path, ENTRIES_MAX).into();
     }
+
     let mut errors: FieldErrors = entries
         .iter()
         .filter(|(key, _)| key.is_empty())
         .map(|(key, _)| field::invalid(&path, *key, "field can not be empty."))
         .collect();
+
     if entries
         .iter()
         .map(|(key, value)| key.len() + value.len())
@@ -48,8 +52,10 @@ pub(super) fn validate(class: &Value, emptiness: EmptyParameters) -> FieldErrors
     {
         errors.push(field::too_long(&path, BYTES_MAX));
     }
+
     if entries.is_empty() && emptiness == EmptyParameters::Refused {
         errors.push(field::required(&path, "must contain at least one key/value pair"));
     }
+
     errors
 }

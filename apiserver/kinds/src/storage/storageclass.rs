@@ -53,12 +53,15 @@ impl Strategy for StorageClassStrategy {
 
     fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
+
         errors.extend(parameters::provisioner(
             str_at(obj, "provisioner"),
             &FieldPath::new("provisioner"),
         ));
+
         errors.extend(parameters::validate(obj, EmptyParameters::Allowed));
         let policy = str_at(obj, "reclaimPolicy");
+
         if !matches!(policy, "" | "Delete" | "Retain") {
             errors.push(field::not_supported(
                 &FieldPath::new("reclaimPolicy"),
@@ -66,6 +69,7 @@ impl Strategy for StorageClassStrategy {
                 &["Delete", "Retain"],
             ));
         }
+
         errors.extend(binding_mode(obj));
         errors.extend(allowed_topologies(obj));
         errors
@@ -80,16 +84,19 @@ impl Strategy for StorageClassStrategy {
 
     fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
         let mut warnings = Vec::new();
+
         for (index, term) in list_at(new, "allowedTopologies").iter().enumerate() {
             let path = FieldPath::new("allowedTopologies");
             let path = path.index(index);
             let path = path.child("matchLabelExpressions");
+
             for (index, expression) in list_at(term, "matchLabelExpressions").iter().enumerate() {
                 if let Some(text) = old_node_label(str_at(expression, "key")) {
                     warnings.push(format!("{}: {text}", path.index(index).child("key")));
                 }
             }
         }
+
         warnings
     }
 
@@ -99,10 +106,12 @@ impl Strategy for StorageClassStrategy {
 
     fn row(&self, obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
         let mark = if is_default(obj) { " (default)" } else { "" };
+
         let or = |name: &str, default: &'static str| match at(obj, name) {
             Some(value) => value.clone(),
             None => json!(default),
         };
+
         vec![
             json!(format!("{}{mark}", str_at(obj, "metadata.name"))),
             json!(str_at(obj, "provisioner")),
@@ -137,16 +146,19 @@ pub fn is_default(class: &Value) -> bool {
 pub fn choose_default(classes: &[Value]) -> Option<&Value> {
     let age = |class: &&Value| {
         let created = str_at(class, "metadata.creationTimestamp").to_owned();
+
         (
             std::cmp::Reverse(created),
             str_at(class, "metadata.name").to_owned(),
         )
     };
+
     classes.iter().filter(|class| is_default(class)).min_by_key(age)
 }
 
 fn binding_mode(obj: &Value) -> Option<FieldError> {
     let path = FieldPath::new("volumeBindingMode");
+
     match at(obj, "volumeBindingMode").and_then(Value::as_str) {
         None => Some(field::required(&path, "")),
         Some("Immediate" | "WaitForFirstConsumer") => None,
@@ -167,11 +179,13 @@ const REPEATS_MAX: usize = 10_000;
 
 fn allowed_topologies(obj: &Value) -> FieldErrors {
     let terms = list_at(obj, "allowedTopologies");
+
     // Upstream compares each term with as many additional empty terms as there are terms, so a term without
     // expressions has that many duplicates.
     let mut seen: BTreeMap<AllowedValues<'_>, usize> = BTreeMap::from([(AllowedValues::new(), terms.len())]);
     let mut left = REPEATS_MAX;
     let mut errors = FieldErrors::new();
+
     for (index, term) in terms.iter().enumerate() {
         let path = FieldPath::new("allowedTopologies");
         let path = path.index(index);
@@ -184,29 +198,36 @@ fn allowed_topologies(obj: &Value) -> FieldErrors {
         left -= count;
         *times += 1;
     }
+
     errors
 }
 
 fn topology_term<'a>(term: &'a Value, path: &FieldPath) -> (AllowedValues<'a>, FieldErrors) {
     let mut allowed = AllowedValues::new();
     let mut errors = FieldErrors::new();
+
     for (index, expression) in list_at(term, "matchLabelExpressions").iter().enumerate() {
         let path = path.index(index);
         let key = str_at(expression, "key");
         let listed = strings_at(expression, "values");
         let mut values = BTreeSet::new();
+
         if listed.is_empty() {
             errors.push(field::required(&path.child("values"), ""));
         }
+
         for (index, value) in listed.into_iter().enumerate() {
             if !values.insert(value) {
                 errors.push(field::duplicate(&path.child("values").index(index), value));
             }
         }
+
         errors.extend(validate_label_name(key, &path.child("key")));
+
         if allowed.insert(key, values).is_some() {
             errors.push(field::duplicate(&path.child("key"), key));
         }
     }
+
     (allowed, errors)
 }

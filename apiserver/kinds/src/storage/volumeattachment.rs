@@ -69,10 +69,12 @@ impl Strategy for VolumeAttachmentStrategy {
 
     fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = self.validate(new);
+
         if !same_at(new, old, "spec") {
             let value = internal::bad_value("VolumeAttachmentSpec", at(new, "spec"));
             errors.push(field::invalid(&FieldPath::new("spec"), value, IMMUTABLE));
         }
+
         errors
     }
 
@@ -106,6 +108,7 @@ fn subdomain(name: &str, path: &FieldPath) -> FieldErrors {
 
 fn source_errors(obj: &Value, path: &FieldPath) -> FieldErrors {
     let inline = at(obj, "spec.source.inlineVolumeSpec");
+
     match (inline, at(obj, "spec.source.persistentVolumeName")) {
         (None, None) => field::required(path, ONE_SOURCE).into(),
         (Some(_), Some(_)) => field::forbidden(path, ONE_SOURCE).into(),
@@ -124,6 +127,7 @@ fn status_errors(obj: &Value) -> FieldErrors {
     let path = FieldPath::new("status");
     let mut errors = FieldErrors::new();
     let entries = entries_at(obj, "status.attachmentMetadata");
+
     if entries
         .iter()
         .map(|(key, value)| key.len() + value.len())
@@ -135,18 +139,23 @@ fn status_errors(obj: &Value) -> FieldErrors {
             METADATA_BYTES_MAX,
         ));
     }
+
     for name in ["attachError", "detachError"] {
         let Some(failure) = at(obj, &format!("status.{name}")) else {
             continue;
         };
+
         let path = path.child(name);
+
         if str_at(failure, "message").len() > MESSAGE_BYTES_MAX {
             errors.push(field::too_long(&path.child("message"), METADATA_BYTES_MAX));
         }
+
         if let Some(code) = int_at(failure, "errorCode").filter(|code| *code < 0) {
             let text = inclusive_range(0, i64::from(i32::MAX));
             errors.push(field::invalid(&path.child("errorCode"), code, text));
         }
     }
+
     errors
 }

@@ -27,22 +27,26 @@ impl Strategy for VolumeAttributesClassStrategy {
 
     fn validate(&self, obj: &Value) -> FieldErrors {
         let mut errors = meta::validate(obj, false, subdomain_rule);
+
         errors.extend(parameters::provisioner(
             str_at(obj, "driverName"),
             &FieldPath::new("driverName"),
         ));
+
         errors.extend(parameters::validate(obj, EmptyParameters::Refused));
         errors
     }
 
     fn validate_update(&self, _sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
+
         for name in ["driverName", "parameters"] {
             if !same_at(new, old, name) {
                 let text = format!("updates to {name} are forbidden.");
                 errors.push(field::forbidden(&FieldPath::new(name), text));
             }
         }
+
         errors.extend(self.validate(new));
         errors
     }

@@ -11,14 +11,17 @@ fn definition(versions: &str, stored: &str) -> Stored {
     let schema = json!({"openAPIV3Schema": {"type": "object", "properties": {"spec": spec}}});
     let version = |(at, name): (usize, &str)| json!({"name": name.trim_end_matches('-'), "served": !name.ends_with('-'), "storage": at == 0, "schema": schema});
     let names = json!({"kind": "Widget", "plural": "widgets"});
+
     let spec = json!({
         "group": "example.com", "scope": "Namespaced", "names": names, "conversion": {"strategy": "None"},
         "versions": versions.split(' ').enumerate().map(version).collect::<Value>(),
     });
+
     let status = json!({
         "acceptedNames": names, "conditions": [{"type": "Established", "status": "True"}],
         "storedVersions": stored.split(' ').collect::<Value>(),
     });
+
     object(
         &format!("{DEFINITION} d"),
         json!({"metadata": {"generation": 2}, "spec": spec, "status": status}),
@@ -44,6 +47,7 @@ fn old() -> [Stored; 2] {
 #[test]
 fn a_version_that_is_gone_is_converted_in_every_way() {
     let converted = "! widgets/w is converted from v0 to v1";
+
     for way in WAYS {
         for now in [definition("v1", "v1"), definition("v1 v0-", "v1")] {
             run(way, "*", &old(), &[now]).is(&["+ widgets/w", converted]).has(
@@ -52,8 +56,10 @@ fn a_version_that_is_gone_is_converted_in_every_way() {
                 json!("example.com/v1"),
             );
         }
+
         run(way, "*", &old(), &[definition("v1 v0", "v0 v1")]).is(&["+ widgets/w"]);
     }
+
     for way in [RestoreMode::Restore, RestoreMode::Revert] {
         run(
             way,
@@ -64,6 +70,7 @@ fn a_version_that_is_gone_is_converted_in_every_way() {
         .is(&["~ widgets/w", converted])
         .has("widgets/w", "/spec/size", json!(1));
     }
+
     run(
         RestoreMode::Restore,
         "*",
@@ -71,7 +78,9 @@ fn a_version_that_is_gone_is_converted_in_every_way() {
         &[definition("v1", "v1"), widget("v1", json!({"size": 1}))],
     )
     .is(&[]);
+
     let source = view(&[definition("v1", "v1"), widget("v0", json!({"size": 1}))]);
+
     Outcome::of(
         imported(StateAtRevision {
             view: &source,
@@ -86,6 +95,7 @@ fn a_version_that_is_gone_is_converted_in_every_way() {
 #[test]
 fn an_object_that_its_definition_cannot_take_is_left_out_or_refused() {
     let now = definition("v1", "v1");
+
     let cases = [
         (vec![], "is gone"),
         (
@@ -105,12 +115,15 @@ fn an_object_that_its_definition_cannot_take_is_left_out_or_refused() {
             "is being deleted",
         ),
     ];
+
     for way in WAYS {
         for (now, why) in &cases {
             run(way, "*", &old(), now).is(&[&format!("! widgets/w is left out…{why}")]);
+
             run(way, "widgets/w", &old(), now)
                 .is(&[&format!("refused: widgets.example.com/w cannot come back…{why}")]);
         }
+
         for (spec, why) in [
             (json!({"colour": "red"}), "lacks the fields spec.colour"),
             (json!({"size": 10}), "refuses it"),
@@ -118,6 +131,7 @@ fn an_object_that_its_definition_cannot_take_is_left_out_or_refused() {
             run(way, "*", &[widget("v0", spec)], std::slice::from_ref(&now))
                 .is(&[&format!("! widgets/w is left out…{why}")]);
         }
+
         run(
             way,
             "*",
@@ -126,6 +140,7 @@ fn an_object_that_its_definition_cannot_take_is_left_out_or_refused() {
         )
         .is(&["+ widgets/w", "! widgets/w loses the fields spec.colour"]);
     }
+
     // An unchanged definition has kept the object although its schema refuses it.
     run(
         RestoreMode::Restore,
@@ -145,6 +160,7 @@ fn a_restore_stores_no_version_that_an_administrator_may_remove() {
             "Webhook",
         )]
     };
+
     run(RestoreMode::Restore, "*", &old(), &webhook("v0 v1")).is(&["+ widgets/w"]);
     run(RestoreMode::Restore, "*", &old(), &webhook("v1")).is(&["! widgets/w is left out"]);
     run(RestoreMode::Undelete, "*", &old(), &webhook("v1")).is(&["+ widgets/w"]);
@@ -154,6 +170,7 @@ fn a_restore_stores_no_version_that_an_administrator_may_remove() {
 fn a_definition_keeps_the_versions_of_present_objects() {
     let present = widget("v1", json!({}));
     let refusal = "refused: …had no version v1";
+
     run(
         RestoreMode::Revert,
         DEFINITION,
@@ -161,9 +178,11 @@ fn a_definition_keeps_the_versions_of_present_objects() {
         &[definition("v1", "v1"), present.clone()],
     )
     .is(&[refusal]);
+
     for way in WAYS {
         run(way, DEFINITION, &old(), std::slice::from_ref(&present)).is(&[refusal]);
     }
+
     run(
         RestoreMode::Restore,
         DEFINITION,
@@ -178,6 +197,7 @@ fn the_garbage_collector_leaves_what_comes_back() {
     let then = [owned(plain("configmaps/c c"), "example.com/v0 Widget w w")];
     let owner = widget("v1", json!({}));
     let lost = "! configmaps/c comes back without its owners…Widget w";
+
     let gone = [
         vec![],
         vec![definition("v1", "v1")],
@@ -190,12 +210,14 @@ fn the_garbage_collector_leaves_what_comes_back() {
             with(owner.clone(), "metadata.deletionTimestamp", NOW),
         ],
     ];
+
     for way in WAYS {
         for now in &gone {
             run(way, "configmaps/c", &then, now)
                 .is(&["+ configmaps/c", lost])
                 .has("configmaps/c", "/metadata/ownerReferences", Value::Null);
         }
+
         run(
             way,
             "configmaps/c",
@@ -209,10 +231,12 @@ fn the_garbage_collector_leaves_what_comes_back() {
             json!("example.com/v1"),
         );
     }
+
     let source = view(&[
         owned(plain("secrets/s s"), "v1 ConfigMap c c"),
         owned(plain("pods/p p"), "v1 ConfigMap c c"),
     ]);
+
     Outcome::of(
         imported(StateAtRevision {
             view: &source,
@@ -231,16 +255,19 @@ fn the_garbage_collector_leaves_what_comes_back() {
 #[test]
 fn the_dependents_of_a_replaced_owner_are_rescued_or_announced() {
     let of = |head, uid| owned(plain(head), &format!("apps/v1 StatefulSet db {uid}"));
+
     let then = [
         plain("statefulsets/db a"),
         of("persistentvolumeclaims/old c", "a"),
     ];
+
     let now = [
         plain("statefulsets/db b"),
         of("persistentvolumeclaims/old c", "b"),
         of("persistentvolumeclaims/new n", "b"),
         of("pods/db-0 p", "b"),
     ];
+
     for selection in ["*", "statefulsets/db"] {
         run(RestoreMode::Restore, selection, &then, &now)
             .is(&[
@@ -261,6 +288,7 @@ fn the_dependents_of_a_replaced_owner_are_rescued_or_announced() {
 fn service(head: &str, address: &str, port: u16, chosen: &str) -> Stored {
     let managers = json!([{"fieldsV1": {"f:spec": {format!("f:{chosen}"): {}}}}]);
     let spec = json!({"type": "NodePort", "clusterIP": address, "clusterIPs": [address], "ports": [{"port": 80, "nodePort": port}]});
+
     object(
         head,
         json!({"metadata": {"managedFields": managers}, "spec": spec}),
@@ -270,6 +298,7 @@ fn service(head: &str, address: &str, port: u16, chosen: &str) -> Stored {
 #[test]
 fn an_assigned_address_is_replaced_and_a_chosen_one_is_left_to_the_user() {
     let parent = json!({"resource": "services", "namespace": "other", "name": "rival"});
+
     let now = [
         object(
             "servicecidrs/kubernetes r",
@@ -278,11 +307,13 @@ fn an_assigned_address_is_replaced_and_a_chosen_one_is_left_to_the_user() {
         object("ipaddresses/10.0.0.5 i", json!({"spec": {"parentRef": parent}})),
         moved(service("services/rival r", "10.0.0.5", 30_005, "type"), "other"),
     ];
+
     let lines = [
         "+ services/web",
         "! services/web gets another address",
         "! services/web gets another node port",
     ];
+
     for then in [
         service("services/web w", "10.0.0.5", 30_005, "type"),
         service("services/web w", "10.1.0.5", 31_000, "nodePort"),
@@ -291,17 +322,20 @@ fn an_assigned_address_is_replaced_and_a_chosen_one_is_left_to_the_user() {
             .is(&lines)
             .has("services/web", "/spec/clusterIPs", json!(["10.0.0.254"]))
             .has("services/web", "/spec/ports/0/nodePort", json!(30_100));
+
         run(RestoreMode::Undelete, "*", &[then], &now).is(&lines).has(
             "services/web",
             "/spec",
             json!({"type": "NodePort", "ports": [{"port": 80}]}),
         );
     }
+
     let repeated = [
         &now[..],
         &[service("services/web w", "10.0.0.254", 30_100, "type")],
     ]
     .concat();
+
     run(
         RestoreMode::Restore,
         "*",
@@ -312,11 +346,15 @@ fn an_assigned_address_is_replaced_and_a_chosen_one_is_left_to_the_user() {
         "! services/web keeps its present address",
         "! services/web keeps its present node port 30100",
     ]);
+
     let chosen = [service("services/web w", "10.0.0.6", 30_005, "nodePort")];
+
     run(RestoreMode::Restore, "*", &chosen, &now)
         .is(&["refused: services/web had the node port 30005, which services/other/rival has now"]);
+
     run(RestoreMode::Undelete, "*", &chosen, &now)
         .is(&["refused: services/web had the node port 30005, which another Service has now"]);
+
     run(
         RestoreMode::Restore,
         "*",
@@ -324,6 +362,7 @@ fn an_assigned_address_is_replaced_and_a_chosen_one_is_left_to_the_user() {
         &now,
     )
     .is(&["refused: services/web had 10.0.0.5"]);
+
     run(
         RestoreMode::Revert,
         "services/web",
@@ -341,12 +380,15 @@ fn a_running_service_keeps_the_address_of_its_load_balancer() {
             json!({"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}}}),
         )
     };
+
     let then = [balanced("services/web w")];
     run(RestoreMode::Restore, "*", &then, &[]).is(&["+ services/web"]);
+
     run(RestoreMode::Undelete, "*", &then, &[]).is(&[
         "+ services/web",
         "! services/web may get another load balancer address than",
     ]);
+
     run(
         RestoreMode::Restore,
         "*",
@@ -365,6 +407,7 @@ fn a_class_does_not_become_a_second_default() {
             json!({"metadata": {"annotations": {"storageclass.kubernetes.io/is-default-class": "true"}}}),
         )
     };
+
     for way in WAYS {
         run(
             way,

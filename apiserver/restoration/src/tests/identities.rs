@@ -5,6 +5,7 @@ use super::*;
 fn token(uid: &str, account: &str, token: &str) -> Stored {
     let annotations =
         json!({"kubernetes.io/service-account.name": "robot", "kubernetes.io/service-account.uid": account});
+
     let tree = json!({"type": "kubernetes.io/service-account-token", "metadata": {"annotations": annotations}, "data": {"token": token}});
     object(&format!("secrets/robot {uid}"), tree)
 }
@@ -18,16 +19,20 @@ fn the_token_of_a_secret_stays_revoked() {
     let account = plain("serviceaccounts/robot a");
     let name = "secrets/robot";
     let then = [account.clone(), token("s", "a", "leaked")];
+
     for way in [RestoreMode::Restore, RestoreMode::Undelete] {
         let outcome = run(way, name, &then, std::slice::from_ref(&account))
             .is(&["+ secrets/robot", "! secrets/robot gets a new token"]);
+
         let outcome = outcome.has(name, "/data", Value::Null);
         assert!(outcome.written[&key(name)]["metadata"]["annotations"]["kontiki.local/token-id"].is_string());
         run(way, name, &then, &[]).is(&["refused: …a token of serviceaccounts/robot, which is gone"]);
     }
+
     let now = [plain("serviceaccounts/robot b"), token("t", "b", "fresh")];
     let kept = "! secrets/robot keeps its present token";
     run(RestoreMode::Restore, "*", &then, &now).is(&[kept]);
+
     run(RestoreMode::Revert, name, &then, &now)
         .is(&["~ secrets/robot", "! secrets/robot gets the content", kept])
         .has(name, "/data/token", json!("fresh"));
@@ -36,12 +41,14 @@ fn the_token_of_a_secret_stays_revoked() {
 #[test]
 fn what_a_token_can_be_bound_to_gets_a_new_uid() {
     let namespace = [plain("namespaces/shop n")];
+
     let then = [
         plain("pods/p p"),
         plain("secrets/s s"),
         plain("serviceaccounts/a a"),
         owned(plain("configmaps/c c"), "v1 ServiceAccount a a"),
     ];
+
     run(RestoreMode::Restore, "*", &then, &namespace)
         .is(&[
             "+ configmaps/c",
@@ -55,7 +62,9 @@ fn what_a_token_can_be_bound_to_gets_a_new_uid() {
         .has("serviceaccounts/a", "/metadata/uid", json!("new-2"))
         .has("configmaps/c", "/metadata/uid", json!("c"))
         .has("configmaps/c", "/metadata/ownerReferences/0/uid", json!("new-2"));
+
     run(RestoreMode::Restore, "*", &then, &[]).has("secrets/s", "/metadata/uid", json!("s"));
+
     run(RestoreMode::Restore, "nodes/n", &[plain("nodes/n n")], &[])
         .is(&["+ nodes/n", "! nodes/n …may join again"])
         .has("nodes/n", "/metadata/uid", json!("new-0"));
@@ -69,6 +78,7 @@ fn join_tokens_and_records_of_the_servers_do_not_go_back() {
             json!({"data": {"state": state}}),
         )
     };
+
     let then = [
         keys("old"),
         system("leases/kontiki-token-a l", json!({})),
@@ -77,6 +87,7 @@ fn join_tokens_and_records_of_the_servers_do_not_go_back() {
             json!({"type": "bootstrap.kubernetes.io/token"}),
         ),
     ];
+
     run(
         RestoreMode::Restore,
         "*",
@@ -89,6 +100,7 @@ fn join_tokens_and_records_of_the_servers_do_not_go_back() {
         "! leases/kontiki-token-a is left out",
         "! secrets/bootstrap-token-a is left out…kontiki token create",
     ]);
+
     for way in [RestoreMode::Restore, RestoreMode::Undelete] {
         run(
             way,
@@ -107,35 +119,43 @@ fn permissions_that_return_and_restrictions_that_go_are_announced() {
             .iter()
             .map(|name| json!({"kind": "User", "name": name}))
             .collect();
+
         object(
             "rolebindings/b b",
             json!({"roleRef": {"kind": "Role", "name": "r"}, "subjects": subjects}),
         )
     };
+
     let role = |verbs: &[&str]| {
         object(
             "roles/r r",
             json!({"rules": [{"verbs": verbs, "resources": ["secrets"]}]}),
         )
     };
+
     let wide = [binding(&["ann", "bob"]), role(&["get", "delete"])];
     let narrow = [binding(&["ann"]), role(&["get"])];
+
     let gains = [
         "! rolebindings/b grants the Role r to User bob again",
         "! roles/r grants get,delete on secrets again",
     ];
+
     run(RestoreMode::Restore, "*", &wide, &narrow).is(&["~ rolebindings/b", "~ roles/r", gains[0], gains[1]]);
     run(RestoreMode::Restore, "*", &narrow, &wide).is(&["~ rolebindings/b", "~ roles/r"]);
     run(RestoreMode::Revert, "rolebindings/b", &wide, &narrow).is(&["~ rolebindings/b", gains[0]]);
     run(RestoreMode::Undelete, "roles/r", &wide, &[]).is(&["+ roles/r", gains[1]]);
+
     run(RestoreMode::Restore, "*", &[], &[plain("networkpolicies/deny d")]).is(&[
         "- networkpolicies/deny",
         "! networkpolicies/deny …no longer restricts traffic",
     ]);
+
     let guarded = object(
         "namespaces/shop n",
         json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "baseline"}}}),
     );
+
     run(
         RestoreMode::Revert,
         "namespaces/shop",
@@ -152,10 +172,12 @@ fn evidence_stays() {
     let now = [event("repeated", 2), event("outage", 1), plain("leases/l l")];
     run(RestoreMode::Restore, "*", &then, &now).is(&["= leases/l"]);
     run(RestoreMode::Restore, "events/expired", &then, &now).is(&["+ events/expired"]);
+
     let record = object(
         "secrets/v3 s",
         json!({"metadata": {"labels": {"owner": "helm", "name": "web", "version": "3"}}}),
     );
+
     run(RestoreMode::Restore, "*", &[], &[record]).is(&[
         "- secrets/v3",
         "! secrets/v3 …Helm forgets revision 3 of the release web",
@@ -165,6 +187,7 @@ fn evidence_stays() {
 #[test]
 fn a_copy_stays_confined() {
     let settings = |of: &str| system("configmaps/kontiki-settings s", json!({"data": {"copy-of": of}}));
+
     run(
         RestoreMode::Restore,
         "*",
@@ -181,13 +204,16 @@ fn a_copy_stays_confined() {
 #[test]
 fn a_restored_cluster_says_what_is_valid_again() {
     let finished = json!({"status": {"conditions": [{"type": "Complete", "status": "True"}]}});
+
     let then = view(&[
         plain("jobs/j j"),
         token("s", "a", "leaked"),
         plain("secrets/other o"),
         plain("serviceaccounts/gone g"),
     ]);
+
     let later = view(&[object("jobs/j j", finished), plain("networkpolicies/deny d")]);
+
     let warnings = revived(
         StateAtRevision {
             view: &then,
@@ -198,6 +224,7 @@ fn a_restored_cluster_says_what_is_valid_again() {
             open: &open,
         },
     );
+
     Outcome::of(
         RestorationPlan {
             warnings,

@@ -83,6 +83,7 @@ impl Conformer {
     /// immediately and thereby hides the errors found before.
     fn report(&mut self, error: TypeError) {
         let stops = matches!(error, TypeError::Value(_));
+
         if self.error.is_none() || (stops && !matches!(self.error, Some(TypeError::Value(_)))) {
             self.error = Some(error);
         }
@@ -96,13 +97,16 @@ impl Conformer {
         at: Option<&TypedPath<'_>>,
     ) {
         let mut fields = inner.fields.iter().peekable();
+
         object.retain(|key, value| {
             while fields.next_if(|field| *field.name < **key).is_some() {}
+
             let here = TypedPath {
                 parent: at,
                 step: PathStep::Key(key),
                 owner: Some(schema),
             };
+
             match fields.peek() {
                 Some(field) if *field.name == **key => self.field(field, value, &here),
                 _ if inner.preserve_unknown => true,
@@ -110,10 +114,12 @@ impl Conformer {
                     if self.unknown.len() < FINDINGS_MAX {
                         self.unknown.push(here.path());
                     }
+
                     false
                 }
             }
         });
+
         if let Err(excess) = self.add_unset(inner, object, at) {
             self.error = Some(TypeError::TooLarge(excess));
         }
@@ -130,14 +136,17 @@ impl Conformer {
         if object.is_empty() && (!inner.always.is_empty() || at.is_some_and(|at| at.owner.is_none())) {
             self.growth.spend(MAP - 1, 0)?;
         }
+
         for &index in &inner.always {
             let field = &inner.fields[index];
+
             if !object.contains_key(&field.name) {
                 let zero = unset(field);
                 self.growth.tree(&zero, 0)?;
                 object.put(field.key.clone(), zero);
             }
         }
+
         Ok(())
     }
 
@@ -147,14 +156,18 @@ impl Conformer {
             // A null sets the field to its zero value. Fields that are always printed are added again later.
             return false;
         }
+
         self.value(&field.child, value, Some(here));
         let omission = field.omission;
+
         if omission.pointer {
             return !value.is_null() || !omission.omit_empty;
         }
+
         if omission.omit_zero && value.is_null() {
             return false;
         }
+
         !(omission.omit_empty && is_empty(&field.child, value))
             || resets_managers(here)
             || differs_from_missing(here)
@@ -170,6 +183,7 @@ pub(super) fn may_stay_empty(name: &str) -> bool {
 fn resets_managers(here: &TypedPath<'_>) -> bool {
     let is_key =
         |position: &TypedPath<'_>, name: &str| matches!(position.step, PathStep::Key(key) if key == name);
+
     is_key(here, "managedFields")
         && here
             .parent
@@ -191,8 +205,10 @@ pub(super) fn unset(field: &StructField) -> Tree {
         } else {
             zero(&field.child)
         };
+
         (!zero.is_null()).then_some(zero)
     });
+
     zero.clone().unwrap_or(Tree::Null)
 }
 
@@ -205,6 +221,7 @@ pub(super) fn zero(schema: &Schema) -> Tree {
         SchemaShape::Quantity => Tree::String("0".to_owned()),
         SchemaShape::Struct(inner) => {
             let always = inner.always.iter().map(|&index| &inner.fields[index]);
+
             Tree::Object(JsonObject::from_sorted(
                 always.map(|field| (field.key.clone(), unset(field))),
                 0,

@@ -18,28 +18,35 @@ pub(crate) fn conform(
 ) -> Result<Vec<String>, TypeError> {
     let mut growth = TreeBudget::new(GROWTH);
     let mut unknown = Vec::new();
+
     if let Some(metadata) = tree.get_mut("metadata") {
         // The metadata of embedded objects has one budget with that of the resource, which only the general step counts.
         let in_one_pass =
             || one_pass::tree::read(&OBJECT_META, metadata, &old["metadata"], DefaultsMode::Leave);
+
         match (!schema.holds_embedded).then(in_one_pass).flatten() {
             Some(ordinary) => *metadata = ordinary.tree,
             None => unknown = super::metadata(metadata, &mut growth)?,
         }
     }
+
     unknown.extend(schema.prune(tree));
+
     EmbeddedObjects {
         unknown: &mut unknown,
         growth,
     }
     .below(schema, tree, "")?;
+
     let has_doubles = |(key, value): (&String, &Tree)| has_whole_double(value, key == "metadata");
+
     if tree
         .as_object()
         .is_none_or(|object| object.iter().any(has_doubles))
     {
         whole_numbers(tree);
     }
+
     Ok(unknown)
 }
 
@@ -79,6 +86,7 @@ impl EmbeddedObjects<'_> {
         if !schema.holds_embedded {
             return Ok(());
         }
+
         match tree {
             Tree::Object(object) => {
                 for (key, value) in object.iter_mut() {
@@ -87,9 +95,11 @@ impl EmbeddedObjects<'_> {
                     } else {
                         format!("{path}.{key}")
                     });
+
                     if schema.embedded {
                         self.own(key, value, &place, path)?;
                     }
+
                     if let Some(schema) = schema.member(key) {
                         self.below(schema, value, &place)?;
                     }
@@ -104,6 +114,7 @@ impl EmbeddedObjects<'_> {
             }
             _ => {}
         }
+
         Ok(())
     }
 
@@ -115,21 +126,26 @@ impl EmbeddedObjects<'_> {
                 crate::go::json(value)
             ))
         };
+
         match key {
             "apiVersion" | "kind" if !value.is_string() => Err(refuse(value, "must be a string")),
             "metadata" => {
                 let before = value.clone();
+
                 let found = super::metadata(value, &mut self.growth).map_err(|error| match error {
                     TypeError::TooLarge(_) => error,
                     _ => refuse(&before, &error.to_string()),
                 })?;
+
                 let room = FINDINGS_MAX.saturating_sub(self.unknown.len());
+
                 self.unknown.extend(
                     found
                         .into_iter()
                         .take(room)
                         .map(|field| format!("{path}.{field}")),
                 );
+
                 Ok(())
             }
             _ => Ok(()),

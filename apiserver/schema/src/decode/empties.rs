@@ -35,10 +35,12 @@ impl EmptyCollections {
     /// Finds the empty lists and maps of a tree that has not been conformed yet.
     pub fn of(schema: &Schema, tree: &Tree) -> Self {
         let mut found = Self::default();
+
         // The decoder of custom resources keeps them.
         if schema.custom.is_none() && holds_any(tree) {
             found.collect(schema, tree, &mut Vec::new(), &mut TreeBudget::new(GROWTH));
         }
+
         found
     }
 
@@ -52,15 +54,18 @@ impl EmptyCollections {
     /// Returns the conformed tree with the empty lists and maps, except where another value has replaced them.
     pub fn put_back<'a>(&self, tree: &'a Tree) -> Cow<'a, Tree> {
         let mut tree = Cow::Borrowed(tree);
+
         for EmptyCollection { way, value } in &self.0 {
             let Some((OwnedStep::Key(name), way)) = way.split_last() else {
                 continue;
             };
+
             if parent(&tree, way).is_some_and(|parent| !parent.contains_key(name)) {
                 let parent = parent_mut(tree.to_mut(), way).expect("found above");
                 parent.insert(name.clone(), value.clone());
             }
         }
+
         tree
     }
 
@@ -84,11 +89,13 @@ impl EmptyCollections {
     /// above many values is not copied, and the size is then beyond every limit.
     pub(super) fn prepend(&mut self, first: usize, step: PathStep<'_>) -> usize {
         let size = (self.0.len() - first) * (1 + key_bytes(&step));
+
         if size <= GROWTH.values {
             self.0[first..]
                 .iter_mut()
                 .for_each(|empty| empty.way.insert(0, owned(&step)));
         }
+
         size
     }
 
@@ -107,6 +114,7 @@ impl EmptyCollections {
                     let Some(field) = inner.field(name) else { continue };
                     way.push(PathStep::Key(name));
                     let is_omitted = field.omission.omit_empty && !field.omission.pointer;
+
                     if is_omitted && is_empty(&field.child, value) {
                         // Those beyond the budget count as missing, which is how they are stored.
                         if way.iter().all(|step| growth.spend(1, key_bytes(step)).is_ok()) {
@@ -118,6 +126,7 @@ impl EmptyCollections {
                     } else {
                         self.collect(&field.child, value, way, growth);
                     }
+
                     way.pop();
                 }
             }
@@ -160,6 +169,7 @@ fn parent<'a>(tree: &'a Tree, way: &[OwnedStep]) -> Option<&'a JsonObject> {
         OwnedStep::Key(name) => tree.get(name),
         OwnedStep::Index(index) => tree.get(index),
     });
+
     found?.as_object()
 }
 
@@ -168,6 +178,7 @@ fn parent_mut<'a>(tree: &'a mut Tree, way: &[OwnedStep]) -> Option<&'a mut JsonO
         OwnedStep::Key(name) => tree.get_mut(name),
         OwnedStep::Index(index) => tree.get_mut(index),
     });
+
     found?.as_object_mut()
 }
 
@@ -198,6 +209,7 @@ mod tests {
     #[test]
     fn removed_empty_values_are_restored_for_validation() {
         let schema = crate::kind("", "v1", "ResourceQuota").expect("a kind");
+
         let check = |sent: Tree, shown: Tree, lists: Tree| {
             let empties = EmptyCollections::of(schema, &sent);
             let mut tree = sent.clone();
@@ -205,12 +217,15 @@ mod tests {
             assert_eq!(*empties.put_back(&tree), shown, "{sent}");
             assert_eq!(*empties.lists().put_back(&tree), lists, "{sent}");
         };
+
         let status = json!({});
+
         check(
             json!({"spec": {"scopes": [], "hard": {}}, "metadata": {}}),
             json!({"spec": {"scopes": [], "hard": {}}, "metadata": {}, "status": status}),
             json!({"spec": {"scopes": []}, "metadata": {}, "status": status}),
         );
+
         let plain = json!({"spec": {"scopes": ["NotTerminating"]}, "metadata": {}, "status": status});
         check(plain.clone(), plain.clone(), plain);
     }

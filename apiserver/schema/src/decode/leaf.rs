@@ -27,6 +27,7 @@ pub(super) fn conform(schema: &Schema, tree: &mut Tree, at: Option<&TypedPath<'_
             if let Some(value) = number.as_f64().filter(|_| number.is_f64()) {
                 *tree = double::tree(value);
             }
+
             Ok(())
         }
         (SchemaShape::Bytes, Tree::String(text)) if is_plain_base64(text.as_bytes()) => Ok(()),
@@ -34,6 +35,7 @@ pub(super) fn conform(schema: &Schema, tree: &mut Tree, at: Option<&TypedPath<'_
             if let Some(canonical) = canonical_base64(text)? {
                 *tree = Tree::String(canonical);
             }
+
             Ok(())
         }
         (SchemaShape::IntOrString, Tree::String(_)) => Ok(()),
@@ -47,9 +49,11 @@ pub(super) fn conform(schema: &Schema, tree: &mut Tree, at: Option<&TypedPath<'_
         (SchemaShape::Quantity, _) => quantity(tree),
         (SchemaShape::Time | SchemaShape::MicroTime, Tree::String(text)) => {
             let micro = matches!(schema.shape, SchemaShape::MicroTime);
+
             if let Some(canonical) = time::canonical(text, micro).map_err(TypeError::Value)? {
                 *tree = Tree::String(canonical);
             }
+
             Ok(())
         }
         (SchemaShape::Time | SchemaShape::MicroTime, _) => Err(mismatch(schema, "string", tree, at)),
@@ -60,11 +64,13 @@ pub(super) fn conform(schema: &Schema, tree: &mut Tree, at: Option<&TypedPath<'_
 /// Recognizes most canonical quantities without parsing them: whole numbers that no larger suffix can shorten.
 fn is_plain_quantity(text: &str) -> bool {
     let (digits, suffix) = text.split_at(text.bytes().take(9).take_while(u8::is_ascii_digit).count());
+
     let step = match suffix {
         "" | "m" | "k" | "M" | "G" => 1000,
         "Ki" | "Mi" | "Gi" => 1024,
         _ => return false,
     };
+
     text == "0" || (!digits.starts_with('0') && digits.parse::<u32>().is_ok_and(|number| number % step != 0))
 }
 
@@ -75,8 +81,10 @@ fn is_plain_base64(text: &[u8]) -> bool {
         [digits @ .., last, b'='] if b"AEIMQUYcgkosw048".contains(last) => digits,
         digits => digits,
     };
+
     let is_digit =
         |byte: u8| ((byte | 0x20).wrapping_sub(b'a') < 26) | (byte.wrapping_sub(b'/') < 11) | (byte == b'+');
+
     text.len().is_multiple_of(4) && digits.iter().fold(true, |all, byte| all & is_digit(*byte))
 }
 
@@ -85,11 +93,14 @@ fn mismatch(schema: &Schema, go: &str, tree: &Tree, at: Option<&TypedPath<'_>>) 
         schema.shape,
         SchemaShape::Integer { .. } | SchemaShape::Number | SchemaShape::IntOrString
     );
+
     let value = match tree {
         Tree::Number(number) if numeric => MismatchedValue::Number(number.to_string()),
         other => MismatchedValue::OfType(super::json_type(other)),
     };
+
     let kinds = (super::go_kind(tree), kind_of_schema(schema));
+
     TypeError::Mismatch {
         value,
         place: TypedPath::go_place(at),
@@ -118,29 +129,35 @@ fn quantity(tree: &mut Tree) -> Result<(), TypeError> {
         // Go passes the JSON text of any other value to the parser.
         other => Quantity::parse(&other.to_string()),
     };
+
     let canonical = parsed
         .map_err(|error| TypeError::Value(error.to_string()))?
         .to_string();
+
     if !matches!(&*tree, Tree::String(text) if *text == canonical) {
         *tree = Tree::String(canonical);
     }
+
     Ok(())
 }
 
 /// Converts base64 to its canonical form. Returns `None` if the text already has that form.
 fn canonical_base64(text: &str) -> Result<Option<String>, TypeError> {
     let breaks = text.contains(['\r', '\n']);
+
     let bare: std::borrow::Cow<'_, str> = if breaks {
         text.replace(['\r', '\n'], "").into()
     } else {
         text.into()
     };
+
     let Ok(bytes) = BASE64.decode(bare.as_bytes()) else {
         return Err(TypeError::Value(format!(
             "illegal base64 data at input byte {}",
             base64_error_at(text.as_bytes())
         )));
     };
+
     let canonical = BASE64.encode(bytes);
     Ok((canonical != text).then_some(canonical))
 }
@@ -151,22 +168,27 @@ fn base64_error_at(text: &[u8]) -> usize {
     let is_break = |byte: u8| byte == b'\r' || byte == b'\n';
     let mut in_quantum = 0;
     let mut quantum_at = 0;
+
     for (at, &byte) in text.iter().enumerate().filter(|(_, byte)| !is_break(**byte)) {
         if is_digit(byte) {
             if in_quantum == 0 {
                 quantum_at = at;
             }
+
             in_quantum = (in_quantum + 1) % 4;
             continue;
         }
+
         if byte != b'=' || in_quantum < 2 {
             return at;
         }
+
         let mut rest = text
             .iter()
             .enumerate()
             .skip(at + 1)
             .filter(|(_, byte)| !is_break(**byte));
+
         if in_quantum == 2 {
             match rest.next() {
                 None => return text.len(),
@@ -174,8 +196,10 @@ fn base64_error_at(text: &[u8]) -> usize {
                 Some((at, _)) => return at,
             }
         }
+
         return rest.next().map_or(text.len(), |(at, _)| at);
     }
+
     quantum_at
 }
 
@@ -215,8 +239,10 @@ mod tests {
                 Ok(Some(text)) => text,
                 Err(error) => error.to_string(),
             };
+
             assert_eq!(got, expected, "{text:?}");
         };
+
         check("", "same");
         check("YQ==", "same");
         check("YR==", "YQ==");

@@ -80,6 +80,7 @@ impl ObjectAssembler {
         let values = Vec::new();
         let members = Vec::new();
         let empties = EmptyCollections::default();
+
         (bytes <= BYTES_MAX).then_some(Self {
             defaults,
             values,
@@ -119,15 +120,20 @@ impl ObjectAssembler {
     pub(crate) fn open_struct<'s>(&mut self, inner: &'s StructSchema) -> Option<OpenStruct<'s>> {
         /// Most bodies never have more values in their open structs.
         const VALUES: usize = 32;
+
         if inner.fields.len() > NAMES_MAX || inner.preserve_unknown {
             return None;
         }
+
         self.enter()?;
+
         if self.values.capacity() == 0 {
             self.values.reserve(VALUES);
         }
+
         let first_value = self.values.len();
         let first_empty = self.empties.len();
+
         Some(OpenStruct {
             inner,
             seen: 0,
@@ -147,12 +153,14 @@ impl ObjectAssembler {
             Tree::Array(items) if !items.is_empty() => {}
             _ => return self.set_possibly_empty(open, position, value),
         }
+
         self.keep(open, position, value);
         Some(())
     }
 
     fn set_possibly_empty(&mut self, open: &mut OpenStruct<'_>, position: usize, value: Tree) -> Option<()> {
         let field = &open.inner.fields[position];
+
         if field.omission.pointer {
             self.keep(open, position, value);
         } else if field.omission.omit_empty && is_empty(&field.child, &value) {
@@ -160,19 +168,23 @@ impl ObjectAssembler {
                 if may_stay_empty(&field.name) {
                     return None;
                 }
+
                 let first = self.empties.len();
                 self.empties.add(value);
                 self.locate_empties(first, PathStep::Key(&field.name))?;
             }
         } else {
             let is_unset = self.defaults == DefaultsMode::Set && value.as_str() == Some("");
+
             let default = if is_unset {
                 default::meaningful(field)
             } else {
                 None
             };
+
             self.keep(open, position, default.cloned().unwrap_or(value));
         }
+
         Some(())
     }
 
@@ -186,38 +198,47 @@ impl ObjectAssembler {
     /// Adds the fields that are not set, and returns the map. It has room for most of the defaults of the kind.
     pub(crate) fn close_struct(&mut self, schema: &Schema, open: &mut OpenStruct<'_>) -> Tree {
         let inner = open.inner;
+
         for fill in inner.fills.get_or_init(|| fills(inner)) {
             let value = if self.defaults == DefaultsMode::Set {
                 Some(&fill.defaulted)
             } else {
                 fill.zero.as_ref()
             };
+
             if let Some(value) = value.filter(|_| open.kept & (1 << fill.position) == 0) {
                 self.weight += fill.weight;
                 self.keep(open, fill.position, value.clone());
             }
         }
+
         if self.empties.len() > open.first_empty && schema.name == SELECTOR {
             self.empties.truncate(open.first_empty);
         }
+
         self.leave();
         let values = &mut self.values[open.first_value..];
+
         if values.is_empty() {
             return Tree::Object(JsonObject::new());
         }
+
         let room = if inner.fields.len() < 4 {
             0
         } else {
             inner.fields.len().div_ceil(3)
         };
+
         let spare = room.min(inner.fields.len() - values.len());
         let mut rest = open.kept;
+
         let members = (0..values.len()).map(|_| {
             let position = rest.trailing_zeros() as usize;
             rest &= rest - 1;
             let value = std::mem::take(&mut values[usize::from(open.places[position])]);
             (inner.fields[position].key.clone(), value)
         });
+
         let object = JsonObject::from_sorted(members, spare);
         self.values.truncate(open.first_value);
         Tree::Object(object)
@@ -252,6 +273,7 @@ impl ObjectAssembler {
         if self.empties.len() == first {
             return Some(());
         }
+
         let size = self.empties.prepend(first, step);
         self.count(size)
     }
@@ -269,6 +291,7 @@ pub(crate) fn scalar(schema: &Schema, mut value: Tree) -> Option<Tree> {
 fn fills(inner: &StructSchema) -> Box<[MissingValue]> {
     let fill = |(position, field): (usize, &StructField)| {
         let zero = inner.always.contains(&position).then(|| unset(field));
+
         let defaulted = match zero.clone() {
             Some(mut value) => {
                 default::of_present(field, &mut value, None);
@@ -276,7 +299,9 @@ fn fills(inner: &StructSchema) -> Box<[MissingValue]> {
             }
             None => default::meaningful(field)?.clone(),
         };
+
         let size = TreeSize::of(&defaulted);
+
         Some(MissingValue {
             position,
             zero,
@@ -284,5 +309,6 @@ fn fills(inner: &StructSchema) -> Box<[MissingValue]> {
             weight: size.values + size.bytes.div_ceil(8),
         })
     };
+
     inner.fields.iter().enumerate().filter_map(fill).collect()
 }

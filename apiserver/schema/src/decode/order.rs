@@ -16,6 +16,7 @@ pub(super) fn strict(schema: &Schema, bytes: &[u8]) -> Result<Vec<String>, Decod
         complaints: StrictErrors::default(),
         first: None,
     };
+
     match walk.value(schema, None) {
         Err(stop) => Err(stop),
         Ok(()) => match walk.first {
@@ -50,34 +51,43 @@ impl ErrorCollector<'_> {
     fn object(&mut self, schema: &Schema, at: Option<&TypedPath<'_>>) -> Result<(), DecodeError> {
         self.scanner.advance();
         let mut seen = std::collections::BTreeSet::new();
+
         while self.scanner.peek() != b'}' {
             let key = self.scanner.key().map_err(DecodeError::Syntax)?;
             let owner = matches!(schema.shape, SchemaShape::Struct(_)).then_some(schema);
+
             let here = TypedPath {
                 parent: at,
                 step: PathStep::Key(&key),
                 owner,
             };
+
             let child = match &schema.shape {
                 SchemaShape::Struct(inner) => inner.field(&key).map(|field| &*field.child),
                 SchemaShape::Map(map) => Some(&*map.value),
                 _ => None,
             };
+
             let preserved = schema.as_struct().is_some_and(|inner| inner.preserve_unknown);
+
             if child.is_none() && !preserved {
                 self.complaints.report(|| unknown_field(&here.path()));
             } else if seen.contains(&key) {
                 self.complaints.report(|| duplicate_field(&here.path()));
             }
+
             match child {
                 Some(child) => self.value(child, Some(&here))?,
                 None => self.skip()?,
             }
+
             seen.insert(key);
+
             if self.scanner.peek() == b',' {
                 self.scanner.advance();
             }
         }
+
         self.scanner.advance();
         Ok(())
     }
@@ -85,6 +95,7 @@ impl ErrorCollector<'_> {
     fn items(&mut self, item: &Schema, at: Option<&TypedPath<'_>>) -> Result<(), DecodeError> {
         self.scanner.advance();
         let mut index = 0;
+
         while self.scanner.peek() != b']' {
             self.value(
                 item,
@@ -94,19 +105,24 @@ impl ErrorCollector<'_> {
                     owner: None,
                 }),
             )?;
+
             index += 1;
+
             if self.scanner.peek() == b',' {
                 self.scanner.advance();
             }
         }
+
         self.scanner.advance();
         Ok(())
     }
 
     fn leaf(&mut self, schema: &Schema, at: Option<&TypedPath<'_>>) -> Result<(), DecodeError> {
         let numeric = matches!(self.scanner.peek(), b'-' | b'0'..=b'9');
+
         let (mut tree, text) = if numeric {
             let text = self.scanner.scalar_text();
+
             (
                 super::scan::number(text, !text.contains(['.', 'e', 'E'])),
                 Some(text),
@@ -114,9 +130,12 @@ impl ErrorCollector<'_> {
         } else {
             (self.scanner.value(None).map_err(DecodeError::Syntax)?, None)
         };
+
         let mut conformer = Conformer::default();
+
         // Only the first mismatch needs its place.
         conformer.value(schema, &mut tree, at.filter(|_| self.first.is_none()));
+
         match conformer.error {
             None => Ok(()),
             // An error of a value with a custom encoding stops Go's decoder immediately.

@@ -19,6 +19,7 @@ impl TypedPath<'_> {
             if let Some(parent) = position.parent {
                 write(parent, steps);
             }
+
             match position.step {
                 PathStep::Key(key) if steps.is_empty() => {
                     steps.push(budget::abridged(key, PATH_BYTES_MAX).into())
@@ -27,6 +28,7 @@ impl TypedPath<'_> {
                 PathStep::Index(index) => steps.push(format!("[{index}]")),
             }
         }
+
         let mut steps = Vec::new();
         write(self, &mut steps);
         budget::path(steps.concat())
@@ -39,17 +41,21 @@ impl TypedPath<'_> {
         let mut names = Vec::new();
         let mut innermost = None;
         let mut next = position.copied();
+
         while let Some(here) = next {
             if let (Some(owner), PathStep::Key(name)) = (here.owner, here.step) {
                 innermost = innermost.or(Some(owner.go_name()));
                 names.push(name);
                 names.extend(k8s::tables::embedded_in(&owner.name, name).into_iter().rev());
             }
+
             next = here.parent.copied();
         }
+
         let Some(innermost) = innermost else {
             return String::new();
         };
+
         names.push(innermost);
         names.reverse();
         names.join(".")

@@ -42,8 +42,10 @@ pub(super) struct StrictErrors {
 impl StrictErrors {
     pub(super) fn report(&mut self, text: impl FnOnce() -> String) {
         self.reported += 1;
+
         if self.texts.len() < FINDINGS_MAX && self.reported <= 10 * FINDINGS_MAX {
             let text = text();
+
             if !self.texts.contains(&text) {
                 self.texts.push(text);
             }
@@ -80,11 +82,13 @@ impl ScanPath<'_> {
         if let Some(parent) = self.parent {
             parent.write(path);
         }
+
         match self.step {
             PathStep::Key(key) => {
                 if !path.is_empty() {
                     path.push('.');
                 }
+
                 path.push_str(&budget::abridged(key, PATH_BYTES_MAX));
             }
             PathStep::Index(index) => write!(path, "[{index}]").expect("a string takes any text"),
@@ -118,8 +122,10 @@ impl<'a> JsonScanner<'a> {
             if !matches!(byte, b' ' | b'\t' | b'\r' | b'\n') {
                 return *byte;
             }
+
             self.at += 1;
         }
+
         0
     }
 
@@ -131,15 +137,18 @@ impl<'a> JsonScanner<'a> {
     pub(super) fn scalar_text(&mut self) -> &'a str {
         self.peek();
         let start = self.at;
+
         let end = self.bytes[start..]
             .iter()
             .position(|byte| matches!(byte, b',' | b']' | b'}' | b' ' | b'\t' | b'\r' | b'\n'));
+
         self.at = end.map_or(self.bytes.len(), |length| start + length);
         std::str::from_utf8(&self.bytes[start..self.at]).unwrap_or("")
     }
 
     fn end(&mut self) -> Result<(), String> {
         self.peek();
+
         if self.at == self.bytes.len() {
             Ok(())
         } else {
@@ -158,9 +167,11 @@ impl<'a> JsonScanner<'a> {
             b'-' | b'0'..=b'9' => self.number(),
             _ => Err(self.unexpected("looking for beginning of value")),
         }?;
+
         self.budget
             .scalar(self.depth, scalar.as_str().map_or(0, str::len))
             .map_err(too_large)?;
+
         Ok(scalar)
     }
 
@@ -169,6 +180,7 @@ impl<'a> JsonScanner<'a> {
             TreeLimitError::Depth(_) => self.unexpected("exceeded max depth"),
             other => too_large(other),
         })?;
+
         self.depth += 1;
         self.at += 1;
         Ok(())
@@ -177,14 +189,17 @@ impl<'a> JsonScanner<'a> {
     fn object(&mut self, place: Option<&ScanPath<'_>>) -> Result<Tree, String> {
         self.deeper()?;
         let mut object = JsonObject::new();
+
         if self.peek() != b'}' {
             loop {
                 let key = self.key()?;
                 self.budget.key(&key, object.len()).map_err(too_large)?;
+
                 let value = self.value(Some(&ScanPath {
                     parent: place,
                     step: PathStep::Key(&key),
                 }))?;
+
                 if object.put((*key).into(), value).is_some() {
                     self.duplicates.report(|| {
                         ScanPath {
@@ -194,6 +209,7 @@ impl<'a> JsonScanner<'a> {
                         .path()
                     });
                 }
+
                 match self.peek() {
                     b',' => self.at += 1,
                     b'}' => break,
@@ -201,6 +217,7 @@ impl<'a> JsonScanner<'a> {
                 }
             }
         }
+
         self.at += 1;
         self.depth -= 1;
         Ok(Tree::Object(object))
@@ -211,10 +228,13 @@ impl<'a> JsonScanner<'a> {
         if self.peek() != b'"' {
             return Err(self.unexpected("looking for beginning of object key string"));
         }
+
         let key = self.string()?;
+
         if self.peek() != b':' {
             return Err(self.unexpected("after object key"));
         }
+
         self.at += 1;
         Ok(key)
     }
@@ -222,12 +242,14 @@ impl<'a> JsonScanner<'a> {
     fn array(&mut self, place: Option<&ScanPath<'_>>) -> Result<Tree, String> {
         self.deeper()?;
         let mut items = Vec::new();
+
         if self.peek() != b']' {
             loop {
                 items.push(self.value(Some(&ScanPath {
                     parent: place,
                     step: PathStep::Index(items.len()),
                 }))?);
+
                 match self.peek() {
                     b',' => self.at += 1,
                     b']' => break,
@@ -235,6 +257,7 @@ impl<'a> JsonScanner<'a> {
                 }
             }
         }
+
         self.at += 1;
         self.depth -= 1;
         Ok(Tree::Array(items))
@@ -245,35 +268,45 @@ impl<'a> JsonScanner<'a> {
             if self.bytes.get(self.at) != Some(&expected) {
                 return Err(self.unexpected(&format!("in literal {text} (expecting {})", quoted(expected))));
             }
+
             self.at += 1;
         }
+
         Ok(tree)
     }
 
     fn number(&mut self) -> Result<Tree, String> {
         let start = self.at;
+
         if self.byte() == b'-' {
             self.at += 1;
         }
+
         match self.byte() {
             b'0' => self.at += 1,
             b'1'..=b'9' => self.digits(),
             _ => return Err(self.unexpected("in numeric literal")),
         }
+
         let mut whole = true;
+
         if self.byte() == b'.' {
             whole = false;
             self.at += 1;
             self.some_digits("after decimal point in numeric literal")?;
         }
+
         if matches!(self.byte(), b'e' | b'E') {
             whole = false;
             self.at += 1;
+
             if matches!(self.byte(), b'+' | b'-') {
                 self.at += 1;
             }
+
             self.some_digits("in exponent of numeric literal")?;
         }
+
         let text = std::str::from_utf8(&self.bytes[start..self.at]).expect("digits and signs are ASCII");
         Ok(number(text, whole))
     }
@@ -292,6 +325,7 @@ impl<'a> JsonScanner<'a> {
         if !self.byte().is_ascii_digit() {
             return Err(self.unexpected(context));
         }
+
         self.digits();
         Ok(())
     }
@@ -300,16 +334,20 @@ impl<'a> JsonScanner<'a> {
         self.at += 1;
         let start = self.at;
         self.at += plain_len(&self.bytes[start..]);
+
         if self.byte() == b'"' {
             let text = &self.bytes[start..self.at];
             self.at += 1;
+
             return Ok(match std::str::from_utf8(text) {
                 Ok(text) => text.into(),
                 Err(_) => repaired(text).into(),
             });
         }
+
         let mut text = self.bytes[start..self.at].to_vec();
         self.rest_of_string(&mut text)?;
+
         Ok(String::from_utf8(text)
             .unwrap_or_else(|error| repaired(error.as_bytes()))
             .into())
@@ -336,6 +374,7 @@ impl<'a> JsonScanner<'a> {
 
     fn escape(&mut self, text: &mut Vec<u8>) -> Result<(), String> {
         self.at += 1;
+
         let plain = match self.byte() {
             byte @ (b'"' | b'\\' | b'/') => byte,
             b'b' => 0x08,
@@ -351,6 +390,7 @@ impl<'a> JsonScanner<'a> {
             }
             _ => return Err(self.unexpected("in string escape code")),
         };
+
         text.push(plain);
         self.at += 1;
         Ok(())
@@ -358,32 +398,40 @@ impl<'a> JsonScanner<'a> {
 
     fn unicode_escape(&mut self) -> Result<char, String> {
         let first = self.hexadecimal()?;
+
         if let Some(character) = char::from_u32(first) {
             return Ok(character);
         }
+
         if first < 0xdc00 && self.bytes[self.at..].starts_with(b"\\u") {
             let back = self.at;
             self.at += 2;
             let second = self.hexadecimal()?;
+
             if (0xdc00..0xe000).contains(&second) {
                 let code = 0x10000 + ((first - 0xd800) << 10) + (second - 0xdc00);
                 return Ok(char::from_u32(code).unwrap_or(char::REPLACEMENT_CHARACTER));
             }
+
             // This is not a low surrogate. It is read again as a separate character.
             self.at = back;
         }
+
         Ok(char::REPLACEMENT_CHARACTER)
     }
 
     fn hexadecimal(&mut self) -> Result<u32, String> {
         let mut code = 0;
+
         for _ in 0..4 {
             let Some(digit) = char::from(self.byte()).to_digit(16) else {
                 return Err(self.unexpected("in \\u hexadecimal character escape"));
             };
+
             code = code * 16 + digit;
             self.at += 1;
         }
+
         Ok(code)
     }
 
@@ -401,11 +449,14 @@ pub(super) fn number(text: &str, whole: bool) -> Tree {
         if let Ok(number) = text.parse::<i64>() {
             return number.into();
         }
+
         if let Ok(number) = text.parse::<u64>() {
             return number.into();
         }
     }
+
     let double: f64 = text.parse().expect("the scanner accepts only numbers");
+
     serde_json::Number::from_f64(double)
         .or_else(|| serde_json::Number::from_f64(f64::MAX))
         .map_or(Tree::Null, Tree::Number)
@@ -415,10 +466,12 @@ fn repaired(text: &[u8]) -> String {
     // Go replaces each invalid byte separately, whereas the standard library replaces an incomplete sequence as a
     // whole.
     let mut out = String::with_capacity(text.len() + 8);
+
     for chunk in text.utf8_chunks() {
         out.push_str(chunk.valid());
         out.extend(chunk.invalid().iter().map(|_| char::REPLACEMENT_CHARACTER));
     }
+
     out
 }
 

@@ -22,8 +22,10 @@ const EXCESSIVE_ALIASING: &str = "yaml: document contains excessive aliasing";
 pub(super) fn read(bytes: &[u8]) -> Result<(Tree, Vec<String>), String> {
     let text = std::str::from_utf8(bytes).map_err(|_| "yaml: invalid leading UTF-8 octet".to_owned())?;
     let mut options = Options::default();
+
     // Another crate in the build may enable the parser's support for comments, which has a limit.
     options.set_emit_comments(false);
+
     let mut reader = YamlReader {
         parser: Parser::new_from_str_with_options(text.strip_prefix('\u{feff}').unwrap_or(text), options),
         anchors: HashMap::new(),
@@ -33,8 +35,10 @@ pub(super) fn read(bytes: &[u8]) -> Result<(Tree, Vec<String>), String> {
         depth: 0,
         duplicates: StrictErrors::default(),
     };
+
     let tree = reader.document()?;
     let complaint = format!("{DUPLICATES}{}", reader.duplicates.texts.join("\n"));
+
     Ok((
         tree,
         if reader.duplicates.texts.is_empty() {
@@ -110,6 +114,7 @@ impl<'a> YamlReader<'a> {
             self.anchors
                 .insert(anchor, self.anchored.tree(&tree, 0).is_ok().then(|| tree.clone()));
         }
+
         tree
     }
 
@@ -118,16 +123,20 @@ impl<'a> YamlReader<'a> {
             .anchors
             .get(&anchor)
             .ok_or_else(|| "yaml: anchor value contains itself".to_owned())?;
+
         let tree = tree.as_ref().ok_or(EXCESSIVE_ALIASING)?;
+
         self.aliased
             .tree(tree, 0)
             .map_err(|excess| format!("{EXCESSIVE_ALIASING}: its aliases add {excess}"))?;
+
         self.document.tree(tree, self.depth).map_err(too_large)?;
         Ok(tree.clone())
     }
 
     fn sequence(&mut self) -> Result<Tree, String> {
         let mut items = Vec::new();
+
         loop {
             match self.next()? {
                 (Event::SequenceEnd, _) => return Ok(Tree::Array(items)),
@@ -139,12 +148,16 @@ impl<'a> YamlReader<'a> {
     fn mapping(&mut self) -> Result<Tree, String> {
         let mut object = JsonObject::new();
         let mut merged = JsonObject::new();
+
         loop {
             let (event, _) = self.next()?;
+
             if matches!(event, Event::MappingEnd) {
                 break;
             }
+
             let merge = matches!(&event, Event::Scalar(text, ScalarStyle::Plain, _, None) if text == "<<");
+
             // A key is no value of the result.
             let key = match event {
                 Event::Scalar(text, style, anchor, tag) => {
@@ -152,25 +165,33 @@ impl<'a> YamlReader<'a> {
                 }
                 other => self.value(other)?,
             };
+
             let (event, span) = self.next()?;
             let value = self.value(event)?;
+
             if merge {
                 merge_into(&mut merged, value)?;
                 continue;
             }
+
             let key = key_text(key)?;
             self.document.key(&key, object.len()).map_err(too_large)?;
+
             if object.contains_key(&key) {
                 let line = span.start.line();
                 let key = budget::abridged(&key, PATH_BYTES_MAX);
+
                 self.duplicates
                     .report(|| format!("  line {line}: key {} already set in map", crate::go::quote(&key)));
             }
+
             object.insert(key, value);
         }
+
         for (key, value) in merged {
             object.entry(key).or_insert(value);
         }
+
         Ok(Tree::Object(object))
     }
 }
@@ -181,6 +202,7 @@ fn merge_into(merged: &mut JsonObject, value: Tree) -> Result<(), String> {
             for (key, value) in object {
                 merged.entry(key).or_insert(value);
             }
+
             Ok(())
         }
         Tree::Array(items) => items.into_iter().try_for_each(|item| match item {
@@ -210,6 +232,7 @@ fn too_large(excess: TreeLimitError) -> String {
 
 fn scalar(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Tree {
     let tagged = tag.and_then(Tag::core_suffix);
+
     match tagged {
         Some("str") => Tree::String(text.to_owned()),
         Some(_) => plain(text),
@@ -230,18 +253,23 @@ fn plain(text: &str) -> Tree {
         }
         _ => {}
     }
+
     let first = text.as_bytes()[0];
+
     if !(first.is_ascii_digit() || matches!(first, b'+' | b'-' | b'.')) {
         return Tree::String(text.to_owned());
     }
+
     number(text).unwrap_or_else(|| Tree::String(text.to_owned()))
 }
 
 fn number(text: &str) -> Option<Tree> {
     let bare = text.replace('_', "");
+
     if let Some(tree) = integer(&bare) {
         return Some(tree);
     }
+
     is_float(&bare)
         .then(|| bare.parse::<f64>().ok())
         .flatten()
@@ -253,9 +281,11 @@ fn integer(text: &str) -> Option<Tree> {
         Some(digits) => (true, digits),
         None => (false, text.strip_prefix('+').unwrap_or(text)),
     };
+
     if digits.is_empty() || digits.starts_with(['+', '-']) {
         return None;
     }
+
     let (radix, digits) = match digits.get(..2) {
         Some("0x" | "0X") => (16, &digits[2..]),
         Some("0b" | "0B") => (2, &digits[2..]),
@@ -263,10 +293,13 @@ fn integer(text: &str) -> Option<Tree> {
         _ if digits.len() > 1 && digits.starts_with('0') => (8, &digits[1..]),
         _ => (10, digits),
     };
+
     let value = u64::from_str_radix(digits, radix).ok()?;
+
     if !negative {
         return Some(i64::try_from(value).map_or_else(|_| value.into(), Tree::from));
     }
+
     let value = -i128::from(value);
     i64::try_from(value).ok().map(Tree::from)
 }
@@ -274,6 +307,7 @@ fn integer(text: &str) -> Option<Tree> {
 /// `[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?`
 fn is_float(text: &str) -> bool {
     let rest = text.strip_prefix(['+', '-']).unwrap_or(text);
+
     let (mantissa, exponent) = match rest.split_once(['e', 'E']) {
         Some((mantissa, exponent)) => (
             mantissa,
@@ -281,6 +315,7 @@ fn is_float(text: &str) -> bool {
         ),
         None => (rest, None),
     };
+
     let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
     let mantissa_fits = digits(whole) && digits(fraction) && !(whole.is_empty() && fraction.is_empty());
@@ -295,6 +330,7 @@ fn go_message(error: &ScanError) -> String {
         }
         _ => {
             let info = error.info();
+
             if info.contains("tab") {
                 "found character that cannot start any token".to_owned()
             } else {
@@ -302,6 +338,7 @@ fn go_message(error: &ScanError) -> String {
             }
         }
     };
+
     match error.marker().line() {
         0 | 1 => format!("yaml: {text}"),
         line => format!("yaml: line {line}: {text}"),
@@ -328,6 +365,7 @@ mod tests {
                 "{text}"
             );
         };
+
         check("a: y", json!(true));
         check("a: off", json!(false));
         check("a: 'y'", json!("y"));
@@ -355,11 +393,14 @@ mod tests {
                 "{text}"
             )
         };
+
         check("a: &x {b: 1}\nc: *x\n", json!({"a": {"b": 1}, "c": {"b": 1}}));
+
         check(
             "a: &x {b: 1, c: 2}\nd:\n  <<: *x\n  c: 3\n",
             json!({"a": {"b": 1, "c": 2}, "d": {"b": 1, "c": 3}}),
         );
+
         check("1: a\ntrue: b\n", json!({"1": "a", "true": "b"}));
         check("", json!(null));
         check("a: 1\n---\nb: 2\n", json!({"a": 1}));
@@ -370,16 +411,20 @@ mod tests {
         let check = |text: &str, expected: &str| {
             let got =
                 read(text.as_bytes()).map_or_else(|error| error, |(_, complaints)| complaints.join(";"));
+
             assert_eq!(got, expected, "{text:?}");
         };
+
         check(
             "a: b\n  c: [\n",
             "yaml: line 2: mapping values are not allowed in this context",
         );
+
         check(
             "metadata:\n\tname: y\n",
             "yaml: line 2: found character that cannot start any token",
         );
+
         check(
             "a:\n  k: 1\n  k: 2\n",
             "yaml: unmarshal errors:\n  line 3: key \"k\" already set in map",

@@ -38,8 +38,10 @@ impl FieldComparison {
 /// Compares two trees with the same schema.
 pub fn compare(schema: &Schema, old: &Tree, new: &Tree) -> FieldComparison {
     let changes = changes(schema, old, new, SetLevel::NONE);
+
     let [removed, modified, added] =
         [REMOVED, MODIFIED, ADDED].map(|marks| changes.marked_in(&changes, marks));
+
     FieldComparison {
         removed,
         modified,
@@ -81,16 +83,19 @@ fn differ(
     if let (SchemaShape::Either { object, .. }, Some(Tree::Object(_))) = (&schema.shape, new.or(old)) {
         return differ(set, object, old, new, None, reset);
     }
+
     match contents(schema, old, new, atomic) {
         ComparedValues::Leaf => {
             if matches!(schema.shape, SchemaShape::Any) {
                 replaced_keys(set, schema, old, new, reset);
             }
+
             return of_leaf(old, new);
         }
         ComparedValues::Objects(old, new) => objects(set, schema, old, new, reset),
         ComparedValues::Lists(list, old, new) => lists(set, list, old, new, reset),
     }
+
     of_leaf(old, new) & !MODIFIED
 }
 
@@ -131,19 +136,23 @@ fn contents<'a>(
         None | Some(Tree::Null) => old.or(new),
         some => some,
     };
+
     if is_leaf(schema, shown.unwrap_or(&Tree::Null), atomic) {
         return ComparedValues::Leaf;
     }
+
     let object = |tree: Option<&'a Tree>| match tree {
         None | Some(Tree::Null) => Some(&NOTHING),
         Some(Tree::Object(object)) => Some(object),
         Some(_) => None,
     };
+
     let items = |tree: Option<&'a Tree>| match tree {
         None | Some(Tree::Null) => Some(&[][..]),
         Some(Tree::Array(items)) => Some(&items[..]),
         Some(_) => None,
     };
+
     match &schema.shape {
         SchemaShape::List(list) => match (items(old), items(new)) {
             (Some([]), Some([])) | (None, _) | (_, None) => ComparedValues::Leaf,
@@ -169,6 +178,7 @@ fn objects(
     let mut news = new.members();
     let mut before = olds.next();
     let mut after = news.next();
+
     loop {
         let (key, order) = match (before, after) {
             (None, None) => return,
@@ -178,30 +188,37 @@ fn objects(
             (Some((key, _)), Some((other, _))) if key < other => (key, Ordering::Less),
             (_, Some((key, _))) => (key, Ordering::Greater),
         };
+
         let old = if order.is_le() {
             std::mem::replace(&mut before, olds.next())
         } else {
             None
         };
+
         let new = if order.is_ge() {
             std::mem::replace(&mut after, news.next())
         } else {
             None
         };
+
         let old = old.map(|(_, value)| value);
         let new = new.map(|(_, value)| value);
         let first = set.open();
         let reset = reset.field(key);
+
         if reset.is_member() || old == new {
             continue;
         }
+
         let is_container = |value: Option<&Tree>| matches!(value, Some(Tree::Object(_) | Tree::Array(_)));
+
         let marks = if is_container(old) || is_container(new) {
             let (child, atomic) = shape::member(schema, key);
             differ(set, child, old, new, atomic, reset.below)
         } else {
             of_leaf(old, new)
         };
+
         set.close_field(first, marks, key);
     }
 }
@@ -220,6 +237,7 @@ fn lists(set: &mut FieldSetBuilder, list: &ListSchema, old: &[Tree], new: &[Tree
     element::sort(&mut new);
     let mut old = &old[..];
     let mut new = &new[..];
+
     while let Some(name) = old
         .first()
         .into_iter()
@@ -233,6 +251,7 @@ fn lists(set: &mut FieldSetBuilder, list: &ListSchema, old: &[Tree], new: &[Tree
         (after, new) = new.split_at(count(new));
         let first = set.open();
         let reset = reset.get(name);
+
         if !reset.is_member() && before != after {
             let marks = item(set, list, before, after, reset.below);
             set.close(first, marks, name);
@@ -251,6 +270,7 @@ fn item(
     let mut single = |old, new| differ(set, &list.item, old, new, None, reset);
     let before = old.first().map(|(_, item)| *item);
     let after = new.first().map(|(_, item)| *item);
+
     match (old.len() > 1, new.len() > 1) {
         (false, false) => single(before, after),
         (true, true) => MODIFIED,
@@ -268,12 +288,14 @@ mod tests {
     fn check(kind: (&str, &str), old: Tree, new: Tree, expected: &str) {
         let schema = crate::kind(kind.0, "v1", kind.1).expect("a built-in kind");
         let comparison = compare(schema, &old, &new);
+
         let show = |sign: &str, set: &FieldSet| -> Vec<String> {
             set.paths()
                 .iter()
                 .map(|path| format!("{sign}{}", FieldSet::describe(path)))
                 .collect()
         };
+
         let shown = [
             show("-", &comparison.removed),
             show("~", &comparison.modified),
@@ -281,6 +303,7 @@ mod tests {
         ]
         .concat()
         .join(" ");
+
         assert_eq!(shown, expected, "{old} {new}");
     }
 
@@ -288,12 +311,14 @@ mod tests {
     fn maps_and_structs() {
         let map = ("", "ConfigMap");
         check(map, json!({"data": {"a": "1"}}), json!({"data": {"a": "1"}}), "");
+
         check(
             map,
             json!({"data": {"a": "1", "b": "2"}}),
             json!({"data": {"a": "x", "c": "3"}}),
             "-.data.b ~.data.a +.data.c",
         );
+
         check(map, json!({}), json!({"data": {"a": "1"}}), "+.data +.data.a");
         check(map, json!({"data": {"a": "1"}}), json!({}), "-.data -.data.a");
         check(map, json!({"data": {"a": ""}}), json!({"data": {}}), "-.data.a");
@@ -303,21 +328,26 @@ mod tests {
     fn a_map_without_a_schema_takes_its_keys_along_when_the_type_changes() {
         let map = json!({"a": {"b": 1}});
         let scalar = json!({"a": 1});
+
         let [own, below] = [
             FieldSet::of_fields(&[&["a"]]),
             FieldSet::of_fields(&[&["a", "b"]]),
         ];
+
         let lost = FieldComparison {
             modified: own.clone(),
             removed: below.clone(),
             added: FieldSet::default(),
         };
+
         assert_eq!(compare(&shape::ANY, &map, &scalar), lost);
+
         let gained = FieldComparison {
             modified: own,
             removed: FieldSet::default(),
             added: below,
         };
+
         assert_eq!(compare(&shape::ANY, &scalar, &map), gained);
     }
 
@@ -326,12 +356,14 @@ mod tests {
         let deployment = ("apps", "Deployment");
         let selector = |value: &str| json!({"spec": {"selector": {"matchLabels": {"a": value}}}});
         check(deployment, selector("b"), selector("c"), "~.spec.selector");
+
         check(
             deployment,
             json!({"spec": {"selector": null}}),
             selector("c"),
             "~.spec.selector",
         );
+
         check(
             ("", "Pod"),
             json!({"spec": {}}),
@@ -344,31 +376,37 @@ mod tests {
     fn lists_with_identities() {
         let pod = ("", "Pod");
         let containers = |list: Tree| json!({"spec": {"containers": list}});
+
         check(
             pod,
             containers(json!(null)),
             containers(json!([{"name": "a", "resources": {}}])),
             "+.spec.containers[name=\"a\"] +.spec.containers[name=\"a\"].name +.spec.containers[name=\"a\"].resources",
         );
+
         check(
             pod,
             containers(json!([{"name": "a", "image": "1"}])),
             containers(json!([{"name": "a", "image": "2"}])),
             "~.spec.containers[name=\"a\"].image",
         );
+
         check(
             pod,
             containers(json!([{"name": "a"}, {"name": "b"}])),
             containers(json!([{"name": "b"}, {"name": "a"}])),
             "",
         );
+
         let finalizers = |list: Tree| json!({"metadata": {"finalizers": list}});
+
         check(
             pod,
             finalizers(json!(["a", "b"])),
             finalizers(json!(["z"])),
             "-.metadata.finalizers[=\"a\"] -.metadata.finalizers[=\"b\"] +.metadata.finalizers[=\"z\"]",
         );
+
         check(
             pod,
             finalizers(json!(["a"])),

@@ -33,14 +33,18 @@ pub(super) fn named<'t, 'a>(
 ) -> Vec<(&'t str, &'a Tree)> {
     text.reserve(items.len() * ITEM_BYTES);
     let mut places = Vec::with_capacity(items.len());
+
     for item in items {
         let start = text.len();
         write_item(list, item, text);
+
         if text.len() > start {
             places.push((start..text.len(), item));
         }
     }
+
     let text = text.as_str();
+
     places
         .into_iter()
         .map(|(place, item)| (&text[place], item))
@@ -67,21 +71,26 @@ fn write_item(list: &ListSchema, item: &Tree, out: &mut String) {
 /// Missing keys get their default value. Keys without a default are left out, which results in a different identity.
 fn write_keyed(list: &ListSchema, keys: &[Box<str>], item: &JsonObject, out: &mut String) {
     let default = |key: &str| list.item.as_struct()?.field(key).and_then(published_default);
+
     if !keys.is_sorted() {
         let mut sorted = keys.to_vec();
         sorted.sort_unstable();
         return write_keyed(list, &sorted, item, out);
     }
+
     let start = out.len();
+
     for key in keys {
         let Some(value) = item.get(key).map(Cow::Borrowed).or_else(|| default(key)) else {
             continue;
         };
+
         out.push_str(if out.len() == start { "k:{" } else { "," });
         write_text(key, out);
         out.push(':');
         write_value(&value, out);
     }
+
     if out.len() > start {
         out.push('}');
     }
@@ -93,8 +102,10 @@ fn write_value(value: &Tree, out: &mut String) {
         if number > 9 {
             write_digits(number / 10, out);
         }
+
         out.push(char::from(b'0' + (number % 10) as u8));
     }
+
     match (value, value.as_u64()) {
         (Tree::String(text), _) => write_text(text, out),
         (_, Some(number)) => write_digits(number, out),
@@ -118,12 +129,15 @@ fn is_plain(byte: u8) -> bool {
     const PLAIN: [bool; 256] = {
         let mut table = [false; 256];
         let mut byte = b' ';
+
         while byte <= b'~' {
             table[byte as usize] = !matches!(byte, b'"' | b'\\' | b'<' | b'>' | b'&');
             byte += 1;
         }
+
         table
     };
+
     PLAIN[usize::from(byte)]
 }
 
@@ -135,28 +149,34 @@ pub(super) fn is_plain_item(element: &str) -> bool {
         let (content, rest) = text.split_at(text.iter().position(|byte| !is_plain(*byte))?);
         Some((content, rest.strip_prefix(b"\"")?))
     }
+
     fn after_value(text: &[u8]) -> Option<&[u8]> {
         match text.iter().take_while(|byte| byte.is_ascii_digit()).count() {
             0 => string(text).map(|(_, rest)| rest),
             digits => (digits == 1 || (digits < 16 && text[0] != b'0')).then(|| &text[digits..]),
         }
     }
+
     fn after_pairs(mut text: &[u8]) -> Option<&[u8]> {
         let mut previous = None;
+
         loop {
             let (key, rest) = string(text).filter(|(key, _)| previous < Some(*key))?;
             previous = Some(key);
+
             match after_value(rest.strip_prefix(b":")?)? {
                 [b',', rest @ ..] => text = rest,
                 rest => return rest.strip_prefix(b"}"),
             }
         }
     }
+
     let rest = match element.as_bytes() {
         [b'v', b':', value @ ..] => after_value(value),
         [b'k', b':', b'{', pairs @ ..] => after_pairs(pairs),
         _ => None,
     };
+
     rest.is_some_and(<[u8]>::is_empty)
 }
 
@@ -167,6 +187,7 @@ fn published_default(field: &StructField) -> Option<Cow<'_, Tree>> {
         field.child.shape,
         SchemaShape::String | SchemaShape::Integer { .. } | SchemaShape::Boolean
     );
+
     let zero = || (scalar && !field.omission.omit_empty).then(|| Cow::Owned(decode::zero(&field.child)));
     field.default.as_ref().map(Cow::Borrowed).or_else(zero)
 }
@@ -177,6 +198,7 @@ pub(super) struct ElementOrder(u8, Tree);
 impl ElementOrder {
     pub(super) fn of(element: &str) -> Self {
         let value = |text: &str| serde_json::from_str(text).unwrap_or_default();
+
         match element.split_at_checked(2) {
             Some(("f:", name)) => Self(0, name.into()),
             Some(("k:", keys)) => Self(1, value(keys)),
@@ -197,6 +219,7 @@ fn pairs_order(a: &JsonObject, b: &JsonObject) -> Ordering {
     let pairs = a.iter().zip(b).map(|((a_key, a_value), (b_key, b_value))| {
         a_key.cmp(b_key).then_with(|| value_order(a_value, b_value))
     });
+
     pairs
         .fold(Ordering::Equal, Ordering::then)
         .then(a.len().cmp(&b.len()))
@@ -210,6 +233,7 @@ fn value_order(a: &Tree, b: &Tree) -> Ordering {
         Tree::Bool(_) => 2,
         _ => 3,
     };
+
     match (a, b) {
         (Tree::Number(a), Tree::Number(b)) => a.as_f64().partial_cmp(&b.as_f64()).unwrap_or(Ordering::Equal),
         (Tree::String(a), Tree::String(b)) => a.cmp(b),
@@ -221,10 +245,13 @@ fn value_order(a: &Tree, b: &Tree) -> Ordering {
 /// Formats JSON like Go: without spaces, and with the characters escaped that are special in HTML.
 pub(super) fn json(tree: &Tree) -> String {
     let text = tree.to_string();
+
     if !text.contains(['<', '>', '&', '\u{2028}', '\u{2029}']) {
         return text;
     }
+
     let mut out = String::with_capacity(text.len() + 16);
+
     for character in text.chars() {
         match character {
             '<' | '>' | '&' | '\u{2028}' | '\u{2029}' => {
@@ -233,6 +260,7 @@ pub(super) fn json(tree: &Tree) -> String {
             other => out.push(other),
         }
     }
+
     out
 }
 
@@ -242,16 +270,20 @@ pub(super) fn canonical(text: &str) -> Result<Option<Cow<'_, str>>, FieldsError>
     if text.starts_with("f:") || is_plain_item(text) {
         return Ok(Some(text.into()));
     }
+
     let refused = || FieldsError(text.to_owned());
+
     let (kind, rest) = text
         .split_once(':')
         .filter(|(kind, _)| kind.len() == 1)
         .ok_or_else(refused)?;
+
     let read = || {
         decode::json(rest.as_bytes())
             .map(|(tree, _)| double::normal(&tree))
             .map_err(|_| refused())
     };
+
     Ok(match kind {
         "i" => Some(format!("i:{}", rest.parse::<i64>().map_err(|_| refused())?).into()),
         "v" => Some(format!("v:{}", json(&read()?)).into()),
@@ -273,10 +305,12 @@ pub(super) fn describe(element: &str) -> String {
         Some(("v", value)) => format!("[={}]", shown(value)),
         Some(("k", keys)) => {
             let keys: JsonObject = serde_json::from_str(keys).unwrap_or_default();
+
             let pairs: Vec<String> = keys
                 .iter()
                 .map(|(key, value)| format!("{key}={}", value_shown(value)))
                 .collect();
+
             format!("[{}]", pairs.join(","))
         }
         Some((_, rest)) => format!("[{rest}]"),

@@ -28,9 +28,11 @@ fn below(set: &mut FieldSetBuilder, schema: &Schema, tree: &Tree, atomic: Option
             for (key, value) in object {
                 let first = set.open();
                 let reset = reset.field(key);
+
                 if reset.is_member() {
                     continue;
                 }
+
                 let is_own = match inner.field(key) {
                     Some(field) if is_leaf(&field.child, value, field.atomic) => true,
                     Some(field) => {
@@ -43,6 +45,7 @@ fn below(set: &mut FieldSetBuilder, schema: &Schema, tree: &Tree, atomic: Option
                         true
                     }
                 };
+
                 set.close_field(first, if is_own { MEMBER } else { 0 }, key);
             }
         }
@@ -61,6 +64,7 @@ fn keys(set: &mut FieldSetBuilder, schema: &Schema, object: &JsonObject, reset: 
     for (key, value) in object {
         let first = set.open();
         let reset = reset.field(key);
+
         if !reset.is_member() {
             below(set, schema, value, None, reset.below);
             set.close_field(first, MEMBER, key);
@@ -85,16 +89,20 @@ fn list_items(set: &mut FieldSetBuilder, list: &ListSchema, items: &[Tree], rese
     let mut text = String::new();
     let mut items = element::named(list, items, &mut text);
     element::sort(&mut items);
+
     for same in items.chunk_by(|a, b| a.0 == b.0) {
         let (name, item) = same[0];
         let first = set.open();
         let reset = reset.get(name);
+
         if reset.is_member() {
             continue;
         }
+
         if same.len() == 1 {
             below(set, &list.item, item, None, reset.below);
         }
+
         set.close(first, MEMBER, name);
     }
 }
@@ -114,6 +122,7 @@ mod tests {
         let root = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
         let schema = Schema::from_structural(String::new(), crate::structural::StructuralSchema::read(&root));
         let paths = of(&schema, &json!({"values": {"image": {"tag": "1"}, "list": [1]}}));
+
         assert_eq!(
             paths.to_tree(),
             json!({"f:values": {".": {}, "f:image": {".": {}, "f:tag": {}}, "f:list": {}}})
@@ -127,17 +136,20 @@ mod tests {
             json!({"data": {"a": "1"}, "metadata": {"finalizers": ["x"]}}),
             json!({"f:data": {"f:a": {}}, "f:metadata": {"f:finalizers": {"v:\"x\"": {}}}}),
         );
+
         check(
             ("", "Pod"),
             json!({"spec": {"nodeSelector": {"a": "b"}, "tolerations": [{"key": "k"}], "containers": [{"name": "a", "resources": {}, "ports": [{"containerPort": 80}]}]}}),
             json!({"f:spec": {"f:nodeSelector": {}, "f:tolerations": {}, "f:containers": {"k:{\"name\":\"a\"}": {".": {}, "f:name": {}, "f:resources": {},
                 "f:ports": {"k:{\"containerPort\":80,\"protocol\":\"TCP\"}": {".": {}, "f:containerPort": {}}}}}}}),
         );
+
         check(
             ("apps", "Deployment"),
             json!({"spec": {"selector": {"matchLabels": {"a": "b"}}}}),
             json!({"f:spec": {"f:selector": {}}}),
         );
+
         check(
             ("", "ConfigMap"),
             json!({"metadata": {"finalizers": ["x", "x", "y"]}}),

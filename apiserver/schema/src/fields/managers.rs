@@ -62,11 +62,13 @@ pub fn update_managers(schema: &Schema, old: Option<&Tree>, new: &mut Tree, writ
     let live = old.and_then(|old| old.get("metadata")?.get("managedFields"));
     let sent = given.as_ref().filter(|_| write.subresource.is_empty());
     let untouched = sent.is_none() || sent == live;
+
     let mut records = if untouched {
         record::stored(live, sent)
     } else {
         given_or_stored(sent, live)
     };
+
     if records.is_empty() && old.is_some() {
         return;
     }
@@ -75,6 +77,7 @@ pub fn update_managers(schema: &Schema, old: Option<&Tree>, new: &mut Tree, writ
         Some(old) => changes(schema, old, new, write.reset.level()),
         None => changes(schema, &decode::zero(schema), new, write.reset.level()),
     };
+
     // Only the schemas of custom resources change under their objects, but a client may send entries for any schema.
     if schema.custom.is_some() || !untouched {
         reconcile(&mut records, schema, write);
@@ -82,8 +85,10 @@ pub fn update_managers(schema: &Schema, old: Option<&Tree>, new: &mut Tree, writ
         if let Some(live) = live {
             put_managers(new, live.clone());
         }
+
         return;
     }
+
     let writer = ManagerHeader {
         name: name_or_unknown(write.manager),
         operation: ManagerOperation::Update,
@@ -91,11 +96,14 @@ pub fn update_managers(schema: &Schema, old: Option<&Tree>, new: &mut Tree, writ
         subresource: write.subresource,
         time: Some(write.time),
     };
+
     let writer = changes.exceeds(GAINED, never_owned()).then_some(writer);
     take_from_others(&mut records, &changes, writer, write);
+
     if let Some(writer) = writer {
         give_to_writer(&mut records, &changes, writer);
     }
+
     cap(&mut records);
     put_managers_if_any(new, record::encode(records));
 }
@@ -119,12 +127,15 @@ pub(super) fn put_managers_if_any(object: &mut Tree, managers: Tree) {
 
 fn put_managers(object: &mut Tree, managers: Tree) {
     static KEYS: LazyLock<[JsonKey; 2]> = LazyLock::new(|| ["metadata", "managedFields"].map(JsonKey::from));
+
     let Some(object) = object.as_object_mut() else {
         return;
     };
+
     if !object.contains_key("metadata") {
         object.put(KEYS[0].clone(), Tree::Object(JsonObject::new()));
     }
+
     if let Some(Tree::Object(metadata)) = object.get_mut("metadata") {
         metadata.put(KEYS[1].clone(), managers);
     }
@@ -134,15 +145,19 @@ fn put_managers(object: &mut Tree, managers: Tree) {
 /// returns the stored ones, so that clients that do not support managers do not delete them.
 fn given_or_stored<'a>(given: Option<&'a Tree>, live: Option<&'a Tree>) -> Vec<ManagerRecord<'a>> {
     let items = given.and_then(Tree::as_array);
+
     let reset = items.is_some_and(|items| {
         items.is_empty() || (items.len() == 1 && items[0].as_object().is_some_and(JsonObject::is_empty))
     });
+
     if reset {
         return Vec::new();
     }
+
     let given = given
         .and_then(|given| record::decode(given).ok())
         .unwrap_or_default();
+
     if given.is_empty() {
         record::stored(live, None)
     } else {
@@ -153,6 +168,7 @@ fn given_or_stored<'a>(given: Option<&'a Tree>, live: Option<&'a Tree>) -> Vec<M
 fn reconcile(records: &mut [ManagerRecord<'_>], schema: &Schema, write: &ManagedUpdate<'_>) {
     for record in records {
         let version = record.head().api_version;
+
         if version == write.api_version {
             record.reconcile(schema);
         } else if let Some(other) = write.others.iter().find(|other| other.api_version == version) {
@@ -169,11 +185,14 @@ fn take_from_others(
     write: &ManagedUpdate<'_>,
 ) {
     let mut versions: Vec<Option<FieldSet>> = vec![None; write.others.len()];
+
     records.retain_mut(|record| {
         let head = record.head();
+
         if writer.is_some_and(|writer| writer.is_same(&head)) {
             return true;
         }
+
         if head.api_version == write.api_version {
             record.lose(changed);
         } else if let Some(at) = write
@@ -188,6 +207,7 @@ fn take_from_others(
             // A manager for a version that no longer exists loses its fields.
             return false;
         }
+
         !record.is_empty()
     });
 }
@@ -195,18 +215,22 @@ fn take_from_others(
 fn give_to_writer<'a>(records: &mut Vec<ManagerRecord<'a>>, changes: &FieldSet, writer: ManagerHeader<'a>) {
     let known = records.iter().position(|record| record.head().is_same(&writer));
     let at = known.unwrap_or(records.len());
+
     records.extend(
         known
             .is_none()
             .then(|| ManagerRecord::new(writer, FieldSet::default())),
     );
+
     let record = &mut records[at];
     let fields = record.fields();
+
     // Most writers change fields that they own already, so that only their time changes.
     if fields.is_empty() || !fields.reflects(changes) || fields.meets(never_owned()) {
         let text = fields.text_after(changes, never_owned());
         record.set_text(text);
     }
+
     record.set_head(writer);
 }
 
@@ -240,42 +264,55 @@ fn cap(records: &mut Vec<ManagerRecord<'_>>) {
         .iter()
         .filter(|record| record.head().operation == ManagerOperation::Update)
         .count();
+
     if count <= UPDATE_MANAGERS_MAX {
         return;
     }
+
     records.sort_by_cached_key(|record| {
         let head = record.head();
         (head.operation, head.time, head.identifier())
     });
+
     let updates = records.len() - count..records.len();
+
     // By version: the place of the entry for merged managers, and that of the oldest manager.
     let mut buckets = BTreeMap::new();
     let mut oldest = BTreeMap::new();
+
     for index in updates.clone().filter(|index| is_bucket(records[*index].head())) {
         buckets.entry(records[index].head().api_version).or_insert(index);
     }
+
     let mut merged: BTreeMap<usize, Vec<FieldSet>> = BTreeMap::new();
     let mut excess = count - UPDATE_MANAGERS_MAX;
+
     for index in updates {
         let head = records[index].head();
         let first = *oldest.entry(head.api_version).or_insert(index);
         let bucket = buckets.get(head.api_version).copied().unwrap_or(first);
+
         if index == first || index == bucket {
             continue;
         }
+
         // An entry without fields is not encoded.
         let emptied = std::mem::replace(&mut records[index], ManagerRecord::new(head, FieldSet::default()));
         merged.entry(bucket).or_default().push(emptied.into_fields());
+
         records[bucket].set_head(ManagerHeader {
             name: ANCIENT,
             subresource: "",
             ..head
         });
+
         excess -= 1;
+
         if excess == 0 {
             break;
         }
     }
+
     for (bucket, sets) in merged {
         let fields = records[bucket].fields().union(&FieldSet::union_of(sets));
         records[bucket].set_fields(fields);

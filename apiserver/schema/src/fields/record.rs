@@ -77,6 +77,7 @@ pub fn encode_managers(mut managers: Vec<FieldManager>) -> Tree {
         let fields = std::mem::take(&mut manager.fields);
         ManagerRecord::new(FieldManager::head(manager), fields)
     });
+
     encode(records.collect())
 }
 
@@ -102,14 +103,17 @@ fn records<'a>(
     check: fn(&mut ManagerRecord<'_>) -> Result<(), String>,
 ) -> Result<Vec<ManagerRecord<'a>>, String> {
     let [entries, parsed] = [tree, parsed].map(|list| list.as_array().map_or(&[][..], Vec::as_slice));
+
     // There is room for the writer.
     let mut records = Vec::with_capacity(entries.len().min(FEW) + 1);
+
     for (index, (entry, parsed)) in entries.iter().zip(parsed).enumerate() {
         let mut record = ManagerRecord::of_entry(parsed, index)?;
         record.entry = record.entry.and(Some(entry));
         check(&mut record)?;
         records.push(record);
     }
+
     keep_last_of_each(&mut records);
     Ok(records)
 }
@@ -120,16 +124,20 @@ fn keep_last_of_each(records: &mut Vec<ManagerRecord<'_>>) {
             .iter()
             .all(|other| !other.head.is_same(&records[at].head))
     };
+
     if records.len() <= FEW && (1..records.len()).all(is_first) {
         return;
     }
+
     let mut is_last = vec![true; records.len()];
     let mut places = BTreeMap::new();
+
     for (at, record) in records.iter().enumerate() {
         if let Some(earlier) = places.insert(record.head.identity(), at) {
             is_last[earlier] = false;
         }
     }
+
     let mut is_last = is_last.into_iter();
     records.retain(|_| is_last.next() == Some(true));
 }
@@ -137,9 +145,11 @@ fn keep_last_of_each(records: &mut Vec<ManagerRecord<'_>>) {
 /// Like [`encode_managers`].
 pub(super) fn encode(mut records: Vec<ManagerRecord<'_>>) -> Tree {
     records.retain(|record| !record.is_empty());
+
     if records.is_empty() {
         return Tree::Null;
     }
+
     sort(&mut records);
     Tree::Array(records.iter_mut().map(ManagerRecord::encode).collect())
 }
@@ -167,6 +177,7 @@ impl FieldManager {
             time,
             ..
         } = self;
+
         ManagerHeader {
             name,
             operation: *operation,
@@ -190,27 +201,33 @@ impl<'a> ManagerHeader<'a> {
         } else {
             self.api_version
         };
+
         (self.operation, self.name, self.subresource, version)
     }
 
     /// Returns upstream's text for the manager, by which it orders conflicts and the managers that it merges.
     pub(super) fn identifier(&self) -> String {
         let (operation, name, subresource, version) = self.identity();
+
         let operation = if operation == ManagerOperation::Apply {
             "Apply"
         } else {
             "Update"
         };
+
         let members = [
             ("manager", name),
             ("operation", operation),
             ("apiVersion", version),
             ("subresource", subresource),
         ];
+
         let members = members.into_iter().filter(|(_, text)| !text.is_empty());
+
         let members: Vec<String> = members
             .map(|(key, text)| format!("\"{key}\":{}", element::json(&text.into())))
             .collect();
+
         format!("{{{}}}", members.join(","))
     }
 
@@ -246,10 +263,13 @@ impl<'a> ManagerRecord<'a> {
             mut subresource,
             mut time,
         ] = [None; 6];
+
         let mut encoded = None;
         let mut is_canonical = true;
+
         for (key, value) in entry.as_object().into_iter().flatten() {
             let text = value.as_str();
+
             match key.as_str() {
                 "apiVersion" => api_version = text,
                 "fieldsType" => fields_type = text,
@@ -263,28 +283,35 @@ impl<'a> ManagerRecord<'a> {
                 }
                 _ => is_canonical = false,
             }
+
             is_canonical &= text.is_some_and(|text| !text.is_empty());
         }
+
         let operation = match operation {
             Some("Apply") => ManagerOperation::Apply,
             Some("Update") => ManagerOperation::Update,
             _ => return Err("operation must be `Apply` or `Update`".to_owned()),
         };
+
         let Some(api_version) = api_version.filter(|version| !version.is_empty()) else {
             return Err("apiVersion must not be empty".to_owned());
         };
+
         match fields_type.unwrap_or_default() {
             "FieldsV1" => {}
             "" => return Err(format!("missing fieldsType in managed fields entry {index}")),
             other => {
                 let other = crate::go::quote(other);
+
                 return Err(format!(
                     "invalid fieldsType {other} in managed fields entry {index}"
                 ));
             }
         }
+
         let name = name.unwrap_or_default();
         let subresource = subresource.unwrap_or_default();
+
         let head = ManagerHeader {
             name,
             operation,
@@ -292,7 +319,9 @@ impl<'a> ManagerRecord<'a> {
             subresource,
             time,
         };
+
         let encoded = Some(encoded.cloned().unwrap_or_default());
+
         Ok(Self {
             head,
             entry: is_canonical.then_some(entry),
@@ -325,6 +354,7 @@ impl<'a> ManagerRecord<'a> {
         if self.read().is_err() {
             self.set_fields(FieldSet::default());
         }
+
         self.set.get_or_insert_default()
     }
 
@@ -363,7 +393,9 @@ impl<'a> ManagerRecord<'a> {
         {
             return;
         }
+
         let fields = self.fields();
+
         if fields.meets(paths) {
             let rest = fields.difference(paths);
             self.set_fields(rest);
@@ -381,10 +413,12 @@ impl<'a> ManagerRecord<'a> {
         let (None, Some(encoded)) = (&self.set, &self.encoded) else {
             return Ok(());
         };
+
         match FieldSet::from_canonical(encoded) {
             Some(set) => self.set = Some(set),
             None => self.set_fields(FieldSet::from_tree(encoded)?),
         }
+
         Ok(())
     }
 
@@ -401,9 +435,11 @@ impl<'a> ManagerRecord<'a> {
             ]
             .map(JsonKey::from)
         });
+
         if let Some(entry) = self.entry {
             return entry.clone();
         }
+
         let ManagerHeader {
             name,
             operation,
@@ -411,11 +447,13 @@ impl<'a> ManagerRecord<'a> {
             subresource,
             time,
         } = self.head;
+
         let operation = if operation == ManagerOperation::Apply {
             "Apply"
         } else {
             "Update"
         };
+
         let texts = [
             Some(api_version),
             Some("FieldsV1"),
@@ -424,15 +462,19 @@ impl<'a> ManagerRecord<'a> {
             Some(operation),
             Some(subresource),
         ];
+
         let mut members: SmallVec<[(JsonKey, Tree); 7]> = SmallVec::new();
+
         for (key, text) in KEYS.iter().zip(texts.into_iter().chain([time.or(Some(""))])) {
             let value = match text {
                 Some("") => continue,
                 Some(text) => Tree::String(text.to_owned()),
                 None => self.encoded.take().unwrap_or_else(|| self.fields().to_tree()),
             };
+
             members.push((key.clone(), value));
         }
+
         Tree::Object(JsonObject::from_sorted(members.drain(..), 0))
     }
 }

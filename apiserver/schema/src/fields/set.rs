@@ -85,11 +85,14 @@ impl FieldSet {
     pub fn of_fields(paths: &[&[&str]]) -> Self {
         let single = |path: &&[&str]| {
             let mut set = FieldSetBuilder::new();
+
             for (height, name) in path.iter().rev().enumerate() {
                 set.close_field(0, if height == 0 { MEMBER } else { 0 }, name);
             }
+
             set.finish()
         };
+
         Self::union_of(paths.iter().map(single).collect())
     }
 
@@ -122,6 +125,7 @@ impl FieldSet {
                 set.close(first, one.marks | other.marks, element);
             }
         }
+
         let mut set = FieldSetBuilder::new();
         unite(&mut set, self.level(), other.level());
         set.finish()
@@ -132,6 +136,7 @@ impl FieldSet {
         if sets.len() < 2 {
             return sets.pop().unwrap_or_default();
         }
+
         let half = sets.split_off(sets.len() / 2);
         Self::union_of(sets).union(&Self::union_of(half))
     }
@@ -157,13 +162,16 @@ impl FieldSet {
         fn keep(set: &mut FieldSetBuilder, mine: SetLevel<'_>, mut theirs: SetLevel<'_>, kept: KeptPaths) {
             for (element, entry) in mine {
                 let other = theirs.seek(element);
+
                 let stays = match kept {
                     KeptPaths::Common(_) if !other.is_member() && other.below.is_empty() => continue,
                     KeptPaths::Common(marks) => other.marks & marks != 0,
                     KeptPaths::Others => !other.is_member(),
                 };
+
                 let first = set.open();
                 keep(set, entry.below, other.below, kept);
+
                 set.close(
                     first,
                     if stays && entry.is_member() { MEMBER } else { 0 },
@@ -171,6 +179,7 @@ impl FieldSet {
                 );
             }
         }
+
         let mut set = FieldSetBuilder::new();
         keep(&mut set, self.level(), other.level(), kept);
         set.finish()
@@ -185,6 +194,7 @@ impl FieldSet {
                     (entry.is_member() && other.is_member()) || meets(entry.below, other.below)
                 })
         }
+
         meets(self.level(), other.level())
     }
 
@@ -196,6 +206,7 @@ impl FieldSet {
                 (entry.marks & marks != 0 && !other.is_member()) || exceeds(entry.below, marks, other.below)
             })
         }
+
         exceeds(self.level(), marks, other.level())
     }
 
@@ -204,10 +215,12 @@ impl FieldSet {
         fn reflects(mut mine: SetLevel<'_>, mut changes: SetLevel<'_>) -> bool {
             changes.all(|(element, change)| {
                 let entry = mine.seek(element);
+
                 (!change.is_member() || entry.is_member() == (change.marks & GAINED != 0))
                     && (change.below.is_empty() || reflects(entry.below, change.below))
             })
         }
+
         reflects(self.level(), changes.level())
     }
 
@@ -215,13 +228,17 @@ impl FieldSet {
     pub(super) fn with_structs(&self, schema: &Schema) -> Self {
         fn add(set: &mut FieldSetBuilder, level: SetLevel<'_>, schema: Option<&Schema>) {
             let is_struct = schema.is_some_and(|schema| shape::resolved(schema).as_struct().is_some());
+
             for (element, entry) in level {
                 let child = schema.filter(|_| !entry.below.is_empty());
+
                 let child = child
                     .and_then(|schema| shape::below(schema, element))
                     .map(|(child, _)| child);
+
                 let first = set.open();
                 add(set, entry.below, child);
+
                 set.close(
                     first,
                     if is_struct && child.is_some() {
@@ -233,6 +250,7 @@ impl FieldSet {
                 );
             }
         }
+
         let mut set = FieldSetBuilder::new();
         add(&mut set, self.level(), Some(schema));
         set.finish()
@@ -250,9 +268,11 @@ impl FieldSet {
                     })
                 })
         }
+
         fn add(set: &mut FieldSetBuilder, level: SetLevel<'_>, schema: Option<&Schema>) {
             for (element, entry) in level {
                 let first = set.open();
+
                 match schema.and_then(|schema| shape::below(schema, element)) {
                     Some((child, atomic)) if shape::is_atom(child, atomic) => {
                         set.close(first, MEMBER, element)
@@ -264,6 +284,7 @@ impl FieldSet {
                 }
             }
         }
+
         is_inside_atom(self.level(), schema).then(|| {
             let mut set = FieldSetBuilder::new();
             add(&mut set, self.level(), Some(schema));
@@ -276,13 +297,16 @@ impl FieldSet {
         fn collect(level: SetLevel<'_>, prefix: &mut Vec<Box<str>>, paths: &mut Vec<Vec<Box<str>>>) {
             for (element, entry) in level {
                 prefix.push(element.into());
+
                 if entry.is_member() {
                     paths.push(prefix.clone());
                 }
+
                 collect(entry.below, prefix, paths);
                 prefix.pop();
             }
         }
+
         let mut paths = Vec::new();
         collect(self.level(), &mut Vec::new(), &mut paths);
         paths
@@ -295,6 +319,7 @@ impl FieldSet {
                 .map(|(_, entry)| usize::from(entry.is_member()) + count(entry.below))
                 .sum()
         }
+
         count(self.level())
     }
 
@@ -305,16 +330,19 @@ impl FieldSet {
             let mut entries: Vec<_> = level
                 .map(|(element, entry)| (ElementOrder::of(element), element, entry))
                 .collect();
+
             entries.sort_by(|a, b| a.0.order(&b.0));
             let path = |element: &str| budget::path([prefix, &element::describe(element)].concat());
             let own = entries.iter().filter(|(.., entry)| entry.is_member());
             paths.extend(own.take(count - paths.len()).map(|(_, element, _)| path(element)));
+
             for (_, element, entry) in entries {
                 if paths.len() < count && !entry.below.is_empty() {
                     collect(entry.below, &path(element), count, paths);
                 }
             }
         }
+
         let mut paths = Vec::new();
         collect(self.level(), "", count, &mut paths);
         paths
@@ -384,11 +412,13 @@ impl<'a> SetLevel<'a> {
         if self.is_empty() {
             return SetEntry::NONE;
         }
+
         let found = self.nodes.binary_search_by(|node| match self.set.bytes(node) {
             [b'f', b':', other @ ..] => other.cmp(name.as_bytes()),
             // The elements of all other types come after those of fields.
             _ => Ordering::Greater,
         });
+
         found.map_or(SetEntry::NONE, |at| self.entry(&self.nodes[at]))
     }
 
@@ -410,10 +440,12 @@ impl<'a> SetLevel<'a> {
                 .nodes
                 .binary_search_by(|node| self.set.bytes(node).cmp(element.as_bytes())),
         };
+
         let (entry, rest) = match found {
             Ok(at) => (self.entry(&self.nodes[at]), at + 1),
             Err(at) => (SetEntry::NONE, at),
         };
+
         self.nodes = &self.nodes[rest..];
         entry
     }
@@ -426,12 +458,15 @@ impl<'a> SetLevel<'a> {
             (Some(_), None) => Ordering::Less,
             (None, _) => Ordering::Greater,
         };
+
         if order.is_gt() {
             return other
                 .next()
                 .map(|(element, theirs)| (element, SetEntry::NONE, theirs));
         }
+
         let (element, mine) = self.next()?;
+
         Some((
             element,
             mine,
@@ -446,6 +481,7 @@ impl<'a> SetLevel<'a> {
     #[inline]
     fn entry(&self, node: &SetNode) -> SetEntry<'a> {
         let set = self.set;
+
         SetEntry {
             marks: node.marks,
             below: SetLevel {
@@ -531,10 +567,12 @@ impl FieldSetBuilder {
     fn add(&mut self, first: usize, marks: PathMarks, element: IndexRange) {
         let FieldSet { top, nodes, .. } = &mut self.0;
         let start = nodes.len();
+
         if first < top.len() {
             nodes.extend_from_slice(&top[first..]);
             top.truncate(first);
         }
+
         top.push(SetNode {
             element,
             below: (start, nodes.len()),
@@ -562,10 +600,12 @@ mod tests {
         check(json!({"f:data": {".": {}, "f:a": {}}}));
         check(json!({"f:spec": {"f:containers": {"k:{\"name\":\"a\"}": {".": {}, "f:image": {}}}}}));
         check(json!({"f:metadata": {"f:finalizers": {"v:\"example.com/f\"": {}, "i:3": {}}}}));
+
         assert_eq!(
             set(json!({"k:{ \"b\": 1, \"a\": \"x\" }": {}})).to_tree(),
             json!({"k:{\"a\":\"x\",\"b\":1}": {}})
         );
+
         for wrong in ["data", "", "fo:o", "v:{", "k:[]", "i:x"] {
             assert_eq!(
                 FieldSet::from_tree(&json!({ wrong: {} })),
@@ -578,10 +618,12 @@ mod tests {
     fn elements_of_unknown_types_are_left_out() {
         let check = |tree: Tree, known: Tree| assert_eq!(set(tree).to_tree(), known);
         check(json!({"q:oops": {}}), json!({}));
+
         check(
             json!({"f:data": {"f:a": {}, "q:oops": {"f:b": {}}}}),
             json!({"f:data": {"f:a": {}}}),
         );
+
         check(
             json!({"f:data": {"q:oops": {"nonsense": {}}}}),
             json!({"f:data": {}}),
@@ -596,19 +638,24 @@ mod tests {
                 .iter()
                 .map(|path| FieldSet::describe(path))
                 .collect();
+
             assert_eq!(described, expected);
         };
+
         check(json!({"f:data": {"f:a": {}, "f:b": {}}}), &[".data.a", ".data.b"]);
+
         check(
             json!({"f:spec": {"k:{\"name\":\"a\",\"port\":80}": {".": {}, "f:image": {}}}}),
             &[".spec[name=\"a\",port=80]", ".spec[name=\"a\",port=80].image"],
         );
+
         check(json!({"f:finalizers": {"v:\"x\"": {}}}), &[".finalizers[=\"x\"]"]);
     }
 
     #[test]
     fn a_difference_keeps_the_paths_below() {
         let have = set(json!({"f:status": {".": {}, "f:a": {}, "f:b": {}}, "f:spec": {}}));
+
         assert_eq!(
             have.difference(&set(json!({"f:status": {}}))).to_tree(),
             json!({"f:status": {"f:a": {}, "f:b": {}}, "f:spec": {}})
@@ -620,11 +667,13 @@ mod tests {
             prop_oneof![Just("f:a"), Just("f:b"), Just("k:{\"n\":1}"), Just("v:\"x\"")],
             1..4,
         );
+
         let single = |path: Vec<&str>| {
             set(path
                 .iter()
                 .rfold(json!({}), |below, &step| json!({ step: below })))
         };
+
         prop::collection::vec(path.prop_map(single), 0..6).prop_map(FieldSet::union_of)
     }
 

@@ -44,6 +44,7 @@ pub(super) fn member<'a>(schema: &'a Schema, key: &str) -> (&'a Schema, Option<b
 /// Returns the schema below a path element, or `None` if the schema has no such element.
 pub(super) fn below<'a>(schema: &'a Schema, element: &str) -> Option<(&'a Schema, Option<bool>)> {
     let schema = resolved(schema);
+
     match (&schema.shape, element.strip_prefix("f:")) {
         (SchemaShape::Struct(inner), Some(key)) => {
             inner.field(key).map(|field| (&*field.child, field.atomic))

@@ -26,7 +26,9 @@ pub fn definition(name: &str) -> Option<&'static Schema> {
     if let Some(schema) = BUILT.read().expect("no writer panics").get(name) {
         return Some(schema);
     }
+
     let (name, schema) = build(name)?;
+
     // Two threads may build the same definition. Both get the address of the one that is inserted first.
     Some(
         BUILT
@@ -42,6 +44,7 @@ fn build(name: &str) -> Option<(&'static str, Schema)> {
     let mut rows = tables::definition(name);
     let own = rows.next()?;
     let shape = special(name).unwrap_or_else(|| structure(name, own, rows));
+
     Some((
         name,
         Schema {
@@ -58,6 +61,7 @@ fn special(name: &str) -> Option<SchemaShape> {
     const APIEXTENSIONS: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.";
     const PROPS: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
     let props = || ChildSchema::Named(PROPS, OnceLock::new());
+
     if let Some(last) = name.strip_prefix(APIEXTENSIONS) {
         return match last {
             "JSON" => Some(SchemaShape::Any),
@@ -76,6 +80,7 @@ fn special(name: &str) -> Option<SchemaShape> {
             _ => None,
         };
     }
+
     match name.strip_prefix("io.k8s.apimachinery.pkg.")? {
         "api.resource.Quantity" => Some(SchemaShape::Quantity),
         "apis.meta.v1.Time" => Some(SchemaShape::Time),
@@ -110,12 +115,15 @@ fn structure(name: &str, own: FieldRow, rows: impl Iterator<Item = FieldRow>) ->
     let omissions = omissions(name);
     let mut fields: Vec<StructField> = rows.map(|row| field(name, row, &omissions)).collect();
     fields.sort_by(|a, b| a.name.cmp(&b.name));
+
     let always = (0..fields.len())
         .filter(|&at| always_printed(&fields[at]))
         .collect();
+
     let atomic = extensions(own.extensions)
         .get("map-type")
         .is_some_and(|kind| kind == "atomic");
+
     SchemaShape::Struct(StructSchema {
         fields,
         atomic,
@@ -128,9 +136,11 @@ fn structure(name: &str, own: FieldRow, rows: impl Iterator<Item = FieldRow>) ->
 /// value can be empty, which a struct never is.
 fn always_printed(field: &StructField) -> bool {
     let omission = field.omission;
+
     if omission.omit_zero {
         return false;
     }
+
     // Every definition is a struct in Go, including those with a custom encoding.
     !omission.omit_empty || (!omission.pointer && matches!(field.child, ChildSchema::Named(..)))
 }
@@ -139,13 +149,17 @@ fn field(definition: &str, row: FieldRow, omissions: &HashMap<&'static str, Omis
     let extensions = extensions(row.extensions);
     let named = tables::go_type(definition, row.name);
     let mut child = child_of(row.ty);
+
     if let ChildSchema::Owned(schema) = &mut child {
         if let Some(go) = named {
             rename(schema, go);
         }
+
         apply_extensions(schema, &extensions);
     }
+
     let omission = omissions.get(row.name).copied();
+
     StructField {
         name: row.name.into(),
         key: row.name.into(),
@@ -166,6 +180,7 @@ fn field(definition: &str, row: FieldRow, omissions: &HashMap<&'static str, Omis
 /// Sets the Go type of a schema to the one in the table, and the types of its items or values accordingly.
 fn rename(schema: &mut Schema, go: &str) {
     schema.go = go.to_owned().into();
+
     let (child, part) = match &mut schema.shape {
         SchemaShape::List(list) => (&mut list.item, go.strip_prefix("[]")),
         SchemaShape::Map(map) => (
@@ -176,6 +191,7 @@ fn rename(schema: &mut Schema, go: &str) {
         ),
         _ => return,
     };
+
     if let (ChildSchema::Owned(inner), Some(part)) = (child, part) {
         rename(inner, part);
     }
@@ -184,9 +200,11 @@ fn rename(schema: &mut Schema, go: &str) {
 /// Returns when the fields of a message are left out, including the fields of embedded messages.
 fn omissions(definition: &str) -> HashMap<&'static str, Omission> {
     let mut found = HashMap::new();
+
     if let Some((package, name)) = tables::message_name(definition) {
         collect_omissions(&package, name, &mut found);
     }
+
     found
 }
 
@@ -215,6 +233,7 @@ fn static_default(text: &str) -> Option<Tree> {
     if text.is_empty() {
         return None;
     }
+
     Some(serde_json::from_str(text).unwrap_or_else(|_| Tree::String(text.to_owned())))
 }
 
@@ -223,7 +242,9 @@ fn strategy(extensions: &JsonObject) -> PatchStrategy {
         .get("patch-strategy")
         .and_then(Tree::as_str)
         .unwrap_or("");
+
     let has = |word| named.split(',').any(|part| part == word);
+
     PatchStrategy {
         merge: has("merge"),
         replace: has("replace"),
@@ -251,6 +272,7 @@ fn apply_extensions(schema: &mut Schema, extensions: &JsonObject) {
 
 fn list_keys(extensions: &JsonObject) -> Vec<Box<str>> {
     let keys = extensions.get("list-map-keys").and_then(Tree::as_array);
+
     keys.into_iter()
         .flatten()
         .filter_map(Tree::as_str)
@@ -262,6 +284,7 @@ fn child_of(ty: &'static str) -> ChildSchema {
     if ty.starts_with("io.") {
         return ChildSchema::Named(ty, OnceLock::new());
     }
+
     let shape = if let Some(item) = ty.strip_prefix("[]") {
         SchemaShape::List(ListSchema {
             item: child_of(item),
@@ -283,6 +306,7 @@ fn child_of(ty: &'static str) -> ChildSchema {
             _ => SchemaShape::Any,
         }
     };
+
     plain(&go_of(ty), shape)
 }
 
@@ -291,9 +315,11 @@ fn go_of(ty: &str) -> String {
     if let Some(item) = ty.strip_prefix("[]") {
         return format!("[]{}", go_of(item));
     }
+
     if let Some(value) = ty.strip_prefix("map:") {
         return format!("map[string]{}", go_of(value));
     }
+
     match ty {
         "string:byte" => "[]uint8".to_owned(),
         "boolean" => "bool".to_owned(),

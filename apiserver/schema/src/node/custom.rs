@@ -15,10 +15,13 @@ impl Schema {
     /// Returns the schema of a custom resource with the name of its definition (`com.example.v1.Widget`).
     pub fn from_structural(name: String, structural: StructuralSchema) -> Self {
         let mut shape = shape(&structural);
+
         if let SchemaShape::Struct(root) = &mut shape {
             add_meta(&mut root.fields);
         }
+
         let go = "unstructured.Unstructured".into();
+
         Self {
             name: name.into(),
             go,
@@ -32,6 +35,7 @@ fn shape(schema: &StructuralSchema) -> SchemaShape {
     if schema.int_or_string {
         return SchemaShape::IntOrString;
     }
+
     match schema.ty {
         None => SchemaShape::Any,
         Some(JsonType::Boolean) => SchemaShape::Boolean,
@@ -43,6 +47,7 @@ fn shape(schema: &StructuralSchema) -> SchemaShape {
                 .items
                 .as_ref()
                 .map_or_else(|| owned(SchemaShape::Any), |items| child(items));
+
             SchemaShape::List(ListSchema {
                 item,
                 kind: schema.list.clone().unwrap_or(ListKind::Atomic),
@@ -68,9 +73,11 @@ fn object(schema: &StructuralSchema) -> SchemaShape {
                 .iter()
                 .map(|(name, schema)| field(name, schema))
                 .collect();
+
             if schema.embedded {
                 add_meta(&mut fields);
             }
+
             SchemaShape::Struct(StructSchema {
                 fields,
                 atomic: schema.atomic,

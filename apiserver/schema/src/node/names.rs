@@ -13,13 +13,17 @@ impl NameIndex {
     /// Indexes the first [`NAMES_MAX`] names.
     pub(crate) fn new<'a>(names: impl Iterator<Item = &'a str>) -> Self {
         let mut places = Box::new([0; PLACES]);
+
         for (number, name) in (1..).zip(names.take(NAMES_MAX)) {
             let mut at = hash(name.as_bytes());
+
             while places[at % PLACES] != 0 {
                 at += 1;
             }
+
             places[at % PLACES] = number;
         }
+
         Self(places)
     }
 
@@ -27,11 +31,14 @@ impl NameIndex {
     #[inline]
     pub(crate) fn find<'a>(&self, name: &[u8], name_at: impl Fn(usize) -> &'a str) -> Option<usize> {
         let mut at = hash(name);
+
         loop {
             let position = usize::from(self.0[at % PLACES].checked_sub(1)?);
+
             if name_at(position).as_bytes() == name {
                 return Some(position);
             }
+
             at += 1;
         }
     }
@@ -42,8 +49,10 @@ fn hash(name: &[u8]) -> usize {
     let Some(first) = name.first() else {
         return 0;
     };
+
     let Some(last) = name.last() else {
         return 0;
     };
+
     name.len() * 17 + usize::from(*first) * 5 + usize::from(*last)
 }

@@ -18,40 +18,51 @@ pub(super) fn closure(wanted: Vec<String>) -> JsonObject {
     let mut open = wanted;
     let mut seen = BTreeSet::new();
     let descriptions = Descriptions::unpack();
+
     while let Some(name) = open.pop() {
         if !seen.insert(name.clone()) {
             continue;
         }
+
         let schema = schema(&name, &descriptions, &mut open);
         schemas.insert(name, schema);
     }
+
     schemas
 }
 
 fn schema(name: &str, descriptions: &Descriptions, reached: &mut Vec<String>) -> Tree {
     let mut rows = tables::definition(name);
+
     let Some(own) = rows.next() else {
         return of_root_path(name, reached);
     };
+
     let mut schema = typed(own.ty, reached);
     let mut properties = JsonObject::new();
     let mut required = Vec::new();
+
     for row in rows {
         if row.required {
             required.push(Tree::from(row.name));
         }
+
         let description = of_list(name, row.name).or_else(|| descriptions.of(name, row.name));
         properties.insert(row.name.to_owned(), property(row, description, reached));
     }
+
     if let Some(description) = of_list(name, own.name).or_else(|| descriptions.of(name, own.name)) {
         schema.insert("description".to_owned(), description.into());
     }
+
     if !properties.is_empty() {
         schema.insert("properties".to_owned(), Tree::Object(properties));
     }
+
     if !required.is_empty() {
         schema.insert("required".to_owned(), Tree::Array(required));
     }
+
     extend(&mut schema, own.extensions);
     Tree::Object(schema)
 }
@@ -59,9 +70,11 @@ fn schema(name: &str, descriptions: &Descriptions, reached: &mut Vec<String>) ->
 /// Describes the list of a resource, or its items, with the names of the resource.
 fn of_list(definition: &str, field: &str) -> Option<String> {
     let kind = definition.rsplit_once('.')?.1.strip_suffix("List")?;
+
     let resource = tables::resources()
         .iter()
         .find(|resource| resource.kind == kind)?;
+
     match field {
         "-" => Some(format!("A list of {kind} objects.")),
         "items" => Some(format!("List of {}.", resource.plural)),
@@ -74,6 +87,7 @@ fn of_root_path(name: &str, reached: &mut Vec<String>) -> Tree {
     let short = name.strip_prefix(META).unwrap_or(name);
     let addresses = format!("[]{META}.ServerAddressByClientCIDR");
     let groups = format!("[]{META}.APIGroup");
+
     let (description, required, optional): (_, Vec<(&str, &str)>, _) = match short {
         ".APIGroupList" => (
             "The groups of the API.",
@@ -96,14 +110,18 @@ fn of_root_path(name: &str, reached: &mut Vec<String>) -> Tree {
         ),
         _ => return json!({"type": "object"}),
     };
+
     let names: Vec<&str> = required.iter().map(|(field, _)| *field).collect();
     let mut schema = json!({"type": "object", "description": description, "required": names});
+
     for (field, ty) in required.into_iter().chain(texts(optional)) {
         schema["properties"][field] = Tree::Object(typed(ty, reached));
     }
+
     if let Some(own) = short.strip_prefix('.') {
         schema["x-kubernetes-group-version-kind"] = json!([kind(&format!("v1/{own}"))]);
     }
+
     schema
 }
 
@@ -114,27 +132,33 @@ fn texts(names: &str) -> impl Iterator<Item = (&str, &str)> {
 
 fn property(row: FieldRow, description: Option<String>, reached: &mut Vec<String>) -> Tree {
     let mut schema = typed(row.ty, reached);
+
     if !row.default.is_empty() {
         let default = serde_json::from_str(row.default).unwrap_or_else(|_| Tree::from(row.default));
         schema.insert("default".to_owned(), default);
+
         // OpenAPI 3.0 ignores fields next to a reference. The reference therefore moves into `allOf`.
         if let Some(reference) = schema.remove("$ref") {
             schema.insert("allOf".to_owned(), json!([{"$ref": reference}]));
         }
     }
+
     extend(&mut schema, row.extensions);
     let values = possible_values(schema.get("enum"));
+
     if description.is_some() || !values.is_empty() {
         schema.insert(
             "description".to_owned(),
             (description.unwrap_or_default() + &values).into(),
         );
     }
+
     if schema.len() > 1
         && let Some(reference) = schema.remove("$ref")
     {
         schema.insert("allOf".to_owned(), json!([{"$ref": reference}]));
     }
+
     Tree::Object(schema)
 }
 
@@ -143,7 +167,9 @@ fn possible_values(values: Option<&Tree>) -> String {
     let Some(values) = values.and_then(Tree::as_array) else {
         return String::new();
     };
+
     let lines = values.iter().map(|value| format!("\n - `{value}`"));
+
     std::iter::once("\n\nPossible enum values:".to_owned())
         .chain(lines)
         .collect()
@@ -169,9 +195,11 @@ fn typed(ty: &str, reached: &mut Vec<String>) -> JsonObject {
             },
         },
     };
+
     let Tree::Object(object) = tree else {
         unreachable!("every arm is an object")
     };
+
     object
 }
 
@@ -179,21 +207,25 @@ fn typed(ty: &str, reached: &mut Vec<String>) -> JsonObject {
 /// scalar.
 fn nested(ty: &str, reached: &mut Vec<String>) -> Tree {
     let mut schema = typed(ty, reached);
+
     if let Some(reference) = schema.remove("$ref") {
         let pointer = reference
             .as_str()
             .is_some_and(|reference| reference.ends_with(".JSONSchemaProps"));
+
         return if pointer {
             json!({"$ref": reference})
         } else {
             json!({"allOf": [{"$ref": reference}], "default": {}})
         };
     }
+
     match ty {
         "string" => schema.insert("default".to_owned(), "".into()),
         "integer:int32" | "integer:int64" => schema.insert("default".to_owned(), 0.into()),
         _ => None,
     };
+
     Tree::Object(schema)
 }
 
@@ -206,6 +238,7 @@ fn extend(schema: &mut JsonObject, extensions: &str) {
     let Ok(Tree::Object(extensions)) = serde_json::from_str(extensions) else {
         return;
     };
+
     for (name, value) in extensions {
         match name.as_str() {
             "enum" => {
@@ -219,6 +252,7 @@ fn extend(schema: &mut JsonObject, extensions: &str) {
                     .filter_map(Tree::as_str)
                     .map(kind)
                     .collect();
+
                 schema.insert("x-kubernetes-group-version-kind".to_owned(), Tree::Array(kinds));
             }
             name => {
@@ -230,6 +264,7 @@ fn extend(schema: &mut JsonObject, extensions: &str) {
 
 fn kind(text: &str) -> Tree {
     let parts: Vec<&str> = text.split('/').collect();
+
     match parts.as_slice() {
         [group, version, kind] => json!({"group": group, "version": version, "kind": kind}),
         [version, kind] => json!({"group": "", "version": version, "kind": kind}),

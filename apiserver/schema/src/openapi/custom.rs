@@ -17,11 +17,13 @@ const SCALE: &str = "io.k8s.api.autoscaling.v1.Scale";
 /// The descriptions of the fields that every object has.
 static TEXTS: LazyLock<MetaDescriptions> = LazyLock::new(|| {
     let descriptions = Descriptions::unpack();
+
     let text = |kind: &str, field: &str| {
         descriptions
             .of(&format!("io.k8s.api.core.v1.{kind}"), field)
             .unwrap_or_default()
     };
+
     MetaDescriptions {
         api_version: text("ConfigMap", "apiVersion"),
         kind: text("ConfigMap", "kind"),
@@ -84,6 +86,7 @@ fn parts<'a>(
     let mut all_paths = JsonObject::new();
     let mut own = JsonObject::new();
     let mut wanted = Vec::new();
+
     for resource in resources {
         let reversed: Vec<&str> = resource.group.split('.').rev().collect();
         let name = |kind: &str| format!("{}.{}.{kind}", reversed.join("."), resource.version);
@@ -92,19 +95,24 @@ fn parts<'a>(
         paths(&resource, &one, &list, &mut all_paths, &mut wanted);
         let mut schema = convert(&resource.schema);
         schema["x-kubernetes-group-version-kind"] = gvk(&resource, resource.kind);
+
         if !resource.selectable.is_empty() {
             let fields = resource
                 .selectable
                 .iter()
                 .map(|field| json!({"fieldPath": field}));
+
             schema["x-kubernetes-selectable-fields"] = fields.collect();
         }
+
         own.insert(list, list_schema(&resource, &one));
         own.insert(one, schema);
     }
+
     if !own.is_empty() {
         wanted.extend([format!("{META}.ObjectMeta"), format!("{META}.ListMeta")]);
     }
+
     wanted.retain(|name| !own.contains_key(name));
     let mut schemas = components::closure(wanted);
     schemas.extend(own);
@@ -129,6 +137,7 @@ fn paths(
         kind,
         ..
     } = *resource;
+
     let subject = DocumentedResource {
         group,
         version,
@@ -150,8 +159,10 @@ fn paths(
         list: Some(list),
         is_custom: true,
     };
+
     subject.add_to(paths, wanted);
     let verbs = &["get", "patch", "update"];
+
     if resource.status {
         DocumentedResource {
             subresource: "status",
@@ -160,6 +171,7 @@ fn paths(
         }
         .add_to(paths, wanted);
     }
+
     if resource.scale {
         DocumentedResource {
             subresource: "scale",
@@ -176,6 +188,7 @@ fn add_meta(schema: &mut Tree, description: &str, definition: &str) {
     if !schema.is_object() {
         *schema = json!({"type": "object"});
     }
+
     schema["properties"]["apiVersion"] = json!({"type": "string", "description": TEXTS.api_version});
     schema["properties"]["kind"] = json!({"type": "string", "description": TEXTS.kind});
     let reference = reference(&format!("{META}.{definition}"));
@@ -194,6 +207,7 @@ fn list_schema(resource: &CustomResource<'_>, one: &str) -> Tree {
         }},
         "x-kubernetes-group-version-kind": gvk(resource, resource.list_kind),
     });
+
     add_meta(&mut schema, &TEXTS.list, "ListMeta");
     schema
 }
@@ -205,6 +219,7 @@ fn below(schema: &mut JsonObject, convert: fn(&Tree) -> Tree) {
             *inner = convert(inner);
         }
     }
+
     if let Some(Tree::Object(properties)) = schema.get_mut("properties") {
         properties
             .values_mut()
@@ -223,6 +238,7 @@ fn simple_object_schema(schema: &Tree) -> Tree {
     if schema.get("x-kubernetes-preserve-unknown-fields") == Some(&Tree::Bool(true)) {
         return json!({"type": "object"});
     }
+
     let mut schema = simple(schema);
     add_meta(&mut schema, &TEXTS.object, "ObjectMeta");
     schema
@@ -233,19 +249,24 @@ fn complete(schema: &Tree) -> Tree {
     let Tree::Object(schema) = schema else {
         return schema.clone();
     };
+
     let mut schema = schema.clone();
     below(&mut schema, complete);
     let is_embedded = schema.get("x-kubernetes-embedded-resource") == Some(&Tree::Bool(true));
+
     if schema.get("x-kubernetes-int-or-string") == Some(&Tree::Bool(true)) && !schema.contains_key("anyOf") {
         schema.insert(
             "anyOf".to_owned(),
             json!([{"type": "integer"}, {"type": "string"}]),
         );
     }
+
     let mut schema = Tree::Object(schema);
+
     if is_embedded {
         add_meta(&mut schema, &TEXTS.object, "ObjectMeta");
     }
+
     schema
 }
 
@@ -255,21 +276,26 @@ fn simple(schema: &Tree) -> Tree {
     let Tree::Object(schema) = schema else {
         return schema.clone();
     };
+
     let mut schema = schema.clone();
     let is_set = |name: &str| schema.get(name) == Some(&Tree::Bool(true));
     let is_open = is_set("nullable") || is_set("x-kubernetes-preserve-unknown-fields");
     let has_no_type = is_open || is_set("x-kubernetes-int-or-string");
+
     for name in ["allOf", "anyOf", "oneOf", "not", "nullable", "default"] {
         schema.remove(name);
     }
+
     if has_no_type {
         schema.remove("type");
     }
+
     if is_open {
         for name in ["items", "properties", "additionalProperties", "required"] {
             schema.remove(name);
         }
     }
+
     below(&mut schema, simple);
     Tree::Object(schema)
 }
@@ -305,12 +331,14 @@ mod tests {
         assert_eq!(spec["size"]["default"], 1);
         assert_eq!(spec["port"]["anyOf"][1]["type"], "string");
         let item = "/apis/example.com/v1/namespaces/{namespace}/widgets/{name}";
+
         for part in ["", "/status", "/scale"] {
             assert!(
                 document["paths"][format!("{item}{part}")]["patch"].is_object(),
                 "{part}"
             );
         }
+
         for reference in document.to_string().split("#/components/schemas/").skip(1) {
             let name = reference.split('"').next().expect("a closing quote");
             assert!(schemas[name].is_object(), "{name}");
@@ -326,6 +354,7 @@ mod tests {
         assert_eq!(spec["memo"], json!({}));
         assert_eq!(spec["port"], json!({"x-kubernetes-int-or-string": true}));
         assert_eq!(spec["size"], json!({"type": "integer"}));
+
         assert_eq!(
             widget["metadata"]["$ref"],
             "#/definitions/io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta"
@@ -336,12 +365,15 @@ mod tests {
     fn version_2_lists_no_fields_of_an_object_with_unknown_ones() {
         let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
         let mut document = v2::document(&[], &[]);
+
         add_to_v2(
             &mut document,
             std::iter::once(CustomResource { schema, ..widget() }),
         );
+
         let mut widget = document["definitions"]["com.example.v1.Widget"].clone();
         widget["x-kubernetes-group-version-kind"].take();
+
         assert_eq!(
             widget,
             json!({"type": "object", "x-kubernetes-group-version-kind": null})
@@ -354,13 +386,16 @@ mod tests {
         let mut document = super::super::document(&[], &[]);
         add(&mut document, std::iter::once(widget()));
         let schemas = &document["components"]["schemas"];
+
         let starts = |kind: &str, field: &str, start: &str| {
             let text = schemas[format!("com.example.v1.{kind}")]["properties"][field]["description"].as_str();
+
             assert!(
                 text.is_some_and(|text| text.starts_with(start)),
                 "{kind} {field}: {text:?}"
             );
         };
+
         starts("Widget", "apiVersion", "APIVersion defines");
         starts("Widget", "kind", "Kind is a string value");
         starts("Widget", "metadata", "Standard object's metadata.");

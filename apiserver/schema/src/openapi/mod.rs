@@ -28,11 +28,14 @@ use crate::Tree;
 pub fn document(resources: &[&ResourceRow], plain: &[&str]) -> Tree {
     let mut wanted = Vec::new();
     let mut paths = plain::paths(plain, &mut wanted);
+
     for resource in resources {
         operations::paths(resource, &mut paths, &mut wanted);
     }
+
     let mut document =
         json!({"openapi": "3.0.0", "info": info(), "components": {"securitySchemes": security()}});
+
     // The macro would copy these large parts.
     document["paths"] = Tree::Object(paths);
     document["components"]["schemas"] = Tree::Object(components::closure(wanted));
@@ -53,10 +56,12 @@ fn security() -> Tree {
 /// the texts in `custom`, which identify the definitions of custom resources. It is calculated without creating the document.
 pub fn hash(program: &str, path: &str, resources: &[&ResourceRow], custom: &[&str]) -> String {
     let mut digest = Sha256::new();
+
     for part in [program, path] {
         digest.update(part.as_bytes());
         digest.update([0]);
     }
+
     for text in resources
         .iter()
         .map(|resource| resource.plural)
@@ -65,6 +70,7 @@ pub fn hash(program: &str, path: &str, resources: &[&ResourceRow], custom: &[&st
         digest.update(text.as_bytes());
         digest.update([0]);
     }
+
     digest.finalize().iter().fold(String::new(), |mut text, byte| {
         let _ = write!(text, "{byte:02X}");
         text
@@ -87,16 +93,19 @@ mod tests {
     fn documents_contain_what_kubectl_needs() {
         let document = apps();
         let patch = &document["paths"]["/apis/apps/v1/namespaces/{namespace}/deployments/{name}"]["patch"];
+
         assert_eq!(
             patch["x-kubernetes-group-version-kind"],
             json!({"group": "apps", "version": "v1", "kind": "Deployment"})
         );
+
         let parameters: Vec<&str> = patch["parameters"]
             .as_array()
             .expect("a list")
             .iter()
             .filter_map(|one| one["name"].as_str())
             .collect();
+
         assert_eq!(parameters, ["dryRun", "fieldManager", "fieldValidation", "force"]);
         let list = &document["paths"]["/apis/apps/v1/namespaces/{namespace}/deployments"]["get"];
         assert_eq!(list["x-kubernetes-action"], "list");
@@ -106,6 +115,7 @@ mod tests {
     fn every_reference_has_a_schema() {
         let text = apps().to_string();
         let document = apps();
+
         for reference in text.split("#/components/schemas/").skip(1) {
             let name = reference.split('"').next().expect("a closing quote");
             assert!(document["components"]["schemas"][name].is_object(), "{name}");
@@ -117,6 +127,7 @@ mod tests {
         let schemas = &apps()["components"]["schemas"];
         let spec = &schemas["io.k8s.api.core.v1.PodSpec"];
         assert_eq!(spec["description"], "PodSpec is a description of a pod.");
+
         assert_eq!(
             spec["properties"]["affinity"],
             json!({
@@ -124,10 +135,13 @@ mod tests {
                 "description": "If specified, the pod's scheduling constraints",
             })
         );
+
         let os = &schemas["io.k8s.api.core.v1.Toleration"]["properties"]["operator"]["description"];
+
         let values = os
             .as_str()
             .and_then(|text| text.split_once("\n\nPossible enum values:\n"));
+
         assert_eq!(
             values.map(|(_, values)| values.lines().next()),
             Some(Some(" - `\"Equal\"`"))
@@ -141,6 +155,7 @@ mod tests {
         assert_eq!(containers["x-kubernetes-patch-merge-key"], "name");
         assert_eq!(containers["x-kubernetes-list-type"], "map");
         let deployment = &schemas["io.k8s.api.apps.v1.Deployment"];
+
         assert_eq!(
             deployment["x-kubernetes-group-version-kind"],
             json!([{"group": "apps", "kind": "Deployment", "version": "v1"}])

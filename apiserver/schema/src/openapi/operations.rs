@@ -37,8 +37,10 @@ use ApiOperation::{
 
 const WRITING: &str = "dryRun fieldManager fieldValidation";
 const DELETING: &str = "dryRun gracePeriodSeconds ignoreStoreReadErrorWithClusterBreakingPotential orphanDependents propagationPolicy";
+
 const SELECTING: &str = "continue fieldSelector labelSelector limit resourceVersion resourceVersionMatch \
     sendInitialEvents shardSelector timeoutSeconds";
+
 const WATCHING: &str = "allowWatchBookmarks watch";
 const LOGGING: &str = "container follow insecureSkipTLSVerifyBackend limitBytes previous sinceSeconds stream tailLines timestamps";
 const ATTACHING: &str = "container stderr stdin stdout tty";
@@ -53,6 +55,7 @@ pub(super) const MEDIA_TYPES: [&str; 6] = [
     "application/json;stream=watch",
     "application/vnd.kubernetes.protobuf;stream=watch",
 ];
+
 /// The media types of patches, in the order of that preference.
 pub(super) const PATCH_TYPES: [&str; 4] = [
     "application/json-patch+json",
@@ -60,6 +63,7 @@ pub(super) const PATCH_TYPES: [&str; 4] = [
     "application/strategic-merge-patch+json",
     "application/apply-patch+yaml",
 ];
+
 const CUSTOM_PATCH_TYPES: [&str; 3] = [PATCH_TYPES[0], PATCH_TYPES[1], PATCH_TYPES[3]];
 
 /// The built-in resources whose deletion is described as returning the object instead of a Status.
@@ -95,6 +99,7 @@ pub(super) fn paths(resource: &ResourceRow, paths: &mut JsonObject, wanted: &mut
         kind,
         ..
     } = *resource;
+
     let subject = DocumentedResource {
         group,
         version,
@@ -108,10 +113,13 @@ pub(super) fn paths(resource: &ResourceRow, paths: &mut JsonObject, wanted: &mut
         list: tables::definition_of_kind(group, version, &format!("{kind}List")),
         is_custom: false,
     };
+
     subject.add_to(paths, wanted);
+
     for sub in &resource.subresources {
         let body_kind = (sub.group, sub.version, sub.kind);
         let definition = tables::definition_of_kind(sub.group, sub.version, sub.kind);
+
         DocumentedResource {
             subresource: sub.name,
             verbs: &sub.verbs,
@@ -131,8 +139,10 @@ impl DocumentedResource<'_> {
         } else {
             format!("/apis/{}", self.group)
         };
+
         for (rest, mut operations) in self.routes() {
             operations.retain(|operation| operation.verb().is_none_or(|verb| self.verbs.contains(&verb)));
+
             if !operations.is_empty() {
                 let path = format!("{root}/{}/{rest}", self.version);
                 let item = self.path_item(&path, &operations, wanted);
@@ -145,13 +155,16 @@ impl DocumentedResource<'_> {
     fn routes(&self) -> Vec<(String, Vec<ApiOperation>)> {
         let plural = self.plural;
         let subresource = self.subresource;
+
         let collection = if self.is_namespaced {
             format!("namespaces/{{namespace}}/{plural}")
         } else {
             plural.to_owned()
         };
+
         let item = format!("{collection}/{{name}}");
         let below = format!("{item}/{subresource}");
+
         match subresource {
             "" => {}
             "log" => return vec![(below, vec![Log])],
@@ -163,15 +176,19 @@ impl DocumentedResource<'_> {
             }
             _ => return vec![(below, vec![Get, Update, Patch, Create])],
         }
+
         let mut routes = Vec::new();
+
         if !self.is_custom {
             routes.push((format!("watch/{collection}"), vec![WatchList]));
             routes.push((format!("watch/{item}"), vec![Watch]));
+
             routes.extend(
                 self.is_namespaced
                     .then(|| (format!("watch/{plural}"), vec![WatchList])),
             );
         }
+
         routes.extend(self.is_namespaced.then(|| (plural.to_owned(), vec![List])));
         routes.push((collection, vec![List, Create, DeleteCollection]));
         routes.push((item, vec![Get, Update, Patch, Delete]));
@@ -182,27 +199,35 @@ impl DocumentedResource<'_> {
     fn path_item(&self, path: &str, operations: &[ApiOperation], wanted: &mut Vec<String>) -> Tree {
         let each: Vec<BTreeSet<OperationParameter<'_>>> =
             operations.iter().map(|one| self.query(*one)).collect();
+
         let mut shared = each[0].clone();
         shared.retain(|parameter| each.iter().all(|other| other.contains(parameter)));
         let mut item = JsonObject::new();
+
         for (operation, query) in operations.iter().zip(&each) {
             let mut written = self.operation(*operation, path, wanted);
+
             if query.len() > shared.len() {
                 written["parameters"] = query.difference(&shared).map(|own| own.tree()).collect();
             }
+
             item.insert(operation.words()[0].to_owned(), written);
         }
+
         let names = path
             .split('/')
             .filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
+
         shared.extend(names.map(|name| OperationParameter {
             name,
             is_in_query: false,
         }));
+
         item.insert(
             "parameters".to_owned(),
             shared.into_iter().map(OperationParameter::tree).collect(),
         );
+
         Tree::Object(item)
     }
 
@@ -222,8 +247,10 @@ impl DocumentedResource<'_> {
             (Connect(_), "portforward") => &["ports"],
             (Connect(_), _) => &["path"],
         };
+
         let pretty = (!matches!(operation, Connect(_))).then_some("pretty");
         let names = lists.iter().flat_map(|list| list.split(' ')).chain(pretty);
+
         names
             .map(|name| OperationParameter {
                 name,
@@ -234,6 +261,7 @@ impl DocumentedResource<'_> {
 
     fn operation(&self, operation: ApiOperation, path: &str, wanted: &mut Vec<String>) -> Tree {
         let (group, version, kind) = self.body_kind;
+
         let mut written = json!({
             "description": self.description(operation),
             "operationId": self.operation_id(operation, path),
@@ -242,16 +270,19 @@ impl DocumentedResource<'_> {
             "x-kubernetes-action": operation.words()[2],
             "x-kubernetes-group-version-kind": {"group": group, "version": version, "kind": kind},
         });
+
         let types: &[&str] = if self.is_custom {
             &MEDIA_TYPES[1..3]
         } else {
             &["*/*"]
         };
+
         let patches: &[&str] = if self.is_custom {
             &CUSTOM_PATCH_TYPES
         } else {
             &PATCH_TYPES
         };
+
         written["requestBody"] = match operation {
             Create | Update => json!({"content": content(types, self.definition, wanted), "required": true}),
             Patch => {
@@ -263,17 +294,20 @@ impl DocumentedResource<'_> {
             }
             _ => return written,
         };
+
         written
     }
 
     fn responses(&self, operation: ApiOperation, wanted: &mut Vec<String>) -> Tree {
         let status = format!("{META}.Status");
         let event = format!("{META}.WatchEvent");
+
         let is_returned = || {
             RETURNED_WHEN_DELETED
                 .split(' ')
                 .any(|plural| plural == self.plural)
         };
+
         let definition = match operation {
             List => self.list.or(self.definition),
             Delete if !self.is_custom && is_returned() => self.definition,
@@ -282,6 +316,7 @@ impl DocumentedResource<'_> {
             Log | Connect(_) => None,
             Create | Get | Update | Patch => self.definition,
         };
+
         let types: &[&str] = match operation {
             _ if self.is_custom => &MEDIA_TYPES[1..3],
             List | WatchList | Watch => &MEDIA_TYPES[1..],
@@ -289,8 +324,10 @@ impl DocumentedResource<'_> {
             Connect(_) => &["*/*"],
             _ => &MEDIA_TYPES[1..4],
         };
+
         let created = ("201", "Created");
         let accepted = ("202", "Accepted");
+
         let further: &[(&str, &str)] = match operation {
             Create => &[created, accepted],
             Update => &[created],
@@ -298,10 +335,13 @@ impl DocumentedResource<'_> {
             Delete => &[accepted],
             _ => &[],
         };
+
         let mut responses = json!({"401": {"description": "Unauthorized"}});
+
         for (code, text) in further.iter().chain(&[("200", "OK")]) {
             responses[*code] = json!({"description": text, "content": content(types, definition, wanted)});
         }
+
         responses
     }
 
@@ -312,11 +352,13 @@ impl DocumentedResource<'_> {
             DeleteCollection => "Collection".to_owned(),
             _ => String::new(),
         };
+
         let (scope, everywhere) = match (self.is_namespaced, path.contains("{namespace}")) {
             (true, true) => ("Namespaced", ""),
             (true, false) => ("", "ForAllNamespaces"),
             (false, _) => ("", ""),
         };
+
         let list = if operation == WatchList { "List" } else { "" };
         let with_path = if path.ends_with("{path}") { "WithPath" } else { "" };
         let word = operation.words()[1];
@@ -328,11 +370,14 @@ impl DocumentedResource<'_> {
 
     fn description(&self, operation: ApiOperation) -> String {
         let kind = self.kind;
+
         let object = match self.subresource {
             "" => format!("the {kind}"),
             name => format!("the subresource {name} of the {kind}"),
         };
+
         let instead = "Deprecated: use a list with the parameter watch.";
+
         match operation {
             List => format!("Lists or watches {kind} objects."),
             Create => format!("Creates {object}."),
@@ -390,9 +435,11 @@ pub(super) fn content(types: &[&str], definition: Option<&str>, wanted: &mut Vec
         }
         None => json!({"type": "string"}),
     };
+
     let fields = types
         .iter()
         .map(|media| ((*media).to_owned(), json!({ "schema": schema })));
+
     Tree::Object(values::object(fields))
 }
 
@@ -404,6 +451,7 @@ pub(super) fn api_name(group: &str, version: &str) -> String {
 /// The tag from which generated clients take the name of a class: `rbacAuthorization_v1`. The version may be empty.
 pub(super) fn tag(group: &str, version: &str) -> String {
     let group = identifier(short_group(group), false);
+
     if version.is_empty() {
         group
     } else {
@@ -423,8 +471,10 @@ fn short_group(group: &str) -> &str {
 fn identifier(name: &str, begins_upper: bool) -> String {
     let mut is_upper = begins_upper;
     let mut joined = String::new();
+
     for (index, letter) in name.chars().enumerate() {
         let is_kept = letter.is_ascii_alphabetic() || (index > 0 && letter.is_ascii_digit());
+
         if is_kept {
             joined.push(if is_upper {
                 letter.to_ascii_uppercase()
@@ -432,8 +482,10 @@ fn identifier(name: &str, begins_upper: bool) -> String {
                 letter
             });
         }
+
         is_upper = !is_kept;
     }
+
     joined
 }
 
@@ -445,9 +497,11 @@ mod tests {
 
     fn all() -> JsonObject {
         let mut all = JsonObject::new();
+
         tables::resources()
             .iter()
             .for_each(|resource| paths(resource, &mut all, &mut Vec::new()));
+
         all
     }
 
@@ -455,6 +509,7 @@ mod tests {
     fn operations_are_named_as_generated_clients_expect() {
         let all = all();
         let roles = "/apis/rbac.authorization.k8s.io/v1/clusterroles";
+
         for (path, rest, method, id) in [
             (PODS, "", "get", "listCoreV1NamespacedPod"),
             (PODS, "", "delete", "deleteCoreV1CollectionNamespacedPod"),
@@ -478,15 +533,19 @@ mod tests {
         ] {
             assert_eq!(all[&format!("{path}{rest}")][method]["operationId"], id);
         }
+
         assert_eq!(all[roles]["get"]["tags"], json!(["rbacAuthorization_v1"]));
         assert_eq!(identifier("cert-manager.io.v1", true), "CertManagerIoV1");
+
         let operations = all
             .values()
             .filter_map(Tree::as_object)
             .flat_map(JsonObject::values);
+
         let ids: Vec<&str> = operations
             .filter_map(|operation| operation["operationId"].as_str())
             .collect();
+
         assert_eq!(
             ids.len(),
             ids.iter().collect::<BTreeSet<_>>().len(),
@@ -497,29 +556,37 @@ mod tests {
     #[test]
     fn generated_methods_have_their_arguments_and_results() {
         let all = all();
+
         let names = |owner: &Tree| {
             let parameters = owner["parameters"].as_array().into_iter().flatten();
+
             parameters
                 .filter_map(|parameter| parameter["name"].as_str())
                 .collect::<Vec<_>>()
                 .join(" ")
         };
+
         // Without the selectors, a generated client could only delete all objects.
         assert!(names(&all[PODS]["delete"]).starts_with("continue dryRun fieldSelector gracePeriodSeconds"));
         assert_eq!(names(&all[PODS]), "namespace pretty");
         let exec = &all[&format!("{PODS}/{{name}}/exec")];
         let log = &all[&format!("{PODS}/{{name}}/log")];
+
         assert_eq!(
             names(exec),
             "command container name namespace stderr stdin stdout tty"
         );
+
         assert!(names(&exec["post"]).is_empty() && exec["post"]["requestBody"].is_null());
+
         let result = |operation: &Tree, code: &str| {
             operation["responses"][code]["content"]["application/json"]["schema"].to_string()
         };
+
         assert_eq!(result(&log["get"], "200"), r#"{"type":"string"}"#);
         assert!(result(&all[PODS]["post"], "201").contains("core.v1.Pod"));
         let delete = &all["/api/v1/nodes/{name}"]["delete"];
+
         assert!(
             result(delete, "202").contains("meta.v1.Status") && delete["requestBody"]["required"].is_null()
         );

@@ -152,19 +152,23 @@ const QUERY: [(&str, &str, &str); 36] = [
 impl OperationParameter<'_> {
     pub(super) fn tree(self) -> Tree {
         let name = self.name;
+
         if self.is_in_query {
             let (_, ty, text) = QUERY
                 .iter()
                 .find(|(known, ..)| *known == name)
                 .expect("a listed parameter");
+
             let schema = json!({"type": ty, "uniqueItems": true});
             return json!({"name": name, "in": "query", "description": text, "schema": schema});
         }
+
         let text = match name {
             "name" => "The name of the object.",
             "namespace" => "The name of the namespace.",
             _ => "The path of the forwarded request.",
         };
+
         let schema = json!({"type": STRING, "uniqueItems": true});
         json!({"name": name, "in": "path", "description": text, "required": true, "schema": schema})
     }

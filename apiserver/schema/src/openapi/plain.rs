@@ -29,6 +29,7 @@ fn operation(path: &str, wanted: &mut Vec<String>) -> Tree {
             "tags": [tag],
         })
     };
+
     let (group, version, id, what, kind) = match path.trim_matches('/').split('/').collect::<Vec<_>>()[..] {
         ["api"] => (
             "",
@@ -54,6 +55,7 @@ fn operation(path: &str, wanted: &mut Vec<String>) -> Tree {
         ),
         ["apis"] => {
             let list = format!("{META}.APIGroupList");
+
             return get(
                 "APIVersions",
                 "apis",
@@ -73,6 +75,7 @@ fn operation(path: &str, wanted: &mut Vec<String>) -> Tree {
         }
         ["openid", ..] => {
             let what = "the public keys that verify the tokens of service accounts";
+
             return get(
                 "ServiceAccountIssuerOpenIDKeyset",
                 "openid",
@@ -83,6 +86,7 @@ fn operation(path: &str, wanted: &mut Vec<String>) -> Tree {
         }
         _ => {
             let what = "the OpenID discovery document for the tokens of service accounts";
+
             return get(
                 "ServiceAccountIssuerOpenIDConfiguration",
                 "WellKnown",
@@ -92,7 +96,9 @@ fn operation(path: &str, wanted: &mut Vec<String>) -> Tree {
             );
         }
     };
+
     let id = format!("{}{id}", api_name(group, version));
+
     get(
         &id,
         &tag(group, version),

@@ -36,5 +36,6 @@ fn stays(tree: &mut Tree) -> bool {
         Tree::Array(items) => items.retain_mut(stays),
         _ => {}
     }
+
     true
 }

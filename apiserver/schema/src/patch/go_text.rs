@@ -26,14 +26,17 @@ fn write(tree: &Tree, text: &mut String) {
         Tree::Array(items) => text.push_str(&go_list(items)),
         Tree::Object(object) => {
             text.push_str("map[");
+
             for (index, (key, value)) in object.iter().enumerate() {
                 if index > 0 {
                     text.push(' ');
                 }
+
                 text.push_str(key);
                 text.push(':');
                 write(value, text);
             }
+
             text.push(']');
         }
     }

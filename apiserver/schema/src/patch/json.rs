@@ -30,15 +30,19 @@ type PatchResult<T> = Result<T, PatchError>;
 pub fn json(original: &Tree, patch: &Tree) -> Result<Tree, PatchError> {
     let Tree::Array(operations) = patch else {
         let found = crate::decode::json_type(patch);
+
         return Err(PatchError::Malformed(format!(
             "json: cannot unmarshal {found} into Go value of type jsonpatch.Patch"
         )));
     };
+
     let mut document = original.clone();
     let mut patcher = JsonPatcher::default();
+
     operations
         .iter()
         .try_for_each(|operation| patcher.apply(&mut document, operation))?;
+
     DOCUMENT.check(&document).map_err(too_large)?;
     Ok(document)
 }
@@ -57,6 +61,7 @@ impl Default for JsonPatcher {
             bytes: usize::MAX,
             ..DOCUMENT
         });
+
         Self {
             added: TreeBudget::new(DOCUMENT),
             copied: TreeBudget::new(GROWTH),
@@ -74,12 +79,15 @@ impl JsonPatcher {
                 .and_then(Tree::as_str)
                 .ok_or(PatchError::Refused)
         };
+
         let path = text("path")?;
         let value = operation.get("value").unwrap_or(&Tree::Null);
         let level = |path: &str| path.matches('/').count();
+
         match text("op")? {
             op @ ("add" | "replace") => {
                 self.added.tree(value, level(path)).map_err(too_large)?;
+
                 if op == "add" {
                     self.add(document, path, value.clone())
                 } else {
@@ -89,9 +97,11 @@ impl JsonPatcher {
             "remove" => self.remove(document, path).map(drop),
             "move" => {
                 let moved = self.remove(document, text("from")?)?;
+
                 if level(path) > level(text("from")?) {
                     self.moved.tree(&moved, level(path)).map_err(moves_too_much)?;
                 }
+
                 self.add(document, path, moved)
             }
             "copy" => {
@@ -107,6 +117,7 @@ impl JsonPatcher {
 
     fn add(&mut self, document: &mut Tree, path: &str, value: Tree) -> PatchResult<()> {
         let (parent, key) = parent(document, path)?;
+
         match parent {
             Tree::Object(object) => {
                 object.put(key.into(), value);
@@ -120,11 +131,13 @@ impl JsonPatcher {
             }
             _ => return Err(PatchError::Refused),
         }
+
         Ok(())
     }
 
     fn remove(&mut self, document: &mut Tree, path: &str) -> PatchResult<Tree> {
         let (parent, key) = parent(document, path)?;
+
         match parent {
             Tree::Object(object) => object.remove(&key).ok_or(PatchError::Refused),
             Tree::Array(items) => {
@@ -166,14 +179,17 @@ fn moves_too_much(excess: TreeLimitError) -> PatchError {
 /// Returns the schema of a patch, which is used to find unknown and duplicate fields (`[0].foo`).
 pub fn operations_schema() -> &'static Schema {
     static SCHEMA: OnceLock<Schema> = OnceLock::new();
+
     SCHEMA.get_or_init(|| {
         let text = || node("string", SchemaShape::String);
+
         let fields = vec![
             field("from", text()),
             field("op", text()),
             field("path", text()),
             field("value", node("interface {}", SchemaShape::Any)),
         ];
+
         let operation = node(
             "handlers.jsonPatchOp",
             SchemaShape::Struct(StructSchema {
@@ -181,10 +197,12 @@ pub fn operations_schema() -> &'static Schema {
                 ..StructSchema::default()
             }),
         );
+
         let list = SchemaShape::List(ListSchema {
             item: operation,
             kind: ListKind::Atomic,
         });
+
         Schema {
             name: "".into(),
             go: "[]handlers.jsonPatchOp".into(),
@@ -225,10 +243,13 @@ fn replace(document: &mut Tree, path: &str, value: Tree) -> PatchResult<()> {
         if !matches!(value, Tree::Object(_) | Tree::Array(_)) {
             return Err(PatchError::Refused);
         }
+
         *document = value;
         return Ok(());
     }
+
     let (parent, key) = parent(document, path)?;
+
     match parent {
         Tree::Object(object) => {
             object.put(key.into(), value);
@@ -239,6 +260,7 @@ fn replace(document: &mut Tree, path: &str, value: Tree) -> PatchResult<()> {
         }
         _ => return Err(PatchError::Refused),
     }
+
     Ok(())
 }
 
@@ -248,6 +270,7 @@ fn test(document: &Tree, path: &str, value: &Tree) -> PatchResult<()> {
     } else {
         get(document, path)?
     };
+
     if found.unwrap_or(&Tree::Null) == value {
         Ok(())
     } else {
@@ -258,15 +281,19 @@ fn test(document: &Tree, path: &str, value: &Tree) -> PatchResult<()> {
 /// Returns the value at a path, or `None` if the last key is missing in an object.
 fn get<'a>(document: &'a Tree, path: &str) -> PatchResult<Option<&'a Tree>> {
     let (way, key) = steps(path)?;
+
     let member = |parent: &'a Tree, key: &str| match parent {
         Tree::Object(object) => Ok(object.get(key)),
         Tree::Array(items) => index(key, items.len()).map(|at| items.get(at)),
         _ => Err(PatchError::Refused),
     };
+
     let mut here = document;
+
     for part in way {
         here = member(here, &part)?.ok_or(PatchError::Refused)?;
     }
+
     member(here, &key)
 }
 
@@ -274,6 +301,7 @@ fn get<'a>(document: &'a Tree, path: &str) -> PatchResult<Option<&'a Tree>> {
 fn parent<'a, 'p>(document: &'a mut Tree, path: &'p str) -> PatchResult<(&'a mut Tree, Cow<'p, str>)> {
     let (way, key) = steps(path)?;
     let mut here = document;
+
     for part in way {
         here = match here {
             Tree::Object(object) => object.get_mut(&part),
@@ -285,6 +313,7 @@ fn parent<'a, 'p>(document: &'a mut Tree, path: &'p str) -> PatchResult<(&'a mut
         }
         .ok_or(PatchError::Refused)?;
     }
+
     Ok((here, key))
 }
 
@@ -307,6 +336,7 @@ fn index(key: &str, length: usize) -> PatchResult<usize> {
     let number: i64 = key.parse().map_err(|_| PatchError::Refused)?;
     let length = i64::try_from(length).map_err(|_| PatchError::Refused)?;
     let at = if number < 0 { number + length } else { number };
+
     if (0..length).contains(&at) {
         usize::try_from(at).map_err(|_| PatchError::Refused)
     } else {
@@ -322,6 +352,7 @@ mod tests {
     /// Applies an operation to a small ConfigMap and checks what has changed, or `refused`.
     fn check(operation: Tree, expected: &str) {
         let object = json!({"data": {"a": "1", "b": "2"}, "metadata": {"annotations": {"example.com/x": "3"}, "finalizers": ["a", "b"]}});
+
         let got = match json(&object, &json!([operation])) {
             Err(error) => {
                 assert_eq!(error, PatchError::Refused);
@@ -334,6 +365,7 @@ mod tests {
                 patched["metadata"]["finalizers"]
             ),
         };
+
         assert_eq!(got, expected, "{operation}");
     }
 
@@ -343,66 +375,82 @@ mod tests {
             json!({"op": "add", "path": "/data/c", "value": "n"}),
             r#"{"a":"1","b":"2","c":"n"} "3" ["a","b"]"#,
         );
+
         check(
             json!({"op": "add", "path": "/data/a", "value": "n"}),
             r#"{"a":"n","b":"2"} "3" ["a","b"]"#,
         );
+
         check(
             json!({"op": "replace", "path": "/data/a", "value": "n"}),
             r#"{"a":"n","b":"2"} "3" ["a","b"]"#,
         );
+
         check(
             json!({"op": "remove", "path": "/data/a"}),
             r#"{"b":"2"} "3" ["a","b"]"#,
         );
+
         check(
             json!({"op": "move", "path": "/data/c", "from": "/data/a"}),
             r#"{"b":"2","c":"1"} "3" ["a","b"]"#,
         );
+
         check(
             json!({"op": "copy", "path": "/data/c", "from": "/data/a"}),
             r#"{"a":"1","b":"2","c":"1"} "3" ["a","b"]"#,
         );
+
         check(
             json!({"op": "test", "path": "/data/zz", "value": null}),
             r#"{"a":"1","b":"2"} "3" ["a","b"]"#,
         );
+
         check(
             json!({"op": "replace", "path": "/metadata/annotations/example.com~1x", "value": "n"}),
             r#"{"a":"1","b":"2"} "n" ["a","b"]"#,
         );
+
         check(
             json!({"op": "add", "path": "/metadata/finalizers/-", "value": "c"}),
             r#"{"a":"1","b":"2"} "3" ["a","b","c"]"#,
         );
+
         check(
             json!({"op": "add", "path": "/metadata/finalizers/0", "value": "c"}),
             r#"{"a":"1","b":"2"} "3" ["c","a","b"]"#,
         );
+
         check(
             json!({"op": "add", "path": "/metadata/finalizers/-1", "value": "c"}),
             r#"{"a":"1","b":"2"} "3" ["a","b","c"]"#,
         );
+
         check(
             json!({"op": "remove", "path": "/metadata/finalizers/-1"}),
             r#"{"a":"1","b":"2"} "3" ["a"]"#,
         );
+
         check(
             json!({"op": "replace", "path": "/data/zz", "value": "1"}),
             r#"{"a":"1","b":"2","zz":"1"} "3" ["a","b"]"#,
         );
+
         check(
             json!({"op": "copy", "path": "/data/c", "from": "/data/zz"}),
             r#"{"a":"1","b":"2","c":null} "3" ["a","b"]"#,
         );
+
         check(
             json!({"op": "add", "path": "/data/c"}),
             r#"{"a":"1","b":"2","c":null} "3" ["a","b"]"#,
         );
+
         check(
             json!({"op": "replace", "path": "data/a", "value": "1"}),
             r#"{"a":"1","b":"2"} "3" ["a","b"]"#,
         );
+
         check(
             json!({"op": "replace", "path": "", "value": {"data": {"only": "1"}}}),
             r#"{"only":"1"} null null"#,
@@ -434,22 +482,28 @@ mod tests {
         let object = json!({"data": {"a": "1"}});
         let patch = json!([{"op": "test", "path": "/data/a", "value": "1"}, {"op": "replace", "path": "/data/a", "value": "n"}]);
         assert_eq!(json(&object, &patch), Ok(json!({"data": {"a": "n"}})));
+
         let patch =
             json!([{"op": "replace", "path": "/data/a", "value": "n"}, {"op": "remove", "path": "/no/way"}]);
+
         assert_eq!(json(&object, &patch), Err(PatchError::Refused));
     }
 
     #[test]
     fn unknown_fields_of_operations_are_found() {
         let text = br#"[{"op":"add","op":"add","path":"/a","value":1,"x":2}]"#;
+
         let decoded = crate::decode::typed(operations_schema(), crate::decode::BodySyntax::Json, text)
             .expect("a patch");
+
         assert_eq!(
             decoded.strict,
             ["duplicate field \"[0].op\"", "unknown field \"[0].x\""]
         );
+
         let error = crate::decode::typed(operations_schema(), crate::decode::BodySyntax::Json, b"{}")
             .map_err(|error| error.to_string());
+
         assert_eq!(
             error,
             Err("json: cannot unmarshal object into Go value of type []handlers.jsonPatchOp".to_owned())

@@ -16,9 +16,11 @@ pub(super) fn set_member(object: &mut JsonObject, key: &JsonKey, value: Option<T
 /// Removes the members that are null from an added value. This includes the objects in lists, which RFC 7386 would not change.
 pub(super) fn without_nulls(tree: &Tree) -> Tree {
     let mut tree = tree.clone();
+
     if has_member(&tree, &|_, value| value.is_null()) {
         drop_nulls(&mut tree);
     }
+
     tree
 }
 

@@ -26,9 +26,11 @@ impl<'a> ItemPositions<'a> {
             merge_key,
             places: BTreeMap::new(),
         };
+
         for (at, item) in list.into_iter().enumerate() {
             places.put(item, at);
         }
+
         places
     }
 
@@ -36,6 +38,7 @@ impl<'a> ItemPositions<'a> {
         if self.places.is_empty() {
             return None;
         }
+
         self.places.get(&self.name(item)?).copied()
     }
 
@@ -49,6 +52,7 @@ impl<'a> ItemPositions<'a> {
 
     fn name(&self, item: &'a Tree) -> Option<ItemIdentity<'a>> {
         let value = self.merge_key.map_or(Some(item), |key| item.get(key))?;
+
         Some(match value {
             Tree::String(text) => ItemIdentity::Text(text),
             _ => value
@@ -78,13 +82,16 @@ pub(super) fn arrange(
     if merged.len() < 2 {
         return merged;
     }
+
     let placed = merged.into_iter().map(|item| OrderedItem {
         wanted: wanted.at(&item),
         server: server.at(&item),
         item,
     });
+
     let (mut patch_items, mut server_items): (Vec<OrderedItem>, Vec<OrderedItem>) =
         placed.partition(|placed| placed.wanted.is_some());
+
     sort(&mut patch_items, |placed| placed.wanted);
     sort(&mut server_items, |placed| placed.server);
     interleave(server_items, patch_items)
@@ -103,10 +110,12 @@ fn interleave(server_items: Vec<OrderedItem>, patch_items: Vec<OrderedItem>) -> 
     let mut out = Vec::with_capacity(server_items.len() + patch_items.len());
     let mut left = server_items.into_iter().peekable();
     let mut right = patch_items.into_iter().peekable();
+
     while let (Some(a), Some(b)) = (left.peek(), right.peek()) {
         let before = matches!((a.server, b.server), (Some(a), Some(b)) if a < b);
         out.extend(if before { left.next() } else { right.next() });
     }
+
     out.extend(left);
     out.extend(right);
     out.into_iter().map(|placed: OrderedItem| placed.item).collect()

@@ -38,10 +38,12 @@ type MergeResult<T> = Result<T, PatchError>;
 pub fn strategic(schema: &Schema, original: &Tree, patch: &Tree) -> Result<Tree, PatchError> {
     let Tree::Object(patch) = patch else {
         let found = json_type(patch);
+
         return Err(PatchError::Malformed(format!(
             "json: cannot unmarshal {found} into Go value of type map[string]interface {{}}"
         )));
     };
+
     let original = original.as_object().cloned().unwrap_or_default();
     merge_object(Some(schema), original, patch).map(Tree::Object)
 }
@@ -52,6 +54,7 @@ fn merge_object(
     patch: &JsonObject,
 ) -> MergeResult<JsonObject> {
     let mut patch = patch.clone();
+
     if patch.keys().any(|key| key.starts_with('$')) {
         if let Some(directive) = patch.get(PATCH) {
             return match directive.as_str() {
@@ -63,18 +66,22 @@ fn merge_object(
                 _ => Err(unknown_directive(directive, &patch)),
             };
         }
+
         retain_keys(&mut original, &mut patch)?;
         set_element_orders(schema, &mut original, &mut patch)?;
     }
+
     for (key, value) in patch.members() {
         if key.starts_with(DELETE_FROM_LIST) {
             let field = field_of(key, DELETE_FROM_LIST)
                 .ok_or_else(|| malformed("invalid patch format of primitive list"))?;
+
             merge_field(schema, &mut original, &field.into(), value, true)?;
         } else {
             merge_field(schema, &mut original, key, value, false)?;
         }
     }
+
     Ok(original)
 }
 
@@ -89,6 +96,7 @@ fn merge_field(
         (_, Tree::Null) => None,
         (Some(Tree::Object(current)), Tree::Object(patch)) => {
             let (child, strategy) = lookup(schema, name)?;
+
             if strategy.is_some_and(|strategy| strategy.replace) {
                 Some(Tree::Object(patch.clone()))
             } else {
@@ -103,6 +111,7 @@ fn merge_field(
         _ if deletes => return Ok(()),
         _ => taken_over(patch),
     };
+
     set_member(original, name, merged);
     Ok(())
 }
@@ -120,6 +129,7 @@ fn lookup<'a>(
                     "unable to find api field in struct {} for the json field {name:?}",
                     schema.go_name()
                 );
+
                 Err(PatchError::Broken(text))
             }
         },
@@ -139,21 +149,26 @@ fn retain_keys(original: &mut JsonObject, patch: &mut JsonObject) -> MergeResult
     let Some(keys) = patch.remove(RETAIN_KEYS) else {
         return Ok(());
     };
+
     let Tree::Array(keys) = keys else {
         return Err(malformed("invalid patch format of retainKeys"));
     };
+
     let keys: BTreeSet<&str> = keys.iter().filter_map(Tree::as_str).collect();
     let kept = |key: &str| keys.contains(key);
     let directive = |key: &str| key.starts_with(DELETE_FROM_LIST) || key.starts_with(SET_ELEMENT_ORDER);
+
     if patch
         .iter()
         .any(|(key, value)| !value.is_null() && !directive(key) && !kept(key))
     {
         return Err(malformed("invalid patch format of retainKeys"));
     }
+
     if !original.keys().all(|key| kept(key)) {
         original.retain(|key, _| kept(key));
     }
+
     Ok(())
 }
 
@@ -164,19 +179,24 @@ fn set_element_orders(
     patch: &mut JsonObject,
 ) -> MergeResult<()> {
     let keys = patch.members().map(|(key, _)| key);
+
     let directives: Vec<JsonKey> = keys
         .filter(|key| key.starts_with(SET_ELEMENT_ORDER))
         .cloned()
         .collect();
+
     for directive in directives {
         let order = match patch.remove(&directive) {
             Some(Tree::Array(order)) => order,
             other => return Err(bad_argument(LIST, other.as_ref())),
         };
+
         let name = field_of(&directive, SET_ELEMENT_ORDER)
             .ok_or_else(|| malformed("invalid patch format of setElementOrder list"))?;
+
         set_element_order(schema, original, patch, name, &order)?;
     }
+
     Ok(())
 }
 
@@ -191,13 +211,16 @@ fn set_element_order(
     let patched = patch.get(name).map(list_of).transpose()?;
     let (child, strategy) = lookup(schema, name)?;
     let merge_key = strategy.and_then(|strategy| strategy.merge_key.as_deref());
+
     if let Some(patched) = patched {
         same_order(patched, order, merge_key)?;
     }
+
     let are_objects = of_objects(
         live.map_or(&[], Vec::as_slice),
         patched.map_or(&[], Vec::as_slice),
     );
+
     let merged = match (live, patch.remove(name)) {
         (Some(live), None) => live.clone(),
         (None, Some(patched)) => match without_directives(patched) {
@@ -207,13 +230,17 @@ fn set_element_order(
         (Some(live), Some(Tree::Array(patched))) => merge_list(child, strategy, live, &patched, false)?,
         _ => return Ok(()),
     };
+
     let wanted = ItemPositions::of(order, merge_key);
+
     if let Some(key) = merge_key {
         find_in_order(&merged, order, &wanted, key)?;
     }
+
     if let (true, Some(key)) = (are_objects?, merge_key) {
         require_keys(order, key)?;
     }
+
     let server = ItemPositions::of(live.into_iter().flatten(), merge_key);
     let arranged = arrange(merged, &wanted, &server);
     drop(server);
@@ -224,12 +251,15 @@ fn set_element_order(
 /// Checks that each item has its key, and that upstream's search for it in the order meets only objects.
 fn find_in_order(items: &[Tree], order: &[Tree], wanted: &ItemPositions<'_>, key: &str) -> MergeResult<()> {
     let stray = order.iter().position(|item| !item.is_object());
+
     for item in items {
         key_of(item, key)?;
+
         if let Some(stray) = stray.filter(|stray| wanted.at(item).is_none_or(|at| at > *stray)) {
             return Err(PatchError::Broken(format!("value for key {stray} is not a map")));
         }
     }
+
     Ok(())
 }
 
@@ -242,18 +272,24 @@ fn same_order(patch: &[Tree], order: &[Tree], merge_key: Option<&str>) -> MergeR
     if patch.is_empty() || order.is_empty() {
         return Ok(());
     }
+
     let mut items = patch.iter().filter(|item| item.get(PATCH).is_none()).peekable();
+
     for wanted in order {
         let Some(item) = items.peek() else { break };
+
         if same_item(item, wanted, merge_key)? {
             items.next();
         }
     }
+
     if items.peek().is_none() {
         return Ok(());
     }
+
     let patch = go_list(patch);
     let order = go_list(order);
+
     Err(PatchError::Broken(format!(
         "The order in patch list:\n{patch}\n doesn't match {SET_ELEMENT_ORDER} list:\n{order}\n"
     )))
@@ -268,6 +304,7 @@ fn key_of<'a>(item: &'a Tree, key: &str) -> MergeResult<&'a Tree> {
     let Tree::Object(object) = item else {
         return Err(bad_argument(MAP, Some(item)));
     };
+
     object.get(key).ok_or_else(|| no_merge_key(item, key))
 }
 
@@ -283,15 +320,19 @@ fn merge_list(
     deletes: bool,
 ) -> MergeResult<Vec<Tree>> {
     let merges = strategy.is_some_and(|strategy| strategy.merge);
+
     if !merges && !deletes {
         return Ok(patch.to_vec());
     }
+
     if original.is_empty() && patch.is_empty() {
         return Ok(Vec::new());
     }
+
     if !of_objects(original, patch)? {
         return Ok(if deletes {
             let gone = ItemPositions::of(patch, None);
+
             original
                 .iter()
                 .filter(|item| gone.at(item).is_none())
@@ -301,11 +342,13 @@ fn merge_list(
             merge_scalars(original, patch)
         });
     }
+
     let Some(merge_key) = strategy.and_then(|strategy| strategy.merge_key.as_deref()) else {
         return Err(PatchError::Broken(
             "cannot merge lists without merge key for struct".to_owned(),
         ));
     };
+
     merge_objects(item_schema(list), original, patch, merge_key)
 }
 
@@ -313,30 +356,36 @@ fn merge_list(
 fn of_objects(original: &[Tree], patch: &[Tree]) -> MergeResult<bool> {
     let mut types = original.iter().chain(patch).map(go_kind);
     let first = types.next();
+
     if first == Some("slice") {
         return Err(PatchError::Unprocessable(
             "lists of lists are not supported".to_owned(),
         ));
     }
+
     if types.all(|other| Some(other) == first) {
         return Ok(first == Some("map"));
     }
+
     let text = format!(
         "list element types are not identical: [{} {}]",
         go_list(original),
         go_list(patch)
     );
+
     Err(PatchError::Broken(text))
 }
 
 fn merge_scalars(original: &[Tree], patch: &[Tree]) -> Vec<Tree> {
     let mut known = ItemPositions::of([], None);
+
     let merged: Vec<Tree> = original
         .iter()
         .chain(patch)
         .filter(|item| known.put(item, 0))
         .cloned()
         .collect();
+
     arrange(
         merged,
         &ItemPositions::of(patch, None),
@@ -357,8 +406,10 @@ fn merge_objects(
     merged.extend(original.into_iter().cloned());
     let mut patched = vec![false; merged.len()];
     let mut again = TreeBudget::new(MERGED_AGAIN);
+
     for &item in &patch {
         key_of(item, merge_key)?;
+
         match server.at(item).or_else(|| added.at(item)) {
             Some(at) => {
                 if std::mem::replace(&mut patched[at], true) {
@@ -366,9 +417,11 @@ fn merge_objects(
                         .tree(&merged[at], 0)
                         .map_err(|_| repeats_too_often(item, merge_key))?;
                 }
+
                 let (Tree::Object(current), Tree::Object(patch)) = (merged[at].take(), item) else {
                     unreachable!("all items are objects")
                 };
+
                 merged[at] = Tree::Object(merge_object(schema, current, patch)?);
             }
             None => {
@@ -378,7 +431,9 @@ fn merge_objects(
             }
         }
     }
+
     require_keys(&merged, merge_key)?;
+
     Ok(arrange(
         merged,
         &ItemPositions::of(patch, Some(merge_key)),
@@ -395,11 +450,13 @@ fn list_directives<'a>(
     let mut rest = Vec::with_capacity(patch.len());
     let mut deleted = ItemPositions::of([], Some(merge_key));
     let mut replace = false;
+
     for item in patch {
         let Some(directive) = item.get(PATCH) else {
             rest.push(item);
             continue;
         };
+
         match directive.as_str() {
             Some("delete") => {
                 key_of(item, merge_key)?;
@@ -419,9 +476,11 @@ fn list_directives<'a>(
             }
         }
     }
+
     if replace {
         return Ok((rest, Vec::new()));
     }
+
     Ok((
         original
             .iter()
@@ -433,6 +492,7 @@ fn list_directives<'a>(
 
 fn repeats_too_often(item: &Tree, merge_key: &str) -> PatchError {
     let key = go_text(&item[merge_key]);
+
     PatchError::TooLarge(format!(
         "the patch repeats the list item with {merge_key} {key} too often; name it once"
     ))
@@ -444,6 +504,7 @@ fn malformed(text: &str) -> PatchError {
 
 fn unknown_directive(directive: &Tree, patch: &JsonObject) -> PatchError {
     let map = go_text(&Tree::Object(patch.clone()));
+
     PatchError::Broken(format!(
         "unknown patch type: {} in map: {map}",
         go_text(directive)
@@ -464,6 +525,7 @@ fn bad_argument(expected: &str, found: Option<&Tree>) -> PatchError {
         Some("slice") => LIST,
         Some(other) => other,
     };
+
     PatchError::Broken(format!("expected a {expected}, but received a {found}"))
 }
 

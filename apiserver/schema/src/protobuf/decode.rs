@@ -20,7 +20,9 @@ pub(super) const DEPTH_MAX: usize = 64;
 pub fn decode(definition: &str, bytes: &[u8]) -> Result<Tree, ProtobufError> {
     let message = message::of_definition(definition)
         .ok_or_else(|| ProtobufError::UnknownMessage(definition.to_owned()))?;
+
     let mut object = Map::new();
+
     read(
         message,
         bytes,
@@ -30,7 +32,9 @@ pub fn decode(definition: &str, bytes: &[u8]) -> Result<Tree, ProtobufError> {
             budget: &mut TreeBudget::new(DOCUMENT),
         },
     )?;
+
     let tree = Tree::Object(object);
+
     // Lists and raw JSON add levels that are no messages.
     DOCUMENT.check(&tree)?;
     Ok(tree)
@@ -60,14 +64,18 @@ fn read(
     if at.depth > DEPTH_MAX {
         return Err(ProtobufError::TooDeep);
     }
+
     let mut reader = WireReader::new(bytes, message.name);
+
     while let Some((number, value)) = reader.field()? {
         let Ok(index) = message.fields.binary_search_by_key(&number, |field| field.number) else {
             continue;
         };
+
         at.budget.spend(if into.is_empty() { MAP - 1 } else { 0 }, 0)?;
         take(message, &message.fields[index], value, into, at)?;
     }
+
     Ok(())
 }
 
@@ -81,14 +89,17 @@ fn take(
     let malformed = ProtobufError::Malformed {
         message: message.name,
     };
+
     match field.cardinality {
         Cardinality::Inline => {
             let FieldType::Message(link) = field.ty else {
                 return Err(malformed);
             };
+
             let WireValue::Bytes(bytes) = value else {
                 return Err(malformed);
             };
+
             let inner = link.get().ok_or(malformed)?;
             read(inner, bytes, into, &mut at.below())
         }
@@ -96,35 +107,43 @@ fn take(
             if let Some(tree) = single(message, field, value, at)? {
                 into.insert(field.name.to_owned(), tree);
             }
+
             Ok(())
         }
         Cardinality::List => {
             let item = single(message, field, value, at)?.unwrap_or(Tree::Null);
+
             match into.entry(field.name).or_insert_with(|| Tree::Array(Vec::new())) {
                 Tree::Array(items) => items.push(item),
                 _ => return Err(malformed),
             }
+
             Ok(())
         }
         Cardinality::WrappedList => {
             let WireValue::Bytes(bytes) = value else {
                 return Err(malformed);
             };
+
             into.insert(
                 field.name.to_owned(),
                 Tree::Array(wrapped(message, field, bytes, at)?),
             );
+
             Ok(())
         }
         Cardinality::Map | Cardinality::MapOfWrappedLists => {
             let WireValue::Bytes(bytes) = value else {
                 return Err(malformed);
             };
+
             let (key, tree) = entry(message, field, bytes, at)?;
+
             match into.entry(field.name).or_insert_with(|| Tree::Object(Map::new())) {
                 Tree::Object(entries) => entries.insert(key, tree),
                 _ => return Err(malformed),
             };
+
             Ok(())
         }
     }
@@ -139,6 +158,7 @@ fn single(
     let malformed = ProtobufError::Malformed {
         message: message.name,
     };
+
     match (field.ty, value) {
         (FieldType::Message(link), WireValue::Bytes(bytes)) => object(link, bytes, at).map(Some),
         (FieldType::Either(other, link), WireValue::Bytes(bytes)) => {
@@ -156,10 +176,12 @@ fn single(
 fn object(link: &'static MessageRef, bytes: &[u8], at: &mut Nesting<'_>) -> Result<Tree, ProtobufError> {
     at.budget.spend(1, 0)?;
     let mut object = Map::new();
+
     // A message without fields has no rows in the table.
     if let Some(inner) = link.get() {
         read(inner, bytes, &mut object, &mut at.below())?;
     }
+
     Ok(Tree::Object(object))
 }
 
@@ -176,15 +198,18 @@ fn either(
     let mut allows = false;
     let mut items = Vec::new();
     let mut reader = WireReader::new(bytes, message.name);
+
     while let Some((number, value)) = reader.field()? {
         match (other, number, value) {
             (SchemaAlternative::Bool, 1, WireValue::Varint(value)) => allows = value != 0,
             (SchemaAlternative::Texts, 2, WireValue::Bytes(bytes)) => {
                 let text = std::str::from_utf8(bytes);
+
                 let not_text = |_| ProtobufError::NotText {
                     message: message.name,
                     field: field.name,
                 };
+
                 at.budget.spend(1, 0)?;
                 items.push(Tree::from(text.map_err(not_text)?));
             }
@@ -195,11 +220,13 @@ fn either(
             _ => {}
         }
     }
+
     let instead = if other == SchemaAlternative::Bool {
         Tree::Bool(allows)
     } else {
         Tree::Null
     };
+
     Ok(if items.is_empty() {
         schema.unwrap_or(instead)
     } else {
@@ -215,11 +242,13 @@ fn wrapped(
 ) -> Result<Vec<Tree>, ProtobufError> {
     let mut items = Vec::new();
     let mut reader = WireReader::new(bytes, message.name);
+
     while let Some((number, value)) = reader.field()? {
         if number == 1 {
             items.push(single(message, field, value, at)?.unwrap_or(Tree::Null));
         }
     }
+
     Ok(items)
 }
 
@@ -232,10 +261,12 @@ fn entry(
     let mut key = String::new();
     let mut tree = None;
     let mut reader = WireReader::new(bytes, message.name);
+
     while let Some((number, value)) = reader.field()? {
         match (number, value) {
             (1, WireValue::Bytes(bytes)) => {
                 let text = std::str::from_utf8(bytes);
+
                 key = text
                     .map_err(|_| ProtobufError::NotText {
                         message: message.name,
@@ -250,6 +281,7 @@ fn entry(
             _ => {}
         }
     }
+
     Ok((key, tree.unwrap_or_else(|| empty(field))))
 }
 

@@ -26,11 +26,13 @@ use super::{ProtobufError, scalar};
 pub fn encode(definition: &str, tree: &Tree) -> Result<Vec<u8>, ProtobufError> {
     let encoder = ProtobufEncoder::of(definition)?;
     let mut out = Vec::new();
+
     if tree.is_object() {
         let mut json = Vec::new();
         tree.write(&mut json);
         encoder.encode(&json, &mut out)?;
     }
+
     Ok(out)
 }
 
@@ -46,6 +48,7 @@ impl ProtobufEncoder {
     pub fn of(definition: &str) -> Result<Self, ProtobufError> {
         let message = message::of_definition(definition)
             .ok_or_else(|| ProtobufError::UnknownMessage(definition.to_owned()))?;
+
         Ok(Self(message))
     }
 
@@ -56,12 +59,14 @@ impl ProtobufEncoder {
     pub fn encode(self, json: &[u8], out: &mut Vec<u8>) -> Result<(), ProtobufError> {
         let pieces = Vec::with_capacity(PIECES);
         let arranged = Vec::with_capacity(json.len());
+
         let mut writer = MessageWriter {
             text: JsonCursor::new(json),
             out,
             pieces,
             arranged,
         };
+
         writer
             .object(self.0)
             .map_err(|NotJson| ProtobufError::Malformed { message: self.0.name })
@@ -91,23 +96,29 @@ impl MessageWriter<'_, '_> {
         let first = self.pieces.len();
         self.pieces.resize(first + members.fields.len(), None);
         self.text.expect(b'{')?;
+
         while self.text.more(b'}')? {
             let key = self.text.key()?;
+
             let Some(position) = members.position(&key).filter(|_| self.text.peek() != b'n') else {
                 self.text.raw()?;
                 continue;
             };
+
             let start = self.out.len();
             self.field(members.fields[position])?;
             self.pieces[first + position] = Some((start, self.out.len()));
         }
+
         self.arranged.clear();
+
         arrange(
             message,
             &mut self.pieces[first..].iter(),
             self.out,
             &mut self.arranged,
         );
+
         self.pieces.truncate(first);
         self.out.truncate(begin);
         self.out.extend_from_slice(&self.arranged);
@@ -128,9 +139,11 @@ impl MessageWriter<'_, '_> {
 
     fn items(&mut self, field: &'static FieldDescriptor, number: u32) -> Result<(), NotJson> {
         self.text.expect(b'[')?;
+
         while self.text.more(b']')? {
             self.single(field, number)?;
         }
+
         Ok(())
     }
 
@@ -143,9 +156,11 @@ impl MessageWriter<'_, '_> {
 
     fn entries(&mut self, field: &'static FieldDescriptor) -> Result<(), NotJson> {
         self.text.expect(b'{')?;
+
         while self.text.more(b'}')? {
             let start = begin(self.out, field.number);
             put_bytes(self.out, 1, &self.text.key()?);
+
             match (field.ty, self.text.peek()) {
                 (_, b'[') if field.cardinality == Cardinality::MapOfWrappedLists => self.wrapped(field, 2)?,
                 // Each entry of a map has a value, even if it is a time that is not set.
@@ -155,8 +170,10 @@ impl MessageWriter<'_, '_> {
                 }
                 _ => self.single(field, 2)?,
             }
+
             end(self.out, start);
         }
+
         Ok(())
     }
 
@@ -166,6 +183,7 @@ impl MessageWriter<'_, '_> {
             FieldType::Either(other, link) => return self.either(other, link, number),
             ty => return scalar::encode(self.out, number, ty, &mut self.text),
         };
+
         self.message(link, number)
     }
 
@@ -177,6 +195,7 @@ impl MessageWriter<'_, '_> {
         number: u32,
     ) -> Result<(), NotJson> {
         let start = begin(self.out, number);
+
         match (other, self.text.peek()) {
             (SchemaAlternative::Bool, b'{') => {
                 put_number(self.out, 1, 1);
@@ -189,6 +208,7 @@ impl MessageWriter<'_, '_> {
             }
             (SchemaAlternative::Schemas | SchemaAlternative::Texts, b'[') => {
                 self.text.expect(b'[')?;
+
                 while self.text.more(b']')? {
                     match (other, self.text.peek()) {
                         (SchemaAlternative::Texts, b'"') => put_bytes(self.out, 2, &self.text.string()?),
@@ -198,6 +218,7 @@ impl MessageWriter<'_, '_> {
             }
             _ => drop(self.text.raw()?),
         }
+
         end(self.out, start);
         Ok(())
     }
@@ -206,12 +227,15 @@ impl MessageWriter<'_, '_> {
         if self.text.peek() != b'{' {
             return self.text.raw().map(drop);
         }
+
         let start = begin(self.out, number);
+
         match link.get() {
             Some(inner) => self.object(inner)?,
             // A message without fields has no rows in the table.
             None => drop(self.text.raw()?),
         }
+
         end(self.out, start);
         Ok(())
     }
@@ -227,12 +251,15 @@ fn arrange(
     for field in &message.fields {
         if let (Cardinality::Inline, FieldType::Message(link)) = (field.cardinality, field.ty) {
             let start = begin(into, field.number);
+
             if let Some(inner) = link.get() {
                 arrange(inner, pieces, written, into);
             }
+
             end(into, start);
             continue;
         }
+
         match pieces.next() {
             Some(Some((start, end))) => into.extend_from_slice(&written[*start..*end]),
             _ if field.omission.pointer || field.cardinality != Cardinality::One => {}
@@ -244,14 +271,17 @@ fn arrange(
 /// Returns the bytes that Go writes for a single value that is not set and is no pointer.
 fn unset(field: &FieldDescriptor) -> Box<[u8]> {
     let mut out = Vec::new();
+
     match field.ty {
         FieldType::String | FieldType::Time | FieldType::MicroTime => put_bytes(&mut out, field.number, b""),
         FieldType::Bool | FieldType::Int32 | FieldType::Int64 => put_number(&mut out, field.number, 0),
         FieldType::Message(link) => {
             let start = begin(&mut out, field.number);
+
             if let Some(inner) = link.get() {
                 arrange(inner, &mut [].iter(), &[], &mut out);
             }
+
             end(&mut out, start);
         }
         FieldType::IntOrString => {
@@ -260,5 +290,6 @@ fn unset(field: &FieldDescriptor) -> Box<[u8]> {
         FieldType::Quantity => scalar::put_quantity(&mut out, field.number, b"0"),
         FieldType::Bytes | FieldType::Double | FieldType::RawJson | FieldType::Either(..) => {}
     }
+
     out.into()
 }

@@ -24,12 +24,15 @@ pub struct ProtobufEnvelope<'a> {
 pub fn unwrap(bytes: &[u8]) -> Result<ProtobufEnvelope<'_>, ProtobufError> {
     const MESSAGE: &str = "Unknown";
     let body = bytes.strip_prefix(&MAGIC).ok_or(ProtobufError::NoMagic)?;
+
     let mut envelope = ProtobufEnvelope {
         api_version: String::new(),
         kind: String::new(),
         raw: &[],
     };
+
     let mut reader = WireReader::new(body, MESSAGE);
+
     while let Some(read) = reader.field()? {
         match read {
             (1, WireValue::Bytes(types)) => (envelope.api_version, envelope.kind) = type_meta(types)?,
@@ -37,6 +40,7 @@ pub fn unwrap(bytes: &[u8]) -> Result<ProtobufEnvelope<'_>, ProtobufError> {
             _ => {}
         }
     }
+
     Ok(envelope)
 }
 
@@ -44,15 +48,18 @@ fn type_meta(bytes: &[u8]) -> Result<(String, String), ProtobufError> {
     let mut api_version = String::new();
     let mut kind = String::new();
     let mut reader = WireReader::new(bytes, "TypeMeta");
+
     while let Some((number, value)) = reader.field()? {
         let WireValue::Bytes(bytes) = value else { continue };
         let text = String::from_utf8_lossy(bytes).into_owned();
+
         match number {
             1 => api_version = text,
             2 => kind = text,
             _ => {}
         }
     }
+
     Ok((api_version, kind))
 }
 
@@ -73,11 +80,13 @@ pub fn wrap_parts(api_version: &str, kind: &str, length: usize, write: impl FnOn
     put_varint(&mut out, length as u64);
     let begin = out.len();
     write(&mut out);
+
     assert_eq!(
         out.len() - begin,
         length,
         "the length must be that of the message"
     );
+
     put_bytes(&mut out, 3, b"");
     put_bytes(&mut out, 4, b"");
     out

@@ -53,11 +53,13 @@ impl MessageDescriptor {
         self.members.get_or_init(|| {
             let mut fields = Vec::new();
             self.collect_members(&mut fields);
+
             assert!(
                 fields.len() <= NAMES_MAX,
                 "{} has too many fields for an index",
                 self.name
             );
+
             JsonMembers {
                 names: NameIndex::new(fields.iter().map(|field| field.name)),
                 fields,
@@ -182,25 +184,33 @@ pub(super) fn of_definition(definition: &str) -> Option<&'static MessageDescript
 fn message(path: &str) -> Option<&'static MessageDescriptor> {
     static KNOWN: OnceLock<RwLock<HashMap<String, &'static MessageDescriptor>>> = OnceLock::new();
     let known = KNOWN.get_or_init(RwLock::default);
+
     if let Some(message) = known.read().expect("no reader panics").get(path) {
         return Some(message);
     }
+
     let (package, name) = path.rsplit_once('.')?;
+
     let mut fields: Vec<FieldDescriptor> = tables::message(&format!("k8s.io.{package}"), name)
         .map(field)
         .collect();
+
     if fields.is_empty() {
         return None;
     }
+
     fields.sort_by_key(|field| field.number);
+
     // Messages are kept until the process ends. Their number is limited by the table.
     let name: &'static str = name.to_owned().leak();
+
     let compiled: &'static MessageDescriptor = Box::leak(Box::new(MessageDescriptor {
         name,
         fields,
         members: OnceLock::new(),
         layout: OnceLock::new(),
     }));
+
     Some(
         known
             .write()
@@ -212,9 +222,11 @@ fn message(path: &str) -> Option<&'static MessageDescriptor> {
 
 fn field(row: tables::MessageRow) -> FieldDescriptor {
     let (cardinality, ty) = typed(row.ty);
+
     // An embedded struct without a JSON name is inlined, too.
     let inline = row.is_embedded();
     let cardinality = if inline { Cardinality::Inline } else { cardinality };
+
     FieldDescriptor {
         number: row.number,
         name: row.name,
@@ -235,9 +247,11 @@ fn typed(text: &'static str) -> (Cardinality, FieldType) {
             None => (Cardinality::Map, scalar(values)),
         };
     }
+
     if let Some(item) = text.strip_prefix("[]") {
         return (Cardinality::List, scalar(item));
     }
+
     match text.split_once("=[]") {
         // A named list of messages is a repeated field. A named list of strings is wrapped.
         Some((_, item)) if item.contains('.') => (Cardinality::List, scalar(item)),
@@ -248,6 +262,7 @@ fn typed(text: &'static str) -> (Cardinality, FieldType) {
 
 fn scalar(text: &'static str) -> FieldType {
     const EITHER: &str = "k8s.io.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
+
     // Fields are kept until the process ends, and so are their links.
     let link = |name| -> &'static MessageRef {
         Box::leak(Box::new(MessageRef {
@@ -255,12 +270,14 @@ fn scalar(text: &'static str) -> FieldType {
             message: OnceLock::new(),
         }))
     };
+
     match text.strip_prefix(EITHER) {
         Some("OrBool") => return FieldType::Either(SchemaAlternative::Bool, link(EITHER)),
         Some("OrArray") => return FieldType::Either(SchemaAlternative::Schemas, link(EITHER)),
         Some("OrStringArray") => return FieldType::Either(SchemaAlternative::Texts, link(EITHER)),
         _ => {}
     }
+
     match text {
         "string" => FieldType::String,
         "bytes" => FieldType::Bytes,

@@ -18,12 +18,14 @@ const FIELD_WEIGHT: usize = 3;
 /// unusual; [`super::decode`] and the general steps then have the result or the error.
 pub fn ordinary(schema: &Schema, bytes: &[u8]) -> Option<ConformedObject> {
     let mut assembly = ObjectAssembler::new(DefaultsMode::Set, bytes.len())?;
+
     let tree = structure(
         &mut assembly,
         Some(message::of_definition(&schema.name)?),
         schema,
         bytes,
     )?;
+
     assembly.finish(tree)
 }
 
@@ -36,13 +38,17 @@ fn structure(
 ) -> Option<Tree> {
     let inner = schema.as_struct()?;
     let mut open = assembly.open_struct(inner)?;
+
     if let Some(message) = message {
         let layout = message.layout.get_or_init(|| layout(message, schema)).as_ref()?;
+
         if !std::ptr::eq(layout.schema, schema) {
             return None;
         }
+
         fields(assembly, (&mut open, inner), (message, &layout.slots), bytes)?;
     }
+
     Some(assembly.close_struct(schema, &mut open))
 }
 
@@ -55,21 +61,27 @@ fn fields(
     let mut reader = WireReader::new(bytes, message.name);
     let mut at = 0;
     let mut last = 0;
+
     while let Some((number, value)) = reader.field().ok()? {
         if std::mem::replace(&mut last, number) > number {
             return None;
         }
+
         assembly.count(FIELD_WEIGHT)?;
+
         while message.fields.get(at).is_some_and(|field| field.number < number) {
             at += 1;
         }
+
         // Clients of other releases write fields that the table lacks.
         let Some(field) = message.fields.get(at).filter(|field| field.number == number) else {
             continue;
         };
+
         match (&slots[at], value) {
             (&FieldSlot::Member { position, omitted }, _) => {
                 open.claim(position)?;
+
                 if omitted != Some(value) {
                     let member = member(assembly, field, &inner.fields[position].child, value, &mut reader)?;
                     assembly.set(open, position, member)?;
@@ -83,6 +95,7 @@ fn fields(
             _ => return None,
         }
     }
+
     Some(())
 }
 
@@ -95,21 +108,25 @@ fn member<'a>(
     reader: &mut WireReader<'a>,
 ) -> Option<Tree> {
     let mut next = Some(first);
+
     match (field.cardinality, &schema.shape) {
         (Cardinality::One, _) => single(assembly, field, schema, first),
         (Cardinality::List, SchemaShape::List(list)) => {
             assembly.enter()?;
             let mut items = Vec::new();
+
             while let Some(value) = next {
                 assembly.count(1)?;
                 items.push(single(assembly, field, &list.item, value).filter(|item| !item.is_null())?);
                 next = reader.repetition(field.number);
             }
+
             assembly.leave();
             Some(Tree::Array(items))
         }
         (Cardinality::Map, SchemaShape::Map(map)) => {
             let open = assembly.open_map()?;
+
             while let Some(value) = next {
                 assembly.count(1)?;
                 let (key, value) = entry(value)?;
@@ -117,6 +134,7 @@ fn member<'a>(
                 assembly.put(JsonKey::from(key), value);
                 next = reader.repetition(field.number);
             }
+
             assembly.close_map(open)
         }
         _ => None,
@@ -127,7 +145,9 @@ fn entry(entry: WireValue<'_>) -> Option<(&str, WireValue<'_>)> {
     let WireValue::Bytes(bytes) = entry else {
         return None;
     };
+
     let mut reader = WireReader::new(bytes, "");
+
     match (reader.field().ok()?, reader.field().ok()?, reader.field().ok()?) {
         (Some((1, WireValue::Bytes(key))), Some((2, value)), None) => {
             Some((std::str::from_utf8(key).ok()?, value))
@@ -177,6 +197,7 @@ fn is_canonical(ty: FieldType, shape: &SchemaShape) -> bool {
 
 fn layout(message: &'static MessageDescriptor, schema: &Schema) -> Option<MessageLayout> {
     let schema = crate::definition(&schema.name)?;
+
     Some(MessageLayout {
         schema,
         slots: slots(message, schema.as_struct()?),
@@ -188,9 +209,11 @@ fn slots(message: &'static MessageDescriptor, inner: &StructSchema) -> Box<[Fiel
         if let (Cardinality::Inline, FieldType::Message(link)) = (field.cardinality, field.ty) {
             return link.get().map(|part| FieldSlot::Inline(part, slots(part, inner)));
         }
+
         let position = inner.position(field.name)?;
         let member = &inner.fields[position];
         let is_omitted = member.omission.omit_empty && !member.omission.pointer;
+
         let omitted = match (field.ty, field.cardinality) {
             (FieldType::String, Cardinality::One) if matches!(member.child.shape, SchemaShape::String) => {
                 Some(WireValue::Bytes(&[]))
@@ -200,11 +223,13 @@ fn slots(message: &'static MessageDescriptor, inner: &StructSchema) -> Box<[Fiel
             }
             _ => None,
         };
+
         Some(FieldSlot::Member {
             position,
             omitted: omitted.filter(|_| is_omitted),
         })
     };
+
     message
         .fields
         .iter()

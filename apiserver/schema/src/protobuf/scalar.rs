@@ -20,6 +20,7 @@ pub(super) fn decode(
     field: &'static str,
 ) -> Result<Option<Tree>, ProtobufError> {
     let malformed = || ProtobufError::Malformed { message };
+
     Ok(Some(match (ty, value) {
         (FieldType::String, WireValue::Bytes(bytes)) => Tree::String(text(bytes, message, field)?),
         (FieldType::Bytes, WireValue::Bytes(bytes)) => Tree::String(STANDARD.encode(bytes)),
@@ -49,11 +50,13 @@ pub(super) fn only_field<'a>(
 ) -> Result<Option<WireValue<'a>>, ProtobufError> {
     let mut reader = WireReader::new(bytes, message);
     let mut found = None;
+
     while let Some((number, value)) = reader.field()? {
         if number == wanted {
             found = Some(value);
         }
     }
+
     Ok(found)
 }
 
@@ -69,6 +72,7 @@ fn int_or_string(bytes: &[u8], message: &'static str, field: &'static str) -> Re
     let mut number = 0_i32;
     let mut words = String::new();
     let mut reader = WireReader::new(bytes, message);
+
     while let Some(read) = reader.field()? {
         match read {
             (1, WireValue::Varint(kind)) => is_text = kind == 1,
@@ -77,6 +81,7 @@ fn int_or_string(bytes: &[u8], message: &'static str, field: &'static str) -> Re
             _ => {}
         }
     }
+
     Ok(if is_text {
         Tree::String(words)
     } else {
@@ -88,9 +93,11 @@ fn time(bytes: &[u8], micro: bool, message: &'static str) -> Result<Option<Tree>
     if bytes.is_empty() {
         return Ok(None);
     }
+
     let mut seconds = 0_i64;
     let mut nanoseconds = 0_i32;
     let mut reader = WireReader::new(bytes, message);
+
     while let Some(read) = reader.field()? {
         match read {
             (1, WireValue::Varint(value)) => seconds = value as i64,
@@ -98,11 +105,14 @@ fn time(bytes: &[u8], micro: bool, message: &'static str) -> Result<Option<Tree>
             _ => {}
         }
     }
+
     let timestamp = Timestamp::new(seconds, nanoseconds).map_err(|_| ProtobufError::Malformed { message })?;
+
     // Times before the year 0 have no text form and could not be encoded again.
     if seconds <= 0 && timestamp.to_zoned(TimeZone::UTC).year() < 0 {
         return Err(ProtobufError::Malformed { message });
     }
+
     Ok(Some(Tree::String(if micro {
         time::format_micro(timestamp)
     } else {
@@ -152,6 +162,7 @@ pub(super) fn encode(
         }
         _ => drop(text.raw()?),
     }
+
     Ok(())
 }
 
@@ -172,6 +183,7 @@ pub(super) fn put_int_or_string(out: &mut Vec<u8>, number: u32, amount: IntOrTex
         IntOrText::Number(value) => (0, value as u64, &b""[..]),
         IntOrText::Text(text) => (1, 0, text),
     };
+
     let start = begin(out, number);
     put_number(out, 1, kind);
     put_number(out, 2, value);
@@ -192,9 +204,12 @@ fn put_time(out: &mut Vec<u8>, number: u32, text: &[u8], micro: bool) {
             .ok()
             .or_else(|| text.parse::<Timestamp>().ok())
     };
+
     let parsed = std::str::from_utf8(text).ok().and_then(parse);
+
     if let Some(timestamp) = parsed {
         let start = begin(out, number);
+
         // Go stores a time before 1970 as the previous whole second and the nanoseconds since then.
         let seconds = timestamp.as_second();
         let nanoseconds = i64::from(timestamp.subsec_nanosecond());

@@ -7,6 +7,7 @@ use super::*;
 fn there_and_back(definition: &str, tree: crate::Tree) {
     let bytes = encode(definition, &tree).expect("a known definition");
     let back = decode(definition, &bytes).expect("own bytes");
+
     for (field, value) in tree.as_object().expect("an object") {
         assert_eq!(back.get(field), Some(value), "{definition}.{field}");
     }
@@ -18,22 +19,27 @@ fn special_types_are_encoded_and_decoded() {
         "io.k8s.api.core.v1.ConfigMap",
         json!({"data": {"a": "1", "": ""}, "binaryData": {"b": "AAEC"}, "immutable": true}),
     );
+
     there_and_back(
         "io.k8s.api.core.v1.ServicePort",
         json!({"port": -1, "targetPort": "http", "protocol": "TCP", "name": "", "nodePort": 0}),
     );
+
     there_and_back(
         "io.k8s.api.coordination.v1.LeaseSpec",
         json!({"renewTime": "2026-01-02T03:04:05.000006Z"}),
     );
+
     there_and_back(
         "io.k8s.api.core.v1.ResourceRequirements",
         json!({"limits": {"cpu": "500m", "memory": "1Gi"}}),
     );
+
     there_and_back(
         "io.k8s.api.authentication.v1.UserInfo",
         json!({"extra": {"scopes": ["a", "b"], "none": []}}),
     );
+
     there_and_back(
         "io.k8s.apimachinery.pkg.apis.meta.v1.ManagedFieldsEntry",
         json!({"fieldsV1": {"f:data": {".": {}}}, "time": "2026-01-02T03:04:05Z"}),
@@ -51,6 +57,7 @@ fn inlined_messages_are_part_of_their_parent() {
 #[test]
 fn parts_of_custom_schemas_have_two_forms() {
     let props = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
+
     for tree in [
         json!({"additionalProperties": true}),
         json!({"additionalProperties": false}),
@@ -62,16 +69,20 @@ fn parts_of_custom_schemas_have_two_forms() {
     ] {
         let bytes = encode(props, &tree).expect("a known definition");
         let mut back = decode(props, &bytes).expect("own bytes");
+
         // A nested schema also has the zero values of its fields.
         crate::decode::conform(crate::definition(props).expect("a definition"), &mut back).expect("its form");
         assert_eq!(back, tree);
     }
+
     // If there is a schema, Go also sets the boolean that allows additional values.
     let bytes = encode(props, &json!({"additionalItems": {}})).expect("a known definition");
     let wanted = [&[0x8a, 0x02][..], &[4, 0x08, 1, 0x12]].concat();
+
     let found = bytes
         .windows(wanted.len())
         .any(|window| window[..2] == wanted[..2] && window[3..] == wanted[3..]);
+
     assert!(found, "{bytes:x?}");
 }
 
@@ -79,12 +90,14 @@ fn parts_of_custom_schemas_have_two_forms() {
 fn a_time_that_is_not_set_is_an_entry_of_a_map() {
     let status = "io.k8s.api.policy.v1.PodDisruptionBudgetStatus";
     let bytes = encode(status, &json!({"disruptedPods": {"p": null}})).expect("a known definition");
+
     assert!(
         bytes
             .windows(7)
             .any(|window| window == b"\x12\x05\x0a\x01p\x12\x00"),
         "{bytes:x?}"
     );
+
     there_and_back(
         status,
         json!({"disruptedPods": {"p": null, "q": "2026-01-02T03:04:05Z"}}),
@@ -94,6 +107,7 @@ fn a_time_that_is_not_set_is_an_entry_of_a_map() {
 #[test]
 fn malformed_bytes_are_refused() {
     let pod = "io.k8s.api.core.v1.Pod";
+
     for (bytes, wanted) in [
         (&b"\x0a"[..], ProtobufError::Truncated),
         (b"\x0a\x05ab", ProtobufError::Truncated),
@@ -113,7 +127,9 @@ fn malformed_bytes_are_refused() {
     ] {
         assert_eq!(decode(pod, bytes).expect_err("hostile"), wanted, "{bytes:?}");
     }
+
     assert_eq!(unwrap(b"{}"), Err(ProtobufError::NoMagic));
+
     assert_eq!(
         decode("io.k8s.api.core.v1.Nope", b""),
         Err(ProtobufError::UnknownMessage("io.k8s.api.core.v1.Nope".into()))
@@ -124,6 +140,7 @@ fn malformed_bytes_are_refused() {
 fn an_envelope_contains_the_kind() {
     let bytes = wrap("apps/v1", "Deployment", b"raw");
     let envelope = unwrap(&bytes).expect("own bytes");
+
     assert_eq!(
         (
             envelope.api_version.as_str(),
@@ -143,29 +160,37 @@ fn upstream_s_test_data_is_decoded_and_encoded() {
         println!("KUBERNETES_API_TESTDATA is not set: upstream's vectors are not read");
         return;
     };
+
     let folder = std::path::PathBuf::from(folder);
     let mut wrong = Vec::new();
     let mut read = std::collections::BTreeSet::new();
+
     for entry in std::fs::read_dir(&folder).expect("the folder").flatten() {
         let path = entry.path();
+
         let stem = path
             .file_stem()
             .and_then(|stem| stem.to_str())
             .unwrap_or_default()
             .to_owned();
+
         let is_vector = path.extension().is_some_and(|end| end == "pb");
+
         if is_vector && let Some(found) = definition_of(&stem) {
             wrong.extend(vector_faults(&stem, found, &path));
             read.insert(found);
         }
     }
+
     for resource in k8s::tables::resources() {
         let found = k8s::tables::definition_of_kind(resource.group, resource.version, resource.kind);
         let definition = found.unwrap_or_else(|| panic!("{} has no definition", resource.kind));
+
         if !read.contains(definition) && !WITHOUT_VECTOR.contains(&resource.kind) {
             wrong.push(format!("{definition}: no vector was read"));
         }
     }
+
     println!("{} vectors", read.len());
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
@@ -187,26 +212,32 @@ fn vector_faults(stem: &str, definition: &str, pb: &std::path::Path) -> Vec<Stri
     let wanted = std::fs::read(pb.with_extension("json")).expect("its JSON");
     let wanted: crate::Tree = serde_json::from_slice(&wanted).expect("JSON");
     let envelope = unwrap(&bytes).expect("an envelope");
+
     let mut tree = match decode(definition, envelope.raw) {
         Ok(tree) => tree,
         Err(error) => return vec![format!("{stem}: {error}")],
     };
+
     for (field, value) in [("kind", envelope.kind), ("apiVersion", envelope.api_version)] {
         // A watch event has no kind.
         if !value.is_empty() {
             tree[field] = value.into();
         }
     }
+
     let mut faults = Vec::new();
+
     if tree != wanted {
         faults.push(format!(
             "{stem}: decoded otherwise: {}",
             first_difference(&tree, &wanted, "")
         ));
     }
+
     if encode(definition, &wanted).expect("a message") != envelope.raw {
         faults.push(format!("{stem}: encoded otherwise"));
     }
+
     faults
 }
 
@@ -214,6 +245,7 @@ fn first_difference(got: &crate::Tree, wanted: &crate::Tree, path: &str) -> Stri
     if let (Some(a), Some(b)) = (got.as_object(), wanted.as_object()) {
         let keys: std::collections::BTreeSet<&String> = a.keys().chain(b.keys()).collect();
         let differs = keys.into_iter().find(|key| a.get(key) != b.get(key));
+
         if let Some(key) = differs {
             let null = crate::Tree::Null;
             let a = a.get(key).unwrap_or(&null);
@@ -221,12 +253,14 @@ fn first_difference(got: &crate::Tree, wanted: &crate::Tree, path: &str) -> Stri
             return first_difference(a, b, &format!("{path}.{key}"));
         }
     }
+
     if let (Some(a), Some(b)) = (got.as_array(), wanted.as_array())
         && a.len() == b.len()
         && let Some(at) = (0..a.len()).find(|&at| a[at] != b[at])
     {
         return first_difference(&a[at], &b[at], &format!("{path}[{at}]"));
     }
+
     format!("{path} is {got}, not {wanted}")
 }
 
@@ -234,19 +268,23 @@ fn first_difference(got: &crate::Tree, wanted: &crate::Tree, path: &str) -> Stri
 #[test]
 fn every_kind_is_encoded_and_decoded_with_all_fields() {
     let mut wrong = Vec::new();
+
     for resource in k8s::tables::resources() {
         let schema = crate::kind(resource.group, resource.version, resource.kind).expect("a built-in kind");
         let filled = filled(schema, 0);
         let bytes = encode(&schema.name, &filled).expect("a message");
         let back = decode(&schema.name, &bytes).expect("our own bytes");
         let missing: Vec<String> = missing(&filled, &back, "");
+
         if !missing.is_empty() {
             wrong.push(format!("{}: {}", schema.name, missing.join(", ")));
         }
+
         if encode(&schema.name, &back).expect("a message") != bytes {
             wrong.push(format!("{}: encoded otherwise the second time", schema.name));
         }
     }
+
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
@@ -260,11 +298,13 @@ const JSON_SCHEMA_DEPTH: usize = 2;
 fn filled(schema: &crate::Schema, depth: usize) -> crate::Tree {
     use crate::SchemaShape;
     let is_object = matches!(&schema.shape, SchemaShape::Struct(inner) if inner.fields.iter().any(|field| &*field.name == "metadata"));
+
     let step = if schema.name.ends_with("JSONSchemaProps") {
         JSON_SCHEMA_DEPTH
     } else {
         1
     };
+
     match &schema.shape {
         SchemaShape::Struct(inner) => inner
             .fields
@@ -298,6 +338,7 @@ fn missing(filled: &crate::Tree, back: &crate::Tree, path: &str) -> Vec<String> 
             .iter()
             .flat_map(|(key, value)| {
                 let path = format!("{path}.{key}");
+
                 b.get(key)
                     .map_or_else(|| vec![path.clone()], |back| missing(value, back, &path))
             })

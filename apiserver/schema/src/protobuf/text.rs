@@ -26,8 +26,10 @@ impl<'a> JsonCursor<'a> {
             if *byte > b' ' || !byte.is_ascii_whitespace() {
                 return *byte;
             }
+
             self.at += 1;
         }
+
         0
     }
 
@@ -36,6 +38,7 @@ impl<'a> JsonCursor<'a> {
         if self.peek() != byte {
             return Err(NotJson);
         }
+
         self.at += 1;
         Ok(())
     }
@@ -51,6 +54,7 @@ impl<'a> JsonCursor<'a> {
             }
             _ => {}
         }
+
         Ok(true)
     }
 
@@ -68,9 +72,11 @@ impl<'a> JsonCursor<'a> {
         self.expect(b'"')?;
         let start = self.at;
         self.pass_plain();
+
         if self.bytes.get(self.at) != Some(&b'"') {
             return self.escaped(start);
         }
+
         self.at += 1;
         Ok(Cow::Borrowed(&self.bytes[start..self.at - 1]))
     }
@@ -79,12 +85,14 @@ impl<'a> JsonCursor<'a> {
     #[inline(never)]
     fn escaped(&mut self, start: usize) -> Result<Cow<'a, [u8]>, NotJson> {
         let mut text = self.bytes[start..self.at].to_vec();
+
         loop {
             let plain = self.at;
             self.pass_plain();
             text.extend_from_slice(&self.bytes[plain..self.at]);
             let byte = *self.bytes.get(self.at).ok_or(NotJson)?;
             self.at += 1;
+
             match byte {
                 b'"' => return Ok(Cow::Owned(text)),
                 b'\\' => self.escape(&mut text)?,
@@ -96,6 +104,7 @@ impl<'a> JsonCursor<'a> {
     fn escape(&mut self, text: &mut Vec<u8>) -> Result<(), NotJson> {
         let byte = *self.bytes.get(self.at).ok_or(NotJson)?;
         self.at += 1;
+
         text.push(match byte {
             b'"' | b'\\' | b'/' => byte,
             b'b' => 0x08,
@@ -110,21 +119,26 @@ impl<'a> JsonCursor<'a> {
             }
             _ => return Err(NotJson),
         });
+
         Ok(())
     }
 
     fn unicode(&mut self) -> Result<char, NotJson> {
         let first = self.hexadecimal()?;
+
         if !(0xd800..0xdc00).contains(&first) {
             return Ok(char::from_u32(first).unwrap_or(char::REPLACEMENT_CHARACTER));
         }
+
         if !self.bytes[self.at..].starts_with(b"\\u") {
             return Ok(char::REPLACEMENT_CHARACTER);
         }
+
         self.at += 2;
         let second = self.hexadecimal()?;
         let low = second.checked_sub(0xdc00).filter(|low| *low < 0x400);
         let code = low.map(|low| 0x10000 + ((first - 0xd800) << 10) + low);
+
         Ok(code
             .and_then(char::from_u32)
             .unwrap_or(char::REPLACEMENT_CHARACTER))
@@ -133,6 +147,7 @@ impl<'a> JsonCursor<'a> {
     fn hexadecimal(&mut self) -> Result<u32, NotJson> {
         let digits = self.bytes.get(self.at..self.at + 4).ok_or(NotJson)?;
         self.at += 4;
+
         digits
             .iter()
             .try_fold(0, |code, digit| {
@@ -145,6 +160,7 @@ impl<'a> JsonCursor<'a> {
     pub(super) fn raw(&mut self) -> Result<&'a [u8], NotJson> {
         self.peek();
         let start = self.at;
+
         match self.peek() {
             b'"' => self.pass_string()?,
             b'{' | b'[' => self.at += nested_length(&self.bytes[start..]).ok_or(NotJson)?,
@@ -152,11 +168,13 @@ impl<'a> JsonCursor<'a> {
                 let is_end = |byte: &u8| matches!(byte, b',' | b']' | b'}') || byte.is_ascii_whitespace();
                 let length = self.bytes[start..].iter().position(is_end);
                 self.at = length.map_or(self.bytes.len(), |length| start + length);
+
                 if self.at == start {
                     return Err(NotJson);
                 }
             }
         }
+
         Ok(&self.bytes[start..self.at])
     }
 
@@ -172,8 +190,10 @@ impl<'a> JsonCursor<'a> {
 
     fn pass_string(&mut self) -> Result<(), NotJson> {
         self.at += 1;
+
         loop {
             self.pass_plain();
+
             match self.bytes.get(self.at) {
                 Some(b'"') => break,
                 Some(b'\\') => self.at += 2,
@@ -181,6 +201,7 @@ impl<'a> JsonCursor<'a> {
                 None => return Err(NotJson),
             }
         }
+
         self.at += 1;
         Ok(())
     }
@@ -199,6 +220,7 @@ mod tests {
             any::<i64>().prop_map(Value::from),
             any::<String>().prop_map(Value::from),
         ];
+
         leaf.prop_recursive(4, 32, 4, |inner| {
             prop_oneof![
                 prop::collection::vec(inner.clone(), 0..4).prop_map(Value::from),
@@ -211,22 +233,27 @@ mod tests {
     /// Reads a text into a tree with all methods of the cursor.
     fn read(cursor: &mut JsonCursor<'_>) -> Result<Value, NotJson> {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+
         Ok(match cursor.peek() {
             b'{' => {
                 cursor.expect(b'{')?;
                 let mut members = json_tree::Map::new();
+
                 while cursor.more(b'}')? {
                     let key = text(&cursor.key()?);
                     members.insert(key, read(cursor)?);
                 }
+
                 Value::Object(members)
             }
             b'[' => {
                 cursor.expect(b'[')?;
                 let mut items = Vec::new();
+
                 while cursor.more(b']')? {
                     items.push(read(cursor)?);
                 }
+
                 Value::Array(items)
             }
             b'"' => Value::String(text(&cursor.string()?)),
@@ -265,8 +292,10 @@ mod tests {
             let read = JsonCursor::new(text.as_bytes())
                 .string()
                 .map(|text| String::from_utf8_lossy(&text).into_owned());
+
             assert_eq!(read, Ok(wanted.to_owned()), "{text}");
         };
+
         check(r#""a\"\\\/\b\f\n\r\tz""#, "a\"\\/\u{8}\u{c}\n\r\tz");
         check(r#""\u00e9\ud83d\ude00""#, "é😀");
         check(r#""\ud83dx\udc00""#, "\u{fffd}x\u{fffd}");

@@ -13,12 +13,14 @@ const PATHS_MAX: usize = 32;
 /// do not count, because Go writes them for fields that are not set.
 pub fn unknown_fields(definition: &str, bytes: &[u8]) -> BTreeSet<String> {
     let mut paths = BTreeSet::new();
+
     search(
         message::of_definition(definition),
         bytes,
         &mut Vec::new(),
         &mut paths,
     );
+
     paths
 }
 
@@ -30,10 +32,12 @@ fn search(
     paths: &mut BTreeSet<String>,
 ) {
     let known = message.map_or(&[][..], |message| &message.fields);
+
     for (number, value) in fields(bytes) {
         if above.len() > DEPTH_MAX || paths.len() >= PATHS_MAX {
             return;
         }
+
         let Ok(index) = known.binary_search_by_key(&number, |field| field.number) else {
             if !is_zero(value, above.len()) {
                 let path: String = above
@@ -41,23 +45,29 @@ fn search(
                     .filter(|name| !name.is_empty())
                     .flat_map(|name| [*name, "."])
                     .collect();
+
                 paths.insert(format!("{path}#{number}"));
             }
+
             continue;
         };
+
         let field = &known[index];
+
         let content = match (field.cardinality, field.ty, value) {
             (Cardinality::Map, FieldType::Message(_), WireValue::Bytes(entry)) => {
                 fields(entry).find_map(|(number, value)| (number == 2).then_some(value))
             }
             _ => Some(value),
         };
+
         if let (FieldType::Message(link), Some(WireValue::Bytes(inner))) = (field.ty, content) {
             above.push(if field.cardinality == Cardinality::Inline {
                 ""
             } else {
                 field.name
             });
+
             search(link.get(), inner, above, paths);
             above.pop();
         }
@@ -74,7 +84,9 @@ fn is_zero(value: WireValue<'_>, depth: usize) -> bool {
     let WireValue::Bytes(bytes) = value else {
         return matches!(value, WireValue::Varint(0) | WireValue::Fixed64(0));
     };
+
     let mut reader = WireReader::new(bytes, "");
+
     std::iter::from_fn(|| reader.field().transpose())
         .all(|field| field.is_ok_and(|(_, inner)| depth < DEPTH_MAX && is_zero(inner, depth + 1)))
 }

@@ -43,6 +43,7 @@ impl<'a> WireReader<'a> {
             }
             _ => return self.long_field(),
         };
+
         self.rest = rest;
         Ok(Some((number.into(), value)))
     }
@@ -58,6 +59,7 @@ impl<'a> WireReader<'a> {
     fn long_field(&mut self) -> Result<Option<(u32, WireValue<'a>)>, ProtobufError> {
         let tag = self.varint()?;
         let number = u32::try_from(tag >> 3).map_err(|_| self.malformed())?;
+
         let value = match tag & 7 {
             0 => WireValue::Varint(self.varint()?),
             1 => WireValue::Fixed64(u64::from_le_bytes(self.take(8)?.try_into().expect("eight bytes"))),
@@ -71,6 +73,7 @@ impl<'a> WireReader<'a> {
             }
             _ => return Err(self.malformed()),
         };
+
         if number == 0 {
             Err(self.malformed())
         } else {
@@ -89,21 +92,26 @@ impl<'a> WireReader<'a> {
             .rest
             .split_at_checked(length)
             .ok_or(ProtobufError::Truncated)?;
+
         self.rest = rest;
         Ok(taken)
     }
 
     fn varint(&mut self) -> Result<u64, ProtobufError> {
         let mut value = 0_u64;
+
         for shift in (0..64).step_by(7) {
             let [byte] = self.take(1)? else {
                 return Err(ProtobufError::Truncated);
             };
+
             value |= u64::from(byte & 0x7f) << shift;
+
             if byte & 0x80 == 0 {
                 return Ok(value);
             }
         }
+
         Err(self.malformed())
     }
 }
@@ -115,8 +123,10 @@ impl<'a> WireReader<'a> {
 pub fn renumbered(bytes: &[u8], path: &[u32], new: u32) -> Result<Vec<u8>, ProtobufError> {
     let mut reader = WireReader::new(bytes, "a renumbered message");
     let mut out = Vec::new();
+
     loop {
         let before = reader.rest;
+
         match (reader.field()?, path) {
             (None, _) => return Ok(out),
             (Some((number, WireValue::Bytes(inner))), [old]) if number == *old => {
@@ -135,6 +145,7 @@ pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
         out.push((value & 0x7f) as u8 | 0x80);
         value >>= 7;
     }
+
     out.push(value as u8);
 }
 
@@ -156,12 +167,14 @@ pub(crate) fn put_bytes(out: &mut Vec<u8>, field: u32, value: &[u8]) {
             put_varint(out, value.len() as u64);
         }
     }
+
     out.extend_from_slice(value);
 }
 
 /// Begins a field with a length prefix. Returns the position of its content.
 pub(super) fn begin(out: &mut Vec<u8>, number: u32) -> usize {
     put_varint(out, u64::from(number) << 3 | 2);
+
     // Most lengths fit into one byte. For longer ones, the content is moved at the end.
     out.push(0);
     out.len()
@@ -170,16 +183,20 @@ pub(super) fn begin(out: &mut Vec<u8>, number: u32) -> usize {
 /// Ends a field and writes its length.
 pub(super) fn end(out: &mut Vec<u8>, start: usize) {
     let length = out.len() - start;
+
     if let Ok(short @ 0..0x80) = u8::try_from(length) {
         out[start - 1] = short;
         return;
     }
+
     let mut prefix: SmallVec<[u8; 10]> = SmallVec::new();
     let mut rest = length;
+
     while rest >= 0x80 {
         prefix.push((rest & 0x7f) as u8 | 0x80);
         rest >>= 7;
     }
+
     prefix.push(rest as u8);
     let more = prefix.len() - 1;
     out.resize(out.len() + more, 0);

@@ -30,9 +30,11 @@ impl FieldSelector {
         let mut parts = split(text);
         parts.sort_unstable();
         let parts = parts.into_iter().filter(|part| !part.is_empty());
+
         let terms = parts
             .map(|part| FieldTerm::parse(part, text))
             .collect::<Result<_, _>>()?;
+
         Ok(Self { terms })
     }
 
@@ -64,6 +66,7 @@ impl FieldTerm {
                 "invalid selector: '{whole}'; can't understand '{part}'"
             )));
         };
+
         Ok(Self {
             field: field.to_owned(),
             equal,
@@ -77,6 +80,7 @@ fn split(text: &str) -> Vec<&str> {
     let mut parts = Vec::new();
     let mut start = 0;
     let mut escaped = false;
+
     for (at, character) in text.char_indices() {
         match character {
             _ if escaped => escaped = false,
@@ -88,6 +92,7 @@ fn split(text: &str) -> Vec<&str> {
             _ => {}
         }
     }
+
     parts.push(&text[start..]);
     parts
 }
@@ -96,6 +101,7 @@ fn operator(part: &str) -> Option<(&str, bool, &str)> {
     part.char_indices().find_map(|(at, _)| {
         let (field, rest) = part.split_at(at);
         let found = [("!=", false), ("==", true), ("=", true)].into_iter();
+
         found
             .filter_map(|(sign, equal)| rest.strip_prefix(sign).map(|value| (field, equal, value)))
             .next()
@@ -105,12 +111,14 @@ fn operator(part: &str) -> Option<(&str, bool, &str)> {
 fn unescape(value: &str) -> Result<String, SelectorError> {
     let mut out = String::with_capacity(value.len());
     let mut characters = value.chars();
+
     while let Some(character) = characters.next() {
         match character {
             '\\' => match characters.next() {
                 Some(escaped @ ('\\' | ',' | '=')) => out.push(escaped),
                 other => {
                     let sequence = other.map(String::from).unwrap_or_default();
+
                     return Err(SelectorError(format!(
                         "invalid field selector: invalid escape sequence: \\{sequence}"
                     )));
@@ -118,6 +126,7 @@ fn unescape(value: &str) -> Result<String, SelectorError> {
             },
             ',' | '=' => {
                 let code = character as u32;
+
                 return Err(SelectorError(format!(
                     "invalid field selector: unescaped character in value: {code}"
                 )));
@@ -125,6 +134,7 @@ fn unescape(value: &str) -> Result<String, SelectorError> {
             other => out.push(other),
         }
     }
+
     Ok(out)
 }
 
@@ -133,13 +143,16 @@ impl fmt::Display for FieldSelector {
         for (index, term) in self.terms.iter().enumerate() {
             let comma = if index > 0 { "," } else { "" };
             let sign = if term.equal { "=" } else { "!=" };
+
             let value = term
                 .value
                 .replace('\\', "\\\\")
                 .replace(',', "\\,")
                 .replace('=', "\\=");
+
             write!(f, "{comma}{}{sign}{value}", term.field)?;
         }
+
         Ok(())
     }
 }
@@ -153,22 +166,27 @@ mod tests {
         let check = |text: &str, expected: &str| {
             let got = FieldSelector::parse(text)
                 .map_or_else(|error| error.to_string(), |selector| format!("{selector}"));
+
             assert_eq!(got, expected, "{text}");
         };
+
         check("metadata.name=s1", "metadata.name=s1");
         check("metadata.name==s1", "metadata.name=s1");
         check("type!=Opaque,metadata.name=s1", "metadata.name=s1,type!=Opaque");
         check("metadata.name=", "metadata.name=");
         check("metadata.name=a\\,b", "metadata.name=a\\,b");
         check("", "");
+
         check(
             "metadata.name",
             "invalid selector: 'metadata.name'; can't understand 'metadata.name'",
         );
+
         check(
             "a=b=c",
             "invalid field selector: unescaped character in value: 61",
         );
+
         check("a=b\\c", "invalid field selector: invalid escape sequence: \\c");
     }
 

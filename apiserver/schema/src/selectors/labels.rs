@@ -73,7 +73,9 @@ impl ParsedLabelSelector {
         }
         .selector()
         .map_err(SelectorError)?;
+
         requirements.sort_by(|a, b| a.key.cmp(&b.key));
+
         Ok(Self {
             requirements,
             nothing: false,
@@ -85,7 +87,9 @@ impl ParsedLabelSelector {
         let Some(Tree::Object(object)) = tree else {
             return Ok(Self::nothing());
         };
+
         let mut requirements = Vec::new();
+
         for (key, value) in object
             .get("matchLabels")
             .and_then(Tree::as_object)
@@ -93,12 +97,14 @@ impl ParsedLabelSelector {
             .flatten()
         {
             let value = value.as_str().unwrap_or("").to_owned();
+
             requirements.push(LabelRequirement::new(
                 key.clone(),
                 LabelOperator::Equals,
                 vec![value],
             )?);
         }
+
         for expression in object
             .get("matchExpressions")
             .and_then(Tree::as_array)
@@ -107,7 +113,9 @@ impl ParsedLabelSelector {
         {
             requirements.push(LabelRequirement::from_tree(expression)?);
         }
+
         requirements.sort_by(|a, b| a.key.cmp(&b.key));
+
         Ok(Self {
             requirements,
             nothing: false,
@@ -144,13 +152,17 @@ impl LabelRequirement {
     /// Creates a condition after validating the key and the values.
     pub fn new(key: String, operator: LabelOperator, values: Vec<String>) -> Result<Self, SelectorError> {
         let mut problems = Vec::new();
+
         let mut invalid = |path: String, value: String, detail: &str| {
             problems.push(format!("{path}: Invalid value: {value}: {detail}"))
         };
+
         let quoted = crate::go::quote;
+
         if let Some(detail) = joined(key_problems(&key)) {
             invalid("key".to_owned(), quoted(&key), &detail);
         }
+
         let list = || {
             format!(
                 "[{}]",
@@ -161,6 +173,7 @@ impl LabelRequirement {
                     .join(",")
             )
         };
+
         match operator {
             LabelOperator::In | LabelOperator::NotIn if values.is_empty() => {
                 invalid(
@@ -189,10 +202,12 @@ impl LabelRequirement {
             }
             _ => {}
         }
+
         let wrong = values
             .iter()
             .enumerate()
             .filter_map(|(index, value)| Some((index, value, joined(value_problems(value))?)));
+
         for (index, value, detail) in wrong.take(FINDINGS_MAX) {
             invalid(
                 format!("values[{index}][{}]", abridged(&*key, PATH_BYTES_MAX)),
@@ -200,6 +215,7 @@ impl LabelRequirement {
                 &detail,
             );
         }
+
         match problems.len() {
             0 => Ok(Self {
                 key,
@@ -213,6 +229,7 @@ impl LabelRequirement {
 
     fn from_tree(tree: &Tree) -> Result<Self, SelectorError> {
         let text = |name: &str| tree.get(name).and_then(Tree::as_str).unwrap_or("").to_owned();
+
         let operator = match text("operator").as_str() {
             "In" => LabelOperator::In,
             "NotIn" => LabelOperator::NotIn,
@@ -220,24 +237,29 @@ impl LabelRequirement {
             "DoesNotExist" => LabelOperator::DoesNotExist,
             other => {
                 let quoted = crate::go::quote(other);
+
                 return Err(SelectorError(format!(
                     "{quoted} is not a valid label selector operator"
                 )));
             }
         };
+
         let values = tree.get("values").and_then(Tree::as_array);
+
         let values = values
             .into_iter()
             .flatten()
             .filter_map(Tree::as_str)
             .map(str::to_owned)
             .collect();
+
         Self::new(text("key"), operator, values)
     }
 
     /// Returns whether the condition holds for the value of the label, which is `None` if the label is missing.
     pub fn holds(&self, value: Option<&str>) -> bool {
         let listed = |value: &str| self.values.iter().any(|one| one == value);
+
         match self.operator {
             LabelOperator::Equals | LabelOperator::DoubleEquals | LabelOperator::In => {
                 value.is_some_and(listed)
@@ -267,8 +289,10 @@ impl fmt::Display for ParsedLabelSelector {
             if index > 0 {
                 f.write_str(",")?;
             }
+
             write!(f, "{requirement}")?;
         }
+
         Ok(())
     }
 }
@@ -277,6 +301,7 @@ impl fmt::Display for LabelRequirement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let key = &self.key;
         let values = self.values.join(",");
+
         match self.operator {
             LabelOperator::Equals => write!(f, "{key}={values}"),
             LabelOperator::DoubleEquals => write!(f, "{key}=={values}"),
@@ -299,13 +324,16 @@ struct SelectorParser {
 impl SelectorParser {
     fn selector(&mut self) -> Result<Vec<LabelRequirement>, String> {
         let mut requirements = Vec::new();
+
         loop {
             match self.value_token() {
                 (SelectorToken::Identifier | SelectorToken::Not, _) => {
                     let requirement = self
                         .requirement()
                         .map_err(|error| format!("unable to parse requirement: {error}"))?;
+
                     requirements.push(requirement);
+
                     match self.take_value() {
                         (SelectorToken::End, _) => return Ok(requirements),
                         (SelectorToken::Comma, _) => self.must_go_on()?,
@@ -332,30 +360,37 @@ impl SelectorParser {
     fn requirement(&mut self) -> Result<LabelRequirement, String> {
         let mut negated = false;
         let (mut token, mut key) = self.take_value();
+
         if token == SelectorToken::Not {
             negated = true;
             (token, key) = self.take_value();
         }
+
         if token != SelectorToken::Identifier {
             return Err(format!("found '{key}', expected: identifier"));
         }
+
         if let Some(detail) = joined(key_problems(&key)) {
             return Err(format!(
                 "<nil>: Invalid value: {}: {detail}",
                 crate::go::quote(&key)
             ));
         }
+
         let alone = matches!(self.value_token().0, SelectorToken::End | SelectorToken::Comma);
+
         let (operator, values) = match (negated, alone) {
             (true, _) => (LabelOperator::DoesNotExist, Vec::new()),
             (false, true) => (LabelOperator::Exists, Vec::new()),
             (false, false) => self.operator_and_values()?,
         };
+
         LabelRequirement::new(key, operator, values).map_err(|error| error.0)
     }
 
     fn operator_and_values(&mut self) -> Result<(LabelOperator, Vec<String>), String> {
         let (token, text) = self.take();
+
         let operator = match token {
             SelectorToken::In => LabelOperator::In,
             SelectorToken::NotIn => LabelOperator::NotIn,
@@ -366,10 +401,12 @@ impl SelectorParser {
             SelectorToken::Less => LabelOperator::LessThan,
             _ => return Err(format!("found '{text}', expected: in, notin, =, ==, !=, gt, lt")),
         };
+
         let mut values = match operator {
             LabelOperator::In | LabelOperator::NotIn => self.set()?,
             _ => vec![self.exact()?],
         };
+
         values.sort();
         values.dedup();
         Ok((operator, values))
@@ -379,6 +416,7 @@ impl SelectorParser {
         if matches!(self.value_token().0, SelectorToken::End | SelectorToken::Comma) {
             return Ok(String::new());
         }
+
         match self.take_value() {
             (SelectorToken::Identifier, text) => Ok(text),
             (_, text) => Err(format!("found '{text}', expected: identifier")),
@@ -390,9 +428,11 @@ impl SelectorParser {
             (SelectorToken::Open, _) => {}
             (_, text) => return Err(format!("found '{text}' expected: '('")),
         }
+
         match self.value_token() {
             (SelectorToken::Identifier | SelectorToken::Comma, _) => {
                 let values = self.identifiers()?;
+
                 // The list ends before a closing parenthesis.
                 self.take_value();
                 Ok(values)
@@ -407,10 +447,12 @@ impl SelectorParser {
 
     fn identifiers(&mut self) -> Result<Vec<String>, String> {
         let mut values = Vec::new();
+
         loop {
             match self.take_value() {
                 (SelectorToken::Identifier, text) => {
                     values.push(text);
+
                     match self.value_token() {
                         (SelectorToken::Comma, _) => {}
                         (SelectorToken::Close, _) => return Ok(values),
@@ -421,6 +463,7 @@ impl SelectorParser {
                     if values.is_empty() {
                         values.push(String::new());
                     }
+
                     match self.value_token().0 {
                         SelectorToken::Close => {
                             values.push(String::new());
@@ -475,6 +518,7 @@ mod tests {
             ("s4", json!({"team": "a"})),
             ("s5", json!({"app": "z", "tier": "2", "n": "10"})),
         ];
+
         let got = match ParsedLabelSelector::parse(selector) {
             Err(error) => error.to_string(),
             Ok(selector) => objects
@@ -484,6 +528,7 @@ mod tests {
                 .collect::<Vec<_>>()
                 .join(" "),
         };
+
         assert_eq!(got, expected, "{selector}");
     }
 
@@ -516,45 +561,57 @@ mod tests {
             "n gt 6",
             "unable to parse requirement: found 'gt', expected: in, notin, =, ==, !=, gt, lt",
         );
+
         check("app=x,", "found '', expected: identifier after ','");
         check(",app=x", "found ',', expected: !, identifier, or 'end of string'");
+
         check(
             "app x",
             "unable to parse requirement: found 'x', expected: in, notin, =, ==, !=, gt, lt",
         );
+
         check("app=x y", "found 'y', expected: ',' or 'end of string'");
+
         check(
             "app=x;tier=1",
             "unable to parse requirement: values[0][app]: Invalid value: \"x;tier\": a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyValue',  or 'my_value',  or '12345', regex used for validation is '(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])?')",
         );
+
         check(
             "a/b/c=x",
             "unable to parse requirement: <nil>: Invalid value: \"a/b/c\": a valid label key must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]') with an optional DNS subdomain prefix and '/' (e.g. 'example.com/MyName')",
         );
+
         check(
             "App.Example/K=v",
             "unable to parse requirement: <nil>: Invalid value: \"App.Example/K\": prefix part a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')",
         );
+
         check("=x", "found '=', expected: !, identifier, or 'end of string'");
         let long = "x".repeat(64);
+
         check(
             &format!("k={long}"),
             &format!(
                 "unable to parse requirement: values[0][k]: Invalid value: \"{long}\": must be no more than 63 bytes"
             ),
         );
+
         check("app notin", "unable to parse requirement: found '' expected: '('");
         check("app in x", "unable to parse requirement: found 'x' expected: '('");
         check("(app)", "found '(', expected: !, identifier, or 'end of string'");
         check("!app=x", "found '=', expected: ',' or 'end of string'");
+
         check(
             "app in (a",
             "unable to parse requirement: found '', expected: ',' or ')'",
         );
+
         check(
             "-a",
             "unable to parse requirement: <nil>: Invalid value: \"-a\": name part must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')",
         );
+
         check(
             "a>b",
             "unable to parse requirement: values[0]: Invalid value: \"b\": for 'Gt', 'Lt' operators, the value must be an integer",
@@ -564,29 +621,37 @@ mod tests {
     #[test]
     fn label_selector_objects_are_supported() {
         let object = json!({"metadata": {"labels": {"app": "x", "tier": "2"}}});
+
         let check = |selector: Tree, expected: &str| {
             let got = ParsedLabelSelector::from_tree((!selector.is_null()).then_some(&selector));
+
             let got = got.map_or_else(
                 |error| error.to_string(),
                 |selector| selector.matches_object(&object).to_string(),
             );
+
             assert_eq!(got, expected, "{selector}");
         };
+
         check(json!(null), "false");
         check(json!({}), "true");
         check(json!({"matchLabels": {"app": "x"}}), "true");
+
         check(
             json!({"matchLabels": {"app": "x"}, "matchExpressions": [{"key": "tier", "operator": "NotIn", "values": ["2"]}]}),
             "false",
         );
+
         check(
             json!({"matchExpressions": [{"key": "tier", "operator": "Exists"}]}),
             "true",
         );
+
         check(
             json!({"matchExpressions": [{"key": "tier", "operator": "Is"}]}),
             "\"Is\" is not a valid label selector operator",
         );
+
         check(
             json!({"matchExpressions": [{"key": "tier", "operator": "In"}]}),
             "values: Invalid value: []: for 'in', 'notin' operators, values set can't be empty",
@@ -597,6 +662,7 @@ mod tests {
     fn a_selector_is_printed_in_the_order_of_its_keys() {
         let text =
             ParsedLabelSelector::parse("tier, app in (b,a), !x,n>3").map(|selector| selector.to_string());
+
         assert_eq!(text.as_deref(), Ok("app in (a,b),n>3,tier,!x"));
     }
 
@@ -604,6 +670,7 @@ mod tests {
     fn an_error_does_not_repeat_a_long_key_for_each_value() {
         let error = LabelRequirement::new("k".repeat(100_000), LabelOperator::In, vec!["-".to_owned(); 1000])
             .unwrap_err();
+
         assert!(error.0.len() < 300_000, "{}", error.0.len());
     }
 }

@@ -23,23 +23,28 @@ pub(super) enum SelectorToken {
 pub(super) fn tokens(text: &str) -> Vec<(SelectorToken, String)> {
     let mut tokens = Vec::new();
     let mut rest = text;
+
     loop {
         rest = rest.trim_start_matches(is_blank);
         let Some(first) = rest.chars().next() else { break };
+
         // A NUL character ends the text, as in upstream.
         if first == '\0' {
             break;
         }
+
         let length = if is_special(first) {
             symbol_length(rest)
         } else {
             rest.find(|c| is_special(c) || is_blank(c) || c == '\0')
                 .unwrap_or(rest.len())
         };
+
         let (word, after) = rest.split_at(length);
         tokens.push(token(word));
         rest = after;
     }
+
     tokens.push((SelectorToken::End, String::new()));
     tokens
 }
@@ -77,5 +82,6 @@ fn token(word: &str) -> (SelectorToken, String) {
         _ if word.starts_with(is_special) => SelectorToken::Error,
         _ => SelectorToken::Identifier,
     };
+
     (token, word.to_owned())
 }

@@ -11,6 +11,7 @@ pub(super) fn are_missing(schema: &StructuralSchema, tree: &Tree) -> bool {
     let in_element = |schema: &StructuralSchema, value: &Tree| {
         (schema.default.is_some() && is_missing(value, schema)) || are_missing(schema, value)
     };
+
     match tree {
         _ if !schema.holds_defaults => false,
         Tree::Object(object) => {
@@ -39,6 +40,7 @@ pub(super) fn measure(
         _ if !schema.holds_defaults => Ok(()),
         Tree::Object(object) => {
             let mut members = object.len();
+
             for (name, property) in defaulted(schema) {
                 if !object.contains_key(name) {
                     growth.key(name, members)?;
@@ -46,6 +48,7 @@ pub(super) fn measure(
                     measure_default(property, level + 1, growth)?;
                 }
             }
+
             object
                 .iter()
                 .try_for_each(|(key, value)| measure_element(schema.member(key), value, level + 1, growth))
@@ -79,6 +82,7 @@ fn measure_default(
     let Some(default) = &schema.default else {
         return Ok(());
     };
+
     growth.tree(default, level)?;
     measure(schema, default, level, growth)
 }
@@ -95,6 +99,7 @@ pub(super) fn apply(schema: &StructuralSchema, tree: &mut Tree) {
                     object.insert(String::from(&**name), default.clone());
                 }
             }
+
             for (key, value) in object.iter_mut() {
                 if let Some(known) = schema.property(key) {
                     apply(known, value);
@@ -118,6 +123,7 @@ fn element(schema: &StructuralSchema, value: &mut Tree) {
     {
         *value = default.clone();
     }
+
     apply(schema, value);
 }
 

@@ -136,6 +136,7 @@ impl JsonType {
             Self::Object,
             Self::String,
         ];
+
         all.into_iter().find(|ty| ty.as_str() == name)
     }
 }
@@ -155,6 +156,7 @@ impl StructuralSchema {
     pub fn property(&self, name: &str) -> Option<&StructuralSchema> {
         /// Up to this number, comparing the lengths first is faster than a binary search.
         const FEW: usize = 24;
+
         if self.properties.len() <= FEW {
             return self
                 .properties
@@ -162,6 +164,7 @@ impl StructuralSchema {
                 .find(|(key, _)| **key == *name)
                 .map(|(_, schema)| schema);
         }
+
         self.properties
             .binary_search_by(|(key, _)| (**key).cmp(name))
             .ok()
@@ -184,12 +187,14 @@ impl StructuralSchema {
             defaults::measure(self, tree, 0, &mut TreeBudget::new(GROWTH))?;
             defaults::apply(self, tree);
         }
+
         Ok(())
     }
 
     /// Converts an object that was stored under an earlier schema. Its metadata was checked when it was written.
     pub fn revive(&self, tree: &mut Tree) {
         self.fit(tree);
+
         // An object for which later defaults are too large is served without them. It can be read, corrected and deleted.
         let _ = self.add_defaults(tree);
     }
@@ -207,9 +212,11 @@ impl StructuralSchema {
     /// Removes unknown fields and nulls without a meaning. Returns the paths of the unknown fields.
     pub(crate) fn prune(&self, tree: &mut Tree) -> Vec<String> {
         let unknown = prune::root(self, tree);
+
         if prune::has_nulls(self, tree) {
             prune::nulls(self, tree);
         }
+
         unknown
     }
 

@@ -47,6 +47,7 @@ impl LazyPattern {
             in_either_syntax(&self.source, PatternSyntax::compile)
                 .inspect(|pattern| _ = work::spend(pattern.bytes))
         });
+
         let pattern = compiled.as_ref().map_err(MatchError::Invalid)?;
         work::search(u64::MAX, |budget| pattern.matches(text, budget)).map_err(MatchError::Stopped)
     }
@@ -57,6 +58,7 @@ impl LazyPattern {
         if source.is_empty() {
             return None;
         }
+
         in_either_syntax(source, PatternSyntax::check)
             .err()
             .map(|error| match error {
@@ -83,24 +85,30 @@ fn translate(source: &str) -> String {
     let mut out = String::with_capacity(source.len() + 8);
     let mut rest = source.chars().peekable();
     let mut in_class = false;
+
     while let Some(next) = rest.next() {
         match (next, in_class) {
             ('\\', _) => escape(&mut rest, in_class, &mut out),
             ('[', false) => {
                 out.push('[');
+
                 if rest.next_if_eq(&'^').is_some() {
                     out.push('^');
                 }
+
                 // A bracket at the start of a class stands for itself.
                 if rest.next_if_eq(&']').is_some() {
                     out.push_str("\\]");
                 }
+
                 in_class = true;
             }
             ('[', true) if rest.peek() == Some(&':') => {
                 out.push('[');
+
                 for inner in rest.by_ref() {
                     out.push(inner);
+
                     if inner == ']' {
                         break;
                     }
@@ -116,6 +124,7 @@ fn translate(source: &str) -> String {
             (other, _) => out.push(other),
         }
     }
+
     out
 }
 
@@ -124,6 +133,7 @@ fn escape(rest: &mut Peekable<Chars<'_>>, in_class: bool, out: &mut String) {
         (true, false) => inner.to_owned(),
         (_, negated) => format!("[{}{inner}]", if negated { "^" } else { "" }),
     };
+
     match rest.next() {
         None => out.push('\\'),
         Some('d') => out.push_str(&ascii("0-9", false)),
@@ -136,6 +146,7 @@ fn escape(rest: &mut Peekable<Chars<'_>>, in_class: bool, out: &mut String) {
         Some(mark) if mark.is_ascii_punctuation() => out.push_str(&format!("\\x{:02x}", mark as u32)),
         Some(other) => {
             out.extend(['\\', other]);
+
             // The name of a character or of a category: `\p{L}`.
             if rest.next_if_eq(&'{').is_some() {
                 out.push('{');
@@ -163,9 +174,11 @@ mod tests {
         for source in [source, &format!(r"{source}\u00e4?")] {
             assert_eq!(LazyPattern::problem(source), None);
             let pattern = LazyPattern::new(source);
+
             for text in matching {
                 assert_eq!(pattern.matches(text), Ok(true), "{source} matches {text}");
             }
+
             for text in others {
                 assert_eq!(pattern.matches(text), Ok(false), "{source} does not match {text}");
             }
@@ -198,11 +211,14 @@ mod tests {
         let source = r"^(?!aws:)\p{L}+$";
         let expected = "error parsing regexp: invalid or unsupported Perl syntax: `(?!`";
         assert_eq!(LazyPattern::problem(source).as_deref(), Some(expected));
+
         assert!(matches!(
             LazyPattern::new(source).matches("a"),
             Err(MatchError::Invalid(_))
         ));
+
         let repeated = LazyPattern::new(r"^\p{L}{1,256}$");
+
         assert_eq!(
             (repeated.matches("α"), repeated.matches("1")),
             (Ok(true), Ok(false))

@@ -20,6 +20,7 @@ enum PrunePathStep<'a> {
 impl PrunePath<'_> {
     fn path(&self) -> String {
         let above = self.parent.map(PrunePath::path);
+
         budget::path(match (&self.step, above) {
             (PrunePathStep::Key(key), None) => (*key).to_owned(),
             (PrunePathStep::Key(key), Some(above)) => format!("{above}.{key}"),
@@ -36,9 +37,11 @@ fn is_meta(key: &str) -> bool {
 /// Removes the unknown fields of a whole object, and returns their paths in ascending order.
 pub(super) fn root(schema: &StructuralSchema, tree: &mut Tree) -> Vec<String> {
     let mut pruner = Pruner::default();
+
     if has_unknown(Some(schema), tree, ParentKind::Resource) {
         pruner.node(Some(schema), true, tree, None);
     }
+
     pruner.unknown.sort();
     pruner.unknown
 }
@@ -63,8 +66,10 @@ enum ParentKind {
 /// Whether a [`Pruner`] would remove anything. A tree without unknown fields keeps sharing its maps.
 fn has_unknown(schema: Option<&StructuralSchema>, tree: &Tree, within: ParentKind) -> bool {
     let embedded = within == ParentKind::Resource || schema.is_some_and(|schema| schema.embedded);
+
     let preserves =
         within == ParentKind::PreservingList || schema.is_some_and(|schema| schema.preserve_unknown);
+
     match (tree, schema) {
         (Tree::Object(object), None) => !object.is_empty(),
         (
@@ -86,11 +91,13 @@ fn has_unknown(schema: Option<&StructuralSchema>, tree: &Tree, within: ParentKin
         }),
         (Tree::Array(items), _) => {
             let schema = schema.and_then(|schema| schema.items.as_deref());
+
             let within = if preserves {
                 ParentKind::PreservingList
             } else {
                 ParentKind::Other
             };
+
             (!preserves || schema.is_some()) && items.iter().any(|item| has_unknown(schema, item, within))
         }
         _ => false,
@@ -130,16 +137,20 @@ impl Pruner {
         {
             return self.preserved(schema, embedded, tree, way);
         }
+
         match tree {
             Tree::Object(object) => object.retain(|key, value| {
                 let here = PrunePath {
                     parent: way,
                     step: PrunePathStep::Key(key),
                 };
+
                 if embedded && is_meta(key) {
                     return true;
                 }
+
                 let known = schema.and_then(|schema| schema.property(key));
+
                 match (known, schema.map(|schema| &schema.additional)) {
                     (Some(known), _) => self.below(Some(known), value, &here),
                     (None, None | Some(AdditionalProperties::Absent)) => {
@@ -148,10 +159,12 @@ impl Pruner {
                     }
                     (None, Some(additional)) => self.below(additional.schema(), value, &here),
                 }
+
                 true
             }),
             Tree::Array(items) => {
                 let schema = schema.and_then(|schema| schema.items.as_deref());
+
                 for (index, item) in items.iter_mut().enumerate() {
                     self.below(
                         schema,
@@ -181,10 +194,12 @@ impl Pruner {
                     if embedded && is_meta(key) {
                         continue;
                     }
+
                     let here = PrunePath {
                         parent: way,
                         step: PrunePathStep::Key(key),
                     };
+
                     match (schema.property(key), &schema.additional) {
                         (Some(known), _) => self.below(Some(known), value, &here),
                         (None, AdditionalProperties::Absent) => {}
@@ -196,11 +211,13 @@ impl Pruner {
                 let Some(schema) = schema.items.as_deref() else {
                     return;
                 };
+
                 for (index, item) in items.iter_mut().enumerate() {
                     let here = PrunePath {
                         parent: way,
                         step: PrunePathStep::Index(index),
                     };
+
                     self.preserved(schema, schema.embedded, item, Some(&here));
                 }
             }
@@ -235,6 +252,7 @@ pub(super) fn nulls(schema: &StructuralSchema, tree: &mut Tree) {
             let Some(schema) = schema.member(key) else {
                 return true;
             };
+
             nulls(schema, value);
             !value.is_null() || keeps_null(schema)
         }),

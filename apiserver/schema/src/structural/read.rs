@@ -12,6 +12,7 @@ impl StructuralSchema {
         let flag = |name: &str| schema.get(name).and_then(Tree::as_bool).unwrap_or(false);
         let text = |name: &str| schema.get(name).and_then(Tree::as_str);
         let items = schema.get("items").filter(|items| items.is_object());
+
         let mut properties: Vec<(Box<str>, Self)> = schema
             .get("properties")
             .and_then(Tree::as_object)
@@ -19,10 +20,13 @@ impl StructuralSchema {
             .flatten()
             .map(|(name, schema)| (name.as_str().into(), Self::read(schema)))
             .collect();
+
         properties.sort_by(|a, b| a.0.cmp(&b.0));
+
         let defaulted = (0..properties.len())
             .filter(|at| properties[*at].1.default.is_some())
             .collect();
+
         let mut read = Self {
             ty: text("type").and_then(JsonType::parse),
             nullable: flag("nullable"),
@@ -48,13 +52,17 @@ impl StructuralSchema {
             holds_defaults: false,
             defaulted,
         };
+
         let has_rules = read.children().any(|child| child.has_rules);
         let holds_embedded = read.children().any(|child| child.holds_embedded);
+
         let holds_defaults = read
             .children()
             .any(|child| child.holds_defaults || child.default.is_some());
+
         read.holds_identities = matches!(read.list, Some(ListKind::Set | ListKind::Map(_)))
             || read.children().any(|child| child.holds_identities);
+
         read.holds_defaults = holds_defaults;
         read.has_rules |= has_rules;
         read.holds_embedded = read.embedded || holds_embedded;
@@ -71,6 +79,7 @@ impl ListKind {
     /// Reads how a schema identifies the items of a list.
     pub fn read(schema: &Tree) -> Option<Self> {
         let keys = schema.get("x-kubernetes-list-map-keys").and_then(Tree::as_array);
+
         match schema.get("x-kubernetes-list-type")?.as_str()? {
             "set" => Some(Self::Set),
             "map" => Some(Self::Map(
@@ -121,17 +130,21 @@ fn checks(schema: &Tree) -> Option<Box<ValueValidation>> {
     if !CHECKS.iter().any(|name| schema.get(name).is_some()) {
         return None;
     }
+
     let number = |name: &str| schema.get(name).and_then(Tree::as_f64);
     let count = |name: &str| schema.get(name).and_then(Tree::as_i64);
     let flag = |name: &str| schema.get(name).and_then(Tree::as_bool).unwrap_or(false);
     let text = |name: &str| schema.get(name).and_then(Tree::as_str).unwrap_or_default();
+
     let list = |name: &str| {
         schema
             .get(name)
             .and_then(Tree::as_array)
             .map_or(&[][..], Vec::as_slice)
     };
+
     let parts = |name: &str| list(name).iter().map(StructuralSchema::read).collect();
+
     Some(Box::new(ValueValidation {
         format: text("format").into(),
         values: list("enum").iter().map(Tree::detached).collect(),

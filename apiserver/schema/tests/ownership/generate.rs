@@ -7,9 +7,11 @@ use schema::{JsonObject, ListKind, Schema, SchemaShape, Tree};
 const USUAL: &str = "metadata spec status template labels finalizers ownerReferences uid name containers env ports port \
     containerPort protocol resources limits securityContext capabilities add args conditions type replicas selector data versions \
     schema openAPIV3Schema properties items additionalProperties volumes strategy";
+
 const TEXTS: [&str; 12] = [
     "a", "b", "c", "a", "b", "ab", "a b", "", "a\"", "a\\", "<é>", "\n",
 ];
+
 const DEPTH_MAX: usize = 7;
 
 pub struct Random {
@@ -46,9 +48,11 @@ impl Random {
         if depth > 0 && (depth > DEPTH_MAX || self.one_in(25)) {
             return Tree::Null;
         }
+
         if depth > 1 && self.one_in(self.wrong) {
             return self.any(2);
         }
+
         match &schema.shape {
             SchemaShape::Any | SchemaShape::Embedded => self.any(2),
             SchemaShape::String => self.pick(&TEXTS).into(),
@@ -66,6 +70,7 @@ impl Random {
             SchemaShape::Struct(_) if depth > 1 && self.one_in(8) => json!({}),
             SchemaShape::Struct(inner) => {
                 let mut object = JsonObject::new();
+
                 for field in &inner.fields {
                     if (schema.go == "interface {}" || depth == 0 || self.is_usual(&field.name))
                         && &*field.name != "managedFields"
@@ -74,9 +79,11 @@ impl Random {
                         object.insert(field.name.to_string(), self.value(&field.child, depth + 1));
                     }
                 }
+
                 if inner.preserve_unknown && self.one_in(2) {
                     object.insert("free".to_owned(), self.any(2));
                 }
+
                 Tree::Object(object)
             }
             SchemaShape::Map(map) => self.map(|random| random.value(&map.value, depth + 1)),
@@ -94,6 +101,7 @@ impl Random {
         let hash = name.bytes().fold(self.seed, |hash, byte| {
             hash.wrapping_mul(31).wrapping_add(byte.into())
         });
+
         hash % 23 == 0 || USUAL.split(' ').any(|usual| usual == name)
     }
 
@@ -118,6 +126,7 @@ impl Random {
     /// Changes one place of a tree. The rest remains shared with its clones.
     pub fn change(&mut self, schema: &Schema, tree: &mut Tree, depth: usize) {
         let descends = depth == 0 || !self.one_in(6);
+
         match (&schema.shape, &mut *tree) {
             (SchemaShape::Struct(_) | SchemaShape::Map(_), Tree::Object(object))
                 if descends && !object.is_empty() =>
@@ -127,6 +136,7 @@ impl Random {
                     .nth(self.below(object.len()))
                     .expect("a member")
                     .clone();
+
                 match schema
                     .at(&[&key])
                     .filter(|_| key != "managedFields" && !self.one_in(8))
@@ -137,6 +147,7 @@ impl Random {
             }
             (SchemaShape::List(list), Tree::Array(items)) if descends && !items.is_empty() => {
                 let at = self.below(items.len());
+
                 match self.below(7) {
                     0 => drop(items.remove(at)),
                     1 => items.insert(at, self.value(&list.item, depth + 1)),
@@ -159,14 +170,18 @@ impl Random {
                         "$setElementOrder/",
                         "$deleteFromPrimitiveList/",
                     ]);
+
                     if value.is_array() && self.one_in(4) {
                         object.insert(format!("{directive}{key}"), value);
+
                         if self.one_in(3) {
                             object.remove(&key);
                         }
                     }
                 }
+
                 object.values_mut().for_each(|value| self.direct(value));
+
                 match self.below(90) {
                     0..3 => object.insert(
                         "$patch".to_owned(),
@@ -188,8 +203,10 @@ impl Random {
         let Some(entries) = managers.as_array_mut().filter(|entries| !entries.is_empty()) else {
             return;
         };
+
         let at = self.below(entries.len());
         let entry = &mut entries[at];
+
         match self.below(16) {
             0 => entry["apiVersion"] = self.pick(&["gone/v1", "example.com/v2", ""]).into(),
             1 => entry[self.pick(&["subresource", "manager", "time"])] = self.pick(&[json!(""), Tree::Null]),
@@ -199,6 +216,7 @@ impl Random {
             5 => *entries = self.pick(&[vec![], vec![json!({})]]),
             6 | 7 => {
                 let copies: Vec<Tree> = (0..12).map(|_| entry.clone()).collect();
+
                 for (number, mut copy) in copies.into_iter().enumerate() {
                     copy["manager"] = self
                         .pick(&[
@@ -207,6 +225,7 @@ impl Random {
                             format!("n{number}"),
                         ])
                         .into();
+
                     entries.push(copy);
                 }
             }
@@ -216,15 +235,19 @@ impl Random {
 
     fn misspell(&mut self, fields: &mut Tree) {
         let Tree::Object(object) = fields else { return };
+
         for (key, below) in object.clone() {
             if key.starts_with("k:{") && self.one_in(3) {
                 object.insert(key.replacen('{', "{ ", 1), below);
+
                 if self.one_in(2) {
                     object.remove(&key);
                 }
             }
         }
+
         object.values_mut().for_each(|below| self.misspell(below));
+
         let odd = [
             ".",
             "q:x",
@@ -237,6 +260,7 @@ impl Random {
             "f:managedFields",
             "f:",
         ];
+
         match self.below(150) {
             0..12 => object.insert(
                 self.pick(&odd).to_owned(),
@@ -253,6 +277,7 @@ pub fn tidy(schema: &Schema, tree: &mut Tree) {
     match (&schema.shape, tree) {
         (SchemaShape::List(list), Tree::Array(items)) => {
             let mut seen = Vec::new();
+
             items.retain(|item| {
                 let identity = match &list.kind {
                     ListKind::Map(keys) => keys
@@ -261,10 +286,12 @@ pub fn tidy(schema: &Schema, tree: &mut Tree) {
                         .min_by_key(|key| !key.is_null()),
                     _ => Some(item),
                 };
+
                 let is_new = identity.is_some_and(|identity| !identity.is_null() && !seen.contains(identity));
                 seen.extend(identity.cloned());
                 is_new
             });
+
             items.iter_mut().for_each(|item| tidy(&list.item, item));
         }
         (_, Tree::Object(object)) => {

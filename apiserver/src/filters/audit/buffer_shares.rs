@@ -41,6 +41,7 @@ impl BufferShares {
 
     pub(super) fn remove(&mut self, party: PartyId, amount: usize) {
         self.total -= amount;
+
         match self.by_party.remove(&party).unwrap_or(0) - amount {
             0 => {}
             rest => drop(self.by_party.insert(party, rest)),
@@ -60,13 +61,17 @@ mod tests {
     #[test]
     fn each_party_leaves_room_for_the_next() {
         let mut holdings = BufferShares::default();
+
         let taken = ["eve", "mallory", "ann"].map(PartyId::of).map(|party| {
             let before = holdings.total();
+
             while holdings.has_room(party, 1, 64) {
                 holdings.add(party, 1);
             }
+
             holdings.total() - before
         });
+
         assert_eq!(taken, [32, 16, 8]);
         holdings.remove(PartyId::of("eve"), 32);
         assert_eq!((holdings.total(), holdings.by_party.len()), (24, 2));

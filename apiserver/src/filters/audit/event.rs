@@ -125,28 +125,36 @@ impl AuditEventDraft {
         out.extend_from_slice(stage.name().as_bytes());
         out.push(b'"');
         self.write_arrival(out);
+
         if let Some(outcome) = outcome {
             self.write_outcome(outcome, out);
         }
+
         out.extend_from_slice(br#","requestReceivedTimestamp":""#);
         clock::write_microseconds(self.arrival.at, out);
         out.extend_from_slice(br#"","stageTimestamp":""#);
         clock::write_microseconds(now, out);
         out.push(b'"');
+
         if let Some(authorization) = &self.authorization {
             out.extend_from_slice(br#","annotations":{"authorization.k8s.io/decision":""#);
+
             out.extend_from_slice(if authorization.is_allowed() {
                 b"allow"
             } else {
                 b"forbid"
             });
+
             member(r#"","authorization.k8s.io/reason":"#, authorization.reason(), out);
+
             for (key, value) in &self.annotations {
                 member(",", key, out);
                 member(":", value, out);
             }
+
             out.push(b'}');
         }
+
         out.extend_from_slice(b"}\n");
     }
 
@@ -160,31 +168,40 @@ impl AuditEventDraft {
             user_agent,
             ..
         } = &self.arrival;
+
         let target = uri.path_and_query().map_or("/", |both| both.as_str());
+
         let target = if uri.query().is_some() {
             super::redact::target(target)
         } else {
             target.into()
         };
+
         member(r#","requestURI":"#, &target, out);
         member(r#","verb":"#, &info.verb, out);
         out.extend_from_slice(br#","user":"#);
         write_user(user, out);
+
         if let Some(user) = &self.impersonated {
             out.extend_from_slice(br#","impersonatedUser":"#);
             write_user(user, out);
         }
+
         out.extend_from_slice(br#","sourceIPs":["#);
         let peer = Some(&sources.peer).filter(|peer| !sources.forwarded.contains(peer));
+
         for address in sources.forwarded.iter().chain(peer) {
             write_address(*address, out);
             out.push(b',');
         }
+
         close(b']', out);
+
         match user_agent.as_ref().map_or("", text) {
             "" => {}
             agent => member(r#","userAgent":"#, &agent[..agent.len().min(USER_AGENT_MAX)], out),
         }
+
         if info.is_resource && !info.resource.is_empty() {
             self.write_object(out);
         }
@@ -193,13 +210,16 @@ impl AuditEventDraft {
     fn write_object(&self, out: &mut Vec<u8>) {
         let info = &self.arrival.info;
         let sent = &self.sent;
+
         let names = [
             info.name.as_str(),
             self.name.as_deref().unwrap_or_default(),
             &sent.name,
         ];
+
         member(r#","objectRef":{"resource":"#, &info.resource, out);
         optional(r#","namespace":"#, &info.namespace, out);
+
         optional(
             r#","name":"#,
             names
@@ -208,6 +228,7 @@ impl AuditEventDraft {
                 .unwrap_or_default(),
             out,
         );
+
         optional(r#","uid":"#, &sent.uid, out);
         optional(r#","apiGroup":"#, &info.group, out);
         optional(r#","apiVersion":"#, &info.version, out);
@@ -218,12 +239,15 @@ impl AuditEventDraft {
 
     fn write_outcome(&self, outcome: &AuditedResponse<'_>, out: &mut Vec<u8>) {
         out.extend_from_slice(br#","responseStatus":"#);
+
         match outcome.status {
             Some(status) => {
                 let mut status = status.clone();
+
                 if let Some(status) = status.as_object_mut() {
                     status.retain(|key, _| key != "kind" && key != "apiVersion");
                 }
+
                 status.write(out);
             }
             None => {
@@ -232,6 +256,7 @@ impl AuditEventDraft {
                 out.push(b'}');
             }
         }
+
         let bodies = [
             (r#","requestObject":"#, AuditLevel::Request, outcome.request),
             (
@@ -240,9 +265,11 @@ impl AuditEventDraft {
                 outcome.response,
             ),
         ];
+
         for (start, level, body) in bodies {
             if let Some(body) = body.filter(|_| self.decision.level >= level) {
                 out.extend_from_slice(start.as_bytes());
+
                 if self.decision.omit_managed_fields {
                     without_managed_fields(body).write(out);
                 } else {
@@ -261,17 +288,21 @@ fn text(value: &HeaderValue) -> &str {
 /// Removes `managedFields` from an object or from each item of a list.
 fn without_managed_fields(body: &Tree) -> Tree {
     let mut body = body.clone();
+
     let strip = |object: &mut Tree| {
         if let Some(Tree::Object(metadata)) = object.get_mut("metadata") {
             metadata.remove("managedFields");
         }
     };
+
     strip(&mut body);
+
     body.get_mut("items")
         .and_then(Tree::as_array_mut)
         .into_iter()
         .flatten()
         .for_each(strip);
+
     body
 }
 
@@ -308,33 +339,42 @@ fn write_user(
 ) {
     let write_list = |texts: &[String], out: &mut Vec<u8>| {
         out.push(b'[');
+
         for text in texts {
             write_str(text, out);
             out.push(b',');
         }
+
         close(b']', out);
         out.push(b',');
     };
+
     out.push(b'{');
+
     for (start, value) in [(r#""username":"#, name), (r#""uid":"#, uid)] {
         if !value.is_empty() {
             member(start, value, out);
             out.push(b',');
         }
     }
+
     if !groups.is_empty() {
         out.extend_from_slice(br#""groups":"#);
         write_list(groups, out);
     }
+
     if !extra.is_empty() {
         out.extend_from_slice(br#""extra":{"#);
+
         for (key, values) in extra {
             write_str(key, out);
             out.push(b':');
             write_list(values, out);
         }
+
         close(b'}', out);
     }
+
     close(b'}', out);
 }
 
@@ -344,19 +384,24 @@ fn write_address(address: IpAddr, out: &mut Vec<u8>) {
             write_number(octet.into(), out);
             out.push(b'.');
         }
+
         out.pop();
     };
+
     out.push(b'"');
+
     match address.to_canonical() {
         IpAddr::V4(four) => {
             if address.is_ipv6() {
                 out.extend_from_slice(b"::ffff:");
             }
+
             write_octets(four, out);
         }
         IpAddr::V6(six) if six == Ipv6Addr::LOCALHOST => out.extend_from_slice(b"::1"),
         IpAddr::V6(six) => out.extend_from_slice(six.to_string().as_bytes()),
     }
+
     out.push(b'"');
 }
 
@@ -364,6 +409,7 @@ fn write_number(number: u16, out: &mut Vec<u8>) {
     if number >= 10 {
         write_number(number / 10, out);
     }
+
     out.push(b'0' + (number % 10) as u8);
 }
 
@@ -376,11 +422,13 @@ mod tests {
     fn draft(level: &str, more: &str) -> AuditEventDraft {
         let policy =
             format!("{{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{{level: {level}{more}}}]}}");
+
         let info = crate::resources::request::info::parse(
             "POST",
             "/apis/apps/v1/namespaces/default/deployments",
             &Default::default(),
         );
+
         let arrival = AuditedRequest {
             audit_id: HeaderValue::from_static("id"),
             uri: Uri::from_static("/apis/apps/v1/namespaces/default/deployments?x=1"),
@@ -393,6 +441,7 @@ mod tests {
             user_agent: Some(HeaderValue::from_static("kubectl/v1")),
             at: Timestamp::UNIX_EPOCH,
         };
+
         let policy = AuditPolicy::parse(&policy).expect("a policy");
         let decision = *policy.decide(&arrival.user, &arrival.info);
         AuditEventDraft::new(arrival, decision)
@@ -420,19 +469,23 @@ mod tests {
         let below = |count: usize| random.next() as usize % count;
         let text = || ["", "a", "\"b\",", "\n\\\u{e4}"][below(4)].to_owned();
         let texts = || (0..below(3)).map(|_| text()).collect::<Vec<_>>();
+
         for _ in 0..1000 {
             let extra = (0..below(3)).map(|_| (text(), texts())).collect();
+
             let user = UserInfo {
                 name: text(),
                 uid: text(),
                 groups: texts(),
                 extra,
             };
+
             let mut out = Vec::new();
             write_user(&user, &mut out);
             assert_eq!(out, serde_json::to_vec(&user).unwrap(), "{user:?}");
             let four = Ipv4Addr::from_bits(random.next() as u32 >> below(32));
             let six = Ipv6Addr::from_bits(u128::from(random.next()) << below(64));
+
             for address in [
                 IpAddr::V4(four),
                 four.to_ipv6_mapped().into(),
@@ -452,12 +505,15 @@ mod tests {
         draft.set_object(ObjectIdentity::default(), Some("web".into()));
         draft.set_authorization(rbac::AuthorizationDecision::Allow(None));
         draft.set_impersonated(Arc::new(UserInfo::new("jane", &[])));
+
         let outcome = AuditedResponse {
             code: 201,
             request: Some(&json!({"a": 1})),
             ..AuditedResponse::default()
         };
+
         let now = Timestamp::from_millisecond(1500).expect("a time");
+
         assert_eq!(
             line(&draft, AuditStage::ResponseComplete, &outcome, now),
             json!({
@@ -482,12 +538,14 @@ mod tests {
     #[test]
     fn bodies_are_recorded_from_their_level_on() {
         let body = json!({"metadata": {"name": "a", "managedFields": [1]}});
+
         let outcome = AuditedResponse {
             code: 200,
             request: Some(&body),
             response: Some(&body),
             ..AuditedResponse::default()
         };
+
         let event = |level: &str, more: &str| {
             line(
                 &draft(level, more),
@@ -496,13 +554,17 @@ mod tests {
                 Timestamp::UNIX_EPOCH,
             )
         };
+
         let request = event("Request", "");
+
         assert_eq!(
             (&request["requestObject"], &request["responseObject"]),
             (&body, &Tree::Null)
         );
+
         let both = event("RequestResponse", ", omitManagedFields: true");
         let stripped = json!({"metadata": {"name": "a"}});
+
         assert_eq!(
             (&both["requestObject"], &both["responseObject"]),
             (&stripped, &stripped)
@@ -513,17 +575,20 @@ mod tests {
     fn the_event_of_a_failed_request_has_the_status() {
         let status =
             json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure", "code": 404});
+
         let outcome = AuditedResponse {
             code: 404,
             status: Some(&status),
             ..AuditedResponse::default()
         };
+
         let event = line(
             &draft("Metadata", ""),
             AuditStage::Panic,
             &outcome,
             Timestamp::UNIX_EPOCH,
         );
+
         assert_eq!(
             event["responseStatus"],
             json!({"metadata": {}, "status": "Failure", "code": 404})
@@ -535,20 +600,26 @@ mod tests {
         let mut draft = draft("Metadata", "");
         let peer = IpAddr::from([10, 0, 0, 1]);
         let client = IpAddr::from([192, 0, 2, 7]);
+
         draft.arrival.sources = SourceAddresses {
             forwarded: vec![client, peer],
             peer,
         };
+
         draft.set_authorization(rbac::AuthorizationDecision::NoOpinion("RBAC: no".into()));
+
         let event = line(
             &draft,
             AuditStage::ResponseComplete,
             &AuditedResponse::default(),
             Timestamp::UNIX_EPOCH,
         );
+
         assert_eq!(event["sourceIPs"], json!(["192.0.2.7", "10.0.0.1"]));
+
         let annotations =
             json!({"authorization.k8s.io/decision": "forbid", "authorization.k8s.io/reason": "RBAC: no"});
+
         assert_eq!(event["annotations"], annotations);
     }
 }

@@ -80,12 +80,15 @@ impl AuditLog {
         if let Some(folder) = path.parent() {
             fs::create_dir_all(folder)?;
         }
+
         let file = RotatingFile::open(path, limits)?;
         let shared = Arc::<SharedLogBuffer>::default();
         let writer = shared.clone();
+
         std::thread::Builder::new()
             .name("audit".into())
             .spawn(move || writer.write_into(file))?;
+
         Ok(Self {
             shared,
             lost: AtomicU64::new(0),
@@ -96,16 +99,19 @@ impl AuditLog {
     pub(super) fn add(&self, party: PartyId, event: &[u8]) {
         let mut waiting = self.shared.waiting();
         let before = waiting.lines.len();
+
         if !waiting.holdings.has_room(party, event.len(), WAITING_BYTES_MAX) {
             drop(waiting);
             self.lost.fetch_add(1, Ordering::Relaxed);
             return;
         }
+
         waiting.lines.extend_from_slice(event);
         waiting.holdings.add(party, event.len());
         waiting.added += event.len() as u64;
         let after = waiting.lines.len();
         drop(waiting);
+
         if before == 0 || (before < GATHER_BYTES && after >= GATHER_BYTES) {
             self.shared.added.notify_one();
         }
@@ -123,6 +129,7 @@ impl AuditLog {
         waiting.urgent = true;
         self.shared.added.notify_one();
         let is_missing = |waiting: &mut LogBuffer| waiting.written < wanted;
+
         drop(
             self.shared
                 .written
@@ -155,6 +162,7 @@ impl SharedLogBuffer {
         // `Some` during an outage, with the bytes that were written since its last failure.
         let mut batch = Vec::new();
         let mut since_failure = None;
+
         while let Some(until) = self.gather(&mut batch) {
             since_failure = match (file.write(&batch), since_failure) {
                 (Err(error), None) => {
@@ -168,7 +176,9 @@ impl SharedLogBuffer {
                 }
                 (Ok(()), bytes) => bytes.map(|bytes| bytes + batch.len()),
             };
+
             batch.clear();
+
             // Do not keep the memory that a burst needed.
             batch.shrink_to(2 * GATHER_BYTES);
             self.waiting().written = until;
@@ -181,14 +191,18 @@ impl SharedLogBuffer {
     fn gather(&self, batch: &mut Vec<u8>) -> Option<u64> {
         let nothing =
             |waiting: &mut LogBuffer| waiting.lines.is_empty() && !waiting.urgent && !waiting.closed;
+
         let waiting = self.added.wait_while(self.waiting(), nothing).expect(UNPOISONED);
+
         let few = |waiting: &mut LogBuffer| {
             waiting.lines.len() < GATHER_BYTES && !waiting.urgent && !waiting.closed
         };
+
         let (mut waiting, _) = self
             .added
             .wait_timeout_while(waiting, GATHER, few)
             .expect(UNPOISONED);
+
         waiting.urgent = false;
         std::mem::swap(&mut waiting.lines, batch);
         waiting.holdings.clear();
@@ -209,6 +223,7 @@ impl RotatingFile {
     fn open(path: &Path, limits: AuditLimits) -> io::Result<Self> {
         let file = File::options().create(true).append(true).mode(0o600).open(path)?;
         let bytes = file.metadata()?.len();
+
         Ok(Self {
             path: path.to_owned(),
             limits,
@@ -221,6 +236,7 @@ impl RotatingFile {
         if self.bytes > 0 && self.bytes + lines.len() as u64 > self.limits.file_bytes_max {
             self.rotate()?;
         }
+
         self.file.write_all(lines)?;
         self.bytes += lines.len() as u64;
         Ok(())
@@ -233,21 +249,28 @@ impl RotatingFile {
             .unwrap_or_default()
             .to_string_lossy()
             .into_owned();
+
         let mut at = Timestamp::now();
+
         let aside = loop {
             let aside = self
                 .path
                 .with_file_name(format!("{stem}-{}.log", at.strftime("%Y-%m-%dT%H-%M-%S.%3f")));
+
             if !aside.exists() {
                 break aside;
             }
+
             at += Duration::from_millis(1);
         };
+
         fs::rename(&self.path, aside)?;
         let backups = backups(&self.path, &stem)?;
+
         for old in &backups[..backups.len().saturating_sub(self.limits.backups_max)] {
             fs::remove_file(old)?;
         }
+
         *self = Self::open(&self.path, self.limits)?;
         Ok(())
     }
@@ -257,13 +280,16 @@ impl RotatingFile {
 fn backups(path: &Path, stem: &str) -> io::Result<Vec<PathBuf>> {
     let start = format!("{stem}-");
     let mut found = Vec::new();
+
     for entry in fs::read_dir(path.parent().unwrap_or(Path::new(".")))? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
+
         if name.starts_with(&start) && name.ends_with(".log") {
             found.push(entry.path());
         }
     }
+
     found.sort();
     Ok(found)
 }
@@ -284,18 +310,23 @@ mod tests {
         let folder = folder("lines");
         let path = folder.join("audit.log");
         let log = AuditLog::open(&path, AuditLimits::default()).expect("opened");
+
         for event in ["{\"a\":1}\n", "{\"b\":2}\n"] {
             log.add(PartyId::of("ann"), event.as_bytes());
         }
+
         log.flush();
+
         assert_eq!(
             fs::read_to_string(&path).expect("readable"),
             "{\"a\":1}\n{\"b\":2}\n"
         );
+
         assert_eq!(
             fs::metadata(&path).expect("there").permissions().mode() & 0o777,
             0o600
         );
+
         assert_eq!(log.lost(), 0);
         fs::remove_dir_all(folder).expect("removed");
     }
@@ -304,6 +335,7 @@ mod tests {
     fn a_full_file_is_rotated_and_the_oldest_is_deleted() {
         let folder = folder("rotated");
         let path = folder.join("audit.log");
+
         let log = AuditLog::open(
             &path,
             AuditLimits {
@@ -312,16 +344,20 @@ mod tests {
             },
         )
         .expect("opened");
+
         for event in ["one-one\n", "two-two\n", "three-3\n", "four-44\n"] {
             log.add(PartyId::of("ann"), event.as_bytes());
             log.flush();
         }
+
         assert_eq!(fs::read_to_string(&path).expect("readable"), "four-44\n");
+
         let texts: Vec<String> = backups(&path, "audit")
             .expect("listed")
             .iter()
             .map(|file| fs::read_to_string(file).expect("readable"))
             .collect();
+
         assert_eq!(texts, ["two-two\n", "three-3\n"]);
         fs::remove_dir_all(folder).expect("removed");
     }
@@ -332,15 +368,20 @@ mod tests {
             shared: Arc::default(),
             lost: AtomicU64::new(0),
         };
+
         let event = vec![b'x'; GATHER_BYTES];
+
         for _ in 0..WAITING_BYTES_MAX / 2 / GATHER_BYTES {
             log.add(PartyId::of("eve"), &event);
         }
+
         assert_eq!(log.lost(), 0);
+
         for party in ["eve", "ann"] {
             log.add(PartyId::of(party), b"{}\n");
             assert_eq!(log.lost(), 1, "{party}");
         }
+
         // After the log is dropped, the writer writes the rest and returns.
         let folder = folder("rest");
         let path = folder.join("audit.log");
@@ -348,10 +389,12 @@ mod tests {
         let shared = log.shared.clone();
         drop(log);
         shared.write_into(RotatingFile::open(&path, AuditLimits::default()).expect("opened"));
+
         assert_eq!(
             fs::metadata(&path).expect("there").len(),
             WAITING_BYTES_MAX as u64 / 2 + 3
         );
+
         fs::remove_dir_all(folder).expect("removed");
     }
 }

@@ -54,10 +54,12 @@ pub enum AuditError {
 /// Reads an audit policy and checks it.
 pub fn read_audit_policy(path: &Path) -> Result<String, ConfigFileError> {
     let text = access::text_file::read(path)?;
+
     AuditPolicy::parse(&text).map_err(|why| ConfigFileError::Content {
         path: path.to_owned(),
         why,
     })?;
+
     Ok(text)
 }
 
@@ -76,6 +78,7 @@ impl Auditor {
     /// The policy is invalid, or the file cannot be opened.
     pub fn open(policy: Option<&str>, path: &Path, limits: AuditLimits) -> Result<Self, AuditError> {
         let audit = Self::without_file(policy)?;
+
         Ok(Self {
             log: Some(AuditLog::open(path, limits)?),
             ..audit
@@ -91,6 +94,7 @@ impl Auditor {
             Some(text) => AuditPolicy::parse(text).map_err(|why| AuditError::Policy { why })?,
             None => AuditPolicy::builtin(),
         };
+
         Ok(Self {
             policy,
             log: None,
@@ -113,11 +117,14 @@ impl Auditor {
     /// Starts the record of a request; `None` if the policy ignores the request.
     pub(crate) fn begin(&self, arrival: AuditedRequest, is_in_process: bool) -> Option<AuditEventDraft> {
         let mut decision = *self.policy.decide(&arrival.user, &arrival.info);
+
         decision.only_failures =
             is_in_process && self.policy.is_builtin && routine::is_routine(&arrival.user, &arrival.info);
+
         if decision.level == AuditLevel::None {
             return None;
         }
+
         let draft = AuditEventDraft::new(arrival, decision);
         self.record(&draft, AuditStage::RequestReceived, None, draft.received());
         Some(draft)
@@ -132,16 +139,20 @@ impl Auditor {
         now: Timestamp,
     ) {
         let is_omitted = draft.decision.only_failures && outcome.is_none_or(|outcome| outcome.code < 400);
+
         if is_omitted || !draft.decision.records(stage) {
             return;
         }
+
         self.made.fetch_add(1, Ordering::Relaxed);
         let party = PartyId::of(super::parties::party(draft.user()));
+
         LINE.with_borrow_mut(|line| {
             draft.write(stage, outcome, now, line);
             self.log.iter().for_each(|log| log.add(party, line));
             self.webhook.iter().for_each(|webhook| webhook.add(party, line));
             line.clear();
+
             // Do not keep the memory that an event with a large body needed.
             line.shrink_to(LINE_BYTES_KEPT);
         });

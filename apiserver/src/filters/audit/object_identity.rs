@@ -14,6 +14,7 @@ impl ObjectIdentity {
     pub(crate) fn read(object: &Tree) -> Self {
         let metadata = &object["metadata"];
         let text = |field: &str| metadata[field].as_str().unwrap_or_default().to_owned();
+
         Self {
             name: text("name"),
             uid: text("uid"),

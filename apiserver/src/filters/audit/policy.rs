@@ -32,6 +32,7 @@ pub(crate) enum AuditStage {
 
 const SHAPE: &str = "apiVersion kind metadata omitStages omitManagedFields rules{
     level users userGroups verbs namespaces nonResourceURLs omitStages omitManagedFields resources}";
+
 /// Unknown keys here only cause a warning, because servers must continue to start with the files that they have.
 const SHAPE_OF_RESOURCES: &str = "rules{resources{group resources resourceNames} *} *";
 
@@ -41,6 +42,7 @@ const LEVELS: [(&str, AuditLevel); 4] = [
     ("Request", AuditLevel::Request),
     ("RequestResponse", AuditLevel::RequestResponse),
 ];
+
 const STAGES: [(&str, AuditStage); 4] = [
     ("RequestReceived", AuditStage::RequestReceived),
     ("ResponseStarted", AuditStage::ResponseStarted),
@@ -84,6 +86,7 @@ impl AuditDecision {
             let (_, stage) = found.ok_or_else(|| format!("unknown stage {name:?}"))?;
             self.omitted[*stage as usize] = true;
         }
+
         Ok(())
     }
 }
@@ -137,30 +140,39 @@ impl AuditPolicy {
     /// Reads a policy in YAML or JSON. The error says what is wrong with it.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let (tree, _) = schema::decode::yaml(text.as_bytes()).map_err(|error| error.to_string())?;
+
         // With a misspelled field, a policy could record less than intended.
         values::keys::check(&tree, SHAPE)?;
+
         if let Err(unknown) = values::keys::check(&tree, SHAPE_OF_RESOURCES) {
             tracing::warn!(unknown, "ignoring fields of the audit policy");
         }
+
         if tree["apiVersion"] != "audit.k8s.io/v1" || tree["kind"] != "Policy" {
             return Err("apiVersion and kind must be audit.k8s.io/v1 and Policy".into());
         }
+
         let mut fallback = AuditDecision {
             omit_managed_fields: tree["omitManagedFields"].as_bool().unwrap_or_default(),
             ..AuditDecision::default()
         };
+
         fallback.omit(&tree["omitStages"])?;
         let rules: Vec<&Tree> = tree["rules"].as_array().into_iter().flatten().collect();
+
         if rules.is_empty() {
             return Err("rules must not be empty".into());
         }
+
         let read =
             |(index, rule)| AuditRule::parse(rule, &fallback).map_err(|why| format!("rules[{index}]: {why}"));
+
         let rules = rules
             .into_iter()
             .enumerate()
             .map(read)
             .collect::<Result<_, _>>()?;
+
         Ok(Self {
             rules,
             fallback,
@@ -182,9 +194,11 @@ impl AuditRule {
         let mut decision = *policy;
         decision.omit(&tree["omitStages"])?;
         decision.level = level.ok_or_else(|| format!("unknown level {name:?}"))?.1;
+
         if let Some(omit) = tree["omitManagedFields"].as_bool() {
             decision.omit_managed_fields = omit;
         }
+
         let rule = Self {
             decision,
             users: texts(&tree["users"]),
@@ -199,26 +213,31 @@ impl AuditRule {
             namespaces: texts(&tree["namespaces"]),
             paths: texts(&tree["nonResourceURLs"]),
         };
+
         if !rule.paths.is_empty() && (!rule.resources.is_empty() || !rule.namespaces.is_empty()) {
             return Err("nonResourceURLs cannot be combined with resources or namespaces".into());
         }
+
         Ok(rule)
     }
 
     fn matches(&self, user: &UserInfo, info: &RequestInfo) -> bool {
         let any =
             |list: &[String], holds: &dyn Fn(&String) -> bool| list.is_empty() || list.iter().any(holds);
+
         if !any(&self.users, &|name| *name == user.name)
             || !any(&self.groups, &|group| user.in_group(group))
             || !any(&self.verbs, &|verb| *verb == info.verb)
         {
             return false;
         }
+
         if !self.namespaces.is_empty() || !self.resources.is_empty() {
             return info.is_resource
                 && any(&self.namespaces, &|namespace| *namespace == info.namespace)
                 && (self.resources.is_empty() || self.resources.iter().any(|some| some.match_(info)));
         }
+
         self.paths.is_empty()
             || (!info.is_resource && self.paths.iter().any(|path| path_matches(path, &info.path)))
     }
@@ -237,11 +256,14 @@ impl GroupResources {
         if self.group != "*" && self.group != info.group {
             return false;
         }
+
         let named = self.names.is_empty() || self.names.contains(&info.name);
+
         let fits = |pattern: &String| {
             let (resource, subresource) = pattern
                 .split_once('/')
                 .map_or((pattern.as_str(), None), |(all, sub)| (all, Some(sub)));
+
             match (resource, subresource) {
                 ("*", None) => true,
                 ("*", Some(sub)) => !info.subresource.is_empty() && sub == info.subresource,
@@ -249,6 +271,7 @@ impl GroupResources {
                 (resource, sub) => resource == info.resource && sub.unwrap_or_default() == info.subresource,
             }
         };
+
         self.resources.is_empty() || (named && self.resources.iter().any(fits))
     }
 }
@@ -278,10 +301,13 @@ mod tests {
     /// empty text.
     fn request(text: &str) -> RequestInfo {
         let parts: Vec<String> = text.split(' ').map(|part| part.replace('-', "")).collect();
+
         let [verb, namespace, group, resource, name] = parts.as_slice() else {
             return RequestAttributes::path(&parts[0], &parts[1]).into();
         };
+
         let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
+
         RequestAttributes::resource(verb, group, resource)
             .subresource(subresource)
             .in_namespace(namespace)
@@ -292,6 +318,7 @@ mod tests {
     fn check(rules: &str, user: &UserInfo, request_text: &str, level: &str) {
         let text = format!("apiVersion: audit.k8s.io/v1\nkind: Policy\nrules:\n{rules}");
         let policy = AuditPolicy::parse(&text).expect("a policy");
+
         assert_eq!(
             policy.decide(user, &request(request_text)).level.name(),
             level,
@@ -308,31 +335,38 @@ mod tests {
 - {level: Metadata, namespaces: [kube-system]}
 - {level: Metadata, nonResourceURLs: [/api*, /version]}
 ";
+
         let user = UserInfo::new("u", &["admins"]);
+
         check(
             rules,
             &UserInfo::new("quiet", &[]),
             "get default - secrets a",
             "None",
         );
+
         check(rules, &user, "delete default apps deployments a", "Request");
         check(rules, &user, "get default - secrets a", "RequestResponse");
         check(rules, &user, "get default - secrets b", "None");
         check(rules, &user, "get default apps secrets a", "None");
         check(rules, &user, "create default - pods/exec a", "RequestResponse");
+
         check(
             rules,
             &user,
             "update default - services/status a",
             "RequestResponse",
         );
+
         check(rules, &user, "get kubesystem - configmaps b", "None");
+
         check(
             "- {level: Metadata, namespaces: [x]}",
             &user,
             "get x - configmaps b",
             "Metadata",
         );
+
         check(rules, &user, "get /apis/apps", "Metadata");
         check(rules, &user, "get /version", "Metadata");
         check(rules, &user, "get /versions", "None");
@@ -342,9 +376,11 @@ mod tests {
     fn omitted_stages_of_policy_and_rule_are_combined() {
         let text = "{apiVersion: audit.k8s.io/v1, kind: Policy, omitStages: [RequestReceived],
             rules: [{level: Metadata, omitStages: [Panic], omitManagedFields: true}]}";
+
         let policy = AuditPolicy::parse(text).expect("a policy");
         let decision = policy.decide(&UserInfo::default(), &request("get /version"));
         let recorded = STAGES.map(|(_, stage)| decision.records(stage));
+
         assert_eq!(
             (recorded, decision.omit_managed_fields),
             ([false, true, true, false], true)
@@ -354,24 +390,30 @@ mod tests {
     #[test]
     fn an_invalid_policy_is_refused() {
         let error = |text: &str| AuditPolicy::parse(text).expect_err("refused");
+
         let with = |rule: &str| {
             error(&format!(
                 "{{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{rule}]}}"
             ))
         };
+
         assert_eq!(
             error("{apiVersion: v1, kind: Policy}"),
             "apiVersion and kind must be audit.k8s.io/v1 and Policy"
         );
+
         assert_eq!(
             error("{apiVersion: audit.k8s.io/v1, kind: Policy}"),
             "rules must not be empty"
         );
+
         assert_eq!(with("{level: All}"), "rules[0]: unknown level \"All\"");
+
         assert_eq!(
             with("{level: None, user: [a]}"),
             "unknown field `rules[0].user` (nearest: `users`)"
         );
+
         assert_eq!(
             with("{level: None, omitStages: [End]}"),
             "rules[0]: unknown stage \"End\""

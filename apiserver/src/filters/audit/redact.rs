@@ -21,6 +21,7 @@ pub(crate) fn body(resource: &str, mut body: Tree) -> Tree {
     if RESOURCES.contains(&resource) {
         replace(&mut body);
     }
+
     body
 }
 
@@ -33,9 +34,12 @@ fn replace(tree: &mut Tree) {
                 .get("path")
                 .and_then(Tree::as_str)
                 .and_then(|path| path.rsplit('/').next());
+
             let patched = path.map(|name| name.replace("~1", "/")).unwrap_or_default();
+
             for (name, value) in members {
                 let name = if name == "value" { &patched } else { name };
+
                 match value {
                     Tree::String(text) if holds_token(name, text) => *text = REDACTED.to_owned(),
                     _ => replace(value),
@@ -58,6 +62,7 @@ pub(super) fn target(target: &str) -> Cow<'_, str> {
             .into_iter()
             .find(|name| pair.split_once('=').is_some_and(|(own, _)| own == *name))
     };
+
     match target
         .split_once('?')
         .filter(|(_, query)| query.split('&').any(|pair| secret(pair).is_some()))
@@ -67,6 +72,7 @@ pub(super) fn target(target: &str) -> Cow<'_, str> {
             let shown = |pair: &str| {
                 secret(pair).map_or_else(|| pair.to_owned(), |name| format!("{name}={REDACTED}"))
             };
+
             format!(
                 "{path}?{}",
                 query.split('&').map(shown).collect::<Vec<_>>().join("&")
@@ -91,10 +97,12 @@ mod tests {
         ] {
             let filled =
                 |text| -> Tree { serde_json::from_str(&sent.to_string().replace("\"t0p\"", text)).unwrap() };
+
             let with_token = filled(r#""{\"token\":1}""#);
             assert_eq!(body("secrets", with_token.clone()), filled("\"REDACTED\""));
             assert_eq!(body("configmaps", with_token.clone()), with_token);
         }
+
         assert_eq!(
             target("/a?b=c&access_token=t0p&mytoken=d"),
             "/a?b=c&access_token=REDACTED&mytoken=d"

@@ -11,6 +11,7 @@ const COMPONENTS: [&str; 3] = [users::CONTROLLER_MANAGER, users::SCHEDULER, user
 pub(super) fn is_routine(user: &UserInfo, info: &RequestInfo) -> bool {
     let is_node = || user.groups.iter().any(|group| *group == groups::NODES);
     let is_component = || user.name.starts_with("system:") || user.name == users::ADMIN;
+
     match (&*info.verb, &*info.group, &*info.resource) {
         _ if !info.subresource.is_empty() => false,
         ("watch", _, resource) => resource != "secrets" && is_component(),
@@ -29,6 +30,7 @@ mod tests {
         let node = UserInfo::node("n");
         let scheduler = UserInfo::authenticated(users::SCHEDULER, &[]);
         let admin = UserInfo::authenticated(users::ADMIN, &[groups::MASTERS]);
+
         for (verb, group, resource, expected) in [
             ("update", "coordination.k8s.io", "leases", [true, true, false]),
             ("update", "example.com", "leases", [false; 3]),
@@ -40,6 +42,7 @@ mod tests {
             ("patch", "", "nodes", [false; 3]),
         ] {
             let info = RequestInfo::from(access::rbac::RequestAttributes::resource(verb, group, resource));
+
             assert_eq!(
                 [&node, &scheduler, &admin].map(|user| is_routine(user, &info)),
                 expected,

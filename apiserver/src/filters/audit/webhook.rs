@@ -66,6 +66,7 @@ struct AuditBatch {
 impl AuditWebhookBackend {
     pub(super) fn new(settings: AuditWebhook) -> Result<Self, ConfigFileError> {
         let remote = remote::read(&settings.kubeconfig)?;
+
         Ok(Self {
             settings,
             remote,
@@ -77,12 +78,14 @@ impl AuditWebhookBackend {
 
     pub(super) fn add(&self, party: PartyId, event: &[u8]) {
         let mut waiting = self.waiting();
+
         if !waiting
             .counts
             .has_room(party, 1, self.settings.buffer_max.saturating_mul(2))
             || !waiting.bytes.has_room(party, event.len(), WAITING_BYTES_MAX)
         {
             drop(waiting);
+
             if self
                 .lost
                 .fetch_add(1, Ordering::Relaxed)
@@ -94,11 +97,14 @@ impl AuditWebhookBackend {
                     "the buffer of the audit webhook is full, dropping events"
                 );
             }
+
             return;
         }
+
         waiting.counts.add(party, 1);
         waiting.bytes.add(party, event.len());
         waiting.events.push_back((party, Bytes::copy_from_slice(event)));
+
         if waiting.events.len() == 1 || self.has_batch(&waiting) {
             self.added.notify_one();
         }
@@ -113,12 +119,14 @@ impl AuditWebhookBackend {
     pub(crate) async fn run(&self) {
         loop {
             self.until(|waiting| !waiting.events.is_empty()).await;
+
             // After the time, the batch is sent as it is.
             let _ = tokio::time::timeout(
                 self.settings.wait_max,
                 self.until(|waiting| self.has_batch(waiting)),
             )
             .await;
+
             if let Some(batch) = self.batch() {
                 self.deliver(&batch).await;
             }
@@ -134,9 +142,11 @@ impl AuditWebhookBackend {
                 }
             }
         };
+
         // What remains is reported below.
         let _ = tokio::time::timeout(FLUSH_MAX, sending).await;
         let events = self.waiting().events.len();
+
         if events > 0 {
             tracing::warn!(events, "the audit webhook has not received the last events");
         }
@@ -146,16 +156,20 @@ impl AuditWebhookBackend {
     async fn deliver(&self, batch: &AuditBatch) {
         let mut pause = self.settings.backoff;
         let mut refusals = 0;
+
         while let Err((is_refused, why)) = self.send(batch).await {
             refusals += u32::from(is_refused);
+
             if refusals == REFUSALS_MAX {
                 let events = self.remove(batch);
                 self.lost.fetch_add(events, Ordering::Relaxed);
                 tracing::error!(events, why, "the audit webhook refuses a batch, dropping it");
                 return;
             }
+
             tracing::warn!(why, "failed to send events to the audit webhook, retrying");
             tokio::time::sleep(pause).await;
+
             pause = pause
                 .saturating_add(pause / 2)
                 .max(Duration::from_millis(10))
@@ -170,10 +184,13 @@ impl AuditWebhookBackend {
             .https
             .post(&self.remote.url, batch.body.clone(), TIMEOUT)
             .await;
+
         let status = answer.map_err(|error| (false, error.to_string()))?.status;
+
         if !status.is_success() {
             return Err((true, format!("it answered with status {status}")));
         }
+
         self.remove(batch);
         Ok(())
     }
@@ -181,6 +198,7 @@ impl AuditWebhookBackend {
     fn batch(&self) -> Option<AuditBatch> {
         let (events, gone) = {
             let waiting = self.waiting();
+
             (
                 waiting
                     .events
@@ -191,20 +209,27 @@ impl AuditWebhookBackend {
                 waiting.gone,
             )
         };
+
         let mut body =
             br#"{"kind":"EventList","apiVersion":"audit.k8s.io/v1","metadata":{},"items":["#.to_vec();
+
         let mut until = gone;
+
         for (_, event) in &events {
             if until > gone {
                 if body.len() + event.len() > BATCH_BYTES_MAX {
                     break;
                 }
+
                 body.push(b',');
             }
+
             body.extend_from_slice(event.trim_ascii_end());
             until += 1;
         }
+
         body.extend_from_slice(b"]}");
+
         (until > gone).then(|| AuditBatch {
             body: body.into(),
             until,
@@ -215,13 +240,16 @@ impl AuditWebhookBackend {
     fn remove(&self, batch: &AuditBatch) -> u64 {
         let mut waiting = self.waiting();
         let count = batch.until.saturating_sub(waiting.gone);
+
         for _ in 0..count {
             let Some((party, event)) = waiting.events.pop_front() else {
                 break;
             };
+
             waiting.counts.remove(party, 1);
             waiting.bytes.remove(party, event.len());
         }
+
         waiting.gone += count;
         count
     }

@@ -35,19 +35,24 @@ impl RequestHeaderConfig {
     pub(super) fn user(&self, headers: &HeaderMap) -> Option<UserInfo> {
         let all = |names: &[String]| -> Vec<String> {
             let values = names.iter().flat_map(|name| headers.get_all(name.as_str()));
+
             let values = values
                 .filter_map(|value| value.to_str().ok())
                 .filter(|value| !value.is_empty());
+
             values.map(str::to_owned).collect()
         };
+
         let mut user = UserInfo::new(all(&self.username_headers).into_iter().next()?, &[]);
         user.uid = all(&self.uid_headers).into_iter().next().unwrap_or_default();
         user.groups = all(&self.group_headers);
+
         for (name, value) in headers {
             if let (Some(key), Ok(value)) = (self.extra_key(name), value.to_str()) {
                 user.extra.entry(key).or_default().push(value.to_owned());
             }
         }
+
         user.mark_authenticated();
         Some(user)
     }
@@ -59,6 +64,7 @@ impl RequestHeaderConfig {
             .iter()
             .chain(&self.uid_headers)
             .chain(&self.group_headers);
+
         known.any(|known| known.eq_ignore_ascii_case(name.as_str())) || self.extra_key(name).is_some()
     }
 
@@ -68,6 +74,7 @@ impl RequestHeaderConfig {
             .extra_prefixes
             .iter()
             .map(|prefix| prefix.to_ascii_lowercase());
+
         let mut keys = prefixes.filter_map(|prefix| name.as_str().strip_prefix(&prefix).map(str::to_owned));
         let key = keys.next()?;
         Some(query::decode(&key, false).map(String::from).unwrap_or(key))
@@ -98,19 +105,24 @@ impl FrontProxyVerifier {
         let Some((leaf, others)) = chain.split_first() else {
             return TransportIdentity::Unknown;
         };
+
         let is_of = |verifier: &Arc<dyn ClientCertVerifier>| {
             verifier.verify_client_cert(leaf, others, UnixTime::now()).is_ok()
         };
+
         let own = if is_of(&self.users) {
             TransportIdentity::of_certificate(Some(leaf))
         } else {
             TransportIdentity::Unknown
         };
+
         let name = access::authn::user_of_certificate(leaf).unwrap_or_default().name;
         let allowed = &self.settings.allowed_names;
+
         if is_of(&self.proxies) && (allowed.is_empty() || allowed.contains(&name)) {
             return TransportIdentity::FrontProxy(Box::new(own));
         }
+
         own
     }
 }
@@ -130,6 +142,7 @@ mod tests {
 
     fn settings(authority: &CertificateAuthority) -> RequestHeaderConfig {
         let one = |name: &str| vec![name.to_owned()];
+
         RequestHeaderConfig {
             authorities: vec![authority.certificate().clone()],
             allowed_names: one("front"),
@@ -148,20 +161,25 @@ mod tests {
         let proxies = authority("proxies");
         let known = [users.certificate().clone()];
         let all = FrontProxyVerifier::new(&known, Arc::new(settings(&proxies))).expect("authorities");
+
         let shown = |issuer: &CertificateAuthority, name: &str| {
             let issued = issuer.client(name, None, now).expect("a certificate");
+
             match all.caller(std::slice::from_ref(&issued.certificate)) {
                 TransportIdentity::FrontProxy(_) => "proxy",
                 TransportIdentity::Known(_) => "user",
                 TransportIdentity::Unknown | TransportIdentity::Unreadable => "unknown",
             }
         };
+
         assert_eq!(shown(&proxies, "front"), "proxy");
+
         assert_eq!(
             shown(&proxies, "other"),
             "unknown",
             "its certificate names no user of this cluster"
         );
+
         assert_eq!(shown(&users, "front"), "user");
     }
 
@@ -169,8 +187,10 @@ mod tests {
     fn headers_name_a_user_with_groups_and_attributes() {
         let settings =
             settings(&CertificateAuthority::create("a", jiff::Timestamp::now()).expect("an authority"));
+
         let mut headers = HeaderMap::new();
         assert_eq!(settings.user(&headers), None);
+
         for (name, value) in [
             ("x-remote-user", "una"),
             ("x-remote-group", "a"),
@@ -179,7 +199,9 @@ mod tests {
         ] {
             headers.append(HeaderName::from_static(name), HeaderValue::from_static(value));
         }
+
         let user = settings.user(&headers).expect("a user");
+
         assert_eq!(
             (user.name.as_str(), user.groups),
             (
@@ -187,6 +209,7 @@ mod tests {
                 ["a", "b", "system:authenticated"].map(str::to_owned).to_vec()
             )
         );
+
         assert_eq!(user.extra["example.org/scopes"], ["x"]);
     }
 }

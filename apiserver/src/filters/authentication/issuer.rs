@@ -76,6 +76,7 @@ impl OidcIssuer {
     pub(crate) fn new(configuration: JwtConfiguration) -> Result<Self, HttpsError> {
         let https = HttpsClient::new(&configuration.issuer.certificate_authority, None)?;
         let authenticator = JwtAuthenticator::new(configuration);
+
         Ok(Self {
             authenticator,
             keys: IssuerKeyCache::new(https.clone()),
@@ -90,6 +91,7 @@ impl OidcIssuer {
         while let Err(error) = self.discover().await {
             let issuer = &self.authenticator.configuration().issuer.url;
             tracing::warn!(%issuer, %error, "failed to fetch the keys of the issuer, retrying");
+
             tokio::select! {
                 () = stopping.cancelled() => return,
                 () = tokio::time::sleep(RETRY) => {}
@@ -118,17 +120,20 @@ impl OidcIssuer {
     /// The user of a token from this issuer.
     pub(crate) async fn user(&self, token: &str, now: Timestamp) -> Result<UserInfo, JwtError> {
         let mut claims = self.claims(&self.keys, token, now).await?;
+
         if let Some(source) = self.authenticator.source_of_groups(&claims) {
             let subject = claims["sub"].as_str().unwrap_or_default();
             let groups = Box::pin(self.distributed_claim((token, subject), &source, now)).await?;
             claims[source.claim.as_str()] = groups;
         }
+
         self.authenticator.user_of(claims)
     }
 
     /// The claims of a token that one of these keys has signed for the audiences of this issuer.
     async fn claims(&self, keys: &IssuerKeyCache, token: &str, now: Timestamp) -> Result<Tree, JwtError> {
         let known = keys.current.load_full().ok_or(JwtError::NotInitialized)?;
+
         match self.authenticator.claims(token, &known, now) {
             Err(JwtError::Signature) => {
                 let fresh = keys.refetch(&known).await.ok_or(JwtError::Signature)?;
@@ -160,35 +165,44 @@ impl IssuerKeyCache {
     async fn discover(&self, issuer: &str, elsewhere: Option<String>) -> Result<[String; 2], FetchError> {
         let url = elsewhere.unwrap_or_else(|| format!("{}{WELL_KNOWN}", issuer.trim_end_matches('/')));
         let bytes = self.read(&url).await?;
+
         let found: OidcDiscovery = serde_json::from_slice(&bytes).map_err(|error| FetchError::Document {
             url,
             why: error.to_string(),
         })?;
+
         if found.issuer != issuer {
             return Err(FetchError::OtherIssuer {
                 expected: issuer.to_owned(),
                 got: found.issuer,
             });
         }
+
         let mut source = self.source.lock().await;
         self.fetch(&found.jwks_uri).await?;
+
         *source = Some(KeySource {
             url: found.jwks_uri,
             fetched: Instant::now(),
         });
+
         Ok([found.authorization_endpoint, found.token_endpoint].map(Option::unwrap_or_default))
     }
 
     /// Fetches newer keys than `known`, if the issuer may be asked now.
     async fn refetch(&self, known: &Arc<IssuerKeySet>) -> Option<Arc<IssuerKeySet>> {
         let mut source = self.source.lock().await;
+
         // Another request fetched them while this one waited for the lock.
         let newer = self.current.load_full().filter(|keys| !Arc::ptr_eq(keys, known));
         let source = source.as_mut().filter(|_| newer.is_none());
+
         let Some(source) = source.filter(|source| source.fetched.elapsed() >= REFRESH_MIN) else {
             return newer;
         };
+
         source.fetched = Instant::now();
+
         match self.fetch(&source.url).await {
             Ok(keys) => Some(keys),
             Err(error) => {
@@ -200,10 +214,12 @@ impl IssuerKeyCache {
 
     async fn fetch(&self, url: &str) -> Result<Arc<IssuerKeySet>, FetchError> {
         let bytes = self.read(url).await?;
+
         let keys = IssuerKeySet::parse(&bytes).map_err(|why| FetchError::Document {
             url: url::without_login(url),
             why,
         })?;
+
         let keys = Arc::new(keys);
         self.current.store(Some(keys.clone()));
         Ok(keys)
@@ -211,12 +227,14 @@ impl IssuerKeyCache {
 
     async fn read(&self, url: &str) -> Result<bytes::Bytes, FetchError> {
         let answer = self.https.get(url, "").await?;
+
         if answer.status != http::StatusCode::OK {
             return Err(FetchError::Status {
                 url: url::without_login(url),
                 status: answer.status,
             });
         }
+
         Ok(answer.body)
     }
 }

@@ -148,7 +148,9 @@ impl ClusterTokens {
     ) -> Self {
         let verifier = TokenVerifier::new(signer.clone(), tokens.issuer(), tokens.audiences())
             .with_earlier(&tokens.issuers);
+
         let authenticator = authn::Authenticator::new(verifier, anonymous.clone());
+
         Self {
             authenticator: authenticator.with_bootstrap_tokens(accepts_bootstrap_tokens),
             tokens,
@@ -170,6 +172,7 @@ impl RequestAuthenticator {
             accepts_bootstrap_tokens,
             TokenSettings::default(),
         );
+
         Self {
             own: ArcSwap::from_pointee(own),
             accepts_bootstrap_tokens,
@@ -190,6 +193,7 @@ impl RequestAuthenticator {
                 self.accepts_bootstrap_tokens,
                 tokens.clone(),
             );
+
             self.own.store(Arc::new(own));
         }
     }
@@ -230,6 +234,7 @@ impl RequestAuthenticator {
             }
             _ => caller,
         };
+
         match own {
             TransportIdentity::Known(user) => {
                 return AuthenticatedUser::without_secret(Ok(user.clone()), AuthenticationMethod::Connection);
@@ -242,19 +247,24 @@ impl RequestAuthenticator {
             }
             TransportIdentity::Unknown | TransportIdentity::FrontProxy(_) => {}
         }
+
         let headers = credentials.headers;
+
         let identified = {
             let view = stored.store.view();
+
             let objects = StoredObjectView {
                 codec: stored.codec,
                 catalog: stored.catalog,
                 view: &view,
             };
+
             self.own
                 .load()
                 .authenticator
                 .authenticate(credentials, now, &objects)
         };
+
         let refused = match identified {
             Ok(TokenIdentity { user, secret, .. }) => {
                 return AuthenticatedUser {
@@ -265,6 +275,7 @@ impl RequestAuthenticator {
             }
             Err(refused) => refused,
         };
+
         let user = match (refused, authn::bearer(headers)) {
             (Unauthorized::Token(TokenVerifyError::MarkedInvalid { secret, .. }), _) => {
                 return AuthenticatedUser {
@@ -279,6 +290,7 @@ impl RequestAuthenticator {
             }
             _ => Err(ApiError::Unauthorized),
         };
+
         AuthenticatedUser::without_secret(user, AuthenticationMethod::Bearer)
     }
 
@@ -308,6 +320,7 @@ impl RequestAuthenticator {
             .load()
             .authenticator
             .identify(token, audiences, now, objects);
+
         match identified {
             Ok(identified) => Ok(identified),
             Err(error) => {
@@ -331,7 +344,9 @@ impl RequestAuthenticator {
             }
             None => None,
         };
+
         let identified = self.ask_remotes(token, &[], now).await;
+
         identified
             .map(|identified| identified.user)
             .map_err(|_| ApiError::Unauthorized)
@@ -345,6 +360,7 @@ impl RequestAuthenticator {
         now: Timestamp,
     ) -> Result<TokenIdentity, Vec<String>> {
         let own = self.own.load_full();
+
         let question = TokenQuery {
             issuers: &own.tokens.issuers,
             token,
@@ -352,6 +368,7 @@ impl RequestAuthenticator {
             own: &own.authenticator.agnostic(&[]),
             common: &own.authenticator.agnostic(audiences),
         };
+
         self.remotes.identify(question, now).await
     }
 }

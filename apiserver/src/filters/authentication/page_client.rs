@@ -54,10 +54,12 @@ impl OidcPageClient {
         let OidcRegistration {
             client_id, scopes, ..
         } = &self.registration;
+
         let scopes = scopes
             .iter()
             .map(String::as_str)
             .filter(|scope| !matches!(*scope, "" | "openid"));
+
         let scope = ["openid"].into_iter().chain(scopes).collect::<Vec<_>>().join(" ");
         let [url, _] = self.endpoints()?;
         Ok(json!({"issuer": self.issuer.url(), "url": url, "clientId": client_id, "scope": scope}))
@@ -66,27 +68,36 @@ impl OidcPageClient {
     /// Exchanges an authorization code for an ID token. The other tokens of the issuer are dropped.
     pub(crate) async fn redeem(&self, grant: &QueryParams, peer: Option<IpAddr>) -> ApiResult<Tree> {
         let [code, verifier, redirect] = ["code", "verifier", "redirect"].map(|name| grant.text(name));
+
         if code.is_empty() || verifier.is_empty() || !redirect.ends_with("/ui/") {
             return Err(ApiError::BadRequest(
                 "a sign-in needs a code, a verifier and the URL of the page".into(),
             ));
         }
+
         let busy = |_| ApiError::Unavailable("too many users are signing in; try again".into());
+
         let party = peer
             .map(|peer| listener::client_network(peer).to_string())
             .unwrap_or_default();
+
         let _turn = tokio::time::timeout(EXCHANGE_MAX, self.exchanges.take(&party))
             .await
             .map_err(busy)?;
+
         let [id, code, verifier, redirect] =
             [&*self.registration.client_id, code, verifier, redirect].map(percent::component);
+
         let mut form = format!(
             "grant_type=authorization_code&code={code}&code_verifier={verifier}&redirect_uri={redirect}"
         );
+
         let [_, url] = self.endpoints()?;
+
         let mut request = Request::post(url.as_str())
             .header(CONTENT_TYPE, "application/x-www-form-urlencoded")
             .header(ACCEPT, "application/json");
+
         match &self.registration.secret {
             Some(secret) => {
                 let credential = STANDARD.encode(format!("{id}:{}", percent::component(secret)));
@@ -94,22 +105,28 @@ impl OidcPageClient {
             }
             None => form += &format!("&client_id={id}"),
         }
+
         let exchange = async {
             let request = request.body(form.into()).map_err(unanswered)?;
             let answer = self.issuer.https.stream(request).await.map_err(unanswered)?;
             let body = axum::body::Body::new(answer.into_body());
+
             axum::body::to_bytes(body, ANSWER_BYTES_MAX)
                 .await
                 .map_err(unanswered)
         };
+
         let body = tokio::time::timeout(EXCHANGE_MAX, exchange)
             .await
             .map_err(unanswered)??;
+
         let answer: Tree = serde_json::from_slice(&body).map_err(unanswered)?;
+
         let token = answer["id_token"].as_str().ok_or_else(|| {
             let why = answer["error"].as_str().unwrap_or("its answer has no ID token");
             ApiError::BadRequest(format!("the issuer has refused the sign-in: {why}"))
         })?;
+
         Ok(json!({"idToken": token}))
     }
 
@@ -119,11 +136,13 @@ impl OidcPageClient {
             .endpoints
             .get()
             .ok_or_else(|| unanswered("see the log of the server"))?;
+
         if !urls.iter().all(|url| url.starts_with("https://")) {
             return Err(unanswered(
                 "it must publish an authorization_endpoint and a token_endpoint with https",
             ));
         }
+
         Ok(urls)
     }
 }

@@ -74,19 +74,23 @@ impl ExternalAuthenticators {
             at,
             why: error.to_string(),
         };
+
         let issuers = issuers.iter().enumerate().map(|(at, jwt)| {
             OidcIssuer::new(jwt.clone())
                 .map(Arc::new)
                 .map_err(|error| authority(at, error))
         });
+
         let webhook = webhook.map(|webhook| {
             let remote = remote::read(&webhook.kubeconfig)?;
+
             Ok::<_, AuthenticatorConfigError>(WebhookTokenAuthenticator::new(
                 remote,
                 &webhook.version,
                 webhook.cache_ttl,
             ))
         });
+
         Ok(Self {
             file: TokenFile::default(),
             issuers: issuers.collect::<Result<_, _>>()?,
@@ -108,6 +112,7 @@ impl ExternalAuthenticators {
             .iter()
             .find(|issuer| issuer.has_audience(&registration.client_id))?
             .clone();
+
         Some(Self {
             page_client: Some(OidcPageClient::new(issuer, registration)),
             ..self
@@ -118,6 +123,7 @@ impl ExternalAuthenticators {
         for issuer in &self.issuers {
             let issuer = issuer.clone();
             let stopping = stopping.clone();
+
             tokio::spawn(panics::retrying("oidc", move || {
                 issuer.clone().run(stopping.clone())
             }));
@@ -150,6 +156,7 @@ impl ExternalAuthenticators {
             own,
             common,
         } = question;
+
         if let Some(user) = self.file.user(token).filter(|_| !common.is_empty()) {
             return Ok(TokenIdentity {
                 user: Arc::new(user.clone()),
@@ -157,15 +164,19 @@ impl ExternalAuthenticators {
                 secret: None,
             });
         }
+
         let mut errors = Vec::new();
+
         let named = self
             .issuers
             .iter()
             .filter(|issuer| !common.is_empty() && issuer.is_named_by(token));
+
         // Only the cluster knows whether the account or the pod of one of its tokens still exists.
         let named: Vec<_> = named
             .filter(|issuer| !issuers.iter().any(|url| url == issuer.url()))
             .collect();
+
         for issuer in named {
             match issuer.user(token, now).await {
                 Ok(user) => {
@@ -178,13 +189,16 @@ impl ExternalAuthenticators {
                 Err(error) => errors.push(error.to_string()),
             }
         }
+
         if let Some(webhook) = &self.webhook {
             let wanted = if wanted.is_empty() { own } else { wanted };
+
             match webhook.identify(token, wanted, own).await {
                 Ok(identified) => return Ok(identified),
                 Err(why) => errors.extend(why),
             }
         }
+
         Err(errors)
     }
 }

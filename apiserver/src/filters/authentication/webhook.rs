@@ -84,13 +84,17 @@ impl WebhookTokenAuthenticator {
         if self.kept_answer(&key(token, own)).is_some() {
             return Ok(None);
         }
+
         let sizes = headers
             .iter()
             .map(|(name, value)| name.as_str().len() + value.len() + HEADER_OVERHEAD_BYTES);
+
         let bytes = REQUEST_BYTES + HEADER_COPIES * sizes.sum::<usize>();
+
         let share = self
             .waiting
             .take(listener::client_network(peer).to_string(), bytes);
+
         share.map(Some).ok_or_else(|| ApiError::TooManyRequests {
             text: "too many requests from this address wait for the token webhook; retry later".into(),
             causes: Vec::new(),
@@ -101,9 +105,11 @@ impl WebhookTokenAuthenticator {
     /// The user of the token. `wanted` are the audiences asked for, `own` those of the API server.
     pub(crate) async fn identify(&self, token: &str, wanted: &[String], own: &[String]) -> ReviewResult {
         let key = key(token, wanted);
+
         if let Some(answer) = self.kept_answer(&key) {
             return answer;
         }
+
         match tokio::time::timeout(TIMEOUT, self.ask_until_answered(token, wanted)).await {
             Ok(Ok(status)) => {
                 let answer = evaluate(status, wanted, own);
@@ -120,14 +126,17 @@ impl WebhookTokenAuthenticator {
 
     async fn ask_until_answered(&self, token: &str, wanted: &[String]) -> Result<TokenReviewStatus, String> {
         let mut pause = PAUSE;
+
         for _ in 1..TRIES_MAX {
             match self.ask(token, wanted).await {
                 Ok(status) => return Ok(status),
                 Err(ReviewError::Permanent(why)) => return Err(why),
                 Err(ReviewError::Temporary(_)) => tokio::time::sleep(pause).await,
             }
+
             pause += pause / 2;
         }
+
         self.ask(token, wanted)
             .await
             .map_err(|(ReviewError::Temporary(why) | ReviewError::Permanent(why))| why)
@@ -141,18 +150,22 @@ impl WebhookTokenAuthenticator {
             "spec": {"token": token},
             "status": {"user": {}},
         });
+
         if !wanted.is_empty() {
             review["spec"]["audiences"] = wanted.into();
         }
+
         let asked = self
             .remote
             .https
             .post(&self.remote.url, Bytes::from(review.to_string()), TIMEOUT)
             .await;
+
         let answer = asked.map_err(|error| match error {
             HttpsError::Dial(why) | HttpsError::Lost(why) => ReviewError::Temporary(why),
             other => ReviewError::Permanent(other.to_string()),
         })?;
+
         match answer.status {
             status if status.is_success() => read_status(&answer.body).map_err(ReviewError::Permanent),
             status @ (StatusCode::INTERNAL_SERVER_ERROR
@@ -168,6 +181,7 @@ impl WebhookTokenAuthenticator {
 
     fn kept_answer(&self, key: &[u8; 32]) -> Option<ReviewResult> {
         let answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
+
         answers
             .get(key)
             .filter(|(at, _)| at.elapsed() < self.kept)
@@ -176,23 +190,28 @@ impl WebhookTokenAuthenticator {
 
     fn keep(&self, key: [u8; 32], answer: ReviewResult) {
         let mut answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
+
         if answers.len() >= ANSWERS_MAX {
             // Any client can cause refusals, so they make room first.
             answers.retain(|_, (at, answer)| at.elapsed() < self.kept && answer.is_ok());
+
             // Leaves room, so that the next answers do not search the cache again.
             if answers.len() > ANSWERS_MAX / 4 * 3 {
                 answers.clear();
             }
         }
+
         answers.insert(key, (Instant::now(), answer));
     }
 }
 
 fn read_status(body: &[u8]) -> Result<TokenReviewStatus, String> {
     let (tree, _) = schema::decode::json(body).map_err(|error| error.to_string())?;
+
     if tree["kind"] != "TokenReview" {
         return Err("the answer of the token webhook is not a TokenReview".to_owned());
     }
+
     TokenReviewStatus::deserialize(&tree["status"]).map_err(|error| error.to_string())
 }
 
@@ -203,15 +222,20 @@ fn evaluate(status: TokenReviewStatus, wanted: &[String], own: &[String]) -> Rev
     } else {
         &status.audiences
     };
+
     let audiences: Vec<String> = wanted.iter().filter(|one| meant.contains(one)).cloned().collect();
+
     if audiences.is_empty() {
         return Err(None);
     }
+
     if !status.authenticated {
         return Err(Some(status.error).filter(|error| !error.is_empty()));
     }
+
     let mut user = status.user;
     user.mark_authenticated();
+
     Ok(TokenIdentity {
         user: Arc::new(user),
         audiences,
@@ -222,10 +246,12 @@ fn evaluate(status: TokenReviewStatus, wanted: &[String], own: &[String]) -> Rev
 /// The cache key is a hash, so that a memory dump contains no credential.
 fn key(token: &str, audiences: &[String]) -> [u8; 32] {
     let mut context = Context::new(&SHA256);
+
     for part in [token].into_iter().chain(audiences.iter().map(String::as_str)) {
         context.update(&part.len().to_be_bytes());
         context.update(part.as_bytes());
     }
+
     context
         .finish()
         .as_ref()

@@ -58,6 +58,7 @@ impl PermissionSnapshot {
     /// Runs a check without blocking the thread. The check is repeated after each answer of a webhook.
     pub(crate) async fn decide<T>(&self, check: impl Fn(&AuthorizerChain<'_>) -> T) -> T {
         let mut answered = Vec::new();
+
         loop {
             let question = {
                 let round = AuthorizationPass {
@@ -65,12 +66,16 @@ impl PermissionSnapshot {
                     answered: &answered,
                     open: RefCell::default(),
                 };
+
                 let result = check(&self.authorizer().with_webhooks(&round));
+
                 let Some(question) = round.open.take() else {
                     return result;
                 };
+
                 question
             };
+
             // Boxed, so that this rare case does not enlarge the future of every request.
             let verdict = Box::pin(self.webhooks.send(&question)).await;
             answered.push((question, verdict));
@@ -119,14 +124,17 @@ impl PermissionCache {
         let kinds = FOLLOWED
             .iter()
             .filter_map(|(group, plural)| catalog.find(group, "v1", plural));
+
         let feeds = kinds
             .map(|kind| KindWatcher {
                 kind: kind.clone(),
                 watcher: None,
             })
             .collect();
+
         let pods = catalog.find("", "v1", "pods").expect("pods are always served");
         let nodes = NodeGraph::new(store.clone(), codec.clone(), pods.clone());
+
         Self {
             current: ArcSwap::from_pointee(PermissionSnapshot::empty(modes.into(), webhooks, nodes)),
             known: AtomicU64::new(0),
@@ -137,20 +145,25 @@ impl PermissionCache {
     /// A snapshot that includes every write applied so far.
     pub(crate) fn snapshot(&self, store: &Store, codec: &StorageCodec) -> Arc<PermissionSnapshot> {
         let wanted = store.revision();
+
         if self.known.load(Ordering::Acquire) < wanted.0 {
             self.catch_up(store, codec, wanted);
         }
+
         self.current.load_full()
     }
 
     fn catch_up(&self, store: &Store, codec: &StorageCodec, wanted: Revision) {
         let mut feeds = self.feeds.lock().expect("no panic while the lock is held");
+
         // Another request may have done it while this one waited for the lock.
         if self.known.load(Ordering::Acquire) >= wanted.0 {
             return;
         }
+
         let current = self.current.load_full();
         let mut next = Cow::Borrowed(&*current);
+
         // A feed whose watch was closed may have missed deletions, so everything is read again.
         if feeds.iter_mut().any(|feed| !feed.drain(store, codec, &mut next)) {
             next = Cow::Owned(PermissionSnapshot::empty(
@@ -158,20 +171,24 @@ impl PermissionCache {
                 current.webhooks.clone(),
                 current.nodes.emptied(),
             ));
+
             for feed in feeds.iter_mut() {
                 feed.watcher = None;
                 feed.drain(store, codec, &mut next);
             }
         }
+
         if let Cow::Owned(next) = next {
             self.current.store(Arc::new(next));
         }
+
         // A write that is readable but has not reached the watchers is not acknowledged yet; the next request includes it.
         let known = feeds
             .iter()
             .map(KindWatcher::progress)
             .min()
             .unwrap_or(Revision::ZERO);
+
         self.known.store(known.0, Ordering::Release);
     }
 }
@@ -182,6 +199,7 @@ impl KindWatcher {
         if self.watcher.is_none() {
             self.start(store, codec, into);
         }
+
         while let Some(watcher) = &mut self.watcher {
             match watcher.try_next() {
                 Ok(changes) if changes.is_empty() => return true,
@@ -193,6 +211,7 @@ impl KindWatcher {
                 Err(_) => return false,
             }
         }
+
         true
     }
 
@@ -207,9 +226,11 @@ impl KindWatcher {
     fn start(&mut self, store: &Store, codec: &StorageCodec, into: &mut Cow<'_, PermissionSnapshot>) {
         let view = store.view();
         let stored_as = self.kind.stored_as.clone();
+
         self.watcher = store
             .watch(Interest::Resource(stored_as.clone()), view.revision())
             .ok();
+
         for entry in view.list(&stored_as, None, None) {
             self.kind_change(codec, entry, true, into);
         }
@@ -224,16 +245,21 @@ impl KindWatcher {
     ) {
         let key = &entry.object.key;
         let read = || codec.tree(&self.kind, entry, entry.revision);
+
         let tree = present.then(read).and_then(|tree| {
             // An earlier version of the object must not stay in force.
             tree.inspect_err(|error| tracing::error!(%key, %error, "cannot read an object that grants permissions; it grants none")).ok()
         });
+
         let present = tree.is_some();
+
         let tree = tree.unwrap_or_else(|| {
             let resource = &self.kind.resource;
             json!({"apiVersion": self.kind.api_version, "kind": resource.kind, "metadata": {"namespace": *key.namespace, "name": *key.name}})
         });
+
         let into = into.to_mut();
+
         match (self.kind.resource.group.as_str(), present) {
             ("rbac.authorization.k8s.io", true) => drop(into.roles.upsert(&tree)),
             ("rbac.authorization.k8s.io", false) => drop(into.roles.remove(&tree)),

@@ -48,10 +48,12 @@ impl RelationGraph for NodeGraph {
         if kind == RelatedKind::CertificateRequest {
             let view = self.pods.store.view();
             let request = view.find("podcertificaterequests.certificates.k8s.io", namespace, name);
+
             return request
                 .and_then(|request| request.object.attribute(NODE_NAME))
                 .is_some_and(|own| **own == *node);
         }
+
         !node.is_empty()
             && self
                 .relations
@@ -63,6 +65,7 @@ impl PodLookup for StoredPods {
     fn is_bound(&self, node: &str, namespace: &str, name: &str) -> bool {
         let view = self.store.view();
         let pod = view.find(&self.kind.stored_as, namespace, name);
+
         pod.and_then(|pod| pod.object.attribute(NODE_NAME))
             .is_some_and(|own| **own == *node)
     }
@@ -73,25 +76,32 @@ impl PodLookup for StoredPods {
             .iter()
             .map(|string| Tree::from(*string).to_string())
             .collect();
+
         let finders: Vec<_> = printed.iter().map(Finder::new).collect();
         let view = self.store.view();
+
         let may_pass = |pod: &&Arc<Entry>| {
             self.codec
                 .plain(&pod.object)
                 .is_ok_and(|text| finders.iter().any(|one| one.find(&text).is_some()))
         };
+
         let passes = |pod: &Arc<Entry>| {
             let tree = self
                 .codec
                 .lean_tree(&self.kind, ResponseContent::Entry(pod, pod.revision));
+
             let failed = |error: &ApiError| {
                 tracing::error!(key = %pod.object.key, %error, "cannot read a pod; it grants its node no permissions");
             };
+
             tree.inspect_err(failed).is_ok_and(|tree| test(&tree))
         };
+
         let pods: Vec<_> = view
             .by_attribute_in(&self.kind.stored_as, filter.namespace, NODE_NAME, node)
             .collect();
+
         // A user who creates pods can bind any number of them to one node.
         let bytes = pods.iter().map(|pod| pod.object.bytes.len()).sum();
         bodies::pass(bytes, || pods.into_iter().filter(may_pass).any(passes))

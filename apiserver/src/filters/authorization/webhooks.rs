@@ -71,10 +71,12 @@ impl AuthorizationWebhooks {
     /// A kubeconfig cannot be used.
     pub fn new(configurations: Vec<AuthorizationWebhookConfig>) -> Result<Self, ConfigFileError> {
         let mut webhooks = Self::default();
+
         for configuration in configurations {
             let remote = remote::read(&configuration.kubeconfig)?;
             let answers = Mutex::default();
             let is_failing = AtomicBool::new(false);
+
             webhooks.hooks.push(AuthorizationWebhook {
                 configuration,
                 remote,
@@ -82,6 +84,7 @@ impl AuthorizationWebhooks {
                 is_failing,
             });
         }
+
         Ok(webhooks)
     }
 
@@ -99,16 +102,20 @@ impl AuthorizationWebhooks {
         let Some(hook) = self.hooks.get(at) else {
             return Ok(WebhookVerdict::failed("no such authorization webhook"));
         };
+
         let review = match hook.configuration.review(user, attributes) {
             Ok(review) => review,
             Err(verdict) => return Ok(verdict),
         };
+
         let key: [u8; 32] = Sha256::digest(&review).into();
+
         let cached = hook
             .answers()
             .get(&key)
             .filter(|answer| hook.is_fresh(answer))
             .cloned();
+
         cached.map(|(_, verdict)| verdict).ok_or((at, review))
     }
 
@@ -120,11 +127,13 @@ impl AuthorizationWebhooks {
         let answer = tokio::time::timeout(*timeout, hook.send(review)).await;
         let answer = answer.unwrap_or_else(|_| Err(format!("no response within {timeout:?}")));
         let was_failing = hook.is_failing.swap(answer.is_err(), Ordering::Relaxed);
+
         match answer {
             Ok(verdict) => {
                 if was_failing {
                     tracing::info!(name, "the authorization webhook answers again");
                 }
+
                 hook.keep(review, (asked, verdict.clone()));
                 verdict
             }
@@ -136,6 +145,7 @@ impl AuthorizationWebhooks {
                         "failed to ask the authorization webhook, applying its failure policy"
                     );
                 }
+
                 hook.configuration.failure(&why)
             }
         }
@@ -147,10 +157,12 @@ impl WebhookAuthorizer for AuthorizationWebhooks {
         self.known(at, user, attributes).unwrap_or_else(|question| {
             let runtime = Handle::try_current().ok();
             let runtime = runtime.filter(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
+
             // Not the failure policy: a client that makes the server busy must not get around a webhook that works.
             let (Some(runtime), Some(_share)) = (runtime, self.blocked.take(party(user), 1)) else {
                 return WebhookVerdict::failed("too many checks wait for authorization webhooks");
             };
+
             tokio::task::block_in_place(|| runtime.block_on(self.send(&question)))
         })
     }
@@ -177,12 +189,14 @@ impl AuthorizationWebhook {
         let body = Bytes::from(review.to_owned());
         let mut pause = PAUSE;
         let mut tries = 1;
+
         loop {
             let answer = self
                 .remote
                 .https
                 .post(&self.remote.url, body.clone(), self.configuration.timeout)
                 .await;
+
             match answer {
                 Ok(answer) if answer.status.is_success() => {
                     let (tree, _) = schema::decode::json(&answer.body).map_err(|error| error.to_string())?;
@@ -193,6 +207,7 @@ impl AuthorizationWebhook {
                 Ok(answer) => return Err(format!("it answered with status {}", answer.status)),
                 Err(error) => return Err(error.to_string()),
             }
+
             tokio::time::sleep(pause).await;
             pause = pause + pause / 2;
             tries += 1;
@@ -205,6 +220,7 @@ impl AuthorizationWebhook {
             unauthorized_ttl,
             ..
         } = self.configuration;
+
         asked.elapsed()
             < if verdict.allowed {
                 authorized_ttl
@@ -216,13 +232,16 @@ impl AuthorizationWebhook {
     fn keep(&self, review: &str, answer: (Instant, WebhookVerdict)) {
         let key: [u8; 32] = Sha256::digest(review).into();
         let mut answers = self.answers();
+
         if answers.len() >= ANSWERS_MAX {
             answers.retain(|_, answer| self.is_fresh(answer));
+
             // Leaves room, so that the next answers do not search the cache again.
             if answers.len() > ANSWERS_MAX / 4 * 3 {
                 answers.clear();
             }
         }
+
         answers.insert(key, answer);
     }
 

@@ -25,6 +25,7 @@ pub(crate) async fn watched<T: Send + 'static>(
     request: impl Future<Output = T> + Send + 'static,
 ) -> Option<T> {
     let is_abandoned = SetOnDrop(Arc::default());
+
     AbortOnDropHandle::new(tokio::spawn(IS_ABANDONED.scope(is_abandoned.0.clone(), request)))
         .await
         .ok()
@@ -35,6 +36,7 @@ pub(super) fn stoppable<T>(work: impl FnOnce() -> T) -> ApiResult<T> {
     let Ok(is_abandoned) = IS_ABANDONED.try_with(Arc::clone) else {
         return Ok(work());
     };
+
     values::work::cancellable(&is_abandoned, work)
         .map_err(|_| ApiError::Timeout("the client has closed the request".into()))
 }
@@ -48,16 +50,20 @@ mod tests {
     async fn endless_work_fails_when_its_request_is_dropped() {
         let (began, has_begun) = oneshot::channel();
         let (ended, has_ended) = oneshot::channel();
+
         let request = watched(async move {
             began.send(()).unwrap();
+
             ended
                 .send(stoppable(|| while values::work::spend(1).is_ok() {}))
                 .unwrap();
         });
+
         tokio::select! {
             _ = request => panic!("the work has no end"),
             _ = has_begun => {}
         }
+
         assert!(matches!(has_ended.await.unwrap(), Err(ApiError::Timeout(_))));
     }
 }

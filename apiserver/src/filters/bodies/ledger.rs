@@ -48,6 +48,7 @@ impl BodyLedger {
         let revoked = CancellationToken::new();
         state.opened += 1;
         let number = state.opened;
+
         state.rows.insert(
             number,
             BodyLedgerRow {
@@ -56,6 +57,7 @@ impl BodyLedger {
                 revoked: Some(revoked.clone()),
             },
         );
+
         BodyReservation {
             ledger: self.clone(),
             number,
@@ -73,21 +75,27 @@ impl BodyReservation {
     pub(super) fn raise(&self, bytes: usize) -> bool {
         let mut state = self.ledger.state();
         let bytes_max = self.ledger.bytes_max;
+
         let Some(row) = state.rows.get(&self.number) else {
             return false;
         };
+
         let party = row.party.clone();
         let more = bytes.saturating_sub(row.bytes);
         let own = state.held(&party) + more;
+
         if more == 0 || own > bytes_max / 2 {
             return more == 0;
         }
+
         while state.total + more > bytes_max {
             let Some(number) = state.revocable_above(own) else {
                 return false;
             };
+
             state.remove(number).iter().for_each(CancellationToken::cancel);
         }
+
         state.rows.entry(self.number).and_modify(|row| row.bytes = bytes);
         state.held.insert(party, own);
         state.total += more;
@@ -127,19 +135,23 @@ impl BodyLedgerState {
             .rows
             .iter()
             .filter(|(_, row)| row.revoked.is_some() && row.bytes > 0);
+
         let (held, number) = revocable
             .map(|(number, row)| (self.held(&row.party), *number))
             .max()?;
+
         (held > bytes).then_some(number)
     }
 
     fn remove(&mut self, number: u64) -> Option<CancellationToken> {
         let row = self.rows.remove(&number)?;
         self.total -= row.bytes;
+
         match self.held(&row.party) - row.bytes {
             0 => self.held.remove(&row.party),
             rest => self.held.insert(row.party, rest),
         };
+
         row.revoked
     }
 }

@@ -125,6 +125,7 @@ impl BodyLimiter {
     /// For a server that may use this much memory.
     pub(crate) fn new(memory_bytes: usize) -> Self {
         let part = |[least, most]: [usize; 2]| (memory_bytes / MEMORY_DIVISOR).clamp(least, most);
+
         Self {
             received: BodyLedger::new(part(RECEIVED_BYTES)),
             light: WeightedQueue::new(QUEUE_WEIGHT_MAX),
@@ -146,19 +147,24 @@ impl BodyLimiter {
         if body.is_end_stream() {
             return Ok(Bytes::new());
         }
+
         let declared = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
         let began = Instant::now();
         let mut bytes = Vec::new();
         self.reserve(share, &mut bytes, declared, bytes_max)?;
+
         loop {
             let deadline =
                 began + RECEIVE_MAX + Duration::from_secs(bytes.len() as u64 / BYTES_PER_SECOND_MIN);
+
             let Some(piece) = share.unless_revoked(next_piece(body, deadline)).await? else {
                 return Ok(bytes.into());
             };
+
             let needed = bytes.len() + piece.len();
             self.reserve(share, &mut bytes, needed, bytes_max)?;
             bytes.extend_from_slice(&piece);
+
             if body.is_end_stream() {
                 return Ok(bytes.into());
             }
@@ -176,11 +182,13 @@ impl BodyLimiter {
         if needed > bytes_max {
             return Err(too_large(bytes_max));
         }
+
         if needed > bytes.capacity() {
             let capacity = needed.max(bytes.capacity() * 2).min(bytes_max);
             self.count(share, capacity)?;
             bytes.reserve_exact(capacity - bytes.len());
         }
+
         Ok(())
     }
 
@@ -189,9 +197,11 @@ impl BodyLimiter {
         let Some(tenant) = share.tenant.as_ref().filter(|_| bytes > SMALL_BYTES) else {
             return Ok(());
         };
+
         let entry = share
             .entry
             .get_or_insert_with(|| self.received.open(party(tenant)));
+
         if entry.raise(bytes) {
             Ok(())
         } else {
@@ -202,19 +212,24 @@ impl BodyLimiter {
     /// Waits until there is room for trees of this weight. From then on, the request keeps its memory.
     pub(crate) async fn admit(&self, share: &mut MemoryShare, weight: usize) -> ApiResult<()> {
         share.is_heavy = weight > LIGHT_WEIGHT;
+
         if let Some(tenant) = share.tenant.as_ref().filter(|_| weight > FREE_WEIGHT) {
             let queue = if share.is_heavy { &self.heavy } else { &self.light };
+
             let waiting = async {
                 timeout(WAIT_MAX, queue.enter(party(tenant), weight))
                     .await
                     .map_err(|_| crowded())
             };
+
             share.turn = Some(share.unless_revoked(waiting).await?);
         }
+
         // The response to a write cannot be refused afterwards, and is about as large as the request.
         if share.turn.is_some() || share.entry.is_some() {
             self.check_unsent(share)?;
         }
+
         if share.entry.as_ref().is_none_or(BodyReservation::keep) {
             Ok(())
         } else {
@@ -239,6 +254,7 @@ impl BodyLimiter {
         {
             return Ok(());
         }
+
         Err(retry(
             "too many large responses to this user have not been read yet; retry later",
         ))
@@ -267,6 +283,7 @@ impl BodyLimiter {
     /// Runs the work of an admitted request. Each step of a heavy one runs while another thread serves the other requests.
     pub(crate) async fn run<T>(&self, share: &MemoryShare, work: impl Future<Output = T>) -> T {
         let party = share.tenant.as_deref().map(party);
+
         match party.zip(share.measured) {
             _ if share.is_heavy => self.processors.run(party, work).await,
             Some((party, kind)) => self.processors.measure(party, kind, work).await,
@@ -280,8 +297,10 @@ pub(crate) async fn drain(body: Body) -> bool {
     if body.is_end_stream() {
         return true;
     }
+
     let mut pieces = body.into_data_stream();
     let mut bytes = 0;
+
     let reading = async {
         // A body that is a little too large should get its status 413 as well.
         while bytes <= 8 * BYTES_MAX {
@@ -290,8 +309,10 @@ pub(crate) async fn drain(body: Body) -> bool {
                 end => return end.is_none(),
             }
         }
+
         false
     };
+
     // The connection or stream is closed if a part is left.
     timeout(DRAIN_MAX, reading).await.unwrap_or(false)
 }

@@ -61,15 +61,19 @@ impl OpenRequests {
             (true, true) => TUNNEL_BYTES,
             (true, false) => FORWARDED_BYTES,
         };
+
         let party = Arc::<str>::from(party);
         let bytes = REQUEST_BYTES + HEAD_COPIES * shape.head_bytes + buffers;
+
         let shares = self
             .open
             .take(party.clone(), bytes)
             .zip(self.kept.take(party.clone(), 0));
+
         let (open, kept) = shares.ok_or_else(|| {
             retry("this user has too many open requests and streams for the memory of this server; close some, or retry later")
         })?;
+
         Ok(Arc::new(RequestMemory {
             party,
             connection,
@@ -83,9 +87,11 @@ impl RequestMemory {
     /// Sets the size of what only this request keeps in memory, such as versions that the store no longer has.
     pub(crate) fn keep(&self, bytes: usize) -> ApiResult<()> {
         let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+
         if kept.resize(if bytes > SMALL_BYTES { bytes } else { 0 }) {
             return Ok(());
         }
+
         Err(retry(
             "the unfinished reads of this user keep too many objects in memory; read or close them, or retry later",
         ))

@@ -36,6 +36,7 @@ pub(crate) struct CpuLimiter {
 impl Default for CpuLimiter {
     fn default() -> Self {
         let count = std::thread::available_parallelism().map_or(1, usize::from);
+
         Self {
             slots: FairSlots::new(count.max(2)),
             costly: Mutex::default(),
@@ -51,6 +52,7 @@ impl CpuLimiter {
             Some(party) => Some(self.slots.take(party).await),
             None => None,
         };
+
         aside(step)
     }
 
@@ -66,15 +68,19 @@ impl CpuLimiter {
     /// Runs work all of whose steps are costly.
     pub(super) async fn run<T>(&self, party: Option<&str>, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
+
         loop {
             let turn = match party {
                 Some(party) => Some(self.slots.take(party).await),
                 None => None,
             };
+
             let step = std::future::poll_fn(|context| Poll::Ready(aside(|| work.as_mut().poll(context))));
+
             if let Poll::Ready(result) = step.await {
                 return result;
             }
+
             // The work has registered the waker of this task, and needs no processor until that is woken.
             drop(turn);
             futures::pending!();
@@ -85,19 +91,25 @@ impl CpuLimiter {
     pub(super) async fn measure<T>(&self, party: &str, kind: u32, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         let key = self.hasher.hash_one((party, kind));
+
         let cheap = std::future::poll_fn(|context| {
             let began = Instant::now();
+
             if self.costly().get(&key).is_some_and(|until| *until > began) {
                 return Poll::Ready(None);
             }
+
             let used = thread_time();
             let polled = work.as_mut().poll(context);
+
             // On a busy host, the clock alone would blame a cheap step.
             if began.elapsed() > STEP_MAX {
                 self.note(key, thread_time().saturating_sub(used));
             }
+
             polled.map(Some)
         });
+
         match cheap.await {
             Some(result) => result,
             None => Box::pin(self.run(Some(party), work)).await,
@@ -150,26 +162,33 @@ mod tests {
         let measuring = tokio::spawn(async {
             let processors = CpuLimiter::default();
             let began = thread_time();
+
             let costly = async {
                 while thread_time() - began < 2 * STEP_MAX {
                     std::hint::spin_loop();
                 }
             };
+
             processors
                 .measure("ann", 1, async { std::thread::sleep(2 * STEP_MAX) })
                 .await;
+
             assert!(
                 processors.costly().is_empty(),
                 "a thread that does not run is not costly"
             );
+
             processors.measure("eve", 1, costly).await;
+
             let blocking = async {
                 let (sender, receiver) = std::sync::mpsc::channel();
                 tokio::spawn(async move { sender.send(()) });
                 receiver.recv_timeout(Duration::from_secs(60))
             };
+
             processors.measure("eve", 1, blocking).await
         });
+
         assert_eq!(measuring.await.unwrap(), Ok(()));
     }
 
@@ -177,14 +196,17 @@ mod tests {
     async fn other_tasks_run_beside_a_long_validation() {
         let validating = tokio::spawn(async {
             let processors = CpuLimiter::default();
+
             let result = processors.repeatable("eve", 1, || {
                 values::work::spend(2_000_000).ok()?;
                 let (sender, receiver) = std::sync::mpsc::channel();
                 tokio::spawn(async move { sender.send(()) });
                 receiver.recv_timeout(Duration::from_secs(60)).ok()
             });
+
             (result.ok().flatten(), processors.costly().len())
         });
+
         assert_eq!(validating.await.unwrap(), (Some(()), 1));
     }
 }

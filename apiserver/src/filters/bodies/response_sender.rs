@@ -88,6 +88,7 @@ struct CountedPiece {
 impl ResponseSender {
     pub(super) fn new(client: Option<(Arc<UnsentResponses>, Arc<RequestMemory>)>) -> (Self, PieceReceiver) {
         let (sender, pieces) = mpsc::channel(PLACES);
+
         (
             Self {
                 sender: PieceSender::Task(sender),
@@ -101,11 +102,13 @@ impl ResponseSender {
     /// A response for a component of this process. The future runs only while the response is read, and is dropped with it.
     pub(crate) fn inline(send: impl FnOnce(Self) -> BoxFuture<'static, ()>) -> Body {
         let pieces = Arc::<InlinePieces>::default();
+
         let outlet = Self {
             sender: PieceSender::Inline(pieces.clone()),
             unwritten: Arc::default(),
             client: None,
         };
+
         Body::new(InlineBody {
             pieces,
             sending: Some(WhenWoken::new(send(outlet))),
@@ -122,6 +125,7 @@ impl ResponseSender {
             PieceSender::Task(_) if self.client.is_none() => (true, usize::MAX),
             PieceSender::Task(_) => (self.unwritten.get() + bytes <= FREE_BYTES, FREE_BYTES),
         };
+
         if is_free {
             Some(Ok(SendPermit {
                 counted: None,
@@ -141,18 +145,22 @@ impl ResponseSender {
             }
             PieceSender::Inline(pieces) => std::future::poll_fn(|context| pieces.poll_room(context)).await,
         }
+
         let Some((unsent, memory)) = &self.client else {
             return Ok(SendPermit::UNCOUNTED);
         };
+
         let waiting = async {
             loop {
                 let unwritten = self.unwritten.get();
+
                 if unwritten + bytes <= FREE_BYTES {
                     return SendPermit {
                         counted: None,
                         bytes_max: FREE_BYTES,
                     };
                 }
+
                 tokio::select! {
                     biased;
                     counted = unsent.reserve(&memory.party, &memory.connection, bytes), if unwritten < WINDOW_BYTES => {
@@ -162,6 +170,7 @@ impl ResponseSender {
                 }
             }
         };
+
         tokio::select! {
             biased;
             room = waiting => Ok(room),
@@ -177,12 +186,14 @@ impl ResponseSender {
         if self.client.is_some() {
             counted.iter_mut().for_each(|counted| counted.resize(bytes.len()));
             self.unwritten.count.fetch_add(bytes.len(), SeqCst);
+
             bytes = Bytes::from_owner(CountedPiece {
                 bytes,
                 unwritten: self.unwritten.clone(),
                 _counted: counted,
             });
         }
+
         match &self.sender {
             PieceSender::Task(sender) => sender.try_send(Ok(bytes)).map_err(|_| ClientGone),
             PieceSender::Inline(pieces) => {
@@ -229,6 +240,7 @@ impl InlinePieces {
         if self.has_room() {
             return Poll::Ready(());
         }
+
         // The response polls its sender again only when it has passed on all pieces.
         context.waker().wake_by_ref();
         Poll::Pending
@@ -236,9 +248,11 @@ impl InlinePieces {
 
     fn pop(&self) -> Option<Result<Bytes, BrokenResponse>> {
         let (queue, taken) = &mut *self.lock();
+
         if queue.len() == 1 {
             *taken = 0;
         }
+
         queue.pop_front()
     }
 
@@ -256,11 +270,14 @@ impl http_body::Body for InlineBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BrokenResponse>>> {
         let mut piece = self.pieces.pop();
+
         if piece.is_none() {
             self.sending
                 .take_if(|sending| sending.poll_unpin(context).is_ready());
+
             piece = self.pieces.pop();
         }
+
         match piece {
             None if self.sending.is_some() => Poll::Pending,
             piece => Poll::Ready(piece.map(|piece| piece.map(Frame::data))),

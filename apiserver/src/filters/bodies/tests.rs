@@ -22,12 +22,15 @@ fn paced(bytes: usize, count: usize) -> Body {
 async fn a_body_has_limits_of_size_and_speed() {
     let check = async |mut body: Body, expected: Result<usize, u16>, seconds: u64| {
         let began = Instant::now();
+
         let read = BodyLimiter::new(4 << 30)
             .receive(&mut share("ann"), &mut body, BYTES_MAX)
             .await;
+
         let read = read.map(|bytes| bytes.len()).map_err(|error| error.code());
         assert_eq!((read, began.elapsed().as_secs()), (expected, seconds));
     };
+
     check(Body::from(vec![0; BYTES_MAX]), Ok(BYTES_MAX), 0).await;
     check(Body::from(vec![0; BYTES_MAX + 1]), Err(413), 0).await;
     check(paced(MIB, 100), Err(413), 4).await;
@@ -38,21 +41,25 @@ async fn a_body_has_limits_of_size_and_speed() {
 #[tokio::test]
 async fn parties_that_fill_the_memory_make_room_for_another() {
     let bodies = BodyLimiter::new(4 << 30);
+
     let take = |name: &str, bytes| {
         let mut share = share(name);
         bodies.count(&mut share, bytes).ok().map(|()| share)
     };
+
     let accounts = (0..).map_while(|number| take(&format!("system:serviceaccount:shop:a{number}"), MIB));
     let mut shop: Vec<_> = accounts.collect();
     let bob: Vec<_> = (0..).map_while(|_| take("bob", MIB)).collect();
     assert_eq!((shop.len(), bob.len()), (64, 64));
     assert!(take("bob", SMALL_BYTES).is_some());
     assert!(bodies.count(&mut MemoryShare::of(None), 16 * MIB).is_ok());
+
     for share in &mut shop {
         bodies.admit(share, 0).await.expect("it keeps its bytes");
     }
 
     let _ann = take("ann", 3 * MIB).expect("bob makes room");
+
     let is_revoked = |share: &&MemoryShare| {
         share
             .unless_revoked(async { Ok(()) })
@@ -60,10 +67,12 @@ async fn parties_that_fill_the_memory_make_room_for_another() {
             .unwrap()
             .is_err()
     };
+
     assert_eq!(
         [&shop, &bob].map(|shares| shares.iter().filter(is_revoked).count()),
         [0, 3]
     );
+
     assert!(take("bob", MIB).is_none());
     drop(bob);
     assert!(take("bob", 60 * MIB).is_some());
@@ -78,6 +87,7 @@ fn check_order(requests: &'static str, expected: &str) {
     let enter = |word: &'static str| (word, queue.enter(&word[..1], word[1..].parse().unwrap()).boxed());
     let mut waiting: Vec<(&str, BoxFuture<'_, QueuePermit>)> = requests.split(' ').map(enter).collect();
     let mut running = std::collections::VecDeque::new();
+
     while !waiting.is_empty() {
         waiting.retain_mut(|(word, entering)| {
             entering
@@ -85,9 +95,11 @@ fn check_order(requests: &'static str, expected: &str) {
                 .map(|turn| (order.push(*word), running.push_back(turn)))
                 .is_none()
         });
+
         order.push("|");
         running.pop_front().expect("a request runs while others wait");
     }
+
     assert_eq!(order.join(" "), expected);
 }
 
@@ -103,6 +115,7 @@ async fn only_heavy_requests_of_clients_wait_for_heavy_ones() {
     let bodies = BodyLimiter::new(4 << 30);
     let mut first = share("eve");
     bodies.admit(&mut first, usize::MAX).await.unwrap();
+
     let code = async |mut share: MemoryShare, weight| {
         bodies
             .admit(&mut share, weight)
@@ -110,6 +123,7 @@ async fn only_heavy_requests_of_clients_wait_for_heavy_ones() {
             .err()
             .map(|error| error.code())
     };
+
     assert_eq!(code(share("eve"), LIGHT_WEIGHT).await, None);
     assert_eq!(code(MemoryShare::of(None), usize::MAX).await, None);
     assert_eq!(code(share("ann"), usize::MAX).await, Some(429));
@@ -123,14 +137,17 @@ async fn other_tasks_run_while_a_heavy_request_computes() {
         let bodies = BodyLimiter::new(4 << 30);
         let mut share = share("eve");
         bodies.admit(&mut share, usize::MAX).await.unwrap();
+
         let work = async {
             tokio::time::sleep(Duration::from_millis(1)).await;
             let (sender, receiver) = std::sync::mpsc::channel();
             tokio::spawn(async move { sender.send(()) });
             receiver.recv_timeout(Duration::from_secs(60))
         };
+
         bodies.run(&share, work).await
     });
+
     assert_eq!(heavy.await.unwrap(), Ok(()));
 }
 
@@ -141,8 +158,10 @@ fn the_weight_follows_the_values_and_not_the_size() {
         weight if weight <= LIGHT_WEIGHT => "light",
         _ => "heavy",
     };
+
     let protobuf = |content: &[u8]| [b"k8s\0\x12\x80\x80\x01", content].concat();
     let text = format!(r#"{{"a": "b && c *{}"}}"#, "x".repeat(MIB));
+
     for (media, body, expected) in [
         (
             "application/json",

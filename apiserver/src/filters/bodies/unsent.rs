@@ -84,9 +84,11 @@ impl UnsentResponses {
         bytes: usize,
     ) -> UnsentGuard {
         let mut woken_by: Option<Arc<Notify>> = None;
+
         loop {
             let released = {
                 let mut state = self.state();
+
                 match state.check_room(party) {
                     Err(released) => released,
                     Ok(()) => {
@@ -96,6 +98,7 @@ impl UnsentResponses {
                     }
                 }
             };
+
             // Boxed, so that this rare case does not enlarge every open watch.
             let _ = Box::pin(tokio::time::timeout(LOOK_PAUSE, released.notified())).await;
             woken_by = Some(released);
@@ -115,9 +118,11 @@ impl UnsentState {
         } else {
             CROWDED_PARTY_BYTES_MAX
         };
+
         let Some(party) = self.parties.get(party).filter(|party| party.bytes >= bytes_max) else {
             return Ok(());
         };
+
         for (_, connection) in party
             .responses
             .values()
@@ -125,6 +130,7 @@ impl UnsentState {
         {
             connection.close_at(SystemTime::UNIX_EPOCH);
         }
+
         Err(party.released.clone())
     }
 
@@ -140,6 +146,7 @@ impl UnsentState {
         let own = self.parties.entry(party.clone()).or_default();
         own.bytes += bytes;
         own.responses.insert(self.counted, (Instant::now(), connection));
+
         UnsentGuard {
             unsent: unsent.clone(),
             party,
@@ -153,10 +160,12 @@ impl UnsentGuard {
     pub(super) fn resize(&mut self, bytes: usize) {
         let mut state = self.unsent.state();
         state.total = state.total - self.bytes + bytes;
+
         let own = state
             .parties
             .get_mut(&self.party)
             .expect("a party exists as long as its responses");
+
         own.bytes = own.bytes - self.bytes + bytes;
         self.bytes = bytes;
     }
@@ -166,13 +175,16 @@ impl Drop for UnsentGuard {
     fn drop(&mut self) {
         let mut state = self.unsent.state();
         state.total -= self.bytes;
+
         let own = state
             .parties
             .get_mut(&self.party)
             .expect("a party exists as long as its responses");
+
         own.bytes -= self.bytes;
         own.responses.remove(&self.number);
         own.released.notify_one();
+
         if own.responses.is_empty() {
             state.parties.remove(&self.party);
         }

@@ -33,10 +33,12 @@ fn of_any(media: &str, bytes: &[u8]) -> usize {
     if media.contains("protobuf") {
         return of_protobuf(bytes);
     }
+
     // Clients send JSON for server-side apply, whose media type is YAML.
     if media.contains("yaml") && serde_json::from_slice::<IgnoredAny>(bytes).is_err() {
         return of_yaml(bytes);
     }
+
     // The name of an operation can be written with escapes.
     let may_copy = |four: &[u8]| four == b"copy" || four == b"u006" || four == b"u007";
     let copies = media.contains("json-patch") && bytes.windows(4).any(may_copy);
@@ -56,6 +58,7 @@ fn of_yaml(bytes: &[u8]) -> usize {
         b',' => VALUE_BYTES,
         _ => 1,
     };
+
     let has_aliases = bytes.contains(&b'&') && bytes.contains(&b'*');
     bytes.iter().map(weight).sum::<usize>() + if has_aliases { GROWTH_BYTES } else { 0 }
 }
@@ -65,7 +68,9 @@ fn of_message(mut bytes: &[u8], depth: usize) -> usize {
     if depth > DEPTH_MAX {
         return bytes.len() * MAP_BYTES;
     }
+
     let mut weight = 0;
+
     while let Some(tag) = varint(&mut bytes) {
         let length = match tag & 7 {
             0 => varint(&mut bytes).map(|_| 0),
@@ -75,16 +80,20 @@ fn of_message(mut bytes: &[u8], depth: usize) -> usize {
             5 => Some(4),
             _ => None,
         };
+
         let Some((field, rest)) = length.and_then(|length| bytes.split_at_checked(length)) else {
             break;
         };
+
         weight += if tag & 7 == 2 {
             MAP_BYTES + of_message(field, depth + 1)
         } else {
             VALUE_BYTES
         };
+
         bytes = rest;
     }
+
     weight
 }
 
@@ -94,12 +103,14 @@ fn varint(bytes: &mut &[u8]) -> Option<usize> {
         *bytes = rest;
         return Some(usize::from(*first));
     }
+
     long_varint(bytes)
 }
 
 fn long_varint(bytes: &mut &[u8]) -> Option<usize> {
     let (digits, rest) = bytes.split_at(bytes.iter().take(10).position(|byte| *byte < 0x80)? + 1);
     *bytes = rest;
+
     Some(
         digits
             .iter()
@@ -120,16 +131,20 @@ mod tests {
             b',' => VALUE_BYTES,
             _ => 1,
         };
+
         let random = raft_store::Env::seeded(1).random;
+
         for length in 0..300 {
             let bytes: Vec<_> = (0..length)
                 .map(|_| b"{[,}]a\x0a\x02"[random.next() as usize % 8])
                 .collect();
+
             let random_bytes: Vec<_> = (0..length % 12).map(|_| random.next() as u8).collect();
             let mut short = &random_bytes[..];
             let mut long = &random_bytes[..];
             assert_eq!((varint(&mut short), short), (long_varint(&mut long), long));
             assert_eq!(of_json(&bytes), bytes.iter().map(weight).sum::<usize>());
+
             for media in [
                 "json",
                 "merge-patch+json",
@@ -137,6 +152,7 @@ mod tests {
                 "vnd.kubernetes.protobuf",
             ] {
                 let media = format!("application/{media}");
+
                 assert_eq!(
                     of_body(&media, &bytes),
                     of_body(&media.to_uppercase(), &bytes),

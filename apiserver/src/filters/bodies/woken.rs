@@ -24,6 +24,7 @@ impl<F> WhenWoken<F> {
             is_woken: AtomicBool::new(true),
             task: AtomicWaker::new(),
         });
+
         Self {
             future,
             waker: signal.clone().into(),
@@ -41,10 +42,13 @@ impl<F: Future + Unpin> Future for WhenWoken<F> {
             signal,
             waker,
         } = self.get_mut();
+
         signal.task.register(context.waker());
+
         if !signal.is_woken.swap(false, Ordering::SeqCst) {
             return Poll::Pending;
         }
+
         Pin::new(future).poll(&mut Context::from_waker(waker))
     }
 }

@@ -9,6 +9,7 @@ const REJECTIONS: [RejectReason; 3] = [
     RejectReason::QueueFull,
     RejectReason::TimeOut,
 ];
+
 /// Upper bounds of the duration buckets in nanoseconds, as in upstream.
 const NANOS: [u64; 13] = [
     0,
@@ -25,6 +26,7 @@ const NANOS: [u64; 13] = [
     15_000_000_000,
     30_000_000_000,
 ];
+
 /// Upper bounds of the buckets for seats per request.
 const SEATS: [u64; 8] = [1, 2, 4, 8, 16, 32, 64, 100];
 /// Upper bounds of the buckets for watches notified by a write.
@@ -64,6 +66,7 @@ impl FlowHistogram {
             *sum += bucket.load(Ordering::Relaxed);
             Some(*sum)
         });
+
         self.bounds.iter().copied().zip(counts)
     }
 
@@ -151,9 +154,11 @@ mod tests {
     #[test]
     fn an_observation_counts_for_every_bound_that_is_not_smaller() {
         let histogram = FlowHistogram::new(&SEATS);
+
         [1, 2, 3, 100, 101]
             .into_iter()
             .for_each(|value| histogram.observe(value));
+
         let counts: Vec<u64> = histogram.cumulative().map(|(_, count)| count).collect();
         assert_eq!(counts, [1, 2, 3, 3, 3, 3, 3, 4]);
         assert_eq!((histogram.count(), histogram.sum()), (5, 207));

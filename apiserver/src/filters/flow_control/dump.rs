@@ -23,6 +23,7 @@ const LEVEL_COLUMNS: [&str; 10] = [
     "TimedoutRequests",
     "CancelledRequests",
 ];
+
 const QUEUE_COLUMNS: [&str; 9] = [
     "PriorityLevelName",
     "Index",
@@ -34,6 +35,7 @@ const QUEUE_COLUMNS: [&str; 9] = [
     "MaxSeatsSum",
     "TotalWorkSum",
 ];
+
 const REQUEST_COLUMNS: [&str; 10] = [
     "PriorityLevelName",
     "FlowSchemaName",
@@ -46,6 +48,7 @@ const REQUEST_COLUMNS: [&str; 10] = [
     "AdditionalLatency",
     "StartTime",
 ];
+
 const DETAIL_COLUMNS: [&str; 8] = [
     "UserName",
     "Verb",
@@ -56,6 +59,7 @@ const DETAIL_COLUMNS: [&str; 8] = [
     "Resource",
     "SubResource",
 ];
+
 /// Minimum width of a column.
 const WIDTH_MIN: usize = 8;
 /// Go's zero time, for requests that have not started.
@@ -65,6 +69,7 @@ const NEVER: &str = "0001-01-01T00:00:00Z";
 pub(super) fn page(table: &FlowTable, name: &str, details: bool) -> Option<String> {
     let mut levels: Vec<&Arc<PriorityLevel>> = table.levels.iter().collect();
     levels.sort_by(|one, other| one.name.cmp(&other.name));
+
     let rows = match name {
         "dump_priority_levels" => {
             let rows = levels.iter().map(|level| level_row(table, level)).collect();
@@ -77,6 +82,7 @@ pub(super) fn page(table: &FlowTable, name: &str, details: bool) -> Option<Strin
         "dump_requests" => {
             let mut columns = REQUEST_COLUMNS.to_vec();
             columns.extend(DETAIL_COLUMNS.iter().filter(|_| details));
+
             with_header(
                 &columns,
                 levels
@@ -87,6 +93,7 @@ pub(super) fn page(table: &FlowTable, name: &str, details: bool) -> Option<Strin
         }
         _ => return None,
     };
+
     Some(aligned(&rows))
 }
 
@@ -102,23 +109,29 @@ fn with_header(columns: &[&str], rows: Vec<DumpRow>) -> Vec<DumpRow> {
 /// column.
 fn aligned(rows: &[DumpRow]) -> String {
     let columns = rows.first().map_or(0, Vec::len);
+
     let width = |column: usize| {
         let longest = rows
             .iter()
             .map(|row| row[column].chars().count() + 1)
             .max()
             .unwrap_or_default();
+
         (longest + 1).max(WIDTH_MIN)
     };
+
     let widths: Vec<usize> = (0..columns.saturating_sub(1)).map(width).collect();
     let mut out = String::new();
+
     for row in rows {
         for (cell, width) in row.iter().zip(&widths) {
             write!(out, "{:width$}", format!("{cell},")).expect("writing to a string does not fail");
         }
+
         out.extend(row.last().map(String::as_str));
         out.push('\n');
     }
+
     out
 }
 
@@ -126,11 +139,14 @@ fn level_row(table: &FlowTable, level: &PriorityLevel) -> DumpRow {
     let of_level = table.flows.iter().filter(|flows| flows.level.name == level.name);
     let mut dispatched = 0;
     let mut executing = 0;
+
     for flows in of_level {
         dispatched += flows.counts.dispatched.load(Ordering::Relaxed);
         executing += flows.counts.executing.load(Ordering::Relaxed);
     }
+
     let view = level.limited.as_ref().map(|bounded| bounded.state().view());
+
     let LevelSnapshot {
         queues,
         executing,
@@ -144,8 +160,10 @@ fn level_row(table: &FlowTable, level: &PriorityLevel) -> DumpRow {
         rejected: 0,
         cancelled: 0,
     });
+
     let active = queues.iter().filter(|queue| !queue.waiting.is_empty()).count();
     let is_idle = executing == 0 && waiting == 0;
+
     vec![
         level.name.clone(),
         active.to_string(),
@@ -167,6 +185,7 @@ fn queue_rows(level: &PriorityLevel) -> Vec<DumpRow> {
         .limited
         .as_ref()
         .map_or(Vec::new(), |bounded| bounded.state().view().queues);
+
     let row = |(index, queue): (usize, super::queues::QueueView)| {
         vec![
             level.name.clone(),
@@ -180,6 +199,7 @@ fn queue_rows(level: &PriorityLevel) -> Vec<DumpRow> {
             seat_seconds(queue.sums.work),
         ]
     };
+
     queues.into_iter().enumerate().map(row).collect()
 }
 
@@ -187,13 +207,16 @@ fn request_rows(level: &PriorityLevel, details: bool) -> Vec<DumpRow> {
     let Some(bounded) = &level.limited else {
         return Vec::new();
     };
+
     let state = bounded.state();
     let mut rows = Vec::new();
+
     for (index, queue) in state.view().queues.into_iter().enumerate() {
         for (at, (ticket, work)) in queue.waiting.into_iter().enumerate() {
             if let Some(waiting) = state.waiting(ticket) {
                 let place = [index.to_string(), at.to_string()];
                 let times = (waiting.arrived, None);
+
                 rows.push(request_row(
                     &waiting.flows,
                     &waiting.request,
@@ -205,6 +228,7 @@ fn request_rows(level: &PriorityLevel, details: bool) -> Vec<DumpRow> {
             }
         }
     }
+
     for entry in state.running() {
         let place = [
             entry
@@ -213,7 +237,9 @@ fn request_rows(level: &PriorityLevel, details: bool) -> Vec<DumpRow> {
                 .map_or("-1".to_owned(), |index| index.to_string()),
             "-1".to_owned(),
         ];
+
         let times = (entry.arrived, Some(entry.seat.started()));
+
         rows.push(request_row(
             &entry.flows,
             &entry.request,
@@ -223,6 +249,7 @@ fn request_rows(level: &PriorityLevel, details: bool) -> Vec<DumpRow> {
             details,
         ));
     }
+
     rows
 }
 
@@ -246,21 +273,25 @@ fn request_row(
         values::duration::format(work.lingers),
         started.map_or(NEVER.to_owned(), time),
     ];
+
     if details {
         let version = if info.group.is_empty() {
             info.version.clone()
         } else {
             format!("{}/{}", info.group, info.version)
         };
+
         let texts = [&user.name, &info.verb, &info.path, &info.namespace, &info.name];
         row.extend(texts.map(Clone::clone));
         row.extend([version, info.resource.clone(), info.subresource.clone()]);
     }
+
     row
 }
 
 fn time(since_epoch: Duration) -> String {
     let nanoseconds = i128::try_from(since_epoch.as_nanos()).unwrap_or(i128::MAX);
+
     Timestamp::from_nanosecond(nanoseconds)
         .unwrap_or(Timestamp::MAX)
         .to_string()
@@ -278,6 +309,7 @@ mod tests {
     fn columns_are_as_wide_as_their_longest_cell() {
         let rows = [["Name", "Index", "Last"], ["a-long-name", "1", "x"]];
         let rows = rows.map(|row| row.map(str::to_owned).to_vec());
+
         assert_eq!(
             aligned(&rows),
             "Name,        Index,  Last\na-long-name, 1,      x\n"

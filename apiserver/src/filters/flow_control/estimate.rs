@@ -82,24 +82,30 @@ pub(super) fn list(
     seats_max: Option<u32>,
 ) -> WorkEstimate {
     let newest = info.verb == "watch" || reads_newest_state(query);
+
     let selects = ["fieldSelector", "labelSelector"]
         .iter()
         .any(|key| !query.text(key).is_empty());
+
     let page = match limit(query) {
         0 => stored.objects,
         limit => limit.min(stored.objects),
     };
+
     let loaded = match () {
         () if !info.name.is_empty() => 1,
         () if !newest && selects => page.max(stored.objects / 2),
         () => page,
     };
+
     let bytes = loaded.saturating_mul(stored.mean_bytes);
+
     let bytes = if newest {
         bytes.min(STREAMED_BYTES_MAX)
     } else {
         bytes
     };
+
     let seats = u32::try_from(bytes.div_ceil(BYTES_A_SEAT)).unwrap_or(u32::MAX);
     WorkEstimate::of(seats.clamp(1, seats_max.unwrap_or(LIST_SEATS_MAX).clamp(1, LIST_SEATS_MAX)))
 }
@@ -110,8 +116,10 @@ pub(super) fn write(watchers: u32, seats_max: Option<u32>) -> WorkEstimate {
     if watchers < WATCHERS_A_SEAT {
         return WorkEstimate::of(1);
     }
+
     let wanted = watchers.div_ceil(WATCHERS_A_SEAT);
     let last = wanted.min(seats_max.unwrap_or(WRITE_SEATS_MAX).clamp(1, WRITE_SEATS_MAX));
+
     WorkEstimate {
         initial: 1,
         last,
@@ -138,16 +146,19 @@ mod tests {
         assert_eq!(seats(MAPS, 0, 0), 1);
         assert_eq!(seats(MAPS, 50, 1000), 1);
         assert_eq!(seats(MAPS, 500, 1000), 5);
+
         assert_eq!(
             seats(MAPS, 10_000, 1000),
             10,
             "a list of the newest state is sent in parts"
         );
+
         assert_eq!(seats(&past(""), 1000, 1000), 10);
         assert_eq!(seats(&past(""), 1000, 10_000), 100);
         assert_eq!(seats(&past("&limit=100"), 1000, 10_000), 10);
         assert_eq!(seats(&past("&limit=100&labelSelector=a"), 1000, 10_000), 50);
         assert_eq!(seats(&format!("{MAPS}?limit=100&continue=x"), 1000, 10_000), 10);
+
         assert_eq!(
             seats(
                 &format!("{MAPS}?fieldSelector=metadata.name%3Da"),
@@ -156,6 +167,7 @@ mod tests {
             ),
             10
         );
+
         assert_eq!(
             seats(&format!("{MAPS}?fieldSelector=metadata.name%3Da"), 1000, 1000),
             1
@@ -168,12 +180,15 @@ mod tests {
             objects: 1000,
             mean_bytes: 10_000,
         };
+
         let info =
             crate::resources::request::info::parse("GET", "/api/v1/configmaps", &QueryParams::default());
+
         assert_eq!(
             list(&info, &QueryParams::default(), stored, Some(4)),
             WorkEstimate::of(4)
         );
+
         assert_eq!(
             write(100, Some(2)),
             WorkEstimate {
@@ -188,6 +203,7 @@ mod tests {
     #[test]
     fn a_write_holds_seats_while_watches_are_notified() {
         assert_eq!(write(9, None), WorkEstimate::of(1));
+
         assert_eq!(
             write(10, None),
             WorkEstimate {
@@ -196,6 +212,7 @@ mod tests {
                 lingers: EVENT
             }
         );
+
         assert_eq!(
             write(95, None),
             WorkEstimate {
@@ -204,6 +221,7 @@ mod tests {
                 lingers: EVENT
             }
         );
+
         assert_eq!(
             write(1000, None),
             WorkEstimate {
@@ -219,26 +237,32 @@ mod tests {
         let cost = |method: &str, target: &str| {
             let (path, query) = target.split_once('?').unwrap_or((target, ""));
             let query = QueryParams::parse(query);
+
             RequestCost::of(
                 &crate::resources::request::info::parse(method, path, &query),
                 &query,
             )
         };
+
         let maps = "/api/v1/namespaces/a/configmaps";
         assert_eq!(cost("GET", maps), RequestCost::List);
         assert_eq!(cost("GET", &format!("{maps}?watch=1")), RequestCost::List);
+
         assert_eq!(
             cost("GET", &format!("{maps}?watch=1&resourceVersion=7")),
             RequestCost::Plain
         );
+
         assert_eq!(cost("GET", &format!("{maps}/b")), RequestCost::Plain);
         assert_eq!(cost("POST", maps), RequestCost::Write);
         assert_eq!(cost("DELETE", &format!("{maps}/b")), RequestCost::Write);
         assert_eq!(cost("DELETE", maps), RequestCost::Plain);
+
         assert_eq!(
             cost("POST", "/api/v1/namespaces/a/serviceaccounts/b/token"),
             RequestCost::Plain
         );
+
         assert_eq!(cost("POST", "/version"), RequestCost::Plain);
     }
 }

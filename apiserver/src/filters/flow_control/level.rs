@@ -118,15 +118,18 @@ pub(super) fn rejected(
     now: Duration,
 ) -> RejectedRequest {
     flows.counts.reject(rejection);
+
     flows
         .counts
         .waited_rejected
         .observe_time(now.saturating_sub(arrived));
+
     let retry_after = flows
         .level
         .limited
         .as_ref()
         .map_or(1, |limited| limited.reject(rejection, now));
+
     RejectedRequest {
         flows: Some(flows),
         retry_after,
@@ -144,21 +147,27 @@ impl SeatGuard {
         arrived: Duration,
     ) -> Self {
         let is_limited = flows.level.limited.is_some();
+
         let started = held.map_or_else(
             || if is_limited { clock.now() } else { arrived },
             |place| place.seat.started(),
         );
+
         let seats = i64::from(held.map_or(work, |place| place.seat.work()).seats());
         let counts = &flows.counts;
         let waited = started.saturating_sub(arrived);
+
         if is_limited {
             counts.waited.observe_time(waited);
         }
+
         counts
             .dispatched
             .fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+
         counts.execute(1, seats);
         let clock = clock.clone();
+
         Self {
             clock,
             flows,
@@ -193,12 +202,15 @@ impl Drop for SeatGuard {
         let now = self.clock.now();
         let counts = &self.flows.counts;
         counts.execute(-1, -self.seats);
+
         let took = if self.is_watch {
             &counts.executed_watches
         } else {
             &counts.executed
         };
+
         took.observe_time(now.saturating_sub(self.started));
+
         if let (Some(bounded), Some(place)) = (&self.flows.level.limited, self.held) {
             let (entry, due) = {
                 let mut state = bounded.state();
@@ -206,6 +218,7 @@ impl Drop for SeatGuard {
                 let entry = state.running.remove(place.index);
                 (entry, state.dispatch(now))
             };
+
             drop(entry);
             start_timer(&self.flows.level, due, &self.clock);
         }
@@ -218,17 +231,20 @@ fn start_timer(level: &Arc<PriorityLevel>, due: Option<Duration>, clock: &Arc<dy
     let Some(mut at) = due else { return };
     let level = level.clone();
     let clock = clock.clone();
+
     tokio::spawn(async move {
         let bounded = level
             .limited
             .as_ref()
             .expect("requests wait only for levels with seats");
+
         loop {
             // Timers have a resolution of one millisecond.
             let soon = at.saturating_sub(clock.now()).max(Duration::from_millis(1));
             tokio::time::sleep(soon).await;
             let mut state = bounded.state();
             state.is_timer_set = false;
+
             match state.dispatch(clock.now()) {
                 Some(next) => at = next,
                 None => return,
@@ -252,17 +268,21 @@ struct QueuedRequest<'a> {
 impl Drop for QueuedRequest<'_> {
     fn drop(&mut self) {
         self.counts.wait(-1, -self.seats);
+
         let due = {
             let mut state = self.bounded.state();
             let now = self.clock.now();
+
             if state.waiters.remove(&self.ticket).is_some() {
                 state.queues.cancel(self.ticket, now);
                 state.cancelled += 1;
             } else if let Ok(place) = self.receiver.try_recv() {
                 state.leave(place, now);
             }
+
             state.dispatch(now)
         };
+
         start_timer(self.level, due, self.clock);
     }
 }
@@ -290,8 +310,10 @@ impl LimitedLevel {
             Some(queuing) if queuing.queues > 1 => flows.schema.flow(&request.user, &request.info),
             _ => 0,
         };
+
         let (ticket, receiver, due) = {
             let mut state = self.state();
+
             match state.queues.arrive(flow, work, now) {
                 EnqueueOutcome::Dispatched(seat) => {
                     let entry = ExecutingRequest {
@@ -300,6 +322,7 @@ impl LimitedLevel {
                         seat,
                         arrived: now,
                     };
+
                     return Ok(OccupiedSeats {
                         seat,
                         index: state.running.add(entry),
@@ -308,21 +331,25 @@ impl LimitedLevel {
                 EnqueueOutcome::Rejected(rejection) => return Err(rejection),
                 EnqueueOutcome::Queued(ticket) => {
                     let (sender, receiver) = oneshot::channel();
+
                     let entry = Some(WaitingRequest {
                         flows: flows.clone(),
                         request,
                         arrived: now,
                     });
+
                     state.waiters.insert(ticket, SeatWaiter { entry, sender });
                     flows.counts.lengths.observe(state.queues.waiting() as u64);
                     (ticket, receiver, state.dispatch(now))
                 }
             }
         };
+
         start_timer(&flows.level, due, clock);
         let counts = &flows.counts;
         let seats = i64::from(work.seats());
         counts.wait(1, seats);
+
         let mut queued = QueuedRequest {
             level: &flows.level,
             bounded: self,
@@ -332,6 +359,7 @@ impl LimitedLevel {
             counts,
             seats,
         };
+
         match tokio::time::timeout(wait_max, &mut queued.receiver).await {
             Ok(Ok(place)) => Ok(place),
             _ => Err(RejectReason::TimeOut),
@@ -345,6 +373,7 @@ impl LimitedLevel {
     /// Counts a rejection and returns the value for `Retry-After`.
     fn reject(&self, rejection: RejectReason, now: Duration) -> u64 {
         let mut state = self.state();
+
         // A timed-out request was counted when it left the queue.
         state.rejected += u64::from(rejection != RejectReason::TimeOut);
         state.retry_after.reject(now.as_secs())
@@ -369,6 +398,7 @@ impl LevelState {
                 self.queues.leave(seat, now);
                 continue;
             };
+
             let place = OccupiedSeats {
                 seat,
                 index: self.running.add(ExecutingRequest {
@@ -378,10 +408,12 @@ impl LevelState {
                     arrived,
                 }),
             };
+
             if let Err(place) = sender.send(place) {
                 self.leave(place, now);
             }
         }
+
         let due = self.queues.due().filter(|_| !self.is_timer_set)?;
         self.is_timer_set = true;
         Some(due)
@@ -428,21 +460,26 @@ impl PriorityLevel {
         let limited = level.limited.map(|config| {
             let lent = config.lendable_percent;
             let borrowed = config.borrowing_percent;
+
             (
                 config,
                 SeatLimits::of(seats::TOTAL, config.shares, sum, lent, borrowed),
             )
         });
+
         let same = |known: &&Arc<Self>| {
             let bounds = known
                 .limited
                 .as_ref()
                 .map(|bounded| (bounded.config, bounded.share));
+
             known.name == level.name && known.uid == level.uid && bounds == limited
         };
+
         if let Some(known) = known.iter().find(same) {
             return known.clone();
         }
+
         let limited = limited.map(|(config, share)| {
             let state = LevelState {
                 queues: QueueSet::new(config.queuing, share.nominal, now),
@@ -453,15 +490,18 @@ impl PriorityLevel {
                 cancelled: 0,
                 is_timer_set: false,
             };
+
             LimitedLevel {
                 config,
                 share,
                 state: Mutex::new(state),
             }
         });
+
         let header = HeaderValue::from_str(&level.uid)
             .ok()
             .filter(|uid| !uid.is_empty());
+
         Arc::new(Self {
             name: level.name,
             uid: level.uid,
@@ -473,12 +513,14 @@ impl PriorityLevel {
     /// Changes the number of seats. Does nothing for an exempt level.
     pub(super) fn resize(self: &Arc<Self>, seats: u32, clock: &Arc<dyn Clock>) {
         let Some(bounded) = &self.limited else { return };
+
         let due = {
             let mut state = bounded.state();
             let now = clock.now();
             state.queues.resize(seats, now);
             state.dispatch(now)
         };
+
         start_timer(self, due, clock);
     }
 
@@ -495,6 +537,7 @@ impl PriorityLevel {
         let queues = &bounded.state().queues;
         let now = queues.seats_max();
         let virtual_time = queues.virtual_time();
+
         Some(SeatMetrics {
             level: self.name.clone(),
             nominal,

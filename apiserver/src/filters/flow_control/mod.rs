@@ -108,6 +108,7 @@ impl FlowControl {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
         let table = FlowTable::new(shipped().iter().map(|shipped| &shipped.object), None, clock.now());
         let rebalanced_at = AtomicU64::new(milliseconds(clock.now()));
+
         Self {
             table: ArcSwap::from_pointee(table),
             watches: WatchTracker::default(),
@@ -128,29 +129,37 @@ impl FlowControl {
         stored: impl FnOnce() -> Option<ObjectStats>,
     ) -> Result<SeatGuard, RejectedRequest> {
         let mut arrived = self.clock.now();
+
         let flows = {
             let table = self.table.load();
             self.rebalance(&table, arrived);
             table.find(user, info).cloned()
         };
+
         let Some(flows) = flows else {
             return Err(RejectedRequest {
                 flows: None,
                 retry_after: 1,
             });
         };
+
         let work = self.work(&flows, info, query, stored);
+
         let watched = (info.verb == "watch")
             .then(|| self.watches.begin(info, query))
             .flatten();
+
         let mut of_party = None;
+
         if let Some((left, seats)) =
             party.and_then(|party| self.party_seats.of(&flows.level, party, work.seats()))
         {
             // Waiting requests get free seats at once, so this request cannot pass them.
             of_party = left.clone().try_acquire_many_owned(seats).ok();
+
             if of_party.is_none() {
                 let waiting = Box::pin(tokio::time::timeout(wait_max, left.acquire_many_owned(seats)));
+
                 let Ok(taken) = waiting.await else {
                     return Err(level::rejected(
                         flows,
@@ -159,19 +168,23 @@ impl FlowControl {
                         self.clock.now(),
                     ));
                 };
+
                 let now = self.clock.now();
                 of_party = taken.ok();
                 wait_max = wait_max.saturating_sub(now.saturating_sub(arrived));
                 arrived = now;
             }
         }
+
         let mut held = None;
         let mut spare = None;
+
         if let Some(limited) = &flows.level.limited {
             let request = RequestDigest {
                 user: user.clone(),
                 info: info.clone(),
             };
+
             match limited
                 .take_or_wait(&flows, request, work, &self.clock, wait_max, arrived)
                 .await
@@ -180,13 +193,16 @@ impl FlowControl {
                 Err(rejection) => {
                     let is_spared =
                         flows.level.name == NODE_LEVEL && limited.has_queues() && is_renewal(user, info);
+
                     spare = is_spared.then(|| self.party_seats.spare(&user.name)).flatten();
+
                     if spare.is_none() {
                         return Err(level::rejected(flows, rejection, arrived, self.clock.now()));
                     }
                 }
             }
         }
+
         let mut granted = SeatGuard::new(flows, held, work, info.verb == "watch", &self.clock, arrived);
         granted.watched = watched;
         granted.of_party = [of_party, spare];
@@ -200,10 +216,12 @@ impl FlowControl {
             LEASE_LEVELS.contains(&level.name.as_str())
                 && level.limited.as_ref().is_some_and(LimitedLevel::has_waiters)
         };
+
         for _ in 0..YIELDS_MAX {
             if !self.table.load().levels.iter().any(is_behind) {
                 return;
             }
+
             tokio::time::sleep(YIELD).await;
         }
     }
@@ -216,6 +234,7 @@ impl FlowControl {
         stored: impl FnOnce() -> Option<ObjectStats>,
     ) -> WorkEstimate {
         let seats_max = flows.level.request_max();
+
         let work = match RequestCost::of(info, query) {
             RequestCost::Plain => WorkEstimate::of(1),
             RequestCost::List => stored().map_or(WorkEstimate::of(1), |stored| {
@@ -227,6 +246,7 @@ impl FlowControl {
                 estimate::write(watchers, seats_max)
             }
         };
+
         flows.counts.seats.observe(u64::from(work.seats()));
         work
     }
@@ -236,6 +256,7 @@ impl FlowControl {
         let last = self.rebalanced_at.load(Ordering::Relaxed);
         let at = milliseconds(now);
         let is_time = at.saturating_sub(last) >= BORROWING_PERIOD_MS;
+
         // Of concurrent requests, the one that sets the time continues.
         if !is_time
             || self
@@ -245,15 +266,18 @@ impl FlowControl {
         {
             return;
         }
+
         let limited: Vec<(&Arc<PriorityLevel>, &LimitedLevel)> = table
             .levels
             .iter()
             .filter_map(|level| Some((level, level.limited.as_ref()?)))
             .collect();
+
         let wanted: Vec<(SeatLimits, u32)> = limited
             .iter()
             .map(|(_, bounded)| (bounded.share, bounded.state().take_peak()))
             .collect();
+
         for ((level, _), seats) in limited.iter().zip(seats::allocate(seats::TOTAL, &wanted)) {
             level.resize(seats, &self.clock);
         }
@@ -273,6 +297,7 @@ impl FlowControl {
     /// The counters of each FlowSchema, with the names of the schema and its level.
     pub(crate) fn counts(&self) -> Vec<(String, String, Arc<FlowSchemaMetrics>)> {
         let table = self.table.load();
+
         let row = |flows: &Arc<ActiveFlowSchema>| {
             (
                 flows.schema.name.clone(),
@@ -280,6 +305,7 @@ impl FlowControl {
                 flows.counts.clone(),
             )
         };
+
         table.flows.iter().map(row).collect()
     }
 
@@ -332,28 +358,37 @@ impl FlowTable {
     fn new<'a>(objects: impl Iterator<Item = &'a Tree>, before: Option<&Self>, now: Duration) -> Self {
         let (schemas, levels): (Vec<&Tree>, Vec<&Tree>) =
             objects.partition(|object| str_at(object, "kind") == "FlowSchema");
+
         let levels: Vec<table::PriorityLevelConfiguration> = levels
             .into_iter()
             .map(table::PriorityLevelConfiguration::read)
             .collect();
+
         let sum = levels
             .iter()
             .filter_map(|level| level.limited)
             .map(|limited| limited.shares)
             .sum();
+
         let known = before.map_or(&[][..], |table| &table.levels);
+
         let levels: Vec<Arc<PriorityLevel>> = levels
             .into_iter()
             .map(|level| PriorityLevel::new(level, sum, known, now))
             .collect();
+
         let mut schemas: Vec<FlowSchema> = schemas.into_iter().map(FlowSchema::read).collect();
         schemas.sort_by(|one, other| (one.precedence, &one.name).cmp(&(other.precedence, &other.name)));
+
         let flows = schemas.into_iter().filter_map(|schema| {
             let level = levels.iter().find(|level| level.name == schema.level)?.clone();
+
             let known =
                 before.and_then(|table| table.flows.iter().find(|flows| flows.schema.name == schema.name));
+
             let counts = known.map(|flows| flows.counts.clone()).unwrap_or_default();
             let uid = HeaderValue::from_str(&schema.uid).ok();
+
             Some(Arc::new(ActiveFlowSchema {
                 schema,
                 level,
@@ -361,6 +396,7 @@ impl FlowTable {
                 uid,
             }))
         });
+
         Self {
             flows: flows.collect(),
             levels,
@@ -377,11 +413,14 @@ impl FlowTable {
 /// Number and mean size of the stored objects of a kind in all namespaces.
 pub(crate) fn stored(view: &View, kind: &ServedKind) -> ObjectStats {
     let objects = view.count(&kind.stored_as, None) as u64;
+
     let sizes = view
         .list(&kind.stored_as, None, None)
         .take(SAMPLE)
         .map(|entry| entry.object.bytes.len() as u64);
+
     let (count, sum) = sizes.fold((0_u64, 0_u64), |(count, sum), size| (count + 1, sum + size));
+
     ObjectStats {
         objects,
         mean_bytes: sum / count.max(1),

@@ -34,15 +34,18 @@ impl PartySeats {
 
     fn left(&self, key: u64, seats: u32) -> Arc<Semaphore> {
         let mut all = self.left.lock().unwrap_or_else(PoisonError::into_inner);
+
         if let Some(left) = all.get(&key).and_then(Weak::upgrade) {
             return left;
         }
+
         // Parties without a request are removed when the table would have to grow, which keeps the cost per request constant.
         if all.len() == all.capacity() {
             all.retain(|_, left| left.strong_count() > 0);
             let living = all.len();
             all.reserve(living);
         }
+
         let left = Arc::new(Semaphore::new(seats as usize));
         all.insert(key, Arc::downgrade(&left));
         left

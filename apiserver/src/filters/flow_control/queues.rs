@@ -72,7 +72,9 @@ impl WorkEstimate {
         if self.last <= seats_max {
             return self;
         }
+
         let last = seats_max.max(1);
+
         Self {
             last,
             lingers: Duration::from_secs_f64(self.after() / f64::from(last)),
@@ -185,10 +187,12 @@ impl FlowQueue {
         self.sums.initial -= waiting.work.initial;
         self.sums.seats -= waiting.work.seats();
         self.sums.work -= waiting.work.total();
+
         if self.waiting.is_empty() {
             // Drop the rounding errors of additions and subtractions.
             self.sums = QueueSums::default();
         }
+
         Some(waiting)
     }
 
@@ -246,6 +250,7 @@ pub(super) struct QueueSet {
 impl QueueSet {
     pub(super) fn new(queuing: Option<QueuingConfiguration>, seats_max: u32, now: Duration) -> Self {
         let count = queuing.map_or(0, |queuing| queuing.queues);
+
         Self {
             queuing,
             seats_max,
@@ -269,18 +274,24 @@ impl QueueSet {
     /// Adds a request of a flow.
     pub(super) fn arrive(&mut self, flow: u64, work: WorkEstimate, now: Duration) -> EnqueueOutcome {
         self.advance(now);
+
         let Some(queuing) = self.queuing else {
             if !self.has_seats(work.seats()) {
                 return EnqueueOutcome::Rejected(RejectReason::ConcurrencyLimit);
             }
+
             return EnqueueOutcome::Dispatched(self.run(None, work, now));
         };
+
         let index = self.choose(flow, queuing);
+
         if self.held >= self.seats_max && self.queues[index].waiting.len() >= queuing.length_max {
             return EnqueueOutcome::Rejected(RejectReason::QueueFull);
         }
+
         let ticket = self.enqueue(index, work);
         let mut own_seat = None;
+
         // Waiting requests go first: the new one runs only if it is next.
         while let Some((first, seat)) = self.dispatch(index, now) {
             if first == ticket {
@@ -289,6 +300,7 @@ impl QueueSet {
                 self.ready.push_back((first, seat));
             }
         }
+
         own_seat.map_or(EnqueueOutcome::Queued(ticket), EnqueueOutcome::Dispatched)
     }
 
@@ -296,15 +308,19 @@ impl QueueSet {
     pub(super) fn leave(&mut self, seat: SeatAssignment, now: Duration) {
         self.advance(now);
         self.executing -= 1;
+
         if let Some(queue) = seat.queue.and_then(|index| self.queues.get_mut(index)) {
             queue.executing -= 1;
             self.busy -= u32::from(!queue.is_busy());
+
             // Replace the estimated duration by the real one.
             let took = now.saturating_sub(seat.started).as_secs_f64();
             queue.virtual_start += (took - GUESSED.as_secs_f64()) * f64::from(seat.work.initial);
             queue.limit_virtual_start();
         }
+
         let seats = seat.work.seats();
+
         if seat.work.lingers.is_zero() {
             self.release(seat.queue, seats);
         } else {
@@ -316,6 +332,7 @@ impl QueueSet {
     /// Removes a waiting request. Returns false if it does not wait.
     pub(super) fn cancel(&mut self, ticket: QueueTicket, now: Duration) -> bool {
         self.advance(now);
+
         for queue in &mut self.queues {
             if let Some(at) = queue.waiting.iter().position(|waiting| waiting.ticket == ticket) {
                 let waiting = queue.remove(at).expect("found above");
@@ -326,6 +343,7 @@ impl QueueSet {
                 return true;
             }
         }
+
         false
     }
 
@@ -407,6 +425,7 @@ impl QueueSet {
 
     fn release(&mut self, queue: Option<usize>, seats: u32) {
         self.held -= seats;
+
         if let Some(queue) = queue.and_then(|index| self.queues.get_mut(index)) {
             queue.held -= seats;
         }
@@ -418,10 +437,12 @@ impl QueueSet {
             if at > now {
                 break;
             }
+
             self.advance_virtual_time(at);
             self.lingering.pop();
             self.release(queue, seats);
         }
+
         self.advance_virtual_time(now);
     }
 
@@ -429,6 +450,7 @@ impl QueueSet {
     fn advance_virtual_time(&mut self, now: Duration) {
         let passed = now.saturating_sub(self.updated_at);
         self.updated_at = self.updated_at.max(now);
+
         if self.busy > 0 && !passed.is_zero() {
             let seats = (self.held + self.waiting_seats).min(self.seats_max);
             self.virtual_time += passed.as_secs_f64() * f64::from(seats) / f64::from(self.busy);
@@ -442,10 +464,12 @@ impl QueueSet {
         let first = usize::try_from(self.next_ticket).unwrap_or_default() % hand.len();
         let (before, after) = hand.split_at(first);
         let work = |index: &&usize| self.queues[**index].sums.work;
+
         let least = after
             .iter()
             .chain(before)
             .min_by(|one, other| work(one).total_cmp(&work(other)));
+
         let least = *least.expect("a hand has at least one queue");
         self.hand = hand;
         least
@@ -455,15 +479,18 @@ impl QueueSet {
         let ticket = QueueTicket(self.next_ticket);
         self.next_ticket += 1;
         let queue = &mut self.queues[index];
+
         if !queue.is_busy() {
             queue.virtual_start = self.virtual_time;
             self.busy += 1;
         }
+
         queue.push(QueueEntry {
             ticket,
             work,
             arrived: self.virtual_time,
         });
+
         queue.limit_virtual_start();
         self.waiting += 1;
         self.waiting_seats += work.seats();
@@ -477,12 +504,15 @@ impl QueueSet {
         if self.waiting == 0 || self.held >= self.seats_max {
             return None;
         }
+
         let alone = self.waiting == 1 && !self.queues[newest].waiting.is_empty();
         let index = if alone { newest } else { self.next_queue()? };
         let first = *self.queues[index].waiting.front()?;
+
         if !self.has_seats(first.work.seats()) {
             return None;
         }
+
         self.queues[index].remove(0);
         self.waiting -= 1;
         self.waiting_seats -= first.work.seats();
@@ -493,6 +523,7 @@ impl QueueSet {
     fn next_queue(&self) -> Option<usize> {
         let count = self.queues.len();
         let mut best: Option<(f64, usize)> = None;
+
         for index in (0..count).map(|step| (self.turn + step) % count) {
             if let Some(finish) = self.queues[index].virtual_finish()
                 && best.is_none_or(|(least, _)| finish < least)
@@ -500,6 +531,7 @@ impl QueueSet {
                 best = Some((finish, index));
             }
         }
+
         best.map(|(_, index)| index)
     }
 
@@ -508,13 +540,16 @@ impl QueueSet {
         let work = work.narrowed(self.seats_max);
         self.executing += 1;
         self.held += work.seats();
+
         if let Some(queue) = index.map(|index| &mut self.queues[index]) {
             queue.executing += 1;
             queue.held += work.seats();
             queue.virtual_start += work.total();
             queue.limit_virtual_start();
         }
+
         self.note_peak();
+
         SeatAssignment {
             queue: index,
             work,
@@ -527,16 +562,20 @@ impl QueueSet {
 /// by the hash of the flow only.
 fn deal(mut hash: u64, queues: usize, hand: usize, dealt: &mut Vec<usize>) {
     dealt.clear();
+
     for left in (1..=queues).rev().take(hand.max(1)) {
         let count = left as u64;
         let mut card = usize::try_from(hash % count).expect("below the number of queues");
         hash /= count;
+
         // The index counts only queues that are not selected yet.
         let mut at = 0;
+
         while dealt.get(at).is_some_and(|known| *known <= card) {
             card += 1;
             at += 1;
         }
+
         dealt.insert(at, card);
     }
 }

@@ -35,8 +35,10 @@ impl RetryAfter {
             self.count += 1;
             return self.seconds;
         }
+
         self.past.push_back((self.second, self.count));
         let kept = (2 * self.seconds).min(SECONDS_MAX);
+
         while self
             .past
             .front()
@@ -44,6 +46,7 @@ impl RetryAfter {
         {
             self.past.pop_front();
         }
+
         self.second = second;
         self.count = 1;
         self.adjust();
@@ -55,11 +58,14 @@ impl RetryAfter {
     fn adjust(&mut self) {
         let now = self.second;
         let wait = self.seconds;
+
         let recent = self
             .past
             .iter()
             .filter(|(past, _)| now.saturating_sub(*past) <= wait);
+
         let rejected: u64 = recent.map(|(_, count)| count).sum();
+
         if now.saturating_sub(self.grown_at) >= wait && rejected >= 3 * wait {
             self.seconds = (2 * wait).min(SECONDS_MAX);
             self.grown_at = now;

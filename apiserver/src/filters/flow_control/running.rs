@@ -31,6 +31,7 @@ impl<T> RunningRequests<T> {
             self.entries[index] = Some(request);
             return index;
         }
+
         self.entries.push(Some(request));
         self.entries.len() - 1
     }

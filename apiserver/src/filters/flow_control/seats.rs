@@ -23,6 +23,7 @@ impl SeatLimits {
         let nominal = (total * shares).div_ceil(sum.max(1));
         let lent = (nominal * lendable.min(100) + 50) / 100;
         let max = borrowing.map_or(total, |percent| nominal + (nominal * percent + 50) / 100);
+
         Self {
             nominal,
             min: nominal - lent,
@@ -45,21 +46,26 @@ pub(super) fn allocate(total: u32, levels: &[(SeatLimits, u32)]) -> Vec<u32> {
             let target = f64::from((*wanted).max(share.min).max(1));
             (target * part).clamp(f64::from(share.min), f64::from(share.max))
         };
+
         levels.iter().map(one).collect()
     };
+
     // The nominal seats are rounded up and can exceed the total; levels keep them.
     let nominal: u32 = levels.iter().map(|(share, _)| share.nominal).sum();
     let total = f64::from(total.max(nominal));
     let mut low = 0.0;
     let mut high = total;
+
     for _ in 0..64 {
         let middle = f64::midpoint(low, high);
+
         if given(middle).iter().sum::<f64>() > total {
             high = middle
         } else {
             low = middle
         }
     }
+
     given(low).into_iter().map(rounded).collect()
 }
 
@@ -79,6 +85,7 @@ mod tests {
     #[test]
     fn seats_are_rounded_up_and_limits_follow_percentages() {
         let system = SeatLimits::of(600, 30, 245, 33, None);
+
         assert_eq!(
             system,
             SeatLimits {
@@ -87,7 +94,9 @@ mod tests {
                 max: 600
             }
         );
+
         let bounded = SeatLimits::of(600, 10, 245, 0, Some(50));
+
         assert_eq!(
             bounded,
             SeatLimits {
@@ -115,10 +124,12 @@ mod tests {
             min: 0,
             max: 0,
         };
+
         assert_eq!(
             [5, 50, 49].map(|nominal| share(nominal).request_max(8)),
             [1, 6, 6]
         );
+
         assert_eq!(share(100).request_max(4), 15);
     }
 }

@@ -29,14 +29,18 @@ impl PriorityLevelConfiguration {
     pub(super) fn read(tree: &Tree) -> Self {
         let limited = (str_at(tree, "spec.type") == "Limited").then(|| {
             let number = |path: &str| int_at(tree, path).and_then(|number| u32::try_from(number).ok());
+
             let count = |field: &str, unset: usize| {
                 let path = format!("spec.limited.limitResponse.queuing.{field}");
+
                 number(&path)
                     .and_then(|count| usize::try_from(count).ok())
                     .unwrap_or(unset)
                     .max(1)
             };
+
             let queues = str_at(tree, "spec.limited.limitResponse.type") == "Queue";
+
             LimitedConfiguration {
                 shares: number("spec.limited.nominalConcurrencyShares").unwrap_or(30),
                 lendable_percent: number("spec.limited.lendablePercent").unwrap_or(0),
@@ -48,6 +52,7 @@ impl PriorityLevelConfiguration {
                 }),
             }
         });
+
         Self {
             name: str_at(tree, "metadata.name").into(),
             uid: str_at(tree, "metadata.uid").into(),
@@ -166,6 +171,7 @@ impl FlowRule {
                 self.paths.iter().any(|rule| rule.matches(info))
             }
         };
+
         self.subjects.iter().any(|subject| subject.matches(user)) && matches_target()
     }
 }
@@ -191,6 +197,7 @@ impl FlowSubject {
                 // The names are validated last, because that takes longest.
                 let rest = user.name.strip_prefix("system:serviceaccount:");
                 let account = rest.and_then(|rest| rest.strip_prefix(namespace.as_str())?.strip_prefix(':'));
+
                 account.is_some_and(|account| name == "*" || name == account)
                     && user.as_service_account().is_some_and(|(own, _)| own == namespace)
             }
@@ -219,6 +226,7 @@ impl ResourceRule {
                         .is_some_and(|whole| whole == (&*info.resource, subresource))
             }),
         };
+
         let placed = || {
             if info.namespace.is_empty() {
                 self.cluster
@@ -226,6 +234,7 @@ impl ResourceRule {
                 holds(&self.namespaces, &info.namespace)
             }
         };
+
         holds(&self.verbs, &info.verb) && holds(&self.groups, &info.group) && resource() && placed()
     }
 }
@@ -243,6 +252,7 @@ impl PathRule {
             Some(start) => info.path.starts_with(start),
             None => *pattern == info.path,
         };
+
         holds(&self.verbs, &info.verb) && self.paths.iter().any(fits)
     }
 }
@@ -271,19 +281,25 @@ mod tests {
         let of = |kind: &'static str| objects().filter(move |object| str_at(object, "kind") == kind);
         let mut schemas: Vec<FlowSchema> = of("FlowSchema").map(FlowSchema::read).collect();
         schemas.sort_by_key(|schema| schema.precedence);
+
         let levels: Vec<PriorityLevelConfiguration> = of("PriorityLevelConfiguration")
             .map(PriorityLevelConfiguration::read)
             .collect();
+
         let info = crate::resources::request::info::parse(method, path, &QueryParams::default());
+
         let schema = schemas
             .iter()
             .find(|schema| schema.matches(user, &info))
             .expect("catch-all matches");
+
         let level = levels
             .iter()
             .find(|level| level.name == schema.level)
             .expect("it exists");
+
         let word = if level.limited.is_some() { "" } else { " exempt" };
+
         assert_eq!(
             format!("{} {}{word}", schema.name, level.name),
             want,
@@ -306,14 +322,17 @@ mod tests {
         check(&UserInfo::node("n1"), "PUT", lease, "system-node-high node-high");
         check(&UserInfo::node("n1"), "GET", pods, "system-nodes system");
         let account = UserInfo::service_account("kube-system", "x", "");
+
         check(
             &account,
             "GET",
             pods,
             "kube-system-service-accounts workload-high",
         );
+
         let account = UserInfo::service_account("default", "x", "");
         check(&account, "GET", pods, "service-accounts workload-low");
+
         check(
             &UserInfo::authenticated("jane", &[]),
             "GET",
@@ -329,6 +348,7 @@ mod tests {
                 "metadata": {"name": "s"}, "spec": {"distinguisherMethod": {"type": method}},
             }))
         };
+
         let info = |path: &str| crate::resources::request::info::parse("GET", path, &QueryParams::default());
         let one = info("/api/v1/namespaces/a/pods");
         let two = info("/api/v1/namespaces/b/pods");

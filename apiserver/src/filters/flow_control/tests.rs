@@ -37,6 +37,7 @@ fn objects(shares: u32, queues: Tree) -> Vec<Tree> {
 fn flow(seats: u32, queues: Tree) -> FlowControl {
     let objects = objects(seats, queues);
     let table = FlowTable::new(objects.iter(), None, Duration::ZERO);
+
     FlowControl {
         table: ArcSwap::from_pointee(table),
         clock: Arc::new(PausedClock(tokio::time::Instant::now())),
@@ -55,12 +56,14 @@ async fn send(
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let query = QueryParams::parse(query);
     let info = Arc::new(crate::resources::request::info::parse(method, path, &query));
+
     let stored = || {
         Some(ObjectStats {
             objects: 1000,
             mean_bytes: 1000,
         })
     };
+
     flow.admit(
         (&Arc::new(UserInfo::new(user, &[])), None),
         &info,
@@ -90,10 +93,12 @@ async fn a_waiting_request_gets_the_next_free_seat() {
     let first = ask(&flow, "a").await.ok().expect("a seat is free");
     let mut headers = HeaderMap::new();
     first.flows().add_headers(&mut headers);
+
     assert_eq!(
         (&headers[&SCHEMA_UID], &headers[&LEVEL_UID]),
         (&"schema".parse().expect("text"), &"level".parse().expect("text"))
     );
+
     let mut second = Box::pin(ask(&flow, "b"));
     assert!(futures::poll!(&mut second).is_pending());
     assert_eq!(held_and_waiting(&flow), (1, 1));
@@ -110,15 +115,18 @@ async fn cancelled_and_timed_out_requests_leave_the_queue() {
     assert!(futures::poll!(&mut cancelled).is_pending());
     drop(cancelled);
     assert_eq!(held_and_waiting(&flow), (1, 0));
+
     let rejected = ask(&flow, "c")
         .await
         .err()
         .expect("the paused clock advances to the timeout");
+
     assert!(rejected.flows.is_some_and(|flows| flows.schema.name == "all"));
     assert_eq!((rejected.retry_after, held_and_waiting(&flow)), (1, (1, 0)));
     let (_, _, counts) = flow.counts().remove(0);
     assert_eq!(counts.rejections().last(), Some(("time-out", 1)));
     assert_eq!(counts.waited_rejected.count(), 1);
+
     // A request that is cancelled after it got a seat gives the seat back.
     let mut granted = Box::pin(ask(&flow, "d"));
     assert!(futures::poll!(&mut granted).is_pending());
@@ -142,23 +150,28 @@ async fn an_update_keeps_unchanged_levels() {
     let flow = flow(1, queued());
     let first = ask(&flow, "a").await.ok().expect("a seat is free");
     let same = objects(1, queued());
+
     flow.table.store(Arc::new(FlowTable::new(
         same.iter(),
         Some(&flow.table.load()),
         Duration::ZERO,
     )));
+
     assert_eq!(held_and_waiting(&flow), (1, 0));
     let wider = objects(2, queued());
+
     flow.table.store(Arc::new(FlowTable::new(
         wider.iter(),
         Some(&flow.table.load()),
         Duration::ZERO,
     )));
+
     assert_eq!(
         held_and_waiting(&flow),
         (0, 0),
         "a changed level starts empty; requests of the old one end there"
     );
+
     drop(first);
     assert_eq!(held_and_waiting(&flow), (0, 0));
 }
@@ -169,28 +182,36 @@ const WATCH: &str = "/api/v1/namespaces/a/configmaps?watch=1&resourceVersion=5";
 async fn a_write_holds_seats_while_watches_are_notified() {
     let flow = flow(1, queued());
     let mut watched = Vec::new();
+
     for _ in 0..25 {
         let mut granted = send(&flow, "w", "GET", WATCH)
             .await
             .ok()
             .expect("earlier watches gave back their seats");
+
         watched.extend(granted.take_watched());
     }
+
     let write = send(&flow, "a", "POST", "/api/v1/namespaces/a/configmaps")
         .await
         .ok()
         .expect("free");
+
     drop(write);
+
     assert_eq!(
         held_and_waiting(&flow),
         (1, 0),
         "three seats for five milliseconds become one for fifteen"
     );
+
     let before = flow.clock.now();
+
     assert!(
         ask(&flow, "b").await.is_ok(),
         "a task dispatches the request when the seat becomes free"
     );
+
     let waited = flow.clock.now() - before;
     assert!((15..=17).contains(&waited.as_millis()), "{waited:?}");
     drop(watched);
@@ -201,10 +222,12 @@ async fn a_write_holds_seats_while_watches_are_notified() {
 #[tokio::test(start_paused = true)]
 async fn a_watch_holds_seats_until_its_initial_state_is_sent() {
     let flow = flow(600, queued());
+
     let watch = send(&flow, "w", "GET", "/api/v1/configmaps?watch=1")
         .await
         .ok()
         .expect("free");
+
     assert_eq!(held_and_waiting(&flow), (10, 0));
     let seats = InitialSeats::new(watch);
     let other = seats.clone();
@@ -218,33 +241,43 @@ async fn a_watch_holds_seats_until_its_initial_state_is_sent() {
 #[tokio::test(start_paused = true)]
 async fn debug_pages_show_levels_queues_and_requests() {
     let flow = flow(1, queued());
+
     let runs = send(&flow, "a", "GET", "/api/v1/namespaces/x/pods/p")
         .await
         .ok()
         .expect("free");
+
     tokio::time::advance(Duration::from_millis(1500)).await;
+
     let mut waits = Box::pin(send(
         &flow,
         "b",
         "PUT",
         "/apis/apps/v1/namespaces/y/deployments/d/scale",
     ));
+
     assert!(futures::poll!(&mut waits).is_pending());
+
     let cells = |page: &str, details: bool| -> Vec<Vec<String>> {
         let text = flow.dump(page, details).expect("a page");
         let line = |line: &str| line.split(',').map(|cell| cell.trim().to_owned()).collect();
         text.lines().map(line).collect()
     };
+
     let levels = cells("dump_priority_levels", false);
+
     assert_eq!(
         levels[1],
         ["few", "1", "false", "false", "1", "1", "1", "0", "0", "0"]
     );
+
     assert_eq!(
         levels[2],
         ["many", "0", "true", "false", "0", "0", "0", "0", "0", "0"]
     );
+
     let queues = cells("dump_queues", false);
+
     assert_eq!(
         queues[1],
         [
@@ -259,8 +292,10 @@ async fn debug_pages_show_levels_queues_and_requests() {
             "0.00300000ss"
         ]
     );
+
     let requests = cells("dump_requests", true);
     let times = ["1970-01-01T00:00:00Z", "1970-01-01T00:00:01.5Z"];
+
     let waiting = [
         "few",
         "all",
@@ -273,7 +308,9 @@ async fn debug_pages_show_levels_queues_and_requests() {
         "0s",
         "0001-01-01T00:00:00Z",
     ];
+
     assert_eq!(requests[1][..10], waiting);
+
     assert_eq!(
         requests[1][10..],
         [
@@ -287,10 +324,12 @@ async fn debug_pages_show_levels_queues_and_requests() {
             "scale"
         ]
     );
+
     assert_eq!(
         requests[2][..10],
         ["few", "all", "0", "-1", "a", times[0], "1", "0", "0s", times[0]]
     );
+
     assert_eq!(cells("dump_requests", false)[1].len(), 10);
     assert_eq!(flow.dump("dump_everything", false), None);
     drop(runs);
@@ -304,11 +343,13 @@ async fn controllers_wait_while_leases_are_queued_but_not_for_ever() {
         objects[0]["metadata"]["name"] = level.into();
         objects[2]["spec"]["priorityLevelConfiguration"]["name"] = level.into();
         flow.update(&objects);
+
         let waited = async || {
             let began = tokio::time::Instant::now();
             flow.yield_to_leases().await;
             began.elapsed().as_millis()
         };
+
         let _running = ask(&flow, "a").await;
         assert_eq!(waited().await, 0);
         let mut queued = Box::pin(ask(&flow, "b"));
@@ -323,9 +364,11 @@ async fn one_party_takes_half_of_the_seats_at_most() {
     let flow = flow(40, queued());
     let query = QueryParams::default();
     let info = Arc::new(crate::resources::request::info::parse("GET", "/version", &query));
+
     let ask = async |name: String| {
         let user = Arc::new(UserInfo::new(&name, &[]));
         let party = crate::filters::parties::party(&user);
+
         flow.admit(
             (&user, Some(party)),
             &info,
@@ -336,11 +379,14 @@ async fn one_party_takes_half_of_the_seats_at_most() {
         .await
         .ok()
     };
+
     let accounts = (0..1000).map(|number| ask(format!("system:serviceaccount:shop:a{number}")));
+
     let other = async {
         tokio::time::sleep(Duration::from_secs(1)).await;
         (held_and_waiting(&flow), ask("ann".to_owned()).await.is_some())
     };
+
     let (held, other) = tokio::join!(futures::future::join_all(accounts), other);
     assert_eq!((held.iter().flatten().count(), other), (20, ((20, 0), true)));
 }
@@ -349,10 +395,12 @@ async fn one_party_takes_half_of_the_seats_at_most() {
 #[tokio::test(start_paused = true)]
 async fn no_renewal_of_a_node_is_refused_and_nothing_else_passes_with_it() {
     let flow = FlowControl::new(Arc::new(PausedClock(tokio::time::Instant::now())));
+
     let send = async |node: usize, target: String| {
         let user = Arc::new(UserInfo::node(&node.to_string()));
         let query = QueryParams::default();
         let info = Arc::new(crate::resources::request::info::parse("PUT", &target, &query));
+
         flow.admit(
             (&user, Some(user.name.as_str())),
             &info,
@@ -363,22 +411,28 @@ async fn no_renewal_of_a_node_is_refused_and_nothing_else_passes_with_it() {
         .await
         .ok()
     };
+
     let lease =
         |node: usize| format!("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/{node}");
+
     // No renewal ends, so some find the queues full, and the others wait in vain.
     let mut running = futures::future::join_all((0..5000).map(|node| send(node, lease(node)))).await;
     assert_eq!(running.iter().flatten().count(), 5000);
+
     assert!(
         flow.counts()
             .iter()
             .all(|(_, _, counts)| counts.rejections().all(|(_, count)| count == 0))
     );
+
     // Borrowed seats must not let the following requests run.
     flow.rebalanced_at.store(u64::MAX, Ordering::Relaxed);
+
     assert!(
         send(4999, lease(4999)).await.is_none(),
         "a node has one spare seat"
     );
+
     running.pop();
     assert!(send(4999, lease(1)).await.is_none(), "the lease of another node");
     assert!(send(4999, "/api/v1/nodes/4999/status".to_owned()).await.is_none());

@@ -27,9 +27,11 @@ impl WatchTracker {
         if info.resource == "pods" && selects_one_node(query) {
             return None;
         }
+
         let mut counts = self.counts();
         let scope = scope(&counts, info, &info.namespace, &info.name);
         *counts.entry(scope).or_default() += 1;
+
         Some(WatchGuard {
             watches: self.clone(),
             scope,
@@ -39,21 +41,27 @@ impl WatchTracker {
     /// Number of watches that a write notifies: those of all objects, of the namespace and of the object.
     pub(super) fn count_for(&self, info: &RequestInfo) -> u32 {
         let counts = self.counts();
+
         if counts.is_empty() {
             return 0;
         }
+
         let count = |namespace: &str, name: &str| {
             counts
                 .get(&scope(&counts, info, namespace, name))
                 .map_or(0, |count| *count)
         };
+
         let mut sum = count("", "");
+
         if !info.namespace.is_empty() {
             sum += count(&info.namespace, "");
         }
+
         if !info.name.is_empty() {
             sum += count(&info.namespace, &info.name);
         }
+
         sum
     }
 
@@ -65,8 +73,10 @@ impl WatchTracker {
 impl Drop for WatchGuard {
     fn drop(&mut self) {
         let mut counts = self.watches.counts();
+
         if let Some(count) = counts.get_mut(&self.scope) {
             *count -= 1;
+
             if *count == 0 {
                 counts.remove(&self.scope);
             }
@@ -82,6 +92,7 @@ fn scope(counts: &WatchCounts, info: &RequestInfo, namespace: &str, name: &str) 
 
 fn selects_one_node(query: &QueryParams) -> bool {
     let selector = fields::FieldSelector::parse(query.text("fieldSelector"));
+
     selector.is_ok_and(|selector| {
         selector
             .required("spec.nodeName")
@@ -96,6 +107,7 @@ mod tests {
     fn read(method: &str, target: &str) -> (RequestInfo, QueryParams) {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let query = QueryParams::parse(query);
+
         (
             crate::resources::request::info::parse(method, path, &query),
             query,
@@ -105,10 +117,12 @@ mod tests {
     #[test]
     fn a_write_notifies_watches_of_kind_namespace_and_object() {
         let watches = WatchTracker::default();
+
         let begin = |target: &str| {
             let (info, query) = read("GET", &format!("{target}watch=1"));
             watches.begin(&info, &query)
         };
+
         let kept = [
             begin("/api/v1/pods?"),
             begin("/api/v1/namespaces/a/pods?"),
@@ -116,6 +130,7 @@ mod tests {
             begin("/api/v1/namespaces/b/pods?"),
             begin("/api/v1/namespaces/a/configmaps?"),
         ];
+
         assert!(begin("/api/v1/pods?fieldSelector=spec.nodeName%3Dn1&").is_none());
         let of = |method: &str, target: &str| watches.count_for(&read(method, target).0);
         assert_eq!(of("POST", "/api/v1/namespaces/a/pods"), 2);

@@ -75,26 +75,32 @@ impl ActivityTracker {
     pub(crate) fn client(&self, user: &str, agent: &str) -> Arc<ClientActivity> {
         let agent = &agent[..agent.floor_char_boundary(AGENT_CHARS_MAX)];
         let mut clients = lock(&self.clients);
+
         if let Some(known) = clients
             .get(user)
             .and_then(|own| own.iter().find(|client| client.agent == agent))
         {
             return known.clone();
         }
+
         let requests = |client: &Arc<ClientActivity>| client.requests.load(Relaxed);
+
         if clients.len() >= USERS_MAX && !clients.contains_key(user) {
             let mut users: Vec<_> = clients.drain().collect();
             users.sort_by_cached_key(|(_, own)| own.iter().map(requests).sum::<u64>());
             clients.extend(users.into_iter().skip(USERS_MAX / 4));
         }
+
         let own = clients.entry(user.to_owned()).or_default();
         own.sort_by_cached_key(|client| std::cmp::Reverse(requests(client)));
         own.truncate(PROGRAMS_MAX - 1);
+
         let client = Arc::new(ClientActivity {
             user: user.to_owned(),
             agent: agent.to_owned(),
             ..ClientActivity::default()
         });
+
         own.push(client.clone());
         client
     }
@@ -102,6 +108,7 @@ impl ActivityTracker {
     pub(crate) fn written(&self, resource: &Arc<str>, manager: &str) {
         let mut writes = lock(&self.writes);
         let managers = writes.entry(resource.clone()).or_default();
+
         match managers.get_mut(manager) {
             Some(count) => *count += 1,
             None => {
@@ -129,12 +136,14 @@ impl ActivityTracker {
         watch.client.watches.fetch_add(1, Relaxed);
         let watch = Arc::new(watch);
         let mut watches = lock(&self.watches);
+
         // Ended watches are removed when the list would have to grow, which keeps the cost per watch constant.
         if watches.len() == watches.capacity() {
             watches.retain(|watch| watch.strong_count() > 0);
             let living = watches.len();
             watches.reserve(living);
         }
+
         watches.push(Arc::downgrade(&watch));
         watch
     }
@@ -149,16 +158,20 @@ impl ActivityTracker {
         let mut clients: Vec<Arc<ClientActivity>> = lock(&self.clients).values().flatten().cloned().collect();
         clients.sort_by_cached_key(|client| std::cmp::Reverse(client.micros.load(Relaxed)));
         let mut watches = self.open_watches();
+
         watches.sort_by_cached_key(|watch| {
             (
                 std::cmp::Reverse((watch.lag(now), watch.queued_bytes())),
                 watch.began,
             )
         });
+
         let mut writes = self.writes();
         writes.sort_by_key(|(_, _, count)| std::cmp::Reverse(*count));
+
         let write =
             |(resource, manager, count)| json!({"resource": resource, "manager": manager, "writes": count});
+
         json!({
             "clients": clients.iter().take(REPORTED_MAX).map(|client| client.report()).collect::<Tree>(),
             "watchCount": watches.len(),
@@ -169,11 +182,13 @@ impl ActivityTracker {
 
     pub(crate) fn write(&self, now: Timestamp, out: &mut MetricsPage) {
         let name = "kontiki_store_writes_total";
+
         out.family(
             name,
             "counter",
             "Number of writes that this server has proposed for clients.",
         );
+
         for (resource, manager, count) in self.writes() {
             out.sample(
                 name,
@@ -181,29 +196,37 @@ impl ActivityTracker {
                 count,
             );
         }
+
         let watches = self.open_watches();
+
         let lag = watches
             .iter()
             .map(|watch| watch.lag(now))
             .max()
             .unwrap_or_default();
+
         out.gauge("kontiki_watch_active", "Number of open watches.", watches.len());
+
         out.gauge(
             "kontiki_watch_lag_seconds",
             "Longest time that a watch has been waiting for its client.",
             lag.as_secs_f64(),
         );
+
         let queued: u64 = watches.iter().map(|watch| watch.queued_bytes()).sum();
+
         out.gauge(
             "kontiki_watch_queued_bytes",
             "Size of the events that clients have not read.",
             queued,
         );
+
         out.family(
             "kontiki_watch_cut_total",
             "counter",
             "Number of watches that the server has ended early.",
         );
+
         for (reason, count) in ["slow", "compacted"].iter().zip(&self.cut) {
             out.sample(
                 "kontiki_watch_cut_total",
@@ -219,6 +242,7 @@ impl ActivityTracker {
 
     fn writes(&self) -> Vec<(Arc<str>, String, u64)> {
         let mut all = Vec::new();
+
         for (resource, managers) in &*lock(&self.writes) {
             all.extend(
                 managers
@@ -226,6 +250,7 @@ impl ActivityTracker {
                     .map(|(manager, count)| (resource.clone(), manager.clone(), *count)),
             );
         }
+
         all
     }
 }
@@ -233,11 +258,14 @@ impl ActivityTracker {
 impl ClientActivity {
     pub(crate) fn answered(&self, code: u16, took: Duration, is_list: bool) {
         self.requests.fetch_add(1, Relaxed);
+
         self.micros
             .fetch_add(u64::try_from(took.as_micros()).unwrap_or(u64::MAX), Relaxed);
+
         if code >= 400 {
             self.errors.fetch_add(1, Relaxed);
         }
+
         if is_list {
             self.lists.fetch_add(1, Relaxed);
         }
@@ -255,6 +283,7 @@ impl ClientActivity {
 impl WatchActivity {
     fn lag(&self, now: Timestamp) -> Duration {
         let blocked = Some(self.blocked_ms.load(Relaxed)).filter(|since| *since > 0);
+
         Duration::from_millis(
             blocked
                 .and_then(|since| u64::try_from(now.as_millisecond() - since).ok())
@@ -282,20 +311,25 @@ mod tests {
     fn names_that_clients_choose_take_bounded_room() {
         let activity = ActivityTracker::default();
         let resource = Arc::from("pods");
+
         activity
             .client("busy", "kubectl")
             .answered(200, Duration::from_secs(1), false);
+
         for number in 0..2 * USERS_MAX - 1 {
             activity.client(&number.to_string(), "a");
             activity.client("busy", &format!("{number}{}", "ä".repeat(200)));
             activity.written(&resource, &format!("\"{number}\n"));
         }
+
         assert_eq!(lock(&activity.clients).len(), USERS_MAX);
         assert_eq!(lock(&activity.clients)["busy"].len(), PROGRAMS_MAX);
+
         assert_eq!(
             activity.report(Timestamp::UNIX_EPOCH)["clients"][0]["agent"],
             "kubectl"
         );
+
         let mut out = MetricsPage::default();
         activity.write(Timestamp::UNIX_EPOCH, &mut out);
         let text = out.into_string();

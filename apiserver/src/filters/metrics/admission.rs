@@ -35,6 +35,7 @@ impl CounterFamily {
 
     fn add(&self, labels: String) {
         let mut series = self.series.lock().unwrap_or_else(PoisonError::into_inner);
+
         if series.len() < SERIES_MAX || series.contains_key(&labels) {
             *series.entry(labels).or_default() += 1;
         }
@@ -42,6 +43,7 @@ impl CounterFamily {
 
     fn write(&self, out: &mut MetricsPage) {
         out.family(self.name, "counter", self.help);
+
         for (labels, count) in &*self.series.lock().unwrap_or_else(PoisonError::into_inner) {
             out.sample(self.name, labels, count);
         }
@@ -68,6 +70,7 @@ impl HistogramFamily {
 
     fn add(&self, labels: String, took: Duration) {
         let mut series = self.series.lock().unwrap_or_else(PoisonError::into_inner);
+
         if series.len() < SERIES_MAX || series.contains_key(&labels) {
             series
                 .entry(labels)
@@ -78,6 +81,7 @@ impl HistogramFamily {
 
     fn write(&self, out: &mut MetricsPage) {
         out.family(self.name, "histogram", self.help);
+
         for (labels, histogram) in &*self.series.lock().unwrap_or_else(PoisonError::into_inner) {
             histogram.write(self.name, labels, out);
         }
@@ -211,32 +215,41 @@ impl AdmissionMetrics {
         let WebhookCall {
             webhook, operation, ..
         } = *asked;
+
         let kind = asked.kind();
+
         let (code, error, is_refused) = match answered {
             WebhookOutcome::Allowed => (200, "no_error", false),
             WebhookOutcome::Refused(code) => (code.min(CODE_MAX), "no_error", true),
             WebhookOutcome::FailedOpen => (503, "calling_webhook_error", false),
             WebhookOutcome::FailedClosed => (503, "calling_webhook_error", true),
         };
+
         if matches!(
             answered,
             WebhookOutcome::FailedOpen | WebhookOutcome::FailedClosed
         ) {
             self.failed.count(&[webhook]);
         }
+
         if took.as_secs() >= 1 {
             self.slow.count(&[webhook]);
         }
+
         let of = format!("name=\"{webhook}\",operation=\"{operation}\"");
+
         self.requests.add(format!(
             "code=\"{code}\",{of},rejected=\"{is_refused}\",type=\"{kind}\""
         ));
+
         self.durations
             .add(format!("{of},rejected=\"{is_refused}\",type=\"{kind}\""), took);
+
         if is_refused {
             let labels = format!("error_type=\"{error}\",{of},rejection_code=\"{code}\",type=\"{kind}\"");
             self.rejections.add(labels);
         }
+
         if answered == WebhookOutcome::FailedOpen {
             self.ignored_failures
                 .add(format!("name=\"{webhook}\",type=\"{kind}\""));
@@ -248,8 +261,10 @@ impl AdmissionMetrics {
         let WebhookCall {
             webhook, operation, ..
         } = *asked;
+
         let kind = if asked.mutates { "admit" } else { "validate" };
         let labels = format!("kind=\"webhook\",name=\"{webhook}\",operation=\"{operation}\",type=\"{kind}\"");
+
         if has_failed {
             &self.condition_errors
         } else {
@@ -265,10 +280,13 @@ impl AdmissionMetrics {
             binding,
             took,
         } = *check;
+
         let error = error_type(error);
+
         let labels = format!(
             "enforcement_action=\"{action}\",error_type=\"{error}\",policy=\"{policy}\",policy_binding=\"{binding}\""
         );
+
         self.validations.add(labels.clone());
         self.validation_times.add(labels, took);
     }
@@ -280,6 +298,7 @@ impl AdmissionMetrics {
             binding,
             took,
         } = *check;
+
         let error = error_type(error);
         let labels = format!("error_type=\"{error}\",policy=\"{policy}\",policy_binding=\"{binding}\"");
         self.mutations.add(labels.clone());
@@ -307,23 +326,28 @@ mod tests {
     #[test]
     fn calls_and_checks_are_counted_under_the_names_of_upstream() {
         let counters = AdmissionMetrics::default();
+
         let asked = WebhookCall {
             webhook: "a.b.c",
             mutates: false,
             operation: "CREATE",
         };
+
         counters.called(&asked, WebhookOutcome::Refused(799), Duration::from_millis(7));
         counters.called(&asked, WebhookOutcome::FailedOpen, Duration::from_millis(7));
+
         let check = PolicyCheck {
             policy: "p",
             binding: "b",
             took: Duration::from_micros(3),
         };
+
         counters.validated(&check, None, "deny");
         counters.mutated(&check, Some(PolicyErrorType::Compile));
         let mut out = MetricsPage::default();
         counters.write(&mut out);
         let text = out.into_string();
+
         for line in [
             "apiserver_admission_webhook_rejection_count{error_type=\"no_error\",name=\"a.b.c\",operation=\"CREATE\",rejection_code=\"600\",type=\"validating\"} 1",
             "apiserver_admission_webhook_fail_open_count{name=\"a.b.c\",type=\"validating\"} 1",

@@ -22,21 +22,26 @@ impl ApiServiceOutages {
     /// Writes the state of each APIService, and the numbers of outages.
     pub(crate) fn write(&self, registered: &RegisteredApiServices, out: &mut MetricsPage) {
         let name = "aggregator_unavailable_apiservice";
+
         out.family(
             name,
             "gauge",
             "1 if the server behind an APIService does not answer.",
         );
+
         for service in &registered.services {
             let is_unavailable = service.remote.as_ref().is_some_and(|remote| !remote.is_available);
             out.sample(name, &label("name", &service.name), u8::from(is_unavailable));
         }
+
         let name = "aggregator_unavailable_apiservice_total";
+
         out.family(
             name,
             "counter",
             "Number of times that an available APIService became unavailable.",
         );
+
         for ((service, reason), count) in self.0.lock().expect("no panic while the lock is held").iter() {
             out.sample(
                 name,

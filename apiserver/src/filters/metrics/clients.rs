@@ -14,6 +14,7 @@ use values::metrics::{Histogram, MetricsPage};
 
 /// Upper bounds of the durations in seconds, as in upstream.
 const SECONDS: [f64; 12] = [0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0];
+
 const METHODS: [Method; 5] = [
     Method::GET,
     Method::POST,
@@ -21,10 +22,12 @@ const METHODS: [Method; 5] = [
     Method::PATCH,
     Method::DELETE,
 ];
+
 /// Status codes that are counted separately. Others are counted by their class, such as `5xx`.
 const CODES: [u16; 20] = [
     200, 201, 202, 400, 401, 403, 404, 405, 406, 409, 410, 413, 415, 422, 429, 500, 501, 502, 503, 504,
 ];
+
 const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 /// Clients in this process have no address.
 const HOST: &str = "localhost";
@@ -47,16 +50,20 @@ impl ClientMetrics {
     /// The counters of a component.
     pub(crate) fn of(&self, component: &str) -> Arc<ComponentRequests> {
         let mut clients = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+
         if let Some(counts) = clients.get(component) {
             return counts.clone();
         }
+
         let method = || MethodMetrics {
             codes: std::array::from_fn(|_| AtomicU64::new(0)),
             durations: Histogram::new(&SECONDS),
         };
+
         let counts = Arc::new(ComponentRequests {
             by_method: std::array::from_fn(|_| method()),
         });
+
         clients.insert(component.to_owned(), counts.clone());
         counts
     }
@@ -67,6 +74,7 @@ impl ComponentRequests {
         let Some(counts) = self.by_method.get(method) else {
             return;
         };
+
         let known = CODES.iter().position(|code| *code == status.as_u16());
         let class = usize::from(status.as_u16() / 100).clamp(1, CLASSES.len()) - 1;
         counts.codes[known.unwrap_or(CODES.len() + class)].fetch_add(1, Ordering::Relaxed);
@@ -78,17 +86,21 @@ impl ComponentRequests {
         let codes: Vec<String> = codes.collect();
         let name = "rest_client_requests_total";
         out.family(name, "counter", "Number of requests to the API server.");
+
         for (method, counts) in METHODS.iter().zip(&self.by_method) {
             for (code, count) in codes.iter().zip(&counts.codes) {
                 let count = count.load(Ordering::Relaxed);
+
                 if count > 0 {
                     let labels = format!("code=\"{code}\",host=\"{HOST}\",method=\"{method}\"");
                     out.sample(name, &labels, count);
                 }
             }
         }
+
         let name = "rest_client_request_duration_seconds";
         out.family(name, "histogram", "Time until the API server answered.");
+
         for (method, counts) in METHODS.iter().zip(&self.by_method) {
             counts
                 .durations
@@ -112,6 +124,7 @@ impl<F> CountedRequest<F> {
             .iter()
             .position(|known| known == method)
             .unwrap_or(METHODS.len());
+
         Self {
             answer,
             counts,
@@ -129,9 +142,11 @@ where
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let answer = std::task::ready!(Pin::new(&mut self.answer).poll(context));
+
         if let Ok(answer) = &answer {
             self.counts.count(self.method, answer.status(), self.began);
         }
+
         Poll::Ready(answer)
     }
 }
@@ -144,19 +159,24 @@ mod tests {
     fn requests_are_counted_by_method_and_code() {
         let clients = ClientMetrics::default();
         let counts = clients.of("kube-scheduler");
+
         for code in [200, 200, 409, 418] {
             let status = StatusCode::from_u16(code).expect("a code");
             clients.of("kube-scheduler").count(1, status, Instant::now());
         }
+
         let mut out = MetricsPage::default();
         counts.write(&mut out);
         let text = out.into_string();
+
         for (code, count) in [("200", 2), ("409", 1), ("4xx", 1)] {
             let line = format!(
                 "rest_client_requests_total{{code=\"{code}\",host=\"localhost\",method=\"POST\"}} {count}\n"
             );
+
             assert!(text.contains(&line), "{line} in {text}");
         }
+
         assert!(
             text.contains("duration_seconds_count{host=\"localhost\",verb=\"POST\"} 4\n"),
             "{text}"

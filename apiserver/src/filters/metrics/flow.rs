@@ -21,6 +21,7 @@ pub(super) fn write(flow: &FlowControl, out: &mut MetricsPage) {
             )
         })
         .collect();
+
     requests(&rows, out);
     durations(&rows, out);
     sizes(&rows, out);
@@ -30,35 +31,43 @@ pub(super) fn write(flow: &FlowControl, out: &mut MetricsPage) {
 fn requests(rows: &[FlowSeries], out: &mut MetricsPage) {
     let name = "apiserver_flowcontrol_dispatched_requests_total";
     out.family(name, "counter", "Number of requests that got seats.");
+
     each(name, rows, out, |counts| {
         counts.dispatched.load(Ordering::Relaxed)
     });
+
     let name = "apiserver_flowcontrol_rejected_requests_total";
     out.family(name, "counter", "Number of rejected requests.");
+
     for (labels, counts) in rows {
         for (reason, count) in counts.rejections().filter(|(_, count)| *count > 0) {
             out.sample(name, &format!("{labels},reason=\"{reason}\""), count);
         }
     }
+
     let mut gauge = |name: &str, help: &str, value: fn(&FlowSchemaMetrics) -> i64| {
         out.family(name, "gauge", help);
         each(name, rows, out, value);
     };
+
     gauge(
         "apiserver_flowcontrol_current_executing_requests",
         "Number of executing requests.",
         |counts| counts.executing.load(Ordering::Relaxed),
     );
+
     gauge(
         "apiserver_flowcontrol_current_executing_seats",
         "Number of seats held by executing requests.",
         |counts| counts.executing_seats.load(Ordering::Relaxed),
     );
+
     gauge(
         "apiserver_flowcontrol_current_inqueue_requests",
         "Number of requests waiting in queues.",
         |counts| counts.waiting.load(Ordering::Relaxed),
     );
+
     gauge(
         "apiserver_flowcontrol_current_inqueue_seats",
         "Number of seats needed by waiting requests.",
@@ -80,6 +89,7 @@ fn each<T: Display>(
 fn durations(rows: &[FlowSeries], out: &mut MetricsPage) {
     let name = "apiserver_flowcontrol_request_wait_duration_seconds";
     out.family(name, "histogram", "Time that requests waited for seats.");
+
     for (labels, counts) in rows {
         histogram(
             name,
@@ -88,6 +98,7 @@ fn durations(rows: &[FlowSeries], out: &mut MetricsPage) {
             seconds,
             out,
         );
+
         histogram(
             name,
             &format!("{labels},execute=\"false\""),
@@ -96,12 +107,15 @@ fn durations(rows: &[FlowSeries], out: &mut MetricsPage) {
             out,
         );
     }
+
     let name = "apiserver_flowcontrol_request_execution_seconds";
+
     out.family(
         name,
         "histogram",
         "Time that requests held seats. Watches hold them until the initial state is sent.",
     );
+
     for (labels, counts) in rows {
         histogram(
             name,
@@ -110,6 +124,7 @@ fn durations(rows: &[FlowSeries], out: &mut MetricsPage) {
             seconds,
             out,
         );
+
         histogram(
             name,
             &format!("{labels},type=\"watch\""),
@@ -141,9 +156,11 @@ fn sizes(rows: &[FlowSeries], out: &mut MetricsPage) {
             |counts| &counts.lengths,
         ),
     ];
+
     for (name, help, of) in families {
         let name = format!("apiserver_flowcontrol_{name}");
         out.family(&name, "histogram", help);
+
         for (labels, counts) in rows {
             histogram(&name, labels, of(counts), whole, out);
         }
@@ -167,9 +184,11 @@ fn histogram(name: &str, labels: &str, of: &FlowHistogram, unit: fn(u64) -> f64,
 
 fn seats(flow: &FlowControl, out: &mut MetricsPage) {
     let levels = flow.seats();
+
     let mut gauge = |name: &str, help: &str, value: fn(&crate::filters::flow_control::SeatMetrics) -> f64| {
         let name = format!("apiserver_flowcontrol_{name}");
         out.family(&name, "gauge", help);
+
         for seats in &levels {
             out.sample(
                 &name,
@@ -178,26 +197,31 @@ fn seats(flow: &FlowControl, out: &mut MetricsPage) {
             );
         }
     };
+
     gauge(
         "nominal_limit_seats",
         "Number of seats by concurrency shares.",
         |seats| seats.nominal.into(),
     );
+
     gauge(
         "lower_limit_seats",
         "Number of seats that are never lent.",
         |seats| seats.min.into(),
     );
+
     gauge(
         "upper_limit_seats",
         "Number of seats including all that can be borrowed.",
         |seats| seats.max.into(),
     );
+
     gauge(
         "current_limit_seats",
         "Number of seats after lending and borrowing.",
         |seats| seats.now.into(),
     );
+
     gauge(
         "current_r",
         "Virtual time of the priority level, in seat-seconds per queue.",

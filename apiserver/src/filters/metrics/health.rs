@@ -33,6 +33,7 @@ impl HealthMetrics {
     pub(crate) fn write(&self, out: &mut MetricsPage) {
         let all = self.results();
         out.family(LAST, "gauge", "Whether a health check passed when it last ran.");
+
         for ((name, endpoint), results) in all.iter() {
             out.sample(
                 LAST,
@@ -40,9 +41,12 @@ impl HealthMetrics {
                 u8::from(results.last_passed),
             );
         }
+
         out.family(TOTAL, "counter", "Number of runs of a health check by result.");
+
         for ((name, endpoint), results) in all.iter() {
             let counts = [("error", results.failed), ("success", results.passed)];
+
             for (status, count) in counts.into_iter().filter(|(_, count)| *count > 0) {
                 out.sample(
                     TOTAL,

@@ -47,6 +47,7 @@ fn limit_for(host_bytes: u64) -> Option<String> {
 #[test]
 fn the_limit_of_a_new_cluster_is_a_quarter_of_a_small_host() {
     let limits = [1 << 20, 2 << 30, 32 << 30].map(limit_for);
+
     assert_eq!(
         limits.each_ref().map(Option::as_deref),
         [Some("64Mi"), Some("512Mi"), None]
@@ -62,6 +63,7 @@ fn memory_is_short_from_three_quarters_of_the_limit() {
         }
         .is_short()
     };
+
     assert_eq!(
         [4_096_000, 1_300_000, 1_400_000].map(is_short),
         [false, true, false]

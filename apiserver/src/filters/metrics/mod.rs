@@ -106,6 +106,7 @@ impl RequestLabels {
         let place = |subs: &[SubresourceInfo]| subs.iter().position(|sub| sub.name == info.subresource);
         let sub = kind.and_then(|kind| place(&kind.subresources));
         let streams = matches!(&*info.subresource, "attach" | "exec" | "portforward" | "proxy");
+
         let verb = match sub {
             Some(_) if streams => VERBS.len() - 1,
             _ => VERBS
@@ -113,15 +114,19 @@ impl RequestLabels {
                 .position(|(verb, _)| *verb == info.verb)
                 .unwrap_or(VERBS.len() - 2),
         };
+
         let scope = match () {
             () if !info.is_resource => RequestScope::None,
             () if !info.name.is_empty() || info.verb == "create" => RequestScope::Resource,
             () if !info.namespace.is_empty() => RequestScope::Namespace,
             () => RequestScope::Cluster,
         };
+
         let place =
             |place: usize| u8::try_from(place).expect("there are fewer than 256 verbs and subresources");
+
         let subresource = place(sub.map_or(0, |sub| sub + 1));
+
         let key = RequestSeriesKey {
             verb: place(verb),
             kind: kind.map(|kind| kind.id),
@@ -129,6 +134,7 @@ impl RequestLabels {
             scope,
             dry_run,
         };
+
         Self {
             key,
             kind: kind.cloned(),
@@ -148,11 +154,13 @@ impl RequestSeriesKey {
             }
             None => 0,
         };
+
         let key = Self {
             kind: Some(to.id),
             subresource: u8::try_from(subresource).ok()?,
             ..self
         };
+
         Some(RequestLabels {
             key,
             kind: Some(to.clone()),
@@ -201,6 +209,7 @@ impl DurationHistogram {
         let bucket = BUCKETS_MS
             .iter()
             .position(|bound| took <= Duration::from_millis(*bound));
+
         self.buckets[bucket.unwrap_or(BUCKETS_MS.len())] += 1;
         self.sum += took;
     }
@@ -210,6 +219,7 @@ impl DurationHistogram {
             .iter_mut()
             .zip(other.buckets)
             .for_each(|(sum, count)| *sum += count);
+
         self.sum += other.sum;
     }
 }
@@ -230,6 +240,7 @@ impl RequestSeries {
                 None => self.codes.push((*code, *count)),
             }
         }
+
         self.whole.add(&other.whole);
         self.served.add(&other.served);
         self.refused += other.refused;
@@ -288,6 +299,7 @@ impl Default for RequestMetrics {
 impl RequestMetrics {
     fn row<T>(&self, labels: &RequestLabels, act: impl FnOnce(&mut RequestSeries) -> T) -> T {
         let mut rows = self.rows.lock().expect("no panic while the lock is held");
+
         act(rows.entry(labels.key).or_insert_with(|| RequestSeries {
             kind: labels.kind.clone(),
             ..RequestSeries::default()
@@ -304,10 +316,13 @@ impl RequestMetrics {
                 &kind.resource.plural,
             )
         };
+
         let is_outdated = |kind: &ServedKind| served(kind).is_none_or(|served| served.id != kind.id);
         let mut rows = self.rows.lock().expect("no panic while the lock is held");
+
         let outdated =
             rows.extract_if(|_, row| row.running == 0 && row.kind.as_deref().is_some_and(is_outdated));
+
         for (key, row) in outdated.into_iter().collect::<Vec<_>>() {
             match row
                 .kind
@@ -328,7 +343,9 @@ impl RequestMetrics {
                     .add(&row),
             }
         }
+
         drop(rows);
+
         self.activity
             .retain_resources(&catalog.kinds().iter().map(|kind| &*kind.stored_as).collect());
     }
@@ -337,10 +354,12 @@ impl RequestMetrics {
     pub(crate) fn answered(&self, labels: &RequestLabels, code: u16, took: Option<RequestLatency>) {
         self.row(labels, |row| {
             row.count(code);
+
             if let Some(took) = took {
                 row.whole.measure(took.whole);
                 row.served.measure(took.whole.saturating_sub(took.waited));
             }
+
             row.late += u64::from(code == 504);
         });
     }

@@ -44,19 +44,23 @@ impl RecentCounts {
             .iter()
             .map(|name| name[..name.floor_char_boundary(KEY_CHARS_MAX)].to_owned())
             .collect();
+
         let number = self.number();
         let mut periods = self.periods.lock().unwrap_or_else(PoisonError::into_inner);
         let period = &mut periods[(number % PERIODS as u64) as usize];
+
         if period.number != number {
             *period = CountPeriod {
                 number,
                 counts: BTreeMap::new(),
             };
         }
+
         if period.counts.len() < KEYS_MAX || period.counts.contains_key(&key) {
             *period.counts.entry(key).or_default() += 1;
             return;
         }
+
         // Each key loses one event, so that the frequent ones stay.
         period.counts.retain(|_, count| {
             *count -= 1;
@@ -69,6 +73,7 @@ impl RecentCounts {
         let number = self.number();
         let mut sums = BTreeMap::<Vec<String>, u32>::new();
         let periods = self.periods.lock().unwrap_or_else(PoisonError::into_inner);
+
         for period in periods
             .iter()
             .filter(|period| period.number + PERIODS as u64 > number)
@@ -77,9 +82,11 @@ impl RecentCounts {
                 *sums.entry(key.clone()).or_default() += count;
             }
         }
+
         drop(periods);
         let mut sums: Vec<_> = sums.into_iter().collect();
         sums.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+
         sums.into_iter()
             .take(REPORTED_MAX)
             .map(|(key, count)| json!({"key": key, "count": count}))
@@ -98,10 +105,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_frequent_key_outlasts_rare_ones_and_expires() {
         let recent = RecentCounts::default();
+
         for number in 0..4 * KEYS_MAX {
             recent.count(&["busy"]);
             recent.count(&[&number.to_string()]);
         }
+
         tokio::time::advance(3 * PERIOD).await;
         assert_eq!(recent.report()[0]["key"][0], "busy");
         assert!(recent.report()[0]["count"].as_u64() > Some(3 * KEYS_MAX as u64));

@@ -26,16 +26,19 @@ pub(crate) struct MetricSources<'a> {
 pub(crate) fn write(server: &MetricSources<'_>, out: &mut MetricsPage) {
     requests(server.requests, out);
     let name = "apiserver_client_certificate_expiration_seconds";
+
     out.family(
         name,
         "histogram",
         "Remaining lifetime of client certificates, for each request.",
     );
+
     server.requests.certificates.write(name, "", out);
     server.requests.admission.write(out);
     panics::write(out);
     store(server.store, server.catalog, out);
     super::flow::write(server.flow, out);
+
     if let Some(log) = server.audit {
         audit(log, out);
     }
@@ -51,18 +54,24 @@ impl RequestSeriesKey {
                 &*kind.resource.plural,
             )
         });
+
         let sub = usize::from(self.subresource).checked_sub(1);
+
         let subresource = kind
             .and_then(|kind| kind.subresources.get(sub?))
             .map_or("", |subresource| subresource.name);
+
         let (_, verb) = VERBS[usize::from(self.verb)];
+
         let scope = match self.scope {
             RequestScope::None => "",
             RequestScope::Resource => "resource",
             RequestScope::Namespace => "namespace",
             RequestScope::Cluster => "cluster",
         };
+
         let dry_run = if self.dry_run { "All" } else { "" };
+
         format!(
             "component=\"apiserver\",dry_run=\"{dry_run}\",group=\"{group}\",resource=\"{resource}\",scope=\"{scope}\",subresource=\"{subresource}\",verb=\"{verb}\",version=\"{version}\""
         )
@@ -71,14 +80,17 @@ impl RequestSeriesKey {
 
 fn requests(metrics: &RequestMetrics, out: &mut MetricsPage) {
     let mut rows: BTreeMap<String, RequestSeries> = BTreeMap::new();
+
     for (key, row) in &*metrics.rows.lock().expect("no panic while the lock is held") {
         rows.entry(key.text(row.kind.as_deref())).or_default().add(row);
     }
+
     out.family(
         "apiserver_request_total",
         "counter",
         "Number of answered requests.",
     );
+
     for (labels, row) in &rows {
         for (code, count) in &row.codes {
             out.sample(
@@ -88,36 +100,47 @@ fn requests(metrics: &RequestMetrics, out: &mut MetricsPage) {
             );
         }
     }
+
     let name = "apiserver_request_duration_seconds";
     out.family(name, "histogram", "Response time of requests.");
+
     for (labels, row) in &rows {
         histogram(name, labels, &row.whole, &BUCKETS_MS, out);
     }
+
     let name = "apiserver_request_sli_duration_seconds";
+
     out.family(
         name,
         "histogram",
         "Response time of requests without the time that they waited for seats.",
     );
+
     for (labels, row) in &rows {
         histogram(name, labels, &row.served, &BUCKETS_MS[SLI_FROM..], out);
     }
+
     ended_early(&rows, out);
+
     out.family(
         "apiserver_longrunning_requests",
         "gauge",
         "Number of long-running requests in progress.",
     );
+
     for (labels, row) in rows.iter().filter(|(_, row)| row.running > 0) {
         out.sample("apiserver_longrunning_requests", labels, row.running);
     }
+
     out.family(
         "apiserver_current_inflight_requests",
         "gauge",
         "Number of requests in progress, except long-running ones.",
     );
+
     for (kind, gauge) in [("mutating", &metrics.mutating), ("readOnly", &metrics.reading)] {
         let labels = format!("request_kind=\"{kind}\"");
+
         out.sample(
             "apiserver_current_inflight_requests",
             &labels,
@@ -129,23 +152,28 @@ fn requests(metrics: &RequestMetrics, out: &mut MetricsPage) {
 /// Requests that the server or the client ended.
 fn ended_early(rows: &BTreeMap<String, RequestSeries>, out: &mut MetricsPage) {
     let name = "apiserver_request_terminations_total";
+
     out.family(
         name,
         "counter",
         "Number of requests that were refused or ended because of too much load.",
     );
+
     for (labels, row) in rows {
         for (code, count) in [(429, row.refused), (504, row.late)] {
             // The rows of all requests have these values, so that the first such request is seen as an increase.
             out.sample(name, &format!("code=\"{code}\",{labels}"), count);
         }
     }
+
     let name = "apiserver_request_aborts_total";
+
     out.family(
         name,
         "counter",
         "Number of requests that ended without an answer.",
     );
+
     for (labels, row) in rows {
         out.sample(name, labels, row.aborted);
     }
@@ -156,9 +184,11 @@ fn histogram(name: &str, labels: &str, times: &DurationHistogram, bounds: &[u64]
     let seconds = BUCKETS_MS
         .iter()
         .map(|bound| Duration::from_millis(*bound).as_secs_f64());
+
     let buckets = seconds
         .zip(cumulative(&times.buckets))
         .skip(BUCKETS_MS.len() - bounds.len());
+
     out.histogram(
         name,
         labels,
@@ -171,12 +201,14 @@ fn histogram(name: &str, labels: &str, times: &DurationHistogram, bounds: &[u64]
 fn store(store: &Store, catalog: &Catalog, out: &mut MetricsPage) {
     let view = store.view();
     out.family("apiserver_storage_objects", "gauge", "Number of stored objects.");
+
     for kind in catalog
         .kinds()
         .iter()
         .filter(|kind| kind.is_stored() && kind.represents_storage())
     {
         let labels = format!("resource=\"{}\"", kind.stored_as);
+
         out.sample(
             "apiserver_storage_objects",
             &labels,
@@ -191,13 +223,17 @@ fn audit(audit: &Auditor, out: &mut MetricsPage) {
         "counter",
         "Number of audit events, including dropped ones.",
     );
+
     out.sample("apiserver_audit_event_total", "", audit.made());
+
     out.family(
         "apiserver_audit_error_total",
         "counter",
         "Number of audit events dropped because the disk or the webhook was too slow or has failed.",
     );
+
     out.sample("apiserver_audit_error_total", "plugin=\"log\"", audit.lost());
+
     if let Some(webhook) = &audit.webhook {
         out.sample(
             "apiserver_audit_error_total",
@@ -218,6 +254,7 @@ mod tests {
         let metrics = RequestMetrics::default();
         let info = RequestInfo::from(access::rbac::RequestAttributes::path("get", "/version"));
         let labels = RequestLabels::of(&info, None, false);
+
         for took in [1, 30, 90_000] {
             metrics.answered(
                 &labels,
@@ -228,7 +265,9 @@ mod tests {
                 }),
             );
         }
+
         let waited = Duration::from_secs(2);
+
         metrics.answered(
             &labels,
             200,
@@ -237,21 +276,25 @@ mod tests {
                 waited,
             }),
         );
+
         metrics.answered(&labels, 403, None);
         metrics.refused(&labels);
         metrics.aborted(&labels);
         let mut out = MetricsPage::default();
         requests(&metrics, &mut out);
         let text = out.into_string();
+
         let has = |name: &str, more: &str, value: &str| {
             let mut lines = text
                 .lines()
                 .filter(|line| line.starts_with(&format!("apiserver_request_{name}{{")));
+
             assert!(
                 lines.any(|line| line.contains(more) && line.ends_with(&format!(" {value}"))),
                 "{name} {more} {value}: {text}"
             );
         };
+
         has("duration_seconds_bucket", "le=\"0.005\"", "1");
         has("duration_seconds_bucket", "le=\"0.05\"", "2");
         has("duration_seconds_bucket", "le=\"60\"", "3");
@@ -263,6 +306,7 @@ mod tests {
         has("total", "code=\"403\"", "1");
         has("terminations_total", "code=\"429\"", "1");
         has("aborts_total", "", "1");
+
         assert!(
             !text.contains("sli_duration_seconds_bucket{le=\"0.005\""),
             "upstream starts at 50 ms"

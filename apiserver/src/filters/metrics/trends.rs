@@ -65,18 +65,23 @@ impl UsageTrends {
     /// The samples of this server, and those of one node or, without a name, the sums of all.
     pub(crate) fn report(&self, node: &str) -> Tree {
         let samples = self.samples();
+
         let sums = samples.nodes.iter().filter_map(|(time, all)| {
             let chosen = || {
                 all.iter()
                     .filter(|(name, _)| node.is_empty() || *name == node)
                     .map(|(_, usage)| usage)
             };
+
             let cores: f64 = chosen().map(|usage| usage.cores).sum();
+
             let bytes = chosen()
                 .map(|usage| usage.memory_bytes)
                 .reduce(u64::saturating_add)?;
+
             Some(json!({"time": time, "count": chosen().count(), "cores": cores, "memoryBytes": bytes}))
         });
+
         json!({"server": samples.server, "nodes": sums.collect::<Tree>()})
     }
 
@@ -89,6 +94,7 @@ fn push<T>(samples: &mut VecDeque<T>, sample: T, every_seconds: u64) {
     if samples.len() as u64 >= KEPT_SECONDS / every_seconds {
         samples.pop_front();
     }
+
     samples.push_back(sample);
 }
 
@@ -97,13 +103,16 @@ impl RequestTotals {
         let mut totals = Self::default();
         let rows = metrics.rows.lock().expect("no panic while the lock is held");
         let retired = metrics.retired.lock().expect("no panic while the lock is held");
+
         for row in rows.values().chain([&*retired]) {
             totals.durations.add(&row.whole);
+
             for (code, count) in &row.codes {
                 totals.requests += count;
                 totals.errors += count * u64::from(*code >= 500 || *code == 429);
             }
         }
+
         totals
     }
 
@@ -113,11 +122,14 @@ impl RequestTotals {
         let counts: Vec<u64> = buckets.map(|(now, before)| now.saturating_sub(before)).collect();
         let total = counts.iter().sum::<u64>();
         let mut below = 0;
+
         let bucket = counts.iter().position(|count| {
             below += count;
             below > 0 && below * 100 >= total * 99
         });
+
         let spent = self.durations.sum.saturating_sub(earlier.durations.sum);
+
         ServerSample {
             requests: self.requests.saturating_sub(earlier.requests) as f64 / elapsed.as_secs_f64(),
             errors: self.errors.saturating_sub(earlier.errors) as f64 / elapsed.as_secs_f64(),
@@ -139,15 +151,19 @@ mod tests {
                 requests: milliseconds.len() as u64,
                 ..RequestTotals::default()
             };
+
             milliseconds
                 .iter()
                 .for_each(|took| totals.durations.measure(Duration::from_millis(*took)));
+
             totals
         };
+
         let since = |now: &[u64]| {
             let sample = totals(now).since(&totals(&[9000]), Duration::from_secs(4));
             (sample.requests, sample.mean_seconds, sample.p99_seconds)
         };
+
         assert_eq!(since(&[9000, 10, 490]), (0.5, Some(0.25), Some(0.6)));
         assert_eq!(since(&[9000]), (0.0, None, None));
     }
@@ -155,11 +171,13 @@ mod tests {
     #[test]
     fn one_hour_is_kept() {
         let trends = UsageTrends::default();
+
         for time in 0..1000 {
             trends.add_server(ServerSample {
                 time,
                 ..ServerSample::default()
             });
+
             let usage = |name: &str| {
                 (
                     name.to_owned(),
@@ -169,14 +187,18 @@ mod tests {
                     },
                 )
             };
+
             trends.add_nodes(time, [usage("a"), usage("b")].into());
         }
+
         assert_eq!(trends.report("")["server"][0]["time"], 640);
         assert_eq!(trends.report("")["nodes"][0]["memoryBytes"], 6);
+
         assert_eq!(
             trends.report("a")["nodes"][0],
             json!({"time": 940, "count": 1, "cores": 0.5, "memoryBytes": 3})
         );
+
         assert_eq!(trends.report("c")["nodes"], json!([]));
     }
 }

@@ -26,6 +26,7 @@ pub(crate) fn party(user: &UserInfo) -> &str {
     if !user.name.starts_with("system:serviceaccount:") {
         return &user.name;
     }
+
     &user.name[..memchr::memrchr(b':', user.name.as_bytes()).expect("the prefix has one")]
 }
 
@@ -50,6 +51,7 @@ mod tests {
         for (count, expected) in [(1, [1, 0]), (2, [1, 1]), (3, [1, 1]), (8, [4, 4])] {
             let slots = FairSlots::new(count);
             let take = |party| std::iter::from_fn(|| slots.take(party).now_or_never()).collect::<Vec<_>>();
+
             assert_eq!(
                 ["eve", "ann"].map(take).map(|turns| turns.len()),
                 expected,

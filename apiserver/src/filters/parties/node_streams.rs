@@ -26,6 +26,7 @@ impl NodeStreams {
         } else {
             DIRECT_MAX
         };
+
         self.0
             .take_within(format!("{node} {party}"), 1, count_max)
             .ok_or(count_max)
@@ -39,10 +40,13 @@ mod tests {
     #[test]
     fn a_party_leaves_half_of_a_tunnel() {
         let streams = NodeStreams::default();
+
         let fill =
             |(party, node)| std::iter::from_fn(|| streams.add(party, node, true).ok()).collect::<Vec<_>>();
+
         let all = [("eve", "a"), ("ann", "a"), ("eve", "b")].map(fill);
         assert_eq!(all.map(|streams| streams.len()), [125; 3]);
+
         assert!(
             streams.add("eve", "a", true).is_ok(),
             "streams that have ended no longer count"

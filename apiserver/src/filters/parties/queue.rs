@@ -60,6 +60,7 @@ impl WeightedQueue {
         let party = Arc::<str>::from(party);
         let weight = weight.min(self.weight_max / 3 * 2);
         let (admitted, admission) = oneshot::channel();
+
         let place = self.state().push(
             QueueWaiter {
                 party: party.clone(),
@@ -68,15 +69,18 @@ impl WeightedQueue {
             },
             self.weight_max,
         );
+
         let turn = QueuePermit {
             queue: self.clone(),
             party,
             weight,
             place,
         };
+
         admission
             .await
             .expect("a waiting request is removed only with its turn");
+
         turn
     }
 
@@ -88,23 +92,28 @@ impl WeightedQueue {
 impl Drop for QueuePermit {
     fn drop(&mut self) {
         let mut state = self.queue.state();
+
         let weight = if state.waiting.remove(&self.place).is_some() {
             0
         } else {
             self.weight
         };
+
         let party = state
             .parties
             .get_mut(&self.party)
             .expect("a party exists as long as its requests");
+
         party.running -= weight;
         party.requests -= 1;
+
         if party.requests == 0 {
             state.parties.remove(&self.party);
         } else if weight == 0 {
             // Otherwise a party that has given up many requests would wait for all of them again.
             party.ends = party.ends.saturating_sub(self.weight as u64);
         }
+
         state.running -= weight;
         state.admit(self.queue.weight_max);
     }
@@ -129,9 +138,11 @@ impl WeightedQueueState {
         {
             self.running += next.weight;
             self.now += (next.weight / self.parties.len()) as u64;
+
             self.parties
                 .entry(next.party)
                 .and_modify(|party| party.running += next.weight);
+
             // A request that has given up releases its weight with its turn.
             let _ = next.admitted.send(());
         }
@@ -144,6 +155,7 @@ impl WeightedQueueState {
             let running = self.parties[&waiting.party].running;
             running == 0 || running + waiting.weight <= weight_max / 2
         };
+
         let (place, first) = self.waiting.iter().find(|(_, waiting)| is_within_half(waiting))?;
         (self.running + first.weight <= weight_max).then_some(*place)
     }

@@ -42,6 +42,7 @@ impl PartyShares {
             party: party.into(),
             amount: 0,
         };
+
         share.resize(amount).then_some(share)
     }
 
@@ -71,21 +72,26 @@ impl ShareGuard {
         if amount == self.amount {
             return true;
         }
+
         let mut state = self.shares.state();
         let total_max = self.shares.total_max;
         let others = state.held.get(&self.party).map_or(0, |held| held - self.amount);
+
         let divisor = if state.total < total_max {
             2
         } else {
             2 * CROWDED_DIVISOR
         };
+
         if amount > self.amount && others >= (total_max / divisor).max(1) {
             return false;
         }
+
         match others + amount {
             0 => state.held.remove(&self.party),
             held => state.held.insert(self.party.clone(), held),
         };
+
         state.total = state.total - self.amount + amount;
         self.amount = amount;
         true

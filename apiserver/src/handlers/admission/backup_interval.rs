@@ -11,14 +11,18 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
     if !review.is_core("persistentvolumeclaims") || review.operation == AdmissionOperation::Delete {
         return Ok(());
     }
+
     // A stored value must not keep a claim from being bound or deleted.
     let before = old.and_then(|old| annotation(old, INTERVAL));
+
     let Some(text) = annotation(object, INTERVAL).filter(|text| before != Some(text)) else {
         return Ok(());
     };
+
     interval(text).map(drop).map_err(|why| {
         let path = field::FieldPath::new("metadata.annotations");
         let error = field::invalid(&path.key(INTERVAL), text, why);
+
         ApiError::invalid(
             "",
             "PersistentVolumeClaim",

@@ -24,6 +24,7 @@ pub(super) fn complete(review: &PluginRequest<'_>, csr: &mut Tree, old: Option<&
     if !is_request(review) {
         return;
     }
+
     match (review.operation, review.sub, old) {
         (AdmissionOperation::Create, _, _) => name_requester(review, csr),
         (AdmissionOperation::Update, Subresource::Approval | Subresource::Status, Some(old)) => {
@@ -38,11 +39,13 @@ pub(super) fn validate(review: &mut PluginRequest<'_>, csr: &Tree, old: Option<&
     if !is_request(review) {
         return Ok(());
     }
+
     match (review.operation, review.sub, old) {
         (AdmissionOperation::Create, Subresource::None, _) => {
             review.run(AdmissionPlugin::CertificateSubjectRestriction, |review| {
                 restrict_subject(review, csr)
             })?;
+
             restrict_token(review, csr)
         }
         (AdmissionOperation::Update, Subresource::Approval, Some(old)) => review
@@ -70,12 +73,14 @@ fn is_request(review: &PluginRequest<'_>) -> bool {
 
 fn name_requester(review: &PluginRequest<'_>, csr: &mut Tree) {
     let user = &review.context.user;
+
     let parts = [
         ("username", json!(user.name)),
         ("uid", json!(user.uid)),
         ("groups", json!(user.groups)),
         ("extra", json!(user.extra)),
     ];
+
     for (name, value) in parts {
         let is_empty = match &value {
             Tree::String(text) => text.is_empty(),
@@ -83,6 +88,7 @@ fn name_requester(review: &PluginRequest<'_>, csr: &mut Tree) {
             Tree::Object(map) => map.is_empty(),
             _ => true,
         };
+
         if !is_empty {
             tree::set(csr, &format!("spec.{name}"), value);
         }
@@ -92,20 +98,24 @@ fn name_requester(review: &PluginRequest<'_>, csr: &mut Tree) {
 /// Sets the times of conditions. A condition keeps the transition time of its status.
 fn stamp_conditions(review: &PluginRequest<'_>, csr: &mut Tree, old: &Tree) {
     let now = clock::seconds(review.context.now);
+
     let since = |condition: &Tree| {
         let same = |stored: &&Tree| {
             ["type", "status"]
                 .iter()
                 .all(|name| stored[*name] == condition[*name])
         };
+
         let stored = tree::list_at(old, "status.conditions").iter().find(same);
         let time = stored.map_or("", |stored| tree::str_at(stored, "lastTransitionTime"));
+
         if time.is_empty() {
             now.clone()
         } else {
             time.to_owned()
         }
     };
+
     for condition in tree::list_at_mut(csr, "status.conditions") {
         let transition = since(condition);
         tree::set_default(condition, "lastUpdateTime", now.as_str());
@@ -117,16 +127,20 @@ fn restrict_subject(review: &PluginRequest<'_>, csr: &Tree) -> ApiResult<()> {
     if tree::str_at(csr, "spec.signerName") != signers::CLIENT {
         return Ok(());
     }
+
     let request =
         request::parse(csr).map_err(|text| refuse(review, csr, format!("failed to parse CSR: {text}")))?;
+
     if request.organizations.iter().any(|group| group == groups::MASTERS) {
         let text = format!(
             "use of {} signer with {} group is not allowed",
             signers::CLIENT,
             groups::MASTERS
         );
+
         return Err(refuse(review, csr, text));
     }
+
     Ok(())
 }
 
@@ -135,11 +149,14 @@ fn restrict_token(review: &mut PluginRequest<'_>, csr: &Tree) -> ApiResult<()> {
     let has_token = TOKEN_GROUPS
         .iter()
         .any(|group| review.context.user.in_group(group));
+
     if !has_token || tree::str_at(csr, "spec.signerName") != signers::KUBELET_CLIENT {
         return Ok(());
     }
+
     let request =
         request::parse(csr).map_err(|text| refuse(review, csr, format!("failed to parse CSR: {text}")))?;
+
     joining::refusal(review, &request).map_or(Ok(()), |text| Err(refuse(review, csr, text)))
 }
 
@@ -152,11 +169,14 @@ pub(super) fn restrict_node(review: &PluginRequest<'_>, csr: &Tree, node: &str) 
     {
         return Ok(());
     }
+
     let request =
         request::parse(csr).map_err(|text| refuse(review, csr, format!("unable to parse csr: {text}")))?;
+
     if request.common_name.strip_prefix("system:node:") == Some(node) {
         return Ok(());
     }
+
     Err(refuse(
         review,
         csr,
@@ -174,9 +194,11 @@ pub(super) fn refuse(review: &PluginRequest<'_>, csr: &Tree, text: String) -> Ap
 
 fn authorize(review: &PluginRequest<'_>, verb: &str, csr: &Tree) -> ApiResult<()> {
     let signer = tree::str_at(csr, "spec.signerName");
+
     if may_use(review, verb, signer) {
         return Ok(());
     }
+
     let text = format!("user not permitted to {verb} requests with signerName \"{signer}\"");
     Err(refuse(review, csr, text))
 }
@@ -186,13 +208,16 @@ pub(super) fn may_use(review: &PluginRequest<'_>, verb: &str, signer: &str) -> b
     let context = review.context;
     let domain = signer.split('/').next().unwrap_or_default();
     let permissions = context.server.permissions();
+
     let may = |name: &str| {
         let attributes = RequestAttributes::resource(verb, GROUP, "signers").named(name);
+
         permissions
             .authorizer()
             .authorize(&context.user, &attributes)
             .is_allowed()
     };
+
     may(signer) || may(&format!("{domain}/*"))
 }
 
@@ -203,6 +228,7 @@ mod tests {
     #[test]
     fn only_a_certificate_or_a_condition_needs_the_permission_to_sign() {
         let old = json!({"status": {"conditions": [{"type": "Approved"}]}});
+
         for (path, value, expected) in [
             ("metadata.labels", json!({"a": "b"}), false),
             ("status.certificate", json!("eA=="), true),

@@ -16,9 +16,11 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
     }) else {
         return Ok(());
     };
+
     if claims::requested(object) <= claims::requested(old) {
         return Ok(());
     }
+
     let text = if tree::str_at(old, "status.phase") != "Bound" {
         "Only bound persistent volume claims can be expanded"
     } else if !allows(review, object, old) {
@@ -26,12 +28,14 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
     } else {
         return Ok(());
     };
+
     let name = tree::str_at(object, "metadata.name");
     Err(ApiError::forbidden(&review.kind.group_resource, name, text))
 }
 
 fn allows(review: &PluginRequest<'_>, object: &Tree, old: &Tree) -> bool {
     let class = claims::class(object).filter(|class| !class.is_empty() && claims::class(old) == Some(class));
+
     class
         .and_then(|class| {
             review

@@ -11,6 +11,7 @@ use schema::Tree;
 /// Fails if a reviewer refuses the connection. Logs are read and not connected to.
 pub(crate) async fn ask_to_connect(context: &RequestContext, kind: &ServedKind) -> ApiResult<()> {
     let sub = context.info.subresource.as_str();
+
     let subject = WriteAttributes {
         context,
         kind,
@@ -19,9 +20,11 @@ pub(crate) async fn ask_to_connect(context: &RequestContext, kind: &ServedKind) 
         dry_run: false,
         delete: None,
     };
+
     if sub == "log" {
         return Ok(());
     }
+
     ask_about(subject, options(context, kind)).await.map(drop)
 }
 
@@ -30,15 +33,18 @@ fn options(context: &RequestContext, kind: &ServedKind) -> Tree {
     let query = &context.query;
     let word = kind.subresource(&info.subresource).map_or("", |sub| &*sub.kind);
     let mut options = json!({"kind": word, "apiVersion": "v1"});
+
     for name in ["stdin", "stdout", "stderr", "tty"]
         .into_iter()
         .filter(|name| query.flag(name))
     {
         options[name] = json!(true);
     }
+
     let command: Vec<&str> = query.all("command").collect();
     let ports = query.all("ports").flat_map(|ports| ports.split(','));
     let ports: Vec<u16> = ports.filter_map(|port| port.parse().ok()).collect();
+
     for (name, value) in [
         ("command", json!(command)),
         ("ports", json!(ports)),
@@ -46,9 +52,11 @@ fn options(context: &RequestContext, kind: &ServedKind) -> Tree {
         ("path", json!(info.rest.join("/"))),
     ] {
         let is_empty = value.as_array().map_or(value == "", Vec::is_empty);
+
         if !is_empty {
             options[name] = value;
         }
     }
+
     options
 }

@@ -16,18 +16,22 @@ pub(super) fn mutate(review: &PluginRequest<'_>, object: &mut Tree) {
         && review.is_on(GROUP, "ingresses", Subresource::None)
         && tree::at(object, "spec.ingressClassName").is_none()
         && class_annotation(object).is_none();
+
     if !applies {
         return;
     }
+
     let mut classes = review.objects().all(GROUP, "ingressclasses");
     classes.retain(is_default_class);
     let text = |class: &Tree, path: &str| tree::str_at(class, path).to_owned();
+
     classes.sort_by_key(|class| {
         (
             std::cmp::Reverse(text(class, "metadata.creationTimestamp")),
             text(class, "metadata.name"),
         )
     });
+
     if let Some(class) = classes.first() {
         tree::set(
             object,

@@ -30,7 +30,9 @@ pub(super) fn check(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree
     if review.kind.resource.group != GROUP {
         return Ok(());
     }
+
     let mut errors = Vec::new();
+
     match (review.operation, review.sub, old) {
         (AdmissionOperation::Create, Subresource::None, _) => {
             errors.extend(admin_error(review, object, claims::admin_request(object)));
@@ -39,15 +41,19 @@ pub(super) fn check(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree
             if claims::admin_result(old).is_none() {
                 errors.extend(admin_error(review, object, claims::admin_result(object)));
             }
+
             errors.extend(binding_error(review, object, old));
             errors.extend(driver_errors(review, object, old));
         }
         _ => {}
     }
+
     if errors.is_empty() {
         return Ok(());
     }
+
     let (word, group) = review.kind.strategy.error_kind();
+
     Err(ApiError::invalid(
         group,
         word,
@@ -62,20 +68,25 @@ fn admin_error(
     requested: Option<String>,
 ) -> Option<field::FieldError> {
     let path = requested?;
+
     let namespace = review
         .objects()
         .core("namespaces", "", tree::str_at(object, "metadata.namespace"));
+
     let labels = namespace
         .as_ref()
         .and_then(|namespace| tree::map_at(namespace, "metadata.labels"));
+
     let allowed = labels
         .and_then(|labels| labels.get(ADMIN_LABEL))
         .and_then(Tree::as_str)
         == Some("true");
+
     (!allowed).then(|| {
         let text = format!(
             "admin access to devices requires the `{ADMIN_LABEL}: true` label on the containing namespace"
         );
+
         field::forbidden(&FieldPath::new(&path), text)
     })
 }
@@ -83,6 +94,7 @@ fn admin_error(
 fn forbidden_text(review: &PluginRequest<'_>, attributes: &RequestAttributes) -> Option<String> {
     let context = review.context;
     let permissions = context.server.permissions();
+
     permissions
         .authorizer()
         .check(&context.user, attributes)
@@ -92,14 +104,18 @@ fn forbidden_text(review: &PluginRequest<'_>, attributes: &RequestAttributes) ->
 
 fn binding_error(review: &PluginRequest<'_>, object: &Tree, old: &Tree) -> Option<field::FieldError> {
     let parts = ["status.allocation", "status.reservedFor"];
+
     if parts.iter().all(|path| tree::same_at(object, old, path)) {
         return None;
     }
+
     let verb = review.context.info.verb.as_str();
     let attributes = RequestAttributes::resource(verb, GROUP, "resourceclaims").subresource("binding");
+
     forbidden_text(review, &attributes).map(|text| {
         let intro =
             "changing status.allocation or status.reservedFor requires resource=\"resourceclaims/binding\"";
+
         field::forbidden(
             &FieldPath::new("status.allocation"),
             format!("{intro}, verb=\"{verb}\" permission: {text}"),
@@ -112,19 +128,24 @@ fn driver_errors(review: &PluginRequest<'_>, object: &Tree, old: &Tree) -> Vec<f
     if tree::at(object, "status.allocation").is_none() {
         return Vec::new();
     }
+
     let context = review.context;
     let verb = review.context.info.verb.as_str();
     let node = claims::allocated_node(object);
     let own = context.user.extra.get(NODE_NAME).map_or(&[][..], Vec::as_slice);
+
     let is_local = context.user.as_service_account().is_some()
         && matches!((own, node), ([own], Some(node)) if own == node);
+
     let prefixes: &[&str] = if is_local {
         &["associated-node:", "arbitrary-node:"]
     } else {
         &["arbitrary-node:"]
     };
+
     let verbs: Vec<String> = prefixes.iter().map(|prefix| format!("{prefix}{verb}")).collect();
     let mut errors = Vec::new();
+
     for driver in claims::changed_drivers(object, old) {
         let refusals: Vec<Option<String>> = verbs
             .iter()
@@ -133,9 +154,11 @@ fn driver_errors(review: &PluginRequest<'_>, object: &Tree, old: &Tree) -> Vec<f
                     .subresource("driver")
                     .in_namespace(&context.info.namespace)
                     .named(driver);
+
                 forbidden_text(review, &attributes)
             })
             .collect();
+
         if let (true, Some(Some(text))) = (refusals.iter().all(Option::is_some), refusals.first()) {
             let verbs = verbs.join(" ");
             let intro = "changing status.devices requires resource=\"resourceclaims/driver\"";
@@ -143,5 +166,6 @@ fn driver_errors(review: &PluginRequest<'_>, object: &Tree, old: &Tree) -> Vec<f
             errors.push(field::forbidden(&FieldPath::new("status.devices"), text));
         }
     }
+
     errors
 }

@@ -62,6 +62,7 @@ impl AdmissionExpression {
     /// Validation has accepted the expression. If it cannot be compiled, for example after an upgrade, its evaluation fails.
     pub(super) fn read(environment: &CelEnvironment, source: &str) -> Self {
         let program = environment.compile(source).map_err(|error| error.to_string());
+
         Self {
             source: source.to_owned(),
             program,
@@ -83,12 +84,16 @@ impl AdmissionExpression {
             Ok(program) => program,
             Err(why) => return Ok(Err(ExpressionError::Compilation(why.clone()))),
         };
+
         let evaluation = program.evaluate(&values.variables, limits::EXPRESSION);
+
         let variables_cost = values
             .variables_cost
             .map_or(0, |cost| cost.swap(0, Ordering::Relaxed));
+
         let cost = evaluation.cost.saturating_add(variables_cost);
         *budget = budget.checked_sub(cost).ok_or(OutOfBudget)?;
+
         Ok(evaluation.result.map_err(|error| ExpressionError::Evaluation {
             expression: self.source.clone(),
             why: error.to_string(),
@@ -112,6 +117,7 @@ impl MatchConditions {
         let sources = conditions
             .iter()
             .map(|condition| tree::str_at(condition, "expression"));
+
         Self(
             sources
                 .map(|source| AdmissionExpression::read(environment, source))
@@ -127,6 +133,7 @@ impl MatchConditions {
     pub(super) fn hold(&self, values: &VariableValues<'_>) -> Result<bool, ExpressionError> {
         let mut budget = limits::MATCH_CONDITIONS;
         let mut errors = Vec::new();
+
         for condition in &self.0 {
             match condition.evaluate(values, &mut budget)? {
                 Ok(CelValue::Bool(true)) => {}
@@ -134,12 +141,15 @@ impl MatchConditions {
                 Err(why) => errors.push(why),
             }
         }
+
         errors.dedup();
+
         if errors.len() > 1 {
             return Err(ExpressionError::Conditions(
                 errors.iter().map(ToString::to_string).collect(),
             ));
         }
+
         errors.pop().map_or(Ok(true), Err)
     }
 }
@@ -162,6 +172,7 @@ impl<'a> ExpressionInputs<'a> {
         old: Option<&'a Tree>,
     ) -> Self {
         let target = &write.target;
+
         let check = AuthzCheck {
             group: target.kind.resource.group.clone(),
             resource: target.kind.resource.plural.clone(),
@@ -170,6 +181,7 @@ impl<'a> ExpressionInputs<'a> {
             name: form::name(write, object).to_owned(),
             ..AuthzCheck::default()
         };
+
         Self {
             object: form.show(object),
             old: form.show(old.unwrap_or(&Tree::Null)),
@@ -220,14 +232,18 @@ impl CelAuthorizer for ExpressionAuthorizer<'_> {
                 "fieldSelector": {"rawSelector": check.field_selector}, "labelSelector": {"rawSelector": check.label_selector},
             }}),
         };
+
         let account = check.service_account.as_ref();
         let account = account.map(|(namespace, name)| UserInfo::service_account(namespace, name, ""));
         let specification = rbac::specification(&specification, Some(account.as_ref().unwrap_or(self.user)));
+
         let decision = self
             .snapshot
             .authorizer()
             .authorize(&specification.user, &specification.attributes);
+
         let error = decision.error().map(str::to_owned);
+
         AuthzDecision {
             allowed: decision.is_allowed(),
             reason: decision.reason().to_owned(),
@@ -258,12 +274,15 @@ mod tests {
             .split(';')
             .map(|text| json!({"expression": text}))
             .collect();
+
         let request = json!({"operation": "CREATE", "namespace": "shop", "userInfo": {"username": "una"}});
         let object = json!({"metadata": {"name": "a"}});
+
         let own = AuthzCheck {
             namespace: "shop".to_owned(),
             ..AuthzCheck::default()
         };
+
         let variables = Variables::new()
             .with("object", CelValue::json(&object))
             .with("oldObject", CelValue::Null)
@@ -274,11 +293,14 @@ mod tests {
                 "authorizer.requestResource",
                 CelValue::request_resource(&Shop, own),
             );
+
         let conditions = MatchConditions::read(&CelEnvironment::for_admission(), &conditions);
+
         let held = conditions.hold(&VariableValues {
             variables,
             variables_cost: None,
         });
+
         assert_eq!(
             held.map_err(|error| error.to_string()),
             expect.map_err(str::to_owned),
@@ -292,18 +314,23 @@ mod tests {
             "object.metadata.name == 'a';request.userInfo.username == 'una'",
             Ok(true),
         );
+
         check(
             "oldObject == null && request.operation == 'CREATE' && namespaceObject == null",
             Ok(true),
         );
+
         check("authorizer.requestResource.check('get').allowed()", Ok(true));
+
         check(
             "authorizer.group('').resource('pods').namespace('x').check('get').allowed()",
             Ok(false),
         );
+
         let failed = "expression 'object.data.x == 1' resulted in error: no such key: data";
         check("object.data.x == 1;true", Err(failed));
         check("object.data.x == 1;false", Ok(false));
+
         check(
             "object.data.x == 1;object.y",
             Err(&format!(
@@ -319,20 +346,25 @@ mod tests {
             let conditions = MatchConditions::read(&CelEnvironment::for_admission(), &conditions);
             let object = json!({});
             let variables = Variables::new().with("object", CelValue::json(&object));
+
             let held = conditions.hold(&VariableValues {
                 variables,
                 variables_cost: None,
             });
+
             held.expect_err("the conditions fail").error_type()
         };
+
         assert_eq!(error_type(&["1 +"]), PolicyErrorType::Compile);
         assert_eq!(error_type(&["1 +", "1 +"]), PolicyErrorType::Compile);
         assert_eq!(error_type(&["object.y"]), PolicyErrorType::Invalid);
         assert_eq!(error_type(&["1 +", "object.y"]), PolicyErrorType::Invalid);
+
         assert_eq!(
             ExpressionError::from(OutOfBudget).error_type(),
             PolicyErrorType::OutOfBudget
         );
+
         assert_eq!(
             ExpressionError::Message(OutOfBudget).error_type(),
             PolicyErrorType::Invalid

@@ -66,9 +66,11 @@ impl<'a> ReviewedForm<'a> {
         if object.is_null() {
             return Cow::Borrowed(object);
         }
+
         if self.sub == "scale" {
             return Cow::Owned(self.kind.scale_of(object));
         }
+
         if self.is_other_version() && self.other_kind().is_none() {
             return Cow::Owned(
                 self.translated
@@ -76,6 +78,7 @@ impl<'a> ReviewedForm<'a> {
                     .unwrap_or_default(),
             );
         }
+
         Cow::Borrowed(object)
     }
 
@@ -84,6 +87,7 @@ impl<'a> ReviewedForm<'a> {
         let Some(sub) = self.other_kind() else {
             return Some(&self.kind.schema);
         };
+
         let resource = &self.kind.resource;
         let group = or_own(sub.kind_group, &resource.group);
         let version = or_own(sub.kind_version, &resource.version);
@@ -100,38 +104,50 @@ impl<'a> ReviewedForm<'a> {
         let wanted = self
             .other_kind()
             .map_or(&*self.kind.resource.kind, |sub| &*sub.kind);
+
         let kind = tree::str_at(&shown, "kind");
+
         if kind != wanted {
             return Err(format!("the patch changes the kind to {}", quote(kind)));
         }
+
         if let Some(schema) = self.schema() {
             let fields = decode::conform(schema, &mut shown).map_err(|error| error.to_string())?;
+
             if unknown == UnknownFields::Refused && !fields.is_empty() && self.kind.custom.is_none() {
                 let fields: Vec<String> = fields.iter().map(|path| decode::unknown_field(path)).collect();
                 return Err(format!("strict decoding error: {}", fields.join(", ")));
             }
+
             schema::default::apply(schema, &mut shown).map_err(|error| error.to_string())?;
         }
+
         // Each mutation is limited, but many of them add up.
         let within = |limit: TreeSize| limit.check(&shown);
         let limited = within(DOCUMENT).or_else(|_| within(DOCUMENT.max(TreeSize::of(object))));
         limited.map_err(|excess| format!("the changed object has {excess}"))?;
+
         if self.sub == "scale" {
             let mut object = object.clone();
             scale::apply(&shown, &mut object, self.kind.replicas_path());
             return Ok(object);
         }
+
         if self.other_kind().is_some() {
             return Ok(shown);
         }
+
         // An empty list would stop the tracking of field managers, which only clients may ask for.
         if tree::list_at(&shown, "metadata.managedFields").is_empty() {
             tree::remove(&mut shown, "metadata.managedFields");
         }
+
         self.kind.strategy.default(&mut shown);
+
         if !self.is_other_version() {
             return Ok(shown);
         }
+
         Ok(self
             .translated
             .in_version(self.kind, self.sent, &shown)
@@ -142,6 +158,7 @@ impl<'a> ReviewedForm<'a> {
 /// `kind` and `resource` of a request for a subresource or the object itself.
 fn names(kind: &ServedKind, sub: &str) -> (Tree, Tree) {
     let resource = &kind.resource;
+
     let (group, version, word) = match kind.subresource(sub) {
         Some(sub) => (
             or_own(sub.kind_group, &resource.group),
@@ -154,6 +171,7 @@ fn names(kind: &ServedKind, sub: &str) -> (Tree, Tree) {
             resource.kind.as_str(),
         ),
     };
+
     (
         json!({"group": group, "version": version, "kind": word}),
         json!({"group": resource.group, "version": resource.version, "resource": resource.plural}),
@@ -180,21 +198,26 @@ pub(super) fn attributes(write: &ReviewedWrite<'_>, form: ReviewedForm<'_>, obje
     set("resource", resource);
     set("requestKind", request_kind);
     set("requestResource", request_resource);
+
     if !target.sub.is_empty() {
         set("subResource", json!(target.sub));
         set("requestSubResource", json!(target.sub));
     }
+
     let own_name = name(write, object);
+
     let namespace = if target.is_namespace() {
         own_name
     } else {
         target.namespace
     };
+
     for (name, value) in [("name", own_name), ("namespace", namespace)] {
         if !value.is_empty() {
             set(name, json!(value));
         }
     }
+
     set("operation", json!(target.operation.name()));
     set("userInfo", json!(write.user));
     set("dryRun", json!(write.dry_run));

@@ -29,15 +29,18 @@ struct NodeNameStatus<'a> {
 pub(super) fn refusal(review: &mut PluginRequest<'_>, request: &VerifiedCsr) -> Option<String> {
     let context = review.context;
     let name = request.common_name.strip_prefix("system:node:")?;
+
     let why = match schema::selectors::names::subdomain_problems(name).first() {
         Some(problem) => Some(format!("the name of the node is invalid: {problem}")),
         None => {
             context
                 .annotations
                 .add(vec![(JOINING.to_owned(), name.to_owned())]);
+
             taken(review, name, request)
         }
     };
+
     why.inspect(|why| tracing::warn!(token = %context.user.name, %why, "refused a node that asked to join"))
 }
 
@@ -45,17 +48,22 @@ fn taken(review: &mut PluginRequest<'_>, name: &str, request: &VerifiedCsr) -> O
     let objects = review.objects();
     let key = Key::new("nodes", "", name);
     let revision = review.view.entry(&key).map(|entry| entry.revision);
+
     review.require(match revision {
         Some(revision) => Precondition::AtRevision(key, revision),
         None => Precondition::Absent(key),
     });
+
     let node = objects.core("nodes", "", name).unwrap_or_default();
+
     let servers = objects
         .core("configmaps", "kube-system", SERVERS)
         .unwrap_or_default();
+
     let mut servers = tree::entries_at(&servers, "data")
         .into_iter()
         .map(|(_, text)| ServerNames::parse(text));
+
     let known = NodeNameStatus {
         is_of_server: servers.any(|server| server.node.as_deref() == Some(name)),
         // A Node that cannot be read may be Ready.
@@ -63,11 +71,13 @@ fn taken(review: &mut PluginRequest<'_>, name: &str, request: &VerifiedCsr) -> O
         host_key: node["metadata"]["annotations"][HOST_KEY].as_str(),
         is_kept: review.context.server.settings.load().binds_node_names,
     };
+
     known.refusal(name, &signing::key_id(request))
 }
 
 fn is_ready(node: &Tree) -> bool {
     let conditions = tree::list_at(node, "status.conditions");
+
     conditions
         .iter()
         .any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
@@ -78,6 +88,7 @@ impl NodeNameStatus<'_> {
     fn refusal(self, name: &str, key: &str) -> Option<String> {
         let taken = format!("the name {} {IS_TAKEN}", quote(name));
         let fix = format!("to replace that host, stop it and run: kubectl delete node {name}");
+
         match self.host_key {
             _ if self.is_of_server => Some(format!("{taken}, which is a server; choose another name")),
             Some(bound) if bound == key => None,

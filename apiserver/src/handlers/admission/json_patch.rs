@@ -16,6 +16,7 @@ pub(super) struct JsonPatchError {
 /// Applies the operations in order. After an error, the object contains the changes of the operations before.
 pub(super) fn apply(object: &mut Tree, operations: &Tree) -> Result<(), JsonPatchError> {
     let mut patcher = JsonPatcher::default();
+
     for operation in operations.as_array().into_iter().flatten() {
         patcher.apply(object, operation).map_err(|error| JsonPatchError {
             text: if let PatchError::TooLarge(text) = error {
@@ -26,16 +27,19 @@ pub(super) fn apply(object: &mut Tree, operations: &Tree) -> Result<(), JsonPatc
             is_test: tree::str_at(operation, "op") == "test",
         })?;
     }
+
     Ok(())
 }
 
 fn inapplicable(operation: &Tree) -> String {
     let text = |name: &str| tree::str_at(operation, name);
     let path = text("path");
+
     match text("op") {
         "test" => format!("testing value {path} failed: test failed"),
         "remove" => {
             let key = path.rsplit('/').next().unwrap_or_default();
+
             format!(
                 "error in remove for path: '{path}': Unable to remove nonexistent key: {key}: missing value"
             )

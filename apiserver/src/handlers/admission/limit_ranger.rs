@@ -15,6 +15,7 @@ pub(super) fn mutate(review: &PluginRequest<'_>, object: &mut Tree, old: Option<
     if review.kind.resource.plural == "pods" && applies(review, old) {
         limits::default_pod(object, &ranges(review));
     }
+
     Ok(())
 }
 
@@ -22,12 +23,15 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
     if !applies(review, old) {
         return Ok(());
     }
+
     let check = if review.kind.resource.plural == "pods" {
         limits::check_pod
     } else {
         limits::check_claim
     };
+
     let name = tree::str_at(object, "metadata.name");
+
     check(object, &ranges(review))
         .map_err(|text| ApiError::forbidden(&review.kind.group_resource, name, text))
 }
@@ -47,13 +51,16 @@ fn applies(review: &PluginRequest<'_>, old: Option<&Tree>) -> bool {
                 AdmissionOperation::Update
             ) | ("pods", Subresource::Resize, AdmissionOperation::Update)
         );
+
     is_limited && old.is_none_or(|old| tree::at(old, "metadata.deletionTimestamp").is_none())
 }
 
 fn ranges(review: &PluginRequest<'_>) -> Vec<Tree> {
     let namespace = review.context.info.namespace.as_str();
+
     if review.view.count(RANGES, Some(namespace)) == 0 {
         return Vec::new();
     }
+
     review.objects().in_namespace("", RANGES, namespace)
 }

@@ -136,7 +136,9 @@ impl<'a> WriteAttributes<'a> {
             operation,
             ..
         } = *self;
+
         let server = &context.server;
+
         let cluster = AdmissionContext {
             store: &server.store,
             staging: context.staging.as_deref(),
@@ -150,6 +152,7 @@ impl<'a> WriteAttributes<'a> {
             switches: &server.config.switches,
             processors: &server.bodies.processors,
         };
+
         WriteTarget {
             kind,
             sub,
@@ -163,14 +166,17 @@ impl<'a> WriteAttributes<'a> {
     fn reviewers(&self, phase: AdmissionPhase) -> Vec<&'a Arc<dyn AdmissionReviewer>> {
         let server = &self.context.server;
         let view = server.store.view();
+
         let configured = server
             .reviewers
             .iter()
             .filter(|reviewer| reviewer.is_configured(&view, phase));
+
         let concerned = configured.filter(|reviewer| match phase {
             AdmissionPhase::Mutating => reviewer.mutates(&self.target()),
             AdmissionPhase::Validating => reviewer.validates(&self.target()),
         });
+
         concerned.collect()
     }
 
@@ -202,9 +208,11 @@ impl<'a> WriteAttributes<'a> {
             warnings,
             annotations,
         } = notes.into_inner();
+
         warnings
             .into_iter()
             .for_each(|text| self.context.warnings.add(text));
+
         self.context.annotations.add(annotations);
     }
 }
@@ -217,9 +225,11 @@ pub(crate) async fn ask_to_mutate(
     tries: &mut WriteAttempts,
 ) -> ApiResult<Tree> {
     let reviewers = subject.reviewers(AdmissionPhase::Mutating);
+
     if reviewers.is_empty() {
         return Ok(object);
     }
+
     let WriteAttributes {
         context,
         kind,
@@ -228,7 +238,9 @@ pub(crate) async fn ask_to_mutate(
         dry_run,
         ..
     } = subject;
+
     let sub = Subresource::parse(sub).unwrap_or(Subresource::None);
+
     let plugins = |object: &mut Tree| {
         // The effects are dropped: the pinned phase runs again on the view that the write is decided on.
         let view = subject.target().cluster.view();
@@ -236,15 +248,19 @@ pub(crate) async fn ask_to_mutate(
         let mut review = PluginRequest::new(context, kind, sub, operation, &view, dry_run, &mut effects);
         mutate(&mut review, object, old)
     };
+
     plugins(&mut object)?;
     let notes = ReviewNotes::default();
+
     // Boxed, so that what few writes need is not part of every write's future.
     let _span = context.span("mutating admission");
+
     let asked = Box::pin(async {
         tries
             .mutate(&reviewers, &subject.write(&notes, &plugins), object, old)
             .await
     });
+
     let outcome = asked.await;
     subject.report(notes);
     outcome
@@ -258,16 +274,20 @@ pub(crate) async fn ask_to_validate(
     tries: &mut WriteAttempts,
 ) -> ApiResult<()> {
     let reviewers = subject.reviewers(AdmissionPhase::Validating);
+
     if reviewers.is_empty() {
         return Ok(());
     }
+
     let notes = ReviewNotes::default();
     let _span = subject.context.span("validating admission");
+
     let asked = Box::pin(async {
         tries
             .validate(&reviewers, &subject.write(&notes, &|_| Ok(())), object, old)
             .await
     });
+
     let outcome = asked.await;
     subject.report(notes);
     outcome
@@ -280,9 +300,11 @@ pub(crate) async fn ask_to_delete(
     tries: &mut WriteAttempts,
 ) -> ApiResult<()> {
     let reviewers = subject.reviewers(AdmissionPhase::Mutating);
+
     if !reviewers.is_empty() {
         let notes = ReviewNotes::default();
         let _span = subject.context.span("mutating admission");
+
         let asked = Box::pin(async {
             tries
                 .mutate(
@@ -293,10 +315,12 @@ pub(crate) async fn ask_to_delete(
                 )
                 .await
         });
+
         let outcome = asked.await;
         subject.report(notes);
         outcome?;
     }
+
     ask_to_validate(subject, &Tree::Null, Some(old), tries).await
 }
 
@@ -305,10 +329,13 @@ pub(crate) async fn ask_to_delete(
 pub(crate) async fn ask_about(subject: WriteAttributes<'_>, object: Tree) -> ApiResult<Tree> {
     let mutating = subject.reviewers(AdmissionPhase::Mutating);
     let validating = subject.reviewers(AdmissionPhase::Validating);
+
     if mutating.is_empty() && validating.is_empty() {
         return Ok(object);
     }
+
     let notes = ReviewNotes::default();
+
     let asked = Box::pin(async {
         let write = subject.write(&notes, &|_| Ok(()));
         let mut tries = WriteAttempts::default();
@@ -316,6 +343,7 @@ pub(crate) async fn ask_about(subject: WriteAttributes<'_>, object: Tree) -> Api
         tries.validate(&validating, &write, &object, None).await?;
         Ok(object)
     });
+
     let outcome = asked.await;
     subject.report(notes);
     outcome
@@ -329,12 +357,15 @@ pub(crate) fn prepare_binding(
 ) -> ApiResult<()> {
     let view = context.server.store.view();
     let switches = &context.server.config.switches;
+
     if switches.has(AdmissionPlugin::NamespaceLifecycle) {
         namespace_lifecycle::admit_binding(&view, kind, context.namespace(), binding)?;
     }
+
     if switches.has(AdmissionPlugin::PodTopologyLabels) {
         topology_labels::mutate_binding(&view, binding);
     }
+
     Ok(())
 }
 
@@ -423,49 +454,65 @@ pub(crate) fn mutate(review: &mut PluginRequest<'_>, object: &mut Tree, old: Opt
     review.run(AdmissionPlugin::NamespaceLifecycle, |review| {
         namespace_lifecycle::admit(review, object)
     })?;
+
     review.run(AdmissionPlugin::LimitRanger, |review| {
         limit_ranger::mutate(review, object, old)
     })?;
+
     review.run(AdmissionPlugin::ServiceAccount, |review| {
         service_account::mutate(review, object)
     })?;
+
     review.run(AdmissionPlugin::NodeRestriction, |review| {
         node_restriction::admit(review, object, old)
     })?;
+
     review.change(AdmissionPlugin::TaintNodesByCondition, |review| {
         taint_nodes::mutate(review, object)
     });
+
     review.change(AdmissionPlugin::AlwaysPullImages, |review| {
         optional::pull_always(review, object, old)
     });
+
     review.run(AdmissionPlugin::Priority, |review| {
         priority::mutate(review, object, old)
     })?;
+
     review.change(AdmissionPlugin::DefaultTolerationSeconds, |review| {
         default_tolerations::mutate(review, object)
     });
+
     review.change(AdmissionPlugin::ExtendedResourceToleration, |review| {
         optional::tolerate_resources(review, object)
     });
+
     review.change(AdmissionPlugin::DefaultIngressClass, |review| {
         default_ingress_class::mutate(review, object)
     });
+
     let is_group = review.is_on("scheduling.k8s.io", "podgroups", Subresource::None);
+
     let protection = if is_group {
         AdmissionPlugin::PodGroupProtection
     } else {
         AdmissionPlugin::StorageObjectInUseProtection
     };
+
     review.change(protection, |review| storage_protection::mutate(review, object));
+
     review.run(AdmissionPlugin::RuntimeClass, |review| {
         runtime_class::mutate(review, object)
     })?;
+
     review.change(AdmissionPlugin::DefaultStorageClass, |review| {
         storage_class::mutate(review, object)
     });
+
     review.change(AdmissionPlugin::PodTopologyLabels, |review| {
         topology_labels::mutate(review, object)
     });
+
     rehearsal::mutate(review, object, old);
     Ok(())
 }
@@ -494,60 +541,81 @@ pub(crate) fn validate(review: &mut PluginRequest<'_>, object: &Tree, old: Optio
         review.run(AdmissionPlugin::NamespaceLifecycle, |review| {
             namespace_lifecycle::admit(review, object)
         })?;
+
         review.run(AdmissionPlugin::NodeRestriction, |review| {
             node_restriction::admit(review, object, old)
         })?;
     }
+
     let switches = &review.context.server.config.switches;
+
     if !switches.allows_privileged {
         optional::refuse_privileged(review, object)?;
     }
+
     review.run(AdmissionPlugin::LimitPodHardAntiAffinityTopology, |review| {
         optional::limit_anti_affinity(review, object)
     })?;
+
     review.run(AdmissionPlugin::LimitRanger, |review| {
         limit_ranger::validate(review, object, old)
     })?;
+
     review.run(AdmissionPlugin::PodSecurity, |review| {
         pod_security::validate(review, object, old)
     })?;
+
     review.run(AdmissionPlugin::Priority, |review| {
         priority::validate(review, object)
     })?;
+
     review.run(AdmissionPlugin::OwnerReferencesPermissionEnforcement, |review| {
         owner_permissions::validate(review, object, old)
     })?;
+
     review.run(AdmissionPlugin::PersistentVolumeClaimResize, |review| {
         claim_resize::validate(review, object, old)
     })?;
+
     review.run(AdmissionPlugin::RuntimeClass, |review| {
         runtime_class::validate(review, object)
     })?;
+
     review.run(AdmissionPlugin::PodGroupWorkloadExists, |review| {
         pod_group::validate(review, object)
     })?;
+
     review.run(AdmissionPlugin::NodeDeclaredFeatureValidator, |review| {
         node_features::validate(review, object, old)
     })?;
+
     review.run(AdmissionPlugin::PodResizeValidator, |review| {
         pod_resize::validate(review, object, old)
     })?;
+
     certificates::validate(review, object, old)?;
+
     review.run(AdmissionPlugin::ClusterTrustBundleAttest, |review| {
         pod_certificates::attest(review, object, old)
     })?;
+
     pod_certificates::validate_answer(review, object, old)?;
+
     review.run(AdmissionPlugin::DenyServiceExternalIPs, |review| {
         optional::deny_external_ips(review, object, old)
     })?;
+
     review.run(AdmissionPlugin::NodeRestriction, |review| {
         node_claims::validate(review, object, old)
     })?;
+
     role_escalation::validate(review, object, old)?;
     policy::validate_params(review, object, old)?;
+
     if switches.is_standalone() {
         return Ok(());
     }
+
     backup_interval::validate(review, object, old)?;
     server_records::validate(review, object, old)?;
     rehearsal::validate(review, object, old)?;

@@ -22,8 +22,10 @@ const PROTECTED: [&str; 3] = ["default", "kube-public", "kube-system"];
 
 pub(super) fn admit(review: &mut PluginRequest<'_>, object: &Tree) -> ApiResult<()> {
     let info = &review.context.info;
+
     if review.is_core("namespaces") {
         let name = &info.path_name;
+
         if review.operation == AdmissionOperation::Delete && PROTECTED.contains(&name.as_str()) {
             return Err(ApiError::forbidden(
                 &review.kind.group_resource,
@@ -31,22 +33,28 @@ pub(super) fn admit(review: &mut PluginRequest<'_>, object: &Tree) -> ApiResult<
                 "this namespace may not be deleted",
             ));
         }
+
         return Ok(());
     }
+
     if !review.kind.resource.namespaced
         || review.operation != AdmissionOperation::Create
         || !review.kind.is_stored()
     {
         return Ok(());
     }
+
     let namespace = info.namespace.as_str();
     let StoredObjectView { codec, view, .. } = review.objects();
+
     let stored = view
         .find("namespaces", "", namespace)
         .ok_or_else(|| ApiError::not_found(&GroupResource::new("", "namespaces"), namespace))?;
+
     if is_in_phase(&stored.object, "Terminating") || codec.deleted_version(stored)?.is_some() {
         return Err(terminating(review.kind, object, namespace));
     }
+
     let key = stored.object.key.clone();
     let (name, value) = active(&stored.object);
     review.require(Precondition::Attribute { key, name, value });
@@ -76,6 +84,7 @@ fn active(namespace: &StoredObject) -> (Arc<str>, Arc<str>) {
         .attributes
         .iter()
         .find(|(name, value)| &**name == PHASE && &**value == ACTIVE);
+
     own.cloned().unwrap_or_else(|| (PHASE.into(), ACTIVE.into()))
 }
 
@@ -94,6 +103,7 @@ fn is_in_phase(namespace: &StoredObject, phase: &str) -> bool {
 fn terminating(kind: &ServedKind, object: &Tree, namespace: &str) -> ApiError {
     let name = tree::str_at(object, "metadata.name");
     let message = format!("namespace {namespace} is being terminated");
+
     ApiError::Forbidden {
         resource: kind.group_resource.clone(),
         name: name.to_owned(),

@@ -20,10 +20,13 @@ pub(super) fn validate(review: &PluginRequest<'_>, node: &Tree, old: Option<&Tre
     if !review.is_on("", "nodes", review.sub) {
         return Ok(());
     }
+
     let Some(name) = access::node::identity(&review.context.user) else {
         return Ok(());
     };
+
     let old = old.unwrap_or(&Tree::Null);
+
     match foreign_range(review, node, old).or_else(|| foreign_key(review, node, old)) {
         None => Ok(()),
         Some(why) => {
@@ -35,12 +38,15 @@ pub(super) fn validate(review: &PluginRequest<'_>, node: &Tree, old: Option<&Tre
 
 fn foreign_range(review: &PluginRequest<'_>, node: &Tree, old: &Tree) -> Option<String> {
     let wanted = ranges(node);
+
     if wanted.is_empty() || wanted == ranges(old) {
         return None;
     }
+
     let refusal = |range: IpNet, why: &str| {
         format!("the pod range {range}, which {why}; leave spec.podCIDR empty, and the cluster assigns one")
     };
+
     let is_large = |range: &&IpNet| {
         range.prefix_len()
             < if range.addr().is_ipv4() {
@@ -49,24 +55,29 @@ fn foreign_range(review: &PluginRequest<'_>, node: &Tree, old: &Tree) -> Option<
                 PREFIX_V6
             }
     };
+
     if let Some(range) = wanted.iter().find(is_large) {
         return Some(refusal(
             *range,
             &format!("is larger than /{PREFIX_V4}, or /{PREFIX_V6} for IPv6"),
         ));
     }
+
     let objects = review.objects();
     let services = objects.all("networking.k8s.io", "servicecidrs");
     let nodes = objects.all("", "nodes");
+
     let services = services
         .iter()
         .map(|owner| ("ServiceCIDR", owner, service_ranges(owner)));
+
     services
         .chain(nodes.iter().map(|owner| ("node", owner, ranges(owner))))
         .find_map(|(kind, owner, taken)| {
             let range = wanted
                 .iter()
                 .find(|range| taken.iter().any(|taken| cidr::overlap(**range, *taken)))?;
+
             Some(refusal(
                 *range,
                 &format!(
@@ -82,10 +93,12 @@ fn foreign_key(review: &PluginRequest<'_>, node: &Tree, old: &Tree) -> Option<St
     let wanted = key(node).filter(|wanted| !wanted.is_empty() && key(old) != Some(wanted))?;
     let is_mentioned = |json: &[u8]| std::str::from_utf8(json).is_ok_and(|json| json.contains(wanted));
     let nodes = review.objects().core_where("nodes", "", is_mentioned);
+
     let owner = tree::str_at(
         nodes.iter().find(|other| key(other) == Some(wanted))?,
         "metadata.name",
     );
+
     Some(format!(
         "the WireGuard key of node {}; if this host had that name before, delete that node",
         quote(owner)

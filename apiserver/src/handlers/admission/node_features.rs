@@ -11,19 +11,26 @@ use schema::Tree;
 pub(super) fn validate(review: &PluginRequest<'_>, pod: &Tree, old: Option<&Tree>) -> ApiResult<()> {
     let resizes =
         review.is_on("", "pods", Subresource::Resize) && review.operation == AdmissionOperation::Update;
+
     let Some(old) = old.filter(|_| resizes) else {
         return Ok(());
     };
+
     let name = tree::str_at(pod, "spec.nodeName");
+
     // The plugin for resizes refuses a pod whose node is missing.
     let Some(node) = review.objects().core("nodes", "", name) else {
         return Ok(());
     };
+
     let missing = node_fit::missing_features(pod, old, &node).join(", ");
+
     if missing.is_empty() {
         return Ok(());
     }
+
     let text = format!("pod update requires features {missing} which are not available on node {name:?}");
+
     Err(ApiError::forbidden(
         &review.kind.group_resource,
         tree::str_at(pod, "metadata.name"),

@@ -14,14 +14,18 @@ use schema::Tree;
 
 pub(super) fn admit(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
     let context = review.context;
+
     let Some(node) = access::node::identity(&context.user) else {
         return Ok(());
     };
+
     let permissions = context.server.permissions();
+
     let objects = RestrictionLookup {
         objects: review.objects(),
         permissions: &permissions,
     };
+
     let name = match context.info.path_name.as_str() {
         "" => object
             .pointer("/metadata/name")
@@ -29,6 +33,7 @@ pub(super) fn admit(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree
             .unwrap_or_default(),
         name => name,
     };
+
     let write = NodeWrite {
         operation: match review.operation {
             AdmissionOperation::Create => restriction::RestrictedOperation::Create,
@@ -44,12 +49,14 @@ pub(super) fn admit(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree
         object,
         old: old.unwrap_or(&Tree::Null),
     };
+
     restriction::admit(&objects, &context.user, &write).map_err(|refusal| match refusal {
         NodeRestrictionError::Forbidden(forbidden) => ApiError::Denied(forbidden),
         NodeRestrictionError::NotFound { resource, name } => {
             ApiError::not_found(&GroupResource::new("", resource), &name)
         }
     })?;
+
     super::pod_certificates::restrict_node(review, object, node)?;
     certificates::restrict_node(review, object, node)
 }
@@ -74,13 +81,16 @@ impl restriction::RestrictionObjects for RestrictionLookup<'_> {
             .as_array()
             .map(Vec::as_slice)
             .unwrap_or_default();
+
         let drivers = volumes
             .iter()
             .filter_map(|volume| self.objects.driver(pod, volume));
+
         let wanted = drivers.filter_map(|name| {
             let driver = self.objects.get("storage.k8s.io", "csidrivers", "", &name)?;
             driver["spec"]["tokenRequests"].as_array().cloned()
         });
+
         let audience = |request: Tree| request["audience"].as_str().map(str::to_owned);
         wanted.flatten().filter_map(audience).collect()
     }

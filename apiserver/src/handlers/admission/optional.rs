@@ -21,11 +21,13 @@ pub(super) fn pull_always(review: &PluginRequest<'_>, pod: &mut Tree, old: Optio
     if !writes(review, "pods") || old.is_some_and(|old| images(pod).is_subset(&images(old))) {
         return;
     }
+
     for list in CONTAINERS {
         for container in tree::list_at_mut(&mut pod["spec"], list) {
             container["imagePullPolicy"] = json!(ALWAYS);
         }
     }
+
     for image in tree::list_at_mut(pod, "spec.volumes")
         .iter_mut()
         .filter_map(|volume| volume.get_mut("image"))
@@ -39,22 +41,29 @@ pub(super) fn tolerate_resources(review: &PluginRequest<'_>, pod: &mut Tree) {
     if !writes(review, "pods") {
         return;
     }
+
     let containers = ["spec.containers", "spec.initContainers"].map(|list| tree::list_at(pod, list));
+
     let requests = containers
         .into_iter()
         .flatten()
         .filter_map(|one| tree::map_at(one, "resources.requests"));
+
     let names: BTreeSet<&String> = requests
         .flat_map(|all| all.keys())
         .filter(|name| is_extended(name))
         .collect();
+
     let wanted = names
         .iter()
         .map(|name| json!({"key": name, "operator": "Exists", "effect": "NoSchedule"}));
+
     let present = tree::list_at(pod, "spec.tolerations");
+
     let added: Vec<Tree> = wanted
         .filter(|toleration| !present.contains(toleration))
         .collect();
+
     if !added.is_empty() {
         let all = [present, &added].concat();
         tree::set(pod, "spec.tolerations", all);
@@ -64,9 +73,11 @@ pub(super) fn tolerate_resources(review: &PluginRequest<'_>, pod: &mut Tree) {
 /// LimitPodHardAntiAffinityTopology: a pod can keep others only from its own node.
 pub(super) fn limit_anti_affinity(review: &PluginRequest<'_>, pod: &Tree) -> ApiResult<()> {
     const TERMS: &str = "spec.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution";
+
     let mut keys = tree::list_at(pod, TERMS)
         .iter()
         .map(|term| tree::str_at(term, "topologyKey"));
+
     match keys
         .find(|key| *key != HOSTNAME)
         .filter(|_| writes(review, "pods"))
@@ -76,6 +87,7 @@ pub(super) fn limit_anti_affinity(review: &PluginRequest<'_>, pod: &Tree) -> Api
             let text = format!(
                 "affinity.PodAntiAffinity.RequiredDuringScheduling has TopologyKey {key} but only key {HOSTNAME} is allowed"
             );
+
             Err(forbidden(review, pod, text))
         }
     }
@@ -90,11 +102,13 @@ pub(super) fn deny_external_ips(
     let before = old
         .map(|old| tree::strings_at(old, "spec.externalIPs"))
         .unwrap_or_default();
+
     let adds = || {
         tree::strings_at(service, "spec.externalIPs")
             .iter()
             .any(|ip| !before.contains(ip))
     };
+
     if writes(review, "services") && adds() {
         return Err(forbidden(
             review,
@@ -102,12 +116,14 @@ pub(super) fn deny_external_ips(
             "Use of external IPs is denied by admission control".into(),
         ));
     }
+
     Ok(())
 }
 
 /// Refuses privileged containers in pods and in templates, as upstream's validation does without `--allow-privileged`.
 pub(super) fn refuse_privileged(review: &PluginRequest<'_>, object: &Tree) -> ApiResult<()> {
     let resource = &review.kind.resource;
+
     let place = match (resource.group.as_str(), resource.plural.as_str()) {
         ("", "pods") => "spec",
         ("", "podtemplates") => "template.spec",
@@ -115,16 +131,20 @@ pub(super) fn refuse_privileged(review: &PluginRequest<'_>, object: &Tree) -> Ap
         ("", "replicationcontrollers") | ("apps" | "batch", _) => "spec.template.spec",
         _ => return Ok(()),
     };
+
     let Some(spec) = tree::at(object, place).filter(|_| review.sub != kinds::Subresource::Status) else {
         return Ok(());
     };
+
     let mut errors = Vec::new();
+
     for list in CONTAINERS {
         for (index, container) in tree::list_at(spec, list).iter().enumerate() {
             if tree::bool_at(container, "securityContext.privileged") == Some(true) {
                 let path = field::FieldPath::new(place);
                 let path = path.item(list, index);
                 let path = path.child("securityContext");
+
                 errors.push(field::forbidden(
                     &path.child("privileged"),
                     "disallowed by cluster policy",
@@ -132,9 +152,11 @@ pub(super) fn refuse_privileged(review: &PluginRequest<'_>, object: &Tree) -> Ap
             }
         }
     }
+
     if errors.is_empty() {
         return Ok(());
     }
+
     Err(ApiError::invalid(
         &resource.group,
         &resource.kind,
@@ -156,6 +178,7 @@ fn images(pod: &Tree) -> BTreeSet<&str> {
     let containers = CONTAINERS
         .into_iter()
         .flat_map(|list| tree::list_at(&pod["spec"], list));
+
     containers
         .map(|container| tree::str_at(container, "image"))
         .collect()

@@ -13,20 +13,25 @@ pub(super) fn of(subject: &WriteAttributes<'_>) -> Tree {
         AdmissionOperation::Delete => "DeleteOptions",
         AdmissionOperation::Connect => return Tree::Null,
     };
+
     let mut options = json!({"kind": kind, "apiVersion": "meta.k8s.io/v1"});
+
     if subject.dry_run {
         options["dryRun"] = json!(["All"]);
     }
+
     if let Some(delete) = subject.delete {
         add_deletion(delete, &mut options);
         return options;
     }
+
     for name in ["fieldManager", "fieldValidation"] {
         match subject.context.query.text(name) {
             "" => {}
             text => options[name] = json!(text),
         }
     }
+
     options
 }
 
@@ -34,9 +39,11 @@ fn add_deletion(delete: &DeleteOptions, options: &mut Tree) {
     if let Some(seconds) = delete.grace {
         options["gracePeriodSeconds"] = json!(seconds);
     }
+
     if let Some(orphans) = delete.orphan_dependents {
         options["orphanDependents"] = json!(orphans);
     }
+
     if let Some(propagation) = delete.propagation {
         options["propagationPolicy"] = json!(match propagation {
             PropagationPolicy::Foreground => "Foreground",
@@ -44,6 +51,7 @@ fn add_deletion(delete: &DeleteOptions, options: &mut Tree) {
             PropagationPolicy::Orphan => "Orphan",
         });
     }
+
     for (name, value) in [("uid", &delete.uid), ("resourceVersion", &delete.revision)] {
         if let Some(value) = value {
             options["preconditions"][name] = json!(value);

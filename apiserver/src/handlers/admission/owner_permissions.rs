@@ -14,6 +14,7 @@ const OWNERS: &str = "metadata.ownerReferences";
 pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
     let before = old.map_or(&[][..], |old| tree::list_at(old, OWNERS));
     let owners = tree::list_at(object, OWNERS);
+
     // The status of a pod cannot change its owners.
     if review.operation == AdmissionOperation::Delete
         || review.is_on("", "pods", Subresource::Status)
@@ -21,22 +22,28 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
     {
         return Ok(());
     }
+
     let context = review.context;
     let name = tree::str_at(object, "metadata.name");
     let refuse = |text: String| ApiError::forbidden(&review.kind.group_resource, name, text);
     let permissions = context.server.permissions();
+
     let demand = |attributes: RequestAttributes, text: &str| {
         let decision = permissions.authorizer().authorize(&context.user, &attributes);
+
         if decision.is_allowed() {
             return Ok(());
         }
+
         Err(refuse(format!(
             "{text}: {}, {}",
             decision.reason(),
             decision.error().unwrap_or("<nil>")
         )))
     };
+
     let resource = &review.kind.resource;
+
     if review.operation != AdmissionOperation::Create {
         let deletion = RequestAttributes::resource("delete", &resource.group, &resource.plural)
             .subresource(review.sub.as_str())
@@ -45,31 +52,38 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
             } else {
                 ""
             });
+
         demand(
             deletion.named(name),
             "cannot set an ownerRef on a resource you can't delete",
         )?;
     }
+
     let finalizing = |group: &str, plural: &str, name: &str| {
         RequestAttributes::resource("update", group, plural)
             .subresource("finalizers")
             .named(name)
     };
+
     // Such a writer may also name an owner of an unknown kind.
     if demand(finalizing("*", "*", "*"), "").is_ok() {
         return Ok(());
     }
+
     let blocks = |owner: &&Tree| owner["blockOwnerDeletion"] == true;
+
     let is_new = |owner: &&Tree| {
         !before
             .iter()
             .filter(blocks)
             .any(|earlier| earlier["uid"] == owner["uid"])
     };
+
     for owner in owners.iter().filter(blocks).filter(is_new) {
         let api_version = tree::str_at(owner, "apiVersion");
         let word = tree::str_at(owner, "kind");
         let mut kinds = context.catalog.kinds().iter();
+
         let Some(kind) = kinds.find(|kind| &*kind.api_version == api_version && kind.resource.kind == word)
         else {
             return Err(refuse(format!(
@@ -77,11 +91,13 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
                  Kind {word}: no matches for kind \"{word}\" in version \"{api_version}\""
             )));
         };
+
         let namespace = if kind.resource.namespaced {
             context.namespace()
         } else {
             ""
         };
+
         demand(
             finalizing(
                 &kind.resource.group,
@@ -92,5 +108,6 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
             "cannot set blockOwnerDeletion if an ownerReference refers to a resource you can't set finalizers on",
         )?;
     }
+
     Ok(())
 }

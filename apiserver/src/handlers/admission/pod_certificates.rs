@@ -27,13 +27,16 @@ pub(super) fn attest(review: &PluginRequest<'_>, bundle: &Tree, old: Option<&Tre
     {
         return Ok(());
     }
+
     let signer = str_at(bundle, SIGNER);
+
     if signer.is_empty()
         || old.is_some_and(|old| changes_only_collection(bundle, old))
         || may_use(review, "attest", signer)
     {
         return Ok(());
     }
+
     Err(refuse(
         review,
         bundle,
@@ -48,14 +51,17 @@ pub(super) fn validate_answer(
     old: Option<&Tree>,
 ) -> ApiResult<()> {
     const START: &str = "status.notBefore";
+
     if !review.is_on(GROUP, REQUESTS, Subresource::Status)
         || old.is_some_and(|old| same_at(request, old, "status"))
     {
         return Ok(());
     }
+
     let context = review.context;
     let start = str_at(request, START);
     let signer = str_at(request, SIGNER);
+
     let error = if start
         .parse()
         .is_ok_and(|start: Timestamp| start.duration_since(context.now).abs() >= SKEW_MAX)
@@ -70,10 +76,12 @@ pub(super) fn validate_answer(
             "User {:?} is not permitted to \"sign\" for signer {signer:?}",
             context.user.name
         );
+
         field::forbidden(&FieldPath::new(SIGNER), text)
     } else {
         return Ok(());
     };
+
     Err(ApiError::invalid(
         GROUP,
         &review.kind.resource.kind,
@@ -87,6 +95,7 @@ pub(super) fn restrict_node(review: &PluginRequest<'_>, request: &Tree, node: &s
     if !review.is_on(GROUP, REQUESTS, review.sub) {
         return Ok(());
     }
+
     let require = |holds: bool, why: &str| {
         if holds {
             Ok(())
@@ -94,55 +103,70 @@ pub(super) fn restrict_node(review: &PluginRequest<'_>, request: &Tree, node: &s
             Err(refuse(review, request, why.to_owned()))
         }
     };
+
     let spec = &request["spec"];
     let namespace = review.context.namespace();
+
     let stored = |plural: &'static str, namespace: &str, field: &str| -> ApiResult<Tree> {
         let name = str_at(spec, &format!("{field}Name"));
         let uid = str_at(spec, &format!("{field}UID"));
         let object = review.objects().core(plural, namespace, name);
         let object = object.ok_or_else(|| ApiError::not_found(&GroupResource::new("", plural), name))?;
+
         require(
             object["metadata"]["uid"] == uid,
             &format!("spec.{field}UID is not the uid of {name:?}"),
         )?;
+
         Ok(object)
     };
+
     require(
         review.operation == AdmissionOperation::Create,
         "a node can only create requests",
     )?;
+
     require(
         spec["nodeName"] == node,
         &format!("spec.nodeName is not the requesting node {node:?}"),
     )?;
+
     stored("nodes", "", "node")?;
     let pod = stored("pods", namespace, "pod")?;
+
     require(
         pod["spec"]["nodeName"] == node,
         &format!("the pod does not run on the node {node:?}"),
     )?;
+
     require(
         pod["metadata"]["annotations"]
             .get("kubernetes.io/config.mirror")
             .is_none(),
         "the pod is a mirror pod",
     )?;
+
     require(
         same_at(&pod, request, "spec.serviceAccountName"),
         "the pod has another service account",
     )?;
+
     stored("serviceaccounts", namespace, "serviceAccount")?;
     let signer = str_at(request, SIGNER);
+
     let mut sources = list_at(&pod, "spec.volumes")
         .iter()
         .flat_map(|volume| list_at(volume, "projected.sources"));
+
     let is_mounted = sources.any(|source| source["podCertificate"]["signerName"] == signer);
+
     let is_granted = || {
         let right = RequestAttributes::resource(
             "request-serviceaccounts-podcertificate-signer",
             GROUP,
             &signer.replace('/', ":"),
         );
+
         review
             .context
             .check(
@@ -152,6 +176,7 @@ pub(super) fn restrict_node(review: &PluginRequest<'_>, request: &Tree, node: &s
             )
             .is_ok()
     };
+
     require(
         is_mounted || is_granted(),
         &format!("the pod has no volume with a certificate of {signer:?}"),

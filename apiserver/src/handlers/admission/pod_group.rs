@@ -14,20 +14,26 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree) -> ApiResult<(
     {
         return Ok(());
     }
+
     let Some(reference) = tree::at(object, "spec.podGroupTemplateRef.workload") else {
         return Ok(());
     };
+
     let [name, template] = ["workloadName", "podGroupTemplateName"].map(|path| tree::str_at(reference, path));
+
     let kind = review
         .context
         .catalog
         .find(GROUP, &review.kind.resource.version, "workloads");
+
     let workload = kind.and_then(|kind| review.objects().of_kind(kind, review.context.namespace(), name));
+
     let has_template = |workload| {
         tree::list_at(workload, "spec.podGroupTemplates")
             .iter()
             .any(|known| known["name"] == template)
     };
+
     let why = match &workload {
         None => format!("Workload {name:?} not found"),
         Some(workload) if tree::at(workload, "metadata.deletionTimestamp").is_some() => {
@@ -36,7 +42,9 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree) -> ApiResult<(
         Some(workload) if has_template(workload) => return Ok(()),
         Some(_) => format!("PodGroupTemplate {template:?} not found in Workload {name:?}"),
     };
+
     let name = tree::str_at(object, "metadata.name");
+
     Err(ApiError::forbidden(
         &review.kind.group_resource,
         name,

@@ -12,18 +12,24 @@ pub(super) fn validate(review: &PluginRequest<'_>, pod: &Tree, old: Option<&Tree
     if review.sub != Subresource::Resize || review.operation != AdmissionOperation::Update {
         return Ok(());
     }
+
     let node_name = tree::str_at(pod, "spec.nodeName");
+
     let changes = old.is_some_and(|old| {
         tree::int_at(old, "metadata.generation") != tree::int_at(pod, "metadata.generation")
     });
+
     if node_name.is_empty() || !changes {
         return Ok(());
     }
+
     let resource = &review.kind.group_resource;
     let name = tree::str_at(pod, "metadata.name");
     let node = review.objects().core("nodes", "", node_name);
+
     let node =
         node.ok_or_else(|| ApiError::forbidden(resource, name, format!("node {node_name:?} not found")))?;
+
     node_fit::check(pod, &node).map_err(|misfit| ApiError::Forbidden {
         resource: resource.clone(),
         name: name.to_owned(),

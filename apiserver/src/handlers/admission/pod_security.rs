@@ -23,7 +23,9 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
     if review.operation == AdmissionOperation::Delete {
         return Ok(());
     }
+
     let resource = &review.kind.resource;
+
     match (resource.group.as_str(), resource.plural.as_str()) {
         ("", "namespaces") if review.sub == Subresource::None => namespace(review, object, old),
         ("", "pods") => pod(review, object, old),
@@ -35,6 +37,7 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
 fn policy_of(review: &PluginRequest<'_>, namespace: &str) -> Option<SecurityPolicy> {
     let entry = review.view.find("namespaces", "", namespace)?;
     let defaults = review.context.server.settings.load().pod_security.defaults;
+
     Some(SecurityPolicy::with_defaults(
         entry.object.labels.iter().map(|(key, value)| (&**key, &**value)),
         defaults,
@@ -44,12 +47,14 @@ fn policy_of(review: &PluginRequest<'_>, namespace: &str) -> Option<SecurityPoli
 /// Whether the settings exempt a pod or a template. The audit log says why.
 fn is_exempt(review: &PluginRequest<'_>, namespace: &str, pod: &Tree) -> bool {
     let settings = review.context.server.settings.load();
+
     let PodSecuritySettings {
         exempt_namespaces,
         exempt_users,
         exempt_runtime_classes,
         ..
     } = &settings.pod_security;
+
     let reasons = [
         ("namespace", exempt_namespaces.contains(namespace)),
         ("user", exempt_users.contains(&review.context.user.name)),
@@ -58,7 +63,9 @@ fn is_exempt(review: &PluginRequest<'_>, namespace: &str, pod: &Tree) -> bool {
             exempt_runtime_classes.contains(tree::str_at(pod, "spec.runtimeClassName")),
         ),
     ];
+
     let reason = reasons.into_iter().find(|(_, applies)| *applies);
+
     reason
         .inspect(|(reason, _)| annotate(review, "exempt", (*reason).to_owned()))
         .is_some()
@@ -74,6 +81,7 @@ fn annotate(review: &PluginRequest<'_>, key: &str, value: String) {
 /// The message about an object that violates a standard which is not enforced.
 fn would_violate(standard: SecurityStandard, subject: &CheckedPod<'_>) -> Option<String> {
     let broken = violations(standard, subject);
+
     (!broken.is_empty()).then(|| {
         format!(
             "would violate PodSecurity {}: {}",
@@ -91,6 +99,7 @@ fn audit(review: &PluginRequest<'_>, policy: &SecurityPolicy, subject: &CheckedP
             format!("Failed to parse policy: {}", field::summary(&policy.errors)),
         );
     }
+
     if let Some(text) = would_violate(policy.audit, subject) {
         annotate(review, "audit-violations", text);
     }
@@ -103,28 +112,37 @@ fn pod(review: &PluginRequest<'_>, pod: &Tree, old: Option<&Tree>) -> ApiResult<
     ) {
         return Ok(());
     }
+
     let namespace = tree::str_at(pod, "metadata.namespace");
+
     let Some(policy) = policy_of(review, namespace) else {
         return Ok(());
     };
+
     if old.is_some_and(|old| !standards::is_significant(pod, old)) || is_exempt(review, namespace, pod) {
         return Ok(());
     }
+
     let subject = CheckedPod::of(pod);
+
     if policy.enforce.level != SecurityLevel::Privileged {
         annotate(review, "enforce-policy", policy.enforce.to_string());
     }
+
     audit(review, &policy, &subject);
     let broken = violations(policy.enforce, &subject);
+
     if broken.is_empty() {
         warn(review, &policy, &subject);
         return Ok(());
     }
+
     let text = format!(
         "violates PodSecurity {}: {}",
         quote(&policy.enforce.to_string()),
         details(&broken)
     );
+
     Err(ApiError::forbidden(
         &review.kind.group_resource,
         tree::str_at(pod, "metadata.name"),
@@ -135,6 +153,7 @@ fn pod(review: &PluginRequest<'_>, pod: &Tree, old: Option<&Tree>) -> ApiResult<
 /// Objects with pod templates only get warnings; their pods are refused when they are created.
 fn template(review: &PluginRequest<'_>, object: &Tree) -> ApiResult<()> {
     let resource = &review.kind.resource;
+
     let path = match (resource.group.as_str(), resource.plural.as_str()) {
         ("", "podtemplates") => "template",
         ("", "replicationcontrollers")
@@ -143,7 +162,9 @@ fn template(review: &PluginRequest<'_>, object: &Tree) -> ApiResult<()> {
         ("batch", "cronjobs") => "spec.jobTemplate.spec.template",
         _ => return Ok(()),
     };
+
     let namespace = tree::str_at(object, "metadata.namespace");
+
     if let (Some(policy), Some(template)) = (policy_of(review, namespace), tree::at(object, path))
         && !is_exempt(review, namespace, template)
     {
@@ -151,6 +172,7 @@ fn template(review: &PluginRequest<'_>, object: &Tree) -> ApiResult<()> {
         audit(review, &policy, &subject);
         warn(review, &policy, &subject);
     }
+
     Ok(())
 }
 
@@ -163,23 +185,30 @@ fn warn(review: &PluginRequest<'_>, policy: &SecurityPolicy, subject: &CheckedPo
 /// Validates the labels of a namespace. If it becomes stricter, warnings name the pods that violate the new level.
 fn namespace(review: &PluginRequest<'_>, new: &Tree, old: Option<&Tree>) -> ApiResult<()> {
     let settings = review.context.server.settings.load_full();
+
     let PodSecuritySettings {
         defaults,
         exempt_namespaces,
         ..
     } = &settings.pod_security;
+
     let policy_of = |namespace: &Tree| {
         SecurityPolicy::with_defaults(tree::entries_at(namespace, "metadata.labels"), *defaults)
     };
+
     let policy = policy_of(new);
     let before = old.map(policy_of);
+
     let known = before
         .as_ref()
         .is_some_and(|before| before.errors == policy.errors);
+
     let name = tree::str_at(new, "metadata.name");
+
     if !policy.errors.is_empty() && !known {
         return Err(ApiError::invalid("", "Namespace", name, &policy.errors));
     }
+
     if exempt_namespaces.contains(name) {
         if policy
             .enforce
@@ -187,9 +216,11 @@ fn namespace(review: &PluginRequest<'_>, new: &Tree, old: Option<&Tree>) -> ApiR
         {
             let name = quote(name);
             let standard = policy.enforce;
+
             let text = format!(
                 "namespace {name} is exempt from Pod Security, and the policy (enforce={standard}) will be ignored"
             );
+
             review.context.warnings.add(text);
         }
     } else if before.is_some_and(|before| policy.enforce.asks_more_than(before.enforce)) {
@@ -197,6 +228,7 @@ fn namespace(review: &PluginRequest<'_>, new: &Tree, old: Option<&Tree>) -> ApiR
             review.context.warnings.add(text);
         }
     }
+
     Ok(())
 }
 
@@ -207,20 +239,24 @@ fn warnings_about_pods(
 ) -> ApiResult<Vec<String>> {
     let mut pods = pods_of(review, namespace)?;
     let settings = review.context.server.settings.load_full();
+
     pods.retain(|pod| {
         !settings
             .pod_security
             .exempt_runtime_classes
             .contains(tree::str_at(pod, "spec.runtimeClassName"))
     });
+
     Ok(describe(&pods, namespace, standard))
 }
 
 /// The warnings about the first pods of a list that violate a standard.
 fn describe(pods: &[Tree], namespace: &str, standard: SecurityStandard) -> Vec<String> {
     let mut by_reason: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+
     for pod in pods.iter().take(PODS_MAX) {
         let broken = violations(standard, &CheckedPod::of(pod));
+
         if !broken.is_empty() {
             by_reason
                 .entry(reasons(&broken))
@@ -228,24 +264,31 @@ fn describe(pods: &[Tree], namespace: &str, standard: SecurityStandard) -> Vec<S
                 .push(tree::str_at(pod, "metadata.name"));
         }
     }
+
     let mut warnings = Vec::new();
+
     if pods.len() > PODS_MAX {
         let total = pods.len();
+
         warnings.push(format!(
             "new PodSecurity enforce level only checked against the first {PODS_MAX} of {total} existing pods"
         ));
     }
+
     if !by_reason.is_empty() {
         let namespace = quote(namespace);
         let standard = quote(&standard.to_string());
+
         warnings.push(format!(
             "existing pods in namespace {namespace} violate the new PodSecurity enforce level {standard}"
         ));
     }
+
     let mut named: Vec<String> = by_reason
         .into_iter()
         .map(|(reason, pods)| format!("{}: {reason}", some_of(&pods)))
         .collect();
+
     named.sort();
     warnings.extend(named);
     warnings
@@ -254,6 +297,7 @@ fn describe(pods: &[Tree], namespace: &str, standard: SecurityStandard) -> Vec<S
 /// The first pod by name, and the number of others.
 fn some_of(pods: &[&str]) -> String {
     let first = pods.iter().min().copied().unwrap_or_default();
+
     match pods.len() {
         0 | 1 => first.to_owned(),
         2 => format!("{first} (and 1 other pod)"),
@@ -266,6 +310,7 @@ fn pods_of(review: &PluginRequest<'_>, namespace: &str) -> ApiResult<Vec<Tree>> 
     let Some(kind) = review.context.catalog.find("", "v1", "pods") else {
         return Ok(Vec::new());
     };
+
     let entries = review.view.list("pods", Some(namespace), None);
     let pods = entries.map(|entry| review.context.server.codec.tree(kind, entry, entry.revision));
     Ok(distinct_first(pods.collect::<ApiResult<_>>()?))
@@ -275,15 +320,19 @@ fn distinct_first(pods: Vec<Tree>) -> Vec<Tree> {
     let mut seen: HashSet<String> = HashSet::new();
     let mut first = Vec::new();
     let mut others = Vec::new();
+
     for pod in pods {
         let owners = tree::list_at(&pod, "metadata.ownerReferences").iter();
+
         let controller = owners
             .filter(|owner| tree::bool_at(owner, "controller") == Some(true))
             .map(|owner| tree::str_at(owner, "uid"))
             .next();
+
         let is_new = controller.is_none_or(|uid| seen.insert(uid.to_owned()));
         if is_new { first.push(pod) } else { others.push(pod) }
     }
+
     first.extend(others);
     first
 }
@@ -297,11 +346,14 @@ mod tests {
     fn of_too_many_pods_one_of_each_controller_is_checked_first() {
         let pod = |name: &str, spec: Tree| json!({"metadata": {"name": name, "ownerReferences": [{"controller": true, "uid": &name[..1]}]}, "spec": spec});
         let mut pods = vec![pod("a", json!({})); PODS_MAX];
+
         pods.extend([
             pod("a-last", json!({"hostIPC": true})),
             pod("b", json!({"hostPID": true})),
         ]);
+
         let standard = SecurityPolicy::of([("pod-security.kubernetes.io/enforce", "baseline")]).enforce;
+
         assert_eq!(
             describe(&distinct_first(pods), "n", standard),
             [

@@ -20,6 +20,7 @@ pub(super) fn mutate(review: &PluginRequest<'_>, object: &mut Tree, old: Option<
     if !review.is_core("pods") {
         return Ok(());
     }
+
     match (review.operation, old) {
         (AdmissionOperation::Create, _) => set(review, object),
         (AdmissionOperation::Update, Some(old)) => {
@@ -33,6 +34,7 @@ pub(super) fn mutate(review: &PluginRequest<'_>, object: &mut Tree, old: Option<
 fn set(review: &PluginRequest<'_>, object: &mut Tree) -> ApiResult<()> {
     let name = tree::str_at(object, "metadata.name").to_owned();
     let refuse = |text: String| ApiError::forbidden(&review.kind.group_resource, &name, text);
+
     let class = match tree::str_at(object, "spec.priorityClassName") {
         "" => default_class(review),
         class => {
@@ -40,12 +42,14 @@ fn set(review: &PluginRequest<'_>, object: &mut Tree) -> ApiResult<()> {
             Some(found.ok_or_else(|| refuse(format!("no PriorityClass with name {class} was found")))?)
         }
     };
+
     admission::set_priority(object, class.as_ref()).map_err(refuse)
 }
 
 /// If there are several default classes, the one with the lowest value is used.
 fn default_class(review: &PluginRequest<'_>) -> Option<Tree> {
     let classes = review.objects().by_attribute(GROUP, CLASSES, GLOBAL_DEFAULT, YES);
+
     classes
         .into_iter()
         .min_by_key(|class| tree::int_at(class, "value").unwrap_or(0))
@@ -53,17 +57,22 @@ fn default_class(review: &PluginRequest<'_>) -> Option<Tree> {
 
 pub(super) fn validate(review: &mut PluginRequest<'_>, object: &Tree) -> ApiResult<()> {
     let resource = &review.kind.resource;
+
     if resource.plural != CLASSES || resource.group != GROUP || review.sub != Subresource::None {
         return Ok(());
     }
+
     if review.operation == AdmissionOperation::Delete {
         let name = &review.context.info.path_name;
+
         if priorityclass::is_system(name) {
             let text = "this is a system priority class and cannot be deleted";
             return Err(ApiError::forbidden(&review.kind.group_resource, name, text));
         }
+
         return Ok(());
     }
+
     if priorityclass::is_default(object) {
         only_default(review, object)
     } else {
@@ -73,19 +82,24 @@ pub(super) fn validate(review: &mut PluginRequest<'_>, object: &Tree) -> ApiResu
 
 fn only_default(review: &mut PluginRequest<'_>, object: &Tree) -> ApiResult<()> {
     let name = tree::str_at(object, "metadata.name");
+
     if let Some(class) = default_class(review) {
         let other = tree::str_at(&class, "metadata.name");
+
         if review.operation == AdmissionOperation::Create || other != name {
             let text =
                 format!("PriorityClass {other} is already marked as default. Only one default can exist");
+
             return Err(ApiError::forbidden(&review.kind.group_resource, name, text));
         }
     }
+
     let range = Interest::Attribute {
         resource: review.kind.stored_as.clone(),
         name: GLOBAL_DEFAULT.into(),
         value: YES.into(),
     };
+
     let since = review.view.revision();
     review.require(Precondition::Unchanged { range, since });
     Ok(())

@@ -21,13 +21,17 @@ pub(super) fn mutate(review: &PluginRequest<'_>, object: &mut Tree, old: Option<
     {
         return;
     }
+
     let resource = &*review.kind.stored_as;
     let is_unconfined = |old: &Tree| !rehearsal::confine(resource, &mut old.clone()).is_empty();
+
     if is_allowed(review, object) || (IMMUTABLE.contains(&resource) && old.is_some_and(is_unconfined)) {
         return;
     }
+
     for change in rehearsal::confine(resource, object) {
         let name = tree::str_at(object, "metadata.name");
+
         review
             .context
             .warnings
@@ -38,11 +42,14 @@ pub(super) fn mutate(review: &PluginRequest<'_>, object: &mut Tree, old: Option<
 pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
     let name = || tree::str_at(old.unwrap_or(object), "metadata.name");
     let forbidden = |why: String| ApiError::forbidden(&review.kind.group_resource, name(), why);
+
     if review.is_core("configmaps") && review.context.namespace() == "kube-system" && name() == NAME {
         return refusal_of_mark(review, object, old).map_or(Ok(()), |why| Err(forbidden(why)));
     }
+
     let reach = review.context.server.reach();
     let resource = &*review.kind.stored_as;
+
     if reach == EgressScope::Anywhere
         || review.operation != AdmissionOperation::Create
         || review.sub != Subresource::None
@@ -51,9 +58,11 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
     {
         return Ok(());
     }
+
     let Some(why) = rehearsal::refusal(resource, object) else {
         return Ok(());
     };
+
     let fix = match resource {
         "configmaps" => "only a cluster that is no copy can have it".to_owned(),
         _ if is_allowed(review, object) => return Ok(()),
@@ -62,6 +71,7 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
         }
         _ => format!("to allow it, annotate it with {ALLOW}=true"),
     };
+
     Err(forbidden(format!(
         "this cluster is a copy, and the object {why}, which may affect the original; {fix}"
     )))
@@ -73,6 +83,7 @@ fn is_allowed(review: &PluginRequest<'_>, object: &Tree) -> bool {
             .objects()
             .core("namespaces", "", review.context.namespace())
     };
+
     rehearsal::is_allowed(object)
         || (review.kind.resource.namespaced && namespace().is_some_and(|found| rehearsal::is_allowed(&found)))
 }
@@ -84,14 +95,18 @@ fn refusal_of_mark(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>
         .and_then(|old| old["data"][SETTING].as_str())
         .unwrap_or_default()
         .trim();
+
     let after = object["data"][SETTING]
         .as_str()
         .filter(|_| review.operation != AdmissionOperation::Delete);
+
     if after.unwrap_or_default().trim() == before {
         return None;
     }
+
     let server = &review.context.server;
     let everything = RequestAttributes::resource("*", "*", "*");
+
     if after.is_none() {
         Some(format!(
             "the setting {SETTING} marks this cluster as a copy; to let it act outside itself, run: kontiki config set {SETTING}="

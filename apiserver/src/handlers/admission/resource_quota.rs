@@ -32,22 +32,28 @@ const MANAGER: &str = "kube-apiserver";
 pub(super) fn validate(review: &mut PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -> ApiResult<()> {
     let context = review.context;
     let namespace = context.info.namespace.as_str();
+
     if review.operation == AdmissionOperation::Delete
         || namespace.is_empty()
         || !review.kind.resource.namespaced
     {
         return Ok(());
     }
+
     let settings = context.server.settings.load();
+
     // Most namespaces have no quota, which costs one count.
     if settings.required_quotas.is_empty() && review.view.count(QUOTAS, Some(namespace)) == 0 {
         return Ok(());
     }
+
     let resource = &review.kind.resource;
+
     let related = QuotaObjects {
         objects: review.objects(),
         namespace,
     };
+
     let write = QuotaRequest {
         group: &resource.group,
         plural: &resource.plural,
@@ -57,23 +63,30 @@ pub(super) fn validate(review: &mut PluginRequest<'_>, object: &Tree, old: Optio
         related: &related,
         now: review.context.now,
     };
+
     if !write.counts() {
         return Ok(());
     }
+
     let quotas = review.objects().core_where(QUOTAS, namespace, |json| {
         may_limit(json, write.group, write.plural)
     });
+
     let name = tree::str_at(object, "metadata.name");
     let all = || review.objects().in_namespace("", QUOTAS, namespace);
+
     quota::check_required(&settings.required_quotas, &write, all).map_err(|uncovered| match uncovered {
         MissingQuota::Resources(text) => ApiError::forbidden(&review.kind.group_resource, name, text),
         MissingQuota::Scopes(text) => ApiError::Plain(text),
     })?;
+
     let changes = quota::check(&quotas, &write)
         .map_err(|text| ApiError::forbidden(&review.kind.group_resource, name, text))?;
+
     for (index, charged) in changes {
         charge(review, &quotas[index], charged)?;
     }
+
     Ok(())
 }
 
@@ -86,6 +99,7 @@ struct QuotaObjects<'a> {
 impl RelatedObjects for QuotaObjects<'_> {
     fn extended_resource(&self, class: &str) -> Option<String> {
         let class = self.objects.get(DEVICES, "deviceclasses", "", class)?;
+
         tree::at(&class, "spec.extendedResourceName")?
             .as_str()
             .map(str::to_owned)
@@ -97,6 +111,7 @@ impl RelatedObjects for QuotaObjects<'_> {
 
     fn claims_of(&self, uid: &str) -> Vec<Tree> {
         let keys = self.objects.view.by_owner(uid).map(|entry| &entry.object.key);
+
         keys.filter(|key| {
             &*key.resource == "resourceclaims.resource.k8s.io" && &*key.namespace == self.namespace
         })
@@ -124,6 +139,7 @@ struct QuotaLimits<'a> {
 /// Whether a stored quota may limit a resource. Most writes concern no quota, and this costs a fraction of decoding one.
 fn may_limit(json: &[u8], group: &str, plural: &str) -> bool {
     let quota = serde_json::from_slice::<QuotaHead<'_>>(json).ok();
+
     quota.is_none_or(|quota| {
         quota
             .status
@@ -139,14 +155,17 @@ fn charge(review: &mut PluginRequest<'_>, quota: &Tree, mut charged: Tree) -> Ap
         .catalog
         .find("", "v1", QUOTAS)
         .ok_or(ApiError::NoSuchResource)?;
+
     let key = Key::new(
         QUOTAS,
         tree::str_at(quota, "metadata.namespace"),
         tree::str_at(quota, "metadata.name"),
     );
+
     let revision = tree::str_at(quota, "metadata.resourceVersion")
         .parse()
         .map(Revision);
+
     let revision = revision.map_err(|_| ApiError::Internal("stored quota has no resourceVersion".into()))?;
     record_status(kind, MANAGER, review.context.now, &mut charged, quota);
     let codec: &StorageCodec = &review.context.server.codec;
@@ -164,8 +183,10 @@ mod tests {
     fn a_quota_is_skipped_only_if_it_certainly_limits_other_resources() {
         let quota =
             br#"{"spec":{"hard":{"secrets":"1"}},"status":{"hard":{"count/jobs.batch":"1","cpu":"2"}}}"#;
+
         assert!(may_limit(quota, "", "pods") && may_limit(quota, "batch", "jobs"));
         assert!(!may_limit(quota, "", "secrets") && !may_limit(br#"{"status":{}}"#, "", "pods"));
+
         for unusual in [
             r#"{"status":{"hard":{"\u0070ods":"1"}}}"#,
             r#"{"status":null}"#,

@@ -14,13 +14,16 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
     if review.operation == AdmissionOperation::Delete || review.kind.resource.group != rbac::GROUP {
         return Ok(());
     }
+
     let context = review.context;
     let permissions = context.server.permissions();
     let authorizer = permissions.authorizer();
+
     let outcome = match review.kind.resource.plural.as_str() {
         "roles" | "clusterroles" => escalation::check_role(&authorizer, &context.user, object, old),
         _ => escalation::check_binding(&authorizer, &context.user, object, old),
     };
+
     outcome.map_err(|refusal| match refusal {
         EscalationError::Forbidden(forbidden) => ApiError::Denied(forbidden),
         EscalationError::RoleNotFound { resource, name } => {

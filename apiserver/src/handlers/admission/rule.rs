@@ -47,9 +47,12 @@ pub(super) fn matching_kind<'a, 'r>(
     {
         return Some(target.kind);
     }
+
     let others = || target.cluster.catalog.other_versions(target.kind);
+
     let found =
         |rule: &RuleWithOperations| others().find(|kind| rule.matches(&RuleAttributes::new(target, kind)));
+
     if equivalent {
         rules.into_iter().find_map(found)
     } else {
@@ -76,7 +79,9 @@ impl RuleWithOperations {
                 .map(str::to_owned)
                 .collect()
         };
+
         let resources = tree::strings_at(rule, "resources").into_iter();
+
         Self {
             operations: texts("operations"),
             groups: texts("apiGroups"),
@@ -100,6 +105,7 @@ impl RuleWithOperations {
 
     fn matches(&self, asked: &RuleAttributes<'_>) -> bool {
         let holds = |texts: &[String], text: &str| texts.iter().any(|own| own == "*" || own == text);
+
         self.namespaced
             .is_none_or(|namespaced| namespaced == asked.namespaced)
             && holds(&self.operations, asked.operation.name())
@@ -120,6 +126,7 @@ mod tests {
     fn check(resource: &str, scope: &str, sub: &str, matches: bool) {
         let rule = json!({"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["*"],
             "resources": [resource], "scope": scope});
+
         let asked = RuleAttributes {
             operation: AdmissionOperation::Create,
             group: "",
@@ -128,15 +135,18 @@ mod tests {
             sub,
             namespaced: true,
         };
+
         assert_eq!(
             RuleWithOperations::read(&rule).matches(&asked),
             matches,
             "{resource} {scope} {sub}"
         );
+
         assert!(!RuleWithOperations::read(&rule).matches(&RuleAttributes {
             operation: AdmissionOperation::Delete,
             ..asked
         }));
+
         assert!(!RuleWithOperations::read(&rule).matches(&RuleAttributes {
             group: "apps",
             ..asked

@@ -22,6 +22,7 @@ impl AdmissionSelectors {
             ParsedLabelSelector::from_tree(tree::at(owner, name))
                 .unwrap_or_else(|_| ParsedLabelSelector::nothing())
         };
+
         Self {
             namespaces: selector("namespaceSelector"),
             objects: selector("objectSelector"),
@@ -36,26 +37,33 @@ impl AdmissionSelectors {
         old: Option<&Tree>,
     ) -> ApiResult<bool> {
         let matches = |object: &Tree| !object.is_null() && self.objects.matches_object(object);
+
         if !self.objects.is_everything() && !matches(object) && !old.is_some_and(matches) {
             return Ok(false);
         }
+
         let target = &write.target;
         let is_namespace = target.is_namespace();
+
         if self.namespaces.is_everything() || (target.namespace.is_empty() && !is_namespace) {
             return Ok(true);
         }
+
         if is_namespace {
             // A deleted namespace has only an old object.
             let current = if object.is_null() { old } else { Some(object) };
             return Ok(current.is_some_and(|namespace| self.namespaces.matches_object(namespace)));
         }
+
         let view = target.cluster.view();
+
         let Some(namespace) = view.find("namespaces", "", target.namespace) else {
             return Err(ApiError::not_found(
                 &GroupResource::new("", "namespaces"),
                 target.namespace,
             ));
         };
+
         Ok(self
             .namespaces
             .matches(|key| namespace.object.label(key).map(|value| &**value)))

@@ -12,6 +12,7 @@ const LEASE_NAMESPACES: [&str; 2] = ["kube-system", "kube-node-lease"];
 /// Whether a write is a lease of the system, about which no webhook or policy is asked.
 pub(super) fn is_system_lease(target: &WriteTarget<'_>) -> bool {
     let resource = &target.kind.resource;
+
     !target.cluster.switches.is_standalone()
         && resource.group == "coordination.k8s.io"
         && resource.plural == "leases"
@@ -27,6 +28,7 @@ pub(super) fn is_configuration(target: &WriteTarget<'_>) -> bool {
 /// expression fails, because nothing can be repaired without it.
 pub(super) fn reports_state(target: &WriteTarget<'_>) -> bool {
     let resource = &target.kind.resource;
+
     !target.cluster.switches.is_standalone()
         && matches!(
             (resource.group.as_str(), resource.plural.as_str(), target.sub),

@@ -31,18 +31,22 @@ pub(crate) async fn await_default_account(context: &RequestContext, kind: &Serve
         && context.staging.is_none()
         && matches!(tree::str_at(pod, "spec.serviceAccountName"), "" | "default")
         && !admission::is_mirror(pod);
+
     let is_missing = || {
         let view = context.server.store.view();
         let namespace = context.namespace();
+
         view.find("serviceaccounts", namespace, "default").is_none()
             && view
                 .find("namespaces", "", namespace)
                 .is_some_and(|entry| is_active(&entry.object))
     };
+
     for _ in 0..LOOKS_MAX {
         if !needs_it || !is_missing() {
             return;
         }
+
         tokio::time::sleep(LOOK).await;
     }
 }
@@ -50,23 +54,31 @@ pub(crate) async fn await_default_account(context: &RequestContext, kind: &Serve
 pub(super) fn mutate(review: &PluginRequest<'_>, object: &mut Tree) -> ApiResult<()> {
     let ephemeral =
         review.sub == Subresource::EphemeralContainers && review.operation == AdmissionOperation::Update;
+
     let created = review.is_core("pods") && review.operation == AdmissionOperation::Create;
+
     if !created && !ephemeral {
         return Ok(());
     }
+
     let name = tree::str_at(object, "metadata.name").to_owned();
     let refuse = |text: String| ApiError::forbidden(&review.kind.group_resource, &name, text);
+
     if admission::is_mirror(object) {
         return admission::check_mirror(object).map_err(|text| refuse(text.to_owned()));
     }
+
     let namespace = review.context.info.namespace.as_str();
     let account_name = admission::service_account_name(object);
     let account = review.objects().core("serviceaccounts", namespace, &account_name);
+
     let account =
         account.ok_or_else(|| refuse(admission::missing_service_account(namespace, &account_name)))?;
+
     if ephemeral {
         return admission::check_ephemeral_secrets(object, &account).map_err(refuse);
     }
+
     admission::check_mountable_secrets(object, &account).map_err(refuse)?;
     admission::apply_service_account(object, &account, &clock::suffix(&review.context.server.seams, 5));
     Ok(())

@@ -40,7 +40,9 @@ pub(super) fn claim(
     if needs.is_empty() {
         return Ok(());
     }
+
     let ranges = ranges(review);
+
     for need in needs {
         let address = match &need.requested {
             Some(wanted) => claim_address(review, &ranges, need.family, wanted)
@@ -48,12 +50,15 @@ pub(super) fn claim(
             None => free_address(review, &ranges, need.family)
                 .ok_or_else(|| need.refused(service, "range is full"))?,
         };
+
         let address = address.to_string();
         need.assign(service, &address);
+
         if !review.dry_run {
             hold(review, service, &address);
         }
     }
+
     Ok(())
 }
 
@@ -62,17 +67,22 @@ pub(super) fn release(review: &mut PluginRequest<'_>, new: Option<&Tree>, old: &
     if !review.is_core("services") || review.dry_run {
         return;
     }
+
     let Some(kind) = review.context.catalog.find(GROUP, "v1", "ipaddresses") else {
         return;
     };
+
     for address in allocation::released(new, old).addresses {
         let key = key(kind, &address);
+
         let Some(entry) = review.view.entry(&key) else {
             continue;
         };
+
         let Ok(object) = review.context.server.codec.tree(kind, entry, entry.revision) else {
             continue;
         };
+
         // An address that was reassigned by hand, or has finalizers, is not deleted with this Service.
         if is_parent(&object, old) && tree::list_at(&object, "metadata.finalizers").is_empty() {
             let revision = entry.revision;
@@ -89,6 +99,7 @@ pub(crate) fn object(service: &Tree, address: &str) -> Tree {
     } else {
         ServiceIpFamily::V4
     };
+
     json!({
         "apiVersion": "networking.k8s.io/v1",
         "kind": "IPAddress",
@@ -108,6 +119,7 @@ fn is_parent(address: &Tree, service: &Tree) -> bool {
     let same = |part: &str, of: &str| {
         tree::str_at(address, &format!("spec.parentRef.{part}")) == tree::str_at(service, of)
     };
+
     tree::str_at(address, "spec.parentRef.resource") == "services"
         && same("namespace", "metadata.namespace")
         && same("name", "metadata.name")
@@ -122,8 +134,10 @@ fn hold(review: &mut PluginRequest<'_>, service: &Tree, address: &str) {
     let Some(kind) = review.context.catalog.find(GROUP, "v1", "ipaddresses") else {
         return;
     };
+
     let mut object = object(service, address);
     let server = &review.context.server;
+
     let write = ManagedUpdate {
         manager: "kube-apiserver",
         api_version: &kind.api_version,
@@ -132,18 +146,23 @@ fn hold(review: &mut PluginRequest<'_>, service: &Tree, address: &str) {
         reset: &FieldSet::default(),
         others: &[],
     };
+
     fields::update_managers(&kind.schema, None, &mut object, &write);
     tree::set(&mut object, "metadata.uid", clock::uid(&server.seams));
+
     tree::set(
         &mut object,
         "metadata.creationTimestamp",
         clock::seconds(review.context.now),
     );
+
     let key = key(kind, address);
+
     let stored = server
         .codec
         .object(kind, key.clone(), &object)
         .expect("the object is valid");
+
     review.require(Precondition::Absent(key));
     review.also(WriteOperation::Put(stored));
 }
@@ -171,19 +190,25 @@ impl ServiceIpRange {
         } else {
             (ServiceIpFamily::V6, 128)
         };
+
         let text = format!("{base}/{length}");
         let base = number(base);
+
         let end = base
             | 1u128
                 .checked_shl(u32::from(bits - length))
                 .map_or(u128::MAX, |size| size - 1);
+
         let size = end - base + 1;
+
         let last = if family == ServiceIpFamily::V4 {
             end - 1
         } else {
             end
         };
+
         let reserved = if size <= 16 { 0 } else { (size / 16).clamp(16, 256) };
+
         ServiceIpRange {
             family,
             first: base + 1,
@@ -196,6 +221,7 @@ impl ServiceIpRange {
 
     fn contains(&self, address: IpAddr) -> bool {
         let same_family = (self.family == ServiceIpFamily::V4) == address.is_ipv4();
+
         // The base and the broadcast address belong to the network, but are never allocated.
         same_family && (self.first - 1..=self.last + 1).contains(&number(address))
     }
@@ -222,20 +248,26 @@ fn number(ip: IpAddr) -> u128 {
 /// The ranges of all ServiceCIDRs, the default one first. Without any, those of the server's configuration.
 fn ranges(review: &PluginRequest<'_>) -> Vec<ServiceIpRange> {
     let mut objects = review.objects().all(GROUP, "servicecidrs");
+
     if objects.is_empty() {
         let configured = &review.context.server.config.service_cidrs;
+
         return configured
             .iter()
             .map(|range| ServiceIpRange::new(*range, true))
             .collect();
     }
+
     objects.sort_by_key(|object| tree::str_at(object, "metadata.name") != service_cidr::DEFAULT);
+
     let of_object = |object: &Tree| {
         let usable = service_cidr::is_usable(object);
+
         service_cidr::ranges(object)
             .into_iter()
             .map(move |range| ServiceIpRange::new(range, usable))
     };
+
     objects.iter().flat_map(of_object).collect()
 }
 
@@ -247,19 +279,24 @@ fn claim_address(
 ) -> Result<IpAddr, String> {
     let address: IpAddr = wanted.parse().map_err(|_| WRONG_NETWORK.to_owned())?;
     let mut candidates = ranges.iter().filter(|range| range.family == family);
+
     let range = candidates
         .clone()
         .find(|range| range.usable && range.contains(address));
+
     // A dry run checks the address against the first range of its family, as upstream.
     let range = range
         .or_else(|| candidates.next().filter(|_| review.dry_run))
         .ok_or(WRONG_NETWORK)?;
+
     if !(range.first..=range.last).contains(&number(address)) || !range.contains(address) {
         return Err(allocation::address_out_of_range(wanted, &range.text));
     }
+
     if !review.dry_run && is_held(review, address) {
         return Err(ADDRESS_TAKEN.to_owned());
     }
+
     Ok(address)
 }
 
@@ -271,6 +308,7 @@ fn free_address(
     let mut usable = ranges
         .iter()
         .filter(|range| range.family == family && range.usable);
+
     usable.find_map(|range| free_in(review, range))
 }
 
@@ -293,16 +331,22 @@ pub(crate) fn missing(catalog: &Catalog, codec: &codec::StorageCodec, view: &mvc
     ) else {
         return Vec::new();
     };
+
     let mut missing = Vec::new();
+
     for entry in view.list(&services.stored_as, None, None) {
         let Ok(service) = codec.tree(services, entry, entry.revision) else {
             continue;
         };
+
         let held = allocation::held(&service).addresses;
+
         let lacking = held
             .iter()
             .filter(|address| view.entry(&key(addresses, address)).is_none());
+
         missing.extend(lacking.map(|address| object(&service, address)));
     }
+
     missing
 }

@@ -27,16 +27,22 @@ pub(super) fn allocate(
     if !review.is_core("services") || review.operation == AdmissionOperation::Delete {
         return Ok(());
     }
+
     let families = families(review);
+
     let needs = allocation::begin(object, old, &families).map_err(|refusal| match refusal {
         AllocationError::Invalid(errors) => invalid(object, &errors),
         AllocationError::DuplicateNodePort(text) => ApiError::Plain(text),
     })?;
+
     service_addresses::claim(review, object, &needs.addresses).map_err(|error| invalid(object, &[error]))?;
+
     if let Some(old) = old {
         service_addresses::release(review, Some(object), old);
     }
+
     let mut taken: Vec<i64> = Vec::new();
+
     for need in &needs.node_ports {
         let port = match need.requested {
             Some(wanted) => {
@@ -45,10 +51,12 @@ pub(super) fn allocate(
             None => free_port(review, &taken)
                 .ok_or_else(|| ApiError::Internal("failed to allocate a nodePort: range is full".into()))?,
         };
+
         taken.push(port);
         hold(review, &node_ports::attribute(port));
         need.assign(object, port);
     }
+
     health_check(review, object, needs.health_check, &taken)
 }
 
@@ -69,6 +77,7 @@ fn health_check(
             ApiError::Internal("failed to allocate a HealthCheck NodePort 0: range is full".into())
         })?,
     };
+
     hold(review, &node_ports::attribute(port));
     kinds::tree::set(object, "spec.healthCheckNodePort", port);
     Ok(())
@@ -90,6 +99,7 @@ fn hold(review: &mut PluginRequest<'_>, name: &str) {
         name: name.into(),
         value: HELD.into(),
     };
+
     let since = review.view.revision();
     review.require(Precondition::Unchanged { range, since });
 }
@@ -105,6 +115,7 @@ fn is_reserved(review: &PluginRequest<'_>, port: i64) -> bool {
 /// The IP families of the cluster, starting with the default one.
 fn families(review: &PluginRequest<'_>) -> Vec<ServiceIpFamily> {
     let ranges = review.context.server.config.service_cidrs.iter();
+
     ranges
         .map(|(base, _)| {
             if base.is_ipv4() {
@@ -118,16 +129,20 @@ fn families(review: &PluginRequest<'_>) -> Vec<ServiceIpFamily> {
 
 fn claim_port(review: &PluginRequest<'_>, wanted: i64, taken: &[i64]) -> Result<i64, String> {
     let (low, high) = review.context.server.settings.load().node_ports;
+
     // A dry run only checks whether the port is taken, as upstream.
     if !review.dry_run && (wanted < i64::from(low) || wanted > i64::from(high)) {
         return Err(allocation::port_out_of_range(&format!("{low}-{high}")));
     }
+
     if is_reserved(review, wanted) {
         return Err("the nodes need this port themselves".to_owned());
     }
+
     if taken.contains(&wanted) || is_held(review, &node_ports::attribute(wanted)) {
         return Err(PORT_TAKEN.to_owned());
     }
+
     Ok(wanted)
 }
 
@@ -138,12 +153,14 @@ fn free_port(review: &PluginRequest<'_>, taken: &[i64]) -> Option<i64> {
     let size = high - low + 1;
     let from = low + (size / 32).clamp(16, 128).min(size - 1);
     let upper = u64::try_from(high - from + 1).ok()?;
+
     let free = |port: &i64| {
         !taken.contains(port)
             && !is_reserved(review, *port)
             && !OF_INGRESS.contains(port)
             && !is_held(review, &node_ports::attribute(*port))
     };
+
     let random = &review.context.server.seams.random;
     let probes = (0..PROBES).map(|_| from + i64::try_from(random.next() % upper).unwrap_or(0));
     probes.chain(from..=high).chain(low..from).find(free)

@@ -19,30 +19,37 @@ pub(super) fn validate(review: &PluginRequest<'_>, object: &Tree, old: Option<&T
     {
         return Ok(());
     }
+
     let mut settings = LiveSettings::clone(&review.context.server.settings.load());
     settings.gates = kinds::FeatureGates::default();
     settings.tokens = TokenSettings::default();
+
     let refused = |(name, value)| {
         let why = settings.set(name, value).err()?;
+
         Some(field::invalid(
             &field::FieldPath::new("data").key(name),
             value,
             why,
         ))
     };
+
     let mut errors: Vec<_> = tree::entries_at(object, "data")
         .into_iter()
         .filter_map(refused)
         .collect();
+
     if let Some(why) = in_use(review, settings.gates).filter(|_| errors.is_empty()) {
         errors.push(field::forbidden(
             &field::FieldPath::new("data").key("feature-gates"),
             why,
         ));
     }
+
     if errors.is_empty() {
         errors = conflicts(review, object, old, &settings)?;
     }
+
     if errors.is_empty() {
         Ok(())
     } else {
@@ -60,72 +67,89 @@ fn conflicts(
     let server = &review.context.server;
     let present = server.settings.load_full();
     let mut errors = Vec::new();
+
     let mut refuse = |name: &str, why: String| {
         errors.push(field::forbidden(&field::FieldPath::new("data").key(name), why))
     };
+
     let has_peers = server.config.host.as_ref().is_some_and(|host| host.has_peers());
     let lacks = |feature| has_peers && !server.store.has(feature);
+
     // A cluster that has the value without the level can still change its other settings.
     if lacks(Feature::IngressAnnotations) && wanted.applies_annotations && !present.applies_annotations {
         refuse("ingress-annotations", UNCOMMITTED.to_owned());
     }
+
     // The previous version refuses all changes of the settings while a name is there that it does not know, whatever its value.
     if lacks(Feature::VolumeCopies) {
         let is_new = |name: &&str| {
             let value = object["data"].get(*name);
             value.is_some() && value != old.and_then(|old| old["data"].get(*name))
         };
+
         let names = [
             datasets::SETTING.0,
             volume_backups::SETTING.0,
             receivers::NOTIFY,
             receivers::HEARTBEAT,
         ];
+
         names
             .into_iter()
             .filter(is_new)
             .for_each(|name| refuse(name, UNCOMMITTED.to_owned()));
     }
+
     if lacks(Feature::Images) {
         let given = [images::SHARING.0, images::SIZE.0]
             .into_iter()
             .filter(|name| object["data"].get(*name).is_some());
+
         given.for_each(|name| refuse(name, UNCOMMITTED.to_owned()));
     }
+
     if lacks(Feature::Preview) {
         let given = [
             ("preview", object["data"].get("preview").is_some()),
             ("feature-gates", wanted.gates.lists_newer()),
         ];
+
         given
             .into_iter()
             .filter(|(_, is_given)| *is_given)
             .for_each(|(name, _)| refuse(name, UNCOMMITTED.to_owned()));
     }
+
     if lacks(Feature::AccessSettings) {
         let given = OF_ACCESS
             .into_iter()
             .filter(|name| object["data"].get(*name).is_some());
+
         given.for_each(|name| refuse(name, UNCOMMITTED.to_owned()));
     }
+
     let added = wanted
         .tokens
         .issuers
         .iter()
         .filter(|issuer| !present.tokens.issuers.contains(issuer));
+
     for issuer in added.filter(|issuer| server.identities.is_external(issuer)) {
         refuse(
             "service-account-issuer",
             format!("{issuer} is an external issuer in --authentication-config"),
         );
     }
+
     if wanted.node_ports != present.node_ports
         && let Some(why) = balancer_in(review, wanted.node_ports)?
     {
         refuse("service-node-port-range", why);
     }
+
     let before = &present.tokens;
     let after = &wanted.tokens;
+
     if !after.issuers.iter().any(|issuer| issuer == before.issuer())
         || !after
             .audiences()
@@ -136,8 +160,10 @@ fn conflicts(
             "the tokens of running pods become invalid; keep {} as an issuer, and an earlier audience",
             before.issuer()
         );
+
         review.context.warnings.add(text);
     }
+
     Ok(errors)
 }
 
@@ -146,24 +172,30 @@ fn balancer_in(review: &PluginRequest<'_>, (first, last): (u16, u16)) -> ApiResu
     let Some(kind) = review.context.catalog.find("", "v1", "services") else {
         return Ok(None);
     };
+
     for entry in review.view.list("services", None, None) {
         let service = review.context.server.codec.tree(kind, entry, entry.revision)?;
+
         let is_on_nodes = tree::list_at(&service, "status.loadBalancer.ingress")
             .iter()
             .any(|one| one["ipMode"] == "Proxy");
+
         let mut ports = tree::list_at(&service, "spec.ports")
             .iter()
             .filter_map(|port| port["port"].as_i64());
+
         if is_on_nodes
             && let Some(port) = ports.find(|port| (i64::from(first)..=i64::from(last)).contains(port))
         {
             let key = &entry.object.key;
+
             return Ok(Some(format!(
                 "the load balancer {}/{} has port {port} of the nodes",
                 key.namespace, key.name
             )));
         }
     }
+
     Ok(None)
 }
 
@@ -175,15 +207,19 @@ fn in_use(review: &PluginRequest<'_>, gates: kinds::FeatureGates) -> Option<Stri
         .kinds()
         .iter()
         .filter(|kind| kind.custom.is_none());
+
     let mut lost = all.filter(|kind| kind.is_storage_version() && !gates.serves(&kind.resource));
+
     // A controller creates the bundle with the cluster's CA again as soon as it is deleted.
     let is_published = |name: &str| name.starts_with("kubernetes.io:kube-apiserver-serving:");
+
     let kind = lost.find(|kind| {
         review
             .view
             .list(&kind.stored_as, None, None)
             .any(|entry| !is_published(&entry.object.key.name))
     })?;
+
     Some(format!(
         "delete all {} before their gate is disabled",
         kind.stored_as

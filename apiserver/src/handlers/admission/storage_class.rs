@@ -15,9 +15,11 @@ pub(super) fn mutate(review: &PluginRequest<'_>, object: &mut Tree) {
     {
         return;
     }
+
     let classes = review
         .objects()
         .by_attribute("storage.k8s.io", "storageclasses", IS_DEFAULT, "true");
+
     if let Some(class) = storageclass::choose_default(&classes) {
         tree::set(
             object,

@@ -13,7 +13,9 @@ pub(super) fn mutate(review: &PluginRequest<'_>, object: &mut Tree) {
     if review.operation != AdmissionOperation::Create || review.sub != Subresource::None {
         return;
     }
+
     let resource = &review.kind.resource;
+
     let finalizer = match (resource.group.as_str(), resource.plural.as_str()) {
         ("", "persistentvolumes") => "kubernetes.io/pv-protection",
         ("", "persistentvolumeclaims") => "kubernetes.io/pvc-protection",
@@ -21,7 +23,9 @@ pub(super) fn mutate(review: &PluginRequest<'_>, object: &mut Tree) {
         ("scheduling.k8s.io", "podgroups") => kinds::scheduling::pod_group::FINALIZER,
         _ => return,
     };
+
     let mut finalizers = tree::list_at(object, "metadata.finalizers").to_vec();
+
     if !finalizers.iter().any(|have| have == finalizer) {
         finalizers.push(json!(finalizer));
         tree::set(object, "metadata.finalizers", finalizers);

@@ -23,9 +23,11 @@ pub(super) fn mutate_binding(view: &View, binding: &mut Tree) {
 /// The labels of the node that is named at `path` replace those that the object has.
 fn copy(view: &View, path: &str, object: &mut Tree) {
     let name = Some(tree::str_at(object, path)).filter(|name| !name.is_empty());
+
     let Some(node) = name.and_then(|name| view.find("nodes", "", name)) else {
         return;
     };
+
     for name in COPIED {
         if let Some(value) = node.object.label(name) {
             object["metadata"]["labels"][name] = Tree::from(&**value);

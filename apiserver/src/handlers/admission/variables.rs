@@ -28,6 +28,7 @@ impl PolicyVariable {
             environment.compose(&name, expression.program.as_ref().ok().map(Program::result_type));
             Self { name, expression }
         };
+
         tree::list_at(policy, "spec.variables").iter().map(read).collect()
     }
 
@@ -66,6 +67,7 @@ impl<'a> PolicyVariables<'a> {
     /// Adds the variables to the values of a request.
     pub(super) fn with(&'a self, values: Variables<'a>) -> VariableValues<'a> {
         let all = || values.with("variables", CelValue::Map(MapValue::Computed(self)));
+
         VariableValues {
             variables: self.values.get_or_init(all).clone(),
             variables_cost: Some(&self.cost),
@@ -74,15 +76,19 @@ impl<'a> PolicyVariables<'a> {
 
     fn evaluate(&self, at: usize) -> Result<CelValue<'a>, EvalError> {
         let PolicyVariable { name, expression } = &self.variables[at];
+
         let failed = |why: &dyn std::fmt::Display| {
             EvalError::new(format!("composited variable \"{name}\" fails to evaluate: {why}"))
         };
+
         let program = expression.program.as_ref().map_err(|why| {
             EvalError::new(format!("composited variable \"{name}\" fails to compile: {why}"))
         })?;
+
         if self.stack.abs_diff(stack_address()) > STACK_MAX {
             return Err(failed(&"too many variables use each other"));
         }
+
         let values = self.values.get().ok_or_else(|| failed(&"it has no values"))?;
         let evaluation = program.evaluate(values, limits::EXPRESSION);
         self.cost.fetch_add(evaluation.cost, Ordering::Relaxed);
@@ -97,14 +103,17 @@ impl ComputedFields for PolicyVariables<'_> {
             .variables
             .iter()
             .rposition(|variable| variable.name == name)?;
+
         if let Some(result) = self.results[at].get() {
             return Some(result.clone());
         }
+
         if self.running[at].swap(true, Ordering::Relaxed) {
             return Some(Err(EvalError::new(format!(
                 "composited variable \"{name}\" uses itself"
             ))));
         }
+
         let result = self.evaluate(at);
         Some(self.results[at].get_or_init(|| result).clone())
     }
@@ -128,15 +137,19 @@ mod tests {
             .map(|text| text.split_once('=').expect("name=expression"))
             .map(|(name, expression)| json!({"name": name, "expression": expression}))
             .collect();
+
         let mut environment = CelEnvironment::for_admission().composed();
+
         let variables =
             PolicyVariable::read_all(&json!({"spec": {"variables": variables}}), &mut environment);
+
         let expression = AdmissionExpression::read(&environment, expression);
         let object = json!({"n": 2});
         let composed = PolicyVariables::new(&variables);
         let values = composed.with(Variables::new().with("object", CelValue::json(&object)));
         let mut budget = limits::REQUEST;
         let result = expression.evaluate(&values, &mut budget).expect("enough budget");
+
         result
             .map(|value| value.to_string())
             .map_err(|error| error.to_string())
@@ -156,6 +169,7 @@ mod tests {
             "variables.b * variables.b",
             Ok("9"),
         );
+
         check(&["a=object.none"], "object.n == 2 || variables.a", Ok("true"));
         let failed = "composited variable \"a\" fails to evaluate: no such key: none";
         check(&["a=object.none"], "variables.a", Err(failed));
@@ -168,16 +182,20 @@ mod tests {
             "variables.a",
             Err("composited variable \"a\" fails to evaluate: composited variable \"a\" uses itself"),
         );
+
         let chain = (0..5000).map(|at| format!("v{}=variables.v{at}", at + 1));
         let chain: Vec<String> = std::iter::once("v0=1".to_owned()).chain(chain).collect();
         let thread = std::thread::Builder::new().stack_size(2 << 20);
+
         let thread = thread
             .spawn(move || evaluate(&chain, "variables.v5000"))
             .expect("a thread");
+
         let error = thread
             .join()
             .expect("no stack overflow")
             .expect_err("the chain is too long");
+
         assert!(error.ends_with("too many variables use each other"));
     }
 }

@@ -43,33 +43,42 @@ impl<T: Default> WatchedValue<T> {
         make: impl FnOnce(&View, &T) -> T,
     ) -> Option<Arc<T>> {
         let view = cluster.store.view();
+
         if !self.exists(&view) {
             return None;
         }
+
         if self.known.load(Ordering::Acquire) < view.revision().0 {
             self.catch_up(cluster.store, view.revision(), make);
         }
+
         Some(self.current.load_full())
     }
 
     fn catch_up(&self, store: &Store, wanted: Revision, make: impl FnOnce(&View, &T) -> T) {
         let mut watchers = self.watchers.lock().unwrap_or_else(PoisonError::into_inner);
+
         // Another request may have done it while this one waited for the lock.
         if self.known.load(Ordering::Acquire) >= wanted.0 {
             return;
         }
+
         if drain(&mut watchers) {
             let view = store.view();
+
             if watchers.is_empty() {
                 let watch = |resource: &&str| {
                     store
                         .watch(Interest::Resource((*resource).into()), view.revision())
                         .ok()
                 };
+
                 *watchers = self.resources.iter().filter_map(watch).collect();
             }
+
             self.current.store(Arc::new(make(&view, &self.current.load())));
         }
+
         let known = if watchers.len() == self.resources.len() {
             watchers
                 .iter()
@@ -81,6 +90,7 @@ impl<T: Default> WatchedValue<T> {
             watchers.clear();
             Revision::ZERO
         };
+
         self.known.store(known.0, Ordering::Release);
     }
 }
@@ -88,6 +98,7 @@ impl<T: Default> WatchedValue<T> {
 /// Reads all changes since the last call. Returns whether there are any. If a watch has ended, all are removed.
 fn drain(watchers: &mut Vec<StoreWatcher>) -> bool {
     let mut has_changed = watchers.is_empty();
+
     for watcher in watchers.iter_mut() {
         loop {
             match watcher.try_next() {
@@ -100,5 +111,6 @@ fn drain(watchers: &mut Vec<StoreWatcher>) -> bool {
             }
         }
     }
+
     has_changed
 }

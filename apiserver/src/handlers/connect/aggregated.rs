@@ -18,6 +18,7 @@ use values::percent;
 
 /// The prefix of the headers that name the user. Those of the client are removed.
 const IDENTITY: &str = "x-remote-";
+
 /// Headers about a single connection.
 const OF_CONNECTION: [HeaderName; 3] = [
     CONNECTION,
@@ -32,14 +33,18 @@ pub(crate) async fn serve(
     mut request: Request<Body>,
 ) -> ApiResponse {
     let unavailable = || reply::text(503, "service unavailable\n");
+
     let Some(remote) = service.remote.as_ref().filter(|remote| remote.is_available) else {
         return unavailable();
     };
+
     let backend = match &remote.backend {
         Ok(backend) => backend,
         Err(why) => return reply::text(500, format!("{why}\n")),
     };
+
     let server = &context.server;
+
     let services = EndpointResolver {
         slices: &server.slices,
         reach: server.reach(),
@@ -48,6 +53,7 @@ pub(crate) async fn serve(
         catalog: &context.catalog,
         seams: &server.seams,
     };
+
     let address = match services.address(&remote.namespace, &remote.service, remote.port) {
         Ok(address) => address,
         Err(why) => {
@@ -55,6 +61,7 @@ pub(crate) async fn serve(
             return unavailable();
         }
     };
+
     let upgrades = request.headers().contains_key(UPGRADE);
     let client = upgrades.then(|| hyper::upgrade::on(&mut request));
     let host = client_host(&request);
@@ -62,18 +69,23 @@ pub(crate) async fn serve(
     parts.headers = headers(&parts.headers, &context.user, upgrades);
     forwarded(&mut parts.headers, &host, &parts.uri);
     super::note_client(context, &mut parts.headers);
+
     // The audit logs of both servers then have the same id.
     parts.headers.insert("audit-id", context.audit_id.clone());
+
     let target = parts
         .uri
         .path_and_query()
         .map_or("/", |target| target.as_str())
         .to_owned();
+
     let request = outgoing(parts.method, &target, &address, parts.headers, body);
+
     let sent = match request {
         Ok(request) => backend.send(&address, request).await,
         Err(error) => Err(error.to_string()),
     };
+
     match sent {
         // The client would follow it with its credentials (CVE-2022-3172).
         Ok(response) if is_redirect(&response) => reply::text(
@@ -94,15 +106,19 @@ pub(crate) async fn ask(
 ) -> Result<Response<hyper::body::Incoming>, String> {
     let aggregator = UserInfo::new("system:kube-aggregator", &[access::groups::MASTERS]);
     let mut headers = headers(&HeaderMap::new(), &aggregator, false);
+
     headers.insert(
         http::header::ACCEPT,
         HeaderValue::from_str(accept).map_err(|error| error.to_string())?,
     );
+
     headers.insert(
         http::header::USER_AGENT,
         HeaderValue::from_static("kube-aggregator"),
     );
+
     let request = outgoing(http::Method::GET, target, address, headers, Body::empty());
+
     backend
         .send(address, request.map_err(|error| error.to_string())?)
         .await
@@ -120,11 +136,14 @@ fn outgoing(
     } else {
         host.clone()
     };
+
     let mut request = Request::builder().method(method).uri(target).body(body)?;
     *request.headers_mut() = headers;
+
     request
         .headers_mut()
         .insert(HOST, HeaderValue::try_from(format!("{host}:{port}"))?);
+
     Ok(request)
 }
 
@@ -132,31 +151,41 @@ fn outgoing(
 fn headers(sent: &HeaderMap, user: &UserInfo, upgrades: bool) -> HeaderMap {
     let is_dropped = |name: &HeaderName| {
         let of_connection = OF_CONNECTION.contains(name) || *name == UPGRADE || *name == TE;
+
         *name == AUTHORIZATION
             || *name == HOST
             || name.as_str().starts_with("impersonate-")
             || name.as_str().starts_with(IDENTITY)
             || (!upgrades && of_connection)
     };
+
     let mut headers = HeaderMap::new();
+
     for (name, value) in sent.iter().filter(|(name, _)| !is_dropped(name)) {
         headers.append(name.clone(), value.clone());
     }
+
     let mut add = |name: &str, value: &str| {
         let name = HeaderName::try_from(format!("{IDENTITY}{name}"));
+
         if let (Ok(name), Ok(value)) = (name, HeaderValue::from_bytes(value.as_bytes())) {
             headers.append(name, value);
         }
     };
+
     add("user", &user.name);
+
     if !user.uid.is_empty() {
         add("uid", &user.uid);
     }
+
     user.groups.iter().for_each(|group| add("group", group));
+
     for (key, values) in &user.extra {
         let name = format!("extra-{}", escaped(key));
         values.iter().for_each(|value| add(&name, value));
     }
+
     headers
 }
 
@@ -186,6 +215,7 @@ fn returned(mut reply: ApiResponse) -> ApiResponse {
             reply.headers_mut().remove(name);
         }
     }
+
     reply
 }
 
@@ -196,6 +226,7 @@ mod tests {
     #[test]
     fn headers_name_the_user_and_hide_its_credentials() {
         let mut sent = HeaderMap::new();
+
         for (name, value) in [
             ("authorization", "Bearer secret"),
             ("x-remote-user", "root"),
@@ -206,15 +237,21 @@ mod tests {
         ] {
             sent.insert(HeaderName::from_static(name), HeaderValue::from_static(value));
         }
+
         let mut user = UserInfo::new("una", &["a", "b"]);
+
         user.extra
             .insert("example.org/Scopes".to_owned(), vec!["x".to_owned()]);
+
         let headers = headers(&sent, &user, false);
+
         let mut shown: Vec<String> = headers
             .iter()
             .map(|(name, value)| format!("{name}: {}", value.to_str().expect("text")))
             .collect();
+
         shown.sort();
+
         let expect = [
             "accept: application/json",
             "x-remote-extra-example.org%2fscopes: x",
@@ -222,6 +259,7 @@ mod tests {
             "x-remote-group: b",
             "x-remote-user: una",
         ];
+
         assert_eq!(shown, expect);
     }
 }

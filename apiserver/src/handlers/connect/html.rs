@@ -41,9 +41,11 @@ const TEXT_ELEMENTS: &[&str] = &[
 pub(super) fn rewrite(page: &str, replace: impl Fn(&str) -> Option<String>) -> String {
     let mut out = String::with_capacity(page.len() + page.len() / 8);
     let mut rest = page;
+
     while let Some(start) = rest.find('<') {
         out.push_str(&rest[..start]);
         rest = &rest[start..];
+
         let length = if let Some(comment) = rest.strip_prefix("<!--") {
             comment
                 .find("-->")
@@ -54,9 +56,11 @@ pub(super) fn rewrite(page: &str, replace: impl Fn(&str) -> Option<String>) -> S
         } else {
             1
         };
+
         out.push_str(&rest[..length]);
         rest = &rest[length..];
     }
+
     out.push_str(rest);
     out
 }
@@ -67,23 +71,29 @@ fn element<'a>(page: &'a str, replace: &impl Fn(&str) -> Option<String>, out: &m
     let (head, mut rest) = page.split_at(end.map_or(page.len(), |end| end + 1));
     out.push_str(head);
     let name = head[1..].to_ascii_lowercase();
+
     let links = LINKS
         .iter()
         .find(|(element, _)| *element == name)
         .map_or(&[][..], |(_, links)| links);
+
     loop {
         let blank = |c: char| c.is_ascii_whitespace() || c == '/';
         let start = rest.find(|c| !blank(c)).unwrap_or(rest.len());
         out.push_str(&rest[..start]);
         rest = &rest[start..];
+
         if rest.is_empty() || rest.starts_with('>') {
             break;
         }
+
         let attribute = Attribute::parse(rest);
+
         let new = attribute
             .value()
             .filter(|_| links.contains(&&*attribute.name))
             .and_then(replace);
+
         match new {
             Some(new) => {
                 out.push_str(&rest[..attribute.start]);
@@ -92,13 +102,16 @@ fn element<'a>(page: &'a str, replace: &impl Fn(&str) -> Option<String>, out: &m
             }
             None => out.push_str(&rest[..attribute.length]),
         }
+
         rest = &rest[attribute.length..];
     }
+
     let length = if TEXT_ELEMENTS.contains(&&*name) {
         text_length(rest, &name)
     } else {
         0
     };
+
     out.push_str(&rest[..length]);
     &rest[length..]
 }
@@ -109,6 +122,7 @@ fn text_length(rest: &str, name: &str) -> usize {
         let tag = rest.as_bytes().get(at + 2..at + 2 + name.len());
         tag.is_some_and(|tag| tag.eq_ignore_ascii_case(name.as_bytes()))
     };
+
     rest.match_indices("</")
         .map(|(at, _)| at)
         .find(ends)
@@ -132,12 +146,15 @@ impl<'a> Attribute<'a> {
         let place = |from: usize, stops: &dyn Fn(char) -> bool| {
             text[from..].find(stops).map_or(text.len(), |at| from + at)
         };
+
         let space = |c: char| c.is_ascii_whitespace();
+
         // An equals sign can be the first character of a name, but never ends an empty one.
         let first = text.chars().next().map_or(0, char::len_utf8);
         let name_end = place(first, &|c| space(c) || matches!(c, '/' | '>' | '='));
         let name = text[..name_end].to_ascii_lowercase();
         let equals = place(name_end, &|c| !space(c));
+
         if !text[equals..].starts_with('=') {
             return Self {
                 text,
@@ -147,10 +164,13 @@ impl<'a> Attribute<'a> {
                 length: name_end,
             };
         }
+
         let start = place(equals + 1, &|c| !space(c));
+
         match text[start..].chars().next().filter(|c| matches!(c, '"' | '\'')) {
             Some(quote) => {
                 let end = place(start + 1, &|c| c == quote);
+
                 Self {
                     text,
                     name,
@@ -161,6 +181,7 @@ impl<'a> Attribute<'a> {
             }
             None => {
                 let end = place(start, &|c| space(c) || c == '>');
+
                 Self {
                     text,
                     name,
@@ -191,10 +212,12 @@ mod tests {
         check("<a href=\"/x\">/x</a>", "<a href=\"/p/x\">/x</a>");
         check("<A class=b HREF = '/x' id=c>", "<A class=b HREF = '/p/x' id=c>");
         check("<img src=/x/><p>", "<img src=/p/x/><p>");
+
         check(
             "<img alt=\"a > b\" src=\"/x\"/>",
             "<img alt=\"a > b\" src=\"/p/x\"/>",
         );
+
         check(
             "<script src=/a></script><script src=/b>",
             "<script src=/p/a></script><script src=/p/b>",

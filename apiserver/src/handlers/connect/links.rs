@@ -46,10 +46,13 @@ const CORS: [HeaderName; 4] = [
 /// there is none.
 pub(super) fn path(context: &RequestContext) -> String {
     let info = &context.info;
+
     if info.rest.is_empty() && !info.path.ends_with('/') {
         return String::new();
     }
+
     let path = clean(&info.rest.join("/"));
+
     if info.path.ends_with('/') && !path.ends_with('/') {
         format!("{path}/")
     } else {
@@ -60,6 +63,7 @@ pub(super) fn path(context: &RequestContext) -> String {
 /// An absolute path without empty segments, `.` and `..`.
 fn clean(path: &str) -> String {
     let mut parts: Vec<&str> = Vec::new();
+
     for part in path.split('/') {
         match part {
             "" | "." => {}
@@ -67,6 +71,7 @@ fn clean(path: &str) -> String {
             part => parts.push(part),
         }
     }
+
     format!("/{}", parts.join("/"))
 }
 
@@ -90,6 +95,7 @@ impl LinkRewriter {
         let path = context.info.path.trim_end_matches('/');
         let behind = context.info.rest.iter().map(|part| part.len() + 1).sum::<usize>();
         let prefix = escape_path(&path[..path.len().saturating_sub(behind)]);
+
         Self {
             prefix,
             backend: location.authority(),
@@ -109,34 +115,44 @@ impl LinkRewriter {
             (_, Some((scheme, _))) if scheme.bytes().all(|b| b.is_ascii_alphanumeric()) => scheme.len() + 3,
             _ => 0,
         };
+
         let host_end = url[start..]
             .find(['/', '?', '#'])
             .map_or(url.len(), |at| start + at);
+
         let (host, rest) = if start == 0 {
             ("", url)
         } else {
             (&url[start..host_end], &url[host_end..])
         };
+
         let is_own = host.is_empty() || host == self.backend || host == self.client;
+
         if !is_own || !rest.starts_with('/') {
             return None;
         }
+
         // The client's own name for the server stays in the link.
         let origin = if !host.is_empty() && host == self.client {
             &url[..host_end]
         } else {
             ""
         };
+
         let behind = rest.strip_prefix(&*self.prefix);
+
         if behind.is_some_and(|behind| behind.is_empty() || behind.starts_with(['/', '?', '#'])) {
             return Some(format!("{origin}{rest}"));
         }
+
         let (path, query) = rest.split_at(rest.find(['?', '#']).unwrap_or(rest.len()));
+
         let slash = if path.ends_with('/') && path.len() > 1 {
             "/"
         } else {
             ""
         };
+
         Some(format!("{origin}{}{}{slash}{query}", self.prefix, clean(path)))
     }
 
@@ -149,10 +165,12 @@ impl LinkRewriter {
     ) -> ApiResult<ApiResponse> {
         CORS.iter()
             .for_each(|name| drop(reply.headers_mut().remove(name)));
+
         let redirect = reply
             .headers()
             .get(LOCATION)
             .and_then(|value| value.to_str().ok());
+
         if let Some(redirect) = redirect {
             if let Some(url) = self
                 .proxied(redirect)
@@ -160,36 +178,47 @@ impl LinkRewriter {
             {
                 reply.headers_mut().insert(LOCATION, url);
             }
+
             return Ok(reply);
         }
+
         let encoding = text(reply.headers(), CONTENT_ENCODING).to_owned();
+
         let is_page = text(reply.headers(), CONTENT_TYPE)
             .split(';')
             .next()
             .map(str::trim)
             == Some("text/html");
+
         if !has_body || !is_page || !matches!(&*encoding, "" | "gzip" | "deflate") {
             return Ok(reply);
         }
+
         let (mut parts, body) = reply.into_parts();
         let (page, more) = read(body, keep).await?;
+
         if let Some(more) = more {
             let start = stream::once(async { Ok(page) });
+
             return Ok(ApiResponse::from_parts(
                 parts,
                 Body::from_stream(start.chain(more)),
             ));
         }
+
         let plain_bytes_max = if encoding.is_empty() {
             page.len()
         } else {
             PAGE_BYTES_MAX
         };
+
         keep(PAGE_COPIES * plain_bytes_max)?;
         let changed = bodies::pass(plain_bytes_max, || self.changed(&page, &encoding));
+
         if changed.is_some() {
             parts.headers.remove(CONTENT_LENGTH);
         }
+
         let page = changed.map_or(page, Bytes::from);
         keep(page.len())?;
         Ok(ApiResponse::from_parts(parts, Body::from(page)))
@@ -199,23 +228,29 @@ impl LinkRewriter {
     fn changed(&self, page: &[u8], encoding: &str) -> Option<Vec<u8>> {
         let mut plain = String::new();
         let limit = PAGE_BYTES_MAX as u64 + 1;
+
         match encoding {
             "gzip" => GzDecoder::new(page).take(limit).read_to_string(&mut plain),
             "deflate" => DeflateDecoder::new(page).take(limit).read_to_string(&mut plain),
             _ => (&mut &*page).take(limit).read_to_string(&mut plain),
         }
         .ok()?;
+
         if plain.is_empty() || plain.len() > PAGE_BYTES_MAX {
             return None;
         }
+
         // Each link gets the prefix, so a page of short links would grow many times over.
         let added = std::cell::Cell::new(0);
+
         let changed = html::rewrite(&plain, |url| {
             let changed = self.proxied(url)?;
             added.set(added.get() + changed.len().saturating_sub(url.len()));
             (added.get() <= PAGE_BYTES_MAX).then_some(changed)
         });
+
         let changed = (added.get() <= PAGE_BYTES_MAX).then(|| changed.into_bytes())?;
+
         match encoding {
             "gzip" => {
                 let mut writer = GzEncoder::new(Vec::new(), Compression::fast());
@@ -241,6 +276,7 @@ fn text(headers: &HeaderMap, name: HeaderName) -> &str {
 async fn read(body: Body, keep: ReserveMemory<'_>) -> ApiResult<(Bytes, Option<BodyDataStream>)> {
     let mut page = BytesMut::new();
     let mut stream = body.into_data_stream();
+
     while let Some(chunk) = stream.next().await {
         match chunk {
             Ok(chunk) => page.extend_from_slice(&chunk),
@@ -249,11 +285,14 @@ async fn read(body: Body, keep: ReserveMemory<'_>) -> ApiResult<(Bytes, Option<B
                 return Ok((page.freeze(), Some(failed.into_data_stream())));
             }
         }
+
         keep(page.capacity())?;
+
         if page.len() > PAGE_BYTES_MAX {
             return Ok((page.freeze(), Some(stream)));
         }
     }
+
     Ok((page.freeze(), None))
 }
 
@@ -279,6 +318,7 @@ mod tests {
                 expect.map(|url| url.replace("P/", &format!("{PREFIX}/")))
             );
         };
+
         check("/", Some("P/"));
         check("/a/b/?c=/d#e", Some("P/a/b/?c=/d#e"));
         check("/../../../secrets", Some("P/secrets"));
@@ -286,6 +326,7 @@ mod tests {
         check("//10.0.0.1:80/a", Some("P/a"));
         check("http://localhost:8001/a", Some("http://localhost:8001P/a"));
         check(&format!("{PREFIX}/a"), Some("P/a"));
+
         for url in [
             "",
             "a",
@@ -306,6 +347,7 @@ mod tests {
         for (path, expect) in [("", "/"), ("a//b", "/a/b"), ("../a/./b/..", "/a"), ("/a/", "/a")] {
             assert_eq!(clean(path), expect);
         }
+
         assert_eq!(escape_path("/a:b/é ?%/c"), "/a:b/%C3%A9%20%3F%25/c");
     }
 
@@ -315,6 +357,7 @@ mod tests {
             prefix: "/p".repeat(5000),
             ..links()
         };
+
         assert!(links.changed(&b"<a href=/>".repeat(100), "").is_some());
         assert!(links.changed(&b"<a href=/>".repeat(1000), "").is_none());
     }
@@ -327,16 +370,20 @@ mod tests {
         let gzip = gzip.finish().expect("memory");
         let reply = ApiResponse::new(Body::from(gzip));
         let (mut parts, body) = reply.into_parts();
+
         parts
             .headers
             .insert(CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
+
         parts
             .headers
             .insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+
         let reply = links()
             .apply(ApiResponse::from_parts(parts, body), true, &|_| Ok(()))
             .await
             .expect("there is room");
+
         let (page, more) = read(reply.into_body(), &|_| Ok(())).await.expect("there is room");
         assert!(more.is_none());
         let mut plain = String::new();

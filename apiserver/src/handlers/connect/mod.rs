@@ -46,7 +46,9 @@ pub(crate) async fn serve(
         StreamSubresource::PodProxy => proxy::pod_address(context).await?,
         StreamSubresource::ServiceProxy => proxy::service(context).await?,
     };
+
     *counted = location.count(context)?;
+
     match stream {
         StreamSubresource::NodeProxy | StreamSubresource::PodProxy | StreamSubresource::ServiceProxy => {
             proxied(context, location, request).await
@@ -69,10 +71,12 @@ pub(crate) fn without_credentials(context: &RequestContext) -> HeaderMap {
                 .as_ref()
                 .is_some_and(|settings| settings.names_user(name))
     };
+
     let kept = context
         .headers
         .iter()
         .filter(|(name, _)| *name != PROXY_AUTHORIZATION && !is_claim(name));
+
     let mut headers = kept.map(|(name, value)| (name.clone(), value.clone())).collect();
     access::authn::strip(&mut headers);
     headers
@@ -87,19 +91,24 @@ async fn proxied(
     let path = links::path(context);
     let reads = matches!(*request.method(), Method::GET | Method::HEAD);
     let upgrades = request.headers().contains_key(UPGRADE);
+
     if path.is_empty() && reads && !upgrades {
         return to_folder(&request);
     }
+
     let query = request
         .uri()
         .query()
         .map_or_else(String::new, |query| format!("?{query}"));
+
     let shown = if path.is_empty() { "/" } else { &path };
     location.target = format!("{}{query}", links::escape_path(shown));
     let links = LinkRewriter::new(context, &location, &transport::client_host(&request));
+
     if let Some(uri) = links.forwarded_uri(&path) {
         request.headers_mut().insert(FORWARDED_URI, uri);
     }
+
     note_client(context, request.headers_mut());
     let has_body = *request.method() != Method::HEAD;
     let reply = forward(context, location, request).await?;
@@ -112,12 +121,15 @@ fn note_client(context: &RequestContext, headers: &mut HeaderMap) {
     let Some(peer) = context.sender.peer.map(|peer| peer.to_canonical().to_string()) else {
         return;
     };
+
     let mut chain: Vec<_> = headers
         .get_all("x-forwarded-for")
         .iter()
         .map(HeaderValue::as_bytes)
         .collect();
+
     chain.push(peer.as_bytes());
+
     if let Ok(chain) = HeaderValue::try_from(chain.join(&b", "[..])) {
         headers.insert("x-forwarded-for", chain);
     }
@@ -129,12 +141,15 @@ fn to_folder(request: &Request<Body>) -> ApiResult<ApiResponse> {
         .uri()
         .query()
         .map_or_else(String::new, |query| format!("?{query}"));
+
     let folder = HeaderValue::try_from(format!("{}/{query}", request.uri().path()));
     let mut reply = reply::empty(301);
+
     reply.headers_mut().insert(
         LOCATION,
         folder.map_err(|error| ApiError::BadRequest(error.to_string()))?,
     );
+
     Ok(reply)
 }
 

@@ -63,25 +63,31 @@ pub(crate) async fn open(
         node: node.to_owned(),
         reason,
     };
+
     let location = locate(server, node, path)?;
+
     let opening = async {
         let answer = ask(server, &location, node, protocol)
             .await
             .map_err(|why| unreachable(why.0))?;
+
         if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
             let status = answer.status().as_u16();
             let text = beginning(answer.into_body()).await;
+
             return Err(NodeStreamError::Refused {
                 node: node.to_owned(),
                 status,
                 text,
             });
         }
+
         hyper::upgrade::on(answer)
             .await
             .map(TokioIo::new)
             .map_err(|error| unreachable(error.to_string()))
     };
+
     let opened = tokio::time::timeout(OPENING_MAX, opening).await;
     opened.unwrap_or_else(|_| Err(unreachable(format!("no response within {OPENING_MAX:?}"))))
 }
@@ -92,17 +98,22 @@ pub(crate) async fn send(
     mut request: Request<Body>,
 ) -> Result<Response<Body>, NodeStreamError> {
     let location = locate(server, node, request.uri().path())?;
+
     let sending = async {
         request
             .headers_mut()
             .insert(HOST, location.authority().try_into()?);
+
         request.headers_mut().insert(RELAY, node.try_into()?);
         let dialing = tokio::time::timeout(OPENING_MAX, server.agents.dial_node(&location, node));
+
         let mut sender = dialing
             .await
             .map_err(|_| BackendUnreachable(format!("no response within {OPENING_MAX:?}")))??;
+
         Ok(sender.send_request(request).await?.map(Body::new))
     };
+
     sending
         .await
         .map_err(|BackendUnreachable(reason)| NodeStreamError::Unreachable {
@@ -114,15 +125,18 @@ pub(crate) async fn send(
 fn locate(server: &ApiServerState, node: &str, path: &str) -> Result<StreamLocation, NodeStreamError> {
     let catalog = server.catalog();
     let view = server.store.view();
+
     let object = StoredObjectView {
         codec: &server.codec,
         catalog: &catalog,
         view: &view,
     }
     .core("nodes", "", node);
+
     let object = object.ok_or_else(|| NodeStreamError::Unknown {
         node: node.to_owned(),
     })?;
+
     location::of_node(server, &object, path.to_owned()).map_err(|error| NodeStreamError::Unreachable {
         node: node.to_owned(),
         reason: error.to_string(),
@@ -138,10 +152,12 @@ async fn ask(
     let request = Request::post(&location.target)
         .header(HOST, location.authority())
         .header(RELAY, node);
+
     let request = request
         .header(CONNECTION, "upgrade")
         .header(UPGRADE, protocol)
         .body(Body::empty())?;
+
     Ok(server
         .agents
         .dial_node(location, node)
@@ -153,6 +169,7 @@ async fn ask(
 async fn beginning(mut body: Incoming) -> String {
     let frame = body.frame().await.and_then(Result::ok);
     let bytes = frame.and_then(|frame| frame.into_data().ok()).unwrap_or_default();
+
     String::from_utf8_lossy(&bytes[..bytes.len().min(TEXT_BYTES_MAX)])
         .trim()
         .to_owned()

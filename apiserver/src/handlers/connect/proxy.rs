@@ -31,17 +31,20 @@ struct ProxyDestination<'a> {
 impl<'a> ProxyDestination<'a> {
     fn parse(text: &'a str) -> Option<Self> {
         let parts: Vec<&str> = text.split(':').collect();
+
         let (scheme, name, port) = match parts.as_slice() {
             [name] => ("", *name, ""),
             [name, port] => ("", *name, *port),
             [scheme, name, port] => (*scheme, *name, *port),
             _ => return None,
         };
+
         (!name.is_empty() && matches!(scheme, "" | "http" | "https")).then_some(Self { scheme, name, port })
     }
 
     fn of(context: &'a RequestContext, kind: &str) -> ApiResult<Self> {
         let text = &context.info.path_name;
+
         Self::parse(text)
             .ok_or_else(|| ApiError::BadRequest(format!("invalid {kind} request {}", quote(text))))
     }
@@ -81,6 +84,7 @@ pub(super) async fn node(context: &RequestContext) -> ApiResult<StreamLocation> 
     let target = ProxyDestination::of(context, "node")?;
     let found = agent(context, target.name, String::new())?;
     let address = allowed(context, &found.host).await?;
+
     match target.port {
         "" => Ok(found),
         port if port == found.port.to_string() => Ok(found),
@@ -98,13 +102,17 @@ async fn allowed(context: &RequestContext, host: &str) -> ApiResult<IpAddr> {
     {
         return Err(ApiError::Unavailable(why.into()));
     }
+
     let found = tokio::net::lookup_host((host, 0)).await;
     let found = found.map_err(|error| ApiError::BadRequest(format!("lookup {host}: {error}")))?;
     let addresses: Vec<IpAddr> = found.map(|address| address.ip()).collect();
+
     let is_allowed = |address: &IpAddr| {
         is_global_unicast(*address) || (address.is_loopback() && context.server.config.proxies_to_loopback)
     };
+
     let first = addresses.first().filter(|_| addresses.iter().all(is_allowed));
+
     first
         .copied()
         .ok_or_else(|| ApiError::BadRequest("address not allowed".into()))
@@ -114,18 +122,23 @@ async fn allowed(context: &RequestContext, host: &str) -> ApiResult<IpAddr> {
 pub(super) async fn pod_address(context: &RequestContext) -> ApiResult<StreamLocation> {
     let target = ProxyDestination::of(context, "pod")?;
     let mut named = context.clone();
+
     target
         .name
         .clone_into(&mut Arc::make_mut(&mut named.info).path_name);
+
     let place = pod(&named).await?;
     let host = tree::str_at(&place.pod, "status.podIP").to_owned();
+
     if !host.parse::<IpAddr>().is_ok_and(is_global_unicast) {
         return Err(ApiError::BadRequest("address not allowed".into()));
     }
+
     let port = match target.port {
         "" => first_port(&place.pod).unwrap_or_else(|| target.default_port()),
         port => number(port)?,
     };
+
     Ok(application(host, port, target.security()))
 }
 
@@ -133,6 +146,7 @@ fn first_port(pod: &Tree) -> Option<u16> {
     let mut ports = tree::list_at(pod, "spec.containers")
         .iter()
         .filter_map(|container| tree::list_at(container, "ports").first());
+
     ports
         .next()
         .and_then(|port| tree::int_at(port, "containerPort"))
@@ -146,10 +160,12 @@ fn number(port: &str) -> ApiResult<u16> {
 
 fn is_global_unicast(ip: IpAddr) -> bool {
     let ip = ip.to_canonical();
+
     let is_link_local = match ip {
         IpAddr::V4(ip) => ip.is_link_local() || ip.is_broadcast(),
         IpAddr::V6(ip) => ip.is_unicast_link_local(),
     };
+
     !(ip.is_loopback() || ip.is_unspecified() || ip.is_multicast() || is_link_local)
 }
 
@@ -159,63 +175,83 @@ pub(super) async fn service(context: &RequestContext) -> ApiResult<StreamLocatio
     let view = linearizable(context).await?;
     let objects = context.objects(&view);
     let namespace = context.namespace();
+
     // Upstream's errors name the resource of the request for every missing object.
     let resource = GroupResource::new("", &*context.info.resource);
+
     let read = |plural: &str| {
         let absent = || ApiError::not_found(&resource, target.name);
         objects.core(plural, namespace, target.name).ok_or_else(absent)
     };
+
     let mut port_name = target.port.to_owned();
+
     if let Ok(number) = target.port.parse::<i64>() {
         let service = read("services")?;
+
         let port = tree::list_at(&service, "spec.ports")
             .iter()
             .find(|port| tree::int_at(port, "port") == Some(number));
+
         let absent = || {
             ApiError::Unavailable(format!(
                 "no service port {number} found for service {}",
                 quote(target.name)
             ))
         };
+
         tree::str_at(port.ok_or_else(absent)?, "name").clone_into(&mut port_name);
     }
+
     let endpoints = read("endpoints");
+
     let mut candidates = endpoints
         .as_ref()
         .map(|endpoints| of_subsets(endpoints, &port_name))
         .unwrap_or_default();
+
     if candidates.is_empty() {
         // Upstream's proxy reads only the Endpoints, which a Service with slices of its own does not have.
         let sliced = read("services")
             .ok()
             .and_then(|service| ready_endpoints(&objects, &context.server.slices, &service, &port_name));
+
         if sliced.is_none() && endpoints.is_err() {
             return Err(ApiError::not_found(&resource, target.name));
         }
+
         candidates = sliced.unwrap_or_default();
     }
+
     candidates.retain(|endpoint| is_pod(&objects, namespace, endpoint));
+
     if candidates.is_empty() {
         let has_subsets = endpoints.is_ok_and(|endpoints| !tree::list_at(&endpoints, "subsets").is_empty());
+
         let name = if has_subsets {
             context.info.path_name.as_str()
         } else {
             target.name
         };
+
         return Err(ApiError::Unavailable(format!(
             "no endpoints available for service {}",
             quote(name)
         )));
     }
+
     let at = usize::try_from(context.server.seams.random.next() % candidates.len() as u64).unwrap_or(0);
+
     let ResolvedEndpoint {
         host,
         port,
         target: pod,
     } = candidates.swap_remove(at);
+
     objects
         .simulation(namespace, tree::str_at(&pod, "name"))
         .map_or(Ok(()), |why| Err(ApiError::BadRequest(why)))?;
+
     Ok(application(
         allowed(context, &host).await?.to_string(),
         port,

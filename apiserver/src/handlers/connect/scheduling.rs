@@ -34,15 +34,19 @@ const PEERS_MAX: Duration = Duration::from_secs(5);
 pub(crate) async fn report(context: &RequestContext) -> ApiResult<Tree> {
     let server = &context.server;
     let [namespace, name] = ["namespace", "pod"].map(|key| context.query.text(key));
+
     context.check(
         &RequestAttributes::resource("get", "", "pods")
             .in_namespace(namespace)
             .named(name),
     )?;
+
     context.check(&RequestAttributes::resource("list", "", "nodes"))?;
+
     if server.store.view().find("pods", namespace, name).is_none() {
         return Err(ApiError::not_found(&GroupResource::new("", "pods"), name));
     }
+
     let answer = if server.store.term().is_some() {
         ask_scheduler(server, party(&context.user), context.query.clone()).await
     } else {
@@ -51,13 +55,16 @@ pub(crate) async fn report(context: &RequestContext) -> ApiResult<Tree> {
             percent::component(namespace),
             percent::component(name)
         );
+
         tokio::time::timeout(PEERS_MAX, ask_peers(server, &target))
             .await
             .ok()
             .flatten()
     };
+
     let why =
         "cannot ask the scheduler: the leader does not answer, runs no scheduler, or has an earlier version";
+
     answer.ok_or_else(|| ApiError::Unavailable(why.into()))
 }
 
@@ -67,11 +74,14 @@ pub(crate) fn page(
     parts: &Parts,
 ) -> Option<BoxFuture<'static, (ApiResponse, Option<UserInfo>)>> {
     let link = parts.extensions.get::<ConnectionInfo>()?;
+
     if parts.uri.path() != PATH || !link.is_server || !parts.headers.contains_key(RELAY) {
         return None;
     }
+
     let server = server.clone();
     let query = QueryParams::parse(parts.uri.query().unwrap_or_default());
+
     Some(Box::pin(async move {
         let answer = ask_scheduler(&server, users::KUBELET_CLIENT, query).await;
         let reply = answer.map_or_else(|| reply::empty(404), |answer| reply::tree(200, PLAIN, &answer));
@@ -81,11 +91,13 @@ pub(crate) fn page(
 
 async fn ask_scheduler(server: &ApiServerState, party: &str, query: QueryParams) -> Option<Tree> {
     let explain = server.config.scheduling.clone()?;
+
     let scanner = ScanRequester {
         party,
         is_administrator: false,
         memory: None,
     };
+
     server
         .scans
         .run(scanner, move |_| {
@@ -97,9 +109,11 @@ async fn ask_scheduler(server: &ApiServerState, party: &str, query: QueryParams)
 
 async fn ask_peers(server: &ApiServerState, target: &str) -> Option<Tree> {
     let addresses = (server.config.advertised)().into_iter();
+
     let mut answers: FuturesUnordered<_> = addresses
         .map(|address| ask_peer(server, address, target))
         .collect();
+
     loop {
         if let Some(answer) = answers.next().await? {
             return Some(answer);

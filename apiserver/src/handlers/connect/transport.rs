@@ -39,6 +39,7 @@ impl AgentConnectors {
         if location.security == StreamTls::Agent && self.verified.is_none() {
             return Err(ApiError::Unavailable(NO_CERTIFICATE.into()));
         }
+
         self.exchange(location, request)
             .await
             .map_err(|BackendUnreachable(why)| {
@@ -56,13 +57,16 @@ impl AgentConnectors {
         mut request: Request<Body>,
     ) -> Result<ApiResponse, BackendUnreachable> {
         let dialing = tokio::time::timeout(Duration::from_secs(CONNECT_SECONDS_MAX), self.dial(location));
+
         let mut sender = dialing
             .await
             .map_err(|_| BackendUnreachable("i/o timeout".into()))??;
+
         let upgrades = request.headers().contains_key(UPGRADE);
         let client = upgrades.then(|| hyper::upgrade::on(&mut request));
         let outgoing = rewrite(request, location, upgrades)?;
         let answer = sender.send_request(outgoing).await?;
+
         // The client would repeat its exec in a pod that the node chooses, with its own credentials (CVE-2020-8559).
         if upgrades && is_redirect(&answer) {
             return Err(BackendUnreachable(format!(
@@ -70,11 +74,13 @@ impl AgentConnectors {
                 answer.status().as_u16()
             )));
         }
+
         Ok(tunnelled(client, answer))
     }
 
     async fn dial(&self, location: &StreamLocation) -> Result<SendRequest<Body>, BackendUnreachable> {
         let stream = self.connect(location).await?;
+
         let connector = match (location.security, &self.verified) {
             (StreamTls::None, _) => return handshake(stream).await,
             (StreamTls::Agent, Some(verified)) => verified,
@@ -85,6 +91,7 @@ impl AgentConnectors {
                 .await;
             }
         };
+
         handshake(secure(connector, location, stream).await?).await
     }
 
@@ -98,18 +105,23 @@ impl AgentConnectors {
             .verified
             .as_ref()
             .ok_or_else(|| BackendUnreachable(NO_CERTIFICATE.into()))?;
+
         let secured = secure(connector, location, self.connect(location).await?).await?;
         let leaf = secured.get_ref().1.peer_certificates().and_then(<[_]>::first);
+
         let peer = leaf
             .and_then(|leaf| access::authn::user_of_certificate(leaf))
             .unwrap_or_default();
+
         if access::node::identity(&peer) != Some(node) {
             let address = location.authority();
             let name = &peer.name;
+
             return Err(BackendUnreachable(format!(
                 "{address} has the certificate of {name:?}"
             )));
         }
+
         handshake(secured).await
     }
 
@@ -122,12 +134,15 @@ impl AgentConnectors {
             let stream = dialer::connect((location.host.as_str(), location.port)).await?;
             Ok(Box::new(stream) as Box<dyn AgentConnection>)
         };
+
         let Some(tunnel) = &location.tunnel else {
             return direct.await;
         };
+
         match tunnel.open(self).await {
             Err(absent @ TunnelStreamError::Absent) => {
                 let connected = tokio::time::timeout(AFTER_TUNNEL_MAX, direct).await;
+
                 connected.ok().and_then(Result::ok).ok_or_else(|| {
                     BackendUnreachable(format!(
                         "{absent}, and {} does not answer; see the log of its agent",
@@ -150,7 +165,9 @@ async fn secure(
         .tunnel
         .as_ref()
         .and_then(|tunnel| ServerName::try_from(tunnel.node.clone()).ok());
+
     let name = node.map_or_else(|| ServerName::try_from(location.host.clone()), Ok)?;
+
     connector
         .connect(name, stream)
         .await
@@ -166,18 +183,24 @@ pub(super) fn tunnelled(client: Option<OnUpgrade>, mut answer: Response<Incoming
     if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
         return answer.map(Body::new);
     }
+
     let agent = hyper::upgrade::on(&mut answer);
     let record = ConnectionRecord::default();
+
     if let Some(client) = client {
         let kept = record.clone();
+
         tokio::spawn(panics::contained("request", "tunnel", async move {
             let _kept = kept;
+
             let (Ok(client), Ok(agent)) = tokio::join!(client, agent) else {
                 return;
             };
+
             listener::relay(TokioIo::new(client), TokioIo::new(agent)).await;
         }));
     }
+
     let (mut parts, _) = answer.into_parts();
     parts.extensions.insert(record);
     ApiResponse::from_parts(parts, Body::empty())
@@ -223,11 +246,13 @@ fn rewrite(
     parts.uri = location.target.parse()?;
     parts.version = http::Version::HTTP_11;
     parts.headers = headers(&parts.headers, location, upgrades);
+
     let host = if location.is_application && !client.is_empty() {
         client
     } else {
         location.authority()
     };
+
     parts.headers.insert(HOST, HeaderValue::from_str(&host)?);
     parts.extensions = http::Extensions::new();
     Ok(Request::from_parts(parts, body))
@@ -236,15 +261,19 @@ fn rewrite(
 fn headers(sent: &HeaderMap, location: &StreamLocation, upgrades: bool) -> HeaderMap {
     let is_dropped = |name: &HeaderName| {
         let secret = name == AUTHORIZATION || name.as_str().starts_with("impersonate-");
+
         secret
             || name == HOST
             || name == super::tunnel::RELAY
             || (name == COOKIE && !location.is_application)
             || (!upgrades && (name == CONNECTION || name == UPGRADE))
     };
+
     let mut headers = HeaderMap::new();
+
     for (name, value) in sent.iter().filter(|(name, _)| !is_dropped(name)) {
         headers.append(name.clone(), value.clone());
     }
+
     headers
 }

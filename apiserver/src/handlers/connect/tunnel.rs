@@ -50,9 +50,11 @@ pub(crate) fn page(
     if parts.uri.path() != PATH {
         return None;
     }
+
     let header = |name: &str| parts.headers.get(name).and_then(|value| value.to_str().ok());
     let answer = |reply: ApiResponse, user: Option<UserInfo>| Some(std::future::ready((reply, user)).boxed());
     let user = certified(&origin.caller).cloned();
+
     let (Some(link), Some(upgrade), Some(PROTOCOL)) = (
         parts.extensions.get::<ConnectionInfo>(),
         parts.extensions.get::<OnUpgrade>().cloned(),
@@ -63,15 +65,18 @@ pub(crate) fn page(
             user,
         );
     };
+
     if let Some(node) = header(RELAY).filter(|_| link.is_server) {
         link.connection.authenticate(users::KUBELET_CLIENT);
         let user = UserInfo::authenticated(users::KUBELET_CLIENT, &[]);
+
         return Some(
             relay(server.clone(), node.to_owned(), upgrade)
                 .map(|reply| (reply, Some(user)))
                 .boxed(),
         );
     }
+
     let Some(node) = user
         .as_ref()
         .and_then(node_of)
@@ -80,10 +85,13 @@ pub(crate) fn page(
         let why = "only the certificate of a node opens a tunnel, and only servers use one";
         return answer(reply::text(403, why), user);
     };
+
     let source = header(SOURCE).and_then(|source| source.parse::<IpAddr>().ok());
+
     if source.is_some() && source == origin.peer.map(|peer| peer.to_canonical()) {
         return answer(reply::empty(204), user);
     }
+
     let holding = hold(server.clone(), node, upgrade, link.connection.clone());
     tokio::spawn(panics::contained("request", "tunnel", holding));
     answer(upgraded(), user)
@@ -114,11 +122,13 @@ async fn hold(
     let mut trusted = server.trusted.subscribe();
     let Ok(tunnel) = upgrade.await else { return };
     tracing::info!(node, "a node has opened a tunnel");
+
     tokio::select! {
         () = server.agents.tunnels.hold(&node, tunnel) => {}
         _ = trusted.changed() => {}
         () = server.stopping.cancelled() => {}
     }
+
     // Open streams would keep the connection, and with it the memory of a second tunnel.
     connection.close_at(SystemTime::now());
     tracing::info!(node, "the tunnel of a node has closed");
@@ -127,27 +137,33 @@ async fn hold(
 /// Gives another server a stream of a tunnel that ends here.
 async fn relay(server: Arc<ApiServerState>, node: String, upgrade: OnUpgrade) -> ApiResponse {
     let opened = tokio::time::timeout(STREAM_MAX, server.agents.tunnels.open(&node)).await;
+
     let stream = match opened.unwrap_or(Err(TunnelStreamError::Absent)) {
         Ok(stream) => stream,
         Err(TunnelStreamError::Absent) => return reply::empty(404),
         Err(TunnelStreamError::Full) => return reply::empty(429),
         Err(TunnelStreamError::Refused) => return reply::empty(502),
     };
+
     tokio::spawn(panics::contained("request", "tunnel", async move {
         let Ok(other) = upgrade.await else { return };
         listener::relay(TokioIo::new(other), stream).await;
     }));
+
     upgraded()
 }
 
 fn upgraded() -> ApiResponse {
     let mut reply = reply::empty(101);
+
     reply
         .headers_mut()
         .insert(CONNECTION, HeaderValue::from_static("upgrade"));
+
     reply
         .headers_mut()
         .insert(UPGRADE, HeaderValue::from_static(PROTOCOL));
+
     reply
 }
 
@@ -162,16 +178,20 @@ impl TunnelledNode {
         } else {
             Duration::ZERO
         };
+
         let relayed = self.servers.iter().map(|server| {
             Box::pin(async move {
                 tokio::time::sleep(pause).await;
+
                 self.ask(agents, *server)
                     .await
                     .unwrap_or(Err(TunnelStreamError::Absent))
             }) as BoxFuture<'_, _>
         });
+
         let mut attempts: FuturesUnordered<_> = relayed.collect();
         attempts.push(agents.tunnels.open(&self.node).boxed());
+
         let first = async {
             loop {
                 match attempts.next().await {
@@ -180,6 +200,7 @@ impl TunnelledNode {
                 }
             }
         };
+
         tokio::time::timeout(STREAM_MAX, first)
             .await
             .ok()
@@ -196,6 +217,7 @@ impl TunnelledNode {
         let request = Request::post(PATH).header(RELAY, &self.node);
         let request = request.header(CONNECTION, "upgrade").header(UPGRADE, PROTOCOL);
         let answer = send_to_server(agents, server, request).await?;
+
         match answer.status() {
             StatusCode::SWITCHING_PROTOCOLS => {
                 Some(Ok(Box::new(TokioIo::new(hyper::upgrade::on(answer).await.ok()?))))
@@ -217,10 +239,13 @@ pub(super) async fn send_to_server(
     stream.set_nodelay(true).ok()?;
     let name = ServerName::try_from(SERVER_NAME).expect("a valid name");
     let stream = agents.verified.as_ref()?.connect(name, stream).await.ok()?;
+
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
         .await
         .ok()?;
+
     tokio::spawn(connection.with_upgrades());
+
     sender
         .send_request(request.header(HOST, SERVER_NAME).body(Body::empty()).ok()?)
         .await

@@ -27,6 +27,7 @@ pub(super) fn begin(server: &Arc<ApiServerState>, definitions: &mut DefinitionIn
     for name in definitions.terminating() {
         if definitions.cleaned.insert(name.clone()) {
             let server = server.clone();
+
             tokio::spawn(panics::retrying(super::definitions::COMPONENT, move || {
                 run(server.clone(), name.clone())
             }));
@@ -48,16 +49,21 @@ async fn delete_all(server: Arc<ApiServerState>, name: Arc<str>) {
         let Some((kind, entry, definition)) = stored(&server, &name) else {
             return;
         };
+
         if !is_terminating(&definition) {
             return;
         }
+
         let now = clock::seconds(clock::now(&server.seams));
+
         let (count, seen) = {
             let view = server.store.view();
             (view.count(&name, None), view.revision())
         };
+
         if count == 0 {
             let finished = apiextensions::finish(&definition, &now);
+
             if write(&server, &kind, &entry, &definition, finished).await {
                 return;
             }
@@ -65,12 +71,15 @@ async fn delete_all(server: Arc<ApiServerState>, name: Arc<str>) {
             if let Some(noted) = apiextensions::proceed(&definition, &now) {
                 write(&server, &kind, &entry, &definition, noted).await;
             }
+
             delete_objects(&server, &name, &definition).await;
+
             // Objects may wait for their finalizers for days.
             if let Ok(mut watcher) = server.store.watch(Interest::Resource(name.clone()), seen) {
                 let _ = tokio::time::timeout(LOOK_MAX, watcher.next()).await;
             }
         }
+
         tokio::time::sleep(LOOK).await;
     }
 }
@@ -80,11 +89,14 @@ async fn delete_all(server: Arc<ApiServerState>, name: Arc<str>) {
 fn kind_in(definition: &Tree, source: &DefinitionLoader, api_version: &str) -> Option<ServedKind> {
     let mut definition = CustomDefinition::read(definition, source)?;
     let (_, wanted) = api_version.split_once('/')?;
+
     let place = definition
         .versions
         .iter()
         .position(|version| version.name == wanted)?;
+
     definition.storage = place;
+
     Some(ServedKind::custom(Arc::new(CustomStrategy::new(
         Arc::new(definition),
         place,
@@ -98,20 +110,25 @@ async fn delete_objects(server: &ApiServerState, name: &str, definition: &Tree) 
     let source: DefinitionLoader = Arc::new(move || whole.clone());
     let mut kinds: HashMap<Arc<str>, Option<ServedKind>> = HashMap::new();
     let entries: Vec<Arc<Entry>> = server.store.view().list(name, None, None).cloned().collect();
+
     for entry in entries {
         let key = entry.object.key.clone();
         let version = entry.object.version.clone();
+
         let kind = kinds
             .entry(version)
             .or_insert_with_key(|version| kind_in(definition, &source, version));
+
         let stored = kind
             .as_ref()
             .map(|kind| (kind, server.codec.tree(kind, &entry, entry.revision)));
+
         let operation = match stored {
             None | Some((_, Err(_))) => WriteOperation::Delete(key.clone()),
             Some((_, Ok(object))) if tree::at(&object, "metadata.deletionTimestamp").is_some() => continue,
             Some((kind, Ok(object))) => {
                 let now = clock::now(&server.seams);
+
                 match deletion::plan(&*kind.strategy, &object, DeletionOptions::default(), now) {
                     DeleteAction::Remove(_) => WriteOperation::Delete(key.clone()),
                     DeleteAction::Pending => continue,
@@ -122,12 +139,14 @@ async fn delete_objects(server: &ApiServerState, name: &str, definition: &Tree) 
                 }
             }
         };
+
         let transaction = Transaction {
             preconditions: vec![Precondition::AtRevision(key, entry.revision)],
             operations: vec![operation],
             fence: server.store.term(),
             origin: server.origin("delete"),
         };
+
         // An object that was changed meanwhile is deleted by the next look.
         if let Err(error) = server.store.propose(transaction).await {
             tracing::debug!(%error, %name, "failed to delete a custom resource, retrying");

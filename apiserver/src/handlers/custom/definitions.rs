@@ -36,6 +36,7 @@ impl DefinitionIndex {
     /// Applies a change in the store.
     pub(super) fn apply(&mut self, server: &Arc<ApiServerState>, change: &Change) {
         let name = change.key().name.clone();
+
         if change.kind == ChangeKind::Deleted {
             self.forget(&name);
         } else {
@@ -50,10 +51,12 @@ impl DefinitionIndex {
         entries: impl Iterator<Item = &'a Arc<Entry>>,
     ) {
         let mut gone: BTreeSet<Arc<str>> = self.known.keys().cloned().collect();
+
         for entry in entries {
             gone.remove(&entry.object.key.name);
             self.insert(server, entry);
         }
+
         gone.iter().for_each(|name| self.forget(name));
     }
 
@@ -61,9 +64,11 @@ impl DefinitionIndex {
         if let Some(definition) = self.known.remove(name) {
             self.reopen(tree::str_at(&definition, "spec.group").to_owned());
         }
+
         self.open.remove(name);
         self.converters.remove(name);
         self.cleaned.remove(name);
+
         // The name of a definition is that of its resource in the store.
         self.changed.insert(name.clone(), Vec::new());
     }
@@ -75,30 +80,38 @@ impl DefinitionIndex {
 
     fn read(&mut self, server: &Arc<ApiServerState>, entry: &Arc<Entry>) {
         let catalog = server.catalog();
+
         let Some(kind) = catalog.find("apiextensions.k8s.io", "v1", "customresourcedefinitions") else {
             return;
         };
+
         let Ok(mut definition) = server.codec.tree(kind, entry, entry.revision) else {
             return;
         };
+
         let name = entry.object.key.name.clone();
         let source = source(&server.codec, kind, entry);
         let translator = self.translator(server, &name, &definition);
         let read = CustomDefinition::read(&definition, &source);
+
         let kinds = read.map_or_else(Vec::new, |definition| {
             kinds(definition, entry.revision, translator)
         });
+
         self.changed.insert(name.clone(), kinds);
         tree::remove(&mut definition, "spec.versions");
         tree::remove(&mut definition, "metadata.managedFields");
         let names = |tree: Option<&Tree>| tree::at(tree?, "status.acceptedNames").cloned();
+
         if names(self.known.get(&name)) != names(Some(&definition)) {
             self.reopen(tree::str_at(&definition, "spec.group").to_owned());
         }
+
         if !is_terminating(&definition) {
             // A reset or a restore can take a deletion back, and the next one needs a task again.
             self.cleaned.remove(&name);
         }
+
         self.open.insert(name.clone());
         self.known.insert(name, definition.detached());
     }
@@ -113,18 +126,23 @@ impl DefinitionIndex {
     ) -> Option<Arc<dyn CustomResourceConverter>> {
         let conversion = tree::at(definition, "spec.conversion");
         let conversion = conversion.filter(|conversion| tree::str_at(conversion, "strategy") == "Webhook");
+
         let Some(conversion) = conversion else {
             self.converters.remove(name);
             return None;
         };
+
         if let Some((known, converter)) = self.converters.get(name)
             && known == conversion
         {
             return Some(converter.clone());
         }
+
         let converter = Arc::new(WebhookConverter::read(Arc::downgrade(server), conversion));
+
         self.converters
             .insert(name.clone(), (conversion.detached(), converter.clone()));
+
         Some(converter)
     }
 
@@ -133,6 +151,7 @@ impl DefinitionIndex {
         let refused = self.known.iter().filter(|(_, definition)| {
             tree::str_at(definition, "spec.group") == group && !is_accepted(definition)
         });
+
         self.open.extend(refused.map(|(name, _)| name.clone()));
     }
 
@@ -154,6 +173,7 @@ impl DefinitionIndex {
     /// The other definitions of the same group.
     pub(super) fn others<'a>(&'a self, name: &'a str, group: &'a str) -> impl Iterator<Item = &'a Tree> {
         let others = self.known.iter().filter(move |(other, _)| &***other != name);
+
         others
             .map(|(_, definition)| definition)
             .filter(move |other| tree::str_at(other, "spec.group") == group)
@@ -164,9 +184,11 @@ impl DefinitionIndex {
         let Some(definition) = self.known.get_mut(name) else {
             return;
         };
+
         let names = "status.acceptedNames";
         let is_renamed = tree::at(definition, names) != tree::at(settled, names);
         tree::carry_over(definition, settled, "status");
+
         if is_renamed {
             // Another definition may have waited for a name that is free now.
             self.reopen(tree::str_at(settled, "spec.group").to_owned());
@@ -179,6 +201,7 @@ impl DefinitionIndex {
             .known
             .iter()
             .filter(|(_, definition)| is_terminating(definition));
+
         waiting.map(|(name, _)| name.clone()).collect()
     }
 }
@@ -191,6 +214,7 @@ pub(super) fn is_terminating(definition: &Tree) -> bool {
 
 fn is_accepted(definition: &Tree) -> bool {
     let mut conditions = tree::list_at(definition, "status.conditions").iter();
+
     conditions.any(|condition| {
         tree::str_at(condition, "type") == "NamesAccepted" && tree::str_at(condition, "status") == "True"
     })
@@ -214,6 +238,7 @@ fn kinds(
     let digest = Sha256::digest(format!("{}/{storage}/{}", definition.group, definition.kind));
     let hash = STANDARD.encode(&digest[..8]);
     let definition = Arc::new(definition);
+
     let plain = |place: usize| {
         ServedKind::custom(Arc::new(CustomStrategy::new(
             definition.clone(),
@@ -221,12 +246,14 @@ fn kinds(
             hash.clone(),
         )))
     };
+
     let translation = translator.map(|translator| {
         (
             Arc::new(plain(definition.storage).translated(translator.clone(), None)),
             translator,
         )
     });
+
     let kind = |place: usize| match &translation {
         None => plain(place),
         Some((storage, translator)) => {
@@ -234,9 +261,12 @@ fn kinds(
             plain(place).translated(translator.clone(), storage)
         }
     };
+
     let (served, unserved): (Vec<usize>, Vec<usize>) =
         (0..definition.versions.len()).partition(|place| definition.versions[*place].served);
+
     let unserved: Vec<Arc<ServedKind>> = unserved.into_iter().map(|place| Arc::new(kind(place))).collect();
+
     served
         .into_iter()
         .map(|place| {
@@ -255,6 +285,7 @@ pub(super) fn stored(server: &ApiServerState, name: &str) -> Option<(Arc<ServedK
         .catalog()
         .find("apiextensions.k8s.io", "v1", "customresourcedefinitions")?
         .clone();
+
     let entry = server.store.view().find(DEFINITIONS, "", name)?.clone();
     let definition = server.codec.tree(&kind, &entry, entry.revision).ok()?;
     Some((kind, entry, definition))

@@ -29,17 +29,22 @@ const RETRY: Duration = Duration::from_millis(100);
 /// if the catalog is older than the definition of the requested resource, the request waits for it.
 pub(crate) async fn current(server: &ApiServerState, info: &RequestInfo) -> Arc<Catalog> {
     let catalog = server.catalog();
+
     if info.group.is_empty() || info.resource.is_empty() {
         return catalog;
     }
+
     let kind = catalog.find(&info.group, &info.version, &info.resource);
+
     if kind.is_some_and(|kind| kind.custom.is_none()) {
         return catalog;
     }
+
     if kind.is_none() && server.in_contact() && server.registered.load().remote(&info.path).is_none() {
         // The client may have seen the definition on a server that is ahead of this one.
         let _ = tokio::time::timeout(WAIT_MAX, Box::pin(server.store.linearizable())).await;
     }
+
     catalog_with(server, &format!("{}.{}", info.resource, info.group)).await
 }
 
@@ -59,24 +64,31 @@ pub(crate) async fn state_of(server: &ApiServerState, kind: &ServedKind) -> Defi
     let Some(custom) = &kind.custom else {
         return DefinitionState::Same;
     };
+
     let stored = server
         .store
         .view()
         .find(DEFINITIONS, "", &kind.stored_as)
         .map(|entry| entry.revision);
+
     let Some(stored) = stored else {
         return DefinitionState::Unserved;
     };
+
     if stored == kind.defined_at {
         return DefinitionState::Same;
     }
+
     let catalog = catalog_with(server, &kind.stored_as).await;
     let resource = &kind.resource;
+
     if *server.defined.borrow() < stored {
         // The catalog is late, so the change is not known.
         return DefinitionState::Changed;
     }
+
     let now = catalog.find(&resource.group, &resource.version, &resource.plural);
+
     match now.and_then(|now| now.custom.as_ref()).map(|now| &now.definition) {
         None => DefinitionState::Unserved,
         Some(now) if now.identity == custom.definition.identity && now.kind == custom.definition.kind => {
@@ -93,10 +105,12 @@ async fn catalog_with(server: &ApiServerState, name: &str) -> Arc<Catalog> {
         .view()
         .find(DEFINITIONS, "", name)
         .map(|entry| entry.revision);
+
     if let Some(newest) = newest.filter(|newest| *newest > *server.defined.borrow()) {
         let mut defined = server.defined.subscribe();
         let _ = tokio::time::timeout(WAIT_MAX, defined.wait_for(|seen| *seen >= newest)).await;
     }
+
     server.catalog()
 }
 
@@ -121,25 +135,31 @@ fn load(server: &Arc<ApiServerState>, mut definitions: DefinitionIndex) -> Defin
 
 fn publish(server: &ApiServerState, definitions: &mut DefinitionIndex, revision: Revision) {
     let changes = definitions.take_changes();
+
     if !changes.is_empty() {
         server.change_catalog(|catalog| catalog.with_custom(changes));
     }
+
     server.defined.send_replace(revision);
 }
 
 async fn run(server: Arc<ApiServerState>, mut definitions: DefinitionIndex) {
     let mut attempts = panics::PanicBackoff::of(definitions::COMPONENT);
+
     while !server.stopping.is_cancelled() {
         let after = *server.defined.borrow();
+
         match server.store.watch(Interest::Resource(DEFINITIONS.into()), after) {
             Ok(watcher) => {
                 let end = attempts.run("", follow(&server, &mut definitions, watcher)).await;
+
                 if matches!(end, Some(Some(WatchEnd::Stopped))) {
                     return;
                 }
             }
             Err(_) => tokio::time::sleep(RETRY).await,
         }
+
         definitions = load(&server, definitions);
     }
 }
@@ -151,10 +171,12 @@ async fn follow(
     mut watcher: StoreWatcher,
 ) -> Option<WatchEnd> {
     let mut leadership = server.store.leadership();
+
     // The definitions that are already there are looked at first.
     leadership.mark_changed();
     let mut term = None;
     let mut is_finished = true;
+
     loop {
         tokio::select! {
             changes = watcher.next() => match changes {
@@ -168,12 +190,16 @@ async fn follow(
             () = tokio::time::sleep(RETRY), if !is_finished => {}
             () = server.stopping.cancelled() => return None,
         }
+
         let previous = std::mem::replace(&mut term, server.store.term());
+
         if term != previous {
             // The deletions of an earlier term have ended.
             definitions.cleaned.clear();
         }
+
         is_finished = term.is_none() || settle::all(server, definitions).await;
+
         if term.is_some() {
             cleanup::begin(server, definitions);
         }

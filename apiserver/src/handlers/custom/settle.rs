@@ -20,21 +20,26 @@ const MANAGER: &str = "kube-apiserver";
 /// again.
 pub(super) async fn all(server: &ApiServerState, definitions: &mut DefinitionIndex) -> bool {
     let mut unwritten = Vec::new();
+
     while let Some(name) = definitions.next_open() {
         let Some((kind, entry, definition)) = stored(server, &name) else {
             continue;
         };
+
         let now = clock::seconds(clock::now(&server.seams));
         let others = definitions.others(&name, tree::str_at(&definition, "spec.group"));
+
         let Some(settled) = apiextensions::settle(&definition, others, &now) else {
             continue;
         };
+
         if write(server, &kind, &entry, &definition, settled.clone()).await {
             definitions.set_status(&name, &settled);
         } else {
             unwritten.push(name);
         }
     }
+
     let is_finished = unwritten.is_empty();
     definitions.open_again(unwritten);
     is_finished
@@ -51,6 +56,7 @@ pub(crate) async fn write(
     record_status(kind, MANAGER, clock::now(&server.seams), &mut new, old);
     let key = entry.object.key.clone();
     let is_finished = kinds::deletion::finished_by_update(&new, old);
+
     let operation = if is_finished {
         WriteOperation::Delete(key.clone())
     } else {
@@ -62,12 +68,14 @@ pub(crate) async fn write(
             }
         }
     };
+
     let transaction = Transaction {
         preconditions: vec![Precondition::AtRevision(key.clone(), entry.revision)],
         operations: vec![operation],
         fence: server.store.term(),
         origin: server.origin("update status"),
     };
+
     match server.store.propose(transaction).await {
         Ok(CommandOutcome::Applied { .. }) => true,
         Ok(CommandOutcome::Refused { .. }) => false,

@@ -17,9 +17,11 @@ use std::sync::Arc;
 /// `/api`.
 pub(super) fn core_group(context: &RequestContext) -> Tree {
     let config = &context.server.config;
+
     let address = (config.advertised)()
         .first()
         .map_or_else(|| "127.0.0.1".to_owned(), ToString::to_string);
+
     json!({
         "kind": "APIVersions",
         "versions": ["v1"],
@@ -30,10 +32,12 @@ pub(super) fn core_group(context: &RequestContext) -> Tree {
 /// `/apis`.
 pub(super) fn groups(context: &RequestContext) -> Tree {
     let registered = context.server.registered.load();
+
     let mut groups: Vec<Tree> = registered_groups(&context.catalog, &registered)
         .iter()
         .map(group_entry)
         .collect();
+
     groups.extend(usage_group(context));
     json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups})
 }
@@ -58,15 +62,20 @@ fn registered_groups<'a>(
         .services
         .iter()
         .filter(|service| !service.group.is_empty());
+
     let mut places: Vec<PrioritizedVersion<'a>> = services.map(|service| place(service)).collect();
     let known: HashSet<(&str, &str)> = places.iter().map(|place| (place.group, place.version)).collect();
+
     // Built-in groups without an APIService are hidden, but only after each of them had one.
     let is_complete = registered.services.iter().any(|service| service.group.is_empty());
+
     for (group, version) in catalog.groups() {
         let built_in = priorities(group, version);
         let is_hidden = group.is_empty() || group == REGISTRATION || (built_in.is_some() && is_complete);
+
         if !is_hidden && !known.contains(&(group.as_str(), version.as_str())) {
             let (group_priority, version_priority) = built_in.unwrap_or(CUSTOM);
+
             places.push(PrioritizedVersion {
                 group,
                 version,
@@ -75,6 +84,7 @@ fn registered_groups<'a>(
             });
         }
     }
+
     let mut groups: Vec<DiscoveryGroup<'a>> = vec![(REGISTRATION, vec!["v1"])];
     groups.extend(sorted(places));
     groups
@@ -88,6 +98,7 @@ fn place(service: &ApiService) -> PrioritizedVersion<'_> {
         version_priority,
         ..
     } = service;
+
     PrioritizedVersion {
         group,
         version,
@@ -100,12 +111,15 @@ fn place(service: &ApiService) -> PrioritizedVersion<'_> {
 fn sorted(mut places: Vec<PrioritizedVersion<'_>>) -> Vec<DiscoveryGroup<'_>> {
     places.sort_by_key(|place| (Reverse(place.group_priority), place.version, place.group));
     let mut order: HashMap<&str, usize> = HashMap::new();
+
     for place in &places {
         let next = order.len();
         order.entry(place.group).or_insert(next);
     }
+
     places.sort_by_key(|place| {
         let rank = Reverse(version_rank(place.version));
+
         (
             order[place.group],
             Reverse(place.version_priority),
@@ -113,13 +127,16 @@ fn sorted(mut places: Vec<PrioritizedVersion<'_>>) -> Vec<DiscoveryGroup<'_>> {
             place.version,
         )
     });
+
     let mut groups: Vec<DiscoveryGroup<'_>> = Vec::new();
+
     for place in places {
         match groups.last_mut() {
             Some((group, versions)) if *group == place.group => versions.push(place.version),
             _ => groups.push((place.group, vec![place.version])),
         }
     }
+
     groups
 }
 
@@ -128,25 +145,31 @@ fn group_entry((name, versions): &DiscoveryGroup<'_>) -> Tree {
         .iter()
         .map(|version| json!({"groupVersion": format!("{name}/{version}"), "version": version}))
         .collect();
+
     json!({"name": name, "preferredVersion": versions.first(), "versions": versions})
 }
 
 /// `/apis/GROUP`.
 pub(super) fn group(context: &RequestContext, name: &str) -> Option<Tree> {
     let registered = context.server.registered.load();
+
     let own = registered
         .services
         .iter()
         .filter(|service| service.group == name && !name.is_empty());
+
     let versions = sorted(own.map(|service| place(service)).collect()).pop();
+
     let served = || {
         let versions: Vec<&str> = versions_of(&context.catalog, name).collect();
         (!versions.is_empty() && !name.is_empty()).then_some((name, versions))
     };
+
     let mut entry = match versions.or_else(served) {
         Some(group) => group_entry(&group),
         None => usage_group(context).filter(|_| name == usage::GROUP)?,
     };
+
     entry["kind"] = json!("APIGroup");
     entry["apiVersion"] = json!("v1");
     Some(entry)
@@ -174,6 +197,7 @@ fn kinds<'a>(catalog: &'a Catalog, group: &str, version: &str) -> Vec<&'a Served
         .map(|kind| &**kind)
         .filter(|kind| kind.resource.group == group && kind.resource.version == version)
         .collect();
+
     kinds.sort_by(|a, b| a.resource.plural.cmp(&b.resource.plural));
     kinds
 }
@@ -181,9 +205,11 @@ fn kinds<'a>(catalog: &'a Catalog, group: &str, version: &str) -> Vec<&'a Served
 /// The verbs of a kind. Those of built-in kinds are sorted.
 fn verbs(kind: &ServedKind) -> Vec<&String> {
     let mut list: Vec<&String> = kind.resource.verbs.iter().collect();
+
     if kind.custom.is_none() {
         list.sort();
     }
+
     list
 }
 
@@ -197,24 +223,31 @@ fn own_version(kind: &ServedKind) -> (&str, &str) {
 /// `/api/v1` and `/apis/GROUP/VERSION`.
 pub(super) fn group_version(catalog: &Catalog, group: &str, version: &str) -> Option<Tree> {
     let kinds = kinds(catalog, group, version);
+
     if kinds.is_empty() {
         return None;
     }
+
     let mut resources = Vec::new();
+
     for kind in kinds {
         resources.push(resource(kind));
         resources.extend(kind.subresources.iter().map(|sub| subresource(kind, sub)));
     }
+
     let group_version = if group.is_empty() {
         version.to_owned()
     } else {
         format!("{group}/{version}")
     };
+
     let mut document =
         json!({"kind": "APIResourceList", "groupVersion": group_version, "resources": resources});
+
     if !group.is_empty() {
         document["apiVersion"] = json!("v1");
     }
+
     Some(document)
 }
 
@@ -226,15 +259,19 @@ fn resource(kind: &ServedKind) -> Tree {
     entry.insert("namespaced".into(), json!(resource.namespaced));
     entry.insert("kind".into(), json!(resource.kind));
     entry.insert("verbs".into(), json!(verbs(kind)));
+
     if !resource.short_names.is_empty() {
         entry.insert("shortNames".into(), json!(resource.short_names));
     }
+
     if !resource.categories.is_empty() {
         entry.insert("categories".into(), json!(resource.categories));
     }
+
     if !resource.storage_hash.is_empty() {
         entry.insert("storageVersionHash".into(), json!(resource.storage_hash));
     }
+
     Tree::Object(entry)
 }
 
@@ -246,10 +283,12 @@ fn subresource(kind: &ServedKind, sub: &SubresourceInfo) -> Tree {
         "kind": sub.kind,
         "verbs": sub.verbs,
     });
+
     if !sub.kind_group.is_empty() {
         entry["group"] = json!(sub.kind_group);
         entry["version"] = json!(sub.kind_version);
     }
+
     entry
 }
 
@@ -262,8 +301,10 @@ fn usage_group(context: &RequestContext) -> Option<Tree> {
 pub(super) fn usage_version(context: &RequestContext, group: &str, version: &str) -> Option<Tree> {
     let entry = |(name, kind, namespaced): &(&str, &str, bool)| json!({"name": name, "singularName": "", "namespaced": namespaced, "kind": kind, "verbs": ["get", "list"]});
     let resources: Vec<Tree> = usage::RESOURCES.iter().map(entry).collect();
+
     let is_asked =
         group == usage::GROUP && usage::versions(context).contains(&version) && is_usage_served(context);
+
     is_asked.then(|| {
         json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": format!("{group}/{version}"), "resources": resources})
     })
@@ -277,8 +318,10 @@ fn aggregated_usage(context: &RequestContext) -> Option<Tree> {
             let kind = json!({"group": usage::GROUP, "version": version, "kind": kind});
             json!({"resource": name, "responseKind": kind, "scope": scope, "singularResource": "", "verbs": ["get", "list"]})
         });
+
         json!({"version": version, "freshness": "Current", "resources": resources.collect::<Tree>()})
     });
+
     is_usage_served(context)
         .then(|| json!({"metadata": {"name": usage::GROUP}, "versions": versions.collect::<Tree>()}))
 }
@@ -300,23 +343,29 @@ pub(super) fn aggregated_groups(context: &RequestContext) -> Tree {
     let catalog = &context.catalog;
     let priority = |group: &str| priorities(group, "").unwrap_or(CUSTOM).0;
     let own = named_groups(catalog).into_iter();
+
     let mut groups: Vec<(i64, &str, Vec<Tree>)> = own
         .map(|name| {
             let versions =
                 versions_of(catalog, name).map(|version| aggregated_version(catalog, name, version));
+
             (priority(name), name, versions.collect())
         })
         .collect();
+
     let registered = context.server.registered.load();
     let mut remotes: Vec<&Arc<ApiService>> = registered.remotes.iter().collect();
+
     remotes.sort_by_key(|service| {
         (
             Reverse(service.version_priority),
             Reverse(version_rank(&service.version)),
         )
     });
+
     for service in remotes {
         let version = remote_version(service);
+
         match groups.iter_mut().find(|(_, name, _)| *name == service.group) {
             Some((priority, _, versions)) => {
                 *priority = (*priority).max(service.group_priority);
@@ -325,9 +374,11 @@ pub(super) fn aggregated_groups(context: &RequestContext) -> Tree {
             None => groups.push((service.group_priority, &service.group, vec![version])),
         }
     }
+
     if !registered.remotes.is_empty() {
         groups.sort_by_key(|(priority, name, _)| (Reverse(*priority), *name));
     }
+
     let groups = groups.into_iter();
     let groups = groups.map(|(_, name, versions)| json!({"metadata": {"name": name}, "versions": versions}));
     list(groups.chain(aggregated_usage(context)).collect())
@@ -338,6 +389,7 @@ fn remote_version(service: &ApiService) -> Tree {
     let Some(described) = service.described() else {
         return json!({"version": service.version, "freshness": "Stale"});
     };
+
     json!({"version": service.version, "freshness": "Current", "resources": described.resources})
 }
 
@@ -350,12 +402,14 @@ fn aggregated_version(catalog: &Catalog, group: &str, version: &str) -> Tree {
         .into_iter()
         .map(aggregated_resource)
         .collect();
+
     json!({"version": version, "freshness": "Current", "resources": resources})
 }
 
 fn aggregated_resource(kind: &ServedKind) -> Tree {
     let resource = &kind.resource;
     let (group, version) = own_version(kind);
+
     let mut entry = json!({
         "resource": resource.plural,
         "responseKind": {"group": group, "version": version, "kind": resource.kind},
@@ -363,20 +417,25 @@ fn aggregated_resource(kind: &ServedKind) -> Tree {
         "singularResource": resource.singular,
         "verbs": verbs(kind),
     });
+
     if !resource.short_names.is_empty() {
         entry["shortNames"] = json!(resource.short_names);
     }
+
     if !resource.categories.is_empty() {
         entry["categories"] = json!(resource.categories);
     }
+
     if !kind.subresources.is_empty() {
         let subs: Vec<Tree> = kind
             .subresources
             .iter()
             .map(|sub| aggregated_subresource(kind, sub))
             .collect();
+
         entry["subresources"] = Tree::Array(subs);
     }
+
     entry
 }
 
@@ -386,6 +445,7 @@ fn aggregated_subresource(kind: &ServedKind, sub: &SubresourceInfo) -> Tree {
     } else {
         (sub.kind_group, sub.kind_version)
     };
+
     json!({
         "subresource": sub.name,
         "responseKind": {"group": group, "version": version, "kind": sub.kind},

@@ -143,18 +143,22 @@ pub(super) const WORDS: [&str; 3] = ["healthz", "livez", "readyz"];
 /// Serves `/WORD` with all checks or `/WORD/CHECK` with one.
 pub(super) fn serve(context: &RequestContext, path: &str) -> ApiResult<ApiResponse> {
     let rest = path.trim_start_matches('/');
+
     let (word, check) = rest
         .split_once('/')
         .map_or((rest, None), |(word, check)| (word, Some(check)));
+
     if let ("readyz", Some(DISK)) = (word, check) {
         return Ok(match context.server.store.full_disk() {
             None => reply::text(200, "ok"),
             Some(shortage) => reply::text(500, format!("internal server error: {DISK} failed: {shortage}\n")),
         });
     }
+
     let mut checks = CHECKS
         .iter()
         .filter(|check| word == "readyz" || !check.ready_only);
+
     match check {
         None => Ok(all(context, word, &checks.collect::<Vec<_>>())),
         Some(name) => match checks.find(|check| check.name == name) {
@@ -172,8 +176,10 @@ fn all(context: &RequestContext, word: &str, checks: &[&HealthzCheck]) -> ApiRes
     let excluded: Vec<&str> = context.query.all("exclude").collect();
     let mut lines = String::new();
     let mut failed = false;
+
     for check in checks {
         let name = check.name;
+
         let line = if excluded.contains(&name) {
             format!("[+]{name} excluded: ok")
         } else if check.passes(context, word) {
@@ -182,8 +188,10 @@ fn all(context: &RequestContext, word: &str, checks: &[&HealthzCheck]) -> ApiRes
             failed = true;
             format!("[-]{name} failed: reason withheld")
         };
+
         writeln!(lines, "{line}").expect("writing to a string does not fail");
     }
+
     if word == "readyz"
         && !excluded.contains(&DISK)
         && let Some(shortage) = context.server.store.full_disk()
@@ -191,11 +199,13 @@ fn all(context: &RequestContext, word: &str, checks: &[&HealthzCheck]) -> ApiRes
         failed = true;
         writeln!(lines, "[-]{DISK} failed: {shortage}").expect("writing to a string does not fail");
     }
+
     let unknown: Vec<String> = excluded
         .iter()
         .filter(|name| **name != DISK && !checks.iter().any(|check| check.name == **name))
         .map(|name| format!("\"{name}\""))
         .collect();
+
     if !unknown.is_empty() {
         writeln!(
             lines,
@@ -204,9 +214,11 @@ fn all(context: &RequestContext, word: &str, checks: &[&HealthzCheck]) -> ApiRes
         )
         .expect("writing to a string does not fail");
     }
+
     if failed {
         return reply::text(500, format!("{lines}{word} check failed\n"));
     }
+
     if context.query.first("verbose").is_some() {
         reply::text(200, format!("{lines}{word} check passed\n"))
     } else {
@@ -222,6 +234,7 @@ pub(super) fn paths() -> Vec<String> {
             let checks = CHECKS
                 .iter()
                 .filter(move |check| *word == "readyz" || !check.ready_only);
+
             std::iter::once(format!("/{word}"))
                 .chain(checks.map(move |check| format!("/{word}/{}", check.name)))
         })

@@ -15,6 +15,7 @@ const OWN: &str = "kube-apiserver";
 pub(super) fn page(server: &ApiServerState, component: &str) -> Option<String> {
     let mut out = MetricsPage::default();
     let component = if component.is_empty() { OWN } else { component };
+
     if component == OWN {
         let sources = MetricSources {
             requests: &server.metrics,
@@ -23,24 +24,30 @@ pub(super) fn page(server: &ApiServerState, component: &str) -> Option<String> {
             catalog: &server.catalog(),
             audit: server.config.audit.as_ref(),
         };
+
         text::write(&sources, &mut out);
         let now = clock::now(&server.seams);
+
         store::write(
             &server.store,
             server.settings.load().memory_bytes_max,
             now,
             &mut out,
         );
+
         server.metrics.activity.write(now, &mut out);
+
         server
             .metrics
             .outages
             .write(&server.registered.load_full(), &mut out);
+
         server.config.host.iter().for_each(|host| host.metrics(&mut out));
     } else {
         let write = server.config.component_metrics.as_ref()?;
         write(component, &mut out).then_some(())?;
     }
+
     server.metrics.clients.of(component).write(&mut out);
     process_metrics::write(&server.config.version, &mut out);
     Some(out.into_string())

@@ -63,11 +63,14 @@ impl IntoResponse for PageError {
 pub(crate) async fn serve(context: &RequestContext) -> ApiResult<ApiResponse> {
     static ROUTES: LazyLock<Router> = LazyLock::new(routes);
     let mut request = Request::new(Body::empty());
+
     *request.uri_mut() = routed(&context.info.path)
         .parse()
         .expect("an escaped path is one");
+
     request.extensions_mut().insert(context.clone());
     let Ok(mut reply) = ROUTES.clone().oneshot(request).await;
+
     match reply.extensions_mut().remove() {
         Some(PageError(error)) => Err(error),
         None => Ok(reply),
@@ -79,11 +82,13 @@ fn routed(path: &str) -> String {
     let is_exact = ["/healthz", "/livez", "/readyz", "/openapi/"]
         .iter()
         .any(|start| path.starts_with(start));
+
     let path = if is_exact {
         path
     } else {
         path.trim_end_matches('/')
     };
+
     if path.is_empty() {
         "/".to_owned()
     } else {
@@ -112,11 +117,13 @@ fn routes() -> Router {
         .route("/metrics", any(metrics))
         .route("/metrics/slis", any(health_metrics))
         .route("/debug/api_priority_and_fairness/{page}", any(flow_dump));
+
     for word in health::WORDS {
         router = router
             .route(&format!("/{word}"), any(health_checks))
             .route(&format!("/{word}/{{*check}}"), any(health_checks));
     }
+
     router.fallback(async || PageError(ApiError::NoSuchPage))
 }
 
@@ -133,8 +140,10 @@ async fn metrics(Extension(context): Extension<RequestContext>) -> ApiResponse {
     let component = context.query.text("component").to_owned();
     let server = context.server.clone();
     let name = component.clone();
+
     // The page of the containers reads several files for each of them.
     let written = tokio::task::spawn_blocking(move || metrics::page(&server, &name));
+
     match written.await.unwrap_or_default() {
         Some(text) => reply::bytes(200, METRICS_TYPE, text),
         None => reply::text(
@@ -150,11 +159,13 @@ async fn health_metrics(Extension(context): Extension<RequestContext>) -> ApiRes
 
 async fn flow_dump(Extension(context): Extension<RequestContext>, Path(page): Path<String>) -> PageResult {
     let details = !context.query.text("includeRequestDetails").is_empty();
+
     let text = context
         .server
         .flow
         .dump(&page, details)
         .ok_or(ApiError::NoSuchPage)?;
+
     Ok(reply::bytes(200, "text/plain; charset=utf-8", text))
 }
 
@@ -186,9 +197,11 @@ async fn group_version(
     if let Some(document) = documents::usage_version(&context, &group, &version) {
         return Ok(plain(&context, &document)?);
     }
+
     if !context.catalog.has_group(&group) {
         return Err(PageError(ApiError::NoSuchPage));
     }
+
     let document = documents::group_version(&context.catalog, &group, &version);
     Ok(plain(&context, &document.ok_or(ApiError::NoSuchResource)?)?)
 }
@@ -208,6 +221,7 @@ async fn openapi_v3(
     if document.ends_with('/') {
         return Err(PageError(ApiError::NoSuchPage));
     }
+
     Ok(openapi::v3(&context, &document)?)
 }
 
@@ -223,6 +237,7 @@ fn only_get(context: &RequestContext) -> ApiResult<()> {
 async fn version(Extension(context): Extension<RequestContext>) -> PageResult {
     only_get(&context)?;
     let accept = context.accept();
+
     let json = accept.is_empty()
         || accept.split(',').any(|clause| {
             matches!(
@@ -230,15 +245,18 @@ async fn version(Extension(context): Extension<RequestContext>) -> PageResult {
                 "*/*" | "application/json"
             )
         });
+
     if !json {
         return Err(PageError(ApiError::NoRepresentation("application/json".into())));
     }
+
     let version = json!({
         "major": MAJOR, "minor": MINOR, "emulationMajor": MAJOR, "emulationMinor": MINOR,
         "minCompatibilityMajor": MAJOR, "minCompatibilityMinor": PREVIOUS_MINOR,
         "gitVersion": context.server.config.version, "gitCommit": "", "gitTreeState": "clean", "buildDate": "1970-01-01T00:00:00Z",
         "goVersion": "rust", "compiler": "rustc", "platform": format!("linux/{}", if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" }),
     });
+
     Ok(ordered::reply(
         AcceptedMedia {
             pretty: context.wants_pretty(),
@@ -260,15 +278,20 @@ fn root(
     ) {
         return Err(ApiError::MethodNotAllowed);
     }
+
     let accept = context.accept();
+
     if let Some(format) = aggregated_format(accept) {
         return aggregate(context, format, &aggregated(context));
     }
+
     let accepted = negotiate::negotiate(accept, OfferedMedia::STATUS)?;
     let document = legacy(context);
+
     if accepted.format == MediaFormat::Protobuf {
         return protobuf(&document);
     }
+
     Ok(ordered::reply(
         AcceptedMedia {
             pretty: context.wants_pretty(),
@@ -282,14 +305,17 @@ fn root(
 fn aggregated_format(accept: &str) -> Option<MediaFormat> {
     accept.split(',').find_map(|clause| {
         let mut parts = clause.split(';').map(str::trim);
+
         let format = match parts.next()? {
             "application/json" => MediaFormat::Json,
             "application/yaml" => MediaFormat::Yaml,
             "application/vnd.kubernetes.protobuf" => MediaFormat::Protobuf,
             _ => return None,
         };
+
         let parameters: Vec<&str> = parts.collect();
         let wanted = ["g=apidiscovery.k8s.io", "v=v2", "as=APIGroupDiscoveryList"];
+
         wanted
             .iter()
             .all(|one| parameters.contains(one))
@@ -300,12 +326,15 @@ fn aggregated_format(accept: &str) -> Option<MediaFormat> {
 fn aggregate(context: &RequestContext, format: MediaFormat, document: &Tree) -> ApiResult<ApiResponse> {
     use sha2::{Digest as _, Sha512};
     let json = serde_json::to_vec(document).map_err(|error| ApiError::Internal(error.to_string()))?;
+
     let hash = Sha512::digest(&json)
         .iter()
         .map(|byte| format!("{byte:02X}"))
         .collect::<String>();
+
     let etag = HeaderValue::from_str(&format!("\"{hash}\""))
         .map_err(|error| ApiError::Internal(error.to_string()))?;
+
     let media = match format {
         MediaFormat::Json => "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList",
         MediaFormat::Yaml => "application/yaml;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList",
@@ -313,6 +342,7 @@ fn aggregate(context: &RequestContext, format: MediaFormat, document: &Tree) -> 
             "application/vnd.kubernetes.protobuf;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList"
         }
     };
+
     let mut reply = if context.headers.get(IF_NONE_MATCH) == Some(&etag) {
         reply::bytes(304, media, Bytes::new())
     } else {
@@ -326,15 +356,20 @@ fn aggregate(context: &RequestContext, format: MediaFormat, document: &Tree) -> 
                 document,
             )?,
         };
+
         reply::bytes(200, media, body)
     };
+
     reply.headers_mut().insert(ETAG, etag);
+
     reply
         .headers_mut()
         .insert(VARY, HeaderValue::from_static("Accept"));
+
     reply
         .headers_mut()
         .insert(CACHE_CONTROL, HeaderValue::from_static("public"));
+
     Ok(reply)
 }
 
@@ -342,9 +377,11 @@ fn plain(context: &RequestContext, document: &Tree) -> ApiResult<ApiResponse> {
     only_get(context)?;
     negotiate::route_accepts(context.accept(), false)?;
     let accepted = negotiate::negotiate(&plain_accept(context.accept()), OfferedMedia::STATUS)?;
+
     if accepted.format == MediaFormat::Protobuf {
         return protobuf(document);
     }
+
     Ok(ordered::reply(
         AcceptedMedia {
             pretty: context.wants_pretty(),
@@ -366,14 +403,17 @@ fn plain_accept(accept: &str) -> String {
             }
         })
         .collect();
+
     clauses.join(",")
 }
 
 fn protobuf(document: &Tree) -> ApiResult<ApiResponse> {
     let kind = document["kind"].as_str().unwrap_or_default();
     let definition = format!("io.k8s.apimachinery.pkg.apis.meta.v1.{kind}");
+
     let body = crate::resources::encoding::protobuf::enveloped(&definition, "v1", kind, document)
         .map_err(|_| ApiError::NotAcceptable(OBJECT_TYPES.into()))?;
+
     Ok(reply::bytes(200, MediaFormat::Protobuf.media_type(), body))
 }
 
@@ -383,11 +423,14 @@ async fn configuration(Extension(context): Extension<RequestContext>) -> ApiResp
         .get(http::header::HOST)
         .and_then(|host| host.to_str().ok())
         .unwrap_or("kubernetes.default.svc");
+
     let settings = context.server.settings.load_full();
+
     let document = match settings.tokens.jwks_uri.as_str() {
         "" => keys::configuration(settings.tokens.issuer(), host),
         url => keys::configuration_with_keys(settings.tokens.issuer(), url),
     };
+
     cached(reply::bytes(200, "application/json", document))
 }
 
@@ -395,11 +438,14 @@ async fn jwks(Extension(context): Extension<RequestContext>) -> PageResult {
     const MEDIA: &str = keys::JWKS_CONTENT_TYPE;
     let accept = context.accept();
     let fits = |clause: &str| matches!(clause.split(';').next().unwrap_or_default().trim(), "*/*" | MEDIA);
+
     if !accept.is_empty() && !accept.split(',').any(fits) {
         return Err(PageError(ApiError::NoRepresentation(MEDIA.into())));
     }
+
     context.signing_key().await?;
     let trusted = context.server.config.signer.trusted();
+
     Ok(cached(reply::bytes(
         200,
         MEDIA,
@@ -411,6 +457,7 @@ fn cached(mut reply: ApiResponse) -> ApiResponse {
     reply
         .headers_mut()
         .insert(CACHE_CONTROL, HeaderValue::from_static(keys::CACHE_CONTROL));
+
     reply
 }
 
@@ -433,10 +480,12 @@ fn paths(catalog: &Catalog) -> Vec<String> {
     .iter()
     .map(|path| (*path).to_owned())
     .collect();
+
     for (group, version) in catalog.groups().iter().filter(|(group, _)| !group.is_empty()) {
         paths.push(format!("/apis/{group}"));
         paths.push(format!("/apis/{group}/{version}"));
     }
+
     paths.extend(health::paths());
     paths.sort();
     paths.dedup();

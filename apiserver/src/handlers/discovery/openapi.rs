@@ -52,6 +52,7 @@ const VERSION_2: ProtobufTypes = ProtobufTypes {
     response: "application/com.github.proto-openapi.spec.v2.v1.0+protobuf",
     request: "application/com.github.proto-openapi.spec.v2@v1.0+protobuf",
 };
+
 const VERSION_3: ProtobufTypes = ProtobufTypes {
     response: "application/com.github.proto-openapi.spec.v3.v1.0+protobuf",
     request: "application/com.github.proto-openapi.spec.v3@v1.0+protobuf",
@@ -65,9 +66,11 @@ impl ProtobufTypes {
             range if range == self.response || range == self.request => Some(OpenApiEncoding::Protobuf),
             _ => None,
         };
+
         if accept.trim().is_empty() {
             return Some(OpenApiEncoding::Json);
         }
+
         negotiate::ranges(accept).into_iter().find_map(fits)
     }
 
@@ -91,9 +94,11 @@ impl CompressedDocument {
 
     fn unpacked(&self) -> Bytes {
         let mut document = Vec::new();
+
         GzDecoder::new(&*self.0)
             .read_to_end(&mut document)
             .expect("the data was compressed by this server");
+
         document.into()
     }
 
@@ -111,19 +116,23 @@ pub(super) fn v2(context: &RequestContext) -> ApiResult<ApiResponse> {
     let Some(encoding) = VERSION_2.choose(context.accept()) else {
         return Ok(not_acceptable());
     };
+
     let catalog = &context.catalog;
     let registered = context.server.registered.load();
+
     // What other servers have said about their resources.
     let others: Vec<Arc<RemoteDiscovery>> = registered
         .remotes
         .iter()
         .filter_map(|service| service.described())
         .collect();
+
     // The document is put together for each client that does not have it: its pieces are kept.
     let make = match encoding {
         OpenApiEncoding::Json => whole::json,
         OpenApiEncoding::Protobuf => whole::protobuf,
     };
+
     content(
         context,
         VERSION_2.name(encoding),
@@ -137,10 +146,13 @@ fn custom<'a>(catalog: &'a Catalog, path: &str) -> Vec<&'a CustomStrategy> {
     let Some((group, version)) = group_version(path) else {
         return Vec::new();
     };
+
     let kinds = catalog.kinds().iter().filter_map(|kind| kind.custom.as_deref());
+
     let mut kinds: Vec<&CustomStrategy> = kinds
         .filter(|objects| objects.definition.group == group && objects.version().name == version)
         .collect();
+
     kinds.sort_by(|a, b| a.definition.plural.cmp(&b.definition.plural));
     kinds
 }
@@ -149,6 +161,7 @@ fn custom<'a>(catalog: &'a Catalog, path: &str) -> Vec<&'a CustomStrategy> {
 fn described(objects: &CustomStrategy) -> CustomResource<'_> {
     let definition = &objects.definition;
     let version = objects.version();
+
     CustomResource {
         group: &definition.group,
         version: &version.name,
@@ -165,9 +178,11 @@ fn described(objects: &CustomStrategy) -> CustomResource<'_> {
 
 fn not_acceptable() -> ApiResponse {
     let mut reply = reply::empty(406);
+
     reply
         .headers_mut()
         .insert(VARY, HeaderValue::from_static("Accept"));
+
     reply
 }
 
@@ -180,19 +195,25 @@ fn content(
 ) -> ApiResult<ApiResponse> {
     let etag = HeaderValue::from_str(&format!("\"{etag}\""))
         .map_err(|error| ApiError::Internal(error.to_string()))?;
+
     let reading = matches!(context.method, Method::GET | Method::HEAD);
+
     let mut reply = if reading && context.headers.get(IF_NONE_MATCH) == Some(&etag) {
         reply::empty(304)
     } else {
         let mut reply = body().reply(context);
+
         reply
             .headers_mut()
             .insert(CONTENT_TYPE, HeaderValue::from_static(media));
+
         reply
     };
+
     reply
         .headers_mut()
         .append(VARY, HeaderValue::from_static("Accept"));
+
     reply.headers_mut().insert(ETAG, etag);
     Ok(reply)
 }
@@ -201,20 +222,25 @@ fn content(
 pub(super) fn index(context: &RequestContext) -> ApiResult<ApiResponse> {
     let catalog = &context.catalog;
     let mut paths = Map::new();
+
     for path in all_paths(catalog) {
         let url = format!("/openapi/v3/{path}?hash={}", hash(catalog, &path));
         paths.insert(path, json!({"serverRelativeURL": url}));
     }
+
     let registered = context.server.registered.load();
+
     for service in &registered.remotes {
         let url = service
             .described()
             .and_then(|described| described.openapi.clone());
+
         if let Some(url) = url {
             let path = format!("apis/{}/{}", service.group, service.version);
             paths.insert(path, json!({"serverRelativeURL": url}));
         }
     }
+
     Ok(reply::bytes(
         200,
         "text/plain; charset=utf-8",
@@ -225,32 +251,41 @@ pub(super) fn index(context: &RequestContext) -> ApiResult<ApiResponse> {
 /// Responds with a document of version 3.
 pub(super) fn v3(context: &RequestContext, path: &str) -> ApiResult<ApiResponse> {
     let catalog = &context.catalog;
+
     if !all_paths(catalog).iter().any(|known| known == path) {
         return Ok(reply::empty(404));
     }
+
     let Some(encoding) = VERSION_3.choose(context.accept()) else {
         return Ok(not_acceptable());
     };
+
     let hash = hash(catalog, path);
     let requested = context.query.text("hash");
+
     if !requested.is_empty() && requested != hash {
         let mut reply = reply::bytes(301, VERSION_3.name(encoding), Bytes::new());
+
         let location = HeaderValue::from_str(&format!("/openapi/v3/{path}?hash={hash}"))
             .map_err(|error| ApiError::Internal(error.to_string()))?;
+
         reply.headers_mut().insert(LOCATION, location);
         return Ok(reply);
     }
+
     let mut reply = content(
         context,
         VERSION_3.name(encoding),
         || document(catalog, path, encoding),
         &hash,
     )?;
+
     if !requested.is_empty() {
         reply
             .headers_mut()
             .insert(CACHE_CONTROL, HeaderValue::from_static("public, immutable"));
     }
+
     Ok(reply)
 }
 
@@ -259,18 +294,23 @@ fn all_paths(catalog: &Catalog) -> Vec<String> {
         .iter()
         .map(|path| (*path).to_owned())
         .collect();
+
     paths.push("apis".to_owned());
+
     for (group, version) in catalog.groups() {
         if group.is_empty() {
             paths.push(format!("api/{version}"));
         } else {
             let root = format!("apis/{group}");
+
             if !paths.contains(&root) {
                 paths.push(root);
             }
+
             paths.push(format!("apis/{group}/{version}"));
         }
     }
+
     paths
 }
 
@@ -288,10 +328,12 @@ fn resources(catalog: &Catalog, path: &str) -> Vec<&'static ResourceRow> {
     let Some((group, version)) = group_version(path) else {
         return Vec::new();
     };
+
     let kinds = catalog
         .kinds()
         .iter()
         .filter(|kind| kind.resource.group == group && kind.resource.version == version);
+
     kinds
         .flat_map(|kind| {
             let names = std::iter::once(kind.resource.plural.clone()).chain(
@@ -299,6 +341,7 @@ fn resources(catalog: &Catalog, path: &str) -> Vec<&'static ResourceRow> {
                     .iter()
                     .map(|sub| format!("{}/{}", kind.resource.plural, sub.name)),
             );
+
             names
                 .filter_map(|name| tables::resource(group, version, &name))
                 .collect::<Vec<_>>()
@@ -308,10 +351,12 @@ fn resources(catalog: &Catalog, path: &str) -> Vec<&'static ResourceRow> {
 
 fn hash(catalog: &Catalog, path: &str) -> String {
     let custom = custom(catalog, path);
+
     let custom: Vec<&str> = custom
         .iter()
         .map(|objects| objects.definition.identity.as_str())
         .collect();
+
     schema::openapi::hash(
         env!("CARGO_PKG_VERSION"),
         path,
@@ -325,16 +370,19 @@ fn document(catalog: &Catalog, path: &str, encoding: OpenApiEncoding) -> Compres
     let make = || {
         let built_in = resources(catalog, path);
         let own = format!("/{path}/");
+
         // As in upstream, the document of custom resources does not describe their discovery.
         let is_custom = built_in.is_empty() && group_version(path).is_some();
         let plain: &[&str] = if is_custom { &[] } else { &[&own] };
         let mut tree = schema::openapi::document(&built_in, plain);
         custom::add(&mut tree, custom(catalog, path).into_iter().map(described));
+
         match encoding {
             OpenApiEncoding::Json => CompressedDocument::new(tree.to_string().as_bytes()).0,
             OpenApiEncoding::Protobuf => CompressedDocument::new(&gnostic::v3(&tree)).0,
         }
     };
+
     CompressedDocument(catalog.document(&format!("v3 {encoding:?} {path}"), make))
 }
 
@@ -353,18 +401,22 @@ mod tests {
     #[test]
     fn protobuf_responses_have_the_valid_media_type() {
         let valid = Some("application/com.github.proto-openapi.spec.v2.v1.0+protobuf");
+
         check(
             "application/com.github.proto-openapi.spec.v2@v1.0+protobuf",
             valid,
         );
+
         check(
             "application/com.github.proto-openapi.spec.v2.v1.0+protobuf",
             valid,
         );
+
         check(
             "application/json;q=0.5, application/com.github.proto-openapi.spec.v2.v1.0+protobuf",
             valid,
         );
+
         check("application/com.github.proto-openapi.spec.v3.v1.0+protobuf", None);
     }
 
@@ -373,25 +425,33 @@ mod tests {
     fn a_deletion_is_described_with_what_it_returns() {
         let catalog = Catalog::built_in();
         let document = built_in(&catalog);
+
         let items = document["paths"]
             .as_object()
             .expect("paths")
             .values()
             .map(|item| &item["delete"]);
+
         let deletions: Vec<_> = items
             .filter(|delete| delete["x-kubernetes-action"] == "delete")
             .collect();
+
         assert!(deletions.len() > 50, "{}", deletions.len());
+
         for delete in deletions {
             let named = &delete["x-kubernetes-group-version-kind"];
             let mut kinds = catalog.kinds().iter();
+
             let kind = kinds
                 .find(|kind| named["group"] == kind.resource.group && named["kind"] == kind.resource.kind);
+
             let is_returned =
                 kind.expect("served").strategy.returns_deleted_object() && named["kind"] != "Namespace";
+
             let definition = delete["responses"]["200"]["schema"]["$ref"]
                 .as_str()
                 .expect("a reference");
+
             assert_eq!(!definition.ends_with(".Status"), is_returned, "{named}");
         }
     }

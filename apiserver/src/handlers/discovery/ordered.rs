@@ -10,6 +10,7 @@ use serde::{Serialize, Serializer};
 
 const RESOURCE_KEYS: &str =
     "name singularName namespaced group version kind verbs shortNames categories storageVersionHash";
+
 /// The keys of all other objects. No two of them disagree about the order.
 const OTHER_KEYS: &str = "kind apiVersion groupVersion version name versions preferredVersion groups resources \
     serverAddressByClientCIDRs clientCIDR serverAddress major minor emulationMajor emulationMinor minCompatibilityMajor \
@@ -24,6 +25,7 @@ pub(super) fn reply(accepted: AcceptedMedia, document: &Tree) -> ApiResponse {
         MediaFormat::Json => serde_json::to_vec(&Ordered(document)),
         MediaFormat::Yaml | MediaFormat::Protobuf => return reply::tree(200, accepted, document),
     };
+
     reply::bytes(
         200,
         MediaFormat::Json.media_type(),
@@ -41,9 +43,12 @@ impl Serialize for Ordered<'_> {
                 } else {
                     OTHER_KEYS
                 };
+
                 let mut fields: Vec<_> = fields.iter().map(|(key, value)| (key, Ordered(value))).collect();
+
                 fields
                     .sort_by_cached_key(|(key, _)| order.split(' ').take_while(|known| known != key).count());
+
                 serializer.collect_map(fields)
             }
             scalar => scalar.serialize(serializer),

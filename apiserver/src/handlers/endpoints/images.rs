@@ -22,20 +22,25 @@ pub(crate) async fn serve(
     counted: &mut Option<ShareGuard>,
 ) -> ApiResult<ApiResponse> {
     let server = &context.server;
+
     let Some(endpoints) = server.images.endpoints.get() else {
         let why =
             "this server has no nodes that could keep images; use `kontiki local` for a cluster that has";
+
         return Err(ApiError::BadRequest(why.to_owned()));
     };
+
     let endpoints = endpoints
         .upgrade()
         .ok_or_else(|| ApiError::Unavailable("the server is stopping".into()))?;
+
     if context.info.is_image_transfer {
         let refusal = || ApiError::TooManyRequests {
             text: "this user has too many transfers of images; retry later".to_owned(),
             causes: Vec::new(),
             retry_after: 1,
         };
+
         *counted = Some(
             server
                 .images
@@ -44,24 +49,30 @@ pub(crate) async fn serve(
                 .ok_or_else(refusal)?,
         );
     }
+
     let user = context.user.clone();
     let snapshot = server.permissions();
+
     let authorize = move |attributes: access::rbac::RequestAttributes| {
         let user = user.clone();
         let snapshot = snapshot.clone();
+
         async move {
             if user.is_privileged() {
                 return Ok(());
             }
+
             let decision = snapshot
                 .decide(|authorizer| authorizer.authorize(&user, &attributes))
                 .await;
+
             decision
                 .demand(&user, &attributes)
                 .map_err(|refusal| refusal.message)
         }
         .boxed()
     };
+
     let request = ImageRequest {
         method: context.method.clone(),
         endpoint: endpoint(context).unwrap_or_default().to_owned(),
@@ -69,5 +80,6 @@ pub(crate) async fn serve(
         user: context.user.clone(),
         authorize: Box::new(authorize),
     };
+
     Ok(endpoints.serve(request, body).await)
 }

@@ -23,6 +23,7 @@ use json_tree::json;
 use schema::Tree;
 
 const PREFIX: &str = "/kontiki/v1/";
+
 /// The endpoints that check the permissions for each object.
 const OF_OBJECTS: [&str; 10] = [
     "transactions",
@@ -36,6 +37,7 @@ const OF_OBJECTS: [&str; 10] = [
     "sign-in",
     "session",
 ];
+
 /// The endpoints that need the permission for their path.
 const OF_SERVER: [&str; 6] = ["status", "store", "unreadable", "usage", "clients", "trends"];
 
@@ -59,11 +61,13 @@ pub(crate) fn operation(
     let pages = name(context).and(context.server.config.own_pages.as_ref())?;
     parts.extensions.insert(crate::AuthorizedRequest);
     let page = pages(parts, context.sender.peer)?;
+
     let allowed = if context.method == http::Method::GET {
         Ok(())
     } else {
         context.check_administrator()
     };
+
     Some(Box::pin(async move {
         allowed?;
         let answer = page.await;
@@ -101,15 +105,18 @@ pub(crate) async fn serve(context: &RequestContext, body: &mut Body) -> ApiResul
         }
         _ => return Err(ApiError::NoSuchPage),
     };
+
     Ok(reply::tree(200, PLAIN, &answer))
 }
 
 /// A server that is no member of a cluster only knows whether it works.
 async fn status(context: &RequestContext) -> Tree {
     let server = &context.server;
+
     let Some(host) = &server.config.host else {
         return json!({"health": if server.is_ready() { "healthy" } else { "unavailable" }, "members": [], "findings": []});
     };
+
     let own = access::UserInfo::authenticated(access::users::APISERVER, &[access::groups::MASTERS]);
     host.status(server.client(own, "kontiki-status")).await
 }

@@ -12,6 +12,7 @@ const NAMES_MAX: usize = 500;
 
 pub(super) fn report(context: &RequestContext) -> ApiResult<Tree> {
     let resource = context.query.text("resource");
+
     if !context
         .catalog
         .stored_as(resource)
@@ -21,7 +22,9 @@ pub(super) fn report(context: &RequestContext) -> ApiResult<Tree> {
             "the parameter resource must name a namespaced resource, such as pods".into(),
         ));
     }
+
     let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
+
     // A permission for the whole cluster is none to learn the names of all namespaces.
     if context
         .check(&RequestAttributes::resource("list", group, plural))
@@ -29,21 +32,27 @@ pub(super) fn report(context: &RequestContext) -> ApiResult<Tree> {
     {
         return Ok(json!({"names": [], "isCut": false}));
     }
+
     let view = context.server.store.view();
     let mut names = Vec::new();
+
     for entry in view.list("namespaces", None, None) {
         context.spend(0)?;
         let name: &str = &entry.object.key.name;
+
         if context
             .check(&RequestAttributes::resource("list", group, plural).in_namespace(name))
             .is_err()
         {
             continue;
         }
+
         if names.len() == NAMES_MAX {
             return Ok(json!({"names": names, "isCut": true}));
         }
+
         names.push(name.to_owned());
     }
+
     Ok(json!({"names": names, "isCut": false}))
 }

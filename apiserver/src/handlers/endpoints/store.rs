@@ -23,13 +23,16 @@ pub(super) fn report(server: &ApiServerState) -> Tree {
     let progress = store.progress();
     let vitals = store.vitals();
     let past = store.past();
+
     let election = |election: raft_store::raft_metrics::ObservedElection| {
         let time = history::time(i64::try_from(election.time.as_micros()).unwrap_or_default());
         json!({"time": time, "term": election.term, "leader": election.leader.to_string(), "cause": election.cause.as_str()})
     };
+
     let times = |times: &Histogram| json!({"count": times.count(), "p50": times.quantile(0.5), "p99": times.quantile(0.99)});
     let lag = |(member, entries): &(u64, u64)| json!({"member": member.to_string(), "entries": entries});
     let memory = |memory: ProcessMemory| json!({"processBytes": memory.process_bytes, "hostBytes": memory.host_bytes, "isShort": memory.is_short()});
+
     json!({
         "time": clock::now(&server.seams), "host": server.config.hostname, "version": server.config.version,
         "hasQuorum": server.in_contact(), "isLeader": store.term().is_some(), "isSound": store.is_sound(),
@@ -54,10 +57,12 @@ pub(super) fn stream(context: &RequestContext) -> ApiResponse {
                 .await
                 .filter(|()| sent < REPORTS_MAX)?;
         }
+
         Some((
             Ok::<_, Infallible>(format!("data: {}\n\n", report(&server))),
             (server, sent + 1),
         ))
     });
+
     reply::stream(200, "text/event-stream", Body::from_stream(events), false)
 }

@@ -10,11 +10,14 @@ const ITEMS_MAX: usize = 100;
 
 pub(super) fn report(server: &ApiServerState) -> Tree {
     let view = server.store.view();
+
     let mut damaged = view
         .entries()
         .filter_map(|entry| Some((&entry.object.key, server.codec.damage(entry)?)));
+
     let items: Vec<Tree> = damaged.by_ref().take(ITEMS_MAX).map(|(key, reason)| {
         json!({"resource": *key.resource, "namespace": *key.namespace, "name": *key.name, "reason": reason})
     }).collect();
+
     json!({"count": items.len() + damaged.count(), "items": items})
 }

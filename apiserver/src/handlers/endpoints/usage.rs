@@ -36,11 +36,13 @@ struct ObjectTotals(HashMap<String, (usize, usize)>);
 pub(super) fn report(server: &ApiServerState) -> Tree {
     let view = server.store.view();
     let [mut resources, mut namespaces, mut writers] = [(); 3].map(|()| ObjectTotals::default());
+
     for object in view.entries().map(|entry| &entry.object) {
         resources.add(&object.key.resource, object);
         namespaces.add(&object.key.namespace, object);
         writers.add(&writer(server, object).unwrap_or_default(), object);
     }
+
     json!({
         "revision": view.revision().0, "objects": view.len(), "bytes": view.bytes(),
         "limitBytes": server.settings.load().memory_bytes_max,
@@ -51,6 +53,7 @@ pub(super) fn report(server: &ApiServerState) -> Tree {
 /// The first manager of the object itself, which usually is its creator.
 fn writer(server: &ApiServerState, object: &StoredObject) -> Option<String> {
     let whole: ObjectHead = serde_json::from_slice(&server.codec.plain(object).ok()?).ok()?;
+
     whole
         .metadata
         .managers

@@ -23,6 +23,7 @@ use std::time::Duration;
 /// How long a sign-in waits until it is recorded.
 const RECORD_MAX: Duration = Duration::from_secs(3);
 const SCRIPT: &str = "text/javascript; charset=utf-8";
+
 const FILES: &[(&str, &str, &str)] = &[
     (
         "",
@@ -86,12 +87,15 @@ pub(crate) async fn page(
         .path()
         .strip_prefix("/ui")
         .filter(|_| server.config.has_page)?;
+
     let mut reply = match (&parts.method, rest) {
         (&Method::GET, "") => {
             let mut reply = reply::empty(308);
+
             reply
                 .headers_mut()
                 .insert(http::header::LOCATION, HeaderValue::from_static("/ui/"));
+
             reply
         }
         (&Method::POST, "/session") => match Box::pin(begin_session(server, parts)).await {
@@ -106,26 +110,32 @@ pub(crate) async fn page(
             let (_, media, content) = FILES
                 .iter()
                 .find(|(name, ..)| rest.strip_prefix('/') == Some(name))?;
+
             reply::bytes(200, media, *content)
         }
         _ => return None,
     };
+
     for (name, value) in HEADERS {
         reply.headers_mut().insert(name, HeaderValue::from_static(value));
     }
+
     Some(reply)
 }
 
 /// A GET describes the issuer, and a POST redeems its code. The code is in a header, which no log contains.
 async fn ask_issuer(server: &ApiServerState, parts: &Parts, peer: Option<IpAddr>) -> ApiResult<Tree> {
     let client = server.identities.page_client().ok_or(ApiError::NoSuchResource)?;
+
     if parts.method == Method::GET {
         return client.describe();
     }
+
     let grant = parts
         .headers
         .get("kontiki-grant")
         .and_then(|value| value.to_str().ok());
+
     client
         .redeem(&QueryParams::parse(grant.unwrap_or_default()), peer)
         .await
@@ -137,6 +147,7 @@ async fn begin_session(server: &Arc<ApiServerState>, parts: &Parts) -> ApiResult
         .get("kontiki-code")
         .map(HeaderValue::as_bytes)
         .unwrap_or_default();
+
     let session =
         server
             .sessions
@@ -150,9 +161,11 @@ async fn begin_session(server: &Arc<ApiServerState>, parts: &Parts) -> ApiResult
             ),
         }
             })?;
+
     if server.in_contact() && tokio::time::timeout(RECORD_MAX, was_used(server, &session)).await == Ok(true) {
         return Err(ApiError::Unauthorized);
     }
+
     Ok(json!({"token": server.sessions.token(&session), "user": session.user.name}))
 }
 
@@ -164,16 +177,21 @@ async fn was_used(server: &Arc<ApiServerState>, session: &WebSession) -> bool {
         "involvedObject": {"apiVersion": "v1", "kind": "Namespace", "name": "kube-system", "namespace": "kube-system"},
         "message": format!("{} has signed in to the web page", session.user.name),
     });
+
     let request =
         Request::post("/api/v1/namespaces/kube-system/events").header(CONTENT_TYPE, "application/json");
+
     let own = access::UserInfo::authenticated(access::users::APISERVER, &[access::groups::MASTERS]);
+
     let origin = RequestOrigin {
         caller: TransportIdentity::Known(Arc::new(own)),
         peer: None,
     };
+
     let request = request
         .body(event.to_string().into())
         .expect("a constant path and header");
+
     let Ok(reply) = (server.chain)(server.clone(), origin, request).await;
     reply.status() == StatusCode::CONFLICT
 }
@@ -185,12 +203,14 @@ pub(super) async fn sign_in(context: &RequestContext) -> ApiResult<Tree> {
             "this server runs without the web page (--no-ui)".into(),
         ));
     }
+
     // A session would outlive the permission to impersonate, or could renew itself for ever.
     if context.visit.is_some() || crate::filters::authentication::wanted(&context.headers)?.is_some() {
         return Err(ApiError::BadRequest(
             "sign in with a credential of your own".into(),
         ));
     }
+
     // Every request of a session repeats the check of its credential, or the session ends when that expires.
     let token = match (context.sender.proof, authn::bearer(&context.headers)) {
         (AuthenticationMethod::Connection, _) => None,
@@ -201,13 +221,16 @@ pub(super) async fn sign_in(context: &RequestContext) -> ApiResult<Tree> {
             ));
         }
     };
+
     context.signing_key().await?;
+
     let code = context.server.sessions.code(
         &context.user,
         token.as_deref(),
         context.sender.expiry,
         context.now,
     );
+
     let code = code.ok_or_else(|| ApiError::Unavailable("the server is still creating its keys".into()))?;
     let expires = until(context.now + CODE_LIFE, context.sender.expiry);
     Ok(json!({"code": code, "user": context.user.name, "expires": expires}))
@@ -216,15 +239,18 @@ pub(super) async fn sign_in(context: &RequestContext) -> ApiResult<Tree> {
 pub(super) fn change_session(context: &RequestContext) -> ApiResult<Tree> {
     let sessions = &context.server.sessions;
     let missing = "the request has no token of a session";
+
     let mut session = context
         .visit
         .as_deref()
         .cloned()
         .ok_or_else(|| ApiError::BadRequest(missing.into()))?;
+
     if context.method == Method::DELETE {
         sessions.end(&session, context.now);
         return Ok(json!({}));
     }
+
     session.may_edit = context.query.flag("edit");
     Ok(json!({"edit": session.may_edit, "token": sessions.token(&session)}))
 }
@@ -239,10 +265,13 @@ pub(crate) fn check_read_only(context: &RequestContext) -> ApiResult<()> {
                 && matches!(&*context.info.subresource, "" | "status" | "scale" | "log")
         }
     };
+
     if context.visit.as_ref().is_none_or(|visit| visit.may_edit) || is_allowed() {
         return Ok(());
     }
+
     let message = "this session only reads; switch on Edit in the page first".to_owned();
+
     Err(ApiError::Denied(Forbidden {
         group: String::new(),
         resource: String::new(),

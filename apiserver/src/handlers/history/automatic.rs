@@ -35,12 +35,14 @@ pub(super) fn actor(origin: Option<&WriteOrigin>) -> WriterKind {
     let Some(origin) = origin.filter(|origin| !is_component(origin)) else {
         return WriterKind::Component;
     };
+
     let prefixes = [
         "system:serviceaccount:",
         "system:bootstrap:",
         "kontiki:",
         users::APISERVER,
     ];
+
     if prefixes.iter().any(|prefix| origin.user.starts_with(prefix)) {
         WriterKind::Tool
     } else {
@@ -60,6 +62,7 @@ pub(super) fn in_timeline(resource: &str, origin: Option<&WriteOrigin>) -> bool 
 /// the changed fields.
 pub(super) fn in_versions(origin: Option<&WriteOrigin>, parts_changed: &[&str]) -> bool {
     let is_within = |parts: &[&str]| parts_changed.iter().all(|changed| parts.contains(changed));
+
     origin.is_some_and(is_status)
         || (origin.is_none_or(is_component) && is_within(&["f:status", "f:metadata"]))
 }
@@ -84,6 +87,7 @@ mod tests {
     #[test]
     fn people_and_their_tools_are_never_automatic() {
         let account = "system:serviceaccount:kube-system:some";
+
         for (user, client, request, field, expected) in [
             ("ann", "helm", "apply", "f:metadata", [false, false]),
             ("ann", "kubectl-edit", "patch status", "f:status", [false, false]),
@@ -99,10 +103,12 @@ mod tests {
                 client: client.into(),
                 request: request.into(),
             };
+
             let found = [
                 in_timeline("pods", Some(&origin)),
                 in_versions(Some(&origin), &[field]),
             ];
+
             assert_eq!(found, expected, "{origin:?}");
         }
     }

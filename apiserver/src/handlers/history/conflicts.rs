@@ -47,17 +47,22 @@ impl ConflictDetector {
         if self.changes.len() >= FOLLOWED_MAX && !self.changes.contains_key(&(field.id, writer)) {
             return;
         }
+
         *self.changes.entry((field.id, writer)).or_default() += 1;
         let [from, to] = [field.from, field.to].map(|value| self.hasher.hash_one(value));
+
         let writes = self.fields.entry(field.id).or_insert(FieldWrites {
             newer: (writer, to),
             reverts: 0,
         });
+
         let is_reverted = writes.newer.0 != writer && writes.newer.1 == from;
+
         *writes = FieldWrites {
             newer: (writer, to),
             reverts: writes.reverts + usize::from(is_reverted),
         };
+
         if is_reverted && writes.reverts == REVERTS_MIN && self.contested.len() < CONTESTED_MAX {
             self.contested.insert(field.name(), field.id);
         }
@@ -70,8 +75,10 @@ impl ConflictDetector {
                 .writers
                 .iter()
                 .filter_map(|(name, writer)| Some((name, self.changes.get(&(*id, *writer))?)));
+
             json!({"path": path, "writers": counted.take(WRITERS_MAX).collect::<BTreeMap<_, _>>()})
         };
+
         self.contested.iter().map(conflict).collect()
     }
 }
@@ -92,10 +99,12 @@ mod tests {
         ] {
             let words = writes.split(' ').collect::<Vec<_>>();
             let mut conflicts = ConflictDetector::default();
+
             for (at, word) in words.iter().enumerate().rev() {
                 let from = at.checked_sub(1).map(|at| json!(words[at][1..]));
                 let to = json!(word[1..]);
                 let writer = conflicts.writer(word[..1].to_owned());
+
                 conflicts.add(
                     writer,
                     &FieldDiff {
@@ -107,6 +116,7 @@ mod tests {
                     },
                 );
             }
+
             assert_eq!(conflicts.report() != json!([]), is_contested, "{writes}");
         }
     }

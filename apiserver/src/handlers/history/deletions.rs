@@ -77,17 +77,21 @@ impl<'a> DeletionTracer<'a> {
     pub(super) fn described(&mut self, record: &HistoryRecord) -> ApiResult<Tree> {
         let mut change = described(record);
         let is_end = record.kind == ChangeKind::Deleted;
+
         if !is_end && !may_mark(record) {
             return Ok(change);
         }
+
         let Some(previous) = record.previous().map_err(unreadable)? else {
             return Ok(change);
         };
+
         let request = match (is_end, self.is_marked(Some(&previous))) {
             (true, false) => Some(record.clone()),
             (false, true) => return Ok(change),
             _ => {
                 let named = (record.key.clone(), Some(previous.object.uid.clone()));
+
                 match self.beginning(&named, record.revision)? {
                     DeletionStart::None => return Ok(change),
                     DeletionStart::Unknown => None,
@@ -95,25 +99,32 @@ impl<'a> DeletionTracer<'a> {
                 }
             }
         };
+
         let DeletionCause { request, key } = self.cause(DeletionCause {
             request,
             key: record.key.clone(),
         })?;
+
         if !is_end {
             change["change"] = json!("deleting");
         }
+
         if key != record.key {
             change["with"] =
                 json!({"resource": *key.resource, "namespace": *key.namespace, "name": *key.name});
         }
+
         let asked = writer(request.as_ref().and_then(|request| request.origin.as_deref()));
         let wrote = writer(record.origin.as_deref());
+
         if asked != wrote {
             for (name, value) in asked.as_object().into_iter().flatten() {
                 change[name.as_str()] = value.clone();
             }
+
             change["writtenBy"] = wrote;
         }
+
         Ok(change)
     }
 
@@ -122,17 +133,22 @@ impl<'a> DeletionTracer<'a> {
         for _ in 0..DEPTH_MAX {
             let Some(request) = &cause.request else { break };
             let origin = request.origin.as_deref();
+
             let Some(origin) = origin.filter(|_| automatic::actor(origin) == WriterKind::Component) else {
                 break;
             };
+
             let [direct, containing] = self.candidates(request, origin)?;
+
             let earlier = match self.latest(direct, request.revision)? {
                 Some(earlier) if self.depended(request, &earlier)? => Some(earlier),
                 _ => self.latest(containing, request.revision)?,
             };
+
             let Some(earlier) = earlier else { break };
             cause = earlier;
         }
+
         Ok(cause)
     }
 
@@ -147,11 +163,13 @@ impl<'a> DeletionTracer<'a> {
             namespace,
             name,
         } = &request.key;
+
         let object = || -> ApiResult<Tree> {
             let previous = request.previous().map_err(unreadable)?;
             let object = previous.and_then(|entry| self.context.server.codec.stored_tree(&entry.object).ok());
             Ok(object.unwrap_or_default())
         };
+
         let named = |resource: &str, namespace: &str, name: &str, uid: &str| {
             (!name.is_empty()).then(|| {
                 (
@@ -160,14 +178,18 @@ impl<'a> DeletionTracer<'a> {
                 )
             })
         };
+
         let direct = match (&**resource, origin.user.rsplit(':').next().unwrap_or_default()) {
             (_, "namespace-controller") => Vec::new(),
             (_, "generic-garbage-collector") => {
                 let object = object()?;
+
                 let owner = |owner: &Tree| {
                     let [version, kind, name, uid] =
                         ["apiVersion", "kind", "name", "uid"].map(|field| tree::str_at(owner, field));
+
                     let kind = self.context.catalog.of_object(version, kind)?;
+
                     named(
                         &kind.stored_as,
                         if kind.resource.namespaced { namespace } else { "" },
@@ -175,6 +197,7 @@ impl<'a> DeletionTracer<'a> {
                         uid,
                     )
                 };
+
                 let owners = tree::list_at(&object, "metadata.ownerReferences").iter();
                 owners.take(OWNERS_MAX).filter_map(owner).collect()
             }
@@ -185,20 +208,25 @@ impl<'a> DeletionTracer<'a> {
             }
             ("persistentvolumes", _) => {
                 let object = object()?;
+
                 let [namespace, name, uid] = ["namespace", "name", "uid"]
                     .map(|field| tree::str_at(&object["spec"]["claimRef"], field));
+
                 named("persistentvolumeclaims", namespace, name, uid)
                     .into_iter()
                     .collect::<Vec<_>>()
             }
             ("secrets", _) => {
                 let object = object()?;
+
                 let [name, uid] = ["name", "uid"].map(|field| {
                     let annotation = format!("kubernetes.io/service-account.{field}");
+
                     object["metadata"]["annotations"][annotation.as_str()]
                         .as_str()
                         .unwrap_or_default()
                 });
+
                 named("serviceaccounts", namespace, name, uid)
                     .into_iter()
                     .collect::<Vec<_>>()
@@ -211,6 +239,7 @@ impl<'a> DeletionTracer<'a> {
                 .collect::<Vec<_>>(),
             _ => Vec::new(),
         };
+
         Ok([
             direct,
             named("namespaces", "", namespace, "")
@@ -225,18 +254,24 @@ impl<'a> DeletionTracer<'a> {
         let (Some(earlier), Some(last)) = (&earlier.request, request.previous().map_err(unreadable)?) else {
             return Ok(true);
         };
+
         if last.revision < earlier.revision {
             return Ok(true);
         }
+
         self.searches += 1;
         let reader = self.reader.get_or_insert_with(|| super::reader(self.context));
+
         let view = reader
             .view_at(&[HistoryScope::of(&request.key)], earlier.revision)
             .map_err(unreadable)?;
+
         let then = view
             .and_then(|view| view.get(&request.key))
             .filter(|then| then.object.uid == last.object.uid);
+
         let Some(then) = then else { return Ok(false) };
+
         if &*request.key.resource == "persistentvolumes" {
             let volume = self
                 .context
@@ -244,8 +279,10 @@ impl<'a> DeletionTracer<'a> {
                 .codec
                 .stored_tree(&then.object)
                 .unwrap_or_default();
+
             return Ok(tree::str_at(&volume, "spec.persistentVolumeReclaimPolicy") == "Delete");
         }
+
         Ok(last
             .object
             .owners
@@ -260,10 +297,12 @@ impl<'a> DeletionTracer<'a> {
         before: Revision,
     ) -> ApiResult<Option<DeletionCause>> {
         let mut causes = Vec::new();
+
         for named in candidates {
             let Some(reach) = self.reach(&named.0)? else {
                 continue;
             };
+
             match self.beginning(&named, before)? {
                 DeletionStart::Request(request) if reach.covers(request.revision) => {
                     causes.push(DeletionCause {
@@ -278,6 +317,7 @@ impl<'a> DeletionTracer<'a> {
                 DeletionStart::Request(_) | DeletionStart::None => {}
             }
         }
+
         Ok(causes
             .into_iter()
             .max_by_key(|cause| cause.request.as_ref().map(|request| request.revision)))
@@ -294,9 +334,11 @@ impl<'a> DeletionTracer<'a> {
     ) -> ApiResult<Option<ReadableRevisions>> {
         let context = self.context;
         let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
+
         let get = RequestAttributes::resource("get", group, plural)
             .in_namespace(namespace)
             .named(name);
+
         Ok(match granted(context, &get) {
             Some(GrantScope::Cluster) => Some(ReadableRevisions::All),
             Some(GrantScope::Namespace) => {
@@ -313,16 +355,20 @@ impl<'a> DeletionTracer<'a> {
             .found
             .get(named)
             .filter(|(request, until)| (request.revision..=*until).contains(&at));
+
         if let Some((request, _)) = known {
             return Ok(DeletionStart::Request(request.clone()));
         }
+
         self.searches += 1;
         let mut reader = self.reader.take().unwrap_or_else(|| super::reader(self.context));
         let found = self.search(&mut reader, named, at).map_err(unreadable)?;
         self.reader = Some(reader);
+
         if let DeletionStart::Request(request) = &found {
             self.found.insert(named.clone(), (request.clone(), at));
         }
+
         Ok(found)
     }
 
@@ -334,18 +380,23 @@ impl<'a> DeletionTracer<'a> {
     ) -> std::io::Result<DeletionStart> {
         let is_wanted = |entry: &Arc<Entry>| uid.as_ref().is_none_or(|uid| *uid == entry.object.uid);
         let present = reader.now().get(key);
+
         // A record has the version that it replaced, so the one after it has the version that it wrote.
         let written =
             |next: &Option<HistoryRecord>| next.as_ref().map_or(Ok(present.clone()), HistoryRecord::previous);
+
         let mut next = None;
         let mut found = None;
         let mut count = 0;
+
         reader.changes_of(key, &mut |record| {
             if record.revision <= at {
                 count += 1;
+
                 if let Some(previous) = record.previous()?.filter(is_wanted) {
                     let is_ending =
                         record.kind == ChangeKind::Deleted || self.is_marked(written(&next)?.as_ref());
+
                     found = Some(match (is_ending, self.is_marked(Some(&previous))) {
                         (false, _) => DeletionStart::None,
                         (true, false) => DeletionStart::Request(record.clone()),
@@ -357,9 +408,11 @@ impl<'a> DeletionTracer<'a> {
                     return Ok(false);
                 }
             }
+
             next = Some(record.clone());
             Ok(count < VERSIONS_MAX && matches!(found, None | Some(DeletionStart::Unknown)))
         })?;
+
         Ok(match found {
             Some(found) => found,
             None if self.is_marked(written(&next)?.filter(is_wanted).as_ref()) => DeletionStart::Unknown,

@@ -42,6 +42,7 @@ pub(super) fn essence(mut object: Tree) -> Tree {
     for field in ["metadata.managedFields", "metadata.generation"] {
         kinds::tree::remove(&mut object, field);
     }
+
     object
 }
 
@@ -57,7 +58,9 @@ pub(super) fn differences<E>(
         modified,
         added,
     } = fields::compare(schema, old, new);
+
     let sets = [removed, modified, added].map(|set| set.to_tree());
+
     FieldWalk {
         path: Vec::new(),
         names: Vec::new(),
@@ -69,6 +72,7 @@ pub(super) fn differences<E>(
 /// Visits all fields of an object, as if it were new.
 pub(super) fn all<E>(schema: &Schema, object: &Tree, visit: FieldVisitor<'_, E>) -> Result<(), E> {
     let set = fields::of(schema, object).to_tree();
+
     FieldWalk {
         path: Vec::new(),
         names: Vec::new(),
@@ -84,14 +88,17 @@ impl<E> FieldWalk<'_, E> {
             .iter()
             .filter_map(|set| set.as_object())
             .flat_map(|set| set.keys());
+
         let elements: BTreeSet<&str> = members
             .map(String::as_str)
             .filter(|element| *element != ".")
             .collect();
+
         if elements.is_empty() {
             let path = &self.path[..];
             let names = &self.names[..];
             let [from, to] = values;
+
             return if path.is_empty() {
                 Ok(())
             } else {
@@ -104,19 +111,23 @@ impl<E> FieldWalk<'_, E> {
                 })
             };
         }
+
         let depth = self.names.len();
         let mut items = values.map(ListItemIndex::of);
         self.names.extend(self.path.last().map(described));
+
         for element in elements {
             let found = match element.strip_prefix("f:") {
                 Some(name) => values.map(|value| value?.get(name)),
                 None => items.each_mut().map(|items| items.find(element)),
             };
+
             let sets: Vec<&Tree> = sets.iter().filter_map(|set| set.get(element)).collect();
             self.path.push(element.into());
             self.below(&sets, IDS.hash_one((id, element)), found)?;
             self.path.pop();
         }
+
         self.names.truncate(depth);
         Ok(())
     }
@@ -139,6 +150,7 @@ impl FieldDiff<'_> {
     pub(super) fn shown(&self, value: Option<&Tree>, is_secret: bool) -> Tree {
         let Some(value) = value else { return Tree::Null };
         let bytes = value.to_string().len();
+
         match self.path {
             [first, ..] if is_secret && &**first == "f:data" => json!("(hidden)"),
             [_, second, ..] if is_secret && &**second == "f:annotations" => json!("(hidden)"),
@@ -158,8 +170,10 @@ mod tests {
             let containers = json!([{"name": "log"}, {"name": "web", "image": image}]);
             json!({"metadata": {"finalizers": finalizers}, "spec": {"containers": containers}})
         };
+
         let schema = schema::kind("", "v1", "Pod").unwrap();
         let mut found = Vec::new();
+
         let Ok(()) = differences::<std::convert::Infallible>(
             schema,
             &pod("a", &["x"]),
@@ -169,6 +183,7 @@ mod tests {
                 Ok(())
             },
         );
+
         assert_eq!(
             found,
             [

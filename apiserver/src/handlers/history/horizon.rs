@@ -24,12 +24,15 @@ impl HistoryLimit {
         if context.user.is_privileged() {
             return Self::Open;
         }
+
         let namespace = context.info.namespace.as_str();
         let name = context.info.name.as_str();
+
         match basis(context, &attributes(context)) {
             Some(GrantScope::Cluster | GrantScope::Node) => Self::Open,
             Some(GrantScope::Namespace) => {
                 let key = Key::new("namespaces", "", namespace);
+
                 Self::Namespace {
                     created: created(context, &key),
                     key,
@@ -80,6 +83,7 @@ fn was_deleted(context: &RequestContext, key: &Key, after: Revision) -> bool {
     let Ok(mut watcher) = context.server.store.watch(Interest::Object(key.clone()), after) else {
         return true;
     };
+
     loop {
         match watcher.try_next() {
             Ok(changes) if changes.is_empty() => return false,

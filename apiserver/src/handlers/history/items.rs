@@ -18,6 +18,7 @@ impl<'a> ListItemIndex<'a> {
     /// A value that is no list has no items.
     pub(super) fn of(tree: Option<&'a Tree>) -> Self {
         let items = tree.and_then(Tree::as_array).map_or(&[][..], |items| &items[..]);
+
         Self {
             items,
             hasher: RandomState::new(),
@@ -29,12 +30,15 @@ impl<'a> ListItemIndex<'a> {
     /// The item for an element such as `k:{"name":"a"}`, `v:"a"` or `i:3`.
     pub(super) fn find(&mut self, element: &str) -> Option<&'a Tree> {
         let (form, text) = element.split_once(':').filter(|_| !self.items.is_empty())?;
+
         if form == "i" {
             return self.items.get(text.parse::<usize>().ok()?);
         }
+
         let wanted: Tree = serde_json::from_str(text).ok()?;
         let named = wanted.as_object().filter(|_| form == "k");
         let is_known = |key: &String| self.keys.as_ref().is_some_and(|keys| keys.contains(key));
+
         if self.indexes.is_empty() || named.is_some_and(|named| !named.keys().all(is_known)) {
             // A key without a default is missing in some elements, so the index has the keys of all so far.
             let more = named.map(|named| {
@@ -44,18 +48,22 @@ impl<'a> ListItemIndex<'a> {
                     .cloned()
                     .collect::<Vec<_>>()
             });
+
             self.keys = more.map(|more| [self.keys.take().unwrap_or_default(), more].concat());
             self.build();
         }
+
         let found = self
             .indexes
             .iter()
             .filter_map(|(has, index)| index.get(&self.hash(&wanted, has)));
+
         self.items.get(*found.min()?)
     }
 
     fn build(&mut self) {
         let mut indexes: HashMap<Vec<bool>, HashMap<u64, usize>> = HashMap::new();
+
         for (at, item) in self.items.iter().enumerate() {
             let has: Vec<bool> = self
                 .keys
@@ -63,9 +71,11 @@ impl<'a> ListItemIndex<'a> {
                 .flatten()
                 .map(|key| item.get(key.as_str()).is_some())
                 .collect();
+
             let hash = self.hash(item, &has);
             indexes.entry(has).or_default().entry(hash).or_insert(at);
         }
+
         self.indexes = indexes.into_iter().collect();
     }
 
@@ -73,11 +83,13 @@ impl<'a> ListItemIndex<'a> {
         let Some(keys) = &self.keys else {
             return self.hasher.hash_one(tree);
         };
+
         let values = keys
             .iter()
             .zip(has)
             .filter(|(_, has)| **has)
             .map(|(key, _)| tree.get(key.as_str()));
+
         self.hasher.hash_one(values.collect::<Vec<_>>())
     }
 }
@@ -91,6 +103,7 @@ mod tests {
     fn a_key_that_has_its_default_may_be_absent() {
         let ports = json!([{"port": 1, "protocol": "UDP"}, {"port": 1}, {"port": 2, "protocol": "TCP"}]);
         let mut items = ListItemIndex::of(Some(&ports));
+
         for (element, at) in [
             (r#"k:{"port":1,"protocol":"UDP"}"#, Some(0)),
             (r#"k:{"port":1,"protocol":"TCP"}"#, Some(1)),

@@ -34,15 +34,18 @@ use std::sync::Arc;
 /// Refuses the parameters of the history where they would be ignored: the client would take the present for the past.
 pub(crate) fn check_query(context: &RequestContext, is_read: bool) -> ApiResult<()> {
     let query = &context.query;
+
     let Some(name) = ["at", "history"]
         .into_iter()
         .find(|name| query.first(name).is_some())
     else {
         return Ok(());
     };
+
     let other = ["resourceVersion", "continue"]
         .into_iter()
         .find(|other| !matches!(query.text(other), "" | "0"));
+
     let why = match other {
         Some(other) => format!("cannot be combined with {other}"),
         None if !is_read => "is only for a get or a list of objects".to_owned(),
@@ -51,6 +54,7 @@ pub(crate) fn check_query(context: &RequestContext, is_read: bool) -> ApiResult<
         }
         None => return Ok(()),
     };
+
     Err(ApiError::BadRequest(format!("the parameter {name} {why}")))
 }
 
@@ -64,13 +68,16 @@ pub(crate) fn view<'a>(
     let resource = resource.to_owned();
     let namespace = namespace.map(str::to_owned);
     let name = name.map(str::to_owned);
+
     read(context, move |context, reader| {
         let scope = HistoryScope {
             resource: &resource,
             namespace: namespace.as_deref(),
             name: name.as_deref(),
         };
+
         let reach = ReadableRevisions::of_request(context, reader)?;
+
         view_at(
             reader,
             &reach,
@@ -87,13 +94,16 @@ pub(crate) async fn read<T: Send + 'static>(
     work: impl FnOnce(&RequestContext, &mut HistoryReader) -> ApiResult<T> + Send + 'static,
 ) -> ApiResult<T> {
     let store = &context.server.store;
+
     if !store.is_sound() || context.query.text("resourceVersion") != "0" {
         store
             .linearizable()
             .await
             .map_err(|error| ApiError::Unavailable(error.to_string()))?;
     }
+
     let oldest = store.past().oldest();
+
     match context
         .scan(move |context| work(context, &mut reader(context)))
         .await
@@ -108,9 +118,11 @@ pub(crate) async fn read<T: Send + 'static>(
 /// A reader that spends the budget of the scan.
 fn reader(context: &RequestContext) -> HistoryReader {
     let reader = context.server.store.past().reader();
+
     let Some(budget) = context.scan_budget.clone() else {
         return reader;
     };
+
     reader.metered(Arc::new(move |kept_bytes| {
         budget.spend(kept_bytes).map_err(std::io::Error::other)
     }))
@@ -124,10 +136,12 @@ pub(crate) fn view_at(
     moment: HistoryPoint,
 ) -> ApiResult<View> {
     let revision = revision_of(reader, scope.resource, moment)?;
+
     let view = reader
         .view_at(&[scope], revision)
         .map_err(unreadable)?
         .ok_or_else(|| too_old(reader, scope.resource))?;
+
     Ok(if reach.covers(view.revision()) {
         view
     } else {
@@ -141,6 +155,7 @@ pub(crate) fn revision_of(
     moment: HistoryPoint,
 ) -> ApiResult<Revision> {
     let current = reader.now().revision();
+
     match moment {
         HistoryPoint::Now => Ok(current),
         HistoryPoint::Revision(revision) if revision <= current => Ok(revision),
@@ -151,6 +166,7 @@ pub(crate) fn revision_of(
             let found = reader
                 .revision_at(resource, time.as_microsecond())
                 .map_err(unreadable)?;
+
             found.ok_or_else(|| too_old(reader, resource))
         }
     }
@@ -158,6 +174,7 @@ pub(crate) fn revision_of(
 
 pub(crate) fn too_old(reader: &HistoryReader, resource: &str) -> ApiError {
     let RevisionTime { revision, time_us } = reader.oldest();
+
     let text = match FLEETING.contains(&resource) {
         true => format!("the history of {resource} reaches back ten minutes at most"),
         false => {
@@ -167,6 +184,7 @@ pub(crate) fn too_old(reader: &HistoryReader, resource: &str) -> ApiError {
             )
         }
     };
+
     ApiError::Expired { text, resume: None }
 }
 
@@ -190,6 +208,7 @@ pub(crate) fn described(record: &HistoryRecord) -> Tree {
         ChangeKind::Updated => "updated",
         ChangeKind::Deleted => "deleted",
     };
+
     let mut described = writer(record.origin.as_deref());
     described["revision"] = json!(record.revision.0);
     described["time"] = json!(time(record.time_us));
@@ -205,6 +224,7 @@ fn writer(origin: Option<&mvcc::WriteOrigin>) -> Tree {
         request,
         ..
     } = origin.cloned().unwrap_or_default();
+
     json!({
         "user": *user, "client": *client, "request": reach::shown(&request), "actor": automatic::actor(origin).word(),
     })
@@ -220,8 +240,10 @@ fn limit(context: &RequestContext, default: usize, most: usize) -> ApiResult<usi
     let Some(limit) = context.query.integer("limit")? else {
         return Ok(default);
     };
+
     let limit = usize::try_from(limit)
         .ok()
         .filter(|limit| (1..=most).contains(limit));
+
     limit.ok_or_else(|| ApiError::BadRequest(format!("the parameter limit must be between 1 and {most}")))
 }

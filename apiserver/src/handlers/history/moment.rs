@@ -18,8 +18,10 @@ impl HistoryPoint {
         let Some(text) = context.query.first(parameter) else {
             return Ok(None);
         };
+
         // A plus sign that a client has not escaped arrives as a space.
         let time = text.replace(' ', "+").parse().ok().map(Self::Time);
+
         let revision = || {
             text.strip_prefix("rev:")?
                 .parse()
@@ -27,7 +29,9 @@ impl HistoryPoint {
                 .map(Revision)
                 .map(Self::Revision)
         };
+
         let found = time.or_else(revision).or((text == "latest").then_some(Self::Now));
+
         found.map(Some).ok_or_else(|| {
             ApiError::BadRequest(format!(
                 "the parameter {parameter} must be a time such as 2026-11-22T11:57:00Z, rev:NUMBER or latest"

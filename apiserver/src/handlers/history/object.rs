@@ -39,14 +39,17 @@ const LINE_WEIGHT: usize = 768;
 /// Responds with the report that the parameter `history` names.
 pub(crate) async fn report(context: &RequestContext, kind: &Arc<ServedKind>) -> ApiResult<ApiResponse> {
     let kind = context.catalog.stored_as(&kind.stored_as).unwrap_or(kind).clone();
+
     let report = super::read(context, move |context, reader| {
         let reach = ReadableRevisions::of_request(context, reader)?;
+
         let object = ObjectHistory {
             context,
             kind: &kind,
             key: context.key(&kind),
             reach,
         };
+
         let mut report = match context.query.text("history") {
             "versions" => object.versions(reader),
             "diff" => object.diff(reader),
@@ -55,9 +58,11 @@ pub(crate) async fn report(context: &RequestContext, kind: &Arc<ServedKind>) -> 
                 "the parameter history must be versions, diff or blame".into(),
             )),
         }?;
+
         report["since"] = since(reader.oldest());
         Ok(reply::tree(200, PLAIN, &report))
     });
+
     report.await
 }
 
@@ -74,12 +79,14 @@ impl ReportFields {
     /// Returns whether the line is listed.
     fn add(&mut self, count_max: usize, line: impl FnOnce() -> Tree) -> bool {
         let has_room = self.listed.len() < count_max && self.weight < REPORT_WEIGHT_MAX;
+
         if has_room {
             let line = line();
             let TreeSize { values, bytes, .. } = TreeSize::of(&line);
             self.weight += LINE_WEIGHT.max(values * size_of::<Tree>()) + bytes;
             self.listed.push(line);
         }
+
         self.more += usize::from(!has_room);
         has_room
     }
@@ -93,10 +100,12 @@ pub(crate) fn changed_fields(
     new: &Tree,
 ) -> ApiResult<ReportFields> {
     let mut lines = ReportFields::default();
+
     fields::differences(&kind.schema, old, new, &mut |field| {
         lines.add(usize::MAX, || shown(kind, field));
         context.spend(0)
     })?;
+
     Ok(lines)
 }
 
@@ -146,6 +155,7 @@ impl ReportCollector for VersionsReport<'_> {
     fn field(&mut self, field: &FieldDiff<'_>) {
         self.lines.add(FIELDS_MAX, || shown(self.kind, field));
         let first = field.path.first().map(|first| &**first);
+
         self.parts.insert(
             ["f:status", "f:metadata"]
                 .into_iter()
@@ -159,10 +169,12 @@ impl ReportCollector for VersionsReport<'_> {
         let parts: Vec<_> = std::mem::take(&mut self.parts).into_iter().collect();
         let described = self.deletions.described(record)?;
         let is_update = described["change"] == "updated";
+
         if self.hides && is_update && automatic::in_versions(record.origin.as_deref(), &parts) {
             self.hidden += 1;
             return Ok(true);
         }
+
         let mut version = report_of(described, "fields", lines.listed);
         version["moreFields"] = json!(lines.more);
         self.listed.push(version);
@@ -190,14 +202,18 @@ impl ReportCollector for LastChanges {
 
     fn change(&mut self, record: &HistoryRecord) -> ApiResult<bool> {
         let updated = std::mem::take(&mut self.updated);
+
         if record.revision > self.created && !updated.is_empty() {
             self.fields
                 .extend(updated.into_iter().map(|id| (id, Some(self.changes.len()))));
+
             self.changes.push(described(record));
         }
+
         if record.revision == self.created {
             self.creation = Some(described(record));
         }
+
         Ok(true)
     }
 }
@@ -215,40 +231,53 @@ impl ObjectHistory<'_> {
             listed_weight: 0,
             parts: BTreeSet::new(),
         };
+
         let (conflicts, is_cut) = self.walk(reader, EXAMINED_MAX, &mut versions)?;
+
         if versions.listed.is_empty() && !is_cut && reader.now().entry(&self.key).is_none() {
             return Err(self.missing());
         }
+
         let is_cut = is_cut || versions.listed_weight >= REPORT_WEIGHT_MAX;
+
         let mut report = report_of(
             json!({"conflicts": conflicts, "isCut": is_cut}),
             "versions",
             versions.listed,
         );
+
         if versions.hides {
             report["hidden"] = json!(versions.hidden);
         }
+
         Ok(report)
     }
 
     fn diff(&self, reader: &mut HistoryReader) -> ApiResult<Tree> {
         let from = HistoryPoint::of(self.context, "from")?;
+
         let from =
             from.ok_or_else(|| ApiError::BadRequest("history=diff needs the parameter from".into()))?;
+
         let mut side = |moment| -> ApiResult<(Tree, Tree)> {
             let view = view_at(reader, &self.reach, HistoryScope::of(&self.key), moment)?;
             let entry = view.entry(&self.key);
+
             Ok((
                 json!({"revision": view.revision().0, "exists": entry.is_some()}),
                 self.tree(entry)?,
             ))
         };
+
         let (from, old) = side(from)?;
         let (to, new) = side(HistoryPoint::of(self.context, "to")?.unwrap_or(HistoryPoint::Now))?;
+
         if from["exists"] == false && to["exists"] == false {
             return Err(self.missing());
         }
+
         let ReportFields { listed, more, .. } = changed_fields(self.context, self.kind, &old, &new)?;
+
         Ok(report_of(
             json!({"from": from, "to": to, "moreFields": more}),
             "fields",
@@ -260,22 +289,29 @@ impl ObjectHistory<'_> {
     fn blame(&self, reader: &mut HistoryReader) -> ApiResult<Tree> {
         let entry = reader.now().get(&self.key).ok_or_else(|| self.missing())?;
         let whole = self.context.server.codec.stored_tree(&entry.object)?;
+
         let managers =
             schema::fields::decode_managers(&whole["metadata"]["managedFields"]).unwrap_or_default();
+
         let mut lines = ReportFields::default();
         let mut listed = Vec::new();
+
         fields::all(&self.kind.schema, &fields::essence(whole), &mut |field| {
             let mut first_owner = None;
+
             let is_listed = lines.add(usize::MAX, || {
                 let owners: Vec<_> = managers.iter().filter(|manager| manager.fields.contains(field.path)).collect();
                 first_owner = owners.first().copied();
                 let names: Tree = owners.iter().map(|owner| owner.name.as_str()).collect();
                 json!({"path": field.name(), "value": field.shown(field.to, self.is_secret()), "managers": names})
             });
+
             listed.extend(is_listed.then_some((field.id, first_owner)));
             self.context.spend(0)
         })?;
+
         let fields = listed.iter().map(|(id, _)| (*id, None)).collect();
+
         let mut last = LastChanges {
             created: entry.created,
             fields,
@@ -283,18 +319,23 @@ impl ObjectHistory<'_> {
             changes: Vec::new(),
             creation: None,
         };
+
         let (conflicts, is_cut) = self.walk(reader, VERSIONS_MAX, &mut last)?;
+
         for (line, (id, owner)) in lines.listed.iter_mut().zip(listed) {
             let change = last.fields[&id]
                 .map(|at| &last.changes[at])
                 .or(last.creation.as_ref())
                 .cloned();
+
             let change =
                 change.or_else(|| owner.map(|owner| json!({"client": owner.name, "time": owner.time})));
+
             for (name, value) in change.iter().filter_map(Tree::as_object).flatten() {
                 line[name.as_str()] = value.clone();
             }
         }
+
         Ok(report_of(
             json!({"conflicts": conflicts, "moreFields": lines.more, "isCut": is_cut}),
             "fields",
@@ -316,36 +357,47 @@ impl ObjectHistory<'_> {
         let mut count = 0;
         let mut weight = 0;
         let mut is_cut = false;
+
         let mut step = |record: &HistoryRecord| {
             is_cut = count == count_max || weight > EXAMINED_WEIGHT_MAX || began.elapsed() > EXAMINING_MAX;
+
             if is_cut {
                 return Ok(false);
             }
+
             let previous = record.previous()?;
+
             weight += previous
                 .as_ref()
                 .map_or(0, |entry| weight::of_json(&entry.object.bytes.read()));
+
             let older = self.tree(previous.as_ref()).map_err(std::io::Error::other)?;
             let newer = std::mem::replace(&mut newer, older.clone());
+
             if !self.reach.covers(record.revision) {
                 return Ok(true);
             }
+
             if record.kind == mvcc::ChangeKind::Updated {
                 let writer = record
                     .origin
                     .as_ref()
                     .map(|origin| conflicts.writer(format!("{} ({})", origin.client, origin.user)));
+
                 let mut visit = |field: &FieldDiff<'_>| {
                     writer.into_iter().for_each(|writer| conflicts.add(writer, field));
                     collector.field(field);
                     self.context.spend(0)
                 };
+
                 fields::differences(&self.kind.schema, &older, &newer, &mut visit)
                     .map_err(std::io::Error::other)?;
             }
+
             count += 1;
             collector.change(record).map_err(std::io::Error::other)
         };
+
         reader.changes_of(&self.key, &mut step).map_err(unreadable)?;
         Ok((conflicts.report(), is_cut))
     }

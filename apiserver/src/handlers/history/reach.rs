@@ -50,6 +50,7 @@ impl ReadableRevisions {
             Some(GrantScope::Namespace) => Self::in_namespace(context, reader, &attributes.namespace),
             Some(GrantScope::Node | GrantScope::Relation) | None => {
                 context.check(attributes)?;
+
                 Err(refusal(
                     context,
                     attributes,
@@ -67,6 +68,7 @@ impl ReadableRevisions {
     ) -> ApiResult<Self> {
         // Read after the bindings, so that the namespace is never older than the binding that has allowed the request.
         let now = context.server.store.view();
+
         Ok(Self::Lifetimes(
             lineage(&now, reader, namespace).map_err(unreadable)?.lifetimes,
         ))
@@ -95,6 +97,7 @@ pub(super) fn basis(context: &RequestContext, attributes: &RequestAttributes) ->
     if context.user.is_privileged() {
         return Some(GrantScope::Cluster);
     }
+
     context
         .server
         .permissions()
@@ -105,22 +108,27 @@ pub(super) fn basis(context: &RequestContext, attributes: &RequestAttributes) ->
 /// The permission that a request for a resource needs.
 pub(super) fn attributes(context: &RequestContext) -> RequestAttributes {
     let info = &context.info;
+
     let mut attributes = RequestAttributes::resource(&info.verb, &info.group, &info.resource)
         .subresource(&info.subresource)
         .in_namespace(&info.namespace)
         .named(&info.name);
+
     // A webhook gets the same question as for the request, and has often answered it already.
     attributes.version.clone_from(&info.version);
+
     if info.verb != "get" {
         attributes.labels = rbac::parse_labels(context.query.text("labelSelector")).unwrap_or_default();
         attributes.fields = rbac::parse_fields(context.query.text("fieldSelector")).unwrap_or_default();
     }
+
     attributes
 }
 
 /// The context for the undelete of a namespace that continues the one that existed at `revision`.
 pub(crate) fn continuing(context: &RequestContext, revision: Revision) -> RequestContext {
     let mut context = context.clone();
+
     // The origin of a write consists of the endpoint and the subresource.
     Arc::make_mut(&mut context.info).subresource = format!("rev:{revision}");
     context
@@ -141,12 +149,15 @@ pub(super) fn shown(request: &str) -> &str {
 /// The history cannot be read.
 pub fn lineage(now: &View, reader: &mut HistoryReader, namespace: &str) -> std::io::Result<NamespaceLineage> {
     let key = Key::new("namespaces", "", namespace);
+
     let Some(present) = now.get(&key) else {
         return Ok(NamespaceLineage::default());
     };
+
     let mut lifetimes = Vec::from([present.created..=Revision(u64::MAX)]);
     let mut uids = vec![present.object.uid.clone()];
     let mut continued = Vec::new();
+
     let mut visit = |record: &HistoryRecord| {
         match record.kind {
             ChangeKind::Created if lifetimes.iter().any(|own| *own.start() == record.revision) => {
@@ -154,13 +165,16 @@ pub fn lineage(now: &View, reader: &mut HistoryReader, namespace: &str) -> std::
                     .origin
                     .as_ref()
                     .and_then(|origin| origin.request.strip_prefix(CONTINUES));
+
                 continued.extend(request.and_then(|number| number.parse().ok()).map(Revision));
             }
             ChangeKind::Deleted => {
                 let Some(last) = record.previous()? else {
                     return Ok(true);
                 };
+
                 let lifetime = last.created..=record.revision;
+
                 if uids.contains(&last.object.uid) || continued.iter().any(|at| lifetime.contains(at)) {
                     uids.push(last.object.uid.clone());
                     lifetimes.push(lifetime);
@@ -168,8 +182,10 @@ pub fn lineage(now: &View, reader: &mut HistoryReader, namespace: &str) -> std::
             }
             ChangeKind::Created | ChangeKind::Updated => {}
         }
+
         Ok(true)
     };
+
     reader.changes_of(&key, &mut visit)?;
     Ok(NamespaceLineage { uids, lifetimes })
 }

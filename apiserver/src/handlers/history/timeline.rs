@@ -34,47 +34,59 @@ fn page(context: &RequestContext, reader: &HistoryReader) -> ApiResult<Tree> {
         "",
         HistoryPoint::of(context, "to")?.unwrap_or(HistoryPoint::Now),
     )?;
+
     let is_strict = context.query.flag("strict");
     let hides = hides_automatic(context);
+
     let after = match HistoryPoint::of(context, "from")?.map(|from| revision_of(reader, "", from)) {
         None => Revision::ZERO,
         Some(Err(ApiError::Expired { .. })) if !is_strict => Revision::ZERO,
         Some(found) => found?,
     };
+
     let earliest = if context.query.first("from").is_some() {
         after.min(until)
     } else {
         until
     };
+
     if is_strict && earliest < reader.oldest().revision {
         return Err(too_old(reader, ""));
     }
+
     let most = limit(context, CHANGES_DEFAULT, CHANGES_MAX)?;
     let namespace = context.query.text("namespace");
     let mut changes = Vec::new();
     let mut resume = None;
     let mut examined = 0;
+
     let mut sight = Visibility {
         context,
         reader: None,
         decided: HashMap::new(),
     };
+
     let mut deletions = DeletionTracer::new(context);
+
     let mut visit = |record: &HistoryRecord| {
         let Key {
             resource,
             namespace: own,
             name,
         } = &record.key;
+
         if record.revision <= after {
             return Ok(false);
         }
+
         if changes.len() == most || examined == EXAMINED_MAX || deletions.searches() >= SEARCHES_MAX {
             resume = Some(format!("rev:{}", record.revision));
             return Ok(false);
         }
+
         examined += 1;
         let place = if &**resource == "namespaces" { name } else { own };
+
         if (namespace.is_empty() || **place == *namespace)
             && !(hides && automatic::in_timeline(resource, record.origin.as_deref()))
             && sight.includes(record).map_err(std::io::Error::other)?
@@ -85,8 +97,10 @@ fn page(context: &RequestContext, reader: &HistoryReader) -> ApiResult<Tree> {
             change["name"] = json!(name);
             changes.push(change);
         }
+
         Ok(true)
     };
+
     reader.changes(until, &mut visit).map_err(unreadable)?;
     Ok(json!({"since": since(reader.oldest()), "revision": until.0, "changes": changes, "continue": resume}))
 }
@@ -103,14 +117,17 @@ struct Visibility<'a> {
 impl Visibility<'_> {
     fn includes(&mut self, record: &HistoryRecord) -> ApiResult<bool> {
         let context = self.context;
+
         let Key {
             resource, namespace, ..
         } = &record.key;
+
         let reach = match self.decided.entry((resource.clone(), namespace.clone())) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(unknown) => {
                 let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
                 let list = RequestAttributes::resource("list", group, plural).in_namespace(namespace);
+
                 unknown.insert(match granted(context, &list) {
                     Some(GrantScope::Cluster) => Some(ReadableRevisions::All),
                     Some(GrantScope::Namespace) => {
@@ -121,6 +138,7 @@ impl Visibility<'_> {
                 })
             }
         };
+
         Ok(reach.as_ref().is_some_and(|reach| reach.covers(record.revision)))
     }
 }

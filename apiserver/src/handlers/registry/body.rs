@@ -71,13 +71,16 @@ pub(crate) fn decode_as(
     validation: FieldValidation,
 ) -> ApiResult<DecodedBody> {
     let format = negotiate::body_format(context.content_type())?;
+
     if expected.schema.custom.is_some() {
         return custom::decode(context, expected, format, body, validation);
     }
+
     if let Some(ordinary) = in_one_pass(expected, format, body) {
         context.empties.keep(ordinary.empties);
         return Ok(DecodedBody { tree: ordinary.tree });
     }
+
     let (mut tree, duplicates) = match format {
         MediaFormat::Protobuf => (
             crate::resources::encoding::protobuf::decode(expected.schema, body)
@@ -86,12 +89,16 @@ pub(crate) fn decode_as(
         ),
         _ => parse(expected, format, body)?,
     };
+
     check_identity(expected, &mut tree, body)?;
+
     let unhandled =
         |why: &dyn std::fmt::Display| unhandled(expected, expected.version, expected.kind, &why.to_string());
+
     context
         .empties
         .keep(decode::EmptyCollections::of(expected.schema, &tree));
+
     let strict = match decode::conform(expected.schema, &mut tree) {
         Ok(unknown) if duplicates.is_empty() && unknown.len() < 2 => {
             unknown.iter().map(|path| decode::unknown_field(path)).collect()
@@ -114,6 +121,7 @@ pub(crate) fn decode_as(
             return Err(first.map_or_else(|| unhandled(&error), |error| unhandled(&error)));
         }
     };
+
     report(context, expected, validation, &strict)?;
     schema::default::apply(expected.schema, &mut tree)?;
     Ok(DecodedBody { tree })
@@ -123,18 +131,22 @@ pub(crate) fn decode_as(
 fn in_one_pass(expected: ExpectedKind<'_>, format: MediaFormat, body: &[u8]) -> Option<ConformedObject> {
     let api_version = expected.api_version();
     let is_expected = |sent: &str, wanted: &str| sent.is_empty() || sent == wanted;
+
     let mut ordinary = match format {
         MediaFormat::Json => decode::ordinary(expected.schema, body)?,
         MediaFormat::Protobuf => {
             let envelope = protobuf::unwrap(body).ok().filter(|envelope| {
                 is_expected(&envelope.api_version, &api_version) && is_expected(&envelope.kind, expected.kind)
             })?;
+
             protobuf::ordinary(expected.schema, envelope.raw)?
         }
         _ => return None,
     };
+
     let inner = expected.schema.as_struct()?;
     let object = ordinary.tree.as_object_mut()?;
+
     for (name, wanted) in [("apiVersion", &*api_version), ("kind", expected.kind)] {
         match object.get(name) {
             Some(sent) if sent.as_str() == Some(wanted) => {}
@@ -142,6 +154,7 @@ fn in_one_pass(expected: ExpectedKind<'_>, format: MediaFormat, body: &[u8]) -> 
             None => drop(object.put(inner.field(name)?.key.clone(), wanted.into())),
         }
     }
+
     Some(ordinary)
 }
 
@@ -187,6 +200,7 @@ fn check_identity(expected: ExpectedKind<'_>, tree: &mut Tree, body: &[u8]) -> A
     if tree.is_null() {
         *tree = Tree::Object(Map::new());
     }
+
     let (version, kind) = decode::type_meta(tree)
         .map(|(version, kind)| (version.to_owned(), kind.to_owned()))
         .map_err(|why| {
@@ -196,6 +210,7 @@ fn check_identity(expected: ExpectedKind<'_>, tree: &mut Tree, body: &[u8]) -> A
                 body,
             )
         })?;
+
     check_version(expected, &version, &kind, body)?;
     tree["apiVersion"] = json!(expected.api_version());
     tree["kind"] = json!(expected.kind);
@@ -210,32 +225,41 @@ fn check_version(expected: ExpectedKind<'_>, api_version: &str, kind: &str, body
             body,
         ));
     }
+
     let wanted = expected.api_version();
+
     let api_version = if api_version.is_empty() {
         wanted.as_str()
     } else {
         api_version
     };
+
     let kind = if kind.is_empty() { expected.kind } else { kind };
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+
     if api_version == wanted && kind == expected.kind {
         return Ok(());
     }
+
     let is_known = schema::kind(group, version, kind).is_some()
         || group == "extensions"
         || kind.ends_with("List")
         || kind == "List";
+
     if !is_known {
         let why = format!(
             "no kind {kind:?} is registered for version {api_version:?} in scheme \"pkg/api/legacyscheme/scheme.go:30\""
         );
+
         return Err(unhandled(expected, version, kind, &why));
     }
+
     if kind != expected.kind {
         let internal = format!("{}.{}", catalog::go_package(expected.group), expected.kind);
         let why = format!("converting ({version}.{kind}) to ({internal}): unknown conversion");
         return Err(unhandled(expected, version, kind, &why));
     }
+
     Err(ApiError::BadRequest(format!(
         "the API version in the data ({api_version}) does not match the expected API version ({wanted})"
     )))
@@ -270,6 +294,7 @@ pub(super) fn json_type(tree: &Tree) -> &'static str {
 fn snippet(body: &[u8]) -> String {
     use std::fmt::Write as _;
     let cut = &body[..body.len().min(SNIPPET)];
+
     let mut text = match body.first() {
         None => return "<empty>".to_owned(),
         Some(b'{') => String::from_utf8_lossy(cut).into_owned(),
@@ -278,8 +303,10 @@ fn snippet(body: &[u8]) -> String {
             text
         }),
     };
+
     if body.len() > SNIPPET {
         text.push_str(" ...");
     }
+
     text
 }

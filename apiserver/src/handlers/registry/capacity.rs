@@ -20,20 +20,25 @@ const LEASE_BYTES_MAX: usize = 16 << 10;
 /// the limit by their size.
 pub(super) fn check(context: &RequestContext, operations: &[WriteOperation]) -> ApiResult<()> {
     let server = &context.server;
+
     // The other operations of a request for one object only account for it.
     let wanted = if context.info.is_resource {
         &operations[operations.len().saturating_sub(1)..]
     } else {
         operations
     };
+
     // Without the objects that it creates for itself, the server would not finish its start.
     let can_wait =
         || context.sender.user.is_some() && !wanted.iter().all(|operation| is_urgent(context, operation));
+
     if let Some(shortage) = server.store.refuses_growth().filter(|_| can_wait()) {
         let text =
             format!("{shortage}: only deletions, leases and the status of nodes and pods can be written");
+
         return Err(ApiError::Unavailable(text));
     }
+
     let cost = |operation: &WriteOperation| {
         if let WriteOperation::Put(object) = operation {
             object.cost()
@@ -41,51 +46,63 @@ pub(super) fn check(context: &RequestContext, operations: &[WriteOperation]) -> 
             0
         }
     };
+
     let used = server.store.bytes();
     let added = operations.iter().map(cost).sum::<usize>();
+
     if !server.is_crowded(used + added) {
         return Ok(());
     }
+
     server.crowded.notify_one();
     let view = server.store.view();
     let limit = server.settings.load().memory_bytes_max;
     let mut growth = 0_isize;
     let mut by_namespace = BTreeMap::<&str, isize>::new();
+
     for operation in operations {
         let replaced = view.entry(operation.key()).map_or(0, |entry| entry.object.cost());
         let change = cost(operation).cast_signed() - replaced.cast_signed();
         growth += change;
         *by_namespace.entry(&operation.key().namespace).or_default() += change;
     }
+
     let is_exempt = |operation: &WriteOperation| {
         // The limit itself can always be changed.
         settings::is_own(operation.key())
             || (is_urgent(context, operation) && is_bounded(context, &view, operation))
     };
+
     if growth <= 0 || context.sender.user.is_none() || wanted.iter().all(is_exempt) {
         return Ok(());
     }
+
     let advice = "see what uses the space with `kontiki top objects`, then delete objects or raise the limit with `kontiki \
                   config set memory-limit=SIZE`";
+
     let Some(free) = limit.checked_sub(used.saturating_add_signed(growth)) else {
         return Err(ApiError::NoRoom(format!(
             "the objects of the cluster take {used} bytes, and {growth} more would exceed its memory limit of {limit}: {advice}"
         )));
     };
+
     for (namespace, growth) in by_namespace.into_iter().filter(|(_, growth)| *growth > 0) {
         let held = view.bytes_in(namespace);
+
         if held.saturating_add_signed(growth) > free.saturating_mul(HELD_PER_FREE_MAX) {
             let place = if namespace.is_empty() {
                 "without a namespace".to_owned()
             } else {
                 format!("of the namespace {namespace}")
             };
+
             return Err(ApiError::NoRoom(format!(
                 "the objects {place} take {held} bytes, and the rest of the cluster's memory limit of {limit} is kept for \
                  namespaces that hold less: {advice}"
             )));
         }
     }
+
     Ok(())
 }
 
@@ -94,19 +111,25 @@ fn is_bounded(context: &RequestContext, view: &View, operation: &WriteOperation)
     let WriteOperation::Put(object) = operation else {
         return true;
     };
+
     let Key {
         resource, namespace, ..
     } = &object.key;
+
     let user = &context.user;
+
     let is_of_cluster = matches!(&**namespace, "" | "kube-system" | "kube-node-lease")
         || user.is_privileged()
         || user.name == users::CONTROLLER_MANAGER
         || user.name.starts_with("system:serviceaccount:kube-system:")
         || user.name.starts_with("system:node:");
+
     if is_of_cluster || context.info.verb.starts_with("delete") || !context.info.subresource.is_empty() {
         return true;
     }
+
     let is_marked = |object: &StoredObject| context.server.codec.deleted(object).is_ok_and(|at| at.is_some());
+
     // An object is marked for deletion once. The removal of a finalizer shrinks it.
     let marks = || {
         is_marked(object)
@@ -114,9 +137,11 @@ fn is_bounded(context: &RequestContext, view: &View, operation: &WriteOperation)
                 .entry(&object.key)
                 .is_some_and(|entry| !is_marked(&entry.object))
     };
+
     let is_modest_lease = &**resource == LEASES
         && object.cost() <= LEASE_BYTES_MAX
         && view.count(LEASES, Some(namespace)) < LEASES_MAX;
+
     is_modest_lease || marks()
 }
 
@@ -126,6 +151,7 @@ fn is_urgent(context: &RequestContext, operation: &WriteOperation) -> bool {
     let WriteOperation::Put(object) = operation else {
         return true;
     };
+
     match &*object.key.resource {
         LEASES => true,
         "nodes" | "pods" if context.info.subresource == "status" => true,

@@ -53,10 +53,12 @@ pub(super) async fn list(
 ) -> ApiResult<ApiResponse> {
     let is_lean = lean::is_asked(context, accepted);
     let has_lengths = layout::has_lengths(accepted);
+
     let renderer = ObjectRenderer {
         is_lean,
         ..context.renderer(kind, accepted)?
     };
+
     if stored_bytes(&items)
         < if has_lengths {
             STREAM_PROTOBUF_FROM
@@ -69,26 +71,34 @@ pub(super) async fn list(
             is_lean,
         ));
     }
+
     let encoder = context
         .accepts_gzip()
         .then(|| GzEncoder::new(Vec::new(), Compression::new(1)));
+
     let is_packed = encoder.is_some();
     let revision = kind.translation.is_none().then_some(meta.revision);
+
     let items = UnsentObjects::new(
         context,
         items,
         revision,
         if is_packed { ENCODER_BYTES } else { CHUNK_BYTES_MIN },
     )?;
+
     let mut items_bytes = 0;
+
     for entry in items.iter().filter(|_| has_lengths) {
         let before = items_bytes / CHUNK_BYTES;
         items_bytes += layout::item_bytes(renderer, entry)?;
+
         if items_bytes / CHUNK_BYTES > before {
             tokio::task::yield_now().await;
         }
     }
+
     let layout = ListLayout::new(renderer, meta, items_bytes)?;
+
     let mut chunks = ChunkedList {
         context: context.clone(),
         kind: kind.clone(),
@@ -99,14 +109,18 @@ pub(super) async fn list(
         begun: Vec::new(),
         encoder,
     };
+
     let (outlet, pieces) = context.outlet();
+
     tokio::spawn(async move {
         let is_complete = panics::contained("request", "list", chunks.send(&outlet)).await;
         drop(chunks);
+
         if is_complete != Some(true) {
             outlet.break_off().await;
         }
     });
+
     let body = Body::from_stream(ReceiverStream::new(pieces));
     let mut reply = reply::stream(200, accepted.format.media_type(), body, is_packed);
     reply.extensions_mut().insert(StreamedResponse);
@@ -117,6 +131,7 @@ impl ChunkedList {
     /// Returns whether the whole list was sent.
     async fn send(&mut self, outlet: &ResponseSender) -> bool {
         let context = self.context.clone();
+
         while let (count @ 1.., bytes) = self.next_size() {
             let room = match self.items.room(&context, outlet, bytes.max(CHUNK_BYTES)).await {
                 Ok(room) => room,
@@ -126,8 +141,10 @@ impl ChunkedList {
                     return false;
                 }
             };
+
             let is_indented = self.accepted.pretty || self.accepted.format == MediaFormat::Yaml;
             let is_costly = is_indented || bytes > CHUNK_BYTES + PASS_BYTES_MAX;
+
             match context.step(is_costly, || self.chunk(count, bytes)).await {
                 // The items wait for further ones, here or in the compressor.
                 Ok(chunk) if chunk.is_empty() => {}
@@ -141,8 +158,10 @@ impl ChunkedList {
                     return false;
                 }
             }
+
             tokio::task::yield_now().await;
         }
+
         true
     }
 
@@ -150,13 +169,16 @@ impl ChunkedList {
     fn next_size(&self) -> (usize, usize) {
         let mut count = 0;
         let mut bytes = 0;
+
         for entry in self.items.iter() {
             count += 1;
             bytes += entry.object.bytes.len();
+
             if bytes >= CHUNK_BYTES {
                 break;
             }
         }
+
         (count, bytes)
     }
 
@@ -165,10 +187,12 @@ impl ChunkedList {
             is_lean: self.is_lean,
             ..self.context.renderer(&self.kind, self.accepted)?
         };
+
         let mut out = std::mem::take(&mut self.begun);
         out.reserve(bytes + bytes / 8);
         let mut entries = self.items.iter().take(count);
         let mut written = 0;
+
         // Defaults and columns can make an item much larger than it is stored.
         while out.len() < 2 * CHUNK_BYTES
             && let Some(entry) = entries.next()
@@ -176,9 +200,11 @@ impl ChunkedList {
             self.layout.write_item(renderer, entry, &mut out)?;
             written += 1;
         }
+
         drop(entries);
         self.items.advance(written);
         let has_ended = self.items.iter().next().is_none();
+
         if has_ended {
             self.layout.write_tail(&mut out);
         } else if out.len() < CHUNK_BYTES_MIN {
@@ -186,19 +212,24 @@ impl ChunkedList {
             self.begun = out;
             return Ok(Bytes::new());
         }
+
         if let Some(encoder) = &mut self.encoder {
             encoder
                 .write_all(&out)
                 .expect("writing to a vector does not fail");
+
             if has_ended {
                 encoder.try_finish().expect("writing to a vector does not fail");
             }
+
             out = std::mem::take(encoder.get_mut());
         }
+
         // Only the length of a chunk is counted for a client on the network.
         if !self.is_lean {
             out.shrink_to(out.len() + out.len() / 4);
         }
+
         Ok(out.into())
     }
 }

@@ -40,39 +40,50 @@ pub(crate) fn serve(
     verb: ResourceVerb,
 ) -> ApiResult<ApiResponse> {
     let statuses = statuses(context);
+
     if verb == ResourceVerb::Get {
         let accepted = context.accept_object()?;
         let name = context.info.path_name.as_str();
+
         let found = statuses
             .iter()
             .find(|status| tree::str_at(status, "metadata.name") == name);
+
         // The error names the kind and not the resource, as in upstream.
         let found =
             found.ok_or_else(|| ApiError::not_found(&GroupResource::new("", "componentstatus"), name))?;
+
         return context.show(kind, accepted, 200, ResponseContent::Tree(found));
     }
+
     let accepted = context.negotiate(OfferedMedia {
         table: true,
         partial: true,
         partial_list: true,
         watch: false,
     })?;
+
     let options = ListOptions::parse(&context.query, false)?;
+
     let selected = |status: &&Tree| {
         let name = tree::str_at(status, "metadata.name");
+
         options.labels.matches(|_| None)
             && options
                 .fields
                 .matches(|field| Some(if field == "metadata.name" { name } else { "" }))
     };
+
     let contents: Vec<ResponseContent<'_>> = statuses
         .iter()
         .filter(selected)
         .map(ResponseContent::Tree)
         .collect();
+
     let body = context
         .renderer(kind, accepted)?
         .contents(&contents, &ListMeta::default())?;
+
     Ok(context.reply(200, accepted, body))
 }
 
@@ -80,10 +91,12 @@ fn statuses(context: &RequestContext) -> Vec<Tree> {
     let server = &context.server;
     let view = server.store.view();
     let objects = context.objects(&view);
+
     let mut statuses: Vec<Tree> = LEASES
         .iter()
         .map(|(component, lease)| {
             let lease = objects.get("coordination.k8s.io", "leases", "kube-system", lease);
+
             status(
                 component,
                 lease.as_ref().is_some_and(|lease| is_held(lease, context.now)),
@@ -91,6 +104,7 @@ fn statuses(context: &RequestContext) -> Vec<Tree> {
             )
         })
         .collect();
+
     statuses.push(status(STORE, server.in_contact(), "no contact with the leader"));
     statuses
 }
@@ -101,12 +115,15 @@ fn status(name: &str, healthy: bool, reason: &str) -> Tree {
     } else {
         ("False", "", reason)
     };
+
     let mut condition = json!({"type": "Healthy", "status": status});
+
     for (key, text) in [("message", message), ("error", error)] {
         if !text.is_empty() {
             condition[key] = json!(text);
         }
     }
+
     json!({"kind": "ComponentStatus", "apiVersion": "v1", "metadata": {"name": name}, "conditions": [condition]})
 }
 
@@ -114,6 +131,7 @@ fn status(name: &str, healthy: bool, reason: &str) -> Tree {
 fn is_held(lease: &Tree, now: Timestamp) -> bool {
     let seconds = tree::int_at(lease, "spec.leaseDurationSeconds").unwrap_or(0);
     let renewed = tree::str_at(lease, "spec.renewTime").parse::<Timestamp>();
+
     renewed.is_ok_and(|renewed| {
         renewed
             .checked_add(SignedDuration::from_secs(seconds))
@@ -128,9 +146,11 @@ mod tests {
     #[test]
     fn a_component_is_healthy_while_its_lease_is_renewed() {
         let lease = json!({"spec": {"leaseDurationSeconds": 15, "renewTime": "2026-01-01T00:00:00.000000Z"}});
+
         for (now, held) in [("2026-01-01T00:00:15Z", true), ("2026-01-01T00:00:16Z", false)] {
             assert_eq!(is_held(&lease, now.parse().expect("a time")), held, "{now}");
         }
+
         assert!(!is_held(&json!({"spec": {}}), Timestamp::UNIX_EPOCH));
     }
 }

@@ -36,12 +36,14 @@ impl ContinueToken {
     /// Encodes the token.
     pub fn encode(&self) -> String {
         let start = format!("{}\u{0}", self.start);
+
         let wire = EncodedToken {
             v: VERSION.into(),
             rv: self.revision,
             start,
             passed: self.passed,
         };
+
         URL_SAFE_NO_PAD.encode(serde_json::to_vec(&wire).expect("strings and numbers can be serialized"))
     }
 
@@ -53,24 +55,30 @@ impl ContinueToken {
     fn read(text: &str) -> Result<Self, String> {
         let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| base64_text(text))?;
         let wire: EncodedToken = serde_json::from_slice(&bytes).map_err(|_| json_text(&bytes))?;
+
         if wire.v != VERSION {
             return Err(format!(
                 "server does not recognize this encoded version {}",
                 wire.v
             ));
         }
+
         if wire.rv == 0 {
             return Err(format!(
                 "incorrect encoded start resourceVersion (version {VERSION})"
             ));
         }
+
         if wire.start.is_empty() {
             return Err(format!("encoded start key empty (version {VERSION})"));
         }
+
         if is_unclean(&wire.start) {
             return Err(wire.start);
         }
+
         let start = wire.start.strip_suffix('\u{0}').unwrap_or(&wire.start).to_owned();
+
         Ok(Self {
             revision: wire.rv,
             start,
@@ -113,16 +121,20 @@ mod tests {
                 start: "ns/a".into(),
                 passed,
             };
+
             assert_eq!(ContinueToken::decode(&token.encode()), Ok(token));
         }
+
         let error = |text: &str| {
             ContinueToken::decode(text)
                 .expect_err("invalid")
                 .replace("invalid continue token: continue key is not valid: ", "")
         };
+
         assert_eq!(error("e30"), "server does not recognize this encoded version ");
         assert_eq!(error("!!"), "illegal base64 data at input byte 0");
         assert_eq!(error("W10="), "illegal base64 data at input byte 3");
+
         assert_eq!(
             error("abc"),
             "invalid character 'i' looking for beginning of value"

@@ -47,6 +47,7 @@ pub(super) async fn create(
     let accepted = context.accept_object()?;
     crate::resources::encoding::negotiate::body_format(context.content_type())?;
     let options = WriteOptions::parse(&context.query, WriteVerb::Create)?;
+
     let read = || -> ApiResult<Tree> {
         let mut tree = body::decode(context, kind, &bytes, options.validation)?;
         remove_system_fields(&mut tree);
@@ -56,6 +57,7 @@ pub(super) async fn create(
         managed::on_create(context, kind, &options, &mut tree);
         Ok(tree)
     };
+
     let written = create_with_managers(context, kind, read, &options).await?;
     context.show_written(kind, accepted, &written)
 }
@@ -65,6 +67,7 @@ fn remove_system_fields(tree: &mut Tree) {
     let Some(Tree::Object(metadata)) = tree.get_mut("metadata") else {
         return;
     };
+
     for name in [
         "creationTimestamp",
         "uid",
@@ -83,6 +86,7 @@ pub(crate) fn check_namespace(context: &RequestContext, kind: &ServedKind, tree:
     } else {
         ""
     };
+
     write::match_namespace(tree, requested).map_err(ApiError::BadRequest)
 }
 
@@ -109,8 +113,10 @@ pub(super) async fn create_with_managers(
     let mut attempts = 0;
     let mut tries = WriteAttempts::default();
     let mut identity = NewObjectIdentity::new(context);
+
     loop {
         let tree = make()?;
+
         if kind
             .custom
             .as_ref()
@@ -118,21 +124,27 @@ pub(super) async fn create_with_managers(
         {
             return Err(definition_is_terminating(kind, &tree));
         }
+
         admission::await_default_account(context, kind, &tree).await;
+
         let generates = tree::str_at(&tree, "metadata.name").is_empty()
             && !tree::str_at(&tree, "metadata.generateName").is_empty();
+
         let outcome = attempt(context, kind, tree, options, &mut identity, &mut tries).await?;
+
         match outcome {
             CreateOutcome::Done(written) => return Ok(written),
             CreateOutcome::Taken(name) => {
                 name_tries += 1;
                 identity.suffix = None;
+
                 if !generates {
                     return Err(ApiError::AlreadyExists {
                         resource: kind.group_resource.clone(),
                         name,
                     });
                 }
+
                 if name_tries == NAMES_MAX {
                     return Err(ApiError::NoFreeName {
                         resource: kind.group_resource.clone(),
@@ -142,9 +154,11 @@ pub(super) async fn create_with_managers(
             }
             CreateOutcome::Stale => {
                 attempts += 1;
+
                 if tries.turn.is_none() {
                     tries.turn = Some(Box::pin(context.server.turns.take(&context.info.namespace)).await);
                 }
+
                 if attempts == RETRIES_MAX {
                     return Err(ApiError::Timeout(
                         "request did not complete within the allotted timeout".into(),
@@ -174,6 +188,7 @@ async fn attempt(
     let sub = Subresource::None;
     let operation = AdmissionOperation::Create;
     let dry_run = options.dry_run;
+
     let subject = WriteAttributes {
         context,
         kind,
@@ -182,6 +197,7 @@ async fn attempt(
         dry_run,
         delete: None,
     };
+
     let mut tree = admission::ask_to_mutate(subject, tree, None, tries).await?;
     let view = linearizable(context).await?;
     let mut effects = AdmissionEffects::requiring(Precondition::Absent(placeholder(kind)));
@@ -192,23 +208,30 @@ async fn attempt(
     let now = clock::seconds(context.now);
     identity.give(context, &mut tree, &now);
     write::prepare_create(&*kind.strategy, context.catalog.gates, &mut tree);
+
     if !context.empties.had_labels() {
         kind.strategy.inherit_labels(&mut tree);
     }
+
     kind.strategy.stamp(Subresource::None, &mut tree, None, &now);
     admission::allocate(&mut review, &mut tree, None)?;
+
     let mut errors = context.validating(kind, || {
         write::validate_create(&*kind.strategy, &context.empties.get().put_back(&tree))
     })?;
+
     errors = context.catalog.gates.relax(&kind.resource, errors);
+
     if errors.is_empty() && tree::str_at(&tree, "metadata.name").len() > NAME_BYTES_MAX {
         errors.push(field::too_long(
             &field::FieldPath::new("metadata.name"),
             NAME_BYTES_MAX,
         ));
     }
+
     if !errors.is_empty() {
         let (word, group) = kind.strategy.error_kind();
+
         return Err(ApiError::invalid(
             group,
             word,
@@ -216,41 +239,51 @@ async fn attempt(
             &errors,
         ));
     }
+
     kind.strategy
         .warnings(&tree, None)
         .into_iter()
         .for_each(|text| context.warnings.add(text));
+
     admission::validate(&mut review, &tree, None)?;
     let charged = admission::charge(&mut review, &tree, None);
     kind.strategy.settle(&mut tree);
     let name = tree::str_at(&tree, "metadata.name");
+
     let key = Key::new(
         kind.stored_as.clone(),
         tree::str_at(&tree, "metadata.namespace"),
         name,
     );
+
     let taken = view.entry(&key).map(|entry| existing(context, kind, entry));
     drop(view);
+
     // Upstream's order: webhooks and policies, quotas, and then the checks of the storage.
     admission::ask_to_validate(subject, &tree, None, tries).await?;
     charged?;
+
     if !dry_run {
         check_has_no_revision(&mut tree)?;
     }
+
     if let Some(taken) = taken {
         return taken;
     }
+
     store(context, kind, key, tree, effects, options).await
 }
 
 /// As in upstream, a resourceVersion that is zero or not a number is dropped.
 fn check_has_no_revision(tree: &mut Tree) -> ApiResult<()> {
     let revision = tree::str_at(tree, "metadata.resourceVersion");
+
     if !revision.is_empty() && parse_uint(revision).is_ok_and(|revision| revision != 0) {
         return Err(ApiError::Plain(
             "resourceVersion should not be set on objects to be created".into(),
         ));
     }
+
     tree::remove(tree, "metadata.resourceVersion");
     Ok(())
 }
@@ -269,20 +302,24 @@ async fn store(
     options: &WriteOptions,
 ) -> ApiResult<CreateOutcome> {
     let check_size = || OBJECT.check(&tree).map_err(ApiError::too_large);
+
     if options.dry_run {
         check_size()?;
         let settled = empties::settled(&kind.schema, Cow::Owned(tree)).into_owned();
         let read = Box::pin(conversion::as_if_stored(&context.server, kind, key, settled));
         return Ok(CreateOutcome::Done(WriteOutcome::NotStored(read.await?, true)));
     }
+
     effects.preconditions[0] = Precondition::Absent(key.clone());
     let name = key.name.clone();
     let object = encode(context, kind, key, &tree, check_size).await?;
     drop(tree);
     let (preconditions, operations) = effects.with(mvcc::WriteOperation::Put(object));
+
     match propose(context, preconditions, operations).await? {
         ProposalOutcome::Applied(entries, _) => {
             let entry = entries.into_iter().last().expect("one operation, one entry");
+
             Ok(CreateOutcome::Done(WriteOutcome::Created(
                 in_version(context, kind, entry).await?,
             )))
@@ -304,13 +341,16 @@ pub(super) async fn encode(
         check_size()?;
         return Box::pin(conversion::object(&context.server, kind, key, tree)).await;
     }
+
     let object = context.server.codec.object(kind, key, tree);
+
     if !object
         .as_ref()
         .is_ok_and(|object| object.bytes.len() <= SMALL_BYTES_MAX)
     {
         check_size()?;
     }
+
     object
 }
 
@@ -323,17 +363,20 @@ pub(super) async fn in_version(
     if !kind.is_foreign(&entry.object) {
         return Ok(entry);
     }
+
     Box::pin(conversion::entry(&context.server, kind, &entry)).await
 }
 
 fn existing(context: &RequestContext, kind: &ServedKind, entry: &Entry) -> ApiResult<CreateOutcome> {
     let name = entry.object.key.name.to_string();
+
     if context.server.codec.deleted_version(entry)?.is_some() {
         return Err(ApiError::BeingDeleted {
             resource: kind.group_resource.clone(),
             name,
         });
     }
+
     Ok(CreateOutcome::Taken(name))
 }
 
@@ -356,19 +399,25 @@ impl NewObjectIdentity {
     fn give(&mut self, context: &RequestContext, tree: &mut Tree, now: &str) {
         static KEYS: LazyLock<[json_tree::JsonKey; 3]> =
             LazyLock::new(|| ["metadata", "uid", "creationTimestamp"].map(json_tree::JsonKey::from));
+
         let prefix = tree::str_at(tree, "metadata.generateName");
+
         if tree::str_at(tree, "metadata.name").is_empty() && !prefix.is_empty() {
             let short = prefix
                 .char_indices()
                 .nth(PREFIX_MAX)
                 .map_or(prefix, |(end, _)| &prefix[..end]);
+
             let suffix = self
                 .suffix
                 .get_or_insert_with(|| clock::suffix(&context.server.seams, SUFFIX));
+
             let name = [short, suffix.as_str()].concat();
             tree::set(tree, "metadata.name", name);
         }
+
         let [metadata, uid, created] = &*KEYS;
+
         match tree
             .as_object_mut()
             .and_then(|object| object.get_key_mut(metadata))
@@ -391,15 +440,19 @@ impl NewObjectIdentity {
 fn require_definition(review: &mut PluginRequest<'_>, tree: &Tree) -> ApiResult<()> {
     let kind = review.kind;
     let view = review.view;
+
     if kind.custom.is_none() {
         return Ok(());
     }
+
     let entry = view
         .find(DEFINITIONS, "", &kind.stored_as)
         .ok_or(ApiError::NoSuchResource)?;
+
     if entry.revision != kind.defined_at && review.context.server.codec.deleted_version(entry)?.is_some() {
         return Err(definition_is_terminating(kind, tree));
     }
+
     review.require(Precondition::AtRevision(entry.object.key.clone(), entry.revision));
     Ok(())
 }

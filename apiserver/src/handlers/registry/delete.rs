@@ -39,10 +39,13 @@ pub(super) async fn delete(
     bytes: Bytes,
 ) -> ApiResult<ApiResponse> {
     let accepted = context.accept_object()?;
+
     let options = DeleteOptions::parse(&context.query, &bytes, || {
         negotiate::body_format(context.content_type())
     })?;
+
     warn_of_orphans(context, kind, &options);
+
     let deleted = delete_key(
         context,
         kind,
@@ -51,16 +54,19 @@ pub(super) async fn delete(
         DeleteAdmission::Needed,
     )
     .await?;
+
     let (content, gone) = match &deleted {
         DeleteOutcome::Deleted(_, tree) => (ResponseContent::Tree(tree), true),
         DeleteOutcome::Waiting(entry) => (ResponseContent::Entry(entry, entry.revision), false),
         DeleteOutcome::DryRun(tree, gone) => (ResponseContent::Tree(tree), *gone),
     };
+
     if gone && !kind.strategy.returns_deleted_object() {
         let uid = match &deleted {
             DeleteOutcome::Deleted(entry, _) | DeleteOutcome::Waiting(entry) => entry.object.uid.to_string(),
             DeleteOutcome::DryRun(tree, _) => tree::str_at(tree, "metadata.uid").to_owned(),
         };
+
         let details = StatusDetails {
             name: context.info.path_name.clone(),
             group: kind.resource.group.clone(),
@@ -68,6 +74,7 @@ pub(super) async fn delete(
             uid,
             ..StatusDetails::default()
         };
+
         return Ok(reply::tree(
             200,
             negotiate::AcceptedMedia {
@@ -77,11 +84,13 @@ pub(super) async fn delete(
             &status::success(&details),
         ));
     }
+
     let code = if !gone && options.orphan_dependents == Some(false) {
         202
     } else {
         200
     };
+
     context.show(kind, accepted, code, content)
 }
 
@@ -114,8 +123,10 @@ pub(super) async fn delete_key(
     admission: DeleteAdmission,
 ) -> ApiResult<DeleteOutcome> {
     let mut tries = WriteAttempts::default();
+
     for _ in 0..RETRIES_MAX {
         let (view, entry) = stored(context, kind, key).await?;
+
         let attempt = DeleteAttempt {
             context,
             kind,
@@ -123,10 +134,12 @@ pub(super) async fn delete_key(
             options,
             admission,
         };
+
         if let Some(deleted) = attempt.run(view, &mut tries).await? {
             return Ok(deleted);
         }
     }
+
     Err(ApiError::conflict(&kind.group_resource, &key.name, MODIFIED))
 }
 
@@ -149,32 +162,42 @@ impl DeleteAttempt<'_> {
             options,
             admission,
         } = *self;
+
         let key = &entry.object.key;
         check_preconditions(kind, entry, options)?;
+
         if context.server.codec.is_lost(&entry.object) {
             return Box::pin(self.remove_lost()).await;
         }
+
         let old = match context.server.codec.tree(kind, entry, entry.revision) {
             Err(_) if context.server.codec.is_malformed(&entry.object) => {
                 return Box::pin(self.remove_lost()).await;
             }
             old => old?,
         };
+
         let mut effects = AdmissionEffects::requiring(Precondition::AtRevision(key.clone(), entry.revision));
         let sub = Subresource::None;
         let operation = AdmissionOperation::Delete;
         let dry_run = options.dry_run;
         let mut review = PluginRequest::new(context, kind, sub, operation, &view, dry_run, &mut effects);
+
         if admission == DeleteAdmission::Needed {
             admission::validate(&mut review, &Tree::Null, Some(&old))?;
         }
+
         let planned = plan(context, kind, &old, options);
+
         if matches!(planned, DeleteAction::Remove(_)) {
             admission::release(&mut review, &old);
         }
+
         drop(view);
+
         if admission == DeleteAdmission::Needed {
             let sub = sub.as_str();
+
             let subject = WriteAttributes {
                 context,
                 kind,
@@ -183,20 +206,25 @@ impl DeleteAttempt<'_> {
                 dry_run,
                 delete: Some(options),
             };
+
             admission::ask_to_delete(subject, &old, tries).await?;
         }
+
         let (tree, gone) = match planned {
             DeleteAction::Pending if dry_run => return Ok(Some(DeleteOutcome::DryRun(old, false))),
             DeleteAction::Pending => return Ok(Some(DeleteOutcome::Waiting(entry.clone()))),
             DeleteAction::Mark(tree) => (tree, false),
             DeleteAction::Remove(tree) => (tree, true),
         };
+
         if dry_run {
             return Ok(Some(DeleteOutcome::DryRun(tree, gone)));
         }
+
         if !gone && tree == old {
             return Ok(Some(DeleteOutcome::Waiting(entry.clone())));
         }
+
         self.store(tree, gone, effects).await
     }
 
@@ -204,12 +232,16 @@ impl DeleteAttempt<'_> {
     /// both need its content.
     async fn remove_lost(&self) -> ApiResult<Option<DeleteOutcome>> {
         let key = self.entry.object.key.clone();
+
         let metadata =
             json_tree::json!({"name": *key.name, "namespace": *key.namespace, "uid": *self.entry.object.uid});
+
         let tree = json_tree::json!({"metadata": metadata});
+
         if self.options.dry_run {
             return Ok(Some(DeleteOutcome::DryRun(tree, true)));
         }
+
         tracing::warn!(%key, "deleting an object that cannot be read");
         let effects = AdmissionEffects::requiring(Precondition::AtRevision(key, self.entry.revision));
         self.store(tree, true, effects).await
@@ -222,20 +254,25 @@ impl DeleteAttempt<'_> {
         effects: AdmissionEffects,
     ) -> ApiResult<Option<DeleteOutcome>> {
         let key = self.entry.object.key.clone();
+
         let operation = if gone {
             mvcc::WriteOperation::Delete(key)
         } else {
             mvcc::WriteOperation::Put(create::encode(self.context, self.kind, key, &tree, || Ok(())).await?)
         };
+
         let (preconditions, operations) = effects.with(operation);
+
         match propose(self.context, preconditions, operations).await? {
             ProposalOutcome::Applied(entries, last) => {
                 let stored = entries.into_iter().last().expect("one operation, one entry");
+
                 if gone {
                     let mut tree = tree;
                     crate::resources::storage::codec::set_revision(&mut tree, last);
                     return Ok(Some(DeleteOutcome::Deleted(stored, tree)));
                 }
+
                 let stored = create::in_version(self.context, self.kind, stored).await?;
                 Ok(Some(DeleteOutcome::Waiting(stored)))
             }
@@ -248,23 +285,30 @@ impl DeleteAttempt<'_> {
 /// the finalizers in its spec are removed, too.
 fn plan(context: &RequestContext, kind: &ServedKind, old: &Tree, options: &DeleteOptions) -> DeleteAction {
     let now = context.now;
+
     if &*kind.stored_as == DEFINITIONS && tree::at(old, "metadata.deletionTimestamp").is_none() {
         return DeleteAction::Mark(kinds::apiextensions::mark(old, &clock::seconds(now)));
     }
+
     if &*kind.stored_as != "namespaces"
         || (tree::at(old, "metadata.deletionTimestamp").is_some() && namespace_is_finished(kind, old))
     {
         let mut options = options.deletion();
+
         if !context.server.config.switches.collects_garbage {
             options.propagation = Some(present_propagation(old));
             options.orphan_dependents = None;
         }
+
         return deletion::plan(&*kind.strategy, old, options, now);
     }
+
     let mut tree = old.clone();
+
     if tree::at(&tree, "metadata.deletionTimestamp").is_none() {
         tree::set(&mut tree, "metadata.deletionTimestamp", clock::seconds(now));
     }
+
     tree::set(&mut tree, "status.phase", "Terminating");
     collect_finalizers(&mut tree, options);
     DeleteAction::Mark(tree)
@@ -277,9 +321,11 @@ fn present_propagation(object: &Tree) -> deletion::PropagationPolicy {
         "foregroundDeletion" => Some(deletion::PropagationPolicy::Foreground),
         _ => None,
     };
+
     let found = tree::strings_at(object, "metadata.finalizers")
         .into_iter()
         .find_map(policy);
+
     found.unwrap_or(deletion::PropagationPolicy::Background)
 }
 
@@ -290,10 +336,12 @@ fn collect_finalizers(tree: &mut Tree, options: &DeleteOptions) {
         (_, Some(deletion::PropagationPolicy::Foreground)) => "foregroundDeletion",
         _ => return,
     };
+
     let mut finalizers: Vec<String> = tree::strings_at(tree, "metadata.finalizers")
         .into_iter()
         .map(str::to_owned)
         .collect();
+
     if !finalizers.iter().any(|have| have == word) {
         finalizers.push(word.to_owned());
         tree::set(tree, "metadata.finalizers", json_tree::json!(finalizers));
@@ -303,17 +351,22 @@ fn collect_finalizers(tree: &mut Tree, options: &DeleteOptions) {
 fn check_preconditions(kind: &ServedKind, entry: &Entry, options: &DeleteOptions) -> ApiResult<()> {
     let name = &entry.object.key.name;
     let have = &entry.object.uid;
+
     if let Some(uid) = options.uid.as_deref().filter(|uid| *uid != &**have) {
         if &*kind.stored_as == "namespaces" {
             let text = format!("Precondition failed: UID in precondition: {uid}, UID in object meta: {have}");
             return Err(ApiError::conflict(&kind.group_resource, name, text));
         }
+
         let text = format!(
             "the UID in the precondition ({uid}) does not match the UID in record ({have}). The object might have been deleted and then recreated"
         );
+
         return Err(ApiError::conflict(&kind_as_resource(kind), name, text));
     }
+
     let have = entry.revision;
+
     if let Some(revision) = options
         .revision
         .as_deref()
@@ -322,8 +375,10 @@ fn check_preconditions(kind: &ServedKind, entry: &Entry, options: &DeleteOptions
         let text = format!(
             "the ResourceVersion in the precondition ({revision}) does not match the ResourceVersion in record ({have}). The object might have been modified"
         );
+
         return Err(ApiError::conflict(&kind_as_resource(kind), name, text));
     }
+
     Ok(())
 }
 

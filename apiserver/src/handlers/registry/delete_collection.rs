@@ -37,21 +37,27 @@ pub(super) async fn delete_collection(
         partial_list: true,
         watch: false,
     })?;
+
     let selection = ListSelection::new(
         context,
         kind,
         ListOptions::parse(&context.query, context.query.flag("watch"))?,
     )?;
+
     let options = DeleteOptions::parse(&context.query, &bytes, || {
         negotiate::body_format(context.content_type())
     })?;
+
     super::delete::warn_of_orphans(context, kind, &options);
+
     // Invalid options are refused before anything is deleted.
     let (mut items, meta) = list::select(context, &selection).await?;
+
     // The store forgets the objects while this request keeps them for its response.
     context.keep(stored_bytes(&items))?;
     let view = linearizable(context).await?;
     let mut effects = AdmissionEffects::default();
+
     let mut review = PluginRequest::new(
         context,
         kind,
@@ -61,22 +67,29 @@ pub(super) async fn delete_collection(
         options.dry_run,
         &mut effects,
     );
+
     admission::validate(&mut review, &Tree::Null, None)?;
+
     let is_terminating = view
         .find("namespaces", "", context.namespace())
         .and_then(|namespace| namespace.object.attribute("status.phase"))
         .is_some_and(|phase| &**phase == "Terminating");
+
     drop(view);
+
     let concurrency = if is_terminating {
         TERMINATING_CONCURRENCY
     } else {
         1
     };
+
     delete_each(context, kind, &items, &options, concurrency).await?;
     items.retain(|entry| !context.server.codec.is_lost(&entry.object));
+
     if !accepted.shape.is_metadata() {
         items = conversion::all(&context.server, kind, items).await?;
     }
+
     chunks::list(context, kind, accepted, items, &meta).await
 }
 
@@ -91,6 +104,7 @@ async fn delete_each(
     let mut left = items.iter();
     let mut running = FuturesUnordered::new();
     let mut result = Ok(());
+
     loop {
         while result.is_ok()
             && running.len() < concurrency
@@ -104,6 +118,7 @@ async fn delete_each(
                 DeleteAdmission::Needed,
             ));
         }
+
         match running.next().await {
             None => return result,
             Some(Ok(_) | Err(ApiError::NotFound { .. })) => {}

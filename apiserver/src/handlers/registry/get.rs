@@ -17,16 +17,20 @@ use std::sync::Arc;
 pub(super) async fn get(context: &RequestContext, kind: &Arc<ServedKind>) -> ApiResult<ApiResponse> {
     let accepted = context.accept_object()?;
     let name = &context.info.path_name;
+
     let view = match context.query.first("at") {
         None => view(context).await?,
         Some(_) => history::view(context, &kind.stored_as, Some(context.namespace()), Some(name)).await?,
     };
+
     let entry = view
         .find(&kind.stored_as, context.namespace(), name)
         .ok_or_else(|| ApiError::not_found(&kind.group_resource, name))?;
+
     if !kind.is_foreign(&entry.object) || accepted.shape.is_metadata() {
         return context.show(kind, accepted, 200, ResponseContent::Entry(entry, entry.revision));
     }
+
     let entry = entry.clone();
     drop(view);
     let converted = Box::pin(conversion::entry(&context.server, kind, &entry)).await?;

@@ -11,6 +11,7 @@ pub(super) fn is_asked(context: &RequestContext, accepted: AcceptedMedia) -> boo
     let is_plain = accepted.format == MediaFormat::Json
         && !accepted.pretty
         && !matches!(accepted.shape, ResponseShape::Table(_));
+
     is_plain
         && context.memory.is_none()
         && context.sender.peer.is_none()
@@ -23,5 +24,6 @@ pub(super) fn marked(mut reply: ApiResponse, is_lean: bool) -> ApiResponse {
             .headers_mut()
             .insert(HEADER, HeaderValue::from_static("true"));
     }
+
     reply
 }

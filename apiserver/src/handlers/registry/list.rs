@@ -46,27 +46,34 @@ impl ListSelection {
         for term in &mut options.fields.terms {
             term.field = stored_field(kind, &term.field)?;
         }
+
         let selected = options.fields.required("metadata.namespace");
         let selected = selected.filter(|namespace| kind.resource.namespaced && !namespace.is_empty());
+
         let namespace = if context.info.in_namespace {
             Some(context.info.namespace.as_str())
         } else {
             selected
         };
+
         let namespace = namespace.map(Arc::from);
         let selected = options.fields.required("metadata.name").map(str::to_owned);
+
         let name = if context.info.path_name.is_empty() {
             selected
         } else {
             Some(context.info.path_name.clone())
         };
+
         let is_read = kind.custom.is_some()
             && options
                 .fields
                 .terms
                 .iter()
                 .any(|term| !term.field.starts_with("metadata."));
+
         let read = is_read.then(|| (context.server.codec.clone(), kind.clone()));
+
         Ok(Self {
             resource: kind.stored_as.clone(),
             namespace,
@@ -92,6 +99,7 @@ impl ListSelection {
             .name
             .as_ref()
             .is_none_or(|name| **name == *entry.object.key.name);
+
         named
             && self
                 .options
@@ -115,9 +123,12 @@ impl ListSelection {
     /// A stored attribute that all selected objects have, if possible one that is indexed and is not the phase.
     pub(super) fn attribute(&self) -> Option<(&str, &str)> {
         let terms = self.options.fields.terms.iter().filter(|_| self.read.is_none());
+
         let exact =
             terms.filter(|term| term.equal && !term.value.is_empty() && !term.field.starts_with("metadata."));
+
         let pairs = exact.map(|term| (term.field.as_str(), term.value.as_str()));
+
         pairs.min_by_key(|(name, value)| {
             (
                 !mvcc::is_indexed(&self.resource, name, value),
@@ -159,10 +170,12 @@ impl ListSelection {
 fn matches_custom(codec: &StorageCodec, kind: &ServedKind, entry: &Entry, selector: &FieldSelector) -> bool {
     let Some(custom) = &kind.custom else { return false };
     let mut decoded: Option<Tree> = None;
+
     selector.terms.iter().all(|term| {
         let stored = custom
             .indexed(&term.field)
             .and_then(|name| entry.object.attribute(name));
+
         let value = match field_value(entry, &term.field).filter(|_| term.field.starts_with("metadata.")) {
             Some(value) => value.to_owned(),
             None => match stored {
@@ -173,6 +186,7 @@ fn matches_custom(codec: &StorageCodec, kind: &ServedKind, entry: &Entry, select
                 }
             },
         };
+
         (value == term.value) == term.equal
     })
 }
@@ -190,18 +204,22 @@ fn stored_field(kind: &ServedKind, field: &str) -> ApiResult<String> {
     if let Some(stored) = kind.strategy.stored_field(field) {
         return Ok(stored.to_owned());
     }
+
     if kind.custom.is_none() && kind.strategy.selectable().is_empty() {
         // Kinds without field selectors of their own share a conversion that also accepts metadata.namespace
         // for cluster-scoped kinds.
         if field == "metadata.namespace" {
             return Ok(field.to_owned());
         }
+
         let text = format!(
             "{} is not a known field selector: only \"metadata.name\", \"metadata.namespace\"",
             quote(field)
         );
+
         return Err(ApiError::BadRequest(text));
     }
+
     // Two kinds have different error messages in upstream.
     Err(ApiError::BadRequest(match kind.resource.kind.as_str() {
         word @ "ResourceSlice" if kind.custom.is_none() => {
@@ -235,7 +253,9 @@ pub(super) async fn list(context: &RequestContext, kind: &Arc<ServedKind>) -> Ap
         partial_list: true,
         watch: false,
     })?;
+
     let selection = ListSelection::new(context, kind, ListOptions::parse(&context.query, false)?)?;
+
     let refused = |error| {
         if kind.translation.is_some() {
             selection.refused(error)
@@ -243,16 +263,21 @@ pub(super) async fn list(context: &RequestContext, kind: &Arc<ServedKind>) -> Ap
             error
         }
     };
+
     let (mut items, meta) = select(context, &selection).await.map_err(refused)?;
+
     if accepted.shape == ResponseShape::Full {
         context.server.codec.check_readable(kind, &items)?;
     }
+
     if kind.translation.is_some() && !accepted.shape.is_metadata() {
         context.keep(stored_bytes(&items))?;
+
         items = conversion::all(&context.server, kind, items)
             .await
             .map_err(refused)?;
     }
+
     if let Some(node) =
         pod_facts::NodeReader::of(context, kind, selection.options.fields.required("spec.nodeName"))
     {
@@ -262,6 +287,7 @@ pub(super) async fn list(context: &RequestContext, kind: &Arc<ServedKind>) -> Ap
             node.list(context.renderer(kind, accepted)?, &items, &meta)?,
         ));
     }
+
     chunks::list(context, kind, accepted, items, &meta).await
 }
 
@@ -273,23 +299,28 @@ pub(super) async fn select(
     let token = resume_token(&selection.options)?;
     let (view, paged) = view(context, selection, token.as_ref()).await?;
     let after = token.as_ref().map(|token| place(selection, &token.start));
+
     // A token for this revision has the number of items on the previous pages. For a token that continues at
     // the newest revision, that number may be wrong.
     let passed = token
         .as_ref()
         .map_or(Some(0), |token| token.passed.filter(|_| token.revision > 0));
+
     let converted = match selection.translated() {
         None => None,
         Some(kind) => {
             let found = candidates(&view, selection, after.as_ref().map(names));
+
             let found: Vec<_> = found
                 .filter(|entry| selection.matches_metadata(entry))
                 .cloned()
                 .collect();
+
             context.keep(stored_bytes(&found))?;
             Some(conversion::all(&context.server, kind, found).await?)
         }
     };
+
     let page = page(
         &view,
         selection,
@@ -298,9 +329,11 @@ pub(super) async fn select(
         paged,
         converted.as_deref(),
     );
+
     let passed = passed.map(|passed| passed.saturating_add(page.items.len()));
     let revision = view.revision();
     let token_revision = i64::try_from(revision.0).unwrap_or(i64::MAX);
+
     let meta = ListMeta {
         revision,
         resume: page.next.map(|start| {
@@ -313,6 +346,7 @@ pub(super) async fn select(
         }),
         remaining: page.remaining,
     };
+
     Ok((page.items, meta))
 }
 
@@ -320,12 +354,15 @@ fn resume_token(options: &ListOptions) -> ApiResult<Option<ContinueToken>> {
     if options.resume.is_empty() {
         return Ok(None);
     }
+
     let token = ContinueToken::decode(&options.resume).map_err(ApiError::BadRequest)?;
+
     if !matches!(options.revision.as_str(), "" | "0") {
         return Err(ApiError::BadRequest(
             "specifying resource version is not allowed when using continue".into(),
         ));
     }
+
     Ok(Some(token))
 }
 
@@ -336,42 +373,53 @@ async fn view(
     token: Option<&ContinueToken>,
 ) -> ApiResult<(View, bool)> {
     let options = &selection.options;
+
     if context.query.first("at").is_some() {
         let namespace = selection.namespace.as_deref();
         let name = selection.name.as_deref();
+
         return Ok((
             history::view(context, &selection.resource, namespace, name).await?,
             false,
         ));
     }
+
     if let Some(token) = token {
         return Ok((
             resumed_view(context, selection, token).await?,
             options.revision.is_empty(),
         ));
     }
+
     if options.revision.is_empty() {
         return Ok((linearizable(context).await?, true));
     }
+
     let revision = parse_uint(&options.revision).map_err(|why| {
         ApiError::BadRequest(format!(
             "invalid resource version: resourceVersion: Invalid value: {}: {why}",
             quote(&options.revision)
         ))
     })?;
+
     if revision == 0 {
         return Ok((context.server.store.view(), false));
     }
+
     let exact = options.matching == Some(ResourceVersionMatch::Exact)
         || (options.matching.is_none() && options.limit > 0);
+
     let newest = view_at_least(context, revision).await?;
+
     if !exact {
         return Ok((newest, true));
     }
+
     let old = old_view(context, selection, Revision(revision)).ok_or_else(|| ApiError::Expired {
         text: "The resourceVersion for the provided list is too old.".into(),
         resume: None,
     })?;
+
     Ok((old, true))
 }
 
@@ -379,6 +427,7 @@ async fn view(
 fn old_view(context: &RequestContext, selection: &ListSelection, revision: Revision) -> Option<View> {
     let is_allowed = history::HistoryLimit::of(context, &selection.resource).includes(context, revision)
         && revision >= context.server.reset_at();
+
     is_allowed
         .then(|| context.server.store.view_at(revision).ok())
         .flatten()
@@ -392,13 +441,16 @@ async fn resumed_view(
     let Ok(revision) = u64::try_from(token.revision) else {
         return linearizable(context).await;
     };
+
     view_at_least(context, revision).await?;
     let server = &context.server;
+
     let old = if server.ages.is_expired(revision) {
         None
     } else {
         old_view(context, selection, Revision(revision))
     };
+
     old.ok_or_else(|| ApiError::Expired {
         text: "The provided continue parameter is too old to display a consistent list result. You can start a new list without the continue parameter, or use the continue token in this response to retrieve the remainder of the results. Continuing with the provided token results in an inconsistent list - objects that were created, modified, or deleted between the time the first chunk was returned and now may show up in the list.".into(),
         resume: Some(ContinueToken { revision: -1, start: token.start.clone(), passed: None }.encode()),
@@ -443,28 +495,36 @@ fn page(
     } else {
         0
     };
+
     let all = selection.is_whole();
+
     let mut found: Box<dyn Iterator<Item = &Arc<Entry>>> = match converted {
         Some(converted) => Box::new(converted.iter()),
         None => candidates(view, selection, after.map(names)),
     };
+
     let mut items: Vec<Arc<Entry>> = Vec::new();
+
     for entry in found.by_ref().filter(|entry| all || selection.matches(entry)) {
         if limit > 0 && items.len() == limit {
             let last = items.last().map(|entry| start_of(selection, &entry.object.key));
             let whole = || view.count(&selection.resource, selection.namespace.as_deref());
+
             let remaining = all.then(|| match passed {
                 Some(passed) => whole().saturating_sub(passed.saturating_add(items.len())),
                 None => 1 + found.count(),
             });
+
             return ListPage {
                 items,
                 next: last,
                 remaining,
             };
         }
+
         items.push(entry.clone());
     }
+
     ListPage {
         items,
         next: None,
@@ -481,9 +541,11 @@ pub(super) fn candidates<'a>(
 ) -> Box<dyn Iterator<Item = &'a Arc<Entry>> + Send + 'a> {
     let namespace = selection.namespace.as_deref();
     let scope = namespace.or((!selection.is_namespaced).then_some(""));
+
     if let (Some(namespace), Some(name), None) = (scope, &selection.name, after) {
         return Box::new(view.find(&selection.resource, namespace, name).into_iter());
     }
+
     match (selection.attribute(), after) {
         (Some((name, value)), None) if mvcc::is_indexed(&selection.resource, name, value) => {
             Box::new(view.by_attribute_in(&selection.resource, namespace, name, value))

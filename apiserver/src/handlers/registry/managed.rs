@@ -59,6 +59,7 @@ pub(super) fn on_scale(
         reset: &FieldSet::default(),
         others: &[],
     };
+
     fields::update_managers(expected.schema, Some(old), wanted, &write);
 }
 
@@ -78,6 +79,7 @@ pub(super) fn on_request(
         reset: &FieldSet::default(),
         others: &[],
     };
+
     fields::update_managers(expected.schema, None, wanted, &write);
 }
 
@@ -100,6 +102,7 @@ fn record(
     if sub == Subresource::None {
         context.catalog.gates.set_defaults(&kind.resource, wanted, old);
     }
+
     let others: Vec<(&ServedKind, Tree, Tree)> = old.map_or_else(Vec::new, |old| {
         context
             .catalog
@@ -115,6 +118,7 @@ fn record(
             })
             .collect()
     });
+
     let others: Vec<VersionedUpdate<'_>> = others
         .iter()
         .map(|(other, old, new)| VersionedUpdate {
@@ -124,6 +128,7 @@ fn record(
             new,
         })
         .collect();
+
     let write = ManagedUpdate {
         manager: &manager(context, options),
         api_version: &kind.api_version,
@@ -132,6 +137,7 @@ fn record(
         reset: reset_fields(kind, sub),
         others: &others,
     };
+
     fields::update_managers(&kind.schema, old, wanted, &write);
 }
 
@@ -146,17 +152,22 @@ fn has_managers_of(kind: &ServedKind, object: &Tree) -> bool {
 pub(super) fn keep_times(wanted: &mut Tree, old: &Tree) -> bool {
     let metadata = &wanted["metadata"];
     let before = &old["metadata"];
+
     if !same_except(wanted, old, "metadata") || !same_except(metadata, before, "managedFields") {
         return false;
     }
+
     let managers = metadata.get("managedFields");
     let before = before.get("managedFields");
+
     if managers == before {
         return true;
     }
+
     if same_managers(managers.unwrap_or(&Tree::Null), before.unwrap_or(&Tree::Null)) {
         tree::carry_over(wanted, old, "metadata.managedFields");
     }
+
     wanted["metadata"] == old["metadata"]
 }
 
@@ -168,6 +179,7 @@ fn same_except(one: &Tree, other: &Tree, except: &str) -> bool {
             .flat_map(JsonObject::members)
             .rev()
     };
+
     let [one, other] = [one, other].map(|tree| members(tree).filter(|(key, _)| key.as_str() != except));
     one.eq(other)
 }
@@ -175,10 +187,12 @@ fn same_except(one: &Tree, other: &Tree, except: &str) -> bool {
 fn same_managers(wanted: &Tree, old: &Tree) -> bool {
     let mut wanted = items(wanted);
     let old = items(old);
+
     // Only the order by time can differ, so an entry is compared with those of its manager.
     let mut before: BTreeMap<_, Vec<&Tree>> = BTreeMap::new();
     let is_as_long = wanted.len() == old.len();
     old.for_each(|entry| before.entry(identity(entry)).or_default().push(entry));
+
     is_as_long
         && wanted.all(|entry| {
             before

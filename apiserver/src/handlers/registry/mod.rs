@@ -75,13 +75,16 @@ pub(crate) async fn serve(
     if let Some(text) = kind.strategy.deprecation() {
         context.warnings.add(text);
     }
+
     if kind.resource.plural == components::PLURAL && kind.resource.group.is_empty() {
         return components::serve(context, kind, target.verb);
     }
+
     history::check_query(
         context,
         matches!(target.verb, ResourceVerb::Get | ResourceVerb::List) && target.sub != Subresource::Scale,
     )?;
+
     // Each handler is boxed; otherwise the future of a GET would be as large as that of the largest handler.
     let answer: BoxFuture<'_, ApiResult<ApiResponse>> = match (target.verb, target.sub) {
         (ResourceVerb::Get, Subresource::Scale) => in_box(|| scale::get(context, kind)),
@@ -104,6 +107,7 @@ pub(crate) async fn serve(
             in_box(|| delete_collection::delete_collection(context, kind, bytes))
         }
     };
+
     answer.await
 }
 
@@ -154,8 +158,10 @@ impl RequestContext {
         } else {
             IncludeObjectPolicy::Metadata
         };
+
         let codec = &self.server.codec;
         let forms = &self.server.forms;
+
         Ok(ObjectRenderer {
             codec,
             forms,
@@ -196,6 +202,7 @@ impl RequestContext {
                 ResponseContent::Entry(entry, entry.revision),
             );
         }
+
         let tree = self.server.codec.tree(kind, entry, entry.revision)?;
         self.show(kind, accepted, code, ResponseContent::Tree(&tree))
     }

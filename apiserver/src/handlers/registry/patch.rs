@@ -27,17 +27,21 @@ pub(super) async fn patch(
     let accepted = context.accept_object()?;
     let patch_type = negotiate::patch_type(context.content_type())?;
     let options = WriteOptions::parse(&context.query, WriteVerb::Patch(patch_type))?;
+
     if patch_type == PatchType::Apply {
         let written = Box::pin(apply::apply(context, kind, sub, &options, &bytes)).await?;
         return context.show_written(kind, accepted, &written);
     }
+
     let patch = ParsedPatch::read(patch_type, &bytes)?;
+
     let written = update::apply(context, kind, sub, &options, |old| {
         let complete = if update::is_read_complete(kind) {
             old
         } else {
             &Tree::Null
         };
+
         let mut wanted = patch.apply(context, ExpectedKind::of(kind), old, complete, options.validation)?;
         update::set_defaults(context, kind, sub, &options, &mut wanted);
         update::check_name(context, &wanted)?;
@@ -45,6 +49,7 @@ pub(super) async fn patch(
         Ok(UpdatedObject::from_patch(wanted, old))
     })
     .await?;
+
     context.show_written(kind, accepted, &written)
 }
 
@@ -63,8 +68,10 @@ impl ParsedPatch {
         } else {
             "error decoding patch: "
         };
+
         let bad = |why: &dyn std::fmt::Display| ApiError::BadRequest(format!("{prefix}{why}"));
         let (tree, duplicates) = decode::json(bytes).map_err(|error| bad(&error))?;
+
         let strict = match (&tree, patch_type) {
             (Tree::Array(operations), PatchType::Json) => {
                 if operations.len() > patch::OPERATIONS_MAX {
@@ -73,10 +80,13 @@ impl ParsedPatch {
                         patch::OPERATIONS_MAX,
                         operations.len()
                     );
+
                     return Err(ApiError::TooLarge(format!("Request entity too large: {text}")));
                 }
+
                 let read = decode::typed(patch::operations_schema(), decode::BodySyntax::Json, bytes)
                     .map_err(|error| bad(&error))?;
+
                 read.strict
                     .into_iter()
                     .map(|text| format!("json patch {text}"))
@@ -90,11 +100,13 @@ impl ParsedPatch {
                 .collect(),
             (other, _) => return Err(bad(&mismatch(other, patch_type))),
         };
+
         let tree = match (tree, patch_type) {
             (Tree::Null, PatchType::Json) => Tree::Array(Vec::new()),
             (Tree::Null, _) => Tree::Object(json_tree::Map::new()),
             (tree, _) => tree,
         };
+
         Ok(Self {
             patch_type,
             tree,
@@ -117,18 +129,23 @@ impl ParsedPatch {
             PatchType::Merge => patch::merge(old, &self.tree),
             _ => patch::strategic(expected.schema, old, &self.tree),
         };
+
         let mut wanted = patched().map_err(patch_error)?;
+
         // Errors show the patched object as it was before conversion to the schema; for a strategic merge
         // patch they show the patch.
         let shown = || match self.patch_type {
             PatchType::Strategic => patch::go_text(&self.tree),
             _ => patched().unwrap_or_default().to_string(),
         };
+
         if expected.schema.custom.is_some() {
             custom::check_identity(expected, &wanted)?;
         }
+
         self.check_type(expected, &wanted)
             .map_err(|why| invalid(&shown(), &why))?;
+
         let RemovedFields { unknown, empties } =
             match decode::complete(expected.schema, &mut wanted, complete) {
                 Ok(completed) => completed,
@@ -138,13 +155,16 @@ impl ParsedPatch {
                 }
                 Err(CompleteError::Type(error)) => return Err(invalid(&shown(), &error.to_string())),
             };
+
         context.empties.keep(empties);
+
         let complaints: Vec<String> = self
             .strict
             .iter()
             .cloned()
             .chain(unknown.iter().map(|path| decode::unknown_field(path)))
             .collect();
+
         match validation {
             FieldValidation::Strict if !complaints.is_empty() => {
                 return Err(invalid(
@@ -155,6 +175,7 @@ impl ParsedPatch {
             FieldValidation::Warn => complaints.into_iter().for_each(|text| context.warnings.add(text)),
             _ => {}
         }
+
         Ok(wanted)
     }
 
@@ -163,39 +184,47 @@ impl ParsedPatch {
         if self.patch_type == PatchType::Strategic {
             return Ok(());
         }
+
         let (version, kind) = decode::type_meta(wanted).map_err(|error| error.to_string())?;
+
         if expected.schema.custom.is_none()
             && !kind.is_empty()
             && (kind != expected.kind || version != expected.api_version())
         {
             let (_, short) = version.split_once('/').unwrap_or(("", version));
+
             return Err(format!(
                 "unable to decode {short}, Kind={kind} into {}",
                 expected.kind
             ));
         }
+
         Ok(())
     }
 }
 
 fn mismatch(tree: &Tree, patch_type: PatchType) -> String {
     let have = json_type(tree);
+
     let wanted = if patch_type == PatchType::Json {
         "[]handlers.jsonPatchOp"
     } else {
         "map[string]interface {}"
     };
+
     format!("json: cannot unmarshal {have} into Go value of type {wanted}")
 }
 
 /// The error for a patch whose result is not a valid object: status 422 about the field `patch`.
 fn invalid(shown: &str, why: &str) -> ApiError {
     let message = format!("Invalid value: {}: {why}", kinds::field::quote(shown));
+
     let cause = StatusCause {
         reason: "FieldValueInvalid".into(),
         message,
         field: "patch".into(),
     };
+
     ApiError::Invalid {
         group: String::new(),
         kind: String::new(),

@@ -47,6 +47,7 @@ impl NodeReader {
         if &*kind.stored_as != "pods" {
             return None;
         }
+
         let node = access::node::identity(&context.user).filter(|node| selected_node != Some(node))?;
         let get = RequestAttributes::resource("get", "", "pods").in_namespace(context.namespace());
         context.check(&get).is_err().then(|| Self(node.to_owned()))
@@ -71,11 +72,14 @@ impl NodeReader {
                 .then(|| of(renderer, pod, pod.revision))
                 .transpose()
         });
+
         let facts = facts.collect::<ApiResult<Vec<Option<Tree>>>>()?;
+
         let contents = pods.iter().zip(&facts).map(|(pod, facts)| match facts {
             Some(facts) => ResponseContent::Tree(facts),
             None => ResponseContent::Entry(pod, pod.revision),
         });
+
         renderer.contents(&contents.collect::<Vec<_>>(), meta)
     }
 }
@@ -83,10 +87,12 @@ impl NodeReader {
 /// The facts of a pod, with this resourceVersion. They are cached, because every node asks for the same ones.
 pub(super) fn of(renderer: ObjectRenderer<'_>, pod: &Entry, revision: Revision) -> ApiResult<Tree> {
     let key = FormKey::new(pod.revision.0, renderer.kind, ObjectForm::PodFacts);
+
     let json = renderer.forms.get(pod.revision.0, key, || {
         let whole = renderer.codec.tree(renderer.kind, pod, pod.revision)?;
         Ok::<_, ApiError>(Bytes::from(reduced(&whole).to_string()))
     })?;
+
     let mut facts = serde_json::from_slice(&json).expect("the JSON was encoded here");
     set_revision(&mut facts, revision);
     Ok(facts)
@@ -94,20 +100,24 @@ pub(super) fn of(renderer: ObjectRenderer<'_>, pod: &Entry, revision: Revision) 
 
 fn reduced(pod: &Tree) -> Tree {
     let mut facts = picked(pod, &FIELDS);
+
     for list in ["spec.containers", "spec.initContainers"] {
         let containers = tree::list_at(pod, list).iter();
         let containers = containers.map(|container| picked(container, &["name", "ports", "restartPolicy"]));
         tree::set(&mut facts, list, containers.collect::<Vec<_>>());
     }
+
     facts
 }
 
 fn picked(from: &Tree, paths: &[&str]) -> Tree {
     let mut picked = json!({});
+
     for path in paths {
         if let Some(value) = tree::at(from, path) {
             tree::set(&mut picked, path, value.clone());
         }
     }
+
     picked
 }

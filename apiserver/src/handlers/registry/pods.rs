@@ -38,6 +38,7 @@ fn created(accepted: negotiate::AcceptedMedia) -> ApiResponse {
     static STATUS: LazyLock<Tree> = LazyLock::new(
         || json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201}),
     );
+
     reply::tree(
         201,
         negotiate::AcceptedMedia {
@@ -58,32 +59,40 @@ pub(super) async fn bind(
     let accepted = context.accept_object()?;
     let options = WriteOptions::parse(&context.query, WriteVerb::Create)?;
     let schema = BINDING.ok_or(ApiError::NoSuchResource)?;
+
     let expected = ExpectedKind {
         schema,
         group: "",
         version: "v1",
         kind: "Binding",
     };
+
     let mut wanted = body::decode_as(context, expected, &bytes, options.validation)?.tree;
     let pods = pods(context)?;
     super::create::check_namespace(context, pods, &mut wanted)?;
+
     let name = match context.info.path_name.as_str() {
         "" => tree::str_at(&wanted, "metadata.name").to_owned(),
         name => {
             if let Some(text) = rules::bad_request(&wanted, name) {
                 return Err(ApiError::BadRequest(text));
             }
+
             name.to_owned()
         }
     };
+
     prepare_binding(context, kind, &mut wanted)?;
     let errors = rules::validate(&wanted);
+
     if !errors.is_empty() {
         return Err(ApiError::Plain(field::summary(&errors)));
     }
+
     let sub = context.info.subresource.as_str();
     let operation = AdmissionOperation::Create;
     let dry_run = options.dry_run;
+
     let wanted = ask_about(
         WriteAttributes {
             context,
@@ -96,12 +105,15 @@ pub(super) async fn bind(
         wanted,
     )
     .await?;
+
     let key = Key::new(pods.stored_as.clone(), context.namespace(), name.as_str());
+
     for _ in 0..ATTEMPTS_MAX {
         if bind_once(context, pods, &key, &wanted, &options).await? {
             return Ok(created(accepted));
         }
     }
+
     Err(ApiError::conflict(
         &GroupResource::new("", "pods/binding"),
         &name,
@@ -117,17 +129,22 @@ async fn bind_once(
     options: &WriteOptions,
 ) -> ApiResult<bool> {
     let view = linearizable(context).await?;
+
     let entry = view
         .get(key)
         .ok_or_else(|| ApiError::not_found(&kind.group_resource, &key.name))?;
+
     drop(view);
+
     // A scheduler has chosen the node for one pod, and not for a later one with its name.
     let revision = entry.revision.to_string();
+
     for (field, path, have) in [
         ("UID", "metadata.uid", &*entry.object.uid),
         ("ResourceVersion", "metadata.resourceVersion", &revision),
     ] {
         let wanted = tree::str_at(wanted, path);
+
         if !wanted.is_empty() && wanted != have {
             return Err(super::update::failed_precondition(
                 kind,
@@ -137,15 +154,20 @@ async fn bind_once(
             ));
         }
     }
+
     let mut pod = context.server.codec.tree(kind, &entry, entry.revision)?;
+
     binding::bind(&mut pod, wanted, context.now)
         .map_err(|text| ApiError::conflict(&GroupResource::new("", "pods/binding"), &key.name, text))?;
+
     if options.dry_run {
         return Ok(true);
     }
+
     let object = context.server.codec.object(kind, key.clone(), &pod)?;
     drop(pod);
     let preconditions = vec![Precondition::AtRevision(key.clone(), entry.revision)];
+
     Ok(matches!(
         propose(context, preconditions, vec![mvcc::WriteOperation::Put(object)]).await?,
         ProposalOutcome::Applied(..)
@@ -161,22 +183,28 @@ pub(super) async fn evict(
     let accepted = context.accept_object()?;
     let options = WriteOptions::parse(&context.query, WriteVerb::Create)?;
     let schema = schema::kind("policy", "v1", "Eviction").ok_or(ApiError::NoSuchResource)?;
+
     let expected = ExpectedKind {
         schema,
         group: "policy",
         version: eviction_version(context, &bytes),
         kind: "Eviction",
     };
+
     let mut wanted = body::decode_as(context, expected, &bytes, options.validation)?.tree;
     super::create::check_namespace(context, kind, &mut wanted)?;
+
     if let Some(text) = policy::eviction::bad_request(&wanted, &context.info.path_name) {
         return Err(ApiError::BadRequest(text));
     }
+
     let errors = policy::eviction::validate(&wanted);
+
     if !errors.is_empty() {
         let (word, group) = policy::eviction::ERROR_KIND;
         return Err(ApiError::invalid(group, word, &context.info.path_name, &errors));
     }
+
     review_eviction(context, kind, &mut wanted, &options).await?;
     let requested: Vec<&str> = context.query.all("dryRun").collect();
     let dry_run = policy::eviction::dry_run(&wanted, &requested).map_err(ApiError::Plain)?;
@@ -197,6 +225,7 @@ fn eviction_version(context: &RequestContext, bytes: &[u8]) -> &'static str {
         }
         _ => api_version(schema::decode::json(bytes).ok().map(|(tree, _)| tree)),
     };
+
     if version == "policy/v1beta1" {
         "v1beta1"
     } else {
@@ -219,6 +248,7 @@ async fn review_eviction(
     let sub = Subresource::Eviction;
     let operation = AdmissionOperation::Create;
     let dry_run = options.dry_run;
+
     let subject = WriteAttributes {
         context,
         kind,
@@ -227,8 +257,10 @@ async fn review_eviction(
         dry_run,
         delete: None,
     };
+
     *wanted = ask_about(subject, std::mem::take(wanted)).await?;
     let view = linearizable(context).await?;
+
     // Nothing is written with these preconditions: the eviction reads the pod again.
     let mut effects = AdmissionEffects::default();
     let mut review = PluginRequest::new(context, kind, sub, operation, &view, dry_run, &mut effects);
@@ -240,10 +272,12 @@ fn delete_options(wanted: &Tree) -> ApiResult<DeleteOptions> {
     let mut inside = tree::at(wanted, "deleteOptions")
         .cloned()
         .unwrap_or_else(|| json!({}));
+
     // The version of options inside another object is not checked.
     tree::remove(&mut inside, "apiVersion");
     tree::remove(&mut inside, "kind");
     let bytes = serde_json::to_vec(&inside).map_err(|error| ApiError::Internal(error.to_string()))?;
+
     DeleteOptions::parse(
         &crate::resources::request::query::QueryParams::default(),
         &bytes,
@@ -258,37 +292,47 @@ async fn evict_key(
     delete: &DeleteOptions,
 ) -> ApiResult<()> {
     let key = context.key(kind);
+
     for _ in 0..ATTEMPTS_MAX {
         let view = linearizable(context).await?;
+
         let entry = view
             .get(&key)
             .ok_or_else(|| ApiError::not_found(&kind.group_resource, &key.name))?;
+
         let pod = context.server.codec.tree(kind, &entry, entry.revision)?;
         let grant = grant(context, &view, &pod)?;
         let warning = volume_warning(context, &view, &pod);
         let mut delete = delete.clone();
         let ties_revision = grant.at_this_revision && delete.revision.is_none();
+
         if ties_revision {
             delete.revision = Some(entry.revision.to_string());
         }
+
         if !delete.dry_run && wanted_is(&entry, &delete) {
             let Some(marked) = mark(context, kind, &entry, pod, grant.budget).await? else {
                 continue;
             };
+
             delete.revision = delete.revision.map(|_| marked.to_string());
         }
+
         let is_another = delete.uid.as_deref().is_some_and(|uid| uid != &*entry.object.uid);
+
         match delete_key(context, kind, &key, &delete, DeleteAdmission::Passed).await {
             // The pod changed after the budgets were checked: check them again.
             Err(ApiError::Conflict { .. }) if ties_revision && !is_another => {}
             deleted => {
                 let (DeleteOutcome::Deleted(..) | DeleteOutcome::Waiting(_) | DeleteOutcome::DryRun(..)) =
                     deleted?;
+
                 warning.into_iter().for_each(|text| context.warnings.add(text));
                 return Ok(());
             }
         }
     }
+
     Err(ApiError::conflict(
         &kind.group_resource,
         &key.name,
@@ -301,21 +345,26 @@ fn volume_warning(context: &RequestContext, view: &View, pod: &Tree) -> Option<S
     let objects = context.objects(view);
     let namespace = tree::str_at(pod, "metadata.namespace");
     let node = tree::str_at(pod, "spec.nodeName");
+
     let is_built_in = |name: &&str| {
         objects
             .core("persistentvolumeclaims", namespace, name)
             .is_some_and(|claim| {
                 let volume = objects.core("persistentvolumes", "", tree::str_at(&claim, "spec.volumeName"));
+
                 volume.is_some_and(|volume| {
                     Dataset::of(&volume).is_some()
                         && claim_uid(&volume) == tree::str_at(&claim, "metadata.uid")
                 })
             })
     };
+
     let volumes = tree::list_at(pod, "spec.volumes").iter();
+
     let claim = volumes
         .filter_map(|volume| volume["persistentVolumeClaim"]["claimName"].as_str())
         .find(is_built_in)?;
+
     (objects.core("nodes", "", node)?["spec"]["unschedulable"] == true).then(|| {
         format!(
             "the volume of the claim {namespace}/{claim} stays on {node}, so its pods cannot run until the node is \
@@ -345,16 +394,21 @@ fn grant(context: &RequestContext, view: &View, pod: &Tree) -> ApiResult<Evictio
         .catalog
         .find("policy", "v1", "poddisruptionbudgets")
         .ok_or(ApiError::NoSuchResource)?;
+
     let namespace = tree::str_at(pod, "metadata.namespace");
     let codec = &context.server.codec;
     let mut selecting: Vec<(Arc<Entry>, Tree)> = Vec::new();
+
     for entry in view.list(&budgets.stored_as, Some(namespace), None) {
         let budget = codec.tree(budgets, entry, entry.revision)?;
+
         if eviction::selects(&budget, pod) {
             selecting.push((entry.clone(), budget));
         }
     }
+
     let trees: Vec<Tree> = selecting.iter().map(|(_, budget)| budget.clone()).collect();
+
     match eviction::decide(pod, &trees, context.now) {
         EvictionDecision::Delete { at_this_revision } => Ok(EvictionGrant { at_this_revision, budget: None }),
         EvictionDecision::Charge(tree) => {
@@ -379,6 +433,7 @@ fn grant(context: &RequestContext, view: &View, pod: &Tree) -> ApiResult<Evictio
 /// Whether the preconditions of the deletion match the pod. If not, the deletion itself returns the error.
 fn wanted_is(entry: &Entry, delete: &DeleteOptions) -> bool {
     let revision = entry.revision.to_string();
+
     delete.uid.as_deref().is_none_or(|uid| uid == &*entry.object.uid)
         && delete.revision.as_deref().is_none_or(|wanted| wanted == revision)
 }
@@ -398,16 +453,21 @@ async fn mark(
     let key = entry.object.key.clone();
     let mut preconditions = vec![Precondition::AtRevision(key.clone(), entry.revision)];
     let mut operations = Vec::new();
+
     if let Some(ChargedBudget { kind, entry, tree }) = charged {
         let key = entry.object.key.clone();
+
         operations.push(mvcc::WriteOperation::Put(codec.object(
             &kind,
             key.clone(),
             &tree,
         )?));
+
         preconditions.push(Precondition::AtRevision(key, entry.revision));
     }
+
     operations.push(mvcc::WriteOperation::Put(codec.object(kind, key, &pod)?));
+
     match propose(context, preconditions, operations).await? {
         ProposalOutcome::Applied(_, revision) => Ok(Some(revision)),
         ProposalOutcome::Refused(_) => Ok(None),

@@ -24,7 +24,9 @@ pub(crate) async fn linearizable(context: &RequestContext) -> ApiResult<View> {
     if let Some(staging) = &context.staging {
         return Ok(staging.view());
     }
+
     let _span = context.span("confirm the read");
+
     context
         .server
         .store
@@ -36,10 +38,13 @@ pub(crate) async fn linearizable(context: &RequestContext) -> ApiResult<View> {
 /// Returns a view that contains at least `revision`, waiting up to [`WAIT_SECONDS_MAX`] seconds for it.
 pub(crate) async fn view_at_least(context: &RequestContext, revision: u64) -> ApiResult<View> {
     let view = context.server.store.view();
+
     if view.revision().0 >= revision {
         return Ok(view);
     }
+
     let waiting = context.server.store.at_least(Revision(revision));
+
     match tokio::time::timeout(Duration::from_secs(WAIT_SECONDS_MAX), waiting).await {
         Ok(view) => view.map_err(|error| read_error(&error)),
         Err(_) => Err(ApiError::RevisionTooLarge {
@@ -76,6 +81,7 @@ pub(crate) async fn propose(
         None => {
             capacity::check(context, &operations)?;
             let origin = Arc::new(context.origin());
+
             if let Some(main) = operations.last() {
                 context
                     .server
@@ -83,18 +89,22 @@ pub(crate) async fn propose(
                     .activity
                     .written(&main.key().resource, &origin.client);
             }
+
             let _span = context.span("replicate");
             let fence = context.fence;
             let origin = Some(origin);
+
             let transaction = Transaction {
                 preconditions,
                 operations,
                 fence,
                 origin,
             };
+
             context.server.store.propose_in(context.epoch, transaction).await
         }
     };
+
     match outcome {
         Ok(CommandOutcome::Applied { entries, last, .. }) => Ok(ProposalOutcome::Applied(entries, last)),
         Ok(CommandOutcome::Refused { .. })

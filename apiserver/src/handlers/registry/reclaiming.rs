@@ -12,9 +12,11 @@ use crate::state::context::RequestContext;
 pub(super) fn deletes_volume(context: &RequestContext, object: &StoredObject) -> bool {
     let codec = &context.server.codec;
     let view = context.server.store.view();
+
     let old = view
         .entry(&object.key)
         .and_then(|entry| codec.stored_tree(&entry.object).ok());
+
     old.zip(codec.stored_tree(object).ok())
         .is_some_and(|(old, new)| is_step(old, new))
 }
@@ -24,16 +26,19 @@ fn is_step(old: Value, new: Value) -> bool {
     if directories::is_own(&old) && matches!(str_at(&new, "status.phase"), "Released" | "Failed") {
         return true;
     }
+
     let rest = |mut node: Value| {
         let mut annotations = node["metadata"]["annotations"]
             .as_object()
             .cloned()
             .unwrap_or_default();
+
         annotations.retain(|key, _| key != UNUSED && key != KEPT && key != COPIES);
         remove(&mut node, "metadata.annotations");
         remove(&mut node, "metadata.managedFields");
         (node, annotations)
     };
+
     rest(old) == rest(new)
 }
 
@@ -48,6 +53,7 @@ mod tests {
     fn other_changes_of_volumes_and_nodes_are_no_steps() {
         let volume = |provisioner: &str, phase: &str| json!({"metadata": {"annotations": {PROVISIONED_BY: provisioner}}, "status": {"phase": phase}});
         let node = |metadata: Value| json!({ "metadata": metadata });
+
         for (old, new, expected) in [
             (
                 volume(PROVISIONER, "Bound"),

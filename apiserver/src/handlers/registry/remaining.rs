@@ -44,6 +44,7 @@ impl UnsentObjects {
         let other_bytes = other_bytes + entries.capacity() * size_of::<Arc<Entry>>();
         let stored_bytes = stored_bytes(&entries);
         let count_at = Instant::now() + COUNT_PAUSE;
+
         let remaining = Self {
             entries: entries.into(),
             stored_bytes,
@@ -51,6 +52,7 @@ impl UnsentObjects {
             other_bytes,
             count_at,
         };
+
         remaining.count(context)?;
         Ok(remaining)
     }
@@ -81,6 +83,7 @@ impl UnsentObjects {
                 self.count(context).map_err(SendInterruption::NoMemory)?;
                 self.count_at = Instant::now() + COUNT_PAUSE;
             }
+
             if let Ok(room) = tokio::time::timeout_at(self.count_at, outlet.room(bytes)).await {
                 return room.map_err(|_| SendInterruption::ClientGone);
             }
@@ -91,6 +94,7 @@ impl UnsentObjects {
         let is_shared = self
             .revision
             .is_some_and(|revision| revision >= context.server.store.oldest());
+
         context.keep(self.other_bytes + if is_shared { 0 } else { self.stored_bytes })
     }
 }

@@ -32,30 +32,39 @@ pub(crate) async fn serve(
         partial_list: false,
         watch: false,
     })?;
+
     let options = WriteOptions::parse(&context.query, WriteVerb::Create)?;
     let mut review = registry::decode_body(context, kind, &bytes, options.validation)?;
+
     if kind.resource.namespaced {
         registry::check_namespace(context, kind, &mut review)?;
     }
+
     if let Some(text) = kind.strategy.bad_request(&review) {
         return Err(ApiError::BadRequest(text));
     }
+
     // The response to these two is a new object without the metadata of the request.
     let is_new_object = matches!(
         kind.resource.plural.as_str(),
         "selfsubjectreviews" | "selfsubjectrulesreviews"
     );
+
     if !is_new_object {
         registry::record_creator(context, kind, &options, &mut review);
     }
+
     write::prepare_create(&*kind.strategy, context.catalog.gates, &mut review);
     let errors = kind.strategy.validate(&review);
+
     if !errors.is_empty() {
         let (word, group) = kind.strategy.error_kind();
         return Err(ApiError::invalid(group, word, "", &errors));
     }
+
     let operation = AdmissionOperation::Create;
     let dry_run = options.dry_run;
+
     let mut review = ask_about(
         WriteAttributes {
             context,
@@ -68,6 +77,7 @@ pub(crate) async fn serve(
         review,
     )
     .await?;
+
     answer(context, kind, &mut review).await;
     context.show(kind, accepted, 201, ResponseContent::Tree(&review))
 }
@@ -75,19 +85,24 @@ pub(crate) async fn serve(
 async fn answer(context: &RequestContext, kind: &ServedKind, review: &mut Tree) {
     let server = &context.server;
     let permissions = server.permissions();
+
     let status = match kind.resource.plural.as_str() {
         "tokenreviews" => {
             let view = server.store.view();
             let objects = context.objects(&view);
+
             let audiences: Vec<String> = tree::strings_at(review, "spec.audiences")
                 .into_iter()
                 .map(str::to_owned)
                 .collect();
+
             let token = tree::str_at(review, "spec.token");
+
             let identified = server
                 .identities
                 .identify(token, &audiences, context.now, &objects)
                 .await;
+
             if let Some(used) = identified
                 .as_ref()
                 .ok()
@@ -95,6 +110,7 @@ async fn answer(context: &RequestContext, kind: &ServedKind, review: &mut Tree) 
             {
                 token_use::note(server, used, &context.warnings).await;
             }
+
             access::authn::review_status(identified)
         }
         "selfsubjectreviews" => {
@@ -105,13 +121,17 @@ async fn answer(context: &RequestContext, kind: &ServedKind, review: &mut Tree) 
             let namespace = tree::str_at(review, "spec.namespace").to_owned();
             review["spec"] = json!({});
             let mut status = rbac::rules_review_status(permissions.roles(), &context.user, &namespace);
+
             if !server.config.authorization_webhooks.is_empty() {
                 let others = status["evaluationError"].as_str().map(str::to_owned);
                 let own = "webhook authorizer does not support user rule resolution".to_owned();
+
                 status["evaluationError"] =
                     values::go::aggregate(&others.into_iter().chain([own]).collect::<Vec<_>>()).into();
+
                 status["incomplete"] = true.into();
             }
+
             status
         }
         plural => {
@@ -119,11 +139,14 @@ async fn answer(context: &RequestContext, kind: &ServedKind, review: &mut Tree) 
             let specification = rbac::specification(review.get("spec").unwrap_or(&Value::Null), requester);
             let user = &specification.user;
             let attributes = &specification.attributes;
+
             let decision = permissions
                 .decide(|authorizer| authorizer.authorize(user, attributes))
                 .await;
+
             rbac::status(&specification, &decision)
         }
     };
+
     review["status"] = status;
 }

@@ -57,16 +57,19 @@ pub(crate) enum RequestRoute {
 /// Finds the handler of a request and checks path, method, patch type and `Accept`.
 pub(crate) fn find(kind: &ServedKind, context: &RequestContext) -> ApiResult<RequestRoute> {
     let route = route(kind, &context.info, &context.method, context.query.flag("watch"))?;
+
     if let RequestRoute::Resource(ResourceOperation {
         verb: ResourceVerb::Patch,
         ..
     }) = route
     {
         let patch_type = negotiate::patch_type(context.content_type())?;
+
         if kind.custom.is_some() && patch_type == negotiate::PatchType::Strategic {
             return Err(ApiError::UnsupportedMediaType(CUSTOM_PATCH_TYPES.to_owned()));
         }
     }
+
     if !matches!(route, RequestRoute::Connect(_)) {
         let listable = matches!(
             route,
@@ -75,8 +78,10 @@ pub(crate) fn find(kind: &ServedKind, context: &RequestContext) -> ApiResult<Req
                 ..
             })
         );
+
         negotiate::route_accepts(context.accept(), listable)?;
     }
+
     Ok(route)
 }
 
@@ -84,21 +89,27 @@ fn route(kind: &ServedKind, info: &RequestInfo, method: &Method, watch: bool) ->
     if kind.resource.namespaced != info.in_namespace {
         return across_namespaces(kind, info, method, watch);
     }
+
     let empty = |part: &String| part.is_empty();
+
     if info.rest.iter().any(empty) && info.subresource != "proxy" {
         return Err(ApiError::NoSuchResource);
     }
+
     if !info.subresource.is_empty() {
         let missing = || match kind.custom {
             Some(_) => ApiError::not_found(&kind.group_resource, &info.path_name),
             None => ApiError::NoSuchResource,
         };
+
         let sub = kind.subresource(&info.subresource).ok_or_else(missing)?;
         return subresource(&kind.resource.plural, sub, info, method);
     }
+
     if !info.rest.is_empty() || (info.in_namespace && info.namespace.is_empty()) {
         return Err(ApiError::NoSuchResource);
     }
+
     if info.path_name.is_empty() {
         collection(kind, info, method, watch)
     } else {
@@ -114,9 +125,11 @@ fn across_namespaces(
     watch: bool,
 ) -> ApiResult<RequestRoute> {
     let listable = kind.resource.namespaced && kind.has_verb("list");
+
     if !listable || !info.path_name.is_empty() || !info.subresource.is_empty() {
         return Err(ApiError::NoSuchResource);
     }
+
     if *method == Method::GET {
         collection(kind, info, method, watch)
     } else {
@@ -145,12 +158,14 @@ fn collection(
         }
         _ => return Err(ApiError::MethodNotAllowed),
     };
+
     if kind.is_stored() {
         return Ok(RequestRoute::Resource(ResourceOperation {
             verb,
             sub: Subresource::None,
         }));
     }
+
     Ok(if kind.resource.plural == "bindings" {
         RequestRoute::Resource(ResourceOperation {
             verb,
@@ -165,6 +180,7 @@ fn item(kind: &ServedKind, info: &RequestInfo, method: &Method) -> ApiResult<Req
     if !kind.is_stored() {
         return Err(ApiError::NoSuchResource);
     }
+
     let (verb, word) = match *method {
         Method::GET if info.watch_prefix => (ResourceVerb::Watch, "watch"),
         _ if info.watch_prefix => return Err(ApiError::MethodNotAllowed),
@@ -174,7 +190,9 @@ fn item(kind: &ServedKind, info: &RequestInfo, method: &Method) -> ApiResult<Req
         Method::DELETE => (ResourceVerb::Delete, "delete"),
         _ => return Err(ApiError::MethodNotAllowed),
     };
+
     may(kind, word)?;
+
     Ok(RequestRoute::Resource(ResourceOperation {
         verb,
         sub: Subresource::None,
@@ -205,12 +223,15 @@ fn subresource(
         Method::HEAD | Method::OPTIONS if sub.name == "proxy" => "get",
         _ => "",
     };
+
     if !info.rest.is_empty() && sub.name != "proxy" {
         return Err(ApiError::NoSuchResource);
     }
+
     if !sub.verbs.contains(&word) {
         return Err(ApiError::MethodNotAllowed);
     }
+
     let stream = match (plural, sub.name) {
         (_, "exec") => Some(StreamSubresource::Exec),
         (_, "attach") => Some(StreamSubresource::Attach),
@@ -221,15 +242,19 @@ fn subresource(
         ("services", "proxy") => Some(StreamSubresource::ServiceProxy),
         _ => None,
     };
+
     if let Some(stream) = stream {
         return Ok(RequestRoute::Connect(stream));
     }
+
     let part = Subresource::parse(sub.name).ok_or(ApiError::NoSuchResource)?;
+
     let verb = match word {
         "get" => ResourceVerb::Get,
         "create" => ResourceVerb::Create,
         "update" => ResourceVerb::Update,
         _ => ResourceVerb::Patch,
     };
+
     Ok(RequestRoute::Resource(ResourceOperation { verb, sub: part }))
 }

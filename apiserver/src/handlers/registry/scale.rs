@@ -25,6 +25,7 @@ use std::sync::{Arc, LazyLock};
 fn expected() -> ExpectedKind<'static> {
     static SCALE: LazyLock<&Schema> =
         LazyLock::new(|| schema::kind("autoscaling", "v1", "Scale").expect("the schema contains Scale"));
+
     ExpectedKind {
         schema: *SCALE,
         group: "autoscaling",
@@ -38,9 +39,11 @@ fn of(context: &RequestContext, kind: &ServedKind, parent: &Tree) -> ApiResult<T
     let mut current = kind.scale_of(parent);
     let managers = tree::at(parent, "metadata.managedFields");
     let managers = managers_of::of_parent(managers, &versions(context, kind)).map_err(ApiError::Plain)?;
+
     if !managers.is_null() {
         tree::set(&mut current, "metadata.managedFields", managers);
     }
+
     Ok(current)
 }
 
@@ -57,6 +60,7 @@ fn versions<'a>(context: &'a RequestContext, kind: &'a ServedKind) -> Vec<Replic
         .catalog
         .other_versions(kind)
         .filter(|other| other.scale().is_some());
+
     std::iter::once(kind).chain(others).map(replicas).collect()
 }
 
@@ -68,6 +72,7 @@ fn show(
     parent: &Tree,
 ) -> ApiResult<ApiResponse> {
     let scale = kind.scale_of(parent);
+
     match accepted.shape {
         ResponseShape::Table(beta) => {
             let include = IncludeObjectPolicy::parse(context.query.text("includeObject"))?;
@@ -91,19 +96,24 @@ fn show(
 pub(super) async fn get(context: &RequestContext, kind: &Arc<ServedKind>) -> ApiResult<ApiResponse> {
     let accepted = context.accept_object()?;
     let view = get::view(context).await?;
+
     let entry = view
         .get(&context.key(kind))
         .ok_or_else(|| ApiError::not_found(&kind.group_resource, &context.info.path_name))?;
+
     drop(view);
     let entry = conversion::entry(&context.server, kind, &entry).await?;
     let parent = context.server.codec.tree(kind, &entry, entry.revision)?;
+
     if kind.scale().is_some() && tree::at(&parent, kind.replicas_path()).is_none() {
         let text = format!(
             "the spec replicas field \".{}\" does not exist",
             kind.replicas_path()
         );
+
         return Err(ApiError::Internal(text));
     }
+
     show(context, kind, accepted, 200, &parent)
 }
 
@@ -119,28 +129,35 @@ pub(super) async fn update(
     let mut wanted = body::decode_as(context, expected(), &bytes, options.validation)?.tree;
     super::create::check_namespace(context, kind, &mut wanted)?;
     update::check_name(context, &wanted)?;
+
     let written = update::apply(context, kind, Subresource::Scale, &options, |old| {
         if let Some(uids) = other_uid(&wanted, old) {
             return Err(update::failed_precondition(kind, &context.key(kind), "UID", uids));
         }
+
         let current = of(context, kind, old)?;
         let mut wanted = wanted.clone();
         managed::on_scale(context, expected(), &options, &mut wanted, &current);
+
         if kind.scale().is_some() {
             // As upstream, this needs no resourceVersion, although other updates of a custom resource do.
             let tree = into_parent(context, kind, &wanted, old, |_| ())?;
+
             return Ok(UpdatedObject {
                 has_managers: true,
                 ..UpdatedObject::from_patch(tree, old)
             });
         }
+
         let tree = into_parent(context, kind, &wanted, old, managed::without_revision)?;
+
         Ok(UpdatedObject {
             has_managers: true,
             ..UpdatedObject::from(tree)
         })
     })
     .await?;
+
     answer(context, kind, accepted, &written)
 }
 
@@ -154,24 +171,31 @@ pub(super) async fn patch(
     let patch_type = negotiate::patch_type(context.content_type())?;
     let options = WriteOptions::parse(&context.query, WriteVerb::Patch(patch_type))?;
     let change = ScalePatch::read(patch_type, &bytes)?;
+
     let written = update::apply(context, kind, Subresource::Scale, &options, |old| {
         let current = of(context, kind, old)?;
         let wanted = change.apply(context, &options, &current)?;
+
         // Upstream ignores the uid in a patch for a custom resource.
         if let Some((wanted, have)) = other_uid(&wanted, old).filter(|_| kind.scale().is_none()) {
             let text =
                 format!("Precondition failed: UID in precondition: {wanted}, UID in object meta: {have}");
+
             let resource =
                 GroupResource::new(&kind.resource.group, format!("{}/scale", kind.resource.plural));
+
             return Err(ApiError::conflict(&resource, &context.info.path_name, text));
         }
+
         let tree = into_parent(context, kind, &wanted, old, |_| ())?;
+
         Ok(UpdatedObject {
             has_managers: true,
             ..UpdatedObject::from_patch(tree, old)
         })
     })
     .await?;
+
     answer(context, kind, accepted, &written)
 }
 
@@ -201,6 +225,7 @@ impl ScalePatch {
             Self::Patch(patch) => {
                 let mut wanted =
                     patch.apply(context, expected(), current, &Tree::Null, options.validation)?;
+
                 managed::on_scale(context, expected(), options, &mut wanted, current);
                 Ok(wanted)
             }
@@ -221,29 +246,37 @@ fn into_parent(
     if kind.scale().is_none() {
         check(context, wanted)?;
     }
+
     let mut parent = old.clone();
     prepare(&mut parent);
     let field = kind.replicas_path();
     scale::apply(wanted, &mut parent, field);
+
     if kind.custom.is_some() && !kind.converts {
         // The object around the replicas may be new, and have defaults. A read that converts adds those of the stored version.
         schema::default::apply(&kind.schema, &mut parent)?;
     }
+
     let [before, after] = [old, wanted].map(|tree| tree::at(tree, "metadata.managedFields"));
     let managers = managers_of::to_parent(before, after, &replicas(kind), &versions(context, kind));
+
     match managers.map_err(ApiError::Plain)? {
         Tree::Null => drop(tree::remove(&mut parent, "metadata.managedFields")),
         managers => tree::set(&mut parent, "metadata.managedFields", managers),
     }
+
     Ok(parent)
 }
 
 fn check(context: &RequestContext, wanted: &Tree) -> ApiResult<()> {
     let mut named = wanted.clone();
+
     if tree::str_at(&named, "metadata.namespace").is_empty() {
         tree::set(&mut named, "metadata.namespace", context.namespace());
     }
+
     let errors = scale::validate(&named);
+
     if errors.is_empty() {
         Ok(())
     } else {
@@ -268,6 +301,7 @@ fn answer(
         }
         WriteOutcome::NotStored(tree, _) => ResponseContent::Tree(tree),
     };
+
     show(
         context,
         kind,

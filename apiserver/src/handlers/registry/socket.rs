@@ -52,6 +52,7 @@ pub(crate) fn is_asked(headers: &HeaderMap) -> bool {
             .split(',')
             .any(|part| part.trim().eq_ignore_ascii_case(word))
     };
+
     holds(UPGRADE, "websocket") && holds(CONNECTION, "upgrade")
 }
 
@@ -66,7 +67,9 @@ pub(super) fn serve(
     if let Some(refused) = refusal(headers) {
         return refused;
     }
+
     let protocol = protocols(headers).next();
+
     open(headers, protocol, upgrade, move |socket| {
         send(socket, format, frames)
     })
@@ -77,13 +80,17 @@ pub(crate) fn serve_log(headers: &HeaderMap, upgrade: OnUpgrade, log: Body) -> A
     if is_malformed(headers) {
         return malformed();
     }
+
     let mut wanted = protocols(headers).peekable();
     let is_plain = wanted.peek().is_none();
     let protocol = wanted.find(|protocol| matches!(*protocol, BINARY | BASE64));
+
     if protocol.is_none() && !is_plain {
         return reply::empty(403);
     }
+
     let in_base64 = protocol == Some(BASE64);
+
     open(headers, protocol, upgrade, move |socket| {
         send_log(socket, in_base64, log)
     })
@@ -98,16 +105,20 @@ fn open<F: Future<Output = ()> + Send>(
 ) -> ApiResponse {
     let record = ConnectionRecord::default();
     let kept = record.clone();
+
     tokio::spawn(panics::contained("request", "websocket", async move {
         let _kept = kept;
         let Ok(connection) = upgrade.await else { return };
+
         let config = WebSocketConfig::default()
             .read_buffer_size(READ_BYTES)
             .max_message_size(Some(MESSAGE_BYTES_MAX))
             .max_frame_size(Some(MESSAGE_BYTES_MAX));
+
         serve(WebSocketStream::from_raw_socket(TokioIo::new(connection), Role::Server, Some(config)).await)
             .await;
     }));
+
     let mut reply = accept(headers, protocol);
     reply.extensions_mut().insert(record);
     reply
@@ -122,14 +133,18 @@ async fn send_log(mut socket: UpgradedSocket, in_base64: bool, log: Body) {
             Message::Binary(bytes)
         }
     };
+
     let mut log = log.into_data_stream();
     let mut next = encoded(Bytes::new());
     let mut sent_bytes = 0;
+
     loop {
         sent_bytes += next.len() as u64;
+
         if write(&mut socket, next).await.is_err() {
             return;
         }
+
         next = loop {
             tokio::select! {
                 piece = log.next() => match piece {
@@ -153,11 +168,13 @@ fn is_closed(received: Option<&Result<Message, tungstenite::Error>>) -> bool {
 
 async fn send(mut socket: UpgradedSocket, format: MediaFormat, mut frames: PieceReceiver) {
     let mut sent_bytes = 0;
+
     loop {
         tokio::select! {
             frame = frames.recv() => {
                 let Some(Ok(frame)) = frame else { break };
                 sent_bytes += frame.len() as u64;
+
                 if write(&mut socket, message(format, frame)).await.is_err() {
                     return;
                 }
@@ -165,6 +182,7 @@ async fn send(mut socket: UpgradedSocket, format: MediaFormat, mut frames: Piece
             received = socket.next() => if is_closed(received.as_ref()) { return },
         }
     }
+
     drop(frames);
     close(socket, None, sent_bytes).await;
 }
@@ -180,22 +198,27 @@ async fn close(mut socket: UpgradedSocket, frame: Option<CloseFrame>, sent_bytes
 async fn write(socket: &mut UpgradedSocket, message: Message) -> Result<(), tungstenite::Error> {
     // An answer to a ping may be half written.
     socket.flush().await?;
+
     let opcode = OpCode::Data(if message.is_text() {
         Data::Text
     } else {
         Data::Binary
     });
+
     let payload = message.into_data();
     let mut header = Vec::new();
+
     FrameHeader {
         opcode,
         ..FrameHeader::default()
     }
     .format(payload.len() as u64, &mut header)?;
+
     socket
         .get_mut()
         .write_all_buf(&mut Buf::chain(header.as_slice(), payload))
         .await?;
+
     Ok(socket.get_mut().flush().await?)
 }
 
@@ -203,6 +226,7 @@ fn message(format: MediaFormat, frame: Bytes) -> Message {
     if format == MediaFormat::Protobuf {
         return Message::Binary(frame.slice(LENGTH_BYTES..));
     }
+
     match Utf8Bytes::try_from(frame.clone()) {
         Ok(text) => Message::Text(text),
         Err(_) => Message::Binary(frame),
@@ -230,9 +254,11 @@ fn is_malformed(headers: &HeaderMap) -> bool {
 
 fn malformed() -> ApiResponse {
     let mut refused = reply::empty(400);
+
     refused
         .headers_mut()
         .insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static(VERSION));
+
     refused
 }
 
@@ -241,6 +267,7 @@ fn refusal(headers: &HeaderMap) -> Option<ApiResponse> {
     if is_malformed(headers) || protocols(headers).nth(1).is_some() {
         return Some(malformed());
     }
+
     // Upstream refuses requests without an `Origin` header, as it cannot tell whether they come from a
     // browser.
     text(headers, ORIGIN).is_empty().then(|| reply::empty(403))
@@ -255,8 +282,10 @@ fn accept(headers: &HeaderMap, protocol: Option<&str>) -> ApiResponse {
     answered.insert(UPGRADE, HeaderValue::from_static("websocket"));
     answered.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
     answered.insert(SEC_WEBSOCKET_ACCEPT, accepted);
+
     if let Some(protocol) = protocol.and_then(|name| HeaderValue::from_str(name).ok()) {
         answered.insert(SEC_WEBSOCKET_PROTOCOL, protocol);
     }
+
     reply
 }

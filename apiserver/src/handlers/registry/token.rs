@@ -31,14 +31,17 @@ pub(super) async fn create(
 ) -> ApiResult<ApiResponse> {
     let accepted = context.accept_object()?;
     let options = WriteOptions::parse(&context.query, WriteVerb::Create)?;
+
     let schema =
         schema::kind("authentication.k8s.io", "v1", "TokenRequest").ok_or(ApiError::NoSuchResource)?;
+
     let expected = ExpectedKind {
         schema,
         group: "authentication.k8s.io",
         version: "v1",
         kind: "TokenRequest",
     };
+
     let mut wanted = body::decode_as(context, expected, &bytes, options.validation)?.tree;
     super::create::check_namespace(context, kind, &mut wanted)?;
     request::default(&mut wanted);
@@ -50,6 +53,7 @@ pub(super) async fn create(
     let sub = Subresource::Token;
     let operation = AdmissionOperation::Create;
     let dry_run = options.dry_run;
+
     let subject = WriteAttributes {
         context,
         kind,
@@ -58,6 +62,7 @@ pub(super) async fn create(
         dry_run,
         delete: None,
     };
+
     tree::set(&mut wanted, "metadata.name", name);
     let mut wanted = admission::ask_about(subject, wanted).await?;
 
@@ -65,9 +70,11 @@ pub(super) async fn create(
     let key = context.signing_key().await?;
     let view = linearizable(context).await?;
     let objects = context.objects(&view);
+
     let account = objects
         .core("serviceaccounts", namespace, name)
         .ok_or_else(|| ApiError::not_found(&kind.group_resource, name))?;
+
     let mut effects = AdmissionEffects::default();
     let mut review = PluginRequest::new(context, kind, sub, operation, &view, dry_run, &mut effects);
     admission::mutate(&mut review, &mut wanted, None)?;
@@ -75,6 +82,7 @@ pub(super) async fn create(
     let settings = context.server.settings.load_full();
     let tokens = &settings.tokens;
     let extends = settings.extends_tokens;
+
     let terms = TokenIssueOptions {
         issuer: tokens.issuer(),
         audiences: tokens.audiences(),
@@ -82,14 +90,17 @@ pub(super) async fn create(
         id: &id,
         extends,
     };
+
     request::prepare(&mut wanted, &account, &terms).map_err(refused)?;
     shorten(context, &mut wanted);
     let grant = request::grant(&wanted, &account, &objects, &terms).map_err(refused)?;
+
     let token = if options.dry_run {
         String::new()
     } else {
         key.sign(&grant.claims)
     };
+
     wanted["status"] = json!({"token": token, "expirationTimestamp": grant.expiration.to_string()});
     let body = render_answer(&wanted, accepted)?;
     Ok(context.reply(201, accepted, body))
@@ -98,6 +109,7 @@ pub(super) async fn create(
 /// Limits the lifetime of the token, with a warning.
 fn shorten(context: &RequestContext, request: &mut Tree) {
     let wanted = request["spec"]["expirationSeconds"].as_i64().unwrap_or_default();
+
     if let Some(most) = context
         .server
         .config
@@ -108,6 +120,7 @@ fn shorten(context: &RequestContext, request: &mut Tree) {
         context.warnings.add(format!(
             "requested expiration of {wanted} seconds shortened to {most} seconds"
         ));
+
         request["spec"]["expirationSeconds"] = json!(most);
     }
 }
@@ -124,6 +137,7 @@ fn render_answer(
             answer,
         );
     }
+
     Ok(render::encode(answer, accepted))
 }
 
@@ -137,11 +151,13 @@ fn refused(error: TokenRequestError) -> ApiError {
         } => {
             let shown = kinds::field::go_json(&value);
             let message = format!("Invalid value: {shown}: {detail}");
+
             let cause = StatusCause {
                 reason: "FieldValueInvalid".into(),
                 message,
                 field: field.into(),
             };
+
             ApiError::Invalid {
                 group: "authentication.k8s.io".into(),
                 kind: "TokenRequest".into(),

@@ -40,6 +40,7 @@ pub(super) async fn update(
     let accepted = context.accept_object()?;
     crate::resources::encoding::negotiate::body_format(context.content_type())?;
     let options = WriteOptions::parse(&context.query, WriteVerb::Update)?;
+
     let read = || -> ApiResult<Tree> {
         let mut wanted = body::decode_as(context, ExpectedKind::of(kind), &bytes, options.validation)?.tree;
         context.empties.note_labels(&wanted);
@@ -50,15 +51,18 @@ pub(super) async fn update(
         owners::deduplicate(context, &mut wanted);
         Ok(wanted)
     };
+
     // An invalid body is reported even if the object does not exist.
     let mut wanted = first_then(read()?, read);
     let creates = sub == Subresource::None && kind.strategy.create_on_update();
+
     let written = match apply(context, kind, sub, &options, |_| wanted()).await {
         Err(ApiError::NotFound { name, .. }) if creates && name == context.info.path_name => {
             Box::pin(create_on_update(context, kind, wanted()?, &options)).await?
         }
         outcome => outcome?,
     };
+
     context.show_written(kind, accepted, &written)
 }
 
@@ -92,6 +96,7 @@ fn attributes<'a>(
 ) -> WriteAttributes<'a> {
     let operation = AdmissionOperation::Update;
     let dry_run = options.dry_run;
+
     WriteAttributes {
         context,
         kind,
@@ -111,13 +116,17 @@ async fn create_on_update(
     options: &WriteOptions,
 ) -> ApiResult<WriteOutcome> {
     let uid = tree::str_at(&wanted, "metadata.uid").to_owned();
+
     if !uid.is_empty() {
         return Err(other_uid(context, kind, &uid, ""));
     }
+
     let revision = tree::str_at(&wanted, "metadata.resourceVersion");
+
     if !revision.is_empty() {
         parse_uint(revision).map_err(ApiError::Plain)?;
     }
+
     tree::remove(&mut wanted, "metadata.resourceVersion");
     check_may_create(context, kind, "")?;
     create::create_tree(context, kind, wanted, options).await
@@ -131,6 +140,7 @@ pub(super) fn check_may_create(context: &RequestContext, kind: &ServedKind, sub:
             .in_namespace(&context.info.namespace)
             .named(&context.info.path_name)
             .subresource(sub);
+
     context.check(&attributes)
 }
 
@@ -138,6 +148,7 @@ pub(super) fn check_may_create(context: &RequestContext, kind: &ServedKind, sub:
 pub(super) fn check_name(context: &RequestContext, wanted: &Tree) -> ApiResult<()> {
     let have = tree::str_at(wanted, "metadata.name");
     let path = &context.info.path_name;
+
     match have {
         "" => Err(ApiError::BadRequest(format!(
             "the name of the object ({path} based on URL) was undeterminable: name must be provided"
@@ -164,6 +175,7 @@ impl UpdatedObject {
     pub(super) fn from_patch(tree: Tree, old: &Tree) -> Self {
         let patched = tree::str_at(&tree, "metadata.resourceVersion").is_empty()
             || tree::same_at(&tree, old, "metadata.resourceVersion");
+
         Self {
             patched,
             ..Self::from(tree)
@@ -198,17 +210,21 @@ where
     let key = context.key(kind);
     let mut attempts = 0;
     let mut tries = WriteAttempts::default();
+
     loop {
         let (view, entry) = stored(context, kind, &key).await?;
         let old = context.server.codec.tree(kind, &entry, entry.revision)?;
+
         let wanted: UpdatedObject = match kind.translation {
             None => want(&old)?.into(),
             Some(_) => Box::pin(context.translated.complete(kind, || want(&old)))
                 .await?
                 .into(),
         };
+
         let unconditional =
             wanted.patched || matches!(tree::str_at(&wanted.tree, "metadata.resourceVersion"), "" | "0");
+
         let update = UpdateAttempt {
             context,
             kind,
@@ -217,12 +233,15 @@ where
             entry: &entry,
             old,
         };
+
         let changed = match update.run(&key, wanted, view, &mut tries).await? {
             UpdateOutcome::Written(written) => return Ok(written),
             UpdateOutcome::Changed => true,
             UpdateOutcome::OtherChanged => false,
         };
+
         attempts += 1;
+
         if changed && unconditional {
             // The next attempt starts from the new object.
         } else if changed {
@@ -234,6 +253,7 @@ where
         } else if tries.turn.is_none() {
             tries.turn = Some(Box::pin(context.server.turns.take(&context.info.namespace)).await);
         }
+
         if attempts == RETRIES_MAX {
             return Err(ApiError::conflict(
                 &kind.group_resource,
@@ -252,12 +272,15 @@ pub(super) async fn stored(
     key: &Key,
 ) -> ApiResult<(View, Arc<Entry>)> {
     let view = linearizable(context).await?;
+
     let entry = view
         .get(key)
         .ok_or_else(|| ApiError::not_found(&kind.group_resource, &key.name))?;
+
     if !kind.is_foreign(&entry.object) {
         return Ok((view, entry));
     }
+
     drop(view);
     let entry = create::in_version(context, kind, entry).await?;
     Ok((linearizable(context).await?, entry))
@@ -324,14 +347,18 @@ impl UpdateAttempt<'_> {
             patched,
             has_managers,
         } = wanted;
+
         let context = self.context;
         self.check_preconditions(&mut wanted, patched)?;
+
         if !has_managers && self.kind.translation.is_none() {
             managed::on_update(context, self.kind, self.sub, self.options, &mut wanted, &self.old);
         } else if !has_managers {
             wanted = Box::pin(self.managed_by_webhook(wanted)).await;
         }
+
         let subject = attributes(context, self.kind, self.sub, self.options);
+
         let view = if !subject.is_mutated() {
             view
         } else {
@@ -339,13 +366,16 @@ impl UpdateAttempt<'_> {
             wanted = admission::ask_to_mutate(subject, wanted, Some(&self.old), tries).await?;
             linearizable(context).await?
         };
+
         let mut effects =
             AdmissionEffects::requiring(Precondition::AtRevision(key.clone(), self.entry.revision));
+
         let AdmittedUpdate {
             wanted,
             charged,
             consequence,
         } = self.admitted(wanted, &view, &mut effects)?;
+
         drop(view);
         admission::ask_to_validate(subject, &wanted, Some(&self.old), tries).await?;
         charged?;
@@ -356,6 +386,7 @@ impl UpdateAttempt<'_> {
     async fn managed_by_webhook(&self, mut wanted: Tree) -> Tree {
         let recorded = || {
             let mut wanted = wanted.clone();
+
             managed::on_update(
                 self.context,
                 self.kind,
@@ -364,9 +395,12 @@ impl UpdateAttempt<'_> {
                 &mut wanted,
                 &self.old,
             );
+
             Ok(wanted)
         };
+
         let recorded = self.context.translated.complete(self.kind, recorded).await;
+
         // As in upstream, a webhook that no longer converts to the version of an old manager does not stop updates.
         recorded.unwrap_or_else(|_| {
             tree::carry_over(&mut wanted, &self.old, "metadata.managedFields");
@@ -388,6 +422,7 @@ impl UpdateAttempt<'_> {
         let mut review = PluginRequest::new(context, kind, self.sub, operation, view, dry_run, effects);
         admission::mutate(&mut review, &mut wanted, Some(&self.old))?;
         owners::deduplicate_admitted(context, &mut wanted);
+
         write::prepare_update(
             &*kind.strategy,
             context.catalog.gates,
@@ -395,36 +430,45 @@ impl UpdateAttempt<'_> {
             &mut wanted,
             &self.old,
         );
+
         let now = clock::seconds(context.now);
         kind.strategy.stamp(self.sub, &mut wanted, Some(&self.old), &now);
         admission::allocate(&mut review, &mut wanted, Some(&self.old))?;
+
         let (errors, warnings) = context.validating(kind, || {
             let empties = context.empties.get().lists();
             write::review_update(&*kind.strategy, self.sub, &empties.put_back(&wanted), &self.old)
         })?;
+
         warnings.into_iter().for_each(|text| context.warnings.add(text));
         let errors = context.catalog.gates.relax(&kind.resource, errors);
+
         if !errors.is_empty() {
             let (word, group) = kind.strategy.error_kind();
             return Err(ApiError::invalid(group, word, &context.info.path_name, &errors));
         }
+
         if self.sub != Subresource::Status || kind.strategy.status_warns() {
             let warnings = kind.strategy.warnings(&wanted, Some(&self.old)).into_iter();
             warnings.for_each(|text| context.warnings.add(text));
         }
+
         admission::validate(&mut review, &wanted, Some(&self.old))?;
         let charged = admission::charge(&mut review, &wanted, Some(&self.old));
         wanted = empties::settled(&kind.schema, Cow::Owned(wanted)).into_owned();
         let is_unchanged = managed::keep_times(&mut wanted, &self.old);
+
         let mut consequence = if is_unchanged {
             UpdateEffect::Nothing
         } else {
             UpdateEffect::Change
         };
+
         if deletion::finished_by_update(&wanted, &self.old) && namespace_is_finished(kind, &wanted) {
             admission::release(&mut review, &self.old);
             consequence = UpdateEffect::Deletion;
         }
+
         Ok(AdmittedUpdate {
             wanted,
             charged,
@@ -434,20 +478,25 @@ impl UpdateAttempt<'_> {
 
     fn check_preconditions(&self, wanted: &mut Tree, patched: bool) -> ApiResult<()> {
         let uid = tree::str_at(wanted, "metadata.uid");
+
         // A patch changes the stored object, so it can also contain another UID, which validation then
         // refuses.
         if !patched && !uid.is_empty() && uid != &*self.entry.object.uid {
             return Err(other_uid(self.context, self.kind, uid, &self.entry.object.uid));
         }
+
         let revision = tree::str_at(wanted, "metadata.resourceVersion");
         let resource = &self.kind.group_resource;
         let name = &self.context.info.path_name;
+
         if !revision.is_empty() {
             let number = parse_uint(revision).map_err(ApiError::Plain)?;
+
             if number != 0 && number != self.entry.revision.0 {
                 return Err(ApiError::conflict(resource, name, MODIFIED));
             }
         }
+
         if matches!(revision, "" | "0") {
             if !self.kind.strategy.allow_unconditional_update() {
                 return Err(ApiError::invalid(
@@ -457,8 +506,10 @@ impl UpdateAttempt<'_> {
                     &[meta::missing_resource_version()],
                 ));
             }
+
             crate::resources::storage::codec::set_revision(wanted, self.entry.revision);
         }
+
         Ok(())
     }
 
@@ -473,6 +524,7 @@ impl UpdateAttempt<'_> {
                 TreeLimitError::Depth(OBJECT.depth)
             )));
         }
+
         Ok(())
     }
 
@@ -491,15 +543,19 @@ impl UpdateAttempt<'_> {
         let kind = self.kind;
         let stored = &self.entry.object;
         let codec = &self.context.server.codec;
+
         if kind.custom.is_none() {
             return Ok(false);
         }
+
         if stored.version != kind.stored.api_version {
             return Ok(true);
         }
+
         if !kind.converts || kind.translation.is_some() {
             return Ok(false);
         }
+
         Ok(codec.stored_tree(&codec.object(kind, key.clone(), &self.old)?)? != codec.stored_tree(stored)?)
     }
 
@@ -511,32 +567,40 @@ impl UpdateAttempt<'_> {
         effects: AdmissionEffects,
     ) -> ApiResult<UpdateOutcome> {
         self.check_is_whole(&wanted)?;
+
         if self.options.dry_run {
             self.check_size(&wanted)?;
+
             let read = Box::pin(conversion::as_if_stored(
                 &self.context.server,
                 self.kind,
                 key.clone(),
                 wanted,
             ));
+
             return Ok(UpdateOutcome::Written(WriteOutcome::NotStored(
                 read.await?,
                 false,
             )));
         }
+
         if consequence == UpdateEffect::Deletion {
             self.check_size(&wanted)?;
             return Box::pin(self.finish(key, wanted, effects)).await;
         }
+
         if consequence == UpdateEffect::Nothing && !self.is_outdated(key)? {
             return Ok(UpdateOutcome::Written(WriteOutcome::Updated(self.entry.clone())));
         }
+
         let object = create::encode(self.context, self.kind, key.clone(), &wanted, || {
             self.check_size(&wanted)
         })
         .await?;
+
         drop(wanted);
         let (preconditions, operations) = effects.with(mvcc::WriteOperation::Put(object));
+
         match propose(self.context, preconditions, operations).await? {
             ProposalOutcome::Applied(entries, _) => {
                 let entry = entries.into_iter().last().expect("one entry for each operation");
@@ -550,6 +614,7 @@ impl UpdateAttempt<'_> {
     /// Deletes an object whose last finalizer the update removed.
     async fn finish(&self, key: &Key, wanted: Tree, effects: AdmissionEffects) -> ApiResult<UpdateOutcome> {
         let (preconditions, operations) = effects.with(mvcc::WriteOperation::Delete(key.clone()));
+
         match propose(self.context, preconditions, operations).await? {
             ProposalOutcome::Applied(..) => {
                 Ok(UpdateOutcome::Written(WriteOutcome::NotStored(wanted, false)))
@@ -580,21 +645,25 @@ pub(super) fn failed_precondition(
         "StorageError: invalid object, Code: 4, Key: {}, ResourceVersion: 0, AdditionalErrorMsg: Precondition failed: {field} in precondition: {wanted}, {field} in object meta: {have}",
         storage_path(kind, key)
     );
+
     ApiError::conflict(&kind.group_resource, &key.name, text)
 }
 
 /// The path of the object in upstream's storage, for its error messages.
 fn storage_path(kind: &ServedKind, key: &Key) -> String {
     let namespace = &key.namespace;
+
     let middle = if namespace.is_empty() {
         String::new()
     } else {
         format!("{namespace}/")
     };
+
     let group = if kind.custom.is_some() {
         format!("{}/", kind.resource.group)
     } else {
         String::new()
     };
+
     format!("/registry/{group}{}/{middle}{}", kind.resource.plural, key.name)
 }

@@ -52,6 +52,7 @@ pub(super) async fn watch(context: &RequestContext, kind: &Arc<ServedKind>) -> A
         partial_list: true,
         watch: true,
     })?;
+
     let selection = ListSelection::new(context, kind, ListOptions::parse(&context.query, true)?)?;
     context.renderer(kind, accepted)?;
     let limit = timeout(context, selection.options.timeout_seconds);
@@ -59,6 +60,7 @@ pub(super) async fn watch(context: &RequestContext, kind: &Arc<ServedKind>) -> A
     let horizon = HistoryLimit::of(context, &selection.resource);
     let start = start(context, &selection, &horizon).await?;
     let is_lean = context.upgrade.is_none() && lean::is_asked(context, accepted);
+
     let send = |outlet: ResponseSender| {
         let stream = WatchServer {
             reported: reported(context, &outlet),
@@ -77,9 +79,11 @@ pub(super) async fn watch(context: &RequestContext, kind: &Arc<ServedKind>) -> A
             deadline: Instant::now() + limit,
             first: AtomicBool::new(true),
         };
+
         if !matches!(start, WatchStart::State(_)) {
             stream.release();
         }
+
         let sending = panics::contained("request", "watch", async move {
             // A watch with the accepted format of a partial list gets a stream without events, as in upstream.
             if silent {
@@ -88,13 +92,16 @@ pub(super) async fn watch(context: &RequestContext, kind: &Arc<ServedKind>) -> A
                 stream.run(start).await
             }
         });
+
         sending.map(drop).boxed()
     };
+
     let body = if is_lean {
         ResponseSender::inline(send)
     } else {
         let (outlet, receiver) = context.outlet();
         tokio::spawn(send(outlet));
+
         if let Some(upgrade) = &context.upgrade {
             return Ok(socket::serve(
                 &context.headers,
@@ -103,16 +110,21 @@ pub(super) async fn watch(context: &RequestContext, kind: &Arc<ServedKind>) -> A
                 receiver,
             ));
         }
+
         Body::from_stream(ReceiverStream::new(receiver))
     };
+
     let mut reply = lean::marked(ApiResponse::new(body), is_lean);
+
     let media = match accepted.format {
         MediaFormat::Protobuf => "application/vnd.kubernetes.protobuf;stream=watch",
         _ => "application/json",
     };
+
     reply
         .headers_mut()
         .insert(CONTENT_TYPE, HeaderValue::from_static(media));
+
     Ok(reply)
 }
 
@@ -122,7 +134,9 @@ fn reported(context: &RequestContext, outlet: &ResponseSender) -> Arc<WatchActiv
         context.query.text("labelSelector"),
         context.query.text("fieldSelector"),
     ];
+
     let activity = &context.server.metrics.activity;
+
     activity.watching(WatchActivity {
         client: activity.client(&context.user.name, context.header(http::header::USER_AGENT)),
         target: parts
@@ -164,10 +178,12 @@ async fn start(
     horizon: &HistoryLimit,
 ) -> ApiResult<WatchStart> {
     let options = &selection.options;
+
     let requested = match options.revision.as_str() {
         "" => None,
         text => Some(revision(text)?),
     };
+
     match (options.initial_events, requested) {
         (Some(true), None) => Ok(WatchStart::State(linearizable(context).await?)),
         (Some(true), Some(0)) => Ok(WatchStart::State(context.server.store.view())),
@@ -185,6 +201,7 @@ async fn start(
         (_, Some(requested)) if !horizon.includes(context, Revision(requested)) => {
             let store = &context.server.store;
             let oldest = Some(store.oldest()).filter(|oldest| oldest.0 > requested);
+
             Ok(WatchStart::Error(too_old(
                 Revision(requested),
                 oldest.unwrap_or_else(|| store.revision()),
@@ -235,6 +252,7 @@ impl WatchServer {
     /// Releases the seats and the memory of the initial state.
     fn release(&self) {
         self.context.keep(0).expect("there is always room for nothing");
+
         if let Some(seats) = &self.context.initial_seats {
             seats.release();
         }
@@ -242,6 +260,7 @@ impl WatchServer {
 
     async fn wait(&self) {
         self.release();
+
         tokio::select! {
             () = tokio::time::sleep_until(self.deadline) => {}
             () = self.outlet.closed() => {}
@@ -252,13 +271,16 @@ impl WatchServer {
     async fn run(&self, start: WatchStart) {
         let store = self.context.server.store.clone();
         let epoch = self.context.epoch;
+
         let reset =
             futures::future::OptionFuture::from(epoch.map(|epoch| Box::pin(store.epoch_ended(epoch))));
+
         tokio::select! {
             biased;
             Some(()) = reset => {}
             _ = self.follow(start) => return,
         }
+
         let text = "too old resource version: the cluster has returned to a saved state".into();
         let _: Result<(), WatchStop> = self.fail(&ApiError::Expired { text, resume: None }).await;
     }
@@ -272,16 +294,20 @@ impl WatchServer {
             }
             WatchStart::State(view) => {
                 let revision = view.revision();
+
                 // Boxed, so that the initial state does not enlarge every open watch.
                 Box::pin(self.send_state(view)).await?;
                 revision
             }
         };
+
         self.release();
         let store = self.context.server.store.clone();
+
         if after > store.view().revision() {
             // The revision does not exist yet: wait for it, then send the changes after it.
             let waiting = store.at_least(after);
+
             tokio::select! {
                 arrived = waiting => drop(arrived.map_err(|_| WatchStop::Ended)?),
                 () = tokio::time::sleep_until(self.deadline) => return Err(WatchStop::Ended),
@@ -289,6 +315,7 @@ impl WatchServer {
                 () = self.context.server.stopping.cancelled() => return Err(WatchStop::Ended),
             }
         }
+
         match self.watcher(after) {
             Ok(watcher) => self.send_changes_at_pace(watcher).await,
             Err(compacted) => self.fail(&too_old(after, compacted.oldest)).await,
@@ -301,9 +328,11 @@ impl WatchServer {
             let Err(WatchStop::Stalled { bytes, after }) = self.send_changes(&mut watcher).await else {
                 return Ok(());
             };
+
             let after = after.unwrap_or_else(|| watcher.progress());
             drop(watcher);
             self.room_at_last(bytes).await?;
+
             watcher = match self.watcher(after) {
                 Ok(watcher) => watcher,
                 Err(_) => return self.end(WatchEnd::Lagged { resume: after }).await,
@@ -313,12 +342,15 @@ impl WatchServer {
 
     fn watcher(&self, after: Revision) -> Result<StoreWatcher, Compacted> {
         let interest = self.interest();
+
         let name = self
             .selection
             .name
             .as_ref()
             .filter(|_| matches!(interest, Interest::Resource(_)));
+
         let watcher = self.context.server.store.watch(interest, after)?;
+
         match name {
             Some(name) => watcher.named(name),
             None => Ok(watcher),
@@ -329,6 +361,7 @@ impl WatchServer {
     fn interest(&self) -> Interest {
         let resource = self.kind.stored_as.clone();
         let selection = &self.selection;
+
         if let (Some(name), Some(namespace)) = (&selection.name, &selection.namespace) {
             return Interest::Object(Key {
                 resource,
@@ -336,6 +369,7 @@ impl WatchServer {
                 name: name.as_str().into(),
             });
         }
+
         if let (Some(name), false) = (&selection.name, self.kind.resource.namespaced) {
             return Interest::Object(Key {
                 resource,
@@ -343,6 +377,7 @@ impl WatchServer {
                 name: name.as_str().into(),
             });
         }
+
         if let Some((name, value)) = selection.attribute() {
             return Interest::Attribute {
                 resource,
@@ -350,6 +385,7 @@ impl WatchServer {
                 value: value.into(),
             };
         }
+
         match &selection.namespace {
             Some(namespace) => Interest::Namespace {
                 resource,
@@ -361,10 +397,12 @@ impl WatchServer {
 
     async fn send_state(&self, view: View) -> Result<(), WatchStop> {
         let revision = view.revision();
+
         let mut remaining = match self.initial_objects(view).await {
             Ok(remaining) => remaining,
             Err(error) => return self.fail(&error).await,
         };
+
         while let Some(entry) = { remaining.iter().next().cloned() } {
             let event = PendingWatchEvent {
                 word: "ADDED",
@@ -372,7 +410,9 @@ impl WatchServer {
                 revision: entry.revision,
                 is_change: false,
             };
+
             let mut bytes = event.expected_bytes();
+
             loop {
                 let room = match self
                     .wait_for(remaining.room(&self.context, &self.outlet, bytes))
@@ -382,48 +422,59 @@ impl WatchServer {
                     Err(SendInterruption::ClientGone) => return Err(WatchStop::Ended),
                     Err(SendInterruption::NoMemory(error)) => {
                         drop((remaining, entry));
+
                         self.context
                             .server
                             .metrics
                             .activity
                             .cut(&self.reported, WatchEndReason::Slow);
+
                         return self.fail(&error).await;
                     }
                 };
+
                 let Some(needed) = self.try_send(room, event).await? else {
                     break;
                 };
+
                 bytes = needed;
             }
+
             remaining.advance(1);
         }
+
         drop(remaining);
         self.release();
         let requested = self.context.query.first("sendInitialEvents").is_some();
+
         if self.selection.options.bookmarks
             && (requested || self.selection.options.initial_events == Some(true))
         {
             let frame = self.encoded(self.bookmark(revision, true));
             self.send_at_last(frame).await?;
         }
+
         Ok(())
     }
 
     async fn initial_objects(&self, view: View) -> ApiResult<UnsentObjects> {
         let context = &self.context;
         let selection = &self.selection;
+
         if !self.needs_versions() {
             let is_costly = selection.decodes()
                 || context.query.has_long_selectors()
                 || candidates(&view, selection, None)
                     .nth(SELECTED_INLINE_MAX)
                     .is_some();
+
             let select = || {
                 candidates(&view, selection, None)
                     .filter(|entry| selection.matches(entry))
                     .cloned()
                     .collect()
             };
+
             return UnsentObjects::new(
                 context,
                 context.step(is_costly, select).await,
@@ -431,18 +482,22 @@ impl WatchServer {
                 0,
             );
         }
+
         let entries: Vec<_> = view
             .list(&self.kind.stored_as, selection.namespace.as_deref(), None)
             .cloned()
             .collect();
+
         drop(view);
         context.keep(stored_bytes(&entries))?;
         let mut entries = conversion::all(&context.server, &self.kind, entries).await?;
+
         context
             .step(selection.decodes(), || {
                 entries.retain(|entry| selection.matches(entry))
             })
             .await;
+
         UnsentObjects::new(context, entries, None, 0)
     }
 
@@ -462,9 +517,11 @@ impl WatchServer {
     async fn with_fields(&self, change: &Change) -> ApiResult<Change> {
         let mut change = change.clone();
         change.entry = self.translated(&change.entry).await?;
+
         if let Some(previous) = &mut change.previous {
             *previous = self.translated(previous).await?;
         }
+
         Ok(change)
     }
 
@@ -472,16 +529,19 @@ impl WatchServer {
         let stopping = self.context.server.stopping.clone();
         let mut bookmark = tokio::time::interval(Duration::from_secs(BOOKMARK_SECONDS));
         bookmark.reset();
+
         // A last bookmark shortly before the end lets the client resume close to it.
         let last_bookmark = self
             .deadline
             .checked_sub(Duration::from_secs(2))
             .unwrap_or(self.deadline);
+
         let mut sent_last = !self.selection.options.bookmarks || last_bookmark < Instant::now();
         let mut defined = self.context.server.defined.subscribe();
         defined.mark_changed();
         let mut progress_due = watcher.progress_due();
         let has_bookmarks = self.selection.options.bookmarks;
+
         loop {
             let interrupt = pin!(async {
                 tokio::select! {
@@ -501,6 +561,7 @@ impl WatchServer {
                     }
                 }
             });
+
             match self.send_until(WhenWoken::new(interrupt), watcher).await? {
                 WatchInterrupt::Defined => self.send_batch(Vec::new(), watcher).await?,
                 WatchInterrupt::Bookmark => {
@@ -550,6 +611,7 @@ impl WatchServer {
         watcher: &mut StoreWatcher,
     ) -> Result<(), WatchStop> {
         let state = self.definition().await;
+
         match state {
             DefinitionState::Same => {}
             // The old schema could drop fields. The client resumes and gets these changes with the new one.
@@ -557,6 +619,7 @@ impl WatchServer {
             // The client cannot resume, so it gets the last deletions now.
             DefinitionState::Unserved => {
                 let last = self.context.server.store.view().revision();
+
                 while watcher.progress() < last {
                     match watcher.try_next() {
                         Ok(more) if !more.is_empty() => changes.extend(more),
@@ -565,6 +628,7 @@ impl WatchServer {
                 }
             }
         }
+
         for change in &changes {
             match self.send_change(change).await {
                 Err(WatchStop::Stalled { bytes, .. }) => {
@@ -576,6 +640,7 @@ impl WatchServer {
                 sent => sent?,
             }
         }
+
         if state == DefinitionState::Same {
             Ok(())
         } else {
@@ -585,6 +650,7 @@ impl WatchServer {
 
     async fn end(&self, end: WatchEnd) -> Result<(), WatchStop> {
         let activity = &self.context.server.metrics.activity;
+
         match end {
             WatchEnd::Gone { resume, oldest } => {
                 activity.cut(&self.reported, WatchEndReason::Compacted);
@@ -593,6 +659,7 @@ impl WatchServer {
             WatchEnd::Lagged { .. } => activity.cut(&self.reported, WatchEndReason::Slow),
             WatchEnd::Stopped => {}
         }
+
         Err(WatchStop::Ended)
     }
 
@@ -600,12 +667,15 @@ impl WatchServer {
         if !self.selection.in_scope(change.key()) {
             return Ok(());
         }
+
         if !self.horizon.admits(&self.context, change) {
             return Err(WatchStop::Ended);
         }
+
         if self.selection.translated().is_none() {
             return self.send_known(change).await;
         }
+
         match self.with_fields(change).await {
             Ok(change) => self.send_known(&change).await,
             Err(error) => self.send_small(Err(error)).await,
@@ -615,16 +685,19 @@ impl WatchServer {
     /// Sends a change whose selected fields are known.
     async fn send_known(&self, change: &Change) -> Result<(), WatchStop> {
         let is_large = stored_bytes(change.previous.iter().chain([&change.entry])) > PASS_BYTES_MAX;
+
         let select = || {
             let before = match &change.previous {
                 Some(previous) => self.selection.matches(previous),
                 None => change.kind == ChangeKind::Deleted && self.selection.matches(&change.entry),
             };
+
             (
                 before,
                 change.kind != ChangeKind::Deleted && self.selection.matches(&change.entry),
             )
         };
+
         let (word, shown) = match self
             .context
             .step(is_large && self.selection.decodes(), select)
@@ -635,10 +708,12 @@ impl WatchServer {
             (true, true) => ("MODIFIED", &change.entry),
             (true, false) => ("DELETED", change.previous.as_ref().unwrap_or(&change.entry)),
         };
+
         let entry = match self.needs_versions() {
             true => self.translated(shown).await,
             false => Ok(shown.clone()),
         };
+
         let event = match &entry {
             Ok(entry) => PendingWatchEvent {
                 word,
@@ -648,11 +723,14 @@ impl WatchServer {
             },
             Err(error) => return self.send_small(Err(error.clone())).await,
         };
+
         let mut bytes = Some(event.expected_bytes());
+
         while let Some(expected) = bytes {
             let room = self.room(expected).await?;
             bytes = self.try_send(room, event).await?;
         }
+
         Ok(())
     }
 }

@@ -57,18 +57,23 @@ impl DeletedClaim<'_> {
         object: &mut Tree,
     ) -> ApiResult<UndeletedClaim> {
         let key = Key::new(VOLUMES, "", str_at(object, "spec.volumeName"));
+
         // That operation would not fill the new claim.
         forget(object, "/metadata/annotations", &|name| name == FILLED_BY);
+
         if key.name.is_empty() {
             forget(object, "/metadata/annotations", &|name| name == SELECTED_NODE);
             return Ok(UndeletedClaim::default());
         }
+
         let present = reader.now().entry(&key).map(|entry| entry.revision);
         let outcome = self.outcome(context, reader, &key)?;
+
         if !matches!(outcome, ClaimOutcome::Bound(..)) {
             let is_of_binding = |name: &str| name.starts_with("pv.kubernetes.io/") || name == SELECTED_NODE;
             forget(object, "/metadata/annotations", &is_of_binding);
         }
+
         let data = match &outcome {
             ClaimOutcome::Bound(volume, _) => {
                 super::sources::data_of(context, reader.now(), self.key, volume)
@@ -76,6 +81,7 @@ impl DeletedClaim<'_> {
             ClaimOutcome::Waits(_) => None,
             ClaimOutcome::Empty(_) => Some(restore_plan::DataChoice::Nothing),
         };
+
         let (volume, warning) = match outcome {
             ClaimOutcome::Bound(volume, warning) => {
                 provisioning::take_size(object, &volume);
@@ -84,6 +90,7 @@ impl DeletedClaim<'_> {
             ClaimOutcome::Waits(warning) => (None, warning),
             ClaimOutcome::Empty(why) => {
                 tree::remove(object, "spec.volumeName");
+
                 (
                     None,
                     Some(format!(
@@ -93,6 +100,7 @@ impl DeletedClaim<'_> {
                 )
             }
         };
+
         Ok(UndeletedClaim {
             volume,
             read: Some((key, present)),
@@ -109,9 +117,11 @@ impl DeletedClaim<'_> {
     ) -> ApiResult<ClaimOutcome> {
         let name = &*key.name;
         let exists = reader.now().entry(key).is_some();
+
         let view = reader
             .view_at(&[HistoryScope::of(key)], self.revision)
             .map_err(unreadable)?;
+
         let Some(view) = view else {
             return Ok(match exists {
                 true => ClaimOutcome::Waits(Some(format!(
@@ -120,7 +130,9 @@ impl DeletedClaim<'_> {
                 false => ClaimOutcome::Empty("was deleted, and has left the history".to_owned()),
             });
         };
+
         let then = tree_of(context, &view, key)?.filter(|volume| directories::claim_uid(volume) == self.uid);
+
         let Some((then, mut last)) = then.zip(last_version(context, reader, key)?) else {
             return Ok(match exists {
                 true => {
@@ -129,42 +141,53 @@ impl DeletedClaim<'_> {
                 false => ClaimOutcome::Empty("was deleted".to_owned()),
             });
         };
+
         if exists && tree::at(&last, "spec.claimRef").is_none() {
             return Ok(ClaimOutcome::Waits(None));
         }
+
         let reserved = ["namespace", "name"].map(|part| str_at(&last["spec"]["claimRef"], part));
+
         if exists
             && directories::claim_uid(&last).is_empty()
             && reserved == [&*self.key.namespace, &*self.key.name]
         {
             return Ok(ClaimOutcome::Waits(None));
         }
+
         if !self.is_at_home {
             let step = if exists {
                 "stays as it is".to_owned()
             } else {
                 revival(name)
             };
+
             return Ok(ClaimOutcome::Empty(format!(
                 "belongs to an earlier namespace of this name, and {step}"
             )));
         }
+
         if directories::owner(&last) != directories::owner(&then) {
             return Ok(ClaimOutcome::Empty("was given to another claim".to_owned()));
         }
+
         if Dataset::of(&last).is_none() {
             return Ok(self.of_driver(last, exists));
         }
+
         if exists {
             return Ok(ClaimOutcome::Bound(last, None));
         }
+
         tree::carry_over(&mut last, &then, "metadata.finalizers");
         let backup = self.way_to_backup(&then);
+
         Ok(match missing_data(context, reader.now(), &last)? {
             Some(VolumeAbsence::Gone(why)) => {
                 let step = backup
                     .as_deref()
                     .unwrap_or("fill the new one from your own copy of the files");
+
                 ClaimOutcome::Empty(format!("was deleted, and {why}; {step}"))
             }
             Some(VolumeAbsence::Perhaps(text)) => ClaimOutcome::Bound(
@@ -178,6 +201,7 @@ impl DeletedClaim<'_> {
     /// An undelete reads no backups, so it names the command that does.
     fn way_to_backup(&self, volume: &Tree) -> Option<String> {
         let Key { namespace, name, .. } = self.key;
+
         Some(format!(
             "an administrator gets its backup of {:.0} with: kontiki restore --volumes -n {namespace} pvc/{name} --at rev:{}",
             VolumeBackupStatus::of(volume).last?.time,
@@ -188,14 +212,18 @@ impl DeletedClaim<'_> {
     /// The outcome for a volume that the built-in provisioner has not created.
     fn of_driver(&self, volume: Tree, exists: bool) -> ClaimOutcome {
         let name = str_at(&volume, "metadata.name");
+
         let is_deleted = str_at(&volume, POLICY) == "Delete"
             && directories::annotation(&volume, directories::PROVISIONED_BY).is_some();
+
         let Key {
             namespace,
             name: claim,
             ..
         } = self.key;
+
         let again = format!("kontiki undelete -n {namespace} pvc/{claim}");
+
         match (exists, is_deleted) {
             (true, false) if tree::at(&volume, "metadata.deletionTimestamp").is_none() => {
                 ClaimOutcome::Bound(volume, None)
@@ -227,6 +255,7 @@ impl DeletedClaim<'_> {
                 TransactionItem::Create(volume)
             }
         };
+
         GeneratedItem {
             item,
             links: vec![ItemLink::Claim(self.key.clone())],
@@ -251,27 +280,35 @@ pub(super) fn renew_volume(
     volume: &mut Tree,
 ) -> ApiResult<Vec<String>> {
     let mut warnings = Vec::new();
+
     let [namespace, name, uid] =
         ["namespace", "name", "uid"].map(|part| str_at(&volume["spec"]["claimRef"], part).to_owned());
+
     let has_claim = now
         .find("persistentvolumeclaims", &namespace, &name)
         .is_some_and(|claim| *claim.object.uid == *uid);
+
     if Dataset::of(volume).is_some() {
         warnings.extend(missing_data(context, now, volume)?.map(|missing| match missing {
             VolumeAbsence::Gone(why) => format!("has no data, because {why}; {}", start_empty(volume)),
             VolumeAbsence::Perhaps(text) => text,
         }));
+
         unmark(volume);
+
         if !uid.is_empty() {
             directories::record_owner(volume, &uid);
         }
     }
+
     if !uid.is_empty() && !has_claim {
         tree::set(volume, POLICY, "Retain");
+
         warnings.push(format!(
             "comes back with the policy Retain, because its claim is gone; run kontiki undelete -n {namespace} pvc/{name}, or remove spec.claimRef to bind another claim"
         ));
     }
+
     Ok(warnings)
 }
 
@@ -283,6 +320,7 @@ enum VolumeAbsence {
 /// Why a deleted volume of the built-in provisioner has no data or may have none.
 fn missing_data(context: &RequestContext, now: &View, volume: &Tree) -> ApiResult<Option<VolumeAbsence>> {
     let host = directories::hostname(volume);
+
     let Some(node) = now
         .list("nodes", None, None)
         .find(|node| node.object.label(HOSTNAME).is_some_and(|label| **label == *host))
@@ -291,10 +329,12 @@ fn missing_data(context: &RequestContext, now: &View, volume: &Tree) -> ApiResul
             "has its data on the node {host}, which is not in the cluster; let that node join, or delete the claim and create a new one"
         ))));
     };
+
     // A node that was never told has the directory in its place.
     if directories::annotation(volume, RECLAIMING).is_none() {
         return Ok(None);
     }
+
     Ok(
         match directories::data(&context.server.codec.stored_tree(&node.object)?, volume) {
             DeletedDataState::Kept => None,
@@ -327,12 +367,16 @@ fn last_version(context: &RequestContext, reader: &mut HistoryReader, key: &Key)
     if let Some(present) = tree_of(context, reader.now(), key)? {
         return Ok(Some(present));
     }
+
     let mut last = None;
+
     let read = reader.changes_of(key, &mut |record| {
         last = record.previous()?;
         Ok(false)
     });
+
     read.map_err(unreadable)?;
+
     last.map(|entry| context.server.codec.stored_tree(&entry.object))
         .transpose()
 }

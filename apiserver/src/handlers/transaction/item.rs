@@ -78,11 +78,14 @@ pub(super) fn split(body: &Bytes) -> ApiResult<Vec<TransactionItem<Bytes>>> {
     } = serde_json::from_slice(body).map_err(|error| {
         // The error repeats what it has found instead.
         let error: String = error.to_string().chars().take(1024).collect();
+
         ApiError::BadRequest(format!(
             "the body must have the form {{\"items\": [{{\"apply\": OBJECT}}, …]}}: {error}"
         ))
     })?;
+
     check_count(count)?;
+
     Ok(items
         .iter()
         .map(|item| item.map(|text| body.slice_ref(text.get().as_bytes())))
@@ -95,6 +98,7 @@ pub(super) fn check_count(count: usize) -> ApiResult<()> {
             "a transaction has at most {ITEMS_MAX} items, not {count}"
         )));
     }
+
     Ok(())
 }
 
@@ -103,11 +107,13 @@ impl ItemLink {
     pub(super) fn resolve(&self, staged: &View, object: &mut Tree) -> Option<()> {
         let (Self::Owner(_, key) | Self::Claim(key) | Self::Namespace(key)) = self;
         let uid = &*staged.entry(key)?.object.uid;
+
         match self {
             Self::Owner(at, _) => object["metadata"]["ownerReferences"][*at]["uid"] = uid.into(),
             Self::Claim(_) => api_objects::directories::pass_on(object, uid),
             Self::Namespace(_) => api_objects::images::PushedImageRecord::pass_on(object, uid)?,
         }
+
         Some(())
     }
 }
@@ -119,11 +125,13 @@ impl<T> TransactionItem<T> {
         | Self::Update(object)
         | Self::Delete(object)
         | Self::Bind(object)) = self;
+
         object
     }
 
     pub(super) fn map<U>(&self, convert: impl FnOnce(&T) -> U) -> TransactionItem<U> {
         let object = convert(self.object());
+
         match self {
             Self::Apply(_) => TransactionItem::Apply(object),
             Self::Create(_) => TransactionItem::Create(object),
@@ -152,12 +160,15 @@ impl<'de: 'a, 'a> Visitor<'de> for BoundedItems<'a> {
             let Some(item) = items.next_element()? else {
                 return Ok(self);
             };
+
             self.0.push(item);
             self.1 += 1;
         }
+
         while items.next_element::<IgnoredAny>()?.is_some() {
             self.1 += 1;
         }
+
         Ok(self)
     }
 }

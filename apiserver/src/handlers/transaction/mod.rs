@@ -68,6 +68,7 @@ pub(crate) async fn serve(context: &RequestContext, body: &mut Body) -> ApiResul
     let bodies = &context.server.bodies;
     let mut share = context.share();
     let body = bodies.receive(&mut share, body, BYTES_MAX).await?;
+
     // The items wait for their own weights.
     bodies.admit(&mut share, 0).await?;
     let steps = bodies::pass(body.len(), || steps(context, item::split(&body)?))?;
@@ -86,35 +87,45 @@ fn is_dry_run(query: &crate::resources::request::query::QueryParams) -> ApiResul
 /// Commits objects that this server has built.
 async fn commit(context: &RequestContext, items: Vec<GeneratedItem>) -> ApiResult<Tree> {
     item::check_count(items.len())?;
+
     let texts = items
         .iter()
         .map(|built| built.item.map(|object| object.to_string().into()))
         .collect();
+
     let mut steps = steps(context, texts)?;
+
     steps
         .iter_mut()
         .zip(items)
         .for_each(|(step, built)| step.links = Some(built.links));
+
     run(context, &steps, (context.share(), 0)).await
 }
 
 fn steps(context: &RequestContext, items: Vec<TransactionItem<Bytes>>) -> ApiResult<Vec<ResolvedItem>> {
     let mut keys = BTreeSet::new();
     let mut steps = Vec::new();
+
     for (index, item) in items.into_iter().enumerate() {
         let refusal = |why| format!("nothing was changed: items[{index}] {why}");
+
         if item.object().len() > bodies::BYTES_MAX {
             return Err(ApiError::TooLarge(refusal(format!(
                 "has more than {} bytes",
                 bodies::BYTES_MAX
             ))));
         }
+
         let step = ResolvedItem::of(context, item).map_err(|why| ApiError::BadRequest(refusal(why)))?;
+
         if !keys.insert(step.key.clone()) {
             return Err(ApiError::BadRequest(refusal(format!("repeats {}", step.name()))));
         }
+
         steps.push(step);
     }
+
     Ok(steps)
 }
 
@@ -126,37 +137,48 @@ async fn run(
 ) -> ApiResult<Tree> {
     let bodies = &context.server.bodies;
     let dry_run = is_dry_run(&context.query)?;
+
     for _ in 0..ATTEMPTS_MAX {
         let mut staging = TransactionStaging::new(linearizable(context).await?, dry_run);
         staging.keeps_managers = steps.iter().all(|step| step.links.is_some());
         let staging = Arc::new(staging);
         let mut staged_bytes = 0;
+
         for step in steps {
             step.stage(context, &staging).await?;
             staging.pin(step.key.clone());
             staged_bytes += step.written_bytes(&staging);
+
             if staged_bytes > STAGED_BYTES_MAX {
                 let text = format!(
                     "nothing was changed: the objects have more than {STAGED_BYTES_MAX} bytes; split the transaction"
                 );
+
                 return Err(ApiError::TooLarge(text));
             }
+
             bodies.count(&mut share, body_bytes + staged_bytes)?;
             bodies.admit(&mut share, 0).await?;
+
             // Staging waits for nothing, and thousands of items must not keep the thread.
             tokio::task::coop::consume_budget().await;
         }
+
         let (preconditions, operations) = staging.finish();
+
         // Without writes, the items were decided on one state, which was the newest during this request.
         if dry_run || operations.is_empty() {
             return Ok(report(steps, &staging, &[], None));
         }
+
         if let ProposalOutcome::Applied(entries, last) = propose(context, preconditions, operations).await? {
             return Ok(report(steps, &staging, &entries, Some(last.0)));
         }
     }
+
     let resource = crate::resources::status::GroupResource::new("", "transactions");
     let text = "other writers keep changing its objects";
+
     Err(ApiError::conflict(
         &resource,
         "",
@@ -171,25 +193,31 @@ fn report(
     last: Option<u64>,
 ) -> Tree {
     let staged = staging.view();
+
     let revisions: std::collections::BTreeMap<_, _> = written
         .iter()
         .map(|entry| (&entry.object.key, entry.revision))
         .collect();
+
     let item = |ResolvedItem { item, kind, key, .. }: &ResolvedItem| {
         let before = staging.base().entry(key);
         let after = staged.entry(key);
+
         let result = match (before, after) {
             _ if matches!(item, TransactionItem::Delete(_)) => "deleted",
             (None, _) => "created",
             (Some(before), Some(after)) if before.revision == after.revision => "unchanged",
             _ => "configured",
         };
+
         let revision = after.and(revisions.get(key).or(before.map(|entry| &entry.revision)));
+
         json!({
             "apiVersion": kind.api_version, "kind": kind.resource.kind, "namespace": key.namespace, "name": key.name,
             "result": result, "resourceVersion": revision.map(ToString::to_string),
         })
     };
+
     let first = last.map(|last| last + 1 - written.len() as u64);
     json!({"firstRevision": first, "lastRevision": last, "items": steps.iter().map(item).collect::<Tree>()})
 }
@@ -202,17 +230,21 @@ impl ResolvedItem {
             metadata,
         } = serde_json::from_slice(item.object())
             .map_err(|error| format!("needs apiVersion, kind and metadata.name: {error}"))?;
+
         let ItemMetadata {
             namespace,
             name,
             uid,
             resource_version,
         } = metadata.unwrap_or_default();
+
         let [version, word, namespace, name] =
             [&api_version, &kind, &namespace, &name].map(|text| text.as_deref().unwrap_or_default());
+
         if [version, word, name].contains(&"") {
             return Err("needs apiVersion, kind and metadata.name".to_owned());
         }
+
         let word = match item {
             TransactionItem::Bind(_) if word != "Binding" => {
                 return Err(format!("is a {word}, but must be a Binding"));
@@ -220,17 +252,21 @@ impl ResolvedItem {
             TransactionItem::Bind(_) => "Pod",
             _ => word,
         };
+
         let kind = context.catalog.of_object(version, word).filter(|kind| kind.is_stored()).ok_or_else(|| {
             format!("is a {word} of {version}, which this cluster does not store; its definition has to exist before")
         })?;
+
         let namespace = [namespace, context.query.text("namespace")]
             .into_iter()
             .find(|name| !name.is_empty());
+
         let namespace = if kind.resource.namespaced {
             namespace.unwrap_or("default")
         } else {
             ""
         };
+
         // These would make the path that of another object, or of a subresource.
         if let Some(part) = [namespace, name]
             .into_iter()
@@ -238,7 +274,9 @@ impl ResolvedItem {
         {
             return Err(format!("has the invalid name {part:?}"));
         }
+
         let key = Key::new(kind.stored_as.clone(), namespace, name);
+
         Ok(Self {
             item,
             key,
@@ -252,6 +290,7 @@ impl ResolvedItem {
     fn written_bytes(&self, staging: &TransactionStaging) -> usize {
         let view = staging.view();
         let before = staging.base().entry(&self.key).map(|entry| entry.revision);
+
         view.entry(&self.key)
             .filter(|entry| Some(entry.revision) != before)
             .map_or(0, |entry| entry.object.bytes.len())
@@ -263,6 +302,7 @@ impl ResolvedItem {
             namespace,
             name,
         } = &self.key;
+
         if namespace.is_empty() {
             format!("{resource}/{name}")
         } else {
@@ -275,13 +315,16 @@ impl ResolvedItem {
         let Some(links) = self.links.as_ref().filter(|links| !links.is_empty()) else {
             return Ok(self.item.object().clone());
         };
+
         let staged = staging.view();
         let lost = || ApiError::Internal(format!("cannot link {}", self.name()));
         let mut object: Tree = serde_json::from_slice(self.item.object()).map_err(|_| lost())?;
+
         links
             .iter()
             .try_for_each(|link| link.resolve(&staged, &mut object))
             .ok_or_else(lost)?;
+
         Ok(object.to_string().into())
     }
 
@@ -291,17 +334,22 @@ impl ResolvedItem {
             ItemLink::Namespace(_) => Some(UserInfo::authenticated(IMAGE_KEEPER, &["system:masters"])),
             ItemLink::Owner(..) => None,
         });
+
         let is_of_sender = deputy.is_none();
+
         let user = deputy.map_or_else(
             || context.sender.user.as_ref().unwrap_or(&context.user).clone(),
             Arc::new,
         );
+
         let origin = RequestOrigin {
             caller: TransportIdentity::Known(user),
             peer: context.sender.peer,
         };
+
         let request = self.request(context, &self.linked(staging)?);
         let mut request = request.map_err(|error| ApiError::BadRequest(error.to_string()))?;
+
         // Each item impersonates for itself, because the permission for that can depend on the verb and the resource.
         for (name, value) in context
             .headers
@@ -310,8 +358,10 @@ impl ResolvedItem {
         {
             request.headers_mut().append(name, value.clone());
         }
+
         request.extensions_mut().insert(InTransaction(staging.clone()));
         let Ok(reply) = (context.server.chain)(context.server.clone(), origin, request).await;
+
         for warning in reply.headers().get_all(WARNING) {
             context.warnings.add(format!(
                 "{}: {}",
@@ -319,52 +369,65 @@ impl ResolvedItem {
                 crate::resources::encoding::reply::warning_text(warning)
             ));
         }
+
         let code = reply.status();
+
         if code.is_success() {
             return Ok(());
         }
+
         let body = reply
             .into_body()
             .collect()
             .await
             .map(|body| body.to_bytes())
             .unwrap_or_default();
+
         let mut status = serde_json::from_slice(&body)
             .ok()
             .filter(Tree::is_object)
             .unwrap_or_else(|| {
                 ApiError::Internal(format!("{code}: {}", String::from_utf8_lossy(&body))).status()
             });
+
         status["message"] = json!(format!(
             "nothing was changed: {}: {}",
             self.name(),
             tree::str_at(&status, "message")
         ));
+
         Err(ApiError::Refused(Box::new(status)))
     }
 
     fn request(&self, context: &RequestContext, object: &Bytes) -> Result<Request<Body>, http::Error> {
         let resource = &self.kind.resource;
+
         let mut path = format!(
             "/{}/{}",
             if resource.group.is_empty() { "api" } else { "apis" },
             self.kind.api_version
         );
+
         if resource.namespaced {
             path += &format!("/namespaces/{}", percent::component(&self.key.namespace));
         }
+
         path += &format!("/{}", resource.plural);
         let one = format!("{path}/{}", percent::component(&self.key.name));
         let query = &context.query;
+
         let manager = query
             .first("fieldManager")
             .map_or_else(|| context.user_agent_manager(), Into::into);
+
         let validation = query.first("fieldValidation").unwrap_or("Warn");
+
         let options = format!(
             "fieldManager={}&fieldValidation={}",
             percent::component(&manager),
             percent::component(validation)
         );
+
         let (method, uri, body) = match self.item {
             TransactionItem::Apply(_) => (
                 Method::PATCH,
@@ -377,6 +440,7 @@ impl ResolvedItem {
             TransactionItem::Delete(_) => {
                 let [uid, version] = &self.preconditions;
                 let preconditions = json!({"uid": uid, "resourceVersion": version});
+
                 (
                     Method::DELETE,
                     one,
@@ -386,21 +450,25 @@ impl ResolvedItem {
                 )
             }
         };
+
         let media = if method == Method::PATCH {
             "application/apply-patch+yaml"
         } else {
             "application/json"
         };
+
         let agent = context
             .headers
             .get(USER_AGENT)
             .cloned()
             .unwrap_or(HeaderValue::from_static("unknown"));
+
         let request = Request::builder()
             .method(method)
             .uri(uri)
             .header(CONTENT_TYPE, media)
             .header(ACCEPT, METADATA);
+
         // The audit events of all items have the id of the transaction's own.
         request
             .header(USER_AGENT, agent)

@@ -35,6 +35,7 @@ struct RevertPlan {
 /// Reverts the object that the parameters `resource`, `namespace` and `name` identify to the moment `to`.
 pub(crate) async fn revert(context: &RequestContext) -> ApiResult<Tree> {
     let mut attempts = 1;
+
     loop {
         let RevertPlan {
             object,
@@ -44,6 +45,7 @@ pub(crate) async fn revert(context: &RequestContext) -> ApiResult<Tree> {
             warnings,
             parts,
         } = history::read(context, find).await?;
+
         match commit(
             context,
             vec![GeneratedItem {
@@ -73,14 +75,17 @@ pub(crate) async fn revert(context: &RequestContext) -> ApiResult<Tree> {
 /// The object that the parameters of a revert or an undelete identify.
 pub(super) fn addressed(context: &RequestContext) -> ApiResult<(&ServedKind, Key)> {
     let [resource, namespace, name] = ["resource", "namespace", "name"].map(|name| context.query.text(name));
+
     let kind = context
         .catalog
         .stored_as(resource)
         .filter(|kind| !name.is_empty() && kind.resource.namespaced != namespace.is_empty());
+
     let kind = kind.ok_or_else(|| {
         let text = "the parameters resource (such as deployments.apps), name and, if the resource has one, namespace are needed";
         ApiError::BadRequest(text.into())
     })?;
+
     Ok((&**kind, Key::new(resource, namespace, name)))
 }
 
@@ -88,33 +93,41 @@ fn find(context: &RequestContext, reader: &mut HistoryReader) -> ApiResult<Rever
     let (kind, key) = addressed(context)?;
     let codec = &context.server.codec;
     let get = RequestAttributes::resource("get", &kind.resource.group, &kind.resource.plural);
+
     let reach = ReadableRevisions::of(
         context,
         reader,
         &get.in_namespace(&key.namespace).named(&key.name),
     )?;
+
     let to = HistoryPoint::of(context, "to")?;
     let to = to.ok_or_else(|| ApiError::BadRequest("a revert needs the parameter to".into()))?;
     let refusal = |why: &str| ApiError::conflict(&kind.group_resource, &key.name, why);
     let from = reader.now().revision();
+
     let entry = reader
         .now()
         .get(&key)
         .ok_or_else(|| ApiError::not_found(&kind.group_resource, &key.name))?;
+
     if codec.deleted(&entry.object)?.is_some() {
         return Err(refusal(
             "it is being deleted; undelete it after the deletion has ended",
         ));
     }
+
     let present = codec.stored_tree(&entry.object)?;
+
     let mut version = |moment| -> ApiResult<(View, Tree)> {
         let view = history::view_at(reader, &reach, HistoryScope::of(&key), moment)?;
         let absent = || refusal("it did not exist at that moment; its history lists its versions");
         let object = codec.stored_tree(&view.entry(&key).ok_or_else(absent)?.object)?;
         Ok((view, object))
     };
+
     if let Some(moment) = HistoryPoint::of(context, "from")? {
         let previewed = restoration::continued(&key.resource, &present, &version(moment)?.1);
+
         if !history::changed_fields(context, kind, &present, &previewed)?
             .listed
             .is_empty()
@@ -122,8 +135,10 @@ fn find(context: &RequestContext, reader: &mut HistoryReader) -> ApiResult<Rever
             return Err(refusal("it has changed since the preview; repeat the preview"));
         }
     }
+
     let (then, earlier) = version(to)?;
     let keys = [key.clone()].into();
+
     let selection = RestorationScope {
         way: RestoreMode::Revert,
         named: (kind, &key),
@@ -131,31 +146,41 @@ fn find(context: &RequestContext, reader: &mut HistoryReader) -> ApiResult<Rever
         then: &then,
         is_last_state: false,
     };
+
     let mut plan = selection.plan(context, reader.now())?;
+
     let mut object = match plan.decisions.remove(&key) {
         Some(ObjectDecision::Write(object)) => object.unwrap_or(earlier),
         _ => present.clone(),
     };
+
     let fields = history::changed_fields(context, kind, &present, &object)?;
+
     // The plan stays in memory while its update waits.
     let TreeSize { values, bytes, .. } = TreeSize::of(&object);
     context.spend(values * size_of::<Tree>() + bytes + fields.weight)?;
+
     tree::set(
         &mut object,
         "metadata.resourceVersion",
         entry.revision.to_string(),
     );
+
     let to = then.revision();
     let replaces = (!fields.listed.is_empty()).then_some(from);
+
     let (mut parts, of_images) =
         sources::images_of(context, reader, (&key, &object), (RestoreCommand::Revert, to))?;
+
     parts.insert(0, sources::objects_part(reader, to, replaces)?);
+
     let warnings = plan
         .warnings
         .iter()
         .map(ToString::to_string)
         .chain(of_images)
         .collect();
+
     Ok(RevertPlan {
         object,
         from,

@@ -31,7 +31,9 @@ impl RestorationScope<'_> {
                 .and_then(|()| context.server.codec.stored_tree(object))
                 .ok()
         };
+
         let (kind, key) = self.named;
+
         let plan = restoration::plan(RestorationRequest {
             way: self.way,
             now: StateAtRevision {
@@ -50,8 +52,10 @@ impl RestorationScope<'_> {
             new_uid: &|| clock::uid(&context.server.seams),
             may_list: &|resource, namespace| may_list(context, resource, namespace).is_some(),
         });
+
         // The rules cannot tell a request that has ended from an object that cannot be decoded.
         context.spend(0)?;
+
         plan.map_err(|RestorationRefusal { what, fix }| {
             ApiError::conflict(&kind.group_resource, &key.name, format!("{what}; {fix}"))
         })
@@ -61,6 +65,7 @@ impl RestorationScope<'_> {
 /// Why the user may list a resource, which need not be served.
 pub(super) fn may_list(context: &RequestContext, resource: &str, namespace: &str) -> Option<GrantScope> {
     let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
+
     reach::granted(
         context,
         &RequestAttributes::resource("list", group, plural).in_namespace(namespace),

@@ -46,26 +46,33 @@ impl ImagesAtRevision<'_> {
         if self.used.as_ref().is_some_and(BTreeSet::is_empty) {
             return Ok(Vec::new());
         }
+
         let scope = HistoryScope {
             resource: CONFIG_MAPS,
             namespace: Some(SYSTEM),
             name: None,
         };
+
         let earlier = reader
             .view_at(&[scope], self.revision)
             .map_err(unreadable)?
             .unwrap_or_default();
+
         let now = self.records(context, reader.now())?;
+
         // An image that was pushed after the revision comes back with its namespace too.
         let mut then = if self.used.is_none() {
             now.clone()
         } else {
             BTreeMap::new()
         };
+
         then.extend(self.records(context, &earlier)?);
         then.retain(|_, record| self.used.as_ref().is_none_or(|used| record.is_among(used)));
+
         let described = |(key, then): (&Key, &PushedImageRecord)| {
             let same = now.get(key).filter(|now| now.image.digest == then.image.digest);
+
             ImageStates::new(
                 then.clone(),
                 now.get(key).cloned(),
@@ -73,19 +80,24 @@ impl ImagesAtRevision<'_> {
                 same.unwrap_or(then).backup.clone(),
             )
         };
+
         // A removed image may have been revoked, so it comes back only for a user who could push it again.
         let push =
             RequestAttributes::resource("create", images::GROUP, "images").in_namespace(self.namespace);
+
         let is_whole = self.used.is_none() && reach::granted(context, &push).is_some();
+
         let scope = if is_whole {
             restore_plan::RestoreScope::Whole
         } else {
             restore_plan::RestoreScope::Object
         };
+
         let inventory = RestoreInventory {
             images: then.iter().map(described).collect(),
             ..RestoreInventory::default()
         };
+
         let plan = restore_plan::plan(
             &RestoreRequest {
                 command,
@@ -94,6 +106,7 @@ impl ImagesAtRevision<'_> {
             },
             &inventory,
         );
+
         Ok(then.into_keys().zip(plan.images).collect())
     }
 
@@ -101,14 +114,17 @@ impl ImagesAtRevision<'_> {
         let prefix = images::prefix(self.namespace);
         let mut found = BTreeMap::new();
         let maps = view.list(CONFIG_MAPS, Some(SYSTEM), Some((SYSTEM, &prefix)));
+
         for entry in maps.take_while(|entry| entry.object.key.name.starts_with(&prefix)) {
             let record = PushedImageRecord::of(&context.server.codec.stored_tree(&entry.object)?);
+
             found.extend(
                 record
                     .filter(|record| record.belongs_to(self.uid))
                     .map(|record| (entry.object.key.clone(), record)),
             );
         }
+
         Ok(found)
     }
 }
@@ -121,6 +137,7 @@ pub(super) fn images_of(
     (command, revision): (RestoreCommand, Revision),
 ) -> ApiResult<(Vec<RestoreReportRow>, Vec<String>)> {
     let namespace = &*key.namespace;
+
     let Some(uid) = reader
         .now()
         .find("namespaces", "", namespace)
@@ -128,17 +145,21 @@ pub(super) fn images_of(
     else {
         return Ok(Default::default());
     };
+
     let images = ImagesAtRevision {
         namespace,
         uid: &uid,
         revision,
         used: Some(images::named_in(object)),
     };
+
     let chosen = images.choose(context, reader, command)?;
+
     let warnings = chosen
         .iter()
         .filter_map(|(_, image)| image.warning(namespace, revision.0))
         .collect();
+
     Ok((
         chosen.iter().map(|(_, image)| image.part(namespace)).collect(),
         warnings,
@@ -153,6 +174,7 @@ pub(super) fn image_item(
     namespace: &Key,
 ) -> GeneratedItem {
     let mut map = record.config_map(&key.name);
+
     let item = match present {
         Some(revision) => {
             tree::set(&mut map, "metadata.resourceVersion", revision.to_string());
@@ -160,6 +182,7 @@ pub(super) fn image_item(
         }
         None => TransactionItem::Create(map),
     };
+
     GeneratedItem {
         item,
         links: vec![ItemLink::Namespace(namespace.clone())],
@@ -175,13 +198,16 @@ pub(super) fn data_of(
 ) -> Option<DataChoice> {
     let name = VolumeName::new(tree::str_at(volume, "metadata.name"));
     let lineage = DatasetLineage::of(volume)?;
+
     let node_of = |host: &str| {
         let mut nodes = now.list("nodes", None, None);
         let node = nodes.find(|node| node.object.label(HOSTNAME).is_some_and(|label| **label == *host))?;
         context.server.codec.stored_tree(&node.object).ok()
     };
+
     let claim = claim.name.to_string();
     let present = CurrentVolume::Deleted(lineage);
+
     let states = VolumeStates {
         claim,
         name,
@@ -190,15 +216,18 @@ pub(super) fn data_of(
         held: Vec::new(),
         backups: None,
     };
+
     let inventory = RestoreInventory {
         volumes: vec![vec![states.with_kept_copies(&node_of)]],
         ..RestoreInventory::default()
     };
+
     let request = RestoreRequest {
         command: RestoreCommand::Undelete,
         scope: restore_plan::RestoreScope::Object,
         moment: RestorePoint::default(),
     };
+
     Some(restore_plan::plan(&request, &inventory).volumes.pop()?.1)
 }
 
@@ -210,19 +239,24 @@ pub(super) fn objects_part(
 ) -> ApiResult<RestoreReportRow> {
     let mut time_us = reader.oldest().time_us;
     let is_in_history = revision >= reader.oldest().revision;
+
     if is_in_history {
         let mut last = |record: &raft_store::history::HistoryRecord| {
             time_us = time_us.max(record.time_us);
             Ok(false)
         };
+
         reader.changes(revision, &mut last).map_err(unreadable)?;
     }
+
     let state = ObjectsAtRevision {
         source: ObjectSource::History,
         revision: revision.0,
         time: history::time(time_us),
     };
+
     let mut part = state.part(replaces.map(|revision| revision.0));
+
     // Of the time before its oldest state, the history has only the deletions.
     part.time.take_if(|_| !is_in_history);
     Ok(part)

@@ -63,6 +63,7 @@ struct RestoreSet {
 /// Undeletes the object that the parameters `resource`, `namespace` and `name` identify.
 pub(crate) async fn undelete(context: &RequestContext) -> ApiResult<Tree> {
     let mut attempts = 0;
+
     loop {
         let RestoreSet {
             revision,
@@ -73,7 +74,9 @@ pub(crate) async fn undelete(context: &RequestContext) -> ApiResult<Tree> {
             continues,
             ..
         } = read(context).await?;
+
         let continuing = continues.then(|| reach::continuing(context, revision));
+
         let error = match commit(continuing.as_ref().unwrap_or(context), objects).await {
             Ok(mut report) => {
                 report["revision"] = json!(revision.0);
@@ -84,8 +87,10 @@ pub(crate) async fn undelete(context: &RequestContext) -> ApiResult<Tree> {
             Err(error @ ApiError::Refused(_)) => error,
             Err(error) => return Err(error),
         };
+
         let now = linearizable(context).await?;
         attempts += 1;
+
         if attempts == ATTEMPTS_MAX
             || volumes
                 .iter()
@@ -100,13 +105,17 @@ pub(crate) async fn undelete(context: &RequestContext) -> ApiResult<Tree> {
 async fn read(context: &RequestContext) -> ApiResult<RestoreSet> {
     let past = context.server.store.past();
     let mut attempts = 0;
+
     loop {
         let oldest = past.oldest();
+
         let found = history::read(context, |context, reader| match reader.include_deletions() {
             Ok(reader) => find(context, reader).map(Ok),
             Err(behind) => Ok(Err(ApiError::Unavailable(behind.to_string()))),
         });
+
         attempts += 1;
+
         match found.await {
             Err(ApiError::Unavailable(_)) if attempts < ATTEMPTS_MAX && past.oldest() != oldest => {}
             Ok(Err(_)) if attempts < ATTEMPTS_MAX => tokio::time::sleep(CATCHING_UP_PAUSE).await,
@@ -120,38 +129,47 @@ fn find(context: &RequestContext, reader: &mut HistoryReader) -> ApiResult<Resto
     let resource = &*key.resource;
     let namespace = &*key.namespace;
     let name = &*key.name;
+
     let reach = ReadableRevisions::of(
         context,
         reader,
         &permission("get", kind).in_namespace(namespace).named(name),
     )?;
+
     let missing = || ApiError::not_found(&kind.group_resource, name);
     let at = HistoryPoint::of(context, "at")?;
     let is_repeated = is_repeated(context, reader, (kind, &key), at)?;
     let is_last_state = resource == "namespaces" && at.is_none();
+
     let revision = match at {
         Some(moment) => history::revision_of(reader, resource, moment)?,
         None => before_deletion(context, reader, &reach, &key)?.ok_or_else(missing)?,
     };
+
     let contents = if resource == "namespaces" {
         resources(context, reader, name, revision)?
     } else {
         Vec::new()
     };
+
     let within = contents.iter().map(|resource| HistoryScope {
         resource,
         namespace: Some(name),
         name: None,
     });
+
     let scopes: Vec<HistoryScope<'_>> = within.chain([HistoryScope::of(&key)]).collect();
+
     let view = reader
         .view_at(&scopes, revision)
         .map_err(unreadable)?
         .ok_or_else(|| too_old(reader, resource))?;
+
     let main = view
         .entry(&key)
         .filter(|_| reach.covers(view.revision()))
         .ok_or_else(missing)?;
+
     // The beginning of its deletion is lost, and with it the contents that had gone by then.
     if resource == "namespaces"
         && view.revision() < reader.oldest().revision
@@ -159,6 +177,7 @@ fn find(context: &RequestContext, reader: &mut HistoryReader) -> ApiResult<Resto
     {
         return Err(too_old(reader, resource));
     }
+
     let mut found = RestoreSet {
         revision: view.revision(),
         selected: Vec::new(),
@@ -176,18 +195,23 @@ fn find(context: &RequestContext, reader: &mut HistoryReader) -> ApiResult<Resto
         is_at_home: ![CLAIMS, SETS].contains(&resource)
             || ReadableRevisions::in_namespace(context, reader, namespace)?.covers(view.revision()),
     };
+
     if !is_repeated {
         found.select(context, main)?;
     }
+
     match resource {
         "namespaces" => found.select_contents(context, reader, (&view, &contents), name)?,
         SETS => found.select_claims_of(context, reader, main)?,
         _ => {}
     }
+
     found.add_selected(context, reader, (kind, &key), is_last_state)?;
+
     if is_repeated {
         found.end_repetition(kind, name)?;
     }
+
     found.add_sources(context, reader, main)?;
     Ok(found)
 }
@@ -202,19 +226,24 @@ fn is_repeated(
     let Some(entry) = reader.now().get(key) else {
         return Ok(false);
     };
+
     let resource = kind.group_resource.clone();
     let name = key.name.to_string();
+
     if context.server.codec.deleted(&entry.object)?.is_some() {
         return Err(ApiError::BeingDeleted { resource, name });
     }
+
     if let Some(moment) = at.filter(|_| &*key.resource == "namespaces") {
         let revision = history::revision_of(reader, "namespaces", moment)?;
+
         if revision < entry.created
             && ReadableRevisions::in_namespace(context, reader, &name)?.covers(revision)
         {
             return Ok(true);
         }
     }
+
     Err(ApiError::AlreadyExists { resource, name })
 }
 
@@ -231,19 +260,24 @@ fn before_deletion(
 ) -> ApiResult<Option<Revision>> {
     let mut found = None::<HistoryRecord>;
     let mut written = None::<Revision>;
+
     let mut visit = |record: &HistoryRecord| {
         // Of the time before its oldest state, the history has only some changes.
         if written.is_some_and(|written| written != record.revision) {
             return Ok(false);
         }
+
         if !reach.covers(record.revision) {
             return Ok(found.is_none());
         }
+
         let Some(previous) = record.previous()?.filter(|_| record.kind != ChangeKind::Created) else {
             return Ok(false);
         };
+
         found = Some(record.clone());
         written = Some(previous.revision);
+
         Ok(context
             .server
             .codec
@@ -251,7 +285,9 @@ fn before_deletion(
             .map_err(std::io::Error::other)?
             .is_some())
     };
+
     reader.changes_of(key, &mut visit).map_err(unreadable)?;
+
     found
         .map(|record| reader.before_transaction(&record))
         .transpose()
@@ -268,6 +304,7 @@ fn contents(context: &RequestContext) -> Vec<&ServedKind> {
             && (kind.is_storage_version() || kind.translation.is_none())
             && !FLEETING.contains(&&*kind.stored_as)
     };
+
     let mut kinds: Vec<&ServedKind> = context
         .catalog
         .kinds()
@@ -275,12 +312,14 @@ fn contents(context: &RequestContext) -> Vec<&ServedKind> {
         .map(|kind| &**kind)
         .filter(is_wanted)
         .collect();
+
     kinds.sort_by_key(|kind| {
         (
             &*kind.stored_as == "resourcequotas",
             !FIRST.contains(&&*kind.stored_as),
         )
     });
+
     kinds
 }
 
@@ -296,36 +335,46 @@ fn resources(
         .iter()
         .map(|kind| kind.stored_as.clone())
         .collect();
+
     let may_see = |resource: &str| may_list(context, resource, namespace) == Some(GrantScope::Cluster);
+
     if !may_see(DEFINITIONS) {
         return Ok(resources);
     }
+
     let scope = HistoryScope {
         resource: DEFINITIONS,
         namespace: None,
         name: None,
     };
+
     let then = reader
         .view_at(&[scope], revision)
         .map_err(unreadable)?
         .unwrap_or_default();
+
     let known: BTreeSet<Arc<str>> = resources.iter().cloned().collect();
+
     for Entry { object, .. } in then.list(DEFINITIONS, None, None).map(Arc::as_ref) {
         let name = &object.key.name;
         let present = reader.now().entry(&object.key);
+
         let is_global = context
             .catalog
             .stored_as(name)
             .is_some_and(|kind| !kind.resource.namespaced);
+
         let was_global = is_global && present.is_some_and(|present| present.object.uid == object.uid);
         resources.extend((!known.contains(name) && !was_global && may_see(name)).then(|| name.clone()));
     }
+
     Ok(resources)
 }
 
 impl RestoreSet {
     fn select(&mut self, context: &RequestContext, entry: &Arc<Entry>) -> ApiResult<()> {
         context.spend(weight::of_json(&entry.object.bytes.read()))?;
+
         // The error names a missing key.
         context.server.codec.plain(&entry.object)?;
         self.selected.push(entry.clone());
@@ -343,18 +392,23 @@ impl RestoreSet {
         self.continues = resources
             .iter()
             .all(|resource| may_list(context, resource, namespace) == Some(GrantScope::Cluster));
+
         let exists = reader.now().find("namespaces", "", namespace).is_some();
+
         if !self.continues && !exists {
             let why = "that needs the permission to list every resource in all namespaces";
+
             self.warnings.push(format!(
                 "namespaces/{namespace} comes back without its history: {why}"
             ));
         }
+
         for resource in resources {
             for (at, entry) in view.list(resource, Some(namespace), None).enumerate() {
                 if at == 0 {
                     let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
                     let list = RequestAttributes::resource("list", group, plural).in_namespace(namespace);
+
                     if !ReadableRevisions::of(context, reader, &list)?.covers(view.revision()) {
                         return Err(reach::refusal(
                             context,
@@ -363,10 +417,13 @@ impl RestoreSet {
                         ));
                     }
                 }
+
                 context.spend(0)?;
+
                 if exists && reader.now().entry(&entry.object.key).is_some() {
                     continue;
                 }
+
                 // Most objects of a large namespace are pods, which must not count against the memory of the request.
                 if entry.object.owners.is_empty()
                     || !restoration::is_recreated(resource, &context.server.codec.stored_tree(&entry.object)?)
@@ -375,6 +432,7 @@ impl RestoreSet {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -386,17 +444,22 @@ impl RestoreSet {
     ) -> ApiResult<()> {
         self.parts
             .insert(0, sources::objects_part(reader, self.revision, None)?);
+
         let key = &main.object.key;
+
         if &*key.resource == "namespaces" {
             return self.add_images(context, reader, main);
         }
+
         let object = context.server.codec.stored_tree(&main.object)?;
+
         let (parts, warnings) = sources::images_of(
             context,
             reader,
             (key, &object),
             (RestoreCommand::Undelete, self.revision),
         )?;
+
         self.parts.extend(parts);
         self.warnings.extend(warnings);
         Ok(())
@@ -411,23 +474,29 @@ impl RestoreSet {
     ) -> ApiResult<()> {
         let StoredObject { key, uid, .. } = &namespace.object;
         let revision = self.revision;
+
         let images = ImagesAtRevision {
             namespace: &key.name,
             uid,
             revision,
             used: None,
         };
+
         let exists = reader.now().entry(key).is_some();
+
         for (own, image) in images.choose(context, reader, RestoreCommand::Undelete)? {
             self.parts.push(image.part(&key.name));
             self.warnings.extend(image.warning(&key.name, revision.0));
             let present = reader.now().entry(&own).map(|entry| entry.revision);
+
             if let Some(record) = image.record.filter(|_| !exists || present.is_none()) {
                 self.objects
                     .push(sources::image_item(&own, &record, present, key));
+
                 self.volumes.push((own, present));
             }
         }
+
         Ok(())
     }
 
@@ -438,10 +507,12 @@ impl RestoreSet {
                 name: name.to_owned(),
             });
         }
+
         self.warnings.push(format!(
             "namespaces/{name} gets only the objects that it lacks; to take back one that exists, run: kontiki revert -n {name} RESOURCE/NAME --to rev:{}",
             self.revision
         ));
+
         Ok(())
     }
 
@@ -457,23 +528,30 @@ impl RestoreSet {
             name: set_name,
             ..
         } = &set.object.key;
+
         let codec = &context.server.codec;
+
         let Some(kind) = context.catalog.stored_as(CLAIMS) else {
             return Ok(());
         };
+
         let scope = HistoryScope {
             resource: CLAIMS,
             namespace: Some(namespace),
             name: None,
         };
+
         let view = reader.view_at(&[scope], self.revision).map_err(unreadable)?;
         let view = view.ok_or_else(|| too_old(reader, CLAIMS))?;
         let set = codec.stored_tree(&set.object)?;
+
         for entry in view.list(CLAIMS, Some(namespace), None) {
             let name = &*entry.object.key.name;
+
             if !restoration::is_claim_of(&set, name) || codec.deleted(&entry.object)?.is_some() {
                 continue;
             }
+
             if let Some(present) = reader.now().entry(&entry.object.key) {
                 if codec.deleted(&present.object)?.is_some() {
                     return Err(ApiError::BeingDeleted {
@@ -481,14 +559,17 @@ impl RestoreSet {
                         name: name.to_owned(),
                     });
                 }
+
                 continue;
             }
+
             let may = |verb| {
                 reach::granted(
                     context,
                     &permission(verb, kind).in_namespace(namespace).named(name),
                 )
             };
+
             match may("get").filter(|_| may("create").is_some()) {
                 Some(basis) if basis == GrantScope::Cluster || self.is_at_home => self.select(context, entry)?,
                 _ => self.warnings.push(format!(
@@ -496,6 +577,7 @@ impl RestoreSet {
                 )),
             }
         }
+
         Ok(())
     }
 
@@ -508,12 +590,15 @@ impl RestoreSet {
         is_last_state: bool,
     ) -> ApiResult<()> {
         let selected = std::mem::take(&mut self.selected);
+
         let versions: BTreeMap<Key, Option<Arc<Entry>>> = selected
             .iter()
             .map(|entry| (entry.object.key.clone(), Some(entry.clone())))
             .collect();
+
         let then = View::default().rewritten(self.revision, &versions);
         let keys = versions.into_keys().collect();
+
         let selection = RestorationScope {
             way: RestoreMode::Undelete,
             named,
@@ -521,21 +606,28 @@ impl RestoreSet {
             then: &then,
             is_last_state,
         };
+
         let mut plan = selection.plan(context, reader.now())?;
+
         self.warnings
             .extend(plan.warnings.iter().map(ToString::to_string));
+
         let returning: Vec<_> = selected
             .iter()
             .filter(|it| plan.decisions.contains_key(&it.object.key))
             .collect();
+
         let uids: BTreeSet<&str> = returning.iter().map(|entry| &*entry.object.uid).collect();
+
         for entry in owners_first(&returning) {
             let Some(ObjectDecision::Write(object)) = plan.decisions.remove(&entry.object.key) else {
                 continue;
             };
+
             let object = object.map_or_else(|| context.server.codec.stored_tree(&entry.object), Ok)?;
             self.add(context, reader, (entry, object), &uids)?;
         }
+
         Ok(())
     }
 
@@ -550,6 +642,7 @@ impl RestoreSet {
         let mut warnings = Vec::new();
         let mut volume = None;
         let links = self.link_owners(&mut object, returning, &mut warnings);
+
         match &*key.resource {
             "persistentvolumes" => warnings.extend(claims::renew_volume(context, reader.now(), &mut object)?),
             CLAIMS => {
@@ -559,34 +652,44 @@ impl RestoreSet {
                     revision: self.revision,
                     is_at_home: self.is_at_home,
                 };
+
                 let renewed = claim.renew(context, reader, &mut object)?;
                 warnings.extend(renewed.warning);
+
                 if renewed.read.is_some() && tree::at(&object, "spec.volumeName").is_none() {
                     warnings.extend(restoration::missing_class(reader.now(), &object));
                 }
+
                 self.volumes.extend(renewed.read);
+
                 warnings.extend(
                     renewed
                         .data
                         .as_ref()
                         .and_then(|data| data.later_than(self.at?, key.namespace.as_ref(), &key.name)),
                 );
+
                 self.parts.extend(
                     renewed
                         .data
                         .map(|data| data.part(&key.namespace, &key.name, None)),
                 );
+
                 volume = renewed.volume;
             }
             _ => {}
         }
+
         self.warnings
             .extend(warnings.iter().map(|text| format!("{} {text}", shown(key))));
+
         self.keys.insert(entry.object.uid.to_string(), key.clone());
+
         self.objects.push(GeneratedItem {
             item: TransactionItem::Create(object),
             links,
         });
+
         self.objects.extend(volume);
         Ok(())
     }
@@ -602,20 +705,25 @@ impl RestoreSet {
         else {
             return Vec::new();
         };
+
         let before = owners.len();
+
         owners.retain(|owner| {
             let uid = tree::str_at(owner, "uid");
             self.keys.contains_key(uid) || !returning.contains(uid)
         });
+
         if owners.len() < before {
             warnings.push("comes back without its owners that depend on it".to_owned());
         }
+
         let link = |(at, owner)| {
             Some(ItemLink::Owner(
                 at,
                 self.keys.get(tree::str_at(owner, "uid"))?.clone(),
             ))
         };
+
         owners.iter().enumerate().filter_map(link).collect()
     }
 }
@@ -626,16 +734,21 @@ fn owners_first<'a>(entries: &[&'a Arc<Entry>]) -> Vec<&'a Entry> {
         .iter()
         .map(|entry| (&*entry.object.uid, &***entry))
         .collect();
+
     let mut ordered = Vec::new();
+
     for entry in entries {
         let mut path: Vec<_> = open.remove(&*entry.object.uid).into_iter().collect();
+
         while let Some(&last) = path.last() {
             let mut owners = last.object.owners.iter().take_while(|_| path.len() < DEPTH_MAX);
+
             match owners.find_map(|uid| open.remove(&**uid)) {
                 Some(owner) => path.push(owner),
                 None => ordered.extend(path.pop()),
             }
         }
     }
+
     ordered
 }

@@ -70,12 +70,14 @@ impl HttpsPool {
         request: Request<Full<Bytes>>,
     ) -> Result<Response<Incoming>, HttpsError> {
         let (sender, answer) = self.exchange(&destination, request).await?;
+
         // It is not ready for another request before the body has ended.
         self.keep(IdleConnection {
             destination,
             sender,
             since: Instant::now(),
         });
+
         Ok(answer)
     }
 
@@ -86,6 +88,7 @@ impl HttpsPool {
         request: Request<UnsyncBoxBody<Bytes, std::io::Error>>,
     ) -> Result<Response<Incoming>, HttpsError> {
         let mut sender = handshake(self.connect(destination).await?).await?;
+
         sender
             .send_request(request)
             .await
@@ -101,6 +104,7 @@ impl HttpsPool {
     ) -> Result<(HttpSender, Response<Incoming>), HttpsError> {
         while let Some(mut sender) = self.kept(destination) {
             let copy = request.method().is_safe().then(|| request.clone());
+
             match sender.try_send_request(request).await {
                 Ok(answer) => return Ok((sender, answer)),
                 Err(mut error) => match error.take_message().or(copy) {
@@ -109,24 +113,30 @@ impl HttpsPool {
                 },
             }
         }
+
         let mut sender = handshake(self.connect(destination).await?).await?;
+
         let answer = sender
             .send_request(request)
             .await
             .map_err(|error| unanswered(&error))?;
+
         Ok((sender, answer))
     }
 
     async fn connect(&self, destination: &DialTarget) -> Result<Box<dyn EgressStream>, HttpsError> {
         let (host, port) = &destination.address;
         let stream = self.route.connect(host, *port).await.map_err(HttpsError::Dial)?;
+
         let Some(host) = &destination.secured_host else {
             return Ok(stream);
         };
+
         let name = self
             .server_name
             .clone()
             .map_or_else(|| ServerName::try_from(host.clone()), Ok);
+
         let name = name.map_err(|error| failed(&error))?;
         let secured = self.connector.connect(name, stream).await;
         let secured = secured.map_err(|error| unsecured(&error))?;
@@ -137,18 +147,22 @@ impl HttpsPool {
     fn kept(&self, destination: &DialTarget) -> Option<HttpSender> {
         let mut idle = self.idle.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
         idle.retain(|one| !one.sender.is_closed() && one.since.elapsed() < IDLE_TIME_MAX);
+
         let at = idle
             .iter()
             .rposition(|one| one.destination == *destination && one.sender.is_ready())?;
+
         Some(idle.remove(at).sender)
     }
 
     fn keep(&self, connection: IdleConnection) {
         let Some(idle) = &self.idle else { return };
         let mut idle = idle.lock().unwrap_or_else(PoisonError::into_inner);
+
         if idle.len() == IDLE_MAX {
             idle.remove(0);
         }
+
         idle.push(connection);
     }
 }
@@ -160,6 +174,7 @@ where
 {
     let handshake = dialer::http1().handshake(TokioIo::new(stream)).await;
     let (sender, connection) = handshake.map_err(|error| failed(&error))?;
+
     // The task ends when the connection is closed, or its sender is dropped.
     tokio::spawn(connection);
     Ok(sender)
@@ -175,6 +190,7 @@ fn is_lost(error: &std::io::Error) -> bool {
 /// The error of a TLS handshake.
 fn unsecured(error: &std::io::Error) -> HttpsError {
     let text = connect_error(error);
+
     if is_lost(error) {
         HttpsError::Lost(text)
     } else {
@@ -187,7 +203,9 @@ pub(super) fn unanswered(error: &hyper::Error) -> HttpsError {
     let cause = error
         .source()
         .and_then(|cause| cause.downcast_ref::<std::io::Error>());
+
     let text = cause.map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"));
+
     if cause.is_some_and(is_lost) || error.is_incomplete_message() || error.is_canceled() {
         HttpsError::Lost(text)
     } else {
@@ -207,19 +225,24 @@ mod tests {
             unsecured(&ErrorKind::UnexpectedEof.into()),
             HttpsError::Lost(_)
         ));
+
         assert!(matches!(
             unsecured(&ErrorKind::InvalidData.into()),
             HttpsError::Transport(_)
         ));
+
         let (near, mut far) = tokio::io::duplex(1024);
         let (mut sender, connection) = dialer::http1().handshake(TokioIo::new(near)).await.unwrap();
         tokio::spawn(connection);
+
         let answering = async {
             far.read_u8().await.unwrap();
+
             far.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\ncut")
                 .await
                 .unwrap();
         };
+
         let (answer, ()) = tokio::join!(sender.send_request(Request::new(String::new())), answering);
         drop(far);
         let error = answer.unwrap().into_body().collect().await.unwrap_err();
@@ -233,6 +256,7 @@ mod tests {
             "HTTP/1.1 200 OK\r\n{}content-length: 2\r\n\r\nok",
             "set-cookie: a\r\n".repeat(500)
         );
+
         for (method, at_once, later, is_ready) in [
             ("GET", "", "", true),
             ("GET", "HTTP/1.1 200 OK\r\n\r\n", "", false),
@@ -242,16 +266,20 @@ mod tests {
             let (near, mut far) = tokio::io::duplex(64 << 10);
             let (mut sender, connection) = dialer::http1().handshake(TokioIo::new(near)).await.unwrap();
             tokio::spawn(connection);
+
             let answering = async {
                 far.read_u8().await.unwrap();
+
                 far.write_all([&response, at_once].concat().as_bytes())
                     .await
                     .unwrap();
             };
+
             let request = http::Request::builder()
                 .method(method)
                 .body(String::new())
                 .unwrap();
+
             let (answer, ()) = tokio::join!(sender.send_request(request), answering);
             answer.unwrap().into_body().collect().await.unwrap();
             let _ = far.write_all(later.as_bytes()).await;

@@ -74,6 +74,7 @@ impl EgressRoute {
         port: u16,
     ) -> Result<Box<dyn EgressStream>, String> {
         let advice = |why: String| format!("{why}; to bypass it, add {host} to NO_PROXY");
+
         let proxy = match self {
             Self::Preferring(proxy, was_bypassed) if !is_direct(host, port) => {
                 return proxy
@@ -85,6 +86,7 @@ impl EgressRoute {
             Self::ServerProxy => for_host(host, port),
             Self::Through(proxy) => return proxy.tunnel(host, port).await,
         };
+
         match proxy {
             Some(proxy) => proxy.tunnel(host, port).await.map_err(advice),
             None => Ok(Box::new(
@@ -103,9 +105,12 @@ impl std::str::FromStr for EgressProxy {
         let (login, address) = url::split_login(rest);
         let address = address.split(['/', '?', '#']).next().unwrap_or_default();
         let address = address.parse::<http::uri::Authority>().ok();
+
         let address =
             address.filter(|address| address.port().is_some() || address.host() == address.as_str());
+
         let address = address.ok_or("expected a URL such as http://proxy.example:3128")?;
+
         let (protocol, port) = match &*scheme.to_ascii_lowercase() {
             "http" => (EgressProtocol::Http, 80),
             "https" => {
@@ -117,7 +122,9 @@ impl std::str::FromStr for EgressProxy {
             "socks5" | "socks5h" => (EgressProtocol::Socks, 1080),
             _ => return Err("the URL must begin with http://, https:// or socks5://"),
         };
+
         let host = address.host().trim_matches(['[', ']']).to_owned();
+
         Ok(Self {
             host,
             port: address.port_u16().unwrap_or(port),
@@ -151,21 +158,26 @@ impl EgressProxy {
             was_bypassed.store(true, Ordering::Relaxed);
             Some(stream)
         };
+
         if was_bypassed.swap(false, Ordering::Relaxed)
             && let Some(stream) = direct().await
         {
             return Ok(Box::new(stream));
         }
+
         let mut tunnel = std::pin::pin!(self.tunnel(host, port));
+
         let refusal = match timeout(PREFERRED_MAX, &mut tunnel).await {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err(why)) => Some(why),
             Err(_) => None,
         };
+
         if let Some(stream) = direct().await {
             tracing::warn!(proxy = %self, host, "the proxy has not reached a host, connecting directly; add it to NO_PROXY");
             return Ok(Box::new(stream));
         }
+
         match refusal {
             Some(why) => Err(why),
             None => tunnel.await,
@@ -176,6 +188,7 @@ impl EgressProxy {
     async fn tunnel(&self, host: &str, port: u16) -> Result<Box<dyn EgressStream>, String> {
         let opening = async {
             let stream = dial(&self.host, self.port).await?;
+
             match &self.protocol {
                 EgressProtocol::Http => self.ask_http(Box::new(stream), host, port).await,
                 EgressProtocol::Https(tls) => {
@@ -189,6 +202,7 @@ impl EgressProxy {
                 }
             }
         };
+
         opening.await.map_err(|error| format!("proxy {self}: {error}"))
     }
 
@@ -199,25 +213,32 @@ impl EgressProxy {
         port: u16,
     ) -> io::Result<Box<dyn EgressStream>> {
         let target = url::authority(host, port);
+
         let mut request =
             format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\nUser-Agent: {USER_AGENT}\r\n")
                 .into_bytes();
+
         if let Some([user, password]) = &self.login {
             let login = credential::basic(user, password);
             request.extend([&b"Proxy-Authorization: "[..], login.as_bytes(), b"\r\n"].concat());
         }
+
         request.extend(b"\r\n");
         stream.write_all(&request).await?;
         stream.flush().await?;
+
         // Byte by byte, because what follows the head belongs to the host.
         let mut head = Vec::new();
+
         while !head.ends_with(b"\n\r\n") && !head.ends_with(b"\n\n") && head.len() < HEAD_MAX {
             head.push(stream.read_u8().await?);
         }
+
         let code = head
             .split(|byte| *byte == b' ')
             .nth(1)
             .and_then(|code| code.get(..3));
+
         match code.and_then(|code| http::StatusCode::from_bytes(code).ok()) {
             Some(code) if code.is_success() && head.len() < HEAD_MAX => Ok(stream),
             Some(code) => Err(io::Error::other(code.to_string())),
@@ -231,6 +252,7 @@ impl EgressProxy {
         target: http::Uri,
     ) -> BoxFuture<'static, io::Result<Box<dyn EgressStream>>> {
         let mut stream = Some(TokioIo::new(stream));
+
         let connected = tower::service_fn(move |_: http::Uri| {
             std::future::ready(
                 stream
@@ -238,11 +260,14 @@ impl EgressProxy {
                     .ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected)),
             )
         });
+
         let mut socks = SocksV5::new(http::Uri::default(), connected);
+
         if let Some([user, password]) = &self.login {
             let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
             socks = socks.with_auth(text(user), text(password));
         }
+
         Box::pin(socks.call(target).map(|opened| match opened {
             Ok(stream) => Ok(Box::new(stream.into_inner()) as Box<dyn EgressStream>),
             Err(error) => Err(io::Error::other(error.to_string())),
@@ -275,16 +300,21 @@ mod tests {
             text.parse::<EgressProxy>()
                 .map(|proxy| (proxy.to_string(), proxy.login))
         };
+
         let login = Some([b"me".to_vec(), b"a@b+%".to_vec()]);
+
         assert_eq!(
             parsed("http://me:a%40b+%@p.example:3128/a?b"),
             Ok(("p.example:3128".to_owned(), login))
         );
+
         assert_eq!(parsed("[fd00::1]"), Ok(("[fd00::1]:80".to_owned(), None)));
+
         assert_eq!(
             parsed("SOCKS5H://p.example"),
             Ok(("p.example:1080".to_owned(), None))
         );
+
         for text in ["socks4://p.example", "http://", "http://p.example:x", "a b"] {
             assert!(parsed(text).is_err(), "{text}");
         }

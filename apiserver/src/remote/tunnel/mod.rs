@@ -85,6 +85,7 @@ pub fn serve(
     agent: SocketAddr,
 ) -> BoxFuture<'static, Result<(), hyper::Error>> {
     let mut builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+
     builder
         .timer(TokioTimer::new())
         .keep_alive_interval(PING_AFTER)
@@ -94,11 +95,13 @@ pub fn serve(
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(WINDOW_BYTES * STREAMS_MAX)
         .max_send_buf_size(WINDOW_BYTES as usize);
+
     let service = hyper::service::service_fn(move |request| async move {
         let mut response = Response::new(Empty::<Bytes>::new());
         *response.status_mut() = pass_on(request, agent).await;
         Ok::<_, Infallible>(response)
     });
+
     Box::pin(builder.serve_connection(tunnel, service))
 }
 
@@ -106,17 +109,22 @@ async fn pass_on(request: Request<Incoming>, agent: SocketAddr) -> StatusCode {
     if request.method() != Method::CONNECT {
         return StatusCode::METHOD_NOT_ALLOWED;
     }
+
     let Ok(agent) = TcpStream::connect(agent).await else {
         return StatusCode::BAD_GATEWAY;
     };
+
     // This fails only if the agent has closed the connection, which the first read reports.
     let _ = agent.set_nodelay(true);
+
     tokio::spawn(async move {
         let Ok(stream) = hyper::upgrade::on(request).await else {
             return;
         };
+
         listener::relay(TokioIo::new(stream), agent).await;
     });
+
     StatusCode::OK
 }
 
@@ -124,6 +132,7 @@ impl AgentTunnels {
     /// The end of the server: offers the tunnel of a node until it fails, or the node opens another one.
     pub(crate) async fn hold(&self, node: &str, tunnel: impl Read + Write + Unpin + Send + 'static) {
         let mut builder = hyper::client::conn::http2::Builder::new(TokioExecutor::new());
+
         builder
             .timer(TokioTimer::new())
             .keep_alive_interval(PING_AFTER)
@@ -134,16 +143,20 @@ impl AgentTunnels {
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES * STREAMS_MAX)
             .max_send_buf_size(WINDOW_BYTES as usize);
+
         let Ok((sender, connection)) = builder.handshake(tunnel).await else {
             return;
         };
+
         let streams = Arc::new(Semaphore::new(STREAMS_MAX as usize));
         let replaced = CancellationToken::new();
+
         let _registration = TunnelGuard {
             tunnels: self,
             node,
             streams: streams.clone(),
         };
+
         let earlier = self.all().insert(
             node.to_owned(),
             AgentTunnel {
@@ -152,9 +165,11 @@ impl AgentTunnels {
                 replaced: replaced.clone(),
             },
         );
+
         if let Some(earlier) = earlier {
             earlier.replaced.cancel();
         }
+
         if let Some(Err(error)) = replaced.run_until_cancelled(connection).await {
             tracing::debug!(node, %error, "the tunnel of a node failed");
         }
@@ -170,20 +185,26 @@ impl AgentTunnels {
         let AgentTunnel {
             mut sender, streams, ..
         } = self.all().get(node).cloned().ok_or(TunnelStreamError::Absent)?;
+
         let permit = streams.try_acquire_owned().map_err(|_| TunnelStreamError::Full)?;
+
         let request = Request::connect("agent:0")
             .body(Empty::new())
             .expect("a constant is valid");
+
         let answer = sender
             .send_request(request)
             .await
             .map_err(|_| TunnelStreamError::Absent)?;
+
         if answer.status() != StatusCode::OK {
             return Err(TunnelStreamError::Refused);
         }
+
         let stream = hyper::upgrade::on(answer)
             .await
             .map_err(|_| TunnelStreamError::Absent)?;
+
         // The closure only keeps the permit until the stream is dropped.
         Ok(Box::new(InspectReader::new(
             TokioIo::new(stream),
@@ -201,6 +222,7 @@ impl AgentTunnels {
 impl Drop for TunnelGuard<'_> {
     fn drop(&mut self) {
         let mut all = self.tunnels.all();
+
         if all
             .get(self.node)
             .is_some_and(|tunnel| Arc::ptr_eq(&tunnel.streams, &self.streams))

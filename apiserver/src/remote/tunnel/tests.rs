@@ -9,6 +9,7 @@ use tokio::task::JoinHandle;
 async fn agent(name: u8) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
+
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
             tokio::spawn(async move {
@@ -18,6 +19,7 @@ async fn agent(name: u8) -> SocketAddr {
             });
         }
     });
+
     address
 }
 
@@ -28,9 +30,11 @@ async fn connect(tunnels: &Arc<AgentTunnels>, node: &'static str, agent: SocketA
     let server = tokio::spawn(async move { held.hold(node, TokioIo::new(near)).await });
     let serving = serve(TokioIo::new(far), agent);
     let ends = [server, tokio::spawn(async { drop(serving.await) })];
+
     while !tunnels.has(node) {
         tokio::task::yield_now().await;
     }
+
     ends
 }
 
@@ -63,16 +67,21 @@ async fn a_stream_leads_to_the_agent_whatever_it_asks_for() {
     let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(near));
     let (mut sender, connection) = handshake.await.unwrap();
     tokio::spawn(connection);
+
     let request = Request::connect(other.to_string())
         .body(Empty::<Bytes>::new())
         .unwrap();
+
     let stream = hyper::upgrade::on(sender.send_request(request).await.unwrap())
         .await
         .unwrap();
+
     assert_eq!(TokioIo::new(stream).read_u8().await.unwrap(), 1);
+
     let request = Request::get(format!("http://{other}/"))
         .body(Empty::new())
         .unwrap();
+
     assert_eq!(
         sender.send_request(request).await.unwrap().status(),
         StatusCode::METHOD_NOT_ALLOWED
@@ -84,9 +93,11 @@ async fn the_number_of_streams_is_limited() {
     let tunnels = Arc::new(AgentTunnels::default());
     let mut streams = Vec::new();
     connect(&tunnels, "a", agent(1).await).await;
+
     for _ in 0..STREAMS_MAX {
         streams.push(tunnels.open("a").await.unwrap());
     }
+
     assert_eq!(greeting(&tunnels, "a").await, Err(TunnelStreamError::Full));
     streams.pop();
     assert_eq!(greeting(&tunnels, "a").await, Ok(1));
@@ -101,10 +112,12 @@ async fn a_stream_without_a_reader_stops_its_writer_and_no_other_stream() {
     let mut stalled = tunnels.open("a").await.unwrap();
     let piece = vec![7; 64 << 10];
     let mut written = 0;
+
     while let Ok(count) = tokio::time::timeout(Duration::from_millis(200), stalled.write(&piece)).await {
         written += count.unwrap();
         assert!(written < BUFFERED_MAX, "the tunnel has accepted {written} bytes");
     }
+
     assert_eq!(greeting(&tunnels, "a").await, Ok(1));
     let mut echo = vec![0; 1 + written];
     stalled.read_exact(&mut echo).await.unwrap();
@@ -120,10 +133,12 @@ async fn both_ends_give_up_a_silent_tunnel() {
 
     let (mut silent_server, far) = tokio::io::duplex(4096);
     let empty_settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+
     silent_server
         .write_all(&[&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &empty_settings].concat())
         .await
         .unwrap();
+
     let ended = serve(TokioIo::new(far), SocketAddr::from(([127, 0, 0, 1], 0))).await;
     assert!(ended.is_err_and(|error| error.is_timeout()));
 }

@@ -35,6 +35,7 @@ impl ServedKind {
         storage: Option<Arc<ServedKind>>,
     ) -> Self {
         let prefix = prefix(&self.resource.kind, &self.api_version);
+
         Self {
             translation: Some(WebhookConversion {
                 translator,
@@ -50,11 +51,13 @@ impl ServedKind {
         let Some(translation) = &self.translation else {
             return false;
         };
+
         let start = || {
             object
                 .bytes
                 .read_part(0..translation.prefix.len().min(object.bytes.len()))
         };
+
         *object.version != *self.api_version && *start() != *translation.prefix.as_bytes()
     }
 
@@ -86,17 +89,22 @@ impl ConversionCache {
         if from.translation.is_none() {
             return Some(from.in_version(to, object));
         }
+
         let mut known = self.known();
+
         let found = known
             .answers
             .iter()
             .find(|(seen, version, _)| *version == to.api_version && seen == object);
+
         if let Some((_, _, answer)) = found {
             return Some(answer.clone());
         }
+
         known
             .missing
             .push((object.clone(), to.api_version.as_str().into()));
+
         None
     }
 
@@ -109,26 +117,33 @@ impl ConversionCache {
         let Some(translation) = &kind.translation else {
             return calculate();
         };
+
         for _ in 0..RUNS_MAX {
             let missing = {
                 let outcome = calculate();
                 let missing = std::mem::take(&mut self.known().missing);
+
                 if missing.is_empty() {
                     return outcome;
                 }
+
                 missing
             };
+
             for (object, version) in missing {
                 let answer = translation
                     .translator
                     .translate(vec![object.clone()], &version)
                     .await?;
+
                 let answers = answer
                     .into_iter()
                     .map(|answer| (object.clone(), version.to_string(), answer));
+
                 self.known().answers.extend(answers);
             }
         }
+
         calculate()
     }
 

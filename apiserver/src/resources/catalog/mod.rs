@@ -124,11 +124,13 @@ impl ServedKind {
     fn built_in(strategy: &'static dyn Strategy) -> Option<Self> {
         let resource = strategy.resource();
         let schema = schema::kind(&resource.group, &resource.version, &resource.kind)?;
+
         let subresources = SUBRESOURCES
             .iter()
             .filter(|row| row.group == resource.group && row.plural == resource.plural)
             .map(|row| row.sub.clone())
             .collect();
+
         Some(Self::new(
             MaybeStatic::Static(strategy),
             MaybeStatic::Static(resource),
@@ -145,10 +147,12 @@ impl ServedKind {
         let storage = &definition.versions[definition.storage];
         let stored_version = format!("{group}/{}", storage.name);
         let mut subresources = Vec::new();
+
         if version.scale.is_some() {
             let kind_group = "autoscaling";
             let kind_version = "v1";
             let kind = Cow::Borrowed("Scale");
+
             subresources.push(SubresourceInfo {
                 name: "scale",
                 kind_group,
@@ -157,8 +161,10 @@ impl ServedKind {
                 verbs: READ_WRITE,
             });
         }
+
         if version.status {
             let kind = Cow::Owned(definition.kind.clone());
+
             subresources.push(SubresourceInfo {
                 name: "status",
                 kind_group: "",
@@ -167,7 +173,9 @@ impl ServedKind {
                 verbs: READ_WRITE,
             });
         }
+
         let resource = Arc::new(objects.resource().clone());
+
         Self {
             id: next_id(),
             group_resource: GroupResource::new(group.clone(), definition.plural.clone()),
@@ -199,6 +207,7 @@ impl ServedKind {
     ) -> Self {
         let api_version = resource.api_version();
         let stored_version = shared_version(&resource).map_or_else(|| api_version.clone(), Cow::into_owned);
+
         Self {
             id: next_id(),
             group_resource: GroupResource::new(resource.group.clone(), resource.plural.clone()),
@@ -246,8 +255,10 @@ impl ServedKind {
         let Some(custom) = &self.custom else {
             return self.is_storage_version();
         };
+
         let versions = &custom.definition.versions;
         let mut preferred = std::iter::once(&versions[custom.definition.storage]).chain(versions);
+
         preferred
             .find(|version| version.served)
             .is_some_and(|version| version.name == self.resource.version)
@@ -290,8 +301,10 @@ fn shared_version(resource: &ResourceDescriptor) -> Option<Cow<'static, str>> {
         stored_as,
         ..
     } = resource;
+
     let gated =
         || kinds::gates::gate_of(group, plural).map(|(_, version)| format!("{group}/{version}").into());
+
     SHARED
         .iter()
         .find(|(name, _)| name == stored_as)
@@ -351,6 +364,7 @@ impl Catalog {
             .iter()
             .copied()
             .chain([&BindingsStrategy as &dyn Strategy]);
+
         let served = |strategy: &'static dyn Strategy| {
             let ResourceDescriptor {
                 group,
@@ -358,16 +372,20 @@ impl Catalog {
                 plural,
                 ..
             } = strategy.resource();
+
             let known = self
                 .find(group, version, plural)
                 .filter(|known| known.custom.is_none())
                 .cloned();
+
             gates
                 .serves(strategy.resource())
                 .then(|| known.or_else(|| ServedKind::built_in(strategy).map(Arc::new)))?
         };
+
         let mut kinds: Vec<Arc<ServedKind>> = strategies.filter_map(served).collect();
         let built_in = kinds.len();
+
         for kind in self.kinds.iter().filter(|kind| kind.custom.is_some()) {
             if kinds[..built_in]
                 .iter()
@@ -376,25 +394,31 @@ impl Catalog {
                 kinds.push(kind.clone());
             }
         }
+
         Self::new(kinds, gates)
     }
 
     fn new(kinds: Vec<Arc<ServedKind>>, gates: FeatureGates) -> Self {
         let hasher = RandomState::default();
+
         let mut index: Vec<_> = kinds
             .iter()
             .map(|kind| hasher.hash_one(path(&kind.resource)))
             .zip(0..)
             .collect();
+
         index.sort_unstable();
+
         let groups: HashSet<(&str, &str)> = kinds
             .iter()
             .map(|kind| (kind.resource.group.as_str(), kind.resource.version.as_str()))
             .collect();
+
         let mut groups: Vec<(String, String)> = groups
             .into_iter()
             .map(|(group, version)| (group.to_owned(), version.to_owned()))
             .collect();
+
         groups.sort_by_key(|(group, version)| {
             (
                 Reverse(priorities(group, version).unwrap_or(CUSTOM).0),
@@ -403,6 +427,7 @@ impl Catalog {
                 version.clone(),
             )
         });
+
         Self {
             gates,
             kinds,
@@ -418,6 +443,7 @@ impl Catalog {
     pub fn with_custom(&self, changes: HashMap<Arc<str>, Vec<Arc<ServedKind>>>) -> Self {
         let is_changed =
             |kind: &&Arc<ServedKind>| kind.custom.is_some() && changes.contains_key(&kind.stored_as);
+
         let groups: HashSet<String> = self
             .kinds
             .iter()
@@ -425,21 +451,26 @@ impl Catalog {
             .chain(changes.values().flatten())
             .map(|kind| format!("apis/{}", kind.resource.group))
             .collect();
+
         let is_kept = |name: &str| {
             let path = name.split(' ').nth(2);
             path.is_some_and(|path| !groups.iter().any(|group| path.starts_with(group.as_str())))
         };
+
         let documents = self.documents.lock().expect("no panic while the lock is held");
         let documents = documents.iter().filter(|(name, _)| is_kept(name));
+
         let documents = documents
             .map(|(name, document)| (name.clone(), document.clone()))
             .collect();
+
         let mut kinds: Vec<Arc<ServedKind>> = self
             .kinds
             .iter()
             .filter(|kind| !is_changed(kind))
             .cloned()
             .collect();
+
         // A definition cannot replace a built-in resource.
         let is_free = |kind: &Arc<ServedKind>| {
             let ResourceDescriptor {
@@ -448,10 +479,13 @@ impl Catalog {
                 plural,
                 ..
             } = &*kind.resource;
+
             self.find(group, version, plural)
                 .is_none_or(|known| known.custom.is_some())
         };
+
         kinds.extend(changes.into_values().flatten().filter(is_free));
+
         Self {
             documents: Mutex::new(documents),
             ..Self::new(kinds, self.gates)
@@ -462,10 +496,12 @@ impl Catalog {
     pub fn find(&self, group: &str, version: &str, plural: &str) -> Option<&Arc<ServedKind>> {
         let hash = self.hasher.hash_one((plural, group, version));
         let from = &self.index[self.index.partition_point(|(own, _)| *own < hash)..];
+
         let mut same = from
             .iter()
             .take_while(|(own, _)| *own == hash)
             .map(|(_, at)| &self.kinds[*at]);
+
         same.find(|kind| path(&kind.resource) == (plural, group, version))
     }
 
@@ -496,6 +532,7 @@ impl Catalog {
                 let versions = custom.definition.versions.iter().filter(|version| version.served);
                 let group = &kind.resource.group;
                 let plural = &kind.resource.plural;
+
                 versions
                     .filter_map(|version| self.find(group, &version.name, plural))
                     .chain(&kind.unserved)
@@ -507,6 +544,7 @@ impl Catalog {
             }
             None => Vec::new(),
         };
+
         kinds
             .into_iter()
             .filter(|other| other.stored_as == kind.stored_as && other.api_version != kind.api_version)
@@ -533,9 +571,11 @@ impl Catalog {
     /// A document about this catalog, which is kept as long as the catalog.
     pub fn document(&self, name: &str, make: impl FnOnce() -> Bytes) -> Bytes {
         let documents = || self.documents.lock().expect("no panic while the lock is held");
+
         if let Some(document) = documents().get(name) {
             return document.clone();
         }
+
         // Made without the lock: two requests at the same time both make it, and one result is kept.
         let document = make();
         documents().insert(name.to_owned(), document.clone());
@@ -579,6 +619,7 @@ pub fn priorities(group: &str, version: &str) -> Option<(i64, i64)> {
         "storagemigration.k8s.io" if matches!(version, "v1beta1" | "v1") => 15800,
         _ => return None,
     };
+
     let of_version = match (group, version) {
         ("", _) => 1,
         ("autoscaling", "v2") => 30,
@@ -588,6 +629,7 @@ pub fn priorities(group: &str, version: &str) -> Option<(i64, i64)> {
         ("resource.k8s.io" | "flowcontrol.apiserver.k8s.io", _) => 21,
         _ => 15,
     };
+
     Some((of_group, of_version))
 }
 

@@ -19,8 +19,10 @@ impl ServedKind {
                 .selector
                 .as_deref()
                 .map_or("", |path| tree::str_at(object, path));
+
             return scale::of_fields(object, &fields.replicas, &fields.status, selector);
         }
+
         scale::of(object, &kinds::apps::scale::selector(object))
     }
 }

@@ -24,6 +24,7 @@ const fn sub(
         kind: Cow::Borrowed(kind.2),
         verbs,
     };
+
     BuiltInSubresource { group, plural, sub }
 }
 

@@ -12,13 +12,16 @@ fn stable_and_later_versions_come_first() {
 #[test]
 fn kinds_with_shared_storage_find_each_other() {
     let catalog = Catalog::built_in();
+
     let kind = catalog
         .find("autoscaling", "v1", "horizontalpodautoscalers")
         .expect("served");
+
     let others: Vec<&str> = catalog
         .other_versions(kind)
         .map(|other| other.api_version.as_str())
         .collect();
+
     assert_eq!(others, ["autoscaling/v2"]);
     assert!(kind.converts);
     assert_eq!(&*kind.stored.api_version, "autoscaling/v2");

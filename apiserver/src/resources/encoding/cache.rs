@@ -52,7 +52,9 @@ impl<K: Hash + Eq + Copy, V: Clone + CacheWeight> ShardedCache<K, V> {
             order: VecDeque::new(),
             bytes: 0,
         };
+
         let shards = (0..SHARDS).map(|_| Mutex::new(shard())).collect();
+
         Self {
             shards,
             bytes_max: bytes_max / usize::try_from(SHARDS).expect("the number of shards is small"),
@@ -66,6 +68,7 @@ impl<K: Hash + Eq + Copy, V: Clone + CacheWeight> ShardedCache<K, V> {
             entry.is_recent = true;
             return Ok(entry.value.clone());
         }
+
         // Computed without the lock: two concurrent requests both compute it, and one result is kept.
         let value = make()?;
         self.shard(revision).put(key, value.clone(), self.bytes_max);
@@ -79,6 +82,7 @@ impl<K: Hash + Eq + Copy, V: Clone + CacheWeight> ShardedCache<K, V> {
 
     fn shard(&self, revision: u64) -> MutexGuard<'_, Shard<K, V>> {
         let index = usize::try_from(revision % SHARDS).expect("below the number of shards");
+
         self.shards[index]
             .lock()
             .expect("no panic while the lock is held")
@@ -88,6 +92,7 @@ impl<K: Hash + Eq + Copy, V: Clone + CacheWeight> ShardedCache<K, V> {
 impl<K: Hash + Eq + Copy, V: CacheWeight> Shard<K, V> {
     fn put(&mut self, key: K, value: V, bytes_max: usize) {
         self.bytes += value.weight() + OVERHEAD;
+
         if let Some(replaced) = self.entries.insert(
             key,
             ShardEntry {
@@ -100,14 +105,17 @@ impl<K: Hash + Eq + Copy, V: CacheWeight> Shard<K, V> {
         } else {
             self.order.push_back(key);
         }
+
         while self.bytes > bytes_max {
             let Some(oldest) = self.order.pop_front() else {
                 return;
             };
+
             let entry = self
                 .entries
                 .get_mut(&oldest)
                 .expect("every key in order has an entry");
+
             if std::mem::take(&mut entry.used) {
                 self.order.push_back(oldest);
             } else {
@@ -120,12 +128,15 @@ impl<K: Hash + Eq + Copy, V: CacheWeight> Shard<K, V> {
     fn sweep(&mut self) {
         self.entries
             .retain(|_, entry| std::mem::take(&mut entry.is_recent));
+
         self.order.retain(|key| self.entries.contains_key(key));
+
         self.bytes = self
             .entries
             .values()
             .map(|entry| entry.value.weight() + OVERHEAD)
             .sum();
+
         self.entries.shrink_to_fit();
         self.order.shrink_to_fit();
     }
@@ -141,6 +152,7 @@ mod tests {
             *made += 1;
             Ok::<_, Infallible>(Bytes::from(vec![0; 1000]))
         };
+
         // All keys go into one shard, so that its bound is known.
         let Ok(bytes) = cache.get(0, key, make);
         bytes.len()
@@ -151,11 +163,14 @@ mod tests {
         let entries_max = 8;
         let cache = ShardedCache::new(16 * entries_max * (1000 + OVERHEAD));
         let mut made = 0;
+
         for key in 0..100 {
             assert_eq!(get(&cache, key, &mut made), 1000);
+
             // The first entry is used in between, so it outlives all later ones.
             assert_eq!(get(&cache, 0, &mut made), 1000);
         }
+
         assert_eq!(made, 100);
         let shard = cache.shard(0);
         assert_eq!(shard.entries.len(), entries_max);
@@ -168,16 +183,19 @@ mod tests {
     fn only_entries_in_use_outlive_two_sweeps() {
         let cache = ShardedCache::new(usize::MAX);
         let mut made = 0;
+
         for key in 1..100 {
             get(&cache, key, &mut made);
             get(&cache, 0, &mut made);
             cache.sweep();
             let shard = cache.shard(0);
+
             assert_eq!(
                 (shard.entries.len(), shard.order.len(), shard.bytes),
                 (2, 2, 2 * (1000 + OVERHEAD))
             );
         }
+
         assert_eq!(made, 100);
         cache.sweep();
         assert_eq!((cache.shard(0).order.capacity(), made), (0, 100));

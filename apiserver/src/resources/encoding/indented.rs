@@ -22,10 +22,12 @@ pub(super) fn json(json: &[u8]) -> serde_json::Result<Vec<u8>> {
 pub(super) fn yaml(json: &[u8]) -> serde_json::Result<Vec<u8>> {
     let members = yaml::sorted(members(json)?.into_iter().collect::<Vec<_>>(), &|(key, _)| key);
     let mut out = String::new();
+
     for (key, member) in members {
         match member {
             RawMember::Items(items) if !items.is_empty() => {
                 out += &format!("{key}:\n");
+
                 for item in items {
                     out += &yaml::encode(&Tree::Array(vec![item.tree()?]));
                 }
@@ -33,21 +35,26 @@ pub(super) fn yaml(json: &[u8]) -> serde_json::Result<Vec<u8>> {
             member => out += &yaml::encode(&Tree::Object(values::object([(key, member.tree()?)]))),
         }
     }
+
     Ok(out.into_bytes())
 }
 
 fn members(json: &[u8]) -> serde_json::Result<BTreeMap<String, RawMember<'_>>> {
     let members: BTreeMap<String, &RawValue> = serde_json::from_slice(json)?;
+
     let split = members.into_iter().map(|(key, value)| {
         if !matches!(key.as_str(), "items" | "rows") || !value.get().starts_with('[') {
             return Ok((key, RawMember::Value(value)));
         }
+
         let items: Vec<&RawValue> = serde_json::from_str(value.get())?;
+
         Ok((
             key,
             RawMember::Items(items.into_iter().map(RawMember::Value).collect()),
         ))
     });
+
     split.collect()
 }
 
@@ -77,16 +84,19 @@ mod tests {
     #[test]
     fn the_result_is_that_for_the_whole_tree() {
         let item = json!({"b": [1, {"c": "two\nlines"}], "a": {}});
+
         for tree in [
             json!({"kind": "List", "items": [item, item, 1], "metadata": {"x": null}}),
             json!({"items": [], "rows": null}),
             json!({"items": {"a": 1}, "rows": [[1]], "a10": 1, "a9": 2}),
         ] {
             let text = tree.to_string();
+
             assert_eq!(
                 super::json(text.as_bytes()).unwrap(),
                 serde_json::to_vec_pretty(&tree).unwrap()
             );
+
             assert_eq!(
                 String::from_utf8(yaml(text.as_bytes()).unwrap()).unwrap(),
                 yaml::encode(&tree)

@@ -43,6 +43,7 @@ impl ListLayout {
     pub(crate) fn new(renderer: ObjectRenderer<'_>, meta: &ListMeta, items_bytes: usize) -> ApiResult<Self> {
         let frame = renderer.list_frame(false, meta)?;
         let accepted = renderer.accepted;
+
         if has_lengths(accepted) {
             let (head, tail) = protobuf::around_items(
                 renderer.kind,
@@ -51,11 +52,13 @@ impl ListLayout {
                 &meta.tree(),
                 items_bytes,
             )?;
+
             return Ok(Self {
                 head: Some(head),
                 tail,
             });
         }
+
         let item = match accepted.format {
             MediaFormat::Yaml => format!("- {PLACEHOLDER}\n"),
             _ if is_pretty(accepted) => format!("\"{PLACEHOLDER}\""),
@@ -66,17 +69,22 @@ impl ListLayout {
                 });
             }
         };
+
         let whole = render::finish(
             [&frame.head, format!("\"{PLACEHOLDER}\"").as_bytes(), frame.tail].concat(),
             accepted,
         )?;
+
         let whole = String::from_utf8_lossy(&whole);
+
         // The members are sorted, so the columns of a definition are before the rows, and the metadata after the items.
         let parts = match accepted.shape {
             ResponseShape::Table(_) => whole.rsplit_once(&item),
             _ => whole.split_once(&item),
         };
+
         let (head, tail) = parts.expect("the list has its item");
+
         Ok(Self {
             head: Some(head.into()),
             tail: tail.into(),
@@ -92,24 +100,31 @@ impl ListLayout {
         let content = ResponseContent::Entry(entry, entry.revision);
         let accepted = renderer.accepted;
         let is_first = self.head.take().map(|head| out.extend(head)).is_some();
+
         if has_lengths(accepted) {
             protobuf::item(&renderer.item_message(content)?, out);
             return Ok(());
         }
+
         if accepted.format != MediaFormat::Yaml && !is_pretty(accepted) {
             return renderer.write_item(usize::from(!is_first), content, out);
         }
+
         let mut json = Vec::new();
         renderer.write_item(0, content, &mut json)?;
+
         let tree: Tree =
             serde_json::from_slice(&json).map_err(|error| ApiError::Internal(error.to_string()))?;
+
         if accepted.format == MediaFormat::Yaml {
             out.extend(yaml::encode(&Tree::Array(vec![tree])).as_bytes());
             return Ok(());
         }
+
         if !is_first {
             out.extend([",", ITEM_LINE].concat().as_bytes());
         }
+
         let pretty = serde_json::to_string_pretty(&tree).expect("serializing into memory does not fail");
         out.extend(pretty.replace('\n', ITEM_LINE).as_bytes());
         Ok(())

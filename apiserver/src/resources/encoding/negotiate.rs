@@ -54,6 +54,7 @@ pub const PLAIN: AcceptedMedia = AcceptedMedia {
 
 /// Media types of objects, in the order of error messages.
 pub const OBJECT_TYPES: &str = "application/json, application/yaml, application/vnd.kubernetes.protobuf";
+
 /// Media types of watches, in the order of error messages.
 pub const STREAM_TYPES: &str =
     "application/json;stream=watch, application/vnd.kubernetes.protobuf;stream=watch";
@@ -92,6 +93,7 @@ impl MediaFormat {
 
     fn from_media_type(text: &str) -> Option<Self> {
         let known = [Self::Json, Self::Protobuf, Self::Yaml];
+
         known
             .into_iter()
             .find(|format| format.media_type() == text || format.media_type().eq_ignore_ascii_case(text))
@@ -104,19 +106,24 @@ pub fn route_accepts(accept: &str, listable: bool) -> ApiResult<()> {
     if accept.is_empty() || first_format(accept).is_some() {
         return Ok(());
     }
+
     let known = |clause: &str| {
         let media = clause.split(';').next().unwrap_or_default().trim();
+
         media == "*/*"
             || MediaFormat::from_media_type(media).is_some_and(|format| format.media_type() == media)
     };
+
     if accept.split(',').any(known) {
         return Ok(());
     }
+
     let types = if listable {
         format!("{OBJECT_TYPES}, {STREAM_TYPES}")
     } else {
         OBJECT_TYPES.to_owned()
     };
+
     Err(ApiError::NoRepresentation(types))
 }
 
@@ -126,6 +133,7 @@ fn first_format(accept: &str) -> Option<MediaFormat> {
         .into_iter()
         .find(|format| {
             let rest = accept.strip_prefix(format.media_type());
+
             rest.is_some_and(|rest| {
                 rest.is_empty() || (rest.starts_with(',') && !rest.as_bytes().contains(&b';'))
             })
@@ -145,15 +153,18 @@ fn clauses(accept: &str) -> Vec<AcceptClause<'_>> {
         .filter_map(|text| {
             let mut parts = text.split(';').map(str::trim);
             let media = parts.next().filter(|media| !media.is_empty())?;
+
             let parameters: Vec<(&str, &str)> = parts
                 .filter_map(|part| part.split_once('='))
                 .map(|(k, v)| (k.trim(), v.trim().trim_matches('"')))
                 .collect();
+
             let quality = parameters
                 .iter()
                 .find(|(k, _)| *k == "q")
                 .and_then(|(_, v)| v.parse().ok())
                 .unwrap_or(1.0);
+
             Some(AcceptClause {
                 media,
                 quality,
@@ -161,16 +172,19 @@ fn clauses(accept: &str) -> Vec<AcceptClause<'_>> {
             })
         })
         .collect();
+
     let specific = |clause: &AcceptClause<'_>| match clause.media {
         "*/*" => 0,
         media if media.ends_with("/*") => 1,
         _ => 2,
     };
+
     list.sort_by(|a, b| {
         b.quality
             .total_cmp(&a.quality)
             .then_with(|| specific(b).cmp(&specific(a)))
     });
+
     list
 }
 
@@ -198,9 +212,11 @@ fn select(accept: &str, offer: OfferedMedia, allows: fn(&AcceptedMedia) -> bool)
     {
         return Ok(accepted);
     }
+
     if accept.trim().is_empty() {
         return Ok(PLAIN);
     }
+
     clauses(accept)
         .iter()
         .find_map(|clause| accept_clause(clause, offer).filter(allows))
@@ -215,6 +231,7 @@ fn accept_clause(clause: &AcceptClause<'_>, offer: OfferedMedia) -> Option<Accep
         "*/*" | "application/*" => MediaFormat::Json,
         media => MediaFormat::from_media_type(media)?,
     };
+
     let parameter = |name: &str| {
         clause
             .parameters
@@ -222,13 +239,17 @@ fn accept_clause(clause: &AcceptClause<'_>, offer: OfferedMedia) -> Option<Accep
             .find(|(key, _)| *key == name)
             .map_or("", |(_, value)| *value)
     };
+
     if offer.watch && format == MediaFormat::Yaml {
         return None;
     }
+
     let shape = shape_of(parameter("as"), parameter("g"), parameter("v"), offer)?;
+
     if matches!(shape, ResponseShape::Table(_)) && format == MediaFormat::Protobuf {
         return None;
     }
+
     Some(AcceptedMedia {
         format,
         shape,
@@ -240,11 +261,13 @@ fn shape_of(kind: &str, group: &str, version: &str, offer: OfferedMedia) -> Opti
     if kind.is_empty() {
         return Some(ResponseShape::Full);
     }
+
     let beta = match version {
         "v1" => false,
         "v1beta1" => true,
         _ => return None,
     };
+
     match (kind, group) {
         ("Table", "meta.k8s.io") if offer.table => Some(ResponseShape::Table(beta)),
         ("PartialObjectMetadata", "meta.k8s.io") if offer.partial => Some(ResponseShape::Partial(beta)),
@@ -260,6 +283,7 @@ pub fn body_format(content_type: &str) -> ApiResult<MediaFormat> {
     if content_type.is_empty() {
         return Ok(MediaFormat::Json);
     }
+
     MediaFormat::from_media_type(without_parameters(content_type))
         .ok_or_else(|| ApiError::UnsupportedMediaType(OBJECT_TYPES.to_owned()))
 }
@@ -308,6 +332,7 @@ mod tests {
             Ok(accepted) => format!("{:?} {:?}", accepted.format, accepted.shape),
             Err(error) => error.code().to_string(),
         };
+
         assert_eq!(got, expect, "{accept}");
     }
 
@@ -316,6 +341,7 @@ mod tests {
     fn the_first_format_is_the_one_that_sorting_finds() {
         let json = MediaFormat::Json.media_type();
         let protobuf = MediaFormat::Protobuf.media_type();
+
         let ends = [
             "",
             "x",
@@ -327,6 +353,7 @@ mod tests {
             ";pretty=1",
             ",application/json",
         ];
+
         for first in [json, protobuf, "application/yaml", "*/*", "text/html"] {
             for accept in ends
                 .iter()
@@ -334,14 +361,17 @@ mod tests {
             {
                 let read = |accept: &str| {
                     let offers = [ALL, OfferedMedia { watch: true, ..ALL }];
+
                     let chosen = offers.map(|offer| {
                         (
                             negotiate(accept, offer).ok(),
                             negotiate_custom(accept, offer).ok(),
                         )
                     });
+
                     (route_accepts(accept, false).is_ok(), chosen)
                 };
+
                 assert_eq!(read(&accept), read(&format!(" {accept}")), "{accept}");
             }
         }
@@ -350,20 +380,25 @@ mod tests {
     #[test]
     fn the_first_supported_media_range_is_used() {
         check("", "Json Full");
+
         check(
             "application/json;as=Table;v=v1;g=meta.k8s.io,application/json",
             "Json Table(false)",
         );
+
         check(
             "application/json;as=Foo;g=meta.k8s.io;v=v1,application/json",
             "Json Full",
         );
+
         check("application/json;as=Table;g=meta.k8s.io;v=v9", "406");
         check("application/json;q=0.1,application/yaml", "Yaml Full");
+
         check(
             "application/vnd.kubernetes.protobuf;as=Table;g=meta.k8s.io;v=v1",
             "406",
         );
+
         check("text/html,application/json;q=0.5", "Json Full");
     }
 }

@@ -74,8 +74,10 @@ pub(super) fn around_items(
             "PartialObjectMetadataList".to_owned(),
         ),
     };
+
     ProtobufEncoder::of(&definition).map_err(|_| no_message())?;
     let meta = protobuf::encode(&format!("{META}.ListMeta"), meta).map_err(|_| no_message())?;
+
     // The envelope of an empty message, whose field 2 is then replaced.
     let mut end = 0;
     let mut head = protobuf::wrap_parts(api_version, &word, 0, |out| end = out.len());
@@ -101,11 +103,13 @@ pub fn named(tree: &Tree) -> Bytes {
     let api_version = text("apiVersion");
     let kind = text("kind");
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+
     let definition = match kind {
         "Status" => return status(tree),
         "PartialObjectMetadata" | "PartialObjectMetadataList" => Some(format!("{META}.{kind}")),
         _ => k8s::tables::definition_of_kind(group, version, kind).map(ToOwned::to_owned),
     };
+
     // An object without a message is sent as JSON, which clients distinguish from protobuf by the first byte.
     definition
         .and_then(|definition| enveloped(&definition, api_version, kind, tree).ok())
@@ -151,20 +155,24 @@ fn field(number: u8, bytes: &[u8], out: &mut Vec<u8>) {
 
 fn field_start(number: u8, mut length: usize, out: &mut Vec<u8>) {
     out.push(number << 3 | 2);
+
     while length >= 0x80 {
         out.push(u8::try_from(length & 0x7f).expect("seven bits") | 0x80);
         length >>= 7;
     }
+
     out.push(u8::try_from(length).expect("below 0x80"));
 }
 
 /// Decodes an object of any known kind, with envelope.
 pub fn decode_any(body: &[u8]) -> Option<Tree> {
     let envelope = protobuf::unwrap(body).ok()?;
+
     let (group, version) = envelope
         .api_version
         .split_once('/')
         .unwrap_or(("", &envelope.api_version));
+
     let name = k8s::tables::definition_of_kind(group, version, &envelope.kind)?;
     decode(schema::definition(name)?, body).ok()
 }
@@ -178,14 +186,18 @@ pub fn decode(schema: &Schema, body: &[u8]) -> Result<Tree, String> {
                 .to_owned(),
         );
     }
+
     let envelope = protobuf::unwrap(body).map_err(|error| error.to_string())?;
     let mut tree = protobuf::decode(&schema.name, envelope.raw).map_err(|error| error.to_string())?;
+
     if !envelope.api_version.is_empty() {
         tree["apiVersion"] = json!(envelope.api_version);
     }
+
     if !envelope.kind.is_empty() {
         tree["kind"] = json!(envelope.kind);
     }
+
     Ok(tree)
 }
 
@@ -197,10 +209,13 @@ mod tests {
     fn an_object_that_is_not_stored_gets_the_envelope_of_its_kind() {
         let scale = json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": {"name": "web"},
             "spec": {"replicas": 2}, "status": {"replicas": 1, "selector": "a=b"}});
+
         let refusal = json!({"apiVersion": "v1", "kind": "Status", "metadata": {}, "status": "Failure",
             "message": "no", "code": 404});
+
         let partial = json!({"apiVersion": "meta.k8s.io/v1", "kind": "PartialObjectMetadata",
             "metadata": {"name": "web"}});
+
         for tree in [scale, refusal, partial] {
             let bytes = named(&tree);
             let envelope = protobuf::unwrap(&bytes).expect("protobuf");
@@ -213,11 +228,14 @@ mod tests {
     fn a_scale_is_encoded_and_decoded() {
         let scale = json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": {"name": "web"},
             "spec": {"replicas": 2}, "status": {"replicas": 1, "selector": "a=b"}});
+
         let read = decode_any(&named(&scale)).expect("a scale");
+
         assert_eq!(
             (&read["spec"], &read["status"]),
             (&scale["spec"], &scale["status"])
         );
+
         assert_eq!(read["metadata"]["name"], "web");
     }
 }

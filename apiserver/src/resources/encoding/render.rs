@@ -90,23 +90,27 @@ impl ObjectRenderer<'_> {
         {
             return Ok(whole.into());
         }
+
         let mut out = match (self.accepted.shape, content) {
             (ResponseShape::Full, ResponseContent::Entry(entry, _)) => {
                 Vec::with_capacity(entry.object.bytes.len() + REVISION_BYTES)
             }
             _ => Vec::with_capacity(1024),
         };
+
         match self.accepted.shape {
             ResponseShape::PartialList(_) => {
                 let text = format!(
                     "you requested PartialObjectMetadataList, but the requested object is not a list (*{})",
                     self.go_type()
                 );
+
                 return Err(ApiError::UnfitRepresentation(text));
             }
             ResponseShape::Full if self.accepted.format == MediaFormat::Protobuf => {
                 let message = self.message(content)?;
                 let resource = &self.kind.resource;
+
                 return Ok(crate::resources::encoding::protobuf::wrapped(
                     &self.kind.api_version,
                     &resource.kind,
@@ -115,6 +119,7 @@ impl ObjectRenderer<'_> {
             }
             ResponseShape::Partial(beta) if self.accepted.format == MediaFormat::Protobuf => {
                 let message = self.metadata_message(content)?;
+
                 return Ok(crate::resources::encoding::protobuf::wrapped(
                     meta_version(beta),
                     "PartialObjectMetadata",
@@ -127,6 +132,7 @@ impl ObjectRenderer<'_> {
                 self.write_table(&[content], &object_meta(content), beta, true, &mut out)?
             }
         }
+
         finish(out, self.accepted)
     }
 
@@ -136,17 +142,20 @@ impl ObjectRenderer<'_> {
             .iter()
             .map(|entry| ResponseContent::Entry(entry, entry.revision))
             .collect();
+
         self.contents(&contents, meta)
     }
 
     /// Encodes a list.
     pub fn contents(&self, contents: &[ResponseContent<'_>], meta: &ListMeta) -> ApiResult<Bytes> {
         let frame = self.list_frame(contents.is_empty(), meta)?;
+
         if self.accepted.format == MediaFormat::Protobuf
             && !matches!(self.accepted.shape, ResponseShape::Table(_))
         {
             return self.protobuf_list(contents, frame.version, meta);
         }
+
         let sizes = contents
             .iter()
             .map(|content| match (self.accepted.shape, content) {
@@ -154,11 +163,14 @@ impl ObjectRenderer<'_> {
                 (_, ResponseContent::Entry(entry, _)) => entry.object.bytes.len() + REVISION_BYTES,
                 (_, ResponseContent::Tree(_)) => 256,
             });
+
         let mut out = Vec::with_capacity(frame.head.len() + 256 + sizes.sum::<usize>());
         out.extend_from_slice(&frame.head);
+
         for (index, content) in contents.iter().enumerate() {
             self.write_item(index, *content, &mut out)?;
         }
+
         out.extend_from_slice(frame.tail);
         finish(out, self.accepted)
     }
@@ -169,6 +181,7 @@ impl ObjectRenderer<'_> {
             ResponseShape::Table(beta) => {
                 let mut head = Vec::with_capacity(4096);
                 self.write_table_head(&meta.tree(), beta, true, &mut head);
+
                 return Ok(ListFrame {
                     head,
                     tail: b"]}",
@@ -180,25 +193,32 @@ impl ObjectRenderer<'_> {
                     "you requested PartialObjectMetadata, but the requested object is a list (*{}List)",
                     self.go_type()
                 );
+
                 return Err(ApiError::UnfitRepresentation(text));
             }
             ResponseShape::PartialList(beta) => ("PartialObjectMetadataList".to_owned(), meta_version(beta)),
             ResponseShape::Full => (self.kind.list_kind().into_owned(), self.kind.api_version.as_str()),
         };
+
         let none = empty && self.accepted.shape != ResponseShape::Full;
+
         let (open, tail): (&str, &[u8]) = match (none, self.is_lean) {
             (true, _) => ("null", b"}"),
             (false, true) => ("[", b"\n]}"),
             (false, false) => ("[", b"]}"),
         };
+
         let mut metadata = meta.tree();
+
         // Upstream's lists of custom resources always have this field.
         if self.kind.custom.is_some() && self.accepted.shape == ResponseShape::Full && meta.resume.is_none() {
             metadata["continue"] = json!("");
         }
+
         let head = format!(
             "{{\"kind\":\"{kind}\",\"apiVersion\":\"{version}\",\"metadata\":{metadata},\"items\":{open}"
         );
+
         Ok(ListFrame {
             head: head.into_bytes(),
             tail,
@@ -211,9 +231,11 @@ impl ObjectRenderer<'_> {
         if index > 0 {
             out.push(b',');
         }
+
         if self.is_lean {
             out.push(b'\n');
         }
+
         match self.accepted.shape {
             ResponseShape::Table(beta) => self.write_row(content, beta, out),
             // Items of custom resources are whole objects.
@@ -234,6 +256,7 @@ impl ObjectRenderer<'_> {
             .iter()
             .map(|content| self.item_message(*content))
             .collect::<ApiResult<_>>()?;
+
         crate::resources::encoding::protobuf::list(
             self.kind,
             self.accepted.shape,
@@ -292,24 +315,30 @@ impl ObjectRenderer<'_> {
             ResponseContent::Entry(entry, _) => !self.kind.converts && entry.object.sealing.is_none(),
             ResponseContent::Tree(_) => true,
         };
+
         if is_as_stored {
             let start = out.len();
             self.codec.write(self.kind, content, item, out)?;
+
             if let Some(object) = self.lean_object(content) {
                 let end = out.len() - (object.bytes.len() - object.metadata.end as usize);
                 lean::remove_managed_fields(out, start..end);
             }
+
             return Ok(());
         }
+
         let whole = self.form(content, ObjectForm::Json, || {
             crate::resources::storage::exact::bytes(|json| self.codec.write(self.kind, content, false, json))
         })?;
+
         if item {
             out.push(b'{');
             out.extend_from_slice(crate::resources::storage::codec::without_type(self.kind, &whole));
         } else {
             out.extend_from_slice(&whole);
         }
+
         Ok(())
     }
 
@@ -318,6 +347,7 @@ impl ObjectRenderer<'_> {
         let ResponseContent::Entry(entry, _) = content else {
             return None;
         };
+
         (self.is_lean && entry.object.sealing.is_none() && !self.codec.is_too_deep(entry))
             .then_some(&entry.object)
     }
@@ -339,6 +369,7 @@ impl ObjectRenderer<'_> {
                 &self.single(content)?,
             ));
         }
+
         let mut out = Vec::with_capacity(match (self.accepted.shape, content) {
             (ResponseShape::Full, ResponseContent::Entry(entry, _)) => entry.object.bytes.len() + EVENT_BYTES,
             (ResponseShape::Partial(_), ResponseContent::Entry(entry, _)) => {
@@ -346,9 +377,11 @@ impl ObjectRenderer<'_> {
             }
             _ => 1024,
         });
+
         out.extend_from_slice(b"{\"type\":\"");
         out.extend_from_slice(word.as_bytes());
         out.extend_from_slice(b"\",\"object\":");
+
         match self.accepted.shape {
             ResponseShape::Full => self.write(content, false, &mut out)?,
             ResponseShape::Partial(beta) | ResponseShape::PartialList(beta) => {
@@ -358,6 +391,7 @@ impl ObjectRenderer<'_> {
                 self.write_table(&[content], &object_meta(content), beta, first, &mut out)?
             }
         }
+
         out.extend_from_slice(b"}\n");
         Ok(out.into())
     }
@@ -366,15 +400,19 @@ impl ObjectRenderer<'_> {
     pub fn bookmark(&self, revision: Revision, initial_end: bool, first: bool) -> ApiResult<Bytes> {
         let mut metadata = Map::new();
         metadata.insert("resourceVersion".into(), json!(revision.to_string()));
+
         if initial_end {
             metadata.insert("annotations".into(), json!({"k8s.io/initial-events-end": "true"}));
         }
+
         let mut tree = json!({"kind": self.kind.resource.kind, "apiVersion": self.kind.api_version, "metadata": metadata});
+
         if self.accepted.shape == ResponseShape::Full {
             // Fields that are always printed are part of an empty object, too.
             schema::decode::conform(&self.kind.schema, &mut tree)
                 .map_err(|error| ApiError::Internal(error.to_string()))?;
         }
+
         self.event("BOOKMARK", ResponseContent::Tree(&tree), first)
     }
 
@@ -384,23 +422,28 @@ impl ObjectRenderer<'_> {
         out.extend_from_slice(br#"","metadata":"#);
         let start = out.len();
         self.write_metadata(content, out)?;
+
         if self.lean_object(content).is_some() {
             lean::remove_managed_fields(out, start..out.len());
         }
+
         out.push(b'}');
         Ok(())
     }
 
     fn write_metadata(&self, content: ResponseContent<'_>, out: &mut Vec<u8>) -> ApiResult<()> {
         let is_sealed = matches!(content, ResponseContent::Entry(entry, _) if entry.object.sealing.is_some());
+
         if !is_sealed {
             return self.codec.write_metadata(self.kind, content, out);
         }
+
         let metadata = self.form(content, ObjectForm::Metadata, || {
             crate::resources::storage::exact::bytes(|json| {
                 self.codec.write_metadata(self.kind, content, json)
             })
         })?;
+
         out.extend_from_slice(&metadata);
         Ok(())
     }
@@ -414,24 +457,29 @@ impl ObjectRenderer<'_> {
         out: &mut Vec<u8>,
     ) -> ApiResult<()> {
         self.write_table_head(meta, beta, columns, out);
+
         for (index, content) in rows.iter().enumerate() {
             if index > 0 {
                 out.push(b',');
             }
+
             self.write_row(*content, beta, out)?;
         }
+
         out.extend_from_slice(b"]}");
         Ok(())
     }
 
     fn write_table_head(&self, meta: &Tree, beta: bool, columns: bool, out: &mut Vec<u8>) {
         let version = meta_version(beta);
+
         out.extend_from_slice(
             format!(
                 "{{\"kind\":\"Table\",\"apiVersion\":\"{version}\",\"metadata\":{meta},\"columnDefinitions\":"
             )
             .as_bytes(),
         );
+
         let definitions = if columns { self.columns() } else { Tree::Null };
         out.extend_from_slice(definitions.to_string().as_bytes());
         out.extend_from_slice(b",\"rows\":[");
@@ -449,17 +497,21 @@ impl ObjectRenderer<'_> {
         let cells = self.form(content, ObjectForm::Cells, || {
             self.cells(content, kinds::columns::OPEN)
         })?;
+
         if cells.is_empty() {
             out.extend_from_slice(&self.cells(content, self.now)?);
         } else {
             kinds::columns::fill(&cells, self.now, out);
         }
+
         out.extend_from_slice(b",\"object\":");
+
         match self.include {
             IncludeObjectPolicy::None => out.extend_from_slice(b"null"),
             IncludeObjectPolicy::Object => self.write(content, false, out)?,
             IncludeObjectPolicy::Metadata => self.write_partial(content, beta, out)?,
         }
+
         out.push(b'}');
         Ok(())
     }
@@ -468,24 +520,31 @@ impl ObjectRenderer<'_> {
     /// a text of the object could be mistaken for a placeholder.
     fn cells(&self, content: ResponseContent<'_>, now: Timestamp) -> ApiResult<Bytes> {
         let mut tree = self.codec.lean_tree(self.kind, content)?;
+
         // Events are one kind in two groups: their cells are calculated from the stored version.
         if self.kind.converts && self.kind.custom.is_none() {
             tree = self.kind.strategy.to_stored(tree);
         }
+
         if now == kinds::columns::OPEN && contains_placeholder(&tree) {
             return Ok(Bytes::new());
         }
+
         let cells = self.kind.strategy.row(&tree, now);
         let conditions = self.kind.strategy.row_conditions(&tree);
+
         let written = crate::resources::storage::exact::bytes(|out| {
             out.extend_from_slice(b"{\"cells\":");
             serde_json::to_writer(&mut *out, &cells)?;
+
             if !conditions.is_empty() {
                 out.extend_from_slice(b",\"conditions\":");
                 serde_json::to_writer(out, &conditions)?;
             }
+
             Ok::<_, serde_json::Error>(())
         });
+
         Ok(written.expect("serializing into memory does not fail"))
     }
 }
@@ -526,21 +585,26 @@ fn object_meta(content: ResponseContent<'_>) -> Tree {
             .and_then(Tree::as_str)
             .map(str::to_owned),
     };
+
     revision.map_or_else(|| json!({}), |revision| json!({"resourceVersion": revision}))
 }
 
 impl ListMeta {
     pub(super) fn tree(&self) -> Tree {
         let mut map = Map::new();
+
         if self.revision != Revision::ZERO {
             map.insert("resourceVersion".into(), json!(self.revision.to_string()));
         }
+
         if let Some(resume) = &self.resume {
             map.insert("continue".into(), json!(resume));
         }
+
         if let Some(remaining) = self.remaining {
             map.insert("remainingItemCount".into(), json!(remaining));
         }
+
         Tree::Object(map)
     }
 }
@@ -552,6 +616,7 @@ pub(super) fn finish(json: Vec<u8>, accepted: AcceptedMedia) -> ApiResult<Bytes>
         MediaFormat::Json if accepted.pretty => indented::json(&json),
         _ => Ok(json),
     };
+
     converted
         .map(Bytes::from)
         .map_err(|error| ApiError::Internal(error.to_string()))
@@ -570,6 +635,7 @@ pub fn table_of_one(
         IncludeObjectPolicy::Object => object.clone(),
         IncludeObjectPolicy::Metadata => partial(object, beta),
     };
+
     json!({
         "kind": "Table",
         "apiVersion": meta_version(beta),
@@ -607,14 +673,17 @@ pub fn encode(tree: &Tree, accepted: AcceptedMedia) -> Bytes {
 /// A watch event with a Status that ends the watch.
 pub fn error_event(error: &ApiError, accepted: AcceptedMedia) -> Bytes {
     let status = error.status();
+
     if accepted.format == MediaFormat::Protobuf {
         return crate::resources::encoding::protobuf::event(
             "ERROR",
             &crate::resources::encoding::protobuf::status(&status),
         );
     }
+
     let mut out = serde_json::to_vec(&json!({"type": "ERROR", "object": status}))
         .expect("serializing into memory does not fail");
+
     out.push(b'\n');
     out.into()
 }

@@ -23,6 +23,7 @@ pub(crate) const GZIP_FROM: usize = 128 * 1024;
 pub(crate) fn bytes(code: u16, content_type: &'static str, body: impl Into<Bytes>) -> ApiResponse {
     let mut reply = Response::new(Body::from(body.into()));
     *reply.status_mut() = StatusCode::from_u16(code).expect("codes are chosen in status");
+
     let media = match content_type {
         "application/json" => const { HeaderValue::from_static("application/json") },
         "application/vnd.kubernetes.protobuf" => {
@@ -30,6 +31,7 @@ pub(crate) fn bytes(code: u16, content_type: &'static str, body: impl Into<Bytes
         }
         other => HeaderValue::from_static(other),
     };
+
     reply.headers_mut().insert(CONTENT_TYPE, media);
     reply
 }
@@ -44,9 +46,11 @@ pub(crate) fn empty(code: u16) -> ApiResponse {
 /// Compresses a body with gzip.
 pub(crate) fn packed(body: &[u8], level: Compression) -> Vec<u8> {
     let mut encoder = GzEncoder::new(Vec::with_capacity(body.len() / 4), level);
+
     encoder
         .write_all(body)
         .expect("writing to a vector does not fail");
+
     encoder.finish().expect("writing to a vector does not fail")
 }
 
@@ -54,12 +58,15 @@ pub(crate) fn packed(body: &[u8], level: Compression) -> Vec<u8> {
 pub(crate) fn stream(code: u16, content_type: &'static str, body: Body, is_packed: bool) -> ApiResponse {
     let mut reply = Response::new(body);
     *reply.status_mut() = StatusCode::from_u16(code).expect("codes are chosen in status");
+
     reply
         .headers_mut()
         .insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+
     if is_packed {
         mark_packed(&mut reply);
     }
+
     reply
 }
 
@@ -67,6 +74,7 @@ fn mark_packed(reply: &mut ApiResponse) {
     reply
         .headers_mut()
         .insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+
     reply
         .headers_mut()
         .insert(VARY, HeaderValue::from_static("Accept-Encoding"));
@@ -87,18 +95,22 @@ pub(crate) fn tree(code: u16, accepted: AcceptedMedia, tree: &Tree) -> ApiRespon
 /// A response with plain text.
 pub(crate) fn text(code: u16, body: impl Into<Bytes>) -> ApiResponse {
     let mut reply = bytes(code, "text/plain; charset=utf-8", body);
+
     reply
         .headers_mut()
         .insert("x-content-type-options", HeaderValue::from_static("nosniff"));
+
     reply
 }
 
 /// The refusal of a request that got no seats, with the seconds after which to retry. Upstream sends it as plain text.
 pub(crate) fn too_many(retry_after: u64) -> ApiResponse {
     let mut reply = text(429, "Too many requests, please try again later.\n");
+
     reply
         .headers_mut()
         .insert(RETRY_AFTER, HeaderValue::from(retry_after));
+
     reply
 }
 
@@ -107,6 +119,7 @@ pub(crate) fn failure(error: &ApiError, accept: &str) -> ApiResponse {
     if matches!(error, ApiError::NoSuchPage) {
         return text(404, "404 page not found\n");
     }
+
     let format = match crate::resources::encoding::negotiate::negotiate(
         accept,
         crate::resources::encoding::negotiate::OfferedMedia::STATUS,
@@ -114,12 +127,15 @@ pub(crate) fn failure(error: &ApiError, accept: &str) -> ApiResponse {
         Ok(accepted) => accepted.format,
         Err(_) => MediaFormat::Json,
     };
+
     let mut reply = tree(error.code(), AcceptedMedia { format, ..PLAIN }, &error.status());
+
     if let Some(seconds) = error.retry_after() {
         reply
             .headers_mut()
             .insert(RETRY_AFTER, HeaderValue::from(seconds));
     }
+
     reply
 }
 
@@ -129,5 +145,6 @@ pub(crate) fn warning_text(header: &HeaderValue) -> String {
         .as_bytes()
         .strip_prefix(b"299 - ")
         .and_then(|quoted| serde_json::from_slice(quoted).ok());
+
     quoted.unwrap_or_else(|| String::from_utf8_lossy(header.as_bytes()).into_owned())
 }

@@ -37,7 +37,9 @@ pub fn parse(method: &str, path: &str, query: &QueryParams) -> RequestInfo {
         path: path.to_owned(),
         ..RequestAttributes::default()
     });
+
     let parts = segments(path);
+
     let rest = match parts.as_slice() {
         ["api", version, rest @ ..] if !rest.is_empty() => {
             info.version = (*version).to_owned();
@@ -51,13 +53,16 @@ pub fn parse(method: &str, path: &str, query: &QueryParams) -> RequestInfo {
         other => {
             info.verb = method.to_ascii_lowercase();
             info.is_report_stream = other == ["kontiki", "v1", "store"] && query.flag("watch");
+
             info.is_image_transfer = matches!(
                 other,
                 ["kontiki", "v1", "images", "begin" | "blob" | "commit" | "resolve"]
             );
+
             return info;
         }
     };
+
     info.is_resource = true;
     info.verb = verb_of(method).to_owned();
     let rest = strip_watch(rest, &mut info);
@@ -72,10 +77,12 @@ fn segments(path: &str) -> Vec<&str> {
     let path = path.trim_matches('/');
     let mut parts = Vec::with_capacity(9);
     let mut start = 0;
+
     for end in memchr::memchr_iter(b'/', path.as_bytes()) {
         parts.push(&path[start..end]);
         start = end + 1;
     }
+
     parts.push(&path[start..]);
     parts
 }
@@ -97,6 +104,7 @@ fn strip_watch<'a>(rest: &'a [&'a str], info: &mut RequestInfo) -> &'a [&'a str]
         info.verb = "watch".to_owned();
         return &rest[1..];
     }
+
     rest
 }
 
@@ -104,6 +112,7 @@ fn read_target(rest: &[&str], info: &mut RequestInfo) {
     let target = match rest {
         ["namespaces", namespace, tail @ ..] => {
             info.namespace = (*namespace).to_owned();
+
             match tail {
                 [] => rest,
                 [word, ..] if NAMESPACE_SUBRESOURCES.contains(word) => rest,
@@ -115,6 +124,7 @@ fn read_target(rest: &[&str], info: &mut RequestInfo) {
         }
         _ => rest,
     };
+
     info.resource = target.first().copied().unwrap_or_default().to_owned();
     info.name = target.get(1).copied().unwrap_or_default().to_owned();
     info.path_name = info.name.clone();
@@ -124,12 +134,15 @@ fn read_target(rest: &[&str], info: &mut RequestInfo) {
 
 fn adjust_verb(method: &str, query: &QueryParams, info: &mut RequestInfo) {
     let collection = info.name.is_empty();
+
     if collection && matches!(info.verb.as_str(), "get") {
         info.verb = if query.flag("watch") { "watch" } else { "list" }.to_owned();
     }
+
     if collection && method == "DELETE" {
         info.verb = "deletecollection".to_owned();
     }
+
     if collection
         && matches!(info.verb.as_str(), "list" | "watch" | "deletecollection")
         && let Some(name) = name_in_selector(query.first("fieldSelector").unwrap_or_default())
@@ -141,6 +154,7 @@ fn adjust_verb(method: &str, query: &QueryParams, info: &mut RequestInfo) {
 /// The name in a field selector for exactly one `metadata.name`.
 fn name_in_selector(selector: &str) -> Option<String> {
     let fields = schema::selectors::fields::FieldSelector::parse(selector).ok()?;
+
     fields
         .required("metadata.name")
         .filter(|name| !name.is_empty())
@@ -194,6 +208,7 @@ mod tests {
         let (method, target) = input.split_once(' ').expect("method and path");
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let info = parse(method, path, &QueryParams::parse(query));
+
         let got = if info.is_resource {
             let join = |left: &str, right: &str| {
                 [left, right]
@@ -203,8 +218,10 @@ mod tests {
                     .collect::<Vec<_>>()
                     .join("/")
             };
+
             let version = join(&info.group, &info.version);
             let resource = join(&info.resource, &info.subresource);
+
             format!(
                 "{} {version} ns={} {resource} {}",
                 info.verb, info.namespace, info.name
@@ -212,6 +229,7 @@ mod tests {
         } else {
             format!("path {} {}", info.verb, info.path)
         };
+
         assert_eq!(got.trim_end(), expect, "{input}");
     }
 
@@ -223,18 +241,22 @@ mod tests {
         check("GET /api/v1/pods?watch=maybe", "watch v1 ns= pods");
         check("GET /api/v1/watch/namespaces/a/pods/p", "watch v1 ns=a pods p");
         check("GET /api/v1/namespaces/a", "get v1 ns=a namespaces a");
+
         check(
             "PUT /api/v1/namespaces/a/finalize",
             "update v1 ns=a namespaces/finalize a",
         );
+
         check(
             "DELETE /apis/apps/v1/namespaces/a/deployments",
             "deletecollection apps/v1 ns=a deployments",
         );
+
         check(
             "GET /api/v1/pods?fieldSelector=metadata.name%3Dx",
             "list v1 ns= pods x",
         );
+
         check("GET /apis/apps/v1", "path get /apis/apps/v1");
         check("GET //api/v1/namespaces//pods/p//", "get v1 ns= pods p");
         check("POST /healthz", "path post /healthz");

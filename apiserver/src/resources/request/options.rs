@@ -48,6 +48,7 @@ impl WriteOptions {
     /// Parses and checks the options of a write.
     pub fn parse(query: &QueryParams, verb: WriteVerb) -> ApiResult<Self> {
         let mut errors = Vec::new();
+
         let kind = match verb {
             WriteVerb::Create => "CreateOptions",
             WriteVerb::Update => "UpdateOptions",
@@ -58,6 +59,7 @@ impl WriteOptions {
                         "is required for apply patch",
                     ));
                 }
+
                 "PatchOptions"
             }
             WriteVerb::Patch(_) => {
@@ -67,13 +69,16 @@ impl WriteOptions {
                         "may not be specified for non-apply patch",
                     ));
                 }
+
                 "PatchOptions"
             }
         };
+
         let field_manager = query.text("fieldManager").to_owned();
         check_manager(&field_manager, &mut errors);
         let dry: Vec<&str> = query.all("dryRun").collect();
         check_dry_run(&dry, &mut errors);
+
         let validation = match query.text("fieldValidation") {
             "" | "Warn" => FieldValidation::Warn,
             "Ignore" => FieldValidation::Ignore,
@@ -84,9 +89,11 @@ impl WriteOptions {
                     other,
                     &["", "Ignore", "Strict", "Warn"],
                 ));
+
                 FieldValidation::Warn
             }
         };
+
         if errors.is_empty() {
             Ok(Self {
                 dry_run: !dry.is_empty(),
@@ -101,9 +108,11 @@ impl WriteOptions {
 
 fn check_manager(manager: &str, errors: &mut Vec<field::FieldError>) {
     let path = FieldPath::new("fieldManager");
+
     if manager.len() > FIELD_MANAGER_MAX {
         errors.push(field::too_long(&path, FIELD_MANAGER_MAX));
     }
+
     for (at, c) in manager.char_indices().filter(|(_, c)| c.is_control()) {
         errors.push(field::invalid(
             &path,
@@ -149,12 +158,14 @@ impl DeleteOptions {
         if body.is_empty() {
             let policy = query.first("propagationPolicy").map(str::to_owned);
             let dry: Vec<String> = query.all("dryRun").map(str::to_owned).collect();
+
             let given = |key: &str| {
                 query
                     .first(key)
                     .filter(|value| !value.is_empty())
                     .map(str::to_owned)
             };
+
             let options = Self {
                 grace: query.integer("gracePeriodSeconds")?,
                 uid: given("uid"),
@@ -162,10 +173,13 @@ impl DeleteOptions {
                 orphan_dependents: query.optional_flag("orphanDependents"),
                 ..Self::default()
             };
+
             return Self::check(policy, dry, options);
         }
+
         let tree = decode_options(body, format()?)?;
         let text = |tree: &Tree, key: &str| tree.get(key).and_then(Tree::as_str).map(str::to_owned);
+
         let dry = tree
             .get("dryRun")
             .and_then(Tree::as_array)
@@ -174,7 +188,9 @@ impl DeleteOptions {
             .filter_map(Tree::as_str)
             .map(str::to_owned)
             .collect();
+
         let preconditions = tree.get("preconditions").cloned().unwrap_or_default();
+
         let options = Self {
             grace: tree.get("gracePeriodSeconds").and_then(Tree::as_i64),
             uid: text(&preconditions, "uid"),
@@ -182,12 +198,14 @@ impl DeleteOptions {
             orphan_dependents: tree.get("orphanDependents").and_then(Tree::as_bool),
             ..Self::default()
         };
+
         Self::check(text(&tree, "propagationPolicy"), dry, options)
     }
 
     fn check(policy: Option<String>, dry: Vec<String>, mut options: Self) -> ApiResult<Self> {
         let mut errors = Vec::new();
         let path = FieldPath::new("propagationPolicy");
+
         if let (Some(_), Some(policy)) = (options.orphan_dependents, &policy) {
             errors.push(field::invalid(
                 &path,
@@ -195,6 +213,7 @@ impl DeleteOptions {
                 "orphanDependents and deletionPropagation cannot be both set",
             ));
         }
+
         options.propagation = match policy.as_deref() {
             None => None,
             Some("Foreground") => Some(PropagationPolicy::Foreground),
@@ -206,12 +225,15 @@ impl DeleteOptions {
                     other,
                     &["Foreground", "Background", "Orphan", "nil"],
                 ));
+
                 None
             }
         };
+
         let dry: Vec<&str> = dry.iter().map(String::as_str).collect();
         check_dry_run(&dry, &mut errors);
         options.dry_run = !dry.is_empty();
+
         if errors.is_empty() {
             Ok(options)
         } else {
@@ -233,9 +255,11 @@ impl DeleteOptions {
 
 fn decode_options(body: &[u8], format: MediaFormat) -> ApiResult<Tree> {
     let schema = schema::definition("io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions");
+
     let decoded = match format {
         MediaFormat::Json => {
             let read = schema::decode::json(body).map(|(tree, _)| tree);
+
             return read
                 .map_err(|error| {
                     ApiError::BadRequest(format!("couldn't get version/kind; json parse error: {error}"))
@@ -255,6 +279,7 @@ fn decode_options(body: &[u8], format: MediaFormat) -> ApiResult<Tree> {
             }
         },
     };
+
     decoded
         .map_err(|error| ApiError::BadRequest(error.to_string()))
         .and_then(|tree| check_options(tree, schema))
@@ -268,18 +293,23 @@ fn check_options(mut tree: Tree, schema: Option<&'static schema::Schema>) -> Api
             .unwrap_or_default()
             .to_owned()
     };
+
     let kind = text("kind");
     let version = text("apiVersion");
+
     if !kind.is_empty() && kind != "DeleteOptions" {
         let version = if version.is_empty() { "v1" } else { &version };
+
         return Err(ApiError::BadRequest(format!(
             "no kind {kind:?} is registered for version {version:?} in scheme \"k8s.io/apimachinery/pkg/apis/meta/internalversion/scheme/register.go:27\""
         )));
     }
+
     if let Some(schema) = schema {
         schema::decode::conform(schema, &mut tree)
             .map_err(|error| ApiError::BadRequest(error.to_string()))?;
     }
+
     Ok(tree)
 }
 
@@ -316,6 +346,7 @@ impl ListOptions {
         let refused = |SelectorError(text)| ApiError::BadRequest(text);
         let labels = labels::ParsedLabelSelector::parse(query.text("labelSelector")).map_err(refused)?;
         let fields = fields::FieldSelector::parse(query.text("fieldSelector")).map_err(refused)?;
+
         let integer = |key: &str| {
             query
                 .first(key)
@@ -323,31 +354,38 @@ impl ListOptions {
                 .transpose()
                 .map_err(ApiError::BadRequest)
         };
+
         let limit = integer("limit")?.unwrap_or(0).max(0);
         let timeout_seconds = integer("timeoutSeconds")?;
         let mut initial_events = query.optional_flag("sendInitialEvents");
         let revision = query.text("resourceVersion").to_owned();
         let resume = query.text("continue").to_owned();
         let mut raw = query.text("resourceVersionMatch");
+
         if watch && initial_events.is_none() && raw.is_empty() && matches!(revision.as_str(), "" | "0") {
             // A watch without a resourceVersion has always sent the current objects first.
             initial_events = Some(true);
             raw = "NotOlderThan";
         }
+
         let errors = if watch {
             watch_errors(raw, initial_events, &resume)
         } else {
             list_errors(raw, &revision, &resume, initial_events)
         };
+
         if !errors.is_empty() {
             return Err(ApiError::invalid("meta.k8s.io", "ListOptions", "", &errors));
         }
+
         let matching = match raw {
             "Exact" => Some(ResourceVersionMatch::Exact),
             "NotOlderThan" => Some(ResourceVersionMatch::NotOlderThan),
             _ => None,
         };
+
         let bookmarks = query.flag("allowWatchBookmarks");
+
         Ok(Self {
             labels,
             fields,
@@ -370,6 +408,7 @@ fn list_errors(
 ) -> Vec<field::FieldError> {
     let path = FieldPath::new("resourceVersionMatch");
     let mut errors = Vec::new();
+
     if !matching.is_empty() {
         if revision.is_empty() {
             errors.push(field::forbidden(
@@ -377,12 +416,14 @@ fn list_errors(
                 "resourceVersionMatch is forbidden unless resourceVersion is provided",
             ));
         }
+
         if !resume.is_empty() {
             errors.push(field::forbidden(
                 &path,
                 "resourceVersionMatch is forbidden when continue is provided",
             ));
         }
+
         if !matches!(matching, "Exact" | "NotOlderThan") {
             errors.push(field::not_supported(
                 &path,
@@ -390,6 +431,7 @@ fn list_errors(
                 &["Exact", "NotOlderThan", ""],
             ));
         }
+
         if matching == "Exact" && revision == "0" {
             errors.push(field::forbidden(
                 &path,
@@ -397,24 +439,28 @@ fn list_errors(
             ));
         }
     }
+
     if initial_events.is_some() {
         errors.push(field::forbidden(
             &FieldPath::new("sendInitialEvents"),
             "sendInitialEvents is forbidden for list",
         ));
     }
+
     errors
 }
 
 fn watch_errors(matching: &str, initial_events: Option<bool>, resume: &str) -> Vec<field::FieldError> {
     let path = FieldPath::new("resourceVersionMatch");
     let mut errors = Vec::new();
+
     if initial_events.is_some() && matching != "NotOlderThan" {
         errors.push(field::forbidden(
             &path,
             "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan",
         ));
     }
+
     if !matching.is_empty() {
         if initial_events.is_none() {
             errors.push(field::forbidden(
@@ -422,9 +468,11 @@ fn watch_errors(matching: &str, initial_events: Option<bool>, resume: &str) -> V
                 "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided",
             ));
         }
+
         if matching != "NotOlderThan" {
             errors.push(field::not_supported(&path, matching, &["NotOlderThan"]));
         }
+
         if !resume.is_empty() {
             errors.push(field::forbidden(
                 &path,
@@ -432,5 +480,6 @@ fn watch_errors(matching: &str, initial_events: Option<bool>, resume: &str) -> V
             ));
         }
     }
+
     errors
 }

@@ -23,6 +23,7 @@ impl QueryParams {
         if raw.is_empty() {
             return Self::default();
         }
+
         let pairs = raw
             .split('&')
             .filter(|pair| !pair.is_empty() && !pair.contains(';'))
@@ -30,6 +31,7 @@ impl QueryParams {
                 let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
                 Some((decode(key, true)?.into_owned(), decode(value, true)?.into_owned()))
             });
+
         Self(pairs.collect())
     }
 
@@ -93,17 +95,20 @@ pub fn parse_uint(text: &str) -> Result<u64, String> {
             quote(text)
         ));
     }
+
     text.parse::<u64>()
         .map_err(|error| number_error("ParseUint", text, error.kind()))
 }
 
 fn number_error(function: &str, text: &str, kind: &std::num::IntErrorKind) -> String {
     use std::num::IntErrorKind::{NegOverflow, PosOverflow};
+
     let why = if matches!(kind, PosOverflow | NegOverflow) {
         "value out of range"
     } else {
         "invalid syntax"
     };
+
     format!("strconv.{function}: parsing {}: {why}", quote(text))
 }
 
@@ -112,11 +117,13 @@ pub fn decode(text: &str, plus_is_space: bool) -> Option<Cow<'_, str>> {
     if memchr::memchr2(b'%', b'+', text.as_bytes()).is_none() {
         return Some(text.into());
     }
+
     let text = if plus_is_space {
         text.replace('+', " ")
     } else {
         text.to_owned()
     };
+
     let bytes = percent::decode_strict(&text, |_| true).ok()?;
     Some(String::from_utf8_lossy(&bytes).into_owned().into())
 }
@@ -128,6 +135,7 @@ mod tests {
     #[test]
     fn invalid_pairs_are_dropped() {
         let query = QueryParams::parse("a=b;c=d&limit=2&x=%zz&y=a%20b+c");
+
         assert_eq!(
             query.pairs(),
             [
@@ -143,10 +151,12 @@ mod tests {
             parse_int("abc"),
             Err("strconv.ParseInt: parsing \"abc\": invalid syntax".into())
         );
+
         assert_eq!(
             parse_int("99999999999999999999"),
             Err("strconv.ParseInt: parsing \"99999999999999999999\": value out of range".into())
         );
+
         assert_eq!(
             parse_uint("-1"),
             Err("strconv.ParseUint: parsing \"-1\": invalid syntax".into())

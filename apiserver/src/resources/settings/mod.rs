@@ -120,7 +120,9 @@ impl LiveSettings {
         let stored = view
             .entry(&key())
             .and_then(|entry| serde_json::from_slice(&entry.object.bytes.read()).ok());
+
         let stored: Tree = stored.unwrap_or_default();
+
         let mut settings = Self {
             applies_annotations: false,
             binds_node_names: false,
@@ -139,6 +141,7 @@ impl LiveSettings {
             tokens: TokenSettings::default(),
             tolerations: TolerationSeconds::default(),
         };
+
         for (name, value) in DEFAULTS
             .into_iter()
             .chain(kinds::tree::entries_at(&stored, "data"))
@@ -147,6 +150,7 @@ impl LiveSettings {
                 tracing::warn!(setting = name, reason, "ignoring a setting of the cluster");
             }
         }
+
         settings
     }
 
@@ -154,6 +158,7 @@ impl LiveSettings {
     pub(crate) fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
         let value = value.trim();
         let bytes = || values::quantity::whole(value).and_then(|bytes| u64::try_from(bytes).ok());
+
         match name {
             "acme" => check_acme_directory(value)?,
             "api-audiences" => self.tokens.set_audiences(value)?,
@@ -174,6 +179,7 @@ impl LiveSettings {
                 let age = value
                     .parse::<Span>()
                     .and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()));
+
                 let age = age.ok().and_then(|age| Duration::try_from(age).ok());
                 self.history.age = age.ok_or("must be a time such as 12h or 7d")?;
             }
@@ -197,6 +203,7 @@ impl LiveSettings {
                 let bytes = bytes()
                     .filter(|bytes| *bytes >= MEMORY_BYTES_MIN)
                     .ok_or("must be a size of at least 1Mi")?;
+
                 self.memory_bytes_max = usize::try_from(bytes).unwrap_or(usize::MAX);
             }
             receivers::NOTIFY | receivers::HEARTBEAT => {
@@ -219,6 +226,7 @@ impl LiveSettings {
             }
             _ => return Err(unknown(name)),
         }
+
         Ok(())
     }
 }
@@ -234,6 +242,7 @@ fn is_preview(value: &str) -> Result<bool, String> {
 fn unknown(name: &str) -> String {
     let names = DEFAULTS.map(|(name, _)| name);
     let nearest = values::keys::nearest(name, names).unwrap_or_default();
+
     format!(
         "is not a setting; there are {}; the nearest is {nearest}",
         names.join(", ")
@@ -245,6 +254,7 @@ fn check_acme_directory(value: &str) -> Result<(), &'static str> {
     let is_plain = |host: &http::uri::Authority| !host.host().is_empty() && !host.as_str().contains('@');
     let is_url = |url: http::Uri| url.scheme_str() == Some("https") && url.authority().is_some_and(is_plain);
     let is_valid = value.is_empty() || value.parse::<http::Uri>().is_ok_and(is_url);
+
     is_valid
         .then_some(())
         .ok_or("must be the URL of an ACME directory, with https:// and without a user")
@@ -262,7 +272,9 @@ fn seconds(value: &str) -> Result<i64, &'static str> {
 fn check_ranges(value: &str) -> Result<(), &'static str> {
     let is_valid =
         |range: &str| range.parse::<std::net::IpAddr>().is_ok() || values::cidr::parse(range).is_ok();
+
     let ranges = value.split(',').map(str::trim).filter(|range| !range.is_empty());
+
     match ranges
         .enumerate()
         .all(|(index, range)| index < 256 && is_valid(range))
@@ -276,6 +288,7 @@ fn port_range(value: &str) -> Result<(u16, u16), &'static str> {
     let ports = value
         .split_once('-')
         .and_then(|(first, last)| first.parse().ok().zip(last.parse().ok()));
+
     ports
         .filter(|(first, last)| 0 < *first && first <= last)
         .ok_or("must be a range of ports such as 30000-32767")
@@ -287,6 +300,7 @@ fn resources(value: &str) -> Result<BTreeSet<String>, String> {
         let known = kinds::resource::catalogue();
         let group = name.split_once('.').map_or("", |(_, group)| group);
         let is_custom = group.contains('.') && known.iter().all(|resource| resource.group != group);
+
         match is_custom || known.iter().any(|resource| resource.stored_as == name) {
             true => Ok(name.to_owned()),
             false => Err(format!(
@@ -294,6 +308,7 @@ fn resources(value: &str) -> Result<BTreeSet<String>, String> {
             )),
         }
     };
+
     value
         .split(',')
         .map(str::trim)
@@ -323,6 +338,7 @@ mod tests {
     #[test]
     fn values_are_checked() {
         let mut settings = LiveSettings::of(&View::default());
+
         assert_eq!(
             settings.history,
             HistoryRetention {
@@ -330,6 +346,7 @@ mod tests {
                 bytes: 1 << 30
             }
         );
+
         for (name, value, is_valid) in [
             ("acme", "https://ca.example:14000/dir", true),
             ("acme", "http://ca.example/dir", false),

@@ -11,6 +11,7 @@ use serde::Deserialize;
 
 const GROUP: &str = "pod-security.admission.config.k8s.io";
 const KIND: &str = "PodSecurityConfiguration";
+
 const SHAPE: &str = "apiVersion kind exemptions{usernames namespaces runtimeClasses}
     defaults{enforce enforce-version audit audit-version warn warn-version}";
 
@@ -37,42 +38,53 @@ impl PodSecuritySettings {
         if text.is_empty() {
             return Ok(Self::default());
         }
+
         let (tree, duplicates) = schema::decode::yaml(text.as_bytes()).map_err(|error| error.to_string())?;
+
         if !duplicates.is_empty() {
             return Err(duplicates.join(", "));
         }
+
         Self::read(&tree)
     }
 
     pub(crate) fn read(tree: &Tree) -> Result<Self, String> {
         values::keys::check(tree, SHAPE)?;
         let written = PodSecurityConfiguration::deserialize(tree).map_err(|error| error.to_string())?;
+
         let is_known = |version: &String| {
             ["v1", "v1beta1", "v1alpha1"]
                 .iter()
                 .any(|known| *version == format!("{GROUP}/{known}"))
         };
+
         if !written.api_version.iter().all(is_known) || written.kind.is_some_and(|kind| kind != KIND) {
             return Err(format!("apiVersion and kind must be {GROUP}/v1 and {KIND}"));
         }
+
         let defaults = written.defaults.unwrap_or_default();
         let exemptions = written.exemptions.unwrap_or_default();
+
         let exempt = |list: &str| {
             let mut names = BTreeSet::new();
+
             for name in exemptions.get(list).into_iter().flatten().flatten() {
                 let is_valid = if list == "usernames" {
                     !name.is_empty()
                 } else {
                     subdomain_problems(name).is_empty()
                 };
+
                 if !is_valid || !names.insert(name.clone()) {
                     return Err(format!(
                         "exemptions.{list}: {name:?} is not a valid name, or is listed twice"
                     ));
                 }
             }
+
             Ok(names)
         };
+
         Ok(Self {
             defaults: SecurityDefaults::parse(|key| defaults.get(key).map_or("", String::as_str))?,
             exempt_users: exempt("usernames")?,

@@ -59,13 +59,17 @@ impl NotificationReceiver {
     /// The text says what is expected. It does not repeat the URL, which may be a credential.
     pub fn parse(setting: &str, value: &str) -> Result<Option<Self>, String> {
         let value = value.trim();
+
         if value.is_empty() {
             return Ok(None);
         }
+
         if value.len() > BYTES_MAX {
             return Err(format!("must have at most {BYTES_MAX} bytes"));
         }
+
         let (address, options) = value.split_once('#').unwrap_or((value, ""));
+
         let mut receiver = Self {
             address: ReceiverAddress::parse(address)?,
             format: None,
@@ -73,9 +77,11 @@ impl NotificationReceiver {
             includes_info: false,
             every: Duration::from_secs(60),
         };
+
         for option in options.split(',').filter(|option| !option.is_empty()) {
             receiver.set(setting, option.split_once('=').unwrap_or((option, "")))?;
         }
+
         Ok(Some(receiver))
     }
 
@@ -100,11 +106,13 @@ impl NotificationReceiver {
                     .parse::<SignedDuration>()
                     .ok()
                     .and_then(|every| every.try_into().ok());
+
                 let every = every.filter(|every| (EVERY_MIN..=EVERY_MAX).contains(every));
                 self.every = every.ok_or("every must be a time from 15s to 24h")?;
             }
             _ => return Err("the only option after # is every"),
         }
+
         Ok(())
     }
 }
@@ -116,18 +124,23 @@ impl ReceiverAddress {
                 .then(|| Self::Secret(name.to_owned()))
                 .ok_or(EXPECTED);
         }
+
         let url = text.parse::<http::Uri>().map_err(|_| EXPECTED)?;
         let is_http = matches!(url.scheme_str(), Some("http" | "https"));
+
         let host = url
             .authority()
             .filter(|host| is_http && !host.host().is_empty())
             .ok_or(EXPECTED)?;
+
         if host.as_str().contains('@') {
             return Err("must contain no password, because nodes read the settings; use secret:NAME");
         }
+
         if host.as_str().len() > host.host().len() && host.port_u16().is_none_or(|port| port == 0) {
             return Err("the port must be a number from 1 to 65535");
         }
+
         Ok(Self::Url(text.to_owned()))
     }
 }
@@ -168,6 +181,7 @@ mod tests {
             let found = NotificationReceiver::parse(setting, value)
                 .err()
                 .unwrap_or_default();
+
             assert!(
                 found.contains(refusal) && found.is_empty() == refusal.is_empty(),
                 "{value}: {found}"

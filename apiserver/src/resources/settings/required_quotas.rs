@@ -10,6 +10,7 @@ use serde::Deserialize;
 const VERSION: &str = "apiserver.config.k8s.io/v1";
 const KIND: &str = "ResourceQuotaConfiguration";
 const SHAPE: &str = "apiVersion kind limitedResources{apiGroup resource matchContains matchScopes{scopeName operator values}}";
+
 const SCOPES: [&str; 7] = [
     "BestEffort",
     "CrossNamespacePodAffinity",
@@ -19,6 +20,7 @@ const SCOPES: [&str; 7] = [
     "Terminating",
     "VolumeAttributesClass",
 ];
+
 const OPERATORS: [&str; 4] = ["DoesNotExist", "Exists", "In", "NotIn"];
 
 #[derive(Deserialize)]
@@ -51,7 +53,9 @@ pub(super) fn parse(text: &str) -> Result<Vec<QuotaRequirement>, String> {
     if text.is_empty() {
         return Ok(Vec::new());
     }
+
     let (tree, duplicates) = schema::decode::yaml(text.as_bytes()).map_err(|error| error.to_string())?;
+
     if duplicates.is_empty() {
         read(&tree)
     } else {
@@ -62,11 +66,13 @@ pub(super) fn parse(text: &str) -> Result<Vec<QuotaRequirement>, String> {
 pub(crate) fn read(tree: &Tree) -> Result<Vec<QuotaRequirement>, String> {
     values::keys::check(tree, SHAPE)?;
     let written = ResourceQuotaConfiguration::deserialize(tree).map_err(|error| error.to_string())?;
+
     if written.api_version.is_some_and(|version| version != VERSION)
         || written.kind.is_some_and(|kind| kind != KIND)
     {
         return Err(format!("apiVersion and kind must be {VERSION} and {KIND}"));
     }
+
     written
         .limited_resources
         .into_iter()
@@ -79,6 +85,7 @@ fn requirement(limited: LimitedResource) -> Result<QuotaRequirement, String> {
     if limited.resource.is_empty() {
         return Err("each entry of limitedResources needs a resource".to_owned());
     }
+
     Ok(QuotaRequirement {
         group: limited.api_group,
         plural: limited.resource,
@@ -98,8 +105,10 @@ fn scope(
     if !SCOPES.contains(&scope_name.as_str()) {
         return Err(format!("scopeName must be one of {}", SCOPES.join(", ")));
     }
+
     if !OPERATORS.contains(&operator.as_str()) {
         return Err(format!("operator must be one of {}", OPERATORS.join(", ")));
     }
+
     Ok(json!({"scopeName": scope_name, "operator": operator, "values": values}))
 }

@@ -38,19 +38,23 @@ impl TokenSettings {
 
     pub(super) fn set_issuers(&mut self, value: &str) -> Result<(), String> {
         let issuers = list(value)?;
+
         for issuer in &issuers {
             if issuer == legacy::ISSUER {
                 return Err(format!("{issuer} is the issuer of tokens in Secrets; use a URL"));
             }
+
             if issuer.contains(':') && issuer.parse::<http::Uri>().is_err() {
                 return Err(format!("{issuer} contains a colon and is not a URL"));
             }
         }
+
         self.issuers = if issuers.is_empty() {
             Self::default().issuers
         } else {
             issuers
         };
+
         Ok(())
     }
 
@@ -67,6 +71,7 @@ impl TokenSettings {
         {
             return Err("must be a URL that starts with https://");
         }
+
         value.clone_into(&mut self.jwks_uri);
         Ok(())
     }
@@ -74,6 +79,7 @@ impl TokenSettings {
 
 fn list(value: &str) -> Result<Vec<String>, String> {
     let mut items = Vec::new();
+
     for item in value
         .split(',')
         .map(|item| item.trim().to_owned())
@@ -82,7 +88,9 @@ fn list(value: &str) -> Result<Vec<String>, String> {
         if items.contains(&item) {
             return Err(format!("{item} is listed twice"));
         }
+
         items.push(item);
     }
+
     Ok(items)
 }

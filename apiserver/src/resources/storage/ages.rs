@@ -8,6 +8,7 @@ use std::time::Duration;
 
 /// Time for which a superseded list can be continued.
 const TOKEN_LIFE: Duration = Duration::from_secs(300);
+
 /// Which revision was the newest at some times of the last minutes.
 #[derive(Default)]
 pub(crate) struct RevisionAges {
@@ -25,6 +26,7 @@ struct RevisionMarks {
 impl RevisionMarks {
     fn mark(&mut self, now: Duration, newest: u64) {
         self.young.push_back((now, newest));
+
         while self.young.front().is_some_and(|(at, _)| *at + TOKEN_LIFE <= now) {
             if let Some((_, revision)) = self.young.pop_front() {
                 self.ended = revision;

@@ -93,24 +93,31 @@ impl StorageCodec {
         if let Some(why) = kind.strategy.unstorable() {
             return Err(ApiError::Internal(why));
         }
+
         let mut stored = if kind.converts {
             Cow::Owned(kind.strategy.to_stored(tree.clone()))
         } else {
             Cow::Borrowed(tree)
         };
+
         let mut printed = PrintedObject::of(&kind.stored.prefix, &stored);
+
         if printed.outline.has_empty_list && !kind.converts {
             stored = empties::settled(&kind.schema, stored);
+
             if let Cow::Owned(settled) = &stored {
                 printed = PrintedObject::of(&kind.stored.prefix, settled);
             }
         }
+
         if printed.outline.depth > OBJECT.depth && depth::is_excessive(&printed.bytes) {
             return Err(ApiError::too_large(TreeLimitError::Depth(OBJECT.depth)));
         }
+
         if printed.is_canonical {
             self.recent.add(&printed.bytes);
         }
+
         let version = kind.stored.api_version.clone();
         let attributes = attributes(kind, tree, &stored);
         Ok(self.sealed(printed.into_object(key, version, &stored, attributes)))
@@ -125,6 +132,7 @@ impl StorageCodec {
     fn keyring_for(&self, key: &Key) -> Option<&Keyring> {
         let is_chosen =
             || self.encrypted.load().contains(&*key.resource) && !crate::resources::settings::is_own(key);
+
         self.keyring
             .as_deref()
             .filter(|_| &*key.resource == "secrets" || is_chosen())
@@ -134,8 +142,10 @@ impl StorageCodec {
         let Some(keyring) = self.keyring_for(&object.key) else {
             return object;
         };
+
         let sealed = keyring.seal(bond(&object), &object.bytes.read(), &mut OsRandom);
         let sealing = Keyring::id_of(&sealed).map(Arc::from);
+
         StoredObject {
             sealing,
             bytes: Bytes::copy_from_slice(&sealed).into(),
@@ -154,12 +164,16 @@ impl StorageCodec {
     pub fn resealed(&self, object: &StoredObject) -> ApiResult<StoredObject> {
         let bytes = Bytes::copy_from_slice(&self.plain(object)?);
         let start = object.revision_at - 1;
+
         let mut rest =
             serde_json::Deserializer::from_slice(&bytes[start as usize..]).into_iter::<IgnoredAny>();
+
         rest.next()
             .transpose()
             .map_err(|error| ApiError::Internal(error.to_string()))?;
+
         let metadata = start..start + u32::try_from(rest.byte_offset()).expect("bodies are small");
+
         Ok(self.sealed(StoredObject {
             sealing: None,
             bytes: bytes.into(),
@@ -171,11 +185,13 @@ impl StorageCodec {
     /// The object as a tree in the version in which it is stored, without resourceVersion.
     pub fn stored_tree(&self, object: &StoredObject) -> ApiResult<Tree> {
         let plain = self.plain(object)?;
+
         let tree = if depth::is_excessive(&plain) {
             depth::truncated(&plain)
         } else {
             json_tree::parse_lazily(plain.into_owned().into())
         };
+
         tree.map_err(|error| ApiError::Internal(corrupt(object, &error.to_string())))
     }
 
@@ -185,12 +201,16 @@ impl StorageCodec {
             let Ok(plain) = self.plain(object) else {
                 return false;
             };
+
             let is_own = self.recent.contains(&plain);
+
             if is_own {
                 entry.note_canonical();
             }
+
             is_own || !depth::is_excessive(&plain)
         };
+
         !entry.passes(fits) && self.plain(&entry.object).is_ok()
     }
 
@@ -202,6 +222,7 @@ impl StorageCodec {
     /// Why the object cannot be read as it was written, if that is so.
     pub fn damage(&self, entry: &Entry) -> Option<String> {
         let is_known = |id: &str| self.keyring.as_ref().is_some_and(|keyring| keyring.contains(id));
+
         match &entry.object.sealing {
             Some(id) if !is_known(id) => Some(format!("its encryption key {id} is missing")),
             _ => self
@@ -216,8 +237,10 @@ impl StorageCodec {
         let prefix = crate::resources::catalog::prefix(&kind.resource.kind, &kind.api_version);
         let key = entry.object.key.clone();
         let version = entry.object.version.clone();
+
         let object =
             PrintedObject::of(&prefix, tree).into_object(key, version, tree, attributes(kind, tree, tree));
+
         Entry::new(object, entry.revision, entry.created)
     }
 
@@ -226,12 +249,14 @@ impl StorageCodec {
         if object.sealing.is_none() {
             return Ok(object.bytes.read());
         }
+
         let opened = match &self.keyring {
             Some(keyring) => keyring
                 .open(bond(object), &object.bytes.read())
                 .map_err(|error| error.to_string()),
             None => Err("there is no key to decrypt it".to_owned()),
         };
+
         opened
             .map(Cow::Owned)
             .map_err(|why| ApiError::Internal(corrupt(object, &why)))
@@ -247,27 +272,35 @@ impl StorageCodec {
         let Some(keyring) = &self.keyring else {
             return Ok(());
         };
+
         let key_of = |entry: &Arc<Entry>| entry.object.sealing.clone().filter(|id| !keyring.contains(id));
+
         let lost = entries
             .iter()
             .filter_map(|entry| key_of(entry).map(|id| (entry, id)));
+
         let cause = |(entry, id): (&Arc<Entry>, Arc<str>)| StatusCause {
             reason: "UnexpectedServerResponse".into(),
             message: corrupt(&entry.object, &format!("encryption key {id} not found")),
             field: path(&entry.object),
         };
+
         let mut causes: Vec<StatusCause> = lost.take(UNREADABLE_MAX).map(cause).collect();
+
         if causes.is_empty() {
             return Ok(());
         }
+
         if causes.len() == UNREADABLE_MAX {
             let message = "too many errors, the list is truncated".into();
+
             causes.push(StatusCause {
                 reason: "FieldValueTooMany".into(),
                 message,
                 field: String::new(),
             });
         }
+
         Err(ApiError::Unreadable {
             resource: kind.group_resource.clone(),
             causes,
@@ -281,6 +314,7 @@ impl StorageCodec {
             .labels
             .iter()
             .map(|(name, value)| (name.to_string(), value.to_string().into()));
+
         let mut tree = json!({
             "kind": kind.resource.kind,
             "apiVersion": kind.api_version,
@@ -292,6 +326,7 @@ impl StorageCodec {
             },
             "type": "<unreadable>",
         });
+
         set_revision(&mut tree, revision);
         tree
     }
@@ -307,6 +342,7 @@ impl StorageCodec {
                     .read_part(object.metadata.start as usize..object.metadata.end as usize),
             )
         };
+
         Ok(metadata
             .map_err(|error| ApiError::Internal(error.to_string()))?
             .deleted)
@@ -316,14 +352,18 @@ impl StorageCodec {
     pub fn deleted_version(&self, entry: &Entry) -> ApiResult<Option<Timestamp>> {
         static NAME: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new("\"deletionTimestamp\""));
         let object = &entry.object;
+
         if object.sealing.is_none() && !self.is_too_deep(entry) {
             let is_json = entry.is_canonical()
                 || (lazy_tree(entry, object.bytes.read()).is_ok() && entry.is_canonical());
+
             let metadata = object.metadata.start as usize..object.metadata.end as usize;
+
             if is_json && NAME.find(&object.bytes.read_part(metadata)).is_none() {
                 return Ok(None);
             }
         }
+
         self.deleted(object)
     }
 
@@ -336,6 +376,7 @@ impl StorageCodec {
             let parsed = lazy_tree(entry, self.plain(&entry.object)?);
             parsed.map_err(|error| ApiError::Internal(corrupt(&entry.object, &error.to_string())))?
         };
+
         self.served(kind, &entry.object, stored, revision)
     }
 
@@ -351,14 +392,17 @@ impl StorageCodec {
         self.decodes.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let stored = tree.get("apiVersion").and_then(Tree::as_str).unwrap_or_default();
         let is_converted = kind.translation.is_some() && *object.version != *stored;
+
         if kind.converts && !is_converted {
             if let Some(why) = kind.strategy.unreadable(stored) {
                 return Err(ApiError::Plain(why));
             }
+
             tree = kind.strategy.from_stored(tree);
             tree["apiVersion"] = Tree::String(kind.api_version.clone());
             tree["kind"] = Tree::String(kind.resource.kind.clone());
         }
+
         set_revision(&mut tree, revision);
         Ok(tree)
     }
@@ -376,11 +420,14 @@ impl StorageCodec {
                 #[cfg(test)]
                 self.lean_decodes
                     .fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+
                 let tree = lazy_tree(entry, self.plain(&entry.object)?);
                 let mut tree = tree.map_err(|error| ApiError::Internal(error.to_string()))?;
+
                 if let Some(Tree::Object(metadata)) = tree.get_mut("metadata") {
                     metadata.remove("managedFields");
                 }
+
                 self.served(kind, &entry.object, tree, revision)
             }
             ResponseContent::Tree(tree) => Ok(tree.clone()),
@@ -412,6 +459,7 @@ impl StorageCodec {
                 let object = &entry.object;
                 let opened = object.sealing.as_ref().map(|_| self.plain(object)).transpose()?;
                 let opened = opened.map(|plain| ObjectBytes::from(plain.into_owned()));
+
                 splice(
                     opened.as_ref().unwrap_or(&object.bytes),
                     object.revision_at as usize,
@@ -425,6 +473,7 @@ impl StorageCodec {
                 write_tree(&tree, item, out);
             }
         }
+
         Ok(())
     }
 
@@ -432,9 +481,12 @@ impl StorageCodec {
     pub fn untruncated(&self, kind: &ServedKind, entry: &Entry, revision: Revision) -> Option<Vec<u8>> {
         let is_as_stored =
             !kind.converts || (kind.custom.is_some() && *entry.object.version == *kind.api_version);
+
         let plain = (is_as_stored && self.is_too_deep(entry)).then(|| self.plain(&entry.object).ok())??;
+
         depth::loses_content(&plain).then(|| {
             let mut out = Vec::new();
+
             splice(
                 &plain.into_owned().into(),
                 entry.object.revision_at as usize,
@@ -442,6 +494,7 @@ impl StorageCodec {
                 false,
                 &mut out,
             );
+
             out
         })
     }
@@ -468,10 +521,12 @@ impl StorageCodec {
                     }
                     _ => self.content_tree(kind, content)?,
                 };
+
                 let empty = Tree::Object(json_tree::Map::new());
                 tree.get("metadata").unwrap_or(&empty).write(out);
             }
         }
+
         Ok(())
     }
 }
@@ -485,6 +540,7 @@ fn is_plain(kind: &ServedKind, entry: &Entry) -> bool {
 pub fn without_type<'a>(kind: &ServedKind, json: &'a [u8]) -> &'a [u8] {
     let start =
         crate::resources::catalog::prefix(&kind.resource.kind, &kind.api_version).len() - METADATA_KEY;
+
     &json[start..]
 }
 
@@ -506,6 +562,7 @@ fn path(object: &StoredObject) -> String {
         namespace,
         name,
     } = &object.key;
+
     format!("/registry/{resource}/{namespace}/{name}")
 }
 
@@ -522,13 +579,17 @@ fn bond(object: &StoredObject) -> AssociatedData<'_> {
 /// The tree of a version that is not too deep. Its bytes are checked unless they are known to be canonical.
 fn lazy_tree(entry: &Entry, plain: Cow<'_, [u8]>) -> serde_json::Result<Tree> {
     let text = plain.into_owned().into();
+
     if entry.is_canonical() {
         return Ok(json_tree::parse_printed(text));
     }
+
     let (tree, is_canonical) = json_tree::parse_checked(text)?;
+
     if is_canonical {
         entry.note_canonical();
     }
+
     Ok(tree)
 }
 
@@ -536,10 +597,12 @@ fn lazy_tree(entry: &Entry, plain: Cow<'_, [u8]>) -> serde_json::Result<Tree> {
 fn splice(plain: &ObjectBytes, at: usize, revision: Revision, item: bool, out: &mut Vec<u8>) {
     out.reserve(plain.len() + REVISION_MAX);
     let mut from = 0;
+
     if item {
         out.push(b'{');
         from = at - 1 - METADATA_KEY;
     }
+
     plain.append_to(from..at, out);
     write_revision(revision, out);
     plain.append_to(at..plain.len(), out);

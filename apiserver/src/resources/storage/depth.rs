@@ -19,9 +19,11 @@ pub(crate) fn is_excessive(json: &[u8]) -> bool {
 pub(crate) fn truncated(json: &[u8]) -> Result<Tree, serde_json::Error> {
     let mut kept = Vec::new();
     let mut from = 0;
+
     // The start of the present map or list of the last level, and whether it contains another one.
     let mut start = 0;
     let mut is_cut = false;
+
     for (at, level) in brackets(json).filter(|(_, level)| *level >= OBJECT.depth) {
         match json[at] {
             _ if level > OBJECT.depth => is_cut = true,
@@ -36,14 +38,18 @@ pub(crate) fn truncated(json: &[u8]) -> Result<Tree, serde_json::Error> {
             _ => {}
         }
     }
+
     kept.extend_from_slice(&json[from..]);
     let mut tree: Tree = serde_json::from_slice(&kept)?;
+
     if loses_content(json) {
         let text = format!("maps and lists below level {} are left out", OBJECT.depth);
+
         if let Some(metadata) = tree.get_mut("metadata").filter(|metadata| metadata.is_object()) {
             metadata["annotations"][TRUNCATED] = text.into();
         }
     }
+
     Ok(tree)
 }
 
@@ -57,6 +63,7 @@ pub(crate) fn loses_content(json: &[u8]) -> bool {
 fn brackets(json: &[u8]) -> impl Iterator<Item = (usize, usize)> {
     let mut bytes = json.iter().enumerate();
     let mut level = 0_usize;
+
     std::iter::from_fn(move || {
         loop {
             match bytes.next()? {
@@ -92,6 +99,7 @@ mod tests {
     fn brackets_in_texts_do_not_count() {
         assert!(!is_excessive(nested(OBJECT.depth).as_bytes()));
         assert!(is_excessive(nested(OBJECT.depth + 1).as_bytes()));
+
         assert!(!is_excessive(
             format!(r#"["\\", "{}"]"#, "[".repeat(1000)).as_bytes()
         ));

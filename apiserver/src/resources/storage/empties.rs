@@ -24,6 +24,7 @@ impl SentEmpty {
         let has_labels = tree["metadata"]["labels"]
             .as_object()
             .is_some_and(|labels| !labels.is_empty());
+
         self.0.lock().expect("no panic while the lock is held").1 = has_labels;
     }
 
@@ -43,6 +44,7 @@ pub(crate) fn settled<'a>(schema: &Schema, tree: Cow<'a, Tree>) -> Cow<'a, Tree>
     if schema.custom.is_some() || !holds_empty_list(&tree) {
         return tree;
     }
+
     let mut settled = tree.into_owned();
     settle(schema, &mut settled);
     Cow::Owned(settled)
@@ -71,6 +73,7 @@ fn settle(schema: &Schema, tree: &mut Tree) {
             for (name, value) in members.iter_mut() {
                 let Some(field) = inner.field(name) else { continue };
                 let is_list = matches!(field.child.shape, SchemaShape::List(_)) && !field.omission.pointer;
+
                 if is_list && !field.omission.omit_empty && value.as_array().is_some_and(Vec::is_empty) {
                     *value = Tree::Null;
                 } else {
@@ -106,24 +109,28 @@ mod tests {
             json!({"rules": []}),
             json!({"rules": null}),
         );
+
         check(
             "rbac.authorization.k8s.io",
             "Role",
             json!({"rules": [{"verbs": ["get"]}]}),
             json!({"rules": [{"verbs": ["get"]}]}),
         );
+
         check(
             "discovery.k8s.io",
             "EndpointSlice",
             json!({"endpoints": [{"addresses": []}], "ports": []}),
             json!({"endpoints": [{"addresses": null}], "ports": null}),
         );
+
         check(
             "",
             "ConfigMap",
             json!({"metadata": {"annotations": {"a": "[]"}}}),
             json!({"metadata": {"annotations": {"a": "[]"}}}),
         );
+
         check(
             "",
             "Pod",

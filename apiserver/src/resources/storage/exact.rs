@@ -21,9 +21,11 @@ pub(crate) fn bytes<E>(write: impl FnOnce(&mut Vec<u8>) -> Result<(), E>) -> Res
     buffer.clear();
     write(&mut buffer)?;
     let bytes = Bytes::copy_from_slice(&buffer);
+
     if buffer.capacity() <= BUFFER_MAX {
         BUFFER.set(buffer);
     }
+
     Ok(bytes)
 }
 
@@ -36,14 +38,17 @@ mod tests {
     fn calls_can_be_nested() {
         let outer = bytes(|out| {
             out.extend_from_slice(b"a longer text");
+
             let inner = bytes(|out| {
                 assert!(out.is_empty());
                 out.push(b'x');
                 Ok::<_, Infallible>(())
             })?;
+
             out.extend_from_slice(&inner);
             Ok::<_, Infallible>(())
         });
+
         assert_eq!(outer, Ok(Bytes::from_static(b"a longer textx")));
         assert_eq!(bytes(|_| Err(3)), Err(3));
         assert_eq!(bytes(|_| Ok::<_, Infallible>(())), Ok(Bytes::new()));
@@ -55,6 +60,7 @@ mod tests {
             out.resize(2 * BUFFER_MAX, 0);
             Ok::<_, Infallible>(())
         });
+
         assert_eq!(large.map(|bytes| bytes.len()), Ok(2 * BUFFER_MAX));
         assert!(BUFFER.take().capacity() <= BUFFER_MAX);
     }

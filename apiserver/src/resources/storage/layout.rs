@@ -33,20 +33,24 @@ impl PrintedObject {
         let mut metadata = 0..0;
         let mut outline = TreeOutline::default();
         let mut is_canonical = false;
+
         let Ok(bytes) = exact::bytes(|out| {
             out.extend_from_slice(prefix.as_bytes());
             let mut printer = JsonPrinter::new(out);
             print_map(&mut printer, &tree["metadata"], 2, |key| key != "resourceVersion");
             metadata = prefix.len()..printer.out.len();
+
             for (key, value) in members(tree).filter(|(key, _)| !is_envelope(key)) {
                 printer.out.push(b',');
                 printer.member(key, value, 1);
             }
+
             printer.out.push(b'}');
             outline = printer.outline;
             is_canonical = !printer.has_negative_zero;
             Ok::<_, Infallible>(())
         });
+
         Self {
             bytes,
             metadata,
@@ -66,6 +70,7 @@ impl PrintedObject {
         let meta = &tree["metadata"];
         let text = |value: &Tree| Arc::<str>::from(value.as_str().unwrap_or_default());
         let owners = meta["ownerReferences"].as_array().map_or(&[][..], Vec::as_slice);
+
         // A map has its keys in their order, and knows its length.
         let labels = |labels: &schema::JsonObject| {
             labels
@@ -73,8 +78,10 @@ impl PrintedObject {
                 .map(|(name, value)| (name.as_str().into(), text(value)))
                 .collect()
         };
+
         let [start, end] =
             [self.metadata.start, self.metadata.end].map(|at| u32::try_from(at).expect("bodies are small"));
+
         StoredObject {
             key,
             uid: text(&meta["uid"]),
@@ -93,16 +100,20 @@ impl PrintedObject {
 /// The indexed attributes of an object, sorted.
 pub(super) fn attributes(kind: &ServedKind, tree: &Tree, stored: &Tree) -> Pairs {
     let found = kind.strategy.attributes(stored);
+
     let held = match &*kind.stored_as {
         "services" => super::node_ports::attributes(tree),
         _ => Vec::new(),
     };
+
     let mut attributes = Vec::with_capacity(found.len() + held.len());
+
     attributes.extend(
         found
             .into_iter()
             .map(|(name, value)| (shared(name), value.into())),
     );
+
     attributes.extend(held);
     attributes.sort_unstable();
     attributes
@@ -113,14 +124,17 @@ fn shared(name: &str) -> Arc<str> {
     thread_local! {
         static NAMES: RefCell<HashSet<Arc<str>, foldhash::fast::RandomState>> = RefCell::default();
     }
+
     NAMES.with_borrow_mut(|names| {
         if let Some(known) = names.get(name) {
             return known.clone();
         }
+
         // Names of kinds that were removed at run time are never asked for again.
         if names.len() == NAMES_MAX {
             names.clear();
         }
+
         let name: Arc<str> = name.into();
         names.insert(name.clone());
         name
@@ -130,11 +144,14 @@ fn shared(name: &str) -> Arc<str> {
 /// Writes a tree as it is served. An item of a list has neither kind nor apiVersion, and keeps the order of its keys.
 pub(super) fn write_tree(tree: &Tree, item: bool, out: &mut Vec<u8>) {
     let mut printer = JsonPrinter::new(out);
+
     if item {
         return print_map(&mut printer, tree, 1, |key| !matches!(key, "kind" | "apiVersion"));
     }
+
     let first =
         ["kind", "apiVersion", "metadata"].map(|name| members(tree).find(|(key, _)| key.as_str() == name));
+
     let rest = members(tree).filter(|(key, _)| !is_envelope(key));
     print_members(&mut printer, first.into_iter().flatten().chain(rest), 1);
 }
@@ -159,11 +176,14 @@ fn print_members<'a>(
     level: usize,
 ) {
     printer.out.push(b'{');
+
     for (index, (key, value)) in members.enumerate() {
         if index > 0 {
             printer.out.push(b',');
         }
+
         printer.member(key, value, level);
     }
+
     printer.out.push(b'}');
 }

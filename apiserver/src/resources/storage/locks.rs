@@ -28,12 +28,15 @@ impl WriterLocks {
 
     fn queue(&self, name: &str) -> Arc<AsyncMutex<()>> {
         let mut queues = self.queues.lock().expect("no panic while the lock is held");
+
         if let Some(queue) = queues.get(name).and_then(Weak::upgrade) {
             return queue;
         }
+
         if queues.len() >= SWEEP_AT {
             queues.retain(|_, queue| queue.strong_count() > 0);
         }
+
         let queue = Arc::new(AsyncMutex::new(()));
         queues.insert(name.to_owned(), Arc::downgrade(&queue));
         queue
@@ -58,9 +61,11 @@ mod tests {
     #[tokio::test]
     async fn empty_queues_are_removed() {
         let turns = WriterLocks::default();
+
         for name in 0..SWEEP_AT * 3 {
             drop(turns.take(&name.to_string()).await);
         }
+
         assert!(turns.queues.lock().expect("no panic").len() <= SWEEP_AT);
     }
 }

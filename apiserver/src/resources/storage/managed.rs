@@ -19,6 +19,7 @@ pub(crate) fn record_status(kind: &ServedKind, manager: &str, now: Timestamp, wa
         reset: reset_fields(kind, Subresource::Status),
         others: &[],
     };
+
     fields::update_managers(&kind.schema, Some(old), wanted, &write);
 }
 
@@ -31,12 +32,14 @@ pub(crate) fn reset_fields(kind: &ServedKind, sub: Subresource) -> &'static Fiel
             &*SET
         }};
     }
+
     // A custom resource can have the name of a built-in one.
     let plural = if kind.custom.is_some() {
         ""
     } else {
         kind.resource.plural.as_str()
     };
+
     match (sub, plural) {
         (Subresource::EphemeralContainers | Subresource::Resize, _) => set![],
         (Subresource::Status, "pods") => {

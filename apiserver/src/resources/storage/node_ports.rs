@@ -16,6 +16,7 @@ pub(crate) fn attribute(port: i64) -> String {
 /// The attributes for all ports of a Service.
 pub(super) fn attributes(service: &Tree) -> Vec<(Arc<str>, Arc<str>)> {
     let held = allocation::held(service);
+
     held.ports
         .iter()
         .map(|port| (attribute(*port).into(), HELD.into()))

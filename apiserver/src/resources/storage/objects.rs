@@ -42,7 +42,9 @@ impl StoredObjectView<'_> {
         let Some(kind) = self.catalog.find(group, "v1", plural) else {
             return Vec::new();
         };
+
         let entries = self.view.list(&kind.stored_as, Some(namespace), None);
+
         entries
             .filter_map(|entry| self.codec.tree(kind, entry, entry.revision).ok())
             .collect()
@@ -58,13 +60,16 @@ impl StoredObjectView<'_> {
         let Some(kind) = self.catalog.find("", "v1", plural) else {
             return Vec::new();
         };
+
         let entries = self.view.list(&kind.stored_as, Some(namespace), None);
+
         let entries = entries.filter(|entry| {
             self.codec
                 .plain(&entry.object)
                 .ok()
                 .is_none_or(|json| wanted(&json))
         });
+
         entries
             .filter_map(|entry| self.codec.tree(kind, entry, entry.revision).ok())
             .collect()
@@ -75,7 +80,9 @@ impl StoredObjectView<'_> {
         let Some(kind) = self.catalog.find(group, "v1", plural) else {
             return Vec::new();
         };
+
         let entries = self.view.by_attribute(&kind.stored_as, name, value);
+
         entries
             .filter_map(|entry| self.codec.tree(kind, entry, entry.revision).ok())
             .collect()
@@ -86,7 +93,9 @@ impl StoredObjectView<'_> {
         let Some(kind) = self.catalog.find(group, "v1", plural) else {
             return Vec::new();
         };
+
         let entries = self.view.list(&kind.stored_as, None, None);
+
         entries
             .filter_map(|entry| self.codec.tree(kind, entry, entry.revision).ok())
             .collect()
@@ -99,28 +108,35 @@ impl StoredObjectView<'_> {
             .find("pods", namespace, pod)?
             .object
             .attribute("spec.nodeName")?;
+
         self.view
             .find("nodes", "", node)?
             .object
             .label(api_objects::simulated::LABEL)?;
+
         Some(format!("the pod {pod} {SIMULATED}"))
     }
 
     /// The CSI driver of a volume of a pod: of the volume itself, or of the volume that its claim is bound to.
     pub(crate) fn driver(&self, pod: &Tree, volume: &Tree) -> Option<String> {
         let text = |tree: &Tree| tree.as_str().map(str::to_owned);
+
         if let Some(driver) = text(&volume["csi"]["driver"]) {
             return Some(driver);
         }
+
         let namespace = text(&pod["metadata"]["namespace"])?;
         let pod_name = text(&pod["metadata"]["name"])?;
+
         let own = || {
             let name = volume["ephemeral"]
                 .is_object()
                 .then(|| text(&volume["name"]))
                 .flatten();
+
             name.map(|name| format!("{pod_name}-{name}"))
         };
+
         let claim = text(&volume["persistentVolumeClaim"]["claimName"]).or_else(own)?;
         let claim = self.core("persistentvolumeclaims", &namespace, &claim)?;
         let volume = self.core("persistentvolumes", "", claim["spec"]["volumeName"].as_str()?)?;
@@ -131,6 +147,7 @@ impl StoredObjectView<'_> {
         let kind = self.catalog.find("", "v1", plural)?;
         let entry = self.view.find(&kind.stored_as, namespace, name)?;
         let deleted = self.codec.deleted_version(entry).ok()?;
+
         Some(BoundObject {
             uid: entry.object.uid.as_ref().to_owned(),
             deleted,

@@ -37,6 +37,7 @@ impl RecentTexts {
         let mut hasher = self.hasher.build_hasher();
         hasher.write(text);
         let hash = hasher.finish();
+
         // No checksum is zero, which is the content of an unused place.
         (&self.checksums[hash as usize % PLACES], hash | 1)
     }
@@ -46,6 +47,7 @@ impl RecentTexts {
 fn only_added_texts_are_known() {
     let recent = RecentTexts::default();
     assert!(!recent.contains(b""));
+
     for number in 0..4 * PLACES {
         let text = format!(r#"{{"a":"{}","b":{number}}}"#, "x".repeat(number % 300));
         assert!(!recent.contains(text.as_bytes()));

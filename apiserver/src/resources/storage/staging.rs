@@ -42,12 +42,14 @@ impl TransactionStaging {
             base.clone(),
             Revision(NEXT.fetch_add(REVISIONS, Ordering::Relaxed)),
         );
+
         let staged = StagedWrites {
             state,
             pinned: BTreeSet::new(),
             required: Vec::new(),
             operations: Vec::new(),
         };
+
         Self {
             base,
             dry_run,
@@ -75,52 +77,65 @@ impl TransactionStaging {
         let mut staged = self.staged();
         let command = Command::new(ProposalId(0), CommandBody::Transact(transaction));
         let outcome = staged.state.apply(&command, Term(0)).outcome;
+
         let (CommandOutcome::Applied { .. }, CommandBody::Transact(transaction)) = (&outcome, command.body)
         else {
             return outcome;
         };
+
         staged.pinned.extend(
             transaction
                 .operations
                 .iter()
                 .map(|operation| operation.key().clone()),
         );
+
         staged.operations.extend(transaction.operations);
+
         for mut precondition in transaction.preconditions {
             if let Precondition::Unchanged { since, .. } = &mut precondition {
                 *since = self.base.revision();
             }
+
             let is_pinned = precondition
                 .subject()
                 .is_some_and(|key| staged.pinned.contains(key));
+
             if !is_pinned && !staged.required.contains(&precondition) {
                 staged.required.push(precondition);
             }
         }
+
         outcome
     }
 
     /// The transaction that takes the base to the private state, with the last write of each object.
     pub(crate) fn finish(&self) -> (Vec<Precondition>, Vec<WriteOperation>) {
         let mut staged = self.staged();
+
         let pin = |key: &Key| match self.base.entry(key) {
             Some(entry) => Precondition::AtRevision(key.clone(), entry.revision),
             None => Precondition::Absent(key.clone()),
         };
+
         let preconditions = staged
             .pinned
             .iter()
             .map(pin)
             .chain(staged.required.iter().cloned())
             .collect();
+
         let mut operations = std::mem::take(&mut staged.operations);
         let mut written = BTreeSet::new();
         operations.reverse();
+
         operations.retain(|operation| {
             let has_effect =
                 matches!(operation, WriteOperation::Put(_)) || self.base.entry(operation.key()).is_some();
+
             written.insert(operation.key().clone()) && has_effect
         });
+
         operations.reverse();
         (preconditions, operations)
     }

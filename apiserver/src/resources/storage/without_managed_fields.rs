@@ -77,14 +77,17 @@ impl<'de> Visitor<'de> for WithoutManagedFields {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Tree, A::Error> {
         let mut list = Vec::new();
+
         while let Some(item) = items.next_element_seed(self.below())? {
             list.push(item);
         }
+
         Ok(Tree::Array(list))
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<Tree, A::Error> {
         let mut object = schema::JsonObject::new();
+
         while let Some(key) = members.next_key::<String>()? {
             if self.skips(&key) {
                 members.next_value::<IgnoredAny>()?;
@@ -92,6 +95,7 @@ impl<'de> Visitor<'de> for WithoutManagedFields {
                 object.insert(key, members.next_value_seed(self.below())?);
             }
         }
+
         Ok(Tree::Object(object))
     }
 }

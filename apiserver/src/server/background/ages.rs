@@ -12,6 +12,7 @@ const MARK_INTERVAL: Duration = Duration::from_secs(30);
 /// Records marks until the server stops.
 pub(crate) async fn run(server: Arc<ApiServerState>) {
     let mut ticks = tokio::time::interval(MARK_INTERVAL);
+
     loop {
         tokio::select! {
             () = server.stopping.cancelled() => return,

@@ -36,11 +36,13 @@ pub(crate) async fn run(server: &Arc<ApiServerState>) {
     first.extend(service_range(server));
     each(server, first).await;
     let mut objects = access::bootstrap::objects();
+
     match &server.config.switches.standalone {
         Some(given) => standalone::prepare(server, given, &mut objects).await,
         None if server.config.is_front_proxy => front_proxy::prepare(server).await,
         None => {}
     }
+
     objects.push(authentication_config(server));
     objects.push(token_tracking(server));
     objects.extend(kubernetes_service(server));
@@ -48,6 +50,7 @@ pub(crate) async fn run(server: &Arc<ApiServerState>) {
     objects.extend(kinds::scheduling::priorityclass::system_objects());
     objects.extend(flow_objects::shipped());
     let addresses = missing_addresses(server).await;
+
     for stage in [addresses, objects] {
         each(server, stage).await;
     }
@@ -56,6 +59,7 @@ pub(crate) async fn run(server: &Arc<ApiServerState>) {
 /// Creates objects that do not depend on each other.
 async fn each(server: &Arc<ApiServerState>, objects: Vec<Tree>) {
     let creating = futures::stream::iter(objects);
+
     creating
         .for_each_concurrent(CONCURRENT_MAX, |object| ensure(server, object))
         .await;
@@ -72,10 +76,12 @@ pub struct PublishedEndpoints {
 impl PublishedEndpoints {
     fn now(server: &ApiServerState) -> Self {
         let view = server.store.view();
+
         let stored = |resource: &str| {
             view.find(resource, "default", SERVICE)
                 .map(|entry| entry.revision)
         };
+
         Self {
             advertised: (server.config.advertised)(),
             revisions: ["services", "endpoints", "endpointslices.discovery.k8s.io"].map(stored),
@@ -86,12 +92,15 @@ impl PublishedEndpoints {
 /// Updates the endpoints of the API servers, unless nothing has changed since `seen`.
 pub(crate) async fn advertise(server: &Arc<ApiServerState>, seen: &mut Option<PublishedEndpoints>) {
     let now = PublishedEndpoints::now(server);
+
     if seen.as_ref() == Some(&now) {
         return;
     }
+
     for object in kubernetes_service(server) {
         ensure(server, object).await;
     }
+
     // The state before the update is kept, so writes in the meantime are noticed by the next call.
     *seen = Some(now);
 }
@@ -104,16 +113,19 @@ async fn missing_addresses(server: &ApiServerState) -> Vec<Tree> {
             Err(_) => tokio::time::sleep(Duration::from_millis(RETRY_MS)).await,
         }
     }
+
     Vec::new()
 }
 
 /// The default ServiceCIDR.
 fn service_range(server: &ApiServerState) -> Option<Tree> {
     let ranges = &server.config.service_cidrs;
+
     let cidrs: Vec<String> = ranges
         .iter()
         .map(|(base, length)| format!("{base}/{length}"))
         .collect();
+
     (!cidrs.is_empty()).then(|| {
         json!({
             "apiVersion": "networking.k8s.io/v1", "kind": "ServiceCIDR",
@@ -130,7 +142,9 @@ fn authentication_config(server: &ApiServerState) -> Tree {
         .borrow()
         .as_ref()
         .map(|trusted| trusted.pem.clone());
+
     let mut data = json!({"client-ca-file": rotated.as_ref().unwrap_or(&server.config.authority_pem)});
+
     if let Some(given) = &server.config.switches.standalone {
         data = json!(given.authentication);
     } else if let Some(front_proxy) = server.front_proxy.load_full() {
@@ -142,6 +156,7 @@ fn authentication_config(server: &ApiServerState) -> Tree {
         data["requestheader-uid-headers"] = json!(list("X-Remote-Uid"));
         data["requestheader-username-headers"] = json!(list("X-Remote-User"));
     }
+
     json!({
         "apiVersion": "v1", "kind": "ConfigMap",
         "metadata": {"name": AUTHENTICATION, "namespace": "kube-system"},
@@ -161,6 +176,7 @@ fn token_tracking(server: &ApiServerState) -> Tree {
 /// The `kubernetes` Service with its Endpoints and its EndpointSlice.
 fn kubernetes_service(server: &ApiServerState) -> Vec<Tree> {
     let config = &server.config;
+
     let Some(address) = config
         .service_cidrs
         .first()
@@ -168,7 +184,9 @@ fn kubernetes_service(server: &ApiServerState) -> Vec<Tree> {
     else {
         return Vec::new();
     };
+
     let labels = json!({"component": "apiserver", "provider": "kubernetes"});
+
     let mut objects = vec![json!({
         "apiVersion": "v1", "kind": "Service",
         "metadata": {"name": SERVICE, "namespace": "default", "labels": labels},
@@ -177,24 +195,31 @@ fn kubernetes_service(server: &ApiServerState) -> Vec<Tree> {
             "ports": [{"name": "https", "port": 443, "protocol": "TCP", "targetPort": config.port}],
         },
     })];
+
     let advertised = (config.advertised)();
+
     if advertised.is_empty() {
         return objects;
     }
+
     let mirror = "endpointslice.kubernetes.io/skip-mirror";
     let addresses: Vec<String> = advertised.iter().map(ToString::to_string).collect();
     let list: Vec<Tree> = addresses.iter().map(|ip| json!({"ip": ip})).collect();
+
     objects.push(json!({
         "apiVersion": "v1", "kind": "Endpoints",
         "metadata": {"name": SERVICE, "namespace": "default", "labels": {mirror: "true"}},
         "subsets": [{"addresses": list, "ports": [{"name": "https", "port": config.port, "protocol": "TCP"}]}],
     }));
+
     // Proxies use only the first address of an endpoint.
     let endpoints: Vec<Tree> = addresses
         .iter()
         .map(|ip| json!({"addresses": [ip], "conditions": {"ready": true}}))
         .collect();
+
     let family = if advertised[0].is_ipv4() { "IPv4" } else { "IPv6" };
+
     objects.push(json!({
         "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
         "metadata": {"name": SERVICE, "namespace": "default", "labels": {"kubernetes.io/service-name": "kubernetes"}},
@@ -202,6 +227,7 @@ fn kubernetes_service(server: &ApiServerState) -> Vec<Tree> {
         "endpoints": endpoints,
         "ports": [{"name": "https", "port": config.port, "protocol": "TCP"}],
     }));
+
     objects
 }
 

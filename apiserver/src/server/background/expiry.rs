@@ -47,6 +47,7 @@ impl ExpirySchedule {
     /// The Events that have expired at `now`, oldest first.
     fn due(&self, now: i64) -> Vec<(Key, Revision)> {
         let expired = self.due.iter().take_while(|((at, _), _)| *at <= now);
+
         expired
             .take(BATCH_MAX)
             .map(|((_, key), revision)| (key.clone(), *revision))
@@ -64,22 +65,27 @@ impl ExpirySchedule {
 /// Runs until the server stops. All servers keep the schedule, but only the leader deletes.
 pub(crate) async fn run(server: Arc<ApiServerState>) {
     let catalog = server.catalog();
+
     let Some(kind) = catalog.find("", "v1", "events") else {
         return;
     };
+
     while !server.stopping.is_cancelled() {
         let view = server.store.view();
+
         let Ok(mut watcher) = server
             .store
             .watch(Interest::Resource(kind.stored_as.clone()), view.revision())
         else {
             continue;
         };
+
         let mut schedule = match from_view(&server, kind, view, &mut watcher).await {
             Ok(schedule) => schedule,
             Err(WatchEnd::Stopped) => return,
             Err(_) => continue,
         };
+
         if follow(&server, &mut schedule, watcher).await.is_err() {
             return;
         }
@@ -94,21 +100,25 @@ async fn from_view(
     watcher: &mut StoreWatcher,
 ) -> Result<ExpirySchedule, WatchEnd> {
     let mut schedule = ExpirySchedule::default();
+
     for (at, entry) in view.list(&kind.stored_as, None, None).enumerate() {
         // A large cluster has events for seconds of work. Meanwhile, requests must be served and the watch must not fall behind.
         if (at + 1).is_multiple_of(BATCH_MAX) {
             tokio::task::yield_now().await;
+
             watcher
                 .try_next()?
                 .iter()
                 .for_each(|change| schedule.on_change(change, now(server)));
         }
+
         if !schedule.known.contains_key(&entry.object.key) {
             let written = server
                 .codec
                 .tree(kind, entry, entry.revision)
                 .ok()
                 .and_then(|tree| last_write(&tree));
+
             schedule.put(
                 &entry.object.key,
                 entry.revision,
@@ -116,6 +126,7 @@ async fn from_view(
             );
         }
     }
+
     Ok(schedule)
 }
 
@@ -124,6 +135,7 @@ fn last_write(event: &Tree) -> Option<i64> {
     let managed = tree::list_at(event, "metadata.managedFields")
         .iter()
         .map(|entry| tree::str_at(entry, "time"));
+
     let own = [
         "metadata.creationTimestamp",
         "lastTimestamp",
@@ -132,6 +144,7 @@ fn last_write(event: &Tree) -> Option<i64> {
     ]
     .into_iter()
     .map(|path| tree::str_at(event, path));
+
     managed
         .chain(own)
         .filter_map(|text| text.parse::<Timestamp>().ok())
@@ -154,6 +167,7 @@ async fn follow(
 ) -> Result<(), ServerStopping> {
     let mut look = tokio::time::interval(Duration::from_secs(LOOK_SECONDS));
     look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
     loop {
         tokio::select! {
             changes = watcher.next() => match changes {
@@ -176,22 +190,27 @@ async fn follow(
 async fn delete_due(server: &ApiServerState, schedule: &mut ExpirySchedule) -> bool {
     let is_crowded = || server.is_crowded(server.store.view().bytes());
     let expired = schedule.due(now(server));
+
     if !delete(server, schedule, &expired).await {
         return false;
     }
+
     let early = if is_crowded() {
         schedule.due(i64::MAX)
     } else {
         Vec::new()
     };
+
     for event in early.chunks(1) {
         if is_crowded() && !delete(server, schedule, event).await {
             return false;
         }
     }
+
     if is_crowded() && !schedule.due.is_empty() {
         server.crowded.notify_one();
     }
+
     expired.len() == BATCH_MAX
 }
 
@@ -200,6 +219,7 @@ async fn delete(server: &ApiServerState, schedule: &mut ExpirySchedule, events: 
     let Some(term) = server.store.term() else {
         return false;
     };
+
     let proposals = events.iter().map(|(key, revision)| {
         server.store.propose(Transaction {
             preconditions: vec![Precondition::AtRevision(key.clone(), *revision)],
@@ -208,7 +228,9 @@ async fn delete(server: &ApiServerState, schedule: &mut ExpirySchedule, events: 
             origin: server.origin("expire"),
         })
     });
+
     let mut is_done = true;
+
     for (outcome, (key, _)) in futures::future::join_all(proposals).await.into_iter().zip(events) {
         match outcome {
             Err(_)
@@ -223,6 +245,7 @@ async fn delete(server: &ApiServerState, schedule: &mut ExpirySchedule, events: 
             Ok(_) => schedule.forget(key),
         }
     }
+
     is_done
 }
 

@@ -35,12 +35,16 @@ pub(crate) async fn run(server: Arc<ApiServerState>) {
         let watchers: Option<Vec<StoreWatcher>> = kinds(&server.catalog())
             .map(|kind| watch(&server, kind))
             .collect();
+
         while server.store.until_rewind(keep(&server)).await.is_none() {}
+
         // The revision was compacted in the meantime: start again at once.
         let Some(watchers) = watchers else { continue };
+
         if !changed(&server, watchers).await {
             return;
         }
+
         tokio::time::sleep(Duration::from_millis(SETTLE_MS)).await;
     }
 }
@@ -54,6 +58,7 @@ fn kinds(catalog: &Catalog) -> impl Iterator<Item = &Arc<ServedKind>> {
 
 fn watch(server: &ApiServerState, kind: &ServedKind) -> Option<StoreWatcher> {
     let after = server.store.view().revision();
+
     server
         .store
         .watch(Interest::Resource(kind.stored_as.clone()), after)
@@ -64,6 +69,7 @@ fn watch(server: &ApiServerState, kind: &ServedKind) -> Option<StoreWatcher> {
 async fn changed(server: &ApiServerState, mut watchers: Vec<StoreWatcher>) -> bool {
     let mut waiting: futures::stream::FuturesUnordered<_> =
         watchers.iter_mut().map(|watcher| watcher.next()).collect();
+
     tokio::select! {
         () = server.stopping.cancelled() => false,
         ended = waiting.next() => !matches!(ended, Some(Err(raft_store::WatchEnd::Stopped))),
@@ -74,17 +80,22 @@ async fn keep(server: &Arc<ApiServerState>) {
     for object in shipped() {
         ensure(server, object).await;
     }
+
     let catalog = server.catalog();
+
     for kind in kinds(&catalog) {
         let view = server.store.view();
+
         for entry in view.list(&kind.stored_as, None, None) {
             let stored = server.codec.tree(kind, entry, entry.revision);
+
             if stored.is_ok_and(|stored| flow::is_left_over(&stored)) {
                 // The deletion is refused if the object was changed in the meantime.
                 let _ = replace(server, entry, WriteOperation::Delete(entry.object.key.clone())).await;
             }
         }
     }
+
     update_conditions(server).await;
 }
 
@@ -92,22 +103,29 @@ async fn keep(server: &Arc<ApiServerState>) {
 async fn update_conditions(server: &ApiServerState) {
     let catalog = server.catalog();
     let find = |plural| catalog.find(FLOW_GROUP, "v1", plural);
+
     let (Some(schemas), Some(levels)) = (find("flowschemas"), find("prioritylevelconfigurations")) else {
         return;
     };
+
     let view = server.store.view();
     let now = clock::seconds(clock::now(&server.seams));
+
     for entry in view.list(&schemas.stored_as, None, None) {
         let Ok(old) = server.codec.tree(schemas, entry, entry.revision) else {
             continue;
         };
+
         let level = tree::str_at(&old, "spec.priorityLevelConfiguration.name");
+
         let exists = view
             .entry(&Key::new(levels.stored_as.clone(), "", level))
             .is_some();
+
         let Some(mut new) = with_condition(&old, level, exists, &now) else {
             continue;
         };
+
         let write = ManagedUpdate {
             manager: STATUS_MANAGER,
             api_version: &schemas.api_version,
@@ -116,7 +134,9 @@ async fn update_conditions(server: &ApiServerState) {
             reset: &FieldSet::default(),
             others: &[],
         };
+
         fields::update_managers(&schemas.schema, Some(&old), &mut new, &write);
+
         if let Ok(object) = server.codec.object(schemas, entry.object.key.clone(), &new) {
             // This fails if the FlowSchema was changed meanwhile. That change triggers another update.
             let _ = replace(server, entry, WriteOperation::Put(object)).await;
@@ -131,26 +151,33 @@ fn with_condition(schema: &Tree, level: &str, exists: bool, now: &str) -> Option
     } else {
         ("True", "NotFound", "but there is no such object")
     };
+
     let message =
         format!("This FlowSchema references the PriorityLevelConfiguration object named \"{level}\" {rest}");
+
     let is_dangling = |condition: &&Tree| tree::str_at(condition, "type") == "Dangling";
     let conditions = tree::list_at(schema, "status.conditions");
     let old = conditions.iter().find(is_dangling);
     let says = |old: &Tree, name: &str, value: &str| tree::str_at(old, name) == value;
+
     if old.is_some_and(|old| says(old, "status", status) && says(old, "message", &message)) {
         return None;
     }
+
     let since = old
         .filter(|old| says(old, "status", status))
         .map_or(now, |old| tree::str_at(old, "lastTransitionTime"));
+
     let condition = json!({
         "type": "Dangling", "status": status, "reason": reason, "message": message, "lastTransitionTime": since,
     });
+
     let mut updated: Vec<Tree> = conditions
         .iter()
         .filter(|condition| !is_dangling(condition))
         .cloned()
         .collect();
+
     updated.push(condition);
     let mut schema = schema.clone();
     tree::set(&mut schema, "status.conditions", Tree::Array(updated));

@@ -18,9 +18,11 @@ const RETRY: Duration = Duration::from_secs(1);
 pub(crate) async fn run(server: Arc<ApiServerState>) {
     let catalog = server.catalog();
     let kinds = kinds(&catalog);
+
     while !server.stopping.is_cancelled() {
         let view = server.store.view();
         load(&server, &view);
+
         let mut watchers: Vec<StoreWatcher> = kinds
             .iter()
             .filter_map(|kind| {
@@ -30,15 +32,18 @@ pub(crate) async fn run(server: Arc<ApiServerState>) {
                     .ok()
             })
             .collect();
+
         // The wait may last for months, and a view keeps every object of its time in memory.
         drop(view);
         let changes = watchers.iter_mut().map(|watcher| Box::pin(watcher.next()));
         let changes: Vec<_> = changes.collect();
+
         // The revision of the view was compacted and cannot be watched from: read a newer view.
         if changes.len() < kinds.len() || changes.is_empty() {
             tokio::time::sleep(RETRY).await;
             continue;
         }
+
         // After a change or the end of a watch, everything is read again.
         tokio::select! {
             (changed, ..) = futures::future::select_all(changes) => if changed.is_err() {
@@ -53,6 +58,7 @@ pub(crate) async fn run(server: Arc<ApiServerState>) {
 /// Updates the table to the objects of a view.
 pub(super) fn load(server: &ApiServerState, view: &View) {
     let catalog = server.catalog();
+
     let objects: Vec<Tree> = kinds(&catalog)
         .into_iter()
         .flat_map(|kind| {
@@ -61,6 +67,7 @@ pub(super) fn load(server: &ApiServerState, view: &View) {
         })
         .filter_map(|(kind, entry)| server.codec.tree(kind, entry, entry.revision).ok())
         .collect();
+
     if !objects.is_empty() {
         server.flow.update(&objects);
     }
@@ -68,6 +75,7 @@ pub(super) fn load(server: &ApiServerState, view: &View) {
 
 fn kinds(catalog: &Catalog) -> Vec<&Arc<ServedKind>> {
     let plurals = ["flowschemas", "prioritylevelconfigurations"];
+
     plurals
         .iter()
         .filter_map(|plural| catalog.find(FLOW_GROUP, "v1", plural))

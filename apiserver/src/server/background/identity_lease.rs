@@ -50,21 +50,26 @@ pub(crate) async fn run(server: Arc<ApiServerState>) {
     let holder = format!("{name}_{}", clock::uid(&server.seams));
     let mut held = None;
     let mut checked = None;
+
     loop {
         held = renew(&server, &client, &name, &holder, held).await;
         compare_webhooks(&server, &client).await;
         let now = server.seams.clock.now();
         let is_due = checked.is_none_or(|at| now.saturating_sub(at) >= LOOK);
+
         if held.is_some() && is_due && server.store.term().is_some() {
             remove_old(&server, &client).await;
             checked = Some(now);
         }
+
         let now = clock::now(&server.seams);
+
         let pause = if held.is_some() {
             until_renewal(now, RENEW)
         } else {
             RETRY
         };
+
         tokio::select! {
             () = server.stopping.cancelled() => return,
             () = tokio::time::sleep(pause) => {}
@@ -81,33 +86,43 @@ async fn renew(
     held: Option<Tree>,
 ) -> Option<Tree> {
     let path = format!("{LEASES}/{name}");
+
     let found = match held {
         Some(lease) => Some(lease),
         None => ask(client, Request::get(&path), &Tree::Null).await,
     };
+
     let is_there = found.is_some();
+
     let mut lease = found.unwrap_or_else(|| {
         json!({
             "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
             "metadata": {"name": name, "namespace": "kube-system"},
         })
     });
+
     lease["metadata"]["labels"][LABEL] = json!(COMPONENT);
     lease["metadata"]["labels"]["kubernetes.io/hostname"] = json!(server.config.hostname);
+
     if let own @ [_, ..] = webhooks(server).as_slice() {
         lease["metadata"]["annotations"][WEBHOOKS] = json!(format!("{holder} {}", own.join(" ")));
     }
+
     lease["spec"]["holderIdentity"] = json!(holder);
     lease["spec"]["leaseDurationSeconds"] = json!(LEASE_SECONDS);
+
     let now = clock::now(&server.seams)
         .strftime("%Y-%m-%dT%H:%M:%S.%6fZ")
         .to_string();
+
     lease["spec"]["renewTime"] = json!(now);
+
     let request = if is_there {
         Request::put(path)
     } else {
         Request::post(LEASES)
     };
+
     ask(client, request.header(CONTENT_TYPE, "application/json"), &lease).await
 }
 
@@ -118,10 +133,12 @@ fn webhooks(server: &ApiServerState) -> Vec<&'static str> {
         .audit
         .as_ref()
         .is_some_and(|audit| audit.webhook.is_some());
+
     let all = [
         ("authorization", !server.config.authorization_webhooks.is_empty()),
         ("audit", audit),
     ];
+
     all.into_iter()
         .filter(|(_, has)| *has)
         .map(|(kind, _)| kind)
@@ -131,18 +148,24 @@ fn webhooks(server: &ApiServerState) -> Vec<&'static str> {
 /// Warns about servers that lack a webhook of this one.
 async fn compare_webhooks(server: &ApiServerState, client: &LoopbackClient) {
     let own = webhooks(server);
+
     if own.is_empty() {
         return;
     }
+
     let path = format!("{LEASES}?labelSelector={LABEL}%3D{COMPONENT}");
+
     let Some(list) = ask(client, Request::get(path), &Tree::Null).await else {
         return;
     };
+
     let now = clock::now(&server.seams);
+
     for lease in list_at(&list, "items") {
         for webhook in own.iter().filter(|webhook| lacks(lease, webhook, now)) {
             let host = lease["metadata"]["labels"]["kubernetes.io/hostname"].as_str();
             let fix = "give all servers the same version and the same flags";
+
             tracing::warn!(
                 host,
                 webhook,
@@ -159,7 +182,9 @@ fn lacks(lease: &Tree, webhook: &str, now: Timestamp) -> bool {
         .as_str()
         .unwrap_or_default()
         .split(' ');
+
     let has = words.next() == Some(str_at(lease, "spec.holderIdentity")) && words.any(|word| word == webhook);
+
     !has && str_at(lease, "spec.renewTime")
         .parse()
         .is_ok_and(|renewed| now.duration_since(renewed) < SILENT)
@@ -167,14 +192,19 @@ fn lacks(lease: &Tree, webhook: &str, now: Timestamp) -> bool {
 
 async fn remove_old(server: &ApiServerState, client: &LoopbackClient) {
     let path = format!("{LEASES}?labelSelector={LABEL}%3D{COMPONENT}");
+
     let Some(list) = ask(client, Request::get(path), &Tree::Null).await else {
         return;
     };
+
     let now = clock::now(&server.seams);
+
     for lease in list_at(&list, "items").iter().filter(|lease| is_old(lease, now)) {
         let path = format!("{LEASES}/{}", str_at(lease, "metadata.name"));
+
         let options =
             json!({"preconditions": {"resourceVersion": str_at(lease, "metadata.resourceVersion")}});
+
         // The deletion is refused if the server has just renewed the Lease.
         let _ = ask(
             client,
@@ -192,6 +222,7 @@ async fn ask(client: &LoopbackClient, request: http::request::Builder, body: &Tr
     } else {
         Body::from(body.to_string())
     };
+
     let Ok(reply) = client.clone().oneshot(request.body(body).ok()?).await;
     let succeeded = reply.status().is_success();
     let bytes = reply.into_body().collect().await.ok()?.to_bytes();
@@ -204,18 +235,23 @@ fn name(identity: &str) -> String {
     let mut text = String::from("apiserver-");
     let mut bits = 0_u32;
     let mut count = 0;
+
     for byte in &digest[..16] {
         bits = bits << 8 | u32::from(*byte);
         count += 8;
+
         while count >= 5 {
             count -= 5;
             text.push(char::from(ALPHABET[(bits >> count & 31) as usize]));
         }
+
         bits &= (1 << count) - 1;
     }
+
     if count > 0 {
         text.push(char::from(ALPHABET[(bits << (5 - count) & 31) as usize]));
     }
+
     text
 }
 
@@ -223,6 +259,7 @@ fn name(identity: &str) -> String {
 fn is_old(lease: &Tree, now: Timestamp) -> bool {
     let lasts = int_at(lease, "spec.leaseDurationSeconds").map(SignedDuration::from_secs);
     let renewed = str_at(lease, "spec.renewTime").parse::<Timestamp>();
+
     match (lasts, renewed) {
         (Some(lasts), Ok(renewed)) => now.duration_since(renewed) > lasts,
         _ => true,
@@ -247,12 +284,15 @@ mod tests {
             let lease = json!({"metadata": {"annotations": {WEBHOOKS: listed}}, "spec": spec});
             lacks(&lease, "audit", Timestamp::from_second(second).expect("a time"))
         };
+
         assert!(!check("new authorization audit", 1));
         assert!(check("new authorization", 1));
+
         assert!(
             check("earlier audit", 1),
             "the server has gone back to a version without webhooks"
         );
+
         assert!(!check("", 600), "the server does not run");
     }
 
@@ -262,6 +302,7 @@ mod tests {
         let at = |second| Timestamp::from_second(second).expect("a time");
         assert!(!is_old(&lease, at(15)));
         assert!(is_old(&lease, at(16)));
+
         assert!(
             is_old(&json!({"spec": {}}), at(16)),
             "a Lease without a duration has expired"

@@ -11,6 +11,7 @@ const WARN_EVERY: Duration = Duration::from_secs(600);
 /// Runs until the server stops.
 pub(crate) async fn run(server: Arc<ApiServerState>) {
     let mut warned = None::<tokio::time::Instant>;
+
     while server
         .stopping
         .run_until_cancelled(tokio::time::sleep(LOOK_EVERY))
@@ -25,6 +26,7 @@ pub(crate) async fn run(server: Arc<ApiServerState>) {
         {
             warned = Some(tokio::time::Instant::now());
             let object_bytes = server.store.bytes();
+
             tracing::warn!(
                 process_bytes,
                 host_bytes,

@@ -27,10 +27,12 @@ use std::sync::atomic::Ordering;
 /// Starts all tasks that run until the server stops. The bootstrap objects exist at this point.
 pub(crate) fn start(server: &Arc<ApiServerState>) {
     custom::start(server);
+
     // Upstream checks the types of policies in a controller.
     if !server.config.switches.is_standalone() {
         admission::follow_types(server);
     }
+
     api_services::start(server);
     spawn(server, "event-expiry", expiry::run);
     spawn(server, "settings", settings::run);
@@ -44,10 +46,12 @@ pub(crate) fn start(server: &Arc<ApiServerState>) {
     spawn(server, "address-repair", repair::run);
     spawn(server, "resets", resets::run);
     spawn(server, "audit-webhook", send_audit);
+
     // Without a certificate, the server has no listener and therefore no page.
     if server.config.has_page && server.config.tls.is_some() {
         spawn(server, "trends", trends::run);
     }
+
     server.has_tasks.store(true, Ordering::Release);
 }
 

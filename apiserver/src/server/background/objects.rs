@@ -47,22 +47,29 @@ async fn create(server: &Arc<ApiServerState>, mut object: Tree) -> ApiResult<()>
     let (group, version) = split(tree::str_at(&object, "apiVersion"));
     let word = tree::str_at(&object, "kind").to_owned();
     let catalog = server.catalog();
+
     let kind = catalog.kinds().iter().find(|kind| {
         kind.resource.kind == word && kind.resource.group == group && kind.resource.version == version
     });
+
     let Some(kind) = kind else { return Ok(()) };
     let context = context(server, kind, &object);
+
     let key = Key::new(
         kind.stored_as.clone(),
         tree::str_at(&object, "metadata.namespace"),
         tree::str_at(&object, "metadata.name"),
     );
+
     schema::decode::conform(&kind.schema, &mut object)
         .map_err(|error| ApiError::Internal(error.to_string()))?;
+
     schema::default::built_in(&kind.schema, &mut object);
     kind.strategy.default(&mut object);
+
     if let Some(entry) = server.store.view().get(&key) {
         let stored = server.codec.tree(kind, &entry, entry.revision)?;
+
         match completed(kind, stored, &object) {
             ReconcileOperation::Keep => return Ok(()),
             ReconcileOperation::Update(tree) => {
@@ -72,17 +79,20 @@ async fn create(server: &Arc<ApiServerState>, mut object: Tree) -> ApiResult<()>
             ReconcileOperation::Recreate(_) => replace(server, &entry, WriteOperation::Delete(key)).await?,
         }
     }
+
     let field_manager = if group == FLOW_GROUP {
         flow::FIELD_MANAGER
     } else {
         ""
     }
     .to_owned();
+
     let options = WriteOptions {
         dry_run: false,
         field_manager,
         validation: FieldValidation::Ignore,
     };
+
     registry::create_tree(&context, kind, object, &options)
         .await
         .map(drop)
@@ -102,6 +112,7 @@ fn completed(kind: &ServedKind, mut stored: Tree, shipped: &Tree) -> ReconcileOp
             if has_valid_date(&stored) {
                 return ReconcileOperation::Keep;
             }
+
             &["data"]
         }
         "flowschemas" | "prioritylevelconfigurations" => {
@@ -110,12 +121,15 @@ fn completed(kind: &ServedKind, mut stored: Tree, shipped: &Tree) -> ReconcileOp
         }
         _ => return ReconcileOperation::Keep,
     };
+
     if parts.iter().all(|part| tree::same_at(&stored, shipped, part)) {
         return ReconcileOperation::Keep;
     }
+
     parts
         .iter()
         .for_each(|part| tree::carry_over(&mut stored, shipped, part));
+
     ReconcileOperation::Update(stored)
 }
 
@@ -136,6 +150,7 @@ pub(crate) async fn replace(
         fence: None,
         origin: server.origin("repair"),
     };
+
     match server.store.propose(transaction).await {
         Ok(CommandOutcome::Applied { .. }) => Ok(()),
         Ok(CommandOutcome::Refused { .. }) => Err(ApiError::Unavailable(
@@ -153,6 +168,7 @@ fn split(api_version: &str) -> (String, String) {
 /// The context of a create request of the API server itself.
 fn context(server: &Arc<ApiServerState>, kind: &ServedKind, object: &Tree) -> RequestContext {
     let namespace = tree::str_at(object, "metadata.namespace").to_owned();
+
     let attributes = access::rbac::RequestAttributes {
         is_resource: true,
         verb: "create".into(),
@@ -162,5 +178,6 @@ fn context(server: &Arc<ApiServerState>, kind: &ServedKind, object: &Tree) -> Re
         resource: kind.resource.plural.clone(),
         ..Default::default()
     };
+
     RequestContext::of_server(server, RequestInfo::from(attributes))
 }

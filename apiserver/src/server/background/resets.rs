@@ -16,15 +16,19 @@ use std::sync::{Arc, PoisonError};
 /// Answers the requests until the server stops.
 pub(super) async fn run(server: Arc<ApiServerState>) {
     let Some(saved) = &server.saved else { return };
+
     let requests = saved
         .requests
         .lock()
         .unwrap_or_else(PoisonError::into_inner)
         .take();
+
     let Some(mut requests) = requests else { return };
+
     while let Some(Some(request)) = server.stopping.run_until_cancelled(requests.recv()).await {
         let resetting = reset(&server, saved, &request.name, request.origin);
         let outcome = panics::contained("reset", &request.name, resetting).await;
+
         // The client may have disconnected.
         let _ = request.answer.send(outcome.unwrap_or_else(|| Err(panicked())));
     }
@@ -37,11 +41,13 @@ async fn reset(
     origin: Arc<WriteOrigin>,
 ) -> ApiResult<(RewindSummary, Revision)> {
     let earlier = saved.get(name)?.view;
+
     let failed = |error: ProposeError| {
         ApiError::Unavailable(format!(
             "cannot return to the state {name}: {error}; the cluster may have a part of it, so repeat the reset"
         ))
     };
+
     let rewind = server.store.begin_rewind().await.map_err(failed)?;
     let restored = rewind.restore(&earlier, origin).await;
     let view = server.store.view();
@@ -49,12 +55,15 @@ async fn reset(
     saved.set_reset_at(revision);
     let rewound = restored.map_err(failed)?;
     server.apply_settings(&view);
+
     if let Some(written) = rewound.written.get(DEFINITIONS) {
         let mut defined = server.defined.subscribe();
         let following = async { defined.wait_for(|seen| seen >= written).await.is_ok() };
         server.stopping.run_until_cancelled(following).await;
     }
+
     api_services::load(server);
+
     if rewound
         .written
         .keys()
@@ -62,6 +71,7 @@ async fn reset(
     {
         flow_table::load(server, &view);
     }
+
     saved.renew(name, &earlier, view);
     Ok((rewound, revision))
 }

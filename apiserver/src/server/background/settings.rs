@@ -31,19 +31,25 @@ impl ApiServer {
 /// Runs until the server stops.
 pub(crate) async fn run(server: Arc<ApiServerState>) {
     let mut prepared = FeatureGates::default();
+
     loop {
         let view = server.store.view();
         server.apply_settings(&view);
+
         let watcher = server
             .store
             .watch(Interest::Object(settings::key()), view.revision());
+
         drop(view);
         let gates = server.catalog().gates;
+
         if std::mem::replace(&mut prepared, gates) != gates {
             let server = server.clone();
             tokio::spawn(panics::retrying("settings", move || prepare(server.clone())));
         }
+
         let Ok(mut watcher) = watcher else { continue };
+
         if matches!(
             server.stopping.run_until_cancelled(watcher.next()).await,
             None | Some(Err(WatchEnd::Stopped))
@@ -61,9 +67,11 @@ async fn prepare(server: Arc<ApiServerState>) {
 
 async fn create_roles(server: &Arc<ApiServerState>) {
     let gates = server.catalog().gates.enabled();
+
     let objects: Vec<_> = gates
         .flat_map(|gate| access::bootstrap::objects_of(gate.roles))
         .collect();
+
     for object in objects {
         ensure(server, object).await;
     }

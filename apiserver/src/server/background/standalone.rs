@@ -25,12 +25,14 @@ pub(super) async fn prepare(server: &ApiServerState, given: &StandaloneOptions, 
             .clone()
             .map(|client| Arc::new(FrontProxyCertificate::given(client))),
     );
+
     for role in objects
         .iter_mut()
         .filter(|object| object.get("aggregationRule").is_some())
     {
         tree::remove(role, "rules");
     }
+
     if let Err(error) = mark_range_ready(server).await {
         tracing::error!(%error, "cannot write the status of the default ServiceCIDR");
     }
@@ -38,25 +40,32 @@ pub(super) async fn prepare(server: &ApiServerState, given: &StandaloneOptions, 
 
 async fn mark_range_ready(server: &ApiServerState) -> ApiResult<()> {
     let catalog = server.catalog();
+
     let Some(kind) = catalog.find("networking.k8s.io", "v1", "servicecidrs") else {
         return Ok(());
     };
+
     let entry = server
         .store
         .view()
         .find(&kind.stored_as, "", service_cidr::DEFAULT)
         .cloned();
+
     let Some(entry) = entry else { return Ok(()) };
     let old = server.codec.tree(kind, &entry, entry.revision)?;
+
     if !tree::list_at(&old, "status.conditions").is_empty() {
         return Ok(());
     }
+
     let mut range = old.clone();
     let now = clock::now(&server.seams);
+
     let ready = json!({
         "type": "Ready", "status": "True", "lastTransitionTime": clock::seconds(now),
         "reason": "", "message": "Kubernetes default Service CIDR is ready",
     });
+
     tree::set(&mut range, "status.conditions", json!([ready]));
     record_status(kind, "kube-apiserver", now, &mut range, &old);
     let object = server.codec.object(kind, entry.object.key.clone(), &range)?;

@@ -25,13 +25,16 @@ async fn sample_server(server: &ApiServerState) {
             server.store.view().revision(),
         )
     };
+
     let mut last = read();
+
     loop {
         sleep(Duration::from_secs(SERVER_SECONDS)).await;
         let (began, earlier, first) = std::mem::replace(&mut last, read());
         let (now, totals, revision) = &last;
         let view = server.store.view();
         let elapsed = *now - began;
+
         server.metrics.trends.add_server(ServerSample {
             time: clock::now(&server.seams).as_second(),
             writes: revision.0.saturating_sub(first.0) as f64 / elapsed.as_secs_f64(),
@@ -46,18 +49,23 @@ async fn sample_nodes(server: &Arc<ApiServerState>) {
     if !server.config.resource_metrics {
         return;
     }
+
     // An agent that starts with this server needs two measurements for its use of CPU.
     sleep(Duration::from_secs(2 * SERVER_SECONDS)).await;
+
     loop {
         let pause = sleep(Duration::from_secs(NODE_SECONDS));
+
         let context = RequestContext::of_server(
             server,
             info::parse("GET", "/api/v1/nodes", &QueryParams::default()),
         );
+
         server
             .metrics
             .trends
             .add_nodes(context.now.as_second(), usage::of_nodes(&context).await);
+
         drop(context);
         pause.await;
     }

@@ -90,6 +90,7 @@ impl RequestRecord {
     /// The record is boxed, because it is large and passes through several futures.
     pub(crate) fn new(server: Arc<ApiServerState>, audit_id: HeaderValue) -> Box<Self> {
         let began = server.seams.clock.now();
+
         Box::new(Self {
             server,
             audit_id,
@@ -122,16 +123,20 @@ impl RequestRecord {
         query: &QueryParams,
     ) {
         self.is_stream = info.is_long_running();
+
         // A report about the history is no object, and shows values in other places.
         self.shown = kind
             .filter(|_| self.server.config.audit.is_some() && query.first("history").is_none())
             .cloned();
+
         self.labels = Some(RequestLabels::of(info, kind, query.first("dryRun").is_some()));
+
         if !self.is_stream {
             let mutating = matches!(
                 &*info.verb,
                 "create" | "update" | "patch" | "delete" | "deletecollection" | "post" | "put"
             );
+
             self.server.metrics.in_flight(mutating, 1);
             self.in_flight = Some(mutating);
         }
@@ -150,25 +155,30 @@ impl RequestRecord {
             .get(USER_AGENT)
             .and_then(|agent| agent.to_str().ok())
             .unwrap_or_default();
+
         self.client = Some((
             self.server.metrics.activity.client(&user.name, agent),
             info.verb == "list",
         ));
+
         // A further page of a list is no list of its own.
         if info.verb == "list"
             && peer.is_some()
             && !uri.query().is_some_and(|query| query.contains("continue="))
         {
             let program = agent.split(['/', ' ']).next().unwrap_or_default();
+
             self.server
                 .metrics
                 .activity
                 .lists
                 .count(&[&user.name, program, &info.resource, &info.namespace]);
         }
+
         let Some(audit) = &self.server.config.audit else {
             return;
         };
+
         let arrival = AuditedRequest {
             audit_id: self.audit_id.clone(),
             uri: uri.clone(),
@@ -178,6 +188,7 @@ impl RequestRecord {
             user_agent: headers.get(USER_AGENT).cloned(),
             at: clock::timestamp(self.began),
         };
+
         self.draft = audit.begin(arrival, peer.is_none());
     }
 
@@ -231,13 +242,16 @@ impl RequestRecord {
             .draft
             .as_ref()
             .is_some_and(|draft| draft.decision.level >= AuditLevel::Request);
+
         if wanted && !self.is_stream && !bytes.is_empty() {
             let is_apply = content_type.starts_with("application/apply-patch+yaml");
+
             let format = if is_apply {
                 Some(MediaFormat::Yaml)
             } else {
                 negotiate::body_format(content_type).ok()
             };
+
             self.sent = Some(RequestBody {
                 bytes: bytes.clone(),
                 format,
@@ -252,6 +266,7 @@ impl RequestRecord {
             if draft.decision.level < AuditLevel::Request {
                 annotations.retain(|(key, _)| !key.starts_with(redact::PATCH_PREFIX));
             }
+
             draft.set_annotations(annotations);
         }
     }
@@ -282,32 +297,43 @@ impl RequestRecord {
         let granted = self.granted.take();
         let share = std::mem::take(&mut self.share);
         self.is_answered = true;
+
         if let Some(flows) = &self.flows {
             flows.add_headers(reply.headers_mut());
         }
+
         if let Some(labels) = &self.labels {
             let whole = ended.saturating_sub(self.began);
+
             let took = RequestLatency {
                 whole,
                 waited: self.waited,
             };
+
             self.server
                 .metrics
                 .answered(labels, code, (!self.is_stream).then_some(took));
+
             reply = self.charge(reply, whole);
         }
+
         self.send_trace(code);
         let streams = self.is_stream && failure.is_none();
+
         if streams {
             self.write_event(AuditStage::ResponseStarted, code, None, None, ended);
+
             if let Some(labels) = &self.labels {
                 self.server.metrics.streams(labels, 1);
             }
+
             let streaming = StreamRecord { record: self, code };
+
             if let Some(ConnectionRecord(kept)) = reply.extensions_mut().remove() {
                 *kept.lock().expect("no panic while the lock is held") = Some(streaming);
                 return reply;
             }
+
             return reply.map(|body| {
                 Body::new(GuardedBody {
                     body,
@@ -315,11 +341,13 @@ impl RequestRecord {
                 })
             });
         }
+
         let stage = if panicked {
             AuditStage::Panic
         } else {
             AuditStage::ResponseComplete
         };
+
         if self
             .draft
             .as_ref()
@@ -331,10 +359,13 @@ impl RequestRecord {
         } else {
             self.write_event(stage, code, failure.as_ref(), None, ended);
         }
+
         let is_streamed = reply.extensions().get::<StreamedResponse>().is_some()
             && reply.body().size_hint().exact().is_none();
+
         let connection = self.connection.take().filter(|_| !is_streamed);
         let reply = reply.map(|body| self.server.bodies.send(&share, connection, body));
+
         // A response of unknown length holds its seats while it is sent.
         match granted.filter(|_| reply.body().size_hint().exact().is_none()) {
             Some(granted) => reply.map(|body| {
@@ -356,20 +387,24 @@ impl RequestRecord {
     ) -> ApiResponse {
         let (parts, mut body) = reply.into_parts();
         let mut tree = None;
+
         let draft = self
             .draft
             .as_mut()
             .filter(|draft| draft.decision.level == AuditLevel::RequestResponse);
+
         if let Some((draft, kind)) = draft.zip(self.shown.as_ref()) {
             let count = |read| self.server.bodies.send(share, self.connection.clone(), read);
             let content;
             (body, content) = response::read(&parts.headers, body, count).await;
+
             match content {
                 AuditedBody::Whole(whole) => tree = Some(redact::body(&kind.resource.plural, whole)),
                 AuditedBody::TooLarge => draft.mark_truncated(),
                 AuditedBody::Unreadable => {}
             }
         }
+
         self.write_event(
             stage,
             parts.status.as_u16(),
@@ -377,6 +412,7 @@ impl RequestRecord {
             tree.as_ref(),
             self.server.seams.clock.now(),
         );
+
         ApiResponse::from_parts(parts, body)
     }
 
@@ -385,31 +421,40 @@ impl RequestRecord {
         let Some((client, is_list)) = self.client.take() else {
             return reply;
         };
+
         client.answered(reply.status().as_u16(), took, is_list);
+
         if !is_list {
             return reply;
         }
+
         let count = move |bytes| client.list_bytes.fetch_add(bytes, Ordering::Relaxed);
+
         if let Some(bytes) = reply.body().size_hint().exact() {
             count(bytes);
             return reply;
         }
+
         let counted = move |frame: Frame<Bytes>| {
             count(frame.data_ref().map_or(0, |data| data.len() as u64));
             frame
         };
+
         reply.map(|body| Body::new(body.map_frame(counted)))
     }
 
     fn send_trace(&self, code: u16) {
         let config = &self.server.config;
+
         if let (Some((trace, info, user)), Some(collector)) = (&self.traced, &config.collector) {
             let id = self.audit_id.to_str().unwrap_or_default();
+
             let attributes = [
                 ("url.path", &*info.path),
                 ("user.name", &user.name),
                 ("audit-id", id),
             ];
+
             collector.send(
                 trace,
                 format!("{} {}", info.verb, info.resource).trim_end(),
@@ -431,16 +476,20 @@ impl RequestRecord {
         let Some(audit) = &self.server.config.audit else {
             return;
         };
+
         let Some(draft) = &self.draft else {
             return;
         };
+
         let request = self.sent.as_ref().and_then(RequestBody::tree);
+
         let outcome = AuditedResponse {
             code,
             status,
             request: request.as_ref(),
             response,
         };
+
         audit.record(draft, stage, Some(&outcome), clock::timestamp(at));
     }
 }
@@ -450,6 +499,7 @@ impl Drop for RequestRecord {
         if let Some(mutating) = self.in_flight {
             self.server.metrics.in_flight(mutating, -1);
         }
+
         if let Some(labels) = self.labels.as_ref().filter(|_| !self.is_answered) {
             self.server.metrics.aborted(labels);
         }
@@ -466,6 +516,7 @@ impl RequestBody {
             // Only what was weighed as YAML is read as YAML.
             _ => schema::decode::json(&self.bytes).ok().map(|(tree, _)| tree),
         };
+
         tree.map(|tree| redact::body(&self.kind.resource.plural, tree))
     }
 }
@@ -479,8 +530,10 @@ struct StreamRecord {
 impl Drop for StreamRecord {
     fn drop(&mut self) {
         let now = self.record.server.seams.clock.now();
+
         self.record
             .write_event(AuditStage::ResponseComplete, self.code, None, None, now);
+
         if let Some(labels) = &self.record.labels {
             self.record.server.metrics.streams(labels, -1);
         }
@@ -505,6 +558,7 @@ impl<T: Unpin> http_body::Body for GuardedBody<T> {
         let polled = panics::contain("request", "response", || {
             Pin::new(&mut self.body).poll_frame(context)
         });
+
         polled.unwrap_or_else(|| {
             Poll::Ready(Some(Err(axum::Error::new(
                 crate::state::context::panicked().to_string(),
@@ -525,10 +579,12 @@ impl<T: Unpin> http_body::Body for GuardedBody<T> {
 fn for_a_time(granted: SeatGuard) -> impl Unpin + Send {
     let kept = Arc::new(Mutex::new(Some(granted)));
     let seats = Arc::downgrade(&kept);
+
     let releasing = tokio::spawn(async move {
         tokio::time::sleep(SENDING_SEATS_MAX).await;
         drop(seats.upgrade().and_then(|seats| seats.lock().ok()?.take()));
     });
+
     (kept, AbortOnDropHandle::new(releasing))
 }
 
@@ -537,21 +593,25 @@ fn sources(headers: &HeaderMap, peer: Option<IpAddr>) -> SourceAddresses {
     // Requests of components in this process have no connection; upstream's components use the loopback
     // address.
     let peer = peer.unwrap_or(IpAddr::V6(Ipv6Addr::LOCALHOST));
+
     if !headers.keys().any(|name| name.as_str().starts_with("x-")) {
         return SourceAddresses {
             forwarded: Vec::new(),
             peer,
         };
     }
+
     let header = |name: &str| {
         headers
             .get(name)
             .and_then(|value| value.to_str().ok())
             .unwrap_or_default()
     };
+
     let forwarded = header("x-forwarded-for")
         .split(',')
         .filter_map(|part| part.trim().parse().ok());
+
     SourceAddresses {
         forwarded: forwarded.chain(header("x-real-ip").parse().ok()).collect(),
         peer,

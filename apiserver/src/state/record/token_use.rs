@@ -27,6 +27,7 @@ pub(crate) async fn note(
     if used.auto_generated {
         warnings.add(AUTO_GENERATED);
     }
+
     note_day(server, used).await;
 }
 
@@ -35,17 +36,23 @@ pub(crate) async fn note_day(server: &Arc<ApiServerState>, used: &LegacyTokenSec
     let Some(day) = used.day_to_note(clock::now(&server.seams)) else {
         return;
     };
+
     let LegacyTokenSecret { namespace, name, .. } = used;
+
     let client = server.client(
         UserInfo::authenticated(users::APISERVER, &[groups::MASTERS]),
         COMPONENT,
     );
+
     let label = json!({"metadata": {"labels": {LAST_USED: day}}});
+
     let request = Request::patch(format!("/api/v1/namespaces/{namespace}/secrets/{name}"))
         .header(CONTENT_TYPE, "application/merge-patch+json")
         .body(Body::from(label.to_string()))
         .expect("names of stored objects are valid in a path");
+
     let Ok(reply) = client.oneshot(request).await;
+
     if !reply.status().is_success() {
         tracing::warn!(%namespace, %name, code = reply.status().as_u16(), "failed to record the use of a token");
     }

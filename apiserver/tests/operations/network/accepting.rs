@@ -30,20 +30,25 @@ impl tracing::Subscriber for PanickingLog {
 async fn after_a_panic_old_and_new_connections_are_served() {
     // The other tests of this program run on other threads.
     tracing::subscriber::set_global_default(PanickingLog(std::thread::current().id())).unwrap();
+
     let has_64_anonymous_places = ApiServerConfig {
         memory_bytes: 64 << 20,
         ..ApiServerConfig::new(ServiceAccountSigner::generate())
     };
+
     let server = Server::start_as(has_64_anonymous_places, EVERYTHING).await;
     let mut old = server.client("old").await;
     let mut silent = Vec::new();
+
     while panics::count("listener") == 0 {
         assert!(silent.len() < 500, "the loop has not panicked");
         silent.push(TcpStream::connect(("127.0.0.1", server.port)).await.unwrap());
         assert_eq!(old.send("GET /version", &[], "").await.unwrap().0, 200);
     }
+
     for mut client in [server.client("new").await, old] {
         let (_, page) = client.send("GET /metrics", &[], "").await.unwrap();
+
         assert!(
             page.as_str()
                 .unwrap()

@@ -38,11 +38,14 @@ impl Shop {
         must(&admin, 201, "POST", "/api/v1/nodes", &node).await;
         let modes = json!(["ReadWriteOnce"]);
         let size = json!({"storage": "1Mi"});
+
         let claim = json!({
             "metadata": {"name": "data", "annotations": {"pv.kubernetes.io/bind-completed": "yes"}},
             "spec": {"volumeName": "pvc-a", "accessModes": modes, "resources": {"requests": size}},
         });
+
         let owner = must(&tenant, 201, "POST", CLAIMS, &claim).await["metadata"]["uid"].take();
+
         let mut volume = json!({
             "metadata": {"name": "pvc-a", "annotations": {PROVISIONED_BY: provisioner}},
             "spec": {
@@ -50,12 +53,15 @@ impl Shop {
                 "claimRef": {"namespace": "shop", "name": "data", "uid": owner},
             },
         });
+
         datasets::Dataset {
             volume: ids::VolumeName::new("pvc-a"),
             copy: copy.map(ids::DatasetId::new),
         }
         .assign(&mut volume, "n");
+
         must(&admin, 201, "POST", "/api/v1/persistentvolumes", &volume).await;
+
         Self {
             api,
             admin,
@@ -77,6 +83,7 @@ impl Shop {
 
     async fn remove(&self, path: &str) {
         must(&self.admin, 200, "DELETE", path, NONE).await;
+
         must(
             &self.admin,
             200,
@@ -91,8 +98,10 @@ impl Shop {
     async fn reclaim(&self) {
         self.annotate(VOLUME, json!({RELEASED: "n/uid", RECLAIMING: "uid"}))
             .await;
+
         self.annotate(NODE, json!({KEPT: format!("pvc-a/{}", self.owner)}))
             .await;
+
         self.remove(VOLUME).await;
     }
 
@@ -101,15 +110,18 @@ impl Shop {
         let report = must(user, 200, "POST", UNDELETE_CLAIM, NONE).await;
         let claim = must(&self.admin, 200, "GET", CLAIM, NONE).await;
         let volume = crate::send(&self.admin, "GET", VOLUME, NONE).await.1;
+
         let state = match volume["spec"]["claimRef"]["uid"] == claim["metadata"]["uid"] {
             true => "bound",
             false if claim["spec"]["volumeName"].is_null() => "empty",
             false => "waits",
         };
+
         assert_eq!(
             claim["metadata"]["annotations"]["pv.kubernetes.io/bind-completed"].is_string(),
             state == "bound"
         );
+
         format!("{state} {}", report["warnings"])
     }
 }
@@ -124,9 +136,11 @@ async fn a_tenant_gets_its_volume_back_while_the_node_has_the_data() {
     let shop = Shop::open(PROVISIONER, "Delete").await;
     shop.remove(CLAIM).await;
     assert_eq!(shop.undelete(&shop.tenant).await, "bound []");
+
     for _ in 0..2 {
         shop.remove(CLAIM).await;
         shop.reclaim().await;
+
         must(
             &shop.tenant,
             200,
@@ -135,18 +149,23 @@ async fn a_tenant_gets_its_volume_back_while_the_node_has_the_data() {
             NONE,
         )
         .await;
+
         must(&shop.admin, 404, "GET", VOLUME, NONE).await;
         assert_eq!(shop.undelete(&shop.tenant).await, "bound []");
         let volume = must(&shop.admin, 200, "GET", VOLUME, NONE).await;
+
         assert_eq!(
             (directories::owner(&volume), directories::hostname(&volume)),
             (&*shop.owner, "n")
         );
+
         assert!(!directories::is_marked(&volume));
     }
+
     shop.remove(CLAIM).await;
     shop.reclaim().await;
     must(&shop.admin, 200, "DELETE", NODE, NONE).await;
+
     assert_is(
         &shop.undelete(&shop.tenant).await,
         "bound",
@@ -160,6 +179,7 @@ async fn a_claim_whose_data_is_gone_or_is_that_of_another_gets_an_empty_volume_a
     shop.remove(CLAIM).await;
     shop.reclaim().await;
     shop.annotate(NODE, json!({KEPT: null})).await;
+
     assert_is(
         &shop.undelete(&shop.tenant).await,
         "empty",
@@ -168,6 +188,7 @@ async fn a_claim_whose_data_is_gone_or_is_that_of_another_gets_an_empty_volume_a
 
     let shop = Shop::open(PROVISIONER, "Delete").await;
     shop.remove(CLAIM).await;
+
     must(
         &shop.admin,
         200,
@@ -176,7 +197,9 @@ async fn a_claim_whose_data_is_gone_or_is_that_of_another_gets_an_empty_volume_a
         &json!({"spec": {"claimRef": {"uid": "other"}}}),
     )
     .await;
+
     shop.reclaim().await;
+
     assert_is(
         &shop.undelete(&shop.tenant).await,
         "empty",
@@ -194,6 +217,7 @@ async fn the_next_tenant_of_a_namespace_never_gets_the_data() {
     must(&second, 404, "POST", UNDELETE_CLAIM, NONE).await;
     let alone = "/kontiki/v1/undelete?resource=persistentvolumes&name=pvc-a";
     must(&second, 403, "POST", alone, NONE).await;
+
     assert_is(
         &shop.undelete(&shop.admin).await,
         "empty",
@@ -221,13 +245,17 @@ async fn the_volume_of_a_driver_comes_back_if_it_was_retained() {
     ] {
         let shop = Shop::open("example.com", policy).await;
         shop.remove(CLAIM).await;
+
         if is_deleted {
             shop.remove(VOLUME).await;
         }
+
         let outcome = shop.undelete(&shop.tenant).await;
         assert_is(&outcome, state, part);
+
         if let Some((_, at)) = outcome.trim_end_matches("\"]").split_once("--at ") {
             shop.remove(CLAIM).await;
+
             must(
                 &shop.admin,
                 200,
@@ -236,6 +264,7 @@ async fn the_volume_of_a_driver_comes_back_if_it_was_retained() {
                 NONE,
             )
             .await;
+
             let report = must(
                 &shop.tenant,
                 200,
@@ -244,6 +273,7 @@ async fn the_volume_of_a_driver_comes_back_if_it_was_retained() {
                 NONE,
             )
             .await;
+
             assert_eq!(
                 (&report["items"][1]["result"], &report["warnings"]),
                 (&json!("configured"), &json!([]))
@@ -257,14 +287,17 @@ async fn a_namespace_comes_back_with_its_field_managers_and_with_the_data_that_h
     let shop = Shop::open(PROVISIONER, "Delete").await;
     let admin = &shop.admin;
     let secret = format!("{SHOP}/secrets/password");
+
     let apply = async |value: &str| {
         let path = format!("{}?fieldManager=helm", super::ONE);
         let (code, map) = crate::send(admin, "APPLY", &path, &crate::map("one", value)).await;
         assert!(code < 300, "{map}");
         map["metadata"].clone()
     };
+
     let first = apply("1").await;
     let controlled = json!([{"apiVersion": "v1", "kind": "ConfigMap", "name": "one", "uid": first["uid"], "controller": true}]);
+
     must(
         admin,
         201,
@@ -273,6 +306,7 @@ async fn a_namespace_comes_back_with_its_field_managers_and_with_the_data_that_h
         &object("Secret", "password"),
     )
     .await;
+
     for path in [CLAIM, &secret] {
         must(
             admin,
@@ -283,6 +317,7 @@ async fn a_namespace_comes_back_with_its_field_managers_and_with_the_data_that_h
         )
         .await;
     }
+
     must(admin, 200, "DELETE", SHOP, NONE).await;
     must(admin, 200, "DELETE", &secret, NONE).await;
     shop.remove(CLAIM).await;
@@ -293,16 +328,20 @@ async fn a_namespace_comes_back_with_its_field_managers_and_with_the_data_that_h
         must(admin, 200, "POST", UNDELETE_SHOP, NONE).await["warnings"],
         json!([])
     );
+
     let metadata = async |path: &str| must(admin, 200, "GET", path, NONE).await["metadata"].take();
     let again = metadata(super::ONE).await;
     assert_eq!(again["managedFields"], first["managedFields"]);
+
     for path in [CLAIM, &secret] {
         assert_eq!(metadata(path).await["ownerReferences"][0]["uid"], again["uid"]);
     }
+
     assert_eq!(
         must(admin, 200, "GET", VOLUME, NONE).await["spec"]["claimRef"]["uid"],
         metadata(CLAIM).await["uid"]
     );
+
     apply("2").await;
 }
 
@@ -314,9 +353,12 @@ async fn a_stateful_set_comes_back_with_the_claims_that_have_gone_with_it() {
     let labels = json!({"app": "db"});
     let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
     let claim = |name: &str| json!({"metadata": {"name": name}, "spec": spec});
+
     let template =
         json!({"metadata": {"labels": labels}, "spec": {"containers": [{"name": "a", "image": "a"}]}});
+
     let set = json!({"selector": {"matchLabels": labels}, "template": template, "volumeClaimTemplates": [claim("data")]});
+
     must(
         &tenant,
         201,
@@ -325,16 +367,21 @@ async fn a_stateful_set_comes_back_with_the_claims_that_have_gone_with_it() {
         &json!({"metadata": {"name": "db"}, "spec": set}),
     )
     .await;
+
     for name in ["data-db-0", "data-db-1", "data-db-other"] {
         must(&tenant, 201, "POST", CLAIMS, &claim(name)).await;
     }
+
     must(&tenant, 200, "DELETE", &format!("{sets}/db"), NONE).await;
     let undelete = "/kontiki/v1/undelete?namespace=shop&resource=statefulsets.apps&name=db";
+
     for path in ["data-db-0", "data-db-other"].map(|name| format!("{CLAIMS}/{name}")) {
         must(&tenant, 200, "DELETE", &path, NONE).await;
+
         if path.ends_with('0') {
             must(&tenant, 409, "POST", undelete, NONE).await;
         }
+
         must(
             &tenant,
             200,
@@ -344,7 +391,9 @@ async fn a_stateful_set_comes_back_with_the_claims_that_have_gone_with_it() {
         )
         .await;
     }
+
     let report = must(&tenant, 200, "POST", undelete, NONE).await;
+
     assert_eq!(
         crate::column(&report["items"], "/name"),
         json!(["db", "data-db-0"])
@@ -359,18 +408,21 @@ async fn a_copy_comes_back_without_the_lock_of_an_earlier_operation() {
     shop.reclaim().await;
     assert_eq!(shop.undelete(&shop.tenant).await, "bound []");
     let volume = must(&shop.admin, 200, "GET", VOLUME, NONE).await;
+
     assert_eq!(
         datasets::Dataset::of(&volume)
             .and_then(|place| place.copy)
             .as_deref(),
         Some("a1")
     );
+
     assert_eq!(directories::annotation(&volume, LOCK), None);
 }
 
 #[tokio::test]
 async fn the_interval_of_a_claim_is_checked() {
     let shop = Shop::open(PROVISIONER, "Delete").await;
+
     for (value, code) in [
         ("15m", 200),
         ("never", 200),
@@ -380,8 +432,10 @@ async fn the_interval_of_a_claim_is_checked() {
     ] {
         let patch = json!({"metadata": {"annotations": {INTERVAL: value}}});
         let answer = must(&shop.tenant, code, "PATCH", CLAIM, &patch).await;
+
         if code == 422 {
             let field = format!("metadata.annotations[{INTERVAL}]");
+
             crate::assert_says(
                 &answer,
                 &format!("{field}: Invalid value: {value:?}: expected a time of at least 1m"),
@@ -394,6 +448,7 @@ async fn the_interval_of_a_claim_is_checked() {
 async fn a_drain_is_told_how_to_move_a_volume() {
     let shop = Shop::with_copy(PROVISIONER, "Delete", Some(datasets::FIRST)).await;
     let pods = format!("{SHOP}/pods");
+
     crate::send(
         &shop.admin,
         "POST",
@@ -401,6 +456,7 @@ async fn a_drain_is_told_how_to_move_a_volume() {
         &object("ServiceAccount", "default"),
     )
     .await;
+
     for (name, is_cordoned) in [("a", false), ("b", true)] {
         must(
             &shop.admin,
@@ -410,8 +466,10 @@ async fn a_drain_is_told_how_to_move_a_volume() {
             &json!({"spec": {"unschedulable": is_cordoned}}),
         )
         .await;
+
         let volumes = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]);
         let spec = json!({"nodeName": "n", "volumes": volumes, "containers": [{"name": "c", "image": "i"}]});
+
         must(
             &shop.admin,
             201,
@@ -420,15 +478,20 @@ async fn a_drain_is_told_how_to_move_a_volume() {
             &json!({"metadata": {"name": name}, "spec": spec}),
         )
         .await;
+
         let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}});
+
         let request =
             http::Request::post(format!("{pods}/{name}/eviction")).header("content-type", "application/json");
+
         let request = request
             .body(axum::body::Body::from(eviction.to_string()))
             .expect("a request");
+
         let reply = shop.admin.clone().oneshot(request).await.expect("never fails");
         let warnings = apiserver::RemoteApiClient::warnings(reply.headers()).concat();
         assert_eq!(reply.status(), 201);
+
         assert_eq!(
             warnings.ends_with("kontiki volume move --from-node n"),
             is_cordoned,
@@ -441,11 +504,14 @@ async fn a_drain_is_told_how_to_move_a_volume() {
 async fn a_claim_whose_data_is_gone_is_told_of_its_backup() {
     let shop = Shop::open(PROVISIONER, "Delete").await;
     let last = json!({"time": "2026-01-01T00:00:00Z", "destination": "/b", "server": "s", "isOnSameHost": false, "pauseMs": 1, "bytes": 1});
+
     shop.annotate(VOLUME, json!({STATUS: json!({ "last": last }).to_string()}))
         .await;
+
     shop.remove(CLAIM).await;
     shop.reclaim().await;
     shop.annotate(NODE, json!({KEPT: null})).await;
+
     assert_is(
         &shop.undelete(&shop.tenant).await,
         "empty",
@@ -458,6 +524,7 @@ async fn a_claim_whose_data_is_gone_is_told_of_its_backup() {
 async fn a_claim_comes_back_with_the_size_of_its_volume() {
     let shop = Shop::open(PROVISIONER, "Delete").await;
     shop.remove(CLAIM).await;
+
     must(
         &shop.admin,
         200,
@@ -466,7 +533,9 @@ async fn a_claim_comes_back_with_the_size_of_its_volume() {
         &json!({"spec": {"capacity": {"storage": "1Gi"}}}),
     )
     .await;
+
     assert_eq!(shop.undelete(&shop.tenant).await, "bound []");
+
     assert_eq!(
         must(&shop.admin, 200, "GET", CLAIM, NONE).await["spec"]["resources"]["requests"]["storage"],
         "1Gi"

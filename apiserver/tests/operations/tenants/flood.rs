@@ -28,15 +28,19 @@ struct Cluster {
 impl Cluster {
     async fn start() -> Self {
         let data = tempfile::tempdir().expect("a folder");
+
         let store = Store::open(StoreOptions::in_dir(data.path()), Env::system())
             .await
             .expect("a store");
+
         let api = ApiServer::new(
             ApiServerConfig::new(ServiceAccountSigner::generate()),
             store.clone(),
         );
+
         api.bootstrap().await;
         let admin = api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "test");
+
         let eve = bound(
             &api,
             &admin,
@@ -45,6 +49,7 @@ impl Cluster {
             "cluster-admin",
         )
         .await;
+
         Self {
             api,
             store,
@@ -58,15 +63,18 @@ impl Cluster {
     async fn flood(&self) {
         let present = self.store.revision();
         let random = Env::seeded(1).random;
+
         let noise: String = (0..1 << 19)
             .map(|_| char::from(b'a' + (random.next() % 26) as u8))
             .collect();
+
         until(async || {
             // The setting does not allow so little.
             self.store.past().retain(HistoryRetention {
                 age: Duration::from_secs(3600),
                 bytes: 8 << 20,
             });
+
             must(&self.eve, 201, "POST", crate::MAPS, &map("large", &noise)).await;
             must(&self.eve, 200, "DELETE", &format!("{}/large", crate::MAPS), NONE).await;
             self.store.past().oldest().revision > present
@@ -80,10 +88,12 @@ impl Cluster {
         must(tenant, 201, "POST", &format!("{SHOP}/secrets"), &secret).await;
         let modes = json!(["ReadWriteOnce"]);
         let size = json!({"storage": "1Mi"});
+
         let claim = json!({
             "metadata": {"name": "data"},
             "spec": {"volumeName": "disk", "accessModes": modes, "resources": {"requests": size}},
         });
+
         let claim = must(
             tenant,
             201,
@@ -92,10 +102,12 @@ impl Cluster {
             &claim,
         )
         .await;
+
         let volume = json!({"metadata": {"name": "disk"}, "spec": {
             "accessModes": modes, "capacity": size, "csi": {"driver": "a.example", "volumeHandle": "disk"},
             "claimRef": {"namespace": "shop", "name": "data", "uid": claim["metadata"]["uid"]},
         }});
+
         must(&self.admin, 201, "POST", "/api/v1/persistentvolumes", &volume).await;
     }
 }
@@ -105,16 +117,20 @@ async fn after_a_flood_the_others_undelete_with_the_same_permissions() {
     let cluster = Cluster::start().await;
     let Cluster { api, admin, .. } = &cluster;
     let first = move_in(api, admin, "first").await;
+
     let held =
         json!({"metadata": {"name": "held", "finalizers": ["a.example/b"]}, "data": {"value": "before"}});
+
     must(&first, 201, "POST", MAPS, &held).await;
     must(&first, 200, "DELETE", &format!("{MAPS}/held"), NONE).await;
+
     for patch in [
         json!({"data": {"value": "meanwhile"}}),
         json!({"metadata": {"finalizers": null}}),
     ] {
         must(&first, 200, "PATCH", &format!("{MAPS}/held"), &patch).await;
     }
+
     let at = write(&first, "private").await;
     cluster.fill(&first).await;
     cluster.flood().await;
@@ -122,10 +138,12 @@ async fn after_a_flood_the_others_undelete_with_the_same_permissions() {
     must(&cluster.eve, 403, "POST", undelete, NONE).await;
     must(&first, 200, "POST", undelete, NONE).await;
     let back = must(&first, 200, "GET", &format!("{MAPS}/held"), NONE).await;
+
     assert_eq!(
         (&back["data"], &back["metadata"]["finalizers"]),
         (&held["data"], &held["metadata"]["finalizers"])
     );
+
     must(
         &first,
         200,
@@ -138,6 +156,7 @@ async fn after_a_flood_the_others_undelete_with_the_same_permissions() {
     must(admin, 200, "DELETE", SHOP, NONE).await;
     must(admin, 200, "DELETE", SECRET, NONE).await;
     must(admin, 200, "DELETE", CLAIM, NONE).await;
+
     must(
         admin,
         200,
@@ -146,6 +165,7 @@ async fn after_a_flood_the_others_undelete_with_the_same_permissions() {
         &json!({"metadata": {"finalizers": null}}),
     )
     .await;
+
     must(
         admin,
         200,
@@ -154,32 +174,40 @@ async fn after_a_flood_the_others_undelete_with_the_same_permissions() {
         &json!({"metadata": {"labels": {"released": "yes"}}}),
     )
     .await;
+
     move_out(admin).await;
     let deleted = cluster.store.revision();
     cluster.flood().await;
+
     assert_says(
         &must(admin, 410, "GET", &format!("{ONE}?at=rev:{at}"), NONE).await,
         "reaches back to",
     );
+
     let report = must(admin, 200, "POST", UNDELETE_SHOP, NONE).await;
+
     assert!(
         report["revision"].as_u64() < Some(deleted.0) && report["warnings"] == json!([]),
         "{report}"
     );
+
     assert_eq!(
         must(&first, 200, "GET", ONE, NONE).await["data"]["value"],
         "private"
     );
+
     assert_eq!(
         must(&first, 200, "GET", SECRET, NONE).await["data"]["value"],
         "c2VjcmV0"
     );
+
     let claim = must(admin, 200, "GET", CLAIM, NONE).await;
     let volume = must(admin, 200, "GET", VOLUME, NONE).await;
     assert_eq!(claim["metadata"]["uid"], directories::claim_uid(&volume));
 
     must(admin, 200, "DELETE", SECRET, NONE).await;
     must(admin, 200, "DELETE", CLAIM, NONE).await;
+
     must(
         admin,
         200,
@@ -188,14 +216,17 @@ async fn after_a_flood_the_others_undelete_with_the_same_permissions() {
         &json!({"metadata": {"finalizers": null}}),
     )
     .await;
+
     move_out(admin).await;
     let second = move_in(api, admin, "second").await;
     cluster.flood().await;
+
     for path in [UNDELETE_ONE.to_owned(), format!("{UNDELETE_ONE}&at=rev:{at}")] {
         let (code, answer) = send(&second, "POST", &path, NONE).await;
         assert_eq!(code, 404, "{answer}");
         must(admin, 200, "POST", &format!("{path}&dryRun=All"), NONE).await;
     }
+
     api.stop();
     cluster.store.shutdown().await;
 }

@@ -35,14 +35,17 @@ impl Callgrind {
         let folder = TempDir::new()?;
         let mut command = Command::new("valgrind");
         command.args(["--quiet", "--tool=callgrind", "--instr-atstart=no"]);
+
         command
             .arg(format!(
                 "--callgrind-out-file={}",
                 folder.path().join("profile").display()
             ))
             .arg(program);
+
         let kontiki = KontikiProcess::server_of(command, &[])?;
         kept.into_iter().try_for_each(std::fs::create_dir_all)?;
+
         Ok((
             Self {
                 pid: kontiki.pid(),
@@ -71,13 +74,17 @@ impl Callgrind {
         let took = began.elapsed();
         self.control("--dump")?;
         self.dumps += 1;
+
         let profile = std::fs::read(self.folder.path().join(format!("profile.{}", self.dumps)))
             .context("callgrind has written no profile")?;
+
         if let Some(kept) = &self.kept {
             std::fs::write(kept.join(name), &profile)?;
         }
+
         let profile = String::from_utf8_lossy(&profile);
         let total = profile.lines().find_map(|line| line.strip_prefix("totals: "));
+
         Ok(InstructionCount {
             instructions: total.context("the profile has no total")?.trim().parse()?,
             took,
@@ -88,11 +95,14 @@ impl Callgrind {
         let ended = Command::new("callgrind_control")
             .args([order, &self.pid.to_string()])
             .output()?;
+
         let printed = String::from_utf8_lossy(&ended.stderr);
+
         anyhow::ensure!(
             ended.status.success(),
             "callgrind_control {order} has failed: {printed}"
         );
+
         Ok(())
     }
 }

@@ -10,7 +10,9 @@ pub(super) fn pod_of(template: &[u8]) -> anyhow::Result<Vec<u8>> {
     let pod = template
         .strip_prefix(MAGIC)
         .and_then(|envelope| field(field(envelope, 2)?, 2));
+
     let kind = [delimited(1, b"v1"), delimited(2, b"Pod")].concat();
+
     Ok([
         MAGIC,
         &delimited(1, &kind),
@@ -23,10 +25,12 @@ pub(super) fn pod_of(template: &[u8]) -> anyhow::Result<Vec<u8>> {
 pub(super) fn one_second_later(object: &[u8], seconds: usize) -> anyhow::Result<Vec<u8>> {
     let old = varint(seconds);
     let new = varint(seconds + 1);
+
     let at = object
         .windows(old.len())
         .position(|bytes| bytes == old)
         .context("the object lacks the time")?;
+
     Ok([&object[..at], &new, &object[at + old.len()..]].concat())
 }
 
@@ -36,9 +40,11 @@ fn field(mut message: &[u8], number: usize) -> Option<&[u8]> {
         let tag = take_varint(&mut message)?;
         let length = take_varint(&mut message)?;
         let (content, rest) = message.split_at_checked(length)?;
+
         if tag >> 3 == number {
             return Some(content);
         }
+
         message = rest;
     }
 }
@@ -49,10 +55,12 @@ fn delimited(number: usize, content: &[u8]) -> Vec<u8> {
 
 fn varint(mut number: usize) -> Vec<u8> {
     let mut bytes = Vec::new();
+
     while number >= 0x80 {
         bytes.push(number.to_le_bytes()[0] | 0x80);
         number >>= 7;
     }
+
     bytes.push(number.to_le_bytes()[0]);
     bytes
 }
@@ -60,6 +68,7 @@ fn varint(mut number: usize) -> Vec<u8> {
 fn take_varint(bytes: &mut &[u8]) -> Option<usize> {
     let (digits, rest) = bytes.split_at(bytes.iter().position(|byte| *byte < 0x80)? + 1);
     *bytes = rest;
+
     Some(
         digits
             .iter()

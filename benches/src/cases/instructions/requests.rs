@@ -67,20 +67,26 @@ impl SerialClient {
         let mut http1 = target.connect_http1().await?;
         let mut http2 = target.connect().await?;
         custom::served(&mut http2, CUSTOM).await?;
+
         let lease = |name: &str| {
             let spec = json!({"holderIdentity": "a", "leaseDurationSeconds": 40, "renewTime": RENEWED.0});
+
             post(
                 &of_group("coordination.k8s.io", "leases"),
                 &json!({"metadata": {"name": name}, "spec": spec}),
             )
         };
+
         let json = serde_json::from_slice(&answer(&mut http1, lease("json")).await?)?;
         let leases = (json, answer(&mut http2, in_protobuf(lease("protobuf"))).await?);
         let metadata = json!({"generateName": "web-", "labels": {"app": "web"}});
+
         let template =
             json!({"metadata": {"name": "web"}, "template": {"metadata": metadata, "spec": pod_spec()}});
+
         let template = post(&collection(NAMESPACE, "podtemplates"), &template);
         let pod = protobuf::pod_of(&answer(&mut http2, in_protobuf(template)).await?)?.into();
+
         Ok(Self {
             http1,
             http2,
@@ -106,17 +112,21 @@ impl SerialClient {
     /// Sends one request of a row.
     pub(super) async fn send(&mut self, request: MeasuredRequest, number: u32) -> Result<()> {
         let call = self.call(request, number)?;
+
         let connection = if call.accept == JSON {
             &mut self.http1
         } else {
             &mut self.http2
         };
+
         let body = answer(connection, call).await?;
+
         match request {
             MeasuredRequest::RenewLease => self.leases.0 = serde_json::from_slice(&body)?,
             MeasuredRequest::RenewLeaseProtobuf => self.leases.1 = body,
             _ => {}
         }
+
         Ok(())
     }
 
@@ -126,9 +136,11 @@ impl SerialClient {
         let leases = of_group("coordination.k8s.io", "leases");
         let deployments = of_group("apps", "deployments");
         let name = format!("a{number}");
+
         let patch = |path: String, media, body: Value| {
             EncodedRequest::with_body(Method::PATCH, path, media, body.to_string())
         };
+
         Ok(match request {
             MeasuredRequest::CreateConfigMap => post(
                 &maps,
@@ -137,6 +149,7 @@ impl SerialClient {
             MeasuredRequest::GetConfigMap => EncodedRequest::get(format!("{maps}/{name}")),
             MeasuredRequest::RenewLease => {
                 self.leases.0["spec"]["renewTime"] = format!("2026-01-01T00:00:01.{number:06}Z").into();
+
                 EncodedRequest::with_body(
                     Method::PUT,
                     format!("{leases}/json"),
@@ -154,6 +167,7 @@ impl SerialClient {
             MeasuredRequest::CreateDeployment => post(&deployments, &deployment(&name)),
             MeasuredRequest::RenewLeaseProtobuf => {
                 let lease = protobuf::one_second_later(&self.leases.1, RENEWED.1 + usize::try_from(number)?)?;
+
                 in_protobuf(EncodedRequest::with_body(
                     Method::PUT,
                     format!("{leases}/protobuf"),
@@ -173,6 +187,7 @@ impl SerialClient {
                 let mut body = deployment(&name);
                 body["apiVersion"] = "apps/v1".into();
                 body["kind"] = "Deployment".into();
+
                 patch(
                     format!("{deployments}/{name}?fieldManager=bench"),
                     "application/apply-patch+yaml",
@@ -182,6 +197,7 @@ impl SerialClient {
             MeasuredRequest::CreateCustom => custom::create(CUSTOM, &name),
             MeasuredRequest::PatchCustomStatus => {
                 let path = format!("{}/{name}/status", custom::collection(CUSTOM));
+
                 patch(
                     path,
                     "application/merge-patch+json",
@@ -225,6 +241,7 @@ fn in_protobuf(call: EncodedRequest) -> EncodedRequest {
 /// One container with a port, six variables, requests and a probe. The scheduler ignores the pod.
 fn pod_spec() -> Value {
     let variable = |number| json!({"name": format!("SETTING_{number}"), "value": format!("value-{number}")});
+
     json!({
         "schedulerName": "bench",
         "containers": [{
@@ -240,16 +257,19 @@ fn pod_spec() -> Value {
 fn pod_status() -> Value {
     let conditions =
         ["Initialized", "Ready", "ContainersReady"].map(|kind| json!({"type": kind, "status": "True"}));
+
     let container = json!({
         "name": "web", "image": "web", "imageID": "web", "ready": true, "restartCount": 0,
         "state": {"running": {"startedAt": "2026-01-01T00:00:00Z"}},
     });
+
     json!({"status": {"phase": "Running", "podIP": "10.1.0.2", "conditions": conditions, "containerStatuses": [container]}})
 }
 
 /// It is paused and has no replicas, so its controller writes only the status.
 fn deployment(name: &str) -> Value {
     let labels = json!({"app": name});
+
     json!({
         "metadata": {"name": name},
         "spec": {

@@ -51,6 +51,7 @@ pub(super) fn all() -> impl Iterator<Item = SchedulerWorkload> {
         (WorkloadShape::Volumes, 5000, 5000, 1000),
         (WorkloadShape::Devices, 5000, 0, 1000),
     ];
+
     sizes
         .into_iter()
         .map(|(kind, nodes, present, measured)| SchedulerWorkload {
@@ -95,6 +96,7 @@ impl SchedulerWorkload {
         let named = |name: &str, spec: Value| json!({ "metadata": { "name": name }, "spec": spec });
         let selector = json!({ "cel": { "expression": format!("device.driver == '{DRIVER}'") } });
         let request = json!({ "name": "one", "exactly": { "deviceClassName": "bench" } });
+
         first.extend([
             post(
                 "/apis/scheduling.k8s.io/v1/priorityclasses",
@@ -109,13 +111,16 @@ impl SchedulerWorkload {
                 &named("one", json!({ "spec": { "devices": { "requests": [request] } } })),
             ),
         ]);
+
         let with_volumes = if self.kind == WorkloadShape::Volumes {
             self.present + self.measured
         } else {
             0
         };
+
         let (volumes, claims): (Vec<EncodedRequest>, _) = (0..with_volumes).map(volume).unzip();
         first.extend(volumes);
+
         [
             first,
             claims,
@@ -131,39 +136,49 @@ impl SchedulerWorkload {
 
     fn node(&self, number: usize) -> Vec<EncodedRequest> {
         let name = format!("node-{number}");
+
         let node = json!({
             "metadata": { "name": name, "labels": { HOSTNAME: name, ZONE: format!("zone-{}", number % 3) } },
             "status": { "capacity": { "cpu": "4", "memory": "32Gi", "pods": "110" }, "conditions": [{ "type": "Ready", "status": "True" }] },
         });
+
         let mut calls = vec![post("/api/v1/nodes", &node)];
+
         if self.kind == WorkloadShape::Volumes {
             let driver = json!({ "name": DRIVER, "nodeID": name, "allocatable": { "count": 39 } });
+
             calls.push(post(
                 "/apis/storage.k8s.io/v1/csinodes",
                 &json!({ "metadata": { "name": name }, "spec": { "drivers": [driver] } }),
             ));
         }
+
         if self.kind == WorkloadShape::Devices {
             let devices: Vec<Value> = (0..10)
                 .map(|device| json!({ "name": format!("device-{device}") }))
                 .collect();
+
             let spec = json!({ "driver": DRIVER, "nodeName": name, "pool": { "name": name, "resourceSliceCount": 1 }, "devices": devices });
+
             calls.push(post(
                 format!("{DEVICES}/resourceslices"),
                 &json!({ "metadata": { "name": name }, "spec": spec }),
             ));
         }
+
         calls
     }
 
     fn pod(&self, number: usize) -> EncodedRequest {
         let name = format!("pod-{number}");
         let is_measured = number >= self.present;
+
         let cpu = match (self.kind, is_measured) {
             (WorkloadShape::Preemption, true) => "3",
             (WorkloadShape::Preemption, false) => "900m",
             _ => "100m",
         };
+
         let mut spec = json!({
             "containers": [{ "name": "pause", "image": "pause:3", "resources": { "limits": { "cpu": cpu, "memory": "500Mi" } } }],
             // No node agent removes the taint of a new node, or ends an evicted pod.
@@ -171,9 +186,11 @@ impl SchedulerWorkload {
             "terminationGracePeriodSeconds": 0,
             "automountServiceAccountToken": false,
         });
+
         let mut labels = json!({ "color": "blue" });
         let selector = json!({ "matchLabels": labels });
         let required = |key: &str| json!({ "requiredDuringSchedulingIgnoredDuringExecution": [{ "labelSelector": selector, "topologyKey": key }] });
+
         match self.kind {
             WorkloadShape::Affinity => spec["affinity"]["podAffinity"] = required(ZONE),
             WorkloadShape::AntiAffinity => spec["affinity"]["podAntiAffinity"] = required(HOSTNAME),
@@ -189,11 +206,13 @@ impl SchedulerWorkload {
             }
             WorkloadShape::Basic | WorkloadShape::Preemption => {}
         }
+
         if is_measured {
             labels["measured"] = "yes".into();
         } else {
             spec["nodeName"] = format!("node-{}", number % self.nodes).into();
         }
+
         post(
             collection(NAMESPACE, "pods"),
             &json!({ "metadata": { "name": name, "labels": labels }, "spec": spec }),
@@ -207,10 +226,12 @@ fn volume(number: usize) -> (EncodedRequest, EncodedRequest) {
     let modes = ["ReadWriteOnce"];
     let size = json!({ "storage": "1Gi" });
     let volume = json!({ "metadata": { "name": name }, "spec": { "accessModes": modes, "capacity": size, "csi": { "driver": DRIVER, "volumeHandle": name } } });
+
     let claim = json!({
         "metadata": { "name": name, "annotations": { "pv.kubernetes.io/bind-completed": "yes" } },
         "spec": { "accessModes": modes, "resources": { "requests": size }, "volumeName": name, "storageClassName": "" },
     });
+
     (
         post("/api/v1/persistentvolumes", &volume),
         post(collection(NAMESPACE, "persistentvolumeclaims"), &claim),

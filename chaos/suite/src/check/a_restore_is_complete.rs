@@ -13,12 +13,16 @@ pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
         let HistoryFact::Restored(values) = &restore.fact else {
             continue;
         };
+
         let values: BTreeSet<_> = values.iter().collect();
+
         for entry in history {
             let HistoryFact::Saved(value) = &entry.fact else {
                 continue;
             };
+
             let evidence = [entry, restore];
+
             match entry.outcome {
                 EntryOutcome::Ok if entry.ended + ARCHIVE_DELAY <= restore.began => {
                     verdict.demand(values.contains(value), "the restore lacks a write", &evidence);

@@ -6,13 +6,16 @@ use crate::history::{HistoryEntry, HistoryFact};
 
 pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
     let changes = ChangesByRevision::of(history);
+
     for entry in history {
         let HistoryFact::Watched { after, events } = &entry.fact else {
             continue;
         };
+
         let Some(first) = delivered(events).next() else {
             continue;
         };
+
         match changes.next(*after).filter(|_| first.0 > *after) {
             Some((next, witness)) => {
                 verdict.demand(next == first, "the watch resumed too late", &[witness, entry])

@@ -9,6 +9,7 @@ pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
     let removals = history
         .iter()
         .filter(|entry| entry.outcome != EntryOutcome::Failed);
+
     let removed: BTreeSet<u64> = removals
         .filter_map(|entry| {
             if let HistoryFact::Remove(element) = entry.fact {
@@ -18,11 +19,14 @@ pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
             }
         })
         .collect();
+
     for list in history {
         let HistoryFact::Elements(elements) = &list.fact else {
             continue;
         };
+
         let elements: BTreeSet<_> = elements.iter().collect();
+
         for entry in history.iter().filter(|entry| entry.is_ok()) {
             match &entry.fact {
                 HistoryFact::Add(element) if !removed.contains(element) => {

@@ -12,28 +12,35 @@ pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
         .iter()
         .filter(|entry| entry.fact == HistoryFact::Served)
         .collect();
+
     for outage in visits.split(|visit| visit.is_ok()) {
         let Some((first, last)) = outage.first().zip(outage.last()) else {
             continue;
         };
+
         let fault = history.iter().find_map(|entry| match &entry.fact {
             HistoryFact::Lasted(causes) if entry.began <= last.ended && first.began <= entry.ended => {
                 Some((entry, causes))
             }
             _ => None,
         });
+
         // The cluster may notice a fault before the clients do.
         let from = fault.map_or(first.began, |(entry, _)| entry.began.min(first.began));
         let to = last.ended.min(first.began + SILENCE_MAX);
         let mut in_time = history.iter().filter(|entry| (from..=to).contains(&entry.ended));
+
         let Some((message, line)) = in_time.find_map(|entry| Some((entry, headline(entry)?))) else {
             if last.ended >= first.began + SILENCE_MAX {
                 verdict.demand(false, "no notification names the application", &[first, last]);
             }
+
             continue;
         };
+
         let is_named =
             |FindingKey { name, subject }: &FindingKey| line.contains(name) && line.contains(subject);
+
         let holds = fault.is_none_or(|(_, causes)| causes.iter().any(is_named));
         verdict.demand(holds, "the first line does not name the fault", &[first, message]);
     }
@@ -44,6 +51,7 @@ pub fn headline(entry: &HistoryEntry) -> Option<&str> {
     let HistoryFact::Notified(text) = &entry.fact else {
         return None;
     };
+
     let is_down = |line: &str| line.contains("deployment outages/web") && !line.starts_with("resolved");
     text.lines().next().filter(|_| text.lines().any(is_down))
 }
@@ -62,6 +70,7 @@ mod tests {
             outcome,
             fact,
         };
+
         let outcome = |second| {
             if (140..=end).contains(&second) {
                 EntryOutcome::Failed
@@ -69,31 +78,38 @@ mod tests {
                 EntryOutcome::Ok
             }
         };
+
         let mut history: Vec<_> = (0..600)
             .map(|second| entry(second, second, outcome(second), HistoryFact::Served))
             .collect();
+
         let cause = FindingKey {
             name: "NodeNotReady".into(),
             subject: "node/a".into(),
         };
+
         history.push(entry(
             100,
             end,
             EntryOutcome::Ok,
             HistoryFact::Lasted(vec![cause]),
         ));
+
         history.push(entry(
             at,
             at,
             EntryOutcome::Ok,
             HistoryFact::Notified(text.to_owned()),
         ));
+
         let mut verdict = CheckVerdict {
             promise: "",
             checked: 0,
             violations: Vec::new(),
         };
+
         check(&history, &mut verdict);
+
         verdict
             .violations
             .first()
@@ -106,6 +122,7 @@ mod tests {
         const RIGHT: &str = "NodeNotReady node/a\n  deployment outages/web is down";
         const SILENT: &str = "no notification names the application";
         const WRONG: &str = "the first line does not name the fault";
+
         for (end, at, text, expected) in [
             (500, 440, RIGHT, "holds"),
             (150, 120, RIGHT, "holds"),

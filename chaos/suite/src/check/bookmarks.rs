@@ -6,11 +6,14 @@ use crate::history::{HistoryEntry, HistoryFact, RecordedWatchEvent};
 
 pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
     let changes = ChangesByRevision::of(history);
+
     for entry in history {
         let HistoryFact::Watched { after, events } = &entry.fact else {
             continue;
         };
+
         let mut delivered = *after;
+
         for event in events {
             match *event {
                 RecordedWatchEvent::Change { revision, .. } => delivered = revision,

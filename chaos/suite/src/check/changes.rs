@@ -10,6 +10,7 @@ pub struct ChangesByRevision<'a>(BTreeMap<Revision, (u64, &'a HistoryEntry)>);
 impl<'a> ChangesByRevision<'a> {
     pub fn of(history: &'a [HistoryEntry]) -> Self {
         let mut all = BTreeMap::new();
+
         for entry in history.iter().filter(|entry| entry.is_ok()) {
             match &entry.fact {
                 HistoryFact::Published { value, revision } => drop(all.insert(*revision, (*value, entry))),
@@ -21,6 +22,7 @@ impl<'a> ChangesByRevision<'a> {
                 _ => {}
             }
         }
+
         Self(all)
     }
 

@@ -58,22 +58,27 @@ impl DependencyGraph {
         if self.is_acyclic() {
             return None;
         }
+
         for (suffix, more) in [("", None), ("-realtime", Some(DependencyEdge::RealTime))] {
             for (name, first, rest) in ANOMALIES {
                 let allowed: Vec<DependencyEdge> = rest.iter().copied().chain(more).collect();
+
                 let edges = self
                     .0
                     .iter()
                     .enumerate()
                     .flat_map(|(from, all)| all.iter().map(move |edge| (from, edge)));
+
                 let cycles = edges
                     .filter(|(_, edge)| edge.0 == first)
                     .filter_map(|(from, edge)| self.path(edge.1, from, &allowed));
+
                 if let Some(cycle) = cycles.min_by_key(Vec::len) {
                     return Some((format!("{name}{suffix}"), cycle));
                 }
             }
         }
+
         unreachable!("real time alone has no cycle, and every other cycle has a name")
     }
 
@@ -82,12 +87,14 @@ impl DependencyGraph {
         let mut incoming = vec![0_usize; self.0.len()];
         self.0.iter().flatten().for_each(|(_, to)| incoming[*to] += 1);
         let mut free: Vec<usize> = (0..self.0.len()).filter(|index| incoming[*index] == 0).collect();
+
         while let Some(next) = free.pop() {
             for (_, to) in &self.0[next] {
                 incoming[*to] -= 1;
                 free.extend((incoming[*to] == 0).then_some(*to));
             }
         }
+
         incoming.iter().all(|count| *count == 0)
     }
 
@@ -95,8 +102,10 @@ impl DependencyGraph {
     fn path(&self, from: usize, to: usize, allowed: &[DependencyEdge]) -> Option<Vec<usize>> {
         let mut previous = BTreeMap::from([(from, None)]);
         let mut queue = VecDeque::from([from]);
+
         while !previous.contains_key(&to) {
             let at = queue.pop_front()?;
+
             for (_, next) in self.0[at].iter().filter(|(edge, _)| allowed.contains(edge)) {
                 previous.entry(*next).or_insert_with(|| {
                     queue.push_back(*next);
@@ -104,6 +113,7 @@ impl DependencyGraph {
                 });
             }
         }
+
         let mut path: Vec<usize> = std::iter::successors(Some(to), |at| previous[at]).collect();
         path.reverse();
         Some(path)

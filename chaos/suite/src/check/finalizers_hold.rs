@@ -7,6 +7,7 @@ use crate::history::{EntryOutcome, HistoryEntry, HistoryFact};
 
 pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
     let mut released = BTreeSet::new();
+
     for entry in history {
         match entry.fact {
             HistoryFact::Release(object) if entry.outcome != EntryOutcome::Failed => {

@@ -10,20 +10,25 @@ use crate::history::{EntryOutcome, HistoryEntry, HistoryFact, Revision};
 
 pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
     let mut keys: BTreeMap<u64, Vec<&HistoryEntry>> = BTreeMap::new();
+
     for entry in history {
         if let HistoryFact::Read { key, .. } | HistoryFact::Write { key, .. } = entry.fact {
             keys.entry(key).or_default().push(entry);
         }
     }
+
     for operations in keys.values() {
         let revisions = revisions(operations, verdict);
+
         // A write with an unknown outcome has taken effect if its value was read.
         let effective = operations
             .iter()
             .filter(|entry| entry.is_ok() || may_have_written(entry));
+
         let mut order: Vec<EntryAtRevision<'_>> = effective
             .filter_map(|entry| Some((*revisions.get(&result(entry).0)?, *entry)))
             .collect();
+
         order.sort_by_key(|(revision, entry)| (*revision, !is_write(entry), entry.began));
         agrees_with_real_time(&order, verdict);
         agrees_with_a_register(&order, verdict);
@@ -54,12 +59,15 @@ fn result(entry: &HistoryEntry) -> (u64, Revision) {
 /// The revision of each value that was acknowledged or read.
 fn revisions(operations: &[&HistoryEntry], verdict: &mut CheckVerdict) -> BTreeMap<u64, Revision> {
     let mut first: BTreeMap<u64, &HistoryEntry> = BTreeMap::new();
+
     for entry in operations.iter().filter(|entry| entry.is_ok()) {
         let other = *first.entry(result(entry).0).or_insert(entry);
+
         if result(other) != result(entry) {
             verdict.fail("one write has two resourceVersions", &[other, entry]);
         }
     }
+
     first.into_values().map(result).collect()
 }
 
@@ -68,13 +76,16 @@ fn agrees_with_real_time(order: &[EntryAtRevision<'_>], verdict: &mut CheckVerdi
     let Some(mut latest) = order.first().map(|(_, entry)| *entry) else {
         return;
     };
+
     for (_, entry) in order {
         let holds = !entry.is_ok() || entry.ended > latest.began;
+
         verdict.demand(
             holds,
             "an operation saw an older state than one that had ended before",
             &[entry, latest],
         );
+
         if entry.began > latest.began {
             latest = entry;
         }
@@ -84,12 +95,15 @@ fn agrees_with_real_time(order: &[EntryAtRevision<'_>], verdict: &mut CheckVerdi
 /// Plays the order on a register.
 fn agrees_with_a_register(order: &[EntryAtRevision<'_>], verdict: &mut CheckVerdict) {
     let mut last: Option<EntryAtRevision<'_>> = None;
+
     for &(revision, entry) in order {
         let evidence = [last.map_or(entry, |(_, write)| write), entry];
+
         if let HistoryFact::Write { expected, .. } = entry.fact {
             if last.is_some_and(|(before, _)| before == revision) {
                 verdict.fail("two writes have one resourceVersion", &evidence);
             }
+
             if last
                 .zip(expected)
                 .is_some_and(|((before, _), expected)| before != expected)
@@ -99,6 +113,7 @@ fn agrees_with_a_register(order: &[EntryAtRevision<'_>], verdict: &mut CheckVerd
                     &evidence,
                 );
             }
+
             last = Some((revision, entry));
         } else if result(entry).0 != last.map_or(0, |(_, write)| result(write).0) {
             verdict.fail(
@@ -120,7 +135,9 @@ fn conflicts_have_a_cause(
         .copied()
         .filter(|entry| may_have_written(entry))
         .collect();
+
     writes.sort_by_key(|write| write.began);
+
     for entry in operations {
         let HistoryFact::Write {
             expected: Some(expected),
@@ -130,12 +147,15 @@ fn conflicts_have_a_cause(
         else {
             continue;
         };
+
         let begun = &writes[..writes.partition_point(|write| write.began < entry.ended)];
+
         let replaces = |write: &&HistoryEntry| {
             revisions
                 .get(&result(write).0)
                 .is_none_or(|revision| *revision > expected)
         };
+
         verdict.demand(
             begun.iter().rev().any(replaces),
             "a conflict without a newer version",

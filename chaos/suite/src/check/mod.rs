@@ -71,12 +71,16 @@ pub fn all(history: &[HistoryEntry]) -> Vec<CheckVerdict> {
             checked: 0,
             violations: Vec::new(),
         };
+
         check(history, &mut verdict);
+
         verdict
             .violations
             .sort_by_key(|violation| violation.to - violation.from);
+
         verdict
     };
+
     PROMISES.map(judge).into()
 }
 

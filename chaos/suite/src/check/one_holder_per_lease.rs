@@ -10,8 +10,10 @@ pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
         }
         _ => None,
     });
+
     let mut reigns: Vec<_> = reigns.collect();
     reigns.sort_by_key(|(entry, ..)| entry.ended);
+
     for ((first, holder, until), (second, next, _)) in reigns.iter().zip(reigns.iter().skip(1)) {
         verdict.demand(
             holder == next || *until <= second.ended,

@@ -10,13 +10,17 @@ pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
         let HistoryFact::Families { owners, dependents } = &list.fact else {
             continue;
         };
+
         let owners: BTreeSet<_> = owners.iter().collect();
         let dependents: BTreeSet<_> = dependents.iter().collect();
+
         for entry in history {
             let HistoryFact::Dependent(family) = &entry.fact else {
                 continue;
             };
+
             let exists = dependents.contains(family);
+
             if owners.contains(family) {
                 verdict.demand(
                     exists || !entry.is_ok(),

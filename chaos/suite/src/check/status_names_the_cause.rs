@@ -36,14 +36,17 @@ type StatusObserver = (usize, StatusInterface);
 
 pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
     let episodes = FaultEpisode::all(history);
+
     for episode in &episodes {
         episode.check_naming(verdict);
         episode.check_recovery(verdict);
     }
+
     let is_excused = |entry: &HistoryEntry| {
         let mut faults = episodes.iter().map(|episode| episode.fault);
         faults.any(|fault| entry.ended >= fault.began && entry.began <= fault.ended + DELAY_MAX)
     };
+
     for report in reports(history).filter(|report| !is_excused(report.entry)) {
         verdict.demand(
             report.is_clean(),
@@ -63,6 +66,7 @@ pub fn named_after(
         let first = within_delay(history, observer, began).find(|report| report.names(cause))?;
         Some(first.entry.ended - began)
     });
+
     delays.try_fold(0, |longest: RunMicros, delay| Some(longest.max(delay?)))
 }
 
@@ -70,16 +74,19 @@ impl<'a> FaultEpisode<'a> {
     /// The faults that were not skipped. A run in which no client has asked for the status has none.
     pub fn all(history: &'a [HistoryEntry]) -> Vec<Self> {
         let is_judged = reports(history).next().is_some();
+
         let episode = |fault: &'a HistoryEntry| {
             let HistoryFact::Fault { name, effect, .. } = &fault.fact else {
                 return None;
             };
+
             let held = history.iter().find_map(|entry| match &entry.fact {
                 HistoryFact::Held(diagnosis) if (fault.began..fault.ended).contains(&entry.began) => {
                     Some((entry, diagnosis))
                 }
                 _ => None,
             });
+
             (*effect != InjectionOutcome::Skipped).then_some(Self {
                 history,
                 name,
@@ -87,6 +94,7 @@ impl<'a> FaultEpisode<'a> {
                 held,
             })
         };
+
         history.iter().filter(|_| is_judged).filter_map(episode).collect()
     }
 
@@ -95,8 +103,10 @@ impl<'a> FaultEpisode<'a> {
         let mut delays = observers(self.history).into_iter().map(|observer| {
             let first =
                 within_delay(self.history, observer, self.fault.ended).find(StatusObservation::is_clean)?;
+
             Some(first.entry.ended - self.fault.ended)
         });
+
         delays.try_fold(0, |longest: RunMicros, delay| Some(longest.max(delay?)))
     }
 
@@ -105,9 +115,11 @@ impl<'a> FaultEpisode<'a> {
         let text = |delay: Option<RunMicros>| {
             delay.map_or("NOT IN TIME".to_owned(), |time| format!("{} s", time / SECOND))
         };
+
         let named = self
             .held
             .map(|(held, diagnosis)| named_after(self.history, held.began, diagnosis));
+
         vec![
             self.name.to_owned(),
             named.map_or("-".to_owned(), text),
@@ -119,33 +131,41 @@ impl<'a> FaultEpisode<'a> {
         let Some((held, diagnosis)) = self.held else {
             return;
         };
+
         let during = |observer| {
             within_delay(self.history, observer, held.began).filter(|report| report.entry.ended <= held.ended)
         };
+
         for (observer, cause) in demands(diagnosis) {
             let is_named = during(observer).any(|report| report.names(cause));
             let last = during(observer).last().map(|report| report.entry);
+
             let wanted: Vec<String> = cause
                 .any_of
                 .iter()
                 .map(|FindingKey { name, subject }| format!("{name} {subject}"))
                 .collect();
+
             let text = format!(
                 "server {observer:?} does not name the cause: {}",
                 wanted.join(" or ")
             );
+
             verdict.demand(
                 is_named,
                 &text,
                 &[self.fault].into_iter().chain(last).collect::<Vec<_>>(),
             );
         }
+
         for report in observers(self.history).into_iter().flat_map(during) {
             let is_right = !report
                 .findings
                 .iter()
                 .any(|finding| diagnosis.wrong.contains(finding));
+
             let evidence = [self.fault, report.entry];
+
             verdict.demand(
                 is_right,
                 "the status blames a host that does not have the fault",
@@ -161,14 +181,17 @@ impl<'a> FaultEpisode<'a> {
             .map(|entry| entry.ended)
             .max()
             .unwrap_or_default();
+
         for observer in observers(self.history) {
             let after = || within_delay(self.history, observer, self.fault.ended);
             let is_healthy = after().any(|report| report.is_clean());
+
             // An interrupted run may end before the delay does.
             if is_healthy || end > self.fault.ended + DELAY_MAX {
                 let evidence = [self.fault]
                     .into_iter()
                     .chain(after().last().map(|report| report.entry));
+
                 let text = format!("server {observer:?} is not healthy after the repair");
                 verdict.demand(is_healthy, &text, &evidence.into_iter().collect::<Vec<_>>());
             }
@@ -207,6 +230,7 @@ fn reports(history: &[HistoryEntry]) -> impl Iterator<Item = StatusObservation<'
         else {
             return None;
         };
+
         Some(StatusObservation {
             entry,
             observer: (entry.server?, *interface),

@@ -49,10 +49,12 @@ fn concurrent_and_unknown_writes_may_take_effect_late() {
         found(&[ok(1, 9, write(1, None)), ok(2, 3, read(0)), ok(4, 5, read(1))]),
         ""
     );
+
     let unknown = HistoryEntry {
         outcome: EntryOutcome::Unknown,
         ..ok(1, 2, write(1, Some(10)))
     };
+
     assert_eq!(found(&[unknown, ok(3, 4, read(0)), ok(5, 6, read(1))]), "");
 }
 
@@ -62,6 +64,7 @@ fn histories_that_no_register_produces_are_found() {
         outcome: EntryOutcome::Failed,
         ..ok(3, 4, fact)
     };
+
     let conflict = HistoryFact::Write {
         key: 0,
         value: 2,
@@ -69,6 +72,7 @@ fn histories_that_no_register_produces_are_found() {
         revision: 0,
         is_conflict: true,
     };
+
     for (history, text) in [
         (vec![ok(1, 2, write(1, None)), ok(3, 4, read(0))], "older state"),
         (
@@ -90,10 +94,12 @@ fn histories_that_no_register_produces_are_found() {
 #[test]
 fn anomalies_have_their_names() {
     let append = |list, value| ListOperation::Append { list, value };
+
     let see = |list, values: &[u64]| ListOperation::Read {
         list,
         values: values.to_vec(),
     };
+
     let at = |began, steps: &[ListOperation]| {
         ok(
             began,
@@ -104,7 +110,9 @@ fn anomalies_have_their_names() {
             },
         )
     };
+
     let both = || at(0, &[append(0, 1), append(1, 2)]);
+
     for (name, history) in [
         (
             "",
@@ -175,6 +183,7 @@ fn repeated_and_reordered_events_are_found() {
                 value: revision,
             })
             .into();
+
         assert_ne!(found(&[ok(0, 1, HistoryFact::Watched { after, events })]), "");
     }
 }
@@ -182,10 +191,12 @@ fn repeated_and_reordered_events_are_found() {
 #[test]
 fn a_restore_may_lack_only_the_writes_within_the_delay() {
     let restored = |lost| ok(lost, lost + 1, HistoryFact::Restored(Vec::new()));
+
     assert_eq!(
         found(&[ok(0, 1, HistoryFact::Saved(1)), restored(super::ARCHIVE_DELAY)]),
         ""
     );
+
     assert!(
         found(&[
             ok(0, 1, HistoryFact::Saved(1)),
@@ -193,10 +204,12 @@ fn a_restore_may_lack_only_the_writes_within_the_delay() {
         ])
         .contains("lacks")
     );
+
     let refused = HistoryEntry {
         outcome: EntryOutcome::Failed,
         ..ok(0, 1, HistoryFact::Saved(1))
     };
+
     assert!(found(&[refused, ok(2, 3, HistoryFact::Restored(vec![1]))]).contains("refused"));
 }
 
@@ -213,14 +226,17 @@ fn lost_and_foreign_data_of_volumes_is_found() {
             },
         )
     };
+
     let unknown = HistoryEntry {
         outcome: EntryOutcome::Unknown,
         ..pod(0, 2, &[])
     };
+
     assert_eq!(
         found(&[pod(0, 1, &[]), unknown, pod(0, 3, &[1]), pod(1, 4, &[])]),
         ""
     );
+
     assert!(found(&[pod(0, 1, &[]), pod(0, 2, &[])]).contains("lost"));
     assert!(found(&[pod(0, 1, &[]), pod(1, 2, &[1])]).contains("of another"));
 }
@@ -255,6 +271,7 @@ fn synced(at: u64, writer: u64, number: u64) -> HistoryEntry {
 /// Writer 1 acknowledges record 3, backup 7 is made, and it acknowledges the records 5 and 8. Then come these entries.
 fn broken_after_a_backup(entries: &[HistoryEntry]) -> Vec<&'static str> {
     let backup = ok(4, 5, HistoryFact::Operated(VolumeSubcommand::Backup(7)));
+
     let start = [
         opened(0, 1, VolumeContents::default()),
         synced(2, 1, 3),
@@ -262,6 +279,7 @@ fn broken_after_a_backup(entries: &[HistoryEntry]) -> Vec<&'static str> {
         synced(6, 1, 5),
         synced(8, 1, 8),
     ];
+
     super::broken(&super::all(&[&start, entries].concat()))
 }
 
@@ -271,9 +289,11 @@ fn a_backup_shows_one_instant_of_its_command() {
     gap[0] = vec![RecordRange(1, 1, 2), RecordRange(1, 4, 4)];
     let wrong = [[5, 5, 3, 3], [4, 4, 5, 5], [5, 4, 5, 5], [2; 4], [6; 4]].map(files);
     let broken = |found| broken_after_a_backup(&[ok(10, 11, HistoryFact::Inspected { backup: 7, found })]);
+
     for found in [[3; 4], [4, 3, 3, 3], [4, 4, 4, 3], [6, 6, 5, 5]].map(files) {
         assert_eq!(broken(found.clone()), [""; 0], "{found:?}");
     }
+
     for found in wrong.into_iter().chain([gap, VolumeContents::default()]) {
         assert_eq!(broken(found.clone()), ["a backup is a past state"], "{found:?}");
     }
@@ -290,22 +310,28 @@ fn a_restore_brings_its_backup_back_and_a_recovery_any_past_state() {
                 found: files([4; 4]),
             },
         );
+
         broken_after_a_backup(&[
             inspected,
             ok(10, 11, HistoryFact::Operated(operation)),
             opened(12, 2, found),
         ])
     };
+
     assert_eq!(broken(VolumeSubcommand::Restore(7), files([4; 4])), [""; 0]);
+
     assert_eq!(
         broken(VolumeSubcommand::Restore(7), files([8; 4])),
         ["a backup is a past state"]
     );
+
     assert_eq!(broken(VolumeSubcommand::Recover, files([2; 4])), [""; 0]);
+
     assert_eq!(
         broken(VolumeSubcommand::Recover, files([4, 4, 2, 2])),
         ["a backup is a past state"]
     );
+
     assert_eq!(
         broken(VolumeSubcommand::Recover, VolumeContents::default()),
         ["a backup is a past state"]
@@ -320,6 +346,7 @@ fn only_a_restore_excuses_the_loss_of_a_synced_record() {
             opened(12, 2, files(last)),
         ])
     };
+
     for (last, is_whole) in [
         ([8; 4], true),
         ([9, 9, 8, 8], true),
@@ -337,16 +364,20 @@ fn only_a_restore_excuses_the_loss_of_a_synced_record() {
             "{last:?}"
         );
     }
+
     let unknown = HistoryEntry {
         outcome: EntryOutcome::Unknown,
         ..ok(9, 10, HistoryFact::Operated(VolumeSubcommand::Restore(7)))
     };
+
     let later = synced(20, 1, 9);
     let loss = opened(30, 2, files([4; 4]));
+
     assert_eq!(
         broken_after_a_backup(&[unknown.clone(), later.clone(), loss.clone()]),
         [""; 0]
     );
+
     assert_eq!(
         broken_after_a_backup(&[unknown, ok(11, 12, HistoryFact::Settled), later, loss]),
         ["a move loses nothing"]
@@ -356,10 +387,12 @@ fn only_a_restore_excuses_the_loss_of_a_synced_record() {
 #[test]
 fn a_write_after_the_next_writer_has_begun_is_found() {
     let second = opened(10, 2, files([8; 4]));
+
     assert_eq!(
         broken_after_a_backup(&[second.clone(), synced(12, 2, 1)]),
         [""; 0]
     );
+
     assert_eq!(
         broken_after_a_backup(&[second, synced(12, 2, 1), synced(14, 1, 9)]),
         ["a volume has one writer"]
@@ -369,6 +402,7 @@ fn a_write_after_the_next_writer_has_begun_is_found() {
 #[test]
 fn every_promise_is_documented() {
     let page = include_str!("../../../../docs/reference/guarantees.md");
+
     for (promise, _) in super::PROMISES {
         assert!(page.contains(&format!("**{promise}**")), "{promise}");
     }

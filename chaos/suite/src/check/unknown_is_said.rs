@@ -16,10 +16,12 @@ pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
             }
         })
         .collect();
+
     for list in history {
         let HistoryFact::Elements(elements) = &list.fact else {
             continue;
         };
+
         for element in elements {
             match creations.get(element) {
                 Some(entry) => verdict.demand(

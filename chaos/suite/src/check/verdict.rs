@@ -45,6 +45,7 @@ impl CheckVerdict {
     /// Counts an examination, and fails unless it holds.
     pub(super) fn demand(&mut self, holds: bool, otherwise: &str, entries: &[&HistoryEntry]) {
         self.checked += 1;
+
         if !holds {
             self.fail(otherwise, entries);
         }
@@ -62,6 +63,7 @@ impl CheckVerdict {
 impl fmt::Display for HistoryViolation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = |time| time as f64 / SECOND as f64;
+
         write!(
             f,
             "{:.3} s to {:.3} s: {}",
@@ -69,6 +71,7 @@ impl fmt::Display for HistoryViolation {
             seconds(self.to),
             self.text
         )?;
+
         self.evidence
             .iter()
             .try_for_each(|entry| write!(f, "\n    {entry}"))

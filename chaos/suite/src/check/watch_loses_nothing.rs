@@ -6,10 +6,12 @@ use crate::history::{HistoryEntry, HistoryFact};
 
 pub fn check(history: &[HistoryEntry], verdict: &mut CheckVerdict) {
     let changes = ChangesByRevision::of(history);
+
     for entry in history {
         let HistoryFact::Watched { events, .. } = &entry.fact else {
             continue;
         };
+
         for ((before, _), event) in delivered(events).zip(delivered(events).skip(1)) {
             match changes.next(before).filter(|_| event.0 > before) {
                 Some((next, witness)) => {

@@ -20,6 +20,7 @@ pub struct VolumeWriter<'a> {
 /// All writers, in the order in which they have opened the volumes.
 pub fn all(history: &[HistoryEntry]) -> Vec<VolumeWriter<'_>> {
     let mut writers: Vec<VolumeWriter<'_>> = Vec::new();
+
     for entry in history {
         match &entry.fact {
             HistoryFact::Opened { writer, found, .. } => {
@@ -35,6 +36,7 @@ pub fn all(history: &[HistoryEntry]) -> Vec<VolumeWriter<'_>> {
                 let Some(index) = writers.iter().rposition(|known| known.id == *writer) else {
                     continue;
                 };
+
                 let overlap = writers.get(index + 1).map(|next| [entry, next.opened]);
                 writers[index].overlap = writers[index].overlap.or(overlap);
                 writers[index].synced.push((*number, entry));
@@ -42,6 +44,7 @@ pub fn all(history: &[HistoryEntry]) -> Vec<VolumeWriter<'_>> {
             _ => {}
         }
     }
+
     writers
 }
 
@@ -64,12 +67,14 @@ pub fn rollbacks<'a>(
         let settled = history
             .iter()
             .find(|entry| entry.fact == HistoryFact::Settled && entry.began > command.ended);
+
         if command.is_ok() {
             command.ended
         } else {
             settled.map_or(RunMicros::MAX, |settled| settled.ended)
         }
     };
+
     let may_intervene = |entry: &&HistoryEntry| {
         matches!(
             entry.fact,
@@ -78,6 +83,7 @@ pub fn rollbacks<'a>(
             && entry.began < to.ended
             && from.began < end(entry)
     };
+
     history.iter().filter(may_intervene).collect()
 }
 
@@ -99,7 +105,9 @@ impl VolumeWriter<'_> {
                 .filter(|last| last.0 == self.id)
                 .map_or(0, |last| last.2)
         };
+
         let steps: u64 = contents.iter().map(own).fold(0, u64::saturating_add);
+
         // It may have written a further record without acknowledging it.
         (steps <= STEPS * (self.acknowledged() + 1) && self.after(steps) == *contents)
             .then_some(steps / STEPS)
@@ -108,14 +116,17 @@ impl VolumeWriter<'_> {
     /// The contents after a number of its writes.
     fn after(&self, steps: u64) -> VolumeContents {
         let mut contents = self.found.clone();
+
         for (index, file) in (0..).zip(&mut contents) {
             let last = (steps + STEPS - 1 - index) / STEPS;
+
             match (last, index % 2) {
                 (0, _) => {}
                 (_, 0) => file.push(RecordRange(self.id, 1, last)),
                 _ => *file = vec![RecordRange(self.id, last, last)],
             }
         }
+
         contents
     }
 }

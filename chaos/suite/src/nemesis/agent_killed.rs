@@ -9,6 +9,7 @@ pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     let Some(host) = injection.agent() else {
         return Ok(InjectionOutcome::Skipped);
     };
+
     injection.bed.kill(host)?;
     let effect = injection.hold();
     injection.bed.start(&[host]).map(|()| effect)

@@ -16,11 +16,13 @@ const NOTICEABLE: i64 = 10;
 
 pub fn jump(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     let seconds = injection.random.below((BACK_MAX + FORWARD_MAX) as u64) as i64 - BACK_MAX;
+
     let seconds = if injection.judged.is_some() && seconds.abs() < NOTICEABLE {
         NOTICEABLE
     } else {
         seconds
     };
+
     injection.notes.push(format!("{seconds:+} s"));
     misadjust(injection, |_| seconds)
 }
@@ -37,17 +39,21 @@ fn misadjust(injection: &mut FaultInjection<'_>, offset: impl Fn(i64) -> i64) ->
     let Some(kontiki) = injection.bed.kontiki() else {
         return Ok(InjectionOutcome::Skipped);
     };
+
     let host = injection.server();
     let mut second = 0;
+
     let mut tick = || {
         second += 1;
         kontiki.set(host, CLOCK, &format!("{:+}", offset(second)))?;
         std::thread::sleep(Duration::from_secs(1));
         anyhow::Ok(())
     };
+
     if !injection.hold_until_named(&mut tick)? {
         (0..=injection.lasts.as_secs()).try_for_each(|_| tick())?;
     }
+
     kontiki
         .set(host, CLOCK, "+0")
         .map(|()| InjectionOutcome::Installed)

@@ -16,17 +16,22 @@ pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     let Some((kontiki, host)) = injection.bed.kontiki().zip(injection.agent()) else {
         return Ok(InjectionOutcome::Skipped);
     };
+
     let listener = || {
         let connection = UnixStream::connect(kontiki.file(host, "containerd.sock")).ok()?;
+
         getsockopt(&connection, PeerCredentials)
             .ok()
             .map(|peer| peer.pid())
             .filter(|id| *id > 0)
     };
+
     let Some(killed) = listener() else {
         return Ok(InjectionOutcome::Skipped);
     };
+
     kill(Pid::from_raw(killed), Signal::SIGKILL)?;
+
     wait("containerd runs again", || {
         listener().is_some_and(|id| id != killed)
     })

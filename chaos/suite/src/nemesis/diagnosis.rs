@@ -24,6 +24,7 @@ pub fn of(
     victims: &AffectedHosts,
 ) -> Result<ExpectedDiagnosis, &'static str> {
     let cluster = FaultedCluster { servers, victims };
+
     Ok(match fault {
         ClusterFault::PartitionMajority
         | ClusterFault::PartitionMinority
@@ -42,14 +43,17 @@ pub fn of(
                 wrong: Vec::new(),
                 ..cluster.stopped(&[UNREACHABLE])
             };
+
             diagnosis.causes.extend(cluster.indexes(true).map(no_quorum));
             diagnosis
         }
         ClusterFault::HostLost => {
             let mut diagnosis = cluster.stopped(&[UNREACHABLE]);
+
             diagnosis
                 .causes
                 .extend(cluster.of_each_victim("VolumeLost", "node").causes);
+
             diagnosis
         }
         ClusterFault::ClockJump | ClusterFault::ClockDrift => cluster.of_each_victim("ClockSkew", "server"),
@@ -67,10 +71,12 @@ pub fn of(
         },
         ClusterFault::FullDestination => {
             let any_of = findings(&["BackupFailing", "BackupDiskSpaceLow"], "server", servers);
+
             let causes = (0..servers.len()).map(|server| ExpectedCause {
                 server,
                 any_of: any_of.clone(),
             });
+
             ExpectedDiagnosis {
                 causes: causes.collect(),
                 wrong: Vec::new(),
@@ -99,6 +105,7 @@ pub fn of_outage(diagnosis: ExpectedDiagnosis) -> Vec<FindingKey> {
         Some(host) if finding.name == UNREACHABLE => findings(&NODE_DOWN, "node", &[host]),
         _ => vec![finding],
     };
+
     diagnosis
         .causes
         .into_iter()
@@ -121,6 +128,7 @@ impl FaultedCluster<'_> {
                 any_of: findings(&[name], kind, &[victim]),
             })
         });
+
         ExpectedDiagnosis {
             causes: causes.collect(),
             wrong: findings(&[name], kind, &self.spared()),
@@ -130,20 +138,24 @@ impl FaultedCluster<'_> {
     /// The servers that still run name each victim, and say so if they are no majority.
     fn stopped(&self, names: &[&str]) -> ExpectedDiagnosis {
         let mut causes = Vec::new();
+
         for victim in &self.victims.hosts {
             let any_of = match self.servers.contains(&&**victim) {
                 true => findings(names, "server", &[victim]),
                 false => findings(&NODE_DOWN, "node", &[victim]),
             };
+
             causes.extend(self.indexes(false).map(|server| ExpectedCause {
                 server,
                 any_of: any_of.clone(),
             }));
         }
+
         // Servers that restart give the others a quorum in between.
         if names == [UNREACHABLE] && !self.is_majority(self.spared().len()) {
             causes.extend(self.indexes(false).map(no_quorum));
         }
+
         ExpectedDiagnosis {
             causes,
             wrong: findings(names, "server", &self.spared()),
@@ -155,34 +167,44 @@ impl FaultedCluster<'_> {
     fn partition(&self) -> ExpectedDiagnosis {
         let cuts = &self.victims.cuts;
         let is_cut = |from: &str, to: &str| cuts.iter().any(|cut| cut.0 == from && cut.1 == to);
+
         let count = |server: &str| {
             cuts.iter()
                 .filter(|cut| cut.0 == server || cut.1 == server)
                 .count()
         };
+
         let most = self.servers.iter().map(|server| count(server)).max();
+
         let ends: Vec<&str> = self
             .servers
             .iter()
             .copied()
             .filter(|server| Some(count(server)) == most)
             .collect();
+
         let cause = |(server, own): (usize, &&str)| {
             let calls = self.servers.iter().filter(|other| !is_cut(own, other)).count();
+
             let hears = self
                 .servers
                 .iter()
                 .filter(|other| !is_cut(own, other) || !is_cut(other, own))
                 .count();
+
             if !self.is_majority(hears) {
                 return no_quorum(server);
             }
+
             let mut any_of = findings(&[UNREACHABLE, "ServerLinkDown"], "server", &ends);
+
             if !self.is_majority(calls) {
                 any_of.extend(no_quorum(server).any_of);
             }
+
             ExpectedCause { server, any_of }
         };
+
         ExpectedDiagnosis {
             causes: self.servers.iter().enumerate().map(cause).collect(),
             wrong: Vec::new(),
@@ -219,6 +241,7 @@ fn findings(names: &[&str], kind: &str, hosts: &[&str]) -> Vec<FindingKey> {
         name: name.to_owned(),
         subject: format!("{kind}/{host}"),
     };
+
     names
         .iter()
         .flat_map(|name| hosts.iter().map(move |host| finding(name, host)))
@@ -234,6 +257,7 @@ mod tests {
     /// The servers are a, b and c. A victim is one letter, and a cut two. Each cause is a line.
     fn causes(fault: ClusterFault, victims: &str) -> String {
         let (hosts, cuts): (Vec<&str>, Vec<&str>) = victims.split(' ').partition(|word| word.len() == 1);
+
         let victims = AffectedHosts {
             hosts: hosts.into_iter().map(str::to_owned).collect(),
             cuts: cuts
@@ -241,15 +265,18 @@ mod tests {
                 .map(|cut| (cut[..1].to_owned(), cut[1..].to_owned()))
                 .collect(),
         };
+
         let line = |ExpectedCause { server, any_of }| {
             let texts = any_of
                 .into_iter()
                 .map(|FindingKey { name, subject }| format!("{name} {subject}"));
+
             format!(
                 "{server}: {}\n",
                 texts.into_iter().collect::<Vec<_>>().join(", ").trim()
             )
         };
+
         of(fault, &["a", "b", "c"], &victims)
             .unwrap_or_default()
             .causes
@@ -264,13 +291,16 @@ mod tests {
             causes(ClusterFault::Kill, "b"),
             "0: ServerUnreachable server/b\n2: ServerUnreachable server/b\n"
         );
+
         assert_eq!(
             causes(ClusterFault::Pause, "a b"),
             "2: ServerUnreachable server/a\n2: ServerUnreachable server/b\n2: NoQuorum\n"
         );
+
         assert!(
             causes(ClusterFault::HostCutOff, "b").ends_with("2: ServerUnreachable server/b\n1: NoQuorum\n")
         );
+
         assert_eq!(
             causes(ClusterFault::AgentKilled, "n")
                 .matches("NodeNotReady node/n")
@@ -282,19 +312,24 @@ mod tests {
     #[test]
     fn every_server_names_a_partition() {
         let link = "ServerUnreachable server/a, ServerLinkDown server/a";
+
         assert_eq!(
             causes(ClusterFault::PartitionLeader, "ab ba ac ca"),
             format!("0: NoQuorum\n1: {link}\n2: {link}\n")
         );
+
         assert_eq!(
             causes(ClusterFault::PartitionOneWay, "ba ca"),
             format!("0: {link}\n1: {link}\n2: {link}\n")
         );
+
         assert!(
             causes(ClusterFault::PartitionOneWay, "ab ac")
                 .starts_with(&format!("0: {link}, NoQuorum\n1: {link}\n"))
         );
+
         let bridge = causes(ClusterFault::PartitionBridge, "ac ca");
+
         assert_eq!(
             (
                 bridge.matches("ServerLinkDown server/c").count(),
@@ -308,6 +343,7 @@ mod tests {
     fn the_manual_has_each_name_and_each_fault_without_a_diagnosis() {
         let catalog = include_str!("../../../../docs/reference/findings.md");
         let page = include_str!("../../../../docs/internals/chaos.md");
+
         for (fault, host) in ClusterFault::value_variants()
             .iter()
             .flat_map(|fault| [(*fault, "a"), (*fault, "n")])
@@ -316,9 +352,11 @@ mod tests {
                 hosts: vec![host.into()],
                 cuts: vec![("a".into(), "b".into())],
             };
+
             match of(fault, &["a", "b", "c"], &victims) {
                 Ok(ExpectedDiagnosis { causes, .. }) => {
                     assert!(!causes.is_empty(), "{fault:?}");
+
                     for FindingKey { name, .. } in causes.into_iter().flat_map(|cause| cause.any_of) {
                         assert!(catalog.contains(&format!("| `{name}` |")), "{name}");
                     }

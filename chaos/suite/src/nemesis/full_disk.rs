@@ -29,6 +29,7 @@ pub fn destination(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcom
     let Some((kontiki, _)) = injection.bed.kontiki().zip(injection.holder()) else {
         return Ok(InjectionOutcome::Skipped);
     };
+
     fill(injection, DESTINATION, |script| kontiki.script_on_machine(script))
 }
 
@@ -40,6 +41,7 @@ fn fill_on(
     let Some(kontiki) = injection.bed.kontiki() else {
         return Ok(InjectionOutcome::Skipped);
     };
+
     fill(injection, directory, |script| {
         victims.iter().try_for_each(|host| kontiki.script(host, script))
     })
@@ -55,7 +57,9 @@ fn fill(
     run(&format!(
         "mountpoint -q {directory} && if fallocate -l 1T {directory}/filler; then false; else [ -s {directory}/filler ]; fi"
     ))?;
+
     let effect = injection.hold();
+
     // A power cut would bring the file back otherwise.
     run(&format!("rm {directory}/filler && sync -f {directory}")).map(|()| effect)
 }

@@ -19,6 +19,7 @@ pub fn cut_off(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     let Some(host) = injection.volume_host() else {
         return Ok(InjectionOutcome::Skipped);
     };
+
     let others = || {
         injection
             .bed
@@ -26,6 +27,7 @@ pub fn cut_off(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
             .chain(&injection.bed.witness)
             .filter(|other| *other != host)
     };
+
     let mut rules: Vec<DropRule<'_>> = others().map(|other| (other, sent_by([host]))).collect();
     rules.push((host, sent_by(others())));
     injection.dropping(&rules, |injection| Ok(injection.hold()))
@@ -36,6 +38,7 @@ pub fn power_cut(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome>
     let Some((kontiki, host)) = injection.bed.kontiki().zip(injection.volume_host()) else {
         return Ok(InjectionOutcome::Skipped);
     };
+
     kontiki.cut_power(host)?;
     let effect = injection.hold();
     injection.bed.start(&[host]).map(|()| effect)
@@ -46,45 +49,59 @@ pub fn lost(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     let Some((kontiki, host)) = injection.bed.kontiki().zip(injection.holder()) else {
         return Ok(InjectionOutcome::Skipped);
     };
+
     kontiki.cut_power(injection.note(host))?;
+
     // An administrator learns of the loss from the status.
     let is_judged = injection.judged.is_some();
+
     if is_judged {
         injection.hold();
     }
+
     let bed = injection.bed;
     let history = injection.history;
+
     let server = bed
         .servers
         .iter()
         .position(|server| server != host)
         .unwrap_or_default();
+
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
+
     let began = history.now();
     let deadline = Instant::now() + RECOVERY_MAX;
     let mut outcome = EntryOutcome::Unknown;
+
     while outcome != EntryOutcome::Ok && Instant::now() < deadline {
         std::thread::sleep(RETRY);
+
         let exit = runtime.block_on(
             bed.console()
                 .run(server, &["volume", "recover", "--from-node", &host.name]),
         );
+
         outcome = if exit.code == Some(INCOMPLETE) {
             EntryOutcome::Ok
         } else {
             exit.outcome()
         };
+
         history.observe(HistoryFact::Request(exit.text));
     }
+
     history.since(began, outcome, HistoryFact::Operated(VolumeSubcommand::Recover));
+
     if !is_judged {
         injection.hold();
     } else if outcome == EntryOutcome::Ok {
         // The status would report the old copy until an administrator removes it.
         kontiki.remove_volumes(host)?;
     }
+
     bed.start(&[host]).map(|()| {
         if outcome == EntryOutcome::Ok {
             InjectionOutcome::Installed

@@ -48,10 +48,13 @@ impl<'a> FaultInjection<'a> {
             std::thread::sleep(LOOK_INTERVAL);
             Ok::<_, Infallible>(())
         };
+
         let Ok(is_held) = self.hold_until_named(look);
+
         if !is_held {
             std::thread::sleep(self.lasts);
         }
+
         InjectionOutcome::Installed
     }
 
@@ -61,25 +64,32 @@ impl<'a> FaultInjection<'a> {
         let Some(diagnosis) = self.diagnosis() else {
             return Ok(false);
         };
+
         let known = self.history.count();
         let began = self.history.now();
         self.is_held.set(true);
+
         if self.judges_outages {
             outage::wait_until_sent(self.history, self.stop);
+
             self.history.since(
                 began,
                 EntryOutcome::Ok,
                 HistoryFact::Lasted(diagnosis::of_outage(diagnosis)),
             );
+
             return Ok(true);
         }
+
         while self.history.now() <= began + DELAY_MAX
             && named_after(&self.history.after(known), began, &diagnosis).is_none()
         {
             step()?;
         }
+
         self.history
             .since(began, EntryOutcome::Ok, HistoryFact::Held(diagnosis));
+
         Ok(true)
     }
 
@@ -100,6 +110,7 @@ impl<'a> FaultInjection<'a> {
         } else {
             *range.start()
         };
+
         least + self.random.below(range.end() - least + 1)
     }
 
@@ -134,6 +145,7 @@ impl<'a> FaultInjection<'a> {
             let server = self.bed.servers.first().filter(|_| self.judges_outages);
             return self.bed.nodes().find(|host| host.name == VOLUME_HOST).or(server);
         }
+
         let node = self
             .history
             .after(0)
@@ -143,6 +155,7 @@ impl<'a> FaultInjection<'a> {
                 HistoryFact::Opened { node, .. } => Some(node),
                 _ => None,
             })?;
+
         self.bed.nodes().find(|host| host.name == node)
     }
 
@@ -150,10 +163,12 @@ impl<'a> FaultInjection<'a> {
     pub fn volume_host(&mut self) -> Option<&'a TestbedHost> {
         let holder = self.holder()?;
         let all = self.bed.nodes().collect::<Vec<_>>();
+
         let host = all
             .get(self.random.below(2 * all.len() as u64) as usize)
             .copied()
             .unwrap_or(holder);
+
         Some(self.note(if self.judges_outages { holder } else { host }))
     }
 
@@ -169,13 +184,16 @@ impl<'a> FaultInjection<'a> {
 
     fn victims_up_to(&mut self, count_max: usize) -> Vec<&'a TestbedHost> {
         let mut servers = self.shuffled();
+
         if self.random.below(2) == 0 {
             let leader = self.bed.leader();
             servers.sort_by_key(|server| Some(*server) != leader);
         }
+
         if self.random.below(6) > 0 {
             servers.truncate(servers.len() / 2);
         }
+
         servers
             .into_iter()
             .take(count_max)
@@ -196,18 +214,23 @@ impl<'a> FaultInjection<'a> {
         meanwhile: impl FnOnce(&mut Self) -> Result<InjectionOutcome>,
     ) -> Result<InjectionOutcome> {
         let table = format!("ip chaos{}", self.random.draw());
+
         for (host, rule) in rules {
             let chain = format!("add chain {table} input {{ type filter hook input priority -300; }}");
+
             run(host.command("nft").arg(format!(
                 "add table {table}; {chain}; add rule {table} input {rule} drop"
             )))?;
         }
+
         let effect = meanwhile(self);
+
         for (host, _) in rules {
             run(host
                 .command("nft")
                 .arg(format!("add table {table}; delete table {table}")))?;
         }
+
         effect
     }
 }

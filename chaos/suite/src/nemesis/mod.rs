@@ -56,14 +56,18 @@ impl Nemesis<'_> {
     /// Returns when the time of the plan is over and all faults are healed.
     pub fn run(&self) -> Result<()> {
         let began = Instant::now();
+
         if self.plan.is_in_turn() {
             return self.in_turn(began);
         }
+
         let hosts = Mutex::new(());
+
         let lane = |is_mild| {
             self.lane(began, is_mild, &hosts)
                 .inspect_err(|_| self.stop.cancel())
         };
+
         std::thread::scope(|scope| {
             let mild = scope.spawn(|| lane(true));
             lane(false).and(mild.join().ok().context("a nemesis panicked")?)
@@ -73,6 +77,7 @@ impl Nemesis<'_> {
     /// Installs one fault at a time, and waits after its repair until the status is healthy or has had its time.
     fn in_turn(&self, began: Instant) -> Result<()> {
         self.sleep_until(began + Duration::from_millis(self.plan.time_ms));
+
         for step in self.plan.steps.iter().take_while(|_| !self.stop.is_cancelled()) {
             if self
                 .perform(step)
@@ -81,10 +86,12 @@ impl Nemesis<'_> {
             {
                 self.await_health();
             }
+
             [false, true]
                 .into_iter()
                 .try_for_each(|is_mild| self.find_crashes(is_mild))?;
         }
+
         Ok(())
     }
 
@@ -93,13 +100,17 @@ impl Nemesis<'_> {
         if self.plan.judges_outages() {
             return outage::wait_until_settled(self.history, self.stop);
         }
+
         let end = self.history.now() + DELAY_MAX;
+
         loop {
             let is_over = !self.sleep_until(Instant::now() + RESPITE) || self.history.now() > end;
             let history = self.history.after(0);
+
             let Some(episode) = FaultEpisode::all(&history).pop() else {
                 return;
             };
+
             if is_over || episode.healthy_after().is_some() {
                 return eprintln!("{}", episode.cells().join("  "));
             }
@@ -110,6 +121,7 @@ impl Nemesis<'_> {
     fn lane(&self, began: Instant, is_mild: bool, hosts: &Mutex<()>) -> Result<()> {
         let lock_if = |needs: bool| needs.then(|| hosts.lock().expect("no panic while the lock is held"));
         let end = began + Duration::from_millis(self.plan.time_ms);
+
         for step in self
             .plan
             .steps
@@ -117,14 +129,18 @@ impl Nemesis<'_> {
             .filter(|step| step.fault.is_mild() == is_mild)
         {
             let due = (began + Duration::from_millis(step.at_ms)).max(Instant::now() + RESPITE);
+
             if due > end || !self.sleep_until(due) {
                 break;
             }
+
             let _hosts = lock_if(is_mild || step.fault.stops_a_host());
             self.find_crashes(is_mild)?;
+
             self.perform(step)
                 .with_context(|| format!("fault {}", step.fault.name()))?;
         }
+
         self.sleep_until(end);
         let _hosts = lock_if(is_mild);
         self.find_crashes(is_mild)
@@ -135,17 +151,20 @@ impl Nemesis<'_> {
         while Instant::now() < due && !self.stop.is_cancelled() {
             std::thread::sleep(Duration::from_millis(50));
         }
+
         !self.stop.is_cancelled()
     }
 
     /// Only mild faults kill agents, and only the others kill servers.
     fn find_crashes(&self, is_mild: bool) -> Result<()> {
         let began = self.history.now();
+
         let exited = if is_mild {
             self.bed.revive(self.bed.agents.iter())
         } else {
             self.bed.revive(self.bed.voters())
         };
+
         for host in exited? {
             self.history.since(
                 began,
@@ -153,6 +172,7 @@ impl Nemesis<'_> {
                 HistoryFact::Finished(format!("{} exited by itself", host.name)),
             );
         }
+
         Ok(())
     }
 
@@ -161,6 +181,7 @@ impl Nemesis<'_> {
         let began = self.history.now();
         let lasts = Duration::from_millis(step.for_ms);
         let Self { bed, history, .. } = *self;
+
         let mut injection = FaultInjection {
             bed,
             history,
@@ -173,18 +194,22 @@ impl Nemesis<'_> {
             victims: AffectedHosts::default(),
             is_held: false.into(),
         };
+
         active().push(step.fault);
         let effect = nemesis(step.fault)(&mut injection)?;
         active().retain(|fault| *fault != step.fault);
+
         ensure!(
             effect == InjectionOutcome::Skipped || !injection.owes_hold(),
             "the fault has a diagnosis, but its nemesis has not held it"
         );
+
         let fact = HistoryFact::Fault {
             name: step.fault.name(),
             detail: injection.notes.join(", "),
             effect,
         };
+
         self.history.since(began, EntryOutcome::Ok, fact);
         Ok(effect)
     }

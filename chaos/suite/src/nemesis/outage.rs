@@ -28,15 +28,18 @@ pub fn wait_until_sent(history: &HistoryRecorder, stop: &CancellationToken) {
 fn wait(history: &HistoryRecorder, stop: &CancellationToken, is_done: impl Fn(&[HistoryEntry]) -> bool) {
     let known = history.count();
     let end = history.now() + WAIT_MAX;
+
     while history.now() < end && !stop.is_cancelled() {
         std::thread::sleep(Duration::from_secs(1));
         let new = history.after(known);
         let mut visits = new.iter().rev().filter(|entry| entry.fact == HistoryFact::Served);
         let Some(last) = visits.next() else { continue };
+
         let first = visits
             .take_while(|visit| visit.outcome == last.outcome)
             .last()
             .unwrap_or(last);
+
         if is_done(&new) || last.ended - first.began >= if last.is_ok() { UNAFFECTED } else { SILENCE_MAX } {
             return;
         }

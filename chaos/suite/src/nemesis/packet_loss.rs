@@ -9,6 +9,7 @@ pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     let host = injection.server();
     let percent = injection.strength(5..=30, 30);
     injection.notes.push(format!("{percent} %"));
+
     let senders = sent_by(
         injection
             .bed
@@ -16,6 +17,7 @@ pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
             .chain(&injection.bed.witness)
             .filter(|other| *other != host),
     );
+
     injection.dropping(
         &[(host, format!("{senders} numgen random mod 100 < {percent}"))],
         |injection| Ok(injection.hold()),

@@ -31,6 +31,7 @@ pub fn bridge(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
 pub fn one_way(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     let victim = injection.random.below(2) as usize;
     let is_deaf = injection.random.below(2) == 0;
+
     cut(injection, move |from, to, _| {
         victim == if is_deaf { to } else { from }
     })
@@ -65,10 +66,12 @@ fn cut(
     let Some(leader) = injection.bed.leader() else {
         return Ok(InjectionOutcome::Skipped);
     };
+
     let mut servers = injection.shuffled();
     servers.sort_by_key(|server| *server != leader);
     let count = servers.len();
     let mut rules = Vec::new();
+
     for (to, receiver) in servers.iter().enumerate() {
         for (from, sender) in servers
             .iter()
@@ -78,13 +81,16 @@ fn cut(
             injection
                 .notes
                 .push(format!("{} to {}", sender.name, receiver.name));
+
             injection
                 .victims
                 .cuts
                 .push((sender.name.clone(), receiver.name.clone()));
+
             rules.push((*receiver, packets(sender, is_cut(to, from, count))));
         }
     }
+
     injection.dropping(&rules, |injection| Ok(injection.hold()))
 }
 

@@ -8,12 +8,16 @@ use crate::history::InjectionOutcome;
 
 pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     let victims = injection.stopped();
+
     victims
         .iter()
         .for_each(|host| injection.bed.signal(host, Signal::SIGSTOP));
+
     let effect = injection.hold();
+
     victims
         .iter()
         .for_each(|host| injection.bed.signal(host, Signal::SIGCONT));
+
     Ok(effect)
 }

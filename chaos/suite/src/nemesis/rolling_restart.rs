@@ -9,5 +9,6 @@ pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     for host in injection.shuffled() {
         injection.bed.start(&[injection.note(host)])?;
     }
+
     Ok(InjectionOutcome::Installed)
 }

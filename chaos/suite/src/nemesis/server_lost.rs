@@ -29,7 +29,9 @@ pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     let Some(pair) = ServerPair::of(injection)? else {
         return Ok(InjectionOutcome::Skipped);
     };
+
     pair.lose_leader(injection)?;
+
     pair.restart_leader(injection)
         .map(|()| InjectionOutcome::Installed)
 }
@@ -40,27 +42,34 @@ pub fn after_a_write(injection: &mut FaultInjection<'_>) -> Result<InjectionOutc
     let Some(pair) = ServerPair::of(injection)? else {
         return Ok(InjectionOutcome::Skipped);
     };
+
     let servers = &injection.bed.servers;
     let leader = &servers[pair.leader];
     let other = &servers[1 - pair.leader];
     let rules = [(leader, sent_by([other])), (other, sent_by([leader]))];
+
     let effect = injection.dropping(&rules, |injection| {
         let began = injection.history.now();
         let element = injection.history.now();
+
         let adding = pair.servers.send(
             pair.leader,
             WorkloadRequest::post(OBJECTS, config_map(element, element)),
         );
+
         let is_added = matches!(
             pair.runtime.block_on(async { timeout(ANSWER_MAX, adding).await }),
             Ok(Ok((201, _)))
         );
+
         let ended = injection.history.now();
+
         let outcome = if is_added {
             EntryOutcome::Ok
         } else {
             EntryOutcome::Unknown
         };
+
         injection.history.record(HistoryEntry {
             began,
             ended,
@@ -68,13 +77,16 @@ pub fn after_a_write(injection: &mut FaultInjection<'_>) -> Result<InjectionOutc
             outcome,
             fact: HistoryFact::Add(element),
         });
+
         pair.lose_leader(injection)?;
+
         Ok(if is_added {
             InjectionOutcome::Installed
         } else {
             InjectionOutcome::Indeterminate
         })
     })?;
+
     pair.restart_leader(injection).map(|()| effect)
 }
 
@@ -90,9 +102,11 @@ impl ServerPair {
     fn of(injection: &mut FaultInjection<'_>) -> Result<Option<Self>> {
         let bed = injection.bed;
         let is_pair = bed.witness.is_some() && bed.servers.len() == 2;
+
         let Some(leader) = is_pair.then(|| bed.leader()).flatten() else {
             return Ok(None);
         };
+
         Ok(Some(Self {
             servers: RemoteServers::new(ApiAccess::read(&bed.kubeconfig())?, &bed.clients, &bed.servers),
             runtime: tokio::runtime::Builder::new_current_thread()
@@ -110,9 +124,11 @@ impl ServerPair {
         injection.notes.push(signal.to_string());
         let began = history.now();
         bed.signal(&bed.servers[self.leader], signal);
+
         let is_back = self
             .runtime
             .block_on(async { timeout(PROBES_MAX, self.probe()).await });
+
         history.since(
             began,
             if is_back == Ok(true) {
@@ -122,20 +138,25 @@ impl ServerPair {
             },
             HistoryFact::Interruption,
         );
+
         bed.kill(&bed.servers[self.leader])?;
+
         let led = wait("the other server leads", || {
             bed.leads(&bed.servers[1 - self.leader])
         });
+
         let outcome = if led.is_ok() {
             EntryOutcome::Ok
         } else {
             EntryOutcome::Failed
         };
+
         history.since(
             began,
             outcome,
             HistoryFact::Finished("the other server leads".into()),
         );
+
         Ok(())
     }
 
@@ -146,7 +167,9 @@ impl ServerPair {
             let request = WorkloadRequest::post("/api/v1/namespaces/default/configmaps", object);
             matches!(self.servers.send(1 - self.leader, request).await, Ok((201, _)))
         };
+
         let attempts = (0..).take_while(|attempt| PROBE_INTERVAL * *attempt < PROBES_MAX);
+
         attempts
             .map(write)
             .collect::<FuturesUnordered<_>>()

@@ -10,6 +10,7 @@ pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     let Some(kontiki) = injection.bed.kontiki() else {
         return Ok(InjectionOutcome::Skipped);
     };
+
     let host = injection.server();
     let millis = injection.strength(20..=499, 250);
     injection.notes.push(format!("{millis} ms"));

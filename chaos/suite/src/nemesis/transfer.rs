@@ -9,9 +9,11 @@ pub fn inject(injection: &mut FaultInjection<'_>) -> Result<InjectionOutcome> {
     let Some(kontiki) = injection.bed.kontiki() else {
         return Ok(InjectionOutcome::Skipped);
     };
+
     let Some(leader) = injection.bed.leader() else {
         return Ok(InjectionOutcome::Skipped);
     };
+
     Ok(
         match kontiki.member(injection.note(leader), &["transfer-leader"]) {
             Ok(answer) if answer.contains("transferred") => InjectionOutcome::Installed,

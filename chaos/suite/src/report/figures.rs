@@ -21,6 +21,7 @@ pub struct RunStatistics<'a> {
 pub fn volume_operations(history: &[HistoryEntry]) -> [(&'static str, usize, usize); 4] {
     let mut counts = ["backup", "move", "restore", "recovery"].map(|name| (name, 0, 0));
     let load = load(history);
+
     for entry in history
         .iter()
         .filter(|entry| (load.0..load.1).contains(&entry.began))
@@ -32,9 +33,11 @@ pub fn volume_operations(history: &[HistoryEntry]) -> [(&'static str, usize, usi
             HistoryFact::Operated(VolumeSubcommand::Recover) => 3,
             _ => continue,
         }];
+
         *completed += usize::from(entry.is_ok());
         *all += 1;
     }
+
     counts
 }
 
@@ -43,18 +46,23 @@ pub fn interruptions(history: &[HistoryEntry]) -> Vec<Vec<String>> {
     let all = history
         .iter()
         .filter(|entry| entry.fact == HistoryFact::Interruption);
+
     let mut times: Vec<RunMicros> = all.map(|entry| entry.ended - entry.began).collect();
     times.sort_unstable();
+
     let Some(longest) = times.last() else {
         return Vec::new();
     };
+
     let millis = |time: RunMicros| format!("{} ms", time / 1_000);
     let in_time = times.partition_point(|time| *time <= 3 * SECOND);
+
     let rows = [
         ("writes back, median", millis(times[times.len() / 2])),
         ("writes back, longest", millis(*longest)),
         ("writes back within 3 s", format!("{in_time} of {}", times.len())),
     ];
+
     rows.map(|(name, value)| vec![name.to_owned(), value]).into()
 }
 
@@ -68,16 +76,21 @@ fn load(history: &[HistoryEntry]) -> Interval {
 impl<'a> RunStatistics<'a> {
     pub fn of(history: &'a [HistoryEntry]) -> Self {
         let load = load(history);
+
         let is_request =
             |entry: &&HistoryEntry| entry.server.is_some() && (load.0..load.1).contains(&entry.began);
+
         let requests: Vec<&HistoryEntry> = history.iter().filter(is_request).collect();
+
         let mut successes: Vec<RunMicros> = requests
             .iter()
             .filter(|entry| entry.is_ok())
             .map(|entry| entry.ended)
             .collect();
+
         successes.sort_unstable();
         let mut faults: BTreeMap<&str, Vec<_>> = BTreeMap::new();
+
         for entry in history {
             if let HistoryFact::Fault { name, effect, .. } = &entry.fact {
                 faults
@@ -86,6 +99,7 @@ impl<'a> RunStatistics<'a> {
                     .push((*effect, (entry.began, entry.ended)));
             }
         }
+
         Self {
             requests,
             successes,
@@ -101,12 +115,14 @@ impl<'a> RunStatistics<'a> {
         let mut count = 0;
         let mut time = 0;
         let mut reached = 0;
+
         for (from, to) in intervals {
             let from = from.max(reached);
             reached = to.max(from);
             count += before(reached) - before(from);
             time += reached - from;
         }
+
         count as f64 * SECOND as f64 / time.max(1) as f64
     }
 
@@ -121,9 +137,11 @@ impl<'a> RunStatistics<'a> {
             .filter(|fault| fault.0 != InjectionOutcome::Skipped)
             .map(|fault| fault.1)
             .collect();
+
         if intervals.is_empty() || self.calm_rate() == 0.0 {
             return "-".to_owned();
         }
+
         format!("{:.0} %", 100.0 * self.rate(intervals) / self.calm_rate())
     }
 
@@ -135,11 +153,13 @@ impl<'a> RunStatistics<'a> {
                 .count()
                 .to_string()
         };
+
         let successful = self.requests.iter().filter(|entry| entry.is_ok());
         let mut latencies: Vec<RunMicros> = successful.map(|entry| entry.ended - entry.began).collect();
         latencies.sort_unstable();
         let millis = |time: Option<RunMicros>| format!("{:.1} ms", time.unwrap_or_default() as f64 / 1e3);
         let latency = |percent| millis(latencies.get(latencies.len() * percent / 100_usize).copied());
+
         let rows = [
             ("ok", count(EntryOutcome::Ok)),
             ("failed, with conflicts", count(EntryOutcome::Failed)),
@@ -153,24 +173,28 @@ impl<'a> RunStatistics<'a> {
                 millis(self.successes.windows(2).map(|pair| pair[1] - pair[0]).max()),
             ),
         ];
+
         rows.map(|(name, value)| vec![name.to_owned(), value]).into()
     }
 
     pub fn faults(&self) -> Vec<Vec<String>> {
         let rows = self.faults.iter().map(|(name, all)| {
             let count = |effect| all.iter().filter(|fault| fault.0 == effect).count().to_string();
+
             let counts = [
                 InjectionOutcome::Installed,
                 InjectionOutcome::Skipped,
                 InjectionOutcome::Indeterminate,
             ]
             .map(count);
+
             [(*name).to_owned()]
                 .into_iter()
                 .chain(counts)
                 .chain([self.share(all.iter())])
                 .collect()
         });
+
         rows.collect()
     }
 }

@@ -23,10 +23,12 @@ impl AdminConsole {
     async fn output(&self, server: usize, words: &[&str]) -> Result<Output> {
         let (client, server) = &self.pairs[server];
         let mut command = tokio::process::Command::from(client.command(tests::cluster::kontiki()?));
+
         command
             .args(words)
             .args(["--server", &server.url(), "--data-dir"])
             .arg(self.folder.join("server-0"));
+
         command.stdin(Stdio::null()).kill_on_drop(true);
         Ok(tokio::time::timeout(COMMAND_MAX, command.output()).await??)
     }
@@ -36,6 +38,7 @@ impl AdminCommands for AdminConsole {
     fn run<'a>(&'a self, server: usize, words: &'a [&'a str]) -> BoxFuture<'a, CommandExit> {
         Box::pin(async move {
             let command = format!("kontiki {} on {}", words.join(" "), self.pairs[server].1.name);
+
             match self.output(server, words).await {
                 Ok(Output {
                     status,

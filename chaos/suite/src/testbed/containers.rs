@@ -28,9 +28,11 @@ impl ContainerObserver {
         let command = std::fs::read_to_string(process.join("cmdline")).ok()?;
         let pod = command.split('\0').skip_while(|word| *word != IDENTITY).nth(1)?;
         let cgroup = std::fs::read_to_string(process.join("cgroup")).ok()?;
+
         let own = cgroup
             .lines()
             .find(|line| line.contains(&format!("/{}/", self.cluster)))?;
+
         Some((pod.to_owned(), own.rsplit('/').next()?.to_owned()))
     }
 }
@@ -42,14 +44,17 @@ impl NodeObserver for ContainerObserver {
             .flatten()
             .flatten()
             .map(|entry| entry.path());
+
         let found: Vec<PathBuf> = processes
             .filter(|process| self.identity(process).is_some())
             .collect();
+
         // Those that a second look finds again were running at the same time: between the two looks.
         let running: BTreeSet<_> = found
             .iter()
             .filter_map(|process| self.identity(process))
             .collect();
+
         running.into_iter().map(|(pod, _)| pod).collect()
     }
 
@@ -69,11 +74,13 @@ impl NodeObserver for ContainerObserver {
                 .client
                 .connect(&self.nodes[attempt as usize % self.nodes.len()], NODE_PORT)
                 .await?;
+
             stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await?;
             let mut answer = String::new();
             stream.read_to_string(&mut answer).await?;
             anyhow::Ok(answer.ends_with("works\n"))
         };
+
         Box::pin(async move {
             if matches!(tokio::time::timeout(VISIT_MAX, asking).await, Ok(Ok(true))) {
                 EntryOutcome::Ok

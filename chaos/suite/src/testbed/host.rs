@@ -39,6 +39,7 @@ impl TestbedHost {
             address: Ipv4Addr::new(172, 30, 0, first as u8 + index),
             namespace: format!("{switch}-{role}-{index}"),
         };
+
         (0..count).map(host).collect()
     }
 
@@ -73,12 +74,16 @@ impl TestbedHost {
         let Self {
             namespace, address, ..
         } = self;
+
         let port = self.port();
         ip(&format!("netns add {namespace}"))?;
+
         ip(&format!(
             "-n {switch} link add {port} master br0 up type veth peer name eth0 netns {namespace}"
         ))?;
+
         ip(&format!("-n {namespace} addr add {address}/24 dev eth0"))?;
+
         ["lo", "eth0"]
             .iter()
             .try_for_each(|device| ip(&format!("-n {namespace} link set {device} up")))
@@ -100,11 +105,13 @@ impl TestbedHost {
 
     pub fn socket(&self) -> Result<TcpSocket> {
         let namespace = std::fs::File::open(format!("/run/netns/{}", self.namespace))?;
+
         // A socket stays in the namespace of the thread that created it.
         let thread = std::thread::spawn(move || {
             setns(namespace, CloneFlags::CLONE_NEWNET)?;
             TcpSocket::new_v4()
         });
+
         Ok(thread.join().ok().context("a thread panicked")??)
     }
 }

@@ -28,6 +28,7 @@ pub const CLOCK: &str = "clock";
 pub const SYNC: &str = "sync";
 /// The file with the address that a server gets at its next start.
 pub const ADDRESS: &str = "address";
+
 /// A library that keeps the other two out of the programs that a server starts, such as `mount`. libfaketime names its shared
 /// memory after the process id, which is not unique among the hosts, and ends a program whose name is taken.
 const UNINHERITED: &str = r#"#include <stdlib.h>
@@ -56,21 +57,27 @@ impl KontikiProcesses {
                 "cannot run a cluster: {reason}; as root, `sh .ci/deps node disks network` installs what is needed"
             );
         }
+
         let create = if has_witness {
             LocalCluster::create_with_witness
         } else {
             LocalCluster::create_hosts
         };
+
         let local = create("chaos", servers, agents)?;
+
         let clock = faketime()
             .context("checked above")?
             .with_file_name("libfaketimeMT.so.1");
+
         let [source, uninherited] = ["uninherited.c", "uninherited.so"].map(|name| local.folder().join(name));
         std::fs::write(&source, UNINHERITED)?;
+
         run(Command::new("cc")
             .args(["-shared", "-fPIC", "-o"])
             .arg(&uninherited)
             .arg(source))?;
+
         let libraries = [build_sick_library(&local.folder())?, clock, uninherited];
         let preloaded = libraries.map(|library| library.display().to_string()).join(" ");
         Ok(Self { local, preloaded })
@@ -105,6 +112,7 @@ impl KontikiProcesses {
     pub fn equip(&self, host: &TestbedHost) -> Result<()> {
         self.set(host, CLOCK, "+0")?;
         std::fs::File::create(self.file(host, "disk"))?.set_len(DISK_BYTES)?;
+
         self.script(
             host,
             &format!("{MKFS} -d $data disk && mount -o loop disk $data && chmod 700 $data"),
@@ -114,6 +122,7 @@ impl KontikiProcesses {
     /// Mounts the image `volumes.disk` on the empty [`VOLUMES`] of a stopped host.
     pub fn equip_for_volumes(&self, host: &TestbedHost) -> Result<()> {
         std::fs::File::create(self.file(host, "volumes.disk"))?.set_len(VOLUME_DISK_BYTES)?;
+
         self.script(
             host,
             &format!("{MKFS} volumes.disk && mkdir -p {VOLUMES} && mount -o loop volumes.disk {VOLUMES}"),
@@ -124,6 +133,7 @@ impl KontikiProcesses {
     pub fn equip_destination(&self) -> Result<()> {
         std::fs::create_dir(self.shared(DESTINATION))?;
         std::fs::File::create(self.shared("destination.disk"))?.set_len(DISK_BYTES)?;
+
         self.script_on_machine(&format!(
             "{MKFS} destination.disk && mount -o loop destination.disk {DESTINATION}"
         ))
@@ -137,27 +147,35 @@ impl KontikiProcesses {
     /// Kills all processes of a host that has a disk for volumes. Its disks drop what was not synced, and its volumes are unmounted.
     pub fn cut_power(&self, host: &TestbedHost) -> Result<()> {
         self.local.on_host(&["kill", "--containers"], &host.name)?;
+
         // The /proc of the host has ended with its process 1. The next start replaces this one too.
         self.script_without_init(host, "mount -t proc proc /proc")?;
         let mut disks = vec![("volumes.disk", VOLUMES)];
         disks.extend(self.file(host, "disk").exists().then_some(("disk", "server")));
         let script = |script: String| self.script_without_init(host, &script);
+
         disks
             .iter()
             .try_for_each(|(_, directory)| script(format!("xfs_io -x -c shutdown {directory}")))?;
+
         let of_pods =
             "findmnt -rn -o TARGET,SOURCE | grep '^/var/lib/kubelet/pods/.* /dev/loop' | cut -d' ' -f1";
+
         script(format!("{of_pods} | sort -r | xargs -r -n1 umount"))?;
+
         for (image, directory) in disks {
             // The kernel releases the loop devices of the volumes in the background.
             wait("the disk is unmounted", || {
                 script(format!("umount -R \"$(realpath -ms {directory})\"")).is_ok()
             })?;
+
             wait("the disk is released", || {
                 script(format!("[ -z \"$(losetup -j {image})\" ]")).is_ok()
             })?;
+
             script(format!("mount -o loop {image} {directory}"))?;
         }
+
         Ok(())
     }
 
@@ -179,6 +197,7 @@ impl KontikiProcesses {
 
     fn script_in(&self, namespaces: &[&str], host: &TestbedHost, script: &str) -> Result<()> {
         let script = format!("cd \"$0\" && data={} && {script}", host.data());
+
         run(Command::new("nsenter")
             .args(namespaces)
             .args(["sh", "-c", &script])
@@ -205,6 +224,7 @@ impl KontikiProcesses {
         let list: Value = serde_json::from_str(&self.member(asked, &["list", "-o", "json"])?)?;
         let mut members = list["members"].as_array().context("a list of members")?.iter();
         let member = members.find(|member| member["address"] == format!("{}:6444", of.address));
+
         Ok(member
             .and_then(|member| member["role"].as_str())
             .map(str::to_owned))
@@ -227,32 +247,40 @@ impl ProductProcesses for KontikiProcesses {
         let id = std::fs::read_to_string(self.file(host, "kontiki.pid"))
             .ok()
             .and_then(|id| id.trim().parse().ok());
+
         // The id of a killed process may have been given to another one.
         let is_ours = |id: &i32| {
             let command = std::fs::read_to_string(format!("/proc/{id}/cmdline")).unwrap_or_default();
             command.contains(&format!("{}\0--host\0{}\0", self.name(), host.name))
         };
+
         id.filter(is_ours).map(Pid::from_raw).into_iter().collect()
     }
 
     fn restart(&self, host: &TestbedHost) -> Result<()> {
         let mut command = self.local.for_host(&["restart"], &host.name)?;
+
         if let Ok(address) = std::fs::read_to_string(self.file(host, ADDRESS)) {
             command.env("KONTIKI_LOCAL_SERVER_ADDRESS", address);
         }
+
         if self.file(host, CLOCK).exists() {
             command
                 .env("LD_PRELOAD", &self.preloaded)
                 .env("SICK_DISK", self.file(host, SYNC));
+
             command.env("FAKETIME_TIMESTAMP_FILE", self.file(host, CLOCK));
+
             let switches = [
                 "FAKETIME_CACHE_DURATION",
                 "FAKETIME_DONT_FAKE_MONOTONIC",
                 "FAKETIME_DISABLE_SHM",
                 "NO_FAKE_STAT",
             ];
+
             command.envs(switches.map(|name| (name, "1")));
         }
+
         run(&mut command).map(drop)
     }
 

@@ -52,10 +52,12 @@ impl Testbed {
             Some(programs) => Product::Upstream(UpstreamProcesses::new(programs, servers)?),
             None => Product::Kontiki(KontikiProcesses::create(servers, has_witness, agents)?),
         };
+
         let (switch, agents) = match &product {
             Product::Kontiki(kontiki) => (kontiki.switch(), agents),
             Product::Upstream(upstream) => (upstream.switch.clone(), 0),
         };
+
         let bed = Self {
             product,
             servers: TestbedHost::several(&switch, "server", 1, servers),
@@ -65,13 +67,16 @@ impl Testbed {
             spare: TestbedHost::several(&switch, "spare", SPARE, 1).remove(0),
             switch,
         };
+
         for host in bed.clients.iter().chain([&bed.spare]) {
             host.plug_into(&bed.switch)?;
         }
+
         if let Some(kontiki) = bed.kontiki() {
             bed.voters()
                 .try_for_each(|host| bed.kill(host).and_then(|()| kontiki.equip(host)))?;
         }
+
         bed.start(&bed.voters().collect::<Vec<_>>())?;
         Ok(bed)
     }
@@ -80,6 +85,7 @@ impl Testbed {
     pub fn add_volume_disks(&self, kontiki: &KontikiProcesses) -> Result<()> {
         self.nodes()
             .try_for_each(|host| self.kill(host).and_then(|()| kontiki.equip_for_volumes(host)))?;
+
         kontiki.equip_destination()?;
         self.start(&self.nodes().collect::<Vec<_>>())
     }
@@ -91,6 +97,7 @@ impl Testbed {
             .cloned()
             .zip(self.servers.iter().cloned())
             .collect();
+
         AdminConsole {
             folder: self.processes().folder(),
             pairs,
@@ -150,6 +157,7 @@ impl Testbed {
                 .iter()
                 .map(|host| scope.spawn(|| self.processes().restart(host)))
                 .collect();
+
             threads
                 .into_iter()
                 .try_for_each(|thread| thread.join().ok().context("a thread panicked")?)
@@ -166,6 +174,7 @@ impl Testbed {
                 .try_for_each(|host| upstream.complete(host))
                 .map(|()| Vec::new());
         }
+
         let exited: Vec<&TestbedHost> = hosts.filter(|host| !self.runs(host)).collect();
         self.start(&exited).map(|()| exited)
     }
@@ -189,6 +198,7 @@ impl Testbed {
                 .into_iter()
                 .flatten()
                 .flatten();
+
             for file in files.filter(|file| {
                 file.path()
                     .extension()
@@ -200,6 +210,7 @@ impl Testbed {
                 )?;
             }
         }
+
         Ok(())
     }
 }

@@ -26,6 +26,7 @@ pub struct RemoteServers {
 impl RemoteServers {
     pub fn new(access: ApiAccess, clients: &[TestbedHost], servers: &[TestbedHost]) -> Self {
         let pairs = clients.iter().cloned().zip(servers.iter().cloned()).collect();
+
         Self {
             access,
             pairs,
@@ -52,15 +53,19 @@ impl ApiServers for RemoteServers {
     fn send(&self, server: usize, request: WorkloadRequest) -> BoxFuture<'_, ServerReply> {
         Box::pin(async move {
             let kept = self.idle(server).pop();
+
             let mut api = match kept {
                 Some(api) => api,
                 None => self.connect(server).await.map_err(|_| NoReplyError::NotSent)?,
             };
+
             let Ok(answer) = api.exchange(request.to_http()).await else {
                 self.idle(server).clear();
                 return Err(NoReplyError::Unanswered);
             };
+
             self.idle(server).push(api);
+
             Ok((
                 answer.status().as_u16(),
                 serde_json::from_slice(answer.body()).unwrap_or_default(),
@@ -71,6 +76,7 @@ impl ApiServers for RemoteServers {
     fn watch(&self, server: usize, path: String) -> BoxFuture<'_, Option<BoxStream<'static, Value>>> {
         Box::pin(async move {
             let watch = self.connect(server).await.ok()?.watch(&path).await.ok()?;
+
             Some(
                 unfold(watch, |mut watch| async {
                     Some((watch.next().await.ok()??, watch))

@@ -11,11 +11,13 @@ pub fn run(command: &mut Command) -> Result<String> {
         .stdin(Stdio::null())
         .output()
         .with_context(|| format!("cannot run {command:?}"))?;
+
     ensure!(
         output.status.success(),
         "{command:?} failed: {}",
         String::from_utf8_lossy(&output.stderr).trim()
     );
+
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 

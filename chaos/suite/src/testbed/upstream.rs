@@ -16,6 +16,7 @@ use super::host::{API_PORT, ProductProcesses, TestbedHost};
 use super::shell::{ip, run, wait};
 
 const ETCD: &str = "http://127.0.0.1:2379";
+
 const CERTIFICATE: &str = "req -x509 -newkey rsa:2048 -nodes -days 2 -subj /CN=upstream -keyout key -out certificate \
                            -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=critical,CA:FALSE";
 
@@ -35,10 +36,12 @@ impl UpstreamProcesses {
             .join("etcd")
             .metadata()
             .with_context(|| format!("no etcd in {}", programs.display()))?;
+
         let switch = format!("upstream-chaos-{}", std::process::id());
         let hosts = TestbedHost::several(&switch, "server", 1, servers);
         let programs = programs.canonicalize()?;
         let folder = tempfile::tempdir()?;
+
         let upstream = Self {
             switch,
             hosts,
@@ -46,25 +49,31 @@ impl UpstreamProcesses {
             running: Mutex::default(),
             folder,
         };
+
         let switch = &upstream.switch;
         let folder = upstream.folder();
         ip(&format!("netns add {switch}"))?;
         ip(&format!("-n {switch} link add br0 up type bridge"))?;
+
         for host in &upstream.hosts {
             host.plug_into(switch)?;
             std::fs::create_dir(folder.join(&host.name))?;
         }
+
         run(Command::new("openssl")
             .args(CERTIFICATE.split_whitespace())
             .current_dir(&folder))?;
+
         std::fs::write(
             folder.join("tokens"),
             format!("{TOKEN},admin,admin,system:masters\n"),
         )?;
+
         std::fs::write(
             folder.join("kubeconfig"),
             kubeconfig_text(API_PORT, &std::fs::read(folder.join("certificate"))?),
         )?;
+
         Ok(upstream)
     }
 
@@ -74,6 +83,7 @@ impl UpstreamProcesses {
             .iter()
             .map(|host| format!("{}=http://{}:2380", host.name, host.address))
             .collect();
+
         [
             format!(
                 "etcd --name={name} --data-dir={name}/etcd --listen-client-urls={ETCD} --advertise-client-urls={ETCD} \
@@ -102,17 +112,20 @@ impl UpstreamProcesses {
     pub fn complete(&self, host: &TestbedHost) -> Result<()> {
         for (position, line) in self.commands(host).iter().enumerate() {
             let (program, flags) = line.split_once(' ').context("a program with flags")?;
+
             if let std::collections::btree_map::Entry::Vacant(place) =
                 self.running().entry((host.name.clone(), position))
             {
                 let mut command = host.command(self.programs.join(program));
                 command.args(flags.split_whitespace()).current_dir(self.folder());
+
                 place.insert(Process::spawn(
                     &mut command,
                     &self.folder().join(&host.name).join(format!("{program}.log")),
                 )?);
             }
         }
+
         Ok(())
     }
 }
@@ -146,12 +159,15 @@ impl ProductProcesses for UpstreamProcesses {
                 .get(&key)
                 .map(|process| kill(id(process), Signal::SIGTERM))
                 .transpose()?;
+
             wait("a program of upstream has stopped", || {
                 !self.running().contains_key(&key)
             })?;
         }
+
         self.complete(host)?;
         let ready = format!("{}/readyz", host.url());
+
         wait("upstream's API server is ready", || {
             self.complete(host).and_then(|()| fetch(host, &ready)).is_ok()
         })
@@ -166,6 +182,7 @@ impl ProductProcesses for UpstreamProcesses {
 impl Drop for UpstreamProcesses {
     fn drop(&mut self) {
         self.hosts.iter().for_each(TestbedHost::remove);
+
         // Its creation may have failed.
         let _ = ip(&format!("netns del {}", self.switch));
     }

@@ -15,8 +15,10 @@ const OBJECT_LIFETIME: RunMicros = 10 * SECOND;
 
 pub async fn run(mut client: WorkloadClient) {
     let mut has_transactions = true;
+
     while client.goes_on(150).await {
         let object = client.history.now() / OBJECT_LIFETIME;
+
         if has_transactions && object % 2 == 1 {
             has_transactions = in_several(&mut client, object).await;
         } else {
@@ -28,6 +30,7 @@ pub async fn run(mut client: WorkloadClient) {
 async fn in_one(client: &mut WorkloadClient, object: u64) {
     let path = format!("{OBJECTS}/{object}");
     let mut read = client.send(WorkloadRequest::get(&path)).await;
+
     if read.code == 404 {
         client
             .drive(WorkloadRequest::post(
@@ -35,8 +38,10 @@ async fn in_one(client: &mut WorkloadClient, object: u64) {
                 json!({"metadata": {"name": object.to_string()}}),
             ))
             .await;
+
         return;
     }
+
     let steps = steps(client, &mut read, |body, _| body);
     let write = WorkloadRequest::put(&path, read.body.take());
     finish(client, (read, write), object, steps).await;
@@ -49,24 +54,29 @@ async fn in_several(client: &mut WorkloadClient, object: u64) -> bool {
             map["apiVersion"] = json!("v1");
             map["kind"] = json!("ConfigMap");
         }
+
         WorkloadRequest::post(
             TRANSACTIONS,
             json!({"items": maps.into_iter().map(|map| json!({verb: map})).collect::<Value>()}),
         )
     };
+
     let mut read = client
         .send(WorkloadRequest::get(&format!(
             "{OBJECTS}?labelSelector=object%3D{object}"
         )))
         .await;
+
     if read.is_ok() && items(&read.body).is_empty() {
         let map = |list| json!({"metadata": {"name": format!("{object}-{list}"), "labels": {"object": object.to_string()}}});
+
         return client
             .drive(transaction("create", (0..LISTS).map(map).collect()))
             .await
             .code
             != 404;
     }
+
     let steps = steps(client, &mut read, |body, list| &mut body["items"][list as usize]);
     let write = transaction("update", items(&read.body).to_vec());
     finish(client, (read, write), object, steps).await;
@@ -84,10 +94,12 @@ fn steps(
     } else {
         0
     };
+
     let step = |_| {
         let list = client.random.below(LISTS);
         let object = place(&mut read.body, list);
         let text = object["data"][list.to_string()].as_str().unwrap_or_default();
+
         if client.random.below(2) == 0 {
             return ListOperation::Read {
                 list,
@@ -97,10 +109,12 @@ fn steps(
                     .collect(),
             };
         }
+
         let value = client.unique();
         object["data"][list.to_string()] = format!("{text} {value}").into();
         ListOperation::Append { list, value }
     };
+
     (0..count).map(step).collect()
 }
 
@@ -122,5 +136,6 @@ async fn finish(
     } else {
         read
     };
+
     client.record(&answer, HistoryFact::Transaction { object, steps });
 }

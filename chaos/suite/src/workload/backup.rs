@@ -15,9 +15,11 @@ pub async fn run(mut client: WorkloadClient) {
 /// Returns whether the write was acknowledged.
 pub async fn write(client: &mut WorkloadClient) -> bool {
     let value = client.unique();
+
     let answer = client
         .send(WorkloadRequest::post(OBJECTS, config_map(value, value)))
         .await;
+
     client.record(&answer, HistoryFact::Saved(value));
     answer.is_ok()
 }

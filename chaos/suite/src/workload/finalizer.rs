@@ -12,8 +12,10 @@ pub async fn run(mut client: WorkloadClient) {
     while client.goes_on(300).await {
         let number = client.unique();
         let path = format!("{OBJECTS}/{number}");
+
         let finalizers =
             |all: &[&str]| WorkloadRequest::patch(&path, json!({"metadata": {"finalizers": all}}));
+
         if !client
             .drive(WorkloadRequest::post(OBJECTS, config_map(number, 0)))
             .await
@@ -22,6 +24,7 @@ pub async fn run(mut client: WorkloadClient) {
         {
             continue;
         }
+
         client.move_on();
         client.drive(WorkloadRequest::delete(&path)).await;
         client.goes_on(500).await;

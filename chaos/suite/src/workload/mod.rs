@@ -73,6 +73,7 @@ impl ChaosWorkload {
         client
             .create("/api/v1/namespaces", json!({"metadata": {"name": self.name()}}))
             .await;
+
         match self {
             Self::Register => register::prepare(client).await,
             Self::Watch => watch::prepare(client).await,

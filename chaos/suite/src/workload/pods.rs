@@ -14,6 +14,7 @@ const SETTLE_MAX: Duration = Duration::from_secs(120);
 pub fn controller(name: &str, replicas: u64, mut container: Value, grace_seconds: u64) -> Value {
     container["name"] = "main".into();
     container["image"] = "busybox:1.36".into();
+
     json!({"metadata": {"name": name}, "spec": {
         "replicas": replicas,
         "selector": {"matchLabels": {"app": name}},
@@ -28,6 +29,7 @@ pub fn controller(name: &str, replicas: u64, mut container: Value, grace_seconds
 pub async fn delete_one(client: &mut WorkloadClient, collection: &str) {
     let list = client.drive(WorkloadRequest::get(collection)).await.body;
     let all = items(&list);
+
     if let Some(chosen) = all.get(client.random.below(all.len().max(1) as u64) as usize) {
         client
             .drive(WorkloadRequest::delete(&format!("{collection}/{}", name(chosen))))

@@ -20,10 +20,13 @@ pub async fn prepare(mut client: WorkloadClient, nodes: Arc<dyn NodeObserver>) {
     let mut deployment = deployment(REPLICAS);
     deployment["spec"]["strategy"] = json!({"rollingUpdate": {"maxUnavailable": 0, "maxSurge": 1}});
     client.create(DEPLOYMENTS, deployment).await;
+
     client
         .create("/api/v1/namespaces/service/services", node_port())
         .await;
+
     client.until(&format!("{DEPLOYMENTS}/web"), is_rolled_out).await;
+
     while nodes.visit(0).await != EntryOutcome::Ok {
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
@@ -34,6 +37,7 @@ pub fn deployment(replicas: u64) -> Value {
         "command": ["sh", "-c", "echo works >/tmp/index.html; exec httpd -f -p 8080 -h /tmp"],
         "readinessProbe": {"tcpSocket": {"port": 8080}, "periodSeconds": 1, "timeoutSeconds": 5},
     });
+
     controller("web", replicas, container, 3)
 }
 
@@ -45,6 +49,7 @@ pub fn node_port() -> Value {
 
 fn is_rolled_out(deployment: &Value) -> bool {
     let status = &deployment["status"];
+
     status["observedGeneration"] == deployment["metadata"]["generation"]
         && ["replicas", "updatedReplicas", "availableReplicas"]
             .iter()
@@ -57,9 +62,11 @@ pub async fn run(mut client: WorkloadClient, nodes: Arc<dyn NodeObserver>) {
 
 async fn update(mut client: WorkloadClient) {
     let path = format!("{DEPLOYMENTS}/web");
+
     loop {
         if is_rolled_out(&client.drive(WorkloadRequest::get(&path)).await.body) {
             let metadata = json!({"annotations": {"version": client.unique().to_string()}});
+
             client
                 .drive(WorkloadRequest::patch(
                     &path,
@@ -67,10 +74,12 @@ async fn update(mut client: WorkloadClient) {
                 ))
                 .await;
         }
+
         if !client.goes_on(10_000).await {
             break;
         }
     }
+
     client.until(&path, is_rolled_out).await;
 }
 
@@ -80,10 +89,12 @@ async fn visit(mut client: WorkloadClient, nodes: Arc<dyn NodeObserver>) {
         let first = client.random.below(1_000);
         let mut outcome = EntryOutcome::Failed;
         let mut attempts = 0;
+
         while outcome == EntryOutcome::Failed && attempts < ATTEMPTS {
             outcome = nodes.visit(first + attempts).await;
             attempts += 1;
         }
+
         client
             .history
             .since(began, outcome, HistoryFact::Visit { attempts });

@@ -20,9 +20,11 @@ pub async fn prepare(mut client: WorkloadClient) {
         "command": ["sh", "-c", "sleep 100000; true", IDENTITY, "$(POD)"],
         "env": [{"name": "POD", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}],
     });
+
     client
         .create(SETS, controller("member", REPLICAS, container, 3))
         .await;
+
     ready(&mut client).await;
 }
 
@@ -36,23 +38,30 @@ async fn ready(client: &mut WorkloadClient) {
 
 pub async fn run(mut client: WorkloadClient, nodes: Arc<dyn NodeObserver>) {
     let history = client.history.clone();
+
     let observing = async {
         let mut last = Vec::new();
+
         loop {
             let running = nodes.identities();
+
             if running != last {
                 history.observe(HistoryFact::Running(running.clone()));
                 last = running;
             }
+
             tokio::time::sleep(LOOK_INTERVAL).await;
         }
     };
+
     let deleting = async {
         while client.goes_on(6_000).await {
             delete_one(&mut client, "/api/v1/namespaces/statefulset/pods").await;
         }
+
         ready(&mut client).await;
     };
+
     tokio::select! {
         () = observing => {}
         () = deleting => {}

@@ -27,44 +27,55 @@ const INTERFACES: [StatusInterface; 2] = [StatusInterface::Command, StatusInterf
 pub async fn prepare(mut client: WorkloadClient, nodes: Arc<dyn NodeObserver>) {
     let commands = nodes.commands().expect("the workload runs on real hosts only");
     let hosts = client.until("/api/v1/nodes", |_| true).await;
+
     if items(&hosts).iter().any(|node| name(node) == VOLUME_HOST) {
         create_volume(&mut client).await;
     }
+
     let destination = commands.shared(DESTINATION).display().to_string();
+
     for verb in ["schedule", "create"] {
         loop {
             let exit = commands.run(0, &["backup", verb, &destination]).await;
+
             client.history.since(
                 client.history.now(),
                 exit.outcome(),
                 HistoryFact::Request(exit.text.clone()),
             );
+
             if exit.outcome() == EntryOutcome::Ok {
                 break;
             }
+
             sleep(RETRY).await;
         }
     }
+
     let settling = async {
         for server in 0..client.servers.count() {
             for interface in INTERFACES {
                 loop {
                     let (status, _) = ask(&client, &*commands, server, interface).await;
+
                     if status["findings"] == json!([]) {
                         break;
                     }
+
                     verify_if_advised(&*commands, server, &status).await;
                     sleep(RETRY).await;
                 }
             }
         }
     };
+
     let _ = timeout(SETTLING_MAX, settling).await;
 }
 
 pub async fn run(mut client: WorkloadClient, nodes: Arc<dyn NodeObserver>) {
     let commands = nodes.commands().expect("the workload runs on real hosts only");
     let observers = (0..client.servers.count()).flat_map(|server| INTERFACES.map(|one| (server, one)));
+
     join_all(observers.map(|(server, interface)| observe(client.fork(), &*commands, server, interface)))
         .await;
 }
@@ -73,23 +84,29 @@ pub async fn run(mut client: WorkloadClient, nodes: Arc<dyn NodeObserver>) {
 async fn create_volume(client: &mut WorkloadClient) {
     let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "32Mi"}}});
     let claim = json!({"metadata": {"name": "data"}, "spec": spec});
+
     client
         .create("/api/v1/namespaces/status/persistentvolumeclaims", claim)
         .await;
+
     let container = json!({
         "command": ["sh", "-c", "echo kept >/data/file; sync /data/file; exec sleep 99999"],
         "volumeMounts": [{"name": "data", "mountPath": "/data"}],
     });
+
     let mut set = pods::controller("user", 1, container, 1);
     let host = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": [VOLUME_HOST]});
     let preferred = json!([{"weight": 100, "preference": {"matchExpressions": [host]}}]);
     let pod = &mut set["spec"]["template"]["spec"];
     pod["affinity"] = json!({"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": preferred}});
     pod["volumes"] = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]);
+
     client
         .create("/apis/apps/v1/namespaces/status/statefulsets", set)
         .await;
+
     let runs = |pod: &Value| pod["status"]["phase"] == "Running" && pod["spec"]["nodeName"] == VOLUME_HOST;
+
     client
         .until("/api/v1/namespaces/status/pods", |list| {
             items(list).iter().any(runs)
@@ -108,6 +125,7 @@ async fn observe(
         let (status, failure) = ask(&client, commands, server, interface).await;
         let (outcome, fact) = reported(interface, &status, failure);
         let ended = client.history.now();
+
         client.history.record(HistoryEntry {
             began,
             ended,
@@ -115,9 +133,11 @@ async fn observe(
             outcome,
             fact,
         });
+
         if interface == StatusInterface::Command {
             verify_if_advised(commands, server, &status).await;
         }
+
         if !client.goes_on(PAUSE_MS).await {
             return;
         }
@@ -127,6 +147,7 @@ async fn observe(
 /// A server may begin a new backup after a fault, and the status recommends to verify each.
 async fn verify_if_advised(commands: &dyn AdminCommands, server: usize, status: &Value) {
     let mut findings = status["findings"].as_array().into_iter().flatten();
+
     if let Some(finding) = findings.find(|finding| finding["name"] == "BackupNotVerified") {
         let advice = finding["fix"]
             .as_str()
@@ -134,6 +155,7 @@ async fn verify_if_advised(commands: &dyn AdminCommands, server: usize, status: 
             .split(" --server ")
             .next()
             .unwrap_or_default();
+
         commands
             .run(server, &advice.split(' ').skip(1).collect::<Vec<_>>())
             .await;
@@ -155,10 +177,12 @@ async fn ask(
             }
             StatusInterface::Page => {
                 let mut reply = client.servers.send(server, WorkloadRequest::get(STATUS)).await;
+
                 // The server may have closed an idle connection. A browser then uses a new one.
                 if reply == Err(NoReplyError::Unanswered) {
                     reply = client.servers.send(server, WorkloadRequest::get(STATUS)).await;
                 }
+
                 match reply {
                     Ok((200, status)) => (status, String::new()),
                     other => (Value::Null, format!("{other:?}")),
@@ -166,6 +190,7 @@ async fn ask(
             }
         }
     };
+
     timeout(ANSWER_MAX, asking)
         .await
         .unwrap_or_else(|_| (Value::Null, "no answer".to_owned()))
@@ -174,6 +199,7 @@ async fn ask(
 fn reported(interface: StatusInterface, status: &Value, failure: String) -> (EntryOutcome, HistoryFact) {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let health = text(&status["health"]);
+
     let Some(all) = status["findings"].as_array() else {
         return (
             EntryOutcome::Failed,
@@ -185,11 +211,14 @@ fn reported(interface: StatusInterface, status: &Value, failure: String) -> (Ent
             },
         );
     };
+
     let findings = all.iter().map(|one| FindingKey {
         name: text(&one["name"]),
         subject: text(&one["subject"]),
     });
+
     let messages: Vec<String> = all.iter().map(|finding| text(&finding["what"])).collect();
+
     (
         EntryOutcome::Ok,
         HistoryFact::Reported {

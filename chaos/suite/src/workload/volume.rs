@@ -28,6 +28,7 @@ struct VolumeLifecycle<'a> {
 pub async fn run(mut client: WorkloadClient) {
     while !client.over.is_cancelled() {
         let number = client.unique();
+
         VolumeLifecycle {
             client: &mut client,
             number,
@@ -42,14 +43,18 @@ impl VolumeLifecycle<'_> {
     async fn play(mut self) {
         self.create_claim("").await;
         while !self.visit().await {}
+
         let Some(claim) = self.read(&self.claim_path()).await else {
             return;
         };
+
         let volume = claim["spec"]["volumeName"]
             .as_str()
             .unwrap_or_default()
             .to_owned();
+
         let path = format!("/api/v1/persistentvolumes/{volume}");
+
         for visit in 1..VISITS_MAX {
             match if visit == 1 {
                 0
@@ -65,15 +70,20 @@ impl VolumeLifecycle<'_> {
                     }
                 }
             }
+
             while !self.visit().await {}
+
             if !self.client.goes_on(1_000).await {
                 return;
             }
         }
+
         if self.client.random.below(2) == 0 {
             self.client.drive(WorkloadRequest::delete(&path)).await;
         }
+
         self.delete_claim().await;
+
         while self.read(&path).await.is_some() {
             tokio::time::sleep(LOOK_INTERVAL).await;
         }
@@ -83,35 +93,46 @@ impl VolumeLifecycle<'_> {
     async fn visit(&mut self) -> bool {
         let began = self.client.history.now();
         let value = self.client.unique();
+
         let script =
             format!("set -e; touch log; cat log >/dev/termination-log; echo {value} >>log; sync log");
+
         let container = json!({
             "name": "main", "image": "busybox:1.36", "command": ["sh", "-c", script], "workingDir": "/data",
             "volumeMounts": [{"name": "data", "mountPath": "/data"}],
         });
+
         let metadata = json!({"name": format!("pod-{value}"), "labels": {"story": self.number.to_string()}});
+
         let pod = json!({"metadata": metadata, "spec": {
             "restartPolicy": "Never", "terminationGracePeriodSeconds": 1, "containers": [container],
             "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": self.claim}}],
         }});
+
         self.client.create(PODS, pod).await;
         let has_ended = |pod: &Value| matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
+
         let pod = self
             .wait(&format!("{PODS}/pod-{value}"), has_ended)
             .await
             .unwrap_or_default();
+
         let end = &pod["status"]["containerStatuses"][0]["state"]["terminated"];
+
         let found = end["message"]
             .as_str()
             .unwrap_or_default()
             .lines()
             .filter_map(|line| line.parse().ok());
+
         let is_done = pod["status"]["phase"] == "Succeeded" && end["exitCode"] == 0;
+
         let fact = HistoryFact::Appended {
             volume: self.number,
             value,
             found: found.collect(),
         };
+
         self.client.history.since(
             began,
             if is_done {
@@ -121,6 +142,7 @@ impl VolumeLifecycle<'_> {
             },
             fact,
         );
+
         self.delete_pods().await;
         is_done
     }
@@ -129,20 +151,25 @@ impl VolumeLifecycle<'_> {
     async fn move_to_new_claim(&mut self, volume: &str, path: &str) {
         self.change(path, json!({"persistentVolumeReclaimPolicy": "Retain"}))
             .await;
+
         self.delete_claim().await;
+
         let is_kept = |volume: &Value| {
             volume["status"]["phase"] == "Released"
                 && volume["spec"]["persistentVolumeReclaimPolicy"] == "Retain"
         };
+
         self.wait(path, is_kept).await;
         self.claim = format!("claim-{}", self.client.unique());
         let reference = json!({"name": self.claim, "uid": null, "resourceVersion": null});
+
         let exists = self
             .change(
                 path,
                 json!({"claimRef": reference, "persistentVolumeReclaimPolicy": "Delete"}),
             )
             .await;
+
         // Without the volume, the claim gets an empty one, and the next pod shows the loss.
         self.create_claim(if exists { volume } else { "" }).await;
     }
@@ -151,6 +178,7 @@ impl VolumeLifecycle<'_> {
     async fn undelete(&mut self) {
         self.delete_claim().await;
         self.client.goes_on(1_000).await;
+
         while self.read(&self.claim_path()).await.is_none() {
             self.client
                 .drive(WorkloadRequest::post(
@@ -158,6 +186,7 @@ impl VolumeLifecycle<'_> {
                     Value::Null,
                 ))
                 .await;
+
             tokio::time::sleep(LOOK_INTERVAL).await;
         }
     }
@@ -166,6 +195,7 @@ impl VolumeLifecycle<'_> {
         let spec = json!({
             "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}, "volumeName": volume,
         });
+
         self.client
             .create(CLAIMS, json!({"metadata": {"name": self.claim}, "spec": spec}))
             .await;
@@ -173,14 +203,17 @@ impl VolumeLifecycle<'_> {
 
     async fn delete_claim(&mut self) {
         let path = self.claim_path();
+
         while let Some(claim) = self.read(&path).await {
             let body = json!({"preconditions": {"uid": claim["metadata"]["uid"]}});
+
             self.client
                 .drive(WorkloadRequest {
                     body,
                     ..WorkloadRequest::delete(&path)
                 })
                 .await;
+
             // A creation that arrived late would hold the claim.
             self.delete_pods().await;
             tokio::time::sleep(LOOK_INTERVAL).await;
@@ -189,6 +222,7 @@ impl VolumeLifecycle<'_> {
 
     async fn delete_pods(&mut self) {
         let own = format!("{PODS}?labelSelector=story%3D{}", self.number);
+
         for pod in items(&self.client.insist(WorkloadRequest::get(&own), None).await.body) {
             self.client
                 .drive(WorkloadRequest::delete(&format!("{PODS}/{}", name(pod))))
@@ -203,6 +237,7 @@ impl VolumeLifecycle<'_> {
             let annotations = json!({"change": self.client.unique().to_string()});
             let version = &object["metadata"]["resourceVersion"];
             let metadata = json!({"resourceVersion": version, "annotations": annotations});
+
             if self
                 .client
                 .drive(WorkloadRequest::patch(
@@ -214,8 +249,10 @@ impl VolumeLifecycle<'_> {
             {
                 return true;
             }
+
             tokio::time::sleep(LOOK_INTERVAL).await;
         }
+
         false
     }
 
@@ -223,9 +260,11 @@ impl VolumeLifecycle<'_> {
     async fn wait(&mut self, path: &str, is_wanted: impl Fn(&Value) -> bool) -> Option<Value> {
         loop {
             let object = self.read(path).await?;
+
             if is_wanted(&object) {
                 return Some(object);
             }
+
             tokio::time::sleep(LOOK_INTERVAL).await;
         }
     }
@@ -234,6 +273,7 @@ impl VolumeLifecycle<'_> {
     async fn read(&mut self, path: &str) -> Option<Value> {
         loop {
             let answer = self.client.send(WorkloadRequest::get(path)).await;
+
             match answer.code {
                 200 => return Some(answer.body),
                 404 => return None,

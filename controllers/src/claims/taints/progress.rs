@@ -29,20 +29,26 @@ impl Reconcile for TaintProgressController {
             self.0.evicted().remove(&key.name);
             return Ok(Action::AwaitChange);
         };
+
         let (reason, mut sentences) = self.describe(&rule.tree);
+
         let evicted = self
             .0
             .evicted()
             .get(&key.name)
             .filter(|(uid, _)| *uid == rule.metadata.uid)
             .map(|(_, count)| *count);
+
         sentences.extend(
             evicted.map(|count| counted(count, "pod", "pods") + " evicted since starting the controller."),
         );
+
         let is_pending = reason == "PodsPendingEviction";
+
         let old = list_at(&rule.tree, "status.conditions")
             .iter()
             .find(|condition| condition["type"] == CONDITION);
+
         let mut condition = json!({
             "type": CONDITION,
             "status": if is_pending { "True" } else { "False" },
@@ -51,10 +57,13 @@ impl Reconcile for TaintProgressController {
             "observedGeneration": rule.metadata.generation,
             "lastTransitionTime": old.map(|old| &old["lastTransitionTime"]),
         });
+
         if old != Some(&condition) {
             condition["lastTransitionTime"] = values::time::format(controller_runtime::clock::now()).into();
+
             let patch =
                 json!({ "metadata": { "uid": rule.metadata.uid }, "status": { "conditions": [condition] } });
+
             self.0
                 .client
                 .patch(
@@ -65,6 +74,7 @@ impl Reconcile for TaintProgressController {
                 )
                 .await?;
         }
+
         Ok(if is_pending {
             Action::RequeueAfter(PERIOD)
         } else {
@@ -77,16 +87,20 @@ impl TaintProgressController {
     /// The reason and the message.
     fn describe(&self, rule: &Value) -> (&'static str, Vec<String>) {
         let (devices, pods) = self.affected(rule);
+
         let namespaces = pods
             .iter()
             .map(|pod| &pod.namespace)
             .collect::<BTreeSet<_>>()
             .len();
+
         let namespaces = counted(namespaces, "namespace", "different namespaces");
+
         match str_at(rule, "spec.taint.effect") {
             "NoExecute" if pods.is_empty() => ("NotStarted", Vec::new()),
             "NoExecute" => {
                 let pods = counted(pods.len(), "pod needs", "pods need");
+
                 (
                     "PodsPendingEviction",
                     vec![format!("{pods} to be evicted in {namespaces}.")],
@@ -94,12 +108,14 @@ impl TaintProgressController {
             }
             "None" => {
                 let pods = counted(pods.len(), "pod", "pods");
+
                 let sentences = vec![
                     counted(self.published(rule), "published device", "published devices") + " selected.",
                     counted(devices, "allocated device", "allocated devices") + " selected.",
                     format!("{pods} would be evicted in {namespaces} if the effect was NoExecute."),
                     "These numbers are counted again when the rule changes.".to_owned(),
                 ];
+
                 ("NoEffect", sentences)
             }
             _ => (
@@ -115,26 +131,32 @@ impl TaintProgressController {
         taint["effect"] = "NoExecute".into();
         let mut devices = 0;
         let mut pods = BTreeSet::new();
+
         for claim in within_reach(rule, &self.0.claims) {
             for result in results(&claim).filter(|result| selects(rule, allocated(result))) {
                 devices += 1;
+
                 if plan::taint_evicts_at(result, &taint, Timestamp::UNIX_EPOCH).is_some() {
                     pods.extend(self.0.users(&claim).iter().map(|pod| pod.metadata.key()));
                 }
             }
         }
+
         (devices, pods)
     }
 
     fn published(&self, rule: &Value) -> usize {
         let slices = within_reach(rule, &self.0.slices);
+
         let devices = slices.iter().flat_map(|slice| {
             let driver = str_at(&slice.tree, "spec.driver");
             let pool = str_at(&slice.tree, "spec.pool.name");
+
             list_at(&slice.tree, "spec.devices")
                 .iter()
                 .map(move |device| [driver, pool, str_at(device, "name")])
         });
+
         devices
             .filter(|device| selects(rule, *device))
             .collect::<BTreeSet<_>>()

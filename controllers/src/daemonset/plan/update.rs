@@ -11,11 +11,14 @@ pub(super) fn plan(view: &DaemonSetView<'_>, nodes: &BTreeMap<&str, NodePods<'_>
     let total = i32::try_from(desired).unwrap_or(i32::MAX);
     let count = |number: i32| usize::try_from(number).unwrap_or(0);
     let surge = count(view.surge(total));
+
     if surge > 0 {
         return add(view, nodes, (surge, desired), plan);
     }
+
     let rolling = view.set.spec.update_strategy.rolling_update.as_ref();
     let bound = rolling.and_then(|rolling| rolling.max_unavailable.as_ref());
+
     // If no node can get a new pod, a percentage allows no deletion.
     replace(
         view,
@@ -35,16 +38,19 @@ impl<'a> NewAndOldPod<'a> {
     /// Returns `None` if there are several pods of a template. The next plan deletes the superfluous ones.
     fn of(view: &DaemonSetView<'_>, node: &NodePods<'a>) -> Option<Self> {
         let mut pair = NewAndOldPod { new: None, old: None };
+
         for pod in node.pods.iter().copied().filter(|pod| !pod.metadata.deleting()) {
             let place = if view.is_updated(pod) {
                 &mut pair.new
             } else {
                 &mut pair.old
             };
+
             if place.replace(pod).is_some() {
                 return None;
             }
         }
+
         Some(pair)
     }
 }
@@ -58,6 +64,7 @@ fn replace(
 ) {
     let mut unavailable = 0;
     let mut available = Vec::new();
+
     for node in nodes.values().filter(|node| node.runs() || !node.pods.is_empty()) {
         match NewAndOldPod::of(view, node) {
             Some(NewAndOldPod {
@@ -79,6 +86,7 @@ fn replace(
             _ => unavailable += 1,
         }
     }
+
     available.truncate(bound.saturating_sub(unavailable));
     available.into_iter().for_each(|pod| plan.delete(pod));
 }
@@ -94,13 +102,16 @@ fn add(
     let mut available = 0;
     let mut candidates = Vec::new();
     let mut leaving = Vec::new();
+
     for (name, node) in nodes {
         let Some(NewAndOldPod { new, old }) = NewAndOldPod::of(view, node) else {
             starting += 1;
             continue;
         };
+
         let is_available = old.or(new).is_some_and(|pod| view.is_available(pod));
         available += usize::from(is_available);
+
         match (new, old) {
             (_, None) => {}
             (Some(new), Some(old)) if view.is_available(new) => plan.delete(old),
@@ -112,6 +123,7 @@ fn add(
             (None, Some(_)) => plan.create.push((*name).to_owned()),
         }
     }
+
     // Pods leave nodes that are no longer selected only when others have replaced them.
     leaving.truncate(available.saturating_sub(desired));
     leaving.into_iter().for_each(|pod| plan.delete(pod));

@@ -29,10 +29,12 @@ pub(super) fn set_condition(status: &mut DeploymentStatus, mut condition: Worklo
         if old.status == condition.status && old.reason == condition.reason {
             return;
         }
+
         if old.status == condition.status {
             condition.last_transition_time = old.last_transition_time;
         }
     }
+
     status.conditions.retain(|old| old.r#type != condition.r#type);
     status.conditions.push(condition);
 }
@@ -68,9 +70,11 @@ pub(super) fn has_deadline(spec: &DeploymentSpec) -> bool {
 /// the pause.
 pub(super) fn record_pause(deployment: &Deployment, status: &mut DeploymentStatus, now: Timestamp) {
     let current = condition(status, PROGRESSING).map(|condition| condition.reason.clone());
+
     if !has_deadline(&deployment.spec) || current.as_deref() == Some(TIMED_OUT) {
         return;
     }
+
     match (deployment.spec.paused, current.as_deref() == Some(PAUSED)) {
         (true, false) => {
             set_condition(
@@ -104,6 +108,7 @@ pub(super) fn counted(
 ) -> DeploymentStatus {
     let sum = |count: fn(&ReplicaSetDraft<'_>) -> i32| sets.iter().map(|set| count(set)).sum::<i32>();
     let available = sum(|set| set.status().available_replicas);
+
     let mut status = DeploymentStatus {
         observed_generation: deployment.metadata.generation,
         replicas: sum(|set| set.status().replicas),
@@ -115,7 +120,9 @@ pub(super) fn counted(
         conditions: before.conditions.clone(),
         collision_count: before.collision_count,
     };
+
     let spec = &deployment.spec;
+
     let (value, reason, text) = if available >= spec.replicas - bounds(spec).max_unavailable {
         (
             "True",
@@ -129,16 +136,19 @@ pub(super) fn counted(
             "Deployment does not have minimum availability.",
         )
     };
+
     set_condition(
         &mut status,
         new_condition("Available", value, (reason, text.to_owned()), now),
     );
+
     status
 }
 
 /// The number of terminating pods. `None` if a set with a status does not report it.
 fn terminating(sets: &[&ReplicaSetDraft<'_>]) -> Option<i32> {
     let mut total = 0;
+
     for status in sets.iter().map(|set| set.status()) {
         match status.terminating_replicas {
             Some(count) => total += count,
@@ -146,12 +156,14 @@ fn terminating(sets: &[&ReplicaSetDraft<'_>]) -> Option<i32> {
             None => return None,
         }
     }
+
     Some(total)
 }
 
 /// Whether all replicas belong to the new set and are available.
 pub(super) fn complete(deployment: &Deployment, status: &DeploymentStatus) -> bool {
     let replicas = deployment.spec.replicas;
+
     status.updated_replicas == replicas
         && status.replicas == replicas
         && status.available_replicas == replicas
@@ -169,6 +181,7 @@ fn timed_out(spec: &DeploymentSpec, status: &DeploymentStatus, now: Timestamp) -
     let Some(condition) = condition(status, PROGRESSING) else {
         return false;
     };
+
     match condition.reason.as_str() {
         NEW_SET_AVAILABLE => false,
         TIMED_OUT => true,
@@ -190,23 +203,30 @@ pub(super) fn update_progress(
     now: Timestamp,
 ) {
     let spec = &deployment.spec;
+
     if !has_deadline(spec) {
         status
             .conditions
             .retain(|condition| condition.r#type != PROGRESSING);
+
         return;
     }
+
     let current = condition(before, PROGRESSING).cloned();
+
     let is_complete = current
         .as_ref()
         .is_some_and(|condition| condition.reason == NEW_SET_AVAILABLE);
+
     if is_complete && status.replicas == status.updated_replicas {
         return;
     }
+
     let what = match new {
         Some(name) => format!("ReplicaSet \"{name}\""),
         None => format!("Deployment \"{}\"", deployment.metadata.name),
     };
+
     if complete(deployment, status) {
         let text = format!("{what} has successfully progressed.");
         set_condition(status, progressing("True", NEW_SET_AVAILABLE, text, now));
@@ -217,13 +237,16 @@ pub(super) fn update_progress(
             format!("{what} is progressing."),
             now,
         );
+
         if let Some(current) = current.filter(|current| current.status == "True") {
             step.last_transition_time = current.last_transition_time;
         }
+
         // Each step replaces this condition, because the deadline counts from its update time.
         status
             .conditions
             .retain(|condition| condition.r#type != PROGRESSING);
+
         status.conditions.push(step);
     } else if timed_out(spec, status, now) {
         let text = format!("{what} has timed out progressing.");
@@ -238,18 +261,21 @@ pub(super) fn copy_failure(
     new: Option<&ReplicaSetDraft<'_>>,
 ) {
     const KIND: &str = "ReplicaFailure";
+
     let failure = new.into_iter().chain(sets.iter().copied()).find_map(|set| {
         set.status()
             .conditions
             .iter()
             .find(|condition| condition.r#type == KIND)
     });
+
     match failure {
         Some(failure) => {
             let copy = WorkloadCondition {
                 last_update_time: failure.last_transition_time,
                 ..failure.clone()
             };
+
             set_condition(status, copy);
         }
         None => status.conditions.retain(|condition| condition.r#type != KIND),
@@ -260,10 +286,12 @@ pub(super) fn copy_failure(
 pub(super) fn wake_at(deployment: &Deployment, status: &DeploymentStatus) -> Option<Timestamp> {
     let spec = &deployment.spec;
     let condition = condition(status, PROGRESSING).filter(|_| has_deadline(spec) && !spec.paused)?;
+
     if complete(deployment, status) || condition.reason == TIMED_OUT || condition.reason == NEW_SET_AVAILABLE
     {
         return None;
     }
+
     // One second later, because times in the status have no fraction.
     deadline(spec, condition)?
         .checked_add(SignedDuration::from_secs(1))

@@ -24,24 +24,30 @@ impl JobBackoff {
             mut success,
             mut failures,
         } = view.backoff.clone();
+
         for pod in &view.pods {
             // The time of a deletion lies in the future by the grace period.
             let Some(at) = ended_at(pod).map(|at| at.min(view.now)) else {
                 continue;
             };
+
             // A pod that the job itself deletes loses its finalizer first, and is no failure.
             let counts = tracked(pod) || !pod.metadata.deleting();
+
             if pod.status.phase == "Succeeded" {
                 success = success.max(Some(at));
             } else if counts && has_failed(view.job, pod) {
                 failures.entry(pod.metadata.uid.clone()).or_insert(at);
             }
         }
+
         let mut recent: Vec<_> = failures
             .into_iter()
             .filter(|(_, at)| Some(*at) > success)
             .collect();
+
         recent.sort_by_key(|(_, at)| *at);
+
         JobBackoff {
             success,
             failures: recent.into_iter().rev().take(FAILURES_MAX).collect(),
@@ -51,6 +57,7 @@ impl JobBackoff {
     /// The time before which no pod is created.
     pub(super) fn until(&self, now: Timestamp) -> Option<Timestamp> {
         let last = self.failures.values().max()?;
+
         last.checked_add(pause(self.failures.len()))
             .ok()
             .filter(|until| *until > now)

@@ -38,37 +38,48 @@ impl<'a> IndexFailures<'a> {
             failed: before,
             last: BTreeMap::new(),
         };
+
         let failed_pods = || {
             let failed = view.pods.iter().copied().filter(|pod| has_failed(view.job, pod));
+
             // A pod without the finalizer has been counted, or was deleted by the job itself.
             failed.filter(|pod| tracked(pod) && in_range(view.job, pod))
         };
+
         for pod in failed_pods() {
             let Some(index) = index_of(pod) else { continue };
             let failure = policy::failure(view.job, pod);
             let counts = failure != PodFailureAction::Ignore && annotation(pod, FAILURES) >= limit;
+
             if counts || failure == PodFailureAction::FailIndex {
                 limits.failed.insert(index);
             }
         }
+
         limits.failed = limits.failed.without(succeeded);
+
         let active: BTreeSet<i32> = view
             .pods
             .iter()
             .filter(|pod| pod.active())
             .filter_map(|pod| index_of(pod))
             .collect();
+
         for pod in failed_pods() {
             let Some(index) = index_of(pod) else { continue };
+
             if succeeded.contains(index) || limits.failed.contains(index) || active.contains(&index) {
                 continue;
             }
+
             let order = |pod: &Pod| (count(pod), ended_at(pod));
             let last = limits.last.entry(index).or_insert(pod);
+
             if order(pod) >= order(last) {
                 *last = pod;
             }
         }
+
         limits
     }
 
@@ -88,9 +99,11 @@ impl<'a> IndexFailures<'a> {
                 ignored: None,
             };
         };
+
         let is_ignored = policy::failure(view.job, last) == PodFailureAction::Ignore;
         let failures = annotation(last, FAILURES).saturating_add(i32::from(!is_ignored));
         let ignored = annotation(last, IGNORED).saturating_add(i32::from(is_ignored));
+
         NewJobPod {
             index: Some(index),
             failures: Some(failures),
@@ -103,6 +116,7 @@ impl<'a> IndexFailures<'a> {
         let last = self.last.get(&index)?;
         let ended = ended_at(last)?;
         let failures = usize::try_from(count(last)).unwrap_or_default() + 1;
+
         ended
             .checked_add(pause(failures))
             .ok()

@@ -31,26 +31,32 @@ pub(super) fn suffices(capacities: &Value, requests: &Value) -> bool {
 /// What a request takes from a shared device. `None` if a policy of the device does not allow the request.
 pub(super) fn consumed(capacities: &Value, requests: &Value) -> Option<ConsumedCapacity> {
     let mut consumed = ConsumedCapacity::new();
+
     for (name, capacity) in entries(capacities) {
         let taken = match requests.get(name) {
             Some(wanted) => rounded(amount(wanted), &capacity["requestPolicy"])?,
             None => amount(at(capacity, "requestPolicy.default").unwrap_or(&capacity["value"])),
         };
+
         consumed.insert(name.clone(), taken);
     }
+
     Some(consumed)
 }
 
 /// The smallest valid amount that is not less than the wanted one.
 fn rounded(wanted: i128, policy: &Value) -> Option<i128> {
     let values = list_at(policy, "validValues");
+
     if !values.is_empty() {
         return values.iter().map(amount).filter(|valid| *valid >= wanted).min();
     }
+
     let range = &policy["validRange"];
     let least = amount(&range["min"]);
     let step = amount(&range["step"]).max(1);
     let valid = least + ((wanted - least).max(0) + step - 1) / step * step;
+
     range
         .get("max")
         .is_none_or(|max| valid <= amount(max))
@@ -61,6 +67,7 @@ fn rounded(wanted: i128, policy: &Value) -> Option<i128> {
 pub(super) fn text(millis: i128, capacity: &Value) -> String {
     let format =
         Quantity::from_tree(&capacity["value"]).map_or(QuantityFormat::DecimalSi, |whole| whole.format());
+
     match i64::try_from(millis) {
         Ok(millis) if millis % 1000 != 0 => Quantity::new_milli(millis, format).to_string(),
         _ => Quantity::new(i64::try_from(millis / 1000).unwrap_or(i64::MAX), format).to_string(),

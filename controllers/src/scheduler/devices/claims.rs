@@ -70,6 +70,7 @@ impl ClaimReservation {
 
     pub(crate) fn release(&self, inventory: &mut DeviceInventory) {
         inventory.count(&self.allocation, -1);
+
         if let Some(uid) = self.allocated_uid() {
             inventory.allocating.remove(uid);
         }
@@ -88,6 +89,7 @@ pub(crate) fn are_present(pod: &Pod, inventory: &DeviceInventory) -> bool {
     pod.device_claims().all(|(key, is_own)| {
         inventory.claim(&key).is_some_and(|claim| {
             let owner = claim.metadata.controller();
+
             !claim.metadata.deleting()
                 && (!is_own || owner.is_some_and(|owner| owner.uid == pod.metadata.uid))
         })
@@ -101,21 +103,26 @@ pub(crate) fn left_over(pod: &Pod, inventory: &DeviceInventory) -> Option<Arc<De
         .extended_resource_claim_status
         .as_ref()?
         .resource_claim_name;
+
     let claim = inventory.claim(&controller_runtime::ObjectKey::new(
         pod.metadata.namespace.as_str(),
         name.as_str(),
     ))?;
+
     at(&claim.tree, "status.allocation").map(|_| Arc::clone(claim))
 }
 
 /// The number of devices that serve an extended resource on a node, and how many of them are in use.
 pub(crate) fn supply(inventory: &DeviceInventory, resource: &str, node: &Node) -> Option<(i64, i64)> {
     let request = json!({ "exactly": { "deviceClassName": inventory.class_of(resource)?.metadata.name } });
+
     let option = DeviceSubRequest::all(&request, &controller_runtime::ObjectKey::new("", ""), inventory)
         .ok()?
         .pop()?;
+
     let mut all = 0;
     let mut used = 0;
+
     for ((driver, _), pool) in inventory.pools(&node.metadata.name) {
         for device in pool.devices().filter(|device| device.reach.includes(node)) {
             if option.selects(driver, device).ok()? {
@@ -124,12 +131,14 @@ pub(crate) fn supply(inventory: &DeviceInventory, resource: &str, node: &Node) -
             }
         }
     }
+
     Some((all, used))
 }
 
 /// The position of each alternative that an allocated claim has got.
 fn ranks(claim: &Value) -> impl Iterator<Item = usize> {
     let results = list_at(claim, "status.allocation.devices.results");
+
     list_at(claim, "spec.devices.requests")
         .iter()
         .filter_map(move |request| {
@@ -158,7 +167,9 @@ impl<'a> DeviceClaims<'a> {
             failure: OnceCell::new(),
             misplaced: OnceCell::new(),
         };
+
         let mut seen = std::collections::BTreeSet::new();
+
         for (key, _) in pod.device_claims().filter(|(key, _)| seen.insert(key.clone())) {
             all.add(
                 inventory
@@ -166,52 +177,65 @@ impl<'a> DeviceClaims<'a> {
                     .ok_or_else(|| format!("could not find ResourceClaim \"{key}\""))?,
             )?;
         }
+
         for resource in extended {
             let Some(class) = inventory.class_of(resource) else {
                 continue;
             };
+
             let translated = translate(pod, resource, &class.metadata.name);
             let mut requests = Vec::new();
+
             for request in &translated.requests {
                 let options = DeviceSubRequest::all(request, &pod.metadata.key(), inventory)?;
+
                 requests.push(DeviceRequest {
                     claim: all.unallocated.len(),
                     constraints: &[],
                     options,
                 });
             }
+
             all.extended.push(ExtendedResource {
                 resource: resource.clone(),
                 translated,
                 requests,
             });
         }
+
         Ok(all)
     }
 
     fn add(&mut self, claim: &'a Arc<DeviceObject>) -> Result<(), String> {
         let key = claim.metadata.key();
+
         if let Some(allocation) = at(&claim.tree, "status.allocation") {
             if self.other_users(claim) >= CONSUMERS_MAX {
                 return Err("resourceclaim in use".to_owned());
             }
+
             self.allocated.push((claim, NodeScope::of(allocation)));
             return Ok(());
         }
+
         if self.inventory.allocating.contains(&claim.metadata.uid) {
             return Err(format!(
                 "resource claim {key} is in the process of being allocated"
             ));
         }
+
         let constraints = list_at(&claim.tree, "spec.devices.constraints");
+
         for request in list_at(&claim.tree, "spec.devices.requests") {
             let options = DeviceSubRequest::all(request, &key, self.inventory)?;
+
             self.requests.push(DeviceRequest {
                 claim: self.unallocated.len(),
                 constraints,
                 options,
             });
         }
+
         self.unallocated.push(claim);
         Ok(())
     }
@@ -232,6 +256,7 @@ impl<'a> DeviceClaims<'a> {
         if self.is_empty() {
             return None;
         }
+
         let reason = match self.search(node, allocatable, &self.retreats) {
             Err(DeviceSearchError::Unavailable) => "cannot allocate all claims",
             Err(DeviceSearchError::LimitExceeded) => "timed out trying to allocate devices",
@@ -241,12 +266,15 @@ impl<'a> DeviceClaims<'a> {
             }
             Ok(_) => {
                 let (claim, _) = self.allocated.iter().find(|(_, reach)| !reach.includes(node))?;
+
                 if self.other_users(claim) == 0 {
                     self.misplaced.get_or_init(|| Arc::clone(claim));
                 }
+
                 "resourceclaim not available on the node"
             }
         };
+
         Some(NodeRejection::new(
             SchedulerPlugin::DynamicResources,
             reason,
@@ -259,36 +287,45 @@ impl<'a> DeviceClaims<'a> {
         if self.requests.iter().all(|request| request.options.len() == 1) {
             return 0;
         }
+
         let mut picks = self.search(node, allocatable, &Cell::new(0)).unwrap_or_default();
         picks.dedup_by(|one, other| std::ptr::eq(one.option, other.option));
+
         let chosen = picks
             .iter()
             .filter(|pick| pick.option.name.contains('/'))
             .map(|pick| pick.option.rank);
+
         let earlier = self.allocated.iter().flat_map(|(claim, _)| ranks(&claim.tree));
+
         let points: usize = chosen
             .chain(earlier)
             .map(|rank| ALTERNATIVES_MAX.saturating_sub(rank))
             .sum();
+
         i64::try_from(points).unwrap_or(0)
     }
 
     /// What must be written for a node. `None` if the node is not suitable.
     pub(crate) fn choose(&self, node: &Node, allocatable: &ResourceAmounts) -> Option<Vec<ClaimReservation>> {
         let picks = self.search(node, allocatable, &Cell::new(0)).ok()?;
+
         let of_claim = |at: usize, owner: &str, configs: &[Value]| {
             let picks: Vec<&ChosenDevice<'_>> = picks.iter().filter(|pick| pick.claim == at).collect();
             allocation(&picks, owner, configs, &node.metadata.name)
         };
+
         let existing = |claim: &Arc<DeviceObject>, allocation| ClaimReservation {
             claim: ReservedClaim::Existing(Arc::clone(claim)),
             allocation,
         };
+
         let mut all: Vec<ClaimReservation> = self
             .allocated
             .iter()
             .map(|(claim, _)| existing(claim, Value::Null))
             .collect();
+
         for (at, claim) in self.unallocated.iter().enumerate() {
             all.push(existing(
                 claim,
@@ -299,8 +336,10 @@ impl<'a> DeviceClaims<'a> {
                 ),
             ));
         }
+
         let mut requests = Vec::new();
         let mut mappings = Vec::new();
+
         for extended in self
             .extended
             .iter()
@@ -309,13 +348,16 @@ impl<'a> DeviceClaims<'a> {
             requests.extend_from_slice(&extended.translated.requests);
             mappings.extend_from_slice(&extended.translated.mappings);
         }
+
         if !requests.is_empty() {
             let allocation = of_claim(self.unallocated.len(), &self.pod.metadata.uid, &[]);
+
             all.push(ClaimReservation {
                 claim: ReservedClaim::Extended { requests, mappings },
                 allocation,
             });
         }
+
         Some(all)
     }
 
@@ -329,11 +371,13 @@ impl<'a> DeviceClaims<'a> {
             .extended
             .iter()
             .filter(|extended| allocatable.get(&extended.resource) == 0);
+
         let requests: Vec<&DeviceRequest<'_>> = self
             .requests
             .iter()
             .chain(extended.flat_map(|extended| &extended.requests))
             .collect();
+
         if requests.is_empty() {
             Ok(Vec::new())
         } else {

@@ -63,11 +63,13 @@ impl DeviceInventory {
     /// Replaces or removes a claim. Returns whether devices became free.
     pub(crate) fn set_claim(&mut self, key: ObjectKey, claim: Option<Arc<DeviceObject>>) -> bool {
         let old = self.claims.remove(&key);
+
         let [before, after] = [&old, &claim].map(|claim| {
             claim
                 .as_ref()
                 .map_or(&Value::Null, |claim| &claim.tree["status"]["allocation"])
         });
+
         self.count(before, -1);
         self.count(after, 1);
         let freed = !before.is_null() && before != after;
@@ -85,22 +87,28 @@ impl DeviceInventory {
                 str_at(result, "driver").to_owned(),
                 str_at(result, "pool").to_owned(),
             );
+
             let pool = self.pools.entry(id.clone()).or_default();
             let name = str_at(result, "device");
             let used = pool.used.entry(name.to_owned()).or_default();
+
             let count = if result["shareID"].is_null() {
                 &mut used.whole
             } else {
                 &mut used.shares
             };
+
             *count += by;
             assert!(*count >= 0, "a device is released only after it was counted");
+
             for (capacity, taken) in entries(&result["consumedCapacity"]) {
                 *used.consumed.entry(capacity.clone()).or_default() += i128::from(by) * amount(taken);
             }
+
             if used.whole == 0 && used.shares == 0 {
                 pool.used.remove(name);
             }
+
             self.drop_if_empty(&id);
         }
     }
@@ -112,22 +120,28 @@ impl DeviceInventory {
             pool.slices.remove(name);
             pool.update();
             let pools = self.by_node.entry(old.node.clone()).or_default();
+
             if !pool.slices.values().any(|other| other.node == old.node) {
                 pools.remove(&old.pool);
             }
+
             if pools.is_empty() {
                 self.by_node.remove(&old.node);
             }
+
             self.drop_if_empty(&old.pool);
         }
+
         let Some(slice) = slice else { return };
         let pool = self.pools.entry(slice.pool.clone()).or_default();
         pool.slices.insert(name.to_owned(), Arc::clone(&slice));
         pool.update();
+
         self.by_node
             .entry(slice.node.clone())
             .or_default()
             .insert(slice.pool.clone());
+
         self.slices.insert(name.to_owned(), slice);
     }
 
@@ -145,6 +159,7 @@ impl DeviceInventory {
     pub(super) fn pools(&self, node: &str) -> impl Iterator<Item = (&DevicePoolId, &DevicePool)> {
         static NONE: BTreeSet<DevicePoolId> = BTreeSet::new();
         let of = |node: &str| self.by_node.get(node).unwrap_or(&NONE);
+
         of(node)
             .union(of(""))
             .filter_map(|id| self.pools.get_key_value(id))
@@ -155,27 +170,34 @@ impl DeviceInventory {
         if let Some(name) = resource.strip_prefix(CLASS_RESOURCE) {
             return self.classes.get(&ObjectKey::new("", name));
         }
+
         let named = self
             .classes
             .values()
             .rev()
             .filter(|class| class.tree["spec"]["extendedResourceName"] == resource);
+
         named.max_by_key(|class| class.metadata.creation_timestamp)
     }
 
     pub(super) fn selector(&self, expression: &str) -> Result<NumberedSelector, String> {
         let (known, last) = &mut *self.selectors.lock().unwrap_or_else(PoisonError::into_inner);
+
         if let Some(selector) = known.get(expression) {
             return Ok(selector.clone());
         }
+
         if known.len() == SELECTORS_MAX {
             known.clear();
         }
+
         *last += 1;
+
         let selector = NumberedSelector {
             number: *last,
             program: CelDeviceSelector::compile(expression)?,
         };
+
         known.insert(expression.to_owned(), selector.clone());
         Ok(selector)
     }
@@ -191,27 +213,33 @@ impl DevicePool {
         let concerns = |slice: &Arc<ResourceSlice>| {
             slice.node == node.metadata.name || slice.devices.iter().any(|device| device.reach.includes(node))
         };
+
         self.current.is_empty() && self.slices.values().any(concerns)
     }
 
     fn update(&mut self) {
         let latest = self.slices.values().map(|slice| slice.generation).max();
+
         self.current = self
             .slices
             .values()
             .filter(|slice| Some(slice.generation) == latest)
             .cloned()
             .collect();
+
         let is_complete = self
             .current
             .iter()
             .all(|slice| usize::try_from(slice.count) == Ok(self.current.len()));
+
         if !is_complete || !self.is_consistent() {
             self.current.clear();
         }
+
         let waits = self
             .devices()
             .any(|device| !list_at(&device.tree, "bindingConditions").is_empty());
+
         self.has_binding_conditions = waits;
     }
 
@@ -220,9 +248,11 @@ impl DevicePool {
         let mut names = BTreeSet::new();
         let mut sets = BTreeMap::new();
         let mut declared = self.current.iter().flat_map(|slice| &slice.counters);
+
         let mut consumed = self
             .devices()
             .flat_map(|device| list_at(&device.tree, "consumesCounters"));
+
         self.devices().all(|device| names.insert(device.name.as_str()))
             && declared.all(|set| sets.insert(str_at(set, "name"), &set["counters"]).is_none())
             && consumed.all(|wanted| {

@@ -44,10 +44,13 @@ impl<'a> DeviceSubRequest<'a> {
         inventory: &'a DeviceInventory,
     ) -> Result<Vec<Self>, String> {
         let name = str_at(request, "name");
+
         if let Some(exactly) = at(request, "exactly") {
             return Ok(vec![Self::of(name.to_owned(), 0, exactly, claim, inventory)?]);
         }
+
         let options = list_at(request, "firstAvailable").iter().enumerate();
+
         options
             .map(|(rank, one)| {
                 Self::of(
@@ -70,9 +73,12 @@ impl<'a> DeviceSubRequest<'a> {
     ) -> Result<Self, String> {
         let class_name = str_at(tree, "deviceClassName");
         let class = inventory.classes.get(&ObjectKey::new("", class_name));
+
         let class =
             class.ok_or_else(|| format!("request {name}: device class {class_name} does not exist"))?;
+
         let mut selectors = Vec::new();
+
         for (owner, tree) in [
             (format!("class {class_name}"), &class.tree["spec"]),
             (format!("claim {claim}"), tree),
@@ -84,7 +90,9 @@ impl<'a> DeviceSubRequest<'a> {
                 selectors.push((place, compiled));
             }
         }
+
         let count = usize::try_from(tree["count"].as_u64().unwrap_or(1)).unwrap_or(usize::MAX);
+
         Ok(DeviceSubRequest {
             name,
             rank,
@@ -107,6 +115,7 @@ impl<'a> DeviceSubRequest<'a> {
                 return Ok(false);
             }
         }
+
         Ok(self.capacity.is_null() || capacity::suffices(&device.tree["capacity"], &self.capacity))
     }
 
@@ -123,6 +132,7 @@ impl<'a> DeviceSubRequest<'a> {
                     .iter()
                     .any(|toleration| tolerates_device(toleration, taint))
         };
+
         list_at(&device.tree, "taints").iter().all(is_tolerated)
             && rules.allow([driver, pool, &device.name], is_tolerated)
     }

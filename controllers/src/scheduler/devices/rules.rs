@@ -52,24 +52,30 @@ pub(crate) async fn follow(
             Some(false) => set_known(true),
             None => {}
         }
+
         has_devices.notified().await;
         has_devices.notify_one();
         tokio::time::sleep(DISCOVERY_EVERY).await;
     }
+
     set_known(false);
+
     let listed = async {
         while tokio::time::timeout(LIST_MAX, cache.synced()).await.is_err() {
             // The gate may have been disabled again.
             let is_gone = is_served(&client).await == Some(false);
             set_known(is_gone);
+
             if !is_gone {
                 tracing::warn!(
                     "no device is allocated until the scheduler can list the DeviceTaintRules; check its role"
                 );
             }
         }
+
         set_known(true);
     };
+
     tokio::join!(
         cache.follow(
             client.clone(),
@@ -85,6 +91,7 @@ async fn is_served(client: &Client) -> Option<bool> {
     let listed: Result<Value, _> = client
         .get_path(&format!("/apis/{}", TAINT_RULES.api_version()))
         .await;
+
     match listed {
         Ok(listed) => Some(
             list_at(&listed, "resources")

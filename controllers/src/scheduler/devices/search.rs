@@ -67,18 +67,22 @@ pub(super) fn search<'a>(
     retreats: &Cell<usize>,
 ) -> Result<Vec<ChosenDevice<'a>>, DeviceSearchError> {
     let allowed = NODE_RETREATS_MAX.min(POD_RETREATS_MAX - retreats.get());
+
     let mut search = DeviceSearch {
         offers: Vec::new(),
         is_complete: true,
         picks: Vec::new(),
         retreats_left: allowed,
     };
+
     // Devices that can be used at once come first.
     let mut pools: Vec<_> = inventory.pools(&node.metadata.name).collect();
     pools.sort_by_key(|(_, pool)| pool.has_binding_conditions);
+
     for (id, pool) in pools {
         search.is_complete &= !pool.is_pending(node);
         let devices = pool.devices().filter(|device| device.reach.includes(node));
+
         search.offers.extend(devices.map(|device| CandidateDevice {
             id,
             pool,
@@ -86,8 +90,10 @@ pub(super) fn search<'a>(
             device,
         }));
     }
+
     let found = search.serve(requests);
     retreats.set(retreats.get() + allowed - search.retreats_left);
+
     if found? {
         Ok(search.picks)
     } else {
@@ -100,20 +106,24 @@ impl<'a> DeviceSearch<'a> {
         let Some(request) = requests.first() else {
             return Ok(true);
         };
+
         for option in &request.options {
             // A later alternative must not be taken because this one cannot be judged yet.
             if option.count.is_none() && !self.is_complete {
                 return Err(DeviceSearchError::Unavailable);
             }
+
             // If nothing else depends on the choice, the first free devices are as good as any.
             let is_independent = requests.len() == 1 && request.constraints.is_empty();
             let mut free = Vec::new();
             let mut matching = 0;
             let mut interfere = false;
+
             for offer in &self.offers {
                 if is_independent && !interfere && Some(free.len()) == option.count {
                     break;
                 }
+
                 if option
                     .selects(&offer.id.0, offer.device)
                     .map_err(DeviceSearchError::Selector)?
@@ -123,17 +133,22 @@ impl<'a> DeviceSearch<'a> {
                     free.extend(self.pick(request, option, *offer).map(|pick| pick.offer));
                 }
             }
+
             let count = option.count.unwrap_or(matching);
+
             let of_claim = self
                 .picks
                 .iter()
                 .filter(|pick| pick.claim == request.claim)
                 .count();
+
             let room = (CLAIM_DEVICES_MAX - of_claim).min(POD_DEVICES_MAX - self.picks.len());
+
             if (1..=room).contains(&count) && self.take(requests, option, &free, count)? {
                 return Ok(true);
             }
         }
+
         Ok(false)
     }
 
@@ -148,20 +163,26 @@ impl<'a> DeviceSearch<'a> {
         if count == 0 {
             return self.serve(&requests[1..]);
         }
+
         for at in 0..(free.len() + 1).saturating_sub(count) {
             let Some(pick) = self.pick(requests[0], option, free[at]) else {
                 continue;
             };
+
             self.picks.push(pick);
+
             if self.take(requests, option, &free[at + 1..], count - 1)? {
                 return Ok(true);
             }
+
             self.picks.pop();
+
             self.retreats_left = self
                 .retreats_left
                 .checked_sub(1)
                 .ok_or(DeviceSearchError::LimitExceeded)?;
         }
+
         Ok(false)
     }
 
@@ -174,29 +195,36 @@ impl<'a> DeviceSearch<'a> {
     ) -> Option<ChosenDevice<'a>> {
         let device = offer.device;
         let used = offer.pool.used.get(&device.name).filter(|_| !option.is_admin);
+
         let picked = self.picks.iter().filter(|pick| {
             std::ptr::eq(pick.offer.device, device)
                 && (pick.claim == request.claim || !(option.is_admin || pick.option.is_admin))
         });
+
         let is_used = used.is_some() || picked.clone().next().is_some();
+
         if (is_used && !device.is_shared)
             || used.is_some_and(|used| used.whole > 0)
             || !option.tolerates(offer.id, device, offer.rules)
         {
             return None;
         }
+
         let consumed = share(option, offer, picked.map(|pick| &pick.consumed))?;
+
         let pick = ChosenDevice {
             claim: request.claim,
             option,
             offer,
             consumed,
         };
+
         let fits = (is_used || option.is_admin || self.has_counters(offer))
             && request
                 .constraints
                 .iter()
                 .all(|constraint| self.fulfills(constraint, &pick));
+
         fits.then_some(pick)
     }
 
@@ -210,20 +238,25 @@ impl<'a> DeviceSearch<'a> {
                     .iter()
                     .any(|pick| std::ptr::eq(pick.offer.device, *device) && !pick.option.is_admin)
         };
+
         list_at(&offer.device.tree, "consumesCounters")
             .iter()
             .all(|wanted| {
                 let name = &wanted["counterSet"];
                 let mut sets = offer.pool.current.iter().flat_map(|slice| &slice.counters);
+
                 let Some(set) = sets.find(|set| set["name"] == *name) else {
                     return false;
                 };
+
                 let taken = offer
                     .pool
                     .devices()
                     .filter(is_taken)
                     .flat_map(|device| list_at(&device.tree, "consumesCounters"));
+
                 let taken: Vec<&Value> = taken.filter(|taken| taken["counterSet"] == *name).collect();
+
                 entries(&wanted["counters"]).all(|(counter, _)| {
                     let of = |tree: &Value| amount(&tree["counters"][counter]["value"]);
                     taken.iter().map(|taken| of(taken)).sum::<i128>() <= of(set)
@@ -235,7 +268,9 @@ impl<'a> DeviceSearch<'a> {
         if !new.option.is_named_by(constraint) {
             return true;
         }
+
         let must_match = constraint.get("matchAttribute").is_some();
+
         let name = str_at(
             constraint,
             if must_match {
@@ -244,11 +279,14 @@ impl<'a> DeviceSearch<'a> {
                 "distinctAttribute"
             },
         );
+
         let value = |pick: &ChosenDevice<'a>| pick.offer.device.attribute(&pick.offer.id.0, name);
+
         let mut others = self
             .picks
             .iter()
             .filter(|pick| pick.claim == new.claim && pick.option.is_named_by(constraint));
+
         value(new).is_some() && others.all(|other| (value(other) == value(new)) == must_match)
     }
 }
@@ -260,16 +298,21 @@ fn share<'a>(
     chosen: impl Iterator<Item = &'a ConsumedCapacity> + Clone,
 ) -> Option<ConsumedCapacity> {
     let device = offer.device;
+
     if !device.is_shared {
         return Some(ConsumedCapacity::new());
     }
+
     let capacities = &device.tree["capacity"];
     let consumed = capacity::consumed(capacities, &option.capacity)?;
     let used = offer.pool.used.get(&device.name).filter(|_| !option.is_admin);
+
     let fits = consumed.iter().all(|(name, wanted)| {
         let others = chosen.clone().chain(used.map(|used| &used.consumed));
+
         others.filter_map(|other| other.get(name)).sum::<i128>() + wanted
             <= amount(&capacities[name]["value"])
     });
+
     fits.then_some(consumed)
 }

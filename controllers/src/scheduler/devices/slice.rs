@@ -72,6 +72,7 @@ impl<'de> Deserialize<'de> for ResourceSlice {
 impl ResourceSlice {
     fn of(whole: &WithTree<MetadataOnly>) -> ResourceSlice {
         let spec = &whole.tree["spec"];
+
         let device = |tree: &Value| SliceDevice {
             name: str_at(tree, "name").to_owned(),
             reach: NodeScope::of(if spec["perDeviceNodeSelection"] == true {
@@ -83,6 +84,7 @@ impl ResourceSlice {
             tree: tree.clone(),
             results: Mutex::default(),
         };
+
         ResourceSlice {
             metadata: whole.metadata.clone(),
             pool: (
@@ -101,13 +103,17 @@ impl ResourceSlice {
 impl SliceDevice {
     pub(super) fn matches(&self, driver: &str, selector: &NumberedSelector) -> Result<bool, String> {
         let mut results = self.results.lock().unwrap_or_else(PoisonError::into_inner);
+
         if let Some(known) = results.get(&selector.number) {
             return Ok(*known);
         }
+
         let matches = selector.program.matches(driver, &self.tree)?;
+
         if results.len() == RESULTS_MAX {
             results.pop_first();
         }
+
         results.insert(selector.number, matches);
         Ok(matches)
     }
@@ -115,6 +121,7 @@ impl SliceDevice {
     /// An attribute by its name with a domain. The slice may leave out the domain of its driver.
     pub(super) fn attribute(&self, driver: &str, name: &str) -> Option<&Value> {
         let attributes = &self.tree["attributes"];
+
         attributes
             .get(name)
             .or_else(|| attributes.get(name.strip_prefix(driver)?.strip_prefix('/')?))

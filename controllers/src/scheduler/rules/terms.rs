@@ -41,6 +41,7 @@ impl FromIterator<AffinityTerm> for AffinityTerms {
     fn from_iter<I: IntoIterator<Item = AffinityTerm>>(terms: I) -> AffinityTerms {
         let all: Vec<_> = terms.into_iter().collect();
         let steps = all.iter().map(AffinityTerm::steps).sum();
+
         AffinityTerms {
             index: (steps > UNINDEXED_STEPS_MAX).then(|| Box::new(TermIndex::of(&all))),
             all,
@@ -66,14 +67,18 @@ impl AffinityTerms {
         visit: impl FnMut(&AffinityTerm),
     ) -> Result<(), TooManyTerms<'_>> {
         let selects = |term: &&AffinityTerm| term.selects(pod, namespaces);
+
         let Some(index) = &self.index else {
             self.all.iter().filter(selects).for_each(visit);
             return Ok(());
         };
+
         let candidates: Vec<_> = marks.0.iter().filter_map(|mark| index.terms.get(mark)).collect();
+
         if candidates.iter().map(|(steps, _)| steps).sum::<usize>() > CANDIDATE_STEPS_MAX {
             return Err(TooManyTerms(&index.topology_keys));
         }
+
         let positions = candidates.into_iter().flat_map(|(_, positions)| positions);
         positions.map(|at| &self.all[*at]).filter(selects).for_each(visit);
         Ok(())
@@ -83,15 +88,18 @@ impl AffinityTerms {
 impl TermIndex {
     fn of(all: &[AffinityTerm]) -> TermIndex {
         let mut index = TermIndex::default();
+
         for (at, term) in all.iter().enumerate() {
             index.topology_keys.insert(term.key.clone());
             let own = term.steps();
+
             for mark in marks_of(term) {
                 let (steps, positions) = index.terms.entry(mark).or_default();
                 *steps += own;
                 positions.push(at);
             }
         }
+
         index
     }
 }
@@ -99,12 +107,15 @@ impl TermIndex {
 impl TermKeys {
     pub(crate) fn of(pod: &Pod) -> TermKeys {
         let mut marks = Vec::new();
+
         for namespace in [Some(&pod.metadata.namespace), None] {
             marks.push(mark(namespace, None, None));
+
             for (key, value) in pod.metadata.labels.iter() {
                 marks.extend([None, Some(value)].map(|value| mark(namespace, Some(key), value)));
             }
         }
+
         TermKeys(marks)
     }
 
@@ -117,19 +128,23 @@ impl TermKeys {
 /// A pod that the term selects has exactly one of these marks.
 fn marks_of(term: &AffinityTerm) -> BTreeSet<TermKey> {
     let selection = term.selection();
+
     let Some(selector) = selection.selector else {
         return BTreeSet::new();
     };
+
     let namespace = selection
         .namespaces
         .filter(|all| all.len() == 1)
         .and_then(<[_]>::first);
+
     let with = |operator: &str| {
         selector
             .match_expressions
             .iter()
             .find(|one| one.operator == operator)
     };
+
     if let Some((key, value)) = selector.match_labels.first_key_value() {
         [mark(namespace, Some(key), Some(value))].into()
     } else if let Some(among) = with("In") {

@@ -26,16 +26,19 @@ impl PodVolumeClaims<'_> {
         let choices = self.choose(node).unwrap_or_default();
         let has_existing = choices.iter().any(|choice| choice.volume.is_some());
         let mut classes = BTreeMap::<&str, StorageClassUsage>::new();
+
         for (unbound, choice) in self.unbound.iter().zip(&choices) {
             let capacity = match &choice.volume {
                 Some(volume) => Some(bytes(&volume.tree, "spec.capacity.storage")),
                 None if has_existing => None,
                 None => self.free_bytes(unbound, node),
             };
+
             let Some(capacity) = capacity else { continue };
             let usage = classes.entry(plan::class_of(&unbound.claim.tree)).or_default();
             let requested = bytes(&unbound.claim.tree, "spec.resources.requests.storage");
             usage.requested = usage.requested.saturating_add(requested);
+
             // The new volumes of a class share one pool.
             usage.capacity = if has_existing {
                 usage.capacity.saturating_add(capacity)
@@ -43,10 +46,12 @@ impl PodVolumeClaims<'_> {
                 capacity
             };
         }
+
         let score = |usage: &StorageClassUsage| match usage.capacity {
             ..=0 => stepped(shape, 1, 1),
             capacity => stepped(shape, usage.requested, capacity),
         };
+
         let count = i64::try_from(classes.len()).unwrap_or(1).max(1);
         (classes.values().map(score).sum::<i64>() + count / 2) / count
     }
@@ -56,7 +61,9 @@ impl PodVolumeClaims<'_> {
         if unbound.needed > 0 {
             return i64::try_from(self.taken.free(node)?).ok();
         }
+
         let mut pools = unbound.room.iter().flatten();
+
         pools
             .find(|(nodes, _)| nodes.matches(&node.metadata.labels))
             .map(|(_, free)| *free)

@@ -8,25 +8,30 @@ use super::*;
 fn cluster() -> SchedulerSnapshot {
     let mut snapshot = SchedulerSnapshot::default();
     let class = json!({ "metadata": { "name": "c" }, "spec": { "extendedResourceName": "x.io/gpu" } });
+
     snapshot
         .devices
         .classes
         .insert(ObjectKey::new("", "c"), from_value(class).unwrap());
+
     for (name, count) in [("a1", 2), ("b1", 4)] {
         snapshot.put_node(node(name, json!({})));
         let devices: Vec<Value> = (0..count).map(|at| json!({ "name": format!("d{at}") })).collect();
+
         add_pool(
             &mut snapshot,
             name,
             json!({ "nodeName": name, "devices": devices }),
         );
     }
+
     snapshot
 }
 
 fn add_pool(snapshot: &mut SchedulerSnapshot, name: &str, change: Value) {
     let mut spec = json!({ "driver": "x.io", "pool": { "name": name } });
     merge(&mut spec, change);
+
     snapshot
         .devices
         .set_slice(name, from_value(json!({ "spec": spec })).unwrap());
@@ -37,6 +42,7 @@ fn set_claim(snapshot: &mut SchedulerSnapshot, mut claim: Value) {
         &mut claim,
         json!({ "metadata": { "name": "c", "namespace": "a" } }),
     );
+
     snapshot
         .devices
         .set_claim(ObjectKey::new("a", "c"), from_value(claim).unwrap());
@@ -68,6 +74,7 @@ fn pool(snapshot: &SchedulerSnapshot) -> Value {
     let ScheduleResult::Node(assignment) = decide(&user(), snapshot) else {
         return Value::Null;
     };
+
     assignment.devices[0].allocation["devices"]["results"][0]["pool"].clone()
 }
 
@@ -77,20 +84,25 @@ fn a_claim_that_is_deleted_or_was_generated_for_another_pod_is_not_used() {
         "w",
         json!({ "resourceClaims": [{ "name": "one", "resourceClaimTemplateName": "t" }] }),
     ));
+
     waiting.status.resource_claim_statuses =
         from_value(json!([{ "name": "one", "resourceClaimName": "c" }])).unwrap();
+
     for (owner, deleted, expected) in [
         ("w", Value::Null, "a1"),
         ("x", Value::Null, "waits"),
         ("w", json!("2026-01-01T00:00:00Z"), "waits"),
     ] {
         let mut snapshot = cluster();
+
         let owner =
             json!({ "apiVersion": "v1", "kind": "Pod", "name": "w", "uid": owner, "controller": true });
+
         set_claim(
             &mut snapshot,
             json!({ "metadata": { "ownerReferences": [owner], "deletionTimestamp": deleted } }),
         );
+
         assert_eq!(result(&waiting, &snapshot), expected);
     }
 }
@@ -99,19 +111,23 @@ fn a_claim_that_is_deleted_or_was_generated_for_another_pod_is_not_used() {
 fn an_unused_claim_gives_up_devices_that_no_node_can_reach() {
     let term = json!({ "matchFields": [{ "key": "metadata.name", "operator": "In", "values": ["gone"] }] });
     let allocation = json!({ "nodeSelector": { "nodeSelectorTerms": [term] } });
+
     for (users, expected) in [
         (json!([]), true),
         (json!([{ "uid": "w" }]), true),
         (json!([{ "uid": "x" }]), false),
     ] {
         let mut snapshot = cluster();
+
         set_claim(
             &mut snapshot,
             json!({ "status": { "allocation": allocation, "reservedFor": users } }),
         );
+
         let ScheduleResult::Unschedulable { misplaced, .. } = decide(&user(), &snapshot) else {
             panic!("{users}")
         };
+
         assert_eq!(misplaced.is_some(), expected, "{users}");
     }
 }
@@ -119,13 +135,16 @@ fn an_unused_claim_gives_up_devices_that_no_node_can_reach() {
 #[test]
 fn only_alternatives_give_points_and_earlier_ones_give_more() {
     let option = |name: &str, count: i64| json!({ "name": name, "deviceClassName": "c", "count": count });
+
     let requests = json!([
         { "name": "r", "exactly": { "deviceClassName": "c" } },
         { "name": "s", "firstAvailable": [option("three", 3), option("one", 1)] },
     ]);
+
     let mut snapshot = cluster();
     let profile = Arc::new(only(SchedulerPlugin::DynamicResources));
     set_claim(&mut snapshot, requesting(requests));
+
     assert_eq!(
         scores_with(&mut EquivalenceCache::default(), &profile, &user(), &snapshot),
         [87, 100]
@@ -138,28 +157,34 @@ fn the_free_devices_of_an_extended_resource_count_for_the_score() {
         scored: vec![("x.io/gpu".to_owned(), 1)],
         ..only(SchedulerPlugin::NodeResourcesFit)
     });
+
     let waiting = pod(
         "w",
         json!({ "containers": [{ "resources": { "requests": { "x.io/gpu": "1" } } }] }),
     );
+
     let mut snapshot = cluster();
     let mut memo = EquivalenceCache::default();
     assert_eq!(scores_with(&mut memo, &profile, &waiting, &snapshot), [50, 75]);
     let results = ["d0", "d1"].map(|device| json!({ "driver": "x.io", "pool": "b1", "device": device }));
+
     set_claim(
         &mut snapshot,
         json!({ "status": { "allocation": { "devices": { "results": results } } } }),
     );
+
     assert_eq!(scores_with(&mut memo, &profile, &waiting, &snapshot), [50, 25]);
 }
 
 #[test]
 fn a_pool_with_binding_conditions_is_used_last() {
     let mut snapshot = cluster();
+
     set_claim(
         &mut snapshot,
         requesting(json!([{ "name": "r", "exactly": { "deviceClassName": "c" } }])),
     );
+
     for (device, expected) in [
         (json!({ "name": "d" }), "0"),
         (json!({ "name": "d", "bindingConditions": ["Attached"] }), "a1"),
@@ -169,6 +194,7 @@ fn a_pool_with_binding_conditions_is_used_last() {
             "0",
             json!({ "allNodes": true, "devices": [device] }),
         );
+
         assert_eq!(pool(&snapshot), expected);
     }
 }
@@ -179,16 +205,19 @@ fn a_request_for_all_devices_waits_for_the_incomplete_pools_of_its_node() {
         { "name": "all", "deviceClassName": "c", "allocationMode": "All" },
         { "name": "one", "deviceClassName": "c" },
     ]);
+
     for (zones, expected) in [
         (["c", "d"], json!("a1")),
         (["a", "c"], json!("b1")),
         (["a", "b"], Value::Null),
     ] {
         let mut snapshot = cluster();
+
         set_claim(
             &mut snapshot,
             requesting(json!([{ "name": "r", "firstAvailable": options }])),
         );
+
         let term = json!({ "matchExpressions": [{ "key": "zone", "operator": "In", "values": zones }] });
         let nodes = json!({ "nodeSelectorTerms": [term] });
         let half = json!({ "pool": { "resourceSliceCount": 2 }, "nodeSelector": nodes, "devices": [{ "name": "d" }] });

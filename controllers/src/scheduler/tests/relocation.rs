@@ -7,32 +7,40 @@ use crate::scheduler::relocation::PodRelocation;
 fn fitting(spec: &Value, pods: &str) -> String {
     let mut nodes = vec!["a1", "a2", "b1"];
     let mut snapshot = SchedulerSnapshot::default();
+
     nodes
         .iter()
         .for_each(|name| snapshot.put_node(node(name, json!({}))));
+
     let mut relocation = PodRelocation {
         pods: Vec::new(),
         arriving: Vec::new(),
     };
+
     for (number, word) in pods.split(' ').enumerate() {
         let (from, to) = word.split_once('>').unwrap_or((word, ""));
         let mut spec = spec.clone();
+
         merge(
             &mut spec,
             json!({"nodeName": from, "volumes": [{"persistentVolumeClaim": {"claimName": "data"}}]}),
         );
+
         let pod = pod(&format!("d{number}"), spec);
         snapshot.place(Arc::clone(&pod), from);
+
         match to {
             "" => {}
             "?" => relocation.pods.push(pod),
             _ => relocation.arriving.push((pod, to.to_owned())),
         }
     }
+
     for index in 0..relocation.pods.len() {
         let rejections = relocation.rejections(index, &Arc::default(), &snapshot);
         nodes.retain(|name| !rejections.contains_key(*name));
     }
+
     nodes.join(" ")
 }
 
@@ -42,6 +50,7 @@ fn a_pod_avoids_its_peers_but_not_itself() {
         let terms = json!([{"topologyKey": key, "labelSelector": {"matchLabels": {"app": "d"}}}]);
         json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}}})
     };
+
     assert_eq!(fitting(&apart("kubernetes.io/hostname"), "a1>? a2"), "a1 b1");
     assert_eq!(fitting(&apart("kubernetes.io/hostname"), "a1>? a2>b1"), "a1 a2");
     assert_eq!(fitting(&apart("zone"), "a1>? b1"), "a1 a2");

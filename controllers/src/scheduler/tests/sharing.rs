@@ -10,15 +10,20 @@ const NODES: [&str; 4] = ["a1", "a2", "b1", "c1"];
 fn of_class(class: usize, number: usize) -> Arc<Pod> {
     let term = |app: &str, key: &str| json!({ "labelSelector": { "matchLabels": { "app": app } }, "topologyKey": key });
     let required = |kind: &str, term| json!({ "affinity": { kind: { "requiredDuringSchedulingIgnoredDuringExecution": [term] } } });
+
     let spread = |app, action: &str| {
         let mut constraint = term(app, "zone");
+
         merge(
             &mut constraint,
             json!({ "maxSkew": 1, "whenUnsatisfiable": action }),
         );
+
         json!({ "topologySpreadConstraints": [constraint] })
     };
+
     let liked = json!([{ "weight": 50, "podAffinityTerm": term("0", "zone") }]);
+
     let mut spec = match class {
         0 => cpu("1"),
         1 | 2 => cpu("3"),
@@ -30,6 +35,7 @@ fn of_class(class: usize, number: usize) -> Arc<Pod> {
             json!({ "affinity": { "podAffinity": { "preferredDuringSchedulingIgnoredDuringExecution": liked } } })
         }
     };
+
     spec["priority"] = (class % 3).into();
     pod(&format!("{class}-{number}"), spec)
 }
@@ -41,22 +47,27 @@ proptest! {
         let mut memo = EquivalenceCache::default();
         let profile = Arc::default();
         NODES.iter().for_each(|name| snapshot.put_node(node(name, json!({}))));
+
         for (action, class, number) in steps {
             let pod = of_class(class, number);
             let name = NODES[number];
             snapshot.unplace(&pod.metadata.uid);
             let shared = result_with(&mut memo, &profile, &pod, &snapshot);
             prop_assert_eq!(&shared, &result(&pod, &snapshot));
+
             // The numbers of the domains outlive the classes.
             let nodes: Vec<_> = snapshot.nodes().skip(number).collect();
             let incoming = &memo.class(&pod, &profile, &snapshot).incoming;
+
             for spread in [true, false].into_iter().flat_map(|hard| super::super::spread::TopologySpread::all(incoming, &snapshot, hard)) {
                 let found: Vec<_> = nodes.iter().map(|(node, _)| spread.domain(node)).zip(spread.counts_near(&snapshot, &nodes)).collect();
+
                 for (domain, (number, count)) in &found {
                     prop_assert_eq!((*count, *number == 0), (domain.map_or(0, |one| spread.count(one)), domain.is_none()));
                     prop_assert!(found.iter().all(|(other, (its, _))| (other == domain) == (its == number)));
                 }
             }
+
             match action {
                 0 => snapshot.remove_node(name),
                 1 => snapshot.put_node(node(name, json!({ "metadata": { "labels": { "zone": "a" } } }))),
@@ -73,13 +84,16 @@ proptest! {
 #[test]
 fn a_sample_covers_all_zones_and_the_search_reaches_every_node() {
     let mut snapshot = SchedulerSnapshot::default();
+
     for number in 0..1000 {
         snapshot.put_node(node(&format!("{number:03}"), json!({})));
     }
+
     let names: Vec<&str> = snapshot
         .scattered(7)
         .map(|(node, _)| node.metadata.name.as_str())
         .collect();
+
     let distinct = |names: &[&str], digits: usize| {
         names
             .iter()
@@ -87,7 +101,9 @@ fn a_sample_covers_all_zones_and_the_search_reaches_every_node() {
             .collect::<std::collections::BTreeSet<_>>()
             .len()
     };
+
     assert_eq!((distinct(&names[..30], 1), distinct(&names, 3)), (10, 1000));
+
     assert_eq!(
         result(
             &pod(
@@ -105,18 +121,22 @@ fn the_endpoints_of_a_service_are_spread() {
     let mut snapshot = SchedulerSnapshot::default();
     let mut memo = EquivalenceCache::default();
     let profile = Arc::default();
+
     for (name, other) in [("a1", "w1"), ("a2", "x1")] {
         snapshot.put_node(node(name, json!({})));
         snapshot.place(pod(other, json!({})), name);
     }
+
     assert_eq!(
         result_with(&mut memo, &profile, &pod("w2", json!({})), &snapshot),
         "a1"
     );
+
     snapshot.set_service(
         controller_runtime::ObjectKey::new("a", "w"),
         [("app".to_owned(), "w".to_owned())].into(),
     );
+
     assert_eq!(
         result_with(&mut memo, &profile, &pod("w2", json!({})), &snapshot),
         "a2"
@@ -127,26 +147,32 @@ fn the_endpoints_of_a_service_are_spread() {
 fn a_new_class_reads_only_the_nodes_with_pods_that_its_rules_concern() {
     let avoiding = |name: &str, selector: json_tree::Value| {
         let terms = json!([{ "labelSelector": selector, "topologyKey": "zone" }]);
+
         pod(
             name,
             json!({ "affinity": { "podAntiAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": terms } } }),
         )
     };
+
     let is = |app: &str| json!({ "matchLabels": { "app": app } });
     let with = |operator: &str| json!({ "matchExpressions": [{ "key": "app", "operator": operator, "values": ["b", "c"] }] });
     let mut snapshot = SchedulerSnapshot::default();
+
     for name in ('a'..='z').map(String::from) {
         snapshot.put_node(node(&format!("{name}1"), json!({})));
         snapshot.place(avoiding(&name, is(&name)), &format!("{name}1"));
     }
+
     let read = |snapshot: &SchedulerSnapshot, selector| {
         let pod = avoiding("w2", selector);
         let rules = crate::scheduler::rules::AffinityRules::of(&pod).unwrap();
+
         snapshot
             .related(&pod, rules.terms())
             .map(|(placed, _)| placed.pod.metadata.name.as_str())
             .collect::<String>()
     };
+
     assert_eq!(
         [
             read(&snapshot, is("b")),
@@ -155,6 +181,7 @@ fn a_new_class_reads_only_the_nodes_with_pods_that_its_rules_concern() {
         ],
         ["bw", "bcw", "w"]
     );
+
     assert_eq!(read(&snapshot, with("NotIn")).len(), 26);
     snapshot.unplace(&avoiding("b", is("b")).metadata.uid);
     snapshot.place(avoiding("z", with("NotIn")), "b1");

@@ -16,15 +16,19 @@ fn object(mut tree: Value, change: Value) -> Arc<StorageObject> {
 /// Two nodes, and the class `s` of the driver `d`, which binds late.
 fn cluster(class: Value) -> SchedulerSnapshot {
     let mut snapshot = SchedulerSnapshot::default();
+
     for name in ["a1", "b1"] {
         let labels = json!({ "topology.kubernetes.io/zone": &name[..1] });
         snapshot.put_node(node(name, json!({ "metadata": { "labels": labels } })));
     }
+
     let late = json!({ "metadata": { "name": "s" }, "provisioner": "d", "volumeBindingMode": "WaitForFirstConsumer" });
+
     snapshot
         .storage
         .classes
         .insert(ObjectKey::new("", "s"), object(late, class));
+
     snapshot
 }
 
@@ -34,6 +38,7 @@ fn add_volume(snapshot: &mut SchedulerSnapshot, name: &str, change: Value) {
         "spec": { "storageClassName": "s", "capacity": { "storage": "1Gi" }, "csi": { "driver": "d", "volumeHandle": name } },
         "status": { "phase": "Available" },
     });
+
     snapshot
         .storage
         .volumes
@@ -45,6 +50,7 @@ fn add_claim(snapshot: &mut SchedulerSnapshot, name: &str, change: Value) {
         "metadata": { "name": name, "namespace": "a", "uid": name },
         "spec": { "storageClassName": "s", "resources": { "requests": { "storage": "1Gi" } } },
     });
+
     snapshot
         .storage
         .claims
@@ -60,6 +66,7 @@ fn using(name: &str, claims: &[&str]) -> Arc<Pod> {
         .iter()
         .map(|claim| json!({ "persistentVolumeClaim": { "claimName": claim } }))
         .collect();
+
     pod(name, json!({ "volumes": volumes }))
 }
 
@@ -78,6 +85,7 @@ fn expect(snapshot: &SchedulerSnapshot, pod: &Pod, expected: &str) {
 #[test]
 fn a_bound_volume_allows_the_nodes_of_its_affinity_and_its_zones() {
     let labeled = |key: &str, zones: &str| json!({ "metadata": { "labels": { key: zones } } });
+
     for (volume, expected) in [
         (on_b1(), "b1"),
         (labeled("topology.kubernetes.io/zone", "c__b"), "b1"),
@@ -97,6 +105,7 @@ fn a_bound_volume_allows_the_nodes_of_its_affinity_and_its_zones() {
 #[test]
 fn a_claim_that_is_lost_deleted_or_of_another_pod_allows_no_node() {
     let mut snapshot = cluster(json!({}));
+
     for (claim, expected) in [
         (
             bound_to("gone"),
@@ -115,6 +124,7 @@ fn a_claim_that_is_lost_deleted_or_of_another_pod_allows_no_node() {
         add_claim(&mut snapshot, "c", claim);
         expect(&snapshot, &using("w", &["c"]), expected);
     }
+
     let ephemeral = pod("w", json!({ "volumes": [{ "name": "v", "ephemeral": {} }] }));
     expect(&snapshot, &ephemeral, "waiting for ephemeral volume controller");
     add_claim(&mut snapshot, "w-v", json!({}));
@@ -124,16 +134,20 @@ fn a_claim_that_is_lost_deleted_or_of_another_pod_allows_no_node() {
 #[test]
 fn each_claim_gets_one_volume_and_each_volume_one_claim() {
     let mut snapshot = cluster(json!({ "provisioner": "kubernetes.io/no-provisioner" }));
+
     ["c", "d"]
         .into_iter()
         .for_each(|name| add_claim(&mut snapshot, name, json!({})));
+
     add_volume(&mut snapshot, "free", json!({}));
     expect(&snapshot, &using("w", &["c", "c"]), "a1");
+
     expect(
         &snapshot,
         &using("w", &["c", "d"]),
         "2 node(s) didn't find available persistent volumes",
     );
+
     let mut promised = on_b1();
     promised["spec"]["claimRef"] = json!({ "namespace": "a", "name": "c" });
     add_volume(&mut snapshot, "promised", promised);
@@ -144,17 +158,21 @@ fn each_claim_gets_one_volume_and_each_volume_one_claim() {
 fn a_new_volume_needs_an_allowed_topology_and_capacity() {
     let in_b = json!([{ "matchLabelExpressions": [{ "key": "zone", "values": ["b"] }] }]);
     let mut snapshot = cluster(json!({ "allowedTopologies": in_b }));
+
     ["c", "d"]
         .into_iter()
         .for_each(|name| add_claim(&mut snapshot, name, json!({})));
+
     let both = using("w", &["c", "d"]);
     expect(&snapshot, &both, "b1");
     add_volume(&mut snapshot, "free", json!({}));
     let key = ObjectKey::new("", "d");
+
     snapshot.storage.drivers.insert(
         key.clone(),
         object(json!({ "spec": { "storageCapacity": true } }), json!({})),
     );
+
     for (capacity, expected) in [
         (
             json!({ "capacity": "1Mi" }),
@@ -171,10 +189,12 @@ fn a_new_volume_needs_an_allowed_topology_and_capacity() {
         (json!({ "capacity": "9Gi" }), "b1"),
     ] {
         let everywhere = json!({ "storageClassName": "s", "nodeTopology": {} });
+
         snapshot
             .storage
             .capacities
             .insert(key.clone(), object(everywhere, capacity));
+
         expect(&snapshot, &both, expected);
     }
 }
@@ -184,16 +204,20 @@ fn only_further_volumes_count_against_the_limit_of_a_driver() {
     let mut snapshot = cluster(json!({}));
     snapshot.remove_node("b1");
     let drivers = json!({ "spec": { "drivers": [{ "name": "d", "allocatable": { "count": 1 } }] } });
+
     snapshot
         .storage
         .set_limits("a1".to_owned(), Some(&object(drivers, json!({}))));
+
     for name in ["c", "d"] {
         add_volume(&mut snapshot, name, json!({ "status": { "phase": "Bound" } }));
         add_claim(&mut snapshot, name, bound_to(name));
     }
+
     add_claim(&mut snapshot, "new", json!({}));
     snapshot.place(using("x", &["c", "d"]), "a1");
     expect(&snapshot, &using("w", &["c"]), "a1");
+
     expect(
         &snapshot,
         &using("w", &["new"]),
@@ -220,6 +244,7 @@ fn only_readers_share_a_disk_on_a_node() {
     let rbd = |monitor: &str| json!({ "rbd": { "image": "i", "pool": "p", "monitors": [monitor, "m"] } });
     let ebs = json!({ "awsElasticBlockStore": { "volumeID": "q", "readOnly": true } });
     let gce = |name: &str| json!({ "gcePersistentDisk": { "pdName": name } });
+
     for (first, second, conflicts) in [
         (iscsi(0, false), iscsi(0, true), true),
         (iscsi(0, true), iscsi(0, true), false),
@@ -233,11 +258,13 @@ fn only_readers_share_a_disk_on_a_node() {
         let mut snapshot = cluster(json!({}));
         snapshot.remove_node("b1");
         snapshot.place(pod("x", json!({ "volumes": [first] })), "a1");
+
         let expected = if conflicts {
             "1 node(s) had no available disk"
         } else {
             "a1"
         };
+
         expect(&snapshot, &pod("w", json!({ "volumes": [second] })), expected);
     }
 }
@@ -246,11 +273,13 @@ fn only_readers_share_a_disk_on_a_node() {
 fn a_node_without_zone_labels_accepts_the_volumes_of_every_zone() {
     let mut snapshot = cluster(json!({}));
     snapshot.put_node(node("c1", json!({})));
+
     add_volume(
         &mut snapshot,
         "v",
         json!({ "metadata": { "labels": { "topology.kubernetes.io/zone": "z" } } }),
     );
+
     add_claim(&mut snapshot, "c", bound_to("v"));
     assert_eq!(result(&using("w", &["c"]), &snapshot), "c1");
 }
@@ -259,14 +288,17 @@ fn a_node_without_zone_labels_accepts_the_volumes_of_every_zone() {
 #[test]
 fn the_smallest_claim_chooses_first_and_its_volume_is_kept_from_other_pods() {
     let mut snapshot = cluster(json!({ "provisioner": "kubernetes.io/no-provisioner" }));
+
     add_claim(
         &mut snapshot,
         "large",
         json!({ "spec": { "resources": { "requests": { "storage": "2Gi" } } } }),
     );
+
     ["small", "other"]
         .into_iter()
         .for_each(|name| add_claim(&mut snapshot, name, json!({})));
+
     for (name, size) in [("two", "2Gi"), ("three", "3Gi")] {
         add_volume(
             &mut snapshot,
@@ -274,7 +306,9 @@ fn the_smallest_claim_chooses_first_and_its_volume_is_kept_from_other_pods() {
             json!({ "spec": { "capacity": { "storage": size } } }),
         );
     }
+
     let both = using("w", &["large", "small"]);
+
     let decision = schedule(
         &both,
         EquivalenceCache::default().class(&both, &Arc::default(), &snapshot),
@@ -282,22 +316,27 @@ fn the_smallest_claim_chooses_first_and_its_volume_is_kept_from_other_pods() {
         None,
         0,
     );
+
     let ScheduleResult::Node(assignment) = decision else {
         panic!("{decision:?}")
     };
+
     let pairs = assignment.volumes.iter().map(|one| {
         (
             one.claim.metadata.name.as_str(),
             one.volume.as_ref().unwrap().metadata.name.as_str(),
         )
     });
+
     assert_eq!(pairs.collect::<Vec<_>>(), [("small", "two"), ("large", "three")]);
     snapshot.storage.reserve(&assignment.volumes);
+
     expect(
         &snapshot,
         &using("x", &["other"]),
         "2 node(s) didn't find available persistent volumes",
     );
+
     snapshot.storage.release(&assignment.volumes);
     expect(&snapshot, &using("x", &["other"]), "a1");
 }
@@ -307,13 +346,16 @@ fn a_claim_whose_volume_is_not_known_counts_for_the_driver_of_its_class() {
     let mut snapshot = cluster(json!({}));
     snapshot.remove_node("b1");
     let drivers = json!({ "spec": { "drivers": [{ "name": "d", "allocatable": { "count": 1 } }] } });
+
     snapshot
         .storage
         .set_limits("a1".to_owned(), Some(&object(drivers, json!({}))));
+
     add_claim(&mut snapshot, "c", bound_to("unknown"));
     add_claim(&mut snapshot, "new", json!({}));
     expect(&snapshot, &using("w", &["new"]), "a1");
     snapshot.place(using("x", &["c"]), "a1");
+
     expect(
         &snapshot,
         &using("w", &["new"]),
@@ -324,6 +366,7 @@ fn a_claim_whose_volume_is_not_known_counts_for_the_driver_of_its_class() {
 /// A node with room for this many gibibytes of built-in volumes.
 fn with_space(name: &str, gibibytes: u64, spec: Value) -> Arc<Node> {
     let space = json!({ "bytes": gibibytes << 30, "hasImages": true }).to_string();
+
     node(
         name,
         json!({ "metadata": { "labels": { HOSTNAME: name }, "annotations": { SPACE: space } }, "spec": spec }),
@@ -333,9 +376,11 @@ fn with_space(name: &str, gibibytes: u64, spec: Value) -> Arc<Node> {
 /// The nodes have room for 3Gi and 1Gi, and a1 has the volume pvc-old of the claim `old`, which takes 1Gi.
 fn built_in() -> SchedulerSnapshot {
     let mut snapshot = cluster(json!({ "provisioner": PROVISIONER }));
+
     [("a1", 3), ("b1", 1)]
         .into_iter()
         .for_each(|(name, room)| snapshot.put_node(with_space(name, room, json!({}))));
+
     add_claim(&mut snapshot, "old", bound_to("pvc-old"));
     provide(&mut snapshot, "old", "a1", json!({}));
     snapshot
@@ -343,10 +388,12 @@ fn built_in() -> SchedulerSnapshot {
 
 fn provide(snapshot: &mut SchedulerSnapshot, claim: &str, host: &str, change: Value) {
     let claim = &snapshot.storage.claims[&ObjectKey::new("a", claim)].tree;
+
     let volume = object(
         provisioning::volume(claim, &json!({}), host, Some(datasets::FIRST)),
         change,
     );
+
     snapshot.storage.volumes.insert(volume.metadata.key(), volume);
 }
 
@@ -354,20 +401,25 @@ fn provide(snapshot: &mut SchedulerSnapshot, claim: &str, host: &str, change: Va
 fn the_room_of_a_node_counts_each_volume_once_from_the_choice_of_the_node() {
     let mut snapshot = built_in();
     let large = json!({ "spec": { "resources": { "requests": { "storage": "2Gi" } } } });
+
     ["c", "d"]
         .into_iter()
         .for_each(|name| add_claim(&mut snapshot, name, large.clone()));
+
     let first = using("w", &["c"]);
     let second = using("x", &["d"]);
+
     let check = |snapshot: &SchedulerSnapshot| {
         assert_eq!(result(&first, snapshot), "a1");
         expect(snapshot, &second, "2 node(s) did not have enough free storage");
+
         expect(
             snapshot,
             &second,
             "The new volumes need 2Gi, and the most room is 1Gi, on b1",
         );
     };
+
     let decision = schedule(
         &first,
         EquivalenceCache::default().class(&first, &Arc::default(), &snapshot),
@@ -375,9 +427,11 @@ fn the_room_of_a_node_counts_each_volume_once_from_the_choice_of_the_node() {
         None,
         0,
     );
+
     let ScheduleResult::Node(assignment) = decision else {
         panic!("{decision:?}")
     };
+
     snapshot.storage.reserve(&assignment.volumes);
     check(&snapshot);
     snapshot.storage.release(&assignment.volumes);
@@ -395,27 +449,32 @@ fn a_pod_waits_for_a_locked_volume_and_follows_it() {
     let mut snapshot = built_in();
     let pod = using("w", &["old"]);
     snapshot.put_node(with_space("a1", 3, json!({ "unschedulable": true })));
+
     expect(
         &snapshot,
         &pod,
         "1 node(s) didn't match PersistentVolume's node affinity, 1 node(s) were unschedulable.",
     );
+
     expect(
         &snapshot,
         &pod,
         "cordoned node a1; uncordon it, or run: kontiki volume move --from-node a1",
     );
+
     provide(
         &mut snapshot,
         "old",
         "b1",
         json!({ "metadata": { "annotations": { LOCK: "ab12" } } }),
     );
+
     expect(
         &snapshot,
         &pod,
         "The operation ab12 has locked the volume of the claim old",
     );
+
     provide(&mut snapshot, "old", "b1", json!({}));
     assert_eq!(result(&pod, &snapshot), "b1");
 }
@@ -424,21 +483,26 @@ fn a_pod_waits_for_a_locked_volume_and_follows_it() {
 fn the_search_for_hundreds_of_volumes_has_a_limit() {
     let mut snapshot = cluster(json!({}));
     let names: Vec<_> = (0..3000).map(|number| number.to_string()).collect();
+
     names
         .iter()
         .for_each(|name| add_claim(&mut snapshot, name, json!({})));
+
     names[..500]
         .iter()
         .for_each(|name| add_volume(&mut snapshot, name, json!({})));
+
     // The first exceeds the limit before the volumes are searched, the second on a node.
     for (count, is_refused) in [(3000, true), (450, true), (30, false)] {
         let claims: Vec<_> = names[..count].iter().map(String::as_str).collect();
         let result = result(&using("w", &claims), &snapshot);
+
         assert_eq!(
             result.starts_with("the pod needs more than"),
             is_refused,
             "{count}: {result}"
         );
+
         assert_eq!(snapshot.node(&result).is_none(), is_refused, "{count}: {result}");
     }
 }
@@ -448,31 +512,38 @@ fn a_driver_can_keep_its_pods_from_nodes_on_which_it_has_not_registered() {
     let mut snapshot = cluster(json!({}));
     add_claim(&mut snapshot, "c", json!({}));
     let pod = using("w", &["c"]);
+
     for (is_required, expected) in [
         (false, "a1"),
         (true, "2 d CSI driver is not installed on the node"),
     ] {
         let driver = json!({ "spec": { "preventPodSchedulingIfMissing": is_required } });
+
         snapshot
             .storage
             .drivers
             .insert(ObjectKey::new("", "d"), object(driver, json!({})));
+
         expect(&snapshot, &pod, expected);
     }
+
     for (node, driver) in [("a1", "other"), ("b1", "d")] {
         let drivers = object(json!({ "spec": { "drivers": [{ "name": driver }] } }), json!({}));
         snapshot.storage.set_limits(node.to_owned(), Some(&drivers));
     }
+
     assert_eq!(result(&pod, &snapshot), "b1");
 }
 
 /// The node of a pod with the claim `c`, without the gate StorageCapacityScoring and with it.
 fn without_and_with_scores(snapshot: &SchedulerSnapshot) -> [String; 2] {
     let pod = using("w", &["c"]);
+
     [kinds::FeatureGates::default(), kinds::FeatureGates::ALL].map(|gates| {
         let profile = &crate::scheduler::SchedulerConfig::default()
             .with_gates(gates)
             .profiles[0];
+
         match schedule(
             &pod,
             EquivalenceCache::default().class(&pod, profile, snapshot),
@@ -492,13 +563,16 @@ fn the_node_with_the_most_free_storage_is_preferred_with_the_gate() {
     add_claim(&mut snapshot, "c", json!({}));
     let driver = object(json!({ "spec": { "storageCapacity": true } }), json!({}));
     snapshot.storage.drivers.insert(ObjectKey::new("", "d"), driver);
+
     for (zone, free) in [("a", "2Gi"), ("b", "9Gi")] {
         let capacity = json!({ "storageClassName": "s", "capacity": free, "nodeTopology": { "matchLabels": { "zone": zone } } });
+
         snapshot
             .storage
             .capacities
             .insert(ObjectKey::new("", zone), object(capacity, json!({})));
     }
+
     assert_eq!(without_and_with_scores(&snapshot), ["a1", "b1"]);
 
     // An existing volume counts by its size, instead of the pool of its node.

@@ -20,15 +20,18 @@ struct SimulatedNodeController {
 pub(super) fn start(starter: &mut ControllerContext<'_>, nodes: &Cache<Node>) {
     let queue = WorkQueue::new();
     let due = queue.clone();
+
     nodes.on_change(move |change| {
         if let Some(node) = change.new.filter(|node| is_simulated(node)) {
             due.add(node.metadata.key());
         }
     });
+
     let reporter = SimulatedNodeController {
         client: starter.reader.clone(),
         nodes: nodes.clone(),
     };
+
     starter.work(Arc::new(reporter), queue, WORKERS, vec![nodes.synced()]);
 }
 
@@ -41,7 +44,9 @@ impl Reconcile for SimulatedNodeController {
         let Some(node) = self.nodes.get(key).filter(|node| is_simulated(node)) else {
             return Ok(Action::AwaitChange);
         };
+
         let mut patch = json!({"metadata": {"resourceVersion": node.metadata.resource_version}});
+
         let part = if let Some(status) = plan::status(&node.tree, controller_runtime::clock::now()) {
             patch["status"] = status;
             "status"
@@ -52,9 +57,11 @@ impl Reconcile for SimulatedNodeController {
         } else {
             return Ok(Action::AwaitChange);
         };
+
         self.client
             .patch(&resources::NODES, ("", &key.name, part), PatchKind::Merge, &patch)
             .await?;
+
         Ok(Action::AwaitChange)
     }
 }

@@ -14,12 +14,14 @@ use crate::simulator::{BEHAVIOUR, addresses};
 /// The reason of a node that its annotation keeps from being ready.
 const HELD: &str = "SimulatedNotReady";
 const ZONES: u32 = 3;
+
 /// The conditions besides `Ready`, with their reasons while they are false.
 const PRESSURES: [(&str, &str); 3] = [
     ("MemoryPressure", "KubeletHasSufficientMemory"),
     ("DiskPressure", "KubeletHasNoDiskPressure"),
     ("PIDPressure", "KubeletHasSufficientPID"),
 ];
+
 /// Those of Kontiki's agent.
 const FEATURES: [&str; 4] = [
     "ExtendWebSocketsToKubelet",
@@ -38,6 +40,7 @@ pub(in crate::simulator) fn name(number: u32) -> String {
 pub(in crate::simulator) fn generated(number: u32, cluster: &[IpNet], now: Timestamp) -> Value {
     let [.., high, low] = number.to_be_bytes();
     let name = name(number);
+
     let of_family = |range: &IpNet| match range {
         IpNet::V4(_) => (
             format!("100.{}.{low}.0/24", 64 + high),
@@ -48,16 +51,20 @@ pub(in crate::simulator) fn generated(number: u32, cluster: &[IpNet], now: Times
             format!("fd00:198:18::{:x}", number + 1),
         ),
     };
+
     let (ranges, own): (Vec<String>, Vec<String>) = cluster.iter().map(of_family).unzip();
+
     let arch = if cfg!(target_arch = "aarch64") {
         "arm64"
     } else {
         "amd64"
     };
+
     let labels = json!({
         LABEL: GENERATED, HOSTNAME: name, "kubernetes.io/os": "linux", "kubernetes.io/arch": arch,
         "topology.kubernetes.io/region": "simulated", "topology.kubernetes.io/zone": format!("zone-{}", number % ZONES),
     });
+
     let mut node = json!({
         "apiVersion": "v1",
         "kind": "Node",
@@ -65,6 +72,7 @@ pub(in crate::simulator) fn generated(number: u32, cluster: &[IpNet], now: Times
         "spec": {"podCIDR": ranges.first(), "podCIDRs": ranges},
         "status": {"addresses": listed(&name, own)},
     });
+
     node["status"] = status(&node, now).expect("a new node has no conditions");
     node
 }
@@ -80,11 +88,13 @@ pub(in crate::simulator) fn ranges(node: &Value) -> Vec<IpNet> {
 /// The first internal address of each family.
 pub(in crate::simulator) fn own_addresses(node: &Value) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
+
     for one in list_at(node, "status.addresses")
         .iter()
         .filter(|one| one["type"] == "InternalIP")
     {
         let address = str_at(one, "address");
+
         if found
             .iter()
             .all(|known| known.contains(':') != address.contains(':'))
@@ -92,6 +102,7 @@ pub(in crate::simulator) fn own_addresses(node: &Value) -> Vec<String> {
             found.push(address.to_owned());
         }
     }
+
     found
 }
 
@@ -100,6 +111,7 @@ pub(in crate::simulator) fn status(node: &Value, now: Timestamp) -> Option<Value
     let old = &node["status"];
     let mut status = old.clone();
     let capacity = json!({"cpu": "128", "memory": "1Ti", "ephemeral-storage": "1Ti", "pods": "250"});
+
     for (resource, amount) in capacity.as_object().into_iter().flatten() {
         let capacity = format!("capacity.{resource}");
         let allocatable = format!("allocatable.{resource}");
@@ -107,23 +119,30 @@ pub(in crate::simulator) fn status(node: &Value, now: Timestamp) -> Option<Value
         set_default(&mut status, &capacity, amount.clone());
         set_default(&mut status, &allocatable, amount.clone());
     }
+
     let ranges = ranges(node);
+
     if own_addresses(node).is_empty() && !ranges.is_empty() {
         let own = ranges
             .iter()
             .map(|range| addresses::nth(*range, 1).to_string())
             .collect();
+
         status["addresses"] = listed(str_at(node, "metadata.name"), own);
     }
+
     if str_at(old, "nodeInfo.kubeletVersion").is_empty() {
         let label = |key: &str, default| node["metadata"]["labels"][key].as_str().unwrap_or(default);
+
         status["nodeInfo"] = json!({
             "kubeletVersion": k8s::version::GIT_VERSION, "containerRuntimeVersion": "simulated://1", "osImage": "simulated",
             "kernelVersion": "simulated", "operatingSystem": label("kubernetes.io/os", "linux"),
             "architecture": label("kubernetes.io/arch", "amd64"),
         });
+
         set_default(&mut status, "declaredFeatures", json!(FEATURES));
     }
+
     status["conditions"] = conditions(node, &time::format(now)).into_iter().collect();
     (status != *old).then_some(status)
 }
@@ -132,6 +151,7 @@ fn listed(name: &str, own: Vec<String>) -> Value {
     let internal = own
         .into_iter()
         .map(|address| json!({"type": "InternalIP", "address": address}));
+
     internal
         .chain([json!({"type": "Hostname", "address": name})])
         .collect()
@@ -139,12 +159,15 @@ fn listed(name: &str, own: Vec<String>) -> Value {
 
 fn conditions(node: &Value, now: &str) -> Vec<Value> {
     let is_held = annotation(node, BEHAVIOUR) == Some("unready");
+
     let ready = if is_held {
         ("Ready", "False", HELD)
     } else {
         ("Ready", "True", "KubeletReady")
     };
+
     let mut conditions = list_at(node, "status.conditions").to_vec();
+
     for (kind, status, reason) in PRESSURES
         .map(|(kind, reason)| (kind, "False", reason))
         .into_iter()
@@ -154,16 +177,20 @@ fn conditions(node: &Value, now: &str) -> Vec<Value> {
             "type": kind, "status": status, "reason": reason, "message": "the node is simulated",
             "lastHeartbeatTime": now, "lastTransitionTime": now,
         });
+
         let Some(old) = conditions.iter_mut().find(|old| old["type"] == kind) else {
             conditions.push(new);
             continue;
         };
+
         // The lifecycle controller gives these reasons to a node that nothing has simulated for a time.
         let is_own = [HELD, "NodeStatusUnknown", "NodeStatusNeverUpdated"].contains(&str_at(old, "reason"));
+
         if old["status"] != status && (is_own || reason == HELD) {
             *old = new;
         }
     }
+
     conditions
 }
 
@@ -175,17 +202,21 @@ mod tests {
     fn each_node_has_its_own_addresses_and_reports_once() {
         let cluster = ["10.244.0.0/16", "fd00::/56"].map(|range| values::cidr::parse(range).unwrap());
         let mut seen = std::collections::BTreeSet::new();
+
         for number in 0..crate::simulator::NODES_MAX {
             let node = generated(number, &cluster, Timestamp::UNIX_EPOCH);
+
             let all = ranges(&node)
                 .iter()
                 .map(IpNet::to_string)
                 .chain(own_addresses(&node))
                 .collect::<Vec<_>>();
+
             assert!(
                 all.len() == 4 && all.into_iter().all(|one| seen.insert(one)),
                 "{node}"
             );
+
             assert!(number > 0 || status(&node, Timestamp::MAX).is_none());
         }
     }

@@ -39,26 +39,32 @@ pub(super) fn start(starter: &mut ControllerContext<'_>, nodes: &Cache<Node>) {
     pods.on_change(move |change| due.add(change.latest().metadata.key()));
     let due = queue.clone();
     let placed = pods.clone();
+
     nodes.on_change(move |change| {
         let facts = |node: &Arc<Node>| (is_simulated(node), ranges(&node.tree), own_addresses(&node.tree));
+
         if change.old.map(facts) != change.new.map(facts) {
             let pods = placed.group(&on_node(&change.latest().metadata.name));
             pods.iter().for_each(|pod| due.add(pod.metadata.key()));
         }
     });
+
     starter.follow(
         &pods,
         WatchSource::all(&resources::PODS)
             .fields("spec.nodeName!=")
             .with_managed_fields(),
     );
+
     let ready = vec![nodes.synced(), pods.synced()];
+
     let runner = SimulatedPodController {
         client: starter.reader.clone(),
         nodes: nodes.clone(),
         pods,
         addresses: Mutex::default(),
     };
+
     starter.work(Arc::new(runner), queue, WORKERS, ready);
 }
 
@@ -69,26 +75,33 @@ impl Reconcile for SimulatedPodController {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Action, kube::Error> {
         let pod = self.pods.get(key);
+
         if pod.as_ref().is_none_or(|pod| !pod.addresses().is_empty()) {
             self.addresses
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
                 .release(key);
         }
+
         let Some(pod) = pod else {
             return Ok(Action::AwaitChange);
         };
+
         let node_key = ObjectKey::new("", pod.node());
         let node = self.nodes.get(&node_key);
         let is_orphan = node.is_none() && !self.nodes.is_unreadable(&node_key) && containers::has_run(&pod);
+
         if !is_orphan && node.as_ref().is_none_or(|node| !is_simulated(node)) {
             return Ok(Action::AwaitChange);
         }
+
         let host = node
             .as_ref()
             .map_or_else(Vec::new, |node| own_addresses(&node.tree));
+
         let addresses = node.and_then(|node| self.addresses_of(&pod, &node, &host));
         let now = controller_runtime::clock::now();
+
         let view = SimulatedPodView {
             pod: &pod,
             host: &host,
@@ -96,8 +109,10 @@ impl Reconcile for SimulatedPodController {
             is_orphan,
             now,
         };
+
         let namespace = key.namespace.as_str();
         let name = key.name.as_str();
+
         let written = match plan::plan(&view) {
             SimulatedPodAction::Wait(_) if addresses.is_none() && plan::wants_addresses(&pod) => {
                 return Ok(Action::RequeueAfter(FULL_PAUSE));
@@ -109,6 +124,7 @@ impl Reconcile for SimulatedPodController {
             SimulatedPodAction::Report(status) => {
                 let patch =
                     json!({"metadata": {"resourceVersion": pod.metadata.resource_version}, "status": status});
+
                 self.client
                     .patch(
                         &resources::PODS,
@@ -124,11 +140,13 @@ impl Reconcile for SimulatedPodController {
                     grace_period_seconds: Some(0),
                     ..DeleteOptions::of(&pod.metadata.uid)
                 };
+
                 self.client
                     .delete(&resources::PODS, namespace, name, &options)
                     .await
             }
         };
+
         match written {
             // The change that has come in between queues the pod again.
             Err(error) if !failure::is_conflict(&error) && !failure::is_not_found(&error) => Err(error),
@@ -148,6 +166,7 @@ impl SimulatedPodController {
                 all.reserve(&self.pods, pod, &ranges(&node.tree))?
             }
         };
+
         (!addresses.is_empty()).then_some(addresses)
     }
 }

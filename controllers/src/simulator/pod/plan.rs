@@ -13,6 +13,7 @@ use crate::simulator::views::Pod;
 
 /// The exit code of a container that SIGTERM has ended.
 const TERMINATED: i64 = 143;
+
 const BEHAVIOURS: &str =
     "running, gated, unready, pending, crashing, failed, failed=CODE, succeeded and manual";
 
@@ -47,36 +48,44 @@ pub(super) fn wants_addresses(pod: &Pod) -> bool {
 
 pub(super) fn plan(view: &SimulatedPodView<'_>) -> SimulatedPodAction {
     let pod = view.pod;
+
     if pod.metadata.deleting() || view.is_orphan {
         // The owner of a finalizer, such as a Job, waits for a final phase.
         if !pod.is_terminal() && !pod.metadata.finalizers.is_empty() {
             return SimulatedPodAction::Report(status(view, &ContainerPhase::Ended(TERMINATED)));
         }
+
         return if pod.is_removed {
             SimulatedPodAction::Wait(None)
         } else {
             SimulatedPodAction::Delete
         };
     }
+
     if !is_simulated(pod) {
         return SimulatedPodAction::Wait(None);
     }
+
     let deadline = deadline(pod);
+
     if deadline.is_some_and(|deadline| deadline <= view.now) {
         let mut status = status(view, &ContainerPhase::Ended(TERMINATED));
         status["reason"] = "DeadlineExceeded".into();
         status["message"] = "Pod was active on the node longer than the specified deadline".into();
         return SimulatedPodAction::Report(status);
     }
+
     let course = match view.addresses {
         None if wants_addresses(pod) => {
             ContainerPhase::Waiting("the node has no free address for the pod".to_owned())
         }
         _ => course(pod),
     };
+
     let status = status(view, &course);
     let mut fields = status.as_object().into_iter().flatten();
     let is_stored = fields.all(|(field, value)| same(Some(value), pod.status.get(field.as_str())));
+
     if is_stored {
         SimulatedPodAction::Wait(deadline)
     } else {
@@ -96,6 +105,7 @@ fn behaviour(pod: &Pod) -> &str {
 fn course(pod: &Pod) -> ContainerPhase {
     let has_started = str_at(&pod.status, "phase") == "Running";
     let is_of_job = pod.metadata.controller().is_some_and(|owner| owner.kind == "Job");
+
     let held = |why: String| {
         if has_started {
             ContainerPhase::Unready
@@ -103,12 +113,14 @@ fn course(pod: &Pod) -> ContainerPhase {
             ContainerPhase::Waiting(why)
         }
     };
+
     // A controller replaces a pod that has ended at once, so the annotation in its template would create pods without end.
     let is_restarted = pod.metadata.controller().is_some()
         && pod.spec["restartPolicy"] == "Always"
         && list_at(&pod.status, "containerStatuses")
             .iter()
             .all(|one| at(one, "state.running").is_none());
+
     let ended = |code| {
         if is_restarted {
             ContainerPhase::Crashing
@@ -116,6 +128,7 @@ fn course(pod: &Pod) -> ContainerPhase {
             ContainerPhase::Ended(code)
         }
     };
+
     match behaviour(pod) {
         "" if is_of_job && has_started => ContainerPhase::Ended(0),
         "" | "running" | "gated" => ContainerPhase::Ready,
@@ -138,6 +151,7 @@ fn course(pod: &Pod) -> ContainerPhase {
 
 fn deadline(pod: &Pod) -> Option<Timestamp> {
     let started: Timestamp = str_at(&pod.status, "startTime").parse().ok()?;
+
     started
         .checked_add(SignedDuration::from_secs(int_at(
             &pod.spec,
@@ -151,6 +165,7 @@ fn status(view: &SimulatedPodView<'_>, course: &ContainerPhase) -> Value {
     let pod = view.pod;
     let now = time::format(view.now);
     let mut status = containers::statuses(pod, course, &now);
+
     status["phase"] = match course {
         ContainerPhase::Waiting(_) => "Pending",
         ContainerPhase::Ready | ContainerPhase::Unready | ContainerPhase::Crashing => "Running",
@@ -158,10 +173,13 @@ fn status(view: &SimulatedPodView<'_>, course: &ContainerPhase) -> Value {
         ContainerPhase::Ended(_) => "Failed",
     }
     .into();
+
     status["startTime"] = at(&pod.status, "startTime")
         .cloned()
         .unwrap_or_else(|| now.as_str().into());
+
     status["observedGeneration"] = json!(pod.metadata.generation);
+
     for (field, addresses) in [
         ("hostIP", view.host),
         ("podIP", view.addresses.unwrap_or_default()),
@@ -171,10 +189,12 @@ fn status(view: &SimulatedPodView<'_>, course: &ContainerPhase) -> Value {
             status[format!("{field}s").as_str()] = addresses.iter().map(|ip| json!({"ip": ip})).collect();
         }
     }
+
     if let Some(resources) = at(&pod.spec, "resources") {
         status["resources"] = resources.clone();
         status["allocatedResources"] = resources["requests"].clone();
     }
+
     status["conditions"] = conditions(pod, course, &status, &now).into_iter().collect();
     status
 }
@@ -182,10 +202,12 @@ fn status(view: &SimulatedPodView<'_>, course: &ContainerPhase) -> Value {
 /// All conditions. Those of other clients stay as they are.
 fn conditions(pod: &Pod, course: &ContainerPhase, status: &Value, now: &str) -> Vec<Value> {
     let mut all = list_at(&pod.status, "conditions").to_vec();
+
     let gates: Vec<&str> = list_at(&pod.spec, "readinessGates")
         .iter()
         .map(|gate| str_at(gate, "conditionType"))
         .collect();
+
     for gate in gates
         .iter()
         .filter(|_| *course == ContainerPhase::Ready && behaviour(pod) != "gated")
@@ -194,27 +216,33 @@ fn conditions(pod: &Pod, course: &ContainerPhase, status: &Value, now: &str) -> 
             all.push(json!({"type": gate, "status": "True", "lastTransitionTime": now}));
         }
     }
+
     let is_open = |gate: &&str| {
         all.iter()
             .any(|one| one["type"] == *gate && one["status"] == "True")
     };
+
     let is_ready = list_at(status, "containerStatuses")
         .iter()
         .all(|one| one["ready"].as_bool() == Some(true));
+
     let containers = match course {
         ContainerPhase::Ended(0) => Err("PodCompleted"),
         ContainerPhase::Ended(_) => Err("PodFailed"),
         _ if is_ready => Ok(()),
         _ => Err("ContainersNotReady"),
     };
+
     let ready = containers.and(if gates.iter().all(is_open) {
         Ok(())
     } else {
         Err("ReadinessGatesNotReady")
     });
+
     let is_waiting = matches!(course, ContainerPhase::Waiting(_));
     let has_sandbox = !is_waiting && !matches!(course, ContainerPhase::Ended(_));
     let is_initialized = !is_waiting || list_at(&pod.spec, "initContainers").is_empty();
+
     for (kind, verdict) in [
         (
             "PodReadyToStartContainers",
@@ -233,21 +261,26 @@ fn conditions(pod: &Pod, course: &ContainerPhase, status: &Value, now: &str) -> 
         ("PodScheduled", Ok(())),
     ] {
         let value = if verdict.is_ok() { "True" } else { "False" };
+
         let mut new = json!({
             "type": kind, "status": value, "lastTransitionTime": now, "observedGeneration": pod.metadata.generation,
         });
+
         if let Some(reason) = verdict.err().filter(|reason| !reason.is_empty()) {
             new["reason"] = reason.into();
         }
+
         match all.iter_mut().find(|old| old["type"] == kind) {
             Some(old) => {
                 if old["status"] == value {
                     new["lastTransitionTime"] = old["lastTransitionTime"].take();
                 }
+
                 *old = new;
             }
             None => all.push(new),
         }
     }
+
     all
 }

@@ -11,9 +11,11 @@ use crate::simulator::views::Pod;
 /// Applies the steps of a pod until it waits, and returns `PHASE READY RESTARTS`, or `deleted`.
 fn settled(tree: &mut Value) -> String {
     let addresses = ["100.64.0.2".to_owned()];
+
     for second in 0..4 {
         let pod: Pod = json_tree::from_value(tree.clone()).unwrap();
         let now = Timestamp::from_second(second * 10).unwrap();
+
         match plan(&SimulatedPodView {
             pod: &pod,
             host: &addresses,
@@ -33,7 +35,9 @@ fn settled(tree: &mut Value) -> String {
                 let ready = list_at(tree, "status.conditions")
                     .iter()
                     .find(|one| one["type"] == "Ready");
+
                 let restarts = &tree["status"]["containerStatuses"][0]["restartCount"];
+
                 return format!(
                     "{} {} {restarts}",
                     str_at(tree, "status.phase"),
@@ -42,15 +46,18 @@ fn settled(tree: &mut Value) -> String {
             }
         }
     }
+
     panic!("the pod does not settle: {tree}");
 }
 
 fn pod() -> Value {
     let init =
         json!([{"name": "init", "image": "a"}, {"name": "side", "image": "a", "restartPolicy": "Always"}]);
+
     let spec = json!({
         "initContainers": init, "containers": [{"name": "app", "image": "a"}], "readinessGates": [{"conditionType": "gate"}],
     });
+
     json!({"metadata": {"name": "a"}, "spec": spec, "status": {"phase": "Pending"}})
 }
 
@@ -71,9 +78,12 @@ fn the_annotation_decides_how_a_pod_settles() {
         let mut bare = pod();
         bare["metadata"]["annotations"] = json!({BEHAVIOUR: behaviour});
         let mut owned = bare.clone();
+
         let owner =
             json!({"apiVersion": "batch/v1", "kind": "Job", "name": "j", "uid": "u", "controller": true});
+
         owned["metadata"]["ownerReferences"] = json!([owner]);
+
         assert_eq!(
             [settled(&mut bare), settled(&mut owned)],
             [of_pod, of_job],
@@ -85,12 +95,15 @@ fn the_annotation_decides_how_a_pod_settles() {
 #[test]
 fn a_pod_that_would_be_replaced_without_end_crashes_instead() {
     let mut new = pod();
+
     let owner =
         json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "r", "uid": "u", "controller": true});
+
     new["metadata"]["ownerReferences"] = json!([owner]);
     new["spec"]["restartPolicy"] = "Always".into();
     let mut running = new.clone();
     settled(&mut running);
+
     for (mut tree, expected) in [(new, "Running False 1"), (running, "Failed False 0")] {
         tree["metadata"]["annotations"] = json!({BEHAVIOUR: "failed"});
         assert_eq!(settled(&mut tree), expected);
@@ -104,6 +117,7 @@ fn a_running_pod_follows_its_changes() {
     let resized = json!({"requests": {"cpu": "1"}});
     let restarting = json!([{"resourceName": "cpu", "restartPolicy": "RestartContainer"}]);
     let unready = ("metadata.annotations", json!({BEHAVIOUR: "unready"}));
+
     for (changes, expected) in [
         (
             vec![("spec.containers", json!([{"name": "app", "image": "b"}]))],
@@ -140,9 +154,11 @@ fn a_running_pod_follows_its_changes() {
     ] {
         let mut tree = pod();
         settled(&mut tree);
+
         changes
             .iter()
             .for_each(|(path, value)| set(&mut tree, path, value.clone()));
+
         assert_eq!(settled(&mut tree), expected, "{changes:?}");
     }
 }

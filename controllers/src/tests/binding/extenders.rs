@@ -23,11 +23,13 @@ impl ExtenderTransport for Answers {
 /// Adds the node `west`, and lets the scheduler run for a while.
 async fn schedule(api: &FakeApi, mut extender: Value, answers: Value) {
     add_node(api, "west");
+
     api.merge(
         "nodes",
         "west",
         json!({ "status": { "allocatable": { "cpu": "4" } } }),
     );
+
     extender["urlPrefix"] = json!("http://localhost");
     extender["nodeCacheCapable"] = json!(true);
     let file = json!({ "apiVersion": "kubescheduler.config.k8s.io/v1", "kind": "KubeSchedulerConfiguration", "extenders": [extender] });
@@ -42,6 +44,7 @@ async fn schedule(api: &FakeApi, mut extender: Value, answers: Value) {
 async fn an_extender_rejects_scores_and_binds_and_an_ignorable_one_may_fail() {
     let west = json!("west");
     let none = Value::Null;
+
     for (extender, answers, node, reason) in [
         (
             json!({ "filterVerb": "v" }),
@@ -80,10 +83,12 @@ async fn an_extender_rejects_scores_and_binds_and_an_ignorable_one_may_fail() {
         add_pod(&api, "web", "1", json!({}));
         schedule(&api, extender.clone(), answers).await;
         let pod = api.get("pods", "web");
+
         let found = (
             &pod["spec"]["nodeName"],
             pod["status"]["conditions"][0]["reason"].as_str(),
         );
+
         assert_eq!(found, (node, reason), "{extender}");
     }
 }
@@ -92,6 +97,7 @@ async fn an_extender_rejects_scores_and_binds_and_an_ignorable_one_may_fail() {
 #[tokio::test(start_paused = true)]
 async fn an_extender_rejects_a_node_for_evictions_and_spares_victims() {
     let api = cluster();
+
     for (name, cores, node, priority) in [
         ("least", "4", "east", 0),
         ("db", "3", "west", 1),
@@ -104,14 +110,17 @@ async fn an_extender_rejects_a_node_for_evictions_and_spares_victims() {
             json!({ "spec": { "nodeName": node, "priority": priority } }),
         );
     }
+
     add_pod(&api, "web", "4", json!({ "spec": { "priority": 9 } }));
     let approved = json!({ "west": { "Pods": [{ "UID": api.get("pods", "db")["metadata"]["uid"] }] } });
+
     schedule(
         &api,
         json!({ "preemptVerb": "v" }),
         json!({ "v": { "NodeNameToMetaVictims": approved } }),
     )
     .await;
+
     assert_eq!(
         ["least", "db", "tiny"].map(|name| api.get("pods", name).is_null()),
         [false, true, false]

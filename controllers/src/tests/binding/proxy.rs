@@ -49,6 +49,7 @@ impl Proxy {
     /// The body of each request with this name.
     pub(super) fn bodies(&self, request: &str) -> Vec<Value> {
         let requests = self.requests.lock().unwrap();
+
         requests
             .iter()
             .filter(|(name, _)| name == request)
@@ -58,6 +59,7 @@ impl Proxy {
 
     pub(super) fn client(&self) -> kube::Client {
         let proxy = self.clone();
+
         kube::Client::new(
             tower::service_fn(move |request| proxy.clone().answer(request)),
             "default",
@@ -67,6 +69,7 @@ impl Proxy {
     async fn answer(self, request: Request<Body>) -> Result<Response<Body>, kube::Error> {
         let (parts, body) = request.into_parts();
         let body = body.collect_bytes().await?.to_vec();
+
         let path = parts
             .uri
             .path()
@@ -74,22 +77,27 @@ impl Proxy {
             .next()
             .unwrap()
             .trim_start_matches("namespaces/a/");
+
         let name = format!("{} {path}", parts.method);
+
         self.requests
             .lock()
             .unwrap()
             .push((name.clone(), serde_json::from_slice(&body).unwrap_or_default()));
+
         let fault = self
             .fault
             .lock()
             .unwrap()
             .filter(|(request, _)| *request == name)
             .map(|(_, fault)| fault);
+
         // The API in memory has no transactions.
         let api = match fault.or((path == "transactions").then_some(Fault::Refused)) {
             Some(Fault::Refused) => {
                 let status =
                     json!({ "kind": "Status", "status": "Failure", "code": 403, "reason": "Forbidden" });
+
                 return Ok(Response::builder()
                     .status(403)
                     .body(Body::from(status.to_string().into_bytes()))
@@ -103,6 +111,7 @@ impl Proxy {
             Some(Fault::Empty) => &self.empty,
             None => &self.api,
         };
+
         api.client()
             .send(Request::from_parts(parts, Body::from(body)))
             .await

@@ -11,11 +11,13 @@ use crate::tests::{FakeApi, add_node, pass, using};
 pub(super) fn cluster() -> FakeApi {
     let api = FakeApi::new();
     add_node(&api, "east");
+
     api.merge(
         "nodes",
         "east",
         json!({ "status": { "allocatable": { "cpu": "4" } } }),
     );
+
     api
 }
 
@@ -25,9 +27,11 @@ fn cores(count: &str) -> Value {
 
 pub(super) fn add_pod(api: &FakeApi, name: &str, count: &str, mut pod: Value) {
     pod["spec"]["containers"] = json!([{ "name": "c", "resources": cores(count) }]);
+
     if pod["spec"]["schedulerName"].is_null() {
         pod["spec"]["schedulerName"] = "default-scheduler".into();
     }
+
     api.merge("pods", name, pod);
 }
 
@@ -35,10 +39,12 @@ pub(super) fn add_pod(api: &FakeApi, name: &str, count: &str, mut pod: Value) {
 async fn waits_for(api: &FakeApi, change: impl FnOnce()) {
     let _scheduling = start_scheduler(api);
     pass(20).await;
+
     assert_eq!(
         api.get("pods", "web")["status"]["conditions"][0]["reason"],
         "Unschedulable"
     );
+
     assert_eq!(api.get("pods", "web")["spec"]["nodeName"], Value::Null);
     change();
     pass(20).await;
@@ -49,13 +55,16 @@ async fn waits_for(api: &FakeApi, change: impl FnOnce()) {
 async fn a_pod_that_shrinks_leaves_room_when_its_status_says_so() {
     let api = cluster();
     let status = |count| json!({ "containerStatuses": [{ "name": "c", "resources": cores(count) }] });
+
     add_pod(
         &api,
         "db",
         "1",
         json!({ "spec": { "nodeName": "east" }, "status": status("3") }),
     );
+
     add_pod(&api, "web", "2", json!({}));
+
     waits_for(&api, || {
         drop(api.merge("pods", "db", json!({ "status": status("1") })))
     })
@@ -66,6 +75,7 @@ async fn a_pod_that_shrinks_leaves_room_when_its_status_says_so() {
 async fn a_pod_that_has_ended_or_is_no_longer_nominated_leaves_room() {
     let nominated =
         json!({ "spec": { "schedulerName": "other" }, "status": { "nominatedNodeName": "east" } });
+
     for (holder, change) in [
         (
             json!({ "spec": { "nodeName": "east" } }),
@@ -84,6 +94,7 @@ async fn a_pod_that_has_ended_or_is_no_longer_nominated_leaves_room() {
         let api = cluster();
         add_pod(&api, "db", "4", holder);
         add_pod(&api, "web", "2", json!({}));
+
         waits_for(&api, || match change {
             Value::Null => api.delete("pods", "db"),
             change => drop(api.merge("pods", "db", change)),
@@ -97,18 +108,22 @@ async fn a_volume_counts_for_the_limit_of_its_node_until_it_is_detached() {
     let api = cluster();
     let drivers = json!([{ "name": "disks.example", "allocatable": { "count": 1 } }]);
     api.merge("csinodes", "east", json!({ "spec": { "drivers": drivers } }));
+
     for name in ["old", "new"] {
         let source = json!({ "driver": "disks.example", "volumeHandle": name });
         api.merge("persistentvolumes", name, json!({ "spec": { "csi": source } }));
     }
+
     let attached = json!({ "nodeName": "east", "source": { "persistentVolumeName": "old" } });
     api.merge("volumeattachments", "old", json!({ "spec": attached }));
     let bound = json!({ "annotations": { "pv.kubernetes.io/bind-completed": "yes" } });
+
     api.merge(
         CLAIMS,
         "data",
         json!({ "metadata": bound, "spec": { "volumeName": "new" } }),
     );
+
     add_pod(&api, "web", "1", json!({ "spec": using("data") }));
     waits_for(&api, || api.delete("volumeattachments", "old")).await;
 }
@@ -125,6 +140,7 @@ async fn a_victim_that_waits_for_its_volume_returns_to_the_queue() {
     add_pod(&api, "web", "4", json!({ "spec": { "priority": 9 } }));
     pass(30).await;
     assert_eq!(api.get("pods", "web")["spec"]["nodeName"], "east");
+
     assert_eq!(
         api.get("pods", "db")["status"]["conditions"][0]["status"],
         "False"
@@ -134,12 +150,14 @@ async fn a_victim_that_waits_for_its_volume_returns_to_the_queue() {
 #[tokio::test(start_paused = true)]
 async fn a_pod_that_can_run_nowhere_loses_its_nomination() {
     let api = cluster();
+
     add_pod(
         &api,
         "db",
         "4",
         json!({ "spec": using("gone"), "status": { "nominatedNodeName": "east" } }),
     );
+
     add_pod(&api, "web", "2", json!({}));
     let _scheduling = start_scheduler(&api);
     pass(20).await;
@@ -160,13 +178,16 @@ async fn a_pod_is_tried_again_when_its_claim_appears() {
 async fn a_binding_names_its_pod_by_uid_and_a_refused_one_fails_no_other() {
     let api = cluster();
     let proxy = Proxy::to(&api);
+
     ["one", "two", "three"]
         .into_iter()
         .for_each(|name| add_pod(&api, name, "1", json!({})));
+
     proxy.fail("POST pods/two/binding", Fault::Refused);
     let _scheduling = start_with(&proxy.client(), SchedulerConfig::default());
     pass(5).await;
     assert_ne!(proxy.bodies("POST transactions").len(), 0);
+
     for (name, node) in [
         ("one", json!("east")),
         ("two", Value::Null),
@@ -174,11 +195,13 @@ async fn a_binding_names_its_pod_by_uid_and_a_refused_one_fails_no_other() {
     ] {
         let pod = api.get("pods", name);
         let bindings = proxy.bodies(&format!("POST pods/{name}/binding"));
+
         assert_eq!(
             (&pod["spec"]["nodeName"], &bindings[0]["metadata"]["uid"]),
             (&node, &pod["metadata"]["uid"])
         );
     }
+
     assert_eq!(
         api.get("pods", "one")["status"],
         Value::Null,
@@ -204,6 +227,7 @@ async fn a_victim_is_deleted_only_after_it_has_its_condition() {
     assert_eq!(api.get("pods", "db")["spec"]["nodeName"], "east");
     proxy.repair();
     pass(40).await;
+
     assert_eq!(
         (api.get("pods", "db"), &api.get("pods", "web")["spec"]["nodeName"]),
         (Value::Null, &json!("east"))
@@ -224,8 +248,10 @@ async fn a_pod_is_not_tried_again_while_its_evictions_are_under_way() {
 #[tokio::test(start_paused = true)]
 async fn only_less_important_pods_lose_their_nomination_for_the_chosen_node() {
     let (api, _) = crowded();
+
     for (name, priority) in [("low", 1), ("equal", 9)] {
         let spec = json!({ "schedulerName": "other", "priority": priority });
+
         add_pod(
             &api,
             name,
@@ -233,9 +259,11 @@ async fn only_less_important_pods_lose_their_nomination_for_the_chosen_node() {
             json!({ "spec": spec, "status": { "nominatedNodeName": "east" } }),
         );
     }
+
     let _scheduling = start_scheduler(&api);
     pass(20).await;
     let nominated = |name| api.get("pods", name)["status"]["nominatedNodeName"].clone();
+
     assert_eq!(
         (nominated("low"), nominated("equal")),
         (Value::Null, json!("east"))

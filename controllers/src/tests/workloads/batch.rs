@@ -8,9 +8,11 @@ use crate::tests::pass;
 
 fn job() -> Value {
     let mut job = workload(0);
+
     for (field, number) in [("parallelism", 1), ("completions", 1), ("backoffLimit", 6)] {
         job["spec"][field] = number.into();
     }
+
     job
 }
 
@@ -18,6 +20,7 @@ fn job() -> Value {
 fn cronjob(policy: &str) -> Value {
     let template =
         json!({ "metadata": { "labels": { "app": "db" }, "annotations": { "team": "x" } }, "spec": {} });
+
     let spec = json!({ "schedule": "* * * * *", "concurrencyPolicy": policy, "timeZone": "UTC", "jobTemplate": template });
     json!({ "metadata": { "creationTimestamp": "2026-01-01T00:00:00Z" }, "spec": spec })
 }
@@ -43,11 +46,13 @@ async fn the_pause_of_a_job_outlasts_its_failed_pod() {
     let pod = cluster.names("pods");
     let now = values::time::format(controller_runtime::clock::now());
     let unready = json!({ "type": "Ready", "status": "False", "lastTransitionTime": now });
+
     cluster.api.merge(
         "pods",
         &pod,
         json!({ "status": { "phase": "Failed", "conditions": [unready] } }),
     );
+
     pass(3).await;
     cluster.api.delete("pods", &pod);
     pass(4).await;
@@ -59,6 +64,7 @@ async fn the_pause_of_a_job_outlasts_its_failed_pod() {
 #[tokio::test(start_paused = true)]
 async fn a_job_counts_ended_orphans_and_reports_too_many() {
     let cluster = Cluster::start(ControllerName::Job, &[]);
+
     for name in ["a", "b"] {
         cluster.put(
             "pods",
@@ -66,6 +72,7 @@ async fn a_job_counts_ended_orphans_and_reports_too_many() {
             json!({ "metadata": { "labels": { "app": "db" } }, "status": { "phase": "Succeeded" } }),
         );
     }
+
     cluster.put("jobs", "work", job());
     pass(10).await;
     assert_eq!(cluster.names("pods"), "a b");
@@ -76,19 +83,24 @@ async fn a_job_counts_ended_orphans_and_reports_too_many() {
 #[tokio::test(start_paused = true)]
 async fn a_time_to_live_that_the_cache_lacks_is_respected() {
     let cluster = Cluster::start(ControllerName::Job, &[]);
+
     cluster.put(
         "jobs",
         "work",
         json!({ "spec": { "ttlSecondsAfterFinished": 10 }, "status": complete() }),
     );
+
     pass(5).await;
     cluster.refuse(&["WATCH jobs"]);
+
     cluster.put(
         "jobs",
         "work",
         json!({ "spec": { "ttlSecondsAfterFinished": 100 } }),
     );
+
     pass(10).await;
+
     assert_eq!(
         (cluster.count("DELETE work"), cluster.names("jobs")),
         (1, "work".to_owned())
@@ -106,10 +118,12 @@ async fn a_scheduled_job_waits_for_its_creation_and_for_the_deletion_of_its_pred
     assert!(last().is_null() && cluster.has_event("FailedCreate"));
     cluster.refuse(&["DELETE tick-29453761"]);
     pass(70).await;
+
     assert_eq!(
         (cluster.names("jobs"), last()),
         ("tick-29453761".to_owned(), json!("2026-01-01T00:01:00Z"))
     );
+
     let metadata = &cluster.api.get("jobs", "tick-29453761")["metadata"];
     assert_eq!(metadata["labels"], json!({ "app": "db" }));
     let annotations = json!({ "team": "x", "batch.kubernetes.io/cronjob-scheduled-timestamp": "2026-01-01T09:01:00+09:00" });
@@ -121,20 +135,25 @@ async fn an_active_job_counts_without_its_owner_until_it_finishes_or_is_gone() {
     let cluster = Cluster::start(ControllerName::CronJob, &[]);
     cluster.put("cronjobs", "tick", cronjob("Forbid"));
     pass(70).await;
+
     let job = cluster.api.merge(
         "jobs",
         "tick-29453761",
         json!({ "metadata": { "ownerReferences": null } }),
     );
+
     assert_eq!(
         job["metadata"]["annotations"]["batch.kubernetes.io/cronjob-scheduled-timestamp"],
         "2026-01-01T00:01:00Z"
     );
+
     pass(60).await;
     assert_eq!(cluster.names("jobs"), "tick-29453761");
+
     cluster
         .api
         .merge("jobs", "tick-29453761", json!({ "status": complete() }));
+
     pass(60).await;
     assert_eq!(cluster.names("jobs"), "tick-29453761 tick-29453763");
     cluster.api.delete("jobs", "tick-29453763");

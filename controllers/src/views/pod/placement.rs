@@ -29,8 +29,10 @@ impl Affinity {
             .required
             .iter()
             .flat_map(|required| &required.node_selector_terms);
+
         let mut fields = terms.flat_map(|term| &term.match_fields);
         let field = fields.find(|field| field.key == NAME_FIELD && field.operator == "In")?;
+
         match field.values.as_slice() {
             [name] => Some(name),
             _ => None,
@@ -106,12 +108,15 @@ impl Toleration {
         if !self.effect.is_empty() && self.effect != effect {
             return false;
         }
+
         if self.key.is_empty() {
             return self.operator == "Exists";
         }
+
         if self.key != key {
             return false;
         }
+
         match self.operator.as_str() {
             "" | "Equal" => self.value == value,
             "Exists" => true,

@@ -59,6 +59,7 @@ impl Volume {
             .into_iter()
             .zip(other.disks())
             .filter_map(|(one, other)| one.zip(other));
+
         pairs.any(|(mine, theirs)| {
             (&mine.name, mine.lun, &mine.pool) == (&theirs.name, theirs.lun, &theirs.pool)
                 && (self.rbd.is_none() || mine.monitors.iter().any(|one| theirs.monitors.contains(one)))
@@ -82,6 +83,7 @@ pub(super) fn relevant<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box
     let all = Option::<Vec<Volume>>::deserialize(deserializer)?
         .into_iter()
         .flatten();
+
     Ok(all
         .filter(|volume| volume.has_claim() || volume.image.is_some() || volume.is_disk())
         .collect())

@@ -8,11 +8,13 @@ fn volume(text: &str) -> Value {
     let mut words = text.split_whitespace();
     let name = words.next().expect("a name");
     let size = words.next().expect("a size");
+
     let mut volume = json!({
         "metadata": {"name": name},
         "spec": {"capacity": {"storage": size}, "accessModes": ["ReadWriteOnce"]},
         "status": {"phase": "Available"},
     });
+
     for word in words {
         match word.split_once('=').expect("a word with a value") {
             ("class", class) => set(&mut volume, "spec.storageClassName", class),
@@ -36,6 +38,7 @@ fn volume(text: &str) -> Value {
             (word, _) => panic!("unknown word {word}"),
         }
     }
+
     volume
 }
 
@@ -50,6 +53,7 @@ fn claim(size: &str, class: &str) -> Value {
 fn step(claim: &Value, volumes: &[&str], classes: &[Value]) -> String {
     let volumes: Vec<Value> = volumes.iter().map(|text| volume(text)).collect();
     let trees: Vec<&Value> = volumes.iter().collect();
+
     match claim_step(
         claim,
         &ClaimView {
@@ -72,6 +76,7 @@ fn a_claim_gets_the_smallest_matching_volume() {
     let check = |volumes: &[&str], expected: &str| {
         assert_eq!(step(&claim("2Gi", ""), volumes, &[]), expected, "{volumes:?}");
     };
+
     check(&[], "wait FailedBinding");
     check(&["a 1Gi"], "wait FailedBinding");
     check(&["a 5Gi", "b 3Gi", "c 4Gi"], "bind b");
@@ -112,6 +117,7 @@ fn a_bound_claim_without_its_volume_is_lost() {
 #[test]
 fn the_storage_class_decides_who_creates_a_volume_and_when() {
     let class = |provisioner: &str, mode: &str| json!({"metadata": {"name": "x"}, "provisioner": provisioner, "volumeBindingMode": mode});
+
     let check = |class: Value, expected: &str| {
         assert_eq!(
             step(&claim("1Gi", "x"), &[], std::slice::from_ref(&class)),
@@ -119,17 +125,22 @@ fn the_storage_class_decides_who_creates_a_volume_and_when() {
             "{class}"
         );
     };
+
     assert_eq!(step(&claim("1Gi", "x"), &[], &[]), "wait ProvisioningFailed");
     check(class("example.com/p", "Immediate"), "write");
+
     check(
         class("example.com/p", "WaitForFirstConsumer"),
         "wait WaitForFirstConsumer",
     );
+
     check(
         class("kubernetes.io/no-provisioner", "Immediate"),
         "wait ProvisioningFailed",
     );
+
     let late = class("kubernetes.io/no-provisioner", "WaitForFirstConsumer");
+
     assert_eq!(
         step(&claim("1Gi", "x"), &["v 1Gi class=x"], &[late]),
         "wait WaitForFirstConsumer"
@@ -149,23 +160,29 @@ fn binding_writes_references_and_annotations_on_both_sides() {
     let claim = claim("1Gi", "");
     let volume = volume("v 1Gi");
     let bound = volume_side(&volume, &claim).expect("a change");
+
     assert_eq!(
         bound["spec"]["claimRef"],
         json!({"kind": "PersistentVolumeClaim", "apiVersion": "v1", "namespace": "n", "name": "c", "uid": "u", "resourceVersion": "5"})
     );
+
     assert_eq!(bound["metadata"]["annotations"], json!({BY_CONTROLLER: "yes"}));
     assert_eq!(volume_side(&bound, &claim), None);
     let bound = claim_side(&claim, &volume).expect("a change");
+
     assert_eq!(
         bound["metadata"]["annotations"],
         json!({BY_CONTROLLER: "yes", COMPLETED: "yes"})
     );
+
     assert_eq!(claim_side(&bound, &volume), None);
     let status = claim_status(&bound, "Bound", Some(&volume)).expect("a change");
+
     assert_eq!(
         status["status"],
         json!({"phase": "Bound", "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}})
     );
+
     assert_eq!(claim_status(&status, "Bound", Some(&volume)), None);
 }
 
@@ -174,6 +191,7 @@ fn the_phase_of_a_volume_follows_its_claim() {
     let check = |text: &str, claim: Option<(&str, &str)>, expected: &str| {
         let claim =
             claim.map(|(uid, volume)| json!({"metadata": {"uid": uid}, "spec": {"volumeName": volume}}));
+
         let step = match volume_step(&volume(text), claim.as_ref()) {
             VolumeSyncAction::Phase(phase, note) => {
                 format!("{phase} {}", note.map_or("", |note| note.reason))
@@ -185,8 +203,10 @@ fn the_phase_of_a_volume_follows_its_claim() {
             VolumeSyncAction::Mismatch([event, _]) => event.reason.to_owned(),
             VolumeSyncAction::Nothing => "nothing".to_owned(),
         };
+
         assert_eq!(step, expected, "{text} {claim:?}");
     };
+
     check("v 1Gi", None, "Available");
     check("v 1Gi ref=n/c", None, "Available");
     check("v 1Gi ref=n/c/u", Some(("u", "v")), "Bound");
@@ -195,22 +215,27 @@ fn the_phase_of_a_volume_follows_its_claim() {
     check("v 1Gi ref=n/c/u phase=Bound", None, "Released");
     check("v 1Gi ref=n/c/u phase=Bound", Some(("newer", "v")), "Released");
     check("v 1Gi ref=n/c/u phase=Released policy=Retain", None, "nothing");
+
     check(
         "v 1Gi ref=n/c/u phase=Released policy=Delete",
         None,
         "Failed VolumeFailedDelete",
     );
+
     check(
         "v 1Gi ref=n/c/u phase=Released policy=Delete driver=d",
         None,
         "nothing",
     );
+
     check("v 1Gi ref=n/c/u phase=Failed policy=Delete", None, "nothing");
+
     check(
         "v 1Gi ref=n/c/u phase=Released policy=Recycle",
         None,
         "Failed VolumeFailedRecycle",
     );
+
     check("v 1Gi ref=n/c/u", Some(("u", "w")), "unbind null");
 }
 
@@ -220,32 +245,41 @@ fn a_claim_with_a_data_source_gets_no_empty_volume() {
     let mut plain = claim("1Gi", "x");
     annotate(&mut plain, SELECTED_NODE, "n");
     assert_eq!(step(&plain, &[], &class), "provision n");
+
     for field in ["spec.dataSource", "spec.dataSourceRef"] {
         let mut claim = plain.clone();
+
         set(
             &mut claim,
             field,
             json!({"kind": "PersistentVolumeClaim", "name": "first"}),
         );
+
         assert_eq!(step(&claim, &["free 1Gi class=x"], &class), "provision n");
+
         set(
             &mut claim,
             field,
             json!({"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot"}),
         );
+
         assert_eq!(step(&claim, &[], &class), "wait ProvisioningFailed");
+
         assert_eq!(
             step(&claim, &["free 1Gi class=x"], &class),
             "wait ProvisioningFailed"
         );
+
         assert_eq!(
             step(&claim, &["filled 1Gi class=x ref=n/c/u"], &class),
             "bind filled"
         );
     }
+
     annotate(&mut plain, provisioning::FILLED_BY, "a1");
     assert_eq!(step(&plain, &["free 1Gi class=x"], &class), "provision n");
     let bound = claim_side(&plain, &volume("filled 1Gi class=x ref=n/c/u")).expect("a change");
+
     assert!(
         !wants_data(&bound),
         "a copy of a bound claim must not wait for the operation"
@@ -258,8 +292,10 @@ fn a_volume_that_is_being_deleted_or_has_other_attributes_is_not_bound() {
         let mut claim = claim("1Gi", "");
         let mut volume = volume("v 1Gi");
         set(&mut volume, field, "x");
+
         for name in ["", "v"] {
             set(&mut claim, "spec.volumeName", name);
+
             let step = claim_step(
                 &claim,
                 &ClaimView {
@@ -268,6 +304,7 @@ fn a_volume_that_is_being_deleted_or_has_other_attributes_is_not_bound() {
                     unscheduled: &[],
                 },
             );
+
             assert!(
                 matches!(step, ClaimSyncAction::Wait(Some(_))),
                 "{field} {name}: {step:?}"

@@ -6,6 +6,7 @@ use super::{BLOBS_MAX, ImageBlob, is_digest};
 
 /// Size of a manifest, an index or a configuration, which are read into memory. containerd has the same limit for manifests.
 pub const BYTES_MAX: u64 = 4 << 20;
+
 /// The media types of an index and of a manifest, each in the formats of OCI and of Docker.
 pub const MEDIA_TYPES: [&str; 4] = [
     "application/vnd.oci.image.index.v1+json",
@@ -98,6 +99,7 @@ impl Platform {
     /// Such as `linux/arm/v7`.
     pub fn name(&self) -> String {
         let variant = self.variant.iter().filter(|variant| !variant.is_empty());
+
         [&self.os, &self.architecture]
             .into_iter()
             .chain(variant)
@@ -120,22 +122,28 @@ impl ImageManifest {
             layers,
             manifests,
         } = serde_json::from_slice(bytes).map_err(|error| format!("it is no manifest or index: {error}"))?;
+
         let (types, parts) = match (&config, layers, manifests) {
             _ if schema_version != 2 => return Err("its schemaVersion is not 2".to_owned()),
             (None, None, Some(manifests)) => (&MEDIA_TYPES[..2], manifests),
             (Some(_), layers, None) => (&MEDIA_TYPES[2..], layers.unwrap_or_default()),
             _ => return Err("it needs either a config and layers, or manifests".to_owned()),
         };
+
         let media_type = media_type.unwrap_or_else(|| types[0].to_owned());
+
         if !types.contains(&media_type.as_str()) {
             return Err(format!("its mediaType must be {}", types.join(" or ")));
         }
+
         if parts.len() > BLOBS_MAX {
             return Err(format!("it names more than {BLOBS_MAX} blobs"));
         }
+
         if !config.iter().chain(&parts).all(|part| is_digest(&part.digest)) {
             return Err("it has a digest that is not sha256: and 64 hexadecimal digits".to_owned());
         }
+
         Ok(Self {
             media_type,
             config,
@@ -155,6 +163,7 @@ impl ImageManifest {
                 _ => None,
             },
         };
+
         let ranked = self.parts.iter().filter_map(|part| Some((rank(part)?, part)));
         ranked.min_by_key(|(rank, _)| *rank).map(|(_, part)| part)
     }
@@ -173,20 +182,25 @@ impl ImageConfig {
             rootfs,
         } = serde_json::from_slice(bytes)
             .map_err(|error| format!("it is no configuration of an image: {error}"))?;
+
         let diff_ids = rootfs.diff_ids.unwrap_or_default();
+
         if diff_ids.len() != layer_count || !diff_ids.iter().all(|id| is_digest(id)) {
             return Err(format!(
                 "its diff_ids must have a digest for each of the {layer_count} layers"
             ));
         }
+
         let platform = Platform {
             os,
             architecture,
             variant,
         };
+
         if platform.name().len() > 64 {
             return Err("the name of its platform has more than 64 characters".to_owned());
         }
+
         Ok(Self { platform, diff_ids })
     }
 }
@@ -197,6 +211,7 @@ mod tests {
 
     fn part(digit: char, more: &str) -> String {
         let digest = String::from(digit).repeat(64);
+
         format!(
             r#"{{"mediaType": "{}", "digest": "sha256:{digest}", "size": 1{more}}}"#,
             MEDIA_TYPES[2]
@@ -207,6 +222,7 @@ mod tests {
     fn what_is_ambiguous_is_refused() {
         let good = part('a', "");
         let bad = part('A', "");
+
         for (fields, expected) in [
             (
                 format!(r#""config": {good}, "layers": [{good}]"#),
@@ -246,8 +262,10 @@ mod tests {
         let on = |digit, os: &str, architecture: &str, variant: &str| {
             let platform =
                 format!(r#"{{"os": "{os}", "architecture": "{architecture}", "variant": "{variant}"}}"#);
+
             part(digit, &format!(r#", "platform": {platform}"#))
         };
+
         let parts = [
             on('0', "windows", "amd64", ""),
             on('1', "linux", "amd64", "v3"),
@@ -255,6 +273,7 @@ mod tests {
             on('3', "linux", "arm", "v6"),
             on('4', "linux", "arm", "v7"),
         ];
+
         let index = format!(r#"{{"schemaVersion": 2, "manifests": [{}]}}"#, parts.join(","));
         let index = ImageManifest::parse(index.as_bytes()).unwrap();
         let chosen = ["amd64", "arm", "arm64"].map(|name| Some(&index.for_architecture(name)?.digest[7..8]));

@@ -25,6 +25,7 @@ pub enum ResizeBasis {
 /// Returns the total requests of a pod, with pod-level requests and the overhead.
 pub fn requests(pod: &Value, basis: ResizeBasis) -> ResourceQuantities {
     let spec = &pod["spec"];
+
     super::requests(
         of_containers(pod, REQUESTS, basis),
         resources_at(spec, REQUESTS),
@@ -35,6 +36,7 @@ pub fn requests(pod: &Value, basis: ResizeBasis) -> ResourceQuantities {
 /// Returns the total limits of a pod, with pod-level limits and the overhead.
 pub fn limits(pod: &Value, basis: ResizeBasis) -> ResourceQuantities {
     let spec = &pod["spec"];
+
     super::limits(
         of_containers(pod, LIMITS, basis),
         resources_at(spec, LIMITS),
@@ -51,6 +53,7 @@ pub fn aggregate(spec: &Value, path: &str) -> ResourceQuantities {
             amounts: resources_at(init, path),
             is_sidecar: is_sidecar(init),
         });
+
     super::aggregate(
         list_at(spec, "containers")
             .iter()
@@ -81,10 +84,13 @@ fn of_containers(pod: &Value, path: &str, basis: ResizeBasis) -> ResourceQuantit
     if basis == ResizeBasis::Spec {
         return aggregate(&pod["spec"], path);
     }
+
     let is_infeasible = list_at(pod, "status.conditions").iter().any(|condition| {
         str_at(condition, "type") == "PodResizePending" && str_at(condition, "reason") == "Infeasible"
     });
+
     let statuses = by_text(list_at(pod, "status.containerStatuses"), "name");
+
     let containers = list_at(pod, "spec.containers").iter().map(|container| {
         effective(
             container,
@@ -93,19 +99,24 @@ fn of_containers(pod: &Value, path: &str, basis: ResizeBasis) -> ResourceQuantit
             is_infeasible,
         )
     });
+
     let init_statuses = by_text(list_at(pod, "status.initContainerStatuses"), "name");
+
     let init_containers = list_at(pod, "spec.initContainers").iter().map(|init| {
         let is_sidecar = is_sidecar(init);
+
         // Other init containers cannot be resized.
         let status = init_statuses
             .get(str_at(init, "name"))
             .copied()
             .filter(|_| is_sidecar);
+
         InitContainerResources {
             amounts: effective(init, status, path, is_infeasible),
             is_sidecar,
         }
     });
+
     super::aggregate(containers, init_containers)
 }
 
@@ -119,14 +130,18 @@ fn effective(
     let Some(status) = status.filter(|status| at(status, "resources").is_some()) else {
         return resources_at(container, path);
     };
+
     let mut most = if is_infeasible {
         ResourceQuantities::new()
     } else {
         resources_at(container, path)
     };
+
     raise(&mut most, &resources_at(status, path));
+
     if path == REQUESTS {
         raise(&mut most, &resources_at(status, "allocatedResources"));
     }
+
     most
 }

@@ -12,8 +12,10 @@ fn check(pod: &Value, basis: ResizeBasis, expected: &str) {
             .collect::<Vec<_>>()
             .join(" ")
     };
+
     let requests = quantities::requests(pod, basis);
     let limits = quantities::limits(pod, basis);
+
     assert_eq!(
         format!("{} | {}", print(requests), print(limits)).trim(),
         expected,
@@ -44,6 +46,7 @@ fn an_init_container_runs_beside_the_sidecars_before_it() {
         (json!([cpu("3"), sidecar("1"), cpu("4")]), "5"),
     ] {
         let spec = json!({ "containers": [cpu("1"), cpu("500m")], "initContainers": init_containers });
+
         check(
             &json!({ "spec": spec }),
             ResizeBasis::Spec,
@@ -99,21 +102,25 @@ fn a_resized_container_counts_with_its_largest_amounts() {
         let conditions = json!([{ "type": "PodResizePending", "reason": reason }]);
         let pod = |list: &str, container: Value, statuses: &str| json!({ "spec": { list: [container] }, "status": { statuses: [status], "conditions": conditions } });
         let of_spec = format!("cpu={desired} | cpu={desired}");
+
         check(
             &pod("containers", cpu(desired), "containerStatuses"),
             ResizeBasis::SpecAndStatus,
             expected,
         );
+
         check(
             &pod("containers", cpu(desired), "containerStatuses"),
             ResizeBasis::Spec,
             &of_spec,
         );
+
         check(
             &pod("initContainers", sidecar(desired), "initContainerStatuses"),
             ResizeBasis::SpecAndStatus,
             expected,
         );
+
         check(
             &pod("initContainers", cpu(desired), "initContainerStatuses"),
             ResizeBasis::SpecAndStatus,
@@ -125,6 +132,7 @@ fn a_resized_container_counts_with_its_largest_amounts() {
 #[test]
 fn a_status_without_resources_does_not_count() {
     let status = json!({ "containerStatuses": [{ "name": "c", "allocatedResources": { "cpu": "2" } }] });
+
     check(
         &json!({ "spec": { "containers": [cpu("1")] }, "status": status }),
         ResizeBasis::SpecAndStatus,
@@ -135,6 +143,7 @@ fn a_status_without_resources_does_not_count() {
 #[test]
 fn sums_of_integers_do_not_overflow() {
     let largest = || ResourceList::from([("memory".to_owned(), i64::MAX)]);
+
     assert_eq!(
         requests(
             aggregate([largest(), largest()], []),

@@ -62,6 +62,7 @@ impl IndexedObjects {
     /// The objects with the rarest of these labels. `None` without labels.
     pub(super) fn labelled(&self, namespace: &str, labels: &Labels) -> Option<&BTreeSet<ObjectSlot>> {
         let index = self.labels.get_or_init(|| self.build(Postings::add_labels));
+
         terms(namespace, labels)
             .map(|term| index.get(&term))
             .min_by_key(|slots| slots.len())
@@ -74,22 +75,27 @@ impl IndexedObjects {
         selector: &LabelSelector,
     ) -> Option<BTreeSet<&ObjectSlot>> {
         let index = self.labels.get_or_init(|| self.build(Postings::add_labels));
+
         let fixed = selector
             .match_labels
             .iter()
             .map(|(name, value)| (name, std::slice::from_ref(value)));
+
         let listing = selector
             .match_expressions
             .iter()
             .filter(|requirement| requirement.operator == "In");
+
         let requirements =
             fixed.chain(listing.map(|requirement| (&requirement.key, &requirement.values[..])));
+
         let postings = requirements.map(|(name, values)| {
             values
                 .iter()
                 .map(|value| index.get(&term(namespace, Some((name, value)))))
                 .collect::<Vec<_>>()
         });
+
         let rarest = postings.min_by_key(|sets| sets.iter().map(|slots| slots.len()).sum::<usize>())?;
         Some(rarest.into_iter().flatten().collect())
     }
@@ -97,6 +103,7 @@ impl IndexedObjects {
     /// The objects whose selector may match these labels.
     pub(super) fn selecting(&self, namespace: &str, labels: &Labels) -> BTreeSet<&ObjectSlot> {
         let index = self.selectors.get_or_init(|| self.build(Postings::add_selector));
+
         terms(namespace, labels)
             .chain([term(namespace, None)])
             .flat_map(|term| index.get(&term))
@@ -110,55 +117,68 @@ impl IndexedObjects {
         new: &Arc<dyn ReflectedObject>,
     ) -> Option<Arc<dyn ReflectedObject>> {
         let known = self.by_key.get(key).cloned();
+
         let old = known
             .as_ref()
             .map(|slot| std::mem::replace(&mut *slot.lock(), Arc::clone(new)));
+
         let slot = known.unwrap_or_else(|| {
             let slot = ObjectSlot(Arc::new((key.clone(), Mutex::new(Arc::clone(new)))));
             self.all.insert(slot.clone());
             self.by_key.insert(slot.clone());
             slot
         });
+
         if let Some(index) = self.groups.get_mut() {
             let before = old.as_ref().map(|old| old.groups()).unwrap_or_default();
             let after = new.groups();
+
             // Most changes keep all groups, or add one.
             let kept = if after.starts_with(&before) {
                 before.len()
             } else {
                 0
             };
+
             before[kept..].iter().for_each(|group| index.remove(group, key));
+
             after
                 .into_iter()
                 .skip(kept)
                 .for_each(|group| index.add(group, &slot));
         }
+
         if old.as_ref().is_none_or(|old| {
             !same(old.labels(), new.labels()) || !same(old.required_labels(), new.required_labels())
         }) {
             old.iter().for_each(|old| self.remove_terms(key, &**old));
+
             self.labels
                 .get_mut()
                 .into_iter()
                 .for_each(|index| index.add_labels(&slot));
+
             self.selectors
                 .get_mut()
                 .into_iter()
                 .for_each(|index| index.add_selector(&slot));
         }
+
         old
     }
 
     pub(super) fn remove(&mut self, key: &ObjectKey) -> Option<Arc<dyn ReflectedObject>> {
         let old = self.by_key.take(key)?.object();
         self.all.remove(key);
+
         if self.by_key.len() < self.by_key.capacity() / 8 {
             self.by_key.shrink_to(2 * self.by_key.len());
         }
+
         if let Some(index) = self.groups.get_mut() {
             old.groups().iter().for_each(|group| index.remove(group, key));
         }
+
         self.remove_terms(key, &*old);
         Some(old)
     }
@@ -169,9 +189,11 @@ impl IndexedObjects {
             (&mut self.selectors, old.required_labels()),
         ] {
             let Some(index) = index.get_mut() else { continue };
+
             let own = labels
                 .into_iter()
                 .flat_map(|labels| terms(&key.namespace, labels));
+
             own.chain([term(&key.namespace, None)])
                 .for_each(|term| index.remove(&term, key));
         }
@@ -218,6 +240,7 @@ impl Postings<u64> {
         let namespace = &slot.key().namespace;
         let object = slot.object();
         let rarest = |labels| terms(namespace, labels).min_by_key(|term| self.get(term).len());
+
         self.add(
             object
                 .required_labels()
@@ -248,6 +271,7 @@ impl<T: Hash + Eq> Postings<T> {
             .is_some_and(|slots| slots.remove(key) && slots.is_empty())
         {
             self.0.remove(term);
+
             if self.0.len() < self.0.capacity() / 8 {
                 self.0.shrink_to(2 * self.0.len());
             }
@@ -336,24 +360,30 @@ mod tests {
     fn the_indexes_find_what_a_scan_finds_and_keep_nothing() {
         let cache = Cache::<Item>::new();
         let mut state = 1_u64;
+
         let mut random = |bound: u64| {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             (state >> 33) % bound
         };
+
         let names =
             |items: &mut dyn Iterator<Item = &Arc<Item>>| items.map(|item| item.0.key()).collect::<Vec<_>>();
+
         for step in 0..2000 {
             let key = ObjectKey::new(random(2).to_string(), random(12).to_string());
+
             let [labels, selector, asked]: [Labels; 3] = [(); 3].map(|()| {
                 (0..random(4))
                     .map(|_| (random(3).to_string(), random(2).to_string()))
                     .collect()
             });
+
             if random(4) == 0 {
                 cache.remove(&key)
             } else {
                 cache.insert(item(key, labels, selector))
             }
+
             // The indexes are built when objects exist already.
             if step >= 20 {
                 let all = cache.in_namespace("0");
@@ -361,23 +391,28 @@ mod tests {
                 assert_eq!(names(&mut cache.labelled("0", &asked).iter()), labelled);
                 let operator = ["In", "In", "NotIn", "Exists"][random(4) as usize].to_owned();
                 let values = (0..random(3)).map(|_| random(2).to_string()).collect();
+
                 let match_expressions = vec![LabelSelectorRequirement {
                     key: random(3).to_string(),
                     operator,
                     values,
                 }];
+
                 let selector = LabelSelector {
                     match_labels: asked.clone(),
                     match_expressions,
                 };
+
                 let matching = names(&mut all.iter().filter(|item| selector.matches(&item.0.labels)));
                 assert_eq!(names(&mut cache.matching("0", &selector).iter()), matching);
                 let selecting = names(&mut all.iter().filter(|item| includes(&asked, &item.0.annotations)));
                 assert_eq!(names(&mut cache.selecting("0", &asked).iter()), selecting);
             }
         }
+
         cache.all().iter().for_each(|item| cache.remove(&item.0.key()));
         let objects = &cache.store().read().objects;
+
         assert!(
             [&objects.labels, &objects.selectors]
                 .iter()
@@ -389,7 +424,9 @@ mod tests {
     fn a_label_that_all_objects_have_adds_no_candidates() {
         let labels =
             |number: usize| Labels::from([("all".into(), "same".into()), ("own".into(), number.to_string())]);
+
         let cache = Cache::<Item>::new();
+
         (0..500).for_each(|number| {
             cache.insert(item(
                 ObjectKey::new("a", number.to_string()),
@@ -397,19 +434,24 @@ mod tests {
                 labels(number),
             ))
         });
+
         let objects = &cache.store().read().objects;
         assert_eq!(objects.labelled("a", &labels(7)).map(BTreeSet::len), Some(1));
         assert_eq!(objects.selecting("a", &labels(7)).len(), 2);
+
         let own = LabelSelectorRequirement {
             key: "own".into(),
             operator: "In".into(),
             values: vec!["7".into(), "8".into()],
         };
+
         let all = Labels::from([("all".into(), "same".into())]);
+
         let selector = LabelSelector {
             match_labels: all,
             match_expressions: vec![own],
         };
+
         assert_eq!(objects.matching("a", &selector).map(|slots| slots.len()), Some(2));
     }
 }

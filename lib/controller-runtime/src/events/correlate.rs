@@ -54,22 +54,29 @@ impl EventCorrelator {
         if self.similar.len() >= OBJECTS_MAX {
             self.similar.clear();
         }
+
         let key = (kind.0.clone(), kind.1, kind.2.to_owned());
+
         let similar = self.similar.entry(key).or_insert_with(|| SimilarEvents {
             messages: BTreeSet::new(),
             last: now,
         });
+
         if now.duration_since(similar.last) > MESSAGES_AGE_MAX {
             similar.messages.clear();
         }
+
         similar.last = now;
         similar.messages.insert(message.to_owned());
+
         if similar.messages.len() < MESSAGES_MAX {
             return (message.to_owned(), message.to_owned());
         }
+
         // The set stays one below the limit, so that it does not grow and the next message is combined as
         // well.
         similar.messages.remove(message);
+
         (
             format!("(combined from similar events): {message}"),
             String::new(),
@@ -86,16 +93,20 @@ impl EventCorrelator {
         if self.allowances.len() >= OBJECTS_MAX {
             self.allowances.clear();
         }
+
         let allowance = self.allowances.entry(regarding.clone()).or_insert(TokenBucket {
             tokens: BURST,
             at: now,
         });
+
         let passed = now.duration_since(allowance.at).as_secs_f64();
         allowance.tokens = (allowance.tokens + passed / REFILL_SECONDS).min(BURST);
         allowance.at = now;
+
         if allowance.tokens < 1.0 {
             return false;
         }
+
         allowance.tokens -= 1.0;
         true
     }
@@ -120,14 +131,17 @@ mod tests {
     fn similar_events_are_combined_from_the_tenth_message_on() {
         let mut correlator = EventCorrelator::default();
         let object = regarding();
+
         let mut message = |number: i64, second: i64| {
             let now = Timestamp::from_second(second).expect("in range");
             let text = format!("Created pod: {number}");
             correlator.message((&object, EventType::Normal, "SuccessfulCreate"), &text, now)
         };
+
         for number in 0..9 {
             assert_eq!(message(number, 0).0, format!("Created pod: {number}"));
         }
+
         let combined = "(combined from similar events): Created pod: 9";
         assert_eq!(message(9, 0), (combined.to_owned(), String::new()));
         assert_eq!(message(10, 0).1, "");
@@ -138,10 +152,12 @@ mod tests {
     fn events_of_one_object_are_rate_limited() {
         let mut correlator = EventCorrelator::default();
         let object = regarding();
+
         let mut allowed = |second: i64, times: usize| {
             let now = Timestamp::from_second(second).expect("in range");
             (0..times).filter(|_| correlator.allows(&object, now)).count()
         };
+
         assert_eq!(allowed(0, 100), 25);
         assert_eq!(allowed(299, 100), 0);
         assert_eq!(allowed(600, 100), 2);

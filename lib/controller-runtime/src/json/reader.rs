@@ -47,6 +47,7 @@ impl<'de> SkippingReader<'de> {
         if error.line() > 0 {
             return error;
         }
+
         let lines = self.text.as_bytes()[..self.at.min(self.text.len())].split(|byte| *byte == b'\n');
         let (line, last) = (1_usize..).zip(lines).last().unwrap_or_default();
         Error::custom(format_args!("{error} at line {line} column {}", last.len()))
@@ -78,9 +79,11 @@ impl<'de> SkippingReader<'de> {
         if self.peek() != bracket {
             return Err(self.mismatch(expected));
         }
+
         if self.depth == DEPTH_MAX {
             return Err(Error::custom("recursion limit exceeded"));
         }
+
         self.at += 1;
         self.depth += 1;
         self.is_first = true;
@@ -92,6 +95,7 @@ impl<'de> SkippingReader<'de> {
         if self.peek() != bracket {
             return Err(self.malformed());
         }
+
         self.at += 1;
         self.depth -= 1;
         self.is_first = false;
@@ -107,6 +111,7 @@ impl<'de> SkippingReader<'de> {
             (b',', false) => self.at += 1,
             _ => return Err(self.malformed()),
         }
+
         Ok(true)
     }
 
@@ -114,6 +119,7 @@ impl<'de> SkippingReader<'de> {
     #[inline(never)]
     pub(super) fn name(&mut self) -> Result<Option<Cow<'de, str>>> {
         let before = if self.is_first { b'{' } else { b',' };
+
         // Nearly every name has no white space around it, and no escape.
         if let Some([mark, b'"', rest @ ..]) =
             self.text.as_bytes().get(self.at - usize::from(self.is_first)..)
@@ -126,6 +132,7 @@ impl<'de> SkippingReader<'de> {
             self.is_first = false;
             return Ok(Some(Cow::Borrowed(&self.text[start..start + length])));
         }
+
         self.any_name()
     }
 
@@ -134,7 +141,9 @@ impl<'de> SkippingReader<'de> {
         if !self.has_item(b'}')? {
             return Ok(None);
         }
+
         let name = self.string(&"a name")?;
+
         if self.take(":") {
             Ok(Some(name))
         } else {
@@ -147,10 +156,13 @@ impl<'de> SkippingReader<'de> {
         if self.take("null") {
             return Ok(());
         }
+
         self.open(b'[', &"a list")?;
+
         while self.has_item(b']')? {
             self.at += read_item(&self.text[self.at..])?;
         }
+
         self.close(b']')
     }
 
@@ -159,11 +171,14 @@ impl<'de> SkippingReader<'de> {
         if self.peek() != b'"' {
             return Err(self.mismatch(expected));
         }
+
         let start = self.at + 1;
         let end = start + plain_len(&self.text.as_bytes()[start..]);
+
         if self.text.as_bytes().get(end) != Some(&b'"') {
             return self.escaped().map(Cow::Owned);
         }
+
         self.at = end + 1;
         Ok(Cow::Borrowed(&self.text[start..end]))
     }
@@ -183,6 +198,7 @@ impl<'de> SkippingReader<'de> {
         if !matches!(self.peek(), b'-' | b'0'..=b'9') {
             return Err(self.mismatch(expected));
         }
+
         let text = self.skip()?;
         text.parse::<u64>().map(Number::from).or_else(|_| text.parse())
     }
@@ -199,16 +215,19 @@ impl<'de> SkippingReader<'de> {
     pub(super) fn skip(&mut self) -> Result<&'de str> {
         let first = self.peek();
         let bytes = self.text.as_bytes();
+
         let end = match first {
             b'"' => end_of_string(bytes, self.at + 1),
             b'{' | b'[' => nested_length(&bytes[self.at..]).map(|length| self.at + length),
             _ => {
                 let is_scalar =
                     |byte: &&u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'+' | b'.');
+
                 Some(self.at + bytes[self.at..].iter().take_while(is_scalar).count())
                     .filter(|end| *end > self.at)
             }
         };
+
         let end = end.ok_or_else(|| self.malformed())?;
         Ok(&self.text[std::mem::replace(&mut self.at, end)..end])
     }
@@ -223,6 +242,7 @@ impl<'de> SkippingReader<'de> {
                 Err(error) => return error,
             },
         };
+
         Error::custom(format_args!("invalid type: {found}, expected {expected}"))
     }
 
@@ -237,6 +257,7 @@ impl<'de> SkippingReader<'de> {
 fn end_of_string(bytes: &[u8], mut at: usize) -> Option<usize> {
     loop {
         at += plain_len(bytes.get(at..)?);
+
         match bytes.get(at)? {
             b'"' => return Some(at + 1),
             b'\\' => at += 2,
@@ -326,6 +347,7 @@ impl<'de> Deserializer<'de> for &mut SkippingReader<'de> {
         if name == TEXT {
             return visitor.visit_borrowed_str(self.skip()?);
         }
+
         visitor.visit_newtype_struct(self)
     }
 
@@ -334,6 +356,7 @@ impl<'de> Deserializer<'de> for &mut SkippingReader<'de> {
             let word = self.string_value(&visitor)?;
             return visitor.visit_enum(word.into_deserializer());
         }
+
         self.open(b'{', &visitor)?;
         let value = visitor.visit_enum(MapAccessDeserializer::new(&mut *self));
         value.and_then(|value| self.close(b'}').map(|()| value))
@@ -454,6 +477,7 @@ mod tests {
             "é\u{1F600}\n\u{1}",
             "a longer text, in which a \\ comes late\\",
         ];
+
         let numbers = [
             json!(0),
             json!(-1),
@@ -463,6 +487,7 @@ mod tests {
             json!(1.5),
             json!(-2e300),
         ];
+
         match random(if depth == 0 { 4 } else { 8 }) {
             0 => [Value::Null, json!(true), json!(false)][random(3)].clone(),
             1 => numbers[random(numbers.len())].clone(),
@@ -479,6 +504,7 @@ mod tests {
         let expected = serde_json::from_str::<T>(text)
             .ok()
             .map(|value| (value, text.len()));
+
         assert_eq!(first::<T>(&format!("{text}, [")).ok(), expected, "{text}");
         usize::from(expected.is_some())
     }
@@ -486,18 +512,23 @@ mod tests {
     #[test]
     fn every_type_is_read_as_by_serde_json_and_no_map_that_is_cut_off() {
         let mut state = 1_u64;
+
         let mut random = |bound: usize| {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             (state >> 33) as usize % bound
         };
+
         let mut accepted = [0; 11];
+
         for _ in 0..2000 {
             let tree = tree(&mut random, 3);
+
             let text = if random(4) == 0 {
                 format!("{tree:#}")
             } else {
                 tree.to_string()
             };
+
             let results = [
                 check::<Value>(&text),
                 check::<u8>(&text),
@@ -515,21 +546,28 @@ mod tests {
                     check::<Fields>(&text)
                 },
             ];
+
             accepted
                 .iter_mut()
                 .zip(results)
                 .for_each(|(sum, result)| *sum += result);
+
             assert_eq!(*first::<RawJson>(&text).expect("any value").0.0, text);
+
             if tree.is_object() {
                 let cut = &text[..text.floor_char_boundary(random(text.len()))];
+
                 assert!(
                     first::<Fields>(cut).is_err() && first::<Value>(cut).is_err(),
                     "{cut}"
                 );
+
                 assert!(first::<RawJson>(cut).is_err(), "{cut}");
             }
         }
+
         assert!(accepted.iter().all(|count| *count > 20), "{accepted:?}");
+
         for levels in [127, 128] {
             check::<Value>(&format!("{}{}", "[".repeat(levels), "]".repeat(levels)));
         }

@@ -61,9 +61,11 @@ impl ValueIndex for str {
         if parent.is_null() {
             *parent = Map::new().into();
         }
+
         let Value::Object(members) = parent else {
             panic!("cannot set {self:?} in a value that is no map")
         };
+
         members.entry(self).or_insert(Value::Null)
     }
 }
@@ -134,6 +136,7 @@ impl ops::Index<&str> for Map {
 fn steps(pointer: &str) -> Option<impl Iterator<Item = std::borrow::Cow<'_, str>>> {
     let mut steps = pointer.split('/');
     steps.next().filter(|before| before.is_empty())?;
+
     Some(steps.map(|step| {
         if step.contains('~') {
             step.replace("~1", "/").replace("~0", "~").into()

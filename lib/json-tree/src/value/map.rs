@@ -65,17 +65,22 @@ impl Map {
     pub fn split_off(members: &mut Vec<(JsonKey, Value)>, first: usize) -> Self {
         let own = &mut members[first..];
         let is_sorted = |own: &[MapMember]| own.is_sorted_by(|one, next| one.0 < next.0);
+
         let is_distinct = is_sorted(own) || {
             own.sort_by(|one, other| one.0.cmp(&other.0));
             is_sorted(own)
         };
+
         if is_distinct {
             return Self::from_sorted(members.drain(first..), 0);
         }
+
         let mut map = Self::new();
+
         for (key, value) in members.drain(first..) {
             map.put(key, value);
         }
+
         map
     }
 
@@ -174,6 +179,7 @@ impl Map {
     #[inline]
     pub(crate) fn at(&self, path: &[u8]) -> Option<&Value> {
         let head = KeyPrefix::of_path(path);
+
         if matches!(&self.0, MapRepr::Few(few) if few.lacks(head)) {
             None
         } else {
@@ -185,6 +191,7 @@ impl Map {
     #[inline(never)]
     fn follow(&self, mut head: KeyPrefix, mut path: &[u8]) -> Option<&Value> {
         let mut map = self;
+
         loop {
             let (value, length) = if let MapRepr::Few(few) = &map.0 {
                 few.find_first_of(head, path)?
@@ -194,9 +201,11 @@ impl Map {
             } else {
                 map.first_of_many(path)?
             };
+
             let Some(rest) = path.get(length + 1..) else {
                 return Some(value);
             };
+
             map = value.as_object()?;
             head = KeyPrefix::of_path(rest);
             path = rest;
@@ -208,6 +217,7 @@ impl Map {
         let MapRepr::Many(all) = &self.0 else {
             return None;
         };
+
         let name = std::str::from_utf8(path).ok()?.split('.').next()?;
         Some((all.get(name)?, name.len()))
     }
@@ -221,6 +231,7 @@ impl Map {
     /// The value of a key, for a change. If there is none, the map stays shared.
     pub fn get_mut(&mut self, key: &str) -> Option<&mut Value> {
         let at = self.position(key)?;
+
         match self.without_text(0) {
             MapRepr::Few(few) => Some(&mut few.members_mut()[at].1),
             MapRepr::Many(all) => Arc::make_mut(all).get_mut(key),
@@ -256,6 +267,7 @@ impl Map {
     /// Removes a key, and returns its value. If there is none, the map stays shared.
     pub fn remove(&mut self, key: &str) -> Option<Value> {
         let at = self.position(key)?;
+
         match self.without_text(0) {
             MapRepr::Few(few) => Some(few.remove(at)),
             MapRepr::Many(all) => Arc::make_mut(all).remove(key),
@@ -345,6 +357,7 @@ impl Map {
         if let MapRepr::Lazy(lazy) = &mut self.0 {
             *self = lazy.take_members(spare);
         }
+
         &mut self.0
     }
 
@@ -360,6 +373,7 @@ impl Map {
     /// The value of a key, and whether it has just been added as null.
     fn place(&mut self, key: JsonKey) -> (&mut Value, bool) {
         let form = self.without_text(1);
+
         match form {
             MapRepr::None => *form = MapRepr::Few(SmallMap::with_capacity(3)),
             MapRepr::Few(few) if few.len() == FEW_MAX && few.find_key(&key).is_none() => {
@@ -367,6 +381,7 @@ impl Map {
             }
             _ => {}
         }
+
         match form {
             MapRepr::Few(few) => few.place(key),
             MapRepr::Many(all) => {
@@ -392,9 +407,11 @@ impl<'a> MapEntry<'a> {
     /// The value of the key, which `make` returns if it had none.
     pub fn or_insert_with(self, make: impl FnOnce() -> Value) -> &'a mut Value {
         let (place, is_new) = self.map.place(self.key);
+
         if is_new {
             *place = make();
         }
+
         place
     }
 }

@@ -67,6 +67,7 @@ where
     let (from_other, to_other) = split(other);
     let mut there = Direction::new(from_one, to_other);
     let mut back = Direction::new(from_other, to_one);
+
     tokio::select! {
         end = there.run() => Box::pin(conclude(there, end, back)).await,
         end = back.run() => {
@@ -95,22 +96,28 @@ where
                 discard(&mut first.from).await;
                 std::future::pending().await
             };
+
             let ended = tokio::select! { ended = second.finish() => ended, never = discarding => never };
             drop((first.to, second.from));
+
             if ended.is_some() {
                 close(first.from, second.to, second.sent_bytes).await;
             }
+
             return;
         }
     }
+
     drop((first.from, second.to));
     close(second.from, first.to, first.sent_bytes).await;
 }
 
 async fn close<S: AsyncRead + AsyncWrite>(mut from: ReadHalf<S>, mut to: WriteHalf<S>, sent_bytes: u64) {
     let limit = LINGER_MAX.min(LINGER_MIN + Duration::from_secs(sent_bytes / LINGER_BYTES_PER_SECOND));
+
     // At the same time, because the end of TLS needs room, and the peer may read only after its own write.
     let closing = async { tokio::join!(shut_down(&mut to), discard(&mut from)) };
+
     if timeout(limit, closing).await.is_err() {
         tracing::debug!(?limit, "the peer has not closed a stream that has ended");
     }
@@ -124,8 +131,10 @@ async fn shut_down<S: AsyncWrite>(to: &mut WriteHalf<S>) {
 async fn discard<S: AsyncRead>(from: &mut ReadHalf<S>) {
     let mut buffer = vec![0; BUFFER_BYTES];
     let mut discarded = 0_usize;
+
     while let Ok(count @ 1..) = from.read(&mut buffer).await {
         discarded = discarded.saturating_add(count);
+
         if discarded > DISCARDED_AT_ONCE_MAX {
             sleep(DISCARD_PAUSE).await;
         }
@@ -164,20 +173,24 @@ impl<Source: AsyncRead, Destination: AsyncWrite> Direction<Source, Destination> 
     async fn advance(&mut self) -> Result<(), RelayEnd> {
         if self.unsent.is_empty() {
             self.to.flush().await.map_err(|_| RelayEnd::DestinationLost)?;
+
             self.unsent = 0..self
                 .from
                 .read(&mut self.buffer)
                 .await
                 .map_err(|_| RelayEnd::SourceLost)?;
+
             return if self.unsent.is_empty() {
                 Err(RelayEnd::HalfClosed)
             } else {
                 Ok(())
             };
         }
+
         let Ok(count @ 1..) = self.to.write(&self.buffer[self.unsent.clone()]).await else {
             return Err(RelayEnd::DestinationLost);
         };
+
         self.unsent.start += count;
         self.sent_bytes += count as u64;
         Ok(())

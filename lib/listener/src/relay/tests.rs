@@ -24,9 +24,11 @@ async fn slow_peer() -> (TcpStream, TcpStream) {
 async fn read_with_pings(mut peer: TcpStream) -> usize {
     let mut buffer = vec![0; 16 << 10];
     let mut received = 0;
+
     loop {
         let _ = peer.write_all(b"ping").await;
         tokio::task::yield_now().await;
+
         match peer.read(&mut buffer).await {
             Ok(count @ 1..) => received += count,
             _ => return received,
@@ -43,11 +45,13 @@ async fn a_slow_reader_that_pings_gets_all_that_a_closed_peer_has_sent() {
         let (mut sender, pipe) = duplex(BYTES);
         sender.write_all(&vec![7; BYTES]).await.unwrap();
         drop(sender);
+
         let relaying = match way {
             "download" => tokio::spawn(relay(socket, pipe)),
             "upload" => tokio::spawn(relay(pipe, socket)),
             _ => tokio::spawn(relay_to_server(socket, pipe)),
         };
+
         assert_eq!(read_with_pings(peer).await, BYTES, "{way}");
         relaying.await.unwrap();
     }
@@ -56,10 +60,12 @@ async fn a_slow_reader_that_pings_gets_all_that_a_closed_peer_has_sent() {
 #[tokio::test]
 async fn a_lingering_socket_delivers_what_was_written() {
     let (peer, mut socket) = slow_peer().await;
+
     let writing = async move {
         socket.write_all(&vec![7; BYTES]).await.unwrap();
         linger(socket, BYTES as u64).await;
     };
+
     assert_eq!(tokio::join!(read_with_pings(peer), writing).0, BYTES);
 }
 
@@ -70,11 +76,13 @@ async fn a_half_closed_stream_lasts_while_it_is_used() {
     let relaying = tokio::spawn(relay(one, other));
     client.shutdown().await.unwrap();
     assert_eq!(server.read(&mut [0]).await.unwrap(), 0);
+
     for byte in 0..5 {
         sleep(LINGER_MAX / 2).await;
         server.write_u8(byte).await.unwrap();
         assert_eq!(client.read_u8().await.unwrap(), byte);
     }
+
     let began = Instant::now();
     relaying.await.unwrap();
     assert_eq!(began.elapsed(), LINGER_MAX);
@@ -89,6 +97,7 @@ async fn the_time_for_closing_grows_with_the_output_up_to_a_limit() {
     ] {
         let (mut peer, stream) = duplex(64 << 10);
         let began = Instant::now();
+
         // The peer never reads or closes, and sends as much as it can.
         let sending = async { while peer.write_all(&[0; 4096]).await.is_ok() {} };
         tokio::join!(linger(stream, sent_bytes), sending);
@@ -103,8 +112,10 @@ async fn a_server_that_only_writes_learns_that_its_client_is_gone() {
     let began = Instant::now();
     tokio::spawn(relay(one, other));
     drop(client);
+
     while server.write_all(b"event").await.is_ok() {
         sleep(Duration::from_secs(1)).await;
     }
+
     assert!(began.elapsed() <= 2 * LINGER_MIN, "{:?}", began.elapsed());
 }

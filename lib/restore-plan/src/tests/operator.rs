@@ -62,6 +62,7 @@ fn record(image: u32) -> PushedImageRecord {
         nodes: vec!["n".to_owned()],
         ..PushedImage::default()
     };
+
     PushedImageRecord {
         image,
         ..PushedImageRecord::default()
@@ -72,6 +73,7 @@ fn play(seed: u64, bug: Option<Bug>) -> Checked {
     let mut world = RestoreModel::default();
     let first = world.add_files(0, 0, 0);
     world.step(None, first);
+
     let mut operator = Operator {
         world,
         random: seed,
@@ -80,10 +82,12 @@ fn play(seed: u64, bug: Option<Bug>) -> Checked {
         record: None,
         log: Vec::new(),
     };
+
     operator.lineages.push(DatasetLineage {
         named: operator.at(first),
         former: Vec::new(),
     });
+
     (0..STEPS)
         .try_for_each(|_| operator.act())
         .map_err(|error| format!("seed {seed}: {}: {error}", operator.log.join(", ")))
@@ -107,6 +111,7 @@ impl Operator {
         let choice = self.below(20);
         let moment = self.moment();
         let mut say = |name: &str| self.log.push(format!("{} {name}", self.world.now() + 1));
+
         match choice {
             0..=3 => (say("write"), self.write()).1,
             4..=6 => (say("back up"), self.back_up(choice == 4)).1,
@@ -132,6 +137,7 @@ impl Operator {
                     .1;
             }
         }
+
         Ok(())
     }
 
@@ -150,16 +156,19 @@ impl Operator {
 
     fn back_up(&mut self, is_manual: bool) {
         self.idle();
+
         self.world.backups.push(ModelBackup {
             state: self.world.now(),
             files: self.world.own,
             is_manual,
         });
+
         let image = self
             .world
             .present()
             .image
             .filter(|image| self.world.images_on_nodes.contains(image));
+
         self.world.images_in_backups.extend(image);
     }
 
@@ -178,26 +187,34 @@ impl Operator {
 
     fn set_record(&mut self, record: Option<PushedImageRecord>) {
         let number = |digest: &str| digest.parse::<u32>().expect("a number");
+
         let kept = record
             .iter()
             .flat_map(PushedImageRecord::kept)
             .filter(|(_, nodes)| !nodes.is_empty());
+
         self.world.images_on_nodes = kept.map(|(digest, _)| number(digest)).collect();
+
         self.world.states.last_mut().expect("a state").image =
             record.as_ref().map(|one| number(&one.image.digest));
+
         self.record = record;
     }
 
     fn expire(&mut self) {
         self.idle();
         let files = self.below(self.world.files.len());
+
         if self.world.files[files].fate == DatasetState::Kept {
             self.world.files[files].fate = DatasetState::Expired;
         }
+
         let oldest = self.world.backups.iter().position(|backup| !backup.is_manual);
+
         oldest
             .filter(|_| self.below(2) == 0)
             .map(|at| self.world.backups.remove(at));
+
         self.world.history_from = self.world.history_from.max(self.below(self.world.states.len()));
     }
 
@@ -207,6 +224,7 @@ impl Operator {
         self.world.files[own].fate = DatasetState::Kept;
         let new = self.world.add_files(self.world.present().volume + 1, host, 0);
         self.world.step(None, new);
+
         self.lineages.push(DatasetLineage {
             named: self.at(new),
             former: Vec::new(),
@@ -216,29 +234,36 @@ impl Operator {
     fn restore(&mut self, moment: StateId, is_deleted: bool) -> Checked {
         let content = self.world.expected_content(moment);
         let image = self.world.expected_image(moment);
+
         let at = RestorePoint {
             at: Some(time(moment, 5)),
             ..RestorePoint::default()
         };
+
         let request = RestoreRequest {
             command: RestoreCommand::RestoreData,
             scope: RestoreScope::Whole,
             moment: at,
         };
+
         let before = self.world.present().clone();
         let plan = self.execute(&request, moment, is_deleted);
+
         same(
             "the revision",
             plan.objects.map(|state| state.revision as StateId),
             self.world.expected_revision(moment),
         )?;
+
         same(
             "the data",
             self.world.present().content,
             content.unwrap_or(before.content),
         )?;
+
         same("the image", self.world.present().image, image)?;
         self.check_report(&plan)?;
+
         if plan.volumes[0].1.time().is_some() && self.below(2) == 0 {
             self.undo(&before)
         } else {
@@ -254,17 +279,21 @@ impl Operator {
             .filter(|one| one.is_manual)
             .map(|one| one.state)
             .collect();
+
         let Some(&state) = manual.get(self.below(manual.len().max(1))) else {
             return Ok(());
         };
+
         let named = NamedBackup {
             end: time(state, 1),
             manual_until: Timestamp::MAX,
         };
+
         let moment = RestorePoint {
             named: Some(named).filter(|_| self.bug != Some(Bug::IgnoresTheName)),
             ..RestorePoint::default()
         };
+
         let plan = self.execute(
             &RestoreRequest {
                 command: RestoreCommand::RestoreData,
@@ -274,6 +303,7 @@ impl Operator {
             state,
             false,
         );
+
         same(
             "the data",
             self.world.present().content,
@@ -287,6 +317,7 @@ impl Operator {
         let now = self.world.now();
         self.world.lost_host = Some(self.world.files[self.world.own].host);
         let content = self.world.expected_content(now);
+
         let plan = self.execute(
             &RestoreRequest {
                 command: RestoreCommand::Recover,
@@ -296,12 +327,15 @@ impl Operator {
             now,
             false,
         );
+
         self.world.lost_host = None;
+
         same(
             "the data",
             plan.volumes[0].1.time().map(|_| self.world.present().content),
             content,
         )?;
+
         if content.is_some() && self.below(2) == 0 {
             self.undo(&before)
         } else {
@@ -316,10 +350,13 @@ impl Operator {
             RestoreCommand::Revert,
             RestoreCommand::RestoreObjects,
         ][self.below(3)];
+
         let before = self.world.present().clone();
+
         if self.world.states[moment].volume != before.volume {
             return Ok(());
         }
+
         let (scope, image) = match command {
             RestoreCommand::Revert => (RestoreScope::Object, before.image),
             RestoreCommand::Undelete => (
@@ -328,6 +365,7 @@ impl Operator {
             ),
             _ => (RestoreScope::Whole, self.world.expected_image(moment)),
         };
+
         let request = RestoreRequest {
             command,
             scope,
@@ -336,15 +374,19 @@ impl Operator {
                 ..RestorePoint::default()
             },
         };
+
         let plan = self.execute(&request, moment, command != RestoreCommand::Revert);
+
         let is_other = self.world.states[moment]
             .image
             .is_some_and(|then| Some(then) != image);
+
         same(
             "the warning",
             plan.images.iter().any(|one| one.obstacle.is_some()),
             is_other,
         )?;
+
         same("the data", self.world.present().content, before.content).and(same(
             "the image",
             self.world.present().image,
@@ -356,20 +398,24 @@ impl Operator {
     fn undo(&mut self, before: &super::world::ClaimState) -> Checked {
         let revision = self.world.now() - 1;
         self.log.push("undo".to_owned());
+
         let has_image = self
             .record
             .as_ref()
             .is_some_and(|record| record.replaced.first().is_some_and(|one| !one.nodes.is_empty()));
+
         match self.below(3) {
             0 => self.write(),
             1 => self.move_volume(),
             _ => {}
         }
+
         let moment = RestorePoint {
             at: Some(time(revision, 0)),
             revision: Some(revision as u64),
             named: None,
         };
+
         self.execute(
             &RestoreRequest {
                 command: RestoreCommand::RestoreData,
@@ -379,15 +425,18 @@ impl Operator {
             revision,
             false,
         );
+
         let is_image_due = has_image
             && before
                 .image
                 .is_some_and(|image| self.world.images_on_nodes.contains(&image));
+
         same(
             "the image after the undo",
             self.world.present().image.filter(|_| is_image_due),
             before.image.filter(|_| is_image_due),
         )?;
+
         same(
             "the data after the undo",
             self.world.present().content,
@@ -398,12 +447,15 @@ impl Operator {
     /// The row of the volume names a time at which the claim had the data that it has now.
     fn check_report(&self, plan: &RestorePlan) -> Checked {
         let data = &plan.volumes[0].1;
+
         let Some(stated) = data.part("shop", "data", Some("n")).time else {
             return Ok(());
         };
+
         let state = state_at(
             stated - jiff::SignedDuration::from_secs(matches!(data, DataChoice::Kept { .. }).into()),
         );
+
         same(
             "the data of the reported time",
             self.world.states[state].content,
@@ -415,12 +467,15 @@ impl Operator {
     fn execute(&mut self, request: &RestoreRequest, moment: StateId, is_deleted: bool) -> RestorePlan {
         let mut inventory = self.inventory(moment, is_deleted);
         let mut result = plan(request, &inventory);
+
         if result.volumes[0].1 == DataChoice::Undecided {
             inventory = self.inventory(moment, false);
             self.add_backups(&mut inventory.volumes[0][0], request);
             result.volumes = plan(request, &inventory).volumes;
         }
+
         let revision = self.world.now() as u64;
+
         match result.volumes[0].1.clone() {
             DataChoice::Backup { snapshot, time } => {
                 let state: StateId = snapshot.parse().expect("a number");
@@ -432,17 +487,20 @@ impl Operator {
                 let own = &self.world.files[self.world.own];
                 let files = &self.world.files[kept];
                 let is_in_place = (files.volume, files.host) == (own.volume, own.host);
+
                 let last = files
                     .shows
                     .iter()
                     .copied()
                     .rfind(|state| self::time(*state, 0) < time)
                     .expect("a state");
+
                 let new = if is_in_place {
                     kept
                 } else {
                     self.new_files(files.content)
                 };
+
                 self.switch(new, (last, Some(time)), Some(revision));
             }
             DataChoice::Left { .. } if is_deleted && self.bug == Some(Bug::NamesTheEarlierCopy) => {
@@ -450,8 +508,10 @@ impl Operator {
             }
             _ => self.idle(),
         }
+
         if let Some(image) = result.images.first() {
             let mut record = image.record_at(time(self.world.now(), 0));
+
             // A server copies an image from its backup to a node, and the leader finds that no node has a lost one.
             for one in record.iter_mut().filter(|_| image.obstacle.is_none()) {
                 one.image.nodes = (image.source != BlobLocation::Lost)
@@ -459,8 +519,10 @@ impl Operator {
                     .into_iter()
                     .collect::<Vec<_>>();
             }
+
             self.set_record(record.or(self.record.clone()));
         }
+
         result
     }
 
@@ -468,23 +530,29 @@ impl Operator {
         let world = &self.world;
         let then = &self.world.states[moment];
         let now = self.lineages[world.now()].clone();
+
         let present = match (then.volume == world.present().volume, is_deleted) {
             (false, _) => CurrentVolume::Other,
             (true, false) => CurrentVolume::Same(now),
             (true, true) => CurrentVolume::Deleted(now),
         };
+
         let is_listed = |at: &usize| {
             let files = &world.files[*at];
+
             files.volume == then.volume
                 && world.can_read(files)
                 && (files.fate != DatasetState::InUse || is_deleted)
         };
+
         let listed = (0..world.files.len())
             .filter(is_listed)
             .filter(|_| self.bug != Some(Bug::IgnoresKeptData) || !is_deleted);
+
         let name = VolumeName::new(then.volume.to_string());
         let held = listed.map(|at| self.held(at)).collect();
         let then_lineage = Some(self.lineages[moment].clone());
+
         let volume = VolumeStates {
             claim: "data".to_owned(),
             name,
@@ -493,11 +561,13 @@ impl Operator {
             held,
             backups: None,
         };
+
         let saved = world
             .backups
             .iter()
             .map(|one| one.state)
             .rfind(|state| *state <= moment);
+
         let sources = [
             (ObjectSource::Backup, saved),
             (
@@ -505,6 +575,7 @@ impl Operator {
                 Some(moment).filter(|it| *it >= world.history_from),
             ),
         ];
+
         let state = |(source, state): (_, Option<StateId>)| {
             Some(ObjectsAtRevision {
                 source,
@@ -512,13 +583,16 @@ impl Operator {
                 time: time(state?, 0),
             })
         };
+
         let image = then.image.map(|image| {
             let backup = world
                 .images_in_backups
                 .contains(&image)
                 .then(|| "/backups".into());
+
             ImageStates::new(record(image), self.record.clone(), self.record.iter(), backup)
         });
+
         RestoreInventory {
             objects: sources.into_iter().filter_map(state).collect(),
             volumes: vec![vec![volume]],
@@ -532,6 +606,7 @@ impl Operator {
             .backups
             .iter()
             .filter(|one| self.world.states[one.state].volume.to_string() == *volume.name);
+
         let backup = |saved: &ModelBackup| BackupCandidate {
             id: SnapshotId::new(saved.state.to_string()),
             time: time(saved.state, 2),
@@ -543,7 +618,9 @@ impl Operator {
             copy: self.at(saved.files).copy,
             partners: Vec::new(),
         };
+
         volume.backups = Some(own.map(backup).collect());
+
         if volume.candidate_in_use().is_some()
             && request.command != RestoreCommand::Recover
             && self.bug != Some(Bug::IgnoresKeptData)
@@ -567,12 +644,15 @@ impl Operator {
     ) {
         let old = self.world.own;
         let until = time(self.world.now() + 1, 0);
+
         self.world.files[old].fate = if self.world.can_read(&self.world.files[old]) {
             DatasetState::Kept
         } else {
             DatasetState::Stray
         };
+
         let mut former = self.lineages[self.world.now()].former.clone();
+
         former.insert(
             0,
             FormerDataset {
@@ -582,7 +662,9 @@ impl Operator {
                 undo_revision,
             },
         );
+
         self.world.step(Some(parent), new);
+
         self.lineages.push(DatasetLineage {
             named: self.at(new),
             former,
@@ -605,6 +687,7 @@ impl Operator {
 
     fn held(&self, at: usize) -> HeldDataset {
         let files = &self.world.files[at];
+
         HeldDataset {
             at: self.at(at),
             changed: (files.fate != DatasetState::Stray).then(|| time(files.shows[0], 0)),
@@ -615,6 +698,7 @@ impl Operator {
 #[test]
 fn each_step_back_gives_the_latest_state_that_is_not_after_the_moment() {
     let failures: Vec<_> = (0..SEEDS).filter_map(|seed| play(seed, None).err()).collect();
+
     assert!(
         failures.is_empty(),
         "{} seeds fail, such as {}",

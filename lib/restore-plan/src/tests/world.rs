@@ -70,12 +70,14 @@ impl RestoreModel {
     /// Begins the next step, in which the claim continues a state with these files.
     pub(super) fn step(&mut self, parent: Option<StateId>, files: usize) {
         let ModelDataset { volume, content, .. } = self.files[files];
+
         self.states.push(ClaimState {
             parent,
             content,
             volume,
             image: self.states.last().and_then(|last| last.image),
         });
+
         self.own = files;
         self.files[files].fate = DatasetState::InUse;
         self.files[files].shows.push(self.states.len() - 1);
@@ -89,6 +91,7 @@ impl RestoreModel {
             content,
             shows: Vec::new(),
         });
+
         self.files.len() - 1
     }
 
@@ -100,28 +103,36 @@ impl RestoreModel {
     /// a recovery prefers one of the files that were lost.
     pub(super) fn expected_content(&self, moment: StateId) -> Option<u32> {
         let volume = self.states[moment].volume;
+
         let exists = |state: &StateId| {
             let shows = |files: &ModelDataset| {
                 self.can_read(files) && files.fate != DatasetState::Stray && files.shows.contains(state)
             };
+
             self.backups.iter().any(|backup| backup.state == *state) || self.files.iter().any(shows)
         };
+
         let ancestors = std::iter::successors(Some(moment), |state| self.states[*state].parent);
+
         let of_lost = self
             .backups
             .iter()
             .filter(|one| self.lost_host.is_some() && one.files == self.own);
+
         let mut backups = self
             .backups
             .iter()
             .chain(of_lost)
             .rev()
             .map(|backup| backup.state);
+
         let any = || backups.find(|state| *state <= moment && self.states[*state].volume == volume);
+
         let found = ancestors
             .take_while(|state| self.states[*state].volume == volume)
             .find(exists)
             .or_else(any);
+
         found.map(|state| self.states[state].content)
     }
 
@@ -129,6 +140,7 @@ impl RestoreModel {
     pub(super) fn expected_image(&self, moment: StateId) -> Option<u32> {
         let exists =
             |image: &u32| self.images_on_nodes.contains(image) || self.images_in_backups.contains(image);
+
         let then = self.states[moment].image;
         then.filter(exists).or(self.present().image).or(then)
     }
@@ -137,6 +149,7 @@ impl RestoreModel {
         let has_it = |state: &StateId| {
             *state >= self.history_from || self.backups.iter().any(|one| one.state == *state)
         };
+
         (0..=moment).rev().find(has_it)
     }
 }

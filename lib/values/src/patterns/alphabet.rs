@@ -22,22 +22,27 @@ impl Alphabet {
     /// Also returns the memory that building took.
     pub(super) fn of(program: &Nfa) -> (Self, usize) {
         let mut ranges = BTreeSet::new();
+
         for instruction in &program.code {
             if let Instruction::Range(low, high) = instruction {
                 ranges.insert([(*low, *high)]);
             }
         }
+
         if program.looks.contains_anchor_line() {
             ranges.extend([b'\n', b'\r'].map(|end| [(end.into(), end.into())]));
         }
+
         let ascii_word = program.looks.contains_word().then(|| CharSet::ascii(ASCII_WORD));
         let unicode_word = program.looks.contains_word_unicode().then(|| &*UNICODE_WORD);
+
         let sets = program
             .sets
             .iter()
             .chain(&ascii_word)
             .chain(unicode_word)
             .map(CharSet::ranges);
+
         let sets: Vec<&[(u32, u32)]> = sets.chain(ranges.iter().map(|range| &range[..])).collect();
 
         let ends = sets
@@ -45,6 +50,7 @@ impl Alphabet {
             .copied()
             .flatten()
             .flat_map(|(low, high)| [*low, high + 1]);
+
         let mut starts: Vec<u32> = ends.chain([0]).filter(|start| *start <= LAST).collect();
         let sorted = starts.len();
         starts.sort();
@@ -53,19 +59,23 @@ impl Alphabet {
         let (labels, visits) = label(&starts, &sets);
         let mut numbers = vec![None; starts.len() + visits];
         let mut examples = Vec::new();
+
         let number = |(label, start): (&u32, &u32)| {
             *numbers[*label as usize].get_or_insert_with(|| {
                 examples.push(*start);
                 examples.len() as u32 - 1
             })
         };
+
         let classes = labels.iter().zip(&starts).map(number).collect();
+
         let mut alphabet = Self {
             ascii: [0; 128],
             starts,
             classes,
             examples,
         };
+
         // Classes are numbered in ascending order, so those of ASCII are below 128.
         alphabet.ascii = std::array::from_fn(|code| alphabet.search(code as u32) as u8);
         (alphabet, (sorted * 4 + visits) * size_of::<u32>())
@@ -77,6 +87,7 @@ impl Alphabet {
         if let Some(class) = self.ascii.get(usize::from(text.as_bytes()[at])) {
             return (usize::from(*class), 1);
         }
+
         let letter = text[at..].chars().next().expect("the offset is before the end");
         (self.search(letter.into()), letter.len_utf8())
     }
@@ -90,25 +101,32 @@ impl Alphabet {
 /// and the number of intervals together.
 fn label(starts: &[u32], sets: &[&[(u32, u32)]]) -> (Vec<u32>, usize) {
     let mut labels = vec![0; starts.len()];
+
     // For each label, the last set that has divided it, and the label of the intervals inside of that set.
     let mut successors = vec![(usize::MAX, 0)];
     let mut visits = 0;
+
     for (index, set) in sets.iter().enumerate() {
         for (low, high) in *set {
             let inside =
                 starts.partition_point(|start| start < low)..starts.partition_point(|start| start <= high);
+
             visits += inside.len();
+
             if visits > VISITS_MAX {
                 return ((0..starts.len() as u32).collect(), VISITS_MAX);
             }
+
             for label in &mut labels[inside] {
                 if successors[*label as usize].0 != index {
                     successors[*label as usize] = (index, successors.len() as u32);
                     successors.push((usize::MAX, 0));
                 }
+
                 *label = successors[*label as usize].1;
             }
         }
     }
+
     (labels, visits)
 }

@@ -58,6 +58,7 @@ impl MatchBudget<'_> {
     #[inline]
     pub fn spend(&mut self, steps: u64) -> Result<(), SearchStopped> {
         self.spent = self.spent.saturating_add(steps);
+
         if self.spent < self.checkpoint {
             Ok(())
         } else {
@@ -83,9 +84,11 @@ impl MatchBudget<'_> {
         if self.spent > self.steps_max {
             return Err(SearchStopped::Exceeded);
         }
+
         if self.is_cancelled.is_some_and(|is_cancelled| is_cancelled()) {
             return Err(SearchStopped::Cancelled);
         }
+
         self.checkpoint = self.spent.saturating_add(POLL_STEPS).min(self.steps_max);
         Ok(())
     }

@@ -70,21 +70,28 @@ impl TransitionTable {
     /// Builds all states, if they are few. Also returns the memory that the attempt took.
     pub(super) fn of(program: &Nfa, alphabet: &Alphabet) -> (Option<Self>, usize) {
         let mut budget = MatchBudget::new(TABLE_STEPS_MAX, usize::MAX);
+
         let mut build = || {
             let mut lazy = LazyDfa::new(program, alphabet, &mut budget).ok()?;
             let mut entry = 0;
+
             while entry < lazy.table.entries.len() {
                 let column = entry % lazy.table.width;
                 lazy.fill((entry - column) as u32, column, &mut budget).ok()?;
+
                 if lazy.state_bytes > TABLE_BYTES_MAX {
                     return None;
                 }
+
                 entry += 1;
             }
+
             lazy.table.entries.shrink_to_fit();
+
             // A step takes about as long as a byte does elsewhere in a compiler.
             Some((Some(lazy.table), lazy.state_bytes.max(budget.spent() as usize)))
         };
+
         build().unwrap_or((None, TABLE_BYTES_MAX))
     }
 
@@ -104,6 +111,7 @@ impl TransitionTable {
 
     fn start(&self, program: &Nfa, text: &str, at: usize) -> DfaCursor {
         let before = program.side(text[..at].chars().next_back().map(u32::from));
+
         DfaCursor {
             state: (before as usize * self.width) as u32,
             at,
@@ -124,28 +132,37 @@ impl TransitionTable {
             mut at,
             mut idle_at,
         } = *cursor;
+
         let mut last = None;
+
         while last.is_none() {
             let from = at;
             let until = text.len().min(at + POLL_STEPS as usize / 16);
+
             while at < until {
                 let (column, length) = alphabet.class_at(text, at);
                 let entry = self.entries[state as usize + column];
+
                 if entry >= NO_MATCH {
                     last = Some((entry, column));
                     break;
                 }
+
                 state = entry;
                 at += length;
+
                 if state < self.idle_end {
                     idle_at = at;
                 }
             }
+
             if at == text.len() {
                 last = Some((self.entries[state as usize + self.width - 1], self.width - 1));
             }
+
             budget.spend((at - from) as u64 + 4)?;
         }
+
         *cursor = DfaCursor { state, at, idle_at };
         Ok(last.expect("the loop has ended"))
     }
@@ -158,13 +175,16 @@ impl<'p> LazyDfa<'p> {
         budget: &mut MatchBudget<'_>,
     ) -> Result<Self, SearchStopped> {
         budget.spend(VisitedSet::steps(program))?;
+
         let table = TransitionTable {
             entries: Vec::new(),
             width: alphabet.examples.len() + 1,
             idle_end: 0,
         };
+
         let (states, rows, pending, next) = Default::default();
         let visited = VisitedSet::new(program);
+
         let mut lazy = Self {
             program,
             alphabet,
@@ -176,6 +196,7 @@ impl<'p> LazyDfa<'p> {
             pending,
             next,
         };
+
         lazy.reset(budget)?;
         Ok(lazy)
     }
@@ -188,17 +209,21 @@ impl<'p> LazyDfa<'p> {
         budget: &mut MatchBudget<'_>,
     ) -> Result<Option<usize>, SearchStopped> {
         let mut cursor = self.table.start(self.program, text, at);
+
         loop {
             let (entry, column) = self.table.follow(self.alphabet, text, &mut cursor, budget)?;
+
             if entry != UNKNOWN {
                 return Ok((entry == MATCH).then_some(cursor.idle_at));
             }
+
             // The rest of the memory is for vectors that grow, and for the simulation.
             if self.state_bytes > STATES_BYTES_MAX.min(budget.bytes_max() / 4) {
                 let present = self.states[cursor.state as usize / self.table.width].clone();
                 self.reset(budget)?;
                 cursor.state = self.row(present, budget)?;
             }
+
             self.fill(cursor.state, column, budget)?;
         }
     }
@@ -210,14 +235,17 @@ impl<'p> LazyDfa<'p> {
         self.rows.clear();
         self.state_bytes = 0;
         let looks = self.program.looks;
+
         let sides = if looks.contains_word() || looks.contains_anchor_line() {
             &IDLE[..]
         } else {
             &IDLE[..2]
         };
+
         for side in sides {
             self.row((*side, Rc::default()), budget)?;
         }
+
         self.table.idle_end = self.table.entries.len() as u32;
         Ok(())
     }
@@ -228,6 +256,7 @@ impl<'p> LazyDfa<'p> {
         let after = self.program.side(letter);
         let has_match = self.advance(state, letter, after);
         budget.spend(2 + self.visited.clear() + 2 * self.next.len() as u64)?;
+
         self.table.entries[state as usize + column] = if has_match {
             MATCH
         } else if letter.is_none() || (self.next.is_empty() && self.program.is_anchored) {
@@ -238,6 +267,7 @@ impl<'p> LazyDfa<'p> {
             self.next.sort_unstable();
             self.row((after, self.next[..].into()), budget)?
         };
+
         Ok(())
     }
 
@@ -247,6 +277,7 @@ impl<'p> LazyDfa<'p> {
         self.next.clear();
         self.pending.clear();
         self.pending.extend(present.iter().rev().chain(&[0]));
+
         while let Some(at) = self.pending.pop() {
             match self.program.code[at as usize] {
                 _ if !self.visited.insert(at) => {}
@@ -264,15 +295,18 @@ impl<'p> LazyDfa<'p> {
                 _ => {}
             }
         }
+
         false
     }
 
     /// Finds or adds the row of a state.
     fn row(&mut self, state: DfaState, budget: &mut MatchBudget<'_>) -> Result<u32, SearchStopped> {
         budget.spend(STATE_STEPS)?;
+
         if let Some(row) = self.rows.get(&state) {
             return Ok(*row);
         }
+
         self.state_bytes += STATE_BYTES + (self.table.width + state.1.len()) * size_of::<u32>();
         let scratch = (self.pending.capacity() + self.next.capacity()) * size_of::<u32>();
         budget.hold(2 * self.state_bytes + self.visited.bytes() + scratch)?;

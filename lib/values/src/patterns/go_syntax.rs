@@ -18,6 +18,7 @@ const LOOKUP_BYTES: usize = 1024;
 const RANGE_BYTES: usize = size_of::<(u32, u32)>();
 
 const DIGIT: &[(u8, u8)] = &[(b'0', b'9')];
+
 /// The classes of the form `[:alpha:]`.
 const POSIX_CLASSES: [(&str, &[(u8, u8)]); 14] = [
     ("alnum", &[(b'0', b'9'), (b'A', b'Z'), (b'a', b'z')]),
@@ -61,6 +62,7 @@ pub(super) fn read(source: &str, builder: &mut NfaBuilder) -> ParseResult {
     // Empty groups and flags add no instruction.
     builder.spend(source.len())?;
     let flags = PatternFlags::default();
+
     let mut parser = GoParser {
         source,
         rest: source,
@@ -69,10 +71,13 @@ pub(super) fn read(source: &str, builder: &mut NfaBuilder) -> ParseResult {
         outer: Vec::new(),
         may_have_posix_class: true,
     };
+
     // The source from the preceding part on, if that part is a repetition.
     let mut repeated = None;
+
     while !parser.rest.is_empty() {
         let begin = parser.rest;
+
         match parser.counts()? {
             Some((least, most)) => parser.repeat(least, most, begin, repeated.replace(begin))?,
             None => {
@@ -81,6 +86,7 @@ pub(super) fn read(source: &str, builder: &mut NfaBuilder) -> ParseResult {
             }
         }
     }
+
     if parser.outer.is_empty() {
         Ok(())
     } else {
@@ -114,6 +120,7 @@ impl<'s> GoParser<'s, '_> {
     /// Reads the operator of a repetition. Braces that have another form than `{2}`, `{2,}` or `{2,5}` are literals.
     fn counts(&mut self) -> ParseResult<Option<(u32, Option<u32>)>> {
         let begin = self.rest;
+
         let counts = match self.next() {
             Some('*') => Some((0, None)),
             Some('+') => Some((1, None)),
@@ -121,6 +128,7 @@ impl<'s> GoParser<'s, '_> {
             Some('{') => self.braces(),
             _ => None,
         };
+
         match counts {
             None => self.rest = begin,
             Some((least, most)) if !(least..=REPEAT_MAX).contains(&most.unwrap_or(least)) => {
@@ -128,23 +136,28 @@ impl<'s> GoParser<'s, '_> {
             }
             Some(_) => {}
         }
+
         Ok(counts)
     }
 
     fn braces(&mut self) -> Option<(u32, Option<u32>)> {
         let least = self.number()?;
+
         if self.take(",}") {
             return Some((least, None));
         }
+
         let most = if self.take(",") { self.number()? } else { least };
         self.take("}").then_some((least, Some(most)))
     }
 
     fn number(&mut self) -> Option<u32> {
         let digits;
+
         (digits, self.rest) = self
             .rest
             .split_at(self.rest.bytes().take_while(u8::is_ascii_digit).count());
+
         let is_number = digits == "0" || digits.starts_with(|digit| digit != '0');
         is_number.then(|| digits.parse().unwrap_or(u32::MAX))
     }
@@ -157,21 +170,25 @@ impl<'s> GoParser<'s, '_> {
         earlier: Option<&'s str>,
     ) -> ParseResult {
         let is_greedy = self.take("?") == self.flags.is_lazy;
+
         if let Some(earlier) = earlier {
             return Err(error("invalid nested repetition operator", self.since(earlier)));
         }
+
         if !self.builder.can_repeat() {
             return Err(error(
                 "missing argument to repetition operator",
                 self.since(begin),
             ));
         }
+
         self.builder.repeat(least, most, is_greedy)
     }
 
     /// Reads anything but a repetition.
     fn part(&mut self) -> ParseResult {
         let begin = self.rest;
+
         match self.next().expect("the source has not ended") {
             '(' => self.open(begin),
             ')' => {
@@ -179,6 +196,7 @@ impl<'s> GoParser<'s, '_> {
                     .outer
                     .pop()
                     .ok_or_else(|| error("unexpected )", self.source))?;
+
                 self.builder.close()
             }
             '|' => self.builder.alternate(),
@@ -206,6 +224,7 @@ impl<'s> GoParser<'s, '_> {
             }
             _ => {
                 self.rest = begin;
+
                 match self.escaped_class()? {
                     Some(set) => self.builder.set(set),
                     None => self.letter(begin).and_then(|code| self.literal(code)),
@@ -218,21 +237,26 @@ impl<'s> GoParser<'s, '_> {
         if !self.flags.ignores_case {
             return self.builder.letter(code);
         }
+
         self.builder.set(CharSet::new(vec![(code, code)]).in_any_case().0)
     }
 
     /// Reads the start of a group, or flags.
     fn open(&mut self, begin: &'s str) -> ParseResult {
         let outer = self.flags;
+
         let name = self
             .rest
             .strip_prefix("?P<")
             .or_else(|| self.rest.strip_prefix("?<"));
+
         if let Some(name) = name.filter(|name| !name.is_empty()) {
             let name = name
                 .split_once('>')
                 .ok_or_else(|| error("invalid named capture", begin))?;
+
             self.rest = name.1;
+
             if name.0.is_empty()
                 || !name
                     .0
@@ -244,6 +268,7 @@ impl<'s> GoParser<'s, '_> {
         } else if self.take("?") && self.read_flags(begin)? == ')' {
             return Ok(());
         }
+
         self.outer.push(outer);
         self.builder.open(None)
     }
@@ -252,8 +277,10 @@ impl<'s> GoParser<'s, '_> {
     fn read_flags(&mut self, begin: &'s str) -> ParseResult<char> {
         let mut is_set = true;
         let mut needs_flag = false;
+
         loop {
             let letter = self.next();
+
             match letter {
                 Some('i') => self.flags.ignores_case = is_set,
                 Some('m') => self.flags.is_multiline = is_set,
@@ -263,6 +290,7 @@ impl<'s> GoParser<'s, '_> {
                 Some(end @ (':' | ')')) if !needs_flag => return Ok(end),
                 _ => return Err(error("invalid or unsupported Perl syntax", self.since(begin))),
             }
+
             needs_flag = letter == Some('-');
         }
     }
@@ -272,10 +300,13 @@ impl<'s> GoParser<'s, '_> {
         let is_negated = self.take("^");
         let mut letters = Vec::new();
         let mut classes = Vec::new();
+
         // A bracket at the start stands for itself.
         let first = self.rest.len();
+
         while self.rest.len() == first || !self.take("]") {
             let element = self.rest;
+
             if let Some(class) = self
                 .posix_class()
                 .transpose()
@@ -284,15 +315,19 @@ impl<'s> GoParser<'s, '_> {
                 classes.extend_from_slice(class?.ranges());
                 continue;
             }
+
             let low = self.letter(begin)?;
             let is_range = self.rest != "-" && !self.rest.starts_with("-]") && self.take("-");
             let high = if is_range { self.letter(begin)? } else { low };
+
             if high < low {
                 return Err(error("invalid character class range", self.since(element)));
             }
+
             self.builder.spend(RANGE_BYTES)?;
             letters.push((low, high));
         }
+
         classes.extend_from_slice(self.with_flags(CharSet::new(letters), false)?.ranges());
         let set = CharSet::new(classes);
         self.builder.set(if is_negated { set.negated() } else { set })
@@ -301,18 +336,23 @@ impl<'s> GoParser<'s, '_> {
     /// Reads `[:alpha:]` or `[:^alpha:]`.
     fn posix_class(&mut self) -> ParseResult<Option<CharSet>> {
         let begin = self.rest;
+
         let Some(inner) = begin.strip_prefix("[:").filter(|_| self.may_have_posix_class) else {
             return Ok(None);
         };
+
         let Some((name, rest)) = inner.split_once(":]") else {
             self.may_have_posix_class = false;
             return Ok(None);
         };
+
         self.rest = rest;
         let plain = name.strip_prefix('^');
+
         let known = POSIX_CLASSES
             .iter()
             .find(|(known, _)| *known == plain.unwrap_or(name));
+
         let (_, ranges) = known.ok_or_else(|| error("invalid character class range", self.since(begin)))?;
         self.with_flags(CharSet::ascii(ranges), plain.is_some()).map(Some)
     }
@@ -320,6 +360,7 @@ impl<'s> GoParser<'s, '_> {
     /// Reads `\d`, `\s`, `\w`, `\p{Greek}` or one of their opposites.
     fn escaped_class(&mut self) -> ParseResult<Option<CharSet>> {
         let begin = self.rest;
+
         let [
             b'\\',
             kind @ (b'd' | b'D' | b's' | b'S' | b'w' | b'W' | b'p' | b'P'),
@@ -328,8 +369,10 @@ impl<'s> GoParser<'s, '_> {
         else {
             return Ok(None);
         };
+
         self.rest = &begin[2..];
         let mut is_negated = kind.is_ascii_uppercase();
+
         let set = match kind.to_ascii_lowercase() {
             b'd' => CharSet::ascii(DIGIT),
             b's' => CharSet::ascii(&[(b'\t', b'\n'), (0x0c, b'\r'), (b' ', b' ')]),
@@ -344,12 +387,15 @@ impl<'s> GoParser<'s, '_> {
                     self.next();
                     &self.since(begin)[2..]
                 };
+
                 is_negated ^= name.starts_with('^');
                 self.builder.spend(LOOKUP_BYTES)?;
+
                 CharSet::named(name.strip_prefix('^').unwrap_or(name))
                     .ok_or_else(|| error("invalid character class range", self.since(begin)))?
             }
         };
+
         self.with_flags(set, is_negated).map(Some)
     }
 
@@ -360,6 +406,7 @@ impl<'s> GoParser<'s, '_> {
         } else {
             (set, 0)
         };
+
         self.builder.spend(size_of_val(set.ranges()) + pairs * 2)?;
         Ok(if is_negated { set.negated() } else { set })
     }
@@ -367,10 +414,12 @@ impl<'s> GoParser<'s, '_> {
     /// Reads one character, which may be escaped. The source can only have ended inside of the brackets at `brackets`.
     fn letter(&mut self, brackets: &str) -> ParseResult<u32> {
         let begin = self.rest;
+
         match self.next().ok_or_else(|| error("missing closing ]", brackets))? {
             '\\' => {}
             letter => return Ok(letter.into()),
         }
+
         let code = match self
             .next()
             .ok_or_else(|| error("trailing backslash at end of expression", ""))?
@@ -389,7 +438,9 @@ impl<'s> GoParser<'s, '_> {
                     .take(2)
                     .take_while(|digit| (b'0'..=b'7').contains(digit))
                     .count();
+
                 self.rest = &self.rest[more..];
+
                 // Another single digit than zero would refer to a group.
                 u32::from_str_radix(&self.since(begin)[1..], 8)
                     .ok()
@@ -397,6 +448,7 @@ impl<'s> GoParser<'s, '_> {
             }
             letter => (letter.is_ascii() && !letter.is_ascii_alphanumeric()).then_some(letter.into()),
         };
+
         code.ok_or_else(|| error("invalid escape sequence", self.since(begin)))
     }
 
@@ -407,10 +459,13 @@ impl<'s> GoParser<'s, '_> {
             let low = self.next()?;
             return Some(high.to_digit(16)? * 16 + low.to_digit(16)?);
         }
+
         let mut code = self.next()?.to_digit(16)?;
+
         while !self.take("}") {
             code = Some(code * 16 + self.next()?.to_digit(16)?).filter(|code| *code <= LAST)?;
         }
+
         Some(code)
     }
 }

@@ -57,6 +57,7 @@ impl<'p> PikeVm<'p> {
     pub(super) fn new(program: &'p Nfa, budget: &mut MatchBudget<'_>) -> Result<Self, SearchStopped> {
         budget.spend(VisitedSet::steps(program))?;
         let (present, next, pending, log) = Default::default();
+
         Ok(Self {
             program,
             visited: VisitedSet::new(program),
@@ -97,15 +98,18 @@ impl<'p> PikeVm<'p> {
         let Some((path, end)) = self.run(SearchGoal::Groups, text, from, budget)? else {
             return Ok(None);
         };
+
         budget.spend(self.program.slots as u64)?;
         let mut slots = vec![None; self.program.slots];
         slots[0] = Some(path.start as usize);
         slots[1] = Some(end);
         let mut index = path.last_record;
+
         while let Some(record) = self.log.get(index as usize) {
             slots[record.slot as usize].get_or_insert(record.offset as usize);
             index = record.previous;
         }
+
         Ok(Some(slots))
     }
 
@@ -119,11 +123,14 @@ impl<'p> PikeVm<'p> {
     ) -> Result<Option<(NfaThread, usize)>, SearchStopped> {
         u32::try_from(text.len()).map_err(|_| SearchStopped::Exceeded)?;
         let mut before = self.program.side(text[..from].chars().next_back().map(u32::from));
+
         let letters = text[from..]
             .char_indices()
             .map(|(at, letter)| (from + at, Some(u32::from(letter))));
+
         let mut best = None;
         self.present.clear();
+
         for (offset, letter) in letters.chain([(text.len(), None)]) {
             if best.is_none() && (offset == 0 || !self.program.is_anchored) {
                 self.present.push(NfaThread {
@@ -132,28 +139,34 @@ impl<'p> PikeVm<'p> {
                     last_record: NO_RECORD,
                 });
             }
+
             if self.present.is_empty() {
                 break;
             }
+
             let position = TextPosition {
                 offset: offset as u32,
                 before,
                 after: self.program.side(letter),
                 letter,
             };
+
             // The paths after one that matches are less preferred, so they end here.
             let matched =
                 (0..self.present.len()).find_map(|index| self.follow(goal, self.present[index], &position));
+
             budget.spend(4 + 2 * self.visited.clear())?;
             budget.hold(self.bytes())?;
             std::mem::swap(&mut self.present, &mut self.next);
             self.next.clear();
             before = position.after;
             best = matched.map(|path| (path, offset)).or(best);
+
             if best.is_some() && goal == SearchGoal::AnyMatch {
                 break;
             }
         }
+
         Ok(best)
     }
 
@@ -161,10 +174,12 @@ impl<'p> PikeVm<'p> {
     fn follow(&mut self, goal: SearchGoal, path: NfaThread, position: &TextPosition) -> Option<NfaThread> {
         self.pending.clear();
         self.pending.push(path);
+
         while let Some(mut path) = self.pending.pop() {
             while self.visited.insert(path.instruction) {
                 let at = path.instruction;
                 path.instruction += 1;
+
                 match self.program.code[at as usize] {
                     Instruction::Match => return Some(path),
                     Instruction::Save(slot) if goal == SearchGoal::Groups => {
@@ -173,6 +188,7 @@ impl<'p> PikeVm<'p> {
                             offset: position.offset,
                             previous: path.last_record,
                         });
+
                         path.last_record = self.log.len() as u32 - 1;
                     }
                     Instruction::Save(_) => {}
@@ -183,6 +199,7 @@ impl<'p> PikeVm<'p> {
                             instruction: at.wrapping_add_signed(second),
                             ..path
                         });
+
                         path.instruction = at.wrapping_add_signed(first);
                     }
                     other => {
@@ -192,17 +209,20 @@ impl<'p> PikeVm<'p> {
                         {
                             self.next.push(path);
                         }
+
                         break;
                     }
                 }
             }
         }
+
         None
     }
 
     /// One position adds at most one path and one record for each instruction.
     fn bytes(&self) -> usize {
         let paths = self.present.capacity() + self.next.capacity() + self.pending.capacity();
+
         self.visited.bytes()
             + paths * size_of::<NfaThread>()
             + self.log.capacity() * size_of::<CaptureRecord>()

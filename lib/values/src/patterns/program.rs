@@ -101,6 +101,7 @@ impl Nfa {
     #[inline]
     pub(super) fn side(&self, code: Option<u32>) -> LookSide {
         let Some(code) = code else { return LookSide::Edge };
+
         match u8::try_from(code) {
             Ok(b'\n') if self.looks.contains_anchor_line() => LookSide::LineFeed,
             Ok(b'\r') if self.looks.contains_anchor_line() => LookSide::CarriageReturn,
@@ -115,6 +116,7 @@ impl Nfa {
     fn may_start_later(&self) -> bool {
         let mut visited = VisitedSet::new(self);
         let mut pending = vec![0];
+
         while let Some(at) = pending.pop() {
             match self.code[at as usize] {
                 _ if !visited.insert(at) => {}
@@ -127,6 +129,7 @@ impl Nfa {
                 Instruction::Range(..) | Instruction::Set(_) | Instruction::Match => return true,
             }
         }
+
         false
     }
 }
@@ -135,9 +138,12 @@ impl Nfa {
 pub(super) fn holds(look: Look, before: LookSide, after: LookSide) -> bool {
     use LookSide::{AsciiWord, CarriageReturn, Edge, LineFeed, UnicodeWord};
     let is_unicode = LookSet::singleton(look).contains_word_unicode();
+
     let [word_before, word_after] =
         [before, after].map(|side| side == AsciiWord || (is_unicode && side == UnicodeWord));
+
     let splits_line_end = (before, after) == (CarriageReturn, LineFeed);
+
     match look {
         Look::Start => before == Edge,
         Look::End => after == Edge,
@@ -157,6 +163,7 @@ pub(super) fn holds(look: Look, before: LookSide, after: LookSide) -> bool {
 impl NfaBuilder {
     pub(super) fn new(bytes_max: usize) -> Self {
         let (code, sets, outer) = Default::default();
+
         Self {
             code,
             sets,
@@ -175,6 +182,7 @@ impl NfaBuilder {
     /// Counts memory before it is taken, or work that takes as long as filling it.
     pub(super) fn spend(&mut self, bytes: usize) -> Result<(), PatternError> {
         self.bytes = self.bytes.saturating_add(bytes);
+
         if self.bytes > self.bytes_max {
             Err(PatternError::TooLarge)
         } else {
@@ -190,9 +198,11 @@ impl NfaBuilder {
         if let [(low, high)] = set.ranges() {
             return self.part(Instruction::Range(*low, *high), false);
         }
+
         if !self.sets.contains_key(&set) {
             self.spend(size_of_val(set.ranges()) + 2 * size_of::<(CharSet, u32)>())?;
         }
+
         let count = self.sets.len() as u32;
         let index = *self.sets.entry(set).or_insert(count);
         self.part(Instruction::Set(index), false)
@@ -207,17 +217,21 @@ impl NfaBuilder {
         if self.outer.len() == self.outer.capacity() {
             self.spend(self.outer.len().max(4) * size_of::<OpenGroup>())?;
         }
+
         let start = self.code.len();
+
         if let Some(number) = number {
             self.slots = self.slots.max(2 * number as usize + 2);
             self.push(Instruction::Save(2 * number))?;
         }
+
         let inner = OpenGroup {
             start,
             number,
             alternative_start: self.code.len(),
             ..OpenGroup::default()
         };
+
         self.outer.push(std::mem::replace(&mut self.group, inner));
         Ok(())
     }
@@ -241,13 +255,16 @@ impl NfaBuilder {
     pub(super) fn close(&mut self) -> Result<(), PatternError> {
         self.join_alternatives();
         let inner = std::mem::replace(&mut self.group, self.outer.pop().expect("a group is open"));
+
         if let Some(number) = inner.number {
             self.push(Instruction::Save(2 * number + 1))?;
         }
+
         self.group.append(NfaFragment {
             start: inner.start,
             may_be_empty: inner.may_be_empty(),
         });
+
         Ok(())
     }
 
@@ -263,28 +280,36 @@ impl NfaBuilder {
         is_greedy: bool,
     ) -> Result<(), PatternError> {
         let part = self.group.last.expect("there is a part to repeat");
+
         self.group.last = Some(NfaFragment {
             may_be_empty: part.may_be_empty || least == 0,
             ..part
         });
+
         let length = self.code.len() - part.start;
+
         if length == 0 {
             return Ok(());
         }
+
         let optional = most.map(|most| (most - least) as usize);
         let least = least as usize;
         let copies = (least + optional.unwrap_or(0)).max(1);
+
         let added = (copies - 1)
             .saturating_mul(length)
             .saturating_add(optional.unwrap_or(2));
+
         self.spend(
             added
                 .saturating_mul(size_of::<Instruction>())
                 .saturating_add(length),
         )?;
+
         let body = self.code.split_off(part.start);
         self.code.reserve(length + added);
         let length = length as i32;
+
         let split = |again, leave| {
             if is_greedy {
                 Instruction::Split(again, leave)
@@ -292,12 +317,15 @@ impl NfaBuilder {
                 Instruction::Split(leave, again)
             }
         };
+
         (0..least).for_each(|_| self.code.extend_from_slice(&body));
+
         match optional {
             None if least > 0 => self.code.push(split(-length, 1)),
             None => {
                 self.code.push(split(1, length + 2));
                 self.code.extend_from_slice(&body);
+
                 // A jump to the first split would drop a round that reads nothing, because that split is then visited already.
                 self.code.push(if part.may_be_empty {
                     split(-length, 1)
@@ -312,6 +340,7 @@ impl NfaBuilder {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -323,6 +352,7 @@ impl NfaBuilder {
         self.code.shrink_to_fit();
         let mut sets: Vec<_> = self.sets.into_iter().collect();
         sets.sort_unstable_by_key(|(_, index)| *index);
+
         let looks = self
             .code
             .iter()
@@ -330,7 +360,9 @@ impl NfaBuilder {
                 Instruction::Look(look) => looks.insert(*look),
                 _ => looks,
             });
+
         let sets = sets.into_iter().map(|(set, _)| set).collect();
+
         let mut program = Nfa {
             code: self.code,
             sets,
@@ -338,6 +370,7 @@ impl NfaBuilder {
             slots: self.slots,
             is_anchored: false,
         };
+
         program.is_anchored = !program.may_start_later();
         program
     }
@@ -347,6 +380,7 @@ impl NfaBuilder {
             start: self.code.len(),
             may_be_empty,
         });
+
         self.push(instruction)
     }
 
@@ -392,10 +426,12 @@ impl VisitedSet {
         let word = &mut self.bits[at as usize / 64];
         let bit = 1 << (at % 64);
         let is_new = *word & bit == 0;
+
         if is_new {
             *word |= bit;
             self.list.push(at);
         }
+
         is_new
     }
 

@@ -12,11 +12,14 @@ const PARSED_BYTES_MAX: usize = 16 << 20;
 /// Also returns the memory that parsing took.
 pub(super) fn read(source: &str, builder: &mut NfaBuilder) -> (usize, Result<(), PatternError>) {
     let parsed = parsed_bytes(source);
+
     if parsed > PARSED_BYTES_MAX {
         return (0, Err(PatternError::TooLarge));
     }
+
     let tree = regex_syntax::parse(source).map_err(|error| {
         let text = error.to_string();
+
         PatternError::Syntax(
             text.lines()
                 .last()
@@ -25,6 +28,7 @@ pub(super) fn read(source: &str, builder: &mut NfaBuilder) -> (usize, Result<(),
                 .to_owned(),
         )
     });
+
     (parsed, tree.and_then(|tree| hir::visit(&tree, builder)))
 }
 
@@ -36,11 +40,13 @@ fn parsed_bytes(source: &str) -> usize {
     let categories = count(|pair| matches!(pair, [b'\\', b'p' | b'P']));
     let words = count(|pair| matches!(pair, [b'\\', b'w' | b'W']));
     let mut flags = source.split("(?").skip(1);
+
     let ignores_case = flags.any(|rest| {
         rest.bytes()
             .take_while(u8::is_ascii_alphabetic)
             .any(|flag| flag == b'i')
     });
+
     let ranges = || count(|pair| matches!(pair, [b'-', b'\\' | 0x80..] | [b'[', b'^']));
     let folded = if ignores_case { categories + ranges() } else { 0 };
     source.len() * 256 + categories * (16 << 10) + words * (8 << 10) + folded * (512 << 10)

@@ -17,7 +17,9 @@ pub(super) static UNICODE_WORD: LazyLock<CharSet> =
 static CASE_PAIRS: LazyLock<Vec<(u32, u32)>> = LazyLock::new(|| {
     let cased =
         CharSet::parsed(r"[\p{Cased}\p{Changes_When_Casemapped}]").expect("the feature unicode is enabled");
+
     let mut pairs = Vec::new();
+
     for letter in cased
         .0
         .iter()
@@ -27,12 +29,14 @@ static CASE_PAIRS: LazyLock<Vec<(u32, u32)>> = LazyLock::new(|| {
         let mut class = ClassUnicode::new([ClassUnicodeRange::new(letter, letter)]);
         class.case_fold_simple();
         let others = class.iter().flat_map(|range| range.start()..=range.end());
+
         pairs.extend(
             others
                 .filter(|other| *other != letter)
                 .map(|other| (letter as u32, other as u32)),
         );
     }
+
     pairs
 });
 
@@ -43,13 +47,17 @@ pub(super) struct CharSet(Vec<(u32, u32)>);
 impl CharSet {
     pub(super) fn new(mut ranges: Vec<(u32, u32)>) -> Self {
         ranges.sort();
+
         ranges.dedup_by(|next, kept| {
             let touches = next.0 <= kept.1 + 1;
+
             if touches {
                 kept.1 = kept.1.max(next.1);
             }
+
             touches
         });
+
         ranges.shrink_to_fit();
         Self(ranges)
     }
@@ -82,6 +90,7 @@ impl CharSet {
         if name.len() > 100 || name.contains(['{', '}', '\\']) {
             return None;
         }
+
         // The crate lacks the surrogates, because no text contains them.
         if ["cs", "surrogate"]
             .iter()
@@ -89,6 +98,7 @@ impl CharSet {
         {
             return Some(Self(vec![(0xd800, 0xdfff)]));
         }
+
         // Some names of categories are also those of properties.
         Self::parsed(&format!(r"\p{{gc={name}}}")).or_else(|| Self::parsed(&format!(r"\p{{{name}}}")))
     }
@@ -105,6 +115,7 @@ impl CharSet {
     pub(super) fn negated(&self) -> Self {
         let starts = [0].into_iter().chain(self.0.iter().map(|(_, high)| high + 1));
         let ends = self.0.iter().map(|(low, _)| *low).chain([LAST + 1]);
+
         Self(
             starts
                 .zip(ends)
@@ -118,18 +129,22 @@ impl CharSet {
     pub(super) fn in_any_case(&self) -> (Self, usize) {
         let mut ranges = self.0.clone();
         let mut pairs = 0;
+
         for (low, high) in &self.0 {
             let first = CASE_PAIRS.partition_point(|(letter, _)| letter < low);
+
             for (_, other) in CASE_PAIRS[first..]
                 .iter()
                 .take_while(|(letter, _)| letter <= high)
             {
                 pairs += 1;
+
                 if !(low..=high).contains(&other) {
                     ranges.push((*other, *other));
                 }
             }
         }
+
         (Self::new(ranges), pairs)
     }
 
@@ -138,6 +153,7 @@ impl CharSet {
             HirKind::Class(class) => Some(Self::of(&class)),
             HirKind::Literal(literal) => {
                 let letters = str::from_utf8(&literal.0).ok()?.chars();
+
                 Some(Self::new(
                     letters.map(|letter| (letter.into(), letter.into())).collect(),
                 ))

@@ -25,18 +25,23 @@ impl Decimal {
     /// Returns the number in units of 10^`scale`, or `None` if it overflows or is not a whole number of units.
     fn exactly(&self, scale: i32) -> Option<i128> {
         let shift = u32::try_from(self.scale.checked_sub(scale)?).ok()?;
+
         if self.mantissa == 0 || shift == 0 {
             return Some(self.mantissa);
         }
+
         self.mantissa.checked_mul(power(shift)?)
     }
 
     pub(super) fn cmp(&self, other: &Self) -> Ordering {
         let signs = self.mantissa.signum().cmp(&other.mantissa.signum());
+
         if signs != Ordering::Equal || self.mantissa == 0 {
             return signs;
         }
+
         let scale = self.scale.min(other.scale);
+
         match (self.exactly(scale), other.exactly(scale)) {
             (Some(a), Some(b)) => a.cmp(&b),
             // The number that needs more than 38 digits at the common scale is farther from zero.
@@ -52,10 +57,13 @@ impl Decimal {
         if self.mantissa == 0 {
             return *other;
         }
+
         if other.mantissa == 0 {
             return *self;
         }
+
         let scale = self.scale.min(other.scale);
+
         let saturated = |decimal: &Self| {
             decimal.exactly(scale).unwrap_or(if decimal.mantissa < 0 {
                 i128::MIN
@@ -63,6 +71,7 @@ impl Decimal {
                 i128::MAX
             })
         };
+
         Self {
             mantissa: saturated(self).saturating_add(saturated(other)),
             scale,
@@ -74,6 +83,7 @@ impl Decimal {
         if self.scale >= scale {
             return (*self, true);
         }
+
         let Some(divisor) = power(scale.abs_diff(self.scale)) else {
             return (
                 Self {
@@ -83,8 +93,10 @@ impl Decimal {
                 self.mantissa == 0,
             );
         };
+
         let rest = self.mantissa % divisor;
         let away = if rest == 0 { 0 } else { self.mantissa.signum() };
+
         (
             Self {
                 mantissa: self.mantissa / divisor + away,
@@ -110,14 +122,17 @@ impl Decimal {
     pub(super) fn in_thousands(&self) -> (i128, i32) {
         let mut mantissa = self.mantissa;
         let mut exponent = self.scale;
+
         while mantissa != 0 && mantissa % 10 == 0 {
             mantissa /= 10;
             exponent += 1;
         }
+
         while exponent % 3 != 0 {
             mantissa = mantissa.saturating_mul(10);
             exponent -= 1;
         }
+
         (mantissa, exponent)
     }
 }

@@ -74,10 +74,12 @@ impl JobCapture {
     pub fn new(scratch: &ScratchSpace, sources: &[&SourceVolume]) -> Result<Self> {
         let spool = tempfile::tempfile_in(&scratch.directory);
         let spool = Arc::new(spool.cannot(&format!("create a file in {}", scratch.directory.display()))?);
+
         let clones = sources
             .iter()
             .map(|source| Clones::start(source.reflinks.as_ref()?).ok())
             .collect();
+
         Ok(Self {
             scratch: scratch.clone(),
             spool,
@@ -93,9 +95,11 @@ impl JobCapture {
 
     pub fn check_room(&self, bytes: u64) -> Result<()> {
         let needed = self.copied_bytes + bytes;
+
         if needed <= self.scratch.bytes_max {
             return Ok(());
         }
+
         Err(WorkerError::Limit(format!(
             "the files that are being written need at least {} MiB in {}, which has room for {} MiB; free space on that disk",
             needed.div_ceil(1 << 20),
@@ -106,6 +110,7 @@ impl JobCapture {
 
     pub fn of_volume(&mut self, volume: usize, began: Instant, pause_max: Duration) -> VolumeCapture<'_> {
         let clones = self.clones[volume].clone();
+
         VolumeCapture {
             capture: self,
             clones,
@@ -122,6 +127,7 @@ impl VolumeCapture<'_> {
         if self.began.elapsed() < self.pause_max {
             return Ok(());
         }
+
         Err(WorkerError::Limit(format!(
             "the pods were paused for {} s, which was not enough to list the files and copy the changed ones ({} MiB so far); \
              use a volume with the file system xfs and free space, where they need no copy",
@@ -134,20 +140,25 @@ impl VolumeCapture<'_> {
         if entry.bytes() == 0 {
             return Ok(CaptureSlot::Spool(0));
         }
+
         let contents = FileContents::open(root, entry).cannot_at("read", &entry.path)?;
+
         let slot = match self.try_clone(&contents, data_bytes) {
             Some(slot) => slot,
             None => self.copy(&contents, &entry.path)?,
         };
+
         contents.verify().cannot_at("capture", &entry.path).map(|()| slot)
     }
 
     pub fn finish(self) -> Result<CapturedFiles> {
         self.check_time()?;
         let spool = self.capture.spool.clone();
+
         spool
             .set_len(self.capture.spool_length)
             .cannot("extend the copy of the changed files")?;
+
         Ok(CapturedFiles {
             spool,
             clones: self.clones,
@@ -161,15 +172,19 @@ impl VolumeCapture<'_> {
             .clones
             .as_ref()
             .filter(|_| bytes >= CLONE_BYTES_MIN && self.kept.len() < CLONES_MAX)?;
+
         let room = space(&clones.directory)
             .ok()?
             .0
             .checked_sub(2 * clones.reserve_bytes)?;
+
         let is_quick =
             self.capture.copied_bytes + bytes <= QUICK_COPY_BYTES_MAX.min(self.capture.scratch.bytes_max);
+
         if self.cloned_bytes + bytes > room && is_quick {
             return None;
         }
+
         let clone = Arc::new(tempfile::tempfile_in(&clones.directory).ok()?);
         rustix::fs::ioctl_ficlone(&*clone, contents.file()).ok()?;
         lock(&clones.files).push(Arc::downgrade(&clone));
@@ -185,23 +200,29 @@ impl VolumeCapture<'_> {
         } else {
             1
         };
+
         let base = self.capture.spool_length.next_multiple_of(alignment);
         self.capture.spool_length = base + contents.bytes();
         let mut offset = 0;
+
         while let Some(data) = contents.next_data(offset).cannot_at("read", path)? {
             for start in data.clone().step_by(PART_BYTES as usize) {
                 let bytes = PART_BYTES.min(data.end - start);
                 self.check_time().and_then(|()| self.capture.check_room(bytes))?;
+
                 let copied = copy_part(
                     (contents.file(), start),
                     (&self.capture.spool, base + start),
                     bytes,
                 );
+
                 copied.cannot_at("make a temporary copy of", path)?;
                 self.capture.copied_bytes += bytes;
             }
+
             offset = data.end;
         }
+
         Ok(CaptureSlot::Spool(base))
     }
 }
@@ -210,6 +231,7 @@ impl VolumeCapture<'_> {
 fn copy_part((mut from, start): (&File, u64), (mut to, offset): (&File, u64), bytes: u64) -> io::Result<()> {
     from.seek(SeekFrom::Start(start))?;
     to.seek(SeekFrom::Start(offset))?;
+
     if io::copy(&mut from.take(bytes), &mut to)? == bytes {
         Ok(())
     } else {
@@ -251,22 +273,27 @@ impl Clones {
             tempfile::tempfile_in(directory)?,
             tempfile::tempfile_in(directory)?,
         )?;
+
         // The lower bound is what an application writes between two checks.
         let reserve_bytes = (space(directory)?.1 / 20).clamp(32 << 20, 1 << 30);
         let directory = directory.to_owned();
         let is_given_up = AtomicBool::new(false);
+
         let clones = Arc::new(Self {
             directory,
             reserve_bytes,
             files: Mutex::default(),
             is_given_up,
         });
+
         let watched = Arc::downgrade(&clones);
+
         std::thread::Builder::new().spawn(move || {
             while watched.upgrade().inspect(|clones| clones.watch()).is_some() {
                 std::thread::sleep(WATCH_INTERVAL);
             }
         })?;
+
         Ok(clones)
     }
 
@@ -274,11 +301,13 @@ impl Clones {
         if space(&self.directory).is_ok_and(|(free, _)| free >= self.reserve_bytes) {
             return;
         }
+
         for clone in std::mem::take(&mut *lock(&self.files))
             .iter()
             .filter_map(Weak::upgrade)
         {
             self.is_given_up.store(true, Ordering::SeqCst);
+
             // Its reader notices the length. If this fails, the clone is freed when it has been read.
             let _ = clone.set_len(0);
         }
@@ -288,6 +317,7 @@ impl Clones {
 /// The free and the total bytes of a file system.
 fn space(directory: &Path) -> io::Result<(u64, u64)> {
     let status = rustix::fs::statvfs(directory)?;
+
     Ok((
         status.f_bavail * status.f_frsize,
         status.f_blocks * status.f_frsize,

@@ -79,6 +79,7 @@ impl FileListing {
     pub fn miss(&self, record: &ListedFile, error: &io::Error) {
         let mut missed = lock(&self.missed);
         missed.numbers.insert(record.number);
+
         missed.reason.get_or_insert_with(|| WorkerError::Operation {
             operation: format!("read {}", quoted(&record.entry.path)),
             cause: error.to_string(),
@@ -94,6 +95,7 @@ impl FileListing {
         let Some(reason) = lock(&self.missed).reason.clone() else {
             return result;
         };
+
         self.captured
             .as_ref()
             .map_or(Ok(()), CapturedFiles::check)
@@ -104,6 +106,7 @@ impl FileListing {
 impl ScanSummary {
     pub(super) fn warning(&self) -> Option<String> {
         let (count, first) = self.mounts.as_ref()?;
+
         Some(format!(
             "other file systems are mounted in the volume and were left out: {count}, the first at {first}"
         ))

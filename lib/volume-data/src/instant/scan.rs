@@ -40,6 +40,7 @@ pub(super) fn scan<'a>(
         root,
         is_live: matches!(mode, ScanMode::Live { .. }),
     };
+
     let mut scan = VolumeScan {
         root,
         mode,
@@ -48,15 +49,20 @@ pub(super) fn scan<'a>(
         records: SpillLogWriter::new(scratch),
         summary: ScanSummary::default(),
     };
+
     walk.run(&mut scan)?;
+
     // If no entry is new and the numbers are equal, none is gone.
     scan.summary.differs |= previous.is_none_or(|view| view.records.count() != scan.records.count());
+
     let captured = match scan.mode {
         ScanMode::Paused(capture) => Some(capture.finish()?),
         ScanMode::Live { .. } | ScanMode::Stopped => None,
     };
+
     let records = scan.records.finish();
     let summary = scan.summary;
+
     Ok(Arc::new(FileListing {
         records,
         summary,
@@ -69,20 +75,26 @@ pub(super) fn scan<'a>(
 impl EntryVisitor for VolumeScan<'_> {
     fn known(&mut self, path: &[u8], stamp: &InodeStamp) -> Result<Option<FileEntry>> {
         self.before = None;
+
         let Some((view, records)) = &mut self.previous else {
             return Ok(None);
         };
+
         while let Some(record) = records.take_if(|record| compare(&record.entry.path, path).is_le())? {
             if record.entry.path != path {
                 continue;
             }
+
             let is_exact = record.content != ContentState::Hot && !view.has_missed(&record);
+
             if is_exact && record.entry.stamp == *stamp {
                 return Ok(Some(record.entry));
             }
+
             self.before = Some(record.entry);
             break;
         }
+
         Ok(None)
     }
 
@@ -97,7 +109,9 @@ impl EntryVisitor for VolumeScan<'_> {
         if let ScanMode::Paused(capture) = &self.mode {
             capture.check_time()?;
         }
+
         let is_file = entry.kind == FileEntryKind::File;
+
         let content = match &mut self.mode {
             _ if is_known => ContentState::Same,
             ScanMode::Live { hot_since, margin } if is_hot(entry.stamp.changed, *hot_since, *margin) => {
@@ -108,13 +122,17 @@ impl EntryVisitor for VolumeScan<'_> {
             }
             _ => ContentState::New,
         };
+
         let summary = &mut self.summary;
+
         if !is_known {
             // A pass has all of a directory when it has its entry.
             summary.differs |= !entry.is_directory() || self.before.as_ref() != Some(&entry);
         }
+
         summary.data_bytes += data_bytes / entry.stamp.links.max(1);
         summary.hole_bytes = summary.hole_bytes.saturating_add(entry.bytes() - data_bytes);
+
         match content {
             ContentState::Hot => summary.hot_bytes += data_bytes,
             ContentState::New => {
@@ -125,6 +143,7 @@ impl EntryVisitor for VolumeScan<'_> {
             ContentState::Captured(_) => summary.due_bytes += data_bytes,
             ContentState::Same => {}
         }
+
         self.records.push(&ListedFile {
             number: self.records.count(),
             entry,

@@ -46,13 +46,16 @@ impl RusticBackend {
         let key = key
             .bytes()
             .ok_or_else(|| WorkerError::Invalid("the key of the repository is invalid".to_owned()))?;
+
         let mut master = MasterKey::new();
         master.encrypt = key[..32].to_vec();
         master.mac.k = key[32..48].to_vec();
         master.mac.r = key[48..].to_vec();
+
         // Poly1305 ignores these bits, and restic stores them as zeros.
         [3, 7, 11, 15].into_iter().for_each(|at| master.mac.r[at] &= 0x0f);
         [4, 8, 12].into_iter().for_each(|at| master.mac.r[at] &= 0xfc);
+
         Ok(Arc::new(Self {
             link: link.clone(),
             number,
@@ -75,6 +78,7 @@ impl RusticBackend {
 
     fn unopened(self: &Arc<Self>) -> Result<Repository<()>> {
         let backends = RepositoryBackends::new(self.clone(), None);
+
         self.explain(
             "open the repository",
             Repository::new(&RepositoryOptions::default().no_cache(true), &backends),
@@ -87,6 +91,7 @@ impl RusticBackend {
                 "the destination has no repository for the volume".to_owned(),
             ));
         }
+
         self.unopened()?.open(&self.credentials).map_err(|_| {
             WorkerError::Damaged("cannot decrypt the configuration of the repository: it is damaged, or was written with other keys".to_owned())
         })
@@ -96,6 +101,7 @@ impl RusticBackend {
         let created =
             self.unopened()?
                 .init_with_config(&self.credentials, &KeyOptions::default(), configuration);
+
         self.explain("create the repository", created)
     }
 
@@ -110,6 +116,7 @@ impl RusticBackend {
     pub fn snapshots(self: &Arc<Self>, warnings: &mut Vec<String>) -> Result<Vec<SnapshotFile>> {
         let repository = self.open()?;
         let mut snapshots = Vec::new();
+
         for (id, _) in self.files(RepositoryFileKind::Snapshot)? {
             if self
                 .fetch(RepositoryFileName {
@@ -120,7 +127,9 @@ impl RusticBackend {
             {
                 continue;
             }
+
             let id = SnapshotId::from(id);
+
             match self.explain(
                 &format!("read the snapshot {id}"),
                 repository.get_file::<SnapshotFile>(&id),
@@ -130,6 +139,7 @@ impl RusticBackend {
                 Err(_) => {}
             }
         }
+
         snapshots.sort_by_key(|snapshot| (snapshot.time.timestamp(), snapshot.id));
         Ok(snapshots)
     }
@@ -150,9 +160,11 @@ impl RusticBackend {
 
     pub fn files(&self, kind: RepositoryFileKind) -> Result<Vec<(Id, u32)>> {
         let operation = format!("list {} at the destination", kind.directory());
+
         let listed = self
             .link
             .request(&operation, self.number, StorageOperation::List(kind), &[])?;
+
         serde_json::from_slice(&listed.unwrap_or_default()).cannot(&operation)
     }
 
@@ -161,6 +173,7 @@ impl RusticBackend {
         if let Some((_, content)) = lock(&self.drafts).iter().find(|(draft, _)| *draft == name) {
             return Ok(content.clone());
         }
+
         if let Some(content) = lock(&self.cache)
             .files
             .get(&name)
@@ -168,7 +181,9 @@ impl RusticBackend {
         {
             return Ok(content.clone());
         }
+
         let content = self.fetch(name)?.ok_or_else(|| damaged(name, "is missing"))?;
+
         if name.fits(&content) {
             Ok(content)
         } else {
@@ -178,10 +193,12 @@ impl RusticBackend {
 
     pub fn part(&self, name: RepositoryFileName, range: Range<u32>) -> Result<Bytes> {
         let action = StorageOperation::Read(name, Some(range.start.into()..range.end.into()));
+
         let part = self
             .link
             .request(&reading(name), self.number, action, &[])?
             .ok_or_else(|| damaged(name, "is missing"))?;
+
         if part.len() == range.len() {
             Ok(part)
         } else {
@@ -205,11 +222,13 @@ impl RusticBackend {
             "write the snapshot",
             self.open()?.save_snapshots(vec![snapshot.clone()]),
         )?;
+
         let id = lock(&self.drafts)
             .last()
             .expect("rustic has just written it")
             .0
             .id;
+
         Ok(SnapshotFile {
             id: id.into(),
             ..snapshot
@@ -227,18 +246,21 @@ impl RusticBackend {
         if let Some(content) = lock(&self.cache).files.get(&name) {
             return Ok(Some(content.clone()));
         }
+
         let content = self.link.request(
             &reading(name),
             self.number,
             StorageOperation::Read(name, None),
             &[],
         )?;
+
         if let Some(content) = content
             .as_ref()
             .filter(|content| name.kind == RepositoryFileKind::Snapshot || name.fits(content))
         {
             lock(&self.cache).insert(name, content.clone());
         }
+
         Ok(content)
     }
 
@@ -249,6 +271,7 @@ impl RusticBackend {
                     .to_owned(),
             ));
         }
+
         self.link
             .request(
                 &format!("write {} to the destination", name.path()),
@@ -303,14 +326,18 @@ impl ReadBackend for RusticBackend {
         {
             return Ok(blob.clone());
         }
+
         let name = name(file_type, id);
         let range = offset..offset.saturating_add(length);
+
         if !cacheable {
             return self
                 .noted(self.part(name, range))
                 .inspect(|_| self.link.advance(length.into()));
         }
+
         let range = range.start as usize..range.end as usize;
+
         let slice = |pack: Bytes| {
             if range.end <= pack.len() {
                 Ok(pack.slice(range))
@@ -318,6 +345,7 @@ impl ReadBackend for RusticBackend {
                 Err(damaged(name, "is too short"))
             }
         };
+
         // Each blob has its own checksum, so the intact ones of a damaged pack can be used.
         self.noted(
             self.fetch(name)
@@ -340,24 +368,30 @@ impl WriteBackend for RusticBackend {
         content: BytesList,
     ) -> RusticResult<()> {
         let name = name(file_type, id);
+
         if name.kind == RepositoryFileKind::Snapshot {
             lock(&self.drafts).push((name, content.slice().concat().into()));
             return Ok(());
         }
+
         // Another server may have created the repository meanwhile.
         if name.kind == RepositoryFileKind::Config && self.noted(self.exists())? {
             return Ok(());
         }
+
         self.noted(self.put(name, content.slice()))?;
+
         if cacheable || name.kind == RepositoryFileKind::Index {
             lock(&self.cache).insert(name, content.slice().concat().into());
         }
+
         Ok(())
     }
 
     fn remove(&self, file_type: FileType, id: &Id, _cacheable: bool) -> RusticResult<()> {
         let name = name(file_type, id);
         let operation = format!("remove {} from the destination", name.path());
+
         self.noted(
             self.link
                 .request(&operation, self.number, StorageOperation::Remove(name), &[])
@@ -371,10 +405,13 @@ impl FileCache {
         if self.files.contains_key(&name) {
             return;
         }
+
         self.bytes += content.len();
+
         while let Some(oldest) = self.order.pop_front_if(|_| self.bytes > CACHE_BYTES_MAX) {
             self.bytes -= self.files.remove(&oldest).map_or(0, |content| content.len());
         }
+
         self.order.push_back(name);
         self.files.insert(name, content);
     }
@@ -395,6 +432,7 @@ pub(super) fn describe(snapshot: &SnapshotFile) -> ResticSnapshot {
 /// The messages of rustic have several paragraphs.
 pub(super) fn one_line(text: &str) -> String {
     const WORDS_MAX: usize = 60;
+
     text.trim_start_matches("Error: ")
         .split_whitespace()
         .take(WORDS_MAX)

@@ -36,12 +36,15 @@ pub(crate) fn back_up(
 ) -> Result<VolumeCommandOutcome> {
     let mut archivers = Vec::new();
     let mut warnings = Vec::new();
+
     for (number, volume) in volumes.iter().enumerate() {
         let backend = RusticBackend::new(link, number, &volume.key)?;
+
         let parent = backend
             .snapshots(&mut warnings)?
             .last()
             .map(|snapshot| snapshot.id);
+
         archivers.push(Archiver {
             link: link.clone(),
             backend,
@@ -49,7 +52,9 @@ pub(crate) fn back_up(
             draft: None,
         });
     }
+
     let sources: Vec<_> = volumes.iter().map(|volume| &volume.source).collect();
+
     let taken = PointInTimeCopy {
         link,
         tuning,
@@ -57,13 +62,16 @@ pub(crate) fn back_up(
         stillness: QuiesceMode::Paused,
     }
     .run(&sources, &mut archivers)?;
+
     let publish =
         |(archiver, volume): (Archiver, &BackupVolume)| archiver.publish(taken.time, host, &volume.tags);
+
     let snapshots = archivers
         .into_iter()
         .zip(volumes)
         .map(publish)
         .collect::<Result<_>>()?;
+
     Ok(VolumeCommandOutcome {
         snapshots,
         pause_ms: taken.pause_ms(),
@@ -93,31 +101,39 @@ impl PassCopier for Archiver {
                 HOLE_BYTES_MAX >> 40
             )));
         }
+
         self.link.expect_bytes(view.summary.due_bytes);
         let parent = self.draft.as_ref().map(|draft| draft.id).or(self.parent);
         let mut options = BackupOptions::default().no_scan(true);
         options.parent_opts.force = parent.is_none();
         options.parent_opts.parents = parent.iter().map(|id| id.to_hex().to_string()).collect();
+
         // rustic 0.13 compares inodes only if this is set. Without it, two exchanged directories could pass as unchanged.
         options.parent_opts.ignore_inode = true;
         let source = ListingSource::new(&self.link, &self.backend, view);
         let indexed = || self.backend.indexed(Repository::to_indexed_ids);
+
         let archived = indexed()?.archive(
             &options,
             &source,
             SnapshotFile::default(),
             &[Path::new("/").join(TOP)],
         );
+
         let mut draft = self.backend.explain("store the files", archived)?;
+
         let stored = draft
             .summary
             .as_ref()
             .map_or(0, |summary| summary.total_files_processed);
+
         let incomplete = source.account(stored)?;
+
         if !incomplete.is_empty() {
             gaps::fill(&self.backend, &indexed()?, &mut draft, incomplete)?;
             draft = self.backend.draft(draft)?;
         }
+
         self.draft = Some(draft);
         Ok(())
     }

@@ -55,6 +55,7 @@ pub(super) fn fill(
     files: IncompleteFiles,
 ) -> Result<()> {
     let packs = Packer::new(backend, &repository.key());
+
     let mut filler = GapFiller {
         backend,
         repository,
@@ -62,14 +63,18 @@ pub(super) fn fill(
         files,
         bytes: 0,
     };
+
     snapshot.tree = filler.directory(snapshot.tree, &mut Vec::new())?;
+
     if !filler.files.is_empty() {
         return Err(WorkerError::Incomplete);
     }
+
     snapshot
         .summary
         .iter_mut()
         .for_each(|summary| summary.total_bytes_processed += filler.bytes);
+
     filler.packs.finish()
 }
 
@@ -81,6 +86,7 @@ pub(super) fn is_hole(id: DataId, length: u64) -> bool {
 /// The id of a blob of zeros.
 fn zeros(size: usize) -> Id {
     static IDS: [OnceLock<Id>; ZERO_SIZES] = [const { OnceLock::new() }; ZERO_SIZES];
+
     *IDS[size].get_or_init(|| {
         let mut digest = Context::new(&SHA256);
         let blob = vec![0; BLOB_BYTES];
@@ -95,21 +101,27 @@ impl GapFiller<'_> {
         let mut tree = self
             .backend
             .explain("read a directory of the backup", self.repository.get_tree(&id))?;
+
         for node in &mut tree.nodes {
             path.push(node.name().into_owned());
+
             let has_gaps_below = self
                 .files
                 .range(path.clone()..)
                 .next()
                 .is_some_and(|(file, _)| file.starts_with(path));
+
             if let Some(gaps) = self.files.remove(path) {
                 node.content = Some(self.content(node, gaps)?);
             } else if let Some(below) = node.subtree.filter(|_| has_gaps_below) {
                 node.subtree = Some(self.directory(below, path)?);
             }
+
             path.pop();
         }
+
         let (blob, id) = tree.serialize().cannot("encode a directory")?;
+
         self.packs
             .add(BlobType::Tree, (*id, blob.len()), &blob[..])
             .map(|()| id)
@@ -119,14 +131,17 @@ impl GapFiller<'_> {
         let mut stored = node.content.iter().flatten();
         let mut content = Vec::new();
         let mut taken = 0;
+
         match gaps {
             GapKind::Holes(holes) => {
                 // With blobs of another size than ours, the holes would end up in the wrong places.
                 let blobs =
                     holes.iter().map(|(_, length)| length).sum::<u64>() + stored.clone().count() as u64;
+
                 if blobs != node.meta.size.div_ceil(BLOB_BYTES as u64) {
                     return Err(WorkerError::Incomplete);
                 }
+
                 for (blobs_before, length) in holes {
                     content.extend(stored.by_ref().take(blobs_before - taken));
                     taken = blobs_before;
@@ -141,6 +156,7 @@ impl GapFiller<'_> {
                 }
             }
         }
+
         content.extend(stored);
         Ok(content)
     }
@@ -149,17 +165,20 @@ impl GapFiller<'_> {
         for size in (0..ZERO_SIZES).rev() {
             let count = length >> size;
             let bytes = BLOB_BYTES << size;
+
             if count > 0 {
                 self.packs.add(
                     BlobType::Data,
                     (zeros(size), bytes),
                     io::repeat(0).take(bytes as u64),
                 )?;
+
                 content.extend((0..count).map(|_| DataId::from(zeros(size))));
                 self.bytes += count * bytes as u64;
                 length -= count << size;
             }
         }
+
         Ok(())
     }
 }

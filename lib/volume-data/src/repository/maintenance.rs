@@ -38,6 +38,7 @@ pub(crate) fn maintain(
     task: &RepositoryTask,
 ) -> Result<VolumeCommandOutcome> {
     let backend = RusticBackend::new(link, 0, key)?;
+
     match task {
         RepositoryTask::Init { password } => {
             init(&backend, key, password).map(|()| VolumeCommandOutcome::default())
@@ -63,15 +64,19 @@ fn init(backend: &Arc<RusticBackend>, key: &RepositoryKey, password: &str) -> Re
         if !is_unused(backend)? {
             return Err(WorkerError::Damaged("the repository has snapshots, but its file config is missing; put it back, or move the repository away".to_owned()));
         }
+
         backend.create(configuration(key))?;
     }
+
     let repository = backend.open()?;
+
     if backend.files(RepositoryFileKind::Key)?.is_empty() {
         backend.explain(
             "write the key file",
             repository.add_key(password, &KeyOptions::default()),
         )?;
     }
+
     Ok(())
 }
 
@@ -92,6 +97,7 @@ fn configuration(key: &RepositoryKey) -> ConfigFile {
 fn list(link: &WorkerPipes, backend: &Arc<RusticBackend>) -> Result<VolumeCommandOutcome> {
     let mut warnings = Vec::new();
     let snapshots: Vec<_> = backend.snapshots(&mut warnings)?.iter().map(describe).collect();
+
     link.request(
         "report the snapshots",
         0,
@@ -100,6 +106,7 @@ fn list(link: &WorkerPipes, backend: &Arc<RusticBackend>) -> Result<VolumeComman
             .cannot("encode the snapshots")?
             .into()],
     )?;
+
     Ok(VolumeCommandOutcome {
         warnings,
         ..VolumeCommandOutcome::default()
@@ -108,34 +115,45 @@ fn list(link: &WorkerPipes, backend: &Arc<RusticBackend>) -> Result<VolumeComman
 
 fn prune(backend: &Arc<RusticBackend>, forget: &[ids::SnapshotId], grace: Duration) -> Result<()> {
     let repository = backend.open()?;
+
     let forget: Vec<_> = forget
         .iter()
         .filter_map(|id| id.parse::<SnapshotId>().ok())
         .collect();
+
     backend.explain("remove the snapshots", repository.delete_snapshots(&forget))?;
+
     let keep_delete = SignedDuration::try_from(grace)
         .and_then(Span::try_from)
         .cannot("use the grace period")?;
+
     // Each backup of a database leaves partly used packs. Rewriting them early would cost more traffic than it saves space.
     let options = PruneOptions::default().keep_delete(keep_delete).fast_repack(true);
+
     let options = options
         .max_unused(LimitOption::Percentage(15))
         .max_repack(LimitOption::Percentage(25));
+
     let once = || {
         let pruned = repository
             .prune_plan(&options)
             .and_then(|plan| repository.prune(&options, plan));
+
         backend.explain("prune the repository", pruned)
     };
+
     let mut result = if grace.is_zero() { once() } else { Ok(()) };
+
     for _ in 0..PRUNES_MAX {
         let before = ids(backend, RepositoryFileKind::Snapshot)?;
         result = result.and(once());
+
         // A backup that has ended meanwhile may use packs that are now marked. Another prune removes these marks.
         if ids(backend, RepositoryFileKind::Snapshot)?.is_subset(&before) {
             break;
         }
     }
+
     result
 }
 
@@ -148,12 +166,15 @@ fn verify(link: &WorkerPipes, backend: &Arc<RusticBackend>, share: DataSubset) -
             .sum::<u64>()
             / u64::from(share.of),
     );
+
     let known = || {
         Ok::<_, WorkerError>(
             &ids(backend, RepositoryFileKind::Index)? | &ids(backend, RepositoryFileKind::Snapshot)?,
         )
     };
+
     let before = known()?;
+
     match check(backend, share) {
         // A prune has removed files under the check.
         Err(_) if !before.is_subset(&known()?) => check(backend, share),
@@ -164,6 +185,7 @@ fn verify(link: &WorkerPipes, backend: &Arc<RusticBackend>, share: DataSubset) -
 fn check(backend: &Arc<RusticBackend>, DataSubset { number, of }: DataSubset) -> Result<()> {
     let repository = backend.open()?;
     let keys = ids(backend, RepositoryFileKind::Key)?;
+
     keys.iter().try_for_each(|id| {
         backend
             .whole(RepositoryFileName {
@@ -172,16 +194,21 @@ fn check(backend: &Arc<RusticBackend>, DataSubset { number, of }: DataSubset) ->
             })
             .map(drop)
     })?;
+
     if keys.is_empty() && !ids(backend, RepositoryFileKind::Snapshot)?.is_empty() {
         return Err(WorkerError::Damaged(
             "the repository has no key file, so restic cannot open it".to_owned(),
         ));
     }
+
     assert!(number < of, "rustic would read no pack");
+
     let options = CheckOptions::default()
         .read_data(true)
         .read_data_subset(ReadSubsetOption::IdSubSet((number, of)));
+
     let run = |options| verdict(&backend.explain("verify the repository", repository.check(options))?);
+
     // Before it reads the data, rustic gives the threads that load trees 100 ms to end, and then panics. They take longer on a busy
     // host, or if one has met a damaged tree while another waits for a slow store. A check without data does not wait for them.
     catch_unwind(AssertUnwindSafe(|| run(options)))
@@ -192,16 +219,19 @@ fn verdict(results: &CheckResults) -> Result<()> {
     if results.is_ok().is_ok() {
         return Ok(());
     }
+
     // The type of the level is not exported.
     let mut errors = results
         .0
         .iter()
         .filter(|(level, _)| format!("{level:?}") == "Error")
         .map(|(_, error)| error);
+
     let first = errors
         .next()
         .map(|error| one_line(&error.to_string()))
         .unwrap_or_default();
+
     Err(WorkerError::Damaged(format!(
         "the repository is damaged: {first} (errors: {})",
         errors.count() + 1

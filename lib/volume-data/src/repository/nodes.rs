@@ -30,12 +30,15 @@ pub(super) fn node(name: &OsStr, entry: &FileEntry) -> Result<Node> {
             (NodeType::Chardev { device: *device }, (1 << 26) | (1 << 21))
         }
     };
+
     let stamp = &entry.stamp;
+
     let special: u32 = SPECIAL_BITS
         .iter()
         .filter(|(kernel, _)| stamp.mode & kernel != 0)
         .map(|(_, go)| go)
         .sum();
+
     let mut metadata = Metadata {
         mode: Some(type_bits | special | (stamp.mode & 0o777)),
         mtime: Some(timestamp(stamp.modified)),
@@ -49,16 +52,20 @@ pub(super) fn node(name: &OsStr, entry: &FileEntry) -> Result<Node> {
         links: if entry.is_directory() { 0 } else { stamp.links },
         ..Metadata::default()
     };
+
     for (name, value) in &entry.attributes {
         let name = str::from_utf8(name)
             .map_err(|_| "a name is not UTF-8")
             .cannot_at("store the extended attributes of", &entry.path)?;
+
         // rustic does not export the type of an attribute.
         let attribute = serde_json::json!({ "name": name, "value": STANDARD.encode(value) });
+
         metadata
             .extended_attributes
             .push(serde_json::from_value(attribute).cannot("encode an extended attribute")?);
     }
+
     Ok(Node::new_node(name, node_type, metadata))
 }
 
@@ -74,13 +81,16 @@ pub(super) fn entry(path: Bytes, node: &Node) -> FileEntry {
         NodeType::Dev { device } => FileEntryKind::BlockDevice(device),
         NodeType::Chardev { device } => FileEntryKind::CharacterDevice(device),
     };
+
     let metadata = &node.meta;
     let mode = metadata.mode.unwrap_or(0);
+
     let special: u32 = SPECIAL_BITS
         .iter()
         .filter(|(_, go)| mode & go != 0)
         .map(|(kernel, _)| kernel)
         .sum();
+
     let stamp = InodeStamp {
         device: metadata.device_id,
         inode: metadata.inode,
@@ -92,9 +102,12 @@ pub(super) fn entry(path: Bytes, node: &Node) -> FileEntry {
         modified: metadata.mtime.unwrap_or_default().into(),
         changed: FileTime::default(),
     };
+
     let attributes = metadata.extended_attributes.iter().cloned();
+
     let attributes =
         attributes.map(|attribute| (attribute.name.into(), attribute.value.unwrap_or_default().into()));
+
     FileEntry {
         path,
         kind,

@@ -40,6 +40,7 @@ impl<'a> Packer<'a> {
     pub fn new(backend: &'a RusticBackend, key: &MasterKey) -> Self {
         let key = [&key.encrypt[..], &key.mac.k, &key.mac.r].concat();
         let cipher = Aes256CtrPoly1305Aes::new(key.as_slice().into());
+
         Self {
             backend,
             cipher,
@@ -54,17 +55,24 @@ impl<'a> Packer<'a> {
         if !self.pack(kind).ids.insert(id) {
             return Ok(());
         }
+
         let sealed = self.seal(&zstd::encode_all(content, COMPRESSION).cannot("compress a blob")?)?;
         let pack = self.pack(kind);
+
         // The types of compressed blobs.
         pack.header.push(if kind == BlobType::Data { 2 } else { 3 });
+
         pack.header
             .extend(number(sealed.len())?.into_iter().chain(number(length)?));
+
         pack.header.extend(bytes_of(id));
+
         pack.blobs.push(json!({
             "id": id, "type": kind, "offset": pack.content.len(), "length": sealed.len(), "uncompressed_length": length,
         }));
+
         pack.content.extend(sealed);
+
         if pack.content.len() >= TREE_PACK_BYTES as usize {
             self.send(kind)
         } else {
@@ -76,7 +84,9 @@ impl<'a> Packer<'a> {
     pub fn finish(mut self) -> Result<()> {
         self.send(BlobType::Data)
             .and_then(|()| self.send(BlobType::Tree))?;
+
         let index = self.seal(json!({ "packs": self.sent }).to_string().as_bytes())?;
+
         self.backend.add(
             RepositoryFileName {
                 kind: RepositoryFileKind::Index,
@@ -101,14 +111,18 @@ impl<'a> Packer<'a> {
             blobs,
             ..
         } = std::mem::take(self.pack(kind));
+
         if blobs.is_empty() {
             return Ok(());
         }
+
         let header = self.seal(&header)?;
         content.extend(header.iter().chain(&number(header.len())?));
         let id = hash(&content);
+
         self.sent
             .push(json!({ "id": id, "blobs": blobs, "time": jiff::Timestamp::now() }));
+
         self.backend.add(
             RepositoryFileName {
                 kind: RepositoryFileKind::Pack,
@@ -121,6 +135,7 @@ impl<'a> Packer<'a> {
     fn seal(&self, plain: &[u8]) -> Result<Vec<u8>> {
         let mut nonce = Nonce::<Aes256CtrPoly1305Aes>::default();
         aws_lc_rs::rand::fill(&mut nonce).cannot("choose a nonce")?;
+
         Ok([
             &nonce[..],
             &self.cipher.encrypt(&nonce, plain).cannot("encrypt a blob")?,

@@ -56,15 +56,19 @@ pub(crate) fn restore(
 ) -> Result<VolumeCommandOutcome> {
     let writer = TreeWriter::new(files)?;
     let backend = RusticBackend::new(link, 0, key)?;
+
     let id: SnapshotId = snapshot
         .parse()
         .map_err(|_| WorkerError::Invalid(format!("{snapshot:?} is not the id of a snapshot")))?;
+
     let snapshot: SnapshotFile = backend.explain("read the snapshot", backend.open()?.get_file(&id))?;
+
     link.expect_bytes(
         snapshot
             .summary
             .map_or(0, |summary| summary.total_bytes_processed),
     );
+
     let mut restore = SnapshotRestorer {
         link,
         backend: &backend,
@@ -75,6 +79,7 @@ pub(crate) fn restore(
         batch_bytes: 0,
         is_link: false,
     };
+
     match &restore.nodes(Some(snapshot.tree))?[..] {
         [top] if top.name == TOP && top.is_dir() => restore.node(Bytes::new(), top)?,
         _ => {
@@ -83,6 +88,7 @@ pub(crate) fn restore(
             )));
         }
     }
+
     restore.flush().map(|()| VolumeCommandOutcome::default())
 }
 
@@ -92,6 +98,7 @@ impl SnapshotRestorer<'_> {
             self.repository.get_tree(&tree.ok_or_else(|| {
                 WorkerError::Damaged("a directory of the snapshot has no content".to_owned())
             })?);
+
         self.backend
             .explain("read a directory of the snapshot", tree)
             .map(|tree| tree.nodes)
@@ -100,14 +107,17 @@ impl SnapshotRestorer<'_> {
     /// The depth of the recursion is bounded by that of a path.
     fn node(&mut self, path: Bytes, node: &Node) -> Result<()> {
         let entry = nodes::entry(path.clone(), node);
+
         match entry.kind {
             FileEntryKind::Directory => {
                 if !path.is_empty() {
                     self.push(RestoreItem::Change(FileChange::Directory(path.clone())))?;
                 }
+
                 for node in self.nodes(node.subtree)? {
                     self.node(join(&path, node.name().as_bytes())?, &node)?;
                 }
+
                 self.push(RestoreItem::Change(FileChange::Complete(entry)))
             }
             FileEntryKind::File => self
@@ -119,12 +129,15 @@ impl SnapshotRestorer<'_> {
 
     fn content(&mut self, path: &[u8], node: &Node) -> Result<()> {
         let mut offset = 0;
+
         for id in node.content.iter().flatten() {
             let missing =
                 |_| WorkerError::Damaged(format!("the repository lacks a part of {}", quoted(path)));
+
             let indexed = self.repository.get_index_entry(id).map_err(missing)?;
             let location = indexed.location;
             let length = u64::from(indexed.data_length());
+
             if gaps::is_hole(*id, length) {
                 self.link.advance(length);
             } else {
@@ -132,22 +145,27 @@ impl SnapshotRestorer<'_> {
                     *indexed.pack,
                     location.offset..location.offset.saturating_add(location.length),
                 ));
+
                 self.batch_bytes += u64::from(location.length);
                 self.push(RestoreItem::Blob { id: *id, offset })?;
             }
+
             offset += length;
         }
+
         if offset != node.meta.size {
             return Err(WorkerError::Damaged(format!(
                 "the content of {} in the snapshot does not have its length",
                 quoted(path)
             )));
         }
+
         self.push(RestoreItem::Close)
     }
 
     fn push(&mut self, item: RestoreItem) -> Result<()> {
         self.batch.push(item);
+
         if self.batch.len() >= BATCH_ITEMS_MAX || self.batch_bytes >= BATCH_BYTES_MAX {
             self.flush()
         } else {
@@ -157,9 +175,11 @@ impl SnapshotRestorer<'_> {
 
     fn flush(&mut self) -> Result<()> {
         self.prefetch()?;
+
         std::mem::take(&mut self.batch)
             .into_iter()
             .try_for_each(|item| self.write(item))?;
+
         self.backend.set_prefetched(HashMap::new());
         self.batch_bytes = 0;
         Ok(())
@@ -169,17 +189,21 @@ impl SnapshotRestorer<'_> {
         let mut locations = std::mem::take(&mut self.locations);
         locations.sort_unstable_by_key(|(pack, range)| (*pack, range.start));
         let mut gaps = 0;
+
         let is_near = |(pack, a): &(Id, Range<u32>), (other, b): &(Id, Range<u32>)| {
             let gap = b.start.saturating_sub(a.end);
             let is_near = pack == other && gap <= GAP_BYTES_MAX && gaps + u64::from(gap) <= BATCH_BYTES_MAX;
             gaps += if is_near { gap.into() } else { 0 };
             is_near
         };
+
         let mut blobs = HashMap::new();
+
         for run in locations.chunk_by(is_near) {
             let pack = run[0].0;
             let start = run[0].1.start;
             let end = run.iter().map(|(_, range)| range.end).fold(start, u32::max);
+
             let part = self.backend.part(
                 RepositoryFileName {
                     kind: RepositoryFileKind::Pack,
@@ -187,6 +211,7 @@ impl SnapshotRestorer<'_> {
                 },
                 start..end,
             )?;
+
             for (_, range) in run {
                 blobs.insert(
                     (pack, range.start),
@@ -194,6 +219,7 @@ impl SnapshotRestorer<'_> {
                 );
             }
         }
+
         self.backend.set_prefetched(blobs);
         Ok(())
     }
@@ -205,8 +231,10 @@ impl SnapshotRestorer<'_> {
                 let key = entry
                     .is_linked()
                     .then_some((entry.stamp.device, entry.stamp.inode));
+
                 let known = key.filter(|key| self.writer.has_link(*key));
                 self.is_link = known.is_some();
+
                 match known {
                     Some(key) => {
                         self.link.advance(entry.bytes());
@@ -226,11 +254,14 @@ impl SnapshotRestorer<'_> {
             "read the snapshot",
             self.repository.cat_blob(BlobType::Data, &id.to_hex()),
         )?;
+
         if hash(&blob) != *id {
             return Err(WorkerError::Damaged(format!("the blob {id} is damaged")))
                 .cannot("read the snapshot");
         }
+
         let mut start = 0;
+
         // The empty block at the end writes the last run.
         for (at, block) in (0..)
             .step_by(ZEROS.len())
@@ -238,13 +269,16 @@ impl SnapshotRestorer<'_> {
         {
             if block == &ZEROS[..block.len()] {
                 let end = blob.len().min(at);
+
                 if start < end {
                     self.writer
                         .apply(FileChange::Data(offset + start as u64, blob.slice(start..end)))?;
                 }
+
                 start = at + ZEROS.len();
             }
         }
+
         self.link.advance(blob.len() as u64);
         Ok(())
     }

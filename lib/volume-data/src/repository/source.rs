@@ -63,6 +63,7 @@ impl ListingSource {
         let link = link.clone();
         let backend = backend.clone();
         let view = view.clone();
+
         Self(Arc::new(ArchiveRun {
             link,
             backend,
@@ -74,6 +75,7 @@ impl ListingSource {
     /// Checks that each file is stored, or reported to the view as missed. Returns those that are stored with gaps.
     pub fn account(&self, stored: u64) -> Result<IncompleteFiles> {
         let tally = std::mem::take(&mut *lock(&self.0.tally));
+
         match tally.failure {
             None if tally.is_complete && stored + tally.missed == tally.given => Ok(tally.incomplete),
             failure => Err(failure.unwrap_or(WorkerError::Incomplete)),
@@ -115,21 +117,27 @@ impl SourceEntries {
     fn next_entry(&mut self) -> Result<Option<ReadSourceEntry<LazyFileReader>>> {
         let run = self.run.clone();
         while self.records.take_if(|record| run.skips(record))?.is_some() {}
+
         if run.backend.has_failed() {
             return Ok(None);
         }
+
         let Some(record) = self.records.take()? else {
             lock(&run.tally).is_complete = true;
             return Ok(None);
         };
+
         let path = path_of(&record);
         let mut node = nodes::node(path.file_name().expect("a path ends with a name"), &record.entry)?;
+
         if let ContentState::Captured(_) = record.content {
             // A mapped page of the file may still be dirty, and so change without a new ctime. With this value, the live pass of the
             // next backup does not find the file in its parent.
             node.meta.ctime = Some(Timestamp::UNIX_EPOCH);
         }
+
         lock(&run.tally).given += u64::from(!record.entry.is_directory());
+
         let reader = LazyFileReader {
             run,
             record,
@@ -140,6 +148,7 @@ impl SourceEntries {
             holes: Vec::new(),
             is_like_empty_directory: false,
         };
+
         Ok(Some(ReadSourceEntry {
             path,
             node,
@@ -172,32 +181,40 @@ impl LazyFileReader {
     fn read_next(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         const BLOB: u64 = BLOB_BYTES as u64;
         let bytes = self.record.entry.bytes();
+
         let contents = match &mut self.contents {
             Some(contents) => contents,
             None if bytes == 0 => return Ok(0),
             missing => missing.insert(self.run.view.open(&self.record)?),
         };
+
         if self.offset == 0 && is_like_empty_directory(contents)? {
             self.offset = bytes;
             self.is_like_empty_directory = true;
         }
+
         // Only whole blobs are left out, so that the others begin where they would in a file without holes.
         if self.offset >= self.data_end && bytes - self.offset >= BLOB {
             let data = contents.next_data(self.offset)?.unwrap_or(bytes..bytes);
             let blobs = (data.start - self.offset) / BLOB;
+
             self.holes
                 .extend((blobs > 0).then_some(((self.given / BLOB) as usize, blobs)));
+
             self.offset += blobs * BLOB;
             self.data_end = data.end.next_multiple_of(BLOB);
         }
+
         let end = if self.offset < self.data_end {
             self.data_end.min(bytes)
         } else {
             bytes
         };
+
         if self.offset == end {
             return contents.verify().map(|()| self.report_gaps()).map(|()| 0);
         }
+
         let length = (end - self.offset).min(buffer.len() as u64);
         contents.read(&mut buffer[..length as usize], self.offset)?;
         self.advance(length.min(self.record.data_bytes.saturating_sub(self.given)));
@@ -212,6 +229,7 @@ impl LazyFileReader {
             holes if holes.is_empty() => return,
             holes => GapKind::Holes(holes),
         };
+
         let components = path_of(&self.record).iter().map(OsStr::to_owned).collect();
         lock(&self.run.tally).incomplete.insert(components, gaps);
     }
@@ -237,8 +255,10 @@ fn path_of(record: &ListedFile) -> PathBuf {
 
 fn is_like_empty_directory(contents: &FileContents) -> io::Result<bool> {
     let mut content = [0; EMPTY_DIRECTORY.len()];
+
     if contents.bytes() == content.len() as u64 {
         contents.read(&mut content, 0)?;
     }
+
     Ok(content == EMPTY_DIRECTORY)
 }

@@ -39,6 +39,7 @@ impl RepositorySession {
             index: BTreeSet::new(),
             snapshot: None,
         };
+
         Self {
             repositories: repositories.iter().cloned().map(offer).collect(),
             rights,
@@ -53,6 +54,7 @@ impl RepositorySession {
                 "it names a repository that was not offered",
             ));
         };
+
         let is_permitted = match (&request.action, self.rights) {
             (_, RepositoryAccess::Full) => true,
             (
@@ -67,6 +69,7 @@ impl RepositorySession {
             },
             _ => false,
         };
+
         let is_bounded = match &request.action {
             StorageOperation::Put(RepositoryFileName {
                 kind: RepositoryFileKind::Snapshot,
@@ -81,6 +84,7 @@ impl RepositorySession {
                 request.bytes == 0
             }
         };
+
         match (is_permitted, is_bounded) {
             (false, _) => Err(SessionError::Refused("the order does not permit it")),
             (true, false) => Err(SessionError::Refused("its size is out of bounds")),
@@ -96,6 +100,7 @@ impl RepositorySession {
     ) -> Result<io::Result<Option<Bytes>>, SessionError> {
         let offered = &mut self.repositories[request.repository];
         let nothing = |()| Some(Bytes::new());
+
         Ok(match &request.action {
             StorageOperation::List(kind) => offered.list(*kind).map(Some),
             StorageOperation::Read(name, range) => match offered.storage.read(&name.path(), range.clone()) {
@@ -119,6 +124,7 @@ impl RepositorySession {
                 self.reported = Some(
                     serde_json::from_slice(&content).map_err(|_| SessionError::Refused("it is invalid"))?,
                 );
+
                 Ok(nothing(()))
             }
         })
@@ -130,24 +136,30 @@ impl RepositorySession {
             outcome.snapshots = self.reported.unwrap_or(outcome.snapshots);
             return Ok(outcome);
         }
+
         let received = self
             .repositories
             .iter()
             .map(|offered| offered.snapshot.as_ref().map(|(name, _)| name.id));
+
         let named = outcome.snapshots.iter().map(|snapshot| snapshot.id.parse().ok());
+
         if !received.clone().eq(named) || received.clone().any(|id| id.is_none()) {
             return Err(SessionError::Refused(
                 "the result does not name one received snapshot for each volume",
             ));
         }
+
         let mut created = Vec::new();
         let committed = self.commit(&mut created);
+
         if committed.is_err() {
             for (storage, path) in created {
                 // The first error is the one to report.
                 let _ = storage.remove(&path);
             }
         }
+
         committed.map(|()| outcome)
     }
 
@@ -157,17 +169,20 @@ impl RepositorySession {
         self.repositories
             .iter()
             .try_for_each(OfferedRepository::check_index)?;
+
         for OfferedRepository {
             storage, snapshot, ..
         } in &self.repositories
         {
             let (name, content) = snapshot.clone().expect("checked by the caller");
+
             // A node must not get an earlier snapshot removed by sending it again.
             if !storage::exists(&**storage, &name.path()).map_err(SessionError::Commit)? {
                 created.push((storage.clone(), name.path()));
                 storage.put(&name.path(), content).map_err(SessionError::Commit)?;
             }
         }
+
         self.repositories
             .iter()
             .try_for_each(OfferedRepository::check_index)
@@ -177,14 +192,17 @@ impl RepositorySession {
 impl OfferedRepository {
     fn list(&mut self, kind: RepositoryFileKind) -> io::Result<Bytes> {
         let files = self.files(kind)?;
+
         if kind == RepositoryFileKind::Index {
             self.index.extend(files.iter().map(|(id, _)| *id));
         }
+
         Ok(serde_json::to_vec(&files)?.into())
     }
 
     fn files(&self, kind: RepositoryFileKind) -> io::Result<Vec<(Id, u64)>> {
         let listed = self.storage.list(kind.directory())?;
+
         Ok(listed
             .into_iter()
             .filter_map(|(path, bytes)| Some((id_of(&path)?, bytes)))
@@ -195,9 +213,11 @@ impl OfferedRepository {
         if !storage::exists(&*self.storage, &name.path())? {
             self.storage.put(&name.path(), content)?;
         }
+
         if name.kind == RepositoryFileKind::Index {
             self.index.insert(name.id);
         }
+
         Ok(())
     }
 
@@ -208,6 +228,7 @@ impl OfferedRepository {
             .into_iter()
             .map(|(id, _)| id)
             .collect();
+
         if self.index.is_subset(&present) {
             Ok(())
         } else {

@@ -22,12 +22,14 @@ fn mount_image(site: &mut Site) -> Option<Mount> {
     let mount = site.empty_directory();
     fs::File::create(&image).unwrap().set_len(320 << 20).unwrap();
     let run = |command: &mut Command| command.output().is_ok_and(|output| output.status.success());
+
     if !run(Command::new("mkfs.xfs").arg(&image))
         || !run(Command::new("mount").args(["-o", "loop"]).args([&image, &mount]))
     {
         skipped::report!("cannot mount an image of xfs");
         return None;
     }
+
     site.files = mount.join("data");
     fs::create_dir(&site.files).unwrap();
     Some(Mount(mount))
@@ -36,14 +38,18 @@ fn mount_image(site: &mut Site) -> Option<Mount> {
 #[test]
 fn changed_files_are_cloned_and_the_clones_yield_to_the_application() {
     let mut site = Site::new();
+
     let Some(mount) = mount_image(&mut site) else {
         return;
     };
+
     site.write("table", Random(0).bytes(3 << 20));
+
     let table = fs::File::options()
         .write(true)
         .open(site.files.join("table"))
         .unwrap();
+
     let job = backup_job(
         &[&site],
         ScratchSpace {
@@ -51,7 +57,9 @@ fn changed_files_are_cloned_and_the_clones_yield_to_the_application() {
             ..site.scratch()
         },
     );
+
     let mut held = Description::new();
+
     let mut on = |message: &ControlMessage| match message {
         ControlMessage::Hold => {
             table.write_all_at(b"before", 5).unwrap();
@@ -60,15 +68,18 @@ fn changed_files_are_cloned_and_the_clones_yield_to_the_application() {
         ControlMessage::Release => table.write_all_at(b"after", 2 << 20).unwrap(),
         _ => {}
     };
+
     let outcome = order(&job, TUNING, &[&site.repository], &mut on).unwrap();
     let copy = transfer(&site, TUNING, QuiesceMode::Paused, |message, _| on(message)).unwrap();
     assert_same(&describe(&copy), &held, 0);
     let restored = site.empty_directory();
+
     let restore = WorkerJob::Restore {
         files: restored.clone(),
         key: key(),
         snapshot: outcome.snapshots[0].id.clone(),
     };
+
     order(&restore, TUNING, &[&site.repository], |_| {}).unwrap();
     let mut expected = Random(0).bytes(3 << 20);
     expected[5..11].copy_from_slice(b"before");
@@ -82,12 +93,14 @@ fn changed_files_are_cloned_and_the_clones_yield_to_the_application() {
             let space = rustix::fs::statvfs(&site.files).unwrap();
             let bytes = space.f_bavail * space.f_frsize - (8 << 20);
             rustix::fs::fallocate(&table, rustix::fs::FallocateFlags::KEEP_SIZE, 3 << 20, bytes).unwrap();
+
             while !has_empty_clone(&mount.0) {
                 std::thread::sleep(Duration::from_millis(10));
             }
         }
         _ => {}
     });
+
     let error = result.unwrap_err().to_string();
     assert!(error.contains("enlarge the volume"), "{error}");
     assert_eq!(site.repository.count("snapshots"), 1);
@@ -98,6 +111,7 @@ fn has_empty_clone(directory: &Path) -> bool {
         .unwrap()
         .flatten()
         .map(|entry| entry.path());
+
     open.any(|path| {
         path.read_link()
             .is_ok_and(|target| target.parent() == Some(directory))
@@ -113,9 +127,11 @@ fn a_mount_in_a_volume_is_left_out_with_a_warning() {
     let outside = Site::new();
     outside.write("secret", "outside");
     site.write("mounted/hidden", "inside");
+
     if rustix::mount::mount_bind(&outside.files, site.files.join("mounted")).is_err() {
         return skipped::report!("cannot mount a directory");
     }
+
     let _mount = Mount(site.files.join("mounted"));
     let outcome = order(&site.job(), TUNING, &[&site.repository], |_| {}).unwrap();
     assert!(outcome.warnings[0].contains("\"mounted\""), "{outcome:?}");

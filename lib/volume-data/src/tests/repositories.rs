@@ -11,6 +11,7 @@ fn fail_at(repository: &Memory, number: usize, is_lasting: bool) -> Arc<AtomicBo
     let has_failed = Arc::new(AtomicBool::new(false));
     let flag = has_failed.clone();
     let mut numbers = 0..;
+
     repository.on_call(move |_, _| match numbers.next().unwrap() {
         next if next == number || (is_lasting && next > number) => {
             flag.store(true, Ordering::SeqCst);
@@ -18,6 +19,7 @@ fn fail_at(repository: &Memory, number: usize, is_lasting: bool) -> Arc<AtomicBo
         }
         _ => Ok(()),
     });
+
     has_failed
 }
 
@@ -50,12 +52,14 @@ fn the_key_of_a_repository_never_changes() {
         key().0,
         "VHW57TuxgWlL4F6YlQwl1q7kFccmflK2uks10+ubYPKj8TdoaxBSUIsfl/s5EOu/2We4GsT+uS3CIFAS2QlscQ=="
     );
+
     assert_ne!(RepositoryKey::derive(PASSWORD, "pvc-b"), key());
 }
 
 #[test]
 fn init_completes_an_interrupted_one_and_replaces_nothing() {
     let (site, _, (snapshot, expected)) = with_two_backups();
+
     let init = || {
         maintain(
             &site.repository,
@@ -64,6 +68,7 @@ fn init_completes_an_interrupted_one_and_replaces_nothing() {
             },
         )
     };
+
     let before = site.repository.files();
     init().unwrap();
     assert_eq!(site.repository.files(), before);
@@ -71,6 +76,7 @@ fn init_completes_an_interrupted_one_and_replaces_nothing() {
     // Another server has found no repository, and writes its configuration late.
     let other = Memory::with(Files::new());
     assert_eq!(maintain(&other, RepositoryTask::Snapshots).unwrap().snapshots, []);
+
     other.on_call(|_, path| {
         if path == "keys" {
             Err(io::ErrorKind::TimedOut.into())
@@ -78,6 +84,7 @@ fn init_completes_an_interrupted_one_and_replaces_nothing() {
             Ok(())
         }
     });
+
     maintain(
         &other,
         RepositoryTask::Init {
@@ -85,9 +92,11 @@ fn init_completes_an_interrupted_one_and_replaces_nothing() {
         },
     )
     .unwrap_err();
+
     site.repository
         .put("config", other.files()["config"].clone())
         .unwrap();
+
     assert_eq!(site.restore(&snapshot).unwrap(), expected);
 
     site.repository
@@ -95,6 +104,7 @@ fn init_completes_an_interrupted_one_and_replaces_nothing() {
         .lock()
         .unwrap()
         .retain(|path, _| !path.starts_with("keys"));
+
     assert!(!crate::storage::is_initialized(&*site.repository).unwrap());
     init().unwrap();
     assert!(crate::storage::is_initialized(&*site.repository).unwrap());
@@ -112,10 +122,12 @@ fn a_backup_whose_destination_fails_at_any_request_leaves_all_snapshots_or_none(
     let empty = b.repository.files();
     a.write("new", "content");
     cool_down();
+
     for number in 0.. {
         *a.repository.files.lock().unwrap() = files.clone();
         *b.repository.files.lock().unwrap() = empty.clone();
         let has_failed = fail_at(&a.repository, number, false);
+
         let result = order(
             &backup_job(&[&b, &a], a.scratch()),
             TUNING,
@@ -126,19 +138,24 @@ fn a_backup_whose_destination_fails_at_any_request_leaves_all_snapshots_or_none(
                 }
             },
         );
+
         heal(&a.repository);
         let added = usize::from(result.is_ok());
+
         assert_eq!(
             (a.repository.count("snapshots"), b.repository.count("snapshots")),
             (2 + added, added),
             "{number}"
         );
+
         assert_eq!(a.restore(&earlier).unwrap(), expected);
         maintain(&a.repository, RepositoryTask::Verify(DataSubset::ALL)).unwrap();
+
         match result {
             Ok(outcome) => assert_eq!(a.restore(&outcome.snapshots[1].id).unwrap(), describe(&a.files)),
             Err(error) => assert!(error.to_string().contains("no storage space"), "{error}"),
         }
+
         if !has_failed.load(Ordering::SeqCst) {
             return assert!(number > 10 && added == 1);
         }
@@ -149,11 +166,14 @@ fn a_backup_whose_destination_fails_at_any_request_leaves_all_snapshots_or_none(
 fn a_large_backup_to_a_full_destination_ends_with_the_reason() {
     let site = Site::new();
     let block = Random(0).bytes(1 << 20);
+
     site.write(
         "large",
         (0..30).map(|cut| &block[cut..]).collect::<Vec<_>>().concat(),
     );
+
     cool_down();
+
     site.repository.on_call(|operation, _| {
         if operation == "put" {
             Err(io::ErrorKind::StorageFull.into())
@@ -161,9 +181,11 @@ fn a_large_backup_to_a_full_destination_ends_with_the_reason() {
             Ok(())
         }
     });
+
     let error = order(&site.job(), TUNING, &[&site.repository], |_| {})
         .unwrap_err()
         .to_string();
+
     assert!(
         error.starts_with("cannot write data/") && error.contains("no storage space"),
         "{error}"
@@ -175,6 +197,7 @@ fn a_prune_frees_space_after_the_grace_period_and_restic_accepts_the_result() {
     let (site, first, (second, expected)) = with_two_backups();
     maintain(&site.repository, prune(&[&first, "unknown"], PRUNE_GRACE)).unwrap();
     assert!(site.repository.bytes() > 350_000);
+
     assert_eq!(
         maintain(&site.repository, RepositoryTask::Verify(DataSubset::ALL))
             .unwrap()
@@ -184,6 +207,7 @@ fn a_prune_frees_space_after_the_grace_period_and_restic_accepts_the_result() {
             .collect::<Vec<_>>(),
         [&second]
     );
+
     site.restic(&["check", "--read-data"]);
     maintain(&site.repository, prune(&[&first], Duration::ZERO)).unwrap();
     assert!(site.repository.bytes() < 60_000, "{}", site.repository.bytes());
@@ -194,6 +218,7 @@ fn a_prune_frees_space_after_the_grace_period_and_restic_accepts_the_result() {
 fn a_prune_that_is_interrupted_at_any_request_damages_nothing() {
     let (site, first, (second, expected)) = with_two_backups();
     let files = site.repository.files();
+
     for number in 0.. {
         *site.repository.files.lock().unwrap() = files.clone();
         let has_failed = fail_at(&site.repository, number, true);
@@ -202,6 +227,7 @@ fn a_prune_that_is_interrupted_at_any_request_damages_nothing() {
         assert_eq!(result.is_err(), has_failed.load(Ordering::SeqCst), "{number}");
         assert_eq!(site.restore(&second).unwrap(), expected, "{number}");
         maintain(&site.repository, RepositoryTask::Verify(DataSubset::ALL)).unwrap();
+
         if result.is_ok() {
             return assert!(number > 10);
         }
@@ -211,12 +237,14 @@ fn a_prune_that_is_interrupted_at_any_request_damages_nothing() {
 #[test]
 fn a_backup_fails_if_a_prune_has_marked_what_it_uses() {
     let (site, first, (second, _)) = with_two_backups();
+
     let result = order(&site.job(), TUNING, &[&site.repository], |message| {
         if let ControlMessage::Done(_) = message {
             let run = || maintain(&site.repository, prune(&[&first, &second], PRUNE_GRACE)).unwrap();
             std::thread::scope(|scope| scope.spawn(run).join().unwrap());
         }
     });
+
     assert!(matches!(result, Err(SessionError::Pruned)), "{result:?}");
     assert_eq!(site.repository.count("snapshots"), 0);
     let (snapshot, expected) = site.back_up();
@@ -226,6 +254,7 @@ fn a_backup_fails_if_a_prune_has_marked_what_it_uses() {
 #[test]
 fn a_prune_keeps_what_a_backup_has_come_to_use_meanwhile() {
     let (site, first, (second, expected)) = with_two_backups();
+
     // The snapshot appears when the prune has made its plan.
     let mut late = site
         .repository
@@ -233,7 +262,9 @@ fn a_prune_keeps_what_a_backup_has_come_to_use_meanwhile() {
         .lock()
         .unwrap()
         .remove_entry(&format!("snapshots/{second}"));
+
     let repository = Arc::downgrade(&site.repository);
+
     site.repository.on_call(move |operation, _| {
         repository
             .upgrade()
@@ -242,8 +273,10 @@ fn a_prune_keeps_what_a_backup_has_come_to_use_meanwhile() {
             .lock()
             .unwrap()
             .extend(late.take_if(|_| operation == "put"));
+
         Ok(())
     });
+
     maintain(&site.repository, prune(&[&first], PRUNE_GRACE)).unwrap();
     assert_eq!(site.restore(&second).unwrap(), expected);
 }
@@ -252,19 +285,24 @@ fn a_prune_keeps_what_a_backup_has_come_to_use_meanwhile() {
 #[test]
 fn verify_names_the_damage_in_a_slow_store() {
     let (site, ..) = with_two_backups();
+
     // The packs of data are larger.
     let mut trees = site.repository.files();
     trees.retain(|path, content| path.starts_with("data") && content.len() < 10_000);
     assert_eq!(trees.len(), 2);
+
     for (path, content) in &trees {
         site.repository.put(path, vec![0; content.len()].into()).unwrap();
     }
+
     site.repository.on_call(move |_, path| {
         if trees.contains_key(path) {
             std::thread::sleep(Duration::from_millis(400));
         }
+
         Ok(())
     });
+
     let result = maintain(&site.repository, RepositoryTask::Verify(DataSubset::ALL));
     assert!(matches!(result, Err(SessionError::Damaged(_))), "{result:?}");
 }
@@ -273,10 +311,12 @@ fn verify_names_the_damage_in_a_slow_store() {
 fn verify_finds_a_flipped_byte_or_a_loss_in_any_file() {
     let (site, ..) = with_two_backups();
     let files = site.repository.files();
+
     for (path, content) in &files {
         let mut flipped = content.to_vec();
         flipped[content.len() / 2] ^= 1;
         site.repository.put(path, flipped.into()).unwrap();
+
         assert!(
             matches!(
                 maintain(&site.repository, RepositoryTask::Verify(DataSubset::ALL)),
@@ -284,11 +324,13 @@ fn verify_finds_a_flipped_byte_or_a_loss_in_any_file() {
             ),
             "{path}"
         );
+
         if path.starts_with("snapshots") {
             let listed = maintain(&site.repository, RepositoryTask::Snapshots).unwrap();
             assert_eq!((listed.snapshots.len(), listed.warnings.len()), (1, 1));
         } else {
             site.repository.remove(path).unwrap();
+
             assert!(
                 matches!(
                     maintain(&site.repository, RepositoryTask::Verify(DataSubset::ALL)),
@@ -297,20 +339,24 @@ fn verify_finds_a_flipped_byte_or_a_loss_in_any_file() {
                 "{path}"
             );
         }
+
         site.repository.put(path, content.clone()).unwrap();
     }
+
     maintain(&site.repository, RepositoryTask::Verify(DataSubset::ALL)).unwrap();
 }
 
 #[test]
 fn one_share_finds_a_flipped_byte_and_each_finds_a_loss() {
     let (site, ..) = with_two_backups();
+
     let (path, content) = site
         .repository
         .files()
         .into_iter()
         .max_by_key(|(_, content)| content.len())
         .unwrap();
+
     let failures = || {
         (0..3)
             .filter(|number| {
@@ -325,6 +371,7 @@ fn one_share_finds_a_flipped_byte_and_each_finds_a_loss() {
             })
             .count()
     };
+
     site.repository
         .put(
             &path,
@@ -333,6 +380,7 @@ fn one_share_finds_a_flipped_byte_and_each_finds_a_loss() {
                 .into(),
         )
         .unwrap();
+
     assert_eq!(failures(), 1);
     site.repository.remove(&path).unwrap();
     assert_eq!(failures(), 3);
@@ -341,6 +389,7 @@ fn one_share_finds_a_flipped_byte_and_each_finds_a_loss() {
 #[test]
 fn a_destination_that_does_not_answer_is_not_damaged() {
     let (site, ..) = with_two_backups();
+
     site.repository.on_call(|_, path| {
         if path.starts_with("data/") {
             Err(io::ErrorKind::TimedOut.into())
@@ -348,6 +397,7 @@ fn a_destination_that_does_not_answer_is_not_damaged() {
             Ok(())
         }
     });
+
     let verified = maintain(&site.repository, RepositoryTask::Verify(DataSubset::ALL));
     assert!(matches!(verified, Err(SessionError::Failed(_))), "{verified:?}");
 }
@@ -355,12 +405,14 @@ fn a_destination_that_does_not_answer_is_not_damaged() {
 #[test]
 fn a_restore_of_damaged_data_fails() {
     let (site, first, _) = with_two_backups();
+
     let (path, content) = site
         .repository
         .files()
         .into_iter()
         .max_by_key(|(_, content)| content.len())
         .unwrap();
+
     site.repository
         .put(
             &path,
@@ -369,6 +421,7 @@ fn a_restore_of_damaged_data_fails() {
                 .into(),
         )
         .unwrap();
+
     assert!(site.restore(&first).is_err());
 }
 
@@ -380,19 +433,23 @@ fn a_file_that_reads_like_an_empty_directory_survives_a_prune() {
     fs::create_dir(site.files.join("empty")).unwrap();
     site.write("graphs/cold.json", EMPTY);
     let (third, _) = site.back_up();
+
     let outcome = order(&site.job(), TUNING, &[&site.repository], |message| {
         if *message == ControlMessage::Hold {
             site.write("hot.json", EMPTY);
         }
     });
+
     maintain(
         &site.repository,
         prune(&[&first, &second, &third], Duration::ZERO),
     )
     .unwrap();
+
     assert_eq!(
         site.restore(&outcome.unwrap().snapshots[0].id).unwrap(),
         describe(&site.files)
     );
+
     maintain(&site.repository, RepositoryTask::Verify(DataSubset::ALL)).unwrap();
 }

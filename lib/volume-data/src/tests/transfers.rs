@@ -14,19 +14,25 @@ pub fn transfer(
     mut on: impl FnMut(&ControlMessage, usize),
 ) -> Result<PathBuf, String> {
     let files = site.empty_directory();
+
     block_on(async {
         let job = WorkerJob::Send {
             source: site.source(),
             scratch: site.scratch(),
             stillness,
         };
+
         let mut sender = VolumeWorker::tuned(&job, tuning).await.unwrap();
+
         let mut receiver = VolumeWorker::in_process(&WorkerJob::Receive { files: files.clone() })
             .await
             .unwrap();
+
         let mut sent = 0;
+
         loop {
             let frame = VolumeFrame::read(&mut sender.output).await.unwrap().unwrap();
+
             match &frame {
                 VolumeFrame::Data(bytes) => {
                     sent += bytes.len();
@@ -34,6 +40,7 @@ pub fn transfer(
                 }
                 VolumeFrame::Control(message) => on(message, sent),
             }
+
             match frame {
                 VolumeFrame::Control(ControlMessage::Hold) => VolumeFrame::Control(ControlMessage::Held)
                     .write(&mut sender.input)
@@ -44,6 +51,7 @@ pub fn transfer(
                 _ => {}
             }
         }
+
         server::serve_worker(receiver, &[], RepositoryAccess::Read, |_| {})
             .await
             .map(|_| files)
@@ -60,13 +68,16 @@ fn random_trees_that_keep_changing_arrive_as_they_were_during_the_pause() {
             random.change(&site.files, 150);
             cool_down();
             let mut application = Application::start(&site.files, seed);
+
             let copy = transfer(&site, tuning, stillness, |message, _| {
                 application.on(message);
+
                 if *message == ControlMessage::Hold {
                     random.change(&site.files, 60);
                     application.on(message);
                 }
             });
+
             assert_same(&describe(&copy.unwrap()), &application.held, seed);
         }
     }
@@ -76,13 +87,16 @@ fn random_trees_that_keep_changing_arrive_as_they_were_during_the_pause() {
 fn only_the_changed_pieces_of_a_file_are_sent_while_it_is_stopped() {
     let site = Site::new();
     site.write("table", Random(0).bytes(4 << 20));
+
     let table = fs::File::options()
         .write(true)
         .open(site.files.join("table"))
         .unwrap();
+
     table.set_len(64 << 20).unwrap();
     let mut marks = Vec::new();
     let mut progress = CommandProgress::default();
+
     let copy = transfer(
         &site,
         TUNING,
@@ -97,14 +111,18 @@ fn only_the_changed_pieces_of_a_file_are_sent_while_it_is_stopped() {
             _ => {}
         },
     );
+
     let [held, done] = marks[..] else {
         panic!("{marks:?}")
     };
+
     assert!(held > 4 << 20 && done - held < 200 << 10, "{marks:?}");
+
     assert!(
         progress.total < 5 << 20 && progress.bytes == progress.total,
         "{progress:?}"
     );
+
     let copy = copy.unwrap();
     assert!(copy.join("table").metadata().unwrap().blocks() * 512 < 5 << 20);
     assert_same(&describe(&copy), &describe(&site.files), 0);

@@ -27,10 +27,12 @@ const NAMES: [&[u8]; 9] = [
     "ü".as_bytes(),
     b"data",
 ];
+
 /// An access control list that grants the user 7 to read.
 const ACL: &[u8] =
     b"\x02\0\0\0\x01\0\x07\0\xff\xff\xff\xff\x02\0\x04\0\x07\0\0\0\x04\0\x04\0\xff\xff\xff\xff\
     \x10\0\x04\0\xff\xff\xff\xff\x20\0\0\0\xff\xff\xff\xff";
+
 /// The capability to bind low ports.
 const CAPABILITY: &[u8] = b"\x01\0\0\x02\0\x04\0\0\0\0\0\0\0\0\0\0\0\0\0\0";
 
@@ -52,6 +54,7 @@ impl Random {
     pub fn below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+
         (mixed ^ (mixed >> 27))
             .wrapping_mul(0x94d0_49bb_1331_11eb)
             .rotate_left(31)
@@ -61,9 +64,11 @@ impl Random {
     /// Bytes that do not compress.
     pub fn bytes(&mut self, length: u64) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(length as usize + 8);
+
         while bytes.len() < length as usize {
             bytes.extend_from_slice(&self.below(u64::MAX).to_le_bytes());
         }
+
         bytes.truncate(length as usize);
         bytes
     }
@@ -83,17 +88,22 @@ impl Random {
 
     fn change_once(&mut self, root: &Path) -> io::Result<()> {
         let all = paths(root);
+
         let of_type = |is: fn(&fs::Metadata) -> bool| -> Vec<&PathBuf> {
             all.iter()
                 .filter(|path| path.symlink_metadata().is_ok_and(|metadata| is(&metadata)))
                 .collect()
         };
+
         let directories = of_type(fs::Metadata::is_dir);
         let files = of_type(fs::Metadata::is_file);
+
         let new = self
             .pick(&directories)?
             .join(OsStr::from_bytes(self.pick(&NAMES)?));
+
         let plain = [&directories[..], &files[..]].concat();
+
         match self.below(24) {
             0..=2 => fs::create_dir(new),
             3..=6 => self.write(&File::create_new(new)?),
@@ -112,6 +122,7 @@ impl Random {
             12 | 13 => fs::hard_link(self.pick(&files)?, new),
             14 => {
                 let kind = *self.pick(&[FileType::Fifo, FileType::CharacterDevice])?;
+
                 Ok(rustix::fs::mknodat(
                     CWD,
                     new,
@@ -145,6 +156,7 @@ impl Random {
             _ => {
                 let acl = ("system.posix_acl_access", ACL);
                 let default = ("system.posix_acl_default", ACL);
+
                 let attributes = [
                     ("user.a", &b"\0\xff"[..]),
                     ("user.b", b""),
@@ -152,7 +164,9 @@ impl Random {
                     default,
                     ("security.capability", CAPABILITY),
                 ];
+
                 let (name, value) = *self.pick(&attributes)?;
+
                 Ok(rustix::fs::lsetxattr(
                     *self.pick(&plain)?,
                     name,
@@ -168,12 +182,14 @@ impl Random {
         let modified = file.metadata()?.modified()?;
         let offset = *self.pick(&[0, 0, 0, 5000, 131_000, 1_048_000, 2_100_000])?;
         let length = *self.pick(&[0, 1, 100, 100, 9000, 140_000])?;
+
         if self.below(8) == 0 {
             let flags = rustix::fs::FallocateFlags::PUNCH_HOLE | rustix::fs::FallocateFlags::KEEP_SIZE;
             rustix::fs::fallocate(file, flags, offset, 140_000)?;
         } else {
             file.write_all_at(&self.bytes(length), offset)?;
         }
+
         if self.below(2) == 0 {
             file.set_modified(modified)
         } else {
@@ -188,6 +204,7 @@ impl Application {
         let watched = Arc::downgrade(&is_running);
         let path = root.to_owned();
         let mut random = Random(!seed);
+
         let thread = std::thread::spawn(move || {
             while let Some(is_running) = watched.upgrade() {
                 let is_running = is_running.lock().unwrap();
@@ -196,6 +213,7 @@ impl Application {
                 std::thread::sleep(Duration::from_millis(3));
             }
         });
+
         Self {
             root: root.to_owned(),
             is_running,
@@ -225,19 +243,23 @@ impl Drop for Application {
 
 pub fn describe(root: &Path) -> Description {
     let mut first_names = HashMap::new();
+
     let line = |path: PathBuf| {
         let metadata = path.symlink_metadata().unwrap();
         let relative = path.strip_prefix(root).unwrap().to_owned();
         let first = first_names.entry(metadata.ino()).or_insert(relative.clone());
         let mut hasher = DefaultHasher::new();
+
         hasher.write(&if metadata.is_file() {
             fs::read(&path).unwrap()
         } else {
             Vec::new()
         });
+
         let content = metadata
             .is_file()
             .then(|| (metadata.len(), metadata.nlink(), hasher.finish()));
+
         let inode = (
             metadata.uid(),
             metadata.gid(),
@@ -245,8 +267,10 @@ pub fn describe(root: &Path) -> Description {
             metadata.mtime(),
             metadata.mtime_nsec(),
         );
+
         let mode = metadata.mode();
         let target = path.read_link().ok();
+
         (
             relative,
             format!(
@@ -255,6 +279,7 @@ pub fn describe(root: &Path) -> Description {
             ),
         )
     };
+
     paths(root).into_iter().map(line).collect()
 }
 
@@ -274,10 +299,12 @@ fn attributes(path: &Path) -> BTreeMap<String, Vec<u8>> {
     let mut value = [0; 1024];
     let length = rustix::fs::llistxattr(path, &mut names[..]).unwrap();
     let names = str::from_utf8(&names[..length]).unwrap().split_terminator('\0');
+
     let pair = |name: &str| {
         let length = rustix::fs::lgetxattr(path, name, &mut value[..]).unwrap();
         (name.to_owned(), value[..length].to_vec())
     };
+
     names
         .filter(|name| !name.starts_with("trusted.SGI"))
         .map(pair)
@@ -287,13 +314,16 @@ fn attributes(path: &Path) -> BTreeMap<String, Vec<u8>> {
 /// The root and all below it.
 fn paths(root: &Path) -> Vec<PathBuf> {
     let mut all = vec![root.to_owned()];
+
     if root.symlink_metadata().unwrap().is_dir() {
         let mut entries: Vec<_> = fs::read_dir(root)
             .unwrap()
             .map(|entry| entry.unwrap().path())
             .collect();
+
         entries.sort();
         all.extend(entries.iter().flat_map(|path| paths(path)));
     }
+
     all
 }

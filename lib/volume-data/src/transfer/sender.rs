@@ -74,6 +74,7 @@ impl From<WorkerError> for SendFileError {
 impl<'a> VolumeSender<'a> {
     pub fn new(link: &'a WorkerPipes, scratch: &'a Path, version: u8) -> Result<Self> {
         let stream = BufWriter::with_capacity(BUFFER_BYTES, link.stream());
+
         let mut sender = Self {
             link,
             stream,
@@ -82,6 +83,7 @@ impl<'a> VolumeSender<'a> {
             linked: HashMap::new(),
             keys_used: 0,
         };
+
         sender.send(&version).map(|()| sender)
     }
 
@@ -90,17 +92,21 @@ impl<'a> VolumeSender<'a> {
         let (view, _) = self.sent.take().expect("each volume has a live pass");
         let mut records = view.records.records();
         let mut open = Vec::<FileEntry>::new();
+
         while let Some(ListedFile { entry, .. }) = records.take()? {
             while let Some(directory) = open.pop_if(|directory| !directory.contains(&entry.path)) {
                 self.send(&FileChange::Complete(directory))?;
             }
+
             if entry.is_directory() {
                 open.push(entry);
             }
         }
+
         open.into_iter()
             .rev()
             .try_for_each(|directory| self.send(&FileChange::Complete(directory)))?;
+
         self.stream.flush().cannot("send the files")
     }
 
@@ -112,11 +118,14 @@ impl<'a> VolumeSender<'a> {
 impl PassCopier for VolumeSender<'_> {
     fn copy(&mut self, view: &Arc<FileListing>) -> Result<()> {
         self.link.set_total(view.summary.data_bytes);
+
         let before = self
             .sent
             .take()
             .map(|(view, pieces)| (view.records.records(), pieces.records()));
+
         let pieces = SpillLogWriter::new(self.scratch);
+
         let mut pass = SendPass {
             sender: self,
             view,
@@ -124,13 +133,17 @@ impl PassCopier for VolumeSender<'_> {
             removed: None,
             pieces,
         };
+
         let mut records = view.records.records();
+
         while let Some(record) = records.take()? {
             pass.record(&record)?;
         }
+
         while let Some(gone) = pass.take_before(|_| true)? {
             pass.remove(gone.entry)?;
         }
+
         let pieces = pass.pieces.finish();
         self.sent = Some((view.clone(), pieces));
         self.stream.flush().cannot("send the files")
@@ -140,15 +153,18 @@ impl PassCopier for VolumeSender<'_> {
 impl SendPass<'_, '_> {
     fn record(&mut self, record: &ListedFile) -> Result<()> {
         let entry = &record.entry;
+
         while let Some(gone) = self.take_before(|path| compare(path, &entry.path).is_lt())? {
             self.remove(gone.entry)?;
         }
+
         let before = match self.take_before(|path| path == &*entry.path)? {
             Some(other) if other.entry.is_directory() != entry.is_directory() => {
                 self.remove(other.entry).map(|()| None)?
             }
             before => before.map(|before| before.number),
         };
+
         match (entry.is_directory(), record.content) {
             (true, _) if before.is_some() || entry.path.is_empty() => Ok(()),
             (true, _) => self.sender.send(&FileChange::Directory(entry.path.clone())),
@@ -159,6 +175,7 @@ impl SendPass<'_, '_> {
                         ..piece
                     })?;
                 }
+
                 Ok(())
             }
             (false, _) if entry.is_linked() => self.linked(record),
@@ -177,9 +194,11 @@ impl SendPass<'_, '_> {
         let Some(file) = file else {
             return Ok(None);
         };
+
         let Some((_, pieces)) = &mut self.before else {
             return Ok(None);
         };
+
         while pieces.take_if(|piece| piece.file < file)?.is_some() {}
         pieces.take_if(|piece| piece.file == file && piece.offset <= offset_max)
     }
@@ -188,9 +207,11 @@ impl SendPass<'_, '_> {
         let Some(file) = file else {
             return Ok(false);
         };
+
         let Some((_, pieces)) = &mut self.before else {
             return Ok(false);
         };
+
         while pieces.take_if(|piece| piece.file < file)?.is_some() {}
         Ok(pieces.peek()?.is_some_and(|piece| piece.file == file))
     }
@@ -203,6 +224,7 @@ impl SendPass<'_, '_> {
         {
             return Ok(());
         }
+
         self.sender
             .send(&FileChange::Remove(entry.path.clone()))
             .map(|()| self.removed = Some(entry))
@@ -214,40 +236,49 @@ impl SendPass<'_, '_> {
         let sender = &mut *self.sender;
         let identity = (entry.stamp.device, entry.stamp.inode, entry.stamp.changed);
         let known = sender.linked.get(&identity).copied();
+
         if known.is_some() || record.content == ContentState::Hot {
             return known.map_or(Ok(()), |key| {
                 sender.send(&FileChange::Link(entry.path.clone(), key))
             });
         }
+
         sender.keys_used += 1;
         let key = (0, sender.keys_used);
+
         if self.entry(record, None, Some(key))? {
             self.sender.linked.insert(identity, key);
         }
+
         Ok(())
     }
 
     /// Sends anything but a directory, and returns whether the receiver has it exactly.
     fn entry(&mut self, record: &ListedFile, before: Option<u64>, key: Option<LinkKey>) -> Result<bool> {
         let entry = record.entry.clone();
+
         if entry.kind != FileEntryKind::File {
             return self.sender.send(&FileChange::Create(entry, key)).map(|()| true);
         }
+
         let sent = self
             .view
             .open(record)
             .map_err(SendFileError::from)
             .and_then(|contents| {
                 let patched = if self.has_pieces(before)? { before } else { None };
+
                 self.sender.send(&if patched.is_some() {
                     FileChange::Patch(entry)
                 } else {
                     FileChange::Create(entry, key)
                 })?;
+
                 let sent = self.contents(record, &contents, patched);
                 self.sender.send(&FileChange::Close)?;
                 sent
             });
+
         match sent {
             Ok(()) => Ok(true),
             Err(SendFileError::Fatal(reason)) => Err(reason),
@@ -265,14 +296,18 @@ impl SendPass<'_, '_> {
         patched: Option<u64>,
     ) -> std::result::Result<(), SendFileError> {
         let mut offset = 0;
+
         while offset < contents.bytes() {
             let data = contents
                 .next_data(offset)?
                 .unwrap_or(contents.bytes()..contents.bytes());
+
             if patched.is_some() && data.start > offset {
                 self.sender.send(&FileChange::Hole(offset..data.start))?;
             }
+
             offset = data.start;
+
             while offset < data.end {
                 let end = (offset + 1).next_multiple_of(PIECE_BYTES).min(data.end);
                 self.piece(record, contents, patched, offset..end)?;
@@ -280,6 +315,7 @@ impl SendPass<'_, '_> {
                 offset = end;
             }
         }
+
         Ok(contents.verify()?)
     }
 
@@ -294,20 +330,25 @@ impl SendPass<'_, '_> {
         let mut bytes = vec![0; (range.end - range.start) as usize];
         contents.read(&mut bytes, offset)?;
         let mut is_there = false;
+
         if contents.bytes() > PIECE_BYTES && !record.entry.is_linked() {
             let hash = sha256(&bytes);
+
             while let Some(piece) = self.take_piece(patched, offset)? {
                 is_there = piece.offset == offset && piece.hash == hash;
             }
+
             self.pieces.push(&SentPiece {
                 file: record.number,
                 offset,
                 hash,
             })?;
         }
+
         if !is_there {
             self.sender.send(&FileChange::Data(offset, bytes.into()))?;
         }
+
         Ok(())
     }
 }

@@ -88,6 +88,7 @@ impl InodeStamp {
     pub fn new(status: &Statx, top_device: u64) -> Self {
         let time = |time: StatxTimestamp| FileTime(time.tv_sec, time.tv_nsec);
         let device = makedev(status.stx_dev_major, status.stx_dev_minor);
+
         Self {
             device: if device == top_device { 0 } else { device },
             inode: status.stx_ino,
@@ -105,6 +106,7 @@ impl InodeStamp {
 impl From<jiff::Timestamp> for FileTime {
     fn from(time: jiff::Timestamp) -> Self {
         let nanoseconds = time.subsec_nanosecond();
+
         Self(
             time.as_second() - i64::from(nanoseconds < 0),
             nanoseconds.rem_euclid(1_000_000_000).unsigned_abs(),
@@ -130,23 +132,27 @@ pub(crate) fn join(directory: &[u8], name: &[u8]) -> Result<Bytes> {
             name.escape_ascii().to_string()
         )));
     }
+
     let path = if directory.is_empty() {
         name.to_vec()
     } else {
         [directory, b"/", name].concat()
     };
+
     check_bounds(&path).map(|()| path.into())
 }
 
 /// Checks a path from another host, and returns its directory and its name.
 pub(super) fn split(path: &[u8]) -> Result<(&[u8], &[u8])> {
     check_bounds(path)?;
+
     if !components(path).all(is_name) {
         return Err(WorkerError::Invalid(format!(
             "the path of {} is invalid",
             quoted(path)
         )));
     }
+
     Ok(path
         .iter()
         .rposition(|byte| *byte == b'/')
@@ -157,11 +163,13 @@ fn check_bounds(path: &[u8]) -> Result<()> {
     // A shorter path has no room for too many components.
     if path.len() > PATH_BYTES_MAX || (path.len() > 2 * DEPTH_MAX && components(path).count() > DEPTH_MAX) {
         let bounds = format!("more than {DEPTH_MAX} directories or {PATH_BYTES_MAX} bytes");
+
         return Err(WorkerError::Limit(format!(
             "the path {} has {bounds}; move or remove it",
             quoted(path)
         )));
     }
+
     Ok(())
 }
 

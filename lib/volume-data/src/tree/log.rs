@@ -61,12 +61,14 @@ impl<T: Serialize> SpillLogWriter<T> {
     pub fn push(&mut self, record: &T) -> Result<()> {
         encode(&mut self.tail, record).cannot("encode the list of files")?;
         self.count += 1;
+
         if self.tail.len() > MEMORY_BYTES_MAX {
             self.spill().cannot(&format!(
                 "write the list of files to {}",
                 self.directory.display()
             ))?;
         }
+
         Ok(())
     }
 
@@ -88,6 +90,7 @@ impl<T: Serialize> SpillLogWriter<T> {
             Some(file) => file,
             missing => missing.insert(tempfile::tempfile_in(&self.directory)?),
         };
+
         file.write_all(&self.tail).map(|()| self.tail.clear())
     }
 }
@@ -103,6 +106,7 @@ impl<T> SpillLog<T> {
             offset: 0,
             tail: io::Cursor::new(self.tail.clone()),
         };
+
         SpillLogReader {
             reader: BufReader::with_capacity(64 << 10, position),
             left: self.count,
@@ -117,6 +121,7 @@ impl<T: DeserializeOwned> SpillLogReader<T> {
             self.left -= 1;
             self.peeked = Some(decode(&mut self.reader).cannot("read the list of files")?);
         }
+
         Ok(self.peeked.as_ref())
     }
 
@@ -140,7 +145,9 @@ impl Read for SpillCursor {
             .file
             .as_ref()
             .map_or(Ok(0), |file| file.read_at(buffer, self.offset))?;
+
         self.offset += read as u64;
+
         if read == 0 {
             self.tail.read(buffer)
         } else {

@@ -67,13 +67,16 @@ impl VolumeWalk<'_> {
         let Some(status) = self.tolerate(root::status(parent, name), path)? else {
             return Ok(());
         };
+
         if status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT) && !path.is_empty() {
             visit.mount(path);
             return Ok(());
         }
+
         let stamp = self.root.stamp(&status);
         let known = visit.known(path, &stamp)?;
         let is_known = known.is_some();
+
         let read = || {
             Ok(FileEntry {
                 path: path.clone(),
@@ -82,16 +85,20 @@ impl VolumeWalk<'_> {
                 attributes: attributes(parent, name)?,
             })
         };
+
         let Some(entry) = self.tolerate(known.map_or_else(read, Ok), path)? else {
             return Ok(());
         };
+
         let is_directory = entry.is_directory();
         let data_bytes = entry.bytes().min(status.stx_blocks.saturating_mul(512));
+
         visit.found(FoundEntry {
             entry,
             is_known,
             data_bytes,
         })?;
+
         if is_directory {
             self.directory(visit, parent, name, path)
         } else {
@@ -109,9 +116,11 @@ impl VolumeWalk<'_> {
         let Some(directory) = self.tolerate(root::open_directory(parent, name), path)? else {
             return Ok(());
         };
+
         for name in self.tolerate(root::names(&directory), path)?.unwrap_or_default() {
             self.entry(visit, directory.as_fd(), &name, &entry::join(path, &name)?)?;
         }
+
         Ok(())
     }
 
@@ -134,6 +143,7 @@ impl VolumeWalk<'_> {
 
 fn kind(parent: BorrowedFd<'_>, name: &[u8], status: &Statx) -> rustix::io::Result<FileEntryKind> {
     let device = fs::makedev(status.stx_rdev_major, status.stx_rdev_minor);
+
     Ok(match root::file_type(status) {
         FileType::RegularFile => FileEntryKind::File,
         FileType::Directory => FileEntryKind::Directory,
@@ -153,18 +163,24 @@ fn attributes(parent: BorrowedFd<'_>, name: &[u8]) -> rustix::io::Result<Vec<(By
     let mut attributes = Vec::new();
     let mut value = Vec::new();
     let mut bytes = 0;
+
     for name in root::attribute_names(&path)? {
         value.resize(ATTRIBUTE_BYTES_MAX, 0_u8);
+
         let length = match fs::lgetxattr(&path, &*name, &mut value[..]) {
             Err(Errno::NODATA) => continue,
             length => length?,
         };
+
         bytes += name.len() + length;
+
         if bytes > ATTRIBUTES_BYTES_MAX {
             return Err(Errno::TOOBIG);
         }
+
         attributes.push((name, Bytes::copy_from_slice(&value[..length])));
     }
+
     Ok(attributes)
 }
 
@@ -172,9 +188,11 @@ impl FileContents {
     /// Opens the file of an entry. [`Self::verify`] says whether it still has the content that it had for the entry.
     pub fn open(root: &Arc<TreeRoot>, entry: &FileEntry) -> io::Result<Self> {
         let (file, status) = root::open_file(&**root, &entry.path, OFlags::RDONLY)?;
+
         if status.stx_ino != entry.stamp.inode {
             return Err(io::Error::other(CHANGED));
         }
+
         Ok(Self {
             file: Arc::new(file),
             range: 0..entry.bytes(),
@@ -211,16 +229,20 @@ impl FileContents {
     /// The first part from this offset on that is no hole.
     pub fn next_data(&self, offset: u64) -> io::Result<Option<Range<u64>>> {
         let Range { start: base, end } = self.range;
+
         if base + offset >= end {
             return Ok(None);
         }
+
         let start = match fs::seek(&*self.file, SeekFrom::Data(base + offset)) {
             Err(Errno::NXIO) => return Ok(None),
             start => start?,
         };
+
         if start >= end {
             return Ok(None);
         }
+
         // The data may have become a hole between the two calls, and the caller must advance anyway.
         let hole = fs::seek(&*self.file, SeekFrom::Hole(start))?.clamp(start + 1, end);
         Ok(Some(start - base..hole - base))
@@ -232,6 +254,7 @@ impl FileContents {
             Some((root, stamp)) => root.stamp_of(&self.file)? == *stamp,
             None => self.file.metadata()?.len() >= self.range.end,
         };
+
         if is_intact {
             Ok(())
         } else {

@@ -17,6 +17,7 @@ use crate::failure::{ErrorContext as _, Result};
 const CONFINED: ResolveFlags = ResolveFlags::BENEATH
     .union(ResolveFlags::NO_SYMLINKS)
     .union(ResolveFlags::NO_XDEV);
+
 /// The kernel's limit for the names of a file's extended attributes, and for each value.
 pub(super) const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 
@@ -28,13 +29,16 @@ pub(crate) struct TreeRoot {
 impl TreeRoot {
     pub fn open(path: &Path) -> Result<Self> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+
         let open = || {
             let directory = fs::open(path, flags, Mode::empty())?;
+
             status(&directory, b"").map(|top| Self {
                 directory,
                 device: fs::makedev(top.stx_dev_major, top.stx_dev_minor),
             })
         };
+
         open().cannot(&format!("open the directory {}", path.display()))
     }
 
@@ -83,11 +87,15 @@ pub(super) fn open_file(below: impl AsFd, path: &[u8], access: OFlags) -> io::Re
         Mode::empty(),
         CONFINED,
     )?;
+
     let status = status(&pinned, b"")?;
+
     if file_type(&status) != FileType::RegularFile {
         return Err(io::Error::other("it is not a regular file"));
     }
+
     let again = format!("/proc/self/fd/{}", pinned.as_raw_fd());
+
     Ok((
         unnoticed(|quiet| fs::open(&again, access | OFlags::CLOEXEC | quiet, Mode::empty()))?.into(),
         status,
@@ -99,13 +107,17 @@ pub(super) fn names(directory: impl AsFd) -> rustix::io::Result<Vec<Box<[u8]>>> 
     let mut buffer = Vec::with_capacity(32 << 10);
     let mut entries = RawDir::new(directory, buffer.spare_capacity_mut());
     let mut names = Vec::new();
+
     while let Some(entry) = entries.next().transpose()? {
         let name = entry.file_name().to_bytes();
+
         if !matches!(name, b"." | b"..") {
             names.push(name.into());
         }
     }
+
     names.sort_unstable();
+
     // A name may appear twice if the directory changes meanwhile.
     names.dedup();
     Ok(names)
@@ -120,6 +132,7 @@ pub(super) fn path_through(directory: impl AsFd, name: &[u8]) -> PathBuf {
 pub(super) fn attribute_names(path: &Path) -> rustix::io::Result<Vec<Bytes>> {
     // The kernel allocates as much as it is offered, and most files have few attributes or none.
     let mut list = vec![0_u8; 256];
+
     let length = match fs::llistxattr(path, &mut list[..]) {
         Err(Errno::NOTSUP) => 0,
         Err(Errno::RANGE) => {
@@ -128,13 +141,16 @@ pub(super) fn attribute_names(path: &Path) -> rustix::io::Result<Vec<Bytes>> {
         }
         length => length?,
     };
+
     // Only xfs has these, as a second view of the access control lists.
     let is_kept = |name: &&[u8]| !name.is_empty() && !name.starts_with(b"trusted.SGI_ACL_");
+
     let mut names: Vec<_> = list[..length]
         .split(|byte| *byte == 0)
         .filter(is_kept)
         .map(Bytes::copy_from_slice)
         .collect();
+
     names.sort_unstable();
     Ok(names)
 }

@@ -71,17 +71,21 @@ struct OpenFile {
 impl TreeWriter {
     pub fn new(path: &Path) -> Result<Self> {
         let root = TreeRoot::open(path)?;
+
         let names = root::open_directory(&root, b"")
             .and_then(root::names)
             .cannot_at("read", b"")?;
+
         if !names.is_empty() {
             return Err(WorkerError::Invalid(format!(
                 "cannot fill the directory {}: it is not empty",
                 path.display()
             )));
         }
+
         remove_attributes(&root::path_through(&root, b".")).cannot_at("prepare", b"")?;
         let links_name = format!(".kontiki-links-{:016x}", RandomState::new().hash_one(0));
+
         Ok(Self {
             root,
             parent: None,
@@ -125,11 +129,13 @@ impl TreeWriter {
                 let (file, _) = self.at(&entry.path, "open", |parent, name| {
                     root::open_file(parent, name, OFlags::WRONLY)
                 })?;
+
                 self.open = Some(OpenFile {
                     file,
                     entry,
                     is_new: false,
                 });
+
                 Ok(())
             }
             (FileChange::Link(path, key), None) => self.link(&path, key),
@@ -148,28 +154,35 @@ impl TreeWriter {
         run: impl FnOnce(BorrowedFd<'_>, &[u8]) -> io::Result<T>,
     ) -> Result<T> {
         let (directory, name) = entry::split(path)?;
+
         let parent = match &self.parent {
             Some((open, parent)) if open == directory => parent.clone(),
             _ => {
                 let parent =
                     Arc::new(root::open_directory(&self.root, directory).cannot_at("open", directory)?);
+
                 self.parent = Some((directory.to_vec(), parent.clone()));
                 parent
             }
         };
+
         run(parent.as_fd(), name).cannot_at(operation, path)
     }
 
     fn create(&mut self, entry: FileEntry, key: Option<LinkKey>) -> Result<()> {
         let file = self.at(&entry.path, "create", |parent, name| {
             let file = replacing(parent, name, || create(parent, name, &entry.kind))?;
+
             if file.is_none() {
                 set_metadata(parent, name, &entry)?;
             }
+
             Ok(file)
         })?;
+
         if let Some(key) = key {
             let links = self.links().cannot("create a directory for hard links")?;
+
             let keep = |parent: BorrowedFd<'_>, name: &[u8]| {
                 Ok(fs::linkat(
                     parent,
@@ -179,32 +192,39 @@ impl TreeWriter {
                     AtFlags::empty(),
                 )?)
             };
+
             self.at(&entry.path, "link", keep)?;
         }
+
         self.open = file.map(|file| OpenFile {
             file,
             entry,
             is_new: true,
         });
+
         Ok(())
     }
 
     fn close(&mut self) -> Result<()> {
         let OpenFile { file, entry, is_new } = self.open.take().expect("checked by the caller");
+
         self.at(&entry.path, "write", |parent, name| {
             // Truncating would make ext4 allocate the blocks of each small file at once.
             if file.metadata()?.len() != entry.stamp.bytes {
                 file.set_len(entry.stamp.bytes)?;
             }
+
             if !is_new {
                 remove_attributes(&root::path_through(parent, name))?;
             }
+
             set_metadata(parent, name, &entry)
         })
     }
 
     fn link(&mut self, path: &[u8], key: LinkKey) -> Result<()> {
         let links = self.links().cannot("create a directory for hard links")?;
+
         self.at(path, "link", |parent, name| {
             Ok(replacing(parent, name, || {
                 fs::linkat(&links, link_name(key), parent, name, AtFlags::empty())
@@ -216,7 +236,9 @@ impl TreeWriter {
         if let Some(links) = &self.links {
             return links.try_clone();
         }
+
         fs::mkdirat(&self.root, &self.links_name, Mode::RWXU)?;
+
         self.links
             .insert(root::open_directory(&self.root, self.links_name.as_bytes())?)
             .try_clone()
@@ -228,8 +250,10 @@ impl TreeWriter {
                 set_metadata(root::open_directory(parent, name)?.as_fd(), b".", entry)
             });
         }
+
         remove(self.root.as_fd(), self.links_name.as_bytes())
             .cannot("remove the directory for hard links")?;
+
         set_metadata(self.root.as_fd(), b".", entry).cannot_at("complete", b"")?;
         self.root.sync().map(|()| self.is_complete = true)
     }
@@ -264,6 +288,7 @@ fn create(parent: BorrowedFd<'_>, name: &[u8], kind: &FileEntryKind) -> rustix::
         FileEntryKind::BlockDevice(device) => (FileType::BlockDevice, *device),
         FileEntryKind::CharacterDevice(device) => (FileType::CharacterDevice, *device),
     };
+
     fs::mknodat(parent, name, file_type, PRIVATE, device).map(|()| None)
 }
 
@@ -273,9 +298,11 @@ fn remove(parent: BorrowedFd<'_>, name: &[u8]) -> io::Result<()> {
         Ok(()) | Err(Errno::NOENT) => Ok(()),
         Err(Errno::ISDIR) => {
             let directory = root::open_directory(parent, name)?;
+
             root::names(&directory)?
                 .iter()
                 .try_for_each(|name| remove(directory.as_fd(), name))?;
+
             Ok(fs::unlinkat(parent, name, AtFlags::REMOVEDIR)?)
         }
         Err(error) => Err(error.into()),
@@ -286,12 +313,15 @@ fn remove(parent: BorrowedFd<'_>, name: &[u8]) -> io::Result<()> {
 /// removes capabilities and the bits for setuid and setgid, so it comes first.
 fn set_metadata(parent: BorrowedFd<'_>, name: &[u8], entry: &FileEntry) -> io::Result<()> {
     let stamp = &entry.stamp;
+
     if stamp.user == u32::MAX || stamp.group == u32::MAX {
         return Err(io::Error::other("its owner is invalid"));
     }
+
     let user = Uid::from_raw(stamp.user);
     let group = Gid::from_raw(stamp.group);
     fs::chownat(parent, name, Some(user), Some(group), AtFlags::SYMLINK_NOFOLLOW)?;
+
     for (attribute, value) in &entry.attributes {
         match fs::lsetxattr(
             root::path_through(parent, name),
@@ -308,6 +338,7 @@ fn set_metadata(parent: BorrowedFd<'_>, name: &[u8], entry: &FileEntry) -> io::R
             _ => {}
         }
     }
+
     if !matches!(entry.kind, FileEntryKind::Symlink(_)) {
         fs::chmodat(
             parent,
@@ -316,11 +347,14 @@ fn set_metadata(parent: BorrowedFd<'_>, name: &[u8], entry: &FileEntry) -> io::R
             AtFlags::empty(),
         )?;
     }
+
     let FileTime(seconds, nanoseconds) = stamp.modified;
+
     let time = Timespec {
         tv_sec: seconds,
         tv_nsec: nanoseconds.into(),
     };
+
     Ok(fs::utimensat(
         parent,
         name,
@@ -334,6 +368,7 @@ fn set_metadata(parent: BorrowedFd<'_>, name: &[u8], entry: &FileEntry) -> io::R
 
 fn remove_attributes(path: &Path) -> rustix::io::Result<()> {
     let names = root::attribute_names(path)?;
+
     names
         .iter()
         .filter(|name| *name != SELINUX)

@@ -24,10 +24,13 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(100);
 /// Sets the limits that later threads inherit. A `Worker` can do its job without any of them, so errors are ignored.
 pub(super) fn apply() {
     let _ = limit_processors();
+
     // If the host runs out of memory, the kernel should end the `Worker` and no application.
     let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
+
     // Each clone of a file is kept by an open descriptor.
     let files = getrlimit(Resource::Nofile).maximum;
+
     let _ = setrlimit(
         Resource::Nofile,
         Rlimit {
@@ -43,22 +46,28 @@ pub(super) fn watch(link: &Arc<WorkerPipes>) {
         .ok()
         .and_then(|text| text.parse().ok())
         .unwrap_or(MEMORY_MIB_MAX);
+
     let watched = link.clone();
     let link = link.clone();
+
     std::panic::set_hook(Box::new(move |panic| {
         end(&link, format!("the helper process crashed: {panic}"))
     }));
+
     std::thread::spawn(move || {
         while !watched.is_broken() {
             if memory_mib().is_some_and(|used| used > limit) {
                 let reason = format!("the helper process needs more than {limit} MiB of memory");
+
                 end(
                     &watched,
                     format!("{reason}; set a higher limit in the variable {MEMORY_VARIABLE} of Kontiki"),
                 );
             }
+
             std::thread::sleep(WATCH_INTERVAL);
         }
+
         std::process::exit(1);
     });
 }
@@ -76,11 +85,13 @@ fn end(link: &Arc<WorkerPipes>, reason: String) -> ! {
 /// The resident memory without the pages of files.
 fn memory_mib() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
+
     let kib = status
         .lines()
         .find_map(|line| line.strip_prefix("RssAnon:"))?
         .split_whitespace()
         .next()?;
+
     kib.parse::<u64>().ok().map(|kib| kib >> 10)
 }
 
@@ -91,11 +102,13 @@ fn limit_processors() -> nix::Result<()> {
     let first = sched_getcpu()?;
     let all = (first..CpuSet::count()).chain(0..first);
     let mut chosen = CpuSet::new();
+
     for processor in all
         .filter(|processor| allowed.is_set(*processor) == Ok(true))
         .take(PROCESSORS_MAX)
     {
         chosen.set(processor)?;
     }
+
     sched_setaffinity(this, &chosen)
 }

@@ -14,9 +14,11 @@ fn ingress(name: &str, hosts: &str) -> Value {
 fn secret(hosts: &str, directory: &str) -> Value {
     let mut params =
         rcgen::CertificateParams::new(hosts.split(' ').map(String::from).collect::<Vec<_>>()).unwrap();
+
     params.not_before = rcgen::date_time_ymd(1970, 1, 1);
     params.not_after = rcgen::date_time_ymd(1970, 4, 1);
     let key = rcgen::KeyPair::generate().unwrap();
+
     PemKeyPair {
         chain: params.self_signed(&key).unwrap().pem(),
         key: key.serialize_pem(),
@@ -28,6 +30,7 @@ fn secret(hosts: &str, directory: &str) -> Value {
 #[track_caller]
 fn check(ingresses: &[Value], secret: Option<&Value>, day: i64, (order, refusal): (&str, &str)) {
     let held = Cache::new();
+
     for (namespace, name, hosts) in [
         ("shop", "web", "a.x b.x raced.x a.bank *.shop"),
         ("shop", "api", "c.x"),
@@ -37,17 +40,21 @@ fn check(ingresses: &[Value], secret: Option<&Value>, day: i64, (order, refusal)
             name: name.into(),
             ..ObjectMetadata::default()
         };
+
         held.insert(HeldHosts {
             metadata,
             ingress: ObjectKey::new(namespace, name),
             hosts: hosts.split(' ').map(String::from).collect(),
         });
     }
+
     let ingresses = &ingresses
         .iter()
         .map(|one| Arc::new(json_tree::from_value(one.clone()).unwrap()))
         .collect::<Vec<_>>();
+
     let secret: Option<UntypedObject> = secret.map(|secret| json_tree::from_value(secret.clone()).unwrap());
+
     let view = SecretView {
         key: &ObjectKey::new("shop", "tls"),
         secret: secret.as_ref(),
@@ -55,9 +62,11 @@ fn check(ingresses: &[Value], secret: Option<&Value>, day: i64, (order, refusal)
         held: &held,
         directory: "real",
     };
+
     let plan = plan(&view, Timestamp::from_second(day * 86_400).unwrap());
     assert_eq!(plan.order.into_iter().collect::<Vec<_>>().join(" "), order);
     assert_eq!(plan.refusal.is_none(), refusal.is_empty(), "{:?}", plan.refusal);
+
     assert!(
         plan.refusal.as_ref().is_none_or(|why| why.contains(refusal)),
         "{:?}",
@@ -83,6 +92,7 @@ fn the_secret_of_another_writer_is_never_replaced() {
     let mut foreign = secret("a.x", "real");
     replaced["data"] = foreign["data"].clone();
     foreign["metadata"] = json!({});
+
     for secret in [replaced, foreign, json!({})] {
         check(
             &[ingress("web", "a.x")],
@@ -91,6 +101,7 @@ fn the_secret_of_another_writer_is_never_replaced() {
             ("", "has not stored"),
         );
     }
+
     let mut other = ingress("api", "c.x");
     other["metadata"]["annotations"] = json!({"cert-manager.io/cluster-issuer": "main"});
     check(&[ingress("web", "a.x"), other], None, 0, ("", "cert-manager"));
@@ -107,6 +118,7 @@ fn a_refused_host_is_never_ordered_and_does_not_stop_the_renewal_of_others() {
     ] {
         let hosts = format!("a.x {host}");
         check(&[ingress("web", &hosts)], None, 0, ("", why));
+
         check(
             &[ingress("web", &hosts)],
             Some(&secret(&hosts, "real")),

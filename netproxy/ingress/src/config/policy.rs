@@ -192,7 +192,9 @@ impl SourceRanges {
             Err(_) => IpRange::parse(text)
                 .ok_or_else(|| format!("{text:.64} is not an address, or a range such as 10.0.0.0/8")),
         };
+
         let texts = text.split(',').map(str::trim).filter(|text| !text.is_empty());
+
         match texts.map(range).collect::<Result<Vec<_>, _>>()? {
             ranges if ranges.len() > Self::COUNT_MAX => {
                 Err(format!("use at most {} ranges", Self::COUNT_MAX))
@@ -211,6 +213,7 @@ impl SourceRanges {
                 .iter()
                 .any(|range| range.bits() == 0 && range.first().is_ipv4() == is_ipv4)
         };
+
         has(true) && has(false)
     }
 }

@@ -17,6 +17,7 @@ use crate::config::{BackendTls, ClientAuth, IngressPolicy, SourceRanges};
 
 /// The annotation with the names of the annotations that an Ingress can do without.
 const IGNORED: &str = "kontiki.local/ignore-annotations";
+
 const FOREIGN: [&str; 6] = [
     NGINX,
     "ingress.kubernetes.io/",
@@ -25,6 +26,7 @@ const FOREIGN: [&str; 6] = [
     "appprotect.f5.com/",
     "traefik.",
 ];
+
 /// Parts of the names of annotations that protect. Unknown and misspelt annotations count too.
 const PROTECTING: [&str; 22] = [
     "allowed-hosts",
@@ -50,6 +52,7 @@ const PROTECTING: [&str; 22] = [
     "whitelist",
     "force-ssl-redirect",
 ];
+
 /// The exceptions, whose absence admits no further client.
 const TUNING: [&str; 7] = [
     "auth-cache",
@@ -87,19 +90,24 @@ pub struct AnnotationReader<'a> {
 impl<'a> AnnotationReader<'a> {
     pub fn of(ingress: &'a UntypedObject) -> Self {
         let all = &ingress.metadata.annotations;
+
         let mut unread: BTreeMap<_, _> = all
             .iter()
             .map(|(name, value)| (name.as_str(), value.trim()))
             .collect();
+
         unread.retain(|name, _| FOREIGN.iter().any(|prefix| name.starts_with(prefix)));
+
         // Charts repeat annotations with the former prefix.
         unread.retain(|name, value| {
             all.get(&format!("nginx.{name}"))
                 .is_none_or(|twin| twin.trim() != *value)
         });
+
         for name in all.get(IGNORED).into_iter().flat_map(|names| list(names)) {
             unread.remove(name);
         }
+
         Self {
             ingress,
             unread,
@@ -114,6 +122,7 @@ impl<'a> AnnotationReader<'a> {
             .unread
             .remove_entry(format!("{NGINX}{name}").as_str())
             .filter(|(_, value)| !value.is_empty())?;
+
         parse(value)
             .map_err(|why| {
                 self.report(
@@ -141,6 +150,7 @@ impl<'a> AnnotationReader<'a> {
     pub fn one_of(&mut self, name: &str, choices: &[&'static str]) -> Option<&'static str> {
         self.parsed(name, |value| {
             let found = choices.iter().find(|choice| choice.eq_ignore_ascii_case(value));
+
             found
                 .copied()
                 .ok_or_else(|| format!("use {}", choices.join(" or ")))
@@ -163,6 +173,7 @@ impl<'a> AnnotationReader<'a> {
     /// Takes the lists of allowed addresses that exclude none.
     pub fn skip_open_ranges(&mut self) {
         let is_open = |value| SourceRanges::parse(value).is_ok_and(|ranges| ranges.contains_all());
+
         self.unread
             .retain(|name, value| !(name.ends_with("/whitelist-source-range") && is_open(value)));
     }
@@ -174,6 +185,7 @@ impl<'a> AnnotationReader<'a> {
             } else {
                 "IgnoredAnnotation"
             };
+
             self.report(
                 reason,
                 name,
@@ -191,7 +203,9 @@ impl<'a> AnnotationReader<'a> {
             } else {
                 self.warnings.len()
             };
+
             self.lacks_protection |= protects(name, value);
+
             self.warnings
                 .insert(at, ("IgnoredAnnotation", format!("{name} has no effect; {why}")));
         }
@@ -203,8 +217,10 @@ impl<'a> AnnotationReader<'a> {
                 .warnings
                 .push((reason, format!("{name} has no effect, because it {what}")));
         }
+
         self.lacks_protection = true;
         let fix = format!("To serve it without this protection, list the annotation in {IGNORED}");
+
         self.warnings.insert(
             0,
             (

@@ -20,6 +20,7 @@ pub fn is_ours(context: &PlanContext<'_>, gateway: &UntypedObject) -> bool {
         PlanInputKind::GatewayClass,
         &ObjectKey::new("", text(&gateway.spec["gatewayClassName"])),
     );
+
     class.is_some_and(|class| class.spec["controllerName"] == CONTROLLER)
 }
 
@@ -43,6 +44,7 @@ pub fn conflicts(gateway: &UntypedObject, listener: &Value) -> bool {
     let mut others = items(&gateway.spec["listeners"])
         .iter()
         .filter(|other| is_http(other) && other["port"] == listener["port"]);
+
     match is_passthrough(listener) {
         true => others.any(|other| other["protocol"] == "HTTP" || other["hostname"] == listener["hostname"]),
         false => is_http(listener) && others.any(|other| other["protocol"] != listener["protocol"]),
@@ -54,6 +56,7 @@ pub fn compiled(gateway: &UntypedObject, listener: &Value) -> ListenerConfig {
         plan::name_of(PlanInputKind::Gateway, &gateway.metadata.key()),
         port(&listener["port"]).unwrap_or_default(),
     );
+
     ListenerConfig {
         address,
         host: text(&listener["hostname"]).to_owned(),
@@ -64,11 +67,13 @@ pub fn compiled(gateway: &UntypedObject, listener: &Value) -> ListenerConfig {
 /// The kinds of routes that a listener takes.
 pub fn kinds(listener: &Value) -> Vec<PlanInputKind> {
     let wanted = items(&listener["allowedRoutes"]["kinds"]);
+
     let is_wanted = |kind: &PlanInputKind| {
         wanted
             .iter()
             .any(|wanted| wanted["group"] == GATEWAY_GROUP && wanted["kind"] == *kind.resource().kind)
     };
+
     let fits = |kind: &PlanInputKind| {
         if *kind == PlanInputKind::TlsRoute {
             is_passthrough(listener)
@@ -76,6 +81,7 @@ pub fn kinds(listener: &Value) -> Vec<PlanInputKind> {
             is_http(listener)
         }
     };
+
     ROUTES
         .into_iter()
         .filter(|kind| fits(kind) && (wanted.is_empty() || is_wanted(kind)))
@@ -93,63 +99,78 @@ pub fn attach<'a>(
     let all = items(&gateway.spec["listeners"]);
     let namespace = &route.metadata.namespace;
     let mut listeners: Vec<(usize, &Value)> = all.iter().enumerate().collect();
+
     listeners.retain(|(_, listener)| {
         fits(&parent["sectionName"], &listener["name"]) && fits(&parent["port"], &listener["port"])
     });
+
     if listeners.is_empty() {
         return Err((
             "NoMatchingParent",
             "the Gateway has no listener with this name and port".to_owned(),
         ));
     }
+
     let mut known = context.admitted.borrow_mut();
     let admitted = known.entry((gateway.metadata.key(), namespace.clone()));
+
     let admitted = admitted.or_insert_with(|| {
         let is_open = |listener| !(is_passthrough(listener) && conflicts(gateway, listener));
+
         all.iter()
             .map(|listener| is_open(listener) && admits(context, gateway, listener, namespace))
             .collect()
     });
+
     listeners.retain(|(at, listener)| admitted[*at] && kinds(listener).contains(&kind));
+
     if listeners.is_empty() {
         return Err((
             "NotAllowedByListeners",
             "allowedRoutes of the listeners exclude the kind or the namespace of this route".to_owned(),
         ));
     }
+
     listeners.retain(|(_, listener)| hosts(route, listener).next().is_some());
+
     if listeners.is_empty() {
         return Err((
             "NoMatchingListenerHostname",
             "no listener has one of the hostnames of this route".to_owned(),
         ));
     }
+
     Ok(listeners.into_iter().map(|(_, listener)| listener).collect())
 }
 
 /// The hosts for which a route applies on a listener.
 pub fn hosts<'a>(route: &'a UntypedObject, listener: &'a Value) -> impl Iterator<Item = &'a str> {
     let own = text(&listener["hostname"]);
+
     let hosts = match items(&route.spec["hostnames"]) {
         [] => &[Value::Null],
         hosts => hosts,
     };
+
     // A request has to match the listener too, so the host of the route is kept for its precedence.
     let shared = hosts
         .iter()
         .map(text)
         .filter(move |host| covers(own, host) || covers(host, own));
+
     shared.map(move |host| if host.is_empty() { own } else { host })
 }
 
 fn admits(context: &PlanContext<'_>, gateway: &UntypedObject, listener: &Value, namespace: &str) -> bool {
     let allowed = &listener["allowedRoutes"]["namespaces"];
+
     match text(&allowed["from"]) {
         "All" => true,
         "Selector" => {
             let both = LabelSelector::deserialize(&allowed["selector"])
                 .ok()
                 .zip(context.get(PlanInputKind::Namespace, &ObjectKey::new("", namespace)));
+
             both.is_some_and(|(selector, namespace)| selector.matches(&namespace.metadata.labels))
         }
         "" | "Same" => namespace == gateway.metadata.namespace,

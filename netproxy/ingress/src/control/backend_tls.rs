@@ -29,18 +29,22 @@ pub fn of_port(
 pub fn policy(context: &PlanContext<'_>, policy: &UntypedObject) -> ConfigPlan {
     let mut gateways = BTreeSet::new();
     let mut refusal = None;
+
     for reference in items(&policy.spec["targetRefs"])
         .iter()
         .filter(|reference| reference["kind"] == "Service")
     {
         let service = ObjectKey::new(&policy.metadata.namespace, text(&reference["name"]));
+
         for route in ROUTES
             .into_iter()
             .flat_map(|kind| context.group(kind, &format!("backend={service}")))
         {
             gateways.extend(attach::parents(&route).map(|parent| target(parent, &route)));
         }
+
         let first = oldest(context, &service, text(&reference["sectionName"]));
+
         if let Some(first) = first.filter(|first| first.metadata.name != policy.metadata.name) {
             refusal = Some((
                 "Conflicted",
@@ -48,19 +52,23 @@ pub fn policy(context: &PlanContext<'_>, policy: &UntypedObject) -> ConfigPlan {
             ));
         }
     }
+
     gateways.retain(|key| {
         context
             .get(PlanInputKind::Gateway, key)
             .is_some_and(|gateway| attach::is_ours(context, &gateway))
     });
+
     let ancestors: Vec<Value> = gateways
         .iter()
         .take(ANCESTORS_MAX)
         .map(|key| json!({"group": GATEWAY_GROUP, "kind": "Gateway", "namespace": key.namespace, "name": key.name}))
         .collect();
+
     let unresolved = compiled(context, policy).err();
     let refusal = refusal.or(unresolved.clone().map(|(_, why)| ("NoValidCACertificate", why)));
     let ancestors = ancestors.iter().map(|ancestor| (ancestor, None)).collect();
+
     let status = plan::status_by_parent(
         context,
         policy,
@@ -68,6 +76,7 @@ pub fn policy(context: &PlanContext<'_>, policy: &UntypedObject) -> ConfigPlan {
         ancestors,
         [refusal, unresolved],
     );
+
     ConfigPlan {
         status,
         ..ConfigPlan::default()
@@ -79,37 +88,46 @@ fn oldest(context: &PlanContext<'_>, service: &ObjectKey, section: &str) -> Opti
         PlanInputKind::BackendTlsPolicy,
         &format!("target={service}/{section}"),
     );
+
     policies.into_iter().min_by_key(|policy| policy.age())
 }
 
 fn compiled(context: &PlanContext<'_>, policy: &UntypedObject) -> Result<BackendTls, PlanProblem> {
     let validation = &policy.spec["validation"];
     let mut authorities = String::new();
+
     for reference in items(&validation["caCertificateRefs"]) {
         if reference["group"] != "" || reference["kind"] != "ConfigMap" {
             return Err(("InvalidKind", "caCertificateRefs must name ConfigMaps".to_owned()));
         }
+
         let key = ObjectKey::new(&policy.metadata.namespace, text(&reference["name"]));
+
         let invalid = |why: &str| {
             (
                 "InvalidCACertificateRef",
                 format!("cannot use the ConfigMap {key}: {why}"),
             )
         };
+
         let found = context
             .get(PlanInputKind::ConfigMap, &key)
             .ok_or_else(|| invalid("it does not exist"))?;
+
         let pem = found.data.get("ca.crt").map_or("", String::as_str);
         certificates::authorities(pem).map_err(|why| invalid(&why))?;
         authorities.extend([pem, "\n"]);
     }
+
     if authorities.is_empty() && validation["wellKnownCACertificates"] != "System" {
         return Err((
             "InvalidCACertificateRef",
             "set caCertificateRefs, or wellKnownCACertificates: System".to_owned(),
         ));
     }
+
     let name = |entry: &Value| text(entry.get("uri").unwrap_or(&entry["hostname"])).to_owned();
+
     Ok(BackendTls {
         name: text(&validation["hostname"]).to_owned(),
         authorities: Some(authorities),

@@ -58,18 +58,22 @@ fn claims_of(config: &CompiledConfig) -> BTreeMap<String, HostClaim> {
         age: config.age.clone(),
         namespace: config.namespace().to_owned(),
     });
+
     let routed = config
         .routes
         .iter()
         .flat_map(|route| &route.places)
         .map(|(_, host)| host);
+
     let served = routed.chain(
         config
             .certificates
             .iter()
             .flat_map(|certificate| &certificate.hosts),
     );
+
     let mut claims = BTreeMap::new();
+
     for (host, is_contested) in served
         .map(|host| (host, false))
         .chain(config.contested.iter().map(|host| (host, true)))
@@ -82,6 +86,7 @@ fn claims_of(config: &CompiledConfig) -> BTreeMap<String, HostClaim> {
             },
         );
     }
+
     claims
 }
 
@@ -100,12 +105,15 @@ impl HostClaims {
     pub fn set(&mut self, name: &str, config: Option<&CompiledConfig>) -> Vec<String> {
         let old = self.of_config.remove(name).unwrap_or_default();
         let new = config.map(claims_of).unwrap_or_default();
+
         let topics: BTreeSet<String> = old
             .keys()
             .chain(new.keys())
             .flat_map(|host| filed_under(host))
             .collect();
+
         let before: Vec<_> = topics.iter().map(|topic| self.leading(topic)).collect();
+
         for (topic, claim) in old
             .iter()
             .flat_map(|(host, claim)| filed_under(host).map(move |topic| (topic, claim)))
@@ -118,14 +126,17 @@ impl HostClaims {
                 self.of_topic.remove(&topic);
             }
         }
+
         for (topic, claim) in new
             .iter()
             .flat_map(|(host, claim)| filed_under(host).map(move |topic| (topic, claim)))
         {
             self.of_topic.entry(topic).or_default().insert(claim.clone());
         }
+
         self.of_config
             .extend((!new.is_empty()).then(|| (name.to_owned(), new)));
+
         topics
             .into_iter()
             .zip(before)

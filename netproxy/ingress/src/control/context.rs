@@ -55,6 +55,7 @@ impl PlanInputKind {
         Self::IngressClass,
         Self::Ingress,
     ];
+
     pub const CUSTOM: [Self; 5] = [
         Self::GatewayClass,
         Self::Gateway,
@@ -62,8 +63,10 @@ impl PlanInputKind {
         Self::GrpcRoute,
         Self::Grant,
     ];
+
     /// The kinds that older releases of the Gateway API lack.
     pub const OPTIONAL: [Self; 2] = [Self::TlsRoute, Self::BackendTlsPolicy];
+
     /// The kinds whose objects have a plan.
     pub const PLANNED: [Self; 8] = [
         Self::TlsRoute,
@@ -112,6 +115,7 @@ impl PlanInputKind {
 
     pub fn source(self) -> WatchSource {
         let all = WatchSource::all(&self.resource());
+
         match self {
             Self::Settings => views::settings(SETTINGS),
             Self::Secret => all.fields("type!=helm.sh/release.v1,type!=kubernetes.io/service-account-token"),
@@ -139,11 +143,13 @@ impl From<UntypedObject> for CachedObject {
             .metadata
             .annotations
             .remove("kubectl.kubernetes.io/last-applied-configuration");
+
         if object.metadata.name != SETTINGS {
             object
                 .data
                 .retain(|key, value| value.len() <= HASH_BYTES_MAX || READ_KEYS.contains(&key.as_str()));
         }
+
         Self {
             object,
             ports: OnceLock::new(),
@@ -157,8 +163,10 @@ impl CachedObject {
     /// The TCP port of a Service with this name or number.
     pub fn tcp_port(&self, port: &Value) -> Option<&Value> {
         let all = items(&self.spec["ports"]);
+
         let positions = self.ports.get_or_init(|| {
             let mut positions = BTreeMap::new();
+
             for (at, found) in all
                 .iter()
                 .enumerate()
@@ -171,8 +179,10 @@ impl CachedObject {
                         .filter_map(|field| Some((found.get(field)?.to_string(), at))),
                 );
             }
+
             positions
         });
+
         all.get(*positions.get(&port.to_string())?)
     }
 
@@ -222,11 +232,13 @@ impl ObjectView for CachedObject {
         let parents = items(&self.spec["parentRefs"])
             .iter()
             .map(|parent| format!("parent={}", target(parent, self)));
+
         let namespace = &self.metadata.namespace;
         let rules = items(&self.spec["rules"]);
         let mut groups: BTreeSet<String> = parents.chain([format!("namespace={namespace}")]).collect();
         let backends = rules.iter().flat_map(|rule| items(&rule["backendRefs"]));
         groups.extend(backends.map(|backend| format!("backend={}", target(backend, self))));
+
         for service in items(&self.spec["targetRefs"])
             .iter()
             .filter(|found| found["kind"] == "Service")
@@ -237,18 +249,22 @@ impl ObjectView for CachedObject {
                 text(&service["sectionName"])
             ));
         }
+
         let names = self
             .metadata
             .annotations
             .keys()
             .filter_map(|name| name.strip_prefix(NGINX));
+
         for name in names.filter(|name| matches!(*name, "canary" | "auth-tls-secret")) {
             let hosts = rules
                 .iter()
                 .map(|rule| text(&rule["host"]))
                 .chain(self.spec["defaultBackend"].is_object().then_some(""));
+
             groups.extend(hosts.map(|host| format!("{name}={namespace}/{host}")));
         }
+
         groups.into_iter().collect()
     }
 }
@@ -287,13 +303,16 @@ impl PlanContext<'_> {
     /// The first claim of another namespace that overlaps a host.
     pub fn rival(&self, host: &str, namespace: &str) -> Option<&HostClaim> {
         let topics = claims::overlapping(host);
+
         let rival = topics
             .iter()
             .filter_map(|topic| self.claims.rival(topic, namespace))
             .min();
+
         self.read
             .borrow_mut()
             .extend(topics.map(|topic| (PlanInputKind::CompiledConfig, topic)));
+
         rival
     }
 
@@ -306,8 +325,10 @@ impl PlanContext<'_> {
         let cache = self.cache(kind, key.to_string());
         let is_unreadable = cache.is_unreadable(key);
         let found = cache.get(key);
+
         self.has_gap
             .set(self.has_gap.get() || (found.is_none() && is_unreadable));
+
         found
     }
 
@@ -321,6 +342,7 @@ impl PlanContext<'_> {
             .all()
             .into_iter()
             .find(|object| is_wanted(object));
+
         self.cache(
             kind,
             found
@@ -328,6 +350,7 @@ impl PlanContext<'_> {
                 .map(|object| object.metadata.key().to_string())
                 .unwrap_or_default(),
         );
+
         found.is_some()
     }
 
@@ -348,8 +371,10 @@ impl DependencyIndex {
         for topic in self.of_plan.remove(plan).unwrap_or_default() {
             self.of_topic.remove(&(topic, plan.clone()));
         }
+
         self.of_topic
             .extend(topics.iter().map(|topic| (topic.clone(), plan.clone())));
+
         self.of_plan
             .extend((!topics.is_empty()).then(|| (plan.clone(), topics)));
     }
@@ -368,8 +393,10 @@ impl DependencyIndex {
 
     pub fn of_topics(&self, kind: PlanInputKind, topics: Vec<String>) -> Vec<ObjectKey> {
         let mut plans = Vec::new();
+
         for topic in topics {
             let first = ((kind, topic), ObjectKey::default());
+
             plans.extend(
                 self.of_topic
                     .range(&first..)
@@ -377,6 +404,7 @@ impl DependencyIndex {
                     .map(|(_, plan)| plan.clone()),
             );
         }
+
         plans
     }
 }

@@ -39,6 +39,7 @@ fn class_of(ingress: &UntypedObject) -> Option<&str> {
         .annotations
         .get("kubernetes.io/ingress.class")
         .map(String::as_str);
+
     ingress.spec["ingressClassName"].as_str().or(annotated)
 }
 
@@ -54,6 +55,7 @@ fn disowned(context: &PlanContext<'_>, ingress: &UntypedObject) -> Option<String
             .collect::<Vec<_>>(),
         None => context.all(PlanInputKind::IngressClass),
     };
+
     foreign_because(ingress, classes.iter().map(|class| &***class))
 }
 
@@ -63,15 +65,18 @@ pub fn foreign_because<'a>(
     mut classes: impl Iterator<Item = &'a UntypedObject>,
 ) -> Option<String> {
     let is_foreign = |class: &&UntypedObject| class.spec["controller"] != CONTROLLER;
+
     let Some(name) = class_of(ingress) else {
         let other = classes
             .filter(is_foreign)
             .map(|class| &class.metadata.name)
             .min()?;
+
         return Some(format!(
             "it has no class, and the IngressClass {other} belongs to another controller"
         ));
     };
+
     match classes.find(|class| class.metadata.name == name) {
         None => Some(format!("its IngressClass {name:.253} does not exist")),
         Some(class) => {
@@ -85,13 +90,16 @@ pub fn entrance(context: &PlanContext<'_>) -> ConfigPlan {
     if !context.any(PlanInputKind::Ingress, |ingress| is_ours(context, ingress)) {
         return ConfigPlan::default();
     }
+
     let mut settings = settings::of_listeners(context);
     settings.has_fallback_certificate = settings::applies_annotations(context);
+
     let config = CompiledConfig {
         listeners: listeners().into(),
         settings,
         ..CompiledConfig::default()
     };
+
     ConfigPlan {
         config: Some(config),
         ports: listeners().map(|listener| listener.address.1).into(),
@@ -107,14 +115,18 @@ pub fn ingress(context: &PlanContext<'_>, ingress: &UntypedObject) -> ConfigPlan
             ..ConfigPlan::default()
         };
     }
+
     let restrictions = restrictions_of_traefik(ingress);
+
     if !restrictions.is_empty() && !settings::applies_annotations(context) && has_added_traefik(context) {
         let why = format!(
             "this Ingress is not served, because it may rely on {} for its protection and Kontiki is not Traefik; remove the annotation, or install Traefik",
             restrictions.join(" and ")
         );
+
         let disowned = Some("it may rely on Traefik for its protection".to_owned());
         let status = json!({"loadBalancer": {"ingress": []}});
+
         return ConfigPlan {
             status,
             warnings: vec![("UnsupportedAnnotation", why)],
@@ -122,29 +134,36 @@ pub fn ingress(context: &PlanContext<'_>, ingress: &UntypedObject) -> ConfigPlan
             ..ConfigPlan::default()
         };
     }
+
     let mut compiler = IngressCompiler::new(context, ingress);
+
     let config = compiler
         .config()
         .and_then(|config| shares::admitted(context, config));
+
     // An Ingress that has grown too large keeps its earlier rules, unless these may be for a host of another namespace.
     let mut keeps_config = config.is_err() && compiler.refused.is_empty();
     let mut warnings = compiler.warnings;
     warnings.splice(..0, config.as_ref().err().cloned());
     warnings.extend(summarized(compiler.annotation_warnings));
     let mut config = config.ok();
+
     // The earlier rules may lack a protection that the Ingress has now.
     if keeps_config
         && compiler.applies_annotations
         && AnnotationReader::of(ingress).protections().next().is_some()
     {
         let name = plan::name_of(PlanInputKind::Ingress, &ingress.metadata.key());
+
         let stored = context.get(
             PlanInputKind::CompiledConfig,
             &ObjectKey::new(INGRESS_NAMESPACE, name),
         );
+
         config = stored.and_then(|secret| budget::checked(CompiledConfig::decode(&secret)?.closed()).ok());
         keeps_config = false;
     }
+
     let balancer = match plan::addresses(context, INGRESS) {
         Ok(entries) => {
             let shown = |entry: &Value| {
@@ -154,6 +173,7 @@ pub fn ingress(context: &PlanContext<'_>, ingress: &UntypedObject) -> ConfigPlan
                     json!({"hostname": entry["hostname"]})
                 }
             };
+
             json!({"ingress": entries.iter().map(shown).collect::<Vec<_>>()})
         }
         Err(why) => {
@@ -161,6 +181,7 @@ pub fn ingress(context: &PlanContext<'_>, ingress: &UntypedObject) -> ConfigPlan
             json!({"ingress": []})
         }
     };
+
     ConfigPlan {
         config,
         keeps_config,
@@ -173,12 +194,15 @@ pub fn ingress(context: &PlanContext<'_>, ingress: &UntypedObject) -> ConfigPlan
 /// The recorder merges ten events with one reason and different messages, so the last warning of a long list names the rest.
 fn summarized(mut warnings: Vec<PlanProblem>) -> Vec<PlanProblem> {
     const SINGLE_MAX: usize = 8;
+
     if warnings.len() > SINGLE_MAX + 1 {
         let rest = warnings.split_off(SINGLE_MAX);
+
         let names: Vec<_> = rest
             .iter()
             .filter_map(|(_, why)| why.split_once('/')?.1.split(' ').next())
             .collect();
+
         warnings.push((
             "IgnoredAnnotation",
             format!(
@@ -188,6 +212,7 @@ fn summarized(mut warnings: Vec<PlanProblem>) -> Vec<PlanProblem> {
             ),
         ));
     }
+
     warnings
 }
 
@@ -198,14 +223,17 @@ fn missing_class(context: &PlanContext<'_>, ingress: &UntypedObject) -> Option<P
             .get(PlanInputKind::IngressClass, &ObjectKey::new("", *name))
             .is_none()
     })?;
+
     let fix = match name {
         TRAEFIK => "run `kontiki config set k3s-classes=true`",
         "nginx" => "create this class with the controller kontiki.local/ingress",
         _ => "install its controller",
     };
+
     let why = format!(
         "the IngressClass {name:.253} does not exist, so this Ingress may not be served; use the class {CLASS}, or {fix}"
     );
+
     Some(("IngressClassNotFound", why))
 }
 
@@ -227,6 +255,7 @@ fn restrictions_of_traefik(ingress: &UntypedObject) -> Vec<&str> {
     let is_of_router = |name: &&str| {
         class_of(ingress) == Some(TRAEFIK) && name.starts_with("traefik.ingress.kubernetes.io/router.")
     };
+
     AnnotationReader::of(ingress)
         .protections()
         .map(|(name, _)| name)
@@ -259,15 +288,18 @@ impl<'a> IngressCompiler<'a> {
             .get(TIMEOUT)
             .map(|text| text.parse::<u32>())
             .transpose();
+
         let invalid = timeout.is_err().then(|| {
             (
                 "InvalidAnnotation",
                 format!("{TIMEOUT} must be a number of seconds"),
             )
         });
+
         let timeout_ms = timeout
             .unwrap_or_default()
             .map(|seconds| u64::from(seconds) * 1000);
+
         Self {
             context,
             ingress,
@@ -288,26 +320,33 @@ impl<'a> IngressCompiler<'a> {
         let contested = self.contested(is_exclusive);
         let mut reader = AnnotationReader::of(self.ingress);
         let is_canary = self.applies_annotations && traffic::canary(&mut reader).is_some();
+
         if is_canary {
             reader.ignore_unread("a canary has the annotations of the Ingress with the same host and path");
         } else if self.applies_annotations {
             self.annotations =
                 traffic::read(self.context, &mut reader, class_of(self.ingress) != Some(TRAEFIK));
+
             reader.report_unread();
             self.is_closed = reader.lacks_protection;
         } else {
             // The solvers of cert-manager have this annotation, and allow all addresses.
             reader.skip_open_ranges();
+
             reader.ignore_unread(
                 "the Ingress is served without it until `kontiki config set ingress-annotations=apply`",
             );
         }
+
         self.annotation_warnings = reader.warnings;
+
         if is_canary {
             return Ok(CompiledConfig::of(self.ingress));
         }
+
         let certificates = self.certificates()?;
         let streams = self.streams(&contested)?;
+
         budget::checked(CompiledConfig {
             routes: self.routes(&certificates)?,
             streams,
@@ -332,22 +371,28 @@ impl<'a> IngressCompiler<'a> {
         let metadata = &self.ingress.metadata;
         let spec = &self.ingress.spec;
         let routed = items(&spec["rules"]).iter().map(|rule| text(&rule["host"]));
+
         let named = routed
             .chain(secured(self.ingress).flat_map(hosts_of))
             .chain(spec["defaultBackend"].is_object().then_some(""));
+
         let name = plan::name_of(PlanInputKind::Ingress, &metadata.key());
         let mut contested = Vec::new();
+
         for host in named.collect::<BTreeSet<_>>() {
             let Some(rival) = context.rival(host, &metadata.namespace) else {
                 continue;
             };
+
             let yields = context.claims.yields(&name, host, rival);
             contested.extend(yields.then(|| host.to_owned()));
             self.refused.extend((yields && refuses).then_some(host));
+
             if !(host.is_empty() && self.needs_no_default()) {
                 self.warn(conflict(host, &rival.by.namespace, (yields, refuses)));
             }
         }
+
         contested
     }
 
@@ -360,14 +405,18 @@ impl<'a> IngressCompiler<'a> {
         let secrets: BTreeSet<_> = unlisted.map(|tls| text(&tls["secretName"])).collect();
         let found = |name| plan::certificate(self.context, &ObjectKey::new(namespace, name)).ok();
         let secrets: Vec<_> = secrets.into_iter().filter_map(found).collect();
+
         let names: BTreeSet<_> = secrets
             .iter()
             .flat_map(|secret| secret.names())
             .map(String::as_str)
             .collect();
+
         let is_named =
             |host: &str| names.contains(host) || wildcard(host).is_some_and(|wide| names.contains(&*wide));
+
         let rules = items(&spec["rules"]);
+
         !rules.is_empty()
             && !spec["defaultBackend"].is_object()
             && rules.iter().all(|rule| is_named(text(&rule["host"])))
@@ -378,40 +427,52 @@ impl<'a> IngressCompiler<'a> {
         let mut certificates = Vec::new();
         let mut positions = BTreeMap::new();
         let mut taken = self.refused.clone();
+
         for tls in secured(self.ingress) {
             let name = text(&tls["secretName"]);
+
             let found = plan::certificate(
                 self.context,
                 &ObjectKey::new(&self.ingress.metadata.namespace, name),
             );
+
             let Ok(secret) = found.map_err(|problem| self.warn(problem)) else {
                 continue;
             };
+
             let hosts: Vec<_> = hosts_of(tls).filter(|host| taken.insert(host)).collect();
+
             let names = if items(&tls["hosts"]).is_empty() {
                 secret.names()
             } else {
                 &[]
             };
+
             if hosts.is_empty() && names.is_empty() {
                 continue;
             }
+
             let at = *positions.entry(name).or_insert(certificates.len());
+
             if at == certificates.len() {
                 let pair = self.budget.take(secret.pair())?.map(str::to_owned);
+
                 certificates.push(CertificateConfig {
                     address: (INGRESS.to_owned(), 443),
                     pair,
                     ..CertificateConfig::default()
                 });
             }
+
             for host in hosts {
                 certificates[at].hosts.push(self.budget.take(host)?.to_owned());
             }
+
             if certificates[at].names.is_empty() && !names.is_empty() {
                 certificates[at].names = self.budget.take(names)?.to_vec();
             }
         }
+
         Ok(certificates)
     }
 }
@@ -435,7 +496,9 @@ fn conflict(host: &str, namespace: &str, (yields, refuses): (bool, bool)) -> Pla
     } else {
         host
     };
+
     let setting = format!("the cluster setting {SHARED_HOSTS}");
+
     match (yields, refuses) {
         (true, true) => (
             "HostRefused",

@@ -43,7 +43,9 @@ pub fn name_of(kind: PlanInputKind, key: &ObjectKey) -> String {
     if kind == PlanInputKind::IngressClass {
         return INGRESS.to_owned();
     }
+
     let hash = format!("{:x}", Sha256::digest(key.to_string()));
+
     format!(
         "{}-{:.36}-{hash:.16}",
         kind.resource().kind.to_lowercase(),
@@ -59,11 +61,13 @@ pub fn addresses(context: &PlanContext<'_>, entrance: &str) -> Result<Vec<Value>
             &ObjectKey::new(INGRESS_NAMESPACE, entrance),
         )
         .ok_or(None)?;
+
     match items(&service.status["loadBalancer"]["ingress"]) {
         [] => {
             let failed = items(&service.status["conditions"])
                 .iter()
                 .find(|one| one["status"] == "False");
+
             Err(failed.and_then(|one| one["message"].as_str()).map(str::to_owned))
         }
         entries => Ok(entries.to_vec()),
@@ -79,33 +83,42 @@ pub fn backend(
     let service = context
         .get(PlanInputKind::Service, key)
         .ok_or_else(|| missing(key, "does not exist"))?;
+
     if service.spec["type"] != "ExternalName" {
         return backend_at(&service, port);
     }
+
     settings::check_external_names(context)
         .map_err(|why| missing(key, &format!("has the type ExternalName, {why}")))?;
+
     let number = service
         .tcp_port(port)
         .map_or(port, |found| match &found["targetPort"] {
             target if views::port(target).is_some() => target,
             _ => &found["port"],
         });
+
     let number = views::port(number).ok_or_else(|| missing(key, &format!("has no TCP port {port}")))?;
     let name = text(&service.spec["externalName"]);
+
     if let Some(other) = service_of(name) {
         // A Service of another namespace would be published without the restrictions of its own Ingresses.
         let found = (other.namespace == key.namespace)
             .then(|| context.get(PlanInputKind::Service, &other))
             .flatten();
+
         let found = found.ok_or_else(|| {
             missing(
                 key,
                 &format!("names {other}, which is not a Service of its namespace"),
             )
         })?;
+
         return backend_at(&found, &number.into());
     }
+
     let declared = backend_at(&service, port).unwrap_or_default();
+
     Ok(BackendConfig {
         service: key.to_string(),
         weight: 1,
@@ -116,10 +129,13 @@ pub fn backend(
 
 fn backend_at(service: &CachedObject, port: &Value) -> Result<BackendConfig, PlanProblem> {
     let key = service.metadata.key();
+
     let found = service
         .tcp_port(port)
         .ok_or_else(|| missing(&key, &format!("has no TCP port {port}")))?;
+
     let protocol = text(&found["appProtocol"]).to_lowercase();
+
     Ok(BackendConfig {
         service: key.to_string(),
         port: text(&found["name"]).to_owned(),
@@ -137,11 +153,13 @@ fn missing(service: &ObjectKey, why: &str) -> PlanProblem {
 /// The Service behind a name of the cluster's DNS, which the resolver of a node does not know.
 pub fn service_of(host: &str) -> Option<ObjectKey> {
     let host = host.trim_end_matches('.');
+
     let (name, namespace) = host
         .strip_suffix(".cluster.local")
         .unwrap_or(host)
         .strip_suffix(".svc")?
         .split_once('.')?;
+
     Some(ObjectKey::new(namespace, name))
 }
 
@@ -153,9 +171,11 @@ pub fn certificate(context: &PlanContext<'_>, key: &ObjectKey) -> Result<Arc<Cac
             format!("cannot use the Secret {key}: {why}"),
         )
     };
+
     let secret = context
         .get(PlanInputKind::Secret, key)
         .ok_or_else(|| invalid("it does not exist"))?;
+
     secret.key_problem().map(invalid).map_or(Ok(secret), Err)
 }
 
@@ -167,17 +187,21 @@ pub fn permitted(
 ) -> Result<(), PlanProblem> {
     let kind = kind.resource().kind;
     let namespace = &from.metadata.namespace;
+
     let is_from = |entry: &Value| {
         entry["group"] == GATEWAY_GROUP && entry["kind"] == *kind && entry["namespace"] == *namespace
     };
+
     let is_to = |entry: &Value| {
         entry["group"] == ""
             && entry["kind"] == to_kind
             && (entry["name"].is_null() || entry["name"] == to.name)
     };
+
     let allows = |grant: &UntypedObject| {
         items(&grant.spec["from"]).iter().any(is_from) && items(&grant.spec["to"]).iter().any(is_to)
     };
+
     if *namespace == to.namespace
         || context
             .group(PlanInputKind::Grant, &format!("namespace={}", to.namespace))
@@ -186,6 +210,7 @@ pub fn permitted(
     {
         return Ok(());
     }
+
     Err((
         "RefNotPermitted",
         format!("no ReferenceGrant lets a {kind} in {namespace} refer to the {to_kind} {to}"),
@@ -202,10 +227,13 @@ pub fn status_by_parent(
 ) -> Value {
     let old = items(&route.status[list]);
     let mut own = Vec::new();
+
     for (parent, detached) in parents {
         let is_same =
             |status: &&Value| status["controllerName"] == CONTROLLER && status[reference] == *parent;
+
         let before = (route, old.iter().find(is_same).unwrap_or(&Value::Null));
+
         let conditions = [
             condition(
                 context,
@@ -215,15 +243,19 @@ pub fn status_by_parent(
             ),
             condition(context, before, "ResolvedRefs", unresolved.as_ref()),
         ];
+
         own.push(json!({(reference): parent, "controllerName": CONTROLLER, "conditions": conditions}));
     }
+
     // Other controllers have their own entries, and may sort the list.
     let (ours, others): (Vec<Value>, Vec<Value>) = old
         .iter()
         .cloned()
         .partition(|status| status["controllerName"] == CONTROLLER);
+
     let is_shown = ours.len() == own.len() && own.iter().all(|status| ours.contains(status));
     let parents = [others, own].concat();
+
     if is_shown {
         Value::Null
     } else {
@@ -241,6 +273,7 @@ pub fn condition(
     let said = problem.map_or((true, kind, ""), |(reason, message)| {
         (false, *reason, message.as_str())
     });
+
     stated(context, (object, old), kind, said)
 }
 

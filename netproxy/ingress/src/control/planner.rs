@@ -57,18 +57,23 @@ impl IngressPlanner {
             waiting: Mutex::default(),
             indexes: Mutex::default(),
         };
+
         let mut caches = BTreeMap::new();
         let changes = Arc::new(changes);
         queue.add(queued(PlanInputKind::IngressClass, &ObjectKey::default()));
+
         for kind in PlanInputKind::all() {
             let cache = Cache::new();
             let changes = changes.clone();
+
             cache.on_change(move |change| {
                 lock(&changes.waiting).push((kind, [change.old.cloned(), change.new.cloned()]));
                 changes.index_unless_locked();
             });
+
             caches.insert(kind, cache);
         }
+
         Self { caches, changes }
     }
 
@@ -90,18 +95,23 @@ impl IngressPlanner {
         filled: &[PlanInputKind],
     ) -> Option<ObjectPlan> {
         let (kind, key) = queued.name.split_once('/')?;
+
         let kind = PlanInputKind::PLANNED
             .into_iter()
             .find(|planned| planned.resource().kind == kind)?;
+
         let (namespace, name) = key.split_once('/').unwrap_or(("", key));
         let key = ObjectKey::new(namespace, name);
         let own = ObjectKey::new(INGRESS_NAMESPACE, plan::name_of(kind, &key));
+
         let PlannerIndexes {
             readers,
             claims,
             shares,
         } = indexes;
+
         let (read, has_gap, admitted, lacks_room) = Default::default();
+
         let context = PlanContext {
             caches: &self.caches,
             claims,
@@ -113,11 +123,13 @@ impl IngressPlanner {
             lacks_room,
             now: jiff::Timestamp::now(),
         };
+
         let present = [
             context.get(kind, &key),
             context.get(PlanInputKind::Service, &own),
             context.get(PlanInputKind::CompiledConfig, &own),
         ];
+
         let plan = values::compilation::within(|| match (kind, &present[0]) {
             (PlanInputKind::IngressClass, _) => Some(ingresses::entrance(&context)),
             (_, None) => None,
@@ -127,15 +139,18 @@ impl IngressPlanner {
             (PlanInputKind::BackendTlsPolicy, Some(object)) => Some(backend_tls::policy(&context, object)),
             (_, Some(object)) => Some(routes::route(&context, kind, object)),
         });
+
         let read = context.read.into_inner();
         let is_complete = !context.has_gap.get() && read.iter().all(|(kind, _)| filled.contains(kind));
         readers.set(queued, if plan.is_some() { read } else { BTreeSet::new() });
         let plan = plan.unwrap_or_default();
         let lacks_room = context.lacks_room.get();
+
         // The next plan of the namespace can precede the write of this one.
         if is_complete && !plan.keeps_config {
             shares.set(&own.name, plan.config.as_ref());
         }
+
         Some(ObjectPlan {
             kind,
             name: own.name,
@@ -161,6 +176,7 @@ impl PlannerChanges {
 
     fn index(&self, indexes: &mut PlannerIndexes) {
         let waiting = std::mem::take(&mut *lock(&self.waiting));
+
         for (kind, versions) in waiting {
             concerned(kind, &versions, indexes)
                 .into_iter()
@@ -181,6 +197,7 @@ fn queued(kind: PlanInputKind, key: &ObjectKey) -> ObjectKey {
     } else {
         key.to_string()
     };
+
     of_source(&format!("{}/{name}", kind.resource().kind))
 }
 
@@ -201,6 +218,7 @@ fn concerned(
     }: &mut PlannerIndexes,
 ) -> Vec<ObjectKey> {
     let mut keys = Vec::new();
+
     if let Some(latest) = new
         .as_ref()
         .or(old.as_ref())
@@ -209,23 +227,29 @@ fn concerned(
         let name = &latest.metadata.name;
         let config = new.as_ref().and_then(|secret| CompiledConfig::decode(secret));
         shares.set(name, config.as_ref());
+
         if name.starts_with(INGRESS) {
             keys = readers.of_topics(kind, claims.set(name, config.as_ref()));
         }
     }
+
     for object in old.iter().chain(new) {
         keys.extend(readers.of(kind, object));
+
         keys.extend(
             PlanInputKind::PLANNED
                 .contains(&kind)
                 .then(|| queued(kind, &object.metadata.key())),
         );
+
         let source = object
             .metadata
             .annotations
             .get(SOURCE)
             .filter(|_| object.metadata.namespace == INGRESS_NAMESPACE);
+
         keys.extend(source.map(|source| of_source(source)));
     }
+
     keys
 }

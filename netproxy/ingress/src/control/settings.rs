@@ -9,6 +9,7 @@ pub const SHARED_HOSTS: &str = "ingress-shared-hosts";
 
 fn value(context: &PlanContext<'_>, name: &str) -> String {
     let settings = context.get(PlanInputKind::Settings, &ObjectKey::new("kube-system", SETTINGS));
+
     settings
         .and_then(|settings| Some(settings.data.get(name)?.trim().to_owned()))
         .unwrap_or_default()
@@ -32,6 +33,7 @@ pub fn check_external_names(context: &PlanContext<'_>) -> Result<(), &'static st
 
 pub fn of_listeners(context: &PlanContext<'_>) -> ListenerSettings {
     let ranges = |name| SourceRanges::parse(&value(context, name)).unwrap_or_default();
+
     ListenerSettings {
         trusted_proxies: ranges("ingress-trusted-proxies"),
         proxy_protocol: ranges("ingress-proxy-protocol"),

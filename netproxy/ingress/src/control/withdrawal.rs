@@ -38,16 +38,20 @@ pub async fn withdraw(
     let Some(mut patch) = patch(kind, object, cause, Timestamp::now()) else {
         return Ok(());
     };
+
     let [namespace, name, uid] =
         ["namespace", "name", "uid"].map(|field| text(&object["metadata"][field]).to_owned());
+
     let metadata = ObjectMetadata {
         namespace,
         name,
         uid,
         ..ObjectMetadata::default()
     };
+
     let resource = kind.resource();
     patch["metadata"]["resourceVersion"] = object["metadata"]["resourceVersion"].clone();
+
     client
         .patch(
             &resource,
@@ -56,16 +60,19 @@ pub async fn withdraw(
             &patch,
         )
         .await?;
+
     let message = format!(
         "Kontiki no longer serves this {}, because {}",
         resource.kind, cause.why
     );
+
     recorder.event(
         ObjectReference::new(&resource, &metadata),
         EventType::Warning,
         NO_LONGER_SERVED,
         message,
     );
+
     Ok(())
 }
 
@@ -75,9 +82,11 @@ pub async fn withdraw_all(client: &Client, recorder: &EventRecorder) -> Result<(
         why: "the servers run with --disable ingress",
         was_compiled: false,
     };
+
     let mut result = Ok(());
     let balancers = [("fieldSelector", "spec.type=LoadBalancer")];
     let balancers = client.list::<Value>(&SERVICES, "", &balancers).await?.items;
+
     for kind in [PlanInputKind::Ingress, PlanInputKind::Gateway]
         .into_iter()
         .chain(ROUTES)
@@ -86,15 +95,18 @@ pub async fn withdraw_all(client: &Client, recorder: &EventRecorder) -> Result<(
             Err(error) if failure::is_not_found(&error) => continue,
             listed => listed?.items,
         };
+
         for object in &objects {
             let written = if kind == PlanInputKind::Ingress && is_taken_over(object, &balancers) {
                 unmark(client, object).await
             } else {
                 withdraw((client, recorder), kind, object, cause).await
             };
+
             result = result.and(written);
         }
     }
+
     result
 }
 
@@ -102,15 +114,18 @@ pub async fn withdraw_all(client: &Client, recorder: &EventRecorder) -> Result<(
 /// had finds the status correct and writes nothing, so the managed fields still name Kontiki.
 fn is_taken_over(ingress: &Value, balancers: &[Value]) -> bool {
     let addresses = items(&ingress["status"]["loadBalancer"]["ingress"]);
+
     let serves_them = |service: &Value| {
         let own = items(&service["status"]["loadBalancer"]["ingress"]);
         let is_web = |port: &Value| matches!(views::port(&port["port"]), Some(80 | 443));
+
         service["metadata"]["namespace"] != INGRESS_NAMESPACE
             && items(&service["spec"]["ports"]).iter().any(is_web)
             && addresses
                 .iter()
                 .all(|address| own.iter().any(|entry| entry["ip"] == address["ip"]))
     };
+
     let is_written_by_kontiki = patch(
         PlanInputKind::Ingress,
         ingress,
@@ -121,18 +136,22 @@ fn is_taken_over(ingress: &Value, balancers: &[Value]) -> bool {
         Timestamp::UNIX_EPOCH,
     )
     .is_some();
+
     let is_shared = ingress["spec"]["ingressClassName"] != CLASS && balancers.iter().any(serves_them);
     !addresses.is_empty() && (!is_written_by_kontiki || is_shared)
 }
 
 async fn unmark(client: &Client, ingress: &Value) -> Result<(), kube::Error> {
     let metadata = &ingress["metadata"];
+
     if metadata["annotations"][NOT_SERVED_SINCE].is_null() {
         return Ok(());
     }
+
     let version = text(&metadata["resourceVersion"]);
     let patch = json!({"metadata": {"resourceVersion": version, "annotations": {NOT_SERVED_SINCE: null}}});
     let target = (text(&metadata["namespace"]), text(&metadata["name"]), "status");
+
     client
         .patch(
             &PlanInputKind::Ingress.resource(),
@@ -146,9 +165,11 @@ async fn unmark(client: &Client, ingress: &Value) -> Result<(), kube::Error> {
 
 fn patch(kind: PlanInputKind, object: &Value, cause: WithdrawalCause<'_>, now: Timestamp) -> Option<Value> {
     let status = &object["status"];
+
     match kind {
         PlanInputKind::Ingress => {
             let path = ["f:status", "f:loadBalancer", "f:ingress"];
+
             is_due(object, &status["loadBalancer"]["ingress"], &path, cause).then(|| {
                 let annotations = json!({NOT_SERVED_SINCE: format!("{now:.0}")});
                 json!({"metadata": {"annotations": annotations}, "status": {"loadBalancer": {"ingress": null}}})
@@ -160,6 +181,7 @@ fn patch(kind: PlanInputKind, object: &Value, cause: WithdrawalCause<'_>, now: T
                 condition["observedGeneration"] = object["metadata"]["generation"].clone();
                 condition
             });
+
             json!({"metadata": {}, "status": {"addresses": null, "listeners": null, "conditions": conditions}})
         }),
         _ => {
@@ -177,15 +199,19 @@ fn is_due(object: &Value, addresses: &Value, path: &[&str], cause: WithdrawalCau
             .fold(&entry["fieldsV1"], |fields, name| &fields[*name])
             .is_object()
     };
+
     let owners: Vec<_> = items(&object["metadata"]["managedFields"])
         .iter()
         .filter(owns)
         .collect();
+
     if items(addresses).is_empty() || owners.is_empty() {
         return cause.was_compiled;
     }
+
     // A restore may have written the addresses that the controller would have written.
     let is_restore = |manager: &str| cause.was_compiled && manager.starts_with("kontiki");
+
     owners
         .iter()
         .map(|owner| text(&owner["manager"]))
@@ -200,6 +226,7 @@ mod tests {
     fn an_ingress_keeps_the_addresses_at_which_another_controller_listens() {
         let status = |ip: &str| json!({"loadBalancer": {"ingress": [{"ip": ip}]}});
         let fields = json!({"f:status": {"f:loadBalancer": {"f:ingress": {}}}});
+
         // The manager and the class of the Ingress, then the namespace, the port and the address of a load balancer.
         for (manager, class, namespace, port, ip, expected) in [
             (STATUS_MANAGER, "nginx", "nginx", 443, "192.0.2.1", true),
@@ -223,6 +250,7 @@ mod tests {
             let spec = json!({"ports": [{"port": port}]});
             let own = status(ip);
             let service = json!({"metadata": {"namespace": namespace}, "spec": spec, "status": own});
+
             assert_eq!(
                 is_taken_over(&ingress, &[service]),
                 expected,
@@ -245,16 +273,20 @@ mod tests {
             (&[STATUS_MANAGER], false, false, false),
         ] {
             let fields = json!({"f:status": {"f:addresses": {}, "f:loadBalancer": {"f:ingress": {}}}});
+
             let entries: Vec<_> = managers
                 .iter()
                 .map(|name| json!({"manager": name, "fieldsV1": fields}))
                 .collect();
+
             let addresses: Vec<_> = has_address
                 .then(|| json!({"ip": "192.0.2.1"}))
                 .into_iter()
                 .collect();
+
             let status = json!({"addresses": addresses, "loadBalancer": {"ingress": addresses}});
             let object = json!({"metadata": {"managedFields": entries}, "status": status});
+
             for kind in [PlanInputKind::Ingress, PlanInputKind::Gateway] {
                 let patch = patch(
                     kind,
@@ -265,6 +297,7 @@ mod tests {
                     },
                     Timestamp::UNIX_EPOCH,
                 );
+
                 assert_eq!(patch.is_some(), expected, "{kind:?} {was_compiled} {object}");
             }
         }

@@ -37,11 +37,14 @@ fn slice_for_another_balancer(
     let is_built_in = items(&status["conditions"])
         .iter()
         .any(|one| one["type"] == BALANCER_CONDITION);
+
     if is_built_in || items(&status["loadBalancer"]["ingress"]).is_empty() {
         return None;
     }
+
     let labels = json!({"kubernetes.io/service-name": metadata.name, "endpointslice.kubernetes.io/managed-by": "kontiki-ingress"});
     let owner = json!({"apiVersion": "v1", "kind": "Service", "name": metadata.name, "uid": metadata.uid});
+
     Some(json!({
         "metadata": {"labels": labels, "ownerReferences": [owner]},
         "addressType": items(&spec["ipFamilies"]).first()?.clone(),
@@ -55,27 +58,36 @@ impl PlanWriter<'_> {
             .iter()
             .flat_map(|service| items(&service.spec["ports"]))
             .filter_map(|entry| port(&entry["port"]));
+
         let has_address = present
             .is_none_or(|service| plan.address.is_null() || service.spec["loadBalancerIP"] == plan.address);
+
         if ports.collect::<BTreeSet<_>>() == plan.ports && has_address {
             let Some(slice) = present.and_then(slice_for_another_balancer) else {
                 return Ok(());
             };
+
             return self.apply(&SLICES, self.name, slice).await;
         }
+
         if plan.ports.is_empty() {
             return delete(self.client, &SERVICES, self.name).await;
         }
+
         self.namespace().await?;
+
         let ports: Vec<Value> = plan
             .ports
             .iter()
             .map(|port| json!({"name": format!("port-{port}"), "protocol": "TCP", "port": port}))
             .collect();
+
         let mut spec = json!({"type": "LoadBalancer", "ipFamilyPolicy": "PreferDualStack", "ports": ports});
+
         if plan.address.is_string() {
             spec["loadBalancerIP"] = plan.address.clone();
         }
+
         self.apply(
             &SERVICES,
             self.name,
@@ -91,9 +103,11 @@ impl PlanWriter<'_> {
             Some(wanted) => {
                 let mut secret =
                     json!({"metadata": {"annotations": {SOURCE: self.source}}, "data": {KEY: wanted}});
+
                 if let Some(state) = plan.config.as_ref().and_then(protection) {
                     secret["metadata"]["labels"] = json!({PROTECTION: state});
                 }
+
                 self.apply(&SECRETS, self.name, secret).await
             }
             None => delete(self.client, &SECRETS, self.name).await,
@@ -109,8 +123,10 @@ impl PlanWriter<'_> {
         if plan.status.is_null() || contains(status, &plan.status) {
             return Ok(());
         }
+
         let patch =
             json!({"metadata": {"resourceVersion": metadata.resource_version}, "status": plan.status});
+
         self.client
             .patch(
                 resource,
@@ -125,18 +141,23 @@ impl PlanWriter<'_> {
     /// Creates the namespace, and lets nodes read the configurations in it.
     async fn namespace(&self) -> PlanWriteResult {
         self.apply(&NAMESPACES, INGRESS_NAMESPACE, json!({})).await?;
+
         let role =
             json!({"rules": [{"apiGroups": [""], "resources": ["secrets"], "verbs": ["list", "watch"]}]});
+
         self.apply(
             &ResourceType::namespaced(RBAC, "v1", "roles", "Role"),
             "proxy",
             role,
         )
         .await?;
+
         let subjects = [("Group", "system:nodes"), ("User", "system:kube-proxy")]
             .map(|(kind, name)| json!({"apiGroup": RBAC, "kind": kind, "name": name}));
+
         let binding =
             json!({"roleRef": {"apiGroup": RBAC, "kind": "Role", "name": "proxy"}, "subjects": subjects});
+
         self.apply(
             &ResourceType::namespaced(RBAC, "v1", "rolebindings", "RoleBinding"),
             "proxy",
@@ -149,6 +170,7 @@ impl PlanWriter<'_> {
         object["apiVersion"] = resource.api_version().into();
         object["kind"] = resource.kind.clone().into();
         object["metadata"]["name"] = name.into();
+
         self.client
             .apply(resource, (INGRESS_NAMESPACE, name), "kontiki-ingress", &object)
             .await
@@ -160,6 +182,7 @@ pub async fn delete(client: &Client, resource: &ResourceType, name: &str) -> Pla
     let deleted = client
         .delete(resource, INGRESS_NAMESPACE, name, &DeleteOptions::default())
         .await;
+
     deleted.or_else(|error| {
         if failure::is_not_found(&error) {
             Ok(())
@@ -175,6 +198,7 @@ fn protection(config: &CompiledConfig) -> Option<&'static str> {
         .iter()
         .flat_map(|route| &route.rules)
         .any(|rule| rule.is_closed);
+
     is_closed
         .then_some("closed")
         .or(config.is_unprotected.then_some("ignored"))

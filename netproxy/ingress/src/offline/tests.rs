@@ -14,22 +14,28 @@ impl OfflineIngress {
     pub(crate) fn backend_of_earlier_version(&self, host: &str, path: &str) -> Option<String> {
         fn strip(value: &mut serde_json::Value) {
             let known = "age listeners routes door host is_tls places rules matches backends kind path service port weight";
+
             if let Some(fields) = value.as_object_mut() {
                 fields.retain(|name, _| known.split(' ').any(|known| known == name));
                 fields.values_mut().for_each(strip);
             }
+
             value.as_array_mut().into_iter().flatten().for_each(strip);
         }
+
         let earlier = Self::default();
+
         for secret in self.planner.caches[&PlanInputKind::CompiledConfig].all() {
             let mut stored = serde_json::from_str(&secret.decoded(KEY)).unwrap();
             strip(&mut stored);
+
             earlier.table.replace(
                 &secret.metadata.name,
                 &CompiledConfig::default(),
                 serde_json::from_value(stored).unwrap(),
             );
         }
+
         earlier.backend(host, path)
     }
 }
@@ -39,33 +45,41 @@ fn cluster(shared_hosts: &str) -> OfflineIngress {
     let mut cluster = OfflineIngress::default();
     cluster.apply(&ingress_class());
     set(&mut cluster, shared_hosts);
+
     for namespace in ["a", "b", "c"] {
         let metadata = json!({"namespace": namespace, "name": "web"});
         let port = json!({"port": 80, "protocol": "TCP"});
         cluster.apply(&json!({"kind": "Service", "metadata": metadata, "spec": {"ports": [port]}}));
     }
+
     cluster
 }
 
 fn set(cluster: &mut OfflineIngress, shared_hosts: &str) {
     let metadata = json!({"namespace": "kube-system", "name": "kontiki-settings"});
+
     cluster.apply(
         &json!({"kind": "ConfigMap", "metadata": metadata, "data": {"ingress-shared-hosts": shared_hosts}}),
     );
+
     cluster.settle();
 }
 
 /// Creates the Secret `tls`, with a comment of this length behind the certificate. Returns the certificate.
 fn secret(cluster: &mut OfflineIngress, namespace: &str, padding: usize) -> Vec<u8> {
     let made = rcgen::generate_simple_self_signed(["x.example".to_owned()]).unwrap();
+
     let [chain, key] = [
         made.cert.pem() + &"#".repeat(padding),
         made.signing_key.serialize_pem(),
     ]
     .map(|pem| STANDARD.encode(pem));
+
     let metadata = json!({"namespace": namespace, "name": "tls"});
+
     cluster
         .apply(&json!({"kind": "Secret", "metadata": metadata, "data": {"tls.crt": chain, "tls.key": key}}));
+
     made.cert.der().to_vec()
 }
 
@@ -79,17 +93,21 @@ fn ingress(key: &str, words: &str) -> Value {
     let (namespace, name) = key.split_once('/').unwrap();
     let mut rules = Vec::new();
     let mut tls = Vec::new();
+
     for word in words.split_whitespace() {
         tls.extend(
             word.strip_prefix("tls=")
                 .map(|host| json!({"hosts": [host], "secretName": "tls"})),
         );
+
         let paths = |path| json!({"paths": [{"path": format!("/{path}"), "pathType": "Prefix", "backend": backend()}]});
+
         rules.extend(
             word.split_once('/')
                 .map(|(host, path)| json!({"host": host, "http": paths(path)})),
         );
     }
+
     let metadata = json!({"namespace": namespace, "name": name, "creationTimestamp": format!("{name:0>4}-01-01T00:00:00Z")});
     let spec = json!({"rules": rules, "tls": tls, "defaultBackend": words.contains("default").then(backend)});
     json!({"kind": "Ingress", "metadata": metadata, "spec": spec})
@@ -102,6 +120,7 @@ fn apply(cluster: &mut OfflineIngress, key: &str, words: &str) {
 
 fn reasons(cluster: &OfflineIngress, key: &str) -> String {
     let warnings = &cluster.outcomes[&format!("Ingress/{key}")].warnings;
+
     warnings
         .iter()
         .map(|(reason, _)| *reason)
@@ -112,6 +131,7 @@ fn reasons(cluster: &OfflineIngress, key: &str) -> String {
 /// The namespace that answers `HOST/PATH`.
 fn answers(cluster: &OfflineIngress, url: &str) -> String {
     let (host, path) = url.split_at(url.find('/').unwrap());
+
     cluster
         .backend(host, path)
         .map_or("none".to_owned(), |service| service.replace("/web", ""))
@@ -120,32 +140,41 @@ fn answers(cluster: &OfflineIngress, url: &str) -> String {
 #[test]
 fn an_ingress_for_traefik_is_served_on_request_and_never_without_its_protection() {
     let mut cluster = cluster("warn");
+
     let check = |cluster: &mut OfflineIngress, annotation: &str, value: &str| {
         let mut object = ingress("a/2001", "x.example/");
         object["spec"]["ingressClassName"] = json!("traefik");
+
         object["metadata"]["annotations"] =
             json!({(format!("traefik.ingress.kubernetes.io/{annotation}")): value});
+
         cluster.apply(&object);
         cluster.settle();
+
         format!(
             "{} {}",
             answers(cluster, "x.example/"),
             reasons(cluster, "a/2001")
         )
     };
+
     assert_eq!(
         check(&mut cluster, "router.tls", "true"),
         "none IngressClassNotFound"
     );
+
     let mut class = ingress_class();
     class["metadata"] = json!({"name": "traefik"});
     cluster.apply(&class);
+
     assert_eq!(
         check(&mut cluster, "router.middlewares", "a-login@kubernetescrd"),
         "a IgnoredAnnotation"
     );
+
     class["metadata"]["labels"] = json!({"app.kubernetes.io/managed-by": "kontiki"});
     cluster.apply(&class);
+
     for (annotation, value, expected) in [
         ("router.entrypoints", "web, websecure", "a IgnoredAnnotation"),
         (
@@ -182,18 +211,21 @@ fn a_host_of_another_namespace_is_shared_with_warnings_or_refused() {
         let mut cluster = cluster("warn");
         apply(&mut cluster, "a/2001", first);
         apply(&mut cluster, "b/2002", &format!("{second} own.test/"));
+
         for (setting, answer, reason) in [
             ("warn", shared, "HostConflict"),
             ("refuse", refused, "HostRefused"),
             ("warn", shared, "HostConflict"),
         ] {
             set(&mut cluster, setting);
+
             let found = [
                 answers(&cluster, url),
                 reasons(&cluster, "a/2001"),
                 reasons(&cluster, "b/2002"),
                 answers(&cluster, "own.test/"),
             ];
+
             assert_eq!(
                 found,
                 [answer, "HostConflict", reason, "b"],
@@ -206,13 +238,16 @@ fn a_host_of_another_namespace_is_shared_with_warnings_or_refused() {
 #[test]
 fn different_hosts_and_the_same_namespace_cause_no_warning() {
     let mut cluster = cluster("refuse");
+
     let all = [
         ("a/2001", "x.example/"),
         ("a/2002", "x.example/login *.example/"),
         ("b/2003", "y.x.example/ example/ /other"),
     ];
+
     all.iter()
         .for_each(|(key, words)| apply(&mut cluster, key, words));
+
     assert_eq!(all.map(|(key, _)| reasons(&cluster, key)), ["", "", ""]);
 }
 
@@ -226,12 +261,15 @@ fn the_oldest_claim_keeps_a_host_and_not_the_oldest_ingress() {
     apply(&mut cluster, "a/2004", "x.example/shop");
     cluster.delete("Ingress", "a", "2002");
     cluster.settle();
+
     assert_eq!(
         ["x.example/shop", "x.example/login"].map(|url| answers(&cluster, url)),
         ["a", "none"]
     );
+
     cluster.delete("Ingress", "a", "2004");
     cluster.settle();
+
     assert_eq!(
         [answers(&cluster, "x.example/login"), reasons(&cluster, "c/2003")],
         ["b", "HostRefused"]
@@ -245,16 +283,20 @@ fn of_two_ingresses_that_have_a_host_the_older_keeps_it() {
     let mut cluster = cluster("refuse");
     apply(&mut earlier, "b/2002", "x.example/login");
     apply(&mut cluster, "a/2001", "x.example/");
+
     let secret = earlier.planner.caches[&PlanInputKind::CompiledConfig]
         .all()
         .pop()
         .unwrap();
+
     cluster.store(
         &secret.metadata.name,
         None,
         CompiledConfig::decode(&secret).as_ref(),
     );
+
     apply(&mut cluster, "b/2002", "x.example/login");
+
     assert_eq!(
         [answers(&cluster, "x.example/login"), reasons(&cluster, "b/2002")],
         ["a", "HostRefused"]
@@ -267,8 +309,10 @@ fn refusal_also_covers_certificates_and_rules_without_a_host() {
     let [own, other] = ["a", "b"].map(|namespace| secret(&mut cluster, namespace, 0));
     apply(&mut cluster, "a/2001", "x.example/shop tls=*.example");
     apply(&mut cluster, "b/2002", "/login tls=x.example");
+
     for (setting, certificate, answer) in [("warn", other, "b"), ("refuse", own, "none")] {
         set(&mut cluster, setting);
+
         assert_eq!(
             *cluster
                 .table
@@ -277,6 +321,7 @@ fn refusal_also_covers_certificates_and_rules_without_a_host() {
                 .cert[0],
             *certificate
         );
+
         assert_eq!(
             ["x.example/login", "y.test/login"].map(|url| answers(&cluster, url)),
             [answer, "b"]
@@ -289,6 +334,7 @@ fn refusal_also_covers_certificates_and_rules_without_a_host() {
 fn apply_with_certificates(cluster: &mut OfflineIngress, key: &str, words: &str) {
     let mut ingress = ingress(key, words);
     let (namespace, name) = key.split_once('/').unwrap();
+
     for (at, names) in words
         .split_whitespace()
         .filter_map(|word| word.strip_prefix("has="))
@@ -296,21 +342,28 @@ fn apply_with_certificates(cluster: &mut OfflineIngress, key: &str, words: &str)
     {
         let mut fields =
             rcgen::CertificateParams::new(names.split(',').map(str::to_owned).collect::<Vec<_>>()).unwrap();
+
         fields
             .distinguished_name
             .push(rcgen::DnType::CommonName, format!("{key}{}", "+".repeat(at)));
+
         let own = rcgen::KeyPair::generate().unwrap();
+
         let [chain, own] =
             [fields.self_signed(&own).unwrap().pem(), own.serialize_pem()].map(|pem| STANDARD.encode(pem));
+
         let metadata = json!({"namespace": namespace, "name": format!("{name}-{at}")});
+
         cluster.apply(
             &json!({"kind": "Secret", "metadata": metadata, "data": {"tls.crt": chain, "tls.key": own}}),
         );
+
         ingress["spec"]["tls"]
             .as_array_mut()
             .unwrap()
             .push(json!({"secretName": format!("{name}-{at}")}));
     }
+
     cluster.apply(&ingress);
     cluster.settle();
 }
@@ -320,7 +373,9 @@ fn served(cluster: &OfflineIngress, host: &str) -> String {
     let Some(found) = cluster.table.certificate(&(INGRESS.to_owned(), 443), host) else {
         return "none".to_owned();
     };
+
     let (_, first) = x509_parser::parse_x509_certificate(&found.cert[0]).unwrap();
+
     let name = first
         .subject()
         .iter_common_name()
@@ -328,6 +383,7 @@ fn served(cluster: &OfflineIngress, host: &str) -> String {
         .unwrap()
         .as_str()
         .unwrap();
+
     if name.contains('/') { name } else { "listed" }.to_owned()
 }
 
@@ -399,12 +455,15 @@ fn certificates_without_hosts_are_found_by_their_names_and_take_no_host_of_anoth
         for (setting, default) in [("warn", "b/1"), ("refuse", "a/2")] {
             let mut cluster = cluster(setting);
             secret(&mut cluster, "a", 0);
+
             for (key, words) in ingresses.split("; ").filter_map(|one| one.split_once(' ')) {
                 apply_with_certificates(&mut cluster, key, words);
             }
+
             let found = ["x.example", "y.example", "z.test"]
                 .map(|host| served(&cluster, host))
                 .join(" ");
+
             assert_eq!(
                 found,
                 expected.replace("DEFAULT", default),
@@ -420,13 +479,16 @@ fn sites_with_their_own_certificates_do_not_compete_for_the_default() {
     apply_with_certificates(&mut cluster, "a/1", "x.example/ has=x.example");
     apply_with_certificates(&mut cluster, "b/2", "y.example/ has=*.example");
     apply_with_certificates(&mut cluster, "c/3", "z.test/ has=other.test");
+
     assert_eq!(
         ["a/1", "b/2", "c/3"].map(|key| reasons(&cluster, key)),
         ["", "", "HostRefused"]
     );
+
     for (namespace, name) in [("a", "1"), ("b", "2"), ("c", "3")] {
         cluster.delete("Ingress", namespace, name);
     }
+
     cluster.settle();
     assert_eq!(cluster.table.size(), (0, 0));
 }
@@ -447,17 +509,21 @@ fn a_secret_is_copied_once_and_an_ingress_that_is_too_large_keeps_its_rules() {
     let hosts: String = (0..3000).map(|at| format!(" tls=h{at}.example")).collect();
     secret(&mut cluster, "a", 500_000);
     apply(&mut cluster, "a/2001", &format!("x.example/ {hosts}"));
+
     assert_eq!(
         (reasons(&cluster, "a/2001").as_str(), cluster.table.size()),
         ("", (2, 3000))
     );
+
     secret(&mut cluster, "a", 900_000);
     apply(&mut cluster, "a/2001", &format!("y.example/ {hosts}"));
+
     let found = [
         reasons(&cluster, "a/2001"),
         answers(&cluster, "x.example/"),
         answers(&cluster, "y.example/"),
     ];
+
     assert_eq!(found, ["SyncFailed", "a", "none"]);
 }
 
@@ -465,9 +531,11 @@ fn a_secret_is_copied_once_and_an_ingress_that_is_too_large_keeps_its_rules() {
 fn an_ingress_has_few_warnings() {
     let mut cluster = cluster("warn");
     let mut ingress = ingress("a/2001", "");
+
     ingress["spec"]["tls"] = (0..3000)
         .map(|at| json!({"secretName": format!("missing-{}", at / 2)}))
         .collect();
+
     cluster.apply(&ingress);
     cluster.settle();
     assert_eq!(cluster.outcomes["Ingress/a/2001"].warnings.len(), 16);
@@ -476,11 +544,13 @@ fn an_ingress_has_few_warnings() {
 /// A Gateway with 64 listeners, which `listener` completes.
 fn gateway(cluster: &mut OfflineIngress, name: &str, listener: impl Fn(u16) -> Value) {
     cluster.apply(&json!({"kind": "GatewayClass", "metadata": {"name": "c"}, "spec": {"controllerName": "kontiki.local/ingress"}}));
+
     let named = |at| {
         let mut listener = listener(at);
         listener["name"] = format!("l{at}").into();
         listener
     };
+
     let spec = json!({"gatewayClassName": "c", "listeners": (0..64).map(named).collect::<Vec<_>>()});
     cluster.apply(&json!({"kind": "Gateway", "metadata": {"namespace": "a", "name": name}, "spec": spec}));
     cluster.settle();
@@ -491,18 +561,22 @@ fn listeners_whose_certificates_do_not_fit_are_not_programmed() {
     let mut cluster = cluster("warn");
     secret(&mut cluster, "a", 300_000);
     let tls = json!({"certificateRefs": [{"group": "", "kind": "Secret", "name": "tls"}]});
+
     gateway(
         &mut cluster,
         "g",
         |at| json!({"protocol": "HTTPS", "port": 443 + at / 16, "hostname": format!("h{at}"), "tls": tls}),
     );
+
     let listeners = cluster.outcomes["Gateway/a/g"].status["listeners"]
         .as_array()
         .unwrap();
+
     let programmed = listeners
         .iter()
         .filter(|listener| listener["conditions"][2]["status"] == "True")
         .count();
+
     assert_eq!((programmed, cluster.table.size().1), (32, 32));
     assert!(text(&listeners[63]["conditions"][2]["message"]).contains("limit of 1 MiB"));
 }
@@ -510,6 +584,7 @@ fn listeners_whose_certificates_do_not_fit_are_not_programmed() {
 #[test]
 fn a_route_that_multiplies_too_far_is_refused_and_loses_its_rules() {
     let mut cluster = cluster("warn");
+
     (0..32).for_each(|at| {
         gateway(
             &mut cluster,
@@ -517,6 +592,7 @@ fn a_route_that_multiplies_too_far_is_refused_and_loses_its_rules() {
             |at| json!({"protocol": "HTTP", "port": 80 + at}),
         )
     });
+
     for (gateways, matches, entries, message) in [
         (1, 8, 8192, ""),
         (3, 128, 0, "listeners times hosts times matches"),
@@ -525,16 +601,21 @@ fn a_route_that_multiplies_too_far_is_refused_and_loses_its_rules() {
         let parents: Vec<_> = (0..gateways)
             .map(|at| json!({"group": GROUP, "kind": "Gateway", "name": format!("g{at}")}))
             .collect();
+
         let hosts: Vec<_> = (0..16).map(|at| format!("h{at}.example")).collect();
         let spec = json!({"parentRefs": parents, "hostnames": hosts, "rules": [{"matches": vec![json!({}); matches]}]});
+
         cluster
             .apply(&json!({"kind": "HTTPRoute", "metadata": {"namespace": "a", "name": "r"}, "spec": spec}));
+
         cluster.settle();
         let accepted = &cluster.outcomes["HTTPRoute/a/r"].status["parents"][0]["conditions"][0];
+
         assert_eq!(
             (cluster.table.size().0, accepted["status"] == "True"),
             (entries, message.is_empty())
         );
+
         assert!(text(&accepted["message"]).contains(message), "{accepted}");
     }
 }
@@ -542,19 +623,25 @@ fn a_route_that_multiplies_too_far_is_refused_and_loses_its_rules() {
 #[test]
 fn a_certificate_of_version_1_is_served_only_with_its_own_key() {
     let [made, other] = [(); 2].map(|()| rcgen::generate_simple_self_signed([]).unwrap());
+
     // Sets the version to 1. The proxy does not check the signature.
     let mut old = made.cert.der().to_vec();
+
     let at = old
         .windows(5)
         .position(|field| field == [0xa0, 3, 2, 1, 2])
         .unwrap();
+
     old[at + 4] = 0;
+
     let pem = format!(
         "-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n",
         STANDARD.encode(old)
     );
+
     let is_served =
         |key: String| crate::certificates::certified(&[&pem, &key].map(|text| STANDARD.encode(text))).is_ok();
+
     assert_eq!(
         [made, other].map(|pair| is_served(pair.signing_key.serialize_pem())),
         [true, false]
@@ -565,13 +652,17 @@ fn a_certificate_of_version_1_is_served_only_with_its_own_key() {
 fn the_configurations_of_a_namespace_have_a_limit_together() {
     let mut cluster = cluster("warn");
     let metadata = json!({"namespace": "kube-system", "name": "kontiki-settings"});
+
     cluster
         .apply(&json!({"kind": "ConfigMap", "metadata": metadata, "data": {"ingress-annotations": "apply"}}));
+
     let mut is_served = |key: &str, patterns: usize| {
         let host = key.replace('/', ".");
+
         let words: String = (0..patterns)
             .map(|number| format!("{host}/{number}$|a{{1000}}{{60}} "))
             .collect();
+
         let mut object = ingress(key, &format!("{words}{host}/plain"));
         object["metadata"]["annotations"] = json!({"nginx.ingress.kubernetes.io/use-regex": "true"});
         cluster.apply(&object);
@@ -580,10 +671,13 @@ fn the_configurations_of_a_namespace_have_a_limit_together() {
         assert_eq!(reasons(&cluster, key).contains("SyncFailed"), !is_served);
         is_served
     };
+
     let fitting = (0..20)
         .take_while(|number| is_served(&format!("a/{number}"), 30))
         .count();
+
     assert!((2..10).contains(&fitting), "{fitting}");
+
     for (key, patterns) in [("a/0", 30), ("b/1", 30), ("a/98", 0), ("a/1", 0), ("a/99", 30)] {
         assert!(is_served(key, patterns), "{key}");
     }

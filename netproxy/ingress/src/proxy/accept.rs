@@ -34,6 +34,7 @@ use crate::config::{INGRESS, ListenerAddress};
 
 /// Time for the first byte, the header of the PROXY protocol and the TLS handshake.
 const OPENING_MAX: Duration = Duration::from_secs(10);
+
 const LIMITS: ConnectionLimits = ConnectionLimits {
     first_head: Duration::from_secs(75),
     idle: Duration::from_secs(75),
@@ -49,11 +50,14 @@ const SENDING_BYTES: usize = 64 << 10;
 static FALLBACK: LazyLock<Option<Arc<CertifiedKey>>> = LazyLock::new(|| {
     let key = rcgen::KeyPair::generate().ok()?;
     let mut fields = rcgen::CertificateParams::new(["ingress.invalid".to_owned()]).ok()?;
+
     fields.distinguished_name.push(
         rcgen::DnType::CommonName,
         "Kontiki has no certificate for this host",
     );
+
     let chain = vec![fields.self_signed(&key).ok()?.der().clone()];
+
     CertifiedKey::from_der(chain, key.serialize_der().try_into().ok()?, &PROVIDER)
         .ok()
         .map(Arc::new)
@@ -70,21 +74,28 @@ pub async fn serve(
         Arc::new(CertificateResolver(proxy.table.clone(), address.clone())),
         Arc::new(NoClientAuth),
     );
+
     // A client keeps its ticket itself, so other clients cannot displace its session. Without one, it repeats the handshake.
     if let Ok(ticketer) = rustls::crypto::aws_lc_rs::Ticketer::new() {
         tls.ticketer = ticketer;
     }
+
     let tls = Arc::new(tls);
+
     loop {
         let (stream, from) = netproxy::listen::accept_within(&listener, &ranges).await;
+
         let Some((is_tls, settings)) = proxy.table.listener(&address) else {
             continue;
         };
+
         let (Some(connection), Ok(stream)) = (proxy.connections.admit(from.ip()), stream.into_std()) else {
             continue;
         };
+
         let worker = workers.least_busy();
         let generation = proxy.drain.generation();
+
         let session = ClientSession {
             proxy: proxy.clone(),
             worker: worker.clone(),
@@ -95,7 +106,9 @@ pub async fn serve(
             state: Arc::default(),
             hold: proxy.room.enter(network(from.ip()), None),
         };
+
         let eviction = session.hold.eviction().clone();
+
         let serving = serve_connection(
             stream,
             tls.clone(),
@@ -103,11 +116,13 @@ pub async fn serve(
             connection,
             generation.closing.child_token(),
         );
+
         let reporting = async move {
             if let Some(Err(error)) = eviction.run_until_cancelled(serving).await {
                 tracing::debug!(client = %from, %error, "connection to the ingress proxy failed");
             }
         };
+
         generation.connections.spawn_on(reporting, &worker.runtime);
     }
 }
@@ -121,36 +136,46 @@ async fn serve_connection(
 ) -> io::Result<()> {
     let deadline = Instant::now() + OPENING_MAX;
     let mut ahead = BytesMut::new();
+
     let opened = closing.run_until_cancelled(TrackedStream::opened(
         TcpStream::from_std(stream)?,
         &connection,
         OPENING_MAX,
     ));
+
     let meter = session.state.meter.clone();
+
     let mut socket = ObservedStream(
         opened.await.ok_or(io::ErrorKind::ConnectionAborted)??,
         meter.clone(),
     );
+
     meter.attach(Some(&session.hold));
     meter.add_layer(HEAD_BYTES_MAX, 0);
+
     if session.settings.proxy_protocol.contains(session.peer.address)
         && let Some(address) = timeout_at(deadline, opening::proxy_header(&mut socket, &mut ahead)).await??
     {
         session.peer =
             ForwardedClient::new(address, session.peer.is_https, &session.settings.trusted_proxies);
     }
+
     let stream: Box<dyn ByteStream> = if session.peer.is_https {
         let name = timeout_at(deadline, Box::pin(opening::server_name(&mut socket, &mut ahead))).await??;
         let socket = ReplayedStream::new(ahead.freeze(), socket);
+
         if let Some(rule) = session.proxy.table.stream(&session.address, &name) {
             let _busy = connection.busy();
+
             session.state.silence_seconds.store(
                 rule.policy.config.read_seconds.unwrap_or(0),
                 std::sync::atomic::Ordering::Relaxed,
             );
+
             let stream = ClientStream::new(Box::new(socket), session.state.clone());
             return Box::pin(pass_through(&session, &rule, stream)).await;
         }
+
         // The Gateway API wants a name without a route to be refused by closing, and not with an alert.
         if session.address.0 != INGRESS
             && !name.is_empty()
@@ -160,11 +185,13 @@ async fn serve_connection(
                 "the name has neither a certificate nor a TLSRoute",
             ));
         }
+
         meter.add_layer(HEAD_BYTES_MAX, 0);
         timeout_at(deadline, Box::pin(handshake(&mut session, tls, &name, socket))).await??
     } else {
         Box::new(ReplayedStream::new(ahead.freeze(), socket))
     };
+
     let stream = ClientStream::new(stream, session.state.clone());
     let session = Arc::new(session);
     let mut builder = auto::Builder::new(TokioExecutor::new());
@@ -183,12 +210,15 @@ async fn handshake(
 ) -> io::Result<Box<dyn ByteStream>> {
     let table = &session.proxy.table;
     let address = &session.address;
+
     let asking = table.verifier(address, name).map(|verifier| {
         let mut config = tls_config(tls.cert_resolver.clone(), verifier);
         listener::forbid_resumption(&mut config);
         Arc::new(config)
     });
+
     let accepting = TlsAcceptor::from(asking.clone().unwrap_or(tls)).accept(socket);
+
     let stream = match table.owner_of_slow_key(address, name) {
         Some(namespace) => {
             WorkBudget::new(&session.proxy.turns, &session.hold)
@@ -197,8 +227,10 @@ async fn handshake(
         }
         None => accepting.await?,
     };
+
     session.chain =
         asking.map(|_| PresentedChain::new(stream.get_ref().1.peer_certificates().unwrap_or_default()));
+
     Ok(Box::new(stream))
 }
 
@@ -211,6 +243,7 @@ pub fn tls_config(
         .expect("the provider supports the default versions")
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(certificates);
+
     config.alpn_protocols = vec![b"h2".into(), b"http/1.1".into(), b"http/1.0".into()];
     config
 }
@@ -220,22 +253,26 @@ async fn pass_through(session: &ClientSession, rule: &ActiveRule, stream: Client
     if rule.config.is_closed || !rule.policy.config.access.admits(session.peer.address) {
         return Err(io::ErrorKind::PermissionDenied.into());
     }
+
     let namespace = &rule.policy.tenant.name;
     session.state.meter.add_layer(0, 0);
     session.hold.assign(namespace);
     session.hold.take_slot();
     let backend = rule.by_weight().ok_or(io::ErrorKind::NotFound)?;
+
     let addresses = session
         .proxy
         .addresses(namespace, backend)
         .await
         .ok_or(io::ErrorKind::NotFound)?;
+
     for address in addresses.in_turn().take(pool::ATTEMPTS_MAX) {
         if let Ok(Ok(backend)) = timeout(pool::CONNECT_MAX, pool::connect(address)).await {
             listener::relay(stream, backend).await;
             return Ok(());
         }
     }
+
     Err(io::ErrorKind::NotConnected.into())
 }
 
@@ -248,6 +285,7 @@ impl ResolvesServerCert for CertificateResolver {
             &self.1,
             hello.server_name().unwrap_or_default().trim_end_matches('.'),
         );
+
         found.or_else(|| {
             self.0
                 .listener(&self.1)?

@@ -37,6 +37,7 @@ impl BackendStream for TlsStream {
     fn is_quiet(&mut self) -> bool {
         let (ObservedStream(socket, records), tls) = self.get_mut();
         let state = tls.process_new_packets();
+
         records.header == 0
             && state.is_ok_and(|state| state.plaintext_bytes_to_read() == 0 && !state.peer_has_closed())
             && socket.is_quiet()
@@ -47,6 +48,7 @@ impl StreamObserver for TlsRecordTracker {
     fn read(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while let Some(first) = bytes.first() {
             let mut used = 1;
+
             if self.header < HEADER_BYTES {
                 self.header += 1;
                 self.length = (self.length << 8 | usize::from(*first)) & 0xffff;
@@ -54,11 +56,14 @@ impl StreamObserver for TlsRecordTracker {
                 used = self.length.min(bytes.len());
                 self.length -= used;
             }
+
             if (self.header, self.length) == (HEADER_BYTES, 0) {
                 self.header = 0;
             }
+
             bytes = &bytes[used..];
         }
+
         Ok(())
     }
 }

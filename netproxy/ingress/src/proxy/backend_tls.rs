@@ -46,11 +46,13 @@ struct BackendVerifier {
 impl BackendConnector {
     pub fn new(tls: &BackendTls) -> Result<Self, String> {
         static COUNT: AtomicU64 = AtomicU64::new(0);
+
         let authorities = match tls.authorities.as_deref() {
             None => None,
             Some("") => Some(AUTHORITIES_OF_NODE.clone()),
             Some(pem) => Some(Arc::new(certificates::authorities(pem)?)),
         };
+
         let builder = ClientConfig::builder_with_provider(PROVIDER.clone())
             .with_safe_default_protocol_versions()
             .expect("the provider supports the default versions")
@@ -59,15 +61,19 @@ impl BackendConnector {
                 authorities,
                 alternatives: tls.alternatives.clone(),
             }));
+
         let mut config = match &tls.pair {
             Some(pair) => builder
                 .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certificates::certified(pair)?))),
             None => builder.with_no_client_auth(),
         };
+
         config.resumption = Resumption::disabled();
+
         let name = (!tls.name.is_empty())
             .then(|| ServerName::try_from(tls.name.clone()))
             .transpose();
+
         Ok(Self {
             number: COUNT.fetch_add(1, Relaxed),
             is_costly: tls.pair.is_some() || tls.authorities.is_some(),
@@ -84,6 +90,7 @@ impl BackendConnector {
         let mut config = self.config.clone();
         config.alpn_protocols.extend(is_http2.then(|| b"h2".to_vec()));
         let name = self.name.clone().unwrap_or(stream.peer_addr()?.ip().into());
+
         Ok(TlsConnector::from(Arc::new(config))
             .connect(name, ObservedStream(stream, TlsRecordTracker::default())))
     }
@@ -93,6 +100,7 @@ fn has_uri(certificate: &[u8], uri: &str) -> bool {
     let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else {
         return false;
     };
+
     let names = parsed.subject_alternative_name().ok().flatten();
     names.is_some_and(|names| names.value.general_names.contains(&GeneralName::URI(uri)))
 }
@@ -109,18 +117,22 @@ impl ServerCertVerifier for BackendVerifier {
         let Some(authorities) = &self.authorities else {
             return Ok(ServerCertVerified::assertion());
         };
+
         let parsed = ParsedCertificate::try_from(certificate)?;
         let algorithms = PROVIDER.signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&parsed, authorities, intermediates, now, algorithms)?;
+
         let has = |wanted: &String| match ServerName::try_from(wanted.as_str()) {
             Ok(name) => verify_server_name(&parsed, &name).is_ok(),
             Err(_) => has_uri(certificate, wanted),
         };
+
         if self.alternatives.is_empty() {
             verify_server_name(&parsed, name)?;
         } else if !self.alternatives.iter().any(has) {
             return Err(CertificateError::NotValidForName.into());
         }
+
         Ok(ServerCertVerified::assertion())
     }
 
@@ -133,6 +145,7 @@ impl ServerCertVerifier for BackendVerifier {
         if self.authorities.is_none() {
             return Ok(HandshakeSignatureValid::assertion());
         }
+
         verify_tls12_signature(
             message,
             certificate,
@@ -150,6 +163,7 @@ impl ServerCertVerifier for BackendVerifier {
         if self.authorities.is_none() {
             return Ok(HandshakeSignatureValid::assertion());
         }
+
         verify_tls13_signature(
             message,
             certificate,

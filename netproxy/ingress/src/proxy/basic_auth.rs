@@ -31,23 +31,30 @@ impl LoginCache {
         header: Option<&HeaderValue>,
     ) -> Result<(), ProxyRefusal> {
         let (user, password) = header.and_then(credentials).ok_or(UNAUTHORIZED)?;
+
         let hash = auth
             .users
             .get(&user)
             .filter(|hash| hash.len() <= HASH_BYTES_MAX)
             .ok_or(UNAUTHORIZED)?
             .clone();
+
         let digest: [u8; 32] = Sha256::digest([hash.as_bytes(), b":", &password].concat()).into();
+
         if self.has(&digest) {
             return Ok(());
         }
+
         let logins = self.clone();
+
         let hashing = effort.pooled(namespace, move |_| {
             // A browser sends many requests at once.
             let is_right =
                 logins.has(&digest) || PasswordHash::parse(&hash).is_some_and(|hash| hash.matches(&password));
+
             Ok(is_right.then(|| logins.insert(digest)))
         });
+
         hashing.await?.ok_or(UNAUTHORIZED)
     }
 
@@ -60,9 +67,11 @@ impl LoginCache {
 
     fn insert(&self, digest: [u8; 32]) {
         let mut accepted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+
         if accepted.len() >= ACCEPTED_MAX {
             accepted.clear();
         }
+
         accepted.insert(digest);
     }
 }
@@ -73,10 +82,12 @@ fn credentials(header: &HeaderValue) -> Option<(String, Vec<u8>)> {
         .ok()
         .filter(|text| text.len() <= HEADER_BYTES_MAX)?
         .split_once(' ')?;
+
     let decoded = STANDARD
         .decode(encoded.trim())
         .ok()
         .filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+
     let (user, rest) = decoded.split_at(decoded.iter().position(|byte| *byte == b':')?);
     Some((String::from_utf8(user.to_vec()).ok()?, rest[1..].to_vec()))
 }

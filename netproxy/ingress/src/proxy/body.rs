@@ -114,6 +114,7 @@ impl ProxyBody {
             }
             body => {
                 let eviction = Box::pin(hold.eviction().clone().cancelled_owned());
+
                 Self::Streamed(Box::new(OutboundBody {
                     body,
                     hold: hold.clone(),
@@ -189,6 +190,7 @@ impl http_body::Body for ProxyBody {
 impl RequestUpload {
     pub fn new(body: ProxyBody, bytes_max: Option<u64>) -> Self {
         let progress = Arc::new(UploadProgress(Mutex::new((UploadState::Running, Instant::now()))));
+
         Self {
             body,
             allowed_bytes: bytes_max.unwrap_or(u64::MAX),
@@ -214,24 +216,32 @@ impl FrameSource for RequestUpload {
         let frame = ready!(self.body.poll_next(context));
         let data = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref());
         let allowed = self.allowed_bytes.checked_sub(data.map_or(0, Bytes::len) as u64);
+
         let state = match &frame {
             _ if allowed.is_none() => UploadState::TooLarge,
             Some(Err(_)) => UploadState::Broken,
             _ if data.is_none() || self.body.remaining() == Some(0) => UploadState::Complete,
             _ => UploadState::Running,
         };
+
         *self.progress.0.lock().unwrap_or_else(PoisonError::into_inner) = (state, Instant::now());
+
         let Some(allowed) = allowed else {
             return Poll::Ready(Some(Err(io::ErrorKind::FileTooLarge.into())));
         };
+
         self.allowed_bytes = allowed;
+
         self.mirrors.retain(|(mirror, hold)| {
             let copy = data.map(|data| Some(memory::charged(data.clone(), hold)));
+
             let mut messages = copy
                 .into_iter()
                 .chain((state == UploadState::Complete).then_some(None));
+
             messages.all(|message| mirror.try_send(message).is_ok())
         });
+
         Poll::Ready(frame)
     }
 
@@ -243,18 +253,22 @@ impl FrameSource for RequestUpload {
 impl FrameSource for InboundBody {
     fn poll_next(&mut self, context: &mut Context<'_>) -> PolledFrame {
         let polled = self.body.poll_next(context);
+
         let has_ended = match &polled {
             Poll::Ready(Some(Ok(frame))) => frame.is_trailers() || self.body.is_end_stream(),
             Poll::Ready(None) => true,
             _ => false,
         };
+
         if has_ended && self.unread.is_some() {
             self.stream.may_have_unread.store(false, Relaxed);
         }
+
         // A body that waits for the client has nothing in the buffers.
         if (has_ended || polled.is_pending()) && self.unread.take().is_some() {
             self.unread = (!has_ended).then(|| self.stream.meter.unread());
         }
+
         polled
     }
 
@@ -268,8 +282,10 @@ impl FrameSource for OutboundBody {
         self.hold.set_stalled(false);
         let polled = self.body.poll_next(context)?;
         let polled = polled.map(|frame| Some(Ok(frame?.map_data(|data| memory::charged(data, &self.hold)))));
+
         // After a frame, the server polls again only when the client reads.
         self.hold.set_stalled(polled.is_ready());
+
         match self.eviction.as_mut().poll(context) {
             Poll::Ready(()) => Poll::Ready(Some(Err(io::ErrorKind::OutOfMemory.into()))),
             Poll::Pending => polled,
@@ -302,9 +318,11 @@ impl<T: Send> FrameSource for BodyWithGuard<T> {
 impl FrameSource for MirroredBody {
     fn poll_next(&mut self, context: &mut Context<'_>) -> PolledFrame {
         let data = ready!(self.0.poll_recv(context)).ok_or(io::Error::from(io::ErrorKind::BrokenPipe))?;
+
         self.1 = self
             .1
             .map(|bytes| bytes.saturating_sub(data.as_ref().map_or(0, Bytes::len) as u64));
+
         Poll::Ready(data.map(|data| Ok(Frame::data(data))))
     }
 
@@ -319,12 +337,14 @@ impl FrameSource for TimeoutBody {
             self.timer = None;
             return polled;
         }
+
         ready!(
             self.timer
                 .get_or_insert_with(|| Box::pin(tokio::time::sleep(self.pause_max)))
                 .as_mut()
                 .poll(context)
         );
+
         Poll::Ready(Some(Err(io::ErrorKind::TimedOut.into())))
     }
 

@@ -56,17 +56,22 @@ impl PresentedChain {
         verifier: &Arc<ClientVerifier>,
     ) -> ClientVerification {
         let latest = || self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+
         let known = latest()
             .clone()
             .filter(|(by, at, _)| Arc::ptr_eq(by, verifier) && at.elapsed() < VERIFIED_FOR);
+
         if let Some((.., verdict)) = known {
             return verdict;
         }
+
         let chain = self.chain.clone();
         let verifying = verifier.clone();
+
         let verdict = effort
             .pooled(namespace, move |budget| verifying.verify(&chain, budget))
             .await?;
+
         *latest() = Some((verifier.clone(), Instant::now(), verdict.clone()));
         verdict
     }
@@ -80,6 +85,7 @@ impl ClientVerifier {
             .map(patterns::compile)
             .transpose()
             .map_err(|error| error.to_string())?;
+
         Ok(Self {
             config: config.clone(),
             chains: certificates::client_verifier(config)?,
@@ -104,8 +110,10 @@ impl ClientVerifier {
     fn describe(&self, chain: &[CertificateDer<'_>]) -> Result<(HeaderMap, String), ProxyRefusal> {
         let mut values = Vec::new();
         let mut subject = String::new();
+
         if let [own, intermediates @ ..] = chain {
             let intermediates = &intermediates[..intermediates.len().min(self.config.intermediates_max)];
+
             let result = match self
                 .chains
                 .verify_client_cert(own, intermediates, UnixTime::now())
@@ -118,11 +126,13 @@ impl ClientVerifier {
                 }
                 Err(_) => return Err(refusal::CERTIFICATE),
             };
+
             let (_, parsed) = x509_parser::parse_x509_certificate(own).map_err(|_| refusal::CERTIFICATE)?;
             subject = distinguished(parsed.subject());
             values.push(("ssl-client-verify", result.to_owned()));
             values.push(("ssl-client-subject-dn", subject.clone()));
             values.push(("ssl-client-issuer-dn", distinguished(parsed.issuer())));
+
             values.extend(
                 self.config
                     .passes_certificate
@@ -133,9 +143,11 @@ impl ClientVerifier {
         } else {
             return Err(refusal::CERTIFICATE);
         }
+
         let header = |(name, value): (&'static str, String)| {
             Some((http::HeaderName::from_static(name), value.try_into().ok()?))
         };
+
         Ok((
             values
                 .into_iter()
@@ -151,31 +163,38 @@ impl ClientVerifier {
 fn distinguished(name: &X509Name<'_>) -> String {
     let attribute = |attribute: &AttributeTypeAndValue<'_>| {
         let kind = attribute.attr_type();
+
         let kind = oid2abbrev(kind, oid_registry()).map_or_else(
             |_| kind.to_id_string(),
             |name| name.replace("Email", "emailAddress"),
         );
+
         let value = attribute.as_slice().iter().map(|byte| match char::from(*byte) {
             special @ (',' | '+' | '"' | '\\' | '<' | '>' | ';' | '=') => format!("\\{special}"),
             plain @ ' '..='~' => plain.to_string(),
             _ => format!("\\{byte:02X}"),
         });
+
         format!("{kind}={}", value.collect::<String>())
     };
+
     let mut parts: Vec<_> = name
         .iter()
         .map(|part| part.iter().map(attribute).collect::<Vec<_>>().join("+"))
         .collect();
+
     parts.reverse();
     parts.join(",")
 }
 
 fn escaped_pem(certificate: &[u8]) -> String {
     const PEM: &percent::AsciiSet = &percent::keeping(b"-");
+
     let lines: String = certificate
         .chunks(48)
         .map(|line| STANDARD.encode(line) + "\n")
         .collect();
+
     percent::encode(
         format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n"),
         PEM,
@@ -192,6 +211,7 @@ impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         let names = self.chains.root_hint_subjects();
         let bytes: usize = names.iter().map(|name| name.as_ref().len()).sum();
+
         if self.config.admits_invalid || bytes > 16 << 10 {
             &[]
         } else {

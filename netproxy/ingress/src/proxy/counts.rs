@@ -25,6 +25,7 @@ impl IngressMetrics {
 
     pub fn answered(&self, service: &str, code: u16, took: Duration) {
         let mut services = self.services();
+
         let (codes, durations, sweeps) = match services.get_mut(service) {
             Some(counts) => counts,
             None => services.entry(service.to_owned()).or_insert((
@@ -33,11 +34,13 @@ impl IngressMetrics {
                 0,
             )),
         };
+
         let code = if codes.len() < CODES_MAX || codes.contains_key(&code) {
             code
         } else {
             code - code % 100
         };
+
         *codes.entry(code).or_default() += 1;
         *sweeps = 0;
         durations.observe(took);
@@ -55,13 +58,16 @@ impl IngressMetrics {
         let services = self.services();
         let name = "kontiki_ingress_requests_total";
         out.family(name, "counter", "Requests to Ingresses and Gateways.");
+
         for (service, (codes, ..)) in services.iter() {
             codes.iter().for_each(|(code, count)| {
                 out.sample(name, &format!("service={service:?},code=\"{code}\""), count)
             });
         }
+
         let name = "kontiki_ingress_request_duration_seconds";
         out.family(name, "histogram", "Time until the response begins.");
+
         services.iter().for_each(|(service, (_, durations, _))| {
             durations.write(name, &format!("service={service:?}"), out)
         });

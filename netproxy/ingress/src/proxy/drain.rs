@@ -42,11 +42,13 @@ impl ConnectionDrain {
         self.generations[0].end(limits[0]).await;
         drop(listeners);
         self.generations[1].end(limits[1]).await;
+
         let connections: usize = self
             .generations
             .iter()
             .map(|generation| generation.connections.len())
             .sum();
+
         if connections > 0 {
             tracing::warn!(
                 connections,

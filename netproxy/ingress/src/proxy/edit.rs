@@ -11,10 +11,12 @@ use crate::config::{HeaderEdits, RouteMatch, UrlChange, ValueMatch};
 /// Removes the headers that concern one connection (RFC 9110, section 7.6.1). gRPC needs `TE: trailers`.
 pub fn remove_hop_headers(headers: &mut HeaderMap) {
     let mut names = Vec::new();
+
     for (name, value) in &*headers {
         match name.as_str() {
             "connection" => {
                 let listed = items(value).filter(|item| !item.eq_ignore_ascii_case(b"keep-alive"));
+
                 names.extend(
                     listed
                         .filter_map(|item| HeaderName::from_bytes(item).ok())
@@ -26,8 +28,10 @@ pub fn remove_hop_headers(headers: &mut HeaderMap) {
             "upgrade" | "proxy-authorization" | "keep-alive" | "proxy-connection" => {}
             _ => continue,
         }
+
         names.push(name.clone());
     }
+
     names.into_iter().for_each(|name| drop(headers.remove(name)));
 }
 
@@ -61,6 +65,7 @@ pub fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a [u8]> {
         .get_all(COOKIE)
         .into_iter()
         .flat_map(|value| value.as_bytes().split(|byte| *byte == b';'));
+
     pairs.find_map(|pair| {
         pair.trim_ascii()
             .strip_prefix(name.as_bytes())?
@@ -75,6 +80,7 @@ pub fn join_cookies(headers: &mut HeaderMap) {
         .iter()
         .map(HeaderValue::as_bytes)
         .collect();
+
     if cookies.len() > 1
         && let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..]))
     {
@@ -88,12 +94,15 @@ pub fn apply(edits: &HeaderEdits, headers: &mut HeaderMap) {
             .ok()
             .zip(HeaderValue::try_from(&pair.value).ok())
     };
+
     for name in &edits.remove {
         headers.remove(name);
     }
+
     for (name, value) in edits.set.iter().filter_map(parsed) {
         headers.insert(name, value);
     }
+
     for (name, value) in edits.add.iter().filter_map(parsed) {
         headers.append(name, value);
     }
@@ -103,9 +112,11 @@ pub fn apply(edits: &HeaderEdits, headers: &mut HeaderMap) {
 /// is refused if a backend could still find `..` in it.
 pub fn normalized(uri: &Uri) -> Option<Uri> {
     let path = uri.path();
+
     if !path.starts_with('/') {
         return None;
     }
+
     if !path
         .as_bytes()
         .windows(2)
@@ -113,10 +124,13 @@ pub fn normalized(uri: &Uri) -> Option<Uri> {
     {
         return uri.path_and_query().cloned().map(Uri::from);
     }
+
     let path = percent::decode_only(path, |byte| {
         byte.is_ascii_alphanumeric() || b"-._~".contains(&byte)
     });
+
     let mut segments = Vec::new();
+
     for segment in path.split('/').skip(1) {
         match segment {
             "." => {}
@@ -125,6 +139,7 @@ pub fn normalized(uri: &Uri) -> Option<Uri> {
             _ => segments.push(segment),
         }
     }
+
     segments.extend((path.ends_with("/.") || path.ends_with("/..")).then_some(""));
     with_query(&segments.join("/"), uri).parse().ok()
 }
@@ -141,7 +156,9 @@ pub fn merged(path: &str) -> Cow<'_, str> {
     if !path.as_bytes().windows(2).any(|pair| pair == b"//") {
         return Cow::Borrowed(path);
     }
+
     let mut previous = ' ';
+
     path.chars()
         .filter(|next| std::mem::replace(&mut previous, *next) != '/' || *next != '/')
         .collect()
@@ -153,19 +170,23 @@ pub fn other_readings(path: &str) -> Vec<String> {
     if !path.bytes().any(|byte| matches!(byte, b'%' | b';' | b'\\')) {
         return Vec::new();
     }
+
     let each_segment =
         |path: &str, change: fn(&str) -> &str| path.split('/').map(change).collect::<Vec<_>>().join("/");
+
     let bare = |path: &str| each_segment(path, |segment| segment.split(';').next().unwrap_or_default());
     let decoded = percent::decode_lossy(path);
     let slashed = decoded.replace('\\', "/");
     let bare_path = bare(path);
     let bare_slashed = bare(&slashed);
+
     let all: [&str; 4] = [
         &decoded,
         &percent::decode_lossy(&bare_path),
         &slashed,
         &bare_slashed,
     ];
+
     let mut readings = Vec::from(all.map(|path| {
         merged(&each_segment(
             path,
@@ -173,12 +194,14 @@ pub fn other_readings(path: &str) -> Vec<String> {
         ))
         .into_owned()
     }));
+
     readings.dedup();
     readings
 }
 
 fn with_query(path: &str, uri: &Uri) -> String {
     let slash = if path.starts_with('/') { "" } else { "/" };
+
     uri.query().map_or_else(
         || format!("{slash}{path}"),
         |query| format!("{slash}{path}?{query}"),
@@ -188,14 +211,17 @@ fn with_query(path: &str, uri: &Uri) -> String {
 /// The path and query after a redirect or a rewrite.
 pub fn replaced(target: &UrlChange, matched: &RouteMatch, uri: &Uri) -> String {
     let merged = merged(uri.path());
+
     let rest = uri
         .path()
         .strip_prefix(&matched.path)
         .or(merged.strip_prefix(&matched.path))
         .unwrap_or_default();
+
     let prefixed = target.path["replacePrefixMatch"]
         .as_str()
         .map(|prefix| format!("{}{rest}", prefix.trim_end_matches('/')));
+
     with_query(
         target.path["replaceFullPath"]
             .as_str()
@@ -210,6 +236,7 @@ pub fn origin(target: &UrlChange, (scheme, host, port): (&str, &str, u16)) -> St
     let scheme = target.scheme.as_deref().unwrap_or(scheme);
     let host = target.hostname.as_deref().unwrap_or(host);
     let usual = if scheme == "https" { 443 } else { 80 };
+
     match target
         .port
         .unwrap_or(if target.scheme.is_some() { usual } else { port })

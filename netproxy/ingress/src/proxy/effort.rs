@@ -38,6 +38,7 @@ pub fn turns() -> FairSemaphore {
         .map_or(1, usize::from)
         .div_ceil(4)
         .min(THREADS_MAX);
+
     FairSemaphore::new(threads, threads)
 }
 
@@ -72,12 +73,14 @@ impl<'a> WorkBudget<'a> {
         let left = self.pooled.load(Relaxed);
         let gone = CancellationToken::new();
         let _request = gone.clone().drop_guard();
+
         let working = tokio::task::spawn_blocking(move || {
             let _turn = turn;
             let is_gone = || gone.is_cancelled();
             let mut budget = MatchBudget::new(left, POOLED_MAX.1).cancelled_by(&is_gone);
             (work(&mut budget), budget.spent())
         });
+
         let (result, spent) = working.await.map_err(|_| COSTLY)?;
         self.pooled.store(left.saturating_sub(spent), Relaxed);
         result.map_err(|_| COSTLY)
@@ -92,6 +95,7 @@ impl<'a> WorkBudget<'a> {
         if let Ok(matches) = self.inline(|budget| pattern.matches(text, budget)) {
             return Ok(matches);
         }
+
         let pattern = pattern.clone();
         let text = text.to_owned();
         Box::pin(self.pooled(namespace, move |budget| pattern.matches(&text, budget))).await
@@ -104,18 +108,22 @@ impl<'a> WorkBudget<'a> {
         mut handshake: impl Future<Output = io::Result<T>> + Send + Unpin + 'static,
     ) -> io::Result<T> {
         let wakeup = Arc::new(Wakeup(Notify::new()));
+
         loop {
             let waker = Waker::from(wakeup.clone());
+
             let step = self.pooled(namespace, move |_| {
                 Ok((
                     Pin::new(&mut handshake).poll(&mut Context::from_waker(&waker)),
                     handshake,
                 ))
             });
+
             match step.await.map_err(|(_, why)| io::Error::other(why))? {
                 (Poll::Ready(result), _) => return result,
                 (Poll::Pending, unfinished) => handshake = unfinished,
             }
+
             wakeup.0.notified().await;
         }
     }
@@ -138,6 +146,7 @@ mod tests {
         let hold = netproxy::shares::CapacityPool::new(0, 0).enter([127, 0, 0, 1].into(), None);
         let effort = || WorkBudget::new(&turns, &hold);
         let first = effort();
+
         for expected in [Ok(()), Err(COSTLY)] {
             assert_eq!(
                 first
@@ -146,22 +155,28 @@ mod tests {
                 expected
             );
         }
+
         let (started, start) = tokio::sync::oneshot::channel();
         let (resume, resumed) = std::sync::mpsc::channel();
         let (ended, end) = tokio::sync::oneshot::channel();
         let second = effort();
+
         let work = move |budget: &mut MatchBudget<'_>| {
             started.send(()).unwrap();
             resumed.recv().unwrap();
+
             ended
                 .send((0..POOLED_MAX.0).try_for_each(|_| budget.spend(1)))
                 .unwrap();
+
             Ok(())
         };
+
         tokio::select! {
             _ = second.pooled(&namespace, work) => panic!("the work waits"),
             _ = start => resume.send(()).unwrap(),
         }
+
         assert_eq!(end.await.unwrap(), Err(SearchStopped::Cancelled));
     }
 }

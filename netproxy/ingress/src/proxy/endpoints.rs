@@ -48,6 +48,7 @@ fn hash_of(address: SocketAddr) -> u64 {
         IpAddr::V4(address) => address.to_ipv6_mapped().octets(),
         IpAddr::V6(address) => address.octets(),
     };
+
     octets
         .into_iter()
         .chain(address.port().to_be_bytes())
@@ -64,6 +65,7 @@ impl BackendAddresses {
             count: all.len(),
             lists: [(Arc::default(), (all, port))].into(),
         };
+
         (sockets.count > 0).then(|| Self(Arc::new(sockets), 0))
     }
 
@@ -72,11 +74,13 @@ impl BackendAddresses {
         // The name of the Service is taken out of the value once, instead of being added to each address.
         let unmixed = |hash: u64, byte: u8| hash.wrapping_mul(FNV_INVERSE) ^ u64::from(byte);
         let wanted = backend.service.bytes().rev().fold(wanted, unmixed);
+
         let first = self
             .0
             .from(0)
             .take(PINNED_MAX)
             .position(|address| hash_of(address) == wanted)?;
+
         Some(Self(self.0, first))
     }
 
@@ -92,6 +96,7 @@ impl SliceAddresses {
         self.lists.values().flat_map(move |(addresses, port)| {
             let first = skipped.min(addresses.len());
             skipped -= first;
+
             addresses[first..]
                 .iter()
                 .map(|address| SocketAddr::new(*address, *port))
@@ -103,6 +108,7 @@ impl SliceAddresses {
             .lists
             .remove(slice)
             .map_or(0, |(addresses, _)| addresses.len());
+
         self.count += list.as_ref().map_or(0, |(addresses, _)| addresses.len());
         self.lists.extend(list.map(|list| (slice.clone(), list)));
     }
@@ -114,8 +120,10 @@ impl ServiceBackends {
             let Some(both) = self.ports.get_mut(&name) else {
                 continue;
             };
+
             both.iter_mut()
                 .for_each(|sockets| Arc::make_mut(sockets).set(slice, None));
+
             if both.iter().all(|sockets| sockets.count == 0) {
                 self.ports.remove(&name);
             }
@@ -124,12 +132,15 @@ impl ServiceBackends {
 
     fn insert(&mut self, name: &Arc<str>, slice: &EndpointSlice, serving: &[Arc<[IpAddr]>; 2]) {
         let names = self.slices.entry(name.clone()).or_default();
+
         for entry in items(&slice.ports) {
             let Some(number) = port(&entry["port"]) else {
                 continue;
             };
+
             names.push(text(&entry["name"]).to_owned());
             let both = self.ports.entry(text(&entry["name"]).to_owned()).or_default();
+
             for (sockets, addresses) in both.iter_mut().zip(serving).filter(|(_, list)| !list.is_empty()) {
                 Arc::make_mut(sockets).set(name, Some((addresses.clone(), number)));
             }
@@ -142,15 +153,18 @@ impl EndpointTable {
     pub fn replace(&self, old: Option<&EndpointSlice>, new: Option<&EndpointSlice>, own: &[IpAddr]) {
         let addresses = new.map(|slice| [true, false].map(|is_ready| serving(slice, own, is_ready)));
         let mut services = self.0.write().expect("no writer panics");
+
         for (slice, addresses) in [(old, None), (new, addresses)] {
             let Some(slice) = slice else { continue };
             let key = slice.service().to_string();
             let name = slice.metadata.name.as_str().into();
             let service = services.entry(key.clone()).or_default();
             service.remove(&name);
+
             addresses
                 .iter()
                 .for_each(|addresses| service.insert(&name, slice, addresses));
+
             if service.slices.is_empty() {
                 services.remove(&key);
             }
@@ -165,11 +179,13 @@ impl EndpointTable {
     pub fn of(&self, backend: &BackendConfig) -> Option<BackendAddresses> {
         let services = self.0.read().expect("no writer panics");
         let service = services.get(&backend.service)?;
+
         let sockets = service
             .ports
             .get(&backend.port)?
             .iter()
             .find(|sockets| sockets.count > 0)?;
+
         Some(BackendAddresses(
             sockets.clone(),
             service.turn.fetch_add(1, Relaxed) % sockets.count,
@@ -191,9 +207,11 @@ fn serving(slice: &EndpointSlice, own: &[IpAddr], is_ready: bool) -> Arc<[IpAddr
             Some(false) => !is_ready && endpoint.conditions.serving == Some(true),
             _ => is_ready,
         });
+
     let mut found: Vec<IpAddr> = endpoints
         .filter_map(|endpoint| endpoint.addresses.first()?.parse().ok())
         .collect();
+
     found.retain(|address| own.iter().any(|own| own.is_ipv4() == address.is_ipv4()));
     found.sort();
     found.dedup();
@@ -208,11 +226,14 @@ mod tests {
 
     fn slice(name: &str, hosts: std::ops::Range<u32>, is_ready: bool) -> EndpointSlice {
         let endpoint = |host: u32| json!({"addresses": [IpAddr::from(host.to_be_bytes()).to_string()], "conditions": {"ready": is_ready, "serving": true}});
+
         let ports: Vec<Value> = (1..=200)
             .map(|port| json!({"name": format!("p{port}"), "port": port}))
             .collect();
+
         let metadata =
             json!({"namespace": "a", "name": name, "labels": {"kubernetes.io/service-name": "web"}});
+
         let endpoints: Vec<Value> = hosts.map(endpoint).collect();
         json_tree::from_value(json!({"metadata": metadata, "ports": ports, "endpoints": endpoints})).unwrap()
     }
@@ -221,33 +242,41 @@ mod tests {
     fn all_ports_have_all_endpoints_and_terminating_ones_come_last() {
         let endpoints = EndpointTable::default();
         let own = [[127, 0, 0, 1].into()];
+
         let backend = BackendConfig {
             service: "a/web".to_owned(),
             port: "p200".to_owned(),
             ..BackendConfig::default()
         };
+
         let slices = [
             slice("x", 0..1000, true),
             slice("y", 1000..1002, true),
             slice("z", 2000..2001, false),
         ];
+
         slices
             .iter()
             .for_each(|slice| endpoints.replace(None, Some(slice), &own));
+
         let last = "0.0.3.233:200".parse().unwrap();
+
         let pinned = endpoints
             .of(&backend)
             .unwrap()
             .beginning_at(&backend, fingerprint(&backend, last))
             .unwrap();
+
         assert_eq!(
             pinned.in_turn().take(2).collect::<Vec<_>>(),
             [last, "0.0.0.0:200".parse().unwrap()]
         );
+
         for (slice, left) in slices.iter().zip([Some(2), Some(1), None]) {
             endpoints.replace(Some(slice), None, &own);
             assert_eq!(endpoints.of(&backend).map(|addresses| addresses.0.count), left);
         }
+
         assert!(!endpoints.has("a/web"));
     }
 

@@ -15,6 +15,7 @@ const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 const PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
+
 /// The headers that backends believe. CGI turns `Proxy` into the variable that selects an outgoing proxy.
 const RESERVED: [&str; 24] = [
     "forwarded",
@@ -56,10 +57,12 @@ impl ForwardedClient {
     /// The other end of a connection.
     pub fn new(address: IpAddr, is_https: bool, trusted: &SourceRanges) -> Self {
         let address = address.to_canonical();
+
         let text = address
             .to_string()
             .try_into()
             .expect("an address is a valid header");
+
         Self {
             address,
             is_https,
@@ -77,22 +80,30 @@ impl ForwardedClient {
         if !self.is_proxied {
             return Cow::Borrowed(self);
         }
+
         let mut address = self.address;
+
         for item in headers.get_all(FOR).iter().flat_map(edit::items).rev() {
             let text = str::from_utf8(item).unwrap_or_default();
+
             let parsed = text
                 .parse::<IpAddr>()
                 .or_else(|_| text.parse().map(|socket: SocketAddr| socket.ip()));
+
             // An unknown client must not get the permissions of its proxy.
             address = parsed.map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.to_canonical());
+
             if !trusted.contains(address) {
                 break;
             }
         }
+
         let scheme = headers.get_all(PROTO).iter().flat_map(edit::items).next_back();
+
         let is_https = scheme.map_or(self.is_https, |scheme| {
             scheme.eq_ignore_ascii_case(b"https") || scheme == b"wss"
         });
+
         Cow::Owned(Self {
             is_proxied: true,
             ..Self::new(address, is_https, trusted)
@@ -108,16 +119,19 @@ impl ForwardedClient {
                     .any(|reserved| edit::is_spelling_of(name, reserved))
                 && (!self.is_proxied || name == "proxy" || !RESERVED.contains(&name))
         });
+
         headers.reserve(5);
         headers.insert(FOR, self.text.clone());
         headers.insert(REAL_IP, self.text.clone());
         headers.insert(PROTO, HeaderValue::from_static(self.scheme()));
         headers.entry(HOST).or_insert_with(|| host.clone());
+
         headers.entry(PORT).or_insert_with(|| {
             let port = host
                 .to_str()
                 .ok()
                 .and_then(|host| host.rsplit_once(':')?.1.parse::<u16>().ok());
+
             port.map_or(
                 HeaderValue::from_static(if self.is_https { "443" } else { "80" }),
                 HeaderValue::from,

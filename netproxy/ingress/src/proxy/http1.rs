@@ -52,6 +52,7 @@ struct Http1ResponseBody<F>(Option<(Box<Http1Connection>, F)>);
 impl Http1Connection {
     pub fn new(stream: Box<dyn BackendStream>) -> Box<Self> {
         let (input, output) = Default::default();
+
         Box::new(Self {
             stream,
             input,
@@ -84,13 +85,16 @@ impl Http1Connection {
         let has_body = self.upload.is_some();
         let mut examined = 0_usize;
         let mut has_begun = false;
+
         let found = std::future::poll_fn(|context| {
             if !std::mem::replace(&mut has_begun, true) {
                 self.advance_upload(context)?;
             }
+
             loop {
                 self.is_reusable &= !self.input.starts_with(b"\r") && !self.input.starts_with(b"\n");
                 let is_due = response::may_end_head(&self.input, examined);
+
                 match if is_due {
                     response::head(&mut self.input)?
                 } else {
@@ -105,11 +109,14 @@ impl Http1Connection {
                     Some(found) => return Poll::Ready(io::Result::Ok(found)),
                     None => {
                         examined = self.input.len();
+
                         // Bytes that arrive before the end of the request are read first, so that they show as early.
                         let filled = self.poll_fill(context, READ_BYTES[0]);
+
                         if filled.is_pending() {
                             self.advance_upload(context)?;
                         }
+
                         if ready!(filled)? == 0 {
                             return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
                         }
@@ -118,6 +125,7 @@ impl Http1Connection {
             }
         })
         .await?;
+
         let (framing, is_persistent) = response::framing(&head.method, &found)?;
         let expects_body = matches!(head.method, Method::POST | Method::PUT | Method::PATCH);
         let may_ignore_body = has_body && !(expects_body && found.status().is_success());
@@ -143,6 +151,7 @@ impl Http1Connection {
     pub async fn into_tunnel(mut self: Box<Self>) -> io::Result<impl ByteStream> {
         std::future::poll_fn(|context| {
             self.advance_upload(context)?;
+
             if self.upload.is_some() || self.needs_flush {
                 Poll::Pending
             } else {
@@ -150,6 +159,7 @@ impl Http1Connection {
             }
         })
         .await?;
+
         Ok(ReplayedStream::new(
             Bytes::copy_from_slice(&self.input),
             self.stream,
@@ -162,6 +172,7 @@ impl Http1Connection {
             if self.input_peak + self.output.capacity() > 2 * READ_BYTES[0] {
                 (self.input, self.output, self.input_peak) = Default::default();
             }
+
             self.room = READ_BYTES[0];
             self.charge = None;
             release(self);
@@ -171,6 +182,7 @@ impl Http1Connection {
     fn begin(&mut self, head: &Parts, body: ProxyBody) -> io::Result<()> {
         let out = &mut self.output;
         let query = head.uri.query();
+
         for part in [
             head.method.as_str(),
             " ",
@@ -181,13 +193,17 @@ impl Http1Connection {
         ] {
             out.extend_from_slice(part.as_bytes());
         }
+
         let mut states_length = matches!(head.method, Method::POST | Method::PUT | Method::PATCH);
+
         for (name, value) in &head.headers {
             if name == CONTENT_LENGTH || name == TRANSFER_ENCODING {
                 states_length = true;
                 continue;
             }
+
             let mut previous = b'-';
+
             out.extend(name.as_str().bytes().map(|byte| {
                 if std::mem::replace(&mut previous, byte) == b'-' {
                     byte.to_ascii_uppercase()
@@ -195,20 +211,24 @@ impl Http1Connection {
                     byte
                 }
             }));
+
             out.extend_from_slice(b": ");
             out.extend_from_slice(value.as_bytes());
             out.extend_from_slice(b"\r\n");
         }
+
         let length = if body.is_end_stream() {
             Some(0)
         } else {
             body.remaining()
         };
+
         match length {
             Some(0) if !states_length => out.extend_from_slice(b"\r\n"),
             Some(length) => write!(out, "Content-Length: {length}\r\n\r\n")?,
             None => out.extend_from_slice(b"Transfer-Encoding: chunked\r\n\r\n"),
         }
+
         self.upload = (length != Some(0)).then_some((body, length));
         self.needs_flush = true;
         Ok(())
@@ -218,10 +238,13 @@ impl Http1Connection {
     fn advance_upload(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         loop {
             let mut is_waiting = false;
+
             while self.upload.is_some() && self.output.len() < READ_BYTES[0] && !is_waiting {
                 is_waiting = self.poll_encode(context)?.is_pending();
             }
+
             self.count_buffers();
+
             match self.poll_write(context) {
                 Poll::Ready(Ok(())) if self.upload.is_some() && !is_waiting => {}
                 Poll::Ready(Err(_)) => {
@@ -240,10 +263,13 @@ impl Http1Connection {
         let Some((body, length)) = &mut self.upload else {
             return Poll::Ready(Ok(()));
         };
+
         let data = ready!(body.poll_next(context))
             .transpose()?
             .and_then(|frame| frame.into_data().ok());
+
         self.needs_flush = true;
+
         match (data, length) {
             (Some(data), _) if data.is_empty() => {}
             (Some(data), Some(left)) if data.len() as u64 <= *left => {
@@ -262,6 +288,7 @@ impl Http1Connection {
                 self.upload.take_if(|_| data.is_empty());
             }
         }
+
         Poll::Ready(Ok(()))
     }
 
@@ -269,12 +296,14 @@ impl Http1Connection {
         if !self.needs_flush {
             return Poll::Ready(Ok(()));
         }
+
         while self.written < self.output.len() {
             match ready!(Pin::new(&mut self.stream).poll_write(context, &self.output[self.written..]))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 count => self.written += count,
             }
         }
+
         ready!(Pin::new(&mut self.stream).poll_flush(context))?;
         self.output.clear();
         self.written = 0;
@@ -287,6 +316,7 @@ impl Http1Connection {
             self.input.reserve(room);
             self.count_buffers();
         }
+
         match ready!(tokio_util::io::poll_read_buf(
             Pin::new(&mut self.stream),
             context,
@@ -301,6 +331,7 @@ impl Http1Connection {
     /// The head and the buffer of TLS can each hold another copy of the output.
     fn count_buffers(&mut self) {
         self.input_peak = self.input_peak.max(self.input.capacity());
+
         if let Some(charge) = &mut self.charge {
             charge.set(self.input_peak + 2 * self.output.capacity());
         }
@@ -312,7 +343,9 @@ impl<F: FnOnce(Box<Http1Connection>) + Send> FrameSource for Http1ResponseBody<F
         let Some((connection, _)) = &mut self.0 else {
             return Poll::Ready(None);
         };
+
         connection.advance_upload(context)?;
+
         let frame = loop {
             match connection.framing.decode(&mut connection.input)? {
                 DecodedFrame::Frame(frame) => break Some(Ok(frame)),
@@ -325,6 +358,7 @@ impl<F: FnOnce(Box<Http1Connection>) + Send> FrameSource for Http1ResponseBody<F
                 },
             }
         };
+
         // The server does not poll again after the last byte of a known length.
         if let Some((connection, release)) = self
             .0
@@ -332,6 +366,7 @@ impl<F: FnOnce(Box<Http1Connection>) + Send> FrameSource for Http1ResponseBody<F
         {
             connection.finish(release);
         }
+
         Poll::Ready(frame)
     }
 

@@ -57,17 +57,21 @@ impl Http2Connection {
         let _tasks = tasks.0.clone().drop_guard();
         let mut builder = http2::Builder::new(tasks.clone());
         meter.attach(Some(hold));
+
         // The codec, and the state of the streams and of TLS.
         (0..2).for_each(|_| meter.add_layer(HEAD_BYTES_MAX, 0));
+
         builder
             .timer(TokioTimer::new())
             .max_header_list_size(HEAD_BYTES_MAX as u32)
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES)
             .max_send_buf_size(SENDING_BYTES);
+
         let handshake = builder.handshake(TokioIo::new(ObservedStream(stream, meter.clone())));
         let (sender, connection) = handshake.await.map_err(io::Error::other)?;
         hyper::rt::Executor::execute(&tasks, connection);
+
         Ok(Self {
             sender,
             scheme,
@@ -92,24 +96,29 @@ impl Http2Connection {
         self.meter.attach(Some(hold));
         let mut head = head.clone();
         let host = head.headers.remove(HOST).ok_or(io::ErrorKind::InvalidInput)?;
+
         let uri = http::Uri::builder()
             .scheme(self.scheme)
             .authority(host.as_bytes())
             .path_and_query(head.uri.to_string());
+
         head.uri = uri.build().map_err(io::Error::other)?;
         head.version = Version::HTTP_2;
         let body = unsent.take().unwrap_or_default();
         let buffer = hold.charge(if body.is_end_stream() { 0 } else { SENDING_BYTES });
         let request = Request::from_parts(head, body.holding((self.upload.clone(), buffer)));
+
         match self.sender.try_send_request(request).await {
             Ok(response) => Ok(response.map(|body| {
                 let is_empty = body.is_end_stream();
                 let unread = self.meter.took_head(true);
+
                 let download = Http2ResponseBody {
                     body: ProxyBody::Received(body),
                     unread,
                     connection: Some((self, release)),
                 };
+
                 if is_empty {
                     ProxyBody::default()
                 } else {
@@ -127,10 +136,12 @@ impl Http2Connection {
 impl<F: FnOnce(Http2Connection) + Send> FrameSource for Http2ResponseBody<F> {
     fn poll_next(&mut self, context: &mut Context<'_>) -> PolledFrame {
         let polled = self.body.poll_next(context);
+
         if let Some((connection, _)) = self.connection.as_ref().filter(|_| polled.is_pending()) {
             self.unread = None;
             self.unread = Some(connection.meter.unread());
         }
+
         polled
     }
 
@@ -145,6 +156,7 @@ impl<F: FnOnce(Http2Connection)> Drop for Http2ResponseBody<F> {
         let Some((connection, release)) = self.connection.take() else {
             return;
         };
+
         if Arc::strong_count(&connection.upload) == 1 {
             connection.meter.attach(None);
             release(connection);

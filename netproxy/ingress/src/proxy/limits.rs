@@ -38,20 +38,26 @@ impl ClientLimiter {
         let client = (policy, network(client));
         let mut clients = self.clients();
         let [recent, earlier] = &mut clients.due;
+
         if recent.len() >= CLIENTS_MAX {
             *earlier = std::mem::take(recent);
         }
+
         let due = recent
             .entry(client)
             .or_insert_with(|| earlier.remove(&client).unwrap_or([now; 2]));
+
         let is_within = |(rate, due): (&RateLimit, &Instant)| {
             due.saturating_duration_since(now)
                 <= Duration::from_nanos(rate.interval_ns.saturating_mul(rate.burst))
         };
+
         let admits = rates.iter().zip(&*due).all(is_within);
+
         for (rate, due) in rates.iter().zip(due).filter(|_| admits) {
             *due = now.max(*due) + Duration::from_nanos(rate.interval_ns);
         }
+
         admits
     }
 
@@ -78,22 +84,29 @@ mod tests {
     #[test]
     fn a_client_gets_its_burst_and_then_its_rate_among_many_others() {
         let limiter = ClientLimiter::default();
+
         let rates = [RateLimit {
             interval_ns: 500_000_000,
             burst: 10,
         }];
+
         let start = Instant::now();
+
         let admitted = |seconds| {
             let hosts = (0..50).map(|host| IpAddr::from([0xfd00, 0, 0, 0, 0, 0, 0, host]));
+
             hosts
                 .filter(|client| limiter.admits((0, *client), &rates, start + Duration::from_secs(seconds)))
                 .count()
         };
+
         assert_eq!([0, 0, 1, 100].map(admitted), [11, 0, 2, 11]);
+
         for other in 0..120_000_u32 {
             assert!(limiter.admits((other.into(), [0; 4].into()), &rates, start));
             assert!(other % 30_000 > 0 || admitted(100) == 0);
         }
+
         assert!(
             limiter
                 .clients()

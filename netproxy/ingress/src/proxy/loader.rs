@@ -32,26 +32,32 @@ impl ConfigLoader {
     pub fn on_change(&self, change: &CacheChange<'_, UntypedObject>) {
         let metadata = &change.latest().metadata;
         let backlog = &mut *self.backlog();
+
         if let Some([_, latest]) = backlog.versions.get_mut(&metadata.name) {
             *latest = change.new.cloned();
             return;
         }
+
         backlog
             .versions
             .insert(metadata.name.clone(), [change.old.cloned(), change.new.cloned()]);
+
         let namespace = metadata
             .annotations
             .get(SOURCE)
             .and_then(|source| source.split('/').nth(1));
+
         backlog
             .names
             .push(namespace.unwrap_or_default(), metadata.name.clone());
+
         self.changed.notify_one();
     }
 
     /// Loads the changes up to now. Until then, a request could get the wrong rule.
     pub async fn catch_up(&self, table: &Arc<RoutingTable>) {
         let mut backlog = std::mem::take(&mut *self.backlog());
+
         while let Some(change) = backlog.pop() {
             load(table.clone(), change).await;
         }
@@ -60,6 +66,7 @@ impl ConfigLoader {
     pub async fn run(self: Arc<Self>, table: Arc<RoutingTable>) {
         loop {
             let next = self.backlog().pop();
+
             match next {
                 Some(change) => load(table.clone(), change).await,
                 None => self.changed.notified().await,
@@ -86,9 +93,11 @@ async fn load(table: Arc<RoutingTable>, (name, versions): (String, SecretVersion
                     .and_then(|secret| CompiledConfig::decode(&secret))
                     .unwrap_or_default()
             });
+
             table.replace(&name, &old, new);
         })
     };
+
     // It fails only while the runtime shuts down.
     let _ = tokio::task::spawn_blocking(replace).await;
 }
@@ -100,22 +109,27 @@ mod tests {
     #[test]
     fn namespaces_take_turns_and_only_the_latest_version_is_loaded() {
         let loader = ConfigLoader::default();
+
         for (version, name) in ["a2", "a1", "a2", "a3", "b1"].into_iter().enumerate() {
             let mut secret = UntypedObject::default();
             secret.metadata.name = name.to_owned();
             secret.metadata.resource_version = version.to_string();
+
             secret
                 .metadata
                 .annotations
                 .insert(SOURCE.to_owned(), format!("Ingress/{name:.1}/{name}"));
+
             loader.on_change(&CacheChange {
                 old: None,
                 new: Some(&Arc::new(secret)),
             });
         }
+
         let shown = |(name, [_, new]): (String, SecretVersions)| {
             format!("{name}@{}", new.unwrap().metadata.resource_version)
         };
+
         let loaded: Vec<_> = std::iter::from_fn(|| loader.backlog().pop()).map(shown).collect();
         assert_eq!(loaded, ["a2@2", "b1@4", "a1@1", "a3@3"]);
     }

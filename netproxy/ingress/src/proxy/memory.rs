@@ -59,6 +59,7 @@ struct ChargedFrame {
 /// An eighth of the memory that the process may use, which an API server may share. Its limits can change while it runs.
 pub fn room_bytes() -> usize {
     let least = process_metrics::memory::allowed_bytes().unwrap_or(u64::MAX);
+
     usize::try_from(least / 8)
         .unwrap_or(usize::MAX)
         .clamp(ROOM_BYTES[0], ROOM_BYTES[1])
@@ -79,6 +80,7 @@ pub fn charged(bytes: Bytes, hold: &CapacityHold) -> Bytes {
         1..COPIED_BYTES_MAX => Bytes::copy_from_slice(&bytes),
         _ => bytes,
     };
+
     Bytes::from_owner(ChargedFrame {
         _charge: hold.charge(bytes.len() + 2 * ENTRY_BYTES),
         bytes,
@@ -112,6 +114,7 @@ impl BufferMeter {
                 buffers.unread = 0;
             }
         });
+
         has_body.then(|| self.unread())
     }
 
@@ -141,15 +144,19 @@ impl BufferMeter {
         change(buffers);
         let [head, window] = buffers.unread_max;
         let [read, sent] = &mut buffers.peaks;
+
         buffers.unread = buffers.unread.min(if buffers.unread_bodies > 0 {
             head + window
         } else {
             head
         });
+
         *read = buffers.unread.min(HEAD_BYTES_MAX).max(*read);
         *sent = buffers.unsent.max(*sent);
+
         // A buffer that grows doubles.
         let grown = buffers.unread.max(2 * *read) + *sent + usize::from(buffers.is_blocked) * BLOCKED_BYTES;
+
         if let Some(charge) = &mut buffers.charge {
             charge.set(buffers.fixed + grown - grown % LAYER_BYTES);
         }
@@ -160,10 +167,12 @@ impl StreamObserver for BufferMeter {
     /// An unused connection gets only pings and settings.
     fn read(&mut self, bytes: &[u8]) -> io::Result<()> {
         let mut is_unexpected = false;
+
         self.change(|buffers| {
             buffers.unread += bytes.len();
             is_unexpected = buffers.charge.is_none() && buffers.unread > LAYER_BYTES;
         });
+
         if is_unexpected {
             Err(io::Error::other("the backend has sent bytes without a request"))
         } else {
@@ -174,6 +183,7 @@ impl StreamObserver for BufferMeter {
     fn written(&mut self, count: Option<usize>) {
         self.change(|buffers| {
             buffers.is_blocked = count.is_none();
+
             // Headers take less space when they are encoded.
             buffers.unsent = buffers.unsent.saturating_sub(2 * count.unwrap_or(0));
         });

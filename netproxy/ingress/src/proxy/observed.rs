@@ -39,11 +39,13 @@ impl<S: AsyncWrite + Unpin, O: StreamObserver> AsyncWrite for ObservedStream<S, 
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.0).poll_write_vectored(context, parts)?;
+
         self.1.written(if let Poll::Ready(count) = polled {
             Some(count)
         } else {
             None
         });
+
         polled.map(Ok)
     }
 

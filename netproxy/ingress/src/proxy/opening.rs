@@ -18,7 +18,9 @@ const AHEAD_BYTES_MAX: usize = 80 << 10;
 pub async fn proxy_header(stream: &mut impl ByteStream, ahead: &mut BytesMut) -> io::Result<Option<IpAddr>> {
     let invalid =
         || io::Error::other("the connection does not begin with a valid header of the PROXY protocol");
+
     fill(stream, ahead, "PROXY UNKNOWN\r\n".len()).await?;
+
     if ahead.starts_with(SIGNATURE) {
         fill(stream, ahead, 16).await?;
         ahead.advance(SIGNATURE.len());
@@ -27,6 +29,7 @@ pub async fn proxy_header(stream: &mut impl ByteStream, ahead: &mut BytesMut) ->
         let length = ahead.get_u16().into();
         fill(stream, ahead, length).await?;
         let mut rest = ahead.split_to(length);
+
         return match (command, family, length) {
             (0x20, ..) | (0x21, 0, _) => Ok(None),
             (0x21, 0x11, 12..) => Ok(Some(rest.get_u32().to_be_bytes().into())),
@@ -34,6 +37,7 @@ pub async fn proxy_header(stream: &mut impl ByteStream, ahead: &mut BytesMut) ->
             _ => Err(invalid()),
         };
     }
+
     let line = loop {
         match ahead
             .windows(2)
@@ -45,6 +49,7 @@ pub async fn proxy_header(stream: &mut impl ByteStream, ahead: &mut BytesMut) ->
             None => fill(stream, ahead, ahead.len() + 1).await?,
         }
     };
+
     match String::from_utf8_lossy(&line)
         .trim_end()
         .split(' ')
@@ -61,9 +66,11 @@ pub async fn proxy_header(stream: &mut impl ByteStream, ahead: &mut BytesMut) ->
 pub async fn server_name(stream: &mut impl ByteStream, ahead: &mut BytesMut) -> io::Result<String> {
     let mut acceptor = rustls::server::Acceptor::default();
     let mut used = 0;
+
     loop {
         fill(stream, ahead, used + 1).await?;
         used += acceptor.read_tls(&mut &ahead[used..])?;
+
         match acceptor.accept() {
             Ok(None) => {}
             Ok(Some(accepted)) => {
@@ -82,9 +89,11 @@ pub async fn server_name(stream: &mut impl ByteStream, ahead: &mut BytesMut) -> 
 async fn fill(stream: &mut impl ByteStream, ahead: &mut BytesMut, length: usize) -> io::Result<()> {
     while ahead.len() < length {
         ahead.reserve(2048);
+
         if length > AHEAD_BYTES_MAX || stream.read_buf(ahead).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
     }
+
     Ok(())
 }

@@ -82,6 +82,7 @@ impl BackendConnection {
     async fn connect(address: SocketAddr, transport: &BackendTransport<'_>) -> io::Result<Self> {
         let connecting = async {
             let stream = connect(address).await?;
+
             let stream: Box<dyn BackendStream> = match transport.tls {
                 Some(tls) if tls.is_costly => {
                     let effort = WorkBudget::new(transport.turns, transport.hold);
@@ -91,14 +92,18 @@ impl BackendConnection {
                 Some(tls) => Box::new(tls.connect(stream, transport.is_http2)?.await?),
                 None => Box::new(stream),
             };
+
             if !transport.is_http2 {
                 return Ok(Self::Http1(http1::Http1Connection::new(stream)));
             }
+
             let scheme = if transport.tls.is_some() { "https" } else { "http" };
+
             Ok(Self::Http2(Box::new(
                 http2::Http2Connection::new(stream, scheme, transport.hold).await?,
             )))
         };
+
         tokio::time::timeout(transport.connect_max, connecting).await?
     }
 
@@ -114,11 +119,13 @@ impl ConnectionPoolState {
     /// Closes a connection of the namespace that has the most, unless that would then have fewer than this one.
     fn make_room(&mut self, namespace: &str) -> Option<()> {
         let own = self.namespaces.get(namespace).map_or(0, |idle| idle.count);
+
         let largest = self
             .namespaces
             .values_mut()
             .max_by_key(|idle| idle.count)
             .filter(|idle| idle.count > own + 1)?;
+
         let key = *largest.senders.keys().next()?;
         largest.pop(&key).map(|_| self.free += 1)
     }
@@ -128,9 +135,11 @@ impl IdleConnections {
     fn pop(&mut self, key: &PoolKey) -> Option<BackendConnection> {
         let senders = self.senders.get_mut(key)?;
         let (sender, _) = senders.pop()?;
+
         if senders.is_empty() {
             self.senders.remove(key);
         }
+
         self.count -= 1;
         Some(sender)
     }
@@ -151,6 +160,7 @@ impl BackendConnectionPool {
     fn take(&self, namespace: &str, key: &PoolKey) -> Option<BackendConnection> {
         let ConnectionPoolState { free, namespaces } = &mut *self.kept();
         let idle = namespaces.get_mut(namespace)?;
+
         std::iter::from_fn(|| idle.pop(key))
             .inspect(|_| *free += 1)
             .find_map(|mut sender| sender.is_usable().then_some(sender))
@@ -158,11 +168,14 @@ impl BackendConnectionPool {
 
     fn keep(&self, namespace: Arc<str>, key: PoolKey, sender: BackendConnection) {
         let kept = &mut *self.kept();
+
         if kept.free == 0 && kept.make_room(&namespace).is_none() {
             return;
         }
+
         let idle = kept.namespaces.entry(namespace).or_default();
         let senders = idle.senders.entry(key).or_default();
+
         if senders.len() < KEPT_MAX {
             senders.push((sender, 0));
             idle.count += 1;
@@ -172,14 +185,17 @@ impl BackendConnectionPool {
 
     pub fn close_idle(&self) {
         let ConnectionPoolState { free, namespaces } = &mut *self.kept();
+
         namespaces.retain(|_, idle| {
             idle.senders.retain(|_, senders| {
                 senders.retain_mut(|(sender, sweeps)| {
                     *sweeps += 1;
                     *sweeps < IDLE_SWEEPS_MAX && sender.is_usable()
                 });
+
                 !senders.is_empty()
             });
+
             let count = idle.senders.values().map(Vec::len).sum();
             *free += std::mem::replace(&mut idle.count, count) - count;
             count > 0
@@ -198,8 +214,10 @@ impl BackendConnectionPool {
         let mut failure = None;
         let mut unsent = Some(body);
         let tls = transport.tls.map(|_| transport.hold.charge(LAYER_BYTES));
+
         for address in addresses.in_turn().take(ATTEMPTS_MAX) {
             let key = (address, transport.is_http2, transport.tls.map(|tls| tls.number));
+
             // After a failure, the other unused connections may be just as stale.
             let sender = match failure
                 .is_none()
@@ -209,14 +227,17 @@ impl BackendConnectionPool {
                 Some(sender) => Ok(sender),
                 None => Box::pin(BackendConnection::connect(address, transport)).await,
             };
+
             let pool = self.clone();
             let namespace = transport.namespace.clone();
             let keep = move |sender| pool.keep(namespace, key, sender);
+
             let sent = match sender {
                 Ok(BackendConnection::Http1(mut connection)) => {
                     let sent = connection
                         .send(head, unsent.take().unwrap_or_default(), transport.hold)
                         .await;
+
                     sent.map(|response| match response.status() {
                         StatusCode::SWITCHING_PROTOCOLS => {
                             (response.map(|()| ProxyBody::default()), Some(connection))
@@ -232,10 +253,12 @@ impl BackendConnectionPool {
                     let sending = connection.send((head, &mut unsent), transport.hold, |used| {
                         keep(BackendConnection::Http2(used.into()))
                     });
+
                     Box::pin(sending).await.map(|response| (response, None))
                 }
                 Err(error) => Err(error),
             };
+
             match sent {
                 Ok((response, upgraded)) => {
                     let response = if tls.is_some() {
@@ -243,6 +266,7 @@ impl BackendConnectionPool {
                     } else {
                         response
                     };
+
                     return Ok(BackendResponse {
                         response,
                         address,
@@ -251,10 +275,12 @@ impl BackendConnectionPool {
                 }
                 Err(error) => failure = Some(error),
             }
+
             if unsent.is_none() && !is_repeatable {
                 break;
             }
         }
+
         Err(failure.unwrap_or(io::ErrorKind::NotConnected.into()))
     }
 }
@@ -268,15 +294,19 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let pool = BackendConnectionPool::new(4);
         let key = (listener.local_addr().unwrap(), false, None);
+
         for namespace in ["a", "a", "a", "a", "a", "b", "b", "b"] {
             let connection = http1::Http1Connection::new(Box::new(connect(key.0).await.unwrap()));
             pool.keep(namespace.into(), key, BackendConnection::Http1(connection));
         }
+
         pool.close_idle();
+
         assert_eq!(
             ["a", "b", "c"].map(|name| std::iter::from_fn(|| pool.take(name, &key)).count()),
             [2, 2, 0]
         );
+
         assert_eq!(pool.kept().free, 4);
     }
 }

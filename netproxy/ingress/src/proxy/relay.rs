@@ -107,6 +107,7 @@ struct RoutedRequest<'a, 'h> {
 impl IngressProxy {
     pub fn new(table: Arc<RoutingTable>, logs_requests: bool) -> Self {
         let clients_max = share_of_files(CLIENTS_MAX, 4);
+
         Self {
             table,
             endpoints: EndpointTable::default(),
@@ -135,16 +136,21 @@ impl ClientSession {
     pub fn answer(self: &Arc<Self>, request: Request<Incoming>) -> BoxFuture<'static, Response<ProxyBody>> {
         let (mut head, body) = request.into_parts();
         let answering = (head.version < Version::HTTP_2).then(|| self.state.answering(!body.is_end_stream()));
+
         if answering.is_none() && !self.state.is_http2.swap(true, Relaxed) {
             self.state.meter.add_layer(HEAD_BYTES_MAX, WINDOW_BYTES);
         }
+
         let body = ProxyBody::arriving(body, &self.state);
+
         let client = self
             .peer
             .of_request(&head.headers, &self.settings.trusted_proxies)
             .into_owned();
+
         let hold = self.proxy.room.enter(network(client.address), Some(&self.hold));
         let charge = hold.charge(head_bytes(&head));
+
         // The requests of all connections can arrive before the first task runs, so an evicted one frees its head at once.
         if hold.eviction().is_cancelled() {
             let kind = head.headers.remove(CONTENT_TYPE).filter(|kind| kind.len() < 64);
@@ -152,6 +158,7 @@ impl ClientSession {
             head.uri = Default::default();
             head.headers = kind.map(|kind| (CONTENT_TYPE, kind)).into_iter().collect();
         }
+
         Box::pin(self.clone().respond(
             head,
             body,
@@ -171,55 +178,69 @@ impl ClientSession {
         arrival: RequestResources,
     ) -> Response<ProxyBody> {
         let began = Instant::now();
+
         let RequestResources {
             client,
             hold,
             charge,
             answering,
         } = arrival;
+
         let host = normalize(&mut head);
         let mut routed = None;
+
         let logged = self
             .proxy
             .logs_requests
             .then(|| Box::new((head.headers.get(HOST).cloned(), head.uri.clone())));
+
         let answered = tokio::select! {
             biased;
             () = hold.eviction().cancelled() => Err(BUSY),
             answered = self.dispatch((&client, &hold), (host, &mut head, body), &mut routed) => answered,
         };
+
         let (mut response, service) =
             answered.unwrap_or_else(|refused| (refusal::response(refused, is_grpc(&head)), ""));
+
         let status = response.status().as_u16();
         let took = began.elapsed();
         self.proxy.counts.answered(service, status, took);
+
         if let Some((host, uri)) = logged.as_deref() {
             let client = client.address.to_string();
             let host = host.as_ref().and_then(|host| host.to_str().ok());
             tracing::info!(client, method = %head.method, host, path = uri.path(), status, service, ?took, "ingress request");
         }
+
         response
             .headers_mut()
             .entry(SERVER)
             .or_insert(HeaderValue::from_static("kontiki"));
+
         // In HTTP/1.0, only the end of the connection can end a body of unknown length.
         let is_old = head.version == Version::HTTP_10;
+
         // hyper closes a connection whose upload is not read to its end, but does not say so.
         let closes = self.proxy.drain.has_begun()
             || (is_old && response.size_hint().exact().is_none())
             || self.state.may_have_unread.load(Relaxed);
+
         *response.version_mut() = if is_old && closes {
             Version::HTTP_10
         } else {
             Version::HTTP_11
         };
+
         if closes && answering.is_some() {
             response
                 .headers_mut()
                 .entry(CONNECTION)
                 .or_insert(HeaderValue::from_static("close"));
         }
+
         self.state.meter.sending(memory::header_bytes(response.headers()));
+
         values::http_date::dated(response, jiff::Timestamp::now()).map(|body| match body {
             body if hold.eviction().is_cancelled() && matches!(body, ProxyBody::Whole(_)) => body,
             body => body.leaving(&hold).holding((answering, charge)),
@@ -235,6 +256,7 @@ impl ClientSession {
     ) -> Result<(Response<ProxyBody>, &'a str), ProxyRefusal> {
         let host = &host?;
         let effort = &WorkBudget::new(&self.proxy.turns, hold);
+
         if let Some(text) = self
             .proxy
             .challenges
@@ -243,6 +265,7 @@ impl ClientSession {
         {
             return Ok((refusal::text(StatusCode::OK, text), ""));
         }
+
         let found = SelectedRule::find(
             (&self.proxy.table, effort),
             (&self.address, host),
@@ -250,16 +273,20 @@ impl ClientSession {
             PathReadings::All,
         )
         .await?;
+
         let routed = &*routed.insert(found);
         let rule = &*routed.rule;
         let added = HeaderMap::new();
+
         [hold, &self.hold]
             .into_iter()
             .for_each(|hold| hold.assign(&rule.policy.tenant.name));
+
         let service = rule
             .backends
             .first()
             .map_or("", |backend| &backend.config.service);
+
         let mut exchange = RoutedRequest {
             session: self,
             client,
@@ -272,6 +299,7 @@ impl ClientSession {
             service,
             added,
         };
+
         Ok((exchange.answer(body).await, exchange.service))
     }
 }
@@ -284,7 +312,9 @@ impl RoutedRequest<'_, '_> {
             .cors
             .as_deref()
             .or(self.rule.policy.config.cors.as_ref());
+
         let granted = cors.map(|cors| cors::granted(cors, &self.head.headers));
+
         let mut response = match self.apply(body, cors.is_some()).await {
             Ok(mut response) => {
                 edit::apply(&self.rule.config.response_headers, response.headers_mut());
@@ -292,12 +322,15 @@ impl RoutedRequest<'_, '_> {
             }
             Err(refused) => self.refuse(refused),
         };
+
         if let Some(granted) = granted {
             cors::apply(granted, response.headers_mut());
         }
+
         for (name, value) in &self.added {
             response.headers_mut().append(name, value.clone());
         }
+
         response
     }
 
@@ -305,9 +338,11 @@ impl RoutedRequest<'_, '_> {
     async fn apply(&mut self, body: ProxyBody, has_cors: bool) -> Result<Response<ProxyBody>, ProxyRefusal> {
         let rule = &self.rule.config;
         let policy = &self.rule.policy.config;
+
         if rule.is_closed {
             return Err(CLOSED);
         }
+
         let is_secured = || {
             policy.prefers_https
                 && self
@@ -316,37 +351,47 @@ impl RoutedRequest<'_, '_> {
                     .table
                     .is_secured(self.host, &self.rule.policy.namespace)
         };
+
         if !self.client.is_https
             && (rule.redirects_to_https || is_secured())
             && !self.head.uri.path().starts_with(ACME_PATH)
         {
             return refusal::redirect(308, self.expand("https://$host$request_uri")?);
         }
+
         let upgrade = self.prepare();
+
         if let Some(verifier) = &self.rule.verifier {
             Box::pin(self.check_certificate(verifier)).await?;
         }
+
         if has_cors && cors::is_preflight(self.head) {
             return Ok(refusal::text(StatusCode::NO_CONTENT, ""));
         }
+
         if let Some((status, location)) = self.redirection()? {
             return refusal::redirect(status, location);
         }
+
         if policy
             .body_bytes_max
             .is_some_and(|limit| body.size_hint().lower() > limit)
         {
             return Err(TOO_LARGE);
         }
+
         self.hold.take_slot();
+
         if self.hold.eviction().is_cancelled() {
             return Err(BUSY);
         }
+
         let running = if policy.access.restricts() {
             Box::pin(self.admit()).await?
         } else {
             None
         };
+
         self.rewrite()?;
         self.forward(body, upgrade, running).await
     }
@@ -368,9 +413,11 @@ impl RoutedRequest<'_, '_> {
                 .and_then(|verifier| verifier.config.error_page.as_ref()),
             _ => None,
         };
+
         let redirect = page
             .filter(|_| !is_grpc(self.head))
             .and_then(|page| refusal::redirect(302, self.expand(page).ok()?).ok());
+
         redirect.unwrap_or_else(|| refusal::response(refused, is_grpc(self.head)))
     }
 }
@@ -380,6 +427,7 @@ fn normalize(head: &mut Parts) -> Result<String, ProxyRefusal> {
     if head.method == Method::CONNECT || head.headers.get_all(HOST).iter().count() > 1 {
         return Err(INVALID);
     }
+
     if let Some(authority) = head.uri.authority() {
         head.headers
             .insert(HOST, authority.as_str().parse().map_err(|_| INVALID)?);
@@ -387,16 +435,19 @@ fn normalize(head: &mut Parts) -> Result<String, ProxyRefusal> {
         // The name of the default server in ingress-nginx. Only rules without a host match it.
         head.headers.entry(HOST).or_insert(HeaderValue::from_static("_"));
     }
+
     let given = head
         .headers
         .get(HOST)
         .map(HeaderValue::as_bytes)
         .filter(|host| host.len() <= HOST_BYTES_MAX && !host.contains(&b'@'));
+
     let host = Authority::try_from(given.ok_or(INVALID)?)
         .map_err(|_| INVALID)?
         .host()
         .trim_end_matches('.')
         .to_ascii_lowercase();
+
     head.uri = edit::normalized(&head.uri).ok_or(INVALID)?;
     Ok(host)
 }
@@ -414,5 +465,6 @@ fn is_grpc(head: &Parts) -> bool {
             .as_bytes()
             .strip_prefix(b"application/grpc")
     };
+
     head.version == Version::HTTP_2 && rest().is_some_and(|rest| !rest.starts_with(b"-"))
 }

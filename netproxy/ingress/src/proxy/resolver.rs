@@ -29,10 +29,12 @@ pub struct ExternalResolver {
 pub fn is_remote(address: IpAddr) -> bool {
     const METADATA_OF_AWS: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254);
     let address = address.to_canonical();
+
     let is_of_link = match address {
         IpAddr::V4(address) => address.is_link_local(),
         IpAddr::V6(address) => address.is_unicast_link_local() || address == METADATA_OF_AWS,
     };
+
     !(is_of_link || address.is_loopback() || address.is_unspecified() || address.is_multicast())
 }
 
@@ -55,13 +57,16 @@ impl ExternalResolver {
         (host, port): &(String, u16),
     ) -> Option<BackendAddresses> {
         let key = (namespace.clone(), host.clone());
+
         let start = || {
             let task = tokio::spawn(look_up(self.turns.clone(), key.clone(), self.is_allowed));
+
             (
                 Instant::now(),
                 task.map(Result::unwrap_or_default).boxed().shared(),
             )
         };
+
         let lookup = self.lookups().entry(key.clone()).or_insert_with(start).1.clone();
         BackendAddresses::of(lookup.await, *port)
     }
@@ -82,22 +87,28 @@ async fn look_up(
     is_allowed: fn(IpAddr) -> bool,
 ) -> Arc<[IpAddr]> {
     let _turn = turns.take(&namespace, Ipv6Addr::UNSPECIFIED.into()).await;
+
     let resolving = tokio::task::spawn_blocking(move || {
         let found = (host.as_str(), 0).to_socket_addrs();
+
         let error = found
             .as_ref()
             .err()
             .map_or("it has only local addresses".to_owned(), ToString::to_string);
+
         let allowed: Arc<[_]> = found
             .into_iter()
             .flatten()
             .map(|address| address.ip())
             .filter(|address| is_allowed(*address))
             .collect();
+
         if allowed.is_empty() {
             tracing::warn!(host, error, "cannot resolve the external name of an ingress rule");
         }
+
         allowed
     });
+
     resolving.await.unwrap_or_default()
 }

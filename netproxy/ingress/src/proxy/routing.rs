@@ -40,23 +40,28 @@ impl SelectedRule {
         } else {
             PathReadings::Literal
         };
+
         let namespace = match effort
             .inline(|budget| table.with_hosts(address, host, |hosts| route(hosts, head, readings, budget)))
         {
             Ok(routed) => return routed,
             Err(SearchExhausted(namespace)) => namespace,
         };
+
         let table = table.clone();
         let address = address.clone();
         let host = host.to_owned();
         let head = head.clone();
+
         let searching = effort.pooled(&namespace, move |budget| {
             // The table stays unlocked meanwhile: a waiting change would make all requests wait.
             let kept: Vec<_> =
                 table.with_hosts(&address, &host, |hosts| hosts.iter().copied().cloned().collect());
+
             route(&kept.iter().collect::<Vec<_>>(), &head, readings, budget)
                 .map_err(|_| SearchStopped::Exceeded)
         });
+
         Box::pin(searching).await?
     }
 
@@ -83,23 +88,29 @@ fn route(
 ) -> Result<Result<SelectedRule, ProxyRefusal>, SearchExhausted> {
     let path = edit::merged(head.uri.path());
     let mut find = |path: &str| select(hosts, path, head, budget);
+
     let chosen = match (find(&path)?, readings) {
         (chosen, PathReadings::Literal) => chosen.ok_or(NO_RULE),
         (chosen, PathReadings::All) => strictest(chosen, &path, find)?,
     };
+
     let (rule, index) = match chosen {
         Ok(chosen) => chosen,
         Err(refused) => return Ok(Err(refused)),
     };
+
     let mut groups = None;
+
     if let Some((pattern, last)) = rule.pattern_of(&rule.config.matches[index]).zip(rule.last_group) {
         let found = pattern
             .groups(&path, budget)
             .map_err(|_| SearchExhausted::of(&rule))?;
+
         let range = |part: &str| {
             let start = part.as_ptr().addr() - path.as_ptr().addr();
             start..start + part.len()
         };
+
         groups = found.map(|found| {
             (
                 path.to_string(),
@@ -109,6 +120,7 @@ fn route(
             )
         });
     }
+
     Ok(Ok(SelectedRule { rule, index, groups }))
 }
 
@@ -119,10 +131,12 @@ fn strictest(
     mut find: impl FnMut(&str) -> Result<Option<MatchedRule>, SearchExhausted>,
 ) -> Result<Result<MatchedRule, ProxyRefusal>, SearchExhausted> {
     let mut readings = edit::other_readings(path);
+
     // A pattern ignores case, and must not take `/ADMIN` from a protected `/admin`.
     let ignores_case = chosen
         .as_ref()
         .is_some_and(|(rule, index)| rule.config.matches[*index].pattern.is_some());
+
     if ignores_case && path.bytes().any(|byte| byte.is_ascii_uppercase()) {
         readings.extend(
             readings
@@ -130,10 +144,13 @@ fn strictest(
                 .map(|other| other.to_ascii_lowercase())
                 .collect::<Vec<_>>(),
         );
+
         readings.push(path.to_ascii_lowercase());
     }
+
     for (index, path) in readings.iter().enumerate() {
         let Some(other) = find(path)? else { continue };
+
         match &chosen {
             // nginx selects rules by the first reading.
             None if index == 0 => chosen = Some(other),
@@ -146,5 +163,6 @@ fn strictest(
             _ => {}
         }
     }
+
     Ok(chosen.ok_or(NO_RULE))
 }

@@ -112,6 +112,7 @@ impl ActiveRule {
         let wanted = &self.config.matches[index];
         let source = wanted.pattern.as_ref().map_or(&wanted.path, |(source, _)| source);
         spend(budget, source.len())?;
+
         let has_path = match (self.pattern_of(wanted), wanted.kind) {
             (Some(pattern), _) => pattern.matches(path, budget)?,
             (_, PathKind::Exact) => path == wanted.path,
@@ -120,6 +121,7 @@ impl ActiveRule {
                 .is_some_and(|rest| rest.is_empty() || rest.starts_with('/') || wanted.is_partial),
             (_, PathKind::Suffix) => path.ends_with(&wanted.path),
         };
+
         if !has_path
             || wanted
                 .method
@@ -128,24 +130,32 @@ impl ActiveRule {
         {
             return Ok(false);
         }
+
         for pair in &wanted.headers {
             let value = request.headers.get(&pair.name).map(|value| value.as_bytes());
+
             if !self.fits(pair, value, budget)? {
                 return Ok(false);
             }
         }
+
         let query = request.uri.query().unwrap_or_default();
+
         for pair in &wanted.query {
             // Splitting and unescaping take several steps for each byte.
             spend(budget, query.len() * 4 * STEP_BYTES)?;
+
             let value = query
                 .split('&')
                 .find_map(|given| given.strip_prefix(&pair.name)?.strip_prefix('='));
+
             let value = value.map(percent::decode_lossy);
+
             if !self.fits(pair, value.as_deref().map(str::as_bytes), budget)? {
                 return Ok(false);
             }
         }
+
         Ok(true)
     }
 
@@ -157,13 +167,17 @@ impl ActiveRule {
     ) -> Result<bool, SearchStopped> {
         spend(budget, pair.name.len() + pair.value.len())?;
         let Some(value) = value else { return Ok(false) };
+
         if !pair.is_pattern {
             return Ok(value == pair.value.as_bytes());
         }
+
         spend(budget, value.len() * STEP_BYTES)?;
+
         let Some(pattern) = self.patterns.get(&pair.value) else {
             return Ok(false);
         };
+
         pattern.matches(&String::from_utf8_lossy(value), budget)
     }
 
@@ -182,12 +196,15 @@ impl ActiveRule {
 
     pub fn by_weight(&self) -> Option<&ActiveBackend> {
         let weight = |backend: &ActiveBackend| u64::from(backend.config.weight);
+
         let point = if self.backends.len() > 1 {
             self.sequence.next_below(self.backends.iter().map(weight).sum())
         } else {
             0
         };
+
         let mut sum = 0;
+
         self.backends.iter().find(|backend| {
             sum += weight(backend);
             point < sum
@@ -202,8 +219,10 @@ impl ActiveRule {
         let Some(canary) = &self.config.canary else {
             return Ok(false);
         };
+
         let choice = |value: &[u8]| matches!(value, b"always" | b"never").then_some(value == b"always");
         let header = canary.header.as_ref().and_then(|name| headers.get(name));
+
         let by_header = match (header, &canary.header_value, &canary.header_pattern) {
             (None, ..) => None,
             (Some(value), Some(wanted), _) => (value == wanted).then_some(true),
@@ -215,6 +234,7 @@ impl ActiveRule {
             }
             (Some(value), None, None) => choice(value.as_bytes()),
         };
+
         let chosen = by_header.or_else(|| choice(edit::cookie(headers, canary.cookie.as_ref()?)?));
         Ok(chosen.unwrap_or_else(|| self.sequence.is_next_in(canary.share)))
     }
@@ -231,12 +251,15 @@ impl RuleBuilder {
         let number = COUNT.fetch_add(1, Relaxed);
         let namespace = tenant.name.to_string();
         let mut connectors = Connectors::default();
+
         let service = config
             .access
             .external
             .as_ref()
             .and_then(|external| external.backend.clone());
+
         let authenticator = service.map(|(backend, _)| connectors.backend(backend));
+
         Self {
             policy: Arc::new(ActivePolicy {
                 config,
@@ -257,11 +280,14 @@ impl RuleBuilder {
             .as_ref()
             .and_then(|auth| usable(ClientVerifier::new(auth)))
             .map(Arc::new);
+
         let is_unverified = route.client_auth.is_some() && verifier.is_none();
+
         let rules = route.rules.drain(..).map(|rule| RouteRule {
             is_closed: rule.is_closed || is_unverified,
             ..rule
         });
+
         rules
             .map(|rule| Arc::new(self.rule(rule, verifier.clone())))
             .collect()
@@ -271,31 +297,40 @@ impl RuleBuilder {
         for wanted in &mut config.matches {
             wanted.path = edit::merged(&wanted.path).into_owned();
         }
+
         let sources = config
             .matches
             .iter()
             .flat_map(RouteMatch::patterns)
             .chain(config.canary.iter().flat_map(|canary| &canary.header_pattern));
+
         let mut compiled = |source: &String| {
             self.patterns
                 .entry(source.clone())
                 .or_insert_with(|| usable(patterns::compile(source)))
                 .clone()
         };
+
         let patterns: Option<HashMap<_, _>> = sources
             .map(|source| Some((source.clone(), compiled(source)?)))
             .collect();
+
         let last_group = last_group(&config, &self.policy.config, verifier.as_deref());
+
         let exempt = || ActivePolicy {
             tenant: self.policy.tenant.clone(),
             ..ActivePolicy::default()
         };
+
         config.is_closed |= patterns.is_none();
+
         let backends = config
             .withheld
             .take()
             .unwrap_or(std::mem::take(&mut config.backends));
+
         let connectors = &mut self.connectors;
+
         let mirror = |(backend, share)| {
             (
                 Arc::new(connectors.backend(backend)),
@@ -303,7 +338,9 @@ impl RuleBuilder {
                 TrafficSplitSequence::default(),
             )
         };
+
         let mirrors = config.mirrors.drain(..).map(mirror).collect();
+
         ActiveRule {
             policy: if config.is_exempt {
                 Arc::new(exempt())
@@ -332,6 +369,7 @@ fn last_group(rule: &RouteRule, policy: &IngressPolicy, verifier: Option<&Client
     rule.matches.iter().find(|wanted| wanted.pattern.is_some())?;
     let auth = policy.access.external.as_ref();
     let page = verifier.and_then(|found| found.config.error_page.as_ref());
+
     let templates = [
         &rule.app_root,
         &policy.rewrite,
@@ -344,6 +382,7 @@ fn last_group(rule: &RouteRule, policy: &IngressPolicy, verifier: Option<&Client
     .chain(policy.redirect.iter().map(|(_, url)| url))
     .chain(auth.map(|auth| &auth.path))
     .chain(page);
+
     templates
         .filter_map(|text| template::last_group(text))
         .max()
@@ -355,9 +394,11 @@ impl Connectors {
         let Some(mut tls) = config.tls.take() else {
             return ActiveBackend { config, tls: None };
         };
+
         if let Some((host, _)) = config.external.as_ref().filter(|_| tls.name.is_empty()) {
             tls.name.clone_from(host);
         }
+
         match self
             .0
             .entry(*tls)

@@ -72,6 +72,7 @@ impl Drop for ResponseGuard {
 impl ClientStream {
     pub fn new(stream: Box<dyn ByteStream>, state: Arc<StreamState>) -> Self {
         let check = Box::pin(sleep(Duration::from_secs(SILENCE_SECONDS.into())));
+
         Self {
             stream,
             state,
@@ -86,15 +87,19 @@ impl ClientStream {
     /// Fails when the connection has been silent for too long, whichever protocol it carries.
     fn watch<T>(&mut self, context: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         self.has_moved |= polled.is_ready();
+
         while polled.is_pending() && self.check.as_mut().poll(context).is_ready() {
             if !std::mem::take(&mut self.has_moved) {
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }
+
             let seconds = self.state.silence_seconds.load(Relaxed).max(SILENCE_SECONDS);
+
             self.check
                 .as_mut()
                 .reset(Instant::now() + Duration::from_secs(seconds.into()));
         }
+
         polled
     }
 
@@ -112,6 +117,7 @@ impl AsyncRead for ClientStream {
         let room = buffer.remaining();
         let polled = Pin::new(&mut self.stream).poll_read(context, buffer);
         ready!(self.watch(context, polled))?;
+
         if buffer.remaining() == room && self.is_answering() {
             ready!(
                 self.half_closed
@@ -120,6 +126,7 @@ impl AsyncRead for ClientStream {
                     .poll(context)
             );
         }
+
         Poll::Ready(Ok(()))
     }
 }
@@ -136,9 +143,11 @@ impl AsyncWrite for ClientStream {
     ) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.stream).poll_write_vectored(context, parts);
         self.has_unflushed = true;
+
         if let (Poll::Ready(_), Some(timer)) = (&polled, &mut self.half_closed) {
             timer.as_mut().reset(Instant::now() + HALF_CLOSED_MAX);
         }
+
         self.watch(context, polled)
     }
 
@@ -148,13 +157,17 @@ impl AsyncWrite for ClientStream {
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let flushed = Pin::new(&mut self.stream).poll_flush(context);
+
         if flushed.is_pending() {
             return self.watch(context, flushed);
         }
+
         self.has_unflushed = false;
+
         if !self.is_answering() && self.half_closed.take().is_some() {
             context.waker().wake_by_ref();
         }
+
         flushed
     }
 
@@ -162,26 +175,34 @@ impl AsyncWrite for ClientStream {
         if self.discarding_until.is_none() {
             let polled = Pin::new(&mut self.stream).poll_shutdown(context);
             ready!(self.watch(context, polled))?;
+
             if !self.state.may_have_unread.load(Relaxed) && !self.state.meter.has_long_head() {
                 return Poll::Ready(Ok(()));
             }
+
             self.check.as_mut().reset(Instant::now() + DISCARDING_MAX[0]);
         }
+
         let end = *self
             .discarding_until
             .get_or_insert(Instant::now() + DISCARDING_MAX[1]);
+
         let mut room = [0; 16 << 10];
+
         while self.check.as_mut().poll(context).is_pending() && Instant::now() < end {
             let mut buffer = ReadBuf::new(&mut room);
+
             if ready!(Pin::new(&mut self.stream).poll_read(context, &mut buffer)).is_err()
                 || buffer.filled().is_empty()
             {
                 break;
             }
+
             self.check
                 .as_mut()
                 .reset(end.min(Instant::now() + DISCARDING_MAX[0]));
         }
+
         Poll::Ready(Ok(()))
     }
 }
@@ -201,6 +222,7 @@ impl<S: ByteStream> AsyncRead for ReplayedStream<S> {
         if self.ahead.is_empty() {
             return Pin::new(&mut self.stream).poll_read(context, buffer);
         }
+
         let count = self.ahead.len().min(buffer.remaining());
         buffer.put_slice(&self.ahead.split_to(count));
         Poll::Ready(Ok(()))

@@ -87,6 +87,7 @@ impl ConfigOwner {
     fn of(name: &str, config: &CompiledConfig) -> Self {
         let age = config.age.clone();
         let namespace = config.namespace().to_owned();
+
         Self {
             age,
             name: name.to_owned(),
@@ -109,6 +110,7 @@ impl AddressTable {
         } else {
             keys(address, host).find(|key| self.listeners.contains_key(*key))
         };
+
         let hosts = listener.and_then(|listener| self.rules[layer].get(listener));
         keys(address, host).filter_map(move |key| hosts?.get(key))
     }
@@ -120,17 +122,21 @@ impl AddressTable {
         let listed = |key: &str| self.certificates.get(key)?.first();
         let routed = |key: &str| self.rules[REQUESTS].get("")?.get(key)?.holder();
         let guest = |key: &str| self.rules[REQUESTS].get("")?.get(key)?.guest();
+
         let holder = specific()
             .find_map(routed)
             .or_else(|| Some(specific().find_map(listed)?.owner.namespace.as_str()))
             .or_else(|| specific().find_map(guest));
+
         let preferred = holder.or_else(|| routed("")).or_else(|| guest(""));
+
         let own = |key: &str| {
             self.named
                 .get(key)?
                 .iter()
                 .find(|entry| Some(&*entry.owner.namespace) == preferred)
         };
+
         specific()
             .find_map(|key| listed(key).or_else(|| own(key)))
             .or_else(|| {
@@ -152,6 +158,7 @@ fn keys<'a>(address: &ListenerAddress, host: &'a str) -> impl Iterator<Item = &'
         .match_indices('.')
         .map(|(at, _)| &host[at..])
         .take(if address.0 == INGRESS { 1 } else { usize::MAX });
+
     std::iter::once(host).chain(domains).chain([""])
 }
 
@@ -178,14 +185,17 @@ impl RoutingTable {
 
     fn tenant(&self, namespace: &str) -> Arc<Tenant> {
         let mut tenants = self.tenants.lock().unwrap_or_else(PoisonError::into_inner);
+
         tenants.get(namespace).and_then(Weak::upgrade).unwrap_or_else(|| {
             if tenants.len() == tenants.capacity() {
                 tenants.retain(|_, tenant| tenant.strong_count() > 0);
             }
+
             let tenant = Arc::new(Tenant {
                 name: namespace.into(),
                 ..Tenant::default()
             });
+
             tenants.insert(namespace.to_owned(), Arc::downgrade(&tenant));
             tenant
         })
@@ -199,36 +209,45 @@ impl RoutingTable {
                 limit = MATCHES_MAX,
                 "the rules of a route have too many matches, leaving them out"
             );
+
             new.routes.clear();
             new.streams.clear();
         }
+
         let owner = Arc::new(ConfigOwner::of(name, &new));
         let settings = Arc::new(new.settings);
         let mut builder = RuleBuilder::new(new.policy, self.tenant(&owner.namespace));
         let layers = [&mut new.routes, &mut new.streams].map(|routes| matches_by_place(routes, &mut builder));
+
         let certified: Vec<_> = new
             .certificates
             .iter()
             .filter_map(|given| Some((given, certificates::certified(&given.pair).ok()?)))
             .collect();
+
         let mut tables = self.write();
         remove_listeners(&mut tables, name, old);
+
         for listener in new.listeners {
             let table = tables.entry(listener.address).or_default();
             table.listeners.insert(key(&listener.host), listener.is_tls);
             table.settings = settings.clone();
         }
+
         for (given, value) in certified {
             for (hosts, is_listed) in [(&given.hosts, true), (&given.names, false)] {
                 for host in hosts {
                     let table = tables.entry(given.address.clone()).or_default();
+
                     let all = if is_listed {
                         &mut table.certificates
                     } else {
                         &mut table.named
                     };
+
                     let entries = all.entry(key(host)).or_default();
                     let at = entries.partition_point(|entry| entry.owner <= owner);
+
                     entries.insert(
                         at,
                         OwnedEntry {
@@ -239,6 +258,7 @@ impl RoutingTable {
                 }
             }
         }
+
         self.replace_rules(
             tables,
             (old, &owner),
@@ -257,11 +277,13 @@ impl RoutingTable {
     ) {
         let former = ConfigOwner::of(&owner.name, old);
         let mut entries = 0;
+
         for (layer, (new, old)) in layers.into_iter().zip([&old.routes, &old.streams]).enumerate() {
             let stale: Vec<_> = places(old)
                 .into_iter()
                 .filter(|place| !new.contains_key(place))
                 .collect();
+
             for ((address, listener, host), matches) in new
                 .into_iter()
                 .chain(stale.into_iter().map(|place| (place, Vec::new())))
@@ -272,14 +294,18 @@ impl RoutingTable {
                     tables = self.write();
                     entries = 0;
                 }
+
                 tables.entry(address.clone()).or_default();
+
                 change_address(&mut tables, address, |table| {
                     let hosts = table.rules[layer].entry(key(listener)).or_default();
                     let rules = Arc::make_mut(hosts.entry(key(host)).or_default());
                     entries += rules.remove(&former) + matches.len();
+
                     if !matches.is_empty() {
                         rules.insert(owner, matches, !contested.contains(host));
                     }
+
                     prune(hosts, &key(host), |rules| rules.is_empty());
                     prune(&mut table.rules[layer], &key(listener), |hosts| hosts.is_empty());
                 });
@@ -290,11 +316,13 @@ impl RoutingTable {
     /// The number of entries for rules, and for certificates.
     pub fn size(&self) -> (usize, usize) {
         let tables = self.read();
+
         let rules = tables
             .values()
             .flat_map(|table| &table.rules)
             .flat_map(HashMap::values)
             .flat_map(HashMap::values);
+
         (
             rules.map(|rules| rules.size()).sum(),
             tables
@@ -333,9 +361,11 @@ impl RoutingTable {
     pub fn is_secured(&self, host: &str, namespace: &str) -> bool {
         static HTTPS: LazyLock<ListenerAddress> = LazyLock::new(|| (INGRESS.to_owned(), 443));
         let tables = self.read();
+
         let first = tables
             .get(&*HTTPS)
             .and_then(|table| table.certificates.get(host)?.first());
+
         first.is_some_and(|entry| entry.owner.namespace == namespace)
     }
 
@@ -354,11 +384,13 @@ impl RoutingTable {
         let tables = self.read();
         let table = tables.get(address)?;
         let (rule, _) = table.hosts(STREAMS, address, host).next()?.first()?;
+
         let names = |layer: usize| {
             table.rules[layer]
                 .get("")
                 .is_some_and(|hosts| hosts.contains_key(host))
         };
+
         (address.0 != INGRESS || names(STREAMS) || !names(REQUESTS)).then(|| rule.clone())
     }
 
@@ -370,6 +402,7 @@ impl RoutingTable {
         read: impl FnOnce(&[&Arc<HostRules>]) -> T,
     ) -> T {
         let tables = self.read();
+
         read(
             &tables
                 .get(address)
@@ -389,15 +422,19 @@ pub fn select(
 ) -> Result<Option<MatchedRule>, SearchExhausted> {
     let mut fallback = None;
     let mut keeper = None;
+
     for rules in hosts {
         keeper = keeper.or(rules.keeper());
+
         if let Some(found) = rules.find(keeper, (path, request), budget)? {
             return Ok(Some(found.clone()));
         }
+
         if fallback.is_none() {
             fallback = rules.fallback(keeper, budget)?;
         }
     }
+
     Ok(fallback.cloned())
 }
 
@@ -407,11 +444,14 @@ fn matches_by_place<'a>(
     builder: &mut RuleBuilder,
 ) -> BTreeMap<RouteKey<'a>, Vec<MatchedRule>> {
     let mut found = BTreeMap::<_, Vec<_>>::new();
+
     for route in routes {
         let rules = builder.rules(route);
+
         let matches = rules
             .iter()
             .flat_map(|rule| (0..rule.config.matches.len()).map(|index| (rule.clone(), index)));
+
         for (listener, host) in route.places.iter().filter(|_| !rules.is_empty()) {
             found
                 .entry((&listener.address, listener.host.as_str(), host.as_str()))
@@ -419,12 +459,14 @@ fn matches_by_place<'a>(
                 .extend(matches.clone());
         }
     }
+
     found
 }
 
 /// The addresses, listeners and hosts of routes. Each comes once, because thousands of routes can have the same.
 fn places(routes: &[RouteConfig]) -> BTreeSet<RouteKey<'_>> {
     let places = routes.iter().flat_map(|route| &route.places);
+
     places
         .map(|(listener, host)| (&listener.address, listener.host.as_str(), host.as_str()))
         .collect()
@@ -438,6 +480,7 @@ fn change_address(
 ) {
     prune(tables, address, |table| {
         change(table);
+
         table.listeners.is_empty()
             && table.certificates.is_empty()
             && table.named.is_empty()
@@ -450,6 +493,7 @@ fn remove_listeners(tables: &mut AddressTables, name: &str, old: &CompiledConfig
     for listener in &old.listeners {
         change_address(tables, &listener.address, |table| table.listeners.clear());
     }
+
     for certificate in &old.certificates {
         change_address(tables, &certificate.address, |table| {
             for (hosts, all) in [

@@ -32,19 +32,24 @@ async fn backend(mut request: Request<Incoming>) -> Result<Response<Incoming>, I
         request.headers()
     )
     .replace('"', "");
+
     if request.uri().path() == "/slow" {
         std::future::pending::<()>().await;
     }
+
     let upgrade = hyper::upgrade::on(&mut request);
+
     let status = if request.headers().contains_key("upgrade") {
         101
     } else {
         200
     };
+
     tokio::spawn(async move {
         let (mut from, mut to) = tokio::io::split(TokioIo::new(upgrade.await.ok()?));
         tokio::io::copy(&mut from, &mut to).await.ok()
     });
+
     Ok(Response::builder()
         .status(status)
         .header("seen", seen)
@@ -56,10 +61,13 @@ async fn backend(mut request: Request<Incoming>) -> Result<Response<Incoming>, I
 async fn start() -> SocketAddr {
     let (front, back) =
         tokio::try_join!(TcpListener::bind("127.0.0.1:0"), TcpListener::bind("127.0.0.1:0")).expect("ports");
+
     let [address, behind] = [&front, &back].map(|listener| listener.local_addr().expect("an address"));
+
     tokio::spawn(async move {
         while let Ok((stream, _)) = back.accept().await {
             let builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
+
             tokio::spawn(
                 builder
                     .serve_connection_with_upgrades(TokioIo::new(stream), hyper::service::service_fn(backend))
@@ -67,11 +75,13 @@ async fn start() -> SocketAddr {
             );
         }
     });
+
     let rule = |kind: &str, path: &str, service: &str, mut rest: Value| {
         rest["matches"] = json!([{"kind": kind, "path": path}]);
         rest["backends"] = json!([{"service": "a/unused", "weight": 0}, {"service": service, "weight": 1}]);
         rest
     };
+
     let rules = [
         rule("Prefix", "/app", "a/web", json!({})),
         rule("Exact", "/app/empty", "a/empty", json!({})),
@@ -90,31 +100,38 @@ async fn start() -> SocketAddr {
             json!({"rewrite": {"path": {"replacePrefixMatch": "/"}}, "request_headers": {"set": [{"name": "A", "value": "b"}]}}),
         ),
     ];
+
     let proxy = Arc::new(IngressProxy::new(Arc::default(), false));
     let listener = json!({"door": ["gateway", 80]});
+
     let config =
         json!({"listeners": [listener], "routes": [{"places": [[listener, "*.example"]], "rules": rules}]});
+
     proxy.table.replace(
         "part",
         &CompiledConfig::default(),
         json_tree::from_value(config).expect("a part"),
     );
+
     let slice = json!({
         "metadata": {"namespace": "a", "labels": {"kubernetes.io/service-name": "web"}},
         "ports": [{"port": behind.port()}],
         "endpoints": [{"addresses": ["127.0.0.1"]}, {"addresses": ["127.0.0.2"]}],
     });
+
     proxy.endpoints.replace(
         None,
         Some(&json_tree::from_value(slice).expect("a slice")),
         &[address.ip()],
     );
+
     tokio::spawn(accept::serve(
         front,
         netproxy::model::OpenRanges::default(),
         (proxy, start_workers().await),
         ("gateway".to_owned(), 80),
     ));
+
     address
 }
 
@@ -124,17 +141,21 @@ async fn ask(stream: &mut TcpStream, path: &str, host_and_headers: &str) -> Stri
         "GET {path} HTTP/1.1\r\nhost: {}\r\n\r\n",
         host_and_headers.replace('|', "\r\n")
     );
+
     stream.write_all(request.as_bytes()).await.expect("sends");
     let mut head = String::new();
+
     while !head.ends_with("\r\n\r\n") {
         head.push(stream.read_u8().await.expect("a response").into());
     }
+
     head
 }
 
 #[tokio::test]
 async fn requests_follow_the_rules() {
     let address = start().await;
+
     for (path, headers, right) in [
         ("/app?a=%2e", "A.b.Example.:80", "Seen: HTTP/1.1 /app?a=%2e {"),
         (
@@ -172,6 +193,7 @@ async fn requests_follow_the_rules() {
             headers,
         )
         .await;
+
         assert!(head.contains(right), "{path} {headers}: {head}");
     }
 }
@@ -179,16 +201,19 @@ async fn requests_follow_the_rules() {
 #[tokio::test]
 async fn a_websocket_carries_bytes_in_both_directions() {
     let mut stream = TcpStream::connect(start().await).await.expect("connects");
+
     let head = ask(
         &mut stream,
         "/app",
         "a.example|connection: keep-alive, Upgrade|upgrade: WebSocket",
     )
     .await;
+
     assert!(
         head.starts_with("HTTP/1.1 101") && head.contains("Upgrade: WebSocket\r"),
         "{head}"
     );
+
     stream.write_u64(7).await.expect("sends");
     assert_eq!(stream.read_u64().await.ok(), Some(7));
 }
@@ -196,15 +221,19 @@ async fn a_websocket_carries_bytes_in_both_directions() {
 #[tokio::test]
 async fn grpc_keeps_its_authority_and_its_trailers() {
     let stream = TokioIo::new(TcpStream::connect(start().await).await.expect("connects"));
+
     let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream)
         .await
         .expect("HTTP/2");
+
     tokio::spawn(connection);
     let trailers = http::HeaderMap::from_iter([(http::HeaderName::from_static("grpc-status"), 5.into())]);
+
     let mut call = |url: &str| {
         let body = "message"
             .to_owned()
             .with_trailers(std::future::ready(Some(Ok(trailers.clone()))));
+
         sender.send_request(
             Request::post(url)
                 .header("content-type", "application/grpc")
@@ -212,16 +241,20 @@ async fn grpc_keeps_its_authority_and_its_trailers() {
                 .expect("valid"),
         )
     };
+
     let response = call("http://a.example/app/Call").await.expect("a response");
+
     assert!(
         response.headers()["seen"]
             .as_bytes()
             .starts_with(b"HTTP/2.0 http://a.example/app/Call")
     );
+
     assert_eq!(
         response.into_body().collect().await.expect("a body").trailers(),
         Some(&trailers)
     );
+
     assert_eq!(
         call("http://a.example/other")
             .await

@@ -29,16 +29,20 @@ impl ProxyWorkers {
     pub async fn start() -> io::Result<Self> {
         let ended = CancellationToken::new();
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
+
         let mut workers = Self {
             all: Vec::new(),
             _running: ended.clone().drop_guard(),
         };
+
         let threads = cores.div_ceil(2).min(THREADS_MAX);
         let kept_max = listener::share_of_files(KEPT_MAX, 8 * threads);
+
         for _ in 0..threads {
             let pool = BackendConnectionPool::new(kept_max);
             let (started, handle) = tokio::sync::oneshot::channel();
             let sweeping = ended.clone().run_until_cancelled_owned(sweep(pool.clone()));
+
             std::thread::Builder::new()
                 .name("ingress".to_owned())
                 .spawn(move || match Builder::new_current_thread().enable_all().build() {
@@ -48,11 +52,13 @@ impl ProxyWorkers {
                     }
                     Err(error) => drop(started.send(Err(error))),
                 })?;
+
             workers.all.push(Arc::new(ProxyWorker {
                 runtime: handle.await.map_err(io::Error::other)??,
                 pool,
             }));
         }
+
         Ok(workers)
     }
 

@@ -15,6 +15,7 @@ pub fn base(networks: &ClusterNetworks) -> String {
         "add table {ip} {TABLE}\ndelete table {ip} {TABLE}\n",
         ip = syntax.ip
     );
+
     script.push_str(&networks.pod_definitions());
     script.push_str(&sets(&syntax, &address_definitions(networks)));
     script.push_str(&services(&syntax, &has_node_ports));
@@ -26,6 +27,7 @@ pub fn base(networks: &ClusterNetworks) -> String {
 
 fn sets(FamilySyntax { ip, address, .. }: &FamilySyntax, of_foreign_addresses: &str) -> String {
     let socket = format!("{address} . inet_proto . inet_service");
+
     format!(
         "table {ip} {TABLE} {{
   comment \"Kubernetes services\"
@@ -68,6 +70,7 @@ fn services(FamilySyntax { ip, .. }: &FamilySyntax, has_node_ports: &str) -> Str
 /// inside of a tunnel's packet would inherit it.
 fn around_ipvs(FamilySyntax { ip, .. }: &FamilySyntax, pods: &str) -> String {
     let to = format!("{ip} daddr . meta l4proto . th dport");
+
     format!(
         "table {ip} {TABLE} {{
   chain unserved {{

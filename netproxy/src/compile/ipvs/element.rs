@@ -36,6 +36,7 @@ impl SetElement {
                 vec![NftField::Protocol(protocol), NftField::Port(port)],
             )
         };
+
         let (set, address, mut key) = match self {
             Self::Cluster(address) => ("cluster-ips", address, Vec::new()),
             Self::Service(address) => ("own-ips", address, Vec::new()),
@@ -44,7 +45,9 @@ impl SetElement {
             Self::Silent(socket) => of_socket("silent", socket),
             Self::SilentOutside(socket) => of_socket("silent-outside", socket),
         };
+
         key.insert(0, NftField::Address(address));
+
         ElementChange {
             family: IpFamily::of(address),
             is_added,

@@ -74,35 +74,44 @@ impl IpvsLedger {
     pub fn new(found: InstalledObjects, wanted: &[(ServiceId, IpvsObjects)]) -> (Self, Vec<IpvsCommand>) {
         let mut ledger = Self::default();
         let mut whole = IpvsObjects::default();
+
         for (service, objects) in wanted {
             ledger.count(service, objects, &mut whole);
         }
+
         let mut existing = IpvsObjects {
             addresses: found.addresses,
             ..IpvsObjects::default()
         };
+
         for (key, (server, mut draining)) in found.servers {
             draining.retain(|backend| !server.backends.contains(backend));
+
             if whole.servers.contains_key(&key) && !draining.is_empty() {
                 ledger.draining.insert(key, draining);
             }
+
             existing.servers.insert(key, server);
         }
+
         assert_eq!(
             ledger.owners.len(),
             whole.servers.len(),
             "every virtual server has one owner"
         );
+
         assert_eq!(
             ledger.addresses.len(),
             whole.addresses.len(),
             "every address has users"
         );
+
         assert_eq!(
             ledger.elements.len(),
             whole.elements.len(),
             "every set element has users"
         );
+
         let commands = ledger.commands(&existing, &whole);
         (ledger, commands)
     }
@@ -115,10 +124,12 @@ impl IpvsLedger {
                 whole.servers.insert(*key, server.clone());
             }
         }
+
         for address in &objects.addresses {
             *self.addresses.entry(*address).or_default() += 1;
             whole.addresses.insert(*address);
         }
+
         for element in &objects.elements {
             *self.elements.entry(*element).or_default() += 1;
             whole.elements.insert(*element);
@@ -129,6 +140,7 @@ impl IpvsLedger {
     pub fn change(&mut self, service: &ServiceId, old: &IpvsObjects, new: &IpvsObjects) -> Vec<IpvsCommand> {
         let mut from = IpvsObjects::default();
         let mut to = IpvsObjects::default();
+
         // Of several Services that want the same address and port, the first one owns the virtual server. Another one
         // gets it at its own next change after the owner has released it.
         for (key, server) in old
@@ -138,9 +150,11 @@ impl IpvsLedger {
         {
             from.servers.insert(*key, server.clone());
         }
+
         for key in from.servers.keys() {
             self.owners.remove(key);
         }
+
         for (key, server) in new
             .servers
             .iter()
@@ -148,8 +162,10 @@ impl IpvsLedger {
         {
             to.servers.insert(*key, server.clone());
         }
+
         self.owners
             .extend(to.servers.keys().map(|key| (*key, service.clone())));
+
         (to.addresses, from.addresses) = recount(&mut self.addresses, &old.addresses, &new.addresses);
         (to.elements, from.elements) = recount(&mut self.elements, &old.elements, &new.elements);
         self.commands(&from, &to)
@@ -165,11 +181,14 @@ impl IpvsLedger {
         let Some(draining) = self.draining.get_mut(&key) else {
             return Vec::new();
         };
+
         let ended: Vec<SocketAddr> = draining.intersection(backends).copied().collect();
         draining.retain(|backend| !backends.contains(backend));
+
         if draining.is_empty() {
             self.draining.remove(&key);
         }
+
         ended
             .into_iter()
             .map(|backend| IpvsCommand::RemoveBackend(key, backend))
@@ -178,12 +197,14 @@ impl IpvsLedger {
 
     fn commands(&mut self, from: &IpvsObjects, to: &IpvsObjects) -> Vec<IpvsCommand> {
         let mut commands = Vec::new();
+
         commands.extend(
             to.elements
                 .difference(&from.elements)
                 .copied()
                 .map(IpvsCommand::AddElement),
         );
+
         for (key, server) in &to.servers {
             match from.servers.get(key) {
                 None => commands.push(IpvsCommand::AddServer(*key, server.clone())),
@@ -192,7 +213,9 @@ impl IpvsLedger {
                 }
                 Some(_) => {}
             }
+
             let no_server = VirtualServer::default();
+
             self.backends(
                 &mut commands,
                 *key,
@@ -200,32 +223,38 @@ impl IpvsLedger {
                 server,
             );
         }
+
         commands.extend(
             to.addresses
                 .difference(&from.addresses)
                 .copied()
                 .map(IpvsCommand::AddAddress),
         );
+
         commands.extend(
             from.addresses
                 .difference(&to.addresses)
                 .copied()
                 .map(IpvsCommand::RemoveAddress),
         );
+
         for key in from.servers.keys().filter(|key| !to.servers.contains_key(key)) {
             assert!(
                 !self.owners.contains_key(key),
                 "a virtual server is removed only if no Service owns it"
             );
+
             self.draining.remove(key);
             commands.push(IpvsCommand::RemoveServer(*key));
         }
+
         commands.extend(
             from.elements
                 .difference(&to.elements)
                 .copied()
                 .map(IpvsCommand::RemoveElement),
         );
+
         commands
     }
 
@@ -240,7 +269,9 @@ impl IpvsLedger {
             self.owners.contains_key(&key),
             "a virtual server that has backends is owned by a Service"
         );
+
         let draining = self.draining.entry(key).or_default();
+
         for backend in new.backends.difference(&old.backends) {
             commands.push(if draining.remove(backend) {
                 IpvsCommand::ReviveBackend(key, *backend)
@@ -248,6 +279,7 @@ impl IpvsLedger {
                 IpvsCommand::AddBackend(key, *backend)
             });
         }
+
         for backend in old.backends.difference(&new.backends) {
             // Only TCP connections have an end to wait for. The next datagram of a UDP flow must go to another backend.
             commands.push(if key.protocol == Protocol::Tcp {
@@ -257,10 +289,12 @@ impl IpvsLedger {
                 IpvsCommand::RemoveBackend(key, *backend)
             });
         }
+
         assert!(
             draining.is_disjoint(&new.backends),
             "a backend that is being drained gets no new connections"
         );
+
         if draining.is_empty() {
             self.draining.remove(&key);
         }
@@ -276,23 +310,29 @@ fn recount<T: Ord + Copy>(
 ) -> (BTreeSet<T>, BTreeSet<T>) {
     let mut added = BTreeSet::new();
     let mut removed = BTreeSet::new();
+
     for object in new.difference(old) {
         let count = counts.entry(*object).or_default();
         *count += 1;
+
         if *count == 1 {
             added.insert(*object);
         }
     }
+
     for object in old.difference(new) {
         let count = counts
             .get_mut(object)
             .expect("an object is counted while a Service needs it");
+
         *count -= 1;
+
         if *count == 0 {
             counts.remove(object);
             removed.insert(*object);
         }
     }
+
     (added, removed)
 }
 

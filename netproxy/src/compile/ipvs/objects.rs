@@ -39,6 +39,7 @@ pub struct IpvsObjects {
 /// Compiles the frontends of one Service on a node with the addresses `node`.
 pub fn objects(frontends: &[Frontend], node: &BTreeSet<IpAddr>) -> IpvsObjects {
     let mut objects = IpvsObjects::default();
+
     for frontend in frontends {
         IpvsCompiler {
             frontend,
@@ -47,6 +48,7 @@ pub fn objects(frontends: &[Frontend], node: &BTreeSet<IpAddr>) -> IpvsObjects {
         }
         .compile();
     }
+
     objects
 }
 
@@ -66,17 +68,21 @@ impl IpvsCompiler<'_> {
             port,
             ..
         } = self.frontend;
+
         for address in cluster {
             self.add_address(*address);
             self.objects.elements.insert(SetElement::Cluster(*address));
             self.serve(*address, port.port, internal, SetElement::Silent);
         }
+
         for address in announced {
             self.add_address(*address);
             self.serve_outside(*address, port.port);
         }
+
         if let Some(node_port) = port.node_port {
             let family = self.frontend.family;
+
             for address in self
                 .node
                 .iter()
@@ -85,6 +91,7 @@ impl IpvsCompiler<'_> {
                 self.serve_outside(*address, node_port);
             }
         }
+
         for backends in [internal, outside] {
             if let FrontendBackends::To(backends) = backends {
                 let loops = backends.iter().map(|backend| SetElement::Loop(backend.ip()));
@@ -106,6 +113,7 @@ impl IpvsCompiler<'_> {
                 port,
             )));
         }
+
         self.serve(address, port, &self.frontend.outside, SetElement::SilentOutside);
     }
 
@@ -119,10 +127,12 @@ impl IpvsCompiler<'_> {
         silent: fn((IpAddr, Protocol, u16)) -> SetElement,
     ) {
         let protocol = self.frontend.port.protocol;
+
         let mut server = VirtualServer {
             affinity: self.frontend.affinity,
             backends: BTreeSet::new(),
         };
+
         match backends {
             FrontendBackends::To(to) => server.backends.extend(to),
             FrontendBackends::Reject => {}
@@ -130,10 +140,12 @@ impl IpvsCompiler<'_> {
                 self.objects.elements.insert(silent((address, protocol, port)));
             }
         }
+
         let key = VirtualServerKey {
             protocol,
             address: SocketAddr::new(address, port),
         };
+
         self.objects.servers.insert(key, server);
     }
 }

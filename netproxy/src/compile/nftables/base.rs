@@ -35,6 +35,7 @@ impl ClusterNetworks {
     pub fn has_node_ports(&self) -> String {
         let FamilySyntax { ip, loopback, .. } = syntax(self.family);
         let local = format!("fib daddr type local {ip} daddr != {loopback}");
+
         match self.node_ports.of(self.family) {
             None => local,
             // A set cannot be empty, so the condition contradicts itself instead.
@@ -60,8 +61,10 @@ impl ClusterNetworks {
         if !self.has_foreign_pods {
             return String::new();
         }
+
         let FamilySyntax { ip, address, .. } = syntax(self.family);
         let range = &self.pods;
+
         format!(
             "table {ip} {TABLE} {{\n  comment \"Kubernetes services\"\n  set {POD_SET} {{ type {address}; flags interval; elements = {{ {range} }}; }}\n}}\n"
         )
@@ -159,6 +162,7 @@ fn definitions(networks: &ClusterNetworks, kind: &str, key: &str, key_type: &str
     for set in ["external", "rejected", "dropped"] {
         let _ = writeln!(text, "  set {set}-{kind} {{ type {key_type}; }}");
     }
+
     text
 }
 
@@ -171,8 +175,10 @@ pub fn base(networks: &ClusterNetworks) -> String {
     let port = "meta l4proto . th dport";
     let pods = networks.pod_match();
     let local = format!("{} {ip} daddr != @{ANNOUNCED}", networks.has_node_ports());
+
     let shared = address_definitions(networks)
         + &definitions(networks, "nodeports", port, "inet_proto . inet_service");
+
     let _ = write!(
         script,
         "table {ip} {TABLE} {{
@@ -225,5 +231,6 @@ pub fn base(networks: &ClusterNetworks) -> String {
 }}
 "
     );
+
     script + &prerouting(networks, &local) + &loopback_guard(&syntax(networks.family))
 }

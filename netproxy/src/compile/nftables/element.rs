@@ -45,6 +45,7 @@ impl NftElement {
 /// Fields as the kernel stores them: each is padded to a multiple of four bytes.
 pub fn bytes(fields: &[NftField]) -> Vec<u8> {
     let mut bytes = Vec::new();
+
     for field in fields {
         match field {
             NftField::Address(IpAddr::V4(address)) => bytes.extend(address.octets()),
@@ -53,8 +54,10 @@ pub fn bytes(fields: &[NftField]) -> Vec<u8> {
             NftField::Port(port) => bytes.extend(port.to_be_bytes()),
             NftField::Slot(slot) => bytes.extend(slot.to_ne_bytes()),
         }
+
         bytes.resize(bytes.len().next_multiple_of(4), 0);
     }
+
     bytes
 }
 
@@ -65,6 +68,7 @@ impl fmt::Display for NftElement {
             if index > 0 {
                 out.write_str(if index == self.key.len() { " : " } else { " . " })?;
             }
+
             match field {
                 NftField::Address(address) => address.fmt(out),
                 // For a name, `nft` would read /etc/protocols each time.
@@ -73,6 +77,7 @@ impl fmt::Display for NftElement {
                 NftField::Slot(slot) => slot.fmt(out),
             }?;
         }
+
         Ok(())
     }
 }

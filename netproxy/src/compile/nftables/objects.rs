@@ -20,6 +20,7 @@ const NAME_MAX: usize = 120;
 /// Compiles those frontends of one Service that belong to the address family of `networks`.
 pub fn table_objects(frontends: &[Frontend], networks: &ClusterNetworks) -> TableObjects {
     let mut objects = TableObjects::default();
+
     for frontend in frontends
         .iter()
         .filter(|frontend| frontend.family == networks.family)
@@ -31,6 +32,7 @@ pub fn table_objects(frontends: &[Frontend], networks: &ClusterNetworks) -> Tabl
         }
         .compile();
     }
+
     objects
 }
 
@@ -48,6 +50,7 @@ pub fn ipvs_exceptions(frontends: &[Frontend], networks: &ClusterNetworks) -> Ta
             networks,
             objects: &mut objects,
         };
+
         let node_port = frontend.port.node_port;
         let has_virtual_servers = node_port.is_some() || !frontend.announced.is_empty();
 
@@ -86,11 +89,13 @@ impl NftCompiler<'_> {
                 .elements
                 .insert(NftElement::of(CLUSTER_IPS, &[NftField::Address(*address)]));
         }
+
         for address in &self.frontend.announced {
             self.objects
                 .elements
                 .insert(NftElement::of(ANNOUNCED, &[NftField::Address(*address)]));
         }
+
         self.inside();
         self.outside(&self.frontend.external, self.frontend.port.node_port);
         self.pods_of_other_nodes();
@@ -100,20 +105,24 @@ impl NftCompiler<'_> {
     fn inside(&mut self) {
         let chain = self.name("service");
         let entries = self.entries(&self.frontend.cluster, None);
+
         match &self.frontend.internal {
             FrontendBackends::To(backends) if self.fits_slots(&entries, backends) => {
                 self.fill_slots(&entries, backends)
             }
             FrontendBackends::To(backends) => {
                 let mut rules = Vec::new();
+
                 for address in &self.frontend.cluster {
                     self.verdict("service-ips", self.key(*address), format!("goto {chain}"));
                     let ip = syntax(self.frontend.family).ip;
                     let pods = self.networks.pod_match();
+
                     rules.push(format!(
                         "{ip} daddr {address} {ip} saddr != {pods} jump mark-for-masquerade"
                     ));
                 }
+
                 rules.extend(self.balance(backends));
                 self.objects.chains.insert(chain, rules);
             }
@@ -124,6 +133,7 @@ impl NftCompiler<'_> {
 
     fn outside(&mut self, addresses: &[IpAddr], node_port: Option<u16>) {
         let entries = self.entries(addresses, node_port);
+
         if entries.is_empty() {
             return;
         }
@@ -153,9 +163,11 @@ impl NftCompiler<'_> {
     fn entries(&self, addresses: &[IpAddr], node_port: Option<u16>) -> Vec<FrontendSetKey> {
         let protocol = NftField::Protocol(self.frontend.port.protocol);
         let port = NftField::Port(self.frontend.port.port);
+
         let addresses = addresses
             .iter()
             .map(|address| ("ips", vec![NftField::Address(*address), protocol, port]));
+
         addresses
             .chain(node_port.map(|port| ("nodeports", vec![protocol, NftField::Port(port)])))
             .collect()
@@ -176,11 +188,13 @@ impl NftCompiler<'_> {
 
     fn fill_slots(&mut self, entries: &[FrontendSetKey], backends: &[SocketAddr]) {
         let elements = &mut self.objects.elements;
+
         elements.extend(
             entries
                 .iter()
                 .flat_map(|(kind, key)| slots::elements(kind, key, backends)),
         );
+
         elements.extend(
             backends
                 .iter()
@@ -191,9 +205,11 @@ impl NftCompiler<'_> {
     /// Sends the packets for these addresses and this node port to a chain.
     fn map_to(&mut self, chain: &str, addresses: &[IpAddr], node_port: Option<u16>) {
         let verdict = format!("goto {chain}");
+
         for address in addresses {
             self.verdict("service-ips", self.key(*address), verdict.clone());
         }
+
         if let Some(port) = node_port {
             self.verdict(
                 "service-nodeports",
@@ -208,9 +224,11 @@ impl NftCompiler<'_> {
     /// another source address.
     fn pods_of_other_nodes(&mut self) {
         let frontend = self.frontend;
+
         let FrontendBackends::To(all) = &frontend.anywhere else {
             return;
         };
+
         if frontend.outside == frontend.anywhere {
             return;
         }
@@ -221,6 +239,7 @@ impl NftCompiler<'_> {
                 [vec!["jump mark-for-masquerade".to_owned()], self.balance(all)].concat()
             }
         };
+
         let chain = self.name("remote");
         let verdict = format!("goto {chain}");
         self.objects.chains.insert(chain, rules);
@@ -228,6 +247,7 @@ impl NftCompiler<'_> {
         for address in frontend.foreign() {
             self.verdict("remote-ips", self.key(address), verdict.clone());
         }
+
         if let Some(port) = frontend.port.node_port {
             self.verdict(
                 "remote-nodeports",
@@ -242,15 +262,19 @@ impl NftCompiler<'_> {
         let frontend = self.frontend;
         let Some(guard) = &frontend.guard else { return };
         let ip = syntax(self.frontend.family).ip;
+
         let allowed = guard
             .sources
             .iter()
             .map(|range| format!("{ip} saddr {range} return"));
+
         let rules = allowed.chain(["goto drop-chain".to_owned()]).collect();
         let chain = self.name("guard");
+
         for address in &guard.addresses {
             self.verdict("guarded-ips", self.key(*address), format!("goto {chain}"));
         }
+
         self.objects.chains.insert(chain, rules);
     }
 
@@ -259,14 +283,17 @@ impl NftCompiler<'_> {
     /// node are used; pods and this node itself still use all backends.
     fn external_chain(&mut self, kind: &str, backends: &[SocketAddr]) -> String {
         let mut rules = Vec::new();
+
         if self.frontend.external_local {
             rules.extend(self.inside_clients_rules());
         } else {
             rules.push("jump mark-for-masquerade".to_owned());
         }
+
         if !backends.is_empty() {
             rules.extend(self.balance(backends));
         }
+
         let chain = self.name(kind);
         self.objects.chains.insert(chain.clone(), rules);
         chain
@@ -276,10 +303,12 @@ impl NftCompiler<'_> {
         let FrontendBackends::To(backends) = &self.frontend.anywhere else {
             return Vec::new();
         };
+
         let rules = self.balance(backends);
         let chain = self.name("anywhere");
         self.objects.chains.insert(chain.clone(), rules);
         let ip = syntax(self.frontend.family).ip;
+
         vec![
             format!("{ip} saddr {} goto {chain}", self.networks.pod_match()),
             "fib saddr type local jump mark-for-masquerade".to_owned(),
@@ -292,45 +321,56 @@ impl NftCompiler<'_> {
         let ip = syntax(self.frontend.family).ip;
         let mut rules = Vec::new();
         let mut choices = Vec::new();
+
         for (number, backend) in backends.iter().enumerate() {
             let chain = self.endpoint(*backend);
+
             if self.frontend.affinity.is_some() {
                 rules.push(format!(
                     "{ip} saddr @{} goto {chain}",
                     self.affinity_set(*backend)
                 ));
             }
+
             choices.push(format!("{number} : goto {chain}"));
         }
+
         rules.push(format!(
             "numgen random mod {} vmap {{ {} }}",
             backends.len(),
             choices.join(", ")
         ));
+
         rules
     }
 
     fn endpoint(&mut self, backend: SocketAddr) -> String {
         let family = syntax(self.frontend.family);
+
         let mut rules = vec![format!(
             "{} saddr {} jump mark-for-masquerade",
             family.ip,
             backend.ip()
         )];
+
         if let Some(affinity) = self.frontend.affinity {
             let set = self.affinity_set(backend);
+
             let definition = format!(
                 "type {}; flags dynamic,timeout; timeout {}s;",
                 family.address,
                 affinity.as_secs()
             );
+
             self.objects.sets.insert(set.clone(), definition);
             rules.push(format!("update @{set} {{ {} saddr }}", family.ip));
         }
+
         rules.push(format!(
             "meta l4proto {} dnat to {backend}",
             self.frontend.port.protocol.name()
         ));
+
         let chain = self.name(&format!("endpoint/{}/{}", backend.ip(), backend.port()));
         self.objects.chains.insert(chain.clone(), rules);
         chain
@@ -357,6 +397,7 @@ impl NftCompiler<'_> {
     /// Returns the name of one of this port's objects: readable, unique, and within the kernel's limit.
     fn name(&self, kind: &str) -> String {
         let Frontend { service, port, .. } = self.frontend;
+
         let readable = format!(
             "{}/{}/{}/{}",
             service.namespace,
@@ -364,17 +405,20 @@ impl NftCompiler<'_> {
             port.protocol.name(),
             port.name
         );
+
         let kind = if self.frontend.family == IpFamily::V6 {
             kind.replace(':', "_")
         } else {
             kind.to_owned()
         };
+
         // The hash distinguishes names that are equal after truncation, and names whose parts contain a slash.
         let mut name = format!(
             "{}-{:08x}-{readable}",
             kind.replace('/', "_"),
             fingerprint(&format!("{readable}/{}", port.port))
         );
+
         name.truncate(NAME_MAX);
         name
     }

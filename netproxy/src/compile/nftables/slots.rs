@@ -17,22 +17,28 @@ const DRAWS: usize = 8;
 pub fn definitions(ip: &str, kind: &str, key: &str) -> String {
     let mut text =
         format!("  map {kind}-backends {{ typeof {key} . numgen random mod 1 : {ip} daddr . th dport; }}\n");
+
     let draw = |slots: usize| {
         format!("    dnat {ip} addr . port to {key} . numgen random mod {slots} map @{kind}-backends\n")
     };
+
     let mut select = String::new();
+
     for slots in (0..=SLOTS_MAX.ilog2()).map(|power| 1_usize << power) {
         let draws = if slots <= 2 {
             draw(slots)
         } else {
             draw(slots).repeat(DRAWS) + &draw(slots / 2)
         };
+
         let _ = writeln!(
             text,
             "  set {kind}-up-to-{slots} {{ typeof {key}; }}\n  chain {kind}-draw-{slots} {{\n{draws}  }}"
         );
+
         let _ = writeln!(select, "    {key} @{kind}-up-to-{slots} goto {kind}-draw-{slots}");
     }
+
     format!("{text}  chain select-{kind} {{\n{select}  }}\n")
 }
 
@@ -42,14 +48,17 @@ pub fn elements(kind: &str, key: &[NftField], backends: &[SocketAddr]) -> Vec<Nf
         (1..=SLOTS_MAX).contains(&backends.len()),
         "a chain exists for this number of backends"
     );
+
     let size = NftElement::of(
         format!("{kind}-up-to-{}", backends.len().next_power_of_two()),
         key,
     );
+
     let slots = backends.iter().zip(0..).map(|(backend, slot)| NftElement {
         set: format!("{kind}-backends").into(),
         key: [key, &[NftField::Slot(slot)]].concat(),
         value: vec![NftField::Address(backend.ip()), NftField::Port(backend.port())],
     });
+
     slots.chain([size]).collect()
 }

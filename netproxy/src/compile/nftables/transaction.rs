@@ -69,30 +69,37 @@ impl NftTransaction {
         add_objects(&mut self.before, &table, old, new);
         change_chains(&mut self.before, &table, old, new);
         change_verdicts(&mut self.before, &table, old, new);
+
         for (is_added, has, lacks) in [(false, old, new), (true, new, old)] {
             let changed = has.elements.difference(&lacks.elements).cloned();
+
             self.elements.extend(changed.map(|element| ElementChange {
                 family,
                 is_added,
                 element,
             }));
         }
+
         remove_objects(&mut self.after, &table, old, new);
     }
 
     /// All changes in the syntax of `nft`.
     pub fn script(&self) -> String {
         let mut script = self.before.clone();
+
         let is_alike = |one: &ElementChange, next: &ElementChange| {
             (one.family, one.is_added, &one.element.set) == (next.family, next.is_added, &next.element.set)
         };
+
         for changes in self.elements.chunk_by(is_alike) {
             let ElementChange {
                 family,
                 is_added,
                 element,
             } = &changes[0];
+
             let verb = if *is_added { "add" } else { "delete" };
+
             let _ = writeln!(
                 script,
                 "{verb} element {} {} {} {{",
@@ -100,11 +107,14 @@ impl NftTransaction {
                 self.table,
                 element.set
             );
+
             for change in changes {
                 let _ = writeln!(script, "{},", change.element);
             }
+
             script.push_str("}\n");
         }
+
         script + &self.after
     }
 }
@@ -113,6 +123,7 @@ fn add_objects(script: &mut String, table: &str, old: &TableObjects, new: &Table
     for (set, definition) in new.sets.iter().filter(|(set, _)| !old.sets.contains_key(*set)) {
         let _ = writeln!(script, "add set {table} {set} {{ {definition} }}");
     }
+
     for chain in new.chains.keys().filter(|chain| !old.chains.contains_key(*chain)) {
         let _ = writeln!(script, "add chain {table} {chain}");
     }
@@ -127,6 +138,7 @@ fn change_chains(script: &mut String, table: &str, old: &TableObjects, new: &Tab
         if old.chains.contains_key(chain) {
             let _ = writeln!(script, "flush chain {table} {chain}");
         }
+
         for rule in rules {
             let _ = writeln!(script, "add rule {table} {chain} {rule}");
         }
@@ -141,6 +153,7 @@ fn change_verdicts(script: &mut String, table: &str, old: &TableObjects, new: &T
     {
         let _ = writeln!(script, "delete element {table} {map} {{ {key} : {verdict} }}");
     }
+
     for ((map, key), verdict) in new
         .verdicts
         .iter()
@@ -156,12 +169,15 @@ fn remove_objects(script: &mut String, table: &str, old: &TableObjects, new: &Ta
         .keys()
         .filter(|chain| !new.chains.contains_key(*chain))
         .collect();
+
     for chain in &removed {
         let _ = writeln!(script, "flush chain {table} {chain}");
     }
+
     for chain in &removed {
         let _ = writeln!(script, "delete chain {table} {chain}");
     }
+
     for set in old.sets.keys().filter(|set| !new.sets.contains_key(*set)) {
         let _ = writeln!(script, "delete set {table} {set}");
     }

@@ -28,8 +28,10 @@ fn shown(reply: &Message) -> String {
             .iter()
             .map(|record| format!("{} {}", record.name, record.data))
             .collect();
+
         texts.join(", ")
     };
+
     format!(
         "{:?}: {} | {}",
         reply.metadata.response_code,
@@ -47,6 +49,7 @@ fn id(name: &str) -> ServiceId {
 
 fn zone(addresses: usize) -> DnsZone {
     let mut zone = DnsZone::new("cluster.local").served_at(vec![IpAddr::from([10, 96, 0, 10])]);
+
     let records = ServiceRecords {
         addresses: (0..addresses)
             .map(|last| IpAddr::from([10, 96, 0, u8::try_from(last).expect("small")]))
@@ -54,6 +57,7 @@ fn zone(addresses: usize) -> DnsZone {
         ports: vec![("http".into(), Protocol::Tcp, 80)],
         ..ServiceRecords::default()
     };
+
     zone.set_service(&id("web"), Some(records));
     zone
 }
@@ -63,6 +67,7 @@ fn add_external(zone: &mut DnsZone, name: &str, target: &str) {
         external_name: Some(target.into()),
         ..ServiceRecords::default()
     };
+
     zone.set_service(&id(name), Some(records));
 }
 
@@ -89,11 +94,13 @@ fn a_large_reply_contains_what_fits() {
     assert!(reply.metadata.truncation);
     assert_eq!(reply.answers.len(), 29, "records of 16 bytes in 512 bytes");
     asked.edns = Some(edns());
+
     assert_eq!(
         send(&zone(100), &asked, true).answers.len(),
         73,
         "records of 16 bytes in 1232 bytes"
     );
+
     let whole = send(&zone(100), &asked, false);
     assert!(!whole.metadata.truncation);
     assert_eq!(whole.answers.len(), 100);
@@ -111,6 +118,7 @@ fn clients_get_addresses_in_different_orders() {
 #[test]
 fn an_srv_record_comes_with_the_address_of_its_target() {
     let reply = ask(&zone(1), "_http._tcp.web.ns.svc.cluster.local.", RecordType::SRV);
+
     assert_eq!(
         shown(&reply),
         "NoError: _http._tcp.web.ns.svc.cluster.local. 0 100 80 web.ns.svc.cluster.local. \
@@ -121,10 +129,12 @@ fn an_srv_record_comes_with_the_address_of_its_target() {
 #[test]
 fn the_domain_has_records_of_its_own() {
     let server = "cluster.local. ns.dns.cluster.local.";
+
     assert_eq!(
         shown(&ask(&zone(1), "cluster.local.", RecordType::NS)),
         format!("NoError: {server} | ")
     );
+
     assert_eq!(ask(&zone(1), "cluster.local.", RecordType::SOA).answers.len(), 1);
     let reply = ask(&zone(1), "ns.dns.cluster.local.", RecordType::A);
     assert_eq!(shown(&reply), "NoError: ns.dns.cluster.local. 10.96.0.10 | ");
@@ -138,28 +148,33 @@ fn aliases_within_the_cluster_are_resolved() {
     add_external(&mut zone, "two", "WEB.ns.svc.cluster.local.");
     add_external(&mut zone, "lost", "nope.ns.svc.cluster.local");
     add_external(&mut zone, "circle", "circle.ns.svc.cluster.local");
+
     let check = |name: &str, record, wanted: &str| {
         assert_eq!(
             shown(&ask(&zone, &format!("{name}.ns.svc.cluster.local."), record)),
             wanted
         );
     };
+
     check(
         "one",
         RecordType::A,
         "NoError: one.ns.svc.cluster.local. two.ns.svc.cluster.local., \
          two.ns.svc.cluster.local. WEB.ns.svc.cluster.local., WEB.ns.svc.cluster.local. 10.96.0.0 | ",
     );
+
     check(
         "one",
         RecordType::CNAME,
         "NoError: one.ns.svc.cluster.local. two.ns.svc.cluster.local. | ",
     );
+
     check(
         "lost",
         RecordType::A,
         "NXDomain: lost.ns.svc.cluster.local. nope.ns.svc.cluster.local. | ",
     );
+
     check("circle", RecordType::A, "ServFail:  | ");
 }
 
@@ -167,31 +182,39 @@ fn aliases_within_the_cluster_are_resolved() {
 fn aliases_of_outside_names_are_completed_by_a_lookup() {
     let mut zone = zone(1);
     add_external(&mut zone, "far", "example.com");
+
     let resolve = |found: &dyn Fn(Message) -> Option<Vec<u8>>| {
         let asked = query("far.ns.svc.cluster.local.", RecordType::A)
             .to_vec()
             .expect("encodes");
+
         let QueryOutcome::Alias(alias) = answer(&zone, &asked, true) else {
             panic!("no alias")
         };
+
         let lookup = Message::from_vec(&alias.lookup().expect("encodes")).expect("decodes");
         assert!(lookup.metadata.recursion_desired);
+
         match alias.resolved(found(lookup).as_deref(), true) {
             QueryOutcome::Reply(bytes) => shown(&Message::from_vec(&bytes).expect("decodes")),
             _ => panic!("no reply"),
         }
     };
+
     let found = |lookup: Message| {
         let mut found = failure(&lookup, ResponseCode::NoError);
         let address = RData::A(std::net::Ipv4Addr::new(192, 0, 2, 1).into());
         found.add_answer(Record::from_rdata(lookup.queries[0].name.clone(), 60, address));
         found.to_vec().ok()
     };
+
     let alias = "far.ns.svc.cluster.local. example.com.";
+
     assert_eq!(
         resolve(&found),
         format!("NoError: {alias}, example.com. 192.0.2.1 | ")
     );
+
     let missing = |lookup: Message| failure(&lookup, ResponseCode::NXDomain).to_vec().ok();
     assert_eq!(resolve(&missing), format!("NXDomain: {alias} | "));
     assert_eq!(resolve(&|_| None), "ServFail:  | ");
@@ -203,10 +226,12 @@ fn names_fail_until_the_zone_is_complete() {
     let mut zone = DnsZone::new("cluster.local").incomplete();
     let code = |zone: &DnsZone, name: &str| ask(zone, name, RecordType::A).metadata.response_code;
     assert_eq!(code(&zone, "web.ns.svc.cluster.local."), ResponseCode::ServFail);
+
     assert_eq!(
         code(&zone, "10-0-0-1.ns.pod.cluster.local."),
         ResponseCode::ServFail
     );
+
     assert_eq!(code(&zone, "example.cluster.local."), ResponseCode::NXDomain);
     zone.complete();
     assert_eq!(code(&zone, "web.ns.svc.cluster.local."), ResponseCode::NXDomain);
@@ -219,24 +244,30 @@ fn unsupported_queries_are_refused() {
         change(&mut asked);
         send(&zone(1), &asked, true).metadata.response_code
     };
+
     assert_eq!(code(&|_| ()), ResponseCode::NoError);
+
     assert_eq!(
         code(&|asked| asked.metadata.op_code = OpCode::Notify),
         ResponseCode::NotImp
     );
+
     assert_eq!(
         code(&|asked| asked.queries[0].query_type = RecordType::AXFR),
         ResponseCode::Refused
     );
+
     assert_eq!(
         code(&|asked| asked.queries[0].query_class = DNSClass::CH),
         ResponseCode::Refused
     );
+
     let newer = |asked: &mut Message| {
         let mut edns = edns();
         edns.set_version(1);
         asked.edns = Some(edns);
     };
+
     // The code has two names, and the decoder knows the other one.
     assert_eq!(u16::from(code(&newer)), u16::from(ResponseCode::BADVERS));
 }
@@ -246,6 +277,7 @@ fn a_reply_repeats_only_the_first_of_many_questions() {
     let mut asked = query("web.ns.svc.cluster.local.", RecordType::A);
     asked.queries = vec![asked.queries[0].clone(); 1000];
     let bytes = asked.to_vec().expect("encodes");
+
     for outcome in [
         answer(&zone(1), &bytes, true),
         refused(&bytes, true),
@@ -254,7 +286,9 @@ fn a_reply_repeats_only_the_first_of_many_questions() {
         let QueryOutcome::Reply(reply) = outcome else {
             panic!("no reply")
         };
+
         assert!(reply.len() <= PLAIN_MAX, "{} bytes", reply.len());
+
         assert_eq!(
             Message::from_vec(&reply).expect("decodes").queries,
             asked.queries[..1]
@@ -268,6 +302,7 @@ fn an_invalid_query_is_ignored() {
         answer(&zone(1), b"\x00\x01", true),
         QueryOutcome::Ignore
     ));
+
     assert!(matches!(refused(b"\x00\x01", true), QueryOutcome::Ignore));
 }
 

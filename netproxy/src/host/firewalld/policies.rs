@@ -28,6 +28,7 @@ pub(super) fn rules(pods: &[IpRange], hosts: &BTreeSet<IpAddr>) -> [Vec<RichRule
             port: None,
         })
     };
+
     let of_hosts = hosts.iter().flat_map(|host| {
         PORTS.map(|port| RichRule {
             family: IpFamily::of(*host),
@@ -36,6 +37,7 @@ pub(super) fn rules(pods: &[IpRange], hosts: &BTreeSet<IpAddr>) -> [Vec<RichRule
             port: Some(port),
         })
     });
+
     [
         of_pods("source").chain(of_hosts).collect(),
         of_pods("source").chain(of_pods("destination")).collect(),
@@ -45,11 +47,14 @@ pub(super) fn rules(pods: &[IpRange], hosts: &BTreeSet<IpAddr>) -> [Vec<RichRule
 impl RichRule {
     fn parts(&self) -> (&'static str, Vec<String>) {
         let mut parts = vec![format!("{} address=\"{}\"", self.end, self.address)];
+
         parts.extend(
             self.port
                 .map(|(protocol, port)| format!("port port=\"{port}\" protocol=\"{protocol}\"")),
         );
+
         parts.push("accept".to_owned());
+
         (
             if self.family == IpFamily::V4 {
                 "ipv4"
@@ -73,6 +78,7 @@ pub(super) fn file(egress: &str, rules: &[RichRule]) -> String {
         let (family, parts) = rule.parts();
         format!("  <rule family=\"{family}\"><{}/></rule>\n", parts.join("/><"))
     };
+
     format!(
         r#"<?xml version="1.0" encoding="utf-8"?>
 <policy priority="30000" target="CONTINUE">
@@ -95,6 +101,7 @@ pub(super) fn settings(listed: &str) -> BTreeSet<(&str, &str, &str)> {
     let mut settings = BTreeSet::new();
     let mut zone = "";
     let mut key = "";
+
     for line in listed.lines().filter(|line| !line.trim().is_empty()) {
         if line.starts_with('\t') {
             settings.insert((zone, key, line.trim()));
@@ -105,6 +112,7 @@ pub(super) fn settings(listed: &str) -> BTreeSet<(&str, &str, &str)> {
             zone = line.split(" (").next().unwrap_or(line);
         }
     }
+
     settings.retain(|(zone, ..)| POLICIES.iter().all(|(own, _)| own != zone));
     settings
 }
@@ -113,9 +121,11 @@ pub(super) fn settings(listed: &str) -> BTreeSet<(&str, &str, &str)> {
 pub(super) fn difference(running: &str, permanent: &str) -> Option<String> {
     let running = settings(running);
     let permanent = settings(permanent);
+
     let (zone, key, value) = running
         .symmetric_difference(&permanent)
         .find(|(_, key, _)| *key != "interfaces")?;
+
     Some(format!("{key} of {zone}: {value}"))
 }
 
@@ -126,13 +136,16 @@ mod tests {
     #[test]
     fn a_file_remembers_the_hosts() {
         let pods = ["10.244.0.0/16", "fd00:244::/56"].map(|range| IpRange::parse(range).expect("a range"));
+
         let wanted = ["10.0.0.1", "fd00::1"]
             .map(|host| host.parse().expect("an address"))
             .into();
+
         let [input, forward] = rules(&pods, &wanted);
         assert_eq!(hosts(&file("HOST", &input)), wanted);
         let rule = r#"rule family="ipv4" source address="10.0.0.1" port port="10250" protocol="tcp" accept"#;
         assert_eq!(input[2].text(), rule);
+
         assert_eq!(
             forward[3].text(),
             r#"rule family="ipv6" destination address="fd00:244::/56" accept"#
@@ -144,15 +157,20 @@ mod tests {
         let zone = |head: &str, interfaces: &str, ports: &str, rule: &str| {
             format!("{head}\n  interfaces: {interfaces}\n  ports: {ports}\n  rich rules: \n\t{rule}\n\n")
         };
+
         let permanent =
             zone("public", "", "22/tcp 80/tcp", "rule a") + &zone("kontiki-input", "", "", "rule b");
+
         let differs =
             |ports, rule| difference(&zone("public (default, active)", "eth0", ports, rule), &permanent);
+
         assert_eq!(differs("80/tcp 22/tcp", "rule a"), None);
+
         assert_eq!(
             differs("22/tcp", "rule a").as_deref(),
             Some("ports of public: 80/tcp")
         );
+
         assert_eq!(
             differs("22/tcp 80/tcp", "rule 1").as_deref(),
             Some("rich rules of public: rule 1")

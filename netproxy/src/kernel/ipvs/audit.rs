@@ -32,6 +32,7 @@ impl ExpectedObjects {
             .iter()
             .map(|(key, (server, _))| (*key, server.clone()))
             .collect();
+
         Self {
             servers,
             addresses: found.addresses.clone(),
@@ -73,10 +74,13 @@ impl Ipvs {
         let is_set = |(name, value): &(&str, &str)| {
             std::fs::read_to_string(format!("/proc/sys/{name}")).is_ok_and(|present| present.trim() == *value)
         };
+
         if !self.has_device()? || !SETTINGS.iter().all(is_set) {
             return Ok(false);
         }
+
         let checked = self.expected.checked.take();
+
         if checked.is_none()
             && !self
                 .expected
@@ -85,22 +89,28 @@ impl Ipvs {
         {
             return Ok(false);
         }
+
         let rest = self.expected.servers.range((
             checked.map_or(Bound::Unbounded, Bound::Excluded),
             Bound::Unbounded,
         ));
+
         for (count, (key, server)) in (1..=SERVERS_PER_CHECK).zip(rest) {
             // A missing virtual server has no backends.
             let present = self.family.backends(&mut self.generic, *key)?;
+
             let active = present
                 .iter()
                 .filter(|backend| backend.weight > 0)
                 .map(|backend| backend.address);
+
             if !server.backends.is_subset(&active.collect()) {
                 return Ok(false);
             }
+
             self.expected.checked = (count == SERVERS_PER_CHECK).then_some(*key);
         }
+
         Ok(true)
     }
 
@@ -109,16 +119,20 @@ impl Ipvs {
         self.device = Self::open()?.device;
         addresses::enable(&mut self.route, self.device)?;
         let mut commands = Vec::new();
+
         for (key, server) in &self.expected.servers {
             commands.push(IpvsCommand::AddServer(*key, server.clone()));
+
             let both = |backend: &SocketAddr| {
                 [
                     IpvsCommand::AddBackend(*key, *backend),
                     IpvsCommand::ReviveBackend(*key, *backend),
                 ]
             };
+
             commands.extend(server.backends.iter().flat_map(both));
         }
+
         commands.extend(
             self.expected
                 .addresses
@@ -126,6 +140,7 @@ impl Ipvs {
                 .copied()
                 .map(IpvsCommand::AddAddress),
         );
+
         self.execute(&commands)
     }
 }
@@ -137,6 +152,7 @@ pub(super) fn trial() -> [IpvsCommand; 2] {
         protocol: Protocol::Tcp,
         address: SocketAddr::from(([192, 0, 2, 0], 9)),
     };
+
     [
         IpvsCommand::AddServer(key, VirtualServer::default()),
         IpvsCommand::RemoveServer(key),

@@ -105,11 +105,13 @@ impl IpvsFamilyId {
     /// The kernel does not support IPVS.
     pub fn find(generic: &mut Netlink) -> io::Result<Self> {
         let body = NetlinkBody::new(&[controller::GET_FAMILY, 2, 0, 0]).text(controller::FAMILY_NAME, "IPVS");
+
         let request = NetlinkRequest {
             kind: controller::KIND,
             flags: 0,
             body: body.0,
         };
+
         let answers = generic
             .query(&request, false)
             .map_err(|error| match error.raw_os_error() {
@@ -118,9 +120,11 @@ impl IpvsFamilyId {
                 }
                 _ => error,
             })?;
+
         let id = answers
             .first()
             .and_then(|answer| short(answer.get(4..)?, controller::FAMILY_ID));
+
         id.map(Self)
             .ok_or_else(|| io::Error::other("the kernel returned no netlink family id for IPVS"))
     }
@@ -134,6 +138,7 @@ impl IpvsFamilyId {
             &self.request(command::GET_SERVICE, 0, NetlinkBody::default()),
             true,
         )?;
+
         Ok(answers
             .iter()
             .filter_map(|answer| server(answer.get(4..)?))
@@ -149,6 +154,7 @@ impl IpvsFamilyId {
         let about = NetlinkBody::default().nested(top_level::SERVICE, &key_attributes(key));
         let answers = generic.query(&self.request(command::GET_DEST, 0, about), true)?;
         let family = if key.address.is_ipv4() { AF_INET } else { AF_INET6 };
+
         Ok(answers
             .iter()
             .filter_map(|answer| backend(answer.get(4..)?, family))
@@ -161,17 +167,20 @@ impl IpvsFamilyId {
             &self.request(command::GET_CONFIG, 0, NetlinkBody::default()),
             false,
         )?;
+
         let present = answers
             .first()
             .and_then(|answer| answer.get(4..))
             .unwrap_or_default();
 
         let mut requests = Vec::new();
+
         for (timeout, wanted) in [top_level::TIMEOUT_TCP, top_level::TIMEOUT_TCP_FIN]
             .into_iter()
             .zip(seconds)
         {
             let wanted = u32::try_from(wanted).unwrap_or(u32::MAX).min(TIMEOUT_SECONDS_MAX);
+
             if number(present, timeout) < Some(wanted) {
                 requests.push(self.request(
                     command::SET_CONFIG,
@@ -188,6 +197,7 @@ impl IpvsFamilyId {
     pub(super) fn change(self, generic: &mut Netlink, commands: &[IpvsCommand]) -> io::Result<()> {
         let requests: Vec<NetlinkRequest> =
             commands.iter().map(|command| self.request_for(command)).collect();
+
         let outcomes = generic.send_requests(&requests)?;
         check(commands, outcomes, expected_errors)
     }
@@ -195,12 +205,15 @@ impl IpvsFamilyId {
     fn request_for(self, command: &IpvsCommand) -> NetlinkRequest {
         let about =
             |key: VirtualServerKey| NetlinkBody::default().nested(top_level::SERVICE, &key_attributes(key));
+
         let whole = |key: VirtualServerKey, server: &VirtualServer| {
             NetlinkBody::default().nested(top_level::SERVICE, &server_attributes(key, server))
         };
+
         let with = |key, backend: SocketAddr, weight| {
             about(key).nested(top_level::DEST, &backend_attributes(backend, weight))
         };
+
         let (verb, body) = match command {
             IpvsCommand::AddServer(key, server) => (command::NEW_SERVICE, whole(*key, server)),
             IpvsCommand::EditServer(key, server) => (command::SET_SERVICE, whole(*key, server)),
@@ -211,12 +224,14 @@ impl IpvsFamilyId {
             IpvsCommand::RemoveBackend(key, backend) => (command::DEL_DEST, with(*key, *backend, 0)),
             other => unreachable!("{other:?} does not change a virtual server"),
         };
+
         self.request(verb, 0, body)
     }
 
     fn request(self, verb: u8, flags: u16, attributes: NetlinkBody) -> NetlinkRequest {
         let mut body = NetlinkBody::new(&[verb, 1, 0, 0]);
         body.0.extend(attributes.0);
+
         NetlinkRequest {
             kind: self.0,
             flags,
@@ -240,6 +255,7 @@ fn expected_errors(command: &IpvsCommand) -> &'static [i32] {
 
 fn key_attributes(key: VirtualServerKey) -> NetlinkBody {
     let family = if key.address.is_ipv4() { AF_INET } else { AF_INET6 };
+
     NetlinkBody::default()
         .short(service::FAMILY, family)
         .short(service::PROTOCOL, u16::from(key.protocol.number()))
@@ -255,8 +271,10 @@ fn server_attributes(key: VirtualServerKey, server: &VirtualServer) -> NetlinkBo
         ),
         None => (OWN, 0),
     };
+
     // Affinity applies to single clients: all bits of the address are significant.
     let netmask = if key.address.is_ipv4() { u32::MAX } else { 128 };
+
     key_attributes(key)
         .text(service::SCHEDULER, SCHEDULER)
         .with(
@@ -295,36 +313,45 @@ fn decode_address(bytes: &[u8], family: u16) -> Option<IpAddr> {
         let octets: [u8; 4] = bytes.get(..4)?.try_into().ok()?;
         return Some(IpAddr::from(octets));
     }
+
     let octets: [u8; 16] = bytes.get(..16)?.try_into().ok()?;
     Some(IpAddr::from(octets))
 }
 
 fn server(attributes: &[u8]) -> Option<(VirtualServerKey, VirtualServerState)> {
     let about = attribute(attributes, top_level::SERVICE)?;
+
     let address = decode_address(
         attribute(about, service::ADDRESS)?,
         short(about, service::FAMILY)?,
     )?;
+
     let port = u16::from_be_bytes(attribute(about, service::PORT)?.try_into().ok()?);
+
     let protocol = match short(about, service::PROTOCOL)? {
         6 => Protocol::Tcp,
         17 => Protocol::Udp,
         132 => Protocol::Sctp,
         _ => return None,
     };
+
     let flags = attribute(about, service::FLAGS)?
         .get(..4)?
         .try_into()
         .ok()
         .map(u32::from_ne_bytes)?;
+
     let seconds = number(about, service::TIMEOUT)
         .map(u64::from)
         .map(Duration::from_secs);
+
     let affinity = seconds.filter(|_| flags & PERSISTENT != 0);
+
     let state = VirtualServerState {
         affinity,
         is_marked: flags & OWN != 0,
     };
+
     Some((
         VirtualServerKey {
             protocol,
@@ -336,11 +363,14 @@ fn server(attributes: &[u8]) -> Option<(VirtualServerKey, VirtualServerState)> {
 
 fn backend(attributes: &[u8], family: u16) -> Option<RealServerState> {
     let about = attribute(attributes, top_level::DEST)?;
+
     let address = decode_address(
         attribute(about, dest::ADDRESS)?,
         short(about, dest::FAMILY).unwrap_or(family),
     )?;
+
     let port = u16::from_be_bytes(attribute(about, dest::PORT)?.try_into().ok()?);
+
     Some(RealServerState {
         address: SocketAddr::new(address, port),
         weight: number(about, dest::WEIGHT)?,
@@ -359,13 +389,16 @@ mod tests {
                 protocol: Protocol::Tcp,
                 address: text.parse().expect("an address"),
             };
+
             for affinity in [None, Some(Duration::from_secs(10_800))] {
                 let wanted = VirtualServer {
                     affinity,
                     ..VirtualServer::default()
                 };
+
                 let body =
                     NetlinkBody::default().nested(top_level::SERVICE, &server_attributes(key, &wanted));
+
                 assert_eq!(
                     server(&body.0),
                     Some((
@@ -377,15 +410,19 @@ mod tests {
                     ))
                 );
             }
+
             let written = backend_attributes(key.address, 1)
                 .number(dest::ACTIVE, 2)
                 .number(dest::INACTIVE, 3);
+
             let body = NetlinkBody::default().nested(top_level::DEST, &written);
+
             let wanted = RealServerState {
                 address: key.address,
                 weight: 1,
                 connections: 5,
             };
+
             assert_eq!(backend(&body.0, AF_INET6), Some(wanted));
         }
     }

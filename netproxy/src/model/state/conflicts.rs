@@ -38,10 +38,12 @@ impl ServiceModel {
 
         for address in addresses {
             let sockets = (address, Protocol::Tcp, 0)..=(address, Protocol::Sctp, u16::MAX);
+
             for (_, claims) in self.claims.range(sockets) {
                 services.extend(claims.iter().map(|(_, service)| service.clone()));
             }
         }
+
         services
     }
 
@@ -56,11 +58,13 @@ impl ServiceModel {
                 && !self.hosts.is_in_use(*address)
                 && self.hosts.address_conflict(*address).is_none()
         };
+
         service.balancer.iter().copied().filter(is_free).collect()
     }
 
     pub(super) fn external_conflict(&self, address: IpAddr, port: &ServicePort) -> Option<HostConflict> {
         let has_node_ports = self.hosts.has(address) && self.openings.ranges.contains(address);
+
         if has_node_ports && self.ports.is_node_port(port.protocol, port.port) {
             return Some(HostConflict::NodePort);
         }
@@ -99,6 +103,7 @@ impl ServiceModel {
                 }
             }
         }
+
         None
     }
 }
@@ -134,6 +139,7 @@ mod tests {
             serving_while_terminating: false,
             hints: EndpointHints::default(),
         };
+
         SliceEndpoints {
             service: id(service),
             name: service.into(),
@@ -144,17 +150,20 @@ mod tests {
     /// Two nodes. The SSH server of this one has port 2222.
     fn cluster() -> ServiceModel {
         let mut state = ServiceModel::default();
+
         state.set_reservations(HostReservations {
             service_ranges: vec![IpRange::parse("10.96.0.0/16").unwrap()],
             pod_ranges: vec![IpRange::parse("10.244.0.0/16").unwrap()],
             ..HostReservations::default()
         });
+
         state.set_local_host(LocalHost {
             addresses: [ip(THIS_HOST)].into(),
             floating: [ip(FLOATING)].into(),
             networks: [IpRange::parse("192.0.2.0/24").unwrap()].into(),
             ssh_ports: [2222].into(),
         });
+
         state.set_node_addresses("other", [ip(OTHER_NODE)].into());
         state.set_slice(slice("web", "10.244.0.5:8080"));
         state
@@ -208,6 +217,7 @@ mod tests {
                 is_served,
                 "{address}:{port}"
             );
+
             assert_eq!(
                 state.omissions(&id("web")).is_empty(),
                 is_served,
@@ -265,12 +275,14 @@ mod tests {
             state.set_node_addresses("new", [ip(NEIGHBOUR)].into()),
             [id("web")].into()
         );
+
         assert!(frontend(&state).external.is_empty());
 
         assert_eq!(
             state.set_node_addresses("new", BTreeSet::new()),
             [id("web")].into()
         );
+
         assert_eq!(frontend(&state).external, [ip(NEIGHBOUR)]);
 
         assert!(
@@ -278,23 +290,27 @@ mod tests {
                 .set_slice(slice("kubernetes", "192.0.2.77:6443"))
                 .contains(&id("web"))
         );
+
         assert!(frontend(&state).external.is_empty());
     }
 
     #[test]
     fn a_node_port_precedes_an_external_address_and_follows_ssh() {
         let mut state = cluster_with(balancer(OTHER_NODE, 30_080));
+
         let mut owner = Service {
             id: id("owner"),
             ..balancer(FLOATING, 80)
         };
 
         owner.ports[0].node_port = Some(30_080);
+
         assert!(
             state
                 .set_service(id("owner"), Some(owner.clone()))
                 .contains(&id("web"))
         );
+
         assert!(frontend(&state).external.is_empty());
 
         owner.ports[0].node_port = Some(2222);

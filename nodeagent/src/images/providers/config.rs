@@ -9,6 +9,7 @@ use serde::Deserialize;
 const KEYS: &str = "apiVersion kind providers{name matchImages defaultCacheDuration apiVersion args env{name value} \
      tokenAttributes{serviceAccountTokenAudience cacheType requireServiceAccount requiredServiceAccountAnnotationKeys \
      optionalServiceAccountAnnotationKeys}}";
+
 const VERSIONS: [&str; 3] = ["v1", "v1beta1", "v1alpha1"];
 
 /// A program that returns logins.
@@ -59,29 +60,37 @@ pub enum TokenCacheType {
 /// Reads a file, or the files of a folder in the order of their names. `programs` is the folder of the providers.
 pub fn read(path: &Path, programs: &Path) -> Result<Vec<CredentialProvider>, String> {
     let mut files = vec![path.to_owned()];
+
     if path.is_dir() {
         let entries = std::fs::read_dir(path).map_err(|error| error.to_string())?;
+
         let is_config = |file: &PathBuf| {
             file.is_file()
                 && file
                     .extension()
                     .is_some_and(|end| end == "json" || end == "yaml" || end == "yml")
         };
+
         files = entries
             .flatten()
             .map(|entry| entry.path())
             .filter(is_config)
             .collect();
+
         files.sort();
     }
+
     let mut providers: Vec<CredentialProvider> = Vec::new();
+
     for file in files {
         let place = if file == path {
             String::new()
         } else {
             format!("{}: ", file.display())
         };
+
         let text = std::fs::read(&file).map_err(|error| format!("{place}{error}"))?;
+
         for provider in parse(&text, programs).map_err(|why| format!("{place}{why}"))? {
             if providers.iter().any(|known| known.name == provider.name) {
                 return Err(format!(
@@ -89,9 +98,11 @@ pub fn read(path: &Path, programs: &Path) -> Result<Vec<CredentialProvider>, Str
                     provider.name
                 ));
             }
+
             providers.push(provider);
         }
     }
+
     if providers.is_empty() {
         Err("it names no provider".to_owned())
     } else {
@@ -101,12 +112,15 @@ pub fn read(path: &Path, programs: &Path) -> Result<Vec<CredentialProvider>, Str
 
 fn parse(text: &[u8], programs: &Path) -> Result<Vec<CredentialProvider>, String> {
     let (tree, duplicates) = schema::decode::yaml(text).map_err(|error| error.to_string())?;
+
     if !duplicates.is_empty() {
         return Err(duplicates.join(", "));
     }
+
     let version = tree["apiVersion"]
         .as_str()
         .and_then(|text| text.strip_prefix("kubelet.config.k8s.io/"));
+
     if tree["kind"] != "CredentialProviderConfig"
         || !version.is_some_and(|version| VERSIONS.contains(&version))
     {
@@ -115,13 +129,17 @@ fn parse(text: &[u8], programs: &Path) -> Result<Vec<CredentialProvider>, String
                 .into(),
         );
     }
+
     values::keys::check(&tree, KEYS)?;
+
     let read = |(index, entry): (usize, &json_tree::Value)| {
         let provider = CredentialProvider::deserialize(entry).map_err(|error| error.to_string());
+
         provider
             .and_then(|provider| provider.checked(programs))
             .map_err(|why| format!("providers[{index}]: {why}"))
     };
+
     tree["providers"]
         .as_array()
         .into_iter()
@@ -136,15 +154,18 @@ impl CredentialProvider {
         if self.name.contains(['/', ' ']) || matches!(&*self.name, "" | "." | "..") {
             return Err("name must be the name of a file, without spaces".to_owned());
         }
+
         let version = self
             .api_version
             .strip_prefix("credentialprovider.kubelet.k8s.io/")
             .unwrap_or_default();
+
         if !VERSIONS.contains(&version) {
             return Err(
                 "apiVersion must be credentialprovider.kubelet.k8s.io/v1, v1beta1 or v1alpha1".to_owned(),
             );
         }
+
         if self.match_images.is_empty()
             || self
                 .match_images
@@ -153,15 +174,19 @@ impl CredentialProvider {
         {
             return Err("matchImages must be a list of hosts such as *.registry.example".to_owned());
         }
+
         let lifetime = values::duration::parse(&self.default_cache_duration).ok();
         let lifetime = lifetime.filter(|lifetime| !lifetime.is_negative());
         self.lifetime = lifetime.ok_or("defaultCacheDuration must be a duration such as 10m")?;
+
         if let Some(token) = &self.token_attributes {
             token
                 .check(version)
                 .map_err(|why| format!("tokenAttributes: {why}"))?;
         }
+
         self.program = programs.join(&self.name);
+
         match std::fs::metadata(&self.program) {
             Ok(file) if file.is_file() && file.permissions().mode() & 0o111 != 0 => Ok(self),
             _ => Err(format!("there is no executable file {}", self.program.display())),

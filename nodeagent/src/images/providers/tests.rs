@@ -13,10 +13,12 @@ fn configured(folder: &Path, changes: &Value) -> Result<CredentialProviders, Str
         "name": "sh", "apiVersion": V1, "matchImages": ["*.example"], "defaultCacheDuration": "10m",
         "args": ["-c", "cat >> $FOLDER/requests; cat $FOLDER/answer"], "env": [{"name": "FOLDER", "value": folder}],
     });
+
     provider
         .as_object_mut()
         .unwrap()
         .extend(changes.as_object().unwrap().clone());
+
     let file = json!({"apiVersion": "kubelet.config.k8s.io/v1", "kind": "CredentialProviderConfig", "providers": [provider]});
     std::fs::write(folder.join("a.json"), file.to_string()).unwrap();
     CredentialProviders::read(folder, Path::new("/bin"))
@@ -29,12 +31,15 @@ fn token(cache: &str) -> Value {
 impl Rig {
     fn new(provider: &Value, changes: &Value) -> Self {
         let folder = tempfile::tempdir().unwrap();
+
         let mut answer = json!({"apiVersion": V1, "kind": "CredentialProviderResponse", "cacheKeyType": "Image",
             "auth": {"*.example": {"username": "u", "password": "hidden"}, "other.test": {"username": "x"}}});
+
         answer
             .as_object_mut()
             .unwrap()
             .extend(changes.as_object().unwrap().clone());
+
         std::fs::write(folder.path().join("answer"), answer.to_string()).unwrap();
         let providers = configured(folder.path(), provider).expect("a valid file");
         Self(folder, providers)
@@ -55,6 +60,7 @@ impl Rig {
             token: token.to_owned(),
             annotations: Map::new(),
         });
+
         let now = Timestamp::UNIX_EPOCH + SignedDuration::from_mins(minute);
         self.1.provide(&self.1.all[0], repository, account, now).await
     }
@@ -79,6 +85,7 @@ async fn answers_are_kept_for_their_images_and_their_time() {
         (json!({"cacheDuration": "0s"}), [1, 2, 3, 4, 5]),
     ] {
         let rig = Rig::new(&json!({}), &answer);
+
         let asked = [
             ("a.example/x", 0),
             ("a.example/x", 0),
@@ -86,15 +93,19 @@ async fn answers_are_kept_for_their_images_and_their_time() {
             ("b.example/x", 9),
             ("a.example/x", 10),
         ];
+
         for ((repository, minute), runs) in asked.into_iter().zip(runs) {
             let logins = rig.ask(repository, None, minute).await.expect("an answer");
+
             let [PullAuth { auth, owner: None }] = logins.as_slice() else {
                 panic!("one login for all pods")
             };
+
             assert_eq!(
                 (&*auth.username, &auth.server_address[8..]),
                 ("u", registry(repository))
             );
+
             assert_eq!(rig.runs(), runs, "{answer} for {repository} at {minute}");
         }
     }
@@ -104,11 +115,13 @@ async fn answers_are_kept_for_their_images_and_their_time() {
 async fn an_answer_for_one_account_is_not_given_to_another() {
     for (cache, runs) in [("ServiceAccount", [1, 1, 2]), ("Token", [1, 2, 3])] {
         let rig = Rig::new(&token(cache), &json!({"cacheKeyType": "Global"}));
+
         for (who, runs) in [("a", "1"), ("a", "2"), ("b", "3")].into_iter().zip(runs) {
             let logins = rig.ask("a.example/x", Some(who), 0).await.expect("an answer");
             assert_eq!(logins[0].owner.as_ref().expect("an owner").source.uid, who.0);
             assert_eq!(rig.runs(), runs, "{cache} for {who:?}");
         }
+
         let echoed = rig.ask("a.example/x", Some(("c", "hidden")), 0).await;
         assert_eq!(echoed.is_ok(), cache == "Token");
     }
@@ -140,6 +153,7 @@ async fn wrong_answers_are_errors_without_a_password() {
             .await
             .err()
             .expect(part);
+
         assert!(error.contains(part) && !error.contains("hidden"), "{error}");
     }
 }
@@ -147,6 +161,7 @@ async fn wrong_answers_are_errors_without_a_password() {
 #[test]
 fn wrong_configurations_are_refused() {
     let folder = tempfile::tempdir().unwrap();
+
     for (changes, part) in [
         (json!({"name": "../bin/sh"}), "name must be"),
         (json!({"name": "missing"}), "no executable file /bin/missing"),
@@ -159,8 +174,10 @@ fn wrong_configurations_are_refused() {
         let error = configured(folder.path(), &changes).err().expect(part);
         assert!(error.contains(part), "{error}");
     }
+
     configured(folder.path(), &json!({})).expect("a valid file");
     std::fs::copy(folder.path().join("a.json"), folder.path().join("b.yaml")).unwrap();
+
     assert!(
         configured(folder.path(), &json!({}))
             .err()

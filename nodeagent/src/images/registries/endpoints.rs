@@ -46,6 +46,7 @@ impl ImageName {
     pub fn parse(image: &str) -> Option<Self> {
         let full = reference::with_tag(image).filter(|full| !super::is_alias(full))?;
         let repository = reference::repository(&full);
+
         Some(Self {
             version: reference::listed(&full)[repository.len()..].to_owned(),
             repository,
@@ -55,6 +56,7 @@ impl ImageName {
     /// The entries of these Secrets for the image, in the order in which a node tries them.
     pub fn logins(&self, secrets: impl IntoIterator<Item = Value>) -> Vec<PullLogin> {
         let mut keyring = PullKeyring::default();
+
         for secret in secrets
             .into_iter()
             .filter_map(|secret| json_tree::from_value::<Secret>(secret).ok())
@@ -62,7 +64,9 @@ impl ImageName {
             // The node reports what is wrong with a secret.
             let _ = keyring.add(&secret);
         }
+
         let matching = keyring.matching(&self.repository).into_iter();
+
         matching
             .map(|entry| PullLogin {
                 login: entry.auth,
@@ -87,7 +91,9 @@ impl RegistriesConfig {
             .values()
             .flat_map(|mirrors| &mirrors.endpoints)
             .map(|endpoint| &endpoint.host);
+
         let all = self.mirrors.keys().chain(self.configs.keys()).chain(mirrors);
+
         all.filter(|host| *host != super::ANY)
             .map(|host| host.to_ascii_lowercase())
             .collect()
@@ -99,16 +105,21 @@ impl RegistriesConfig {
             .repository
             .split_once('/')
             .expect("a repository begins with its registry");
+
         let version = &name.version[1..];
+
         let source = |host: &str, url: String| ManifestSource {
             url,
             is_registry: host == registry,
             tls: self.tls(host),
             logins: self.logins(host).to_vec(),
         };
+
         let mut sources = Vec::new();
+
         if let Some(mirrors) = self.mirrors_of(registry) {
             let path = mirrors.rewritten(path);
+
             for endpoint in &mirrors.endpoints {
                 sources.push(source(
                     &endpoint.host,
@@ -116,14 +127,19 @@ impl RegistriesConfig {
                 ));
             }
         }
+
         let (host, _) = super::super::keyring::split_port(registry);
+
         let is_plain = ["localhost", "127.0.0.1", "[::1]"].contains(&host)
             && self.tls(registry) == RegistryTls::default();
+
         let scheme = if is_plain { "http" } else { "https" };
+
         sources.push(source(
             registry,
             format!("{scheme}://{}/v2/{path}/manifests/{version}", server_of(registry)),
         ));
+
         sources
     }
 }

@@ -14,18 +14,24 @@ fn check(file: &str, image: &str, expected: &[&str]) {
         username: "pod".to_owned(),
         ..AuthConfig::default()
     };
+
     let attempts = parsed(file)
         .expect("a valid file")
         .attempts(image, &[PullAuth { auth, owner: None }]);
+
     let describe = |PullAttempt { name, mirror, login }: PullAttempt| {
         assert_eq!(is_alias(&name), mirror.is_some());
+
         let name = mirror.map_or(name.clone(), |url| {
             format!("<{url}>/{}", name.split_once('/').unwrap().1)
         });
+
         let login =
             login.map(|PullAuth { auth, .. }| format!(" {}@{}", auth.username, &auth.server_address[8..]));
+
         name + &login.unwrap_or_default()
     };
+
     assert_eq!(
         attempts.into_iter().map(describe).collect::<Vec<_>>(),
         expected,
@@ -37,30 +43,38 @@ fn check(file: &str, image: &str, expected: &[&str]) {
 fn each_login_is_bound_to_its_host() {
     let logins = "configs: {a.example: {auth: {username: a, password: p}}, b.example: {auth: {auth: Yjpw}}, \
                   index.docker.io: {auth: {username: hub, password: p}}}";
+
     check("", "r.example/x:1", &["r.example/x:1 pod@r.example"]);
     check("# nothing", "x:1", &["x:1 pod@registry-1.docker.io"]);
+
     check(
         logins,
         "x:1",
         &["x:1 pod@registry-1.docker.io", "x:1 hub@registry-1.docker.io"],
     );
+
     check(
         logins,
         "a.example:5000/x:1",
         &["a.example:5000/x:1 pod@a.example:5000"],
     );
+
     let older = "auths: {a.example: {username: a, password: p}}";
+
     check(
         older,
         "a.example/x:1",
         &["a.example/x:1 pod@a.example", "a.example/x:1 a@a.example"],
     );
+
     let one = format!("{logins}\nmirrors: {{r.example: {{endpoint: [open.example, a.example]}}}}");
+
     check(
         &one,
         "r.example/x:1",
         &["r.example/x:1 a@a.example", "r.example/x:1 pod@r.example"],
     );
+
     check(
         &format!("{logins}\nmirrors: {{r.example: {{endpoint: [b.example, a.example]}}}}"),
         "r.example/x:1",
@@ -82,22 +96,27 @@ fn a_file_may_have_several_names_of_dockers_registry() {
              auths: {{docker.io: {{username: older, password: p}}}}"
         )
     };
+
     for image in ["x:1", "registry-1.docker.io/library/x:1"] {
         let [pod, a, b] = ["pod", "a", "b"].map(|user| format!("{image} {user}@registry-1.docker.io"));
         check(&file("a", "a"), image, &[pod.as_str(), a.as_str()]);
         check(&file("a", "b"), image, &[pod.as_str(), b.as_str(), a.as_str()]);
     }
+
     assert!(
         parsed(&file("a", "b")).unwrap().hosts()[HUB]
             .tls
             .skips_verification
     );
+
     let mirror = |file: &str, host: &str| parsed(file).unwrap().hosts()[host].mirrors[0].0.clone();
     let both = "mirrors: {registry-1.docker.io: {endpoint: [b.example]}, docker.io: {endpoint: [a.example]}}";
+
     assert_eq!(
         [mirror(both, HUB), mirror(both, HUB_SERVER)],
         ["https://a.example/v2", "https://b.example/v2"]
     );
+
     assert_eq!(
         mirror("mirrors: {registry-1.docker.io: {endpoint: [b.example]}}", HUB),
         "https://b.example/v2"
@@ -112,6 +131,7 @@ mirrors:
     endpoint: ["localhost:5000", "https://m.example/v2/hub/", "https://registry-1.docker.io"]
     rewrite: {"^rancher/(.*)": "proxy/$1", "^rancher/(dns)$": "own/$1"}
 "#;
+
     for (image, path) in [
         ("rancher/app:1", "proxy/app:1"),
         ("rancher/dns:1@sha256:00", "own/dns@sha256:00"),
@@ -122,8 +142,10 @@ mirrors:
             format!("<https://m.example/v2/hub>/{path}"),
             format!("{image} pod@registry-1.docker.io"),
         ];
+
         check(file, image, &expected.each_ref().map(String::as_str));
     }
+
     // containerd must not ask the mirrors for the name that was not rewritten.
     assert!(
         parsed(file)
@@ -138,16 +160,20 @@ mirrors:
 fn the_star_applies_to_registries_without_settings() {
     let file = "mirrors: {'*': {endpoint: [m.example]}, a.example: }\n\
                 configs: {'*': {tls: {insecure_skip_verify: true}}, b.example: {auth: {identity_token: t}}}";
+
     let registries = parsed(file).unwrap();
     let hosts = registries.hosts();
+
     let insecure = RegistryTls {
         skips_verification: true,
         ..RegistryTls::default()
     };
+
     assert_eq!(
         hosts[ANY].mirrors,
         [("https://m.example/v2".to_owned(), insecure.clone())]
     );
+
     assert_eq!(
         hosts["a.example"],
         RegistryHost {
@@ -155,6 +181,7 @@ fn the_star_applies_to_registries_without_settings() {
             ..RegistryHost::default()
         }
     );
+
     assert_eq!(hosts["b.example"], RegistryHost::default());
     assert!(registries.needs_hosts("c.example/x:1"));
     assert!(!registries.needs_hosts("b.example/x:1"));
@@ -213,6 +240,7 @@ fn errors_name_their_place_and_no_password() {
         ),
     ] {
         let error = parsed(file).err().expect(file);
+
         assert!(
             error.contains(part) && !error.contains("hidden"),
             "{file}: {error}"

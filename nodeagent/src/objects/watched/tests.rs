@@ -37,12 +37,16 @@ impl Server {
 async fn answer(mut server: watch::Receiver<Server>, uri: http::Uri) -> (u16, Value) {
     let part = |prefix: &str| uri.query()?.split('&').find_map(|part| part.strip_prefix(prefix));
     let from = part("resourceVersion=").map(|from| from.parse::<u64>().expect("a number"));
+
     let is_due =
         |now: &Server| !now.hangs && from.is_none_or(|from| now.object.0 > from && !now.has_stalled_watches);
+
     let Ok(now) = server.wait_for(is_due).await.map(|now| now.clone()) else {
         return (503, Value::Null);
     };
+
     let exists = !now.object.1.is_empty();
+
     match (
         part("fieldSelector=").and_then(|selector| selector.rsplit("%3D").next()),
         from,
@@ -53,6 +57,7 @@ async fn answer(mut server: watch::Receiver<Server>, uri: http::Uri) -> (u16, Va
         ),
         (Some(name), None) => {
             let items: Vec<_> = exists.then(|| now.tree(name)).into_iter().collect();
+
             (
                 200,
                 json!({"metadata": {"resourceVersion": now.object.0.to_string()}, "items": items}),
@@ -72,24 +77,31 @@ impl Bench {
             object: (1, "first"),
             ..Server::default()
         });
+
         let requests = Arc::<Mutex<Vec<String>>>::default();
         let states = server.subscribe();
         let log = Arc::clone(&requests);
+
         let service = tower::service_fn(move |request: Request<Body>| {
             log.lock().expect("lock").push(request.uri().to_string());
+
             answer(states.clone(), request.uri().clone()).map(|(code, tree)| {
                 let body = Body::from(format!("{tree}\n").into_bytes());
                 Ok::<_, Infallible>(Response::builder().status(code).body(body).expect("a response"))
             })
         });
+
         let cache = WatchedObjects::new(
             Client::new(kube::Client::new(service, "a")),
             CancellationToken::new(),
         );
+
         let changed = Arc::new(Notify::new());
+
         ["one", "two"]
             .into_iter()
             .for_each(|pod| cache.register(pod, &changed));
+
         Bench {
             server,
             requests,
@@ -104,6 +116,7 @@ impl Bench {
             .get(pod, &ObjectKey::new("a", name))
             .await
             .expect("an answer");
+
         object
             .and_then(|object| object.data?.remove("v"))
             .unwrap_or_default()
@@ -112,6 +125,7 @@ impl Bench {
     async fn write(&self, value: &'static str) {
         self.server
             .send_modify(|server| server.object = (server.object.0 + 1, value));
+
         settle().await;
     }
 
@@ -119,6 +133,7 @@ impl Bench {
     async fn requests(&self) -> (usize, usize) {
         settle().await;
         let all = std::mem::take(&mut *self.requests.lock().expect("lock"));
+
         (
             all.len(),
             all.iter().filter(|uri| uri.contains("watch=true")).count(),
@@ -133,22 +148,27 @@ async fn settle() {
 #[tokio::test(start_paused = true)]
 async fn pods_share_one_watch_that_ends_with_the_last_of_them() {
     let bench = Bench::new();
+
     for pod in ["one", "two", "one", "two"] {
         assert_eq!(bench.get(pod, "c").await, "first");
     }
+
     assert_eq!(
         bench.requests().await,
         (4, 1),
         "a read for each pod, a list and a watch"
     );
+
     assert!(bench.changed.notified().now_or_never().is_none());
     bench.cache.forget("one");
+
     for value in ["second", "", "again"] {
         bench.write(value).await;
         assert!(bench.changed.notified().now_or_never().is_some());
         assert_eq!(bench.get("two", "c").await, value);
         assert_eq!(bench.requests().await, (1, 1));
     }
+
     bench.cache.forget("two");
     bench.write("last").await;
     assert_eq!(bench.get("two", "c").await, "last");
@@ -161,9 +181,11 @@ async fn a_new_pod_does_not_start_from_a_watch_that_lags() {
     let bench = Bench::new();
     bench.get("one", "c").await;
     settle().await;
+
     bench
         .server
         .send_modify(|server| server.has_stalled_watches = true);
+
     bench.write("second").await;
     assert_eq!(bench.get("one", "c").await, "first");
     assert_eq!(bench.get("two", "c").await, "second");
@@ -174,23 +196,30 @@ async fn a_new_pod_does_not_start_from_a_watch_that_lags() {
 async fn objects_without_a_watch_outlast_a_server_that_hangs() {
     for (is_immutable, watches) in [(true, 0), (false, WATCHES_MAX)] {
         let bench = Bench::new();
+
         bench
             .server
             .send_modify(|server| server.is_immutable = is_immutable);
+
         let names: Vec<String> = (0..WATCHES_MAX + 3).map(|number| number.to_string()).collect();
+
         for name in &names {
             bench.get("one", name).await;
         }
+
         assert_eq!(bench.requests().await.1, watches);
         bench.server.send_modify(|server| server.hangs = true);
+
         for name in &names {
             assert_eq!(bench.get("one", name).await, "first");
         }
+
         assert_eq!(
             bench.requests().await,
             (1, 0),
             "the pod waits for the server once"
         );
+
         // The object is deleted and created again.
         bench.write("second").await;
         bench.server.send_modify(|server| server.hangs = false);

@@ -23,6 +23,7 @@ const ERROR_MAX: usize = 40;
 
 fn main() -> io::Result<()> {
     let words: Vec<String> = std::env::args().skip(1).collect();
+
     match words.as_slice() {
         [verb, port, word] if verb == "answer" => answer(port.parse().map_err(io::Error::other)?, word),
         [verb, file, seconds, steps @ ..] if verb == "ask" => {
@@ -30,6 +31,7 @@ fn main() -> io::Result<()> {
                 Duration::from_secs(seconds.parse().map_err(io::Error::other)?),
                 steps,
             );
+
             io::stdout().write_all(report.as_bytes())?;
             std::fs::write(file, report)
         }
@@ -45,29 +47,35 @@ fn answer(port: u16, word: &str) -> io::Result<()> {
     let listener = TcpListener::bind(any.map(|address| SocketAddr::new(address, port)).as_slice())?;
     writeln!(io::stdout(), "{}", listener.local_addr()?.port())?;
     let text = word.to_owned() + &" ".repeat(PADDING);
+
     for mut stream in listener.incoming().flatten() {
         // The client reports a connection that fails.
         let _ = stream
             .set_write_timeout(Some(ATTEMPT_MAX))
             .and_then(|()| stream.write_all(text.as_bytes()));
     }
+
     Ok(())
 }
 
 fn ask(time: Duration, steps: &[String]) -> String {
     let end = Instant::now() + time;
+
     let repeat = |step: &str| loop {
         match attempt(step) {
             Err(_) if Instant::now() < end => std::thread::sleep(PAUSE),
             result => return result,
         }
     };
+
     std::thread::scope(|scope| {
         let threads: Vec<_> = steps.iter().map(|step| scope.spawn(|| repeat(step))).collect();
+
         let failures = threads.into_iter().enumerate().filter_map(|(index, thread)| {
             let error = thread.join().expect("a step does not panic").err()?;
             Some(format!("{index} {error:.ERROR_MAX$}\n"))
         });
+
         failures.chain(["done\n".to_owned()]).collect()
     })
 }
@@ -85,16 +93,20 @@ fn connect(address: &str, word: &str) -> Result<(), String> {
         ErrorKind::WouldBlock => "connected, but large packets are lost".to_owned(),
         kind => kind.to_string(),
     };
+
     let address = address.parse().map_err(|_| "invalid address")?;
     let stream = TcpStream::connect_timeout(&address, ATTEMPT_MAX).map_err(kind)?;
+
     if word.is_empty() {
         return Ok(());
     }
+
     stream.set_read_timeout(Some(ATTEMPT_MAX)).map_err(kind)?;
     let mut answer = Vec::new();
     let size = word.len() + PADDING;
     stream.take(size as u64).read_to_end(&mut answer).map_err(kind)?;
     let is_right = answer.len() == size && answer.trim_ascii_end() == word.as_bytes();
+
     if is_right {
         Ok(())
     } else {
@@ -112,11 +124,13 @@ fn resolve(name: &str, expected: &str) -> Result<(), String> {
             .unwrap_or_default()
             .to_lowercase()
     };
+
     let found: Vec<IpAddr> = (name, 0)
         .to_socket_addrs()
         .map_err(cause)?
         .map(|found| found.ip())
         .collect();
+
     match expected
         .split(',')
         .find(|address| !address.parse().is_ok_and(|address| found.contains(&address)))

@@ -12,6 +12,7 @@ use crate::pod::worker_state::VolumeSetupState;
 /// Panics if the plan breaks a rule.
 pub(super) fn check(view: &PodSyncView<'_>, plan: &PodSyncPlan) {
     let is_running = view.observed.running().next().is_some();
+
     for action in &plan.actions {
         match action {
             PodAction::SetUp
@@ -29,6 +30,7 @@ pub(super) fn check(view: &PodSyncView<'_>, plan: &PodSyncPlan) {
                     view.goal != PodGoal::Run,
                     "a pod that should run keeps its volumes"
                 );
+
                 assert!(
                     !is_running,
                     "volumes are unmounted only after all containers have stopped"
@@ -39,6 +41,7 @@ pub(super) fn check(view: &PodSyncView<'_>, plan: &PodSyncPlan) {
                     view.goal == PodGoal::Forget,
                     "the directories remain as long as the pod's object exists"
                 );
+
                 assert!(
                     view.memory.torn_down,
                     "directories are removed only after the volumes are unmounted"
@@ -50,18 +53,22 @@ pub(super) fn check(view: &PodSyncView<'_>, plan: &PodSyncPlan) {
             | PodAction::Remove { .. } => {}
         }
     }
+
     assert!(
         !plan.stopped || !is_running,
         "a pod has stopped only when none of its containers runs"
     );
+
     assert!(
         !plan.forgotten || plan.stopped,
         "a pod is forgotten only after it has stopped"
     );
+
     assert!(
         plan.wake_at.is_none_or(|at| at > view.now),
         "a time in the past would wake the worker without a pause"
     );
+
     if cfg!(debug_assertions) {
         for (index, action) in plan.actions.iter().enumerate() {
             check_order(view, &plan.actions[..index], action);
@@ -73,12 +80,14 @@ pub(super) fn check(view: &PodSyncView<'_>, plan: &PodSyncPlan) {
 fn check_order(view: &PodSyncView<'_>, before: &[PodAction], action: &PodAction) {
     let observed = view.observed;
     let has_volumes = matches!(view.memory.volumes, VolumeSetupState::Ready { .. });
+
     match action {
         PodAction::RunSandbox { .. } => {
             debug_assert!(
                 has_volumes,
                 "a sandbox is created only after the volumes are set up"
             );
+
             debug_assert!(
                 observed.running().next().is_none(),
                 "no container runs while its sandbox is replaced"
@@ -94,32 +103,39 @@ fn check_order(view: &PodSyncView<'_>, before: &[PodAction], action: &PodAction)
                 has_volumes,
                 "a container starts only after the volumes are set up"
             );
+
             let usable = observed.usable_sandbox(spec::host_network(view.pod));
+
             debug_assert!(
                 usable.is_some_and(|usable| usable.id == *sandbox),
                 "a container starts only in the ready sandbox of its pod"
             );
+
             debug_assert!(
                 starts(before, name) < declared(view, name),
                 "a plan starts a container at most once"
             );
+
             let previous = match role {
                 ContainerType::Main | ContainerType::Ephemeral => observed.latest(name),
                 // Init containers run again in each sandbox.
                 ContainerType::Init | ContainerType::Sidecar => observed.latest_in(sandbox, name),
             };
+
             let may_run = |container: &&ObservedContainer| {
                 matches!(
                     container.state,
                     RuntimeContainerState::Running | RuntimeContainerState::Unknown
                 )
             };
+
             debug_assert!(
                 previous
                     .filter(may_run)
                     .is_none_or(|previous| kills(before, &previous.id)),
                 "a container is stopped before its successor starts"
             );
+
             debug_assert!(
                 observed
                     .latest(name)
@@ -159,6 +175,7 @@ fn declared(view: &PodSyncView<'_>, name: &str) -> usize {
     let regular = spec::containers(view.pod)
         .filter(|(_, container)| container.name == name)
         .count();
+
     regular
         + spec::ephemeral(view.pod)
             .iter()

@@ -22,10 +22,12 @@ impl Supervisor {
             WatcherEvent::Applied(pod) => std::slice::from_ref(pod),
             WatcherEvent::Deleted(_) => return,
         };
+
         let is_new = |pod: &&Pod| {
             let is_mirror = spec::annotation(pod, spec::MIRROR).is_some();
             !is_mirror && !self.handles.contains_key(spec::uid(pod)) && needs_admission(pod)
         };
+
         if pods
             .iter()
             .filter(is_new)
@@ -41,6 +43,7 @@ impl Supervisor {
     /// an earlier agent has accepted it.
     pub(super) fn admit_affinity(&self, pod: &Pod) -> Result<(), PodFailure> {
         self.admit_storage(pod)?;
+
         match &self.fresh_labels {
             Some(labels) if !self.shared.options.pod_dir(spec::uid(pod)).exists() => {
                 self.selects(pod, labels)
@@ -54,6 +57,7 @@ impl Supervisor {
         if self.shared.options.pod_dir(spec::uid(pod)).exists() || crate::model::resources::is_critical(pod) {
             return Ok(());
         }
+
         admission::admit_storage(pod, &self.others(pod), &self.shared.facts)
     }
 
@@ -65,6 +69,7 @@ impl Supervisor {
                 labels,
             },
         )?;
+
         admission::admit_taints(pod, &self.shared.node_pressure.borrow().taints)
     }
 }

@@ -41,10 +41,12 @@ pub type RuntimeStates<'a> = BTreeSet<(&'a str, RuntimeContainerState)>;
 /// Reports changes until `shutdown`.
 pub fn follow(shared: Arc<AgentContext>, shutdown: CancellationToken) -> mpsc::Receiver<RuntimeChange> {
     let (sender, receiver) = mpsc::channel(1);
+
     tokio::spawn(panics::retrying("runtime-list", move || {
         let shared = Arc::clone(&shared);
         let sender = sender.clone();
         let shutdown = shutdown.clone();
+
         async move {
             tokio::select! {
                 () = shutdown.cancelled() => {}
@@ -53,6 +55,7 @@ pub fn follow(shared: Arc<AgentContext>, shutdown: CancellationToken) -> mpsc::R
             }
         }
     }));
+
     receiver
 }
 
@@ -60,9 +63,11 @@ async fn report_ends(shared: &AgentContext, sender: &mpsc::Sender<RuntimeChange>
     loop {
         let id = shared.runtime.ended().await;
         let sender = sender.clone();
+
         tokio::spawn(async move {
             for pause in PAUSES {
                 tokio::time::sleep(pause).await;
+
                 // Fails only if the supervisor has ended.
                 let _ = sender.send(RuntimeChange::Ended(id.clone())).await;
             }
@@ -75,17 +80,21 @@ async fn report_lists(shared: &AgentContext, sender: &mpsc::Sender<RuntimeChange
     const PERIOD: Duration = Duration::from_secs(30);
     let label = (NODE_LABEL.to_owned(), shared.options.node_name.clone());
     let mut pauses = PAUSES[1..].iter().copied();
+
     loop {
         let began = Instant::now();
+
         match shared.runtime.inventory(label.clone()).await {
             Ok(inventory) => {
                 shared.options.metrics.listed(began.elapsed());
+
                 if sender.send(RuntimeChange::Listed(inventory)).await.is_err() {
                     return;
                 }
             }
             Err(error) => tracing::debug!(%error, "failed to list sandboxes and containers"),
         }
+
         if tokio::time::timeout(pauses.next().unwrap_or(PERIOD), shared.runtime.changed())
             .await
             .is_ok()
@@ -109,10 +118,12 @@ pub fn listed(
             ),
         )
     });
+
     let containers = inventory
         .containers
         .iter()
         .map(|one| (&one.labels, (&*one.id, observe::state(one.state()))));
+
     sandboxes
         .chain(containers)
         .filter_map(|(all, item)| Some((all.get(labels::POD_UID)?, item)))
@@ -124,6 +135,7 @@ pub fn seen(observed: &RuntimePod) -> impl Iterator<Item = (&str, RuntimeContain
         .sandboxes
         .iter()
         .map(|sandbox| (&*sandbox.id, of_sandbox(sandbox.ready)));
+
     sandboxes.chain(
         observed
             .containers

@@ -24,13 +24,16 @@ impl Supervisor {
         if !resources::is_critical(pod) {
             return Err(refusal);
         }
+
         // No pod ends for one that is also refused for another reason than room.
         let others = self.others(pod);
+
         let endless = NodeCapacity {
             cpu: i128::MAX,
             memory: i128::MAX,
             pods: usize::MAX,
         };
+
         admission::admit(pod, others.iter().map(Arc::as_ref), endless, &self.node_labels())?;
         preemption::victims(pod, &others, self.capacity()).ok_or(refusal)
     }
@@ -38,6 +41,7 @@ impl Supervisor {
     /// Ends pods with their own grace periods. The future waits for their containers, which needs no API server.
     pub(super) fn preempt(&self, critical: &Pod, victims: &[Arc<Pod>]) -> impl Future<Output = ()> + use<> {
         let mut stops = Vec::new();
+
         for pod in victims {
             let entry = self
                 .pods
@@ -46,23 +50,29 @@ impl Supervisor {
                 .expect("no panic while held")
                 .get(spec::uid(pod))
                 .cloned();
+
             let Some(mut entry) = entry else { continue };
+
             tracing::warn!(
                 pod = spec::full_name(pod),
                 critical = spec::full_name(critical),
                 "preempting pod"
             );
+
             let why = PodFailure {
                 reason: PodFailureReason::Preempting,
                 message: preemption::MESSAGE.to_owned(),
             };
+
             self.shared.recorder.pod(
                 pod,
                 EventType::Warning,
                 &why.reason.to_string(),
                 preemption::MESSAGE,
             );
+
             let grace = spec::grace_seconds(pod);
+
             entry.desired.send_modify(|desired| {
                 desired.ending.get_or_insert(PodTermination {
                     why,
@@ -70,12 +80,15 @@ impl Supervisor {
                     disrupted: Some(Timestamp::now()),
                 });
             });
+
             stops.push(async move {
                 let stopped = entry.observation.wait_for(|seen| spec::is_final(&seen.status));
+
                 let _ =
                     tokio::time::timeout(STOP_MAX + Duration::from_secs(grace.unsigned_abs()), stopped).await;
             });
         }
+
         async move {
             join_all(stops).await;
         }

@@ -36,29 +36,36 @@ impl OrphanSweep {
 pub fn remembered(uid: &str, inventory: &RuntimeInventory) -> Pod {
     let is_its =
         |labels: &HashMap<String, String>| labels.get(labels::POD_UID).is_some_and(|other| other == uid);
+
     let sandboxes = inventory.sandboxes.iter().map(|sandbox| &sandbox.labels);
     let containers = inventory.containers.iter().map(|container| &container.labels);
+
     let labels = sandboxes
         .chain(containers)
         .find(|labels| is_its(labels))
         .cloned()
         .unwrap_or_default();
+
     let mut own: Vec<_> = inventory
         .containers
         .iter()
         .filter(|container| is_its(&container.labels))
         .collect();
+
     own.sort_by_key(|container| container.created_at);
     let mut by_name = BTreeMap::new();
     let mut grace = None;
+
     for container in own {
         let Some(name) = container.labels.get(labels::CONTAINER_NAME) else {
             continue;
         };
+
         let (recorded, seconds) = config::recorded(name.clone(), &container.annotations);
         by_name.insert(name, recorded);
         grace = seconds.or(grace);
     }
+
     Pod {
         metadata: ObjectMeta {
             uid: Some(uid.to_owned()),

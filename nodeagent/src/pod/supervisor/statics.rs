@@ -19,18 +19,22 @@ impl Supervisor {
     /// Starts the pods of new files, and ends those whose files no longer exist.
     pub(super) fn sync_statics(&mut self) {
         let wanted = self.sources.files.pods();
+
         for (uid, handle) in &self.handles {
             let desired = handle.desired.borrow().clone();
+
             if spec::is_static(&desired.pod) && !desired.removed && !wanted.contains_key(uid) {
                 handle.desired.send_modify(|desired| desired.removed = true);
             }
         }
+
         for (uid, pod) in wanted {
             // A pod that is still ending starts again after that.
             if !self.handles.contains_key(&uid) {
                 self.start_static(uid, pod);
             }
         }
+
         self.sync_mirrors();
     }
 
@@ -43,6 +47,7 @@ impl Supervisor {
                 Vec::new(),
             ),
         };
+
         if let Some(refused) = &refused {
             self.shared.recorder.pod(
                 &pod,
@@ -51,6 +56,7 @@ impl Supervisor {
                 refused.message.clone(),
             );
         }
+
         self.assign(
             uid,
             DesiredPod {
@@ -71,18 +77,23 @@ impl Supervisor {
             is_known: *self.pods.is_listed.borrow(),
             ..MirrorView::default()
         };
+
         for handle in self.handles.values() {
             let desired = handle.desired.borrow().clone();
+
             if !spec::is_static(&desired.pod) {
                 continue;
             }
+
             let mirror = self
                 .mirrors
                 .values()
                 .find(|mirror| is_mirror_of(mirror, &desired.pod));
+
             let object = mirror.map(|mirror| spec::uid(mirror).to_owned());
             let status = mirror.and_then(|mirror| mirror.status.clone());
             let version = mirror.and_then(|mirror| mirror.metadata.resource_version.clone());
+
             if object != desired.object
                 || status != desired.pod.status
                 || version != desired.pod.metadata.resource_version
@@ -94,11 +105,13 @@ impl Supervisor {
                     pod.metadata.resource_version = version;
                 });
             }
+
             view.pods.push(StaticPod {
                 pod: self.plain(&desired.pod),
                 ends: desired.removed,
             });
         }
+
         view.pods.sort_by(|a, b| spec::uid(&a.pod).cmp(spec::uid(&b.pod)));
         view.mirrors = self.mirrors.values().map(MirrorPod::of).collect();
         self.sources.mirrors.set(view);
@@ -107,6 +120,7 @@ impl Supervisor {
     /// Returns the pod without its status, which the workers report.
     fn plain(&self, pod: &Arc<Pod>) -> Arc<Pod> {
         let wanted = self.sources.files.pods().get(spec::uid(pod)).cloned();
+
         wanted.unwrap_or_else(|| {
             Arc::new(Pod {
                 status: None,
@@ -121,6 +135,7 @@ impl Supervisor {
             .fresh_labels
             .clone()
             .or_else(|| self.sources.labels.borrow().clone());
+
         known.unwrap_or_else(|| object::own_labels(&self.shared.options, &self.shared.facts))
     }
 }

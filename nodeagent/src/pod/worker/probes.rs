@@ -19,6 +19,7 @@ use crate::probe::task::{ProbeVerdict, ProbeWorker, ProbeWorkerInputs};
 impl PodWorker {
     pub(super) fn on_verdict(&mut self, verdict: ProbeVerdict) {
         let ProbeVerdict { id, kind, good } = verdict;
+
         match (kind, good) {
             (ProbeType::Readiness, _) => {
                 self.memory.ready.insert(id, good);
@@ -39,41 +40,53 @@ impl PodWorker {
     /// Starts and ends probe tasks, so that each probe that is due has one.
     pub(super) fn sync_probes(&mut self, pod: &Arc<Pod>, goal: PodGoal) {
         let observed = Arc::clone(&self.observed);
+
         let is_due = |id: &str, kind: ProbeType| {
             let running = observed.running().any(|container| container.id == id);
             running && (goal == PodGoal::Run || kind == ProbeType::Readiness)
         };
+
         self.probes.retain(|(id, kind), _| is_due(id, *kind));
+
         for ((id, kind), task) in &mut self.probes {
             if *kind == ProbeType::Readiness && self.memory.ready.get(id) != Some(&true) {
                 task.on_pod(pod);
             }
         }
+
         for running in observed.running() {
             let Some((role, container)) = spec::container(pod, &running.name) else {
                 continue;
             };
+
             let container = container.as_ref();
+
             if matches!(role, spec::ContainerType::Init | spec::ContainerType::Ephemeral)
                 || self.memory.in_hook.contains(&running.id)
             {
                 continue;
             }
+
             let started =
                 container.startup_probe.is_none() || self.memory.started.get(&running.id) == Some(&true);
+
             for kind in ProbeType::ALL {
                 let Some(question) = kind.of(container) else {
                     continue;
                 };
+
                 let turn = started != (kind == ProbeType::Startup);
                 let key = (running.id.clone(), kind);
+
                 if !turn || !is_due(&running.id, kind) || self.probes.contains_key(&key) {
                     continue;
                 }
+
                 let task = self.spawn_probe(pod, running, container, kind, question);
                 self.probes.insert(key, task);
             }
         }
+
         debug_assert!(
             goal == PodGoal::Run || self.probes.keys().all(|(_, kind)| *kind == ProbeType::Readiness),
             "only readiness is probed while a pod ends"
@@ -94,7 +107,9 @@ impl PodWorker {
             .first()
             .map(|sandbox| sandbox.ips.clone())
             .unwrap_or_default();
+
         let downward_values = self.shared.downward_values(pod, &ips);
+
         probe::task::spawn(ProbeWorkerInputs {
             pod: Arc::clone(pod),
             subject: ProbedContainer {

@@ -11,11 +11,13 @@ const REQUEST_TARGET: &AsciiSet = &percent::keeping(b"!$%&'()*+,-./:;=?@[]_~");
 /// does not permit.
 pub fn escaped(path: &str) -> String {
     let path = path.split_once('#').map_or(path, |(path, _)| path);
+
     let mut escaped = if path.starts_with('/') {
         String::new()
     } else {
         "/".to_owned()
     };
+
     percent::push(&mut escaped, path, REQUEST_TARGET);
     escaped
 }
@@ -26,6 +28,7 @@ pub fn resolve(target: &HttpRequest, location: &str) -> Option<HttpRequest> {
     let location = location
         .split_once('#')
         .map_or(location, |(location, _)| location);
+
     let (https, rest) = match location.split_once(':') {
         Some((scheme, rest)) if is_scheme(scheme) => match scheme.to_ascii_lowercase().as_str() {
             "http" => (false, rest),
@@ -34,30 +37,39 @@ pub fn resolve(target: &HttpRequest, location: &str) -> Option<HttpRequest> {
         },
         _ => (target.https, location),
     };
+
     let Some(absolute) = rest.strip_prefix("//") else {
         return Some(HttpRequest {
             path: escaped(&join(&target.path, rest)),
             ..target.clone()
         });
     };
+
     let end = absolute.find(['/', '?']).unwrap_or(absolute.len());
     let (authority, path) = absolute.split_at(end);
+
     let authority = authority
         .rsplit_once('@')
         .map_or(authority, |(_, authority)| authority);
+
     let default = if https { 443 } else { 80 };
+
     let (host, port) = match authority.rsplit_once(':') {
         Some((host, "")) => (host, default),
         Some((host, port)) if !port.contains(']') => (host, port.parse().ok()?),
         _ => (authority, default),
     };
+
     let host = host.trim_start_matches('[').trim_end_matches(']');
+
     // The given host name belongs to the first URL.
     let headers = target
         .headers
         .iter()
         .filter(|(name, _)| !name.eq_ignore_ascii_case("host"));
+
     let headers = headers.cloned().collect();
+
     (host == target.host).then(|| HttpRequest {
         path: escaped(path),
         https,
@@ -77,19 +89,24 @@ fn is_scheme(text: &str) -> bool {
 /// Joins a relative reference to the current path, as RFC 3986 describes.
 fn join(current: &str, reference: &str) -> String {
     let path = current.split_once('?').map_or(current, |(path, _)| path);
+
     if reference.is_empty() {
         return current.to_owned();
     }
+
     if reference.starts_with('?') {
         return format!("{path}{reference}");
     }
+
     let (relative, query) = reference.split_at(reference.find('?').unwrap_or(reference.len()));
     let directory = path.rfind('/').map_or("", |end| &path[..end]);
+
     let whole = if relative.starts_with('/') {
         relative.to_owned()
     } else {
         format!("{directory}/{relative}")
     };
+
     format!("{}{query}", without_dots(&whole))
 }
 
@@ -97,17 +114,21 @@ fn join(current: &str, reference: &str) -> String {
 fn without_dots(path: &str) -> String {
     let mut kept: Vec<&str> = Vec::new();
     let mut ends_with_dots = false;
+
     for segment in path.trim_start_matches('/').split('/') {
         ends_with_dots = matches!(segment, "." | "..");
+
         match segment {
             ".." => drop(kept.pop()),
             "." => {}
             _ => kept.push(segment),
         }
     }
+
     if ends_with_dots {
         kept.push("");
     }
+
     format!("/{}", kept.join("/"))
 }
 
@@ -125,6 +146,7 @@ mod tests {
             ("/a b#c", "/a%20b"),
             ("/ä\"<", "/%C3%A4%22%3C"),
         ];
+
         for (path, expected) in cases {
             assert_eq!(escaped(path), expected);
         }
@@ -141,6 +163,7 @@ mod tests {
             path: "/a/b?q".into(),
             headers: vec![("Host".into(), "shop".into()), ("X".into(), "1".into())],
         };
+
         let cases = [
             ("/x", "http 8080 /x"),
             ("x", "http 8080 /a/x"),
@@ -157,6 +180,7 @@ mod tests {
             ("http://[::1]:8080/x", ""),
             ("ftp://10.0.0.1/x", ""),
         ];
+
         for (location, expected) in cases {
             let found = resolve(&target, location).map_or(String::new(), |next| {
                 format!(
@@ -166,8 +190,10 @@ mod tests {
                     next.path
                 )
             });
+
             assert_eq!(found, expected, "{location}");
         }
+
         let headers = |location: &str| resolve(&target, location).map(|next| next.headers.len());
         assert_eq!(headers("/x"), Some(2));
         assert_eq!(headers("http://10.0.0.1/x"), Some(1));

@@ -65,6 +65,7 @@ impl SpdyEncoder {
                 let block = self.header_block(headers);
                 put_control(out, 1, *fin, 10 + block.len());
                 out.put_u32(*stream);
+
                 // No associated stream, the highest priority, no credential slot.
                 out.put_u32(0);
                 out.put_u16(0);
@@ -97,18 +98,22 @@ impl SpdyEncoder {
     fn header_block(&mut self, headers: &[(String, String)]) -> Vec<u8> {
         let mut plain = BytesMut::new();
         plain.put_u32(u32::try_from(headers.len()).expect("a stream has few headers"));
+
         for (name, value) in headers {
             for text in [name, value] {
                 plain.put_u32(u32::try_from(text.len()).expect("headers are short"));
                 plain.put_slice(text.as_bytes());
             }
         }
+
         let mut out = if std::mem::replace(&mut self.begun, true) {
             Vec::new()
         } else {
             ZLIB_HEAD.to_vec()
         };
+
         out.extend(stored(&plain));
+
         // An empty block flushes the zlib stream, so that the reader gets the headers at once.
         out.extend(stored(&[]));
         out
@@ -128,8 +133,10 @@ impl SpdyFrame {
                 let Some(data) = input.get(8..8 + DATA_MAX).map(Bytes::copy_from_slice) else {
                     return Ok(None);
                 };
+
                 let mut first = BytesMut::new();
                 let mut rest = BytesMut::from(&input[..4]);
+
                 SpdyEncoder::default().encode(
                     &SpdyFrame::Data {
                         stream,
@@ -138,6 +145,7 @@ impl SpdyFrame {
                     },
                     &mut first,
                 );
+
                 put_length(&mut rest, fin, length - DATA_MAX);
                 input.advance(DATA_MAX);
                 input[..8].copy_from_slice(&rest);
@@ -145,6 +153,7 @@ impl SpdyFrame {
             }
             _ => Self::split(input)?,
         };
+
         bytes
             .map(|bytes| Ok((Self::parse(bytes.clone())?, bytes)))
             .transpose()
@@ -154,18 +163,21 @@ impl SpdyFrame {
         let Some((_, _, length)) = header(input) else {
             return Ok(None);
         };
+
         if length > LENGTH_MAX {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
                 "SPDY frame is too long",
             ));
         }
+
         Ok((input.len() >= 8 + length).then(|| input.split_to(8 + length).freeze()))
     }
 
     fn parse(mut payload: Bytes) -> io::Result<Self> {
         let (head, fin, _) = header(&payload).expect("a whole frame has a header");
         payload.advance(8);
+
         if head >> 31 == 0 {
             return Ok(SpdyFrame::Data {
                 stream: head,
@@ -173,19 +185,23 @@ impl SpdyFrame {
                 data: payload,
             });
         }
+
         let kind = (head & 0xffff) as u16;
+
         let needed = match kind {
             1 => 10,
             2 | 6 => 4,
             3 => 8,
             _ => 0,
         };
+
         if payload.len() < needed {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
                 "SPDY frame is too short",
             ));
         }
+
         Ok(match kind {
             1 => SpdyFrame::Open {
                 stream: payload.get_u32(),
@@ -211,6 +227,7 @@ impl SpdyFrame {
 fn header(mut input: &[u8]) -> Option<(u32, bool, usize)> {
     let head = input.try_get_u32().ok()?;
     let flags_and_length = input.try_get_u32().ok()?;
+
     Some((
         head,
         flags_and_length >> 24 & u32::from(FLAG_FIN) != 0,
@@ -275,12 +292,15 @@ mod tests {
         frames().iter().for_each(|frame| encoder.encode(frame, &mut out));
         let mut input = BytesMut::new();
         let mut read = Vec::new();
+
         for byte in out {
             input.put_u8(byte);
+
             while let Some(frame) = SpdyFrame::decode(&mut input).expect("valid") {
                 read.push(frame);
             }
         }
+
         assert_eq!(read, frames());
         assert!(input.is_empty(), "bytes remain");
     }
@@ -289,14 +309,18 @@ mod tests {
     #[test]
     fn header_blocks_are_one_zlib_stream() {
         let mut encoder = SpdyEncoder::default();
+
         let block = |kind: &str, encoder: &mut SpdyEncoder| {
             encoder.header_block(&[("streamtype".into(), kind.into())])
         };
+
         let blocks = [block("error", &mut encoder), block("stdin", &mut encoder)].concat();
         let mut plain = Vec::with_capacity(1024);
+
         flate2::Decompress::new(true)
             .decompress_vec(&blocks, &mut plain, flate2::FlushDecompress::Sync)
             .expect("a zlib stream");
+
         let expected = |kind: &str| [b"\0\0\0\x01\0\0\0\nstreamtype\0\0\0\x05", kind.as_bytes()].concat();
         assert_eq!(plain, [expected("error"), expected("stdin")].concat());
     }

@@ -24,6 +24,7 @@ use super::peer;
 /// The error message for a client if the stream ends without the exit status of the command.
 const CUT: &str =
     "the connection to the container runtime ended before the command; the output is incomplete";
+
 /// Frames between two receipts. Two such batches can be unconfirmed, and spdystream queues 50 frames of a stream.
 const BATCH_FRAMES: usize = 16;
 /// Pings of one receipt. spdystream hands pings to its five workers in turn, and each worker keeps the order of its frames.
@@ -69,6 +70,7 @@ struct Receipts {
 /// The message of the error stream for a session without a status, as a Status or as the text of the old protocols.
 pub fn cut(as_status: bool) -> Vec<u8> {
     let status = format!(r#"{{"status":"Failure","message":"{CUT}","reason":"InternalError","code":500}}"#);
+
     if as_status {
         status.into_bytes()
     } else {
@@ -85,6 +87,7 @@ impl SpdyConnection {
             batch_frames: 0,
             used: Instant::now(),
         };
+
         Self {
             stream,
             state: Mutex::new(state),
@@ -100,13 +103,16 @@ impl SpdyConnection {
         output: impl Future<Output = io::Result<()>>,
     ) -> bool {
         let mut input = pin!(input);
+
         let delivered = tokio::select! {
             () = &mut input => return false,
             delivered = output => delivered,
         };
+
         if delivered.is_err() {
             self.without_client(input).await;
         }
+
         delivered.is_ok()
     }
 
@@ -123,16 +129,19 @@ impl SpdyConnection {
     pub async fn next(&self) -> Option<(SpdyFrame, Bytes)> {
         loop {
             let taken = SpdyFrame::take(&mut self.state().received);
+
             let result = match taken {
                 Ok(Some((SpdyFrame::Ping(PING), _))) => {
                     self.receipts
                         .send_modify(|all| all.unanswered = all.unanswered.saturating_sub(1));
+
                     continue;
                 }
                 Ok(Some(frame)) => return Some(frame),
                 Ok(None) => self.read().await,
                 Err(error) => Err(error),
             };
+
             if let Err(error) = result {
                 tracing::debug!(%error, "the connection to the runtime's streaming server has ended");
                 self.set_closed();
@@ -145,14 +154,18 @@ impl SpdyConnection {
     pub async fn deliver<T>(&self, writing: impl Future<Output = T>) -> T {
         let saving = async {
             sleep(CHECK_PAUSE).await;
+
             while !peer::has_closed(&self.stream) {
                 sleep(CHECK_PAUSE).await;
             }
+
             self.set_closed();
+
             // Without the permission, only a client that pauses for minutes gets an error.
             let _ = sockopt::set_socket_recv_buffer_size_force(&self.stream, REST_BYTES);
             std::future::pending().await
         };
+
         tokio::select! {
             biased;
             written = writing => written,
@@ -168,9 +181,11 @@ impl SpdyConnection {
                 self.ping(RECEIPT_PINGS).await;
                 self.state().batch_frames = 0;
             }
+
             self.state().batch_frames += 1;
             self.write(frame).await;
         });
+
         while timeout(PROBE_PAUSE, &mut sending).await.is_err() {
             self.is_stalled.notify_one();
         }
@@ -184,6 +199,7 @@ impl SpdyConnection {
     /// Takes the place of a client's ping.
     pub async fn keep_alive(&self) {
         let is_idle = self.state().used.elapsed() > KEEP_ALIVE && self.receipts.borrow().unanswered == 0;
+
         if is_idle && rustix::io::ioctl_fionread(&self.stream) == Ok(0) {
             self.ping(1).await;
         }
@@ -198,9 +214,11 @@ impl SpdyConnection {
     async fn without_client(&self, work: impl Future<Output = ()>) {
         let limit = self.received_bytes() + DISCARDED_BYTES_MAX;
         let discarding = async { while self.next().await.is_some() && self.received_bytes() < limit {} };
+
         let is_done = async {
             tokio::select! { () = work => true, () = discarding => false }
         };
+
         if timeout(SETTLE_MAX, is_done).await != Ok(true) {
             // A frame may be half written.
             self.set_closed();
@@ -218,19 +236,23 @@ impl SpdyConnection {
 
     async fn ping(&self, count: u64) {
         let mut pings = BytesMut::new();
+
         for _ in 0..count {
             SpdyEncoder::default().encode(&SpdyFrame::Ping(PING), &mut pings);
         }
+
         self.receipts.send_modify(|all| all.unanswered += count);
         self.write(&pings).await;
     }
 
     async fn write(&self, mut bytes: &[u8]) {
         self.state().used = Instant::now();
+
         while !bytes.is_empty() && !self.receipts.borrow().is_closed {
             if self.stream.writable().await.is_err() || peer::has_closed(&self.stream) {
                 return self.set_closed();
             }
+
             match self.stream.try_write(bytes) {
                 Ok(count) => bytes = &bytes[count..],
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
@@ -243,6 +265,7 @@ impl SpdyConnection {
         self.stream.readable().await?;
         let mut state = self.state();
         state.received.reserve(DATA_MAX);
+
         match self.stream.try_read_buf(&mut state.received) {
             Ok(0) => Err(ErrorKind::UnexpectedEof.into()),
             Ok(count) => {
@@ -273,24 +296,30 @@ mod tests {
         let runtime = tokio::net::TcpListener::bind("127.0.0.1:0")
             .await
             .expect("a port");
+
         let stream = TcpStream::connect(runtime.local_addr().expect("an address"))
             .await
             .expect("connected");
+
         let link = SpdyConnection::new(stream, BytesMut::new());
         tokio::time::pause();
+
         let input = async {
             for _ in 0..3 * BATCH_FRAMES {
                 link.send(b"frame").await;
             }
         };
+
         let output = async {
             link.probe_due().await;
             Err(io::Error::from(ErrorKind::BrokenPipe))
         };
+
         assert_eq!(
             timeout(2 * SETTLE_MAX, link.carry(input, output)).await,
             Ok(false)
         );
+
         assert!(link.receipts.borrow().is_closed);
     }
 }

@@ -27,13 +27,16 @@ fn state(stream: &TcpStream) -> io::Result<u8> {
     let kind = SocketType::DGRAM;
     let flags = SocketFlags::CLOEXEC;
     let socket = rustix::net::socket_with(AddressFamily::NETLINK, kind, flags, Some(netlink::SOCK_DIAG))?;
+
     // The kernel answers before this call returns.
     rustix::net::send(&socket, &request, SendFlags::empty())?;
     let mut answer = [0; HEADER_BYTES + 2];
     rustix::net::recv(&socket, &mut answer, RecvFlags::DONTWAIT)?;
+
     if answer[4..6] != SOCK_DIAG_BY_FAMILY.to_ne_bytes() {
         return Err(io::ErrorKind::NotFound.into());
     }
+
     Ok(answer[HEADER_BYTES + 1])
 }
 
@@ -44,10 +47,12 @@ fn request(own: SocketAddr, remote: SocketAddr) -> Vec<u8> {
     } else {
         AddressFamily::INET6
     };
+
     let address = |address: SocketAddr| match address.ip() {
         IpAddr::V4(address) => [&address.octets()[..], &[0; 12]].concat(),
         IpAddr::V6(address) => address.octets().to_vec(),
     };
+
     [
         &REQUEST_BYTES.to_ne_bytes()[..],
         &SOCK_DIAG_BY_FAMILY.to_ne_bytes(),

@@ -58,8 +58,10 @@ impl SpdySink {
                 fin: false,
                 data: Bytes::copy_from_slice(chunk),
             };
+
             self.writer.lock().await.send(&frame).await?;
         }
+
         Ok(())
     }
 
@@ -70,6 +72,7 @@ impl SpdySink {
             fin: true,
             data: Bytes::new(),
         };
+
         self.writer.lock().await.send(&frame).await
     }
 }
@@ -85,22 +88,28 @@ impl SpdySession {
     /// Starts a session on an upgraded connection. `early` holds bytes that were read together with the answer's head.
     pub fn new(stream: TcpStream, early: BytesMut) -> Self {
         let (read, write) = stream.into_split();
+
         let writer = Arc::new(Mutex::new(SpdyWriter {
             half: write,
             encoder: SpdyEncoder::default(),
         }));
+
         let incoming = IncomingStreams::default();
+
         let reader = tokio::spawn({
             let writer = Arc::clone(&writer);
             let incoming = Arc::clone(&incoming);
+
             async move {
                 if let Err(error) = read_frames(read, early, &writer, &incoming).await {
                     tracing::debug!(%error, "connection to the runtime's streaming server failed");
                 }
+
                 // Ends every stream for its reader.
                 incoming.lock().expect("no panic while held").clear();
             }
         });
+
         SpdySession {
             writer,
             incoming,
@@ -115,14 +124,17 @@ impl SpdySession {
         let mut writer = self.writer.lock().await;
         let id = self.next.fetch_add(2, Ordering::Relaxed);
         let (sender, source) = mpsc::channel(CHUNKS_MAX);
+
         self.incoming
             .lock()
             .expect("no panic while held")
             .insert(id, sender);
+
         let headers = headers
             .iter()
             .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
             .collect();
+
         writer
             .send(&SpdyFrame::Open {
                 stream: id,
@@ -130,6 +142,7 @@ impl SpdySession {
                 headers,
             })
             .await?;
+
         Ok(SpdyStream {
             sink: SpdySink {
                 writer: Arc::clone(&self.writer),
@@ -156,6 +169,7 @@ async fn read_frames(
         while let Some(frame) = SpdyFrame::decode(&mut input)? {
             on_frame(frame, writer, incoming).await?;
         }
+
         if half.read_buf(&mut input).await? == 0 {
             return Ok(());
         }
@@ -168,6 +182,7 @@ async fn on_frame(
     incoming: &IncomingStreams,
 ) -> io::Result<()> {
     let end = |stream| drop(incoming.lock().expect("no panic while held").remove(&stream));
+
     match frame {
         SpdyFrame::Data { stream, fin, data } => {
             let sender = incoming
@@ -175,10 +190,12 @@ async fn on_frame(
                 .expect("no panic while held")
                 .get(&stream)
                 .cloned();
+
             if let Some(sender) = sender.filter(|_| !data.is_empty()) {
                 // Fails only if the reader was dropped, which means that the data is not needed.
                 let _ = sender.send(data).await;
             }
+
             if fin {
                 end(stream);
             }
@@ -195,5 +212,6 @@ async fn on_frame(
         }
         SpdyFrame::Accepted { .. } | SpdyFrame::GoAway | SpdyFrame::Other(_) => {}
     }
+
     Ok(())
 }

@@ -30,29 +30,36 @@ impl Rig {
     async fn new(is_v2: bool, annotations: Value) -> Rig {
         let mut bench = VolumeFixture::new().await;
         let mount = bench.folder.path().join("cgroup");
+
         let (driver, files) = if is_v2 {
             let pod = "kubepods.slice/kubepods-podu.slice";
+
             let files = [
                 (format!("{pod}/cgroup.freeze"), "0"),
                 (format!("{pod}/cgroup.events"), "frozen 1"),
             ];
+
             (
                 CgroupDriver::Systemd,
                 [&files[..], &[("cgroup.controllers".to_owned(), "")]].concat(),
             )
         } else {
             let state = "freezer/kubepods/besteffort/podu/freezer.state".to_owned();
+
             (
                 CgroupDriver::Cgroupfs,
                 vec![(state, "THAWED"), ("freezer/cgroup.procs".to_owned(), "")],
             )
         };
+
         for (file, text) in &files {
             std::fs::create_dir_all(mount.join(file).parent().unwrap()).unwrap();
             std::fs::write(mount.join(file), text).unwrap();
         }
+
         let config =
             HostFacts::default().cgroup_config(&crate::AgentOptions::new("n", [192, 0, 2, 1].into()));
+
         Arc::get_mut(&mut bench.shared).unwrap().cgroups = Arc::new(Cgroups::below(&mount, config, driver));
 
         let labels = [
@@ -60,6 +67,7 @@ impl Rig {
             (labels::POD_UID, "u"),
             (labels::CONTAINER_NAME, "a"),
         ];
+
         let container = api::ContainerConfig {
             metadata: Some(api::ContainerMetadata {
                 name: "a".into(),
@@ -70,18 +78,22 @@ impl Rig {
                 .into(),
             ..Default::default()
         };
+
         let id = bench
             .runtime
             .create_container(String::new(), container, Default::default())
             .await
             .unwrap();
+
         bench.runtime.start_container(id).await.unwrap();
         bench.runtime.take_calls();
 
         let metadata =
             json!({ "name": "web", "namespace": "default", "uid": "u", "annotations": annotations });
+
         let pod = json!({ "metadata": metadata, "spec": { "containers": [{ "name": "a" }] } });
         let pod = Arc::new(json_tree::from_value(pod).unwrap());
+
         let desired = DesiredPod {
             pod,
             object: None,
@@ -90,19 +102,23 @@ impl Rig {
             deferred: None,
             ending: None,
         };
+
         let entry = PodTableEntry {
             desired: watch::Sender::new(desired),
             observation: watch::channel(Default::default()).1,
         };
+
         let pods = PodTable::default();
         pods.entries.write().unwrap().insert("u".into(), entry);
         pods.is_listed.send_replace(true);
         let places = vec![bench.give_copy("u", "pvc-a_first")];
+
         let subject = PauseTarget {
             shared: Arc::clone(&bench.shared),
             pods,
             places,
         };
+
         Rig {
             bench,
             subject,
@@ -119,6 +135,7 @@ impl Rig {
         let freezer = std::fs::read_to_string(&self.switch).unwrap();
         let calls = self.bench.runtime.take_calls();
         let commands = calls.join(",").replace("exec in a: ", "");
+
         format!(
             "{} {} [{commands}]",
             freezer.trim(),
@@ -173,11 +190,14 @@ async fn a_pause_fails_without_a_freezer_and_if_the_pod_was_thawed_early() {
     let mut pause = rig.pause().await;
     pause.begin().await.unwrap();
     std::fs::write(&rig.switch, "THAWED").unwrap();
+
     assert!(matches!(
         pause.end().await,
         Err(VolumeCommandError::PauseEnded(_))
     ));
+
     std::fs::remove_file(&rig.switch).unwrap();
+
     assert!(matches!(
         rig.pause().await.begin().await,
         Err(VolumeCommandError::NoFreezer { .. })
@@ -191,17 +211,22 @@ async fn a_pod_that_does_not_stop_is_thawed_and_one_that_is_not_released_too() {
     let mut pause = rig.pause().await;
     pause.begin().await.unwrap();
     rig.bench.shared.pauses.unlocked("u").await;
+
     // The shell may be writing the same value.
     assert!(!rig.state().starts_with('1'));
+
     assert!(matches!(
         pause.end().await,
         Err(VolumeCommandError::PauseEnded(_))
     ));
+
     std::fs::write(rig.switch.with_file_name("cgroup.events"), "frozen 0").unwrap();
+
     assert!(matches!(
         rig.pause().await.begin().await,
         Err(VolumeCommandError::NotFrozen { .. })
     ));
+
     assert!(!rig.state().starts_with('1'));
 }
 
@@ -211,6 +236,7 @@ async fn the_shell_thaws_the_pods_of_a_dead_agent_and_the_next_agent_runs_their_
     let shared = &rig.bench.shared;
     let freezer = shared.cgroups.freezer("u");
     let _guard = shared.locks.lock("u").await;
+
     let members = [PausedPod {
         uid: "u".into(),
         pod: None,
@@ -219,14 +245,17 @@ async fn the_shell_thaws_the_pods_of_a_dead_agent_and_the_next_agent_runs_their_
         post: None,
         _guard,
     }];
+
     let mut frozen = FreezeGuard::watch(&members).unwrap().unwrap();
     freeze(&members, &mut Vec::new()).await.unwrap();
     frozen.freezers.clear();
+
     // The end of the agent closes the input of the shell in the same way.
     frozen.watchdog.wait().await.unwrap();
     assert_eq!(rig.state(), "THAWED false []");
 
     std::fs::write(&rig.switch, "FROZEN").unwrap();
+
     shared
         .state
         .put(
@@ -235,6 +264,7 @@ async fn the_shell_thaws_the_pods_of_a_dead_agent_and_the_next_agent_runs_their_
         )
         .await
         .unwrap();
+
     recover(shared).await;
     assert_eq!(rig.state(), "THAWED false [after]");
     recover(shared).await;
@@ -248,19 +278,24 @@ async fn the_node_answers_the_worker_and_ends_the_pause_when_the_server_is_gone(
     let (mut worker, pipes) = tokio::io::duplex(1024);
     let mut pause = rig.pause().await;
     let (mut output, mut input) = tokio::io::split(pipes);
+
     let work = |_, mut link: stream::CommandStream| async move {
         let lost = link.lost.clone();
+
         lost.run_until_cancelled(relay::run(
             &mut link,
             (&mut input, &mut output),
             PauseOwner::Node(&mut pause),
         ))
         .await;
+
         pause.end().await.map(|_| VolumeCommandOutcome::default())
     };
+
     let others = async {
         let data = VolumeFrame::Data(vec![1].into());
         let order = ControlMessage::Order(VolumeCommand::Backup(Vec::new()));
+
         for frame in [
             VolumeFrame::Control(order),
             VolumeFrame::Control(ControlMessage::Alive),
@@ -268,18 +303,23 @@ async fn the_node_answers_the_worker_and_ends_the_pause_when_the_server_is_gone(
         ] {
             frame.write(&mut server).await.unwrap();
         }
+
         assert_eq!(VolumeFrame::read(&mut worker).await.unwrap(), Some(data));
+
         VolumeFrame::Control(ControlMessage::Hold)
             .write(&mut worker)
             .await
             .unwrap();
+
         assert_eq!(
             VolumeFrame::read(&mut worker).await.unwrap(),
             Some(VolumeFrame::Control(ControlMessage::Held))
         );
+
         assert_eq!(rig.state(), "FROZEN true [before]");
         drop(server);
     };
+
     tokio::join!(stream::serve(node, CancellationToken::new(), work), others);
     assert_eq!(rig.state(), "THAWED false [after]");
 }

@@ -62,6 +62,7 @@ pub(super) fn texts(tree: &Value, path: &str) -> HashMap<String, String> {
 impl CsiVolume {
     pub(super) fn inline(pod: &Pod, volume: &Volume, pod_dir: &Path) -> CsiVolume {
         let spec = json!({ "csi": volume.csi });
+
         CsiVolume {
             driver: str_at(&spec, "csi.driver").to_owned(),
             handle: format!("csi-{}", digest(&format!("{}{}", spec::uid(pod), volume.name))),
@@ -78,6 +79,7 @@ impl CsiVolume {
         let driver = str_at(&spec, "csi.driver").to_owned();
         let handle = str_at(&spec, "csi.volumeHandle").to_owned();
         let shared = options.pods_dir.join("plugins/kubernetes.io/csi");
+
         let (target, staging) = if spec["volumeMode"] == "Block" {
             (
                 shared
@@ -92,17 +94,21 @@ impl CsiVolume {
                 shared.join(&driver).join(digest(&handle)).join("globalmount"),
             )
         };
+
         // A pod may name one claim twice, and write through only one of the names.
         let claims = spec::spec(pod)
             .volumes
             .iter()
             .flatten()
             .filter_map(|volume| volume.persistent_volume_claim.as_ref());
+
         let only_reads = claims
             .filter(|claim| spec["claimRef"]["name"] == claim.claim_name)
             .map(|claim| claim.read_only == Some(true))
             .min();
+
         let read_only = spec["csi"]["readOnly"] == true || only_reads == Some(true);
+
         CsiVolume {
             spec,
             driver,
@@ -119,6 +125,7 @@ impl CsiVolume {
             .target
             .parent()
             .filter(|_| self.spec["volumeMode"] != "Block")?;
+
         let data = json!({
             "specVolID": directory.file_name()?.to_str()?,
             "volumeHandle": self.handle,
@@ -127,6 +134,7 @@ impl CsiVolume {
             "attachmentID": values::csi::attachment_name(&self.driver, &self.handle, node),
             "volumeLifecycleMode": if self.staging.is_some() { "Persistent" } else { "Ephemeral" },
         });
+
         Some((directory.join(DATA_FILE), data))
     }
 
@@ -136,6 +144,7 @@ impl CsiVolume {
             .staging
             .as_ref()
             .filter(|_| NodeCapability::Stage.is_in(abilities));
+
         path.map(|path| path.display().to_string()).unwrap_or_default()
     }
 
@@ -150,7 +159,9 @@ impl CsiVolume {
             (_, true) => 7,
             (_, false) => 1,
         };
+
         let group = spec::fs_group(pod).filter(|_| NodeCapability::SetGroup.is_in(abilities));
+
         let files = usage::Files {
             kind: str_at(&self.spec, "csi.fsType").to_owned(),
             options: strings_at(&self.spec, "mountOptions")
@@ -159,7 +170,9 @@ impl CsiVolume {
                 .collect(),
             group: group.map(|group| group.to_string()).unwrap_or_default(),
         };
+
         let is_block = self.spec["volumeMode"] == "Block";
+
         Usage {
             block: is_block.then_some(usage::Block {}),
             files: (!is_block).then_some(files),
@@ -170,6 +183,7 @@ impl CsiVolume {
     /// The attributes for publishing. `settings` is the specification of the CSIDriver, or null.
     pub(super) fn attributes(&self, pod: &Pod, settings: &Value) -> HashMap<String, String> {
         let mut attributes = texts(&self.spec, "csi.volumeAttributes");
+
         if settings["podInfoOnMount"] == true {
             let facts = [
                 ("pod.name", spec::name(pod)),
@@ -184,9 +198,11 @@ impl CsiVolume {
                 ),
                 ("ephemeral", if self.staging.is_none() { "true" } else { "false" }),
             ];
+
             attributes
                 .extend(facts.map(|(name, value)| (format!("csi.storage.k8s.io/{name}"), value.to_owned())));
         }
+
         attributes
     }
 
@@ -197,15 +213,19 @@ impl CsiVolume {
         } else {
             "Ephemeral"
         };
+
         let modes = if settings.is_null() {
             vec!["Persistent"]
         } else {
             strings_at(settings, "volumeLifecycleModes")
         };
+
         if modes.contains(&mode) {
             return Ok(());
         }
+
         let supported = modes.into_iter().map(str::to_owned).collect();
+
         Err(CsiError::UnsupportedMode {
             mode,
             driver: self.driver.clone(),
@@ -219,11 +239,13 @@ impl CsiVolume {
             || strings_at(&self.spec, "accessModes")
                 .iter()
                 .any(|mode| mode.starts_with("ReadWriteOnce"));
+
         let is_wanted = match str_at(settings, "fsGroupPolicy") {
             "None" => false,
             "File" => true,
             _ => is_exclusive && !str_at(&self.spec, "csi.fsType").is_empty(),
         };
+
         is_wanted
             && !self.read_only
             && self.spec["volumeMode"] != "Block"
@@ -239,6 +261,7 @@ mod tests {
         let spec = json!({ "accessModes": [mode], "csi": { "fsType": system } });
         let target = PathBuf::new();
         let staging = Some(PathBuf::new());
+
         CsiVolume {
             spec,
             driver: "d".into(),
@@ -261,11 +284,13 @@ mod tests {
         ] {
             let settings = json!({ "fsGroupPolicy": policy });
             let abilities = Abilities::default();
+
             assert_eq!(
                 source(mode, system).changes_group(&settings, &abilities),
                 expected,
                 "{policy} {mode} {system}"
             );
+
             assert!(
                 !CsiVolume {
                     read_only: true,
@@ -282,10 +307,13 @@ mod tests {
             staging: None,
             ..source("", "")
         };
+
         let declared = json!({ "volumeLifecycleModes": ["Ephemeral"] });
+
         let accepts = |source: &CsiVolume| {
             [&Value::Null, &declared].map(|settings| source.check_mode(settings).is_ok())
         };
+
         assert_eq!(
             [accepts(&inline), accepts(&source("", ""))],
             [[false, true], [true, false]]

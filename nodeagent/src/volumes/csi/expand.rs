@@ -32,6 +32,7 @@ pub(super) async fn grow(
             CsiError::Secret { .. } => VolumeFailureKind::Final,
             _ => VolumeFailureKind::Uncertain,
         };
+
         ExpansionError::Failed {
             kind,
             message: error.to_string(),
@@ -41,13 +42,16 @@ pub(super) async fn grow(
 
 async fn call(shared: &AgentContext, pod: &Pod, source: &CsiVolume, bytes: i64) -> Result<(), CsiError> {
     let socket = driver(shared, &source.driver).await?;
+
     let abilities: Abilities = socket
         .call("/csi.v1.Node/NodeGetCapabilities", &())
         .await
         .map_err(CsiError::Call)?;
+
     if !NodeCapability::Expand.is_in(&abilities) {
         return Ok(());
     }
+
     let request = Expand {
         handle: source.handle.clone(),
         target: source.target.display().to_string(),
@@ -56,10 +60,12 @@ async fn call(shared: &AgentContext, pod: &Pod, source: &CsiVolume, bytes: i64) 
         usage: Some(source.usage(pod, &abilities)),
         secrets: secrets(shared, pod, source, "nodeExpandSecretRef").await?,
     };
+
     let guard = shared
         .locks
         .lock(&values::csi::unique_name(&source.driver, &source.handle))
         .await;
+
     let expanding = async move { socket.call("/csi.v1.Node/NodeExpandVolume", &request).await };
     guard.run_to_end(expanding).await.map_err(CsiError::Expand)
 }

@@ -44,9 +44,11 @@ impl VolumePlugin for InlineCsiVolume {
         Box::pin(async move {
             let source = CsiVolume::inline(request.pod, request.volume, request.context.pod_dir);
             mount::ensure(request.context.shared, request.pod, &source).await?;
+
             if request.is_update {
                 stats::collect(request.context.shared, &source).await;
             }
+
             Ok(())
         })
     }
@@ -72,28 +74,35 @@ pub(super) async fn persistent(
     let shared = request.context.shared;
     let pod = request.pod;
     let mut source = CsiVolume::persistent(pod, volume, &shared.options);
+
     // The paths contain the name of the volume, and the node may already have the disk through another one.
     let own = format!("{}/", crate::model::spec::uid(pod));
+
     for (key, known) in shared.state.all::<record::MountRecord>("")? {
         if known.driver == source.driver && known.handle == source.handle {
             source.staging = Some(known.staging)
                 .filter(|path| !path.is_empty())
                 .map(PathBuf::from)
                 .or(source.staging);
+
             if key.starts_with(&own) {
                 source.target = known.target.into();
             }
         }
     }
+
     mount::ensure(shared, pod, &source).await?;
+
     if !source.read_only {
         expansion::if_due(request, (claim, volume), |bytes| {
             expand::grow(shared, pod, &source, bytes)
         })
         .await?;
     }
+
     if request.is_update {
         stats::collect(shared, &source).await;
     }
+
     Ok(source.target)
 }

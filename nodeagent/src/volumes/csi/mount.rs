@@ -40,28 +40,36 @@ pub(super) async fn ensure(shared: &AgentContext, pod: &Pod, source: &CsiVolume)
         spec::uid(pod),
         values::csi::unique_name(&source.driver, &source.handle)
     );
+
     let known = shared.state.get::<MountRecord>(&key)?;
     let is_ready = known.as_ref().is_some_and(MountRecord::is_ready);
+
     if is_ready && known.as_ref().is_some_and(|known| !known.repeats) {
         // An earlier version has not written the file. The pod does not need it, so a full disk must not stop the pod.
         let _ = write_data(shared, source);
         return Ok(());
     }
+
     let settings = shared
         .objects
         .tree(&ResourceType::of::<CSIDriver>(), "", &source.driver)
         .await;
+
     let settings = settings
         .map_err(|error| CsiError::ReadDriver(Box::new(error)))?
         .unwrap_or_default()["spec"]
         .take();
+
     source.check_mode(&settings)?;
     let socket = driver(shared, &source.driver).await?;
+
     let abilities: Abilities = socket
         .call("/csi.v1.Node/NodeGetCapabilities", &())
         .await
         .map_err(CsiError::Call)?;
+
     let mut request = publishing(shared, pod, source, (&settings, &abilities)).await?;
+
     let mut mounted = MountRecord {
         driver: source.driver.clone(),
         handle: source.handle.clone(),
@@ -71,11 +79,14 @@ pub(super) async fn ensure(shared: &AgentContext, pod: &Pod, source: &CsiVolume)
         repeats: settings["requiresRepublish"] == true,
         step: known.map_or(MountPhase::Released, |known| known.step),
     };
+
     if mounted.is_attached {
         begin(&shared.state, &key, &mut mounted, MountPhase::Attaching).await?;
         request.attachment = attachment(shared, &mounted, &settings).await?;
     }
+
     let guard = shared.locks.lock(&mounted.unique_name()).await;
+
     if !is_ready && !mounted.staging.is_empty() && !mounted.others(shared)?.iter().any(MountRecord::is_ready)
     {
         let Publish {
@@ -85,8 +96,10 @@ pub(super) async fn ensure(shared: &AgentContext, pod: &Pod, source: &CsiVolume)
             usage,
             ..
         } = request.clone();
+
         let secrets = secrets(shared, pod, source, "nodeStageSecretRef").await?;
         let attributes = texts(&source.spec, "csi.volumeAttributes");
+
         let request = Stage {
             handle,
             attachment,
@@ -95,30 +108,38 @@ pub(super) async fn ensure(shared: &AgentContext, pod: &Pod, source: &CsiVolume)
             secrets,
             attributes,
         };
+
         let staging = stage(
             shared.state.clone(),
             socket.clone(),
             (key.clone(), mounted),
             request,
         );
+
         mounted = guard.run_to_end(staging).await?;
     }
+
     begin(&shared.state, &key, &mut mounted, MountPhase::Publishing).await?;
+
     // From here on, the record of this pod stands for the staged volume.
     shared.state.put::<MountRecord>(&mounted.left_key(), None).await?;
     source.target.parent().map_or(Ok(()), directory)?;
     write_data(shared, source).or_else(|error| if is_ready { Ok(()) } else { Err(error) })?;
+
     let publishing = async move {
         socket
             .call::<()>("/csi.v1.Node/NodePublishVolume", &request)
             .await
     };
+
     guard.run_to_end(publishing).await.map_err(CsiError::Call)?;
+
     if !is_ready && source.changes_group(&settings, &abilities) {
         ownership::give_to_pod(&shared.recorder, &source.target, pod)
             .await
             .map_err(CsiError::ChangeGroup)?;
     }
+
     begin(&shared.state, &key, &mut mounted, MountPhase::Ready).await
 }
 
@@ -126,10 +147,13 @@ fn write_data(shared: &AgentContext, source: &CsiVolume) -> Result<(), VolumeErr
     let Some((path, data)) = source.data(&shared.options.node_name) else {
         return Ok(());
     };
+
     let text = format!("{data}\n");
+
     if std::fs::read_to_string(&path).is_ok_and(|present| present == text) {
         return Ok(());
     }
+
     std::fs::write(&path, text).map_err(VolumeError::io("write", &path))
 }
 
@@ -142,14 +166,18 @@ async fn stage(
 ) -> Result<MountRecord, VolumeError> {
     let mut mounted = before.clone();
     begin(&state, &key, &mut mounted, MountPhase::Staging).await?;
+
     // The driver may have mounted a share there before.
     may_hang(|| directory(Path::new(&request.staging)))?;
+
     let Err(error) = socket.call::<()>("/csi.v1.Node/NodeStageVolume", &request).await else {
         return Ok(mounted);
     };
+
     if is_refusal(&error) {
         state.put(&key, Some(&before)).await?;
     }
+
     Err(CsiError::Call(error).into())
 }
 
@@ -164,6 +192,7 @@ fn is_refusal(error: &PluginCallError) -> bool {
         Code::Unimplemented,
         Code::Unauthenticated,
     ];
+
     matches!(error, PluginCallError::Rpc(error) if REFUSALS.contains(&error.code))
 }
 
@@ -177,6 +206,7 @@ async fn begin(
         mounted.step = step;
         state.put(key, Some(&*mounted)).await?;
     }
+
     Ok(())
 }
 
@@ -184,6 +214,7 @@ fn directory(path: &Path) -> Result<(), VolumeError> {
     let created = std::os::unix::fs::DirBuilderExt::mode(&mut std::fs::DirBuilder::new(), 0o750)
         .recursive(true)
         .create(path);
+
     created.map_err(VolumeError::io("create", path))
 }
 
@@ -203,7 +234,9 @@ async fn publishing(
         secrets: secrets(shared, pod, source, "nodePublishSecretRef").await?,
         attributes: source.attributes(pod, settings),
     };
+
     let mut tokens = Value::Null;
+
     for wanted in list_at(settings, "tokenRequests") {
         let key = TokenKey {
             namespace: spec::namespace(pod).to_owned(),
@@ -213,22 +246,27 @@ async fn publishing(
             audience: str_at(wanted, "audience").to_owned(),
             expiration_seconds: wanted["expirationSeconds"].as_i64().unwrap_or(3600),
         };
+
         let token = shared
             .objects
             .token(key.clone(), Timestamp::now())
             .await
             .map_err(|error| CsiError::Token(Box::new(error)))?;
+
         tokens[&key.audience] =
             json!({ "token": token, "expirationTimestamp": shared.objects.token_expiry(&key) });
     }
+
     if !tokens.is_null() {
         let place = if settings["serviceAccountTokenInSecrets"] == true {
             &mut request.secrets
         } else {
             &mut request.attributes
         };
+
         place.insert(TOKENS.to_owned(), tokens.to_string());
     }
+
     Ok(request)
 }
 
@@ -240,9 +278,11 @@ pub(super) async fn secrets(
     field: &'static str,
 ) -> Result<HashMap<String, String>, CsiError> {
     let secret = crate::volumes::secret_ref::referenced_secret(shared, pod, &source.spec["csi"][field]).await;
+
     let data = secret
         .map_err(|error| CsiError::Secret { field, error })?
         .and_then(|secret| secret.data);
+
     Ok(data
         .into_iter()
         .flatten()
@@ -265,6 +305,7 @@ pub(in crate::volumes) async fn acquire(
         repeats: false,
         step: MountPhase::Attaching,
     };
+
     shared
         .state
         .put(
@@ -272,6 +313,7 @@ pub(in crate::volumes) async fn acquire(
             Some(&mounted),
         )
         .await?;
+
     attachment(shared, &mounted, &Value::Null).await.map(drop)
 }
 
@@ -287,11 +329,13 @@ pub(super) async fn attachment(
     let node = &shared.options.node_name;
     let id = mounted.unique_name();
     let name = values::csi::attachment_name(&mounted.driver, &mounted.handle, node);
+
     while began.elapsed() < ATTACH_MAX {
         let object = shared
             .objects
             .required(&ResourceType::of::<Node>(), "", node)
             .await?;
+
         if list_at(&object, "status.volumesAttached")
             .iter()
             .any(|volume| volume["name"] == id)
@@ -300,10 +344,13 @@ pub(super) async fn attachment(
                 .objects
                 .required(&ResourceType::of::<VolumeAttachment>(), "", &name)
                 .await?;
+
             return Ok(texts(&attachment, "status.attachmentMetadata"));
         }
+
         tokio::time::sleep(Duration::from_millis(100) + began.elapsed() / 20).await;
     }
+
     // The limit of such a driver changes, so the scheduler may have chosen a node that has no room.
     if settings["nodeAllocatableUpdatePeriodSeconds"].as_i64() > Some(0)
         && let Ok(Some(attachment)) = shared
@@ -315,5 +362,6 @@ pub(super) async fn attachment(
         csi_node::update_limit(shared, &mounted.driver).await;
         return Err(CsiError::AttachLimit { attachment: name }.into());
     }
+
     Err(CsiError::NotAttached { attachment: name }.into())
 }

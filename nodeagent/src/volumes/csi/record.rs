@@ -76,6 +76,7 @@ impl MountRecord {
             .all::<MountRecord>("")?
             .into_iter()
             .map(|(_, other)| other);
+
         Ok(all
             .filter(|other| {
                 other.driver == self.driver && other.handle == self.handle && other.target != self.target
@@ -86,6 +87,7 @@ impl MountRecord {
 
 pub(super) async fn driver(shared: &AgentContext, name: &str) -> Result<PluginSocket, CsiError> {
     let plugin = shared.plugins.find(STORAGE, name).await;
+
     Ok(plugin
         .ok_or_else(|| CsiError::NotRegistered {
             driver: name.to_owned(),
@@ -96,9 +98,11 @@ pub(super) async fn driver(shared: &AgentContext, name: &str) -> Result<PluginSo
 /// The volumes that must not be detached, in order.
 pub fn in_use(shared: &AgentContext) -> Result<Vec<String>, StateError> {
     let all = shared.state.all::<MountRecord>("")?;
+
     let used = all
         .iter()
         .filter(|(_, one)| one.is_attached && one.step > MountPhase::Released);
+
     Ok(used
         .map(|(_, one)| one.unique_name())
         .collect::<BTreeSet<_>>()
@@ -112,6 +116,7 @@ pub async fn report(shared: &AgentContext) -> Result<(), VolumeError> {
     let used = in_use(shared)?;
     let place = ("", shared.options.node_name.as_str(), "status");
     let patch = json!({ "status": { "volumesInUse": used } });
+
     let written = within(
         LONG,
         shared
@@ -120,6 +125,7 @@ pub async fn report(shared: &AgentContext) -> Result<(), VolumeError> {
             .patch(&ResourceType::of::<Node>(), place, PatchKind::Merge, &patch),
     )
     .await;
+
     written
         .map(drop)
         .map_err(|error| CsiError::ReportInUse(Box::new(error)).into())
@@ -128,17 +134,21 @@ pub async fn report(shared: &AgentContext) -> Result<(), VolumeError> {
 /// Unpublishes the volumes of a pod, and unstages those that no other pod uses. A driver that fails keeps no other volume.
 pub async fn release(shared: &AgentContext, pod_uid: &str) -> Result<(), VolumeError> {
     let mut result = Ok(());
+
     for (key, mounted) in shared.state.all::<MountRecord>(&format!("{pod_uid}/"))? {
         result = result.and(release_one(shared, &key, &mounted.unique_name()).await);
     }
+
     result
 }
 
 /// Unstages the volumes that have outlived their pods. Runs until it is dropped.
 pub async fn unstage_left(shared: &AgentContext) {
     let mut pause = PAUSE_MIN;
+
     loop {
         tokio::time::sleep(pause).await;
+
         pause = match release(shared, LEFT).await {
             Ok(()) => PAUSE_MIN,
             Err(error) => {
@@ -151,10 +161,12 @@ pub async fn unstage_left(shared: &AgentContext) {
 
 async fn release_one(shared: &AgentContext, key: &str, unique_name: &str) -> Result<(), VolumeError> {
     let _guard = shared.locks.lock(unique_name).await;
+
     // A new pod may have taken over a volume that was left.
     let Some(mut mounted) = shared.state.get::<MountRecord>(key)? else {
         return Ok(());
     };
+
     if mounted.step >= MountPhase::Publishing {
         unmount(
             shared,
@@ -164,10 +176,12 @@ async fn release_one(shared: &AgentContext, key: &str, unique_name: &str) -> Res
         )
         .await?;
     }
+
     let is_last = mounted
         .others(shared)?
         .iter()
         .all(|other| other.step < MountPhase::Staging);
+
     if mounted.step >= MountPhase::Staging
         && is_last
         && !mounted.staging.is_empty()
@@ -182,20 +196,24 @@ async fn release_one(shared: &AgentContext, key: &str, unique_name: &str) -> Res
         if key == mounted.left_key() {
             return Err(error.into());
         }
+
         // The pod no longer has the volume, and may end. The node still reports the volume as in use.
         let left = MountRecord {
             step: MountPhase::Staging,
             target: String::new(),
             ..mounted
         };
+
         shared.state.put(&left.left_key(), Some(&left)).await?;
         return Ok(shared.state.put::<MountRecord>(key, None).await?);
     }
+
     if mounted.is_attached {
         mounted.step = MountPhase::Released;
         shared.state.put(key, Some(&mounted)).await?;
         report(shared).await?;
     }
+
     Ok(shared.state.put::<MountRecord>(key, None).await?)
 }
 
@@ -209,16 +227,20 @@ async fn unmount(
         handle: mounted.handle.clone(),
         path: path.to_owned(),
     };
+
     driver(shared, &mounted.driver)
         .await?
         .call::<()>(method, &request)
         .await
         .map_err(CsiError::Call)?;
+
     // Only what is empty is removed. The driver may have done so, and other pods may use the parent.
     let _ = std::fs::remove_file(path);
     let _ = std::fs::remove_file(Path::new(path).with_file_name(DATA_FILE));
+
     for directory in Path::new(path).ancestors().take(2) {
         let _ = std::fs::remove_dir(directory);
     }
+
     Ok(())
 }

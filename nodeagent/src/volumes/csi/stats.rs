@@ -53,26 +53,33 @@ pub(super) async fn collect(shared: &AgentContext, source: &CsiVolume) {
 async fn ask(shared: &AgentContext, source: &CsiVolume) -> Option<FsStats> {
     let socket = driver(shared, &source.driver).await.ok()?;
     let abilities = socket.call("/csi.v1.Node/NodeGetCapabilities", &()).await.ok()?;
+
     if !NodeCapability::Stats.is_in(&abilities) {
         return None;
     }
+
     let handle = source.handle.clone();
     let target = source.target.display().to_string();
+
     let request = StatsRequest {
         handle,
         target,
         staging: source.staging(&abilities),
     };
+
     let response: StatsResponse = socket
         .call("/csi.v1.Node/NodeGetVolumeStats", &request)
         .await
         .ok()?;
+
     let amounts = |unit: i32| {
         let found = response.amounts.iter().find(|amount| amount.unit == unit)?;
         Some([found.total, found.available, found.used].map(|number| u64::try_from(number).unwrap_or(0)))
     };
+
     let [capacity, available, used] = amounts(BYTES)?;
     let [inodes, inodes_free, _] = amounts(INODES).unwrap_or_default();
+
     Some(FsStats {
         capacity,
         available,

@@ -39,6 +39,7 @@ pub(super) fn find(directory: &Path, files: &Path) -> Option<Timestamp> {
     if let Some(time) = walk(files) {
         return Some(time);
     }
+
     // A volume file that has come back and was never mounted still has the last result.
     let [image, record] = [IMAGE, FILE].map(|name| {
         directory
@@ -47,7 +48,9 @@ pub(super) fn find(directory: &Path, files: &Path) -> Option<Timestamp> {
             .and_then(|file| file.modified())
             .ok()
     });
+
     let is_untouched = !files.exists() && image? <= record?;
+
     fs::read_to_string(directory.join(FILE))
         .ok()
         .filter(|_| is_untouched)?
@@ -72,6 +75,7 @@ pub(super) fn read(directory: &Path, kept: &DeletedVolume) -> Timestamp {
         let text = fs::read_to_string(directory.join(FILE)).ok()?;
         text.strip_prefix(&format!("{} ", kept.since))?.parse().ok()
     };
+
     recorded()
         .unwrap_or_else(|| Timestamp::from_second(kept.since.saturating_add(1)).unwrap_or(Timestamp::MAX))
 }
@@ -79,10 +83,13 @@ pub(super) fn read(directory: &Path, kept: &DeletedVolume) -> Timestamp {
 impl WalkVisitor for LastChangeVisitor {
     fn enter(&mut self, found: &WalkEntry<'_>) -> io::Result<bool> {
         let nanoseconds = i32::try_from(found.stat.st_ctime_nsec).map_err(io::Error::other)?;
+
         self.time = self
             .time
             .max(Timestamp::new(found.stat.st_ctime, nanoseconds).map_err(io::Error::other)?);
+
         self.files += 1;
+
         if self.files > FILES_MAX {
             Err(io::Error::other("too many files"))
         } else {
@@ -107,11 +114,13 @@ mod tests {
             ("pvc-a", 5, false),
         ] {
             let root = tempfile::tempdir().unwrap();
+
             let kept = DeletedVolume {
                 since: 5,
                 place: Dataset::parse(name).unwrap(),
                 owner: None,
             };
+
             let directory = root.path().join(kept.file());
             fs::create_dir_all(directory.join("data/tables")).unwrap();
             let file = fs::File::create(directory.join("data/tables/one")).unwrap();
@@ -122,12 +131,15 @@ mod tests {
             let found = find(&directory, &directory.join("data")).unwrap();
             record(&directory, found, recorded_at);
             assert_eq!(unmounted(), Some(found));
+
             image
                 .set_modified((found + SignedDuration::from_hours(1)).into())
                 .unwrap();
+
             assert_eq!(unmounted(), None, "it was mounted since");
             let status = file.metadata().unwrap();
             let changed = Timestamp::new(status.ctime(), status.ctime_nsec().try_into().unwrap()).unwrap();
+
             assert_eq!(
                 read(&directory, &kept),
                 if is_believed {

@@ -41,6 +41,7 @@ pub async fn all() -> io::Result<Vec<DeletedVolume>> {
 /// The space that a deleted `Dataset` takes. Blocks, and reads all directories of one without a volume file.
 pub fn bytes(deleted: &DeletedVolume) -> u64 {
     let path = Path::new(ROOT).join(deleted.file());
+
     match deleted
         .place
         .copy
@@ -66,32 +67,39 @@ pub async fn make_room(
     if !is_short(Path::new(ROOT)) {
         return Ok(());
     }
+
     let measured = on_disk(|root| {
         let measure = |one: DeletedVolume| (namespace(root, &one), bytes(&one), one);
         Ok(root.deleted()?.into_iter().map(measure).collect())
     });
+
     let mut result = Ok(());
+
     for deleted in order_of_removal(measured.await?) {
         if !is_short(Path::new(ROOT)) {
             break;
         }
+
         result = result.and(match object_state(shared, &deleted).await {
             Ok(VolumeObjectState::Gone) => remove(shared, deleted, reason).await,
             other => other.map(drop),
         });
     }
+
     result
 }
 
 /// `kept` has the namespace and the bytes of each item, the oldest first.
 fn order_of_removal<T>(kept: Vec<(String, u64, T)>) -> Vec<T> {
     let mut totals = BTreeMap::<String, u64>::new();
+
     // What the namespace still keeps when the turn of an item comes.
     let with_rest = |(namespace, bytes, item)| {
         let total = totals.entry(namespace).or_default();
         *total += bytes;
         (*total, item)
     };
+
     let mut ranked: Vec<_> = kept.into_iter().rev().map(with_rest).collect();
     ranked.sort_by_key(|(rest, _)| *rest);
     ranked.into_iter().rev().map(|(_, item)| item).collect()
@@ -100,6 +108,7 @@ fn order_of_removal<T>(kept: Vec<(String, u64, T)>) -> Vec<T> {
 /// Records in the directory of a `Dataset` whose data it has. A failure only makes it count with the data of no namespace.
 pub(super) fn note_namespace(directory: &Path, namespace: &str) {
     let file = directory.join(NAMESPACE);
+
     if fs::read_to_string(&file).ok().as_deref() != Some(namespace) {
         let _ = fs::write(file, namespace);
     }
@@ -115,16 +124,19 @@ fn namespace(root: VolumeRoot<'_>, deleted: &DeletedVolume) -> String {
 pub async fn object_state(shared: &AgentContext, deleted: &DeletedVolume) -> io::Result<VolumeObjectState> {
     let volume = volume(shared, &deleted.place.volume).await?;
     let state = judge(deleted, volume.as_ref(), &shared.options.node_name);
+
     if let (VolumeObjectState::Restored, Some(volume)) = (&state, volume) {
         let name = deleted.place.directory();
         on_disk(move |root| root.take_back(&name, &volume)).await?;
     }
+
     Ok(state)
 }
 
 fn judge(deleted: &DeletedVolume, volume: Option<&Value>, node: &str) -> VolumeObjectState {
     // A volume whose source is not understood may still need the data.
     let names_it = |volume: &Value| Dataset::of(volume).is_none_or(|named| named == deleted.place);
+
     match volume.filter(|volume| names_it(volume) && deleted.may_go_to(volume)) {
         None => VolumeObjectState::Gone,
         Some(volume) if rules::is_released(volume, node) => VolumeObjectState::Terminating,
@@ -138,6 +150,7 @@ pub async fn remove(shared: &AgentContext, deleted: DeletedVolume, reason: &str)
         reason,
         "removing the data of a deleted volume"
     );
+
     on_disk(move |root| root.remove(&deleted.file())).await?;
     report(shared).await
 }
@@ -170,10 +183,12 @@ pub async fn volume(shared: &AgentContext, name: &str) -> io::Result<Option<Valu
 /// The value of [`KEPT`].
 pub async fn listing() -> io::Result<Option<String>> {
     let all = on_disk(|root| root.kept()).await?;
+
     let pairs = all
         .iter()
         .rev()
         .filter_map(|(one, _)| Some((one.place.volume.as_str(), one.owner.as_deref()?)));
+
     Ok(rules::listing(pairs))
 }
 
@@ -193,6 +208,7 @@ pub async fn patch_node(shared: &AgentContext, metadata: Value) -> io::Result<()
     let patch = json!({ "metadata": metadata });
     let client = shared.objects.client();
     let nodes = ResourceType::of::<Node>();
+
     match within(SHORT, client.patch(&nodes, place, PatchKind::Merge, &patch)).await {
         // The watch delivers the newer object.
         Err(error) if failure::is_conflict(&error) || failure::is_not_found(&error) => Ok(()),
@@ -216,16 +232,19 @@ mod tests {
     fn the_namespace_that_keeps_the_most_loses_its_oldest_data() {
         let order = |kept: &[(&str, u64)]| {
             let numbered = kept.iter().enumerate();
+
             order_of_removal(
                 numbered
                     .map(|(at, (namespace, bytes))| ((*namespace).to_owned(), *bytes, at))
                     .collect(),
             )
         };
+
         assert_eq!(
             order(&[("shop", 5), ("lab", 100), ("lab", 1), ("lab", 100)]),
             [1, 2, 3, 0]
         );
+
         assert_eq!(order(&[("shop", 150), ("lab", 100), ("lab", 100)]), [1, 0, 2]);
         assert_eq!(order(&[("a", 5), ("b", 5), ("a", 0), ("a", 0)]), [0, 1, 2, 3]);
     }
@@ -233,16 +252,20 @@ mod tests {
     #[test]
     fn data_is_given_up_only_if_its_volume_is_gone_or_names_other_data() {
         let place = |name| Dataset::parse(name).unwrap();
+
         let naming = |name| {
             let mut volume = json!({
                 "metadata": {"name": "pvc-a", "annotations": {PROVISIONED_BY: PROVISIONER}},
                 "spec": {"claimRef": {"uid": "a"}, "persistentVolumeReclaimPolicy": "Delete"},
             });
+
             place(name).assign(&mut volume, "n");
             Some(volume)
         };
+
         let mut released = naming("pvc-a_first");
         released.as_mut().unwrap()["metadata"]["annotations"][RELEASED] = "n/a".into();
+
         for (owner, volume, expected) in [
             (None, None, VolumeObjectState::Gone),
             (None, naming("pvc-a_moved"), VolumeObjectState::Gone),
@@ -262,6 +285,7 @@ mod tests {
                 place: place("pvc-a_first"),
                 owner: owner.map(str::to_owned),
             };
+
             assert_eq!(
                 judge(&deleted, volume.as_ref(), "n"),
                 expected,

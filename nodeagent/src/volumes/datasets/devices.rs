@@ -12,9 +12,11 @@ pub(super) fn next_has_a_file() -> bool {
     // The table grows with the pods of the node, so it is read last.
     let is_devtmpfs = || {
         let table = fs::read(mountinfo::PATH).unwrap_or_default();
+
         mountinfo::containing(&table, Path::new("/dev/loop-control"))
             .is_some_and(|mount| mount.kind == "devtmpfs")
     };
+
     Path::new(&format!("/dev/loop{}", next(&known()))).exists() || is_devtmpfs()
 }
 
@@ -24,6 +26,7 @@ fn known() -> BTreeMap<u32, bool> {
         let number = entry.file_name().to_str()?.strip_prefix("loop")?.parse().ok()?;
         Some((number, entry.path().join("loop").exists()))
     };
+
     fs::read_dir("/sys/block")
         .into_iter()
         .flatten()
@@ -38,6 +41,7 @@ fn next(known: &BTreeMap<u32, bool>) -> u32 {
         .iter()
         .find(|(_, is_attached)| !**is_attached)
         .map(|(number, _)| *number);
+
     idle.or_else(|| (0..u32::MAX).find(|number| !known.contains_key(number)))
         .unwrap_or_default()
 }

@@ -95,6 +95,7 @@ impl DatasetSpec {
     /// The size for which the volume file is made.
     pub(super) fn capacity(self) -> u64 {
         let filled = self.format.filter(|_| self.stage == DatasetStage::Incomplete);
+
         self.bytes
             .saturating_add(filled.map_or(0, |format| format.headroom(self.bytes)))
     }
@@ -123,6 +124,7 @@ impl DatasetDirectory {
 
     pub(super) fn stage(&self) -> Result<DatasetStage, VolumeError> {
         let has = |path: PathBuf| path.try_exists().map_err(VolumeError::io("read", &path));
+
         Ok(match self.place.copy {
             _ if !has(self.path())? => DatasetStage::Absent,
             Some(_) if has(self.path().join(INCOMPLETE))? => DatasetStage::Incomplete,
@@ -161,6 +163,7 @@ impl DatasetDirectory {
     /// The length that the volume file needs for a volume of `bytes`. `None` if nothing has to grow.
     pub(super) fn length_for(&self, bytes: u64) -> Result<Option<u64>, VolumeError> {
         let is_due = self.extent().is_some() && self.size() < bytes;
+
         is_due
             .then(|| Ok(volume_file::format(&self.path())?.image_bytes(bytes)))
             .transpose()
@@ -171,16 +174,20 @@ impl DatasetDirectory {
     pub(super) fn build(&self, mut blueprint: DatasetSpec) -> Result<(), VolumeError> {
         loop {
             self.remove_unbuilt()?;
+
             let Err(error) = self.build_once(blueprint) else {
                 return Ok(());
             };
+
             self.remove_unbuilt()?;
+
             blueprint.format = match (&error, blueprint.format) {
                 _ if blueprint.is_demanded => return Err(error),
                 (VolumeError::Copy(DatasetError::NoAllocation), Some(_)) => None,
                 (VolumeError::Copy(_), Some(VolumeFileFormat::Xfs)) => Some(VolumeFileFormat::Ext4),
                 _ => return Err(error),
             };
+
             let kind = blueprint.format.map_or("directory", VolumeFileFormat::name);
             tracing::warn!(%error, copy = self.place.directory(), kind, "failed to create a volume file, trying another kind");
         }
@@ -189,23 +196,30 @@ impl DatasetDirectory {
     fn build_once(&self, blueprint: DatasetSpec) -> Result<(), VolumeError> {
         let name = format!("{NEW}{}", self.place.directory());
         let new = self.root.join(&name);
+
         let created =
             fs::create_dir_all(&self.root).and_then(|()| DirBuilder::new().mode(0o700).create(&new));
+
         created.map_err(VolumeError::io("create", &new))?;
+
         if let Some(format) = blueprint.format {
             DatasetVolumeFile::create(&new, format, blueprint.capacity())?;
         }
+
         let finish = || {
             let files = new.join(MOUNT).join("data");
             fs::create_dir_all(&files)?;
             fs::set_permissions(&files, Permissions::from_mode(0o755))?;
+
             if blueprint.stage == DatasetStage::Incomplete {
                 File::create(new.join(INCOMPLETE))?;
             }
+
             sync(&files).and_then(|()| sync(&new.join(MOUNT)))?;
             write_size(&new, blueprint.bytes)?;
             self.root().rename(&name, &self.place.directory())
         };
+
         finish().map_err(VolumeError::io("create", &self.path()))
     }
 
@@ -213,6 +227,7 @@ impl DatasetDirectory {
     pub(super) fn remove_unbuilt(&self) -> Result<(), VolumeError> {
         let name = format!("{NEW}{}", self.place.directory());
         DatasetVolumeFile::of(&self.root.join(&name))?.map_or(Ok(()), |image| image.detach())?;
+
         self.root()
             .remove(&name)
             .map_err(VolumeError::io("remove", &self.root.join(&name)))
@@ -226,6 +241,7 @@ impl DatasetDirectory {
     /// Makes the files available.
     pub(super) fn mount(&self) -> Result<(), VolumeError> {
         self.image()?.map_or(Ok(()), |image| image.mount())?;
+
         self.files()
             .metadata()
             .map(drop)
@@ -235,12 +251,14 @@ impl DatasetDirectory {
     /// Unmounts a volume file whose file system has failed, unless it is in use. The next mount checks it, or replays its log.
     pub(super) fn unmount_if_broken(&self) -> Result<(), VolumeError> {
         let path = self.path();
+
         if self.is_mounted()
             && volume_file::is_broken(&path).map_err(VolumeError::io("read the mounts of", &path))?
             && !self.is_in_use()?
         {
             self.image()?.map(|image| image.unmount()).transpose()?;
         }
+
         Ok(())
     }
 
@@ -250,19 +268,25 @@ impl DatasetDirectory {
         image.mount()?;
         let format = volume_file::format(&self.path())?;
         let length = self.extent().unwrap_or_default().0;
+
         if let Err(error) = image.grow_mounted(format) {
             let is_grown =
                 format == VolumeFileFormat::Ext4 && !self.is_in_use()? && image.grow_unmounted()?;
+
             image.mount()?;
+
             if !is_grown {
                 return Err(error);
             }
         }
+
         // The new length includes no headroom.
         let ballast = self.path().join(BALLAST);
+
         if ballast.exists() {
             fs::remove_file(&ballast).map_err(VolumeError::io("remove", &ballast))?;
         }
+
         // Growing clears blocks by punching holes.
         image.allocate(length)?;
         write_size(&self.path(), bytes).map_err(VolumeError::io("write to", &self.path()))
@@ -274,11 +298,14 @@ impl DatasetDirectory {
         self.root()
             .end_borrowing(&self.place)
             .map_err(VolumeError::io("write to", &self.path()))?;
+
         let marker = self.path().join(UNSERVED);
+
         if self.stage()? == DatasetStage::Unserved {
             let removed = fs::remove_file(&marker).and_then(|()| sync(&self.path()));
             removed.map_err(VolumeError::io("remove", &marker))?;
         }
+
         self.root()
             .open_if_empty(&self.files())
             .map_err(VolumeError::io("open", &self.files()))
@@ -289,12 +316,16 @@ impl DatasetDirectory {
         let lease = DatasetLease::take(&self.path());
         let private = |path: &Path| DirBuilder::new().recursive(true).mode(0o700).create(path);
         let host_scratch = self.root.join(format!("{HOST_SCRATCH}{}", lease.id));
+
         // A backup that changes nothing needs no scratch space, and must also work on a full disk.
         let host_scratch_bytes = private(&host_scratch).map_or(0, |()| host_scratch_bytes);
+
         let has_reflinks =
             self.extent().is_some() && volume_file::format(&self.path())? == VolumeFileFormat::Xfs;
+
         let scratch = self.path().join(SCRATCH).join(&lease.id);
         let scratch = Some(scratch).filter(|path| has_reflinks && private(path).is_ok());
+
         Ok(OpenDataset {
             files: self.files(),
             scratch,
@@ -310,14 +341,18 @@ impl DatasetDirectory {
             .extent()
             .map(|_| volume_file::format(&self.path()))
             .transpose()?;
+
         let complete = || {
             rustix::fs::syncfs(File::open(self.files())?)?;
+
             if let Some(format) = format {
                 self.add_ballast(format.headroom(self.size()))?;
             }
+
             fs::rename(self.path().join(INCOMPLETE), self.path().join(UNSERVED))?;
             sync(&self.path())
         };
+
         complete().map_err(VolumeError::io("complete", &self.path()))
     }
 
@@ -325,12 +360,15 @@ impl DatasetDirectory {
     fn add_ballast(&self, bytes: u64) -> io::Result<()> {
         let added = File::create(self.path().join(BALLAST)).and_then(|file| {
             let mut steps = 0..bytes / BALLAST_STEP;
+
             let allocated = steps.try_for_each(|step| {
                 rustix::fs::fallocate(&file, FallocateFlags::empty(), step * BALLAST_STEP, BALLAST_STEP)
             });
+
             file.sync_all()?;
             Ok(allocated?)
         });
+
         added.or_else(|error| {
             if error.kind() == io::ErrorKind::StorageFull {
                 Ok(())
@@ -348,8 +386,10 @@ impl DatasetDirectory {
             }
             .into());
         }
+
         self.check_unused()?;
         self.image()?.map_or(Ok(()), |image| image.detach())?;
+
         self.root()
             .remove(&self.place.directory())
             .map_err(VolumeError::io("remove", &self.path()))
@@ -359,8 +399,10 @@ impl DatasetDirectory {
         if self.stage()? == DatasetStage::Absent {
             return Ok(());
         }
+
         self.check_unused()?;
         self.put_away(now)?;
+
         self.root()
             .retire(&self.place, now)
             .map_err(VolumeError::io("rename", &self.path()))
@@ -374,7 +416,9 @@ impl DatasetDirectory {
             }
             .into());
         }
+
         self.put_away(now)?;
+
         // The call is repeated if the Node object could not be written, and gives the directory a new time.
         if self.place.copy.is_some()
             && self.stage()? == DatasetStage::Absent
@@ -383,6 +427,7 @@ impl DatasetDirectory {
             let directory = self.root.join(kept.file());
             changed::record(&directory, changed::read(&directory, &kept), now);
         }
+
         let renamed = self.root().set_aside(&self.place.directory(), volume, now);
         renamed.map_err(VolumeError::io("rename", &self.path()))
     }
@@ -390,10 +435,12 @@ impl DatasetDirectory {
     /// Makes a deleted or retired `Dataset` readable, if it was last changed at this time. Returns whether it is.
     pub(super) fn borrow(&self, last_change: Timestamp) -> Result<bool, VolumeError> {
         let all = self.root().kept().map_err(VolumeError::io("read", &self.root))?;
+
         let is_it = |(kept, file): &(DeletedVolume, String)| {
             kept.place == self.place
                 && changed::read(&self.root.join(file), kept).as_millisecond() == last_change.as_millisecond()
         };
+
         match all.into_iter().rfind(is_it).filter(|_| self.place.copy.is_some()) {
             Some((kept, file)) if file == kept.file() => self
                 .root()
@@ -409,12 +456,15 @@ impl DatasetDirectory {
         let Some(kept) = self.root().borrowed(&self.place) else {
             return Ok(false);
         };
+
         if !self.is_in_use()? {
             self.put_away(kept.since)?;
+
             self.root()
                 .give_back(&kept)
                 .map_err(VolumeError::io("rename", &self.path()))?;
         }
+
         Ok(true)
     }
 
@@ -422,24 +472,30 @@ impl DatasetDirectory {
     fn put_away(&self, now: i64) -> Result<(), VolumeError> {
         let image = self.image()?;
         let is_idle = self.place.copy.is_some() && !self.is_used_by_pods()?;
+
         // Mounting a volume file with holes could need space that the disk does not have.
         let is_safe = self.is_mounted()
             || self
                 .extent()
                 .is_some_and(|(length, allocated)| allocated == length);
+
         if is_safe
             && is_idle
             && let Some(Err(error)) = image.as_ref().map(DatasetVolumeFile::trim)
         {
             tracing::warn!(%error, copy = self.place.directory(), "failed to free the unused space of a volume file");
         }
+
         let last_change = is_idle
             .then(|| changed::find(&self.path(), &self.files()))
             .flatten();
+
         image.map_or(Ok(()), |image| image.detach())?;
+
         if let Some(time) = last_change {
             changed::record(&self.path(), time, now);
         }
+
         Ok(())
     }
 
@@ -452,12 +508,15 @@ impl DatasetDirectory {
         if leases::cover(&self.path()) || self.give_back()? {
             return Ok(());
         }
+
         if self.stage()? == DatasetStage::Incomplete {
             return self.discard();
         }
+
         if !self.is_mounted() {
             return Ok(());
         }
+
         for left in fs::read_dir(self.path().join(SCRATCH))
             .into_iter()
             .flatten()
@@ -465,9 +524,11 @@ impl DatasetDirectory {
         {
             crate::tree::remove(&left.path()).map_err(VolumeError::io("remove", &left.path()))?;
         }
+
         if !is_used_by_pods()? {
             self.image()?.map(|image| image.unmount()).transpose()?;
         }
+
         Ok(())
     }
 
@@ -501,18 +562,24 @@ impl DatasetDirectory {
                 Err(error)
             }
         });
+
         let (Ok(files), Ok(pods_dir)) = (files, self.pods_dir.canonicalize()) else {
             return false;
         };
+
         let own = mounts.iter().filter(|mount| files.starts_with(&mount.point));
+
         let source = own
             .max_by_key(|mount| mount.point.as_os_str().len())
             .map(|mount| &mount.source);
+
         let identity = |path: &Path| path.metadata().ok().map(|file| (file.dev(), file.ino()));
+
         // The source is compared first, because a file server may not answer.
         let mut of_pods = mounts
             .iter()
             .filter(|mount| Some(&mount.source) == source && mount.point.starts_with(&pods_dir));
+
         let wanted = identity(&files);
         of_pods.any(|mount| identity(&mount.point).is_none_or(|found| Some(found) == wanted))
     }

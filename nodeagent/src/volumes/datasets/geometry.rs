@@ -62,6 +62,7 @@ impl VolumeFileFormat {
     /// The length of a volume file in which files can take `bytes`.
     pub(super) fn image_bytes(self, bytes: u64) -> u64 {
         let bytes = bytes.min(BYTES_MAX);
+
         let length = match self {
             Self::Ext4 => {
                 // The kernel keeps 2 % for itself, and mkfs drops a last group of blocks that is smaller than its inodes.
@@ -73,6 +74,7 @@ impl VolumeFileFormat {
             // About 2 % remain for the files that a backup holds while they change.
             Self::Xfs => bytes + bytes / 32 + 104 * MIB,
         };
+
         length.next_multiple_of(MIB)
     }
 
@@ -86,6 +88,7 @@ impl VolumeFileFormat {
             // Its room for backups takes the rest.
             Self::Xfs => bytes / 100,
         };
+
         ((bytes / 32).min(128 * MIB) + (bytes / 48).min(16 * MIB) + inodes).max(MIB)
     }
 
@@ -97,9 +100,11 @@ impl VolumeFileFormat {
                 let lazy = "nodiscard,lazy_itable_init=1,lazy_journal_init=1";
                 let journal = journal_bytes(bytes) / MIB;
                 let (group, inodes) = groups(self.image_bytes(bytes) / BLOCK_BYTES);
+
                 // With meta_bg, the number of groups can grow without a limit.
                 let layout =
                     format!("-b {BLOCK_BYTES} -I 256 -g {group} -N {inodes} -O meta_bg,^resize_inode");
+
                 (
                     "mkfs.ext4",
                     format!("-q -F -m 0 -T default {layout} -J size={journal} -E {lazy}"),
@@ -131,6 +136,7 @@ pub(super) fn sizes_within(bytes: u64) -> u64 {
 fn groups(blocks: u64) -> (u64, u64) {
     let group = (1 << (blocks / 8).ilog2()).clamp(1024, 8 * BLOCK_BYTES);
     let has_last = blocks % group >= group / 16 + 64;
+
     // Inodes have numbers of 32 bits.
     (
         group,
@@ -152,14 +158,17 @@ mod tests {
             obstacle: None,
             has_xfs: true,
         };
+
         let no_xfs = VolumeFileSupport {
             has_xfs: false,
             ..all
         };
+
         let none = VolumeFileSupport {
             obstacle: Some("no loops"),
             ..all
         };
+
         for (wanted, mib, support, expected) in [
             (None, 1023, all, "ext4"),
             (None, 1024, all, "xfs"),
@@ -173,9 +182,11 @@ mod tests {
             (Some("btrfs"), 1, all, "error"),
         ] {
             let chosen = choose(wanted, mib * MIB, support);
+
             let name = chosen.map_or("error", |format| {
                 format.map_or("directory", VolumeFileFormat::name)
             });
+
             assert_eq!(name, expected, "{wanted:?} {mib}");
         }
     }
@@ -194,6 +205,7 @@ mod tests {
     fn images_are_large_enough_for_mkfs_and_no_size_overflows() {
         assert_eq!(VolumeFileFormat::Ext4.image_bytes(0), 9 * MIB);
         assert!(VolumeFileFormat::Xfs.image_bytes(XFS_MIN) >= 300 * MIB);
+
         for format in [VolumeFileFormat::Ext4, VolumeFileFormat::Xfs] {
             assert!(format.image_bytes(u64::MAX) > BYTES_MAX);
             assert!(format.image_bytes(sizes_within(10 << 30)) <= 10 << 30);

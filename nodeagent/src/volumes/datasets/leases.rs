@@ -18,9 +18,11 @@ impl DatasetLease {
     pub(super) fn take(directory: &Path) -> Self {
         let mut all = leases();
         let mut ids = (jiff::Timestamp::now().as_nanosecond()..).map(|number| number.to_string());
+
         let id = ids
             .find(|id| !all.contains_key(id))
             .expect("the range has no end");
+
         all.insert(id.clone(), directory.to_owned());
         Self { id }
     }

@@ -41,10 +41,13 @@ impl<'a> VolumeDiskMeter<'a> {
     pub async fn new(shared: &'a AgentContext) -> Self {
         let disk = shared.runtime.image_disk().await.ok().flatten();
         let images = disk.and_then(|disk| Some(PathBuf::from(disk.fs_id?.mountpoint)));
+
         // The device numbers differ for an overlay and the disk below it.
         let capacity = |path: &Path| file_system(path).map(|disk| disk.capacity);
+
         let has_images =
             images.is_none_or(|images| capacity(&images) == disk_of(ROOT).map(|own| own.capacity));
+
         Self {
             settings: &shared.options.kubelet,
             has_images,
@@ -55,6 +58,7 @@ impl<'a> VolumeDiskMeter<'a> {
         let FsStats {
             available, capacity, ..
         } = disk_of(ROOT).unwrap_or_default();
+
         VolumeDiskSpace {
             available,
             threshold: threshold(self.settings, capacity, self.has_images),
@@ -102,11 +106,13 @@ pub fn reserve_on(capacity: u64, settings: &KubeletConfiguration, pods_dir: &Pat
     let mut disks = [pods_dir, Path::new(ROOT), Path::new("/var/lib")]
         .into_iter()
         .filter_map(disk_of);
+
     let room = VolumeDiskSpace {
         available: 0,
         threshold: threshold(settings, capacity, true),
         capacity,
     };
+
     disks
         .any(|disk| disk.capacity == capacity)
         .then(|| (room.threshold, room.kept()))
@@ -116,7 +122,9 @@ fn threshold(settings: &KubeletConfiguration, capacity: u64, has_images: bool) -
     let applies = |signal: EvictionSignal| {
         signal == EvictionSignal::NodeSpace || (signal == EvictionSignal::ImageSpace && has_images)
     };
+
     let thresholds = settings.eviction_hard.iter().chain(&settings.eviction_soft);
+
     thresholds
         .filter(|(signal, _)| applies(**signal))
         .map(|(_, amount)| amount.of(capacity))
@@ -148,6 +156,7 @@ mod tests {
                 threshold: threshold * MIB,
                 capacity: capacity * MIB,
             };
+
             assert_eq!(
                 (room.spare() / MIB, room.scratch() / MIB, room.is_short()),
                 (spare, scratch, is_short),

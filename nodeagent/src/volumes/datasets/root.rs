@@ -42,6 +42,7 @@ pub struct DeletedVolume {
 impl DeletedVolume {
     fn parse(file: &str) -> Option<Self> {
         let (rest, since) = file.rsplit_once('.')?;
+
         let (name, owner) = match rest.strip_prefix(RETIRED) {
             Some(name) => (name, None),
             None => rest
@@ -49,6 +50,7 @@ impl DeletedVolume {
                 .split_once('.')
                 .map(|(name, owner)| (name, Some(owner)))?,
         };
+
         Some(Self {
             since: since.parse().ok()?,
             place: Dataset::parse(name)?,
@@ -60,6 +62,7 @@ impl DeletedVolume {
     pub fn file(&self) -> String {
         let name = self.place.directory();
         let since = self.since;
+
         match &self.owner {
             Some(owner) => format!("{DELETED}{name}.{owner}.{since}"),
             None => format!("{RETIRED}{name}.{since}"),
@@ -82,6 +85,7 @@ impl VolumeRoot<'_> {
             .iter()
             .filter_map(|file| DeletedVolume::parse(file))
             .collect();
+
         deleted.sort();
         Ok(deleted)
     }
@@ -93,6 +97,7 @@ impl VolumeRoot<'_> {
             .iter()
             .filter_map(|file| Dataset::parse(file))
             .collect();
+
         places.sort();
         Ok(places)
     }
@@ -102,15 +107,18 @@ impl VolumeRoot<'_> {
     pub(super) fn open(self, name: &str, volume: &Value) -> io::Result<PathBuf> {
         let _held = renaming();
         let path = self.0.join(name);
+
         if !self.bring_back(name, volume)? {
             if directories::annotation(volume, USED).is_some() {
                 return Err(io::Error::other(format!(
                     "its data is no longer on this node; copy the files to that directory, or start with an empty one: kubectl annotate pv {name} {USED}-"
                 )));
             }
+
             fs::create_dir_all(&path)?;
             fs::set_permissions(&path, Permissions::from_mode(0o755))?;
         }
+
         self.open_if_empty(&path).map(|()| path)
     }
 
@@ -127,9 +135,11 @@ impl VolumeRoot<'_> {
     /// owner or mode an application has changed stays as it is.
     pub(super) fn open_to_all(self, path: &Path) -> io::Result<()> {
         let present = path.metadata()?;
+
         if present.mode() & 0o7777 != 0o755 || present.uid() != rustix::process::geteuid().as_raw() {
             return Ok(());
         }
+
         // No user of the host may reach it.
         fs::set_permissions(self.0, Permissions::from_mode(0o700))?;
         fs::set_permissions(path, Permissions::from_mode(0o777))?;
@@ -145,22 +155,27 @@ impl VolumeRoot<'_> {
     /// Renames the directory of a volume. If no pod has needed it since an earlier deletion, its time begins again.
     pub(super) fn set_aside(self, name: &str, volume: &Value, now: i64) -> io::Result<()> {
         let _held = renaming();
+
         if !self.bring_back(name, volume)? {
             return Ok(());
         }
+
         let owner = Some(directories::owner(volume)).filter(|owner| directories::is_plain(owner));
         let place = Dataset::parse(name).ok_or(io::ErrorKind::InvalidInput)?;
+
         let deleted = DeletedVolume {
             since: now,
             place,
             owner: Some(owner.unwrap_or("unknown").to_owned()),
         };
+
         self.rename(name, &deleted.file())
     }
 
     /// Renames the directory of a `Dataset` that its volume no longer names.
     pub(super) fn retire(self, place: &Dataset, now: i64) -> io::Result<()> {
         let _held = renaming();
+
         self.rename(
             &place.directory(),
             &DeletedVolume {
@@ -178,11 +193,14 @@ impl VolumeRoot<'_> {
             kept.place.copy.is_some(),
             "the directory of a volume of the type hostPath belongs to its pods"
         );
+
         let _held = renaming();
         let mut marker = fs::File::create(self.0.join(kept.file()).join(BORROWED))?;
+
         marker
             .write_all(kept.file().as_bytes())
             .and_then(|()| marker.sync_all())?;
+
         self.rename(&kept.file(), &kept.place.directory())
     }
 
@@ -203,6 +221,7 @@ impl VolumeRoot<'_> {
     /// Makes a borrowed `Dataset` an ordinary one, because its volume has come back and a pod gets it.
     pub(super) fn end_borrowing(self, place: &Dataset) -> io::Result<()> {
         let directory = self.0.join(place.directory());
+
         match self.borrowed(place) {
             Some(_) => {
                 fs::remove_file(directory.join(BORROWED)).and_then(|()| fs::File::open(directory)?.sync_all())
@@ -214,12 +233,14 @@ impl VolumeRoot<'_> {
     /// The deleted, retired and borrowed data, the oldest first, each with the present name of its directory.
     pub(super) fn kept(self) -> io::Result<Vec<(DeletedVolume, String)>> {
         let _held = renaming();
+
         let found = |file: String| {
             Some((
                 DeletedVolume::parse(&file).or_else(|| self.borrowed(&Dataset::parse(&file)?))?,
                 file,
             ))
         };
+
         let mut all: Vec<_> = self.files()?.into_iter().filter_map(found).collect();
         all.sort();
         Ok(all)
@@ -229,12 +250,15 @@ impl VolumeRoot<'_> {
     pub(super) fn remove(self, file: &str) -> io::Result<()> {
         let held = renaming();
         let removed = format!("{REMOVED}{}", jiff::Timestamp::now().as_nanosecond());
+
         match self.rename(file, &removed) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             renamed => renamed?,
         }
+
         drop(held);
         crate::tree::remove(&self.0.join(removed))?;
+
         // Some file systems report the space as free only after a commit.
         self.sync()
     }
@@ -251,9 +275,11 @@ impl VolumeRoot<'_> {
         if self.0.join(name).try_exists()? {
             return Ok(true);
         }
+
         let Some(deleted) = self.deleted_of(name, volume)? else {
             return Ok(false);
         };
+
         self.rename(&deleted.file(), name).map(|()| true)
     }
 
@@ -306,6 +332,7 @@ mod tests {
         let read = root
             .open("pvc-a", volume)
             .and_then(|path| fs::read_to_string(path.join("file")));
+
         read.unwrap_or_else(|error| error.to_string())
     }
 
@@ -322,11 +349,13 @@ mod tests {
         // The claim is undeleted and deleted again before a pod has used it.
         directories::pass_on(&mut undeleted, "second");
         root.set_aside("pvc-a", &undeleted, 9).unwrap();
+
         let deleted = DeletedVolume {
             since: 9,
             place: Dataset::parse("pvc-a").unwrap(),
             owner: Some("a".into()),
         };
+
         assert_eq!(root.deleted().unwrap(), std::slice::from_ref(&deleted));
         directories::pass_on(&mut undeleted, "third");
         assert_eq!(read(root, &undeleted), "precious");
@@ -344,17 +373,21 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let root = VolumeRoot(folder.path());
         let place = Dataset::parse("pvc-a_first").unwrap();
+
         let kept = DeletedVolume {
             since: 5,
             place: place.clone(),
             owner: Some("a".into()),
         };
+
         fs::create_dir(folder.path().join(kept.file())).unwrap();
         root.borrow(&kept).unwrap();
+
         assert_eq!(
             (root.deleted().unwrap(), root.kept().unwrap()),
             (vec![], vec![(kept.clone(), place.directory())])
         );
+
         root.give_back(&root.borrowed(&place).unwrap()).unwrap();
         assert_eq!(root.deleted().unwrap(), std::slice::from_ref(&kept));
 
@@ -369,6 +402,7 @@ mod tests {
     fn an_interrupted_removal_never_comes_back_and_other_files_stay() {
         let folder = tempfile::tempdir().unwrap();
         let root = VolumeRoot(folder.path());
+
         for name in [
             ".removed.pvc-a.a.1",
             ".deleted.other.a.1",
@@ -377,12 +411,15 @@ mod tests {
         ] {
             fs::create_dir(folder.path().join(name)).unwrap();
         }
+
         assert!(root.open("pvc-a", &volume("a")).is_err());
         root.finish().unwrap();
+
         assert_eq!(
             (root.deleted().unwrap().len(), root.files().unwrap().len()),
             (0, 3)
         );
+
         for name in ["", "..", "pvc-../x", "pvc-a/b", "other"] {
             assert!(!directories::is_name(name), "{name}");
         }
@@ -398,6 +435,7 @@ mod tests {
         assert_eq!([mode(root.0), mode(&path)], [0o700, 0o777]);
         fs::set_permissions(&path, Permissions::from_mode(0o755)).unwrap();
         assert_eq!(mode(&root.open("pvc-a", &volume("a")).unwrap()), 0o755);
+
         // A directory with files is opened for a pod that is not root, unless an application has restricted it.
         for (before, after) in [(0o755, 0o777), (0o700, 0o700)] {
             fs::set_permissions(&path, Permissions::from_mode(before)).unwrap();
@@ -411,8 +449,10 @@ mod tests {
         let data = |deleted: &[(&str, &str)]| {
             let node =
                 json!({"metadata": {"annotations": {KEPT: directories::listing(deleted.iter().copied())}}});
+
             directories::data(&node, &volume("a"))
         };
+
         assert_eq!(data(&[]), DeletedDataState::Gone);
         assert_eq!(data(&[("pvc-b", "b"), ("pvc-a", "a")]), DeletedDataState::Kept);
         assert_eq!(data(&[("pvc-a", "b")]), DeletedDataState::Overwritten);

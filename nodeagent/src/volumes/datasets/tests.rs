@@ -32,22 +32,29 @@ impl Fixture {
         stage: DatasetStage,
     ) -> Option<Self> {
         let support = volume_file::support(folder.path());
+
         let no_xfs =
             (format == Some(VolumeFileFormat::Xfs) && !support.has_xfs).then_some("mkfs.xfs is missing");
+
         if let Some(obstacle) = format.and(support.obstacle.or(no_xfs)) {
             skipped::report!("the machine cannot mount images: {obstacle}");
             return None;
         }
+
         let [root, pods_dir] = ["volumes", "pods"].map(|name| folder.path().join(name));
         fs::create_dir_all(pods_dir.join("v")).unwrap();
+
         // Tests on disks of their own get equal inodes. With one name too, each would take the other's loop device for its own.
         let place = Dataset::parse(&format!("pvc-{}_first", std::process::id())).unwrap();
+
         let copy = DatasetDirectory {
             root,
             place,
             pods_dir,
         };
+
         let fixture = Self { copy, folder };
+
         fixture
             .copy
             .build(DatasetSpec {
@@ -57,6 +64,7 @@ impl Fixture {
                 stage,
             })
             .unwrap();
+
         Some(fixture)
     }
 
@@ -83,6 +91,7 @@ impl Fixture {
             .arg(self.copy.path().join("image"))
             .output()
             .unwrap();
+
         String::from_utf8_lossy(&listed.stdout).lines().count()
     }
 
@@ -90,6 +99,7 @@ impl Fixture {
     fn run(&self, program: &str, arguments: &[&str]) -> bool {
         assert!(self.copy.is_mounted());
         let point = self.copy.path().join("mount");
+
         Command::new(program)
             .args(arguments)
             .arg(point)
@@ -127,17 +137,21 @@ fn an_image_holds_its_size_and_little_more_and_grows() {
         let Some(one) = Fixture::new(Some(format), mib, DatasetStage::Served) else {
             continue;
         };
+
         one.write();
         let fits = |mib: u64| (mib..=mib + mib / 12 + 4).contains(&one.free_mib());
         assert!(fits(mib), "{format:?} of {mib} MiB has {}", one.free_mib());
         assert_eq!(one.copy.length_for(mib * MIB).unwrap(), None);
 
         let larger = mib + 300;
+
         one.copy
             .allocate(one.copy.length_for(larger * MIB).unwrap().unwrap())
             .unwrap();
+
         one.copy.grow(larger * MIB).unwrap();
         assert!(fits(larger), "{format:?} of {larger} MiB has {}", one.free_mib());
+
         assert_eq!(
             (one.copy.size(), one.read(), one.has_holes()),
             (larger * MIB, "precious".into(), false)
@@ -150,22 +164,31 @@ fn an_image_grows_without_its_mount_while_another_program_looks_at_its_device() 
     let Some(one) = Fixture::new(Some(VolumeFileFormat::Ext4), 8, DatasetStage::Served) else {
         return;
     };
+
     one.write();
+
     one.copy
         .allocate(one.copy.length_for(40 * MIB).unwrap().unwrap())
         .unwrap();
+
     let mut list = Command::new("losetup");
+
     list.args(["--noheadings", "--raw", "--output=NAME", "-j"])
         .arg(one.copy.path().join("image"));
+
     let device = File::open(String::from_utf8(list.output().unwrap().stdout).unwrap().trim()).unwrap();
+
     let image = volume_file::DatasetVolumeFile::of(&one.copy.path())
         .unwrap()
         .unwrap();
+
     assert!(image.unmount().unwrap());
+
     let probe = std::thread::spawn(move || {
         std::thread::sleep(std::time::Duration::from_millis(200));
         drop(device);
     });
+
     assert!(image.grow_unmounted().unwrap());
     probe.join().unwrap();
     image.mount().unwrap();
@@ -179,13 +202,17 @@ fn an_image_fills_most_of_a_host_with_xfs_and_large_sectors_and_has_direct_io() 
     let Some(host) = Fixture::new(Some(VolumeFileFormat::Xfs), 400, DatasetStage::Served) else {
         return;
     };
+
     host.copy.detach().unwrap();
     let mut attach = Command::new("losetup");
+
     attach
         .args(["--find", "--show", "--sector-size=4096"])
         .arg(host.copy.path().join("image"));
+
     let disk = String::from_utf8(attach.output().unwrap().stdout).unwrap();
     let mounted = host.copy.mount();
+
     assert!(
         Command::new("losetup")
             .args(["--detach", disk.trim()])
@@ -193,14 +220,17 @@ fn an_image_fills_most_of_a_host_with_xfs_and_large_sectors_and_has_direct_io() 
             .unwrap()
             .success()
     );
+
     mounted.unwrap();
 
     let folder = tempfile::tempdir_in(host.copy.files()).unwrap();
     let one = Fixture::within(folder, Some(VolumeFileFormat::Ext4), 250, DatasetStage::Served).unwrap();
     one.write();
+
     one.copy
         .allocate(one.copy.length_for(330 * MIB).unwrap().unwrap())
         .unwrap();
+
     one.copy.grow(330 * MIB).unwrap();
     assert!(one.run("fstrim", &[]) && one.has_holes());
     one.copy.allocate(0).unwrap();
@@ -212,8 +242,10 @@ fn an_image_fills_most_of_a_host_with_xfs_and_large_sectors_and_has_direct_io() 
     assert!(host.free_mib() > 20, "a failure has left {} MiB", host.free_mib());
 
     let mut list = Command::new("losetup");
+
     list.args(["--noheadings", "--raw", "--output=DIO,AUTOCLEAR", "-j"])
         .arg(one.copy.path().join("image"));
+
     assert_eq!(
         String::from_utf8(list.output().unwrap().stdout).unwrap().trim(),
         "1 1"
@@ -223,23 +255,28 @@ fn an_image_fills_most_of_a_host_with_xfs_and_large_sectors_and_has_direct_io() 
 /// Creates files until no block is left, the large ones last. Returns their sizes.
 fn fill_up(one: &Fixture) -> Vec<u64> {
     let mut sizes = vec![8192; 300];
+
     sizes
         .iter()
         .enumerate()
         .for_each(|(number, bytes)| allocate(one, &number.to_string(), *bytes).unwrap());
+
     let last = File::create(one.copy.files().join("last")).unwrap();
     let mut length = 0;
+
     for step in [16 * MIB, MIB, 4096] {
         while rustix::fs::fallocate(&last, rustix::fs::FallocateFlags::empty(), length, step).is_ok() {
             length += step;
         }
     }
+
     sizes.push(length);
     sizes
 }
 
 fn allocate(one: &Fixture, name: &str, bytes: u64) -> std::io::Result<()> {
     let file = File::create(one.copy.files().join(name))?;
+
     Ok(rustix::fs::fallocate(
         &file,
         rustix::fs::FallocateFlags::empty(),
@@ -259,38 +296,49 @@ fn the_files_of_a_full_image_fit_into_a_new_one_that_gives_pods_no_more_room() {
         (VolumeFileFormat::Ext4, 16, VolumeFileFormat::Xfs, 1024),
     ] {
         let case = format!("{old:?} of {first_mib} MiB to {new:?} of {mib} MiB");
+
         let Some(mut full) = Fixture::new(Some(old), first_mib, DatasetStage::Served) else {
             continue;
         };
+
         if let Some(length) = full.copy.length_for(mib * MIB).unwrap() {
             full.copy
                 .allocate(length)
                 .and_then(|()| full.copy.grow(mib * MIB))
                 .unwrap();
         }
+
         let Some(usual) = Fixture::new(Some(new), mib, DatasetStage::Served).map(|one| one.free_mib()) else {
             continue;
         };
+
         let most = usual.max(full.free_mib()) + mib / 500 + 1;
+
         for _ in 0..2 {
             let sizes = fill_up(&full);
             let bytes: u64 = sizes.iter().sum();
+
             assert!(
                 (mib..=most).contains(&(bytes / MIB)),
                 "{case}: {} MiB",
                 bytes / MIB
             );
+
             let Some(filled) = Fixture::new(Some(new), mib, DatasetStage::Incomplete) else {
                 break;
             };
+
             for (number, bytes) in sizes.iter().enumerate().rev() {
                 allocate(&filled, &number.to_string(), *bytes).expect(&case);
             }
+
             filled.copy.complete().unwrap();
+
             File::create(filled.copy.files().join((sizes.len() - 1).to_string()))
                 .unwrap()
                 .sync_all()
                 .unwrap();
+
             full = filled;
         }
     }
@@ -301,21 +349,26 @@ fn a_deleted_image_keeps_only_its_files_and_is_allocated_again_when_it_returns()
     let Some(one) = Fixture::new(Some(VolumeFileFormat::Ext4), 100, DatasetStage::Served) else {
         return;
     };
+
     one.write();
     assert!(!one.has_holes());
     let device = one.copy.files().metadata().unwrap().dev();
+
     let limit = format!(
         "/sys/dev/block/7:{}/queue/discard_max_bytes",
         rustix::fs::minor(device)
     );
+
     let has_discards = fs::read_to_string(limit).unwrap().trim() != "0";
 
     let volume = json!({"spec": {"claimRef": {"uid": "a"}}});
     one.copy.set_aside(&volume, 5).unwrap();
+
     let deleted = one
         .copy
         .root
         .join(format!(".deleted.{}.a.5", one.copy.place.directory()));
+
     assert_eq!(volume_file::extent(&deleted).unwrap().1 < 20 * MIB, has_discards);
     assert!(!deleted.join("mount").exists());
 
@@ -325,6 +378,7 @@ fn a_deleted_image_keeps_only_its_files_and_is_allocated_again_when_it_returns()
             .take_back(&one.copy.place.directory(), &volume)
             .unwrap()
     );
+
     one.copy.allocate(0).and_then(|()| one.copy.mount()).unwrap();
     assert_eq!((one.read(), one.has_holes()), ("precious".into(), false));
 }
@@ -335,15 +389,19 @@ fn a_copy_that_is_set_aside_again_keeps_the_time_of_its_last_change() {
         let Some(one) = Fixture::new(format, 1, DatasetStage::Served) else {
             return;
         };
+
         one.write();
         let written = one.copy.files().metadata().unwrap().ctime();
+
         let [first, second] = [5, 9].map(|now| {
             one.copy
                 .set_aside(&json!({"spec": {"claimRef": {"uid": "a"}}}), now)
                 .unwrap();
+
             let kept = &one.copy.root().deleted().unwrap()[0];
             super::changed::read(&one.copy.root.join(kept.file()), kept)
         });
+
         assert!(first.as_second() >= written);
         assert_eq!(first, second);
     }
@@ -354,6 +412,7 @@ fn an_image_that_is_still_open_elsewhere_gets_no_second_device() {
     let Some(one) = Fixture::new(Some(VolumeFileFormat::Ext4), 1, DatasetStage::Served) else {
         return;
     };
+
     let held = File::create(one.copy.files().join("file")).unwrap();
     one.copy.detach().unwrap();
     one.copy.mount().unwrap();
@@ -366,14 +425,17 @@ fn a_damaged_or_missing_image_is_an_error_and_no_empty_directory() {
     let Some(one) = Fixture::new(Some(VolumeFileFormat::Ext4), 1, DatasetStage::Served) else {
         return;
     };
+
     one.copy.detach().unwrap();
     let path = one.copy.path().join("image");
+
     File::options()
         .write(true)
         .open(&path)
         .unwrap()
         .write_all_at(&[0; 8192], 0)
         .unwrap();
+
     assert!(one.copy.mount().is_err());
     fs::remove_file(path).unwrap();
     assert!(one.copy.mount().is_err());
@@ -385,6 +447,7 @@ fn an_image_stays_mounted_while_a_pod_or_a_worker_has_it() {
     let Some(one) = Fixture::new(Some(VolumeFileFormat::Ext4), 1, DatasetStage::Served) else {
         return;
     };
+
     let point = one.copy.pods_dir.join("v");
     rustix::mount::mount_bind(one.copy.files(), &point).unwrap();
     one.sweep();
@@ -397,11 +460,13 @@ fn an_image_stays_mounted_while_a_pod_or_a_worker_has_it() {
     assert!(one.copy.set_aside(&json!({}), 1).is_err());
     drop(opened);
     one.copy.retire(1).unwrap();
+
     assert!(!volume_file::is_mounted(
         &one.copy
             .root
             .join(format!(".retired.{}.1", one.copy.place.directory()))
     ));
+
     assert_eq!(one.copy.root().deleted().unwrap()[0].owner, None);
 }
 
@@ -416,6 +481,7 @@ fn only_a_copy_that_no_pod_has_had_is_removed() {
         assert!(one.copy.discard().is_err() && opened.host_scratch.is_dir());
         one
     };
+
     let is_empty = |path: &Path| path.read_dir().unwrap().next().is_none();
     let abandoned = filled();
     abandoned.sweep();
@@ -439,20 +505,25 @@ fn the_files_of_a_pod_in_an_old_directory_are_never_taken_for_markers() {
     let mut one = Fixture::new(None, 1, DatasetStage::Served).unwrap();
     one.copy.place.copy = None;
     fs::create_dir(one.copy.path()).unwrap();
+
     ["incomplete", "unserved", "image"]
         .iter()
         .for_each(|name| fs::write(one.copy.path().join(name), "").unwrap());
+
     one.sweep();
+
     assert_eq!(
         (one.copy.stage().unwrap(), one.copy.extent()),
         (DatasetStage::Served, None)
     );
+
     assert!(one.copy.mount().is_ok() && one.copy.discard().is_err());
 }
 
 #[test]
 fn a_failed_file_system_is_mounted_anew_when_its_last_pod_has_gone() {
     let shutdown = ("xfs_io", ["-x", "-c", "shutdown -f"]);
+
     for (format, (program, arguments), by_sweep) in [
         (VolumeFileFormat::Xfs, shutdown, true),
         (VolumeFileFormat::Xfs, shutdown, false),
@@ -465,22 +536,27 @@ fn a_failed_file_system_is_mounted_anew_when_its_last_pod_has_gone() {
         let Some(one) = Fixture::new(Some(format), 200, DatasetStage::Served) else {
             continue;
         };
+
         let point = one.copy.pods_dir.join("v");
         let is_broken = || volume_file::is_broken(&one.copy.path()).unwrap();
         one.write();
+
         File::open(one.copy.files().join("file"))
             .unwrap()
             .sync_all()
             .unwrap();
+
         one.copy.unmount_if_broken().unwrap();
         rustix::mount::mount_bind(one.copy.files(), &point).unwrap();
         assert!(!is_broken() && one.run(program, &arguments));
         one.sweep();
         one.copy.unmount_if_broken().unwrap();
+
         assert!(
             is_broken() && one.copy.is_mounted() && one.copy.is_used_by_pods().unwrap(),
             "{format:?}"
         );
+
         layout::pods_with(
             &one.copy.pods_dir.join("pods"),
             &one.copy.place,
@@ -489,11 +565,13 @@ fn a_failed_file_system_is_mounted_anew_when_its_last_pod_has_gone() {
         .unwrap();
 
         mounts::detach(&point).unwrap();
+
         if by_sweep {
             one.sweep()
         } else {
             one.copy.unmount_if_broken().unwrap()
         }
+
         assert!(!one.copy.path().join("mount").try_exists().unwrap());
         one.copy.mount().unwrap();
         assert_eq!((one.read(), is_broken()), ("precious".into(), false));
@@ -506,23 +584,28 @@ fn nothing_waits_for_an_image_that_the_hook_of_a_backup_has_frozen() {
     let Some(one) = Fixture::new(Some(VolumeFileFormat::Xfs), 200, DatasetStage::Served) else {
         return;
     };
+
     let ended = one.copy.lease(0).unwrap();
     let running = one.copy.lease(0).unwrap();
     let scratch = ended.scratch.clone().unwrap();
     assert!(one.run("fsfreeze", &["-f"]));
+
     std::thread::scope(|scope| {
         let (done, is_done) = std::sync::mpsc::channel();
         let one = &one;
+
         scope.spawn(move || {
             drop(ended);
             one.sweep();
             done.send(())
         });
+
         let waited = is_done.recv_timeout(std::time::Duration::from_mins(1));
         volume_file::thaw(&one.copy.path());
         assert!(!one.run("fsfreeze", &["-u"]), "it was still frozen");
         waited.unwrap();
     });
+
     assert!(scratch.exists());
     drop(running);
     one.copy.sweep(|| Ok(true)).unwrap();
@@ -532,12 +615,15 @@ fn nothing_waits_for_an_image_that_the_hook_of_a_backup_has_frozen() {
 #[tokio::test(start_paused = true)]
 async fn filling_a_directory_ends_at_the_space_of_the_store_also_without_a_threshold() {
     let mut free = (0..=30).rev().map(|mib| STORE_BYTES - 10 * MIB + mib * MIB);
+
     let read = || VolumeDiskSpace {
         available: free.next().unwrap(),
         threshold: 0,
         capacity: 400 * MIB,
     };
+
     let error = super::exhausted(read, 50 * MIB).await.to_string();
+
     assert!(
         error.contains("needs 30 MiB more, 128 MiB are free, and 128 MiB must stay free"),
         "{error}"

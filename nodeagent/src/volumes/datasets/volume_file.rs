@@ -57,6 +57,7 @@ pub(super) fn obstacle(root: &Path, is_user_of_agent: bool) -> Option<&'static s
     let system = root.ancestors().find_map(|path| rustix::fs::statfs(path).ok());
     let control = Path::new("/dev/loop-control");
     let opens = || File::options().read(true).write(true).open(control).is_ok();
+
     if !control.exists() || (is_user_of_agent && !opens()) {
         Some("it has no loop devices")
     } else if !devices::next_has_a_file() {
@@ -92,9 +93,11 @@ pub(super) fn is_mounted(directory: &Path) -> bool {
 /// Whether the mounted volume file in a directory has shut down or become read-only. Only a new mount ends that.
 pub(super) fn is_broken(directory: &Path) -> io::Result<bool> {
     let point = directory.canonicalize()?.join(MOUNT);
+
     if point.metadata().is_err_and(|error| is_shutdown(&error)) {
         return Ok(true);
     }
+
     // Newer kernels show a failed ext4 as `rw`, with an option of its own.
     let has_failed = |mount: mountinfo::MountEntry| {
         mount.point == point
@@ -102,6 +105,7 @@ pub(super) fn is_broken(directory: &Path) -> io::Result<bool> {
                 .iter()
                 .any(|name| mount.has_option(name))
     };
+
     Ok(mountinfo::containing(&fs::read(mountinfo::PATH)?, &point).is_some_and(has_failed))
 }
 
@@ -126,9 +130,11 @@ pub(super) fn thaw(directory: &Path) {
 pub(super) fn format(directory: &Path) -> Result<VolumeFileFormat, VolumeError> {
     let path = directory.join(IMAGE);
     let mut magic = [0; 4];
+
     File::open(&path)
         .and_then(|mut file| file.read_exact(&mut magic))
         .map_err(VolumeError::io("read", &path))?;
+
     Ok(if &magic == b"XFSB" {
         VolumeFileFormat::Xfs
     } else {
@@ -143,13 +149,16 @@ impl DatasetVolumeFile {
             .join(IMAGE)
             .try_exists()
             .map_err(VolumeError::io("read", directory))?;
+
         exists.then(|| Self::locked(directory)).transpose()
     }
 
     fn locked(directory: &Path) -> Result<Self, VolumeError> {
         let lock = File::open(directory).map_err(VolumeError::io("open", directory))?;
+
         rustix::io::retry_on_intr(|| rustix::fs::flock(&lock, FlockOperation::LockExclusive))
             .map_err(VolumeError::io("lock", directory))?;
+
         Ok(Self {
             file: directory.join(IMAGE),
             point: directory.join(MOUNT),
@@ -161,20 +170,26 @@ impl DatasetVolumeFile {
     pub(super) fn create(directory: &Path, format: VolumeFileFormat, bytes: u64) -> Result<(), VolumeError> {
         let image = Self::locked(directory)?;
         let length = format.image_bytes(bytes);
+
         let file = File::options()
             .write(true)
             .create_new(true)
             .mode(0o600)
             .open(&image.file);
+
         let file = file.map_err(VolumeError::io("create", &image.file))?;
+
         // btrfs would need a new block for each write. Other file systems refuse or ignore the flag.
         let _ = rustix::fs::ioctl_getflags(&file)
             .and_then(|flags| rustix::fs::ioctl_setflags(&file, flags | IFlags::NOCOW));
+
         image.allocate(length)?;
         let (program, arguments) = format.mkfs(bytes);
+
         image
             .run(program, &arguments, &[image.file.as_ref()])
             .map_err(DatasetError::from)?;
+
         image.allocate(length)?;
         image.mount_on_new_device(format)
     }
@@ -186,10 +201,12 @@ impl DatasetVolumeFile {
         let before = file.metadata().map_err(failed())?.len();
         let length = length.max(before);
         let allocated = allocate_in_steps(&file, length);
+
         if allocated.is_err() {
             // A partial allocation would keep the disk full.
             let _ = file.set_len(before);
         }
+
         match allocated {
             Err(Errno::OPNOTSUPP) => return Err(DatasetError::NoAllocation.into()),
             other => other
@@ -197,8 +214,10 @@ impl DatasetVolumeFile {
                 .and_then(|()| file.sync_all())
                 .map_err(failed())?,
         }
+
         // Some file systems report success and allocate nothing.
         let is_allocated = file.metadata().map_err(failed())?.blocks() * 512 >= length / 2;
+
         if is_allocated {
             Ok(())
         } else {
@@ -211,15 +230,19 @@ impl DatasetVolumeFile {
         if is_mounted(self.directory()) {
             return self.tune();
         }
+
         let format = format(self.directory())?;
+
         if let Some(device) = self.attached()? {
             // Another mount namespace still has the file system. Two devices for one volume file would destroy it.
             return self.mount_from(&device, format);
         }
+
         // xfs replays its log when it is mounted, and has no further check.
         if format == VolumeFileFormat::Ext4 {
             self.check("-p")?;
         }
+
         self.mount_on_new_device(format)
     }
 
@@ -228,15 +251,19 @@ impl DatasetVolumeFile {
             image: self.file.clone(),
             error,
         };
+
         let name = self
             .run("losetup", "--find --show", &[self.file.as_ref()])
             .map_err(cannot_mount)?;
+
         let device = Path::new(name.trim());
+
         // A device that is open is detached only when it is last closed, which is after its last mount.
         let held = File::open(device);
         let set = |flags| self.run("losetup", flags, &[device.as_ref()]);
         set("--detach").map_err(cannot_mount)?;
         let _held = held.map_err(VolumeError::io("open", device))?;
+
         // Without direct I/O, the host caches each block twice. It needs sectors as large as those of the disk, and not every
         // disk permits it. Small sectors come first, because the direct I/O of applications may depend on them.
         if set("--direct-io=on").is_err()
@@ -245,21 +272,26 @@ impl DatasetVolumeFile {
         {
             let _ = set("--sector-size 512");
         }
+
         self.mount_from(device, format)
     }
 
     fn mount_from(&self, source: &Path, format: VolumeFileFormat) -> Result<(), VolumeError> {
         fs::create_dir_all(&self.point).map_err(VolumeError::io("create", &self.point))?;
+
         // Without -w, mount falls back to a read-only mount.
         let arguments = format!("-w -t {} -o {}", format.name(), format.mount_options());
+
         if let Err(error) = self.run("mount", &arguments, &[source.as_ref(), self.point.as_ref()]) {
             let _ = fs::remove_dir(&self.point);
+
             return Err(DatasetError::Mount {
                 image: self.file.clone(),
                 error,
             }
             .into());
         }
+
         self.tune()
     }
 
@@ -272,18 +304,21 @@ impl DatasetVolumeFile {
             format!("/sys/fs/ext4/{}/extent_max_zeroout_kb", self.device_name()?),
             "0",
         );
+
         Ok(())
     }
 
     /// Unmounts the volume file, unless a process has one of its files open. Returns whether it is unmounted.
     pub(super) fn unmount(&self) -> Result<bool, VolumeError> {
         let _held = freezing::release(self.directory());
+
         if is_mounted(self.directory()) {
             match rustix::mount::unmount(&self.point, UnmountFlags::NOFOLLOW) {
                 Err(Errno::BUSY) => return Ok(false),
                 other => other.map_err(VolumeError::io("unmount", &self.point))?,
             }
         }
+
         // Removing a mount point also ends the copies of its mount in other mount namespaces.
         let _ = fs::remove_dir(&self.point);
         Ok(true)
@@ -296,24 +331,30 @@ impl DatasetVolumeFile {
             mounts::detach(&self.point).map_err(VolumeError::io("unmount", &self.point))?;
             let _ = fs::remove_dir(&self.point);
         }
+
         Ok(())
     }
 
     /// Gives the free blocks of a volume file without users back to the host.
     pub(super) fn trim(&self) -> Result<(), VolumeError> {
         self.mount()?;
+
         // Blocks count as free only after their release is in the journal.
         let _ = File::open(&self.point).map(rustix::fs::syncfs);
+
         self.run("fstrim", "", &[self.point.as_ref()])
             .map_err(DatasetError::from)?;
+
         Ok(())
     }
 
     /// Enlarges the mounted file system to the length of the volume file.
     pub(super) fn grow_mounted(&self, format: VolumeFileFormat) -> Result<(), VolumeError> {
         let device = self.device()?;
+
         self.run("losetup", "--set-capacity", &[device.as_ref()])
             .map_err(DatasetError::from)?;
+
         match format {
             VolumeFileFormat::Xfs => self
                 .run("xfs_growfs", "-d", &[self.point.as_ref()])
@@ -322,6 +363,7 @@ impl DatasetVolumeFile {
                 .run("resize2fs", "", &[device.as_ref()])
                 .map_err(DatasetError::GrowsLater)?,
         };
+
         Ok(())
     }
 
@@ -330,9 +372,12 @@ impl DatasetVolumeFile {
         if !self.unmount()? || !self.loses_its_device()? {
             return Ok(false);
         }
+
         self.check("-p -f")?;
+
         self.run("resize2fs", "", &[self.file.as_ref()])
             .map_err(DatasetError::from)?;
+
         Ok(true)
     }
 
@@ -342,8 +387,10 @@ impl DatasetVolumeFile {
             if self.attached()?.is_none() {
                 return Ok(true);
             }
+
             std::thread::sleep(RELEASE_PAUSE);
         }
+
         Ok(false)
     }
 
@@ -358,13 +405,16 @@ impl DatasetVolumeFile {
             .file
             .metadata()
             .map_err(VolumeError::io("read the metadata of", &self.file))?;
+
         let arguments = "--list --noheadings --raw --output NAME,BACK-INO,BACK-MAJ:MIN,BACK-FILE";
         let table = self.run("losetup", arguments, &[]).map_err(DatasetError::from)?;
+
         let disk = format!(
             "{}:{}",
             rustix::fs::major(file.dev()),
             rustix::fs::minor(file.dev())
         );
+
         let name = Path::new(self.directory().file_name().unwrap_or_default()).join(IMAGE);
         Ok(find_device(&table, file.ino(), &disk, &name)?)
     }
@@ -380,12 +430,15 @@ impl DatasetVolumeFile {
             .metadata()
             .map_err(VolumeError::io("read the metadata of", &self.point))?
             .dev();
+
         let link = format!(
             "/sys/dev/block/{}:{}",
             rustix::fs::major(number),
             rustix::fs::minor(number)
         );
+
         let target = fs::read_link(&link).map_err(VolumeError::io("read", link.as_ref()))?;
+
         Ok(target
             .file_name()
             .unwrap_or_default()
@@ -400,17 +453,21 @@ impl DatasetVolumeFile {
     /// Runs a program to its end without a time limit, because an interruption could damage the file system.
     fn run(&self, program: &str, flags: &str, paths: &[&OsStr]) -> Result<String, ProgramError> {
         let output = self.output(program, flags, paths);
+
         let output = output.map_err(|error| ProgramError::Spawn {
             program: program.to_owned(),
             error,
         })?;
+
         if output.status.success() {
             return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
         }
+
         let stderr = String::from_utf8_lossy(&output.stderr)
             .split_whitespace()
             .collect::<Vec<_>>()
             .join(" ");
+
         Err(ProgramError::Exit {
             program: program.to_owned(),
             status: output.status,
@@ -431,8 +488,10 @@ impl DatasetVolumeFile {
 fn allocate_in_steps(file: &File, length: u64) -> Result<(), Errno> {
     let mut start = 0;
     let mut step = length;
+
     while start < length {
         step = step.min(length - start);
+
         match rustix::io::retry_on_intr(|| rustix::fs::fallocate(file, FallocateFlags::empty(), start, step))
         {
             Ok(()) => start += step,
@@ -440,6 +499,7 @@ fn allocate_in_steps(file: &File, length: u64) -> Result<(), Errno> {
             Err(error) => return Err(error),
         }
     }
+
     Ok(())
 }
 
@@ -449,21 +509,26 @@ fn allocate_in_steps(file: &File, length: u64) -> Result<(), Errno> {
 /// therefore be this one, or a file of a cloned disk; the caller must neither attach it again nor use that device.
 fn find_device(table: &str, inode: u64, disk: &str, name: &Path) -> Result<Option<PathBuf>, DatasetError> {
     let inode = inode.to_string();
+
     for line in table.lines() {
         // losetup pads the numbers of the device with escaped spaces.
         let line = line.replace("\\x20", "");
+
         let [device, its_inode, its_disk, path] = line.split_whitespace().collect::<Vec<_>>()[..] else {
             continue;
         };
+
         if its_inode == inode && its_disk == disk {
             return Ok(Some(device.into()));
         }
+
         if its_inode == inode && Path::new(path).ends_with(name) {
             return Err(DatasetError::Attached {
                 device: device.to_owned(),
             });
         }
     }
+
     Ok(None)
 }
 
@@ -474,8 +539,10 @@ mod tests {
     #[test]
     fn a_device_is_reused_only_if_it_certainly_has_the_image() {
         let table = "/dev/loop0 7 254:0\\x20\\x20 /v/pvc-a_first/image\n/dev/loop1 8 \\x20\\x200:51 /v/pvc-b_first/image\n";
+
         let find =
             |inode, disk, name: &str| find_device(table, inode, disk, &Path::new(name).join(IMAGE)).ok();
+
         assert_eq!(find(7, "254:0", "renamed"), Some(Some("/dev/loop0".into())));
         assert_eq!(find(8, "0:51", "pvc-b_first"), Some(Some("/dev/loop1".into())));
         assert_eq!(find(8, "0:52", "pvc-b_first"), None);

@@ -28,14 +28,17 @@ pub(super) enum DeviceContent {
 pub(super) async fn probe(blkid: &[&str], device: &Path) -> Result<DeviceContent, DiskError> {
     let path = device.to_owned();
     let read = tokio::task::spawn_blocking(move || read_edges(&path)).await;
+
     read.unwrap_or_else(|error| Err(error.into()))
         .map_err(|error| DiskError::Read {
             device: device.to_owned(),
             error,
         })?;
+
     let name = device.to_string_lossy();
     let output = program::output(blkid[0].as_ref(), &[&blkid[1..], &[&*name]].concat()).await?;
     let [found, errors] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+
     classify(output.status.code(), &found, errors.trim()).ok_or_else(|| DiskError::Unknown {
         device: device.to_owned(),
         status: output.status,
@@ -48,6 +51,7 @@ fn read_edges(device: &Path) -> io::Result<()> {
     let size = file.seek(SeekFrom::End(0))?.max(SIZE_MIN);
     let length = size.min(EDGE_BYTES);
     let mut buffer = vec![0; usize::try_from(length).map_err(io::Error::other)?];
+
     [0, size - length].into_iter().try_for_each(|start| {
         file.seek(SeekFrom::Start(start))?;
         file.read_exact(&mut buffer)
@@ -60,8 +64,10 @@ fn classify(code: Option<i32>, found: &str, errors: &str) -> Option<DeviceConten
         .lines()
         .filter(|line| !line.is_empty() && !line.starts_with("DEVNAME="))
         .collect();
+
     // These describe the entry of a partition in the table of its disk, not its content.
     let is_entry = |line: &&str| line.starts_with("PART_ENTRY_");
+
     match code? {
         0 if facts.contains(&"USAGE=filesystem") => Some(DeviceContent::FileSystem),
         0 if !facts.iter().all(is_entry) => Some(DeviceContent::Other),
@@ -84,6 +90,7 @@ mod tests {
     #[tokio::test]
     async fn a_device_is_blank_only_if_blkid_says_so_without_a_doubt() {
         let device = device(3 << 20);
+
         for (script, expected) in [
             ("exit 2", Some(DeviceContent::Blank)),
             (
@@ -132,10 +139,12 @@ mod tests {
         let empty = device(0);
         let whole = device(SIZE_MIN);
         let absent = folder.path().join("absent");
+
         for unreadable in [&*absent, folder.path(), empty.path()] {
             let probed = probe(&["sh", "-c", "exit 2"], unreadable).await;
             assert!(matches!(probed, Err(DiskError::Read { .. })), "{probed:?}");
         }
+
         let probed = probe(&[&*absent.to_string_lossy()], whole.path()).await;
         assert!(matches!(probed, Err(DiskError::Program(_))), "{probed:?}");
     }

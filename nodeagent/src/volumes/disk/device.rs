@@ -29,16 +29,19 @@ fn find(links: &[String]) -> Vec<PathBuf> {
     let folders = ["/dev/disk/by-path", "/dev/disk/by-id"]
         .into_iter()
         .flat_map(std::fs::read_dir);
+
     let is_wanted = |name: &str| {
         links
             .iter()
             .filter_map(|link| name.strip_suffix(link))
             .any(|rest| rest.is_empty() || rest.ends_with('-'))
     };
+
     let found = folders
         .flatten()
         .flatten()
         .filter(|link| is_wanted(&link.file_name().to_string_lossy()));
+
     found.filter_map(|link| link.path().canonicalize().ok()).collect()
 }
 
@@ -51,9 +54,11 @@ fn multipath(device: &Path) -> Option<PathBuf> {
     let mut holders = std::fs::read_dir(in_sysfs(device).join("holders"))
         .ok()?
         .flatten();
+
     let is_multipath = |holder: &std::fs::DirEntry| {
         std::fs::read_to_string(holder.path().join("dm/uuid")).is_ok_and(|uuid| uuid.starts_with("mpath-"))
     };
+
     holders
         .find(is_multipath)
         .map(|holder| Path::new("/dev").join(holder.file_name()))
@@ -71,8 +76,10 @@ pub(super) async fn wait(links: &[String], scans: bool) -> Result<PathBuf, DiskE
             let _ = tokio::fs::write(adapter.path().join("scan"), "- - -").await;
         }
     }
+
     for _ in 0..LOOKS_MAX {
         let devices = find(links);
+
         if let Some(device) = devices
             .iter()
             .find_map(|one| multipath(one))
@@ -80,8 +87,10 @@ pub(super) async fn wait(links: &[String], scans: bool) -> Result<PathBuf, DiskE
         {
             return Ok(device);
         }
+
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
+
     Err(DiskError::NotFound {
         links: links.to_vec(),
     })
@@ -116,35 +125,45 @@ pub(super) async fn mount(
             name: system.to_owned(),
         });
     }
+
     let options: Vec<&str> = options.iter().flat_map(|option| option.split(',')).collect();
     let content = blank::probe(&blank::BLKID, device).await?;
+
     let state = DeviceUse {
         is_read_only: options.contains(&"ro"),
         is_busy: is_busy(device),
     };
+
     let preparation = preparation(device, content, state)?;
     let device = &*device.to_string_lossy();
+
     // A disk that is formatted in part is neither blank nor usable, so the end of the pod does not interrupt this.
     guard
         .run_to_end(prepare(preparation, device.to_owned(), system.to_owned()))
         .await?;
+
     let all = [&["defaults"], &options[..]].concat().join(",");
     let target = &*path.to_string_lossy();
     let mut arguments = vec!["-t", system, "-o", &all, device, target];
+
     // Without this flag, mount falls back to a read-only mount if another pod has one.
     arguments.extend((state.is_busy && !state.is_read_only).then_some("-w"));
     let mounted = program::run("mount", &arguments, &[]).await;
+
     if mounted.is_err() && state.is_busy && state.is_read_only {
         // The mounts of a device share one file system, which is writable for another pod. The caller restricts this mount.
         let shared: Vec<&str> = all.split(',').filter(|option| *option != "ro").collect();
+
         program::run(
             "mount",
             &["-t", system, "-o", &shared.join(","), device, target],
             &[],
         )
         .await?;
+
         return Ok(());
     }
+
     Ok(mounted.map(drop)?)
 }
 
@@ -156,6 +175,7 @@ async fn prepare(preparation: Preparation, device: String, system: String) -> Re
             } else {
                 &[]
             };
+
             program::run(&format!("mkfs.{system}"), &[flags, &[&device]].concat(), &[]).await?;
             Ok(())
         }
@@ -183,6 +203,7 @@ fn preparation(device: &Path, content: DeviceContent, state: DeviceUse) -> Resul
 pub(super) async fn grow(device: &Path, system: &str, path: &Path) -> Result<(), DiskError> {
     let device = &*device.to_string_lossy();
     let path = &*path.to_string_lossy();
+
     let command: &[&str] = match system {
         "ext3" | "ext4" => &["resize2fs", device],
         "xfs" => &["xfs_growfs", "-d", path],
@@ -193,6 +214,7 @@ pub(super) async fn grow(device: &Path, system: &str, path: &Path) -> Result<(),
             });
         }
     };
+
     program::run(command[0], &command[1..], &[]).await?;
     Ok(())
 }
@@ -207,6 +229,7 @@ fn is_busy(device: &Path) -> bool {
 async fn check(device: &str) -> Result<(), DiskError> {
     let mut command = tokio::process::Command::new("fsck");
     command.args(["-a", device]).stdin(Stdio::null());
+
     // A repair has no time limit, and continues when the pod ends. The device is busy until then.
     let ended = tokio::spawn(async move { command.output().await }).await;
     judge_check(device, ended.unwrap_or_else(|error| Err(error.into())))
@@ -221,12 +244,15 @@ pub fn judge_check(device: &str, ended: std::io::Result<Output>) -> Result<(), D
                 device,
                 "fsck is not installed, mounting a file system without a check"
             );
+
             return Ok(());
         }
         Err(error) => return Err(DiskError::CheckNotStarted(error)),
     };
+
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+
     match output.status.code() {
         Some(0) => {}
         Some(code) if code & (UNCORRECTED | NOT_CHECKED) == UNCORRECTED => {
@@ -247,6 +273,7 @@ pub fn judge_check(device: &str, ended: std::io::Result<Output>) -> Result<(), D
             });
         }
     }
+
     Ok(())
 }
 
@@ -256,6 +283,7 @@ pub fn judge_check(device: &str, ended: std::io::Result<Output>) -> Result<(), D
 /// data that is not on the disk yet.
 pub(super) async fn remove(links: &[String]) -> Result<(), DiskError> {
     let devices = find(links);
+
     for device in devices
         .iter()
         .map(|device| multipath(device).unwrap_or_else(|| device.clone()))
@@ -264,9 +292,11 @@ pub(super) async fn remove(links: &[String]) -> Result<(), DiskError> {
             return Err(DiskError::Busy { device });
         }
     }
+
     if let Some(whole) = devices.iter().find_map(|device| multipath(device)) {
         program::run("multipath", &["-f", &whole.to_string_lossy()], &[]).await?;
     }
+
     for switch in devices
         .iter()
         .map(|device| in_sysfs(device).join("device/delete"))
@@ -279,6 +309,7 @@ pub(super) async fn remove(links: &[String]) -> Result<(), DiskError> {
                 error,
             })?;
     }
+
     Ok(())
 }
 
@@ -289,6 +320,7 @@ mod tests {
     #[test]
     fn only_a_blank_writable_device_that_is_not_in_use_is_formatted() {
         let states = [(false, false), (true, false), (false, true), (true, true)];
+
         let plan = |content| {
             states.map(|(is_read_only, is_busy)| {
                 preparation(
@@ -302,15 +334,19 @@ mod tests {
                 .ok()
             })
         };
+
         let nothing = Some(Preparation::Nothing);
+
         assert_eq!(
             plan(DeviceContent::Blank),
             [Some(Preparation::Format), None, None, None]
         );
+
         assert_eq!(
             plan(DeviceContent::FileSystem),
             [Some(Preparation::Check), nothing, nothing, nothing]
         );
+
         assert_eq!(plan(DeviceContent::Other), [nothing; 4]);
     }
 }

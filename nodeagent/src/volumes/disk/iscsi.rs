@@ -28,7 +28,9 @@ impl IscsiTarget {
         let portals = [str_at(source, "targetPortal")]
             .into_iter()
             .chain(strings_at(source, "portals"));
+
         let has_port = |portal: &str| portal.rsplit(']').next().is_some_and(|end| end.contains(':'));
+
         let with_port = |portal: &str| {
             if has_port(portal) {
                 portal.to_owned()
@@ -36,6 +38,7 @@ impl IscsiTarget {
                 format!("{portal}:3260")
             }
         };
+
         let interface = match (str_at(source, "initiatorName"), str_at(source, "iscsiInterface")) {
             ("", "") => "default".to_owned(),
             ("", interface) => interface.to_owned(),
@@ -46,6 +49,7 @@ impl IscsiTarget {
                 )
             }
         };
+
         IscsiTarget {
             name: str_at(source, "iqn").to_owned(),
             portals: portals.map(with_port).collect(),
@@ -56,6 +60,7 @@ impl IscsiTarget {
     /// The ends of the names that udev gives the links of a disk.
     pub(super) fn links(&self, source: &Value) -> Vec<String> {
         let lun = int_at(source, "lun").unwrap_or(0);
+
         let link = |portal: &String| {
             format!(
                 "ip-{}-iscsi-{}-lun-{lun}",
@@ -63,6 +68,7 @@ impl IscsiTarget {
                 self.name
             )
         };
+
         self.portals.iter().map(link).collect()
     }
 
@@ -74,19 +80,23 @@ impl IscsiTarget {
     ) -> Result<(), DiskError> {
         if let Some(initiator) = source["initiatorName"].as_str().filter(|name| !name.is_empty()) {
             let interface = ["-m", "iface", "-I", &self.interface];
+
             // It fails if the interface has sessions, and has the name then.
             if admin(&interface, &["-o", "new"], &[]).await.is_ok() {
                 update(&interface, "iface.initiatorname", initiator).await?;
             }
         }
+
         let mut has_session = false;
         let mut last_failure = None;
+
         for portal in &self.portals {
             match self.log_in_at(portal, source, secret).await {
                 Ok(()) => has_session = true,
                 Err(error) => last_failure = Some((portal.clone(), Box::new(error))),
             }
         }
+
         match last_failure {
             Some((portal, error)) if !has_session => Err(DiskError::LogIn {
                 target: self.name.clone(),
@@ -113,19 +123,25 @@ impl IscsiTarget {
             "-I",
             &self.interface,
         ];
+
         // The record may exist. If it cannot be created, the next step says why.
         let _ = admin(&discovery, &["-o", "new"], &[]).await;
+
         if source["chapAuthDiscovery"] == true {
             authenticate(&discovery, "discovery.sendtargets.auth", secret).await?;
         }
+
         admin(&discovery, &["--discover"], &[]).await?;
         let node = self.node(portal);
+
         if source["chapAuthSession"] == true {
             authenticate(&node, "node.session.auth", secret).await?;
         }
+
         // After a restart of the host, the disk may belong to another node.
         update(&node, "node.startup", "manual").await?;
         admin(&node, &["--login"], &[SESSION_EXISTS]).await?;
+
         // A session that existed does not know new disks.
         admin(&node, &["--rescan"], &[]).await
     }
@@ -135,6 +151,7 @@ impl IscsiTarget {
             admin(&self.node(portal), &["--logout"], &[NOT_FOUND]).await?;
             admin(&self.node(portal), &["-o", "delete"], &[NOT_FOUND]).await?;
         }
+
         Ok(())
     }
 
@@ -168,11 +185,13 @@ async fn authenticate(
     secret: &BTreeMap<String, String>,
 ) -> Result<(), ProgramError> {
     update(record, &format!("{prefix}.authmethod"), "CHAP").await?;
+
     for name in ["username", "password", "username_in", "password_in"].map(|end| format!("{prefix}.{end}")) {
         if let Some(value) = secret.get(&name) {
             update(record, &name, value).await?;
         }
     }
+
     Ok(())
 }
 
@@ -184,11 +203,13 @@ mod tests {
     fn portals_have_a_port() {
         let source =
             json_tree::json!({"iqn": "t", "lun": 2, "targetPortal": "a", "portals": ["b:1", "[fd00::1]"]});
+
         let links = [
             "ip-a:3260-iscsi-t-lun-2",
             "ip-b:1-iscsi-t-lun-2",
             "ip-fd00::1:3260-iscsi-t-lun-2",
         ];
+
         assert_eq!(IscsiTarget::of(&source).links(&source), links);
     }
 }

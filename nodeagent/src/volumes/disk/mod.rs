@@ -74,17 +74,21 @@ impl DiskRecord {
     fn of(volume: &Value) -> DiskRecord {
         if let Some(source) = volume.get("iscsi") {
             let target = IscsiTarget::of(source);
+
             return DiskRecord {
                 links: target.links(source),
                 target: Some(target),
             };
         }
+
         let lun = int_at(volume, "fc.lun").unwrap_or(0);
         let ports = strings_at(volume, "fc.targetWWNs").into_iter();
         let ports = ports.map(|port| format!("fc-0x{}-lun-{lun}", port.to_lowercase()));
+
         let ids = strings_at(volume, "fc.wwids")
             .into_iter()
             .map(|id| format!("scsi-{}", id.replace(' ', "_")));
+
         DiskRecord {
             target: None,
             links: ports.chain(ids).collect(),
@@ -112,6 +116,7 @@ pub(super) async fn connect(request: VolumeSetupRequest<'_>, volume: &Value) -> 
     let shared = request.context.shared;
     let record = DiskRecord::of(volume);
     let _guard = shared.locks.lock(record.lock_name()).await;
+
     shared
         .state
         .put(
@@ -119,13 +124,16 @@ pub(super) async fn connect(request: VolumeSetupRequest<'_>, volume: &Value) -> 
             Some(&record),
         )
         .await?;
+
     if let Some(target) = &record.target {
         let secret =
             super::secret_ref::referenced_secret(shared, request.pod, &volume["iscsi"]["secretRef"]).await?;
+
         let entries = secret.and_then(|secret| secret.data).into_iter().flatten();
         let entries = entries.map(|(key, value)| (key, String::from_utf8_lossy(&value.0).into_owned()));
         target.log_in(&volume["iscsi"], &entries.collect()).await?;
     }
+
     Ok(device::wait(&record.links, record.target.is_none()).await?)
 }
 
@@ -137,9 +145,11 @@ pub(super) async fn mount(
 ) -> Result<(), VolumeError> {
     let path = request.path;
     let source = source(volume).unwrap_or(volume);
+
     if mounts::is_mounted(path).map_err(VolumeError::io("read the mounts of", path))? {
         return Ok(());
     }
+
     let device = connect(request, volume).await?;
     mount_device(request, &device, (volume, source), is_read_only).await
 }
@@ -156,9 +166,11 @@ pub(super) async fn mount_device(
     let mut options = strings_at(volume, "mountOptions");
     options.extend(is_read_only.then_some("ro"));
     empty_dir::directory(path)?;
+
     // Two pods must not both find the disk empty.
     let guard = request.context.shared.locks.lock(&device.to_string_lossy()).await;
     device::mount(&guard, device, file_system(source), &options, path).await?;
+
     if is_read_only
         || options
             .iter()
@@ -167,8 +179,10 @@ pub(super) async fn mount_device(
     {
         return mounts::restrict(path, &["ro"]);
     }
+
     // A volume that stays mounted counts as set up.
     let changed = ownership::give_to_pod(&request.context.shared.recorder, path, request.pod).await;
+
     changed
         .inspect_err(|_| drop(mounts::detach(path)))
         .map_err(VolumeError::io("change the group of", path))
@@ -191,12 +205,14 @@ pub(super) async fn release(shared: &AgentContext, pod_uid: &str) -> Result<(), 
         let _guard = shared.locks.lock(record.lock_name()).await;
         let mut others = shared.state.all::<DiskRecord>("")?;
         others.retain(|(other_key, other)| *other_key != key && other.lock_name() == record.lock_name());
+
         if !others
             .iter()
             .any(|(_, other)| other.links.iter().any(|link| record.links.contains(link)))
         {
             device::remove(&record.links).await?;
         }
+
         if let Some(target) = record.target.as_ref().filter(|_| others.is_empty()) {
             // A session that stays open is no reason to keep the pod, for example on a node without iscsiadm.
             if let Err(error) = target.log_out().await {
@@ -207,7 +223,9 @@ pub(super) async fn release(shared: &AgentContext, pod_uid: &str) -> Result<(), 
                 );
             }
         }
+
         shared.state.put::<DiskRecord>(&key, None).await?;
     }
+
     Ok(())
 }

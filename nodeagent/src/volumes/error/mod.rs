@@ -74,6 +74,7 @@ impl VolumeError {
         path: &Path,
     ) -> impl FnOnce(E) -> Self {
         let path = path.to_owned();
+
         move |error| VolumeError::Io {
             operation,
             path,

@@ -41,6 +41,7 @@ pub(super) struct VolumeDiskReporter {
 pub async fn first_space(shared: &AgentContext) -> String {
     let room = VolumeDiskMeter::new(shared).await.read();
     let is_advisory = is_advisory(shared).await.unwrap_or(false);
+
     json!(VolumeSpace {
         is_advisory,
         ..datasets::space(room, &datasets::list().unwrap_or_default(), 0)
@@ -55,6 +56,7 @@ async fn is_advisory(shared: &AgentContext) -> Option<bool> {
         .config_map("kube-system", super::SETTINGS)
         .await
         .ok()?;
+
     let value = settings.and_then(|settings| settings.data?.remove(SETTING.0));
     Some(value.is_none_or(|value| value.trim() != "true"))
 }
@@ -62,6 +64,7 @@ async fn is_advisory(shared: &AgentContext) -> Option<bool> {
 /// Returns whether the disk with the volumes is there. Without it, the node offers no room to new claims.
 pub(super) async fn has_disk(shared: &AgentContext, node: &Node) -> io::Result<bool> {
     let missing = datasets::missing_disk(shared).await;
+
     if missing.as_ref()
         != node
             .metadata
@@ -70,8 +73,10 @@ pub(super) async fn has_disk(shared: &AgentContext, node: &Node) -> io::Result<b
             .and_then(|all| all.get(MISSING_DISK))
     {
         let mut annotations = json!({ MISSING_DISK: missing });
+
         if let Some(reason) = &missing {
             tracing::warn!(reason, "waiting for a disk");
+
             annotations[SPACE] = json!(VolumeSpace {
                 bytes: 0,
                 has_images: true,
@@ -80,49 +85,63 @@ pub(super) async fn has_disk(shared: &AgentContext, node: &Node) -> io::Result<b
             .to_string()
             .into();
         }
+
         deleted::patch_node(shared, json!({ "annotations": annotations })).await?;
     }
+
     Ok(missing.is_none())
 }
 
 impl VolumeDiskReporter {
     pub(super) async fn sync(&mut self, shared: &AgentContext, node: &Node) -> io::Result<()> {
         let annotation = |key: &str| node.metadata.annotations.as_ref()?.get(key).map(String::as_str);
+
         let Some(directories) = shared.options.metrics.sizes().volumes() else {
             return Ok(());
         };
+
         let loose = self.deleted_bytes().await? + directories.values().map(|one| one.used.bytes).sum::<u64>();
         let gauge = VolumeDiskMeter::new(shared).await;
         let all = datasets::list()?;
         let mut changes = BTreeMap::<&str, Value>::new();
         let reported = annotation(SPACE).and_then(VolumeSpace::parse);
+
         let is_advisory = self
             .is_advisory(shared, reported.is_some_and(|space| space.is_advisory))
             .await;
+
         let space = VolumeSpace {
             is_advisory,
             ..datasets::space(gauge.read(), &all, loose)
         };
+
         let of_images = all.iter().filter_map(|copy| Some(copy.image?.size)).sum();
+
         if reported.is_none_or(|reported| differs(reported, space, of_images)) {
             changes.insert(SPACE, json!(space).to_string().into());
         }
+
         let of_directories = directories
             .iter()
             .filter_map(|(place, one)| Some((place, one.used.bytes, one.size?)));
+
         let uses = all.iter().filter_map(use_of_image).chain(of_directories);
         let oversized = oversized(annotation(OVERSIZED).unwrap_or(""), uses);
         let strays = self.strays(shared, &all, annotation(STRAY).unwrap_or("")).await;
+
         let full = all
             .iter()
             .filter_map(|copy| full(annotation(FULL).unwrap_or(""), copy))
             .collect();
+
         for (key, items) in [(OVERSIZED, oversized), (STRAY, strays), (FULL, full)] {
             let value = items.into_iter().take(LISTED_MAX).collect::<Vec<_>>().join(",");
+
             if value != annotation(key).unwrap_or("") {
                 changes.insert(key, json!(Some(value).filter(|value| !value.is_empty())));
             }
         }
+
         if changes.is_empty() {
             Ok(())
         } else {
@@ -137,21 +156,25 @@ impl VolumeDiskReporter {
         {
             self.advisory = Some((is_advisory(shared).await.unwrap_or(reported), Instant::now()));
         }
+
         self.advisory.is_some_and(|(is_advisory, _)| is_advisory)
     }
 
     async fn deleted_bytes(&mut self) -> io::Result<u64> {
         let all = deleted::all().await?;
         self.deleted.retain(|known, _| all.binary_search(known).is_ok());
+
         let new: Vec<DeletedVolume> = all
             .into_iter()
             .filter(|one| !self.deleted.contains_key(one))
             .collect();
+
         let count = move || {
             new.into_iter()
                 .map(|one| (one.clone(), deleted::bytes(&one)))
                 .collect::<Vec<_>>()
         };
+
         self.deleted.extend(tokio::task::spawn_blocking(count).await?);
         Ok(self.deleted.values().sum())
     }
@@ -165,24 +188,30 @@ impl VolumeDiskReporter {
     ) -> BTreeSet<String> {
         self.strays
             .retain(|place, _| all.iter().any(|copy| copy.place == *place));
+
         let pause = if self.strays.values().all(|is_confirmed| *is_confirmed) {
             STRAYS_EVERY
         } else {
             CONFIRM_AFTER
         };
+
         if self.checked.is_none_or(|at| at.elapsed() >= pause) {
             self.checked = Some(Instant::now());
+
             for ListedDataset { place, .. } in all.iter().filter(|copy| copy.is_complete) {
                 let Ok(volume) = deleted::volume(shared, &place.volume).await else {
                     continue;
                 };
+
                 let was_suspect = self.strays.remove(place).is_some()
                     || reported.split(',').any(|name| name == place.directory());
+
                 if volume.is_none_or(|volume| Dataset::of(&volume).is_some_and(|named| named != *place)) {
                     self.strays.insert(place.clone(), was_suspect);
                 }
             }
         }
+
         self.strays
             .iter()
             .filter(|(_, is_confirmed)| **is_confirmed)
@@ -194,6 +223,7 @@ impl VolumeDiskReporter {
 /// Whether the room beside the volume files has changed by more than 5 %.
 fn differs(reported: VolumeSpace, present: VolumeSpace, of_images: u64) -> bool {
     let free = reported.bytes.max(present.bytes).saturating_sub(of_images);
+
     reported
         != VolumeSpace {
             bytes: reported.bytes,
@@ -206,8 +236,10 @@ fn differs(reported: VolumeSpace, present: VolumeSpace, of_images: u64) -> bool 
 fn use_of_image(copy: &ListedDataset) -> Option<(&Dataset, u64, u64)> {
     let size = copy.image?.size;
     let disk = file_system(&Path::new(ROOT).join(copy.place.files()))?;
+
     let used =
         (u128::from(size) * u128::from(disk.used)).checked_div(u128::from(disk.used + disk.available))?;
+
     copy.is_complete
         .then_some((&copy.place, u64::try_from(used).ok()?, size))
 }
@@ -216,9 +248,11 @@ fn use_of_image(copy: &ListedDataset) -> Option<(&Dataset, u64, u64)> {
 fn full(reported: &str, copy: &ListedDataset) -> Option<String> {
     let name = copy.place.volume.as_str();
     let size = copy.image.filter(|_| copy.is_complete)?.size;
+
     let before = reported
         .split(',')
         .find(|item| item.split_once('=').is_some_and(|(own, _)| own == name));
+
     match file_system(&Path::new(ROOT).join(copy.place.files())) {
         Some(disk) => shortage(disk, before.is_some()).map(|what| format!("{name}={what}:{size}")),
         None => before
@@ -230,9 +264,11 @@ fn full(reported: &str, copy: &ListedDataset) -> Option<String> {
 /// Databases grow their files in large steps, and so fail before the last byte is used. The shortage ends with half as much again.
 fn shortage(disk: FsStats, was_short: bool) -> Option<&'static str> {
     let is_short = |free: u64, limit: u64| free < if was_short { limit + limit / 2 } else { limit };
+
     if is_short(disk.available, ((disk.used + disk.available) / 20).min(1 << 30)) {
         return Some("bytes");
     }
+
     is_short(disk.inodes_free, disk.inodes / 20).then_some("inodes")
 }
 
@@ -240,14 +276,19 @@ fn shortage(disk: FsStats, was_short: bool) -> Option<&'static str> {
 /// below 85 %. Its number changes when it passes the size, doubles or halves.
 fn oversized<'a>(reported: &str, uses: impl Iterator<Item = (&'a Dataset, u64, u64)>) -> BTreeSet<String> {
     let pairs = reported.split(',').filter_map(|item| item.split_once('='));
+
     let reported: BTreeMap<&str, u64> = pairs
         .filter_map(|(name, bytes)| Some((name, bytes.parse().ok()?)))
         .collect();
+
     let item = |(place, used, size): (&Dataset, u64, u64)| {
         let before = reported.get(place.volume.as_str()).copied();
+
         let is_similar =
             |before: &u64| (*before > size) == (used > size) && (before / 2..before * 2).contains(&used);
+
         let is_listed = used > size / 100 * if before.is_some() { 85 } else { 90 };
+
         is_listed.then(|| {
             (
                 place.volume.to_string(),
@@ -255,8 +296,10 @@ fn oversized<'a>(reported: &str, uses: impl Iterator<Item = (&'a Dataset, u64, u
             )
         })
     };
+
     // A stray `Dataset` has the name of its volume too.
     let items: BTreeMap<String, u64> = uses.filter_map(item).collect();
+
     items
         .into_iter()
         .map(|(name, bytes)| format!("{name}={bytes}"))
@@ -271,6 +314,7 @@ mod tests {
     fn the_report_of_a_full_volume_changes_rarely() {
         let place = Dataset::parse("pvc-a").unwrap();
         let mut reported = String::new();
+
         for (used, expected) in [
             (900, ""),
             (910, "pvc-a=910"),
@@ -284,6 +328,7 @@ mod tests {
             reported = oversized(&reported, [(&place, used, 1000)].into_iter())
                 .into_iter()
                 .collect();
+
             assert_eq!(reported, expected, "{used}");
         }
     }
@@ -305,6 +350,7 @@ mod tests {
                 inodes: 1000,
                 inodes_free,
             };
+
             assert_eq!(shortage(disk, was_short), expected, "{used} {free}");
         }
     }
@@ -316,9 +362,11 @@ mod tests {
             has_images: true,
             is_advisory: false,
         };
+
         assert!(!differs(space(100), space(96), 0));
         assert!(differs(space(100), space(94), 0));
         assert!(differs(space(100), space(96), 90 << 30));
+
         assert!(differs(
             space(100),
             VolumeSpace {
@@ -327,6 +375,7 @@ mod tests {
             },
             0
         ));
+
         assert!(differs(
             space(100),
             VolumeSpace {

@@ -8,11 +8,14 @@ use super::*;
 /// An object of this many MiB. Its uid is its name.
 fn object(resource: &str, name: &str, owner: Option<&str>, mib: usize) -> StoredObject {
     let reference = json!({"namespace": "shop", "name": name.trim_end_matches("-held")});
+
     let mut bytes = json!({"spec": {"claimRef": reference, "parentRef": reference}})
         .to_string()
         .into_bytes();
+
     bytes.resize(bytes.len().max(mib << 20), b' ');
     let is_namespaced = resource != NAMESPACES && !name.ends_with("-held");
+
     StoredObject {
         key: Key::new(resource, if is_namespaced { "shop" } else { "" }, name),
         uid: name.into(),
@@ -46,15 +49,18 @@ async fn store_with(objects: &[StoredObject]) -> Store {
     let store = Store::open(StoreOptions::in_memory(), Env::system())
         .await
         .unwrap();
+
     for object in objects.chunks(1) {
         store.propose(creation(object)).await.unwrap();
     }
+
     store
 }
 
 /// The names in each part.
 async fn parts(objects: &[StoredObject]) -> Vec<String> {
     let then = store_with(objects).await.view();
+
     let parts = split(
         creation(objects),
         RestoreStates {
@@ -64,6 +70,7 @@ async fn parts(objects: &[StoredObject]) -> Vec<String> {
         },
         &WrittenKeys::new(),
     );
+
     let names = |part: &Transaction| {
         part.operations
             .iter()
@@ -71,6 +78,7 @@ async fn parts(objects: &[StoredObject]) -> Vec<String> {
             .collect::<Vec<_>>()
             .join(" ")
     };
+
     parts.iter().map(names).collect()
 }
 
@@ -88,6 +96,7 @@ async fn objects_that_depend_on_each_other_stay_together_and_workloads_come_last
         object("serviceaccounts", "default", None, 0),
         object(NAMESPACES, "shop", None, 0),
     ];
+
     assert_eq!(
         parts(&objects).await,
         [
@@ -109,6 +118,7 @@ async fn a_group_that_is_too_large_begins_with_its_owners_and_claims() {
         object(CLAIMS, "data", Some("set"), 0),
         object("statefulsets.apps", "set", None, 0),
     ];
+
     assert_eq!(parts(&objects).await, ["set data a b", "c"]);
 }
 
@@ -118,16 +128,20 @@ async fn a_refused_part_keeps_the_earlier_ones_which_the_next_plan_leaves_alone(
     objects.extend(["a", "b", "c"].map(|name| object("configmaps", name, None, 6)));
     let then = store_with(&objects).await.view();
     let store = store_with(&[object("configmaps", "c", None, 0)]).await;
+
     let states = RestoreStates {
         now: &View::default(),
         then: &then,
         open: &open,
     };
+
     let mut written = WrittenKeys::new();
+
     assert_eq!(
         write(&store, creation(&objects), states, &mut written).await,
         Ok(false)
     );
+
     assert_eq!(
         written.iter().map(|key| &*key.name).collect::<Vec<_>>(),
         ["a", "b", "shop"]
@@ -137,11 +151,14 @@ async fn a_refused_part_keeps_the_earlier_ones_which_the_next_plan_leaves_alone(
         operations: vec![WriteOperation::Delete(objects[3].key.clone())],
         ..Transaction::default()
     };
+
     store.propose(deletion).await.unwrap();
+
     assert_eq!(
         write(&store, creation(&objects), states, &mut written).await,
         Ok(true)
     );
+
     assert!(objects.iter().all(|object| {
         store
             .view()

@@ -23,20 +23,24 @@ struct RoutedClients {
 impl HttpConnector for BucketConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let other = ReqwestConnector::default().connect(options)?;
+
         let is_set = |name: &&str| {
             std::env::var_os(name)
                 .or(std::env::var_os(name.to_lowercase()))
                 .is_some()
         };
+
         // A proxy that is set for this store alone, such as AWS_PROXY_URL, applies to all its requests.
         if !VARIABLES.iter().any(is_set) || options.get_config_value(&ClientConfigKey::ProxyUrl).is_some() {
             return Ok(other);
         }
+
         // Only another proxy switches off that of the environment. This one is used for no host.
         let direct = options
             .clone()
             .with_proxy_url("http://127.0.0.1:0")
             .with_proxy_excludes("*,0.0.0.0/0,::/0");
+
         Ok(HttpClient::new(RoutedClients {
             direct: ReqwestConnector::default().connect(&direct)?,
             other,
@@ -54,14 +58,17 @@ impl HttpService for RoutedClients {
         Self: 'call,
     {
         let url = request.uri();
+
         let port = url
             .port_u16()
             .unwrap_or(if url.scheme_str() == Some("http") { 80 } else { 443 });
+
         let client = if is_direct(url.host().unwrap_or_default(), port) {
             &self.direct
         } else {
             &self.other
         };
+
         Box::pin(client.execute(request))
     }
 }

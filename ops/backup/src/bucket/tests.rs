@@ -28,12 +28,15 @@ fn client_of(listener: &TcpListener) -> aws::AmazonS3Builder {
 fn served(behaviour: Behaviour) -> Bucket {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let builder = client_of(&listener);
+
     std::thread::spawn(move || {
         let connections = listener.incoming().flatten().enumerate();
+
         let _open: Vec<TcpStream> = connections
             .filter_map(|(number, one)| answer(one, behaviour(number)))
             .collect();
     });
+
     let store = Arc::new(s3(builder, "1s").unwrap());
     Bucket::new(store.clone(), store).unwrap()
 }
@@ -44,12 +47,15 @@ fn answer(mut connection: TcpStream, behaviour: Option<(&str, usize, bool)>) -> 
         .map_while(Result::ok)
         .take_while(|line| !line.is_empty())
         .collect();
+
     let Some((tag, length, stays)) = behaviour else {
         connection
             .write_all(b"HTTP/1.1 503 Busy\r\nconnection: close\r\ncontent-length: 0\r\n\r\n")
             .ok()?;
+
         return None;
     };
+
     let range = head.iter().find_map(|line| {
         line.strip_prefix("range: bytes=")?
             .split('-')
@@ -57,18 +63,22 @@ fn answer(mut connection: TcpStream, behaviour: Option<(&str, usize, bool)>) -> 
             .parse::<usize>()
             .ok()
     });
+
     let from = range.unwrap_or(0);
     let size = CONTENT.len();
     let status = if range.is_some() { 206 } else { 200 };
+
     let head = format!(
         "HTTP/1.1 {status} OK\r\nconnection: close\r\netag: \"{tag}\"\r\nlast-modified: Thu, 01 Jan 2026 00:00:00 GMT\r\n\
          content-length: {}\r\ncontent-range: bytes {from}-{}/{size}\r\n\r\n",
         size - from,
         size - 1
     );
+
     connection
         .write_all(&[head.as_bytes(), &CONTENT[from..size.min(from + length)]].concat())
         .ok()?;
+
     stays.then_some(connection)
 }
 
@@ -89,25 +99,31 @@ fn uploads_get_checksums_once_a_bucket_with_object_lock_has_asked_for_them() {
     let store = Arc::new(s3(client_of(&listener), SILENCE_MAX).unwrap());
     let mut bucket = Bucket::new(store.clone(), store).unwrap();
     bucket.connect_with_checksums = Some(with_checksums(client_of(&listener)));
+
     let serve = |mut connection: TcpStream| {
         let lines = io::BufReader::new(&connection).lines().map_while(Result::ok);
+
         let has_checksum = lines
             .take_while(|line| line != "body")
             .filter(|line| line.starts_with("x-amz-checksum-"))
             .count()
             > 0;
+
         let (status, text) = if has_checksum {
             (200, "")
         } else {
             (400, "needed with Object Lock")
         };
+
         let head = format!(
             "connection: close\r\netag: \"a\"\r\ncontent-length: {}",
             text.len()
         );
+
         write!(connection, "HTTP/1.1 {status} -\r\n{head}\r\n\r\n{text}").unwrap();
         has_checksum
     };
+
     let server = std::thread::spawn(move || {
         listener
             .incoming()
@@ -116,9 +132,11 @@ fn uploads_get_checksums_once_a_bucket_with_object_lock_has_asked_for_them() {
             .map(serve)
             .collect::<Vec<_>>()
     });
+
     for name in ["one", "two"] {
         bucket.put(&name.into(), b"body\n").unwrap();
     }
+
     assert_eq!(server.join().unwrap(), [false, true, true]);
 }
 
@@ -126,6 +144,7 @@ fn uploads_get_checksums_once_a_bucket_with_object_lock_has_asked_for_them() {
 fn a_download_does_not_join_two_objects() {
     let bucket = served(|number| Some((if number == 0 { "one" } else { "two" }, 20, false)));
     let error = bucket.open(&"snapshot".into()).and_then(read).unwrap_err();
+
     assert!(
         error.to_string().contains("replaced during the download"),
         "{error}"
@@ -135,11 +154,13 @@ fn a_download_does_not_join_two_objects() {
 #[test]
 fn a_download_without_progress_ends() {
     let bucket = served(|_| Some(("one", 0, false)));
+
     let download = ObjectDownload::new(
         bucket.store.clone(),
         "snapshot".into(),
         Duration::from_millis(100),
     );
+
     assert!(
         bucket
             .runtime
@@ -154,21 +175,26 @@ fn each_part_of_an_archive_is_written_once_and_a_missing_one_is_noticed() {
     let prefix = Name::from("archive");
     let bucket: &'static Bucket = Box::leak(Box::new(Bucket::new(store.clone(), store.clone()).unwrap()));
     let mut tail = ArchiveAppender::new(bucket, prefix.clone(), 0);
+
     for frame in ["one", "two", "three"] {
         tail.append(frame.as_bytes()).unwrap();
     }
+
     assert_eq!(
         bucket.sizes(&prefix).unwrap().into_values().collect::<Vec<_>>(),
         [3, 3, 5]
     );
+
     let opened = |is_last_only| {
         bucket
             .open_parts(&prefix, is_last_only)
             .and_then(|(at, file)| Ok((at, read(file)?)))
     };
+
     assert_eq!(opened(false).unwrap(), (0, b"onetwothree".to_vec()));
     assert_eq!(opened(true).unwrap(), (6, b"three".to_vec()));
     bucket.remove(&prefix.clone().join(&*part_name(3))).unwrap();
+
     for is_last_only in [false, true] {
         assert_eq!(
             opened(is_last_only).unwrap_err().kind(),
@@ -183,6 +209,7 @@ fn an_archive_from_a_directory_is_read_in_a_bucket() {
     let store = Arc::new(InMemory::new());
     let bucket = Bucket::new(store.clone(), store).unwrap();
     bucket.put(&"copied".into(), CONTENT).unwrap();
+
     for (name, is_last_only, content) in [
         ("copied", false, CONTENT),
         ("copied", true, CONTENT),

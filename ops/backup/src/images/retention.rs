@@ -27,17 +27,21 @@ impl ImageBackups {
         now: Timestamp,
     ) -> Result<StoredBlobs, Failure> {
         let mut stored = self.stored()?;
+
         let oldest = objects
             .iter()
             .filter(|backup| backup.scheduled)
             .map(|backup| backup.time)
             .min();
+
         let horizon = oldest
             .zip(now.checked_sub(keep).ok())
             .map(|(oldest, kept)| oldest.min(kept));
+
         let mut sweeping = || {
             let needed = self.needed(used, objects)?;
             let mut notes = self.notes()?;
+
             for name in stored
                 .0
                 .keys()
@@ -48,8 +52,10 @@ impl ImageBackups {
                 let Some(since) = notes.remove(&name) else {
                     self.tree
                         .put(&format!("{UNUSED}/{name}.{}", now.as_second() + 1), b"")?;
+
                     continue;
                 };
+
                 if since
                     .iter()
                     .all(|second| horizon.is_some_and(|horizon| *second < horizon.as_second()))
@@ -60,17 +66,21 @@ impl ImageBackups {
                         .into_iter()
                         .flat_map(BTreeMap::into_keys)
                         .rev();
+
                     numbers.try_for_each(|number| self.tree.remove(&format!("{BLOBS}/{name}/{number}")))?;
                     BackupFolder(self.tree.0.join(BLOBS).join(&name)).remove_empty()?;
                     notes.insert(name, since);
                 }
             }
+
             // These blobs are gone, or are used again.
             let mut outdated = notes
                 .iter()
                 .flat_map(|(name, since)| since.iter().map(move |second| (name, second)));
+
             outdated.try_for_each(|(name, second)| self.tree.remove(&format!("{UNUSED}/{name}.{second}")))
         };
+
         let swept = sweeping();
         self.explained(swept).map(|()| stored)
     }
@@ -79,6 +89,7 @@ impl ImageBackups {
     pub fn mark_used(&self, blobs: &[ImageBlob]) -> Result<(), Failure> {
         let marking = || {
             let notes = self.notes()?;
+
             let mut own = blobs.iter().map(digits).flat_map(|name| {
                 notes
                     .get(name)
@@ -86,31 +97,39 @@ impl ImageBackups {
                     .flatten()
                     .map(move |second| (name, second))
             });
+
             own.try_for_each(|(name, second)| self.tree.remove(&format!("{UNUSED}/{name}.{second}")))
         };
+
         self.explained(marking())
     }
 
     fn needed(&self, used: &BTreeSet<ImageBlob>, objects: &[Backup]) -> io::Result<BTreeSet<String>> {
         let mut needed = used.clone();
+
         for file in self.tree.list(MANUAL)? {
             let name = file.path.rsplit('/').next().unwrap_or_default();
+
             if objects.iter().any(|backup| backup.name == name) {
                 needed.append(&mut self.pinned(name)?);
             }
         }
+
         Ok(needed.iter().map(|blob| digits(blob).to_owned()).collect())
     }
 
     /// The seconds in the notes of each blob. Servers that share a directory may each write one.
     fn notes(&self) -> io::Result<BTreeMap<String, Vec<i64>>> {
         let mut notes = BTreeMap::<String, Vec<i64>>::new();
+
         for file in self.tree.list(UNUSED)? {
             let parsed = file.path.rsplit('/').next().and_then(|name| name.split_once('.'));
+
             if let Some((name, Ok(second))) = parsed.map(|(name, second)| (name, second.parse())) {
                 notes.entry(name.to_owned()).or_default().push(second);
             }
         }
+
         Ok(notes)
     }
 }

@@ -10,6 +10,7 @@ fn blob(bytes: &[u8]) -> ImageBlob {
         "sha256:{}",
         hexadecimal(digest::digest(&digest::SHA256, bytes).as_ref())
     );
+
     ImageBlob {
         digest,
         size: bytes.len() as u64,
@@ -18,9 +19,11 @@ fn blob(bytes: &[u8]) -> ImageBlob {
 
 fn save(backups: &ImageBackups, blob: &ImageBlob, mut bytes: &[u8]) -> Result<(), Failure> {
     let mut writer = backups.writer(blob);
+
     while let Some(length) = writer.wanted() {
         writer.write(bytes.split_off(..length).unwrap().to_vec())?;
     }
+
     Ok(())
 }
 
@@ -32,6 +35,7 @@ fn a_blob_is_stored_encrypted_and_only_with_its_own_bytes() {
     let large = blob(&bytes);
     let empty = blob(b"");
     assert!(save(&backups, &large, &vec![0; bytes.len()]).is_err());
+
     assert!(
         backups.tree.list("").unwrap().is_empty(),
         "a node has sent other bytes"
@@ -40,15 +44,18 @@ fn a_blob_is_stored_encrypted_and_only_with_its_own_bytes() {
     save(&backups, &large, &bytes)
         .and(save(&backups, &empty, b""))
         .unwrap();
+
     assert!(
         [&large, &empty]
             .iter()
             .all(|blob| backups.stored().unwrap().has(blob) && backups.verify(blob).is_ok())
     );
+
     assert_eq!(
         [backups.read(&large, 0).unwrap(), backups.read(&large, 1).unwrap()].concat(),
         bytes
     );
+
     let mut sealed = backups.tree.read(&path(&large, 0), None).unwrap().to_vec();
     assert!(!sealed[..999].windows(6).any(|window| window == b"secret"));
     let other = ImageBackups::new(dir.path(), ImageKey::derive("of another cluster"));
@@ -56,10 +63,12 @@ fn a_blob_is_stored_encrypted_and_only_with_its_own_bytes() {
 
     sealed[99] ^= 1;
     backups.tree.put(&path(&large, 0), &sealed).unwrap();
+
     assert_eq!(
         backups.verify(&large).unwrap_err().code(),
         command::failure::FailureCode::Damaged as u8
     );
+
     backups.tree.put(&path(&large, 0), &sealed[1..]).unwrap();
     assert!(!backups.stored().unwrap().has(&large), "a copy was cut off");
 }
@@ -70,6 +79,7 @@ fn the_format_stays_readable() {
     let dir = tempfile::tempdir().unwrap();
     let backups = ImageBackups::new(dir.path(), ImageKey::derive("password"));
     let file = format!("images/d969824b2cce9fdc/blobs/{}/0", digits(&blob(b"layer")));
+
     BackupFolder(dir.path().to_owned())
         .put(
             &file,
@@ -78,6 +88,7 @@ fn the_format_stays_readable() {
                 .unwrap(),
         )
         .unwrap();
+
     assert_eq!(backups.read(&blob(b"layer"), 0).unwrap(), b"layer");
 }
 
@@ -85,54 +96,69 @@ fn the_format_stays_readable() {
 fn a_blob_stays_while_any_backup_of_the_objects_may_name_it() {
     let dir = tempfile::tempdir().unwrap();
     let backups = ImageBackups::new(dir.path(), ImageKey::derive("password"));
+
     let of = |letters: &str| {
         letters
             .bytes()
             .map(|letter| blob(&[letter]))
             .collect::<BTreeSet<_>>()
     };
+
     "abcd"
         .bytes()
         .for_each(|letter| save(&backups, &blob(&[letter]), &[letter]).unwrap());
+
     backups.pin("manual", &of("d")).unwrap();
+
     // The schedule keeps 20 seconds. `oldest` is the time of its oldest backup.
     let left = |used: &str, oldest: Option<i64>, has_manual: bool, now: i64| {
         let time = |second| Timestamp::constant(second, 0);
+
         let scheduled = oldest.map(|second| Backup {
             scheduled: true,
             time: time(second),
             ..Backup::default()
         });
+
         let manual = has_manual.then(|| Backup {
             name: "manual".to_owned(),
             ..Backup::default()
         });
+
         let objects: Vec<_> = scheduled.into_iter().chain(manual).collect();
+
         backups
             .sweep(&of(used), &objects, SignedDuration::from_secs(20), time(now))
             .unwrap();
+
         let stored = backups.stored().unwrap();
+
         "abcd"
             .chars()
             .filter(|letter| stored.has(&blob(&[*letter as u8])))
             .collect::<String>()
     };
+
     assert_eq!(left("a", Some(80), true, 100), "abcd");
+
     assert_eq!(
         left("a", Some(100), true, 999_999),
         "abcd",
         "the clock has jumped"
     );
+
     assert_eq!(
         left("a", None, true, 999_999),
         "abcd",
         "the backups of the objects are missing"
     );
+
     assert_eq!(
         left("a", Some(110), true, 115),
         "abcd",
         "the kept time has not passed"
     );
+
     // An image with `c` is pushed, and removed again.
     backups.mark_used(&[blob(b"c")]).unwrap();
     assert_eq!(left("a", Some(110), true, 130), "acd");

@@ -25,31 +25,41 @@ pub(super) fn states(
         view.find(NAMESPACES, "", namespace)
             .map(|entry| entry.object.uid.to_string())
     };
+
     let Some(uid_then) = uid(states.then) else {
         return Vec::new();
     };
+
     let uid_after = uid(states.now).unwrap_or_else(|| uid_then.clone());
     let used = named.map(|key| images::named_in(&tree(states, states.then, key).unwrap_or_default()));
+
     let [mut then, mut now] =
         [states.then, states.now].map(|view| crate::images::records(view, namespace, states.open));
+
     then.retain(|(_, record)| {
         record.belongs_to(&uid_then)
             && (is_at_home || record.belongs_to(&uid_after))
             && used.as_ref().is_none_or(|used| record.is_among(used))
     });
+
     now.retain(|(_, record)| record.belongs_to(&uid_after));
+
     let described = |(key, mut then): (Key, PushedImageRecord)| {
         if !then.belongs_to(&uid_after) {
             then.pass_to(&uid_after);
         }
+
         let others = now.iter().map(|(_, record)| record);
+
         let own = now
             .iter()
             .find(|(other, _)| *other == key)
             .map(|(_, record)| record.clone());
+
         let backup = backup_of(&then);
         (key, ImageStates::new(then, own, others, backup))
     };
+
     then.into_iter().map(described).collect()
 }
 
@@ -61,25 +71,32 @@ impl SelectionPlan {
         encoder: &mut RestoreEncoder<'_>,
     ) -> Result<(), Failure> {
         let states = encoder.states;
+
         for (key, choice) in images {
             let stored = tree(states, states.now, key);
             let wanted = choice.record_at(time);
+
             let Some(record) = wanted
                 .filter(|record| stored.as_ref().and_then(PushedImageRecord::of).as_ref() != Some(record))
             else {
                 continue;
             };
+
             let mut map = record.config_map(&key.name);
+
             let [uid, created] = ["uid", "creationTimestamp"]
                 .map(|field| stored.as_ref().map(|stored| stored["metadata"][field].clone()));
+
             map["metadata"]["uid"] = uid.unwrap_or_else(|| new_uid().into());
             map["metadata"]["creationTimestamp"] = created.unwrap_or_else(|| format!("{time:.0}").into());
+
             self.write(
                 key,
                 states.now.entry(key).map(AsRef::as_ref),
                 Some(&encoder.encode(key, map)?),
             );
         }
+
         Ok(())
     }
 }

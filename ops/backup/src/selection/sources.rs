@@ -39,6 +39,7 @@ impl SelectionPlan {
         states: RestoreStates<'_>,
     ) -> Vec<(Key, ImageChoice)> {
         let namespace = selection.namespace.as_str();
+
         let request = RestoreRequest {
             command: if selection.with_data {
                 RestoreCommand::RestoreData
@@ -52,33 +53,44 @@ impl SelectionPlan {
             },
             moment: sources.moment,
         };
+
         // A later namespace of that name may belong to another tenant.
         let is_at_home = is_at_home(&Key::new(NAMESPACES, namespace, ""), states, sources.past);
         let found = images::states(namespace, named, is_at_home, sources.backup_of, states);
         let (keys, images): (Vec<Key>, _) = found.into_iter().unzip();
+
         let inventory = RestoreInventory {
             objects: Vec::new(),
             volumes: self.volume_states(namespace, states),
             images,
         };
+
         let plan = restore_plan::plan(&request, &inventory);
         let mut chosen: BTreeMap<_, _> = plan.volumes.into_iter().collect();
+
         for claim in &mut self.claims {
             claim.data = chosen.remove(&claim.name);
+
             claim
                 .then
                 .take_if(|_| sources.moment.at.is_none() || sources.moment.named.is_some());
         }
+
         self.is_undo = plan.is_undo;
         self.report_volumes(namespace, sources.moment, states);
+
         // An earlier command would restore the data of these claims.
         self.claims.retain(|_| selection.with_data);
+
         for image in &plan.images {
             self.parts.push(image.part(namespace));
+
             self.warnings
                 .extend(image.warning(namespace, states.then.revision().0));
+
             self.replaces_image |= image.replaces.is_some();
         }
+
         keys.into_iter().zip(plan.images).collect()
     }
 
@@ -88,21 +100,27 @@ impl SelectionPlan {
             .claims
             .iter()
             .filter_map(|claim| self.states_of(namespace, claim, states));
+
         let mut all: BTreeMap<_, _> = all.map(|one| (one.claim.clone(), one)).collect();
+
         let pods = if all.len() > 1 {
             claims_of_pods(namespace, states)
         } else {
             Vec::new()
         };
+
         let groups = restore_plan::groups(&pods, &all.keys().cloned().collect::<Vec<_>>());
+
         let group_of: BTreeMap<_, _> = groups
             .iter()
             .flat_map(|group| group.iter().map(move |name| (name, group)))
             .collect();
+
         for claim in &mut self.claims {
             let group = group_of.get(&claim.name).into_iter().copied().flatten();
             claim.partners = group.filter(|other| **other != claim.name).cloned().collect();
         }
+
         groups
             .iter()
             .map(|group| group.iter().filter_map(|name| all.remove(name)).collect())
@@ -118,20 +136,25 @@ impl SelectionPlan {
         let key = Key::new(CLAIMS, namespace, &*claim.name);
         let name = claim.volume.clone()?;
         let existing = tree(states, states.now, &Key::new(VOLUMES, "", name.as_str()));
+
         let is_bound = |volume: &&Value| {
             states
                 .now
                 .entry(&key)
                 .is_some_and(|entry| *entry.object.uid == *directories::claim_uid(volume))
         };
+
         let after = self.returning.get(&key).or(existing.as_ref().filter(is_bound));
+
         let present = match after.and_then(DatasetLineage::of) {
             Some(lineage) if existing.is_some() => CurrentVolume::Same(lineage),
             Some(lineage) => CurrentVolume::Deleted(lineage),
             None => CurrentVolume::Other,
         };
+
         let then = claim.then.clone();
         let claim = claim.name.clone();
+
         let own = VolumeStates {
             claim,
             name,
@@ -140,12 +163,14 @@ impl SelectionPlan {
             held: Vec::new(),
             backups: None,
         };
+
         Some(own.with_kept_copies(&|host| node_of(host, states)))
     }
 
     fn report_volumes(&mut self, namespace: &str, moment: RestorePoint, states: RestoreStates<'_>) {
         for RestoredClaim { name, data, .. } in &self.claims {
             let has_claim = states.now.find(CLAIMS, namespace, name).is_some();
+
             match data {
                 Some(data @ (DataChoice::Left { at, .. } | DataChoice::Unchanged { at, .. })) => {
                     self.parts.push(data.part(namespace, name, has_claim.then_some(&at.host)));
@@ -167,7 +192,9 @@ fn claims_of_pods(namespace: &str, states: RestoreStates<'_>) -> Vec<Vec<String>
         .then
         .list("pods", Some(namespace), None)
         .filter_map(|entry| (states.open)(&entry.object));
+
     let name = |volume: &Value| str_at(volume, "persistentVolumeClaim.claimName").to_owned();
+
     pods.map(|pod| list_at(&pod, "spec.volumes").iter().map(name).collect())
         .collect()
 }

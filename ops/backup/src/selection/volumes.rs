@@ -41,14 +41,18 @@ pub(super) fn with_claims(mut keys: BTreeSet<Key>, states: RestoreStates<'_>) ->
         .first()
         .filter(|key| keys.len() == 1 && &*key.resource == "statefulsets.apps")
         .cloned();
+
     let Some(key) = set else { return keys };
     let set = tree(states, states.then, &key).unwrap_or_default();
+
     let claims = states
         .then
         .list(CLAIMS, Some(&key.namespace), None)
         .map(|entry| &entry.object.key);
+
     let is_gone =
         |claim: &&Key| restoration::is_claim_of(&set, &claim.name) && states.now.entry(claim).is_none();
+
     keys.extend(claims.filter(is_gone).cloned());
     keys
 }
@@ -62,29 +66,36 @@ impl SelectionPlan {
         past: &dyn ServerHistory,
     ) -> Result<(), Failure> {
         let mut untouched = 0;
+
         for key in keys {
             match (&*key.resource, tree(states, states.then, key)) {
                 (CLAIMS, Some(claim)) => {
                     let Some(was) = volume_of(&claim, states) else {
                         continue;
                     };
+
                     let place = Dataset::of(&was);
                     let before = self.warnings.len();
                     self.add_volume_of((key, &claim), &was, states, past)?;
                     untouched += usize::from(place.is_some() && states.now.entry(key).is_some());
+
                     // The claim of an ephemeral volume lives no longer than its pod.
                     let mut owners = claim["metadata"]["ownerReferences"]
                         .as_array()
                         .into_iter()
                         .flatten();
+
                     if owners.any(|owner| owner["kind"] == "Pod") {
                         continue;
                     }
+
                     if with_data && place.is_some() {
                         check_home(key, &was, states, past)?;
+
                         // They are about missing data, which the backup replaces.
                         self.warnings.truncate(before);
                     }
+
                     self.claims.push(RestoredClaim {
                         name: key.name.to_string(),
                         volume: place.map(|place| place.volume),
@@ -100,6 +111,7 @@ impl SelectionPlan {
                     let claim = &volume["spec"]["claimRef"];
                     let [namespace, name] = ["namespace", "name"].map(|part| text(&claim[part]));
                     let claim = states.now.find(CLAIMS, namespace, name);
+
                     if claim.is_none_or(|claim| *claim.object.uid != *directories::claim_uid(&volume)) {
                         self.warnings.push(format!(
                             "{} will be deleted again, because its claim is gone; restore both with: kontiki restore -n {namespace} {CLAIMS}/{name} --at rev:{}",
@@ -111,16 +123,19 @@ impl SelectionPlan {
                 _ => {}
             }
         }
+
         if untouched > 0 && !with_data {
             let claims = if untouched == 1 {
                 "1 claim".to_owned()
             } else {
                 format!("{untouched} claims")
             };
+
             self.warnings.push(format!(
                 "the data in {claims} stays as it is now; --volumes restores it too"
             ));
         }
+
         Ok(())
     }
 
@@ -134,6 +149,7 @@ impl SelectionPlan {
         let RestoreStates { now, then, .. } = states;
         let volume = Key::new(VOLUMES, "", text(&claim["spec"]["volumeName"]));
         let uid = &claim["metadata"]["uid"];
+
         if let Some(present) = tree(states, now, key) {
             if present["spec"]["volumeName"] != claim["spec"]["volumeName"] {
                 self.warnings.push(format!(
@@ -142,33 +158,44 @@ impl SelectionPlan {
                     shown(&volume)
                 ));
             }
+
             if present["metadata"]["uid"] != *uid || now.entry(&volume).is_some() {
                 return Ok(());
             }
         }
+
         let is_at_home = is_at_home(key, states, past);
         let present = tree(states, now, &volume);
+
         let last = present
             .clone()
             .or_else(|| (states.open)(&past.last_version(&volume)?.object));
+
         let after = last.map_or_else(|| was.clone(), |last| with_data_of(was, &last));
+
         let (need, warning) = match &present {
             Some(present) => of_present(was, present),
             None => of_deleted(&after, is_at_home, states),
         };
+
         self.warnings
             .extend(warning.map(|text| format!("{}: {} {text}", shown(key), shown(&volume))));
+
         let Some(need) = need else { return Ok(()) };
+
         if !is_at_home {
             return Err(of_earlier_namespace(key));
         }
+
         let [present, earlier]: [Option<&Entry>; 2] =
             [now, then].map(|view| view.entry(&volume).map(AsRef::as_ref));
+
         match (need, present) {
             (ClaimRepair::Rescue, Some(entry)) => {
                 self.transaction
                     .preconditions
                     .push(Precondition::AtRevision(volume, entry.revision));
+
                 self.transaction
                     .operations
                     .push(WriteOperation::Put(entry.object.clone()));
@@ -182,10 +209,12 @@ impl SelectionPlan {
                     shown(&volume),
                     present.map_or(RestoreEffect::Created, |_| RestoreEffect::Updated),
                 );
+
                 self.write(&volume, present, earlier.map(|entry| &entry.object));
             }
             _ => self.write(&volume, present, present.map(|entry| &entry.object)),
         }
+
         self.returning.insert(key.clone(), after);
         Ok(())
     }
@@ -197,6 +226,7 @@ impl SelectionPlan {
         states: RestoreStates<'_>,
     ) {
         decisions.append(&mut self.rewritten);
+
         for (key, volume) in &self.returning {
             if let Some(ObjectDecision::Write(written)) = decisions.get_mut(key)
                 && let Some(mut claim) = written.clone().or_else(|| tree(states, states.then, key))
@@ -212,21 +242,26 @@ impl SelectionPlan {
 /// does not take data back, and the earlier version would name the data from before a move.
 fn with_data_of(was: &Value, last: &Value) -> Value {
     let mut volume = was.clone();
+
     let Some(place) = Dataset::of(last).filter(|_| directories::owner(last) == directories::owner(was))
     else {
         return volume;
     };
+
     if Dataset::of(was).as_ref() != Some(&place) {
         place.assign(&mut volume, directories::hostname(last));
     }
+
     if last["spec"]["capacity"] != was["spec"]["capacity"] {
         volume["spec"]["capacity"] = last["spec"]["capacity"].clone();
     }
+
     for name in [USED, STATUS, FORMER] {
         if let Some(value) = directories::annotation(last, name) {
             volume["metadata"]["annotations"][name] = value.into();
         }
     }
+
     volume
 }
 
@@ -237,6 +272,7 @@ fn volume_of(claim: &Value, states: RestoreStates<'_>) -> Option<Value> {
         states.then,
         &Key::new(VOLUMES, "", text(&claim["spec"]["volumeName"])),
     )?;
+
     (volume["spec"]["claimRef"]["uid"] == claim["metadata"]["uid"]).then_some(volume)
 }
 
@@ -250,6 +286,7 @@ pub(super) fn is_at_home(
         view.find("namespaces", "", &claim.namespace)
             .map(|entry| entry.object.uid.clone())
     };
+
     uid(now).is_none()
         || uid(now) == uid(then)
         || uid(then).is_some_and(|uid| past.continues(&claim.namespace, &uid))
@@ -269,9 +306,11 @@ fn check_home(
             states.now,
             &Key::new(VOLUMES, "", text(&was["metadata"]["name"])),
         );
+
         now["spec"]["volumeName"] == was["metadata"]["name"]
             && volume.is_some_and(|volume| directories::claim_uid(&volume) == text(&now["metadata"]["uid"]))
     });
+
     if has_it || is_at_home(claim, states, past) {
         Ok(())
     } else {
@@ -294,18 +333,23 @@ fn of_present(was: &Value, present: &Value) -> (Option<ClaimRepair>, Option<Stri
     if present["spec"]["claimRef"].is_null() {
         return (Some(ClaimRepair::Binding), None);
     }
+
     if directories::owner(present) != directories::owner(was) {
         return (None, Some(format!("has been given to another claim; {ANEW}")));
     }
+
     let is_going = is_deleted_with_claim(present) && !directories::is_own(present);
+
     let warning = is_going
         .then(|| format!("may be deleted by its driver at any moment; if the claim becomes Lost, {ANEW}"));
+
     let need = match directories::claim_uid(present) == directories::claim_uid(was) {
         true if directories::goes_with_claim(present) => ClaimRepair::Rescue,
         true => ClaimRepair::Binding,
         // The claim was undeleted, and deleted again.
         false => ClaimRepair::Volume,
     };
+
     (Some(need), warning)
 }
 
@@ -315,6 +359,7 @@ fn of_deleted(
     states: RestoreStates<'_>,
 ) -> (Option<ClaimRepair>, Option<String>) {
     let has_backup = VolumeBackupStatus::of(was).last.is_some();
+
     let lost = |why: &str| match has_backup {
         true => (None, Some(format!("was deleted, and {why}; {FROM_BACKUP}"))),
         false => (
@@ -324,13 +369,16 @@ fn of_deleted(
             )),
         ),
     };
+
     let Some(place) = Dataset::of(was) else {
         if is_deleted_with_claim(was) {
             return lost("its driver has removed it");
         }
+
         let name = text(&was["metadata"]["name"]);
         let revision = states.then.revision();
         let step = format!("kontiki restore {VOLUMES}/{name} --at rev:{revision}");
+
         return (
             None,
             Some(format!(
@@ -338,13 +386,18 @@ fn of_deleted(
             )),
         );
     };
+
     let host = directories::hostname(was);
+
     let Some(node) = node_of(host, states) else {
         let step = if has_backup { FROM_BACKUP } else { ANEW };
+
         let text =
             format!("is on the node {host}, which is not in the cluster; let that node join, or {step}");
+
         return (Some(ClaimRepair::Volume), Some(text));
     };
+
     let doubt = match directories::data(&node, was) {
         DeletedDataState::Kept => return (Some(ClaimRepair::Volume), None),
         DeletedDataState::Overwritten => return lost("another claim had it last"),
@@ -352,13 +405,16 @@ fn of_deleted(
         DeletedDataState::Gone if directories::goes_with_claim(was) => "no longer has",
         DeletedDataState::Gone | DeletedDataState::Unknown => "may no longer have",
     };
+
     if has_backup {
         return (
             Some(ClaimRepair::Volume),
             Some(format!("{doubt} its data on the node {host}; {FROM_BACKUP}")),
         );
     }
+
     let name = &place.volume;
+
     let step = match directories::annotation(was, USED) {
         Some(_) if place.copy.is_some() => format!("To continue with an empty volume, {ANEW}"),
         Some(_) => format!(
@@ -366,6 +422,7 @@ fn of_deleted(
         ),
         None => "Its pods then get an empty directory; fill it from your own copy of the files".to_owned(),
     };
+
     (
         Some(ClaimRepair::Volume),
         Some(format!(
@@ -377,6 +434,7 @@ fn of_deleted(
 /// The present node with this value of the host name label.
 pub(super) fn node_of(host: &str, states: RestoreStates<'_>) -> Option<Value> {
     let mut nodes = states.now.list("nodes", None, None);
+
     (states.open)(
         &nodes
             .find(|node| node.object.label(HOSTNAME).is_some_and(|label| **label == *host))?

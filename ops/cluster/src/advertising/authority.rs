@@ -20,6 +20,7 @@ pub(super) async fn publish(client: Client, pem: String) {
         if failure::is_not_found(&error) {
             return;
         }
+
         tracing::debug!(%error, "cannot publish the CA certificate, retrying");
         tokio::time::sleep(RETRY).await;
     }
@@ -29,15 +30,18 @@ async fn correct(client: &Client, pem: &str) -> Result<(), kube::Error> {
     let maps = ResourceType::of::<ConfigMap>();
     let nodes: Value = client.get(&maps, "kube-system", CONFIG_MAP).await?;
     let before = nodes["data"][AUTHORITY].as_str().unwrap_or(pem);
+
     // From the first rotation on, the leader publishes the authorities.
     if nodes["data"][LINKS].is_string() || before.contains(pem) {
         return Ok(());
     }
+
     match client.get::<Value>(&maps, "kube-public", "cluster-info").await {
         Ok(info) => {
             let replaced = |text: &str| text.replace(&STANDARD.encode(before), &STANDARD.encode(pem));
             let kubeconfig = info["data"]["kubeconfig"].as_str().map(replaced);
             let patch = json!({"metadata": version(&info), "data": {"kubeconfig": kubeconfig}});
+
             client
                 .patch(
                     &maps,
@@ -50,7 +54,9 @@ async fn correct(client: &Client, pem: &str) -> Result<(), kube::Error> {
         Err(error) if failure::is_not_found(&error) => {}
         Err(error) => return Err(error),
     }
+
     let patch = json!({"metadata": version(&nodes), "data": {AUTHORITY: pem}});
+
     client
         .patch(&maps, ("kube-system", CONFIG_MAP, ""), PatchKind::Merge, &patch)
         .await

@@ -24,22 +24,28 @@ pub(super) async fn tell(client: kube::Client, from: SocketAddr, to: SocketAddr)
     if to.ip().is_loopback() {
         return;
     }
+
     let api = controller_runtime::Client::new(client.clone());
     let mut pause = PAUSE_MIN;
+
     let mut untold = loop {
         match tokio::try_join!(agents(&api), correct_cluster_info(&api, from, to)) {
             Ok((names, ())) => break names,
             Err(error) => tracing::debug!(%error, "cannot announce the new address of this server, retrying"),
         }
+
         tokio::time::sleep(PAUSE_MAX).await;
     };
+
     while !untold.is_empty() {
         let calls = futures::stream::iter(untold).map(|name| call(client.clone(), name, to));
+
         untold = calls
             .buffer_unordered(CALLS_MAX)
             .filter_map(std::future::ready)
             .collect()
             .await;
+
         tokio::time::sleep(pause).await;
         pause = PAUSE_MAX.min(2 * pause);
     }
@@ -51,12 +57,14 @@ async fn agents(api: &controller_runtime::Client) -> Result<Vec<String>, kube::E
         .list::<Node>(&ResourceType::of::<Node>(), "", &[])
         .await?
         .items;
+
     let is_agent = |node: &Node| {
         node.metadata
             .annotations
             .as_ref()
             .is_some_and(|all| all.contains_key(HOST_KEY))
     };
+
     Ok(nodes
         .into_iter()
         .filter(is_agent)
@@ -68,6 +76,7 @@ async fn agents(api: &controller_runtime::Client) -> Result<Vec<String>, kube::E
 async fn call(client: kube::Client, name: String, address: SocketAddr) -> Option<String> {
     let request = http::Request::post(format!("/api/v1/nodes/{name}/proxy/kontiki/server"));
     let request = request.body(address.to_string().into_bytes()).ok()?;
+
     match tokio::time::timeout(CALL_MAX, client.request_text(request)).await {
         Ok(Ok(_)) => None,
         Ok(Err(error)) if failure::is_not_found(&error) => None,
@@ -84,16 +93,21 @@ async fn correct_cluster_info(
     let resource = ResourceType::of::<ConfigMap>();
     let namespace = "kube-public";
     let name = "cluster-info";
+
     let info: Value = match api.get(&resource, namespace, name).await {
         Err(error) if failure::is_not_found(&error) => return Ok(()),
         found => found?,
     };
+
     let before = info["data"]["kubeconfig"].as_str().unwrap_or_default();
     let text = before.replace(&format!("https://{from}\n"), &format!("https://{to}\n"));
+
     if text == before {
         return Ok(());
     }
+
     let patch = json!({"metadata": {"resourceVersion": info["metadata"]["resourceVersion"]}, "data": {"kubeconfig": text}});
+
     api.patch(&resource, (namespace, name, ""), PatchKind::Merge, &patch)
         .await
         .map(drop)

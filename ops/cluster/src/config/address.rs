@@ -58,6 +58,7 @@ impl ListenScope {
             .local_addr()
             .step("cannot read the address of a listening socket")?
             .ip();
+
         let is_dual = address.is_ipv6() && getsockopt(listener, sockopt::Ipv6V6Only).is_ok_and(|only| !only);
         Ok(Self { address, is_dual })
     }
@@ -86,12 +87,15 @@ impl HostAddresses {
             socket.connect(SocketAddr::new(elsewhere, 9)).ok()?;
             Some(socket.local_addr().ok()?.ip())
         };
+
         let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
+
         let addresses = interfaces.filter_map(|interface| {
             let address = interface.address?;
             let v4 = address.as_sockaddr_in().map(|address| IpAddr::V4(address.ip()));
             v4.or_else(|| address.as_sockaddr_in6().map(|address| IpAddr::V6(address.ip())))
         });
+
         Self {
             outgoing: ELSEWHERE.into_iter().filter_map(source).collect(),
             all: addresses.collect(),
@@ -108,6 +112,7 @@ impl HostAddresses {
             Some(given) => {
                 let all = self.all.iter().filter(|address| !address.is_loopback());
                 let all: Vec<String> = all.map(ToString::to_string).collect();
+
                 Err(Failure::new(FailureCode::Usage, format!("{given} cannot be the address of this node"))
                     .why(format!("the addresses of this host are: {}", all.join(", ")))
                     .fix("pass one of them with --node-ip; a public address that the host does not have belongs into --node-external-ip"))
@@ -131,7 +136,9 @@ impl HostAddresses {
             IpAddr::V4(address) => address.is_link_local(),
             IpAddr::V6(address) => address.is_unicast_link_local(),
         };
+
         let candidates = self.outgoing.iter().chain(&self.all).copied();
+
         candidates.filter(move |address| {
             !address.is_loopback() && !address.is_unspecified() && !is_link_local(address)
         })
@@ -157,36 +164,47 @@ impl ServerAddresses {
             )
             .fix("pass an address of this host with --advertise-address"));
         }
+
         let node = node.map(|node| host.node_address(Some(node))).transpose()?;
+
         let own = || match bound.address.is_unspecified() {
             false => Some(bound.address),
             true => node
                 .filter(|node| bound.accepts_family(*node))
                 .or_else(|| host.reachable(|address| bound.accepts_family(address))),
         };
+
         let advertise = given.or_else(own).ok_or_else(|| {
             Failure::new(FailureCode::Unfit, "cannot determine the address of this host")
                 .why("no interface has an address that other hosts can reach")
                 .fix("set it with --advertise-address IP; for this host only: --bind 127.0.0.1")
         })?;
+
         let loopback = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
         let public = [advertise, bound.address].into_iter().chain(loopback);
+
         let public = public
             .filter(|address| !address.is_unspecified())
             .find(|address| bound.accepts(*address, host))
             .unwrap_or(advertise);
+
         // The agent and the DNS resolver listen on the node's address, which pods have to reach.
         let is_foreign =
             !advertise.is_loopback() && advertise != bound.address && !host.all.contains(&advertise);
+
         let is_of_family = |address: IpAddr| address.is_ipv4() == advertise.is_ipv4();
+
         let other = || {
             let listening = host.reachable(|address| is_of_family(address) && bound.accepts(address, host));
+
             listening
                 .or_else(|| host.reachable(is_of_family))
                 .filter(|_| is_foreign || advertise.is_loopback())
         };
+
         let node = node.or_else(other).unwrap_or(advertise);
         let inner = (is_foreign && is_of_family(node) && bound.accepts(node, host)).then_some(node);
+
         Ok(Self {
             advertise,
             public,
@@ -208,14 +226,18 @@ mod tests {
     /// address that is not given, and `::+` the wildcard address of IPv6 that includes IPv4.
     fn check(host: &HostAddresses, given: &str, expected: &str) {
         let (bind, advertise) = given.split_once(' ').expect("two addresses");
+
         let (advertise, node) = advertise
             .split_once(' ')
             .map_or((advertise, None), |(first, node)| (first, Some(ip(node))));
+
         let bound = ListenScope {
             address: ip(bind.trim_end_matches('+')),
             is_dual: bind.ends_with('+'),
         };
+
         let advertise = (advertise != "-").then(|| ip(advertise));
+
         let chosen = match ServerAddresses::choose(bound, advertise, node, host) {
             Ok(ServerAddresses {
                 advertise,
@@ -235,6 +257,7 @@ mod tests {
             }
             Err(failure) => format!("exit code {}", failure.code()),
         };
+
         assert_eq!(chosen, expected, "{given}");
     }
 
@@ -244,11 +267,13 @@ mod tests {
             outgoing: vec![ip("10.0.0.5")],
             all: ["127.0.0.1", "10.0.0.5", "10.1.0.5"].map(ip).into(),
         };
+
         let chosen = |given| host.node_address(given).map_err(|failure| failure.code());
         assert_eq!(chosen(None), Ok(ip("10.0.0.5")));
         assert_eq!(chosen(Some(ip("10.1.0.5"))), Ok(ip("10.1.0.5")));
         assert_eq!(chosen(Some(ip("10.2.0.5"))), Err(FailureCode::Usage as u8));
         assert_eq!(chosen(Some(ip("127.0.0.1"))), Err(FailureCode::Usage as u8));
+
         assert_eq!(
             HostAddresses::default()
                 .node_address(None)
@@ -265,6 +290,7 @@ mod tests {
                 .map(ip)
                 .into(),
         };
+
         for (given, expected) in [
             ("0.0.0.0 -", "10.0.0.5 10.0.0.5 10.0.0.5"),
             ("0.0.0.0 10.1.0.5", "10.1.0.5 10.1.0.5 10.1.0.5"),
@@ -307,11 +333,14 @@ mod tests {
             outgoing: Vec::new(),
             all: vec![ip("127.0.0.1"), ip("10.0.0.5")],
         };
+
         check(&host, "0.0.0.0 -", "10.0.0.5 10.0.0.5 10.0.0.5");
+
         let alone = HostAddresses {
             outgoing: Vec::new(),
             all: vec![ip("127.0.0.1")],
         };
+
         check(&alone, "0.0.0.0 -", "exit code 4");
         check(&alone, "127.0.0.1 -", "127.0.0.1 127.0.0.1 127.0.0.1");
     }

@@ -107,10 +107,12 @@ impl ClusterSettings {
     /// The wanted settings are invalid, or the flags ask for others than the cluster has.
     pub fn establish(dir: Option<&Path>, wishes: &RequestedSettings) -> Result<Self, Failure> {
         let Some(dir) = dir else { return Self::new(wishes) };
+
         if let Some(settings) = Self::read(dir)? {
             settings.compare(wishes)?;
             return Ok(settings);
         }
+
         let settings = Self::new(wishes)?;
         write_private(&dir.join(FILE), &settings.text())?;
         Ok(settings)
@@ -127,9 +129,11 @@ impl ClusterSettings {
     /// The file cannot be read or is invalid.
     pub fn read(dir: &Path) -> Result<Option<Self>, Failure> {
         let path = dir.join(FILE);
+
         match std::fs::read(&path) {
             Ok(bytes) => {
                 let read = serde_json::from_slice(&bytes).step(&format!("cannot use {}", path.display()));
+
                 read.map(Some).map_err(|failure| {
                     failure.fix(format!(
                         "copy {FILE} from the data directory of another host of the cluster"
@@ -150,13 +154,16 @@ impl ClusterSettings {
     /// The wanted settings are invalid.
     pub fn new(wishes: &RequestedSettings) -> Result<Self, Failure> {
         let wanted = wishes.flags.clone().over(wishes.file.clone());
+
         let families = wanted
             .cluster_cidr
             .or(wanted.service_cidr)
             .map_or(vec![IpFamily::V4], CidrRanges::families);
+
         let service_cidr = wanted
             .service_cidr
             .unwrap_or(CidrRanges::selected(SERVICES, &families));
+
         let settings = Self {
             cluster_cidr: wanted
                 .cluster_cidr
@@ -170,11 +177,13 @@ impl ClusterSettings {
                 .unwrap_or_else(|| "cluster.local".to_owned()),
             pod_encryption: wanted.pod_encryption.unwrap_or(false),
         };
+
         settings.check().map_err(|why| {
             Failure::new(FailureCode::Usage, "cannot use the cluster settings")
                 .why(why)
                 .fix("change the flag of this name, or the block `cluster` of the configuration file")
         })?;
+
         Ok(settings)
     }
 
@@ -186,12 +195,15 @@ impl ClusterSettings {
             cluster_domain,
             ..
         } = self;
+
         domain(cluster_domain)?;
+
         if cluster_cidr.families() != service_cidr.families() {
             return Err(format!(
                 "cluster-cidr {cluster_cidr} and service-cidr {service_cidr} must have the same address families"
             ));
         }
+
         for (pods, services) in cluster_cidr.all().zip(service_cidr.all()) {
             // Each node gets a /24 or a /64 of the pods' range.
             let lengths = if pods.family() == IpFamily::V4 {
@@ -199,6 +211,7 @@ impl ClusterSettings {
             } else {
                 [(48, 64), (108, 124)]
             };
+
             for ((name, range), (least, most)) in [("cluster-cidr", pods), ("service-cidr", services)]
                 .into_iter()
                 .zip(lengths)
@@ -209,11 +222,14 @@ impl ClusterSettings {
                     ));
                 }
             }
+
             if pods.contains(services.first()) || services.contains(pods.first()) {
                 return Err(format!("cluster-cidr {pods} and service-cidr {services} overlap"));
             }
         }
+
         let last = service_cidr.primary().last();
+
         if !service_cidr.primary().contains(*cluster_dns)
             || *cluster_dns <= service_cidr.address(1)
             || *cluster_dns == last
@@ -222,6 +238,7 @@ impl ClusterSettings {
                 "cluster-dns {cluster_dns} must be an address of service-cidr {service_cidr}, but not its first two or its last"
             ));
         }
+
         Ok(())
     }
 
@@ -248,12 +265,14 @@ impl ClusterSettings {
                 ))
                 .fix(format!("omit --{name}")));
         }
+
         for (name, wanted, present) in self.differences(&wishes.file) {
             tracing::warn!(
                 setting = name, %wanted, %present,
                 "the configuration file differs from the cluster, whose settings cannot change after its first start"
             );
         }
+
         Ok(())
     }
 
@@ -265,8 +284,10 @@ impl ClusterSettings {
             wanted.cluster_domain.clone(),
             wanted.pod_encryption.map(|encrypts| encrypts.to_string()),
         ];
+
         let pairs = self.named().into_iter().zip(wanted);
         let different = pairs.filter_map(|((name, present), wanted)| Some((name, wanted?, present)));
+
         different
             .filter(|(_, wanted, present)| wanted != present)
             .collect()
@@ -327,6 +348,7 @@ mod tests {
                 file: wanted(given.clone()),
                 ..RequestedSettings::default()
             };
+
             let refused = ClusterSettings::new(&wishes).expect_err("invalid").to_string();
             assert!(refused.contains(part), "{given}: {refused}");
         }
@@ -335,9 +357,12 @@ mod tests {
     #[test]
     fn settings_are_fixed_at_the_first_start() {
         let dir = std::env::temp_dir().join(format!("kontiki-cluster-{}", std::process::id()));
+
         let file =
             wanted(json_tree::json!({"service-cidr": "10.20.0.0/16", "cluster-domain": "corp.example"}));
+
         let flags = wanted(json_tree::json!({"service-cidr": "10.30.0.0/16"}));
+
         let first = ClusterSettings::establish(
             Some(&dir),
             &RequestedSettings {
@@ -345,19 +370,25 @@ mod tests {
                 file: file.clone(),
             },
         );
+
         let first = first.expect("valid settings");
+
         assert_eq!(
             first.cluster_dns,
             IpAddr::from([10, 30, 0, 10]),
             "flags precede the file"
         );
+
         assert_eq!(first.cluster_domain, "corp.example");
+
         // A file that differs is logged.
         let wishes = RequestedSettings {
             file: file.clone(),
             ..RequestedSettings::default()
         };
+
         assert_eq!(ClusterSettings::establish(Some(&dir), &wishes).ok(), Some(first));
+
         let refused = ClusterSettings::establish(
             Some(&dir),
             &RequestedSettings {
@@ -365,21 +396,26 @@ mod tests {
                 ..RequestedSettings::default()
             },
         );
+
         let refused = refused.expect_err("another range");
+
         assert!(
             refused
                 .to_string()
                 .contains("10.20.0.0/16, and the cluster has 10.30.0.0/16"),
             "{refused}"
         );
+
         // A cluster from before the file has the defaults.
         std::fs::remove_file(dir.join(FILE)).expect("the file exists");
         std::fs::create_dir_all(dir.join("pki")).expect("our own folder");
         std::fs::write(dir.join("pki/ca.crt"), "").expect("our own folder");
+
         assert_eq!(
             ClusterSettings::read(&dir).ok().flatten(),
             Some(ClusterSettings::default())
         );
+
         std::fs::remove_dir_all(&dir).expect("our own folder");
     }
 }

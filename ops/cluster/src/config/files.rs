@@ -54,6 +54,7 @@ impl HostSettings {
     /// A file cannot be read or is invalid, or the given one does not exist.
     pub fn read(given: Option<&Path>) -> Result<Self, Failure> {
         let mut settings = Self::default();
+
         match given {
             Some(path) => settings.add_file(path)?,
             None => {
@@ -62,6 +63,7 @@ impl HostSettings {
                 }
             }
         }
+
         Ok(settings)
     }
 
@@ -85,28 +87,37 @@ impl HostSettings {
                 .why(why)
                 .fix("each key is a flag of `kontiki server` without --, for example port: 6443")
         };
+
         let tree = apiserver::read_yaml(path).map_err(|error| {
             Failure::new(FailureCode::Usage, "cannot read the configuration file").why(with_causes(&error))
         })?;
+
         let keys = match tree {
             Value::Object(keys) => keys,
             Value::Null => return Ok(()),
             _ => return Err(refused("it does not contain keys with values".to_owned())),
         };
+
         let origin = path.display().to_string();
+
         for (key, mut value) in keys {
             if key == CLUSTER {
                 let unknown = values::keys::unknown(&value, CLUSTER_KEYS, CLUSTER);
+
                 self.wrong
                     .extend(unknown.into_iter().map(|why| (origin.clone(), why)));
+
                 if let Some(keys) = value.as_object_mut() {
                     keys.retain(|key, _| CLUSTER_KEYS.split(' ').any(|known| known == key));
                 }
+
                 let wanted: ClusterFlags =
                     json_tree::from_value(value).map_err(|error| refused(format!("{CLUSTER}: {error}")))?;
+
                 self.cluster = wanted.over(std::mem::take(&mut self.cluster));
                 continue;
             }
+
             match texts(&value) {
                 Some(values) => drop(self.node.insert(
                     key,
@@ -120,6 +131,7 @@ impl HostSettings {
                 None => self.shapeless.push((origin.clone(), key)),
             }
         }
+
         Ok(())
     }
 
@@ -129,17 +141,21 @@ impl HostSettings {
         for argument in server.get_arguments().filter(|argument| is_setting(argument)) {
             let Some(long) = argument.get_long() else { continue };
             let name = format!("KONTIKI_{}", long.replace('-', "_").to_uppercase());
+
             // clap reads the variables that the flag itself names.
             if argument.get_env().is_some() {
                 continue;
             }
+
             // In pods beside a Service named kontiki, Kubernetes sets KONTIKI_PORT=tcp://….
             let is_setting = |value: &String| !value.is_empty() && !value.starts_with("tcp://");
+
             if let Some(value) = variable(&name).filter(is_setting) {
                 let values = match argument.get_action() {
                     ArgAction::Append => value.split(',').map(|value| value.trim().to_owned()).collect(),
                     _ => vec![value],
                 };
+
                 self.node
                     .insert(long.to_owned(), Setting { values, origin: name });
             }
@@ -159,45 +175,55 @@ impl HostSettings {
     ) -> Result<Vec<OsString>, Failure> {
         self.check_keys(server)?;
         let mut arguments = Vec::new();
+
         for (name, setting) in &self.node {
             let argument = known(server, name).expect("checked above");
             let own = setting.arguments(name, argument)?;
+
             let probe = [OsString::from("kontiki"), server.get_name().into()]
                 .into_iter()
                 .chain(own.iter().cloned());
+
             if let Err(error) = root.clone().try_get_matches_from(probe) {
                 let text = error.to_string();
+
                 let first = text
                     .lines()
                     .next()
                     .unwrap_or_default()
                     .trim_start_matches("error: ");
+
                 return Err(Failure::new(
                     FailureCode::Usage,
                     format!("cannot use {name} from {}", setting.origin),
                 )
                 .why(first));
             }
+
             let is_given = |argument: &Arg| {
                 let source = given.and_then(|given| given.value_source(argument.get_id().as_str()));
                 matches!(source, Some(ValueSource::CommandLine | ValueSource::EnvVariable))
             };
+
             let excludes = |one: &Arg, other: &Arg| {
                 server
                     .get_arg_conflicts_with(one)
                     .iter()
                     .any(|known| known.get_id() == other.get_id())
             };
+
             let is_replaced = server.get_arguments().any(|other| {
                 is_given(other)
                     && (other.get_id() == argument.get_id()
                         || excludes(other, argument)
                         || excludes(argument, other))
             });
+
             if !is_replaced {
                 arguments.extend(own);
             }
         }
+
         Ok(arguments)
     }
 
@@ -205,16 +231,20 @@ impl HostSettings {
     fn check_keys(&self, server: &Command) -> Result<(), Failure> {
         let mut wrong = self.wrong.clone();
         let mut is_of_k3s = false;
+
         for (name, Setting { values, origin }) in &self.node {
             let unknown = known(server, name).err();
             let is_foreign = unknown.is_some() || k3s::has_foreign_value(name, values);
             let instead = is_foreign.then(|| k3s::equivalent(name, values)).flatten();
             is_of_k3s |= instead.is_some();
+
             let why = instead
                 .map(|instead| format!("{name} is written for k3s ({instead})"))
                 .or(unknown);
+
             wrong.extend(why.map(|why| (origin.clone(), why)));
         }
+
         // Both programs have these keys, but cannot share their values.
         for name in ["data-dir", "token", "token-file"]
             .into_iter()
@@ -223,21 +253,28 @@ impl HostSettings {
             let Some(Setting { values, origin }) = self.node.get(name) else {
                 continue;
             };
+
             let instead = k3s::equivalent(name, values).unwrap_or_default();
             wrong.push((origin.clone(), format!("{name} may be that of k3s ({instead})")));
         }
+
         for (origin, key) in &self.shapeless {
             let why = known(server, key).err();
+
             let why = why
                 .unwrap_or_else(|| format!("{key} must be a text, a number, true, false or a list of these"));
+
             wrong.push((origin.clone(), why));
         }
+
         wrong.sort();
         let mut files: Vec<&str> = wrong.iter().map(|(origin, _)| origin.as_str()).collect();
         files.dedup();
+
         if files.is_empty() {
             return Ok(());
         }
+
         let reason = |(origin, why): &(String, String)| {
             if files.len() > 1 {
                 format!("{origin}: {why}")
@@ -245,6 +282,7 @@ impl HostSettings {
                 why.clone()
             }
         };
+
         let fix = match is_of_k3s {
             true => "`kontiki config translate FILE` prints the whole file for Kontiki".to_owned(),
             false => format!(
@@ -252,6 +290,7 @@ impl HostSettings {
                 server.get_name()
             ),
         };
+
         Err(
             Failure::new(FailureCode::Usage, format!("cannot use {}", files.join(", ")))
                 .why(wrong.iter().map(reason).collect::<Vec<_>>().join("; "))
@@ -273,6 +312,7 @@ impl Setting {
                 .why("it must be true or false")),
             };
         }
+
         Ok(self
             .values
             .iter()
@@ -308,7 +348,9 @@ fn known<'a>(server: &'a Command, name: &str) -> Result<&'a Arg, String> {
             let shown = server
                 .get_arguments()
                 .filter(|flag| !flag.is_hide_set() && (is_setting(flag) || is_of_cluster(flag)));
+
             let nearest = values::keys::nearest(name, shown.filter_map(Arg::get_long).chain([CLUSTER]));
+
             Err(format!(
                 "there is no setting {name} (nearest: {})",
                 nearest.unwrap_or_default()
@@ -321,14 +363,17 @@ fn known<'a>(server: &'a Command, name: &str) -> Result<&'a Arg, String> {
 fn present(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
     let main = dir.join("config.yaml");
     let mut files = Vec::new();
+
     match std::fs::read_dir(dir.join("config.d")) {
         Ok(entries) => {
             for entry in entries {
                 let path = entry?.path();
+
                 // Editors keep copies such as .10.yaml.swp and 10.yaml~ beside a file.
                 let is_hidden = path
                     .file_name()
                     .is_some_and(|name| name.to_string_lossy().starts_with('.'));
+
                 if !is_hidden && path.extension().is_some_and(|end| end == "yaml" || end == "yml") {
                     files.push(path);
                 }
@@ -337,10 +382,13 @@ fn present(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
         Err(error) if error.kind() == ErrorKind::NotFound => {}
         Err(error) => return Err(error),
     }
+
     files.sort();
+
     if main.try_exists()? {
         files.insert(0, main);
     }
+
     Ok(files)
 }
 
@@ -360,6 +408,7 @@ mod tests {
     fn copies_of_editors_are_not_read() {
         let dir = tempfile();
         std::fs::create_dir_all(dir.join("config.d")).expect("our own folder");
+
         for name in [
             "config.yaml",
             "config.d/20.yaml",
@@ -369,11 +418,14 @@ mod tests {
         ] {
             std::fs::write(dir.join(name), "").expect("our own folder");
         }
+
         let found = present(&dir).expect("a readable folder");
+
         let names: Vec<_> = found
             .iter()
             .filter_map(|path| path.strip_prefix(&dir).ok()?.to_str())
             .collect();
+
         assert_eq!(names, ["config.yaml", "config.d/10.yml", "config.d/20.yaml"]);
         std::fs::remove_dir_all(&dir).expect("our own folder");
     }

@@ -12,6 +12,7 @@ use json_tree::Value;
 pub use options::K3sOptions;
 
 const TABLE: &str = include_str!("k3s.tsv");
+
 /// The settings of Kontiki that are lists.
 pub const LISTS: [&str; 8] = [
     "api-audiences",
@@ -80,18 +81,21 @@ impl K3sFlag {
     fn of(key: &str, value: &str) -> Option<Self> {
         let with_value = format!("{key}={value}");
         let switched_on = format!("{key}=true");
+
         let manual = |remark| K3sMapping {
             key: "",
             action: "manual",
             setting: "",
             remark,
         };
+
         let row = match rows().find(|row| row.key == with_value || matches(row.key, key)) {
             Some(row) => row,
             None if !rows().any(|row| row.key == switched_on) => manual("this key is unknown"),
             None if value == "false" => return None,
             None => manual("it must be true or false"),
         };
+
         Some(Self {
             key: key.to_owned(),
             value: value.to_owned(),
@@ -103,22 +107,27 @@ impl K3sFlag {
 /// The flags that are in effect, with one for each item of `disable`.
 pub fn flags(options: &K3sOptions) -> Vec<K3sFlag> {
     let mut flags = Vec::new();
+
     for key in options.keys() {
         let value = [options.value(key).unwrap_or_default()];
+
         match key {
             "disable" => flags.extend(parts(&value).filter_map(|part| K3sFlag::of(key, part))),
             _ => flags.extend(K3sFlag::of(key, &value[0])),
         }
     }
+
     flags
 }
 
 /// The configuration file of Kontiki for these flags.
 pub fn translate(options: &K3sOptions) -> K3sTranslation {
     let mut translation = K3sTranslation::default();
+
     for key in &options.shapeless {
         translation.remark(key, "its value is neither a text nor a list of texts", true);
     }
+
     flags(options).iter().for_each(|flag| translation.add(flag));
     translation
 }
@@ -128,25 +137,31 @@ pub(crate) fn equivalent(key: &str, values: &[String]) -> Option<String> {
     if rows().any(|row| row.key == key && row.setting == key) && !has_foreign_value(key, values) {
         return None;
     }
+
     let key = key.trim_end_matches('+');
     let is_of_key = |row: K3sMapping| matches(row.key.split(['=', ':']).next().unwrap_or_default(), key);
     rows().find(|row| is_of_key(*row))?;
     let mut options = K3sOptions::default();
     values.iter().for_each(|value| options.push(key, value));
     let translation = translate(&options);
+
     let node = translation
         .node
         .iter()
         .map(|setting| format!("write {}", line(setting)));
+
     let cluster = translation
         .cluster
         .iter()
         .map(|setting| format!("write {} below cluster", line(setting)));
+
     let remarks = translation.remarks.iter().map(|remark| match remark.key == key {
         true => remark.text.clone(),
         false => format!("for {}, {}", remark.key, remark.text),
     });
+
     let parts: Vec<String> = node.chain(cluster).chain(remarks).collect();
+
     Some(if parts.is_empty() {
         "leave it out".to_owned()
     } else {
@@ -160,6 +175,7 @@ pub(crate) fn has_foreign_value(key: &str, values: &[String]) -> bool {
         let named = format!("{key}={part}");
         rows().any(|row| row.key == named && row.setting != named)
     };
+
     match key {
         "disable" => parts(values).any(is_foreign),
         "node-ip" => parts(values).count() > 1,
@@ -174,6 +190,7 @@ pub(crate) fn texts(value: &Value) -> Option<Vec<String>> {
         Value::Bool(_) | Value::Number(_) => Some(value.to_string()),
         _ => None,
     };
+
     match value {
         Value::Array(values) => values.iter().map(text).collect(),
         value => Some(vec![text(value)?]),
@@ -184,11 +201,13 @@ impl K3sTranslation {
     fn add(&mut self, flag: &K3sFlag) {
         let K3sFlag { key, row, .. } = flag;
         let (setting, value) = flag.setting();
+
         let shown = &if key == "disable" {
             format!("{key} {}", flag.value)
         } else {
             key.replace(':', " ")
         };
+
         match row.action {
             "node" | "cluster" => self.set(row.action == "cluster", setting, value),
             "running" => self.remark(shown, &format!("run kontiki config set {setting}={value}"), true),
@@ -199,6 +218,7 @@ impl K3sTranslation {
             ),
             _ => {}
         }
+
         if !row.remark.is_empty() {
             self.remark(shown, row.remark, row.action == "manual");
         }
@@ -210,7 +230,9 @@ impl K3sTranslation {
         } else {
             &mut self.node
         };
+
         let each = || value.split(',').map(|part| part.trim().to_owned());
+
         match (setting, value.split_once(',')) {
             _ if LISTS.contains(&setting) => settings.entry(setting).or_default().extend(each()),
             ("node-ip", Some(_)) => {
@@ -220,11 +242,13 @@ impl K3sTranslation {
                     } else {
                         "node-ip"
                     };
+
                     settings.entry(setting).or_insert(vec![address]);
                 }
             }
             ("cluster-dns", Some((first, _))) => {
                 settings.insert(setting, vec![first.to_owned()]);
+
                 self.remark(
                     setting,
                     "the cluster DNS has only the first of these addresses",
@@ -252,21 +276,26 @@ impl fmt::Display for K3sTranslation {
         self.node
             .iter()
             .try_for_each(|setting| writeln!(out, "{}", line(setting)))?;
+
         if !self.cluster.is_empty() {
             writeln!(out, "cluster:")?;
+
             self.cluster
                 .iter()
                 .try_for_each(|setting| writeln!(out, "  {}", line(setting)))?;
         }
+
         for (is_missing, title) in [(true, "Not carried over:"), (false, "Remarks:")] {
             let mut remarks = self
                 .remarks
                 .iter()
                 .filter(|remark| remark.is_missing == is_missing)
                 .peekable();
+
             if remarks.peek().is_some() {
                 writeln!(out, "# {title}")?;
             }
+
             for K3sRemark { key, text, .. } in remarks {
                 // A line break in a key or a value must not end the comment.
                 writeln!(
@@ -276,6 +305,7 @@ impl fmt::Display for K3sTranslation {
                 )?;
             }
         }
+
         Ok(())
     }
 }
@@ -286,12 +316,15 @@ fn line((name, values): (&&str, &Vec<String>)) -> String {
         let is_number = text
             .parse::<u32>()
             .is_ok_and(|number| number.to_string() == *text);
+
         match is_number || text == "true" || text == "false" {
             true => text.clone(),
             false => Value::from(text.as_str()).to_string(),
         }
     };
+
     let values = values.iter().map(scalar).collect::<Vec<_>>().join(", ");
+
     if LISTS.contains(name) {
         format!("{name}: [{values}]")
     } else {
@@ -318,6 +351,7 @@ pub fn rows() -> impl Iterator<Item = K3sMapping> {
     TABLE.lines().filter(|line| !line.starts_with('#')).map(|line| {
         let mut cells = line.split('\t');
         let [key, action, setting, remark] = [(); 4].map(|()| cells.next().unwrap_or_default());
+
         K3sMapping {
             key,
             action,
@@ -343,12 +377,16 @@ mod tests {
             "container-runtime-endpoint": "unix:///run/c.sock", "no\nkey": 1, "node-label": {"a": "b"},
             "kubelet-arg": ["max-pods=200", "--eviction-hard=memory.available<1Gi", "kube-reserved=cpu=1,memory=1Gi"],
         });
+
         let later =
             json!({"node-name": "new", "tls-san+": ["c"], "kube-apiserver-arg": "anonymous-auth=false"});
+
         let text = translate(&K3sOptions::of_mappings(&[main, later])).to_string();
+
         let (file, remarks) = text
             .split_once("# Not carried over:\n")
             .expect("some keys are missing");
+
         let expected = r#"anonymous-auth: false
 disable: ["ingress", "network-policy"]
 join: "https://a:6443"
@@ -364,16 +402,20 @@ cluster:
   cluster-cidr: "10.42.0.0/16,fd42::/56"
   pod-encryption: true
 "#;
+
         assert_eq!(file, expected);
+
         let keys: Vec<_> = remarks
             .lines()
             .filter_map(|line| line.strip_prefix("# ")?.split(':').next())
             .collect();
+
         assert_eq!(
             keys.iter().map(|key| key.trim()).collect::<Vec<_>>().join("|"),
             "node-label|disable coredns|etcd-s3-secret-key|kubelet-arg eviction-hard|no key|token|Remarks|\
              disable traefik|disable-network-policy|secrets-encryption|server"
         );
+
         assert!(
             !text.contains("K10secret") && !text.contains(": secret"),
             "{text}"

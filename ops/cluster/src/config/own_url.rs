@@ -15,6 +15,7 @@ const FILE: &str = "api-address";
 pub fn note(dir: &Path, address: SocketAddr) {
     let path = dir.join(FILE);
     let text = format!("{address}\n");
+
     if std::fs::read_to_string(&path).ok().as_ref() != Some(&text)
         && let Err(error) = std::fs::write(&path, text)
     {
@@ -28,6 +29,7 @@ pub fn note(dir: &Path, address: SocketAddr) {
 /// A configuration file cannot be read or is invalid.
 pub fn settings() -> Result<HostSettings, Failure> {
     let flags = Command::new("server").args(["bind", "port"].map(|name| Arg::new(name).long(name)));
+
     HostSettings::of_command(
         &flags,
         std::env::var_os("KONTIKI_CONFIG").map(PathBuf::from).as_deref(),
@@ -45,9 +47,11 @@ pub fn find(data_dir: &Path, settings: &HostSettings) -> String {
 pub fn configured(settings: &HostSettings) -> String {
     let value = |name: &str| settings.node.get(name)?.values.first();
     let bind = value("bind").and_then(|bind| bind.parse::<IpAddr>().ok());
+
     let host = bind
         .filter(|bind| !bind.is_unspecified())
         .unwrap_or(Ipv4Addr::LOCALHOST.into());
+
     let port = value("port").and_then(|port| port.parse().ok()).unwrap_or(6443);
     format!("https://{}", SocketAddr::new(host, port))
 }
@@ -80,10 +84,12 @@ mod tests {
                     },
                 )
             };
+
             let settings = HostSettings {
                 node: given.into_iter().map(setting).collect(),
                 ..HostSettings::default()
             };
+
             assert_eq!(find(Path::new("/dev/null"), &settings), url);
         }
     }

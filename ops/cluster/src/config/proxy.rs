@@ -19,11 +19,13 @@ pub fn exceptions(cluster: &ClusterSettings) -> String {
         ".svc".to_owned(),
         format!(".{}", cluster.cluster_domain),
     ];
+
     let ranges = cluster
         .cluster_cidr
         .texts()
         .into_iter()
         .chain(cluster.service_cidr.texts());
+
     variable(NO_PROXY)
         .into_iter()
         .chain(names)
@@ -38,13 +40,16 @@ pub fn exceptions_of_runtime(cluster: &ClusterSettings, name: &str, address: IpA
         let v4 = found.as_sockaddr_in().map(|found| IpAddr::from(found.ip()));
         v4.or_else(|| found.as_sockaddr_in6().map(|found| found.ip().into()))
     };
+
     let mut interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
     let own = interfaces.find(|interface| interface.address.as_ref().and_then(ip) == Some(address));
+
     let network = match own.and_then(|interface| ip(&interface.netmask?)) {
         Some(IpAddr::V4(mask)) => format!("{address}/{}", mask.to_bits().count_ones()),
         Some(IpAddr::V6(mask)) => format!("{address}/{}", mask.to_bits().count_ones()),
         None => address.to_string(),
     };
+
     format!("{},{name},{network}", exceptions(cluster))
 }
 

@@ -48,6 +48,7 @@ impl CidrRanges {
             .iter()
             .map(|family| if *family == IpFamily::V4 { v4 } else { v6 })
             .collect();
+
         texts.join(",").parse().expect("constant ranges")
     }
 }
@@ -60,7 +61,9 @@ fn range(text: &str) -> Result<IpRange, String> {
             format!("the length after / must be a number from 0 to {bits_max}")
         }
     })?;
+
     let range = IpRange::around(given.addr(), given.prefix_len());
+
     if given == given.trunc() {
         Ok(range)
     } else {

@@ -13,6 +13,7 @@ use command::failure::{Failure, FailureCode, FailureContext};
 
 /// The extension of the file with which an administrator gives up a key for good.
 const LOST: &str = "lost";
+
 const FROM_SERVER: &str =
     "copy the file from another server of the cluster, or from a copy of the data directory";
 
@@ -61,6 +62,7 @@ impl RequiredFiles {
     /// A file exists and cannot be read.
     pub fn flaw(self, dir: &Path) -> Result<Option<UnusableFile>, Failure> {
         let mut contents = Vec::new();
+
         let flaw = |name: &str, damage| {
             Ok(Some(UnusableFile {
                 needed: self,
@@ -68,14 +70,18 @@ impl RequiredFiles {
                 damage,
             }))
         };
+
         for name in self.files() {
             let path = dir.join(name);
+
             let bytes = match std::fs::read(&path) {
                 Ok(bytes) => bytes,
                 Err(error) if error.kind() == ErrorKind::NotFound => return flaw(name, None),
                 Err(error) => return Err(unreadable(&path, &error)),
             };
+
             let text = access::text_file::decode(&bytes).unwrap_or_default();
+
             if let Some(damage) = self.damage(&text, &contents) {
                 return flaw(
                     name,
@@ -86,8 +92,10 @@ impl RequiredFiles {
                     }),
                 );
             }
+
             contents.push(text);
         }
+
         Ok(None)
     }
 
@@ -102,12 +110,14 @@ impl RequiredFiles {
     /// `before` has the files that precede this one.
     fn damage(self, text: &str, before: &[String]) -> Option<&'static str> {
         const NO_KEY: &str = "it contains no complete private key";
+
         let (is_whole, damage) = match (self, before) {
             (Self::Authority | Self::PeerAuthority, [certificate]) => {
                 let Some(issued) = IssuedCertificate::from_pem(certificate.as_bytes(), text.as_bytes())
                 else {
                     return Some(NO_KEY);
                 };
+
                 (
                     RenewableCertificate::of(&issued).is_ok(),
                     "it is not the key of the certificate beside it",
@@ -131,6 +141,7 @@ impl RequiredFiles {
             ),
             (Self::JoinToken, _) => (JoinToken::parse(text).is_some(), "it contains no complete token"),
         };
+
         (!is_whole).then_some(damage)
     }
 
@@ -166,17 +177,21 @@ impl UnusableFile {
         } else {
             &[]
         };
+
         let suffix = format!("old-{}", jiff::Timestamp::now().as_second());
+
         let left = self
             .needed
             .files()
             .iter()
             .chain(dependent)
             .map(|name| dir.join(name));
+
         for path in left.filter(|path| path.exists()) {
             let moved = std::fs::rename(&path, path.with_added_extension(&suffix));
             moved.step(&format!("cannot move {} aside", path.display()))?;
         }
+
         tracing::warn!(file = %self.path.display(), "creating a replacement for a file that is marked as lost");
         let mark = self.path.with_added_extension(LOST);
         std::fs::remove_file(&mark).step(&format!("cannot remove {}", mark.display()))
@@ -186,9 +201,12 @@ impl UnusableFile {
     pub fn failure(&self, kubeconfig: &Path) -> Failure {
         let path = self.path.display();
         let purpose = self.needed.purpose();
+
         let give_up =
             format!("if no copy exists anywhere, let the next start replace it: touch {path}.{LOST}");
+
         let exported = "the file of `kontiki backup export-keys` contains it too";
+
         let fix = match self.needed {
             RequiredFiles::Authority if self.path.ends_with("ca.crt") => format!(
                 "{FROM_SERVER}\nevery kubeconfig contains it too: \
@@ -210,6 +228,7 @@ impl UnusableFile {
             ),
             RequiredFiles::HostKey => format!("put the file back from a copy of this host\n{give_up}"),
         };
+
         unusable(&self.path, self.damage.is_none())
             .why(
                 self.damage
@@ -226,6 +245,7 @@ pub(crate) fn unusable(path: &Path, is_missing: bool) -> Failure {
     } else {
         (FailureCode::Other, "damaged")
     };
+
     Failure::new(code, format!("{} is {state}", path.display()))
 }
 
@@ -235,6 +255,7 @@ fn unreadable(path: &Path, error: &std::io::Error) -> Failure {
     } else {
         FailureCode::Other
     };
+
     Failure::new(code, format!("cannot read {}", path.display()))
         .why(error)
         .fix(format!(

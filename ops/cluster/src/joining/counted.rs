@@ -27,8 +27,10 @@ const NAMESPACE: &str = "kube-system";
 pub(crate) const USES: &str = "kontiki-uses";
 pub(crate) const USED_BY: &str = "kontiki-used-by";
 const EXPIRATION: &str = "expiration";
+
 pub(crate) const LEASES: ResourceType =
     ResourceType::namespaced("coordination.k8s.io", "v1", "leases", "Lease");
+
 /// The beginning of the name of the Lease, which the id of the token follows.
 pub(crate) const LEASE_PREFIX: &str = "kontiki-token-";
 
@@ -43,26 +45,31 @@ impl TokenUses {
     /// Reads the uses of a token from its Secret and its Lease. Returns `None` if it has no limit.
     pub(crate) fn of(secret: &Secret, lease: Option<&ObjectMetadata>) -> Option<Self> {
         let stored = Self::read(|key| text(secret, key));
+
         let Some(mut kept) = lease.and_then(|lease| Self::read(|key| lease.annotations.get(key).cloned()))
         else {
             return stored;
         };
+
         // A leader of an older version writes only the Secret.
         for node in stored.into_iter().flat_map(|stored| stored.nodes) {
             if !kept.nodes.contains(&node) {
                 kept.nodes.push(node);
             }
         }
+
         Some(kept)
     }
 
     fn read(text: impl Fn(&str) -> Option<String>) -> Option<Self> {
         let nodes = text(USED_BY).unwrap_or_default();
+
         let nodes = nodes
             .split(',')
             .filter(|node| !node.is_empty())
             .map(str::to_owned)
             .collect();
+
         Some(Self {
             max: text(USES)?.parse().unwrap_or_default(),
             nodes,
@@ -74,10 +81,13 @@ impl TokenUses {
         if self.nodes.iter().any(|known| known == node) {
             return true;
         }
+
         let is_free = self.nodes.len() < self.max;
+
         if is_free {
             self.nodes.push(node.to_owned());
         }
+
         is_free
     }
 }
@@ -108,6 +118,7 @@ pub(crate) async fn write_lease(
 ) -> Result<ObjectMetadata, kube::Error> {
     let mut lease = json!({"apiVersion": LEASES.api_version(), "kind": "Lease", "metadata": metadata});
     lease["metadata"]["name"] = name.into();
+
     let written = match read {
         None => client.create(&LEASES, (NAMESPACE, "", ""), &lease),
         Some(read) => {
@@ -115,6 +126,7 @@ pub(crate) async fn write_lease(
             client.update(&LEASES, (NAMESPACE, name, ""), &lease)
         }
     };
+
     Ok(written.await?.metadata)
 }
 
@@ -131,6 +143,7 @@ pub(super) async fn answer(
     let secrets = ResourceType::of::<Secret>();
     let place = format!("{SECRET_PREFIX}{id}");
     let lease_name = format!("{LEASE_PREFIX}{id}");
+
     let mut secret: Value = match client.get(&secrets, NAMESPACE, &place).await {
         Ok(secret) => secret,
         Err(error) if failure::is_not_found(&error) => {
@@ -144,17 +157,22 @@ pub(super) async fn answer(
         }
         Err(error) => return Err(error),
     };
+
     let typed: Secret = controller_runtime::client::decode(&secret.to_string())?;
     let lease = lease(client, &lease_name).await?;
+
     let mut uses = TokenUses::of(&typed, lease.as_ref()).unwrap_or(TokenUses {
         max: 0,
         nodes: Vec::new(),
     });
+
     let is_allowed = !node.is_empty() && uses.add(node);
     let nodes = uses.nodes.join(",");
+
     if !nodes.is_empty() && lease.as_ref().and_then(|lease| lease.annotations.get(USED_BY)) != Some(&nodes) {
         let expiration = text(&typed, EXPIRATION).unwrap_or_default();
         let annotations = json!({USES: uses.max.to_string(), USED_BY: nodes, EXPIRATION: expiration});
+
         write_lease(
             client,
             (&lease_name, lease.as_ref()),
@@ -162,19 +180,25 @@ pub(super) async fn answer(
         )
         .await?;
     }
+
     if !is_allowed {
         tracing::warn!(token = %user, ?node, "refused a node that asked to join with a token that is used up");
+
         let why = format!(
             "The token has a limit of {} nodes, and all of them have joined.",
             uses.max
         );
+
         return answered(client, name, tree, ("Denied", "TokenUsed", &why)).await;
     }
+
     if text(&typed, USED_BY).as_ref() != Some(&nodes) {
         secret["data"][USED_BY] = STANDARD.encode(nodes).into();
+
         // The update contains the version of the Secret, so that no other change is lost.
         client.update(&secrets, (NAMESPACE, &place, ""), &secret).await?;
     }
+
     answered(
         client,
         name,
@@ -193,15 +217,18 @@ pub(super) async fn forget_expired(client: &Client) -> Result<(), kube::Error> {
             annotations,
             ..
         } = &lease.metadata;
+
         let expiration = annotations
             .get(EXPIRATION)
             .and_then(|text| text.parse::<Timestamp>().ok());
+
         if name.starts_with(LEASE_PREFIX) && expiration.is_some_and(|at| at < Timestamp::now()) {
             client
                 .delete(&LEASES, NAMESPACE, name, &DeleteOptions::of(uid))
                 .await?;
         }
     }
+
     Ok(())
 }
 
@@ -215,6 +242,7 @@ mod tests {
             max: 2,
             nodes: vec!["a".to_owned()],
         };
+
         assert!(uses.add("a") && uses.add("b") && uses.add("b"));
         assert!(!uses.add("c"), "a third node");
         assert_eq!(uses.nodes, ["a", "b"]);

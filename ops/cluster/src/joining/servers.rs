@@ -23,9 +23,11 @@ const RETRY: Duration = Duration::from_secs(1);
 pub(crate) async fn publish(client: Client, store: Store, own: ServerNames, host: Option<String>) {
     let Some(member) = store.own_member() else { return };
     let mut entry = json!(own);
+
     if let (None, Some(host)) = (own.node, host) {
         entry["host"] = json!(host);
     }
+
     let own = (member.id.to_string(), entry.to_string());
     let selector = format!("metadata.namespace={NAMESPACE},metadata.name={SERVERS}");
     let source = WatchSource::all(&ResourceType::of::<ConfigMap>()).fields(&selector);
@@ -34,6 +36,7 @@ pub(crate) async fn publish(client: Client, store: Store, own: ServerNames, host
     let mut leadership = store.leadership();
     let mut stored = current(watch.next().await);
     let mut has_failed = false;
+
     loop {
         // Only the leader is sure to know every member.
         let members = store.term().map(|_| {
@@ -43,28 +46,35 @@ pub(crate) async fn publish(client: Client, store: Store, own: ServerNames, host
                 .map(|member| member.id.to_string())
                 .collect()
         });
+
         let changes = changes(
             stored.as_ref().and_then(|stored| stored.data.as_ref()),
             &own,
             members,
         );
+
         let had_three = had_three_voters(&store);
+
         let mark = match store.members().iter().filter(|member| member.is_voter).count() {
             _ if store.term().is_none() => None,
             1 if had_three => Some(Value::Null),
             3.. if !had_three => Some(json!("true")),
             _ => None,
         };
+
         let failed = write(&client, stored.as_ref(), changes, mark, new_witnesses(&store))
             .await
             .err();
+
         if let Some(error) = failed
             .as_ref()
             .filter(|error| !has_failed && !failure::is_already_exists(error))
         {
             tracing::warn!(%error, "cannot publish the names of this server, retrying");
         }
+
         has_failed = failed.is_some();
+
         tokio::select! {
             event = watch.next() => stored = current(event),
             Ok(()) = membership.changed() => {}
@@ -99,7 +109,9 @@ fn new_witnesses(store: &Store) -> Map {
         .members()
         .into_iter()
         .filter(|member| member.is_witness && member.is_voter);
+
     let new = voters.filter(|member| store.term().is_some() && !was_admitted(store, member.id));
+
     new.map(|member| (format!("{ADMITTED}{}", member.id), json!("admitted")))
         .collect()
 }
@@ -111,22 +123,26 @@ pub(super) async fn names(client: &Client) -> Result<Vec<String>, kube::Error> {
             .get(&ResourceType::of::<ConfigMap>(), NAMESPACE, SERVERS)
             .await,
     )?;
+
     let endpoints: Endpoints = or_empty(
         client
             .get(&ResourceType::of::<Endpoints>(), "default", "kubernetes")
             .await,
     )?;
+
     let names = published
         .data
         .into_iter()
         .flatten()
         .flat_map(|(_, text)| ServerNames::parse(&text).names);
+
     let addresses = endpoints
         .subsets
         .into_iter()
         .flatten()
         .flat_map(|subset| subset.addresses)
         .flatten();
+
     Ok(names.chain(addresses.map(|address| address.ip)).collect())
 }
 
@@ -156,11 +172,14 @@ fn changes(
 ) -> Map {
     let is_removed =
         |other: &&String| *other != id && members.as_ref().is_some_and(|all| !all.contains(other));
+
     let removed = stored.into_iter().flat_map(BTreeMap::keys).filter(is_removed);
     let mut changes: Map = removed.map(|other| (other.clone(), Value::Null)).collect();
+
     if stored.and_then(|stored| stored.get(id)) != Some(names) {
         changes.insert(id.clone(), json!(names));
     }
+
     changes
 }
 
@@ -173,6 +192,7 @@ async fn write(
     labels: Map,
 ) -> Result<(), kube::Error> {
     let resource = ResourceType::of::<ConfigMap>();
+
     let written = match stored {
         _ if data.is_empty() && mark.is_none() && labels.is_empty() => return Ok(()),
         Some(_) => {
@@ -186,6 +206,7 @@ async fn write(
             &json!({"metadata": {"name": SERVERS}, "data": data}),
         ),
     };
+
     written.await.map(drop)
 }
 
@@ -200,6 +221,7 @@ mod tests {
         let changes = |own, members| Value::from(changes(Some(&stored), &own, members));
         assert_eq!(changes(pair("1", "a"), None), json!({}));
         assert_eq!(changes(pair("1", "x"), None), json!({"1": "x"}));
+
         assert_eq!(
             changes(pair("1", "a"), Some(vec!["2".to_owned()])),
             json!({"3": null})

@@ -20,6 +20,7 @@ enum SubjectAltName {
 impl SubjectAltName {
     fn of(text: &str) -> Self {
         let text = text.trim().trim_end_matches('.').to_ascii_lowercase();
+
         match text.trim_matches(['[', ']']).parse::<IpAddr>() {
             Ok(address) => Self::Address(address.to_canonical()),
             Err(_) => Self::Host(text),
@@ -51,6 +52,7 @@ impl NameOwners<'_> {
         if let Some(problem) = subdomain_problems(node).first() {
             return Some(format!("the name of the node is invalid: {problem}"));
         }
+
         names.iter().find_map(|text| {
             Some(format!(
                 "{text:?} {}",
@@ -61,13 +63,16 @@ impl NameOwners<'_> {
 
     fn problem(&self, node: &str, name: &SubjectAltName) -> Option<String> {
         let own = self.nodes.iter().find(|found| name_of(found) == node);
+
         let is_own = match name {
             SubjectAltName::Host(host) => host == node,
             SubjectAltName::Address(_) => own.is_some_and(|own| lists(own, name)),
         };
+
         if !is_own {
             return Some(format!("is not the name or an address of {node}"));
         }
+
         if self
             .servers
             .iter()
@@ -75,14 +80,18 @@ impl NameOwners<'_> {
         {
             return Some("belongs to a server".to_owned());
         }
+
         if self.is_of_service(name) {
             return Some("is reserved for Services".to_owned());
         }
+
         // A node cannot take the name from an older one by listing it. Nothing tells which node really has an address.
         let created = |node: &Node| node.metadata.creation_timestamp.as_ref().map(|time| time.0);
+
         let is_later = |other: &Node| {
             matches!(name, SubjectAltName::Host(_)) && own.is_some_and(|own| created(own) < created(other))
         };
+
         let mut others = self.nodes.iter().filter(|other| name_of(other) != node);
         let other = others.find(|other| lists(other, name) && !is_later(other))?;
         Some(format!("is also listed by node {}", name_of(other)))
@@ -112,6 +121,7 @@ fn lists(node: &Node, name: &SubjectAltName) -> bool {
         .status
         .iter()
         .flat_map(|status| status.addresses.iter().flatten());
+
     addresses.any(|listed| SubjectAltName::of(&listed.address) == *name)
 }
 
@@ -137,24 +147,31 @@ mod tests {
     fn check(request: &str, expected: Option<&str>) {
         let node = |(second, text): (usize, &str)| {
             let (name, addresses) = text.split_once(' ').expect("addresses");
+
             let addresses: Vec<Value> = addresses
                 .split(' ')
                 .map(|address| json!({"type": "InternalIP", "address": address}))
                 .collect();
+
             let metadata = json!({"name": name, "creationTimestamp": format!("2026-01-01T00:00:0{second}Z")});
+
             json_tree::from_value(json!({"metadata": metadata, "status": {"addresses": addresses}}))
                 .expect("a node")
         };
+
         let nodes: Vec<Node> = NODES.into_iter().enumerate().map(node).collect();
         let own = ["10.0.0.7", "10.0.0.9", "API.Example.com.", "*.lb.example.com"].map(str::to_owned);
         let servers = serving_names(IpAddr::from([10, 96, 0, 1]), "cluster.local", &own);
+
         let owners = NameOwners {
             cluster: &ClusterSettings::default(),
             servers: &servers,
             nodes: &nodes,
         };
+
         let words: Vec<String> = request.split(' ').map(str::to_owned).collect();
         let refusal = owners.refusal(&words[0], &words[1..]);
+
         match (&refusal, expected) {
             (Some(why), Some(part)) => assert!(why.contains(part), "{request}: {why}"),
             _ => assert_eq!(refusal.as_deref(), expected, "{request}"),
@@ -188,6 +205,7 @@ mod tests {
         ] {
             check(&format!("{name} {name}"), Some("invalid"));
         }
+
         for name in [
             "kubernetes",
             "kubernetes.default.svc",
@@ -195,11 +213,13 @@ mod tests {
             "api.lb.example.com",
         ] {
             check(&format!("{name} {name}"), Some("belongs to a server"));
+
             check(
                 &format!("{name} {}.", name.to_uppercase()),
                 Some("belongs to a server"),
             );
         }
+
         for address in [
             "10.0.0.9",
             "10.0.0.7",
@@ -209,12 +229,15 @@ mod tests {
         ] {
             check(&format!("c {address}"), Some("belongs to a server"));
         }
+
         check("c 10.96.0.10", Some("Services"));
         check("hook.team.svc hook.team.svc", Some("Services"));
+
         check(
             "hook.team.svc.cluster.local hook.team.svc.cluster.local",
             Some("Services"),
         );
+
         check("one.cluster.local one.cluster.local", None);
     }
 }

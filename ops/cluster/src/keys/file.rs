@@ -25,6 +25,7 @@ impl KeyFile {
     /// Reads the file in the directory of a server.
     pub fn read(dir: &Path) -> Result<Self, Failure> {
         let path = dir.join(NAME);
+
         Self::unlock(
             &std::fs::read_to_string(&path).step(&format!("cannot read {}", path.display()))?,
             None,
@@ -37,15 +38,18 @@ impl KeyFile {
             None => (None, text.to_owned()),
             Some((endpoint, keys)) => {
                 let kms: KmsProvider = endpoint.trim().parse().step(&format!("cannot use {NAME}"))?;
+
                 let elsewhere = |failure| {
                     moved
                         .filter(|moved| **moved != kms)
                         .map_or(Err(failure), |moved| unwrapped(moved, keys))
                 };
+
                 let plain = unwrapped(&kms, keys).or_else(elsewhere)?;
                 (Some(kms), plain)
             }
         };
+
         Ok(Self {
             kms,
             keyring: Keyring::parse(plain.as_bytes()).ok_or_else(malformed)?,
@@ -63,6 +67,7 @@ impl KeyFile {
     pub fn write(&self, dir: &Path) -> Result<(), Failure> {
         let path = dir.join(NAME);
         let written = access::private_file::write(&path, self.text()?.as_bytes());
+
         written.map_err(|error| {
             crate::data_dir::explained(dir, &format!("cannot write {}", path.display()), &error)
         })
@@ -77,11 +82,13 @@ fn unwrapped(kms: &KmsProvider, keys: &str) -> Result<String, Failure> {
 fn converted(keys: &str, convert: impl Fn(&[u8]) -> Result<Vec<u8>, Failure>) -> Result<String, Failure> {
     let line = |line: &str| {
         let (id, key) = line.trim().split_once(' ').ok_or_else(malformed)?;
+
         Ok(format!(
             "{id} {}\n",
             STANDARD.encode(convert(&STANDARD.decode(key).map_err(|_| malformed())?)?)
         ))
     };
+
     keys.lines()
         .filter(|line| !line.trim().is_empty())
         .map(line)

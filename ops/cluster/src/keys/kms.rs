@@ -24,6 +24,7 @@ impl std::str::FromStr for KmsProvider {
         let path = text
             .strip_prefix("unix://")
             .filter(|path| path.starts_with('/') && !path.contains('\n'));
+
         path.map(|path| Self(path.into()))
             .ok_or("expected the socket of a KMS provider, such as unix:///run/kms.sock")
     }
@@ -39,18 +40,22 @@ impl KmsProvider {
     /// Wraps a key. It is unwrapped at once, because a key that the provider cannot return is lost with all its objects.
     pub(crate) fn wrap(&self, key: &[u8]) -> Result<Vec<u8>, Failure> {
         let Health { version, state } = self.call("/v2.KeyManagementService/Status", Vec::new())?;
+
         if !matches!(&*version, "v2" | "v2beta1") || state != "ok" {
             return Err(self.failed(format!(
                 "it reports the version {version:?} and the state {state:?}"
             )));
         }
+
         let request = Plain {
             data: key.to_vec(),
             request_id: request_id(),
         };
+
         let wrapped = self
             .call::<Wrapped>("/v2.KeyManagementService/Encrypt", request.encode_to_vec())?
             .encode_to_vec();
+
         (self.unwrap(&wrapped)? == key)
             .then_some(wrapped)
             .ok_or_else(|| self.failed("it decrypts to another key"))
@@ -63,12 +68,14 @@ impl KmsProvider {
             key_id,
             annotations,
         } = Wrapped::decode(wrapped).map_err(|error| self.failed(error))?;
+
         let request = Unwrap {
             data,
             request_id: request_id(),
             key_id,
             annotations,
         };
+
         Ok(self
             .call::<Plain>("/v2.KeyManagementService/Decrypt", request.encode_to_vec())?
             .data)
@@ -77,18 +84,22 @@ impl KmsProvider {
     /// Blocks. The call has a thread and a runtime of its own, so that it works within another runtime and without one.
     fn call<M: Message + Default>(&self, method: &'static str, request: Vec<u8>) -> Result<M, Failure> {
         let path = self.0.clone();
+
         let calling = std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let call = async { grpc::unary(grpc::unix(path), method, request, ANSWER_MAX).await };
+
             runtime
                 .map_err(|error| error.to_string())?
                 .block_on(call)
                 .map_err(|status| status.message().to_owned())
         });
+
         let answer = calling
             .join()
             .expect("a call does not panic")
             .map_err(|why| self.failed(why))?;
+
         M::decode(answer).map_err(|error| self.failed(error))
     }
 

@@ -35,12 +35,14 @@ pub use removal::PruneReport;
 const CONFIG_MAPS: ResourceType = ResourceType::namespaced("", "v1", "configmaps", "ConfigMap");
 const NAMESPACE: &str = "kube-system";
 const NAME: &str = "kontiki-encryption";
+
 const BOND: AssociatedData<'_> = AssociatedData {
     resource: "encryption-key",
     namespace: NAMESPACE,
     name: NAME,
     uid: "",
 };
+
 const CONFIRMED_MAX: Duration = Duration::from_secs(20);
 const LOOK_PAUSE: Duration = Duration::from_millis(50);
 const RETRY: Duration = Duration::from_secs(5);
@@ -121,6 +123,7 @@ impl KeyOffer {
     fn of(view: &View) -> Option<(Self, String)> {
         let entry = view.find("configmaps", NAMESPACE, NAME)?;
         let object: Value = serde_json::from_slice(&entry.object.bytes.read()).ok()?;
+
         Some((
             Self::deserialize(&object["data"]).ok()?,
             entry.revision.to_string(),
@@ -133,6 +136,7 @@ impl KeyOffer {
 
     fn unwrap(&self, dir: &Path, file: &KeyFile) -> Result<Keyring, Failure> {
         const WHAT: &str = "cannot read the offered key";
+
         let keyring = match (
             &file.kms,
             self.key
@@ -154,6 +158,7 @@ impl KeyOffer {
                     .step(WHAT)?,
             ),
         };
+
         keyring
             .filter(|keyring| keyring.current() == self.id)
             .ok_or("it has another id")
@@ -177,16 +182,21 @@ impl ServerKeys {
         let Some((offer, _)) = KeyOffer::of(&self.store.view()) else {
             return Ok(());
         };
+
         let is_current = offer.state == "current";
+
         if self.keyring.contains(&offer.id) && (!is_current || self.keyring.current() == offer.id) {
             return Ok(());
         }
+
         let _changing = CHANGING.lock().unwrap_or_else(PoisonError::into_inner);
         let file = KeyFile::read(&self.dir)?;
         let mut text = file.keyring.to_text();
+
         if !file.keyring.contains(&offer.id) {
             text += &offer.unwrap(&self.dir, &file)?.to_text();
         }
+
         let mut lines: Vec<&str> = text.lines().collect();
         lines.sort_by_key(|line| !(is_current && line.split(' ').next() == Some(&offer.id)));
         let keyring = Keyring::parse(lines.join("\n").as_bytes()).expect("the lines of two keyrings");
@@ -205,8 +215,10 @@ impl ServerKeys {
         mut requests: mpsc::Receiver<PendingKeyRequest>,
     ) {
         let turn = Semaphore::new(1);
+
         let answering = async {
             let mut running = FuturesUnordered::new();
+
             loop {
                 tokio::select! {
                     Some(asked) = requests.recv(), if running.len() < REQUESTS_MAX => {
@@ -217,6 +229,7 @@ impl ServerKeys {
                 }
             }
         };
+
         tokio::join!(
             panics::retrying("keys", || self.follow(&signing.client)),
             panics::retrying("keys", || self.follow_orders(&signing.client, &backups)),
@@ -231,6 +244,7 @@ impl ServerKeys {
             KeyRequest::Status | KeyRequest::Signing(..) => None,
             _ => turn.acquire().await.ok(),
         };
+
         if let Some(answered) = panics::contained("keys", "", self.answer(request, signing)).await {
             // The command may have been interrupted.
             let _ = answer.send(answered);
@@ -243,17 +257,21 @@ impl ServerKeys {
                 Interest::Object(Key::new("configmaps", NAMESPACE, NAME)),
                 self.store.revision(),
             );
+
             let confirmed = self.confirm(client).await;
+
             if let Err(failure) = &confirmed {
                 tracing::warn!(
                     failure = failure.summary(),
                     "cannot take over an encryption key, retrying"
                 );
             }
+
             let has_changed = match watcher {
                 Ok(mut watcher) if confirmed.is_ok() => watcher.next().await.is_ok(),
                 _ => false,
             };
+
             if !has_changed {
                 tokio::time::sleep(RETRY).await;
             }
@@ -265,18 +283,23 @@ impl ServerKeys {
         else {
             return Ok(());
         };
+
         let keys = self.clone();
         let name = format!("server-{}", own.id);
+
         tokio::task::spawn_blocking(move || keys.adopt())
             .await
             .step("cannot store the key")??;
+
         if offer.confirmed.get(&name) != Some(&offer.step()) && self.keyring.contains(&offer.id) {
             let patch = json!({"data": {name: offer.step()}});
+
             client
                 .patch(&CONFIG_MAPS, (NAMESPACE, NAME, ""), PatchKind::Merge, &patch)
                 .await
                 .step("cannot confirm the key")?;
         }
+
         Ok(())
     }
 
@@ -284,14 +307,17 @@ impl ServerKeys {
         let SigningRotator { api, client, .. } = signing;
         let mut pruned = None;
         let mut rotation = None;
+
         if let KeyRequest::Rotate = request {
             self.rotate(client).await?;
         }
+
         if !matches!(request, KeyRequest::Status | KeyRequest::Signing(..)) {
             // The encrypted parts of these objects are opaque to the API server.
             signing.reseal().await?;
             super::join_token::reseal(client, &self.keyring).await?;
         }
+
         match request {
             KeyRequest::Prune {
                 removes,
@@ -302,6 +328,7 @@ impl ServerKeys {
             KeyRequest::Signing(subject, action) => rotation = Some(signing.answer(subject, action).await?),
             KeyRequest::Status | KeyRequest::Rotate | KeyRequest::Reencrypt => {}
         }
+
         let written = match request {
             KeyRequest::Status | KeyRequest::Prune { .. } | KeyRequest::Signing(..) => 0,
             KeyRequest::Rotate | KeyRequest::Reencrypt => api.reseal().await.map_err(|why| {
@@ -310,18 +337,22 @@ impl ServerKeys {
                     .fix("kontiki secrets reencrypt")
             })?,
         };
+
         let objects = self
             .store
             .view()
             .sealings()
             .map(|(id, count)| (id.to_string(), count))
             .collect();
+
         let text = std::fs::read_to_string(self.dir.join(super::file::NAME)).unwrap_or_default();
+
         let kms = text
             .lines()
             .next()
             .and_then(|line| line.strip_prefix("kms "))
             .map(str::to_owned);
+
         Ok(KeyReport {
             current: self.keyring.current(),
             objects,
@@ -334,48 +365,62 @@ impl ServerKeys {
 
     async fn rotate(&self, client: &Client) -> Result<(), Failure> {
         let dir = self.dir.clone();
+
         let (id, key) = tokio::task::spawn_blocking(move || new_key(&dir))
             .await
             .step("cannot create a key")??;
+
         let data = json!({"id": id, "key": key, "state": "offered"});
+
         let object =
             json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": NAME}, "data": data});
+
         let unavailable = |error| {
             Failure::new(FailureCode::Unavailable, "the key was not replaced")
                 .why(error)
                 .fix("see `kontiki status`")
         };
+
         client
             .apply(&CONFIG_MAPS, (NAMESPACE, NAME), "kontiki", &object)
             .await
             .map_err(unavailable)?;
+
         // With the revision, so that the offer of another rotation does not become current unconfirmed.
         let revision = self.confirmed(&format!("{id} offered")).await?;
         let patch = json!({"metadata": {"resourceVersion": revision}, "data": {"state": "current"}});
+
         client
             .patch(&CONFIG_MAPS, (NAMESPACE, NAME, ""), PatchKind::Merge, &patch)
             .await
             .map_err(unavailable)?;
+
         self.confirmed(&format!("{id} current")).await.map(drop)
     }
 
     /// Waits until all servers have taken a step, and returns the revision of the ConfigMap.
     async fn confirmed(&self, step: &str) -> Result<String, Failure> {
         let deadline = tokio::time::Instant::now() + CONFIRMED_MAX;
+
         loop {
             let offer = KeyOffer::of(&self.store.view()).filter(|(offer, _)| offer.step() == step);
             let mut missing = self.store.servers();
+
             missing.retain(|member| {
                 let taken = offer
                     .as_ref()
                     .and_then(|(offer, _)| offer.confirmed.get(&format!("server-{}", member.id)));
+
                 taken.is_none_or(|taken| taken != step)
             });
+
             if let Some((_, revision)) = offer.filter(|_| missing.is_empty()) {
                 return Ok(revision);
             }
+
             if tokio::time::Instant::now() >= deadline {
                 let names: Vec<&str> = missing.iter().map(|member| member.address.as_str()).collect();
+
                 return Err(Failure::new(
                     FailureCode::Conflict,
                     "the rotation has stopped; all objects are readable",
@@ -386,6 +431,7 @@ impl ServerKeys {
                 ))
                 .fix("start, upgrade or remove them, or see their logs; then repeat the command"));
             }
+
             tokio::time::sleep(LOOK_PAUSE).await;
         }
     }
@@ -397,9 +443,11 @@ fn new_key(dir: &Path) -> Result<(String, String), Failure> {
         keyring: Keyring::generate(&mut OsRandom),
         ..KeyFile::read(dir)?
     };
+
     let key = match &new.kms {
         Some(_) => new.text()?,
         None => STANDARD.encode(carrier(dir)?.seal(BOND, new.text()?.as_bytes(), &mut OsRandom)),
     };
+
     Ok((new.keyring.current(), key))
 }

@@ -41,45 +41,54 @@ pub fn keys(
 ) -> Result<ServerKeys, Failure> {
     let path = dir.join(FILE);
     let is_missing = !path.exists();
+
     // Servers of a cluster share their keys. With a key of its own, this one would write Secrets that others cannot
     // read. It also may not have received all objects yet.
     if is_missing && !accepts_lost && store.members().len() > 1 {
         return Err(missing(&path, "the servers of a cluster share this file"));
     }
+
     let needed: Vec<(String, usize)> = store
         .view()
         .sealings()
         .map(|(id, count)| (id.to_string(), count))
         .collect();
+
     if is_missing
         && !accepts_lost
         && let Some(why) = unreadable(&needed)
     {
         return Err(missing(&path, &why));
     }
+
     let keys = ServerKeys {
         dir: dir.to_owned(),
         keyring: Arc::new(load_or_create(dir, holder)?),
         store: store.clone(),
     };
+
     if let Err(failure) = keys.adopt() {
         tracing::warn!(failure = failure.summary(), "cannot take over an encryption key");
     }
+
     let lost: Vec<(String, usize)> = needed
         .into_iter()
         .filter(|(id, _)| !keys.keyring.contains(id))
         .collect();
+
     match unreadable(&lost) {
         Some(why) if !accepts_lost => return Err(missing(&path, &why)),
         Some(why) => tracing::warn!("{why}; they can only be listed and deleted"),
         None => {}
     }
+
     Ok(keys)
 }
 
 /// The file is written again if another provider is to hold the keys.
 fn load_or_create(dir: &Path, holder: Option<&KmsEndpoint>) -> Result<Keyring, Failure> {
     let wanted = holder.map(|holder| holder.0.clone());
+
     let present = match std::fs::read_to_string(dir.join(FILE)) {
         Ok(text) => Some(KeyFile::unlock(&text, wanted.iter().flatten().next())?),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
@@ -91,15 +100,19 @@ fn load_or_create(dir: &Path, holder: Option<&KmsEndpoint>) -> Result<Keyring, F
             ));
         }
     };
+
     let before = present.as_ref().map(|file| file.kms.clone());
     let kms = wanted.or(before.clone()).flatten();
+
     let file = KeyFile {
         kms,
         keyring: present.map_or_else(|| Keyring::generate(&mut OsRandom), |file| file.keyring),
     };
+
     if before.as_ref() != Some(&file.kms) {
         file.write(dir)?;
     }
+
     Ok(file.keyring)
 }
 
@@ -107,11 +120,13 @@ fn load_or_create(dir: &Path, holder: Option<&KmsEndpoint>) -> Result<Keyring, F
 fn unreadable(keys: &[(String, usize)]) -> Option<String> {
     let count: usize = keys.iter().map(|(_, count)| count).sum();
     let ids: Vec<&str> = keys.iter().map(|(id, _)| id.as_str()).collect();
+
     let noun = if count == 1 {
         "stored Secret is"
     } else {
         "stored Secrets are"
     };
+
     (count > 0).then(|| format!("{count} {noun} encrypted with the missing key {}", ids.join(", ")))
 }
 
@@ -121,6 +136,7 @@ fn missing(path: &Path, why: &str) -> Failure {
     } else {
         "is missing"
     };
+
     Failure::new(FailureCode::Conflict, format!("{} {state}", path.display()))
         .why(why)
         .fix(format!(

@@ -94,9 +94,11 @@ pub(crate) async fn confirm_witness(
 ) -> Result<(), Failure> {
     let record = RotationRecord::in_view(&store.view());
     let confirmation = ServerConfirmation::of_witness(serial, peers);
+
     if record.is_none_or(|record| record.confirmation(witness).as_ref() == Some(&confirmation)) {
         return Ok(());
     }
+
     record::confirm(client, witness, &confirmation).await
 }
 
@@ -134,22 +136,27 @@ impl SigningRotator {
     pub(super) async fn follow(&self) {
         let mut used = None;
         let mut leadership = self.store.leadership();
+
         loop {
             let watcher = self
                 .store
                 .watch(Interest::Object(record_key()), self.store.revision());
+
             leadership.mark_unchanged();
             let synced = self.sync(&mut used).await;
+
             if let Err(failure) = &synced {
                 tracing::warn!(
                     failure = failure.summary(),
                     "cannot follow the rotation of keys, retrying"
                 );
             }
+
             let (Ok(()), Ok(mut watcher)) = (synced, watcher) else {
                 tokio::time::sleep(RETRY).await;
                 continue;
             };
+
             tokio::select! {
                 changes = watcher.next() => if changes.is_err() { tokio::time::sleep(RETRY).await },
                 Ok(()) = leadership.changed() => {}
@@ -163,12 +170,14 @@ impl SigningRotator {
     pub(super) async fn reseal(&self) -> Result<(), Failure> {
         loop {
             let record = RotationRecord::read(&self.client).await?;
+
             let Some(state) = self
                 .latest(&record)?
                 .filter(|_| !record.is_sealed_with(&self.keyring))
             else {
                 return Ok(());
             };
+
             if record.write(&self.client, &state, &self.keyring).await? {
                 return Ok(());
             }
@@ -178,30 +187,38 @@ impl SigningRotator {
     /// `used` is the state that this process has taken over.
     async fn sync(&self, used: &mut Option<SigningKeys>) -> Result<(), Failure> {
         let is_recorded = self.store.view().find("configmaps", NAMESPACE, NAME).is_some();
+
         if !is_recorded && !self.pki.join(SigningLineages::FILE).exists() {
             return Ok(());
         }
+
         let record = RotationRecord::read(&self.client).await?;
+
         let Some(state) = self.latest(&record)? else {
             return record.check_absent();
         };
+
         if record.open(&self.keyring, &state.peers).as_ref() != Some(&state) {
             tracing::info!(
                 step = state.succession.serial,
                 "the ConfigMap {NAME} is outdated, writing it again"
             );
+
             // A server that cannot read what another one writes must not answer at once.
             tokio::time::sleep(SIGHTINGS_EVERY).await;
             return record.write(&self.client, &state, &self.keyring).await.map(drop);
         }
+
         if used.as_ref() != Some(&state) || self.own()?.as_ref() != Some(&state) {
             self.adopt(&state).await?;
             *used = Some(state.clone());
         }
+
         let published = match self.store.term() {
             Some(_) => publish::all(&self.client, &state.succession).await,
             None => Ok(()),
         };
+
         self.confirm(&record, &state).await?;
         self.record_sightings(&record, &state).await?;
         published.step("cannot publish the trusted CAs")
@@ -210,6 +227,7 @@ impl SigningRotator {
     /// The state in the files of this server. A damaged file is written again.
     fn own(&self) -> Result<Option<SigningKeys>, Failure> {
         let peers = self.own_peers()?;
+
         Ok(SigningLineages::read(&self.pki)
             .ok()
             .flatten()
@@ -223,6 +241,7 @@ impl SigningRotator {
     /// The later one of the recorded state and that of this server; `None` before the first rotation.
     fn latest(&self, record: &RotationRecord) -> Result<Option<SigningKeys>, Failure> {
         let both = [self.own()?, record.open(&self.keyring, &self.own_peers()?)];
+
         Ok(both
             .into_iter()
             .flatten()
@@ -232,17 +251,21 @@ impl SigningRotator {
     async fn adopt(&self, state: &SigningKeys) -> Result<(), Failure> {
         let before = self.own()?.map(|own| own.succession.cluster.signing.id);
         let (sender, answer) = oneshot::channel();
+
         self.adoptions
             .send((state.clone(), sender))
             .await
             .step("the server is stopping")?;
+
         answer.await.step("the step was interrupted")??;
+
         if before.as_ref() != Some(&state.succession.cluster.signing.id) {
             // Commands on this host have used the files that were just replaced.
             self.api
                 .sightings()
                 .forget(&format!("user {} at ", access::users::ADMIN));
         }
+
         Ok(())
     }
 
@@ -250,35 +273,45 @@ impl SigningRotator {
         let Some(own) = self.store.own_member() else {
             return Ok(());
         };
+
         let before = record.confirmation(own.id);
+
         let confirmation =
             ServerConfirmation::of(state, before.as_ref(), self.node.clone(), Timestamp::now());
+
         if before.as_ref() == Some(&confirmation) {
             return Ok(());
         }
+
         record::confirm(&self.client, own.id, &confirmation).await
     }
 
     async fn record_sightings(&self, record: &RotationRecord, state: &SigningKeys) -> Result<(), Failure> {
         for (subject, sightings) in self.awaited(state) {
             let taken = sightings.take();
+
             let recorded = record
                 .note(&self.client, (subject, state.lineage(subject)), &taken)
                 .await;
+
             recorded.inspect_err(|_| sightings.put_back(taken))?;
         }
+
         Ok(())
     }
 
     /// Waits until there are sightings to record.
     async fn sighted(&self, state: Option<&SigningKeys>) {
         let awaited = state.map(|state| self.awaited(state)).unwrap_or_default();
+
         while !awaited.is_empty() {
             tokio::time::sleep(SIGHTINGS_EVERY).await;
+
             if awaited.iter().any(|(_, sightings)| !sightings.is_empty()) {
                 return;
             }
         }
+
         std::future::pending().await
     }
 
@@ -287,6 +320,7 @@ impl SigningRotator {
         let all = RotationSubject::ALL
             .into_iter()
             .zip([self.api.sightings(), self.signer.sightings()]);
+
         all.filter(|(subject, _)| state.lineage(*subject).phase() == RotationPhase::Switched)
             .collect()
     }

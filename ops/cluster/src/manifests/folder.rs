@@ -73,6 +73,7 @@ impl ManifestDirectory {
         let Some(files) = self.read().await else {
             return false;
         };
+
         std::mem::replace(&mut self.files, files) != self.files
     }
 
@@ -84,6 +85,7 @@ impl ManifestDirectory {
     async fn read(&self) -> Option<ManifestFiles> {
         let path = self.path.clone();
         let before = self.files.clone();
+
         tokio::task::spawn_blocking(move || scan(&path, &before))
             .await
             .ok()
@@ -93,11 +95,13 @@ impl ManifestDirectory {
     pub(super) async fn parse(&self, file: &str, expected: &str) -> Option<Result<ParsedManifest, String>> {
         let path = self.path.join(file);
         let expected = expected.to_owned();
+
         let parse = move || {
             let bytes = read(&path).ok().filter(|bytes| checksum(bytes) == expected)?;
             let text = access::text_file::decode(&bytes).map_err(|error| error.to_string());
             Some(text.and_then(|text| ParsedManifest::parse(&text)))
         };
+
         tokio::task::spawn_blocking(parse)
             .await
             .unwrap_or_else(|error| Some(Err(error.to_string())))
@@ -106,12 +110,15 @@ impl ManifestDirectory {
 
 fn scan(folder: &Path, before: &ManifestFiles) -> ManifestFiles {
     let mut stamps = BTreeMap::new();
+
     let is_absent = folder
         .symlink_metadata()
         .is_err_and(|error| error.kind() == ErrorKind::NotFound);
+
     if !is_absent && let Err(error) = list(folder, "", &mut stamps) {
         stamps = BTreeMap::from([(WHOLE.to_owned(), FileStamp::Failed(error.to_string()))]);
     }
+
     // Some editors move a file away before they write it.
     for (file, _) in before
         .iter()
@@ -119,6 +126,7 @@ fn scan(folder: &Path, before: &ManifestFiles) -> ManifestFiles {
     {
         stamps.entry(file.clone()).or_insert(FileStamp::Missing);
     }
+
     let content =
         |file: &str, stamp: &FileStamp| match (before.get(file).filter(|(old, _)| old == stamp), stamp) {
             (None, _) | (_, FileStamp::Missing) => ManifestContent::Changing,
@@ -130,6 +138,7 @@ fn scan(folder: &Path, before: &ManifestFiles) -> ManifestFiles {
                 Err(error) => ManifestContent::Unreadable(error.to_string()),
             },
         };
+
     stamps
         .into_iter()
         .map(|(file, stamp)| (file.clone(), (stamp.clone(), content(&file, &stamp))))
@@ -143,27 +152,34 @@ fn list(folder: &Path, prefix: &str, stamps: &mut BTreeMap<String, FileStamp>) -
             "{prefix} is deeper than {DEPTH_MAX} directories"
         )));
     }
+
     let named = |error: io::Error| io::Error::other(format!("{}: {error}", folder.display()));
+
     for entry in std::fs::read_dir(folder).map_err(named)? {
         let path = entry.map_err(named)?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy();
+
         let is_manifest = path
             .extension()
             .is_some_and(|end| ["yaml", "yml", "json"].iter().any(|known| end == *known));
+
         if name.starts_with('.') || path.with_added_extension("skip").exists() {
             continue;
         }
+
         if path.is_dir() {
             list(&path, &format!("{prefix}{name}/"), stamps)?;
         } else if is_manifest {
             stamps.insert(format!("{prefix}{name}"), FileStamp::of(&path));
         }
+
         if stamps.len() > FILES_MAX {
             return Err(io::Error::other(format!(
                 "the directory has more than {FILES_MAX} manifests"
             )));
         }
     }
+
     Ok(())
 }
 
@@ -185,12 +201,14 @@ impl FileStamp {
 fn read(path: &Path) -> io::Result<Vec<u8>> {
     let file = std::fs::File::open(path)?;
     let mut bytes = Vec::new();
+
     if file.metadata()?.len() > FILE_BYTES_MAX {
         return Err(io::Error::other(format!(
             "it is larger than {} MiB; split it",
             FILE_BYTES_MAX >> 20
         )));
     }
+
     file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
     Ok(bytes)
 }
@@ -203,15 +221,20 @@ mod tests {
     fn a_manifest_counts_when_it_was_the_same_twice() {
         let folder = std::env::temp_dir().join(format!("kontiki-manifests-{}", std::process::id()));
         let mut files = ManifestFiles::new();
+
         let mut next = || {
             files = scan(&folder, &files);
+
             let shown = files
                 .iter()
                 .map(|(file, (_, content))| format!("{file}:{:.4}", format!("{content:?}")));
+
             shown.collect::<Vec<_>>().join(" ")
         };
+
         assert_eq!(next(), "");
         std::fs::create_dir_all(folder.join("sub")).unwrap();
+
         for name in [
             "a.yaml",
             "sub/b.json",
@@ -222,6 +245,7 @@ mod tests {
         ] {
             std::fs::write(folder.join(name), "x").unwrap();
         }
+
         std::os::unix::fs::symlink("nowhere", folder.join("link.yaml")).unwrap();
         assert_eq!(next(), "a.yaml:Chan link.yaml:Chan sub/b.json:Chan");
         std::fs::write(folder.join("a.yaml"), "longer").unwrap();

@@ -36,6 +36,7 @@ impl ManifestApplier {
     pub(super) async fn resource(&mut self, object: &Value) -> Result<ResourceType, String> {
         let api_version = text(&object["apiVersion"]);
         let found = self.find(api_version, text(&object["kind"])).await?;
+
         found.ok_or_else(|| {
             format!("the cluster has no such kind in {api_version}; is its definition missing?")
         })
@@ -50,31 +51,40 @@ impl ManifestApplier {
     ) -> Result<(), String> {
         let present = self.present(resource, id).await?;
         let mut object = object.clone();
+
         if present.as_ref().is_some_and(ObjectMetadata::deleting) {
             return Err("it is being deleted".to_owned());
         }
+
         if present.is_none_or(|present| present.annotations.contains_key(CREATED)) {
             object["metadata"]["annotations"][CREATED] = json!("true");
         }
+
         object["metadata"]["annotations"][FILE] = json!(self.file);
+
         let applied = self
             .client
             .apply(resource, (&id.namespace, &id.name), MANAGER, &object)
             .await;
+
         applied.map(drop).map_err(|error| message(&error))
     }
 
     /// Names this file in a Job or Pod that is not applied again, if it exists.
     pub(super) async fn mark(&self, resource: &ResourceType, id: &ObjectId) -> Result<(), String> {
         let is_unmarked = |present: &ObjectMetadata| present.annotations.get(FILE) != Some(&self.file);
+
         let Some(present) = self.present(resource, id).await?.filter(is_unmarked) else {
             return Ok(());
         };
+
         let patch = json!({"metadata": {"uid": present.uid, "annotations": {FILE: self.file}}});
+
         let patched = self
             .client
             .patch(resource, (&id.namespace, &id.name, ""), PatchKind::Merge, &patch)
             .await;
+
         patched.map(drop).map_err(|error| message(&error))
     }
 
@@ -93,23 +103,28 @@ impl ManifestApplier {
         else {
             return Ok(false);
         };
+
         let Some(present) = self.present(&resource, id).await? else {
             return Ok(false);
         };
+
         if !plan::may_delete(&self.file, id, &present) {
             let why = plan::reason_to_keep(id);
             tracing::warn!(object = %id, why, "keeping an object that its manifest no longer has");
             return Ok(true);
         }
+
         let preconditions = Preconditions {
             uid: Some(present.uid),
             resource_version: Some(present.resource_version),
         };
+
         let options = DeleteOptions {
             preconditions: Some(preconditions),
             propagation_policy: Some("Background"),
             ..DeleteOptions::default()
         };
+
         match self
             .client
             .delete(&resource, &id.namespace, &id.name, &options)
@@ -119,6 +134,7 @@ impl ManifestApplier {
             Err(error) if is_not_found(&error) => {}
             Err(error) => return Err(message(&error)),
         }
+
         Ok(false)
     }
 
@@ -147,12 +163,15 @@ impl ManifestApplier {
         if id.group.is_empty() {
             return self.find("v1", &id.kind).await;
         }
+
         let group = self.discover(format!("/apis/{}", id.group)).await?.clone();
+
         for version in items(&group["versions"]) {
             if let Some(resource) = self.find(text(&version["groupVersion"]), &id.kind).await? {
                 return Ok(Some(resource));
             }
         }
+
         Ok(None)
     }
 
@@ -162,6 +181,7 @@ impl ManifestApplier {
         let listed = self.discover(format!("/{root}/{api_version}")).await?;
         let mut resources = items(&listed["resources"]).iter();
         let found = resources.find(|found| found["kind"] == kind && !text(&found["name"]).contains('/'));
+
         Ok(found.map(|found| ResourceType {
             group: group.to_owned().into(),
             version: version.to_owned().into(),
@@ -180,13 +200,16 @@ impl ManifestApplier {
         {
             return Err("its apiVersion is invalid".to_owned());
         }
+
         if !self.discovered.contains_key(&path) {
             let page = match self.client.get_path(&path).await {
                 Err(error) if is_not_found(&error) => Value::Null,
                 page => page.map_err(|error| message(&error))?,
             };
+
             self.discovered.insert(path.clone(), page);
         }
+
         Ok(&self.discovered[&path])
     }
 }

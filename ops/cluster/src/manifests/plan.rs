@@ -21,6 +21,7 @@ pub(super) const CREATED: &str = "kontiki.local/created-by-manifest";
 /// The annotation with the file that has applied an object last. Only that file deletes it. Servers of earlier versions let
 /// every writer of ConfigMaps in kube-system change the records, so a record alone proves nothing.
 pub(super) const FILE: &str = "kontiki.local/manifest-file";
+
 /// The kinds that others need, in this order.
 const FIRST: [&str; 6] = [
     "Namespace",
@@ -30,8 +31,10 @@ const FIRST: [&str; 6] = [
     "ServiceAccount",
     "LimitRange",
 ];
+
 /// The kinds that would refuse other objects until their pods run.
 const LAST: [&str; 2] = ["MutatingWebhookConfiguration", "ValidatingWebhookConfiguration"];
+
 /// The kinds whose deletion destroys data or other objects.
 const WITH_DATA: [&str; 4] = [
     "Namespace",
@@ -39,6 +42,7 @@ const WITH_DATA: [&str; 4] = [
     "PersistentVolumeClaim",
     "PersistentVolume",
 ];
+
 /// With these limits, a record fits into a ConfigMap.
 const OBJECTS_MAX: usize = 2000;
 const MESSAGES_MAX: usize = 10;
@@ -114,28 +118,37 @@ pub struct ManifestStatus {
 impl ParsedManifest {
     pub(super) fn parse(file: &str) -> Result<Self, String> {
         let mut objects = apiserver::documents(file)?;
+
         if objects.is_empty() {
             return Err("it has no objects, and may be incomplete".to_owned());
         }
+
         let mut ids = BTreeSet::new();
+
         for object in &objects {
             let metadata = &object["metadata"];
+
             if [&object["apiVersion"], &object["kind"], &metadata["name"]]
                 .iter()
                 .any(|field| text(field).is_empty())
             {
                 return Err("an object lacks apiVersion, kind or metadata.name".to_owned());
             }
+
             let id = ObjectId::of(object);
+
             if !matches!(metadata["annotations"], Value::Null | Value::Object(_)) {
                 return Err(format!("{id}: metadata.annotations must have keys with values"));
             }
+
             if let Some(twice) = ids.replace(id) {
                 return Err(format!("it has {twice} twice"));
             }
         }
+
         objects.sort_by_key(|object| {
             let kind = text(&object["kind"]);
+
             (
                 FIRST
                     .iter()
@@ -144,7 +157,9 @@ impl ParsedManifest {
                 LAST.contains(&kind),
             )
         });
+
         let is_json = file.trim_start().starts_with('{') && file.ends_with('}');
+
         Ok(Self {
             objects,
             is_terminated: file.ends_with('\n') || is_json,
@@ -155,6 +170,7 @@ impl ParsedManifest {
 impl ObjectId {
     pub(super) fn of(object: &Value) -> Self {
         let namespace = text(&object["metadata"]["namespace"]);
+
         Self {
             group: text(&object["apiVersion"])
                 .split_once('/')
@@ -200,11 +216,13 @@ impl ManifestRecord {
             .get("record")
             .and_then(|text| serde_json::from_str(text).ok())
             .unwrap_or_default();
+
         let record = Self {
             file: data.get("file")?.clone(),
             version: metadata.resource_version.clone(),
             ..stored
         };
+
         (record.name() == metadata.name).then_some(record)
     }
 
@@ -213,12 +231,14 @@ impl ManifestRecord {
             .file
             .to_lowercase()
             .replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
+
         format!("manifest-{readable:.40}-{:.12}", checksum(self.file.as_bytes()))
     }
 
     pub(super) fn config_map(&self) -> Value {
         let metadata =
             json!({"name": self.name(), "resourceVersion": self.version, "labels": {LABEL: "true"}});
+
         json!({"metadata": metadata, "data": {"file": self.file, "record": json!(self).to_string()}})
     }
 
@@ -234,16 +254,20 @@ impl ManifestRecord {
         if self.is_terminated && !manifest.is_terminated {
             return Err("it no longer ends with a line break, and may be incomplete".to_owned());
         }
+
         let objects: BTreeSet<ObjectId> = manifest.objects.iter().map(ObjectId::of).collect();
         let dropped: BTreeSet<ObjectId> = &(&self.objects | &self.dropped) - &objects;
+
         if objects.len() > OBJECTS_MAX || dropped.len() > OBJECTS_MAX {
             return Err(format!(
                 "it has or drops more than {OBJECTS_MAX} objects; split it"
             ));
         }
+
         if self.listed != checksum {
             self.kept.clear();
         }
+
         self.is_terminated = manifest.is_terminated;
         self.listed = checksum.to_owned();
         self.objects = objects;
@@ -255,15 +279,18 @@ impl ManifestRecord {
     pub(super) fn report(&mut self, checksum: &str, problems: Vec<String>) {
         self.attempted = checksum.to_owned();
         self.problems = problems;
+
         self.kept = std::mem::take(&mut self.kept)
             .into_iter()
             .take(MESSAGES_MAX)
             .collect();
+
         for messages in [&mut self.problems, &mut self.remarks] {
             if messages.len() > MESSAGES_MAX {
                 let more = messages.split_off(MESSAGES_MAX - 1).len();
                 messages.push(format!("the same holds for {more} more objects"));
             }
+
             messages
                 .iter_mut()
                 .for_each(|message| *message = format!("{message:.MESSAGE_CHARS_MAX$}"));
@@ -287,15 +314,18 @@ impl ManifestRecord {
         if !self.is_terminated {
             return Some("the file does not end with a line break, and may be incomplete".to_owned());
         }
+
         if present
             .get(&self.file)
             .is_none_or(|stored| stored.listed != self.listed)
         {
             return Some("its record has changed".to_owned());
         }
+
         let unknown = present
             .values()
             .find(|record| record.agreed() != Some(&record.listed))?;
+
         Some(format!(
             "{} may have them, and is invalid, unreadable or differs between servers",
             unknown.file
@@ -304,6 +334,7 @@ impl ManifestRecord {
 
     pub(super) fn state(&self) -> ManifestStatus {
         let mut findings = Vec::new();
+
         for ServerFile { server, problem, .. } in self.copies.values().filter(|copy| !copy.problem.is_empty())
         {
             findings.push((
@@ -311,6 +342,7 @@ impl ManifestRecord {
                 "repair or remove it there",
             ));
         }
+
         let state = match self.agreed() {
             None if !findings.is_empty() => "failed",
             None if self.copies.is_empty() => "pending",
@@ -319,14 +351,17 @@ impl ManifestRecord {
                     .copies
                     .values()
                     .map(|copy| format!("{:.8} on {}", copy.checksum, copy.server));
+
                 let what = format!(
                     "it is not applied while it differs: {}",
                     copies.collect::<Vec<_>>().join(", ")
                 );
+
                 findings.push((
                     what,
                     "give these running servers the same file, or keep it on one of them only",
                 ));
+
                 "differs"
             }
             Some(checksum) if *checksum != self.attempted => "pending",
@@ -340,7 +375,9 @@ impl ManifestRecord {
                 "failed"
             }
         };
+
         let servers = self.copies.values().map(|copy| copy.server.clone()).collect();
+
         ManifestStatus {
             file: self.file.clone(),
             state,
@@ -357,22 +394,27 @@ impl ManifestRecord {
             } else {
                 String::new()
             };
+
             (
                 format!("the deletion of {first}{more} waits: {}", self.held),
                 "remove that cause, or wait",
             )
         });
+
         let remarks = self
             .remarks
             .iter()
             .map(|remark| (remark.clone(), "remove it from one of the files"));
+
         let kept = self.kept.iter().map(|id| {
             let what = format!(
                 "{id} is no longer in the file, and stays because {}",
                 reason_to_keep(id)
             );
+
             (what, "delete it yourself if it is no longer needed")
         });
+
         held.into_iter().chain(remarks).chain(kept)
     }
 
@@ -380,10 +422,12 @@ impl ManifestRecord {
         if is_namespaced {
             return self.objects.contains(id);
         }
+
         let first = ObjectId {
             namespace: String::new(),
             ..id.clone()
         };
+
         let found = self.objects.range(first..).next();
         found.is_some_and(|found| (&found.group, &found.kind, &found.name) == (&id.group, &id.kind, &id.name))
     }
@@ -434,10 +478,12 @@ mod tests {
             let [kind, namespace, name] = word.split('/').collect::<Vec<_>>()[..] else {
                 panic!("{word}")
             };
+
             format!(
                 "---\n{{apiVersion: v1, kind: {kind}, metadata: {{name: '{name}', namespace: '{namespace}'}}}}\n"
             )
         };
+
         ParsedManifest::parse(&words.split_whitespace().map(document).collect::<String>())
     }
 
@@ -445,15 +491,18 @@ mod tests {
     /// of the last version is `n`.
     fn record(file: &str, versions: &[&str], copies: &str) -> ManifestRecord {
         let mut record = ManifestRecord::of(file);
+
         versions
             .iter()
             .for_each(|words| record.list("n", &manifest(words).unwrap()).unwrap());
+
         for (number, letter) in copies.chars().enumerate() {
             let (checksum, problem) = if letter == '!' {
                 (String::new(), "denied")
             } else {
                 (letter.into(), "")
             };
+
             record.copies.insert(
                 number.to_string(),
                 ServerFile {
@@ -463,6 +512,7 @@ mod tests {
                 },
             );
         }
+
         record
     }
 
@@ -470,13 +520,16 @@ mod tests {
     fn a_manifest_has_definitions_first_and_no_doubtful_objects() {
         let sorted =
             manifest("ValidatingWebhookConfiguration//w Thing//t CustomResourceDefinition//d Namespace//n");
+
         let names: Vec<_> = sorted
             .unwrap()
             .objects
             .iter()
             .map(|object| ObjectId::of(object).name)
             .collect();
+
         assert_eq!(names, ["n", "d", "t", "w"]);
+
         for (words, part) in [
             ("", "no objects"),
             ("Pod//", "lacks"),
@@ -500,22 +553,29 @@ mod tests {
             ],
             "n",
         );
+
         let other = record("a", &["Role//d"], "n");
+
         let deleted = |is_namespaced| {
             let dropped = own
                 .dropped
                 .iter()
                 .filter(|id| !is_listed([&own, &other].into_iter(), id, is_namespaced));
+
             dropped.map(ToString::to_string).collect::<Vec<_>>()
         };
+
         assert_eq!(deleted(true), ["Role x/a", "Role c"]);
+
         assert_eq!(
             deleted(false),
             ["Role c"],
             "another namespace names the same object of the cluster"
         );
+
         let shared = other.objects.first().unwrap();
         assert_eq!(own.preceding([&other].into_iter(), shared, true), Some("a"));
+
         assert_eq!(
             ManifestRecord::of("0").preceding([&other].into_iter(), shared, true),
             None
@@ -537,17 +597,21 @@ mod tests {
                 record("a", &["Pod//a", "Pod//b"], own),
                 record("b", &["Pod//c"], other),
             ];
+
             let present: BTreeMap<_, _> = records
                 .iter()
                 .map(|record| (record.file.clone(), record.clone()))
                 .collect();
+
             records[0].is_terminated = is_terminated;
             let found = records[0].doubt(&present);
             assert_eq!(found.is_some(), doubt.is_some(), "{own} {other}: {found:?}");
+
             assert!(
                 found.unwrap_or_default().starts_with(doubt.unwrap_or_default()),
                 "{own} {other}"
             );
+
             assert_eq!(records[0].state().state, state, "{own} {other}");
         }
     }
@@ -555,6 +619,7 @@ mod tests {
     #[test]
     fn a_record_deletes_only_what_its_own_file_has_applied() {
         let id = record("a", &["Role//a"], "n").objects.pop_first().unwrap();
+
         for (annotations, expected) in [
             (json!({CREATED: "true", FILE: "a"}), true),
             (json!({CREATED: "true", FILE: "removed"}), false),

@@ -65,16 +65,20 @@ impl DiskMonitor {
     /// Measures the disk of a directory. `None` if it needs no attention.
     pub(super) async fn sample(&mut self, disk: DiskPurpose, path: PathBuf) -> Option<DiskState> {
         let watched = self.0.entry(disk).or_default();
+
         let (device, levels) = match watched.run(MEASURE_MAX, move || measure(&path)).await {
             // The directory of the volumes is created with the first one.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return None,
             Err(_) => return Some(DiskState::Unknown),
             Ok(measured) => measured,
         };
+
         let WatchedDisk { trend, state, .. } = watched;
+
         let is_filling = trend
             .extend(device, [levels.bytes.0, levels.inodes.0], Instant::now())
             .is_some();
+
         *state = shortage(levels, *state).or(is_filling.then_some(DiskState::FillingUp));
         *state
     }
@@ -92,14 +96,18 @@ impl WatchedDisk {
             (hanging, Duration::ZERO)
         } else {
             let (sender, result) = oneshot::channel();
+
             std::thread::Builder::new()
                 .name("disk".to_owned())
                 .spawn(move || drop(sender.send(measure())))?;
+
             (result, limit)
         };
+
         if let Ok(ended) = tokio::time::timeout(limit, &mut result).await {
             return ended.map_err(io::Error::other)?;
         }
+
         self.hanging = Some(result);
         Err(io::ErrorKind::TimedOut.into())
     }
@@ -108,10 +116,12 @@ impl WatchedDisk {
 fn measure(path: &Path) -> DiskMeasurement {
     let stat = nix::sys::statvfs::statvfs(path)?;
     let bytes = |blocks: u64| blocks.saturating_mul(stat.fragment_size());
+
     let levels = DiskLevels {
         bytes: (bytes(stat.blocks_available()), bytes(stat.blocks())),
         inodes: (stat.files_free(), stat.files()),
     };
+
     Ok((path.metadata()?.dev(), levels))
 }
 
@@ -124,6 +134,7 @@ fn shortage(DiskLevels { bytes, inodes }: DiskLevels, before: Option<DiskState>)
             free
         }
     };
+
     match () {
         () if lacks_bytes(counted(bytes.0, DiskState::Full), bytes.1) => Some(DiskState::Full),
         () if lacks_inodes(counted(inodes.0, DiskState::WithoutInodes), inodes.1) => {
@@ -137,6 +148,7 @@ fn shortage(DiskLevels { bytes, inodes }: DiskLevels, before: Option<DiskState>)
 fn a_disk_near_the_limit_keeps_its_state() {
     use DiskState::{Full, WithoutInodes};
     let mut state = None;
+
     for (bytes, inodes, expected) in [
         (101, 500, None),
         (99, 500, Some(Full)),
@@ -153,6 +165,7 @@ fn a_disk_near_the_limit_keeps_its_state() {
             },
             state,
         );
+
         assert_eq!(state, expected, "{bytes} {inodes}");
     }
 }
@@ -169,6 +182,7 @@ async fn a_measurement_that_hangs_fails_and_is_not_started_twice() {
             },
         ))
     };
+
     let (release, released) = std::sync::mpsc::channel::<()>();
     let hangs = move || released.recv().map_err(io::Error::other).and(of_device(1));
     let mut watched = WatchedDisk::default();
@@ -177,6 +191,7 @@ async fn a_measurement_that_hangs_fails_and_is_not_started_twice() {
     assert!(watched.run(long, move || of_device(2)).await.is_err());
     release.send(()).expect("the thread waits");
     let mut devices = Vec::new();
+
     while devices.len() < 2 {
         devices.extend(
             watched
@@ -186,5 +201,6 @@ async fn a_measurement_that_hangs_fails_and_is_not_started_twice() {
                 .map(|(device, _)| device),
         );
     }
+
     assert_eq!(devices, [1, 2]);
 }

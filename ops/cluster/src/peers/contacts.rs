@@ -31,6 +31,7 @@ impl PeerContacts {
         last.retain(|id, _| answers.iter().any(|answer| answer.member.id == *id));
         let answered = answers.iter().filter(|answer| answer.supported.is_ok());
         last.extend(answered.map(|answer| (answer.member.id, now)));
+
         let answers: Vec<LastContact> = answers
             .into_iter()
             .map(|answer| {
@@ -38,10 +39,12 @@ impl PeerContacts {
                 (answer, since)
             })
             .collect();
+
         self.last
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone_from(&answers);
+
         answers
     }
 
@@ -62,9 +65,11 @@ impl PeerContacts {
     /// Asks the other servers regularly, if there are any. Never returns.
     pub(super) async fn keep(&self, store: &Store) {
         let mut membership = store.membership();
+
         loop {
             let has_others = membership.borrow_and_update().len() > 1;
             self.ask(store).await;
+
             if has_others {
                 tokio::time::sleep(INTERVAL).await;
             } else {

@@ -74,6 +74,7 @@ impl WitnessEnrolment {
             Some(_) => "it is one for servers, and would give this host all keys of the cluster",
             None => "it is incomplete, or one for worker nodes",
         };
+
         Err(
             Failure::new(FailureCode::Usage, "the token is not one for witnesses")
                 .why(why)
@@ -85,6 +86,7 @@ impl WitnessEnrolment {
     pub(crate) async fn ask(&self, public_key: &str) -> Result<WitnessJoinResponse, Failure> {
         clock::check(self.0.server()).await?;
         let path = format!("{PATH}?{}", URL_SAFE_NO_PAD.encode(public_key));
+
         let body = self
             .0
             .ask(&Method::POST, &path, ANSWER_MAX)
@@ -97,6 +99,7 @@ impl WitnessEnrolment {
                     .fix("upgrade all servers, run `kontiki upgrade commit`, and start the witness again"),
                 _ => failure,
             })?;
+
         serde_json::from_slice(&body).step("cannot read the answer of the server")
     }
 }
@@ -107,6 +110,7 @@ impl PeerAuthorities {
     pub(crate) fn read(dir: &Path) -> Result<Self, PkiError> {
         let pki = dir.join("pki");
         let step = SigningLineages::read(&pki)?.map_or(0, |succession| succession.serial);
+
         Ok(Self {
             step,
             peers: SigningLineages::peers(&pki)?,
@@ -128,6 +132,7 @@ impl PeerAuthorities {
         let names = [PEER_NAME, WITNESS_NAME].map(str::to_owned);
         let now = jiff::Timestamp::now();
         let chain = WitnessCertificate::sign(&self.peers.signing, (witness.0, public_key), &names, now)?;
+
         Ok(WitnessGrant {
             chain: Some(chain),
             ..self.grant()
@@ -151,16 +156,20 @@ pub(super) fn page(dir: &Path, store: &Store, query: &str) -> (u16, String) {
             "the feature level of the cluster does not allow a witness\n".to_owned(),
         );
     }
+
     let Ok(authorities) = PeerAuthorities::read(dir) else {
         return (503, "cannot read the peer CA\n".to_owned());
     };
+
     let key = URL_SAFE_NO_PAD.decode(query).unwrap_or_default();
+
     match authorities.certify(join::new_id(), &String::from_utf8_lossy(&key)) {
         Ok(grant) => {
             let welcome = WitnessJoinResponse {
                 grant,
                 members: join::known_members(store),
             };
+
             (200, serde_json::to_string(&welcome).expect("texts and numbers"))
         }
         Err(_) => (400, "the query is not a public key\n".to_owned()),

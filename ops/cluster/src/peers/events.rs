@@ -42,6 +42,7 @@ impl MembershipView {
     /// The changes since an earlier state. A leader that is temporarily unknown is not a change.
     fn events_since(&self, before: &Self) -> Vec<MembershipEvent> {
         let known = |members: &[MemberInfo], id| members.iter().find(|member| member.id == id).cloned();
+
         let joined = self
             .members
             .iter()
@@ -55,19 +56,23 @@ impl MembershipView {
                 }
                 Some(_) => None,
             });
+
         let left = before
             .members
             .iter()
             .filter(|member| known(&self.members, member.id).is_none());
+
         let led = self
             .leader
             .filter(|_| self.leader != before.leader)
             .map(MembershipEvent::LeaderElected);
+
         let quorum = match (before.has_quorum, self.has_quorum) {
             (true, false) => Some(MembershipEvent::QuorumLost),
             (false, true) => Some(MembershipEvent::QuorumRestored),
             _ => None,
         };
+
         joined
             .chain(left.cloned().map(MembershipEvent::Left))
             .chain(led)
@@ -130,11 +135,13 @@ impl MembershipEvent {
 /// Logs every change. Never returns.
 pub(super) async fn log(store: Store) {
     let mut membership = store.membership();
+
     // The state at the start is not a change, except that a restarted server first has to find the quorum.
     let mut before = MembershipView {
         leader: None,
         ..MembershipView::of(&store)
     };
+
     loop {
         if before.members.len() > 1 {
             tokio::time::sleep(INTERVAL).await;
@@ -142,6 +149,7 @@ pub(super) async fn log(store: Store) {
             // A server that is alone has nothing to log. The sender lives as long as `store`.
             let _ = membership.changed().await;
         }
+
         let mut now = MembershipView::of(&store);
         now.events_since(&before).iter().for_each(MembershipEvent::log);
         now.leader = now.leader.or(before.leader);
@@ -160,10 +168,13 @@ mod tests {
             is_voter,
             is_witness: false,
         };
+
         let voters = voters.iter().map(|id| member(id, true));
+
         let members = voters
             .chain(learners.iter().map(|id| member(id, false)))
             .collect();
+
         MembershipView {
             members,
             leader: leader.map(MemberId),
@@ -174,12 +185,14 @@ mod tests {
     #[test]
     fn each_change_is_one_event() {
         let before = cluster(&[1], &[2], Some(1), true);
+
         let member = |id, is_voter| MemberInfo {
             id: MemberId(id),
             address: format!("server-{id}"),
             is_voter,
             is_witness: false,
         };
+
         for (now, events) in [
             (cluster(&[1], &[2], Some(1), true), vec![]),
             (
@@ -205,7 +218,9 @@ mod tests {
         ] {
             assert_eq!(now.events_since(&before), events, "{now:?}");
         }
+
         let lost = cluster(&[1], &[2], None, false);
+
         assert_eq!(
             before.events_since(&lost),
             [

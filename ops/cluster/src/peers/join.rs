@@ -23,6 +23,7 @@ pub(super) const PATH: &str = "/kontiki/v1/join";
 pub(super) const WITHOUT_KEYS: &str = "keys=false";
 /// The certificate that identifies the cluster to its servers.
 const PEER_AUTHORITY: &str = "pki/peer-ca.crt";
+
 /// The files that all servers share, relative to a server's data directory. They grant full control of the cluster.
 const SHARED: [&str; 7] = [
     "pki/ca.crt",
@@ -33,6 +34,7 @@ const SHARED: [&str; 7] = [
     "encryption.key",
     "join-token",
 ];
+
 /// The shared files that a cluster has from its first rotation on.
 const ROTATED: [&str; 2] = ["pki/succession.json", "pki/peer-succession.json"];
 /// The settings of the cluster. Servers older than this file do not have it.
@@ -81,6 +83,7 @@ impl JoinClient {
     /// The URL or the token is invalid.
     pub fn new(url: &str, token: &str) -> Result<Self, Failure> {
         let client = TokenClient::new(url, token)?;
+
         if client.token().is_for_witness() {
             return Err(
                 Failure::new(FailureCode::Usage, "the token is not one for servers")
@@ -88,6 +91,7 @@ impl JoinClient {
                     .fix("create one on a server: kontiki token create --role server"),
             );
         }
+
         Ok(Self { client })
     }
 
@@ -102,31 +106,39 @@ impl JoinClient {
         if dir.join("pki/ca.crt").exists() {
             return self.check_belongs(dir);
         }
+
         let bundle = fetch(&self.client, "").await?;
         clock::check(self.server()).await?;
         skew::check(JoiningRole::Server, self.server(), &bundle.version)?;
+
         let optional = [SETTINGS]
             .into_iter()
             .chain(ROTATED)
             .filter(|name| bundle.files.contains_key(*name));
+
         for name in optional.chain(SHARED) {
             let content = bundle.files.get(name).and_then(|text| STANDARD.decode(text).ok());
             let text = content.and_then(|bytes| String::from_utf8(bytes).ok());
+
             let text = text.ok_or_else(|| {
                 Failure::new(FailureCode::Other, "the answer of the server is incomplete")
                     .why(format!("{name} is missing"))
             })?;
+
             // The authority's certificate is written last. Its presence means that the other files are complete.
             if name != SHARED[0] {
                 write_private(&dir.join(name), &text)?;
             }
         }
+
         let authority = bundle
             .files
             .get(SHARED[0])
             .and_then(|text| STANDARD.decode(text).ok())
             .unwrap_or_default();
+
         write_private(&dir.join(SHARED[0]), &String::from_utf8_lossy(&authority))?;
+
         // The server may have taken a step of a rotation while it read the files.
         crate::succession::settle(dir)
     }
@@ -140,12 +152,15 @@ impl JoinClient {
     /// Waits until the server to join answers, and returns a failure if its cluster was recovered without this one.
     pub(super) async fn excluded(&self, dir: &Path) -> Option<Failure> {
         let bundle = self.fetch_again(dir).await.ok()?;
+
         let theirs = bundle
             .files
             .get(PEER_AUTHORITY)
             .and_then(|text| STANDARD.decode(text).ok())?;
+
         let ours = std::fs::read(dir.join(PEER_AUTHORITY)).ok()?;
         let id = |authority: &[u8]| cluster_id(&String::from_utf8_lossy(authority));
+
         (id(&theirs) != id(&ours)).then(|| {
             Failure::new(
                 FailureCode::Conflict,
@@ -164,14 +179,18 @@ impl JoinClient {
         let issued = IssuedCertificate::from_pem(&read(SHARED[0])?, &read(SHARED[1])?);
         let authority = issued.and_then(|issued| CertificateAuthority::from_issued(issued).ok());
         let ours = authority.is_some_and(|authority| self.client.token().is_for(&authority));
+
         // The token in the configuration may be from before a rotation.
         let token = self.client.token();
         let rotated = SigningLineages::read(&dir.join("pki")).ok().flatten();
+
         let is_earlier = rotated.is_some_and(|rotated| token.is_for_any(&rotated.cluster))
             || read("join-token").is_ok_and(|own| token.is(&String::from_utf8_lossy(&own)));
+
         if ours || is_earlier {
             return Ok(());
         }
+
         Err(Failure::new(
             FailureCode::Conflict,
             format!("{} belongs to another cluster", dir.display()),
@@ -186,12 +205,14 @@ impl JoinClient {
         let own = std::fs::read_to_string(dir.join("join-token"))
             .ok()
             .and_then(|text| JoinToken::parse(&text));
+
         if let Some(own) = own.filter(|own| own != self.client.token()) {
             match fetch(&self.client.with(own), WITHOUT_KEYS).await {
                 Err(failure) if failure.code() == FailureCode::Permission as u8 => {}
                 answer => return answer,
             }
         }
+
         fetch(&self.client, WITHOUT_KEYS).await
     }
 }
@@ -202,6 +223,7 @@ async fn fetch(client: &TokenClient, query: &str) -> Result<JoinBundle, Failure>
     } else {
         format!("{PATH}?{query}")
     };
+
     let body = client.ask(&Method::POST, &path, ANSWER_MAX).await?;
     serde_json::from_slice(&body).step("cannot read the answer of the server")
 }
@@ -213,6 +235,7 @@ pub(super) fn page(dir: &Path, store: &Store, query: &str) -> (u16, String) {
             bundle
                 .files
                 .retain(|name, _| query != WITHOUT_KEYS || name == PEER_AUTHORITY);
+
             (200, serde_json::to_string(&bundle).expect("texts and numbers"))
         }
         // The key for service account tokens is created while the server starts.
@@ -222,14 +245,17 @@ pub(super) fn page(dir: &Path, store: &Store, query: &str) -> (u16, String) {
 
 fn bundle(dir: &Path, store: &Store) -> std::io::Result<JoinBundle> {
     let mut files = BTreeMap::new();
+
     for name in SHARED {
         files.insert(name.to_owned(), STANDARD.encode(std::fs::read(dir.join(name))?));
     }
+
     for name in [SETTINGS].into_iter().chain(ROTATED) {
         if let Ok(content) = std::fs::read(dir.join(name)) {
             files.insert(name.to_owned(), STANDARD.encode(content));
         }
     }
+
     Ok(JoinBundle {
         files,
         members: known_members(store),
@@ -241,17 +267,21 @@ fn bundle(dir: &Path, store: &Store) -> std::io::Result<JoinBundle> {
 pub(super) fn known_members(store: &Store) -> Vec<KnownMember> {
     // The membership may not have the present address of this server yet.
     let own = store.own_member();
+
     let members = store
         .members()
         .into_iter()
         .map(|member| own.clone().filter(|own| own.id == member.id).unwrap_or(member));
+
     let members = members.filter(|member| member.is_voter && !member.address.is_empty());
+
     let mut members: Vec<KnownMember> = members
         .map(|member| KnownMember {
             id: member.id.0,
             address: member.address,
         })
         .collect();
+
     if members.is_empty() {
         // The membership of a server that was alone so far does not contain its address.
         members.extend(store.own_member().map(|member| KnownMember {
@@ -259,6 +289,7 @@ pub(super) fn known_members(store: &Store) -> Vec<KnownMember> {
             address: member.address,
         }));
     }
+
     members
 }
 

@@ -84,6 +84,7 @@ impl PeerLinks {
     pub fn sample(&self, others: &[MemberInfo]) {
         self.losses()
             .retain(|address, _| others.iter().any(|other| other.address == *address));
+
         for other in others {
             self.loss_percent(&other.address);
         }
@@ -95,10 +96,12 @@ impl PeerLinks {
         let mut link = PeerLink::default();
         let mut times = Vec::<Duration>::new();
         let is_counted = self.loss_percent(&member.address).is_some();
+
         while times.len() < PROBES_MAX {
             let sent = Instant::now();
             let sent_ms = Timestamp::now().as_millisecond();
             let late = |_| Err(format!("no answer within {PROBING_MAX:?}"));
+
             let reply = match timeout_at(deadline, self.call(member, true))
                 .await
                 .unwrap_or_else(late)
@@ -109,31 +112,39 @@ impl PeerLinks {
                     break;
                 }
             };
+
             let took = sent.elapsed();
+
             if times.iter().all(|other| took < *other) {
                 let milliseconds = u32::try_from(took.as_millis()).unwrap_or(u32::MAX);
                 let arrived = i64::try_from(reply.time_ms).ok().filter(|time| *time > 0);
                 link.skew_ms = arrived.map(|arrived| arrived - sent_ms - i64::from(milliseconds / 2));
                 link.round_trip_ms = Some(milliseconds.into());
             }
+
             times.push(took);
+
             if is_counted && times.len() >= PROBES_MIN && times.iter().any(|took| *took < NEAR) {
                 break;
             }
         }
+
         if link.error.is_none() {
             link.loss_percent = self
                 .loss_percent(&member.address)
                 .or_else(|| delayed_percent(&times));
+
             // A busy host delays all probes, but not evenly. A proxy on the way does, and the kernel sees only the way to it.
             let of_kernel = self
                 .losses()
                 .get(&member.address)
                 .and_then(|losses| losses.round_trip_ms);
+
             if let Some(of_kernel) = of_kernel.filter(|_| !are_even(&times)) {
                 link.round_trip_ms = link.round_trip_ms.map(|time| time.min(of_kernel));
             }
         }
+
         PeerLink {
             to: member.id.to_string(),
             ..link
@@ -144,11 +155,13 @@ impl PeerLinks {
     pub async fn summary<T: DeserializeOwned>(&self, member: &MemberInfo) -> Result<T, SummaryError> {
         let asking = async {
             timeout(PROBING_MAX, self.call(member, true)).await.ok()?.ok()?;
+
             timeout(SUMMARY_WAIT_MAX, self.call(member, false))
                 .await
                 .ok()?
                 .ok()
         };
+
         match asking.await {
             None => Err(SummaryError::Silent),
             Some(reply) if reply.time_ms == 0 => Err(SummaryError::EarlierVersion),
@@ -168,13 +181,17 @@ impl PeerLinks {
             message: message.into(),
             ..SummaryRequest::default()
         };
+
         let late = |_| format!("no answer within {SUMMARY_WAIT_MAX:?}");
+
         let reply = timeout(SUMMARY_WAIT_MAX, self.send(witness, request))
             .await
             .map_err(late)??;
+
         if reply.summary.is_empty() {
             return Err(SummaryError::NotRunning.to_string());
         }
+
         serde_json::from_slice(&reply.summary).map_err(|error| error.to_string())
     }
 
@@ -196,10 +213,12 @@ impl PeerLinks {
             from: self.member.0,
             to: member.id.0,
         };
+
         let request = PeerRequest::Summary(SummaryRequest {
             envelope: Some(envelope),
             ..request
         });
+
         let reply = match self
             .transport
             .call(member.id, &member.address, request.clone())
@@ -208,6 +227,7 @@ impl PeerLinks {
             Err(_) => self.transport.call(member.id, &member.address, request).await,
             reply => reply,
         };
+
         match reply.map_err(|error| error.reason)? {
             PeerReply::Summary(reply) => Ok(reply),
             _ => Err("the reply is of another type than the request".to_owned()),
@@ -217,6 +237,7 @@ impl PeerLinks {
     /// `None` if the kernel does not tell.
     fn loss_percent(&self, address: &str) -> Option<u64> {
         let to = address.parse().ok()?;
+
         self.losses()
             .entry(address.to_owned())
             .or_default()
@@ -234,21 +255,25 @@ fn are_even(times: &[Duration]) -> bool {
     let Some(shortest) = times.iter().min() else {
         return false;
     };
+
     let even = times
         .iter()
         .filter(|took| **took <= *shortest + *shortest / 20)
         .count();
+
     even >= 5 && 2 * even > times.len()
 }
 
 /// Estimates the loss from the probes that took as long as a retransmission. The first one may have opened the connection.
 fn delayed_percent(times: &[Duration]) -> Option<u64> {
     let shortest = *times.iter().min()?;
+
     let delayed = times
         .iter()
         .skip(1)
         .filter(|took| **took >= shortest + RETRANSMISSION_MIN)
         .count();
+
     Some(if delayed < PROBES_MIN {
         0
     } else {

@@ -103,16 +103,20 @@ impl MemberList {
                 .rsplit_once(':')
                 .map(|(host, _)| host.trim_matches(['[', ']']).to_owned())
         };
+
         let is_exact = |member: &&ListedMember| member.id == name || member.address == name;
+
         if let Some(exact) = self.members.iter().find(is_exact) {
             return vec![exact];
         }
+
         let is_called = |member: &&ListedMember| {
             [member.name.clone(), host(&member.address)]
                 .iter()
                 .flatten()
                 .any(|own| own == name)
         };
+
         self.members.iter().filter(is_called).collect()
     }
 
@@ -122,8 +126,10 @@ impl MemberList {
     /// Several servers run on the host.
     pub fn find_one(&self, name: &str) -> Result<Option<&ListedMember>, Failure> {
         let found = self.find(name);
+
         if found.len() > 1 {
             let ids: Vec<&str> = found.iter().map(|member| &*member.id).collect();
+
             return Err(Failure::new(
                 FailureCode::Conflict,
                 format!("{} servers run on {name}", found.len()),
@@ -131,6 +137,7 @@ impl MemberList {
             .why(format!("their ids are {}", ids.join(", ")))
             .fix("give the id of the server; `kontiki member list` shows which one is reachable"));
         }
+
         Ok(found.first().copied())
     }
 
@@ -143,6 +150,7 @@ impl MemberList {
     /// Names a leader only if it can lead. A server remembers the last leader until another one is elected.
     fn without_former_leader(mut self) -> Self {
         let has_quorum = self.may_fail().is_some();
+
         for member in self
             .members
             .iter_mut()
@@ -152,6 +160,7 @@ impl MemberList {
                 member.role = MemberRole::Voter;
             }
         }
+
         self
     }
 
@@ -161,6 +170,7 @@ impl MemberList {
             .members
             .iter()
             .filter(|member| member.role != MemberRole::Learner && member.reachable != Some(false));
+
         answering.count().checked_sub(self.voters() / 2 + 1)
     }
 
@@ -193,12 +203,15 @@ pub(super) async fn page(store: &Store, contacts: &PeerContacts) -> (u16, String
 pub fn membership(store: &Store, asked: Vec<LastContact>) -> MemberList {
     let leader = store.leader();
     let own = store.own_member().map(|member| member.id);
+
     let most = asked
         .iter()
         .filter_map(|(answer, _)| answer.last_index)
         .max()
         .unwrap_or_default();
+
     let mut names = names(store);
+
     let listed = |(answer, since): LastContact| ListedMember {
         name: names.remove(&answer.member.id.to_string()),
         role: match answer.member.is_voter {
@@ -219,6 +232,7 @@ pub fn membership(store: &Store, asked: Vec<LastContact>) -> MemberList {
         version: answer.version,
         skew_ms: answer.skew_ms,
     };
+
     MemberList {
         members: asked.into_iter().map(listed).collect(),
     }
@@ -239,8 +253,10 @@ pub fn own_handle(store: &Store) -> Option<String> {
             None,
         )
     };
+
     let all = membership(store, store.members().into_iter().map(silent).collect());
     let id = store.own_member()?.id.to_string();
+
     Some(
         all.members
             .iter()
@@ -254,10 +270,13 @@ pub fn own_handle(store: &Store) -> Option<String> {
 pub(crate) fn names(store: &Store) -> BTreeMap<String, String> {
     let view = store.view();
     let stored = view.find("configmaps", "kube-system", SERVERS);
+
     let stored: Value = stored
         .and_then(|entry| serde_json::from_slice(&entry.object.bytes.read()).ok())
         .unwrap_or_default();
+
     let entries = stored["data"].as_object().into_iter().flatten();
+
     entries
         .filter_map(|(id, entry)| Some((id.clone(), name_in(entry.as_str()?)?)))
         .collect()
@@ -287,18 +306,21 @@ fn behind(last: u64, most: u64, leads: bool) -> u64 {
 pub(super) async fn transfer(store: &Store) -> (u16, String) {
     let leads = store.term().is_some();
     let mut leadership = store.leadership();
+
     // `hand_over` waits only as long as a server that shuts down can.
     let late = async {
         tokio::time::timeout(TRANSFER_MAX, leadership.wait_for(Option::is_none))
             .await
             .is_ok()
     };
+
     if leads && !store.hand_over().await && !late.await {
         return (
             409,
             "no other voting server took over; see `kontiki member list`\n".to_owned(),
         );
     }
+
     (200, leads.to_string())
 }
 
@@ -316,15 +338,18 @@ impl MembersClient {
                 TextFileError::Unreadable { source, .. } => Some(source.kind()),
                 TextFileError::NotText { .. } => None,
             };
+
             let code = match kind {
                 Some(std::io::ErrorKind::PermissionDenied) => FailureCode::Permission,
                 Some(std::io::ErrorKind::NotFound) => FailureCode::NotFound,
                 _ => FailureCode::Other,
             };
+
             Failure::new(code, "cannot read the join token")
                 .why(with_causes(&error))
                 .fix("run this command as root on a server, or select a cluster with --kubeconfig FILE, --name LOCAL or --token-file FILE")
         })?;
+
         Ok(Self(AdminClient::Token(TokenClient::new(url, &token)?)))
     }
 
@@ -366,6 +391,7 @@ impl MembersClient {
             }
             body => body?,
         };
+
         serde_json::from_slice(&body)
             .map(MemberList::without_former_leader)
             .step("cannot read the answer of the server")
@@ -380,6 +406,7 @@ impl MembersClient {
         let AdminClient::Token(client) = &self.0 else {
             return Ok(None);
         };
+
         match client.get_once(STATUS_PATH, ANSWER_MAX).await? {
             Some(body) => serde_json::from_slice(&body).step("cannot read the answer of the server"),
             // Every version answers this page, so it tells a wrong token from an earlier version.
@@ -393,21 +420,27 @@ impl MembersClient {
     /// The server does not answer; or it reaches no majority, which is a failure with `code`.
     pub async fn with_quorum(&self, code: FailureCode) -> Result<MemberList, Failure> {
         let deadline = tokio::time::Instant::now() + QUORUM_WAIT_MAX;
+
         loop {
             let membership = self.list().await?;
+
             if membership.may_fail().is_some() {
                 return Ok(membership);
             }
+
             if tokio::time::Instant::now() >= deadline {
                 let silent = membership
                     .members
                     .iter()
                     .filter(|member| member.reachable == Some(false));
+
                 let silent: Vec<String> = silent.map(ListedMember::label).collect();
+
                 return Err(Failure::new(code, "the cluster has no quorum, and this command needs one")
                     .why(format!("the contacted server does not reach {}", silent.join(", ")))
                     .fix("start or connect them, or ask one of them with --server; only if their data is lost: kontiki recover"));
             }
+
             tokio::time::sleep(POLL_PAUSE).await;
         }
     }
@@ -436,24 +469,29 @@ impl MembersClient {
     /// It is not a voter within that time.
     pub async fn joined(&self, name: &str, within: Duration) -> Result<ListedMember, Failure> {
         let deadline = tokio::time::Instant::now() + within;
+
         loop {
             let membership = self.list().await?;
             let found = membership.find_one(name)?;
+
             if let Some(voter) = found.filter(|member| member.role != MemberRole::Learner) {
                 return Ok(voter.clone());
             }
+
             if tokio::time::Instant::now() >= deadline {
                 let state = if found.is_some() {
                     "caught up with the log"
                 } else {
                     "joined the cluster"
                 };
+
                 return Err(Failure::new(
                     FailureCode::TimedOut,
                     format!("{name} has not {state} within {within:?}"),
                 )
                 .fix("start it with: kontiki server --join URL --token-file FILE; a witness with `kontiki witness`"));
             }
+
             tokio::time::sleep(POLL_PAUSE).await;
         }
     }
@@ -481,6 +519,7 @@ mod tests {
             version: None,
             skew_ms: None,
         };
+
         let membership = MemberList {
             members: vec![
                 listed("1", "10.0.0.11:6444", MemberRole::Leader),
@@ -490,6 +529,7 @@ mod tests {
                 listed("24", "127.0.0.1:7444", MemberRole::Voter),
             ],
         };
+
         for (name, ids) in [
             ("1", vec!["1"]),
             ("10.0.0.11:6444", vec!["1"]),
@@ -508,16 +548,21 @@ mod tests {
                 .into_iter()
                 .map(|member| &*member.id)
                 .collect();
+
             assert_eq!(found, ids, "{name}");
         }
+
         let ambiguous = membership
             .find_one("127.0.0.1")
             .expect_err("two servers run there");
+
         assert!(
             ambiguous.to_string().contains("their ids are 22, 24"),
             "{ambiguous}"
         );
+
         assert_eq!(membership.voters(), 4);
+
         assert_eq!(
             [1, 2].map(|index| membership.handle(&membership.members[index])),
             ["n18", "20"]
@@ -532,14 +577,17 @@ mod tests {
             ([true, false, false], false),
         ] {
             let member = |(role, reachable)| json_tree::json!({"id": "", "address": "", "role": role, "reachable": reachable});
+
             let members: Value = ["leader", "voter", "voter"]
                 .into_iter()
                 .zip(reachable)
                 .map(member)
                 .collect();
+
             let membership = MemberList {
                 members: json_tree::from_value(members).expect("valid"),
             };
+
             assert_eq!(
                 membership.without_former_leader().members[0].role == MemberRole::Leader,
                 leads,

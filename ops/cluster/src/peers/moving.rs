@@ -16,14 +16,17 @@ const ASKING_MAX: Duration = Duration::from_secs(5);
 /// Tells the other servers the address of this one whenever the membership has another. Never returns.
 pub(super) async fn keep_listed(store: &Store, join: Option<&JoinClient>, dir: &Path) {
     let own = store.own_member().expect("the store has peers");
+
     let other_address = |members: &Vec<MemberInfo>| {
         members
             .iter()
             .find(|member| member.id == own.id && member.address != own.address)
             .map(|member| member.address.clone())
     };
+
     let mut membership = store.membership();
     let mut logged = AnnounceOutcome::Listed;
+
     loop {
         // The sender lives as long as `store`.
         let Ok(Some(listed)) = membership
@@ -33,22 +36,27 @@ pub(super) async fn keep_listed(store: &Store, join: Option<&JoinClient>, dir: &
         else {
             return std::future::pending().await;
         };
+
         let mut announced = store.announce(Vec::new()).await;
+
         // The others may have moved too.
         if let (AnnounceOutcome::Unanswered, Some(join)) = (&announced, join)
             && let Ok(Ok(elsewhere)) = tokio::time::timeout(ASKING_MAX, join.members(dir)).await
         {
             announced = store.announce(elsewhere).await;
         }
+
         if announced != logged {
             log(&announced, &listed, &own.address);
         }
+
         tokio::time::sleep(if matches!(announced, AnnounceOutcome::Refused(_)) {
             REFUSED_PAUSE
         } else {
             RETRY_PAUSE
         })
         .await;
+
         logged = announced;
     }
 }

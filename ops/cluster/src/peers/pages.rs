@@ -53,31 +53,40 @@ pub(super) fn pages(
         status,
         refusal_logged: Mutex::default(),
     });
+
     Arc::new(move |parts, peer| {
         let page = AdminPage::of(&parts.method, parts.uri.path())?;
+
         let shown = match authn::bearer(&parts.headers) {
             Ok(BearerCredential::Token(token)) => token,
             Ok(BearerCredential::None) | Err(_) => String::new(),
         };
+
         let is_authorized = parts.extensions.get::<AuthorizedRequest>().is_some();
+
         let is_ours = match page {
             AdminPage::Join | AdminPage::Witness => !is_authorized,
             // The API server has this page for its users.
             AdminPage::Status => !is_authorized && JoinToken::parse(&shown).is_some(),
             _ => is_authorized || JoinToken::parse(&shown).is_some(),
         };
+
         if !is_ours {
             return None;
         }
+
         let pages = pages.clone();
         let query = parts.uri.query().unwrap_or_default().to_owned();
+
         let answer = async move {
             let ((status, text), user) = match is_authorized {
                 true => (pages.content(page, &query).await, None),
                 false => pages.answer(page, (&shown, peer), &query).await,
             };
+
             OwnPageResponse { status, text, user }
         };
+
         Some(answer.boxed())
     })
 }
@@ -105,6 +114,7 @@ impl AdminPages {
         query: &str,
     ) -> PageResponse {
         let from = peer.map(tracing::field::display);
+
         // A host with the join token would have all keys, so that token does not add a witness.
         if !self.token.is(shown) || page == AdminPage::Witness {
             let opened = |token: &JoinToken| {
@@ -114,21 +124,26 @@ impl AdminPages {
                     AdminPage::Join
                 }
             };
+
             return match JoinToken::parse(shown).filter(|token| page == opened(token)) {
                 Some(token) => self.invited(token, (page, query), peer).await,
                 None => self.unknown(peer),
             };
         }
+
         let answer = self.content(page, query).await;
+
         if page == AdminPage::Join && answer.0 == 200 && query != join::WITHOUT_KEYS {
             // A member of an earlier version also asks for them when it has lost its leader.
             tracing::info!(from, token = %JOIN_USER, "sent the keys of the cluster to a client with the join token");
         }
+
         (answer, Some(UserInfo::authenticated(JOIN_USER, &[])))
     }
 
     async fn content(&self, page: AdminPage, query: &str) -> (u16, String) {
         let store = &self.backups.store;
+
         match page {
             AdminPage::Backups => requests::backups(query, self.backups.clone(), self.dir.clone()).await,
             AdminPage::Keys => requests::keys(query, self.keys.clone()).await,
@@ -145,6 +160,7 @@ impl AdminPages {
             AdminPage::CommitUpgrade => upgrade::commit(store).await,
             AdminPage::TokenDraft => {
                 let join = std::fs::read_to_string(self.dir.join(server_token::FILE)).unwrap_or_default();
+
                 match JoinToken::parse(&join) {
                     Some(join) => (
                         200,
@@ -172,13 +188,16 @@ impl AdminPages {
             (503, _) => return ((503, "not ready yet\n".to_owned()), None),
             refusal => return (refusal, None),
         };
+
         let (user, noun, sent) = match page {
             AdminPage::Witness => (WITNESS_USER, "witness", "a peer certificate"),
             _ => (INVITED_USER, "server", "the keys of the cluster"),
         };
+
         let from = peer.map(tracing::field::display);
         let user = format!("{user}{}", token.id());
         let claimant = (page == AdminPage::Witness).then(|| enrolment::claimant(query));
+
         let answer = match self.token.redeem(token, claimant, &self.dir).await {
             Ok(InvitationUse::Counted { used, uses }) => {
                 tracing::info!(from, token = %user, used, uses, "sent {sent} to a {noun} that joins");
@@ -191,18 +210,22 @@ impl AdminPages {
             Ok(InvitationUse::Unknown) => return self.unknown(peer),
             Err(why) => return ((503, format!("cannot check the token: {why}\n")), None),
         };
+
         (answer, Some(UserInfo::authenticated(&user, &[])))
     }
 
     fn unknown(&self, peer: Option<IpAddr>) -> PageResponse {
         let mut logged = self.refusal_logged.lock().unwrap_or_else(PoisonError::into_inner);
+
         if logged.is_none_or(|at| at.elapsed() >= REFUSAL_LOGGED_EVERY) {
             *logged = Some(Instant::now());
+
             tracing::warn!(
                 from = peer.map(tracing::field::display),
                 "refused a request with an unknown join token"
             );
         }
+
         (refusal(), None)
     }
 }
@@ -231,6 +254,7 @@ impl AdminPage {
         let member = path
             .strip_prefix(members::PATH)
             .map(|rest| rest.strip_prefix('/'));
+
         match (method, path, member) {
             (&Method::POST, requests::BACKUPS, _) => Some(Self::Backups),
             (&Method::POST, requests::KEYS, _) => Some(Self::Keys),

@@ -22,6 +22,7 @@ pub(super) async fn backups(query: &str, backups: BackupRunner, dir: PathBuf) ->
     let request = decode::<BackupRequest>(query);
     let answering = move || request?.answer(&backups, &dir, || Ok(KeyFile::read(&dir)?.keyring));
     let answered = tokio::task::spawn_blocking(answering).await;
+
     (
         200,
         json_tree::json!(
@@ -36,11 +37,14 @@ pub(super) async fn backups(query: &str, backups: BackupRunner, dir: PathBuf) ->
 pub(super) async fn keys(query: &str, keys: mpsc::Sender<rotation::PendingKeyRequest>) -> (u16, String) {
     let answering = async {
         let (sender, answer) = oneshot::channel();
+
         keys.send((decode(query)?, sender))
             .await
             .step("the server is stopping")?;
+
         answer.await.step("the request was interrupted")?
     };
+
     (200, json_tree::json!(answering.await).to_string())
 }
 
@@ -49,6 +53,7 @@ fn decode<T: DeserializeOwned>(query: &str) -> Result<T, Failure> {
         .decode(query)
         .ok()
         .and_then(|json| serde_json::from_slice(&json).ok());
+
     request.ok_or_else(|| {
         Failure::new(FailureCode::Skew, "the server does not understand the request")
             .fix("use the kontiki program of the server")

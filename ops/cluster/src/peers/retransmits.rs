@@ -59,29 +59,37 @@ impl PacketLoss {
         if let Some(last) = &self.last {
             let (sent, lost) = present.iter().fold((0, 0), |sum, (cookie, (sent, lost))| {
                 let before = last.get(cookie).copied().unwrap_or_default();
+
                 (
                     sum.0 + sent.saturating_sub(before.0),
                     sum.1 + lost.saturating_sub(before.1),
                 )
             });
+
             self.samples.push_back((now, sent, lost));
         }
+
         self.last = Some(present);
+
         self.samples
             .retain(|(time, ..)| now.duration_since(*time) < WINDOW);
+
         let (sent, lost) = self
             .samples
             .iter()
             .fold((0, 0), |sum, (_, sent, lost)| (sum.0 + sent, sum.1 + lost));
+
         let mut times = self
             .samples
             .iter()
             .filter(|(.., lost)| *lost > 0)
             .map(|(time, ..)| *time);
+
         let spread = times
             .next()
             .zip(times.next_back())
             .map_or(Duration::ZERO, |(first, last)| last - first);
+
         if lost < LOST_MIN || spread < SPREAD_MIN {
             0
         } else {
@@ -100,15 +108,19 @@ fn connections(to: SocketAddr) -> io::Result<(SegmentCounts, Option<u64>)> {
         SockFlag::SOCK_CLOEXEC,
         SockProtocol::NetlinkSockDiag,
     )?;
+
     send(kernel.as_raw_fd(), &request(to), MsgFlags::empty())?;
     let mut found = SegmentCounts::new();
     let mut buffer = vec![0; 32 << 10];
     let mut times = Vec::new();
+
     loop {
         let length = recv(kernel.as_raw_fd(), &mut buffer, MsgFlags::MSG_DONTWAIT)?;
         let mut rest = &buffer[..length];
+
         while !rest.is_empty() {
             let (kind, body, length) = message(rest).ok_or(io::ErrorKind::InvalidData)?;
+
             match kind {
                 SOCK_DIAG_BY_FAMILY => {
                     if let Some((cookie, [sent, lost, round_trip_us])) = counters(body, to.ip()) {
@@ -119,6 +131,7 @@ fn connections(to: SocketAddr) -> io::Result<(SegmentCounts, Option<u64>)> {
                 MESSAGE_DONE if number(body, 0) == Some(0) => return Ok((found, times.into_iter().min())),
                 _ => return Err(io::ErrorKind::Unsupported.into()),
             }
+
             rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
         }
     }
@@ -128,11 +141,13 @@ fn connections(to: SocketAddr) -> io::Result<(SegmentCounts, Option<u64>)> {
 fn request(to: SocketAddr) -> [u8; 72] {
     const TCP: u8 = 6;
     const ESTABLISHED: u32 = 1 << 1;
+
     let family = if to.is_ipv4() {
         AddressFamily::Inet
     } else {
         AddressFamily::Inet6
     };
+
     let mut request = [0; 72];
     request[..4].copy_from_slice(&72_u32.to_ne_bytes());
     request[4..6].copy_from_slice(&SOCK_DIAG_BY_FAMILY.to_ne_bytes());
@@ -146,6 +161,7 @@ fn request(to: SocketAddr) -> [u8; 72] {
 /// The type, the body and the length of the first message.
 fn message(bytes: &[u8]) -> Option<(u16, &[u8], usize)> {
     let length = usize::try_from(number(bytes, 0)?).ok()?;
+
     Some((
         u16::from_ne_bytes(array(bytes, 4)?),
         bytes.get(MESSAGE_HEADER_BYTES..length)?,
@@ -158,18 +174,23 @@ fn counters(socket: &[u8], to: IpAddr) -> Option<([u8; 8], [u64; 3])> {
         IpAddr::V4(_) => IpAddr::from(array::<4>(socket, DESTINATION)?),
         IpAddr::V6(_) => IpAddr::from(array::<16>(socket, DESTINATION)?),
     };
+
     let mut attributes = socket.get(SOCKET_BYTES..).filter(|_| destination == to)?;
+
     loop {
         let length = usize::from(u16::from_ne_bytes(array(attributes, 0)?));
         let info = attributes.get(4..length)?;
+
         if u16::from_ne_bytes(array(attributes, 2)?) == INET_DIAG_INFO {
             // A segment that has arrived twice was not lost.
             let lost = number(info, TOTAL_RETRANS)?.saturating_sub(number(info, DSACK_DUPS).unwrap_or(0));
+
             return Some((
                 array(socket, COOKIE)?,
                 [number(info, DATA_SEGS_OUT)?, lost, number(info, RTT_US)?],
             ));
         }
+
         attributes = attributes.get(length.next_multiple_of(4)..)?;
     }
 }
@@ -192,6 +213,7 @@ mod tests {
     fn only_recent_and_repeated_losses_count() {
         let mut losses = PacketLoss::default();
         let began = Instant::now();
+
         // The second of the sample, the connection, its sent and lost segments, and the resulting percentage.
         for (second, cookie, sent, lost, percent) in [
             (0, 1, 500, 400, 0),
@@ -203,6 +225,7 @@ mod tests {
             (65, 2, 400, 12, 0),
         ] {
             let now = began + Duration::from_secs(second);
+
             assert_eq!(
                 losses.add([([cookie; 8], (sent, lost))].into(), now),
                 percent,
@@ -214,11 +237,14 @@ mod tests {
     #[test]
     fn the_kernel_counts_the_segments_to_one_address() {
         let listeners = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").expect("a free port"));
+
         let [used, other] = listeners
             .each_ref()
             .map(|listener| listener.local_addr().expect("bound"));
+
         let mut stream = std::net::TcpStream::connect(used).expect("it listens");
         stream.write_all(b"x").expect("connected");
+
         match connections(used) {
             Ok((found, time)) => {
                 assert!(matches!(found.into_values().collect::<Vec<_>>()[..], [(1.., 0)]));
@@ -232,6 +258,7 @@ mod tests {
                 );
             }
         }
+
         assert_eq!(
             connections(other).expect("as before"),
             (SegmentCounts::new(), None)

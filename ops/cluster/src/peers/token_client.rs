@@ -40,11 +40,13 @@ impl TokenClient {
     /// The URL or the token is invalid.
     pub(super) fn new(url: &str, token: &str) -> Result<Self, Failure> {
         let server = server_of(url)?;
+
         let token = JoinToken::parse(token).ok_or_else(|| {
             Failure::new(FailureCode::Usage, "the token is not complete")
                 .why("a token has the form KT1.HEX.HEX")
                 .fix("copy the file join-token from a server's data directory")
         })?;
+
         Ok(Self { server, token })
     }
 
@@ -72,9 +74,11 @@ impl TokenClient {
     pub(super) async fn ask(&self, method: &Method, path: &str, within: Duration) -> Result<Bytes, Failure> {
         let deadline = tokio::time::Instant::now() + within;
         let mut told = String::new();
+
         loop {
             let attempt = tokio::time::timeout(ATTEMPT_MAX.min(within), self.attempt(method, path)).await;
             let has_answered = matches!(attempt, Ok(Ok(_)));
+
             let why = match attempt {
                 Ok(Ok((StatusCode::OK, body))) => return Ok(body),
                 Ok(Ok((StatusCode::UNAUTHORIZED, _))) => {
@@ -106,6 +110,7 @@ impl TokenClient {
                     if error.certificate_problem().is_some() {
                         clock::check(&self.server).await?;
                     }
+
                     match &error {
                         AttemptError::Connect(error) => connect_error(error),
                         error => error.to_string(),
@@ -113,18 +118,22 @@ impl TokenClient {
                 }
                 Err(_) => format!("no answer in {:?}", ATTEMPT_MAX.min(within)),
             };
+
             if tokio::time::Instant::now() >= deadline {
                 let what = if has_answered {
                     "cannot carry out the request"
                 } else {
                     "does not answer"
                 };
+
                 return Err(Failure::new(FailureCode::TimedOut, format!("{} {what}", self.server)).why(why));
             }
+
             if why != told {
                 tracing::info!(server = self.server, reason = why, timeout = ?within, "waiting for an answer");
                 told = why;
             }
+
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
@@ -149,7 +158,9 @@ impl TokenClient {
             FailureCode::Unavailable,
             format!("{} does not answer", self.server),
         );
+
         let fix = "see its log, or ask another server with --server";
+
         match tokio::time::timeout(within, self.attempt(&Method::GET, path)).await {
             Ok(Ok((StatusCode::OK, body))) => Ok(Some(body)),
             Ok(Ok((StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN, _))) => Ok(None),
@@ -165,22 +176,28 @@ impl TokenClient {
 
     async fn attempt(&self, method: &Method, path: &str) -> Result<(StatusCode, Bytes), AttemptError> {
         let tcp = dialer::connect(&self.server).await?;
+
         let host = self
             .server
             .rsplit_once(':')
             .map_or(&*self.server, |(host, _)| host);
+
         let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned())?;
+
         let tls = TlsConnector::from(Arc::new(self.token.client()?))
             .connect(name, tcp)
             .await?;
+
         let (mut sender, connection) = http1::handshake(TokioIo::new(tls)).await?;
         tokio::spawn(connection);
+
         let request = Request::builder()
             .method(method)
             .uri(path)
             .header(header::HOST, &self.server)
             .header(header::AUTHORIZATION, format!("Bearer {}", self.token))
             .body(Empty::<Bytes>::new())?;
+
         let answer = sender.send_request(request).await?;
         let status = answer.status();
         let body = Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect().await;
@@ -198,6 +215,7 @@ fn refusal(server: &str, status: StatusCode, body: &[u8]) -> Failure {
         .why(format!("{status}: {}", String::from_utf8_lossy(body).trim()))
         .fix("see `kontiki status`");
     }
+
     Failure::new(FailureCode::Permission, format!("{server} refuses the request: {status}"))
         .fix("check that the join token is that of this cluster, and that the server is not older than this binary")
 }
@@ -210,6 +228,7 @@ pub fn server_of(url: &str) -> Result<String, Failure> {
     let rest = url
         .strip_prefix("https://")
         .map(|rest| rest.trim_end_matches('/'));
+
     let server = rest
         .filter(|rest| !rest.is_empty() && !rest.contains('/'))
         .ok_or_else(|| {
@@ -219,6 +238,7 @@ pub fn server_of(url: &str) -> Result<String, Failure> {
             )
             .fix("use the form https://HOST:6443")
         })?;
+
     Ok(if has_port(server) {
         server.to_owned()
     } else {
@@ -248,6 +268,7 @@ impl AttemptError {
     /// Why the certificate of the server was refused, if it was.
     fn certificate_problem(&self) -> Option<&CertificateError> {
         let Self::Connect(error) = self else { return None };
+
         match error.get_ref()?.downcast_ref()? {
             rustls::Error::InvalidCertificate(problem) => Some(problem),
             _ => None,
@@ -276,11 +297,13 @@ mod tests {
     #[test]
     fn an_address_has_a_port_or_gets_one() {
         let token = format!("KT1.{}.{}", "ab".repeat(32), "cd".repeat(16));
+
         let server = |url: &str| {
             TokenClient::new(url, &token)
                 .map(|client| client.server)
                 .map_err(|error| error.to_string())
         };
+
         for (url, expected) in [
             ("https://10.0.0.11:7443", "10.0.0.11:7443"),
             ("https://10.0.0.11", "10.0.0.11:6443"),
@@ -290,6 +313,7 @@ mod tests {
         ] {
             assert_eq!(server(url), Ok(expected.to_owned()));
         }
+
         for wrong in [
             "http://10.0.0.11",
             "10.0.0.11:6443",
@@ -298,6 +322,7 @@ mod tests {
         ] {
             assert!(server(wrong).is_err(), "{wrong}");
         }
+
         assert!(TokenClient::new("https://host", "KT1.ab.cd").is_err());
     }
 }

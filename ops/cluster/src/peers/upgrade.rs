@@ -51,6 +51,7 @@ impl FeatureLevels {
         } else {
             format!("`kontiki upgrade commit` raises it to {}", self.available)
         };
+
         let widest = |column: fn(&ServerLevel) -> &str, head: &str| {
             self.servers
                 .iter()
@@ -59,13 +60,16 @@ impl FeatureLevels {
                 .max()
                 .unwrap_or_default()
         };
+
         let first = widest(|server| &server.id, "ID");
         let second = widest(|server| &server.address, "ADDRESS");
         let mut lines = vec![format!("feature level {}: {state}", self.used), String::new()];
+
         lines.push(format!(
             "{:<first$}   {:<second$}   SUPPORTS    NAME",
             "ID", "ADDRESS"
         ));
+
         for ServerLevel {
             id,
             name,
@@ -75,10 +79,12 @@ impl FeatureLevels {
         {
             let supported = supported.map_or("no answer".to_owned(), |level| level.to_string());
             let name = name.as_deref().unwrap_or("-");
+
             lines.push(format!(
                 "{id:<first$}   {address:<second$}   {supported:<9}   {name}"
             ));
         }
+
         lines.join("\n")
     }
 }
@@ -93,12 +99,15 @@ pub(super) async fn page(store: &Store) -> (u16, String) {
         address: member.address,
         supported: supported.ok(),
     };
+
     let servers = store.member_levels().await.into_iter().map(server).collect();
+
     let levels = FeatureLevels {
         used: store.feature_level(),
         available: FEATURE_LEVEL_MAX,
         servers,
     };
+
     (200, serde_json::to_string(&levels).expect("texts and numbers"))
 }
 
@@ -134,12 +143,14 @@ impl MembersClient {
     /// A server does not support the level or does not answer, or there is no leader.
     pub async fn commit_upgrade(&self) -> Result<FeatureLevels, Failure> {
         self.with_quorum(FailureCode::Conflict).await?;
+
         self.ask_level(&Method::POST).await.map_err(|failure| {
             if failure.code() == FailureCode::Conflict as u8 {
                 return failure.fix(
                     "upgrade and start that server, or remove it from the cluster; then repeat this command",
                 );
             }
+
             failure
         })
     }
@@ -147,6 +158,7 @@ impl MembersClient {
     async fn ask_level(&self, method: &Method) -> Result<FeatureLevels, Failure> {
         // Every version answers this page, so a refusal of the next one is not caused by the token.
         let servers = self.list().await?;
+
         let body = self
             .client()
             .ask(method, PATH, ANSWER_MAX)
@@ -159,16 +171,20 @@ impl MembersClient {
                     )
                     .fix("upgrade and start it again, or name an upgraded server with --server");
                 }
+
                 failure
             })?;
+
         let mut levels: FeatureLevels =
             serde_json::from_slice(&body).step("cannot read the answer of the server")?;
+
         for server in &mut levels.servers {
             server.name = servers
                 .find(&server.id)
                 .first()
                 .and_then(|listed| listed.name.clone());
         }
+
         Ok(levels)
     }
 }
@@ -185,16 +201,19 @@ mod tests {
             address: format!("10.0.0.{host}:6444"),
             supported,
         };
+
         let servers = vec![
             server("1", 11, Some(1)),
             server("80224", 12, Some(0)),
             server("906", 13, None),
         ];
+
         let levels = FeatureLevels {
             used: 0,
             available: 1,
             servers,
         };
+
         let expected = "\
 feature level 0: `kontiki upgrade commit` raises it to 1
 
@@ -202,6 +221,7 @@ ID      ADDRESS          SUPPORTS    NAME
 1       10.0.0.11:6444   1           host-11
 80224   10.0.0.12:6444   0           host-12
 906     10.0.0.13:6444   no answer   host-13";
+
         assert_eq!(levels.table(), expected);
         assert!(!levels.is_committed());
     }

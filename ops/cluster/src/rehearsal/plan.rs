@@ -84,6 +84,7 @@ impl<'a> CopyPlan<'a> {
         let edits = BTreeMap::new();
         let said = BTreeSet::new();
         let ports = BTreeMap::new();
+
         let mut plan = Self {
             original,
             data,
@@ -94,9 +95,12 @@ impl<'a> CopyPlan<'a> {
             said,
             ports,
         };
+
         let mut unreadable = BTreeMap::<&str, usize>::new();
+
         for entry in original.view.entries() {
             let key = &entry.object.key;
+
             if OF_HOSTS.contains(&&*key.resource) {
                 plan.edits.insert(key.clone(), None);
             } else if entry.object.sealing.is_some() && original.keyring.is_none() {
@@ -109,7 +113,9 @@ impl<'a> CopyPlan<'a> {
                     plan.edits.insert(key.clone(), None);
                     continue;
                 };
+
                 let mut object = before.clone();
+
                 match rule(&mut plan, key, &mut object) {
                     CopyDecision::LeftOut => drop(plan.edits.insert(key.clone(), None)),
                     CopyDecision::Kept if object != before => {
@@ -119,16 +125,19 @@ impl<'a> CopyPlan<'a> {
                 }
             }
         }
+
         for (resource, count) in unreadable {
             let helm = if resource == "secrets" {
                 ", with the releases of Helm"
             } else {
                 ""
             };
+
             plan.changes.push(format!(
                 "{resource}/* are left out ({count}){helm}: they need --keys"
             ));
         }
+
         plan
     }
 
@@ -158,6 +167,7 @@ impl<'a> CopyPlan<'a> {
             | "volumesnapshots.snapshot.storage.k8s.io" => Self::of_driver,
             _ => return None,
         };
+
         Some(rule)
     }
 
@@ -172,6 +182,7 @@ impl<'a> CopyPlan<'a> {
     /// Applies the rules that the admission of the copy also has. `effect` says what the object does without them.
     pub(super) fn confine(&mut self, key: &Key, object: &mut Value, effect: &str) {
         let changes = confine(&key.resource, object);
+
         if !changes.is_empty() {
             self.change(key, &changes.join(", and "));
             self.effect(key, effect);
@@ -181,24 +192,30 @@ impl<'a> CopyPlan<'a> {
     fn config_map(&mut self, key: &Key, object: &mut Value) -> CopyDecision {
         if let Some(why) = refusal(&key.resource, object) {
             self.change(key, &format!("is left out: it {why}"));
+
             let effect = match object["data"]["directory"].as_str() {
                 Some(directory) => format!(
                     "{why}: the servers write the backups of objects and volumes to {directory}, and remove old ones there"
                 ),
                 None => format!("{why}: the nodes announce them"),
             };
+
             self.effect(key, &effect);
             return CopyDecision::LeftOut;
         }
+
         // Without its record, the pods of a copy would ask a public registry for the name of a pushed image.
         let has_nodes = !matches!(self.data, CopyVolumeMode::Simulated);
+
         let record = PushedImageRecord::of(object)
             .filter(|record| &*key.namespace == "kube-system" && record.orphaned.is_none());
+
         if let Some(mut record) = record.filter(|_| has_nodes) {
             (record.image.nodes, record.replaced, record.backup) = Default::default();
             object["data"] = record.config_map(&key.name)["data"].take();
             return CopyDecision::Kept;
         }
+
         match (&*key.namespace, &*key.name) {
             ("kube-system", apiserver::SETTINGS_NAME) => {
                 for (name, effect) in OUTWARD_SETTINGS {
@@ -207,6 +224,7 @@ impl<'a> CopyPlan<'a> {
                         self.effect(key, &format!("has the setting {name}: the servers {effect}"));
                     }
                 }
+
                 CopyDecision::Kept
             }
             (_, "kube-root-ca.crt")
@@ -227,16 +245,20 @@ impl<'a> CopyPlan<'a> {
             if let Some(data) = secret.get_mut("data").and_then(Value::as_object_mut) {
                 data.retain(|name, _| name != "token" && name != "ca.crt");
             }
+
             remove(secret, "immutable");
             self.change(key, "gets a new token");
             return CopyDecision::Kept;
         }
+
         if &*key.namespace == "kube-system" && key.name.starts_with("kontiki-") {
             return self.reserved(key);
         }
+
         let is_of_servers = key.name.ends_with(".node-password.k3s")
             || &*key.name == "front-proxy-ca"
             || secret["type"] == "bootstrap.kubernetes.io/token";
+
         if &*key.namespace == "kube-system" && is_of_servers {
             CopyDecision::LeftOut
         } else {
@@ -247,6 +269,7 @@ impl<'a> CopyPlan<'a> {
     /// Leaves out an object that has a name like those of the servers' records, and reports it unless it is one.
     fn reserved(&mut self, key: &Key) -> CopyDecision {
         let rest = key.name.strip_prefix("kontiki-").unwrap_or_default();
+
         if !OF_SERVERS
             .iter()
             .any(|own| rest == *own || (own.ends_with('-') && rest.starts_with(*own)))
@@ -256,6 +279,7 @@ impl<'a> CopyPlan<'a> {
                 "is left out: names that begin with kontiki- belong to the servers there",
             );
         }
+
         CopyDecision::LeftOut
     }
 
@@ -269,28 +293,36 @@ impl<'a> CopyPlan<'a> {
 
     fn service(&mut self, key: &Key, service: &mut Value) -> CopyDecision {
         let is_balancer = str_at(service, "spec.type") == "LoadBalancer";
+
         let effect = match is_balancer {
             true => "has a load balancer, whose addresses the cluster keeps using",
             false => "has externalIPs, for which the nodes accept traffic",
         };
+
         if !is_balancer {
             self.confine(key, service, effect);
             return CopyDecision::Kept;
         }
+
         let mut changes = confine(&key.resource, service);
+
         if !changes.is_empty() {
             self.effect(key, effect);
         }
+
         if let Some(lack) = self.lack_of_address(key, service) {
             changes.retain(|change| change != api_objects::rehearsal::GETS_OWN_BALANCER);
             changes.push(lack);
         }
+
         if !changes.is_empty() {
             self.change(key, &changes.join(", and "));
         }
+
         // A cloud controller deletes the load balancer of a Service that has its finalizer and another class.
         remove(service, "metadata.finalizers");
         set(service, "status", json!({"loadBalancer": {}}));
+
         if at(service, "metadata.deletionTimestamp").is_some() {
             CopyDecision::LeftOut
         } else {
@@ -303,22 +335,29 @@ impl<'a> CopyPlan<'a> {
         if matches!(self.data, CopyVolumeMode::Simulated) {
             return Some("gets no address: kontiki dev runs no load balancer".to_owned());
         }
+
         let mut wanted = Vec::new();
+
         for entry in list_at(service, "spec.ports") {
             let number = entry["port"].as_u64().unwrap_or_default();
+
             if OF_NODES.contains(&number) || (30_000..=32_767).contains(&number) {
                 return Some(format!(
                     "gets no address: the nodes need port {number} themselves"
                 ));
             }
+
             let port = format!("{number}/{}", str_at(entry, "protocol"));
+
             if let Some(Key { namespace, name, .. }) = self.ports.get(&port) {
                 return Some(format!(
                     "shares port {port} of the nodes with {namespace}/{name}: only one of them gets an address"
                 ));
             }
+
             wanted.push((port, key.clone()));
         }
+
         self.ports.extend(wanted);
         None
     }
@@ -332,36 +371,46 @@ impl<'a> CopyPlan<'a> {
     /// Other Endpoints stay, because programs such as Patroni keep their state in the annotations.
     fn endpoints(&mut self, key: &Key, object: &mut Value) -> CopyDecision {
         let labels = &object["metadata"]["labels"];
+
         let manager = labels["endpointslice.kubernetes.io/managed-by"]
             .as_str()
             .unwrap_or_default();
+
         if manager == "endpointslicemirroring-controller.k8s.io"
             || (&*key.namespace, &*key.name) == ("default", "kubernetes")
         {
             return CopyDecision::LeftOut;
         }
+
         let is_written_again = manager == "endpointslice-controller.k8s.io"
             || labels["endpoints.kubernetes.io/managed-by"] == "endpoint-controller";
+
         let had_addresses = !list_at(object, "subsets").is_empty();
         let is_outside = !confine(&key.resource, object).is_empty();
+
         if is_outside {
             self.effect(key, "leads connections to addresses outside the cluster");
         }
+
         let why = if is_outside {
             "lead outside the cluster"
         } else {
             "are those of the original"
         };
+
         if &*key.resource == "endpoints" && !is_written_again {
             if had_addresses {
                 self.change(key, &format!("loses its addresses: they {why}"));
             }
+
             remove(object, "subsets");
             return CopyDecision::Kept;
         }
+
         if is_outside || !is_written_again {
             self.change(key, &format!("is left out: its addresses {why}"));
         }
+
         CopyDecision::LeftOut
     }
 
@@ -369,16 +418,19 @@ impl<'a> CopyPlan<'a> {
         for webhook in list_at(configuration, "webhooks") {
             let name = str_at(webhook, "name");
             let client = &webhook["clientConfig"];
+
             if self.is_outside(client) {
                 self.effect(
                     key,
                     &format!("has the webhook {name}, which is called outside the cluster"),
                 );
             }
+
             if self.is_unreachable(client) {
                 self.change(key, &format!("has the webhook {name}, which is not called"));
             }
         }
+
         CopyDecision::Kept
     }
 
@@ -386,16 +438,19 @@ impl<'a> CopyPlan<'a> {
         let Some(client) = at(definition, "spec.conversion.webhook.clientConfig") else {
             return CopyDecision::Kept;
         };
+
         if self.is_outside(client) {
             self.effect(
                 key,
                 "has a conversion webhook, which is called outside the cluster",
             );
         }
+
         if self.is_unreachable(client) {
             let text = "has a conversion webhook, which is not called: its objects can be read only in their stored version";
             self.change(key, text);
         }
+
         CopyDecision::Kept
     }
 
@@ -404,12 +459,15 @@ impl<'a> CopyPlan<'a> {
         if at(object, "spec.service").is_none() {
             return CopyDecision::Kept;
         }
+
         if self.is_outside(&object["spec"]) {
             self.effect(key, "passes requests to a server outside the cluster");
         }
+
         if !self.is_unreachable(&object["spec"]) {
             return CopyDecision::Kept;
         }
+
         self.change(key, "is left out: its server does not run in the copy");
         CopyDecision::LeftOut
     }
@@ -419,6 +477,7 @@ impl<'a> CopyPlan<'a> {
         let Some(named) = at(client, "service") else {
             return true;
         };
+
         self.original
             .object("services", str_at(named, "namespace"), str_at(named, "name"))
             .is_some_and(|one| {

@@ -48,30 +48,38 @@ impl CopyPlan<'_> {
         let Some(place) = Dataset::of(volume) else {
             self.change(key, "is left out: it is not a built-in volume");
             let is_deleted = str_at(volume, "spec.persistentVolumeReclaimPolicy") == "Delete";
+
             let end = if is_deleted {
                 ", and deleted together with its claim"
             } else {
                 ""
             };
+
             self.effect(
                 key,
                 &format!("is not a built-in volume: its storage is mounted by pods{end}"),
             );
+
             return CopyDecision::LeftOut;
         };
+
         if self.obstacle(volume).is_some() {
             return CopyDecision::LeftOut;
         }
+
         // No pod gets the volume until the restore has given it data on a new node.
         place.assign(volume, GONE);
+
         if matches!(self.data, CopyVolumeMode::Simulated) {
             let term = json!({"matchExpressions": [{"key": HOSTNAME, "operator": "Exists"}]});
+
             set(
                 volume,
                 "spec.nodeAffinity.required.nodeSelectorTerms",
                 json!([term]),
             );
         }
+
         directories::unmark(volume);
         unannotate(volume, &[FORMER, LOCK, STATUS]);
         self.volumes += 1;
@@ -81,6 +89,7 @@ impl CopyPlan<'_> {
     pub(super) fn claim(&mut self, key: &Key, claim: &mut Value) -> CopyDecision {
         unannotate(claim, &[SELECTED_NODE]);
         let name = str_at(claim, "spec.volumeName");
+
         if !name.is_empty() {
             let why = match self.original.object("persistentvolumes", "", name) {
                 None => "its volume does not exist",
@@ -93,13 +102,16 @@ impl CopyPlan<'_> {
                     None => return CopyDecision::Kept,
                 },
             };
+
             let text = match self.lack_of_volume(claim) {
                 None => format!("starts without its data: {why}"),
                 Some(lack) => format!(
                     "stays Pending: {why}, and {lack}; create a PersistentVolume for it with the annotation {ALLOW}=true"
                 ),
             };
+
             self.change(key, &text);
+
             for path in [
                 "spec.volumeName",
                 "spec.dataSource",
@@ -109,6 +121,7 @@ impl CopyPlan<'_> {
                 remove(claim, path);
             }
         }
+
         unannotate(claim, &OF_BINDING);
         set(claim, "status", json!({"phase": "Pending"}));
         CopyDecision::Kept
@@ -119,17 +132,21 @@ impl CopyPlan<'_> {
         if str_at(claim, "spec.volumeMode") == "Block" {
             return Some("built-in volumes are no block devices");
         }
+
         let named = annotation(claim, "volume.beta.kubernetes.io/storage-class")
             .or(claim["spec"]["storageClassName"].as_str());
+
         let has_class = match named {
             Some(name) => self.original.view.find(CLASSES, "", name).is_some(),
             None => {
                 let all = self.original.view.list(CLASSES, None, None);
+
                 all.filter_map(|entry| self.original.decode(entry)).any(|class| {
                     annotation(&class, "storageclass.kubernetes.io/is-default-class") == Some("true")
                 })
             }
         };
+
         (!has_class).then_some("it has no StorageClass")
     }
 
@@ -138,10 +155,12 @@ impl CopyPlan<'_> {
         let name = str_at(volume, "metadata.name");
         let namespace = str_at(volume, "spec.claimRef.namespace");
         let claim = str_at(volume, "spec.claimRef.name");
+
         let is_its = |claim: &Value| {
             str_at(claim, "metadata.uid") == directories::claim_uid(volume)
                 && str_at(claim, "spec.volumeName") == name
         };
+
         let Some(claim) = self
             .original
             .object("persistentvolumeclaims", namespace, claim)
@@ -149,12 +168,14 @@ impl CopyPlan<'_> {
         else {
             return Some("its volume is not bound");
         };
+
         if [volume, &claim]
             .iter()
             .any(|one| at(one, "metadata.deletionTimestamp").is_some())
         {
             return Some("it was being deleted");
         }
+
         match self.data {
             CopyVolumeMode::Simulated => None,
             CopyVolumeMode::Omitted(why) => Some(*why),

@@ -62,14 +62,17 @@ pub(super) fn exist(dir: &Path) -> bool {
 pub(super) async fn enrol(dir: &Path, enrolment: &WitnessEnrolment) -> Result<(), Failure> {
     let key = RequestKey::generate().step("cannot create a key")?;
     let WitnessJoinResponse { grant, members } = enrolment.ask(&key.public_pem()).await?;
+
     let chain = grant
         .chain
         .ok_or("it has no certificate")
         .step("cannot read the answer of the server")?;
+
     write_private(
         &dir.join(MEMBERS),
         &serde_json::to_string(&members).expect("texts and numbers"),
     )?;
+
     write_private(&dir.join(AUTHORITIES), &grant.authorities)?;
     write_private(&dir.join(STEP), &format!("{}\n", grant.step))?;
     write_private(&dir.join(CERTIFICATE), &(chain + &key.pem()))
@@ -95,20 +98,26 @@ pub(super) fn join_again(dir: &Path, member: Option<MemberId>) -> String {
 impl WitnessCredentials {
     pub(super) fn read(dir: &Path, name: &str) -> Result<Self, Failure> {
         let read = |file: &str| std::fs::read_to_string(dir.join(file)).unwrap_or_default();
+
         let flaw = |file: &str, member| {
             let path = dir.join(file);
             let failure = unusable(&path, !path.exists());
+
             failure
                 .why("the witness needs it for its connections to the servers")
                 .fix(join_again(dir, member))
         };
+
         let certificate =
             WitnessCertificate::from_pem(&read(CERTIFICATE)).ok_or_else(|| flaw(CERTIFICATE, None))?;
+
         let member = Some(MemberId(certificate.member()));
         let authorities = read(AUTHORITIES);
+
         if !are_certificates(&authorities) {
             return Err(flaw(AUTHORITIES, member));
         }
+
         if certificate.expires() <= Timestamp::now() {
             return Err(Failure::new(
                 FailureCode::Conflict,
@@ -123,8 +132,10 @@ impl WitnessCredentials {
                 join_again(dir, member)
             )));
         }
+
         let material = PeerCertificates::of_witness(&authorities, &certificate)
             .step("cannot use the peer certificate")?;
+
         Ok(Self {
             dir: dir.to_owned(),
             name: name.to_owned(),
@@ -148,10 +159,12 @@ impl WitnessCredentials {
     /// Stores and uses what is new in a grant, and asks for a certificate if one is due. It blocks.
     pub(super) fn take(&mut self, grant: &WitnessGrant, now: Timestamp) -> GrantReceipt {
         let taken = self.trust(grant).and_then(|()| self.replace(grant));
+
         let (public_key, refusal) = match taken.and_then(|()| self.request(now)) {
             Ok(public_key) => (public_key, None),
             Err(failure) => (None, Some(failure.summary())),
         };
+
         GrantReceipt {
             name: self.name.clone(),
             public_key,
@@ -162,43 +175,57 @@ impl WitnessCredentials {
     /// A server that lags takes no step back, and no member can introduce an authority that the present one has not signed.
     fn trust(&mut self, grant: &WitnessGrant) -> Result<(), Failure> {
         let refusal = |why| Err(Failure::new(FailureCode::Conflict, "the witness refuses the CAs").why(why));
+
         if grant.step < self.step {
             return refusal("it has taken a later step of a rotation");
         }
+
         if grant.authorities != self.authorities {
             if !is_endorsed(&self.authorities, &grant.authorities, &grant.links) {
                 return refusal("they do not follow from those that it trusts");
             }
+
             write_private(&self.dir.join(AUTHORITIES), &grant.authorities)?;
+
             self.material
                 .adopt(&grant.authorities, &self.certificate)
                 .step("cannot use the CAs")?;
+
             self.authorities.clone_from(&grant.authorities);
             tracing::info!(step = grant.step, "using a step of a rotation");
         }
+
         if grant.step > self.step {
             write_private(&self.dir.join(STEP), &format!("{}\n", grant.step))?;
             self.step = grant.step;
         }
+
         Ok(())
     }
 
     fn replace(&mut self, grant: &WitnessGrant) -> Result<(), Failure> {
         const WHAT: &str = "the witness refuses the new certificate";
+
         // Without a key, the witness has restarted since its request, and asks again.
         let Some(chain) = &grant.chain else {
             return Ok(());
         };
+
         let Some(key) = &self.next_key else {
             return Ok(());
         };
+
         let text = format!("{chain}{}", key.pem());
+
         let certificate =
             WitnessCertificate::from_pem(&text).filter(|read| read.member() == self.certificate.member());
+
         let certificate = certificate.ok_or("it is for another key or member").step(WHAT)?;
+
         if !TrustedRoots::new(&certificates(&self.authorities)).accepts_client(&certificates(chain)) {
             return Err("it is not valid now; compare the clocks").step(WHAT);
         }
+
         write_private(&self.dir.join(CERTIFICATE), &text)?;
         self.material.adopt(&self.authorities, &certificate).step(WHAT)?;
         tracing::info!(expires = %certificate.expires(), "renewed the certificate of this witness");
@@ -209,18 +236,22 @@ impl WitnessCredentials {
 
     fn request(&mut self, now: Timestamp) -> Result<Option<String>, Failure> {
         let signer = certificates(&self.authorities).into_iter().next();
+
         let is_current = signer.is_some_and(|signer| is_signed_by(self.certificate.leaf(), &signer))
             && now < renewal(self.certificate.expires())
             && exist(&self.dir)
             && !is_rotated(&self.dir.join("pki"), &self.dir.join(CERTIFICATE));
+
         if is_current {
             return Ok(None);
         }
+
         let key = self
             .next_key
             .take()
             .map_or_else(RequestKey::generate, Ok)
             .step("cannot create a key")?;
+
         Ok(Some(self.next_key.insert(key).public_pem()))
     }
 }
@@ -237,6 +268,7 @@ mod tests {
 
     fn first() -> PeerAuthorities {
         let authority = CertificateAuthority::create("kontiki-peers", Timestamp::now()).unwrap();
+
         PeerAuthorities {
             step: 0,
             peers: KeyLineage::new(KeyGeneration::of(authority.issued())),
@@ -255,9 +287,11 @@ mod tests {
     fn visit(witness: &mut WitnessCredentials, server: &PeerAuthorities, now: Timestamp) -> bool {
         let receipt = witness.take(&server.grant(), now);
         assert_eq!(receipt.refusal, None);
+
         let Some(key) = receipt.public_key else {
             return false;
         };
+
         let receipt = witness.take(&server.certify(MEMBER, &key).unwrap(), Timestamp::now());
         assert_eq!((receipt.refusal, receipt.public_key), (None, None));
         true
@@ -275,6 +309,7 @@ mod tests {
         assert!(!visit(&mut witness, &server, now + day * 274));
         assert!(visit(&mut witness, &server, now + day * 276));
         assert_ne!(key(&witness), before);
+
         assert_eq!(
             key(&WitnessCredentials::read(dir.path(), "w").unwrap()),
             key(&witness)
@@ -289,10 +324,13 @@ mod tests {
         let mut witness = enrolled(dir.path(), &server);
         let cluster = witness.material.cluster();
         let old = server.grant();
+
         server
             .peers
             .introduce(PeerCertificates::successor(&server.peers, now).unwrap());
+
         let steps: [fn(&mut KeyLineage); 3] = [|_| {}, KeyLineage::switch, KeyLineage::finish];
+
         for (step, renews) in steps.into_iter().zip([false, true, false]) {
             step(&mut server.peers);
             server.step += 1;
@@ -300,7 +338,9 @@ mod tests {
             witness = WitnessCredentials::read(dir.path(), "w").unwrap();
             assert!(witness.take(&old, now).refusal.is_some(), "an earlier step");
         }
+
         assert_eq!(witness.material.cluster(), cluster);
+
         for foreign in [old, first().grant()] {
             assert!(
                 witness
@@ -309,6 +349,7 @@ mod tests {
                     .is_some()
             );
         }
+
         assert_eq!(witness.authorities, server.peers.signing.certificate);
     }
 }

@@ -51,10 +51,12 @@ impl WitnessSupervisor {
             let mut membership = self.store.membership();
             let mut leadership = self.store.leadership();
             let mut logged = BTreeMap::new();
+
             loop {
                 let mut witnesses = membership.borrow_and_update().clone();
                 let leads = leadership.borrow_and_update().is_some();
                 witnesses.retain(|member| leads && member.is_witness);
+
                 tokio::select! {
                     () = self.round(&witnesses, &mut logged), if !witnesses.is_empty() => {}
                     // The senders live as long as the store.
@@ -70,42 +72,54 @@ impl WitnessSupervisor {
         let rotations = self
             .store
             .watch(Interest::Object(signing::record_key()), self.store.revision());
+
         let results = join_all(witnesses.iter().map(|witness| self.visit(witness))).await;
         let mut failures = BTreeMap::new();
+
         for (witness, result) in witnesses.iter().zip(results) {
             let Err(failure) = result else { continue };
             let address = &witness.address;
             let failure = failure.summary();
+
             if logged.get(&witness.id) != Some(&failure) {
                 tracing::warn!(%address, failure, "cannot check the certificate of a witness, retrying");
             }
+
             failures.insert(witness.id, failure);
         }
+
         let pause = if failures.is_empty() { VISIT_EVERY } else { RETRY };
         *logged = failures;
+
         let stepped = async {
             let is_change = match rotations {
                 Ok(mut watcher) => watcher.next().await.is_ok(),
                 Err(_) => false,
             };
+
             if !is_change {
                 tokio::time::sleep(RETRY).await;
             }
         };
+
         let _ = tokio::time::timeout(pause, stepped).await;
     }
 
     async fn visit(&self, witness: &MemberInfo) -> Result<(), Failure> {
         let authorities = PeerAuthorities::read(&self.dir).step("cannot read the peer CA")?;
         let mut receipt = self.send(witness, &authorities.grant()).await?;
+
         // A refused write must not stop the renewal.
         let published = self.publish(witness.id, &receipt.name).await;
+
         if let Some(key) = &receipt.public_key {
             let grant = authorities
                 .certify(witness.id, key)
                 .step("cannot sign the key of the witness")?;
+
             receipt = self.send(witness, &grant).await?;
         }
+
         match receipt {
             GrantReceipt {
                 refusal: Some(why), ..
@@ -130,6 +144,7 @@ impl WitnessSupervisor {
 
     async fn send(&self, witness: &MemberInfo, grant: &WitnessGrant) -> Result<GrantReceipt, Failure> {
         let message = serde_json::to_vec(grant).expect("texts and numbers");
+
         self.links
             .exchange(witness, message)
             .await
@@ -139,12 +154,15 @@ impl WitnessSupervisor {
     /// Adds the name to those of the servers. The leader removes the entry when the member is removed.
     async fn publish(&self, witness: MemberId, name: &str) -> Result<(), Failure> {
         let id = witness.to_string();
+
         let is_known = members::names(&self.store)
             .get(&id)
             .is_some_and(|known| known == name);
+
         if is_known || !members::is_plain_name(name) {
             return Ok(());
         }
+
         let patch = json!({"data": {id: json!({"host": name}).to_string()}});
         let maps = ResourceType::of::<ConfigMap>();
         let place = ("kube-system", SERVERS, "");

@@ -52,13 +52,16 @@ impl TrustedAuthorities {
         let replaced = async {
             let mut bundle = self.bundle.subscribe();
             let is_replaced = |bundle: &String| current.is_none_or(|current| !has_signed(bundle, current));
+
             // The leader may have signed the last request before it switched.
             if is_replaced(&self.pem()) {
                 tokio::time::sleep(RETRY).await;
             }
+
             // The sender lives as long as `self`.
             let _ = bundle.wait_for(is_replaced).await;
         };
+
         tokio::select! {
             () = NodeCertificate::due(current) => {}
             () = replaced => {}
@@ -70,32 +73,41 @@ impl TrustedAuthorities {
         let source = WatchSource::all(&ResourceType::of::<ConfigMap>()).namespace("kube-system");
         let source = source.fields(&format!("metadata.name={}", joining::CONFIG_MAP));
         let mut maps = TypedWatcher::<ConfigMap>::new(Client::new(client), source);
+
         loop {
             let data = match maps.next().await {
                 WatcherEvent::Listed(found) => found.into_iter().next().and_then(|map| map.data),
                 WatcherEvent::Applied(map) => map.data,
                 WatcherEvent::Deleted(_) => continue,
             };
+
             let data = data.unwrap_or_default();
+
             let Some(offered) = data.get(joining::AUTHORITY) else {
                 continue;
             };
+
             let Some(links) = data.get(LINKS) else {
                 continue;
             };
+
             if *offered == self.pem() {
                 continue;
             }
+
             if !is_endorsed(&self.pem(), offered, links) {
                 tracing::warn!("ignoring published CAs that no trusted CA has signed");
                 continue;
             }
+
             while let Err(failure) = write_private(&self.path, offered) {
                 tracing::warn!(%failure, "cannot store the CAs of the cluster, retrying");
                 tokio::time::sleep(RETRY).await;
             }
+
             self.bundle.send_replace(offered.clone());
             changed();
+
             tracing::info!(
                 trusted = certificates(offered).len(),
                 "the CAs of the cluster have changed"
@@ -107,17 +119,21 @@ impl TrustedAuthorities {
     pub(super) async fn report(&self, client: kube::Client, dir: &Path, node: &str) {
         let client = Client::new(client);
         let mut bundle = self.bundle.subscribe();
+
         loop {
             let pem = bundle.borrow_and_update().clone();
             let roots = certificates(&pem);
+
             let is_signed = |purpose| {
                 NodeCertificate::load(dir, purpose, Timestamp::now())
                     .is_some_and(|own| has_signed(&pem, &own))
             };
+
             let pause = if roots.len() < 2 {
                 None
             } else if is_signed(NodeCertificateKind::Client) && is_signed(NodeCertificateKind::Serving) {
                 let patch = json!({"metadata": {"annotations": {NODE_AUTHORITY: subject_name(&roots[0])}}});
+
                 let patched = client
                     .patch(
                         &ResourceType::of::<Node>(),
@@ -126,10 +142,12 @@ impl TrustedAuthorities {
                         &patch,
                     )
                     .await;
+
                 Some(if patched.is_ok() { REPORTED_EVERY } else { RETRY })
             } else {
                 Some(UNREPORTED_EVERY)
             };
+
             tokio::select! {
                 _ = bundle.changed() => {}
                 () = tokio::time::sleep(pause.unwrap_or_default()), if pause.is_some() => {}

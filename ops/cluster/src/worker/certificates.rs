@@ -74,6 +74,7 @@ impl NodeCertificate {
     ) -> Result<Self, CertificateRequestError> {
         let key =
             RequestKey::generate().map_err(|error| CertificateRequestError::Refused(error.to_string()))?;
+
         Self::request_for(client, dir, (purpose, &key), subject).await
     }
 
@@ -85,20 +86,27 @@ impl NodeCertificate {
         (node, names): (&str, &[String]),
     ) -> Result<Self, CertificateRequestError> {
         let user = format!("system:node:{node}");
+
         let request = CertificateRequest::with_key(key, &user, groups::NODES, names)
             .map_err(|error| CertificateRequestError::Refused(error.to_string()))?;
+
         let signing = signed(client, purpose, &request.request_pem);
+
         let certificate = tokio::time::timeout(SIGNED_MAX, signing)
             .await
             .map_err(|_| CertificateRequestError::TimedOut)??;
+
         let issued = IssuedCertificate::from_pem(certificate.as_bytes(), request.key_pem.as_bytes())
             .ok_or_else(|| {
                 CertificateRequestError::Refused("the signed certificate cannot be read".to_owned())
             })?;
+
         let path = dir.join(purpose.file());
+
         // One file for both, so that a crash cannot separate them.
         write_private(&path, &format!("{certificate}{}", request.key_pem))
             .map_err(CertificateRequestError::File)?;
+
         Ok(Self { issued, path })
     }
 
@@ -106,9 +114,11 @@ impl NodeCertificate {
     pub(super) async fn due(current: Option<&Self>) {
         while let Some(current) = current {
             let dir = current.path.parent().unwrap_or(Path::new("/"));
+
             if current.renewal() <= Timestamp::now() || is_rotated(dir, &current.path) {
                 return;
             }
+
             tokio::time::sleep(CHECK_EVERY).await;
         }
     }
@@ -150,6 +160,7 @@ pub(super) enum CertificateRequestError {
 impl From<kube::Error> for CertificateRequestError {
     fn from(error: kube::Error) -> Self {
         let message = controller_runtime::failure::message(&error);
+
         if message.contains(IS_TAKEN) {
             Self::NameTaken {
                 is_ready: message.contains(IS_READY),
@@ -182,7 +193,9 @@ async fn signed(
         NodeCertificateKind::Client => (CLIENT_SIGNER, "client auth"),
         NodeCertificateKind::Serving => (SERVING_SIGNER, "server auth"),
     };
+
     let resource = ResourceType::of::<CertificateSigningRequest>();
+
     let object = json!({
         "apiVersion": "certificates.k8s.io/v1", "kind": "CertificateSigningRequest",
         "metadata": {"generateName": "csr-"},
@@ -191,16 +204,22 @@ async fn signed(
             "usages": ["digital signature", usage],
         },
     });
+
     let created = client.create(&resource, ("", "", ""), &object).await?;
+
     loop {
         let found: Value = client.get(&resource, "", &created.metadata.name).await?;
+
         let encoded = found["status"]["certificate"]
             .as_str()
             .and_then(|text| STANDARD.decode(text).ok());
+
         if let Some(pem) = encoded.and_then(|bytes| String::from_utf8(bytes).ok()) {
             return Ok(pem);
         }
+
         let conditions = found["status"]["conditions"].as_array().into_iter().flatten();
+
         if let Some(end) = conditions
             .into_iter()
             .find(|one| one["type"] == "Denied" || one["type"] == "Failed")
@@ -209,6 +228,7 @@ async fn signed(
                 end["message"].as_str().unwrap_or("it was denied").to_owned(),
             ));
         }
+
         tokio::time::sleep(POLL).await;
     }
 }

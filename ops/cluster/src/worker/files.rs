@@ -20,6 +20,7 @@ const JOIN_AGAIN: &str = "join the cluster again: pass --join URL --token-file F
 /// A file is missing or damaged. Nothing was changed.
 pub(super) fn check(dir: &Path, may_join: bool) -> Result<(), Failure> {
     let read = |name: &str| std::fs::read(dir.join(name)).ok();
+
     // A join that was interrupted has written none of these.
     if [AUTHORITY, "serving.pem", SERVERS]
         .iter()
@@ -27,7 +28,9 @@ pub(super) fn check(dir: &Path, may_join: bool) -> Result<(), Failure> {
     {
         return Ok(());
     }
+
     let copy = |name: &str| format!("copy the file {name} from the data directory of a server");
+
     match read(AUTHORITY).map(|pem| are_certificates(&String::from_utf8_lossy(&pem))) {
         Some(true) => {}
         None if may_join => {}
@@ -40,11 +43,13 @@ pub(super) fn check(dir: &Path, may_join: bool) -> Result<(), Failure> {
                 )));
         }
     }
+
     if cluster::ClusterSettings::read(dir)?.is_none() {
         return Err(unusable(&dir.join(cluster::FILE), true)
             .why("the default address ranges may not be those of the cluster")
             .fix(copy(cluster::FILE)));
     }
+
     match RequiredFiles::HostKey.flaw(dir)? {
         Some(flaw) if flaw.is_given_up() => flaw.give_up(dir),
         // The node has joined with a version that had no such key.

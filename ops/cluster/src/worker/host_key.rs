@@ -19,6 +19,7 @@ pub(super) const BOUND: &str = "bound";
 /// The file cannot be read or written, or is damaged.
 pub(super) fn load_or_create(dir: &Path) -> Result<RequestKey, Failure> {
     let path = dir.join(FILE);
+
     let key = match std::fs::read(&path) {
         Ok(bytes) => RequestKey::from_pem(&String::from_utf8_lossy(&bytes)).ok_or_else(|| {
             Failure::new(FailureCode::Other, format!("cannot use {}", path.display()))
@@ -31,6 +32,7 @@ pub(super) fn load_or_create(dir: &Path) -> Result<RequestKey, Failure> {
         }
         Err(error) => Err(error).step(&format!("cannot read {}", path.display())),
     }?;
+
     // It usually exists. A node also starts on a full disk, and its next start tries again.
     let _ = std::fs::File::create_new(dir.join(BOUND));
     Ok(key)

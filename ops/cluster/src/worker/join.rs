@@ -33,6 +33,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long a node whose host has lost its data may still be Ready: the default grace period, with a margin.
 const READY_MAX: Duration = Duration::from_secs(60);
 const READY_PAUSE: Duration = Duration::from_secs(5);
+
 const NEW_TOKEN: &str = "copy the file agent-token from the data directory of a server, or create a token with: \
                          kontiki token create";
 
@@ -50,11 +51,13 @@ impl JoinTarget {
     /// The URL or the token is invalid.
     pub fn new(url: &str, token: &str) -> Result<Self, Failure> {
         let server = crate::peers::server_of(url)?;
+
         let token = AgentToken::parse(token).ok_or_else(|| {
             Failure::new(FailureCode::Usage, "the token is not complete")
                 .why("a token for nodes has the form KT1.HEX.ID.SECRET")
                 .fix(NEW_TOKEN)
         })?;
+
         Ok(Self { server, token })
     }
 
@@ -75,25 +78,31 @@ impl JoinTarget {
             .why(problem)
             .fix("choose another name with --name"));
         }
+
         let tls = self.token.client().step("cannot use the token")?;
         let servers = ServerPool::new(vec![self.server.clone()], tls);
         self.wait_for(&servers).await?;
         clock::check(&self.server).await?;
         let api = transport::client(&servers, "kontiki-agent", Some(self.token.bootstrap_token()));
+
         // A server that has just started may refuse the token, which is reported later.
         if let Ok(version) = api.apiserver_version().await {
             skew::check(JoiningRole::Node, &self.server, &version.git_version)?;
         }
+
         let api = controller_runtime::Client::new(api);
         let settings = self.settings(&api, &servers).await?;
         let data = settings.data.unwrap_or_default();
+
         if let Some(taken) = node_name::taken(&api, name, address)
             .await
             .map_err(|error| self.refused(&error))?
         {
             return Err(taken);
         }
+
         self.certificate(&api, dir, name).await?;
+
         for (key, file) in [(cluster::FILE, cluster::FILE), (joining::AUTHORITY, AUTHORITY)] {
             let text = data.get(key).ok_or_else(|| {
                 Failure::new(FailureCode::Other, "the settings of the cluster are incomplete").why(format!(
@@ -101,8 +110,10 @@ impl JoinTarget {
                     joining::CONFIG_MAP
                 ))
             })?;
+
             write_private(&dir.join(file), text)?;
         }
+
         Ok(())
     }
 
@@ -116,6 +127,7 @@ impl JoinTarget {
     ) -> Result<(), Failure> {
         let key = host_key::load_or_create(dir)?;
         let deadline = tokio::time::Instant::now() + READY_MAX;
+
         loop {
             match NodeCertificate::request_for(api, dir, (NodeCertificateKind::Client, &key), (name, &[]))
                 .await
@@ -128,6 +140,7 @@ impl JoinTarget {
                         node = name,
                         "a Ready node has this name, waiting until it is not Ready"
                     );
+
                     tokio::time::sleep(READY_PAUSE).await;
                 }
                 Err(error) => return Err(self.no_certificate(name, error)),
@@ -169,6 +182,7 @@ impl JoinTarget {
     ) -> Result<ConfigMap, Failure> {
         let resource = ResourceType::of::<ConfigMap>();
         let read = || api.get::<ConfigMap>(&resource, "kube-system", joining::CONFIG_MAP);
+
         repeat_while_starting(read, || servers.may_be_starting(&self.server))
             .await
             .map_err(|error| self.refused(&error))
@@ -178,21 +192,25 @@ impl JoinTarget {
     async fn wait_for(&self, servers: &Arc<ServerPool>) -> Result<(), Failure> {
         let deadline = tokio::time::Instant::now() + ANSWER_MAX;
         let mut told = String::new();
+
         loop {
             let Err(error) = servers.connect().await else {
                 // Before it is ready, it may not know the token.
                 if servers.is_ready(&self.server, &mut None).await {
                     return Ok(());
                 }
+
                 if tokio::time::Instant::now() >= deadline {
                     return Err(
                         Failure::new(FailureCode::TimedOut, format!("{} is not ready", self.server))
                             .fix("see the log of the server"),
                     );
                 }
+
                 tokio::time::sleep(RETRY_PAUSE).await;
                 continue;
             };
+
             match certificate_problem(&error) {
                 Some(CertificateError::UnknownIssuer) => {
                     return Err(Failure::new(
@@ -205,13 +223,16 @@ impl JoinTarget {
                 Some(_) => {
                     clock::check(&self.server).await?;
                     let what = format!("the certificate of {} is not valid", self.server);
+
                     return Err(Failure::new(FailureCode::Permission, what)
                         .why(access::pki::connect_error(&error))
                         .fix("restart the server, which renews its certificate"));
                 }
                 None => {}
             }
+
             let why = access::pki::connect_error(&error);
+
             if tokio::time::Instant::now() >= deadline {
                 return Err(
                     Failure::new(FailureCode::TimedOut, format!("{} does not answer", self.server))
@@ -219,10 +240,12 @@ impl JoinTarget {
                         .fix("check that the server runs, and that this host reaches its port"),
                 );
             }
+
             if why != told {
                 tracing::info!(server = self.server, reason = why, "waiting for the server");
                 told = why;
             }
+
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
@@ -232,6 +255,7 @@ impl JoinTarget {
             kube::Error::Api(status) => status.code,
             _ => 0,
         };
+
         match code {
             401 => Failure::new(FailureCode::Permission, "the cluster does not accept this token")
                 .why("it is wrong, has expired or was revoked")
@@ -257,6 +281,7 @@ impl JoinTarget {
 /// Why the certificate of the server was refused, if it was.
 fn certificate_problem(error: &std::io::Error) -> Option<&CertificateError> {
     let tls = error.get_ref()?.downcast_ref::<TlsError>()?;
+
     match tls {
         TlsError::InvalidCertificate(problem) => Some(problem),
         _ => None,
@@ -274,16 +299,20 @@ where
 {
     let began = tokio::time::Instant::now();
     let mut starting_at = began;
+
     loop {
         let answer = request().await;
+
         if answer.is_ok() || began.elapsed() >= ANSWER_MAX {
             return answer;
         }
+
         if is_starting().await {
             starting_at = tokio::time::Instant::now();
         } else if starting_at.elapsed() >= STARTING_MAX {
             return answer;
         }
+
         tokio::time::sleep(RETRY_PAUSE).await;
     }
 }
@@ -295,6 +324,7 @@ async fn a_refusal_is_final_only_when_the_server_has_started() {
         let began = tokio::time::Instant::now();
         let now = || began.elapsed().as_secs();
         let request = || std::future::ready(if now() >= accepted { Ok(()) } else { Err(()) });
+
         (
             repeat_while_starting(request, || std::future::ready(now() < started))
                 .await
@@ -302,6 +332,7 @@ async fn a_refusal_is_final_only_when_the_server_has_started() {
             now(),
         )
     };
+
     assert_eq!(seconds(20, 21).await, (true, 21));
     assert_eq!(seconds(0, u64::MAX).await, (false, 5));
     assert_eq!(seconds(u64::MAX, u64::MAX).await, (false, 60));

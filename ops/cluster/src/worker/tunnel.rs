@@ -84,18 +84,22 @@ impl NodeTunnel {
         if self.mode == TunnelMode::Never {
             return self.set_needed(false);
         }
+
         let mut pause = PAUSE_MIN;
         let mut was_refused = false;
+
         loop {
             match self.ask(servers).await {
                 Ok(TunnelResponse::Opened(tunnel)) => {
                     self.set_needed(true);
                     tracing::info!("opened a tunnel, through which the servers reach the agent of this node");
                     let error = apiserver::tunnel::serve(tunnel, self.agent).await.err();
+
                     tracing::info!(
                         error = error.map(tracing::field::display),
                         "the tunnel has closed, opening it again"
                     );
+
                     pause = PAUSE_MIN;
                 }
                 Ok(TunnelResponse::NotNeeded(left)) => {
@@ -106,10 +110,12 @@ impl NodeTunnel {
                     if !std::mem::replace(&mut was_refused, true) {
                         tracing::info!(%status, "the server accepts no tunnel; a node behind NAT needs upgraded servers");
                     }
+
                     left.run_until_cancelled(tokio::time::sleep(REFUSED_PAUSE)).await;
                 }
                 Err(error) => tracing::debug!(%error, "cannot ask for a tunnel, retrying"),
             }
+
             tokio::time::sleep(pause).await;
             pause = PAUSE_MAX.min(2 * pause);
         }
@@ -121,15 +127,20 @@ impl NodeTunnel {
         let left = servers.steady();
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         tokio::spawn(connection.with_upgrades());
+
         let mut request = Request::post(PATH)
             .header(HOST, SERVER_NAME)
             .header(USER_AGENT, "kubelet");
+
         request = request.header(CONNECTION, "upgrade").header(UPGRADE, PROTOCOL);
+
         if self.mode == TunnelMode::Auto {
             request = request.header(SOURCE, source.to_string());
         }
+
         let asking = sender.send_request(request.body(Empty::<Bytes>::new())?);
         let answer = tokio::time::timeout(ANSWER_MAX, asking).await??;
+
         Ok(match answer.status() {
             StatusCode::SWITCHING_PROTOCOLS => TunnelResponse::Opened(hyper::upgrade::on(answer).await?),
             StatusCode::NO_CONTENT => TunnelResponse::NotNeeded(left),
@@ -144,16 +155,20 @@ impl NodeTunnel {
 
     async fn publish(&self, client: kube::Client, name: &str) {
         let mut changes = self.is_needed.subscribe();
+
         loop {
             let is_needed = *changes.borrow_and_update();
+
             let publishing = async {
                 match is_needed {
                     Some(true) => annotation::keep(client.clone(), name, ANNOTATION, "true").await,
                     Some(false) => annotation::remove(client.clone(), name, ANNOTATION).await,
                     None => {}
                 }
+
                 std::future::pending().await
             };
+
             tokio::select! {
                 _ = changes.changed() => {}
                 () = publishing => {}

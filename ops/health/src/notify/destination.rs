@@ -58,6 +58,7 @@ impl From<String> for DeliveryError {
 async fn read(client: &Client, path: &str, query: &str) -> Result<Value, String> {
     let path = format!("{path}?resourceVersion=0{query}");
     let answer = tokio::time::timeout(REQUEST_MAX, client.get_path(&path)).await;
+
     answer
         .map_err(|_| "the API does not answer")?
         .map_err(|error| controller_runtime::failure::message(&error))
@@ -74,12 +75,15 @@ impl ReceiverEndpoint {
                     "",
                 )
                 .await;
+
                 let secret =
                     secret.map_err(|why| format!("cannot read the Secret kube-system/{name}: {why}"))?;
+
                 let value = |key: &str| {
                     let bytes = base64::engine::general_purpose::STANDARD
                         .decode(secret["data"][key].as_str()?)
                         .ok()?;
+
                     Some(
                         String::from_utf8_lossy(&bytes)
                             .trim_start_matches('\u{feff}')
@@ -87,15 +91,20 @@ impl ReceiverEndpoint {
                             .to_owned(),
                     )
                 };
+
                 let url =
                     value("url").ok_or_else(|| format!("the Secret kube-system/{name} has no key url"))?;
+
                 (url, value("authorization"), value("ca.crt"))
             }
         };
+
         let url = Url::parse(&url)
             .ok()
             .filter(|url| matches!(url.scheme(), "http" | "https"));
+
         let url = url.ok_or("the URL is not valid; it must begin with http:// or https://")?;
+
         Ok(Self {
             format: receiver.format.unwrap_or_else(|| format_of(&url)),
             url,
@@ -128,9 +137,11 @@ impl ReceiverEndpoint {
         cluster: &ClusterSettings,
     ) -> Result<(), DeliveryError> {
         let mut endpoints = self.endpoints(client, &cluster.cluster_domain).await?;
+
         if endpoints.is_empty() {
             return self.request(message.as_ref(), None).await;
         }
+
         // Replicas of Alertmanager do not pass alerts to each other.
         endpoints.truncate(
             if message.is_some() && self.format == NotificationFormat::Alertmanager {
@@ -139,9 +150,11 @@ impl ReceiverEndpoint {
                 1
             },
         );
+
         let requests = endpoints
             .into_iter()
             .map(|endpoint| self.request(message.as_ref(), Some(endpoint)));
+
         futures::future::join_all(requests)
             .await
             .into_iter()
@@ -156,18 +169,23 @@ impl ReceiverEndpoint {
     ) -> Result<(), DeliveryError> {
         let mut url = self.url.clone();
         let mut builder = self.builder(message.is_some())?;
+
         if let Some(endpoint) = endpoint {
             builder = builder.resolve(self.host(), endpoint).no_proxy();
+
             url.set_port(Some(endpoint.port()))
                 .expect("a URL of HTTP has a port");
         }
+
         let http = builder.build().map_err(causes)?;
+
         let mut request = match message {
             None => http.get(url),
             Some(EncodedNotification { headers, body }) => {
                 if self.format == NotificationFormat::Alertmanager && !url.path().ends_with("/alerts") {
                     url.set_path(&format!("{}{ALERTS}", url.path().trim_end_matches('/')));
                 }
+
                 headers
                     .iter()
                     .fold(http.post(url).body(body.clone()), |request, (name, value)| {
@@ -175,9 +193,11 @@ impl ReceiverEndpoint {
                     })
             }
         };
+
         if let Some(authorization) = &self.authorization {
             request = request.header("authorization", authorization);
         }
+
         match request.send().await.map_err(causes)?.status() {
             status if status.is_success() => Ok(()),
             status if status.is_redirection() => Err(DeliveryError::Redirected(status)),
@@ -193,23 +213,30 @@ impl ReceiverEndpoint {
                 attempt.url(),
                 has_message,
             );
+
             if follows { attempt.follow() } else { attempt.stop() }
         });
+
         let builder = reqwest::Client::builder().redirect(redirects).referer(false);
+
         let mut builder = builder
             .timeout(REQUEST_MAX)
             .user_agent(format!("kontiki/{}", kontiki_cluster::skew::VERSION));
+
         let proxies = Proxies::of_environment().only_for(&self.url);
+
         if let Some(roots) = &self.roots {
             let roots = reqwest::Certificate::from_pem_bundle(roots.as_bytes())
                 .ok()
                 .filter(|roots| !roots.is_empty());
+
             builder = builder
                 .tls_certs_only(roots.ok_or("the key ca.crt of the Secret needs certificates in PEM")?);
         } else if self.url.scheme() == "http" && proxies.urls().next().is_none() {
             // A host without any CA can still send this request.
             builder = builder.tls_certs_only([]);
         }
+
         proxies.apply(builder).map_err(|error| error.to_string())
     }
 
@@ -217,28 +244,36 @@ impl ReceiverEndpoint {
     async fn endpoints(&self, client: &Client, domain: &str) -> Result<Vec<SocketAddr>, String> {
         let host = self.host().trim_end_matches('.');
         let host = host.strip_suffix(&format!(".{domain}")).unwrap_or(host);
+
         let Some((name, namespace)) = host.strip_suffix(".svc").and_then(|rest| rest.split_once('.')) else {
             return Ok(Vec::new());
         };
+
         let number = self.port();
+
         let service = read(
             client,
             &format!("/api/v1/namespaces/{namespace}/services/{name}"),
             "",
         )
         .await?;
+
         let port = items(&service["spec"]["ports"])
             .iter()
             .find(|port| port["port"].as_u64() == Some(number.into()));
+
         let port = port.ok_or_else(|| format!("the Service has no port {number}"))?;
         let path = format!("/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices");
+
         let slices = read(
             client,
             &path,
             &format!("&labelSelector=kubernetes.io/service-name%3D{name}"),
         )
         .await?;
+
         let serving = serving(items(&slices["items"]), text(&port["name"]));
+
         if serving.is_empty() {
             Err("the Service has no ready endpoint".to_owned())
         } else {
@@ -251,18 +286,23 @@ impl ReceiverEndpoint {
 fn serving(slices: &[Value], port_name: &str) -> Vec<SocketAddr> {
     let mut ready = Vec::new();
     let mut draining = Vec::new();
+
     for slice in slices {
         let port = items(&slice["ports"])
             .iter()
             .find(|port| text(&port["name"]) == port_name);
+
         let Some(port) = port.and_then(|port| u16::try_from(port["port"].as_u64()?).ok()) else {
             continue;
         };
+
         for endpoint in items(&slice["endpoints"]) {
             let Ok(address) = text(&endpoint["addresses"][0]).parse::<IpAddr>() else {
                 continue;
             };
+
             let conditions = &endpoint["conditions"];
+
             if conditions["ready"] != false {
                 ready.push(SocketAddr::new(address, port));
             } else if conditions["terminating"] == true && conditions["serving"] != false {
@@ -270,6 +310,7 @@ fn serving(slices: &[Value], port_name: &str) -> Vec<SocketAddr> {
             }
         }
     }
+
     let mut serving = if ready.is_empty() { draining } else { ready };
     serving.sort_unstable();
     serving
@@ -285,6 +326,7 @@ fn follows(code: u16, previous: &[Url], next: &Url, has_message: bool) -> bool {
 
 fn format_of(url: &Url) -> NotificationFormat {
     let host = url.host_str().unwrap_or_default();
+
     if url.path().ends_with(ALERTS) || url.port() == Some(ALERTMANAGER_PORT) || host.contains("alertmanager")
     {
         NotificationFormat::Alertmanager
@@ -302,6 +344,7 @@ fn causes(error: reqwest::Error) -> String {
     if error.is_timeout() {
         return format!("it does not answer within {REQUEST_MAX:?}");
     }
+
     let error = error.without_url();
     let chain = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source());
     chain.last().map(ToString::to_string).unwrap_or_default()
@@ -322,6 +365,7 @@ mod tests {
             (307, 1, "https://b.example/b", true, false),
         ] {
             let previous = vec![Url::parse("https://a.example/a").unwrap(); requests];
+
             assert_eq!(
                 follows(code, &previous, &Url::parse(next).unwrap(), has_message),
                 expected,
@@ -336,17 +380,20 @@ mod tests {
             let conditions = json_tree::json!({"ready": ready, "serving": serving, "terminating": !ready});
             json_tree::json!({"ports": [{"port": port}], "endpoints": [{"addresses": ["192.0.2.1"], "conditions": conditions}]})
         };
+
         let slices = [
             slice(1, false, false),
             slice(2, false, true),
             slice(3, true, true),
         ];
+
         let ports = |count: usize| {
             serving(&slices[..count], "")
                 .iter()
                 .map(SocketAddr::port)
                 .collect::<Vec<_>>()
         };
+
         assert_eq!([1, 2, 3].map(ports), [vec![], vec![2], vec![3]]);
     }
 

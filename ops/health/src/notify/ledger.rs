@@ -49,6 +49,7 @@ pub(super) async fn write(
 ) -> Result<(), String> {
     let mut object =
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": data});
+
     let writing = match revision {
         Some(revision) => {
             object["metadata"]["resourceVersion"] = json!(revision.to_string());
@@ -56,9 +57,11 @@ pub(super) async fn write(
         }
         None => client.create(&MAPS, ("kube-system", "", ""), &object),
     };
+
     let written = tokio::time::timeout(WRITE_MAX, writing)
         .await
         .map_err(|_| "the write has timed out")?;
+
     written
         .map(drop)
         .map_err(|error| controller_runtime::failure::message(&error))
@@ -68,10 +71,13 @@ impl DeliveryLog {
     /// A file that is missing or damaged has no alerts. At worst, one is then sent again or not resolved.
     pub(super) fn open(dir: &Path) -> Self {
         let file = dir.join(FILE);
+
         let kept: Option<(String, Vec<_>)> = std::fs::read(&file)
             .ok()
             .and_then(|bytes| serde_json::from_slice(&bytes).ok());
+
         let (receiver, unsaved) = kept.unwrap_or_default();
+
         Self {
             file,
             receiver,
@@ -82,30 +88,37 @@ impl DeliveryLog {
     /// Returns whether the receiver is another one than before. That has got nothing from this server.
     pub(super) async fn select(&mut self, receiver: String) -> bool {
         let is_other = self.receiver != receiver;
+
         if is_other {
             self.receiver = receiver;
             self.unsaved = BTreeMap::new();
             self.keep().await;
         }
+
         is_other
     }
 
     async fn keep(&self) {
         let file = self.file.clone();
         let text = json!([self.receiver, self.unsaved.iter().collect::<Vec<_>>()]).to_string();
+
         let writing = tokio::task::spawn_blocking(move || {
             let mut file = std::fs::File::options()
                 .write(true)
                 .create(true)
                 .truncate(false)
                 .open(file)?;
+
             let mut bytes = text.into_bytes();
+
             bytes.resize(
                 bytes.len().max(FILE_BYTES).max(file.metadata()?.len() as usize),
                 b' ',
             );
+
             file.write_all(&bytes).and_then(|()| file.sync_data())
         });
+
         // A disk that hangs or fails must not keep its finding from being sent.
         if !matches!(tokio::time::timeout(WRITE_MAX, writing).await, Ok(Ok(Ok(())))) {
             tracing::warn!(file = %self.file.display(), "cannot record the notifications");
@@ -117,19 +130,23 @@ impl DeliveryLog {
         let data = stored(view, NAME)
             .map(|(data, _)| data)
             .filter(|data| text(&data["receiver"]) == self.receiver);
+
         let listed: Option<Vec<Alert>> =
             data.and_then(|data| serde_json::from_str(text(&data["alerts"])).ok());
+
         let mut sent: Alerts = listed
             .into_iter()
             .flatten()
             .map(|alert| (alert.id.clone(), alert))
             .collect();
+
         for (id, alert) in &self.unsaved {
             match alert {
                 Some(alert) => sent.insert(id.clone(), alert.clone()),
                 None => sent.remove(id),
             };
         }
+
         sent
     }
 
@@ -137,10 +154,13 @@ impl DeliveryLog {
         if new.is_empty() && resolved.is_empty() {
             return;
         }
+
         self.unsaved
             .extend(new.into_iter().map(|alert| (alert.id.clone(), Some(alert))));
+
         self.unsaved
             .extend(resolved.into_iter().map(|alert| (alert.id, None)));
+
         self.keep().await;
     }
 
@@ -149,8 +169,10 @@ impl DeliveryLog {
         if self.unsaved.is_empty() {
             return;
         }
+
         let alerts = json!(self.sent(&view).into_values().collect::<Vec<_>>()).to_string();
         let revision = stored(&view, NAME).map(|(_, revision)| revision);
+
         match write(
             client,
             NAME,

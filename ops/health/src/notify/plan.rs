@@ -99,6 +99,7 @@ impl Alert {
             Some((end, _)) => format!("{}…", &text[..end]),
             None => text.to_owned(),
         });
+
         Self {
             id,
             what,
@@ -120,6 +121,7 @@ impl Notification {
     pub(super) fn continues(&self, AlertId { name, subject, .. }: &AlertId) -> bool {
         let worse = [("NodeSilent", "NodeNotReady"), ("VolumeNearlyFull", "VolumeFull")];
         let follows = |other: &str| other == name || worse.contains(&(name, other));
+
         self.new
             .iter()
             .chain(&self.lasting)
@@ -135,21 +137,27 @@ impl AlertTracker {
             found,
             is_checked,
         } = round;
+
         let is_news = |alert: &Alert| sent.get(&alert.id).is_none_or(|known| alert.count > known.count);
         self.due.retain(|_, alert| is_news(alert));
+
         self.spent.retain(|_, times| {
             while times.pop_front_if(|time| now >= *time + BUDGET.1).is_some() {}
             !times.is_empty()
         });
+
         let found = self.limited(sent, found);
         self.present.retain(|id, _| found.contains_key(id));
+
         for (id, alert) in &found {
             let (began, since) = self.present.entry(id.clone()).or_insert((now, alert.since));
+
             let wait = if sent.contains_key(id) {
                 OTHERS_PAUSE
             } else {
                 LASTING
             };
+
             if self.due.contains_key(id) || (now >= *began + wait && is_news(alert)) {
                 let is_first = self
                     .due
@@ -161,22 +169,30 @@ impl AlertTracker {
                         },
                     )
                     .is_none();
+
                 *began = now;
+
                 if let Some(namespace) = namespace(&id.subject).filter(|_| is_first) {
                     self.spent.entry(namespace.to_owned()).or_default().push_back(now);
                 }
             }
         }
+
         // Without a budget, the end of this alert would only prepare the next one.
         let is_held = |id: &AlertId| id.subject.starts_with(OTHERS) && !has_budget(&self.spent, &id.subject);
+
         let is_absent =
             |id: &AlertId| sent.contains_key(id) && !found.contains_key(id) && is_checked(id) && !is_held(id);
+
         self.absent.retain(|id, _| is_absent(id));
+
         let mut message = Notification {
             new: self.due.values().cloned().collect(),
             ..Notification::default()
         };
+
         message.new.sort_by_key(|alert| alert.position);
+
         for (id, alert) in sent.iter().filter(|(id, _)| !self.due.contains_key(id)) {
             if is_absent(id) && now >= *self.absent.entry(id.clone()).or_insert(now) + LASTING {
                 message.resolved.push(alert.clone());
@@ -187,6 +203,7 @@ impl AlertTracker {
                 });
             }
         }
+
         message
     }
 
@@ -195,6 +212,7 @@ impl AlertTracker {
         let group = |id: &AlertId| (id.name.clone(), namespace(&id.subject).map(str::to_owned));
         let mut of_group = BTreeMap::<_, usize>::new();
         let mut of_name = BTreeMap::<String, usize>::new();
+
         for id in sent
             .keys()
             .chain(self.due.keys())
@@ -203,8 +221,10 @@ impl AlertTracker {
             *of_group.entry(group(id)).or_default() += 1;
             *of_name.entry(id.name.clone()).or_default() += 1;
         }
+
         let mut alerts = Alerts::new();
         let mut others = BTreeMap::<AlertId, Vec<Alert>>::new();
+
         for (position, alert) in found.into_iter().enumerate() {
             let alert = Alert { position, ..alert };
             let id = &alert.id;
@@ -212,20 +232,24 @@ impl AlertTracker {
             let is_known = sent.contains_key(id) || self.due.contains_key(id);
             let in_group = of_group.entry(group(id)).or_default();
             let in_all = of_name.entry(id.name.clone()).or_default();
+
             let has_room = *in_group
                 < if namespace.is_some() {
                     OF_NAMESPACE_MAX
                 } else {
                     OF_CLUSTER_MAX
                 };
+
             if is_known || (has_room && *in_all < OF_NAME_MAX && has_budget(&self.spent, &id.subject)) {
                 *in_group += usize::from(!is_known);
                 *in_all += usize::from(!is_known);
                 alerts.entry(id.clone()).or_insert(alert);
                 continue;
             }
+
             let own = namespace.filter(|_| *in_all < OF_NAME_MAX);
             let subject = own.map_or(OTHERS.to_owned(), |namespace| format!("{OTHERS}/{namespace}/*"));
+
             others
                 .entry(AlertId {
                     subject,
@@ -234,14 +258,18 @@ impl AlertTracker {
                 .or_default()
                 .push(alert);
         }
+
         for (id, all) in others {
             let subjects: Vec<_> = all.iter().map(|alert| alert.id.subject.as_str()).collect();
+
             let what = format!(
                 "{} more findings have this name: {}",
                 all.len(),
                 subjects.join(", ")
             );
+
             let alert = Alert::new(id.clone(), &what, "kontiki status -o json", all[0].since);
+
             alerts.insert(
                 id,
                 Alert {
@@ -251,6 +279,7 @@ impl AlertTracker {
                 },
             );
         }
+
         alerts
     }
 }
@@ -271,6 +300,7 @@ mod tests {
             subject: subject.into(),
             severity: "warning".into(),
         };
+
         Alert::new(id, "what", "fix", Timestamp::UNIX_EPOCH)
     }
 
@@ -279,16 +309,20 @@ mod tests {
     fn play(rounds: &[&str]) -> Vec<String> {
         let mut tracker = AlertTracker::default();
         let mut sent = Alerts::new();
+
         let step = |(number, round): (u32, &&str)| {
             if round.contains('^') {
                 tracker = AlertTracker::default();
             }
+
             let found = round
                 .split(' ')
                 .filter(|word| word.starts_with(char::is_alphanumeric))
                 .map(alert)
                 .collect();
+
             let is_checked = |_: &AlertId| !round.contains('?');
+
             let message = tracker.plan(
                 &sent,
                 AlertEvaluation {
@@ -297,17 +331,22 @@ mod tests {
                     is_checked: &is_checked,
                 },
             );
+
             let mut got = String::new();
+
             for alert in message.new.into_iter().filter(|_| !round.contains('!')) {
                 got += &format!("+{}", alert.id.subject);
                 sent.insert(alert.id.clone(), alert);
             }
+
             for alert in message.resolved.into_iter().filter(|_| !round.contains('!')) {
                 got += &format!("-{}", alert.id.subject);
                 sent.remove(&alert.id);
             }
+
             got
         };
+
         (0..).zip(rounds).map(step).collect()
     }
 
@@ -317,6 +356,7 @@ mod tests {
             play(&["a", "a b", "a", "a", "", "", ""]),
             ["", "+a", "", "", "", "-a", ""]
         );
+
         assert_eq!(play(&["a", "a", "", "a", "", "a"]), ["", "+a", "", "", "", ""]);
     }
 
@@ -349,12 +389,14 @@ mod tests {
                 .collect::<Vec<_>>()
                 .join(" ")
         };
+
         let got = play(&[
             &flood(0),
             &flood(0),
             &flood(0),
             &format!("{} {}", flood(500), flood(0)),
         ]);
+
         assert_eq!(got[1].matches('+').count(), OF_CLUSTER_MAX + 1);
         assert!(got[1].ends_with("+others") && got[2..] == ["", ""], "{got:?}");
     }
@@ -367,6 +409,7 @@ mod tests {
                 .collect::<Vec<_>>()
                 .join(" ")
         };
+
         let later = format!("{} c/shop/db", lab(41));
         let got = play(&[&[&*lab(40); 2][..], &[&*later; 70]].concat());
         assert_eq!(got[1].matches('+').count(), OF_NAMESPACE_MAX + 1);

@@ -35,16 +35,21 @@ impl Notifier {
         let Some((data, revision)) = ledger::stored(view, NAME) else {
             return;
         };
+
         if !data[RESULTS].is_null() || tried.replace(revision) == Some(revision) {
             return;
         }
+
         let mut outcomes = Vec::new();
+
         for (setting, receiver) in [(NOTIFY, &receivers.notify), (HEARTBEAT, &receivers.heartbeat)] {
             let Some(receiver) = receiver else { continue };
+
             let mut outcome = ReceiverTestResult {
                 setting: setting.to_owned(),
                 ..ReceiverTestResult::default()
             };
+
             outcome.error = match receivers.is_copy {
                 true => {
                     Some("this cluster is a copy, which sends nothing; see the setting copy-of".to_owned())
@@ -55,9 +60,12 @@ impl Notifier {
                     .err()
                     .map(|error| error.to_string()),
             };
+
             outcomes.push(outcome);
         }
+
         let data = json!({RESULTS: json!(outcomes).to_string()});
+
         if let Err(error) = ledger::write(&self.client, NAME, data, Some(revision)).await {
             tracing::warn!(error, "cannot record the result of a test of the notifications");
         }
@@ -70,21 +78,26 @@ impl Notifier {
     ) -> Result<(), DeliveryError> {
         let destination = ReceiverEndpoint::of(receiver, &self.client).await?;
         destination.host().clone_into(&mut outcome.host);
+
         if outcome.setting == HEARTBEAT {
             return destination.send(None, &self.client, &self.cluster).await;
         }
+
         formats::word(destination.format).clone_into(&mut outcome.format);
+
         let id = AlertId {
             name: formats::TEST.to_owned(),
             subject: String::new(),
             severity: "warning".to_owned(),
         };
+
         let alert = Alert::new(
             id,
             "this is a test from kontiki notify test",
             "nothing to do",
             Timestamp::now(),
         );
+
         self.post(
             &destination,
             &self.name(receiver),

@@ -7,9 +7,11 @@ use super::finding::HealthFinding;
 
 /// The advice for a server whose log has the cause.
 pub const LOG: &str = "journalctl -u kontiki";
+
 /// The advice without a quorum. Every other command that changes the servers needs one.
 pub const RECOVER: &str =
     "start or connect the other servers; only if the majority has lost its data: kontiki recover";
+
 /// Restarts the server on a host.
 pub const RESTART: &str = "sudo systemctl restart kontiki";
 /// Renews the certificates on a host.
@@ -66,9 +68,11 @@ impl fmt::Display for ServerSelector {
 /// A word that a shell reads as this text.
 pub(super) fn quoted(text: impl fmt::Display) -> String {
     let text = text.to_string();
+
     let is_plain = text
         .bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || b"-._/:=@+,".contains(&byte));
+
     if is_plain && !text.is_empty() {
         text
     } else {
@@ -88,6 +92,7 @@ pub(super) fn subject(resource: &str, namespace: &str, name: &str) -> String {
 /// The arguments of kubectl and `kontiki history` for an object.
 pub(super) fn arguments(resource: &str, namespace: &str, name: &str) -> String {
     let object = quoted(format_args!("{resource}/{name}"));
+
     if namespace.is_empty() {
         object
     } else {
@@ -100,6 +105,7 @@ pub(super) fn span(seconds: u64) -> String {
     let unit = [(86_400, "days"), (3600, "hours"), (60, "minutes")]
         .into_iter()
         .find(|(size, _)| seconds >= 2 * size);
+
     unit.map_or(format!("{seconds} seconds"), |(size, unit)| {
         format!("{} {unit}", seconds / size)
     })

@@ -24,9 +24,11 @@ pub(super) const LISTED_AGE_MAX: Duration = Duration::from_secs(60);
 const PATIENCE: Duration = Duration::from_secs(30);
 /// The archive follows the state within about a second.
 const ARCHIVE_DELAY_MAX: SignedDuration = SignedDuration::from_secs(40);
+
 /// How long a snapshot may take to be written, at least and at most. Between the two, it is the interval of the schedule.
 const BACKUP_DELAYS: (SignedDuration, SignedDuration) =
     (SignedDuration::from_secs(40), SignedDuration::from_mins(15));
+
 /// Without a schedule, an older backup does not count.
 const BACKUP_AGE_MAX: SignedDuration = SignedDuration::from_hours(24);
 
@@ -72,6 +74,7 @@ impl BackupLister {
         let step = self.backups.last_step();
         let name = step.backup.as_ref().map(|backup| backup.name.clone());
         let mut state = self.lock();
+
         let is_fresh = |state: &BackupListerState| {
             state.last.as_ref().is_some_and(|(report, began, continued)| {
                 let max_age = if report.directory.as_deref().is_some_and(is_url) {
@@ -79,15 +82,19 @@ impl BackupLister {
                 } else {
                     max_age
                 };
+
                 *began >= asked || (asked.duration_since(*began) <= max_age && *continued == name)
             })
         };
+
         while !is_fresh(&state) {
             let began = *state.running.get_or_insert_with(|| self.start(name.clone()));
+
             // No later caller waits for a destination that hangs.
             let Some(left) = wait_max.checked_sub(began.min(asked).elapsed()) else {
                 break;
             };
+
             state = self
                 .state
                 .1
@@ -95,24 +102,31 @@ impl BackupLister {
                 .unwrap_or_else(PoisonError::into_inner)
                 .0;
         }
+
         // An object store usually takes longer than a status waits. Its archive shows meanwhile that it works.
         let stands_in = state.last.as_ref().is_some_and(|(report, began, _)| {
             report.directory.as_deref().is_some_and(is_url) || began.elapsed() < LISTED_AGE_MAX + PATIENCE
         });
+
         let is_late = state
             .running
             .is_some_and(|began| !stands_in || began.elapsed() > PATIENCE);
+
         let mut report = state.last.as_ref().map(|last| last.0.clone()).unwrap_or_default();
         drop(state);
+
         // An invalid schedule is the failure of the step.
         report.schedule = BackupSchedule::of(&self.backups.store.view()).unwrap_or_default();
+
         if let Some(BackupSchedule { directory, .. }) = &report.schedule
             && report.directory.as_ref() != Some(directory)
         {
             let schedule = report.schedule.clone();
             let directory = Some(directory.clone());
+
             // A list that has ended in a panic has no directory.
             let unlisted = report.unlisted.filter(|_| report.directory.is_none());
+
             report = BackupReport {
                 schedule,
                 directory,
@@ -120,19 +134,25 @@ impl BackupLister {
                 ..BackupReport::default()
             };
         }
+
         let open = step.backup.filter(|_| step.archives_to == report.directory);
+
         report
             .lost
             .take_if(|lost| open.as_ref().is_none_or(|open| open.name != *lost));
+
         let archives_to = step.archives_to;
         let archived_until = step.archived_until;
         let failure = step.failure;
+
         let last = report
             .last
             .take()
             .or(open.clone().filter(|_| report.lost.is_none()));
+
         let images_failure = self.backups.images_failure();
         let verification = self.backups.verification();
+
         let report = BackupReport {
             archives_to,
             archived_until,
@@ -142,6 +162,7 @@ impl BackupLister {
             verification,
             ..report
         };
+
         BackupListing {
             report,
             is_late,
@@ -153,9 +174,11 @@ impl BackupLister {
     pub(super) fn followed_for(&self, schedule: Option<&BackupSchedule>, has_quorum: bool) -> Duration {
         let schedule = schedule.filter(|_| has_quorum);
         let mut state = self.lock();
+
         if state.followed.as_ref().map(|(followed, _)| followed) != schedule {
             state.followed = schedule.map(|schedule| (schedule.clone(), Instant::now()));
         }
+
         state
             .followed
             .as_ref()
@@ -165,6 +188,7 @@ impl BackupLister {
     fn start(&self, continued: Option<String>) -> Instant {
         let listing = self.clone();
         let began = Instant::now();
+
         std::thread::spawn(move || {
             let report = contained(|| BackupReport::of(&listing.backups, &listing.data));
             let mut state = listing.lock();
@@ -172,6 +196,7 @@ impl BackupLister {
             state.running = None;
             listing.state.1.notify_all();
         });
+
         began
     }
 
@@ -206,8 +231,10 @@ impl BackupListing {
             lost,
             ..
         } = &self.report;
+
         if let Some(failure) = failure {
             let what = format!("backups fail on {server}: {}", failure.summary());
+
             let fix = match failure
                 .advice()
                 .filter(|advice| advice.contains(command::disk_identity::CONSENT))
@@ -218,28 +245,36 @@ impl BackupListing {
                     server.0
                 ),
             };
+
             return vec![server.finding(FindingName::BackupFailing, what, fix)];
         }
+
         let Some(schedule) = schedule else {
             return Vec::new();
         };
+
         let place = schedule.directory.display();
         let mut found = self.of_images_and_verification(server);
+
         if let Some(failure) = unlisted {
             found.push(server.unchecked("the backups", failure.summary()));
         } else if self.is_late {
             found.push(server.unchecked("the backups", format_args!("{place} was not listed in time")));
         }
+
         found.extend(lost.as_ref().map(|name| {
             let what =
                 format!("the backup {name}, whose archive {server} continues, is no longer in {place}");
+
             server.finding(
                 FindingName::BackupLost,
                 what,
                 format!("let the server write a new one; run {}", server.run(RESTART)),
             )
         }));
+
         let delay = self.delay(schedule, followed, now);
+
         // Silence would count as the end of an earlier finding.
         if delay.is_none() && self.looks_late(schedule, now) {
             found.push(server.unchecked(
@@ -247,13 +282,16 @@ impl BackupListing {
                 "they are late, but it has just started or has had no quorum",
             ));
         }
+
         found.extend(delay.map(|delay| {
             let fix = format!(
                 "check that {place} responds and is fast enough, and {}",
                 server.log()
             );
+
             server.finding(FindingName::BackupOverdue, format!("{server} {delay}"), fix)
         }));
+
         found
     }
 
@@ -263,26 +301,32 @@ impl BackupListing {
             verification,
             ..
         } = &self.report;
+
         let unsaved = images_failure.as_ref().map(|failure| {
             let what = format!("backups of pushed images fail on {server}: {}", failure.summary());
+
             server.finding(
                 FindingName::BackupFailing,
                 what,
                 format!("correct that on {}", server.0),
             )
         });
+
         let damaged = verification.as_ref().and_then(|own| {
             let what = format!(
                 "the backups of {server} have failed their verification: {}",
                 own.damage()?.summary()
             );
+
             let command = format!("kontiki backup verify {}", quoted(own.directory.display()));
+
             Some(server.finding(
                 FindingName::BackupDamaged,
                 what,
                 format!("see what to do; run {}", server.run(&command)),
             ))
         });
+
         unsaved.into_iter().chain(damaged).collect()
     }
 
@@ -291,8 +335,10 @@ impl BackupListing {
         let allowed = schedule
             .every
             .saturating_add(schedule.every.clamp(BACKUP_DELAYS.0, BACKUP_DELAYS.1));
+
         let newest = self.open.or(self.report.last.as_ref().map(|last| last.time));
         let archived = self.report.archived_until.filter(|_| self.open.is_some());
+
         newest.is_some_and(|time| now.duration_since(time) > allowed)
             || archived.is_some_and(|until| now.duration_since(until) > ARCHIVE_DELAY_MAX)
     }
@@ -301,14 +347,18 @@ impl BackupListing {
         let followed = SignedDuration::try_from(followed).unwrap_or(SignedDuration::MAX);
         let allowed = schedule.every.clamp(BACKUP_DELAYS.0, BACKUP_DELAYS.1);
         let words = |time: SignedDuration| span(time.as_secs().unsigned_abs());
+
         let Some(open) = self.open else {
             return (followed > allowed).then(|| "has written no backup for its schedule".to_owned());
         };
+
         let silence = self
             .report
             .archived_until
             .map_or(followed, |until| now.duration_since(until));
+
         let age = now.duration_since(open);
+
         if silence.min(followed) > ARCHIVE_DELAY_MAX {
             Some(format!(
                 "has not archived the changes of the last {}",
@@ -325,6 +375,7 @@ impl BackupListing {
 pub(super) fn recommendation(reports: &[&BackupReport], now: Timestamp) -> Option<HealthFinding> {
     let is_scheduled = reports.iter().any(|report| report.schedule.is_some());
     let mut recent: Vec<(&Path, bool)> = Vec::new();
+
     for BackupReport {
         last,
         directory,
@@ -336,14 +387,17 @@ pub(super) fn recommendation(reports: &[&BackupReport], now: Timestamp) -> Optio
         let is_verified = verification
             .as_ref()
             .is_some_and(|own| own.failure.is_none() || own.damage().is_some());
+
         let last = last
             .as_ref()
             .filter(|last| is_scheduled || now.duration_since(last.time) < BACKUP_AGE_MAX);
+
         recent.extend(
             last.zip(directory.as_deref())
                 .map(|(last, dir)| (dir, is_verified || last.verified.is_some())),
         );
     }
+
     match recent.first() {
         // The servers name the cause.
         None if reports
@@ -367,6 +421,7 @@ pub(super) fn recommendation(reports: &[&BackupReport], now: Timestamp) -> Optio
         Some(_) if recent.iter().any(|(_, is_verified)| *is_verified) => None,
         Some((dir, _)) => {
             let fix = format!("kontiki backup verify --boot {}", quoted(dir.display()));
+
             Some(HealthFinding::new(
                 FindingName::BackupNotVerified,
                 "",
@@ -384,26 +439,31 @@ mod tests {
     #[test]
     fn backups_are_not_checked_after_a_panic() {
         let every = SignedDuration::from_hours(1);
+
         let schedule = Some(BackupSchedule {
             directory: "/b".into(),
             every,
             keep: every,
             verify_every: None,
         });
+
         let report = BackupReport {
             schedule,
             ..contained(|| panic!("planted"))
         };
+
         let listed = BackupListing {
             report,
             is_late: false,
             open: None,
         };
+
         let found = listed.findings(
             &ServerSelector::named("a".into()),
             Duration::ZERO,
             Timestamp::UNIX_EPOCH,
         );
+
         assert!(
             found
                 .iter()
@@ -416,12 +476,14 @@ mod tests {
         let now = Timestamp::UNIX_EPOCH;
         let ago = |seconds: Option<i64>| seconds.map(|seconds| now - SignedDuration::from_secs(seconds));
         let every = SignedDuration::from_hours(1);
+
         let schedule = Some(BackupSchedule {
             directory: "/b".into(),
             every,
             keep: every,
             verify_every: None,
         });
+
         // The seconds for which the schedule was followed, and since the backup and the last frame.
         for (followed, backup, frame, expected) in [
             (800, None, None, None),
@@ -446,21 +508,25 @@ mod tests {
                 archived_until: ago(frame),
                 ..BackupReport::default()
             };
+
             let listed = BackupListing {
                 report,
                 is_late: false,
                 open: ago(backup),
             };
+
             let found = listed.findings(
                 &ServerSelector::named("a".into()),
                 Duration::from_secs(followed),
                 now,
             );
+
             assert_eq!(
                 found.iter().any(|one| one.is(FindingName::ServerCheckIncomplete)),
                 followed == 5,
                 "{backup:?}"
             );
+
             assert_eq!(
                 found.first().and_then(|one| one.what.strip_prefix("server a ")),
                 expected,

@@ -52,17 +52,21 @@ impl<T: Clone + Send + 'static> CachedValue<T> {
         F: Future<Output = T> + Send + 'static,
     {
         let asked = Instant::now();
+
         let fresh = || {
             self.last()
                 .filter(|last| asked.saturating_duration_since(last.began) <= max_age)
         };
+
         // The computation that is running may have begun too early.
         for _ in 0..2 {
             if fresh().is_some() {
                 break;
             }
+
             let _ = self.start(&compute).changed().await;
         }
+
         fresh().map(|last| last.value)
     }
 
@@ -85,8 +89,10 @@ impl<T: Clone + Send + 'static> CachedValue<T> {
                     .running
                     .as_ref()
                     .is_some_and(|(began, _)| began.elapsed() < PATIENCE);
+
                 let is_recent =
                     |last: &ComputedValue<T>| last.began.elapsed() < last.took + PAUSE_MAX + PATIENCE;
+
                 self.last()
                     .filter(|last| is_patient && is_recent(last))
                     .map(|last| last.value)
@@ -106,6 +112,7 @@ impl<T: Clone + Send + 'static> CachedValue<T> {
             .as_ref()
             .map(|last| last.took)
             .filter(|took| *took > CHEAP_MAX);
+
         took.map_or(Duration::ZERO, |took| (took * PAUSE_FACTOR).min(PAUSE_MAX))
     }
 
@@ -115,6 +122,7 @@ impl<T: Clone + Send + 'static> CachedValue<T> {
         F: Future<Output = T> + Send + 'static,
     {
         let mut state = self.lock();
+
         if let Some((_, running)) = state
             .running
             .as_ref()
@@ -122,12 +130,14 @@ impl<T: Clone + Send + 'static> CachedValue<T> {
         {
             return running.clone();
         }
+
         let (sender, running) = watch::channel(());
         let began = Instant::now();
         state.running = Some((began, running.clone()));
         drop(state);
         let cached = self.clone();
         let computing = compute();
+
         tokio::spawn(async move {
             if let Some(value) = controller_runtime::panics::contained("status", "", computing).await {
                 cached.lock().last = Some(ComputedValue {
@@ -136,8 +146,10 @@ impl<T: Clone + Send + 'static> CachedValue<T> {
                     took: began.elapsed(),
                 });
             }
+
             drop(sender);
         });
+
         running
     }
 
@@ -165,43 +177,54 @@ mod tests {
     async fn callers_share_a_computation_that_began_late_enough() {
         let cached = CachedValue::default();
         let count = AtomicU32::new(0);
+
         let compute = || {
             let number = count.fetch_add(1, Ordering::Relaxed);
+
             async move {
                 tokio::time::sleep(SECOND * if number < 2 { 2 } else { 1000 }).await;
                 number
             }
         };
+
         let late = async |max_age| {
             tokio::time::sleep(SECOND).await;
             cached.get(max_age, compute).await
         };
+
         let all = tokio::join!(
             cached.get(Duration::ZERO, compute),
             late(SECOND),
             late(Duration::ZERO),
             late(Duration::ZERO)
         );
+
         assert_eq!(all, (Some(0), Some(0), Some(1), Some(1)));
+
         assert_eq!(
             cached.recent(Duration::ZERO, SECOND, compute).await,
             Some(1),
             "it was expensive"
         );
+
         assert_eq!(count.load(Ordering::Relaxed), 2);
 
         tokio::time::sleep(PAUSE_MAX).await;
+
         assert_eq!(
             cached.recent(Duration::ZERO, SECOND, compute).await,
             Some(1),
             "the next one is late"
         );
+
         tokio::time::sleep(PATIENCE).await;
+
         assert_eq!(
             cached.recent(Duration::ZERO, SECOND, compute).await,
             None,
             "it hangs"
         );
+
         assert_eq!(count.load(Ordering::Relaxed), 3);
     }
 }

@@ -273,17 +273,21 @@ mod tests {
     fn the_manual_lists_each_name_with_its_severity() {
         let page = include_str!("../../../../docs/reference/findings.md");
         let mut listed = Vec::new();
+
         for line in page
             .lines()
             .filter(|line| line.starts_with("| `") && line[3..].starts_with(char::is_uppercase))
         {
             let cells: Vec<&str> = line.trim_matches('|').split('|').map(str::trim).collect();
+
             let [name, severity, _subject, meaning, next] = cells[..] else {
                 panic!("five cells: {line}")
             };
+
             assert!(!meaning.is_empty() && !next.is_empty(), "{line}");
             listed.push(format!("{} {severity}", name.trim_matches('`')));
         }
+
         let row = |name: &FindingName| format!("{} {}", name.as_str(), name.severity().as_str());
         let mut known: Vec<String> = FindingName::ALL.iter().map(row).collect();
         listed.sort();

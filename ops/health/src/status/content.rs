@@ -25,6 +25,7 @@ pub(super) fn of_manifests(files: &[ManifestStatus]) -> Vec<HealthFinding> {
         .iter()
         .filter(|file| !file.findings.is_empty())
         .take(NAMED_MAX);
+
     let of_file = |ManifestStatus { file, findings, .. }: &ManifestStatus| {
         let finding = |(what, fix): &(String, &str)| {
             HealthFinding::new(
@@ -34,8 +35,10 @@ pub(super) fn of_manifests(files: &[ManifestStatus]) -> Vec<HealthFinding> {
                 *fix,
             )
         };
+
         findings.iter().map(finding).collect::<Vec<_>>()
     };
+
     failing.flat_map(of_file).collect()
 }
 
@@ -48,6 +51,7 @@ pub(super) fn of_writers(state: &FrozenState, now: Timestamp) -> Vec<HealthFindi
 
 fn rivals<'a>(writes: impl Iterator<Item = (&'a Key, &'a WriteOrigin)>) -> Vec<HealthFinding> {
     let mut writers = BTreeMap::<(&Key, bool), Vec<(&str, &str)>>::new();
+
     for (
         key,
         WriteOrigin {
@@ -59,10 +63,12 @@ fn rivals<'a>(writes: impl Iterator<Item = (&'a Key, &'a WriteOrigin)>) -> Vec<H
     ) in writes
     {
         let turns = writers.entry((key, request.ends_with("status"))).or_default();
+
         if turns.last() != Some(&(&**client, &**user)) {
             turns.push((client, user));
         }
     }
+
     let finding = |(
         (
             Key {
@@ -79,12 +85,15 @@ fn rivals<'a>(writes: impl Iterator<Item = (&'a Key, &'a WriteOrigin)>) -> Vec<H
         rivals.sort_unstable();
         let [one, other] = rivals.map(|(client, user)| format!("{client} ({user})"));
         let what = format!("{one} and {other} keep overwriting {object}");
+
         let fix = format!(
             "let only one of them set the field: kontiki history {}",
             arguments(resource, namespace, name)
         );
+
         HealthFinding::new(FindingName::WritersFighting, object, what, fix)
     };
+
     writers
         .into_iter()
         .filter(|(_, turns)| turns.len() > TURNS_MIN)
@@ -100,12 +109,14 @@ mod tests {
     #[test]
     fn writers_fight_if_they_alternate_on_one_part() {
         let key = Key::new("configmaps", "n", "c");
+
         let origin = |(client, request): (&str, &str)| WriteOrigin {
             time_us: 0,
             user: "u".into(),
             client: client.into(),
             request: request.into(),
         };
+
         for (pair, rounds, expected) in [
             (
                 [("b", "patch"), ("a", "update")],
@@ -117,6 +128,7 @@ mod tests {
             ([("b", "patch"), ("a", "update status")], 99, None),
         ] {
             let origins = pair.map(origin);
+
             let found = rivals(
                 origins
                     .iter()
@@ -124,6 +136,7 @@ mod tests {
                     .take(2 * rounds)
                     .map(|origin| (&key, origin)),
             );
+
             assert_eq!(found.first().map(|one| &*one.what), expected, "{pair:?}");
         }
     }

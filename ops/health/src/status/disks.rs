@@ -56,20 +56,26 @@ impl DiskGauge {
         let compute = || {
             let trend = self.trend.clone();
             let dir = dir.to_owned();
+
             on_thread(move || {
                 let mut disk = measured(usage, &dir).map_err(|error| error.to_string())?;
                 let mut trend = trend.lock().unwrap_or_else(PoisonError::into_inner);
+
                 disk.full_in_seconds =
                     trend.extend(disk.device, [disk.free_bytes, disk.free_inodes], Instant::now());
+
                 Ok(disk)
             })
         };
+
         let measuring = tokio::time::timeout(MEASURING_MAX, self.measured.get(Duration::ZERO, compute));
+
         let late = || {
             Err(format!(
                 "the file system has not answered within {MEASURING_MAX:?}"
             ))
         };
+
         measuring.await.ok().flatten().unwrap_or_else(late)
     }
 }
@@ -81,8 +87,10 @@ fn measured(usage: &str, dir: &Path) -> io::Result<ServerDisk> {
     } else {
         dir.into()
     };
+
     let existing = path.ancestors().find(|path| path.exists()).unwrap_or(&path);
     let found = nix::sys::statvfs::statvfs(existing)?;
+
     Ok(ServerDisk {
         usage: usage.to_owned(),
         path: dir.to_owned(),
@@ -107,38 +115,48 @@ impl ServerDisk {
         let path = self.path.display();
         let disk = format!("the disk of {server} for {path}");
         let mut found = Vec::new();
+
         if lacks_bytes(free, self.total_bytes) {
             let what = format!(
                 "{disk} has only {} of {} MiB free",
                 free >> 20,
                 self.total_bytes >> 20
             );
+
             found.push(server.finding(low, what, self.advice(server)));
         }
+
         if lacks_inodes(self.free_inodes, self.total_inodes) {
             let what = format!(
                 "{disk} has only {} of {} inodes free",
                 self.free_inodes, self.total_inodes
             );
+
             let listing = format!("sudo du -xd2 --inodes {} | sort -n | tail", self.mount());
+
             let fix = format!(
                 "delete other files; list the directories with the most {}",
                 server.run(listing)
             );
+
             found.push(server.finding(low, what, fix));
         }
+
         if let Some(seconds) = self.full_in_seconds {
             let what = format!(
                 "{disk} is filling up, and is full in {} at this rate",
                 span(seconds)
             );
+
             found.push(server.finding(filling, what, self.advice(server)));
         }
+
         found
     }
 
     pub(super) fn advice(&self, server: &ServerSelector) -> String {
         let listing = format!("sudo du -xhd2 {} | sort -h | tail", self.mount());
+
         format!(
             "delete other files, or enlarge the disk; list the largest directories {}",
             server.run(listing)
@@ -153,23 +171,28 @@ impl ServerDisk {
 /// Writes and syncs a file in a directory. Returns the shortest time if all of several syncs were slow. It blocks.
 pub(super) fn slow_sync(dir: &Path) -> io::Result<Option<Duration>> {
     let path = dir.join("sync-probe");
+
     let mut file = std::fs::File::options()
         .create(true)
         .truncate(true)
         .write(true)
         .mode(0o600)
         .open(&path)?;
+
     std::fs::remove_file(&path)?;
     let mut shortest = Duration::MAX;
+
     for _ in 0..SYNC_PROBES {
         let began = Instant::now();
         file.write_all(b"\n")?;
         file.sync_data()?;
         shortest = shortest.min(began.elapsed());
+
         if !is_slow(shortest) {
             return Ok(None);
         }
     }
+
     Ok(Some(shortest))
 }
 
@@ -192,6 +215,7 @@ mod tests {
         ] {
             let free_bytes = free_gib << 30;
             let total_bytes = total_gib << 30;
+
             let disk = ServerDisk {
                 free_bytes,
                 total_bytes,
@@ -199,10 +223,12 @@ mod tests {
                 total_inodes,
                 ..ServerDisk::default()
             };
+
             let found = disk.findings(
                 &ServerSelector::named("a".into()),
                 [FindingName::DiskSpaceLow, FindingName::DiskFillingUp],
             );
+
             assert_eq!(found.len(), count, "{disk:?}");
         }
     }

@@ -54,6 +54,7 @@ impl ClusterStatus {
             "the evaluation was interrupted",
             LOG,
         )];
+
         Self {
             json: json!({"health": ClusterHealth::Unknown, "members": [], "findings": findings}),
             findings,
@@ -65,19 +66,23 @@ impl ClusterFacts {
     pub(super) fn status(&self, now: Timestamp) -> ClusterStatus {
         let findings = self.findings(now);
         let membership = &self.servers.membership;
+
         let workers = self
             .objects
             .as_ref()
             .and_then(|objects| objects.inspection.workers.as_ref());
+
         let mut json = json!({
             "health": ClusterHealth::of(&findings), "findings": findings, "members": membership.members,
             "certificates": self.certificates, "workers": workers, "store": self.store, "unreadable": self.unreadable,
             "servers": membership.members.iter().map(|member| self.server(member)).collect::<Value>(),
         });
+
         if self.is_member() {
             json["mayFail"] = json!(membership.may_fail());
             json["backups"] = json!(self.backups());
         }
+
         if let Some(ApiFacts {
             manifests: Ok(manifests),
             ..
@@ -86,6 +91,7 @@ impl ClusterFacts {
         {
             json["manifests"] = json!(manifests);
         }
+
         if let Some(volumes) = self
             .objects
             .as_ref()
@@ -93,9 +99,11 @@ impl ClusterFacts {
         {
             json["volumeBackups"] = json!(volumes);
         }
+
         if let Some(original) = &self.copy_of {
             json["copyOf"] = json!(original);
         }
+
         ClusterStatus { findings, json }
     }
 
@@ -106,10 +114,12 @@ impl ClusterFacts {
     fn findings(&self, now: Timestamp) -> Vec<HealthFinding> {
         let mut found: Vec<_> = self.outage().into_iter().collect();
         found.extend(self.servers.findings());
+
         if let Some(original) = &self.copy_of {
             let what = format!(
                 "this cluster is a copy of {original}, and makes no backups and sends no notifications"
             );
+
             found.push(HealthFinding::new(
                 FindingName::ClusterIsCopy,
                 "",
@@ -119,6 +129,7 @@ impl ClusterFacts {
         } else if self.is_member() {
             found.extend(backups::recommendation(&self.reports().collect::<Vec<_>>(), now));
         }
+
         if let Some(ApiFacts {
             inspection,
             manifests,
@@ -126,6 +137,7 @@ impl ClusterFacts {
         }) = &self.objects
         {
             found.extend(inspection.findings.iter().chain(writers).cloned());
+
             match manifests {
                 Ok(files) => found.extend(content::of_manifests(files)),
                 Err(why) if inspection.workers.is_some() => {
@@ -134,6 +146,7 @@ impl ClusterFacts {
                 Err(_) => {}
             }
         }
+
         incidents::arranged(merged(found))
     }
 
@@ -141,6 +154,7 @@ impl ClusterFacts {
     fn outage(&self) -> Option<HealthFinding> {
         let inspection = self.objects.as_ref().map(|objects| &objects.inspection);
         let is_unsound = self.store.as_ref().is_some_and(|store| store["isSound"] == false);
+
         let (name, what, fix) = match inspection.and_then(|inspection| inspection.refusal.as_ref()) {
             _ if self.is_member() && self.servers.membership.may_fail().is_none() => (
                 FindingName::NoQuorum,
@@ -154,6 +168,7 @@ impl ClusterFacts {
             ),
             _ if !self.servers.has_leader && self.is_led_elsewhere() => {
                 let why = "this server has no contact with the leader, which the others have";
+
                 return Some(HealthFinding::unchecked(
                     "objects",
                     why,
@@ -177,6 +192,7 @@ impl ClusterFacts {
                 LOG,
             ),
         };
+
         Some(HealthFinding::new(name, "", what, fix))
     }
 
@@ -186,6 +202,7 @@ impl ClusterFacts {
             .summaries
             .iter()
             .filter(|(id, _)| **id != self.servers.own);
+
         others.any(|(_, summary)| summary.as_ref().is_ok_and(|summary| summary.has_leader))
     }
 
@@ -203,12 +220,15 @@ impl ClusterFacts {
             .summary(&self.servers.own)
             .and_then(|summary| summary.backups.clone())
             .unwrap_or_default();
+
         let newest = || {
             self.reports()
                 .filter_map(|report| report.last.clone())
                 .max_by_key(|last| last.time)
         };
+
         let failure = || self.reports().find_map(|report| report.failure.clone());
+
         BackupReport {
             last: own.last.or_else(newest),
             failure: own.failure.or_else(failure),
@@ -231,6 +251,7 @@ impl ClusterFacts {
         else {
             return json!({"id": id, "name": name, "checked": false});
         };
+
         json!({
             "id": id, "name": name, "checked": true, "disks": disks, "links": links, "backups": backups,
             "certificateExpires": certificate_expires,
@@ -272,34 +293,41 @@ mod tests {
                 let role = if letter == 'l' { "learner" } else { "voter" };
                 json!({"id": index.to_string(), "address": "", "role": role, "reachable": letter != 'x'})
             };
+
             let members =
                 json_tree::from_value(letters.char_indices().map(member).collect::<Value>()).expect("valid");
+
             let summaries = letters
                 .match_indices('e')
                 .map(|(index, _)| (index.to_string(), Err(SummaryError::EarlierVersion)));
+
             let servers = MemberFacts {
                 membership: MemberList { members },
                 summaries: summaries.collect(),
                 has_leader,
                 ..MemberFacts::default()
             };
+
             let inspection = ObjectInspection {
                 workers: has_listed.then(WorkerSummary::default),
                 refusal: None,
                 findings: Vec::new(),
                 volume_backups: None,
             };
+
             let objects = Some(ApiFacts {
                 inspection,
                 manifests: Ok(Vec::new()),
                 writers: Vec::new(),
             });
+
             let ClusterStatus { findings, json } = ClusterFacts {
                 servers,
                 objects,
                 ..ClusterFacts::default()
             }
             .status(Timestamp::UNIX_EPOCH);
+
             assert_eq!(findings.first().map(|finding| &*finding.name), first, "{letters}");
             assert_eq!(json["health"], health.as_str(), "{letters}");
         }

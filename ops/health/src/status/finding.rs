@@ -107,6 +107,7 @@ impl HealthFinding {
     /// Its own subject, or those of its items.
     pub(crate) fn subjects(&self) -> impl Iterator<Item = &str> {
         let own = self.items.is_empty().then_some(self.subject.as_str());
+
         own.into_iter()
             .chain(self.items.iter().map(|item| item.subject.as_str()))
     }
@@ -123,9 +124,11 @@ impl HealthFinding {
         let Some(own) = FindingName::of(&self.name) else {
             return self.health == ClusterHealth::Unknown;
         };
+
         let other = FindingName::of(name);
         let is_of_servers = other.is_none_or(FindingName::is_reported_by_servers);
         let is_of_objects = other.is_none_or(FindingName::is_read_from_objects);
+
         match own {
             FindingName::NoQuorum | FindingName::NoLeader | FindingName::ApiUnavailable => is_of_objects,
             // A server also reports about the cluster and about its clients, under other subjects than its own.
@@ -152,6 +155,7 @@ impl HealthFinding {
 /// The namespace in a subject of the form `KIND/NAMESPACE/NAME`. An image for all namespaces has none.
 pub(crate) fn namespace(subject: &str) -> Option<&str> {
     let mut parts = subject.split('/').skip(1);
+
     parts
         .next()
         .filter(|namespace| parts.next().is_some() && *namespace != "*")
@@ -160,9 +164,11 @@ pub(crate) fn namespace(subject: &str) -> Option<&str> {
 /// Takes one item of each namespace in turn, so that a limit lets no namespace hide another one.
 pub(crate) fn in_turns<T>(items: impl IntoIterator<Item = T>, subject: impl Fn(&T) -> &str) -> Vec<T> {
     let mut turns = FairQueue::<T>::default();
+
     for item in items {
         turns.push_for(namespace(subject(&item)).unwrap_or_default().into(), item);
     }
+
     std::iter::from_fn(|| turns.pop()).collect()
 }
 
@@ -181,25 +187,31 @@ impl ClusterHealth {
 pub(super) fn merged(findings: Vec<HealthFinding>) -> Vec<HealthFinding> {
     let mut places = BTreeMap::new();
     let mut unique: Vec<(HealthFinding, Vec<String>)> = Vec::new();
+
     for finding in findings {
         let place = *places
             .entry((finding.name.clone(), finding.subject.clone()))
             .or_insert(unique.len());
+
         match unique.get_mut(place) {
             Some((first, others)) if first.what == finding.what || others.contains(&finding.what) => {}
             Some((_, others)) => others.push(finding.what),
             None => unique.push((finding, Vec::new())),
         }
     }
+
     let joined = |(mut first, others): (HealthFinding, Vec<String>)| {
         for other in others.iter().take(TEXTS_MAX - 1) {
             first.what = format!("{}; {other}", first.what);
         }
+
         if others.len() >= TEXTS_MAX {
             first.what = format!("{}; and {} more", first.what, others.len() + 1 - TEXTS_MAX);
         }
+
         first
     };
+
     let mut all: Vec<HealthFinding> = unique.into_iter().map(joined).collect();
     all.sort_by_key(|finding| std::cmp::Reverse((finding.health, finding.severity)));
     all
@@ -210,6 +222,7 @@ fn shortened(mut text: String) -> String {
         text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
         text.push('…');
     }
+
     text
 }
 
@@ -222,13 +235,17 @@ mod tests {
         let of = |subject: &str, what: &str| {
             HealthFinding::new(FindingName::CertificateExpiring, subject, what, "")
         };
+
         let mut all = Vec::from(["a", "a", "b", "c", "d", "e", "f"].map(|what| of("server/1", what)));
+
         all.extend([
             of("server/2", "g"),
             HealthFinding::new(FindingName::NoQuorum, "", "h", ""),
         ]);
+
         let texts: Vec<String> = merged(all).into_iter().map(|finding| finding.what).collect();
         assert_eq!(texts, ["h", "a; b; c; d; and 2 more", "g"]);
+
         assert_eq!(
             of("", &"ä".repeat(TEXT_BYTES_MAX)).what.len(),
             TEXT_BYTES_MAX + '…'.len_utf8()

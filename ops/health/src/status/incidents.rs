@@ -21,6 +21,7 @@ const CAUSES: [FindingName; 9] = [
     FindingName::VolumeFull,
     FindingName::WorkloadDown,
 ];
+
 /// What can be explained, in the order in which users care. Any other finding needs attention also when the cause is gone.
 const SYMPTOMS: [FindingName; 15] = [
     FindingName::WorkloadDown,
@@ -39,6 +40,7 @@ const SYMPTOMS: [FindingName; 15] = [
     FindingName::PodNotStarting,
     FindingName::ServiceWithoutEndpoints,
 ];
+
 /// Their next step says what to do if the host does not come back.
 const WITH_NEXT_STEP: [FindingName; 3] = [
     FindingName::VolumeLost,
@@ -49,36 +51,45 @@ const WITH_NEXT_STEP: [FindingName; 3] = [
 /// Sets the causes, and returns the worst incident first. Otherwise the order stays.
 pub(super) fn arranged(mut findings: Vec<HealthFinding>) -> Vec<HealthFinding> {
     let roots = roots(&findings);
+
     for (index, (root, subject)) in roots
         .iter()
         .enumerate()
         .filter(|(index, (root, _))| index != root)
     {
         let has_next_step = rank(&findings[index], &WITH_NEXT_STEP).is_some();
+
         findings[index].cause = Some(FindingCause {
             name: findings[*root].name.clone(),
             subject: subject.clone(),
             has_next_step,
         });
     }
+
     let mut incidents = BTreeMap::<usize, Vec<HealthFinding>>::new();
+
     for (finding, (root, _)) in findings.into_iter().zip(roots) {
         incidents.entry(root).or_default().push(finding);
     }
+
     let mut incidents: Vec<_> = incidents.into_values().collect();
+
     for incident in &mut incidents {
         incident.sort_by_key(|finding| finding.cause.as_ref().map(|_| rank(finding, &SYMPTOMS)));
     }
+
     incidents.sort_by_cached_key(|incident| {
         let worst = incident
             .iter()
             .map(|finding| (finding.health, finding.severity))
             .max();
+
         Reverse((
             worst,
             incident.iter().any(|finding| rank(finding, &CAUSES).is_some()),
         ))
     });
+
     incidents.concat()
 }
 
@@ -86,20 +97,25 @@ pub(super) fn arranged(mut findings: Vec<HealthFinding>) -> Vec<HealthFinding> {
 fn roots(findings: &[HealthFinding]) -> Vec<(usize, String)> {
     // For each subject, the earliest of the causes that explain it.
     let mut explained = BTreeMap::<String, (usize, usize)>::new();
+
     for (index, finding) in findings.iter().enumerate() {
         let Some(own) = rank(finding, &CAUSES) else {
             continue;
         };
+
         let is_silent = finding.is(FindingName::NodeNotReady) || finding.is(FindingName::NodeSilent);
+
         let server = finding
             .subject
             .strip_prefix("node/")
             .filter(|_| is_silent)
             .map(|host| format!("server/{host}"));
+
         // A node under pressure explains only the pods that it refuses.
         let subjects = finding
             .subjects()
             .filter(|_| !finding.is(FindingName::NodePressure));
+
         for subject in subjects
             .map(str::to_owned)
             .chain(finding.explains.iter().cloned())
@@ -109,18 +125,23 @@ fn roots(findings: &[HealthFinding]) -> Vec<(usize, String)> {
             *known = (own, index).min(*known);
         }
     }
+
     let direct = |finding: &HealthFinding| {
         rank(finding, &SYMPTOMS)?;
         let own = rank(finding, &CAUSES).unwrap_or(usize::MAX);
         let subjects = std::iter::once(&finding.subject).chain(&finding.needs);
+
         let (cause, subject) = subjects
             .filter_map(|subject| Some((*explained.get(subject)?, subject)))
             .min()?;
+
         (cause.0 < own).then(|| (cause.1, subject.clone()))
     };
+
     let root = |index: usize| {
         let steps = std::iter::successors(Some((index, String::new())), |(at, _)| direct(&findings[*at]));
         let (root, through) = steps.last().expect("it begins with the finding");
+
         (
             root,
             if findings[root].items.is_empty() {
@@ -130,6 +151,7 @@ fn roots(findings: &[HealthFinding]) -> Vec<(usize, String)> {
             },
         )
     };
+
     (0..findings.len()).map(root).collect()
 }
 
@@ -145,6 +167,7 @@ mod tests {
     fn finding(name: FindingName, subject: &str, needs: &str, explains: &str) -> HealthFinding {
         let [needs, explains] =
             [needs, explains].map(|all| all.split_whitespace().map(str::to_owned).collect());
+
         HealthFinding {
             needs,
             explains,
@@ -162,6 +185,7 @@ mod tests {
             ),
             None => one.name,
         };
+
         arranged(merged(findings)).into_iter().map(line).collect()
     }
 
@@ -183,6 +207,7 @@ mod tests {
                 "service/shop/web",
             ),
         ];
+
         let expected = [
             "NodeNotReady",
             "  WorkloadDown < node/a",
@@ -194,6 +219,7 @@ mod tests {
             "BackupFailing",
             "NodeCertificateExpired",
         ];
+
         assert_eq!(lines(all), expected);
     }
 
@@ -203,6 +229,7 @@ mod tests {
             subject: "claim/shop/data".to_owned(),
             what: String::new(),
         }];
+
         let all = vec![
             finding(FindingName::WorkloadDown, "deployment/lab/web", "node/a", ""),
             finding(
@@ -218,11 +245,13 @@ mod tests {
                 ..finding(FindingName::VolumeFull, "", "", "")
             },
         ];
+
         let of_volume = [
             "VolumeFull",
             "  WorkloadDown < claim/shop/data",
             "  PodCrashLooping < claim/shop/data",
         ];
+
         assert_eq!(
             lines(all),
             [&["WorkloadDown", "ServerUnreachable"][..], &of_volume].concat()

@@ -37,15 +37,18 @@ pub(super) fn of_certificates(
     let data_dir = dir
         .parent()
         .filter(|parent| *parent != Path::new(DEFAULT_DATA_DIR));
+
     let flag = data_dir
         .map(|dir| format!(" --data-dir {}", quoted(dir.display())))
         .unwrap_or_default();
+
     // The command looks only in these folders of a data directory, which `kontiki dev` does not have.
     let renewal = if dir.ends_with("server") || dir.ends_with(witness::FOLDER) {
         format!("renew it {}", server.run(format_args!("{RENEW}{flag}")))
     } else {
         "read the cause in the output of `kontiki dev`, which keeps trying".to_owned()
     };
+
     let finding = |certificate: &ListedCertificate| {
         let ListedCertificate {
             identity,
@@ -53,7 +56,9 @@ pub(super) fn of_certificates(
             next_renewal,
             ..
         } = certificate;
+
         let tense = if *expires <= now { "has expired" } else { "expires" };
+
         let (what, fix) = match next_renewal {
             Some(_) => (
                 format!("the certificate of {identity} on {server} is not renewed, and {tense} {expires:.0}"),
@@ -64,6 +69,7 @@ pub(super) fn of_certificates(
                 RotationSubject::Authority.command().to_owned(),
             ),
         };
+
         let name = match next_renewal {
             _ if *expires <= now => FindingName::CertificateExpired,
             Some(due) if now.duration_since(*due) > RENEWAL_DELAY_MAX => FindingName::CertificateExpiring,
@@ -73,14 +79,17 @@ pub(super) fn of_certificates(
             }
             _ => return None,
         };
+
         Some(server.finding(name, what, fix))
     };
+
     all.iter().filter_map(finding).collect()
 }
 
 /// The findings about the files without which a member would not start again. It blocks.
 pub(super) fn of_files(server: &ServerSelector, dir: &Path) -> Vec<HealthFinding> {
     let mut found = Vec::new();
+
     for needed in [
         RequiredFiles::Authority,
         RequiredFiles::PeerAuthority,
@@ -102,6 +111,7 @@ pub(super) fn of_files(server: &ServerSelector, dir: &Path) -> Vec<HealthFinding
             Err(failure) => found.push(server.unchecked("the keys", failure.summary())),
         }
     }
+
     match SigningLineages::read(&dir.join("pki")) {
         Ok(succession) => found.extend(succession.iter().flat_map(|succession| {
             [
@@ -113,12 +123,14 @@ pub(super) fn of_files(server: &ServerSelector, dir: &Path) -> Vec<HealthFinding
         })),
         Err(error) => found.push(server.unchecked("the rotation of keys", error)),
     }
+
     found
 }
 
 fn of_rotation(subject: RotationSubject, word: &str, phase: RotationPhase) -> Option<HealthFinding> {
     let noun = subject.noun();
     let command = subject.command();
+
     let (state, fix) = match phase {
         RotationPhase::Single => return None,
         RotationPhase::Trusted => (format!("the new {noun} does not sign yet"), command.to_owned()),
@@ -127,7 +139,9 @@ fn of_rotation(subject: RotationSubject, word: &str, phase: RotationPhase) -> Op
             format!("{command} --finish"),
         ),
     };
+
     let what = format!("a rotation is unfinished: {state}");
+
     Some(HealthFinding::new(
         FindingName::RotationUnfinished,
         format!("rotation/{word}"),
@@ -148,11 +162,13 @@ pub(super) fn of_key_file(
             let lost = view
                 .sealings()
                 .find(|(id, count)| *count > 0 && used.contains(id) && !stored.keyring.contains(id));
+
             let what = format!(
                 "{server} would not start again: {} lacks the key {}",
                 dir.join(file::NAME).display(),
                 lost?.0
             );
+
             Some(server.finding(
                 FindingName::DataFileDamaged,
                 what,
@@ -161,14 +177,17 @@ pub(super) fn of_key_file(
         }
         Err(failure) if failure.code() == FailureCode::Unavailable as u8 => {
             let what = format!("{server} would not start again: {}", failure.summary());
+
             let fix = format!(
                 "start the provider on the host of {}, with access to the key that it has used so far",
                 server.0
             );
+
             Some(server.finding(FindingName::KmsFailing, what, fix))
         }
         Err(failure) => {
             let what = format!("{server} would not start again: {}", failure.summary());
+
             Some(server.finding(
                 FindingName::DataFileDamaged,
                 what,
@@ -183,6 +202,7 @@ pub(super) fn of_keyring(server: &ServerSelector, view: &View, keyring: &Keyring
     let current = keyring.current();
     let mut found = Vec::new();
     let mut outdated = 0;
+
     for (id, count) in view
         .sealings()
         .filter(|(id, count)| *count > 0 && ***id != *current)
@@ -191,14 +211,18 @@ pub(super) fn of_keyring(server: &ServerSelector, view: &View, keyring: &Keyring
             outdated += count;
             continue;
         }
+
         let what = format!("{server} lacks the key {id}, with which {count} objects are encrypted");
+
         let fix = format!(
             "delete these objects and create them again; or copy {} from another server or the exported keys, and run {}",
             file::NAME,
             server.run(RESTART)
         );
+
         found.push(server.finding(FindingName::EncryptionKeyMissing, what, fix));
     }
+
     let unfinished = |what: &str, fix| {
         HealthFinding::new(
             FindingName::RotationUnfinished,
@@ -207,6 +231,7 @@ pub(super) fn of_keyring(server: &ServerSelector, view: &View, keyring: &Keyring
             fix,
         )
     };
+
     if rotation::is_offered(view) {
         found.push(unfinished(
             "a rotation is unfinished: the new encryption key is not used yet",
@@ -218,6 +243,7 @@ pub(super) fn of_keyring(server: &ServerSelector, view: &View, keyring: &Keyring
             "kontiki secrets reencrypt",
         ));
     }
+
     found
 }
 
@@ -229,6 +255,7 @@ mod tests {
     fn a_certificate_is_named_once_its_renewal_is_late() {
         let now = Timestamp::UNIX_EPOCH;
         let day = SignedDuration::from_hours(24);
+
         // The days until the end and until the renewal. A CA has no renewal.
         for (end, renewal, state, expected) in [
             (300, Some(200), "ok", None),
@@ -273,21 +300,26 @@ mod tests {
                 state,
                 file: "x.crt".into(),
             };
+
             let all = [certificate];
+
             for dir in ["/my data/server", "/my data/witness"] {
                 let found = of_certificates(&ServerSelector::named("a".into()), Path::new(dir), &all, now);
+
                 assert_eq!(
                     found.first().map(|one| (&*one.name, &*one.fix)),
                     expected,
                     "{dir}: {end}"
                 );
             }
+
             let of_dev = of_certificates(
                 &ServerSelector::named("a".into()),
                 Path::new("/dev-data"),
                 &all,
                 now,
             );
+
             assert!(of_dev.iter().all(|one| !one.fix.contains("--data-dir")), "{end}");
         }
     }

@@ -17,11 +17,13 @@ const SUBJECTS_MAX: usize = 20;
 /// `findings` is `None` if there is no recent evaluation.
 pub(super) fn write_findings(findings: Option<&[HealthFinding]>, out: &mut MetricsPage) {
     let health = findings.map_or(ClusterHealth::Unknown, ClusterHealth::of);
+
     out.family(
         "kontiki_health",
         "gauge",
         "1 for the health of the cluster, and 0 for the other values.",
     );
+
     for one in ClusterHealth::ALL {
         out.sample(
             "kontiki_health",
@@ -29,12 +31,15 @@ pub(super) fn write_findings(findings: Option<&[HealthFinding]>, out: &mut Metri
             u8::from(one == health),
         );
     }
+
     let findings = findings.unwrap_or_default();
+
     out.family(
         "kontiki_findings",
         "gauge",
         "Number of findings of kontiki status.",
     );
+
     for severity in [
         FindingSeverity::Critical,
         FindingSeverity::Warning,
@@ -44,14 +49,18 @@ pub(super) fn write_findings(findings: Option<&[HealthFinding]>, out: &mut Metri
             .iter()
             .filter(|finding| finding.severity == severity)
             .count();
+
         out.sample("kontiki_findings", &label("severity", severity.as_str()), count);
     }
+
     out.family(
         "kontiki_finding",
         "gauge",
         "1 for each finding of kontiki status, up to 20 of one name.",
     );
+
     let mut counts = BTreeMap::<&str, usize>::new();
+
     for HealthFinding {
         name,
         severity,
@@ -61,12 +70,14 @@ pub(super) fn write_findings(findings: Option<&[HealthFinding]>, out: &mut Metri
     {
         let count = counts.entry(name).or_default();
         *count += 1;
+
         if *count <= SUBJECTS_MAX {
             let labels = [
                 label("name", name),
                 label("severity", severity.as_str()),
                 label("subject", subject),
             ];
+
             out.sample("kontiki_finding", &labels.join(","), 1);
         }
     }
@@ -74,39 +85,48 @@ pub(super) fn write_findings(findings: Option<&[HealthFinding]>, out: &mut Metri
 
 pub(super) fn write_servers(servers: &MemberList, out: &mut MetricsPage) {
     out.family("kontiki_build_info", "gauge", "Version of this server.");
+
     out.sample(
         "kontiki_build_info",
         &label("version", env!("CARGO_PKG_VERSION")),
         1,
     );
+
     out.family(
         "kontiki_members",
         "gauge",
         "Number of servers, as this one reaches them.",
     );
+
     let state = |member: &ListedMember| match member.role {
         _ if member.reachable == Some(false) => "unreachable",
         MemberRole::Learner => "learner",
         MemberRole::Leader | MemberRole::Voter => "voter",
     };
+
     for word in ["voter", "learner", "unreachable"] {
         let count = servers.members.iter().filter(|one| state(one) == word).count();
         out.sample("kontiki_members", &label("state", word), count);
     }
+
     let tolerance = servers
         .may_fail()
         .map_or("-1".to_owned(), |count| count.to_string());
+
     out.gauge(
         "kontiki_failure_tolerance",
         "Number of servers that may fail; -1 without a quorum.",
         tolerance,
     );
+
     let name = "kontiki_clock_skew_seconds";
+
     out.family(
         name,
         "gauge",
         "Time that the clock of each server is ahead of this one's.",
     );
+
     for (member, skew) in servers
         .members
         .iter()
@@ -145,13 +165,16 @@ pub(super) fn write_backups(backups: BackupReport, out: &mut MetricsPage) {
 pub(super) fn write_certificates(certificates: &[ListedCertificate], out: &mut MetricsPage) {
     let name = "kontiki_certificate_expiry_timestamp_seconds";
     out.family(name, "gauge", "End of each certificate of this server.");
+
     for one in certificates {
         let file = one.file.file_name().unwrap_or_default().to_string_lossy();
+
         let labels = [
             label("file", &file),
             label("identity", &one.identity),
             label("use", one.usage),
         ];
+
         out.sample(name, &labels.join(","), one.expires.as_second());
     }
 }
@@ -168,12 +191,16 @@ mod tests {
             write_findings(findings, &mut out);
             out.into_string()
         };
+
         assert!(page(None).contains("kontiki_health{health=\"unknown\"} 1\n"));
+
         let many: Vec<_> = (0..5000)
             .map(|node| HealthFinding::new(FindingName::NodeNotReady, format!("node/\"{node}"), "", ""))
             .collect();
+
         let text = page(Some(&many));
         assert_eq!(text.matches("\nkontiki_finding{").count(), SUBJECTS_MAX);
+
         for line in [
             r#"kontiki_health{health="degraded"} 1"#,
             r#"kontiki_health{health="healthy"} 0"#,

@@ -81,6 +81,7 @@ pub(super) struct ServerFacts {
 impl ServerChecks {
     pub(super) fn new(parts: ServerParts, links: Option<Arc<PeerLinks>>) -> Self {
         let dir = parts.dir.clone().filter(|_| links.is_some());
+
         Self {
             listing: dir.map(|dir| BackupLister::new(parts.backups.clone(), dir)),
             parts,
@@ -105,6 +106,7 @@ impl ServerChecks {
         let Some(own) = self.store().own_member() else {
             return Vec::new();
         };
+
         self.store()
             .members()
             .into_iter()
@@ -128,6 +130,7 @@ impl ServerChecks {
         let Some(dir) = self.member_dir() else { return };
         let crashes = on_thread(move || process::note_start(&dir, Timestamp::now())).await;
         self.started.get_or_init(|| (Instant::now(), crashes));
+
         // The first list of an object store may take longer than a status waits.
         self.listing
             .iter()
@@ -141,10 +144,13 @@ impl ServerChecks {
     /// Takes the samples from which trends are computed. It writes nothing, and sends nothing.
     pub(super) async fn sample(&self) {
         let schedule = self.schedule();
+
         if let Some(listing) = &self.listing {
             listing.followed_for(schedule.as_ref(), self.store().in_contact(CONTACT_MAX));
         }
+
         self.links.iter().for_each(|links| links.sample(&self.others()));
+
         if let Some(dir) = &self.parts.dir {
             // A failure is reported when the status is asked for.
             let _ = tokio::join!(
@@ -157,12 +163,15 @@ impl ServerChecks {
     pub(super) async fn check(&self, client: &kube::Client) -> ServerFacts {
         let server =
             &ServerSelector::named(own_handle(self.store()).unwrap_or_else(|| self.parts.hostname.clone()));
+
         let stored = async {
             let Some(dir) = &self.parts.dir else {
                 return (None, Vec::new());
             };
+
             self.storage.check(server, self.store(), dir).await
         };
+
         let (mut facts, links, (disk, of_disk), (certificates, of_keys), (backups, backup_disk, of_backups)) = tokio::join!(
             self.ask_api(server, client),
             self.probe(),
@@ -170,12 +179,15 @@ impl ServerChecks {
             self.check_keys(server),
             self.check_backups(server)
         );
+
         let found = &mut facts.summary.findings;
+
         found.extend(
             [of_disk, of_keys, of_backups, self.check_process(server)]
                 .into_iter()
                 .flatten(),
         );
+
         if let Some(other) = backup_disk
             .as_ref()
             .filter(|other| disk.as_ref().is_none_or(|disk| disk.device != other.device))
@@ -185,9 +197,11 @@ impl ServerChecks {
                 [FindingName::BackupDiskSpaceLow, FindingName::BackupDiskFillingUp],
             ));
         }
+
         let certificate_expires = certificates.first().map(|certificate| certificate.expires);
         let disks = disk.into_iter().chain(backup_disk).collect();
         facts.summary.has_leader = self.store().in_contact(CONTACT_MAX);
+
         facts.summary = ServerSummary {
             disks,
             links,
@@ -195,6 +209,7 @@ impl ServerChecks {
             certificate_expires,
             ..facts.summary
         };
+
         ServerFacts {
             certificates,
             ..facts
@@ -206,10 +221,12 @@ impl ServerChecks {
         &self,
     ) -> impl FnOnce() -> Result<Vec<ListedCertificate>, String> + Send + use<> {
         let dir = self.parts.dir.clone();
+
         move || {
             let listed = dir.map_or(Ok(Vec::new()), |dir| {
                 certificates::of_server(&dir, Timestamp::now())
             });
+
             listed.map_err(|failure| failure.summary())
         }
     }
@@ -218,14 +235,17 @@ impl ServerChecks {
         let Some(links) = &self.links else {
             return Vec::new();
         };
+
         join_all(self.others().iter().map(|other| links.probe(other))).await
     }
 
     /// These pages of the API server need no quorum.
     async fn ask_api(&self, server: &ServerSelector, client: &kube::Client) -> ServerFacts {
         let late = || format!("no answer within {CHECK_MAX:?}");
+
         let get = |path: &'static str| {
             let client = controller_runtime::Client::new(client.clone());
+
             async move {
                 client
                     .get_path::<Value>(path)
@@ -233,11 +253,13 @@ impl ServerChecks {
                     .map_err(|error| controller_runtime::failure::message(&error))
             }
         };
+
         let in_time = async |path| {
             tokio::time::timeout(CHECK_MAX, get(path))
                 .await
                 .unwrap_or_else(|_| Err(late()))
         };
+
         let (ready, store, strain, unreadable) = tokio::join!(
             tokio::time::timeout(CHECK_MAX, process::readiness(server, client)),
             in_time("/kontiki/v1/store"),
@@ -245,10 +267,12 @@ impl ServerChecks {
             self.unreadable
                 .recent(Duration::ZERO, CHECK_MAX, || get("/kontiki/v1/unreadable")),
         );
+
         let mut findings: Vec<_> = ready
             .unwrap_or_else(|_| Some(server.unchecked("the readiness", late())))
             .into_iter()
             .collect();
+
         let mut checked =
             |check, report: Result<Value, String>, evaluate: &dyn Fn(&Value) -> Vec<HealthFinding>| {
                 findings.extend(
@@ -256,17 +280,22 @@ impl ServerChecks {
                         .as_ref()
                         .map_or_else(|why| vec![server.unchecked(check, why)], evaluate),
                 );
+
                 report.ok()
             };
+
         let store = checked("the store", store, &|report| storage::of_store(server, report));
+
         checked("the clients", strain, &|report| {
             process::of_strain(server, report)
         });
+
         let unreadable = checked(
             "the stored objects",
             unreadable.unwrap_or_else(|| Err(late())),
             &storage::of_unreadable,
         );
+
         ServerFacts {
             summary: ServerSummary {
                 findings,
@@ -282,12 +311,15 @@ impl ServerChecks {
         let Some(dir) = &self.parts.dir else {
             return Default::default();
         };
+
         let files = || {
             let server = server.clone();
             let store = self.store().clone();
             let dir = self.member_dir();
+
             on_thread(move || {
                 let Some(dir) = dir else { return Vec::new() };
+
                 confirmed(|| {
                     keys::of_files(&server, &dir)
                         .into_iter()
@@ -296,52 +328,64 @@ impl ServerChecks {
                 })
             })
         };
+
         let key_file = || {
             let server = server.clone();
             let view = self.store().view();
             let needed = self.member_dir().zip(self.parts.keyring.clone());
+
             on_thread(move || {
                 needed.and_then(|(dir, keyring)| keys::of_key_file(&server, &dir, &view, &keyring))
             })
         };
+
         // A repair shows at once.
         let is_sound = self.key_file.last().is_some_and(|last| last.value.is_none());
+
         let max_age = if is_sound {
             KEY_FILE_AGE_MAX
         } else {
             Duration::ZERO
         };
+
         let (certificates, files, key_file) = tokio::join!(
             self.certificates
                 .recent(Duration::ZERO, CHECK_MAX, || on_thread(self.certificates())),
             self.files.recent(Duration::ZERO, CHECK_MAX, files),
             self.key_file.recent(max_age, CHECK_MAX, key_file),
         );
+
         let late = format!("no result within {CHECK_MAX:?}");
         let mut found = files.unwrap_or_else(|| vec![server.unchecked("the files", &late)]);
+
         let is_explained = found
             .iter()
             .any(|finding| finding.what.contains(kontiki_cluster::keys::file::NAME));
+
         match key_file {
             Some(finding) => found.extend(finding.filter(|_| !is_explained)),
             None => found.push(server.unchecked("the encryption keys and their KMS provider", &late)),
         }
+
         let certificates = certificates.unwrap_or(Err(late)).unwrap_or_else(|why| {
             found.push(server.unchecked("the certificates", why));
             Vec::new()
         });
+
         found.extend(keys::of_certificates(
             server,
             dir,
             &certificates,
             Timestamp::now(),
         ));
+
         found.extend(
             self.parts
                 .keyring
                 .iter()
                 .flat_map(|keyring| keys::of_keyring(server, &self.store().view(), keyring)),
         );
+
         (certificates, found)
     }
 
@@ -352,18 +396,23 @@ impl ServerChecks {
         let Some(listing) = &self.listing else {
             return Default::default();
         };
+
         let reading = listing.clone();
         let schedule = self.schedule();
+
         let (listed, disk) = tokio::join!(
             on_thread(move || reading.read(Duration::ZERO, CHECK_MAX)),
             self.backup_disk(schedule.as_ref())
         );
+
         let followed = listing.followed_for(schedule.as_ref(), self.store().in_contact(CONTACT_MAX));
         let mut found = listed.findings(server, followed, Timestamp::now());
+
         let disk = disk.and_then(|disk| {
             disk.map_err(|why| found.push(server.unchecked("the disk of the backups", why)))
                 .ok()
         });
+
         (Some(listed.report), disk, found)
     }
 
@@ -371,16 +420,20 @@ impl ServerChecks {
         let dir = schedule
             .map(|schedule| &schedule.directory)
             .filter(|dir| !is_url(dir))?;
+
         Some(self.backup_disk.measure(disks::BACKUPS, dir).await)
     }
 
     fn check_process(&self, server: &ServerSelector) -> Vec<HealthFinding> {
         let mut found = process::of_components(server, &self.store().view());
+
         let young = self
             .started
             .get()
             .filter(|(started, _)| started.elapsed() < process::STABLE);
+
         found.extend(young.and_then(|(_, crashes)| process::of_crashes(server, *crashes)));
+
         if self.parts.is_without_controllers {
             let (name, state) = match self.store().term() {
                 Some(_) => (
@@ -392,17 +445,21 @@ impl ServerChecks {
                     "has --no-controllers, so the controllers stop if it is elected",
                 ),
             };
+
             let fix = match self.links {
                 Some(_) => format!("remove the flag or the setting, and run {}", server.run(RESTART)),
                 None => "start the server without the flag".to_owned(),
             };
+
             found.push(server.finding(name, format!("{server} {state}"), fix));
         }
+
         let failure = self
             .notification_failure
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
+
         found.extend(failure.map(|(what, fix)| server.finding(FindingName::NotificationsFailing, what, fix)));
         found
     }
@@ -411,12 +468,14 @@ impl ServerChecks {
 /// Repeats a check that has found a fault, and returns the second result. It blocks.
 pub(super) fn confirmed(check: impl Fn() -> Vec<HealthFinding>) -> Vec<HealthFinding> {
     let first = check();
+
     if first
         .iter()
         .all(|finding| finding.is(FindingName::RotationUnfinished))
     {
         return first;
     }
+
     std::thread::sleep(CONFIRMATION_PAUSE);
     check()
 }

@@ -35,13 +35,16 @@ const OBJECTS_MAX: usize = 20;
 /// Records a start, and returns the number of recent starts that followed a crash. It blocks.
 pub(super) fn note_start(dir: &Path, now: Timestamp) -> usize {
     let before = std::fs::read_to_string(dir.join(STARTS)).unwrap_or_default();
+
     let mut starts: Vec<Timestamp> = before
         .lines()
         .filter_map(|line| line.parse().ok())
         .chain([now])
         .collect();
+
     starts.drain(..starts.len().saturating_sub(CRASHES_MIN + 1));
     let text: String = starts.iter().map(|start| format!("{start:.0}\n")).collect();
+
     // A full disk has a finding of its own.
     if let Err(failure) = command::private_file::write_private(&dir.join(STARTS), &text) {
         tracing::debug!(
@@ -49,6 +52,7 @@ pub(super) fn note_start(dir: &Path, now: Timestamp) -> usize {
             "cannot record the start of this server"
         );
     }
+
     starts
         .iter()
         .skip(1)
@@ -73,48 +77,59 @@ pub(super) async fn readiness(server: &ServerSelector, client: &kube::Client) ->
         let response = client
             .send(http::Request::get("/readyz").body(kube::client::Body::empty())?)
             .await?;
+
         Ok::<_, tower::BoxError>((
             response.status(),
             response.into_body().collect().await?.to_bytes(),
         ))
     };
+
     let (status, body) = match asking.await {
         Ok((status, _)) if status.is_success() => return None,
         Ok(answer) => answer,
         Err(error) => return Some(server.unchecked("the readiness", error)),
     };
+
     let body = String::from_utf8_lossy(&body);
+
     let failed: Vec<&str> = body
         .lines()
         .filter_map(|line| line.strip_prefix("[-]")?.split(' ').next())
         .collect();
+
     let what = match failed[..] {
         ["disk-space"] => return None,
         [] => return Some(server.unchecked("the readiness", format_args!("/readyz answers {status}"))),
         _ => format!("{server} fails these checks of /readyz: {}", failed.join(", ")),
     };
+
     Some(server.finding(FindingName::ServerNotReady, what, server.log()))
 }
 
 /// The components that keep panicking, and the objects that components cannot work with.
 pub(super) fn of_components(server: &ServerSelector, view: &View) -> Vec<HealthFinding> {
     let report = format!("this is a bug, please report it; {}", server.log());
+
     let panicking = controller_runtime::panics::series()
         .into_iter()
         .filter(|(_, count)| *count >= PANICS_MIN);
+
     let mut found: Vec<_> = panicking
         .map(|(component, count)| {
             let what = format!("the component {component} of {server} has panicked {count} times in a row");
             server.finding(FindingName::ComponentPanicking, what, &report)
         })
         .collect();
+
     found.extend(super::served::of_virtual_address(server));
     found.extend(set_aside(&controller_runtime::panics::set_aside(), view));
+
     found.extend(
         controller_runtime::undecoded::all()
             .iter()
             .filter_map(|object| undecoded(object, view)),
     );
+
     found
 }
 
@@ -123,10 +138,12 @@ fn set_aside(uids: &BTreeMap<String, String>, view: &View) -> Vec<HealthFinding>
     if uids.is_empty() {
         return Vec::new();
     }
+
     let present = view
         .entries()
         .filter(|entry| uids.contains_key(&*entry.object.uid))
         .take(OBJECTS_MAX);
+
     let finding = |raft_store::Key {
                        resource,
                        namespace,
@@ -134,12 +151,15 @@ fn set_aside(uids: &BTreeMap<String, String>, view: &View) -> Vec<HealthFinding>
                    }: &raft_store::Key| {
         let object = subject(resource, namespace, name);
         let what = format!("{object} has caused panics, and a component leaves it out");
+
         let fix = format!(
             "report this bug; create the object again after: kubectl delete {}",
             arguments(resource, namespace, name)
         );
+
         HealthFinding::new(FindingName::ObjectSetAside, object, what, fix)
     };
+
     present.map(|entry| finding(&entry.object.key)).collect()
 }
 
@@ -151,18 +171,23 @@ fn undecoded(object: &UndecodedObject, view: &View) -> Option<HealthFinding> {
         resource_version,
         error,
     } = object;
+
     let resource = match &*resource.group {
         "" => resource.plural.to_string(),
         group => format!("{}.{group}", resource.plural),
     };
+
     view.find(&resource, namespace, name)
         .filter(|entry| entry.revision.to_string() == *resource_version)?;
+
     let object = subject(&resource, namespace, name);
     let what = format!("a component cannot decode {object}, and uses its last readable version: {error}");
+
     let fix = format!(
         "correct that field: kubectl edit {}",
         arguments(&resource, namespace, name)
     );
+
     Some(HealthFinding::new(
         FindingName::ObjectNotDecoded,
         object,
@@ -177,13 +202,17 @@ pub(super) fn of_strain(server: &ServerSelector, recent: &Value) -> Vec<HealthFi
         let all = items(&recent[field])
             .iter()
             .filter_map(|row| Some((&row["key"], row["count"].as_u64()?)));
+
         all.filter(move |(_, count)| *count >= least)
     };
+
     let polling = counted("lists", LISTS_MIN).map(|(key, count)| {
         let [user, program, resource] = [0, 1, 2].map(|index| text(&key[index]));
+
         let what = format!(
             "{program} of the user {user} has listed {resource} {count} times at {server} in half a minute"
         );
+
         HealthFinding::new(
             FindingName::ClientPolling,
             format!("user/{user}"),
@@ -191,19 +220,24 @@ pub(super) fn of_strain(server: &ServerSelector, recent: &Value) -> Vec<HealthFi
             "let it watch instead; see its cost: kontiki top clients",
         )
     });
+
     let throttled = counted("throttled", REJECTIONS_MIN).map(|(key, count)| {
         let level = text(&key[0]);
         let what = format!("{server} has refused {count} requests with 429 in half a minute: the priority level {level} is full");
+
         let fix = format!(
             "slow its clients down, or raise its shares: kubectl edit prioritylevelconfiguration {}",
             quoted(level)
         );
+
         HealthFinding::new(FindingName::RequestsThrottled, format!("prioritylevelconfiguration/{level}"), what, fix)
     });
+
     let kinds = [
         ("slowWebhooks", FindingName::WebhookSlow, "took a second or more"),
         ("failedWebhooks", FindingName::WebhookFailing, "failed"),
     ];
+
     let webhooks = kinds.into_iter().flat_map(|(field, name, how)| {
         counted(field, 1).map(move |(key, count)| {
             let webhook = text(&key[0]);
@@ -212,6 +246,7 @@ pub(super) fn of_strain(server: &ServerSelector, recent: &Value) -> Vec<HealthFi
             HealthFinding::new(name, format!("webhook/{webhook}"), what, fix)
         })
     });
+
     polling.chain(throttled).chain(webhooks).collect()
 }
 
@@ -222,12 +257,14 @@ mod tests {
     #[test]
     fn only_recent_starts_after_a_crash_count() {
         let dir = tempfile::tempdir().expect("a temporary directory");
+
         let start = |minute| {
             note_start(
                 dir.path(),
                 Timestamp::UNIX_EPOCH + SignedDuration::from_mins(minute),
             )
         };
+
         assert_eq!([0, 60, 61, 62, 63, 80].map(start), [0, 1, 2, 3, 3, 1]);
         note_stop(dir.path());
         assert_eq!(start(81), 0);

@@ -85,12 +85,15 @@ impl HealthReporter {
         let reporter = self.clone();
         let requests = self.store().summaries().requests();
         *lock(&self.0.client) = Some(client.clone());
+
         Box::pin(async move {
             let own = &reporter.0.own;
             let client = &client;
+
             let requests = futures::stream::unfold(requests, async |mut requests| {
                 Some((requests.recv().await?, requests))
             });
+
             let answering = requests.for_each_concurrent(SUMMARIES_MAX, |(_, answer)| async move {
                 if let Some(facts) =
                     controller_runtime::panics::contained("status", "", own.check(client).boxed()).await
@@ -99,8 +102,10 @@ impl HealthReporter {
                     let _ = answer.send(serde_json::to_vec(&facts.summary).unwrap_or_default().into());
                 }
             });
+
             let sampling = retrying("status", || reporter.sample());
             let refreshing = retrying("status", || reporter.refresh(client));
+
             let all = async {
                 tokio::join!(
                     own.note_start(),
@@ -109,6 +114,7 @@ impl HealthReporter {
                     refreshing.boxed()
                 )
             };
+
             stop.run_until_cancelled(all).await;
             own.note_stop();
             *lock(&reporter.0.client) = None;
@@ -126,6 +132,7 @@ impl HealthReporter {
             .last_contacts()
             .into_iter()
             .filter(|(answer, _)| answer.supported.is_ok() && !answer.member.is_witness);
+
         let mut all: Vec<MemberId> = answered.map(|(answer, _)| answer.member.id).collect();
         all.extend(self.store().own_member().map(|own| own.id));
         all.sort();
@@ -141,6 +148,7 @@ impl HealthReporter {
     /// The status for clients with the join token.
     pub fn page(&self) -> StatusPage {
         let reporter = self.clone();
+
         Arc::new(move || {
             let client = lock(&reporter.0.client).clone();
             let reporter = reporter.clone();
@@ -163,6 +171,7 @@ impl HealthReporter {
     async fn sample(&self) {
         let mut ticks = tokio::time::interval(SAMPLE_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         loop {
             ticks.tick().await;
             self.late_learners();
@@ -181,12 +190,14 @@ impl HealthReporter {
     fn evaluated(&self, client: kube::Client, max_age: Duration) -> BoxFuture<'_, Arc<ClusterStatus>> {
         // The reads of that client do not fill the audit log.
         let client = lock(&self.0.client).clone().unwrap_or(client);
+
         Box::pin(async move {
             let evaluate = move || {
                 let reporter = self.clone();
                 let client = client.clone();
                 async move { Arc::new(reporter.collect(&client).await.status(Timestamp::now())) }.boxed()
             };
+
             self.0
                 .status
                 .get(max_age, evaluate)
@@ -197,54 +208,68 @@ impl HealthReporter {
 
     async fn collect(&self, client: &kube::Client) -> ClusterFacts {
         let store = self.store();
+
         let asking = async {
             let Some(contacts) = &self.0.contacts else {
                 return Vec::new();
             };
+
             contacts.ask(store).await
         };
+
         let asking = asking.boxed().shared();
+
         let without_quorum = async {
             let asked = asking.clone().await;
+
             if asked.is_empty() || membership(store, asked).may_fail().is_some() {
                 std::future::pending::<()>().await;
             }
         };
+
         let reading = async {
             tokio::select! {
                 () = without_quorum => None,
                 objects = self.read_objects(client).boxed() => objects,
             }
         };
+
         let (asked, own, mut summaries, objects) = tokio::join!(
             asking.clone(),
             self.0.own.check(client).boxed(),
             self.summaries().boxed(),
             reading
         );
+
         let ServerFacts {
             summary,
             certificates,
             store: report,
             unreadable,
         } = own;
+
         let own = store
             .own_member()
             .map(|own| own.id.to_string())
             .unwrap_or_default();
+
         let mut listed = membership(store, asked.clone());
+
         // The shortest of several probes compares the clocks more exactly than a single answer does.
         for member in &mut listed.members {
             let link = summary.links.iter().find(|link| link.to == member.id);
             member.skew_ms = link.and_then(|link| link.skew_ms).or(member.skew_ms);
         }
+
         summaries.insert(own.clone(), Ok(summary));
+
         let is_upgraded = |(answer, _): &LastContact| {
             answer
                 .supported
                 .as_ref()
                 .is_ok_and(|level| *level >= FEATURE_LEVEL_MAX)
         };
+
         let servers = MemberFacts {
             is_uncommitted: !asked.is_empty()
                 && store.feature_level() < FEATURE_LEVEL_MAX
@@ -256,6 +281,7 @@ impl HealthReporter {
             summaries,
             own,
         };
+
         ClusterFacts {
             servers,
             certificates,
@@ -270,8 +296,10 @@ impl HealthReporter {
         let Some(links) = &self.0.own.links else {
             return BTreeMap::new();
         };
+
         let others = self.0.own.others();
         let summaries = join_all(others.iter().map(|other| links.summary(other))).await;
+
         others
             .iter()
             .map(|other| other.id.to_string())
@@ -282,35 +310,44 @@ impl HealthReporter {
     /// `None` without contact with a leader.
     async fn read_objects(&self, client: &kube::Client) -> Option<ApiFacts> {
         let store = self.store();
+
         if !store.in_contact(CONTACT_MAX) {
             return None;
         }
+
         let known = membership(store, self.last_contacts());
         let wrong = wrong_clocks(&known, |member| member.skew_ms);
         let own = store.own_member().map(|own| own.id.to_string());
+
         let ahead_ms = wrong
             .iter()
             .find(|(member, _)| Some(&member.id) == own.as_ref())
             .map_or(0, |(_, ahead)| *ahead);
+
         let now = Timestamp::now()
             .checked_sub(SignedDuration::from_millis(ahead_ms))
             .unwrap_or_else(|_| Timestamp::now());
+
         let circumstances = CheckContext {
             now,
             clocks_agree: wrong.is_empty(),
             has_schedule: self.0.own.schedule().is_some(),
         };
+
         let api = controller_runtime::Client::new(client.clone());
+
         let (inspection, manifests) = tokio::join!(
             self.0
                 .inspector
                 .inspect((client.clone(), store.clone()), circumstances),
             tokio::time::timeout(MANIFESTS_WAIT_MAX, manifest_states(&api))
         );
+
         let manifests = match manifests {
             Ok(read) => read.map_err(|error| controller_runtime::failure::message(&error)),
             Err(_) => Err(format!("no answer within {MANIFESTS_WAIT_MAX:?}")),
         };
+
         Some(ApiFacts {
             inspection,
             manifests,
@@ -324,6 +361,7 @@ impl HealthReporter {
         let members = self.store().members();
         let mut since = lock(&self.0.learners);
         let learners = members.iter().filter(|member| !member.is_voter);
+
         *since = learners
             .map(|learner| {
                 (
@@ -332,6 +370,7 @@ impl HealthReporter {
                 )
             })
             .collect();
+
         since
             .iter()
             .filter(|(_, since)| since.elapsed() > LEARNING_MAX)
@@ -361,17 +400,22 @@ impl apiserver::EmbeddingProgram for HealthReporter {
     /// Serves the last evaluation, and asks for the next one.
     fn metrics(&self, out: &mut MetricsPage) {
         self.0.scrape.notify_one();
+
         let last = self
             .0
             .status
             .last()
             .filter(|last| last.began.elapsed() < SERVED_AGE_MAX);
+
         metrics::write_findings(last.as_ref().map(|last| &last.value.findings[..]), out);
+
         let Some(listing) = &self.0.own.listing else {
             return;
         };
+
         metrics::write_servers(&membership(self.store(), self.last_contacts()), out);
         metrics::write_backups(listing.read(LISTED_AGE_MAX, LISTING_WAIT_MAX).report, out);
+
         // Certificates that cannot be read are a finding.
         metrics::write_certificates(&self.0.own.certificates()().unwrap_or_default(), out);
     }

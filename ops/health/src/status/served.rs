@@ -60,6 +60,7 @@ type ObjectCheckResult = Result<CheckOutput, CheckError>;
 
 const NODES: &str = "nodes";
 const RUNNING_PODS: &str = "running-pods";
+
 const CHECKS: [(&str, ObjectCheck); 17] = [
     (NODES, |sources| nodes::check(sources).boxed()),
     ("leases", |sources| nodes::check_leases(sources).boxed()),
@@ -139,11 +140,13 @@ impl ObjectInspector {
     ) -> BoxFuture<'_, ObjectInspection> {
         Box::pin(async move {
             let sources = Arc::new(CheckSources::new(client, store, circumstances));
+
             let results = join_all(
                 CHECKS
                     .iter()
                     .map(|(name, check)| self.result(name, *check, &sources)),
             );
+
             let probing = tokio::time::timeout(WAIT_MAX, reach::check(&sources, &self.probes));
             let (results, probed) = tokio::join!(results, probing);
             let named = CHECKS.iter().map(|(name, _)| *name).zip(results);
@@ -160,16 +163,20 @@ impl ObjectInspector {
         let running = {
             let mut all = self.runs();
             let runs = all.entry(name).or_default();
+
             if let Some(last) = runs.last.as_ref().filter(|last| last.is_fresh()) {
                 return Ok(last.outcome.clone());
             }
+
             runs.running
                 .get_or_insert_with(|| self.start(name, check, sources.clone()))
                 .clone()
         };
+
         tokio::time::timeout(WAIT_MAX, running).await.unwrap_or_else(|_| {
             let all = self.runs();
             let last = all.get(name).and_then(|runs| runs.last.as_ref());
+
             last.filter(|last| last.stands_in())
                 .map(|last| last.outcome.clone())
                 .ok_or(CheckError::TimedOut)
@@ -184,24 +191,30 @@ impl ObjectInspector {
         sources: Arc<CheckSources>,
     ) -> Shared<BoxFuture<'static, ObjectCheckResult>> {
         let inspector = self.clone();
+
         let task = tokio::spawn(async move {
             let began = Instant::now();
+
             let checking = controller_runtime::panics::contained(
                 "status",
                 name,
                 tokio::time::timeout(RUN_MAX, check(&sources)),
             );
+
             let checked = checking.await.map_or(Err(CheckError::Panicked), |ended| {
                 ended.unwrap_or(Err(CheckError::TimedOut))
             });
+
             let took = began.elapsed();
             let is_expensive = took > CHEAP_MAX && sources.read_bytes() > CHEAP_BYTES_MAX;
+
             let finished = |outcome| FinishedCheck {
                 outcome,
                 took,
                 is_expensive,
                 ended: Instant::now(),
             };
+
             inspector.runs().insert(
                 name,
                 CheckRuns {
@@ -209,8 +222,10 @@ impl ObjectInspector {
                     last: checked.clone().ok().map(finished),
                 },
             );
+
             checked
         });
+
         task.map(|ended| ended.unwrap_or(Err(CheckError::TimedOut)))
             .boxed()
             .shared()
@@ -236,6 +251,7 @@ pub(super) fn of_virtual_address(server: &ServerSelector) -> Option<HealthFindin
     let (_, detail) = problems::lasting()
         .into_iter()
         .find(|(trouble, _)| *trouble == NetworkProblem::VirtualAddress)?;
+
     let what = format!("the address of --vip does not work for {server}: {detail}");
     let fix = format!("start every server with the same --vip; {}", server.log());
     Some(server.finding(FindingName::VirtualAddressNotHeld, what, fix))
@@ -245,18 +261,22 @@ fn merged(results: impl Iterator<Item = (&'static str, ObjectCheckResult)>) -> O
     let mut inspection = ObjectInspection::default();
     let mut all = CheckOutput::default();
     let mut has_failing = true;
+
     for (name, checked) in results {
         match checked {
             Ok(outcome) => all.append(outcome),
             Err(gap) => {
                 has_failing &= name != RUNNING_PODS;
+
                 if name == NODES && gap != CheckError::TimedOut {
                     inspection.refusal = Some(gap.to_string());
                 }
+
                 all.findings.push(HealthFinding::unchecked(name, &gap, gap.fix()));
             }
         }
     }
+
     let CheckOutput {
         findings,
         nodes,
@@ -265,14 +285,17 @@ fn merged(results: impl Iterator<Item = (&'static str, ObjectCheckResult)>) -> O
         failing_pods,
         volume_backups,
     } = all;
+
     inspection.volume_backups = volume_backups;
     let failing_pods = has_failing.then_some(failing_pods);
+
     inspection.workers = nodes.map(|nodes| WorkerSummary {
         nodes,
         unready_nodes,
         pending_pods,
         failing_pods,
     });
+
     inspection.findings = capped(findings);
     inspection
 }
@@ -288,26 +311,31 @@ mod tests {
             nodes: Some(2),
             ..CheckOutput::default()
         };
+
         let refused = CheckError::Refused {
             resource: "persistentvolumes".to_owned(),
             code: 500,
             message: "no".to_owned(),
         };
+
         let results = [
             (NODES, Ok(listed)),
             (RUNNING_PODS, Err(CheckError::TimedOut)),
             ("volumes", Err(refused)),
         ];
+
         let ObjectInspection {
             workers,
             refusal,
             findings,
             ..
         } = merged(results.into_iter());
+
         let found: Vec<_> = findings
             .iter()
             .map(|finding| (finding.subject.as_str(), finding.health))
             .collect();
+
         assert_eq!(
             found,
             [
@@ -315,6 +343,7 @@ mod tests {
                 ("check/volumes", ClusterHealth::Unknown)
             ]
         );
+
         assert!(workers.is_some_and(|workers| workers.nodes == 2 && workers.failing_pods.is_none()));
         assert_eq!(refusal, None);
     }

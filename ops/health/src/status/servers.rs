@@ -42,26 +42,32 @@ type LinkDescription<'a> = ([&'a ListedMember; 2], String);
 impl MemberFacts {
     pub(super) fn findings(&self) -> Vec<HealthFinding> {
         let members = &self.membership.members;
+
         let mut down = self.pairs(|[one, other], link| {
             let error = link.error.as_ref().filter(|_| !self.is_unreachable(other))?;
+
             Some(format!(
                 "{} cannot reach {}: {error}",
                 self.name(one),
                 self.name(other)
             ))
         });
+
         // Each end of a cut link knows only its own direction, and both have to name the same server.
         for (pair, _) in &mut down {
             pair.sort_by_key(|end| members.iter().position(|member| member == *end));
         }
+
         let mut found: Vec<HealthFinding> = members
             .iter()
             .flat_map(|member| self.of_member(member, &down))
             .collect();
+
         let slow = self.pairs(|[one, other], link| {
             // A busy host delays the answers in one direction only.
             let back = self.link(other, one).and_then(|back| back.round_trip_ms);
             let time = link.round_trip_ms?.min(back.unwrap_or(u64::MAX));
+
             (time >= ROUND_TRIP_MS_MAX).then(|| {
                 format!(
                     "a round trip between {} and {} takes {time} ms",
@@ -70,14 +76,17 @@ impl MemberFacts {
                 )
             })
         });
+
         let lossy = self.pairs(|[one, other], link| {
             let loss = link.loss_percent.filter(|loss| *loss >= LOSS_PERCENT_MAX)?;
+
             Some(format!(
                 "{loss} % of the packets from {} to {} are lost",
                 self.name(one),
                 self.name(other)
             ))
         });
+
         for (name, pairs, fix) in [
             (
                 FindingName::ServerLinkDown,
@@ -98,19 +107,24 @@ impl MemberFacts {
             found.extend(pairs.iter().map(|(pair, what)| {
                 let count =
                     |end: &&&ListedMember| pairs.iter().filter(|(pair, _)| pair.contains(end)).count();
+
                 let culprit = pair.iter().max_by_key(count).unwrap_or(&pair[1]);
+
                 self.name(culprit)
                     .finding(name, what, format!("{fix} {}", culprit.label()))
             }));
         }
+
         found.extend(self.of_clocks());
         found.extend(self.of_group());
+
         found.extend(
             self.summaries
                 .values()
                 .flatten()
                 .flat_map(|summary| summary.findings.iter().cloned()),
         );
+
         found
     }
 
@@ -141,6 +155,7 @@ impl MemberFacts {
             .iter()
             .filter_map(|from| self.link(from, member))
             .peekable();
+
         links.peek().is_some() && links.all(|link| link.error.is_some())
     }
 
@@ -151,12 +166,14 @@ impl MemberFacts {
     ) -> Vec<LinkDescription<'_>> {
         let members = &self.membership.members;
         let mut found = Vec::new();
+
         for (index, one) in members.iter().enumerate() {
             for other in &members[index + 1..] {
                 let from = |from, to| Some(([from, to], describe([from, to], self.link(from, to)?)?));
                 found.extend(from(one, other).or_else(|| from(other, one)));
             }
         }
+
         found
     }
 
@@ -165,6 +182,7 @@ impl MemberFacts {
         let mut found = Vec::new();
         let label = format!("{} {}", member.noun(), member.label());
         let summary = self.summaries.get(&member.id);
+
         let has_fault = summary.is_some_and(|summary| {
             summary.as_ref().is_ok_and(|summary| {
                 summary
@@ -173,6 +191,7 @@ impl MemberFacts {
                     .any(|finding| finding.is(FindingName::DiskFailing))
             })
         });
+
         if self.is_unreachable(member) {
             let fix = match self.can_write() {
                 true => format!(
@@ -181,11 +200,13 @@ impl MemberFacts {
                 ),
                 false => "start it, or repair the network to it".to_owned(),
             };
+
             let finding = server.finding(
                 FindingName::ServerUnreachable,
                 format!("{label} is unreachable"),
                 fix,
             );
+
             found.push(HealthFinding {
                 server: member.name.clone(),
                 ..finding
@@ -197,6 +218,7 @@ impl MemberFacts {
             let what = format!("{label} runs, but takes no part in replication");
             found.push(server.finding(FindingName::ServerNotReady, what, server.log()));
         }
+
         if let Some(Err(why)) = summary {
             let fix = match why {
                 SummaryError::EarlierVersion => {
@@ -207,10 +229,13 @@ impl MemberFacts {
                     "start it, or repair the network to it".to_owned()
                 }
             };
+
             let what = format!("the disks, backups and certificates of {server} are not checked: {why}");
             found.push(server.finding(FindingName::ServerNotChecked, what, fix));
         }
+
         let test = format!("check its disk and network {}", server.run("sudo kontiki check"));
+
         if let Some(behind) = member.behind.filter(|behind| *behind >= BEHIND_MAX) {
             found.push(server.finding(
                 FindingName::ServerLagging,
@@ -218,17 +243,20 @@ impl MemberFacts {
                 test,
             ));
         }
+
         if member.role == MemberRole::Learner && self.late_learners.contains(&member.id) {
             let fix = format!(
                 "start it again with --join; or give it up: kontiki member remove {}",
                 server.0
             );
+
             found.push(server.finding(
                 FindingName::ServerStaysLearner,
                 format!("{label} has joined, but does not become a voter"),
                 fix,
             ));
         }
+
         found
     }
 
@@ -238,21 +266,25 @@ impl MemberFacts {
             .members
             .iter()
             .find(|member| member.id == self.own);
+
         let skew = |member: &ListedMember| match own.and_then(|own| self.link(own, member)) {
             _ if member.id == self.own => Some(0),
             link => link.and_then(|link| link.skew_ms).or(member.skew_ms),
         };
+
         let finding = |(member, ahead_ms): (&ListedMember, i64)| {
             let direction = if ahead_ms < 0 { "behind" } else { "ahead of" };
             let server = self.name(member);
             let amount = span((ahead_ms.unsigned_abs() + 500) / 1000);
             let what = format!("the clock of {server} is {amount} {direction} that of the other servers");
+
             server.finding(
                 FindingName::ClockSkew,
                 what,
                 format!("synchronize it {}", server.run("sudo timedatectl set-ntp true")),
             )
         };
+
         wrong_clocks(&self.membership, skew)
             .into_iter()
             .map(finding)
@@ -261,6 +293,7 @@ impl MemberFacts {
 
     fn of_group(&self) -> Vec<HealthFinding> {
         let mut found = Vec::new();
+
         if self.membership.voters() == 2 {
             let (members, fix) = match self.membership.witnesses() {
                 0 => (
@@ -272,26 +305,32 @@ impl MemberFacts {
                     "add a second server: kontiki token create --role server",
                 ),
             };
+
             let what = format!(
                 "the cluster has {members}, and stops if either of them fails; it is less available than one server alone"
             );
+
             if self.had_three_voters {
                 let what = "a member was removed and not replaced, so the repair is not finished: two voters are left";
                 found.push(HealthFinding::new(FindingName::VoterNotReplaced, "", what, fix));
             }
+
             found.push(HealthFinding::new(FindingName::TwoVoters, "", what, fix));
         }
+
         let versions: BTreeSet<&str> = self
             .membership
             .members
             .iter()
             .filter_map(|member| member.version.as_deref())
             .collect();
+
         if versions.len() > 1 {
             let what = format!(
                 "the servers run different versions: {}",
                 versions.into_iter().collect::<Vec<_>>().join(", ")
             );
+
             found.push(HealthFinding::new(
                 FindingName::VersionsDiffer,
                 "",
@@ -303,6 +342,7 @@ impl MemberFacts {
             let fix = "once you will not go back to the earlier version: kontiki upgrade commit";
             found.push(HealthFinding::new(FindingName::UpgradeUncommitted, "", what, fix));
         }
+
         found
     }
 }
@@ -318,6 +358,7 @@ pub(super) fn wrong_clocks(
         .iter()
         .filter_map(|member| Some((member, skew(member)?)))
         .collect();
+
     let support = |(member, own): &&(&ListedMember, i64)| {
         (
             clocks
@@ -327,12 +368,15 @@ pub(super) fn wrong_clocks(
             member.role == MemberRole::Leader,
         )
     };
+
     let Some((_, right)) = clocks.iter().rev().max_by_key(support) else {
         return Vec::new();
     };
+
     let wrong = clocks
         .iter()
         .filter(|(_, skew)| skew.abs_diff(*right) > SKEW_MS_MAX);
+
     wrong.map(|(member, skew)| (*member, skew - right)).collect()
 }
 
@@ -347,6 +391,7 @@ mod tests {
     fn servers(asked: char, faults: &str) -> MemberFacts {
         let has = |fault: String| faults.split(' ').any(|one| one == fault);
         let clock = |server: char| if has(format!("{server}+")) { 5000 } else { 0 };
+
         let link = |from: char, to: char| match has(format!("{from}{to}x")) {
             true => PeerLink {
                 to: to.into(),
@@ -361,18 +406,22 @@ mod tests {
                 error: None,
             },
         };
+
         let answers = |server: char| !has(format!("{asked}{server}x"));
+
         let member = |id: char| {
             let name = id.to_string();
             let role = if id == 'a' { "leader" } else { "voter" };
             json!({"id": name, "name": name, "address": format!("{id}:1"), "role": role, "reachable": answers(id)})
         };
+
         let summary = |from: char| {
             let links = "abc"
                 .chars()
                 .filter(|to| *to != from)
                 .map(|to| link(from, to))
                 .collect();
+
             (
                 from.into(),
                 answers(from)
@@ -383,7 +432,9 @@ mod tests {
                     .ok_or(SummaryError::Silent),
             )
         };
+
         let members: Value = "abc".chars().map(member).collect();
+
         MemberFacts {
             membership: MemberList {
                 members: json_tree::from_value(members).expect("valid"),
@@ -423,17 +474,22 @@ mod tests {
         ] {
             for asked in asked.chars() {
                 let found = crate::status::finding::merged(servers(asked, faults).findings());
+
                 let (silent, causes): (Vec<_>, Vec<_>) = found
                     .iter()
                     .partition(|one| one.is(FindingName::ServerNotChecked));
+
                 let causes: Vec<String> = causes
                     .iter()
                     .map(|one| format!("{} {}", one.name, one.subject))
                     .collect();
+
                 assert_eq!(causes.join(", "), expected, "{faults} at {asked}");
+
                 let failed = faults
                     .split(' ')
                     .filter(|fault| fault.starts_with(asked) && fault.ends_with('x'));
+
                 assert_eq!(silent.len(), failed.count(), "{faults} at {asked}");
             }
         }
@@ -442,10 +498,12 @@ mod tests {
     #[test]
     fn a_removal_is_recommended_only_if_it_can_work() {
         let advice = |servers: MemberFacts| servers.findings().remove(0).fix;
+
         assert_eq!(
             advice(servers('a', "acx bcx")),
             "start or connect it; if it is lost, join another host in its place after: kontiki member remove c"
         );
+
         for servers in [
             servers('a', "abx acx"),
             MemberFacts {
@@ -463,12 +521,15 @@ mod tests {
             let mut servers = servers('a', faults);
             servers.membership.members[2].is_witness = true;
             change(&mut servers.membership.members);
+
             servers
                 .findings()
                 .first()
                 .map(|finding| format!("{}: {}", finding.what, finding.fix))
         };
+
         assert_eq!(first("", |_| {}), None);
+
         for (found, part) in [
             (first("acx bcx", |_| {}), "witness c (c:1) is unreachable"),
             (
@@ -492,6 +553,7 @@ mod tests {
         let names = |change: fn(&mut MemberFacts)| {
             let mut servers = servers('a', "");
             change(&mut servers);
+
             servers
                 .findings()
                 .into_iter()
@@ -499,28 +561,36 @@ mod tests {
                 .collect::<Vec<_>>()
                 .join(" ")
         };
+
         assert_eq!(
             names(|all| all.membership.members[1].behind = Some(BEHIND_MAX)),
             "ServerLagging"
         );
+
         assert_eq!(
             names(|all| all.membership.members[1].reachable = Some(false)),
             "ServerNotReady"
         );
+
         assert_eq!(
             names(|all| all.membership.members[2].role = MemberRole::Learner),
             "TwoVoters"
         );
+
         let late = |all: &mut MemberFacts| {
             (all.membership.members[2].role, all.late_learners) = (MemberRole::Learner, ["c".into()].into())
         };
+
         assert_eq!(names(late), "ServerStaysLearner TwoVoters");
+
         let removed = |all: &mut MemberFacts| {
             all.membership.members.pop();
             all.had_three_voters = true;
         };
+
         assert!(names(removed).contains("VoterNotReplaced"));
         assert_eq!(names(|all| all.is_uncommitted = true), "UpgradeUncommitted");
+
         assert_eq!(
             names(|all| drop(
                 all.summaries
@@ -528,12 +598,14 @@ mod tests {
             )),
             "ServerNotChecked"
         );
+
         let versions = |all: &mut MemberFacts| {
             all.membership
                 .members
                 .iter_mut()
                 .for_each(|one| one.version = Some(one.id.clone()))
         };
+
         assert_eq!(names(versions), "VersionsDiffer");
     }
 }

@@ -44,13 +44,17 @@ impl DataDirChecks {
             self.gauge.measure(disks::DATA, dir),
             self.sync_finding(server, store, dir)
         );
+
         let mut found: Vec<_> = synced.into_iter().collect();
+
         let disk = disk
             .map_err(|why| found.push(server.unchecked("the disk", why)))
             .ok();
+
         let advice = disk
             .as_ref()
             .map_or_else(|| server.log(), |disk| disk.advice(server));
+
         match store.full_disk() {
             Some(shortage) => {
                 found.push(server.finding(
@@ -65,13 +69,16 @@ impl DataDirChecks {
                 }));
             }
         }
+
         // A server that is led by another one passes the writes on.
         let decides = store.term().is_some() || store.members().len() <= 1;
+
         let refusal = match (store.refuses_growth(), store.vitals().recent_disk().failure) {
             (Some(shortage), _) => Some((shortage.to_string(), advice.clone())),
             (None, Some(_)) => Some(("its disk has failed".to_owned(), failed_disk_advice(server))),
             (None, None) => None,
         };
+
         found.extend(refusal.filter(|_| decides).map(|(why, fix)| {
             HealthFinding::new(
                 FindingName::WritesRefused,
@@ -80,8 +87,10 @@ impl DataDirChecks {
                 fix,
             )
         }));
+
         if store.past().is_failing() {
             let what = format!("{server} cannot write the history, and keeps only the last minutes");
+
             found.push(
                 match disk
                     .as_ref()
@@ -97,11 +106,13 @@ impl DataDirChecks {
                             "it needs 256 MiB of free space; for other causes, {}",
                             server.log()
                         );
+
                         server.finding(FindingName::HistoryNotWritten, what, fix)
                     }
                 },
             );
         }
+
         (disk, found)
     }
 
@@ -119,38 +130,49 @@ impl DataDirChecks {
                 failed_disk_advice(server),
             )
         };
+
         let slow = |how: String| {
             let fix = format!(
                 "stop other load on that disk, or move the data to a faster one; test it {}",
                 server.run("sudo kontiki check")
             );
+
             server.finding(
                 FindingName::DiskSlow,
                 format!("the disk of {server} is slow: {how}"),
                 fix,
             )
         };
+
         let mut vitals = store.vitals().recent_disk();
+
         // The finding about the full disk names this, and has the right advice.
         let no_space = io::Error::from(nix::errno::Errno::ENOSPC).to_string();
+
         vitals
             .failure
             .take_if(|failure| failure.contains(&no_space) && store.full_disk().is_some());
+
         if let Some(pending) = vitals.pending.filter(|pending| *pending >= SYNC_WAIT_MAX) {
             return Some(slow(format!("a sync has not ended for {} s", pending.as_secs())));
         }
+
         let is_fast = |(age, took): &(Duration, Duration)| *age < SYNC_AGE_MAX && !disks::is_slow(*took);
+
         if vitals.failure.is_none() && vitals.syncs.last().is_some_and(is_fast) {
             return None;
         }
+
         let probe = || {
             let dir = dir.to_owned();
+
             on_thread(move || match disks::slow_sync(&dir) {
                 // The findings about the space name this.
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => Ok(None),
                 result => result.map_err(|error| error.to_string()),
             })
         };
+
         match tokio::time::timeout(PROBE_WAIT_MAX, self.synced.get(SYNC_AGE_MAX, probe)).await {
             // The error of the probe says more than that of the engine.
             Ok(Some(Err(error))) => Some(failing(&error)),
@@ -174,15 +196,20 @@ fn failed_disk_advice(server: &ServerSelector) -> String {
 /// The findings in the report of `/kontiki/v1/store`.
 pub(super) fn of_store(server: &ServerSelector, store: &Value) -> Vec<HealthFinding> {
     let mut found = Vec::new();
+
     if store["isSound"] == false {
         let what = format!("the state of {server} differs from that of the majority, and is being replaced");
+
         let fix = format!(
             "wait; if it lasts or happens again, test the memory of its host, and {}",
             server.log()
         );
+
         found.push(server.finding(FindingName::ServerDiverged, what, fix));
     }
+
     let [bytes, limit] = ["bytes", "limitBytes"].map(|field| store[field].as_u64().unwrap_or(0));
+
     if let Some(percent) = (bytes * 100)
         .checked_div(limit)
         .filter(|percent| *percent >= MEMORY_PERCENT_MAX)
@@ -190,43 +217,53 @@ pub(super) fn of_store(server: &ServerSelector, store: &Value) -> Vec<HealthFind
         let fix = "raise the setting memory-limit, or delete objects: kontiki top objects";
         let what = format!("the objects take {percent} % of the memory limit");
         found.push(HealthFinding::new(FindingName::MemoryLimitNear, "", what, fix));
+
         if bytes + ROOM_BYTES_MIN > limit {
             let what = "the cluster refuses new and larger objects: the memory limit is reached";
             found.push(HealthFinding::new(FindingName::WritesRefused, "", what, fix));
         }
     }
+
     let [used, allowed] =
         ["processBytes", "hostBytes"].map(|field| store["memory"][field].as_u64().unwrap_or(0));
+
     if let Some(percent) = (used * 100)
         .checked_div(allowed)
         .filter(|_| store["memory"]["isShort"] == true)
     {
         let what = format!("{server} takes {percent} % of the memory that its host allows");
+
         found.push(server.finding(
             FindingName::HostMemoryShort,
             what,
             "add memory, or delete objects: kontiki top objects",
         ));
     }
+
     found
 }
 
 /// One finding for each of the first objects in the report of `/kontiki/v1/unreadable`, and one for the others.
 pub(super) fn of_unreadable(report: &Value) -> Vec<HealthFinding> {
     let items = report["items"].as_array().map_or(&[][..], Vec::as_slice);
+
     let named = items.iter().take(OBJECTS_MAX).map(|item| {
         let [resource, namespace, name, reason] =
             ["resource", "namespace", "name", "reason"].map(|field| item[field].as_str().unwrap_or_default());
+
         let place = if namespace.is_empty() {
             String::new()
         } else {
             format!(" in {namespace}")
         };
+
         let what = format!("{resource}/{name}{place} cannot be read whole: {reason}");
+
         let fix = format!(
             "see \"Unreadable objects\" in docs/reference/limits.md; to give it up: kubectl delete {}",
             arguments(resource, namespace, name)
         );
+
         HealthFinding::new(
             FindingName::ObjectUnreadable,
             subject(resource, namespace, name),
@@ -234,10 +271,12 @@ pub(super) fn of_unreadable(report: &Value) -> Vec<HealthFinding> {
             fix,
         )
     });
+
     let others = report["count"]
         .as_u64()
         .unwrap_or(0)
         .saturating_sub(items.len().min(OBJECTS_MAX) as u64);
+
     let others = (others > 0).then(|| {
         HealthFinding::new(
             FindingName::ObjectUnreadable,
@@ -246,17 +285,20 @@ pub(super) fn of_unreadable(report: &Value) -> Vec<HealthFinding> {
             "deal with the others first",
         )
     });
+
     named.chain(others).collect()
 }
 
 /// The finding about a missing or damaged file of the store. It blocks.
 pub(super) fn damaged_file(server: &ServerSelector, store: &Store, dir: &Path) -> Option<HealthFinding> {
     let damage = raft_store::inspect_running(dir, store.progress().snapshot_bytes > 0).err()?;
+
     let what = format!(
         "{server} would not start again: {} is missing or damaged: {}",
         damage.path.display(),
         damage.why
     );
+
     let fix = match store.servers().len() {
         0 | 1 if !store.is_witness() => {
             "do not stop it; save its state, and restore the cluster from that: kontiki backup create DIR"
@@ -267,6 +309,7 @@ pub(super) fn damaged_file(server: &ServerSelector, store: &Store, dir: &Path) -
             server.0
         ),
     };
+
     Some(server.finding(FindingName::DataFileDamaged, what, fix))
 }
 
@@ -280,7 +323,9 @@ mod tests {
     fn the_report_of_the_store_names_memory_and_state() {
         let memory =
             |is_short: bool| json!({"memory": {"processBytes": 8, "hostBytes": 10, "isShort": is_short}});
+
         let used = |kib: u64| json!({"bytes": kib << 10, "limitBytes": 1 << 20});
+
         for (store, names) in [
             (memory(true), "HostMemoryShort"),
             (memory(false), ""),
@@ -293,6 +338,7 @@ mod tests {
                 .into_iter()
                 .map(|one| one.name)
                 .collect();
+
             assert_eq!(found.join(" "), names, "{store}");
         }
     }

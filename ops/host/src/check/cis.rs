@@ -62,11 +62,14 @@ impl CisTarget<'_> {
     /// The answers in the order of the benchmark.
     pub fn answers(&self) -> Vec<CisControlResult> {
         let mut answers = Vec::new();
+
         for line in CONTROLS.lines().filter(|line| !line.starts_with('#')) {
             let [controls, how, text] = line.split('\t').collect::<Vec<_>>()[..] else {
                 unreachable!("three columns: {line}")
             };
+
             let (result, problem) = self.answer(how);
+
             let applies = |control: &&str| {
                 if control.starts_with("4.") {
                     self.has_node
@@ -74,6 +77,7 @@ impl CisTarget<'_> {
                     self.role == ServiceRole::Server
                 }
             };
+
             answers.extend(
                 controls
                     .split(' ')
@@ -86,6 +90,7 @@ impl CisTarget<'_> {
                     }),
             );
         }
+
         answers.sort_by_key(|answer| {
             answer
                 .control
@@ -93,6 +98,7 @@ impl CisTarget<'_> {
                 .map(|number| number.parse::<u8>().ok())
                 .collect::<Vec<_>>()
         });
+
         answers
     }
 
@@ -118,7 +124,9 @@ impl CisTarget<'_> {
                 .flatten()
                 .map(|file| file.path())
         };
+
         let own = self.data_dir.join(self.role.to_string());
+
         let pki = || {
             within(if self.role == ServiceRole::Server {
                 own.join("pki")
@@ -126,7 +134,9 @@ impl CisTarget<'_> {
                 own.clone()
             })
         };
+
         let configuration = || within("/etc/kontiki/config.d".into()).chain([CONFIG.into()]);
+
         match name {
             "service" => configuration().chain([UNIT.into()]).collect(),
             "kubelet" => configuration()
@@ -143,6 +153,7 @@ impl CisTarget<'_> {
             "keys" => {
                 let keys =
                     pki().filter(|file| file.extension().is_some_and(|end| end == "key" || end == "pem"));
+
                 keys.chain(["encryption.key", "join-token"].map(|name| own.join(name)))
                     .collect()
             }
@@ -155,6 +166,7 @@ impl CisTarget<'_> {
             self.value(setting)
                 .is_none_or(|value| value.parse::<u64>().is_ok_and(|value| value >= least))
         };
+
         let or_manual = |holds| {
             (
                 if holds {
@@ -165,6 +177,7 @@ impl CisTarget<'_> {
                 None,
             )
         };
+
         let holds = match name {
             "anonymous" => return or_manual(self.value("anonymous-auth") == Some("false")),
             "policies" => {
@@ -184,11 +197,13 @@ impl CisTarget<'_> {
                 let modes = apiserver::read_authorizers(Path::new(file))
                     .map_err(|error| error.to_string())?
                     .modes;
+
                 Ok(AuthorizationMode::DEFAULT.iter().all(|mode| modes.contains(mode))
                     && !modes.contains(&AuthorizationMode::AlwaysAllow))
             }),
             _ => unreachable!("no test {name}"),
         };
+
         (
             if holds == Ok(true) {
                 CisVerdict::Pass
@@ -203,6 +218,7 @@ impl CisTarget<'_> {
 /// Checks the owner or the mode of the files that exist.
 fn files(paths: &[PathBuf], wanted: &str) -> Assessment {
     let mut verdict = CisVerdict::NotApplicable;
+
     for path in paths {
         let problem =
             match (std::fs::metadata(path), u32::from_str_radix(wanted, 8)) {
@@ -213,11 +229,14 @@ fn files(paths: &[PathBuf], wanted: &str) -> Assessment {
                 (Ok(file), Err(_)) => ((file.uid(), file.gid()) != (0, 0))
                     .then(|| format!("chown root:root {}", path.display())),
             };
+
         if problem.is_some() {
             return (CisVerdict::Fail, problem);
         }
+
         verdict = CisVerdict::Pass;
     }
+
     (verdict, None)
 }
 
@@ -229,6 +248,7 @@ mod tests {
     fn every_control_is_answered_once() {
         let data_dir = Path::new("/nonexistent");
         let settings = &HostSettings::default();
+
         let answers = CisTarget {
             role: ServiceRole::Server,
             has_node: true,
@@ -237,6 +257,7 @@ mod tests {
             extends_tokens: Ok(true),
         }
         .answers();
+
         let sections = [
             ("1.1", 21),
             ("1.2", 30),
@@ -255,14 +276,17 @@ mod tests {
             ("5.5", 1),
             ("5.6", 4),
         ];
+
         let all: Vec<String> = sections
             .iter()
             .flat_map(|(section, count)| (1..=*count).map(move |last| format!("{section}.{last}")))
             .collect();
+
         assert_eq!(
             answers.iter().map(|answer| answer.control).collect::<Vec<_>>(),
             all
         );
+
         assert!(
             answers
                 .iter()

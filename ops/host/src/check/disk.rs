@@ -29,8 +29,10 @@ pub(super) fn check(data_dir: &Path, is_new: bool) -> Vec<HostFinding> {
         .ancestors()
         .find(|dir| dir.is_dir())
         .unwrap_or(Path::new("/"));
+
     let volume = MountedFileSystem::of(dir);
     let place = format!("{} ({volume})", data_dir.display());
+
     let space = match MountedFileSystem::free_bytes(dir) {
         Ok(free) if free < FREE_BYTES_MIN && is_new => HostFinding::fail(
             NAME,
@@ -53,18 +55,22 @@ pub(super) fn check(data_dir: &Path, is_new: bool) -> Vec<HostFinding> {
             "mount it",
         ),
     };
+
     vec![space, sync(dir)]
 }
 
 fn sync(dir: &Path) -> HostFinding {
     const NAME: &str = "fsync";
+
     match measure(dir) {
         Ok(times) => {
             let slowest = times.get(times.len() * 99 / 100).copied().unwrap_or_default();
+
             let text = format!(
                 "a synced write takes up to {slowest:.1?} (99 % of {})",
                 times.len()
             );
+
             match slowest > SYNC_WARNING {
                 true => HostFinding::warn(
                     NAME,
@@ -89,19 +95,24 @@ fn sync(dir: &Path) -> HostFinding {
 fn measure(dir: &Path) -> io::Result<Vec<Duration>> {
     let path = dir.join(format!(".kontiki-check-{}", std::process::id()));
     let began = Instant::now();
+
     let written = || -> io::Result<Vec<Duration>> {
         let mut file = File::create_new(&path)?;
         let mut times = Vec::with_capacity(SYNCS);
+
         while times.len() < SYNCS && began.elapsed() < MEASURE_MAX {
             let began = Instant::now();
             file.write_all(&[7; ENTRY_BYTES])?;
             file.sync_data()?;
             times.push(began.elapsed());
         }
+
         times.sort_unstable();
         Ok(times)
     };
+
     let times = written();
+
     // Missing if it could not be created.
     let _ = std::fs::remove_file(&path);
     times
@@ -124,10 +135,12 @@ mod tests {
         let dir = std::env::temp_dir().join("kontiki-no-such-directory/data");
         let findings = check(&dir, true);
         assert_eq!(findings.len(), 2);
+
         assert!(
             findings[0].message.contains("kontiki-no-such-directory"),
             "{findings:?}"
         );
+
         assert!(findings[1].message.contains("synced write"), "{findings:?}");
         assert!(!dir.exists());
         let refused = check(Path::new("/proc/1"), true);

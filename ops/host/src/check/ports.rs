@@ -30,29 +30,37 @@ pub(super) fn check(ports: &[(u16, Option<&'static str>)]) -> Vec<HostFinding> {
     let listening = listening();
     let mut free = Vec::new();
     let mut findings = Vec::new();
+
     for (port, flag) in ports {
         let Some((_, inode)) = listening.iter().find(|(used, _)| used == port) else {
             free.push(port.to_string());
             continue;
         };
+
         let owner = owner(*inode);
+
         if owner.as_ref().is_some_and(|owner| is_own(&owner.command)) {
             findings.push(HostFinding::ok(
                 NAME,
                 format!("port {port} is used by the installed kontiki"),
             ));
+
             continue;
         }
+
         findings.push(in_use(*port, *flag, owner.as_ref()));
     }
+
     if !free.is_empty() {
         let noun = if free.len() == 1 { "port" } else { "ports" };
         let verb = if free.len() == 1 { "is" } else { "are" };
+
         findings.push(HostFinding::ok(
             NAME,
             format!("{noun} {} {verb} free", free.join(", ")),
         ));
     }
+
     findings
 }
 
@@ -61,14 +69,17 @@ fn in_use(port: u16, flag: Option<&str>, owner: Option<&ListeningProcess>) -> Ho
         || "another process; `sudo kontiki check` names it".to_owned(),
         |owner| format!("pid {} ({})", owner.pid, owner.command),
     );
+
     let stop = owner.map_or_else(
         || "stop that process".to_owned(),
         |owner| format!("stop it: kill {}", owner.pid),
     );
+
     let fix = match flag {
         Some(flag) => format!("{stop}, or choose another port with {flag}"),
         None => format!("{stop}; it may be another kontiki or a kubelet"),
     };
+
     HostFinding::fail(NAME, format!("port {port} is in use by {by}"), fix)
 }
 
@@ -101,20 +112,25 @@ fn owner(inode: u64) -> Option<ListeningProcess> {
     let link = format!("socket:[{inode}]");
     let processes = fs::read_dir("/proc").ok()?.flatten();
     let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
+
     let has_socket = |pid: &u32| {
         let files = fs::read_dir(format!("/proc/{pid}/fd"))
             .into_iter()
             .flatten()
             .flatten();
+
         files
             .into_iter()
             .any(|file| fs::read_link(file.path()).is_ok_and(|target| target.as_os_str() == &*link))
     };
+
     let pid = pids.into_iter().find(has_socket)?;
     let command = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+
     let command = String::from_utf8_lossy(&command)
         .trim_end_matches('\0')
         .replace('\0', " ");
+
     Some(ListeningProcess {
         pid,
         command: command.chars().take(80).collect(),
@@ -133,15 +149,19 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let port = listener.local_addr().expect("an address").port();
         let findings = check(&[(port, Some("--port"))]);
+
         let [finding] = findings.as_slice() else {
             panic!("{findings:?}")
         };
+
         assert_eq!(finding.result, HostCheckResult::Fail);
+
         assert!(
             finding.message.contains(&format!("pid {}", std::process::id())),
             "{}",
             finding.message
         );
+
         drop(listener);
         assert_eq!(check(&[(port, None)])[0].result, HostCheckResult::Ok);
     }

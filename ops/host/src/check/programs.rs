@@ -17,22 +17,26 @@ pub(super) fn check(wanted: &IntendedUse) -> HostFinding {
         .into_iter()
         .filter(|(program, _, _)| shell::find(program).is_none())
         .collect();
+
     // Another runtime says itself where it looks for them.
     if wanted.has_own_runtime && containerd::plugin_folder().is_none() {
         missing.push(("bridge", packages::CNI_PLUGINS, "the network of pods"));
     }
+
     if missing.is_empty() {
         let names = if wanted.has_own_runtime {
             "nft, iptables and the CNI plugins"
         } else {
             "nft and iptables"
         };
+
         HostFinding::ok("programs", format!("{names} are installed"))
     } else {
         let names: Vec<String> = missing
             .iter()
             .map(|(program, _, purpose)| format!("{program} (for {purpose})"))
             .collect();
+
         let packages: Vec<&str> = missing.iter().map(|(_, package, _)| *package).collect();
         let text = format!("missing programs: {}", names.join(", "));
         HostFinding::fail("programs", text, packages::advice(&packages))
@@ -43,8 +47,10 @@ pub(super) fn check(wanted: &IntendedUse) -> HostFinding {
 pub(super) fn check_volumes() -> HostFinding {
     let lacks = |programs: &[&str]| programs.iter().any(|program| shell::find(program).is_none());
     let unlimited = "so volumes are directories without a size limit";
+
     if lacks(&["mkfs.ext4", "e2fsck", "resize2fs", "losetup", "mount"]) {
         let fix = packages::advice(&["e2fsprogs", "xfsprogs", "mount"]);
+
         HostFinding::warn(
             "volumes",
             format!("e2fsprogs or losetup is missing, {unlimited}"),
@@ -56,6 +62,7 @@ pub(super) fn check_volumes() -> HostFinding {
         } else {
             "mount a disk with ext4, xfs or btrfs on /var/lib/kontiki/volumes"
         };
+
         HostFinding::warn(
             "volumes",
             format!("the host cannot mount volume files, {unlimited}: {obstacle}"),

@@ -25,23 +25,29 @@ pub(super) fn check(wanted: &IntendedUse) -> Vec<HostFinding> {
     } else {
         foreign(wanted)
     };
+
     findings.extend(earlier_network().filter(|_| wanted.has_own_network));
+
     if !wanted.has_own_runtime {
         return findings;
     }
+
     if own_runtime::has_systemd_cgroups() && shell::run("busctl --system status").is_err() {
         let text = "systemd cannot be reached through D-Bus, so pods get no cgroups";
         let fix = "apt-get install dbus (or: dnf install dbus), then: systemctl start dbus";
         findings.push(HostFinding::fail("dbus", text, fix));
     }
+
     if selinux::is_enabled() && !selinux::knows_containers() {
         let text = "the policy of SELinux has no types for containers, so pods run without labels";
+
         findings.push(HostFinding::warn(
             "selinux",
             text,
             "dnf install container-selinux",
         ));
     }
+
     findings
 }
 
@@ -57,24 +63,30 @@ fn own(wanted: &IntendedUse) -> HostFinding {
         .into_iter()
         .filter(|name| containerd::program(name).is_none())
         .collect();
+
     if !missing.is_empty() {
         let text = format!(
             "missing programs of the container runtime: {}",
             missing.join(", ")
         );
+
         return absent(wanted, text, &installation());
     }
+
     let Some(version) = own_runtime::version() else {
         return HostFinding::fail(NAME, "`containerd --version` fails", "install containerd again");
     };
+
     if is_too_old(&version) {
         let text = format!("containerd {version} is too old");
         return HostFinding::fail(NAME, text, "install containerd 1.6 or newer");
     }
+
     if !own_runtime::is_installed() {
         let text = format!("containerd {version} is installed; `kontiki install` starts it as {SERVICE}");
         return HostFinding::ok(NAME, text);
     }
+
     match run(async { Ok(report::ask(&wanted.runtime_endpoint).await) }) {
         Ok(Ok((name, _))) => answers(&name, &wanted.runtime_endpoint),
         // No failure, because `kontiki install` configures and starts the service.
@@ -88,6 +100,7 @@ fn own(wanted: &IntendedUse) -> HostFinding {
 
 fn foreign(wanted: &IntendedUse) -> Vec<HostFinding> {
     let socket = &wanted.runtime_endpoint;
+
     let (name, report) = match run(async { Ok(report::ask(socket).await) }) {
         Ok(Ok(answer)) => answer,
         Ok(Err(error)) => {
@@ -98,13 +111,16 @@ fn foreign(wanted: &IntendedUse) -> Vec<HostFinding> {
                     fix,
                 )];
             }
+
             // The error of the call does not say why a connection has failed.
             let why = UnixStream::connect(socket).map_or_else(|error| error.to_string(), |_| error.message);
             let text = format!("no container runtime answers at {}: {why}", socket.display());
+
             let fix = match containerd::program("containerd") {
                 Some(_) => "systemctl enable --now containerd, or set --runtime-endpoint",
                 None => &installation(),
             };
+
             return vec![absent(wanted, text, fix)];
         }
         Err(failure) => {
@@ -115,6 +131,7 @@ fn foreign(wanted: &IntendedUse) -> Vec<HostFinding> {
             )];
         }
     };
+
     std::iter::once(answers(&name, socket))
         .chain(wanted.has_own_network.then(|| network(&report)))
         .collect()
@@ -122,9 +139,11 @@ fn foreign(wanted: &IntendedUse) -> Vec<HostFinding> {
 
 fn network(report: &RuntimeReport) -> HostFinding {
     const NAME: &str = "cni";
+
     let problem = report
         .missing_plugins()
         .or_else(|| report.other_networks(Path::new(NETWORKS_DIR)));
+
     match problem {
         Some(RuntimeProblem { what, fix }) => HostFinding::fail(NAME, what, fix),
         None if report.plugin_dirs.is_empty() => HostFinding::warn(
@@ -151,16 +170,20 @@ fn earlier_network() -> Option<HostFinding> {
         .ok()?
         .flatten()
         .map(|entry| entry.path());
+
     let is_network = |file: &std::path::PathBuf| {
         file.extension()
             .is_some_and(|end| end == "conf" || end == "conflist" || end == "json")
     };
+
     let own = Path::new(NETWORKS_DIR).join("10-kontiki.conflist");
     let first = files.filter(is_network).min().filter(|first| *first < own)?;
+
     let text = format!(
         "pods get their network from {}, and not from Kontiki",
         first.display()
     );
+
     let fix = "remove the file if an earlier cluster has left it, or use that network with --cni none";
     Some(HostFinding::warn("cni-order", text, fix))
 }
@@ -184,6 +207,7 @@ fn absent(wanted: &IntendedUse, text: String, fix: &str) -> HostFinding {
 /// A version that is not made of numbers is not refused.
 fn is_too_old(version: &str) -> bool {
     let mut numbers = version.split('.').map(|number| number.parse::<u32>().ok());
+
     numbers
         .next()
         .flatten()
@@ -203,6 +227,7 @@ mod tests {
             "2.1.9+unknown",
             "main",
         ];
+
         assert_eq!(
             versions.map(super::is_too_old),
             [true, true, false, false, false, false]

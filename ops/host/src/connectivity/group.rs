@@ -55,15 +55,19 @@ pub(super) async fn run(
     if stop.is_cancelled() {
         return Err(interrupted());
     }
+
     let namespace = format!("kontiki-check-{:016x}", RandomState::new().hash_one(&nodes));
     let labels = json!({LABEL: "true", "pod-security.kubernetes.io/enforce": "restricted"});
+
     let object =
         json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": namespace, "labels": labels}});
+
     let group = ProbeGroup {
         client,
         namespace,
         limits,
     };
+
     // It is not interrupted, so that the deletion cannot overtake it.
     let result = match request(
         "cannot create a namespace",
@@ -76,6 +80,7 @@ pub(super) async fn run(
                 group.remove_abandoned(&created).await?;
                 group.check(&nodes).await
             };
+
             stop.run_until_cancelled(Box::pin(checking))
                 .await
                 .unwrap_or_else(|| Err(interrupted()))
@@ -85,15 +90,18 @@ pub(super) async fn run(
         }
         Err(unknown) => Err(unknown),
     };
+
     if !matches!(
         tokio::time::timeout(REMOVAL_MAX, group.remove()).await,
         Ok(Ok(()))
     ) {
         let name = &group.namespace;
+
         eprintln!(
             "warning: the namespace {name} may remain; remove it with: kubectl delete namespace {name}"
         );
     }
+
     result
 }
 
@@ -103,19 +111,24 @@ impl ProbeGroup<'_> {
             "cannot read the Service kubernetes",
             self.client.get(&SERVICES, "default", "kubernetes"),
         );
+
         let mut steps = steps_to(&api.await?, None);
         self.create(&ACCOUNTS, ACCOUNT, None).await?;
         let mut answerers = Vec::new();
         let mut services = Vec::new();
+
         for (number, node) in nodes.iter().enumerate() {
             let name = format!("answer-{number}");
             let spec = json!({"selector": {LABEL: name}, "ports": [{"port": PORT}], "ipFamilyPolicy": "PreferDualStack"});
             services.push(self.create(&SERVICES, &name, Some(spec)).await?);
             answerers.push(self.start(&name, node, answering(&name)).await?);
         }
+
         let has_begun = |probe: &ProbePod| probe.state.is_final() || probe.answers();
+
         self.wait(&mut answerers, &[], self.limits.start, has_begun)
             .await?;
+
         for (probe, service) in answerers
             .iter()
             .zip(&services)
@@ -123,15 +136,19 @@ impl ProbeGroup<'_> {
         {
             steps.extend(probe.steps().chain(steps_to(service, Some(&probe.node))));
         }
+
         let (running, mut probes): (Vec<_>, Vec<_>) = answerers.into_iter().partition(ProbePod::answers);
         let mut askers = Vec::new();
+
         for probe in running {
             let name = probe.name.replace("answer", "ask");
+
             askers.push(
                 self.start(&name, &probe.node, asking(&steps, self.limits.retry))
                     .await?,
             );
         }
+
         self.wait(
             &mut askers,
             &steps,
@@ -139,8 +156,10 @@ impl ProbeGroup<'_> {
             |probe| probe.state.is_final(),
         )
         .await?;
+
         probes.extend(askers);
         self.explain(&mut probes).await?;
+
         Ok(probes
             .into_iter()
             .map(|probe| (probe.node, probe.state))
@@ -150,11 +169,14 @@ impl ProbeGroup<'_> {
     async fn start(&self, name: &str, node: &str, mut spec: Value) -> Result<ProbePod, Failure> {
         spec["nodeName"] = json!(node);
         spec["serviceAccountName"] = json!(ACCOUNT);
+
         // The pod also ends if this command is killed.
         spec["activeDeadlineSeconds"] =
             json!(3 * self.limits.start.as_secs() + self.limits.retry.as_secs() + 60);
+
         self.create(&PODS, name, Some(spec)).await?;
         let state = CheckPodState::Starting(String::new());
+
         Ok(ProbePod {
             name: name.to_owned(),
             node: node.to_owned(),
@@ -170,10 +192,13 @@ impl ProbeGroup<'_> {
         spec: Option<Value>,
     ) -> Result<Value, Failure> {
         let mut object = json!({"apiVersion": "v1", "kind": resource.kind, "metadata": {"name": name, "labels": {LABEL: name}}});
+
         if let Some(spec) = spec {
             object["spec"] = spec;
         }
+
         let what = format!("cannot create the {} {}/{name}", resource.kind, self.namespace);
+
         request(
             &what,
             self.client
@@ -191,13 +216,16 @@ impl ProbeGroup<'_> {
         done: impl Fn(&ProbePod) -> bool,
     ) -> Result<(), Failure> {
         let began = Instant::now();
+
         while !probes.iter().all(&done) && began.elapsed() < time {
             tokio::time::sleep(POLL_PAUSE).await;
+
             let pods = request(
                 "cannot list the pods",
                 self.client.list::<Value>(&PODS, &self.namespace, &[]),
             )
             .await?;
+
             for probe in probes.iter_mut().filter(|probe| !probe.state.is_final()) {
                 match pods
                     .items
@@ -212,30 +240,37 @@ impl ProbeGroup<'_> {
                 }
             }
         }
+
         Ok(())
     }
 
     /// Only an event says why a pod has no sandbox.
     async fn explain(&self, probes: &mut [ProbePod]) -> Result<(), Failure> {
         let unexplained = CheckPodState::Starting(String::new());
+
         if probes.iter().all(|probe| probe.state != unexplained) {
             return Ok(());
         }
+
         let query = [("fieldSelector", "type=Warning")];
+
         let events = request(
             "cannot list the events",
             self.client.list::<Value>(&EVENTS, &self.namespace, &query),
         )
         .await?;
+
         let last: BTreeMap<&str, &str> = events
             .items
             .iter()
             .map(|event| (text(&event["involvedObject"]["name"]), text(&event["message"])))
             .collect();
+
         for probe in probes.iter_mut().filter(|probe| probe.state == unexplained) {
             probe.state =
                 CheckPodState::Starting(last.get(&*probe.name).copied().unwrap_or_default().to_owned());
         }
+
         Ok(())
     }
 
@@ -246,7 +281,9 @@ impl ProbeGroup<'_> {
                 .parse::<Timestamp>()
                 .ok()
         };
+
         let query = [("labelSelector", LABEL)];
+
         for other in request(
             "cannot list the namespaces",
             self.client.list::<Value>(&NAMESPACES, "", &query),
@@ -255,9 +292,11 @@ impl ProbeGroup<'_> {
         .items
         {
             let name = text(&other["metadata"]["name"]);
+
             let age = created(own)
                 .zip(created(&other))
                 .map(|(now, then)| now.duration_since(then));
+
             if name.starts_with("kontiki-check-") && age.is_some_and(|age| age > ABANDONED_AFTER) {
                 // Another check may have deleted it.
                 let _ = self
@@ -266,6 +305,7 @@ impl ProbeGroup<'_> {
                     .await;
             }
         }
+
         Ok(())
     }
 
@@ -274,14 +314,17 @@ impl ProbeGroup<'_> {
             .client
             .delete(&NAMESPACES, "", &self.namespace, &DeleteOptions::default())
             .await;
+
         while result.is_ok() {
             tokio::time::sleep(POLL_PAUSE).await;
+
             result = self
                 .client
                 .get_metadata(&NAMESPACES, "", &self.namespace)
                 .await
                 .map(drop);
         }
+
         result.or_else(|error| {
             if failure::is_not_found(&error) {
                 Ok(())
@@ -301,6 +344,7 @@ impl ProbePod {
     fn steps(&self) -> impl Iterator<Item = NetworkCheckStep> {
         items(&self.status["podIPs"]).iter().filter_map(|address| {
             let target = SocketAddr::new(text(&address["ip"]).parse().ok()?, PORT).to_string();
+
             Some(NetworkCheckStep {
                 kind: NetworkCheckKind::Pod,
                 peer: self.node.clone(),

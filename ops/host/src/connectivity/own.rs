@@ -37,38 +37,50 @@ enum SelfTestScope {
 /// The node does not become Ready, the pod does not start, or one of its steps fails.
 pub fn after_install(progress: &ProgressReporter) -> Result<(), Failure> {
     let settings = HostSettings::read(None)?;
+
     let has = |name: &str, value: &str| {
         let values = settings
             .node
             .get(name)
             .into_iter()
             .flat_map(|setting| &setting.values);
+
         values.flat_map(|list| list.split(',')).any(|one| one == value)
     };
+
     let socket = Path::new(PODS_DIR).join(SOCKET);
+
     let has_runtime = settings.node.contains_key("runtime-endpoint")
         || crate::containerd::program("containerd").is_some()
         || Path::new(crate::own_runtime::HOST_SOCKET).exists();
+
     let scope = match scope(has, has_runtime) {
         SelfTestScope::Nothing(why) => return unchecked(why),
         scope => scope,
     };
+
     let running = progress.step("running a pod that resolves a name and reaches a Service");
+
     let state = run(async {
         let mut state = CheckPodState::NotReady("its agent waits for the container runtime".to_owned());
+
         // At the limit, the last state says what the node waits for.
         let _ = tokio::time::timeout(WAIT_MAX, follow(&socket, &scope, &mut state)).await;
         Ok(state)
     })?;
+
     if let CheckPodState::Unchecked(why) = &state {
         running.done("no pod can be tested on this node now");
         return unchecked(why);
     }
+
     let result = report::verdict(&report::findings("this node", vec![state]));
+
     match result {
         Ok(()) => running.done("a pod resolved a name and reached a Service"),
         Err(_) => running.failed(),
     }
+
     result
 }
 
@@ -93,6 +105,7 @@ fn unchecked(why: &str) -> Result<(), Failure> {
          complete, run: kontiki check cluster",
         command::terminal::line(why)
     );
+
     Ok(())
 }
 
@@ -101,6 +114,7 @@ async fn follow(socket: &Path, scope: &SelfTestScope, state: &mut CheckPodState)
     loop {
         if let Ok(stream) = UnixStream::connect(socket).await {
             let mut lines = BufReader::new(stream).lines();
+
             while let Ok(Some(line)) = lines.next_line().await {
                 *state = match serde_json::from_str(&line) {
                     Ok(CheckPodState::NotReady(why))
@@ -113,11 +127,13 @@ async fn follow(socket: &Path, scope: &SelfTestScope, state: &mut CheckPodState)
                         CheckPodState::Broken(format!("cannot read the answer of the agent: {error}"))
                     }
                 };
+
                 if state.is_final() {
                     return;
                 }
             }
         }
+
         tokio::time::sleep(POLL_PAUSE).await;
     }
 }
@@ -129,11 +145,14 @@ mod tests {
     #[test]
     fn only_what_a_host_lacks_on_purpose_is_not_checked() {
         let with = |name: &str, value: &str| scope(|a, b| a == name && b == value, true);
+
         for (name, value) in [("cni", "vxlan"), ("disable", "ingress"), ("no-agent", "false")] {
             assert_eq!(with(name, value), SelfTestScope::Whole);
         }
+
         assert_eq!(with("cni", "none"), SelfTestScope::IfReady);
         assert_eq!(with("disable", "controllers"), SelfTestScope::IfReady);
+
         for scope in [
             with("no-agent", "true"),
             with("disable", "proxy"),

@@ -37,6 +37,7 @@ pub(super) fn findings(node: &str, states: Vec<CheckPodState>) -> Vec<Connectivi
         finding,
         peers: BTreeSet::new(),
     };
+
     let fail = |step, what: &str, why: &str, fix: String| {
         vec![about(crate::finding::HostFinding::fail(
             step,
@@ -44,11 +45,14 @@ pub(super) fn findings(node: &str, states: Vec<CheckPodState>) -> Vec<Connectivi
             fix,
         ))]
     };
+
     let log = format!(
         "check that the service kontiki runs on {node}, and read its log there: journalctl -u kontiki"
     );
+
     let mut failures = Vec::new();
     let mut unchecked = None;
+
     for state in states {
         match state {
             CheckPodState::Ended(more) => failures.extend(more),
@@ -76,10 +80,12 @@ pub(super) fn findings(node: &str, states: Vec<CheckPodState>) -> Vec<Connectivi
             CheckPodState::Broken(why) => return fail("pod", "a pod cannot run", &why, log),
         }
     }
+
     match unchecked {
         _ if !failures.is_empty() => of_steps(node, failures),
         Some(why) => {
             let fix = "change that, and then run: kontiki check cluster";
+
             vec![about(crate::finding::HostFinding::warn(
                 "pod",
                 format!("{node}: not checked: {why}"),
@@ -100,33 +106,42 @@ fn of_steps(node: &str, mut failures: Vec<(NetworkCheckStep, String)>) -> Vec<Co
         .filter(|(step, _)| step.kind == NetworkCheckKind::Pod)
         .map(|(step, _)| step.peer.clone())
         .collect();
+
     failures.retain(|(step, _)| step.kind != NetworkCheckKind::Service || !unreached.contains(&step.peer));
     failures.sort_by_key(|(step, _)| step.kind);
+
     let of_kind = |failures: &[(NetworkCheckStep, String)]| {
         let peers: BTreeSet<String> = failures
             .iter()
             .filter(|(step, _)| matches!(step.kind, NetworkCheckKind::Pod | NetworkCheckKind::Service))
             .map(|(step, _)| step.peer.clone())
             .collect();
+
         let (name, what, fix) = advice(failures[0].0.kind, node, peers.contains(node));
+
         let target = |(step, error): &(NetworkCheckStep, String)| match peers.contains(&step.peer) {
             true => format!("{} on {} ({})", step.target, step.peer, line(error)),
             false => format!("{} ({})", step.target, line(error)),
         };
+
         let mut targets: Vec<String> = failures.iter().take(NAMED_MAX).map(target).collect();
+
         targets
             .extend((failures.len() > NAMED_MAX).then(|| format!("and {} more", failures.len() - NAMED_MAX)));
+
         let finding = crate::finding::HostFinding::fail(
             name,
             format!("{node}: a pod cannot {what} {}", targets.join(", ")),
             fix,
         );
+
         ConnectivityFinding {
             node: node.to_owned(),
             finding,
             peers,
         }
     };
+
     failures
         .chunk_by(|a, b| a.0.kind == b.0.kind)
         .map(of_kind)
@@ -181,6 +196,7 @@ pub fn verdict(findings: &[ConnectivityFinding]) -> Result<(), Failure> {
             .map(|one| &one.finding)
             .find(move |finding| finding.result == result)
     };
+
     match (with(HostCheckResult::Fail), with(HostCheckResult::Ok)) {
         (Some(first), _) => Err(Failure::new(
             FailureCode::Degraded,
@@ -216,15 +232,18 @@ mod tests {
                 "E".to_owned(),
             )
         };
+
         CheckPodState::Ended(failures.iter().map(failure).collect())
     }
 
     fn check(states: Vec<CheckPodState>, expected: &[&str], code: u8) {
         let findings = findings("a", states);
+
         let lines: Vec<String> = findings
             .iter()
             .map(|one| format!("{} {}", one.finding.check, one.finding.message))
             .collect();
+
         assert_eq!(lines, expected);
         assert_eq!(verdict(&findings).err().map_or(0, |failure| failure.code()), code);
     }
@@ -236,6 +255,7 @@ mod tests {
             &["pod a: a pod resolved names and reached Services"],
             0,
         );
+
         check(
             vec![
                 ended(&[
@@ -252,26 +272,31 @@ mod tests {
             ],
             3,
         );
+
         check(
             vec![ended(&[(NetworkCheckKind::Name, ""); 5])],
             &["dns a: a pod cannot resolve T (E), T (E), T (E), and 2 more"],
             3,
         );
+
         check(
             vec![ended(&[]), CheckPodState::Starting("no plugin".into())],
             &["pod a: a pod does not start: no plugin"],
             3,
         );
+
         check(
             vec![CheckPodState::NotReady("off".into())],
             &["node a: the node is not Ready: off"],
             3,
         );
+
         check(
             vec![CheckPodState::Unchecked("full".into())],
             &["pod a: not checked: full"],
             3,
         );
+
         assert!(verdict(&[]).is_err());
     }
 }

@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 const DIR: &str = "/opt/kontiki";
+
 const FILES: [(&str, &[&str]); 2] = [
     ("bin", &["containerd", "containerd-shim-runc-v2", "ctr", "runc"]),
     (
@@ -24,9 +25,12 @@ pub(super) fn remove() -> std::io::Result<bool> {
     if Path::new("/usr/bin/kontiki").try_exists()? {
         return Ok(false);
     }
+
     let mut were_there = false;
+
     for (folder, names) in FILES {
         let folder = Path::new(DIR).join(folder);
+
         for name in names {
             match std::fs::remove_file(folder.join(name)) {
                 Ok(()) => were_there = true,
@@ -34,8 +38,10 @@ pub(super) fn remove() -> std::io::Result<bool> {
                 Err(error) => return Err(error),
             }
         }
+
         // Both fail for a folder with other files.
         let _ = std::fs::remove_dir(folder).and_then(|()| std::fs::remove_dir(DIR));
     }
+
     Ok(were_there)
 }

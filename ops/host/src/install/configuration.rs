@@ -41,12 +41,15 @@ impl InstallSettings {
             token: token(given)?,
             ..Self::default()
         };
+
         for argument in command.get_arguments() {
             let Some(name) = argument.get_long() else { continue };
             let is_given = given.value_source(argument.get_id().as_str()) == Some(ValueSource::CommandLine);
+
             if !is_given || matches!(name, "token" | "token-file") {
                 continue;
             }
+
             if name == "config" {
                 return Err(
                     Failure::new(FailureCode::Usage, "--config cannot be installed").fix(format!(
@@ -54,16 +57,20 @@ impl InstallSettings {
                     )),
                 );
             }
+
             let setting = (name.to_owned(), value(argument, given)?);
+
             if is_of_cluster(argument) {
                 configuration.cluster.push(setting);
             } else if is_setting(argument) {
                 configuration.node.push(setting);
             }
         }
+
         if configuration.token.is_some() {
             configuration.node.push(("token-file".to_owned(), TOKEN.into()));
         }
+
         configuration.node.sort_by(|one, other| one.0.cmp(&other.0));
         Ok(configuration)
     }
@@ -85,15 +92,19 @@ impl InstallSettings {
             "# Flags of `kontiki {}`, without --. `kontiki config show` lists all settings.\n",
             self.role
         );
+
         self.node
             .iter()
             .for_each(|(name, value)| text.push_str(&format!("{name}: {value}\n")));
+
         if !self.cluster.is_empty() {
             text.push_str("cluster:\n");
+
             self.cluster
                 .iter()
                 .for_each(|(name, value)| text.push_str(&format!("  {name}: {value}\n")));
         }
+
         text
     }
 }
@@ -102,9 +113,11 @@ fn token(given: &ArgMatches) -> Result<Option<String>, Failure> {
     if let Some(token) = given.get_one::<String>("token") {
         return Ok(Some(token.clone()));
     }
+
     let Some(path) = given.get_one::<PathBuf>("token_file") else {
         return Ok(None);
     };
+
     let text = if path.as_os_str() == "-" {
         let mut bytes = Vec::new();
         std::io::Read::read_to_end(&mut std::io::stdin(), &mut bytes).step("cannot read the join token")?;
@@ -114,6 +127,7 @@ fn token(given: &ArgMatches) -> Result<Option<String>, Failure> {
             .map_err(|error| with_causes(&error))
             .step("cannot read the join token")?
     };
+
     Ok(Some(text.trim().to_owned()))
 }
 
@@ -121,15 +135,20 @@ fn value(argument: &Arg, given: &ArgMatches) -> Result<Value, Failure> {
     if matches!(argument.get_action(), ArgAction::SetTrue) {
         return Ok(Value::Bool(true));
     }
+
     let is_truth = argument.get_value_parser().type_id() == ValueParser::bool().type_id();
+
     if is_truth && let Some(truth) = given.get_one::<bool>(argument.get_id().as_str()) {
         return Ok(Value::Bool(*truth));
     }
+
     let is_path = argument.get_value_parser().type_id() == ValueParser::path_buf().type_id();
     let raw = given.get_raw(argument.get_id().as_str()).into_iter().flatten();
+
     let mut values = raw
         .map(|raw| if is_path { absolute(raw) } else { text(raw) })
         .collect::<Result<Vec<_>, _>>()?;
+
     Ok(match values.len() {
         1 if !matches!(argument.get_action(), ArgAction::Append) => values.remove(0),
         _ => Value::Array(values),
@@ -153,6 +172,7 @@ fn text(raw: &OsStr) -> Result<Value, Failure> {
         )
         .why("it is not valid UTF-8")
     })?;
+
     // A number stays one, so that the file looks as if a person had written it.
     Ok(match text.parse::<u32>() {
         Ok(number) if number.to_string() == text => number.into(),

@@ -21,17 +21,21 @@ pub(super) const FILE: &str = "/etc/kontiki/proxy.env";
 pub(super) fn plan(may_change: bool) -> Result<Option<String>, Failure> {
     let wanted = text(variable)?;
     let present = std::fs::read_to_string(FILE).ok();
+
     if wanted.is_none() || wanted == present {
         return Ok(None);
     }
+
     if may_change {
         return Ok(wanted);
     }
+
     // A closed stderr does not change the result.
     let _ = writeln!(
         std::io::stderr(),
         "warning: the services do not get the proxy of this shell; to write it to {FILE}, add --force"
     );
+
     Ok(None)
 }
 
@@ -61,12 +65,16 @@ fn restart_with(exceptions: &str) -> Result<(), Failure> {
             variable(name)
         }
     })?;
+
     let wanted = wanted.unwrap_or_default();
+
     if std::fs::read_to_string(OF_RUNTIME).unwrap_or_default() == wanted {
         return Ok(());
     }
+
     replace(Path::new(OF_RUNTIME), 0o600, |path| std::fs::write(path, &wanted))
         .step(&format!("cannot write {OF_RUNTIME}"))?;
+
     shell::run(&format!("systemctl restart {}", own_runtime::SERVICE)).map(drop)
 }
 
@@ -74,9 +82,12 @@ fn text(variable: impl Fn(&str) -> Option<String>) -> Result<Option<String>, Fai
     if PROXIES.iter().all(|name| variable(name).is_none()) {
         return Ok(None);
     }
+
     let mut text = String::new();
+
     for name in PROXIES.into_iter().chain(["NO_PROXY"]) {
         let Some(value) = variable(name) else { continue };
+
         if value.contains(char::is_control) {
             return Err(
                 Failure::new(FailureCode::Usage, format!("cannot use the variable {name}"))
@@ -84,11 +95,14 @@ fn text(variable: impl Fn(&str) -> Option<String>) -> Result<Option<String>, Fai
                     .fix("correct it, or unset it"),
             );
         }
+
         let escaped = ['\\', '"', '$', '`']
             .iter()
             .fold(value, |value, sign| value.replace(*sign, &format!("\\{sign}")));
+
         text.push_str(&format!("{name}=\"{escaped}\"\n"));
     }
+
     Ok(Some(text))
 }
 
@@ -105,14 +119,18 @@ mod tests {
                     .find(|(own, _)| *own == name)
                     .map(|(_, value)| (*value).to_owned())
             });
+
             text.map_err(|failure| failure.to_string())
         };
+
         assert_eq!(written(&[("NO_PROXY", "a")]), Ok(None));
         let expected = "HTTP_PROXY=\"http://me:\\$\\\"\\\\@p\"\nNO_PROXY=\"a, b\"\n";
+
         assert_eq!(
             written(&[("HTTP_PROXY", "http://me:$\"\\@p"), ("NO_PROXY", "a, b")]),
             Ok(Some(expected.to_owned()))
         );
+
         assert!(
             !written(&[("HTTPS_PROXY", "hidden\nA=b")])
                 .expect_err("a line break")

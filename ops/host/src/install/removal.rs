@@ -37,49 +37,61 @@ pub fn uninstall(
     progress: &ProgressReporter,
 ) -> Result<(), Failure> {
     need_root("uninstall")?;
+
     let value = |name: &str| {
         settings
             .node
             .get(name)
             .and_then(|setting| setting.values.first().cloned())
     };
+
     let mut folders = vec![PathBuf::from(DATA)];
+
     folders.extend(
         value("data-dir")
             .map(PathBuf::from)
             .filter(|folder| folder != Path::new(DATA)),
     );
+
     let mut data: Vec<PathBuf> = folders
         .iter()
         .flat_map(|folder| OWN.map(|name| folder.join(name)))
         .collect();
+
     data.retain(|path| path.exists());
     let has_only_witness = !data.is_empty() && data.iter().all(|path| path.ends_with(witness::FOLDER));
     let is_witness = ServiceRole::installed().map_or(has_only_witness, |role| role == ServiceRole::Witness);
+
     if !keep_data && !data.is_empty() && !yes {
         confirm(&data)?;
     }
+
     if Path::new(UNIT).exists() {
         let running = progress.step("stopping the service kontiki");
+
         // Fails for a service that is not loaded, which is no obstacle.
         let _ = shell::run("systemctl disable --now kontiki");
         std::fs::remove_file(UNIT).step(&format!("cannot remove {UNIT}"))?;
         remove(Path::new(DROP_IN)).step(&format!("cannot remove {DROP_IN}"))?;
+
         // It stays if the user has files in it.
         let _ = Path::new(DROP_IN).parent().map(std::fs::remove_dir);
         let _ = shell::run("systemctl daemon-reload");
         running.done("service kontiki removed");
     }
+
     // The pods and the network rules on the host of a witness belong to other programs.
     if !is_witness {
         remove_node(&value, keep_data, progress)?;
     }
+
     if keep_data {
         data.clear();
     } else {
         data.extend(value("kubeconfig").map(PathBuf::from));
         data.push(SETTINGS.into());
         let kubeconfig = value("kubeconfig").map(PathBuf::from);
+
         for (folder, role) in folders.iter().flat_map(|one| {
             [ServiceRole::Server, ServiceRole::Agent, ServiceRole::Witness].map(|role| (one, role))
         }) {
@@ -91,20 +103,25 @@ pub fn uninstall(
             .forget();
         }
     }
+
     // Written by `kontiki check --fix`. The kernel keeps the values until its next start.
     data.extend([SYSCTL_FILE, MODULES_FILE].map(PathBuf::from));
+
     for path in data.into_iter().chain([UPGRADE_DIR, BINARY].map(PathBuf::from)) {
         if remove(&path).step(&format!("cannot remove {}", path.display()))? {
             progress.step("").done(&format!("{} removed", path.display()));
         }
     }
+
     if super::bundle::remove().step("cannot remove the programs in /opt/kontiki")? {
         progress.step("").done("the programs in /opt/kontiki removed");
     }
+
     // Fails for a folder with other files, which stays.
     folders
         .iter()
         .for_each(|folder| drop(std::fs::remove_dir(folder)));
+
     Ok(())
 }
 
@@ -116,38 +133,47 @@ fn remove_node(
 ) -> Result<(), Failure> {
     let running = progress.step("removing pods");
     let options = node_options(value)?;
+
     // The bridge has upstream's usual name. Without this file, it belongs to another program.
     let has_bridge = Path::new("/etc/cni/net.d/10-kontiki.conflist").exists();
+
     let pods = own_runtime::remove_pods()?
         + run(async {
             nodeagent::uninstall(&options)
                 .await
                 .step("cannot remove the pods of this node")
         })?;
+
     nodeagent::leftovers::unmount_volumes().step("cannot unmount the volumes of this node")?;
     running.done(&format!("{pods} pods removed"));
     let had_runtime = own_runtime::is_installed();
     own_runtime::remove(keep_data)?;
+
     if had_runtime {
         progress
             .step("")
             .done(&format!("service {} removed", own_runtime::SERVICE));
     }
+
     let hosts = nodeagent::ImageFiles {
         hosts: Some(nodeagent::HOSTS_DIR.into()),
         ..Default::default()
     };
+
     hosts.apply().step("cannot remove the settings for registries")?;
     let running = progress.step("removing network rules");
+
     run(async {
         netproxy::uninstall()
             .await
             .step("cannot remove the network rules")
     })?;
+
     if has_bridge {
         // Missing if no pod has run since the start of the host.
         let _ = shell::run("ip link delete cni0");
     }
+
     running.done("network rules removed");
     Ok(())
 }
@@ -160,9 +186,12 @@ fn node_options(value: &impl Fn(&str) -> Option<String>) -> Result<nodeagent::Ag
             .to_string_lossy()
             .to_lowercase(),
     };
+
     let mut options = nodeagent::AgentOptions::new(&name, std::net::Ipv4Addr::LOCALHOST.into());
+
     options.runtime_endpoint =
         value("runtime-endpoint").unwrap_or_else(|| own_runtime::default_socket().to_owned());
+
     Ok(options)
 }
 
@@ -173,7 +202,9 @@ fn remove(path: &Path) -> std::io::Result<bool> {
     } else {
         std::fs::remove_file(path)
     };
+
     let is_empty = || std::fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none());
+
     match result {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
@@ -186,24 +217,31 @@ fn remove(path: &Path) -> std::io::Result<bool> {
 fn confirm(data: &[PathBuf]) -> Result<(), Failure> {
     let paths: Vec<String> = data.iter().map(|path| path.display().to_string()).collect();
     let paths = paths.join(", ");
+
     let refused = Failure::new(FailureCode::Conflict, "kontiki uninstall deletes data")
         .why(format!(
             "the data of the cluster and of its volumes is in {paths}"
         ))
         .fix("confirm with --yes, or keep the data with --keep-data");
+
     if !std::io::stdin().is_terminal() {
         return Err(refused);
     }
+
     let mut stderr = std::io::stderr();
+
     write!(
         stderr,
         "This deletes {paths} and all pods of this host. Continue? [y/N] "
     )
     .step("cannot ask for confirmation")?;
+
     let mut line = String::new();
+
     std::io::stdin()
         .read_line(&mut line)
         .step("cannot read the answer")?;
+
     if line.trim().eq_ignore_ascii_case("y") || line.trim().eq_ignore_ascii_case("yes") {
         Ok(())
     } else {

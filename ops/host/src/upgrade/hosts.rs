@@ -48,6 +48,7 @@ pub struct HostInspection(BTreeMap<String, String>);
 pub fn list(servers: &MemberList, nodes: &[Value]) -> Vec<UpgradeHost> {
     let mut workers: Vec<UpgradeHost> = nodes.iter().map(UpgradeHost::of_node).collect();
     let mut members: Vec<&ListedMember> = servers.members.iter().collect();
+
     members.sort_by_key(|one| {
         (
             one.reachable != Some(false),
@@ -56,11 +57,13 @@ pub fn list(servers: &MemberList, nodes: &[Value]) -> Vec<UpgradeHost> {
             &one.address,
         )
     });
+
     let server = |member: &ListedMember| {
         let address = member
             .address
             .rsplit_once(':')
             .map(|(host, _)| host.trim_matches(['[', ']']).to_owned());
+
         // Servers of earlier versions publish no name.
         let is_own = |node: &UpgradeHost| {
             member
@@ -68,14 +71,17 @@ pub fn list(servers: &MemberList, nodes: &[Value]) -> Vec<UpgradeHost> {
                 .as_ref()
                 .map_or(node.address == address, |name| *name == node.name)
         };
+
         let node = workers
             .iter()
             .position(is_own)
             .filter(|_| !member.is_witness)
             .map(|index| workers.remove(index).name);
+
         let name = node.clone().unwrap_or_else(|| servers.handle(member).to_owned());
         let id = member.id.clone();
         let version = member.version.clone();
+
         UpgradeHost {
             name,
             role: if member.is_witness {
@@ -91,6 +97,7 @@ pub fn list(servers: &MemberList, nodes: &[Value]) -> Vec<UpgradeHost> {
             boot: String::new(),
         }
     };
+
     let mut hosts: Vec<UpgradeHost> = members.into_iter().map(server).collect();
     hosts.append(&mut workers);
     hosts
@@ -102,6 +109,7 @@ pub fn unhealthy(servers: &MemberList, except: Option<&UpgradeHost>) -> Option<S
         .members
         .iter()
         .filter(|member| except.is_none_or(|host| host.id != member.id));
+
     others.find_map(|member| match (member.reachable, member.behind) {
         (Some(false), _) => Some(format!("{} {} does not answer", member.noun(), member.label())),
         (_, Some(behind)) if behind > BEHIND_MAX => Some(format!(
@@ -124,12 +132,15 @@ impl UpgradeHost {
     fn of_node(node: &Value) -> Self {
         let name = text(&node["metadata"]["name"]);
         let info = &node["status"]["nodeInfo"];
+
         // A node reports its addresses itself, so only an IP address is passed on to ssh.
         let mut addresses = items(&node["status"]["addresses"])
             .iter()
             .filter(|one| one["type"] == "InternalIP");
+
         let address = addresses.find_map(|one| text(&one["address"]).parse::<IpAddr>().ok());
         let version = text(&info["kubeletVersion"]).split_once("+kontiki");
+
         Self {
             name: name.to_owned(),
             role: ServiceRole::Agent,
@@ -154,6 +165,7 @@ impl UpgradeHost {
     pub fn check(&self, found: &HostInspection) -> Result<(), Failure> {
         let label = self.label();
         let name = &self.name;
+
         let unfit = |why: &str| {
             Failure::new(
                 FailureCode::Unfit,
@@ -164,6 +176,7 @@ impl UpgradeHost {
                 "replace it yourself, and leave the host out with --skip {name}"
             ))
         };
+
         let role = match found.get("service").split_once(' ') {
             Some((BINARY, role @ ("server" | "agent" | "witness"))) => role,
             Some((PACKAGED, role @ ("server" | "agent" | "witness"))) => match found.package() {
@@ -176,6 +189,7 @@ impl UpgradeHost {
             },
             _ => return Err(unfit("the machine has no service as `kontiki install` writes it")),
         };
+
         let is_confirmed = match self.role {
             ServiceRole::Agent => found.get("boot") == self.boot,
             ServiceRole::Witness => {
@@ -187,14 +201,17 @@ impl UpgradeHost {
                 serde_json::from_str(found.get("members")).is_ok_and(|seen: MemberList| {
                     let is_asked =
                         |one: &&ListedMember| one.silent_seconds.is_none() && one.reachable != Some(false);
+
                     seen.members.iter().filter(is_asked).any(|one| one.id == self.id)
                 })
             }
         };
+
         // The saved id identifies a host whose service is down.
         if role == self.role.to_string() && (is_confirmed || found.get("id") == self.id) {
             return Ok(());
         }
+
         Err(Failure::new(
             FailureCode::Conflict,
             format!("the machine that was reached does not identify itself as {label}"),
@@ -211,6 +228,7 @@ impl UpgradeHost {
             FailureCode::Conflict,
             format!("{} cannot roll back", self.label()),
         );
+
         match found.get("level").parse::<u32>() {
             Ok(saved) if saved < level => Err(refusal
                 .why(format!(
@@ -233,6 +251,7 @@ impl HostInspection {
     /// Reads the lines `NAME=VALUE` that the step prints.
     pub fn parse(output: &str) -> Self {
         let pairs = output.lines().filter_map(|line| line.split_once('='));
+
         Self(
             pairs
                 .map(|(name, value)| (name.to_owned(), value.to_owned()))
@@ -273,23 +292,28 @@ mod tests {
                 "nodeInfo": {"kubeletVersion": version, "bootID": "b"},
             }})
         };
+
         let own = "v1.36.1+kontiki.0.1.0";
+
         let nodes = [
             node("a", "10.1.0.1", own),
             node("b", "fd00::2", own),
             node("w", "-oX", own),
             node("k", "10.0.0.1", "v1.35.0"),
         ];
+
         list(&json_tree::from_value(servers()).unwrap(), &nodes)
     }
 
     #[test]
     fn servers_come_first_and_the_leader_is_their_last() {
         let hosts = hosts();
+
         assert_eq!(
             hosts.iter().map(UpgradeHost::label).collect::<Vec<_>>(),
             ["server c", "server b", "server a", "node w", "node k"]
         );
+
         assert_eq!(
             (&hosts[3].address, hosts[3].version.as_deref(), &hosts[4].version),
             (&None, Some("0.1.0"), &None)
@@ -303,14 +327,18 @@ mod tests {
         let status = json!({"addresses": [{"type": "InternalIP", "address": "fd00::2"}]});
         let node = json!({"metadata": {"name": "b"}, "status": status});
         let hosts = list(&json_tree::from_value(members).unwrap(), &[node]);
+
         assert_eq!(
             hosts.iter().map(UpgradeHost::label).collect::<Vec<_>>(),
             ["server c", "witness 2", "server a", "node b"]
         );
+
         for (id, is_it) in [(2, true), (4, false)] {
             let certificates = json!([{"identity": format!("kontiki-witness:{id}")}]);
+
             let found =
                 HostInspection::parse(&format!("service={BINARY} witness\ncertificates={certificates}"));
+
             assert_eq!(hosts[1].check(&found).is_ok(), is_it);
         }
     }
@@ -320,10 +348,12 @@ mod tests {
         let mut servers: MemberList = json_tree::from_value(servers()).unwrap();
         let hosts = hosts();
         assert_eq!(unhealthy(&servers, Some(&hosts[0])), None);
+
         assert_eq!(
             unhealthy(&servers, Some(&hosts[1])).unwrap(),
             "server c (z:6444) does not answer"
         );
+
         servers.members[1].behind = Some(BEHIND_MAX + 1);
         assert!(unhealthy(&servers, Some(&hosts[0])).unwrap().contains("lacks"));
     }
@@ -331,6 +361,7 @@ mod tests {
     #[test]
     fn other_machines_and_unknown_installations_are_refused() {
         let on_a = format!("{BINARY} server\nmembers={}", servers());
+
         for (host, service, code) in [
             (2, &*on_a, 0),
             (1, &on_a, 7),
@@ -345,6 +376,7 @@ mod tests {
             (3, "", 4),
         ] {
             let result = hosts()[host].check(&HostInspection::parse(&format!("service={service}")));
+
             assert_eq!(
                 result.map_or_else(|failure| failure.code(), |()| 0),
                 code,

@@ -35,29 +35,38 @@ impl HostLogin {
     /// Runs a step with a standard input, and returns its output. `what` is the text of the failure.
     pub fn run_with(&self, what: &str, step: &[&str], input: Stdio) -> Result<String, Failure> {
         let output = self.command(step).stdin(input).output().step("cannot run sh")?;
+
         if !output.status.success() {
             return Err(self.failure(what, &output));
         }
+
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
     /// Locks the host against other upgrades.
     pub fn hold(&self) -> Result<HostLock, Failure> {
         let mut command = self.command(&["hold"]);
+
         command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
+
         let mut child = command.spawn().step("cannot run sh")?;
+
         // The profile of a shell may print further lines.
         let mut lines = BufReader::new(child.stdout.as_mut().expect("piped above"))
             .lines()
             .map_while(Result::ok);
+
         let answer = lines.find(|line| line == "held" || line == "taken");
+
         if answer.as_deref() == Some("held") {
             return Ok(HostLock(child));
         }
+
         let output = child.wait_with_output().step("cannot run sh")?;
+
         Err(match answer {
             None => self
                 .failure("become root on", &output)
@@ -74,7 +83,9 @@ impl HostLogin {
             step,
         ]
         .concat();
+
         let mut command = Command::new("sh");
+
         match &self.ssh {
             None => command.args(arguments),
             Some((ssh, destination)) => {
@@ -82,7 +93,9 @@ impl HostLogin {
                     .iter()
                     .map(|word| format!("'{}'", word.replace('\'', r"'\''")))
                     .collect();
+
                 let remote = format!("sh {}", quoted.join(" "));
+
                 command.args([
                     "-c",
                     &format!(r#"exec {ssh} {SSH_OPTIONS} -- "$@""#),
@@ -92,6 +105,7 @@ impl HostLogin {
                 ])
             }
         };
+
         command
     }
 
@@ -106,6 +120,7 @@ impl HostLogin {
             )),
             _ => Failure::new(FailureCode::Other, format!("cannot {what} {}", self.label)),
         };
+
         failure.why(String::from_utf8_lossy(&output.stderr).trim())
     }
 }

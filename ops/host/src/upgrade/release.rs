@@ -45,18 +45,23 @@ impl KontikiRelease {
                     .fix("use HTTPS, or give the checksum of its file SHA256SUMS"),
             );
         }
+
         let mut bytes = Vec::new();
         let file = fetch(source, SUMS, SUMS_BYTES_MAX)?;
+
         file.take(SUMS_BYTES_MAX)
             .read_to_end(&mut bytes)
             .step("cannot read SHA256SUMS")?;
+
         let id = verify(SUMS, &bytes[..], pinned)?;
         let list = String::from_utf8_lossy(&bytes).into_owned();
+
         let (version, sums) = archives(&list).map_err(|why| {
             Failure::new(FailureCode::Usage, format!("{source} is not a release")).why(why).fix(
                 "name a directory with SHA256SUMS and the files kontiki-VERSION-PROCESSOR.tar.gz of one version",
             )
         })?;
+
         Ok(Self {
             source: source.to_owned(),
             id,
@@ -70,6 +75,7 @@ impl KontikiRelease {
     /// The archive for a processor as `uname -m` names it, and its checksum. It is downloaded once.
     pub fn archive(&mut self, machine: &str) -> Result<(File, String), Failure> {
         let processor = processor(machine);
+
         let sum = self.sums.get(processor).cloned().ok_or_else(|| {
             Failure::new(
                 FailureCode::NotFound,
@@ -77,6 +83,7 @@ impl KontikiRelease {
             )
             .fix("name a release that was built for the processors of all hosts")
         })?;
+
         self.file(&format!("kontiki-{}-{processor}.tar.gz", self.version), sum)
     }
 
@@ -87,9 +94,11 @@ impl KontikiRelease {
         } else {
             format!(".{machine}.rpm")
         };
+
         let found: Vec<_> = entries(&self.list)
             .filter(|(name, _)| name.ends_with(&end))
             .collect();
+
         let [(name, sum)] = &found[..] else {
             return Err(Failure::new(
                 FailureCode::NotFound,
@@ -101,6 +110,7 @@ impl KontikiRelease {
             ))
             .fix("name a whole release, or leave the host out with --skip"));
         };
+
         let name = (*name).to_owned();
         let sum = sum.clone();
         self.file(&name, sum)
@@ -115,6 +125,7 @@ impl KontikiRelease {
                 place.insert(file)
             }
         };
+
         Ok((
             file.rewind()
                 .and_then(|()| file.try_clone())
@@ -139,10 +150,12 @@ fn entries(text: &str) -> impl Iterator<Item = (&str, String)> {
         name.bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || b".+-_~".contains(&byte))
     };
+
     let lines = text
         .trim_start_matches('\u{feff}')
         .lines()
         .filter_map(|line| line.split_once(' '));
+
     lines
         .map(|(sum, name)| (name.trim_matches([' ', '*']), sum.to_lowercase()))
         .filter(move |(name, _)| name.starts_with("kontiki") && is_plain(name))
@@ -151,10 +164,12 @@ fn entries(text: &str) -> impl Iterator<Item = (&str, String)> {
 /// The version and the checksums of the archives in the text of SHA256SUMS.
 fn archives(text: &str) -> Result<(String, BTreeMap<String, String>), &'static str> {
     let mut versions: BTreeMap<String, BTreeMap<String, String>> = BTreeMap::new();
+
     for (name, sum) in entries(text) {
         let name = name
             .strip_prefix("kontiki-")
             .and_then(|name| name.strip_suffix(".tar.gz"));
+
         if let Some((version, processor)) = name.and_then(|name| name.rsplit_once('-')) {
             versions
                 .entry(version.to_owned())
@@ -162,7 +177,9 @@ fn archives(text: &str) -> Result<(String, BTreeMap<String, String>), &'static s
                 .insert(processor.to_owned(), sum);
         }
     }
+
     let first = versions.pop_first().ok_or("its SHA256SUMS lists no archive")?;
+
     if versions.is_empty() {
         Ok(first)
     } else {
@@ -174,15 +191,18 @@ fn archives(text: &str) -> Result<(String, BTreeMap<String, String>), &'static s
 fn verify(name: &str, mut file: impl std::io::Read, expected: Option<&str>) -> Result<String, Failure> {
     let mut context = Context::new(&SHA256);
     let mut buffer = vec![0; 1 << 16];
+
     while let count @ 1.. = file.read(&mut buffer).step(&format!("cannot read {name}"))? {
         context.update(&buffer[..count]);
     }
+
     let found: String = context
         .finish()
         .as_ref()
         .iter()
         .map(|byte| format!("{byte:02x}"))
         .collect();
+
     match expected.filter(|expected| !expected.eq_ignore_ascii_case(&found)) {
         None => Ok(found),
         Some(expected) => Err(
@@ -197,15 +217,18 @@ fn verify(name: &str, mut file: impl std::io::Read, expected: Option<&str>) -> R
 fn fetch(source: &str, name: &str, bytes_max: u64) -> Result<File, Failure> {
     let Some((scheme @ ("http" | "https"), _)) = source.split_once("://") else {
         let path = Path::new(source).join(name);
+
         return File::open(&path).map_err(|error| {
             Failure::new(FailureCode::NotFound, format!("cannot read {}", path.display()))
                 .why(error)
                 .fix("name the directory or the URL of a whole release")
         });
     };
+
     let url = format!("{}/{name}", source.trim_end_matches('/'));
     let what = format!("cannot download {url}");
     let file = tempfile::NamedTempFile::new().step(&what)?;
+
     let output = Command::new("curl")
         .args([
             "--fail",
@@ -238,11 +261,13 @@ fn fetch(source: &str, name: &str, bytes_max: u64) -> Result<File, Failure> {
                 .why(error)
                 .fix("install it, or name a directory with the release")
         })?;
+
     if !output.status.success() {
         return Err(Failure::new(FailureCode::Unavailable, what)
             .why(String::from_utf8_lossy(&output.stderr).trim())
             .fix("check the URL; sudo passes HTTPS_PROXY only with --preserve-env"));
     }
+
     Ok(file.into_file())
 }
 
@@ -255,11 +280,13 @@ mod tests {
         let text = "\u{feff}AB  kontiki-1.0.0-rc.1-amd64.tar.gz\r\ncd *kontiki-1.0.0-rc.1-arm64.tar.gz\r\nef  install.sh\n";
         let sums = [("amd64".into(), "ab".into()), ("arm64".into(), "cd".into())];
         assert_eq!(archives(text), Ok(("1.0.0-rc.1".into(), sums.into())));
+
         assert!(
             archives(&format!("{text}00  kontiki-2.0.0-amd64.tar.gz"))
                 .unwrap_err()
                 .contains("several")
         );
+
         assert!(
             archives("00  kontiki\n00  kontiki-../../1-amd64.tar.gz")
                 .unwrap_err()
@@ -272,11 +299,14 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let source = folder.path().to_str().unwrap();
         let name = "kontiki-1.0.0-amd64.tar.gz";
+
         let code = |source, pinned, machine| {
             let archive =
                 KontikiRelease::open(source, pinned).and_then(|mut release| release.archive(machine));
+
             archive.map_or_else(|failure| failure.code(), |_| 0)
         };
+
         assert_eq!(code(source, None, "x86_64"), FailureCode::NotFound as u8);
         let sum = verify("", &b"whole"[..], None).unwrap();
         std::fs::write(folder.path().join(SUMS), format!("{sum}  {name}\n")).unwrap();
@@ -286,6 +316,7 @@ mod tests {
         assert_eq!(code(source, None, "x86_64"), 0);
         assert_eq!(code(source, None, "aarch64"), FailureCode::NotFound as u8);
         assert_eq!(code(source, Some(&sum), "x86_64"), FailureCode::Damaged as u8);
+
         assert_eq!(
             code("http://127.0.0.1:1", None, "x86_64"),
             FailureCode::Usage as u8

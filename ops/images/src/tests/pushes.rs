@@ -28,6 +28,7 @@ impl PushTransport for Cluster {
         body: UploadBody,
     ) -> Result<Bytes, Failure> {
         let step = self.script.borrow_mut().pop_front();
+
         match step {
             Some('h') => std::future::pending().await,
             Some('f') => return Err(Failure::new(FailureCode::Permission, "forbidden")),
@@ -37,13 +38,16 @@ impl PushTransport for Cluster {
             }
             _ => {}
         }
+
         let body = body
             .collect()
             .await
             .map_err(|_| Failure::new(FailureCode::Unavailable, "broken"))?
             .to_bytes();
+
         let parameter = |key: &str| query.iter().find(|(own, _)| *own == key).unwrap().1.to_owned();
         let mut blobs = self.blobs.borrow_mut();
+
         let answer = match path.rsplit('/').next().unwrap() {
             "begin" => {
                 let all = serde_json::from_slice::<PushRequest>(&body)
@@ -51,7 +55,9 @@ impl PushTransport for Cluster {
                     .blobs
                     .into_iter()
                     .map(|blob| blob.digest);
+
                 let missing = all.filter(|digest| !blobs.contains(digest)).collect();
+
                 json!(PushResponse {
                     name: parameter("name"),
                     node: "node".to_owned(),
@@ -63,17 +69,20 @@ impl PushTransport for Cluster {
                     (digest_of(&body), body.len().to_string()),
                     (parameter("digest"), parameter("size"))
                 );
+
                 blobs.insert(parameter("digest"));
                 json!({})
             }
             _ => {
                 assert!(blobs.contains(&parameter("digest")));
+
                 json!(images::PushedImage {
                     name: parameter("name"),
                     ..Default::default()
                 })
             }
         };
+
         Ok(answer.to_string().into())
     }
 }
@@ -84,16 +93,19 @@ async fn pushed(cluster: &Cluster, layers: &[&str], script: &str) -> String {
     cluster.script.replace(script.chars().collect());
     let result = push(cluster, &image, 2, &mut |_| {}).await;
     assert!(cluster.script.borrow().is_empty(), "{script}");
+
     let done = match result {
         Ok(done) => done,
         Err(failure) => return format!("exit {}", failure.code()),
     };
+
     assert!(
         image
             .blobs
             .keys()
             .all(|digest| cluster.blobs.borrow().contains(digest))
     );
+
     assert!(done.sent_bytes <= image.blobs.values().map(|blob| blob.content.size).sum());
     format!("{} of {}", done.sent_layers.len(), done.layers)
 }
@@ -135,9 +147,11 @@ async fn an_archive_that_shrinks_is_not_a_fault_of_the_cluster() {
     std::fs::write(&file, Sample::layout(&["one"]).tar()).unwrap();
     let image = read_path(file.path(), None).unwrap().0.remove(0);
     file.as_file().set_len(0).unwrap();
+
     let failure = push(&Cluster::default(), &image, 2, &mut |_| {})
         .await
         .unwrap_err();
+
     assert_eq!(failure.code(), 1);
     assert!(failure.summary().contains("has become shorter"), "{failure}");
 }

@@ -59,13 +59,16 @@ impl BalancerBackends {
             .values()
             .map(|server| (server.health, server.host.clone(), server.given_up.clone()))
             .collect();
+
         if servers.is_empty() {
             // The cluster is being created, and its keys do not exist yet.
             return vec![(self.cluster.server(), CancellationToken::new())];
         }
+
         let turn = self.turn.fetch_add(1, Ordering::Relaxed) % servers.len();
         servers.rotate_left(turn);
         servers.sort_by_key(|(health, ..)| *health);
+
         servers
             .into_iter()
             .map(|(_, host, given_up)| (host, given_up))
@@ -79,12 +82,14 @@ impl BalancerBackends {
     /// No host reaches the address. The error is that of the last one.
     pub async fn connect(&self, address: impl Fn(&HostLayout) -> SocketAddr) -> io::Result<TcpStream> {
         let mut last = io::Error::new(io::ErrorKind::NotFound, "the cluster has no host");
+
         for host in self.hosts() {
             match connect_from(&host, address(&host)).await {
                 Ok(stream) => return Ok(stream),
                 Err(error) => last = error,
             }
         }
+
         Err(last)
     }
 
@@ -92,12 +97,14 @@ impl BalancerBackends {
         let mut hosts = hosts(&self.cluster);
         hosts.retain(HostLayout::has_node);
         let state = self.state();
+
         // Agents have no known health. They come before servers that do not work.
         hosts.sort_by_key(|host| {
             state
                 .get(&host.name)
                 .map_or(ProbeResponse::Unready, |server| server.health)
         });
+
         hosts
     }
 
@@ -105,13 +112,16 @@ impl BalancerBackends {
     pub async fn follow(&self, access: &AdminAccess) {
         let mut checks = FuturesUnordered::new();
         let mut listing = tokio::time::interval(LIST_EVERY);
+
         loop {
             tokio::select! {
                 _ = listing.tick() => {
                     let servers: Vec<HostLayout> =
                         hosts(&self.cluster).into_iter().filter(|host| host.role == LocalRole::Server).collect();
+
                     let address = |host: &HostLayout| format!("{}:{API_PORT}", host.address());
                     access.set_servers(servers.iter().map(address).collect());
+
                     for host in servers.into_iter().filter(|host| self.is_new(host)) {
                         let probe = access.probe(address(&host));
                         checks.push(self.check(host, probe));
@@ -125,14 +135,17 @@ impl BalancerBackends {
     /// Remembers a server, and returns whether it was unknown.
     fn is_new(&self, host: &HostLayout) -> bool {
         let mut servers = self.state();
+
         if servers.contains_key(&host.name) {
             return false;
         }
+
         let server = BackendServer {
             host: host.clone(),
             health: ProbeResponse::Unready,
             given_up: CancellationToken::new(),
         };
+
         servers.insert(host.name.clone(), server);
         true
     }
@@ -144,21 +157,25 @@ impl BalancerBackends {
             self.learn(&host, health);
             probe.pause(CHECK_EVERY).await;
         }
+
         self.state().remove(&host.name);
     }
 
     /// Records the health of a server.
     pub fn learn(&self, host: &HostLayout, health: ProbeResponse) {
         let mut servers = self.state();
+
         if let Some(server) = servers.get_mut(&host.name)
             && server.health != health
         {
             tracing::info!(server = host.name, before = ?server.health, now = ?health, "health changed");
             server.health = health;
+
             if server.given_up.is_cancelled() {
                 server.given_up = CancellationToken::new();
             }
         }
+
         if servers
             .values()
             .any(|server| server.health == ProbeResponse::Ready)
@@ -180,15 +197,19 @@ impl BalancerBackends {
 /// Connects from the network namespace of a host, to which the socket then belongs.
 async fn connect_from(host: &HostLayout, address: SocketAddr) -> io::Result<TcpStream> {
     let namespace = host.namespace_file();
+
     let create = move || {
         // A thread of its own, because the one of the runtime must stay in its namespace.
         let inside = || -> io::Result<TcpSocket> {
             setns(std::fs::File::open(&namespace)?, CloneFlags::CLONE_NEWNET)?;
             TcpSocket::new_v4()
         };
+
         std::thread::scope(|scope| scope.spawn(inside).join()).expect("the thread does not panic")
     };
+
     let socket = tokio::task::spawn_blocking(create).await??;
+
     match tokio::time::timeout(CONNECT_MAX, socket.connect(address)).await {
         Ok(result) => result,
         Err(_) => Err(io::Error::new(

@@ -56,6 +56,7 @@ struct PortError {
 impl PortError {
     fn failure(self, cluster: &ClusterLayout) -> Failure {
         let forget = crate::clusters::about(&format!("port remove {}", self.port), &cluster.name);
+
         Failure::new(
             FailureCode::Conflict,
             format!("cannot listen on port {} of 127.0.0.1", self.port),
@@ -75,15 +76,19 @@ impl PortError {
 /// A port is in use.
 pub fn bind(ports: &[PublishedPort], cluster: &ClusterLayout) -> Result<BoundPorts, Failure> {
     let bound = ports.iter().map(|to| Ok((listen(to.port)?, to.clone())));
+
     let bound = bound
         .collect::<Result<_, PortError>>()
         .map_err(|refused| refused.failure(cluster))?;
+
     let socket = cluster.ports_socket();
+
     // The socket of an earlier process.
     let _ = std::fs::remove_file(&socket);
     let requests = UnixListener::bind(&socket).step("cannot create the socket for published ports")?;
     requests.set_nonblocking(true).step("cannot prepare a socket")?;
     let machine = File::open("/proc/self/ns/net").step("cannot open the network namespace")?;
+
     Ok(BoundPorts {
         ports: bound,
         requests,
@@ -94,6 +99,7 @@ pub fn bind(ports: &[PublishedPort], cluster: &ClusterLayout) -> Result<BoundPor
 fn listen(port: u16) -> Result<TcpListener, PortError> {
     let bound = TcpListener::bind((Ipv4Addr::LOCALHOST, port));
     let listener = bound.and_then(|listener| listener.set_nonblocking(true).map(|()| listener));
+
     listener.map_err(|error| PortError {
         port,
         why: error.to_string(),
@@ -106,6 +112,7 @@ fn listen(port: u16) -> Result<TcpListener, PortError> {
 /// A port is in use; then the published ports remain as they are. Or the load balancer does not respond.
 pub fn change(cluster: &ClusterLayout, ports: &[PublishedPort]) -> Result<(), Failure> {
     use std::io::{Read, Write};
+
     let asked = || -> std::io::Result<Option<PortError>> {
         let mut stream = UnixStream::connect(cluster.ports_socket())?;
         stream.set_read_timeout(Some(REQUEST_MAX))?;
@@ -115,6 +122,7 @@ pub fn change(cluster: &ClusterLayout, ports: &[PublishedPort]) -> Result<(), Fa
         stream.read_to_end(&mut answer)?;
         Ok(serde_json::from_slice(&answer)?)
     };
+
     match asked() {
         Ok(None) => Ok(()),
         Ok(Some(refused)) => Err(refused.failure(cluster)),
@@ -170,18 +178,22 @@ impl BoundPorts {
             client,
             known: Mutex::default(),
         });
+
         let mut ports = OpenPorts {
             open: HashMap::new(),
             machine: self.machine,
             inside,
         };
+
         for (listener, to) in self.ports {
             ports
                 .serve(listener, to)
                 .step("cannot listen on a published port")?;
         }
+
         let requests =
             tokio::net::UnixListener::from_std(self.requests).step("cannot listen for changed ports")?;
+
         tokio::spawn(stop.run_until_cancelled_owned(async move {
             loop {
                 match requests.accept().await {
@@ -193,6 +205,7 @@ impl BoundPorts {
                 }
             }
         }));
+
         Ok(())
     }
 }
@@ -201,13 +214,16 @@ impl OpenPorts {
     async fn respond(&mut self, mut stream: tokio::net::UnixStream) {
         let responded = tokio::time::timeout(REQUEST_MAX, async {
             let mut request = Vec::new();
+
             (&mut stream)
                 .take(REQUEST_BYTES_MAX)
                 .read_to_end(&mut request)
                 .await?;
+
             let refused = self.change(serde_json::from_slice(&request)?).err();
             stream.write_all(&serde_json::to_vec(&refused)?).await
         });
+
         if let Ok(Err(error)) = responded.await {
             tracing::warn!(%error, "failed to respond to a request for published ports");
         }
@@ -216,23 +232,29 @@ impl OpenPorts {
     /// Opens and closes ports until they are those of `wanted`. Changes nothing if one of them cannot be opened.
     fn change(&mut self, wanted: Vec<PublishedPort>) -> Result<(), PortError> {
         let mut opened = Vec::new();
+
         for to in wanted.iter().filter(|to| !self.open.contains_key(&to.port)) {
             opened.push((self.listen_on_machine(to.port)?, to.clone()));
         }
+
         self.open
             .retain(|port, _| wanted.iter().any(|to| to.port == *port));
+
         for to in wanted {
             if let Some(known) = self.open.get(&to.port) {
                 known.send_replace(to);
             }
         }
+
         for (listener, to) in opened {
             let port = to.port;
+
             self.serve(listener, to).map_err(|error| PortError {
                 port,
                 why: error.to_string(),
             })?;
         }
+
         Ok(())
     }
 
@@ -243,8 +265,10 @@ impl OpenPorts {
                 port,
                 why: error.to_string(),
             })?;
+
             listen(port)
         };
+
         std::thread::scope(|scope| scope.spawn(bind).join()).expect("the thread does not panic")
     }
 
@@ -265,6 +289,7 @@ async fn serve(
     inside: Arc<ServiceResolver>,
 ) {
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+
     loop {
         let accepted = tokio::select! {
             changed = to.changed() => match changed {
@@ -273,7 +298,9 @@ async fn serve(
             },
             accepted = listener.accept() => accepted,
         };
+
         let to = to.borrow().clone();
+
         let inbound = match accepted {
             Ok((inbound, _)) => inbound,
             Err(error) => {
@@ -282,14 +309,18 @@ async fn serve(
                 continue;
             }
         };
+
         let Ok(permit) = permits.clone().acquire_owned().await else {
             return;
         };
+
         let inside = inside.clone();
+
         tokio::spawn(async move {
             if let Err(error) = inside.forward(inbound, &to.to).await {
                 tracing::info!(published = %to, %error, "failed to forward a connection");
             }
+
             drop(permit);
         });
     }
@@ -302,10 +333,12 @@ impl ServiceResolver {
         to: &PortTarget,
     ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         let address = self.address(to).await?;
+
         let seen_from = |host: &crate::layout::HostLayout| match address {
             ForwardAddress::Service(address) => address,
             ForwardAddress::Node(port) => SocketAddr::from((host.address(), port)),
         };
+
         let outbound = self.backends.connect(seen_from).await?;
         listener::relay(inbound, outbound).await;
         Ok(())
@@ -319,7 +352,9 @@ impl ServiceResolver {
             .expect("no panic while the lock is held")
             .get(to)
             .copied();
+
         let reading = read_address(to, self.client.clone());
+
         let read = match known {
             Some((read_at, address)) if read_at.elapsed() < ADDRESS_AGE_MAX => return Ok(address),
             Some((_, address)) => match tokio::time::timeout(ANSWER_MAX, reading).await {
@@ -329,6 +364,7 @@ impl ServiceResolver {
             },
             None => reading.await?,
         };
+
         let mut all = self.known.lock().expect("no panic while the lock is held");
         all.insert(to.clone(), (Instant::now(), read));
         Ok(read)
@@ -367,6 +403,7 @@ async fn read_address(to: &PortTarget, client: Client) -> Result<ForwardAddress,
             port,
         } => (namespace, name, port),
     };
+
     let service: Service = controller_runtime::Client::new(client)
         .get(
             &controller_runtime::ResourceType::of::<Service>(),
@@ -374,21 +411,27 @@ async fn read_address(to: &PortTarget, client: Client) -> Result<ForwardAddress,
             name,
         )
         .await?;
+
     let spec = service.spec.unwrap_or_default();
     let ports = spec.ports.unwrap_or_default();
+
     let port = select_port(&ports, port.as_deref()).ok_or_else(|| AddressError::NoSuchPort {
         namespace: namespace.clone(),
         name: name.clone(),
     })?;
+
     // The machine reaches nodes with IPv4, where a Service of IPv6 has no node port.
     let is_ipv4 = spec
         .cluster_ip
         .as_ref()
         .is_some_and(|address| !address.contains(':'));
+
     if let Some(node_port) = port.node_port.filter(|_| is_ipv4) {
         return Ok(ForwardAddress::Node(u16::try_from(node_port)?));
     }
+
     let address: IpAddr = spec.cluster_ip.unwrap_or_default().parse()?;
+
     Ok(ForwardAddress::Service(SocketAddr::from((
         address,
         u16::try_from(port.port)?,
@@ -399,6 +442,7 @@ fn select_port<'a>(ports: &'a [ServicePort], wanted: Option<&str>) -> Option<&'a
     let Some(wanted) = wanted else {
         return ports.first();
     };
+
     ports
         .iter()
         .find(|port| port.name.as_deref() == Some(wanted) || port.port.to_string() == wanted)

@@ -33,8 +33,10 @@ impl ReplayBuffer {
         if server.write_all(&self.sent).await.is_err() {
             return ReplayOutcome::Refused;
         }
+
         let mut from_client = [0; 4096];
         let mut from_server = [0; 4096];
+
         while self.sent.len() < OPENING_MAX {
             tokio::select! {
                 read = server.read(&mut from_server) => return match read {
@@ -48,6 +50,7 @@ impl ReplayBuffer {
                     Ok(0) | Err(_) => return ReplayOutcome::Left,
                     Ok(length) => {
                         self.sent.extend_from_slice(&from_client[..length]);
+
                         if server.write_all(&from_client[..length]).await.is_err() {
                             return ReplayOutcome::Refused;
                         }
@@ -55,6 +58,7 @@ impl ReplayBuffer {
                 },
             }
         }
+
         ReplayOutcome::Answered
     }
 }
@@ -72,21 +76,25 @@ mod tests {
         let mut opening = ReplayBuffer::default();
 
         let (mut stopping, mut stopped) = duplex(64);
+
         let reads = async {
             let mut hello = [0; 5];
             stopped.read_exact(&mut hello).await.expect("the hello");
             drop(stopped);
             hello
         };
+
         let (opened, hello) = tokio::join!(opening.play(&mut client, &mut stopping), reads);
         assert_eq!((opened, &hello), (ReplayOutcome::Refused, b"hello"));
 
         let (mut server, mut other) = duplex(64);
         other.write_all(b"welcome").await.expect("an open connection");
+
         assert_eq!(
             opening.play(&mut client, &mut server).await,
             ReplayOutcome::Answered
         );
+
         let mut words = ([0; 5], [0; 7]);
         other.read_exact(&mut words.0).await.expect("the hello");
         outside.read_exact(&mut words.1).await.expect("the answer");

@@ -58,23 +58,30 @@ impl BoltReader {
             let mut page = [0; META_BYTES];
             file.read_exact_at(&mut page, offset).ok()?;
             let field = |at, bytes| number(&page, HEAD + at, bytes).ok();
+
             let is_valid = has_magic(&page)
                 && field(4, 4)? == VERSION
                 && field(56, 8)? == checksum(&page[HEAD..META_SUMMED])
                 && PAGE_SIZES.contains(&field(8, 4)?);
+
             is_valid.then_some((field(48, 8)?, field(8, 4)?, field(40, 8)?, field(16, 8)?))
         };
+
         let first = meta(0).ok_or_else(|| damaged("its first page is incomplete or has a wrong checksum"))?;
+
         // The other one may be newer, so its loss would silently give an earlier state.
         let second =
             meta(first.1).ok_or_else(|| damaged("its second page is incomplete or has a wrong checksum"))?;
+
         let (_, page_bytes, pages, root) = first.max(second);
         let needed = pages.saturating_mul(page_bytes);
+
         if needed > length {
             return Err(damaged(&format!(
                 "it is truncated: it has {length} of {needed} bytes"
             )));
         }
+
         Ok(Self {
             file,
             page_bytes,
@@ -87,15 +94,19 @@ impl BoltReader {
     pub(super) fn visit(&self, bucket: &str, visitor: &mut BoltVisitor<'_>) -> io::Result<bool> {
         let mut found = None;
         let mut seen = HashSet::new();
+
         self.descend(self.root, 0, &mut seen, &mut |key, value, offset| {
             if key == bucket.as_bytes() {
                 found = Some((value.to_vec(), offset));
             }
+
             Ok(())
         })?;
+
         let Some((value, offset)) = found else {
             return Ok(false);
         };
+
         match number(&value, 0, 8)? {
             // A small bucket is a leaf within the value.
             0 => leaf(
@@ -105,6 +116,7 @@ impl BoltReader {
             )?,
             root => self.descend(root, 0, &mut seen, visitor)?,
         }
+
         Ok(true)
     }
 
@@ -124,19 +136,25 @@ impl BoltReader {
         if id >= self.pages || depth > DEPTH_MAX || !seen.insert(id) {
             return Err(damaged(&format!("a reference to page {id} is invalid")));
         }
+
         let offset = id * self.page_bytes;
         let head = self.value(offset, HEAD)?;
         let pages = number(&head, 12, 4)? + 1;
+
         if number(&head, 0, 8)? != id || pages > self.pages - id {
             return Err(damaged(&format!("page {id} has a wrong head")));
         }
+
         let page = self.value(offset, index(pages * self.page_bytes)?)?;
+
         if number(&page, 8, 2)? != BRANCH {
             return leaf(&page, offset, visitor);
         }
+
         for element in 1..=index(number(&page, 10, 2)?)? {
             self.descend(number(&page, element * HEAD + 8, 8)?, depth + 1, seen, visitor)?;
         }
+
         Ok(())
     }
 }
@@ -145,17 +163,20 @@ fn leaf(page: &[u8], offset: u64, visitor: &mut BoltVisitor<'_>) -> io::Result<(
     if number(page, 8, 2)? != LEAF {
         return Err(damaged("a page of a tree is neither a branch nor a leaf"));
     }
+
     for element in (1..=index(number(page, 10, 2)?)?).map(|element| element * HEAD) {
         let field = |at| number(page, element + at, 4).and_then(index);
         let key_at = element + field(4)?;
         let key_bytes = field(8)?;
         let value_at = key_at + key_bytes;
+
         visitor(
             part(page, key_at, key_bytes)?,
             part(page, value_at, field(12)?)?,
             offset + value_at as u64,
         )?;
     }
+
     Ok(())
 }
 
@@ -189,9 +210,11 @@ impl BoltWriter {
     /// Adds an element to the open bucket. The keys must ascend.
     pub(super) fn put(&mut self, key: Vec<u8>, value: Vec<u8>) -> io::Result<()> {
         let bytes = HEAD + key.len() + value.len();
+
         if !self.open.0.is_empty() && HEAD + self.open.1 + bytes > PAGE {
             self.close_leaf()?;
         }
+
         self.open.0.push((key, value));
         self.open.1 += bytes;
         Ok(())
@@ -203,20 +226,25 @@ impl BoltWriter {
         const BRANCH_MAX: usize = 100;
         self.close_leaf()?;
         let mut level = std::mem::take(&mut self.leaves);
+
         while level.len() > 1 {
             // Parts of nearly equal size, because bbolt expects at least two elements in a branch.
             let parts = level.len().div_ceil(BRANCH_MAX);
             let mut rest = &level[..];
             let mut above = Vec::new();
+
             for left in (1..=parts).rev() {
                 let children;
                 (children, rest) = rest.split_at(rest.len() / left);
                 above.push((children[0].0.clone(), self.branch(children)?));
             }
+
             level = above;
         }
+
         self.buckets
             .push((name.into(), [level[0].1.to_le_bytes(), [0; 8]].concat()));
+
         Ok(())
     }
 
@@ -226,24 +254,30 @@ impl BoltWriter {
         buckets.sort();
         let root = self.leaf(&buckets, true)?;
         let free_list = self.page(FREE_LIST, 0, &[])?;
+
         for id in 0..2 {
             let mut page = head(id, META, 0, 0);
+
             [MAGIC, VERSION, PAGE as u64, 0]
                 .into_iter()
                 .for_each(|field| put(&mut page, field, 4));
+
             [root, 0, free_list, self.next, id]
                 .into_iter()
                 .for_each(|field| put(&mut page, field, 8));
+
             let sum = checksum(&page[HEAD..]);
             put(&mut page, sum, 8);
             self.file.write_all_at(&page, id * PAGE as u64)?;
         }
+
         Ok((self.file, self.next * PAGE as u64))
     }
 
     fn close_leaf(&mut self) -> io::Result<()> {
         let (elements, _) = std::mem::take(&mut self.open);
         let id = self.leaf(&elements, false)?;
+
         self.leaves.push((
             elements
                 .into_iter()
@@ -252,36 +286,44 @@ impl BoltWriter {
                 .unwrap_or_default(),
             id,
         ));
+
         Ok(())
     }
 
     fn leaf(&mut self, elements: &[(Vec<u8>, Vec<u8>)], are_buckets: bool) -> io::Result<u64> {
         let mut table = Vec::new();
         let mut data = Vec::new();
+
         for (before, (key, value)) in elements.iter().enumerate() {
             let offset = (elements.len() - before) * HEAD + data.len();
+
             for field in [usize::from(are_buckets), offset, key.len(), value.len()] {
                 put(&mut table, field as u64, 4);
             }
+
             data.extend_from_slice(key);
             data.extend_from_slice(value);
         }
+
         self.page(LEAF, elements.len(), &[table, data].concat())
     }
 
     fn branch(&mut self, children: &[(Vec<u8>, u64)]) -> io::Result<u64> {
         let mut table = Vec::new();
         let mut data = Vec::new();
+
         for (before, (key, page)) in children.iter().enumerate() {
             put(
                 &mut table,
                 ((children.len() - before) * HEAD + data.len()) as u64,
                 4,
             );
+
             put(&mut table, key.len() as u64, 4);
             put(&mut table, *page, 8);
             data.extend_from_slice(key);
         }
+
         self.page(BRANCH, children.len(), &[table, data].concat())
     }
 
@@ -299,9 +341,11 @@ impl BoltWriter {
 
 fn head(id: u64, kind: u64, count: u64, further: u64) -> Vec<u8> {
     let mut page = Vec::new();
+
     for (field, bytes) in [(id, 8), (kind, 2), (count, 2), (further, 4)] {
         put(&mut page, field, bytes);
     }
+
     page
 }
 

@@ -132,20 +132,24 @@ impl EtcdFlags {
         let Some(url) = &self.endpoint else {
             return Ok(None);
         };
+
         let channel = self.channel(url).map_err(|error| {
             Failure::new(FailureCode::Usage, format!("cannot use the etcd at {url}"))
                 .why(format!("{error:#}"))
                 .fix("name one member: --endpoint https://HOST:2379 --cacert FILE --cert FILE --key FILE")
         })?;
+
         let etcd = EmptyEtcd {
             url: url.to_string().trim_end_matches('/').to_owned(),
             channel,
         };
+
         etcd.check_empty().await.map(|()| Some(etcd))
     }
 
     fn channel(&self, url: &Uri) -> anyhow::Result<Channel> {
         let host = url.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
+
         let tls = match (url.scheme_str(), &self.cacert) {
             (Some("https"), Some(roots)) => Some((self.tls(roots)?, ServerName::try_from(host.clone())?)),
             (Some("http"), None) => None,
@@ -153,37 +157,45 @@ impl EtcdFlags {
             (Some("http"), Some(_)) => bail!("certificates need an https URL"),
             _ => bail!("the URL begins with neither https:// nor http://"),
         };
+
         let (authority, port) = url
             .authority()
             .zip(url.port_u16())
             .context("the URL has no port")?;
+
         ensure!(
             url.path() == "/" && !authority.as_str().contains('@'),
             "the URL has more than a host and a port"
         );
+
         let connect = tower::service_fn(move |_: Uri| {
             let host = host.clone();
             let tls = tls.clone();
+
             async move {
                 let tcp = TcpStream::connect((host, port)).await?;
                 tcp.set_nodelay(true)?;
+
                 io::Result::Ok(TokioIo::new(match tls {
                     Some((tls, name)) => Either::Left(tls.connect(name, tcp).await?),
                     None => Either::Right(tcp),
                 }))
             }
         });
+
         Ok(Endpoint::from(url.clone()).connect_with_connector_lazy(connect))
     }
 
     fn tls(&self, roots: &Path) -> anyhow::Result<TlsConnector> {
         let unreadable = |path: &Path| format!("cannot read {}", path.display());
+
         let certificates = |path: &Path| {
             let all = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
             let all = all.with_context(|| unreadable(path))?;
             ensure!(!all.is_empty(), "{} contains no certificate", path.display());
             Ok(all)
         };
+
         let identity = match self.cert.as_deref().zip(self.key.as_deref()) {
             Some((chain, key)) => Some((
                 certificates(chain)?,
@@ -191,6 +203,7 @@ impl EtcdFlags {
             )),
             None => None,
         };
+
         let mut config = access::pki::trusting(certificates(roots)?, identity)?;
         config.alpn_protocols = vec![b"h2".to_vec()];
         Ok(Arc::new(config).into())
@@ -201,6 +214,7 @@ impl EmptyEtcd {
     /// Writes every key of a snapshot. They get new revisions.
     pub(crate) async fn fill(&self, snapshot: &EtcdSnapshot) -> Result<(), Failure> {
         self.check_empty().await?;
+
         self.copy(snapshot).await.map_err(|failure| {
             failure.fix(
                 "etcd may have a part of the cluster, so start no API server on it; repeat the command with a new etcd, or \
@@ -215,10 +229,12 @@ impl EmptyEtcd {
             (count, 0) => format!("it has {count} keys, and an export never replaces data"),
             (count, _) => format!("it has {count} keys of an export that has not finished"),
         };
+
         let failure = Failure::new(
             FailureCode::Conflict,
             format!("the etcd at {} is not empty", self.url),
         );
+
         Err(failure
             .why(why)
             .fix("start an etcd with a new data directory, and no API server on it"))
@@ -230,41 +246,54 @@ impl EmptyEtcd {
             ..PutRequest::default()
         }])
         .await?;
+
         let request = LeaseGrantRequest {
             seconds: EVENT_SECONDS,
         };
+
         let lease: LeaseGrantResponse = self
             .call("create a lease", "/etcdserverpb.Lease/LeaseGrant", request)
             .await?;
+
         let mut batch = Vec::new();
         let mut bytes = 0;
+
         for key in snapshot.keys() {
             let value = snapshot.get(key).step("cannot read the written snapshot")?.value;
+
             if batch.len() == BATCH_KEYS_MAX || bytes + value.len() > BATCH_BYTES_MAX {
                 self.create(std::mem::take(&mut batch)).await?;
                 bytes = 0;
             }
+
             bytes += value.len();
+
             let lease = if key.starts_with("/registry/events/") {
                 lease.id
             } else {
                 0
             };
+
             batch.push(PutRequest {
                 key: key.clone(),
                 value,
                 lease,
             });
         }
+
         self.create(batch).await?;
+
         if self.count(ALL, ALL).await? != snapshot.keys().count() as u64 + 1 {
             return Err(self.in_use());
         }
+
         let delete = Some(KeyRange {
             key: UNFINISHED.to_owned(),
             ..KeyRange::default()
         });
+
         let operations = vec![RequestOp { put: None, delete }];
+
         self.commit(
             "finish the export",
             TxnRequest {
@@ -279,6 +308,7 @@ impl EmptyEtcd {
         let Some(action) = puts.first().map(|first| format!("write {}", first.key)) else {
             return Ok(());
         };
+
         let conditions = puts
             .iter()
             .map(|put| Compare {
@@ -286,6 +316,7 @@ impl EmptyEtcd {
                 version: Some(0),
             })
             .collect();
+
         let operations = puts
             .into_iter()
             .map(|put| RequestOp {
@@ -293,6 +324,7 @@ impl EmptyEtcd {
                 delete: None,
             })
             .collect();
+
         self.commit(
             &action,
             TxnRequest {
@@ -305,6 +337,7 @@ impl EmptyEtcd {
 
     async fn commit(&self, action: &str, transaction: TxnRequest) -> Result<(), Failure> {
         let response: TxnResponse = self.call(action, "/etcdserverpb.KV/Txn", transaction).await?;
+
         if response.succeeded {
             Ok(())
         } else {
@@ -318,9 +351,11 @@ impl EmptyEtcd {
             end: end.to_owned(),
             only_counts: true,
         };
+
         let response: RangeResponse = self
             .call("count the keys", "/etcdserverpb.KV/Range", range)
             .await?;
+
         Ok(response.count)
     }
 
@@ -331,29 +366,35 @@ impl EmptyEtcd {
         request: impl Message + 'static,
     ) -> Result<Response, Failure> {
         let mut grpc = tonic::client::Grpc::new(self.channel.clone());
+
         let exchange = async {
             grpc.ready()
                 .await
                 .map_err(|error| tonic::Status::from_error(error.into()))?;
+
             let path = PathAndQuery::from_static(method);
             let codec = tonic_prost::ProstCodec::default();
             grpc.unary(tonic::Request::new(request), path, codec).await
         };
+
         let why = match tokio::time::timeout(ANSWER_MAX, exchange).await {
             Ok(Ok(response)) => return Ok(response.into_inner()),
             Ok(Err(status)) => {
                 let causes =
                     std::iter::successors(std::error::Error::source(&status), |cause| cause.source());
+
                 causes
                     .last()
                     .map_or_else(|| status.message().to_owned(), ToString::to_string)
             }
             Err(_) => format!("it has not answered within {} seconds", ANSWER_MAX.as_secs()),
         };
+
         let failure = Failure::new(
             FailureCode::Unavailable,
             format!("cannot {action} in the etcd at {}", self.url),
         );
+
         Err(failure
             .why(why)
             .fix("check the URL and the certificates with: etcdctl endpoint health"))

@@ -25,6 +25,7 @@ use salsa20::XSalsa20;
 use salsa20::cipher::{KeyIvInit as _, StreamCipher as _};
 
 const PREFIX: &str = "k8s:enc:";
+
 const PROVIDERS: [(&str, EncryptionProvider); 3] = [
     ("aescbc", EncryptionProvider::AesCbc),
     ("aesgcm", EncryptionProvider::AesGcm),
@@ -65,6 +66,7 @@ impl EncryptionConfiguration {
     /// Reads a file of YAML or JSON.
     pub fn read(path: &Path) -> Result<Self, Failure> {
         let tree = apiserver::read_yaml(path).map_err(|error| with_causes(&error));
+
         tree.and_then(|tree| Self::of(&tree)).map_err(|why| {
             Failure::new(FailureCode::Usage, format!("cannot use {}", path.display()))
                 .why(why)
@@ -76,6 +78,7 @@ impl EncryptionConfiguration {
         if tree["kind"] != "EncryptionConfiguration" {
             return Err("its kind is not EncryptionConfiguration".to_owned());
         }
+
         list_at(tree, "resources")
             .iter()
             .map(ResourceConfiguration::of)
@@ -113,6 +116,7 @@ impl EncryptionConfiguration {
             .iter()
             .filter(|rule| rule.first != "identity")
             .flat_map(|rule| &rule.resources);
+
         names.any(|name| name.contains('*'))
     }
 
@@ -121,17 +125,22 @@ impl EncryptionConfiguration {
         if !is_encrypted(&value) {
             return Ok(value);
         }
+
         let keys = self
             .0
             .iter()
             .flat_map(|rule| &rule.keys)
             .filter(|key| value.starts_with(key.prefix.as_bytes()));
+
         let keys: Vec<&ProviderKey> = keys.collect();
+
         // CBC has no authentication: with a wrong key, the padding is valid once in 256 times.
         let is_object = |plain: &Vec<u8>| plain.starts_with(b"k8s\0") || plain.starts_with(b"{\"");
+
         let mut opened = keys
             .iter()
             .filter_map(|key| key.open(path, &value[key.prefix.len()..]));
+
         opened
             .find(is_object)
             .ok_or_else(|| self.refusal(path, &value, keys.is_empty()))
@@ -142,10 +151,12 @@ impl EncryptionConfiguration {
         let Some(rule) = self.rule(resource).filter(|_| self.covers(resource)) else {
             return Ok(value);
         };
+
         let key = rule
             .keys
             .first()
             .filter(|key| key.prefix.starts_with(&format!("{PREFIX}{}:", rule.first)));
+
         key.and_then(|key| Some([key.prefix.as_bytes(), &key.seal(path, value)?].concat()))
             .ok_or_else(|| {
                 Failure::new(
@@ -167,20 +178,24 @@ impl EncryptionConfiguration {
             .split(|byte| *byte == b':')
             .skip(2)
             .map(String::from_utf8_lossy);
+
         let provider = words.next().unwrap_or_default();
         let name = words.nth(1).unwrap_or_default();
         let name: String = name.chars().take(64).collect();
         let failure = Failure::new(FailureCode::Conflict, format!("cannot decrypt {path}"));
+
         if provider == "kms" {
             return failure
                 .why("a KMS provider has encrypted it")
                 .fix("import from the running API server: --kubeconfig FILE");
         }
+
         let state = match (self.0.is_empty(), is_missing) {
             (true, _) => "no EncryptionConfiguration was given",
             (false, true) => "the EncryptionConfiguration has no such key",
             (false, false) => "the key of this name in the EncryptionConfiguration is another one",
         };
+
         failure
             .why(format!("it is encrypted with the key {name} of the provider {provider}, and {state}"))
             .fix("pass the file of the source with --encryption-config; k3s has it in server/cred/encryption-config.json")
@@ -191,23 +206,28 @@ impl ResourceConfiguration {
     fn of(tree: &Value) -> Result<Self, String> {
         let providers = list_at(tree, "providers");
         let mut keys = Vec::new();
+
         for (entry, (name, provider)) in providers
             .iter()
             .flat_map(|entry| PROVIDERS.map(|known| (entry, known)))
         {
             for key in list_at(&entry[name], "keys") {
                 let id = str_at(key, "name");
+
                 let sizes: &[usize] = if provider == EncryptionProvider::Secretbox {
                     &[32]
                 } else {
                     &[16, 24, 32]
                 };
+
                 let secret = STANDARD
                     .decode(str_at(key, "secret"))
                     .ok()
                     .filter(|secret| sizes.contains(&secret.len()));
+
                 let secret = secret
                     .ok_or_else(|| format!("the key {id} of {name} is not base64 of {sizes:?} bytes"))?;
+
                 keys.push(ProviderKey {
                     provider,
                     prefix: format!("{PREFIX}{name}:v1:{id}:"),
@@ -215,15 +235,18 @@ impl ResourceConfiguration {
                 });
             }
         }
+
         let first = providers
             .first()
             .and_then(Value::as_object)
             .into_iter()
             .flatten()
             .find(|(_, value)| !value.is_null());
+
         let first = first
             .map(|(name, _)| name.clone())
             .ok_or("an item of resources has no provider")?;
+
         Ok(Self {
             resources: strings_at(tree, "resources")
                 .into_iter()
@@ -242,8 +265,10 @@ impl ProviderKey {
                 let (start, text) = sealed
                     .split_first_chunk::<16>()
                     .filter(|(_, text)| !text.is_empty())?;
+
                 let key = PaddedBlockDecryptingKey::cbc_pkcs7(self.block()?).ok()?;
                 let mut text = text.to_vec();
+
                 key.decrypt(&mut text, DecryptionContext::Iv128(FixedLength::from(start)))
                     .ok()
                     .map(|plain| plain.to_vec())
@@ -252,8 +277,10 @@ impl ProviderKey {
                 let (nonce, text) = sealed.split_first_chunk::<12>()?;
                 let key = self.galois()?;
                 let mut text = text.to_vec();
+
                 let plain =
                     key.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from(path), &mut text);
+
                 plain.ok().map(|plain| plain.to_vec())
             }
             EncryptionProvider::Secretbox => {
@@ -261,11 +288,13 @@ impl ProviderKey {
                 let (tag, text) = rest.split_first_chunk::<16>()?;
                 let (mut stream, authenticator) = self.secretbox(nonce)?;
                 let mut text = text.to_vec();
+
                 aws_lc_rs::constant_time::verify_slices_are_equal(
                     tag,
                     &authenticator.compute_unpadded(&text),
                 )
                 .ok()?;
+
                 stream.apply_keystream(&mut text);
                 Some(text)
             }
@@ -277,16 +306,20 @@ impl ProviderKey {
             EncryptionProvider::AesCbc => {
                 let start = random::<16>()?;
                 let key = PaddedBlockEncryptingKey::cbc_pkcs7(self.block()?).ok()?;
+
                 key.less_safe_encrypt(&mut text, EncryptionContext::Iv128(FixedLength::from(&start)))
                     .ok()?;
+
                 Some([&start[..], &text].concat())
             }
             EncryptionProvider::AesGcm => {
                 let nonce = random::<12>()?;
                 let unique = Nonce::assume_unique_for_key(nonce);
+
                 self.galois()?
                     .seal_in_place_append_tag(unique, Aad::from(path), &mut text)
                     .ok()?;
+
                 Some([&nonce[..], &text].concat())
             }
             EncryptionProvider::Secretbox => {
@@ -304,6 +337,7 @@ impl ProviderKey {
             24 => &cipher::AES_192,
             _ => &cipher::AES_256,
         };
+
         UnboundCipherKey::new(algorithm, &self.secret).ok()
     }
 
@@ -313,6 +347,7 @@ impl ProviderKey {
             24 => &aead::AES_192_GCM,
             _ => &aead::AES_256_GCM,
         };
+
         UnboundKey::new(algorithm, &self.secret)
             .ok()
             .map(LessSafeKey::new)
@@ -342,6 +377,7 @@ mod tests {
         let keys = json!({"keys": [{"name": "one", "secret": STANDARD.encode([secret; 32])}]});
         let plain = json!({"resources": ["events"], "providers": [{"identity": {}}, {(provider): keys}]});
         let sealed = json!({"resources": ["*."], "providers": [{(provider): keys}, {"identity": {}}]});
+
         EncryptionConfiguration::of(&json!({"kind": "EncryptionConfiguration", "resources": [plain, sealed]}))
             .expect("valid")
     }
@@ -349,20 +385,26 @@ mod tests {
     #[test]
     fn each_provider_opens_only_with_its_key() {
         let plain = b"k8s\0 the content".to_vec();
+
         for (provider, _) in PROVIDERS {
             let sealed = with(provider, 1)
                 .seal("secrets", "/a", plain.clone())
                 .expect("sealed");
+
             assert!(sealed.starts_with(format!("k8s:enc:{provider}:v1:one:").as_bytes()));
+
             assert_eq!(
                 with(provider, 1).open("/a", sealed.clone()).ok(),
                 Some(plain.clone())
             );
+
             let refused = with(provider, 2)
                 .open("/a", sealed.clone())
                 .expect_err("another key")
                 .to_string();
+
             assert!(refused.contains("is another one"), "{refused}");
+
             for length in 8..sealed.len() - 16 {
                 let opened = with(provider, 1).open("/a", sealed[..length].to_vec());
                 assert_ne!(opened.ok(), Some(plain.clone()), "{provider} {length}");

@@ -23,6 +23,7 @@ const SECTOR_BYTES: u64 = 512;
 /// The length of a revision: its main part, `_`, and its position in the transaction.
 const REVISION_BYTES: usize = 17;
 const COMPACTION: [&str; 2] = ["finishedCompactRev", "scheduledCompactRev"];
+
 /// The buckets of a new database that a snapshot need not fill.
 const EMPTY: [&str; 7] = [
     "alarm",
@@ -33,8 +34,10 @@ const EMPTY: [&str; 7] = [
     "members",
     "members_removed",
 ];
+
 /// The time for which upstream keeps Events.
 pub(super) const EVENT_SECONDS: u64 = 3600;
+
 /// The only lease in a written snapshot.
 const LEASE: EtcdLease = EtcdLease {
     id: 1,
@@ -84,12 +87,15 @@ impl EtcdSnapshot {
     /// Verifies a file and reads its keys. Damage is reported as [`EvalErrorKind::InvalidData`].
     pub fn open(path: &Path) -> io::Result<Self> {
         let file = File::open(path)?;
+
         if let Err(TryLockError::WouldBlock) = file.try_lock_shared() {
             return Err(io::Error::new(ErrorKind::ResourceBusy, "a running etcd uses it"));
         }
+
         let length = file.metadata()?.len();
         let rest = length % SECTOR_BYTES;
         let database = bolt::BoltReader::open(file.try_clone()?, length - rest)?;
+
         match rest {
             0 => {}
             SUM_BYTES if database.value(length - rest, SUM_BYTES as usize)? == sum(&file, length - rest)? => {
@@ -101,29 +107,38 @@ impl EtcdSnapshot {
                 ));
             }
         }
+
         let mut index = BTreeMap::new();
         let mut revision = 0;
+
         let has_keys = database.visit("key", &mut |version, value, offset| {
             if main_revision(version)? < revision {
                 return Err(damaged("its revisions do not ascend"));
             }
+
             revision = main_revision(version)?;
             let key = String::from_utf8_lossy(&decoded(value)?.key).into_owned();
+
             match version.get(REVISION_BYTES) {
                 Some(b't') => index.remove(&key),
                 _ => index.insert(key, (offset, value.len())),
             };
+
             Ok(())
         })?;
+
         if !has_keys {
             return Err(damaged("it is a database of another program than etcd"));
         }
+
         database.visit("meta", &mut |name, value, _| {
             if COMPACTION.iter().any(|known| known.as_bytes() == name) {
                 revision = revision.max(main_revision(value)?);
             }
+
             Ok(())
         })?;
+
         Ok(Self {
             database,
             index,
@@ -139,12 +154,14 @@ impl EtcdSnapshot {
 
     pub fn get(&self, key: &str) -> io::Result<EtcdRecord> {
         let (offset, length) = self.index.get(key).ok_or(ErrorKind::NotFound)?;
+
         let KeyValue {
             revision,
             created,
             value,
             ..
         } = decoded(&self.database.value(*offset, *length)?)?;
+
         Ok(EtcdRecord {
             key: key.to_owned(),
             revision,
@@ -183,8 +200,10 @@ impl EtcdSnapshotWriter {
         if revision <= self.last {
             return Err(damaged(&format!("two objects have the revision {revision}")));
         }
+
         self.last = revision;
         let lease = if expires { LEASE.id } else { 0 };
+
         let pair = KeyValue {
             key: key.into_bytes(),
             created,
@@ -193,6 +212,7 @@ impl EtcdSnapshotWriter {
             value,
             lease,
         };
+
         self.database
             .put(encoded_revision(revision), pair.encode_to_vec())
     }
@@ -204,9 +224,11 @@ impl EtcdSnapshotWriter {
         database.close_bucket("key")?;
         database.put(LEASE.id.to_be_bytes().into(), LEASE.encode_to_vec())?;
         database.close_bucket("lease")?;
+
         COMPACTION
             .iter()
             .try_for_each(|name| database.put(name.as_bytes().into(), encoded_revision(revision)))?;
+
         database.close_bucket("meta")?;
         EMPTY.iter().try_for_each(|name| database.close_bucket(name))?;
         let (file, length) = database.finish()?;
@@ -221,6 +243,7 @@ fn decoded(value: &[u8]) -> io::Result<KeyValue> {
 
 fn main_revision(bytes: &[u8]) -> io::Result<u64> {
     let main = bytes.first_chunk().filter(|_| bytes.len() >= REVISION_BYTES);
+
     main.map(|main| u64::from_be_bytes(*main))
         .ok_or_else(|| damaged("a revision is too short"))
 }
@@ -234,11 +257,13 @@ fn sum(file: &File, length: u64) -> io::Result<Vec<u8>> {
     const CHUNK_BYTES: u64 = 1 << 20;
     let mut context = Context::new(&SHA256);
     let mut buffer = vec![0; CHUNK_BYTES as usize];
+
     for offset in (0..length).step_by(CHUNK_BYTES as usize) {
         let chunk = &mut buffer[..CHUNK_BYTES.min(length - offset) as usize];
         file.read_exact_at(chunk, offset)?;
         context.update(chunk);
     }
+
     Ok(context.finish().as_ref().to_vec())
 }
 
@@ -249,6 +274,7 @@ mod tests {
     /// A snapshot without its checksum, so that only the reader of the pages can notice damage.
     fn written(name: &str, count: u64) -> std::path::PathBuf {
         let path = std::env::temp_dir().join(format!("kontiki-{name}-{}", std::process::id()));
+
         let file = File::options()
             .create(true)
             .truncate(true)
@@ -256,21 +282,28 @@ mod tests {
             .write(true)
             .open(&path)
             .expect("a file");
+
         let mut writer = EtcdSnapshotWriter::new(file.try_clone().expect("a file"));
+
         for revision in 1..=count {
             let value = vec![b'v'; (revision * 7 % 5000) as usize];
+
             let record = EtcdRecord {
                 key: format!("/{revision}"),
                 revision,
                 created: 1,
                 value,
             };
+
             writer.put(record, false).expect("written");
         }
+
         writer.finish(count + 5).expect("written");
         assert!(EtcdSnapshot::open(&path).expect("a snapshot").has_checksum);
+
         file.set_len(file.metadata().expect("a file").len() - SUM_BYTES)
             .expect("shorter");
+
         path
     }
 
@@ -289,13 +322,16 @@ mod tests {
         let file = File::options().write(true).open(&path).expect("a file");
         let whole = std::fs::read(&path).expect("a file");
         let mut refused = 0;
+
         for at in (0..whole.len()).filter(|at| at % 4096 < 48) {
             for byte in [0, 0xff] {
                 file.write_all_at(&[byte], at as u64).expect("written");
                 refused += usize::from(EtcdSnapshot::open(&path).is_err());
             }
+
             file.write_all_at(&whole[at..=at], at as u64).expect("written");
         }
+
         assert!(refused > 100, "{refused}");
         std::fs::remove_file(path).expect("our own file");
     }

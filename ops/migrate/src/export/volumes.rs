@@ -9,14 +9,17 @@ pub(super) fn warnings(volumes: impl Iterator<Item = Value>) -> Vec<String> {
     let mut all = 0_usize;
     let mut copies = 0_usize;
     let mut locked = 0_usize;
+
     for volume in volumes {
         let Some(place) = Dataset::of(&volume) else {
             continue;
         };
+
         all += 1;
         copies += usize::from(place.copy.is_some());
         locked += usize::from(annotation(&volume, LOCK).is_some());
     }
+
     let texts = [
         (
             all,
@@ -41,6 +44,7 @@ pub(super) fn warnings(volumes: impl Iterator<Item = Value>) -> Vec<String> {
             ),
         ),
     ];
+
     texts
         .into_iter()
         .filter(|(count, _)| *count > 0)
@@ -61,6 +65,7 @@ mod tests {
         assert!(warnings([json!({})].into_iter()).is_empty());
         assert_eq!(warnings([volume(None)].into_iter()).len(), 1);
         let both = warnings([volume(None), volume(Some("first"))].into_iter());
+
         assert!(
             both[0].contains("volumes (2)") && both[1].contains("local (1)"),
             "{both:?}"

@@ -39,6 +39,7 @@ impl FindingTemplate {
             "{} gets a value for each gap",
             self.id
         );
+
         self.text
             .split("{}")
             .zip(values.iter().copied().chain([""]))

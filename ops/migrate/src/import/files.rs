@@ -47,24 +47,32 @@ pub(super) fn read(
 ) -> Result<u64, Failure> {
     let mut start = Vec::new();
     let failed = |error| unreadable(path, &error);
+
     File::open(path)
         .and_then(|file| file.take(64).read_to_end(&mut start))
         .map_err(failed)?;
+
     if sqlite::has_magic(&start) {
         let datastore = SqliteDatastore::open(path).map_err(failed)?;
+
         if let Some(entry) = sqlite::doubt_about_log(path, &start).map_err(failed)? {
             objects.findings.add(entry, &[], None);
         }
+
         let get = |key: &str| datastore.get(key).map_err(failed);
         return each(datastore.keys().collect(), &get, encryption, objects).map(|()| datastore.revision);
     }
+
     if !snapshot::has_magic(&start) {
         return Err(other_format(path, &start));
     }
+
     let snapshot = EtcdSnapshot::open(path).map_err(failed)?;
+
     if !snapshot.has_checksum {
         objects.findings.add(NO_CHECKSUM, &[], None);
     }
+
     let get = |key: &str| snapshot.get(key).map_err(failed);
     each(snapshot.keys().collect(), &get, encryption, objects).map(|()| snapshot.revision)
 }
@@ -90,7 +98,9 @@ fn each(
                 ),
         );
     }
+
     keys.sort_by_key(|key| !key.starts_with(DEFINITIONS_PREFIX));
+
     for key in keys {
         match key.as_str() {
             "/registry/ranges/serviceips" => objects
@@ -108,6 +118,7 @@ fn each(
             _ => {
                 let record = get(key)?;
                 let was_encrypted = is_encrypted(&record.value);
+
                 objects.add_record(
                     &EtcdRecord {
                         value: encryption.open(key, record.value)?,
@@ -118,6 +129,7 @@ fn each(
             }
         }
     }
+
     report_other_datastores(objects);
     Ok(())
 }
@@ -125,12 +137,14 @@ fn each(
 /// An API server can keep resources in further clusters of etcd. Each item of its flag is `GROUP/RESOURCE#URLS`.
 fn report_other_datastores(ObjectCollector { survey, findings, .. }: &mut ObjectCollector) {
     let overrides = survey.flag(API_SERVER, "etcd-servers-overrides");
+
     for (resource, _) in overrides.split(',').filter_map(|item| item.split_once('#')) {
         let entry = if resource == "/events" {
             OTHER_ETCD_OF_EVENTS
         } else {
             OTHER_ETCD
         };
+
         findings.add(entry, &[], Some(resource.trim_start_matches('/')));
     }
 }
@@ -142,6 +156,7 @@ fn range(value: &[u8]) -> String {
             .map(|message| message.content)
             .unwrap_or_default()
     };
+
     match value.strip_prefix(b"k8s\0") {
         Some(envelope) => String::from_utf8(second(&second(envelope))).unwrap_or_default(),
         None => json_tree::parse(value).unwrap_or_default()["range"]
@@ -167,6 +182,7 @@ fn other_format(path: &Path, start: &[u8]) -> Failure {
             "name the file of `etcdctl snapshot save` or server/db/state.db of k3s; for a kubeconfig, use --kubeconfig",
         ),
     };
+
     Failure::new(FailureCode::Usage, format!("cannot import {}", path.display()))
         .why(why)
         .fix(fix)
@@ -190,6 +206,7 @@ fn unreadable(path: &Path, error: &io::Error) -> Failure {
             "name a snapshot of etcd, or server/db/state.db of k3s",
         ),
     };
+
     Failure::new(code, format!("cannot read {}", path.display()))
         .why(error)
         .fix(fix)

@@ -11,6 +11,7 @@ use super::inspection;
 use super::survey::SourceSurvey;
 
 const PATH: &str = "metadata.finalizers";
+
 /// Their controllers run only in the servers of k3s and RKE2. The last is for in-tree volumes in kube-controller-manager.
 const OF_SERVERS: [&str; 7] = [
     "svccontroller.k3s.cattle.io/daemonset",
@@ -21,6 +22,7 @@ const OF_SERVERS: [&str; 7] = [
     "wrangler.cattle.io/node",
     "kubernetes.io/pv-controller",
 ];
+
 /// ServiceLB sets it, and so does the cloud-controller-manager of any cloud.
 const OF_BALANCER: &str = "service.kubernetes.io/load-balancer-cleanup";
 
@@ -40,26 +42,32 @@ pub(super) fn release(
 ) -> bool {
     let all = strings_at(tree, PATH);
     let mut kept = Vec::new();
+
     for finalizer in all.iter().copied() {
         let ends = match finalizer {
             OF_BALANCER => survey.has_service_lb() && str_at(tree, "spec.loadBalancerClass").is_empty(),
             _ if is_of_chart(key, finalizer) => survey.has_helm_controller(),
             _ => OF_SERVERS.contains(&finalizer),
         };
+
         if is_doubtful(key, finalizer) {
             let entry = if ends { FINALIZER_REMOVED } else { FINALIZER_KEPT };
             findings.add(entry, &[finalizer], Some(&inspection::name(key)));
         }
+
         kept.extend((!ends).then(|| Value::from(finalizer)));
     }
+
     if kept.len() == all.len() {
         return false;
     }
+
     if kept.is_empty() {
         remove(tree, PATH);
     } else {
         tree["metadata"]["finalizers"] = kept.into();
     }
+
     true
 }
 
@@ -72,7 +80,9 @@ fn is_doubtful(key: &Key, finalizer: &str) -> bool {
     // Rancher and Harvester name their finalizers in the same way as k3s.
     let is_watched =
         matches!(&*key.resource, "nodes" | "services") || key.resource.ends_with(".k3s.cattle.io");
+
     let is_of_wrangler = is_watched && finalizer.starts_with("wrangler.");
+
     finalizer == OF_BALANCER
         || OF_SERVERS.contains(&finalizer)
         || is_of_wrangler

@@ -43,6 +43,7 @@ impl ImportFindings {
         let finding =
             |((entry, text), (count, objects)): ((FindingTemplate, String), (usize, Vec<String>))| {
                 let (level, topic, id) = entry.head();
+
                 ImportFinding {
                     level,
                     topic,
@@ -52,6 +53,7 @@ impl ImportFindings {
                     objects,
                 }
             };
+
         self.0.into_iter().map(finding).collect()
     }
 }

@@ -43,20 +43,25 @@ const HARMLESS: [(&str, &str); 5] = [
     ),
     ("kubelet-arg", "v"),
 ];
+
 /// The settings whose value belongs to one host, so that a large cluster would get a finding for each node.
 const OF_ONE_HOST: [&str; 5] = ["advertise-address", "bind", "name", "node-external-ip", "node-ip"];
 
 /// Adds the findings. Returns the flags with which a server of Kontiki does what the servers of the source did.
 pub(super) fn report(survey: &SourceSurvey, findings: &mut ImportFindings) -> Vec<String> {
     let mut of_servers: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+
     for host in &survey.hosts {
         for flag in k3s::flags(&host.options).iter().filter(|flag| !is_harmless(flag)) {
             describe(survey, host, flag, findings);
+
             if !host.is_server || !is_of_all_servers(flag) {
                 continue;
             }
+
             let (name, value) = flag.setting();
             let values = of_servers.entry(name).or_default();
+
             if k3s::LISTS.contains(&name) {
                 values.extend(value.split(',').map(|item| item.trim().to_owned()));
             } else {
@@ -64,9 +69,11 @@ pub(super) fn report(survey: &SourceSurvey, findings: &mut ImportFindings) -> Ve
             }
         }
     }
+
     let all = of_servers
         .iter()
         .flat_map(|(name, values)| values.iter().map(move |value| argument(name, value)));
+
     let mut arguments: Vec<String> = all.flatten().collect();
     arguments.sort();
     arguments.dedup();
@@ -76,16 +83,20 @@ pub(super) fn report(survey: &SourceSurvey, findings: &mut ImportFindings) -> Ve
 fn describe(survey: &SourceSurvey, host: &SourceHost, flag: &K3sFlag, findings: &mut ImportFindings) {
     let own = survey.distribution.unwrap_or("the source");
     let (program, name) = flag.key.split_once("-arg:").unwrap_or((own, &flag.key));
+
     // Other values may be secrets.
     let shows_value =
         name == "disable" || name.ends_with("admission-plugins") || name == "authorization-mode";
+
     let name = if shows_value {
         format!("{name}={}", flag.value)
     } else {
         name.to_owned()
     };
+
     let (setting, value) = flag.setting();
     let remark = flag.row.remark;
+
     let (entry, instead) = match flag.row.action {
         "node" => {
             let value = if OF_ONE_HOST.contains(&setting) {
@@ -93,9 +104,11 @@ fn describe(survey: &SourceSurvey, host: &SourceHost, flag: &K3sFlag, findings: 
             } else {
                 value
             };
+
             let Some(argument) = argument(setting, value) else {
                 return;
             };
+
             (
                 FLAG_WITH_COUNTERPART,
                 if remark.is_empty() {
@@ -110,6 +123,7 @@ fn describe(survey: &SourceSurvey, host: &SourceHost, flag: &K3sFlag, findings: 
         // The settings of the cluster are carried over, and the other flags need nothing.
         _ => return,
     };
+
     findings.add(entry, &[&name, program, &instead], Some(&host.name));
 }
 
@@ -123,6 +137,7 @@ fn argument(name: &str, value: &str) -> Option<String> {
 
 fn is_of_all_servers(flag: &K3sFlag) -> bool {
     let component = flag.key.split_once(':').map_or("", |(component, _)| component);
+
     let is_shared = match flag.setting() {
         // k3s can switch these off on some of its servers.
         ("disable", part) => part != "scheduler" && part != "controllers",
@@ -131,21 +146,26 @@ fn is_of_all_servers(flag: &K3sFlag) -> bool {
             [API_SERVER, CONTROLLERS, SCHEDULER].contains(&component) && !OF_ONE_HOST.contains(&name)
         }
     };
+
     flag.row.action == "node" && is_shared
 }
 
 fn is_harmless(K3sFlag { key, value, .. }: &K3sFlag) -> bool {
     let (component, name) = key.split_once(':').unwrap_or(("", key));
     let whole = format!("{name}={value}");
+
     let matches = |pattern: &str| {
         let text = if pattern.contains('=') { &whole } else { name };
+
         match pattern.split_once('*').filter(|_| name != "controllers") {
             // A list of files has more than the one that the pattern describes.
             Some((start, end)) => text.starts_with(start) && text.ends_with(end) && !text.contains(','),
             None => pattern == text,
         }
     };
+
     let lists = HARMLESS.iter().filter(|(known, _)| *known == component);
+
     lists
         .flat_map(|(_, patterns)| patterns.split_whitespace())
         .any(matches)

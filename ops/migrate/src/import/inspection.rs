@@ -60,6 +60,7 @@ const IN_TREE: [&str; 16] = [
 pub(super) fn name(key: &Key) -> String {
     let plural = key.resource.split('.').next().unwrap_or_default();
     let parts = [plural, &*key.namespace, &*key.name];
+
     parts
         .into_iter()
         .filter(|part| !part.is_empty())
@@ -69,6 +70,7 @@ pub(super) fn name(key: &Key) -> String {
 
 pub(super) fn of_object(key: &Key, tree: &Value, findings: &mut ImportFindings) {
     let mut add = |entry, values: &[&str]| findings.add(entry, values, Some(&name(key)));
+
     match &*key.resource {
         "deployments.apps" | "daemonsets.apps" => {
             // The manifests of MetalLB name only their namespace after it.
@@ -77,9 +79,11 @@ pub(super) fn of_object(key: &Key, tree: &Value, findings: &mut ImportFindings) 
             } else {
                 &*key.name
             };
+
             let found = ADD_ONS
                 .iter()
                 .find(|(names, _)| names.split(' ').any(|start| name.starts_with(start)));
+
             found.into_iter().for_each(|(_, entry)| add(*entry, &[]));
         }
         "pods" => list_at(tree, "spec.volumes")
@@ -88,6 +92,7 @@ pub(super) fn of_object(key: &Key, tree: &Value, findings: &mut ImportFindings) 
         "persistentvolumes" => of_volume(&tree["spec"], &mut add),
         "storageclasses.storage.k8s.io" => {
             let provisioner = str_at(tree, "provisioner");
+
             if provisioner.starts_with("kubernetes.io/") && provisioner != "kubernetes.io/no-provisioner" {
                 add(entries::CLASSES, &[]);
             }
@@ -96,6 +101,7 @@ pub(super) fn of_object(key: &Key, tree: &Value, findings: &mut ImportFindings) 
             let is_of_controller = |(name, _): &(&str, &str)| {
                 name.contains("ingress.kubernetes.io/") || name.contains("haproxy")
             };
+
             if entries_at(tree, "metadata.annotations")
                 .iter()
                 .any(is_of_controller)
@@ -130,6 +136,7 @@ fn of_volume(source: &Value, add: &mut impl FnMut(FindingTemplate, &[&str])) {
 pub(super) fn of_cluster(survey: &SourceSurvey, pki: Option<&SourcePki>, findings: &mut ImportFindings) {
     let is_on = |key: &str| survey.option(key) == "true";
     let is_unsigned = survey.kubelet.is_object() && survey.kubelet["serverTLSBootstrap"] != true;
+
     let facts = [
         (entries::NO_FLAGS, !survey.shows_flags),
         (entries::AGENTS_OF_K3S, survey.is_of_rancher()),
@@ -145,17 +152,21 @@ pub(super) fn of_cluster(survey: &SourceSurvey, pki: Option<&SourcePki>, finding
         (entries::NO_PKI, pki.is_none()),
         (entries::UNSIGNED_KUBELETS, is_unsigned),
     ];
+
     facts
         .into_iter()
         .filter(|(_, holds)| *holds)
         .for_each(|(entry, _)| findings.add(entry, &[], None));
+
     for (entry, file) in pki.iter().flat_map(|pki| &pki.remarks) {
         findings.add(*entry, file.as_deref().as_slice(), None);
     }
+
     for (name, value) in survey.kubelet.as_object().into_iter().flatten() {
         // Go writes these values for fields that are not set.
         let is_unset =
             *value == "0s" || *value == "" || value.as_object().is_some_and(|keys| keys.is_empty());
+
         if !is_unset && !KUBELET_PLUMBING.split_whitespace().any(|known| known == name) {
             findings.add(
                 entries::KUBELET_FIELD,
@@ -179,11 +190,14 @@ pub(super) fn of_encryption(
         } else {
             entries::UNENCRYPTED_PODS
         };
+
         findings.add(entry, &[], None);
     }
+
     if encryption.is_empty() && !survey.flag(API_SERVER, "encryption-provider-config").is_empty() {
         findings.add(entries::UNKNOWN_ENCRYPTION, &[], None);
     }
+
     if encryption.has_kms() {
         findings.add(entries::KMS, &[], None);
     }

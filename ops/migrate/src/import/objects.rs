@@ -66,10 +66,13 @@ impl ObjectCollector {
             encrypted: BTreeSet::new(),
             keeps_keys,
         };
+
         encryption.named().for_each(|resource| objects.encrypt(resource));
+
         if encryption.has_wildcard() {
             objects.findings.add(WILDCARD, &[], None);
         }
+
         objects
     }
 
@@ -79,23 +82,28 @@ impl ObjectCollector {
             Ok(decoded) => decoded,
             Err(error) => return self.lose(&record.key, &error),
         };
+
         if self.converter.etcd_key(&decoded.key()) != record.key {
             return self.findings.add(MISPLACED, &[], Some(&record.key));
         }
+
         if was_encrypted {
             self.encrypt(decoded.resource());
         }
+
         self.add(decoded, Some((record.revision, record.created)));
     }
 
     /// Adds an item of a list.
     pub(super) fn add_listed(&mut self, object: Value) {
         let revision = str_at(&object, "metadata.resourceVersion").parse().ok();
+
         let name = format!(
             "{}/{}",
             str_at(&object, "metadata.namespace"),
             str_at(&object, "metadata.name")
         );
+
         match self.converter.adopt(object) {
             Ok(decoded) => self.add(decoded, revision.zip(revision)),
             Err(error) => self.lose(name.trim_start_matches('/'), &error),
@@ -106,44 +114,54 @@ impl ObjectCollector {
     pub(super) fn adapt(&mut self) -> Result<(), Failure> {
         for (mut decoded, revisions) in std::mem::take(&mut self.doubtful) {
             let key = decoded.key();
+
             if !finalizers::release(&self.survey, &key, &mut decoded.tree, &mut self.findings) {
                 self.store(&decoded, revisions);
             } else if !finalizers::is_deleted(&decoded.tree) {
                 self.store(&decoded, None);
             }
         }
+
         let changed = self
             .changed
             .iter()
             .map(|object| Arc::new(Entry::new(object.clone(), Revision(1), Revision(1))));
+
         let last = Revision(self.revisions.iter().copied().fold(1, u64::max));
         let whole = FrozenState::of(last, self.entries.iter().cloned().chain(changed).collect());
         let open = |object: &StoredObject| self.converter.tree(object).ok();
+
         let plan = restoration::imported(StateAtRevision {
             view: whole.view(),
             open: &open,
         });
+
         for RestorationWarning { key, text } in &plan.warnings {
             let is_lost = plan.decisions.get(key) == Some(&ObjectDecision::Delete);
             let entry = if is_lost { OBJECTS_LOST } else { OBJECTS_AFFECTED };
             self.findings.add(entry, &[text], Some(&inspection::name(key)));
         }
+
         self.entries
             .retain(|entry| !plan.decisions.contains_key(&entry.object.key));
+
         self.changed
             .retain(|object| !plan.decisions.contains_key(&object.key));
+
         for (key, decision) in plan.decisions {
             if let ObjectDecision::Write(Some(tree)) = decision {
                 let object = self
                     .converter
                     .adopt(tree)
                     .and_then(|decoded| self.converter.object(&decoded));
+
                 self.changed
                     .push(object.step(&format!("cannot adapt {}", inspection::name(&key)))?);
             } else if let Some(count) = self.counts.get_mut(&*key.resource) {
                 *count -= 1;
             }
         }
+
         Ok(())
     }
 
@@ -155,40 +173,51 @@ impl ObjectCollector {
         front_proxy: Option<Value>,
     ) -> Result<(FrozenState, ImportedSettings, Vec<ImportFinding>), Failure> {
         let given = settings.remove("encrypt-resources").unwrap_or_default();
+
         given
             .split(',')
             .map(str::trim)
             .filter(|name| !name.is_empty())
             .for_each(|name| self.encrypt(name));
+
         if !self.encrypted.is_empty() {
             settings.insert(
                 "encrypt-resources".to_owned(),
                 self.encrypted.iter().cloned().collect::<Vec<_>>().join(","),
             );
+
             self.reseal().step("cannot encrypt the objects")?;
         }
+
         let metadata = json!({"namespace": "kube-system", "name": apiserver::SETTINGS_NAME});
+
         self.create(
             json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": settings}),
         )?;
+
         // A server would create it as the default class, which would then get the claims of the present one.
         let mut class = controllers::local_storage_class();
         remove(&mut class, "metadata.annotations");
         self.create(class)?;
         front_proxy.map_or(Ok(()), |secret| self.create(secret))?;
         let last = self.revisions.iter().copied().fold(source_revision, u64::max);
+
         if last > REVISION_MAX {
             return Err(Failure::new(
                 FailureCode::Damaged,
                 format!("the source has the implausible revision {last}"),
             ));
         }
+
         let mut revision = Revision(last + REVISION_GAP);
+
         for object in self.changed {
             revision = revision.next();
+
             self.entries
                 .push(Arc::new(Entry::new(object, revision, revision)));
         }
+
         let count = self.entries.len();
         let state = FrozenState::of(revision, self.entries);
         assert_eq!(state.view().len(), count, "the source has each key once");
@@ -198,10 +227,13 @@ impl ObjectCollector {
     fn add(&mut self, mut decoded: DecodedObject, mut revisions: Option<(u64, u64)>) {
         let key = decoded.key();
         self.survey.note(&key, &decoded.tree);
+
         if self.is_replaced(&key, &decoded.tree) {
             return;
         }
+
         inspection::of_object(&key, &decoded.tree, &mut self.findings);
+
         for field in &decoded.unknown {
             self.findings.add(
                 UNKNOWN_FIELD,
@@ -209,10 +241,12 @@ impl ObjectCollector {
                 Some(&inspection::name(&key)),
             );
         }
+
         if !self.keeps_keys && restoration::forget_token(&key, &mut decoded.tree) {
             self.findings.add(NEW_TOKENS, &[], Some(&inspection::name(&key)));
             revisions = None;
         }
+
         if finalizers::are_doubtful(&key, &decoded.tree) {
             self.doubtful.push((decoded, revisions));
         } else {
@@ -223,11 +257,14 @@ impl ObjectCollector {
     /// `revisions` are those of the last change and of the creation. An object without them gets a new one.
     fn store(&mut self, decoded: &DecodedObject, revisions: Option<(u64, u64)>) {
         let key = decoded.key();
+
         let object = match self.converter.object(decoded) {
             Ok(object) => object,
             Err(error) => return self.lose(&inspection::name(&key), &error),
         };
+
         *self.counts.entry(key.resource.to_string()).or_default() += 1;
+
         match revisions.filter(|(revision, _)| *revision > 0 && self.revisions.insert(*revision)) {
             Some((revision, created)) => {
                 let entry = Entry::new(object, Revision(revision), Revision(created.clamp(1, revision)));
@@ -245,8 +282,10 @@ impl ObjectCollector {
             ("configmaps", "kube-public", "cluster-info") => !self.keeps_keys,
             ("apiservices.apiregistration.k8s.io", ..) => {
                 let is_built_in = tree["metadata"]["labels"][kinds::apiregistration::MANAGED] == "onstart";
+
                 let is_served =
                     apiserver::has_resource(str_at(tree, "spec.group"), str_at(tree, "spec.version"), None);
+
                 is_built_in && !is_served && at(tree, "spec.service").is_none()
             }
             _ => false,
@@ -261,12 +300,14 @@ impl ObjectCollector {
             TransferError::OldVersion(kind) => (OLD_VERSION, &[kind]),
             TransferError::Invalid(why) => (UNREADABLE, &[why]),
         };
+
         self.findings.add(entry, values, Some(name));
     }
 
     /// Keeps a resource encrypted.
     fn encrypt(&mut self, resource: &str) {
         let is_new = resource != "secrets" && !self.encrypted.contains(resource);
+
         if is_new && apiserver::check_setting("encrypt-resources", resource).is_ok() {
             self.encrypted.insert(resource.to_owned());
         }
@@ -275,39 +316,48 @@ impl ObjectCollector {
     /// The resources to encrypt are known only when the whole source was read.
     fn reseal(&mut self) -> Result<(), TransferError> {
         self.converter.encrypt(self.encrypted.clone());
+
         for entry in &mut self.entries {
             if let Some(object) = self.converter.resealed(&entry.object)? {
                 *entry = Arc::new(Entry::new(object, entry.revision, entry.created));
             }
         }
+
         for object in &mut self.changed {
             if let Some(sealed) = self.converter.resealed(object)? {
                 *object = sealed;
             }
         }
+
         Ok(())
     }
 
     /// Adds an object unless the source has one of its name.
     fn create(&mut self, mut tree: Value) -> Result<(), Failure> {
         tree["metadata"]["uid"] = uid().into();
+
         tree["metadata"]["creationTimestamp"] = jiff::Timestamp::now()
             .strftime("%Y-%m-%dT%H:%M:%SZ")
             .to_string()
             .into();
+
         let object = self
             .converter
             .adopt(tree)
             .and_then(|decoded| self.converter.object(&decoded));
+
         let object = object.step("cannot create an object of the new cluster")?;
+
         let mut all = self
             .entries
             .iter()
             .map(|entry| &entry.object)
             .chain(&self.changed);
+
         if !all.any(|known| known.key == object.key) {
             self.changed.push(object);
         }
+
         Ok(())
     }
 }

@@ -41,6 +41,7 @@ const LAYOUTS: [PkiLayout; 2] = [
         tokens: "service.key",
     },
 ];
+
 const FIX: &str =
     "name /etc/kubernetes/pki, /var/lib/k0s/pki, or server/tls in the data directory of k3s or RKE2";
 
@@ -60,6 +61,7 @@ impl SourcePki {
     /// Reads a folder, and checks that each key belongs to its certificate.
     pub fn read(dir: &Path) -> Result<Self, Failure> {
         let has = |name: &str| dir.join(name).with_extension("crt").exists();
+
         let layout = LAYOUTS.iter().find(|layout| has(layout.servers)).ok_or_else(|| {
             Failure::new(
                 FailureCode::Usage,
@@ -67,30 +69,41 @@ impl SourcePki {
             )
             .fix(format!("{FIX}; reading it needs sudo"))
         })?;
+
         let mut remarks = Vec::new();
         let mut read = |name: &str| authority(dir, name, &mut remarks);
         let authority = read(layout.servers)?;
+
         let clients = (layout.clients != layout.servers)
             .then(|| read(layout.clients))
             .transpose()?;
+
         let front_proxy = has(layout.front_proxy)
             .then(|| read(layout.front_proxy))
             .transpose()?;
+
         let clients = clients.filter(|clients| clients.certificate() != authority.certificate());
+
         let both = |clients| {
             KeyLineage::of_two(&authority, &clients).ok_or_else(|| unusable(dir, "its CAs cannot be linked"))
         };
+
         let lineage = clients.map(both).transpose()?;
+
         if lineage.is_some() {
             remarks.push((TWO_AUTHORITIES, None));
         }
+
         let path = dir.join(layout.tokens);
         let text = text(&path)?;
+
         let tokens = TokenSigningKey::from_pem(text.as_bytes())
             .ok_or_else(|| unusable(&path, "it does not begin with an RSA key"))?;
+
         if text.matches("-----BEGIN").count() > 1 {
             remarks.push((SEVERAL_KEYS, Some(layout.tokens.to_owned())));
         }
+
         Ok(Self {
             authority,
             lineage,
@@ -103,7 +116,9 @@ impl SourcePki {
     pub(super) fn generate() -> Result<Self, Failure> {
         let authority =
             CertificateAuthority::create("kubernetes", Timestamp::now()).step("cannot create a CA")?;
+
         let tokens = TokenSigningKey::generate().step("cannot create the key that signs tokens")?;
+
         Ok(Self {
             authority,
             lineage: None,
@@ -117,9 +132,11 @@ impl SourcePki {
     pub(super) fn check(&self, trusted: &str) -> Result<(), Failure> {
         let trusted = certificates(trusted);
         let own = key_id(self.authority.certificate());
+
         if trusted.is_empty() || trusted.iter().any(|known| key_id(known) == own) {
             return Ok(());
         }
+
         Err(Failure::new(
             FailureCode::Conflict,
             "the CA in --pki belongs to another cluster",
@@ -133,6 +150,7 @@ impl SourcePki {
         let issued = self.front_proxy.as_ref()?.issued();
         let certificate = STANDARD.encode(issued.certificate_pem());
         let key = STANDARD.encode(issued.key_pem());
+
         Some(json!({
             "apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/tls",
             "metadata": {"name": crate::export::FRONT_PROXY, "namespace": "kube-system"},
@@ -147,19 +165,26 @@ impl SourcePki {
         let issued = self.authority.issued();
         write_private(&pki.join("ca.crt"), &issued.certificate_pem())?;
         write_private(&pki.join("ca.key"), &issued.key_pem())?;
+
         write_private(
             &pki.join("service-account.key"),
             &self.tokens.to_pem().step(WRITE)?,
         )?;
+
         JoinToken::load_or_create(&dir.join("join-token"), &self.authority).step(WRITE)?;
+
         let Some(cluster) = self.lineage else {
             return Ok(());
         };
+
         let created = || CertificateAuthority::create(crate::export::FRONT_PROXY, Timestamp::now());
+
         let front_proxy = KeyLineage::new(KeyGeneration::of(
             self.front_proxy.map_or_else(created, Ok).step(WRITE)?.issued(),
         ));
+
         let tokens = KeyLineage::new(self.tokens.generation().step(WRITE)?);
+
         SigningLineages {
             serial: 1,
             tokens_serial: 0,
@@ -183,15 +208,19 @@ fn authority(
     let key = text(&key_path)?;
     let issued = IssuedCertificate::from_pem(certificate.as_bytes(), key.as_bytes());
     let issued = issued.ok_or_else(|| unusable(&path, "it or its key is not complete PEM"))?;
+
     RenewableCertificate::of(&issued)
         .map_err(|_| unusable(&key_path, "it is not the key of the first certificate beside it"))?;
+
     if let Some((_, until)) = issued.validity().filter(|(_, until)| *until < Timestamp::now()) {
         return Err(unusable(&path, &format!("it has expired at {until}"))
             .fix("renew it on the source, or omit --pki"));
     }
+
     if certificates(&certificate).len() > 1 {
         remarks.push((SEVERAL_CERTIFICATES, Some(format!("{name}.crt"))));
     }
+
     CertificateAuthority::from_issued(issued).map_err(|error| unusable(&path, &with_causes(&error)))
 }
 

@@ -25,23 +25,28 @@ pub(super) fn fixed(survey: &SourceSurvey, flags: &ClusterFlags) -> Result<Clust
         .get("kubernetes")
         .map(|ranges| ranges.join(","))
         .unwrap_or_default();
+
     let allocated: Vec<&str> = survey
         .allocated_addresses
         .iter()
         .map(String::as_str)
         .filter(|range| !range.is_empty())
         .collect();
+
     let allocated = allocated.join(",");
     let is_rancher = survey.is_of_rancher();
+
     let (pods, services) = if is_rancher {
         ("10.42.0.0/16", "10.43.0.0/16")
     } else {
         ("", "")
     };
+
     let own = |name: &str| survey.own_cluster[name].as_str().unwrap_or_default();
     let supervisor = |name: &str| survey.option(name);
     let of_flag = survey.flag(API_SERVER, "service-cluster-ip-range");
     let dns = supervisor("cluster-dns");
+
     let candidates: [(&str, &[&str]); 4] = [
         (
             "service-cidr",
@@ -80,13 +85,16 @@ pub(super) fn fixed(survey: &SourceSurvey, flags: &ClusterFlags) -> Result<Clust
             ],
         ),
     ];
+
     let mut found = json!({"pod-encryption": survey.encrypts_pods()});
+
     for (name, values) in candidates {
         found[name] = values
             .iter()
             .find(|value| !value.is_empty())
             .map_or(Value::Null, |value| (*value).into());
     }
+
     let file = json_tree::from_value(found).map_err(|error| {
         Failure::new(
             FailureCode::Conflict,
@@ -95,11 +103,13 @@ pub(super) fn fixed(survey: &SourceSurvey, flags: &ClusterFlags) -> Result<Clust
         .why(error)
         .fix("create a new cluster, and apply the manifests there")
     })?;
+
     let settings = ClusterSettings::new(&RequestedSettings {
         flags: flags.clone(),
         file,
     })
     .map_err(|failure| failure.fix("pass the value of the source with the flag of this name"))?;
+
     check_ranges(survey, &settings).map(|()| settings)
 }
 
@@ -109,6 +119,7 @@ fn check_ranges(survey: &SourceSurvey, settings: &ClusterSettings) -> Result<(),
         cluster_cidr,
         ..
     } = settings;
+
     let refusal = |flag: &str, range: String, why: String| {
         Err(Failure::new(
             FailureCode::Conflict,
@@ -117,7 +128,9 @@ fn check_ranges(survey: &SourceSurvey, settings: &ClusterSettings) -> Result<(),
         .why(why)
         .fix(format!("pass that of the source with --{flag}")))
     };
+
     let services = |why| refusal("service-cidr", service_cidr.to_string(), why);
+
     if let Some(ranges) = survey
         .service_ranges
         .get("kubernetes")
@@ -125,18 +138,22 @@ fn check_ranges(survey: &SourceSurvey, settings: &ClusterSettings) -> Result<(),
     {
         return services(format!("the ServiceCIDR kubernetes has {}", ranges.join(",")));
     }
+
     if !survey.api_address.is_empty() && survey.api_address != service_cidr.address(1).to_string() {
         return services(format!(
             "the Service kubernetes has the address {}",
             survey.api_address
         ));
     }
+
     let further = survey
         .service_ranges
         .values()
         .flatten()
         .filter_map(|text| IpRange::parse(text));
+
     let ranges: Vec<IpRange> = service_cidr.all().chain(further).collect();
+
     if let Some(address) = survey
         .service_addresses
         .iter()
@@ -144,11 +161,13 @@ fn check_ranges(survey: &SourceSurvey, settings: &ClusterSettings) -> Result<(),
     {
         return services(format!("a Service has the address {address}"));
     }
+
     let is_outside = |node: &IpRange| {
         !cluster_cidr
             .all()
             .any(|all| all.contains(node.first()) && all.contains(node.last()))
     };
+
     match survey
         .node_ranges
         .iter()
@@ -175,8 +194,10 @@ pub(super) fn running(
         Some("k0s") => "https://kubernetes.default.svc".to_owned(),
         _ => format!("https://kubernetes.default.svc.{}", cluster.cluster_domain),
     };
+
     let own = |name: &str| survey.own_settings.get(name).cloned().unwrap_or_default();
     let flag = |name: &str| survey.flag(API_SERVER, name);
+
     let first = |values: &[String]| {
         values
             .iter()
@@ -184,22 +205,27 @@ pub(super) fn running(
             .cloned()
             .unwrap_or_default()
     };
+
     let issuer = first(&[
         flag("service-account-issuer"),
         survey.issuer.clone(),
         own("service-account-issuer"),
     ]);
+
     if issuer.is_empty() && survey.distribution.is_none() && !given.contains_key("service-account-issuer") {
         findings.add(UNKNOWN_ISSUER, &[&usual], None);
     }
+
     let audiences = survey
         .distribution
         .filter(|name| *name != "k0s")
         .map(|name| format!("{usual},{name}"));
+
     let ports = [
         flag("service-node-port-range"),
         survey.option("service-node-port-range"),
     ];
+
     let found = [
         (
             "api-audiences",
@@ -229,14 +255,18 @@ pub(super) fn running(
             flag("default-unreachable-toleration-seconds"),
         ),
     ];
+
     let mut settings = survey.own_settings.clone();
+
     settings.extend(
         found
             .into_iter()
             .filter(|(_, value)| !value.is_empty())
             .map(|(name, value)| (name.to_owned(), value)),
     );
+
     settings.extend(given);
+
     for (name, value) in &settings {
         apiserver::check_setting(name, value).map_err(|why| {
             Failure::new(
@@ -247,9 +277,11 @@ pub(super) fn running(
             .fix(format!("pass another value: --set {name}=VALUE"))
         })?;
     }
+
     let defaults = apiserver::SETTINGS
         .into_iter()
         .chain([("service-account-issuer", access::tokens::DEFAULT_ISSUER)]);
+
     let defaults: Vec<(&str, &str)> = defaults.collect();
     settings.retain(|name, value| !defaults.contains(&(name.as_str(), value.as_str())));
     Ok(settings)
@@ -261,16 +293,21 @@ fn gates(survey: &SourceSurvey, findings: &mut ImportFindings) -> String {
         let keys = options.keys().filter(|key| key.ends_with(":feature-gates"));
         keys.filter_map(|key| options.value(key)).collect::<Vec<_>>()
     };
+
     let lists: Vec<String> = survey.servers().flat_map(of_host).collect();
     let own = survey.own_settings.get("feature-gates");
+
     let entries = lists
         .iter()
         .chain(own)
         .flat_map(|list| list.split(','))
         .map(str::trim);
+
     let mut enabled = survey.used_gates.clone();
+
     for entry in entries.filter(|entry| !entry.is_empty()).collect::<BTreeSet<_>>() {
         let (name, value) = entry.split_once('=').unwrap_or_default();
+
         match (
             kinds::gates::GATES.iter().find(|gate| gate.name == name.trim()),
             value.trim().parse::<bool>(),
@@ -279,9 +316,11 @@ fn gates(survey: &SourceSurvey, findings: &mut ImportFindings) -> String {
             _ => findings.add(GATES, &[], Some(entry)),
         }
     }
+
     for gate in kinds::gates::GATES {
         enabled.extend(gate.needs.filter(|_| enabled.contains(gate.name)));
     }
+
     enabled
         .iter()
         .map(|name| format!("{name}=true"))

@@ -17,6 +17,7 @@ const ROLE_OF_OLDEST: &str = "system:controller:validatingadmissionpolicy-status
 pub(super) const API_SERVER: &str = "kube-apiserver-arg";
 pub(super) const CONTROLLERS: &str = "kube-controller-manager-arg";
 pub(super) const SCHEDULER: &str = "kube-scheduler-arg";
+
 /// Each component with its field in the ClusterConfiguration of kubeadm.
 const COMPONENTS: [(&str, &str); 3] = [
     (API_SERVER, "apiServer"),
@@ -84,6 +85,7 @@ pub(super) struct SourceSurvey {
 impl SourceSurvey {
     pub(super) fn note(&mut self, key: &Key, tree: &Value) {
         let owned = |path| strings_at(tree, path).into_iter().map(str::to_owned).collect();
+
         match (&*key.resource, &*key.namespace) {
             ("pods", "kube-system") => self.note_pod(&key.name, tree),
             ("configmaps", "kube-system") => self.note_config_map(&key.name, tree),
@@ -98,6 +100,7 @@ impl SourceSurvey {
             }
             (resource, _) => {
                 let (plural, group) = resource.split_once('.').unwrap_or_default();
+
                 self.used_gates
                     .extend(kinds::gates::gate_of(group, plural).map(|(gate, _)| gate.name));
             }
@@ -107,10 +110,13 @@ impl SourceSurvey {
     /// Adds the flags of a server of k3s or RKE2, with the one that these programs pass to restrict their API.
     pub(super) fn note_server(&mut self, name: String, mut options: K3sOptions) {
         let has = |flag: &str| options.value(&format!("{API_SERVER}:{flag}")).is_some();
+
         if !has("anonymous-auth") && !has("authentication-config") {
             options.push(API_SERVER, "anonymous-auth=false");
         }
+
         self.shows_flags = true;
+
         self.hosts.push(SourceHost {
             name,
             is_server: true,
@@ -145,6 +151,7 @@ impl SourceSurvey {
     /// Whether a pod network that ends with the source encrypts its packets.
     pub(super) fn encrypts_pods(&self) -> bool {
         let mut flags = self.servers().flat_map(k3s::flags);
+
         self.has_encrypting_flannel
             || self.own_cluster["pod-encryption"] == true
             || flags.any(|flag| flag.setting() == ("pod-encryption", "true"))
@@ -154,6 +161,7 @@ impl SourceSurvey {
     pub(super) fn has_service_lb(&self) -> bool {
         let is_default = self.distribution == Some("k3s") && self.servers().next().is_some();
         let mut flags = self.servers().flat_map(k3s::flags);
+
         (is_default || self.option("enable-servicelb") == "true")
             && self.option("disable-cloud-controller") != "true"
             && !flags.any(|flag| flag.setting() == ("disable", "servicelb"))
@@ -169,9 +177,11 @@ impl SourceSurvey {
     /// The release of the source, if it can be imported.
     pub(super) fn release(&self) -> Result<String, Failure> {
         let newest = minor(k8s::version::GIT_VERSION).expect("a valid version");
+
         let known = [&self.server_version, &self.host_version]
             .into_iter()
             .find_map(|text| Some((text, minor(text)?)));
+
         let why = match known {
             Some((text, minor)) if minor > newest => {
                 return Err(Failure::new(FailureCode::Skew, "the source is too new")
@@ -189,6 +199,7 @@ impl SourceSurvey {
                 "it has no node of 1.{MINOR_MIN} or later, and lacks the ClusterRole {ROLE_OF_OLDEST}"
             ),
         };
+
         Err(Failure::new(FailureCode::Skew, "the source is too old")
             .why(why)
             .fix(format!("upgrade it to 1.{MINOR_MIN} or later")))
@@ -197,15 +208,20 @@ impl SourceSurvey {
     /// The static pods of kubeadm and RKE2. Other users can create pods with these labels, but not in this namespace.
     fn note_pod(&mut self, name: &str, pod: &Value) {
         let label = format!("{}-arg", str_at(pod, "metadata.labels.component"));
+
         let Some((program, _)) = COMPONENTS.into_iter().find(|(key, _)| *key == label) else {
             return;
         };
+
         let container = &pod["spec"]["containers"][0];
+
         let mut words = strings_at(container, "command")
             .into_iter()
             .chain(strings_at(container, "args"))
             .peekable();
+
         let mut options = K3sOptions::default();
+
         while let Some(word) = words.next() {
             match words.next_if(|next| word.starts_with('-') && !word.contains('=') && !next.starts_with('-'))
             {
@@ -214,16 +230,20 @@ impl SourceSurvey {
                 None => {}
             }
         }
+
         let node = str_at(pod, "spec.nodeName");
         let is_server = node.is_empty() || self.server_nodes.contains(node);
         self.shows_flags |= is_server && program == API_SERVER;
+
         self.hosts.push(SourceHost {
             name: format!("pods/kube-system/{name}"),
             is_server,
             options,
         });
+
         let image = str_at(container, "image").split('@').next().unwrap_or_default();
         let tag = image.rsplit(':').next().unwrap_or_default();
+
         if is_server && program == API_SERVER && minor(tag) > minor(&self.server_version) {
             tag.clone_into(&mut self.server_version);
         }
@@ -232,34 +252,44 @@ impl SourceSurvey {
     fn note_node(&mut self, name: &str, node: &Value) {
         self.node_ranges
             .extend(strings_at(node, "spec.podCIDRs").into_iter().map(str::to_owned));
+
         let version = str_at(node, "status.nodeInfo.kubeletVersion");
         self.kubelet_minor_max = self.kubelet_minor_max.max(minor(version).unwrap_or(0));
+
         let distribution = ["k3s", "rke2", "k0s"]
             .into_iter()
             .find(|name| version.contains(&format!("+{name}")));
+
         self.distribution = self.distribution.or(distribution);
         let labels = &node["metadata"]["labels"];
         let annotations = &node["metadata"]["annotations"];
         let is_server = labels["node-role.kubernetes.io/control-plane"].is_string();
         self.server_nodes.extend(is_server.then(|| name.to_owned()));
+
         if is_server && minor(version) > minor(&self.host_version) {
             version.clone_into(&mut self.host_version);
         }
+
         let Some(program) = distribution.filter(|program| *program != "k0s") else {
             return;
         };
+
         self.has_embedded_etcd |= labels["node-role.kubernetes.io/etcd"].is_string();
+
         let annotation = |key: &str| {
             annotations[format!("{program}.io/{key}")]
                 .as_str()
                 .unwrap_or_default()
         };
+
         let Ok(words) = serde_json::from_str::<Vec<String>>(annotation("node-args")) else {
             return;
         };
+
         let variables = serde_json::from_str(annotation("node-env")).unwrap_or_default();
         let name = format!("nodes/{name}");
         let options = K3sOptions::of_node(&words, &variables);
+
         if !is_server {
             return self.hosts.push(SourceHost {
                 name,
@@ -267,38 +297,47 @@ impl SourceSurvey {
                 options,
             });
         }
+
         let backend = annotations["flannel.alpha.coreos.com/backend-type"].as_str();
+
         self.has_encrypting_flannel |= program == "k3s"
             && matches!(backend, Some("wireguard" | "ipsec"))
             && options
                 .value("flannel-backend")
                 .is_none_or(|backend| backend != "none");
+
         self.note_server(name, options);
     }
 
     /// The ClusterConfiguration has the names of the API server, and the flags of components whose pods the source lacks.
     fn note_kubeadm(&mut self, cluster: &Value) {
         let mut options = K3sOptions::default();
+
         for (component, field) in COMPONENTS {
             // A map before v1beta4.
             let arguments = &cluster[field]["extraArgs"];
             let listed = arguments.as_array().into_iter().flatten();
             let listed = listed.map(|one| (str_at(one, "name"), str_at(one, "value")));
+
             for (name, value) in listed.chain(entries_at(&cluster[field], "extraArgs")) {
                 options.push(component, &format!("{name}={value}"));
             }
         }
+
         let endpoint = cluster["controlPlaneEndpoint"].as_str().unwrap_or_default();
+
         let endpoint = match endpoint.rsplit_once(':') {
             Some((host, _)) if endpoint.parse::<IpAddr>().is_err() => host.trim_matches(['[', ']']),
             _ => endpoint,
         };
+
         for name in strings_at(&cluster["apiServer"], "certSANs")
             .into_iter()
             .chain([endpoint])
         {
             options.push("tls-san", name);
         }
+
         for (key, field) in [
             ("cluster-cidr", "podSubnet"),
             ("service-cidr", "serviceSubnet"),
@@ -306,7 +345,9 @@ impl SourceSurvey {
         ] {
             options.push(key, str_at(&cluster["networking"], field));
         }
+
         let name = "configmaps/kube-system/kubeadm-config".to_owned();
+
         self.hosts.push(SourceHost {
             name,
             is_server: true,
@@ -317,9 +358,11 @@ impl SourceSurvey {
     fn note_proxy(&mut self, proxy: &Value) {
         self.proxy_range = str_at(proxy, "clusterCIDR").to_owned();
         let mut options = K3sOptions::default();
+
         for range in strings_at(proxy, "nodePortAddresses") {
             options.push("kube-proxy-arg", &format!("nodeport-addresses={range}"));
         }
+
         self.hosts.push(SourceHost {
             name: "configmaps/kube-system/kube-proxy".to_owned(),
             is_server: false,
@@ -329,20 +372,25 @@ impl SourceSurvey {
 
     fn note_service(&mut self, key: &Key, service: &Value) {
         let addresses = strings_at(service, "spec.clusterIPs");
+
         self.service_addresses.extend(
             addresses
                 .iter()
                 .filter_map(|address| address.parse::<IpAddr>().ok()),
         );
+
         let Some(first) = addresses.first().filter(|first| **first != "None") else {
             return;
         };
+
         let has_dns_port = list_at(service, "spec.ports")
             .iter()
             .any(|port| port["port"] == 53);
+
         let is_dns = service["metadata"]["labels"]["k8s-app"] == "kube-dns"
             && has_dns_port
             && self.dns_address.is_empty();
+
         match (&*key.namespace, &*key.name) {
             ("default", "kubernetes") => self.api_address = (*first).to_owned(),
             ("kube-system", name) if name == "kube-dns" || is_dns => self.dns_address = (*first).to_owned(),
@@ -352,6 +400,7 @@ impl SourceSurvey {
 
     fn note_config_map(&mut self, name: &str, map: &Value) {
         let text = |entry: &str| map["data"][entry].as_str().unwrap_or_default();
+
         let yaml = |entry| {
             apiserver::documents(text(entry))
                 .unwrap_or_default()
@@ -359,12 +408,14 @@ impl SourceSurvey {
                 .next()
                 .unwrap_or_default()
         };
+
         match name {
             "kube-root-ca.crt" => self.authorities = text("ca.crt").to_owned(),
             "kube-proxy" => self.note_proxy(&yaml("config.conf")),
             "kubeadm-config" => self.note_kubeadm(&yaml("ClusterConfiguration")),
             "kubelet-config" => {
                 self.kubelet = yaml("kubelet");
+
                 self.domain = self.kubelet["clusterDomain"]
                     .as_str()
                     .unwrap_or(&self.domain)
@@ -374,14 +425,17 @@ impl SourceSurvey {
                 let zones = text("Corefile")
                     .lines()
                     .find_map(|line| line.trim().strip_prefix("kubernetes "));
+
                 let zone = zones
                     .and_then(|zones| zones.split_whitespace().next())
                     .filter(|zone| *zone != "{");
+
                 self.domain = zone.unwrap_or_default().trim_end_matches('.').to_owned();
             }
             "kontiki-cluster" => self.own_cluster = yaml(kontiki_cluster::config::cluster::FILE),
             apiserver::SETTINGS_NAME => {
                 let entries = entries_at(map, "data").into_iter();
+
                 self.own_settings = entries
                     .map(|(name, value)| (name.to_owned(), value.to_owned()))
                     .collect();

@@ -17,10 +17,13 @@ const SWEEP_EVERY: Duration = Duration::from_hours(1);
 /// The repository with its cache, for one backup. A directory needs none.
 pub(super) fn of(context: &VolumeOpsContext, repository: &VolumeRepository) -> Option<Arc<CachedStorage>> {
     let own = context.server_dir.clone();
+
     let has_room = move |bytes| {
         rustix::fs::statfs(&*own).is_ok_and(|disk| check_room(&disk, bytes, BackupContent::Data).is_ok())
     };
+
     let folder = context.server_dir.join(FOLDER).join(repository.volume.as_str());
+
     is_shared(repository.path()).then(|| {
         Arc::new(CachedStorage::new(
             repository.storage(),
@@ -36,12 +39,15 @@ pub(super) async fn sweep(context: &VolumeOpsContext) {
         tokio::time::sleep(SWEEP_EVERY).await;
         let state = context.state();
         let top = context.server_dir.join(FOLDER);
+
         let removing = move || {
             let has_bucket = destination(&state).as_deref().is_some_and(is_shared);
+
             let is_needed = |folder: &Path| {
                 let name = folder.file_name().unwrap_or_default().to_string_lossy();
                 has_bucket && state.find(VOLUMES, "", &name).is_some()
             };
+
             let folders: Vec<PathBuf> = top
                 .read_dir()
                 .into_iter()
@@ -49,12 +55,14 @@ pub(super) async fn sweep(context: &VolumeOpsContext) {
                 .flatten()
                 .map(|entry| entry.path())
                 .collect();
+
             // The next sweep repeats a removal that fails.
             folders
                 .iter()
                 .filter(|folder| !is_needed(folder))
                 .for_each(|folder| drop(std::fs::remove_dir_all(folder)));
         };
+
         drop(tokio::task::spawn_blocking(removing).await);
     }
 }

@@ -46,13 +46,16 @@ pub(super) async fn run(context: &VolumeOpsContext) {
         let schedule = BackupSchedule::of(&view).unwrap_or_default();
         let seen = view.revision();
         drop(view);
+
         let changed = async {
             let interest = Interest::Object(Key::new("configmaps", "kube-system", CONFIG_MAP));
+
             if let Ok(mut watcher) = context.store.watch(interest, seen) {
                 // The schedule is read again after an error too.
                 drop(watcher.next().await);
             }
         };
+
         tokio::select! {
             () = changed => tokio::time::sleep(Duration::from_secs(1)).await,
             () = follow(context, schedule) => {}
@@ -64,8 +67,10 @@ async fn follow(context: &VolumeOpsContext, schedule: Option<BackupSchedule>) {
     let Some(schedule) = schedule else {
         return std::future::pending().await;
     };
+
     let mut marked = PruneMarks::new();
     tokio::time::sleep(schedule.first_sweep_after()).await;
+
     loop {
         if let Err(failure) = sweep(context, &schedule, &mut marked).await {
             tracing::warn!(
@@ -73,6 +78,7 @@ async fn follow(context: &VolumeOpsContext, schedule: Option<BackupSchedule>) {
                 "cannot remove old backups of volumes"
             );
         }
+
         tokio::time::sleep(schedule.sweep_every()).await;
     }
 }
@@ -86,17 +92,21 @@ async fn sweep(
     else {
         return Ok(());
     };
+
     let repositories = VolumeBackupDestination::new(&schedule.directory)
         .repositories()
         .await?;
+
     marked.retain(|volume, _| {
         repositories
             .binary_search_by(|one| one.volume.cmp(volume))
             .is_ok()
     });
+
     if repositories.is_empty() {
         return Ok(());
     }
+
     let directory = schedule.directory.clone();
     let cluster = folder::cluster_of(&context.store.view());
     let listed = tokio::task::spawn_blocking(move || folder::list(&directory)).await;
@@ -105,13 +115,16 @@ async fn sweep(
     let own = context.own();
     let mut servers = context.servers();
     servers.retain(|server| objects.iter().any(|backup| backup.server == server.id));
+
     let times = objects
         .iter()
         .filter(|backup| backup.server == own.id)
         .map(|backup| backup.time);
+
     let Some(horizon) = retention::horizon(schedule, times.collect(), Timestamp::now()) else {
         return Ok(());
     };
+
     let sweep = RepositorySweep {
         context,
         schedule,
@@ -119,6 +132,7 @@ async fn sweep(
         password,
         servers,
     };
+
     for repository in &repositories {
         if let Err(failure) = sweep.clean(repository, marked).await {
             tracing::warn!(
@@ -128,60 +142,77 @@ async fn sweep(
             );
         }
     }
+
     Ok(())
 }
 
 impl RepositorySweep<'_> {
     async fn clean(&self, repository: &VolumeRepository, marked: &mut PruneMarks) -> Result<(), Failure> {
         let name = &repository.volume;
+
         if self.usage(&self.context.state(), name).is_none() {
             return Ok(());
         }
+
         let _locked = self.context.locks.take(vec![name.clone()]).await;
+
         let Some(usage) = self.usage(&self.context.current().await?, name) else {
             return Ok(());
         };
+
         let usage = self.after_deletion(repository, usage).await?;
         let files = repository.backup_files().await?;
+
         if usage != RepositoryUse::Orphaned && files.iter().all(|file| file.modified >= self.horizon) {
             return Ok(());
         }
+
         let snapshots = repository
             .execute(&self.password, RepositoryTask::Snapshots)
             .await?
             .snapshots;
+
         let written: BTreeMap<String, Timestamp> =
             files.into_iter().map(|file| (file.path, file.modified)).collect();
+
         let candidate = |snapshot: &ResticSnapshot| {
             let written = written
                 .get(&format!("{SNAPSHOTS}/{}", snapshot.id))
                 .unwrap_or(&Timestamp::MAX);
+
             RetentionCandidate {
                 id: snapshot.id.clone(),
                 time: snapshot.time.max(*written),
             }
         };
+
         let scheduled = snapshots
             .iter()
             .filter(|snapshot| described(snapshot).kind == BackupKind::Scheduled);
+
         let forget = retention::expired(
             scheduled.map(candidate).collect(),
             usage,
             self.schedule.keep,
             self.horizon,
         );
+
         if usage == RepositoryUse::Orphaned
             && forget.len() == written.len()
             && forget.len() == snapshots.len()
         {
             return self.remove(repository).await;
         }
+
         let is_ripe = |at: Instant| at.elapsed() > PRUNE_GRACE;
         let is_finishing = forget.is_empty() && marked.contains_key(name);
+
         if is_finishing && !marked[name].is_some_and(is_ripe) {
             return Ok(());
         }
+
         let removed = forget.len();
+
         repository
             .execute(
                 &self.password,
@@ -191,6 +222,7 @@ impl RepositorySweep<'_> {
                 },
             )
             .await?;
+
         marked.insert(name.clone(), (!is_finishing).then(Instant::now));
         tracing::info!(volume = %name, removed, "cleaned up the backups of a volume");
         Ok(())
@@ -204,6 +236,7 @@ impl RepositorySweep<'_> {
         usage: RepositoryUse,
     ) -> Result<RepositoryUse, Failure> {
         let note = repository.with_tree(|tree| tree.list(DELETED)).await?.pop();
+
         match (usage, note) {
             (RepositoryUse::Orphaned, Some(note)) if note.modified < self.horizon => return Ok(usage),
             (RepositoryUse::Orphaned, Some(_)) => {}
@@ -214,6 +247,7 @@ impl RepositorySweep<'_> {
                     repository
                         .execute(&self.password, RepositoryTask::Snapshots)
                         .await?;
+
                     repository
                         .with_tree(|tree| tree.put(&format!("{DELETED}/note"), NOTE))
                         .await?;
@@ -227,6 +261,7 @@ impl RepositorySweep<'_> {
             }
             (_, None) => return Ok(usage),
         }
+
         Ok(RepositoryUse::Former)
     }
 
@@ -242,6 +277,7 @@ impl RepositorySweep<'_> {
             repository.remove().await?;
             tracing::info!(volume = %repository.volume, "removed the backups of a deleted volume");
         }
+
         Ok(())
     }
 
@@ -250,17 +286,22 @@ impl RepositorySweep<'_> {
         let volume = state
             .find(VOLUMES, "", name)
             .map(|entry| BuiltInVolume::of(state, entry));
+
         let last = volume.iter().flatten().find_map(|volume| volume.status().last);
         let writer = last.as_ref().map(|last| &*last.server);
+
         if plan::in_charge(&self.servers, name, writer, None)?.id != self.context.own().id {
             return None;
         }
+
         let Some(volume) = volume else {
             return Some(RepositoryUse::Orphaned);
         };
+
         let is_here = self.servers.iter().any(|server| Some(&*server.name) == writer);
         let is_replaced = !is_here && last.is_some_and(|last| last.time >= self.horizon);
         let interval = coverage::interval_for(state, &volume?, &coverage::setting(state));
+
         Some(
             interval
                 .filter(|_| !is_replaced)

@@ -46,11 +46,13 @@ impl VolumeBackupDestination {
     /// The repositories that have a backup.
     pub async fn used_repositories(&self) -> Result<Vec<VolumeRepository>, Failure> {
         let mut found = Vec::new();
+
         for repository in self.repositories().await? {
             if !repository.backup_files().await?.is_empty() {
                 found.push(repository);
             }
         }
+
         Ok(found)
     }
 }
@@ -61,14 +63,18 @@ impl CompletenessCheck<'_> {
         let Some(password) = self.password else {
             return repository.verify(None, self.share).await;
         };
+
         let failure = match repository.verify(Some(password), self.share).await {
             Err(failure) if failure.code() == FailureCode::Damaged as u8 => failure,
             other => return other,
         };
+
         let Err(refusal) = repository.snapshots(password).await else {
             return Err(failure);
         };
+
         let checked = repository.verify(None, self.share).await?;
+
         if self.is_own_password && self.state.find(VOLUMES, "", &repository.volume).is_some() {
             return Err(Failure::new(
                 FailureCode::Damaged,
@@ -79,6 +85,7 @@ impl CompletenessCheck<'_> {
                 "pass the keys of the cluster that wrote them; if these are the right ones, use another copy",
             ));
         }
+
         Ok(checked)
     }
 
@@ -91,21 +98,27 @@ impl CompletenessCheck<'_> {
         let listing = tokio::task::spawn_blocking(move || folder::list(&dir));
         let mut of_objects = listing.await.step("cannot list the backups")??;
         of_objects.retain(|backup| backup.cluster == self.backup.cluster);
+
         let scheduled = BackupSchedule::of(self.state)
             .ok()
             .flatten()
             .map(|schedule| schedule.directory);
+
         let origin = DestinationMatcher {
             dir: self.dir,
             scheduled,
             of_objects,
         };
+
         let mut found = CompletenessReport::default();
+
         for volume in BuiltInVolume::all(self.state) {
             let repository = repositories.iter().find(|one| one.volume == volume.name);
+
             self.check_volume(&volume, repository, &origin, &mut found)
                 .await?;
         }
+
         self.check_images(&origin, &mut found).await.map(|()| found)
     }
 
@@ -118,6 +131,7 @@ impl CompletenessCheck<'_> {
     ) -> Result<(), Failure> {
         let label = volume.label();
         let folder = format!("{}/volumes/{}", self.dir.display(), volume.name);
+
         let missing = |why: String| {
             Failure::new(
                 FailureCode::Damaged,
@@ -126,20 +140,24 @@ impl CompletenessCheck<'_> {
             .why(why)
             .fix(COMPLETE)
         };
+
         if let Some(id) = self.backup.volumes.get(&volume.name) {
             let files = match repository {
                 Some(repository) => repository.backup_files().await?,
                 None => Vec::new(),
             };
+
             if !files.iter().any(|file| file.path.ends_with(id.as_str())) {
                 return Err(missing(format!(
                     "{folder} lacks the snapshot {id:.8}, which is a part of this backup"
                 )));
             }
         }
+
         let Some(last) = volume.status().last else {
             return Ok(());
         };
+
         if !origin.has_volume(&last) {
             let note = || {
                 format!(
@@ -147,9 +165,11 @@ impl CompletenessCheck<'_> {
                     last.server, last.destination
                 )
             };
+
             found.unchecked.extend(repository.is_none().then(note));
             return Ok(());
         }
+
         // Without the password, the times of the snapshots are unknown.
         let is_there = match repository.zip(self.password) {
             Some((repository, password)) => repository
@@ -159,6 +179,7 @@ impl CompletenessCheck<'_> {
                 .is_none_or(|all| all.iter().any(|one| one.time >= last.time)),
             None => repository.is_some(),
         };
+
         if is_there {
             Ok(())
         } else {
@@ -175,15 +196,19 @@ impl CompletenessCheck<'_> {
         found: &mut CompletenessReport,
     ) -> Result<(), Failure> {
         let records = images::all_records(self.state, &|object| self.state.open(object));
+
         let Some(password) = self.password.filter(|_| !records.is_empty()) else {
             found.unchecked.extend(
                 records
                     .first()
                     .map(|_| "the pushed images, which need --keys".to_owned()),
             );
+
             return Ok(());
         };
+
         let backups = ImageBackups::new(self.dir, ImageKey::derive(password.text()));
+
         let is_expected = |record: &PushedImageRecord| {
             self.backup.images.contains(&record.image.digest)
                 || (self.backup.scheduled
@@ -192,14 +217,18 @@ impl CompletenessCheck<'_> {
                         .as_deref()
                         .is_some_and(|place| origin.is_copy_of(place)))
         };
+
         let own = backups.clone();
         let mut blobs = BTreeSet::new();
+
         let stored = tokio::task::spawn_blocking(move || own.stored())
             .await
             .step("cannot list the images")??;
+
         for record in records {
             if stored.has_image(&record) {
                 found.images += 1;
+
                 blobs.extend(
                     record
                         .blobs
@@ -220,12 +249,15 @@ impl CompletenessCheck<'_> {
                 ));
             }
         }
+
         for blob in blobs {
             let backups = backups.clone();
+
             tokio::task::spawn_blocking(move || backups.verify(&blob))
                 .await
                 .step("cannot read an image")??;
         }
+
         Ok(())
     }
 }
@@ -252,10 +284,12 @@ impl DestinationMatcher<'_> {
     /// say which, and counts again after the next backup.
     fn has_volume(&self, last: &CompletedBackup) -> bool {
         let place = Path::new(&last.destination);
+
         let has_server = self
             .of_objects
             .iter()
             .any(|backup| backup.server == last.server_id);
+
         self.is_copy_of(place) && (is_shared(place) || has_server)
     }
 }
@@ -265,6 +299,7 @@ fn is_in_share(blob: &ImageBlob, DataSubset { number, of }: DataSubset) -> bool 
         .digest
         .get(blob.digest.len().saturating_sub(8)..)
         .unwrap_or_default();
+
     u32::from_str_radix(end, 16).map_or(true, |end| end % of == number)
 }
 
@@ -289,15 +324,18 @@ mod tests {
                 "time": Timestamp::UNIX_EPOCH, "destination": written_to, "server": "name", "serverId": server,
                 "isOnSameHost": false, "pauseMs": 0, "bytes": 0,
             });
+
             let last = json_tree::from_value(last).expect("a backup");
             let mut backup = Backup::default();
             backup.server = "1".to_owned();
             backup.scheduled = is_scheduled;
+
             let origin = DestinationMatcher {
                 dir: dir.as_ref(),
                 scheduled: Some(written_to.into()),
                 of_objects: vec![backup],
             };
+
             assert_eq!(origin.has_volume(&last), expected, "{written_to} {server} {dir}");
         }
     }
@@ -309,6 +347,7 @@ mod tests {
                 digest: format!("sha256:{end:0>64}"),
                 size: 1,
             };
+
             assert_eq!(
                 (0..7)
                     .filter(|number| is_in_share(

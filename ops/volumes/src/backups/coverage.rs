@@ -35,6 +35,7 @@ impl BackupCoverage {
     pub async fn read(client: &Client, default: Option<&str>) -> Result<Self, Failure> {
         let config_maps = ResourceType::namespaced("", "v1", "configmaps", "ConfigMap");
         let claims = ResourceType::namespaced("", "v1", CLAIMS, "PersistentVolumeClaim");
+
         let settings = match client
             .get::<Value>(&config_maps, "kube-system", SETTINGS_NAME)
             .await
@@ -42,14 +43,17 @@ impl BackupCoverage {
             Err(error) if failure::is_not_found(&error) => Value::Null,
             read => read.step("cannot read the settings of the cluster")?,
         };
+
         let volumes = client
             .list(&PERSISTENT_VOLUMES, "", &[])
             .await
             .step("cannot list the volumes")?;
+
         let claims = client
             .list(&claims, "", &[])
             .await
             .step("cannot list the claims")?;
+
         Ok(Self::of(
             volumes.items,
             &claims.items,
@@ -62,10 +66,12 @@ impl BackupCoverage {
             .iter()
             .map(|claim| (str_at(claim, "metadata.uid"), claim))
             .collect();
+
         let mut coverage = Self {
             interval: interval(setting).unwrap_or_default(),
             ..Self::default()
         };
+
         for volume in volumes {
             match claims.get(directories::claim_uid(&volume)) {
                 None => {}
@@ -77,6 +83,7 @@ impl BackupCoverage {
                 Some(_) => coverage.included.push(volume),
             }
         }
+
         coverage
     }
 }
@@ -126,13 +133,17 @@ mod tests {
             Dataset::parse(&name).unwrap().assign(&mut volume, "host");
             volume
         };
+
         let used = || json!({PROVISIONED_BY: PROVISIONER, USED: "yes"});
+
         let mut volumes =
             Vec::from(["plain", "own", "never", "wrong", "released"].map(|uid| volume(uid, used())));
+
         volumes.extend([
             volume("unused", json!({PROVISIONED_BY: PROVISIONER})),
             volume("foreign", json!({})),
         ]);
+
         let claims = [
             (
                 "plain",
@@ -144,12 +155,15 @@ mod tests {
             ("unused", json!({})),
             ("foreign", json!({})),
         ];
+
         let claims =
             claims.map(|(uid, annotations)| json!({"metadata": {"uid": uid, "annotations": annotations}}));
+
         for (setting, included, excluded) in
             [("1h", &["plain", "own", "wrong"][..], 1), ("never", &["own"], 3)]
         {
             let coverage = BackupCoverage::of(volumes.clone(), &claims, setting);
+
             assert_eq!(
                 coverage
                     .included
@@ -158,9 +172,12 @@ mod tests {
                     .collect::<Vec<_>>(),
                 included
             );
+
             assert_eq!((coverage.excluded, coverage.foreign), (excluded, 1));
         }
+
         let mistaken = claims.iter().filter(|claim| mistake(claim).is_some());
+
         assert_eq!(
             mistaken
                 .map(|claim| str_at(claim, "metadata.uid"))

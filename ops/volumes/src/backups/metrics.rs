@@ -10,6 +10,7 @@ use crate::inventory::{BuiltInVolume, DecryptingView};
 type BackupGauge = (&'static str, &'static str, fn(&CompletedBackup) -> f64);
 
 const PREFIX: &str = "kontiki_volume_backup";
+
 const OF_LAST: [BackupGauge; 2] = [
     (
         "last_success_timestamp_seconds",
@@ -28,26 +29,33 @@ pub fn write_metrics(state: &DecryptingView, out: &mut MetricsPage) {
     if repository::destination(state).is_none() {
         return;
     }
+
     let setting = coverage::setting(state);
+
     let row = |volume: BuiltInVolume| {
         let labels = [
             label("namespace", &volume.namespace),
             label("persistentvolumeclaim", &volume.claim),
         ];
+
         Some((
             labels.join(","),
             coverage::interval_for(state, &volume, &setting)?,
             volume.status(),
         ))
     };
+
     let rows: Vec<_> = BuiltInVolume::all(state).filter_map(row).collect();
+
     let mut gauge = |name: &str, help: &str, values: Vec<f64>| {
         let name = format!("{PREFIX}_{name}");
         out.family(&name, "gauge", help);
+
         for ((labels, ..), value) in rows.iter().zip(values) {
             out.sample(&name, labels, value);
         }
     };
+
     for (name, help, value) in OF_LAST {
         gauge(
             name,
@@ -57,15 +65,19 @@ pub fn write_metrics(state: &DecryptingView, out: &mut MetricsPage) {
                 .collect(),
         );
     }
+
     let intervals = rows.iter().map(|(_, interval, _)| interval.as_secs_f64());
+
     gauge(
         "interval_seconds",
         "Time between two backups of a volume.",
         intervals.collect(),
     );
+
     let failing = rows
         .iter()
         .map(|(.., status)| f64::from(status.failure.is_some()));
+
     gauge(
         "failing",
         "Whether the last attempt to back up a volume has failed.",

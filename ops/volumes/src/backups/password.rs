@@ -50,10 +50,12 @@ impl RepositoryPassword {
         if let Some(password) = Self::read(client).await? {
             return Ok(password);
         }
+
         let volumes = client
             .list::<Value>(&PERSISTENT_VOLUMES, "", &[])
             .await
             .step("cannot list the volumes")?;
+
         if volumes
             .items
             .iter()
@@ -63,11 +65,13 @@ impl RepositoryPassword {
             aws_lc_rs::rand::fill(&mut random).step("cannot generate a password")?;
             let data = json!({"password": STANDARD.encode(hexadecimal(&random))});
             let secret = json!({"metadata": {"name": SECRET}, "immutable": true, "data": data});
+
             match client.create(&SECRETS, (NAMESPACE, "", ""), &secret).await {
                 Err(error) if failure::is_already_exists(&error) => {}
                 created => drop(created.step(&format!("cannot create the Secret {NAMESPACE}/{SECRET}"))?),
             }
         }
+
         Self::read(client).await?.ok_or_else(Self::missing)
     }
 

@@ -37,13 +37,16 @@ pub(super) fn next_in(
     let recorded = recorded
         .filter(|age| *age > -SKEW_MAX)
         .map(|age| age.try_into().unwrap_or_default());
+
     let regular = own
         .or(recorded)
         .map_or(Duration::ZERO, |age| interval.saturating_sub(age));
+
     let retry = failed.map_or(Duration::ZERO, |(count, since)| {
         let pause = RETRY_MIN.saturating_mul(2_u32.saturating_pow(count.saturating_sub(1)));
         pause.min(RETRY_MAX).min(interval).saturating_sub(since)
     });
+
     regular.max(retry)
 }
 
@@ -60,10 +63,12 @@ pub(super) fn in_charge<'a>(
         .filter(|server| server.is_live)
         .max_by_key(|server| {
             let is_elsewhere = !avoided.is_some_and(|node| is_on_host(server, node));
+
             // The highest of these hashes stays the highest when other servers come or go.
             let weight = digest(&SHA256, format!("{volume}/{}", server.id).as_bytes())
                 .as_ref()
                 .to_vec();
+
             (is_elsewhere, last == Some(&server.name), weight)
         })
 }
@@ -83,6 +88,7 @@ mod tests {
     fn servers(letters: &str) -> Vec<MemberServer> {
         let server = |letter: char| {
             let name = letter.to_ascii_lowercase().to_string();
+
             MemberServer {
                 id: format!("id-{name}"),
                 node: Some(name.clone()),
@@ -90,11 +96,13 @@ mod tests {
                 is_live: letter.is_lowercase(),
             }
         };
+
         letters.chars().map(server).collect()
     }
 
     fn chosen(letters: &str, volume: u32, last: Option<&str>, avoided: Option<&str>) -> String {
         let servers = servers(letters);
+
         in_charge(&servers, &format!("pvc-{volume}"), last, avoided)
             .map(|one| one.name.clone())
             .unwrap_or_default()
@@ -113,6 +121,7 @@ mod tests {
         ] {
             for volume in 0..20 {
                 let one = chosen(letters, volume, last, avoided);
+
                 assert!(
                     !one.is_empty() && allowed.contains(&one),
                     "{letters} {last:?} {avoided:?}: {one}"
@@ -124,12 +133,14 @@ mod tests {
     #[test]
     fn volumes_are_spread_and_only_those_of_a_lost_server_change_hands() {
         let mut counts = BTreeMap::new();
+
         for volume in 0..300 {
             let first = chosen("abc", volume, None, None);
             assert_eq!(chosen("cab", volume, None, None), first);
             assert_eq!(chosen("abC", volume, None, None) == first, first != "c");
             *counts.entry(first).or_insert(0) += 1;
         }
+
         assert!(
             counts.len() == 3 && counts.values().all(|count| *count > 70),
             "{counts:?}"
@@ -139,6 +150,7 @@ mod tests {
     #[test]
     fn a_wrong_clock_neither_stops_nor_repeats_backups() {
         const YEAR: i64 = 365 * 86_400;
+
         for (recorded, own, failed, expected) in [
             (None, None, None, 0),
             (Some(600), None, None, 3000),
@@ -158,16 +170,19 @@ mod tests {
                 own: own.map(Duration::from_secs),
                 failed: failed.map(|(count, since)| (count, Duration::from_secs(since))),
             };
+
             assert_eq!(
                 next_in(Duration::from_hours(1), past).as_secs(),
                 expected,
                 "{past:?}"
             );
         }
+
         let failing = RecentBackups {
             failed: Some((9, Duration::ZERO)),
             ..RecentBackups::default()
         };
+
         assert_eq!(next_in(Duration::from_mins(1), failing).as_secs(), 60);
     }
 }

@@ -24,11 +24,13 @@ pub(super) async fn show(
     loop {
         tokio::time::sleep(PROGRESS_EVERY).await;
         let CommandProgress { bytes, total } = *progress.lock().expect("no holder panics");
+
         let running = Some(BackupProgress {
             updated: Timestamp::now(),
             bytes,
             total,
         });
+
         for volume in group {
             status::write(context, volume, &|before| VolumeBackupStatus {
                 running,
@@ -44,9 +46,11 @@ pub(super) async fn deletion(context: &VolumeOpsContext, group: &[BuiltInVolume]
     loop {
         tokio::time::sleep(LOOK_EVERY).await;
         let state = context.state();
+
         let is_gone = |volume: &&BuiltInVolume| {
             BuiltInVolume::read(&state, &volume.name).is_none_or(|now| now.bound_claim(&state).is_none())
         };
+
         if let Some(volume) = group.iter().find(is_gone) {
             return Failure::new(
                 FailureCode::NotFound,

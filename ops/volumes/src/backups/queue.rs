@@ -50,16 +50,19 @@ impl BackupQueue {
     /// Takes the next volume that may begin beside the running ones, which come with their age.
     pub(super) fn pop(&mut self, running: &[(&DueVolume, Duration)]) -> Option<DueVolume> {
         let all: Vec<_> = running.iter().map(|(due, _)| *due).collect();
+
         let short: Vec<_> = running
             .iter()
             .filter(|(_, age)| *age < LONG)
             .map(|(due, _)| *due)
             .collect();
+
         // The last places are left to namespaces that have few.
         let may_pass = |due: &DueVolume| {
             let own = all.iter().filter(|one| one.namespace == due.namespace).count();
             due.last_bytes <= SMALL_BYTES_MAX && own < WITH_LONG_MAX / 2
         };
+
         self.pop_beside(&all, |_| true).or_else(|| {
             (short.len() < all.len() && all.len() < WITH_LONG_MAX)
                 .then(|| self.pop_beside(&short, may_pass))?
@@ -74,15 +77,19 @@ impl BackupQueue {
         if running.len() >= RUNNING_MAX {
             return None;
         }
+
         let has_room = |namespace: &str| {
             running.iter().filter(|one| one.namespace == namespace).count() < OF_NAMESPACE_MAX
         };
+
         let fits = |due: &DueVolume| {
             let mut beside = running.iter().filter(|one| one.hostname == due.hostname);
+
             is_eligible(due)
                 && beside.clone().count() < OF_NODE_MAX
                 && beside.all(|one| one.namespace != due.namespace)
         };
+
         self.waiting
             .pop_chosen(|namespace, waiting| has_room(namespace).then(|| waiting.iter().position(fits))?)
     }
@@ -95,6 +102,7 @@ mod tests {
     /// A volume is named by its namespace and its node. That of a large one ends with a plus.
     fn queue(volumes: &str) -> BackupQueue {
         let mut queue = BackupQueue::default();
+
         for volume in volumes.split(' ') {
             queue.push(DueVolume {
                 volume: VolumeName::new(volume),
@@ -103,6 +111,7 @@ mod tests {
                 last_bytes: if volume.ends_with('+') { u64::MAX } else { 0 },
             });
         }
+
         queue
     }
 
@@ -131,6 +140,7 @@ mod tests {
         ] {
             let mut queue = queue(waiting);
             let mut running = Vec::new();
+
             while let Some(due) = queue.pop(
                 &running
                     .iter()
@@ -139,6 +149,7 @@ mod tests {
             ) {
                 running.push(due);
             }
+
             assert_eq!(names(running), expected);
         }
     }
@@ -151,9 +162,11 @@ mod tests {
         ] {
             let mut queue = queue(waiting);
             let mut running = Vec::new();
+
             while let Some(due) = queue.pop(&running.iter().map(|due| (due, LONG)).collect::<Vec<_>>()) {
                 running.push(due);
             }
+
             assert_eq!(names(running), expected);
         }
     }

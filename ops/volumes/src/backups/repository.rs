@@ -34,6 +34,7 @@ pub(super) const SNAPSHOTS: &str = "snapshots";
 pub(super) const DELETED: &str = "deleted";
 /// A file that is unfinished after this time belongs to a process that was killed.
 const WRITE_MAX: SignedDuration = SignedDuration::from_hours(1);
+
 /// The types of NFS, SMB, CIFS, SMB2, CephFS, 9P, Lustre and AFS in `statfs`. FUSE may be a local disk.
 const NETWORK_FILE_SYSTEMS: [u32; 8] = [
     0x6969,
@@ -83,6 +84,7 @@ impl VolumeBackupDestination {
     /// All repositories, by the names of their volumes.
     pub async fn repositories(&self) -> Result<Vec<VolumeRepository>, Failure> {
         let names = blocking(&BackupFolder(self.0.join(FOLDER)), BackupFolder::folders).await?;
+
         Ok(names
             .iter()
             .filter_map(|name| self.repository(&VolumeName::new(name)).ok())
@@ -98,6 +100,7 @@ impl VolumeBackupDestination {
                 format!("{volume} is not the name of a built-in volume"),
             ));
         }
+
         Ok(VolumeRepository {
             volume: volume.clone(),
             tree: BackupFolder(self.0.join(FOLDER).join(volume.as_str())),
@@ -110,6 +113,7 @@ impl VolumeBackupDestination {
             let is_network = |found: StatFs| NETWORK_FILE_SYSTEMS.contains(&(found.f_type as u32));
             Ok(file_system(&tree.0)?.is_none_or(is_network))
         };
+
         !blocking(&BackupFolder(self.0.clone()), is_remote)
             .await
             .unwrap_or(false)
@@ -127,6 +131,7 @@ impl VolumeRepository {
         if self.backup_files().await?.is_empty() {
             return Ok(Vec::new());
         }
+
         Ok(self.execute(password, RepositoryTask::Snapshots).await?.snapshots)
     }
 
@@ -143,10 +148,12 @@ impl VolumeRepository {
     /// Removes the files that killed processes have left unfinished, and initializes the repository if it is new.
     pub(super) async fn prepare(&self, password: &RepositoryPassword) -> Result<(), Failure> {
         let storage = self.storage();
+
         let is_initialized = self.with_tree(move |tree| {
             remove_unfinished(tree)?;
             storage::is_initialized(&*storage)
         });
+
         if !is_initialized.await? {
             self.execute(
                 password,
@@ -156,6 +163,7 @@ impl VolumeRepository {
             )
             .await?;
         }
+
         Ok(())
     }
 
@@ -178,12 +186,15 @@ impl VolumeRepository {
             RepositoryTask::Prune { .. } => "remove backups from",
             RepositoryTask::Snapshots | RepositoryTask::Verify(_) => "read",
         };
+
         let files = Arc::new(RepositoryFiles {
             tree: self.tree.clone(),
             keeps_reserve: false,
         });
+
         let outcome = server::run(files, &password.key(&self.volume), task, |_| {}).await;
         let what = format!("cannot {verb} {}", self.path().display());
+
         match outcome {
             Err(server::SessionError::Damaged(why)) => Err(Failure::new(FailureCode::Damaged, what).why(why)),
             outcome => outcome.step(&what),
@@ -198,10 +209,13 @@ impl VolumeRepository {
                     .iter()
                     .try_for_each(|file| tree.remove(&file.path))?;
             }
+
             tree.remove("config")?;
+
             tree.list(DELETED)?
                 .iter()
                 .try_for_each(|file| tree.remove(&file.path))?;
+
             tree.remove_empty()
         })
         .await
@@ -249,6 +263,7 @@ async fn blocking<T: Send + 'static>(
 ) -> Result<T, Failure> {
     let own = tree.clone();
     let done = tokio::task::spawn_blocking(move || work(&own)).await;
+
     done.unwrap_or_else(|error| Err(io::Error::other(error)))
         .map_err(|error| failed(&tree.0, &error))
 }
@@ -257,7 +272,9 @@ fn remove_unfinished(tree: &BackupFolder) -> io::Result<()> {
     if is_url(&tree.0) {
         return Ok(());
     }
+
     let is_left = |file: &&BackupFile| Timestamp::now().duration_since(file.modified) > WRITE_MAX;
+
     tree.list(UNFINISHED)?
         .iter()
         .filter(is_left)
@@ -274,6 +291,7 @@ mod tests {
         let destination = VolumeBackupDestination::new(dir.path());
         assert!(destination.repository(&VolumeName::new("../pvc-a")).is_err());
         let repository = destination.repository(&VolumeName::new("pvc-a")).unwrap();
+
         for path in [
             "config",
             "data/ab/abc",
@@ -284,10 +302,12 @@ mod tests {
         ] {
             repository.tree.put(path, b"x").unwrap();
         }
+
         let old = std::fs::File::open(repository.path().join("unfinished/old")).unwrap();
         old.set_modified(std::time::UNIX_EPOCH).unwrap();
         let paths = |files: Vec<BackupFile>| files.into_iter().map(|file| file.path).collect::<Vec<_>>();
         remove_unfinished(&repository.tree).unwrap();
+
         assert_eq!(
             paths(repository.tree.list(UNFINISHED).unwrap()),
             ["unfinished/new"]

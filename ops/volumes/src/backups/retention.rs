@@ -36,9 +36,11 @@ pub(super) fn horizon(
     now: Timestamp,
 ) -> Option<Timestamp> {
     objects.sort();
+
     let first = objects
         .len()
         .saturating_sub(needed(schedule.keep, schedule.every.unsigned_abs()).saturating_add(1));
+
     Some(now.checked_sub(schedule.keep).ok()?.min(*objects.get(first)?))
 }
 
@@ -51,6 +53,7 @@ pub(super) fn expired(
 ) -> Vec<SnapshotId> {
     backups.sort_by_key(|backup| backup.time);
     let old = backups.partition_point(|backup| backup.time < horizon);
+
     let removed = match usage {
         RepositoryUse::Orphaned if old == backups.len() => old,
         RepositoryUse::Orphaned | RepositoryUse::Former => old.saturating_sub(1),
@@ -58,6 +61,7 @@ pub(super) fn expired(
             .saturating_sub(1)
             .min(backups.len().saturating_sub(needed(keep, interval))),
     };
+
     backups
         .into_iter()
         .take(removed)
@@ -87,7 +91,9 @@ mod tests {
             id: SnapshotId::new(at.to_string()),
             time: time(*at),
         });
+
         let expired = expired(backups.collect(), usage, KEEP, time(horizon));
+
         times
             .iter()
             .copied()
@@ -98,6 +104,7 @@ mod tests {
     #[test]
     fn the_newest_backup_before_the_horizon_stays() {
         let times = [0, 10, 20, 30, 40, 50];
+
         for (usage, horizon, expected) in [
             (CURRENT, 10, &times[..]),
             (CURRENT, 11, &times[1..]),
@@ -119,12 +126,14 @@ mod tests {
                 .filter(|bit| pattern >> bit & 1 == 1)
                 .map(|bit| bit * 7)
                 .collect();
+
             for (usage, horizon) in [CURRENT, RepositoryUse::Former]
                 .into_iter()
                 .flat_map(|usage| (0..45).map(move |at| (usage, at)))
             {
                 let kept = kept(&times, usage, horizon);
                 let at = |all: &[i64], at| all.iter().copied().rfind(|one| *one <= at);
+
                 assert!(
                     (horizon..50).all(|wanted| at(&kept, wanted) == at(&times, wanted)),
                     "{times:?} {horizon}"
@@ -141,10 +150,12 @@ mod tests {
             keep: KEEP,
             verify_every: None,
         };
+
         let horizon = |objects: &[i64], now| {
             horizon(&schedule, objects.iter().copied().map(time).collect(), time(now))
                 .map(Timestamp::as_second)
         };
+
         assert_eq!(horizon(&[0, 60, 70, 80, 90, 100], 105), Some(70));
         assert_eq!(horizon(&[70, 80, 90, 100], 1_000_000), Some(70));
         assert_eq!(horizon(&[70, 80, 90, 100, 1_000_000], 1_000_000), Some(80));

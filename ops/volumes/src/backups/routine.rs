@@ -33,47 +33,60 @@ const FILE: &str = "backup-verification.json";
 /// Runs for as long as it is polled.
 pub(super) async fn run(context: &VolumeOpsContext, backups: &BackupRunner) {
     let file = context.server_dir.join(FILE);
+
     let mut last = std::fs::read(&file)
         .ok()
         .and_then(|text| serde_json::from_slice::<BackupVerification>(&text).ok());
+
     loop {
         let (schedule, seen) = {
             let view = context.store.view();
             (BackupSchedule::of(&view).unwrap_or_default(), view.revision())
         };
+
         let mut wait = None;
+
         if let Some((schedule, every)) = schedule.and_then(|one| Some((one.clone(), one.verify_every?))) {
             let before = last.clone();
             let now = Timestamp::now();
+
             let fresh = || BackupVerification {
                 directory: schedule.directory.clone(),
                 attempted: now,
                 ..BackupVerification::default()
             };
+
             let own = last.insert(
                 before
                     .clone()
                     .filter(|own| own.directory == schedule.directory)
                     .unwrap_or_else(fresh),
             );
+
             if due_in(own, every, now).is_zero() {
                 attempt(context, backups, own).await;
             }
+
             wait = Some(due_in(own, every, Timestamp::now()).min(WAIT_MAX));
             let text = serde_json::to_string(own).expect("plain data");
+
             if before.is_none_or(|before| before.attempted != own.attempted)
                 && let Err(failure) = command::private_file::write_private(&file, &text)
             {
                 tracing::warn!(%failure, "cannot record the verification of the backups");
             }
         }
+
         backups.set_verification(last.clone().filter(|_| wait.is_some()));
+
         let changed = async {
             let interest = Interest::Object(Key::new("configmaps", "kube-system", CONFIG_MAP));
+
             if let Ok(mut watcher) = context.store.watch(interest, seen) {
                 drop(watcher.next().await);
             }
         };
+
         drop(tokio::time::timeout(wait.unwrap_or(Duration::MAX), changed).await);
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
@@ -86,17 +99,21 @@ fn due_in(last: &BackupVerification, every: SignedDuration, now: Timestamp) -> D
         (None, None) => every.min(FIRST_AFTER),
         (None, Some(_)) => every,
     };
+
     let since = Duration::try_from(now.duration_since(last.attempted));
     since.map_or(Duration::ZERO, |since| pause.unsigned_abs().saturating_sub(since))
 }
 
 async fn attempt(context: &VolumeOpsContext, backups: &BackupRunner, last: &mut BackupVerification) {
     let mut result = verify(context, backups, last).await;
+
     // The retention may have removed files while they were being read.
     if result.is_err() {
         result = verify(context, backups, last).await;
     }
+
     last.attempted = Timestamp::now();
+
     match result {
         Ok(backup) => {
             tracing::info!(backup, "verified the backups");
@@ -109,6 +126,7 @@ async fn attempt(context: &VolumeOpsContext, backups: &BackupRunner, last: &mut 
                 failure = failure.summary(),
                 "the verification of the backups has failed"
             );
+
             // A destination that does not answer says nothing about known damage.
             if failure.code() == FailureCode::Damaged as u8 || last.damage().is_none() {
                 last.failure = Some(failure);
@@ -125,9 +143,11 @@ async fn verify(
 ) -> Result<String, Failure> {
     let dir = last.directory.clone();
     let open = backups.last_step().backup;
+
     let name = open
         .ok_or_else(|| Failure::new(FailureCode::Unavailable, "this server has no backup yet"))?
         .name;
+
     let loading = tokio::task::spawn_blocking(move || {
         let gone = || {
             Failure::new(
@@ -135,25 +155,33 @@ async fn verify(
                 format!("the backup {name} is missing in {}", dir.display()),
             )
         };
+
         let backup: Backup = folder::list(&dir)?
             .into_iter()
             .find(|backup| backup.name == name)
             .ok_or_else(gone)?;
+
         backup
             .load(RestoreTarget::Latest)
             .map(|loaded| (backup, loaded.state.view().clone()))
     });
+
     let (backup, view) = loading.await.step("cannot read the backup")??;
+
     if is_shared(&last.directory) && context.store.term().is_none() {
         return Ok(backup.name);
     }
+
     let state = context.state_of(view);
     let password = RepositoryPassword::in_state(&context.state());
+
     let repositories = VolumeBackupDestination::new(&last.directory)
         .used_repositories()
         .await?;
+
     let records = images::all_records(&state, &|object| state.open(object));
     let mut bytes: u64 = records.iter().map(|record| record.image.size).sum();
+
     for repository in &repositories {
         bytes += repository
             .files()
@@ -162,8 +190,10 @@ async fn verify(
             .map(|file| file.bytes)
             .sum::<u64>();
     }
+
     let dir = &last.directory;
     let share = share(bytes, last.round);
+
     let verifier = CompletenessCheck {
         dir,
         backup: &backup,
@@ -172,9 +202,11 @@ async fn verify(
         is_own_password: true,
         share,
     };
+
     for repository in &repositories {
         verifier.check(repository).await?;
     }
+
     verifier.check_complete(&repositories).await?;
     Ok(backup.name)
 }
@@ -183,6 +215,7 @@ fn share(bytes: u64, round: u32) -> DataSubset {
     let of = u32::try_from(bytes.div_ceil(READ_BYTES_MAX))
         .unwrap_or(u32::MAX)
         .max(1);
+
     DataSubset {
         number: round % of,
         of,
@@ -196,6 +229,7 @@ mod tests {
     #[test]
     fn the_shares_are_bounded_and_take_turns() {
         assert_eq!(share(0, 5), DataSubset::ALL);
+
         assert_eq!(
             [0, 1, 2, 3].map(|round| share(9 << 30, round)),
             [0, 1, 2, 0].map(|number| DataSubset { number, of: 3 })
@@ -205,6 +239,7 @@ mod tests {
     #[test]
     fn the_first_verification_and_a_failed_one_do_not_wait_a_week() {
         let hour = |hour: i64| Timestamp::constant(hour * 3600, 0);
+
         for (has_passed, has_failed, now, hours) in [
             (false, false, 10, 1),
             (true, false, 11, 167),
@@ -214,12 +249,14 @@ mod tests {
         ] {
             let passed = has_passed.then(|| hour(10));
             let failure = has_failed.then(|| Failure::new(FailureCode::Damaged, ""));
+
             let last = BackupVerification {
                 attempted: hour(10),
                 passed,
                 failure,
                 ..BackupVerification::default()
             };
+
             assert_eq!(
                 due_in(&last, SignedDuration::from_hours(168), hour(now)),
                 Duration::from_hours(hours)

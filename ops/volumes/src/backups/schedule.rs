@@ -96,8 +96,10 @@ pub(super) async fn run(context: &VolumeOpsContext) {
         running: BTreeMap::new(),
         work: FuturesUnordered::new(),
     };
+
     loop {
         scheduler.follow().await;
+
         // A watch has fallen behind, or the store is shutting down.
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -110,16 +112,20 @@ impl VolumeBackupScheduler<'_> {
         let revision = self.context.store.revision();
         let watch = |interest| store.watch(interest, revision).ok();
         let [volumes, claims] = [VOLUMES, CLAIMS].map(|resource| watch(Interest::Resource(resource.into())));
+
         let [schedule, settings] = [CONFIG_MAP, SETTINGS_NAME]
             .map(|name| watch(Interest::Object(Key::new("configmaps", "kube-system", name))));
+
         let mut volumes = volumes?;
         let mut claims = claims?;
         let mut schedule = schedule?;
         let mut settings = settings?;
         self.on_configuration();
+
         loop {
             self.begin_due();
             let next = self.timers.first().map(|(at, _)| *at);
+
             tokio::select! {
                 changes = volumes.next() => self.on_changes(&changes.ok()?),
                 changes = claims.next() => self.on_changes(&changes.ok()?),
@@ -136,20 +142,25 @@ impl VolumeBackupScheduler<'_> {
     fn on_configuration(&mut self) {
         let state = self.context.state();
         let destination = repository::destination(&state);
+
         if destination != self.destination {
             for running in self.running.values() {
                 running.cancel.cancel();
             }
+
             for tracked in self.volumes.values_mut() {
                 tracked.completed = None;
                 tracked.failed = None;
             }
         }
+
         self.destination = destination;
         self.setting = coverage::setting(&state);
+
         let stored = state
             .list(VOLUMES, None, None)
             .map(|entry| VolumeName::new(&*entry.object.key.name));
+
         for name in stored
             .chain(self.volumes.keys().cloned())
             .collect::<BTreeSet<_>>()
@@ -160,6 +171,7 @@ impl VolumeBackupScheduler<'_> {
 
     fn on_changes(&mut self, changes: &[Arc<Change>]) {
         let state = self.context.state();
+
         for change in changes {
             let name = match &*change.key().resource {
                 VOLUMES => Some(VolumeName::new(&*change.key().name)),
@@ -167,6 +179,7 @@ impl VolumeBackupScheduler<'_> {
                     .decode(&change.entry)
                     .and_then(|claim| claim["spec"]["volumeName"].as_str().map(VolumeName::new)),
             };
+
             if let Some(name) = name {
                 self.set_timer(&state, &name, Duration::ZERO);
             }
@@ -177,8 +190,10 @@ impl VolumeBackupScheduler<'_> {
         let Some((_, name)) = self.timers.pop_first() else {
             return;
         };
+
         self.volumes.entry(name.clone()).or_default().timer = None;
         let state = self.context.state();
+
         match BuiltInVolume::read(&state, &name).filter(|volume| self.next_work(&state, volume).is_some()) {
             Some(volume) => {
                 // The size of the files includes their holes.
@@ -186,10 +201,13 @@ impl VolumeBackupScheduler<'_> {
                     .status()
                     .last
                     .map_or(0, |last| last.bytes.min(volume.bytes()));
+
                 let BuiltInVolume {
                     namespace, hostname, ..
                 } = volume;
+
                 self.volumes.entry(name.clone()).or_default().is_queued = true;
+
                 self.queue.push(DueVolume {
                     volume: name,
                     namespace,
@@ -208,10 +226,13 @@ impl VolumeBackupScheduler<'_> {
         else {
             return;
         };
+
         let state = self.context.state();
+
         for volume in group {
             let tracked = self.volumes.entry(volume.name.clone()).or_default();
             let failures = tracked.failed.map_or(0, |(count, _)| count);
+
             match ending {
                 _ if cancel.is_cancelled() => {}
                 VolumeBackupOutcome::Completed => {
@@ -223,6 +244,7 @@ impl VolumeBackupScheduler<'_> {
                 }
                 VolumeBackupOutcome::Other => {}
             }
+
             // A backup that takes longer than its interval is followed by a pause, and so is a status that cannot be written.
             self.set_timer(
                 &state,
@@ -239,34 +261,43 @@ impl VolumeBackupScheduler<'_> {
     /// Sets the timer of a volume to its next need, and at least to a time. Cancels a backup whose data is being replaced.
     fn set_timer(&mut self, state: &DecryptingView, name: &VolumeName, at_least: Duration) {
         let volume = BuiltInVolume::read(state, name);
+
         if let Some(volume) = &volume {
             self.volumes.entry(name.clone()).or_default().note_copy(volume);
         }
+
         let earlier = self
             .volumes
             .get_mut(name)
             .and_then(|tracked| tracked.timer.take());
+
         if let Some(at) = earlier {
             self.timers.remove(&(at, name.clone()));
         }
+
         if let Some((running, before)) = self.running_with(name) {
             if volume.is_none_or(|now| now.is_locked() || now.place != before.place) {
                 running.cancel.cancel();
             }
+
             return;
         }
+
         if self.volumes.get(name).is_some_and(|tracked| tracked.is_queued) {
             return;
         }
+
         let Some(volume) = volume else {
             self.volumes.remove(name);
             return;
         };
+
         let wait = match self.need(state, &volume) {
             None => return,
             Some(VolumeNeed::Backup(wait)) if !wait.is_zero() => wait.clamp(at_least.min(SETTLE), TIMER_MAX),
             Some(_) => SETTLE.max(at_least),
         };
+
         // Frequent changes must not postpone it for ever.
         let at = earlier.into_iter().fold(Instant::now() + wait, Instant::min);
         self.volumes.entry(name.clone()).or_default().timer = Some(at);
@@ -283,20 +314,27 @@ impl VolumeBackupScheduler<'_> {
         if volume.is_locked() {
             return None;
         }
+
         let claim = self.destination.as_ref().and_then(|_| volume.bound_claim(state));
+
         let interval = claim
             .as_ref()
             .and_then(|_| coverage::interval_for(state, volume, &self.setting));
+
         let mistake = claim.as_ref().and_then(coverage::mistake);
         let failure = volume.status().failure;
+
         let has_failed = interval.is_some()
             && failure
                 .as_deref()
                 .is_some_and(|text| text != coverage::INVALID_INTERVAL);
+
         let wait = interval.map(|interval| plan::next_in(interval, self.past(volume)));
+
         if !has_failed && failure != mistake && wait != Some(Duration::ZERO) {
             return Some(VolumeNeed::Correction(mistake));
         }
+
         wait.map(VolumeNeed::Backup)
     }
 
@@ -305,10 +343,12 @@ impl VolumeBackupScheduler<'_> {
             .status()
             .last
             .filter(|last| self.destination.as_deref() == Some(last.destination.as_ref()));
+
         // Another server replaces a backup on the host of the volume at once.
         let last = last.filter(|last| !last.is_on_same_host || last.server == self.context.own().name);
         let tracked = self.volumes.get(&volume.name);
         let last = last.filter(|last| tracked.is_none_or(|tracked| tracked.outdated != Some(last.time)));
+
         RecentBackups {
             recorded: last.map(|last| Timestamp::now().duration_since(last.time)),
             own: tracked.and_then(|tracked| Some(tracked.completed?.elapsed())),
@@ -326,23 +366,29 @@ impl VolumeBackupScheduler<'_> {
     ) -> Option<(VolumeNeed, Vec<BuiltInVolume>)> {
         let need = self.need(state, volume).filter(|_| self.context.is_enabled())?;
         let includes = |other: &BuiltInVolume| coverage::interval_for(state, other, &self.setting).is_some();
+
         let group = match need {
             VolumeNeed::Backup(Duration::ZERO) => inventory::group(state, volume, &includes),
             VolumeNeed::Backup(_) => return None,
             VolumeNeed::Correction(_) => vec![volume.clone()],
         };
+
         let is_busy = group
             .iter()
             .any(|one| one.is_locked() || self.running_with(&one.name).is_some());
+
         let mut lasts = group.iter().filter_map(|one| one.status().last);
         let last = lasts.find(|last| self.destination.as_deref() == Some(last.destination.as_ref()));
+
         let is_directory = self
             .destination
             .as_deref()
             .is_some_and(|destination| !repository::is_shared(destination));
+
         let avoided = VolumeNode::of_host(state, &volume.hostname)
             .filter(|_| is_directory)
             .map(|node| node.name);
+
         let servers = self.context.servers();
         let last = last.as_ref().map(|last| &*last.server);
         let chosen = plan::in_charge(&servers, &group.first()?.name, last, avoided.as_deref())?;
@@ -360,19 +406,23 @@ impl VolumeBackupScheduler<'_> {
             let state = self.context.state();
             let name = due.volume.clone();
             self.volumes.entry(name.clone()).or_default().is_queued = false;
+
             let Some((need, group)) =
                 BuiltInVolume::read(&state, &name).and_then(|volume| self.next_work(&state, &volume))
             else {
                 self.set_timer(&state, &name, RECHECK);
                 continue;
             };
+
             let cancel = CancellationToken::new();
             let work = execute(self.context, need, group.clone(), self.destination.clone());
             let work = cancel.clone().run_until_cancelled_owned(work);
             let key = name.clone();
+
             self.work.push(Box::pin(async move {
                 (key, work.await.unwrap_or(VolumeBackupOutcome::Other))
             }));
+
             self.running.insert(
                 name,
                 ActiveVolumeBackup {
@@ -412,21 +462,26 @@ async fn execute(
         (VolumeNeed::Backup(_), Some(destination)) => {
             let latest = Mutex::default();
             let note = |progress| *latest.lock().expect("no holder panics") = progress;
+
             let result = tokio::select! {
                 result = volume_commands::back_up(context, &group, &destination, BackupKind::Scheduled, &note) => result,
                 never = progress::show(context, &group, &latest) => match never {},
             };
+
             let Err(failure) = result else {
                 return VolumeBackupOutcome::Completed;
             };
+
             let state = context.state();
             let is_away = |now: BuiltInVolume| now.is_locked() || now.bound_claim(&state).is_none();
+
             if group
                 .iter()
                 .any(|one| BuiltInVolume::read(&state, &one.name).is_none_or(is_away))
             {
                 return VolumeBackupOutcome::Other;
             }
+
             let volume = group.first().map(BuiltInVolume::label);
             let failure = status::shortened(&failure.summary());
             tracing::warn!(volume, failure, "cannot back up a volume, retrying");
@@ -435,6 +490,7 @@ async fn execute(
         (VolumeNeed::Backup(_), None) => return VolumeBackupOutcome::Other,
         (VolumeNeed::Correction(failure), _) => (failure, VolumeBackupOutcome::Other),
     };
+
     for volume in &group {
         status::write(context, volume, &|before| VolumeBackupStatus {
             failure: failure.clone(),
@@ -443,5 +499,6 @@ async fn execute(
         })
         .await;
     }
+
     ending
 }

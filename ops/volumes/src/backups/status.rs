@@ -37,6 +37,7 @@ pub(super) fn shortened(text: &str) -> String {
     let end = (0..=TEXT_BYTES_MAX.min(text.len()))
         .rfind(|end| text.is_char_boundary(*end))
         .unwrap_or(0);
+
     text[..end].replace(char::is_control, " ")
 }
 
@@ -46,19 +47,25 @@ async fn attempt(
     change: &(dyn Fn(VolumeBackupStatus) -> VolumeBackupStatus + Sync),
 ) -> Result<(), Failure> {
     let mut attempts = 0;
+
     loop {
         let now = BuiltInVolume::read(&context.current().await?, &volume.name);
+
         let Some(now) = now.filter(|now| now.uid == volume.uid && now.place == volume.place) else {
             return Ok(());
         };
+
         let before = now.status();
         let after = change(now.status());
+
         if before == after {
             return Ok(());
         }
+
         let text = (after != VolumeBackupStatus::default()).then(|| json!(after).to_string());
         let patch = json!({"metadata": {"resourceVersion": now.revision.0.to_string(), "annotations": {STATUS: text}}});
         attempts += 1;
+
         match context
             .client
             .patch(&PERSISTENT_VOLUMES, ("", &now.name, ""), PatchKind::Merge, &patch)
@@ -67,12 +74,14 @@ async fn attempt(
             Err(error) if failure::is_conflict(&error) && attempts < ATTEMPTS_MAX => continue,
             written => written.step("cannot update the volume")?,
         };
+
         if let Some(failure) = after
             .failure
             .filter(|failure| before.failure.as_ref() != Some(failure))
         {
             context.event(&now, EventType::Warning, "BackupFailed", failure);
         }
+
         return Ok(());
     }
 }

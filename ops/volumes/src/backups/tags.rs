@@ -24,12 +24,15 @@ pub fn described(snapshot: &ResticSnapshot) -> BackupCandidate {
         true => BackupKind::Scheduled,
         false => BackupKind::Manual(tag(snapshot, "objects").and_then(|time| time.parse().ok())),
     };
+
     let partners = snapshot
         .tags
         .iter()
         .filter_map(|tag| tag.strip_prefix("with="))
         .map(VolumeName::new);
+
     let copy = tag(snapshot, "copy").map(DatasetId::new);
+
     BackupCandidate {
         id: snapshot.id.clone(),
         time: snapshot.time,
@@ -54,14 +57,17 @@ pub(super) fn tags(volume: &BuiltInVolume, node: &str, kind: BackupKind) -> Vec<
         ("claim", &*volume.claim),
         ("node", node),
     ];
+
     let named = named
         .into_iter()
         .chain(volume.place.copy.as_deref().map(|copy| ("copy", copy)));
+
     let of_objects = if let BackupKind::Manual(Some(time)) = kind {
         Some(format!("objects={time}"))
     } else {
         None
     };
+
     named
         .map(|(name, value)| format!("{name}={value}"))
         .chain([kind_tag(kind).to_owned()])

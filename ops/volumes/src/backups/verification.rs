@@ -34,6 +34,7 @@ impl VolumeRepository {
         share: DataSubset,
     ) -> Result<VerifiedRepository, Failure> {
         let backups = self.backup_files().await?.len();
+
         let damage = match password {
             Some(password) => match self
                 .with_tree(|tree| damage(tree, &["keys"], DataSubset::ALL))
@@ -51,6 +52,7 @@ impl VolumeRepository {
                     .await?
             }
         };
+
         match damage {
             None => Ok(VerifiedRepository { volume: self.volume.clone(), backups, is_decrypted: password.is_some() }),
             Some(why) => Err(Failure::new(FailureCode::Damaged, format!("the backups of the volume {} are not whole", self.volume))
@@ -66,17 +68,22 @@ fn damage(tree: &BackupFolder, folders: &[&str], share: DataSubset) -> io::Resul
         for file in tree.list(folder)? {
             let name = file.path.rsplit('/').next().unwrap_or_default();
             let is_id = name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+
             let is_due =
                 is_id && u32::from_str_radix(&name[..8], 16).is_ok_and(|id| id % share.of == share.number);
+
             // A server may have removed it meanwhile.
             let content = if is_due { read(tree, &file.path)? } else { None };
+
             if content.is_some_and(|content| hexadecimal(digest(&SHA256, &content).as_ref()) != name) {
                 return Ok(Some(format!("{} has a wrong checksum", file.path)));
             }
         }
     }
+
     let opens =
         tree.list(SNAPSHOTS)?.is_empty() || read(tree, "config")?.is_some() && !tree.list("keys")?.is_empty();
+
     Ok((!opens).then(|| "the file config or the key is missing".to_owned()))
 }
 
@@ -95,11 +102,14 @@ mod tests {
     #[tokio::test]
     async fn a_changed_file_is_found_without_the_password() {
         let dir = tempfile::tempdir().unwrap();
+
         let repository = VolumeBackupDestination::new(dir.path())
             .repository(&VolumeName::new("pvc-a"))
             .unwrap();
+
         let tree = BackupFolder(repository.path().to_owned());
         let id = hexadecimal(digest(&SHA256, b"x").as_ref());
+
         for path in [
             "config".to_owned(),
             format!("keys/{id}"),
@@ -108,12 +118,15 @@ mod tests {
         ] {
             tree.put(&path, b"x").unwrap();
         }
+
         let checked = VerifiedRepository {
             volume: VolumeName::new("pvc-a"),
             backups: 1,
             is_decrypted: false,
         };
+
         assert_eq!(repository.verify(None, DataSubset::ALL).await.unwrap(), checked);
+
         let why = async || {
             repository
                 .verify(None, DataSubset::ALL)
@@ -121,9 +134,11 @@ mod tests {
                 .unwrap_err()
                 .summary()
         };
+
         tree.remove("config").unwrap();
         assert!(why().await.ends_with("the file config or the key is missing"));
         tree.put(&format!("data/2d/{id}"), b"y").unwrap();
+
         assert!(
             why()
                 .await

@@ -60,14 +60,17 @@ pub fn back_up<'a>(
     Box::pin(async move {
         refuse_in_copy(&context.store.view())?;
         let mut whole = with_partners(&context.current().await?, group);
+
         // The group grows in each round, and a node has a limited number of volumes.
         loop {
             let mut outcome = back_up_exactly(context, &whole, destination, kind, progress).await?;
             let grown = with_partners(&context.current().await?, &whole);
+
             if grown.len() == whole.len() {
                 outcome.snapshots.truncate(group.len());
                 return Ok(outcome);
             }
+
             whole = grown;
         }
     })
@@ -78,11 +81,14 @@ fn with_partners(state: &DecryptingView, group: &[BuiltInVolume]) -> Vec<BuiltIn
     let mut whole = group.to_vec();
     let mut setting = coverage::setting(state);
     let Some(first) = group.first() else { return whole };
+
     // `backup create --volumes` includes the volumes that the setting leaves out.
     if coverage::interval_for(state, first, &setting).is_none() {
         "1h".clone_into(&mut setting);
     }
+
     let includes = |other: &BuiltInVolume| coverage::interval_for(state, other, &setting).is_some();
+
     for partner in group
         .iter()
         .flat_map(|volume| inventory::group(state, volume, &includes))
@@ -91,6 +97,7 @@ fn with_partners(state: &DecryptingView, group: &[BuiltInVolume]) -> Vec<BuiltIn
             whole.push(partner);
         }
     }
+
     whole
 }
 
@@ -106,18 +113,23 @@ fn back_up_exactly<'a>(
         let Some(first) = group.first() else {
             return Ok(VolumeCommandOutcome::default());
         };
+
         let _locked = context
             .locks
             .take(group.iter().map(|volume| volume.name.clone()).collect())
             .await;
+
         let node = node_of(&context.current().await?, first, group)?;
         context.check_destination(destination).await?;
         let folder = VolumeBackupDestination::new(destination);
+
         let repositories: Vec<VolumeRepository> = group
             .iter()
             .map(|volume| folder.repository(&volume.name))
             .collect::<Result<_, _>>()?;
+
         let password = prepare(context, &repositories).await?;
+
         let source = |volume: &BuiltInVolume| BackupSource {
             place: volume.place.clone(),
             key: password.key(&volume.name),
@@ -131,17 +143,21 @@ fn back_up_exactly<'a>(
             ]
             .concat(),
         };
+
         let order = VolumeCommand::Backup(group.iter().map(source).collect());
+
         let mut outcome = tokio::select! {
             outcome = append(context, (&node, order), &repositories, progress) => outcome?,
             failure = deletion(context, group) => return Err(failure),
         };
+
         if outcome.snapshots.len() != group.len() {
             return Err(Failure::new(
                 FailureCode::Other,
                 format!("node {node} has not backed up all volumes"),
             ));
         }
+
         for warning in &outcome.warnings {
             context.event(
                 first,
@@ -150,19 +166,24 @@ fn back_up_exactly<'a>(
                 status::shortened(warning),
             );
         }
+
         let is_on_same_host = plan::is_on_host(&context.own(), &node) && folder.is_on_this_host().await;
+
         if repository::destination(&context.state()).is_none_or(|scheduled| scheduled == destination) {
             record(context, group, (destination, is_on_same_host), &outcome).await;
         }
+
         if let BackupKind::Manual(Some(of_objects)) = kind {
             add_to_description(destination, of_objects, group, &outcome).await;
         }
+
         if is_on_same_host && kind != BackupKind::Scheduled {
             outcome.warnings.push(format!(
                 "the backup of {} is on the host of its volume, and is no protection against the loss of {node}; copy it elsewhere",
                 first.label()
             ));
         }
+
         Ok(outcome)
     })
 }
@@ -176,6 +197,7 @@ pub fn snapshots<'a>(
     Box::pin(async move {
         let repository = VolumeBackupDestination::new(destination).repository(volume)?;
         context.check_destination(destination).await?;
+
         // An empty list would end the restore without data while the first server is down.
         if context.original_password().is_none() && is_copy(&context.store.view()) {
             return Err(
@@ -184,9 +206,11 @@ pub fn snapshots<'a>(
                     .fix("start that server if it is down; for data of another time, create another copy"),
             );
         }
+
         if repository.backup_files().await?.is_empty() {
             return Ok(Vec::new());
         }
+
         repository.snapshots(&password_for_reading(context).await?).await
     })
 }
@@ -202,11 +226,13 @@ pub fn restore<'a>(
     Box::pin(async move {
         let repository = VolumeBackupDestination::new(&source.destination).repository(&source.volume)?;
         let key = password_for_reading(context).await?.key(&source.volume);
+
         let order = VolumeCommand::Restore {
             target,
             key,
             snapshot: source.snapshot.clone(),
         };
+
         serve(
             context,
             (node, order),
@@ -236,6 +262,7 @@ fn node_of(
         let is_same = |now: BuiltInVolume| {
             !now.is_locked() && now.place == volume.place && now.hostname == first.hostname
         };
+
         if !BuiltInVolume::read(state, &volume.name).is_some_and(is_same) {
             return Err(Failure::new(
                 FailureCode::Conflict,
@@ -244,6 +271,7 @@ fn node_of(
             .fix("repeat the command when `kontiki volume list` shows no operation"));
         }
     }
+
     match VolumeNode::of_host(state, &first.hostname) {
         Some(VolumeNode {
             name,
@@ -280,12 +308,15 @@ async fn prepare(
                     return Err(RepositoryPassword::missing());
                 }
             }
+
             RepositoryPassword::establish(&context.client).await?
         }
     };
+
     for repository in repositories {
         repository.prepare(&password).await?;
     }
+
     Ok(password)
 }
 
@@ -299,10 +330,12 @@ async fn append(
         .iter()
         .map(|repository| cache::of(context, repository))
         .collect();
+
     let storage = |(repository, cache): (&VolumeRepository, &Option<Arc<CachedStorage>>)| match cache {
         Some(cache) => cache.clone(),
         None => repository.storage(),
     };
+
     let storages: Vec<Arc<dyn RepositoryStorage>> = repositories.iter().zip(&caches).map(storage).collect();
     let outcome = serve(context, order, (&storages, RepositoryAccess::Append), progress).await?;
     drop(tokio::task::spawn_blocking(move || caches.iter().flatten().for_each(|cache| cache.trim())).await);
@@ -316,10 +349,12 @@ async fn serve(
     progress: OnProgress<'_>,
 ) -> Result<VolumeCommandOutcome, Failure> {
     let stream = nodes::open_stream(context, node, order).await?;
+
     server::serve(stream, storages, rights, progress)
         .await
         .map_err(|error| {
             let node = node.to_owned();
+
             match error {
                 server::SessionError::Stream(_)
                 | server::SessionError::Closed
@@ -348,6 +383,7 @@ async fn add_to_description(
     let saved: Vec<_> = group.iter().map(|one| one.name.clone()).zip(ids).collect();
     let is_it = move |backup: &Backup| !backup.scheduled && backup.time == of_objects;
     let amending = move || folder::amend(&dir, is_it, |backup| backup.volumes.extend(saved));
+
     if let Err(failure) = tokio::task::spawn_blocking(amending)
         .await
         .step("it was interrupted")
@@ -367,14 +403,17 @@ async fn record(
     outcome: &VolumeCommandOutcome,
 ) {
     let own = context.own();
+
     // The files are saved, but may lack the dump that a restore needs. Nodes of all versions begin the warning like this.
     let is_of_hook = |warning: &&String| {
         ["the pre hook of", "the post hook of"]
             .iter()
             .any(|start| warning.starts_with(start))
     };
+
     let of_hook = outcome.warnings.iter().find(is_of_hook);
     let of_hook = of_hook.map(|warning| status::shortened(&format!("the files are saved, but {warning}")));
+
     for (volume, snapshot) in group.iter().zip(&outcome.snapshots) {
         let last = CompletedBackup {
             time: snapshot.time,
@@ -385,18 +424,22 @@ async fn record(
             pause_ms: outcome.pause_ms,
             bytes: snapshot.bytes,
         };
+
         tracing::info!(
             volume = %volume.name,
             bytes = last.bytes,
             pause_ms = last.pause_ms,
             "backed up a volume"
         );
+
         let mistake = || {
             volume
                 .bound_claim(&context.state())
                 .and_then(|claim| coverage::mistake(&claim))
         };
+
         let failure = of_hook.clone().or_else(mistake);
+
         status::write(context, volume, &|_| VolumeBackupStatus {
             last: Some(last.clone()),
             failure: failure.clone(),

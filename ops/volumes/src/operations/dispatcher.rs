@@ -29,12 +29,14 @@ use crate::backups;
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 /// The shortest time between two passes over the records.
 const PASS_GAP: Duration = Duration::from_millis(50);
+
 /// The longest one while an operation is unfinished, while a cleanup is due, and while records wait for their expiry.
 const PASS_EVERY: [Duration; 3] = [
     Duration::from_millis(500),
     Duration::from_secs(2),
     Duration::from_mins(1),
 ];
+
 /// The time between two decisions about a waiting record. A decision reads all volumes, so a pass makes only a few.
 const ADMISSION_EVERY: Duration = Duration::from_secs(1);
 const ADMISSIONS_MAX: usize = 16;
@@ -82,9 +84,11 @@ pub(super) async fn run(environment: Arc<dyn OperationEnv>, changed: &Notify) {
         running: BTreeSet::new(),
         known: BTreeMap::new(),
     };
+
     loop {
         let pause = dispatcher.pass().await;
         sleep(PASS_GAP).await;
+
         tokio::select! {
             biased;
             Some(ended) = dispatcher.tasks.join_next() => match ended {
@@ -106,38 +110,47 @@ impl Dispatcher {
         let all = StoredOperation::all(&*objects);
         self.remember(&all);
         let own = self.environment.id();
+
         for operation in &all {
             self.take_part(&*objects, operation, &own);
+
             if let Some(term) = term {
                 self.supervise(&*objects, operation, term);
             }
         }
+
         let admission = term.and_then(|_| self.admit(&*objects, &all, &own));
         drop(objects);
+
         if let Some(write) = admission
             && let Err(failure) = self.environment.commit(vec![write], term).await
         {
             tracing::debug!(failure = failure.summary(), "cannot admit an operation");
         }
+
         let urgency = |StoredOperation { record, .. }: &StoredOperation| match record.phase.is_finished() {
             false => 0,
             true if record.pods.len() + record.leftovers.len() > 0 => 1,
             true => 2,
         };
+
         all.iter().map(urgency).min().map(|urgency| PASS_EVERY[urgency])
     }
 
     fn remember(&mut self, all: &[StoredOperation]) {
         let mut before = std::mem::take(&mut self.known);
         let now = Instant::now();
+
         for operation in all {
             let revision = operation.revision();
+
             let fresh = || TrackedOperation {
                 revision,
                 since: now,
                 decided: None,
                 paused: BTreeMap::new(),
             };
+
             let known = match before.remove(&operation.id) {
                 Some(known) if known.revision == revision => known,
                 Some(known) => TrackedOperation {
@@ -146,6 +159,7 @@ impl Dispatcher {
                 },
                 None => fresh(),
             };
+
             self.known.insert(operation.id.clone(), known);
         }
     }
@@ -155,8 +169,10 @@ impl Dispatcher {
         let environment = self.environment.clone();
         let StoredOperation { id, record, .. } = operation;
         let offered = record.request.search().and_then(|search| search.offers.get(own));
+
         let has_offered =
             offered.is_some_and(|offer| offer.failure.is_none() || record.request.cluster().is_none());
+
         if record.phase == OperationPhase::Pending && !has_offered && offers::are_needed(objects, record) {
             self.start(id, DispatchedTask::Offer, || {
                 offer(environment, operation.clone())
@@ -180,18 +196,23 @@ impl Dispatcher {
         let environment = self.environment.clone();
         let StoredOperation { id, record, .. } = operation;
         let unchanged = self.known[id].since.elapsed();
+
         if record.phase.is_running() {
             if unchanged >= SILENCE_MAX {
                 self.give_up(objects, operation, "its server gives no sign of life", Some(term));
             }
+
             return;
         }
+
         if let Some(step) = cleanup::next(objects, operation, unchanged, environment.now()) {
             self.start(id, DispatchedTask::Step, || {
                 clean_up(environment.clone(), id.clone(), step)
             });
         }
+
         let due = cleanup::due(objects, record);
+
         if !due.is_empty() {
             self.start(id, DispatchedTask::VolumeCommands, || {
                 dispose(environment, id.clone(), due)
@@ -209,8 +230,10 @@ impl Dispatcher {
         let failure = Failure::new(FailureCode::Unavailable, "the operation was interrupted")
             .why(why)
             .fix("repeat the command");
+
         let environment = self.environment.clone();
         let writes = attempt::roll_back(objects, operation, AbortReason::Retry(failure), environment.now());
+
         self.start(&operation.id, DispatchedTask::Step, || async move {
             environment.commit(writes, term).await.map(drop)
         });
@@ -227,25 +250,32 @@ impl Dispatcher {
             let OperationRecord {
                 phase, is_dry_run, ..
             } = &one.record;
+
             let kind = one.record.kind();
+
             *phase == OperationPhase::Pending
                 && self.known[&one.id]
                     .decided
                     .is_none_or(|at| at.elapsed() >= ADMISSION_EVERY)
                 && (*is_dry_run || one.is_cancelled() || admission::has_turn(kind, all))
         };
+
         let mut due: Vec<_> = all.iter().filter(is_due).collect();
+
         if due.len() > ADMISSIONS_MAX {
             due.sort_by_key(|one| self.known[&one.id].decided);
             due.truncate(ADMISSIONS_MAX);
         }
+
         let environment = &self.environment;
         let now = self.environment.now();
+
         let servers = if due.is_empty() {
             Vec::new()
         } else {
             environment.servers()
         };
+
         due.into_iter().find_map(|operation| {
             let known = self.known.get_mut(&operation.id)?;
             known.decided = Some(Instant::now());
@@ -268,8 +298,10 @@ impl Dispatcher {
             .paused
             .get(&job)
             .is_some_and(|(until, _)| Instant::now() < *until);
+
         let is_full = job != DispatchedTask::Attempt
             && self.running.iter().filter(|(other, _)| *other == job).count() >= JOBS_MAX;
+
         if !is_paused && !is_full && self.running.insert((job, id.to_owned())) {
             let id = id.to_owned();
             let work = work();
@@ -280,6 +312,7 @@ impl Dispatcher {
     fn on_end(&mut self, id: String, job: DispatchedTask, result: Result<(), Failure>) {
         if let Some(TrackedOperation { paused, .. }) = self.known.get_mut(&id) {
             let pause = paused.remove(&job).map_or(RETRY[0], |(_, pause)| pause);
+
             if let Err(failure) = result {
                 tracing::warn!(
                     id,
@@ -287,15 +320,18 @@ impl Dispatcher {
                     failure = failure.summary(),
                     "a step of an operation on volumes failed, retrying"
                 );
+
                 // The end of an attempt is a step too, and unlocks volumes.
                 let longest = if job == DispatchedTask::VolumeCommands {
                     RETRY[1]
                 } else {
                     SILENCE_MAX / 2
                 };
+
                 paused.insert(job, (Instant::now() + pause, (pause * 2).min(longest)));
             }
         }
+
         self.running.remove(&(job, id));
     }
 }
@@ -303,16 +339,20 @@ impl Dispatcher {
 /// Adds the best backups of this server to a record. Only the first failure is written, although a restored cluster asks again.
 async fn offer(environment: Arc<dyn OperationEnv>, operation: StoredOperation) -> Result<(), Failure> {
     let record = &operation.record;
+
     let (destinations, states, in_use) = {
         let objects = &*environment.objects();
         let destinations = offers::destinations(objects, record, environment.destination());
+
         (
             destinations,
             offers::states(objects, record),
             offers::in_use(objects, record),
         )
     };
+
     let mut all = Vec::new();
+
     for destination in destinations {
         all.push(match listed(&*environment, &destination, states.clone()).await {
             Ok(listed) => DataOffer {
@@ -327,7 +367,9 @@ async fn offer(environment: Arc<dyn OperationEnv>, operation: StoredOperation) -
             },
         });
     }
+
     let mut best = all.into_iter().max_by_key(offers::rank).unwrap_or_default();
+
     for (claim, volume, DatasetPlacement { node, copy, .. }) in in_use {
         // Without an answer, as from an agent of an earlier version, the data counts as changed. The restore then keeps it.
         let asking = transfer::execute(
@@ -335,6 +377,7 @@ async fn offer(environment: Arc<dyn OperationEnv>, operation: StoredOperation) -
             &node,
             VolumeCommand::LastChange(Dataset { volume, copy }),
         );
+
         let Ok(Ok(VolumeCommandOutcome {
             last_change: Some(changed),
             ..
@@ -342,21 +385,28 @@ async fn offer(environment: Arc<dyn OperationEnv>, operation: StoredOperation) -
         else {
             break;
         };
+
         best.changed.insert(claim, changed);
+
         if record.request.moment().at < Some(changed) {
             break;
         }
     }
+
     let own = environment.id();
+
     update(&*environment, &operation.id, &|now| {
         let is_asked = now.phase == OperationPhase::Pending && now.attempt == record.attempt;
+
         let before = now
             .request
             .search_mut()
             .and_then(|search| search.offers.insert(own.clone(), best.clone()));
+
         is_asked && before.is_none_or(|before| before.failure.is_some() && best.failure.is_none())
     })
     .await?;
+
     best.failure.map_or(Ok(()), Err)
 }
 
@@ -370,8 +420,10 @@ async fn listed(
             true => environment.snapshots(destination, &states.name).await?,
             false => Vec::new(),
         };
+
         states.backups = Some(snapshots.iter().map(backups::described).collect());
     }
+
     Ok(all)
 }
 
@@ -387,6 +439,7 @@ async fn clean_up(
         }
         cleanup::AttemptCleanupAction::CreatePod(pod) => environment.create_pod(pod).await,
     };
+
     // The text of a refusal may change each time, and one is enough.
     if let Some(refusal) = result
         .as_ref()
@@ -394,16 +447,19 @@ async fn clean_up(
         .filter(|failure| failure.code() == FailureCode::Permission as u8)
     {
         let warning = format!("the servers keep trying: {}", refusal.summary());
+
         update(&*environment, &id, &|record| {
             let is_new = !record
                 .warnings
                 .iter()
                 .any(|known| known.split(':').next() == warning.split(':').next());
+
             record.warnings.extend(is_new.then(|| warning.clone()));
             is_new
         })
         .await?;
     }
+
     result
 }
 
@@ -415,20 +471,24 @@ async fn dispose(
 ) -> Result<(), Failure> {
     let mut done = Vec::new();
     let mut result = Ok(());
+
     for leftover in due {
         let order = match leftover.order {
             DatasetDisposal::Retire => VolumeCommand::Retire(leftover.place.clone()),
             DatasetDisposal::Discard => VolumeCommand::Discard(leftover.place.clone()),
         };
+
         match transfer::execute(&*environment, &leftover.node, order).await {
             Ok(_) => done.push(leftover),
             Err(failure) => result = Err(failure),
         }
     }
+
     update(&*environment, &id, &|record| {
         record.leftovers.extract_if(.., |one| done.contains(one)).count() > 0
     })
     .await?;
+
     result
 }
 
@@ -442,7 +502,9 @@ async fn update(
         let Some(operation) = StoredOperation::read(&*environment.objects(), id) else {
             return Ok(());
         };
+
         let mut record = operation.record.clone();
+
         if !change(&mut record)
             || environment
                 .commit(vec![operation.write(record, environment.now())], None)
@@ -450,7 +512,9 @@ async fn update(
         {
             return Ok(());
         }
+
         sleep(PASS_GAP).await;
     }
+
     Err(Failure::new(FailureCode::Conflict, "cannot update the record").why("other servers keep changing it"))
 }

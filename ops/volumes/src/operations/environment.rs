@@ -41,17 +41,20 @@ pub(super) trait OperationEnv: Send + Sync {
     fn open<'a>(&'a self, node: &'a str, order: VolumeCommand) -> EnvFuture<'a, (NodeSender, NodeReceiver)>;
     /// The destination of the schedule.
     fn destination(&self) -> Option<PathBuf>;
+
     fn snapshots<'a>(
         &'a self,
         destination: &'a Path,
         volume: &'a VolumeName,
     ) -> EnvFuture<'a, Vec<ResticSnapshot>>;
+
     fn restore<'a>(
         &'a self,
         source: &'a SnapshotLocation,
         to: (&'a str, TargetDataset),
         progress: OnProgress<'a>,
     ) -> EnvFuture<'a, VolumeCommandOutcome>;
+
     fn back_up<'a>(
         &'a self,
         volumes: Vec<VolumeName>,

@@ -55,14 +55,18 @@ pub(super) async fn run(
         beat: 1,
         ..operation.record.clone()
     };
+
     let written = Instant::now();
+
     if !environment
         .commit(vec![operation.write(record.clone(), environment.now())], None)
         .await?
     {
         return Ok(());
     }
+
     let orders = Arc::new(watch::Sender::new(TransferStatus::default()));
+
     // The data flows while this task waits for the store.
     let transferring = AbortOnDropHandle::new(tokio::spawn({
         let environment = environment.clone();
@@ -70,6 +74,7 @@ pub(super) async fn run(
         let orders = orders.clone();
         async move { VolumeTransfer::new(&*environment, &record, &orders).run().await }
     }));
+
     let mut attempt = AttemptExecutor {
         environment: &*environment,
         operation,
@@ -79,13 +84,16 @@ pub(super) async fn run(
         locked: None,
         may_have_switched: false,
     };
+
     let is_ended_here = attempt.follow().await;
     transferring.abort();
+
     if let Err(error) = transferring.await
         && error.is_panic()
     {
         std::panic::resume_unwind(error.into_panic());
     }
+
     // The leader may have had the new data removed before the orders of this server created it.
     if !is_ended_here && !attempt.may_have_switched {
         for (node, target) in record.claims.iter().filter_map(|claim| claim.target()) {
@@ -98,6 +106,7 @@ pub(super) async fn run(
             );
         }
     }
+
     Ok(())
 }
 
@@ -110,10 +119,12 @@ pub(super) async fn delete_pods(
         .into_iter()
         .map(|deletion| environment.delete_pod(deletion))
         .collect();
+
     let results: Vec<_> = futures::stream::iter(requests)
         .buffer_unordered(DELETIONS_MAX)
         .collect()
         .await;
+
     results.into_iter().collect()
 }
 
@@ -121,11 +132,13 @@ impl AttemptExecutor<'_> {
     /// Returns whether this server has ended the attempt in the store.
     async fn follow(&mut self) -> bool {
         let mut changes = self.orders.subscribe();
+
         while self.written.elapsed() < LEASE {
             changes.mark_unchanged();
             let Some(step) = self.next() else { return false };
             let is_last = matches!(step, AttemptAction::Switch(_) | AttemptAction::End(_));
             self.may_have_switched |= matches!(step, AttemptAction::Switch(_));
+
             let is_applied = match step {
                 AttemptAction::Commit(writes)
                 | AttemptAction::Switch(writes)
@@ -140,58 +153,73 @@ impl AttemptExecutor<'_> {
                 }
                 AttemptAction::Proceed => self.orders.send_if_modified(|orders| {
                     let is_waiting = matches!(orders.stage, TransferStage::Filled);
+
                     if is_waiting {
                         orders.stage = TransferStage::Draining;
                     }
+
                     is_waiting
                 }),
                 AttemptAction::Wait => false,
             };
+
             if is_applied && is_last {
                 return true;
             }
+
             if !is_applied {
                 let pause = if self.locked.is_some() {
                     LOOK_EVERY_LOCKED
                 } else {
                     LOOK_EVERY
                 };
+
                 drop(timeout(pause, changes.changed()).await);
             }
         }
+
         false
     }
 
     /// `None` if the attempt has ended.
     fn next(&mut self) -> Option<AttemptAction> {
         let objects = self.environment.objects();
+
         let Some(operation) = StoredOperation::read(&*objects, &self.operation.id) else {
             // A deletion cancels. The record comes back, because only it leads to the cleanup.
             let mut object = self.operation.record.config_map(&self.operation.id);
             object["data"][CANCEL] = "true".into();
+
             return Some(AttemptAction::Commit(vec![ConditionalWrite::put(
                 CONFIG_MAPS,
                 object,
             )]));
         };
+
         let own = &self.operation.record;
         let read = &operation.record;
+
         if !read.phase.is_running() || read.attempt != own.attempt || read.claims != own.claims {
             return None;
         }
+
         if operation.followed() != self.operation.followed() {
             self.followed = Instant::now();
         }
+
         if operation.followed().is_some()
             && self.followed.elapsed() > COMMAND_SILENCE_MAX
             && !operation.is_cancelled()
         {
             return Some(AttemptAction::Commit(vec![operation.cancel()]));
         }
+
         if read.phase == OperationPhase::Stopping && self.locked.is_none() {
             self.locked = Some((VolumeUsers::of(&*objects, read), Instant::now()));
         }
+
         let orders = self.orders.borrow().clone();
+
         let inputs = AttemptInputs {
             now: self.environment.now(),
             orders: &orders,
@@ -199,6 +227,7 @@ impl AttemptExecutor<'_> {
             locked: self.locked.as_ref().map(|(users, at)| (users, at.elapsed())),
             is_store_full: self.environment.is_store_full(),
         };
+
         let step = attempt::next(&*objects, &operation, &inputs);
         self.operation = operation;
         Some(step)
@@ -206,26 +235,32 @@ impl AttemptExecutor<'_> {
 
     async fn fail(&mut self, failure: Failure) -> bool {
         let now = self.environment.now();
+
         let writes = attempt::roll_back(
             &*self.environment.objects(),
             &self.operation,
             AbortReason::Fail(failure),
             now,
         );
+
         self.commit(writes).await
     }
 
     async fn commit(&mut self, writes: Vec<ConditionalWrite>) -> bool {
         let began = Instant::now();
+
         let reply = timeout(
             LEASE.saturating_sub(self.written.elapsed()),
             self.environment.commit(writes, None),
         )
         .await;
+
         let is_applied = matches!(reply, Ok(Ok(true)));
+
         if is_applied {
             self.written = began;
         }
+
         is_applied
     }
 }

@@ -14,12 +14,15 @@ pub(super) fn cluster() -> InMemoryObjects {
     let mut objects = InMemoryObjects::default();
     objects.insert("namespaces", json!({"metadata": {"name": SHOP}}));
     objects.insert(CLASSES, class());
+
     ["m", "n"]
         .into_iter()
         .for_each(|name| objects.insert(NODES, node(name)));
+
     ["a", "b"]
         .into_iter()
         .for_each(|name| add_volume(&mut objects, name));
+
     objects
 }
 
@@ -51,10 +54,12 @@ pub(super) fn claim(name: &str) -> Value {
 /// A pod that has a claim for each letter, and no node. The pod `bare` has no controller.
 pub(super) fn pod(name: &str, claims: &str) -> Value {
     let volume = |claim: char| json!({"persistentVolumeClaim": {"claimName": claim.to_string()}});
+
     let owners: Vec<_> = (name != "bare")
         .then(|| json!({"controller": true}))
         .into_iter()
         .collect();
+
     let metadata = json!({"namespace": SHOP, "name": name, "uid": name, "ownerReferences": owners});
     json!({"metadata": metadata, "spec": {"volumes": claims.chars().map(volume).collect::<Vec<_>>()}})
 }

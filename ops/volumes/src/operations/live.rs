@@ -53,14 +53,18 @@ impl LiveOperationEnv {
     /// Reports each change of a record or of the leadership.
     pub(super) async fn report_changes(&self, changed: &Notify) {
         let store = &self.context.store;
+
         let interest = Interest::Namespace {
             resource: CONFIG_MAPS.into(),
             namespace: NAMESPACE.into(),
         };
+
         let mut leadership = store.leadership();
+
         loop {
             let mut watcher = store.watch(interest.clone(), store.revision());
             changed.notify_one();
+
             while let Ok(watcher) = &mut watcher {
                 tokio::select! {
                     Ok(()) = leadership.changed() => changed.notify_one(),
@@ -71,6 +75,7 @@ impl LiveOperationEnv {
                     },
                 }
             }
+
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
     }
@@ -78,17 +83,20 @@ impl LiveOperationEnv {
     fn transaction(&self, writes: Vec<ConditionalWrite>, term: Option<u64>) -> Result<Transaction, Failure> {
         let now = Timestamp::now();
         let name = Arc::<str>::from("kontiki-volumes");
+
         let origin = WriteOrigin {
             time_us: now.as_microsecond(),
             user: name.clone(),
             client: name,
             request: "update".into(),
         };
+
         let mut transaction = Transaction {
             fence: term.map(Term),
             origin: Some(Arc::new(origin)),
             ..Default::default()
         };
+
         for ConditionalWrite {
             key,
             revision,
@@ -99,6 +107,7 @@ impl LiveOperationEnv {
                 Some(revision) => Precondition::AtRevision(key.clone(), Revision(revision)),
                 None => Precondition::Absent(key.clone()),
             });
+
             transaction.operations.extend(match change {
                 WriteEffect::Nothing => None,
                 WriteEffect::Delete => Some(WriteOperation::Delete(key)),
@@ -107,6 +116,7 @@ impl LiveOperationEnv {
                         set(&mut object, "metadata.uid", self.uid());
                         set(&mut object, "metadata.creationTimestamp", format!("{now:.0}"));
                     }
+
                     Some(WriteOperation::Put(
                         self.context
                             .api
@@ -116,6 +126,7 @@ impl LiveOperationEnv {
                 }
             });
         }
+
         Ok(transaction)
     }
 
@@ -124,6 +135,7 @@ impl LiveOperationEnv {
         let high = self.random() & !0xf000 | 0x4000;
         let low = self.random() >> 2 | 1 << 63;
         let text = format!("{high:016x}{low:016x}");
+
         [
             &text[..8],
             &text[8..12],
@@ -179,6 +191,7 @@ impl OperationEnv for LiveOperationEnv {
     fn commit(&self, writes: Vec<ConditionalWrite>, term: Option<u64>) -> EnvFuture<'_, bool> {
         Box::pin(async move {
             let outcome = self.context.store.propose(self.transaction(writes, term)?).await;
+
             Ok(matches!(
                 outcome.step("cannot write to the store")?,
                 raft_store::CommandOutcome::Applied { .. }
@@ -200,8 +213,10 @@ impl OperationEnv for LiveOperationEnv {
                 grace_period_seconds: is_forced.then_some(0),
                 ..DeleteOptions::of(&uid)
             };
+
             let deleting = self.context.client.delete(&PODS, &namespace, &name, &options);
             let is_gone = |error: &kube::Error| failure::is_not_found(error) || failure::is_conflict(error);
+
             request(
                 format!("cannot delete the pod {namespace}/{name}"),
                 deleting,
@@ -216,6 +231,7 @@ impl OperationEnv for LiveOperationEnv {
             let namespace = objects::namespace(&pod);
             let name = objects::name(&pod);
             let creating = self.context.client.create(&PODS, (namespace, "", ""), &pod);
+
             request(
                 format!("cannot create the pod {namespace}/{name}"),
                 creating,
@@ -260,12 +276,15 @@ impl OperationEnv for LiveOperationEnv {
         Box::pin(async move {
             let group: Option<Vec<BuiltInVolume>> = {
                 let state = self.context.current().await?;
+
                 volumes
                     .iter()
                     .map(|name| BuiltInVolume::read(&state, name))
                     .collect()
             };
+
             let group = group.ok_or_else(|| Failure::new(FailureCode::NotFound, "a volume was deleted"))?;
+
             backups::back_up(
                 &self.context,
                 &group,
@@ -293,6 +312,7 @@ async fn request<T>(
             } else {
                 FailureCode::Unavailable
             };
+
             Err(Failure::new(code, what).why(failure::message(&error)))
         }
         Err(error) => Err(Failure::new(FailureCode::TimedOut, what).why(error)),
@@ -311,6 +331,7 @@ impl ObjectLookup for DecryptingView {
             Some(namespace).filter(|name| !name.is_empty()),
             None,
         );
+
         entries
             .filter(|entry| may_contain(entry, hint))
             .filter_map(|entry| versioned(self, entry))
@@ -326,10 +347,12 @@ pub(super) fn may_contain(entry: &Entry, text: &str) -> bool {
 
 fn versioned(state: &DecryptingView, entry: &Entry) -> Option<Value> {
     let mut object = state.decode(entry)?;
+
     set(
         &mut object,
         "metadata.resourceVersion",
         entry.revision.to_string(),
     );
+
     Some(object)
 }

@@ -38,6 +38,7 @@ fn run(seed: u64, bug: Option<OperationBug>) -> Run {
         .start_paused(true)
         .build()
         .unwrap();
+
     runtime.block_on(async {
         let kind = [
             OperationKind::Move,
@@ -45,51 +46,65 @@ fn run(seed: u64, bug: Option<OperationBug>) -> Run {
             OperationKind::Restore,
             OperationKind::Recover,
         ][seed as usize % 4];
+
         let shared = Arc::new(SharedModel::new(seed, kind, bug));
         let mut tasks = [const { None }; SERVERS];
         let mut quiet = 0;
+
         for tick in 0..TICKS_MAX {
             let is_up = shared.tick(tick < FAULTY_TICKS);
+
             for (index, task) in tasks.iter_mut().enumerate() {
                 let start = || {
                     let server = Arc::new(ModelServer {
                         index,
                         shared: shared.clone(),
                     });
+
                     let shared = shared.clone();
+
                     AbortOnDropHandle::new(tokio::spawn(async move {
                         dispatcher::run(server, &shared.changed[index]).await
                     }))
                 };
+
                 *task = is_up[index].then(|| task.take().unwrap_or_else(start));
+
                 assert!(
                     !task.as_ref().is_some_and(AbortOnDropHandle::is_finished),
                     "seed {seed}: a server has ended"
                 );
             }
+
             quiet = if shared.world().unfinished().is_empty() {
                 quiet + 1
             } else {
                 0
             };
+
             if quiet > QUIET_TICKS || (quiet > 10 && shared.world().delayed == 0) {
                 break;
             }
+
             sleep(TICK).await;
         }
+
         let world = shared.world();
         let record = world.record();
+
         let violations = world
             .violations
             .iter()
             .copied()
             .chain(world.unfinished())
             .collect();
+
         let again = if record.phase == OperationPhase::Done && record.attempt > 1 {
             " again"
         } else {
             ""
         };
+
         Run {
             violations,
             end: format!("{kind:?} {:?}{again}", record.phase),
@@ -104,12 +119,15 @@ fn an_operation_ends_wholly_old_or_wholly_new_whatever_fails() {
     } else {
         120
     };
+
     let mut ends = BTreeSet::new();
+
     for seed in 0..seeds {
         let Run { violations, end } = run(seed, None);
         assert!(violations.is_empty(), "seed {seed}, {end}: {violations:?}");
         ends.insert(end);
     }
+
     for end in [
         "Move Done",
         "Move Done again",

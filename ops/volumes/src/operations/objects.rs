@@ -59,7 +59,9 @@ impl ObjectLookup for InMemoryObjects {
     fn list(&self, resource: &str, namespace: &str, _: &str) -> Vec<Value> {
         let is_inside =
             |key: &Key| *key.resource == *resource && (namespace.is_empty() || *key.namespace == *namespace);
+
         let rest = self.0.range(Key::new(resource, namespace, "")..);
+
         rest.take_while(|(key, _)| is_inside(key))
             .map(|(_, object)| object.clone())
             .collect()
@@ -127,6 +129,7 @@ pub(super) fn is_being_deleted(object: &Value) -> bool {
 /// Sets an annotation, or removes it.
 pub(super) fn annotate(object: &mut Value, key: &str, value: Option<&str>) {
     let annotations = &mut object["metadata"]["annotations"];
+
     match value {
         Some(value) => annotations[key] = value.into(),
         None => drop(annotations.as_object_mut().map(|all| all.remove(key))),

@@ -176,11 +176,13 @@ impl StoredOperation {
             .into_iter()
             .filter_map(Self::of)
             .collect();
+
         all.sort_by_cached_key(|one| {
             one.object["metadata"]["creationTimestamp"]
                 .as_str()
                 .map(str::to_owned)
         });
+
         all
     }
 
@@ -191,12 +193,14 @@ impl StoredOperation {
     /// Replaces the record, unless it has changed since it was read.
     pub(super) fn write(&self, record: OperationRecord, now: Timestamp) -> ConditionalWrite {
         let mut object = self.object.clone();
+
         object["data"][RECORD] = OperationRecord {
             updated: Some(now),
             ..record
         }
         .text()
         .into();
+
         ConditionalWrite::put(CONFIG_MAPS, object)
     }
 
@@ -256,6 +260,7 @@ impl OperationRecord {
             .search_mut()
             .into_iter()
             .for_each(|search| search.offers.clear());
+
         self
     }
 
@@ -273,6 +278,7 @@ impl OperationRecord {
     /// The record of an operation that has ended in this phase.
     pub(super) fn ended(self, phase: OperationPhase, failure: Option<Failure>, now: Timestamp) -> Self {
         let message = failure.as_ref().map(Failure::summary).unwrap_or_default();
+
         Self {
             phase,
             message,

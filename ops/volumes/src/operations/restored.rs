@@ -70,13 +70,16 @@ impl RestoredClusterMarker {
         now: Timestamp,
     ) -> (Vec<ConditionalWrite>, Option<ClusterRestore>) {
         let mut old = objects.list(CONFIG_MAPS, NAMESPACE, OPERATION);
+
         old.retain(|one| {
             objects::name(one).starts_with(OPERATION) && objects::revision(one) <= Some(self.revision)
         });
+
         let mut writes: Vec<_> = old
             .iter()
             .map(|record| ConditionalWrite::delete(CONFIG_MAPS, record))
             .collect();
+
         let Some(VolumeRestore {
             at,
             named,
@@ -87,17 +90,22 @@ impl RestoredClusterMarker {
         else {
             return (writes, None);
         };
+
         let mut begun = StoredOperation::all(objects)
             .into_iter()
             .filter_map(|one| one.record.request.cluster());
+
         if let Some(cluster) = begun.find(|cluster| cluster.revision == self.revision) {
             return (writes, Some(cluster));
         }
+
         let cluster = Some(ClusterRestore {
             revision: self.revision,
             wait_until: now.checked_add(*wait).unwrap_or(now),
         });
+
         let mut number = 0;
+
         for (namespace, claims) in volumes::claims_on(objects, None) {
             for group in pods::groups(objects, &namespace, &claims) {
                 let moment = RestorePoint {
@@ -105,10 +113,12 @@ impl RestoredClusterMarker {
                     revision: None,
                     named: *named,
                 };
+
                 let search = DataSearch {
                     destination: Some(destination.clone()),
                     ..DataSearch::default()
                 };
+
                 let record = OperationRecord::new(
                     OperationRequest::Restore(RestoreParams {
                         moment,
@@ -118,13 +128,16 @@ impl RestoredClusterMarker {
                     &namespace,
                     group,
                 );
+
                 number += 1;
+
                 writes.push(ConditionalWrite::put(
                     CONFIG_MAPS,
                     record.config_map(&format!("{OF_CLUSTER}{}-{number}", self.revision)),
                 ));
             }
         }
+
         (writes, cluster)
     }
 }
@@ -139,23 +152,29 @@ pub(super) async fn begin(live: &LiveOperationEnv, server_dir: &Path) -> Option<
                 "cannot continue the restore of the cluster, retrying"
             ),
         }
+
         tokio::time::sleep(RETRY).await;
     }
 }
 
 async fn try_begin(live: &LiveOperationEnv, server_dir: &Path) -> Result<Option<ClusterRestore>, Failure> {
     let what = format!("cannot read {}", server_dir.join(FILE).display());
+
     let restored: RestoredClusterMarker = match std::fs::read(server_dir.join(FILE)) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         read => serde_json::from_slice(&read.step(&what)?).step(&what)?,
     };
+
     live.context
         .set_original_password(restored.volumes.as_ref().and_then(|own| own.password.clone()));
+
     loop {
         let (writes, cluster) = restored.plan(&live.context.current().await?, live.now());
+
         if writes.is_empty() || live.commit(writes, None).await? {
             return Ok(cluster);
         }
+
         tokio::time::sleep(RETRY).await;
     }
 }
@@ -172,7 +191,9 @@ pub(super) async fn finish(live: &LiveOperationEnv, server_dir: &Path, cluster: 
                 .unwrap_or_default(),
         )
         .await;
+
         let dead = dead_pods(&*live.objects(), cluster);
+
         if let Err(failure) = delete_pods(live, dead).await {
             tracing::warn!(
                 failure = failure.summary(),
@@ -180,14 +201,18 @@ pub(super) async fn finish(live: &LiveOperationEnv, server_dir: &Path, cluster: 
             );
         }
     }
+
     let is_open =
         |one: &StoredOperation| one.record.request.cluster().is_some() && !one.record.phase.is_finished();
+
     while live.context.original_password().is_some()
         && StoredOperation::all(&*live.objects()).iter().any(is_open)
     {
         tokio::time::sleep(RETRY).await;
     }
+
     live.context.set_original_password(None);
+
     match std::fs::remove_file(server_dir.join(FILE)) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             tracing::warn!(%error, "cannot remove {FILE}")
@@ -202,21 +227,25 @@ pub(super) fn dead_pods(objects: &dyn ObjectLookup, cluster: ClusterRestore) -> 
         objects,
         cluster: Some(cluster),
     };
+
     let absent: Vec<_> = nodes
         .all()
         .into_iter()
         .filter(|node| !nodes.has_reported(node.name()))
         .collect();
+
     let is_dead = |pod: &&json_tree::Value| {
         let is_of_daemon = api_objects::tree::list_at(pod, "metadata.ownerReferences")
             .iter()
             .any(|one| one["kind"] == "DaemonSet");
+
         pods::has_controller(pod)
             && !is_of_daemon
             && absent
                 .iter()
                 .any(|node| node.name() == str_at(pod, "spec.nodeName"))
     };
+
     objects
         .list(PODS, "", "nodeName")
         .iter()

@@ -71,6 +71,7 @@ impl<'a> VolumeTransfer<'a> {
         orders: &'a watch::Sender<TransferStatus>,
     ) -> Self {
         orders.send_modify(|orders| orders.progress = vec![CommandProgress::default(); record.claims.len()]);
+
         Self {
             environment,
             record,
@@ -88,6 +89,7 @@ impl<'a> VolumeTransfer<'a> {
                 self.fill_all().await
             }
         };
+
         self.enter(result.map_or_else(TransferStage::Failed, TransferStage::Complete));
     }
 
@@ -104,6 +106,7 @@ impl<'a> VolumeTransfer<'a> {
             .iter()
             .map(|claim| claim.volume.clone())
             .collect();
+
         self.environment
             .back_up(volumes, *of_objects, destination, &|progress| {
                 self.report(0, progress)
@@ -115,6 +118,7 @@ impl<'a> VolumeTransfer<'a> {
     async fn pipe_all(&self) -> Result<VolumeCommandOutcome, Failure> {
         let claims = self.record.claims.iter().enumerate();
         let pipes = try_join_all(claims.map(|(index, claim)| self.pipe(index, claim, QuiesceMode::Stopped)));
+
         let stopping = async {
             drop(
                 self.holding
@@ -122,14 +126,17 @@ impl<'a> VolumeTransfer<'a> {
                     .wait_for(|count| *count == self.record.claims.len())
                     .await,
             );
+
             self.drain().await
         };
+
         Ok(merged(try_join(pipes, stopping).await?.0))
     }
 
     /// The new data is complete before the pods stop. The volumes are filled one after another, so a node needs only one process.
     async fn fill_all(&self) -> Result<VolumeCommandOutcome, Failure> {
         let mut outcomes = Vec::new();
+
         for (index, claim) in self
             .record
             .claims
@@ -145,6 +152,7 @@ impl<'a> VolumeTransfer<'a> {
                 DataOrigin::Unchanged { .. } | DataOrigin::Own {} => return Err(incomplete()),
             });
         }
+
         self.drain().await?;
         Ok(merged(outcomes))
     }
@@ -161,12 +169,15 @@ impl<'a> VolumeTransfer<'a> {
             .destination()
             .cloned()
             .ok_or_else(incomplete)?;
+
         let source = SnapshotLocation {
             destination,
             volume: claim.source.clone(),
             snapshot: snapshot.clone(),
         };
+
         let to = claim.target().ok_or_else(incomplete)?;
+
         self.environment
             .restore(&source, to, &|progress| self.report(index, progress))
             .await
@@ -176,6 +187,7 @@ impl<'a> VolumeTransfer<'a> {
     async fn drain(&self) -> Result<(), Failure> {
         self.enter(TransferStage::Filled);
         self.reach(|stage| matches!(stage, TransferStage::Draining)).await;
+
         for claim in &self.record.claims {
             if let Some(from) = claim.reachable() {
                 execute(
@@ -186,6 +198,7 @@ impl<'a> VolumeTransfer<'a> {
                 .await?;
             }
         }
+
         self.enter(TransferStage::Finishing);
         Ok(())
     }
@@ -200,6 +213,7 @@ impl<'a> VolumeTransfer<'a> {
             volume: claim.source.clone(),
             copy: copy.copy.clone(),
         };
+
         let (from, order) = match &claim.origin {
             DataOrigin::Clone { original } => (
                 original,
@@ -217,6 +231,7 @@ impl<'a> VolumeTransfer<'a> {
             ),
             _ => {
                 let from = claim.from.as_ref().ok_or_else(incomplete)?;
+
                 (
                     from,
                     VolumeCommand::Send {
@@ -226,19 +241,25 @@ impl<'a> VolumeTransfer<'a> {
                 )
             }
         };
+
         let (node, target) = claim.target().ok_or_else(incomplete)?;
+
         let (to_target, of_target) = self
             .environment
             .open(node, VolumeCommand::Receive(target))
             .await?;
+
         let (to_source, mut of_source) = self.environment.open(&from.node, order).await?;
+
         let ends = TransferStreams {
             index,
             is_old: from.copy.is_none(),
             to_source,
             to_target,
         };
+
         let result = try_join(outcome(of_target), self.forward(&ends, &mut of_source, stillness)).await;
+
         // A target can be full before the source has reported its size, which explains the failure.
         let measuring = async {
             while let Ok(frame) = of_source.next().await {
@@ -247,9 +268,11 @@ impl<'a> VolumeTransfer<'a> {
                 }
             }
         };
+
         if result.is_err() && ends.is_old {
             drop(tokio::time::timeout(PROGRESS_WAIT, measuring).await);
         }
+
         result.map(|(received, sent)| merged(vec![sent, received]))
     }
 
@@ -263,6 +286,7 @@ impl<'a> VolumeTransfer<'a> {
         let mut is_holding = false;
         let mut is_counted = false;
         let mut is_held = stillness == QuiesceMode::Paused;
+
         loop {
             let frame = tokio::select! {
                 biased;
@@ -273,9 +297,11 @@ impl<'a> VolumeTransfer<'a> {
                 }
                 frame = of_source.next() => frame?,
             };
+
             // No pod is stopped before the size of an old directory is known, which may be too large.
             let is_measured =
                 !ends.is_old || matches!(frame, VolumeFrame::Control(ControlMessage::Progress(_)));
+
             match frame {
                 VolumeFrame::Data(_) => drop(ends.to_target.send(frame).await),
                 VolumeFrame::Control(ControlMessage::Progress(progress)) => self.report(ends.index, progress),
@@ -289,6 +315,7 @@ impl<'a> VolumeTransfer<'a> {
                 }
                 VolumeFrame::Control(_) => {}
             }
+
             if is_holding && is_measured && !std::mem::replace(&mut is_counted, true) {
                 self.holding.send_modify(|count| *count += 1);
             }
@@ -318,6 +345,7 @@ impl<'a> VolumeTransfer<'a> {
                 .filter(|_| progress != CommandProgress::default())
                 .into_iter()
                 .for_each(|own| *own = progress);
+
             false
         });
     }

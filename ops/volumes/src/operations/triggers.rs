@@ -59,13 +59,16 @@ pub(super) async fn run(live: &LiveOperationEnv, stop: &CancellationToken) {
         EventApi::Count,
         stop.clone(),
     );
+
     let mut leadership = live.context.store.leadership();
+
     while leadership.wait_for(Option::is_some).await.is_ok() {
         let mut triggers = OperationTriggers {
             live,
             recorder: &recorder,
             watched: BTreeMap::new(),
         };
+
         tokio::select! {
             _ = leadership.changed() => {}
             () = triggers.follow() => sleep(LOOK_EVERY).await,
@@ -78,28 +81,35 @@ impl OperationTriggers<'_> {
     async fn follow(&mut self) {
         let state = self.live.context.state();
         let mut watches = Vec::new();
+
         for (resource, ..) in FILTERS {
             View::list(&state, resource, None, None).for_each(|entry| self.note(&state, entry));
+
             let watcher = self
                 .live
                 .context
                 .store
                 .watch(Interest::Resource(resource.into()), state.revision());
+
             let Ok(watcher) = watcher else { return };
+
             watches.push(
                 futures::stream::unfold(watcher, |mut own| async move { Some((own.next().await, own)) })
                     .boxed(),
             );
         }
+
         drop(state);
         let mut changes = futures::stream::select_all(watches);
         let mut earliest = Instant::now();
         let mut due = Some(earliest);
+
         loop {
             tokio::select! {
                             batch = changes.next() => {
                                 let Some(Ok(batch)) = batch else { return };
             let state = self.live.context.state();
+
                                 for change in batch {
                                     match change.kind {
                                         ChangeKind::Deleted => drop(self.watched.remove(change.key())),
@@ -112,17 +122,20 @@ impl OperationTriggers<'_> {
                                 earliest = Instant::now() + ROUND_GAP;
                             }
                         }
+
             due = (!self.watched.is_empty()).then_some(earliest);
         }
     }
 
     fn note(&mut self, state: &DecryptingView, entry: &Entry) {
         let key = &entry.object.key;
+
         let is_of_interest = FILTERS.iter().any(|(resource, text, test)| {
             **resource == *key.resource
                 && may_contain(entry, text)
                 && state.decode(entry).as_ref().is_some_and(test)
         });
+
         if is_of_interest {
             self.watched.entry(key.clone()).or_insert_with(|| TriggerState {
                 due: Instant::now(),
@@ -135,23 +148,29 @@ impl OperationTriggers<'_> {
 
     async fn round(&mut self) {
         let now = Instant::now();
+
         let mut due: Vec<_> = self
             .watched
             .iter()
             .filter(|(_, one)| one.due <= now)
             .map(|(key, one)| (one.due, key))
             .collect();
+
         // Claims come last, so that they delay no recovery.
         due.sort_by_key(|(due, key)| (&*key.resource == CLAIMS, *due));
+
         let due: Vec<_> = due
             .into_iter()
             .take(LOOKS_MAX)
             .map(|(_, key)| key.clone())
             .collect();
+
         let mut operations = None;
+
         for key in due {
             for writes in self.look(&key, &mut operations) {
                 operations = None;
+
                 if let Err(failure) = self.live.commit(writes, self.live.term()).await {
                     tracing::debug!(%key, failure = failure.summary(), "cannot act on an object");
                 }
@@ -167,24 +186,30 @@ impl OperationTriggers<'_> {
     ) -> Vec<Vec<ConditionalWrite>> {
         let objects = self.live.objects();
         let is_enabled = self.live.is_enabled();
+
         let Some(watched) = self.watched.get_mut(key) else {
             return Vec::new();
         };
+
         watched.due = Instant::now()
             + if &*key.resource == NODES {
                 NODE_EVERY
             } else {
                 LOOK_EVERY
             };
+
         if &*key.resource == VOLUMES {
             return cleanup::release(&*objects, &key.name)
                 .into_iter()
                 .collect::<Vec<_>>();
         }
+
         let operations = operations.get_or_insert_with(|| StoredOperation::all(&*objects));
+
         let (reasons, steps) = if &*key.resource == CLAIMS {
             let claim = objects.get(CLAIMS, &key.namespace, &key.name).unwrap_or_default();
             let step = automatic::clone(&*objects, &claim, operations, is_enabled);
+
             (
                 ["Cloning", "CloningFailed"],
                 vec![(key.namespace.to_string(), key.name.to_string(), step)],
@@ -193,7 +218,9 @@ impl OperationTriggers<'_> {
             let steps = is_enabled.then(|| automatic::recover(&*objects, &key.name, operations));
             (["Recovering", "RecoveryFailed"], steps.unwrap_or_default())
         };
+
         let mut transactions = Vec::new();
+
         for (namespace, claim, step) in steps {
             let (severity, reason, message) = match step {
                 ClaimAction::Request(write) => {
@@ -205,12 +232,14 @@ impl OperationTriggers<'_> {
                 ClaimAction::Warn(message) => (EventType::Warning, reasons[1], message),
                 ClaimAction::Nothing => continue,
             };
+
             if let Some(claim) = regarding(&*objects, namespace, claim)
                 && watched.said.insert(claim.uid.clone(), message.clone()).as_ref() != Some(&message)
             {
                 self.recorder.event(claim, severity, reason, message);
             }
         }
+
         transactions
     }
 }
@@ -219,6 +248,7 @@ fn regarding(objects: &dyn ObjectLookup, namespace: String, name: String) -> Opt
     let uid = objects::uid(&objects.get(CLAIMS, &namespace, &name)?).to_owned();
     let api_version = "v1".to_owned();
     let kind = "PersistentVolumeClaim".to_owned();
+
     Some(ObjectReference {
         api_version,
         kind,

@@ -32,6 +32,7 @@ pub fn definition(name: &str) -> impl Iterator<Item = FieldRow> + use<> {
 fn field_row(line: &'static str) -> FieldRow {
     let mut columns = line.split('\t').skip(1);
     let mut next = || columns.next().unwrap_or("");
+
     FieldRow {
         name: next(),
         ty: next(),
@@ -58,30 +59,38 @@ pub fn definition_names() -> impl Iterator<Item = &'static str> {
 /// Returns the name of the definition for a group, version and kind.
 pub fn definition_of_kind(group: &str, version: &str, kind: &str) -> Option<&'static str> {
     static KINDS: OnceLock<HashMap<&'static str, &'static str>> = OnceLock::new();
+
     let kinds = KINDS.get_or_init(|| {
         let mut kinds = HashMap::new();
+
         for line in FIELDS.lines() {
             let Some((name, rest)) = line.split_once("\t-\t") else {
                 continue;
             };
+
             let Some((_, list)) = rest.split_once("\"gvk\":[") else {
                 continue;
             };
+
             let Some((list, _)) = list.split_once(']') else {
                 continue;
             };
+
             for gvk in list.split(',') {
                 kinds.entry(gvk.trim_matches('"')).or_insert(name);
             }
         }
+
         kinds
     });
+
     // DeleteOptions exist in every group and version, but have only one row in the table.
     let (group, version) = if kind == "DeleteOptions" {
         ("", "v1")
     } else {
         (group, version)
     };
+
     kinds.get(format!("{group}/{version}/{kind}").as_str()).copied()
 }
 
@@ -100,10 +109,12 @@ mod tests {
     #[test]
     fn every_definition_is_found_by_its_name() {
         let mut count = 0;
+
         for name in definition_names() {
             assert_eq!(definition(name).next().map(|row| row.name), Some("-"), "{name}");
             count += 1;
         }
+
         assert_eq!(count, 633);
     }
 
@@ -113,14 +124,17 @@ mod tests {
             definition_of_kind("", "v1", "Pod"),
             Some("io.k8s.api.core.v1.Pod")
         );
+
         assert_eq!(
             definition_of_kind("apps", "v1", "Deployment"),
             Some("io.k8s.api.apps.v1.Deployment")
         );
+
         assert_eq!(
             definition_of_kind("apps", "v1", "DeleteOptions"),
             Some("io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions")
         );
+
         assert_eq!(definition_of_kind("apps", "v2", "Deployment"), None);
     }
 
@@ -130,6 +144,7 @@ mod tests {
             go_type("io.k8s.api.core.v1.ServicePort", "protocol"),
             Some("v1.Protocol")
         );
+
         assert_eq!(go_type("io.k8s.api.core.v1.ServicePort", "name"), None);
         let disruption_mode = go_type("io.k8s.api.scheduling.v1alpha2.PodGroupSpec", "disruptionMode");
         assert_eq!(disruption_mode, Some("v1alpha2.DisruptionMode"));

@@ -14,6 +14,7 @@ const EVERY_OBJECT: (&[&str], &str) = (
     &["apiVersion", "kind"],
     "io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions",
 );
+
 /// k8s-openapi has no schema for lists. This definition has the same metadata.
 const LIST_METADATA: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Status";
 
@@ -27,9 +28,11 @@ impl Descriptions {
     /// dropped.
     pub fn unpack() -> Self {
         let mut table = String::new();
+
         GzDecoder::new(PACKED)
             .read_to_string(&mut table)
             .expect("the build script packed a text");
+
         Self { table }
     }
 
@@ -37,6 +40,7 @@ impl Descriptions {
     pub fn of(&self, definition: &str, field: &str) -> Option<String> {
         let (common, owner) = EVERY_OBJECT;
         let of_object = || self.row(common.contains(&field).then_some(owner)?, field);
+
         let of_list = || match field {
             _ if !definition.ends_with("List") => None,
             "-" => Some("A list of objects of one kind.".to_owned()),
@@ -44,6 +48,7 @@ impl Descriptions {
             "metadata" => self.row(LIST_METADATA, field),
             _ => None,
         };
+
         self.row(definition, field).or_else(of_object).or_else(of_list)
     }
 
@@ -56,6 +61,7 @@ impl Descriptions {
 fn unescaped(text: &str) -> String {
     let mut plain = String::with_capacity(text.len());
     let mut characters = text.chars();
+
     while let Some(character) = characters.next() {
         plain.push(match character {
             '\\' => match characters.next() {
@@ -66,6 +72,7 @@ fn unescaped(text: &str) -> String {
             other => other,
         });
     }
+
     plain
 }
 
@@ -86,40 +93,49 @@ mod tests {
             "-",
             "PodSpec is a description of a pod.",
         );
+
         check(
             "io.k8s.api.core.v1.PodSpec",
             "dnsPolicy",
             "Set DNS policy for the pod.",
         );
+
         check(
             "io.k8s.apimachinery.pkg.util.intstr.IntOrString",
             "-",
             "IntOrString is a type",
         );
+
         check(
             "io.k8s.api.core.v1.Pod",
             "kind",
             "Kind is a string value representing the REST resource",
         );
+
         check(
             "io.k8s.api.core.v1.ObjectReference",
             "kind",
             "Kind of the referent.",
         );
+
         check("io.k8s.api.core.v1.PodList", "items", "List of objects.");
     }
 
     #[test]
     fn the_formatting_of_upstream_is_preserved() {
         let descriptions = Descriptions::unpack();
+
         let condition = descriptions.of(
             "io.k8s.apimachinery.pkg.apis.meta.v1.Condition",
             "observedGeneration",
         );
+
         assert!(condition.is_some_and(|text| text.contains(".status.conditions[x].observedGeneration")));
+
         let subset = descriptions
             .of("io.k8s.api.core.v1.EndpointSubset", "-")
             .unwrap_or_default();
+
         assert!(subset.contains("\n\n\t{\n\t  Addresses: [{\"ip\""), "{subset}");
     }
 
@@ -127,8 +143,10 @@ mod tests {
     fn all_fields_with_a_description_are_included() {
         let descriptions = Descriptions::unpack();
         let fields = definition_names().flat_map(|name| definition(name).map(move |row| (name, row.name)));
+
         let (described, undescribed): (Vec<_>, Vec<_>) =
             fields.partition(|(name, field)| descriptions.of(name, field).is_some());
+
         assert!(undescribed.len() * 50 < described.len(), "{undescribed:?}");
     }
 }

@@ -52,6 +52,7 @@ pub fn message_name(definition: &str) -> Option<(String, &str)> {
 /// definition itself has the field.
 pub fn embedded_in(definition: &str, field: &str) -> Vec<&'static str> {
     let found = message_name(definition).and_then(|(package, name)| embedding(&package, name, field));
+
     match found {
         Some(structs) => structs,
         // The kind of an object is not part of its message.
@@ -62,9 +63,11 @@ pub fn embedded_in(definition: &str, field: &str) -> Vec<&'static str> {
 
 fn embedding(package: &str, name: &str, field: &str) -> Option<Vec<&'static str>> {
     let rows: Vec<MessageRow> = message(package, name).collect();
+
     if rows.iter().any(|row| row.name == field) {
         return Some(Vec::new());
     }
+
     rows.iter().filter(|row| row.is_embedded()).find_map(|row| {
         let (package, name) = row.ty.rsplit_once('.')?;
         let inner = embedding(package, name, field)?;
@@ -87,6 +90,7 @@ fn row(line: &'static str) -> Option<MessageRow> {
     let wire = columns.next()?;
     let ty = columns.next()?;
     let omit = columns.next().unwrap_or("");
+
     Some(MessageRow {
         name,
         number,
@@ -109,14 +113,17 @@ mod tests {
     fn fields_have_numbers_and_omissions() {
         let (package, name) = message_name("io.k8s.api.core.v1.ServicePort").expect("a definition name");
         let rows: Vec<_> = message(&package, name).collect();
+
         let port = rows
             .iter()
             .find(|row| row.name == "port")
             .expect("ports have a port");
+
         assert_eq!(
             (port.number, port.wire, port.omission.omit_empty),
             (3, "varint", false)
         );
+
         assert!(message(&package, "Nothing").next().is_none());
     }
 
@@ -125,6 +132,7 @@ mod tests {
         let check = |kind: &str, field: &str, structs: &[&str]| {
             assert_eq!(embedded_in(&format!("io.k8s.api.core.v1.{kind}"), field), structs);
         };
+
         check("Volume", "nfs", &["VolumeSource"]);
         check("Volume", "name", &[]);
         check("Probe", "httpGet", &["ProbeHandler"]);

@@ -104,8 +104,10 @@ pub fn resource(group: &str, version: &str, plural: &str) -> Option<&'static Res
 
 fn parse(table: &'static str) -> Vec<ResourceRow> {
     let mut resources: Vec<ResourceRow> = Vec::with_capacity(80);
+
     for line in table.lines().skip(1) {
         let columns: Vec<&'static str> = line.split('\t').collect();
+
         let [
             group,
             version,
@@ -121,6 +123,7 @@ fn parse(table: &'static str) -> Vec<ResourceRow> {
         else {
             panic!("resources table: ten columns in {line:?}");
         };
+
         if let Some((parent, name)) = plural.split_once('/') {
             let parent = resources
                 .iter_mut()
@@ -128,6 +131,7 @@ fn parse(table: &'static str) -> Vec<ResourceRow> {
                     resource.plural == parent && resource.group == group && resource.version == version
                 })
                 .expect("a subresource follows its resource");
+
             parent
                 .subresources
                 .push(subresource(name, (group, version), kind, verbs));
@@ -151,6 +155,7 @@ fn parse(table: &'static str) -> Vec<ResourceRow> {
             });
         }
     }
+
     resources
 }
 
@@ -164,6 +169,7 @@ fn subresource(
     let kind = parts.next().unwrap_or(kind);
     let version = parts.next();
     let group = parts.next();
+
     SubresourceRow {
         name,
         group: group.unwrap_or(parent.0),
@@ -192,15 +198,19 @@ mod tests {
         assert_eq!(deployments.short_names, ["deploy"]);
         assert!(deployments.namespaced());
         let scale = deployments.subresource("scale").expect("served");
+
         assert_eq!(
             (scale.group, scale.version, scale.kind, scale.foreign),
             ("autoscaling", "v1", "Scale", true)
         );
+
         let nodes = resource("", "v1", "nodes").expect("served");
+
         assert_eq!(
             (nodes.scope, nodes.qualified()),
             (ResourceScope::Cluster, "nodes".to_owned())
         );
+
         assert_eq!(
             resources()
                 .iter()

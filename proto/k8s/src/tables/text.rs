@@ -16,10 +16,12 @@ pub(super) fn block<'a>(table: &'a str, key: &str) -> &'a str {
 /// Returns the first `columns` columns of a line.
 fn leading(line: &str, columns: usize) -> &str {
     let line = line.trim_end_matches('\n');
+
     let end = line
         .match_indices('\t')
         .nth(columns - 1)
         .map_or(line.len(), |(at, _)| at);
+
     &line[..end]
 }
 
@@ -27,16 +29,19 @@ fn leading(line: &str, columns: usize) -> &str {
 fn lower_bound(body: &str, before: impl Fn(&str) -> bool) -> usize {
     let mut low = 0;
     let mut high = body.len();
+
     while low < high {
         let middle = body.floor_char_boundary(low + (high - low) / 2);
         let start = body[low..middle].rfind('\n').map_or(low, |at| low + at + 1);
         let end = body[start..].find('\n').map_or(body.len(), |at| start + at + 1);
+
         if before(&body[start..end]) {
             low = end;
         } else {
             high = start;
         }
     }
+
     low
 }
 
@@ -52,6 +57,7 @@ mod tests {
         assert_eq!(block(TABLE, "b"), "b\t2\nb\t3");
         assert_eq!(block(TABLE, "d"), "d\t4");
         assert_eq!(block(TABLE, "b\t3"), "b\t3");
+
         for absent in ["", "c", "e", "bb"] {
             assert_eq!(block(TABLE, absent), "", "{absent}");
         }

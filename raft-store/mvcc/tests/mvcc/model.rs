@@ -59,22 +59,27 @@ impl Model {
     pub fn after(&self, revision: u64, interest: &Interest) -> Option<Vec<&Event>> {
         let wanted = |event: &&Event| {
             let (at, _, (now, ..), before) = *event;
+
             *at > revision
                 && (matches(interest, now)
                     || before
                         .as_ref()
                         .is_some_and(|(before, ..)| matches(interest, before)))
         };
+
         (revision >= self.compacted).then(|| self.events.iter().filter(wanted).collect())
     }
 
     pub fn compact(&mut self, at: u64) {
         let at = at.min(self.revision());
+
         // Half a transaction must not be visible, so all of it is compacted.
         let mut until = at;
+
         while until > 0 && self.same(until, until + 1) {
             until += 1;
         }
+
         self.compacted = self.compacted.max(until);
     }
 
@@ -91,23 +96,29 @@ impl Model {
                 precondition: usize::MAX,
             };
         }
+
         if let Some(precondition) = transaction.preconditions.iter().position(|it| !self.holds(it)) {
             return Verdict::Refused { precondition };
         }
+
         let first = self.revision() + 1;
         let mut objects = self.now().clone();
         let mut events = Vec::new();
+
         for (index, operation) in transaction.operations.iter().enumerate() {
             let revision = first + index as u64;
             let before = objects.get(operation.key()).cloned();
+
             match (operation, before) {
                 (WriteOperation::Put(object), before) => {
                     let created = before.as_ref().map_or(revision, |(_, _, created)| *created);
+
                     let kind = if before.is_some() {
                         ChangeKind::Updated
                     } else {
                         ChangeKind::Created
                     };
+
                     let version = (object.clone(), revision, created);
                     objects.insert(object.key.clone(), version.clone());
                     events.push((revision, kind, version, before));
@@ -123,10 +134,13 @@ impl Model {
                 }
             }
         }
+
         let last = self.revision() + transaction.operations.len() as u64;
+
         if !events.is_empty() {
             self.transactions.push((first, last));
         }
+
         self.states.extend(events.iter().map(|_| objects.clone()));
         self.events.extend(events);
         Verdict::Applied { first, last }
@@ -134,6 +148,7 @@ impl Model {
 
     fn holds(&self, precondition: &Precondition) -> bool {
         let now = self.now();
+
         match precondition {
             Precondition::Absent(key) => !now.contains_key(key),
             Precondition::Exists(key) => now.contains_key(key),
@@ -155,6 +170,7 @@ impl Model {
 
 pub fn matches(interest: &Interest, object: &StoredObject) -> bool {
     let key = &object.key;
+
     match interest {
         Interest::Resource(resource) => key.resource == *resource,
         Interest::Namespace { resource, namespace } => {

@@ -45,6 +45,7 @@ fn key() -> impl Strategy<Value = Key> {
 fn object() -> impl Strategy<Value = StoredObject> {
     let attributes = prop::collection::btree_map(word(&["node", "phase"]), word(&["1", "2"]), 0..3);
     let owners = prop::collection::btree_set(word(&["o1", "o2"]), 0..3);
+
     (key(), word(&["u1", "u2"]), attributes, owners, any::<u16>()).prop_map(
         |(key, uid, attributes, owners, content)| StoredObject {
             key,
@@ -68,6 +69,7 @@ fn object() -> impl Strategy<Value = StoredObject> {
 
 fn interest() -> impl Strategy<Value = Interest> {
     let attribute = (word(&RESOURCES), word(&["node", "phase"]), word(&["1", "2"]));
+
     prop_oneof![
         word(&RESOURCES).prop_map(Interest::Resource),
         (word(&RESOURCES), word(&NAMESPACES))
@@ -85,6 +87,7 @@ fn interest() -> impl Strategy<Value = Interest> {
 fn precondition() -> impl Strategy<Value = Precondition> {
     let attribute = (key(), word(&["node", "phase"]), word(&["1", "2"]));
     let empty = (word(&RESOURCES), prop::option::of(word(&NAMESPACES)));
+
     prop_oneof![
         3 => key().prop_map(Precondition::Absent),
         3 => key().prop_map(Precondition::Exists),
@@ -103,10 +106,12 @@ fn transaction() -> impl Strategy<Value = Transaction> {
         3 => object().prop_map(WriteOperation::Put),
         1 => key().prop_map(WriteOperation::Delete),
     ];
+
     let preconditions = prop_oneof![
         2 => Just(Vec::new()),
         1 => prop::collection::vec(precondition(), 1..3),
     ];
+
     (
         preconditions,
         prop::collection::vec(operation, 0..4),
@@ -147,6 +152,7 @@ proptest! {
     ) {
         let mut state = StoreState::default();
         let mut model = Model::new();
+
         for step in &steps {
             match step {
                 ModelStep::Transact { transaction, term } => transact(&mut state, &mut model, transaction, *term)?,
@@ -158,9 +164,11 @@ proptest! {
                 ModelStep::Restart => state = restarted(&state),
                 ModelStep::Raise => raise(&mut state),
             }
+
             prop_assert_eq!(state.history().oldest().0, model.compacted());
             same_objects(state.view(), &model, model.revision())?;
         }
+
         same_past(&state, &model)?;
         same_changes(&state, &model, &interest)?;
     }
@@ -178,16 +186,19 @@ proptest! {
     fn equal_states_have_equal_hashes(steps in prop::collection::vec(step(), 1..30)) {
         let mut state = StoreState::default();
         let mut views = vec![state.view().clone()];
+
         for step in &steps {
             if let ModelStep::Transact { transaction, term } = step {
                 state.apply(&command(CommandBody::Transact(transaction.clone())), Term(*term));
                 views.push(state.view().clone());
             }
         }
+
         for view in &views {
             let past = state.view_at(view.revision()).expect("nothing is compacted");
             prop_assert_eq!(past.hash(), view.hash());
         }
+
         prop_assert_eq!(restarted(&state).hash(), state.hash());
     }
 }
@@ -200,8 +211,10 @@ fn transact(
 ) -> Result<(), TestCaseError> {
     let before = state.view().clone();
     let verdict = model.transact(transaction, Term(term));
+
     let ApplyResult { outcome, changes } =
         state.apply(&command(CommandBody::Transact(transaction.clone())), Term(term));
+
     match outcome {
         CommandOutcome::Applied { first, last, entries } => {
             prop_assert_eq!(
@@ -211,6 +224,7 @@ fn transact(
                     last: last.0
                 }
             );
+
             prop_assert_eq!(entries.len(), transaction.operations.len());
             prop_assert!(changes.iter().all(|change| change.visible == last));
         }
@@ -220,6 +234,7 @@ fn transact(
             prop_assert_eq!(before.hash(), state.hash());
         }
     }
+
     Ok(())
 }
 
@@ -233,6 +248,7 @@ fn same_objects(view: &View, model: &Model, at: u64) -> Result<(), TestCaseError
     let held: Vec<Version> = view.entries().map(|entry| version(entry)).collect();
     prop_assert_eq!(&held, &objects.values().cloned().collect::<Vec<_>>());
     prop_assert_eq!(view.len(), objects.len());
+
     let found = |interest: &Interest| -> Vec<Version> {
         objects
             .values()
@@ -240,46 +256,58 @@ fn same_objects(view: &View, model: &Model, at: u64) -> Result<(), TestCaseError
             .cloned()
             .collect()
     };
+
     for resource in RESOURCES.map(Arc::<str>::from) {
         let all = found(&Interest::Resource(resource.clone()));
         prop_assert_eq!(view.count(&resource, None), all.len());
+
         prop_assert_eq!(
             view.bytes_of(&resource),
             all.iter().map(|(object, ..)| object.cost()).sum::<usize>()
         );
+
         prop_assert_eq!(&versions(view.list(&resource, None, None)), &all);
+
         for (skipped, (object, ..)) in all.iter().enumerate() {
             let rest = view.list(&resource, None, Some((&object.key.namespace, &object.key.name)));
             prop_assert_eq!(&versions(rest)[..], &all[skipped + 1..]);
         }
+
         for namespace in NAMESPACES.map(Arc::<str>::from) {
             let resource = resource.clone();
             let namespace = namespace.clone();
             let listed = versions(view.list(&resource, Some(&namespace), None));
             prop_assert_eq!(view.count(&resource, Some(&namespace)), listed.len());
+
             let of_node = listed
                 .iter()
                 .filter(|(object, ..)| object.attribute("node").is_some_and(|node| &**node == "1"));
+
             prop_assert_eq!(
                 versions(view.by_attribute_in(&resource, Some(&namespace), "node", "1")),
                 of_node.cloned().collect::<Vec<_>>()
             );
+
             for after in [("", "y"), ("a", "y"), ("aa", "")] {
                 let rest = listed
                     .iter()
                     .filter(|(object, ..)| (&*object.key.namespace, &*object.key.name) > after);
+
                 prop_assert!(
                     view.list(&resource, Some(&namespace), Some(after))
                         .map(|entry| entry.revision.0)
                         .eq(rest.map(|version| version.1))
                 );
             }
+
             prop_assert_eq!(listed, found(&Interest::Namespace { resource, namespace }));
         }
+
         for (name, value) in [("node", "1"), ("node", "2"), ("phase", "1"), ("phase", "2")] {
             let name: Arc<str> = name.into();
             let value: Arc<str> = value.into();
             let listed = versions(view.by_attribute(&resource, &name, &value));
+
             prop_assert_eq!(
                 listed,
                 found(&Interest::Attribute {
@@ -290,21 +318,25 @@ fn same_objects(view: &View, model: &Model, at: u64) -> Result<(), TestCaseError
             );
         }
     }
+
     for namespace in NAMESPACES {
         let own = held
             .iter()
             .filter(|(object, ..)| &*object.key.namespace == namespace);
+
         prop_assert_eq!(
             view.bytes_in(namespace),
             own.map(|(object, ..)| object.cost()).sum::<usize>()
         );
     }
+
     for owner in ["o1", "o2"] {
         prop_assert_eq!(
             versions(view.by_owner(owner)),
             found(&Interest::Owner(owner.into()))
         );
     }
+
     Ok(())
 }
 
@@ -325,6 +357,7 @@ fn same_past(state: &StoreState, model: &Model) -> Result<(), TestCaseError> {
             }
         }
     }
+
     Ok(())
 }
 
@@ -335,9 +368,11 @@ fn same_changes(state: &StoreState, model: &Model, interest: &Interest) -> Resul
             .concerning(interest, Revision(after))
             .ok()
             .map(|changes| changes.map(|change| event(change)).collect::<Vec<_>>());
+
         let expected = model.after(after, interest);
         prop_assert_eq!(told, expected.map(|events| events.into_iter().cloned().collect()));
     }
+
     Ok(())
 }
 

@@ -32,10 +32,12 @@ pub fn restarted(state: &StoreState) -> StoreState {
 
 fn written(state: &StoreState) -> Vec<Bytes> {
     let mut all = Vec::new();
+
     let Ok(()) = records::write::<std::convert::Infallible>(state, |record| {
         all.push(Bytes::copy_from_slice(record));
         Ok(())
     });
+
     all
 }
 
@@ -43,9 +45,11 @@ fn restored(like: &StoreState, records: &[Bytes]) -> Result<StoreState, Malforme
     let mut restorer = StateRestorer::new(like.feature_level());
     let (entries, changes) = records.split_at(like.view().len());
     entries.iter().try_for_each(|entry| restorer.entry(entry))?;
+
     changes
         .iter()
         .try_for_each(|change| restorer.change(change.clone()))?;
+
     restorer.finish(like.revision(), like.history().oldest())
 }
 
@@ -91,6 +95,7 @@ fn object(name: &str, owner: &str, bytes: impl Into<mvcc::ObjectBytes>) -> Store
 fn noise(seed: impl std::fmt::Debug, len: usize) -> String {
     let blocks =
         (0..len.div_ceil(64)).map(|block| format!("{:x}", Sha256::digest(format!("{seed:?} {block}"))));
+
     blocks.into_iter().collect::<String>()[..len].to_owned()
 }
 
@@ -101,18 +106,22 @@ fn pod(owner: usize, number: usize, stage: usize) -> StoredObject {
             .map(|at| format!(r#""{part}{at}":"{}","#, noise((part, seed, at), 20)))
             .collect::<String>()
     };
+
     let name = format!("web-{owner}-{}", noise(number, 5));
     let own = |len| noise((owner, number, len), len);
+
     let node = if stage > 0 {
         format!(r#""nodeName":"node-{}","#, number * 7)
     } else {
         String::new()
     };
+
     let (managed, status) = if stage > 1 {
         (members("f:status", 0, 20), members("status", 0, 20))
     } else {
         Default::default()
     };
+
     let text = format!(
         r#"{{"metadata":{{{}{managed}"name":"{name}","uid":"{}"}},"spec":{{{}{node}{}"volume":"token-{}"}},"status":{{"id":"{}",{status}"ip":"10.0.{number}.2"}}}}"#,
         members("f:spec", 0, 30),
@@ -122,6 +131,7 @@ fn pod(owner: usize, number: usize, stage: usize) -> StoredObject {
         own(5),
         own(64),
     );
+
     object(&name, &format!("owner-{owner}"), text)
 }
 
@@ -134,12 +144,14 @@ fn percent(state: &StoreState) -> usize {
             .map(|entry| len(&entry.object.bytes))
             .sum::<usize>()
     };
+
     100 * sum(mvcc::ObjectBytes::own_len) / sum(mvcc::ObjectBytes::len)
 }
 
 fn assert_same(one: &StoreState, other: &StoreState) {
     assert!(one.view().entries().eq(other.view().entries()));
     assert!(one.history().iter().eq(other.history().iter()));
+
     assert_eq!(
         (one.hash(), one.view().bytes()),
         (other.hash(), other.view().bytes())
@@ -149,43 +161,52 @@ fn assert_same(one: &StoreState, other: &StoreState) {
 #[test]
 fn pods_of_a_template_share_their_bytes_and_only_the_new_format_shows_it() {
     let mut state = StoreState::default();
+
     for (stage, number, owner) in (0..3 * 40 * 2).map(|at| (at / 80, at / 2 % 40, at % 2)) {
         let pod = pod(owner, number, stage);
         run(&mut state, WriteOperation::Put(pod.clone()));
         assert_eq!(state.view().entry(&pod.key).unwrap().object, pod);
     }
+
     assert!(percent(&state) <= 8, "{}", percent(&state));
 
     let whole = written(&state);
+
     let generated = state
         .view()
         .entries()
         .map(|entry| mvcc::wire::entry(entry).encode_to_vec());
+
     assert!(
         generated
             .zip(&whole)
             .all(|(generated, record)| generated == *record)
     );
+
     for change in &whole[state.view().len()..] {
         let message = proto::store::Change::decode(change.clone()).unwrap();
         assert_eq!(message.encode_to_vec(), *change);
+
         for version in message.entry.into_iter().chain(message.previous) {
             let version = proto::store::Entry::decode(version).unwrap();
             assert_eq!((version.base_distance, version.is_base), (0, false));
         }
     }
+
     assert_same(&restarted(&state), &state);
     assert!(percent(&restarted(&state)) <= 8);
 
     raise(&mut state);
     let size = |records: &[Bytes]| records.iter().map(Bytes::len).sum::<usize>();
     let again = restarted(&state);
+
     assert!(
         6 * size(&written(&state)) < size(&whole),
         "{} of {}",
         size(&written(&state)),
         size(&whole)
     );
+
     assert_same(&again, &state);
     assert!(percent(&again) <= 8);
     assert_eq!(written(&again), written(&state));
@@ -194,6 +215,7 @@ fn pods_of_a_template_share_their_bytes_and_only_the_new_format_shows_it() {
 #[test]
 fn records_have_nothing_of_a_deleted_base() {
     let mut state = raised();
+
     let with = |name: &str, password: &str| {
         object(
             name,
@@ -201,12 +223,15 @@ fn records_have_nothing_of_a_deleted_base() {
             format!(r#"{{"a":"{password}","b":"{}"}}"#, noise(0, 900)),
         )
     };
+
     run(&mut state, WriteOperation::Put(with("first", "hunter2")));
     run(&mut state, WriteOperation::Put(with("second", "other")));
+
     run(
         &mut state,
         WriteOperation::Delete(Key::new("pods", "default", "first")),
     );
+
     let has_it = |state: &StoreState| written(state).concat().windows(7).any(|part| part == b"hunter2");
     assert!(has_it(&state) && percent(&state) < 10);
     compact(&mut state);
@@ -220,6 +245,7 @@ fn a_base_outside_of_the_window_is_neither_used_nor_accepted() {
         let similar = |name| object(name, "o", format!(r#"{{"a":"{name}","b":"{}"}}"#, noise(0, 2000)));
         run(&mut state, WriteOperation::Put(similar("a")));
         run(&mut state, WriteOperation::Put(similar("z")));
+
         for number in 0..between {
             run(
                 &mut state,
@@ -230,11 +256,13 @@ fn a_base_outside_of_the_window_is_neither_used_nor_accepted() {
                 )),
             );
         }
+
         compact(&mut state);
         let mut records = written(&state);
         assert_eq!(restored(&state, &records).unwrap().hash(), state.hash());
         let last = proto::store::Entry::decode(records.pop().unwrap()).unwrap();
         assert_eq!(last.base_distance, distance);
+
         records.push(
             proto::store::Entry {
                 base_distance: 1025,
@@ -243,6 +271,7 @@ fn a_base_outside_of_the_window_is_neither_used_nor_accepted() {
             .encode_to_vec()
             .into(),
         );
+
         assert_eq!(
             restored(&state, &records).err(),
             Some(MalformedMessage {
@@ -258,23 +287,28 @@ fn every_damaged_byte_of_an_edited_record_is_refused_or_changes_the_hash() {
     (0..2).for_each(|number| run(&mut state, WriteOperation::Put(pod(0, number, 1))));
     compact(&mut state);
     let records = written(&state);
+
     assert_eq!(
         proto::store::Entry::decode(records[1].clone())
             .unwrap()
             .base_distance,
         1
     );
+
     for (at, bit) in (0..records[1].len()).flat_map(|at| [(at, 1), (at, 0x10), (at, 0x80)]) {
         let mut damaged = records[1].to_vec();
         damaged[at] ^= bit;
         let damaged = [records[0].clone(), damaged.into()];
         let mut hasher = StateHasher::new(HashForm::Xxh3);
+
         let hash = damaged
             .iter()
             .try_for_each(|record| hasher.entry(record))
             .map(|()| hasher.hash());
+
         if let Ok(read) = restored(&state, &damaged) {
             assert_eq!(hash, Ok(read.hash()), "byte {at}");
+
             // Only a copy of no bytes may begin anywhere.
             assert_eq!(
                 read.hash() == state.hash(),
@@ -295,17 +329,21 @@ fn the_forms_of_the_hash_do_not_change() {
         Revision(300),
         Revision(7),
     );
+
     let mut header = mvcc::wire::entry(&stored);
     let content = std::mem::take(&mut header.object.as_mut().unwrap().bytes);
+
     let sha256 = Sha256::new()
         .chain_update(header.encode_length_delimited_to_vec())
         .chain_update(content)
         .finalize();
+
     let mut state = StoreState::restored(3, Revision(300), Revision(300), [stored.into()], []);
     assert_eq!(state.hash().to_bytes()[..], sha256[..]);
     assert_eq!(state.hash().to_string().len(), 64);
     raise(&mut state);
     assert_eq!(state.hash().to_string(), "b6ddd948330e762ca95a289a67dd7a37");
+
     assert_eq!(
         state.hashed_in(HashForm::Sha256).hash().to_bytes()[..],
         sha256[..]
@@ -317,19 +355,25 @@ fn the_forms_of_the_hash_do_not_change() {
 fn golden_records_with_edits_are_read() {
     let mut state = raised();
     let text = |own: &str| format!(r#"{{"a":"{own}","b":"{}","c":"{own}{own}"}}"#, noise(0, 512));
+
     for (name, own) in [("a", "1"), ("b", "22"), ("c", ""), ("a", "333")] {
         run(&mut state, WriteOperation::Put(object(name, "o", text(own))));
     }
+
     run(
         &mut state,
         WriteOperation::Delete(Key::new("pods", "default", "c")),
     );
+
     let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/mvcc/golden/edits.hex");
+
     if std::env::var_os("UPDATE").is_some() && !path.exists() {
         let records: Vec<_> = written(&state).iter().map(|record| hex(record)).collect();
         std::fs::write(&path, records.join("\n")).unwrap();
     }
+
     let golden = std::fs::read_to_string(path).unwrap();
+
     let read = restored(
         &state,
         &golden
@@ -338,6 +382,7 @@ fn golden_records_with_edits_are_read() {
             .collect::<Vec<_>>(),
     )
     .unwrap();
+
     assert_same(&read, &state);
 }
 
@@ -360,34 +405,41 @@ fn the_hash_covers_every_field() {
         |object| object.revision_at += 1,
         |object| object.bytes = "[]".into(),
     ];
+
     let versions = changes
         .map(|change| (change, 2, 1))
         .into_iter()
         .chain([(changes[0], 3, 1), (changes[0], 2, 2)]);
+
     let hashes: BTreeSet<_> = versions
         .map(|(change, revision, created)| {
             let mut object = object("a", "o", "{}");
             change(&mut object);
             let entry = Entry::new(object, Revision(revision), Revision(created));
+
             StoreState::restored(FEATURE_LEVEL_MAX, Revision(3), Revision(3), [entry.into()], [])
                 .hash()
                 .to_bytes()
         })
         .collect();
+
     assert_eq!(hashes.len(), 17);
 }
 
 #[test]
 fn the_largest_shared_object_and_the_next_size_are_read_back() {
     let mut state = raised();
+
     for (len, is_shared) in [(65_535, true), (65_536, false)] {
         for last in [b'1', b'2'] {
             let text = [vec![b'x'; len - 1], vec![last]].concat();
             run(&mut state, WriteOperation::Put(object("a", "o", text.clone())));
             assert_eq!(*state.view().entries().next().unwrap().object.bytes.read(), *text);
         }
+
         assert_eq!(percent(&state) == 0, is_shared);
     }
+
     assert_same(&restarted(&state), &state);
 }
 
@@ -402,6 +454,7 @@ proptest! {
     ) {
         let mut state = raised();
         let mut text = first.into_bytes();
+
         for (number, (at, removed, inserted, range)) in splices.into_iter().enumerate() {
             let at = at % (text.len() + 1);
             text.splice(at..text.len().min(at + removed), inserted.into_bytes());
@@ -413,6 +466,7 @@ proptest! {
             prop_assert_eq!(&*stored.object.bytes.read_part(range.clone()), &text[range]);
             prop_assert_eq!(&**stored, &Entry::new(put, stored.revision, stored.created));
         }
+
         assert_same(&restarted(&state), &state);
     }
 }

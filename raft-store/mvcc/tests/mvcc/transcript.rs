@@ -25,15 +25,19 @@ const TERM: Term = Term(5);
 #[test]
 fn transcripts() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/mvcc/transcripts");
+
     let mut paths: Vec<_> = fs::read_dir(folder)
         .expect("a folder")
         .map(|file| file.expect("a file").path())
         .collect();
+
     paths.sort();
     assert!(!paths.is_empty());
+
     for path in paths {
         let golden = fs::read_to_string(&path).expect("readable");
         let played = play(&golden);
+
         if std::env::var_os("UPDATE").is_some() {
             fs::write(&path, played).expect("writable");
         } else {
@@ -45,28 +49,35 @@ fn transcripts() {
 /// Runs the command of every block and returns the transcript with the actual results.
 fn play(golden: &str) -> String {
     let mut state = StoreState::default();
+
     let blocks = golden.trim_end().split("\n\n").map(|block| {
         let comments = block.lines().take_while(|line| line.starts_with('#'));
         let comment: String = comments.flat_map(|line| [line, "\n"]).collect();
+
         let command = block
             .lines()
             .find(|line| !line.starts_with('#'))
             .unwrap_or_default();
+
         if command.is_empty() {
             return comment.trim_end().to_owned();
         }
+
         format!("{comment}{command}\n----\n{}", run(&mut state, command))
     });
+
     blocks.collect::<Vec<_>>().join("\n\n") + "\n"
 }
 
 fn run(state: &mut StoreState, command: &str) -> String {
     let words: Vec<&str> = command.split_whitespace().collect();
     let at = option(&words, "at").map(|at| Revision(number(at)));
+
     match words[0] {
         "put" | "delete" => transact(state, command),
         "compact" => {
             let body = CommandBody::Compact(Revision(number(words[1])));
+
             state.apply(
                 &Command {
                     proposal: ProposalId(0),
@@ -75,6 +86,7 @@ fn run(state: &mut StoreState, command: &str) -> String {
                 },
                 TERM,
             );
+
             format!("oldest is {}", state.history().oldest())
         }
         "raise" => {
@@ -86,6 +98,7 @@ fn run(state: &mut StoreState, command: &str) -> String {
         "needs" => {
             let feature_level = u32::try_from(number(words[1])).expect("a level");
             let body = CommandBody::Transact(Transaction::default());
+
             match state
                 .apply(
                     &Command {
@@ -141,13 +154,16 @@ fn watch(state: &StoreState, words: &[&str]) -> String {
         (.., Some(name)) => Interest::Object(key(name)),
         _ => Interest::Resource("r".into()),
     };
+
     let after = Revision(number(option(words, "after").expect("watch needs after=")));
+
     match state.history().after(after) {
         Ok(changes) => {
             let told: Vec<_> = changes
                 .filter(|change| interest.concerns(change))
                 .map(|change| tell(change))
                 .collect();
+
             if told.is_empty() {
                 "nothing".into()
             } else {
@@ -164,10 +180,12 @@ fn tell(change: &Change) -> String {
         ChangeKind::Updated => "updated",
         ChangeKind::Deleted => "deleted",
     };
+
     let before = change
         .previous
         .as_ref()
         .map_or(String::new(), |before| format!(", before {}", show(before)));
+
     format!(
         "{} {kind} {}, visible at {}{before}",
         change.revision,
@@ -179,22 +197,27 @@ fn tell(change: &Change) -> String {
 fn transact(state: &mut StoreState, command: &str) -> String {
     let (operations, conditions) = command.split_once(" if ").unwrap_or((command, ""));
     let mut transaction = Transaction::default();
+
     for operation in operations.split(';') {
         transaction
             .operations
             .push(parse(operation.split_whitespace().collect()));
     }
+
     for condition in conditions
         .split(" and ")
         .filter(|condition| !condition.is_empty())
     {
         let words: Vec<&str> = condition.split_whitespace().collect();
+
         match words[0] {
             "fence" => transaction.fence = Some(Term(number(words[1]))),
             _ => transaction.preconditions.push(precondition(&words)),
         }
     }
+
     let body = CommandBody::Transact(transaction);
+
     let applied = state.apply(
         &Command {
             proposal: ProposalId(0),
@@ -203,6 +226,7 @@ fn transact(state: &mut StoreState, command: &str) -> String {
         },
         TERM,
     );
+
     match applied.outcome {
         CommandOutcome::Applied { first, last, .. } if first == last => format!("revision {last}"),
         CommandOutcome::Applied { first, last, .. } => format!("revisions {first}..={last}"),
@@ -226,6 +250,7 @@ fn parse(words: Vec<&str>) -> WriteOperation {
     if words[0] == "delete" {
         return WriteOperation::Delete(key(words[1]));
     }
+
     WriteOperation::Put(StoredObject {
         key: key(words[1]),
         uid: option(&words, "uid").unwrap_or("u").into(),

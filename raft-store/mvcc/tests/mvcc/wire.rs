@@ -37,10 +37,12 @@ fn object() -> StoredObject {
 
 fn every_precondition() -> Vec<Precondition> {
     let attribute = ("spec.nodeName".into(), "n1".into());
+
     let unchanged = |range| Precondition::Unchanged {
         range,
         since: Revision(300),
     };
+
     vec![
         Precondition::Absent(key()),
         Precondition::Exists(key()),
@@ -89,10 +91,13 @@ fn check(name: &str, command: &Command) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/mvcc/golden")
         .join(name);
+
     let written = hex(&wire::command(command).encode_to_vec());
+
     if std::env::var_os("UPDATE").is_some() {
         fs::write(&path, &written).expect("writable");
     }
+
     let golden = fs::read_to_string(&path).expect("readable");
     assert_eq!(written, golden, "{name}");
     let bytes = Bytes::from(unhex(&golden));
@@ -125,16 +130,20 @@ fn everything() -> Transaction {
 
 pub fn hex(bytes: &[u8]) -> String {
     let mut lines = String::new();
+
     for line in bytes.chunks(40) {
         line.iter()
             .for_each(|byte| write!(lines, "{byte:02x}").expect("a string grows"));
+
         lines.push('\n');
     }
+
     lines
 }
 
 pub fn unhex(text: &str) -> Vec<u8> {
     let digits: Vec<u32> = text.chars().filter_map(|digit| digit.to_digit(16)).collect();
+
     digits
         .chunks(2)
         .map(|pair| u8::try_from(pair[0] * 16 + pair[1]).expect("two digits"))
@@ -151,6 +160,7 @@ fn a_transaction_with_its_origin() {
     let user = "ann".into();
     let client = "kubectl".into();
     let request = "patch scale".into();
+
     let origin = Some(
         mvcc::WriteOrigin {
             time_us: 1_700_000_000_000_001,
@@ -160,10 +170,12 @@ fn a_transaction_with_its_origin() {
         }
         .into(),
     );
+
     let transaction = Transaction {
         origin,
         ..Transaction::default()
     };
+
     check("origin.hex", &command(CommandBody::Transact(transaction)));
 }
 
@@ -198,12 +210,15 @@ fn fields_are_written_as_the_generated_code_writes_them() {
         revision_at: 0,
         bytes: "".into(),
     };
+
     // Around the sizes at which a length needs another byte.
     let sized = (0..140).chain(16_280..16_400).map(|bytes| StoredObject {
         bytes: vec![7; bytes].into(),
         ..object()
     });
+
     let mut reader = TransactionDecoder::default();
+
     for (revision, object) in (0_i64..).zip(
         [
             empty,
@@ -220,33 +235,41 @@ fn fields_are_written_as_the_generated_code_writes_them() {
             user: "ann".into(),
             ..mvcc::WriteOrigin::default()
         };
+
         let operations = vec![WriteOperation::Put(object.clone())];
         let fence = Some(Term(revision.cast_unsigned()));
         let shared = Some(origin.clone().into());
+
         let transaction = Transaction {
             operations,
             fence,
             origin: shared,
             ..Transaction::default()
         };
+
         check_direct(&command(CommandBody::Transact(transaction)), &mut reader);
+
         let entry = mvcc::Entry::new(
             object,
             Revision(revision.cast_unsigned() << 20),
             Revision(revision.cast_unsigned()),
         );
+
         let message = proto::store::PastChange {
             key: Some(wire::key(&entry.object.key)),
             origin: Some(wire::origin(&origin)),
             previous: wire::entry(&entry).encode_to_vec().into(),
             ..Default::default()
         };
+
         let mut written = Vec::new();
+
         mvcc::encode::delimited(&mut written, |fields| {
             fields.key(3, &entry.object.key);
             fields.origin(5, &origin);
             fields.entry(6, &entry);
         });
+
         assert_eq!(written, message.encode_length_delimited_to_vec(), "{revision}");
     }
 }
@@ -261,49 +284,63 @@ fn a_changed_message_is_read_as_the_generated_code_reads_it_or_not_at_all() {
         }
         .into(),
     );
+
     let valid = wire::command(&command(CommandBody::Transact(Transaction {
         origin,
         ..everything()
     })));
+
     let valid = valid.encode_to_vec();
     let mut reader = TransactionDecoder::default();
     let mut understood = 0;
+
     for at in 0..valid.len() {
         let replaced = (0..=255).map(|byte| [&valid[..at], &[byte], &valid[at + 1..]].concat());
+
         for changed in replaced.chain([valid[..at].to_vec(), [&valid[..], &valid[at..]].concat()]) {
             let changed = Bytes::from(changed);
+
             let Some(read) = reader.read(&changed, &changed) else {
                 continue;
             };
+
             let message = proto::store::Command::decode(changed).expect("valid");
             assert_eq!(wire::read_command(message), Ok(read), "byte {at}");
             understood += 1;
         }
     }
+
     assert!(understood > valid.len(), "most letters can be replaced");
 }
 
 #[test]
 fn consecutive_transactions_share_equal_strings() {
     let mut reader = TransactionDecoder::default();
+
     let [first, second] = ["web-0", "web-1"].map(|name| {
         let operations = vec![WriteOperation::Put(StoredObject {
             key: Key::new("pods", "default", name),
             ..object()
         })];
+
         let written = command(CommandBody::Transact(Transaction {
             operations,
             ..Transaction::default()
         }));
+
         let bytes = Bytes::from(wire::command(&written).encode_to_vec());
+
         let CommandBody::Transact(mut read) = reader.read(&bytes, &bytes).expect("valid").body else {
             panic!()
         };
+
         let Some(WriteOperation::Put(object)) = read.operations.pop() else {
             panic!()
         };
+
         assert_eq!(&*object.key.name, name);
         object
     });
+
     assert!(std::sync::Arc::ptr_eq(&first.labels[0].1, &second.labels[0].1));
 }

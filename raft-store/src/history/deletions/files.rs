@@ -88,16 +88,20 @@ impl KeptDeletions {
     /// `None` if there are none, or if their files are damaged.
     pub(in crate::history) fn open(folder: &Path) -> Option<Self> {
         let bytes = fs::read(folder.join(TABLE)).ok()?;
+
         let opened = DeletionTable::decode(&bytes).and_then(|table| {
             let data = File::options()
                 .read(true)
                 .write(true)
                 .open(data_path(folder, table.number))?;
+
             if data.metadata()?.len() < table.length {
                 return Err(damaged("the data file ends early"));
             }
+
             Ok(Self::new(Arc::new(data), table))
         });
+
         opened
             .inspect_err(|error| tracing::warn!(%error, "failed to read the older deletions of the history"))
             .ok()
@@ -133,6 +137,7 @@ impl KeptDeletions {
             .0
             .get(&group(resource, namespace, name))
             .and_then(|share| share.lost);
+
         lost.map_or(self.table.from, |lost| lost.revision.max(self.table.from))
     }
 
@@ -149,8 +154,10 @@ impl KeptDeletions {
             .blocks
             .0
             .get(&group(resource, namespace, name.unwrap_or_default()));
+
         let hash = name.map(name_hash);
         let blocks = share.into_iter().flat_map(|share| &share.items);
+
         blocks
             .filter(move |block| block.last.revision > after)
             .filter(move |block| hash.is_none_or(|hash| block.names.binary_search(&hash).is_ok()))
@@ -166,22 +173,27 @@ impl KeptDeletions {
             .values()
             .flat_map(|share| &share.items)
             .collect();
+
         blocks.sort_unstable_by_key(|block| block.last);
         blocks.into_iter().rev().map(|block| self.read(block))
     }
 
     fn read(&self, block: &DeletionBlock) -> io::Result<Vec<HistoryRecord>> {
         let stored = stored(&self.data, block)?;
+
         if crc32fast::hash(&stored) != block.checksum {
             return Err(damaged("a block of older deletions has a wrong checksum"));
         }
+
         let mut rest = Bytes::from(decompress(stored)?);
         let count = decode_varint(&mut rest).map_err(damaged)?;
         let distances: Result<Vec<u64>, _> = (0..count).map(|_| decode_varint(&mut rest)).collect();
         let mut records = HistoryRecord::decode_all(rest)?;
+
         for (record, distance) in records.iter_mut().zip(distances.map_err(damaged)?) {
             record.before = Some(Revision(record.revision.0.saturating_sub(distance)));
         }
+
         Ok(records)
     }
 }
@@ -210,6 +222,7 @@ impl DeletionsDraft {
                 remove(folder);
                 fs::create_dir_all(folder)?;
                 let blocks = DeletionShares::default();
+
                 let table = DeletionTable {
                     number: 0,
                     length: 0,
@@ -217,11 +230,14 @@ impl DeletionsDraft {
                     until: from,
                     blocks,
                 };
+
                 (Arc::new(create(&data_path(folder, 0))?), table)
             }
         };
+
         let unfinished = BTreeMap::new();
         let compressed = Vec::new();
+
         Ok(Self {
             folder: folder.to_owned(),
             data,
@@ -237,20 +253,25 @@ impl DeletionsDraft {
         if record.revision <= self.table.until.revision {
             return Ok(());
         }
+
         let group = group(&record.key.resource, &record.key.namespace, &record.key.name);
         let block = self.unfinished.entry(group.clone()).or_default();
         let had = block.records.len();
         record.encode(&mut block.records);
         encode_varint(record.revision.0 - before.0, &mut block.distances);
         block.names.push(name_hash(&record.key.name));
+
         block.last = RevisionTime {
             revision: record.revision,
             time_us: record.time_us,
         };
+
         self.unfinished_bytes += block.records.len() - had;
+
         if block.records.len() >= BLOCK_BYTES {
             self.finish(group)?;
         }
+
         if self.unfinished_bytes >= UNFINISHED_BYTES_MAX {
             self.finish_all()
         } else {
@@ -271,13 +292,17 @@ impl DeletionsDraft {
     ) -> io::Result<KeptDeletions> {
         self.finish_all()?;
         self.table.until = self.table.until.max(until);
+
         // Both limits remove more than they have to, because each removal copies the file.
         let is_overdue = self.table.oldest_us() < bounds.overdue_us;
+
         self.table
             .forget(if is_overdue { bounds.expired_us } else { i64::MIN });
+
         if self.table.blocks.bytes() > bounds.bytes_max {
             self.table.blocks.trim(bounds.bytes_max / 4 * 3);
         }
+
         self.reclaim()?;
         self.data.sync_data()?;
         let unfinished = self.folder.join("table.new");
@@ -285,18 +310,22 @@ impl DeletionsDraft {
         file.write_all(&self.table.encode())?;
         file.sync_all()?;
         fs::rename(unfinished, self.folder.join(TABLE))?;
+
         for folder in self.folder.ancestors().take(2) {
             File::open(folder)?.sync_all()?;
         }
+
         let current = [
             self.folder.join(TABLE),
             data_path(&self.folder, self.table.number),
         ];
+
         for file in fs::read_dir(&self.folder)? {
             Some(file?.path())
                 .filter(|path| !current.contains(path))
                 .map_or(Ok(()), fs::remove_file)?;
         }
+
         Ok(KeptDeletions::new(self.data, self.table))
     }
 
@@ -309,17 +338,21 @@ impl DeletionsDraft {
             .values_mut()
             .flat_map(|share| &mut share.items)
             .collect();
+
         if blocks.iter().map(|block| u64::from(block.length)).sum::<u64>() == self.table.length {
             return Ok(());
         }
+
         self.table.number += 1;
         self.table.length = 0;
         let mut data = create(&data_path(&self.folder, self.table.number))?;
+
         for block in blocks {
             data.write_all(&stored(&self.data, block)?)?;
             block.offset = self.table.length;
             self.table.length += u64::from(block.length);
         }
+
         self.data = Arc::new(data);
         Ok(())
     }
@@ -328,6 +361,7 @@ impl DeletionsDraft {
         while let Some(group) = self.unfinished.keys().next().cloned() {
             self.finish(group)?;
         }
+
         Ok(())
     }
 
@@ -338,6 +372,7 @@ impl DeletionsDraft {
             mut names,
             last,
         } = self.unfinished.remove(&group).expect("the caller has found it");
+
         self.unfinished_bytes -= records.len();
         let mut count = Vec::new();
         encode_varint(names.len() as u64, &mut count);
@@ -348,6 +383,7 @@ impl DeletionsDraft {
         self.table.length += u64::from(length);
         names.sort_unstable();
         names.dedup();
+
         let block = DeletionBlock {
             offset,
             length,
@@ -355,6 +391,7 @@ impl DeletionsDraft {
             last,
             names: names.into(),
         };
+
         self.table.blocks.push(group, block);
         Ok(())
     }

@@ -53,12 +53,15 @@ fn is_needed(record: &HistoryRecord, now: &View) -> bool {
     let Key {
         resource, namespace, ..
     } = &record.key;
+
     let is_terminating = || {
         let phase = now
             .find(NAMESPACES, "", namespace)
             .and_then(|entry| entry.object.attribute("status.phase"));
+
         phase.is_some_and(|phase| &**phase == "Terminating")
     };
+
     match record.kind {
         ChangeKind::Deleted => true,
         // Its origin says whether a namespace continues an earlier one.
@@ -81,6 +84,7 @@ impl DeletionsDraft {
         now: &View,
     ) -> io::Result<()> {
         let mut transactions = TransactionTracker::default();
+
         for first in generation.chunks()? {
             for record in generation
                 .chunk(first)?
@@ -88,11 +92,13 @@ impl DeletionsDraft {
                 .filter(|record| record.revision <= extent.until.revision)
             {
                 let before = transactions.before(record);
+
                 if is_needed(record, now) {
                     self.add(record, before)?;
                 }
             }
         }
+
         Ok(())
     }
 
@@ -102,11 +108,13 @@ impl DeletionsDraft {
             if let Some(lost) = share.lost {
                 self.lose(group.clone(), lost);
             }
+
             share
                 .items
                 .iter()
                 .try_for_each(|change| self.add(&change.record, change.before))?;
         }
+
         Ok(())
     }
 }
@@ -115,6 +123,7 @@ impl UnwrittenChanges {
     /// Adds the needed ones of the next changes, as far as they fit.
     pub(super) fn extend(&mut self, changes: impl IntoIterator<Item = RecentChange>, now: &View) {
         let mut transactions = TransactionTracker::default();
+
         for RecentChange {
             change,
             time_us,
@@ -124,11 +133,13 @@ impl UnwrittenChanges {
             let record = HistoryRecord::of(&change, time_us);
             let key = change.key();
             let before = transactions.before(&record);
+
             if is_needed(&record, now) {
                 let group = shares::group(&key.resource, &key.namespace, &key.name);
                 self.0.push(group, UnwrittenChange { record, before, cost });
             }
         }
+
         self.0.trim(UNWRITTEN_BYTES_MAX);
     }
 }
@@ -152,6 +163,7 @@ impl TransactionTracker {
             self.before = Revision(record.revision.0 - 1);
             self.visible = record.visible;
         }
+
         self.before
     }
 }

@@ -57,12 +57,14 @@ impl<T: ShareItem> DeletionShare<T> {
     /// Removes the items up to a change that is lost, and returns their size.
     pub(super) fn lose(&mut self, until: RevisionTime) -> u64 {
         let mut freed = 0;
+
         while let Some(item) = self
             .items
             .pop_front_if(|item| item.last().revision <= until.revision)
         {
             freed += item.bytes();
         }
+
         self.lost = self.lost.max(Some(until));
         freed
     }
@@ -85,25 +87,31 @@ impl<T: ShareItem> DeletionShares<T> {
     /// Removes the oldest item of the largest resource of the largest namespace, until the rest fits.
     pub(super) fn trim(&mut self, bytes_max: u64) {
         let mut resources = BTreeMap::<Arc<str>, BinaryHeap<(u64, Arc<str>)>>::new();
+
         for ((namespace, resource), share) in &self.0 {
             resources
                 .entry(namespace.clone())
                 .or_default()
                 .push((share.bytes(), resource.clone()));
         }
+
         let mut namespaces: BinaryHeap<(u64, Arc<str>)> = resources
             .iter()
             .map(|(namespace, own)| (own.iter().map(|(bytes, _)| bytes).sum(), namespace.clone()))
             .collect();
+
         let mut total: u64 = namespaces.iter().map(|(bytes, _)| bytes).sum();
+
         while total > bytes_max {
             let (namespace_bytes, namespace) = namespaces.pop().expect("the total is their sum");
             let own = resources.get_mut(&namespace).expect("listed above");
             let (resource_bytes, resource) = own.pop().expect("the size of a namespace is their sum");
+
             let share = self
                 .0
                 .get_mut(&(namespace.clone(), resource.clone()))
                 .expect("listed above");
+
             let freed = share.lose(share.items.front().expect("a group with a size has items").last());
             own.push((resource_bytes - freed, resource));
             namespaces.push((namespace_bytes - freed, namespace));
@@ -138,13 +146,16 @@ mod tests {
             bytes_max in 0..3000_u64,
         ) {
             let mut shares = DeletionShares::default();
+
             for (revision, (namespace, resource, bytes)) in (1..).zip(items) {
                 shares.push(group(&resource.to_string(), &namespace.to_string(), ""), (revision, bytes));
             }
+
             let before = shares.clone();
             shares.trim(bytes_max);
             prop_assert!(shares.bytes() <= bytes_max);
             prop_assert!(shares.bytes() + 100 > bytes_max.min(before.bytes()), "no more goes than has to");
+
             for (group, had) in &before.0 {
                 let has = &shares.0[group];
                 let own = before.0.iter().filter(|(other, _)| other.0 == group.0);

@@ -67,6 +67,7 @@ impl DeletionTable {
         let oldest = |share: &DeletionShare<DeletionBlock>| {
             share.lost.or(share.items.front().map(DeletionBlock::last))
         };
+
         self.blocks
             .0
             .values()
@@ -79,23 +80,28 @@ impl DeletionTable {
     /// Removes the blocks and the losses before a time, and the losses beyond their limit.
     pub(super) fn forget(&mut self, before_us: i64) {
         let shares = self.blocks.0.values();
+
         let marks = shares
             .clone()
             .flat_map(|share| share.items.iter().map(DeletionBlock::last).chain(share.lost));
+
         let aged = marks
             .filter(|mark| mark.time_us < before_us)
             .map(|mark| mark.revision)
             .max();
+
         let emptied = shares.filter(|share| share.items.is_empty());
         let mut losses: Vec<_> = emptied.filter_map(|share| Some(share.lost?.revision)).collect();
         losses.sort_unstable();
         let surplus = losses.into_iter().rev().nth(LOSSES_MAX);
         let from = self.from.max(aged.max(surplus).unwrap_or_default());
         self.from = from;
+
         self.blocks.0.retain(|_, share| {
             share
                 .items
                 .retain(|block| block.last.revision > aged.unwrap_or_default());
+
             share.lost = share.lost.filter(|lost| lost.revision > from);
             !share.items.is_empty() || share.lost.is_some()
         });
@@ -105,30 +111,37 @@ impl DeletionTable {
         fn numbers(out: &mut Vec<u8>, numbers: &[u64]) {
             numbers.iter().for_each(|number| encode_varint(*number, out));
         }
+
         let mark = |mark: RevisionTime| [mark.revision.0, mark.time_us.cast_unsigned()];
         let mut out = Vec::new();
         numbers(&mut out, &[FORMAT, self.number, self.length, self.from.0]);
         numbers(&mut out, &mark(self.until));
+
         for ((namespace, resource), share) in &self.blocks.0 {
             for text in [namespace, resource] {
                 numbers(&mut out, &[text.len() as u64]);
                 out.extend_from_slice(text.as_bytes());
             }
+
             numbers(&mut out, &mark(share.lost.unwrap_or_default()));
             numbers(&mut out, &[share.items.len() as u64]);
+
             for block in &share.items {
                 numbers(
                     &mut out,
                     &[block.offset, block.length.into(), block.checksum.into()],
                 );
+
                 numbers(&mut out, &mark(block.last));
                 numbers(&mut out, &[block.names.len() as u64]);
+
                 block
                     .names
                     .iter()
                     .for_each(|hash| numbers(&mut out, &[(*hash).into()]));
             }
         }
+
         let checksum = crc32fast::hash(&out);
         out.extend(checksum.to_le_bytes());
         out
@@ -138,22 +151,28 @@ impl DeletionTable {
         let is_whole = |(content, sum): &(&[u8], &[u8; 4])| crc32fast::hash(content).to_le_bytes() == **sum;
         let whole = bytes.split_last_chunk().filter(is_whole);
         let mut fields = TableCursor(whole.ok_or_else(|| damaged("the table has a wrong checksum"))?.0);
+
         if fields.number::<u64>()? != FORMAT {
             return Err(damaged("the table has an unknown format"));
         }
+
         let number = fields.number()?;
         let length = fields.number()?;
         let from = Revision(fields.number()?);
         let until = fields.mark()?;
         let mut blocks = DeletionShares::default();
+
         while !fields.0.is_empty() {
             let group = (fields.text()?, fields.text()?);
             let lost = Some(fields.mark()?).filter(|lost| lost.revision > Revision::ZERO);
+
             let items = (0..fields.number::<usize>()?)
                 .map(|_| fields.block())
                 .collect::<io::Result<_>>()?;
+
             blocks.0.insert(group, DeletionShare { items, lost });
         }
+
         Ok(Self {
             number,
             length,
@@ -182,10 +201,12 @@ impl TableCursor<'_> {
 
     fn text(&mut self) -> io::Result<Arc<str>> {
         let length: usize = self.number()?;
+
         let bytes = self
             .0
             .split_off(..length)
             .ok_or_else(|| damaged("the table ends early"))?;
+
         Ok(str::from_utf8(bytes).map_err(damaged)?.into())
     }
 
@@ -194,9 +215,11 @@ impl TableCursor<'_> {
         let length = self.number()?;
         let checksum = self.number()?;
         let last = self.mark()?;
+
         let names = (0..self.number::<usize>()?)
             .map(|_| self.number::<u16>())
             .collect::<io::Result<_>>()?;
+
         Ok(DeletionBlock {
             offset,
             length,

@@ -33,6 +33,7 @@ fn within<'a>(resource: &'a str, namespace: &'a str) -> HistoryScope<'a> {
 
 fn selected(view: &View, scope: HistoryScope<'_>) -> Vec<Arc<Entry>> {
     let listed = view.list(scope.resource, scope.namespace, None);
+
     listed
         .filter(|entry| scope.name.is_none_or(|name| *entry.object.key.name == *name))
         .cloned()
@@ -50,15 +51,19 @@ impl Rig {
     fn flood(&mut self) {
         let present = self.machine.state().revision();
         let content = noise(1, 200 << 10);
+
         for round in 0.. {
             assert!(round < 100, "the history does not move");
+
             for name in ["x", "y", "z"] {
                 self.commit(vec![put("configmaps", "eve", name, &content)]);
                 self.commit(vec![delete("configmaps", "eve", name)]);
             }
+
             self.past.write();
             self.compact();
             assert!(self.past.bytes() <= self.retention.bytes);
+
             if self.past.oldest().revision > present && round >= 12 {
                 return;
             }
@@ -69,11 +74,14 @@ impl Rig {
     fn before_deletion(&self, key: &Key, scope: HistoryScope<'_>) -> Option<Vec<String>> {
         let mut reader = self.undeleting();
         let mut last = None;
+
         reader
             .changes_of(key, &mut |record| Ok((last = Some(record.clone()), false).1))
             .unwrap();
+
         let revision = reader.before_transaction(&last?).unwrap();
         let view = reader.view_at(&[scope], revision).unwrap()?;
+
         Some(
             selected(&view, scope)
                 .iter()
@@ -90,6 +98,7 @@ impl Rig {
 /// A member on which Ann has deleted two objects in one transaction.
 fn after_a_deletion(retention: HistoryRetention) -> Rig {
     let mut rig = Rig::new(retention);
+
     for content in ["one", "two"] {
         rig.commit(
             ["a", "b"]
@@ -97,6 +106,7 @@ fn after_a_deletion(retention: HistoryRetention) -> Rig {
                 .into(),
         );
     }
+
     rig.commit(["a", "b"].map(|name| delete("secrets", "ann", name)).into());
     rig
 }
@@ -111,22 +121,27 @@ fn undeleted(rig: &Rig) -> Option<String> {
 #[test]
 fn a_flood_displaces_only_its_own_deletions_and_the_others_go_with_their_age() {
     let mut rig = after_a_deletion(SMALL);
+
     rig.commit(vec![
         put("secrets", "eve", "small", "kept"),
         put("configmaps", "eve", "first", "lost"),
     ]);
+
     rig.commit(vec![
         delete("secrets", "eve", "small"),
         delete("configmaps", "eve", "first"),
     ]);
+
     rig.flood();
     rig.restart();
     assert_eq!(undeleted(&rig).unwrap(), "a two, b two");
     let own = |resource, name| rig.before_deletion(&Key::new(resource, "eve", name), within(resource, "eve"));
+
     assert_eq!(
         (own("secrets", "small"), own("configmaps", "first")),
         (Some(vec!["kept".into()]), None)
     );
+
     assert!(
         rig.past
             .reader()
@@ -136,9 +151,12 @@ fn a_flood_displaces_only_its_own_deletions_and_the_others_go_with_their_age() {
     );
 
     let mut secrets = 0;
+
     let mut count =
         |record: &HistoryRecord| Ok((secrets += usize::from(*record.key.resource == *"secrets"), true).1);
+
     rig.undeleting().changes(Revision(u64::MAX), &mut count).unwrap();
+
     assert_eq!(
         secrets, 5,
         "the removal of encryption keys finds two updates and three deletions"
@@ -147,7 +165,9 @@ fn a_flood_displaces_only_its_own_deletions_and_the_others_go_with_their_age() {
     let files = std::fs::read_dir(rig.folder())
         .unwrap()
         .map(|file| file.unwrap().metadata().unwrap().len());
+
     assert!(files.sum::<u64>() <= SMALL.bytes / 8);
+
     assert!(
         HistoryGeneration::read_extent(&rig.folder()).is_none(),
         "an earlier version removes the folder"
@@ -157,9 +177,11 @@ fn a_flood_displaces_only_its_own_deletions_and_the_others_go_with_their_age() {
         rig.clock
             .0
             .fetch_add(DAY.mul_f64(days).as_secs(), Ordering::Relaxed);
+
         rig.flood();
         assert_eq!(undeleted(&rig).is_some(), is_kept, "{days}");
     }
+
     rig.past.retain(HistoryRetention { bytes: 0, ..SMALL });
     rig.past.write();
     assert!(!rig.folder().exists());
@@ -171,42 +193,54 @@ fn a_burst_that_the_disk_is_too_slow_for_keeps_the_deletions_of_others() {
     rig.past.write();
     rig.commit(vec![put("secrets", "bob", "c", "unwritten")]);
     rig.commit(vec![delete("secrets", "bob", "c")]);
+
     // The objects share their bytes, and the disk gets only the last few.
     let large = object("", &"x".repeat(1 << 20));
+
     let keys: Vec<_> = (0..300)
         .map(|number| Key::new("configmaps", "eve", number.to_string()))
         .collect();
+
     for key in &keys {
         rig.commit(vec![WriteOperation::Put(StoredObject {
             key: key.clone(),
             ..large.clone()
         })]);
+
         rig.past.oldest();
     }
+
     rig.commit(keys.into_iter().map(WriteOperation::Delete).collect());
     rig.compact();
     assert_eq!(rig.past.oldest().revision, rig.machine.state().revision());
+
     let refusal = rig
         .past
         .reader()
         .include_deletions()
         .err()
         .map(|error| error.kind());
+
     assert_eq!(refusal, Some(io::ErrorKind::WouldBlock));
     rig.past.write();
+
     for _ in 0..2 {
         assert_eq!(undeleted(&rig).unwrap(), "a two, b two");
         let key = Key::new("secrets", "bob", "c");
+
         assert_eq!(
             rig.before_deletion(&key, HistoryScope::of(&key)).unwrap(),
             ["unwritten"]
         );
+
         let last = Key::new("configmaps", "eve", "299");
         assert!(rig.before_deletion(&last, HistoryScope::of(&last)).is_some());
+
         assert!(
             rig.before_deletion(&last, within("configmaps", "eve")).is_none(),
             "a part is missing"
         );
+
         rig.restart();
     }
 }
@@ -215,6 +249,7 @@ fn a_burst_that_the_disk_is_too_slow_for_keeps_the_deletions_of_others() {
 fn damaged_deletions_and_those_before_a_gap_are_given_up() {
     let mut rig = after_a_deletion(SMALL);
     rig.flood();
+
     for file in std::fs::read_dir(rig.folder()).unwrap() {
         let path = file.unwrap().path();
         let whole = std::fs::read(&path).unwrap();
@@ -223,6 +258,7 @@ fn damaged_deletions_and_those_before_a_gap_are_given_up() {
         assert_eq!(undeleted(&rig), None, "{path:?}");
         std::fs::write(&path, whole).unwrap();
     }
+
     rig.restart();
     assert!(undeleted(&rig).is_some());
     rig.put("a", "missed");
@@ -239,12 +275,14 @@ fn an_older_view_is_exact_or_refused_and_a_modest_namespace_can_undelete() {
     const NAMESPACES: [&str; 3] = ["ann", "bob", "eve"];
     let mut exact = 0;
     let mut refused = 0;
+
     for seed in 0..3 {
         let mut rig = Rig::new(SMALL);
         let random = Env::seeded(seed).random;
         let pick = |count: usize| random.next() as usize % count;
         let large = noise(seed, 60 << 10);
         let mut deleted = Vec::new();
+
         for round in 0..300 {
             let namespace = NAMESPACES[pick(3)];
             let count = 1 + pick(3);
@@ -252,19 +290,23 @@ fn an_older_view_is_exact_or_refused_and_a_modest_namespace_can_undelete() {
             let keys: BTreeSet<_> = names.into_iter().collect();
             let before = rig.machine.state().revision();
             let mut operations = Vec::new();
+
             for key in keys {
                 if rig.machine.state().view().entry(&key).is_some() && pick(3) == 0 {
                     deleted.push((key.clone(), before));
                     operations.push(WriteOperation::Delete(key));
                 } else {
                     let content = format!("{round}{}", if namespace == "eve" { large.as_str() } else { "" });
+
                     operations.push(WriteOperation::Put(StoredObject {
                         key,
                         ..object("", &content)
                     }));
                 }
             }
+
             rig.commit(operations);
+
             match pick(30) {
                 0 => rig.restart(),
                 1..3 => {
@@ -274,8 +316,10 @@ fn an_older_view_is_exact_or_refused_and_a_modest_namespace_can_undelete() {
                 _ => {}
             }
         }
+
         let mut reader = rig.undeleting();
         let oldest = reader.oldest().revision;
+
         for (_, model) in rig
             .states
             .iter()
@@ -291,33 +335,42 @@ fn an_older_view_is_exact_or_refused_and_a_modest_namespace_can_undelete() {
                         name,
                         ..within(resource, namespace)
                     };
+
                     let Some(view) = reader.view_at(&[scope], model.revision()).unwrap() else {
                         refused += 1;
                         continue;
                     };
+
                     assert!(
                         selected(&view, scope) == selected(model, scope),
                         "{seed} {scope:?} {}",
                         view.revision()
                     );
+
                     exact += 1;
                 }
             }
         }
+
         for (key, before) in deleted.iter().filter(|(key, _)| *key.namespace != *"eve") {
             let mut deletion = None;
+
             let mut visit = |record: &HistoryRecord| {
                 if record.kind == ChangeKind::Deleted && record.revision > *before {
                     deletion = Some(record.clone());
                 }
+
                 Ok(true)
             };
+
             reader.changes_of(key, &mut visit).unwrap();
+
             assert_eq!(
                 reader.before_transaction(&deletion.unwrap()).unwrap(),
                 *before,
                 "{seed} {key}"
             );
+
             assert!(
                 reader
                     .view_at(&[HistoryScope::of(key)], *before)
@@ -328,6 +381,7 @@ fn an_older_view_is_exact_or_refused_and_a_modest_namespace_can_undelete() {
             );
         }
     }
+
     assert!(
         exact > 500 && refused > 100,
         "{exact} views were exact, and {refused} were refused"

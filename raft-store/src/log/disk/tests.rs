@@ -39,11 +39,14 @@ fn written(records: u64) -> TempDir {
     let dir = tempfile::tempdir().expect("a writable temporary directory");
     let mut log = opened(&dir);
     log.load().expect("readable");
+
     log.commit(vec![LogOp::Vote(Bytes::from_static(b"vote"))])
         .expect("writable");
+
     for index in 0..records {
         log.commit(append(index)).expect("writable");
     }
+
     dir
 }
 
@@ -65,6 +68,7 @@ fn segments(dir: &TempDir) -> Vec<u64> {
 
 fn file(dir: &TempDir, number: u64) -> File {
     let path = segment::path(&raft(dir), number);
+
     File::options()
         .read(true)
         .write(true)
@@ -77,14 +81,17 @@ fn an_incomplete_frame_does_not_affect_others() {
     let dir = written(5);
     let each = frame::bytes(&append(0));
     let end = opened(&dir).active.offset();
+
     file(&dir, 0)
         .write_all_at(&[0; 8], (end - each + 100) as u64)
         .expect("writable");
+
     assert_eq!(found(&dir), (0, 4));
 
     file(&dir, 0)
         .write_all_at(&[0; 8], (end - 3 * each + 100) as u64)
         .expect("writable");
+
     assert!(
         DiskLog::open(&raft(&dir)).is_err(),
         "acknowledged frames were treated as incomplete"
@@ -99,9 +106,11 @@ fn a_gap_behind_valid_checksums_is_damage() {
     frame::write(&mut bytes, log.position, &append(7));
     log.active.write(&bytes).expect("writable");
     drop(log);
+
     let error = DiskLog::open(&raft(&dir))
         .err()
         .expect("entries 5 and 6 are missing");
+
     assert!(error.to_string().contains("entries are missing"), "{error}");
 }
 
@@ -128,23 +137,30 @@ fn segments_without_records_are_reused() {
     let mut log = opened(&dir);
     log.commit(purge(100)).expect("writable");
     assert_eq!(log.spares.len(), SPARES_MAX);
+
     for index in 200..240 {
         log.commit(append(index)).expect("writable");
     }
+
     assert!(log.spares.is_empty());
+
     for index in 240..600 {
         log.commit(append(index)).expect("writable");
+
         if index % 50 == 0 {
             log.commit(purge(index - 100)).expect("writable");
         }
     }
+
     assert!(
         segments(&dir).len() < before.len() + SPARES_MAX,
         "{:?}",
         segments(&dir)
     );
+
     drop(log);
     assert_eq!(found(&dir), (451, 149));
+
     let listed = opened(&dir)
         .segment_list
         .contents()
@@ -152,6 +168,7 @@ fn segments_without_records_are_reused() {
         .keys()
         .copied()
         .collect::<Vec<_>>();
+
     assert_eq!(segments(&dir), listed, "spare files were not removed");
 }
 
@@ -163,17 +180,22 @@ fn large_segments_are_reused_while_the_load_lasts() {
     let mut log = open();
     (0..100).for_each(|index| log.commit(append_of(index, FRAME)).expect("writable"));
     let before = segments(&dir).len();
+
     log.commit([append_of(100, FRAME), purge(99)].concat())
         .expect("writable");
+
     (101..150).for_each(|index| log.commit(append_of(index, FRAME)).expect("writable"));
+
     assert!(
         segments(&dir).len() <= before + 1 && !log.large_spares.is_empty(),
         "this needs 1 GiB of free space"
     );
+
     log.busy_at -= LARGE_PAUSE;
     (150..170).for_each(|index| log.commit(append(index)).expect("writable"));
     assert!(log.large_spares.is_empty() && segments(&dir).len() < before);
     drop(log);
+
     let indexes: Vec<u64> = open()
         .load()
         .expect("readable")
@@ -181,6 +203,7 @@ fn large_segments_are_reused_while_the_load_lasts() {
         .iter()
         .map(|record| record.index)
         .collect();
+
     assert_eq!(
         indexes,
         (100..170).collect::<Vec<_>>(),
@@ -194,6 +217,7 @@ fn a_crash_between_two_files_loses_nothing() {
     let dir = written(30);
     let kept = found(&dir);
     let before = segments(&dir);
+
     // A file that sled does not list yet.
     let next = before.last().expect("several") + 1;
     drop(LogSegment::create(&raft(&dir), next, SMALL, None).expect("writable"));
@@ -263,6 +287,7 @@ fn check_failed_sync(spoil: fn(&mut DiskLog), fail: fn(&mut DiskLog) -> io::Resu
 
     assert_eq!(found(&dir), (0, 5));
     let after = inodes(&dir);
+
     assert!(
         after[0] != before[0] && after[1] != before[1],
         "{after:?} was {before:?}"

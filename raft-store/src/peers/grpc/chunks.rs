@@ -17,6 +17,7 @@ use crate::peers::{SnapshotBody, SnapshotReceiver};
 /// Returns a stream of the offer and the chunks, which a separate thread reads from disk.
 pub(super) fn sent(offer: wire::SnapshotOffer, body: SnapshotBody) -> ReceiverStream<wire::SnapshotChunk> {
     let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
+
     tokio::task::spawn_blocking(move || {
         let send = |part, crc| {
             sender
@@ -26,17 +27,22 @@ pub(super) fn sent(offer: wire::SnapshotOffer, body: SnapshotBody) -> ReceiverSt
                 })
                 .is_ok()
         };
+
         let Ok(mut reader) = body.reader() else { return };
+
         if !send(Part::Offer(offer), None) {
             return;
         }
+
         loop {
             let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+
             // After an error the stream ends early, and the receiver refuses the incomplete snapshot.
             match reader.by_ref().take(CHUNK_BYTES as u64).read_to_end(&mut chunk) {
                 Ok(0) | Err(_) => return,
                 Ok(_) => {
                     let crc = crc32fast::hash(&chunk);
+
                     if !send(Part::Bytes(Bytes::from(chunk)), Some(crc)) {
                         return;
                     }
@@ -44,6 +50,7 @@ pub(super) fn sent(offer: wire::SnapshotOffer, body: SnapshotBody) -> ReceiverSt
             }
         }
     });
+
     ReceiverStream::new(receiver)
 }
 
@@ -54,19 +61,25 @@ pub(super) async fn spool(
 ) -> Result<SnapshotBody, Status> {
     let mut receiver = receiver.map_err(refused)?;
     let (sender, mut pieces) = mpsc::channel::<Bytes>(CHUNKS_MAX);
+
     let writing = tokio::task::spawn_blocking(move || {
         while let Some(piece) = pieces.blocking_recv() {
             receiver.write(&piece)?;
         }
+
         receiver.finish()
     });
+
     let mut chunks = std::pin::pin!(chunks);
+
     while let Some(chunk) = chunks.next().await {
         if sender.send(checked(chunk?)?).await.is_err() {
             break;
         }
     }
+
     drop(sender);
+
     writing
         .await
         .map_err(|error| Status::internal(error.to_string()))?
@@ -79,14 +92,17 @@ fn checked(chunk: wire::SnapshotChunk) -> Result<Bytes, Status> {
             "a snapshot consists of one offer and then bytes",
         ));
     };
+
     if piece.len() > CHUNK_BYTES {
         return Err(Status::invalid_argument("a chunk of the snapshot is too large"));
     }
+
     if chunk.crc.is_some_and(|crc| crc != crc32fast::hash(&piece)) {
         return Err(Status::invalid_argument(
             "a chunk of the snapshot has a wrong checksum",
         ));
     }
+
     Ok(piece)
 }
 
@@ -114,12 +130,15 @@ mod tests {
     #[test]
     fn a_damaged_chunk_is_refused_on_arrival() {
         assert!(checked(chunk(b"piece", Some(crc32fast::hash(b"piece")))).is_ok());
+
         assert!(
             checked(chunk(b"piece", None)).is_ok(),
             "older members send no checksum"
         );
+
         assert!(checked(chunk(b"peace", Some(crc32fast::hash(b"piece")))).is_err());
         let large = Bytes::from(vec![0; CHUNK_BYTES + 1]);
+
         assert!(
             checked(wire::SnapshotChunk {
                 part: Some(Part::Bytes(large)),
@@ -127,6 +146,7 @@ mod tests {
             })
             .is_err()
         );
+
         assert!(
             checked(wire::SnapshotChunk {
                 part: None,

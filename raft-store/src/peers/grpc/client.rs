@@ -46,6 +46,7 @@ impl GrpcTransport {
     /// Uses the client certificate and the trusted authority of a TLS configuration.
     pub fn new(mut tls: rustls::ClientConfig) -> Self {
         tls.alpn_protocols = vec![b"h2".to_vec()];
+
         Self {
             tls: TlsConnector::from(Arc::new(tls)),
             connections: Arc::default(),
@@ -65,10 +66,12 @@ impl PeerTransport for GrpcTransport {
         let connections = self.connections.clone();
         let address = address.to_owned();
         let foreign_servers = self.foreign_servers.clone();
+
         async move {
             let key = (to, address);
             let address = &key.1;
             let known = lock(&connections).get(&key).cloned();
+
             let connection = match known {
                 Some(connection) => connection,
                 None => {
@@ -78,22 +81,28 @@ impl PeerTransport for GrpcTransport {
                         {
                             tracing::error!(server = address, "{error}");
                         }
+
                         TransportError {
                             reason: error.to_string(),
                             may_have_arrived: false,
                         }
                     })?;
+
                     lock(&foreign_servers).remove(address);
+
                     let connection = Arc::new(PeerConnection {
                         channel,
                         streams: AppendStreams::default(),
                     });
+
                     lock(&connections).insert(key.clone(), connection.clone());
                     connection
                 }
             };
+
             // A member that cannot give its history still replicates over this connection.
             let is_aside = matches!(request, PeerRequest::History(_));
+
             let reply = match request {
                 PeerRequest::Append(request) => connection
                     .streams
@@ -102,11 +111,13 @@ impl PeerTransport for GrpcTransport {
                     .map(PeerReply::Append),
                 request => Box::pin(send(connection.client(), request)).await,
             };
+
             reply.map_err(|status| {
                 // The next request opens a new connection. If that fails, the request has certainly not arrived.
                 if !(is_aside && (is_refusal(&status) || status.code() == tonic::Code::Unimplemented)) {
                     lock(&connections).remove(&key);
                 }
+
                 TransportError {
                     reason: status.to_string(),
                     may_have_arrived: !is_refusal(&status),
@@ -146,7 +157,9 @@ fn is_of_other_cluster(error: &(dyn std::error::Error + 'static)) -> bool {
     let io = error
         .downcast_ref::<std::io::Error>()
         .and_then(std::io::Error::get_ref);
+
     let tls = io.and_then(|inner| inner.downcast_ref::<rustls::Error>());
+
     matches!(tls, Some(rustls::Error::InvalidCertificate(_)))
         || error.source().is_some_and(is_of_other_cluster)
 }
@@ -163,23 +176,29 @@ async fn connected(tls: TlsConnector, member: MemberId, address: &str) -> Result
         .keep_alive_while_idle(true)
         .initial_stream_window_size(Some(1 << 20))
         .initial_connection_window_size(Some(4 << 20));
+
     let to = address.to_owned();
+
     let connector = tower::service_fn(move |_| {
         let tls = tls.clone();
         let to = to.clone();
+
         async move {
             let tcp = TcpStream::connect(&to).await?;
             tcp.set_nodelay(true)?;
             let name = ServerName::try_from(PEER_NAME).expect("a name of letters");
             let stream = tls.connect(name, tcp).await?;
+
             if !PeerRole::of(stream.get_ref().1.peer_certificates()).may_answer_for(member) {
                 return Err(std::io::Error::other(
                     "a witness with another number answers at this address",
                 ));
             }
+
             Ok(TokioIo::new(stream))
         }
     });
+
     match tokio::time::timeout(CONNECT_MAX, endpoint.connect_with_connector(connector)).await {
         Ok(Err(error)) if is_of_other_cluster(&error) => Err(ConnectError::OtherCluster),
         Ok(connected) => connected.map_err(ConnectError::Transport),
@@ -191,10 +210,12 @@ async fn connected(tls: TlsConnector, member: MemberId, address: &str) -> Result
 fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
+
     while let Some(error) = source {
         text = format!("{text}: {error}");
         source = error.source();
     }
+
     text
 }
 
@@ -224,6 +245,7 @@ async fn send(mut client: PeerClient<Channel>, request: PeerRequest) -> Result<P
         }),
         PeerRequest::Fetch(request, destination) => {
             let mut chunks = client.fetch_snapshot(request).await?.into_inner();
+
             if !matches!(
                 chunks.message().await?.and_then(|chunk| chunk.part),
                 Some(Part::Offer(_))
@@ -232,6 +254,7 @@ async fn send(mut client: PeerClient<Channel>, request: PeerRequest) -> Result<P
                     "the snapshot does not start with an offer",
                 ));
             }
+
             PeerReply::Fetch(spool(destination.receive(), chunks).await?)
         }
     })

@@ -27,13 +27,16 @@ impl PeerRole {
         let read = || {
             let leaf = chain?.first()?;
             let name = ServerName::try_from(WITNESS_NAME).expect("a name of letters");
+
             if rustls::client::verify_server_name(&ParsedCertificate::try_from(leaf).ok()?, &name).is_err() {
                 return Some(Self::Server);
             }
+
             Some(Self::Witness(MemberId(
                 listener::common_name(leaf)?.rsplit_once(':')?.1.parse().ok()?,
             )))
         };
+
         read().unwrap_or(Self::Unknown)
     }
 
@@ -69,6 +72,7 @@ impl PeerRole {
         is_removed: impl FnOnce(MemberId) -> bool,
     ) -> Result<(), Status> {
         let from = request.envelope().map_or(0, |envelope| envelope.from);
+
         match request {
             _ if self == Self::Server => Ok(()),
             PeerRequest::Propose(_) | PeerRequest::Remove(_) | PeerRequest::History(_) => Err(not_allowed()),

@@ -68,6 +68,7 @@ pub fn serve(
         let stop = stop.child_token();
         let _ending = stop.clone().drop_guard();
         let runtime = store.runtime().clone();
+
         match runtime
             .spawn(serve_here(
                 PeerService {
@@ -100,6 +101,7 @@ fn serve_here(
         let accepting = accept(listener, TlsAcceptor::from(Arc::new(tls)), sender);
         let accepting = stop.clone().run_until_cancelled_owned(accepting).map(Ok);
         let service = PeerServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX);
+
         let serving = Server::builder()
             .http2_keepalive_interval(Some(KEEP_ALIVE))
             .http2_keepalive_timeout(Some(KEEP_ALIVE))
@@ -109,6 +111,7 @@ fn serve_here(
             .max_frame_size(Some(FRAME_BYTES_MAX))
             .add_service(service)
             .serve_with_incoming_shutdown(ReceiverStream::new(opened), stop.cancelled_owned());
+
         futures::future::try_join(accepting, serving)
             .await
             .map(drop)
@@ -123,6 +126,7 @@ async fn accept(
 ) {
     let connections = ConnectionTracker::authenticating("peers", CONNECTIONS_MAX, CONNECTIONS_MAX);
     let warned = Arc::new(Mutex::new(None::<Instant>));
+
     loop {
         let (tcp, from) = match listener.accept().await {
             Ok(accepted) => accepted,
@@ -133,18 +137,22 @@ async fn accept(
                 continue;
             }
         };
+
         let Some(connection) = connections.admit(from.ip()) else {
             continue;
         };
+
         let tls = tls.clone();
         let opened = opened.clone();
         let warned = warned.clone();
+
         tokio::spawn(async move {
             match open(&tls, TrackedStream::new(tcp, &connection), &connection, from.ip()).await {
                 // Sending fails if the server is stopping.
                 Ok(stream) => drop(opened.send(Ok(stream)).await),
                 Err(error) => {
                     let mut warned = warned.lock().unwrap_or_else(PoisonError::into_inner);
+
                     if warned.is_none_or(|at| at.elapsed() >= WARNING_PAUSE) {
                         *warned = Some(Instant::now());
                         tracing::warn!(%from, %error, "refused a connection on the peer port");
@@ -163,11 +171,14 @@ async fn open(
 ) -> io::Result<AcceptedConnection> {
     let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake timed out");
     let mut stream = timeout(CONNECT_MAX, tls.accept(socket)).await.map_err(late)??;
+
     // All members have the same name.
     connection.authenticate(&from.to_string());
+
     if let Some(expiry) = stream.get_ref().1.peer_certificates().and_then(listener::expiry) {
         connection.close_at(expiry);
     }
+
     timeout(SILENCE_MAX, stream.fill_buf()).await??;
     Ok(AcceptedConnection(stream))
 }
@@ -222,6 +233,7 @@ impl PeerService {
     async fn answer(&self, caller: PeerRole, request: PeerRequest) -> Result<PeerReply, Status> {
         caller.check(&request, |id| (self.is_removed)(&self.store, id))?;
         let from = request.envelope().map_or(0, |envelope| envelope.from);
+
         self.store.answer(request).await.map_err(|refused| match refused {
             PeerRefusal::Cluster { .. }
             | PeerRefusal::Member { .. }
@@ -273,16 +285,20 @@ impl Peer for PeerService {
         request: Request<Streaming<wire::AppendRequest>>,
     ) -> Result<Response<Self::AppendStreamStream>, Status> {
         let caller = PeerRole::of_request(&request);
+
         let step = move |(service, mut requests): (Self, Streaming<wire::AppendRequest>)| async move {
             let Some(request) = requests.message().await? else {
                 return Ok(None);
             };
+
             match service.answer(caller, PeerRequest::Append(request)).await? {
                 PeerReply::Append(reply) => Ok(Some((reply, (service, requests)))),
                 _ => Err(Status::internal(OTHER_REPLY)),
             }
         };
+
         let replies = futures::stream::try_unfold((self.clone(), request.into_inner()), step);
+
         // The server waits for its streams when it stops.
         Ok(Response::new(
             replies.take_until(self.stop.clone().cancelled_owned()).boxed(),
@@ -312,11 +328,13 @@ impl Peer for PeerService {
         let caller = PeerRole::of_request(&request);
         let mut chunks = request.into_inner();
         let first = chunks.message().await?.and_then(|chunk| chunk.part);
+
         let Some(Part::Offer(offer)) = first else {
             return Err(Status::invalid_argument(
                 "the snapshot does not start with an offer",
             ));
         };
+
         // Before the snapshot takes space on the disk.
         let from = offer.envelope.as_ref().map_or(0, |envelope| envelope.from);
         caller.check_sender(from, |id| (self.is_removed)(&self.store, id))?;
@@ -381,6 +399,7 @@ impl Peer for PeerService {
     ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
         let caller = PeerRole::of_request(&request);
         let request = PeerRequest::Fetch(request.into_inner(), SnapshotDestination::nowhere());
+
         match self.answer(caller, request).await? {
             PeerReply::Fetch(body) => {
                 let chunks = sent(wire::SnapshotOffer::default(), body);

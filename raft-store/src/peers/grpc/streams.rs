@@ -33,10 +33,13 @@ impl AppendStreams {
         request: AppendRequest,
     ) -> Result<AppendReply, Status> {
         let is_large = request.entries.iter().map(Bytes::len).sum::<usize>() > STREAMED_BYTES_MAX;
+
         if is_large || self.is_unsupported.load(Ordering::Relaxed) {
             return alone(client(), request).await;
         }
+
         let idle = self.idle.lock().expect("no panic while the lock is held").pop();
+
         let (requests, mut replies) = match idle {
             Some((requests, replies)) => {
                 // If the stream has ended, its replies tell why.
@@ -46,6 +49,7 @@ impl AppendStreams {
             None => {
                 let (requests, receiver) = mpsc::channel(1);
                 let _ = requests.try_send(request.clone());
+
                 match Box::pin(client().append_stream(ReceiverStream::new(receiver))).await {
                     Err(status) if status.code() == Code::Unimplemented => {
                         self.is_unsupported.store(true, Ordering::Relaxed);
@@ -55,14 +59,18 @@ impl AppendStreams {
                 }
             }
         };
+
         let reply = replies
             .message()
             .await?
             .ok_or_else(|| Status::unavailable("the server is stopping"))?;
+
         let mut idle = self.idle.lock().expect("no panic while the lock is held");
+
         if idle.len() < IDLE_MAX {
             idle.push((requests, replies));
         }
+
         Ok(reply)
     }
 }

@@ -44,6 +44,7 @@ pub(super) fn replies<'a>(
     let requests = requests.fuse();
     let wake = pace.wake_of(member);
     let timer = Box::pin(tokio::time::sleep(REST));
+
     let appends = AppendSender {
         client,
         requests,
@@ -55,12 +56,14 @@ pub(super) fn replies<'a>(
         rests_until: None,
         has_sent: false,
     };
+
     let step = |appends: Option<Box<AppendSender<'a>>>| async move {
         let mut appends = appends?;
         let request = appends.next().await?;
         let (reply, is_whole) = appends.send(request).await;
         Some((reply, is_whole.then_some(appends)))
     };
+
     futures::stream::unfold(Some(Box::new(appends)), step).boxed()
 }
 
@@ -70,12 +73,16 @@ impl AppendSender<'_> {
             self.timer.as_mut().reset(until);
             wait(&self.pace, self.member, &self.wake, self.timer.as_mut()).await;
         }
+
         let mut request = self.requests.next().await?;
+
         if !request.entries.is_empty() || !self.has_sent {
             return Some(request);
         }
+
         self.timer.as_mut().reset(Instant::now() + COMMIT_HOLD);
         let mut waiting = pin!(wait(&self.pace, self.member, &self.wake, self.timer.as_mut()));
+
         while request.entries.is_empty() {
             tokio::select! {
                 biased;
@@ -87,6 +94,7 @@ impl AppendSender<'_> {
                 () = &mut waiting => break,
             }
         }
+
         Some(request)
     }
 
@@ -96,16 +104,20 @@ impl AppendSender<'_> {
         let newest = request.entries.last().map(|entry| entry.log_id);
         let began = Instant::now();
         let is_behind = newest < request.leader_commit;
+
         let response = match self.client.append_entries(request, self.option.clone()).await {
             Ok(response) => response,
             Err(error) => return (Err(error), false),
         };
+
         let is_whole = response == Ok(last);
+
         if let Some(newest) = newest.filter(|_| is_whole) {
             self.has_sent = true;
             let rests = self.pace.acknowledge(self.member, newest.index()) && !is_behind;
             self.rests_until = Some(began + REST).filter(|until| rests && *until > Instant::now());
         }
+
         (Ok(response), is_whole)
     }
 }
@@ -121,6 +133,7 @@ impl Drop for AppendSender<'_> {
 /// Waits for the timer, unless or until the member is urgent.
 async fn wait(pace: &AppendPacer, member: u64, wake: &Notify, timer: Pin<&mut Sleep>) {
     let woken = wake.notified();
+
     if pace.may_wait(member) {
         tokio::select! {
             biased;

@@ -41,6 +41,7 @@ impl Mpsc for BoundedQueue {
         assert!(capacity > 0, "a queue has room for a message");
         let messages = VecDeque::new();
         let sending = Vec::new();
+
         let state = QueueState {
             messages,
             capacity,
@@ -49,6 +50,7 @@ impl Mpsc for BoundedQueue {
             receiving: None,
             sending,
         };
+
         let state = Arc::new(Mutex::new(state));
         (QueueSender(state.clone()), QueueReceiver(state))
     }
@@ -62,6 +64,7 @@ impl<T> QueueSender<T> {
     /// Returns the message if the queue is full or closed.
     pub(crate) fn try_send(&self, message: T) -> Result<(), T> {
         let state = lock(&self.0);
+
         if state.is_full() {
             Err(message)
         } else {
@@ -74,6 +77,7 @@ fn push<T>(mut state: MutexGuard<'_, QueueState<T>>, message: T) -> Result<(), T
     if !state.has_receiver {
         return Err(message);
     }
+
     state.messages.push_back(message);
     wake_receiver(state);
     Ok(())
@@ -88,14 +92,18 @@ fn wake_receiver<T>(mut state: MutexGuard<'_, QueueState<T>>) {
 impl<T: Send> MpscSender<BoundedQueue, T> for QueueSender<T> {
     fn send(&self, message: T) -> impl Future<Output = Result<(), SendError<T>>> + Send {
         let mut message = Some(message);
+
         poll_fn(move |context| {
             let mut state = lock(&self.0);
+
             if !state.is_full() {
                 return Poll::Ready(push(state, message.take().expect("sent once")).map_err(SendError));
             }
+
             if !state.sending.iter().any(|waker| waker.will_wake(context.waker())) {
                 state.sending.push(context.waker().clone());
             }
+
             Poll::Pending
         })
     }
@@ -116,6 +124,7 @@ impl<T> Drop for QueueSender<T> {
     fn drop(&mut self) {
         let mut state = lock(&self.0);
         state.senders -= 1;
+
         if state.senders == 0 {
             wake_receiver(state);
         }
@@ -125,6 +134,7 @@ impl<T> Drop for QueueSender<T> {
 impl<T: Send> MpscWeakSender<BoundedQueue, T> for WeakQueueSender<T> {
     fn upgrade(&self) -> Option<QueueSender<T>> {
         let mut state = lock(&self.0);
+
         (state.senders > 0).then(|| {
             state.senders += 1;
             QueueSender(self.0.clone())
@@ -147,13 +157,16 @@ impl<T> QueueReceiver<T> {
     /// `None` once the queue is empty and has no sender.
     pub(crate) fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Option<T>> {
         let mut state = lock(&self.0);
+
         if state.messages.is_empty() && state.senders > 0 {
             match &mut state.receiving {
                 Some(waker) => waker.clone_from(context.waker()),
                 none => *none = Some(context.waker().clone()),
             }
+
             return Poll::Pending;
         }
+
         ready!(spend_budget(context));
         Poll::Ready(pop(state))
     }
@@ -161,9 +174,11 @@ impl<T> QueueReceiver<T> {
 
 fn pop<T>(mut state: MutexGuard<'_, QueueState<T>>) -> Option<T> {
     let message = state.messages.pop_front();
+
     if state.messages.is_empty() {
         state.messages.shrink_to(KEPT_MAX);
     }
+
     wake_senders(state);
     message
 }
@@ -183,6 +198,7 @@ impl<T: Send> MpscReceiver<T> for QueueReceiver<T> {
 
     fn try_recv(&mut self) -> Result<T, TryRecvError> {
         let state = lock(&self.0);
+
         match (state.messages.is_empty(), state.senders) {
             (true, 0) => Err(TryRecvError::Disconnected),
             (true, _) => Err(TryRecvError::Empty),

@@ -44,6 +44,7 @@ fn queue_results<Q: Mpsc>(seed: u64) -> Vec<String> {
     let weak = sender.downgrade();
     let mut senders = vec![sender];
     let mut receiver = Some(receiver);
+
     let call = |number| match random.next() % 24 {
         0..8 => format!(
             "{:?}",
@@ -61,6 +62,7 @@ fn queue_results<Q: Mpsc>(seed: u64) -> Vec<String> {
         20..23 => format!("{:?}", senders.pop().is_some()),
         _ => format!("{:?}", receiver.take_if(|_| number > CALLS / 2).is_some()),
     };
+
     (0..CALLS).map(call).collect()
 }
 
@@ -70,10 +72,12 @@ fn watch_results<W: Watch>(seed: u64) -> Vec<String> {
     let (sender, receiver) = W::channel(0_u64);
     let mut senders = vec![sender];
     let mut receivers = vec![receiver];
+
     let call = |number| {
         receivers.reverse();
         let sender = senders.last();
         let receiver = receivers.last_mut();
+
         match random.next() % 20 {
             0..3 => format!("{:?}", sender.map(|sender| sender.send(number).is_ok())),
             3..5 => format!("{:?}", sender.map(|sender| sender.send_if_different(number / 8))),
@@ -87,6 +91,7 @@ fn watch_results<W: Watch>(seed: u64) -> Vec<String> {
             _ => format!("{:?}", receivers.pop().is_some()),
         }
     };
+
     (0..CALLS).map(call).collect()
 }
 
@@ -94,12 +99,15 @@ fn watch_results<W: Watch>(seed: u64) -> Vec<String> {
 fn the_channels_behave_like_those_of_tokio() {
     for seed in 0..SEEDS {
         let expected = queue_results::<<Tokio as AsyncRuntime>::Mpsc>(seed);
+
         assert_eq!(
             queue_results::<queue::BoundedQueue>(seed),
             expected,
             "seed {seed}"
         );
+
         let expected = watch_results::<<Tokio as AsyncRuntime>::Watch>(seed);
+
         assert_eq!(
             watch_results::<watch::LatestChannel>(seed),
             expected,
@@ -114,10 +122,12 @@ fn a_queue_wakes_each_task_that_can_continue() {
     let (sender, mut receiver) = queue::BoundedQueue::channel(1);
     assert!(first.poll(receiver.recv()).is_pending() && reading.poll(receiver.recv()).is_pending());
     assert_eq!(sender.try_send(1), Ok(()));
+
     assert!(
         reading.was_woken() && !first.was_woken(),
         "the receiver has moved to another task"
     );
+
     assert!(first.poll(sender.send(2)).is_pending() && second.poll(sender.send(3)).is_pending());
     assert_eq!(receiver.try_recv(), Ok(1));
     assert!(second.was_woken(), "the first sender has given up");
@@ -130,6 +140,7 @@ fn a_queue_wakes_each_task_that_can_continue() {
     assert!(sender.try_send(unread.clone()).is_ok() && second.poll(sender.send(Arc::default())).is_pending());
     drop(receiver);
     assert!(second.was_woken());
+
     assert_eq!(
         Arc::strong_count(&unread),
         1,
@@ -141,18 +152,22 @@ fn a_queue_wakes_each_task_that_can_continue() {
 fn a_watch_wakes_each_receiver_for_a_change_and_for_its_end() {
     for count in 1..4 {
         let (sender, receiver) = watch::LatestChannel::channel(0);
+
         let mut receivers: Vec<_> = (0..count)
             .map(|_| (Arc::<Task>::default(), receiver.clone()))
             .collect();
+
         let mut check = |event: Box<dyn FnOnce()>| {
             for (task, receiver) in &mut receivers {
                 drop(receiver.borrow_and_update());
                 assert!(task.poll(receiver.changed()).is_pending());
             }
+
             drop(receiver.clone());
             event();
             assert!(receivers.iter().all(|(task, _)| task.was_woken()));
         };
+
         let other = sender.clone();
         check(Box::new(move || assert!(other.send(1).is_ok())));
         check(Box::new(move || drop(sender)));

@@ -46,10 +46,12 @@ impl Watch for LatestChannel {
             senders: 1,
             ..LatestState::default()
         });
+
         let shared = Arc::new(LatestShared {
             value: RwLock::new(value),
             state,
         });
+
         let receiver = LatestReceiver::new(&shared, None);
         (LatestSender(shared), receiver)
     }
@@ -77,18 +79,22 @@ impl<T: Send + Sync> WatchSender<LatestChannel, T> for LatestSender<T> {
         if lock(&self.0.state).receivers == 0 {
             return Err(SendError(value));
         }
+
         self.send_if_modified(|stored| {
             std::mem::swap(stored, &mut value);
             true
         });
+
         Ok(())
     }
 
     fn send_if_modified<F: FnOnce(&mut T) -> bool>(&self, modify: F) -> bool {
         let mut value = self.0.value.write().unwrap_or_else(PoisonError::into_inner);
+
         if !modify(&mut value) {
             return false;
         }
+
         let mut state = lock(&self.0.state);
         state.version += 1;
         drop(value);
@@ -116,6 +122,7 @@ impl<T> Drop for LatestSender<T> {
     fn drop(&mut self) {
         let mut state = lock(&self.0.state);
         state.senders -= 1;
+
         if state.senders == 0 {
             wake_all(state);
         }
@@ -128,6 +135,7 @@ impl<T> LatestReceiver<T> {
         let mut state = lock(&shared.state);
         state.receivers += 1;
         state.numbered += 1;
+
         Self {
             shared: shared.clone(),
             number: state.numbered,
@@ -137,6 +145,7 @@ impl<T> LatestReceiver<T> {
 
     fn poll_changed(&mut self, context: &mut Context<'_>) -> Poll<Result<(), RecvError>> {
         let mut state = lock(&self.shared.state);
+
         if state.version == self.seen && state.senders > 0 {
             match state
                 .waiting
@@ -146,8 +155,10 @@ impl<T> LatestReceiver<T> {
                 Some((_, waker)) => waker.clone_from(context.waker()),
                 None => state.waiting.push((self.number, context.waker().clone())),
             }
+
             return Poll::Pending;
         }
+
         ready!(spend_budget(context));
         let has_changed = std::mem::replace(&mut self.seen, state.version) != state.version;
         Poll::Ready(if has_changed { Ok(()) } else { Err(RecvError(())) })

@@ -65,6 +65,7 @@ impl IncomingSnapshot {
             }
             SnapshotStorage::Memory(_) | SnapshotStorage::Frozen(_) => SnapshotSink::Memory(Vec::new()),
         };
+
         Ok(Self {
             verifier: SnapshotVerifier::default(),
             sink,
@@ -73,6 +74,7 @@ impl IncomingSnapshot {
 
     pub(crate) fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.verifier.take(bytes)?;
+
         match &mut self.sink {
             SnapshotSink::File(_, file) => file.write_all(bytes),
             SnapshotSink::Memory(all) => all.write_all(bytes),
@@ -82,6 +84,7 @@ impl IncomingSnapshot {
     /// Must be called after the last byte. Syncs the file.
     pub(crate) fn finish(self) -> io::Result<SnapshotBytes> {
         let meta = self.verifier.finish()?;
+
         match self.sink {
             SnapshotSink::File(file, writer) => {
                 writer.into_inner()?.sync_all()?;

@@ -13,19 +13,23 @@ fn apply(state: &mut StoreState, body: CommandBody) {
 /// Three similar versions, of which one is only in the history.
 fn state(level: u32) -> StoreState {
     let mut state = StoreState::default();
+
     apply(
         &mut state,
         CommandBody::RaiseFeatureLevel { level, membership: 0 },
     );
+
     for (number, name) in ["a", "b", "a"].into_iter().enumerate() {
         let content = format!(r#"{{"a":"{number}","b":"{}"}}"#, "x".repeat(520));
         apply(&mut state, CommandBody::Transact(put(name, &content)));
     }
+
     state
 }
 
 fn file(state: &StoreState) -> Vec<u8> {
     let mut file = Vec::new();
+
     encode(
         &SnapshotContents {
             state: state.clone(),
@@ -35,6 +39,7 @@ fn file(state: &StoreState) -> Vec<u8> {
         &mut file,
     )
     .unwrap();
+
     file
 }
 
@@ -67,9 +72,11 @@ fn the_feature_level_decides_the_format() {
 #[test]
 fn no_damaged_byte_and_no_cut_passes() {
     let whole = file(&state(FEATURE_LEVEL_MAX));
+
     for at in 0..whole.len() {
         let mut damaged = whole.clone();
         damaged[at] ^= 1 << (at % 8);
+
         assert_eq!(
             [accepted(&damaged), accepted(&whole[..at])],
             [[false; 2]; 2],
@@ -83,6 +90,7 @@ fn the_state_hash_finds_wrong_edits_under_a_correct_checksum() {
     let mut file = file(&state(FEATURE_LEVEL_MAX));
     correct_checksum(&mut file, HashForm::Xxh3);
     assert_eq!(accepted(&file), [true; 2]);
+
     // The second step of `b` has one literal byte, and copies from byte 7 of `a` on.
     let step = file.windows(4).position(|head| head == [1, 0, 7, 0]).unwrap();
     assert_eq!(file[step + 6], b'1');
@@ -96,6 +104,7 @@ fn a_form_of_the_hash_needs_its_feature_level() {
     let head = [&MAGIC[..], &[FORMAT_LEVELED]].concat();
     let old = Some(HashForm::Sha256);
     let new = Some(HashForm::Xxh3);
+
     for (feature_level, hash_form, form) in
         [(3, 0, old), (3, 2, None), (4, 0, old), (4, 2, new), (4, 3, None)]
     {
@@ -104,7 +113,9 @@ fn a_form_of_the_hash_needs_its_feature_level() {
             hash_form,
             ..Default::default()
         };
+
         let read = checked_header(&head, &header.encode_to_vec()).ok();
+
         assert_eq!(
             read.map(|(_, checksum)| checksum.form()),
             form,
@@ -120,11 +131,13 @@ fn an_archive_ends_where_the_level_is_raised_and_is_not_taken_for_another_histor
         .unwrap()
         .hash()
         .to_string();
+
     let mut state = state(3);
     let revision = state.revision();
     let hash = state.hash();
     assert!(FrozenState(state.clone()).contradicts(revision, &other));
     assert!(FrozenState(state.clone()).contradicts(Revision(2), &hash.to_string()));
+
     apply(
         &mut state,
         CommandBody::RaiseFeatureLevel {
@@ -132,6 +145,7 @@ fn an_archive_ends_where_the_level_is_raised_and_is_not_taken_for_another_histor
             membership: 0,
         },
     );
+
     let raised = FrozenState(state);
     assert!(raised.frame((revision, hash), 0).is_none());
     assert!(!raised.contradicts(revision, &hash.to_string()));
@@ -141,28 +155,35 @@ fn an_archive_ends_where_the_level_is_raised_and_is_not_taken_for_another_histor
 #[test]
 fn many_objects_are_read_in_order_and_only_if_complete() -> io::Result<()> {
     let mut bytes = Vec::new();
+
     for revision in 1..=3000 {
         let key = wire::Key {
             resource: "r".into(),
             namespace: String::new(),
             name: revision.to_string(),
         };
+
         let object = Some(wire::Object {
             key: Some(key),
             ..Default::default()
         });
+
         let entry = wire::Entry {
             object,
             revision,
             created: revision,
             ..Default::default()
         };
+
         write_record(&mut bytes, &entry.encode_to_vec())?;
     }
+
     let read = |mut bytes: &[u8], count| read_objects(&mut bytes, StateRestorer::new(0), count);
+
     let state = read(&bytes, 3000)?
         .finish(Revision(3000), Revision(3000))
         .map_err(invalid)?;
+
     assert_eq!(state.view().len(), 3000);
     assert!(read(&bytes[..bytes.len() - 1], 3000).is_err());
     assert!(read(&bytes, u64::MAX).is_err());

@@ -48,6 +48,7 @@ impl Default for SnapshotVerifier {
         let (pending, head, header, entries, changes) = Default::default();
         let hash = Checksum::new(HashForm::Sha256);
         let state_hash = StateHasher::new(HashForm::Sha256);
+
         Self {
             pending,
             next: SnapshotSection::Magic,
@@ -80,6 +81,7 @@ impl SnapshotVerifier {
         if self.next != SnapshotSection::End || !self.pending.is_empty() {
             return Err(damaged("a snapshot is incomplete"));
         }
+
         meta_of(self.header)
     }
 
@@ -95,6 +97,7 @@ impl SnapshotVerifier {
                 let Some(record) = self.record()? else {
                     return Ok(false);
                 };
+
                 (self.header, self.hash) = checked_header(&self.head, &record)?;
                 self.state_hash = StateHasher::new(self.hash.form());
                 SnapshotSection::Entries
@@ -103,16 +106,19 @@ impl SnapshotVerifier {
                 if self.state_hash.hash().to_bytes()[..] != self.header.state_hash[..] {
                     return Err(damaged("a snapshot has a wrong state hash"));
                 }
+
                 SnapshotSection::Changes
             }
             SnapshotSection::Entries => {
                 let Some(record) = self.record()? else {
                     return Ok(false);
                 };
+
                 // A copy, so that a base does not keep the whole buffer in memory.
                 self.state_hash
                     .entry(&Bytes::copy_from_slice(&record))
                     .map_err(invalid)?;
+
                 self.entries += 1;
                 SnapshotSection::Entries
             }
@@ -121,20 +127,25 @@ impl SnapshotVerifier {
                 let Some(record) = self.record()? else {
                     return Ok(false);
                 };
+
                 let revision = self
                     .state_hash
                     .change(Bytes::copy_from_slice(&record))
                     .map_err(invalid)?;
+
                 self.changes += 1;
+
                 if Some(revision.0) != self.header.compacted.checked_add(self.changes) {
                     return Err(damaged("the history of a snapshot has a gap"));
                 }
+
                 SnapshotSection::Changes
             }
             SnapshotSection::Checksum if self.pending.len() >= CHECKSUM => {
                 if self.pending.split_to(CHECKSUM)[..] != self.hash.value() {
                     return Err(damaged("a snapshot has a wrong checksum"));
                 }
+
                 SnapshotSection::End
             }
             SnapshotSection::End if !self.pending.is_empty() => {
@@ -142,6 +153,7 @@ impl SnapshotVerifier {
             }
             SnapshotSection::Magic | SnapshotSection::Checksum | SnapshotSection::End => return Ok(false),
         };
+
         Ok(true)
     }
 
@@ -150,13 +162,17 @@ impl SnapshotVerifier {
         let Some(mut length) = self.pending.get(..LENGTH_BYTES) else {
             return Ok(None);
         };
+
         let length = length.get_u32() as usize;
+
         if length > RECORD_BYTES_MAX {
             return Err(damaged("a record of a snapshot is too large"));
         }
+
         if self.pending.len() < LENGTH_BYTES + length {
             return Ok(None);
         }
+
         Ok(Some(self.hashed(LENGTH_BYTES + length).slice(LENGTH_BYTES..)))
     }
 

@@ -48,6 +48,7 @@ impl ProposalForwarder {
     /// Creates a queue and the task that sends its proposals.
     pub(crate) fn new(sender: u64) -> (Self, ForwardTask) {
         let (queue, waiting) = mpsc::channel(WAITING_MAX);
+
         (
             Self { queue },
             ForwardTask {
@@ -61,6 +62,7 @@ impl ProposalForwarder {
     /// Sends a proposal to the leader and waits for the result.
     pub(crate) async fn forward(&self, command: Arc<Command>) -> ForwardOutcome {
         let (answer, receiver) = oneshot::channel();
+
         if self
             .queue
             .send(PendingProposal { command, answer })
@@ -69,6 +71,7 @@ impl ProposalForwarder {
         {
             return ForwardOutcome::NotAppended;
         }
+
         receiver.await.unwrap_or(ForwardOutcome::Unknown)
     }
 }
@@ -84,12 +87,14 @@ impl ForwardTask {
     /// Sends proposals until the queue is closed.
     pub(crate) async fn run(mut self, replica: Replica) {
         let under_way = Arc::new(Semaphore::new(UNDER_WAY_MAX));
+
         while let Some(first) = self.waiting.recv().await {
             let permit = under_way.clone().acquire_owned().await.expect("never closed");
             let batch = self.fill(first);
             let sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
             let replica = replica.clone();
             let sender = self.sender;
+
             tokio::spawn(async move {
                 send(&replica, batch, sender, sequence).await;
                 drop(permit);
@@ -100,30 +105,36 @@ impl ForwardTask {
     fn fill(&mut self, first: PendingProposal) -> Vec<PendingProposal> {
         let mut bytes = proposal::cost(&first.command);
         let mut batch = vec![first];
+
         while batch.len() < BATCH_MAX && bytes < BATCH_BYTES_MAX {
             let Ok(next) = self.waiting.try_recv() else { break };
             bytes += proposal::cost(&next.command);
             batch.push(next);
         }
+
         batch
     }
 }
 
 async fn send(replica: &Replica, batch: Vec<PendingProposal>, sender: u64, sequence: u64) {
     use wire::propose_outcome::Outcome;
+
     let all = |batch: Vec<PendingProposal>, outcome| {
         for waiting in batch {
             // The caller may have been cancelled.
             let _ = waiting.answer.send(outcome);
         }
     };
+
     let Some((client, term)) = replica.leader() else {
         return all(batch, ForwardOutcome::NotAppended);
     };
+
     let commands = batch
         .iter()
         .map(|waiting| mvcc::wire::command(&waiting.command))
         .collect();
+
     let request = wire::ProposeRequest {
         envelope: client.envelope(),
         commands,
@@ -131,22 +142,27 @@ async fn send(replica: &Replica, batch: Vec<PendingProposal>, sender: u64, seque
         sender,
         sequence,
     };
+
     let calling = client.call(PeerRequest::Propose(request), REPLY_WAIT_MAX);
+
     let reply = tokio::select! {
         reply = calling => reply,
         () = replica.leads_no_more(term) => return all(batch, ForwardOutcome::Unknown),
     };
+
     let outcomes = match reply {
         Ok(PeerReply::Propose(reply)) if reply.outcomes.len() == batch.len() => reply.outcomes,
         Err(error) if !error.may_have_arrived => return all(batch, ForwardOutcome::NotAppended),
         _ => return all(batch, ForwardOutcome::Unknown),
     };
+
     for (waiting, outcome) in batch.into_iter().zip(outcomes) {
         let forwarded = match outcome.outcome {
             Some(Outcome::Position(_)) => ForwardOutcome::Appended,
             Some(Outcome::NotLeader(_)) => ForwardOutcome::NotAppended,
             Some(Outcome::Unknown(_)) | None => ForwardOutcome::Unknown,
         };
+
         let _ = waiting.answer.send(forwarded);
     }
 }

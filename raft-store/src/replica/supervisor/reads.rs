@@ -39,13 +39,16 @@ impl ReadGate {
     pub(crate) async fn pass(&self) -> Result<(), StoreReadError> {
         let (answer, receiver) = oneshot::channel();
         let deadline = Instant::now() + LEADER_WAIT_MAX;
+
         let passing = async {
             self.queue
                 .send(PendingRead { answer, deadline })
                 .await
                 .map_err(|_| StoreReadError::Stopped)?;
+
             receiver.await.unwrap_or(Err(StoreReadError::Stopped))
         };
+
         // The read task answers in time, unless its thread waits for a disk that has stopped.
         tokio::time::timeout_at(deadline + LEADER_WAIT_MAX, passing)
             .await
@@ -64,30 +67,38 @@ impl ReadTask {
     /// since.
     pub(crate) async fn run(mut self, replica: Replica) {
         let mut waiting: Vec<PendingRead> = Vec::new();
+
         loop {
             if waiting.is_empty() {
                 let Some(first) = self.arriving.recv().await else {
                     return;
                 };
+
                 waiting.push(first);
             }
+
             while let Ok(next) = self.arriving.try_recv() {
                 waiting.push(next);
             }
+
             let latest = waiting
                 .iter()
                 .map(|waiting| waiting.deadline)
                 .max()
                 .expect("filled above");
+
             let result = replica.confirm_once(latest).await;
             let now = Instant::now();
+
             let is_over = |waiting: &mut PendingRead| {
                 result != Err(StoreReadError::NoLeader) || waiting.deadline <= now
             };
+
             for over in waiting.extract_if(.., is_over) {
                 // The caller may have been cancelled.
                 let _ = over.answer.send(result.clone());
             }
+
             if !waiting.is_empty() {
                 tokio::time::sleep(RETRY_PAUSE).await;
             }

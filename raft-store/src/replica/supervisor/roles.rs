@@ -25,10 +25,12 @@ impl Replica {
     pub(crate) fn own_member(&self) -> Option<MemberInfo> {
         let address = self.factory.peering.as_ref()?.address.to_string();
         let id = self.factory.id;
+
         let is_voter = self
             .members()
             .iter()
             .any(|member| member.id == id && member.is_voter);
+
         Some(MemberInfo {
             id,
             address,
@@ -40,10 +42,13 @@ impl Replica {
     /// Transfers leadership to a voting server. Returns whether another member leads.
     pub(crate) async fn hand_over(&self) -> bool {
         let member = self.member();
+
         if member.is_sole() || !self.has_peers() || member.leads().is_none() {
             return false;
         }
+
         self.factory.vitals.expect(ElectionCause::Transfer);
+
         self.uncancellable(async move { member.hand_over(HANDOVER_MAX).await })
             .await
             .unwrap_or(false)
@@ -56,6 +61,7 @@ impl Replica {
                 tracing::info!("witness has won an election, handing over to a server");
                 self.hand_over().await;
             }
+
             tokio::time::sleep(HANDOVER_PAUSE).await;
         }
     }

@@ -88,11 +88,13 @@ impl ProposalSubmitter {
     pub(super) fn new() -> (Self, ProposalBatcher) {
         // A place for each unit of room, and one for housekeeping.
         let (queue, waiting) = BoundedQueue::channel(IN_FLIGHT_UNITS_MAX + 1);
+
         let batcher = ProposalBatcher {
             waiting,
             written: VecDeque::new(),
             timer: None,
         };
+
         (
             Self {
                 queue,
@@ -106,6 +108,7 @@ impl ProposalSubmitter {
     pub(crate) async fn room(&self, bytes: usize) -> Result<OwnedSemaphorePermit, ProposeError> {
         let units =
             u32::try_from(bytes.div_ceil(UNIT_BYTES).max(1)).expect("a transaction has a limited size");
+
         self.room
             .clone()
             .acquire_many_owned(units)
@@ -128,6 +131,7 @@ impl ProposalSubmitter {
         let (answer, written) = oneshot::channel();
         let command = Arc::new(command);
         let began = Instant::now();
+
         // The queue is never full, so it can only be closed.
         if let Err(unsent) = self.queue.try_send(Submission {
             command,
@@ -138,6 +142,7 @@ impl ProposalSubmitter {
         }) {
             let _ = unsent.answer.send(Err(ProposeError::Stopped));
         }
+
         written
     }
 
@@ -153,21 +158,26 @@ impl ProposalBatcher {
         let replica = Arc::new(replica);
         let mut busy_at = Instant::now();
         let mut before = 0;
+
         while let Some(first) = self.next().await {
             let is_patient = !first.patience.is_zero() && first.began >= busy_at + QUIET;
             let mut batch = vec![first];
+
             if is_patient && replica.member().log().is_durable() {
                 self.gather(&mut batch).await;
             }
+
             let more = self
                 .take_turn(before)
                 .await
                 .saturating_sub(batch.len())
                 .min(self.waiting.waiting());
+
             batch.reserve_exact(more);
             batch.extend((0..more).map_while(|_| self.waiting.try_recv().ok()));
             busy_at = Instant::now();
             before = batch.len();
+
             if replica.leads().is_some() {
                 self.write(&replica, batch, busy_at + COMMIT_WAIT_MAX);
             } else {
@@ -187,11 +197,14 @@ impl ProposalBatcher {
                 .is_some_and(|timer| timer.poll_unpin(context).is_ready())
             {
                 let now = Instant::now();
+
                 while let Some((_, batch)) = self.written.pop_front_if(|(deadline, _)| *deadline <= now) {
                     batch.on_end(None);
                 }
+
                 self.timer = self.written.front().map(|(deadline, _)| timer(*deadline));
             }
+
             self.waiting.poll_recv(context)
         })
         .await
@@ -206,6 +219,7 @@ impl ProposalBatcher {
         {
             batch.push(next);
         }
+
         // This wait says nothing about the health of replication.
         let now = Instant::now();
         batch.iter_mut().for_each(|waiting| waiting.began = now);
@@ -217,21 +231,27 @@ impl ProposalBatcher {
             .written
             .back()
             .filter(|(_, batch)| !batch.state().is_committed);
+
         let Some((_, previous)) = previous.filter(|_| self.waiting.waiting() < BATCH_MAX) else {
             return BATCH_MAX;
         };
+
         let committed = poll_fn(|context| {
             let mut state = previous.state();
+
             if state.is_committed {
                 return Poll::Ready(());
             }
+
             state.next = Some(context.waker().clone());
             Poll::Pending
         });
+
         if tokio::time::timeout(TURN_WAIT_MAX, committed).await.is_err() {
             // Only one batch waits for it.
             previous.on_commit();
         }
+
         // With two batches of similar size, one is applied and answered while the other is written.
         (before + 1 + self.waiting.waiting())
             .div_ceil(2)
@@ -243,27 +263,35 @@ impl ProposalBatcher {
         let proposals = submissions
             .iter()
             .map(|submission| (Proposal::new(submission.command.clone()), None));
+
         let mut writes: Vec<_> = proposals.collect();
+
         let state = Mutex::new(BatchState {
             submissions,
             is_committed: false,
             next: None,
         });
+
         let batch = Arc::new(ProposalBatch {
             replica: Arc::downgrade(replica),
             state,
         });
+
         writes.last_mut().expect("a batch is not empty").1 = Some(WriteResponder::new(batch.clone()));
+
         while self
             .written
             .pop_front_if(|(_, batch)| batch.state().submissions.is_empty())
             .is_some()
         {}
+
         self.written.push_back((deadline, batch));
         self.timer.get_or_insert_with(|| timer(deadline));
         let member = replica.member();
+
         // An engine that has stopped drops the responder.
         let mut writing = Box::pin(async move { drop(member.raft().write_many(writes).await) });
+
         // A call to the engine must not be cancelled with this task.
         if writing.as_mut().now_or_never().is_none() {
             tokio::spawn(writing);
@@ -294,6 +322,7 @@ impl WriteObserver<EngineResult> for ProposalBatch {
         self.on_commit();
         let submissions = std::mem::take(&mut self.state().submissions);
         let replica = self.replica.upgrade();
+
         for submission in submissions {
             match (&result, replica.as_deref()) {
                 (Some(Ok(_)), replica) => submission.finish(replica, Ok(())),
@@ -312,6 +341,7 @@ impl Submission {
     /// Waits for a leader, and writes through it.
     fn write_alone(self, replica: &Replica) {
         let replica = replica.clone();
+
         tokio::spawn(async move {
             let written = replica.write(self.command.clone()).await;
             self.finish(Some(&replica), written);
@@ -322,6 +352,7 @@ impl Submission {
         replica
             .iter()
             .for_each(|replica| replica.vitals().replicate.observe(self.began.elapsed()));
+
         // The caller may have been cancelled.
         let _ = self.answer.send(written);
     }

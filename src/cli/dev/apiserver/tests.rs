@@ -15,10 +15,12 @@ const DEFAULTS: &str = "--allow-privileged=true --authorization-mode=RBAC --bind
 fn certificates(test: &str) -> TemporaryFolder {
     let dir =
         TemporaryFolder(std::env::temp_dir().join(format!("kontiki-flags-{test}-{}", std::process::id())));
+
     std::fs::create_dir_all(&dir.0).expect("a folder");
     let authority = CertificateAuthority::create("test", jiff::Timestamp::now()).expect("an authority");
     let certificate = authority.issued().certificate_pem();
     let key = authority.issued().key_pem();
+
     for (name, text) in [
         ("apiserver.crt", &certificate),
         ("apiserver.key", &key),
@@ -26,6 +28,7 @@ fn certificates(test: &str) -> TemporaryFolder {
     ] {
         std::fs::write(dir.0.join(name), text).expect("a file");
     }
+
     dir
 }
 
@@ -33,6 +36,7 @@ fn words(dir: &TemporaryFolder, more: &str) -> Vec<OsString> {
     let dir = dir.0.display().to_string();
     let files = "--cert-dir=DIR --service-account-key-file=DIR/sa-signer.crt --service-account-signing-key-file=DIR/sa-signer.key";
     let all = format!("kube-apiserver {DEFAULTS} {files} {more}");
+
     all.split_whitespace()
         .map(|word| word.replace("DIR", &dir).into())
         .collect()
@@ -41,6 +45,7 @@ fn words(dir: &TemporaryFolder, more: &str) -> Vec<OsString> {
 #[test]
 fn the_ordinary_mode_warns_of_the_flags_that_it_ignores() {
     let dir = certificates("ordinary");
+
     let notice = |more: &str| {
         describe(&words(&dir, more), false)
             .expect("accepted")
@@ -48,12 +53,16 @@ fn the_ordinary_mode_warns_of_the_flags_that_it_ignores() {
             .switches
             .notice
     };
+
     assert_eq!(notice("--v=4 --watch-cache=false"), None);
+
     let more = "--feature-gates=A=true --feature-gates=B=true --authorization-mode=Node --enable-garbage-collector \
         --disable-admission-plugins=Priority";
+
     let Some(FlagNotice::Warning(text)) = notice(more) else {
         panic!("no warning")
     };
+
     let named = ": --authorization-mode, --enable-garbage-collector, --feature-gates, --disable-admission-plugins=Priority; ";
     assert!(text.contains(named) && text.contains("--exact"), "{text}");
     assert!(describe(&words(&dir, "--no-such-flag"), false).is_err());
@@ -62,6 +71,7 @@ fn the_ordinary_mode_warns_of_the_flags_that_it_ignores() {
 #[test]
 fn the_exact_mode_refuses_what_it_cannot_do() {
     let dir = certificates("refused");
+
     for (flags, expected) in [
         (
             "--oidc-client-id=a",
@@ -118,18 +128,23 @@ fn the_exact_mode_refuses_what_it_cannot_do() {
         ("--allow-privileged=perhaps", "must be true or false"),
     ] {
         let words = words(&dir, flags);
+
         let Err(failure) = describe(&words, true) else {
             panic!("{flags} is accepted")
         };
+
         assert!(failure.summary().contains(expected), "{flags}: {failure}");
+
         let notice = refusing(&words, &failure)
             .expect("a server that reports it")
             .test
             .switches
             .notice;
+
         let Some(FlagNotice::Refusal(text)) = notice else {
             panic!("{flags}: {notice:?}")
         };
+
         let has_parts = text.contains("; why: ") && text.contains("; fix: ");
         assert!(text.starts_with("kontiki: cannot use ") && has_parts, "{text}");
     }
@@ -138,10 +153,13 @@ fn the_exact_mode_refuses_what_it_cannot_do() {
 #[test]
 fn the_exact_mode_reads_flags_as_upstream_does() {
     let dir = certificates("accepted");
+
     let more = "--v=4 --event-ttl=1h --service-account-lookup --allow-privileged=0 --authorization-mode=Node,AlwaysDeny \
         --enable-admission-plugins= --disable-admission-plugins=EventRateLimit --service-cluster-ip-range=fd00::1/112,10.1.0.0/16";
+
     let ApiServerDescription { test, access, .. } = describe(&words(&dir, more), true).expect("accepted");
     assert!(!test.switches.allows_privileged && test.switches.notice.is_none());
+
     assert_eq!(
         access.authorizers,
         [
@@ -150,13 +168,17 @@ fn the_exact_mode_reads_flags_as_upstream_does() {
             AuthorizationMode::AlwaysDeny
         ]
     );
+
     let ranges =
         [("fd00::", 112), ("10.1.0.0", 16)].map(|(first, bits)| (first.parse().expect("an address"), bits));
+
     assert_eq!(test.service_ranges, Some(ranges.to_vec()));
+
     let open = describe(&words(&dir, "--authorization-mode=AlwaysAllow"), true)
         .expect("accepted")
         .access
         .anonymous;
+
     assert_eq!(
         open.conditions
             .iter()

@@ -31,6 +31,7 @@ impl VolumeSession<'_> {
         into: Option<&str>,
     ) -> Result<OperationResults, Failure> {
         let namespace = request.namespace.as_str();
+
         let claims: Vec<_> = claims
             .iter()
             .cloned()
@@ -44,34 +45,44 @@ impl VolumeSession<'_> {
                 None => claim,
             })
             .collect();
+
         let (built_in, foreign): (Vec<_>, Vec<_>) = claims.iter().partition(|claim| claim.volume.is_some());
+
         let mut notes: Vec<_> = built_in
             .iter()
             .filter_map(|claim| note(namespace, claim))
             .collect();
+
         let records = self.records(&request, &built_in).await?;
         let mut new = None;
+
         match into.zip(built_in.first()) {
             Some(_) if request.is_dry_run => {}
             Some((name, model)) => new = Some((name, self.create_claim(namespace, name, model).await?)),
             None => notes.extend(self.enlarge_all(&request, &built_in).await?),
         }
+
         let mut ended = self.follow(&self.create(records).await?).await?;
         ended.notes = notes;
+
         // An undo leaves alone what the restore has not replaced.
         let unrestored = foreign.iter().filter(|_| !is_undo);
+
         ended
             .foreign
             .extend(unrestored.map(|claim| format!("{namespace}/{}", claim.name)));
+
         if let Some((name, uid)) = new.filter(|_| ended.result().is_err()) {
             let deleting = || {
                 self.client
                     .delete(&CLAIM, namespace, name, &DeleteOptions::of(&uid))
             };
+
             if let Err(failure) = ask("cannot delete the empty claim", PATIENCE[0], &deleting).await {
                 tracing::warn!(claim = name, "{}", failure.summary());
             }
         }
+
         Ok(ended)
     }
 
@@ -86,14 +97,17 @@ impl VolumeSession<'_> {
         let group = |claim: &&&RestoredClaim| [std::slice::from_ref(&claim.name), &claim.partners].concat();
         let names = by_name.keys().cloned().collect();
         let earlier: Vec<_> = by_name.values().map(group).collect();
+
         let mut records = self
             .grouped(request, [(request.namespace.clone(), names)].into(), &earlier)
             .await?;
+
         for claim in records.iter_mut().flat_map(|record| &mut record.claims) {
             let RestoredClaim { volume, then, .. } = by_name[&claim.name];
             claim.source = volume.clone().unwrap_or_default();
             claim.then = then.clone();
         }
+
         Ok(records)
     }
 
@@ -107,18 +121,23 @@ impl VolumeSession<'_> {
         let namespace = request.namespace.as_str();
         let objects = self.read(&[CLAIMS], namespace).await?;
         let mut lines = Vec::new();
+
         for RestoredClaim { name, spec, .. } in claims.iter().filter(|claim| needs_operation(claim)) {
             let size = str_at(spec, "resources.requests.storage");
+
             let is_smaller =
                 |present: &Value| whole(str_at(present, "spec.resources.requests.storage")) < whole(size);
+
             let Some(present) = objects.get(CLAIMS, namespace, name).filter(is_smaller) else {
                 continue;
             };
+
             let enlarged = if request.is_dry_run {
                 Ok("would be")
             } else {
                 self.enlarge(&present, size).await.map(|()| "is")
             };
+
             lines.push(match enlarged {
                 Ok(is) => format!("{namespace}/{name} {is} enlarged to {size}, the size that it had then"),
                 Err(failure) => format!(
@@ -127,31 +146,41 @@ impl VolumeSession<'_> {
                 ),
             });
         }
+
         Ok(lines)
     }
 
     async fn enlarge(&self, claim: &Value, size: &str) -> Result<(), Failure> {
         let [namespace, name, uid] =
             ["namespace", "name", "uid"].map(|field| str_at(&claim["metadata"], field));
+
         let patch = json!({"metadata": {"uid": uid}, "spec": {"resources": {"requests": {"storage": size}}}});
+
         let patching = || {
             self.client
                 .patch(&CLAIM, (namespace, name, ""), PatchKind::Merge, &patch)
         };
+
         ask("cannot enlarge it", PATIENCE[0], &patching).await?;
+
         let path = format!(
             "/api/v1/{VOLUMES}/{}",
             values::percent::component(str_at(claim, "spec.volumeName"))
         );
+
         let reading = || -> ResponseFuture<'_, Value> { Box::pin(self.client.get_path(&path)) };
         let began = Instant::now();
+
         while began.elapsed() < ENLARGEMENT_WAIT {
             let volume = ask("cannot read its volume", PATIENCE[0], &reading).await?;
+
             if whole(str_at(&volume, "spec.capacity.storage")) >= whole(size) {
                 return Ok(());
             }
+
             tokio::time::sleep(POLL_EVERY).await;
         }
+
         Err(Failure::new(FailureCode::TimedOut, "its volume has not grown")
             .why("see the events of the claim"))
     }
@@ -165,6 +194,7 @@ impl VolumeSession<'_> {
     ) -> Result<String, Failure> {
         let metadata = json!({"name": name, "annotations": {FILLED_BY: self.id}});
         let mut claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": model.spec});
+
         for path in [
             "spec.volumeName",
             "spec.dataSource",
@@ -173,13 +203,16 @@ impl VolumeSession<'_> {
         ] {
             remove(&mut claim, path);
         }
+
         let creating = || self.client.create_whole(&CLAIM, (namespace, "", ""), &claim);
+
         let created = ask(
             &format!("cannot create the claim {namespace}/{name}"),
             Duration::ZERO,
             &creating,
         )
         .await?;
+
         Ok(str_at(&created, "metadata.uid").to_owned())
     }
 }

@@ -25,6 +25,7 @@ const STEPS: [&str; 16] = [
     ".first().optMap(a, [a]).value()",
     ".map(a, [[], [[]], a])",
 ];
+
 /// Uses that read a whole value.
 const ENDS: [&str; 6] = [
     "",
@@ -42,17 +43,21 @@ pub(super) fn cel(numbers: &mut SplitMix64) {
     let bytes = *pick(numbers, &[0, 1]) * size(numbers);
     super::inflate::inflate(&mut object, super::inflate::Filling::Copies, bytes);
     println!("{bytes} bytes of {object:.20}: {source:.600}");
+
     within(source.len() + bytes, || {
         let environment = CelEnvironment::new()
             .with("object", CelType::Dyn)
             .with_mutations();
+
         let Ok(program) = environment.compile(&source) else {
             return;
         };
+
         let evaluation = program.evaluate(
             &Variables::new().with("object", CelValue::json(&object)),
             limits::EXPRESSION,
         );
+
         if let Ok(tree) = evaluation.result.and_then(|value| value.to_json()) {
             schema::decode::json(tree.to_string().as_bytes()).expect("the result can be decoded");
         }
@@ -66,8 +71,10 @@ pub(super) fn expression(numbers: &mut SplitMix64, variable: &str) -> String {
     let steps = [*pick(numbers, &STEPS), *pick(numbers, &STEPS)];
     let kinds = 1 + numbers.below(2);
     let count_max = *pick(numbers, &[8, 24, 60]);
+
     let repeated: String = (0..=numbers.below(count_max))
         .map(|_| steps[numbers.below(kinds)])
         .collect();
+
     format!("[{first}]{repeated}{}", pick(numbers, &ENDS))
 }

@@ -18,10 +18,12 @@ const FILL_PER_VERSION: usize = 8000;
 pub(super) fn histories(numbers: &mut SplitMix64) {
     let (mut base, collection) = loop {
         let base = pick(numbers, &SERVER.bases);
+
         if let Target::Collection { path, .. } = &base.target {
             break (base.tree.clone(), path);
         }
     };
+
     let name = format!("h{}", numbers.below(usize::MAX));
     let owner = json!({"apiVersion": "v1", "kind": "Secret", "name": "o", "uid": "u"});
     base["metadata"]["name"] = json!(name);
@@ -30,6 +32,7 @@ pub(super) fn histories(numbers: &mut SplitMix64) {
     base["metadata"]["ownerReferences"] = json!([owner]);
     let mut all = places(&base);
     let is_in_metadata = numbers.below(2) == 0;
+
     all.retain(|place| {
         base.pointer(place)
             .is_some_and(|value| value.is_array() || value.is_object())
@@ -38,31 +41,39 @@ pub(super) fn histories(numbers: &mut SplitMix64) {
                     .iter()
                     .any(|end| place.strip_prefix("/metadata") == Some(end)))
     });
+
     let place = pick(numbers, &all);
     let bytes = size(numbers);
     let most = (*FILL * FILLS_MAX / bytes).min(*FILL / FILL_PER_VERSION);
     let versions = *pick(numbers, &[1, 3, most / 4 + 1, most]);
     let step = *pick(numbers, &[1, bytes / 4, bytes / 4]);
     let period = *pick(numbers, &[2, usize::MAX, usize::MAX]);
+
     // An object without managedFields can be twice as large.
     if numbers.below(2) == 0 {
         base["metadata"]["managedFields"] = json!([{}]);
     }
+
     println!("{versions} versions with {bytes} bytes at {place}");
     let mut object = GrownObject::new(collection, &name);
+
     let Some(mut stored) = object.create(JSON, base.to_string().into()) else {
         return;
     };
+
     for version in 0..versions {
         let mut tree = base.clone();
         let members = tree.pointer_mut(place).expect("a place of the base");
         inflate_from(members, Filling::Numbered, bytes, version % period * step);
         tree["metadata"]["resourceVersion"] = stored["metadata"]["resourceVersion"].clone();
         let query = format!("?fieldManager=m{}", version % 2);
+
         let Some(updated) = object.write("PUT", &query, JSON, tree.to_string().into()) else {
             break;
         };
+
         stored = updated;
     }
+
     object.use_and_delete(numbers);
 }

@@ -36,13 +36,17 @@ pub(super) fn places(tree: &Tree) -> Vec<String> {
             .collect(),
         _ => Vec::new(),
     };
+
     let mut found = Vec::new();
+
     for (step, child) in children {
         if child.is_object() || child.is_array() || child.is_string() {
             found.push(format!("/{step}"));
         }
+
         found.extend(places(child).into_iter().map(|below| format!("/{step}{below}")));
     }
+
     found
 }
 
@@ -55,6 +59,7 @@ pub(super) fn inflate(value: &mut Tree, filling: Filling, bytes: usize) {
 pub(super) fn inflate_from(value: &mut Tree, filling: Filling, bytes: usize, first: usize) {
     let count =
         |one: &Tree, besides: usize| bytes / (varied(one, filling, 10_000).to_string().len() + besides);
+
     match value {
         Tree::Array(items) => {
             let one = items.last().cloned().unwrap_or_default();
@@ -62,6 +67,7 @@ pub(super) fn inflate_from(value: &mut Tree, filling: Filling, bytes: usize, fir
         }
         Tree::Object(members) => {
             let one = members.values().next().cloned().unwrap_or_default();
+
             let key = |number| {
                 if matches!(filling, Filling::Empty) {
                     format!("-{number}")
@@ -69,6 +75,7 @@ pub(super) fn inflate_from(value: &mut Tree, filling: Filling, bytes: usize, fir
                     format!("a.b/k{number}")
                 }
             };
+
             members.extend(
                 (first..first + count(&one, 12)).map(|number| (key(number), varied(&one, filling, number))),
             );
@@ -80,6 +87,7 @@ pub(super) fn inflate_from(value: &mut Tree, filling: Filling, bytes: usize, fir
                 Filling::Numbered => "1".to_owned(),
                 Filling::Empty => "(".to_owned(),
             };
+
             *text = piece.repeat(bytes / piece.len()) + text;
         }
         _ => {}
@@ -97,9 +105,11 @@ fn varied(one: &Tree, filling: Filling, number: usize) -> Tree {
                     .iter()
                     .any(|word| key.to_lowercase().ends_with(word))
             };
+
             let names = members
                 .iter()
                 .filter(|(key, value)| is_name(key) && !value.is_object());
+
             names
                 .map(|(key, value)| (key.clone(), varied(value, filling, number)))
                 .collect()
@@ -117,6 +127,7 @@ fn varied(one: &Tree, filling: Filling, number: usize) -> Tree {
             if text.starts_with(|first: char| first.is_ascii_digit()) && text.contains('.') =>
         {
             let range = if text.contains('/') { "/32" } else { "" };
+
             json!(format!(
                 "11.{}.{}.{}{range}",
                 number >> 16,

@@ -17,6 +17,7 @@ pub(super) fn mismatches(numbers: &mut SplitMix64) {
         let mut base = definition("mismatches.example.com", &json!({"type": "object"}));
         base["apiVersion"] = json!("apiextensions.k8s.io/v1");
         base["kind"] = json!("CustomResourceDefinition");
+
         (
             base,
             GrownObject::new(DEFINITIONS, "things.mismatches.example.com"),
@@ -26,14 +27,17 @@ pub(super) fn mismatches(numbers: &mut SplitMix64) {
         let (base, object) = stored_base(numbers);
         (base.tree.clone(), object, any_place(&base.tree, numbers))
     };
+
     println!("wrong values at {place}");
     let operations = json!([{"op": "replace", "path": place, "value": value}]);
     let mut wrong = base.clone();
     *wrong.pointer_mut(&place).expect("a place of the base") = value;
+
     let _ = object
         .create(JSON, wrong.to_string().into())
         .or_else(|| object.create(YAML, wrong.to_string().into()))
         .or_else(|| object.create(JSON, base.to_string().into()));
+
     for (query, media, body) in [
         ("?fieldManager=one", APPLY, &wrong),
         ("", MERGE, &wrong),
@@ -42,30 +46,36 @@ pub(super) fn mismatches(numbers: &mut SplitMix64) {
     ] {
         object.write("PATCH", query, media, body.to_string().into());
     }
+
     object.use_and_delete(numbers);
 }
 
 /// A list or a map of the object, and one in its place whose members are all of one arbitrary type.
 fn any_place(base: &Tree, numbers: &mut SplitMix64) -> (String, Tree) {
     let mut all = places(base);
+
     all.retain(|place| {
         base.pointer(place)
             .is_some_and(|value| value.is_array() || value.is_object())
     });
+
     let place = if all.is_empty() {
         "/metadata".to_owned()
     } else {
         pick(numbers, &all).clone()
     };
+
     let member = pick(numbers, &[json!(1), json!(""), json!([]), json!({"name": 1})]).clone();
     let bytes = size(numbers);
     let member_bytes = member.to_string().len() + 1;
+
     let value = match base.pointer(&place) {
         Some(Tree::Array(_)) => std::iter::repeat_n(member, bytes / member_bytes).collect(),
         _ => (0..bytes / (member_bytes + 8))
             .map(|number| (number.to_string(), member.clone()))
             .collect(),
     };
+
     (place, value)
 }
 

@@ -26,6 +26,7 @@ impl GrownObject {
     pub(super) fn new(collection: &str, name: &str) -> Self {
         let path = format!("{collection}/{name}");
         let collection = collection.to_owned();
+
         Self {
             collection,
             path,
@@ -48,6 +49,7 @@ impl GrownObject {
             body,
             self.definition_bytes,
         );
+
         self.accepted(answer)
     }
 
@@ -60,6 +62,7 @@ impl GrownObject {
             body,
             self.input_bytes(),
         );
+
         self.accepted(answer)
     }
 
@@ -68,14 +71,17 @@ impl GrownObject {
         if self.revisions.is_empty() {
             return;
         }
+
         for manager in ["one", "two"].iter().cycle().take(numbers.below(4)) {
             let patch = format!(r#"{{"metadata":{{"labels":{{"by":"{manager}"}}}}}}"#);
             self.write("PATCH", &format!("?fieldManager={manager}"), MERGE, patch.into());
         }
+
         // An object that is left behind would be a part of the lists of all later inputs.
         let used = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             self.stored().use_present(numbers)
         }));
+
         let deleted = SERVER.send("DELETE", &self.path, [JSON; 2], Vec::new(), self.input_bytes());
         assert!(deleted.0 < 300, "the object can be deleted");
         self.write("PATCH", "", MERGE, br#"{"metadata":{"finalizers":null}}"#.into());
@@ -88,22 +94,27 @@ impl GrownObject {
             "  {code}: {}",
             String::from_utf8_lossy(&body[..body.len().min(200)])
         );
+
         if code >= 300 {
             return None;
         }
+
         let stored = decode::json(&body).expect("an accepted object can be decoded").0;
         let text = |name: &str| stored["metadata"][name].as_str().expect("a stored object");
         let revision = text("resourceVersion").parse().expect("a revision");
         self.path = format!("{}/{}", self.collection, text("name"));
         self.stored_bytes = body.len();
+
         if self.revisions.last() != Some(&revision) {
             self.revisions.push(revision);
+
             *HISTORY_BYTES
                 .lock()
                 .expect("no panic")
                 .entry(self.path.clone())
                 .or_default() += body.len();
         }
+
         Some(stored)
     }
 

@@ -20,6 +20,7 @@ const PIECES: [&str; 14] = [
     r"\Ba.{#}",
     "(?:.*c|a)",
 ];
+
 /// The characters of a text, the likely ones several times.
 const ALPHABETS: [&str; 5] = ["a", "ab", "aaab", "aaab", "aaé"];
 
@@ -29,17 +30,21 @@ pub(super) fn sources(numbers: &mut SplitMix64) -> Vec<String> {
     let patterns = *pick(numbers, &[1, 1, 20, 200]);
     let count = pick(numbers, &["20", "100", "1000"]);
     let piece = pick(numbers, &PIECES);
+
     let most = if piece.contains('#') {
         3
     } else {
         1 + bytes / patterns / piece.len()
     };
+
     let body = piece
         .replace('#', count)
         .repeat(*pick(numbers, &[1, 1 + most / 8, most, most]));
+
     let head = pick(numbers, &["", ".*"]);
     let has_end = patterns > 1 || numbers.below(2) == 0;
     println!("{patterns} patterns of {} bytes: {head}{body:.60}", body.len());
+
     let end = |number| {
         if has_end {
             format!("c{number}")
@@ -47,6 +52,7 @@ pub(super) fn sources(numbers: &mut SplitMix64) -> Vec<String> {
             String::new()
         }
     };
+
     (0..patterns)
         .map(|number| format!("{head}{body}{}", end(number)))
         .collect()
@@ -56,9 +62,11 @@ pub(super) fn sources(numbers: &mut SplitMix64) -> Vec<String> {
 pub(super) fn text(numbers: &mut SplitMix64) -> String {
     let alphabet: Vec<char> = pick(numbers, &ALPHABETS).chars().collect();
     let long = size(numbers);
+
     let text: String = (0..*pick(numbers, &[200, long, long]))
         .map(|_| *pick(numbers, &alphabet))
         .collect();
+
     text + pick::<&str>(numbers, &["", "c0"])
 }
 
@@ -73,6 +81,7 @@ pub(super) fn calls(numbers: &mut SplitMix64, text: &str, sources: &[String]) ->
             "[1, 2, 3, 4, 5, 6, 7, 8].map(n, TEXT.matches(r'#' + string(n))).size() > 0",
         ],
     );
+
     sources
         .iter()
         .map(|source| call.replace("TEXT", text).replace('#', source))

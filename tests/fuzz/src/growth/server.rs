@@ -38,23 +38,28 @@ pub(super) struct FuzzedServer {
 impl FuzzedServer {
     pub(super) fn start() -> Self {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
+
         let runtime = builder
             .worker_threads(1)
             .thread_stack_size(super::STACK_BYTES)
             .enable_all()
             .build()
             .expect("a runtime");
+
         let (client, wire) = runtime.block_on(serve());
+
         let server = Self {
             runtime,
             client,
             bases: bases::all(bases::Suite::Plain).expect("the bases"),
             wire,
         };
+
         for base in bases::setup().expect("the setup") {
             let Target::Collection { path, .. } = &base.target else {
                 continue;
             };
+
             assert_eq!(
                 server
                     .send("POST", path, [JSON; 2], base.tree.to_string().into(), 0)
@@ -64,6 +69,7 @@ impl FuzzedServer {
                 base.id
             );
         }
+
         server
     }
 
@@ -81,10 +87,13 @@ impl FuzzedServer {
             body.len(),
             String::from_utf8_lossy(&body[..body.len().min(300)])
         );
+
         let mut answer = (0, Vec::new());
+
         super::within(body.len() + path.len() + stored_bytes, || {
             answer = self.unmeasured(method, path, media, body);
         });
+
         answer
     }
 
@@ -100,8 +109,10 @@ impl FuzzedServer {
         let Ok(request) = request(method, path, media, body) else {
             return (414, Vec::new());
         };
+
         let answer: (u16, Vec<u8>) = self.runtime.block_on(async {
             let Ok(reply) = self.client.clone().oneshot(request).await;
+
             (
                 reply.status().as_u16(),
                 reply
@@ -113,10 +124,12 @@ impl FuzzedServer {
                     .into(),
             )
         });
+
         assert!(
             answer.0 != 500 || !String::from_utf8_lossy(&answer.1).contains("panicked"),
             "the request panics"
         );
+
         answer
     }
 }
@@ -127,15 +140,19 @@ async fn serve() -> (LoopbackClient, TlsClient) {
     let (wire, tls) = TlsClient::to(&listener);
     let mut config = ApiServerConfig::new(ServiceAccountSigner::generate());
     config.tls = Some(tls);
+
     let store = Store::open(StoreOptions::in_memory(), Env::system())
         .await
         .expect("a store in memory");
+
     let api = ApiServer::new(config, store);
     api.bootstrap().await;
+
     let client = api.local(
         UserInfo::authenticated("kubernetes-admin", &[groups::MASTERS]),
         "fields",
     );
+
     tokio::spawn(async move { api.serve(listener).await.expect("the server accepts connections") });
     (client, wire)
 }
@@ -147,6 +164,7 @@ pub(super) fn request(
     body: Vec<u8>,
 ) -> http::Result<http::Request<Full<Bytes>>> {
     let request = http::Request::builder().method(method).uri(path);
+
     request
         .header("content-type", content)
         .header("accept", accept)
@@ -157,6 +175,7 @@ pub(super) fn request(
 pub(super) fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let mut pause = Duration::from_millis(2);
     let mut waited = Duration::ZERO;
+
     while !holds() {
         assert!(waited < PATIENCE, "timed out: {what}");
         std::thread::sleep(pause);

@@ -54,17 +54,20 @@ pub(super) fn traffic(numbers: &mut SplitMix64) {
         text,
         ..
     } = Input::of(numbers);
+
     let (collection, port) = if is_route {
         (ROUTES, CLUSTER.gateway_port)
     } else {
         (INGRESSES, CLUSTER.ingress_port)
     };
+
     let body = object.to_string();
     let path = format!("{collection}/{name}");
     let server = &CLUSTER.server;
     let stored_bytes = body.len();
     let mut is_served = false;
     println!("{stored_bytes} bytes: {body:.600}");
+
     within(stored_bytes, || {
         if server.unmeasured("POST", collection, [JSON; 2], body.into()).0 == 201 {
             until("the rules are served or refused", || {
@@ -73,20 +76,25 @@ pub(super) fn traffic(numbers: &mut SplitMix64) {
             });
         }
     });
+
     let requests = [
         (format!("/{text}"), String::new()),
         (format!("/?n={text}"), String::new()),
         ("/".to_owned(), format!("N: {text}\r\n")),
     ];
+
     for (target, headers) in requests.iter().filter(|_| is_served) {
         println!("GET {target:.40} {headers:.40}: {} bytes", text.len());
+
         within(stored_bytes + text.len(), || {
             let status = status(port, &name, target, headers).expect("the proxy answers");
             println!("  {status}");
         });
     }
+
     within(stored_bytes, || {
         server.unmeasured("DELETE", &path, [JSON; 2], Vec::new());
+
         until("the rules are removed", || {
             status(port, &name, "/ready", "") == Some(404)
         });
@@ -98,25 +106,32 @@ pub(super) fn traffic(numbers: &mut SplitMix64) {
 pub fn many_groups() {
     const SEED: u64 = 538;
     traffic(&mut SplitMix64::new(SEED));
+
     let Input {
         sources,
         object,
         text,
         ..
     } = Input::of(&mut SplitMix64::new(SEED));
+
     let body = object.to_string();
+
     assert!(
         body.contains("rewrite-target") && sources[0].ends_with(&"(a?)".repeat(3073)),
         "choose another seed"
     );
+
     let pattern =
         values::patterns::compile(&format!("(?is)^(?:/{})", sources[0])).expect("it is not too large");
+
     let search = || drop(pattern.groups(&format!("/{text}"), &mut MatchBudget::new(u64::MAX, usize::MAX)));
     let verdict = catch_unwind(AssertUnwindSafe(|| within(body.len() + text.len(), search)));
+
     let complaint = verdict
         .expect_err("the oracle objects")
         .downcast::<String>()
         .expect("a message");
+
     assert!(complaint.ends_with(" MiB"), "{complaint}");
 }
 
@@ -125,16 +140,19 @@ impl Input {
         let name = format!("t{}", numbers.below(usize::MAX));
         let sources = patterns::sources(numbers);
         let is_route = numbers.below(3) == 0;
+
         let object = if is_route {
             route(&name, &sources, numbers)
         } else {
             ingress(&name, &sources, annotations(numbers))
         };
+
         let text: String = patterns::text(numbers)
             .bytes()
             .take(TEXT_BYTES_MAX)
             .map(|byte| if byte.is_ascii() { byte.into() } else { '/' })
             .collect();
+
         Self {
             name,
             sources,
@@ -147,14 +165,17 @@ impl Input {
 
 fn ingress(name: &str, sources: &[String], annotations: Tree) -> Tree {
     let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
+
     let path =
         |kind, source: &str| json!({"path": format!("/{source}"), "pathType": kind, "backend": backend});
+
     // The shortest pattern is tried last. It brings every request to the templates.
     let patterns = sources
         .iter()
         .map(String::as_str)
         .chain(["(.+)"])
         .map(|source| path("ImplementationSpecific", source));
+
     let paths: Tree = patterns.chain([path("Exact", "ready")]).collect();
     let rule = json!({"host": format!("{name}.example"), "http": {"paths": paths}});
     json!({"metadata": {"name": name, "annotations": annotations}, "spec": {"rules": [rule]}})
@@ -174,8 +195,10 @@ fn annotations(numbers: &mut SplitMix64) -> Tree {
             "$args",
         ],
     );
+
     let most = size(numbers).min(60_000) / variable.len();
     let template = variable.repeat(*pick(numbers, &[1, 1, most]));
+
     let choices = [
         ("rewrite-target", format!("/{template}")),
         ("rewrite-target", format!("/?{template}")),
@@ -184,8 +207,10 @@ fn annotations(numbers: &mut SplitMix64) -> Tree {
         ("permanent-redirect", format!("https://a.example/{template}")),
         ("auth-url", format!("http://web.fields.svc/{template}")),
     ];
+
     let chosen = (0..numbers.below(3)).map(|_| pick(numbers, &choices).clone());
     let all = chosen.chain([("use-regex", "true".to_owned())]);
+
     all.map(|(name, value)| (format!("nginx.ingress.kubernetes.io/{name}"), json!(value)))
         .collect()
 }
@@ -196,6 +221,7 @@ fn route(name: &str, sources: &[String], numbers: &mut SplitMix64) -> Tree {
         numbers,
         &[("path", 1023), ("headers", 4096), ("queryParams", 1024)],
     );
+
     let wanted = |source: &String| match part {
         "path" => json!({"path": {"type": "RegularExpression", "value": format!("/{source}")}}),
         _ => {
@@ -204,18 +230,23 @@ fn route(name: &str, sources: &[String], numbers: &mut SplitMix64) -> Tree {
             wanted
         }
     };
+
     let fitting = sources
         .iter()
         .filter(|source| source.len() <= bytes_max)
         .take(127);
+
     let ready = json!({"path": {"type": "Exact", "value": "/ready"}});
     let matches: Vec<Tree> = fitting.map(wanted).chain([ready]).collect();
     let backend = json!({"group": "", "kind": "Service", "name": "web", "port": 80});
+
     let rules: Tree = matches
         .chunks(64)
         .map(|some| json!({"matches": some, "backendRefs": [backend]}))
         .collect();
+
     let parent = json!({"group": GROUP, "kind": "Gateway", "name": "main"});
+
     json!({
         "apiVersion": format!("{GROUP}/v1"), "kind": "HTTPRoute", "metadata": {"name": name},
         "spec": {"parentRefs": [parent], "hostnames": [format!("{name}.example")], "rules": rules},
@@ -241,35 +272,48 @@ impl Cluster {
             ingress_port: 0,
             gateway_port: 0,
         };
+
         cluster.define_gateway_api();
+
         let settings =
             json!({"metadata": {"name": "kontiki-settings"}, "data": {"ingress-annotations": "apply"}});
+
         cluster.create("/api/v1/namespaces/kube-system/configmaps", &settings);
+
         cluster.create(
             "/apis/networking.k8s.io/v1/ingressclasses",
             &ingress::ingress_class(),
         );
+
         let service = json!({"metadata": {"name": "web"}, "spec": {"ports": [{"port": 80}]}});
         cluster.create("/api/v1/namespaces/fields/services", &service);
+
         // This Ingress keeps the port open.
         cluster.create(INGRESSES, &ingress("lasting", &[], json!({})));
         let listener = json!({"name": "a", "protocol": "HTTP", "port": GATEWAY_PORT});
+
         let gateway = json!({
             "apiVersion": format!("{GROUP}/v1"), "kind": "Gateway", "metadata": {"name": "main"},
             "spec": {"gatewayClassName": "kontiki", "listeners": [listener]},
         });
+
         cluster.create(&format!("/apis/{GROUP}/v1/namespaces/fields/gateways"), &gateway);
         cluster.start_ingress();
+
         [cluster.ingress_port, cluster.gateway_port] = [80, GATEWAY_PORT].map(|port| {
             let mut found = None;
+
             until("the proxy listens", || {
                 found = cluster
                     .node_port(port)
                     .filter(|port| status(*port, "none", "/", "") == Some(404));
+
                 found.is_some()
             });
+
             found.expect("waited above")
         });
+
         cluster
     }
 
@@ -277,6 +321,7 @@ impl Cluster {
     fn define_gateway_api(&self) {
         let schema =
             json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
+
         for (kind, plural, scope, version) in [
             ("GatewayClass", "gatewayclasses", "Cluster", "v1"),
             ("Gateway", "gateways", "Namespaced", "v1"),
@@ -285,11 +330,14 @@ impl Cluster {
             ("ReferenceGrant", "referencegrants", "Namespaced", "v1beta1"),
         ] {
             let served = json!({"name": version, "served": true, "storage": true, "subresources": {"status": {}}, "schema": schema});
+
             let definition = json!({
                 "metadata": {"name": format!("{plural}.{GROUP}"), "annotations": {"api-approved.kubernetes.io": "unapproved"}},
                 "spec": {"group": GROUP, "scope": scope, "names": {"kind": kind, "plural": plural}, "versions": [served]},
             });
+
             self.create(DEFINITIONS, &definition);
+
             until("the kind is served", || {
                 self.get(&format!("/apis/{GROUP}/{version}/{plural}"))["items"].is_array()
             });
@@ -298,25 +346,30 @@ impl Cluster {
 
     fn start_ingress(&self) {
         let _entered = self.server.runtime.enter();
+
         let client =
             controller_runtime::Client::new(kube::Client::new(self.server.client.clone(), "default"));
+
         let options = ingress::IngressProxyOptions {
             addresses: vec![LOOPBACK],
             node_ports: OpenRanges::new([IpRange::around(LOOPBACK, 8)]),
             logs_requests: false,
             metrics: netproxy::ProxyMetrics::default(),
         };
+
         tokio::spawn(ingress::control(client.clone(), CancellationToken::new()));
         tokio::spawn(ingress::serve(client, options, CancellationToken::new()));
     }
 
     fn node_port(&self, port: u16) -> Option<u16> {
         let services = self.get(&format!("/api/v1/namespaces/{INGRESS_NAMESPACE}/services"));
+
         let mut ports = services["items"]
             .as_array()?
             .iter()
             .filter_map(|service| service["spec"]["ports"].as_array())
             .flatten();
+
         let found = ports.find(|entry| entry["port"].as_u64() == Some(port.into()))?;
         found["nodePort"].as_u64()?.try_into().ok()
     }
@@ -324,13 +377,16 @@ impl Cluster {
     /// Whether the controller has reported that it does not serve a route or an Ingress.
     fn has_refused(&self, path: &str, name: &str) -> bool {
         let object = self.get(path);
+
         let mut conditions = object["status"]["parents"][0]["conditions"]
             .as_array()
             .into_iter()
             .flatten();
+
         let events = format!(
             "/api/v1/namespaces/fields/events?fieldSelector=reason=SyncFailed,involvedObject.name={name}"
         );
+
         conditions.any(|condition| condition["type"] == "Accepted" && condition["status"] == "False")
             || self.get(&events)["items"][0].is_object()
     }
@@ -339,6 +395,7 @@ impl Cluster {
         let (code, answer) = self
             .server
             .unmeasured("POST", collection, [JSON; 2], object.to_string().into());
+
         assert_eq!(code, 201, "{}", String::from_utf8_lossy(&answer));
     }
 

@@ -14,8 +14,10 @@ use crate::mutate::SplitMix64;
 const TABLE: &str = "application/json;as=Table;g=meta.k8s.io;v=v1";
 const METADATA: &str = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";
 const METADATA_LIST: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
+
 const BINARY_METADATA_LIST: &str =
     "application/vnd.kubernetes.protobuf;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
+
 const DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 /// With the default size, an input gets one in so many uses. Larger inputs take long to store, and get all.
 const USES_PER_SAMPLE: usize = 5;
@@ -34,12 +36,15 @@ pub(super) struct ObjectUnderTest<'a> {
 impl ObjectUnderTest<'_> {
     pub(super) fn use_present(&self, numbers: &mut SplitMix64) {
         self.read(numbers);
+
         for accept in sample(numbers, [JSON, PROTOBUF, TABLE, METADATA]) {
             self.watch(accept);
         }
+
         if is_sampled(numbers) {
             self.leave_watches_unread();
         }
+
         self.read_past(numbers);
     }
 
@@ -47,6 +52,7 @@ impl ObjectUnderTest<'_> {
         let path = self.path;
         let last = self.revisions[self.revisions.len() - 1];
         let named = self.parameters();
+
         let requests = [
             ("GET", format!("{path}?history=versions")),
             ("GET", format!("{path}?history=diff&from=rev:{last}")),
@@ -60,6 +66,7 @@ impl ObjectUnderTest<'_> {
                 ),
             ),
         ];
+
         for (method, path) in sample(numbers, requests) {
             ask(method, &path, JSON, self.past_bytes());
         }
@@ -69,6 +76,7 @@ impl ObjectUnderTest<'_> {
         let list = self.collection;
         let path = self.path;
         let name = self.name();
+
         let lists = [
             ("", JSON),
             ("?pretty=true", JSON),
@@ -76,6 +84,7 @@ impl ObjectUnderTest<'_> {
             ("", YAML),
             ("", PROTOBUF),
         ];
+
         let further = [
             (format!("{list}?limit=1"), JSON),
             (format!("{list}?resourceVersion=0"), METADATA_LIST),
@@ -89,19 +98,24 @@ impl ObjectUnderTest<'_> {
             (path.to_owned(), TABLE),
             (path.to_owned(), METADATA),
         ];
+
         let lists = lists.map(|(query, accept)| (format!("{list}{query}"), accept));
+
         for (path, accept) in lists.into_iter().chain(sample(numbers, further)) {
             let code = ask("GET", &path, accept, self.bytes);
+
             assert!(
                 code == 200 || (code, accept) == (406, PROTOBUF),
                 "{code} for a read as {accept}"
             );
         }
+
         let others = [
             format!("{path}/status"),
             format!("{path}/scale"),
             format!("/kontiki/v1/search?text={name}"),
         ];
+
         for path in sample(numbers, others) {
             ask("GET", &path, pick::<&str>(numbers, &[JSON, TABLE]), self.bytes);
         }
@@ -111,6 +125,7 @@ impl ObjectUnderTest<'_> {
         let path = self.path;
         let first = self.revisions[0];
         let any = *pick(numbers, self.revisions);
+
         let requests = [
             ("GET", format!("{path}?history=versions&limit=1000"), JSON),
             ("GET", format!("{path}?history=versions&automatic=false"), JSON),
@@ -137,6 +152,7 @@ impl ObjectUnderTest<'_> {
                 JSON,
             ),
         ];
+
         for (method, path, accept) in sample(numbers, requests) {
             ask(method, &path, accept, self.past_bytes());
         }
@@ -144,6 +160,7 @@ impl ObjectUnderTest<'_> {
 
     fn watch(&self, accept: &str) {
         println!("watching {} versions as {accept}", self.revisions.len());
+
         within(self.history_bytes, || {
             SERVER.runtime.block_on(self.read_events(accept))
         });
@@ -153,13 +170,16 @@ impl ObjectUnderTest<'_> {
     async fn read_events(&self, accept: &str) {
         let Ok(reply) = SERVER.client.clone().oneshot(self.watch_request(accept)).await;
         let code = reply.status().as_u16();
+
         if (code, accept) == (406, PROTOBUF) {
             return;
         }
+
         assert_eq!(code, 200);
         let mut body = reply.into_body();
         let mut unread = Vec::new();
         let mut events = 0;
+
         // The watch ends early if its first revision has been compacted.
         while events < self.revisions.len()
             && let Some(frame) = tokio::time::timeout(PATIENCE, body.frame())
@@ -167,11 +187,13 @@ impl ObjectUnderTest<'_> {
                 .expect("an event for each version")
         {
             unread.extend_from_slice(frame.expect("a frame").data_ref().map_or(&[], |data| data));
+
             while let Some(bytes) = event_bytes(&unread, accept) {
                 unread.drain(..bytes);
                 events += 1;
             }
         }
+
         assert!(events > 0, "the watch ends without an event");
     }
 
@@ -179,13 +201,16 @@ impl ObjectUnderTest<'_> {
     fn leave_watches_unread(&self) {
         let count = *FILL / FILL_PER_UNREAD_WATCH;
         println!("leaving {count} watches unread");
+
         within(self.history_bytes, || {
             SERVER.runtime.block_on(async {
                 let replies = SERVER.wire.open(&self.watch_request(JSON), count).await;
+
                 assert!(
                     replies.iter().all(|reply| reply.status() == 200),
                     "a watch is refused"
                 );
+
                 // They take turns on the only worker with this one, so they can get as far.
                 self.read_events(JSON).await;
             });
@@ -212,11 +237,14 @@ impl ObjectUnderTest<'_> {
     /// The parameters with which the endpoints of Kontiki name the object.
     fn parameters(&self) -> String {
         let steps: Vec<&str> = self.collection.split('/').collect();
+
         let (group, rest) = match steps[1] {
             "api" => (String::new(), &steps[3..]),
             _ => (format!(".{}", steps[2]), &steps[4..]),
         };
+
         let namespace = if rest.len() == 3 { rest[1] } else { "" };
+
         format!(
             "resource={}{group}&namespace={namespace}&name={}",
             rest[rest.len() - 1],
@@ -228,6 +256,7 @@ impl ObjectUnderTest<'_> {
 /// Reads what discovery and OpenAPI make of the definition in a group.
 pub(super) fn discover(group: &str, definition_bytes: usize, numbers: &mut SplitMix64) {
     let binary = |version| format!("application/com.github.proto-openapi.spec.{version}@v1.0+protobuf");
+
     let mut documents = vec![
         ("/apis".to_owned(), DISCOVERY.to_owned()),
         (format!("/apis/{group}/v1"), JSON.to_owned()),
@@ -235,10 +264,12 @@ pub(super) fn discover(group: &str, definition_bytes: usize, numbers: &mut Split
         (format!("/openapi/v3/apis/{group}/v1"), JSON.to_owned()),
         (format!("/openapi/v3/apis/{group}/v1"), binary("v3")),
     ];
+
     // This document also has all built-in kinds, which take a second.
     if *FILL > FILL_DEFAULT {
         documents.extend([JSON.to_owned(), binary("v2")].map(|accept| ("/openapi/v2".to_owned(), accept)));
     }
+
     for (path, accept) in sample(numbers, documents) {
         let (code, _) = SERVER.send("GET", &path, [JSON, &accept], Vec::new(), definition_bytes);
         assert_eq!(code, 200, "{path} as {accept}");
@@ -251,9 +282,11 @@ fn ask(method: &str, path: &str, accept: &str, input_bytes: usize) -> u16 {
     let beginning = String::from_utf8_lossy(&body[..body.len().min(300)]);
     println!("  {code}: {} bytes: {beginning}", body.len());
     assert_ne!(code, 500, "{beginning}");
+
     if accept.starts_with(JSON) {
         serde_json::from_slice::<Tree>(&body).expect("clients can decode the answer");
     }
+
     code
 }
 
@@ -263,6 +296,7 @@ fn event_bytes(unread: &[u8], accept: &str) -> Option<usize> {
         PROTOBUF => 4 + u32::from_be_bytes(*unread.first_chunk()?) as usize,
         _ => 1 + unread.iter().position(|byte| *byte == b'\n')?,
     };
+
     (bytes <= unread.len()).then_some(bytes)
 }
 

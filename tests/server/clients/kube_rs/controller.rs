@@ -36,11 +36,13 @@ pub(super) async fn play(client: &Client, namespace: &str) -> Result<()> {
     let api: Api<ConfigMap> = Api::namespaced(client.clone(), namespace);
     let secrets: Api<Secret> = Api::namespaced(client.clone(), namespace);
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
+
     let shared = Arc::new(Shared {
         client: client.clone(),
         namespace: namespace.to_owned(),
         recorder: Recorder::new(client.clone(), "example.org/kube-rs".into()),
     });
+
     let controller = Controller::new(api.clone(), watcher::Config::default().labels("app=test"))
         .owns(secrets.clone(), watcher::Config::default())
         .graceful_shutdown_on(stopped.map(drop))
@@ -49,38 +51,49 @@ pub(super) async fn play(client: &Client, namespace: &str) -> Result<()> {
             |_, _, _| Action::requeue(Duration::from_millis(200)),
             shared,
         );
+
     let running = tokio::spawn(controller.for_each(|_| std::future::ready(())));
 
     api.create(&PostParams::default(), &config_map("one", "first"))
         .await?;
+
     mirrored(&secrets, "first").await?;
     let patch = json!({"data": {"k": "second"}});
+
     api.patch("one", &PatchParams::default(), &Patch::Merge(&patch))
         .await?;
+
     mirrored(&secrets, "second").await?;
     secrets.delete("one", &DeleteParams::default()).await?;
+
     mirrored(&secrets, "second")
         .await
         .context("an owned object is created again")?;
+
     let owner = api.get("one").await?;
+
     ensure!(
         owner.finalizers() == [FINALIZER],
         "finalizers: {:?}",
         owner.finalizers()
     );
+
     let records: Api<Record> = Api::namespaced(client.clone(), namespace);
     let about = ListParams::default().fields("regarding.name=one,reason=Mirrored");
+
     ensure!(
         !records.list(&about).await?.items.is_empty(),
         "an event for the object"
     );
 
     api.delete("one", &DeleteParams::default()).await?;
+
     WAIT.until("all objects are deleted", async || {
         let trace = api.get_opt("trace-of-one").await?;
         Ok(api.get_opt("one").await?.is_none() && trace.is_none() && secrets.get_opt("one").await?.is_none())
     })
     .await?;
+
     // The controller waits for this message.
     let _ = stop.send(());
     running.await?;
@@ -101,6 +114,7 @@ async fn reconcile(
     shared: Arc<Shared>,
 ) -> Result<Action, kube::runtime::finalizer::Error<Failed>> {
     let api: Api<ConfigMap> = Api::namespaced(shared.client.clone(), &shared.namespace);
+
     finalizer(&api, FINALIZER, object, |event| async {
         match event {
             Event::Apply(object) => mirror(&shared, &object).await,
@@ -118,16 +132,20 @@ async fn mirror(shared: &Shared, object: &ConfigMap) -> Result<Action, Failed> {
     secret.string_data = Some(BTreeMap::from([("k".to_owned(), value(object).to_owned())]));
     let api: Api<Secret> = Api::namespaced(shared.client.clone(), &shared.namespace);
     let mine = PatchParams::apply("mirror").force();
+
     api.patch(&object.name_any(), &mine, &Patch::Apply(&secret))
         .await?;
+
     let trace = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": format!("trace-of-{}", object.name_any())}});
     let api: Api<ConfigMap> = Api::namespaced(shared.client.clone(), &shared.namespace);
+
     api.patch(
         &format!("trace-of-{}", object.name_any()),
         &mine,
         &Patch::Apply(&trace),
     )
     .await?;
+
     let news = News {
         type_: EventType::Normal,
         reason: "Mirrored".to_owned(),
@@ -135,21 +153,25 @@ async fn mirror(shared: &Shared, object: &ConfigMap) -> Result<Action, Failed> {
         action: "Mirror".to_owned(),
         secondary: None,
     };
+
     shared.recorder.publish(&news, &object.object_ref(&())).await?;
     Ok(Action::await_change())
 }
 
 async fn forget(shared: &Shared, object: &ConfigMap) -> Result<Action, Failed> {
     let api: Api<ConfigMap> = Api::namespaced(shared.client.clone(), &shared.namespace);
+
     let trace = api
         .delete(
             &format!("trace-of-{}", object.name_any()),
             &DeleteParams::default(),
         )
         .await;
+
     match trace {
         Err(kube::Error::Api(status)) if status.is_not_found() => {}
         other => drop(other?),
     }
+
     Ok(Action::await_change())
 }

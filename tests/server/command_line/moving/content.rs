@@ -8,6 +8,7 @@ async fn an_import_converts_a_version_that_is_gone_and_keeps_what_has_lost_its_o
     let site = Site::new()?;
     let cart = |name, kind, spec| stored(("example.com/carts", "shop", name), kind, spec);
     let owner = json!([{"apiVersion": "v1", "kind": "ConfigMap", "name": "lost", "uid": "uid-lost"}]);
+
     let more = vec![
         cart("old", "example.com/v0 Cart", json!({})),
         stored(
@@ -16,10 +17,12 @@ async fn an_import_converts_a_version_that_is_gone_and_keeps_what_has_lost_its_o
             json!({"metadata": {"ownerReferences": owner}}),
         ),
     ];
+
     site.write(&[cluster("v1.36.0"), shop(), more].concat())?;
     let check = site.json("kontiki import snapshot.db --check -o json")?;
     let report = site.json("kontiki import snapshot.db --data-dir new -o json")?;
     assert_eq!(check["findings"], report["findings"]);
+
     for (text, object) in [
         ("converted from v0", "carts/shop/old"),
         ("without its owners", "configmaps/shop/owned"),
@@ -28,16 +31,20 @@ async fn an_import_converts_a_version_that_is_gone_and_keeps_what_has_lost_its_o
         let found = findings.find(|finding| finding["text"].as_str().is_some_and(|own| own.contains(text)));
         assert_eq!(found.context(text)?["objects"], json!([object]));
     }
+
     let _server = site.serve("new").await?;
+
     until("the carts are listed", async || {
         Ok(site
             .run("kubectl -n shop get carts -o name")
             .is_ok_and(|names| names.contains("/old")))
     })
     .await?;
+
     assert!(
         site.json("kubectl -n shop get configmap owned -o json")?["metadata"]["ownerReferences"].is_null()
     );
+
     Ok(())
 }
 
@@ -47,10 +54,12 @@ fn kubectl_reads_back_the_yaml_of_export_and_get() -> Result<()> {
     let dev = DevServer::start(&[])?;
     std::fs::copy(&dev.kubeconfig, site.file("kubeconfig"))?;
     std::fs::write(site.file("check.py"), include_str!("yaml_round_trip.py"))?;
+
     let trees = if std::env::var_os("KONTIKI_FULL").is_some() {
         20_000
     } else {
         500
     };
+
     site.run(&format!("python3 check.py {trees}")).map(drop)
 }

@@ -16,9 +16,12 @@ const NOW_SECONDS: i64 = 2 * 3600;
 static UID: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new("[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}").expect("a pattern")
 });
+
 static TIME: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z").expect("a pattern"));
+
 static REVISION: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"in record \(\d+\)").expect("a pattern"));
+
 static SUFFIX: LazyLock<Regex> =
     LazyLock::new(|| Regex::new("kube-api-access-[a-z0-9]{5}").expect("a pattern"));
 
@@ -48,11 +51,14 @@ pub struct Answer {
 impl Answer {
     pub fn new(code: u16, warnings: Vec<String>, body: &[u8]) -> Self {
         let warnings = warnings.into_iter().map(|text| masked(&text)).collect();
+
         let body: Value = serde_json::from_slice(body)
             .unwrap_or_else(|_| Value::String(String::from_utf8_lossy(body).into_owned()));
+
         if code < 300 {
             let object = bare(body);
             let digest = digest(&object);
+
             return Self {
                 code,
                 warnings,
@@ -61,9 +67,11 @@ impl Answer {
                 ..Self::default()
             };
         }
+
         let text = |value: &Value| masked(value.as_str().unwrap_or_default());
         let causes = body["details"]["causes"].as_array().cloned().unwrap_or_default();
         let causes = causes.iter();
+
         Self {
             code,
             warnings,
@@ -86,6 +94,7 @@ impl Answer {
             object: None,
             ..answer.clone()
         };
+
         parts(self) == parts(other)
     }
 }
@@ -101,15 +110,18 @@ fn bare(mut object: Value) -> Value {
         for drawn in ["uid", "resourceVersion", "creationTimestamp"] {
             metadata.remove(drawn);
         }
+
         if let Some(entries) = metadata.get_mut("managedFields").and_then(Value::as_array_mut) {
             // They are ordered by the time at which they were written.
             entries.iter_mut().for_each(|entry| drop(entry["time"].take()));
             entries.sort_by_key(Value::to_string);
         }
     }
+
     if object["kind"] == "TokenRequest" {
         object["status"]["token"].take();
     }
+
     mask_tree(&mut object);
     object
 }
@@ -127,11 +139,14 @@ fn masked(text: &str) -> String {
     let text = UID.replace_all(text, "<uid>");
     let text = SUFFIX.replace_all(&text, "kube-api-access-<id>");
     let text = REVISION.replace_all(&text, "in record (<revision>)");
+
     let is_now = |text: &str| {
         let now = Timestamp::now().as_second();
+
         text.parse::<Timestamp>()
             .is_ok_and(|at| (at.as_second() - now).abs() < NOW_SECONDS)
     };
+
     TIME.replace_all(&text, |found: &regex::Captures<'_>| {
         if is_now(&found[0]) {
             "<now>".to_owned()

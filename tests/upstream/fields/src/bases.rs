@@ -77,24 +77,29 @@ pub fn all(suite: Suite) -> Result<Vec<Base>> {
     let mut files: Vec<PathBuf> = std::fs::read_dir(suite.folder().join("bases"))?
         .map(|entry| Ok(entry?.path()))
         .collect::<Result<_>>()?;
+
     files.retain(|file| file.file_stem().is_some_and(|stem| stem != SETUP));
     files.sort();
     let bases = files.iter().map(|file| read(file)).collect::<Result<Vec<_>>>()?;
     let bases: Vec<Base> = bases.into_iter().flatten().collect();
+
     for (index, base) in bases.iter().enumerate() {
         if bases[..index].iter().any(|other| other.id == base.id) {
             bail!("two bases are named {}", base.id);
         }
     }
+
     Ok(bases)
 }
 
 fn read(file: &Path) -> Result<Vec<Base>> {
     let text = std::fs::read_to_string(file).with_context(|| file.display().to_string())?;
+
     let documents = text
         .split("\n---\n")
         .map(str::trim)
         .filter(|document| !document.is_empty());
+
     documents
         .map(|document| base(document).with_context(|| document.to_owned()))
         .collect()
@@ -104,17 +109,22 @@ fn base(document: &str) -> Result<Base> {
     let (tree, _) = schema::decode::yaml(document.as_bytes()).map_err(|error| anyhow::anyhow!("{error}"))?;
     let tree: Value = serde_json::from_str(&tree.to_string())?;
     let text = |name: &str| tree[name].as_str().unwrap_or_default();
+
     let (group, version) = text("apiVersion")
         .split_once('/')
         .unwrap_or(("", text("apiVersion")));
+
     let schema = schema::kind(group, version, text("kind")).context("a kind of the table")?;
+
     let directive = |word: &str| {
         let lines = document.lines().take_while(|line| line.starts_with('#'));
+
         lines
             .filter_map(|line| line.strip_prefix(word))
             .map(|path| path.trim().to_owned())
             .next()
     };
+
     if let Some(path) = directive("# post:") {
         return Ok(Base {
             id: last_words(&path),
@@ -123,6 +133,7 @@ fn base(document: &str) -> Result<Base> {
             target: Target::Post(path),
         });
     }
+
     if let Some(path) = directive("# put:") {
         return Ok(Base {
             id: last_words(&path),
@@ -131,21 +142,27 @@ fn base(document: &str) -> Result<Base> {
             target: Target::Put(path),
         });
     }
+
     let is_it = |resource: &&ResourceDescriptor| {
         resource.kind == text("kind") && resource.group == group && resource.version == version
     };
+
     let resource = kinds::resource::catalogue()
         .iter()
         .find(is_it)
         .context("a served kind")?;
+
     let table = k8s::tables::resource(group, version, &resource.plural).context("a known resource")?;
+
     let path = collection(
         resource,
         tree["metadata"]["namespace"].as_str().unwrap_or_default(),
     );
+
     let has_status = table.subresource("status").is_some() && tree["status"].is_object();
     let name = tree["metadata"]["name"].as_str().unwrap_or_default();
     let id = format!("{}/{name}", resource.qualified());
+
     Ok(Base {
         id,
         tree,
@@ -167,6 +184,7 @@ fn collection(resource: &ResourceDescriptor, namespace: &str) -> String {
         "" => format!("/api/{}", resource.version),
         group => format!("/apis/{group}/{}", resource.version),
     };
+
     match resource.namespaced {
         true => format!("{root}/namespaces/{namespace}/{}", resource.plural),
         false => format!("{root}/{}", resource.plural),

@@ -78,12 +78,14 @@ impl Case<'_> {
         let base = self.base;
         let object = |collection: &str| format!("{collection}/{}", base.name());
         let strict = format!("{DRY}&fieldValidation=Strict");
+
         let put = |path: String, body: Value| CaseRequest {
             method: "PUT",
             path,
             media: "application/json",
             body,
         };
+
         Some(match (&base.target, self.act) {
             (
                 Target::Collection { path, .. } | Target::Post(path),
@@ -94,7 +96,9 @@ impl Case<'_> {
                 } else {
                     &strict
                 };
+
                 let body = place.changed(&base.tree, value.as_ref())?;
+
                 CaseRequest {
                     method: "POST",
                     path: format!("{path}?{query}"),
@@ -134,9 +138,11 @@ fn changed(place: &Place, stored: &Value, value: Option<&Value>) -> Option<Value
 pub fn all(base: &Base) -> Vec<Case<'_>> {
     let mutations = mutation::all(base.schema, &base.tree).into_iter();
     let mutations = mutations.filter(|mutation| !is_asked_elsewhere(base, mutation));
+
     mutations
         .flat_map(|mutation| {
             let acts = acts(base, &mutation).into_iter();
+
             acts.map(move |act| Case {
                 base,
                 act,
@@ -159,6 +165,7 @@ fn acts(base: &Base, mutation: &Mutation) -> Vec<CaseOperation> {
             _ => vec![CaseOperation::Create],
         };
     };
+
     if mutation.place.first() == "status" {
         return if has_status {
             vec![CaseOperation::Status]
@@ -166,15 +173,20 @@ fn acts(base: &Base, mutation: &Mutation) -> Vec<CaseOperation> {
             Vec::new()
         };
     }
+
     let mut acts = vec![CaseOperation::Create];
+
     if mutation.way == mutation::UNKNOWN {
         acts.push(CaseOperation::Lax);
     }
+
     if mutation::OF_UPDATES.contains(&mutation.way) {
         acts.push(CaseOperation::Update);
     }
+
     if mutation::OF_PATCHES.contains(&mutation.way) && mutation.place.is_mergeable() {
         acts.push(CaseOperation::Patch);
     }
+
     acts
 }

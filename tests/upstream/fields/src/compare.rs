@@ -26,15 +26,19 @@ pub struct ComparisonResult {
 pub fn compare(ours: &[Answered], theirs: &[Answered], accepted: &[Accepted]) -> ComparisonResult {
     let theirs: BTreeMap<&str, &Answer> = theirs.iter().map(|(id, answer)| (id.as_str(), answer)).collect();
     let mine: BTreeMap<&str, &Answer> = ours.iter().map(|(id, answer)| (id.as_str(), answer)).collect();
+
     let mut outcome = ComparisonResult {
         accepted: vec![0; accepted.len()],
         ..ComparisonResult::default()
     };
+
     let only_theirs = theirs.keys().filter(|id| !mine.contains_key(*id)).copied();
+
     for id in ours.iter().map(|(id, _)| id.as_str()).chain(only_theirs) {
         outcome.total += 1;
         let our = mine.get(id);
         let their = theirs.get(id);
+
         if let (Some(our), Some(their)) = (our, their)
             && our.is(their)
         {
@@ -45,36 +49,45 @@ pub fn compare(ours: &[Answered], theirs: &[Answered], accepted: &[Accepted]) ->
             outcome.different.push(shown(id, our.copied(), their.copied()));
         }
     }
+
     outcome
 }
 
 fn shown(id: &str, our: Option<&Answer>, their: Option<&Answer>) -> String {
     let mut text = format!("{id}\n");
+
     let (Some(our), Some(their)) = (our, their) else {
         let who = if our.is_none() { "our" } else { "upstream's" };
         let _ = writeln!(text, "  not in {who} answers");
         return text;
     };
+
     let mut line = |what: &str, our: String, their: String| {
         if our != their {
             let _ = writeln!(text, "  {what}\n    ours     {our}\n    upstream {their}");
         }
     };
+
     line("code", our.code.to_string(), their.code.to_string());
     line("reason", our.reason.clone(), their.reason.clone());
+
     if our.causes.is_empty() || their.causes.is_empty() || our.causes == their.causes {
         line("message", our.message.clone(), their.message.clone());
     }
+
     line("causes", causes(our), causes(their));
+
     line(
         "warnings",
         our.warnings.join("\n             "),
         their.warnings.join("\n             "),
     );
+
     match (&our.object, &their.object) {
         (Some(our), Some(their)) => differences(our, their, "", &mut text),
         _ => line("object", our.digest.clone(), their.digest.clone()),
     }
+
     text
 }
 
@@ -90,6 +103,7 @@ fn differences(our: &Value, their: &Value, place: &str, text: &mut String) {
             let mut keys: Vec<&String> = one.keys().chain(other.keys()).collect();
             keys.sort();
             keys.dedup();
+
             for key in keys {
                 let absent = Value::String("(absent)".to_owned());
                 let one = one.get(key).unwrap_or(&absent);

@@ -56,11 +56,13 @@ async fn main() -> Result<ExitCode> {
     let peer = ComparedServer::ours(options.suite()).await?;
     let ours = round::play(&peer, &bases).await?;
     peer.stop().await;
+
     println!(
         "ours: {} requests in {:.1} s",
         ours.len(),
         began.elapsed().as_secs_f64()
     );
+
     let accepted = record::accepted(options.suite())?;
     Ok(report(&compare::compare(&ours, &theirs, &accepted), &accepted))
 }
@@ -72,29 +74,37 @@ async fn theirs(options: &Options, bases: &[Base]) -> Result<Vec<Answered>> {
                 .is_some_and(|rest| rest.starts_with(' '))
         })
     };
+
     if let Some(file) = &options.against {
         let mut answers = record::read(file)?;
         answers.retain(|(id, _)| of_chosen(id));
         return Ok(answers);
     }
+
     let Some(binaries) = upstream::folder() else {
         return record::kept(options.suite(), &of_chosen);
     };
+
     let peer = ComparedServer::upstream(options.suite(), &binaries)?;
     let began = Instant::now();
     let answers = round::play(&peer, bases).await?;
+
     println!(
         "upstream: {} requests in {:.1} s",
         answers.len(),
         began.elapsed().as_secs_f64()
     );
+
     peer.stop().await;
+
     if let Some(file) = &options.save {
         record::write(file, &answers)?;
     }
+
     if options.record {
         record::keep(options.suite(), &answers)?;
     }
+
     Ok(answers)
 }
 
@@ -102,16 +112,20 @@ fn report(outcome: &ComparisonResult, accepted: &[Accepted]) -> ExitCode {
     for case in &outcome.different {
         println!("{case}");
     }
+
     for (row, count) in accepted.iter().zip(&outcome.accepted) {
         println!("{count:6} accepted: {} ({})", row.pattern, row.reason);
     }
+
     let total = outcome.total;
     let equal = outcome.equal;
     let different = outcome.different.len();
+
     println!(
         "{total} cases, {equal} equal, {} accepted, {different} different",
         total - equal - different
     );
+
     if different == 0 {
         ExitCode::SUCCESS
     } else {

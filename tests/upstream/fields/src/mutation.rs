@@ -32,6 +32,7 @@ pub const REMOVED: &str = "removed";
 pub const OF_UPDATES: [&str; 9] = [
     REMOVED, "empty", "other", "bad", "flipped", "minus", "zero", "entry", "twice",
 ];
+
 /// The ways that are also sent as merge patches. Most patches lead to the same update.
 pub const OF_PATCHES: [&str; 3] = [REMOVED, "other", "flipped"];
 
@@ -42,6 +43,7 @@ pub fn all(schema: &Schema, tree: &Value) -> Vec<Mutation> {
     let Walk { present, absent, .. } = walk;
     let mut seen = BTreeSet::new();
     let both = present.into_iter().chain(absent);
+
     both.filter(|mutation| seen.insert((mutation.place.form(), mutation.way)))
         .collect()
 }
@@ -64,9 +66,11 @@ impl Walk {
 
     fn value(&mut self, schema: &Schema, values: &[String], tree: &Value, place: &Place) {
         let is_root = place.0.is_empty();
+
         for (way, value) in ways(schema, values, Some(tree)).into_iter().filter(|_| !is_root) {
             self.add(place, way, Some(value));
         }
+
         match (&schema.shape, tree) {
             (SchemaShape::Struct(inner), Value::Object(fields)) => {
                 self.add(
@@ -74,8 +78,10 @@ impl Walk {
                     UNKNOWN,
                     Some(json!(1)),
                 );
+
                 for field in &inner.fields {
                     let here = place.then(PlaceSegment::Field(field.name.to_string()));
+
                     match fields.get(&field.name) {
                         Some(value) if !is_of_servers(&here) => self.field(schema, field, value, &here),
                         None if !is_of_servers(&here) && place.first() != "metadata" => {
@@ -132,10 +138,13 @@ fn is_of_servers(place: &Place) -> bool {
 /// The values that the published schema allows for a field, if it lists them.
 fn enumeration(owner: &Schema, field: &str) -> Vec<String> {
     let row = k8s::tables::definition(&owner.name).find(|row| row.name == field);
+
     let extensions: Value = row
         .and_then(|row| serde_json::from_str(row.extensions).ok())
         .unwrap_or_default();
+
     let values = extensions["enum"].as_array().cloned().unwrap_or_default();
+
     values
         .iter()
         .filter_map(|value| value.as_str().map(str::to_owned))
@@ -156,7 +165,9 @@ fn ways(schema: &Schema, values: &[String], have: Option<&Value>) -> Vec<(&'stat
             } else {
                 json!(i64::MAX)
             };
+
             let have = have.and_then(Value::as_i64).unwrap_or(6);
+
             vec![
                 ("minus", json!(-1)),
                 ("zero", json!(0)),
@@ -205,6 +216,7 @@ fn texts(values: &[String], have: Option<&Value>) -> Vec<(&'static str, Value)> 
     let have = have.and_then(Value::as_str).unwrap_or_default();
     let known = values.iter().find(|value| *value != have && !value.is_empty());
     let other = known.cloned().unwrap_or_else(|| format!("{have}x"));
+
     vec![
         ("empty", json!("")),
         ("other", json!(other)),
@@ -225,11 +237,13 @@ fn times(other: &str) -> Vec<(&'static str, Value)> {
 fn maps(value: &ChildSchema, have: Option<&Value>) -> Vec<(&'static str, Value)> {
     let entries = have.and_then(Value::as_object).cloned().unwrap_or_default();
     let sample = entries.values().next().cloned().unwrap_or_else(|| plain(value));
+
     let with = |key: &str| {
         let mut entries = entries.clone();
         entries.insert(key.to_owned(), sample.clone());
         Value::Object(entries)
     };
+
     vec![
         ("empty", json!({})),
         ("entry", with("other")),
@@ -243,6 +257,7 @@ fn lists(item: &ChildSchema, have: Option<&Value>) -> Vec<(&'static str, Value)>
     let items = have.and_then(Value::as_array).cloned().unwrap_or_default();
     let sample = items.first().cloned().unwrap_or_else(|| plain(item));
     let twice = items.iter().chain([&sample]).cloned().collect();
+
     vec![
         ("empty", json!([])),
         ("twice", Value::Array(twice)),

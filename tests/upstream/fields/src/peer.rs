@@ -40,14 +40,18 @@ impl ComparedServer {
     /// Starts our server in memory.
     pub async fn ours(suite: Suite) -> Result<Self> {
         let store = Store::open(StoreOptions::in_memory(), Env::system()).await?;
+
         let api = ApiServer::new(
             ApiServerConfig::new(ServiceAccountSigner::generate()),
             store.clone(),
         );
+
         api.bootstrap().await;
+
         if suite == Suite::Gated {
             enable_preview(&api).await?;
         }
+
         Ok(Self::Ours { api, store })
     }
 
@@ -56,14 +60,17 @@ impl ComparedServer {
         let mut gates = kinds::FeatureGates::default();
         let mut flags = Vec::new();
         gates.is_preview = suite == Suite::Gated;
+
         for gate in gates.enabled() {
             flags.push(format!("--feature-gates={}=true", gate.name));
+
             flags.extend(
                 gate.resources.iter().map(|(group, version, plural)| {
                     format!("--runtime-config={group}/{version}/{plural}=true")
                 }),
             );
         }
+
         let processes = UpstreamControlPlane::serve_with(binaries, "", &flags)?;
         let access = Box::new(ApiAccess::read(&processes.kubeconfig)?);
         Ok(Self::Upstream { processes, access })
@@ -99,9 +106,12 @@ async fn enable_preview(api: &ApiServer) -> Result<()> {
         api.local(UserInfo::authenticated("admin", &[groups::MASTERS]), "fields")
             .oneshot(request)
     };
+
     let settings = json_tree::json!({"metadata": {"name": "kontiki-settings"}, "data": {"preview": kinds::gates::PREVIEW}});
+
     let request = Request::post("/api/v1/namespaces/kube-system/configmaps")
         .header(header::CONTENT_TYPE, "application/json");
+
     anyhow::ensure!(
         send(request.body(Body::from(settings.to_string()))?)
             .await?
@@ -109,6 +119,7 @@ async fn enable_preview(api: &ApiServer) -> Result<()> {
             == 201,
         "the setting is refused"
     );
+
     while send(Request::get("/apis/storagemigration.k8s.io/v1").body(Body::empty())?)
         .await?
         .status()
@@ -116,6 +127,7 @@ async fn enable_preview(api: &ApiServer) -> Result<()> {
     {
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
+
     Ok(())
 }
 
@@ -129,29 +141,36 @@ impl ServerConnection {
                 let Self::Connection(api, access) = self else {
                     return Err(broken);
                 };
+
                 **api = access.connect().await?;
+
                 return Ok(Answer {
                     message: "the connection is closed".to_owned(),
                     ..Answer::default()
                 });
             }
         };
+
         let warnings = parts.headers.get_all(header::WARNING).iter();
+
         let warnings = warnings
             .filter_map(|value| value.to_str().ok())
             .map(str::to_owned)
             .collect();
+
         Ok(Answer::new(parts.status.as_u16(), warnings, &body))
     }
 
     pub async fn fetch(&mut self, ask: &CaseRequest) -> Result<Response<Bytes>> {
         let bytes = Bytes::from(ask.body.to_string());
+
         let request = Request::builder()
             .method(Method::from_bytes(ask.method.as_bytes())?)
             .uri(&ask.path)
             .header(header::ACCEPT, "application/json")
             .header(header::USER_AGENT, "fields")
             .header(header::CONTENT_TYPE, ask.media);
+
         match self {
             Self::Local(local) => {
                 let answer = local.clone().oneshot(request.body(Body::from(bytes))?).await;

@@ -30,6 +30,7 @@ impl Place {
             PlaceSegment::Field(name) => format!(".{name}"),
             PlaceSegment::Entry(_) | PlaceSegment::Item(_) => "[]".to_owned(),
         });
+
         steps.collect()
     }
 
@@ -50,10 +51,12 @@ impl Place {
     pub fn changed(&self, tree: &Value, value: Option<&Value>) -> Option<Value> {
         let mut tree = tree.clone();
         let (last, way) = self.0.split_last()?;
+
         let parent = way.iter().try_fold(&mut tree, |tree, step| match step {
             PlaceSegment::Field(name) | PlaceSegment::Entry(name) => tree.get_mut(name),
             PlaceSegment::Item(index) => tree.get_mut(index),
         })?;
+
         match (last, value, parent) {
             (PlaceSegment::Field(name) | PlaceSegment::Entry(name), Some(value), Value::Object(fields)) => {
                 fields.insert(name.clone(), value.clone());
@@ -69,12 +72,14 @@ impl Place {
             }
             _ => return None,
         }
+
         Some(tree)
     }
 
     /// A merge patch that changes only this place. `null` removes the value.
     pub fn merge_patch(&self, value: Option<&Value>) -> Value {
         let value = value.cloned().unwrap_or(Value::Null);
+
         self.0.iter().rev().fold(value, |inner, step| match step {
             PlaceSegment::Field(name) | PlaceSegment::Entry(name) => json_tree::json!({ name: inner }),
             PlaceSegment::Item(_) => inner,
@@ -92,6 +97,7 @@ impl fmt::Display for Place {
                 PlaceSegment::Item(index) => write!(f, "[{index}]")?,
             }
         }
+
         Ok(())
     }
 }
@@ -105,25 +111,32 @@ mod tests {
     #[test]
     fn changes_removes_and_patches_a_value() {
         let field = |name: &str| PlaceSegment::Field(name.to_owned());
+
         let place = Place::default()
             .then(field("a"))
             .then(PlaceSegment::Item(1))
             .then(field("b"));
+
         assert_eq!(
             (place.to_string(), place.form()),
             ("a[1].b".to_owned(), ".a[].b".to_owned())
         );
+
         let tree = json!({"a": [{}, {"b": 1}]});
+
         assert_eq!(
             place.changed(&tree, Some(&json!(2))),
             Some(json!({"a": [{}, {"b": 2}]}))
         );
+
         assert_eq!(place.changed(&tree, None), Some(json!({"a": [{}, {}]})));
         assert_eq!(place.changed(&json!({"a": [{}]}), None), None);
         assert!(!place.is_mergeable());
+
         let place = Place::default()
             .then(field("a"))
             .then(PlaceSegment::Entry("k".to_owned()));
+
         assert_eq!(place.merge_patch(None), json!({"a": {"k": null}}));
     }
 }

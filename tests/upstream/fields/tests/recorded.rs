@@ -24,11 +24,13 @@ async fn compare_with_recorded(suite: Suite) {
     let theirs = record::kept(suite, &|_| true).expect("the recorded answers");
     let outcome = compare::compare(&ours, &theirs, &accepted);
     assert!(outcome.different.is_empty(), "{}", outcome.different.join("\n"));
+
     let stale: Vec<&str> = accepted
         .iter()
         .zip(&outcome.accepted)
         .filter(|(_, count)| **count == 0)
         .map(|(row, _)| &*row.pattern)
         .collect();
+
     assert!(stale.is_empty(), "accepted rows without a difference: {stale:?}");
 }

@@ -17,6 +17,7 @@ pub(super) fn apply(
 ) -> Result<UserInfo, String> {
     to_doubles(&mut claims);
     map(&configuration.claim_mappings, programs, &claims, &mut user)?;
+
     for rule in configuration
         .claim_validation_rules
         .iter()
@@ -29,7 +30,9 @@ pub(super) fn apply(
         )
         .map_err(|why| format!("error evaluating claim validation expression: {why}"))?;
     }
+
     let shown = json!({"username": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra});
+
     for rule in &configuration.user_validation_rules {
         holds(
             programs.evaluate(ExpressionKind::UserRule, &rule.expression, &shown),
@@ -38,6 +41,7 @@ pub(super) fn apply(
         )
         .map_err(|why| format!("error evaluating user info validation rule: {why}"))?;
     }
+
     Ok(user)
 }
 
@@ -49,6 +53,7 @@ fn map(
 ) -> Result<(), String> {
     let evaluate = |source: &str| programs.evaluate(ExpressionKind::ClaimMapping, source, claims);
     let failed = |what: &str, why: String| format!("error evaluating {what} claim expression: {why}");
+
     let text = |what: &str, source: &str| match evaluate(source).map_err(|why| failed(what, why))? {
         Tree::String(text) => Ok(text),
         _ => Err(failed(
@@ -56,28 +61,35 @@ fn map(
             format!("{what} claim expression must return a string"),
         )),
     };
+
     if !mappings.username.expression.is_empty() {
         user.name = text("username", &mappings.username.expression)?;
+
         if user.name.is_empty() {
             return Err("empty username via CEL expression is not allowed".to_owned());
         }
     }
+
     if !mappings.groups.expression.is_empty() {
         user.groups = evaluate(&mappings.groups.expression)
             .and_then(texts)
             .map_err(|why| failed("group", why))?;
     }
+
     if !mappings.uid.expression.is_empty() {
         user.uid = text("uid", &mappings.uid.expression)?;
     }
+
     for extra in &mappings.extra {
         let values = evaluate(&extra.value_expression)
             .and_then(texts)
             .map_err(|why| failed("extra", why))?;
+
         if !values.is_empty() {
             user.extra.insert(extra.key.clone(), values);
         }
     }
+
     Ok(())
 }
 
@@ -96,10 +108,12 @@ fn texts(result: Tree) -> Result<Vec<String>, String> {
         Tree::Array(items) => items,
         one => vec![one],
     };
+
     let texts = items
         .iter()
         .filter(|item| **item != "")
         .map(|item| item.as_str().map(str::to_owned));
+
     texts
         .collect::<Option<_>>()
         .ok_or_else(|| "expression must return a string or a list of strings".to_owned())

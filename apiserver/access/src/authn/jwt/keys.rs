@@ -70,12 +70,14 @@ impl IssuerKeySet {
     /// Reads a key set. Keys of unknown types are ignored, because the algorithms that use them are not accepted.
     pub fn parse(bytes: &[u8]) -> Result<IssuerKeySet, String> {
         let set: WebKeySet = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
+
         let keys = set.keys.into_iter().filter_map(|key| {
             Some(IssuerPublicKey {
                 public: public(&key)?,
                 id: key.kid,
             })
         });
+
         Ok(IssuerKeySet { keys: keys.collect() })
     }
 
@@ -85,6 +87,7 @@ impl IssuerKeySet {
             .keys
             .iter()
             .filter(|key| key_id.is_empty() || key.id == key_id);
+
         named
             .into_iter()
             .any(|key| key.public.verify(algorithm, message, signature))
@@ -93,6 +96,7 @@ impl IssuerKeySet {
 
 fn public(key: &WebKey) -> Option<PublicKey> {
     let decode = |text: &str| URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).ok();
+
     match (key.kty.as_str(), key.crv.as_str()) {
         ("RSA", _) => Some(PublicKey::Rsa {
             modulus: stripped(decode(&key.n)?),
@@ -115,11 +119,14 @@ fn point(curve: Curve, bytes: usize, x: &[u8], y: &[u8]) -> Option<PublicKey> {
     if x.len() > bytes || y.len() > bytes {
         return None;
     }
+
     let mut point = vec![0x04];
+
     for coordinate in [x, y] {
         point.resize(point.len() + bytes - coordinate.len(), 0);
         point.extend(coordinate);
     }
+
     Some(PublicKey::Point { curve, point })
 }
 
@@ -131,6 +138,7 @@ impl PublicKey {
                     n: modulus,
                     e: exponent,
                 };
+
                 key.verify(parameters, message, signature).is_ok()
             }),
             PublicKey::Point { curve, point } => ecdsa(algorithm, *curve).is_some_and(|scheme| {

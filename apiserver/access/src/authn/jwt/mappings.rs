@@ -9,10 +9,12 @@ const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
 /// Returns the user for verified claims, without the attributes that expressions calculate.
 pub(super) fn user(configuration: &JwtConfiguration, claims: &Tree) -> Result<UserInfo, String> {
     let mappings = &configuration.claim_mappings;
+
     let mut user = UserInfo {
         name: username(configuration, claims)?,
         ..UserInfo::default()
     };
+
     if let Some(found) = claims
         .get(&mappings.groups.claim)
         .filter(|_| !mappings.groups.claim.is_empty())
@@ -24,21 +26,27 @@ pub(super) fn user(configuration: &JwtConfiguration, claims: &Tree) -> Result<Us
                 mismatch(found)
             )
         })?;
+
         let prefix = mappings.groups.prefix.as_deref().unwrap_or_default();
+
         user.groups = groups
             .into_iter()
             .map(|group| format!("{prefix}{group}"))
             .collect();
     }
+
     check_distributed(&mappings.groups.claim, claims)?;
+
     if !mappings.uid.claim.is_empty() {
         user.uid = text(claims, &mappings.uid.claim)
             .map_err(|why| format!("parse uid claim {}: {why}", quoted(&mappings.uid.claim)))?;
     }
+
     if let Some(id) = claims["jti"].as_str().filter(|id| !id.is_empty()) {
         user.extra
             .insert(CREDENTIAL_ID.to_owned(), vec![format!("JTI={id}")]);
     }
+
     check_required(configuration, claims)?;
     Ok(user)
 }
@@ -47,21 +55,26 @@ pub(super) fn user(configuration: &JwtConfiguration, claims: &Tree) -> Result<Us
 fn check_distributed(claim: &str, claims: &Tree) -> Result<(), String> {
     let is_elsewhere =
         !claim.is_empty() && claims.get(claim).is_none() && !claims["_claim_names"][claim].is_null();
+
     if is_elsewhere {
         return Err(format!(
             "could not expand distributed claims: claim {claim} is not fetched by this server"
         ));
     }
+
     Ok(())
 }
 
 fn username(configuration: &JwtConfiguration, claims: &Tree) -> Result<String, String> {
     let mapping = &configuration.claim_mappings.username;
+
     if !mapping.expression.is_empty() {
         return Ok(String::new());
     }
+
     let name = text(claims, &mapping.claim)
         .map_err(|why| format!("parse username claims {}: {why}", quoted(&mapping.claim)))?;
+
     if mapping.claim == "email"
         && let Some(verified) = claims.get("email_verified")
     {
@@ -71,6 +84,7 @@ fn username(configuration: &JwtConfiguration, claims: &Tree) -> Result<String, S
             None => return Err(format!("parse 'email_verified' claim: {}", mismatch(verified))),
         }
     }
+
     Ok(format!("{}{name}", mapping.prefix.as_deref().unwrap_or_default()))
 }
 
@@ -82,16 +96,20 @@ fn check_required(configuration: &JwtConfiguration, claims: &Tree) -> Result<(),
     {
         let claim = &rule.claim;
         let wanted = &rule.required_value;
+
         if claims.get(claim).is_none() {
             return Err(format!("required claim {claim} not present in ID token"));
         }
+
         let got = text(claims, claim).map_err(|why| format!("parse claim {claim}: {why}"))?;
+
         if got != *wanted {
             return Err(format!(
                 "required claim {claim} value does not match. Got = {got}, want = {wanted}"
             ));
         }
     }
+
     Ok(())
 }
 
@@ -123,6 +141,7 @@ fn mismatch(value: &Tree) -> String {
         Tree::Object(_) => "object",
         Tree::String(_) | Tree::Null => "string",
     };
+
     format!("json: cannot unmarshal {kind} into Go value of type string")
 }
 

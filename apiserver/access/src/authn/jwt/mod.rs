@@ -119,15 +119,19 @@ impl JwtAuthenticator {
     pub fn claims(&self, token: &str, keys: &IssuerKeySet, now: Timestamp) -> Result<Tree, JwtError> {
         let token = CompactJws::parse(token).ok_or(JwtError::Malformed)?;
         let header = &token.header;
+
         if !header.crit.is_empty() {
             return Err(JwtError::Malformed);
         }
+
         if !ALGORITHMS.contains(&header.alg.as_str()) {
             return Err(JwtError::Algorithm(header.alg.clone()));
         }
+
         if !keys.verify(&header.kid, &header.alg, token.signed, &token.signature) {
             return Err(JwtError::Signature);
         }
+
         let claims: Tree = serde_json::from_slice(&token.payload).map_err(|_| JwtError::Malformed)?;
         self.check_audience(&claims)?;
         check_time(&claims, now)?;
@@ -137,12 +141,16 @@ impl JwtAuthenticator {
     /// Returns where the groups have to be fetched, if verified claims lack them and name an endpoint.
     pub fn source_of_groups(&self, claims: &Tree) -> Option<ClaimSource> {
         let claim = &self.configuration.claim_mappings.groups.claim;
+
         if claim.is_empty() || claims.get(claim).is_some() {
             return None;
         }
+
         let source = &claims["_claim_sources"][claims["_claim_names"][claim.as_str()].as_str()?];
+
         let [url, access_token] =
             ["endpoint", "access_token"].map(|name| source[name].as_str().unwrap_or_default().to_owned());
+
         (!url.is_empty()).then(|| ClaimSource {
             claim: claim.clone(),
             url,
@@ -153,8 +161,10 @@ impl JwtAuthenticator {
     /// Returns the user for verified claims.
     pub fn user_of(&self, claims: Tree) -> Result<UserInfo, JwtError> {
         let user = mappings::user(&self.configuration, &claims);
+
         let user =
             user.and_then(|user| expressions::apply(&self.configuration, &self.programs, claims, user));
+
         let mut user = user.map_err(JwtError::Claims)?;
         user.mark_authenticated();
         Ok(user)
@@ -166,15 +176,20 @@ impl JwtAuthenticator {
             Tree::Array(many) => many.iter().filter_map(Tree::as_str).map(str::to_owned).collect(),
             _ => Vec::new(),
         };
+
         let mut wanted = self.configuration.issuer.audiences.clone();
+
         if wanted.iter().any(|audience| token.contains(audience)) {
             return Ok(());
         }
+
         wanted.sort();
+
         let wanted = match wanted.as_slice() {
             [one] => go::quote(one),
             many => format!("in {}", go::quote_list(many)),
         };
+
         Err(JwtError::Audience { wanted, token })
     }
 }
@@ -183,13 +198,17 @@ impl JwtAuthenticator {
 fn check_time(claims: &Tree, now: Timestamp) -> Result<(), JwtError> {
     let at = |name: &str| {
         let seconds = claims[name].as_f64().filter(|seconds| seconds.is_finite())?;
+
         // Casting a float saturates, and a time outside of the supported range is replaced by the latest one.
         Some(Timestamp::from_second(seconds as i64).unwrap_or(Timestamp::MAX))
     };
+
     let expires = at("exp").unwrap_or(Timestamp::UNIX_EPOCH);
+
     if expires < now {
         return Err(JwtError::Expired(expires));
     }
+
     match at("nbf").filter(|not_before| {
         now.saturating_add(LEEWAY)
             .is_ok_and(|latest| latest < *not_before)

@@ -32,8 +32,10 @@ impl AgentToken {
     /// The agent token that belongs to a join token.
     pub fn of(token: &JoinToken) -> AgentToken {
         let text = format!("kontiki agent token {}", token.secret);
+
         // 512 bits, so that each character comes from other bits.
         let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA512, text.as_bytes());
+
         AgentToken {
             pin: token.pin.clone(),
             bootstrap: bootstrap(digest.as_ref()),
@@ -44,6 +46,7 @@ impl AgentToken {
     pub fn generate(token: &JoinToken) -> AgentToken {
         let mut bytes = [0; 64];
         aws_lc_rs::rand::fill(&mut bytes).expect("the operating system has randomness");
+
         AgentToken {
             pin: token.pin.clone(),
             bootstrap: bootstrap(&bytes),
@@ -56,13 +59,16 @@ impl AgentToken {
         if let Some(token) = JoinToken::parse(text) {
             return Some(AgentToken::of(&token));
         }
+
         let (pin, bootstrap) = text
             .trim()
             .strip_prefix(PREFIX)?
             .strip_prefix('.')?
             .split_once('.')?;
+
         let is_pin = pin.len() == 64 && pin.bytes().all(|byte| byte.is_ascii_hexdigit());
         BootstrapToken::parse(bootstrap).filter(|_| is_pin)?;
+
         Some(AgentToken {
             pin: pin.to_lowercase(),
             bootstrap: bootstrap.to_owned(),
@@ -90,8 +96,10 @@ fn bootstrap(bytes: &[u8]) -> String {
         let number = pair
             .iter()
             .fold(0, |number, byte| number << 8 | usize::from(*byte));
+
         char::from(ALPHABET[number % ALPHABET.len()])
     });
+
     let mut text: String = letters.take(ID_BYTES + SECRET_BYTES).collect();
     text.insert(ID_BYTES, '.');
     text
@@ -119,11 +127,13 @@ mod tests {
         let agent = AgentToken::of(&token);
         let text = agent.to_string();
         assert_eq!(AgentToken::parse(&format!("{text}\n")).as_ref(), Some(&agent));
+
         assert_eq!(
             AgentToken::parse(&token.to_string()).as_ref(),
             Some(&agent),
             "servers' token"
         );
+
         assert!(BootstrapToken::parse(agent.bootstrap_token()).is_some(), "{text}");
         assert!(!text.contains(&token.secret) && !format!("{agent:?}").contains(agent.bootstrap_token()));
         let other = JoinToken::parse(&format!("KT1.{}.{}", "ab".repeat(32), "ce".repeat(16))).expect("valid");
@@ -131,6 +141,7 @@ mod tests {
         let further = AgentToken::generate(&token);
         assert_eq!(AgentToken::parse(&further.to_string()), Some(further.clone()));
         assert_ne!(AgentToken::generate(&token), further);
+
         for wrong in [
             "",
             "abcdef.0123456789abcdef",

@@ -47,6 +47,7 @@ fn said(root: &CertificateDer<'static>, leaf: &CertificateDer<'static>, host: &s
     let name = ServerName::try_from(host.to_owned()).expect("a name");
     let now = UnixTime::since_unix_epoch(Duration::from_secs(NOW));
     let verified = TrustStore::new([root.clone()]).verify_server_cert(leaf, &[], &name, &[], now);
+
     verified
         .err()
         .map(|error| connect_error(&std::io::Error::other(error)))
@@ -55,9 +56,11 @@ fn said(root: &CertificateDer<'static>, leaf: &CertificateDer<'static>, host: &s
 
 fn check(root: &CertificateDer<'static>, leaf: &CertificateDer<'static>, host: &str, want: &str) {
     let got = said(root, leaf, host);
+
     let cause = got
         .split_once(" is not trusted: ")
         .map_or(&*got, |(_, cause)| cause);
+
     assert_eq!(cause, want, "{host}: {got}");
 }
 
@@ -71,16 +74,20 @@ fn a_self_signed_certificate_is_accepted_if_it_is_trusted_itself() {
     let names = "it is valid for idp.example, 127.0.0.1, not for";
     check(one.der(), one.der(), "idp", &format!("{names} idp"));
     check(one.der(), one.der(), "127.0.0.2", &format!("{names} 127.0.0.2"));
+
     let renewed =
         "it is not signed by the trusted authority of the same name (CN=idp), which has another key";
+
     check(one.der(), other.der(), "idp.example", renewed);
     let stranger = self_signed(&self::params("stranger", &["idp.example"]));
+
     check(
         one.der(),
         stranger.der(),
         "idp.example",
         "it is signed by an unknown authority (CN=stranger)",
     );
+
     assert!(said(one.der(), stranger.der(), "idp.example").contains("certificate (CN=stranger)"));
 }
 
@@ -110,11 +117,13 @@ fn dates_and_purposes_are_checked() {
 fn issued_certificates_need_an_authority_that_is_valid() {
     let good = authority(params("ca", &[]));
     let old = authority(valid(params("ca", &[]), NOW - 2 * DAY, NOW - DAY));
+
     for is_ca in [IsCa::NoCa, IsCa::Ca(BasicConstraints::Unconstrained)] {
         let mut leaf = params("leaf", &["a"]);
         leaf.is_ca = is_ca;
         let issued = leaf.signed_by(&key(), &good).expect("issued");
         check(good.der(), issued.der(), "a", "");
+
         // The certificate itself is trusted, its authority is unknown.
         check(issued.der(), issued.der(), "a", "");
         let late = leaf.signed_by(&key(), &old).expect("issued");

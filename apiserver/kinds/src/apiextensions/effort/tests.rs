@@ -19,6 +19,7 @@ const STEPS: u64 = 2_000_000;
 fn definition(spec: &Value) -> Value {
     let names = json!({"plural": "trees", "singular": "tree", "kind": "Tree", "listKind": "TreeList"});
     let schema = json!({"openAPIV3Schema": {"type": "object", "properties": {"spec": spec}}});
+
     json!({
         "metadata": {"name": "trees.a.example"},
         "spec": {"group": "a.example", "scope": "Cluster", "names": names, "conversion": {"strategy": "None"},
@@ -30,6 +31,7 @@ fn definition(spec: &Value) -> Value {
 fn strategy(definition: Value) -> CustomStrategy {
     let whole = definition.clone();
     let source: DefinitionLoader = Arc::new(move || whole.clone());
+
     CustomStrategy::new(
         Arc::new(CustomDefinition::read(&definition, &source).unwrap()),
         0,
@@ -66,9 +68,12 @@ fn properties(count: usize) -> Value {
 fn each_product_of_a_schema_and_an_object_ends_at_the_limit() {
     let texts = json!(vec!["n1999"; 2000]);
     let objects = json!(vec![json!({}); 2000]);
+
     let keyed =
         json!({"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": names(2000)});
+
     let long = json!("a".repeat(100_000));
+
     for (schema, spec) in [
         (list(&json!({"type": "string", "enum": names(2000)})), &texts),
         (
@@ -104,10 +109,12 @@ fn each_product_of_a_schema_and_an_object_ends_at_the_limit() {
         let strategy = strategy(definition(&schema));
         let before = work::spent();
         let shown = schema.to_string();
+
         assert!(
             work::limited(STEPS, || strategy.validate(&object(spec))).is_err(),
             "{shown:.100}"
         );
+
         assert!(work::spent() - before < 10 * STEPS, "{shown:.100}");
     }
 }
@@ -118,12 +125,14 @@ fn an_undecided_check_is_refused_also_below_not_and_in_an_unchanged_value() {
     let costly = json!({"anyOf": vec![json!({"format": "ipv4"}); 100]});
     let strategy = strategy(definition(&json!({"type": "string", "not": costly})));
     let object = object(&json!("a".repeat(1 << 20)));
+
     for errors in [
         strategy.validate(&object),
         strategy.validate_update(crate::Subresource::None, &object, &object),
     ] {
         assert!(summary(&errors).contains("Forbidden: validation takes more than 250000000 steps"));
     }
+
     let mut spec = json!({"type": "string", "not": costly});
     spec["default"] = object["spec"].clone();
     assert!(refusal(&definition(&spec)).starts_with("spec: Forbidden: validation takes more than"));
@@ -134,12 +143,16 @@ fn an_ordinary_object_takes_few_steps_for_each_byte() {
     let item = json!({"type": "object", "required": ["key"], RULES: [{"rule": "self.key != self.value"}], "properties": {
         "key": {"type": "string", "maxLength": 128, "pattern": r"^[\p{L}\p{N}_.:/=+\-@ ]{1,128}$"},
         "value": {"type": "string", "enum": names(20)}}});
+
     let strategy = strategy(definition(&list(&item)));
+
     let object = object(&json!(vec![
         json!({"key": "example.com/größe", "value": "n7"});
         2000
     ]));
+
     let bytes = object.to_string().len() as u64;
+
     assert_eq!(
         work::limited(10 * bytes, || strategy.validate(&object)),
         Ok(FieldErrors::new())
@@ -149,10 +162,13 @@ fn an_ordinary_object_takes_few_steps_for_each_byte() {
 #[test]
 fn a_stored_pattern_that_cannot_be_compiled_refuses_values() {
     let definition = definition(&json!({"type": "string", "pattern": r"(?!a)\pL"}));
+
     assert!(
         refusal(&definition).contains("must be a valid regular expression, but isn't: error parsing regexp")
     );
+
     let errors = summary(&strategy(definition).validate(&object(&json!("b"))));
+
     assert!(
         errors.contains("but pattern is invalid: invalid or unsupported Perl syntax"),
         "{errors}"
@@ -166,12 +182,15 @@ fn the_rules_in_all_of_count_for_their_definition() {
             &json!({"type": "object", "properties": properties(2000), "allOf": parts}),
         ))
     };
+
     let rule = |source: String| json!({RULES: [{"rule": source}]});
     assert_eq!(with_parts(vec![rule("true".to_owned()); 2]), "");
     let patterns = (0..20).map(|number| rule(format!("self.n1.matches('{number}{}')", "a{999}".repeat(400))));
     assert!(with_parts(patterns.collect()).ends_with("need more than 64 MiB when compiled"));
+
     let long = json!({"type": "object", "properties": {"n".repeat(100_000): {"type": "object", "properties": properties(2000)}},
         RULES: [{"rule": "true"}]});
+
     assert!(refusal(&definition(&long)).starts_with("spec: Forbidden: validation takes more than"));
 }
 
@@ -179,13 +198,16 @@ fn the_rules_in_all_of_count_for_their_definition() {
 fn lists_that_multiply_work_have_a_limit_and_stored_ones_can_stay() {
     let keys = json!({"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": names(65),
         "items": {"type": "object", "required": names(65), "properties": properties(65)}});
+
     let mut stored = definition(&keys);
     stored["spec"]["names"]["categories"] = json!(names(257));
     let errors = refusal(&stored);
+
     assert!(
         errors.contains("list-map-keys: Too many: 65") && errors.contains("categories: Too many: 257"),
         "{errors}"
     );
+
     assert_eq!(
         summary(&crate::apiextensions::validate::update(&stored, &stored)),
         ""
@@ -195,20 +217,25 @@ fn lists_that_multiply_work_have_a_limit_and_stored_ones_can_stay() {
 #[test]
 fn a_definition_with_many_versions_is_loaded_once() {
     let mut whole = definition(&json!({"type": "string"}));
+
     let version =
         |name: String| json!({"name": name, "storage": true, "schema": {"openAPIV3Schema": {"title": name}}});
+
     whole["spec"]["versions"] = names(257).into_iter().map(version).collect();
     assert!(refusal(&whole).contains("spec.versions: Too many: 257"));
     let loads = Arc::new(AtomicUsize::new(0));
     let copy = whole.clone();
     let counter = loads.clone();
+
     let source: DefinitionLoader = Arc::new(move || {
         counter.fetch_add(1, Ordering::Relaxed);
         copy.clone()
     });
+
     for version in CustomDefinition::read(&whole, &source).unwrap().versions {
         assert_eq!(version.published_schema(), json!({"title": version.name}));
     }
+
     assert_eq!(loads.load(Ordering::Relaxed), 1);
 }
 
@@ -216,12 +243,15 @@ fn a_definition_with_many_versions_is_loaded_once() {
 fn a_row_visits_and_copies_its_object_only_a_few_times() {
     let row = |paths: &[&str], spec: &Value| {
         let mut definition = definition(&json!({"type": "object"}));
+
         let columns = paths
             .iter()
             .map(|path| json!({"name": "a", "type": "string", "jsonPath": path}));
+
         definition["spec"]["versions"][0]["additionalPrinterColumns"] = columns.collect();
         strategy(definition).row(&object(spec), jiff::Timestamp::UNIX_EPOCH)
     };
+
     let deep = (0..60).fold(json!("end"), |inner, _| json!({"a": inner}));
     let cells = row(&[".kind", &format!("{}.b", "..a".repeat(30))], &deep);
     assert_eq!(cells[1..], [json!("Tree"), json!("<omitted>")]);

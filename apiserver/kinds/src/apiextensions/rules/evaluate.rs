@@ -37,10 +37,12 @@ pub(in crate::apiextensions) fn evaluate(
     budget: u64,
 ) -> RuleEvaluation {
     let pair = old.and_then(|(old, schema)| Some(CorrelatedValue::new(schema?, value, old)));
+
     let mut machine = RuleEvaluator {
         evaluation: RuleEvaluation::default(),
         budget,
     };
+
     let done = machine.value(
         node,
         path,
@@ -48,6 +50,7 @@ pub(in crate::apiextensions) fn evaluate(
         old.map(|(old, _)| old),
         Ratchet::new(pair.as_ref()),
     );
+
     RuleEvaluation {
         rest: done.ok().map(|()| machine.budget),
         ..machine.evaluation
@@ -108,10 +111,12 @@ impl RuleEvaluator {
         if value.is_null() {
             return Ok(());
         }
+
         // Reading a text can decode it, and each name of an object is looked up.
         let members = value.as_object().map_or(0, |fields| fields.len());
         visit(value.as_str().map_or(0, str::len) / 4 + effort::LOOKUP * members)?;
         let old = old.filter(|old| !old.is_null());
+
         self.rules(
             &RuleInput {
                 node,
@@ -122,9 +127,11 @@ impl RuleEvaluator {
             },
             old,
         )?;
+
         for part in &node.all_of {
             self.value(part, path, value, old, ratchet.for_parts())?;
         }
+
         match value {
             Value::Object(fields) => {
                 for (name, value) in fields {
@@ -133,21 +140,25 @@ impl RuleEvaluator {
                         (None, Some(node)) => (&**node, path.key(name)),
                         (None, None) => continue,
                     };
+
                     let old = old.and_then(|old| old.get(name));
                     let schema = ratchet.field(name);
                     let pair = old.and_then(|old| Some(CorrelatedValue::new(schema?, value, old)));
                     let is_type = ratchet.is_root() && matches!(&**name, "apiVersion" | "kind");
+
                     let below = if is_type {
                         Ratchet::default()
                     } else {
                         ratchet.below(pair.as_ref())
                     };
+
                     self.value(node, &path, value, old, below)?;
                 }
             }
             Value::Array(items) => self.items(node, path, items, old, ratchet)?,
             _ => {}
         }
+
         Ok(())
     }
 
@@ -161,11 +172,13 @@ impl RuleEvaluator {
     ) -> Result<(), BudgetExhausted> {
         let Some(below) = &node.items else { return Ok(()) };
         let keyed = ItemsByKey::new(node.list.as_ref(), old);
+
         for (index, item) in items.iter().enumerate() {
             let old = keyed.get(item);
             let pair = old.and_then(|old| Some(CorrelatedValue::new(ratchet.items()?, item, old)));
             self.value(below, &path.index(index), item, old, ratchet.below(pair.as_ref()))?;
         }
+
         Ok(())
     }
 
@@ -174,27 +187,36 @@ impl RuleEvaluator {
         let RuleInput {
             node, path, value, ..
         } = subject;
+
         let Some(types) = &node.types else { return Ok(()) };
+
         if self.budget == 0 {
             return self.exhausted(subject);
         }
+
         let read = |value| CelValue::typed(value, types);
         let values = read(value).and_then(|value| Ok((value, old.map(read).transpose()?)));
+
         let (value, old) = match values {
             Ok(values) => values,
             Err(error) => {
                 self.evaluation
                     .errors
                     .push(subject.failed(path, error.to_string()));
+
                 return Ok(());
             }
         };
+
         let variables = Variables::new().with("self", value);
+
         let plain = match &old {
             Some(old) => variables.clone().with("oldSelf", old.clone()),
             None => variables.clone(),
         };
+
         let optional = variables.with("oldSelf", CelValue::optional(old));
+
         for rule in &node.rules {
             self.rule(
                 subject,
@@ -202,15 +224,18 @@ impl RuleEvaluator {
                 if rule.is_old_optional { &optional } else { &plain },
             )?;
         }
+
         Ok(())
     }
 
     fn exhausted(&mut self, subject: &RuleInput<'_>) -> Result<(), BudgetExhausted> {
         let text =
             "validation failed due to running out of cost budget, no further validation rules will be run";
+
         self.evaluation
             .errors
             .push(subject.failed(subject.path, text.to_owned()));
+
         Err(BudgetExhausted)
     }
 
@@ -221,6 +246,7 @@ impl RuleEvaluator {
         variables: &Variables<'_>,
     ) -> Result<(), BudgetExhausted> {
         visit(0)?;
+
         let program = match &rule.program {
             Ok(program) => program,
             Err(why) => {
@@ -229,22 +255,29 @@ impl RuleEvaluator {
                 return Ok(());
             }
         };
+
         if rule.uses_old() && !subject.has_old && !rule.is_old_optional {
             return Ok(());
         }
+
         let evaluation = program.evaluate(variables, limits::EXPRESSION);
+
         let Some(rest) = self.budget.checked_sub(evaluation.cost) else {
             return self.exhausted(subject);
         };
+
         self.budget = rest;
+
         let error = match evaluation.result {
             Ok(CelValue::Bool(true)) => return Ok(()),
             Ok(_) => return self.violated(subject, rule, variables),
             Err(error) => error,
         };
+
         let title = &rule.title;
         let text = error.to_string();
         visit((title.len() + text.len()) / 4 + 2 * VISIT)?;
+
         let text = if error.is_cost_exceeded() {
             format!(
                 "'{text}': no further validation rules will be run due to call cost exceeds limit for rule: {title}"
@@ -256,7 +289,9 @@ impl RuleEvaluator {
         } else {
             format!("{text} evaluating rule: {title}")
         };
+
         self.evaluation.errors.push(subject.failed(subject.path, text));
+
         if error.is_cost_exceeded() {
             Err(BudgetExhausted)
         } else {
@@ -272,20 +307,25 @@ impl RuleEvaluator {
         variables: &Variables<'_>,
     ) -> Result<(), BudgetExhausted> {
         visit((rule.title.len() + subject.value.as_str().map_or(0, str::len)) / 4 + 2 * VISIT)?;
+
         let path = rule
             .field
             .as_ref()
             .map_or(*subject.path, |field| subject.path.child(field));
+
         let is_ignored = !rule.uses_old() && subject.ratchet.is_unchanged();
+
         let message = match &rule.message_program {
             Ok(Some(program)) => self.message(program, rule, variables),
             _ => Ok(None),
         };
+
         let list = if is_ignored {
             &mut self.evaluation.ignored
         } else {
             &mut self.evaluation.errors
         };
+
         let detail = match message {
             Ok(Some(message)) => message,
             Ok(None) if rule.has_message => rule.title.clone(),
@@ -295,15 +335,18 @@ impl RuleEvaluator {
                 return Err(BudgetExhausted);
             }
         };
+
         let value = match &*subject.node.ty {
             "object" | "array" => BadValue::Omitted,
             _ => subject.value.into(),
         };
+
         let detail = if rule.reason == FieldErrorType::Duplicate {
             String::new()
         } else {
             detail
         };
+
         if !list.is_full() {
             list.push(FieldError {
                 ty: rule.reason,
@@ -311,6 +354,7 @@ impl RuleEvaluator {
                 ..field::invalid(&shown(&path), "", detail)
             });
         }
+
         Ok(())
     }
 
@@ -322,24 +366,30 @@ impl RuleEvaluator {
         variables: &Variables<'_>,
     ) -> Result<Option<String>, String> {
         let evaluation = program.evaluate(variables, limits::EXPRESSION);
+
         let Some(rest) = self.budget.checked_sub(evaluation.cost) else {
             return Err("messageExpression evaluation failed due to running out of cost budget, no further validation rules will be run".to_owned());
         };
+
         if evaluation
             .result
             .as_ref()
             .is_err_and(cel_k8s::EvalError::is_cost_exceeded)
         {
             let source = quote(&rule.message_source);
+
             return Err(format!(
                 "no further validation rules will be run due to call cost exceeds limit for messageExpression: {source}"
             ));
         }
+
         self.budget = rest;
+
         let message = evaluation
             .result
             .ok()
             .and_then(|value| Some(value.as_str()?.trim().to_owned()));
+
         Ok(message
             .filter(|text| !text.is_empty() && text.len() <= limits::MESSAGE_BYTES && !text.contains('\n')))
     }

@@ -50,14 +50,17 @@ impl CompiledRule {
         if !spend_types(schema, 0) {
             return None;
         }
+
         let types = Arc::new(DeclType::from_openapi(schema, is_resource)?);
         let environments = [false, true].map(|optional| CelEnvironment::for_rules(types.clone(), optional));
         let has_paths = rules.iter().any(|rule| !str_at(rule, "fieldPath").is_empty());
+
         let fields = if has_paths {
             StructuralSchema::read(schema)
         } else {
             StructuralSchema::default()
         };
+
         Some((
             types,
             rules
@@ -71,14 +74,17 @@ impl CompiledRule {
         let is_old_optional = bool_at(rule, "optionalOldSelf") == Some(true);
         let environment = &environments[usize::from(is_old_optional)];
         let text = |name: &str| str_at(rule, name);
+
         let program = compile(environment, text("rule"), &CelType::Bool).map_err(|problem| match problem {
             RuleCompileError::Type => "cel expression must evaluate to a bool".to_owned(),
             RuleCompileError::Compile(error) => error.to_string(),
         });
+
         let message_program = if program.is_err() || text("messageExpression").is_empty() {
             Ok(None)
         } else {
             let compiled = compile(environment, text("messageExpression"), &CelType::String);
+
             compiled.map(Some).map_err(|problem| match problem {
                 RuleCompileError::Type => "messageExpression must evaluate to a string".to_owned(),
                 RuleCompileError::Compile(CompileError::Invalid(why)) => {
@@ -89,7 +95,9 @@ impl CompiledRule {
                 }
             })
         };
+
         let has_message = !text("message").is_empty();
+
         Self {
             program,
             message_program,
@@ -119,15 +127,19 @@ impl CompiledRule {
 /// for everything below it, and each type has its path as its name.
 fn spend_types(schema: &Value, path_bytes: usize) -> bool {
     const TYPE_BYTES: usize = 512;
+
     let properties = schema
         .get("properties")
         .and_then(Value::as_object)
         .into_iter()
         .flatten();
+
     let others = ["items", "additionalProperties"]
         .into_iter()
         .filter_map(|name| Some((name, schema.get(name)?)));
+
     let lists = ["enum", "required"].map(|name| list_at(schema, name).len());
+
     effort::spend(TYPE_BYTES + 2 * path_bytes + effort::VISIT * lists.iter().sum::<usize>())
         && (properties
             .map(|(name, child)| (name.as_str(), child))
@@ -146,6 +158,7 @@ fn compile(
     wanted: &CelType,
 ) -> Result<Program, RuleCompileError> {
     let program = environment.compile(source).map_err(RuleCompileError::Compile)?;
+
     if program.result_type() == wanted {
         Ok(program)
     } else {
@@ -188,13 +201,16 @@ impl RuleNode {
             let part = at(part, name)?;
             let schema = at(schema, name)?;
             let is_schema = part.is_object() && schema.is_object();
+
             is_schema
                 .then(|| Self::read_part(part, schema, is_embedded(schema)))
                 .flatten()
                 .map(Box::new)
         };
+
         let items = child("items");
         let additional = child("additionalProperties");
+
         let mut properties: Vec<(Box<str>, Self)> = at(part, "properties")
             .and_then(Value::as_object)
             .into_iter()
@@ -204,32 +220,41 @@ impl RuleNode {
                     .get("properties")?
                     .get(name)
                     .filter(|schema| is_visible(schema))?;
+
                 Some((
                     name.as_str().into(),
                     Self::read_part(part, schema, is_embedded(schema))?,
                 ))
             })
             .collect();
+
         properties.sort_by(|a, b| a.0.cmp(&b.0));
         let all_of = list_at(part, "allOf").iter();
+
         let all_of: Vec<Self> = all_of
             .filter_map(|part| Self::read_part(part, schema, is_resource))
             .collect();
+
         let own = list_at(part, RULES);
+
         let is_empty = own.is_empty()
             && items.is_none()
             && additional.is_none()
             && properties.is_empty()
             && all_of.is_empty();
+
         if is_empty {
             return None;
         }
+
         let compiled = (!own.is_empty())
             .then(|| CompiledRule::read_all(own, schema, is_resource))
             .flatten();
+
         let (types, rules) = compiled.map_or((None, Vec::new()), |(types, rules)| (Some(types), rules));
         let ty = str_at(schema, "type").to_owned();
         let list = items.is_some().then(|| ListKind::read(schema)).flatten();
+
         Some(Self {
             ty,
             types,
@@ -250,6 +275,7 @@ fn is_embedded(schema: &Value) -> bool {
 /// Whether expressions can see such values. As in upstream, rules below other values do not run.
 fn is_visible(schema: &Value) -> bool {
     let below = |name: &str| at(schema, name).is_none_or(|child| !child.is_object() || is_visible(child));
+
     bool_at(schema, "x-kubernetes-int-or-string") == Some(true)
         || match str_at(schema, "type") {
             "" => false,

@@ -103,16 +103,20 @@ fn is_same(schema: &StructuralSchema, new: &Value, old: &Value) -> bool {
                 let Some(schema) = schema.member(name) else {
                     return false;
                 };
+
                 let Some(old) = old.get(name) else {
                     return false;
                 };
+
                 is_same(schema, new, old)
             };
+
             new.len() == old.len() && new.iter().all(is_same_field)
         }
         (Value::Array(items), Value::Array(others)) if matches!(schema.list, Some(ListKind::Map(_))) => {
             let keyed = ItemsByKey::new(schema.list.as_ref(), Some(old));
             let Some(schema) = &schema.items else { return false };
+
             items.len() == others.len()
                 && items
                     .iter()

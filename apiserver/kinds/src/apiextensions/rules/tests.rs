@@ -29,6 +29,7 @@ fn apply(new: &Value, old: Option<&Value>) -> RuleEvaluation {
     let tree = schema();
     let structural = StructuralSchema::read(&tree);
     let node = RuleNode::read(&tree, true).expect("it has rules");
+
     evaluate(
         &node,
         &FieldPath::root(),
@@ -54,37 +55,47 @@ fn check(spec: Value, wanted: &str) {
 #[test]
 fn violations_have_the_texts_of_upstream() {
     check(json!({"size": 3, "max": 3, "label": "b-1", "seal": "new"}), "");
+
     check(
         json!({"size": 5, "max": 3}),
         "spec.size: Invalid value: size over max",
     );
+
     check(json!({"max": 0}), "spec.max: Invalid value: 0: max is positive");
+
     check(
         json!({"label": "x"}),
         r#"spec.label: Invalid value: "x": label is x"#,
     );
+
     check(
         json!({"seal": "old"}),
         r#"spec.seal: Invalid value: "old": failed rule: oldSelf.hasValue() || self == 'new'"#,
     );
+
     check(
         json!({"items": [{"sku": "a", "count": 11}, {"sku": "b", "count": 13}]}),
         "[spec.items[0].count: Forbidden: ten at most, spec.items[1].count: Forbidden: ten at most, spec.items[1].count: Invalid value: 13: failed rule: self != 13]",
     );
+
     check(
         json!({"items": [{"sku": "a"}]}),
         r#"spec.items[0]: Invalid value: "object": no such key: count evaluating rule: ten at most"#,
     );
+
     check(
         json!({"kinds": {"k": {}}}),
         "spec.kinds[k].n: Required value: say how many",
     );
+
     check(
         json!({"weight": "x"}),
         r#"spec.weight: Invalid value: "": 'no such overload': call arguments did not match a supported operator, function or macro signature for rule: self < 9"#,
     );
+
     let mut bad = basket(&json!({}));
     bad["metadata"]["name"] = "bad".into();
+
     assert_eq!(
         field::summary(&apply(&bad, None).errors),
         "<nil>: Duplicate value"
@@ -94,6 +105,7 @@ fn violations_have_the_texts_of_upstream() {
 /// Replaces a basket, and lists the violations that count and those that were there before.
 fn replace(old: Value, new: Value, errors: &str, ignored: &str) {
     let found = apply(&basket(&new), Some(&basket(&old)));
+
     assert_eq!(
         [field::summary(&found.errors), field::summary(&found.ignored)],
         [errors, ignored],
@@ -104,26 +116,32 @@ fn replace(old: Value, new: Value, errors: &str, ignored: &str) {
 #[test]
 fn updates_are_compared_with_the_old_object() {
     replace(json!({"size": 2}), json!({"size": 3}), "", "");
+
     replace(
         json!({"size": 2}),
         json!({"size": 1}),
         "spec.size: Invalid value: 1: size never shrinks",
         "",
     );
+
     replace(json!({"seal": "new"}), json!({"seal": "old"}), "", "");
+
     // What an update does not change is not refused, also if items of a list are moved.
     let label = r#"spec.label: Invalid value: "x": label is x"#;
     replace(json!({"label": "x"}), json!({"label": "x", "size": 1}), "", label);
     replace(json!({"label": "y"}), json!({"label": "x"}), label, "");
     let a = json!({"sku": "a", "count": 11});
     let b = json!({"sku": "b", "count": 1});
+
     replace(
         json!({"items": [a, b]}),
         json!({"items": [b, a]}),
         "",
         "spec.items[1].count: Forbidden: ten at most",
     );
+
     let more = json!({"sku": "a", "count": 12});
+
     replace(
         json!({"items": [a]}),
         json!({"items": [more]}),
@@ -138,15 +156,18 @@ fn the_cost_of_all_rules_is_limited() {
     check(json!({"words": words(20)}), "");
     let spec = json!({"words": words(900)});
     let found = apply(&basket(&spec), None);
+
     assert_eq!(
         field::summary(&found.errors),
         r#"spec.words: Invalid value: "array": 'operation cancelled: actual cost limit exceeded': no further validation rules will be run due to call cost exceeds limit for rule: self.all(w, self.exists_one(x, x == w))"#
     );
+
     assert_eq!(found.rest, None);
 
     let tree = schema();
     let node = RuleNode::read(&tree, true).expect("it has rules");
     let found = evaluate(&node, &FieldPath::root(), &basket(&json!({"max": 1})), None, 4);
+
     assert_eq!(
         field::summary(&found.errors),
         r#"spec: Invalid value: "object": validation failed due to running out of cost budget, no further validation rules will be run"#

@@ -14,11 +14,13 @@ pub(super) fn validate(conversion: Option<&Value>, path: &FieldPath) -> FieldErr
     let Some(conversion) = conversion else {
         return FieldErrors::new();
     };
+
     let config_path = path.child("webhookClientConfig");
     let reviews_path = path.child("conversionReviewVersions");
     let config = at(conversion, "webhook.clientConfig");
     let reviews = strings_at(conversion, "webhook.conversionReviewVersions");
     let mut errors = FieldErrors::new();
+
     match str_at(conversion, "strategy") {
         "Webhook" => {
             errors.extend(match config {
@@ -28,11 +30,13 @@ pub(super) fn validate(conversion: Option<&Value>, path: &FieldPath) -> FieldErr
                 )),
                 Some(config) => client_config(config, &config_path),
             });
+
             errors.extend(review_versions(
                 &reviews,
                 at(conversion, "webhook.conversionReviewVersions"),
                 &reviews_path,
             ));
+
             return errors;
         }
         "None" => {}
@@ -43,13 +47,17 @@ pub(super) fn validate(conversion: Option<&Value>, path: &FieldPath) -> FieldErr
             &["None", "Webhook"],
         )),
     }
+
     let text = "should not be set when strategy is not set to Webhook";
+
     if config.is_some() {
         errors.push(field::forbidden(&config_path, text));
     }
+
     if !reviews.is_empty() {
         errors.push(field::forbidden(&reviews_path, text));
     }
+
     errors
 }
 
@@ -66,15 +74,19 @@ fn url(address: &str, path: &FieldPath) -> FieldErrors {
     let (scheme, rest) = address.split_once("://").unwrap_or(("", address));
     let (rest, fragment) = rest.split_once('#').unwrap_or((rest, ""));
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+
     let authority = if scheme.is_empty() {
         ""
     } else {
         rest.split('/').next().unwrap_or_default()
     };
+
     let (user, host) = authority
         .rsplit_once('@')
         .map_or((None, authority), |(user, host)| (Some(user), host));
+
     let mut errors = FieldErrors::new();
+
     if scheme != "https" {
         errors.push(field::invalid(
             path,
@@ -82,6 +94,7 @@ fn url(address: &str, path: &FieldPath) -> FieldErrors {
             format!("'https' is the only allowed URL scheme{FORM}"),
         ));
     }
+
     if host.is_empty() {
         errors.push(field::invalid(
             path,
@@ -89,6 +102,7 @@ fn url(address: &str, path: &FieldPath) -> FieldErrors {
             format!("host must be specified{FORM}"),
         ));
     }
+
     if let Some(user) = user {
         errors.push(field::invalid(
             path,
@@ -96,6 +110,7 @@ fn url(address: &str, path: &FieldPath) -> FieldErrors {
             "user information is not permitted in the URL",
         ));
     }
+
     if !fragment.is_empty() {
         errors.push(field::invalid(
             path,
@@ -103,6 +118,7 @@ fn url(address: &str, path: &FieldPath) -> FieldErrors {
             "fragments are not permitted in the URL",
         ));
     }
+
     if !query.is_empty() {
         errors.push(field::invalid(
             path,
@@ -110,18 +126,22 @@ fn url(address: &str, path: &FieldPath) -> FieldErrors {
             "query parameters are not permitted in the URL",
         ));
     }
+
     errors
 }
 
 fn service(service: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     for name in ["name", "namespace"]
         .into_iter()
         .filter(|name| str_at(service, name).is_empty())
     {
         errors.push(field::required(&path.child(name), ""));
     }
+
     let port = int_at(service, "port").unwrap_or(443);
+
     if let Some(problem) = port_number(port) {
         errors.push(field::invalid(
             &path.child("port"),
@@ -129,15 +149,20 @@ fn service(service: &Value, path: &FieldPath) -> FieldErrors {
             format!("port is not valid: {problem}"),
         ));
     }
+
     let value = str_at(service, "path");
     let path = path.child("path");
+
     if matches!(value, "" | "/") {
         return errors;
     }
+
     if !value.starts_with('/') {
         errors.push(field::invalid(&path, value, "must start with a '/'"));
     }
+
     let steps = value.strip_prefix('/').unwrap_or(value);
+
     for (index, step) in steps.strip_suffix('/').unwrap_or(steps).split('/').enumerate() {
         if step.is_empty() {
             errors.push(field::invalid(
@@ -145,11 +170,14 @@ fn service(service: &Value, path: &FieldPath) -> FieldErrors {
                 value,
                 format!("segment[{index}] may not be empty"),
             ));
+
             continue;
         }
+
         let problems = dns_subdomain(step).into_iter();
         errors.extend(problems.map(|text| field::invalid(&path, value, format!("segment[{index}]: {text}"))));
     }
+
     errors
 }
 
@@ -157,7 +185,9 @@ fn review_versions(versions: &[&str], value: Option<&Value>, path: &FieldPath) -
     if versions.is_empty() {
         return field::required(path, "").into();
     }
+
     let mut errors = FieldErrors::new();
+
     for (index, version) in versions.iter().enumerate() {
         if versions[..index].contains(version) {
             errors.push(field::invalid(&path.index(index), *version, "duplicate version"));
@@ -165,6 +195,7 @@ fn review_versions(versions: &[&str], value: Option<&Value>, path: &FieldPath) -
             errors.extend(label(version, &path.index(index)));
         }
     }
+
     if !versions.iter().any(|version| REVIEWS.contains(version)) {
         errors.push(field::invalid(
             path,
@@ -172,5 +203,6 @@ fn review_versions(versions: &[&str], value: Option<&Value>, path: &FieldPath) -
             format!("must include at least one of {}", REVIEWS.join(", ")),
         ));
     }
+
     errors
 }

@@ -26,21 +26,28 @@ fn below(
 ) {
     if let Some(default) = &schema.default {
         let place = path.child("default");
+
         if !schema.is_pruned(default) {
             errors.push(field::invalid(&place, default, "must not have unknown fields"));
         }
+
         let mut found = embedded::validate(schema, default, &place.to_string());
+
         if found.is_empty() {
             found = value::validate(schema, default, None, &place.to_string());
         }
+
         if found.is_empty() && schema.has_rules {
             found = break_rules(schema, tree, default, &place, budget);
         }
+
         errors.extend(found);
     }
+
     if let Some(items) = &schema.items {
         below(items, &tree["items"], &path.child("items"), budget, errors);
     }
+
     for (name, property) in &schema.properties {
         below(
             property,
@@ -63,13 +70,16 @@ fn break_rules(
     let Some(rules) = RuleNode::read(tree, schema.embedded) else {
         return FieldErrors::new();
     };
+
     for old in [Some((default, None)), None] {
         let Some(rest) = *budget else { break };
         let evaluation = rules::evaluate(&rules, path, default, old, rest);
         *budget = evaluation.rest;
+
         if !evaluation.errors.is_empty() {
             return evaluation.errors;
         }
     }
+
     FieldErrors::new()
 }

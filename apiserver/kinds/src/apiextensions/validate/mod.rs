@@ -27,6 +27,7 @@ use crate::tree::{at, bool_at, by_text, list_at, same, str_at, strings_at};
 pub(super) fn definition(obj: &Value) -> FieldErrors {
     let mut errors = meta::validate(obj, false, subdomain_rule);
     let name = str_at(obj, "metadata.name");
+
     if name
         != format!(
             "{}.{}",
@@ -38,12 +39,15 @@ pub(super) fn definition(obj: &Value) -> FieldErrors {
             .iter()
             .take_while(|error| error.field == "metadata.name")
             .count();
+
         let text = "must be spec.names.plural+\".\"+spec.group";
+
         errors.insert(
             named,
             field::invalid(&FieldPath::new("metadata.name"), name, text),
         );
     }
+
     errors.extend(spec(obj, None));
     errors.extend(rest(obj, None));
     errors
@@ -53,15 +57,19 @@ pub(super) fn definition(obj: &Value) -> FieldErrors {
 pub(super) fn update(new: &Value, old: &Value) -> FieldErrors {
     let mut errors = spec(new, Some(old));
     let mut fixed = Vec::new();
+
     if is_true(old, "Established") {
         fixed.extend(["spec.scope", "spec.names.kind"]);
     }
+
     fixed.extend(["spec.group", "spec.names.plural"]);
+
     errors.extend(
         fixed
             .into_iter()
             .filter_map(|path| meta::validate_immutable(new, old, path)),
     );
+
     errors.extend(rest(new, Some(old)));
     errors
 }
@@ -69,6 +77,7 @@ pub(super) fn update(new: &Value, old: &Value) -> FieldErrors {
 /// Validates the status.
 pub(super) fn status(obj: &Value) -> FieldErrors {
     let accepted = at(obj, "status.acceptedNames");
+
     accepted.map_or_else(FieldErrors::new, |names| {
         self::names(names, &FieldPath::new("status.acceptedNames"))
     })
@@ -79,31 +88,39 @@ fn rest(new: &Value, old: Option<&Value>) -> FieldErrors {
     errors.extend(stored_versions(new));
     errors.extend(approval::validate(new, old));
     let preserves = |obj: &Value| bool_at(obj, "spec.preserveUnknownFields") == Some(true);
+
     if preserves(new) && !old.is_some_and(preserves) {
         let text = "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead";
+
         errors.push(field::invalid(
             &FieldPath::new("spec.preserveUnknownFields"),
             true,
             text,
         ));
     }
+
     errors
 }
 
 fn stored_versions(obj: &Value) -> FieldErrors {
     let path = FieldPath::new("status.storedVersions");
     let stored = strings_at(obj, "status.storedVersions");
+
     if stored.is_empty() {
         return field::invalid(&path, None, "must have at least one stored version").into();
     }
+
     let versions = list_at(obj, "spec.versions");
     let by_name = by_text(versions, "name");
     let listed: BTreeSet<_> = stored.iter().collect();
     let mut errors = FieldErrors::new();
+
     for version in versions {
         let name = str_at(version, "name");
+
         if bool_at(version, "storage") == Some(true) && !listed.contains(&name) && !errors.is_full() {
             let value = at(obj, "status.storedVersions");
+
             errors.push(field::invalid(
                 &path,
                 value,
@@ -111,14 +128,17 @@ fn stored_versions(obj: &Value) -> FieldErrors {
             ));
         }
     }
+
     for (index, name) in stored.iter().enumerate() {
         if !by_name.contains_key(name) {
             let text = format!(
                 "missing from spec.versions; {name} was previously a storage version, and must remain in spec.versions until a storage migration ensures no data remains persisted in {name} and removes {name} from status.storedVersions"
             );
+
             errors.push(field::invalid(&path.index(index), *name, text));
         }
     }
+
     errors
 }
 
@@ -165,6 +185,7 @@ fn spec(obj: &Value, old: Option<&Value>) -> FieldErrors {
     let checked = effort::limited(effort::STEPS_MAX, &FieldPath::new("spec"), || {
         spec_fields(obj, old)
     });
+
     let mut errors = checked.unwrap_or_else(|excess| excess);
     errors.extend(sizes::lists(obj, old));
     errors
@@ -172,11 +193,14 @@ fn spec(obj: &Value, old: Option<&Value>) -> FieldErrors {
 
 fn spec_fields(obj: &Value, old: Option<&Value>) -> FieldErrors {
     let path = FieldPath::new("spec");
+
     let old = &by_text(
         old.into_iter().flat_map(|old| list_at(old, "spec.versions")),
         "name",
     );
+
     let versions = list_at(obj, "spec.versions");
+
     let [schema, subresources, columns, selectable] = [
         "schema",
         "subresources",
@@ -184,7 +208,9 @@ fn spec_fields(obj: &Value, old: Option<&Value>) -> FieldErrors {
         "selectableFields",
     ]
     .map(|name| VersionField::of(versions, name));
+
     let mut errors = group_and_scope(obj);
+
     for (index, version) in versions.iter().enumerate() {
         if at(version, "schema.openAPIV3Schema").is_none() {
             errors.push(field::required(
@@ -196,52 +222,67 @@ fn spec_fields(obj: &Value, old: Option<&Value>) -> FieldErrors {
             ));
         }
     }
+
     for (index, version) in versions.iter().enumerate() {
         let place = path.item("versions", index);
         errors.extend(label(str_at(version, "name"), &place.child("name")));
         errors.extend(version::deprecation(version, &place.child("deprecationWarning")));
+
         if let Some(own) = schema.own(version) {
             let options = SchemaValidationOptions {
                 has_status: has_status(version),
                 unchanged: keeps_schema(version, old),
             };
+
             errors.extend(schema::validate(own, &options, &place.child("schema")));
         }
+
         errors.extend(version::subresources(
             subresources.own(version),
             &place.child("subresources"),
         ));
+
         errors.extend(version::columns(
             columns.own(version),
             &place.child("additionalPrinterColumns"),
         ));
+
         let fields = selectable.own(version);
+
         errors.extend(version::selectable(
             fields,
             version,
             &place.child("selectableFields"),
         ));
     }
+
     errors.extend(version_list(versions, &path));
     errors.extend(required_names(obj));
+
     errors
         .extend(at(obj, "spec.names").map_or_else(FieldErrors::new, |all| names(all, &path.child("names"))));
+
     if let Some(common) = schema.common() {
         let unchanged = versions.first().is_some_and(|first| keeps_schema(first, old));
+
         let options = SchemaValidationOptions {
             has_status: versions.iter().any(has_status),
             unchanged,
         };
+
         errors.extend(schema::validate(common, &options, &path.child("validation")));
     }
+
     errors.extend(version::subresources(
         subresources.common(),
         &path.child("subresources"),
     ));
+
     errors.extend(version::columns(
         columns.common(),
         &path.child("additionalPrinterColumns"),
     ));
+
     if let Some(first) = versions.first() {
         errors.extend(version::selectable(
             selectable.common(),
@@ -249,10 +290,12 @@ fn spec_fields(obj: &Value, old: Option<&Value>) -> FieldErrors {
             &path.child("selectableFields"),
         ));
     }
+
     errors.extend(conversion::validate(
         at(obj, "spec.conversion"),
         &path.child("conversion"),
     ));
+
     errors
 }
 
@@ -261,6 +304,7 @@ fn group_and_scope(obj: &Value) -> FieldErrors {
     let path = FieldPath::new("spec.group");
     let group = str_at(obj, "spec.group");
     let problems = dns_subdomain(group);
+
     if group.is_empty() {
         errors.push(field::required(&path, ""));
     } else if !problems.is_empty() {
@@ -272,6 +316,7 @@ fn group_and_scope(obj: &Value) -> FieldErrors {
             "should be a domain with at least one dot",
         ));
     }
+
     match str_at(obj, "spec.scope") {
         "" => errors.push(field::required(&FieldPath::new("spec.scope"), "")),
         "Cluster" | "Namespaced" => {}
@@ -281,6 +326,7 @@ fn group_and_scope(obj: &Value) -> FieldErrors {
             &["Cluster", "Namespaced"],
         )),
     }
+
     errors
 }
 
@@ -293,9 +339,11 @@ fn version_list(versions: &[Value], path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
     let value = || BadValue::Json(Value::Array(versions.to_vec()));
     let place = path.child("versions");
+
     if by_text(versions, "name").len() < versions.len() {
         errors.push(with_value(&place, value(), "must contain unique version names"));
     }
+
     if versions
         .iter()
         .filter(|version| bool_at(version, "storage") == Some(true))
@@ -308,9 +356,11 @@ fn version_list(versions: &[Value], path: &FieldPath) -> FieldErrors {
             "must have exactly one version marked as storage version",
         ));
     }
+
     if let Some(first) = versions.first().filter(|first| !name(first).is_empty()) {
         errors.extend(label(name(first), &path.child("version")));
     }
+
     errors
 }
 
@@ -323,9 +373,11 @@ fn with_value(path: &FieldPath, value: BadValue, detail: &str) -> FieldError {
 
 fn required_names(obj: &Value) -> FieldErrors {
     let missing = |name: &&str| str_at(obj, &format!("spec.names.{name}")).is_empty();
+
     let names = ["plural", "singular", "kind", "listKind"]
         .into_iter()
         .filter(missing);
+
     names
         .map(|name| field::required(&FieldPath::new("spec.names").child(name), ""))
         .collect()
@@ -340,34 +392,42 @@ fn label(value: &str, path: &FieldPath) -> Option<FieldError> {
 fn names(names: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
     let text = |name: &str| str_at(names, name);
+
     for name in ["plural", "singular"]
         .into_iter()
         .filter(|name| !text(name).is_empty())
     {
         errors.extend(label(text(name), &path.child(name)));
     }
+
     for name in ["kind", "listKind"]
         .into_iter()
         .filter(|name| !text(name).is_empty())
     {
         let problems = dns_1035_label(&text(name).to_lowercase());
+
         if !problems.is_empty() {
             let detail = format!(
                 "may have mixed case, but should otherwise match: {}",
                 problems.join(",")
             );
+
             errors.push(field::invalid(&path.child(name), text(name), detail));
         }
     }
+
     let listed = |name: &'static str| {
         let values = strings_at(names, name).into_iter().enumerate();
         values.filter_map(move |(index, value)| label(value, &path.child(name).index(index)))
     };
+
     errors.extend(listed("shortNames"));
+
     if !text("kind").is_empty() && text("kind") == text("listKind") {
         let detail = "kind and listKind may not be the same";
         errors.push(field::invalid(&path.child("listKind"), text("listKind"), detail));
     }
+
     errors.extend(listed("categories"));
     errors
 }
@@ -375,9 +435,11 @@ fn names(names: &Value, path: &FieldPath) -> FieldErrors {
 /// The schemas directly below a schema, with their paths in errors.
 fn children(schema: &Value) -> Vec<(String, &Value)> {
     let mut found = Vec::new();
+
     if let Some(other) = at(schema, "additionalProperties").filter(|other| other.is_object()) {
         found.push(("additionalProperties".to_owned(), other));
     }
+
     for (name, property) in at(schema, "properties")
         .and_then(Value::as_object)
         .into_iter()
@@ -385,15 +447,19 @@ fn children(schema: &Value) -> Vec<(String, &Value)> {
     {
         found.push((format!("properties[{name}]"), property));
     }
+
     if let Some(not) = at(schema, "not") {
         found.push(("not".to_owned(), not));
     }
+
     for name in ["allOf", "oneOf", "anyOf"] {
         let parts = list_at(schema, name).iter().enumerate();
         found.extend(parts.map(|(index, part)| (format!("{name}[{index}]"), part)));
     }
+
     if let Some(items) = at(schema, "items").filter(|items| items.is_object()) {
         found.push(("items".to_owned(), items));
     }
+
     found
 }

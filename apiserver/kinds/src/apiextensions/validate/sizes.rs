@@ -24,26 +24,31 @@ pub(super) fn lists(new: &Value, old: Option<&Value>) -> FieldErrors {
         ("spec.names.shortNames", NAMES_MAX),
         ("spec.names.categories", NAMES_MAX),
     ];
+
     let check = |(path, max): (&str, usize)| {
         let count = list_at(new, path).len();
         let before = old.map_or(0, |old| list_at(old, path).len());
         (count > max.max(before)).then(|| field::too_many(&FieldPath::new(path), count, max))
     };
+
     limits.into_iter().filter_map(check).collect()
 }
 
 /// Checks a new or changed schema that is structural.
 pub(super) fn schema(schema: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     // As in upstream, the rules in `allOf` are not validated. They are compiled with the first object, so they count as well.
     if below(schema, path, false, &mut errors) {
         RuleNode::read(schema, true);
+
         errors.extend(
             compilation::spend(0)
                 .err()
                 .map(|why| field::forbidden(path, why.to_string())),
         );
     }
+
     errors
 }
 
@@ -51,10 +56,13 @@ pub(super) fn schema(schema: &Value, path: &FieldPath) -> FieldErrors {
 fn below(schema: &Value, path: &FieldPath, is_part: bool, errors: &mut FieldErrors) -> bool {
     const KEYS: &str = "x-kubernetes-list-map-keys";
     let keys = list_at(schema, KEYS).len();
+
     if keys > KEYS_MAX {
         errors.push(field::too_many(&path.child(KEYS), keys, KEYS_MAX));
     }
+
     let mut has_rules = is_part && !list_at(schema, RULES).is_empty();
+
     for (name, child) in children(schema) {
         has_rules |= below(
             child,
@@ -63,5 +71,6 @@ fn below(schema: &Value, path: &FieldPath, is_part: bool, errors: &mut FieldErro
             errors,
         );
     }
+
     has_rules
 }

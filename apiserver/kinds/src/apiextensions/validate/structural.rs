@@ -42,11 +42,13 @@ fn properties(schema: &Value) -> impl Iterator<Item = (&String, &Value)> {
 
 fn node(schema: &Value, level: SchemaLevel, path: &FieldPath, errors: &mut FieldErrors) {
     let ty = str_at(schema, "type");
+
     match at(schema, "items") {
         None if ty == "array" => errors.push(field::required(&path.child("items"), "must be specified")),
         None => {}
         Some(items) => node(items, SchemaLevel::Item, &path.child("items"), errors),
     }
+
     for (name, property) in properties(schema) {
         node(
             property,
@@ -55,15 +57,19 @@ fn node(schema: &Value, level: SchemaLevel, path: &FieldPath, errors: &mut Field
             errors,
         );
     }
+
     if let Some(other) = at(schema, "additionalProperties") {
         let place = path.child("additionalProperties");
+
         if level == SchemaLevel::Root {
             errors.push(field::forbidden(&place, "must not be used at the root"));
         }
+
         if other.is_object() {
             node(other, SchemaLevel::Field, &place, errors);
         }
     }
+
     errors.extend(extensions(schema, path));
     conditions(schema, path, errors);
     errors.extend(types(schema, level, path));
@@ -72,9 +78,11 @@ fn node(schema: &Value, level: SchemaLevel, path: &FieldPath, errors: &mut Field
 
 fn extensions(schema: &Value, path: &FieldPath) -> FieldErrors {
     let text = "must be false if x-kubernetes-int-or-string is true";
+
     let others = [PRESERVE, EMBEDDED]
         .into_iter()
         .filter(|name| flag(schema, INT_OR_STRING) && flag(schema, name));
+
     others
         .map(|name| field::invalid(&path.child(name), true, text))
         .collect()
@@ -84,8 +92,10 @@ fn types(schema: &Value, level: SchemaLevel, path: &FieldPath) -> FieldErrors {
     let ty = str_at(schema, "type");
     let place = path.child("type");
     let mut errors = FieldErrors::new();
+
     if flag(schema, EMBEDDED) && ty != "object" {
         let text = "must be object if x-kubernetes-embedded-resource is true";
+
         errors.push(if ty.is_empty() {
             field::required(&place, text)
         } else {
@@ -97,15 +107,19 @@ fn types(schema: &Value, level: SchemaLevel, path: &FieldPath) -> FieldErrors {
             SchemaLevel::Item => "must not be empty for specified array items",
             SchemaLevel::Field => "must not be empty for specified object fields",
         };
+
         errors.push(field::required(&place, text));
     }
+
     if flag(schema, EMBEDDED) && at(schema, "additionalProperties").is_some() {
         let text = "must not be used if x-kubernetes-embedded-resource is set";
         errors.push(field::forbidden(&path.child("additionalProperties"), text));
     }
+
     if level == SchemaLevel::Root && !ty.is_empty() && ty != "object" {
         errors.push(field::invalid(&place, ty, "must be object at the root"));
     }
+
     errors
 }
 
@@ -116,6 +130,7 @@ fn object_fields(schema: &Value, level: SchemaLevel, path: &FieldPath) -> FieldE
     let places = path.child("properties");
     let all = at(schema, "properties");
     let property = |name: &str| all.and_then(|all| all.get(name));
+
     for name in ["kind", "apiVersion"] {
         if let Some(property) = property(name).filter(|_| is_object)
             && str_at(property, "type") != "string"
@@ -127,8 +142,10 @@ fn object_fields(schema: &Value, level: SchemaLevel, path: &FieldPath) -> FieldE
             ));
         }
     }
+
     if let Some(metadata) = property("metadata") {
         let ty = str_at(metadata, "type");
+
         if is_object && ty != "object" {
             errors.push(field::invalid(
                 &places.key("metadata").child("type"),
@@ -136,18 +153,22 @@ fn object_fields(schema: &Value, level: SchemaLevel, path: &FieldPath) -> FieldE
                 "must be object",
             ));
         }
+
         if level == SchemaLevel::Root && !names_only(metadata) {
             let text = "must not specify anything other than name and generateName, but metadata is implicitly specified";
             errors.push(field::forbidden(&places.key("metadata"), text));
         }
     }
+
     let has_none = all
         .and_then(Value::as_object)
         .is_none_or(json_tree::Map::is_empty);
+
     if flag(schema, EMBEDDED) && !flag(schema, PRESERVE) && has_none {
         let text = "must not be empty if x-kubernetes-embedded-resource is true without x-kubernetes-preserve-unknown-fields";
         errors.push(field::required(&path.child("properties"), text));
     }
+
     errors
 }
 
@@ -158,6 +179,7 @@ fn names_only(metadata: &Value) -> bool {
         .into_iter()
         .flatten()
         .filter(|(_, value)| !value.is_null());
+
     fields.all(|(name, value)| match name.as_str() {
         "type" | "default" => true,
         "properties" => value
@@ -178,17 +200,22 @@ fn is_either(parts: &[Value]) -> bool {
 fn conditions(schema: &Value, path: &FieldPath, errors: &mut FieldErrors) {
     for name in ["anyOf", "allOf", "oneOf"] {
         let parts = list_at(schema, name);
+
         if name == "anyOf" && is_either(parts) {
             continue;
         }
+
         for (index, part) in parts.iter().enumerate() {
             nested(part, &path.child(name).index(index), errors);
         }
     }
+
     if let Some(not) = at(schema, "not") {
         nested(not, &path.child("not"), errors);
     }
+
     let source = str_at(schema, "pattern");
+
     if let Some(why) = LazyPattern::problem(source) {
         let text = format!("must be a valid regular expression, but isn't: {why}");
         errors.push(field::invalid(&path.child("pattern"), source, text));
@@ -213,24 +240,30 @@ const OWN: [(&str, &str); 12] = [
 
 fn nested(part: &Value, path: &FieldPath, errors: &mut FieldErrors) {
     conditions(part, path, errors);
+
     if let Some(items) = at(part, "items") {
         nested(items, &path.child("items"), errors);
     }
+
     for (name, property) in properties(part) {
         nested(property, &path.child("properties").key(name), errors);
     }
+
     let is_set = |name: &str| {
         at(part, name).is_some_and(|value| *value != Value::Bool(false) && value.as_str() != Some(""))
     };
+
     errors.extend(
         OWN.iter()
             .filter(|(name, _)| is_set(name))
             .map(|(name, text)| field::forbidden(&path.child(name), *text)),
     );
+
     if !list_at(part, "x-kubernetes-validations").is_empty() && !path.to_string().contains(".allOf[") {
         let text = "must be empty to be structural";
         errors.push(field::forbidden(&path.child("x-kubernetes-validations"), text));
     }
+
     if at(part, "properties").is_some_and(|all| all.get("metadata").is_some()) {
         let text = "must not be specified in a nested context";
         errors.push(field::forbidden(&path.child("properties").key("metadata"), text));
@@ -247,10 +280,12 @@ fn complete(
 ) {
     let mut inner: Vec<(FieldPath, &Value)> = Vec::new();
     inner.extend(at(part, "not").map(|not| (at_part.child("not"), not)));
+
     for name in ["allOf", "anyOf", "oneOf"] {
         let parts = list_at(part, name).iter().enumerate();
         inner.extend(parts.map(|(index, part)| (at_part.item(name, index), part)));
     }
+
     for (place, part) in inner {
         complete(part, owner, at_owner, &place, errors);
         mentioned(part, owner, at_owner, &place, errors);
@@ -269,23 +304,29 @@ fn mentioned(
             at_owner,
             format!("because it is defined in {at_part}"),
         ));
+
         return;
     };
+
     if let Some(items) = at(part, "items") {
         let place = at_part.child("items");
         let own = at(owner, "items");
         complete(items, own, &at_owner.child("items"), &place, errors);
         mentioned(items, own, &at_owner.child("items"), &place, errors);
     }
+
     let own_places = at_owner.child("properties");
     let places = at_part.child("properties");
+
     for (name, property) in properties(part) {
         let own_place = own_places.key(name);
         let place = places.key(name);
         let own = at(owner, "properties").and_then(|all| all.get(name));
+
         if own.is_some() {
             complete(property, own, &own_place, &place, errors);
         }
+
         mentioned(property, own, &own_place, &place, errors);
     }
 }

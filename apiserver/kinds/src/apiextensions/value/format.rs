@@ -60,17 +60,24 @@ fn is_date_time(text: &str) -> bool {
     let Some((date, time)) = text.split_once(['T', 't']) else {
         return false;
     };
+
     let zone = time.find(['Z', 'z', '+', '-']);
+
     let Some((clock, zone)) = zone.map(|at| time.split_at(at)) else {
         return false;
     };
+
     let (clock, fraction) = clock.split_once('.').unwrap_or((clock, "0"));
+
     let parts = |text: &str, max: &[u8]| {
         let parts: Vec<&str> = text.split(':').collect();
+
         let fits =
             |(part, max): (&&str, &u8)| part.len() == 2 && part.parse::<u8>().is_ok_and(|part| part <= *max);
+
         parts.len() == max.len() && parts.iter().zip(max).all(fits)
     };
+
     let has_zone = zone.eq_ignore_ascii_case("z") || parts(&zone[1..], &[23, 59]);
     is_date(date) && is_digits(fraction) && has_zone && parts(clock, &[23, 59, 59])
 }
@@ -81,27 +88,36 @@ fn is_duration(text: &str) -> bool {
         "ns", "nano", "us", "µs", "micro", "ms", "milli", "s", "sec", "second", "seconds", "m", "min",
         "minute", "minutes", "h", "hr", "hour", "hours", "d", "day", "days", "w", "week", "weeks",
     ];
+
     let mut rest = text.trim().trim_start_matches(['-', '+']);
+
     if rest == "0" {
         return true;
     }
+
     let has_any = !rest.is_empty();
+
     while !rest.is_empty() {
         let digits = rest
             .find(|next: char| !next.is_ascii_digit() && next != '.')
             .unwrap_or(rest.len());
+
         let after = rest[digits..].trim_start();
+
         let end = after
             .find(|next: char| !next.is_alphabetic())
             .unwrap_or(after.len());
+
         if digits == 0
             || rest[..digits].parse::<f64>().is_err()
             || !UNITS.contains(&after[..end].to_lowercase().as_str())
         {
             return false;
         }
+
         rest = after[end..].trim_start();
     }
+
     has_any
 }
 
@@ -110,17 +126,20 @@ fn is_mac(text: &str) -> bool {
         let parts: Vec<&str> = text.split(mark).collect();
         counts.contains(&parts.len()) && parts.iter().all(|part| part.len() == width && is_hex(part))
     };
+
     groups(':', 2, &[6, 8, 20]) || groups('-', 2, &[6, 8, 20]) || groups('.', 4, &[3, 4, 10])
 }
 
 fn is_hostname(text: &str) -> bool {
     let is_label = |label: &str| {
         let inner = |next: char| next.is_alphanumeric() || matches!(next, '-' | '_');
+
         (1..=63).contains(&label.len())
             && label.chars().all(inner)
             && !label.starts_with('-')
             && !label.ends_with('-')
     };
+
     text.len() <= 255 && text.strip_suffix('.').unwrap_or(text).split('.').all(is_label)
 }
 
@@ -129,7 +148,9 @@ fn is_email(text: &str) -> bool {
         .rsplit_once('<')
         .and_then(|(_, rest)| rest.strip_suffix('>'))
         .unwrap_or(text);
+
     let is_part = |part: &str| !part.is_empty() && !part.contains([' ', '<', '>', ',', '@']);
+
     address.split_once('@').is_some_and(|(local, domain)| {
         is_part(local)
             && is_part(domain)
@@ -146,15 +167,18 @@ fn is_uri(text: &str) -> bool {
                 .bytes()
                 .all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte))
     });
+
     (has_scheme || text.starts_with('/')) && !text.contains(|next: char| next.is_control() || next == ' ')
 }
 
 fn is_uuid(text: &str, version: Option<char>) -> bool {
     let parts: Vec<&str> = text.split('-').collect();
+
     let has_form = match parts.as_slice() {
         [all] => all.len() == 32,
         parts => parts.iter().map(|part| part.len()).eq([8, 4, 4, 4, 12]),
     };
+
     let digits: Vec<char> = text.chars().filter(|next| *next != '-').collect();
     let has_version = version.is_none_or(|version| digits.get(12) == Some(&version));
     let needs_variant = matches!(version, Some('4' | '5'));
@@ -166,6 +190,7 @@ fn is_rgb(text: &str) -> bool {
     let inner = text.strip_prefix("rgb(").and_then(|rest| rest.strip_suffix(')'));
     let Some(inner) = inner else { return false };
     let parts: Vec<&str> = inner.split(',').map(str::trim).collect();
+
     parts.len() == 3
         && parts
             .iter()
@@ -184,15 +209,19 @@ fn is_isbn(text: &str, length: usize) -> bool {
             }
         })
         .collect();
+
     let Some((last, first)) = digits.split_last().filter(|_| digits.len() == length) else {
         return false;
     };
+
     if first.iter().any(|digit| *digit > 9) || *last > 10 {
         return false;
     }
+
     let sum = |weight: &dyn Fn(u32) -> u32| -> u32 {
         (0..).zip(&digits).map(|(at, digit)| weight(at) * digit).sum()
     };
+
     if length == 10 {
         sum(&|at| 10 - at) % 11 == 0
     } else {
@@ -202,12 +231,15 @@ fn is_isbn(text: &str, length: usize) -> bool {
 
 fn is_card(text: &str) -> bool {
     let digits: Vec<u32> = text.chars().filter_map(|next| next.to_digit(10)).collect();
+
     let doubled = |(at, digit): (usize, &u32)| match digit * 2 {
         _ if at % 2 == 0 => *digit,
         twice if twice > 9 => twice - 9,
         twice => twice,
     };
+
     let sum: u32 = digits.iter().rev().enumerate().map(doubled).sum();
+
     (13..=19).contains(&digits.len())
         && sum.is_multiple_of(10)
         && text
@@ -255,6 +287,7 @@ mod tests {
             assert!(is_valid(format, good), "{format}: {good}");
             assert!(!is_valid(format, bad), "{format}: {bad}");
         }
+
         assert!(is_valid("something-else", "x"));
     }
 }

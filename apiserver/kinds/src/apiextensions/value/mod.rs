@@ -53,6 +53,7 @@ impl ValidationResult {
         if !other.errors.is_empty() {
             self.errors.extend(other.errors);
         }
+
         self.passed += other.passed;
     }
 
@@ -86,6 +87,7 @@ impl<'a> ValueValidator<'a> {
     /// The path of a field in errors.
     fn place(self, path: &'a str) -> FieldPath<'a> {
         let path = path.strip_prefix('.').unwrap_or(path);
+
         match (self.base, path) {
             ("", "") => FieldPath::new(NOWHERE),
             (_, "") => *self.root,
@@ -104,6 +106,7 @@ impl<'a> ValueValidator<'a> {
 
     fn wrong_type(self, path: &ValuePath<'_>, wanted: &str, have: &str) -> FieldError {
         let text = format!("must be of type {wanted}: {}", field::quote(have));
+
         FieldError {
             ty: FieldErrorType::TypeInvalid,
             ..self.invalid(path, have, &text)
@@ -120,16 +123,21 @@ impl<'a> ValueValidator<'a> {
         // The errors of an unchanged value would be dropped below.
         let is_copy =
             matches!((value, old), (Value::Object(new), Some(Value::Object(old))) if new.is_copy_of(old));
+
         if is_copy && path.bytes() > 0 && !self.is_alternative {
             return ValidationResult::default();
         }
+
         effort::spend(path.bytes() / 32);
         let mut outcome = self.node(schema, value, old, path);
+
         let is_unchanged =
             |old| effort::spend(0) && effort::spend(effort::of_pass(TreeSize::of(value))) && old == value;
+
         if !outcome.errors.is_empty() && old.is_some_and(is_unchanged) {
             outcome.errors = FieldErrors::new();
         }
+
         outcome
     }
 
@@ -141,34 +149,45 @@ impl<'a> ValueValidator<'a> {
         path: &ValuePath<'_>,
     ) -> ValidationResult {
         let mut outcome = ValidationResult::default();
+
         if !effort::spend(VISIT) {
             return outcome;
         }
+
         let checks = schema.checks.as_deref();
+
         match self.ty(schema, value, path) {
             None => outcome.pass(),
             Some(error) => outcome.errors.push(error),
         }
+
         if !value.is_null() {
             outcome.pass();
+
             if let Some(checks) = checks {
                 self.alternatives(checks, value, old, path, &mut outcome);
             }
+
             match value {
                 Value::String(text) => outcome.errors.extend(self.text(checks, text, path)),
                 Value::Number(_) => outcome.errors.extend(self.number(schema, value, path)),
                 Value::Array(items) => self.items(schema, items, old, path, &mut outcome),
                 _ => {}
             }
+
             outcome.pass();
         }
+
         if let Some(error) = checks.and_then(|checks| self.one_of_values(checks, value, path)) {
             outcome.errors.push(error);
         }
+
         if let Value::Object(object) = value {
             self.object(schema, object, old, path, &mut outcome);
         }
+
         outcome.pass();
+
         // The caller may drop these errors, and create the next ones.
         effort::spend(2 * VISIT * outcome.errors.len() + outcome.errors.bytes() / 4);
         outcome
@@ -185,28 +204,38 @@ impl<'a> ValueValidator<'a> {
             Some(JsonType::String) => &["string"],
             None => &[],
         };
+
         let format = schema.checks.as_deref().map_or("", |checks| &*checks.format);
+
         if types.is_empty() && format.is_empty() {
             return None;
         }
+
         let (have, have_format) = type_of(value);
+
         if value.is_null() {
             let refused = !types.is_empty() && !schema.nullable;
             return refused.then(|| self.wrong_type(path, &types.join(","), have));
         }
+
         let is_whole = value
             .as_f64()
             .is_some_and(|number| number.fract() == 0.0 && number.abs() < 9_007_199_254_740_992.0);
+
         let fits = types.contains(&have)
             || (have == "number" && is_whole && types.contains(&"integer"))
             || (have == "integer" && types.contains(&"number"));
+
         let is_text = matches!(value, Value::String(_) | Value::Array(_));
+
         if !is_text && !format.is_empty() && !fits && format != have_format {
             return Some(self.wrong_type(path, format, have_format));
         }
+
         if is_text && !format.is_empty() && !types.contains(&"number") && !types.contains(&"integer") {
             return None;
         }
+
         (!fits).then(|| self.wrong_type(path, &types.join(","), have))
     }
 
@@ -220,10 +249,13 @@ impl<'a> ValueValidator<'a> {
             (Some(value), Some(other)) => (value - other).abs() == 0.0,
             _ => value == other,
         };
+
         let steps = effort::of_pass(checks.values_size);
+
         if checks.values.is_empty() || !effort::spend(steps) || checks.values.iter().any(equals) {
             return None;
         }
+
         effort::spend(VISIT * (steps + effort::of_pass(TreeSize::of(value))));
         let shown = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         let values: Vec<String> = checks.values.iter().map(shown).collect();
@@ -236,6 +268,7 @@ impl<'a> ValueValidator<'a> {
         let Some(checks) = checks else {
             return FieldErrors::new();
         };
+
         effort::spend(
             text.len() / 16
                 + if checks.format.is_empty() {
@@ -244,8 +277,10 @@ impl<'a> ValueValidator<'a> {
                     4 * text.len()
                 },
         );
+
         let length = || i64::try_from(text.chars().count()).unwrap_or(i64::MAX);
         let mut errors = FieldErrors::new();
+
         if let Some(max) = checks.max_length.filter(|max| length() > *max) {
             errors.push(field::too_long(
                 &self.place(path.text()),
@@ -256,9 +291,11 @@ impl<'a> ValueValidator<'a> {
         } else if let Some(pattern) = &checks.pattern {
             errors.extend(self.pattern(pattern, text, path));
         }
+
         if !format::is_valid(&checks.format, text) {
             errors.push(self.wrong_type(path, &checks.format, text));
         }
+
         errors
     }
 
@@ -273,6 +310,7 @@ impl<'a> ValueValidator<'a> {
                 String::new()
             }
         };
+
         Some(self.invalid(
             path,
             text,
@@ -290,22 +328,28 @@ impl<'a> ValueValidator<'a> {
     ) {
         if let Some(item_schema) = &schema.items {
             let old = ItemsByKey::new(schema.list.as_ref(), old);
+
             for (index, item) in items.iter().enumerate() {
                 if outcome.errors.is_full() {
                     break;
                 }
+
                 outcome.merge(self.value(item_schema, item, old.get(item), &path.index(index)));
             }
         }
+
         let Some(checks) = schema.checks.as_deref() else {
             return;
         };
+
         let count = i64::try_from(items.len()).unwrap_or(i64::MAX);
+
         if let Some(min) = checks.min_items.filter(|min| count < *min) {
             outcome
                 .errors
                 .push(self.invalid(path, count, &format!("should have at least {min} items")));
         }
+
         if let Some(max) = checks.max_items.filter(|max| count > *max) {
             outcome.errors.push(self.too_many(path, items.len(), max));
         }
@@ -331,6 +375,7 @@ impl<'a> ValueValidator<'a> {
         let required = checks.map_or(&[][..], |checks| &checks.required[..]);
         effort::spend(LOOKUP * (object.len() + schema.properties.len() + required.len()));
         let count = i64::try_from(object.len()).unwrap_or(i64::MAX);
+
         if let Some(min) = checks
             .and_then(|checks| checks.min_properties)
             .filter(|min| count < *min)
@@ -339,17 +384,21 @@ impl<'a> ValueValidator<'a> {
                 .errors
                 .push(self.invalid(path, count, &format!("should have at least {min} properties")));
         }
+
         if let Some(max) = checks
             .and_then(|checks| checks.max_properties)
             .filter(|max| count > *max)
         {
             outcome.errors.push(self.too_many(path, object.len(), max));
         }
+
         let old = |key: &str| old.and_then(|old| old.get(key));
+
         let has_rule = matches!(
             schema.additional,
             AdditionalProperties::Allowed(false) | AdditionalProperties::Schema(_)
         );
+
         for (key, value) in object
             .iter()
             .filter(|(key, _)| has_rule && schema.property(key).is_none())
@@ -358,6 +407,7 @@ impl<'a> ValueValidator<'a> {
                 _ if outcome.errors.is_full() => break,
                 AdditionalProperties::Allowed(false) => {
                     let text = format!("{path}.{key} in body is a forbidden property");
+
                     outcome
                         .errors
                         .push(field::invalid(&self.place(path.text()), key, text));
@@ -368,12 +418,15 @@ impl<'a> ValueValidator<'a> {
                 _ => {}
             }
         }
+
         for (name, property) in &schema.properties {
             if let Some(value) = object.get(name) {
                 outcome.merge(self.value(property, value, old(name), &path.property(name)));
             }
         }
+
         let missing = required.iter().filter(|name| !object.contains_key(name));
+
         outcome
             .errors
             .extend(missing.map(|name| field::required(&self.place(&format!("{path}.{name}")), "")));
@@ -390,44 +443,57 @@ impl<'a> ValueValidator<'a> {
     ) {
         let results = |parts| self.results(parts, value, old, path);
         let name = || field::quote(path.text());
+
         if !checks.any_of.is_empty() {
             let (valid, best) = best(results(&checks.any_of));
+
             if valid == 0 {
                 outcome
                     .errors
                     .push(self.plain(format!("{} must validate at least one schema (anyOf)", name())));
             }
+
             outcome.merge(best);
         }
+
         if !checks.one_of.is_empty() {
             let (valid, best) = best(results(&checks.one_of));
+
             if valid != 1 {
                 let found = if valid == 0 {
                     "none valid".to_owned()
                 } else {
                     format!("{valid} valid alternatives")
                 };
+
                 let text = format!(
                     "{} must validate one and only one schema (oneOf). Found {found}",
                     name()
                 );
+
                 outcome.errors.push(self.plain(text));
             }
+
             outcome.merge(best);
         }
+
         if !checks.all_of.is_empty() {
             let mut valid = 0;
+
             for part in results(&checks.all_of) {
                 valid += usize::from(part.errors.is_empty());
                 outcome.merge(part);
             }
+
             if valid < checks.all_of.len() {
                 let none = if valid == 0 { ". None validated" } else { "" };
+
                 outcome
                     .errors
                     .push(self.plain(format!("{} must validate all the schemas (allOf){none}", name())));
             }
         }
+
         if let Some(not) = &checks.not
             && self.node(not, value, old, path).errors.is_empty()
         {
@@ -449,6 +515,7 @@ impl<'a> ValueValidator<'a> {
             is_alternative: true,
             ..self
         };
+
         parts.iter().map(move |part| checker.node(part, value, old, path))
     }
 }
@@ -457,13 +524,17 @@ impl<'a> ValueValidator<'a> {
 fn best(alternatives: impl Iterator<Item = ValidationResult>) -> (usize, ValidationResult) {
     let mut valid = 0;
     let mut best = None::<ValidationResult>;
+
     for one in alternatives {
         let fits = one.errors.is_empty();
+
         if valid == 0 && (fits || best.as_ref().is_none_or(|best| one.passed > best.passed)) {
             best = Some(one);
         }
+
         valid += usize::from(fits);
     }
+
     (valid, best.unwrap_or_default())
 }
 

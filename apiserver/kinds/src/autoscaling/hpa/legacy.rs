@@ -191,18 +191,22 @@ pub(super) fn status_to_v1(metric: &Value) -> String {
 fn to_v1(metric: &Value, sources: &[MetricSource]) -> String {
     let mut fields = OrderedFields::default();
     fields.raw("type", &go_json(&json!(str_at(metric, "type"))));
+
     for (name, rows) in sources {
         if let Some(source) = at(metric, name) {
             fields.raw(name, &write(source, rows));
         }
     }
+
     fields.finish()
 }
 
 fn write(source: &Value, rows: &[FieldMapping]) -> String {
     let mut fields = OrderedFields::default();
+
     for (name, path, form) in rows {
         let value = at(source, path);
+
         match (form, value) {
             (FieldConversion::Optional | FieldConversion::OptionalQuantity, value) => {
                 fields.optional(name, value)
@@ -216,17 +220,21 @@ fn write(source: &Value, rows: &[FieldMapping]) -> String {
             }
         }
     }
+
     fields.finish()
 }
 
 /// Converts a metric of the spec from an annotation to version 2.
 pub(super) fn spec_to_v2(metric: &Value) -> Value {
     let mut wide = to_v2(metric, &SPECS);
+
     for (name, _) in SPECS {
         let Some(source) = wide.get_mut(name) else {
             continue;
         };
+
         let has = |path: &str| at(source, path).is_some();
+
         let ty = match name {
             "object" if has("target.averageValue") => "AverageValue",
             "external" if !has("target.value") => "AverageValue",
@@ -234,43 +242,53 @@ pub(super) fn spec_to_v2(metric: &Value) -> Value {
             "resource" | "containerResource" if has("target.averageUtilization") => "Utilization",
             _ => "AverageValue",
         };
+
         // The annotation always contains a value for this source. Zero beside an average means that there is
         // no value.
         let is_zero = at(source, "target.value").is_some_and(|value| quantity::of(value).is_zero());
+
         if name == "object" && ty == "AverageValue" && is_zero {
             crate::tree::remove(source, "target.value");
         }
+
         set(source, "target.type", ty);
     }
+
     wide
 }
 
 /// Converts a metric of the status from an annotation to version 2.
 pub(super) fn status_to_v2(metric: &Value) -> Value {
     let mut wide = to_v2(metric, &STATUSES);
+
     for (name, _) in STATUSES {
         if let Some(source) = wide.get_mut(name) {
             crate::tree::set_default(source, "current", json!({}));
         }
     }
+
     wide
 }
 
 fn to_v2(metric: &Value, sources: &[MetricSource]) -> Value {
     let mut wide = Map::new();
     wide.insert("type".to_owned(), json!(str_at(metric, "type")));
+
     for (name, rows) in sources {
         if let Some(source) = at(metric, name).filter(|source| source.is_object()) {
             wide.insert((*name).to_owned(), read(source, rows));
         }
     }
+
     Value::Object(wide)
 }
 
 fn read(source: &Value, rows: &[FieldMapping]) -> Value {
     let mut wide = json!({});
+
     for (name, path, form) in rows {
         let value = source.get(*name).filter(|value| !value.is_null());
+
         let value = match form {
             FieldConversion::Always => Some(value.cloned().unwrap_or_else(|| json!(""))),
             FieldConversion::Quantity => {
@@ -281,31 +299,39 @@ fn read(source: &Value, rows: &[FieldMapping]) -> Value {
             FieldConversion::Reference => {
                 let text = |name: &str| value.map_or("", |value| str_at(value, name));
                 let mut reference = json!({"kind": text("kind"), "name": text("name")});
+
                 if !text("apiVersion").is_empty() {
                     set(&mut reference, "apiVersion", text("apiVersion"));
                 }
+
                 Some(reference)
             }
         };
+
         if let Some(value) = value {
             set(&mut wide, path, value);
         }
     }
+
     wide
 }
 
 /// Converts a condition of the status to the format of the annotation.
 pub(super) fn condition(condition: &Value) -> String {
     let mut fields = OrderedFields::default();
+
     for name in ["type", "status"] {
         fields.raw(name, &go_json(&json!(str_at(condition, name))));
     }
+
     fields.raw(
         "lastTransitionTime",
         &go_json(at(condition, "lastTransitionTime").unwrap_or(&Value::Null)),
     );
+
     for name in ["reason", "message"] {
         fields.text(name, str_at(condition, name));
     }
+
     fields.finish()
 }

@@ -33,16 +33,20 @@ const SOURCES: [(&str, &str); 5] = [
 pub(super) fn errors(spec: &Value, path: &FieldPath, references: ReferenceOptions) -> FieldErrors {
     let metrics = list_at(spec, "metrics");
     let mut errors = FieldErrors::new();
+
     for (index, metric) in metrics.iter().enumerate() {
         errors.extend(metric_errors(metric, &path.index(index), references));
     }
+
     let can_scale_from_zero = metrics
         .iter()
         .any(|metric| matches!(str_at(metric, "type"), "Object" | "External"));
+
     if int_at(spec, "minReplicas") == Some(0) && !can_scale_from_zero {
         let text = "must specify at least one Object or External metric to support scaling to zero replicas";
         errors.push(field::forbidden(path, text));
     }
+
     errors
 }
 
@@ -50,24 +54,30 @@ fn metric_errors(metric: &Value, path: &FieldPath, references: ReferenceOptions)
     let ty = str_at(metric, "type");
     let type_path = path.child("type");
     let mut errors = FieldErrors::new();
+
     if ty.is_empty() {
         errors.push(field::required(&type_path, "must specify a metric source type"));
     }
+
     if !TYPES.contains(&ty) {
         errors.push(field::not_supported(&type_path, ty, &TYPES));
     }
+
     let present: Vec<&str> = SOURCES
         .iter()
         .map(|(name, _)| *name)
         .filter(|name| at(metric, name).is_some())
         .collect();
+
     if let Some((name, source)) = present.first().and_then(|name| Some((*name, at(metric, name)?))) {
         errors.extend(source_errors(name, source, &path.child(name), references));
     }
+
     let expected = SOURCES
         .iter()
         .find(|(_, known)| *known == ty)
         .map(|(name, _)| *name);
+
     match expected {
         None => errors.push(field::not_supported(&type_path, ty, &TYPES)),
         Some(name) if !present.contains(&name) => {
@@ -76,14 +86,17 @@ fn metric_errors(metric: &Value, path: &FieldPath, references: ReferenceOptions)
         }
         Some(_) => {}
     }
+
     if present.len() != 1 {
         let extra = present.into_iter().filter(|name| Some(*name) != expected);
+
         errors.extend(
             extra.map(|name| {
                 field::forbidden(&path.child(name), "must populate the given metric source only")
             }),
         );
     }
+
     errors
 }
 
@@ -105,13 +118,16 @@ fn object_errors(source: &Value, path: &FieldPath, references: ReferenceOptions)
     let mut errors = reference_errors(source, "describedObject", path, references);
     errors.extend(identifier_errors(source, path));
     errors.extend(target_errors(source, path));
+
     if !has(source, "value") && !has(source, "averageValue") {
         let path = path.child("target.averageValue");
+
         errors.push(field::required(
             &path,
             "must set either a target value or averageValue",
         ));
     }
+
     errors
 }
 
@@ -119,6 +135,7 @@ fn external_errors(source: &Value, path: &FieldPath) -> FieldErrors {
     let target = path.child("target");
     let mut errors = identifier_errors(source, path);
     errors.extend(target_errors(source, path));
+
     match (has(source, "value"), has(source, "averageValue")) {
         (false, false) => {
             let text = "must set either a target value for metric or a per-pod target";
@@ -130,19 +147,23 @@ fn external_errors(source: &Value, path: &FieldPath) -> FieldErrors {
         }
         _ => {}
     }
+
     errors
 }
 
 fn pods_errors(source: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = identifier_errors(source, path);
     errors.extend(target_errors(source, path));
+
     if !has(source, "averageValue") {
         let path = path.child("target.averageValue");
+
         errors.push(field::required(
             &path,
             "must specify a positive target averageValue",
         ));
     }
+
     errors
 }
 
@@ -150,6 +171,7 @@ fn resource_errors(source: &Value, path: &FieldPath, of_container: bool) -> Fiel
     let name = str_at(source, "name");
     let target = path.child("target");
     let mut errors = FieldErrors::new();
+
     if name.is_empty() {
         errors.push(field::required(
             &path.child("name"),
@@ -158,16 +180,20 @@ fn resource_errors(source: &Value, path: &FieldPath, of_container: bool) -> Fiel
     } else if of_container {
         errors.extend(container_name(name, &path.child("name")));
     }
+
     if of_container {
         let container = str_at(source, "container");
         let path = path.child("container");
+
         if container.is_empty() {
             errors.push(field::required(&path, "must specify a container"));
         } else {
             errors.extend(field::invalid_each(&path, container, dns_label(container)));
         }
     }
+
     errors.extend(target_errors(source, path));
+
     match (has(source, "averageUtilization"), has(source, "averageValue")) {
         (false, false) => {
             let text = "must set either a target raw value or a target utilization";
@@ -179,6 +205,7 @@ fn resource_errors(source: &Value, path: &FieldPath, of_container: bool) -> Fiel
         }
         _ => {}
     }
+
     errors
 }
 
@@ -186,18 +213,22 @@ fn target_errors(source: &Value, path: &FieldPath) -> FieldErrors {
     let path = path.child("target");
     let ty = str_at(source, "target.type");
     let mut errors = FieldErrors::new();
+
     if ty.is_empty() {
         errors.push(field::required(
             &path.child("type"),
             "must specify a metric target type",
         ));
     }
+
     if !matches!(ty, "Utilization" | "Value" | "AverageValue") {
         let text = "must be either Utilization, Value, or AverageValue";
         errors.push(field::invalid(&path.child("type"), ty, text));
     }
+
     for name in ["value", "averageValue"] {
         let value = at(source, &format!("target.{name}"));
+
         if let Some(value) = value.map(quantity::of).filter(|value| value.sign() <= 0) {
             errors.push(field::invalid(
                 &path.child(name),
@@ -206,6 +237,7 @@ fn target_errors(source: &Value, path: &FieldPath) -> FieldErrors {
             ));
         }
     }
+
     if let Some(share) = int_at(source, "target.averageUtilization").filter(|share| *share < 1) {
         errors.push(field::invalid(
             &path.child("averageUtilization"),
@@ -213,15 +245,18 @@ fn target_errors(source: &Value, path: &FieldPath) -> FieldErrors {
             "must be greater than 0",
         ));
     }
+
     errors
 }
 
 fn identifier_errors(source: &Value, path: &FieldPath) -> FieldErrors {
     let path = path.child("metric.name");
     let name = str_at(source, "metric.name");
+
     if name.is_empty() {
         return field::required(&path, "must specify a metric name").into();
     }
+
     field::invalid_each(&path, name, path_segment_rule(name, false))
 }
 
@@ -236,19 +271,23 @@ pub(super) fn reference_errors(
     let reference = at(owner, name).unwrap_or(&null);
     let path = path.child(name);
     let mut errors = FieldErrors::new();
+
     for name in ["kind", "name"] {
         let value = str_at(reference, name);
         let path = path.child(name);
+
         if value.is_empty() {
             errors.push(field::required(&path, ""));
         } else {
             errors.extend(field::invalid_each(&path, value, path_segment_rule(value, false)));
         }
     }
+
     if let Some(text) = version_error(reference, allowed) {
         let version = str_at(reference, "apiVersion");
         errors.push(field::invalid(&path.child("apiVersion"), version, text));
     }
+
     errors
 }
 
@@ -257,12 +296,16 @@ pub(super) fn version_error(reference: &Value, allowed: ReferenceOptions) -> Opt
     if allowed.any {
         return None;
     }
+
     let version = str_at(reference, "apiVersion");
+
     if version.matches('/').count() > 1 {
         return Some(format!("unexpected GroupVersion string: {version}"));
     }
+
     let has_group = version
         .split_once('/')
         .is_some_and(|(group, _)| !group.is_empty());
+
     (!allowed.any_group && !has_group).then(|| "apiVersion must specify API group".to_owned())
 }

@@ -39,21 +39,26 @@ impl OrderedFields {
 pub(super) fn selector(selector: &Value) -> String {
     let mut fields = OrderedFields::default();
     fields.optional("matchLabels", at(selector, "matchLabels"));
+
     let expressions: Vec<String> = list_at(selector, "matchExpressions")
         .iter()
         .map(expression)
         .collect();
+
     if !expressions.is_empty() {
         fields.raw("matchExpressions", &format!("[{}]", expressions.join(",")));
     }
+
     fields.finish()
 }
 
 fn expression(expression: &Value) -> String {
     let mut fields = OrderedFields::default();
+
     for name in ["key", "operator"] {
         fields.raw(name, &go_json(&Value::from(str_at(expression, name))));
     }
+
     fields.optional("values", at(expression, "values"));
     fields.finish()
 }
@@ -61,9 +66,11 @@ fn expression(expression: &Value) -> String {
 /// A reference to an object of any version.
 pub(super) fn reference(reference: &Value) -> String {
     let mut fields = OrderedFields::default();
+
     for name in ["kind", "name"] {
         fields.raw(name, &go_json(&Value::from(str_at(reference, name))));
     }
+
     fields.text("apiVersion", str_at(reference, "apiVersion"));
     fields.finish()
 }

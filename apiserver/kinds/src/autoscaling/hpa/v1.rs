@@ -40,6 +40,7 @@ impl Strategy for HpaV1Strategy {
 
     fn default(&self, obj: &mut Tree) {
         set_default(obj, "spec.minReplicas", 1);
+
         // The conversion parses the annotations and writes them again in the server's format.
         *obj = to_v1(&to_v2(obj));
     }
@@ -88,9 +89,11 @@ impl Strategy for HpaV1Strategy {
 /// Converts an object from version 1 to version 2.
 fn to_v2(obj: &Value) -> Value {
     let mut wide = obj.clone();
+
     if !wide.is_object() {
         return wide;
     }
+
     set(&mut wide, "apiVersion", "autoscaling/v2");
     set(&mut wide, "kind", "HorizontalPodAutoscaler");
     let carried = take_conversion_annotations(&mut wide);
@@ -102,16 +105,21 @@ fn to_v2(obj: &Value) -> Value {
         .iter()
         .map(legacy::spec_to_v2)
         .collect();
+
     if let Some(Value::Number(percent)) = remove(&mut wide, "spec.targetCPUUtilizationPercentage") {
         metrics.push(v2::cpu_metric(percent.as_i64().unwrap_or(0)));
     }
+
     if metrics.is_empty() {
         metrics.push(v2::cpu_metric(v2::CPU_UTILIZATION));
     }
+
     set(&mut wide, "spec.metrics", metrics);
+
     if let Some(behavior) = parsed(BEHAVIOR).as_ref().and_then(super::behavior::from_internal) {
         set(&mut wide, "spec.behavior", behavior);
     }
+
     widen_status(&mut wide, parsed_list(CURRENT_METRICS), parsed_list(CONDITIONS));
     wide
 }
@@ -119,44 +127,55 @@ fn to_v2(obj: &Value) -> Value {
 /// Removes the annotations that contain fields of version 2, and returns them.
 fn take_conversion_annotations(obj: &mut Value) -> Map {
     let mut annotations = map_at(obj, "metadata.annotations").cloned().unwrap_or_default();
+
     let carried: Map = CONVERSION_ANNOTATIONS
         .iter()
         .filter_map(|name| Some(((*name).to_owned(), annotations.remove(name)?)))
         .collect();
+
     if annotations.is_empty() {
         remove(obj, "metadata.annotations");
     } else {
         set(obj, "metadata.annotations", annotations);
     }
+
     carried
 }
 
 fn widen_status(wide: &mut Value, metrics: Option<Vec<Value>>, conditions: Option<Vec<Value>>) {
     let percent = remove(wide, "status.currentCPUUtilizationPercentage").and_then(|percent| percent.as_i64());
+
     let metrics = match (metrics, percent) {
         (Some(metrics), _) => Value::Array(metrics.iter().map(legacy::status_to_v2).collect()),
         (None, Some(percent)) => json!([{"type": "Resource",
             "resource": {"name": "cpu", "current": {"averageUtilization": percent}}}]),
         (None, None) => Value::Null,
     };
+
     let mut status = map_at(wide, "status").cloned().unwrap_or_default();
     status.insert("currentMetrics".to_owned(), metrics);
+
     if status.get("currentReplicas").and_then(Value::as_i64) == Some(0) {
         status.remove("currentReplicas");
     }
+
     status.entry("desiredReplicas").or_insert_with(|| json!(0));
+
     if let Some(conditions) = conditions {
         status.insert("conditions".to_owned(), Value::Array(conditions));
     }
+
     set(wide, "status", status);
 }
 
 /// Converts an object from version 2 to version 1.
 fn to_v1(wide: &Value) -> Value {
     let mut obj = wide.clone();
+
     if !obj.is_object() {
         return obj;
     }
+
     set(&mut obj, "apiVersion", "autoscaling/v1");
     set(&mut obj, "kind", "HorizontalPodAutoscaler");
     take_conversion_annotations(&mut obj);
@@ -166,31 +185,40 @@ fn to_v1(wide: &Value) -> Value {
     let (cpu, others): (Vec<&Value>, Vec<&Value>) = list_at(wide, "spec.metrics")
         .iter()
         .partition(|metric| is_cpu_share(metric));
+
     if let Some(percent) = cpu
         .first()
         .and_then(|metric| int_at(metric, "resource.target.averageUtilization"))
     {
         set(&mut obj, "spec.targetCPUUtilizationPercentage", percent);
     }
+
     let mut carried: Vec<(&str, String)> = Vec::new();
+
     if !others.is_empty() {
         carried.push((METRICS, list(others.into_iter().map(legacy::spec_to_v1))));
     }
+
     if let Some(BadValue::Printed(behavior)) = at(wide, "spec.behavior")
         .map(|behavior| internal::bad_value("HorizontalPodAutoscalerBehavior", Some(behavior)))
     {
         carried.push((BEHAVIOR, behavior));
     }
+
     carried.extend(narrow_status(&mut obj, wide));
+
     if !carried.is_empty() {
         let mut annotations = map_at(&obj, "metadata.annotations").cloned().unwrap_or_default();
+
         annotations.extend(
             carried
                 .into_iter()
                 .map(|(name, text)| (name.to_owned(), json!(text))),
         );
+
         set(&mut obj, "metadata.annotations", annotations);
     }
+
     obj
 }
 
@@ -209,27 +237,35 @@ fn narrow_status(obj: &mut Value, wide: &Value) -> Vec<(&'static str, String)> {
     let metrics = list_at(wide, "status.currentMetrics");
     let conditions = list_at(wide, "status.conditions");
     let mut status = map_at(obj, "status").cloned().unwrap_or_default();
+
     for name in ["currentMetrics", "conditions"] {
         status.remove(name);
     }
+
     for name in ["currentReplicas", "desiredReplicas"] {
         status.entry(name).or_insert_with(|| json!(0));
     }
+
     let share = |metric: &&Value| {
         let is_cpu = str_at(metric, "type") == "Resource" && str_at(metric, "resource.name") == "cpu";
+
         is_cpu
             .then(|| int_at(metric, "resource.current.averageUtilization"))
             .flatten()
     };
+
     if let Some(percent) = metrics.iter().filter_map(|metric| share(&metric)).next_back() {
         status.insert("currentCPUUtilizationPercentage".to_owned(), json!(percent));
     }
+
     if !metrics.is_empty() {
         carried.push((CURRENT_METRICS, list(metrics.iter().map(legacy::status_to_v1))));
     }
+
     if !conditions.is_empty() {
         carried.push((CONDITIONS, list(conditions.iter().map(legacy::condition))));
     }
+
     set(obj, "status", status);
     carried
 }

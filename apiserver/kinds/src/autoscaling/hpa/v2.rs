@@ -39,9 +39,11 @@ impl Strategy for HpaV2Strategy {
 
     fn default(&self, obj: &mut Tree) {
         set_default(obj, "spec.minReplicas", 1);
+
         if list_at(obj, "spec.metrics").is_empty() {
             set(obj, "spec.metrics", vec![cpu_metric(CPU_UTILIZATION)]);
         }
+
         behavior::default(obj);
     }
 
@@ -73,15 +75,18 @@ impl Strategy for HpaV2Strategy {
 
     fn validate_update(&self, sub: Subresource, new: &Tree, old: &Tree) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
+
         if sub == Subresource::Status {
             let null = Value::Null;
             let status = at(new, "status").unwrap_or(&null);
+
             for name in ["currentReplicas", "desiredReplicas"] {
                 errors.extend(not_negative(status, name, &FieldPath::new("status")));
             }
         } else {
             errors.extend(spec_errors(new, Some(old)));
         }
+
         errors
     }
 
@@ -94,6 +99,7 @@ impl Strategy for HpaV2Strategy {
         let kind = str_at(obj, &format!("{target}.kind"));
         let name = str_at(obj, &format!("{target}.name"));
         let min = int_at(obj, "spec.minReplicas").map_or_else(|| "<unset>".to_owned(), |min| min.to_string());
+
         vec![
             columns::name(obj),
             json!(format!("{kind}/{name}")),
@@ -117,17 +123,20 @@ fn spec_errors(obj: &Value, old: Option<&Value>) -> FieldErrors {
     let spec = at(obj, "spec").unwrap_or(&null);
     let path = FieldPath::new("spec");
     let mut errors = bound_errors(spec, old, &path);
+
     errors.extend(metrics::reference_errors(
         spec,
         "scaleTargetRef",
         &path,
         target_references(spec, old),
     ));
+
     errors.extend(metrics::errors(
         spec,
         &path.child("metrics"),
         described_references(old),
     ));
+
     errors.extend(behavior::errors(spec, &path.child("behavior")));
     errors
 }
@@ -139,10 +148,12 @@ fn bound_errors(spec: &Value, old: Option<&Value>, path: &FieldPath) -> FieldErr
     let max = int_at(spec, "maxReplicas").unwrap_or(0);
     let max_path = path.child("maxReplicas");
     let mut errors = FieldErrors::new();
+
     if let Some(min) = min.filter(|min| *min < lowest) {
         let text = format!("must be greater than or equal to {lowest}");
         errors.push(field::invalid(&path.child("minReplicas"), min, text));
     }
+
     if max == 0 {
         errors.push(field::required(&max_path, "must be set and greater than 0"));
     } else if max < 0 {
@@ -152,6 +163,7 @@ fn bound_errors(spec: &Value, old: Option<&Value>, path: &FieldPath) -> FieldErr
             "must be greater than or equal to 1",
         ));
     }
+
     if min.is_some_and(|min| max < min) {
         errors.push(field::invalid(
             &max_path,
@@ -159,6 +171,7 @@ fn bound_errors(spec: &Value, old: Option<&Value>, path: &FieldPath) -> FieldErr
             "must be greater than or equal to `minReplicas`",
         ));
     }
+
     errors
 }
 
@@ -171,6 +184,7 @@ fn target_references(spec: &Value, old: Option<&Value>) -> ReferenceOptions {
                 == str_at(spec, &format!("scaleTargetRef.{name}"))
         })
     };
+
     ReferenceOptions {
         any: old.is_some_and(kept),
         any_group: str_at(spec, "scaleTargetRef.kind") == "ReplicationController",
@@ -184,11 +198,13 @@ fn described_references(old: Option<&Value>) -> ReferenceOptions {
         any_group: true,
         any: false,
     };
+
     let is_broken = |metric: &Value| {
         str_at(metric, "type") == "Object"
             && at(metric, "object.describedObject")
                 .is_some_and(|reference| metrics::version_error(reference, strict).is_some())
     };
+
     let any = old.is_some_and(|old| list_at(old, "spec.metrics").iter().any(is_broken));
     ReferenceOptions { any, ..strict }
 }

@@ -40,15 +40,18 @@ pub(super) fn proven(spec: &Value) -> Result<Vec<u8>, Box<FieldError>> {
     let bytes = |name: &str| {
         let bytes = STANDARD.decode(str_at(spec, name)).unwrap_or_default();
         let too_long = || Box::new(field::too_long(&FieldPath::new("spec").child(name), BYTES_MAX));
+
         Some(bytes)
             .filter(|bytes| bytes.len() <= BYTES_MAX)
             .ok_or_else(too_long)
     };
+
     match [STUB, KEY, PROOF].map(|name| !str_at(spec, name).is_empty()) {
         [true, false, false] => of_stub(&bytes(STUB)?),
         [false, true, true] => of_proof(&bytes(KEY)?, &bytes(PROOF)?, spec),
         _ => {
             let text = "exactly one of (stubPKCS10Request) or (pkixPublicKey, proofOfPossession) must be set";
+
             Err(Box::new(field::invalid(
                 &FieldPath::new("spec"),
                 BadValue::Omitted,
@@ -62,9 +65,11 @@ fn of_stub(der: &[u8]) -> Result<Vec<u8>, Box<FieldError>> {
     let Ok(([], request)) = X509CertificationRequest::from_der(der) else {
         return Err(invalid(STUB, BadValue::Omitted, "must be a valid PKCS#10 CSR"));
     };
+
     let info = &request.certification_request_info;
     let scheme = request.signature_algorithm.algorithm.to_id_string();
     let algorithm = algorithm(type_of(&info.subject_pki, STUB)?, &scheme);
+
     verified(
         algorithm,
         &info.subject_pki,
@@ -82,10 +87,13 @@ fn of_proof(der: &[u8], proof: &[u8], spec: &Value) -> Result<Vec<u8>, Box<Field
             "must be a valid PKIX-serialized public key",
         ));
     };
+
     let key_type = type_of(&key, KEY)?;
+
     let algorithm = [ED25519, ECDSA_SHA256, RSA_PSS]
         .into_iter()
         .find_map(|scheme| algorithm(key_type, scheme));
+
     verified(algorithm, &key, str_at(spec, "podUID").as_bytes(), proof).ok_or_else(|| {
         invalid(
             PROOF,
@@ -104,6 +112,7 @@ fn type_of(key: &SubjectPublicKeyInfo<'_>, name: &str) -> Result<KeyType, Box<Fi
                 .parameters
                 .as_ref()
                 .and_then(|curve| curve.as_oid().ok());
+
             match curve
                 .map(|curve| curve.to_id_string())
                 .unwrap_or_default()
@@ -165,6 +174,7 @@ fn verified(
     UnparsedPublicKey::new(algorithm?, &*key.subject_public_key.data)
         .verify(message, signature)
         .ok()?;
+
     Some(key.raw.to_vec())
 }
 

@@ -148,13 +148,17 @@ impl Strategy for PersistentVolumeStrategy {
         if str_at(obj, "status.phase").is_empty() {
             set(obj, "status.phase", "Pending");
         }
+
         if str_at(obj, "spec.persistentVolumeReclaimPolicy").is_empty() {
             set(obj, "spec.persistentVolumeReclaimPolicy", "Retain");
         }
+
         set_default(obj, "spec.volumeMode", "Filesystem");
+
         if let Some(capacity) = at_mut(obj, "spec.capacity") {
             round_quantities(capacity);
         }
+
         if let Some(spec) = at_mut(obj, "spec") {
             volumes::persistent(spec);
         }
@@ -178,13 +182,17 @@ impl Strategy for PersistentVolumeStrategy {
 
     fn stamp(&self, sub: Subresource, new: &mut Value, old: Option<&Value>, now: &str) {
         const TIME: &str = "status.lastPhaseTransitionTime";
+
         let Some(old) = old else {
             return set(new, TIME, now);
         };
+
         if sub != Subresource::Status {
             return;
         }
+
         let changed = str_at(new, "status.phase") != str_at(old, "status.phase");
+
         match at(new, TIME) {
             None if !changed => carry_over(new, old, TIME),
             time if changed && (time.is_none() || time == at(old, TIME)) => set(new, TIME, now),
@@ -202,44 +210,55 @@ impl Strategy for PersistentVolumeStrategy {
         if sub == Subresource::Status {
             return meta::validate_update(new, old);
         }
+
         let any_values = has_invalid_node_value(old, "spec.nodeAffinity.required");
         let mut errors = meta_and_spec(new, any_values);
         errors.extend(mount_options(new));
         errors.extend(meta_and_spec(new, any_values));
         errors.extend(fixed_source(new, old));
+
         if !same_at(new, old, "spec.volumeMode") {
             let path = FieldPath::new("volumeMode");
             errors.push(field::invalid(&path, at(new, "spec.volumeMode"), meta::IMMUTABLE));
         }
+
         errors.extend(fixed_affinity(new, old));
         let class = "spec.volumeAttributesClassName";
+
         if at(old, class).is_some() && at(new, class).is_none() {
             errors.push(field::forbidden(
                 &FieldPath::new(class),
                 "update from non-nil value to nil is forbidden",
             ));
         }
+
         errors
     }
 
     fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
         let annotations = FieldPath::new("metadata.annotations");
+
         let mut warnings: Vec<String> = OLD_ANNOTATIONS
             .iter()
             .filter(|(name, _)| annotation(new, name).is_some())
             .map(|(name, text)| format!("{}: {text}", annotations.key(name)))
             .collect();
+
         if str_at(new, "spec.persistentVolumeReclaimPolicy") == "Recycle" {
             warnings.push(OLD_RECYCLE.to_owned());
         }
+
         let terms = "spec.nodeAffinity.required.nodeSelectorTerms";
         let path = FieldPath::new(terms);
+
         for (index, term) in list_at(new, terms).iter().enumerate() {
             warnings.extend(warnings::node_term(term, false, &path.index(index)));
         }
+
         let old = OLD_SOURCES
             .iter()
             .filter(|(name, ..)| at(new, &format!("spec.{name}")).is_some());
+
         warnings.extend(old.map(|(_, printed, text)| format!("spec.{printed}: {text}")));
         warnings
     }
@@ -252,6 +271,7 @@ impl Strategy for PersistentVolumeStrategy {
         let claim = at(obj, "spec.claimRef").map_or_else(String::new, |claim| {
             format!("{}/{}", str_at(claim, "namespace"), str_at(claim, "name"))
         });
+
         vec![
             columns::name(obj),
             json!(claims::storage(obj, "spec.capacity").to_string()),
@@ -274,24 +294,30 @@ impl Strategy for PersistentVolumeStrategy {
 
 fn meta_and_spec(obj: &Value, any_values: bool) -> FieldErrors {
     let mut errors = meta::validate(obj, false, subdomain_rule);
+
     let owner = VolumeSpecOwner::Volume {
         name: str_at(obj, "metadata.name"),
         any_values,
     };
+
     let null = Value::Null;
+
     errors.extend(spec::validate(
         at(obj, "spec").unwrap_or(&null),
         owner,
         &FieldPath::new("spec"),
     ));
+
     errors
 }
 
 fn mount_options(obj: &Value) -> Option<FieldError> {
     annotation(obj, MOUNT_OPTIONS)?;
+
     let mounted = MOUNTED
         .iter()
         .any(|name| at(obj, &format!("spec.{name}")).is_some());
+
     let path = FieldPath::new("metadata.annotations");
     let path = path.child(MOUNT_OPTIONS);
     (!mounted).then(|| field::forbidden(&path, "may not specify mount options for this volume type"))
@@ -302,15 +328,19 @@ fn fixed_source(new: &Value, old: &Value) -> Option<FieldError> {
     const SECRET: &str = "csi.controllerExpandSecretRef";
     let mut new = sources::of(new);
     let old = sources::of(old);
+
     if at(&old, "csi").is_some() && at(&old, SECRET).is_none() {
         crate::tree::remove(&mut new, SECRET);
     }
+
     if same(Some(&new), Some(&old)) {
         return None;
     }
+
     let pretty = |source| internal::pretty("PersistentVolumeSource", source);
     let path = FieldPath::new("spec.persistentvolumesource");
     let diff = diff::unified(&pretty(&old), &pretty(&new));
+
     Some(field::forbidden(
         &path,
         format!("{path} is immutable after creation\n{diff}"),
@@ -324,19 +354,23 @@ fn fixed_affinity(new: &Value, old: &Value) -> Option<FieldError> {
     let now = at(new, "spec.nodeAffinity");
     let newer = |now: Option<&Value>| now.cloned().unwrap_or_default();
     let terms = "required.nodeSelectorTerms";
+
     for (before, now) in list_at_mut(&mut before, terms)
         .iter_mut()
         .zip(list_at(&newer(now), terms))
     {
         let expressions = list_at_mut(before, "matchExpressions").iter_mut();
+
         for (before, now) in expressions.zip(list_at(now, "matchExpressions")) {
             let renamed = (str_at(before, "key"), str_at(now, "key"));
+
             // As upstream, an empty key is accepted as the new name of any label that was not renamed.
             if renamed.1.is_empty() || RENAMED_LABELS.contains(&renamed) {
                 carry_over(before, now, "key");
             }
         }
     }
+
     let text = format!("{}, except for updating from beta label to GA", meta::IMMUTABLE);
     let value = || internal::bad_value("*VolumeNodeAffinity", now);
     (!same(now, Some(&before))).then(|| field::invalid(&FieldPath::new("nodeAffinity"), value(), text))

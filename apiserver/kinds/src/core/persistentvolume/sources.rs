@@ -61,6 +61,7 @@ pub(super) fn of(volume: &Value) -> Value {
     let source = |(name, ..): &(&str, &str, &str)| {
         at(volume, &format!("spec.{name}")).map(|source| ((*name).to_owned(), source.clone()))
     };
+
     Value::Object(SOURCES.iter().filter_map(source).collect::<Map>())
 }
 
@@ -68,26 +69,33 @@ pub(super) fn of(volume: &Value) -> Value {
 pub(super) fn validate(spec: &Value, owner: VolumeSpecOwner<'_>, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
     let mut found = false;
+
     for (name, second, own) in SOURCES {
         let Some(source) = at(spec, name) else { continue };
+
         // Upstream does not reject this source as a second one.
         if found && name != "flexVolume" {
             errors.push(field::forbidden(
                 &path.child(second),
                 "may not specify more than 1 volume type",
             ));
+
             continue;
         }
+
         found = true;
         errors.extend(source_errors(name, source, owner, &path.child(own)));
+
         if name == "local" && at(spec, "nodeAffinity").is_none() {
             let text = "Local volume requires node affinity";
             errors.push(field::required(&path.child("nodeAffinity"), text));
         }
     }
+
     if !found {
         errors.push(field::required(path, "must specify a volume type"));
     }
+
     errors
 }
 
@@ -99,12 +107,14 @@ fn source_errors(name: &str, source: &Value, owner: VolumeSpecOwner<'_>, path: &
         "storageos" => storage_os(source, path),
         _ => {
             let mut errors = of_pod::validate(name, source, path, &PodValidationOptions::default());
+
             errors.extend(match name {
                 "glusterfs" => endpoints_namespace(source, &path.child("endpointsNamespace")),
                 "azureFile" => secret_namespace(source, &path.child("secretNamespace")),
                 "cinder" => reference_namespace(source, path),
                 _ => FieldErrors::new(),
             });
+
             errors
         }
     }
@@ -131,6 +141,7 @@ fn secret_namespace(source: &Value, path: &FieldPath) -> FieldErrors {
 /// Requires the namespace of a secret, because a PersistentVolume has none.
 fn reference_namespace(source: &Value, path: &FieldPath) -> FieldErrors {
     let missing = at(source, "secretRef").is_some() && str_at(source, "secretRef.namespace").is_empty();
+
     missing
         .then(|| field::required(&path.child("secretRef").child("namespace"), ""))
         .into_iter()
@@ -153,15 +164,19 @@ fn storage_os(source: &Value, path: &FieldPath) -> FieldErrors {
 fn iscsi(source: &Value, owner: VolumeSpecOwner<'_>, path: &FieldPath) -> FieldErrors {
     let portal = str_at(source, "targetPortal");
     let mut errors = FieldErrors::new();
+
     if portal.is_empty() {
         errors.push(field::required(&path.child("targetPortal"), ""));
     }
+
     let volume = if let VolumeSpecOwner::Volume { name, .. } = owner {
         name
     } else {
         ""
     };
+
     let initiator = at(source, "initiatorName").and_then(Value::as_str);
+
     if initiator.is_some() && volume.len() + 1 + portal.len() > 64 {
         errors.push(field::invalid(
             &path.child("targetportal"),
@@ -169,14 +184,18 @@ fn iscsi(source: &Value, owner: VolumeSpecOwner<'_>, path: &FieldPath) -> FieldE
             of_pod::LONG_ISCSI,
         ));
     }
+
     match str_at(source, "iqn") {
         "" => errors.push(field::required(&path.child("iqn"), "")),
         name => errors.extend(iscsi_name(name, &path.child("iqn"))),
     }
+
     errors.extend(of_pod::iscsi_access(source, path));
+
     if at(source, "secretRef").is_some() && str_at(source, "secretRef.name").is_empty() {
         errors.push(field::required(&path.child("secretRef").child("name"), ""));
     }
+
     errors.extend(initiator.and_then(|name| iscsi_name(name, &path.child("initiatorname"))));
     errors
 }
@@ -188,18 +207,22 @@ fn iscsi_name(name: &str, path: &FieldPath) -> Option<FieldError> {
 
 fn csi(source: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = driver_name(str_at(source, "driver"), &path.child("driver"));
+
     if str_at(source, "volumeHandle").is_empty() {
         errors.push(field::required(&path.child("volumeHandle"), ""));
     }
+
     for name in CSI_SECRETS {
         let Some(secret) = at(source, name) else { continue };
         let path = path.child(name);
+
         for (part, rule) in [
             ("name", dns_subdomain as fn(&str) -> Vec<String>),
             ("namespace", dns_label as fn(&str) -> _),
         ] {
             let value = str_at(secret, part);
             let path = path.child(part);
+
             if value.is_empty() {
                 errors.push(field::required(&path, ""));
             } else {
@@ -207,5 +230,6 @@ fn csi(source: &Value, path: &FieldPath) -> FieldErrors {
             }
         }
     }
+
     errors
 }

@@ -13,32 +13,42 @@ use crate::tree::{at, map_at, str_at, strings_at};
 /// Validates a spec.
 pub(crate) fn validate(spec: &Value, owner: VolumeSpecOwner<'_>, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     if let VolumeSpecOwner::Inline = owner {
         errors.extend(inline(spec, path));
     }
+
     errors.extend(access_modes(spec, &path.child("accessModes")));
+
     if let VolumeSpecOwner::Volume { .. } = owner {
         errors.extend(capacity(spec, &path.child("capacity")));
     }
+
     errors.extend(reclaim_policy(
         spec,
         owner,
         &path.child("persistentVolumeReclaimPolicy"),
     ));
+
     errors.extend(node_affinity(spec, owner, &path.child("nodeAffinity")));
     errors.extend(sources::validate(spec, owner, path));
+
     if is_root(str_at(spec, "hostPath.path")) && str_at(spec, "persistentVolumeReclaimPolicy") == "Recycle" {
         let text = "may not be 'recycle' for a hostPath mount of '/'";
+
         errors.push(field::forbidden(
             &path.child("persistentVolumeReclaimPolicy"),
             text,
         ));
     }
+
     errors.extend(class(spec, owner, &path.child("storageClassName")));
     errors.extend(volume_mode(spec, owner, &path.child("volumeMode")));
+
     if let VolumeSpecOwner::Volume { .. } = owner {
         errors.extend(attributes_class(spec, path));
     }
+
     errors
 }
 
@@ -46,18 +56,22 @@ const INLINE: &str = "may not be specified in the context of inline volumes";
 
 fn inline(spec: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     if at(spec, "claimRef").is_some() {
         errors.push(field::forbidden(&path.child("claimRef"), INLINE));
     }
+
     if map_at(spec, "capacity").is_some_and(|capacity| !capacity.is_empty()) {
         errors.push(field::forbidden(&path.child("capacity"), INLINE));
     }
+
     if at(spec, "csi").is_none() {
         errors.push(field::required(
             &path.child("csi"),
             "has to be specified in the context of inline volumes",
         ));
     }
+
     errors
 }
 
@@ -65,6 +79,7 @@ fn access_modes(spec: &Value, path: &FieldPath) -> FieldErrors {
     if strings_at(spec, "accessModes").is_empty() {
         return field::required(path, "").into();
     }
+
     access_mode_errors(spec, path)
 }
 
@@ -72,16 +87,20 @@ fn capacity(spec: &Value, path: &FieldPath) -> FieldErrors {
     let none = json_tree::Map::new();
     let capacity = map_at(spec, "capacity").unwrap_or(&none);
     let mut errors = FieldErrors::new();
+
     if capacity.is_empty() {
         errors.push(field::required(path, ""));
     }
+
     if !capacity.contains_key("storage") || capacity.len() > 1 {
         let value = at(spec, "capacity").cloned().unwrap_or_default();
         errors.push(field::not_supported(path, BadValue::Json(value), &["storage"]));
     }
+
     for (name, amount) in capacity {
         let path = path.key(name);
         let amount = quantity::of(amount);
+
         if amount.value() < 0 {
             errors.push(field::invalid(
                 &path,
@@ -89,6 +108,7 @@ fn capacity(spec: &Value, path: &FieldPath) -> FieldErrors {
                 "must be a valid resource quantity",
             ));
         }
+
         if amount.sign() <= 0 {
             errors.push(field::invalid(
                 &path,
@@ -97,11 +117,13 @@ fn capacity(spec: &Value, path: &FieldPath) -> FieldErrors {
             ));
         }
     }
+
     errors
 }
 
 fn reclaim_policy(spec: &Value, owner: VolumeSpecOwner<'_>, path: &FieldPath) -> Option<FieldError> {
     let policies = ["Delete", "Recycle", "Retain"];
+
     match (str_at(spec, "persistentVolumeReclaimPolicy"), owner) {
         ("" | "Retain", _) => None,
         (_, VolumeSpecOwner::Inline) => Some(field::forbidden(
@@ -117,9 +139,11 @@ fn node_affinity(spec: &Value, owner: VolumeSpecOwner<'_>, path: &FieldPath) -> 
     let Some(affinity) = at(spec, "nodeAffinity") else {
         return FieldErrors::new();
     };
+
     let VolumeSpecOwner::Volume { any_values, .. } = owner else {
         return field::forbidden(path, INLINE).into();
     };
+
     match at(affinity, "required") {
         Some(selector) => node_selector(selector, any_values, &path.child("required")),
         None => field::required(&path.child("required"), "must specify required node constraints").into(),
@@ -129,6 +153,7 @@ fn node_affinity(spec: &Value, owner: VolumeSpecOwner<'_>, path: &FieldPath) -> 
 /// Whether an absolute path refers to the root directory after it is normalized.
 fn is_root(path: &str) -> bool {
     let mut depth = 0usize;
+
     for part in path.split('/') {
         match part {
             "" | "." => {}
@@ -136,6 +161,7 @@ fn is_root(path: &str) -> bool {
             _ => depth += 1,
         }
     }
+
     path.starts_with('/') && depth == 0
 }
 
@@ -149,6 +175,7 @@ fn class(spec: &Value, owner: VolumeSpecOwner<'_>, path: &FieldPath) -> FieldErr
 
 fn volume_mode(spec: &Value, owner: VolumeSpecOwner<'_>, path: &FieldPath) -> Option<FieldError> {
     let mode = at(spec, "volumeMode").and_then(Value::as_str)?;
+
     match (mode, owner) {
         ("Filesystem", _) | ("Block", VolumeSpecOwner::Volume { .. }) => None,
         (_, VolumeSpecOwner::Inline) => {
@@ -163,15 +190,19 @@ fn attributes_class(spec: &Value, path: &FieldPath) -> FieldErrors {
     let Some(class) = at(spec, "volumeAttributesClassName").and_then(Value::as_str) else {
         return FieldErrors::new();
     };
+
     let class_path = path.child("volumeAttributesClassName");
+
     let mut errors = match class {
         "" => FieldErrors::from(field::required(&class_path, "an empty string is disallowed")),
         class => field::invalid_each(&class_path, class, dns_subdomain(class)),
     };
+
     if at(spec, "csi").is_none() {
         let text = "has to be specified when using volumeAttributesClassName";
         errors.push(field::required(&path.child("csi"), text));
     }
+
     errors
 }
 

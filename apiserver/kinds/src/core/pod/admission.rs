@@ -59,10 +59,13 @@ pub fn service_account_name(pod: &mut Value) -> String {
     if str_at(pod, "spec.serviceAccountName").is_empty() {
         set(pod, "spec.serviceAccountName", "default");
     }
+
     let name = str_at(pod, "spec.serviceAccountName").to_owned();
+
     if str_at(pod, "spec.serviceAccount") != name {
         set(pod, "spec.serviceAccount", name.clone());
     }
+
     name
 }
 
@@ -72,13 +75,16 @@ pub fn check_mirror(pod: &Value) -> Result<(), &'static str> {
     if !str_at(pod, "spec.serviceAccountName").is_empty() {
         return Err("a mirror pod may not reference service accounts");
     }
+
     if names_secrets(pod) {
         return Err("a mirror pod may not reference secrets");
     }
+
     let projects_token = list_at(pod, "spec.volumes")
         .iter()
         .flat_map(|volume| list_at(volume, "projected.sources"))
         .any(|source| at(source, "serviceAccountToken").is_some());
+
     if projects_token {
         Err("a mirror pod may not use ServiceAccountToken volume projections")
     } else {
@@ -99,13 +105,16 @@ fn names_secrets(pod: &Value) -> bool {
         "scaleIO.secretRef",
         "storageos.secretRef",
     ];
+
     let by_volume = |volume: &Value| {
         OF_VOLUME.iter().any(|name| at(volume, name).is_some())
             || list_at(volume, "projected.sources")
                 .iter()
                 .any(|source| at(source, "secret").is_some())
     };
+
     let spec = at(pod, "spec").unwrap_or(&Value::Null);
+
     !list_at(spec, "imagePullSecrets").is_empty()
         || list_at(spec, "volumes").iter().any(by_volume)
         || each(spec).any(|container| {
@@ -123,15 +132,19 @@ pub fn apply_service_account(pod: &mut Value, account: &Value, suffix: &str) {
     let automount = bool_at(pod, "spec.automountServiceAccountToken")
         .or_else(|| bool_at(account, "automountServiceAccountToken"))
         .unwrap_or(true);
+
     if automount {
         mount_token(pod, suffix);
     }
+
     let secrets = list_at(account, "imagePullSecrets");
+
     if list_at(pod, "spec.imagePullSecrets").is_empty() && !secrets.is_empty() {
         let names: Vec<Value> = secrets
             .iter()
             .map(|secret| json!({"name": str_at(secret, "name")}))
             .collect();
+
         set(pod, "spec.imagePullSecrets", names);
     }
 }
@@ -142,21 +155,25 @@ fn mount_token(pod: &mut Value, suffix: &str) {
         .map(|volume| str_at(volume, "name"))
         .find(|name| name.starts_with(TOKEN_VOLUME_PREFIX))
         .map(str::to_owned);
+
     let is_new = existing.is_none();
     let name = existing.unwrap_or_else(|| format!("{TOKEN_VOLUME_PREFIX}{suffix}"));
     let mount = json!({"name": name, "readOnly": true, "mountPath": TOKEN_MOUNT_PATH});
     let mut mounted = false;
+
     for list in ["spec.initContainers", "spec.containers"] {
         for container in list_at_mut(pod, list) {
             let taken = list_at(container, "volumeMounts")
                 .iter()
                 .any(|mount| str_at(mount, "mountPath") == TOKEN_MOUNT_PATH);
+
             if !taken {
                 push(container, "volumeMounts", mount.clone());
                 mounted = true;
             }
         }
     }
+
     if is_new && mounted {
         push(pod, "spec.volumes", token_volume(&name));
     }
@@ -172,6 +189,7 @@ fn token_volume(name: &str) -> Value {
             ]}},
         ]}))
     });
+
     let mut volume = json!({"name": name});
     volume["projected"] = SOURCE.clone();
     volume
@@ -189,40 +207,50 @@ pub fn check_mountable_secrets(pod: &Value, account: &Value) -> Result<(), Strin
     if !enforces_mountable_secrets(account) {
         return Ok(());
     }
+
     let name = str_at(account, "metadata.name");
+
     let names = |list: &str| -> BTreeSet<&str> {
         list_at(account, list)
             .iter()
             .map(|secret| str_at(secret, "name"))
             .collect()
     };
+
     let mountable = names("secrets");
+
     for volume in list_at(pod, "spec.volumes")
         .iter()
         .filter_map(|volume| at(volume, "secret"))
     {
         let secret = str_at(volume, "secretName");
+
         if !mountable.contains(secret) {
             return Err(format!(
                 "volume with secret.secretName=\"{secret}\" is not allowed because service account {name} does not reference that secret"
             ));
         }
     }
+
     for (list, noun) in [
         ("spec.initContainers", "init container"),
         ("spec.containers", "container"),
     ] {
         check_container_secrets(list_at(pod, list), noun, &mountable, name)?;
     }
+
     let pullable = names("imagePullSecrets");
+
     for (index, secret) in list_at(pod, "spec.imagePullSecrets").iter().enumerate() {
         let secret = str_at(secret, "name");
+
         if !pullable.contains(secret) {
             return Err(format!(
                 "imagePullSecrets[{index}].name=\"{secret}\" is not allowed because service account {name} does not reference that imagePullSecret"
             ));
         }
     }
+
     Ok(())
 }
 
@@ -231,11 +259,14 @@ pub fn check_ephemeral_secrets(pod: &Value, account: &Value) -> Result<(), Strin
     if !enforces_mountable_secrets(account) {
         return Ok(());
     }
+
     let mountable = list_at(account, "secrets")
         .iter()
         .map(|secret| str_at(secret, "name"))
         .collect();
+
     let containers = list_at(pod, "spec.ephemeralContainers");
+
     check_container_secrets(
         containers,
         "ephemeral container",
@@ -257,23 +288,28 @@ fn check_container_secrets(
 ) -> Result<(), String> {
     for container in containers {
         let name = str_at(container, "name");
+
         for variable in list_at(container, "env") {
             let Some(reference) = at(variable, "valueFrom.secretKeyRef") else {
                 continue;
             };
+
             let variable = str_at(variable, "name");
             let secret = str_at(reference, "name");
+
             if !mountable.contains(secret) {
                 return Err(format!(
                     "{noun} {name} with envVar {variable} referencing secret.secretName=\"{secret}\" is not allowed because service account {account} does not reference that secret"
                 ));
             }
         }
+
         for source in list_at(container, "envFrom")
             .iter()
             .filter_map(|source| at(source, "secretRef"))
         {
             let secret = str_at(source, "name");
+
             if !mountable.contains(secret) {
                 return Err(format!(
                     "{noun} {name} with envFrom referencing secret.secretName=\"{secret}\" is not allowed because service account {account} does not reference that secret"
@@ -281,6 +317,7 @@ fn check_container_secrets(
             }
         }
     }
+
     Ok(())
 }
 
@@ -288,11 +325,13 @@ fn check_container_secrets(
 /// unreachable. Applies to creates and updates; existing tolerations are kept.
 pub fn default_tolerations(pod: &mut Value, seconds: TolerationSeconds) {
     const TAINTS: [&str; 2] = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
+
     static USUAL: LazyLock<[Value; 2]> = LazyLock::new(|| {
         TAINTS.map(|taint| {
             with_text(&json!({"key": taint, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": TOLERATION_SECONDS}))
         })
     });
+
     for ((taint, usual), seconds) in TAINTS
         .into_iter()
         .zip(&*USUAL)
@@ -302,11 +341,14 @@ pub fn default_tolerations(pod: &mut Value, seconds: TolerationSeconds) {
             let key = str_at(toleration, "key");
             (key.is_empty() || key == taint) && matches!(str_at(toleration, "effect"), "" | "NoExecute")
         });
+
         if !tolerates {
             let mut toleration = usual.clone();
+
             if seconds != TOLERATION_SECONDS {
                 toleration["tolerationSeconds"] = json!(seconds);
             }
+
             push(pod, "spec.tolerations", toleration);
         }
     }
@@ -316,28 +358,36 @@ pub fn default_tolerations(pod: &mut Value, seconds: TolerationSeconds) {
 /// default.
 pub fn set_priority(pod: &mut Value, class: Option<&Value>) -> Result<(), String> {
     let computed = class.and_then(|class| int_at(class, "value")).unwrap_or(0);
+
     let policy = match class {
         Some(class) => str_at(class, "preemptionPolicy"),
         None => "PreemptLowerPriority",
     };
+
     if let Some(class) = class {
         set(pod, "spec.priorityClassName", str_at(class, "metadata.name"));
     }
+
     if let Some(given) = int_at(pod, "spec.priority").filter(|given| *given != computed) {
         return Err(format!(
             "the integer value of priority ({given}) must not be provided in pod spec; priority admission controller computed {computed} from the given PriorityClass name"
         ));
     }
+
     set(pod, "spec.priority", computed);
+
     if policy.is_empty() {
         return Ok(());
     }
+
     let given = str_at(pod, "spec.preemptionPolicy");
+
     if !given.is_empty() && given != policy {
         return Err(format!(
             "the string value of PreemptionPolicy ({given}) must not be provided in pod spec; priority admission controller computed {policy} from the given PriorityClass name"
         ));
     }
+
     set(pod, "spec.preemptionPolicy", policy);
     Ok(())
 }
@@ -357,6 +407,7 @@ pub fn apply_runtime_class(pod: &mut Value, class: Option<&Value>) -> Result<(),
     let overhead = at(class, "overhead.podFixed").cloned();
     let given = resources_at(pod, "spec.overhead");
     let differs = resources_at(class, "overhead.podFixed") != given;
+
     match &overhead {
         Some(_) if !given.is_empty() && differs => {
             return Err(
@@ -366,39 +417,50 @@ pub fn apply_runtime_class(pod: &mut Value, class: Option<&Value>) -> Result<(),
         Some(own) => set(pod, "spec.overhead", own.clone()),
         None => {}
     }
+
     let Some(scheduling) = at(class, "scheduling") else {
         return Ok(());
     };
+
     let selector = at(scheduling, "nodeSelector")
         .and_then(Value::as_object)
         .cloned()
         .unwrap_or_default();
+
     if !selector.is_empty() {
         let mut merged = at(pod, "spec.nodeSelector")
             .and_then(Value::as_object)
             .cloned()
             .unwrap_or_default();
+
         for (key, value) in selector {
             let conflict = merged.get(&key).is_some_and(|given| *given != value);
+
             if conflict {
                 let given = merged[&key].as_str().unwrap_or("");
                 let wanted = value.as_str().unwrap_or("");
+
                 return Err(format!(
                     "conflict: runtimeClass.scheduling.nodeSelector[{key}] = {wanted}; pod.spec.nodeSelector[{key}] = {given}"
                 ));
             }
+
             merged.insert(key, value);
         }
+
         set(pod, "spec.nodeSelector", merged);
     }
+
     let all = [
         list_at(pod, "spec.tolerations"),
         list_at(scheduling, "tolerations"),
     ]
     .concat();
+
     if !all.is_empty() {
         set(pod, "spec.tolerations", without_redundant(&all));
     }
+
     Ok(())
 }
 
@@ -406,21 +468,27 @@ pub fn apply_runtime_class(pod: &mut Value, class: Option<&Value>) -> Result<(),
 fn without_redundant(all: &[Value]) -> Vec<Value> {
     // Every pair is compared, so a list of unusual length stays as it is, without repetitions.
     const COMPARED_MAX: usize = 256;
+
     if all.len() > COMPARED_MAX {
         let mut seen = BTreeSet::new();
+
         return all
             .iter()
             .filter(|toleration| seen.insert(toleration.to_string()))
             .cloned()
             .collect();
     }
+
     let mut kept: Vec<Value> = Vec::new();
+
     for (index, toleration) in all.iter().enumerate() {
         let later = all[index + 1..].iter().filter(|other| *other != toleration);
+
         if !kept.iter().chain(later).any(|other| includes(other, toleration)) {
             kept.push(toleration.clone());
         }
     }
+
     kept
 }
 
@@ -428,10 +496,13 @@ fn without_redundant(all: &[Value]) -> Vec<Value> {
 fn includes(wide: &Value, narrow: &Value) -> bool {
     let same = |field: &str| str_at(wide, field) == str_at(narrow, field);
     let is_any_value = str_at(wide, "operator") == "Exists";
+
     let is_same_value = matches!(str_at(wide, "operator"), "" | "Equal")
         && str_at(narrow, "operator") == "Equal"
         && same("value");
+
     let limit = int_at(wide, "tolerationSeconds").filter(|_| str_at(wide, "effect") == "NoExecute");
+
     wide == narrow
         || ((same("key") || (str_at(wide, "key").is_empty() && is_any_value))
             && (same("effect") || str_at(wide, "effect").is_empty())
@@ -442,10 +513,12 @@ fn includes(wide: &Value, narrow: &Value) -> bool {
 /// Rejects a valid pod with an overhead whose RuntimeClass defines none.
 pub fn check_overhead(pod: &Value, class: Option<&Value>) -> Result<(), String> {
     let own = class.and_then(|class| at(class, "overhead.podFixed"));
+
     if at(pod, "spec.overhead").is_some() && own.is_none() {
         let text = "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead";
         return Err(text.to_owned());
     }
+
     Ok(())
 }
 
@@ -453,19 +526,23 @@ pub fn check_overhead(pod: &Value, class: Option<&Value>) -> Result<(), String> 
 pub fn choose_container(pod: &Value, wanted: &str) -> Result<String, String> {
     let spec = at(pod, "spec").unwrap_or(&Value::Null);
     let name = str_at(pod, "metadata.name");
+
     if !wanted.is_empty() {
         let known = each(spec).any(|container| str_at(container, "name") == wanted);
+
         return if known {
             Ok(wanted.to_owned())
         } else {
             Err(format!("container {wanted} is not valid for pod {name}"))
         };
     }
+
     match list_at(spec, "containers") {
         [only] => Ok(str_at(only, "name").to_owned()),
         [] => Err(format!("a container name must be specified for pod {name}")),
         _ => {
             let names: Vec<&str> = each(spec).map(|container| str_at(container, "name")).collect();
+
             Err(format!(
                 "a container name must be specified for pod {name}, choose one of: [{}]",
                 names.join(" ")
@@ -498,10 +575,12 @@ mod tests {
         let class = json!({"metadata": {"name": "c"}, "value": 5, "preemptionPolicy": "Never"});
         let mut pod = json!({"spec": {"preemptionPolicy": "PreemptLowerPriority"}});
         let refusal = set_priority(&mut pod, Some(&class)).unwrap_err();
+
         assert!(
             refusal.starts_with("the string value of PreemptionPolicy (PreemptLowerPriority) must not"),
             "{refusal}"
         );
+
         let mut new = json!({"spec": {}});
         let old = json!({"spec": {"priority": 5, "preemptionPolicy": "Never"}});
         keep_priority(&mut new, &old);
@@ -512,6 +591,7 @@ mod tests {
     fn a_mirror_pod_refers_to_no_secret_and_projects_no_token() {
         let projected = |source: Value| json!({"volumes": [{"projected": {"sources": [source]}}]});
         let secrets = Err("a mirror pod may not reference secrets");
+
         for (spec, expected) in [
             (json!({"volumes": [{"emptyDir": {}}]}), Ok(())),
             (json!({"imagePullSecrets": [{"name": "s"}]}), secrets),
@@ -536,6 +616,7 @@ mod tests {
         let class = json!({"overhead": {"podFixed": {"memory": "1Ki"}}, "scheduling": {"tolerations": [limited(60), other]}});
         let mut pod = json!({"spec": {"overhead": {"memory": "1024"}, "tolerations": [other, limited(5)]}});
         assert_eq!(apply_runtime_class(&mut pod, Some(&class)), Ok(()));
+
         assert_eq!(
             pod["spec"],
             json!({"overhead": {"memory": "1Ki"}, "tolerations": [other, limited(60)]})
@@ -547,11 +628,13 @@ mod tests {
         let seconds_of = |seconds| {
             let mut pod = json!({"spec": {}});
             default_tolerations(&mut pod, seconds);
+
             list_at(&pod, "spec.tolerations")
                 .iter()
                 .map(|one| int_at(one, "tolerationSeconds"))
                 .collect::<Vec<_>>()
         };
+
         assert_eq!(
             seconds_of(TolerationSeconds {
                 not_ready: 300,
@@ -559,6 +642,7 @@ mod tests {
             }),
             [Some(300), Some(20)]
         );
+
         assert_eq!(seconds_of(TolerationSeconds::default()), [Some(300), Some(300)]);
     }
 }

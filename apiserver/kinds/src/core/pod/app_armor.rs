@@ -31,6 +31,7 @@ pub(super) fn annotations_to_fields(pod: &mut Value) {
     for (container, profile) in pending(pod) {
         let Some(profile) = profile else { continue };
         let Some(spec) = pod.get_mut("spec") else { return };
+
         containers::change_each(spec, |candidate| {
             if str_at(candidate, "name") == container {
                 set(candidate, "securityContext.appArmorProfile", profile.clone());
@@ -43,6 +44,7 @@ pub(super) fn annotations_to_fields(pod: &mut Value) {
 /// were copied.
 pub(super) fn warnings(pod: &Value) -> Vec<String> {
     let path = FieldPath::new("metadata.annotations");
+
     pending(pod)
         .into_iter()
         .map(|(container, _)| deprecated(&path.key(&format!("{APP_ARMOR}{container}"))))
@@ -53,17 +55,22 @@ pub(super) fn warnings(pod: &Value) -> Vec<String> {
 /// is invalid. Annotations that repeat the profile of the pod are omitted.
 fn pending(pod: &Value) -> Vec<(String, Option<Value>)> {
     let spec = at(pod, "spec").unwrap_or(&Value::Null);
+
     if !has_profile(pod) || str_at(spec, "os.name") == "windows" {
         return Vec::new();
     }
+
     let of_pod = at(spec, "securityContext.appArmorProfile");
+
     containers::each(spec)
         .filter(|container| at(container, "securityContext.appArmorProfile").is_none())
         .filter_map(|container| {
             let name = str_at(container, "name");
             let text = annotation(pod, &format!("{APP_ARMOR}{name}"))?;
+
             let profile =
                 profile_of(text).filter(|profile| app_armor_profile(profile, &FieldPath::root()).is_empty());
+
             let differs = profile.is_none() || profile.as_ref() != of_pod;
             differs.then(|| (name.to_owned(), profile))
         })

@@ -31,9 +31,11 @@ pub(super) const COLUMNS: &[TableColumn] = &[
 
 pub(super) fn row(pod: &Value, now: Timestamp) -> Vec<Value> {
     let summary = summarize(pod);
+
     let ip = list_at(pod, "status.podIPs")
         .first()
         .map_or("", |entry| str_at(entry, "ip"));
+
     vec![
         columns::name(pod),
         json!(format!("{}/{}", summary.ready, summary.total)),
@@ -54,6 +56,7 @@ pub(super) fn conditions(pod: &Value) -> Vec<Value> {
         "Failed" => ("Failed", "The pod failed."),
         _ => return Vec::new(),
     };
+
     vec![json!({"type": "Completed", "status": "True", "reason": reason, "message": message})]
 }
 
@@ -75,9 +78,11 @@ struct Restarts {
 impl Restarts {
     fn add(&mut self, status: &Value) {
         self.count += int_at(status, "restartCount").unwrap_or(0);
+
         let ended = str_at(status, "lastState.terminated.finishedAt")
             .parse::<Timestamp>()
             .ok();
+
         self.last = self.last.max(ended);
     }
 
@@ -93,6 +98,7 @@ impl Restarts {
 
 fn summarize(pod: &Value) -> ContainerCells {
     let init = list_at(pod, "spec.initContainers");
+
     let mut summary = ContainerCells {
         ready: 0,
         total: list_at(pod, "spec.containers").len()
@@ -100,12 +106,15 @@ fn summarize(pod: &Value) -> ContainerCells {
         reason: first_reason(pod),
         restarts: Restarts::default(),
     };
+
     let mut of_sidecars = Restarts::default();
     let initializing = summarize_init(pod, &mut summary, &mut of_sidecars);
+
     if !initializing || is_true(pod, "Initialized") {
         summary.restarts = of_sidecars;
         summarize_main(pod, &mut summary);
     }
+
     if at(pod, "metadata.deletionTimestamp").is_some() {
         if str_at(pod, "status.reason") == "NodeLost" {
             summary.reason = "Unknown".to_owned();
@@ -113,6 +122,7 @@ fn summarize(pod: &Value) -> ContainerCells {
             summary.reason = "Terminating".to_owned();
         }
     }
+
     summary
 }
 
@@ -120,11 +130,13 @@ fn first_reason(pod: &Value) -> String {
     let gated = list_at(pod, "status.conditions").iter().any(|condition| {
         str_at(condition, "type") == "PodScheduled" && str_at(condition, "reason") == "SchedulingGated"
     });
+
     let reason = match str_at(pod, "status.reason") {
         _ if gated => "SchedulingGated",
         "" => str_at(pod, "status.phase"),
         reason => reason,
     };
+
     reason.to_owned()
 }
 
@@ -132,41 +144,53 @@ fn first_reason(pod: &Value) -> String {
 fn summarize_init(pod: &Value, summary: &mut ContainerCells, of_sidecars: &mut Restarts) -> bool {
     let specs = list_at(pod, "spec.initContainers");
     let sidecars = by_text(specs.iter().filter(|spec| is_sidecar(spec)), "name");
+
     for (index, status) in list_at(pod, "status.initContainerStatuses").iter().enumerate() {
         let sidecar = sidecars.contains_key(str_at(status, "name"));
         summary.restarts.add(status);
+
         if sidecar {
             of_sidecars.add(status);
         }
+
         let terminated = at(status, "state.terminated");
+
         if terminated.is_some_and(|terminated| int_at(terminated, "exitCode").unwrap_or(0) == 0) {
             continue;
         }
+
         if sidecar && bool_at(status, "started") == Some(true) {
             summary.ready += usize::from(bool_at(status, "ready") == Some(true));
             continue;
         }
+
         let waiting = str_at(status, "state.waiting.reason");
+
         summary.reason = match terminated {
             Some(terminated) => format!("Init:{}", end_of(terminated)),
             None if !matches!(waiting, "" | "PodInitializing") => format!("Init:{waiting}"),
             None => format!("Init:{index}/{}", specs.len()),
         };
+
         return true;
     }
+
     false
 }
 
 fn summarize_main(pod: &Value, summary: &mut ContainerCells) {
     let mut running = false;
     let mut failure = None;
+
     for status in list_at(pod, "status.containerStatuses").iter().rev() {
         summary.restarts.add(status);
         let waiting = str_at(status, "state.waiting.reason");
+
         if !waiting.is_empty() {
             summary.reason = waiting.to_owned();
         } else if let Some(terminated) = at(status, "state.terminated") {
             summary.reason = end_of(terminated);
+
             if int_at(terminated, "exitCode").unwrap_or(0) != 0 {
                 failure = Some(summary.reason.clone());
             }
@@ -175,9 +199,11 @@ fn summarize_main(pod: &Value, summary: &mut ContainerCells) {
             summary.ready += 1;
         }
     }
+
     if summary.reason != "Completed" {
         return;
     }
+
     if running && is_true(pod, "Ready") {
         summary.reason = "Running".to_owned();
     } else if let Some(failure) = failure {
@@ -190,6 +216,7 @@ fn summarize_main(pod: &Value, summary: &mut ContainerCells) {
 /// The reason why a container terminated, or else its signal or exit code.
 fn end_of(terminated: &Value) -> String {
     let signal = int_at(terminated, "signal").unwrap_or(0);
+
     match str_at(terminated, "reason") {
         "" if signal != 0 => format!("Signal:{signal}"),
         "" => format!("ExitCode:{}", int_at(terminated, "exitCode").unwrap_or(0)),
@@ -199,15 +226,20 @@ fn end_of(terminated: &Value) -> String {
 
 fn readiness_gates(pod: &Value) -> String {
     let gates = list_at(pod, "spec.readinessGates");
+
     if gates.is_empty() {
         return "<none>".to_owned();
     }
+
     let conditions = by_text(list_at(pod, "status.conditions"), "type");
+
     let of_gates = gates
         .iter()
         .filter_map(|gate| conditions.get(str_at(gate, "conditionType")));
+
     let open = of_gates
         .filter(|condition| str_at(condition, "status") == "True")
         .count();
+
     format!("{open}/{}", gates.len())
 }

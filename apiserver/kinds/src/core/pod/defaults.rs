@@ -29,9 +29,11 @@ const INIT_CONTAINER_ANNOTATIONS: [&str; 4] = [
 /// Defaults of a Pod.
 pub(crate) fn pod(pod: &mut Value) {
     outside_spec(pod);
+
     change_spec(pod, |spec| {
         resource_defaults::pod(spec);
         set_default(spec, "enableServiceLinks", true);
+
         if bool_at(spec, "hostNetwork") == Some(true) {
             for list in ["containers", "initContainers"] {
                 change_items(spec, list, |container| {
@@ -39,7 +41,9 @@ pub(crate) fn pod(pod: &mut Value) {
                 });
             }
         }
+
         self::spec(spec);
+
         if int_at(spec, "terminationGracePeriodSeconds").is_some_and(|seconds| seconds < 0) {
             set(spec, "terminationGracePeriodSeconds", 1);
         }
@@ -71,6 +75,7 @@ fn spec(spec: &mut Value) {
     let given = spec.clone();
     let has = PodSpec::of(&given);
     service_account(spec, &has);
+
     for (name, member, text) in [
         ("dnsPolicy", has.dns_policy, "ClusterFirst"),
         ("restartPolicy", has.restart_policy, "Always"),
@@ -80,12 +85,15 @@ fn spec(spec: &mut Value) {
             set(spec, name, text);
         }
     }
+
     if !has.security_context.is_set() {
         set(spec, "securityContext", json!({}));
     }
+
     if !has.grace.is_set() {
         set(spec, "terminationGracePeriodSeconds", 30);
     }
+
     for (name, member, change) in [
         ("volumes", has.volumes, volumes::volume as fn(&mut Value)),
         ("initContainers", has.init_containers, container),
@@ -96,9 +104,11 @@ fn spec(spec: &mut Value) {
             change_items(spec, name, change);
         }
     }
+
     if has.overhead.is_set() {
         change_at(spec, "overhead", round_quantities);
     }
+
     round_resources(spec, has.resources.value());
 }
 
@@ -108,6 +118,7 @@ fn service_account(spec: &mut Value, has: &PodSpec<'_>) {
         "" => has.service_account.text(),
         name => name,
     };
+
     for (field, member) in [
         ("serviceAccount", has.service_account),
         ("serviceAccountName", has.service_account_name),
@@ -123,18 +134,23 @@ fn service_account(spec: &mut Value, has: &PodSpec<'_>) {
 fn container(container: &mut Value) {
     let given = container.clone();
     let has = Container::of(&given);
+
     if has.image_pull_policy.text().is_empty() {
         set(container, "imagePullPolicy", image::pull_policy(has.image.text()));
     }
+
     if has.termination_message_path.text().is_empty() {
         set(container, "terminationMessagePath", "/dev/termination-log");
     }
+
     if has.termination_message_policy.text().is_empty() {
         set(container, "terminationMessagePolicy", "File");
     }
+
     if !has.resources.is_set() {
         set(container, "resources", json!({}));
     }
+
     if has
         .ports
         .items()
@@ -143,6 +159,7 @@ fn container(container: &mut Value) {
     {
         change_items(container, "ports", |port| default_text(port, "protocol", "TCP"));
     }
+
     if has
         .env
         .items()
@@ -153,7 +170,9 @@ fn container(container: &mut Value) {
             change_at(variable, "valueFrom", value_source)
         });
     }
+
     round_resources(container, has.resources.value());
+
     for (name, member) in [
         ("livenessProbe", has.liveness_probe),
         ("readinessProbe", has.readiness_probe),
@@ -163,6 +182,7 @@ fn container(container: &mut Value) {
             change_at(container, name, probe);
         }
     }
+
     if has.lifecycle.is_set() {
         change_at(container, "lifecycle.postStart.httpGet", http_get);
         change_at(container, "lifecycle.preStop.httpGet", http_get);
@@ -171,9 +191,11 @@ fn container(container: &mut Value) {
 
 fn value_source(source: &mut Value) {
     change_at(source, "fieldRef", field_reference);
+
     change_at(source, "fileKeyRef", |reference| {
         set_default(reference, "optional", false)
     });
+
     change_at(source, "resourceFieldRef", resource_reference);
 }
 
@@ -197,6 +219,7 @@ fn probe(probe: &mut Value) {
             set(probe, name, value);
         }
     }
+
     change_at(probe, "httpGet", http_get);
     change_at(probe, "grpc", |action| set_default(action, "service", ""));
 }
@@ -209,6 +232,7 @@ fn http_get(action: &mut Value) {
 /// With host networking, every container port is also a host port.
 fn host_port(port: &mut Value) {
     let number = int_at(port, "containerPort").unwrap_or(0);
+
     if int_at(port, "hostPort").unwrap_or(0) == 0 && number != 0 {
         set(port, "hostPort", number);
     }
@@ -228,9 +252,11 @@ fn round_resources(owner: &mut Value, resources: &Value) {
 /// Rounds quantities up to thousandths.
 pub(crate) fn round_quantities(quantities: &mut Value) {
     let given = quantities.clone();
+
     for (name, value) in present(&given).filter(|(_, value)| !quantity::is_plainly_milli(value)) {
         let exact = quantity::of(value);
         let rounded = quantity::rounded_to_milli(&exact);
+
         if rounded != exact {
             quantities[name] = json!(rounded.to_string());
         }
@@ -242,12 +268,14 @@ pub(crate) fn round_quantities(quantities: &mut Value) {
 fn status_addresses(pod: &mut Value) {
     let status = &pod["status"];
     let first = list_at(status, "podIPs").first().map(|entry| str_at(entry, "ip"));
+
     let (path, value) = match (str_at(status, "podIP"), first) {
         (single, Some(first)) if first == single => return,
         ("", Some(first)) => ("status.podIP", json!(first)),
         ("", None) => return,
         (single, _) => ("status.podIPs", json!([{"ip": single}])),
     };
+
     set(pod, path, value);
 }
 

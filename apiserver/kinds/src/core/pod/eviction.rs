@@ -61,10 +61,12 @@ pub fn decide(pod: &Value, budgets: &[Value], now: Timestamp) -> EvictionDecisio
     if ignores_budgets(pod) {
         let may_still_start =
             str_at(pod, "status.phase") == "Pending" && at(pod, "metadata.deletionTimestamp").is_none();
+
         return EvictionDecision::Delete {
             at_this_revision: may_still_start,
         };
     }
+
     let budget = match budgets {
         [] => {
             return EvictionDecision::Delete {
@@ -74,16 +76,19 @@ pub fn decide(pod: &Value, budgets: &[Value], now: Timestamp) -> EvictionDecisio
         [budget] => budget,
         _ => return EvictionDecision::SeveralBudgets,
     };
+
     if !conditions::is_true(pod, "Ready") {
         let healthy = int_at(budget, "status.currentHealthy").unwrap_or(0);
         let desired = int_at(budget, "status.desiredHealthy").unwrap_or(0);
         let always = str_at(budget, "spec.unhealthyPodEvictionPolicy") == "AlwaysAllow";
+
         if always || (healthy >= desired && desired > 0) {
             return EvictionDecision::Delete {
                 at_this_revision: true,
             };
         }
     }
+
     charge(pod, budget, now)
 }
 
@@ -91,29 +96,36 @@ fn charge(pod: &Value, budget: &Value, now: Timestamp) -> EvictionDecision {
     let name = str_at(budget, "metadata.name");
     let allowed = int_at(budget, "status.disruptionsAllowed").unwrap_or(0);
     let observed = int_at(budget, "status.observedGeneration").unwrap_or(0);
+
     if observed < int_at(budget, "metadata.generation").unwrap_or(0) {
         let cause = format!("The disruption budget {name} is still being processed by the server.");
+
         return EvictionDecision::TooManyRequests {
             cause,
             retry_after_seconds: Some(10),
         };
     }
+
     let forbidden = |text| EvictionDecision::Forbidden {
         budget: name.to_owned(),
         text,
     };
+
     if allowed < 0 {
         return forbidden("pdb disruptions allowed is negative");
     }
+
     if map_at(budget, "status.disruptedPods").map_or(0, json_tree::Map::len) > DISRUPTED_PODS_MAX {
         return forbidden("DisruptedPods map too big - too many evictions not confirmed by PDB controller");
     }
+
     if allowed == 0 {
         return EvictionDecision::TooManyRequests {
             cause: refusal(budget),
             retry_after_seconds: None,
         };
     }
+
     EvictionDecision::Charge(Box::new(charged(pod, budget, allowed - 1, now)))
 }
 
@@ -121,22 +133,27 @@ fn refusal(budget: &Value) -> String {
     let name = str_at(budget, "metadata.name");
     let healthy = int_at(budget, "status.currentHealthy").unwrap_or(0);
     let desired = int_at(budget, "status.desiredHealthy").unwrap_or(0);
+
     let condition = list_at(budget, "status.conditions").iter().find(|condition| {
         str_at(condition, "type") == "DisruptionAllowed"
             && str_at(condition, "status") == "False"
             && !str_at(condition, "message").is_empty()
     });
+
     let (reason, message) = condition.map_or(("", ""), |c| (str_at(c, "reason"), str_at(c, "message")));
+
     if reason == "SyncFailed" {
         return format!(
             "The disruption budget {name} does not allow evicting pods currently because it failed sync: {message}"
         );
     }
+
     if healthy <= desired {
         return format!(
             "The disruption budget {name} needs {desired} healthy pods and has {healthy} currently"
         );
     }
+
     match condition {
         Some(_) => format!(
             "The disruption budget {name} does not allow evicting pods currently ({reason}): {message}"
@@ -149,8 +166,10 @@ fn refusal(budget: &Value) -> String {
 fn charged(pod: &Value, budget: &Value, left: i64, now: Timestamp) -> Value {
     let mut budget = budget.clone();
     set(&mut budget, "status.disruptionsAllowed", left);
+
     if left == 0 {
         let observed = int_at(&budget, "status.observedGeneration").unwrap_or(0);
+
         for condition in list_at_mut(&mut budget, "status.conditions") {
             if str_at(condition, "type") == "DisruptionAllowed" && str_at(condition, "status") != "False" {
                 set(condition, "status", "False");
@@ -160,9 +179,11 @@ fn charged(pod: &Value, budget: &Value, left: i64, now: Timestamp) -> Value {
             }
         }
     }
+
     let mut disrupted = map_at(&budget, "status.disruptedPods")
         .cloned()
         .unwrap_or_default();
+
     disrupted.insert(str_at(pod, "metadata.name").to_owned(), json!(print_time(now)));
     set(&mut budget, "status.disruptedPods", disrupted);
     budget
@@ -176,6 +197,7 @@ pub fn mark(pod: &mut Value, now: Timestamp) {
         reason: "EvictionByEvictionAPI",
         message: "Eviction API: evicting",
     };
+
     conditions::update(pod, condition, &json!(print_time(now)));
 }
 
@@ -191,7 +213,9 @@ mod tests {
     fn check(phase: &str, ready: &str, budgets: &[&str], expected: &str) {
         let pod = json!({"metadata": {"name": "p"},
             "status": {"phase": phase, "conditions": [{"type": "Ready", "status": ready}]}});
+
         let budgets: Vec<Value> = budgets.iter().map(|text| budget(text)).collect();
+
         let text = match decide(&pod, &budgets, NOW.parse().expect("a time")) {
             EvictionDecision::Delete {
                 at_this_revision: false,
@@ -213,6 +237,7 @@ mod tests {
             EvictionDecision::Forbidden { text, .. } => text.to_owned(),
             EvictionDecision::SeveralBudgets => "several".to_owned(),
         };
+
         assert_eq!(text, expected);
     }
 
@@ -221,11 +246,13 @@ mod tests {
         let (allowed, health) = numbers.split_once(' ').expect("two parts");
         let (healthy, desired) = health.split_once('/').expect("two numbers");
         let number = |text: &str| text.parse::<i64>().expect("a number");
+
         let policy = if marks.contains('*') {
             "AlwaysAllow"
         } else {
             "IfHealthyBudget"
         };
+
         json!({"metadata": {"name": "b", "generation": 2}, "spec": {"unhealthyPodEvictionPolicy": policy},
             "status": {"observedGeneration": if marks.contains('!') { 1 } else { 2 }, "disruptionsAllowed": number(allowed),
                 "currentHealthy": number(healthy), "desiredHealthy": number(desired)}})
@@ -235,19 +262,23 @@ mod tests {
     fn budgets_limit_evictions_of_running_pods() {
         check("Running", "True", &[], "delete");
         check("Running", "True", &["1 2/1"], "charge, 0 left");
+
         check(
             "Running",
             "True",
             &["0 2/2"],
             "None The disruption budget b needs 2 healthy pods and has 2 currently",
         );
+
         check(
             "Running",
             "True",
             &["1 2/1!"],
             "Some(10) The disruption budget b is still being processed by the server.",
         );
+
         check("Running", "True", &["1 2/1", "1 2/1"], "several");
+
         check(
             "Running",
             "True",
@@ -261,12 +292,14 @@ mod tests {
         check("Succeeded", "False", &["0 1/1"], "delete");
         check("Pending", "False", &["0 1/1"], "delete if unchanged");
         check("Running", "False", &["0 1/1"], "delete if unchanged");
+
         check(
             "Running",
             "False",
             &["0 0/1"],
             "None The disruption budget b needs 1 healthy pods and has 0 currently",
         );
+
         check("Running", "False", &["0 0/1*"], "delete if unchanged");
     }
 

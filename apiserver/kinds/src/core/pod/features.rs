@@ -11,11 +11,14 @@ use crate::tree::{at, list_at, remove};
 /// Drops the disabled fields of a pod or template that replaces `old`.
 pub(crate) fn drop_disabled(owner: &mut Value, old: Option<&Value>) {
     let old = old.unwrap_or(&Value::Null);
+
     if shares(owner, old, "spec") {
         return;
     }
+
     let old_spec = &old["spec"];
     let is_given = each(&owner["spec"]).any(|container| container["lifecycle"].get("stopSignal").is_some());
+
     if is_given && !each(old_spec).any(|container| at(container, "lifecycle.stopSignal").is_some()) {
         change_at(owner, "spec", |spec| change_each(spec, drop_stop_signal));
     }
@@ -26,10 +29,13 @@ pub(super) fn drop_disabled_status(pod: &mut Value, old: &Value) {
     if shares(pod, old, "status") {
         return;
     }
+
     if list_at(old, "status.nodeAllocatableResourceClaimStatuses").is_empty() {
         remove(pod, "status.nodeAllocatableResourceClaimStatuses");
     }
+
     let is_given = mounts_in_status(pod).any(|mount| mount.get("volumeStatus").is_some());
+
     if is_given && !mounts_in_status(old).any(|mount| at(mount, "volumeStatus").is_some()) {
         for list in STATUSES {
             change_items(pod, list, |status| {
@@ -58,6 +64,7 @@ fn drop_stop_signal(container: &mut Value) {
     if remove(container, "lifecycle.stopSignal").is_none() {
         return;
     }
+
     if at(container, "lifecycle")
         .and_then(Value::as_object)
         .is_some_and(json_tree::Map::is_empty)

@@ -12,8 +12,10 @@ pub(super) fn pull_policy(image: &str) -> &'static str {
         .bytes()
         .rposition(|byte| matches!(byte, b'/' | b':'))
         .map(|at| &image[at..]);
+
     let has_other_tag =
         last.is_some_and(|last| last.starts_with(':') && last != ":latest") && !image.contains('@');
+
     if !has_other_tag && tag(image) == Some("latest") {
         "Always"
     } else {
@@ -28,17 +30,21 @@ fn tag(image: &str) -> Option<&str> {
         Some((rest, digest)) => (rest, Some(digest)),
         None => (image, None),
     };
+
     let last = rest.rfind('/').map_or(0, |slash| slash + 1);
+
     let (name, tag) = match rest[last..].find(':') {
         Some(colon) => (&rest[..last + colon], Some(&rest[last + colon + 1..])),
         None => (rest, None),
     };
+
     if !is_name(name)
         || tag.is_some_and(|tag| !is_tag(tag))
         || digest.is_some_and(|digest| !is_digest(digest))
     {
         return None;
     }
+
     match (tag, digest) {
         (Some(tag), _) => Some(tag),
         (None, Some(_)) => None,
@@ -67,10 +73,12 @@ fn is_name(name: &str) -> bool {
     if name.len() == 64 && name.chars().all(|c| matches!(c, '0'..='9' | 'a'..='f')) {
         return false;
     }
+
     let path = match name.split_once('/') {
         Some((domain, path)) if is_domain(domain) => path,
         _ => name,
     };
+
     path.len() <= PATH_BYTES_MAX && path.split('/').all(is_component)
 }
 
@@ -78,6 +86,7 @@ fn is_name(name: &str) -> bool {
 fn is_domain(component: &str) -> bool {
     let looks_like_one =
         component == "localhost" || component.contains(['.', ':']) || component.to_lowercase() != component;
+
     looks_like_one
         && component
             .chars()
@@ -86,6 +95,7 @@ fn is_domain(component: &str) -> bool {
 
 fn is_component(component: &str) -> bool {
     let plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+
     component.starts_with(plain)
         && component.ends_with(plain)
         && component.split(plain).all(|separator| {
@@ -119,6 +129,7 @@ mod tests {
         ] {
             assert_eq!(pull_policy(image), policy, "{image}");
         }
+
         assert_eq!(pull_policy(&"x".repeat(256)), "IfNotPresent");
     }
 
@@ -126,8 +137,10 @@ mod tests {
     fn the_policy_follows_from_the_parsed_tag() {
         let digest = format!("@sha256:{}", "a".repeat(32));
         let parts = ["", "a", "/", ":", ":5000", ":latest", "b.io", &digest];
+
         for number in 0..8usize.pow(4) {
             let image: String = (0..4).map(|at| parts[(number >> (3 * at)) & 7]).collect();
+
             assert_eq!(
                 pull_policy(&image) == "Always",
                 tag(&image) == Some("latest"),

@@ -70,16 +70,19 @@ const TABLES: &[&str] = &[
 static STRUCTS: LazyLock<HashMap<&'static str, Vec<GoField>>> = LazyLock::new(|| {
     let mut structs: HashMap<&str, Vec<GoField>> = HashMap::new();
     let mut current = "";
+
     let lines = TABLES
         .iter()
         .flat_map(|table| table.lines())
         .filter(|line| !line.starts_with('#'));
+
     for line in lines {
         match line.strip_prefix(' ') {
             Some(field) => structs.entry(current).or_default().push(GoField::parse(field)),
             None => current = line,
         }
     }
+
     structs
 });
 
@@ -89,6 +92,7 @@ impl GoField {
         let name = words.next().unwrap_or("");
         let ty = GoType::parse(words.next().unwrap_or("v"));
         let json = words.next().map_or_else(|| lower_first(name), str::to_owned);
+
         match json.strip_prefix('^') {
             Some(json) => GoField {
                 name,
@@ -111,12 +115,15 @@ impl GoType {
         if let Some(inner) = text.strip_prefix('*') {
             return GoType::Pointer(Box::new(GoType::parse(inner)));
         }
+
         if let Some(inner) = text.strip_prefix("[]") {
             return GoType::List(Box::new(GoType::parse(inner)));
         }
+
         if let Some(inner) = text.strip_prefix("{}") {
             return GoType::Map(Box::new(GoType::parse(inner)));
         }
+
         match text {
             "s" => GoType::Scalar("\"\""),
             "i" => GoType::Scalar("0"),
@@ -134,6 +141,7 @@ impl GoType {
 /// The name with its first letter in lower case, which is the JSON name of most Go fields.
 pub(crate) fn lower_first(name: &str) -> String {
     let mut characters = name.chars();
+
     characters.next().map_or_else(String::new, |first| {
         first.to_lowercase().chain(characters).collect()
     })
@@ -141,6 +149,7 @@ pub(crate) fn lower_first(name: &str) -> String {
 
 fn node(ty: &GoType, value: Option<&Value>, enclosing: &Value) -> PrintedValue {
     let value = value.filter(|value| !value.is_null());
+
     match (ty, value) {
         (GoType::Scalar(zero), None) => PrintedValue::Leaf((*zero).to_owned()),
         (GoType::Struct(name), value) => fields(name, value.unwrap_or(&Value::Null), enclosing),
@@ -155,6 +164,7 @@ fn node(ty: &GoType, value: Option<&Value>, enclosing: &Value) -> PrintedValue {
         (GoType::Map(inner), Some(Value::Object(entries))) => {
             let mut entries: Vec<(&String, &Value)> = entries.iter().collect();
             entries.sort_by_key(|(key, _)| *key);
+
             PrintedValue::Fields(
                 entries
                     .into_iter()
@@ -170,20 +180,25 @@ fn node(ty: &GoType, value: Option<&Value>, enclosing: &Value) -> PrintedValue {
 fn fields(name: &'static str, value: &Value, enclosing: &Value) -> PrintedValue {
     let declared = STRUCTS.get(name).map_or(&[][..], Vec::as_slice);
     let mut printed = Vec::with_capacity(declared.len());
+
     for field in declared {
         let source = if field.enclosing { enclosing } else { value };
         let content = at(source, &field.json);
+
         if matches!(field.ty, GoType::Optional) && content.is_none() {
             continue;
         }
+
         printed.push((field.name.to_owned(), node(&field.ty, content, value)));
     }
+
     PrintedValue::Fields(printed)
 }
 
 /// Label selectors are printed with JSON names even inside internal structs, with the labels first.
 fn selector_node(selector: &Value) -> PrintedValue {
     let part = |name: &str| at(selector, name).map(|value| (name.to_owned(), plain(value)));
+
     PrintedValue::Fields(
         [part("matchLabels"), part("matchExpressions")]
             .into_iter()
@@ -211,20 +226,24 @@ impl PrintedValue {
             PrintedValue::Leaf(leaf) => text.push_str(leaf),
             PrintedValue::List(items) => {
                 text.push('[');
+
                 for (index, item) in items.iter().enumerate() {
                     separate(text, index);
                     item.compact(text);
                 }
+
                 text.push(']');
             }
             PrintedValue::Fields(fields) => {
                 text.push('{');
+
                 for (index, (name, item)) in fields.iter().enumerate() {
                     separate(text, index);
                     text.push_str(&go_json(&Value::from(name.as_str())));
                     text.push(':');
                     item.compact(text);
                 }
+
                 text.push('}');
             }
         }
@@ -234,16 +253,19 @@ impl PrintedValue {
         match self {
             PrintedValue::List(items) if !items.is_empty() => {
                 text.push('[');
+
                 for (index, item) in items.iter().enumerate() {
                     separate(text, index);
                     new_line(text, depth + 1);
                     item.pretty(text, depth + 1);
                 }
+
                 new_line(text, depth);
                 text.push(']');
             }
             PrintedValue::Fields(fields) if !fields.is_empty() => {
                 text.push('{');
+
                 for (index, (name, item)) in fields.iter().enumerate() {
                     separate(text, index);
                     new_line(text, depth + 1);
@@ -251,6 +273,7 @@ impl PrintedValue {
                     text.push_str(": ");
                     item.pretty(text, depth + 1);
                 }
+
                 new_line(text, depth);
                 text.push('}');
             }
@@ -285,6 +308,7 @@ mod tests {
                 _ => None,
             }
         }
+
         for field in STRUCTS.values().flatten() {
             if let Some(name) = mentioned(&field.ty) {
                 assert!(STRUCTS.contains_key(name), "{name}");
@@ -295,6 +319,7 @@ mod tests {
     #[test]
     fn structs_are_printed_with_all_fields_in_order() {
         let context = json!({"runAsGroup": -1, "seccompProfile": {"type": "X"}});
+
         assert_eq!(
             bad_value("*SecurityContext", Some(&context)),
             BadValue::Printed(
@@ -302,10 +327,12 @@ mod tests {
                     .to_owned()
             )
         );
+
         assert_eq!(
             bad_value("[]PodIP", Some(&json!([{"ip": "a"}]))),
             BadValue::Printed(r#"[{"IP":"a"}]"#.to_owned())
         );
+
         assert_eq!(
             bad_value("*SecurityContext", None),
             BadValue::Printed("null".to_owned())
@@ -315,10 +342,12 @@ mod tests {
     #[test]
     fn host_namespaces_are_printed_in_the_security_context() {
         let text = pretty("PodSpec", &json!({"hostNetwork": true}));
+
         assert!(
             text.contains(" \"SecurityContext\": {\n  \"HostNetwork\": true,\n  \"HostPID\": false,"),
             "{text}"
         );
+
         assert!(text.starts_with("{\n \"Volumes\": null,\n"));
     }
 }

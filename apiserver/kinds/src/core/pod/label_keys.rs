@@ -12,20 +12,26 @@ pub(super) fn merge(pod: &mut Value) {
     if at(pod, "spec.affinity").is_none() && at(pod, "spec.topologySpreadConstraints").is_none() {
         return;
     }
+
     let labels = map_at(pod, "metadata.labels").cloned().unwrap_or_default();
+
     // A pod that exceeds this budget also exceeds the limit of stored objects, so it is never stored with a part missing.
     let mut added = TreeBudget::new(OBJECT);
     let mut merge = |owner: &mut Value| merge_into(owner, &labels, &mut added);
+
     for kind in ["podAffinity", "podAntiAffinity"] {
         let weighted = format!("spec.affinity.{kind}.{PREFERRED}");
+
         for term in list_at_mut(pod, &weighted) {
             if let Some(term) = term.get_mut("podAffinityTerm") {
                 merge(term);
             }
         }
+
         let required = format!("spec.affinity.{kind}.{REQUIRED}");
         list_at_mut(pod, &required).iter_mut().for_each(&mut merge);
     }
+
     list_at_mut(pod, "spec.topologySpreadConstraints")
         .iter_mut()
         .for_each(merge);
@@ -36,7 +42,9 @@ fn merge_into(owner: &mut Value, labels: &json_tree::Map, added: &mut TreeBudget
         // Without a selector, the term matches no pod regardless of the keys.
         return;
     }
+
     let mut expressions = list_at(owner, "labelSelector.matchExpressions").to_vec();
+
     for (list, operator) in [("matchLabelKeys", "In"), ("mismatchLabelKeys", "NotIn")] {
         for key in strings_at(owner, list) {
             if let Some(value) = labels.get(key).filter(|_| added.spend(0, 0).is_ok()) {
@@ -46,6 +54,7 @@ fn merge_into(owner: &mut Value, labels: &json_tree::Map, added: &mut TreeBudget
             }
         }
     }
+
     if !expressions.is_empty() {
         set(owner, "labelSelector.matchExpressions", expressions);
     }

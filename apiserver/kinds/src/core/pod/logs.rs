@@ -13,14 +13,18 @@ pub const ERROR_KIND: (&str, &str) = ("PodLogOptions", "");
 /// Validates the options of a log request, given as a `PodLogOptions` object.
 pub fn validate(options: &Value) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     if let Some(lines) = int_at(options, "tailLines").filter(|lines| *lines < 0) {
         errors.push(field::invalid(&FieldPath::new("tailLines"), lines, NOT_NEGATIVE));
     }
+
     let since_time = at(options, "sinceTime").is_some();
+
     for name in ["limitBytes", "sinceSeconds"] {
         let Some(number) = int_at(options, name) else {
             continue;
         };
+
         if name == "sinceSeconds" && since_time {
             let text = "at most one of `sinceTime` or `sinceSeconds` may be specified";
             errors.push(field::forbidden(&whole(), text));
@@ -32,12 +36,14 @@ pub fn validate(options: &Value) -> FieldErrors {
             ));
         }
     }
+
     if at(options, "stream").is_some() {
         errors.push(field::forbidden(
             &FieldPath::new("stream"),
             "may not be specified",
         ));
     }
+
     errors
 }
 
@@ -55,6 +61,7 @@ mod tests {
     #[test]
     fn invalid_options_are_rejected() {
         check(json!({"tailLines": 0, "limitBytes": 1}), &[]);
+
         check(
             json!({"tailLines": -1, "limitBytes": 0, "sinceSeconds": 0}),
             &[
@@ -63,6 +70,7 @@ mod tests {
                 "sinceSeconds: Invalid value: 0: must be greater than 0",
             ],
         );
+
         check(
             json!({"sinceSeconds": 1, "sinceTime": "2020-01-01T00:00:00Z"}),
             &["[]: Forbidden: at most one of `sinceTime` or `sinceSeconds` may be specified"],

@@ -71,9 +71,11 @@ impl Strategy for PodStrategy {
         let class = qos::compute(obj);
         set(obj, "status", json!({"phase": "Pending", "qosClass": class}));
         features::drop_disabled(obj, None);
+
         if !list_at(obj, "spec.schedulingGates").is_empty() {
             set_gated(obj);
         }
+
         label_keys::merge(obj);
         app_armor::annotations_to_fields(obj);
     }
@@ -86,6 +88,7 @@ impl Strategy for PodStrategy {
                 carry_over(new, old, "spec");
                 carry_over(new, old, "status");
                 reset_metadata(new, old);
+
                 match containers {
                     Some(containers) => set(new, "spec.ephemeralContainers", containers),
                     None => drop(remove(new, "spec.ephemeralContainers")),
@@ -94,11 +97,15 @@ impl Strategy for PodStrategy {
             Subresource::Resize => resize::keep_resources(new, old),
             _ => carry_over(new, old, "status"),
         }
+
         features::drop_disabled_status(new, old);
+
         if sub == Subresource::Status {
             return;
         }
+
         features::drop_disabled(new, Some(old));
+
         if !same_at(new, old, "spec") {
             set(new, "metadata.generation", meta::next(meta::generation(new)));
         }
@@ -129,15 +136,18 @@ impl Strategy for PodStrategy {
                 Vec::new()
             };
         }
+
         let name = str_at(new, "metadata.name");
         let texts = dns_label(name);
         let mut warnings = app_armor::warnings(new);
+
         if !texts.is_empty() {
             warnings.push(format!(
                 "metadata.name: this is used in the Pod's hostname, which can result in surprising behavior; a DNS label is recommended: [{}]",
                 texts.join(" ")
             ));
         }
+
         warnings.extend(warnings::pod(new));
         warnings
     }
@@ -175,8 +185,10 @@ impl Strategy for PodStrategy {
         } else {
             field
         };
+
         let is_known =
             matches!(field, "metadata.name" | "metadata.namespace") || self.selectable().contains(&field);
+
         is_known.then_some(field)
     }
 
@@ -184,7 +196,9 @@ impl Strategy for PodStrategy {
         let ip = list_at(obj, "status.podIPs")
             .first()
             .map_or("", |entry| str_at(entry, "ip"));
+
         let host_network = bool_at(obj, "spec.hostNetwork").unwrap_or(false);
+
         let value = |name: &'static str| match name {
             "spec.hostNetwork" => host_network.to_string(),
             "status.podIP" => ip.to_owned(),
@@ -192,6 +206,7 @@ impl Strategy for PodStrategy {
             "status.podIPs" => String::new(),
             plain => str_at(obj, plain).to_owned(),
         };
+
         self.selectable()
             .iter()
             .map(|name| (*name, value(name)))
@@ -205,12 +220,15 @@ impl Strategy for PodStrategy {
     fn graceful_period(&self, obj: &Tree, requested: Option<i64>) -> Option<i64> {
         let never_ran = str_at(obj, "spec.nodeName").is_empty();
         let has_ended = matches!(str_at(obj, "status.phase"), "Failed" | "Succeeded");
+
         if never_ran || has_ended {
             return Some(0);
         }
+
         let period = requested
             .or_else(|| int_at(obj, "spec.terminationGracePeriodSeconds"))
             .unwrap_or(0);
+
         Some(if period < 0 { 1 } else { period })
     }
 }
@@ -220,12 +238,14 @@ fn set_gated(pod: &mut Value) {
     let now = at(pod, "metadata.creationTimestamp")
         .cloned()
         .unwrap_or(Value::Null);
+
     let condition = conditions::PodCondition {
         ty: "PodScheduled",
         status: "False",
         reason: "SchedulingGated",
         message: "Scheduling is blocked due to non-empty scheduling gates",
     };
+
     conditions::update(pod, condition, &now);
 }
 
@@ -233,9 +253,11 @@ fn prepare_status(new: &mut Value, old: &Value) {
     carry_over(new, old, "spec");
     carry_over(new, old, "metadata.ownerReferences");
     carry_over(new, old, "metadata.deletionTimestamp");
+
     if str_at(new, "status.qosClass").is_empty() {
         carry_over(new, old, "status.qosClass");
     }
+
     status::keep_observed_generations(new, old);
 }
 

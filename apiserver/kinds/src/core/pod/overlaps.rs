@@ -22,13 +22,16 @@ pub(super) fn warnings(volumes: &[Value]) -> Vec<String> {
 /// Whether a volume has an empty projection, or two paths of which one begins with the other.
 fn may_warn(volume: &Value) -> bool {
     let projections = list_at(volume, "projected.sources");
+
     if projections
         .iter()
         .any(|source| source.as_object().is_none_or(json_tree::Map::is_empty))
     {
         return true;
     }
+
     let mut paths = Vec::new();
+
     for (_, source) in std::iter::once(volume).chain(projections).flat_map(present) {
         for (name, value) in present(source) {
             match value {
@@ -40,9 +43,11 @@ fn may_warn(volume: &Value) -> bool {
             }
         }
     }
+
     paths
         .iter_mut()
         .for_each(|path| *path = path.trim_end_matches('/'));
+
     paths.sort_unstable();
     paths.windows(2).any(|pair| pair[1].starts_with(pair[0]))
 }
@@ -57,6 +62,7 @@ struct ProjectedFile {
 impl ProjectedFile {
     fn text(&self) -> String {
         let path = quote(&self.path);
+
         match self.source.as_str() {
             "" => path,
             source => format!("{path} ({source})"),
@@ -67,6 +73,7 @@ impl ProjectedFile {
 fn volume(volume: &Value) -> Vec<String> {
     let name = quote(str_at(volume, "name"));
     let mut warnings = Vec::new();
+
     for (source, description) in [
         (
             "configMap",
@@ -80,25 +87,31 @@ fn volume(volume: &Value) -> Vec<String> {
     ] {
         let files = items(list_at(volume, &format!("{source}.items")), "");
         let clashes = clashes(files, &mut EarlierFiles::default());
+
         warnings.extend(
             clashes
                 .into_iter()
                 .map(|clash| format!("volume {name} ({description}): overlapping paths: {clash}")),
         );
     }
+
     let mut seen = EarlierFiles::default();
+
     for source in list_at(volume, "projected.sources") {
         if source.as_object().is_none_or(json_tree::Map::is_empty) {
             warnings.push(format!("volume {name} (Projected) has no sources provided"));
             continue;
         }
+
         let clashes = clashes(projected(source), &mut seen);
+
         warnings.extend(
             clashes
                 .into_iter()
                 .map(|clash| format!("volume {name} (Projected): overlapping paths: {clash}")),
         );
     }
+
     warnings
 }
 
@@ -122,6 +135,7 @@ fn projected(source: &Value) -> Vec<ProjectedFile> {
         path: path.to_owned(),
         source,
     };
+
     for (name, title) in [("configMap", "ConfigMap"), ("secret", "Secret")] {
         if let Some(keyed) = at(source, name).filter(|keyed| at(keyed, "items").is_some()) {
             return items(
@@ -130,25 +144,31 @@ fn projected(source: &Value) -> Vec<ProjectedFile> {
             );
         }
     }
+
     if at(source, "downwardAPI.items").is_some() {
         return items(list_at(source, "downwardAPI.items"), "DownwardAPI");
     }
+
     if let Some(token) = at(source, "serviceAccountToken") {
         return vec![one(str_at(token, "path"), "ServiceAccountToken".to_owned())];
     }
+
     if let Some(bundle) = at(source, "clusterTrustBundle") {
         let name = at(bundle, "name")
             .or(at(bundle, "signerName"))
             .and_then(Value::as_str)
             .unwrap_or("");
+
         return vec![one(
             str_at(bundle, "path"),
             format!("ClusterTrustBundle {}", quote(name)),
         )];
     }
+
     let Some(certificate) = at(source, "podCertificate") else {
         return Vec::new();
     };
+
     [
         ("certificateChainPath", "chain"),
         ("keyPath", "key"),
@@ -176,11 +196,13 @@ impl EarlierFiles {
             .files
             .range(format!("{path}/")..format!("{path}0"))
             .map(|(_, files)| files);
+
         let ends = path
             .match_indices('/')
             .map(|(end, _)| end)
             .take(FOLDERS_MAX)
             .chain([path.len()]);
+
         ends.filter_map(|end| self.files.get(&path[..end]))
             .chain(below)
             .flatten()
@@ -190,27 +212,35 @@ impl EarlierFiles {
 /// Returns the pairs of files whose paths are equal or contain each other, and adds the files to `seen`.
 fn clashes(files: Vec<ProjectedFile>, seen: &mut EarlierFiles) -> Vec<String> {
     let mut clashes = Vec::new();
+
     for mut file in files {
         file.path.truncate(file.path.trim_end_matches('/').len());
+
         if file.path.is_empty() {
             continue;
         }
+
         let mut hits: Vec<_> = seen
             .overlapping(&file.path)
             .take(FINDINGS_MAX - seen.clashes)
             .collect();
+
         hits.sort_by_key(|(position, _)| position);
+
         clashes.extend(
             hits.iter()
                 .map(|(_, other)| format!("{} with {}", file.text(), other.text())),
         );
+
         seen.clashes += hits.len();
         seen.count += 1;
+
         seen.files
             .entry(file.path.clone())
             .or_default()
             .push((seen.count, file));
     }
+
     clashes
 }
 
@@ -224,6 +254,7 @@ mod tests {
     fn a_path_below_a_file_causes_a_warning() {
         let volumes = json!([{"name": "v", "configMap": {"name": "c", "items": [{"path": "a"}, {"path": "a/b"}, {"path": "ab"}]}}]);
         let volumes = volumes.as_array().expect("a list");
+
         assert_eq!(
             warnings(volumes),
             [r#"volume "v" (ConfigMap "c"): overlapping paths: "a/b" with "a""#]

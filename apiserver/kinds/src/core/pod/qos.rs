@@ -20,6 +20,7 @@ pub fn compute(pod: &Value) -> &'static str {
     let mut requests = [None, None];
     let mut limits = [None, None];
     let mut limited = true;
+
     if let Some(resources) = at(pod, "spec.resources") {
         add(&mut requests, &resources["requests"]);
         limited = add(&mut limits, &resources["limits"]) || at(resources, "limits").is_none();
@@ -33,6 +34,7 @@ pub fn compute(pod: &Value) -> &'static str {
             limited &= add(&mut limits, &resources["limits"]);
         }
     }
+
     if requests.iter().chain(&limits).all(Option::is_none) {
         "BestEffort"
     } else if limited && requests == limits {
@@ -45,6 +47,7 @@ pub fn compute(pod: &Value) -> &'static str {
 /// Adds the positive amounts of CPU and memory, which alone affect the class. Returns whether there are both.
 fn add(totals: &mut [Option<Quantity>; 2], amounts: &Value) -> bool {
     let mut has_both = true;
+
     for (total, name) in totals.iter_mut().zip(["cpu", "memory"]) {
         match amounts
             .get(name)
@@ -55,6 +58,7 @@ fn add(totals: &mut [Option<Quantity>; 2], amounts: &Value) -> bool {
             None => has_both = false,
         }
     }
+
     has_both
 }
 
@@ -75,17 +79,22 @@ mod tests {
     #[test]
     fn the_class_depends_on_requests_and_limits() {
         check(json!({}), "BestEffort");
+
         check(
             json!({"limits": {"example.com/a": "1"}, "requests": {"example.com/a": "1"}}),
             "BestEffort",
         );
+
         check(json!({"requests": {"cpu": "1"}}), "Burstable");
+
         check(
             json!({"limits": {"cpu": "1"}, "requests": {"cpu": "1"}}),
             "Burstable",
         );
+
         let both = json!({"cpu": "1", "memory": "1Gi"});
         check(json!({"limits": both, "requests": both}), "Guaranteed");
+
         check(
             json!({"limits": both, "requests": {"cpu": "1", "memory": "1"}}),
             "Burstable",

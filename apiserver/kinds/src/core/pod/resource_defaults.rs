@@ -16,6 +16,7 @@ pub(super) fn pod(spec: &mut Value) {
     for list in ["containers", "initContainers"] {
         change_items(spec, list, requests_from_limits);
     }
+
     if at(spec, "resources").is_some() {
         huge_page_limits(spec);
         pod_requests(spec);
@@ -26,14 +27,17 @@ fn requests_from_limits(container: &mut Value) {
     let Some(limits) = map_at(container, "resources.limits").cloned() else {
         return;
     };
+
     let mut requests = map_at(container, "resources.requests")
         .cloned()
         .unwrap_or_default();
+
     for (name, limit) in &limits {
         if !requests.contains_key(name) {
             requests.put(name.into(), limit.clone());
         }
     }
+
     set_resources(container, "resources.requests", requests);
 }
 
@@ -41,10 +45,13 @@ fn requests_from_limits(container: &mut Value) {
 fn huge_page_limits(spec: &mut Value) {
     let requests = resources_at(spec, "resources.requests");
     let mut limits = map_at(spec, "resources.limits").cloned().unwrap_or_default();
+
     if limits.is_empty() && requests.is_empty() {
         return;
     }
+
     let sums: ResourceQuantities = aggregate(spec, "resources.limits");
+
     for (name, sum) in sums
         .iter()
         .filter(|(name, _)| is_huge_page(name) && !requests.contains_key(*name))
@@ -53,24 +60,30 @@ fn huge_page_limits(spec: &mut Value) {
             .entry(name.clone())
             .or_insert_with(|| json!(sum.to_string()));
     }
+
     set_resources(spec, "resources.limits", limits);
 }
 
 /// The default of a pod's requests is the sum of its containers' requests, or else the pod's limits.
 fn pod_requests(spec: &mut Value) {
     let limits = map_at(spec, "resources.limits").cloned().unwrap_or_default();
+
     if limits.is_empty() {
         return;
     }
+
     let mut requests = map_at(spec, "resources.requests").cloned().unwrap_or_default();
+
     for (name, sum) in aggregate(spec, "resources.requests") {
         if is_pod_level(&name) && may_overcommit(&name) {
             requests.entry(name).or_insert_with(|| json!(sum.to_string()));
         }
     }
+
     for (name, limit) in limits.into_iter().filter(|(name, _)| is_pod_level(name)) {
         requests.entry(name).or_insert(limit);
     }
+
     set_resources(spec, "resources.requests", requests);
 }
 
@@ -89,6 +102,7 @@ mod tests {
     #[test]
     fn the_maximum_includes_init_containers_and_sidecars() {
         let cpu = |amount: &str| json!({"requests": {"cpu": amount}});
+
         let spec = json!({
             "containers": [{"resources": cpu("2")}],
             "initContainers": [
@@ -97,6 +111,7 @@ mod tests {
                 {"resources": cpu("4")},
             ],
         });
+
         assert_eq!(aggregate(&spec, "resources.requests")["cpu"].to_string(), "5");
     }
 }

@@ -22,8 +22,10 @@ pub(super) fn keep_observed_generations(new: &mut Value, old: &Value) {
     if int_at(new, "status.observedGeneration").unwrap_or(0) == 0 {
         carry_over(new, old, "status.observedGeneration");
     }
+
     let observed = |condition: &Value| int_at(condition, "observedGeneration").unwrap_or(0);
     let before = list_at(old, "status.conditions");
+
     if list_at(new, "status.conditions")
         .iter()
         .all(|condition| observed(condition) != 0)
@@ -31,18 +33,22 @@ pub(super) fn keep_observed_generations(new: &mut Value, old: &Value) {
     {
         return;
     }
+
     let mut stored: BTreeMap<&str, Vec<&Value>> = BTreeMap::new();
+
     for condition in before.iter().rev() {
         stored
             .entry(str_at(condition, "type"))
             .or_default()
             .push(condition);
     }
+
     change_items(new, "status.conditions", |condition| {
         let generation = stored
             .get_mut(str_at(condition, "type"))
             .and_then(Vec::pop)
             .map_or(0, observed);
+
         if generation != 0 && observed(condition) == 0 {
             set(condition, "observedGeneration", generation);
         }
@@ -57,11 +63,13 @@ pub(super) fn validate(new: &Value, old: &Value) -> FieldErrors {
     errors.extend(annotation_changes(new, old, &options));
     errors.extend(conditions(new, &path.child("conditions")));
     errors.extend(nomination(new, old, &path.child("nominatedNodeName")));
+
     errors.extend(observed_generation(
         new,
         "status.observedGeneration",
         &path.child("observedGeneration"),
     ));
+
     if str_at(new, "status.qosClass") != str_at(old, "status.qosClass") {
         errors.push(field::invalid(
             &path.child("qosClass"),
@@ -69,6 +77,7 @@ pub(super) fn validate(new: &Value, old: &Value) -> FieldErrors {
             meta::IMMUTABLE,
         ));
     }
+
     for (list, specs) in [
         ("containerStatuses", Some("spec.containers")),
         ("initContainerStatuses", Some("spec.initContainers")),
@@ -76,6 +85,7 @@ pub(super) fn validate(new: &Value, old: &Value) -> FieldErrors {
     ] {
         errors.extend(state_errors(new, old, list, specs, &path.child(list)));
     }
+
     errors.extend(claim_statuses(new, &path.child("resourceClaimStatuses")));
     errors.extend(addresses(new, old, "podIPs", &path.child("podIPs")));
     errors.extend(host_addresses(new, old, &path.child("hostIPs")));
@@ -85,19 +95,24 @@ pub(super) fn validate(new: &Value, old: &Value) -> FieldErrors {
 
 fn conditions(pod: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     for (index, condition) in list_at(pod, "status.conditions").iter().enumerate() {
         let path = path.index(index);
+
         errors.extend(observed_generation(
             condition,
             "observedGeneration",
             &path.child("observedGeneration"),
         ));
+
         let ty = str_at(condition, "type");
+
         if !matches!(ty, "PodScheduled" | "Ready" | "Initialized") {
             let path = path.child("Type");
             errors.extend(field::invalid_each(&path, ty, qualified_name(ty)));
         }
     }
+
     errors
 }
 
@@ -108,16 +123,20 @@ fn observed_generation(owner: &Value, name: &str, path: &FieldPath) -> Option<Fi
 
 fn nomination(new: &Value, old: &Value, path: &FieldPath) -> FieldErrors {
     let node = str_at(new, "status.nominatedNodeName");
+
     if node.is_empty() || node == str_at(old, "status.nominatedNodeName") {
         return FieldErrors::new();
     }
+
     let mut errors: FieldErrors = field::invalid_each(path, node, dns_subdomain(node));
+
     if !str_at(old, "spec.nodeName").is_empty() {
         errors.push(field::forbidden(
             path,
             "may not be set on pods that are already bound to a node",
         ));
     }
+
     errors
 }
 
@@ -125,37 +144,50 @@ fn nomination(new: &Value, old: &Value, path: &FieldPath) -> FieldErrors {
 fn state_errors(new: &Value, old: &Value, list: &str, specs: Option<&str>, path: &FieldPath) -> FieldErrors {
     let is_ended = |status: &Value| at(status, "state.terminated").is_some();
     let before = list_at(&old["status"], list);
+
     if !before.iter().any(is_ended) {
         return FieldErrors::new();
     }
+
     let mut running: BTreeMap<&str, usize> = BTreeMap::new();
+
     for status in list_at(&new["status"], list)
         .iter()
         .filter(|status| !is_ended(status))
     {
         *running.entry(str_at(status, "name")).or_default() += 1;
     }
+
     // The spec is read only if a container runs again.
     let runs_again = |status: &Value| is_ended(status) && running.contains_key(str_at(status, "name"));
+
     if !before.iter().any(runs_again) || (specs.is_some() && any_restarts_all(old)) {
         return FieldErrors::new();
     }
+
     let containers = by_text(specs.map_or(&[][..], |specs| list_at(old, specs)), "name");
     let mut errors = FieldErrors::new();
+
     for (index, ended) in before.iter().enumerate() {
         let Some(terminated) = at(ended, "state.terminated") else {
             continue;
         };
+
         let container_name = str_at(ended, "name");
+
         let Some(&count) = running.get(container_name) else {
             continue;
         };
+
         let exit_code = int_at(terminated, "exitCode").unwrap_or(0);
+
         let allowed = containers
             .get(container_name)
             .is_some_and(|container| restarts(old, container, exit_code));
+
         // Upstream only checks the first status with this name, except for ephemeral containers.
         let count = if specs.is_some() { count.min(1) } else { count };
+
         if !allowed {
             let error = || {
                 field::forbidden(
@@ -163,9 +195,11 @@ fn state_errors(new: &Value, old: &Value, list: &str, specs: Option<&str>, path:
                     "may not be transitioned to non-terminated state",
                 )
             };
+
             errors.extend(std::iter::repeat_with(error).take(count));
         }
     }
+
     errors
 }
 
@@ -184,17 +218,21 @@ fn restarts(pod: &Value, container: &Value, exit_code: i64) -> bool {
         "Never" => false,
         _ => true,
     };
+
     let Some(policy) = at(container, "restartPolicy").and_then(Value::as_str) else {
         return by(str_at(pod, "spec.restartPolicy"));
     };
+
     let rule = list_at(container, "restartPolicyRules").iter().find(|rule| {
         let listed = list_at(rule, "exitCodes.values").contains(&json!(exit_code));
+
         match str_at(rule, "exitCodes.operator") {
             "In" => listed,
             "NotIn" => !listed,
             _ => false,
         }
     });
+
     rule.is_some_and(|rule| matches!(str_at(rule, "action"), "Restart" | "RestartAllContainers"))
         || by(policy)
 }
@@ -203,21 +241,26 @@ fn claim_statuses(pod: &Value, path: &FieldPath) -> FieldErrors {
     let claims = LazyCell::new(|| by_text(list_at(pod, "spec.resourceClaims"), "name"));
     let mut seen = BTreeSet::new();
     let mut errors = FieldErrors::new();
+
     for (index, status) in list_at(pod, "status.resourceClaimStatuses").iter().enumerate() {
         let name = str_at(status, "name");
         let path = path.index(index);
+
         if !claims.contains_key(name) {
             let text = "must match the name of an entry in `spec.resourceClaims`";
             errors.push(field::invalid(&path.child("name"), name, text));
         }
+
         if !seen.insert(name) {
             errors.push(field::duplicate(&path.child("name"), name));
         }
+
         if let Some(claim) = at(status, "resourceClaimName").and_then(Value::as_str) {
             let path = path.child("resourceClaimName");
             errors.extend(field::invalid_each(&path, claim, dns_subdomain(claim)));
         }
     }
+
     if let Some(status) = at(pod, "status.extendedResourceClaimStatus") {
         errors.extend(extended_claim(
             pod,
@@ -225,6 +268,7 @@ fn claim_statuses(pod: &Value, path: &FieldPath) -> FieldErrors {
             &FieldPath::new("status.extendedResourceClaimStatus"),
         ));
     }
+
     errors
 }
 
@@ -232,25 +276,31 @@ fn extended_claim(pod: &Value, status: &Value, path: &FieldPath) -> FieldErrors 
     let mappings = list_at(status, "requestMappings");
     let mappings_path = path.child("requestMappings");
     let mut errors = FieldErrors::new();
+
     if mappings.is_empty() {
         errors.push(field::required(
             &mappings_path,
             "at least one request mapping is required",
         ));
     }
+
     let containers = ["spec.initContainers", "spec.containers"]
         .iter()
         .flat_map(|list| list_at(pod, list));
+
     let containers = by_text(containers, "name");
     let mut seen = BTreeSet::new();
+
     for (index, mapping) in mappings.iter().enumerate() {
         let container = containers.get(str_at(mapping, "containerName")).copied();
+
         errors.extend(request_mapping(
             container,
             mapping,
             path,
             &mappings_path.index(index),
         ));
+
         if !seen.insert(mapping.to_string()) {
             for name in ["containerName", "resourceName", "requestName"] {
                 errors.push(field::duplicate(
@@ -260,11 +310,14 @@ fn extended_claim(pod: &Value, status: &Value, path: &FieldPath) -> FieldErrors 
             }
         }
     }
+
     let name_path = path.child("resourceClaimName");
+
     match str_at(status, "resourceClaimName") {
         "" => errors.push(field::required(&name_path, "")),
         name => errors.extend(field::invalid_each(&name_path, name, dns_subdomain(name))),
     }
+
     errors
 }
 
@@ -278,6 +331,7 @@ fn request_mapping(
     let resource = str_at(mapping, "resourceName");
     let request = str_at(mapping, "requestName");
     let mut errors = FieldErrors::new();
+
     match found {
         None => {
             let text = "must match the name of an entry in spec.initContainers.name or spec.containers.name";
@@ -292,6 +346,7 @@ fn request_mapping(
         }
         Some(_) => {}
     }
+
     let request_path = status_path.child("requestName");
     errors.extend(field::invalid_each(&request_path, request, dns_label(request)));
     errors
@@ -301,14 +356,17 @@ fn request_mapping(
 fn addresses(new: &Value, old: &Value, list: &str, path: &FieldPath) -> FieldErrors {
     let new = &new["status"];
     let old = &old["status"];
+
     // A single address that is stored already has no error.
     if list_at(new, list).len() < 2 && at(new, list) == at(old, list) {
         return FieldErrors::new();
     }
+
     let ips = |status| list_at(status, list).iter().map(|entry| str_at(entry, "ip"));
     let given: Vec<&str> = ips(new).collect();
     let stored: BTreeSet<&str> = ips(old).collect();
     let mut errors = FieldErrors::new();
+
     for (index, ip) in given.iter().enumerate() {
         errors.extend(validate_legacy_ip(
             &path.index(index),
@@ -317,28 +375,36 @@ fn addresses(new: &Value, old: &Value, list: &str, path: &FieldPath) -> FieldErr
             &stored,
         ));
     }
+
     if given.len() < 2 {
         return errors;
     }
+
     let parsed: Vec<Option<IpAddr>> = given.iter().map(|ip| parse_address_sloppy(ip)).collect();
+
     if let Some(index) = parsed.iter().position(Option::is_none) {
         let text = format!(
             "failed to check for dual stack with error:invalid IP[{index}]: {}",
             given[index]
         );
+
         errors.push(field::internal(path, text));
     }
+
     let valid = parsed.iter().all(Option::is_some);
     let families = |v6: bool| parsed.iter().flatten().any(|ip| ip.is_ipv6() == v6);
+
     if !valid || !families(true) || !families(false) || given.len() > 2 {
         let ty = if list == "podIPs" { "[]PodIP" } else { "[]HostIP" };
         let value = internal::bad_value(ty, at(new, list));
+
         errors.push(field::invalid(
             path,
             value,
             "may specify no more than one IP for each IP family",
         ));
     }
+
     errors
 }
 
@@ -349,7 +415,9 @@ fn host_addresses(new: &Value, old: &Value, path: &FieldPath) -> FieldErrors {
     else {
         return FieldErrors::new();
     };
+
     let mut errors = FieldErrors::new();
+
     if first != str_at(new, "status.hostIP") {
         errors.push(field::invalid(
             &path.index(0).child("ip"),
@@ -357,6 +425,7 @@ fn host_addresses(new: &Value, old: &Value, path: &FieldPath) -> FieldErrors {
             "must be equal to `hostIP`",
         ));
     }
+
     errors.extend(addresses(new, old, "hostIPs", path));
     errors
 }

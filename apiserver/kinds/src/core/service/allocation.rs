@@ -82,9 +82,11 @@ impl AddressNeed {
             .into_iter()
             .map(str::to_owned)
             .collect();
+
         ips.resize(ips.len().max(self.index + 1), String::new());
         ips[self.index] = ip.to_owned();
         set(service, "spec.clusterIPs", json!(ips));
+
         if self.index == 0 {
             set(service, "spec.clusterIP", ip);
         }
@@ -95,10 +97,12 @@ impl AddressNeed {
         // Addresses that have not been allocated yet are printed as empty strings.
         let mut ips = strings_at(service, "spec.clusterIPs");
         ips.resize(ips.len().max(list_at(service, "spec.ipFamilies").len()), "");
+
         let text = match &self.requested {
             Some(ip) => format!("failed to allocate IP {ip}: {reason}"),
             None => format!("failed to allocate IP: {reason}"),
         };
+
         field::invalid(&FieldPath::new("spec.clusterIPs"), json!(ips), text)
     }
 }
@@ -115,6 +119,7 @@ impl PortNeed {
     /// Sets the allocated port in the service.
     pub fn assign(&self, service: &mut Value, port: i64) {
         let ports = list_at_mut(service, "spec.ports");
+
         for &index in &self.indexes {
             set(&mut ports[index], "nodePort", port);
         }
@@ -160,9 +165,11 @@ pub fn begin(
     if let Some(old) = old {
         keep_allocated(new, old);
     }
+
     mirror_cluster_ip(new, old);
     complete_families(new, old, families).map_err(AllocationError::Invalid)?;
     let addresses = address_needs(new, old);
+
     let (node_ports, health_check) = match old {
         None => (
             new_port_needs(new),
@@ -170,12 +177,14 @@ pub fn begin(
         ),
         Some(old) => {
             let is_first = needs_health_check(new) && !needs_health_check(old);
+
             (
                 changed_port_needs(new, old)?,
                 is_first.then(|| requested_health_check(new)),
             )
         }
     };
+
     Ok(AllocationNeeds {
         addresses,
         node_ports,
@@ -195,18 +204,23 @@ pub struct ServiceAllocations {
 /// The addresses and ports that a service uses.
 pub fn held(service: &Value) -> ServiceAllocations {
     let mut held = ServiceAllocations::default();
+
     if needs_cluster_ip(service) {
         let ips = strings_at(service, "spec.clusterIPs");
+
         held.addresses = ips
             .into_iter()
             .filter(|ip| !ip.is_empty() && *ip != "None")
             .map(str::to_owned)
             .collect();
     }
+
     held.ports = node_ports(service);
+
     if needs_health_check(service) {
         held.ports.extend(requested_health_check(service));
     }
+
     held.ports.sort_unstable();
     held.ports.dedup();
     held
@@ -216,6 +230,7 @@ pub fn held(service: &Value) -> ServiceAllocations {
 pub fn released(new: Option<&Value>, old: &Value) -> ServiceAllocations {
     let before = held(old);
     let after = new.map(held).unwrap_or_default();
+
     ServiceAllocations {
         addresses: before
             .addresses
@@ -250,13 +265,16 @@ fn keep_allocated(new: &mut Value, old: &Value) {
         if str_at(new, "spec.clusterIP").is_empty() {
             carry_over(new, old, "spec.clusterIP");
         }
+
         if list_at(new, "spec.clusterIPs").is_empty() {
             carry_over(new, old, "spec.clusterIPs");
         }
     }
+
     if allocates_node_ports(old) && allocates_node_ports(new) {
         keep_node_ports(new, old);
     }
+
     if needs_health_check(old) && needs_health_check(new) && requested_health_check(new).is_none() {
         carry_over(new, old, "spec.healthCheckNodePort");
     }
@@ -265,16 +283,21 @@ fn keep_allocated(new: &mut Value, old: &Value) {
 /// Keeps the node ports of ports with the same name, unless another port uses the number now.
 fn keep_node_ports(new: &mut Value, old: &Value) {
     let after: BTreeSet<_> = node_ports(new).into_iter().collect();
+
     let used: BTreeSet<i64> = node_ports(old)
         .into_iter()
         .filter(|port| after.contains(port))
         .collect();
+
     let stored = by_text(list_at(old, "spec.ports").iter().rev(), "name");
+
     for port in list_at_mut(new, "spec.ports") {
         if node_port(port) != 0 {
             continue;
         }
+
         let number = stored.get(str_at(port, "name")).copied().map_or(0, node_port);
+
         if number != 0 && !used.contains(&number) {
             set(port, "nodePort", number);
         }
@@ -285,13 +308,17 @@ fn keep_node_ports(new: &mut Value, old: &Value) {
 fn mirror_cluster_ip(new: &mut Value, old: Option<&Value>) {
     let ip = str_at(new, "spec.clusterIP").to_owned();
     let has_plural = !list_at(new, "spec.clusterIPs").is_empty();
+
     let Some(old) = old else {
         if !ip.is_empty() && !has_plural {
             set(new, "spec.clusterIPs", json!([ip]));
         }
+
         return;
     };
+
     let old_ip = str_at(old, "spec.clusterIP");
+
     if ip == old_ip {
         if !has_plural && !list_at(old, "spec.clusterIPs").is_empty() {
             carry_over(new, old, "spec.clusterIPs");
@@ -317,6 +344,7 @@ fn policy(service: &Value) -> &str {
 /// then keeps its families, even if those of the cluster have changed.
 fn keeps_preference(new: &Value, old: &Value) -> bool {
     let old_policy = policy(old);
+
     policy(new) == "PreferDualStack"
         && (old_policy.is_empty() || old_policy == "PreferDualStack")
         && str_at(new, "spec.type") == str_at(old, "spec.type")
@@ -341,6 +369,7 @@ fn complete_families(
     if !needs_cluster_ip(new) || old.is_some_and(|old| keeps_preference(new, old)) {
         return Ok(());
     }
+
     infer_policy(new, old);
     reject(cluster_ips(new, old))?;
 
@@ -350,6 +379,7 @@ fn complete_families(
     reject(errors)?;
 
     let default = families.first().copied().unwrap_or(ServiceIpFamily::V4);
+
     if is_selectorless_headless(new) {
         // The client that creates the endpoints determines their families, so those of the cluster are
         // irrelevant.
@@ -357,6 +387,7 @@ fn complete_families(
         fill_families(new, default, wants_two);
         return Ok(());
     }
+
     reject(unconfigured(new, families))?;
     let wants_two = policy(new) != "SingleStack" && families.len() == 2;
     fill_families(new, default, wants_two);
@@ -371,12 +402,15 @@ fn infer_policy(new: &mut Value, old: Option<&Value>) {
     if at(new, "spec.ipFamilyPolicy").is_some() {
         return;
     }
+
     let stored = old.map(policy).filter(|policy| !policy.is_empty());
+
     let fallback = if is_selectorless_headless(new) {
         "RequireDualStack"
     } else {
         "SingleStack"
     };
+
     set(new, "spec.ipFamilyPolicy", stored.unwrap_or(fallback));
 }
 
@@ -388,17 +422,22 @@ fn follow_policy(new: &mut Value, old: &Value) -> FieldErrors {
                 set(new, path, json!([first]));
             }
         }
+
         return FieldErrors::new();
     }
+
     let lists = [
         ("spec.clusterIPs", "cluster IP"),
         ("spec.ipFamilies", "IP family"),
     ];
+
     let is_reduced = |path: &str| {
         let after = list_at(new, path).len();
         after != 0 && after < list_at(old, path).len()
     };
+
     let reduced = lists.into_iter().filter(|(path, _)| is_reduced(path));
+
     reduced
         .map(|(_, what)| {
             policy_error(
@@ -421,13 +460,16 @@ fn needs_dual_stack(new: &Value) -> FieldErrors {
     if policy(new) != "SingleStack" {
         return FieldErrors::new();
     }
+
     let lists = [
         ("spec.clusterIPs", "cluster IPs"),
         ("spec.ipFamilies", "IP families"),
     ];
+
     let doubled = lists
         .into_iter()
         .filter(|(path, _)| list_at(new, path).len() == 2);
+
     doubled
         .map(|(_, what)| {
             policy_error(
@@ -444,22 +486,27 @@ fn infer_families(new: &mut Value, families: &[ServiceIpFamily]) -> FieldErrors 
         .into_iter()
         .map(str::to_owned)
         .collect();
+
     let mut named: Vec<String> = strings_at(new, "spec.ipFamilies")
         .into_iter()
         .map(str::to_owned)
         .collect();
+
     let before = named.len();
     let mut errors = FieldErrors::new();
+
     for (index, ip) in ips.iter().enumerate().take_while(|(_, ip)| *ip != "None") {
         if index < named.len() {
             continue;
         }
+
         match ServiceIpFamily::of(ip).filter(|family| families.contains(family)) {
             Some(family) => named.push(family.as_str().to_owned()),
             None => {
                 let family = ServiceIpFamily::of(ip).map_or("unknown", ServiceIpFamily::as_str);
                 let path = FieldPath::new("spec.clusterIPs");
                 let path = path.index(index);
+
                 errors.push(field::invalid(
                     &path,
                     json!(ips),
@@ -468,24 +515,29 @@ fn infer_families(new: &mut Value, families: &[ServiceIpFamily]) -> FieldErrors 
             }
         }
     }
+
     if named.len() > before {
         set(new, "spec.ipFamilies", json!(named));
     }
+
     errors
 }
 
 fn unconfigured(new: &Value, families: &[ServiceIpFamily]) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     if policy(new) == "RequireDualStack" && families.len() < 2 {
         errors.push(policy_error(
             new,
             "this cluster is not configured for dual-stack services",
         ));
     }
+
     for (index, name) in strings_at(new, "spec.ipFamilies").into_iter().enumerate() {
         if !ServiceIpFamily::parse(name).is_some_and(|family| families.contains(&family)) {
             let path = FieldPath::new("spec.ipFamilies");
             let path = path.index(index);
+
             errors.push(field::invalid(
                 &path,
                 BadValue::from(name),
@@ -493,6 +545,7 @@ fn unconfigured(new: &Value, families: &[ServiceIpFamily]) -> FieldErrors {
             ));
         }
     }
+
     errors
 }
 
@@ -501,22 +554,28 @@ fn fill_families(new: &mut Value, default: ServiceIpFamily, wants_two: bool) {
         .into_iter()
         .filter_map(ServiceIpFamily::parse)
         .collect();
+
     if families.is_empty() {
         families.push(default);
     }
+
     if wants_two && families.len() == 1 {
         families.push(families[0].other());
     }
+
     let names: Vec<&str> = families.into_iter().map(ServiceIpFamily::as_str).collect();
     set(new, "spec.ipFamilies", json!(names));
 }
 
 fn address_needs(new: &Value, old: Option<&Value>) -> Vec<AddressNeed> {
     let is_headless = |service: &Value| strings_at(service, "spec.clusterIPs").first() == Some(&"None");
+
     if !needs_cluster_ip(new) {
         return Vec::new();
     }
+
     let old = old.filter(|old| needs_cluster_ip(old));
+
     let Some(old) = old else {
         // The service is new, or did not have a cluster IP before, so it needs all addresses.
         return if is_headless(new) {
@@ -525,26 +584,31 @@ fn address_needs(new: &Value, old: Option<&Value>) -> Vec<AddressNeed> {
             family_needs(new, 0)
         };
     };
+
     if keeps_preference(new, old) || is_headless(old) {
         return Vec::new();
     }
+
     let grows = list_at(old, "spec.ipFamilies").len() == 1 && list_at(new, "spec.ipFamilies").len() == 2;
     if grows { family_needs(new, 1) } else { Vec::new() }
 }
 
 fn family_needs(new: &Value, from: usize) -> Vec<AddressNeed> {
     let ips = strings_at(new, "spec.clusterIPs");
+
     let families = strings_at(new, "spec.ipFamilies")
         .into_iter()
         .filter_map(ServiceIpFamily::parse)
         .enumerate()
         .skip(from);
+
     families
         .map(|(index, family)| {
             let requested = ips
                 .get(index)
                 .filter(|ip| !ip.is_empty())
                 .map(|ip| (*ip).to_owned());
+
             AddressNeed {
                 family,
                 requested,
@@ -563,11 +627,14 @@ fn new_port_needs(new: &mut Value) -> Vec<PortNeed> {
     if !is_node_port_type(new) {
         return Vec::new();
     }
+
     let allocates = allocates_node_ports(new);
+
     let ports: Vec<(i64, i64)> = list_at(new, "spec.ports")
         .iter()
         .map(|port| (int_at(port, "port").unwrap_or(0), node_port(port)))
         .collect();
+
     // The first node port that is requested for each number, and the position of its need.
     let requested: BTreeMap<i64, i64> = ports
         .iter()
@@ -575,15 +642,19 @@ fn new_port_needs(new: &mut Value) -> Vec<PortNeed> {
         .copied()
         .filter(|(_, node)| *node != 0)
         .collect();
+
     let mut places: BTreeMap<i64, usize> = BTreeMap::new();
     let mut needs: Vec<PortNeed> = Vec::new();
+
     for (index, &(number, node)) in ports.iter().enumerate() {
         if node == 0 && !allocates {
             continue;
         }
+
         match places.get(&number).map(|place| &mut needs[*place]) {
             None => {
                 places.insert(number, needs.len());
+
                 needs.push(PortNeed {
                     requested: requested.get(&number).copied(),
                     indexes: vec![index],
@@ -600,11 +671,13 @@ fn new_port_needs(new: &mut Value) -> Vec<PortNeed> {
             }
         }
     }
+
     for need in &needs {
         if let Some(port) = need.requested {
             need.assign(new, port);
         }
     }
+
     needs
 }
 
@@ -612,12 +685,15 @@ fn changed_port_needs(new: &Value, old: &Value) -> Result<Vec<PortNeed>, Allocat
     if !is_node_port_type(new) {
         return Ok(Vec::new());
     }
+
     let mut held: BTreeSet<_> = node_ports(old).into_iter().collect();
     let allocates = allocates_node_ports(new);
     let mut seen = BTreeSet::new();
     let mut needs: Vec<PortNeed> = Vec::new();
+
     for (index, port) in list_at(new, "spec.ports").iter().enumerate() {
         let number = node_port(port);
+
         if number == 0 {
             if allocates {
                 needs.push(PortNeed {
@@ -625,15 +701,19 @@ fn changed_port_needs(new: &Value, old: &Value) -> Result<Vec<PortNeed>, Allocat
                     indexes: vec![index],
                 });
             }
+
             continue;
         }
+
         if held.insert(number) {
             needs.push(PortNeed {
                 requested: Some(number),
                 indexes: vec![index],
             });
         }
+
         let pair = (str_at(port, "protocol"), number);
+
         if !seen.insert(pair) {
             return Err(AllocationError::DuplicateNodePort(format!(
                 "duplicate nodePort: {{{} {}}}",
@@ -641,6 +721,7 @@ fn changed_port_needs(new: &Value, old: &Value) -> Result<Vec<PortNeed>, Allocat
             )));
         }
     }
+
     Ok(needs)
 }
 

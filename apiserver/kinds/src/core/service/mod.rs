@@ -43,25 +43,32 @@ impl Strategy for ServiceStrategy {
 
     fn default(&self, obj: &mut Value) {
         default_affinity(obj);
+
         if str_at(obj, "spec.type").is_empty() {
             set(obj, "spec.type", "ClusterIP");
         }
+
         for port in list_at_mut(obj, "spec.ports") {
             default_port(port);
         }
+
         if is_externally_accessible(obj) && str_at(obj, "spec.externalTrafficPolicy").is_empty() {
             set(obj, "spec.externalTrafficPolicy", "Cluster");
         }
+
         let kind = str_at(obj, "spec.type").to_owned();
+
         if at(obj, "spec.internalTrafficPolicy").is_none()
             && ["ClusterIP", "NodePort", "LoadBalancer"].contains(&kind.as_str())
         {
             set(obj, "spec.internalTrafficPolicy", "Cluster");
         }
+
         if kind == "LoadBalancer" {
             if at(obj, "spec.allocateLoadBalancerNodePorts").is_none() {
                 set(obj, "spec.allocateLoadBalancerNodePorts", true);
             }
+
             for ingress in list_at_mut(obj, "status.loadBalancer.ingress") {
                 if !str_at(ingress, "ip").is_empty() && at(ingress, "ipMode").is_none() {
                     set(ingress, "ipMode", "VIP");
@@ -80,6 +87,7 @@ impl Strategy for ServiceStrategy {
             carry_over(new, old, "spec");
             return;
         }
+
         carry_over(new, old, "status");
         update::drop_fields_of_old_type(new, old);
         drop_unused_policy(new);
@@ -93,12 +101,14 @@ impl Strategy for ServiceStrategy {
 
     fn validate_update(&self, sub: Subresource, new: &Value, old: &Value) -> FieldErrors {
         let mut errors = meta::validate_update(new, old);
+
         if sub == Subresource::Status {
             errors.extend(validate::load_balancer_status(new, Some(old)));
         } else {
             errors.extend(update::validate(new, old));
             errors.extend(validate::service(new, Some(old)));
         }
+
         errors
     }
 
@@ -108,6 +118,7 @@ impl Strategy for ServiceStrategy {
         } else {
             Vec::new()
         };
+
         (self.validate_update(sub, new, old), warnings)
     }
 
@@ -121,6 +132,7 @@ impl Strategy for ServiceStrategy {
 
     fn row(&self, obj: &Value, now: jiff::Timestamp) -> Vec<Value> {
         let ports: Vec<String> = list_at(obj, "spec.ports").iter().map(print_port).collect();
+
         vec![
             columns::name(obj),
             json!(str_at(obj, "spec.type")),
@@ -158,6 +170,7 @@ fn default_affinity(obj: &mut Value) {
     if str_at(obj, "spec.sessionAffinity").is_empty() {
         set(obj, "spec.sessionAffinity", "None");
     }
+
     match str_at(obj, "spec.sessionAffinity") {
         "None" => drop(remove(obj, "spec.sessionAffinityConfig")),
         "ClientIP" if at(obj, "spec.sessionAffinityConfig.clientIP.timeoutSeconds").is_none() => {
@@ -175,7 +188,9 @@ fn default_port(port: &mut Value) {
     if str_at(port, "protocol").is_empty() {
         set(port, "protocol", "TCP");
     }
+
     let target = at(port, "targetPort");
+
     if target.is_none() || target == Some(&json!(0)) || target == Some(&json!("")) {
         let number = int_at(port, "port").unwrap_or(0);
         set(port, "targetPort", number);
@@ -186,6 +201,7 @@ fn default_port(port: &mut Value) {
 /// field by mistake.
 fn drop_unused_policy(obj: &mut Value) {
     let is_known = ["Cluster", "Local"].contains(&str_at(obj, "spec.internalTrafficPolicy"));
+
     if str_at(obj, "spec.type") == "ExternalName" && is_known {
         remove(obj, "spec.internalTrafficPolicy");
     }
@@ -236,6 +252,7 @@ fn allocates_node_ports(obj: &Value) -> bool {
 fn print_port(port: &Value) -> String {
     let number = int_at(port, "port").unwrap_or(0);
     let protocol = str_at(port, "protocol");
+
     match node_port(port) {
         0 => format!("{number}/{protocol}"),
         node => format!("{number}:{node}/{protocol}"),
@@ -244,11 +261,13 @@ fn print_port(port: &Value) -> String {
 
 fn external_addresses(obj: &Value) -> String {
     let external = strings_at(obj, "spec.externalIPs");
+
     match str_at(obj, "spec.type") {
         "ClusterIP" | "NodePort" => columns::or_none(&external.join(",")),
         "LoadBalancer" => {
             let mut addresses = columns::balancer_addresses(obj);
             addresses.extend(external);
+
             if addresses.is_empty() {
                 "<pending>".to_owned()
             } else {

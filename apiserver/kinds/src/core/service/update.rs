@@ -17,30 +17,37 @@ pub(super) fn drop_fields_of_old_type(new: &mut Value, old: &Value) {
             remove(new, "spec.clusterIP");
             remove(new, "spec.clusterIPs");
         }
+
         for path in ["spec.ipFamilies", "spec.ipFamilyPolicy"] {
             if same(new, old, path) {
                 remove(new, path);
             }
         }
     }
+
     if uses_node_ports(old) && !uses_node_ports(new) {
         let before = node_ports(old);
+
         if node_ports(new).iter().all(|port| before.contains(port)) {
             for port in list_at_mut(new, "spec.ports") {
                 remove(port, "nodePort");
             }
         }
     }
+
     if needs_health_check(old) && !needs_health_check(new) && same(new, old, "spec.healthCheckNodePort") {
         remove(new, "spec.healthCheckNodePort");
     }
+
     drop_load_balancer_fields(new, old);
+
     if is_externally_accessible(old)
         && !is_externally_accessible(new)
         && same(new, old, "spec.externalTrafficPolicy")
     {
         remove(new, "spec.externalTrafficPolicy");
     }
+
     if str_at(new, "spec.type") != "LoadBalancer" {
         set(new, "status.loadBalancer", json!({}));
     }
@@ -50,10 +57,13 @@ fn drop_load_balancer_fields(new: &mut Value, old: &Value) {
     if str_at(old, "spec.type") != "LoadBalancer" || str_at(new, "spec.type") == "LoadBalancer" {
         return;
     }
+
     let path = "spec.allocateLoadBalancerNodePorts";
+
     if bool_at(new, path).is_some() && same(new, old, path) {
         remove(new, path);
     }
+
     if same(new, old, "spec.loadBalancerClass") {
         remove(new, "spec.loadBalancerClass");
     }
@@ -72,6 +82,7 @@ pub(super) fn validate(new: &Value, old: &Value) -> FieldErrors {
     let mut errors = cluster_ips(new, old);
     errors.extend(ip_families(new, old));
     errors.extend(class(new, old));
+
     if needs_health_check(old)
         && needs_health_check(new)
         && int_at(new, "spec.healthCheckNodePort") != int_at(old, "spec.healthCheckNodePort")
@@ -81,6 +92,7 @@ pub(super) fn validate(new: &Value, old: &Value) -> FieldErrors {
             "field is immutable",
         ));
     }
+
     errors
 }
 
@@ -100,6 +112,7 @@ fn printed(list: &[&str]) -> BadValue {
 fn releasing_without_policy(new: &Value, what: &str) -> Option<FieldError> {
     let policy = at(new, "spec.ipFamilyPolicy");
     let text = format!("must be set to 'SingleStack' when releasing the secondary {what}");
+
     (policy.and_then(Value::as_str) != Some("SingleStack"))
         .then(|| field::invalid(&FieldPath::new("spec.ipFamilyPolicy"), policy, text))
 }
@@ -108,18 +121,22 @@ fn cluster_ips(new: &Value, old: &Value) -> FieldErrors {
     if touches_external_name(new, old) || (is_headless(old) && is_headless(new)) {
         return FieldErrors::new();
     }
+
     let path = FieldPath::new("spec.clusterIPs");
     let before = strings_at(old, "spec.clusterIPs");
     let after = strings_at(new, "spec.clusterIPs");
     let mut errors = FieldErrors::new();
+
     if before.len() == after.len() {
         for (index, (before, now)) in before.iter().zip(&after).enumerate() {
             if before != now {
                 errors.push(field::invalid(&path.index(index), printed(&after), FIXED));
             }
         }
+
         return errors;
     }
+
     if before.len() > after.len() && after.is_empty() {
         errors.push(field::invalid(
             &path.index(0),
@@ -127,14 +144,17 @@ fn cluster_ips(new: &Value, old: &Value) -> FieldErrors {
             "primary clusterIP can not be unset",
         ));
     }
+
     if let (Some(before), Some(now)) = (before.first(), after.first())
         && before != now
     {
         errors.push(field::invalid(&path.index(0), printed(&after), FIXED));
     }
+
     if before.len() > after.len() && after.len() == 1 {
         errors.extend(releasing_without_policy(new, "clusterIP"));
     }
+
     errors
 }
 
@@ -142,17 +162,20 @@ fn ip_families(new: &Value, old: &Value) -> FieldErrors {
     if touches_external_name(new, old) || is_headless(new) || is_headless(old) {
         return FieldErrors::new();
     }
+
     let path = FieldPath::new("spec.ipFamilies");
     let path = path.index(0);
     let ips = strings_at(new, "spec.clusterIPs");
     let before = strings_at(old, "spec.ipFamilies");
     let after = strings_at(new, "spec.ipFamilies");
     let mut errors = FieldErrors::new();
+
     if before.len() == after.len() {
         let changed = before.iter().zip(&after).filter(|(before, now)| before != now);
         errors.extend(changed.map(|_| field::invalid(&path, printed(&after), FIXED)));
         return errors;
     }
+
     if before.len() > after.len() && ips.is_empty() {
         errors.push(field::invalid(
             &path,
@@ -160,23 +183,29 @@ fn ip_families(new: &Value, old: &Value) -> FieldErrors {
             "primary ipFamily can not be unset",
         ));
     }
+
     if let (Some(before), Some(now)) = (before.first(), after.first())
         && before != now
     {
         // Upstream prints the addresses here instead of the families.
         errors.push(field::invalid(&path, printed(&ips), FIXED));
     }
+
     if before.len() > after.len() && after.len() == 1 {
         errors.extend(releasing_without_policy(new, "ipFamily"));
     }
+
     errors
 }
 
 fn class(new: &Value, old: &Value) -> FieldErrors {
     let spec = FieldPath::new("spec");
+
     let both_balance =
         str_at(new, "spec.type") == "LoadBalancer" && str_at(old, "spec.type") == "LoadBalancer";
+
     let mut errors = FieldErrors::new();
+
     if both_balance && !same(new, old, "spec.loadBalancerClass") {
         errors.push(field::invalid(
             &spec.child("loadBalancerClass"),
@@ -184,6 +213,7 @@ fn class(new: &Value, old: &Value) -> FieldErrors {
             FIXED,
         ));
     }
+
     errors.extend(load_balancer_class(new, &spec));
     errors
 }

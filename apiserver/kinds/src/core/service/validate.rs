@@ -29,27 +29,33 @@ const BALANCER_ONLY: &str = "may only be used when `type` is 'LoadBalancer'";
 pub(super) fn service(obj: &Value, old: Option<&Value>) -> FieldErrors {
     let spec = FieldPath::new("spec");
     let mut errors: FieldErrors = topology_annotations(obj).into_iter().collect();
+
     if list_at(obj, "spec.ports").is_empty()
         && !is_headless(obj)
         && str_at(obj, "spec.type") != "ExternalName"
     {
         errors.push(field::required(&spec.child("ports"), ""));
     }
+
     errors.extend(by_type(obj, &spec));
     errors.extend(ports(obj, &spec.child("ports")));
+
     errors.extend(validate_labels(
         at(obj, "spec").unwrap_or(&Value::Null),
         "selector",
         &spec.child("selector"),
     ));
+
     errors.extend(affinity(obj, &spec));
     errors.extend(cluster_ips(obj, old));
     errors.extend(external_ips(obj, old, &spec.child("externalIPs")));
+
     match str_at(obj, "spec.type") {
         "" => errors.push(field::required(&spec.child("type"), "")),
         kind if !TYPES.contains(&kind) => errors.push(field::not_supported(&spec.child("type"), kind, TYPES)),
         _ => {}
     }
+
     errors.extend(node_ports(obj, &spec.child("ports")));
     errors.extend(duplicate_ports(obj, &spec.child("ports")));
     errors.extend(source_ranges(obj, old));
@@ -65,6 +71,7 @@ fn topology_annotations(obj: &Value) -> Option<FieldError> {
     let hints = annotation(obj, HINTS_ANNOTATION)?;
     let path = FieldPath::new("metadata.annotations");
     let path = path.key(MODE_ANNOTATION);
+
     (mode != hints).then(|| {
         field::invalid(
             &path,
@@ -76,6 +83,7 @@ fn topology_annotations(obj: &Value) -> Option<FieldError> {
 
 fn by_type(obj: &Value, spec: &FieldPath) -> FieldErrors {
     let kind = str_at(obj, "spec.type");
+
     match kind {
         "LoadBalancer" | "NodePort" if is_headless(obj) => {
             let text = format!("may not be set to 'None' for {kind} services");
@@ -89,21 +97,26 @@ fn by_type(obj: &Value, spec: &FieldPath) -> FieldErrors {
 fn external_name(obj: &Value, spec: &FieldPath) -> FieldErrors {
     const TEXT: &str = "may not be set for ExternalName services";
     let mut errors = FieldErrors::new();
+
     for name in ["clusterIPs", "ipFamilies"] {
         if !list_at(obj, &format!("spec.{name}")).is_empty() {
             errors.push(field::forbidden(&spec.child(name), TEXT));
         }
     }
+
     if at(obj, "spec.ipFamilyPolicy").is_some() {
         errors.push(field::forbidden(&spec.child("ipFamilyPolicy"), TEXT));
     }
+
     let path = spec.child("externalName");
     let given = str_at(obj, "spec.externalName");
+
     // A trailing dot marks a fully qualified name.
     match given.strip_suffix('.').unwrap_or(given) {
         "" => errors.push(field::required(&path, "")),
         name => errors.extend(field::invalid_each(&path, name, dns_subdomain(name))),
     }
+
     errors
 }
 
@@ -111,21 +124,26 @@ fn ports(obj: &Value, path: &FieldPath) -> FieldErrors {
     let ports = list_at(obj, "spec.ports");
     let mut names = HashSet::new();
     let mut errors = FieldErrors::new();
+
     for (index, port) in ports.iter().enumerate() {
         let path = path.index(index);
         let name = str_at(port, "name");
+
         if name.is_empty() {
             if ports.len() > 1 {
                 errors.push(field::required(&path.child("name"), ""));
             }
         } else {
             errors.extend(field::invalid_each(&path.child("name"), name, dns_label(name)));
+
             if !names.insert(name) {
                 errors.push(field::duplicate(&path.child("name"), name));
             }
         }
+
         errors.extend(port_values(port, &path));
     }
+
     errors
 }
 
@@ -133,22 +151,27 @@ fn port_values(port: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
     let number = int_at(port, "port").unwrap_or(0);
     errors.extend(port_number(number).map(|text| field::invalid(&path.child("port"), number, text)));
+
     match str_at(port, "protocol") {
         "" => errors.push(field::required(&path.child("protocol"), "")),
         known if PROTOCOLS.contains(&known) => {}
         other => errors.push(field::not_supported(&path.child("protocol"), other, PROTOCOLS)),
     }
+
     errors.extend(validate_port(at(port, "targetPort"), &path.child("targetPort")));
+
     if let Some(protocol) = at(port, "appProtocol").and_then(Value::as_str) {
         let path = path.child("appProtocol");
         errors.extend(field::invalid_each(&path, protocol, qualified_name(protocol)));
     }
+
     errors
 }
 
 fn affinity(obj: &Value, spec: &FieldPath) -> FieldErrors {
     let path = spec.child("sessionAffinity");
     let config = spec.child("sessionAffinityConfig");
+
     match str_at(obj, "spec.sessionAffinity") {
         "" => field::required(&path, "").into(),
         "ClientIP" => client_affinity(obj, &config).into_iter().collect(),
@@ -162,14 +185,19 @@ fn affinity(obj: &Value, spec: &FieldPath) -> FieldErrors {
 
 fn client_affinity(obj: &Value, path: &FieldPath) -> Option<FieldError> {
     const TEXT: &str = "when session affinity type is ClientIP";
+
     let Some(config) = at(obj, "spec.sessionAffinityConfig") else {
         return Some(field::required(path, TEXT));
     };
+
     let path = path.child("clientIP");
+
     if at(config, "clientIP").is_none() {
         return Some(field::required(&path, TEXT));
     }
+
     let path = path.child("timeoutSeconds");
+
     match int_at(config, "clientIP.timeoutSeconds") {
         None => Some(field::required(&path, TEXT)),
         Some(seconds) if !(1..=AFFINITY_SECONDS_MAX).contains(&seconds) => {
@@ -185,10 +213,12 @@ pub(super) fn cluster_ips(obj: &Value, old: Option<&Value>) -> FieldErrors {
     if str_at(obj, "spec.type") == "ExternalName" {
         return FieldErrors::new();
     }
+
     let path = FieldPath::new("spec.clusterIPs");
     let ip = str_at(obj, "spec.clusterIP");
     let ips = strings_at(obj, "spec.clusterIPs");
     let mut errors = FieldErrors::new();
+
     match (ip.is_empty(), ips.first()) {
         (false, None) => errors.push(field::required(&path, "")),
         (false, Some(first)) if *first != ip => {
@@ -207,15 +237,19 @@ pub(super) fn cluster_ips(obj: &Value, old: Option<&Value>) -> FieldErrors {
         }
         _ => {}
     }
+
     errors.extend(families(obj));
     let (ip_errors, are_valid) = each_ip(&ips, old, &path);
     errors.extend(ip_errors);
+
     if ips.len() > 2 {
         errors.push(field::invalid(&path, json!(ips), "may only hold up to 2 values"));
     }
+
     if are_valid {
         errors.extend(ip_families_match(obj, &ips, &path));
     }
+
     errors
 }
 
@@ -223,14 +257,17 @@ fn families(obj: &Value) -> FieldErrors {
     let path = FieldPath::new("spec.ipFamilies");
     let mut errors = FieldErrors::new();
     let mut seen = HashSet::new();
+
     for (index, family) in strings_at(obj, "spec.ipFamilies").into_iter().enumerate() {
         if !FAMILIES.contains(&family) {
             errors.push(field::not_supported(&path.index(index), family, FAMILIES));
         }
+
         if !seen.insert(family) {
             errors.push(field::duplicate(&path.index(index), family));
         }
     }
+
     if let Some(policy) = at(obj, "spec.ipFamilyPolicy").and_then(Value::as_str)
         && !POLICIES.contains(&policy)
     {
@@ -240,6 +277,7 @@ fn families(obj: &Value) -> FieldErrors {
             POLICIES,
         ));
     }
+
     errors
 }
 
@@ -248,7 +286,9 @@ fn each_ip(ips: &[&str], old: Option<&Value>, path: &FieldPath) -> (FieldErrors,
         .into_iter()
         .flat_map(|old| strings_at(old, "spec.clusterIPs"))
         .collect();
+
     let mut errors = FieldErrors::new();
+
     for (index, ip) in ips.iter().enumerate() {
         if index == 0 && *ip == "None" {
             if ips.len() > 1 {
@@ -258,8 +298,10 @@ fn each_ip(ips: &[&str], old: Option<&Value>, path: &FieldPath) -> (FieldErrors,
                     "'None' must be the first and only value",
                 ));
             }
+
             continue;
         }
+
         errors.extend(validate_legacy_ip(
             &path.index(index),
             ip,
@@ -267,14 +309,17 @@ fn each_ip(ips: &[&str], old: Option<&Value>, path: &FieldPath) -> (FieldErrors,
             &stored,
         ));
     }
+
     let are_valid = errors.is_empty();
     (errors, are_valid)
 }
 
 fn ip_families_match(obj: &Value, ips: &[&str], path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     if ips.len() > 1 {
         let has_both = ips.iter().any(|ip| is_ipv4(ip)) && ips.iter().any(|ip| is_ipv6(ip));
+
         if !has_both {
             errors.push(field::invalid(
                 path,
@@ -283,20 +328,24 @@ fn ip_families_match(obj: &Value, ips: &[&str], path: &FieldPath) -> FieldErrors
             ));
         }
     }
+
     if is_headless(obj) {
         return errors;
     }
+
     for (index, (ip, family)) in ips.iter().zip(strings_at(obj, "spec.ipFamilies")).enumerate() {
         let fits = match family {
             "IPv4" => !is_ipv6(ip),
             "IPv6" => is_ipv6(ip),
             _ => true,
         };
+
         if !fits {
             let text = format!("expected an {family} value as indicated by `ipFamilies[{index}]`");
             errors.push(field::invalid(&path.index(index), *ip, text));
         }
     }
+
     errors
 }
 
@@ -305,27 +354,33 @@ fn external_ips(obj: &Value, old: Option<&Value>, path: &FieldPath) -> FieldErro
         .into_iter()
         .flat_map(|old| strings_at(old, "spec.externalIPs"))
         .collect();
+
     let mut errors = FieldErrors::new();
+
     for (index, ip) in strings_at(obj, "spec.externalIPs").into_iter().enumerate() {
         let path = path.index(index);
         let syntax = validate_legacy_ip(&path, ip, AddressStrictness::Strict, &stored);
+
         if syntax.is_empty() {
             errors.extend(validate_endpoint_ip(&path, ip));
         } else {
             errors.extend(syntax);
         }
     }
+
     errors
 }
 
 fn node_ports(obj: &Value, path: &FieldPath) -> FieldErrors {
     let ports = list_at(obj, "spec.ports");
     let mut errors = FieldErrors::new();
+
     if str_at(obj, "spec.type") == "ClusterIP" {
         for (index, port) in ports.iter().enumerate() {
             if node_port(port) != 0 {
                 let path = path.index(index);
                 let path = path.child("nodePort");
+
                 errors.push(field::forbidden(
                     &path,
                     "may not be used when `type` is 'ClusterIP'",
@@ -333,30 +388,39 @@ fn node_ports(obj: &Value, path: &FieldPath) -> FieldErrors {
             }
         }
     }
+
     let mut seen = HashSet::new();
+
     for (index, port) in ports.iter().enumerate() {
         let number = node_port(port);
+
         if number != 0 && !seen.insert((str_at(port, "protocol"), number)) {
             errors.push(field::duplicate(&path.index(index).child("nodePort"), number));
         }
     }
+
     errors
 }
 
 fn duplicate_ports(obj: &Value, path: &FieldPath) -> FieldErrors {
     let mut seen = HashSet::new();
     let mut errors = FieldErrors::new();
+
     for (index, port) in list_at(obj, "spec.ports").iter().enumerate() {
         let protocol = str_at(port, "protocol");
         let number = int_at(port, "port").unwrap_or(0);
+
         if !seen.insert((protocol, number)) {
             let protocol = field::go_json(&json!(protocol));
+
             let key = format!(
                 "{{\"Name\":\"\",\"Protocol\":{protocol},\"AppProtocol\":null,\"Port\":{number},\"TargetPort\":0,\"NodePort\":0}}"
             );
+
             errors.push(field::duplicate(&path.index(index), BadValue::Printed(key)));
         }
     }
+
     errors
 }
 
@@ -364,15 +428,20 @@ fn source_ranges(obj: &Value, old: Option<&Value>) -> FieldErrors {
     let is_balancer = str_at(obj, "spec.type") == "LoadBalancer";
     let ranges = strings_at(obj, "spec.loadBalancerSourceRanges");
     let mut errors = FieldErrors::new();
+
     if !ranges.is_empty() {
         let path = FieldPath::new("spec.LoadBalancerSourceRanges");
+
         if !is_balancer {
             errors.push(field::forbidden(&path, BALANCER_ONLY));
         }
+
         let stored = old
             .map(|old| strings_at(old, "spec.loadBalancerSourceRanges"))
             .unwrap_or_default();
+
         let stored: BTreeSet<&str> = stored.into_iter().map(str::trim).collect();
+
         for (index, range) in ranges.into_iter().enumerate() {
             errors.extend(validate_legacy_cidr(
                 &path.index(index),
@@ -381,17 +450,23 @@ fn source_ranges(obj: &Value, old: Option<&Value>) -> FieldErrors {
                 &stored,
             ));
         }
+
         return errors;
     }
+
     let Some(value) = annotation(obj, RANGES_ANNOTATION) else {
         return errors;
     };
+
     let path = FieldPath::new("metadata.annotations");
     let path = path.key(RANGES_ANNOTATION);
+
     if !is_balancer {
         errors.push(field::forbidden(&path, BALANCER_ONLY));
     }
+
     let is_stored = old.and_then(|old| annotation(old, RANGES_ANNOTATION)) == Some(value);
+
     if !is_stored && !value.trim().is_empty() {
         for range in value.trim().split(',') {
             errors.extend(validate_legacy_cidr(
@@ -402,12 +477,14 @@ fn source_ranges(obj: &Value, old: Option<&Value>) -> FieldErrors {
             ));
         }
     }
+
     errors
 }
 
 fn load_balancer_fields(obj: &Value, spec: &FieldPath) -> FieldErrors {
     let is_balancer = str_at(obj, "spec.type") == "LoadBalancer";
     let mut errors = FieldErrors::new();
+
     match (
         is_balancer,
         at(obj, "spec.allocateLoadBalancerNodePorts").is_some(),
@@ -422,6 +499,7 @@ fn load_balancer_fields(obj: &Value, spec: &FieldPath) -> FieldErrors {
         )),
         _ => {}
     }
+
     errors.extend(load_balancer_class(obj, spec));
     errors
 }
@@ -429,6 +507,7 @@ fn load_balancer_fields(obj: &Value, spec: &FieldPath) -> FieldErrors {
 /// Validates the class itself. [`super::update`] rejects changes of it.
 pub(super) fn load_balancer_class(obj: &Value, spec: &FieldPath) -> FieldErrors {
     let path = spec.child("loadBalancerClass");
+
     match at(obj, "spec.loadBalancerClass").and_then(Value::as_str) {
         None => FieldErrors::new(),
         Some(_) if str_at(obj, "spec.type") != "LoadBalancer" => {
@@ -441,6 +520,7 @@ pub(super) fn load_balancer_class(obj: &Value, spec: &FieldPath) -> FieldErrors 
 fn external_policy(obj: &Value, spec: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
     let path = spec.child("externalTrafficPolicy");
+
     match (
         is_externally_accessible(obj),
         str_at(obj, "spec.externalTrafficPolicy"),
@@ -456,8 +536,10 @@ fn external_policy(obj: &Value, spec: &FieldPath) -> FieldErrors {
         (true, "") => errors.push(field::required(&path, "")),
         (true, policy) => errors.push(field::not_supported(&path, policy, &["Cluster", "Local"])),
     }
+
     let path = spec.child("healthCheckNodePort");
     let port = int_at(obj, "spec.healthCheckNodePort").unwrap_or(0);
+
     match (needs_health_check(obj), port) {
         (false, 0) => {}
         (false, _) => {
@@ -467,11 +549,13 @@ fn external_policy(obj: &Value, spec: &FieldPath) -> FieldErrors {
         (true, 0) => errors.push(field::required(&path, "")),
         (true, _) => errors.extend(port_number(port).map(|text| field::invalid(&path, port, text))),
     }
+
     errors
 }
 
 fn internal_policy(obj: &Value, path: &FieldPath) -> Option<FieldError> {
     let needs_policy = ["NodePort", "LoadBalancer", "ClusterIP"].contains(&str_at(obj, "spec.type"));
+
     match at(obj, "spec.internalTrafficPolicy").and_then(Value::as_str) {
         None => needs_policy.then(|| field::required(path, "")),
         Some("Cluster" | "Local") => None,
@@ -489,9 +573,11 @@ fn distribution(obj: &Value, path: &FieldPath) -> Option<FieldError> {
 pub(super) fn load_balancer_status(obj: &Value, old: Option<&Value>) -> FieldErrors {
     let path = FieldPath::new("status.loadBalancer.ingress");
     let ingresses = list_at(obj, "status.loadBalancer.ingress");
+
     if str_at(obj, "spec.type") != "LoadBalancer" && !ingresses.is_empty() {
         return field::forbidden(&path, "may only be used when `spec.type` is 'LoadBalancer'").into();
     }
+
     let stored: Vec<&str> = old
         .map(|old| {
             list_at(old, "status.loadBalancer.ingress")
@@ -500,8 +586,10 @@ pub(super) fn load_balancer_status(obj: &Value, old: Option<&Value>) -> FieldErr
                 .collect()
         })
         .unwrap_or_default();
+
     let stored: BTreeSet<&str> = stored.into_iter().filter(|ip| !ip.is_empty()).collect();
     let each = ingresses.iter().enumerate();
+
     each.flat_map(|(index, ingress)| load_balancer_ingress(ingress, &stored, &path.index(index)))
         .collect()
 }
@@ -510,6 +598,7 @@ fn load_balancer_ingress(ingress: &Value, stored: &BTreeSet<&str>, path: &FieldP
     let mut errors = FieldErrors::new();
     let ip = str_at(ingress, "ip");
     let hostname = str_at(ingress, "hostname");
+
     if !ip.is_empty() {
         errors.extend(validate_legacy_ip(
             &path.child("ip"),
@@ -518,7 +607,9 @@ fn load_balancer_ingress(ingress: &Value, stored: &BTreeSet<&str>, path: &FieldP
             stored,
         ));
     }
+
     let mode_path = path.child("ipMode");
+
     match at(ingress, "ipMode").and_then(Value::as_str) {
         None if ip.is_empty() => {}
         None => errors.push(field::required(&mode_path, "must be specified when `ip` is set")),
@@ -529,9 +620,11 @@ fn load_balancer_ingress(ingress: &Value, stored: &BTreeSet<&str>, path: &FieldP
         Some("VIP" | "Proxy") => {}
         Some(mode) => errors.push(field::not_supported(&mode_path, mode, &["Proxy", "VIP"])),
     }
+
     if !hostname.is_empty() {
         let path = path.child("hostname");
         errors.extend(field::invalid_each(&path, hostname, dns_subdomain(hostname)));
+
         if parse_address_sloppy(hostname).is_some() {
             errors.push(field::invalid(
                 &path,
@@ -540,5 +633,6 @@ fn load_balancer_ingress(ingress: &Value, stored: &BTreeSet<&str>, path: &FieldP
             ));
         }
     }
+
     errors
 }

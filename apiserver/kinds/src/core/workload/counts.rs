@@ -12,6 +12,7 @@ pub(crate) fn status_errors(obj: &Value) -> FieldErrors {
     let status = at(obj, "status").unwrap_or(&null);
     let path = FieldPath::new("status");
     let mut errors = FieldErrors::new();
+
     for name in [
         "replicas",
         "fullyLabeledReplicas",
@@ -22,11 +23,13 @@ pub(crate) fn status_errors(obj: &Value) -> FieldErrors {
     ] {
         errors.extend(not_negative(status, name, &path));
     }
+
     errors.extend(count_errors(
         status,
         &["fullyLabeledReplicas", "readyReplicas", "availableReplicas"],
         &path,
     ));
+
     errors
 }
 
@@ -35,14 +38,17 @@ pub(crate) fn count_errors(status: &Value, names: &[&str], path: &FieldPath) -> 
     let number = |name: &str| int_at(status, name).unwrap_or(0);
     let invalid = |name: &str, text: &str| field::invalid(&path.child(name), number(name), text);
     let exceeding = names.iter().filter(|name| number(name) > number("replicas"));
+
     let mut errors: FieldErrors = exceeding
         .map(|name| invalid(name, "cannot be greater than status.replicas"))
         .collect();
+
     if number("availableReplicas") > number("readyReplicas") {
         errors.push(invalid(
             "availableReplicas",
             "cannot be greater than readyReplicas",
         ));
     }
+
     errors
 }

@@ -10,10 +10,13 @@ use crate::tree::{at, list_at, map_at};
 /// Validates the selector in `spec`.
 pub(crate) fn validate(spec: &Value, path: &FieldPath) -> FieldErrors {
     let path = path.child("selector");
+
     let Some(selector) = at(spec, "selector") else {
         return field::required(&path, "").into();
     };
+
     let mut errors = validate_label_selector(spec, "selector", SelectorValidationOptions::default(), &path);
+
     if is_empty(selector) {
         errors.push(field::invalid(
             &path,
@@ -21,6 +24,7 @@ pub(crate) fn validate(spec: &Value, path: &FieldPath) -> FieldErrors {
             "empty selector is invalid for deployment",
         ));
     }
+
     errors
 }
 
@@ -44,6 +48,7 @@ pub(crate) fn is_usable(spec: &Value) -> bool {
 /// Whether the selector in `spec` selects pods with the labels of `template`. An absent selector selects nothing.
 fn matches_template(spec: &Value, template: &Value) -> bool {
     let labels = map_at(template, "metadata.labels");
+
     ParsedLabelSelector::from_tree(at(spec, "selector"))
         .is_ok_and(|selector| selector.matches(|key| labels?.get(key)?.as_str()))
 }
@@ -65,11 +70,14 @@ pub(crate) fn printed(selector: Option<&Value>) -> BadValue {
     let Some(selector) = selector else {
         return BadValue::Json(Value::Null);
     };
+
     let part = |name: &str| at(selector, name).map(|value| format!("\"{name}\":{}", field::go_json(value)));
+
     let parts: Vec<String> = ["matchLabels", "matchExpressions"]
         .into_iter()
         .filter_map(part)
         .collect();
+
     BadValue::Printed(format!("{{{}}}", parts.join(",")))
 }
 
@@ -78,6 +86,7 @@ pub(crate) fn immutable(new: &Value, old: &Value) -> Option<FieldError> {
     let new = at(new, "spec.selector");
     let old = at(old, "spec.selector");
     let same = crate::tree::same(new, old);
+
     (!same).then(|| {
         field::invalid(
             &FieldPath::new("spec.selector"),
@@ -96,6 +105,7 @@ mod tests {
     #[test]
     fn selectors_match_labels() {
         let template = json!({"metadata": {"labels": {"app": "x", "tier": "web"}}});
+
         for (selector, matches) in [
             (json!({"matchLabels": {"app": "x"}}), true),
             (json!({"matchLabels": {"app": "y"}}), false),

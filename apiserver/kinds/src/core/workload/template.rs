@@ -19,6 +19,7 @@ pub(crate) fn default(obj: &mut Value) {
 /// Removes fields that are behind disabled feature gates.
 pub(crate) fn drop_disabled(obj: &mut Value, old: Option<&Value>) {
     let old = old.and_then(|old| at(old, "spec.template"));
+
     change_at(obj, "spec.template", |template| {
         features::drop_disabled(template, old)
     });
@@ -33,16 +34,19 @@ pub(crate) fn options(old: Option<&Value>) -> PodValidationOptions {
 /// is validated only when the selector can be evaluated.
 pub(crate) fn selected(spec: &Value, path: &FieldPath, options: &PodValidationOptions) -> FieldErrors {
     let mut errors = selector::validate(spec, path);
+
     if errors.is_empty() || selector::is_usable(spec) {
         errors.extend(always_running(spec, path, options));
     } else {
         let value = selector::printed(at(spec, "selector"));
+
         errors.push(field::invalid(
             &path.child("selector"),
             value,
             "invalid label selector",
         ));
     }
+
     errors
 }
 
@@ -63,6 +67,7 @@ pub(crate) fn runs_always(spec: &Value, path: &FieldPath, kind: &str) -> FieldEr
     let path = path.child("spec");
     let mut errors = FieldErrors::new();
     let policy = str_at(spec, "template.spec.restartPolicy");
+
     if policy != "Always" {
         errors.push(field::not_supported(
             &path.child("restartPolicy"),
@@ -70,10 +75,12 @@ pub(crate) fn runs_always(spec: &Value, path: &FieldPath, kind: &str) -> FieldEr
             &["Always"],
         ));
     }
+
     if at(spec, "template.spec.activeDeadlineSeconds").is_some() {
         let text = format!("activeDeadlineSeconds in {kind} is not Supported");
         errors.push(field::forbidden(&path.child("activeDeadlineSeconds"), text));
     }
+
     errors
 }
 
@@ -85,6 +92,7 @@ pub(crate) fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
     } else {
         Vec::new()
     };
+
     warnings.extend(content_warnings(new, old));
     warnings
 }
@@ -92,6 +100,7 @@ pub(crate) fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
 /// The warning for a name that is not a DNS label and therefore unsuitable as a prefix of pod names.
 pub(crate) fn name_warning(obj: &Value) -> Option<String> {
     let texts = dns_label(str_at(obj, "metadata.name"));
+
     (!texts.is_empty()).then(|| {
         format!(
             "metadata.name: this is used in Pod names and hostnames, which can result in surprising behavior; a DNS label is recommended: [{}]",
@@ -105,6 +114,7 @@ pub(crate) fn content_warnings(new: &Value, old: Option<&Value>) -> Vec<String> 
     if old.is_some_and(|old| crate::meta::generation(old) == crate::meta::generation(new)) {
         return Vec::new();
     }
+
     let path = FieldPath::new("spec.template");
     at(new, "spec.template").map_or_else(Vec::new, |template| pod_warnings::template(template, &path))
 }

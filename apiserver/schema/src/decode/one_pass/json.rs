@@ -27,6 +27,7 @@ pub(super) fn read_part(
         assembly,
         keeps_texts: true,
     };
+
     let tree = reader.value(schema)?;
     reader.peek();
     (reader.at == bytes.len()).then_some(tree)
@@ -44,6 +45,7 @@ impl<'a> OnePassReader<'a> {
     #[inline]
     fn value(&mut self, schema: Option<&Schema>) -> Option<Tree> {
         self.assembly.count(1)?;
+
         match schema {
             Some(schema) => self.typed(schema),
             None => self.untyped(),
@@ -85,26 +87,32 @@ impl<'a> OnePassReader<'a> {
     fn unparsed(&mut self) -> Option<Tree> {
         if self.keeps_texts && self.peek() == b'{' && !self.rest().starts_with(b"{}") {
             let rest = self.rest();
+
             if let Some((length, weight)) = printed::measure(rest, DEPTH_MAX - self.assembly.depth) {
                 self.assembly.count(weight)?;
                 self.at += length;
+
                 return Some(Tree::Object(JsonObject::from_text(
                     rest[..length].to_vec().into(),
                 )));
             }
+
             self.keeps_texts = false;
         }
+
         self.untyped()
     }
 
     fn structure(&mut self, schema: &Schema, inner: &StructSchema) -> Option<Tree> {
         let mut open = self.assembly.open_struct(inner)?;
         let mut has_more = self.begins(b'}');
+
         while has_more {
             let position = inner.position(&self.key()?)?;
             let field = &inner.fields[position];
             open.claim(position)?;
             self.assembly.count(1)?;
+
             if self.peek() == b'n' {
                 self.literal("null")?;
             } else {
@@ -113,27 +121,33 @@ impl<'a> OnePassReader<'a> {
                 self.assembly.locate_empties(known, PathStep::Key(&field.name))?;
                 self.assembly.set(&mut open, position, value)?;
             }
+
             has_more = self.continues(b'}')?;
         }
+
         Some(self.assembly.close_struct(schema, &mut open))
     }
 
     fn map(&mut self, schema: Option<&Schema>) -> Option<Tree> {
         let first = self.assembly.open_map()?;
         let mut has_more = self.begins(b'}');
+
         while has_more {
             let key = self.key()?;
             let known = self.assembly.empties.len();
+
             // Patches and custom resources also contain the sets of managedFields.
             let value = if schema.is_none() && key == "fieldsV1" {
                 self.value(Some(&super::ANY))?
             } else {
                 self.value(schema)?
             };
+
             self.assembly.locate_empties(known, PathStep::Key(&key))?;
             self.assembly.put(JsonKey::from(&*key), value);
             has_more = self.continues(b'}')?;
         }
+
         self.assembly.close_map(first)
     }
 
@@ -141,14 +155,18 @@ impl<'a> OnePassReader<'a> {
         self.assembly.enter()?;
         let mut items = Vec::new();
         let mut has_more = self.begins(b']');
+
         while has_more {
             let known = self.assembly.empties.len();
             let item = self.value(schema)?;
+
             self.assembly
                 .locate_empties(known, PathStep::Index(items.len()))?;
+
             items.push(item);
             has_more = self.continues(b']')?;
         }
+
         self.assembly.leave();
         Some(Tree::Array(items))
     }
@@ -176,6 +194,7 @@ impl<'a> OnePassReader<'a> {
         if self.peek() != b'"' {
             return None;
         }
+
         let key = self.string()?;
         let has_colon = self.peek() == b':';
         self.at += 1;
@@ -187,10 +206,12 @@ impl<'a> OnePassReader<'a> {
         let start = self.at + 1;
         let bytes = self.text.as_bytes();
         let end = start + plain_len(bytes.get(start..)?);
+
         if bytes.get(end) == Some(&b'"') {
             self.at = end + 1;
             return self.text.get(start..end).map(Cow::Borrowed);
         }
+
         let (text, length) = scan::leading_string(self.rest())?;
         self.at += length;
         Some(text)
@@ -199,16 +220,20 @@ impl<'a> OnePassReader<'a> {
     fn number(&mut self) -> Option<Tree> {
         let rest = self.rest();
         let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
+
         let is_plain = matches!((rest.first(), digits), (_, 1) | (Some(b'1'..=b'9'), 2..=18))
             && !matches!(rest.get(digits), Some(b'.' | b'e' | b'E'));
+
         let (number, length) = if is_plain {
             let number = rest[..digits]
                 .iter()
                 .fold(0, |number, digit| number * 10 + i64::from(digit - b'0'));
+
             (number.into(), digits)
         } else {
             scan::leading_number(rest)?
         };
+
         self.at += length;
         Some(number)
     }
@@ -232,8 +257,10 @@ impl<'a> OnePassReader<'a> {
             if byte > b' ' || !matches!(byte, b' ' | b'\t' | b'\r' | b'\n') {
                 return byte;
             }
+
             self.at += 1;
         }
+
         0
     }
 }

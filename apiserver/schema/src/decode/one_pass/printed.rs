@@ -16,6 +16,7 @@ pub(super) fn measure(text: &[u8], levels: usize) -> Option<(usize, usize)> {
 /// Returns what follows a value with at most this many levels.
 fn after_value<'a>(text: &'a [u8], levels: usize, weight: &mut usize) -> Option<&'a [u8]> {
     *weight += 1;
+
     match text {
         [b'{', b'}', rest @ ..] | [b'[', b']', rest @ ..] => Some(rest),
         [b'{', rest @ ..] => after_members(rest, levels.checked_sub(1)?, weight),
@@ -38,14 +39,17 @@ fn after_value<'a>(text: &'a [u8], levels: usize, weight: &mut usize) -> Option<
 fn after_members<'a>(mut text: &'a [u8], levels: usize, weight: &mut usize) -> Option<&'a [u8]> {
     *weight += MAP;
     let mut before: Option<&[u8]> = None;
+
     loop {
         let (key, rest) = string(text.strip_prefix(b"\"")?, b"\"\\")?;
+
         if before
             .replace(key)
             .is_some_and(|before| !is_ascending(before, key))
         {
             return None;
         }
+
         match after_value(rest.strip_prefix(b":")?, levels, weight)? {
             [b',', rest @ ..] => text = rest,
             rest => return rest.strip_prefix(b"}"),
@@ -66,8 +70,10 @@ fn after_items<'a>(mut text: &'a [u8], levels: usize, weight: &mut usize) -> Opt
 #[inline]
 fn string<'a>(text: &'a [u8], escapes: &[u8]) -> Option<(&'a [u8], &'a [u8])> {
     let mut at = 0;
+
     loop {
         at += plain_len(&text[at..]);
+
         match &text[at..] {
             [b'"', rest @ ..] => return Some((&text[..at], rest)),
             [b'\\', escaped, ..] if escapes.contains(escaped) => at += 2,
@@ -84,6 +90,7 @@ fn is_ascending(mut one: &[u8], mut next: &[u8]) -> bool {
             [] => None,
         }
     }
+
     loop {
         match (first(one), first(next)) {
             (Some(left), Some(right)) if left.0 == right.0 => {

@@ -20,6 +20,7 @@ pub(in crate::decode) fn read(
 
 fn value(assembly: &mut ObjectAssembler, schema: &Schema, tree: &Tree, old: Option<&Tree>) -> Option<Tree> {
     assembly.count(1)?;
+
     match (&schema.shape, tree) {
         (SchemaShape::String, Tree::String(_)) | (SchemaShape::Any | SchemaShape::Embedded, _) => {
             Some(tree.clone())
@@ -64,20 +65,25 @@ fn structure(
     old: Option<&Tree>,
 ) -> Option<Tree> {
     let mut open = assembly.open_struct(inner)?;
+
     for (key, member) in object.members() {
         let position = inner.position(key)?;
+
         if !member.is_null() {
             let known = assembly.empties.len();
+
             let member = value(
                 assembly,
                 &inner.fields[position].child,
                 member,
                 old_member(old, key, member),
             )?;
+
             assembly.locate_empties(known, PathStep::Key(key))?;
             assembly.set(&mut open, position, member)?;
         }
     }
+
     Some(assembly.close_struct(schema, &mut open))
 }
 
@@ -88,23 +94,27 @@ fn entries(
     old: Option<&Tree>,
 ) -> Option<Tree> {
     let first = assembly.open_map()?;
+
     for (key, member) in object.members() {
         let known = assembly.empties.len();
         let member = value(assembly, schema, member, old_member(old, key, member))?;
         assembly.locate_empties(known, PathStep::Key(key))?;
         assembly.put(key.clone(), member);
     }
+
     assembly.close_map(first)
 }
 
 fn items(assembly: &mut ObjectAssembler, schema: &Schema, all: &[Tree], old: Option<&Tree>) -> Option<Tree> {
     assembly.enter()?;
     let mut conformed = Vec::with_capacity(all.len());
+
     for (index, item) in all.iter().enumerate() {
         let known = assembly.empties.len();
         conformed.push(value(assembly, schema, item, old_item(old, index, item))?);
         assembly.locate_empties(known, PathStep::Index(index))?;
     }
+
     assembly.leave();
     Some(Tree::Array(conformed))
 }

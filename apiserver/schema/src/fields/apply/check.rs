@@ -47,14 +47,17 @@ impl<'a> ConfigPath<'a> {
         let Some((above, step)) = self.way else {
             return String::new();
         };
+
         let text = self.text.get_or_init(|| {
             let above = above.text();
+
             budget::path(match step {
                 ConfigPathStep::Key(key) => format!("{above}.{key}"),
                 ConfigPathStep::Index(index) => format!("{above}[{index}]"),
                 ConfigPathStep::Element(name) => above + &element::describe(name),
             })
         });
+
         text.clone()
     }
 }
@@ -65,6 +68,7 @@ pub(super) fn check(schema: &Schema, config: &Tree) -> Result<(), String> {
         list: Vec::new(),
         identities: TreeBudget::new(DOCUMENT),
     };
+
     value(
         schema,
         config,
@@ -74,10 +78,12 @@ pub(super) fn check(schema: &Schema, config: &Tree) -> Result<(), String> {
         },
         &mut findings,
     );
+
     findings
         .identities
         .spend(0, 0)
         .map_err(|excess| format!("the keys of its list items, with their defaults, have {excess}"))?;
+
     let line = |(path, text): &ConfigViolation| {
         if path.is_empty() {
             text.clone()
@@ -85,6 +91,7 @@ pub(super) fn check(schema: &Schema, config: &Tree) -> Result<(), String> {
             format!("{path}: {text}")
         }
     };
+
     match findings.list.as_slice() {
         [] => Ok(()),
         [one] => Err(line(one)),
@@ -93,6 +100,7 @@ pub(super) fn check(schema: &Schema, config: &Tree) -> Result<(), String> {
                 .iter()
                 .map(|finding| format!("  {}", line(finding)))
                 .collect();
+
             Err(format!("errors:\n{}", lines.join("\n")))
         }
     }
@@ -102,6 +110,7 @@ fn value(schema: &Schema, tree: &Tree, path: &ConfigPath<'_>, findings: &mut Con
     if tree.is_null() || findings.list.len() >= FINDINGS_MAX || findings.identities.spend(0, 0).is_err() {
         return;
     }
+
     let wrong = match (&schema.shape, tree) {
         (SchemaShape::Any | SchemaShape::Embedded, _)
         | (SchemaShape::String | SchemaShape::Bytes, Tree::String(_))
@@ -138,6 +147,7 @@ fn value(schema: &Schema, tree: &Tree, path: &ConfigPath<'_>, findings: &mut Con
         }
         (SchemaShape::List(_), _) => format!("expected list, got &{{{}}}", go_value(tree)),
     };
+
     findings.list.push((path.text(), wrong));
 }
 
@@ -145,6 +155,7 @@ fn value(schema: &Schema, tree: &Tree, path: &ConfigPath<'_>, findings: &mut Con
 fn members(schema: &Schema, tree: &Tree, path: &ConfigPath<'_>, findings: &mut ConfigViolations) {
     for (key, member) in tree.as_object().into_iter().flatten() {
         let path = path.below(ConfigPathStep::Key(key));
+
         match &schema.shape {
             SchemaShape::Map(map) => value(&map.value, member, &path, findings),
             SchemaShape::Struct(inner) => match inner.field(key) {
@@ -155,6 +166,7 @@ fn members(schema: &Schema, tree: &Tree, path: &ConfigPath<'_>, findings: &mut C
                     findings
                         .list
                         .push((path.text(), "field not declared in schema".to_owned()));
+
                     return;
                 }
             },
@@ -165,6 +177,7 @@ fn members(schema: &Schema, tree: &Tree, path: &ConfigPath<'_>, findings: &mut C
 
 fn list_items(list: &ListSchema, items: &[Tree], path: &ConfigPath<'_>, findings: &mut ConfigViolations) {
     let mut seen = BTreeSet::new();
+
     for (index, item) in items.iter().enumerate() {
         if list.kind == ListKind::Atomic {
             value(
@@ -173,30 +186,37 @@ fn list_items(list: &ListSchema, items: &[Tree], path: &ConfigPath<'_>, findings
                 &path.below(ConfigPathStep::Index(index)),
                 findings,
             );
+
             continue;
         }
+
         let Some(name) = element::item(list, item) else {
             findings.list.push((
                 path.text(),
                 format!("element {index}: {}", no_identity(&list.kind, item)),
             ));
+
             return;
         };
+
         if findings.identities.spend(0, name.len()).is_err() {
             return;
         }
+
         if seen.contains(&name) && findings.list.len() < FINDINGS_MAX {
             findings.list.push((
                 path.text(),
                 format!("duplicate entries for key {}", element::describe(&name)),
             ));
         }
+
         value(
             &list.item,
             item,
             &path.below(ConfigPathStep::Element(&name)),
             findings,
         );
+
         if index + 1 < items.len() {
             seen.insert(name);
         }
@@ -209,6 +229,7 @@ fn no_identity(kind: &ListKind, item: &Tree) -> String {
         (ListKind::Map(_), Tree::Null) => "associative list with keys may not have a null element".to_owned(),
         (ListKind::Map(keys), Tree::Object(_)) => {
             let keys: Vec<String> = keys.iter().map(|key| crate::go::quote(key)).collect();
+
             format!(
                 "associative list with keys has an element that omits all key fields [{}] (and doesn't have default values for any key fields)",
                 keys.join(" ")
@@ -247,6 +268,7 @@ fn go_value(tree: &Tree) -> String {
                 .iter()
                 .map(|(key, value)| format!("{key}:{}", go_value(value)))
                 .collect();
+
             format!("map[{}]", pairs.join(" "))
         }
     }
@@ -268,6 +290,7 @@ fn go_syntax(tree: &Tree) -> String {
                 .iter()
                 .map(|(key, value)| format!("{}:{}", crate::go::quote(key), go_syntax(value)))
                 .collect();
+
             format!("map[string]interface {{}}{{{}}}", pairs.join(", "))
         }
         other => go_value(other),
@@ -279,9 +302,11 @@ fn go_float(number: f64) -> String {
     let short = format!("{number:e}");
     let (digits, exponent) = short.split_once('e').unwrap_or((&short, "0"));
     let exponent: i32 = exponent.parse().unwrap_or_default();
+
     if (-4..6).contains(&exponent) {
         return number.to_string();
     }
+
     let mut out = digits.to_owned();
     let sign = if exponent < 0 { '-' } else { '+' };
     write!(out, "e{sign}{:02}", exponent.abs()).expect("a string takes any text");
@@ -301,38 +326,47 @@ mod tests {
     #[test]
     fn messages_are_those_of_upstream() {
         let map = ("", "ConfigMap");
+
         wrong(
             map,
             json!({"foo": {"a": 1}}),
             ".foo: field not declared in schema",
         );
+
         wrong(map, json!({"data": ["a"]}), ".data: expected map, got &{[a]}");
+
         wrong(
             map,
             json!({"data": {"a": 5}}),
             ".data.a: expected string, got &value.valueUnstructured{Value:5}",
         );
+
         wrong(
             map,
             json!({"immutable": "x"}),
             ".immutable: expected boolean, got &{x}",
         );
+
         wrong(
             ("apps", "Deployment"),
             json!({"spec": {"replicas": "x"}}),
             ".spec.replicas: expected numeric (int or float), got string",
         );
+
         let containers = |items: Tree| json!({"spec": {"containers": items}});
+
         wrong(
             ("", "Pod"),
             containers(json!([{"name": "a"}, {"name": "a"}])),
             ".spec.containers: duplicate entries for key [name=\"a\"]",
         );
+
         wrong(
             ("", "Pod"),
             containers(json!([{"name": "a", "x": 1}, {"name": "b", "image": true}])),
             "errors:\n  .spec.containers[name=\"a\"].x: field not declared in schema\n  .spec.containers[name=\"b\"].image: expected string, got &value.valueUnstructured{Value:true}",
         );
+
         wrong(
             map,
             json!({"metadata": {"finalizers": ["x", "x"]}}),
@@ -343,6 +377,7 @@ mod tests {
     #[test]
     fn an_item_without_its_key_has_an_empty_key() {
         let schema = crate::kind("", "v1", "Pod").expect("a built-in kind");
+
         assert_eq!(
             check(schema, &json!({"spec": {"containers": [{"image": "x"}]}})),
             Ok(())
@@ -354,9 +389,11 @@ mod tests {
         let key = json!({"type": "string", "default": "x".repeat(1 << 20)});
         let items = json!({"type": "object", "properties": {"a": key, "b": {"type": "integer"}}});
         let list = json!({"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["a", "b"], "items": items});
+
         let structural = crate::structural::StructuralSchema::read(
             &json!({"type": "object", "properties": {"list": list}}),
         );
+
         let schema = Schema::from_structural(String::new(), structural);
         let config = |count: usize| json!({"list": (0..count).map(|b| json!({"b": b})).collect::<Tree>()});
         assert_eq!(super::check(&schema, &config(2)), Ok(()));

@@ -42,31 +42,38 @@ impl FieldConflicts {
         self.0
             .iter_mut()
             .for_each(|manager| manager.fields = manager.fields.difference(fields));
+
         Self::of(self.0)
     }
 
     /// Returns the first conflicts.
     pub fn listed(&self) -> Vec<FieldConflict> {
         let mut listed = Vec::new();
+
         for manager in self.0.iter().take(LISTED_MAX) {
             let fields = manager.fields.described(LISTED_MAX - listed.len());
+
             listed.extend(fields.into_iter().map(|field| FieldConflict {
                 manager: called(manager),
                 field,
             }));
         }
+
         listed
     }
 }
 
 fn called(manager: &FieldManager) -> String {
     let mut text = quote(&manager.name);
+
     if !manager.subresource.is_empty() {
         text.push_str(&format!(" with subresource {}", quote(&manager.subresource)));
     }
+
     if manager.operation == ManagerOperation::Update {
         text.push_str(&format!(" using {}", manager.api_version));
     }
+
     text
 }
 
@@ -75,6 +82,7 @@ impl fmt::Display for FieldConflicts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let listed = self.listed();
         let count = self.0.iter().map(|manager| manager.fields.count()).sum::<usize>();
+
         if let [conflict] = &listed[..] {
             return write!(
                 f,
@@ -83,15 +91,19 @@ impl fmt::Display for FieldConflicts {
                 conflict.field
             );
         }
+
         let mut lines: Vec<String> = Vec::new();
         let mut before = None;
+
         for conflict in &listed {
             if before != Some(&conflict.manager) {
                 lines.push(format!("conflicts with {}:", conflict.manager));
                 before = Some(&conflict.manager);
             }
+
             lines.push(format!("- {}", conflict.field));
         }
+
         lines.extend((count > listed.len()).then(|| format!("and {} more", count - listed.len())));
         write!(f, "Apply failed with {count} conflicts: {}", lines.join("\n"))
     }

@@ -32,6 +32,7 @@ pub(super) fn left_over(
     let Some(own) = last_applied_fields(schema, live, api_version) else {
         return Err(ApplyError::Conflicts(conflicts));
     };
+
     conflicts
         .without(&own)
         .map_or(Ok(()), |left| Err(ApplyError::Conflicts(left)))
@@ -41,9 +42,11 @@ pub(super) fn left_over(
 fn last_applied_fields(schema: &Schema, live: &Tree, api_version: &str) -> Option<FieldSet> {
     let text = annotation(live)?;
     let last: Tree = serde_json::from_str(text).ok()?;
+
     if last.get("apiVersion").and_then(Tree::as_str) != Some(api_version) {
         return None;
     }
+
     check::check(schema, &last).ok()?;
     check::check(schema, live).ok()?;
     Some(of(schema, &last).difference(&changes(schema, &last, live, SetLevel::NONE)))
@@ -63,25 +66,32 @@ pub(super) fn follow(object: &mut Tree, config: &Tree) {
     if annotation(object).is_none() {
         return;
     }
+
     let mut config = config.clone();
+
     if let Some(annotations) = config
         .pointer_mut("/metadata/annotations")
         .and_then(Tree::as_object_mut)
     {
         annotations.remove(ANNOTATION);
+
         // An annotation without a value has an empty one.
         for value in annotations.values_mut().filter(|value| value.is_null()) {
             *value = Tree::String(String::new());
         }
     }
+
     let text = format!("{}\n", super::super::element::json(&config));
+
     let Some(annotations) = object
         .pointer_mut("/metadata/annotations")
         .and_then(Tree::as_object_mut)
     else {
         return;
     };
+
     annotations.insert(ANNOTATION.to_owned(), Tree::String(text));
+
     if bytes(annotations) > ANNOTATIONS_MAX {
         annotations.remove(ANNOTATION);
     }

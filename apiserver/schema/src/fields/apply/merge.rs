@@ -35,9 +35,11 @@ pub(super) fn merge<'a>(
     reset: &FieldSet,
 ) -> MergedObject<'a> {
     let mut merger = Merger { has_hollows: false };
+
     let object = merger
         .value(schema, Some(live), config, None, reset.level())
         .unwrap_or_default();
+
     MergedObject {
         object,
         has_hollows: merger.has_hollows,
@@ -60,16 +62,20 @@ impl Merger {
     ) -> Option<Cow<'a, Tree>> {
         let whole = Some(Cow::Borrowed(config));
         let Some(live) = live else { return whole };
+
         match shape::form(schema, if config.is_null() { live } else { config }, atomic) {
             Granularity::Leaf => whole,
             Granularity::Map => {
                 let [mine, theirs] =
                     [live, config].map(|tree| tree.as_object().filter(|map| !map.is_empty()));
+
                 let Some(mine) = mine else { return whole };
+
                 let Some(theirs) = theirs else {
                     self.has_hollows |= !is_solid(schema, live, atomic);
                     return Some(Cow::Borrowed(live));
                 };
+
                 match self.objects(schema, mine, theirs, reset) {
                     None => Some(Cow::Borrowed(live)),
                     Some(merged) => (!merged.is_empty()).then_some(Cow::Owned(Tree::Object(merged))),
@@ -78,9 +84,11 @@ impl Merger {
             Granularity::List(list) => {
                 let [mine, theirs] =
                     [live, config].map(|tree| tree.as_array().map_or(&[][..], Vec::as_slice));
+
                 if mine.is_empty() {
                     return whole;
                 }
+
                 self.has_hollows |= config.is_null();
                 let merged = self.lists(list, mine, theirs);
                 (!merged.is_empty()).then_some(Cow::Owned(Tree::Array(merged)))
@@ -97,14 +105,18 @@ impl Merger {
         reset: SetLevel<'_>,
     ) -> Option<JsonObject> {
         let mut merged = None;
+
         for (key, theirs) in config.members() {
             let mine = live.get_key(key);
             let reset = reset.field(key);
             let had_hollows = self.has_hollows;
+
             if mine == Some(theirs) {
                 continue;
             }
+
             let (child, atomic) = shape::member(schema, key);
+
             match self.value(child, mine, theirs, atomic, reset.below) {
                 Some(value) if mine == Some(&*value) => {}
                 Some(value) => drop(
@@ -114,10 +126,12 @@ impl Merger {
                 ),
                 None => drop(merged.get_or_insert_with(|| live.clone()).remove(key)),
             }
+
             if reset.is_member() {
                 self.has_hollows = had_hollows;
             }
         }
+
         merged
     }
 
@@ -127,10 +141,12 @@ impl Merger {
         let mut config_text = String::new();
         let live = element::named(list, live, &mut live_text);
         let config = element::named(list, config, &mut config_text);
+
         let mut both = |live: Option<&Tree>, config: &Tree| {
             self.value(&list.item, live, config, None, SetLevel::NONE)
                 .map(Cow::into_owned)
         };
+
         if live.len() == config.len() && live.iter().zip(&config).all(|(mine, theirs)| mine.0 == theirs.0) {
             return live
                 .iter()
@@ -138,6 +154,7 @@ impl Merger {
                 .filter_map(|(mine, theirs)| both(Some(mine.1), theirs.1))
                 .collect();
         }
+
         interleave(&live, &config, &mut both)
     }
 }
@@ -159,12 +176,14 @@ fn is_solid(schema: &Schema, tree: &Tree, atomic: Option<bool>) -> bool {
 fn by_name<'a>(items: &[(&'a str, &'a Tree)]) -> BTreeMap<&'a str, &'a Tree> {
     static SEVERAL: Tree = Tree::Null;
     let mut names = BTreeMap::new();
+
     for (name, item) in items {
         names
             .entry(*name)
             .and_modify(|item| *item = &SEVERAL)
             .or_insert(*item);
     }
+
     names
 }
 
@@ -176,19 +195,23 @@ fn interleave(
 ) -> Vec<Tree> {
     let live_by_name = by_name(live);
     let config_by_name = by_name(config);
+
     let mut shared = config
         .iter()
         .map(|(name, _)| &**name)
         .filter(|name| live_by_name.contains_key(name));
+
     let mut next_shared = shared.next();
     let mut taken: BTreeSet<&str> = BTreeSet::new();
     let mut merged = Vec::with_capacity(live.len().max(config.len()));
     let mut both = |name: &str| merge(live_by_name.get(name).copied(), config_by_name[name]);
     let mut left = live.iter().peekable();
     let mut right = config.iter().peekable();
+
     loop {
         let mine = left.peek().map(|(name, _)| &**name);
         let theirs = right.peek().map(|(name, _)| &**name);
+
         if let (Some(name), Some(other)) = (mine, theirs) {
             if name == other {
                 merged.extend(both(name));
@@ -198,6 +221,7 @@ fn interleave(
                 next_shared = shared.next();
                 continue;
             }
+
             // The item is in both lists, but another shared item comes first in the configuration. It is added in the
             // place that it has there.
             if config_by_name.contains_key(name) && next_shared.is_some_and(|next| next != name) {
@@ -205,20 +229,24 @@ fn interleave(
                 continue;
             }
         }
+
         if let Some((name, item)) = left.peek() {
             if !config_by_name.contains_key(&**name) {
                 merged.push((*item).clone());
                 left.next();
                 continue;
             }
+
             if taken.contains(&**name) {
                 left.next();
             }
         }
+
         match right.next() {
             Some((name, _)) => {
                 taken.insert(name);
                 merged.extend(both(name));
+
                 if next_shared == Some(&**name) {
                     next_shared = shared.next();
                 }
@@ -243,10 +271,12 @@ mod tests {
     /// Finalizers are a set. Each letter is an item.
     fn check(live: &str, config: &str, expected: &str) {
         let schema = crate::kind("", "v1", "ConfigMap").expect("a built-in kind");
+
         let object = |letters: &str| {
             let items: Vec<&str> = letters.split_whitespace().collect();
             json!({"metadata": {"finalizers": items}})
         };
+
         assert_eq!(
             merged(schema, &object(live), &object(config)),
             object(expected),
@@ -274,24 +304,30 @@ mod tests {
             let schema = crate::kind("", "v1", "Pod").expect("a built-in kind");
             assert_eq!(merged(schema, &live, &config), expected);
         };
+
         let labels = |value: Tree| json!({"metadata": {"labels": value}});
+
         check(
             labels(json!({"a": "1"})),
             labels(json!(null)),
             labels(json!({"a": "1"})),
         );
+
         check(
             labels(json!({"a": "1"})),
             labels(json!({"a": null})),
             labels(json!({"a": null})),
         );
+
         check(json!({}), labels(json!(null)), labels(json!(null)));
         let spec = |key: &str, value: Tree| json!({"spec": {key: value}});
+
         check(
             spec("nodeSelector", json!({"a": "1"})),
             spec("nodeSelector", json!({"b": "2"})),
             spec("nodeSelector", json!({"b": "2"})),
         );
+
         check(
             spec("containers", json!([{"name": "a", "image": "x"}, {"name": "b"}])),
             spec("containers", json!([{"name": "b", "image": "y"}])),

@@ -98,19 +98,23 @@ pub fn apply(
     apply: &ApplyRequest<'_, '_>,
 ) -> Result<AppliedObject, ApplyError> {
     check_kind(config, apply)?;
+
     let config = if has_doubles(config) {
         Cow::Owned(double::normal(config))
     } else {
         Cow::Borrowed(config)
     };
+
     let mut bare = live.clone();
     let stored = take_managers(&mut bare).unwrap_or_default();
     let ApplyRequest { group, version, .. } = *apply;
+
     let api_version = if group.is_empty() {
         version.to_owned()
     } else {
         [group, "/", version].concat()
     };
+
     let attempt = ApplyContext {
         schema,
         live: &bare,
@@ -119,6 +123,7 @@ pub fn apply(
         apply,
         api_version: &api_version,
     };
+
     let (merged, managers) = match attempt.run(apply.force) {
         Err(ApplyError::Conflicts(conflicts)) if apply.manager == kubectl::MANAGER => {
             kubectl::left_over(schema, &bare, &api_version, conflicts)?;
@@ -126,7 +131,9 @@ pub fn apply(
         }
         outcome => outcome?,
     };
+
     let changed = merged.is_some();
+
     let mut object = match merged {
         Some(mut object) => {
             let known = if apply.is_conformed { &bare } else { &Tree::Null };
@@ -135,9 +142,11 @@ pub fn apply(
         }
         None => bare,
     };
+
     if apply.manager == kubectl::MANAGER {
         kubectl::follow(&mut object, &config);
     }
+
     put_managers_if_any(&mut object, managers);
     Ok(AppliedObject { object, changed })
 }
@@ -147,6 +156,7 @@ fn check_kind(config: &Tree, apply: &ApplyRequest<'_, '_>) -> Result<(), ApplyEr
     let text = |name: &str| config.get(name).and_then(Tree::as_str).unwrap_or_default();
     let api_version = text("apiVersion");
     let mut kind = text("kind");
+
     let (group, version) = match api_version.split_once('/') {
         None => ("", api_version),
         Some((_, version)) if version.contains('/') => {
@@ -155,9 +165,11 @@ fn check_kind(config: &Tree, apply: &ApplyRequest<'_, '_>) -> Result<(), ApplyEr
         }
         Some(parts) => parts,
     };
+
     if (group, version, kind) == (apply.group, apply.version, apply.kind) {
         return Ok(());
     }
+
     Err(ApplyError::Unfit(format!(
         "invalid object type: {group}/{version}, Kind={kind}"
     )))
@@ -188,39 +200,49 @@ impl<'a> ApplyContext<'a, '_> {
     fn run(&self, force: bool) -> Result<(Option<Tree>, Tree), ApplyError> {
         let mut managers = record::decode(self.stored)
             .map_err(|why| ApplyError::Malformed(format!("failed to decode managed fields: {why}")))?;
+
         if self.config["metadata"]["managedFields"].is_array() {
             return Err(ApplyError::Unfit("metadata.managedFields must be nil".to_owned()));
         }
+
         check::check(self.schema, self.config).map_err(|why| {
             ApplyError::Malformed(format!(
                 "failed to create typed patch object ({}): {why}",
                 self.called()
             ))
         })?;
+
         if managers.is_empty() {
             managers.extend(self.before_first());
         }
+
         self.reconcile(&mut managers);
         let head = self.head(name_or_unknown(self.apply.manager), ManagerOperation::Apply);
         let last = managers.iter().position(|manager| manager.head().is_same(&head));
         let mut last = last.map(|at| managers.remove(at));
         let applied = extract::outside(self.schema, self.config, self.apply.reset);
+
         let merge::MergedObject {
             object: mut merged,
             has_hollows,
         } = merge::merge(self.schema, self.live, self.config, self.apply.reset);
+
         if let Some(last) = &mut last {
             // Most applies repeat all fields of the previous one. Only a conversion or a hollow field could then lose one of them.
             let is_converted = |manager: &ManagerRecord<'_>| manager.head().api_version != self.api_version;
             let converts = is_converted(last) || managers.iter().any(is_converted);
+
             if converts || has_hollows || last.fields().exceeds(MEMBER, &applied) {
                 merged = Cow::Owned(self.pruned(merged.into_owned(), last, &mut managers, &applied));
             }
         }
+
         self.settle(&mut managers, &merged, force)?;
         let changed = *merged != *self.live;
+
         let mut applier = last
             .unwrap_or_else(|| ManagerRecord::new(ManagerHeader { time: None, ..head }, FieldSet::default()));
+
         applier.set_head(if changed {
             head
         } else {
@@ -229,6 +251,7 @@ impl<'a> ApplyContext<'a, '_> {
                 ..head
             }
         });
+
         applier.set_text(FieldSet::default().text_after(&applied, never_owned()));
         managers.push(applier);
         Ok((changed.then(|| merged.into_owned()), record::encode(managers)))
@@ -243,21 +266,25 @@ impl<'a> ApplyContext<'a, '_> {
         applied: &FieldSet,
     ) -> Tree {
         let mut owned = BTreeMap::from([(self.api_version, vec![applied.clone()])]);
+
         for other in others {
             owned
                 .entry(other.head().api_version)
                 .or_default()
                 .push(other.fields().clone());
         }
+
         let owned = owned
             .into_iter()
             .map(|(version, sets)| (version, FieldSet::union_of(sets)))
             .collect();
+
         let steps = prune::PruneContext {
             schema: self.schema,
             version: self.api_version,
             convert: self.apply.convert,
         };
+
         steps.prune(merged, last.head().api_version, last.fields(), owned)
     }
 
@@ -271,19 +298,25 @@ impl<'a> ApplyContext<'a, '_> {
     ) -> Result<(), ApplyError> {
         let mut versions: BTreeMap<&str, Option<FieldSet>> = BTreeMap::new();
         let mut contested = Vec::new();
+
         managers.retain_mut(|manager| {
             let head = manager.head();
+
             let changes = versions
                 .entry(head.api_version)
                 .or_insert_with(|| self.changes(merged, head.api_version));
+
             // A manager for a version that no longer exists loses its fields.
             let Some(changes) = changes else { return false };
+
             if !force && manager.fields().meets(changes) {
                 contested.push(head.with(manager.fields().marked_in(changes, GAINED)));
             }
+
             manager.lose(changes);
             true
         });
+
         FieldConflicts::of(contested).map_or(Ok(()), |conflicts| Err(ApplyError::Conflicts(conflicts)))
     }
 
@@ -295,11 +328,14 @@ impl<'a> ApplyContext<'a, '_> {
             convert,
             ..
         } = *self.apply;
+
         if version == self.api_version {
             return Some(changes(self.schema, self.live, merged, reset.level()));
         }
+
         let (schema, live) = convert(self.live, self.api_version, version)?;
         let (_, new) = convert(merged, self.api_version, version)?;
+
         Some(changes(
             schema,
             &live,
@@ -312,15 +348,19 @@ impl<'a> ApplyContext<'a, '_> {
     /// longer exists.
     fn reconcile(&self, managers: &mut Vec<ManagerRecord<'a>>) {
         let mut schemas = BTreeMap::new();
+
         managers.retain_mut(|manager| {
             let version = manager.head().api_version;
+
             let find =
                 || (self.apply.convert)(self.live, self.api_version, version).map(|(schema, _)| schema);
+
             let schema = if version == self.api_version {
                 Some(self.schema)
             } else {
                 *schemas.entry(version).or_insert_with(find)
             };
+
             schema.inspect(|schema| manager.reconcile(schema)).is_some()
         });
     }
@@ -333,7 +373,9 @@ impl<'a> ApplyContext<'a, '_> {
             self.live,
             self.apply.reset.level(),
         );
+
         let fields = changes.marked_in(&changes, GAINED).difference(never_owned());
+
         (!fields.is_empty())
             .then(|| ManagerRecord::new(self.head(BEFORE_FIRST_APPLY, ManagerOperation::Update), fields))
     }
@@ -342,6 +384,7 @@ impl<'a> ApplyContext<'a, '_> {
         let ApplyRequest {
             subresource, time, ..
         } = *self.apply;
+
         ManagerHeader {
             name,
             operation,
@@ -354,9 +397,11 @@ impl<'a> ApplyContext<'a, '_> {
     /// Returns the error for a result that does not have the form of its kind.
     fn unconverted(&self, why: TypeError) -> ApplyError {
         let called = self.called();
+
         let ApplyRequest {
             group, version, kind, ..
         } = self.apply;
+
         ApplyError::Malformed(if self.schema.custom.is_some() {
             format!("failed to convert new typed object ({called}) to object: {why}")
         } else {
@@ -372,14 +417,17 @@ impl<'a> ApplyContext<'a, '_> {
     fn called(&self) -> String {
         let text = |name: &str| {
             let metadata = self.config.get("metadata").and_then(Tree::as_object);
+
             metadata
                 .and_then(|metadata: &JsonObject| metadata.get(name))
                 .and_then(Tree::as_str)
                 .unwrap_or_default()
         };
+
         let ApplyRequest {
             group, version, kind, ..
         } = self.apply;
+
         format!(
             "{}/{}; {group}/{version}, Kind={kind}",
             text("namespace"),

@@ -14,14 +14,18 @@ use crate::node::{Schema, SchemaShape};
 pub fn overlay(schema: &Schema, object: &Tree, config: &Tree) -> Result<Tree, String> {
     check::check(schema, config)
         .map_err(|why| format!("failed to convert patch object to typed object: {why}"))?;
+
     let mut atoms = Vec::new();
     find_atoms(schema, None, config, "", &mut atoms);
+
     if !atoms.is_empty() {
         let atoms = atoms.join(", ");
+
         return Err(format!(
             "invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: {atoms}"
         ));
     }
+
     Ok(merge::merge(schema, object, config, &FieldSet::default())
         .object
         .into_owned())
@@ -35,10 +39,12 @@ fn find_atoms(schema: &Schema, atomic: Option<bool>, config: &Tree, path: &str, 
     {
         atoms.push(path.to_owned());
     }
+
     match (&resolved(schema).shape, config) {
         (SchemaShape::Struct(_), Tree::Object(fields)) => {
             for (key, value) in fields {
                 let (child, atomic) = member(schema, key);
+
                 find_atoms(
                     child,
                     atomic,

@@ -29,16 +29,21 @@ impl<'a, 's: 'a> PruneContext<'a, 's> {
         if last.is_empty() {
             return merged;
         }
+
         let Some((last_schema, base)) = self.in_version(&merged, self.version, last_version) else {
             return merged;
         };
+
         let last = last.with_structs(last_schema);
         let pruned = without(last_schema, &base, last.level(), None);
         let (pruned, at) = self.add_back_owned(&base, pruned, last_version, owned);
+
         let Some((_, pruned)) = self.in_version(&pruned, &at, last_version) else {
             return merged;
         };
+
         let pruned = add_back_foreign(last_schema, &base, &pruned, &last);
+
         self.in_version(&pruned, last_version, self.version)
             .map_or(merged, |(_, pruned)| pruned)
     }
@@ -48,9 +53,11 @@ impl<'a, 's: 'a> PruneContext<'a, 's> {
         if from == to && to == self.version {
             return Some((self.schema, object.clone()));
         }
+
         if to == self.version {
             return (self.convert)(object, from, to).map(|(_, tree)| (self.schema, tree));
         }
+
         (self.convert)(object, from, to)
     }
 
@@ -67,6 +74,7 @@ impl<'a, 's: 'a> PruneContext<'a, 's> {
         let mut merged = merged.clone();
         let mut pruned = pruned;
         let mut at = version.to_owned();
+
         for (version, set) in first.into_iter().chain(owned) {
             let (Some((schema, whole)), Some((_, cut))) = (
                 self.in_version(&merged, &at, version),
@@ -74,14 +82,18 @@ impl<'a, 's: 'a> PruneContext<'a, 's> {
             ) else {
                 continue;
             };
+
             let all = of(schema, &whole).with_structs(schema);
+
             let stay = of(schema, &cut)
                 .with_structs(schema)
                 .union(&set.with_structs(schema));
+
             pruned = without(schema, &whole, all.difference(&stay).level(), None);
             merged = whole;
             at = version.to_owned();
         }
+
         (pruned, at)
     }
 }
@@ -91,6 +103,7 @@ fn add_back_foreign(schema: &Schema, merged: &Tree, pruned: &Tree, last: &FieldS
     let gone = of(schema, merged)
         .with_structs(schema)
         .difference(&of(schema, pruned).with_structs(schema));
+
     without(schema, merged, gone.intersection(last).level(), None)
 }
 
@@ -101,10 +114,12 @@ fn without(schema: &Schema, tree: &Tree, paths: SetLevel<'_>, atomic: Option<boo
     match (shape::form(schema, tree, atomic), tree) {
         (Granularity::Map, Tree::Object(object)) => {
             let mut kept = Vec::with_capacity(object.len());
+
             for (key, value) in object.members() {
                 let (child, atomic) = shape::member(schema, key);
                 kept.extend(rest(child, value, paths.field(key), atomic).map(|rest| (key.clone(), rest)));
             }
+
             if kept.is_empty() {
                 Tree::Null
             } else {
@@ -116,7 +131,9 @@ fn without(schema: &Schema, tree: &Tree, paths: SetLevel<'_>, atomic: Option<boo
                 Some(element) => rest(&list.item, item, paths.get(&element), None),
                 None => Some(item.clone()),
             };
+
             let kept: Vec<Tree> = items.iter().filter_map(rest).collect();
+
             if kept.is_empty() {
                 Tree::Null
             } else {
@@ -133,6 +150,7 @@ fn rest(schema: &Schema, value: &Tree, paths: SetEntry<'_>, atomic: Option<bool>
     if paths.is_member() {
         return None;
     }
+
     Some(if paths.below.is_empty() {
         value.clone()
     } else {

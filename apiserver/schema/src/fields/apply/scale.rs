@@ -24,6 +24,7 @@ pub struct ReplicasField<'a> {
 /// Returns the `managedFields` of the scale for those of the object. `versions` are the versions that have a scale.
 pub fn of_parent(parent: Option<&Tree>, versions: &[ReplicasField<'_>]) -> Result<Tree, String> {
     let mut owners = Vec::new();
+
     for mut manager in decoded(parent)? {
         if owned_replicas(&mut manager, versions).is_some() {
             owners.push(ManagerRecord::new(
@@ -35,6 +36,7 @@ pub fn of_parent(parent: Option<&Tree>, versions: &[ReplicasField<'_>]) -> Resul
             ));
         }
     }
+
     Ok(record::encode(owners))
 }
 
@@ -50,15 +52,19 @@ pub fn to_parent(
 ) -> Result<Tree, String> {
     let mut managers = decoded(parent)?;
     let mut scales = decoded(scale)?;
+
     for manager in &mut managers {
         let Some(field) = owned_replicas(manager, versions) else {
             continue;
         };
+
         let head = manager.head();
+
         // An earlier update of the scale is replaced by one in the version of this request.
         let is_replaced = head.operation == ManagerOperation::Update
             && head.subresource == "scale"
             && head.api_version != request.api_version;
+
         match scales
             .iter()
             .position(|scale| !is_replaced && is_seen_as(head, scale.head()))
@@ -67,6 +73,7 @@ pub fn to_parent(
             None => manager.lose(&FieldSet::of_fields(&[field])),
         }
     }
+
     for mut scale in scales {
         if scale.fields().contains_field(REPLICAS) {
             let head = ManagerHeader {
@@ -74,9 +81,11 @@ pub fn to_parent(
                 time: None,
                 ..scale.head()
             };
+
             managers.push(ManagerRecord::new(head, FieldSet::of_fields(&[&request.field])));
         }
     }
+
     Ok(record::encode(managers))
 }
 
@@ -95,6 +104,7 @@ fn owned_replicas<'a>(
     let replicas = versions
         .iter()
         .find(|replicas| replicas.api_version == manager.head().api_version)?;
+
     manager
         .fields()
         .contains_field(&replicas.field)
@@ -118,33 +128,41 @@ mod tests {
     fn the_scale_has_the_owners_of_the_replicas() {
         let both = json!({"f:spec": {"f:replicas": {}, "f:paused": {}}});
         let only = json!({"f:spec": {"f:replicas": {}}});
+
         let parent = json!([
             entry("a", "Apply", "apps/v1", both.clone()),
             entry("b", "Update", "apps/v1", json!({"f:spec": {"f:paused": {}}})),
             entry("c", "Update", "apps/v1", both.clone()),
         ]);
+
         let versions = [ReplicasField {
             api_version: "apps/v1",
             field: REPLICAS.to_vec(),
         }];
+
         let seen = of_parent(Some(&parent), &versions).expect("managers");
+
         let expected = json!([
             entry("a", "Apply", "autoscaling/v1", only.clone()),
             entry("c", "Update", "autoscaling/v1", only.clone())
         ]);
+
         assert_eq!(seen, expected);
+
         assert_eq!(
             to_parent(Some(&parent), Some(&seen), &versions[0], &versions),
             Ok(parent.clone())
         );
 
         let stolen = json!([entry("m", "Apply", "autoscaling/v1", only.clone())]);
+
         let expected = json!([
             entry("a", "Apply", "apps/v1", json!({"f:spec": {"f:paused": {}}})),
             entry("m", "Apply", "apps/v1", only),
             entry("b", "Update", "apps/v1", json!({"f:spec": {"f:paused": {}}})),
             entry("c", "Update", "apps/v1", json!({"f:spec": {"f:paused": {}}})),
         ]);
+
         assert_eq!(
             to_parent(Some(&parent), Some(&stolen), &versions[0], &versions),
             Ok(expected)
@@ -163,6 +181,7 @@ mod tests {
                 field: vec!["spec", "size"],
             },
         ];
+
         let only = json!({"f:spec": {"f:replicas": {}}});
         let rest = json!({"f:spec": {"f:colour": {}}});
         let unscaled = entry("b", "Apply", "a.example/v0", only.clone());
@@ -172,11 +191,13 @@ mod tests {
         assert_eq!(of_parent(Some(&parent), &versions), Ok(seen));
 
         let taken = json!([entry("m", "Update", "autoscaling/v1", only.clone())]);
+
         let expected = json!([
             entry("a", "Apply", "a.example/v1", rest),
             unscaled,
             entry("m", "Update", "a.example/v2", only)
         ]);
+
         assert_eq!(
             to_parent(Some(&parent), Some(&taken), &versions[0], &versions),
             Ok(expected)

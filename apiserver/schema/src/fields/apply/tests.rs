@@ -48,6 +48,7 @@ impl Story {
         config["apiVersion"] = json!(self.api_version());
         config["kind"] = json!(self.kind);
         config["metadata"]["name"] = json!("x");
+
         let request = ApplyRequest {
             manager,
             force,
@@ -60,11 +61,14 @@ impl Story {
             convert: &|_, _, _| None,
             is_conformed: true,
         };
+
         let live = self.live.clone().unwrap_or_else(|| decode::zero(self.schema()));
         let mut applied = apply(self.schema(), &live, &config, &request)?;
+
         if applied.changed {
             crate::default::built_in(self.schema(), &mut applied.object);
         }
+
         applied.object["metadata"]["uid"] = json!("u");
         self.live = Some(applied.object);
         Ok(applied.changed)
@@ -91,12 +95,14 @@ impl Story {
         let mut new = self.live.clone().unwrap_or_else(|| {
             json!({"apiVersion": self.api_version(), "kind": self.kind, "metadata": {"name": "x", "uid": "u"}})
         });
+
         change(&mut new);
         decode::conform(self.schema(), &mut new).expect("of the kind");
         crate::default::built_in(self.schema(), &mut new);
         let time = self.tick();
         let reset = FieldSet::default();
         let api_version = self.api_version();
+
         let write = ManagedUpdate {
             manager,
             api_version: &api_version,
@@ -105,6 +111,7 @@ impl Story {
             reset: &reset,
             others: &[],
         };
+
         update_managers(self.schema(), self.live.as_ref(), &mut new, &write);
         self.live = Some(new);
         self
@@ -121,9 +128,11 @@ impl Story {
     /// Returns `manager operation: paths` for each entry. A `!` after the operation means that the entry has no time.
     fn owners(&self) -> Vec<String> {
         let managers = decode_managers(&self.at("/metadata/managedFields")).expect("managers");
+
         let shown = managers.iter().map(|manager| {
             let paths: Vec<String> = manager.fields.described(usize::MAX);
             let no_time = if manager.time.is_none() { "!" } else { "" };
+
             format!(
                 "{} {:?}{no_time}: {}",
                 manager.name,
@@ -131,6 +140,7 @@ impl Story {
                 paths.join(" ")
             )
         });
+
         shown.collect()
     }
 }
@@ -146,17 +156,21 @@ fn fields_are_owned_shared_taken_over_and_released() {
         story.refused("m2", data(json!({"a": "9", "c": "3"}))),
         "Apply failed with 1 conflict: conflict with \"m1\": .data.a"
     );
+
     assert_eq!(
         story.refused("m2", data(json!({"a": "9", "b": "9"}))),
         "Apply failed with 2 conflicts: conflicts with \"m1\":\n- .data.a\n- .data.b"
     );
+
     story.apply("m2", data(json!({"a": "1", "c": "3"})));
+
     assert_eq!(
         story.owners(),
         ["m1 Apply: .data.a .data.b", "m2 Apply: .data.a .data.c"]
     );
 
     story.force("m3", data(json!({"a": "9", "b": "9", "c": "3"})));
+
     assert_eq!(
         story.owners(),
         ["m2 Apply: .data.c", "m3 Apply: .data.a .data.b .data.c"]
@@ -173,17 +187,21 @@ fn fields_are_owned_shared_taken_over_and_released() {
 fn an_apply_that_changes_only_ownership_has_no_time() {
     let mut story = Story::new("", "ConfigMap");
     story.apply("m1", json!({"data": {"a": "1"}}));
+
     assert_eq!(
         story.try_apply("m2", false, json!({"data": {"a": "1"}})),
         Ok(false)
     );
+
     assert_eq!(story.owners(), ["m2 Apply!: .data.a", "m1 Apply: .data.a"]);
 
     let before = story.live().clone();
+
     assert_eq!(
         story.try_apply("m1", false, json!({"data": {"a": "1"}})),
         Ok(false)
     );
+
     assert_eq!(story.live(), &before);
 }
 
@@ -191,10 +209,12 @@ fn an_apply_that_changes_only_ownership_has_no_time() {
 fn conflicts_with_plain_writes_name_their_version() {
     let mut story = Story::new("apps", "Deployment");
     story.write("creator", |new| new["spec"] = json!({"replicas": 1}));
+
     assert_eq!(
         story.refused("m", json!({"spec": {"replicas": 2}})),
         "Apply failed with 1 conflict: conflict with \"creator\" using apps/v1: .spec.replicas"
     );
+
     let at = "/spec/replicas";
     story.force("m", json!({"spec": {"replicas": 2}}));
     assert_eq!(story.at(at), 2);
@@ -207,10 +227,12 @@ fn conflicts_with_plain_writes_name_their_version() {
 fn conflicts_have_the_order_of_upstream() {
     let data = |value: &str| json!({"data": {"a": value}});
     let mut story = Story::new("", "ConfigMap");
+
     story
         .apply("m", data("1"))
         .apply("m n", data("1"))
         .apply("", data("1"));
+
     let conflicts = ["m n", "m", "unknown"].map(|name| format!("conflicts with {name:?}:\n- .data.a"));
     let expected = format!("Apply failed with 3 conflicts: {}", conflicts.join("\n"));
     assert_eq!(story.refused("other", data("2")), expected);
@@ -221,11 +243,14 @@ fn existing_fields_get_an_owner_with_the_first_apply() {
     let mut story = Story::new("", "ConfigMap");
     story.write("creator", |new| new["data"] = json!({"a": "1", "b": "2"}));
     story.write("creator", |new| new["metadata"]["managedFields"] = json!([]));
+
     assert_eq!(
         story.refused("m1", json!({"data": {"a": "9"}})),
         "Apply failed with 1 conflict: conflict with \"before-first-apply\" using v1: .data.a"
     );
+
     story.force("m1", json!({"data": {"a": "9"}}));
+
     assert_eq!(
         story.owners(),
         ["m1 Apply: .data.a", "before-first-apply Update: .data .data.b"]
@@ -237,21 +262,26 @@ fn kubectl_takes_over_the_fields_of_client_side_apply() {
     let last = r#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"x"},"data":{"a":"1","b":"2"}}"#;
     let annotation = "/metadata/annotations/kubectl.kubernetes.io~1last-applied-configuration";
     let mut story = Story::new("", "ConfigMap");
+
     story.write("kubectl-client-side-apply", |new| {
         new["metadata"]["annotations"] = json!({"kubectl.kubernetes.io/last-applied-configuration": last});
         new["data"] = json!({"a": "1", "b": "2"});
     });
+
     assert!(
         story
             .refused("m1", json!({"data": {"a": "9"}}))
             .contains("kubectl-client-side-apply")
     );
+
     story.apply("kubectl", json!({"data": {"a": "9"}}));
     assert_eq!(story.at("/data"), json!({"a": "9", "b": "2"}));
+
     assert_eq!(
         story.at(annotation),
         "{\"apiVersion\":\"v1\",\"data\":{\"a\":\"9\"},\"kind\":\"ConfigMap\",\"metadata\":{\"name\":\"x\"}}\n"
     );
+
     assert_eq!(story.owners()[0], "kubectl Apply: .data.a");
     assert!(story.owners()[1].starts_with("kubectl-client-side-apply Update: .data .data.b"));
 
@@ -260,6 +290,7 @@ fn kubectl_takes_over_the_fields_of_client_side_apply() {
         "kubectl",
         json!({"metadata": {"annotations": {"n": null}}, "data": {"a": "9"}}),
     );
+
     assert!(
         story
             .at(annotation)
@@ -269,6 +300,7 @@ fn kubectl_takes_over_the_fields_of_client_side_apply() {
 
     // Another manager has changed b since then and owns it.
     story.write("other", |new| new["data"]["b"] = json!("7"));
+
     assert_eq!(
         story.refused("kubectl", json!({"data": {"b": "8"}})),
         "Apply failed with 1 conflict: conflict with \"other\" using v1: .data.b"
@@ -279,27 +311,35 @@ fn kubectl_takes_over_the_fields_of_client_side_apply() {
 fn lists_are_merged_by_their_keys() {
     let template = |spec: Tree| json!({"template": {"spec": spec}});
     let mut story = Story::new("", "PodTemplate");
+
     let first = template(json!({
         "containers": [{"name": "a", "image": "a:1", "ports": [{"containerPort": 80}], "env": [{"name": "A", "value": "1"}]}],
         "tolerations": [{"key": "k1", "operator": "Exists"}],
         "nodeSelector": {"n1": "1"},
     }));
+
     story.apply("m1", first.clone());
     assert_eq!(story.try_apply("m1", false, first), Ok(false));
+
     story.apply(
         "m2",
         template(json!({"containers": [{"name": "b", "image": "b:1"}, {"name": "a", "ports": [{"containerPort": 80, "protocol": "UDP"}]}]})),
     );
+
     let names = |story: &Story| {
         let containers = story.at("/template/spec/containers");
+
         let names = containers
             .as_array()
             .into_iter()
             .flatten()
             .map(|c| c["name"].as_str().unwrap_or_default());
+
         names.collect::<Vec<_>>().join(" ")
     };
+
     assert_eq!(names(&story), "b a");
+
     assert_eq!(
         story
             .at("/template/spec/containers/1/ports")
@@ -310,6 +350,7 @@ fn lists_are_merged_by_their_keys() {
 
     let refused = |story: &mut Story, spec: Tree| story.refused("m3", template(spec));
     let one = "Apply failed with 1 conflict: conflict with \"m1\": .template.spec";
+
     assert_eq!(
         refused(
             &mut story,
@@ -317,10 +358,12 @@ fn lists_are_merged_by_their_keys() {
         ),
         format!("{one}.tolerations")
     );
+
     assert_eq!(
         refused(&mut story, json!({"nodeSelector": {"n2": "2"}})),
         format!("{one}.nodeSelector")
     );
+
     assert_eq!(
         refused(
             &mut story,
@@ -328,6 +371,7 @@ fn lists_are_merged_by_their_keys() {
         ),
         "Apply failed with 2 conflicts: conflicts with \"m1\":\n- .template.spec.containers[name=\"a\"].image\n- .template.spec.containers[name=\"a\"].env[name=\"A\"].value"
     );
+
     assert_eq!(
         refused(&mut story, json!({"containers": [{"name": "a"}, {"name": "a"}]})),
         "failed to create typed patch object (/x; /v1, Kind=PodTemplate): .template.spec.containers: duplicate entries for key [name=\"a\"]"
@@ -338,11 +382,14 @@ fn lists_are_merged_by_their_keys() {
         "m3",
         template(json!({"containers": [{"name": "a", "imagePullPolicy": "Always"}]})),
     );
+
     story.apply(
         "m2",
         template(json!({"containers": [{"name": "b", "image": "b:1"}]})),
     );
+
     assert_eq!(names(&story), "b a");
+
     assert_eq!(
         story
             .at("/template/spec/containers/1/ports")
@@ -350,6 +397,7 @@ fn lists_are_merged_by_their_keys() {
             .map(Vec::len),
         Some(1)
     );
+
     story.apply("m2", template(json!({})));
     assert_eq!(names(&story), "a");
 }
@@ -370,13 +418,17 @@ fn sets_keep_the_items_of_other_managers() {
 fn the_items_of_a_definition_may_have_unknown_fields() {
     let spec =
         |items: Tree| json!({"spec": {"versions": [{"schema": {"openAPIV3Schema": {"items": items}}}]}});
+
     let mut story = Story::new("apiextensions.k8s.io", "CustomResourceDefinition");
     story.apply("m1", spec(json!({"type": "string", "readOnly": true})));
+
     assert_eq!(
         story.at("/spec/versions/0/schema/openAPIV3Schema/items"),
         json!({"type": "string"})
     );
+
     let refused = story.refused("m1", spec(json!({"type": true})));
+
     assert!(
         refused.contains("to proper version: unable to convert unstructured object to"),
         "{refused}"
@@ -396,13 +448,16 @@ fn a_struct_is_removed_with_its_last_owner() {
     let spec = |spec: Tree| json!({"spec": {"template": {"spec": spec}}});
     let mut story = Story::new("apps", "Deployment");
     story.apply("m1", spec(json!({"containers": [{"name": "a"}], "affinity": {"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": []}}, "priority": 1})));
+
     story.apply(
         "m1",
         spec(json!({"containers": [{"name": "a", "livenessProbe": {"exec": {"command": ["x"]}}}]})),
     );
+
     assert_eq!(story.at("/spec/template/spec/affinity"), Tree::Null);
     assert_eq!(story.at("/spec/template/spec/priority"), Tree::Null);
     story.apply("m1", spec(json!({"containers": [{"name": "a"}]})));
+
     assert_eq!(
         story.at("/spec/template/spec/containers/0/livenessProbe"),
         Tree::Null
@@ -414,10 +469,12 @@ fn a_struct_is_removed_with_its_last_owner() {
 fn a_struct_that_loses_its_last_field_is_removed() {
     let spec = |affinity: Tree| json!({"spec": {"containers": [{"name": "a"}], "affinity": affinity}});
     let mut story = Story::new("", "Pod");
+
     story.apply(
         "m1",
         spec(json!({"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {}}})),
     );
+
     story.apply("m1", spec(json!({})));
     assert_eq!(story.at("/spec/affinity"), Tree::Null);
 }
@@ -425,12 +482,15 @@ fn a_struct_that_loses_its_last_field_is_removed() {
 #[test]
 fn managers_and_other_kinds_in_a_configuration_are_refused() {
     let mut story = Story::new("", "ConfigMap");
+
     for managers in [json!([]), json!([{"manager": "x"}])] {
         let refused = story.refused("m", json!({"metadata": {"managedFields": managers}}));
         assert_eq!(refused, "metadata.managedFields must be nil");
     }
+
     let check = |config: Tree, expected: &str| {
         let reset = FieldSet::default();
+
         let request = ApplyRequest {
             manager: "m",
             force: false,
@@ -443,17 +503,21 @@ fn managers_and_other_kinds_in_a_configuration_are_refused() {
             convert: &|_, _, _| None,
             is_conformed: true,
         };
+
         let schema = crate::kind("", "v1", "ConfigMap").expect("a built-in kind");
         let refused = apply(schema, &decode::zero(schema), &config, &request).expect_err("another kind");
         assert_eq!(refused.to_string(), format!("invalid object type: {expected}"));
     };
+
     check(json!({}), "/, Kind=");
     check(json!({"kind": "ConfigMap"}), "/, Kind=ConfigMap");
     check(json!({"apiVersion": "v1", "kind": "Secret"}), "/v1, Kind=Secret");
+
     check(
         json!({"apiVersion": "apps/v1", "kind": "Deployment"}),
         "apps/v1, Kind=Deployment",
     );
+
     check(json!({"apiVersion": "a/b/c", "kind": "ConfigMap"}), "/, Kind=");
 }
 
@@ -466,21 +530,28 @@ fn any_config(letters: &'static [&'static str]) -> impl Strategy<Value = Tree> {
     let labels = prop::collection::vec(label, 0..3);
     let containers = prop::collection::vec(container, 0..3);
     let finalizers = prop::collection::btree_set(prop::sample::select(letters), 0..3);
+
     (labels, containers, finalizers).prop_map(|(labels, containers, finalizers)| {
         let labels: JsonObject = labels.into_iter().map(|(key, value)| (key.to_owned(), json!(value))).collect();
         let mut items: Vec<Tree> = Vec::new();
+
         for (name, image, env) in containers {
             if items.iter().any(|item| item["name"] == name) {
                 continue;
             }
+
             let env: Vec<Tree> =
                 env.into_iter().map(|(name, value)| json!({"name": name, "value": value})).collect();
+
             let mut item = json!({"name": name, "env": env});
+
             if let Some(image) = image {
                 item["image"] = json!(image);
             }
+
             items.push(item);
         }
+
         let mut config = json!({"metadata": {"labels": labels, "finalizers": finalizers}, "template": {"spec": {"containers": items}}});
         leave_out_empty(&mut config);
         config
@@ -520,11 +591,13 @@ proptest! {
     ) {
         let mut story = Story::new("", "PodTemplate");
         let mut both: Option<(Tree, Tree)> = None;
+
         for (mine, theirs) in configs {
             prop_assert!(story.try_apply("m1", false, mine.clone()).is_ok());
             prop_assert!(story.try_apply("m2", false, theirs.clone()).is_ok());
             both = Some((mine, theirs));
         }
+
         let (mine, theirs) = both.expect("at least one round");
         let mut fresh = Story::new("", "PodTemplate");
         fresh.apply("m1", mine).apply("m2", theirs);

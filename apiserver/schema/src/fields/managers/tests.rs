@@ -33,14 +33,17 @@ impl Written {
         let mut new = body;
         crate::decode::conform(schema, &mut new).expect("of the kind");
         crate::default::built_in(schema, &mut new);
+
         let api_version = if group.is_empty() {
             "v1".to_owned()
         } else {
             format!("{group}/v1")
         };
+
         self.clock += 1;
         let time = format!("2025-01-01T00:00:{:02}Z", self.clock);
         let reset = FieldSet::of_fields(reset);
+
         let write = ManagedUpdate {
             manager,
             api_version: &api_version,
@@ -49,10 +52,12 @@ impl Written {
             reset: &reset,
             others: &[],
         };
+
         update_managers(schema, self.live.as_ref(), &mut new, &write);
         new["metadata"]["uid"] = json!("u");
         self.live = Some(new.clone());
         let managers = decode_managers(&new["metadata"]["managedFields"]).expect("managers");
+
         managers
             .iter()
             .map(|manager| (manager.name.clone(), manager.fields.to_tree()))
@@ -79,16 +84,19 @@ fn a_create_owns_what_it_sets() {
             owned(&[("replay", fields)])
         );
     };
+
     check(
         ("", "ConfigMap"),
         json!({"metadata": {"name": "a", "labels": {"app": "x"}, "annotations": {"note": "1"}}, "data": {"k": "v", "e": ""}}),
         json!({"f:data": {".": {}, "f:e": {}, "f:k": {}}, "f:metadata": {"f:annotations": {".": {}, "f:note": {}}, "f:labels": {".": {}, "f:app": {}}}}),
     );
+
     check(
         ("", "ConfigMap"),
         json!({"metadata": {"name": "b", "generateName": "gen-"}}),
         json!({"f:metadata": {"f:generateName": {}}}),
     );
+
     check(
         ("", "PodTemplate"),
         json!({"metadata": {"name": "t"}, "template": {"metadata": {"labels": {"a": "1"}}, "spec": {"containers": [
@@ -97,11 +105,13 @@ fn a_create_owns_what_it_sets() {
             ".": {}, "f:args": {}, "f:env": {".": {}, "k:{\"name\":\"A\"}": {".": {}, "f:name": {}, "f:value": {}}}, "f:image": {}, "f:name": {},
             "f:ports": {".": {}, "k:{\"containerPort\":80,\"protocol\":\"TCP\"}": {".": {}, "f:containerPort": {}, "f:name": {}, "f:protocol": {}}}, "f:resources": {}}}}}}),
     );
+
     check(
         ("", "Service"),
         json!({"metadata": {"name": "s"}, "spec": {"clusterIP": "None", "ports": [{"name": "a", "port": 53, "protocol": "UDP", "targetPort": 53}], "selector": {"s": "1"}}}),
         json!({"f:spec": {"f:clusterIP": {}, "f:ports": {".": {}, "k:{\"port\":53,\"protocol\":\"UDP\"}": {".": {}, "f:name": {}, "f:port": {}, "f:protocol": {}, "f:targetPort": {}}}, "f:selector": {}}}),
     );
+
     check(
         ("apps", "Deployment"),
         json!({"metadata": {"name": "d"}, "spec": {"replicas": 1, "selector": {"matchLabels": {"a": "b"}}, "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": "25%"}}}}),
@@ -112,14 +122,17 @@ fn a_create_owns_what_it_sets() {
 #[test]
 fn the_writer_becomes_the_owner_of_changed_fields() {
     let mut map = Written::new("", "ConfigMap");
+
     map.write(
         "mine",
         json!({"metadata": {"name": "fm", "annotations": {"x": "1"}}, "data": {"k": "v", "l": "w"}}),
     );
+
     let got = map.write(
         "other",
         json!({"metadata": {"name": "fm"}, "data": {"k": "v", "l": "changed", "m": "new"}}),
     );
+
     assert_eq!(
         got,
         owned(&[
@@ -130,6 +143,7 @@ fn the_writer_becomes_the_owner_of_changed_fields() {
 
     let got = map.write("third", json!({"metadata": {"name": "fm", "finalizers": ["example.com/f"], "labels": {"a": "b"}}, "data": {"k": "v", "l": "again", "m": "new"}}));
     let third = json!({"f:data": {"f:l": {}}, "f:metadata": {"f:finalizers": {".": {}, "v:\"example.com/f\"": {}}, "f:labels": {".": {}, "f:a": {}}}});
+
     assert_eq!(
         got,
         owned(&[
@@ -141,6 +155,7 @@ fn the_writer_becomes_the_owner_of_changed_fields() {
 
     let got = map.write("third", json!({"metadata": {"name": "fm", "finalizers": ["example.com/f"], "labels": {"a": "c"}}, "data": {"k": "v", "l": "again", "m": "newer"}}));
     let third = json!({"f:data": {"f:l": {}, "f:m": {}}, "f:metadata": {"f:finalizers": {".": {}, "v:\"example.com/f\"": {}}, "f:labels": {".": {}, "f:a": {}}}});
+
     assert_eq!(
         got,
         owned(&[
@@ -164,15 +179,18 @@ fn a_write_without_changes_keeps_the_managers() {
 fn the_status_has_no_owner_on_the_main_resource() {
     let mut deployment = Written::new("apps", "Deployment");
     let spec = json!({"replicas": 1});
+
     deployment.write(
         "a",
         json!({"metadata": {"name": "d"}, "spec": spec, "status": {"replicas": 7}}),
     );
+
     let status = json!({"metadata": {"name": "d"}, "spec": spec, "status": {"replicas": 8, "conditions": [{"type": "Available", "status": "True"}]}});
     let got = deployment.write_as("b", "status", &[&["spec"], &["metadata"]], status);
     let fields = json!({"f:status": {"f:replicas": {}, "f:conditions": {".": {}, "k:{\"type\":\"Available\"}": {".": {}, "f:lastTransitionTime": {}, "f:lastUpdateTime": {}, "f:status": {}, "f:type": {}}}}});
     assert_eq!(got[1], ("b".to_owned(), fields));
     assert_eq!(got[0].0, "a");
+
     assert_eq!(
         deployment
             .live
@@ -186,17 +204,22 @@ fn the_status_has_no_owner_on_the_main_resource() {
 fn clients_can_edit_and_remove_the_managers() {
     let mut map = Written::new("", "ConfigMap");
     map.write("mine", json!({"metadata": {"name": "a"}, "data": {"k": "v"}}));
+
     let kept = map.write(
         "other",
         json!({"metadata": {"name": "a", "managedFields": [{"operation": "Foo"}]}, "data": {"k": "v"}}),
     );
+
     assert_eq!(kept, owned(&[("mine", json!({"f:data": {".": {}, "f:k": {}}}))]));
     let edited = json!([{"manager": "me", "operation": "Update", "apiVersion": "v1", "fieldsType": "FieldsV1", "fieldsV1": {"f:data": {"f:k": {}}}}]);
+
     let got = map.write(
         "other",
         json!({"metadata": {"name": "a", "managedFields": edited}, "data": {"k": "v"}}),
     );
+
     assert_eq!(got, owned(&[("me", json!({"f:data": {"f:k": {}}}))]));
+
     for reset in [json!([{}]), json!([])] {
         assert_eq!(
             map.write(
@@ -205,6 +228,7 @@ fn clients_can_edit_and_remove_the_managers() {
             ),
             vec![]
         );
+
         assert_eq!(
             map.write("other", json!({"metadata": {"name": "a"}, "data": {"k": "x"}})),
             vec![]
@@ -224,16 +248,19 @@ fn the_fields_that_a_client_sends_are_read_as_in_upstream() {
         let expected = if expected.is_null() { kept } else { expected };
         assert_eq!(pod.write("other", edited), owned(&[(manager, expected)]));
     };
+
     check(
         json!({"f:spec": {"v:1.0": {}}}),
         "me",
         json!({"f:spec": {"v:1": {}}}),
     );
+
     check(
         json!({"f:spec": {"f:nodeSelector": {"f:a": {}}}}),
         "me",
         json!({"f:spec": {"f:nodeSelector": {}}}),
     );
+
     // The entry is invalid, so the stored one remains.
     check(json!({"f:spec": 1}), "mine", Tree::Null);
 }
@@ -242,10 +269,12 @@ fn the_fields_that_a_client_sends_are_read_as_in_upstream() {
 fn a_create_cannot_claim_fields_for_other_managers() {
     let mut map = Written::new("", "ConfigMap");
     let claimed = json!([{"manager": "me", "operation": "Update", "apiVersion": "v1", "time": "2001-01-01T00:00:00Z", "fieldsType": "FieldsV1", "fieldsV1": {"f:data": {"f:k": {}}}}]);
+
     let got = map.write(
         "replay",
         json!({"metadata": {"name": "mf", "managedFields": claimed}, "data": {"k": "v"}}),
     );
+
     assert_eq!(got, owned(&[("replay", json!({"f:data": {".": {}, "f:k": {}}}))]));
 }
 
@@ -254,14 +283,18 @@ fn the_oldest_managers_are_merged() {
     let mut map = Written::new("", "ConfigMap");
     let mut data = JsonObject::new();
     let mut got = Vec::new();
+
     for number in 0..12 {
         data.insert(format!("k{number:02}"), json!("v"));
+
         got = map.write(
             &format!("u{number:02}"),
             json!({"metadata": {"name": "an"}, "data": data}),
         );
     }
+
     let names: Vec<&str> = got.iter().map(|(name, _)| name.as_str()).collect();
+
     assert_eq!(
         names,
         [
@@ -277,6 +310,7 @@ fn the_oldest_managers_are_merged() {
             "u11"
         ]
     );
+
     assert_eq!(
         got[0].1,
         json!({"f:data": {".": {}, "f:k00": {}, "f:k01": {}, "f:k02": {}}})
@@ -294,6 +328,7 @@ fn a_manager_older_than_the_merged_entry_remains() {
         time: Some(format!("2025-01-01T00:00:{time:02}Z")),
         fields: FieldSet::of_fields(&[&["data", name]]),
     };
+
     let mut managers = vec![manager("old", 1), manager(ANCIENT, 2)];
     managers.extend((3..12).map(|number| manager(&format!("u{number:02}"), number)));
     let stored = encode_managers(managers);
@@ -301,12 +336,14 @@ fn a_manager_older_than_the_merged_entry_remains() {
     cap(&mut records);
     let managers = decode_managers(&record::encode(records)).expect("managers");
     let names: Vec<&str> = managers.iter().map(|manager| manager.name.as_str()).collect();
+
     assert_eq!(
         names,
         [
             "old", ANCIENT, "u04", "u05", "u06", "u07", "u08", "u09", "u10", "u11"
         ]
     );
+
     assert_eq!(
         managers[1].fields.to_tree(),
         json!({"f:data": {"f:ancient-changes": {}, "f:u03": {}}})

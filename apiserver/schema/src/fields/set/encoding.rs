@@ -22,20 +22,24 @@ impl FieldSet {
     /// Also returns `None` for rare elements, such as those with a backslash.
     pub(in crate::fields) fn from_canonical(tree: &Tree) -> Option<Self> {
         let text = std::str::from_utf8(tree.as_object()?.text()?).ok()?;
+
         // Most elements are used where they are in this copy. Those with quotation marks are appended to it.
         let mut copy = String::with_capacity(text.len() + text.len() / 2);
         copy.push_str(text);
         let nodes = text.len() / 12;
+
         let set = FieldSet {
             text: copy,
             top: Vec::with_capacity(nodes.min(24)),
             nodes: Vec::with_capacity(nodes),
         };
+
         let mut reader = FieldSetReader {
             text,
             at: 0,
             set: FieldSetBuilder(set),
         };
+
         let is_read = reader.skip(b"{") && reader.members().is_some();
         is_read.then(|| reader.set.finish())
     }
@@ -74,28 +78,35 @@ fn write_members<'a>(
 ) {
     while let Some((element, before, change)) = had.next_with(&mut changes) {
         let unowned = unowned.seek(element);
+
         let is_own = if change.is_member() {
             change.marks & GAINED != 0 && !unowned.is_member()
         } else {
             before.is_member()
         };
+
         if before.below.is_empty() && change.below.is_empty() {
             if is_own {
                 json_tree::write_str(element, out);
                 out.extend_from_slice(b":{},");
             }
+
             continue;
         }
+
         let start = out.len();
         json_tree::write_str(element, out);
         out.extend_from_slice(b":{");
         let inside = out.len();
+
         if is_own {
             out.extend_from_slice(OWN);
         }
+
         let first = out.len();
         write_members(before.below, change.below, unowned.below, out);
         let has_members = out.len() > first;
+
         if has_members || is_own {
             out.truncate(if has_members { out.len() - 1 } else { inside });
             out.extend_from_slice(b"},");
@@ -109,18 +120,22 @@ fn meets(mut level: SetLevel<'_>, tree: &Tree) -> bool {
     let Some(theirs) = tree.as_object().filter(|_| !level.is_empty()) else {
         return false;
     };
+
     let is_own = |below: &Tree| {
         below
             .as_object()
             .is_none_or(|below| below.is_empty() || below.contains_key("."))
     };
+
     let meet =
         |entry: super::SetEntry<'_>, below| (entry.is_member() && is_own(below)) || meets(entry.below, below);
+
     if theirs.len() < level.nodes.len() {
         return theirs
             .iter()
             .any(|(element, below)| meet(level.seek(element), below));
     }
+
     level.any(|(element, entry)| theirs.get(element).is_some_and(|below| meet(entry, below)))
 }
 
@@ -128,6 +143,7 @@ impl FieldSetBuilder {
     /// Adds the members of any `fieldsV1` object.
     fn members(&mut self, tree: &Tree) -> Result<(), FieldsError> {
         let start = self.open();
+
         for (key, below) in tree
             .as_object()
             .into_iter()
@@ -137,14 +153,17 @@ impl FieldSetBuilder {
             let Some(element) = element::canonical(key)? else {
                 continue;
             };
+
             if !below.is_object() && !below.is_null() {
                 return Err(FieldsError(key.clone()));
             }
+
             let first = self.open();
             self.members(below)?;
             let is_own = first == self.open() || below.get(".").is_some();
             self.close(first, if is_own { MEMBER } else { 0 }, &element);
         }
+
         if !self.is_ascending(start) {
             // Of two spellings of one element, the last one counts.
             let mut nodes = self.0.top.split_off(start);
@@ -153,6 +172,7 @@ impl FieldSetBuilder {
             nodes.dedup_by(|a, b| self.0.bytes(a) == self.0.bytes(b));
             self.0.top.append(&mut nodes);
         }
+
         Ok(())
     }
 
@@ -172,16 +192,20 @@ impl FieldSetReader<'_> {
     /// Reads the members of an object that has some, and its closing brace.
     fn members(&mut self) -> Option<()> {
         let start = self.set.open();
+
         loop {
             let element = self.element()?;
             let first = self.set.open();
             let mut marks = MEMBER;
+
             if !self.skip(b":{}") {
                 self.skip(b":{").then_some(())?;
                 marks = if self.skip(OWN) { MEMBER } else { 0 };
                 self.members()?;
             }
+
             self.set.add(first, marks, element);
+
             if !self.skip(b",") {
                 return (self.skip(b"}") && self.set.is_ascending(start)).then_some(());
             }
@@ -194,16 +218,21 @@ impl FieldSetReader<'_> {
         let is_field = self.text.as_bytes()[self.at..].starts_with(b"\"f:");
         self.skip(b"\"").then_some(())?;
         let mut part = self.unescaped();
+
         if is_field && self.skip(b"\"") {
             return Some(part);
         }
+
         let start = self.set.0.text.len();
+
         loop {
             self.set.0.text.push_str(&self.text[part.0..part.1]);
+
             if self.skip(b"\"") {
                 let text = &self.set.0.text;
                 return (is_field || element::is_plain_item(&text[start..])).then_some((start, text.len()));
             }
+
             self.skip(b"\\\"").then_some(())?;
             self.set.0.text.push('"');
             part = self.unescaped();

@@ -60,14 +60,17 @@ const fn map(shape: ValueEncoding) -> GnosticMessage {
 
 fn message(layout: &GnosticMessage, tree: &Tree) -> Vec<u8> {
     let mut out = Vec::new();
+
     let Some(object) = tree.as_object() else {
         return out;
     };
+
     for (key, number, shape) in layout.fields {
         if let Some(value) = object.get(key) {
             field(*number, shape, value, &mut out);
         }
     }
+
     for (key, value) in unnamed(layout, object) {
         if let Some(number) = layout.extensions.filter(|_| key.starts_with("x-")) {
             pair(number, key, &ValueEncoding::Any, value, &mut out);
@@ -75,6 +78,7 @@ fn message(layout: &GnosticMessage, tree: &Tree) -> Vec<u8> {
             pair(*number, key, shape, value, &mut out);
         }
     }
+
     out
 }
 

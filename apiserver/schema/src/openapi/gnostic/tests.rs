@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 fn fields(message: &[u8], wanted: u32) -> Vec<&[u8]> {
     let mut reader = WireReader::new(message, "a document");
     let mut found = Vec::new();
+
     while let Some((number, value)) = reader.field().expect("well formed") {
         if let WireValue::Bytes(bytes) = value
             && number == wanted
@@ -17,6 +18,7 @@ fn fields(message: &[u8], wanted: u32) -> Vec<&[u8]> {
             found.push(bytes);
         }
     }
+
     found
 }
 
@@ -34,9 +36,11 @@ fn text(bytes: &[u8]) -> &str {
 /// Returns the value for a key in repeated pairs.
 fn named<'a>(message: &'a [u8], number: u32, name: &str) -> &'a [u8] {
     let pairs = fields(message, number);
+
     let pair = pairs
         .into_iter()
         .find(|pair| at(pair, &[1]).map(text) == Some(name));
+
     pair.and_then(|pair| at(pair, &[2]))
         .unwrap_or_else(|| panic!("{name} is there"))
 }
@@ -48,11 +52,13 @@ fn document() -> Tree {
 /// Collects every `$ref` (field 1) in a v2 schema and its parts.
 fn references(schema: &[u8], found: &mut BTreeSet<String>) {
     found.extend(fields(schema, 1).into_iter().map(|one| text(one).to_owned()));
+
     for path in [[21, 1], [23, 1]] {
         if let Some(nested) = at(schema, &path) {
             references(nested, found);
         }
     }
+
     for pair in fields(schema, 25)
         .into_iter()
         .flat_map(|properties| fields(properties, 1))
@@ -65,15 +71,20 @@ fn references(schema: &[u8], found: &mut BTreeSet<String>) {
 fn every_reference_has_a_definition() {
     let bytes = v2(&document());
     let definitions = fields(at(&bytes, &[9]).expect("definitions"), 1);
+
     let names: BTreeSet<String> = definitions
         .iter()
         .map(|pair| format!("#/definitions/{}", text(at(pair, &[1]).expect("a name"))))
         .collect();
+
     let mut found = BTreeSet::new();
+
     for pair in &definitions {
         references(at(pair, &[2]).expect("a schema"), &mut found);
     }
+
     assert!(found.len() > 100, "{} references", found.len());
+
     assert_eq!(
         found.difference(&names).collect::<Vec<_>>(),
         Vec::<&String>::new()
@@ -87,21 +98,26 @@ fn documents_contain_kinds_patch_keys_and_types() {
     let deployment = named(definitions, 1, "io.k8s.api.apps.v1.Deployment");
     assert_eq!(at(deployment, &[22, 1]).map(text), Some("object"));
     let kinds = at(named(deployment, 31, "x-kubernetes-group-version-kind"), &[2]).map(text);
+
     assert_eq!(
         kinds,
         Some("[{\"group\":\"apps\",\"kind\":\"Deployment\",\"version\":\"v1\"}]\n")
     );
+
     let pod = named(definitions, 1, "io.k8s.api.core.v1.PodSpec");
     let containers = named(at(pod, &[25]).expect("properties"), 1, "containers");
     assert_eq!(at(containers, &[22, 1]).map(text), Some("array"));
+
     assert_eq!(
         at(containers, &[23, 1, 1]).map(text),
         Some("#/definitions/io.k8s.api.core.v1.Container")
     );
+
     assert_eq!(
         at(named(containers, 31, "x-kubernetes-patch-merge-key"), &[2]).map(text),
         Some("\"name\"\n")
     );
+
     assert!(fields(pod, 19).into_iter().any(|name| text(name) == "containers"));
 }
 
@@ -109,6 +125,7 @@ fn documents_contain_kinds_patch_keys_and_types() {
 fn patch_operations_have_the_dry_run_parameter() {
     let bytes = v2(&document());
     let paths = at(&bytes, &[8]).expect("paths");
+
     let patch = at(
         named(
             paths,
@@ -117,20 +134,26 @@ fn patch_operations_have_the_dry_run_parameter() {
         ),
         &[8],
     );
+
     let patch = patch.expect("an operation");
     let kind = at(named(patch, 13, "x-kubernetes-group-version-kind"), &[2]).map(text);
+
     assert_eq!(
         kind,
         Some("{\"group\":\"apps\",\"kind\":\"Deployment\",\"version\":\"v1\"}\n")
     );
+
     let parameters = fields(patch, 8);
+
     let query: Vec<&str> = parameters
         .iter()
         .filter_map(|one| at(one, &[1, 2, 3, 4]))
         .map(text)
         .collect();
+
     assert_eq!(query, ["dryRun", "fieldManager", "fieldValidation", "force"]);
     let body = parameters.iter().find_map(|one| at(one, &[1, 1, 5, 1])).map(text);
+
     assert_eq!(
         body,
         Some("#/definitions/io.k8s.apimachinery.pkg.apis.meta.v1.Patch")
@@ -144,10 +167,12 @@ fn version_3_distinguishes_references_and_schemas() {
     assert_eq!(at(&bytes, &[1]).map(text), Some("3.0.0"));
     let schemas = at(&bytes, &[5, 1]).expect("schemas");
     let deployment = at(named(schemas, 1, "io.k8s.api.apps.v1.Deployment"), &[1]).expect("a schema");
+
     let spec = at(
         named(at(deployment, &[31]).expect("properties"), 1, "spec"),
         &[1, 26, 2, 1],
     );
+
     assert_eq!(
         spec.map(text),
         Some("#/components/schemas/io.k8s.api.apps.v1.DeploymentSpec")

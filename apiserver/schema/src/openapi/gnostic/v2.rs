@@ -82,6 +82,7 @@ fn parameter(tree: &Tree) -> &'static ValueEncoding {
     static OF_BODY: ValueEncoding = Within(1, &ValueEncoding::Message(&BODY));
     static OF_PATH: ValueEncoding = Within(2, &Within(4, &ValueEncoding::Message(&IN_PATH)));
     static OF_QUERY: ValueEncoding = Within(2, &Within(3, &ValueEncoding::Message(&IN_QUERY)));
+
     match tree["in"].as_str() {
         Some("body") => &OF_BODY,
         Some("path") => &OF_PATH,

@@ -138,6 +138,7 @@ static SCHEMAS: GnosticMessage = map(Choice(schema));
 fn schema(tree: &Tree) -> &'static ValueEncoding {
     static ITSELF: ValueEncoding = Within(1, &ValueEncoding::Message(&SCHEMA));
     static ELSEWHERE: ValueEncoding = Within(2, &ValueEncoding::Message(&REFERENCE));
+
     if tree.get("$ref").is_some() {
         &ELSEWHERE
     } else {
@@ -176,11 +177,13 @@ fn default(tree: &Tree) -> &'static ValueEncoding {
     static NUMBER: ValueEncoding = Within(1, &Number);
     static FLAG: ValueEncoding = Within(2, &Flag);
     static TEXT: ValueEncoding = Within(3, &Text);
+
     static NOTHING: ValueEncoding = ValueEncoding::Message(&GnosticMessage {
         fields: &[],
         others: None,
         extensions: None,
     });
+
     match tree {
         Tree::Number(_) => &NUMBER,
         Tree::Bool(_) => &FLAG,

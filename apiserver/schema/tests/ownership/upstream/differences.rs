@@ -86,6 +86,7 @@ pub fn is_same(ours: &Tree, theirs: &Tree) -> bool {
         findings.sort_unstable();
         Some((start, findings))
     }
+
     ours == theirs || findings(ours).is_some_and(|ours| Some(ours) == findings(theirs))
 }
 
@@ -100,6 +101,7 @@ pub fn known(
     let [our_error, error] = [ours, theirs].map(|answer| answer["error"].as_str().unwrap_or_default());
     let is_custom = kind.versions[0].1.custom.is_some();
     let is_definition = kind.name == "CustomResourceDefinition";
+
     match question["ask"].as_str()? {
         "strategic" if ours["object"].is_object() && theirs["object"].is_object() => {
             let [ours, theirs] = [ours, theirs].map(|answer| {
@@ -107,6 +109,7 @@ pub fn known(
                 sort_where_repeated(&mut object, &question["live"]);
                 object
             });
+
             (ours == theirs).then_some(Difference::OrderOfDuplicates)
         }
         "strategic" => of_strategic(error, theirs["panic"].as_str().unwrap_or_default()),
@@ -124,20 +127,25 @@ pub fn known(
         "apply" if is_definition && our_error.starts_with(UNCONVERTED) => {
             let is_ignored =
                 our_error.contains("cannot restore slice from") && !error.starts_with("failed to create");
+
             (is_ignored || error.starts_with(UNCONVERTED)).then_some(Difference::MistypedSubschema)
         }
         _ if !error.is_empty() || !our_error.is_empty() => of_refusal(our_error, error),
         "scale" => of_scale(question, ours, theirs),
         sort => {
             let [mut ours, mut theirs] = [ours, theirs].map(Tree::clone);
+
             if is_definition {
                 drop_empty_items(&mut ours["object"]["spec"]);
                 drop_empty_items(&mut theirs["object"]["spec"]);
             }
+
             if ours == theirs {
                 return Some(Difference::EmptyItems);
             }
+
             let [our_managers, managers] = [&mut ours, &mut theirs].map(take_managers);
+
             (sort == "update" && ours == theirs)
                 .then(|| of_update(question, &our_managers, &managers, ask))?
         }
@@ -165,10 +173,12 @@ fn of_strategic(error: &str, panic: &str) -> Option<Difference> {
     if error == "no elements in any of the given slices" {
         return Some(Difference::OrderOfNothing);
     }
+
     if error.ends_with("does not contain declared merge key: ") || panic.ends_with(" map[string]interface {}")
     {
         return Some(Difference::OrderWithoutMergeKey);
     }
+
     panic
         .ends_with("nil pointer dereference")
         .then_some(Difference::NullItem)
@@ -179,17 +189,22 @@ fn of_refusal(ours: &str, theirs: &str) -> Option<Difference> {
         let is_fields = theirs
             .strip_prefix(start)?
             .starts_with("error decoding versioned set from ");
+
         return is_fields.then_some(Difference::WordsForInvalidFields);
     }
+
     let without_paths = |error: &str| {
         let (start, findings) = error.split_once("): ")?;
+
         let findings = findings
             .split("\n  ")
             .filter_map(|finding| Some(finding.split_once(": ")?.1.to_owned()));
+
         let mut findings: Vec<String> = findings.collect();
         findings.sort_unstable();
         Some((start.to_owned(), findings))
     };
+
     let is_compound = ours.contains("={") || ours.contains("=[");
     (is_compound && without_paths(ours)? == without_paths(theirs)?).then_some(Difference::WordsForCompoundKey)
 }
@@ -223,34 +238,43 @@ fn of_update(
 ) -> Option<Difference> {
     let stored = entries(&question["live"]["metadata"]["managedFields"]);
     let sent = entries(&question["sent"]["metadata"]["managedFields"]);
+
     let appliers = |all: &[Tree]| {
         all.iter()
             .filter(|entry| entry["operation"] == "Apply")
             .cloned()
             .collect::<Vec<_>>()
     };
+
     let is_capped = ours.len() - appliers(ours).len() == UPDATERS_MAX;
+
     if is_capped && [stored, sent].into_iter().any(has_late_ancient) && appliers(ours) == appliers(theirs) {
         return Some(Difference::AncientChangesLost);
     }
+
     // An update that changes nothing shows which entries upstream tidies.
     let mut idle = question.clone();
     idle["sent"] = question["live"].clone();
     let tidied = take_managers(&mut ask(&idle));
+
     if stored == tidied {
         return None;
     }
+
     let untidy: Vec<&Tree> = stored
         .iter()
         .chain(&tidied)
         .filter(|entry| stored.contains(entry) != tidied.contains(entry))
         .collect();
+
     let rest = |all: &[Tree]| {
         let rest = all
             .iter()
             .filter(|entry| !untidy.iter().any(|other| is_same_manager(entry, other)));
+
         rest.map(Tree::to_string).collect::<BTreeSet<_>>()
     };
+
     // If one stored entry is invalid, upstream stops tracking the managers.
     let is_dropped = tidied.is_empty() && theirs.is_empty();
     (is_dropped || rest(ours) == rest(theirs)).then_some(Difference::UntidyStoredManagers)
@@ -259,8 +283,10 @@ fn of_update(
 /// Returns whether an updater of the same version comes before `ancient-changes`.
 fn has_late_ancient(all: &[Tree]) -> bool {
     let updaters = || all.iter().filter(|entry| entry["operation"] == "Update");
+
     let is_ancient =
         |entry: &&Tree| entry["manager"] == "ancient-changes" && entry["subresource"] != "status";
+
     updaters().filter(is_ancient).any(|ancient| {
         updaters()
             .filter(|other| other["apiVersion"] == ancient["apiVersion"])
@@ -280,23 +306,29 @@ fn of_scale(question: &Tree, ours: &Tree, theirs: &Tree) -> Option<Difference> {
                 .filter(|entry| !is_left_out(entry))
                 .collect::<Vec<_>>()
         });
+
         ours["scale"] == theirs["scale"] && our_rest == rest
     };
+
     let is_idle = |entry: &Tree| {
         entry["fieldsV1"] == json!({}) || !entries(&question["versions"]).contains(&entry["apiVersion"])
     };
+
     let is_split = |entry: &Tree| {
         let is_in = |all: &Tree| entries(all).iter().any(|other| is_same_manager(entry, other));
         entry["operation"] == "Update" && is_in(&theirs["scale"]) && is_in(&question["sent"])
     };
+
     if is_same_without(&is_idle) {
         return Some(Difference::IdleManagersOfScale);
     }
+
     is_same_without(&|entry| is_idle(entry) || is_split(entry)).then_some(Difference::UpdaterOfReplicasSplit)
 }
 
 fn is_same_manager(a: &Tree, b: &Tree) -> bool {
     let text = |entry: &Tree, key: &str| entry[key].as_str().unwrap_or_default().to_owned();
+
     ["manager", "operation", "subresource"]
         .iter()
         .all(|key| text(a, key) == text(b, key))
@@ -306,6 +338,7 @@ fn take_managers(answer: &mut Tree) -> Vec<Tree> {
     let metadata = answer
         .pointer_mut("/object/metadata")
         .and_then(Tree::as_object_mut);
+
     entries(
         &metadata
             .and_then(|metadata| metadata.remove("managedFields"))

@@ -41,6 +41,7 @@ impl DistributedClaims {
 
     fn kept(&self, key: &[u8; 32]) -> Option<Tree> {
         let answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
+
         answers
             .get(key)
             .filter(|(at, _)| at.elapsed() < KEPT)
@@ -50,6 +51,7 @@ impl DistributedClaims {
     fn keep(&self, key: [u8; 32], value: Tree) {
         let mut answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
         answers.retain(|_, (at, _)| at.elapsed() < KEPT);
+
         if answers.len() < ANSWERS_MAX {
             answers.insert(key, (Instant::now(), value));
         }
@@ -65,21 +67,28 @@ impl OidcIssuer {
         now: Timestamp,
     ) -> Result<Tree, JwtError> {
         let key: [u8; 32] = Sha256::digest(token).into();
+
         if let Some(value) = self.distributed.kept(&key) {
             return Ok(value);
         }
+
         let fetching = async {
             let _turn = self.distributed.fetches.take(subject).await;
+
             if let Some(value) = self.distributed.kept(&key) {
                 return Ok(value);
             }
+
             let value = self.fetch_claim(source, now).await?;
             self.distributed.keep(key, value.clone());
             Ok(value)
         };
+
         let fetched = tokio::time::timeout(FETCH_MAX, fetching).await;
+
         let fetched: Result<Tree, String> =
             fetched.unwrap_or_else(|_| Err(format!("no response within {FETCH_MAX:?}")));
+
         fetched.map_err(|why| JwtError::Claims(format!("could not expand distributed claims: {why}")))
     }
 
@@ -89,28 +98,35 @@ impl OidcIssuer {
             url,
             access_token,
         } = source;
+
         let failed =
             |why: &dyn std::fmt::Display| format!("while getting distributed claim {claim:?}: {why}");
+
         let answer = self
             .https
             .get(url, access_token)
             .await
             .map_err(|error| failed(&error))?;
+
         if !answer.status.is_success() {
             return Err(failed(&format!(
                 "its endpoint answered with status {}",
                 answer.status
             )));
         }
+
         let token = std::str::from_utf8(&answer.body).unwrap_or_default().trim();
         let signer = issuer_of(token).ok_or_else(|| failed(&"the answer is not a JWT"))?;
+
         let verified = if self.is_named_by(token) {
             self.claims(&self.keys, token, now).await
         } else {
             let keys = self.keys_of(signer).await.map_err(|why| failed(&why))?;
             self.claims(&keys, token, now).await
         };
+
         let claims = verified.map_err(|error| format!("verify distributed claim token: {error}"))?;
+
         claims
             .get(claim)
             .cloned()
@@ -124,18 +140,25 @@ impl OidcIssuer {
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
         };
+
         let known = issuers().get(&issuer).cloned();
+
         if let Some(keys) = known {
             return Ok(keys);
         }
+
         let keys = Arc::new(IssuerKeyCache::new(self.https.clone()));
+
         keys.discover(&issuer, None)
             .await
             .map_err(|error| error.to_string())?;
+
         let mut issuers = issuers();
+
         if issuers.len() >= ISSUERS_MAX {
             issuers.clear();
         }
+
         issuers.insert(issuer, keys.clone());
         Ok(keys)
     }

@@ -12,6 +12,7 @@ fn play(queuing: Option<QueuingConfiguration>, seats: u32, script: &str) -> Stri
     let mut results = Vec::new();
     let mut running: VecDeque<SeatAssignment> = VecDeque::new();
     let mut names: Vec<(QueueTicket, String)> = Vec::new();
+
     for step in script.split(' ') {
         match step {
             "." | "-" => {
@@ -20,12 +21,15 @@ fn play(queuing: Option<QueuingConfiguration>, seats: u32, script: &str) -> Stri
                 } else {
                     level.leave(running.pop_front().expect("a request runs"), now);
                 }
+
                 while let Some((ticket, seat)) = level.next(now) {
                     running.push_back(seat);
+
                     let (_, name) = names
                         .iter()
                         .find(|(known, _)| *known == ticket)
                         .expect("it waited");
+
                     results.push(format!("{name}+"));
                 }
             }
@@ -35,11 +39,13 @@ fn play(queuing: Option<QueuingConfiguration>, seats: u32, script: &str) -> Stri
                 let (initial, last) = name[1..].split_once('/').unwrap_or((&name[1..], "0"));
                 let last = last.parse().expect("seats");
                 let lingers = Duration::from_millis(if last > 0 { 6 } else { 0 });
+
                 let work = WorkEstimate {
                     initial: initial.parse().expect("seats"),
                     last,
                     lingers,
                 };
+
                 match level.arrive(flow, work, now) {
                     EnqueueOutcome::Dispatched(seat) => {
                         running.push_back(seat);
@@ -54,6 +60,7 @@ fn play(queuing: Option<QueuingConfiguration>, seats: u32, script: &str) -> Stri
             }
         }
     }
+
     results.join(" ")
 }
 
@@ -96,6 +103,7 @@ fn a_full_queue_rejects_only_its_flow() {
 #[test]
 fn a_large_request_waits_until_enough_seats_are_free() {
     check(THREE, 3, "a1 a1 b3 c1 . - . - . -", "a1+ a1+ b3? c1+ b3+");
+
     // A request that needs more seats than the level has runs alone.
     check(THREE, 2, "a9 b1 . -", "a9+ b1? b1+");
     check(THREE, 2, "a1 b9 . -", "a1+ b9? b9+");
@@ -104,6 +112,7 @@ fn a_large_request_waits_until_enough_seats_are_free() {
 #[test]
 fn seats_stay_held_while_watches_are_notified() {
     check(THREE, 3, "a1/3 b1 . - . . c1", "a1/3+ b1? b1+ c1+");
+
     // The larger number of seats is held in both phases.
     check(THREE, 4, "a2/1 b1 c2 -", "a2/1+ b1+ c2?");
     check(None, 2, "a1/2 - b1 . . b1", "a1/2+ b1! b1+");
@@ -116,6 +125,7 @@ fn work_for_more_seats_than_the_level_has_takes_longer() {
         last: 10,
         lingers: Duration::from_millis(5),
     };
+
     assert_eq!(
         work.narrowed(4),
         WorkEstimate {
@@ -124,26 +134,32 @@ fn work_for_more_seats_than_the_level_has_takes_longer() {
             lingers: Duration::from_micros(12_500)
         }
     );
+
     assert_eq!(work.narrowed(10), work);
 }
 
 #[test]
 fn the_next_free_seats_are_known_while_a_request_waits() {
     let mut level = QueueSet::new(THREE, 1, Duration::ZERO);
+
     let work = WorkEstimate {
         initial: 1,
         last: 1,
         lingers: Duration::from_millis(5),
     };
+
     let EnqueueOutcome::Dispatched(seat) = level.arrive(0, work, Duration::ZERO) else {
         panic!("a seat is free")
     };
+
     level.leave(seat, Duration::from_millis(1));
     assert_eq!((level.held(), level.executing(), level.due()), (1, 0, None));
+
     assert!(matches!(
         level.arrive(1, WorkEstimate::of(1), Duration::from_millis(2)),
         EnqueueOutcome::Queued(_)
     ));
+
     assert_eq!(level.due(), Some(Duration::from_millis(6)));
     assert!(level.next(Duration::from_millis(5)).is_none());
     assert!(level.next(Duration::from_millis(6)).is_some());
@@ -153,15 +169,19 @@ fn the_next_free_seats_are_known_while_a_request_waits() {
 #[test]
 fn a_cancelled_request_gets_no_seat() {
     let mut level = QueueSet::new(THREE, 1, Duration::ZERO);
+
     let EnqueueOutcome::Dispatched(seat) = level.arrive(0, WorkEstimate::of(1), Duration::ZERO) else {
         panic!("a seat is free")
     };
+
     let EnqueueOutcome::Queued(first) = level.arrive(1, WorkEstimate::of(1), Duration::ZERO) else {
         panic!("none is free")
     };
+
     let EnqueueOutcome::Queued(second) = level.arrive(2, WorkEstimate::of(1), Duration::ZERO) else {
         panic!("none is free")
     };
+
     assert!(level.cancel(first, Duration::ZERO));
     level.leave(seat, Duration::ZERO);
     assert_eq!(level.next(Duration::ZERO).map(|(ticket, _)| ticket), Some(second));
@@ -171,9 +191,11 @@ fn a_cancelled_request_gets_no_seat() {
 #[test]
 fn more_seats_run_more_requests() {
     let mut level = QueueSet::new(THREE, 1, Duration::ZERO);
+
     for flow in 0..3 {
         level.arrive(flow, WorkEstimate::of(1), Duration::ZERO);
     }
+
     assert_eq!((level.held(), level.waiting(), level.take_peak()), (1, 2, 3));
     level.resize(3, Duration::ZERO);
     assert!(level.next(Duration::ZERO).is_some());
@@ -185,12 +207,14 @@ fn more_seats_run_more_requests() {
 fn hands_have_different_queues_and_use_all_queues() {
     let mut dealt = [0; 16];
     let mut hand = Vec::new();
+
     for flow in 0..10_000_u64 {
         deal(flow.wrapping_mul(0x9e37_79b9_7f4a_7c15), 16, 4, &mut hand);
         assert_eq!(hand.len(), 4);
         assert!(hand.is_sorted_by(|one, other| one < other), "{hand:?}");
         hand.iter().for_each(|queue| dealt[*queue] += 1);
     }
+
     assert!(
         dealt.iter().all(|count| (2000..3000).contains(count)),
         "{dealt:?}"
@@ -210,22 +234,27 @@ fn seats_are_neither_lost_nor_assigned_twice() {
         7,
         Duration::ZERO,
     );
+
     let mut running: Vec<SeatAssignment> = Vec::new();
     let mut waiting: Vec<QueueTicket> = Vec::new();
     let mut lingering: Vec<(Duration, u32)> = Vec::new();
     let mut random = 7_u64;
+
     for step in 0..20_000_u64 {
         random = random
             .wrapping_mul(6_364_136_223_846_793_005)
             .wrapping_add(1_442_695_040_888_963_407);
+
         let choice = random >> 33;
         let now = Duration::from_micros(step * 100);
         let small = |number: u64| u32::try_from(number).expect("small");
+
         match choice % 5 {
             0..=2 => {
                 let initial = small(choice % 4) + 1;
                 let last = small(choice / 7 % 3);
                 let lingers = Duration::from_micros(if last > 0 { choice % 900 } else { 0 });
+
                 match level.arrive(
                     choice % 13,
                     WorkEstimate {
@@ -252,29 +281,37 @@ fn seats_are_neither_lost_nor_assigned_twice() {
             }
             _ => {}
         }
+
         while let Some((ticket, seat)) = level.next(now) {
             waiting.retain(|known| *known != ticket);
             running.push(seat);
         }
+
         lingering.retain(|(until, _)| *until > now);
         let kept: u32 = lingering.iter().map(|(_, seats)| seats).sum();
+
         assert_eq!(
             running.iter().map(|seat| seat.work.seats()).sum::<u32>() + kept,
             level.held()
         );
+
         assert!(level.held() <= 7);
+
         assert_eq!(
             (waiting.len(), running.len()),
             (level.waiting(), level.executing() as usize)
         );
+
         assert!(
             waiting.is_empty() || level.held() > 7 - 4,
             "requests wait although enough seats are free"
         );
+
         let busy = level
             .queue_views()
             .filter(|queue| queue.executing > 0 || !queue.waiting.is_empty())
             .count();
+
         assert_eq!(busy, level.busy as usize);
         let held: u32 = level.queue_views().map(|queue| queue.held).sum();
         assert_eq!(held, level.held());

@@ -21,6 +21,7 @@ pub(in crate::handlers::admission) fn validate(
     old: Option<&Tree>,
 ) -> ApiResult<()> {
     let resource = &review.kind.resource;
+
     let is_checked = resource.group == GROUP
         && review.sub == Subresource::None
         && review.operation != AdmissionOperation::Delete
@@ -30,9 +31,11 @@ pub(in crate::handlers::admission) fn validate(
             .groups
             .iter()
             .any(|group| group == groups::MASTERS);
+
     if !is_checked {
         return Ok(());
     }
+
     let (place, checked) = match resource.plural.as_str() {
         "validatingadmissionpolicies" | "mutatingadmissionpolicies" => {
             ("paramKind", check_policy(review, object, old))
@@ -47,6 +50,7 @@ pub(in crate::handlers::admission) fn validate(
         ),
         _ => return Ok(()),
     };
+
     checked.map_err(|why| {
         let errors = [field::forbidden(&FieldPath::new("spec").child(place), why)];
         let (word, group) = review.kind.strategy.error_kind();
@@ -64,6 +68,7 @@ fn place(review: &PluginRequest<'_>, kind: &ParamKind) -> (String, String, Strin
 
 fn is_allowed(review: &PluginRequest<'_>, attributes: &RequestAttributes) -> bool {
     let permissions = review.context.server.permissions();
+
     permissions
         .authorizer()
         .authorize(&review.context.user, attributes)
@@ -74,18 +79,23 @@ fn check_policy(review: &PluginRequest<'_>, object: &Tree, old: Option<&Tree>) -
     let Some(kind) = tree::at(object, "spec.paramKind") else {
         return Ok(());
     };
+
     if old.is_some_and(|old| tree::same_at(object, old, "spec.paramKind")) {
         return Ok(());
     }
+
     let kind = ParamKind::read(kind);
     let (group, version, plural) = place(review, &kind);
+
     let attributes = RequestAttributes {
         version,
         ..RequestAttributes::resource("get", &group, &plural)
     };
+
     if is_allowed(review, &attributes.in_namespace("*").named("*")) {
         return Ok(());
     }
+
     Err(format!(
         "user {} must have \"get\" permission on all objects of the referenced paramKind (kind={}, apiVersion={})",
         print(&review.context.user),
@@ -98,29 +108,38 @@ fn check_binding(review: &PluginRequest<'_>, object: &Tree, policies: &str) -> R
     let Some(reference) = tree::at(object, "spec.paramRef") else {
         return Ok(());
     };
+
     let name = tree::str_at(reference, "name");
     let policy_name = tree::str_at(object, "spec.policyName");
     let policy = review.objects().get(GROUP, policies, "", policy_name);
+
     let kind = policy
         .as_ref()
         .and_then(|policy| tree::at(policy, "spec.paramKind"))
         .map(ParamKind::read);
+
     let all = || ("*".to_owned(), "*".to_owned(), "*".to_owned());
     let (group, version, plural) = kind.as_ref().map_or_else(all, |kind| place(review, kind));
     let verb = if name.is_empty() { "list" } else { "get" };
+
     let attributes = RequestAttributes {
         version,
         ..RequestAttributes::resource(verb, &group, &plural)
     };
+
     let attributes = attributes
         .in_namespace(tree::str_at(reference, "namespace"))
         .named(name);
+
     if is_allowed(review, &attributes) {
         return Ok(());
     }
+
     let user = print(&review.context.user);
+
     let rest =
         format!("and user {user} does not have \"{verb}\" permission for all groups, versions and resources");
+
     Err(match &kind {
         _ if policy.is_none() => {
             format!("unable to get policy {policy_name} to determine minimum required permissions {rest}")
@@ -139,7 +158,9 @@ fn print(user: &UserInfo) -> String {
         .extra
         .iter()
         .map(|(key, values)| format!("{key}:[{}]", values.join(" ")));
+
     let extra: Vec<String> = extra.collect();
+
     format!(
         "&{{{} {} [{}] map[{}]}}",
         user.name,

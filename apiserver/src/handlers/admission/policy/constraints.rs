@@ -28,6 +28,7 @@ struct NamedRule {
 impl NamedRule {
     fn read(rule: &Tree) -> Self {
         let names = tree::strings_at(rule, "resourceNames").into_iter();
+
         Self {
             rule: RuleWithOperations::read(rule),
             names: names.map(str::to_owned).collect(),
@@ -47,6 +48,7 @@ impl MatchResources {
                 .map(NamedRule::read)
                 .collect()
         };
+
         Self {
             rules: rules("resourceRules"),
             excluded: rules("excludeResourceRules"),
@@ -75,22 +77,27 @@ impl MatchResources {
     ) -> ApiResult<Option<&'a ServedKind>> {
         let target = &write.target;
         let name = form::name(write, object);
+
         let find = |rules: &[NamedRule]| {
             let rules = rules
                 .iter()
                 .filter(|named| named.is_about(name))
                 .map(|named| &named.rule);
+
             rule::matching_kind(rules, target, self.matches_equivalent)
         };
+
         if find(&self.excluded).is_some() {
             return Ok(None);
         }
+
         // A binding without rules is about everything that its policy is about.
         let found = if self.rules.is_empty() {
             Some(target.kind)
         } else {
             find(&self.rules)
         };
+
         Ok(if found.is_some() && self.selectors.select(write, object, old)? {
             found
         } else {

@@ -43,6 +43,7 @@ impl PolicyDecisions {
             verdict: PolicyVerdict::Failed(why.into()),
             took: Duration::ZERO,
         };
+
         Self {
             validations: vec![decision],
             ..Self::default()
@@ -59,6 +60,7 @@ pub(super) fn decide(
 ) -> PolicyDecisions {
     if !policy.conditions.is_empty() {
         let composed = PolicyVariables::new(&policy.variables);
+
         match policy
             .conditions
             .hold(&composed.with(inputs.full(params, &Tree::Null)))
@@ -68,12 +70,15 @@ pub(super) fn decide(
             Err(why) => return PolicyDecisions::failed(why),
         }
     }
+
     let composed = PolicyVariables::new(&policy.variables);
     let values = composed.with(inputs.full(params, namespace));
     let mut budget = limits::REQUEST;
     let mut validations = Vec::with_capacity(policy.validations.len());
+
     for validation in &policy.validations {
         let began = Instant::now();
+
         let verdict = match validation.expression.evaluate(&values, &mut budget) {
             Ok(Ok(CelValue::Bool(true))) => PolicyVerdict::Accepted,
             Ok(Ok(_)) => PolicyVerdict::Refused {
@@ -83,12 +88,15 @@ pub(super) fn decide(
             Ok(Err(why)) => PolicyVerdict::Failed(why),
             Err(why) => return PolicyDecisions::failed(why),
         };
+
         validations.push(PolicyDecision {
             verdict,
             took: began.elapsed(),
         });
     }
+
     explain(policy, inputs, (params, namespace), budget, &mut validations);
+
     match annotations(policy, &values) {
         Ok(annotations) => PolicyDecisions {
             validations,
@@ -108,6 +116,7 @@ fn explain(
 ) {
     let composed = PolicyVariables::new(&policy.variables);
     let values = composed.with(inputs.plain(params, namespace));
+
     for (validation, decision) in policy.validations.iter().zip(decisions) {
         if let PolicyVerdict::Refused { message, .. } = &mut decision.verdict {
             match text(validation, &values, &mut budget) {
@@ -129,10 +138,12 @@ fn text(
         && let Ok(value) = expression.evaluate(values, budget)?
     {
         let text = value.as_str().unwrap_or_default().trim();
+
         if !text.is_empty() && text.len() <= limits::MESSAGE_BYTES && !text.contains('\n') {
             return Ok(text.to_owned());
         }
     }
+
     Ok(if validation.message.is_empty() {
         format!("failed expression: {}", validation.expression.source.trim())
     } else {
@@ -148,13 +159,16 @@ fn annotations(
 ) -> Result<PolicyAnnotations, OutOfBudget> {
     let mut budget = limits::REQUEST;
     let mut annotations = Vec::with_capacity(policy.annotations.len());
+
     for annotation in &policy.annotations {
         let value = annotation.value.evaluate(values, &mut budget)?;
         let value = value.map(|value| value.as_str().map(|text| text.trim().to_owned()));
+
         annotations.push((
             annotation.key.clone(),
             value.map(|text| text.filter(|text| !text.is_empty())),
         ));
     }
+
     Ok(annotations)
 }

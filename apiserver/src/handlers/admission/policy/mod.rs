@@ -64,6 +64,7 @@ impl Default for AdmissionPolicies {
 /// access reviews, which evaluate policies of their own, and leases of the system.
 fn is_exempt(target: &WriteTarget<'_>) -> bool {
     let resource = &target.kind.resource;
+
     match resource.group.as_str() {
         GROUP => !resource.plural.ends_with("webhookconfigurations"),
         "authentication.k8s.io" | "authorization.k8s.io" => true,
@@ -74,6 +75,7 @@ fn is_exempt(target: &WriteTarget<'_>) -> bool {
 /// Whether a policy may be about a write.
 fn concern(source: &PolicySource, target: &WriteTarget<'_>) -> bool {
     let index = source.current(&target.cluster);
+
     index.is_some_and(|index| {
         !is_exempt(target)
             && index
@@ -91,29 +93,36 @@ async fn convert_params(
 ) -> ApiResult<ConvertedParams> {
     let mut converted = ConvertedParams::new();
     let candidates: Vec<&BoundPolicy> = index.candidates(&write.target).collect();
+
     for BoundPolicy { policy, bindings } in candidates {
         let Some(param_kind) = &policy.param_kind else {
             continue;
         };
+
         let Some(kind) = param_kind.find(write.target.cluster.catalog) else {
             continue;
         };
+
         if kind.translation.is_none() || policy.constraints.kind(write, object, old)?.is_none() {
             continue;
         }
+
         for binding in bindings {
             let Some(reference) = &binding.params else {
                 continue;
             };
+
             if let Some(constraints) = &binding.constraints
                 && constraints.kind(write, object, old)?.is_none()
             {
                 continue;
             }
+
             let params = param_kind.converted(kind, reference, &write.target).await;
             converted.insert(binding.name.clone(), params);
         }
     }
+
     Ok(converted)
 }
 
@@ -175,12 +184,15 @@ impl AdmissionReviewer for AdmissionPolicies {
             let Some(index) = self.validating.current(&write.target.cluster) else {
                 return Ok(());
             };
+
             let translated = ConversionCache::default();
+
             if write.target.kind.translation.is_some() {
                 // A conversion webhook is asked first, because the evaluation cannot wait.
                 let convert = || validate::convert(&index, write, object, old, &translated);
                 translated.complete(write.target.kind, convert).await?;
             }
+
             let params = convert_params(&index, write, object, old).await?;
             validate::run(&index, write, object, old, &params, &translated)
         })

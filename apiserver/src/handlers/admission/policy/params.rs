@@ -55,11 +55,14 @@ impl ParamKind {
         let is_same = |kind: &&Arc<ServedKind>| {
             kind.api_version == self.api_version && kind.resource.kind == self.kind && kind.is_stored()
         };
+
         let (group, version) = self.version();
+
         let known = self
             .plural
             .get()
             .and_then(|plural| catalog.find(group, version, plural));
+
         known.filter(is_same).or_else(|| {
             let found = catalog.kinds().iter().find(is_same)?;
             self.plural.get_or_init(|| found.resource.plural.clone());
@@ -75,13 +78,16 @@ impl ParamKind {
         target: &WriteTarget<'_>,
     ) -> Result<Vec<Tree>, String> {
         let mut params = Vec::new();
+
         for stored in reference.find(kind, target)? {
             let entry = self
                 .convert(kind, stored, target)
                 .await
                 .map_err(|error| error.to_string())?;
+
             params.push(decode(kind, &entry, target)?);
         }
+
         Ok(params)
     }
 
@@ -96,31 +102,40 @@ impl ParamKind {
         else {
             return Ok(stored);
         };
+
         let key = stored.object.key.clone();
         let defined_at = kind.defined_at;
         let codec = target.cluster.codec;
+
         let is_current =
             |known: &&ParamConversion| Arc::ptr_eq(&known.stored, &stored) && known.defined_at == defined_at;
+
         let known = self
             .conversions()
             .get(&key)
             .filter(is_current)
             .map(|known| known.converted.clone());
+
         if let Some(converted) = known {
             return Ok(converted);
         }
+
         let object = custom.revived(codec.stored_tree(&stored.object)?);
+
         let answer = translation
             .translator
             .translate(vec![object], &kind.api_version)
             .await?;
+
         let mut object = answer.into_iter().next().expect("one answer for each object");
         kind.fit(&mut object);
         let converted = Arc::new(codec.converted(kind, &stored, &object));
         let mut conversions = self.conversions();
+
         if conversions.len() == CONVERSIONS_MAX {
             conversions.pop_first();
         }
+
         conversions.insert(
             key,
             ParamConversion {
@@ -129,6 +144,7 @@ impl ParamKind {
                 converted: converted.clone(),
             },
         );
+
         Ok(converted)
     }
 
@@ -150,6 +166,7 @@ impl ParamRef {
     pub(super) fn read(reference: &Tree) -> Self {
         let selector = tree::at(reference, "selector");
         let selector = selector.map(|selector| ParsedLabelSelector::from_tree(Some(selector)));
+
         Self {
             name: tree::str_at(reference, "name").to_owned(),
             namespace: tree::str_at(reference, "namespace").to_owned(),
@@ -180,7 +197,9 @@ impl ParamRef {
             (true, "", own) => own,
             (true, other, _) => other,
         };
+
         let view = target.cluster.view();
+
         let entries: Vec<&Arc<Entry>> = match &self.selector {
             None => view
                 .find(&kind.stored_as, namespace, &self.name)
@@ -190,14 +209,17 @@ impl ParamRef {
                 let matches = |entry: &&Arc<Entry>| {
                     selector.matches(|key| entry.object.label(key).map(|value| &**value))
                 };
+
                 view.list(&kind.stored_as, Some(namespace), None)
                     .filter(matches)
                     .collect()
             }
         };
+
         if entries.is_empty() && self.are_required {
             return Err("no params found for policy binding with `Deny` parameterNotFoundAction".into());
         }
+
         Ok(entries.into_iter().cloned().collect())
     }
 }
@@ -221,9 +243,11 @@ pub(super) fn collect(
     let Some(kind) = kind else {
         return Ok(vec![None]);
     };
+
     let Some(reference) = reference else {
         return Ok(vec![None]);
     };
+
     match converted {
         Some(converted) => Ok(converted.clone()?.into_iter().map(Some).collect()),
         None => reference

@@ -17,12 +17,14 @@ pub(super) fn of_validation(
     let reason = if reason.is_empty() { "Invalid" } else { reason };
     let mut status = forbidden(write, object, message);
     status["reason"] = json!(reason);
+
     status["code"] = json!(match reason {
         "Forbidden" => 403,
         "Unauthorized" => 401,
         "RequestEntityTooLarge" => 413,
         _ => 422,
     });
+
     status["details"]["causes"] = json!([{"message": message}]);
     ApiError::Refused(Box::new(status))
 }
@@ -34,14 +36,17 @@ pub(super) fn of_mutations(
     failures: &[(String, &str)],
 ) -> ApiError {
     let mut status = forbidden(write, object, "");
+
     if let Some((message, reason)) = failures.first() {
         status["message"] = json!(message);
         status["reason"] = json!(reason);
     }
+
     let causes: Vec<Tree> = failures
         .iter()
         .map(|(message, _)| json!({"message": message}))
         .collect();
+
     status["details"]["causes"] = json!(causes);
     ApiError::Refused(Box::new(status))
 }
@@ -53,9 +58,11 @@ fn forbidden(write: &ReviewedWrite<'_>, object: &Tree, message: &str) -> Tree {
         tree::str_at(object, "metadata.generateName"),
         "Unknown",
     ];
+
     let name = names
         .into_iter()
         .find(|name| !name.is_empty())
         .unwrap_or_default();
+
     ApiError::forbidden(&write.target.kind.group_resource, name, message).status()
 }

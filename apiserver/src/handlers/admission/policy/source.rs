@@ -112,37 +112,47 @@ impl PolicySource {
 impl PolicyIndex {
     fn read(plurals: [&str; 2], cluster: &AdmissionContext<'_>, view: &View, known: &Self) -> Self {
         let [policies, bindings] = plurals.map(|plural| cluster.catalog.find(super::GROUP, "v1", plural));
+
         let Some(policies) = policies else {
             return Self::default();
         };
+
         let Some(kind) = bindings else {
             return Self::default();
         };
+
         let read_binding = |entry: &Arc<Entry>| {
             let is_same = |known: &&Arc<PolicyBinding>| {
                 known.revision == entry.revision && known.name == entry.object.key.name
             };
+
             if let Some(known) = known.bindings.iter().find(is_same) {
                 return Some(known.clone());
             }
+
             let tree = cluster.codec.tree(kind, entry, entry.revision).ok()?;
             Some(Arc::new(PolicyBinding::read(&tree, entry)))
         };
+
         let bindings: Vec<Arc<PolicyBinding>> = view
             .list(&kind.stored_as, None, None)
             .filter_map(read_binding)
             .collect();
+
         let mut by_policy: BTreeMap<&str, Vec<Arc<PolicyBinding>>> = BTreeMap::new();
+
         for binding in &bindings {
             by_policy
                 .entry(&binding.policy)
                 .or_default()
                 .push(binding.clone());
         }
+
         let read_policy = |(name, bindings): (&str, Vec<Arc<PolicyBinding>>)| {
             let entry = view.find(&policies.stored_as, "", name)?;
             let known = known.policies.iter().map(|bound| &bound.policy);
             let mut known = known.filter(|known| known.revision == entry.revision && &*known.name == name);
+
             let policy = match known.next() {
                 Some(known) => known.clone(),
                 None => {
@@ -150,8 +160,10 @@ impl PolicyIndex {
                     Arc::new(CompiledPolicy::read(&tree, entry))
                 }
             };
+
             Some(BoundPolicy { policy, bindings })
         };
+
         let policies: Vec<BoundPolicy> = by_policy.into_iter().filter_map(read_policy).collect();
         Self::of(policies, bindings)
     }
@@ -162,18 +174,22 @@ impl PolicyIndex {
             bindings,
             ..Self::default()
         };
+
         for (at, bound) in index.policies.iter().enumerate() {
             let mut resources: Vec<&str> = bound.policy.constraints.resources().collect();
             resources.sort_unstable();
             resources.dedup();
+
             if resources.contains(&"*") {
                 index.everywhere.push(at);
                 continue;
             }
+
             for resource in resources {
                 index.by_resource.entry(resource.to_owned()).or_default().push(at);
             }
         }
+
         index
     }
 
@@ -186,12 +202,14 @@ impl PolicyIndex {
     /// The policies that may be about a resource, in the order of their names.
     pub(super) fn candidates(&self, target: &WriteTarget<'_>) -> impl Iterator<Item = &BoundPolicy> {
         let named = self.by_resource.get(&target.kind.resource.plural);
+
         let mut places: Vec<usize> = named
             .into_iter()
             .flatten()
             .chain(&self.everywhere)
             .copied()
             .collect();
+
         places.sort_unstable();
         places.into_iter().map(|at| &self.policies[at])
     }
@@ -200,6 +218,7 @@ impl PolicyIndex {
 impl PolicyBinding {
     fn read(binding: &Tree, entry: &Entry) -> Self {
         let actions = tree::strings_at(binding, "spec.validationActions").into_iter();
+
         Self {
             name: entry.object.key.name.clone(),
             revision: entry.revision,
@@ -216,34 +235,43 @@ impl CompiledPolicy {
         static PLAIN: LazyLock<CelEnvironment> = LazyLock::new(|| CelEnvironment::for_admission().composed());
         let param_kind = tree::at(policy, "spec.paramKind").map(ParamKind::read);
         let mut environment = PLAIN.clone();
+
         if param_kind.is_some() {
             environment = environment.with("params", CelType::Dyn);
         }
+
         let variables = PolicyVariable::read_all(policy, &mut environment);
         let messages = environment.clone().without_authorizer();
         let validations = tree::list_at(policy, "spec.validations").iter();
         let annotations = tree::list_at(policy, "spec.auditAnnotations").iter();
+
         let annotation = |annotation: &Tree| PolicyAuditAnnotation {
             key: tree::str_at(annotation, "key").to_owned(),
             value: AdmissionExpression::read(&environment, tree::str_at(annotation, "valueExpression")),
         };
+
         let validations: Vec<PolicyValidation> = validations
             .map(|validation| PolicyValidation::read(validation, &environment, &messages))
             .collect();
+
         let annotations: Vec<PolicyAuditAnnotation> = annotations.map(annotation).collect();
         let conditions = MatchConditions::read(&environment, tree::list_at(policy, "spec.matchConditions"));
         let environment = environment.with_mutations();
         let mutations = tree::list_at(policy, "spec.mutations").iter();
+
         let mutations: Vec<PolicyMutation> = mutations
             .map(|mutation| PolicyMutation::read(mutation, &environment))
             .collect();
+
         let uses = |expression: &AdmissionExpression| expression.uses("namespaceObject");
+
         let uses_namespace = variables.iter().any(|variable| variable.uses("namespaceObject"))
             || validations.iter().any(|validation| {
                 uses(&validation.expression) || validation.message_expression.as_ref().is_some_and(uses)
             })
             || annotations.iter().any(|annotation| uses(&annotation.value))
             || mutations.iter().any(|mutation| uses(&mutation.expression));
+
         Self {
             name: entry.object.key.name.clone(),
             revision: entry.revision,
@@ -267,6 +295,7 @@ impl PolicyValidation {
     fn read(validation: &Tree, environment: &CelEnvironment, messages: &CelEnvironment) -> Self {
         let text = |name: &str| tree::str_at(validation, name);
         let message = text("messageExpression");
+
         Self {
             expression: AdmissionExpression::read(environment, text("expression")),
             message: text("message").trim().to_owned(),
@@ -279,11 +308,13 @@ impl PolicyValidation {
 impl PolicyMutation {
     fn read(mutation: &Tree, environment: &CelEnvironment) -> Self {
         let is_json_patch = tree::str_at(mutation, "patchType") == "JSONPatch";
+
         let place = if is_json_patch {
             "jsonPatch.expression"
         } else {
             "applyConfiguration.expression"
         };
+
         Self {
             expression: AdmissionExpression::read(environment, tree::str_at(mutation, place)),
             is_json_patch,

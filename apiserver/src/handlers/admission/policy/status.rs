@@ -34,9 +34,11 @@ pub(crate) fn follow(server: &Arc<ApiServerState>) {
 async fn run(server: Arc<ApiServerState>) {
     while !server.stopping.is_cancelled() {
         let revision = server.store.revision();
+
         if let Ok(watcher) = server.store.watch(Interest::Resource(POLICIES.into()), revision) {
             follow_changes(&server, watcher).await;
         }
+
         tokio::time::sleep(RETRY).await;
     }
 }
@@ -45,8 +47,10 @@ async fn run(server: Arc<ApiServerState>) {
 async fn follow_changes(server: &ApiServerState, mut watcher: StoreWatcher) {
     let mut leadership = server.store.leadership();
     let mut seen = CheckedRevisions::new();
+
     loop {
         let is_finished = server.store.term().is_none() || check_all(server, &mut seen).await;
+
         tokio::select! {
             changes = watcher.next() => if changes.is_err() { return },
             _ = leadership.changed() => seen.clear(),
@@ -63,38 +67,48 @@ async fn check_all(server: &ApiServerState, seen: &mut CheckedRevisions) -> bool
     drop(view);
     seen.retain(|name, _| entries.iter().any(|entry| entry.object.key.name == *name));
     let mut is_finished = true;
+
     for entry in entries {
         let name = entry.object.key.name.clone();
+
         if seen.get(&name) == Some(&entry.revision) {
             continue;
         }
+
         if check(server, &entry).await {
             seen.insert(name, entry.revision);
         } else {
             is_finished = false;
         }
     }
+
     is_finished
 }
 
 /// Writes the status of a policy unless it belongs to the current generation. Returns whether this was possible.
 async fn check(server: &ApiServerState, entry: &Entry) -> bool {
     let catalog = server.catalog();
+
     let Some(kind) = catalog.find(GROUP, "v1", "validatingadmissionpolicies") else {
         return true;
     };
+
     let Ok(old) = server.codec.tree(kind, entry, entry.revision) else {
         return true;
     };
+
     let generation = meta::generation(&old);
+
     if tree::int_at(&old, "status.observedGeneration") == Some(generation) {
         return true;
     }
+
     let mut new = old.clone();
     tree::set(&mut new, "status.observedGeneration", json!(generation));
     tree::set(&mut new, "status.typeChecking", types::check(&catalog, &old));
     record_status(kind, MANAGER, clock::now(&server.seams), &mut new, &old);
     let key = entry.object.key.clone();
+
     let object = match server.codec.object(kind, key.clone(), &new) {
         Ok(object) => object,
         Err(error) => {
@@ -102,12 +116,14 @@ async fn check(server: &ApiServerState, entry: &Entry) -> bool {
             return true;
         }
     };
+
     let transaction = Transaction {
         preconditions: vec![Precondition::AtRevision(key.clone(), entry.revision)],
         operations: vec![WriteOperation::Put(object)],
         fence: server.store.term(),
         origin: server.origin("update status"),
     };
+
     match server.store.propose(transaction).await {
         Ok(CommandOutcome::Applied { .. }) => true,
         Ok(CommandOutcome::Refused { .. }) => false,

@@ -20,6 +20,7 @@ pub(super) fn check(catalog: &Catalog, policy: &Tree) -> Tree {
     let kinds = kinds(catalog, policy);
     let params = tree::at(policy, "spec.paramKind").map(ParamKind::read);
     let params = params.map(|kind| kind.find(catalog).map_or(CelType::Dyn, |kind| type_of(kind)));
+
     let environments: Vec<(String, CelEnvironment)> = kinds
         .iter()
         .map(|kind| {
@@ -28,10 +29,13 @@ pub(super) fn check(catalog: &Catalog, policy: &Tree) -> Tree {
             (name, environment(policy, kind, params.clone()))
         })
         .collect();
+
     let mut warnings = Vec::new();
+
     for (index, validation) in tree::list_at(policy, "spec.validations").iter().enumerate() {
         for name in ["expression", "messageExpression"] {
             let source = tree::str_at(validation, name);
+
             let problems =
                 environments
                     .iter()
@@ -40,13 +44,16 @@ pub(super) fn check(catalog: &Catalog, policy: &Tree) -> Tree {
                         Err(CompileError::Invalid(issues)) => Some(format!("{kind}: {issues}\n")),
                         _ => None,
                     });
+
             let problems: Vec<String> = problems.collect();
+
             if !problems.is_empty() {
                 let place = format!("spec.validations[{index}].{name}");
                 warnings.push(json!({"fieldRef": place, "warning": problems.join("\n")}));
             }
         }
     }
+
     if warnings.is_empty() {
         json!({})
     } else {
@@ -57,31 +64,39 @@ pub(super) fn check(catalog: &Catalog, policy: &Tree) -> Tree {
 /// The environment in which the objects have the types of a kind.
 fn environment(policy: &Tree, kind: &ServedKind, params: Option<CelType>) -> CelEnvironment {
     let object = type_of(kind);
+
     let mut environment = CelEnvironment::for_admission()
         .with("object", object.clone())
         .with("oldObject", object);
+
     if let Some(params) = params {
         environment = environment.with("params", params);
     }
+
     environment = environment.composed();
+
     for variable in tree::list_at(policy, "spec.variables") {
         let program = environment.compile(tree::str_at(variable, "expression")).ok();
         let of = program.as_ref().map(cel_k8s::Program::result_type);
         environment.compose(tree::str_at(variable, "name"), of);
     }
+
     environment
 }
 
 /// The kinds that the rules of a policy name, without wildcards and subresources.
 fn kinds<'a>(catalog: &'a Catalog, policy: &Tree) -> Vec<&'a Arc<ServedKind>> {
     let mut found = BTreeMap::new();
+
     for rule in tree::list_at(policy, "spec.matchConstraints.resourceRules") {
         let texts = |name: &str| tree::strings_at(rule, name);
         let groups = texts("apiGroups");
         let versions = texts("apiVersions");
+
         if groups.iter().chain(&versions).any(|text| text.contains('*')) {
             continue;
         }
+
         for group in &groups {
             for version in &versions {
                 for resource in texts("resources") {
@@ -93,6 +108,7 @@ fn kinds<'a>(catalog: &'a Catalog, policy: &Tree) -> Vec<&'a Arc<ServedKind>> {
             }
         }
     }
+
     found.into_values().take(KINDS_MAX).collect()
 }
 
@@ -105,10 +121,13 @@ fn type_of(kind: &ServedKind) -> CelType {
 /// fields, and so can values without a fixed form.
 fn describe<'a>(schema: &'a Schema, within: &mut Vec<&'a str>) -> Tree {
     let any = || json!({"x-kubernetes-int-or-string": true});
+
     if !schema.name.is_empty() && within.contains(&&*schema.name) {
         return any();
     }
+
     within.push(&schema.name);
+
     let described = match &schema.shape {
         SchemaShape::Any
         | SchemaShape::Embedded
@@ -133,6 +152,7 @@ fn describe<'a>(schema: &'a Schema, within: &mut Vec<&'a str>) -> Tree {
         }
         SchemaShape::List(list) => json!({"type": "array", "items": describe(&list.item, within)}),
     };
+
     within.pop();
     described
 }

@@ -40,9 +40,11 @@ pub(super) fn run(
         refusal: None,
         namespace: None,
     };
+
     for bound in index.candidates(&write.target) {
         run.policy(bound)?;
     }
+
     run.refusal.map_or(Ok(()), Err)
 }
 
@@ -58,11 +60,13 @@ pub(super) fn convert(
         if let Some(kind) = bound.policy.constraints.kind(write, object, old)? {
             let form = ReviewedForm::new(&write.target, kind, translated);
             form.show(object);
+
             if let Some(old) = old {
                 form.show(old);
             }
         }
     }
+
     Ok(())
 }
 
@@ -88,18 +92,23 @@ impl ValidationRun<'_> {
             translated,
             ..
         } = *self;
+
         let policy = &bound.policy;
+
         let Some(kind) = policy.constraints.kind(write, object, old)? else {
             return Ok(());
         };
+
         let mut inputs = None;
         let mut annotations: BTreeMap<String, Vec<String>> = BTreeMap::new();
+
         for binding in &bound.bindings {
             if let Some(constraints) = &binding.constraints
                 && constraints.kind(write, object, old)?.is_none()
             {
                 continue;
             }
+
             let param_kind = match &policy.param_kind {
                 None => None,
                 Some(kind) => match kind.find(write.target.cluster.catalog) {
@@ -110,7 +119,9 @@ impl ValidationRun<'_> {
                     }
                 },
             };
+
             let converted = self.params.get(&binding.name);
+
             let params = match params::collect(param_kind, binding.params.as_ref(), converted, &write.target)
             {
                 Ok(params) => params,
@@ -119,9 +130,11 @@ impl ValidationRun<'_> {
                     continue;
                 }
             };
+
             if policy.uses_namespace && self.namespace.is_none() {
                 self.namespace = Some(namespace(write)?);
             }
+
             let inputs = inputs.get_or_insert_with(|| {
                 ExpressionInputs::new(
                     write,
@@ -130,17 +143,20 @@ impl ValidationRun<'_> {
                     old,
                 )
             });
+
             for params in &params {
                 let namespace = self.namespace.as_ref().unwrap_or(&Tree::Null);
                 let decisions = write.evaluate(|| decide(policy, inputs, params.as_ref(), namespace))?;
                 self.apply(policy, binding, decisions, &mut annotations);
             }
         }
+
         for (key, values) in annotations {
             write
                 .notes
                 .annotate(&format!("{}/{key}", policy.name), &values.join(", "));
         }
+
         Ok(())
     }
 
@@ -153,6 +169,7 @@ impl ValidationRun<'_> {
     fn misconfigured(&mut self, policy: &CompiledPolicy, binding: Option<&PolicyBinding>, why: &str) {
         if !self.ignores_failures(policy) {
             let object = if binding.is_some() { "binding" } else { "policy" };
+
             self.refuse(
                 policy,
                 binding,
@@ -166,10 +183,13 @@ impl ValidationRun<'_> {
         if self.refusal.is_some() {
             return;
         }
+
         let name = &policy.name;
+
         let binding = binding
             .map(|binding| format!(" with binding '{}'", binding.name))
             .unwrap_or_default();
+
         let message = format!("ValidatingAdmissionPolicy '{name}'{binding} denied request: {why}");
         self.refusal = Some(refusal::of_validation(self.write, self.object, &message, reason));
     }
@@ -188,16 +208,20 @@ impl ValidationRun<'_> {
                 PolicyVerdict::Refused { message, reason } => (message, reason, None),
                 PolicyVerdict::Failed(why) => (why.to_string(), String::new(), Some(why.error_type())),
             };
+
             let check = PolicyCheck {
                 policy: &policy.name,
                 binding: &binding.name,
                 took: decision.took,
             };
+
             let metrics = self.write.target.cluster.metrics;
+
             if error.is_some() && self.ignores_failures(policy) {
                 metrics.validated(&check, error, "allow");
                 continue;
             }
+
             for action in &binding.actions {
                 match action.as_str() {
                     "Deny" => {
@@ -209,23 +233,27 @@ impl ValidationRun<'_> {
                             "Validation failed for ValidatingAdmissionPolicy '{}' with binding '{}': {message}",
                             policy.name, binding.name
                         ));
+
                         metrics.validated(&check, error, "warn");
                     }
                     _ => {
                         self.write
                             .notes
                             .annotate(FAILURE, &failure(policy, binding, index, &message));
+
                         metrics.validated(&check, error, "audit");
                     }
                 }
             }
         }
+
         for (key, value) in decisions.annotations {
             match value {
                 Ok(None) => {}
                 Ok(Some(mut value)) => {
                     value.truncate(value.floor_char_boundary(ANNOTATION_BYTES_MAX));
                     let values = annotations.entry(key).or_default();
+
                     if !values.contains(&value) {
                         values.push(value);
                     }
@@ -239,6 +267,7 @@ impl ValidationRun<'_> {
 
 pub(super) fn missing_kind(kind: &params::ParamKind) -> String {
     let (group, version) = kind.version();
+
     format!(
         "failed to find resource referenced by paramKind: '{group}/{version}, Kind={}'",
         kind.kind
@@ -248,14 +277,18 @@ pub(super) fn missing_kind(kind: &params::ParamKind) -> String {
 /// The namespace of the object as expressions see it; `null` for objects without one and for namespaces themselves.
 pub(super) fn namespace(write: &ReviewedWrite<'_>) -> ApiResult<Tree> {
     let target = &write.target;
+
     if target.namespace.is_empty() || target.is_namespace() {
         return Ok(Tree::Null);
     }
+
     let view = target.cluster.view();
+
     let namespace = target
         .cluster
         .objects(&view)
         .core("namespaces", "", target.namespace);
+
     namespace.ok_or_else(|| ApiError::not_found(&GroupResource::new("", "namespaces"), target.namespace))
 }
 

@@ -16,11 +16,13 @@ async fn the_collector_removes_its_finalizers_from_guarded_objects() {
     let store = Store::open(StoreOptions::in_memory(), Env::system())
         .await
         .expect("a memory store opens");
+
     let server = ApiServer::new(ApiServerConfig::new(ServiceAccountSigner::generate()), store);
     server.bootstrap().await;
     let rbac = |path: &str| format!("/apis/rbac.authorization.k8s.io/v1/{path}");
     let rules = json!({"rules": [{"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"]}]});
     let binding = |role: &str| json!({"roleRef": {"kind": "ClusterRole", "name": role}});
+
     let guarded = [
         (rbac("namespaces/default/roles"), "a", rules.clone()),
         (rbac("clusterroles"), "a", rules),
@@ -32,6 +34,7 @@ async fn the_collector_removes_its_finalizers_from_guarded_objects() {
             json!({}),
         ),
     ];
+
     let collect = async |path: &str, patch: Tree| {
         ask_as(
             &server,
@@ -43,28 +46,35 @@ async fn the_collector_removes_its_finalizers_from_guarded_objects() {
         .await
         .0
     };
+
     for (collection, name, mut object) in guarded {
         object["metadata"] = json!({"name": name});
         let path = format!("{collection}/{name}");
+
         for policy in ["Foreground", "Orphan"] {
             assert_eq!(
                 ask(&server, "admin", "POST", &collection, object.clone()).await.0,
                 201,
                 "{path}"
             );
+
             let options = json!({"propagationPolicy": policy});
+
             assert_eq!(
                 ask(&server, "admin", "DELETE", &path, options).await.0,
                 200,
                 "{path}"
             );
+
             let with_label = json!({"metadata": {"finalizers": null, "labels": {"a": "b"}}});
             assert!([403, 404].contains(&collect(&path, with_label).await), "{path}");
+
             assert_eq!(
                 collect(&path, json!({"metadata": {"finalizers": null}})).await,
                 200,
                 "{path}"
             );
+
             assert_eq!(
                 ask(&server, "admin", "GET", &path, Tree::Null).await.0,
                 404,

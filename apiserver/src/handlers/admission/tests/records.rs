@@ -17,8 +17,10 @@ async fn start() -> ApiServer {
     let store = Store::open(StoreOptions::in_memory(), Env::system())
         .await
         .expect("a memory store opens");
+
     let server = ApiServer::new(ApiServerConfig::new(ServiceAccountSigner::generate()), store);
     server.bootstrap().await;
+
     for (user, path) in [
         ("writer", "namespaces/kube-system/rolebindings"),
         ("operator", "clusterrolebindings"),
@@ -27,15 +29,18 @@ async fn start() -> ApiServer {
             "metadata": {"name": user}, "subjects": [{"kind": "User", "name": user}],
             "roleRef": {"kind": "ClusterRole", "name": "cluster-admin"},
         });
+
         let path = format!("/apis/rbac.authorization.k8s.io/v1/{path}");
         assert_eq!(ask(&server, "admin", "POST", &path, binding).await.0, 201);
     }
+
     server
 }
 
 #[tokio::test]
 async fn only_an_administrator_of_the_cluster_changes_a_record() {
     let server = start().await;
+
     let code = async |user: &str, method: &str, path: &str, body: &Tree| {
         ask_as(
             &server,
@@ -47,8 +52,10 @@ async fn only_an_administrator_of_the_cluster_changes_a_record() {
         .await
         .0
     };
+
     let label = json!({"kontiki.local/manifest": "true"});
     let note = json!({"annotations": {"a": "b"}});
+
     for (collection, name, labels) in [
         (MAPS, "manifest-shop-yaml-0123456789ab", json!({})),
         (MAPS, "labelled", label.clone()),
@@ -72,21 +79,27 @@ async fn only_an_administrator_of_the_cluster_changes_a_record() {
         assert_eq!(code("writer", "POST", collection, &object).await, 403, "{path}");
         let mut restored = object.clone();
         restored["metadata"]["labels"]["velero.io/restore-name"] = json!("all");
+
         assert_eq!(
             code("operator", "POST", collection, &restored).await,
             403,
             "{path}"
         );
+
         assert_eq!(code("operator", "POST", collection, &object).await, 201, "{path}");
         assert_eq!(code("writer", "PATCH", &path, &json!({})).await, 200, "{path}");
+
         assert_eq!(
             code("writer", "PATCH", &path, &json!({"metadata": note})).await,
             403,
             "{path}"
         );
+
         assert_eq!(code("writer", "DELETE", &path, &Tree::Null).await, 403, "{path}");
     }
+
     let metadata = json!({"name": "bootstrap-token-abcdef", "labels": {"velero.io/restore-name": "all"}});
+
     for (kind, expected) in [("bootstrap.kubernetes.io/token", 403), ("Opaque", 201)] {
         assert_eq!(
             code(
@@ -99,9 +112,11 @@ async fn only_an_administrator_of_the_cluster_changes_a_record() {
             expected
         );
     }
+
     let record = format!("{MAPS}/labelled");
     let own = format!("{MAPS}/manifest-of-an-app");
     let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "gone", "uid": "1"});
+
     for (method, path, body, expected) in [
         ("PATCH", &*record, json!({"data": {"record": "{}"}}), 403),
         ("PATCH", &record, json!({"immutable": true}), 403),
@@ -145,8 +160,10 @@ async fn only_an_administrator_of_the_cluster_changes_a_record() {
             "{method} {path} {body}"
         );
     }
+
     let lease = json!({"metadata": {"name": "kontiki-invitation-b", "ownerReferences": [owner]}});
     assert_eq!(code("operator", "POST", LEASES, &lease).await, 201);
+
     assert_eq!(
         code(
             "writer",

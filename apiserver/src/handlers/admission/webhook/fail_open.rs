@@ -22,45 +22,57 @@ pub(super) fn is_accepted_without(
     old: Option<&Tree>,
 ) -> bool {
     let target = &write.target;
+
     if target.cluster.switches.is_standalone() {
         return false;
     }
+
     if self_repair::reports_state(target) || founds_copy(write, object) {
         return true;
     }
+
     let Some((namespace, name)) = hook.client.service() else {
         return false;
     };
+
     if target.namespace != namespace && !target.namespace.is_empty() {
         return false;
     }
+
     let view = target.cluster.store.view();
     let objects = target.cluster.objects(&view);
     let service = objects.core("services", namespace, name);
+
     let selector = service
         .map(|service| owned_pairs(&service, "spec.selector"))
         .unwrap_or_default();
+
     if selector.is_empty() {
         return false;
     }
+
     let runs_it = |object: &Tree| {
         ["metadata.labels", "spec.template.metadata.labels"]
             .iter()
             .any(|place| {
                 let labels = tree::entries_at(object, place);
+
                 selector
                     .iter()
                     .all(|(key, value)| labels.contains(&(key.as_str(), value.as_str())))
             })
     };
+
     if target.namespace == namespace && (runs_it(object) || old.is_some_and(runs_it)) {
         return true;
     }
+
     let object = if object.is_null() {
         old.unwrap_or(object)
     } else {
         object
     };
+
     WebhookPods {
         objects,
         namespace,
@@ -73,8 +85,10 @@ pub(super) fn is_accepted_without(
 /// has a node for their pods.
 fn founds_copy(write: &ReviewedWrite<'_>, object: &Tree) -> bool {
     let target = &write.target;
+
     let is_record =
         || target.namespace == "kube-system" && tree::str_at(object, "metadata.name").starts_with("kontiki-");
+
     target.cluster.reach != EgressScope::Anywhere
         && match target.kind.resource.plural.as_str() {
             _ if write.user.name == users::APISERVER => true,
@@ -102,6 +116,7 @@ impl WebhookPods<'_> {
         let resource = &write.target.kind.resource;
         let name = tree::str_at(object, "metadata.name");
         let is_component = is_component(write);
+
         match (
             resource.group.as_str(),
             resource.plural.as_str(),
@@ -109,6 +124,7 @@ impl WebhookPods<'_> {
         ) {
             ("", "serviceaccounts", "token") => {
                 let bound = &object["spec"]["boundObjectRef"];
+
                 bound["kind"] == "Pod"
                     && self.any(|pod| {
                         pod["metadata"]["name"] == bound["name"]
@@ -126,12 +142,14 @@ impl WebhookPods<'_> {
             ("", "persistentvolumes", _) => is_component && self.use_volume(object),
             ("storage.k8s.io", "volumeattachments", _) if is_component => {
                 let name = tree::str_at(object, "spec.source.persistentVolumeName");
+
                 self.objects
                     .core("persistentvolumes", "", name)
                     .is_some_and(|volume| self.use_volume(&volume))
             }
             ("resource.k8s.io", "resourceclaims", _) if is_component => self.any(|pod| {
                 let owners = tree::list_at(object, "metadata.ownerReferences");
+
                 owners.iter().any(|owner| owner["uid"] == pod["metadata"]["uid"])
                     || tree::list_at(pod, "spec.resourceClaims")
                         .iter()
@@ -156,6 +174,7 @@ impl WebhookPods<'_> {
                         tree::str_at(volume, "name")
                     )
                 };
+
                 volume["persistentVolumeClaim"]["claimName"] == claim
                     || (volume["ephemeral"].is_object() && own() == claim)
             })
@@ -173,8 +192,10 @@ impl WebhookPods<'_> {
                     .iter()
                     .all(|(key, value)| entry.object.label(key).is_some_and(|own| **own == **value))
             });
+
         let mut pods =
             selected.filter_map(|entry| self.objects.core("pods", self.namespace, &entry.object.key.name));
+
         pods.any(|pod| holds(&pod))
     }
 }
@@ -182,6 +203,7 @@ impl WebhookPods<'_> {
 /// Whether the writer is a node, the scheduler or a controller in `kube-system`.
 fn is_component(write: &ReviewedWrite<'_>) -> bool {
     let user = write.user;
+
     user.in_group(groups::NODES)
         || [users::CONTROLLER_MANAGER, users::SCHEDULER].contains(&user.name.as_str())
         || user
@@ -191,6 +213,7 @@ fn is_component(write: &ReviewedWrite<'_>) -> bool {
 
 fn owned_pairs(object: &Tree, place: &str) -> Vec<(String, String)> {
     let pairs = tree::entries_at(object, place).into_iter();
+
     pairs
         .map(|(key, value)| (key.to_owned(), value.to_owned()))
         .collect()

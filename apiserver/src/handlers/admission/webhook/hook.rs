@@ -45,12 +45,15 @@ impl AdmissionWebhook {
         static ENVIRONMENT: LazyLock<CelEnvironment> = LazyLock::new(CelEnvironment::for_admission);
         let text = |name: &str| tree::str_at(hook, name);
         let versions = tree::strings_at(hook, "admissionReviewVersions");
+
         let version = versions.iter().find_map(|version| match *version {
             "v1" => Some("v1"),
             "v1beta1" => Some("v1beta1"),
             _ => None,
         });
+
         let seconds = tree::int_at(hook, "timeoutSeconds").and_then(|seconds| u64::try_from(seconds).ok());
+
         Self {
             configuration: configuration.to_owned(),
             name: text("name").to_owned(),
@@ -130,28 +133,36 @@ impl WebhookSource {
         let Some(kind) = cluster.catalog.find(super::GROUP, "v1", self.plural) else {
             return WebhookList::default();
         };
+
         let read = |entry: &Arc<Entry>| {
             let name = &entry.object.key.name;
             let mut known = known.configurations.iter();
+
             if let Some(known) = known.find(|known| known.revision == entry.revision && known.name == *name) {
                 return Some(known.clone());
             }
+
             let tree = cluster.codec.tree(kind, entry, entry.revision).ok()?;
             let hooks = tree::list_at(&tree, "webhooks").iter();
+
             let hooks = hooks
                 .map(|hook| Arc::new(AdmissionWebhook::read(name, hook, &self.users)))
                 .collect();
+
             Some(Arc::new(ParsedWebhookConfig {
                 name: name.clone(),
                 revision: entry.revision,
                 hooks,
             }))
         };
+
         let configurations: Vec<_> = view.list(&kind.stored_as, None, None).filter_map(read).collect();
+
         let all = configurations
             .iter()
             .flat_map(|configuration| configuration.hooks.iter().cloned())
             .collect();
+
         WebhookList { configurations, all }
     }
 }

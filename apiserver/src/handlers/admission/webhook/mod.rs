@@ -83,6 +83,7 @@ struct WebhookInvocation<'a> {
 /// Whether a webhook may be called about a write.
 fn concern(source: &WebhookSource, target: &WriteTarget<'_>) -> bool {
     let hooks = source.current(&target.cluster);
+
     hooks.is_some_and(|hooks| {
         !self_repair::is_configuration(target)
             && !self_repair::is_system_lease(target)
@@ -123,33 +124,42 @@ impl AdmissionReviewer for AdmissionWebhooks {
     ) -> BoxFuture<'a, ApiResult<Tree>> {
         Box::pin(async move {
             let hooks = self.mutating.current(&write.target.cluster);
+
             for (index, hook) in hooks.iter().flat_map(|hooks| &hooks.all).enumerate() {
                 let id = || format!("{}/{}", hook.configuration, hook.name);
+
                 if !rounds.includes(id) {
                     continue;
                 }
+
                 let call = WebhookInvocation {
                     hook,
                     index,
                     round: rounds.number(),
                     mutates: true,
                 };
+
                 let CallOutcome::Answered(answer) = call.run(write, &object, old).await? else {
                     continue;
                 };
+
                 if !answer.allowed {
                     return Err(answer.refusal(&hook.name));
                 }
+
                 let mut changed = false;
+
                 if let Some(operations) = &answer.patch {
                     let new = call.patched(write, &object, operations).await?;
                     call.note_patch(write, operations);
                     changed = new != object;
                     object = new;
                 }
+
                 call.note_change(write, changed);
                 rounds.ran(hook.is_reinvoked, id, changed);
             }
+
             Ok(object)
         })
     }
@@ -164,6 +174,7 @@ impl AdmissionReviewer for AdmissionWebhooks {
             let Some(hooks) = self.validating.current(&write.target.cluster) else {
                 return Ok(());
             };
+
             let calls = hooks.all.iter().enumerate().map(|(index, hook)| {
                 let call = WebhookInvocation {
                     hook,
@@ -171,8 +182,10 @@ impl AdmissionReviewer for AdmissionWebhooks {
                     round: 0,
                     mutates: false,
                 };
+
                 call.check(write, object, old)
             });
+
             join_all(calls).await.into_iter().collect()
         })
     }
@@ -196,19 +209,25 @@ impl WebhookInvocation<'_> {
     ) -> ApiResult<CallOutcome> {
         let Self { hook, mutates, .. } = *self;
         let metrics = write.target.cluster.metrics;
+
         let asked = WebhookCall {
             webhook: &hook.name,
             mutates,
             operation: write.target.operation.name(),
         };
+
         let translated = ConversionCache::default();
+
         let Some(form) = self.form(write, &translated) else {
             return Ok(CallOutcome::Skipped);
         };
+
         if !hook.selectors.select(write, object, old)? {
             return Ok(CallOutcome::Skipped);
         }
+
         let held = || write.evaluate(|| self.conditions_hold(write, form, object, old));
+
         match translated.complete(write.target.kind, held).await? {
             Ok(true) => {}
             Ok(false) => {
@@ -222,6 +241,7 @@ impl WebhookInvocation<'_> {
             Err(why) => {
                 metrics.excluded(&asked, true);
                 let name = form::name(write, object);
+
                 return Err(ApiError::forbidden(
                     &write.target.kind.group_resource,
                     name,
@@ -229,48 +249,60 @@ impl WebhookInvocation<'_> {
                 ));
             }
         }
+
         if let Some(why) = hook.client.refusal(write.target.cluster.services()) {
             write.notes.warn(&format!(
                 "the webhook {} was not called: {why}",
                 quote(&hook.name)
             ));
+
             write.notes.annotate(&format!("{}/{NOT_CALLED}", hook.name), why);
             return Ok(CallOutcome::Skipped);
         }
+
         if write.dry_run && !hook.supports_dry_run {
             let text = format!("admission webhook {} does not support dry run", quote(&hook.name));
             return Err(ApiError::BadRequest(text));
         }
+
         let began = Instant::now();
         let uid = clock::uid(write.target.cluster.seams);
         let request = || Ok(review::request(write, form, &uid, object, old));
         let request = translated.complete(write.target.kind, request).await?;
+
         let why = match self.ask(write, request, &uid).await {
             Ok(answer) => {
                 self.report(write, &answer);
+
                 let answered = if answer.allowed {
                     WebhookOutcome::Allowed
                 } else {
                     WebhookOutcome::Refused(answer.code())
                 };
+
                 metrics.called(&asked, answered, began.elapsed());
                 return Ok(CallOutcome::Answered(answer));
             }
             Err(why) => why,
         };
+
         let text = format!("failed calling webhook {}: {why}", quote(&hook.name));
+
         if !hook.ignores_failures && !fail_open::is_accepted_without(hook, write, object, old) {
             metrics.called(&asked, WebhookOutcome::FailedClosed, began.elapsed());
             return Err(ApiError::Internal(text));
         }
+
         metrics.called(&asked, WebhookOutcome::FailedOpen, began.elapsed());
         tracing::warn!(configuration = %hook.configuration, "accepted a write although a webhook failed: {text}");
         let kind = if mutates { "mutation" } else { "validating" };
         let place = format!("round_{}_index_{}", self.round, self.index);
+
         write.notes.annotate(
             &format!("{FAILED_OPEN}.{kind}.webhook.admission.k8s.io/{place}"),
             &hook.name,
         );
+
         Ok(CallOutcome::Skipped)
     }
 
@@ -293,10 +325,13 @@ impl WebhookInvocation<'_> {
         old: Option<&Tree>,
     ) -> Result<bool, ExpressionError> {
         let conditions = &self.hook.conditions;
+
         if conditions.is_empty() {
             return Ok(true);
         }
+
         let inputs = ExpressionInputs::new(write, form, object, old);
+
         conditions.hold(&VariableValues {
             variables: inputs.full(None, &Tree::Null),
             variables_cost: None,
@@ -312,6 +347,7 @@ impl WebhookInvocation<'_> {
         let hook = self.hook;
         let body = Bytes::from(review::review(hook.version, request).to_string());
         let services = write.target.cluster.services();
+
         let answer = hook
             .client
             .post(services, body, hook.timeout)
@@ -320,12 +356,14 @@ impl WebhookInvocation<'_> {
                 WebhookError::Configuration(_) => error.to_string(),
                 WebhookError::Call(why) => format!("failed to call webhook: {why}"),
             })?;
+
         review::read(&answer, uid, hook.version, self.mutates)
     }
 
     /// Passes on the warnings and audit annotations of an answer.
     fn report(&self, write: &ReviewedWrite<'_>, answer: &AdmissionResponse) {
         answer.warnings.iter().for_each(|text| write.notes.warn(text));
+
         for (key, value) in &answer.annotations {
             write.notes.annotate(&format!("{}/{key}", self.hook.name), value);
         }
@@ -338,6 +376,7 @@ impl WebhookInvocation<'_> {
                 quote(&self.hook.name)
             )));
         }
+
         let translated = ConversionCache::default();
         let form = self.form(write, &translated).expect("the webhook was called");
         let patched = || review::patched(form, object, operations).map_err(ApiError::Internal);
@@ -348,14 +387,17 @@ impl WebhookInvocation<'_> {
         let AdmissionWebhook {
             configuration, name, ..
         } = self.hook;
+
         let patch = redact::body(&write.target.kind.resource.plural, operations.clone());
         let value = json!({"configuration": configuration, "webhook": name, "patch": patch, "patchType": "JSONPatch"});
+
         let key = format!(
             "{}round_{}_index_{}",
             redact::PATCH_PREFIX,
             self.round,
             self.index
         );
+
         write.notes.annotate(&key, &value.to_string());
     }
 
@@ -363,8 +405,10 @@ impl WebhookInvocation<'_> {
         let AdmissionWebhook {
             configuration, name, ..
         } = self.hook;
+
         let value = json!({"configuration": configuration, "webhook": name, "mutated": mutated});
         let place = format!("round_{}_index_{}", self.round, self.index);
+
         write
             .notes
             .annotate(&format!("{MUTATED}/{place}"), &value.to_string());

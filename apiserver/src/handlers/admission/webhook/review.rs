@@ -29,10 +29,12 @@ pub(super) fn request(
     let mut request = form::attributes(write, form, object);
     request.insert("uid".to_owned(), json!(uid));
     request.insert("object".to_owned(), form.show(object).into_owned());
+
     request.insert(
         "oldObject".to_owned(),
         old.map_or(Tree::Null, |old| form.show(old).into_owned()),
     );
+
     Tree::Object(request)
 }
 
@@ -67,6 +69,7 @@ pub(super) fn read(
     let response = response.ok_or_else(|| invalid("webhook response was absent"))?;
     let is_strict = version == "v1";
     let got = tree::str_at(response, "uid");
+
     if is_strict && got != uid {
         return Err(invalid(&format!(
             "expected response.uid={}, got {}",
@@ -74,12 +77,16 @@ pub(super) fn read(
             quote(got)
         )));
     }
+
     let patch = read_patch(response, is_strict, may_patch)?;
+
     let warnings = tree::strings_at(response, "warnings")
         .into_iter()
         .map(str::to_owned)
         .collect();
+
     let annotations = tree::entries_at(response, "auditAnnotations").into_iter();
+
     Ok(AdmissionResponse {
         allowed: tree::bool_at(response, "allowed").unwrap_or(false),
         patch,
@@ -95,6 +102,7 @@ fn read_patch(response: &Tree, is_strict: bool, may_patch: bool) -> Result<Optio
     let invalid = |why: &str| Err(format!("received invalid webhook response: {why}"));
     let text = tree::str_at(response, "patch");
     let patch_type = tree::at(response, "patchType").and_then(Tree::as_str);
+
     if !may_patch {
         return match (text, patch_type) {
             ("", None) => Ok(None),
@@ -103,6 +111,7 @@ fn read_patch(response: &Tree, is_strict: bool, may_patch: bool) -> Result<Optio
             _ => invalid("validating webhook may not return response.patch"),
         };
     }
+
     match (text, patch_type) {
         ("", Some(_)) if is_strict => {
             return invalid("webhook returned response.patchType but not response.patch");
@@ -114,6 +123,7 @@ fn read_patch(response: &Tree, is_strict: bool, may_patch: bool) -> Result<Optio
         (_, Some(other)) if is_strict && other != "JSONPatch" => {
             // A refusal with such a patch is still a refusal.
             let allowed = tree::bool_at(response, "allowed").unwrap_or(false);
+
             return if allowed {
                 Err(format!("unsupported patch type {}", quote(other)))
             } else {
@@ -122,13 +132,17 @@ fn read_patch(response: &Tree, is_strict: bool, may_patch: bool) -> Result<Optio
         }
         _ => {}
     }
+
     let undecodable =
         |why: &dyn std::fmt::Display| format!("received undecodable patch in webhook response: {why}");
+
     let bytes = STANDARD.decode(text).map_err(|error| undecodable(&error))?;
     let (operations, _) = decode::json(&bytes).map_err(|error| undecodable(&error))?;
+
     let Some(list) = operations.as_array() else {
         return Err(undecodable(&"it is not a list of operations"));
     };
+
     Ok((!list.is_empty()).then_some(operations))
 }
 
@@ -137,13 +151,16 @@ impl AdmissionResponse {
     pub(super) fn refusal(&self, hook: &str) -> ApiError {
         let text = |name: &str| tree::str_at(&self.status, name);
         let denied = format!("admission webhook {} denied the request", quote(hook));
+
         let message = match (text("message"), text("reason")) {
             ("", "") => format!("{denied} without explanation"),
             ("", why) | (why, _) => format!("{denied}: {why}"),
         };
+
         let details = tree::at(&self.status, "details")
             .filter(|details| **details != json!(""))
             .cloned();
+
         ApiError::Refused(Box::new(status::failure(
             self.code(),
             text("reason"),
@@ -173,7 +190,9 @@ mod tests {
     fn check(response: Tree, may_patch: bool, expect: Result<AdmissionResponse, &str>) {
         let review =
             json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "response": response});
+
         let got = read(review.to_string().as_bytes(), "u", "v1", may_patch);
+
         assert_eq!(
             got,
             expect.map_err(|why| format!("received invalid webhook response: {why}")),
@@ -187,31 +206,40 @@ mod tests {
             allowed: true,
             ..AdmissionResponse::default()
         };
+
         check(json!({"uid": "u", "allowed": true}), false, Ok(allowed));
         check(json!({"uid": "u"}), false, Ok(AdmissionResponse::default()));
         check(Tree::Null, false, Err("webhook response was absent"));
+
         check(
             json!({"uid": "x"}),
             false,
             Err("expected response.uid=\"u\", got \"x\""),
         );
+
         let patch = json!({"uid": "u", "allowed": true, "patch": "W10="});
+
         check(
             patch.clone(),
             false,
             Err("validating webhook may not return response.patch"),
         );
+
         check(
             patch,
             true,
             Err("webhook returned response.patch but not response.patchType"),
         );
+
         let text = read(b"fine by me", "u", "v1", false).expect_err("a text is no review");
+
         assert!(
             text.contains("json: cannot unmarshal string into Go value"),
             "{text}"
         );
+
         let empty = json!({"uid": "u", "allowed": true, "patch": "W10=", "patchType": "JSONPatch"});
+
         check(
             empty,
             true,
@@ -230,10 +258,12 @@ mod tests {
                 ..AdmissionResponse::default()
             }
             .refusal("w");
+
             assert_eq!(refusal.code(), code, "{status}");
             let expect = format!("admission webhook \"w\" denied the request{message}");
             assert_eq!(refusal.status()["message"], expect);
         };
+
         check(Tree::Null, 400, " without explanation");
         check(json!({"code": 200, "message": "fine"}), 400, ": fine");
         check(json!({"code": 409, "reason": "Conflict"}), 409, ": Conflict");

@@ -49,20 +49,26 @@ impl WebhookConverter {
         let mut config = tree::at(conversion, "webhook.clientConfig")
             .cloned()
             .unwrap_or_default();
+
         // As in upstream, a bundle of white space stands for the authorities of the host.
         let bundle = STANDARD
             .decode(tree::str_at(&config, "caBundle"))
             .unwrap_or_default();
+
         if bundle.iter().all(u8::is_ascii_whitespace) {
             tree::remove(&mut config, "caBundle");
         }
+
         let versions = tree::strings_at(conversion, "webhook.conversionReviewVersions");
+
         let version = versions.iter().find_map(|version| match *version {
             "v1" => Some("v1"),
             "v1beta1" => Some("v1beta1"),
             _ => None,
         });
+
         let webhook = WebhookClient::read(&config, ANSWER_BYTES_MAX);
+
         Self {
             server,
             webhook,
@@ -74,9 +80,11 @@ impl WebhookConverter {
         let Some(server) = self.server.upgrade() else {
             return Err(ApiError::Unavailable("the server is stopping".into()));
         };
+
         let uid = clock::uid(&server.seams);
         let body = Bytes::from(review::request(self.version, &uid, api_version, &objects));
         let catalog = server.catalog();
+
         let services = EndpointResolver {
             store: &server.store,
             codec: &server.codec,
@@ -85,11 +93,13 @@ impl WebhookConverter {
             slices: &server.slices,
             reach: server.reach(),
         };
+
         let answer = self
             .webhook
             .post(services, body, TIMEOUT)
             .await
             .map_err(|error| error.to_string());
+
         let answer = answer.and_then(|answer| review::read(&answer, self.version, &uid));
         review::accept(answer, objects, api_version).map_err(ApiError::Plain)
     }
@@ -114,24 +124,30 @@ async fn convert(
     let Some(translation) = &kind.translation else {
         return Ok(entries.to_vec());
     };
+
     let Some(custom) = &kind.custom else {
         return Ok(entries.to_vec());
     };
+
     let read = |entry: &Arc<Entry>| {
         server
             .codec
             .stored_tree(&entry.object)
             .map(|stored| custom.revived(stored))
     };
+
     let objects = entries.iter().map(read).collect::<ApiResult<Vec<Tree>>>()?;
+
     let converted = translation
         .translator
         .translate(objects, &kind.api_version)
         .await?;
+
     let converted = converted.into_iter().zip(entries).map(|(mut object, entry)| {
         kind.fit(&mut object);
         Arc::new(server.codec.converted(kind, entry, &object))
     });
+
     Ok(converted.collect())
 }
 
@@ -144,6 +160,7 @@ pub(crate) async fn entry(
     if !kind.is_foreign(&entry.object) {
         return Ok(entry.clone());
     }
+
     let converted = convert(server, kind, std::slice::from_ref(entry)).await?;
     Ok(converted.into_iter().next().expect("one answer for each object"))
 }
@@ -158,7 +175,9 @@ pub(crate) async fn shared(
     if !kind.is_foreign(&stored.object) {
         return Ok(stored.clone());
     }
+
     let slot = slot(server, kind, stored);
+
     slot.cell
         .get_or_try_init(|| entry(server, kind, stored))
         .await
@@ -173,15 +192,19 @@ pub(crate) async fn all(
 ) -> ApiResult<Vec<Arc<Entry>>> {
     let mut batches: Vec<Vec<usize>> = Vec::new();
     let mut bytes = 0;
+
     for (index, entry) in entries.iter_mut().enumerate() {
         if !kind.is_foreign(&entry.object) {
             continue;
         }
+
         if let Some(known) = slot(server, kind, entry).cell.get() {
             *entry = known.clone();
             continue;
         }
+
         let size = entry.object.bytes.len();
+
         match batches
             .last_mut()
             .filter(|batch| bytes + size <= BATCH_BYTES && batch.len() < BATCH_OBJECTS)
@@ -192,30 +215,37 @@ pub(crate) async fn all(
                 bytes = 0;
             }
         }
+
         bytes += size;
     }
+
     if batches.is_empty() {
         return Ok(entries);
     }
+
     let sources: Vec<Vec<Arc<Entry>>> = batches
         .iter()
         .map(|batch| batch.iter().map(|index| entries[*index].clone()).collect())
         .collect();
+
     let converted: Vec<Vec<Arc<Entry>>> = stream::iter(sources)
         .map(async |batch| convert(server, kind, &batch).await)
         .buffered(BATCHES_AT_ONCE)
         .try_collect()
         .await?;
+
     for (index, converted) in batches.into_iter().flatten().zip(converted.into_iter().flatten()) {
         // Another list may have been faster; both answers are valid.
         let _ = slot(server, kind, &entries[index]).cell.set(converted.clone());
         entries[index] = converted;
     }
+
     Ok(entries)
 }
 
 fn slot(server: &ApiServerState, kind: &ServedKind, entry: &Entry) -> VersionSlot {
     let revision = entry.revision.0;
+
     let slot = server.versions.get(
         revision,
         VersionKey {
@@ -224,6 +254,7 @@ fn slot(server: &ApiServerState, kind: &ServedKind, entry: &Entry) -> VersionSlo
         },
         || Ok::<_, std::convert::Infallible>(VersionSlot::new(entry.object.bytes.len())),
     );
+
     let Ok(slot) = slot;
     slot
 }
@@ -236,13 +267,16 @@ pub(crate) async fn object(
     object: &Tree,
 ) -> ApiResult<StoredObject> {
     let translation = kind.translation.as_ref();
+
     let Some((translation, storage)) = translation.and_then(|own| Some((own, own.storage.as_ref()?))) else {
         return server.codec.object(kind, key, object);
     };
+
     let answer = translation
         .translator
         .translate(vec![object.clone()], &storage.api_version)
         .await?;
+
     let mut stored = answer.into_iter().next().expect("one answer for each object");
     storage.fit(&mut stored);
     server.codec.object(storage, key, &stored)
@@ -259,18 +293,23 @@ pub(crate) async fn as_if_stored(
     if kind.custom.is_none() || *kind.api_version == *kind.stored.api_version {
         return Ok(wanted);
     }
+
     let revision = mvcc::Revision(0);
+
     let stored = Arc::new(Entry::new(
         object(server, kind, key, &wanted).await?,
         revision,
         revision,
     ));
+
     let mut read = server
         .codec
         .tree(kind, &*entry(server, kind, &stored).await?, revision)?;
+
     match tree::at(&wanted, "metadata.resourceVersion") {
         Some(version) => tree::set(&mut read, "metadata.resourceVersion", version.clone()),
         None => drop(tree::remove(&mut read, "metadata.resourceVersion")),
     }
+
     Ok(read)
 }

@@ -40,19 +40,25 @@ impl BuiltIn {
             .flat_map(Map::keys)
             .cloned()
             .collect();
+
         let protobuf = pack(&gnostic::v2(&document));
+
         let Tree::Object(mut rest) = document else {
             unreachable!("a document is an object")
         };
+
         let [own_paths, own_definitions] =
             SECTIONS.map(|section| inner(&rest.remove(section).unwrap_or_default()));
+
         let rest = Tree::Object(rest).to_string();
+
         let json = [
             format!("{{\"paths\":{{{own_paths}"),
             format!("}},\"definitions\":{{{own_definitions}"),
             // The other fields, without the bracket at the beginning.
             format!("}},{}", &rest[1..]),
         ];
+
         Self {
             json: json.map(|text| pack(text.as_bytes())),
             protobuf,
@@ -67,6 +73,7 @@ pub(crate) fn built_in(catalog: &Catalog) -> Tree {
         .into_iter()
         .filter(|path| !is_custom(catalog, path))
         .collect();
+
     let resources: Vec<&ResourceRow> = paths.iter().flat_map(|path| resources(catalog, path)).collect();
     let plain: Vec<String> = paths.iter().map(|path| format!("/{path}/")).collect();
     v2::document(&resources, &plain.iter().map(String::as_str).collect::<Vec<_>>())
@@ -84,18 +91,22 @@ pub(super) fn json(catalog: &Catalog, others: &[Arc<RemoteDiscovery>]) -> Bytes 
     let paths = custom_paths(catalog);
     let others = others_piece(others);
     let mut pieces = Vec::with_capacity(2 * paths.len() + 5);
+
     for (section, start) in SECTIONS.into_iter().zip(&known.json) {
         pieces.push(start.clone());
         let make = |path: &str| pack(following(&part(catalog, path)[section]).as_bytes());
+
         pieces.extend(
             paths
                 .iter()
                 .map(|path| catalog.document(&format!("v2 {section} {path}"), || make(path))),
         );
+
         if let Some(others) = &others {
             pieces.push(pack(following(&others[section]).as_bytes()));
         }
     }
+
     if let Some(parameters) = others
         .as_ref()
         .map(|others| &others["parameters"])
@@ -105,6 +116,7 @@ pub(super) fn json(catalog: &Catalog, others: &[Arc<RemoteDiscovery>]) -> Bytes 
             format!("}},\"parameters\":{{{}", inner(parameters)).as_bytes(),
         ));
     }
+
     pieces.push(known.json[2].clone());
     gzip(&pieces)
 }
@@ -114,11 +126,13 @@ pub(super) fn protobuf(catalog: &Catalog, others: &[Arc<RemoteDiscovery>]) -> By
     let mut pieces = vec![BuiltIn::of(catalog).protobuf.clone()];
     let make = |path: &str| pack(&gnostic::v2(&part(catalog, path)));
     let paths = custom_paths(catalog);
+
     pieces.extend(
         paths
             .iter()
             .map(|path| catalog.document(&format!("v2 protobuf {path}"), || make(path))),
     );
+
     pieces.extend(others_piece(others).map(|others| pack(&gnostic::v2(&others))));
     gzip(&pieces)
 }
@@ -127,13 +141,16 @@ pub(super) fn protobuf(catalog: &Catalog, others: &[Arc<RemoteDiscovery>]) -> By
 pub(super) fn etag(catalog: &Catalog, others: &[Arc<RemoteDiscovery>]) -> String {
     let mut digest = Sha512::new();
     digest.update(env!("CARGO_PKG_VERSION"));
+
     for path in all_paths(catalog)
         .iter()
         .filter(|path| group_version(path).is_some())
     {
         digest.update(hash(catalog, path));
     }
+
     others.iter().for_each(|described| digest.update(&described.hash));
+
     digest
         .finalize()
         .iter()
@@ -153,9 +170,11 @@ fn part(catalog: &Catalog, path: &str) -> Tree {
     let mut document = v2::document(&[], &[]);
     add_to_v2(&mut document, custom(catalog, path).into_iter().map(described));
     let definitions = document["definitions"].take();
+
     let Tree::Object(mut definitions) = definitions else {
         unreachable!("definitions are an object")
     };
+
     definitions.retain(|name, _| !known.definitions.contains(name));
     json!({"paths": document["paths"].take(), "definitions": definitions})
 }
@@ -166,10 +185,12 @@ fn others_piece(others: &[Arc<RemoteDiscovery>]) -> Option<Tree> {
         let all = others
             .iter()
             .filter_map(|described| described.openapi_v2.get(name)?.as_object());
+
         all.flatten()
             .map(|(name, item)| (name.clone(), item.clone()))
             .collect()
     };
+
     let all = json!({"paths": section("paths"), "definitions": section("definitions"), "parameters": section("parameters")});
     (all["paths"] != json!({})).then_some(all)
 }
@@ -177,6 +198,7 @@ fn others_piece(others: &[Arc<RemoteDiscovery>]) -> Option<Tree> {
 /// The fields of an object without its brackets.
 fn inner(object: &Tree) -> String {
     let text = object.to_string();
+
     text.strip_prefix('{')
         .and_then(|text| text.strip_suffix('}'))
         .unwrap_or_default()
@@ -186,6 +208,7 @@ fn inner(object: &Tree) -> String {
 /// The fields of an object, to follow others.
 fn following(object: &Tree) -> String {
     let inner = inner(object);
+
     if inner.is_empty() {
         inner
     } else {

@@ -25,33 +25,43 @@ pub(super) fn decode(
     if format == MediaFormat::Protobuf {
         return Err(ApiError::UnsupportedMediaType(BODY_TYPES.to_owned()));
     }
+
     let (mut tree, duplicates) = parse(expected, format, bytes)?;
+
     for (name, word) in [("kind", "Kind"), ("apiVersion", "apiVersion")] {
         if tree::str_at(&tree, name).is_empty() {
             let why = format!(
                 "Object '{word}' is missing in '{}'",
                 String::from_utf8_lossy(bytes)
             );
+
             return Err(unrecognized(expected.kind, &why, bytes));
         }
     }
+
     let version = tree::str_at(&tree, "apiVersion");
+
     if version != expected.api_version() {
         return Err(ApiError::BadRequest(format!(
             "the API version in the data ({version}) does not match the expected API version ({})",
             expected.api_version()
         )));
     }
+
     check_identity(expected, &tree)?;
+
     let unknown = decode::conform(expected.schema, &mut tree)
         .map_err(|error| unhandled(expected, expected.version, expected.kind, &error.to_string()))?;
+
     let duplicates = duplicates.into_iter().map(|found| match format {
         MediaFormat::Json => decode::duplicate_field(&found),
         _ => found,
     });
+
     let strict: Vec<String> = duplicates
         .chain(unknown.iter().map(|path| decode::unknown_field(path)))
         .collect();
+
     report(context, expected, validation, &strict)?;
     schema::default::apply(expected.schema, &mut tree)?;
     Ok(DecodedBody { tree })
@@ -62,8 +72,10 @@ pub(crate) fn check_identity(expected: ExpectedKind<'_>, tree: &Tree) -> ApiResu
     let kind = tree::str_at(tree, "kind");
     let wanted = expected.api_version();
     let mut errors = Vec::new();
+
     for (name, wanted) in [("kind", expected.kind), ("apiVersion", wanted.as_str())] {
         let value = tree::str_at(tree, name);
+
         if value != wanted {
             errors.push(field::invalid(
                 &FieldPath::new(name),
@@ -72,9 +84,11 @@ pub(crate) fn check_identity(expected: ExpectedKind<'_>, tree: &Tree) -> ApiResu
             ));
         }
     }
+
     if errors.is_empty() {
         return Ok(());
     }
+
     Err(ApiError::invalid(
         expected.group,
         kind,

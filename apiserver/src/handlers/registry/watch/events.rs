@@ -45,9 +45,11 @@ impl WatchServer {
     ) -> Result<Option<usize>, WatchStop> {
         let is_costly = event.expected_bytes() > PASS_BYTES_MAX;
         let frame = self.encoded(self.context.step(is_costly, || self.frame(event)).await);
+
         if !room.fits(frame.len()) {
             return Ok(Some(frame.len()));
         }
+
         self.send(room, frame).map(|()| None)
     }
 
@@ -66,11 +68,14 @@ impl WatchServer {
         let is_table = matches!(self.accepted.shape, ResponseShape::Table(_));
         let first = self.first.load(Relaxed);
         renderer.is_lean = self.is_lean;
+
         if is_table {
             // A watch lasts long: ages in tables refer to the time of the event.
             renderer.now = clock::now(&self.context.server.seams);
         }
+
         let is_reduced = self.node.as_ref().is_some_and(|node| node.hides(entry));
+
         let make = || match is_reduced {
             true => renderer.event(
                 word,
@@ -79,16 +84,20 @@ impl WatchServer {
             ),
             false => renderer.event(word, ResponseContent::Entry(entry, revision), first),
         };
+
         if !is_change || self.is_lean {
             return make();
         }
+
         let table = is_table.then(|| TableFrame {
             first,
             include: renderer.include,
             second: renderer.now.as_second(),
         });
+
         let kind = self.kind.id;
         let accepted = self.accepted;
+
         let key = FrameKey {
             revision: revision.0,
             word,
@@ -97,6 +106,7 @@ impl WatchServer {
             table,
             is_reduced,
         };
+
         self.context.server.frames.get(revision.0, key, make)
     }
 
@@ -114,8 +124,10 @@ impl WatchServer {
 
     pub(super) async fn fail(&self, error: &ApiError) -> Result<(), WatchStop> {
         self.release();
+
         self.send_at_last(render::error_event(error, self.accepted))
             .await?;
+
         Err(WatchStop::Ended)
     }
 
@@ -148,12 +160,15 @@ impl WatchServer {
         if let Some(room) = self.outlet.room_now(bytes) {
             return Ok(room?);
         }
+
         let patience = if self.context.memory.is_some() {
             STALL_AFTER
         } else {
             Duration::MAX
         };
+
         let waiting = Box::pin(tokio::time::timeout(patience, self.room_at_last(bytes)));
+
         waiting
             .await
             .unwrap_or(Err(WatchStop::Stalled { bytes, after: None }))
@@ -167,16 +182,19 @@ impl WatchServer {
     pub(super) async fn wait_for<T>(&self, room: impl Future<Output = T>) -> Result<T, WatchStop> {
         let blocked = async {
             let now_ms = clock::now(&self.context.server.seams).as_millisecond();
+
             let _ = self
                 .reported
                 .blocked_ms
                 .compare_exchange(0, now_ms, Relaxed, Relaxed);
+
             self.context
                 .server
                 .stopping
                 .run_until_cancelled(tokio::time::sleep_until(self.deadline))
                 .await
         };
+
         tokio::select! {
             biased;
             room = room => Ok(room),

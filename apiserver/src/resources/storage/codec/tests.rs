@@ -10,6 +10,7 @@ fn a_list_item_omits_kind_and_api_version() {
     let PrintedObject { bytes, metadata, .. } = PrintedObject::of(&prefix, &tree);
     assert_eq!(&bytes[metadata.clone()], br#"{"name":"a"}"#);
     let mut out = Vec::new();
+
     splice(
         &bytes.clone().into(),
         metadata.start + 1,
@@ -17,11 +18,14 @@ fn a_list_item_omits_kind_and_api_version() {
         true,
         &mut out,
     );
+
     assert_eq!(
         String::from_utf8_lossy(&out),
         r#"{"metadata":{"resourceVersion":"7","name":"a"},"data":{"k":"v"}}"#
     );
+
     let mut whole = Vec::new();
+
     splice(
         &bytes.clone().into(),
         metadata.start + 1,
@@ -29,6 +33,7 @@ fn a_list_item_omits_kind_and_api_version() {
         false,
         &mut whole,
     );
+
     let read: Tree = serde_json::from_slice(&whole).expect("JSON");
     assert_eq!(read["metadata"]["resourceVersion"], "7");
     assert_eq!(read["kind"], "ConfigMap");
@@ -50,6 +55,7 @@ fn edited(entry: &Entry, from: &str, to: &str) -> Entry {
     let bytes = String::from_utf8_lossy(&entry.object.bytes.read())
         .replace(from, to)
         .into();
+
     Entry::new(
         StoredObject {
             bytes,
@@ -64,21 +70,26 @@ fn edited(entry: &Entry, from: &str, to: &str) -> Entry {
 fn only_canonical_bytes_are_trusted() {
     let codec = StorageCodec::new(None, false);
     let kind = pods();
+
     let own = stored(
         &codec,
         &json!({"metadata": {"name": "b"}, "spec": {"os": {"a": 1, "b": 2}}}),
     );
+
     assert!(
         !codec.is_too_deep(&own) && own.is_canonical(),
         "the codec knows its own text"
     );
+
     let expected = codec.tree(&kind, &own, Revision(7)).unwrap().to_string();
+
     assert!(
         expected.ends_with(r#""resourceVersion":"7"},"spec":{"os":{"a":1,"b":2}}}"#),
         "{expected}"
     );
 
     let other = StorageCodec::new(None, false);
+
     for (to, is_canonical) in [
         (r#""a":1,"b":2"#, true),
         (r#""b":2,"a":1"#, false),
@@ -86,11 +97,13 @@ fn only_canonical_bytes_are_trusted() {
     ] {
         let entry = edited(&own, r#""a":1,"b":2"#, to);
         assert!(!other.is_too_deep(&entry) && !entry.is_canonical());
+
         for _ in 0..2 {
             assert_eq!(
                 other.tree(&kind, &entry, Revision(7)).unwrap().to_string(),
                 expected
             );
+
             assert_eq!(entry.is_canonical(), is_canonical, "{to}");
         }
     }
@@ -99,10 +112,12 @@ fn only_canonical_bytes_are_trusted() {
         &codec,
         &json!({"metadata": {"name": "b"}, "spec": {"priority": -0.0}}),
     );
+
     assert_eq!(
         codec.tree(&kind, &zero, Revision(7)).unwrap()["spec"],
         json!({"priority": 0.0})
     );
+
     assert!(!zero.is_canonical());
 }
 
@@ -112,10 +127,12 @@ fn malformed_bytes_give_an_error_at_once() {
     let kind = pods();
     let own = stored(&codec, &json!({"metadata": {"labels": {"a": "b"}, "name": "b"}}));
     let entry = edited(&own, r#""a":"b""#, r#""a";"b""#);
+
     for _ in 0..2 {
         let Err(ApiError::Internal(why)) = codec.tree(&kind, &entry, Revision(7)) else {
             panic!("it was read")
         };
+
         assert!(why.contains("expected `:` at line 1"), "{why}");
         assert!(codec.deleted_version(&entry).is_err() && codec.is_malformed(&entry.object));
     }
@@ -126,6 +143,7 @@ fn only_the_field_marks_a_deletion() {
     let codec = StorageCodec::new(None, false);
     let time = "2026-01-01T00:00:00Z";
     let mark = json!({"deletionTimestamp": time});
+
     for (metadata, expected) in [
         (json!({"name": "b"}), None),
         (json!({"labels": mark}), None),
@@ -144,10 +162,12 @@ fn only_the_field_marks_a_deletion() {
 fn the_depth_of_an_unparsed_map_counts() {
     let codec = StorageCodec::new(None, false);
     let kind = pods();
+
     for (levels, fits) in [(OBJECT.depth - 1, true), (OBJECT.depth, false)] {
         let spec = format!("{}1{}", r#"{"a":"#.repeat(levels), "}".repeat(levels));
         let mut tree = json!({"metadata": {"name": "b"}});
         tree["spec"] = json_tree::Map::from_text(spec.into()).into();
+
         assert_eq!(
             codec.object(&kind, Key::new("pods", "a", "b"), &tree).is_ok(),
             fits

@@ -46,10 +46,12 @@ impl LastCheck {
     pub(super) async fn refresh(&mut self, server: &Arc<ApiServerState>, service: &ApiService) {
         let Some(remote) = &service.remote else { return };
         let view = server.store.view();
+
         let revision = |resource: &str| {
             view.find(resource, &remote.namespace, &remote.service)
                 .map(|entry| entry.revision)
         };
+
         let seen = CheckInputs {
             spec: remote.spec.clone(),
             service: revision("services"),
@@ -61,17 +63,22 @@ impl LastCheck {
                 .map(|slice| slice.revision)
                 .collect(),
         };
+
         drop(view);
+
         if let Some((last, at, passed)) = &self.last
             && *last == seen
             && at.elapsed() < if *passed { INTERVAL } else { INTERVAL_FAILED }
         {
             return;
         }
+
         let condition = condition(server, service, remote).await;
+
         if condition.status == "True" && !remote.is_available {
             describe::introduce(server, service, remote).await;
         }
+
         if note(server, service, &condition).await {
             self.last = Some((seen, Instant::now(), condition.status == "True"));
         }
@@ -83,24 +90,30 @@ async fn note(server: &ApiServerState, service: &ApiService, condition: &Availab
     let catalog = server.catalog();
     let kind = catalog.find("apiregistration.k8s.io", "v1", "apiservices");
     let entry = server.store.view().find(RESOURCE, "", &service.name).cloned();
+
     let Some(kind) = kind else {
         return true;
     };
+
     let Some(entry) = entry else {
         return true;
     };
+
     let Ok(old) = server.codec.tree(kind, &entry, entry.revision) else {
         return true;
     };
+
     let new = with_condition(&old, condition, &clock::seconds(clock::now(&server.seams)));
     let is_outage = is_available(&old) && !is_available(&new);
     let is_stored = new == old || write_status(server, kind, &entry, &old, new).await;
+
     if is_outage && is_stored {
         server
             .metrics
             .outages
             .count(&server.registered.load_full(), &service.name, condition.reason);
     }
+
     is_stored
 }
 
@@ -112,8 +125,10 @@ async fn condition(
     if let Some(problem) = unreachable(server, remote) {
         return problem;
     }
+
     let path = format!("/apis/{}/{}", service.group, service.version);
     let catalog = server.catalog();
+
     let services = EndpointResolver {
         store: &server.store,
         codec: &server.codec,
@@ -122,20 +137,26 @@ async fn condition(
         slices: &server.slices,
         reach: server.reach(),
     };
+
     let failed = |why: String| AvailableCondition::new("False", "FailedDiscoveryCheck", why);
+
     let addresses = match services.addresses(&remote.namespace, &remote.service, remote.port) {
         Ok(addresses) => addresses,
         Err(why) => return failed(why),
     };
+
     let backend = match &remote.backend {
         Ok(backend) => backend,
         Err(why) => return failed(why.clone()),
     };
+
     // As in upstream, one endpoint that answers is enough.
     let mut checks = Vec::new();
+
     for address in &addresses {
         checks.push(Box::pin(check(backend, address, &path)));
     }
+
     match futures::future::select_ok(checks).await {
         Ok(_) => AvailableCondition::new("True", "Passed", "all checks passed"),
         Err(why) => failed(why),
@@ -145,12 +166,14 @@ async fn condition(
 async fn check(backend: &Arc<BackendClient>, address: &(String, u16), path: &str) -> Result<(), String> {
     let url = format!("https://{}{path}", url::authority(&address.0, address.1));
     let asked = tokio::time::timeout(CHECK_MAX, aggregated::ask(backend, address, path, "*/*")).await;
+
     let why = match asked {
         Ok(Ok(response)) if response.status().is_success() => return Ok(()),
         Ok(Ok(response)) => format!("bad status from {url}: {}", response.status().as_u16()),
         Ok(Err(why)) => format!("Get {}: {why}", quote(&url)),
         Err(_) => format!("Get {}: context deadline exceeded", quote(&url)),
     };
+
     Err(format!("failing or missing response from {url}: {why}"))
 }
 
@@ -162,14 +185,18 @@ fn unreachable(server: &ApiServerState, remote: &AggregatedServer) -> Option<Ava
         port,
         ..
     } = remote;
+
     let catalog = server.catalog();
     let view = server.store.view();
+
     let objects = StoredObjectView {
         codec: &server.codec,
         catalog: &catalog,
         view: &view,
     };
+
     let place = format!("service/{name} in {}", quote(namespace));
+
     let Some(service) = objects.core("services", namespace, name) else {
         return Some(AvailableCondition::new(
             "False",
@@ -177,24 +204,31 @@ fn unreachable(server: &ApiServerState, remote: &AggregatedServer) -> Option<Ava
             format!("{place} is not present"),
         ));
     };
+
     if !matches!(tree::str_at(&service, "spec.type"), "" | "ClusterIP") {
         return None;
     }
+
     let mut ports = tree::list_at(&service, "spec.ports").iter();
     let found = ports.find(|own| tree::int_at(own, "port") == Some(*port));
+
     let Some(found) = found else {
         let text = format!("{place} is not listening on port {port}");
         return Some(AvailableCondition::new("False", "ServicePortError", text));
     };
+
     let port_name = tree::str_at(found, "name");
+
     let Some(ready) = ready_endpoints(&objects, &server.slices, &service, port_name) else {
         let text = format!("cannot find endpointslices for {place}");
         return Some(AvailableCondition::new("False", "EndpointsNotFound", text));
     };
+
     let text = format!(
         "endpointslices for {place} have no addresses with port name {}",
         quote(port_name)
     );
+
     ready
         .is_empty()
         .then(|| AvailableCondition::new("False", "MissingEndpoints", text))

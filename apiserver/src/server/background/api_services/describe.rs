@@ -42,17 +42,21 @@ impl LastRequest {
             self.last = None;
             return;
         };
+
         if let Some((spec, at, succeeded)) = &self.last
             && *spec == remote.spec
             && at.elapsed() < if *succeeded { INTERVAL } else { INTERVAL_FAILED }
         {
             return;
         }
+
         let found = match place(server, remote) {
             Ok((backend, address)) => described(backend, &address, service, &server.catalog()).await,
             Err(why) => Err(why),
         };
+
         self.last = Some((remote.spec.clone(), Instant::now(), found.is_ok()));
+
         match found {
             Ok(found) => remote.described.store(Some(Arc::new(found))),
             Err(why) => {
@@ -68,6 +72,7 @@ pub(super) async fn introduce(server: &Arc<ApiServerState>, service: &ApiService
         Ok((backend, address)) => resources(backend, &address, service).await,
         Err(why) => Err(why),
     };
+
     match found {
         Ok(resources) => {
             let known = remote
@@ -75,6 +80,7 @@ pub(super) async fn introduce(server: &Arc<ApiServerState>, service: &ApiService
                 .load_full()
                 .map(|known| (*known).clone())
                 .unwrap_or_default();
+
             remote
                 .described
                 .store(Some(Arc::new(RemoteDiscovery { resources, ..known })));
@@ -91,6 +97,7 @@ fn place<'r>(
     remote: &'r AggregatedServer,
 ) -> Result<(&'r Arc<BackendClient>, (String, u16)), String> {
     let catalog = server.catalog();
+
     let services = EndpointResolver {
         store: &server.store,
         codec: &server.codec,
@@ -99,6 +106,7 @@ fn place<'r>(
         slices: &server.slices,
         reach: server.reach(),
     };
+
     let address = services.address(&remote.namespace, &remote.service, remote.port)?;
     Ok((remote.backend.as_ref().map_err(Clone::clone)?, address))
 }
@@ -112,27 +120,34 @@ async fn described(
     let ApiService { group, version, .. } = service;
     let own = format!("apis/{group}/{version}");
     let resources = resources(backend, address, service).await?;
+
     // A server without such documents is described by its resources alone.
     let index = read(backend, address, "/openapi/v3", "application/json")
         .await
         .map(|(_, index)| index);
+
     let openapi = index.ok().and_then(|index| {
         let url = index
             .get("paths")?
             .get(&own)?
             .get("serverRelativeURL")?
             .as_str()?;
+
         url.starts_with(&format!("/openapi/v3/{own}"))
             .then(|| url.to_owned())
     });
+
     let whole = read(backend, address, "/openapi/v2", "application/json").await;
+
     let part = whole.map_or(Tree::Null, |(_, whole)| {
         discovery::part(&whole, &format!("/{own}/"))
     });
+
     let hash = format!("{:X}", Sha256::digest(part.to_string()));
     let known = service.described().filter(|known| known.hash == hash);
     let adapted = || discovery::adapted(&discovery::built_in(catalog), part, &service.name);
     let openapi_v2 = known.map_or_else(adapted, |known| known.openapi_v2.clone());
+
     Ok(RemoteDiscovery {
         resources,
         openapi,
@@ -148,6 +163,7 @@ async fn resources(
     service: &ApiService,
 ) -> Result<Tree, String> {
     let ApiService { group, version, .. } = service;
+
     match read(backend, address, "/apis", AGGREGATED).await {
         Ok((media, document)) if media.contains("apidiscovery.k8s.io") => {
             Ok(aggregated_version(&document, group, version))
@@ -169,21 +185,26 @@ async fn read(
 ) -> Result<(String, Tree), String> {
     let reading = async {
         let response = aggregated::ask(backend, address, path, accept).await?;
+
         if !response.status().is_success() {
             return Err(format!("{path}: {}", response.status()));
         }
+
         let media = response
             .headers()
             .get(CONTENT_TYPE)
             .and_then(|media| media.to_str().ok());
+
         let media = media.unwrap_or_default().to_owned();
         let body = Limited::new(response.into_body(), BYTES_MAX).collect().await;
         let body = body.map_err(|error| error.to_string())?.to_bytes();
+
         Ok((
             media,
             serde_json::from_slice(&body).map_err(|error| format!("{path}: {error}"))?,
         ))
     };
+
     tokio::time::timeout(ANSWER_MAX, reading)
         .await
         .map_err(|_| format!("{path}: no response in time"))?
@@ -193,13 +214,16 @@ async fn read(
 fn aggregated_version(document: &Tree, group: &str, version: &str) -> Tree {
     let groups = tree::list_at(document, "items").iter();
     let mut groups = groups.filter(|item| tree::str_at(item, "metadata.name") == group);
+
     let versions = groups
         .next()
         .map(|group| tree::list_at(group, "versions"))
         .unwrap_or_default();
+
     let found = versions
         .iter()
         .find(|item| tree::str_at(item, "version") == version);
+
     found
         .and_then(|version| version.get("resources"))
         .cloned()
@@ -212,15 +236,20 @@ fn converted(list: &Tree) -> Tree {
         let text = |name: &str| tree::str_at(item, name);
         json!({"group": text("group"), "version": text("version"), "kind": text("kind")})
     };
+
     let items = tree::list_at(list, "resources");
+
     let subresources = |name: &str| -> Vec<Tree> {
         let own = items.iter().filter_map(|item| {
             let (parent, sub) = tree::str_at(item, "name").split_once('/')?;
+
             (parent == name)
                 .then(|| json!({"subresource": sub, "responseKind": kind(item), "verbs": item["verbs"]}))
         });
+
         own.collect()
     };
+
     let resources = items
         .iter()
         .filter(|item| !tree::str_at(item, "name").contains('/'))
@@ -230,26 +259,34 @@ fn converted(list: &Tree) -> Tree {
             let mut resource = Map::new();
             resource.insert("resource".into(), json!(name));
             resource.insert("responseKind".into(), kind(item));
+
             resource.insert(
                 "scope".into(),
                 json!(if is_namespaced { "Namespaced" } else { "Cluster" }),
             );
+
             resource.insert(
                 "singularResource".into(),
                 json!(tree::str_at(item, "singularName")),
             );
+
             resource.insert("verbs".into(), item["verbs"].clone());
+
             for field in ["shortNames", "categories"] {
                 if let Some(value) = item.get(field) {
                     resource.insert(field.into(), value.clone());
                 }
             }
+
             let subresources = subresources(name);
+
             if !subresources.is_empty() {
                 resource.insert("subresources".into(), Tree::Array(subresources));
             }
+
             Tree::Object(resource)
         });
+
     Tree::Array(resources.collect())
 }
 
@@ -263,10 +300,13 @@ mod tests {
             {"name": "tides", "singularName": "tide", "namespaced": false, "kind": "Tide", "verbs": ["get"], "shortNames": ["td"]},
             {"name": "tides/status", "singularName": "", "namespaced": false, "kind": "Tide", "verbs": ["patch"]},
         ]});
+
         let kind = json!({"group": "", "version": "", "kind": "Tide"});
+
         let expect = json!([{"resource": "tides", "responseKind": kind, "scope": "Cluster", "singularResource": "tide",
             "verbs": ["get"], "shortNames": ["td"],
             "subresources": [{"subresource": "status", "responseKind": kind, "verbs": ["patch"]}]}]);
+
         assert_eq!(converted(&list), expect);
     }
 }

@@ -22,13 +22,16 @@ pub(in crate::server::background) async fn prepare(server: &Arc<ApiServerState>)
     if server.front_proxy.load().is_some() {
         return;
     }
+
     let now = clock::now(&server.seams);
+
     if stored(server).is_none() {
         match CertificateAuthority::create(NAME, now) {
             Ok(authority) => ensure(server, secret(authority.issued())).await,
             Err(error) => tracing::error!(%error, "cannot create the authority of the front proxy"),
         }
     }
+
     match stored(server).and_then(|authority| {
         FrontProxyCertificate::new(&KeyLineage::new(KeyGeneration::of(&authority)), now)
     }) {
@@ -41,6 +44,7 @@ pub(in crate::server::background) async fn prepare(server: &Arc<ApiServerState>)
 
 fn secret(authority: &IssuedCertificate) -> Tree {
     let encoded = |text: String| STANDARD.encode(text);
+
     json!({
         "apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/tls",
         "metadata": {"name": NAME, "namespace": NAMESPACE},
@@ -53,10 +57,12 @@ fn stored(server: &ApiServerState) -> Option<IssuedCertificate> {
     let kind = catalog.find("", "v1", "secrets")?;
     let entry = server.store.view().find("secrets", NAMESPACE, NAME)?.clone();
     let secret = server.codec.tree(kind, &entry, entry.revision).ok()?;
+
     let data = |name: &str| {
         STANDARD
             .decode(tree::at(&secret, "data")?.get(name)?.as_str()?)
             .ok()
     };
+
     IssuedCertificate::from_pem(&data("tls.crt")?, &data("tls.key")?)
 }

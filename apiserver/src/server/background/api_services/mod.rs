@@ -33,6 +33,7 @@ const LOOK: Duration = Duration::from_millis(200);
 pub(super) fn start(server: &Arc<ApiServerState>) {
     let mut after = panics::contain(COMPONENT, "", || load(server));
     let server = server.clone();
+
     tokio::spawn(panics::retrying(COMPONENT, move || {
         run(server.clone(), after.take().unwrap_or_else(|| load(&server)))
     }));
@@ -46,17 +47,22 @@ pub(super) fn load(server: &ApiServerState) -> Revision {
 fn load_after(server: &ApiServerState, known: &RegisteredApiServices) -> Revision {
     let catalog = server.catalog();
     let view = server.store.view();
+
     let Some(kind) = catalog.find("apiregistration.k8s.io", "v1", "apiservices") else {
         return view.revision();
     };
+
     let read = |entry: &Arc<Entry>| {
         let name = &entry.object.key.name;
         let place = known.services.binary_search_by(|service| service.name.cmp(name));
         let known = place.ok().map(|place| &known.services[place]);
+
         if let Some(known) = known.filter(|known| known.revision == entry.revision) {
             return Some(known.clone());
         }
+
         let object = server.codec.tree(kind, entry, entry.revision).ok()?;
+
         Some(Arc::new(service(
             server,
             entry,
@@ -64,15 +70,19 @@ fn load_after(server: &ApiServerState, known: &RegisteredApiServices) -> Revisio
             known.map(|known| &**known),
         )))
     };
+
     let services: Vec<Arc<ApiService>> = view.list(RESOURCE, None, None).filter_map(read).collect();
+
     let remotes = services
         .iter()
         .filter(|service| service.remote.is_some())
         .cloned()
         .collect();
+
     server
         .registered
         .store(Arc::new(RegisteredApiServices { services, remotes }));
+
     view.revision()
 }
 
@@ -80,6 +90,7 @@ fn service(server: &ApiServerState, entry: &Entry, object: &Tree, known: Option<
     let text = |path: &str| tree::str_at(object, path).to_owned();
     let number = |path: &str| tree::int_at(object, path).unwrap_or_default();
     let is_remote = tree::at(object, "spec.service").is_some();
+
     ApiService {
         name: entry.object.key.name.clone(),
         revision: entry.revision,
@@ -101,17 +112,21 @@ fn remote(server: &ApiServerState, object: &Tree, known: Option<&AggregatedServe
     let namespace = text("service.namespace");
     let service = text("service.name");
     let known = known.filter(|known| known.spec == spec);
+
     let connect = || {
         let bundle = STANDARD.decode(text("caBundle")).unwrap_or_default();
         let bundle = String::from_utf8_lossy(&bundle).into_owned();
         let is_unverified = tree::bool_at(&spec, "insecureSkipTLSVerify") == Some(true);
+
         let client = server
             .front_proxy
             .load_full()
             .map(|front_proxy| front_proxy.identity());
+
         let bundle = (!is_unverified).then_some(bundle.as_str());
         BackendClient::new(bundle, format!("{service}.{namespace}.svc"), client).map(Arc::new)
     };
+
     AggregatedServer {
         port: tree::int_at(&spec, "service.port").unwrap_or_default(),
         backend: known.map_or_else(connect, |known| known.backend.clone()),
@@ -128,15 +143,19 @@ async fn run(server: Arc<ApiServerState>, mut after: Revision) {
     let mut defined = server.defined.subscribe();
     let mut trusted = server.trusted.subscribe();
     let mut leadership = server.store.leadership();
+
     // The definitions and APIServices that are already there are looked at first.
     leadership.mark_changed();
+
     while !server.stopping.is_cancelled() {
         let Ok(mut watcher) = server.store.watch(Interest::Resource(RESOURCE.into()), after) else {
             tokio::time::sleep(RETRY).await;
             after = load(&server);
             continue;
         };
+
         let mut is_finished = true;
+
         loop {
             tokio::select! {
                 changes = watcher.next() => if changes.is_err() { break },
@@ -149,8 +168,10 @@ async fn run(server: Arc<ApiServerState>, mut after: Revision) {
                 () = tokio::time::sleep(RETRY), if !is_finished => {}
                 () = server.stopping.cancelled() => return,
             }
+
             load(&server);
             tend(&server, &mut tended);
+
             is_finished = server.store.term().is_none()
                 || server
                     .store
@@ -158,6 +179,7 @@ async fn run(server: Arc<ApiServerState>, mut after: Revision) {
                     .await
                     .unwrap_or(false);
         }
+
         // A store that has stopped ends every watch at once.
         tokio::time::sleep(RETRY).await;
         after = load(&server);
@@ -169,6 +191,7 @@ async fn run(server: Arc<ApiServerState>, mut after: Revision) {
 fn tend(server: &Arc<ApiServerState>, tended: &mut HashMap<Arc<str>, AbortOnDropHandle<()>>) {
     let registered = server.registered.load_full();
     tended.retain(|name, _| registered.remotes.iter().any(|service| service.name == *name));
+
     for service in &registered.remotes {
         let server = server.clone();
         let name = service.name.clone();
@@ -182,14 +205,18 @@ fn tend(server: &Arc<ApiServerState>, tended: &mut HashMap<Arc<str>, AbortOnDrop
 async fn tend_one(server: Arc<ApiServerState>, name: Arc<str>) {
     let mut checked = availability::LastCheck::default();
     let mut described = describe::LastRequest::default();
+
     while !server.stopping.is_cancelled() {
         let registered = server.registered.load_full();
+
         if let Some(service) = registered.remotes.iter().find(|service| service.name == name) {
             if server.store.term().is_some() {
                 checked.refresh(&server, service).await;
             }
+
             described.refresh(&server, service).await;
         }
+
         tokio::time::sleep(LOOK).await;
     }
 }

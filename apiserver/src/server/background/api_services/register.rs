@@ -22,41 +22,52 @@ const CONCURRENT_MAX: usize = 16;
 /// Creates missing APIServices and deletes those of removed definitions. Returns whether nothing is left to do.
 pub(super) async fn all(server: &Arc<ApiServerState>) -> bool {
     let catalog = server.catalog();
+
     if !server.has_registered.swap(true, Ordering::AcqRel) {
         create(server, built_in(&catalog)).await;
+
         // Created last: it shows that all others existed.
         create(server, vec![object("", "v1", "onstart")]).await;
     }
+
     let registered = server.registered.load_full();
     let names: HashSet<&str> = registered.services.iter().map(|service| &*service.name).collect();
+
     let served: HashSet<String> = custom(&catalog)
         .map(|(group, version)| format!("{version}.{group}"))
         .collect();
+
     let missing =
         custom(&catalog).filter(|(group, version)| !names.contains(format!("{version}.{group}").as_str()));
+
     let missing: Vec<Tree> = missing
         .map(|(group, version)| object(group, version, "true"))
         .collect();
+
     let is_finished = missing.is_empty();
     create(server, missing).await;
     let mut is_clean = true;
+
     for service in registered
         .services
         .iter()
         .filter(|service| service.is_managed && !served.contains(&*service.name))
     {
         let entry = server.store.view().find(RESOURCE, "", &service.name).cloned();
+
         if let Some(entry) = entry.filter(|entry| entry.revision == service.revision) {
             is_clean &= replace(server, &entry, WriteOperation::Delete(entry.object.key.clone()))
                 .await
                 .is_ok();
         }
     }
+
     is_finished && is_clean
 }
 
 async fn create(server: &Arc<ApiServerState>, objects: Vec<Tree>) {
     let creating = futures::stream::iter(objects);
+
     creating
         .for_each_concurrent(CONCURRENT_MAX, |object| ensure(server, object))
         .await;
@@ -68,6 +79,7 @@ fn custom(catalog: &Catalog) -> impl Iterator<Item = (&str, &str)> {
         .groups()
         .iter()
         .map(|(group, version)| (group.as_str(), version.as_str()));
+
     groups.filter(|(group, version)| !is_permanent(group, version))
 }
 
@@ -82,7 +94,9 @@ fn built_in(catalog: &Catalog) -> Vec<Tree> {
         .groups()
         .iter()
         .filter(|(group, _)| !group.is_empty() && group != REGISTRATION);
+
     let known = groups.filter(|(group, version)| is_permanent(group, version));
+
     known
         .map(|(group, version)| object(group, version, "onstart"))
         .collect()
@@ -90,6 +104,7 @@ fn built_in(catalog: &Catalog) -> Vec<Tree> {
 
 fn object(group: &str, version: &str, managed: &str) -> Tree {
     let (group_priority, version_priority) = priorities(group, version).unwrap_or(CUSTOM);
+
     json!({
         "apiVersion": "apiregistration.k8s.io/v1",
         "kind": "APIService",

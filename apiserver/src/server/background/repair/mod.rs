@@ -34,10 +34,12 @@ const ADDRESSES: &str = "/apis/networking.k8s.io/v1/ipaddresses";
 pub(crate) async fn run(server: Arc<ApiServerState>) {
     let user = UserInfo::authenticated(users::APISERVER, &[groups::MASTERS]);
     let client = server.client(user, "kube-apiserver");
+
     loop {
         if server.store.term().is_some() {
             server.store.until_rewind(once(&server, &client)).await;
         }
+
         tokio::select! {
             () = server.stopping.cancelled() => return,
             () = tokio::time::sleep(PERIOD) => {}
@@ -52,23 +54,29 @@ const SERVICES_INLINE_MAX: usize = 16;
 async fn once(server: &Arc<ApiServerState>, client: &LoopbackClient) {
     let now = clock::now(&server.seams);
     let looking = server.clone();
+
     let plan = move || {
         let catalog = looking.catalog();
+
         let all = |group: &str, plural: &str| -> Vec<Tree> {
             let Some(kind) = catalog.find(group, "v1", plural) else {
                 return Vec::new();
             };
+
             let view = looking.store.view();
+
             view.list(&kind.stored_as, None, None)
                 .filter_map(|entry| looking.codec.tree(kind, entry, entry.revision).ok())
                 .collect()
         };
+
         plan::plan(
             &all("", "services"),
             &all("networking.k8s.io", "ipaddresses"),
             now,
         )
     };
+
     let repairs = if server.store.view().count("services", None) <= SERVICES_INLINE_MAX {
         plan()
     } else {
@@ -76,6 +84,7 @@ async fn once(server: &Arc<ApiServerState>, client: &LoopbackClient) {
         let plan = || panics::contain("address-repair", "", plan).unwrap_or_default();
         tokio::task::spawn_blocking(plan).await.unwrap_or_default()
     };
+
     for repair in repairs {
         perform(server, client, &repair, now).await;
     }
@@ -85,16 +94,20 @@ async fn perform(server: &ApiServerState, client: &LoopbackClient, repair: &Addr
     let note = repair.note();
     tracing::warn!(note = %note.text, "repairing the address of a service");
     report(server, client, note, now).await;
+
     if let Some(old) = repair.removed() {
         let options = json!({"preconditions": {
             "uid": str_at(old, "metadata.uid"), "resourceVersion": str_at(old, "metadata.resourceVersion"),
         }});
+
         let path = format!("{ADDRESSES}/{}", str_at(old, "metadata.name"));
+
         // The deletion is refused if the object was changed in the meantime; the next check sees the change.
         if !ask(client, Request::delete(path), &options).await {
             return;
         }
     }
+
     if let Some((service, address)) = repair.made() {
         ask(
             client,
@@ -110,8 +123,10 @@ async fn report(server: &ApiServerState, client: &LoopbackClient, note: &RepairE
         "" => "default",
         namespace => namespace,
     };
+
     let time = now.strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string();
     let nanoseconds = now.as_nanosecond();
+
     let event = json!({
         "apiVersion": "events.k8s.io/v1", "kind": "Event",
         "metadata": {"name": format!("{}.{nanoseconds:x}", str_at(&note.about, "name")), "namespace": namespace},
@@ -120,6 +135,7 @@ async fn report(server: &ApiServerState, client: &LoopbackClient, note: &RepairE
         "reportingController": REPORTER,
         "reportingInstance": format!("{REPORTER}-{}", server.config.hostname),
     });
+
     let path = format!("/apis/events.k8s.io/v1/namespaces/{namespace}/events");
     ask(client, Request::post(path), &event).await;
 }
@@ -129,6 +145,7 @@ async fn ask(client: &LoopbackClient, request: http::request::Builder, body: &Tr
     let request = request
         .header(CONTENT_TYPE, "application/json")
         .body(Body::from(body.to_string()));
+
     let Ok(request) = request else { return false };
     let Ok(reply) = client.clone().oneshot(request).await;
     reply.status().is_success()

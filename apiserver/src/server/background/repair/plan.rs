@@ -55,6 +55,7 @@ pub(super) fn plan(services: &[Tree], addresses: &[Tree], now: Timestamp) -> Vec
         .iter()
         .map(|address| (str_at(address, "metadata.name"), address))
         .collect();
+
     let named: HashMap<(&str, &str), &Tree> = services
         .iter()
         .map(|service| {
@@ -67,18 +68,22 @@ pub(super) fn plan(services: &[Tree], addresses: &[Tree], now: Timestamp) -> Vec
             )
         })
         .collect();
+
     let mut repairs: Vec<AddressRepair> = services
         .iter()
         .flat_map(|service| of_service(service, &known, &named))
         .collect();
+
     // An address that is created again for its Service is not checked a second time.
     let anew: HashSet<String> = repairs
         .iter()
         .filter_map(|repair| Some(str_at(repair.removed()?, "metadata.name").to_owned()))
         .collect();
+
     let others = addresses
         .iter()
         .filter(|address| !anew.contains(str_at(address, "metadata.name")));
+
     repairs.extend(others.filter_map(|address| of_address(address, &named, now)));
     repairs
 }
@@ -91,13 +96,16 @@ fn of_service(
 ) -> Vec<AddressRepair> {
     let namespace = str_at(service, "metadata.namespace");
     let name = str_at(service, "metadata.name");
+
     let repair = |ip: String| {
         let family = family(&ip);
+
         let wrong = || {
             format!(
                 "the ClusterIP [{family}]: {ip} for Service {namespace}/{name} has a wrong reference; repairing"
             )
         };
+
         let text = match known.get(ip.as_str()) {
             None => format!("Cluster IP [{family}]: {ip} is not allocated; repairing"),
             Some(address) if !is_of_services(address) => wrong(),
@@ -106,11 +114,13 @@ fn of_service(
                 if named.contains_key(&parent(address)) {
                     return None;
                 }
+
                 wrong()
             }
             Some(address) if has_labels(address) => return None,
             Some(_) => wrong(),
         };
+
         Some(AddressRepair {
             note: RepairEvent {
                 reason: "ClusterIPNotAllocated",
@@ -122,6 +132,7 @@ fn of_service(
             made: Some((service.clone(), ip)),
         })
     };
+
     allocation::held(service)
         .addresses
         .into_iter()
@@ -134,47 +145,60 @@ fn of_address(address: &Tree, named: &HashMap<(&str, &str), &Tree>, now: Timesta
     if !is_managed(address) {
         return None;
     }
+
     let ip = str_at(address, "metadata.name");
     let (namespace, name) = parent(address);
     let age = age(address, now);
+
     let cleanup = |reason, text| {
         let about = reference("networking.k8s.io/v1", "IPAddress", address);
+
         let note = RepairEvent {
             reason,
             action: "IPAddressAllocation",
             text,
             about,
         };
+
         Some(AddressRepair {
             note,
             removed: Some(address.clone()),
             made: None,
         })
     };
+
     if !is_of_services(address) {
         let parent = &address["spec"]["parentRef"];
+
         let text = format!(
             "IPAddress {ip} appears to have been modified, not referencing a Service {parent}: cleaning up"
         );
+
         return cleanup("IPAddressNotAllocated", text);
     }
+
     let Some(service) = named.get(&(namespace, name)) else {
         let text =
             format!("IPAddress: {ip} for Service {namespace}/{name} appears to have leaked: cleaning up");
+
         return if age > GRACE {
             cleanup("IPAddressNotAllocated", text)
         } else {
             None
         };
     };
+
     if allocation::held(service).addresses.iter().any(|held| held == ip) {
         return None;
     }
+
     let was_external = str_at(service, "spec.type") == "ExternalName" && age < GRACE;
     let is_new = age < SETTLE && created(address) > created(service);
+
     if was_external || is_new {
         return None;
     }
+
     let text = format!("IPAddress: {ip} for Service {namespace}/{name} has a wrong reference; cleaning up");
     cleanup("IPAddressWrongReference", text)
 }
@@ -217,12 +241,14 @@ fn age(object: &Tree, now: Timestamp) -> SignedDuration {
 
 fn reference(api_version: &str, kind: &str, object: &Tree) -> Tree {
     let mut reference = json!({"apiVersion": api_version, "kind": kind});
+
     for field in ["namespace", "name", "uid", "resourceVersion"] {
         match str_at(object, &format!("metadata.{field}")) {
             "" => {}
             text => reference[field] = text.into(),
         }
     }
+
     reference
 }
 
@@ -247,14 +273,17 @@ mod tests {
     fn check(services: &[Tree], addresses: &[Tree], want: &str, reason: &str) {
         let now: Timestamp = "2026-01-01T00:01:01Z".parse().expect("a time");
         let repairs = plan(services, addresses, now);
+
         let words = repairs.iter().flat_map(|repair| {
             let removed = repair
                 .removed()
                 .map(|old| format!("-{}", str_at(old, "metadata.name")));
+
             removed
                 .into_iter()
                 .chain(repair.made().map(|(_, ip)| format!("+{ip}")))
         });
+
         assert_eq!(words.collect::<Vec<_>>().join(" "), want);
         assert_eq!(repairs.first().map_or("", |repair| repair.note().reason), reason);
     }
@@ -271,12 +300,14 @@ mod tests {
     fn missing_and_foreign_objects_are_created_again() {
         let services = [service("s", "10.0.0.1")];
         check(&services, &[], "+10.0.0.1", "ClusterIPNotAllocated");
+
         check(
             &services,
             &[address("10.0.0.1", "gone")],
             "-10.0.0.1 +10.0.0.1",
             "ClusterIPNotAllocated",
         );
+
         let mut bare = address("10.0.0.1", "s");
         bare["metadata"]["labels"] = json!({});
         check(&services, &[bare], "-10.0.0.1 +10.0.0.1", "ClusterIPNotAllocated");
@@ -292,12 +323,14 @@ mod tests {
             "-10.0.0.1",
             "IPAddressNotAllocated",
         );
+
         check(
             &[service("s", "10.0.0.2")],
             &[address("10.0.0.2", "s"), address("10.0.0.1", "s")],
             "-10.0.0.1",
             "IPAddressWrongReference",
         );
+
         let mut young = address("10.0.0.1", "gone");
         young["metadata"]["creationTimestamp"] = "2026-01-01T00:00:30Z".into();
         check(&[], &[young], "", "");

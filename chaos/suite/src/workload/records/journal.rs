@@ -40,17 +40,21 @@ impl WriterJournal {
     /// The spec of the pod that writes.
     pub fn writer(&self) -> Value {
         let mut spec = self.pod(WRITER, &CLAIMS.map(|claim| (claim, claim)));
+
         spec["containers"][0]["env"] =
             json!([{"name": "NODE", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}]);
+
         spec
     }
 
     /// The spec of a pod that reports, under a number, what a claim holds in the place of one of [`CLAIMS`].
     pub fn reader(&self, number: u64, claim: &str, original: &str) -> Value {
         let file = format!("/{original}/$file");
+
         let script = format!(
             "set -e; for file in log head; do [ ! -e {file} ] || cat {file} >/journal/{number}.{original}.$file; done"
         );
+
         let mut spec = self.pod(&script, &[(original, claim)]);
         spec["restartPolicy"] = "OnFailure".into();
         spec
@@ -58,15 +62,19 @@ impl WriterJournal {
 
     fn pod(&self, script: &str, claims: &[(&str, &str)]) -> Value {
         let mut volumes = vec![json!({"name": "journal", "hostPath": {"path": self.0, "type": "Directory"}})];
+
         volumes.extend(
             claims
                 .iter()
                 .map(|(name, claim)| json!({"name": name, "persistentVolumeClaim": {"claimName": claim}})),
         );
+
         let names = std::iter::once("journal").chain(claims.iter().map(|(name, _)| *name));
+
         let mounts: Vec<Value> = names
             .map(|name| json!({"name": name, "mountPath": format!("/{name}")}))
             .collect();
+
         let container = json!({"name": "main", "image": "busybox:1.36", "command": ["sh", "-c", script], "volumeMounts": mounts});
         json!({"containers": [container], "volumes": volumes, "terminationGracePeriodSeconds": 1})
     }
@@ -75,6 +83,7 @@ impl WriterJournal {
     pub fn contents(&self, number: u64) -> VolumeContents {
         std::array::from_fn(|index| {
             let name = format!("{number}.{}.{}", CLAIMS[index / 2], ["log", "head"][index % 2]);
+
             records(&String::from_utf8_lossy(
                 &std::fs::read(self.0.join(name)).unwrap_or_default(),
             ))
@@ -84,11 +93,13 @@ impl WriterJournal {
     /// The complete lines from an offset on. There are none before the first writer has started.
     pub fn lines(&self, offset: u64) -> String {
         let mut text = String::new();
+
         if let Ok(mut file) = std::fs::File::open(self.0.join("lines")) {
             file.seek(SeekFrom::Start(offset))
                 .and_then(|_| file.read_to_string(&mut text))
                 .expect("a readable journal");
         }
+
         text.truncate(text.rfind('\n').map_or(0, |end| end + 1));
         text
     }
@@ -97,18 +108,22 @@ impl WriterJournal {
     pub async fn follow(&self, history: HistoryRecorder, see: impl Fn(&HistoryEntry)) {
         let mut offset = 0;
         let mut began = 0;
+
         loop {
             let looked = history.now();
             let text = self.lines(offset);
             let ended = history.now();
             offset += text.len() as u64;
+
             let mut facts: Vec<HistoryFact> = text
                 .lines()
                 .map(|line| self.fact(line).expect("a line of a writer"))
                 .collect();
+
             // Of consecutive acknowledgements of a writer, the last one says everything.
             facts.reverse();
             facts.dedup_by(|one, other| matches!((one, other), (HistoryFact::Synced { writer: a, .. }, HistoryFact::Synced { writer: b, .. }) if a == b));
+
             for fact in facts.into_iter().rev() {
                 let entry = HistoryEntry {
                     began,
@@ -117,9 +132,11 @@ impl WriterJournal {
                     outcome: EntryOutcome::Ok,
                     fact,
                 };
+
                 see(&entry);
                 history.record(entry);
             }
+
             began = looked;
             tokio::time::sleep(LOOK_INTERVAL).await;
         }
@@ -129,7 +146,9 @@ impl WriterJournal {
         let [verb, writer, last] = line.split(' ').collect::<Vec<_>>()[..] else {
             return None;
         };
+
         let writer = writer.parse().ok()?;
+
         Some(match verb {
             "opened" => HistoryFact::Opened {
                 writer,
@@ -146,16 +165,20 @@ impl WriterJournal {
 
 fn records(text: &str) -> Vec<RecordRange> {
     let mut all: Vec<RecordRange> = Vec::new();
+
     for line in text.split_inclusive('\n') {
         let words = line.strip_suffix('\n').and_then(|line| line.split_once(' '));
+
         let (writer, number) = words
             .and_then(|(a, b)| a.parse().ok().zip(b.parse().ok()))
             .unwrap_or((0, 0));
+
         match all.last_mut() {
             Some(last) if last.0 == writer && last.2 + 1 == number => last.2 = number,
             _ => all.push(RecordRange(writer, number, number)),
         }
     }
+
     all
 }
 
@@ -167,6 +190,7 @@ mod tests {
     fn gaps_and_damage_stay_visible() {
         let found = records("07 01\n07 02\n07 04\n\0\0\0\n08 01\n08 02");
         let damage = RecordRange(0, 0, 0);
+
         assert_eq!(
             found,
             [

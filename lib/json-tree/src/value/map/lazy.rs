@@ -122,6 +122,7 @@ impl<'a> LazyParser<'a> {
             self.at += content.len() + 2;
             return Value::String(content.to_owned());
         }
+
         self.other_value()
     }
 
@@ -141,6 +142,7 @@ impl<'a> LazyParser<'a> {
                 (Value::Number(number), end - self.at)
             }
         };
+
         self.at += length;
         value
     }
@@ -155,12 +157,14 @@ impl<'a> LazyParser<'a> {
     fn skip_map(&mut self) -> Option<Map> {
         let span = self.spans[self.span];
         let document = self.document.filter(|_| span.count > 0)?.clone();
+
         let lazy = LazyMap {
             document,
             start: self.at as u32,
             span: self.span as u32,
             members: OnceLock::new(),
         };
+
         self.at = span.end as usize;
         self.span = span.next as usize;
         Some(Map(MapRepr::Lazy(Arc::new(lazy))))
@@ -170,10 +174,12 @@ impl<'a> LazyParser<'a> {
     fn map(&mut self, spare: usize) -> Map {
         let ContainerSpan { count, end, .. } = self.spans[self.span];
         self.span += 1;
+
         let map = match count as usize {
             count @ 1..=FEW_MAX => Map(MapRepr::Few(SmallMap::from_fn(count, spare, || self.member()))),
             _ => self.any_map(end as usize),
         };
+
         self.at += 1;
         map
     }
@@ -181,9 +187,11 @@ impl<'a> LazyParser<'a> {
     #[inline(never)]
     fn any_map(&mut self, end: usize) -> Map {
         let mut members = Vec::with_capacity(8);
+
         while self.at + 1 < end {
             members.push(self.member());
         }
+
         Map::split_off(&mut members, 0)
     }
 
@@ -198,6 +206,7 @@ impl<'a> LazyParser<'a> {
             }
             None => self.escaped_string(self.at + 1).into(),
         };
+
         self.at += 1;
         (key, self.value())
     }
@@ -206,10 +215,12 @@ impl<'a> LazyParser<'a> {
     fn list(&mut self) -> Vec<Value> {
         let count = self.spans[self.span].count;
         self.span += 1;
+
         let item = |_| {
             self.at += 1;
             self.value()
         };
+
         let items = (0..count).map(item).collect();
         self.at += 1;
         items
@@ -232,9 +243,11 @@ fn after_other(text: &str, at: usize, value: &Value) -> Option<usize> {
     match (text.as_bytes()[at], value) {
         (b'[', Value::Array(items)) => {
             let mut at = at + 1;
+
             for (index, item) in items.iter().enumerate() {
                 at = after_value(text, if index == 0 { at } else { after(text, at, b',')? }, item)?;
             }
+
             after(text, at, b']')
         }
         (b't', Value::Bool(true)) | (b'n', Value::Null) => Some(at + 4),
@@ -250,21 +263,27 @@ fn after_map(text: &str, at: usize, map: &Map) -> Option<usize> {
     if let Some(own) = map.text() {
         return text.as_bytes()[at..].starts_with(own).then_some(at + own.len());
     }
+
     let mut at = at;
     let mut before = b'{';
+
     for (key, value) in map.members() {
         at = after(text, at, std::mem::replace(&mut before, b','))?;
+
         at = key
             .after_name(text.as_bytes(), at)
             .or_else(|| Some(after_string(text, at, key)? + 1))?;
+
         at = after_value(text, at, value)?;
     }
+
     after(text, at + usize::from(before == b'{'), b'}')
 }
 
 #[inline(never)]
 fn after_string(text: &str, at: usize, own: &str) -> Option<usize> {
     let start = after(text, at, b'"')?;
+
     match plain_string(text, start) {
         Some(content) => (content == own).then_some(start + own.len() + 1),
         None => Some(unescape(text, start))

@@ -29,6 +29,7 @@ impl SmallMap {
     pub(super) fn from_fn(count: usize, spare: usize, mut next: impl FnMut() -> MapMember) -> Self {
         // An array is collected without a copy only from an iterator whose length the standard library trusts.
         let places = 0..count.saturating_add(spare).min(FEW_MAX);
+
         Self::of(
             places.map(|at| if at < count { next() } else { FREE }).collect(),
             count,
@@ -41,13 +42,16 @@ impl SmallMap {
 
     fn of(places: Arc<[MapMember]>, used: usize) -> Self {
         let members = &places[..used];
+
         debug_assert!(
             members.is_sorted_by(|one, next| one.0 < next.0),
             "the keys do not ascend"
         );
+
         let filter = members
             .iter()
             .fold(0, |filter, (key, _)| filter | key.head().bit());
+
         Self {
             places,
             filter,
@@ -85,6 +89,7 @@ impl SmallMap {
     #[inline]
     pub(super) fn find(&self, key: &str) -> Option<&MapMember> {
         let head = KeyPrefix::of(key.as_bytes());
+
         self.candidates(head)?
             .find(|(own, _)| own.head() == head && own.continues_as(key.as_bytes()))
     }
@@ -92,6 +97,7 @@ impl SmallMap {
     #[inline]
     pub(super) fn position(&self, key: &str) -> Option<usize> {
         let head = KeyPrefix::of(key.as_bytes());
+
         self.candidates(head)?
             .position(|(own, _)| own.head() == head && own.continues_as(key.as_bytes()))
     }
@@ -99,6 +105,7 @@ impl SmallMap {
     #[inline]
     pub(super) fn find_key(&self, key: &JsonKey) -> Option<&MapMember> {
         let head = key.head();
+
         self.candidates(head)?
             .find(|(own, _)| own.head() == head && own == key)
     }
@@ -128,25 +135,31 @@ impl SmallMap {
             all @ [.., last] if last.0 < key => Err(all.len()),
             all => all.binary_search_by(|member| member.0.cmp(&key)),
         };
+
         let at = match found {
             Ok(at) => return (&mut self.members_mut()[at].1, false),
             Err(at) => at,
         };
+
         if self.len() == self.places.len() {
             self.grow();
         }
+
         self.used += 1;
         self.filter |= key.head().bit();
         let rest = &mut self.members_mut()[at..];
+
         if rest.len() > 1 {
             rest.rotate_right(1);
         }
+
         rest[0].0 = key;
         (&mut rest[0].1, true)
     }
 
     fn grow(&mut self) {
         let free = (0..(self.len() / 2 + 3).min(FEW_MAX - self.len())).map(|_| FREE);
+
         self.places = match Arc::get_mut(&mut self.places) {
             Some(own) => own.iter_mut().map(take).chain(free).collect(),
             None => self.places.iter().cloned().chain(free).collect(),
@@ -164,6 +177,7 @@ impl SmallMap {
     pub(super) fn retain(&mut self, keeps: &mut dyn FnMut(&String, &mut Value) -> bool) {
         let places = Arc::make_mut(&mut self.places);
         let mut at = 0;
+
         // The map is valid after each step, in case `keeps` panics.
         while let rest @ [_, ..] = &mut places[at..usize::from(self.used)] {
             if keeps(&rest[0].0, &mut rest[0].1) {

@@ -17,20 +17,26 @@ use crate::{certificates, template};
 pub fn access(context: &PlanContext<'_>, reader: &mut AnnotationReader<'_>) -> AccessRules {
     let [allowed, former] = ["allowlist-source-range", "whitelist-source-range"]
         .map(|name| reader.parsed(name, SourceRanges::parse));
+
     let [unlimited, formerly] =
         ["limit-allowlist", "limit-whitelist"].map(|name| reader.parsed(name, SourceRanges::parse));
+
     let factor = reader
         .number("limit-burst-multiplier")
         .filter(|factor| *factor > 0)
         .unwrap_or(5);
+
     let rates = [("limit-rps", 1), ("limit-rpm", 60)].map(|(name, seconds): (_, u64)| {
         let count = u64::from(reader.number(name)?);
+
         Some(RateLimit {
             interval_ns: (seconds * 1_000_000_000).checked_div(count)?,
             burst: count * u64::from(factor),
         })
     });
+
     let satisfies_any = reader.one_of("satisfy", &["all", "any"]) == Some("any");
+
     AccessRules {
         // The solvers of cert-manager allow all addresses, and must be served by nodes of all versions.
         allowed: allowed
@@ -56,11 +62,14 @@ fn secret<T>(
     read: impl FnOnce(Arc<CachedObject>) -> Result<T, String>,
 ) -> Option<T> {
     let own = &reader.ingress.metadata.namespace;
+
     reader.parsed(annotation, |value| {
         let (namespace, name) = value.split_once('/').unwrap_or((own, value));
+
         if namespace != own {
             return Err(format!("the Secret must be in the namespace {own}"));
         }
+
         let found = context.get(PlanInputKind::Secret, &ObjectKey::new(own, name));
         read(found.ok_or_else(|| format!("the Secret {own}/{name:.253} does not exist"))?)
     })
@@ -71,9 +80,11 @@ fn basic(context: &PlanContext<'_>, reader: &mut AnnotationReader<'_>) -> Option
     let is_map = reader.one_of("auth-secret-type", &["auth-file", "auth-map"]) == Some("auth-map");
     let realm = reader.parsed("auth-realm", line).unwrap_or_default();
     let users = secret(context, reader, "auth-secret", |secret| users(&secret, is_map));
+
     if users.is_none() && !reader.lacks_protection {
         reader.refuse("auth-type", "needs auth-secret");
     }
+
     Some(BasicAuth { realm, users: users? })
 }
 
@@ -87,21 +98,28 @@ fn users(secret: &CachedObject, is_map: bool) -> Result<BTreeMap<String, String>
             .collect(),
         false => secret.decoded("auth").lines().map(str::to_owned).collect(),
     };
+
     let mut users = BTreeMap::new();
+
     for (line, number) in lines.iter().map(|line| line.trim()).zip(1..) {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
+
         let mut fields = line.split(':');
+
         let entry = fields
             .next()
             .zip(fields.next())
             .filter(|(_, hash)| PasswordHash::parse(hash).is_some());
+
         let (user, hash) = entry.ok_or_else(|| {
             format!("entry {number} of the Secret has no supported hash; create it with `htpasswd -B` and a cost of at most 12")
         })?;
+
         users.entry(user.to_owned()).or_insert_with(|| hash.to_owned());
     }
+
     if users.is_empty() {
         Err("the Secret has no users; put them into its key auth".to_owned())
     } else {
@@ -111,16 +129,20 @@ fn users(secret: &CachedObject, is_map: bool) -> Result<BTreeMap<String, String>
 
 fn external(context: &PlanContext<'_>, reader: &mut AnnotationReader<'_>) -> Option<ExternalAuth> {
     let mut is_given = false;
+
     let located = reader.parsed("auth-url", |url| {
         is_given = true;
         locate(context, url)
     });
+
     if !is_given {
         return None;
     }
+
     let parameter = reader
         .parsed("auth-signin-redirect-param", token)
         .unwrap_or_else(|| "rd".to_owned());
+
     let sign_in = reader.parsed("auth-signin", |url| {
         if url
             .split(['?', '&'])
@@ -129,11 +151,14 @@ fn external(context: &PlanContext<'_>, reader: &mut AnnotationReader<'_>) -> Opt
         {
             return template::checked(url);
         }
+
         let separator = if url.contains('?') { '&' } else { '?' };
+
         template::checked(&format!(
             "{url}{separator}{parameter}=$scheme://$http_host$escaped_request_uri"
         ))
     });
+
     Some(ExternalAuth {
         sign_in,
         method: reader
@@ -153,6 +178,7 @@ fn external(context: &PlanContext<'_>, reader: &mut AnnotationReader<'_>) -> Opt
 
 fn copied_headers(value: &str) -> Result<Vec<String>, String> {
     let names = tokens(&value.to_ascii_lowercase())?;
+
     let own = [
         "connection",
         "content-length",
@@ -160,6 +186,7 @@ fn copied_headers(value: &str) -> Result<Vec<String>, String> {
         "transfer-encoding",
         "upgrade",
     ];
+
     match names.iter().find(|name| own.contains(&name.as_str())) {
         Some(name) => Err(format!("only the proxy sets the header {name}")),
         None => Ok(names),
@@ -171,8 +198,10 @@ fn locate(context: &PlanContext<'_>, url: &str) -> Result<ExternalAuth, String> 
     let Some((scheme @ ("http" | "https"), rest)) = url.split_once("://") else {
         return Err("use a URL that begins with http:// or https://".to_owned());
     };
+
     let (host, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
     let path = template::checked(&format!("/{}", path.strip_prefix('/').unwrap_or(path)))?;
+
     if matches!(host, "$host" | "$http_host" | "$best_http_host") {
         return match path.split('?').next().is_some_and(|path| path.contains('$')) {
             true => Err("with $host, only the query can have further variables".to_owned()),
@@ -182,27 +211,34 @@ fn locate(context: &PlanContext<'_>, url: &str) -> Result<ExternalAuth, String> 
             }),
         };
     }
+
     let authority = host
         .parse::<http::uri::Authority>()
         .ok()
         .filter(|_| !host.contains(['$', '@']) && host.len() <= 260);
+
     let authority = authority.ok_or("its host must be a name, an address or $host")?;
     let name = authority.host().trim_matches(['[', ']']);
+
     let port = authority
         .port_u16()
         .unwrap_or(if scheme == "https" { 443 } else { 80 });
+
     let mut backend = match plan::service_of(name) {
         Some(key) => plan::backend(context, &key, &port.into()).map_err(|(_, why)| why)?,
         None => {
             settings::check_external_names(context)
                 .map_err(|why| format!("{name} is not SERVICE.NAMESPACE.svc but an external name, {why}"))?;
+
             BackendConfig {
                 external: Some((name.to_owned(), port)),
                 ..BackendConfig::default()
             }
         }
     };
+
     let authorities = backend.service.is_empty().then(String::new);
+
     backend.tls = (scheme == "https").then(|| {
         BackendTls {
             name: name.to_owned(),
@@ -211,6 +247,7 @@ fn locate(context: &PlanContext<'_>, url: &str) -> Result<ExternalAuth, String> 
         }
         .into()
     });
+
     Ok(ExternalAuth {
         backend: Some((backend, host.to_owned())),
         path,
@@ -223,6 +260,7 @@ pub fn client_auth(context: &PlanContext<'_>, reader: &mut AnnotationReader<'_>)
         "auth-tls-verify-client",
         &["on", "off", "optional", "optional_no_ca"],
     );
+
     let auth = ClientAuth {
         intermediates_max: reader.number("auth-tls-verify-depth").unwrap_or(1) as usize,
         admits_missing: matches!(mode, Some("optional" | "optional_no_ca")),
@@ -232,16 +270,21 @@ pub fn client_auth(context: &PlanContext<'_>, reader: &mut AnnotationReader<'_>)
         error_page: reader.parsed("auth-tls-error-page", template::checked),
         ..ClientAuth::default()
     };
+
     let has_subject = auth.subject.is_some();
+
     let auth = secret(context, reader, "auth-tls-secret", |secret| {
         let auth = ClientAuth {
             authorities: secret.decoded("ca.crt"),
             revoked: secret.decoded("ca.crl"),
             ..auth
         };
+
         certificates::client_verifier(&auth).map(|_| auth)
     });
+
     let auth = auth.filter(|_| mode != Some("off"));
+
     if auth.is_none() && !reader.lacks_protection {
         if has_subject {
             reader.refuse(
@@ -252,6 +295,7 @@ pub fn client_auth(context: &PlanContext<'_>, reader: &mut AnnotationReader<'_>)
             reader.refuse("auth-tls-verify-client", "needs auth-tls-secret");
         }
     }
+
     auth
 }
 
@@ -263,25 +307,33 @@ pub fn backend_tls(context: &PlanContext<'_>, reader: &mut AnnotationReader<'_>)
             Err(_) => Err("use a DNS name".to_owned()),
         },
     );
+
     let verifies = reader.flag("proxy-ssl-verify") == Some(true);
     let sends_name = reader.flag("proxy-ssl-server-name") == Some(true);
+
     let read = secret(context, reader, "proxy-ssl-secret", |secret| {
         let authorities = verifies.then(|| secret.decoded("ca.crt"));
+
         authorities
             .as_deref()
             .map(certificates::authorities)
             .transpose()?;
+
         let pair = secret
             .data
             .contains_key("tls.key")
             .then(|| secret.pair().map(str::to_owned));
+
         pair.as_ref().map(certificates::certified).transpose()?;
         Ok((authorities, pair))
     });
+
     if verifies && (read.is_none() || name.is_none()) && !reader.lacks_protection {
         reader.refuse("proxy-ssl-verify", "needs proxy-ssl-secret and proxy-ssl-name");
     }
+
     let (authorities, pair) = read.unwrap_or_default();
+
     BackendTls {
         name: name.clone().filter(|_| sends_name).unwrap_or_default(),
         authorities,

@@ -19,15 +19,18 @@ pub fn read(
     let rewrite = reader.parsed("rewrite-target", template::checked);
     let uses_regex = reader.flag("use-regex");
     let has_patterns = rewrite.is_some() || uses_regex == Some(true);
+
     let is_url = |target: &String| {
         ["http://", "https://", "$scheme"]
             .iter()
             .any(|start| target.starts_with(start))
     };
+
     let redirects = [
         redirect(reader, "temporal-redirect", 302),
         redirect(reader, "permanent-redirect", 301),
     ];
+
     let policy = IngressPolicy {
         access: access::access(context, reader),
         redirect: redirects
@@ -49,17 +52,21 @@ pub fn read(
         cors: cors(reader),
         affinity: affinity(reader),
     };
+
     let protocol = reader
         .one_of("backend-protocol", &["HTTP", "HTTPS", "GRPC", "GRPCS"])
         .unwrap_or("HTTP");
+
     let client_auth = access::client_auth(context, reader);
     let is_passthrough = reader.flag("ssl-passthrough") == Some(true);
+
     if is_passthrough && (policy.access.needs_requests() || client_auth.is_some()) {
         reader.refuse(
             "ssl-passthrough",
             "hides the requests from authentication and rate limits",
         );
     }
+
     IngressAnnotations {
         policy,
         client_auth: client_auth.map(Into::into),
@@ -79,9 +86,11 @@ pub fn read(
 /// The result has no backend yet. An invalid value of `canary` must not make the Ingress take all requests.
 pub fn canary(reader: &mut AnnotationReader<'_>) -> Option<Canary> {
     let warnings = reader.warnings.len();
+
     if reader.flag("canary") != Some(true) {
         return (reader.warnings.len() > warnings).then(Canary::default);
     }
+
     Some(Canary {
         header: reader.parsed("canary-by-header", token),
         header_value: reader.parsed("canary-by-header-value", line),
@@ -104,6 +113,7 @@ fn redirect(reader: &mut AnnotationReader<'_>, name: &str, usual: u16) -> Option
 fn bytes(value: &str) -> Result<u64, String> {
     let value = value.to_ascii_lowercase();
     let mut units = [("k", 10), ("m", 20), ("g", 30), ("", 0)].into_iter();
+
     let bytes = units.find_map(|(unit, shift)| {
         value
             .strip_suffix(unit)?
@@ -111,6 +121,7 @@ fn bytes(value: &str) -> Result<u64, String> {
             .ok()?
             .checked_mul(1 << shift)
     });
+
     bytes.ok_or_else(|| "use a size such as 512k, 8m or 1g, or 0 for no limit".to_owned())
 }
 
@@ -121,6 +132,7 @@ fn seconds(value: &str) -> Result<u32, String> {
         .parse()
         .ok()
         .filter(|seconds| *seconds > 0);
+
     seconds.ok_or_else(|| "use a positive number of seconds".to_owned())
 }
 
@@ -128,6 +140,7 @@ fn seconds(value: &str) -> Result<u32, String> {
 fn cors(reader: &mut AnnotationReader<'_>) -> Option<Cors> {
     reader.flag("enable-cors").filter(|is_on| *is_on)?;
     let warnings = reader.warnings.len();
+
     let [methods, headers, exposed] = [
         ("cors-allow-methods", CORS_METHODS),
         ("cors-allow-headers", CORS_HEADERS),
@@ -138,6 +151,7 @@ fn cors(reader: &mut AnnotationReader<'_>) -> Option<Cors> {
             .parsed(name, tokens)
             .map_or(usual.to_owned(), |names| names.join(", "))
     });
+
     let origins = reader.parsed("cors-allow-origin", |value| {
         let is_valid = |origin: &str| match origin.split_once("://") {
             Some((_, host)) => !host
@@ -146,11 +160,13 @@ fn cors(reader: &mut AnnotationReader<'_>) -> Option<Cors> {
                 .contains(['*', '/', '$', ' ']),
             None => matches!(origin, "*" | "null"),
         };
+
         match list(value).all(is_valid) && list(value).count() <= 256 {
             true => Ok(list(value).map(str::to_ascii_lowercase).collect()),
             false => Err("use * or at most 256 origins such as https://*.example.com".to_owned()),
         }
     });
+
     let cors = Cors {
         origins: origins.unwrap_or_else(|| vec!["*".to_owned()]),
         methods,
@@ -160,12 +176,14 @@ fn cors(reader: &mut AnnotationReader<'_>) -> Option<Cors> {
         age_seconds: reader.number("cors-max-age").unwrap_or(CORS_AGE_SECONDS).into(),
         is_of_gateway: false,
     };
+
     (reader.warnings.len() == warnings).then_some(cors)
 }
 
 fn affinity(reader: &mut AnnotationReader<'_>) -> Option<CookieAffinity> {
     reader.one_of("affinity", &["cookie"])?;
     reader.one_of("affinity-mode", &["persistent"]);
+
     let attribute = |value: &str| {
         if value.contains(';') {
             Err("remove the semicolon".to_owned())
@@ -173,7 +191,9 @@ fn affinity(reader: &mut AnnotationReader<'_>) -> Option<CookieAffinity> {
             line(value)
         }
     };
+
     let [age, expiry] = ["session-cookie-max-age", "session-cookie-expires"].map(|name| reader.number(name));
+
     let attributes = [
         age.or(expiry).map(|seconds| format!("; Max-Age={seconds}")),
         reader
@@ -183,6 +203,7 @@ fn affinity(reader: &mut AnnotationReader<'_>) -> Option<CookieAffinity> {
             .one_of("session-cookie-samesite", &["None", "Lax", "Strict"])
             .map(|site| format!("; SameSite={site}")),
     ];
+
     Some(CookieAffinity {
         cookie: reader
             .parsed("session-cookie-name", token)

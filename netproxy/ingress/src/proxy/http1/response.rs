@@ -42,6 +42,7 @@ pub fn may_end_head(input: &[u8], examined: usize) -> bool {
     let old = &input[..examined];
     let new = &input[examined.saturating_sub(2)..];
     let mut lines = new.split(|byte| *byte == b'\n').skip(1).peekable();
+
     input.len() >= HEAD_BYTES_MAX
         || (lines.peek().is_some() && !old.contains(&b'\n'))
         || std::iter::from_fn(|| lines.next().filter(|_| lines.peek().is_some()))
@@ -56,18 +57,22 @@ pub fn head(input: &mut BytesMut) -> io::Result<Option<Response<()>>> {
             .take_while(|byte| matches!(byte, b'\r' | b'\n'))
             .count(),
     );
+
     let is_long = |error: &io::Error| {
         error.get_ref().and_then(|cause| cause.downcast_ref()) == Some(&httparse::Error::TooManyHeaders)
     };
+
     let parsed = match parse(input, &mut [const { MaybeUninit::uninit() }; HEADERS_MAX[0]]) {
         Err(error) if is_long(&error) => {
             parse(input, Vec::with_capacity(HEADERS_MAX[1]).spare_capacity_mut())?
         }
         parsed => parsed?,
     };
+
     let Some((response, length)) = parsed else {
         return Ok(None);
     };
+
     input.advance(length);
     Ok(Some(response))
 }
@@ -78,28 +83,36 @@ fn parse<'a>(
     lines: &mut [MaybeUninit<httparse::Header<'a>>],
 ) -> io::Result<Option<(Response<()>, usize)>> {
     let mut parsed = httparse::Response::new(&mut []);
+
     let status = httparse::ParserConfig::default()
         .allow_multiple_spaces_in_response_status_delimiters(true)
         .parse_response_with_uninit_headers(&mut parsed, &input[..input.len().min(HEAD_BYTES_MAX)], lines);
+
     let length = match status.map_err(io::Error::other)? {
         Status::Complete(length) => length,
         Status::Partial if input.len() < HEAD_BYTES_MAX => return Ok(None),
         Status::Partial => return Err(io::Error::other("the head of the response is too large")),
     };
+
     let mut response = Response::new(());
     *response.status_mut() = StatusCode::from_u16(parsed.code.unwrap_or(0)).map_err(io::Error::other)?;
+
     *response.version_mut() = if parsed.version == Some(0) {
         Version::HTTP_10
     } else {
         Version::HTTP_11
     };
+
     *response.headers_mut() = header_map(&input[..length], parsed.headers)?;
+
     let reason = parsed
         .reason
         .filter(|reason| !reason.is_empty() && Some(*reason) != response.status().canonical_reason());
+
     if let Some(reason) = reason.and_then(|reason| ReasonPhrase::try_from(reason.as_bytes()).ok()) {
         response.extensions_mut().insert(reason);
     }
+
     Ok(Some((response, length)))
 }
 
@@ -107,16 +120,20 @@ fn parse<'a>(
 fn header_map(text: &[u8], lines: &[httparse::Header<'_>]) -> io::Result<HeaderMap> {
     let copy = Bytes::copy_from_slice(text);
     let mut headers = HeaderMap::with_capacity(lines.len() + 2);
+
     for line in lines {
         let at = if line.value.is_empty() {
             0
         } else {
             line.value.as_ptr().addr() - text.as_ptr().addr()
         };
+
         let value = HeaderValue::from_maybe_shared(copy.slice(at..at + line.value.len()))
             .map_err(io::Error::other)?;
+
         headers.append(HeaderName::try_from(line.name).map_err(io::Error::other)?, value);
     }
+
     Ok(headers)
 }
 
@@ -126,17 +143,22 @@ pub fn framing(method: &Method, response: &Response<()>) -> io::Result<(BodyFram
     let mut is_chunked = false;
     let mut closes = false;
     let mut stays = response.version() == Version::HTTP_11;
+
     for (name, value) in response.headers() {
         if name == CONTENT_LENGTH {
             let digits = value.to_str().ok().filter(|digits| !digits.starts_with('+'));
+
             let stated = digits
                 .and_then(|digits| digits.parse::<u64>().ok())
                 .filter(|stated| *stated < 1 << 63);
+
             let stated = stated.filter(|stated| length.is_none_or(|earlier| earlier == *stated));
+
             length =
                 Some(stated.ok_or_else(|| io::Error::other("the response has an invalid Content-Length"))?);
         } else if name == TRANSFER_ENCODING && !value.as_bytes().eq_ignore_ascii_case(b"identity") {
             is_chunked = value.as_bytes().eq_ignore_ascii_case(b"chunked");
+
             if !is_chunked {
                 return Err(io::Error::other("the response has an unknown Transfer-Encoding"));
             }
@@ -145,8 +167,10 @@ pub fn framing(method: &Method, response: &Response<()>) -> io::Result<(BodyFram
             stays = stays || items(value).any(|item| item.eq_ignore_ascii_case(b"keep-alive"));
         }
     }
+
     let is_persistent = stays && !closes;
     let code = response.status().as_u16();
+
     Ok(match length {
         _ if code == 101 => (BodyFraming::Length(0), false),
         // Backends that send a body with these do not always announce it.
@@ -165,6 +189,7 @@ impl BodyFraming {
     /// Takes the next frame from the buffer. After the last one, the state is `Length(0)`.
     pub fn decode(&mut self, input: &mut BytesMut) -> io::Result<DecodedFrame> {
         let malformed = || io::Error::other("the response has a malformed chunk");
+
         loop {
             let (used, next) = match self {
                 Self::Length(0) => return Ok(DecodedFrame::End),
@@ -175,6 +200,7 @@ impl BodyFraming {
                 Self::Length(left) | Self::Chunk(left) => {
                     let count = (*left).min(input.len() as u64);
                     *left -= count;
+
                     return Ok(DecodedFrame::Frame(Frame::data(
                         input.split_to(count as usize).freeze(),
                     )));
@@ -190,18 +216,22 @@ impl BodyFraming {
                 Self::Trailers => {
                     let mut lines = [httparse::EMPTY_HEADER; TRAILERS_MAX];
                     let parsed = httparse::parse_headers(input, &mut lines).map_err(io::Error::other)?;
+
                     let Status::Complete((used, lines)) = parsed else {
                         break;
                     };
+
                     let trailers = header_map(&input[..used], lines)?;
                     input.advance(used);
                     *self = Self::Length(0);
                     return Ok(DecodedFrame::Frame(Frame::trailers(trailers)));
                 }
             };
+
             input.advance(used);
             *self = next;
         }
+
         if input.len() > FRAMING_BYTES_MAX {
             Err(malformed())
         } else {
@@ -216,9 +246,11 @@ pub fn decode_response(text: &[u8], size: usize) -> Option<(String, bool)> {
     let mut input = BytesMut::new();
     let mut state = None;
     let mut body = Vec::new();
+
     for piece in text.chunks(size) {
         let examined = input.len();
         input.extend_from_slice(piece);
+
         if state.is_none() && may_end_head(&input, examined) {
             state = head(&mut input)
                 .ok()?
@@ -226,7 +258,9 @@ pub fn decode_response(text: &[u8], size: usize) -> Option<(String, bool)> {
                 .transpose()
                 .ok()?;
         }
+
         let Some((framing, _)) = &mut state else { continue };
+
         while let DecodedFrame::Frame(frame) = framing.decode(&mut input).ok()? {
             body.extend(
                 frame
@@ -235,8 +269,10 @@ pub fn decode_response(text: &[u8], size: usize) -> Option<(String, bool)> {
             );
         }
     }
+
     let (_, is_persistent) =
         state.filter(|(framing, _)| matches!(framing, BodyFraming::Length(0) | BodyFraming::UntilClosed))?;
+
     Some((
         String::from_utf8_lossy(&body).into_owned(),
         is_persistent && input.is_empty(),
@@ -282,15 +318,18 @@ mod tests {
             ("1 200 OK|Content-Length: 3||ab", None),
         ] {
             let bytes = format!("HTTP/1.{}", text.replace('|', "\r\n")).into_bytes();
+
             for size in 1..=bytes.len() {
                 assert_eq!(
                     decode_response(&bytes, size),
                     expected.map(|(body, stays)| (body.to_owned(), stays)),
                     "{text}"
                 );
+
                 for byte in *b"\0\n\r 0:f\xff" {
                     let mut damaged = bytes.clone();
                     damaged[size - 1] = byte;
+
                     assert_eq!(
                         decode_response(&damaged, 3),
                         decode_response(&damaged, usize::MAX),

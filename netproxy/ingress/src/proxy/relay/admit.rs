@@ -26,9 +26,11 @@ impl RoutedRequest<'_, '_> {
     ) -> Result<(), ProxyRefusal> {
         // Browsers use a connection for all hosts of its certificate, and open another one after this status.
         let chain = self.session.chain.as_ref().ok_or(MISDIRECTED)?;
+
         let headers = chain
             .verified_by((self.effort, &self.rule.policy.tenant.name), verifier)
             .await?;
+
         edit::remove_where(&mut self.head.headers, |name| name.starts_with("ssl-client-"));
         self.head.headers.extend(headers);
         Ok(())
@@ -37,31 +39,40 @@ impl RoutedRequest<'_, '_> {
     pub(super) async fn admit(&mut self) -> Result<Option<RequestPermit>, ProxyRefusal> {
         let access = &self.rule.policy.config.access;
         let running = self.count()?;
+
         // Only the authentication service can set these, also if it is not asked.
         for reserved in access.external.iter().flat_map(|auth| &auth.headers) {
             edit::remove_where(&mut self.head.headers, |name| {
                 name != "authorization" && edit::is_spelling_of(name, reserved)
             });
         }
+
         let mut verdict = match access.admits(self.client.address) {
             true => access.allowed.as_ref().map(|_| Ok(())),
             false => Some(Err(FORBIDDEN)),
         };
+
         let is_open = |verdict: Option<Result<(), ProxyRefusal>>| {
             verdict.is_none_or(|last| last.is_ok() != access.satisfies_any)
         };
+
         if let Some(auth) = access.basic.as_ref().filter(|_| is_open(verdict)) {
             verdict = Some(self.check_password(auth).await);
         }
+
         let mut granted = HeaderMap::new();
+
         if let Some(auth) = access.external.as_ref().filter(|_| is_open(verdict)) {
             let asked = self.check_externally(auth).await.map(|headers| granted = headers);
+
             // A browser asks for the password only after 401.
             verdict = verdict
                 .filter(|earlier| *earlier == Err(UNAUTHORIZED) && asked.is_err())
                 .or(Some(asked));
         }
+
         verdict.transpose()?;
+
         if access.basic.is_some()
             || access
                 .external
@@ -71,6 +82,7 @@ impl RoutedRequest<'_, '_> {
         {
             self.head.headers.remove(AUTHORIZATION);
         }
+
         self.head.headers.extend(granted);
         self.added.remove(WWW_AUTHENTICATE);
         Ok(running)
@@ -81,12 +93,15 @@ impl RoutedRequest<'_, '_> {
         let access = &policy.config.access;
         let limiter = &policy.tenant.limiter;
         let client = (policy.number, self.client.address);
+
         if access.unlimited.contains(self.client.address) {
             return Ok(None);
         }
+
         if !access.rates.is_empty() && !limiter.admits(client, &access.rates, Instant::now()) {
             return Err(LIMITED);
         }
+
         access
             .requests_max
             .map(|limit| limiter.begin(client, limit).ok_or(LIMITED))
@@ -96,15 +111,18 @@ impl RoutedRequest<'_, '_> {
     async fn check_password(&mut self, auth: &BasicAuth) -> Result<(), ProxyRefusal> {
         let tenant = &self.rule.policy.tenant;
         let header = self.head.headers.get(AUTHORIZATION);
+
         let checked = tenant
             .logins
             .check((self.effort, &tenant.name), auth, header)
             .await;
+
         checked.inspect_err(|_| {
             let challenge = format!(
                 "Basic realm=\"{}\"",
                 auth.realm.replace('\\', "\\\\").replace('"', "\\\"")
             );
+
             self.added.extend(
                 HeaderValue::try_from(challenge)
                     .ok()
@@ -120,6 +138,7 @@ impl RoutedRequest<'_, '_> {
             .ok()
             .flatten()
             .ok_or(UNDECIDED)?;
+
         let copy = |name: HeaderName, to: &mut HeaderMap| {
             to.extend(
                 response
@@ -129,24 +148,29 @@ impl RoutedRequest<'_, '_> {
                     .map(|value| (name.clone(), value.clone())),
             );
         };
+
         let verdict = match response.status().as_u16() {
             200..300 => Ok(()),
             401 => Err(UNAUTHORIZED),
             403 => Err(FORBIDDEN),
             _ => return Err(UNDECIDED),
         };
+
         if verdict.is_ok()
             || auth.always_sets_cookies
             || (verdict == Err(UNAUTHORIZED) && auth.sign_in.is_some())
         {
             copy(SET_COOKIE, &mut self.added);
         }
+
         copy(WWW_AUTHENTICATE, &mut self.added);
         let mut granted = HeaderMap::new();
+
         auth.headers
             .iter()
             .filter_map(|name| name.parse().ok())
             .for_each(|name| copy(name, &mut granted));
+
         verdict.map(|()| granted)
     }
 
@@ -156,22 +180,29 @@ impl RoutedRequest<'_, '_> {
         let owner = (&self.rule.policy.tenant.name, self.hold);
         let _charge = self.hold.charge(head_bytes(&head));
         let through = (&*session.proxy, &*session.worker);
+
         if let Some(backend) = &self.rule.policy.authenticator {
             return forward::send(through, owner, backend, &head, ProxyBody::default()).await;
         }
+
         let table = &session.proxy.table;
         let place = (&session.address, self.host);
+
         let routed = &SelectedRule::find((table, self.effort), place, &head, PathReadings::Literal)
             .await
             .ok()?;
+
         let rule = &*routed.rule;
         let matched = routed.matched();
+
         // Another namespace must not decide. Nor must an application that gets all paths and answers each with 200.
         let is_service = rule.policy.namespace == self.rule.policy.namespace
             && !(matched.path.is_empty()
                 || rule.config.is_closed
                 || rule.policy.config.access.authenticates());
+
         let backend = rule.backends.first().filter(|_| is_service)?;
+
         let Self {
             client,
             host,
@@ -179,7 +210,9 @@ impl RoutedRequest<'_, '_> {
             hold,
             ..
         } = self;
+
         let added = HeaderMap::new();
+
         RoutedRequest {
             session,
             client,
@@ -194,6 +227,7 @@ impl RoutedRequest<'_, '_> {
         }
         .rewrite()
         .ok()?;
+
         forward::send(through, owner, backend, &head, ProxyBody::default()).await
     }
 
@@ -202,13 +236,16 @@ impl RoutedRequest<'_, '_> {
         let request = Request::builder()
             .method(auth.method.as_deref().unwrap_or("GET"))
             .uri(self.expand(&auth.path).ok()?);
+
         let (mut head, ()) = request
             .body(())
             .ok()
             .filter(|request| !edit::climbs(request.uri().path()))?
             .into_parts();
+
         head.headers = self.head.headers.clone();
         edit::remove_where(&mut head.headers, |name| name == CONTENT_LENGTH || name == EXPECT);
+
         for (name, template) in [
             (
                 "host",
@@ -227,11 +264,13 @@ impl RoutedRequest<'_, '_> {
             ("x-scheme", "$scheme"),
         ] {
             edit::remove_where(&mut head.headers, |present| edit::is_spelling_of(present, name));
+
             head.headers.insert(
                 HeaderName::try_from(name).ok()?,
                 self.expand(template).ok()?.try_into().ok()?,
             );
         }
+
         Some(head)
     }
 }

@@ -42,9 +42,12 @@ impl<'a> RoutedRequest<'a, '_> {
                 .next()
                 .unwrap_or_default()
                 .to_ascii_lowercase();
+
             name.starts_with(b"h2") || name == b"http" || name == b"tls"
         };
+
         let headers = &mut self.head.headers;
+
         let upgrade = self.head.extensions.remove::<OnUpgrade>().and_then(|client| {
             Some((
                 client,
@@ -54,6 +57,7 @@ impl<'a> RoutedRequest<'a, '_> {
                     .clone(),
             ))
         });
+
         edit::remove_hop_headers(headers);
         edit::join_cookies(headers);
         let host = headers[HOST].clone();
@@ -70,15 +74,20 @@ impl<'a> RoutedRequest<'a, '_> {
         let policy = &self.rule.policy.config;
         let session = self.session;
         let (backend, addresses) = self.select().await?;
+
         let mut upload =
             (!body.is_end_stream()).then(|| Box::new(RequestUpload::new(body, policy.body_bytes_max)));
+
         self.mirror(upload.as_deref_mut());
+
         if let Some((_, protocol)) = &upgrade {
             name_protocol(&mut self.head.headers, protocol.clone());
         }
+
         if let Some(seconds) = policy.read_seconds.max(policy.send_seconds) {
             session.state.silence_seconds.fetch_max(seconds, Relaxed);
         }
+
         let transport = BackendTransport {
             is_http2: (backend.config.is_http2 || is_grpc(self.head)) && upgrade.is_none(),
             tls: backend.tls.as_deref(),
@@ -87,44 +96,55 @@ impl<'a> RoutedRequest<'a, '_> {
             hold: self.hold,
             turns: &session.proxy.turns,
         };
+
         let progress = upload.as_deref().map(RequestUpload::progress);
         let body = upload.map_or(ProxyBody::default(), |upload| ProxyBody::Streamed(upload));
+
         let sent = tokio::select! {
             biased;
             sent = session.worker.pool.send(&addresses, &transport, self.head, body) => sent,
             () = self.until_late(progress.as_deref()) => return Err(LATE),
         };
+
         let BackendResponse {
             mut response,
             address,
             upgraded,
         } = sent.map_err(|error| {
             tracing::debug!(service = self.service, %error, "request to a backend failed");
+
             match progress.map(|progress| progress.get().0) {
                 Some(UploadState::TooLarge) => TOO_LARGE,
                 Some(UploadState::Broken) => BROKEN,
                 _ => FAILED,
             }
         })?;
+
         self.set_cookie(backend, address);
+
         let agreed = upgraded
             .as_ref()
             .and_then(|_| response.headers().get(UPGRADE).cloned());
+
         edit::remove_hop_headers(response.headers_mut());
+
         let Some(connection) = upgraded else {
             return Ok(response.map(|body| body.timed(duration(policy.read_seconds)).holding(running)));
         };
+
         let (client, asked) = upgrade.ok_or(FAILED)?;
         name_protocol(response.headers_mut(), agreed.unwrap_or(asked));
         session.state.may_have_unread.store(false, Relaxed);
         session.state.meter.add_layer(0, 0);
         let held = (running, self.hold.charge(LAYER_BYTES));
+
         tokio::spawn(
             self.hold
                 .eviction()
                 .clone()
                 .run_until_cancelled_owned(tunnel(client, connection, held)),
         );
+
         Ok(response)
     }
 
@@ -132,8 +152,10 @@ impl<'a> RoutedRequest<'a, '_> {
     async fn select(&mut self) -> Result<(&'a ActiveBackend, BackendAddresses), ProxyRefusal> {
         let rule = self.rule;
         let proxy = &self.session.proxy;
+
         let pinned = self.pinned().and_then(|wanted| {
             let mut backends = rule.backends.iter().chain(rule.canary.as_deref());
+
             backends.find_map(|backend| {
                 Some((
                     backend,
@@ -144,26 +166,32 @@ impl<'a> RoutedRequest<'a, '_> {
                 ))
             })
         });
+
         if let Some((backend, addresses)) = pinned {
             self.service = &backend.config.service;
             return Ok((backend, addresses));
         }
+
         // Ingress controllers answer 503 for a missing Service, and the Gateway API prescribes 500.
         let chosen = rule
             .choose(&self.head.headers, self.effort)
             .await?
             .filter(|backend| !backend.config.service.is_empty() || self.session.address.0 == INGRESS);
+
         self.service = "";
+
         for backend in [
             Some(chosen.ok_or(NO_BACKEND)?),
             rule.canary.as_ref().and(rule.backends.first()),
         ] {
             let Some(backend) = backend else { break };
             self.service = &backend.config.service;
+
             if let Some(addresses) = proxy.addresses(&rule.policy.tenant.name, backend).await {
                 return Ok((backend, addresses));
             }
         }
+
         Err(NO_ENDPOINT)
     }
 
@@ -172,6 +200,7 @@ impl<'a> RoutedRequest<'a, '_> {
             &self.head.headers,
             &self.rule.policy.config.affinity.as_ref()?.cookie,
         )?;
+
         u64::from_str_radix(str::from_utf8(value).ok()?, 16).ok()
     }
 
@@ -179,21 +208,28 @@ impl<'a> RoutedRequest<'a, '_> {
         let Some(affinity) = &self.rule.policy.config.affinity else {
             return;
         };
+
         let value = fingerprint(&backend.config, address);
+
         if self.pinned() != Some(value) {
             let matched = self.routed.matched();
+
             let own = Some(matched.path.as_str())
                 .filter(|path| !path.is_empty() && !path.contains(';') && matched.pattern.is_none());
+
             let path = affinity.path.as_deref().or(own).unwrap_or("/");
+
             let secure = if affinity.is_secure || self.client.is_https {
                 "; Secure"
             } else {
                 ""
             };
+
             let cookie = format!(
                 "{}={value:016x}; Path={path}{}{secure}; HttpOnly",
                 affinity.cookie, affinity.attributes
             );
+
             self.added.extend(
                 HeaderValue::try_from(cookie)
                     .ok()
@@ -205,6 +241,7 @@ impl<'a> RoutedRequest<'a, '_> {
     async fn until_late(&self, progress: Option<&UploadProgress>) {
         let policy = &self.rule.policy.config;
         let began = Instant::now();
+
         // An upload may take longer while it makes progress, unless the rule limits the whole time.
         let ([sending, reading], progress) = match self.rule.config.timeout_ms {
             Some(0) => return std::future::pending().await,
@@ -214,24 +251,30 @@ impl<'a> RoutedRequest<'a, '_> {
             }
             None => {
                 let limits = [policy.send_seconds.or(policy.read_seconds), policy.read_seconds];
+
                 (
                     limits.map(|seconds| duration(seconds).unwrap_or(RESPONSE_MAX)),
                     progress,
                 )
             }
         };
+
         let mut now = began;
+
         loop {
             let (state, moved) = progress.map_or((UploadState::Complete, began), UploadProgress::get);
+
             let deadline = moved
                 + if state == UploadState::Running {
                     sending
                 } else {
                     reading
                 };
+
             if deadline <= now {
                 return;
             }
+
             sleep_until(deadline.min(now + reading)).await;
             now = Instant::now();
         }
@@ -250,25 +293,33 @@ impl<'a> RoutedRequest<'a, '_> {
             hold.take_slot();
             let charge = hold.charge(head_bytes(self.head));
             let eviction = hold.eviction().clone();
+
             if eviction.is_cancelled() {
                 return;
             }
+
             let proxy = self.session.proxy.clone();
             let worker = self.session.worker.clone();
             let backend = backend.clone();
+
             let body = upload
                 .as_deref_mut()
                 .map(|upload| upload.mirror(&hold))
                 .unwrap_or_default();
+
             let head = self.head.clone();
+
             let mirroring = tokio::time::timeout(RESPONSE_MAX, async move {
                 let _charge = charge;
+
                 let mut body = send((&proxy, &worker), (&namespace, &hold), &backend, &head, body)
                     .await
                     .map(Response::into_body)
                     .unwrap_or_default();
+
                 while let Some(Ok(_)) = std::future::poll_fn(|context| body.poll_next(context)).await {}
             });
+
             tokio::spawn(eviction.run_until_cancelled_owned(mirroring));
         }
     }
@@ -290,6 +341,7 @@ pub async fn send(
         hold,
         turns: &proxy.turns,
     };
+
     let sent = worker
         .pool
         .send(
@@ -299,6 +351,7 @@ pub async fn send(
             body,
         )
         .await;
+
     let report = |error: &std::io::Error| tracing::debug!(service = backend.config.service, %error, "request to a backend failed");
     Some(sent.inspect_err(report).ok()?.response)
 }
@@ -314,6 +367,7 @@ fn name_protocol(headers: &mut HeaderMap, protocol: HeaderValue) {
 
 async fn tunnel(client: OnUpgrade, backend: Box<http1::Http1Connection>, _held: impl Send) {
     let backend = tokio::time::timeout(RESPONSE_MAX, backend.into_tunnel());
+
     if let (Ok(client), Ok(Ok(backend))) = tokio::join!(client, backend) {
         listener::relay(TokioIo::new(client), backend).await;
     }

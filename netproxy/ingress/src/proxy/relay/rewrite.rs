@@ -20,7 +20,9 @@ impl RoutedRequest<'_, '_> {
             let url = origin + &edit::replaced(target, self.routed.matched(), &self.head.uri);
             return Ok(Some((target.status_code.unwrap_or(302), url)));
         }
+
         let root = self.rule.config.app_root.as_ref().map(|path| (302, path));
+
         let moved = self
             .rule
             .policy
@@ -28,11 +30,14 @@ impl RoutedRequest<'_, '_> {
             .redirect
             .as_ref()
             .map(|(status, url)| (*status, url));
+
         let Some((status, url)) = root.or(moved) else {
             return Ok(None);
         };
+
         // A path that a client has made begin with `//` would name another host.
         let url = self.expand(url)?;
+
         Ok(Some((
             status,
             if url.starts_with('/') {
@@ -47,23 +52,30 @@ impl RoutedRequest<'_, '_> {
         let rule = &self.rule.config;
         let policy = &self.rule.policy.config;
         let header = |text: String| HeaderValue::try_from(text).map_err(|_| NO_BACKEND);
+
         if let Some(prefix) = &policy.forwarded_prefix {
             let prefix = header(self.expand(prefix)?)?;
             self.head.headers.insert("x-forwarded-prefix", prefix);
         }
+
         let mut host = policy.host.as_ref().map(|host| self.expand(host)).transpose()?;
+
         if let Some(target) = policy.rewrite.as_ref().filter(|_| !rule.keeps_path) {
             self.head.uri = self.rewritten(target)?;
         }
+
         if let Some(target) = &rule.rewrite {
             self.head.uri = edit::replaced(target, self.routed.matched(), &self.head.uri)
                 .parse()
                 .map_err(|_| NO_BACKEND)?;
+
             host.clone_from(&target.hostname);
         }
+
         if let Some(host) = host {
             self.head.headers.insert(HOST, header(host)?);
         }
+
         edit::apply(&rule.request_headers, &mut self.head.headers);
         Ok(())
     }
@@ -73,11 +85,14 @@ impl RoutedRequest<'_, '_> {
         if self.routed.lacks_groups() {
             return Err(INVALID);
         }
+
         let mut url = self.expand(target.trim_end_matches('?'))?;
         url.insert_str(0, if url.starts_with('/') { "" } else { "/" });
+
         if let Some(query) = self.head.uri.query().filter(|_| !target.ends_with('?')) {
             url.extend([if url.contains('?') { "&" } else { "?" }, query]);
         }
+
         // A group can complete a `..` that leaves the folder of the target.
         url.parse()
             .ok()
@@ -89,6 +104,7 @@ impl RoutedRequest<'_, '_> {
     pub(super) fn expand(&self, text: &str) -> Result<String, ProxyRefusal> {
         let uri = &self.head.uri;
         let path = edit::merged(self.head.uri.path());
+
         let expanded = template::expand(text, |name, out| match name {
             "args" => out.push_str(uri.query().unwrap_or_default()),
             "is_args" => out.extend(uri.query().map(|_| '?')),
@@ -102,11 +118,13 @@ impl RoutedRequest<'_, '_> {
             "escaped_request_uri" => percent::push(out, &uri.to_string(), percent::COMPONENT),
             _ => {
                 let group = || self.routed.group(name.parse().ok()?);
+
                 let part = if name == "uri" {
                     &path
                 } else {
                     group().unwrap_or_default()
                 };
+
                 if out.contains('?') {
                     percent::push(out, part, GROUP_IN_QUERY)
                 } else {
@@ -114,6 +132,7 @@ impl RoutedRequest<'_, '_> {
                 }
             }
         });
+
         expanded.ok_or(TOO_LONG)
     }
 }

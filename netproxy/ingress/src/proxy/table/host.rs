@@ -48,22 +48,28 @@ impl HostRules {
                 ) => &mut self.fallbacks,
                 _ => &mut self.scanned,
             };
+
             let entry = OwnedEntry {
                 owner: owner.clone(),
                 value: value.clone(),
             };
+
             entries.reserve_exact(usize::from(entries.is_empty()));
+
             entries.insert(
                 entries.partition_point(|other| rank(other) <= rank(&entry)),
                 entry,
             );
         }
+
         let verifier = matches
             .iter()
             .find_map(|(rule, _)| rule.verifier.clone())
             .filter(|_| has_host);
+
         self.verifiers
             .extend(verifier.map(|verifier| (owner.clone(), verifier)));
+
         self.guests.extend((!has_host).then(|| owner.clone()));
         self.owners.insert(owner.clone(), matches);
     }
@@ -71,18 +77,22 @@ impl HostRules {
     /// Returns the number of removed matches.
     pub fn remove(&mut self, owner: &ConfigOwner) -> usize {
         let matches = self.owners.remove(owner).unwrap_or_default();
+
         for path in matches.iter().map(literal).collect::<BTreeSet<_>>() {
             let Some(path) = path else {
                 without(&mut self.scanned, &owner.name);
                 without(&mut self.fallbacks, &owner.name);
                 continue;
             };
+
             let paths = self.literal.entry(path.len()).or_default();
             prune(paths, path, |entries| without(entries, &owner.name));
+
             if paths.is_empty() {
                 self.literal.remove(&path.len());
             }
         }
+
         self.verifiers.remove(owner);
         self.guests.remove(owner);
         matches.len()
@@ -136,19 +146,24 @@ impl HostRules {
     ) -> Result<Option<&MatchedRule>, SearchExhausted> {
         let fits = |entry: &OwnedEntry<MatchedRule>, budget: &mut MatchBudget<'_>| {
             let (rule, index) = &entry.value;
+
             let tried = match is_of(entry, namespace) {
                 true => rule.matches(*index, path, request, budget),
                 false => spend(budget, 0).map(|()| false),
             };
+
             tried.map_err(|_| SearchExhausted::of(rule))
         };
+
         let mut literal = None;
+
         'lengths: for (length, paths) in self.literal.range(..=path.len()).rev() {
             if spend(budget, *length).is_err()
                 && let Some(entry) = paths.values().flatten().next()
             {
                 return Err(SearchExhausted::of(&entry.value.0));
             }
+
             for entry in path
                 .get(..*length)
                 .and_then(|prefix| paths.get(prefix))
@@ -161,6 +176,7 @@ impl HostRules {
                 }
             }
         }
+
         for entry in self
             .scanned
             .iter()
@@ -170,6 +186,7 @@ impl HostRules {
                 return Ok(Some(&entry.value));
             }
         }
+
         Ok(literal.map(|entry| &entry.value))
     }
 
@@ -182,8 +199,10 @@ impl HostRules {
             if is_of(entry, namespace) {
                 return Ok(Some(&entry.value));
             }
+
             spend(budget, 0).map_err(|_| SearchExhausted::of(&entry.value.0))?;
         }
+
         Ok(None)
     }
 
@@ -203,6 +222,7 @@ fn wanted((rule, index): &MatchedRule) -> &RouteMatch {
 
 fn literal(value: &MatchedRule) -> Option<&String> {
     let wanted = wanted(value);
+
     (wanted.pattern.is_none() && matches!(wanted.kind, PathKind::Exact | PathKind::Prefix))
         .then_some(&wanted.path)
 }
@@ -211,6 +231,7 @@ fn literal(value: &MatchedRule) -> Option<&String> {
 /// prefix of its length.
 fn rank(entry: &OwnedEntry<MatchedRule>) -> (Reverse<[usize; 5]>, &ConfigOwner) {
     let wanted = wanted(&entry.value);
+
     let kind = match wanted.kind {
         _ if wanted.pattern.is_some() => 2,
         PathKind::Exact => 3,
@@ -218,10 +239,12 @@ fn rank(entry: &OwnedEntry<MatchedRule>) -> (Reverse<[usize; 5]>, &ConfigOwner) 
         PathKind::Suffix => 1,
         PathKind::Prefix | PathKind::Fallback => 0,
     };
+
     let length = wanted
         .pattern
         .as_ref()
         .map_or(wanted.path.len(), |(_, length)| *length);
+
     (
         Reverse([
             kind,

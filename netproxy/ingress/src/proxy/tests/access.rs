@@ -23,6 +23,7 @@ async fn with_users() -> IngressFixture {
 async fn passwords_are_checked_with_each_kind_of_hash() {
     let mut cluster = IngressFixture::start().await;
     cluster.ingress("a/i", ROOT, &format!("{BASIC}; auth-realm=The \"shop\""));
+
     for hash in [
         "$apr1$abcd$1DzNVG00UCraAI2zF29xm.",
         "$1$abcd$7Ism0f5nZ5Dwth8v1uJ7y0",
@@ -34,6 +35,7 @@ async fn passwords_are_checked_with_each_kind_of_hash() {
             "a/users",
             &[("auth", &format!("# users\nada:{hash}:a comment\n"))],
         );
+
         cluster
             .check(&[
                 ("/", r#"401|Www-Authenticate: Basic realm="The \"shop\"""#),
@@ -44,7 +46,9 @@ async fn passwords_are_checked_with_each_kind_of_hash() {
             ])
             .await;
     }
+
     cluster.secret("a/users", &[("ada", "{PLAIN}new")]);
+
     assert_eq!(
         cluster.ingress(
             "a/i",
@@ -53,12 +57,14 @@ async fn passwords_are_checked_with_each_kind_of_hash() {
         ),
         ""
     );
+
     cluster
         .check(&[
             (&login("ada:new"), "200"),
             (&login("ada:a rather long password"), "401"),
         ])
         .await;
+
     cluster.objects.delete("Secret", "a", "users");
     cluster.objects.settle();
     cluster.check(&[(&login("ada:new"), "503")]).await;
@@ -68,6 +74,7 @@ async fn passwords_are_checked_with_each_kind_of_hash() {
 async fn a_protection_that_cannot_be_applied_closes_the_rules() {
     let mut cluster = with_users().await;
     cluster.secret("b/users", &[("auth", "ada:{PLAIN}right")]);
+
     cluster.secret(
         "a/costly",
         &[(
@@ -75,7 +82,9 @@ async fn a_protection_that_cannot_be_applied_closes_the_rules() {
             "ada:$2y$31$abcdefghijklmnopqrstuuSwt.RHDLqlmzsf2LUcd1kkAvdAQxCUW",
         )],
     );
+
     cluster.ingress("a/open", ROOT, "");
+
     for (annotations, why) in [
         ("auth-type=digest; auth-secret=users", "use basic"),
         ("auth-type=basic", "needs auth-secret"),
@@ -131,7 +140,9 @@ async fn a_protection_that_cannot_be_applied_closes_the_rules() {
             &format!("answers 503|{why}"),
             annotations,
         );
+
         expect(&cluster.get("/admin").await, "503|cannot be applied", annotations);
+
         assert_eq!(
             cluster
                 .objects
@@ -141,14 +152,17 @@ async fn a_protection_that_cannot_be_applied_closes_the_rules() {
             "{annotations}"
         );
     }
+
     assert_eq!(cluster.count(""), 0);
 }
 
 #[tokio::test]
 async fn other_annotations_only_warn_and_so_do_all_in_an_existing_cluster() {
     let mut cluster = with_users().await;
+
     let waived =
         "server-snippet=a; kontiki.local/ignore-annotations=nginx.ingress.kubernetes.io/server-snippet";
+
     for (annotations, count) in [
         (waived, 0),
         ("limit-rps=9; ingress.kubernetes.io/limit-rps=9", 0),
@@ -160,27 +174,34 @@ async fn other_annotations_only_warn_and_so_do_all_in_an_existing_cluster() {
         assert_eq!(cluster.ingress("a/i", ROOT, annotations).lines().count(), count);
         cluster.check(&[("/", "200")]).await;
     }
+
     cluster.ingress("a/i", ROOT, &format!("{waived}; {BASIC}"));
     cluster.check(&[("/", "401")]).await;
     let many: String = (10..40).map(|at| format!("a{at}=b; ")).collect();
+
     expect(
         &cluster.ingress("a/i", ROOT, &(many + "server-snippet=a")),
         "answers 503|23 further annotations|a38, a39",
         "",
     );
+
     cluster.set(json!({}));
+
     let warnings = cluster.ingress(
         "a/i",
         "x.example/>web tls",
         &format!("{BASIC}; server-snippet=a; rewrite-target=/b"),
     );
+
     assert_eq!(
         warnings
             .matches("until `kontiki config set ingress-annotations=apply`")
             .count(),
         4
     );
+
     cluster.check(&[("/a", "200|GET /a ")]).await;
+
     assert_eq!(
         cluster
             .objects
@@ -194,6 +215,7 @@ async fn other_annotations_only_warn_and_so_do_all_in_an_existing_cluster() {
 async fn nodes_of_an_earlier_version_serve_no_protected_rule() {
     let mut cluster = with_users().await;
     cluster.ingress("a/open", ROOT, "");
+
     for (annotations, backend) in [
         (BASIC, ""),
         ("auth-url=http://web.a.svc/auth", ""),
@@ -208,6 +230,7 @@ async fn nodes_of_an_earlier_version_serve_no_protected_rule() {
         ),
     ] {
         assert_eq!(cluster.ingress("a/i", "x.example/admin>next", annotations), "");
+
         assert_eq!(
             cluster
                 .objects
@@ -217,6 +240,7 @@ async fn nodes_of_an_earlier_version_serve_no_protected_rule() {
             "{annotations}"
         );
     }
+
     let too_many = format!("x.example/{}>web ", "a".repeat(100_000)).repeat(11);
     expect(&cluster.ingress("a/i", &too_many, BASIC), "SyncFailed", "");
     cluster.check(&[("/admin", "503")]).await;
@@ -226,16 +250,20 @@ async fn nodes_of_an_earlier_version_serve_no_protected_rule() {
 async fn no_spelling_of_a_path_avoids_its_protection() {
     let mut cluster = with_users().await;
     cluster.ingress("a/open", ROOT, "");
+
     cluster.ingress(
         "a/i",
         "x.example/app/admin>web x.example/café>web x.example/th%C3%A9>web",
         BASIC,
     );
+
     let paths = r"/app/admin //app//admin /app/./admin /x/../app/admin /app/%61dmin /app%2fadmin /app%2F.%2Fadmin /app;a=b/admin
         /app/.;/admin /app;%2fb/admin /app\admin /app%5cadmin /app/admin.php /app/admin#a /caf%C3%A9 /th%c3%a9 X.Example.:80/app/admin";
+
     for path in paths.split_whitespace() {
         cluster.check(&[(path, "401")]).await;
     }
+
     cluster
         .check(&[
             ("/x/..;/app/admin", "400"),
@@ -243,6 +271,7 @@ async fn no_spelling_of_a_path_avoids_its_protection() {
             ("/app%00/admin", "400"),
         ])
         .await;
+
     cluster.ingress("a/open", "x.example/.*>web", "use-regex=true");
     cluster.check(&[("/APP/Admin", "401")]).await;
     cluster.ingress("a/open", ROOT, "limit-rps=100");
@@ -254,6 +283,7 @@ async fn no_spelling_of_a_path_avoids_its_protection() {
 #[tokio::test]
 async fn addresses_are_allowed_and_denied() {
     let mut cluster = with_users().await;
+
     for (annotations, request, statuses) in [
         (
             "whitelist-source-range=10.0.0.0/8, 127.0.0.2",
@@ -292,6 +322,7 @@ async fn addresses_are_allowed_and_denied() {
         ),
     ] {
         assert_eq!(cluster.ingress("a/i", ROOT, annotations), "");
+
         for (client, status) in (1..).zip(statuses) {
             expect(
                 &exchange(cluster.connect(client, 0).await, request).await,
@@ -305,8 +336,10 @@ async fn addresses_are_allowed_and_denied() {
 #[tokio::test]
 async fn each_client_has_its_own_limits() {
     let mut cluster = IngressFixture::start().await;
+
     for list in ["limit-whitelist", "limit-allowlist"] {
         cluster.ingress("a/i", ROOT, "");
+
         assert_eq!(
             cluster.ingress(
                 "a/i",
@@ -315,6 +348,7 @@ async fn each_client_has_its_own_limits() {
             ),
             ""
         );
+
         for (client, last) in [(1, "503|too many"), (2, "503"), (3, "200")] {
             for status in ["200", "200", "200", last] {
                 expect(
@@ -325,8 +359,10 @@ async fn each_client_has_its_own_limits() {
             }
         }
     }
+
     cluster.ingress("a/i", ROOT, "limit-rps=1");
     let responses = futures::future::join_all((0..60).map(|_| cluster.get("/"))).await;
+
     assert!(
         (6..60).contains(
             &responses
@@ -335,17 +371,20 @@ async fn each_client_has_its_own_limits() {
                 .count()
         )
     );
+
     let (listener, address) = listen().await;
     cluster.service("a/slow", &[address]);
     cluster.ingress("a/i", "x.example/>web x.example/slow>slow", "limit-connections=1");
     let first = tokio::spawn(exchange(cluster.connect(1, 0).await, "/slow"));
     let accepted = listener.accept().await.unwrap();
     cluster.check(&[("/", "503|too many")]).await;
+
     expect(
         &exchange(cluster.connect(2, 0).await, "/").await,
         "200",
         "another client",
     );
+
     drop((listener, accepted));
     expect(&first.await.unwrap(), "502", "");
     cluster.check(&[("/", "200"), ("/", "200")]).await;
@@ -357,6 +396,7 @@ async fn a_service_decides_about_each_request() {
     let url = "auth-url=http://web.b.svc.cluster.local/auth?for=$escaped_request_uri; auth-response-headers=X-User, X-Groups";
     assert_eq!(cluster.ingress("a/i", ROOT, url), "");
     let forged = "X-User: forged|X_User: forged|X-Groups: forged|Connection: x-user|X-Original-Url: other";
+
     cluster
         .check(&[
             (
@@ -368,10 +408,12 @@ async fn a_service_decides_about_each_request() {
             ("/|Verdict: 302", "500"),
         ])
         .await;
+
     let asked = "GET /auth?for=%2Fa%3Fb |x-original-url=http://x.example/a?b\n|x-original-method=POST|\nhost=web.b.svc|body=\n|!=other";
     expect(&cluster.received.lock().unwrap()[0], asked, "");
     let options = "auth-signin=https://$host/start; auth-signin-redirect-param=to; auth-method=POST; auth-always-set-cookie=true; auth-request-redirect=/back";
     assert_eq!(cluster.ingress("a/i", ROOT, &format!("{url}; {options}")), "");
+
     cluster
         .check(&[
             (
@@ -381,11 +423,14 @@ async fn a_service_decides_about_each_request() {
             ("/|Verdict: 403", "403|Set-Cookie"),
         ])
         .await;
+
     assert_eq!(
         ["POST /auth", "x-auth-request-redirect=/back", "from a/web"].map(|part| cluster.count(part)),
         [2, 2, 1]
     );
+
     cluster.service("a/down", &[]);
+
     for (url, status) in [
         ("http://down.a.svc", "500"),
         ("https://secure.a.svc:80/auth", "200"),
@@ -399,6 +444,7 @@ async fn a_service_decides_about_each_request() {
 async fn a_service_on_the_same_host_must_be_of_the_same_namespace() {
     let mut cluster = IngressFixture::start().await;
     cluster.ingress("a/i", "x.example/app>web", "auth-url=https://$host/auth/check");
+
     for (key, rules, status) in [
         ("a/open", ROOT, "500"),
         ("b/other", "x.example/auth>web", "500"),
@@ -407,6 +453,7 @@ async fn a_service_on_the_same_host_must_be_of_the_same_namespace() {
         cluster.ingress(key, rules, "");
         cluster.check(&[("/app|Verdict: 200", status)]).await;
     }
+
     cluster.check(&[("/app", "401")]).await;
 }
 
@@ -416,6 +463,7 @@ async fn clients_need_a_certificate_of_the_authority() {
     let own = Authority::new("own");
     let between = cluster.authority.intermediate();
     let other = Authority::new("other");
+
     let revoked = rcgen::CertificateRevocationListParams {
         this_update: rcgen::date_time_ymd(2020, 1, 1),
         next_update: rcgen::date_time_ymd(2999, 1, 1),
@@ -429,6 +477,7 @@ async fn clients_need_a_certificate_of_the_authority() {
         }],
         key_identifier_method: rcgen::KeyIdMethod::Sha256,
     };
+
     cluster.secret(
         "a/ca",
         &[
@@ -436,6 +485,7 @@ async fn clients_need_a_certificate_of_the_authority() {
             ("ca.crl", &revoked.signed_by(&own.0).unwrap().pem().unwrap()),
         ],
     );
+
     for (options, pair, wanted) in [
         (
             "",
@@ -480,9 +530,11 @@ async fn clients_need_a_certificate_of_the_authority() {
             ),
             ""
         );
+
         let response = cluster
             .get_secure("x.example", pair, "/|Ssl-Client-Subject-Dn: forged")
             .await;
+
         expect(&response, &format!("{wanted}|!forged"), options);
     }
 }
@@ -495,6 +547,7 @@ async fn client_certificates_cover_the_whole_host_and_no_other() {
     cluster.ingress("a/second", "x.example/second>web z.example/>web", "");
     cluster.ingress("a/i", "x.example/>web tls", "auth-tls-secret=tls");
     cluster.ingress("b/i", "y.example/>web z.example/b>web", "auth-tls-secret=ca");
+
     for (name, pair, request, status) in [
         (
             "x.example",
@@ -509,6 +562,7 @@ async fn client_certificates_cover_the_whole_host_and_no_other() {
     ] {
         expect(&cluster.get_secure(name, pair, request).await, status, name);
     }
+
     cluster
         .check(&[
             ("/", "308"),
@@ -516,6 +570,7 @@ async fn client_certificates_cover_the_whole_host_and_no_other() {
             ("/.well-known/acme-challenge/a", "400"),
         ])
         .await;
+
     cluster.ingress("a/i", ROOT, "auth-tls-secret=missing");
     cluster.check(&[("/second", "503"), ("z.example/", "200")]).await;
 }
@@ -526,6 +581,7 @@ async fn the_solvers_of_cert_manager_work_under_redirects_and_authentication() {
     let address = cluster.backend("solver").await;
     cluster.service("a/cm-acme-http-solver-a", &[address]);
     let solver = |token: &str| format!("x.example/.well-known/acme-challenge/{token}>cm-acme-http-solver-a");
+
     assert_eq!(
         cluster.ingress(
             "a/solver",
@@ -534,6 +590,7 @@ async fn the_solvers_of_cert_manager_work_under_redirects_and_authentication() {
         ),
         ""
     );
+
     for (annotations, status) in [
         (BASIC, "401"),
         ("auth-tls-secret=tls", "400"),
@@ -542,17 +599,21 @@ async fn the_solvers_of_cert_manager_work_under_redirects_and_authentication() {
     ] {
         let annotations =
             format!("{annotations}; force-ssl-redirect=true; rewrite-target=/b/$1; backend-protocol=HTTPS");
+
         cluster.ingress(
             "a/i",
             &format!("x.example/(.*)>web {} tls", solver("added")),
             &annotations,
         );
+
         for token in ["own", "added"] {
             let path = format!("/.well-known/acme-challenge/{token}");
+
             cluster
                 .check(&[(&path, &format!("200|from solver|GET {path} "))])
                 .await;
         }
+
         cluster
             .check(&[("/.well-known/acme-challenge/other", status)])
             .await;

@@ -24,6 +24,7 @@ async fn write(stream: &mut impl ByteStream, text: &str) {
         .write_all(text.replace('|', "\r\n").as_bytes())
         .await
         .unwrap();
+
     stream.flush().await.unwrap();
 }
 
@@ -36,11 +37,13 @@ async fn is_used_again(
     let accept = async || {
         let (stream, _) = listener.accept().await.unwrap();
         stream.set_nodelay(true).unwrap();
+
         match tls {
             Some(tls) => Box::new(tls.accept(stream).await.unwrap()) as Box<dyn ByteStream>,
             None => Box::new(stream),
         }
     };
+
     let mut client = cluster.connect(1, 0).await;
     client.write_all(message(request).as_bytes()).await.unwrap();
     let mut first = accept().await;
@@ -49,20 +52,25 @@ async fn is_used_again(
     first.read_exact(&mut body).await.unwrap();
     write(&mut first, response).await;
     expect(&read_head(&mut client).await, "HTTP/1.1 ", request);
+
     if !later.is_empty() {
         write(&mut first, later).await;
     }
+
     let next = tokio::spawn(exchange(cluster.connect(2, 0).await, "/"));
     let is_used = read_head(&mut first).await.starts_with("GET /");
     let mut second = if is_used { first } else { accept().await };
+
     if !is_used {
         read_head(&mut second).await;
     }
+
     write(
         &mut second,
         "HTTP/1.1 200 OK|Content-Length: 0|Connection: close||",
     )
     .await;
+
     expect(&next.await.unwrap(), "200|!Stray", request);
     is_used
 }
@@ -72,12 +80,14 @@ async fn a_connection_with_unexpected_bytes_is_not_given_to_another_client() {
     let mut cluster = IngressFixture::start().await;
     let (listener, address) = listen().await;
     cluster.service("a/played", &[address]);
+
     for tls in [None, Some(&acceptor(&cluster.authority))] {
         cluster.ingress(
             "a/i",
             "x.example/>played",
             tls.map_or("", |_| "backend-protocol=HTTPS"),
         );
+
         for (messages, expected) in [
             (["/", OK, ""], true),
             (["POST /|Content-Length: 2||ab", OK, ""], true),
@@ -117,6 +127,7 @@ async fn a_stray_answer_of_an_authentication_service_admits_no_client() {
     cluster.service("a/played", &[address]);
     cluster.ingress("a/i", "x.example/>web", "auth-url=http://played.a.svc/");
     let mut kept = Vec::new();
+
     for _ in 0..2 {
         let asking = tokio::spawn(exchange(cluster.connect(1, 0).await, "/"));
         let (mut service, _) = listener.accept().await.unwrap();
@@ -144,8 +155,10 @@ async fn bytes_show_before_the_runtime_has_seen_them_and_before_their_record_is_
     assert!(near.is_quiet());
     std::io::Write::write_all(&mut raw, &[23, 3, 3, 0, 100, 0]).unwrap();
     assert!(!near.is_quiet(), "the kernel has bytes");
+
     while !near.get_mut().0.0.is_quiet() {
         let _ = tokio::time::timeout(std::time::Duration::from_millis(1), near.read_u8()).await;
     }
+
     assert!(!near.is_quiet(), "rustls has a part of a record");
 }

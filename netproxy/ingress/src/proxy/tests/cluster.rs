@@ -52,10 +52,13 @@ impl Authority {
         let mut fields = CertificateParams::new([name.to_owned()]).unwrap();
         let key = KeyPair::generate().unwrap();
         fields.distinguished_name.push(DnType::CommonName, name);
+
         fields.subject_alt_names.push(rcgen::SanType::URI(
             format!("spiffe://{name}").try_into().unwrap(),
         ));
+
         fields.serial_number = Some(name.as_bytes().to_vec().into());
+
         [
             fields.signed_by(&key, &self.0).unwrap().pem() + &self.0.pem(),
             key.serialize_pem(),
@@ -78,6 +81,7 @@ impl IngressFixture {
         let objects = OfflineIngress::default();
         let mut proxy = IngressProxy::new(objects.table.clone(), false);
         change(&mut proxy);
+
         let mut cluster = Self {
             objects,
             proxy: Arc::new(proxy),
@@ -87,13 +91,16 @@ impl IngressFixture {
             received: Arc::default(),
             authority: Authority::new("root"),
         };
+
         cluster.open(INGRESS).await;
         cluster.apply(&crate::ingress_class());
         cluster.set(json!({"ingress-annotations": "apply"}));
+
         for key in ["a/web", "a/next", "a/secure", "b/web"] {
             let address = cluster.backend(key).await;
             cluster.service(key, &[address]);
         }
+
         let [chain, key] = cluster.authority.issue("x.example");
         let root = STANDARD.encode(cluster.authority.0.pem());
         cluster.apply(&json!({"kind": "Secret", "metadata": metadata("a/tls"), "data": {"tls.crt": chain, "tls.key": key, "ca.crt": root}}));
@@ -104,12 +111,14 @@ impl IngressFixture {
     pub async fn open(&mut self, entrance: &str) {
         for (at, port) in [80, 443].into_iter().enumerate() {
             let (listener, address) = listen().await;
+
             let serving = accept::serve(
                 listener,
                 Default::default(),
                 (self.proxy.clone(), self.workers.clone()),
                 (entrance.to_owned(), port),
             );
+
             self.listeners.push(AbortOnDropHandle::new(tokio::spawn(serving)));
             self.ports[at] = address;
         }
@@ -128,20 +137,24 @@ impl IngressFixture {
 
     pub fn secret(&mut self, key: &str, entries: &[(&str, &str)]) {
         let mut secret = json!({"kind": "Secret", "metadata": metadata(key), "data": {}});
+
         entries
             .iter()
             .for_each(|(name, text)| secret["data"][*name] = STANDARD.encode(text).into());
+
         self.apply(&secret);
     }
 
     pub fn service(&mut self, key: &str, addresses: &[SocketAddr]) {
         self.apply(&json!({"kind": "Service", "metadata": metadata(key), "spec": {"ports": [{"port": 80, "protocol": "TCP"}]}}));
         let (namespace, name) = key.split_once('/').unwrap();
+
         for (at, address) in addresses.iter().enumerate() {
             let slice = json!({
                 "metadata": {"namespace": namespace, "name": at.to_string(), "labels": {"kubernetes.io/service-name": name}},
                 "ports": [{"port": address.port()}], "endpoints": [{"addresses": ["127.0.0.1"]}],
             });
+
             self.proxy.endpoints.replace(
                 None,
                 Some(&json_tree::from_value(slice).unwrap()),
@@ -168,46 +181,59 @@ impl IngressFixture {
     pub async fn backend(&self, name: &'static str) -> SocketAddr {
         let (listener, address) = listen().await;
         let received = self.received.clone();
+
         let clients = crate::config::ClientAuth {
             authorities: self.authority.0.pem(),
             ..Default::default()
         };
+
         let own = rustls::sign::SingleCertAndKey::from(
             certificates::certified(&self.authority.issue("backend.example")).unwrap(),
         );
+
         let config = accept::tls_config(
             Arc::new(own),
             Arc::new(client_tls::ClientVerifier::new(&clients.into()).unwrap()),
         );
+
         let tls = TlsAcceptor::from(Arc::new(config));
+
         let serve = move |stream: TcpStream, peer: SocketAddr| async move {
             let (stream, about): (Box<dyn ByteStream>, _) = if name == "a/secure" {
                 let stream = tls.accept(stream).await.ok()?;
                 let state = stream.get_ref().1;
+
                 let about = format!(
                     "sni={} certified={}",
                     state.server_name().unwrap_or("none"),
                     state.peer_certificates().is_some()
                 );
+
                 (Box::new(stream), about)
             } else {
                 (Box::new(stream), String::new())
             };
+
             let about = format!("from {name} {about} via {peer}");
+
             let service =
                 hyper::service::service_fn(move |request| describe(request, about.clone(), received.clone()));
+
             let builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
+
             builder
                 .serve_connection(TokioIo::new(stream), service)
                 .into_owned()
                 .await
                 .ok()
         };
+
         tokio::spawn(async move {
             while let Ok((stream, peer)) = listener.accept().await {
                 tokio::spawn(serve.clone()(stream, peer));
             }
         });
+
         address
     }
 
@@ -262,6 +288,7 @@ pub async fn secure(
         pair,
         ..BackendTls::default()
     };
+
     backend_tls::BackendConnector::new(&tls)
         .unwrap()
         .connect(stream, false)?
@@ -281,8 +308,10 @@ pub fn ingress(key: &str, rules: &str, annotations: &str) -> Value {
         let backend = json!({"service": {"name": service, "port": {"number": 80}}});
         json!({"host": host, "http": {"paths": [{"path": path, "pathType": "ImplementationSpecific", "backend": backend}]}})
     };
+
     let mut metadata = metadata(key);
     metadata["annotations"] = json!({});
+
     for (name, value) in annotations
         .split("; ")
         .filter_map(|pair| pair.trim().split_once('='))
@@ -292,16 +321,20 @@ pub fn ingress(key: &str, rules: &str, annotations: &str) -> Value {
         } else {
             "nginx.ingress.kubernetes.io/"
         };
+
         metadata["annotations"][format!("{prefix}{name}").as_str()] = value.into();
     }
+
     let tls = rules
         .ends_with(" tls")
         .then(|| json!([{"hosts": ["x.example"], "secretName": "tls"}]));
+
     let rules: Vec<_> = rules
         .split(' ')
         .filter_map(|word| word.split_once('>'))
         .map(rule)
         .collect();
+
     json!({"kind": "Ingress", "metadata": metadata, "spec": {"rules": rules, "tls": tls}})
 }
 
@@ -323,18 +356,22 @@ pub async fn exchange(mut stream: impl ByteStream, request: &str) -> String {
 /// Reads until the connection ends, in whichever way.
 pub async fn rest(mut stream: impl ByteStream) -> String {
     let mut bytes = Vec::new();
+
     let _ = tokio::time::timeout(Duration::from_secs(50), stream.read_to_end(&mut bytes))
         .await
         .expect("the connection ends");
+
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
 pub async fn read_head(stream: &mut impl ByteStream) -> String {
     let mut head = String::new();
+
     while !head.ends_with("\r\n\r\n") {
         let Ok(byte) = stream.read_u8().await else { break };
         head.push(byte.into());
     }
+
     head
 }
 
@@ -347,6 +384,7 @@ pub fn expect(text: &str, wanted: &str, about: &str) {
             (_, Ok(_)) => text.get(9..12) == Some(part),
             _ => text.contains(part),
         };
+
         assert!(holds, "{about:.300}: expected {part:?} in {text:.2000}");
     }
 }
@@ -356,8 +394,10 @@ pub async fn until(is_reached: impl Fn() -> bool) {
         if is_reached() {
             return;
         }
+
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
+
     panic!("the state was not reached");
 }
 
@@ -368,31 +408,40 @@ async fn describe(
     received: Arc<Mutex<Vec<String>>>,
 ) -> hyper::Result<Response<String>> {
     let (head, body) = request.into_parts();
+
     let headers: String = head
         .headers
         .iter()
         .map(|(name, value)| format!("{name}={}\n", value.as_bytes().escape_ascii()))
         .collect();
+
     let body = String::from_utf8_lossy(&body.collect().await?.to_bytes()).into_owned();
+
     let text = format!(
         "{about}\n{} {} {:?}\n{headers}body={body}\n",
         head.method, head.uri, head.version
     );
+
     received.lock().unwrap().push(text.clone());
+
     if head.uri.path() == "/never" {
         std::future::pending::<()>().await;
     }
+
     let mut response = Response::builder().header("access-control-allow-origin", "https://backend.example");
+
     if head.uri.path().starts_with("/auth") {
         let status = head
             .headers
             .get("verdict")
             .map_or(&b"401"[..], |status| status.as_bytes());
+
         response = response
             .status(status)
             .header("x-user", "ada")
             .header("set-cookie", "session=new")
             .header("www-authenticate", "Bearer");
     }
+
     Ok(response.body(text).unwrap())
 }

@@ -33,13 +33,16 @@ async fn only_a_trusted_proxy_can_describe_the_client() {
     let mut cluster = IngressFixture::start().await;
     cluster.set(json!({"ingress-annotations": "apply", "ingress-trusted-proxies": "127.0.0.2,10.0.0.0/8"}));
     cluster.ingress("a/i", "x.example/>web", "");
+
     cluster.ingress(
         "a/j",
         "y.example/>web",
         "force-ssl-redirect=true; allowlist-source-range=192.0.2.1,127.0.0.2",
     );
+
     let claims = "/|X-Forwarded-For: 192.0.2.9, 192.0.2.1, 10.0.0.1|X-Forwarded-Proto: https|X-Forwarded-Port: 1|\
         X-Forwarded-Prefix: /claimed|X_Forwarded_For: forged|Proxy: forged|Forwarded: claimed|X-Forwarded-Host: claimed";
+
     for (client, request, wanted) in [
         (
             1,
@@ -80,6 +83,7 @@ async fn the_proxy_protocol_is_required_of_the_balancers_and_refused_of_others()
     cluster.ingress("a/i", "x.example/>web tls", "");
     let line = b"PROXY TCP4 192.0.2.1 192.0.2.2 1 80\r\n".to_vec();
     let binary = |rest: &[u8]| [b"\r\n\r\n\0\r\nQUIT\n", rest].concat();
+
     for (client, header, wanted) in [
         (2, line.clone(), "for=192.0.2.1\n"),
         (
@@ -105,19 +109,24 @@ async fn the_proxy_protocol_is_required_of_the_balancers_and_refused_of_others()
         (1, Vec::new(), "for=127.0.0.1\n"),
     ] {
         let mut stream = cluster.connect(client, 0).await;
+
         stream
             .write_all(&[&header, message("/").as_bytes()].concat())
             .await
             .unwrap();
+
         expect(&rest(stream).await, wanted, &header.escape_ascii().to_string());
     }
+
     let mut stream = cluster.connect(2, 1).await;
     stream.write_all(&line).await.unwrap();
+
     expect(
         &exchange(secure(stream, "x.example", None).await.unwrap(), "/").await,
         "for=192.0.2.1\n",
         "",
     );
+
     expect(
         &cluster.get_secure("y.example", None, "/").await,
         "no handshake",
@@ -129,27 +138,33 @@ async fn the_proxy_protocol_is_required_of_the_balancers_and_refused_of_others()
 async fn any_protocol_but_http_can_follow_an_upgrade() {
     let (cluster, listener) = played().await;
     let mut client = cluster.connect(1, 0).await;
+
     write(
         &mut client,
         "POST / HTTP/1.1|Host: x.example|Connection: upgrade|Upgrade: own/1|Content-Length: 2||hi",
     )
     .await;
+
     let (mut backend, head) = next_request(&listener).await;
     expect(&head, "Upgrade: own/1\r|Connection: Upgrade\r", "");
     assert_eq!(backend.read_u16().await.unwrap().to_be_bytes(), *b"hi");
+
     write(
         &mut backend,
         "HTTP/1.1 101 Go|Connection: upgrade|Upgrade: own/1||early",
     )
     .await;
+
     backend.shutdown().await.unwrap();
     expect(&read_head(&mut client).await, "101|Upgrade: own/1\r", "");
     write(&mut client, "late").await;
     assert_eq!([rest(client).await, rest(backend).await], ["early", "late"]);
+
     let refused = tokio::spawn(exchange(
         cluster.connect(1, 0).await,
         "/|Connection: upgrade|Upgrade: own, H2C",
     ));
+
     let (mut backend, head) = next_request(&listener).await;
     write(&mut backend, "HTTP/1.1 101 Go|Upgrade: h2c||").await;
     expect(&(refused.await.unwrap() + &head), "502|!Upgrade", "");
@@ -181,13 +196,16 @@ async fn the_request_of_a_client_that_has_left_is_cancelled() {
 #[tokio::test]
 async fn an_early_refusal_of_the_backend_reaches_a_client_that_is_still_sending() {
     let (cluster, listener) = played().await;
+
     for _ in 0..5 {
         let mut client = cluster.connect(1, 0).await;
+
         write(
             &mut client,
             "PUT / HTTP/1.1|Host: x.example|Content-Length: 20000000||",
         )
         .await;
+
         let refusing = async {
             write(
                 &mut next_request(&listener).await.0,
@@ -195,6 +213,7 @@ async fn an_early_refusal_of_the_backend_reaches_a_client_that_is_still_sending(
             )
             .await
         };
+
         let body = vec![0; 20_000_000];
         tokio::join!(client.write_all(&body), refusing).0.unwrap();
         expect(&rest(client).await, "413|why", "");
@@ -206,6 +225,7 @@ async fn a_connection_to_a_backend_is_used_again_only_after_a_clean_response() {
     let (cluster, listener) = played().await;
     let mut client = cluster.connect(1, 0).await;
     let mut kept = None;
+
     for (response, is_clean) in [
         ("Content-Length: 0||", true),
         ("Transfer-Encoding: chunked||0||", true),
@@ -214,26 +234,32 @@ async fn a_connection_to_a_backend_is_used_again_only_after_a_clean_response() {
         ("Content-Length: 0||", true),
     ] {
         write(&mut client, "POST / HTTP/1.1|Host: x.example||").await;
+
         let mut backend = match kept.take() {
             Some(backend) => backend,
             None => listener.accept().await.unwrap().0,
         };
+
         expect(
             &read_head(&mut backend).await,
             "POST / |Content-Length: 0",
             response,
         );
+
         write(&mut backend, &format!("HTTP/1.1 200 OK|{response}")).await;
         expect(&read_head(&mut client).await, "200", response);
+
         if response.contains("chunked") {
             assert_eq!(read_head(&mut client).await, "0\r\n\r\n");
         }
+
         if is_clean {
             kept = Some(backend)
         } else {
             assert_eq!(rest(backend).await, "")
         }
     }
+
     // A request that changes something is not repeated after the backend has received it.
     write(&mut client, "POST / HTTP/1.1|Host: x.example||").await;
     read_head(&mut kept.take().unwrap()).await;
@@ -244,16 +270,20 @@ async fn a_connection_to_a_backend_is_used_again_only_after_a_clean_response() {
 async fn http2_carries_bodies_and_large_headers_of_both_kinds_of_backends() {
     let (cluster, listener) = played().await;
     let mut builder = hyper::client::conn::http2::Builder::new(TokioExecutor::new());
+
     let handshake = builder
         .max_header_list_size(1 << 20)
         .handshake(TokioIo::new(cluster.connect(1, 0).await));
+
     let (mut sender, connection) = handshake.await.unwrap();
     tokio::spawn(connection);
     let text: String = (0..100_000).map(|number| number.to_string()).collect();
+
     let response = sender
         .send_request(Request::put("http://x.example/web").body(text.clone()).unwrap())
         .await
         .unwrap();
+
     assert!(
         response
             .collect()
@@ -262,20 +292,25 @@ async fn http2_carries_bodies_and_large_headers_of_both_kinds_of_backends() {
             .to_bytes()
             .ends_with(format!("body={text}\n").as_bytes())
     );
+
     tokio::spawn(async move {
         let large = hyper::service::service_fn(|_| async {
             Response::builder()
                 .header("large", "a".repeat(40_000))
                 .body(String::new())
         });
+
         let stream = TokioIo::new(listener.accept().await.unwrap().0);
+
         hyper::server::conn::http2::Builder::new(TokioExecutor::new())
             .serve_connection(stream, large)
             .await
     });
+
     let call = Request::post("http://x.example/")
         .header("content-type", "application/grpc")
         .body(String::new());
+
     assert_eq!(
         sender.send_request(call.unwrap()).await.unwrap().headers()["large"].len(),
         40_000
@@ -291,8 +326,10 @@ async fn a_stopping_proxy_finishes_its_requests_and_serves_new_ones_meanwhile() 
     let (mut backend, _) = next_request(&listener).await;
     let proxy = cluster.proxy.clone();
     let listeners = std::mem::take(&mut cluster.listeners);
+
     let draining =
         tokio::spawn(async move { proxy.drain.run(listeners, [Duration::from_secs(600); 2]).await });
+
     assert_eq!(rest(idle).await, "");
     let mut later = cluster.connect(1, 0).await;
     write(&mut later, "GET /web HTTP/1.1|Host: x.example||").await;

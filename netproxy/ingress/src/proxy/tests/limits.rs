@@ -35,6 +35,7 @@ async fn a_pattern_with_many_groups_is_served_or_refused_and_never_skipped() {
     let rules = format!("x.example/x{}>web", "(a?)".repeat(5000));
     assert_eq!(cluster.ingress("a/i", &rules, "rewrite-target=/$1"), "");
     cluster.ingress("a/wider", "x.example/>next", "");
+
     cluster
         .check(&[
             ("/xab", "from a/web|GET /a "),
@@ -46,13 +47,16 @@ async fn a_pattern_with_many_groups_is_served_or_refused_and_never_skipped() {
 #[tokio::test]
 async fn costly_patterns_wait_for_their_turn_while_other_hosts_are_served() {
     let mut cluster = IngressFixture::start().await;
+
     let rules: String = (0..20)
         .map(|number| format!("x.example/.*a.{{1000}}c{number}>web "))
         .collect();
+
     assert_eq!(
         cluster.ingress("a/i", &format!("{rules}x.example/>next"), "use-regex=true"),
         ""
     );
+
     cluster.ingress("b/i", "y.example/(.*)>web", "rewrite-target=/$1");
     let turns = &cluster.proxy.turns;
     let path = format!("/{}", letters(30_000));
@@ -61,14 +65,17 @@ async fn costly_patterns_wait_for_their_turn_while_other_hosts_are_served() {
     let mut leaving = cluster.connect(1, 0).await;
     send(&mut leaving, &message(&path)).await;
     until(|| turns.count() == taken.len() + 2).await;
+
     cluster
         .check(&[("y.example/a", "from b/web"), ("/short", "from a/next")])
         .await;
+
     leaving.set_zero_linger().unwrap();
     drop(leaving);
     until(|| turns.count() == taken.len() + 1).await;
     drop(taken);
     expect(&waiting.await.unwrap(), "503|too much work", "");
+
     cluster
         .check(&[(&format!("y.example{path}"), "from b/web")])
         .await;
@@ -78,10 +85,12 @@ async fn costly_patterns_wait_for_their_turn_while_other_hosts_are_served() {
 async fn long_keys_and_passwords_wait_for_their_turn_while_other_hosts_are_served() {
     let mut cluster = IngressFixture::start().await;
     let key = rcgen::KeyPair::generate_rsa_for(&rcgen::PKCS_RSA_SHA256, rcgen::RsaKeySize::_4096).unwrap();
+
     let chain = rcgen::CertificateParams::default()
         .self_signed(&key)
         .unwrap()
         .pem();
+
     cluster.secret(
         "b/tls",
         &[
@@ -90,6 +99,7 @@ async fn long_keys_and_passwords_wait_for_their_turn_while_other_hosts_are_serve
             ("auth", "a:{PLAIN}b"),
         ],
     );
+
     let mut slow = ingress("b/i", "y.example/>web tls", "auth-type=basic; auth-secret=tls");
     slow["spec"]["tls"][0]["hosts"] = json!(["y.example"]);
     cluster.apply(&slow);
@@ -98,11 +108,13 @@ async fn long_keys_and_passwords_wait_for_their_turn_while_other_hosts_are_serve
     let taken = all_turns(&cluster);
     let opening = tokio::spawn(secure(cluster.connect(1, 1).await, "y.example", None));
     until(|| turns.count() == taken.len() + 1).await;
+
     expect(
         &cluster.get_secure("x.example", None, "/").await,
         "from a/web",
         "",
     );
+
     drop(taken);
     let stream = opening.await.unwrap().unwrap();
     until(|| turns.count() == 0).await;
@@ -116,18 +128,22 @@ async fn long_keys_and_passwords_wait_for_their_turn_while_other_hosts_are_serve
 #[tokio::test]
 async fn the_pattern_of_a_canary_and_the_expansion_of_a_template_have_limits() {
     let mut cluster = IngressFixture::start().await;
+
     cluster.ingress(
         "a/i",
         "x.example/>web",
         &format!("x-forwarded-prefix={}", "$uri".repeat(16)),
     );
+
     cluster.ingress(
         "a/j",
         "x.example/>next",
         "canary=true; canary-by-header=Try; canary-by-header-pattern=a.{1000}.{1000}c",
     );
+
     let header = format!("/|Try: {}", letters(100_000));
     let path = format!("/{}", letters(20_000));
+
     cluster
         .check(&[
             ("/|Try: a", "from a/web"),
@@ -150,31 +166,41 @@ async fn clients_that_do_not_read_and_heads_that_do_not_end_leave_memory_for_oth
     send(&mut patient, "GET / HTTP/1.1|Host: y.example|Connection: close|").await;
     let mut clients = Vec::new();
     let mut backends = tokio::task::JoinSet::new();
+
     for number in 0..30 {
         let mut client = cluster.connect(2 + number, 0).await;
         send(&mut client, "GET / HTTP/1.1|Host: x.example||").await;
         let (mut backend, _) = listener.accept().await.unwrap();
+
         backends.spawn(async move {
             send(&mut backend, "HTTP/1.1 200 OK||").await;
             while backend.write_all(&[0; 1 << 16]).await.is_ok() {}
         });
+
         clients.push(client);
     }
+
     // Each of these holds more than 128 KiB.
     for _ in ROOM >> 17..30 {
         backends.join_next().await.unwrap().unwrap();
     }
+
     let mut heads = tokio::task::JoinSet::new();
+
     for _ in 0..30 {
         let mut client = cluster.connect(100, 0).await;
+
         let _ = client
             .write_all(format!("GET / HTTP/1.1\r\nA: {}", "a".repeat(100_000)).as_bytes())
             .await;
+
         heads.spawn(rest(client));
     }
+
     for _ in ROOM >> 17..30 {
         assert_eq!(heads.join_next().await.unwrap().unwrap(), "");
     }
+
     send(&mut patient, "|").await;
     expect(&rest(patient).await, "from b/web", "");
     drop((clients, heads));
@@ -185,16 +211,20 @@ async fn clients_that_do_not_read_and_heads_that_do_not_end_leave_memory_for_oth
 async fn a_namespace_whose_backend_does_not_answer_leaves_slots_for_others() {
     let mut cluster =
         IngressFixture::with(|proxy| proxy.room = netproxy::shares::CapacityPool::new(usize::MAX, 4)).await;
+
     cluster.ingress("a/i", "x.example/>web", "");
     cluster.ingress("b/i", "y.example/>web", "");
     let mut waiting = tokio::task::JoinSet::new();
+
     for count in 1..=4 {
         waiting.spawn(exchange(cluster.connect(1, 0).await, "/never"));
         until(|| cluster.count("/never") == count).await;
     }
+
     cluster
         .check(&[("/", "503|too many requests"), ("y.example/", "from b/web")])
         .await;
+
     expect(
         &waiting.join_next().await.unwrap().unwrap(),
         "503|too many requests",
@@ -208,25 +238,30 @@ async fn large_heads_pass_in_both_directions() {
     let (listener, address) = listen().await;
     cluster.service("a/played", &[address]);
     cluster.ingress("a/i", "x.example/>played", "");
+
     let lines = |count| {
         (0..count)
             .map(|number| format!("|N{number}: a"))
             .collect::<String>()
     };
+
     let request = format!(
         "/{}|Authorization: {}{}",
         "a".repeat(40_000),
         "a".repeat(64_000),
         lines(1000)
     );
+
     let asking = tokio::spawn(exchange(cluster.connect(1, 0).await, request.leak()));
     let mut backend = tokio::io::BufReader::new(listener.accept().await.unwrap().0);
     expect(&read_head(&mut backend).await, "N999: a", "");
+
     send(
         backend.get_mut(),
         &format!("HTTP/1.1 200 OK{}|Content-Length: 0||", lines(5000)),
     )
     .await;
+
     expect(&asking.await.unwrap(), "200|N4999: a", "");
 }
 
@@ -234,6 +269,7 @@ async fn large_heads_pass_in_both_directions() {
 async fn a_refusal_leaves_the_connection_usable_or_says_that_it_closes() {
     let mut cluster = IngressFixture::start().await;
     cluster.ingress("a/i", "x.example/web>web", "proxy-body-size=1k");
+
     for (request, status, closes) in [
         ("GET /other HTTP/1.1|Host: x.example||", "404", false),
         ("GET /web/%00 HTTP/1.1|Host: x.example||", "400", false),
@@ -274,11 +310,13 @@ async fn a_refusal_leaves_the_connection_usable_or_says_that_it_closes() {
     ] {
         let mut client = cluster.connect(1, 0).await;
         send(&mut client, request).await;
+
         expect(
             &read_head(&mut client).await,
             &format!("{status}|{}Connection: close", if closes { "" } else { "!" }),
             request,
         );
+
         if !closes {
             expect(&exchange(client, "/web").await, "GET /web", request);
         }

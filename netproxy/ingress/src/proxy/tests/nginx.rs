@@ -18,10 +18,12 @@ fn rows() -> Vec<[String; 4]> {
     let text = include_str!("nginx.tsv")
         .replace("LONG", &"a".repeat(20_000))
         .replace("MANY", &"A: b|".repeat(150));
+
     let row = |line: &str| {
         let fields: Vec<_> = line.split('\t').collect();
         [fields[0], fields[1], fields[2], fields[fields.len() - 1]].map(str::to_owned)
     };
+
     text.lines()
         .filter(|line| !line.starts_with('#'))
         .map(row)
@@ -38,15 +40,19 @@ async fn play(
     } else {
         message(request)
     };
+
     client.write_all(request.as_bytes()).await.unwrap();
     let mut received = String::new();
     let mut response = std::pin::pin!(rest(client));
+
     loop {
         let (mut stream, _) = tokio::select! {
             response = &mut response => return response + &received,
             accepted = played.accept() => accepted.unwrap(),
         };
+
         received = read_head(&mut stream).await;
+
         stream
             .write_all(answer.replace('|', "\r\n").as_bytes())
             .await
@@ -60,6 +66,7 @@ async fn the_proxy_answers_as_the_table_says() {
     let (played, address) = listen().await;
     cluster.service("a/played", &[address]);
     cluster.ingress("a/i", "/>web /app/>next /played/>played", "");
+
     for row in rows() {
         expect(
             &play(cluster.connect(1, 0).await, &played, &row).await,
@@ -74,34 +81,44 @@ async fn nginx_answers_as_the_table_says() {
     let cluster = IngressFixture::start().await;
     let (played, address) = listen().await;
     let folder = tempfile::tempdir().unwrap();
+
     let backends = [
         ("/", cluster.backend("a/web").await),
         ("/app/", cluster.backend("a/next").await),
         ("/played/", address),
     ];
+
     let locations = backends
         .map(|(path, address)| format!("location {path} {{ proxy_pass http://{address}; }}"))
         .concat();
+
     let folders = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
         .map(|name| format!("{name}_temp_path {name};"))
         .concat();
+
     let socket = folder.path().join("socket");
+
     let config = format!(
         "daemon off; master_process off; pid pid; events {{}}
         http {{ access_log off; lingering_close off; {folders} server {{ listen unix:{}; {SERVER} {locations} }} }}",
         socket.display()
     );
+
     std::fs::write(folder.path().join("config"), config).unwrap();
     let mut command = tokio::process::Command::new("nginx");
+
     command
         .args(["-e", "stderr", "-c", "config", "-p"])
         .arg(folder.path())
         .stderr(Stdio::null())
         .kill_on_drop(true);
+
     let Ok(_nginx) = command.spawn() else {
         return skipped::report!("nginx is not installed");
     };
+
     until(|| std::os::unix::net::UnixStream::connect(&socket).is_ok()).await;
+
     for row in rows() {
         expect(
             &play(UnixStream::connect(&socket).await.unwrap(), &played, &row).await,

@@ -11,25 +11,31 @@ use crate::model::{Frontend, FrontendBackends, IpFamily, ServicePort};
 /// `s` for client affinity. An empty text is a missing Service.
 fn frontends(text: &str) -> Vec<Frontend> {
     let mut text = text.split(' ').filter(|word| !word.is_empty());
+
     let Some(name) = text.next() else {
         return Vec::new();
     };
+
     let to = match text.next().expect("backends") {
         "reject" => FrontendBackends::Reject,
         "drop" => FrontendBackends::Drop,
         octets => FrontendBackends::To(octets.split(',').map(backend).collect()),
     };
+
     let flags: Vec<&str> = text.collect();
+
     let protocol = if name == "dns" {
         Protocol::Udp
     } else {
         Protocol::Tcp
     };
+
     let announced: Vec<IpAddr> = flags
         .contains(&"x")
         .then(|| address("203.0.113.9"))
         .into_iter()
         .collect();
+
     vec![Frontend {
         service: id(name),
         port: ServicePort {
@@ -86,6 +92,7 @@ impl Kernel {
         } else {
             name_of(new)
         };
+
         let commands = self.0.change(&id(name), &compiled(old), &compiled(new));
         assert_eq!(shown(&commands), wanted, "{old:?} → {new:?}");
     }
@@ -93,6 +100,7 @@ impl Kernel {
 
 fn shown(commands: &[IpvsCommand]) -> String {
     let key = |key: &VirtualServerKey| format!("{}{}", &key.protocol.name()[..1], key.address);
+
     let octet = |backend: &SocketAddr| {
         backend
             .ip()
@@ -102,6 +110,7 @@ fn shown(commands: &[IpvsCommand]) -> String {
             .unwrap_or_default()
             .to_owned()
     };
+
     let text = commands.iter().map(|command| match command {
         IpvsCommand::AddElement(element) => {
             let element = element.change(true).element;
@@ -137,27 +146,32 @@ fn shown(commands: &[IpvsCommand]) -> String {
         IpvsCommand::AddAddress(address) => format!("+{address}"),
         IpvsCommand::RemoveAddress(address) => format!("-{address}"),
     });
+
     text.collect::<Vec<_>>().join(" ")
 }
 
 #[test]
 fn a_service_is_created_changed_and_deleted() {
     let mut kernel = Kernel::default();
+
     kernel.check(
         "",
         "web 5",
         "+cluster-ips(10.96.0.7) +own-ips(10.96.0.7) +loops(10.244.0.5 . 10.244.0.5) +t10.96.0.7:80 +5 +10.96.0.7",
     );
+
     kernel.check("web 5", "web 5", "");
     kernel.check("web 5", "web 5,6", "+loops(10.244.0.6 . 10.244.0.6) +6");
     kernel.check("web 5,6", "web 5,6 s", "=t10.96.0.7:80 sticky");
     kernel.check("web 5,6 s", "web 5,6", "=t10.96.0.7:80 free");
+
     kernel.check(
         "web 5,6",
         "",
         "-10.96.0.7 -t10.96.0.7:80 -cluster-ips(10.96.0.7) -own-ips(10.96.0.7) \
          -loops(10.244.0.5 . 10.244.0.5) -loops(10.244.0.6 . 10.244.0.6)",
     );
+
     assert!(kernel.0.draining().is_empty());
 }
 
@@ -170,6 +184,7 @@ fn a_removed_backend_keeps_its_connections_until_they_end() {
     kernel.check("web reject", "web 5", "+loops(10.244.0.5 . 10.244.0.5) ^5");
     let key = *kernel.0.draining().keys().next().expect("6 is being drained");
     assert_eq!(shown(&kernel.0.drained(key, &BTreeSet::from([backend("5")]))), "");
+
     assert_eq!(
         shown(
             &kernel
@@ -178,7 +193,9 @@ fn a_removed_backend_keeps_its_connections_until_they_end() {
         ),
         "-6"
     );
+
     assert!(kernel.0.draining().is_empty());
+
     // UDP backends are not drained.
     kernel.0.change(&id("dns"), &compiled(""), &compiled("dns 5,6"));
     kernel.check("dns 5,6", "dns 6", "-5");
@@ -189,6 +206,7 @@ fn packets_without_a_backend_are_rejected_or_dropped() {
     let mut kernel = Kernel::default();
     kernel.0.change(&id("web"), &compiled(""), &compiled("web 5 x"));
     kernel.check("web 5 x", "web reject x", "~5 ~5 -loops(10.244.0.5 . 10.244.0.5)");
+
     kernel.check(
         "web reject x",
         "web drop x",
@@ -210,6 +228,7 @@ fn a_shared_object_is_removed_with_its_last_user() {
     kernel.0.change(&id("web"), &compiled(""), &compiled("web 5 x"));
     kernel.check("", "dns 5 x", "+u10.96.0.7:80 +5 +u203.0.113.9:80 +5");
     kernel.check("web 5 x", "", "-t10.96.0.7:80 -t203.0.113.9:80");
+
     // Of two Services that want the same virtual server, the first one gets it.
     kernel.0.change(&id("web"), &compiled(""), &compiled("web 5 x"));
     let second = kernel.0.change(&id("other"), &compiled(""), &compiled("web 6 x"));
@@ -226,9 +245,11 @@ fn a_waiting_service_creates_the_server_that_its_owner_released() {
     kernel.0.change(&id("other"), &compiled(""), &compiled("web 6"));
     let released = kernel.0.change(&id("web"), &compiled("web 5"), &compiled(""));
     assert_eq!(shown(&released), "-t10.96.0.7:80 -loops(10.244.0.5 . 10.244.0.5)");
+
     let taken = kernel
         .0
         .change(&id("other"), &compiled("web 6"), &compiled("web 7"));
+
     assert_eq!(
         shown(&taken),
         "+loops(10.244.0.7 . 10.244.0.7) +t10.96.0.7:80 +7 -loops(10.244.0.6 . 10.244.0.6)"
@@ -238,14 +259,17 @@ fn a_waiting_service_creates_the_server_that_its_owner_released() {
 #[test]
 fn a_restart_changes_only_differences() {
     let wanted = [(id("web"), compiled("web 5,6 x"))];
+
     let server = |octets: &[&str]| VirtualServer {
         backends: octets.iter().map(|octet| backend(octet)).collect(),
         ..VirtualServer::default()
     };
+
     let key = |text: &str| VirtualServerKey {
         protocol: Protocol::Tcp,
         address: text.parse().expect("an address"),
     };
+
     let found = InstalledObjects {
         servers: BTreeMap::from([
             (
@@ -256,15 +280,19 @@ fn a_restart_changes_only_differences() {
         ]),
         addresses: BTreeSet::from([address("10.96.0.7"), address("10.96.0.8")]),
     };
+
     let (ledger, commands) = IpvsLedger::new(found, &wanted);
+
     let without_members: Vec<IpvsCommand> = commands
         .into_iter()
         .filter(|command| !matches!(command, IpvsCommand::AddElement(_)))
         .collect();
+
     assert_eq!(
         shown(&without_members),
         "^6 +t203.0.113.9:80 +5 +6 +203.0.113.9 -10.96.0.8 -t10.96.0.8:80"
     );
+
     assert_eq!(
         ledger.draining().values().next(),
         Some(&BTreeSet::from([backend("7")]))

@@ -46,6 +46,7 @@ fn volume(provisioner: &str, policy: &str, claim: &str) -> Stored {
             "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [{"values": ["n"]}]}]}},
         },
     });
+
     (Key::new(VOLUMES, "", "pvc-a"), volume)
 }
 
@@ -63,11 +64,13 @@ fn view(objects: &[Stored]) -> View {
             revision_at: 0,
             bytes: tree.to_string().into(),
         };
+
         (
             key.clone(),
             Some(Arc::new(Entry::new(object, Revision(1), Revision(1)))),
         )
     };
+
     View::default().rewritten(Revision(7), &objects.iter().map(entry).collect())
 }
 
@@ -101,17 +104,21 @@ fn plan_after(
 ) -> Result<SelectionPlan, Failure> {
     let now = view(now);
     let then = view(then);
+
     let states = RestoreStates {
         now: &now,
         then: &then,
         open: &|object| serde_json::from_slice(&object.bytes.read()).ok(),
     };
+
     let moment = restore_plan::RestorePoint {
         at: Some(jiff::Timestamp::constant(5, 0)),
         revision: Some(7),
         named: None,
     };
+
     let backup_of = &|record: &PushedImageRecord| record.image.digest.ends_with("saved").then(|| "/b".into());
+
     selection.plan(
         states,
         &RestoreSources {
@@ -137,7 +144,9 @@ fn check(was: &Stored, now: &[Stored], is_written: bool, part: &str) {
         ),
         Err(failure) => (false, format!("{failure:?}")),
     };
+
     assert_eq!(written, is_written, "{said}");
+
     assert!(
         said.contains(part) && said.is_empty() == part.is_empty(),
         "{said}"
@@ -150,19 +159,23 @@ fn a_directory_comes_back_with_its_claim() {
     check(&own, &[node("pvc-a")], true, "");
     check(&own, &[node(""), own.clone()], true, "");
     check(&own, &[node(""), volume(PROVISIONER, "Retain", "a")], false, "");
+
     check(
         &own,
         &[node("pvc-a"), namespace("1"), claim("a", "pvc-a")],
         true,
         "the data in 1 claim stays",
     );
+
     check(
         &own,
         &[node("")],
         true,
         "kubectl annotate pv pvc-a kontiki.local/used-",
     );
+
     check(&own, &[], true, "the node n, which is not in the cluster");
+
     check(
         &own,
         &[node("pvc-a"), namespace("1"), claim("b", "pvc-b")],
@@ -175,24 +188,28 @@ fn a_directory_comes_back_with_its_claim() {
 fn data_never_changes_its_tenant() {
     let own = volume(PROVISIONER, "Delete", "a");
     check(&own, &[node("pvc-a/b")], false, "another claim had it last");
+
     check(
         &own,
         &[node(""), volume(PROVISIONER, "Delete", "b")],
         false,
         "has been given to another claim",
     );
+
     check(
         &own,
         &[node("pvc-a"), namespace("2")],
         false,
         "belongs to an earlier namespace",
     );
+
     check(
         &own,
         &[volume(PROVISIONER, "Retain", "a"), namespace("2")],
         false,
         "belongs to an earlier namespace",
     );
+
     check(
         &own,
         &[node(""), namespace("2")],
@@ -205,13 +222,16 @@ fn data_never_changes_its_tenant() {
 fn the_output_says_what_became_of_the_volume_of_a_driver() {
     let [deleted, retained] = ["Delete", "Retain"].map(|policy| volume("example.com", policy, "a"));
     check(&deleted, &[], false, "its driver has removed it");
+
     check(
         &deleted,
         std::slice::from_ref(&deleted),
         false,
         "may be deleted by its driver",
     );
+
     check(&retained, std::slice::from_ref(&retained), false, "");
+
     check(
         &retained,
         &[],
@@ -224,15 +244,19 @@ fn the_output_says_what_became_of_the_volume_of_a_driver() {
 fn a_stateful_set_comes_back_with_the_claims_that_are_gone() {
     let set = json!({"metadata": {"name": "db"}, "spec": {"volumeClaimTemplates": [{"metadata": {"name": "data"}}]}});
     let set = (Key::new("statefulsets.apps", "shop", "db"), set);
+
     let [gone, present, other] =
         ["data-db-0", "data-db-1", "data-db-other"].map(|name| (Key::new(CLAIMS, "shop", name), json!({})));
+
     let then = view(&[set.clone(), gone.clone(), present.clone(), other]);
     let now = view(&[present]);
+
     let states = RestoreStates {
         now: &now,
         then: &then,
         open: &|object| serde_json::from_slice(&object.bytes.read()).ok(),
     };
+
     assert_eq!(
         with_claims([set.0.clone()].into(), states),
         [set.0, gone.0].into()
@@ -242,20 +266,26 @@ fn a_stateful_set_comes_back_with_the_claims_that_are_gone() {
 #[test]
 fn a_copy_comes_back_like_a_directory_and_names_its_backup() {
     let (key, mut copy) = volume(PROVISIONER, "Delete", "a");
+
     Dataset::parse("pvc-a_first")
         .expect("a place")
         .assign(&mut copy, "n");
+
     check(&(key.clone(), copy.clone()), &[node("pvc-a")], true, "");
+
     check(
         &(key.clone(), copy.clone()),
         &[node("")],
         true,
         "To continue with an empty volume",
     );
+
     let last = json!({
         "time": "2026-01-01T00:00:00Z", "destination": "/b", "server": "s", "isOnSameHost": false, "pauseMs": 1, "bytes": 1,
     });
+
     copy["metadata"]["annotations"][volume_backups::STATUS] = json!({ "last": last }).to_string().into();
+
     check(
         &(key, copy),
         &[node("")],
@@ -271,34 +301,42 @@ fn the_data_comes_from_the_volume_that_the_claim_had_then() {
         claim("a", "pvc-a"),
         volume(PROVISIONER, "Delete", "a"),
     ];
+
     for now in [&then[..], &[node("")], &[namespace("1"), claim("b", "pvc-b")]] {
         let plan = plan(&shop(true), &then, now).expect("a plan");
+
         let claims: Vec<_> = plan
             .claims
             .iter()
             .map(|claim| (&*claim.name, claim.volume.as_deref()))
             .collect();
+
         assert_eq!(
             (claims, plan.warnings),
             (vec![("data", Some("pvc-a"))], Vec::new())
         );
     }
+
     let refusal = plan(&shop(true), &then, &[namespace("2"), claim("b", "pvc-b")])
         .err()
         .expect("a refusal");
+
     assert!(
         refusal.summary().contains("belongs to an earlier namespace"),
         "{refusal}"
     );
+
     let undeleted = [
         &then[..],
         &[namespace("1")],
         &[namespace("2"), claim("b", "pvc-b")],
     ];
+
     assert!(
         plan_after(&shop(true), undeleted).is_ok(),
         "the namespace was undeleted after its data had expired"
     );
+
     let now = |owner| {
         [
             namespace("2"),
@@ -306,11 +344,14 @@ fn the_data_comes_from_the_volume_that_the_claim_had_then() {
             volume(PROVISIONER, "Delete", owner),
         ]
     };
+
     assert!(plan(&shop(true), &then, &now("b")).is_ok(), "after an undelete");
+
     assert!(
         plan(&shop(true), &then, &now("a")).is_err(),
         "the claim only names the volume"
     );
+
     assert!(
         plan(&shop(true), &then, &now("b")[..2]).is_err(),
         "the volume is gone"
@@ -329,10 +370,12 @@ fn a_deleted_volume_comes_back_with_the_copy_and_the_size_that_it_had_last() {
         ] {
             api_objects::tree::set(&mut object, path, value);
         }
+
         object["metadata"]["namespace"] = (*key.namespace).into();
         object["metadata"]["uid"] = "a".into();
         (key, object)
     };
+
     let of = |owner, size| {
         sized(
             volume(PROVISIONER, "Delete", owner),
@@ -341,19 +384,25 @@ fn a_deleted_volume_comes_back_with_the_copy_and_the_size_that_it_had_last() {
             size,
         )
     };
+
     let small = sized(
         claim("a", "pvc-a"),
         "PersistentVolumeClaim",
         "spec.resources.requests.storage",
         "1Gi",
     );
+
     let then = [namespace("1"), small, of("a", "1Gi")];
+
     for (owner, expected) in [("a", "pvc-a_moved m 2Gi 2Gi"), ("stranger", "pvc-a n 1Gi 1Gi")] {
         let mut last = of(owner, "2Gi");
+
         Dataset::parse("pvc-a_moved")
             .expect("a place")
             .assign(&mut last.1, "m");
+
         let plan = plan_after(&shop(false), [&then, &[last], &[]]).expect("a plan");
+
         let [claim, volume]: [Value; 2] = [CLAIMS, VOLUMES].map(|resource| {
             match plan
                 .transaction
@@ -367,6 +416,7 @@ fn a_deleted_volume_comes_back_with_the_copy_and_the_size_that_it_had_last() {
                 _ => panic!("no write of {resource}"),
             }
         });
+
         let found = [
             &*Dataset::of(&volume).expect("a place").directory(),
             directories::hostname(&volume),
@@ -374,6 +424,7 @@ fn a_deleted_volume_comes_back_with_the_copy_and_the_size_that_it_had_last() {
             text(&claim["spec"]["resources"]["requests"]["storage"]),
         ]
         .join(" ");
+
         assert_eq!(found, expected);
     }
 }
@@ -381,22 +432,26 @@ fn a_deleted_volume_comes_back_with_the_copy_and_the_size_that_it_had_last() {
 #[test]
 fn operations_and_the_password_of_backups_are_not_rolled_back() {
     let system = (Key::new("namespaces", "", "kube-system"), json!({}));
+
     let record = |id: &str, phase: &str| {
         (
             Key::new("configmaps", "kube-system", format!("{OPERATION}{id}")),
             json!({"data": {"record": phase}}),
         )
     };
+
     let password = |text: &str| {
         let metadata = json!({"namespace": "kube-system", "name": volume_backups::SECRET, "uid": "p"});
         let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": {text: ""}});
         (Key::new("secrets", "kube-system", volume_backups::SECRET), secret)
     };
+
     let selection = RestoreSelection {
         namespace: "kube-system".into(),
         object: None,
         with_data: false,
     };
+
     let written = |then: &[Stored], now: &[Stored]| {
         plan(&selection, then, now)
             .expect("a plan")
@@ -404,12 +459,14 @@ fn operations_and_the_password_of_backups_are_not_rolled_back() {
             .operations
             .len()
     };
+
     let now = [
         system.clone(),
         record("b", "done"),
         record("c", "copying"),
         password("new"),
     ];
+
     assert_eq!(
         written(
             &[
@@ -422,7 +479,9 @@ fn operations_and_the_password_of_backups_are_not_rolled_back() {
         ),
         0
     );
+
     assert_eq!(written(std::slice::from_ref(&system), &now), 0);
+
     assert_eq!(
         written(&[system.clone(), password("old")], &[system]),
         1,
@@ -435,36 +494,45 @@ fn operations_and_the_password_of_backups_are_not_rolled_back() {
 /// undoes has given it, and with `>` it is on another node. Each word of `changes` is the last change of a kept `first`.
 fn sources(volumes: &str, changes: &str) -> String {
     let second = |second: i64| jiff::Timestamp::constant(second, 0);
+
     let used =
         json!([{"persistentVolumeClaim": {"claimName": "a"}}, {"persistentVolumeClaim": {"claimName": "b"}}]);
+
     let pod = (Key::new("pods", "shop", "db"), json!({"spec": {"volumes": used}}));
     let mut then = vec![namespace("1"), pod];
     let mut now = then.clone();
     let mut listed = Vec::new();
+
     for ((name, word), changed) in ["a", "b"]
         .into_iter()
         .zip(volumes.split(' '))
         .zip(changes.split(' '))
     {
         let place = |copy: &str| Dataset::parse(&format!("pvc-{name}_{copy}")).expect("a place");
+
         let own = (
             Key::new(CLAIMS, "shop", name),
             claim(name, &place("first").volume).1,
         );
+
         let mut stored = (
             Key::new(VOLUMES, "", place("first").volume.as_str()),
             volume(PROVISIONER, "Delete", name).1,
         );
+
         stored.1["metadata"]["name"] = place("first").volume.as_str().into();
         place("first").assign(&mut stored.1, "n");
         then.extend([own.clone(), stored.clone()]);
+
         place(word.trim_end_matches(['!', '>']))
             .assign(&mut stored.1, if word.ends_with('>') { "m" } else { "n" });
+
         if word.contains('!') {
             let at = HostDataset {
                 host: "n".to_owned(),
                 copy: place("first").copy,
             };
+
             kept::record_former(
                 &mut stored.1,
                 FormerDataset {
@@ -475,7 +543,9 @@ fn sources(volumes: &str, changes: &str) -> String {
                 },
             );
         }
+
         now.extend([own, stored].into_iter().filter(|_| !word.ends_with('-')));
+
         listed.extend(
             changed
                 .parse()
@@ -483,17 +553,22 @@ fn sources(volumes: &str, changes: &str) -> String {
                 .map(|changed| (place("first"), second(changed))),
         );
     }
+
     let mut node = node("pvc-a,pvc-b");
+
     node.1["metadata"]["annotations"][kept::COPIES] =
         json!(kept::listing(listed.iter().map(|(place, time)| (place, *time))));
+
     now.push(node);
     let plan = plan(&shop(true), &then, &now).expect("a plan");
+
     let word = |claim: &RestoredClaim| {
         format!("{:?}", claim.data.as_ref().expect("a choice"))
             .chars()
             .take_while(char::is_ascii_alphabetic)
             .collect::<String>()
     };
+
     plan.claims.iter().map(word).collect::<Vec<_>>().join(" ") + &"!".repeat(plan.warnings.len())
 }
 
@@ -555,6 +630,7 @@ fn the_name_of_an_image_goes_back_with_its_namespace() {
         "kube-system",
         format!("{}app", images::prefix("shop")),
     );
+
     let pushed = |digest: &str, uid: &str| {
         let image = PushedImage {
             name: "app:1".into(),
@@ -562,15 +638,18 @@ fn the_name_of_an_image_goes_back_with_its_namespace() {
             nodes: vec!["n".into()],
             ..PushedImage::default()
         };
+
         let mut map = PushedImageRecord {
             image,
             namespace_uid: uid.into(),
             ..PushedImageRecord::default()
         }
         .config_map(&key.name);
+
         map["metadata"]["uid"] = "record".into();
         (key.clone(), map)
     };
+
     for (case, then, now, expected, warning) in [
         (
             "unchanged",
@@ -604,6 +683,7 @@ fn the_name_of_an_image_goes_back_with_its_namespace() {
         ),
     ] {
         let plan = plan(&shop(false), &[namespace("1"), pushed(then, "1")], &now).expect("a plan");
+
         let written = plan
             .transaction
             .operations
@@ -614,6 +694,7 @@ fn the_name_of_an_image_goes_back_with_its_namespace() {
                 }
                 WriteOperation::Delete(_) => None,
             });
+
         let digests = written.map(|record| {
             record
                 .kept()
@@ -621,8 +702,10 @@ fn the_name_of_an_image_goes_back_with_its_namespace() {
                 .collect::<Vec<_>>()
                 .join(" ")
         });
+
         let said = plan.warnings.concat();
         assert_eq!(digests.as_deref(), expected, "{case}");
+
         assert!(
             said.contains(warning) && said.is_empty() == warning.is_empty(),
             "{case}: {said}"

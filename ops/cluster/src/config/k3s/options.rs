@@ -23,18 +23,22 @@ const ALIASES: [(&str, &str); 8] = [
     ("s", "server"),
     ("t", "token"),
 ];
+
 /// The flags whose values add up. Of any other flag, the last value counts.
 const REPEATABLE: &str = "airgap-extra-registry api-audiences authorization-mode cluster-cidr cluster-dns controllers disable \
     disable-admission-plugins enable-admission-plugins etcd-servers-overrides feature-gates node-external-ip node-ip node-label \
     node-labels node-taint nodeport-addresses register-with-taints requestheader-allowed-names service-account-issuer \
     service-account-key-file service-cidr tls-san";
+
 /// The booleans besides those that the table has as `KEY=true`.
 const BOOLEANS: &str = "allow-privileged anonymous-auth disable-force-detach-on-timeout enable-bootstrap-token-auth \
     enable-servicelb seccomp-default service-account-extend-token-expiration";
+
 /// The variables that k3s reads and that have the name of their flag, and those that have another name.
 const VARIABLES: &str = "agent-token agent-token-file apiserver-bind-address apiserver-port cluster-init cluster-reset \
     cluster-secret data-dir datastore-cafile datastore-certfile datastore-endpoint datastore-keyfile debug kine-tls \
     lb-server-port node-name resolv-conf selinux supervisor-port system-default-registry token token-file vpn-auth vpn-auth-file";
+
 const RENAMED_VARIABLES: [(&str, &str); 5] = [
     ("config-file", "config"),
     ("kubeconfig-group", "write-kubeconfig-group"),
@@ -42,6 +46,7 @@ const RENAMED_VARIABLES: [(&str, &str); 5] = [
     ("kubeconfig-output", "write-kubeconfig"),
     ("url", "server"),
 ];
+
 /// Stands for the issuer that k3s derives from its domain, which a later flag may set. No argument contains this character.
 const OWN_ISSUER: &str = "\0";
 
@@ -64,19 +69,25 @@ impl K3sOptions {
                 .why(format!("{}: {why}", path.display()))
                 .fix("name its config.yaml; reading it may need sudo")
         };
+
         let folder = file.with_added_extension("d");
         let mut paths = additions(&folder).map_err(|error| refused(&folder, error.to_string()))?;
+
         if paths.is_empty() || file.try_exists().unwrap_or(true) {
             paths.insert(0, file.to_owned());
         }
+
         let mut all = Vec::new();
+
         for path in &paths {
             let text = std::fs::read_to_string(path).map_err(|error| error.to_string());
+
             all.extend(
                 text.and_then(|text| mappings(&text))
                     .map_err(|why| refused(path, why))?,
             );
         }
+
         Ok(Self::of_mappings(&all))
     }
 
@@ -84,21 +95,25 @@ impl K3sOptions {
     pub(super) fn of_mappings(mappings: &[Value]) -> Self {
         let mut merged = BTreeMap::<&str, Vec<String>>::new();
         let mut options = Self::default();
+
         for (key, value) in mappings.iter().filter_map(Value::as_object).flatten() {
             let values = if value.is_null() {
                 Some(Vec::new())
             } else {
                 texts(value)
             };
+
             match (values, key.strip_suffix('+')) {
                 (None, _) => options.shapeless.push(key.clone()),
                 (Some(values), Some(key)) => merged.entry(key).or_default().extend(values),
                 (Some(values), None) => drop(merged.insert(key, values)),
             }
         }
+
         for (key, values) in merged {
             values.iter().for_each(|value| options.push(key, value.trim()));
         }
+
         options
     }
 
@@ -108,21 +123,27 @@ impl K3sOptions {
         let is_flag = |word: &str| {
             word.starts_with('-') && word.trim_start_matches('-').starts_with(char::is_alphabetic)
         };
+
         let command = words.iter().position(|word| word == "server" || word == "agent");
         let words = words.iter().enumerate().filter(|(at, _)| Some(*at) != command);
         let mut words = words.map(|(_, word)| word.as_str()).peekable();
         let mut options = Self::default();
+
         while let Some(word) = words.next() {
             if !is_flag(word) {
                 continue;
             }
+
             let key = word.trim_start_matches('-');
+
             if let Some((key, value)) = key.split_once('=') {
                 options.push(key, value);
             } else if key.ends_with("-arg") {
                 let argument = words.next().unwrap_or_default();
+
                 let value =
                     words.next_if(|next| is_flag(argument) && !argument.contains('=') && !is_flag(next));
+
                 options.push(
                     key,
                     &value.map_or(argument.to_owned(), |value| format!("{argument}={value}")),
@@ -131,12 +152,15 @@ impl K3sOptions {
                 options.push(key, words.next_if(|next| !is_flag(next)).unwrap_or("true"));
             }
         }
+
         for (variable, value) in variables {
             let key = flag_of_variable(variable);
+
             if !options.values.contains_key(&key) {
                 options.push(&key, value);
             }
         }
+
         options
     }
 
@@ -146,9 +170,11 @@ impl K3sOptions {
             .iter()
             .find(|(alias, _)| *alias == key)
             .map_or(key, |(_, name)| *name);
+
         if value.is_empty() {
             return;
         }
+
         if !key.ends_with("-arg") || !rows().any(|row| row.key.strip_suffix(":*") == Some(key)) {
             return self
                 .values
@@ -156,11 +182,14 @@ impl K3sOptions {
                 .or_default()
                 .push(spelled(key, value));
         }
+
         let argument = value.trim_start_matches('-');
         let (written, value) = argument.split_once('=').unwrap_or((argument, "true"));
+
         // With + or - after its name, the value goes after or before the one that k3s gives the component.
         let name = written.trim_end_matches(['+', '-']).replace('_', "-");
         let values = self.values.entry(format!("{key}:{name}")).or_default();
+
         if values.is_empty() && written.ends_with(['+', '-']) {
             match name.as_str() {
                 "service-account-issuer" => values.push(OWN_ISSUER.to_owned()),
@@ -168,6 +197,7 @@ impl K3sOptions {
                 _ => {}
             }
         }
+
         values.insert(
             if written.ends_with('-') { 0 } else { values.len() },
             spelled(&name, value),
@@ -183,11 +213,13 @@ impl K3sOptions {
     pub fn value(&self, key: &str) -> Option<String> {
         let values = self.values.get(key)?;
         let name = key.rsplit(':').next()?;
+
         let value = if has_word(REPEATABLE, name) {
             values.join(",")
         } else {
             values.last()?.clone()
         };
+
         let domain = self.values.get("cluster-domain").and_then(|values| values.last());
         let domain = domain.map_or("cluster.local", String::as_str);
         Some(value.replace(OWN_ISSUER, &format!("https://kubernetes.default.svc.{domain}")))
@@ -200,17 +232,21 @@ fn additions(folder: &Path) -> io::Result<Vec<PathBuf>> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
     };
+
     let mut paths = entries
         .map(|entry| Ok(entry?.path()))
         .collect::<io::Result<Vec<_>>>()?;
+
     paths.retain(|path| {
         let name = path.to_string_lossy().to_lowercase();
+
         !path.is_dir()
             && name
                 .rsplit('.')
                 .next()
                 .is_some_and(|end| end == "yaml" || end == "yml")
     });
+
     paths.sort();
     Ok(paths)
 }
@@ -220,6 +256,7 @@ fn additions(folder: &Path) -> io::Result<Vec<PathBuf>> {
 fn mappings(text: &str) -> Result<Vec<Value>, String> {
     let text = text.trim_start_matches('\u{feff}');
     let mut parts = Vec::<String>::new();
+
     for line in text.lines() {
         match parts.last_mut() {
             Some(_) if line.starts_with("---") => break,
@@ -231,10 +268,12 @@ fn mappings(text: &str) -> Result<Vec<Value>, String> {
             None => parts.push(format!("{line}\n")),
         }
     }
+
     let mapping = |text: &String| match apiserver::documents(text)?.into_iter().next().unwrap_or_default() {
         keys @ (Value::Object(_) | Value::Null) => Ok(keys),
         _ => Err("it does not contain keys with values".to_owned()),
     };
+
     let divided: Result<Vec<Value>, String> = parts.iter().map(mapping).collect();
     divided.or_else(|_| mapping(&text.to_owned()).map(|whole| vec![whole]))
 }
@@ -246,6 +285,7 @@ fn flag_of_variable(variable: &str) -> String {
         .map_or("", |(_, name)| name)
         .to_lowercase()
         .replace('_', "-");
+
     match RENAMED_VARIABLES.iter().find(|(known, _)| *known == name) {
         Some((_, flag)) => (*flag).to_owned(),
         None if has_word(VARIABLES, &name) => name,
@@ -257,6 +297,7 @@ fn flag_of_variable(variable: &str) -> String {
 fn spelled(name: &str, value: &str) -> String {
     let is_boolean =
         || has_word(BOOLEANS, name) || rows().any(|row| row.key.strip_suffix("=true") == Some(name));
+
     match value {
         "1" | "t" | "T" | "TRUE" | "True" if is_boolean() => "true",
         "0" | "f" | "F" | "FALSE" | "False" if is_boolean() => "false",

@@ -26,12 +26,14 @@ use super::{CHANGING, CONFIG_MAPS, KeyOffer, LOOK_PAUSE, NAMESPACE, RETRY, Serve
 use crate::keys::file::KeyFile;
 
 const NAME: &str = "kontiki-encryption-removal";
+
 const BOND: AssociatedData<'_> = AssociatedData {
     resource: "encryption-key-removal",
     namespace: NAMESPACE,
     name: NAME,
     uid: "",
 };
+
 /// How long a running server may take to begin with an order, and to read its history and its backups.
 const BEGUN_MAX: Duration = Duration::from_secs(10);
 const ANSWERED_MAX: Duration = Duration::from_secs(1800);
@@ -82,14 +84,17 @@ impl ServerKeys {
                 },
             )
             .await?;
+
         let unused = before.iter().filter(|(_, needs)| needs.is_empty());
         let mut remove: Vec<String> = unused.map(|(id, _)| id.clone()).collect();
+
         if !removes || remove.is_empty() {
             return Ok(PruneReport {
                 removed: Vec::new(),
                 kept: before,
             });
         }
+
         let kept = self
             .order(
                 client,
@@ -99,7 +104,9 @@ impl ServerKeys {
                 },
             )
             .await?;
+
         remove.retain(|id| !kept.contains_key(id));
+
         Ok(PruneReport {
             removed: remove,
             kept,
@@ -112,15 +119,18 @@ impl ServerKeys {
         let order = STANDARD.encode(sealed);
         let began = Instant::now();
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": NAME}, "data": {"order": order}});
+
         client
             .apply(&CONFIG_MAPS, (NAMESPACE, NAME), "kontiki", &object)
             .await
             .map_err(unavailable)?;
+
         loop {
             let data = read(client).await?;
             let mut merged = KeyUses::new();
             let mut late = Vec::new();
             let mut is_whole = true;
+
             for member in self.store.servers() {
                 match answer(&data, member.id)
                     .filter(|answer| answer.order == order)
@@ -134,9 +144,11 @@ impl ServerKeys {
                     }
                 }
             }
+
             if is_whole {
                 return Ok(merged);
             }
+
             if !late.is_empty() {
                 return Err(Failure::new(
                     FailureCode::Conflict,
@@ -145,6 +157,7 @@ impl ServerKeys {
                 .why(format!("these servers do not answer: {}", late.join(", ")))
                 .fix("start, upgrade or remove them, or see their logs; then repeat the command"));
             }
+
             tokio::time::sleep(LOOK_PAUSE).await;
         }
     }
@@ -155,16 +168,19 @@ impl ServerKeys {
             let key = Key::new("configmaps", NAMESPACE, NAME);
             let watcher = self.store.watch(Interest::Object(key), self.store.revision());
             let obeyed = self.obey(client, backups).await;
+
             if let Err(failure) = &obeyed {
                 tracing::warn!(
                     failure = failure.summary(),
                     "cannot look for unused encryption keys, retrying"
                 );
             }
+
             let has_changed = match watcher {
                 Ok(mut watcher) if obeyed.is_ok() => watcher.next().await.is_ok(),
                 _ => false,
             };
+
             if !has_changed {
                 tokio::time::sleep(RETRY).await;
             }
@@ -173,19 +189,24 @@ impl ServerKeys {
 
     async fn obey(&self, client: &Client, backups: &BackupRunner) -> Result<(), Failure> {
         let is_there = self.store.view().find("configmaps", NAMESPACE, NAME).is_some();
+
         let Some(own) = self.store.own_member().filter(|_| is_there) else {
             return Ok(());
         };
+
         let data = read(client).await?;
         let carrier = carrier(&self.dir)?;
         let text = data["order"].as_str().unwrap_or_default();
+
         let plain = STANDARD
             .decode(text)
             .ok()
             .and_then(|sealed| carrier.open(BOND, &sealed).ok());
+
         let Some(order) = plain.and_then(|plain| serde_json::from_slice::<PruneRequest>(&plain).ok()) else {
             return Ok(());
         };
+
         match answer(&data, own.id).filter(|answer| answer.order == text) {
             Some(ServerKeyNeeds { needs: Some(_), .. }) => return Ok(()),
             Some(_) => {}
@@ -201,19 +222,25 @@ impl ServerKeys {
                 .await?
             }
         }
+
         if !order.remove.is_empty() {
             // The next start begins with this snapshot, and needs the keys of its objects.
             self.store.snapshot().await.step("cannot write a snapshot")?;
         }
+
         let keys = self.clone();
         let backups = backups.clone();
+
         let carrying = tokio::task::spawn_blocking(move || {
             let directory = request::BackupReport::of(&backups, &keys.dir)
                 .directory
                 .filter(|_| !order.ignores_backups);
+
             keys.remove_unused(&order.remove, directory.as_deref())
         });
+
         let needs = carrying.await.step("the search was interrupted")??;
+
         reply(
             client,
             own.id,
@@ -234,24 +261,31 @@ impl ServerKeys {
             .skip(1)
             .map(|id| (id, Vec::new()))
             .collect();
+
         let ids: Vec<_> = needs.keys().cloned().collect();
         let address = self.store.own_member().map(|own| own.address);
         let server = format!("server {}", address.unwrap_or_default());
+
         if !ids.is_empty() {
             let in_backups = backups.map(|dir| in_backups(dir, &self.store.view(), &ids, &server));
             merge(&mut needs, in_backups.unwrap_or_default());
         }
+
         let _changing = CHANGING.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+
         // The objects first: one that is replaced meanwhile is in the history afterwards.
         merge(&mut needs, in_objects(&self.store.view()));
+
         merge(
             &mut needs,
             in_history(&self.store, &server).step("cannot read the history")?,
         );
+
         let current = self.keyring.current();
         needs.retain(|id, _| ids.contains(id) && *id != current);
         let is_unused = |id: &&String| needs.get(*id).is_some_and(Vec::is_empty);
         let unused: Vec<String> = wanted.iter().filter(is_unused).cloned().collect();
+
         if !unused.is_empty() {
             let file = KeyFile::read(&self.dir)?;
             file.keyring.remove(&unused);
@@ -259,6 +293,7 @@ impl ServerKeys {
             self.keyring.remove(&unused);
             tracing::info!(keys = unused.join(", "), "removed unused encryption keys");
         }
+
         needs.retain(|id, _| !unused.contains(id));
         Ok(needs)
     }
@@ -266,21 +301,25 @@ impl ServerKeys {
 
 fn in_objects(view: &View) -> KeyUses {
     let objects = |count| vec![format!("{count} objects; run `kontiki secrets reencrypt`")];
+
     let mut needs: KeyUses = view
         .sealings()
         .map(|(id, count)| (id.to_string(), objects(count)))
         .collect();
+
     if let Some((offer, _)) = KeyOffer::of(view) {
         needs
             .entry(offer.id)
             .or_default()
             .push("an unfinished `kontiki secrets rotate-key`; repeat it".to_owned());
     }
+
     needs
 }
 
 fn in_history(store: &Store, server: &str) -> io::Result<KeyUses> {
     let mut replaced = BTreeMap::new();
+
     store
         .past()
         .reader()
@@ -291,21 +330,26 @@ fn in_history(store: &Store, server: &str) -> io::Result<KeyUses> {
                     .entry(id.to_string())
                     .or_insert(Timestamp::from_microsecond(record.time_us).ok());
             }
+
             Ok(true)
         })?;
+
     // Events and Leases are only in the history in memory, which watches read.
     let oldest = store.view_at(store.oldest()).unwrap_or_else(|_| store.view());
     let now = store.view();
+
     for (id, _) in oldest
         .sealings()
         .filter(|(id, _)| now.sealings().all(|(used, _)| used != *id))
     {
         replaced.entry(id.to_string()).or_insert(None);
     }
+
     let need = |until: Option<Timestamp>| match until {
         Some(until) => format!("the history of {server}, while it reaches back to {until:.0}"),
         None => format!("the history of {server} in memory"),
     };
+
     Ok(replaced
         .into_iter()
         .map(|(id, until)| (id, vec![need(until)]))
@@ -317,30 +361,39 @@ fn in_backups(dir: &Path, view: &View, ids: &[String], server: &str) -> KeyUses 
     let searched = || -> Result<KeyUses, Failure> {
         let cluster = folder::cluster_of(view);
         let mut names = KeyUses::new();
+
         for backup in folder::list(dir)?
             .into_iter()
             .filter(|backup| backup.cluster == cluster)
         {
             let archive = backup.archive();
+
             let search = || {
                 let mut found = marked(files::open(&archive.with_extension("snapshot"))?, ids)?;
+
                 if backup.scheduled {
                     found.extend(marked(files::open_archive(&archive, false)?.1, ids)?);
                 }
+
                 Ok(found)
             };
+
             let name = archive
                 .file_stem()
                 .unwrap_or_default()
                 .to_string_lossy()
                 .into_owned();
+
             let found: Vec<String> = search().map_err(|error| folder::failed(&archive, &error))?;
             merge(&mut names, found.into_iter().map(|id| (id, vec![name.clone()])));
         }
+
         Ok(names)
     };
+
     let dir = dir.display();
     let need = |id, text| (id, vec![text]);
+
     match searched() {
         Ok(names) => KeyUses::from_iter(names.into_iter().map(|(id, names)| {
             let count = names.len();
@@ -362,14 +415,18 @@ fn marked(mut file: impl Read, ids: &[String]) -> io::Result<Vec<String>> {
     let overlap = marks.iter().map(String::len).max().unwrap_or_default();
     let mut is_found = vec![false; ids.len()];
     let mut chunk = Vec::new();
+
     while file.by_ref().take(CHUNK_BYTES).read_to_end(&mut chunk)? > 0 {
         let text = String::from_utf8_lossy(&chunk);
+
         is_found
             .iter_mut()
             .zip(&marks)
             .for_each(|(is_found, mark)| *is_found = *is_found || text.contains(mark));
+
         chunk.drain(..chunk.len().saturating_sub(overlap));
     }
+
     Ok(ids
         .iter()
         .zip(is_found)
@@ -381,6 +438,7 @@ fn marked(mut file: impl Read, ids: &[String]) -> io::Result<Vec<String>> {
 fn merge(all: &mut KeyUses, more: impl IntoIterator<Item = (String, Vec<String>)>) {
     for (id, needs) in more {
         let known = all.entry(id).or_default();
+
         for need in needs {
             if !known.contains(&need) {
                 known.push(need);
@@ -398,11 +456,13 @@ async fn read(client: &Client) -> Result<Value, Failure> {
         .get(&CONFIG_MAPS, NAMESPACE, NAME)
         .await
         .map_err(unavailable)?;
+
     Ok(object["data"].take())
 }
 
 async fn reply(client: &Client, server: MemberId, answer: ServerKeyNeeds) -> Result<(), Failure> {
     let patch = json!({"data": {format!("server-{server}"): json!(answer).to_string()}});
+
     client
         .patch(&CONFIG_MAPS, (NAMESPACE, NAME, ""), PatchKind::Merge, &patch)
         .await
@@ -439,7 +499,9 @@ mod tests {
             revision_at: Default::default(),
             bytes: Keyring::mark(id).into(),
         };
+
         let operations = vec![WriteOperation::Put(object)];
+
         store
             .propose(Transaction {
                 operations,
@@ -452,25 +514,32 @@ mod tests {
     #[tokio::test]
     async fn a_key_is_removed_only_after_its_objects_its_history_and_its_backups() {
         let dir = std::env::temp_dir().join(format!("kontiki-removal-{}", std::process::id()));
+
         let text = [(); 2]
             .map(|()| Keyring::generate(&mut OsRandom).to_text())
             .concat();
+
         let parsed = || Keyring::parse(text.as_bytes()).unwrap();
+
         KeyFile {
             kms: None,
             keyring: parsed(),
         }
         .write(&dir)
         .unwrap();
+
         let store = Store::open(StoreOptions::in_memory(), Env::system())
             .await
             .unwrap();
+
         let keys = ServerKeys {
             dir: dir.clone(),
             keyring: parsed().into(),
             store: store.clone(),
         };
+
         let ids = keys.keyring.ids();
+
         let needs = |backups: Option<&Path>| -> Vec<String> {
             keys.remove_unused(&ids, backups)
                 .unwrap()
@@ -483,16 +552,20 @@ mod tests {
         assert_eq!(needs(None), ["1 objects; run `kontiki secrets reencrypt`"]);
         put(&store, &ids[0]).await;
         let found: Vec<String> = needs(None);
+
         assert!(
             matches!(&found[..], [only] if only.starts_with("the history of")),
             "{found:?}"
         );
+
         store.compact(store.revision()).await.unwrap();
         let found = needs(Some(&dir.join("unmounted")));
+
         assert!(
             matches!(&found[..], [only] if only.starts_with("perhaps the backups")),
             "{found:?}"
         );
+
         assert_eq!(KeyFile::read(&dir).unwrap().keyring.ids(), ids);
 
         assert!(needs(None).is_empty());
@@ -506,6 +579,7 @@ mod tests {
     fn a_mark_is_found_wherever_the_chunks_end() {
         let ids = ["a1".to_owned(), "b2".to_owned()];
         let mark = Keyring::mark("b2");
+
         for before in 0..=mark.len() {
             let file = [
                 &b"a1"[..],
@@ -514,6 +588,7 @@ mod tests {
                 mark.as_bytes(),
             ]
             .concat();
+
             assert_eq!(marked(&file[..], &ids).unwrap(), ["b2"], "{before}");
         }
     }

@@ -53,14 +53,17 @@ pub(super) async fn of_authority(
     let mut found = Vec::new();
     let signing = facts.lineage.signing.name();
     each(client, "", |node: Node| found.extend(facts.node(&node, &signing))).await?;
+
     each(client, "metadata.name=kube-root-ca.crt", |map: ConfigMap| {
         found.extend(facts.root_map(&map))
     })
     .await?;
+
     found.extend(facts.clients(
         &BTreeSet::new(),
         "it has last connected with a certificate of the old CA",
     ));
+
     Ok(found)
 }
 
@@ -72,12 +75,15 @@ pub(super) async fn of_token_key(
     let mut found = Vec::new();
     let mut is_ready = BTreeMap::new();
     let mut running = BTreeSet::new();
+
     each(client, "", |node: Node| {
         is_ready.insert(node.metadata.name.clone().unwrap_or_default(), ready(&node));
     })
     .await?;
+
     let kept = "type=kubernetes.io/service-account-token";
     each(client, kept, |secret: Secret| found.extend(facts.secret(&secret))).await?;
+
     each(
         client,
         "status.phase!=Succeeded,status.phase!=Failed",
@@ -87,6 +93,7 @@ pub(super) async fn of_token_key(
         },
     )
     .await?;
+
     found.extend(facts.clients(&running, "it has last shown a token of the old key"));
     Ok(found)
 }
@@ -94,20 +101,24 @@ pub(super) async fn of_token_key(
 impl RotationFacts<'_> {
     fn node(&self, node: &Node, signing: &str) -> Option<RotationDependent> {
         let name = node.metadata.name.as_deref()?;
+
         let reported = node
             .metadata
             .annotations
             .as_ref()
             .and_then(|all| all.get(NODE_AUTHORITY));
+
         if self.server_nodes.contains(name) || reported.is_some_and(|reported| reported == signing) {
             return None;
         }
+
         let why = match ready(node) {
             true => {
                 "it has not reported certificates of the new CA; if that lasts, upgrade it or see its log"
             }
             false => "it is not Ready and has certificates of the old CA; start it, or delete the Node",
         };
+
         Some(RotationDependent {
             name: format!("node {name}"),
             why: why.to_owned(),
@@ -116,6 +127,7 @@ impl RotationFacts<'_> {
 
     fn root_map(&self, map: &ConfigMap) -> Option<RotationDependent> {
         let bundle = map.data.as_ref().and_then(|data| data.get("ca.crt"));
+
         bundle
             .is_none_or(|bundle| !bundle.contains(&self.lineage.signing.certificate))
             .then(|| RotationDependent {
@@ -130,9 +142,11 @@ impl RotationFacts<'_> {
     fn secret(&self, secret: &Secret) -> Option<RotationDependent> {
         let signer =
             TokenSigningKey::id_in(std::str::from_utf8(&secret.data.as_ref()?.get("token")?.0).ok()?)?;
+
         let is_old = signer.is_empty() || self.lineage.trusted().skip(1).any(|old| old.id == signer);
         let namespace = secret.metadata.namespace.as_deref()?;
         let name = secret.metadata.name.as_deref()?;
+
         is_old.then(|| RotationDependent {
             name: format!("secret {namespace}/{name}"),
             why: format!(
@@ -147,15 +161,20 @@ impl RotationFacts<'_> {
         let created = pod.metadata.creation_timestamp.as_ref()?.0;
         let node = spec.node_name.as_ref().filter(|_| created <= self.tokens_since)?;
         let volumes = spec.volumes.iter().flatten();
+
         let sources = volumes
             .filter_map(|volume| volume.projected.as_ref()?.sources.as_ref())
             .flatten();
+
         let tokens = sources.filter_map(|source| source.service_account_token.as_ref());
+
         let seconds = tokens
             .map(|token| token.expiration_seconds.unwrap_or(TOKEN_SECONDS_DEFAULT))
             .max()?;
+
         let renewed =
             self.tokens_since + SignedDuration::from_secs(seconds / 5 * 4).min(TOKEN_AGE_MAX) + RENEWAL_MAX;
+
         let why = match is_ready.get(node) {
             Some(true) if renewed <= self.now => return None,
             Some(true) => {
@@ -163,8 +182,10 @@ impl RotationFacts<'_> {
             }
             _ => format!("it may have a token of the old key, and its node {node} is not Ready"),
         };
+
         let namespace = pod.metadata.namespace.as_deref()?;
         let name = pod.metadata.name.as_deref()?;
+
         Some(RotationDependent {
             name: format!("pod {namespace}/{name}"),
             why,
@@ -176,16 +197,19 @@ impl RotationFacts<'_> {
         let is_valid = |seen: &&CredentialUse| {
             self.now < seen.expires && seen.pod.as_ref().is_none_or(|uid| pods.contains(uid))
         };
+
         let dependent = |seen: &CredentialUse| RotationDependent {
             name: seen.client.clone(),
             why: format!("{why}, valid until {:.0}; let it use a new one", seen.expires),
         };
+
         self.clients.iter().filter(is_valid).map(dependent).collect()
     }
 }
 
 fn ready(node: &Node) -> bool {
     let conditions = node.status.as_ref().and_then(|status| status.conditions.as_ref());
+
     conditions
         .into_iter()
         .flatten()
@@ -202,18 +226,22 @@ where
         metadata: k8s::k8s_openapi::apimachinery::pkg::apis::meta::v1::ListMeta,
         items: Vec<K>,
     }
+
     let path = ResourceType::of::<K>().path("", "", "");
     let mut next = String::new();
     let encoded = |text: &str| percent::encode(text, percent::EVERYTHING);
+
     loop {
         let query = format!(
             "limit={PAGE}&fieldSelector={}&continue={}",
             encoded(fields),
             encoded(&next)
         );
+
         let page: TypedPage<K> = client.get_path(&format!("{path}?{query}")).await?;
         page.items.into_iter().for_each(&mut visit);
         next = page.metadata.continue_.unwrap_or_default();
+
         if next.is_empty() {
             return Ok(());
         }

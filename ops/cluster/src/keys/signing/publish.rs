@@ -18,17 +18,22 @@ pub(super) async fn all(client: &Client, succession: &SigningLineages) -> Result
     let SigningLineages {
         cluster, front_proxy, ..
     } = succession;
+
     let maps = ResourceType::of::<ConfigMap>();
     let secrets = ResourceType::of::<Secret>();
     let bundle = cluster.bundle();
     let nodes = |_: &Value| json!({"ca.crt": bundle, LINKS: cluster.links()});
+
     let aggregated =
         |_: &Value| json!({"client-ca-file": bundle, "requestheader-client-ca-file": front_proxy.bundle()});
+
     let proxy = |_: &Value| {
         let signing = &front_proxy.signing;
         json!({"tls.crt": STANDARD.encode(&signing.certificate), "tls.key": STANDARD.encode(&signing.key)})
     };
+
     let public = |data: &Value| json!({"kubeconfig": data["kubeconfig"].as_str().map(|text| with_authority(text, &bundle))});
+
     let results = [
         set(
             client,
@@ -40,6 +45,7 @@ pub(super) async fn all(client: &Client, succession: &SigningLineages) -> Result
         set(client, (&maps, "kube-public", "cluster-info"), public).await,
         set(client, (&maps, "kube-system", "kontiki-cluster"), nodes).await,
     ];
+
     results.into_iter().collect()
 }
 
@@ -53,7 +59,9 @@ async fn set(
         Err(error) if failure::is_not_found(&error) => return Ok(()),
         found => found?,
     };
+
     let wanted = wanted(&object["data"]);
+
     if wanted
         .as_object()
         .into_iter()
@@ -62,6 +70,7 @@ async fn set(
     {
         return Ok(());
     }
+
     client
         .patch(
             resource,
@@ -79,6 +88,7 @@ fn with_authority(kubeconfig: &str, bundle: &str) -> String {
         Some((indent, _)) => format!("{indent}{AUTHORITY_DATA}{}\n", STANDARD.encode(bundle)),
         None => format!("{line}\n"),
     };
+
     kubeconfig.lines().map(line).collect()
 }
 
@@ -92,6 +102,7 @@ mod tests {
             let objects = access::bootstrap::installed("https://10.0.0.1:6443", bundle);
             objects[0]["data"]["kubeconfig"].as_str().unwrap().to_owned()
         };
+
         assert_eq!(
             with_authority(&created("old"), "new and old"),
             created("new and old")

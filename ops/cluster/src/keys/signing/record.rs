@@ -32,12 +32,14 @@ pub(super) const NAMESPACE: &str = "kube-system";
 pub(super) const NAME: &str = "kontiki-signing-keys";
 const STATE: &str = "state";
 const SEALED_WITH: &str = "sealed-with";
+
 const BOND: AssociatedData<'_> = AssociatedData {
     resource: "signing-keys",
     namespace: NAMESPACE,
     name: NAME,
     uid: "",
 };
+
 /// Number of clients of one rotation in the ConfigMap, which may have 1 MiB. Others follow as these switch.
 const CLIENTS_MAX: usize = 400;
 /// Length of the part of an entry's name that names its client. A name may have 253 characters.
@@ -82,6 +84,7 @@ impl ServerConfirmation {
         let steps = state.succession.tokens_serial..=state.succession.serial;
         let unchanged = before.filter(|before| steps.contains(&before.serial));
         let tokens_since = unchanged.map_or(now, |before| before.tokens_since);
+
         Self {
             serial: state.succession.serial,
             peers: peers(state),
@@ -124,6 +127,7 @@ impl RotationRecord {
     pub(super) fn in_view(view: &View) -> Option<Self> {
         let entry = view.find("configmaps", NAMESPACE, NAME)?;
         let map: ConfigMap = serde_json::from_slice(&entry.object.bytes.read()).unwrap_or_default();
+
         Some(Self {
             version: Some(entry.revision.to_string()),
             data: map.data.unwrap_or_default(),
@@ -134,10 +138,12 @@ impl RotationRecord {
     pub(super) fn open(&self, keyring: &Keyring, own_peers: &KeyLineage) -> Option<SigningKeys> {
         let SealedKeys { succession, peers } = opened(keyring, self.data.get(STATE)?)?;
         let open_with = |known: &KeyGeneration| peers.iter().find_map(|text| opened(&carrier(known), text));
+
         let peers = own_peers
             .trusted()
             .find_map(open_with)
             .unwrap_or_else(|| own_peers.clone());
+
         Some(SigningKeys { succession, peers })
     }
 
@@ -146,6 +152,7 @@ impl RotationRecord {
         if !self.data.contains_key(STATE) {
             return Ok(());
         }
+
         Err(Failure::new(
             FailureCode::Conflict,
             format!("cannot decrypt the ConfigMap {NAMESPACE}/{NAME}"),
@@ -169,10 +176,12 @@ impl RotationRecord {
         let data = self.with(state, keyring).data;
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data});
         let maps = ResourceType::of::<ConfigMap>();
+
         let written = match self.version {
             Some(_) => client.update(&maps, (NAMESPACE, NAME, ""), &object).await,
             None => client.create(&maps, (NAMESPACE, "", ""), &object).await,
         };
+
         match written {
             Ok(_) => Ok(true),
             Err(error) if failure::is_conflict(&error) || failure::is_already_exists(&error) => Ok(false),
@@ -182,18 +191,22 @@ impl RotationRecord {
 
     fn with(&self, state: &SigningKeys, keyring: &Keyring) -> Self {
         let mut data = self.data.clone();
+
         for subject in RotationSubject::ALL
             .into_iter()
             .filter(|subject| state.lineage(*subject).phase() != RotationPhase::Switched)
         {
             data.retain(|name, _| !name.starts_with(prefix(subject)));
         }
+
         let peers = state
             .peers
             .trusted()
             .map(|known| sealed(&carrier(known), &state.peers))
             .collect();
+
         data.insert(SEALED_WITH.to_owned(), Keyring::mark(&keyring.current()));
+
         data.insert(
             STATE.to_owned(),
             sealed(
@@ -204,6 +217,7 @@ impl RotationRecord {
                 },
             ),
         );
+
         Self {
             version: self.version.clone(),
             data,
@@ -224,6 +238,7 @@ impl RotationRecord {
             .data
             .iter()
             .filter(move |(name, _)| name.starts_with(prefix(subject)));
+
         entries.filter_map(|(_, text)| serde_json::from_str(text).ok())
     }
 
@@ -235,6 +250,7 @@ impl RotationRecord {
         sightings: &[TimedCredentialUse],
     ) -> Result<(), Failure> {
         let changes = self.changes(rotation, sightings, Timestamp::now());
+
         if changes.is_empty() {
             Ok(())
         } else {
@@ -250,38 +266,47 @@ impl RotationRecord {
     ) -> BTreeMap<String, Option<String>> {
         let new = lineage.signing.name();
         let former: Vec<_> = lineage.former().iter().map(KeyGeneration::name).collect();
+
         let entry = |noted: &TimedCredentialUse| {
             let name: String = URL_SAFE_NO_PAD
                 .encode(&noted.sighting.client)
                 .chars()
                 .take(CLIENT_NAME_MAX)
                 .collect();
+
             format!("{}{name}", prefix(subject))
         };
+
         let before: BTreeMap<_, _> = self.noted(subject).map(|noted| (entry(&noted), noted)).collect();
         let mut after = before.clone();
         after.retain(|_, known| now < known.sighting.expires);
         let valid = sightings.iter().filter(|noted| now < noted.sighting.expires);
         let (switched, old): (Vec<_>, Vec<_>) = valid.partition(|noted| noted.sighting.signer == new);
+
         for noted in old
             .into_iter()
             .filter(|noted| !former.contains(&noted.sighting.signer))
         {
             let name = entry(noted);
+
             let mut noted = TimedCredentialUse {
                 used: None,
                 ..noted.clone()
             };
+
             if let Some(known) = after.get(&name) {
                 noted.shown = noted.shown.max(known.shown);
                 noted.sighting.expires = noted.sighting.expires.max(known.sighting.expires);
             } else if after.len() >= CLIENTS_MAX {
                 continue;
             }
+
             after.insert(name, noted);
         }
+
         for noted in switched {
             let name = entry(noted);
+
             if after
                 .get(&name)
                 .is_some_and(|known| Some(known.shown) < noted.used)
@@ -289,13 +314,16 @@ impl RotationRecord {
                 after.remove(&name);
             }
         }
+
         let removed = before
             .keys()
             .filter(|name| !after.contains_key(*name))
             .map(|name| (name.clone(), None));
+
         let written = after
             .iter()
             .filter(|(name, noted)| before.get(*name) != Some(*noted));
+
         removed
             .chain(written.map(|(name, noted)| (name.clone(), Some(json!(noted).to_string()))))
             .collect()
@@ -326,9 +354,11 @@ pub(super) fn unavailable(error: &kube::Error) -> Failure {
 async fn patch(client: &Client, data: Value) -> Result<(), Failure> {
     let maps = ResourceType::of::<ConfigMap>();
     let patch = json!({"data": data});
+
     let patched = client
         .patch(&maps, (NAMESPACE, NAME, ""), PatchKind::Merge, &patch)
         .await;
+
     patched.map(drop).map_err(|error| unavailable(&error))
 }
 
@@ -390,6 +420,7 @@ mod tests {
         let cluster = first("old");
         let front_proxy = cluster.clone();
         let tokens = cluster.clone();
+
         let succession = SigningLineages {
             serial: 2,
             tokens_serial: 0,
@@ -397,16 +428,21 @@ mod tests {
             front_proxy,
             tokens,
         };
+
         let state = SigningKeys {
             succession,
             peers: switched(before.clone()),
         };
+
         let record = RotationRecord::default().with(&state, &keyring);
+
         assert!(
             record.open(&keyring, &before) == Some(state.clone()),
             "a server that has missed both steps"
         );
+
         let restored = first("peers");
+
         assert!(
             record.open(&keyring, &restored)
                 == Some(SigningKeys {
@@ -414,6 +450,7 @@ mod tests {
                     ..state
                 })
         );
+
         assert!(record.open(&Keyring::generate(&mut OsRandom), &before).is_none());
     }
 
@@ -425,6 +462,7 @@ mod tests {
         now: i64,
     ) -> Vec<String> {
         let at = |second| Timestamp::from_second(second).unwrap();
+
         let noted = |(client, signer, second): &(&str, &str, i64)| TimedCredentialUse {
             sighting: CredentialUse {
                 client: (*client).to_owned(),
@@ -435,11 +473,14 @@ mod tests {
             shown: at(*second),
             used: (*signer != "connected").then(|| at(*second)),
         };
+
         let sightings: Vec<TimedCredentialUse> = seen.iter().map(noted).collect();
+
         for (name, text) in record.changes((RotationSubject::Authority, lineage), &sightings, at(now)) {
             record.data.remove(&name);
             record.data.extend(text.map(|text| (name, text)));
         }
+
         record
             .clients(RotationSubject::Authority)
             .into_iter()
@@ -452,12 +493,15 @@ mod tests {
         let lineage = switched(first("old"));
         let mut record = RotationRecord::default();
         let mut see = |seen: &[(&str, &str, i64)], now| see(&mut record, &lineage, seen, now);
+
         assert_eq!(
             see(&[("a", "old", 1), ("b", "old", 1), ("c", "new", 1)], 9),
             ["a", "b"]
         );
+
         assert_eq!(see(&[("a", "new", 2)], 9), ["b"]);
         let many: Vec<String> = (0..2 * CLIENTS_MAX).map(|number| number.to_string()).collect();
+
         assert_eq!(
             see(
                 &many.iter().map(|name| (&**name, "old", 3)).collect::<Vec<_>>(),
@@ -466,6 +510,7 @@ mod tests {
             .len(),
             CLIENTS_MAX
         );
+
         assert!(see(&[], 3600).is_empty());
     }
 
@@ -475,17 +520,21 @@ mod tests {
         let mut record = RotationRecord::default();
         let mut see = |seen: &[(&str, &str, i64)]| see(&mut record, &lineage, seen, 9);
         assert_eq!(see(&[("a", "old", 1)]), ["a"]);
+
         assert_eq!(
             see(&[("a", "connected", 2)]),
             ["a"],
             "the health check of a load balancer"
         );
+
         assert_eq!(see(&[("a", "old", 4)]), ["a"]);
+
         assert_eq!(
             see(&[("a", "new", 3)]),
             ["a"],
             "another server records an earlier use later"
         );
+
         assert_eq!(see(&[("a", "new", 5), ("a", "old", 6)]), ["a"]);
         assert!(see(&[("a", "new", 8), ("a", "old", 7)]).is_empty());
     }

@@ -66,10 +66,12 @@ impl SigningRotator {
             RotationAction::Trust => self.trust(subject).await?,
             RotationAction::Switch => {
                 self.trust(subject).await?;
+
                 self.step(subject, RotationPhase::Trusted, true, |state| {
                     state.change(subject, KeyLineage::switch)
                 })
                 .await?;
+
                 self.confirmed(subject).await?;
             }
             RotationAction::Abort => self.abort(subject).await?,
@@ -77,10 +79,12 @@ impl SigningRotator {
                 self.finish(subject, action == RotationAction::Force).await?
             }
         }
+
         let (record, state) = self.current().await?;
         let mut dependents = self.lagging(subject, &record, &state);
         dependents.extend(self.dependents(subject, &record, &state).await?);
         let lineage = state.lineage(subject);
+
         Ok(RotationStatus {
             phase: lineage.phase(),
             trusted: lineage.trusted().map(KeyGeneration::name).collect(),
@@ -90,11 +94,14 @@ impl SigningRotator {
 
     async fn trust(&self, subject: RotationSubject) -> Result<(), Failure> {
         let (_, state) = self.current().await?;
+
         if state.lineage(subject).phase() == RotationPhase::Single {
             let creating = tokio::task::spawn_blocking(move || state.successors(subject, Timestamp::now()));
             let successors = creating.await.step("cannot create a key")??;
+
             let introduce = |state: &mut SigningKeys| {
                 let mut successors = successors.iter().cloned();
+
                 state.change(subject, |lineage| {
                     successors
                         .next()
@@ -102,9 +109,11 @@ impl SigningRotator {
                         .for_each(|next| lineage.introduce(next))
                 });
             };
+
             self.step(subject, RotationPhase::Single, false, introduce)
                 .await?;
         }
+
         self.confirmed(subject).await
     }
 
@@ -113,11 +122,14 @@ impl SigningRotator {
             state.change(subject, KeyLineage::abort)
         })
         .await?;
+
         if self.current().await?.1.lineage(subject).phase() != RotationPhase::Switched {
             return Ok(());
         }
+
         let noun = subject.noun();
         let command = subject.command();
+
         Err(
             Failure::new(FailureCode::Conflict, "the rotation cannot be aborted")
                 .why(format!("the new {noun} already signs"))
@@ -131,34 +143,42 @@ impl SigningRotator {
         let (record, state) = self.current().await?;
         let noun = subject.noun();
         let command = subject.command();
+
         if state.lineage(subject).phase() == RotationPhase::Trusted {
             return Err(
                 Failure::new(FailureCode::Conflict, format!("the old {noun} still signs"))
                     .fix(format!("let the new one sign first: {command}")),
             );
         }
+
         if state.lineage(subject).phase() == RotationPhase::Switched {
             let mut found = self.lagging(subject, &record, &state);
+
             let fix = match found.is_empty() {
                 true => "repeat the command when they have switched; --force locks them out",
                 false => {
                     "repeat the command when they have switched; --force does not apply to servers and witnesses"
                 }
             };
+
             if !is_forced {
                 found.extend(self.dependents(subject, &record, &state).await?);
             }
+
             if !found.is_empty() {
                 let what = format!("the old {noun} is still needed, and stays trusted");
+
                 return Err(Failure::new(FailureCode::Conflict, what)
                     .why(named(subject, &found))
                     .fix(fix));
             }
+
             self.step(subject, RotationPhase::Switched, true, |state| {
                 state.change(subject, KeyLineage::finish)
             })
             .await?;
         }
+
         self.confirmed(subject).await
     }
 
@@ -171,21 +191,27 @@ impl SigningRotator {
         change: impl Fn(&mut SigningKeys),
     ) -> Result<(), Failure> {
         let deadline = Instant::now() + CONFIRMED_MAX;
+
         loop {
             let (record, mut state) = self.current().await?;
+
             if state.lineage(subject).phase() != from {
                 return Ok(());
             }
+
             let lagging = if needs_all {
                 self.lagging(subject, &record, &state)
             } else {
                 Vec::new()
             };
+
             change(&mut state);
+
             if lagging.is_empty() && record.write(&self.client, &state, &self.keyring).await? {
                 tracing::info!(?subject, phase = ?state.lineage(subject).phase(), "took a step of a rotation");
                 return Ok(());
             }
+
             pause(subject, deadline, &lagging).await?;
         }
     }
@@ -193,32 +219,41 @@ impl SigningRotator {
     /// Waits until all servers use the recorded state.
     async fn confirmed(&self, subject: RotationSubject) -> Result<(), Failure> {
         let deadline = Instant::now() + CONFIRMED_MAX;
+
         loop {
             let (record, state) = self.current().await?;
             let lagging = self.lagging(subject, &record, &state);
+
             if lagging.is_empty() {
                 return Ok(());
             }
+
             pause(subject, deadline, &lagging).await?;
         }
     }
 
     async fn current(&self) -> Result<(RotationRecord, SigningKeys), Failure> {
         let record = RotationRecord::read(&self.client).await?;
+
         if let Some(state) = self.latest(&record)? {
             return Ok((record, state));
         }
+
         record.check_absent()?;
+
         self.signer
             .wait()
             .await
             .step("there is no key that signs tokens")?;
+
         let secrets = ResourceType::of::<Secret>();
         let secret = self.client.get::<Secret>(&secrets, NAMESPACE, FRONT_PROXY).await;
+
         let front_proxy = secret
             .ok()
             .and_then(|secret| secret.data)
             .and_then(|data| IssuedCertificate::from_pem(&data.get("tls.crt")?.0, &data.get("tls.key")?.0));
+
         let front_proxy = front_proxy.ok_or_else(|| {
             Failure::new(
                 FailureCode::Conflict,
@@ -228,8 +263,10 @@ impl SigningRotator {
                 "restore it: kontiki undelete secret {FRONT_PROXY} -n {NAMESPACE}"
             ))
         })?;
+
         let succession =
             SigningLineages::first(&self.pki, &front_proxy).step("cannot read the present keys")?;
+
         Ok((
             record,
             SigningKeys {
@@ -254,8 +291,10 @@ impl SigningRotator {
                     .confirmation(member.id)
                     .is_some_and(|known| known.is_for(state))
         };
+
         let dependent = |member: MemberInfo| {
             let node = record.confirmation(member.id).and_then(|known| known.node);
+
             RotationDependent {
                 name: format!(
                     "{} {} at {}",
@@ -266,6 +305,7 @@ impl SigningRotator {
                 why: "it has not taken the last step; start, upgrade or remove it, or see its log".to_owned(),
             }
         };
+
         self.store
             .members()
             .into_iter()
@@ -283,15 +323,18 @@ impl SigningRotator {
     ) -> Result<Vec<RotationDependent>, Failure> {
         let lineage = state.lineage(subject);
         let now = Timestamp::now();
+
         if lineage.phase() != RotationPhase::Switched {
             return Ok(Vec::new());
         }
+
         let confirmations: Vec<_> = self
             .store
             .servers()
             .iter()
             .filter_map(|member| record.confirmation(member.id))
             .collect();
+
         let facts = RotationFacts {
             lineage,
             tokens_since: confirmations
@@ -303,10 +346,12 @@ impl SigningRotator {
             clients: record.clients(subject),
             now,
         };
+
         let found = match subject {
             RotationSubject::Authority => dependents::of_authority(&self.client, &facts).await,
             RotationSubject::TokenKey => dependents::of_token_key(&self.client, &facts).await,
         };
+
         found.map_err(|error| unavailable(&error))
     }
 }
@@ -321,7 +366,9 @@ impl SigningKeys {
             front_proxy,
             tokens,
         } = &mut self.succession;
+
         *serial += 1;
+
         let lineages = match subject {
             RotationSubject::Authority => vec![cluster, front_proxy, &mut self.peers],
             RotationSubject::TokenKey => {
@@ -329,6 +376,7 @@ impl SigningKeys {
                 vec![tokens]
             }
         };
+
         lineages.into_iter().for_each(change);
     }
 
@@ -341,13 +389,16 @@ impl SigningKeys {
                     .step("cannot create a key")?,
             ]);
         }
+
         let SigningLineages {
             serial,
             cluster,
             front_proxy,
             ..
         } = &self.succession;
+
         let suffix = format!("{}-{}", now.strftime("%Y%m%d"), serial + 1);
+
         let created = [
             cluster.signing.successor(&format!("kubernetes-{suffix}"), now),
             front_proxy
@@ -355,6 +406,7 @@ impl SigningKeys {
                 .successor(&format!("{FRONT_PROXY}-{suffix}"), now),
             PeerCertificates::successor(&self.peers, now),
         ];
+
         created
             .into_iter()
             .collect::<Result<_, _>>()
@@ -371,11 +423,13 @@ async fn pause(
         tokio::time::sleep(LOOK_PAUSE).await;
         return Ok(());
     }
+
     let why = if lagging.is_empty() {
         "its ConfigMap keeps changing".to_owned()
     } else {
         named(subject, lagging)
     };
+
     Err(Failure::new(
         FailureCode::Conflict,
         "the rotation has stopped; the cluster continues to work",
@@ -393,6 +447,7 @@ fn named(subject: RotationSubject, all: &[RotationDependent]) -> String {
         .take(NAMED_MAX)
         .map(|one| format!("{}: {}", one.name, one.why))
         .collect();
+
     if all.len() > NAMED_MAX {
         lines.push(format!(
             "and {} more, see: {} --status",
@@ -400,5 +455,6 @@ fn named(subject: RotationSubject, all: &[RotationDependent]) -> String {
             subject.command()
         ));
     }
+
     lines.join("\n")
 }

@@ -25,12 +25,16 @@ impl AdminClient {
             Self::Token(client) => return client.ask(method, path, within).await,
             Self::User(remote) => remote,
         };
+
         let deadline = tokio::time::Instant::now() + within;
+
         loop {
             let (status, body) = attempt(remote, method, path, Some(within)).await?;
+
             if status != StatusCode::SERVICE_UNAVAILABLE || tokio::time::Instant::now() >= deadline {
                 return accepted(remote.server(), status, body);
             }
+
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
@@ -58,12 +62,14 @@ async fn attempt(
         .method(method)
         .uri(path)
         .header(header::CONNECTION, "close");
+
     let answer = remote
         .ask(
             request.body(Body::empty()).step("cannot encode the request")?,
             within,
         )
         .await?;
+
     Ok((answer.status(), answer.into_body()))
 }
 
@@ -72,9 +78,11 @@ fn accepted(server: &str, status: StatusCode, body: Bytes) -> Result<Bytes, Fail
     let message = serde_json::from_slice::<Value>(&body)
         .ok()
         .and_then(|found| Some(found["message"].as_str()?.to_owned()));
+
     let text = message
         .clone()
         .unwrap_or_else(|| String::from_utf8_lossy(&body).trim().to_owned());
+
     Err(match status.as_u16() {
         200 => return Ok(body),
         401 if message.is_none() => {
@@ -122,6 +130,7 @@ mod tests {
             (503, "this server is not the leader", FailureCode::Unavailable),
         ] {
             let refused = accepted("a", StatusCode::from_u16(status).expect("valid"), body.into());
+
             assert_eq!(
                 refused.map_err(|failure| failure.code()),
                 Err(code as u8),

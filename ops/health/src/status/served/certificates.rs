@@ -57,6 +57,7 @@ impl RenewedBy {
             .annotations
             .keys()
             .any(|name| name.starts_with("cert-manager.io/"));
+
         if is_marked {
             Self::CertManager
         } else {
@@ -69,13 +70,16 @@ pub(super) async fn check(sources: &CheckSources, uses: &[CertificateUse<'_>]) -
     let mut contents = BTreeMap::new();
     let mut findings = Vec::new();
     let keys: BTreeSet<_> = uses.iter().map(|used| &used.secret).collect();
+
     for key in keys.into_iter().take(SECRETS_MAX) {
         contents.insert(key, read(sources, key).await);
     }
+
     let cut_off = Err(CheckError::TooMany {
         resource: "secrets".to_owned(),
         limit: SECRETS_MAX,
     });
+
     for used in uses {
         match contents.get(&used.secret).unwrap_or(&cut_off) {
             Ok(content) => {
@@ -87,10 +91,12 @@ pub(super) async fn check(sources: &CheckSources, uses: &[CertificateUse<'_>]) -
                     "the certificate in the Secret {} was not checked: {gap}",
                     used.secret
                 );
+
                 findings.push(incomplete(used.about.subject(), what, gap.fix()));
             }
         }
     }
+
     findings
 }
 
@@ -99,35 +105,42 @@ async fn read(sources: &CheckSources, key: &ObjectKey) -> Result<TlsSecretConten
     let is_name = [&key.namespace, &key.name]
         .iter()
         .all(|part| word(part) == part.as_str());
+
     let secret = if is_name {
         sources.get::<UntypedObject>(&SECRETS, key).await?
     } else {
         None
     };
+
     let Some(secret) = secret else {
         return Ok(TlsSecretContent {
             problem: Some(MISSING.to_owned()),
             ..TlsSecretContent::default()
         });
     };
+
     let reading = tokio::task::spawn_blocking(move || TlsSecretContent {
         validity: ingress::validity(&secret),
         problem: ingress::check_pair(&secret).err(),
         is_of_cert_manager: RenewedBy::of(&secret.metadata) == RenewedBy::CertManager,
     });
+
     reading.await.map_err(|_| CheckError::Panicked)
 }
 
 fn judge(used: &CertificateUse<'_>, content: &TlsSecretContent, now: Timestamp) -> Option<HealthFinding> {
     let CertificateUse { about, renewer, .. } = *used;
     let secret = quoted(&used.secret.to_string());
+
     let renewer = if content.is_of_cert_manager {
         RenewedBy::CertManager
     } else {
         renewer
     };
+
     let namespace = word(&used.secret.namespace);
     let name = word(&used.secret.name);
+
     let fix = match renewer {
         RenewedBy::Person if content.problem.as_deref() == Some(MISSING) => {
             format!("kubectl -n {namespace} create secret tls {name} --cert FILE --key FILE")
@@ -138,25 +151,32 @@ fn judge(used: &CertificateUse<'_>, content: &TlsSecretContent, now: Timestamp) 
         RenewedBy::Acme => about.describe(),
         RenewedBy::CertManager => format!("kubectl -n {namespace} describe certificates"),
     };
+
     if let Some(why) = content.problem.as_ref().filter(|_| used.is_served) {
         let grace = if renewer == RenewedBy::Person {
             SHORT_GRACE
         } else {
             ORDER_GRACE
         };
+
         let is_due = renewer != RenewedBy::Acme && has_lasted(used.changed, grace, now);
+
         let state = format!(
             "cannot use the certificate in the Secret {secret}: {}",
             quoted(why)
         );
+
         return is_due.then(|| about.finding(FindingName::ServedCertificateUnusable, state, fix));
     }
+
     let CertificateValidity { from, until, .. } = *content.validity.as_ref()?;
+
     // Programs renew a certificate after two thirds of its lifetime, which may be shorter than the time of the warning.
     let warned = match renewer {
         RenewedBy::Person => WARNED_BEFORE,
         _ => WARNED_BEFORE.min(until.duration_since(from) / 4),
     };
+
     let (name, state) = match () {
         () if until <= now => (
             FindingName::ServedCertificateExpired,
@@ -172,6 +192,7 @@ fn judge(used: &CertificateUse<'_>, content: &TlsSecretContent, now: Timestamp) 
         ),
         () => return None,
     };
+
     Some(about.finding(
         name,
         format!("has a certificate in the Secret {secret} that {state}"),
@@ -187,9 +208,11 @@ async fn of_acme(
     let due = order_due(used, content, sources.now())?;
     let warning = sources.warning(&used.about.metadata.uid, &OF_ACME).await;
     let grace = if warning.is_some() { GRACE } else { ORDER_GRACE };
+
     let why = warning.map_or("the order has not ended".to_owned(), |warning| {
         quoted(&warning.message)
     });
+
     has_lasted(due, grace, sources.now()).then(|| {
         used.about.finding(
             FindingName::AcmeFailing,
@@ -208,11 +231,13 @@ fn order_due(
     if used.renewer != RenewedBy::Acme {
         return None;
     }
+
     let covers = |validity: &&CertificateValidity| {
         used.hosts
             .iter()
             .all(|host| validity.hosts.iter().any(|own| own == host))
     };
+
     let Some(CertificateValidity { from, until, .. }) = content
         .validity
         .as_ref()
@@ -221,6 +246,7 @@ fn order_due(
     else {
         return Some(used.changed);
     };
+
     let renewal = until.checked_sub(until.duration_since(*from) / 3).ok()?;
     (renewal <= now).then_some(used.changed.max(Some(renewal)))
 }
@@ -234,6 +260,7 @@ mod tests {
         let metadata = ObjectMetadata::default();
         let about = FindingObject::new("ingress", &metadata);
         let secret = ObjectKey::new("shop", "web");
+
         let used = CertificateUse {
             about,
             secret,
@@ -242,6 +269,7 @@ mod tests {
             renewer: RenewedBy::Person,
             is_served: true,
         };
+
         for (problem, command) in [
             (MISSING, "-n shop create secret tls web "),
             ("no key", "-n shop edit secret web"),
@@ -250,6 +278,7 @@ mod tests {
                 problem: Some(problem.to_owned()),
                 ..TlsSecretContent::default()
             };
+
             let found = judge(&used, &content, Timestamp::UNIX_EPOCH).expect("a finding");
             assert!(found.fix.contains(command), "{found:?}");
         }
@@ -261,6 +290,7 @@ mod tests {
         let metadata = ObjectMetadata::default();
         let now = Timestamp::constant(1 << 30, 0);
         let day = |days: i64| now + SignedDuration::from_hours(24 * days);
+
         // The first and the last day of the certificate, the finding, and whether ACME should have renewed it.
         for (renewer, from, until, expected, is_due) in [
             (Person, -300, 15, None, false),
@@ -273,6 +303,7 @@ mod tests {
             (Acme, -80, 10, Some(FindingName::ServedCertificateExpiring), true),
         ] {
             let about = FindingObject::new("ingress", &metadata);
+
             let used = CertificateUse {
                 about,
                 secret: ObjectKey::default(),
@@ -281,16 +312,20 @@ mod tests {
                 renewer,
                 is_served: true,
             };
+
             let validity = Some(CertificateValidity {
                 from: day(from),
                 until: day(until),
                 hosts: vec!["a".to_owned()],
             });
+
             let content = TlsSecretContent {
                 validity,
                 ..TlsSecretContent::default()
             };
+
             let found = judge(&used, &content, now).and_then(|finding| FindingName::of(&finding.name));
+
             assert_eq!(
                 (found, order_due(&used, &content, now).is_some()),
                 (expected, is_due),

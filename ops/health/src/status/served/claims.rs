@@ -10,8 +10,10 @@ use crate::status::catalog::FindingName;
 
 pub(super) const CLAIMS: ResourceType =
     ResourceType::namespaced("", "v1", "persistentvolumeclaims", "PersistentVolumeClaim");
+
 pub(super) const VOLUMES: ResourceType =
     ResourceType::cluster("", "v1", "persistentvolumes", "PersistentVolume");
+
 const CLASSES: ResourceType = ResourceType::cluster("storage.k8s.io", "v1", "storageclasses", "StorageClass");
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 const OLD_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
@@ -20,12 +22,16 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
     let unbound = |claim: UntypedObject| {
         (claim.status["phase"] != "Bound" && !claim.metadata.deleting()).then_some(claim)
     };
+
     let claims = sources.list(&CLAIMS, "", "", unbound).await?;
+
     if claims.is_empty() {
         return Ok(CheckOutput::default());
     }
+
     let classes = sources.list(&CLASSES, "", "", Some::<Value>).await?;
     let mut findings = Vec::new();
+
     for claim @ UntypedObject {
         metadata,
         spec,
@@ -34,18 +40,23 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
     } in &claims
     {
         let about = FindingObject::new("persistentvolumeclaim", metadata);
+
         if status["phase"] == "Lost" {
             let state = format!("has lost its volume {}", quoted(text(&spec["volumeName"])));
+
             findings.push(about.finding(
                 FindingName::ClaimLost,
                 state,
                 format!("restore the volume, or delete the claim; {}", about.describe()),
             ));
+
             continue;
         }
+
         let Some((why, is_certain)) = cause(claim, &classes) else {
             continue;
         };
+
         if !has_lasted(
             metadata.creation_timestamp,
             if is_certain { SHORT_GRACE } else { GRACE },
@@ -53,14 +64,17 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
         ) {
             continue;
         }
+
         let warning = sources.warning(&metadata.uid, &[]).await.filter(|_| !is_certain);
         let why = warning.map_or(why.clone(), |warning| format!("{why}: {}", warning.message));
+
         findings.push(about.finding(
             FindingName::ClaimPending,
             format!("is pending: {}", quoted(&why)),
             about.describe(),
         ));
     }
+
     Ok(CheckOutput::of(findings))
 }
 
@@ -69,21 +83,26 @@ fn cause(UntypedObject { metadata, spec, .. }: &UntypedObject, classes: &[Value]
     if let Some(volume) = spec["volumeName"].as_str().filter(|name| !name.is_empty()) {
         return Some((format!("it cannot be bound to the volume {volume}"), false));
     }
+
     let name = metadata
         .annotations
         .get(OLD_CLASS)
         .map_or(text(&spec["storageClassName"]), String::as_str);
+
     if name.is_empty() {
         return Some(("it has no StorageClass, and no volume fits".to_owned(), false));
     }
+
     let Some(class) = classes.iter().find(|class| class["metadata"]["name"] == name) else {
         return Some((
             format!("its StorageClass {name} does not exist, and no volume fits"),
             true,
         ));
     };
+
     let waits = class["volumeBindingMode"] == "WaitForFirstConsumer"
         && !metadata.annotations.contains_key(SELECTED_NODE);
+
     (!waits).then(|| {
         (
             format!(

@@ -20,6 +20,7 @@ const DEFINITIONS: ResourceType = ResourceType::cluster(
     "customresourcedefinitions",
     "CustomResourceDefinition",
 );
+
 /// Kinds that are listed at the same time.
 const LISTS_MAX: usize = 4;
 /// For one object. The API server would wait for a webhook for longer than a status does.
@@ -55,14 +56,17 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
     let definitions = sources
         .list(&DEFINITIONS, "", "", Some::<CustomResourceDefinition>)
         .await?;
+
     let checks: Vec<_> = definitions
         .iter()
         .map(|definition| of_definition(sources, definition))
         .collect();
+
     let found: Vec<Option<HealthFinding>> = futures::stream::iter(checks)
         .buffered(LISTS_MAX)
         .try_collect()
         .await?;
+
     Ok(CheckOutput::of(found.into_iter().flatten()))
 }
 
@@ -75,35 +79,46 @@ async fn of_definition(
         spec,
         status,
     } = definition;
+
     let about = FindingObject::new("customresourcedefinition", metadata);
     let is_older = |grace| has_lasted(metadata.creation_timestamp, grace, sources.now());
+
     if condition(status, "Established")["status"] != "True" {
         let accepted =
             Some(condition(status, "NamesAccepted")).filter(|accepted| accepted["status"] == "False");
+
         let state = format!(
             "is not established: {}",
             quoted(accepted.and_then(said).unwrap_or("no reason is reported"))
         );
+
         return Ok(is_older(SHORT_GRACE)
             .then(|| about.finding(FindingName::DefinitionNotEstablished, state, about.describe())));
     }
+
     let has_webhook = spec.conversion["strategy"] == "Webhook";
+
     if has_webhook && !is_older(GRACE) {
         return Ok(None);
     }
+
     let service = &spec.conversion["webhook"]["clientConfig"]["service"];
+
     if has_webhook && let Some(why) = missing_backend(sources, service, metadata.creation_timestamp).await? {
         let state = format!("cannot call its conversion webhook: {why}");
+
         let fix = format!(
             "start the pods of the webhook, or correct spec.conversion: {}",
             about.kubectl("edit")
         );
+
         return Ok(Some(about.finding(
             FindingName::WebhookWithoutBackend,
             state,
             fix,
         )));
     }
+
     let why = match try_lists(sources, spec, has_webhook).await {
         Ok(()) | Err(CheckError::Refused { code: 404, .. }) => return Ok(None),
         Err(CheckError::Refused {
@@ -116,10 +131,12 @@ async fn of_definition(
         }
         Err(gap) => return Err(gap),
     };
+
     let fix = format!(
         "repair its conversion webhook, or add the version of the stored objects again: {}",
         about.kubectl("edit")
     );
+
     Ok(Some(about.finding(
         FindingName::DefinitionNotListable,
         format!("has objects that cannot be listed: {}", quoted(&why)),
@@ -140,16 +157,19 @@ async fn try_lists(
         kind: text(&spec.names["kind"]).to_owned().into(),
         namespaced: false,
     };
+
     let served = |is_stored: bool| {
         spec.versions
             .iter()
             .find(|version| version.served && version.storage == is_stored)
     };
+
     if let Some(other) = served(false).filter(|_| has_webhook) {
         tokio::time::timeout(CONVERSION_MAX, sources.try_first(&resource(other)))
             .await
             .map_err(|_| CheckError::TimedOut)??;
     }
+
     match served(true).or(served(false).filter(|_| !has_webhook)) {
         Some(version) => sources.try_list(&resource(version)).await,
         None => Ok(()),

@@ -15,26 +15,33 @@ const FIX: &str = "see docs/operate/dns.md";
 
 pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
     let mut findings = Vec::new();
+
     if let Some(settings) = read(sources, "kube-dns").await?
         && let Err(why) = DnsRoutes::parse(&settings.data)
     {
         let state = format!("has no effect: {}", quoted(&why));
+
         findings.push(FindingObject::new("configmap", &settings.metadata).finding(
             FindingName::DnsSettingsIgnored,
             state,
             FIX,
         ));
     }
+
     if let Some(custom) = read(sources, CustomCorefile::NAME).await? {
         let published = read(sources, CONFIG_MAP).await?.unwrap_or_default();
+
         let settings = published
             .data
             .get(cluster::FILE)
             .and_then(|text| serde_json::from_str(text).ok());
+
         let settings: ClusterSettings = settings.unwrap_or_default();
         let unused = CustomCorefile::parse(&custom.data, &settings.cluster_domain).unused;
+
         findings.extend(named(unused.iter().map(|part| quoted(part))).map(|parts| {
             let subject = FindingObject::new("configmap", &custom.metadata).subject();
+
             HealthFinding::new(
                 FindingName::DnsSettingsIgnored,
                 subject,
@@ -43,6 +50,7 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
             )
         }));
     }
+
     Ok(CheckOutput::of(findings))
 }
 

@@ -14,7 +14,9 @@ use crate::status::catalog::FindingName;
 
 const API_SERVICES: ResourceType =
     ResourceType::cluster("apiregistration.k8s.io", "v1", "apiservices", "APIService");
+
 const ADMISSION: &str = "admissionregistration.k8s.io";
+
 const CONFIGURATIONS: [ResourceType; 2] = [
     ResourceType::cluster(
         ADMISSION,
@@ -29,6 +31,7 @@ const CONFIGURATIONS: [ResourceType; 2] = [
         "MutatingWebhookConfiguration",
     ),
 ];
+
 /// Pods have 30 seconds to stop by default.
 const DELETION_GRACE: SignedDuration = SignedDuration::from_secs(45);
 
@@ -48,18 +51,23 @@ pub(super) async fn check_api_services(sources: &CheckSources) -> Result<CheckOu
                  }| {
         let about = FindingObject::new("apiservice", &metadata);
         let available = condition(&status, "Available");
+
         let since = metadata
             .creation_timestamp
             .max(time(&available["lastTransitionTime"]));
+
         let is_due = spec["service"].is_object()
             && available["status"] != "True"
             && has_lasted(since, GRACE, sources.now());
+
         is_due.then(|| {
             let why = quoted(said(available).unwrap_or("its server has not been checked"));
+
             let fix = format!(
                 "start its server, or if that was uninstalled: {}",
                 about.kubectl("delete")
             );
+
             about.finding(
                 FindingName::ApiServiceUnavailable,
                 format!("is not available: {why}"),
@@ -67,42 +75,52 @@ pub(super) async fn check_api_services(sources: &CheckSources) -> Result<CheckOu
             )
         })
     };
+
     Ok(CheckOutput::of(sources.list(&API_SERVICES, "", "", judge).await?))
 }
 
 pub(super) async fn check_webhooks(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
     let mut findings = Vec::new();
+
     for resource in CONFIGURATIONS {
         let kind = resource.kind.to_lowercase();
+
         for WebhookConfiguration { metadata, webhooks } in sources
             .list(&resource, "", "", Some::<WebhookConfiguration>)
             .await?
         {
             let about = FindingObject::new(&kind, &metadata);
+
             for webhook in items(&webhooks)
                 .iter()
                 .filter(|webhook| !items(&webhook["rules"]).is_empty())
             {
                 let service = &webhook["clientConfig"]["service"];
+
                 let Some(why) = missing_backend(sources, service, metadata.creation_timestamp).await? else {
                     continue;
                 };
+
                 let (name, effect) = match webhook["failurePolicy"] == "Ignore" {
                     true => (FindingName::WebhookSkipped, "pass unchecked"),
                     false => (FindingName::WebhookWithoutBackend, "fail"),
                 };
+
                 let state = format!(
                     "cannot call its webhook {}, so the requests for it {effect}: {why}",
                     text(&webhook["name"])
                 );
+
                 let fix = format!(
                     "start its pods, or if they were uninstalled: {}",
                     about.kubectl("delete")
                 );
+
                 findings.push(about.finding(name, state, fix));
             }
         }
     }
+
     Ok(CheckOutput::of(findings))
 }
 
@@ -115,9 +133,11 @@ pub(super) async fn missing_backend(
     if !reference.is_object() || !has_lasted(created, GRACE, sources.now()) {
         return Ok(None);
     }
+
     let key = ObjectKey::new(text(&reference["namespace"]), text(&reference["name"]));
     let port = reference["port"].as_u64().unwrap_or(443);
     let backends = sources.backends().await?.get(&key).copied();
+
     let why = match sources.services().await?.get(&key) {
         None => "does not exist".to_owned(),
         Some(service) if service.spec["type"] == "ExternalName" => return Ok(None),
@@ -133,6 +153,7 @@ pub(super) async fn missing_backend(
         }
         Some(_) => return Ok(None),
     };
+
     Ok(Some(quoted(&format!("the Service {key} {why}"))))
 }
 
@@ -142,6 +163,7 @@ pub(super) async fn check_namespaces(sources: &CheckSources) -> Result<CheckOutp
             let obstacles = items(&status["conditions"])
                 .iter()
                 .filter(|condition| condition["status"] == "True");
+
             let why = match obstacles.filter_map(said).collect::<Vec<_>>().join("; ") {
                 why if !why.is_empty() => why,
                 _ if !metadata.finalizers.is_empty() => {
@@ -149,10 +171,12 @@ pub(super) async fn check_namespaces(sources: &CheckSources) -> Result<CheckOutp
                 }
                 _ => "its pods have not ended".to_owned(),
             };
+
             let fix = format!(
                 "start the controllers of the finalizers, or remove these: kubectl describe namespace {}",
                 word(&metadata.name)
             );
+
             FindingObject::new("namespace", &metadata).finding(
                 FindingName::NamespaceStuck,
                 format!("is still terminating: {}", quoted(&why)),
@@ -160,6 +184,7 @@ pub(super) async fn check_namespaces(sources: &CheckSources) -> Result<CheckOutp
             )
         })
     };
+
     Ok(CheckOutput::of(
         sources
             .list(&NAMESPACES, "", "status.phase=Terminating", judge)

@@ -12,20 +12,27 @@ use crate::status::finding::HealthFinding;
 
 pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
     let client = controller_runtime::Client::new(sources.client.clone());
+
     let maps = client
         .list::<Value>(&CONFIG_MAPS, "kube-system", &[("labelSelector", LABEL)])
         .await;
+
     let maps = maps
         .map_err(|error| CheckError::of("the pushed images", &error))?
         .items;
+
     if maps.is_empty() {
         return Ok(CheckOutput::default());
     }
+
     let nodes = sources.nodes().await?;
+
     let ready = nodes
         .iter()
         .filter(|node| condition(&node.status, "Ready")["status"] == "True");
+
     let ready: BTreeSet<_> = ready.map(|node| node.metadata.name.as_str()).collect();
+
     let finding = |PushedImageRecord { image, backup, .. }| {
         let PushedImage {
             namespace,
@@ -34,6 +41,7 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
             pushed,
             ..
         } = &image;
+
         let (place, flag) = match namespace.as_str() {
             "" => ("for all namespaces".to_owned(), "--all-namespaces".to_owned()),
             _ => (
@@ -41,25 +49,31 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
                 format!("-n {}", word(namespace)),
             ),
         };
+
         let subject = format!(
             "image/{}/{name}",
             if namespace.is_empty() { "*" } else { namespace }
         );
+
         // A node that is gone may already be missing from the record.
         let away = nodes
             .iter()
             .map(|node| &node.metadata.name)
             .filter(|name| !ready.contains(name.as_str()));
+
         let own: Vec<_> = keepers
             .iter()
             .filter(|node| !ready.contains(node.as_str()))
             .collect();
+
         let needs = if own.is_empty() {
             away.take(1).collect()
         } else {
             own
         };
+
         let needs = needs.into_iter().map(|node| format!("node/{node}")).collect();
+
         let found = match keepers
             .iter()
             .filter(|node| ready.contains(node.as_str()))
@@ -69,21 +83,27 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
                 let last = named(keepers.iter().cloned())
                     .map(|nodes| format!("; it was on {nodes}"))
                     .unwrap_or_default();
+
                 let what = format!("no Ready node has the pushed image {name} {place}{last}");
+
                 let again =
                     format!("start one of its nodes, or push it again: kontiki image push {flag} IMAGE");
+
                 let fix = match backup {
                     Some(_) => format!(
                         "a server restores it from its backup, and logs why that fails; otherwise {again}"
                     ),
                     None => again,
                 };
+
                 Some(HealthFinding::new(FindingName::ImageLost, subject, what, fix))
             }
             [only] if nodes.len() >= COPIES && has_lasted(Some(*pushed), GRACE, sources.now()) => {
                 let what = format!("only the node {only} has the pushed image {name} {place}");
+
                 let fix =
                     "the leader copies it to another Ready node that has room; its log says why that fails";
+
                 Some(HealthFinding::new(
                     FindingName::ImageHasOneCopy,
                     subject,
@@ -93,8 +113,10 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
             }
             _ => None,
         };
+
         found.map(|finding| HealthFinding { needs, ..finding })
     };
+
     Ok(CheckOutput::of(
         maps.iter()
             .filter_map(PushedImageRecord::of)

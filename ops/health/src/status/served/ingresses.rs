@@ -15,15 +15,18 @@ use crate::status::catalog::FindingName;
 use crate::status::finding::HealthFinding;
 
 const INGRESSES: ResourceType = ResourceType::namespaced("networking.k8s.io", "v1", "ingresses", "Ingress");
+
 const CLASSES: ResourceType =
     ResourceType::cluster("networking.k8s.io", "v1", "ingressclasses", "IngressClass");
 
 pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
     let mut ingresses = sources.list(&INGRESSES, "", "", dated).await?;
     ingresses.retain(|(ingress, _)| !ingress.metadata.deleting());
+
     if ingresses.is_empty() {
         return Ok(CheckOutput::default());
     }
+
     let classes = sources.list(&CLASSES, "", "", Some::<UntypedObject>).await?;
     let services = sources.services().await?;
     let compiled = ingress::compiled(&controller_runtime::Client::new(sources.client.clone())).await;
@@ -32,17 +35,22 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
     let has_proxy = services.contains_key(&ObjectKey::new(INGRESS_NAMESPACE, "ingress"));
     let mut findings = of_protection(&compiled);
     let mut uses = Vec::new();
+
     for (ingress, changed) in &ingresses {
         let is_served = served.contains(&ingress.metadata.key());
+
         // Without Kontiki's proxy, an address is that of another controller.
         if has_proxy || !has_address(ingress) {
             findings.extend(unserved(sources, (ingress, *changed), &classes, is_served).await);
         }
+
         if is_served && has_lasted(*changed, GRACE, sources.now()) {
             findings.extend(of_backends(ingress, services));
         }
+
         uses.extend(secrets((ingress, *changed), is_served));
     }
+
     findings.extend(certificates::check(sources, &uses).await);
     Ok(CheckOutput::of(findings))
 }
@@ -57,24 +65,32 @@ async fn unserved(
     let about = FindingObject::new("ingress", &ingress.metadata);
     let now = sources.now();
     let foreign = ingress::foreign_because(ingress, classes.iter());
+
     if has_address(ingress) && (is_served || foreign.is_some()) {
         return None;
     }
+
     let stopped = ingress
         .metadata
         .annotations
         .get(NOT_SERVED_SINCE)
         .filter(|_| !is_served);
+
     let (since, grace) = stopped.map_or((changed, GRACE), |since| (since.parse().ok(), SHORT_GRACE));
+
     if !has_lasted(since, grace, now) {
         return None;
     }
+
     let reasons = ["SyncFailed", "UnsupportedAnnotation", "AddressNotAssigned"];
+
     let warning = sources
         .warning(&ingress.metadata.uid, &reasons)
         .await
         .map(|warning| warning.message.clone());
+
     let is_enabled = classes.iter().any(|class| class.metadata.name == "kontiki");
+
     let fix = match (&foreign, is_enabled) {
         (Some(_), true) => format!(
             "install the controller of its class, or set spec.ingressClassName to kontiki: {}",
@@ -85,10 +101,12 @@ async fn unserved(
         }
         (None, true) => about.describe(),
     };
+
     let why = foreign.or(warning).unwrap_or_else(|| match is_served {
         true => "no load balancer has given the proxy an address".to_owned(),
         false => "no controller has taken it".to_owned(),
     });
+
     Some(match stopped {
         Some(_) => about.finding(
             FindingName::IngressNoLongerServed,
@@ -114,19 +132,24 @@ fn of_backends(
     let paths = items(&spec["rules"])
         .iter()
         .flat_map(|rule| items(&rule["http"]["paths"]));
+
     let backends = paths
         .map(|path| &path["backend"])
         .chain([&spec["defaultBackend"]]);
+
     let names: BTreeSet<_> = backends
         .filter_map(|backend| backend["service"]["name"].as_str())
         .collect();
+
     let missing = names
         .into_iter()
         .filter(|name| !services.contains_key(&ObjectKey::new(&metadata.namespace, *name)));
+
     let state = format!(
         "names Services that do not exist: {}",
         quoted(&named(missing.map(str::to_owned))?)
     );
+
     let about = FindingObject::new("ingress", metadata);
     Some(about.finding(FindingName::IngressBackendMissing, state, about.describe()))
 }
@@ -136,19 +159,23 @@ fn secrets(
     is_served: bool,
 ) -> Vec<CertificateUse<'_>> {
     let metadata = &ingress.metadata;
+
     let is_acme = is_served
         && metadata
             .annotations
             .get("kontiki.local/acme")
             .is_some_and(|value| value != "false");
+
     let renewer = if is_acme {
         RenewedBy::Acme
     } else {
         RenewedBy::of(metadata)
     };
+
     let entries = items(&ingress.spec["tls"])
         .iter()
         .filter(|tls| !text(&tls["secretName"]).is_empty());
+
     let uses = entries.map(|tls| CertificateUse {
         about: FindingObject::new("ingress", metadata),
         secret: ObjectKey::new(&metadata.namespace, text(&tls["secretName"])),
@@ -157,6 +184,7 @@ fn secrets(
         renewer,
         is_served,
     });
+
     uses.collect()
 }
 
@@ -165,17 +193,20 @@ fn of_protection(compiled: &[CompiledIngress]) -> Vec<HealthFinding> {
         let meant = compiled.iter().filter(move |one| is_meant(one));
         meant.map(|one| (format!("ingress/{}", one.ingress), one.ingress.to_string()))
     };
+
     let unprotected = listing(
         FindingName::IngressUnprotected,
         "Ingresses are served without the protection that their annotations ask for",
         items(|one| one.is_unprotected),
         "read docs/operate/ingress-annotations.md, then run: kontiki config set ingress-annotations=apply",
     );
+
     let closed = listing(
         FindingName::IngressClosed,
         "Ingresses answer 503, because an annotation or a path cannot be applied",
         items(|one| one.is_closed),
         "see their events: kubectl describe ingress -A",
     );
+
     unprotected.into_iter().chain(closed).collect()
 }

@@ -35,9 +35,11 @@ pub(super) async fn check_leases(sources: &CheckSources) -> Result<CheckOutput, 
     if !sources.circumstances.clocks_agree {
         return Ok(CheckOutput::default());
     }
+
     let nodes = sources.nodes().await?;
     let renewals = sources.renewals().await?;
     let ready = nodes.iter().filter(|node| is_ready(node) && !is_simulated(node));
+
     Ok(CheckOutput::of(ready.filter_map(|node| {
         of_lease(node, *renewals.get(&node.metadata.name)?, sources.now())
     })))
@@ -48,23 +50,32 @@ fn judge(nodes: &[UntypedObject], now: Timestamp) -> CheckOutput {
         nodes: Some(nodes.len()),
         ..CheckOutput::default()
     };
+
     let mut unreported = Vec::new();
+
     for node in nodes {
         let about = FindingObject::new("node", &node.metadata);
         let is_older = |grace| has_lasted(node.metadata.creation_timestamp, grace, now);
+
         if !is_ready(node) {
             let reason = said(condition(&node.status, "Ready")).unwrap_or("no reason is reported yet");
+
             outcome
                 .unready_nodes
                 .push(UnhealthyObject::new(&node.metadata, reason));
+
             let is_starting =
                 condition(&node.status, "Ready")["reason"] == "KubeletNotReady" && !is_older(GRACE);
+
             let state = format!("is not Ready: {}", quoted(reason));
+
             outcome.findings.extend(
                 (!is_starting).then(|| about.finding(FindingName::NodeNotReady, state, about.describe())),
             );
         }
+
         outcome.findings.extend(pressure::finding(node));
+
         match report_of(node) {
             Some(Ok(report)) => outcome.findings.extend(of_report(about, &report, now)),
             Some(Err(_)) => {
@@ -76,12 +87,14 @@ fn judge(nodes: &[UntypedObject], now: Timestamp) -> CheckOutput {
             None => unreported.extend(is_older(REPORT_GRACE).then(|| node.metadata.name.clone())),
         }
     }
+
     outcome.findings.extend(listing(
         FindingName::NodeNotReporting,
         "these nodes do not report their disks, certificates, rules and nameservers",
         unreported.into_iter().map(|name| (format!("node/{name}"), name)),
         "install the version of the servers on them; a kubelet never reports",
     ));
+
     outcome
 }
 
@@ -99,21 +112,26 @@ fn of_lease(
     now: Timestamp,
 ) -> Option<HealthFinding> {
     let about = FindingObject::new("node", &node.metadata);
+
     if now.duration_since(stored) >= SILENCE_MAX {
         let state = format!("has not contacted the servers since {stored:.0}");
+
         return Some(about.finding(
             FindingName::NodeSilent,
             state,
             "start its host and its process, or repair the network to it",
         ));
     }
+
     let ahead = claimed.duration_since(stored);
+
     (ahead.abs() > SKEW_MAX).then(|| {
         let what = format!(
             "the clock of node {} {}",
             node.metadata.name,
             clock::difference(ahead, "the servers")
         );
+
         HealthFinding::new(
             FindingName::NodeClockSkew,
             about.subject(),
@@ -125,38 +143,46 @@ fn of_lease(
 
 fn of_report(about: FindingObject<'_>, report: &NodeReport, now: Timestamp) -> Vec<HealthFinding> {
     let mut found = of_disks(about, report);
+
     found.extend(
         report
             .certificate
             .and_then(|lifetime| of_certificate(about, lifetime, now)),
     );
+
     found.extend(
         report
             .troubles()
             .filter_map(|(trouble, detail)| of_trouble(about, trouble, &quoted(detail))),
     );
+
     if let Some(socket) = &report.dead_runtime {
         let fix = if socket.starts_with("/run/kontiki-containerd/") {
             "on its host: sudo systemctl restart kontiki-containerd"
         } else {
             "on its host, start the container runtime that has this socket"
         };
+
         let state = format!("cannot connect to its container runtime at {}", quoted(socket));
         found.push(about.finding(FindingName::NodeRuntimeDown, state, fix));
     }
+
     if let Some(components) = named(report.panics.iter().cloned()) {
         let state = format!("has aborted work after a panic in {}", quoted(&components));
+
         found.push(about.finding(
             FindingName::NodePanicked,
             state,
             "report it with the log of its host: journalctl -u kontiki",
         ));
     }
+
     let unmeasured = report
         .disks
         .values()
         .any(|state| *state == DiskState::Unknown)
         .then_some("measure its disks");
+
     if let Some(task) = unmeasured.or(report
         .has_unreadable_certificates
         .then_some("read its certificates"))
@@ -164,6 +190,7 @@ fn of_report(about: FindingObject<'_>, report: &NodeReport, now: Timestamp) -> V
         let what = format!("node {} cannot {task}", about.metadata.name);
         found.push(incomplete(about.subject(), what, "on its host: kontiki check"));
     }
+
     found
 }
 
@@ -178,12 +205,15 @@ fn of_disks(about: FindingObject<'_>, report: &NodeReport) -> Vec<HealthFinding>
                 DiskPurpose::Images => "images".to_owned(),
                 DiskPurpose::Volumes => "volumes".to_owned(),
             });
+
         named(uses)
     };
+
     let fix = format!(
         "delete files on its host or enlarge the disk; these pods use it: kubectl get pods -A --field-selector spec.nodeName={}",
         word(&about.metadata.name)
     );
+
     let states = [
         (FindingName::NodeDiskFull, DiskState::Full, "is nearly full"),
         (
@@ -197,14 +227,17 @@ fn of_disks(about: FindingObject<'_>, report: &NodeReport) -> Vec<HealthFinding>
             "is filling up, and will be full within a day",
         ),
     ];
+
     let found = states.into_iter().filter_map(|(name, state, text)| {
         let what = format!(
             "the disk of node {} for {} {text}",
             about.metadata.name,
             disks(state)?
         );
+
         Some(HealthFinding::new(name, about.subject(), what, &fix))
     });
+
     found.collect()
 }
 
@@ -218,6 +251,7 @@ fn of_certificate(
         let state = format!("has a certificate that expired {expires:.0}");
         return Some(about.finding(FindingName::NodeCertificateExpired, state, fix));
     }
+
     has_lasted(Some(renewal), RENEWAL_GRACE, now).then(|| {
         let state = format!("has not renewed a certificate that expires {expires:.0}");
         let fix = "start its agent; if it runs, look for requests that are not approved: kubectl get csr";
@@ -228,6 +262,7 @@ fn of_certificate(
 fn of_trouble(about: FindingObject<'_>, trouble: NetworkProblem, detail: &str) -> Option<HealthFinding> {
     const CHECK: &str = "on its host: kontiki check";
     const NAMESERVERS: &str = "check the ConfigMaps kube-dns and coredns-custom, and /etc/resolv.conf on its host; after a change of that file, restart Kontiki there";
+
     let (name, state, fix) = match trouble {
         NetworkProblem::ServiceRules => (
             FindingName::NodeRulesRefused,
@@ -272,6 +307,7 @@ fn of_trouble(about: FindingObject<'_>, trouble: NetworkProblem, detail: &str) -
         // Its server reports it.
         NetworkProblem::VirtualAddress => return None,
     };
+
     Some(about.finding(name, format!("{state}: {detail}"), fix))
 }
 
@@ -287,22 +323,26 @@ mod tests {
         let created = NOW - SignedDuration::from_secs(seconds_old);
         let annotations = Value::from_iter(report.map(|report| (ANNOTATION, report)));
         let metadata = json!({"name": "n", "creationTimestamp": created, "annotations": annotations});
+
         json_tree::from_value(json!({"metadata": metadata, "status": {"conditions": conditions}}))
             .expect("a node")
     }
 
     fn names(node: UntypedObject) -> String {
         let findings = judge(&[node], NOW).findings;
+
         assert!(
             findings
                 .iter()
                 .all(|finding| ["node/n", ""].contains(&finding.subject.as_str())),
             "{findings:?}"
         );
+
         assert!(
             findings.iter().all(|finding| !finding.fix.contains("evil")),
             "{findings:?}"
         );
+
         findings
             .iter()
             .map(|finding| finding.name.as_str())
@@ -315,6 +355,7 @@ mod tests {
         let certificate = |renewal: &str, expires: &str| {
             format!(r#"{{"certificate":{{"renewal":"{renewal}:00:00Z","expires":"{expires}:00:00Z"}}}}"#)
         };
+
         for (report, expected) in [
             ("{}", ""),
             (r#"{"later":1,"troubles":{"Later":"x"}}"#, ""),
@@ -375,13 +416,16 @@ mod tests {
                 dead_runtime: Some(socket.to_owned()),
                 ..NodeReport::default()
             };
+
             let found = of_report(
                 FindingObject::new("node", &UntypedObject::default().metadata),
                 &report,
                 NOW,
             );
+
             assert!(found[0].what.ends_with(socket), "{found:?}");
             assert_eq!(found[0].fix.contains("systemctl"), is_own, "{found:?}");
+
             assert_eq!(
                 found[0].fix.ends_with("restart kontiki-containerd"),
                 is_own,
@@ -410,6 +454,7 @@ mod tests {
         ] {
             let [claimed, stored] = [claimed, stored].map(|seconds| NOW + SignedDuration::from_secs(seconds));
             let found = of_lease(&UntypedObject::default(), LeaseRenewal { claimed, stored }, NOW);
+
             assert_eq!(
                 found.and_then(|finding| FindingName::of(&finding.name)),
                 expected,

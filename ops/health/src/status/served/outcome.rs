@@ -138,6 +138,7 @@ pub(super) fn incomplete(subject: String, what: String, fix: impl Into<String>) 
 /// Keeps the first subjects of each name, and the first findings about each of them.
 pub(super) fn capped(findings: Vec<HealthFinding>) -> Vec<HealthFinding> {
     let mut by_name = BTreeMap::<String, BTreeMap<String, Vec<HealthFinding>>>::new();
+
     for finding in findings {
         by_name
             .entry(finding.name.clone())
@@ -146,32 +147,41 @@ pub(super) fn capped(findings: Vec<HealthFinding>) -> Vec<HealthFinding> {
             .or_default()
             .push(finding);
     }
+
     let mut kept = Vec::new();
+
     for (name, subjects) in by_name {
         let mut subjects = in_turns(subjects.into_values(), |all| &all[0].subject).into_iter();
+
         kept.extend(
             subjects
                 .by_ref()
                 .take(SUBJECTS_MAX)
                 .flat_map(|all| all.into_iter().take(NAMED_MAX)),
         );
+
         let Some(name) = FindingName::of(&name).filter(|_| subjects.len() > 0) else {
             continue;
         };
+
         let what = format!(
             "{} more findings with the name {} are not listed",
             subjects.len(),
             name.as_str()
         );
+
         let items = subjects.take(ITEMS_MAX).filter_map(|all| all.into_iter().next());
+
         let items = items
             .map(|HealthFinding { subject, what, .. }| FindingItem { subject, what })
             .collect();
+
         kept.push(HealthFinding {
             items,
             ..HealthFinding::new(name, "", what, "deal with the listed ones first")
         });
     }
+
     kept
 }
 
@@ -184,6 +194,7 @@ pub(super) fn listing(
 ) -> Option<HealthFinding> {
     let items = in_turns(items, |(subject, _)| subject);
     let what = format!("{state}: {}", named(items.iter().map(|(_, text)| text.clone()))?);
+
     let items = items
         .into_iter()
         .take(ITEMS_MAX)
@@ -191,6 +202,7 @@ pub(super) fn listing(
             subject,
             what: format!("{state}: {text}"),
         });
+
     Some(HealthFinding {
         items: items.collect(),
         ..HealthFinding::new(name, "", what, fix)
@@ -201,6 +213,7 @@ pub(super) fn listing(
 pub(super) fn quoted(message: &str) -> String {
     let mut chars = message.trim().chars();
     let line = command::terminal::line(&chars.by_ref().take(QUOTED_CHARS_MAX).collect::<String>());
+
     if chars.next().is_some() {
         line + "…"
     } else {
@@ -213,6 +226,7 @@ pub(super) fn word(name: &str) -> &str {
     let is_plain = name
         .bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || b"-._:".contains(&byte));
+
     if is_plain && name.starts_with(|first: char| first.is_ascii_alphanumeric()) {
         name
     } else {
@@ -224,18 +238,22 @@ pub(super) fn word(name: &str) -> &str {
 pub(super) fn named(items: impl IntoIterator<Item = String>) -> Option<String> {
     let mut items = items.into_iter();
     let first: Vec<String> = items.by_ref().take(NAMED_MAX).collect();
+
     let rest = Some(items.count())
         .filter(|count| *count > 0)
         .map(|count| format!(" and {count} more"));
+
     (!first.is_empty()).then(|| first.join(", ") + &rest.unwrap_or_default())
 }
 
 /// The time since an instant, in one unit.
 pub fn age(since: Timestamp, now: Timestamp) -> String {
     let seconds = now.duration_since(since).as_secs().max(0);
+
     let unit = [(86_400, 'd'), (3600, 'h'), (60, 'm')]
         .into_iter()
         .find(|(size, _)| seconds >= 2 * size);
+
     unit.map_or(format!("{seconds}s"), |(size, unit)| {
         format!("{}{unit}", seconds / size)
     })
@@ -249,15 +267,19 @@ mod tests {
     fn the_findings_of_one_name_are_bounded_and_the_rest_is_counted() {
         let pods = (0..60)
             .map(|number| HealthFinding::new(FindingName::PodGated, format!("pod/a/{number:02}"), "", ""));
+
         let kept = capped(
             pods.chain([HealthFinding::new(FindingName::NodeSilent, "node/n", "", "")])
                 .collect(),
         );
+
         assert_eq!(kept.len(), SUBJECTS_MAX + 2);
+
         let rest = kept
             .iter()
             .find(|finding| finding.subject.is_empty())
             .expect("the rest");
+
         assert_eq!(
             rest.what,
             "10 more findings with the name PodGated are not listed"
@@ -271,12 +293,15 @@ mod tests {
                 .map(|number| format!("pod/a/{number}"))
                 .chain(["pod/z/db".to_owned()])
         };
+
         let kept = capped(
             subjects()
                 .map(|subject| HealthFinding::new(FindingName::WorkloadDown, subject, "", ""))
                 .collect(),
         );
+
         assert!(kept[1].subject == "pod/z/db" && kept.iter().all(HealthFinding::is_of_tenants));
+
         let list = listing(
             FindingName::VolumeFull,
             "full",
@@ -284,7 +309,9 @@ mod tests {
             "",
         )
         .expect("items");
+
         assert!(list.what.starts_with("full: pod/a/0, pod/z/db, ") && list.what.ends_with(" and 491 more"));
+
         assert_eq!(
             list.items[1],
             FindingItem {
@@ -298,6 +325,7 @@ mod tests {
     fn foreign_text_neither_controls_a_terminal_nor_becomes_a_command() {
         assert_eq!(quoted("a\n  next  \u{1b}[2Jb"), "a   next   [2Jb");
         assert_eq!(quoted(&"x".repeat(5000)).chars().count(), QUOTED_CHARS_MAX + 1);
+
         assert_eq!(
             ["web-0.a", "a;b", "$(a)", "--all", ""].map(word),
             ["web-0.a", "NAME", "NAME", "NAME", "NAME"]

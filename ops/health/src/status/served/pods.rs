@@ -17,21 +17,27 @@ use crate::status::catalog::FindingName;
 use crate::status::finding::HealthFinding;
 
 const PODS: ResourceType = ResourceType::namespaced("", "v1", "pods", "Pod");
+
 const ATTACHMENTS: ResourceType =
     ResourceType::cluster("storage.k8s.io", "v1", "volumeattachments", "VolumeAttachment");
+
 /// Late attachments for one status. Each takes a request, and the pods of further ones are reported without this cause.
 const LATE_ATTACHMENTS_MAX: usize = 200;
 const CREATING: &str = "ContainerCreating";
+
 const ATTACH_FIX: &str =
     "start the controller of its driver, or stop the other user of the volume: kubectl get volumeattachments";
+
 /// The reasons of a container that only waits for its turn.
 const STARTING: [&str; 3] = ["", CREATING, "PodInitializing"];
+
 const OF_PULLS: [&str; 4] = [
     "ErrImagePull",
     "ImagePullBackOff",
     "InvalidImageName",
     "ErrImageNeverPull",
 ];
+
 /// The first attempts to mount a volume fail while it is being attached.
 const VOLUME_GRACE: SignedDuration = SignedDuration::from_secs(20);
 /// The grace period of a pod that shows no error.
@@ -97,32 +103,41 @@ struct FailingContainer<'a> {
 pub(super) async fn check_pending(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
     let mut outcome = CheckOutput::default();
     let mut unattached = None;
+
     for pod in sources
         .list(&PODS, "", "status.phase=Pending", Some::<Pod>)
         .await?
     {
         let is_bound = !pod.spec.node_name.is_empty();
+
         let mut cause = match is_bound {
             true => on_node(&pod, sources.warning(&pod.metadata.uid, &[]).await),
             false => unscheduled(&pod),
         };
+
         // The event about a volume that is not attached comes only after minutes.
         if cause.reason == CREATING && claims(&pod).next().is_some() {
             if unattached.is_none() {
                 unattached = Some(read_unattached(sources).await?);
             }
+
             let why =
                 claims(&pod).find_map(|claim| unattached.as_ref()?.get(&(pod.spec.node_name.clone(), claim)));
+
             cause = why.cloned().map_or(cause, not_attached);
         }
+
         outcome
             .pending_pods
             .push(UnhealthyObject::new(&pod.metadata, &cause.reason));
+
         if let Some(failing) = failing(&pod) {
             outcome.append(failing);
             continue;
         }
+
         let bound = time(&condition(&pod.status, "PodScheduled")["lastTransitionTime"]).filter(|_| is_bound);
+
         if !pod.metadata.deleting()
             && has_lasted(
                 pod.metadata.creation_timestamp.max(bound),
@@ -132,17 +147,21 @@ pub(super) async fn check_pending(sources: &CheckSources) -> Result<CheckOutput,
         {
             let state = format!("is pending: {}", quoted(&cause.reason));
             let finding = FindingObject::new("pod", &pod.metadata).finding(cause.name, state, cause.fix);
+
             // A pod that has its node and its volumes is pending for a reason of its own.
             let waits = matches!(
                 cause.name,
                 FindingName::PodUnschedulable | FindingName::PodVolumeNotMounted
             );
+
             let needs = needs(&pod)
                 .filter(|subject| waits || subject.starts_with("node/"))
                 .collect();
+
             outcome.findings.push(HealthFinding { needs, ..finding });
         }
     }
+
     Ok(outcome)
 }
 
@@ -150,11 +169,13 @@ pub(super) async fn check_pending(sources: &CheckSources) -> Result<CheckOutput,
 pub(super) async fn reasons(sources: &CheckSources, namespace: &str) -> Result<Vec<UnreadyPod>, CheckError> {
     let nodes = sources.nodes().await?;
     let mut all = Vec::new();
+
     let away: BTreeSet<_> = nodes
         .iter()
         .filter(|node| !is_ready(node))
         .map(|node| &node.metadata.name)
         .collect();
+
     for pod in sources
         .list(
             &PODS,
@@ -167,6 +188,7 @@ pub(super) async fn reasons(sources: &CheckSources, namespace: &str) -> Result<V
         let node = &pod.spec.node_name;
         let describe = FindingObject::new("pod", &pod.metadata).describe();
         let has_lost_node = away.contains(node);
+
         let (reason, fix) = match failure(&pod.status) {
             _ if has_lost_node => (
                 "its node is not Ready".to_owned(),
@@ -178,6 +200,7 @@ pub(super) async fn reasons(sources: &CheckSources, namespace: &str) -> Result<V
                     true => unscheduled(&pod),
                     false => on_node(&pod, sources.warning(&pod.metadata.uid, &[]).await),
                 };
+
                 (reason, fix)
             }
             None => (
@@ -187,17 +210,21 @@ pub(super) async fn reasons(sources: &CheckSources, namespace: &str) -> Result<V
                 describe,
             ),
         };
+
         let place = if node.is_empty() {
             String::new()
         } else {
             format!(" on {node}")
         };
+
         let why = format!("pod {}{place}: {}", pod.metadata.name, quoted(&reason));
+
         let placement =
             (node.is_empty() && UnschedulableReason::Taints.is_in(&reason)).then(|| PodConstraints {
                 selector: pod.spec.node_selector.clone(),
                 claims: claims(&pod).collect(),
             });
+
         all.push(UnreadyPod {
             needs: needs(&pod).collect(),
             metadata: pod.metadata,
@@ -207,6 +234,7 @@ pub(super) async fn reasons(sources: &CheckSources, namespace: &str) -> Result<V
             placement,
         });
     }
+
     Ok(all)
 }
 
@@ -215,6 +243,7 @@ fn needs(pod: &Pod) -> impl Iterator<Item = String> {
     let node = Some(&pod.spec.node_name)
         .filter(|name| !name.is_empty())
         .map(|name| format!("node/{name}"));
+
     node.into_iter()
         .chain(claims(pod).map(|claim| format!("persistentvolumeclaim/{claim}")))
 }
@@ -225,9 +254,11 @@ fn claims(pod: &Pod) -> impl Iterator<Item = ObjectKey> {
             .ephemeral
             .is_object()
             .then(|| format!("{}-{}", pod.metadata.name, volume.name));
+
         let name = volume.persistent_volume_claim["claimName"]
             .as_str()
             .or(generated.as_deref())?;
+
         Some(ObjectKey::new(&pod.metadata.namespace, name))
     })
 }
@@ -235,7 +266,9 @@ fn claims(pod: &Pod) -> impl Iterator<Item = ObjectKey> {
 async fn read_unattached(sources: &CheckSources) -> Result<AttachFailures, CheckError> {
     let late =
         |attachment: UntypedObject| lateness(&attachment, sources.now()).map(|why| (attachment.spec, why));
+
     let mut unattached = AttachFailures::new();
+
     for (spec, why) in sources
         .list(&ATTACHMENTS, "", "", late)
         .await?
@@ -243,12 +276,14 @@ async fn read_unattached(sources: &CheckSources) -> Result<AttachFailures, Check
         .take(LATE_ATTACHMENTS_MAX)
     {
         let key = ObjectKey::new("", text(&spec["source"]["persistentVolumeName"]));
+
         if let Some(volume) = sources.get::<UntypedObject>(&VOLUMES, &key).await? {
             let claim = &volume.spec["claimRef"];
             let claim = ObjectKey::new(text(&claim["namespace"]), text(&claim["name"]));
             unattached.insert((text(&spec["nodeName"]).to_owned(), claim), why);
         }
     }
+
     Ok(unattached)
 }
 
@@ -265,10 +300,13 @@ fn lateness(
     let volume = spec["source"]["persistentVolumeName"]
         .as_str()
         .filter(|name| word(name) == *name)?;
+
     let is_late = status["attached"] != true && has_lasted(metadata.creation_timestamp, VOLUME_GRACE, now);
+
     let error = said(&status["attachError"])
         .map(|error| format!(": {error}"))
         .unwrap_or_default();
+
     is_late.then(|| {
         format!(
             "its volume {volume} is not attached by the driver {}{error}",
@@ -289,18 +327,21 @@ fn not_attached(reason: String) -> PendingCause {
 /// It reads all running pods, because no selector knows the state of containers.
 pub(super) async fn check_running(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
     let mut outcome = CheckOutput::default();
+
     for failing in sources
         .list(&PODS, "", "status.phase=Running", |pod: Pod| failing(&pod))
         .await?
     {
         outcome.append(failing);
     }
+
     Ok(outcome)
 }
 
 fn failing(pod: &Pod) -> Option<CheckOutput> {
     let failure = failure(&pod.status).filter(|_| !pod.metadata.deleting())?;
     let failing_pods = vec![UnhealthyObject::new(&pod.metadata, &failure.reason)];
+
     Some(CheckOutput {
         failing_pods,
         ..CheckOutput::of([of_failure(pod, &failure)])
@@ -316,10 +357,12 @@ fn of_failure(
     }: &FailingContainer<'_>,
 ) -> HealthFinding {
     let about = FindingObject::new("pod", &pod.metadata);
+
     let (name, fix) = match *state {
         "CrashLoopBackOff" => {
             let pod = word(&pod.metadata.name);
             let container = word(container);
+
             (
                 FindingName::PodCrashLooping,
                 format!("{} logs {pod} -c {container}", about.kubectl_alone()),
@@ -328,6 +371,7 @@ fn of_failure(
         state if OF_PULLS.contains(&state) => (FindingName::PodImagePullFailing, about.describe()),
         _ => (FindingName::PodNotStarting, about.describe()),
     };
+
     about.finding(name, format!("keeps failing: {}", quoted(reason)), fix)
 }
 
@@ -344,25 +388,31 @@ fn failure(status: &Value) -> Option<FailingContainer<'_>> {
         let state = &container["state"];
         let restarts = container["restartCount"].as_u64().unwrap_or(0);
         let waiting = text(&state["waiting"]["reason"]);
+
         let has_failed_again = restarts > 0
             && state["terminated"]["exitCode"]
                 .as_i64()
                 .is_some_and(|code| code != 0);
+
         let reason = match waiting {
             _ if has_failed_again => "CrashLoopBackOff",
             "CrashLoopBackOff" => waiting,
             _ if !STARTING.contains(&waiting) && status["phase"] == "Running" => waiting,
             _ => return None,
         };
+
         let last = [&state["terminated"], &container["lastState"]["terminated"]]
             .into_iter()
             .find(|end| end.is_object());
+
         let last = last.map(|end| format!(", last exit code {} ({})", end["exitCode"], text(&end["reason"])));
         let name = text(&container["name"]);
+
         let whole = format!(
             "{reason} in container {name}, {restarts} restarts{}",
             last.unwrap_or_default()
         );
+
         Some(FailingContainer {
             container: name,
             state: reason,
@@ -373,16 +423,20 @@ fn failure(status: &Value) -> Option<FailingContainer<'_>> {
 
 fn unscheduled(pod: &Pod) -> PendingCause {
     let about = FindingObject::new("pod", &pod.metadata);
+
     let gates: Vec<_> = items(&pod.spec.scheduling_gates)
         .iter()
         .map(|gate| text(&gate["name"]))
         .collect();
+
     if !gates.is_empty() {
         let reason = format!("it has the scheduling gates {}", gates.join(", "));
+
         let fix = format!(
             "start the controller that removes them, or remove them: {}",
             about.kubectl("edit")
         );
+
         return PendingCause {
             name: FindingName::PodGated,
             reason,
@@ -390,14 +444,19 @@ fn unscheduled(pod: &Pod) -> PendingCause {
             grace: SHORT_GRACE,
         };
     }
+
     let scheduled = condition(&pod.status, "PodScheduled");
+
     let Some(reason) = said(scheduled).filter(|_| scheduled["reason"] != "SchedulingGated") else {
         let reason = format!("its scheduler {} has not looked at it", pod.spec.scheduler_name);
+
         let fix = match pod.spec.scheduler_name.as_str() {
             "default-scheduler" => "restart the servers without --no-controllers or --disable scheduler",
             _ => "start that scheduler, or create the pod again without spec.schedulerName",
         };
+
         let fix = fix.to_owned();
+
         return PendingCause {
             name: FindingName::PodWithoutScheduler,
             reason,
@@ -405,12 +464,15 @@ fn unscheduled(pod: &Pod) -> PendingCause {
             grace: GRACE,
         };
     };
+
     let claim = pod
         .spec
         .volumes
         .iter()
         .find_map(|volume| volume.persistent_volume_claim["claimName"].as_str());
+
     let has = |obstacle: UnschedulableReason| obstacle.is_in(reason);
+
     let fix = match claim {
         Some(claim) if has(UnschedulableReason::VolumeAffinity) => format!(
             "bring back or uncordon the node of its volume; a built-in one can move: kontiki volume move -n {} {}",
@@ -426,12 +488,14 @@ fn unscheduled(pod: &Pod) -> PendingCause {
         }
         _ => about.describe(),
     };
+
     // A claim is bound, and a new node loses its taint, within the longer period.
     let grace = if has(UnschedulableReason::Resources) {
         SHORT_GRACE
     } else {
         VOLUME_GRACE
     };
+
     PendingCause {
         name: FindingName::PodUnschedulable,
         reason: reason.to_owned(),
@@ -442,33 +506,41 @@ fn unscheduled(pod: &Pod) -> PendingCause {
 
 fn on_node(pod: &Pod, warning: Option<&WarningEvent>) -> PendingCause {
     let about = FindingObject::new("pod", &pod.metadata);
+
     let cause = |name, reason: String, grace| PendingCause {
         name,
         reason,
         fix: about.describe(),
         grace,
     };
+
     let mut states = containers(&pod.status).map(|container| &container["state"]["waiting"]);
+
     if let Some(waiting) = states.find(|waiting| !STARTING.contains(&text(&waiting["reason"]))) {
         let reason = text(&waiting["reason"]);
+
         let name = if OF_PULLS.contains(&reason) {
             FindingName::PodImagePullFailing
         } else {
             FindingName::PodNotStarting
         };
+
         return cause(
             name,
             format!("{reason}: {}", text(&waiting["message"])),
             SHORT_GRACE,
         );
     }
+
     if let Some(running) = containers(&pod.status).find(|container| container["state"]["running"].is_object())
     {
         let reason = format!("it waits for its container {}", text(&running["name"]));
         return cause(FindingName::PodNotStarting, reason, START_GRACE);
     }
+
     // The warnings of a pod that has its volumes and its sandbox are those of earlier attempts.
     let is_prepared = condition(&pod.status, "PodReadyToStartContainers")["status"] == "True";
+
     let Some(WarningEvent { reason, message, .. }) =
         warning.filter(|one| !is_prepared && one.reason != "FailedScheduling")
     else {
@@ -476,13 +548,17 @@ fn on_node(pod: &Pod, warning: Option<&WarningEvent>) -> PendingCause {
             Some(_) => CREATING.to_owned(),
             None => format!("its node {} has not started it", pod.spec.node_name),
         };
+
         return cause(FindingName::PodNotStarting, reason, START_GRACE);
     };
+
     let whole = format!("{reason}: {message}");
+
     // A node agent has the reason FailedMount for all troubles of volumes, so only the kind in its message tells this one.
     if reason == "FailedAttachVolume" || message.contains("VolumeAttachment") {
         return not_attached(whole);
     }
+
     cause(
         if reason == "FailedMount" {
             FindingName::PodVolumeNotMounted
@@ -503,6 +579,7 @@ mod tests {
     #[test]
     fn an_attachment_is_late_after_its_grace_period() {
         let late = "its volume disk is not attached by the driver test.io";
+
         for (status, seconds, expected) in [
             (json!({"attached": false}), 5, None),
             (json!({"attached": true}), 30, None),
@@ -514,11 +591,13 @@ mod tests {
             ),
         ] {
             let spec = json!({"attacher": "test.io", "source": {"persistentVolumeName": "disk"}});
+
             let mut attachment = UntypedObject {
                 spec,
                 status,
                 ..UntypedObject::default()
             };
+
             attachment.metadata.creation_timestamp = Some(Timestamp::UNIX_EPOCH);
             assert_eq!(lateness(&attachment, Timestamp::constant(seconds, 0)), expected);
         }
@@ -528,6 +607,7 @@ mod tests {
     fn a_container_fails_in_each_state_between_two_starts() {
         let waiting = |reason: &str| json!({"waiting": {"reason": reason}});
         let ended = |code: u8| json!({"terminated": {"exitCode": code, "reason": "Error"}});
+
         for (phase, state, restarts, reason) in [
             (
                 "Running",
@@ -562,6 +642,7 @@ mod tests {
             for list in ["containerStatuses", "initContainerStatuses"] {
                 let status =
                     json!({"phase": phase, list: [{"name": "c", "state": state, "restartCount": restarts}]});
+
                 assert_eq!(
                     failure(&status).map(|failure| failure.reason).as_deref(),
                     reason,

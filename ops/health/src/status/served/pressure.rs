@@ -21,6 +21,7 @@ const CONDITIONS: [(&str, &str); 3] = [
     ("DiskPressure", "disk space"),
     ("PIDPressure", "process ids"),
 ];
+
 /// The claims of one pod that are read. Each takes two requests.
 const CLAIMS_MAX: usize = 4;
 
@@ -33,6 +34,7 @@ pub(super) struct PodConstraints {
 pub(super) fn finding(node: &UntypedObject) -> Option<HealthFinding> {
     let about = FindingObject::new("node", &node.metadata);
     let state = format!("is short of {}, and evicts pods", shortages(node)?);
+
     Some(HealthFinding {
         explains: vec![room(node)],
         ..about.finding(FindingName::NodePressure, state, about.describe())
@@ -45,22 +47,29 @@ pub(super) async fn need(
     placement: &PodConstraints,
 ) -> Result<Option<String>, CheckError> {
     let nodes = sources.nodes().await?;
+
     if nodes.iter().all(|node| shortages(node).is_none()) {
         return Ok(None);
     }
+
     let mut selector = placement.selector.clone();
+
     for key in placement.claims.iter().take(CLAIMS_MAX) {
         let claim = sources.get::<UntypedObject>(&CLAIMS, key).await?;
+
         let Some(claim) = claim.filter(|claim| claim.status["phase"] == "Bound") else {
             continue;
         };
+
         let volume = sources
             .get::<Value>(&VOLUMES, &ObjectKey::new("", text(&claim.spec["volumeName"])))
             .await?;
+
         if let Some(volume) = volume.filter(directories::is_own) {
             selector.insert(HOSTNAME.to_owned(), directories::hostname(&volume).to_owned());
         }
     }
+
     Ok(need_among(nodes, &selector))
 }
 
@@ -70,6 +79,7 @@ fn need_among(nodes: &[UntypedObject], selector: &BTreeMap<String, String>) -> O
             .iter()
             .all(|(name, value)| node.metadata.labels.get(name) == Some(value))
     };
+
     let mut allowed = nodes.iter().filter(matches);
     let are_all_short = allowed.clone().all(|node| shortages(node).is_some());
     allowed.next().filter(|_| are_all_short).map(room)
@@ -79,6 +89,7 @@ fn shortages(node: &UntypedObject) -> Option<String> {
     let short = CONDITIONS
         .iter()
         .filter(|(kind, _)| condition(&node.status, kind)["status"] == "True");
+
     named(short.map(|(kind, resource)| format!("{resource} ({kind})")))
 }
 
@@ -103,8 +114,10 @@ mod tests {
     #[test]
     fn a_shortage_explains_only_a_workload_that_has_no_other_node() {
         let nodes = [node("a", "True"), node("b", "False")];
+
         let is_explained = |need: Option<String>| {
             let down = HealthFinding::new(FindingName::WorkloadDown, "deployment/shop/web", "", "");
+
             let all = vec![
                 HealthFinding {
                     needs: need.into_iter().collect(),
@@ -112,17 +125,21 @@ mod tests {
                 },
                 finding(&nodes[0]).expect("it is short"),
             ];
+
             arranged(all)[1]
                 .cause
                 .as_ref()
                 .is_some_and(|cause| cause.subject == "node/a")
         };
+
         let on = |host: &str| BTreeMap::from([(HOSTNAME.to_owned(), host.to_owned())]);
         assert!(is_explained(need_among(&nodes[..1], &BTreeMap::new())));
         assert!(is_explained(need_among(&nodes, &on("a"))));
+
         for selector in [BTreeMap::new(), on("b"), on("c")] {
             assert!(!is_explained(need_among(&nodes, &selector)), "{selector:?}");
         }
+
         assert!(!is_explained(Some("node/a".to_owned())), "a pod that runs there");
     }
 }

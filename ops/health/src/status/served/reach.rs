@@ -36,38 +36,49 @@ type AgentProbeResults = BTreeMap<String, (Instant, Option<String>)>;
 pub(super) async fn check(sources: &CheckSources, probes: &AgentProbes) -> Result<CheckOutput, CheckError> {
     let renewals = sources.renewals().await?;
     let now = sources.now();
+
     // A new node waits for its certificate, and a silent one has its own finding. The nodes of other programs may have no agent.
     let is_expected = |node: &&UntypedObject| {
         let renewal = renewals.get(&node.metadata.name);
+
         is_ready(node)
             && !is_simulated(node)
             && text(&node.status["nodeInfo"]["kubeletVersion"]).contains("kontiki")
             && has_lasted(node.metadata.creation_timestamp, GRACE, now)
             && renewal.is_some_and(|renewal| now.duration_since(renewal.stored) < SILENCE_MAX)
     };
+
     let nodes: Vec<_> = sources.nodes().await?.iter().filter(is_expected).collect();
     let names: BTreeSet<_> = nodes.iter().map(|node| node.metadata.name.as_str()).collect();
     let due = due(&mut probes.results(), &names, Instant::now());
     let failures = join_all(due.iter().map(|name| failure(&sources.client, name))).await;
     let mut results = probes.results();
+
     results.extend(
         due.into_iter()
             .zip(failures)
             .map(|(name, failure)| (name, (Instant::now(), failure))),
     );
+
     let unreachable = nodes.iter().filter_map(|node| {
         let why = results.get(&node.metadata.name)?.1.as_ref()?;
         let state = format!("cannot be reached for logs and exec: {}", quoted(why));
         let fix = "start its process, and open its port 10250 for the servers; on its host: kontiki check";
+
         // The node of a server that is away is Ready for a while longer.
         let needs = vec![format!("server/{}", node.metadata.name)];
+
         let finding =
             FindingObject::new("node", &node.metadata).finding(FindingName::NodeUnreachable, state, fix);
+
         Some(HealthFinding { needs, ..finding })
     });
+
     let unprobed = names.iter().filter(|name| !results.contains_key(**name)).count();
+
     let unprobed = (unprobed > 0).then(|| {
         let what = format!("this server has not tried to reach {unprobed} nodes for logs and exec recently");
+
         HealthFinding::new(
             FindingName::NodesNotProbed,
             "",
@@ -75,6 +86,7 @@ pub(super) async fn check(sources: &CheckSources, probes: &AgentProbes) -> Resul
             format!("ask again: each status tries {PROBES_MAX} more"),
         )
     });
+
     Ok(CheckOutput::of(unreachable.chain(unprobed)))
 }
 
@@ -89,11 +101,14 @@ fn due(results: &mut AgentProbeResults, names: &BTreeSet<&str>, now: Instant) ->
     results.retain(|name, (at, _)| names.contains(name.as_str()) && now.duration_since(*at) < KEPT_FOR);
     let mut oldest: Vec<_> = names.iter().map(|name| (results.get(*name), *name)).collect();
     oldest.sort_by_key(|(result, _)| result.map(|(at, _)| *at));
+
     let (failed, mut others): (Vec<_>, Vec<_>) = oldest
         .into_iter()
         .partition(|(result, _)| result.is_some_and(|(_, failure)| failure.is_some()));
+
     others.retain(|(result, _)| result.is_none_or(|(at, _)| now.duration_since(*at) >= REUSED_FOR));
     let share = PROBES_MAX - others.len().min(PROBES_MAX / 2);
+
     failed
         .into_iter()
         .take(share)
@@ -106,12 +121,14 @@ fn due(results: &mut AgentProbeResults, names: &BTreeSet<&str>, now: Instant) ->
 /// Why the agent of a node does not answer.
 async fn failure(client: &kube::Client, node: &str) -> Option<String> {
     let mut last = format!("no response within {ANSWER_MAX:?}");
+
     let asking = async {
         while let Err(why) = ask(client, node).await {
             last = why;
             tokio::time::sleep(RETRY).await;
         }
     };
+
     let has_failed = tokio::time::timeout(ANSWER_MAX, asking).await.is_err();
     has_failed.then_some(last)
 }
@@ -119,20 +136,25 @@ async fn failure(client: &kube::Client, node: &str) -> Option<String> {
 async fn ask(client: &kube::Client, node: &str) -> Result<(), String> {
     let request =
         http::Request::get(NODES.path("", node, "proxy") + "/healthz").body(kube::client::Body::empty());
+
     let response = client.send(request.map_err(|error| error.to_string())?).await;
     let (head, body) = response.map_err(|error| error.to_string())?.into_parts();
+
     // The node decides how long its response is.
     let body = Limited::new(body, BODY_BYTES_MAX)
         .collect()
         .await
         .ok()
         .map(|body| body.to_bytes());
+
     if head.status.is_success() {
         return Ok(());
     }
+
     let status: Value = body
         .and_then(|body| serde_json::from_slice(&body).ok())
         .unwrap_or_default();
+
     Err(status["message"]
         .as_str()
         .map_or_else(|| format!("status {}", head.status), str::to_owned))
@@ -148,14 +170,17 @@ mod tests {
         let names = all.iter().map(String::as_str).collect();
         let mut results = AgentProbeResults::new();
         let now = Instant::now();
+
         for round in 0..11 {
             let due = due(&mut results, &names, now);
             assert!(due.len() <= PROBES_MAX && due[0] == "n0000", "{round} {due:?}");
+
             results.extend(
                 due.into_iter()
                     .map(|name| (name.clone(), (now, (name == "n0000").then(String::new)))),
             );
         }
+
         assert_eq!(results.len(), all.len());
     }
 }

@@ -132,6 +132,7 @@ impl CheckError {
         } else {
             0
         };
+
         Self::Refused {
             resource: resource.to_owned(),
             code,
@@ -155,6 +156,7 @@ impl CheckError {
 impl CheckSources {
     pub(super) fn new(client: kube::Client, store: Store, circumstances: CheckContext) -> Self {
         let (nodes, renewals, services, backends, warnings) = Default::default();
+
         Self {
             client,
             store,
@@ -183,6 +185,7 @@ impl CheckSources {
             api_objects::tree::remove(&mut node.status, "images");
             Some(node)
         };
+
         shared(&self.nodes, self.list(&NODES, "", "", slim)).await
     }
 
@@ -193,11 +196,13 @@ impl CheckSources {
             let entries = items(&lease["metadata"]["managedFields"]).iter();
             let renewing = entries.filter(|entry| entry["fieldsV1"]["f:spec"]["f:renewTime"].is_object());
             let stored = renewing.filter_map(|entry| time(&entry["time"])).max()?;
+
             Some((
                 text(&lease["metadata"]["name"]).to_owned(),
                 LeaseRenewal { claimed, stored },
             ))
         };
+
         let reading = async {
             Ok(self
                 .list(&LEASES, "kube-node-lease", "", renewal)
@@ -205,6 +210,7 @@ impl CheckSources {
                 .into_iter()
                 .collect())
         };
+
         shared(&self.renewals, reading).await
     }
 
@@ -213,6 +219,7 @@ impl CheckSources {
             service.metadata.annotations.clear();
             Some((service.metadata.key(), service))
         };
+
         shared(&self.services, async {
             Ok(self.list(&SERVICES, "", "", keyed).await?.into_iter().collect())
         })
@@ -223,10 +230,12 @@ impl CheckSources {
     pub(super) async fn backends(&self) -> Result<&BTreeMap<ObjectKey, EndpointSummary>, CheckError> {
         let summary = |EndpointSlice { metadata, endpoints }| {
             let name = metadata["labels"]["kubernetes.io/service-name"].as_str()?;
+
             let has_ready = endpoints
                 .iter()
                 .flatten()
                 .any(|endpoint| endpoint.conditions["ready"] != false);
+
             Some((
                 ObjectKey::new(text(&metadata["namespace"]), name),
                 EndpointSummary {
@@ -235,19 +244,24 @@ impl CheckSources {
                 },
             ))
         };
+
         let reading = async {
             let mut all = BTreeMap::<ObjectKey, EndpointSummary>::new();
+
             for (service, EndpointSummary { has_ready, changed }) in
                 self.list(&SLICES, "", "", summary).await?
             {
                 let known = all.entry(service).or_default();
+
                 *known = EndpointSummary {
                     has_ready: known.has_ready || has_ready,
                     changed: known.changed.max(changed),
                 };
             }
+
             Ok(all)
         };
+
         shared(&self.backends, reading).await
     }
 
@@ -256,8 +270,10 @@ impl CheckSources {
             let mut all = self
                 .list(&EVENTS, "", "type=Warning", Some::<WarningEvent>)
                 .await?;
+
             all.sort_by_key(|warning| std::cmp::Reverse(warning.last_timestamp.or(warning.event_time)));
             let mut warnings = WarningEvents::default();
+
             for warning in all {
                 warnings
                     .0
@@ -265,8 +281,10 @@ impl CheckSources {
                     .or_default()
                     .push(warning);
             }
+
             Ok(warnings)
         };
+
         shared(&self.warnings, reading).await
     }
 
@@ -326,23 +344,29 @@ impl CheckSources {
         let mut kept = Vec::new();
         let mut resume = String::new();
         let limit = PAGE_SIZE.to_string();
+
         for _ in 0..OBJECTS_MAX / PAGE_SIZE {
             let query = [
                 ("limit", limit.as_str()),
                 ("fieldSelector", fields),
                 ("continue", &resume),
             ];
+
             let path = apiserver::RemoteApiClient::target(&resource.path(namespace, "", ""), &query);
+
             let page: ObjectPage<T> = match self.read(resource, path, accept).await {
                 Err(gap) if gap.is_not_found() => return Ok(Vec::new()),
                 page => page?,
             };
+
             kept.extend(page.items.into_iter().flatten().filter_map(&mut keep));
             resume = text(&page.metadata["continue"]).to_owned();
+
             if resume.is_empty() {
                 return Ok(kept);
             }
         }
+
         Err(CheckError::TooMany {
             resource: resource.plural.to_string(),
             limit: OBJECTS_MAX,
@@ -356,9 +380,11 @@ impl CheckSources {
         accept: &str,
     ) -> Result<T, CheckError> {
         let refused = |error: kube::Error| CheckError::of(&resource.plural, &error);
+
         let request = http::Request::get(path)
             .header(http::header::ACCEPT, accept)
             .body(Vec::new());
+
         let request = request.map_err(|error| refused(kube::Error::HttpError(error)))?;
         let response = self.client.request_text(request).await.map_err(refused)?;
         self.read_bytes.fetch_add(response.len(), Relaxed);
@@ -385,6 +411,7 @@ pub(super) fn changed(metadata: &Value) -> Option<Timestamp> {
     let entries = items(&metadata["managedFields"])
         .iter()
         .filter(|entry| entry["subresource"] != "status");
+
     entries
         .map(|entry| &entry["time"])
         .chain([&metadata["creationTimestamp"]])

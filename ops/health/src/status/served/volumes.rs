@@ -55,6 +55,7 @@ type NodesByHostname<'a> = BTreeMap<&'a str, &'a UntypedObject>;
 pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
     let all = VolumeFacts::read(sources).await?;
     let findings = all.findings(sources.circumstances.has_schedule, sources.now());
+
     Ok(CheckOutput {
         volume_backups: all.backups(),
         ..CheckOutput::of(findings)
@@ -65,35 +66,45 @@ impl<'a> VolumeFacts<'a> {
     async fn read(sources: &'a CheckSources) -> Result<Self, CheckError> {
         let is_bound = |volume: Value| (str_at(&volume, "status.phase") == "Bound").then_some(volume);
         let bound = sources.list(&VOLUMES, "", "", is_bound).await?;
+
         let mut all = Self {
             nodes: sources.nodes().await?,
             bound,
             ..Self::default()
         };
+
         if !all.bound.iter().any(directories::is_own) {
             return Ok(all);
         }
+
         let keyed = |claim: Value| Some((str_at(&claim, "metadata.uid").to_owned(), claim));
         all.claims = sources.list(&CLAIMS, "", "", keyed).await?.into_iter().collect();
+
         let settings = sources
             .get::<UntypedObject>(
                 &CONFIG_MAPS,
                 &ObjectKey::new("kube-system", apiserver::SETTINGS_NAME),
             )
             .await?;
+
         all.interval = settings.and_then(|mut settings| settings.data.remove(SETTING.0));
+
         if all.bound.iter().any(is_host_path) {
             let locations = sources.list(&VELERO, "", "", |_: Value| Some(())).await;
             all.has_velero = locations.is_ok_and(|locations| !locations.is_empty());
         }
+
         if all.bound.iter().any(|volume| annotation(volume, LOCK).is_some()) {
             let client = controller_runtime::Client::new(sources.client.clone());
+
             let records = client
                 .list::<Value>(&CONFIG_MAPS, "kube-system", &[("labelSelector", LABEL)])
                 .await;
+
             let records = records.map_err(|error| CheckError::of("the operations of volumes", &error))?;
             all.operations = records.items.iter().filter_map(OperationSummary::of).collect();
         }
+
         Ok(all)
     }
 
@@ -102,29 +113,36 @@ impl<'a> VolumeFacts<'a> {
         let mut nodes: Vec<_> = self.nodes.iter().collect();
         nodes.sort_by_key(|node| (hostname(node) == node.metadata.name, is_ready(node)));
         let hosts: NodesByHostname<'_> = nodes.into_iter().map(|node| (hostname(node), node)).collect();
+
         let (own, foreign): (Vec<&Value>, Vec<&Value>) = self
             .bound
             .iter()
             .partition(|volume| Dataset::of(volume).is_some());
+
         let (served, lost): (Vec<&Value>, Vec<&Value>) = own.iter().partition(|volume| {
             hosts
                 .get(directories::hostname(volume))
                 .is_some_and(|node| is_ready(node))
         });
+
         let survivors: BTreeSet<_> = served
             .iter()
             .filter_map(|volume| Some(self.operator(volume)?["uid"].as_str()))
             .collect();
+
         let operator = |volume: &Value| {
             self.operator(volume)
                 .filter(|owner| survivors.contains(&owner["uid"].as_str()))
                 .cloned()
         };
+
         let mut found = lost_nodes(&lost, &hosts, &operator, now);
         found.extend(self.without_node(&foreign, &hosts));
+
         if has_schedule {
             found.extend(self.of_backups(&served, now));
         }
+
         found.extend(self.of_sizes(&own));
         found.extend(self.stray_copies());
         found.extend(self.skipped_by_velero());
@@ -136,16 +154,20 @@ impl<'a> VolumeFacts<'a> {
     fn backups(&self) -> Option<VolumeBackupCoverage> {
         let is_lasting = |volume: &&Value| {
             let claim = self.claims.get(directories::claim_uid(volume));
+
             annotation(volume, USED).is_some()
                 && claim.is_some_and(|claim| !volume_backups::is_ephemeral(claim))
         };
+
         let times: Vec<_> = self
             .bound
             .iter()
             .filter(is_lasting)
             .map(|volume| Some(VolumeBackupStatus::of(volume).last?.time))
             .collect();
+
         let without = times.iter().filter(|time| time.is_none()).count();
+
         (!times.is_empty()).then(|| VolumeBackupCoverage {
             oldest: times.into_iter().flatten().min(),
             without,
@@ -158,12 +180,14 @@ impl<'a> VolumeFacts<'a> {
             let is_local = at(volume, "spec.local").or(at(volume, "spec.hostPath")).is_some();
             let required = at(volume, "spec.nodeAffinity.required").filter(|_| is_local);
             let selector = required.and_then(|tree| json_tree::from_value::<NodeSelector>(tree.clone()).ok());
+
             // The first node that is tried usually matches.
             let mut nodes = hosts
                 .get(directories::hostname(volume))
                 .copied()
                 .into_iter()
                 .chain(self.nodes);
+
             selector.is_some_and(|selector| {
                 !nodes.any(|UntypedObject { metadata, .. }| {
                     selector.matches(NodeIdentity {
@@ -173,13 +197,16 @@ impl<'a> VolumeFacts<'a> {
                 })
             })
         };
+
         let stranded = volumes.iter().filter(|volume| is_stranded(volume)).map(|volume| {
             match directories::hostname(volume) {
                 "" => item(volume, None),
                 host => item(volume, Some(&format!("on {host}"))),
             }
         });
+
         let fix = "let the node join again; or create the claims again, and fill them from your own copy of the files";
+
         listing(
             FindingName::LocalVolumeStranded,
             "the nodes of these local volumes are not in the cluster",
@@ -194,29 +221,39 @@ impl<'a> VolumeFacts<'a> {
         let mut missing = Vec::new();
         let mut exposed = Vec::new();
         let mut excluded = Vec::new();
+
         for volume in volumes.iter().filter(|volume| annotation(volume, USED).is_some()) {
             let Some(object) = self.claims.get(directories::claim_uid(volume)) else {
                 continue;
             };
+
             let setting = self.interval.as_deref().unwrap_or(SETTING.1);
+
             let Some(interval) = volume_backups::interval_of(object, setting) else {
                 let is_chosen = self.interval.is_some() || annotation(object, INTERVAL).is_some();
+
                 excluded.extend(
                     (!is_chosen && !volume_backups::is_ephemeral(object)).then(|| item(volume, None)),
                 );
+
                 continue;
             };
+
             let is_late = |since: Timestamp| {
                 let twice =
                     SignedDuration::try_from(interval.saturating_mul(2)).unwrap_or(SignedDuration::MAX);
+
                 now.duration_since(since) > twice.saturating_add(DELAY_MAX)
             };
+
             let VolumeBackupStatus { last, failure, .. } = VolumeBackupStatus::of(volume);
+
             exposed.extend(
                 last.as_ref()
                     .filter(|last| last.is_on_same_host)
                     .map(|_| item(volume, None)),
             );
+
             match (failure, last) {
                 (Some(failure), _) => failing.push(item(volume, Some(&quoted(&failure)))),
                 (None, Some(last)) if is_late(last.time) => {
@@ -232,8 +269,10 @@ impl<'a> VolumeFacts<'a> {
                 _ => {}
             }
         }
+
         let elsewhere =
             "use a bucket, or a directory that another host provides: kontiki backup schedule s3://BUCKET";
+
         [
             (
                 failing,
@@ -277,22 +316,29 @@ impl<'a> VolumeFacts<'a> {
             .iter()
             .map(|volume| (str_at(volume, "metadata.name"), *volume))
             .collect();
+
         let mut above = Vec::new();
         let mut full = Vec::new();
         let mut exhausted = Vec::new();
+
         for node in self.nodes {
             for (name, used) in listed(node, OVERSIZED).filter_map(|item| item.split_once('=')) {
                 let volume = by_name
                     .get(name)
                     .filter(|volume| directories::hostname(volume) == hostname(node));
+
                 let Some((volume, used)) = volume.zip(used.parse::<u64>().ok()) else {
                     continue;
                 };
+
                 // A claim shows a new size only when its file system has it.
                 let of_claim = self.claims.get(directories::claim_uid(volume));
+
                 let grown = of_claim
                     .and_then(|claim| values::quantity::whole(str_at(claim, "status.capacity.storage")));
+
                 let size = grown.map_or_else(|| datasets::bytes(volume), i64::unsigned_abs);
+
                 let text = item(
                     volume,
                     Some(&format!(
@@ -301,6 +347,7 @@ impl<'a> VolumeFacts<'a> {
                         datasets::quantity(size)
                     )),
                 );
+
                 // A volume that has been enlarged stays in the list until its node measures again.
                 if used > size {
                     above.push(text);
@@ -308,20 +355,25 @@ impl<'a> VolumeFacts<'a> {
                     full.push(text);
                 }
             }
+
             for (name, what) in listed(node, FULL).filter_map(|item| item.split_once('=')) {
                 let volume = by_name
                     .get(name)
                     .filter(|volume| directories::hostname(volume) == hostname(node));
+
                 let what = if what.starts_with("inodes") {
                     "its files have taken nearly all inodes"
                 } else {
                     "no space left"
                 };
+
                 exhausted.extend(volume.map(|volume| item(volume, Some(what))));
             }
         }
+
         full.retain(|(subject, _)| exhausted.iter().all(|(other, _)| other != subject));
         let fix = "delete files, or raise spec.resources.requests.storage of the claim";
+
         [
             (
                 above,
@@ -354,6 +406,7 @@ impl<'a> VolumeFacts<'a> {
             .bound
             .iter()
             .filter(|volume| self.has_velero && is_host_path(volume));
+
         listing(
             FindingName::VolumeSkippedByVelero,
             "backups of Velero lack the files of these claims, because their volumes have the type hostPath",
@@ -365,6 +418,7 @@ impl<'a> VolumeFacts<'a> {
     fn stray_copies(&self) -> Option<HealthFinding> {
         let copies = self.nodes.iter().flat_map(|node| {
             let name = &node.metadata.name;
+
             listed(node, STRAY).map(move |copy| {
                 (
                     format!("copy/{}@{name}", word(copy)),
@@ -372,10 +426,12 @@ impl<'a> VolumeFacts<'a> {
                 )
             })
         });
+
         let fix = format!(
             "take what you need from these directories in {} of the node, and remove them",
             directories::ROOT
         );
+
         listing(
             FindingName::VolumeStrayCopy,
             "nodes keep copies that no volume names, and never serve them",
@@ -386,16 +442,20 @@ impl<'a> VolumeFacts<'a> {
 
     fn stuck(&self, volume: &Value, now: Timestamp) -> Option<HealthFinding> {
         let id = annotation(volume, LOCK)?;
+
         let what = format!(
             "the pods of the claim {} are stopped for the operation {id}",
             claim(volume)
         );
+
         let subject = subject(volume);
+
         let Some(operation) = self.operations.iter().find(|operation| operation.id == id) else {
             let fix = format!(
                 "kubectl annotate pv {} {LOCK}-",
                 word(str_at(volume, "metadata.name"))
             );
+
             return Some(HealthFinding::new(
                 FindingName::VolumeOperationStuck,
                 subject,
@@ -403,6 +463,7 @@ impl<'a> VolumeFacts<'a> {
                 fix,
             ));
         };
+
         let state = match operation
             .updated
             .filter(|time| now.duration_since(*time) > SILENCE_MAX)
@@ -411,6 +472,7 @@ impl<'a> VolumeFacts<'a> {
             None if operation.message.is_empty() || operation.is_finished() => return None,
             None => format!("reports: {}", quoted(&operation.message)),
         };
+
         Some(HealthFinding::new(
             FindingName::VolumeOperationStuck,
             subject,
@@ -431,9 +493,11 @@ fn missing_disk(node: &UntypedObject) -> Option<HealthFinding> {
     let what = format!("node {name} serves no built-in volume: {}", quoted(reason));
     let root = directories::ROOT;
     let consent = command::disk_identity::CONSENT;
+
     let fix = format!(
         "mount its disk; to start anew with what is there now, on that host: mkdir -p {root} && touch {root}/{consent}"
     );
+
     Some(HealthFinding::new(
         FindingName::VolumeDiskMissing,
         format!("node/{name}"),
@@ -450,28 +514,35 @@ fn lost_nodes(
     now: Timestamp,
 ) -> Vec<HealthFinding> {
     let mut lost = BTreeMap::<&str, Vec<&Value>>::new();
+
     volumes.iter().for_each(|volume| {
         lost.entry(directories::hostname(volume))
             .or_default()
             .push(volume)
     });
+
     let findings = lost.iter().map(|(host, volumes)| {
         let here = volumes.iter();
         let claims = named(here.clone().map(|volume| with_backup(volume, now))).unwrap_or_default();
+
         let (name, state) = hosts.get(host).map_or((*host, "is not in the cluster"), |node| {
             (&*node.metadata.name, "is not Ready")
         });
+
         let fix = format!(
             "bring the node back; if it is lost, {}",
             after_loss(name, volumes, operator)
         );
+
         let what = format!("node {name} {state}, and has the volumes of these claims: {claims}");
         let explains = here.map(|volume| subject(volume)).collect();
+
         HealthFinding {
             explains,
             ..HealthFinding::new(FindingName::VolumeLost, format!("node/{name}"), what, fix)
         }
     });
+
     findings.collect()
 }
 
@@ -480,6 +551,7 @@ fn lost_nodes(
 fn after_loss(node: &str, volumes: &[&Value], operator: &dyn Fn(&Value) -> Option<Value>) -> String {
     let replicas = named(volumes.iter().filter_map(|volume| {
         let owner = operator(volume)?;
+
         Some(format!(
             "{} ({} {})",
             claim(volume),
@@ -487,10 +559,12 @@ fn after_loss(node: &str, volumes: &[&Value], operator: &dyn Fn(&Value) -> Optio
             word(str_at(&owner, "name"))
         ))
     }));
+
     let others: Vec<_> = volumes
         .iter()
         .filter(|volume| operator(volume).is_none())
         .collect();
+
     let usual = match others
         .iter()
         .any(|volume| VolumeBackupStatus::of(volume).last.is_some())
@@ -504,10 +578,13 @@ fn after_loss(node: &str, volumes: &[&Value], operator: &dyn Fn(&Value) -> Optio
         }
         false => "so is the data: delete the node, then the claims and their pods, to start empty".to_owned(),
     };
+
     let Some(replicas) = replicas else { return usual };
+
     let advice = format!(
         "check that their operators have replicas on the other nodes, delete the node, and then these claims with their pods: {replicas}"
     );
+
     if others.is_empty() {
         advice
     } else {
@@ -544,6 +621,7 @@ fn with_backup(volume: &Value, now: Timestamp) -> String {
             let place = if is_here { ", on the same host" } else { "" };
             format!("backup {} old{place}", age(last.time, now))
         });
+
     format!("{} ({backup})", claim(volume))
 }
 

@@ -15,12 +15,14 @@ const KINDS: [ResourceType; 5] = [
     ResourceType::namespaced("batch", "v1", "jobs", "Job"),
     ResourceType::namespaced("", "v1", "replicationcontrollers", "ReplicationController"),
 ];
+
 /// Workloads that are read one by one. The list of a kind with more refusals is cheaper.
 const SINGLE_READS_MAX: usize = 50;
 
 pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckError> {
     let warnings = sources.warnings().await?;
     let mut findings = Vec::new();
+
     let refusal = |uid: &str| {
         warnings
             .0
@@ -28,17 +30,22 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
             .iter()
             .find(|warning| warning.reason == "FailedCreate")
     };
+
     for resource in KINDS {
         let refused = warnings
             .0
             .keys()
             .filter_map(|uid| refusal(uid))
             .map(|warning| &warning.involved_object);
+
         let refused = refused.filter(|object| object.kind == resource.kind);
+
         let keys: Vec<_> = refused
             .map(|object| ObjectKey::new(&object.namespace, &object.name))
             .collect();
+
         let mut workloads = Vec::new();
+
         if keys.len() > SINGLE_READS_MAX {
             let keep = |workload: UntypedObject| refusal(&workload.metadata.uid).map(|_| workload);
             workloads = sources.list(&resource, "", "", keep).await?;
@@ -47,7 +54,9 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
                 workloads.extend(sources.get::<UntypedObject>(&resource, key).await?);
             }
         }
+
         let kind = resource.kind.to_lowercase();
+
         findings.extend(
             workloads
                 .iter()
@@ -55,9 +64,12 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
                 .filter_map(|workload| {
                     let about = FindingObject::new(&kind, &workload.metadata);
                     let metadata = &workload.metadata;
+
                     let is_due = !metadata.deleting()
                         && has_lasted(metadata.creation_timestamp, SHORT_GRACE, sources.now());
+
                     let why = &refusal(&metadata.uid).filter(|_| is_due)?.message;
+
                     Some(about.finding(
                         FindingName::PodCreationRefused,
                         format!("cannot create its pods: {}", quoted(why)),
@@ -66,6 +78,7 @@ pub(super) async fn check(sources: &CheckSources) -> Result<CheckOutput, CheckEr
                 }),
         );
     }
+
     Ok(CheckOutput::of(findings))
 }
 
@@ -77,10 +90,12 @@ fn is_path(ObjectKey { namespace, name }: &ObjectKey) -> bool {
 /// Whether the controller of a workload would create a pod now.
 fn lacks_pods(kind: &str, UntypedObject { spec, status, .. }: &UntypedObject) -> bool {
     let count = |field: &str| status[field].as_u64().unwrap_or(0);
+
     match kind {
         "statefulset" => {
             let is_next =
                 spec["podManagementPolicy"] == "Parallel" || count("readyReplicas") == count("replicas");
+
             is_next && count("replicas") < spec["replicas"].as_u64().unwrap_or(1)
         }
         "daemonset" => count("currentNumberScheduled") < count("desiredNumberScheduled"),
@@ -88,11 +103,13 @@ fn lacks_pods(kind: &str, UntypedObject { spec, status, .. }: &UntypedObject) ->
             let has_ended = ["Complete", "Failed"]
                 .iter()
                 .any(|kind| condition(status, kind)["status"] == "True");
+
             let left = spec["completions"]
                 .as_u64()
                 .map_or(u64::from(count("succeeded") == 0), |all| {
                     all.saturating_sub(count("succeeded"))
                 });
+
             !has_ended
                 && spec["suspend"] != true
                 && count("active") < spec["parallelism"].as_u64().unwrap_or(1).min(left)

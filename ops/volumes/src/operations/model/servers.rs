@@ -63,6 +63,7 @@ impl SharedModel {
     /// Waits until a request of a server arrives.
     async fn deliver(&self, server: usize) {
         self.pause(50).await;
+
         while matches!(self.world().servers[server], HostCondition::Frozen(..)) {
             self.pause(500).await;
         }
@@ -70,6 +71,7 @@ impl SharedModel {
 
     fn reply<T>(&self, answer: T) -> Result<T, Failure> {
         self.changed.iter().for_each(Notify::notify_one);
+
         if self.world().strikes(12) {
             Err(Failure::new(FailureCode::Unavailable, "the reply was lost"))
         } else {
@@ -85,8 +87,10 @@ impl OperationEnv for ModelServer {
 
     fn servers(&self) -> Vec<MemberServer> {
         let world = self.shared.world();
+
         let server = |index: usize| {
             let is_live = matches!(world.servers[index], HostCondition::Up);
+
             MemberServer {
                 id: index.to_string(),
                 name: index.to_string(),
@@ -94,16 +98,19 @@ impl OperationEnv for ModelServer {
                 is_live,
             }
         };
+
         (0..SERVERS).map(server).collect()
     }
 
     fn term(&self) -> Option<u64> {
         let world = self.shared.world();
+
         let term = if let HostCondition::Frozen(_, term) = world.servers[self.index] {
             term
         } else {
             world.term
         };
+
         (term as usize % SERVERS == self.index).then_some(term)
     }
 
@@ -129,6 +136,7 @@ impl OperationEnv for ModelServer {
 
     fn objects(&self) -> Box<dyn ObjectLookup> {
         let world = self.shared.world();
+
         Box::new(ObservedObjects(match &world.servers[self.index] {
             HostCondition::Frozen(objects, _) => objects.clone(),
             _ => world.objects.clone(),
@@ -139,6 +147,7 @@ impl OperationEnv for ModelServer {
     fn commit(&self, writes: Vec<ConditionalWrite>, term: Option<u64>) -> EnvFuture<'_, bool> {
         let shared = self.shared.clone();
         let server = self.index;
+
         let is_late = shared
             .world()
             .strikes(if writes.iter().any(|write| *write.key.resource == *VOLUMES) {
@@ -146,7 +155,9 @@ impl OperationEnv for ModelServer {
             } else {
                 40
             });
+
         shared.world().delayed += 1;
+
         let proposal = tokio::spawn(async move {
             sleep(if is_late { LONG_DELAY } else { Duration::ZERO }).await;
             shared.deliver(server).await;
@@ -154,6 +165,7 @@ impl OperationEnv for ModelServer {
             let is_applied = shared.world().commit(writes, term);
             shared.reply(is_applied)
         });
+
         Box::pin(async { proposal.await.expect("the model does not panic") })
     }
 
@@ -168,12 +180,14 @@ impl OperationEnv for ModelServer {
     ) -> EnvFuture<'_, ()> {
         Box::pin(async move {
             self.shared.deliver(self.index).await;
+
             let pod = self
                 .shared
                 .world()
                 .objects
                 .get(PODS, &namespace, &name)
                 .filter(|pod| objects::uid(pod) == uid);
+
             match pod {
                 Some(_) if is_forced => self.shared.world().remove(&Key::new(PODS, namespace, name)),
                 Some(mut pod) => {
@@ -182,6 +196,7 @@ impl OperationEnv for ModelServer {
                 }
                 None => {}
             }
+
             self.shared.reply(())
         })
     }
@@ -189,15 +204,18 @@ impl OperationEnv for ModelServer {
     fn create_pod(&self, pod: Value) -> EnvFuture<'_, ()> {
         Box::pin(async move {
             self.shared.deliver(self.index).await;
+
             if self.shared.world().bug != Some(OperationBug::NoPodCreation) {
                 self.shared.world().create_pod(pod);
             }
+
             self.shared.reply(())
         })
     }
 
     fn open<'a>(&'a self, node: &'a str, order: VolumeCommand) -> EnvFuture<'a, (NodeSender, NodeReceiver)> {
         let (own, stream) = tokio::io::duplex(1 << 16);
+
         tokio::spawn(
             ModelNodeStream {
                 name: node.to_owned(),
@@ -206,6 +224,7 @@ impl OperationEnv for ModelServer {
             }
             .serve(),
         );
+
         Box::pin(async move { Ok(nodes::begin(own, node, order)) })
     }
 
@@ -220,6 +239,7 @@ impl OperationEnv for ModelServer {
             bytes: 1,
             tags: Vec::new(),
         };
+
         Box::pin(async { Ok(vec![snapshot]) })
     }
 
@@ -234,12 +254,15 @@ impl OperationEnv for ModelServer {
                 .world()
                 .copies
                 .insert((node.to_owned(), target.place.clone()), 0);
+
             self.shared.pause(4000).await;
+
             self.shared
                 .world()
                 .copies
                 .entry((node.to_owned(), target.place))
                 .and_modify(|data| *data = BACKED_UP);
+
             self.shared.reply(VolumeCommandOutcome::default())
         })
     }
@@ -260,14 +283,17 @@ impl ModelNodeStream {
         let VolumeFrame::Control(ControlMessage::Order(order)) = self.next().await? else {
             panic!("no order")
         };
+
         self.shared.pause(300).await;
         let bug = self.shared.world().bug;
+
         match order {
             VolumeCommand::Send { place, .. } => self.send((self.name.clone(), place)).await?,
             VolumeCommand::Receive(target) => self.receive((self.name.clone(), target.place)).await?,
             VolumeCommand::AwaitIdle(_) if bug == Some(OperationBug::IdleAtOnce) => {}
             VolumeCommand::AwaitIdle(place) => {
                 let held = (self.name.clone(), place);
+
                 while self
                     .shared
                     .world()
@@ -276,6 +302,7 @@ impl ModelNodeStream {
                     .any(|copies| copies.contains(&held))
                 {
                     self.shared.pause(200).await;
+
                     VolumeFrame::Control(ControlMessage::Progress(CommandProgress::default()))
                         .write(&mut self.stream)
                         .await?;
@@ -289,6 +316,7 @@ impl ModelNodeStream {
             }
             other => panic!("{other:?}"),
         }
+
         self.write(VolumeFrame::Control(ControlMessage::Done(
             VolumeCommandOutcome::default(),
         )))
@@ -312,7 +340,9 @@ impl ModelNodeStream {
             .get(held)
             .copied()
             .ok_or(io::ErrorKind::NotFound)?;
+
         self.shared.pause(500).await;
+
         self.write(VolumeFrame::Data(data.to_be_bytes().to_vec().into()))
             .await
     }
@@ -320,18 +350,22 @@ impl ModelNodeStream {
     async fn receive(&mut self, held: NodeDataset) -> io::Result<()> {
         self.shared.world().copies.insert(held.clone(), 0);
         let mut passes = 0;
+
         while passes < 2 {
             if let VolumeFrame::Data(bytes) = self.next().await? {
                 self.shared.pause(500).await;
                 let data = u64::from_be_bytes(bytes[..].try_into().unwrap());
+
                 self.shared
                     .world()
                     .copies
                     .entry(held.clone())
                     .and_modify(|own| *own = data);
+
                 passes += 1;
             }
         }
+
         Ok(())
     }
 
@@ -345,6 +379,7 @@ impl ModelNodeStream {
         if self.shared.world().strikes(60) {
             return Err(io::ErrorKind::ConnectionReset.into());
         }
+
         frame.write(&mut self.stream).await
     }
 }

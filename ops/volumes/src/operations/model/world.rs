@@ -114,13 +114,17 @@ impl SharedModel {
         world.is_faulty = is_faulty;
         world.ticks += 1;
         world.change_servers();
+
         USERS
             .into_iter()
             .for_each(|(name, claims)| world.run_pod(name, claims));
+
         world.check();
+
         if before != (world.revision, world.term) {
             self.changed.iter().for_each(Notify::notify_one);
         }
+
         world
             .servers
             .each_ref()
@@ -136,6 +140,7 @@ impl OperationModel {
                 Dataset::parse(&format!("{name}_first")).expect("a place"),
             )
         });
+
         let mut world = Self {
             random: seed,
             kind,
@@ -157,12 +162,15 @@ impl OperationModel {
             running: BTreeMap::new(),
             chosen: BTreeMap::new(),
         };
+
         world.cancel_after = Some(world.below(30)).filter(|commits| *commits < 10);
+
         for (name, claims) in USERS {
             let mut pod = fixtures::pod(name, claims);
             set(&mut pod, "spec.nodeName", "m");
             world.put(PODS, pod);
         }
+
         let request = match kind {
             OperationKind::Restore => OperationRequest::Restore(Default::default()),
             OperationKind::Recover => OperationRequest::Recover(RecoverParams {
@@ -171,12 +179,15 @@ impl OperationModel {
             }),
             _ => OperationRequest::Move(Default::default()),
         };
+
         let record = OperationRecord::new(request, SHOP, ["a".to_owned(), "b".to_owned()]);
+
         if kind == OperationKind::Recover {
             let mut node = fixtures::node("m");
             node["status"]["conditions"][0]["status"] = "Unknown".into();
             world.put(NODES, node);
         }
+
         world.put(CONFIG_MAPS, record.config_map("x"));
         world
     }
@@ -214,14 +225,17 @@ impl OperationModel {
 
     pub(super) fn commit(&mut self, writes: Vec<ConditionalWrite>, term: Option<u64>) -> bool {
         self.cancel_if_due();
+
         let holds = |write: &ConditionalWrite| {
             self.objects.0.get(&write.key).and_then(objects::revision) == write.revision
         };
+
         if self.bug != Some(OperationBug::NoPreconditions)
             && !(writes.iter().all(holds) && term.is_none_or(|term| term == self.term))
         {
             return false;
         }
+
         for ConditionalWrite { key, change, .. } in writes {
             let lock = self
                 .objects
@@ -229,6 +243,7 @@ impl OperationModel {
                 .get(&key)
                 .and_then(|old| annotation(old, LOCK))
                 .map(str::to_owned);
+
             match change {
                 WriteEffect::Put(new)
                     if self.bug == Some(OperationBug::PartialSwitch)
@@ -238,12 +253,14 @@ impl OperationModel {
                     if self.bug == Some(OperationBug::LastingLock) && lock.is_some() {
                         objects::annotate(&mut new, LOCK, lock.as_deref());
                     }
+
                     self.put(&key.resource, new);
                 }
                 WriteEffect::Delete => self.remove(&key),
                 WriteEffect::Nothing => {}
             }
         }
+
         self.check();
         true
     }
@@ -254,6 +271,7 @@ impl OperationModel {
             object["data"][CANCEL] = "true".into();
             self.put(CONFIG_MAPS, object);
         }
+
         self.cancel_after = self.cancel_after.and_then(|commits| commits.checked_sub(1));
     }
 
@@ -274,7 +292,9 @@ impl OperationModel {
                 other => other,
             };
         }
+
         let is_led = matches!(self.servers[self.term as usize % SERVERS], HostCondition::Up);
+
         if self.strikes(300) || (!is_led && self.below(10) == 0) {
             self.term += 1;
         }
@@ -286,26 +306,35 @@ impl OperationModel {
             if name == "set" {
                 self.create_pod(fixtures::pod(name, claims));
             }
+
             return;
         };
+
         let uid = objects::uid(&pod).to_owned();
         let node = str_at(&pod, "spec.nodeName").to_owned();
+
         let volumes: Vec<_> = claims_of(&pod)
             .iter()
             .map(|claim| self.volume(&format!("pvc-{claim}")))
             .collect();
+
         let is_free =
             self.bug == Some(OperationBug::IgnoredLock) || volumes.iter().all(|(_, is_locked)| !is_locked);
+
         let named: Vec<_> = volumes.into_iter().map(|(held, _)| held).collect();
+
         if self.kind == OperationKind::Recover && node == "m" {
             return;
         }
+
         for held in self.running.get(&uid).into_iter().flatten() {
             self.copies.entry(held.clone()).and_modify(|data| *data += 1);
+
             self.written
                 .entry(held.1.volume.to_string())
                 .and_modify(|(count, _)| *count += 1);
         }
+
         if objects::is_being_deleted(&pod) {
             if self.below(10) == 0 {
                 self.running.remove(&uid);
@@ -324,6 +353,7 @@ impl OperationModel {
     /// The `Dataset` that a volume names, and whether it is locked.
     fn volume(&self, name: &str) -> (NodeDataset, bool) {
         let volume = &self.objects.0[&Key::new(VOLUMES, "", name)];
+
         (
             (hostname(volume).to_owned(), Dataset::of(volume).expect("a copy")),
             annotation(volume, LOCK).is_some(),
@@ -333,24 +363,30 @@ impl OperationModel {
     /// What must hold at every moment.
     pub(super) fn check(&mut self) {
         let named = NAMES.map(|name| self.volume(name).0);
+
         for held in &named {
             let (count, before) = self.written.get_mut(held.1.volume.as_str()).expect("a volume");
+
             if std::mem::replace(before, held.clone()) != *held && self.kind != OperationKind::Move {
                 *count = BACKED_UP;
             }
+
             let used: BTreeSet<_> = self
                 .running
                 .values()
                 .flatten()
                 .filter(|other| other.1.volume == held.1.volume)
                 .collect();
+
             self.violations
                 .extend((used.len() > 1).then_some(OperationViolation::TwoWriters));
+
             self.violations.extend(match self.copies.get(held) {
                 None => Some(OperationViolation::NamedCopyIsGone),
                 Some(data) => (data != count).then_some(OperationViolation::LostWrite),
             });
         }
+
         self.violations
             .extend((named[0].1.copy != named[1].1.copy).then_some(OperationViolation::Mixed));
     }
@@ -361,22 +397,27 @@ impl OperationModel {
         let volumes = NAMES.map(|name| self.volume(name));
         let is_new = volumes[0].0.1.copy.as_deref() != Some("first");
         let is_lost = self.kind == OperationKind::Recover;
+
         let is_back = |(name, _)| {
             let pod = self.objects.get(PODS, SHOP, name);
+
             pod.is_some_and(|pod| {
                 (is_lost && !is_new)
                     || (self.running.contains_key(objects::uid(&pod)) && !objects::is_being_deleted(&pod))
             })
         };
+
         // The data of a lost node is kept. A `Dataset` that a stale server has begun may stay, which only wastes room.
         let old = self
             .copies
             .keys()
             .filter(|(_, place)| place.copy.as_deref() == Some("first"))
             .count();
+
         let is_clean = record.leftovers.is_empty()
             && record.pods.is_empty()
             && old == if is_new && !is_lost { 0 } else { 2 };
+
         let failed = [
             (
                 OperationViolation::Mixed,
@@ -392,6 +433,7 @@ impl OperationModel {
                 !record.phase.is_finished() || !is_clean,
             ),
         ];
+
         failed
             .into_iter()
             .filter_map(|(violation, has_failed)| has_failed.then_some(violation))

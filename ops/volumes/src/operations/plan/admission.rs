@@ -79,15 +79,18 @@ pub(crate) fn next(
 ) -> Option<OperationRecord> {
     let record = operation.record.clone();
     let now = inputs.now;
+
     if operation.is_cancelled() {
         return Some(record.ended(OperationPhase::Cancelled, None, now));
     }
+
     let mut admission = OperationAdmission {
         objects,
         nodes: NodeLookup::of(objects, &record),
         inputs,
         record: record.clone(),
     };
+
     match admission.decide() {
         Ok(()) if record.is_dry_run || !admission.has_work() => {
             Some(admission.record.ended(OperationPhase::Done, None, now))
@@ -97,6 +100,7 @@ pub(crate) fn next(
             if let Some(search) = admission.record.request.search_mut() {
                 search.undo_revision.get_or_insert(operation.revision());
             }
+
             Some(OperationRecord {
                 phase: OperationPhase::Copying,
                 attempt: record.attempt.saturating_add(1),
@@ -116,12 +120,15 @@ pub(crate) fn next(
 /// that takes.
 pub(crate) fn has_turn(kind: OperationKind, operations: &[StoredOperation]) -> bool {
     let pool = |kind| matches!(kind, OperationKind::Backup | OperationKind::Clone).then_some(kind);
+
     let is_rival = |other: &&StoredOperation| {
         other.record.phase == OperationPhase::Copying && pool(other.record.kind()) == pool(kind)
     };
+
     let has_workers = |other: &&StoredOperation| {
         (other.record.kind(), other.record.phase) == (OperationKind::Move, OperationPhase::Stopping)
     };
+
     operations.iter().filter(is_rival).count() < RUNNING_MAX
         && (kind != OperationKind::Move || operations.iter().filter(has_workers).count() < STOPPING_MOVES_MAX)
 }
@@ -130,15 +137,20 @@ pub(crate) fn has_turn(kind: OperationKind, operations: &[StoredOperation]) -> b
 pub(crate) fn original(objects: &dyn ObjectLookup, claim: &Value) -> Result<Value, NotAdmitted> {
     let name = provisioning::clone_source(claim)
         .ok_or_else(|| conflict("the claim names no claim of its namespace as its data source".to_owned()))?;
+
     let volume = volumes::bound(objects, objects::namespace(claim), name)
         .ok_or_else(|| conflict(format!("the claim {name} has no built-in volume")))?;
+
     let needed = datasets::bytes(&volume);
+
     if volumes::requested(claim) < needed {
         let failure = conflict(format!("the claim is smaller than the claim {name}"));
+
         return Err(failure
             .fix(format!("create it again with at least {}", volumes::size(needed)))
             .into());
     }
+
     Ok(volume)
 }
 
@@ -158,41 +170,51 @@ impl OperationAdmission<'_> {
         if !self.inputs.is_enabled {
             return Err(disabled().into());
         }
+
         if !self.record.pods.is_empty() {
             return Err(NotAdmitted::Wait(
                 "waiting until the pods of the last attempt are back".to_owned(),
             ));
         }
+
         let kind = self.record.kind();
         let is_dry_run = self.record.is_dry_run;
         self.complete_group()?;
+
         if kind != OperationKind::Backup {
             self.inputs.own.clone_into(&mut self.record.server);
         }
+
         let claims = self
             .record
             .claims
             .iter()
             .map(|claim| self.resolve(claim))
             .collect::<Result<Vec<_>, _>>()?;
+
         self.record.claims = claims.into_iter().flatten().collect();
+
         let lost = self
             .record
             .claims
             .iter()
             .map(|claim| self.is_lost(claim))
             .collect::<Result<Vec<_>, _>>()?;
+
         self.record
             .claims
             .iter_mut()
             .zip(lost)
             .for_each(|(claim, is_lost)| claim.is_lost = is_lost);
+
         if self.record.request.search().is_some() {
             self.choose_data()?;
         }
+
         if !is_dry_run {
             self.wait_for_others()?;
         }
+
         match kind {
             OperationKind::Backup => self.check_server(),
             _ if !self.has_work() => Ok(()),
@@ -215,18 +237,24 @@ impl OperationAdmission<'_> {
             claims,
             ..
         } = &mut self.record;
+
         claims.sort_by(|one, other| one.name.cmp(&other.name));
         claims.dedup_by(|one, other| one.name == other.name);
+
         if request.kind() != OperationKind::Move {
             return Ok(());
         }
+
         let is_movable = &mut |name: &str| {
             let claim = self.objects.get(CLAIMS, namespace, name);
+
             claim.is_some_and(|claim| !volumes::goes_with_pod(&claim))
                 && volumes::bound(self.objects, namespace, name).is_some()
         };
+
         let named = claims.iter().map(|claim| claim.name.clone()).collect();
         let all = restore_plan::linked(&pods::claims_of_each(self.objects, namespace), named, is_movable);
+
         *claims = all
             .into_iter()
             .map(|name| ClaimEntry {
@@ -234,6 +262,7 @@ impl OperationAdmission<'_> {
                 ..ClaimEntry::default()
             })
             .collect();
+
         if claims.len() > MOVED_MAX {
             return Err(conflict(format!("cannot move {} volumes at once", claims.len()))
                 .why(format!(
@@ -241,6 +270,7 @@ impl OperationAdmission<'_> {
                 ))
                 .fix("stop the pods, and move the claims one by one"));
         }
+
         Ok(())
     }
 
@@ -252,20 +282,25 @@ impl OperationAdmission<'_> {
             is_dry_run,
             ..
         } = &self.record;
+
         let kind = &self.record.kind();
         let label = format!("{namespace}/{}", asked.name);
+
         let ClaimEntry {
             name, source, then, ..
         } = asked.clone();
+
         let mut claim = ClaimEntry {
             name,
             source,
             then,
             ..ClaimEntry::default()
         };
+
         let Some(object) = self.objects.get(CLAIMS, namespace, &claim.name) else {
             let missing = Failure::new(FailureCode::NotFound, format!("no such claim: {label}"))
                 .fix("see `kontiki volume list`");
+
             // A dry run has not brought the claim back.
             return if *is_dry_run && *kind == OperationKind::Restore {
                 Ok(Some(claim))
@@ -273,16 +308,20 @@ impl OperationAdmission<'_> {
                 Err(missing.into())
             };
         };
+
         if *kind != OperationKind::Backup {
             check_lasting(&object, &label)?;
         }
+
         claim.uid = ClaimUid::new(objects::uid(&object));
+
         claim.volume = match str_at(&object, "spec.volumeName") {
             "" => VolumeName::new(provisioning::volume_name(&object)),
             // A tenant may have written that name, and a volume gets the backups of its name.
             _ if *kind == OperationKind::Clone => return Ok(None),
             name => VolumeName::new(name),
         };
+
         match (self.objects.get(VOLUMES, "", &claim.volume), kind) {
             (Some(_), OperationKind::Clone) => return Ok(None),
             (Some(volume), _) => self.resolve_present(&mut claim, &volume, &label)?,
@@ -291,18 +330,22 @@ impl OperationAdmission<'_> {
             }
             (None, _) => return Err(conflict(format!("the claim {label} has no volume")).into()),
         }
+
         let is_on = |node: &String| {
             claim
                 .from
                 .as_ref()
                 .is_some_and(|from| [&from.node, &from.host].contains(&node))
         };
+
         let is_copy = claim.from.as_ref().is_some_and(|from| from.copy.is_some());
+
         let is_done = match request {
             OperationRequest::Move(MoveParams { to }) => is_copy && to.as_ref().is_some_and(is_on),
             OperationRequest::Recover(RecoverParams { lost, .. }) => !is_on(lost),
             OperationRequest::Restore(_) | OperationRequest::Clone | OperationRequest::Backup(_) => false,
         };
+
         Ok((!is_done).then_some(claim))
     }
 
@@ -313,6 +356,7 @@ impl OperationAdmission<'_> {
         label: &str,
     ) -> Result<(), NotAdmitted> {
         claim.from = Some(self.nodes.location(volume).ok_or_else(|| not_built_in(label))?);
+
         if directories::claim_uid(volume) != claim.uid.as_str() || objects::is_being_deleted(volume) {
             return Err(conflict(format!(
                 "the volume {} no longer belongs to the claim {label}",
@@ -321,9 +365,11 @@ impl OperationAdmission<'_> {
             .fix("restore its backup into a new claim, with `kontiki restore --volumes --into`")
             .into());
         }
+
         if let Some(other) = annotation(volume, LOCK).filter(|_| !self.record.is_dry_run) {
             return Err(NotAdmitted::Wait(format!("waiting for the operation {other}")));
         }
+
         claim.bytes = datasets::bytes(volume);
         claim.file_system = annotation(volume, FILE_SYSTEM.1).map(str::to_owned);
         Ok(())
@@ -331,11 +377,14 @@ impl OperationAdmission<'_> {
 
     fn resolve_absent(&self, claim: &mut ClaimEntry, object: &Value, label: &str) -> Result<(), NotAdmitted> {
         let class = volumes::class(self.objects, object).unwrap_or_default();
+
         if !directories::is_name(&claim.volume) || !["", PROVISIONER].contains(&str_at(&class, "provisioner"))
         {
             return Err(not_built_in(label).into());
         }
+
         let is_its_own = claim.volume == claim.source || *claim.volume == provisioning::volume_name(object);
+
         if !claim.source.is_empty() && !is_its_own {
             return Err(conflict(format!(
                 "the claim {label} names the volume {}, which does not exist",
@@ -344,22 +393,28 @@ impl OperationAdmission<'_> {
             .fix("delete the claim, and repeat the command")
             .into());
         }
+
         if let Some(why) = provisioning::refusal(object, &class) {
             return Err(conflict(format!("cannot create a volume for the claim {label}"))
                 .why(why)
                 .into());
         }
+
         claim.bytes = volumes::requested(object);
         claim.file_system = class["parameters"][FILE_SYSTEM.0].as_str().map(str::to_owned);
+
         if self.record.kind() == OperationKind::Clone {
             let original = original(self.objects, object)?;
             claim.source = VolumeName::new(objects::name(&original));
+
             let original = self
                 .nodes
                 .location(&original)
                 .expect("a bound built-in volume names a copy");
+
             claim.origin = DataOrigin::Clone { original };
         }
+
         Ok(())
     }
 
@@ -367,19 +422,25 @@ impl OperationAdmission<'_> {
     fn wait_for_others(&self) -> Result<(), NotAdmitted> {
         let used = |record: &OperationRecord| -> Vec<VolumeName> {
             let own = record.claims.iter().map(|claim| claim.volume.clone());
+
             let originals = record
                 .claims
                 .iter()
                 .filter(|claim| matches!(claim.origin, DataOrigin::Clone { .. } | DataOrigin::Kept { .. }));
+
             own.chain(originals.map(|claim| claim.source.clone())).collect()
         };
+
         let own = used(&self.record);
+
         let has_one = |other: &&StoredOperation| {
             let phase = other.record.phase;
+
             phase != OperationPhase::Pending
                 && !phase.is_finished()
                 && used(&other.record).iter().any(|one| own.contains(one))
         };
+
         match self.inputs.operations.iter().find(has_one) {
             Some(other) => Err(NotAdmitted::Wait(format!(
                 "waiting for the operation {}",
@@ -397,11 +458,14 @@ impl OperationAdmission<'_> {
         } else {
             None
         };
+
         let Some(DatasetPlacement { node: name, .. }) = claim.from.as_ref().or(original) else {
             return Ok(false);
         };
+
         let node = self.nodes.named(name);
         let record = &self.record;
+
         match (node.as_ref().filter(|node| node.is_ready), record.kind(), record.request.cluster()) {
             (Some(_), OperationKind::Recover, _) => Err(conflict(format!("the node {name} is Ready"))
                 .why("a recovery would lose what was written since the last backup")
@@ -434,6 +498,7 @@ impl OperationAdmission<'_> {
     /// A backup goes to the disk of the server that the user has asked.
     fn check_server(&self) -> Result<(), NotAdmitted> {
         let id = &self.record.server;
+
         if id == self.inputs.own
             || self
                 .inputs
@@ -443,6 +508,7 @@ impl OperationAdmission<'_> {
         {
             return Ok(());
         }
+
         Err(Failure::new(
             FailureCode::Unavailable,
             format!("the server {id} does not answer"),
@@ -472,6 +538,7 @@ fn check_lasting(claim: &Value, label: &str) -> Result<(), Failure> {
     if objects::is_being_deleted(claim) {
         return Err(conflict(format!("the claim {label} is being deleted")));
     }
+
     if volumes::goes_with_pod(claim) && !str_at(claim, "spec.volumeName").is_empty() {
         return Err(
             conflict(format!("the claim {label} belongs to an ephemeral volume"))
@@ -479,6 +546,7 @@ fn check_lasting(claim: &Value, label: &str) -> Result<(), Failure> {
                 .fix("delete the pod; its successor gets a new volume"),
         );
     }
+
     Ok(())
 }
 

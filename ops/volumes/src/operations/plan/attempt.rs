@@ -102,15 +102,18 @@ struct CurrentClaim<'a> {
 impl VolumeUsers {
     pub(crate) fn of(objects: &dyn ObjectLookup, record: &OperationRecord) -> Self {
         let pods = pods::of(objects, record);
+
         let fields = [
             "spec.terminationGracePeriodSeconds",
             "metadata.deletionGracePeriodSeconds",
         ];
+
         let longest = pods
             .iter()
             .flat_map(|pod| fields.map(|path| int_at(pod, path)))
             .flatten()
             .max();
+
         Self {
             uids: pods.iter().map(|pod| objects::uid(pod).to_owned()).collect(),
             grace: Duration::from_secs(longest.unwrap_or(0).unsigned_abs()),
@@ -135,6 +138,7 @@ fn advance(
 ) -> Result<AttemptAction, AbortReason> {
     let record = &operation.record;
     check_orders(operation, inputs)?;
+
     if record.kind() == OperationKind::Backup {
         return Ok(match &inputs.orders.stage {
             TransferStage::Complete(outcome) => AttemptAction::End(vec![
@@ -143,27 +147,32 @@ fn advance(
             _ => beat(operation, inputs),
         });
     }
+
     let current = record
         .claims
         .iter()
         .map(|claim| current(objects, operation, claim))
         .collect::<Result<Vec<_>, _>>()?;
+
     let Some((users, since_lock)) = inputs.locked else {
         return match inputs.orders.stage {
             TransferStage::Filled => lock(objects, operation, current, inputs).map(AttemptAction::Commit),
             _ => Ok(beat(operation, inputs)),
         };
     };
+
     // A pod that came later cannot have the volume. On the right node it just waits for the switch.
     let mut bound = if record.kind() == OperationKind::Clone {
         Vec::new()
     } else {
         pods::of(objects, record)
     };
+
     bound.retain(|pod| {
         !str_at(pod, "spec.nodeName").is_empty()
             && (users.uids.contains(objects::uid(pod)) || pods::is_misplaced(pod, record))
     });
+
     match (
         pods::stop(&bound, record).map_err(AbortReason::Fail)?,
         &inputs.orders.stage,
@@ -192,18 +201,22 @@ fn check_orders(operation: &StoredOperation, inputs: &AttemptInputs<'_>) -> Resu
     if operation.is_cancelled() {
         return Err(AbortReason::Cancel);
     }
+
     if inputs.is_store_full {
         return Err(AbortReason::Fail(
             Failure::new(FailureCode::Conflict, "the disk of the servers is full")
                 .fix("see `kontiki status`"),
         ));
     }
+
     let OperationRecord {
         namespace, claims, ..
     } = &operation.record;
+
     let kind = &operation.record.kind();
     let has_failed = matches!(inputs.orders.stage, TransferStage::Failed(_));
     let mut advice = None;
+
     for (claim, CommandProgress { total, .. }) in claims.iter().zip(&inputs.orders.progress) {
         let fix = || {
             format!(
@@ -211,25 +224,31 @@ fn check_orders(operation: &StoredOperation, inputs: &AttemptInputs<'_>) -> Resu
                 claim.name
             )
         };
+
         let is_converted =
             *kind == OperationKind::Move && claim.from.as_ref().is_some_and(|from| from.copy.is_none());
+
         if is_converted && *total > claim.bytes && claim.file_system.as_deref() != Some("directory") {
             let files = volumes::size(*total);
             let size = volumes::size(claim.bytes);
+
             let failure = Failure::new(
                 FailureCode::Conflict,
                 format!("the files of {} do not fit into its size", claim.name),
             );
+
             return Err(AbortReason::Fail(
                 failure
                     .why(format!("they have {files}, and the claim has {size}"))
                     .fix(fix()),
             ));
         }
+
         if has_failed && *kind != OperationKind::Backup && *total > claim.bytes / 5 * 4 {
             advice = Some(format!("if the volume ran out of space, {}", fix()));
         }
     }
+
     match (&inputs.orders.stage, advice) {
         (TransferStage::Failed(failure), _) if operation.record.request.cluster().is_some() => {
             Err(AbortReason::Retry(failure.clone()))
@@ -250,17 +269,22 @@ fn current<'a>(
 ) -> Result<CurrentClaim<'a>, AbortReason> {
     let record = &operation.record;
     let name = &claim.name;
+
     let is_same =
         |object: &Value| objects::uid(object) == claim.uid.as_str() && !objects::is_being_deleted(object);
+
     let object = objects.get(CLAIMS, &record.namespace, name).filter(is_same);
+
     let object = object.ok_or_else(|| {
         AbortReason::Fail(Failure::new(
             FailureCode::Conflict,
             format!("the claim {name} was deleted"),
         ))
     })?;
+
     let volume = objects.get(VOLUMES, "", &claim.volume);
     let lock = (record.phase == OperationPhase::Stopping).then_some(operation.id.as_str());
+
     let is_unchanged = match (&volume, &claim.from) {
         (Some(volume), Some(from)) => {
             volumes::names(volume, from)
@@ -274,7 +298,9 @@ fn current<'a>(
         }
         _ => false,
     };
+
     let retry = |what: String| Err(AbortReason::Retry(Failure::new(FailureCode::Conflict, what)));
+
     match claim
         .from
         .as_ref()
@@ -292,11 +318,13 @@ fn current<'a>(
 
 fn beat(operation: &StoredOperation, inputs: &AttemptInputs<'_>) -> AttemptAction {
     let record = with_progress(&operation.record, inputs);
+
     let wait = if record.progress == operation.record.progress {
         BEAT_EVERY
     } else {
         PROGRESS_EVERY
     };
+
     if inputs.since_write < wait {
         AttemptAction::Wait
     } else {
@@ -313,10 +341,12 @@ fn with_progress(record: &OperationRecord, inputs: &AttemptInputs<'_>) -> Operat
             .map(part)
             .fold(0, u64::saturating_add)
     };
+
     let progress = CommandProgress {
         bytes: sum(|one| one.bytes),
         total: sum(|one| one.total),
     };
+
     OperationRecord {
         progress,
         beat: record.beat.saturating_add(1),
@@ -326,18 +356,22 @@ fn with_progress(record: &OperationRecord, inputs: &AttemptInputs<'_>) -> Operat
 
 fn backed_up(record: &OperationRecord, outcome: &VolumeCommandOutcome, now: Timestamp) -> OperationRecord {
     let mut record = record.clone();
+
     for (claim, snapshot) in record.claims.iter_mut().zip(&outcome.snapshots) {
         claim.origin = DataOrigin::Backup {
             snapshot: snapshot.id.clone(),
             time: snapshot.time,
         };
     }
+
     let bytes = outcome
         .snapshots
         .iter()
         .map(|snapshot| snapshot.bytes)
         .fold(0, u64::saturating_add);
+
     record.warnings.extend(outcome.warnings.iter().cloned());
+
     OperationRecord {
         progress: CommandProgress { bytes, total: bytes },
         ..record.ended(OperationPhase::Done, None, now)
@@ -352,21 +386,26 @@ fn lock(
 ) -> Result<Vec<ConditionalWrite>, AbortReason> {
     let record = &operation.record;
     check_targets(objects, record)?;
+
     // Pods may have come since the admission.
     let pods = if record.kind() == OperationKind::Clone {
         Vec::new()
     } else {
         pods::of(objects, record)
     };
+
     pods::check(&pods).map_err(AbortReason::Fail)?;
+
     let is_leaving = |claim: &&ClaimEntry| {
         claim.from.as_ref().map(|from| &from.node) != claim.to.as_ref().map(|to| &to.node)
     };
+
     let to = record
         .claims
         .iter()
         .find(is_leaving)
         .and_then(|claim| NodeLookup::of(objects, record).named(&claim.to.as_ref()?.node));
+
     if let Some((node, why)) = to
         .as_ref()
         .and_then(|node| Some((node, pods.iter().find_map(|pod| node.refusal_of(pod))?)))
@@ -379,6 +418,7 @@ fn lock(
             .why(why),
         ));
     }
+
     let mut writes = vec![operation.write(
         OperationRecord {
             phase: OperationPhase::Stopping,
@@ -386,10 +426,12 @@ fn lock(
         },
         inputs.now,
     )];
+
     for mut volume in all.into_iter().filter_map(|current| current.volume) {
         annotate(&mut volume, LOCK, Some(&operation.id));
         writes.push(ConditionalWrite::put(VOLUMES, volume));
     }
+
     Ok(writes)
 }
 
@@ -399,7 +441,9 @@ fn check_targets(objects: &dyn ObjectLookup, record: &OperationRecord) -> Result
         .iter()
         .try_for_each(|claim| NodeLookup::of(objects, record).check_kept(claim))
         .map_err(AbortReason::Fail)?;
+
     let mut targets = record.claims.iter().flat_map(|claim| &claim.to);
+
     match targets.find(|to| !NodeLookup::of(objects, record).is_ready(&to.node)) {
         Some(to) => Err(AbortReason::Retry(Failure::new(
             FailureCode::Unavailable,
@@ -418,6 +462,7 @@ fn switch(
     check_targets(objects, &operation.record)?;
     let mut record = with_progress(&operation.record, inputs);
     let mut writes = Vec::new();
+
     for CurrentClaim {
         claim,
         mut object,
@@ -428,20 +473,24 @@ fn switch(
         let mut volume = volume.unwrap_or_else(|| new_volume(objects, claim, &object));
         name_new_copy(&mut volume, (claim, to), operation, inputs.now);
         writes.push(ConditionalWrite::put(VOLUMES, volume));
+
         if annotation(&object, SELECTED_NODE) == Some(&to.node) {
             writes.push(ConditionalWrite::unchanged(CLAIMS, &object));
         } else {
             annotate(&mut object, SELECTED_NODE, Some(&to.node));
             writes.push(ConditionalWrite::put(CLAIMS, object));
         }
+
         record.leftovers.extend(
             claim
                 .reachable()
                 .map(|from| leftover(claim, from, DatasetDisposal::Retire)),
         );
     }
+
     record.warnings.extend(outcome.warnings.iter().cloned());
     record.progress.bytes = record.progress.bytes.max(record.progress.total);
+
     let record = match record.kind() {
         OperationKind::Clone => record.ended(OperationPhase::Done, None, inputs.now),
         _ => OperationRecord {
@@ -449,6 +498,7 @@ fn switch(
             ..record
         },
     };
+
     writes.push(operation.write(record, inputs.now));
     Ok(writes)
 }
@@ -461,29 +511,36 @@ fn name_new_copy(
     now: Timestamp,
 ) {
     assert_eq!(objects::name(volume), claim.volume.as_str());
+
     assert_eq!(
         directories::claim_uid(volume),
         claim.uid.as_str(),
         "a claim gets only its own data"
     );
+
     if let Some(from) = &claim.from {
         assert_ne!(from.copy, to.copy, "the old copy is retired after the switch");
+
         assert!(
             volumes::names(volume, from),
             "the copy that is retired is the one that was released"
         );
+
         assert_eq!(
             annotation(volume, LOCK),
             Some(&*operation.id),
             "no pod may have the old copy"
         );
+
         assert_eq!(
             datasets::bytes(volume),
             claim.bytes,
             "the new copy has the size that quotas count"
         );
+
         let rewound_to = claim.origin.time();
         let undo_revision = operation.record.undo_revision();
+
         kept::record_former(
             volume,
             FormerDataset {
@@ -494,6 +551,7 @@ fn name_new_copy(
             },
         );
     }
+
     claim.place(to).assign(volume, &to.host);
     annotate(volume, LOCK, None);
     annotate(volume, USED, Some("yes"));
@@ -503,18 +561,22 @@ fn name_new_copy(
 /// A volume as the API server would store it after its creation.
 fn new_volume(objects: &dyn ObjectLookup, claim: &ClaimEntry, object: &Value) -> Value {
     let unknown = || json!({"metadata": {"name": str_at(object, "spec.storageClassName")}});
+
     let mut volume = provisioning::volume(
         object,
         &volumes::class(objects, object).unwrap_or_else(unknown),
         "",
         None,
     );
+
     set(&mut volume, "metadata.name", claim.volume.as_str());
+
     set(
         &mut volume,
         "metadata.finalizers",
         json!(["kubernetes.io/pv-protection"]),
     );
+
     set(&mut volume, "status.phase", "Pending");
     volume
 }
@@ -529,24 +591,30 @@ pub(crate) fn roll_back(
     let mut record = operation.record.clone();
     let mut writes = Vec::new();
     let chosen = record.claims.iter().filter_map(|claim| claim.origin.time()).max();
+
     for claim in &mut record.claims {
         let volume = objects.get(VOLUMES, "", &claim.volume);
         let is_filled = claim.target().is_some();
+
         let unnamed = claim
             .to
             .take()
             .filter(|to| !volume.as_ref().is_some_and(|volume| volumes::names(volume, to)));
+
         record.leftovers.extend(
             unnamed
                 .filter(|_| is_filled)
                 .map(|to| leftover(claim, &to, DatasetDisposal::Discard)),
         );
+
         if let Some(mut volume) = volume.filter(|volume| annotation(volume, LOCK) == Some(&operation.id)) {
             annotate(&mut volume, LOCK, None);
             writes.push(ConditionalWrite::put(VOLUMES, volume));
         }
+
         claim.origin = DataOrigin::default();
     }
+
     let record = match abort {
         _ if operation.is_cancelled() => record.ended(OperationPhase::Cancelled, None, now),
         AbortReason::Cancel => record.ended(OperationPhase::Cancelled, None, now),
@@ -555,6 +623,7 @@ pub(crate) fn roll_back(
             if let OperationRequest::Restore(restore) = &mut record.request {
                 restore.moment.at = restore.moment.at.or(chosen);
             }
+
             OperationRecord {
                 phase: OperationPhase::Pending,
                 message: format!("beginning again: {}", failure.summary()),
@@ -565,6 +634,7 @@ pub(crate) fn roll_back(
             record.ended(OperationPhase::Failed, Some(failure), now)
         }
     };
+
     writes.push(operation.write(record, now));
     writes
 }

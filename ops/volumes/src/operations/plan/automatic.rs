@@ -52,42 +52,52 @@ pub(crate) fn clone(
 ) -> ClaimAction {
     let namespace = objects::namespace(claim);
     let id = format!("clone-{}", objects::uid(claim));
+
     // The volume controller reports these.
     let is_accepted =
         |class: Value| class["provisioner"] == PROVISIONER && provisioning::refusal(claim, &class).is_none();
+
     let has_source = |name| volumes::bound(objects, namespace, name).is_some();
+
     if !awaits_clone(claim)
         || !volumes::class(objects, claim).is_some_and(is_accepted)
         || !provisioning::clone_source(claim).is_some_and(has_source)
     {
         return ClaimAction::Nothing;
     }
+
     if let Some(own) = operations.iter().find(|one| one.id == id) {
         return report(own);
     }
+
     if let Err(NotAdmitted::Refuse(failure)) = admission::original(objects, claim) {
         return ClaimAction::Warn(format!(
             "{}; create it again with the size of its source",
             failure.summary()
         ));
     }
+
     if !is_enabled {
         return ClaimAction::Warn(admission::disabled().summary());
     }
+
     let clones = || {
         operations
             .iter()
             .map(|one| &one.record)
             .filter(|record| record.kind() == OperationKind::Clone)
     };
+
     let near = || clones().filter(|record| record.namespace == namespace);
     let is_unfinished = |record: &&OperationRecord| !record.phase.is_finished();
+
     if near().any(|record| is_unfinished(&record))
         || near().count() >= CLONE_RECORDS_MAX
         || clones().filter(is_unfinished).count() >= CLONES_MAX
     {
         return ClaimAction::Note("waiting for other clones".to_owned());
     }
+
     request(
         OperationRecord::new(
             OperationRequest::Clone,
@@ -109,13 +119,17 @@ pub(crate) fn recover(
         cluster: None,
     }
     .named(name);
+
     let Some(node) = node.filter(|node| !node.is_ready && is_out_of_service(&node.object)) else {
         return Vec::new();
     };
+
     let mut steps = Vec::new();
+
     for (namespace, claims) in volumes::claims_on(objects, Some(node.host())) {
         for group in pods::groups(objects, &namespace, &claims) {
             let step = recover_group(objects, (name, &namespace, &group), operations);
+
             steps.extend(
                 group
                     .first()
@@ -123,6 +137,7 @@ pub(crate) fn recover(
             );
         }
     }
+
     steps
 }
 
@@ -136,11 +151,13 @@ fn recover_group(
         .iter()
         .filter_map(|claim| Some((claim, volumes::bound(objects, namespace, claim)?)))
         .collect();
+
     let opts_in = |volume: &Value| {
         volumes::class(objects, volume)
             .as_ref()
             .is_some_and(provisioning::recovers)
     };
+
     let Some(first) = all
         .iter()
         .find(|(_, volume)| opts_in(volume))
@@ -148,6 +165,7 @@ fn recover_group(
     else {
         return ClaimAction::Nothing;
     };
+
     let obstacle =
         all.iter().find_map(
             |(claim, volume)| match (opts_in(volume), VolumeBackupStatus::of(volume).last) {
@@ -156,20 +174,24 @@ fn recover_group(
                 (true, Some(_)) => None,
             },
         );
+
     if let Some(obstacle) = obstacle {
         return ClaimAction::Warn(format!(
             "the volume is not recovered from the node {node} automatically: {obstacle}"
         ));
     }
+
     let id = format!(
         "recover-{:016x}",
         BuildHasherDefault::<DefaultHasher>::default().hash_one(first.directory())
     );
+
     let is_busy = |StoredOperation { record, .. }: &StoredOperation| {
         !record.phase.is_finished()
             && record.namespace == namespace
             && group.iter().any(|claim| record.has_claim(claim))
     };
+
     match operations.iter().find(|one| one.id == id) {
         Some(own) => report(own),
         None if operations.iter().any(is_busy) => ClaimAction::Nothing,
@@ -178,6 +200,7 @@ fn recover_group(
                 lost: node.to_owned(),
                 ..RecoverParams::default()
             });
+
             request(OperationRecord::new(recover, namespace, group.to_vec()), &id)
         }
     }

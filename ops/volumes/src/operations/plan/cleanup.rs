@@ -50,17 +50,22 @@ pub(crate) fn next(
 ) -> Option<AttemptCleanupAction> {
     let record = &operation.record;
     let commit = |record| Some(AttemptCleanupAction::Commit(vec![operation.write(record, now)]));
+
     if record.phase == OperationPhase::Starting {
         let mut misplaced = pods::of(objects, record);
+
         // The successor of a pod with a `nodeName` would be misplaced again.
         misplaced.retain(|pod| pods::is_misplaced(pod, record) && !pods::is_pinned(pod));
+
         // An undo finds the old data only after its retirement.
         let is_retiring = record.undo_revision().is_some() && !due(objects, record).is_empty();
+
         let wait = if record.pods.is_empty() && !is_retiring {
             SETTLE
         } else {
             START_WAIT
         };
+
         match pods::stop(&misplaced, record) {
             Ok(StopPodsAction::Save(saved)) => return commit(*saved),
             Ok(StopPodsAction::Delete(deletions)) if unchanged < DELETION_WAIT => {
@@ -70,14 +75,19 @@ pub(crate) fn next(
             _ => {}
         }
     }
+
     let mut rest = record.clone();
     rest.pods.retain(|saved| !is_settled(objects, saved));
+
     rest.leftovers
         .retain(|leftover| !is_obsolete(objects, record, leftover, now));
+
     if rest.pods.len() + rest.leftovers.len() < record.pods.len() + record.leftovers.len() {
         return commit(rest);
     }
+
     let is_clean = record.pods.is_empty() && record.leftovers.is_empty();
+
     if is_clean
         && record.phase.is_finished()
         && record
@@ -86,6 +96,7 @@ pub(crate) fn next(
     {
         return Some(AttemptCleanupAction::Commit(vec![operation.delete()]));
     }
+
     record
         .pods
         .iter()
@@ -97,6 +108,7 @@ pub(crate) fn due(objects: &dyn ObjectLookup, record: &OperationRecord) -> Vec<L
     let is_due = |one: &&LeftoverDataset| {
         NodeLookup::of(objects, record).is_ready(&one.node) && !is_named(objects, record, one)
     };
+
     record.leftovers.iter().filter(is_due).cloned().collect()
 }
 
@@ -104,6 +116,7 @@ pub(crate) fn due(objects: &dyn ObjectLookup, record: &OperationRecord) -> Vec<L
 pub(crate) fn release(objects: &dyn ObjectLookup, volume: &str) -> Option<Vec<ConditionalWrite>> {
     let mut volume = objects.get(VOLUMES, "", volume)?;
     let name = format!("{OPERATION}{}", annotation(&volume, LOCK)?);
+
     let condition = match objects.get(CONFIG_MAPS, NAMESPACE, &name) {
         Some(object) if StoredOperation::of(object.clone())?.record.phase == OperationPhase::Stopping => {
             return None;
@@ -111,12 +124,14 @@ pub(crate) fn release(objects: &dyn ObjectLookup, volume: &str) -> Option<Vec<Co
         Some(object) => ConditionalWrite::unchanged(CONFIG_MAPS, &object),
         None => ConditionalWrite::absent(Key::new(CONFIG_MAPS, NAMESPACE, name)),
     };
+
     annotate(&mut volume, LOCK, None);
     Some(vec![condition, ConditionalWrite::put(VOLUMES, volume)])
 }
 
 fn keep(record: &OperationRecord) -> SignedDuration {
     let is_repeated = record.is_automatic && record.phase == OperationPhase::Failed;
+
     if record.is_dry_run
         || is_repeated
         || matches!(record.kind(), OperationKind::Backup | OperationKind::Clone)
@@ -131,6 +146,7 @@ fn keep(record: &OperationRecord) -> SignedDuration {
 fn is_settled(objects: &dyn ObjectLookup, saved: &Value) -> bool {
     let namespace = objects::namespace(saved);
     let name = objects::name(saved);
+
     objects
         .get("namespaces", "", namespace)
         .as_ref()
@@ -151,7 +167,9 @@ fn replace(
         remove(&mut pod, "metadata.uid");
         return Some(AttemptCleanupAction::CreatePod(pod));
     };
+
     let is_silent = !NodeLookup::of(objects, record).is_alive(str_at(&pod, "spec.nodeName"));
+
     pods::deletion(&pod, is_silent && pods::is_on_lost_node(&pod, record))
         .map(|one| AttemptCleanupAction::DeletePods(vec![one]))
 }
@@ -165,6 +183,7 @@ fn is_obsolete(
     let is_old = record
         .finished
         .is_some_and(|at| now.duration_since(at) >= ABSENCE_MAX);
+
     is_named(objects, record, leftover)
         || (is_old && NodeLookup::of(objects, record).named(&leftover.node).is_none())
 }
@@ -174,6 +193,7 @@ fn is_named(objects: &dyn ObjectLookup, record: &OperationRecord, leftover: &Lef
     let Some(volume) = objects.get(VOLUMES, "", &leftover.place.volume) else {
         return false;
     };
+
     Dataset::of(&volume).as_ref() == Some(&leftover.place)
         && NodeLookup::of(objects, record)
             .location(&volume)

@@ -85,6 +85,7 @@ impl<'a> NodeLookup<'a> {
             let lease = self
                 .objects
                 .get("leases.coordination.k8s.io", "kube-node-lease", name);
+
             lease.as_ref().and_then(objects::revision) > Some(cluster.revision)
         })
     }
@@ -92,6 +93,7 @@ impl<'a> NodeLookup<'a> {
     pub(super) fn of_host(self, host: &str) -> Option<CandidateNode> {
         let is_it = |node: &Value| hostname(node) == host;
         let named = self.objects.get(NODES, "", host).filter(is_it);
+
         named
             .or_else(|| self.objects.list(NODES, "", host).into_iter().find(is_it))
             .map(|object| self.node(object))
@@ -101,9 +103,11 @@ impl<'a> NodeLookup<'a> {
     pub(super) fn location(self, volume: &Value) -> Option<DatasetPlacement> {
         let copy = Dataset::of(volume)?.copy;
         let host = directories::hostname(volume);
+
         let node = self
             .of_host(host)
             .map_or_else(|| host.to_owned(), |node| node.name().to_owned());
+
         Some(DatasetPlacement {
             node,
             host: host.to_owned(),
@@ -116,14 +120,18 @@ impl<'a> NodeLookup<'a> {
         let DataOrigin::Kept { kept, changed, .. } = &claim.origin else {
             return Ok(());
         };
+
         let place = claim.place(kept);
+
         let has_it = |node: CandidateNode| match changed {
             Some(_) => kept::last_change(&node.object, &place) == *changed,
             None => kept::is_stray(&node.object, &place),
         };
+
         if !claim.returns_to_kept() || self.named(&kept.node).is_some_and(has_it) {
             return Ok(());
         }
+
         Err(Failure::new(
             FailureCode::Conflict,
             format!(
@@ -143,26 +151,31 @@ impl<'a> NodeLookup<'a> {
     ) -> Result<CandidateNode, String> {
         let mut fitting = Vec::new();
         let mut reasons = Vec::new();
+
         for node in self
             .all()
             .into_iter()
             .filter(|node| !needs.excluded.iter().any(|host| host == node.host()))
         {
             let is_cordoned = bool_at(&node.object, "spec.unschedulable") == Some(true);
+
             let obstacle = is_cordoned
                 .then(|| "it is cordoned".to_owned())
                 .or_else(|| node.obstacle(needs, taken));
+
             match obstacle.or_else(|| rejected.get(node.name()).cloned()) {
                 Some(reason) => reasons.push(format!("{}: {reason}", node.name())),
                 None => fitting.push(node),
             }
         }
+
         let rank = |node: &CandidateNode| {
             (
                 needs.preferred.iter().any(|host| host == node.host()),
                 taken.free(node),
             )
         };
+
         fitting
             .into_iter()
             .rev()
@@ -180,8 +193,10 @@ impl<'a> NodeLookup<'a> {
 
     fn node(self, object: Value) -> CandidateNode {
         let is_true = |one: &Value| one["type"] == "Ready" && one["status"] == "True";
+
         let is_ready = list_at(&object, "status.conditions").iter().any(is_true)
             && self.has_reported(objects::name(&object));
+
         CandidateNode { object, is_ready }
     }
 }
@@ -198,6 +213,7 @@ impl CandidateNode {
     /// Whether its pods may still write. An agent that reports `Ready=False` is alive, unless an administrator says otherwise.
     pub(super) fn is_alive(&self) -> bool {
         let reports = |one: &Value| one["type"] == "Ready" && one["status"] == "False";
+
         self.is_ready
             || (list_at(&self.object, "status.conditions").iter().any(reports)
                 && !is_out_of_service(&self.object))
@@ -224,9 +240,11 @@ impl CandidateNode {
         if !self.is_ready {
             return Some("it is not Ready".to_owned());
         }
+
         if !self.takes_orders() {
             return Some("its agent is too old".to_owned());
         }
+
         if taken.free(self) < needs.bytes {
             return Some(format!(
                 "it has room for {}, not for {}",
@@ -234,6 +252,7 @@ impl CandidateNode {
                 size(needs.bytes)
             ));
         }
+
         needs.pods.iter().find_map(|pod| self.refusal_of(pod))
     }
 
@@ -241,25 +260,31 @@ impl CandidateNode {
     pub(super) fn refusal_of(&self, pod: &Value) -> Option<String> {
         let name = objects::name(pod);
         let own = str_at(pod, "spec.nodeName");
+
         if own == self.name() || objects::is_being_deleted(pod) {
             return None;
         }
+
         if pods::is_pinned(pod) {
             return Some(format!("the pod {name} has the nodeName {own}"));
         }
+
         let map = |object, path| -> BTreeMap<String, String> {
             entries_at(object, path)
                 .into_iter()
                 .map(|(key, value)| (key.to_owned(), value.to_owned()))
                 .collect()
         };
+
         let affinity = at(pod, "spec.affinity.nodeAffinity")
             .cloned()
             .map(json_tree::from_value::<NodeAffinity>);
+
         let identity = NodeIdentity {
             name: self.name(),
             labels: &map(&self.object, "metadata.labels"),
         };
+
         if !affinity
             .and_then(Result::ok)
             .unwrap_or_default()
@@ -269,13 +294,16 @@ impl CandidateNode {
                 "the node selector or affinity of the pod {name} excludes it"
             ));
         }
+
         let repels = |taint: &&Value| {
             taint["effect"] != "PreferNoSchedule"
                 && !list_at(pod, "spec.tolerations")
                     .iter()
                     .any(|one| tolerates(one, taint))
         };
+
         let taint = list_at(&self.object, "spec.taints").iter().find(repels)?;
+
         Some(format!(
             "the pod {name} does not tolerate its taint {}",
             str_at(taint, "key")
@@ -290,6 +318,7 @@ impl AllocatedBytes {
         records: impl Iterator<Item = &'a OperationRecord>,
     ) -> Self {
         let mut taken = Self(BTreeMap::new());
+
         for volume in objects
             .list(VOLUMES, "", PROVISIONER)
             .iter()
@@ -297,12 +326,14 @@ impl AllocatedBytes {
         {
             taken.add(directories::hostname(volume), datasets::bytes(volume));
         }
+
         for claim in records
             .filter(|record| record.phase.is_running())
             .flat_map(|record| &record.claims)
         {
             claim.to.iter().for_each(|to| taken.add(&to.host, claim.bytes));
         }
+
         taken
     }
 
@@ -326,17 +357,20 @@ pub(crate) fn is_out_of_service(node: &Value) -> bool {
 
 fn tolerates(toleration: &Value, taint: &Value) -> bool {
     let fits = |field| ["", str_at(taint, field)].contains(&str_at(toleration, field));
+
     let numbers = || {
         str_at(taint, "value")
             .parse::<i64>()
             .ok()
             .zip(str_at(toleration, "value").parse::<i64>().ok())
     };
+
     let has_value = match str_at(toleration, "operator") {
         "Exists" => true,
         "Lt" => numbers().is_some_and(|(value, bound)| value < bound),
         "Gt" => numbers().is_some_and(|(value, bound)| value > bound),
         _ => str_at(toleration, "value") == str_at(taint, "value"),
     };
+
     fits("effect") && fits("key") && has_value
 }

@@ -26,27 +26,34 @@ pub(crate) fn source(objects: &dyn ObjectLookup, record: &OperationRecord, claim
     if !claim.source.is_empty() {
         return claim.source.clone();
     }
+
     let object = objects
         .get(CLAIMS, &record.namespace, &claim.name)
         .unwrap_or_default();
+
     VolumeName::new(str_at(&object, "spec.volumeName"))
 }
 
 /// What the store says about the volumes of the claims, in their order. Their backups are not listed.
 pub(crate) fn states(objects: &dyn ObjectLookup, record: &OperationRecord) -> Vec<VolumeStates> {
     let node_of = |host: &str| Some(NodeLookup::of(objects, record).of_host(host)?.object);
+
     let of_claim = |claim: &ClaimEntry| {
         let name = source(objects, record, claim);
+
         let lineage = objects
             .get(VOLUMES, "", &name)
             .as_ref()
             .and_then(DatasetLineage::of);
+
         let then = if record.kind() == OperationKind::Recover {
             lineage.clone()
         } else {
             claim.then.clone()
         };
+
         let present = lineage.map_or(CurrentVolume::Other, CurrentVolume::Same);
+
         let states = VolumeStates {
             claim: claim.name.clone(),
             name,
@@ -55,12 +62,15 @@ pub(crate) fn states(objects: &dyn ObjectLookup, record: &OperationRecord) -> Ve
             held: Vec::new(),
             backups: None,
         };
+
         let mut states = states.with_kept_copies(&node_of);
+
         // The directory of a volume of the type hostPath cannot be copied after its retirement.
         let is_own = has_source(objects, record, claim);
         states.held.retain(|held| is_own || held.at.copy.is_some());
         states
     };
+
     record.claims.iter().map(of_claim).collect()
 }
 
@@ -73,16 +83,20 @@ pub(crate) fn in_use(
         states
             .candidate_in_use()
             .filter(|_| record.kind() == OperationKind::Restore && has_source(objects, record, claim))?;
+
         let location =
             NodeLookup::of(objects, record).location(&objects.get(VOLUMES, "", &states.name)?)?;
+
         Some((states.claim, states.name, location))
     };
+
     // The data in use is kept only if that of all volumes is unchanged.
     let all: Option<Vec<_>> = states(objects, record)
         .into_iter()
         .zip(&record.claims)
         .map(candidate)
         .collect();
+
     all.unwrap_or_default()
 }
 
@@ -95,9 +109,12 @@ pub(crate) fn destinations(
     if let Some(named) = record.request.destination().cloned() {
         return vec![named];
     }
+
     let last =
         |claim| VolumeBackupStatus::of(&objects.get(VOLUMES, "", &source(objects, record, claim))?).last;
+
     let mut all: Vec<_> = scheduled.into_iter().collect();
+
     for destination in record
         .claims
         .iter()
@@ -108,6 +125,7 @@ pub(crate) fn destinations(
             all.push(destination);
         }
     }
+
     all
 }
 
@@ -117,14 +135,17 @@ pub(crate) fn pick(
     mut listed: Vec<VolumeStates>,
 ) -> BTreeMap<String, (SnapshotId, Timestamp)> {
     listed.iter_mut().for_each(|states| states.held.clear());
+
     let moment = RestorePoint {
         revision: None,
         ..record.request.moment()
     };
+
     let backup = |(claim, data)| match data {
         DataChoice::Backup { snapshot, time } => Some((claim, (snapshot, time))),
         _ => None,
     };
+
     plan(record, moment, listed)
         .into_iter()
         .filter_map(backup)
@@ -135,6 +156,7 @@ pub(crate) fn pick(
 /// because the claims may have backups.
 pub(crate) fn rank(offer: &DataOffer) -> impl Ord + use<> {
     let times = || offer.snapshots.values().map(|(_, time)| *time);
+
     (
         offer.snapshots.len(),
         times().min(),
@@ -150,6 +172,7 @@ pub(crate) fn choose(
     offer: Option<&DataOffer>,
 ) -> Vec<DataChoice> {
     let mut all = states(objects, record);
+
     for states in &mut all {
         let Some(DataOffer {
             snapshots, changed, ..
@@ -157,8 +180,10 @@ pub(crate) fn choose(
         else {
             break;
         };
+
         let offered = snapshots.get(&states.claim).cloned();
         let kind = BackupKind::Scheduled;
+
         let backup = |(id, time)| BackupCandidate {
             id,
             time,
@@ -166,21 +191,26 @@ pub(crate) fn choose(
             copy: None,
             partners: Vec::new(),
         };
+
         states.backups = Some(offered.map(backup).into_iter().collect::<Vec<_>>());
         let in_use = states.candidate_in_use().cloned().zip(changed.get(&states.claim));
+
         states.held.extend(in_use.map(|(at, changed)| HeldDataset {
             at,
             changed: Some(*changed),
         }));
     }
+
     // The offer has only parts of a named backup. A claim with another volume has no restore to undo.
     let RestorePoint { at, revision, .. } = record.request.moment();
+
     let revision = revision.filter(|_| {
         record
             .claims
             .iter()
             .all(|claim| has_source(objects, record, claim))
     });
+
     plan(
         record,
         RestorePoint {
@@ -210,11 +240,13 @@ fn plan(
     } else {
         RestoreCommand::RestoreData
     };
+
     let request = restore_plan::RestoreRequest {
         command,
         scope: RestoreScope::Object,
         moment,
     };
+
     restore_plan::plan(
         &request,
         &RestoreInventory {

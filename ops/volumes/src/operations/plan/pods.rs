@@ -63,11 +63,13 @@ pub(super) fn of(objects: &dyn ObjectLookup, record: &OperationRecord) -> Vec<Va
 pub(super) fn is_misplaced(pod: &Value, record: &OperationRecord) -> bool {
     let node = str_at(pod, "spec.nodeName");
     let own = claims_of(pod);
+
     let mut targets = record
         .claims
         .iter()
         .filter(|claim| own.contains(&claim.name))
         .flat_map(|claim| &claim.to);
+
     !node.is_empty() && targets.any(|to| to.node != node)
 }
 
@@ -97,6 +99,7 @@ pub(super) fn check(pods: &[Value]) -> Result<(), Failure> {
         .why("it is a static pod")
         .fix("remove its manifest from the node for the time of the operation"));
     }
+
     let bare = pods.iter().filter(|pod| !has_controller(pod));
     check_size(bare.map(|pod| saved(pod).to_string().len()).sum())
 }
@@ -105,6 +108,7 @@ fn check_size(bytes: usize) -> Result<(), Failure> {
     if bytes <= SAVED_BYTES_MAX {
         return Ok(());
     }
+
     Err(Failure::new(
         FailureCode::Conflict,
         "cannot save the pods that have no controller",
@@ -123,12 +127,16 @@ pub(super) fn stop(pods: &[Value], record: &OperationRecord) -> Result<StopPodsA
             .iter()
             .any(|saved| objects::uid(saved) == objects::uid(pod))
     };
+
     let unsaved = pods
         .iter()
         .filter(|pod| !has_controller(pod) && !objects::is_being_deleted(pod) && !is_known(pod));
+
     let mut all: Vec<Value> = unsaved.map(saved).collect();
+
     if !all.is_empty() {
         let names: BTreeSet<String> = all.iter().map(|pod| objects::name(pod).to_owned()).collect();
+
         all.extend(
             record
                 .pods
@@ -136,16 +144,20 @@ pub(super) fn stop(pods: &[Value], record: &OperationRecord) -> Result<StopPodsA
                 .filter(|pod| !names.contains(objects::name(pod)))
                 .cloned(),
         );
+
         check_size(all.iter().map(|pod| pod.to_string().len()).sum())?;
+
         return Ok(StopPodsAction::Save(Box::new(OperationRecord {
             pods: all,
             ..record.clone()
         })));
     }
+
     let deletions: Vec<PodDeletion> = pods
         .iter()
         .filter_map(|pod| deletion(pod, is_on_lost_node(pod, record)))
         .collect();
+
     Ok(if deletions.is_empty() {
         StopPodsAction::Nothing
     } else {
@@ -156,6 +168,7 @@ pub(super) fn stop(pods: &[Value], record: &OperationRecord) -> Result<StopPodsA
 /// `None` if the pod has been deleted in this way already.
 pub(crate) fn deletion(pod: &Value, is_forced: bool) -> Option<PodDeletion> {
     let has_grace = int_at(pod, "metadata.deletionGracePeriodSeconds") != Some(0);
+
     (!objects::is_being_deleted(pod) || (is_forced && has_grace)).then(|| PodDeletion {
         namespace: objects::namespace(pod).to_owned(),
         name: objects::name(pod).to_owned(),
@@ -170,12 +183,14 @@ pub(super) fn is_on_lost_node(pod: &Value, record: &OperationRecord) -> bool {
         .iter()
         .filter(|claim| claim.is_lost)
         .flat_map(|claim| &claim.from);
+
     lost.any(|from| from.node == str_at(pod, "spec.nodeName"))
 }
 
 /// What is needed to create a pod again, and its uid.
 fn saved(pod: &Value) -> Value {
     let mut saved = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {}, "spec": pod["spec"]});
+
     for field in [
         "namespace",
         "name",
@@ -189,6 +204,7 @@ fn saved(pod: &Value) -> Value {
             saved["metadata"][field] = pod["metadata"][field].clone();
         }
     }
+
     // A new pod may not have the first, and admission computes the others.
     for path in [
         "spec.ephemeralContainers",
@@ -198,8 +214,10 @@ fn saved(pod: &Value) -> Value {
     ] {
         remove(&mut saved, path);
     }
+
     if !is_pinned(pod) {
         remove(&mut saved, "spec.nodeName");
     }
+
     saved
 }

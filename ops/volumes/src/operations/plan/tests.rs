@@ -36,24 +36,29 @@ fn cluster(changes: &Value) -> InMemoryObjects {
             None => *object = change.clone(),
         }
     }
+
     let mut objects = fixtures::cluster();
     let mut pod = fixtures::pod("set", "ab");
     set(&mut pod, "spec.nodeName", "m");
     objects.insert(PODS, pod);
     objects.insert(CLAIMS, fixtures::claim("new"));
+
     for (path, change) in changes.as_object().into_iter().flatten() {
         let (resource, name) = path.split_once('/').unwrap();
+
         let key = objects
             .0
             .keys()
             .find(|key| key.resource.starts_with(resource) && *key.name == *name)
             .unwrap()
             .clone();
+
         match change.is_null() {
             true => drop(objects.0.remove(&key)),
             false => merge(objects.0.get_mut(&key).unwrap(), change),
         }
     }
+
     objects
 }
 
@@ -62,11 +67,13 @@ fn operation(id: &str, mut request: Value) -> StoredOperation {
     request["namespace"] = SHOP.into();
     api_objects::tree::set_default(&mut request, "claims", json!([{"name": "a"}]));
     let snapshots = json!({"a": ["s", NOW], "new": ["s", NOW]});
+
     api_objects::tree::set_default(
         &mut request,
         "offers",
         json!({"1": {"destination": "s3://b", "snapshots": snapshots}}),
     );
+
     StoredOperation::of(
         json_tree::from_value::<OperationRecord>(request)
             .unwrap()
@@ -85,21 +92,26 @@ fn admit(
         is_live: true,
         ..MemberServer::default()
     }];
+
     let now = NOW;
     let own = "1";
     let unchanged = Duration::ZERO;
+
     // The scheduler rejects the nodes that are marked so, and those to which another pod is on its way.
     let filters: &SchedulerFilters<'_> = &|_, arriving| {
         let marked = objects
             .list(NODES, "", "")
             .into_iter()
             .filter(|node| node["rejected"] == true);
+
         let names = marked.map(|node| node["metadata"]["name"].as_str().unwrap().to_owned());
+
         names
             .chain(arriving.values().cloned())
             .map(|name| (name, "no CPU".to_owned()))
             .collect()
     };
+
     let inputs = admission::AdmissionInputs {
         now,
         own,
@@ -110,6 +122,7 @@ fn admit(
         unchanged,
         filters,
     };
+
     admission::next(objects, &operation("x", request.clone()), &inputs)
 }
 
@@ -117,10 +130,12 @@ fn admit(
 #[track_caller]
 fn check(request: &Value, changes: Value, expected: &str) {
     let record = admit(&cluster(&changes), request, &[]).expect("a decision");
+
     let copies = record
         .claims
         .iter()
         .filter_map(|claim| Some(format!(" {}>{}", claim.name, claim.to.as_ref()?.node)));
+
     let found = format!(
         "{:?}{} {:?} {}",
         record.phase,
@@ -128,6 +143,7 @@ fn check(request: &Value, changes: Value, expected: &str) {
         record.skipped(),
         record.message
     );
+
     assert!(found.contains(expected), "{found}");
 }
 
@@ -147,16 +163,19 @@ fn a_move_takes_all_volumes_of_a_pod_to_a_node_where_it_can_run() {
     let pinned = json!({"metadata": {"managedFields": [{"fieldsV1": {"f:spec": {"f:nodeName": {}}}}]}});
     let mirror = json!({"metadata": {"annotations": {"kubernetes.io/config.mirror": "x"}}});
     check(request, json!({}), "Copying a>n b>n");
+
     check(
         request,
         json!({"pods/set": {"status": {"phase": "Succeeded"}}}),
         "Copying a>n []",
     );
+
     check(
         request,
         json!({"nodes/n": taint, "pods/set": tolerant}),
         "Copying a>n b>n",
     );
+
     for (changes, reason) in [
         (json!({"nodes/n": null}), "the cluster has no other node"),
         (json!({"nodes/n": ready("Unknown")}), "n: it is not Ready"),
@@ -202,22 +221,27 @@ fn a_move_takes_all_volumes_of_a_pod_to_a_node_where_it_can_run() {
 #[test]
 fn the_scheduler_can_refuse_only_a_move_without_a_chosen_node() {
     let rejected = json!({"nodes/n": {"rejected": true}});
+
     check(
         &json!({"kind": "move"}),
         rejected.clone(),
         "Failed [] no node can take shop/a, shop/b: n: no CPU",
     );
+
     let forced = admit(&cluster(&rejected), &json!({"kind": "move", "to": "n"}), &[]).unwrap();
+
     assert_eq!(
         forced.warnings,
         ["the pods may stay Pending on the node n: no CPU"]
     );
+
     let lost = json!({"nodes/n": {"rejected": true}, "nodes/m": ready("Unknown")});
     check(&json!({"kind": "recover", "lost": "m"}), lost, "Copying a>n");
 
     let mut objects = cluster(&json!({}));
     objects.insert(NODES, fixtures::node("o"));
     objects.insert(PODS, fixtures::pod("peer", "z"));
+
     for (taken, free) in [("n", "o"), ("o", "n")] {
         let claims = json!([{"name": "z", "to": {"node": taken, "host": taken}}]);
         let other = operation("y", json!({"kind": "move", "phase": "copying", "claims": claims}));
@@ -235,16 +259,20 @@ fn a_move_to_the_own_node_converts_only_old_directories_that_fit() {
     Dataset::parse("pvc-b").unwrap().assign(&mut old, "m");
     objects.insert(VOLUMES, old);
     let record = admit(&objects, &request, &[]).unwrap();
+
     assert_eq!(
         record.claims.iter().map(|claim| &*claim.name).collect::<Vec<_>>(),
         ["b"]
     );
+
     let operation = StoredOperation::of(record.config_map("x")).unwrap();
+
     let is_refused = |total| {
         let orders = &TransferStatus {
             progress: vec![CommandProgress { bytes: 0, total }],
             ..TransferStatus::default()
         };
+
         let inputs = attempt::AttemptInputs {
             now: NOW,
             orders,
@@ -252,11 +280,13 @@ fn a_move_to_the_own_node_converts_only_old_directories_that_fit() {
             locked: None,
             is_store_full: false,
         };
+
         matches!(
             attempt::next(&objects, &operation, &inputs),
             AttemptAction::End(_)
         )
     };
+
     assert_eq!([is_refused(1 << 29), is_refused(3 << 29)], [false, true]);
 }
 
@@ -264,35 +294,44 @@ fn a_move_to_the_own_node_converts_only_old_directories_that_fit() {
 fn one_operation_at_a_time_has_a_volume() {
     let objects = cluster(&json!({}));
     let request = json!({"kind": "move"});
+
     let other = |phase: &str, volume: &str| {
         operation(
             "y",
             json!({"kind": "restore", "phase": phase, "claims": [{"name": "z", "volume": volume}]}),
         )
     };
+
     let next = |others: &[StoredOperation]| {
         admit(&objects, &request, others).map(|record| (record.phase, record.message))
     };
+
     assert_eq!(
         next(&[other("starting", "pvc-b")]),
         Some((OperationPhase::Pending, "waiting for the operation y".to_owned()))
     );
+
     assert_eq!(
         next(&[other("done", "pvc-b"), other("copying", "pvc-z")]),
         Some((OperationPhase::Copying, String::new()))
     );
+
     assert_eq!(
         next(&[other("copying", "pvc-y"), other("copying", "pvc-z")]),
         None,
         "no turn is free"
     );
+
     let slow = [other("stopping", "pvc-y"), other("stopping", "pvc-z")];
+
     assert_eq!(
         next(&slow),
         Some((OperationPhase::Copying, String::new())),
         "pods that do not end hold up no others"
     );
+
     let moves = vec![operation("y", json!({"kind": "move", "phase": "stopping"})); 16];
+
     assert_eq!(
         [OperationKind::Move, OperationKind::Restore].map(|kind| admission::has_turn(kind, &moves)),
         [false, true]
@@ -308,25 +347,31 @@ fn a_restore_stays_on_its_node_and_a_recovery_needs_a_silent_one() {
     check(restore, json!({"nodes/m": null}), "Copying a>n");
     check(restore, json!({"persistentvolumes/pvc-a": null}), "Copying a>m");
     check(restore, json!({"nodes/m": room(2)}), "it has room for 0Mi");
+
     check(
         restore,
         json!({"nodes/m": ready("Unknown")}),
         "the node m is not Ready",
     );
+
     check(
         &json!({"kind": "restore", "claims": [{"name": "new", "source": "pvc-a"}]}),
         json!({}),
         "Copying new>m",
     );
+
     check(recover, json!({}), "the node m is Ready");
+
     check(
         recover,
         json!({"nodes/m": ready("False")}),
         "the node m is not lost",
     );
+
     check(recover, json!({"nodes/m": ready("Unknown")}), "Copying a>n");
     check(&json!({"kind": "recover", "lost": "n"}), json!({}), "Done []");
     let failure = json!({"code": "Unavailable", "what": "the bucket does not answer"});
+
     check(
         &json!({"kind": "restore", "offers": {"1": {"failure": failure}}}),
         json!({}),
@@ -340,6 +385,7 @@ fn a_restored_cluster_drops_its_operations_and_waits_for_its_nodes() {
     let mut old = operation("old", json!({"kind": "move"})).record.config_map("old");
     set(&mut old, "metadata.resourceVersion", "5");
     objects.insert(CONFIG_MAPS, old);
+
     let volumes = Some(VolumeRestore {
         at: NOW,
         named: None,
@@ -347,25 +393,31 @@ fn a_restored_cluster_drops_its_operations_and_waits_for_its_nodes() {
         wait: SignedDuration::from_secs(1),
         password: None,
     });
+
     let restored = RestoredClusterMarker { revision: 5, volumes };
+
     for write in restored.plan(&objects, NOW).0 {
         match write.change {
             WriteEffect::Put(object) => objects.insert(CONFIG_MAPS, object),
             _ => drop(objects.0.remove(&write.key)),
         }
     }
+
     objects
         .0
         .values_mut()
         .filter(|one| one["kind"] == "ConfigMap")
         .for_each(|one| set(one, "metadata.resourceVersion", "6"));
+
     let all = StoredOperation::all(&objects);
+
     assert_eq!(
         all.iter()
             .map(|one| (&*one.id, one.record.claims.len()))
             .collect::<Vec<_>>(),
         [("cluster5-1", 2)]
     );
+
     assert!(
         restored.plan(&objects, NOW).0.is_empty(),
         "a second start repeats nothing"
@@ -376,12 +428,15 @@ fn a_restored_cluster_drops_its_operations_and_waits_for_its_nodes() {
             revision: 5,
             wait_until: Timestamp::constant(until, 0),
         };
+
         let record = admit(objects, &json!({"kind": "restore", "cluster": cluster}), &[]).unwrap();
+
         (
             record.claims[0].to.clone().map_or(record.message, |to| to.node),
             restored::dead_pods(objects, cluster).len(),
         )
     };
+
     let lease = |name: &str| json!({"metadata": {"namespace": "kube-node-lease", "name": name, "resourceVersion": "6"}});
     assert!(next(&objects, 101).0.starts_with("waiting for the node m"));
     assert!(next(&objects, 100).0.starts_with("no node can take"));
@@ -411,6 +466,7 @@ fn only_a_user_recovers_from_an_older_backup_than_the_recorded_one() {
         let request = json!({"kind": "recover", "lost": "m", "isAutomatic": is_automatic});
         let record = admit(&objects, &request, &[]).unwrap();
         let said = record.message + &record.warnings.concat();
+
         assert!(
             record.phase == phase && said.contains(part) && said.is_empty() == part.is_empty(),
             "{said}"
@@ -421,20 +477,26 @@ fn only_a_user_recovers_from_an_older_backup_than_the_recorded_one() {
 #[test]
 fn a_repeated_restore_takes_no_later_backup() {
     let objects = cluster(&json!({}));
+
     let begun = StoredOperation::of(
         admit(&objects, &json!({"kind": "restore"}), &[])
             .unwrap()
             .config_map("x"),
     )
     .unwrap();
+
     let abort = attempt::AbortReason::Retry(admission::disabled());
+
     let write = attempt::roll_back(&objects, &begun, abort, Timestamp::MAX)
         .pop()
         .unwrap();
+
     let WriteEffect::Put(object) = write.change else {
         panic!("the record is not written")
     };
+
     let record = StoredOperation::of(object).unwrap().record;
+
     assert_eq!(
         (record.phase, record.request.moment().at),
         (OperationPhase::Pending, Some(NOW))
@@ -459,17 +521,21 @@ fn data_that_another_node_keeps_is_copied_to_the_node_of_the_volume() {
         &[],
     )
     .unwrap();
+
     assert!(
         matches!(&record.claims[0].origin, DataOrigin::Kept { kept, .. } if kept.node == "n"),
         "{record:?}"
     );
+
     assert_eq!(
         record.claims[0]
             .target()
             .map(|(node, target)| (node, target.place.directory())),
         Some(("m", "pvc-a_c".into()))
     );
+
     let of_stranger = cluster(&json!({"nodes/m": keeping("pvc-a_old=100000")}));
+
     assert!(
         admit(&of_stranger, &restore_of_old("n"), &[]).is_none(),
         "the volume never had that copy on m"
@@ -487,6 +553,7 @@ fn data_that_has_not_changed_since_the_moment_stays_in_use() {
         let mut request = restore_of_old("m");
         request["claims"][0]["then"]["named"]["copy"] = "first".into();
         request["offers"] = json!({"1": {"snapshots": {"a": ["s", saved]}, "changed": {"a": changed}}});
+
         assert_eq!(
             admit(&cluster(&json!({})), &request, &[]).unwrap().phase,
             phase,
@@ -499,12 +566,14 @@ fn data_that_has_not_changed_since_the_moment_stays_in_use() {
 fn a_kept_copy_needs_no_backup_and_is_never_discarded() {
     let request = restore_of_old("m");
     let listed = |text: &str| json!({"nodes/m": keeping(text)});
+
     for text in ["", "pvc-b_old=100000", "pvc-a_old=100001"] {
         assert!(
             admit(&cluster(&listed(text)), &request, &[]).is_none(),
             "with {text:?}, it waits for the backups"
         );
     }
+
     let record = admit(&cluster(&listed("pvc-a_old=100000")), &request, &[]).unwrap();
     assert_eq!(record.claims[0].to.as_ref().unwrap().copy.as_deref(), Some("old"));
     assert!(record.claims[0].target().is_none());
@@ -514,6 +583,7 @@ fn a_kept_copy_needs_no_backup_and_is_never_discarded() {
         stage: attempt::TransferStage::Filled,
         ..TransferStatus::default()
     };
+
     let inputs = attempt::AttemptInputs {
         now: NOW,
         orders,
@@ -521,18 +591,23 @@ fn a_kept_copy_needs_no_backup_and_is_never_discarded() {
         locked: None,
         is_store_full: false,
     };
+
     let step = attempt::next(
         &cluster(&listed("")),
         &StoredOperation::of(record.config_map("x")).unwrap(),
         &inputs,
     );
+
     let AttemptAction::End(mut writes) = step else {
         panic!("{step:?}")
     };
+
     let WriteEffect::Put(object) = writes.remove(0).change else {
         panic!("the record is not written")
     };
+
     let ended = StoredOperation::of(object).unwrap().record;
+
     assert_eq!(
         (ended.phase, ended.leftovers),
         (OperationPhase::Failed, Vec::new())
@@ -543,12 +618,15 @@ fn a_kept_copy_needs_no_backup_and_is_never_discarded() {
 fn claims_without_pods_follow_the_others_of_their_namespace() {
     let mut objects = cluster(&json!({"pods/set": null}));
     objects.insert(NODES, fixtures::node("o"));
+
     for host in ["n", "o"] {
         let claim = json!({"name": "b", "bytes": 1, "from": {"node": "m", "host": "m"}, "to": {"node": host, "host": host}});
+
         let other = operation(
             "y",
             json!({"kind": "move", "phase": "copying", "claims": [claim]}),
         );
+
         let record = admit(&objects, &json!({"kind": "move"}), &[other]).unwrap();
         assert_eq!(record.claims[0].to.as_ref().unwrap().host, host);
     }
@@ -558,24 +636,30 @@ fn claims_without_pods_follow_the_others_of_their_namespace() {
 fn no_volume_gets_a_name_that_a_tenant_has_chosen() {
     let spec =
         json!({"volumeName": "pvc-gone", "dataSource": {"kind": "PersistentVolumeClaim", "name": "a"}});
+
     let changes = json!({"persistentvolumeclaims/new": {"spec": spec}});
+
     check(
         &json!({"kind": "clone", "claims": [{"name": "new"}]}),
         changes.clone(),
         "Done []",
     );
+
     let restore = |source: &str| json!({"kind": "restore", "claims": [{"name": "new", "source": source}]});
+
     check(
         &restore("pvc-a"),
         changes.clone(),
         "names the volume pvc-gone, which does not exist",
     );
+
     check(&restore("pvc-gone"), changes, "Copying new>");
 }
 
 #[test]
 fn each_volume_of_a_node_is_either_moved_or_named() {
     let released = |policy: &str| json!({"spec": {"persistentVolumeReclaimPolicy": policy}, "status": {"phase": "Released"}});
+
     for (claim, volume, expected) in [
         (json!({}), json!({}), None),
         (
@@ -595,11 +679,13 @@ fn each_volume_of_a_node_is_either_moved_or_named() {
     ] {
         let objects = cluster(&json!({"persistentvolumeclaims/a": claim, "persistentvolumes/pvc-a": volume}));
         let left = volumes::left_on(&objects, "m");
+
         assert_eq!(
             left.first().map(|one| one.is_lasting),
             expected,
             "{claim} {volume}"
         );
+
         assert_eq!(
             left.len() + volumes::claims_on(&objects, Some("m"))[SHOP].len(),
             2
@@ -617,18 +703,24 @@ fn a_recovery_leaves_only_a_claim_that_is_known_to_have_a_replica() {
     ] {
         let owner =
             json!({"apiVersion": version, "kind": "Cluster", "name": "db", "uid": "db", "controller": true});
+
         let owned = json!({"metadata": {"ownerReferences": [owner]}});
+
         let mut objects =
             cluster(&json!({"persistentvolumeclaims/a": owned, "persistentvolumeclaims/b": owned}));
+
         let b =
             api_objects::provisioning::volume(&fixtures::claim("b"), &json!({}), host_of_b, Some("first"));
+
         objects.insert(VOLUMES, b);
         let mut claims = volumes::claims_on(&objects, Some("m"));
+
         assert_eq!(
             volumes::leave_replicas(&objects, "m", &mut claims).len(),
             stays,
             "{version} {host_of_b}"
         );
+
         assert_eq!(claims.is_empty(), stays == 1);
     }
 }
@@ -639,22 +731,28 @@ fn a_tenant_clones_only_its_own_claims_and_one_at_a_time() {
         let spec = json!({"dataSourceRef": source, "resources": {"requests": {"storage": storage}}});
         let claim = json!({"metadata": {"annotations": {SELECTED_NODE: "n"}}, "spec": spec});
         let objects = cluster(&json!({"persistentvolumeclaims/new": claim}));
+
         let admitted = admit(
             &objects,
             &json!({"kind": "clone", "claims": [{"name": "new", "source": "pvc-b"}]}),
             &[],
         )
         .unwrap();
+
         let step = automatic::clone(&objects, &objects.get(CLAIMS, SHOP, "new").unwrap(), others, true);
+
         let source = if admitted.phase == OperationPhase::Copying {
             admitted.claims[0].source.as_str()
         } else {
             "refused"
         };
+
         format!("{source} {step:?}")
     };
+
     let of = |namespace: &str| json!({"kind": "PersistentVolumeClaim", "namespace": namespace, "name": "a"});
     let other = |phase: &str| operation("y", json!({"kind": "clone", "phase": phase}));
+
     for (found, expected) in [
         (step(of(""), "1Gi", &[other("done")]), "pvc-a Request"),
         (step(of("bank"), "1Gi", &[]), "refused Nothing"),
@@ -674,6 +772,7 @@ fn a_recovery_is_automatic_only_with_the_taint_the_parameter_and_all_backups() {
     node["spec"] = json!({"taints": [{"key": OUT_OF_SERVICE}]});
     let class = format!("{CLASSES}/local");
     let all = json!({"nodes/m": node, "persistentvolumes/pvc-a": saved, "persistentvolumes/pvc-b": saved});
+
     for (path, change, expected) in [
         ("nodes/n", json!({}), "Request"),
         ("nodes/m", ready("Unknown"), "[]"),
@@ -695,6 +794,7 @@ fn a_recovery_is_automatic_only_with_the_taint_the_parameter_and_all_backups() {
         changes[class.as_str()] = json!({"parameters": {RECOVER: "true"}});
         changes[path] = change;
         let found = format!("{:?}", automatic::recover(&cluster(&changes), "m", &[]));
+
         assert!(
             found.contains(expected) && found.contains("Request") == (expected == "Request"),
             "{path}: {found}"
@@ -706,17 +806,22 @@ fn a_recovery_is_automatic_only_with_the_taint_the_parameter_and_all_backups() {
 fn a_lock_lasts_only_while_its_operation_stops_pods() {
     let mut objects =
         cluster(&json!({"persistentvolumes/pvc-a": {"metadata": {"annotations": {LOCK: "x"}}}}));
+
     assert!(cleanup::release(&objects, "pvc-a").is_some());
+
     for (phase, is_released) in [
         ("stopping", false),
         ("failed", true),
         ("of a later version", false),
     ] {
         let mut object = OperationRecord::new(OperationRequest::Clone, SHOP, []).config_map("x");
+
         object["data"]["record"] = json!({"kind": "move", "namespace": SHOP, "claims": [], "phase": phase})
             .to_string()
             .into();
+
         objects.insert(CONFIG_MAPS, object);
+
         assert_eq!(
             cleanup::release(&objects, "pvc-a").is_some(),
             is_released,
@@ -728,14 +833,17 @@ fn a_lock_lasts_only_while_its_operation_stops_pods() {
 #[test]
 fn a_record_expires_after_its_cleanup_and_a_named_copy_gets_no_order() {
     let mut objects = cluster(&json!({}));
+
     let ended = |copies: &[&str]| {
         let leftover = |copy: &&str| json!({"node": "m", "place": {"volume": "pvc-a", "copy": copy}, "order": "discard"});
         let leftovers: Vec<_> = copies.iter().map(leftover).collect();
+
         operation(
             "x",
             json!({"kind": "move", "phase": "failed", "finished": NOW, "leftovers": leftovers}),
         )
     };
+
     let next = |objects: &InMemoryObjects, copies: &[&str], hours| {
         let step = cleanup::next(
             objects,
@@ -743,8 +851,10 @@ fn a_record_expires_after_its_cleanup_and_a_named_copy_gets_no_order() {
             Duration::ZERO,
             NOW + SignedDuration::from_hours(hours),
         );
+
         matches!(step, Some(cleanup::AttemptCleanupAction::Commit(writes)) if matches!(writes[0].change, WriteEffect::Delete))
     };
+
     assert_eq!(
         [
             next(&objects, &[], 23),
@@ -753,10 +863,12 @@ fn a_record_expires_after_its_cleanup_and_a_named_copy_gets_no_order() {
         ],
         [false, true, false]
     );
+
     assert_eq!(
         cleanup::due(&objects, &ended(&["first", "c"]).record),
         ended(&["c"]).record.leftovers
     );
+
     objects.insert(NODES, json!({"metadata": {"name": "m"}}));
     assert_eq!(cleanup::due(&objects, &ended(&["c"]).record), []);
 }
@@ -765,10 +877,12 @@ fn a_record_expires_after_its_cleanup_and_a_named_copy_gets_no_order() {
 #[test]
 fn a_saved_pod_does_not_wait_for_its_lost_node() {
     let claim = json!({"name": "a", "isLost": true, "from": {"node": "m", "host": "m"}});
+
     let interrupted = operation(
         "x",
         json!({"kind": "recover", "lost": "m", "claims": [claim], "pods": [fixtures::pod("set", "ab")]}),
     );
+
     for (status, is_forced) in [("Unknown", true), ("True", false)] {
         let step = cleanup::next(
             &cluster(&json!({"nodes/m": ready(status)})),
@@ -776,6 +890,7 @@ fn a_saved_pod_does_not_wait_for_its_lost_node() {
             Duration::ZERO,
             NOW,
         );
+
         assert!(
             matches!(&step, Some(cleanup::AttemptCleanupAction::DeletePods(all)) if all[0].is_forced == is_forced),
             "{step:?}"

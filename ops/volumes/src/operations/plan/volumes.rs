@@ -13,12 +13,15 @@ use crate::operations::record::DatasetPlacement;
 /// The names of the claims whose built-in volumes are on a host, or on any, by namespace. Ephemeral ones are left out.
 pub fn claims_on(objects: &dyn ObjectLookup, host: Option<&str>) -> BTreeMap<String, Vec<String>> {
     let mut found = BTreeMap::<String, Vec<String>>::new();
+
     for volume in objects.list(VOLUMES, "", host.unwrap_or(PROVISIONER)) {
         let is_there =
             Dataset::of(&volume).is_some() && host.is_none_or(|host| directories::hostname(&volume) == host);
+
         let namespace = str_at(&volume, "spec.claimRef.namespace");
         let name = str_at(&volume, "spec.claimRef.name");
         let is_its = |claim: &Value| is_bound(claim, &volume) && !goes_with_pod(claim);
+
         if is_there && objects.get(CLAIMS, namespace, name).as_ref().is_some_and(is_its) {
             found
                 .entry(namespace.to_owned())
@@ -26,6 +29,7 @@ pub fn claims_on(objects: &dyn ObjectLookup, host: Option<&str>) -> BTreeMap<Str
                 .push(name.to_owned());
         }
     }
+
     found
 }
 
@@ -43,6 +47,7 @@ pub fn left_on(objects: &dyn ObjectLookup, host: &str) -> Vec<SkippedVolume> {
     let left = |volume: &Value| {
         let [namespace, name] =
             ["spec.claimRef.namespace", "spec.claimRef.name"].map(|path| str_at(volume, path));
+
         let (why, is_lasting) = match objects
             .get(CLAIMS, namespace, name)
             .filter(|claim| is_bound(claim, volume))
@@ -61,11 +66,13 @@ pub fn left_on(objects: &dyn ObjectLookup, host: &str) -> Vec<SkippedVolume> {
                 true,
             ),
         };
+
         Some(SkippedVolume {
             text: format!("{VOLUMES}/{} stays on {host}: {why}", objects::name(volume)),
             is_lasting,
         })
     };
+
     objects
         .list(VOLUMES, "", host)
         .iter()
@@ -82,14 +89,18 @@ pub fn leave_replicas(
     claims: &mut BTreeMap<String, Vec<String>>,
 ) -> Vec<SkippedVolume> {
     let mut left = Vec::new();
+
     for (namespace, names) in claims.iter_mut() {
         names.retain(|name| {
             let Some(owner) = objects.get(CLAIMS, namespace, name).as_ref().and_then(replicating_owner).cloned() else { return true };
+
             let is_sibling = |claim: &Value| {
                 replicating_owner(claim).is_some_and(|other| other["uid"] == owner["uid"])
                     && bound(objects, namespace, objects::name(claim)).is_some_and(|volume| directories::hostname(&volume) != host)
             };
+
             let is_replica = objects.list(CLAIMS, namespace, str_at(&owner, "uid")).iter().any(is_sibling);
+
             left.extend(is_replica.then(|| SkippedVolume {
                 text: format!(
                     "{namespace}/{name} stays on {host}: its {} {} has volumes on other nodes, and may have newer data there; \
@@ -99,9 +110,11 @@ pub fn leave_replicas(
                 ),
                 is_lasting: false,
             }));
+
             !is_replica
         });
     }
+
     claims.retain(|_, names| !names.is_empty());
     left
 }

@@ -110,6 +110,7 @@ impl ClaimEntry {
             },
             DataOrigin::Clone { .. } | DataOrigin::Own {} => return None,
         };
+
         Some(data.part(
             namespace,
             &self.name,
@@ -132,6 +133,7 @@ impl ClaimEntry {
     /// The `Dataset` that the attempt fills, with its node. Only this one may be discarded.
     pub(in crate::operations) fn target(&self) -> Option<(&str, TargetDataset)> {
         let to = self.to.as_ref().filter(|_| !self.returns_to_kept())?;
+
         Some((
             &to.node,
             TargetDataset {

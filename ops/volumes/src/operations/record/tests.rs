@@ -7,17 +7,22 @@ fn a_record_of_an_earlier_version_is_read_and_written_unchanged() {
     let time = "2027-01-01T08:32:00Z";
     let from = json!({"node": "m", "host": "m"});
     let to = json!({"node": "n", "host": "n", "copy": "c"});
+
     let claim = |more: Value| {
         let mut claim =
             json!({"name": "a", "uid": "u", "volume": "pvc-u", "bytes": 1, "from": from, "to": to});
+
         more.as_object()
             .into_iter()
             .flatten()
             .for_each(|(key, value)| claim[key.as_str()] = value.clone());
+
         json!([claim])
     };
+
     let restored = claim(json!({"source": "pvc-v", "snapshot": "s", "time": time, "isLost": true}));
     let offers = json!({"1": {"destination": "/b", "snapshots": {"a": ["s", time]}}});
+
     for (mut record, origin) in [
         (
             json!({"kind": "move", "to": "n", "claims": claim(json!({}))}),
@@ -46,10 +51,12 @@ fn a_record_of_an_earlier_version_is_read_and_written_unchanged() {
         record["namespace"] = "shop".into();
         record["phase"] = "copying".into();
         let read: OperationRecord = serde_json::from_str(&record.to_string()).unwrap();
+
         assert!(
             format!("{:?}", read.claims[0].origin).starts_with(origin),
             "{read:?}"
         );
+
         let canonical = |text: &str| serde_json::from_str::<serde_json::Value>(text).unwrap();
         assert_eq!(canonical(&read.text()), canonical(&record.to_string()));
     }

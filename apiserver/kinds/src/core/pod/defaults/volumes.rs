@@ -17,10 +17,12 @@ const TOKEN_SECONDS: i64 = 3600;
 pub(super) fn volume(volume: &mut Value) {
     let given = volume.clone();
     let mut has_source = false;
+
     for (name, _) in present(&given).filter(|(name, _)| *name != "name") {
         has_source = true;
         change_at(volume, name, |source| self::source(name, source));
     }
+
     if !has_source {
         set(volume, "emptyDir", json!({}));
     }
@@ -37,6 +39,7 @@ fn source(name: &str, source: &mut Value) {
     if matches!(name, "secret" | "configMap" | "downwardAPI" | "projected") {
         set_default(source, "defaultMode", FILE_MODE);
     }
+
     match name {
         "hostPath" => set_default(source, "type", ""),
         "downwardAPI" => downward_items(source),
@@ -68,6 +71,7 @@ fn source(name: &str, source: &mut Value) {
 
 fn projection(source: &mut Value) {
     change_at(source, "downwardAPI", downward_items);
+
     change_at(source, "serviceAccountToken", |token| {
         set_default(token, "expirationSeconds", TOKEN_SECONDS)
     });

@@ -24,6 +24,7 @@ pub(crate) fn has_profile(owner: &Value) -> bool {
     let is_profile = |name: &String| {
         name == SECCOMP_POD || name.starts_with(SECCOMP_CONTAINER) || name.starts_with(APP_ARMOR)
     };
+
     map_at(owner, "metadata.annotations").is_some_and(|annotations| annotations.keys().any(is_profile))
 }
 
@@ -35,17 +36,22 @@ pub(crate) fn validate(
     options: &PodValidationOptions,
 ) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     if at(owner, "metadata.annotations").is_none() {
         return errors;
     }
+
     if let Some(mirror) = annotation(owner, MIRROR).filter(|_| str_at(spec, "nodeName").is_empty()) {
         let text = "must set spec.nodeName if mirror pod annotation is set";
         errors.push(field::invalid(&path.key(MIRROR), mirror, text));
     }
+
     errors.extend(tolerations(owner, path, options));
+
     if !options.any_deletion_cost {
         errors.extend(deletion_cost_error(owner, path));
     }
+
     let has_profile = has_profile(owner);
     errors.extend(only_if(has_profile, || seccomp(owner, path)));
     errors.extend(only_if(has_profile, || app_armor(owner, spec, path)));
@@ -56,6 +62,7 @@ fn tolerations(owner: &Value, path: &FieldPath, options: &PodValidationOptions) 
     let Some(text) = annotation(owner, TOLERATIONS).filter(|text| !text.is_empty()) else {
         return FieldErrors::new();
     };
+
     match serde_json::from_str::<Vec<Value>>(text) {
         Ok(tolerations) => scheduling::tolerations(&tolerations, options, &path.child(TOLERATIONS)),
         Err(error) => field::invalid(path, TOLERATIONS, error.to_string()).into(),
@@ -65,22 +72,27 @@ fn tolerations(owner: &Value, path: &FieldPath, options: &PodValidationOptions) 
 /// Returns the error in the deletion cost, if the owner has one.
 pub(super) fn deletion_cost_error(owner: &Value, path: &FieldPath) -> Option<FieldError> {
     let cost = annotation(owner, DELETION_COST)?;
+
     let starts_well =
         cost == "0" || cost.starts_with('-') || cost.starts_with(|c: char| matches!(c, '1'..='9'));
+
     let good = starts_well && cost.parse::<i32>().is_ok();
     (!good).then(|| field::invalid(&path.key(DELETION_COST), cost, "must be a 32bit integer"))
 }
 
 fn seccomp(owner: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     if let Some(profile) = annotation(owner, SECCOMP_POD) {
         errors.extend(seccomp_profile(profile, &path.child(SECCOMP_POD)));
     }
+
     for (name, profile) in entries_at(owner, "metadata.annotations") {
         if name.starts_with(SECCOMP_CONTAINER) {
             errors.extend(seccomp_profile(profile, &path.child(name)));
         }
     }
+
     errors
 }
 
@@ -96,26 +108,32 @@ fn seccomp_profile(profile: &str, path: &FieldPath) -> FieldErrors {
 
 fn app_armor(owner: &Value, spec: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     for (name, profile) in entries_at(owner, "metadata.annotations") {
         let Some(container) = name.strip_prefix(APP_ARMOR) else {
             continue;
         };
+
         if !walk::each(spec).any(|candidate| str_at(candidate, "name") == container) {
             errors.push(field::invalid(&path.key(name), container, "container not found"));
         }
+
         let known =
             matches!(profile, "" | "runtime/default" | "unconfined") || profile.starts_with(LOCALHOST);
+
         if !known {
             let text = format!("invalid AppArmor profile name: {}", field::quote(profile));
             errors.push(field::invalid(&path.key(name), profile, text));
         }
     }
+
     errors
 }
 
 /// Rejects annotations that contradict the field that replaced them.
 pub(super) fn match_fields(owner: &Value, spec: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     if let (Some(profile), Some(text)) = (
         at(spec, "securityContext.seccompProfile"),
         annotation(owner, SECCOMP_POD),
@@ -123,8 +141,10 @@ pub(super) fn match_fields(owner: &Value, spec: &Value, path: &FieldPath) -> Fie
         let path = path.child("securityContext.seccompProfile");
         errors.extend(profile_matches("seccomp", text, profile, &path));
     }
+
     for (path, container) in walk::all(spec, path) {
         let name = format!("{SECCOMP_CONTAINER}{}", str_at(container, "name"));
+
         if let (Some(profile), Some(text)) = (
             at(container, "securityContext.seccompProfile"),
             annotation(owner, &name),
@@ -133,34 +153,41 @@ pub(super) fn match_fields(owner: &Value, spec: &Value, path: &FieldPath) -> Fie
             errors.extend(profile_matches("seccomp", text, profile, &path));
         }
     }
+
     if str_at(spec, "os.name") != "windows" {
         errors.extend(app_armor_matches(owner, spec, path));
     }
+
     errors
 }
 
 fn app_armor_matches(owner: &Value, spec: &Value, path: &FieldPath) -> FieldErrors {
     let of_pod = at(spec, "securityContext.appArmorProfile");
     let mut errors = FieldErrors::new();
+
     for (path, container) in walk::all(spec, path) {
         let profile = at(container, "securityContext.appArmorProfile").or(of_pod);
         let name = format!("{APP_ARMOR}{}", str_at(container, "name"));
+
         if let (Some(profile), Some(text)) = (profile, annotation(owner, &name)) {
             let path = path.child("securityContext.appArmorProfile");
             errors.extend(profile_matches("apparmor", text, profile, &path));
         }
     }
+
     errors
 }
 
 fn profile_matches(what: &str, text: &str, profile: &Value, path: &FieldPath) -> Option<FieldError> {
     let differs = |name: &str| {
         let noun = if name == "type" { "type" } else { "profile" };
+
         Some(field::forbidden(
             &path.child(name),
             format!("{what} {noun} in annotation and field must match"),
         ))
     };
+
     match str_at(profile, "type") {
         "Unconfined" if text != "unconfined" => differs("type"),
         "RuntimeDefault" if text == "docker/default" && what == "seccomp" => None,

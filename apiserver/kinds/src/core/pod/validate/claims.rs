@@ -25,6 +25,7 @@ pub(super) fn validate(spec: &Value, pod_meta: Option<&Value>, path: &FieldPath)
     let is_mirror = pod_meta.is_some_and(|meta| meta["annotations"][MIRROR].is_string());
     let mut seen = BTreeSet::new();
     let mut errors = FieldErrors::new();
+
     for (index, claim) in list_at(spec, "resourceClaims").iter().enumerate() {
         if is_mirror {
             errors.push(field::forbidden(
@@ -35,6 +36,7 @@ pub(super) fn validate(spec: &Value, pod_meta: Option<&Value>, path: &FieldPath)
             errors.extend(claim_errors(claim, &mut seen, &path.index(index)));
         }
     }
+
     errors
 }
 
@@ -42,6 +44,7 @@ fn claim_errors<'a>(claim: &'a Value, seen: &mut BTreeSet<&'a str>, path: &Field
     let mut errors = FieldErrors::new();
     let name = str_at(claim, "name");
     let name_path = path.child("name");
+
     if name.is_empty() {
         errors.push(field::required(&name_path, ""));
     } else if seen.contains(name) {
@@ -50,8 +53,10 @@ fn claim_errors<'a>(claim: &'a Value, seen: &mut BTreeSet<&'a str>, path: &Field
         errors.extend(label(name, &name_path));
         seen.insert(name);
     }
+
     let claim_name = at(claim, "resourceClaimName");
     let template = at(claim, "resourceClaimTemplateName");
+
     let text = match (claim_name, template) {
         (Some(_), Some(_)) => {
             "at most one of `resourceClaimName` or `resourceClaimTemplateName` may be specified"
@@ -59,6 +64,7 @@ fn claim_errors<'a>(claim: &'a Value, seen: &mut BTreeSet<&'a str>, path: &Field
         (None, None) => "must specify one of: `resourceClaimName`, `resourceClaimTemplateName`",
         _ => "",
     };
+
     if !text.is_empty() {
         errors.push(field::invalid(
             path,
@@ -66,11 +72,13 @@ fn claim_errors<'a>(claim: &'a Value, seen: &mut BTreeSet<&'a str>, path: &Field
             text,
         ));
     }
+
     for name in ["resourceClaimName", "resourceClaimTemplateName"] {
         if let Some(value) = at(claim, name).and_then(Value::as_str) {
             errors.extend(subdomain(value, &path.child(name)));
         }
     }
+
     errors
 }
 
@@ -78,30 +86,37 @@ fn claim_errors<'a>(claim: &'a Value, seen: &mut BTreeSet<&'a str>, path: &Field
 pub(super) fn references(claims: &[Value], of_pod: &BTreeSet<&str>, path: &FieldPath) -> FieldErrors {
     let mut seen: BTreeSet<String> = BTreeSet::new();
     let mut errors = FieldErrors::new();
+
     for (index, claim) in claims.iter().enumerate() {
         if errors.is_full() {
             break;
         }
+
         let path = path.index(index);
         let name = str_at(claim, "name");
         let request = str_at(claim, "request");
+
         if name.is_empty() {
             errors.push(field::required(&path, ""));
             continue;
         }
+
         if seen.contains(name) {
             errors.push(field::duplicate(&path, name));
         } else {
             errors.extend(reference_errors(name, request, &seen, &path));
+
             seen.insert(if request.is_empty() {
                 name.to_owned()
             } else {
                 format!("{name}/{request}")
             });
         }
+
         if !of_pod.contains(name) {
             let mut error = field::not_found(&path, name);
             error.detail = "must be one of the names in pod.spec.resourceClaims".to_owned();
+
             error.detail += &match of_pod.is_empty() {
                 true => " which is empty".to_owned(),
                 false => {
@@ -116,9 +131,11 @@ pub(super) fn references(claims: &[Value], of_pod: &BTreeSet<&str>, path: &Field
                     )
                 }
             };
+
             errors.push(error);
         }
     }
+
     errors
 }
 
@@ -126,16 +143,20 @@ pub(super) fn references(claims: &[Value], of_pod: &BTreeSet<&str>, path: &Field
 fn reference_errors(name: &str, request: &str, seen: &BTreeSet<String>, path: &FieldPath) -> FieldErrors {
     if request.is_empty() {
         let prefix = format!("{name}/");
+
         return seen
             .range(prefix.clone()..)
             .take_while(|key| key.starts_with(&prefix))
             .map(|_| field::duplicate(path, name))
             .collect();
     }
+
     let mut errors = label(request, &path.child("request"));
     let key = format!("{name}/{request}");
+
     if seen.contains(&key) {
         errors.push(field::duplicate(path, key));
     }
+
     errors
 }

@@ -68,8 +68,10 @@ const BYTE_DIVISORS: [&str; 13] = [
 /// Validates a container's environment variables.
 pub(super) fn variables(variables: &[Value], scope: &PodSpecScope<'_>, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     for (index, variable) in variables.iter().enumerate() {
         let path = path.index(index);
+
         match str_at(variable, "name") {
             "" => errors.push(field::required(&path.child("name"), "")),
             name => errors.extend(field::invalid_each(
@@ -78,24 +80,29 @@ pub(super) fn variables(variables: &[Value], scope: &PodSpecScope<'_>, path: &Fi
                 environment_variable(name),
             )),
         }
+
         if let Some(source) = at(variable, "valueFrom") {
             scope.has_value_source.set(true);
             errors.extend(value_source(variable, source, &path.child("valueFrom")));
         }
     }
+
     errors
 }
 
 fn value_source(variable: &Value, source: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
     let mut sources = 0;
+
     let mut found = |errors_of_source: FieldErrors| {
         sources += 1;
         errors.extend(errors_of_source);
     };
+
     if let Some(reference) = at(source, "fieldRef") {
         found(field_reference(reference, &ENV_FIELDS, &path.child("fieldRef")));
     }
+
     if let Some(reference) = at(source, "resourceFieldRef") {
         found(resource_reference(
             reference,
@@ -103,14 +110,17 @@ fn value_source(variable: &Value, source: &Value, path: &FieldPath) -> FieldErro
             &path.child("resourceFieldRef"),
         ));
     }
+
     for name in ["configMapKeyRef", "secretKeyRef"] {
         if let Some(reference) = at(source, name) {
             found(key_reference(reference, &path.child(name)));
         }
     }
+
     if let Some(reference) = at(source, "fileKeyRef") {
         found(file_reference(reference, &path.child("fileKeyRef")));
     }
+
     let text = match sources {
         0 => {
             "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, `secretKeyRef` or `fileKeyRef`"
@@ -119,6 +129,7 @@ fn value_source(variable: &Value, source: &Value, path: &FieldPath) -> FieldErro
         1 => return errors,
         _ => "may not have more than one field specified at a time",
     };
+
     errors.push(field::invalid(path, "", text));
     errors
 }
@@ -127,11 +138,13 @@ fn value_source(variable: &Value, source: &Value, path: &FieldPath) -> FieldErro
 pub(super) fn field_reference(reference: &Value, allowed: &[&str], path: &FieldPath) -> FieldErrors {
     let version = str_at(reference, "apiVersion");
     let name = str_at(reference, "fieldPath");
+
     for (field_name, value) in [("apiVersion", version), ("fieldPath", name)] {
         if value.is_empty() {
             return field::required(&path.child(field_name), "").into();
         }
     }
+
     let unknown = |text: String| {
         FieldErrors::from(field::invalid(
             &path.child("fieldPath"),
@@ -139,9 +152,11 @@ pub(super) fn field_reference(reference: &Value, allowed: &[&str], path: &FieldP
             format!("error converting fieldPath: {text}"),
         ))
     };
+
     if version != "v1" {
         return unknown(format!("unsupported pod version: {version}"));
     }
+
     if let Some((map, key)) = subscript(name) {
         return match map {
             "metadata.annotations" => qualified(&key.to_lowercase(), path),
@@ -149,14 +164,17 @@ pub(super) fn field_reference(reference: &Value, allowed: &[&str], path: &FieldP
             _ => unknown(format!("field label does not support subscript: {name}")),
         };
     }
+
     if !KNOWN_FIELDS.contains(&name) {
         return unknown(format!("field label not supported: {name}"));
     }
+
     let name = if name == "spec.host" {
         "spec.nodeName"
     } else {
         name
     };
+
     if allowed.contains(&name) {
         FieldErrors::new()
     } else {
@@ -189,6 +207,7 @@ pub(super) fn resource_reference(
     let resource = str_at(reference, "resource");
     let huge = resource.starts_with("limits.hugepages-") || resource.starts_with("requests.hugepages-");
     let mut errors = FieldErrors::new();
+
     if container == ContainerNaming::Named && str_at(reference, "containerName").is_empty() {
         errors.push(field::required(&path.child("containerName"), ""));
     } else if resource.is_empty() {
@@ -200,24 +219,31 @@ pub(super) fn resource_reference(
             &RESOURCES,
         ));
     }
+
     errors.extend(divisor(reference, resource, huge, path));
     errors
 }
 
 fn divisor(reference: &Value, resource: &str, huge: bool, path: &FieldPath) -> Option<FieldError> {
     let divisor = at(reference, "divisor").map_or(Quantity::ZERO, quantity::of);
+
     if divisor.is_zero() {
         return None;
     }
+
     let text = divisor.to_string();
     let error = |what: &str| Some(field::invalid(&path.child("divisor"), resource, what));
+
     let bytes = |what: &str| {
         let all = BYTE_DIVISORS.join(", ");
+
         error(&format!(
             "only divisor's values {all} are supported with the {what} resource"
         ))
     };
+
     let known = BYTE_DIVISORS.contains(&text.as_str());
+
     match resource {
         "limits.cpu" | "requests.cpu" if !matches!(text.as_str(), "1m" | "1") => {
             error("only divisor's values 1m and 1 are supported with the cpu resource")
@@ -233,15 +259,18 @@ fn divisor(reference: &Value, resource: &str, huge: bool, path: &FieldPath) -> O
 
 fn key_reference(reference: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = subdomain(str_at(reference, "name"), &path.child("name"));
+
     match str_at(reference, "key") {
         "" => errors.push(field::required(&path.child("key"), "")),
         key => errors.extend(field::invalid_each(&path.child("key"), key, config_key(key))),
     }
+
     errors
 }
 
 fn file_reference(reference: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     match str_at(reference, "key") {
         "" => errors.push(field::required(&path.child("key"), "")),
         key => errors.extend(field::invalid_each(
@@ -250,23 +279,28 @@ fn file_reference(reference: &Value, path: &FieldPath) -> FieldErrors {
             environment_variable(key),
         )),
     }
+
     match str_at(reference, "volumeName") {
         "" => errors.push(field::required(&path.child("volumeName"), "")),
         name => errors.extend(label(name, &path.child("volumeName"))),
     }
+
     match str_at(reference, "path") {
         "" => errors.push(field::required(&path.child("path"), "")),
         file => errors.extend(mounts::no_backsteps(file, &path.child("path"))),
     }
+
     errors
 }
 
 /// Validates ConfigMaps and Secrets whose entries all become environment variables.
 pub(super) fn sources(container: &Value, list_path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     for (index, source) in list_at(container, "envFrom").iter().enumerate() {
         let path = list_path.index(index);
         let prefix = str_at(source, "prefix");
+
         if !prefix.is_empty() {
             errors.extend(field::invalid_each(
                 &path.child("prefix"),
@@ -274,14 +308,18 @@ pub(super) fn sources(container: &Value, list_path: &FieldPath) -> FieldErrors {
                 environment_variable(prefix),
             ));
         }
+
         let mut sources = 0;
+
         for name in ["configMapRef", "secretRef"] {
             let Some(reference) = at(source, name) else {
                 continue;
             };
+
             sources += 1;
             let path = path.child(name);
             let path = path.child("name");
+
             match str_at(reference, "name") {
                 "" => errors.push(field::required(&path, "")),
                 name => errors.extend(field::invalid_each(
@@ -291,6 +329,7 @@ pub(super) fn sources(container: &Value, list_path: &FieldPath) -> FieldErrors {
                 )),
             }
         }
+
         // As upstream, the error contains the path of the list instead of the entry.
         match sources {
             0 => errors.push(field::invalid(
@@ -306,6 +345,7 @@ pub(super) fn sources(container: &Value, list_path: &FieldPath) -> FieldErrors {
             )),
         }
     }
+
     errors
 }
 
@@ -315,15 +355,19 @@ pub(super) fn file_volumes(spec: &Value, path: &FieldPath) -> FieldErrors {
         .iter()
         .map(|volume| (str_at(volume, "name"), volume))
         .collect();
+
     let mut errors = FieldErrors::new();
+
     for (path, container) in walk::all(spec, path) {
         for (index, variable) in list_at(container, "env").iter().enumerate() {
             let Some(reference) = at(variable, "valueFrom.fileKeyRef") else {
                 continue;
             };
+
             let name = str_at(reference, "volumeName");
             let path = path.item("env", index);
             let path = path.child("valueFrom.fileKeyRef.volumeName");
+
             match volumes.get(name) {
                 None => errors.push(field::not_found(&path, name)),
                 Some(volume) if at(volume, "emptyDir").is_none() => {
@@ -337,5 +381,6 @@ pub(super) fn file_volumes(spec: &Value, path: &FieldPath) -> FieldErrors {
             }
         }
     }
+
     errors
 }

@@ -80,17 +80,21 @@ const STOP_SIGNALS: [&str; 65] = [
 /// Validates the lifecycle hooks and the probes of a container.
 pub(super) fn of_running(container: &Value, scope: &PodSpecScope<'_>, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     if let Some(lifecycle) = at(container, "lifecycle") {
         errors.extend(self::lifecycle(lifecycle, scope, &path.child("lifecycle")));
     }
+
     for name in ["livenessProbe", "readinessProbe", "startupProbe"] {
         let Some(probe) = at(container, name) else {
             continue;
         };
+
         let path = path.child(name);
         errors.extend(self::probe(probe, &path));
         let successes = int_at(probe, "successThreshold").unwrap_or(0);
         let grace = int_at(probe, "terminationGracePeriodSeconds");
+
         if name == "readinessProbe" {
             errors.extend(grace.map(|grace| {
                 let path = path.child("terminationGracePeriodSeconds");
@@ -104,11 +108,13 @@ pub(super) fn of_running(container: &Value, scope: &PodSpecScope<'_>, path: &Fie
             ));
         }
     }
+
     errors
 }
 
 fn probe(probe: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = handler(probe, &["exec", "httpGet", "tcpSocket", "grpc"], None, path);
+
     let numbers = [
         "initialDelaySeconds",
         "timeoutSeconds",
@@ -116,9 +122,11 @@ fn probe(probe: &Value, path: &FieldPath) -> FieldErrors {
         "successThreshold",
         "failureThreshold",
     ];
+
     for name in numbers {
         errors.extend(not_negative(int_at(probe, name).unwrap_or(0), &path.child(name)));
     }
+
     if let Some(grace) = int_at(probe, "terminationGracePeriodSeconds").filter(|grace| *grace <= 0) {
         errors.push(field::invalid(
             &path.child("terminationGracePeriodSeconds"),
@@ -126,20 +134,24 @@ fn probe(probe: &Value, path: &FieldPath) -> FieldErrors {
             "must be greater than 0",
         ));
     }
+
     errors
 }
 
 fn lifecycle(lifecycle: &Value, scope: &PodSpecScope<'_>, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     for name in ["postStart", "preStop"] {
         if let Some(hook) = at(lifecycle, name) {
             let kinds = ["exec", "httpGet", "tcpSocket", "sleep"];
             errors.extend(handler(hook, &kinds, scope.grace_seconds(), &path.child(name)));
         }
     }
+
     if let Some(signal) = at(lifecycle, "stopSignal").and_then(Value::as_str) {
         errors.extend(stop_signal(signal, scope, &path.child("stopSignal")));
     }
+
     errors
 }
 
@@ -164,16 +176,20 @@ fn handler(handler: &Value, kinds: &[&str], grace: Option<i64>, path: &FieldPath
     let mut given = kinds
         .iter()
         .filter_map(|kind| at(handler, kind).map(|action| (*kind, action)));
+
     let Some((kind, action)) = given.next() else {
         return field::required(path, "must specify a handler type").into();
     };
+
     let mut errors = self::action(kind, action, grace, &path.child(kind));
+
     for (kind, _) in given {
         errors.push(field::forbidden(
             &path.child(kind),
             "may not specify more than 1 handler type",
         ));
     }
+
     errors
 }
 
@@ -189,11 +205,14 @@ fn action(kind: &str, action: &Value, grace: Option<i64>, path: &FieldPath) -> F
 
 fn http_get(action: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     if str_at(action, "path").is_empty() {
         errors.push(field::required(&path.child("path"), ""));
     }
+
     errors.extend(validate_port(at(action, "port"), &path.child("port")));
     let scheme = str_at(action, "scheme");
+
     if !matches!(scheme, "HTTP" | "HTTPS") {
         errors.push(field::not_supported(
             &path.child("scheme"),
@@ -201,20 +220,24 @@ fn http_get(action: &Value, path: &FieldPath) -> FieldErrors {
             &["HTTP", "HTTPS"],
         ));
     }
+
     for header in list_at(action, "httpHeaders") {
         let name = str_at(header, "name");
+
         errors.extend(field::invalid_each(
             &path.child("httpHeaders"),
             name,
             http_header(name),
         ));
     }
+
     errors
 }
 
 fn sleep(action: &Value, grace: Option<i64>, path: &FieldPath) -> Option<FieldError> {
     let seconds = int_at(action, "seconds").unwrap_or(0);
     let grace = grace?;
+
     (seconds < 0 || seconds > grace).then(|| {
         let text = format!("must be non-negative and less than terminationGracePeriodSeconds ({grace})");
         field::invalid(path, seconds, text)

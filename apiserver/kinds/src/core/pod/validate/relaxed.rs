@@ -43,8 +43,10 @@ impl PodValidationOptions {
         let Some(old) = old else {
             return PodValidationOptions::default();
         };
+
         let null = Value::Null;
         let spec = at(old, "spec").unwrap_or(&null);
+
         PodValidationOptions {
             is_pod: false,
             any_deletion_cost: annotations::deletion_cost_error(old, &FieldPath::root()).is_some(),

@@ -62,6 +62,7 @@ pub(super) fn overhead(spec: &Value, options: &PodValidationOptions, path: &Fiel
     let Some(overhead) = at(spec, "overhead") else {
         return FieldErrors::new();
     };
+
     limits(overhead, options, path)
 }
 
@@ -81,17 +82,22 @@ pub(super) fn pod_level(scope: &PodSpecScope<'_>, path: &FieldPath) -> FieldErro
     let Some(resources) = at(scope.spec, "resources") else {
         return FieldErrors::new();
     };
+
     let path = path.child("resources");
+
     if str_at(scope.spec, "os.name") == "windows" {
         return field::forbidden(&path, "may not be set for a windows pod").into();
     }
+
     let mut errors = FieldErrors::new();
+
     if at(resources, "claims").is_some() {
         errors.push(field::forbidden(
             &path.child("claims"),
             "claims may not be set for Resources at pod-level",
         ));
     }
+
     errors.extend(requirements(
         resources,
         ResourceLevel::Pod,
@@ -99,6 +105,7 @@ pub(super) fn pod_level(scope: &PodSpecScope<'_>, path: &FieldPath) -> FieldErro
         scope.options,
         &path,
     ));
+
     errors.extend(consistency(scope.spec, &path));
     errors
 }
@@ -107,9 +114,11 @@ pub(super) fn pod_level(scope: &PodSpecScope<'_>, path: &FieldPath) -> FieldErro
 fn consistency(spec: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
     let requests = resources_at(spec, "resources.requests");
+
     for (name, sum) in aggregate(spec, "resources.requests") {
         if let Some(request) = requests.get(&name).filter(|request| sum > **request) {
             let text = format!("must be greater than or equal to aggregate container requests of {sum}");
+
             errors.push(field::invalid(
                 &path.child("requests").key(&name),
                 request.to_string(),
@@ -117,13 +126,16 @@ fn consistency(spec: &Value, path: &FieldPath) -> FieldErrors {
             ));
         }
     }
+
     let limits = resources_at(spec, "resources.limits");
+
     for (name, sum) in aggregate(spec, "resources.limits") {
         if let Some(limit) = limits
             .get(&name)
             .filter(|limit| is_huge_page(&name) && sum > **limit)
         {
             let text = format!("must be greater than or equal to aggregate container limits of {sum}");
+
             errors.push(field::invalid(
                 &path.child("limits").key(&name),
                 limit.to_string(),
@@ -131,6 +143,7 @@ fn consistency(spec: &Value, path: &FieldPath) -> FieldErrors {
             ));
         }
     }
+
     for (index, container) in list_at(spec, "containers").iter().enumerate() {
         for (name, own) in resources_at(container, "resources.limits") {
             if let Some(limit) = limits.get(&name).filter(|limit| own > **limit) {
@@ -142,6 +155,7 @@ fn consistency(spec: &Value, path: &FieldPath) -> FieldErrors {
             }
         }
     }
+
     errors
 }
 
@@ -157,14 +171,17 @@ fn requirements(
     let limits_path = path.child("limits");
     let requests_path = path.child("requests");
     let mut errors = FieldErrors::new();
+
     for (name, limit) in limits.into_iter().flatten() {
         let limit = &quantity::of(limit);
         errors.extend(entry(name, limit, level, &limits_path.key(name)));
         errors.extend(huge_page_amount(name, limit, options, &limits_path.key(name)));
     }
+
     for (name, request) in requests.into_iter().flatten() {
         let request = &quantity::of(request);
         errors.extend(entry(name, request, level, &requests_path.key(name)));
+
         match limits
             .and_then(|limits| limits.get(name))
             .map(quantity::of)
@@ -184,20 +201,25 @@ fn requirements(
             }
             _ => {}
         }
+
         errors.extend(huge_page_amount(name, request, options, &requests_path.key(name)));
     }
+
     let has = |is_it: fn(&str) -> bool| {
         [limits, requests]
             .iter()
             .flatten()
             .any(|all| all.keys().any(|name| is_it(name)))
     };
+
     if !has(is_ordinary) && has(is_huge_page) {
         errors.push(field::forbidden(path, "HugePages require cpu or memory"));
     }
+
     if let claims @ [_, ..] = list_at(resources, "claims") {
         errors.extend(claims::references(claims, of_pod, &path.child("claims")));
     }
+
     errors
 }
 
@@ -213,21 +235,26 @@ fn entry(name: &str, amount: &Quantity, level: ResourceLevel, path: &FieldPath) 
         ResourceLevel::Container => container_name(name, path),
         ResourceLevel::Pod => pod_name(name, path),
     };
+
     if quantity::is_negative(amount) {
         errors.push(field::invalid(path, amount.to_string(), meta::NOT_NEGATIVE));
     }
+
     if !is_ordinary(name) && is_counted(name) && !quantity::is_whole(amount) {
         errors.push(field::invalid(path, amount.to_string(), "must be an integer"));
     }
+
     errors
 }
 
 /// Validates a resource name.
 pub(crate) fn resource_name(name: &str, path: &FieldPath) -> FieldErrors {
     let errors = field::invalid_each(path, name, qualified_name(name));
+
     if errors.is_empty() && !name.contains('/') && !STANDARD.contains(&name) && !is_quota_huge_page(name) {
         return field::invalid(path, name, "must be a standard resource type or fully qualified").into();
     }
+
     errors
 }
 
@@ -238,6 +265,7 @@ fn is_quota_huge_page(name: &str) -> bool {
 /// Validates the name of a resource that a container can request.
 pub(crate) fn container_name(name: &str, path: &FieldPath) -> FieldErrors {
     let mut errors = resource_name(name, path);
+
     if !name.contains('/') {
         if !matches!(name, "cpu" | "memory" | "ephemeral-storage") && !is_huge_page(name) {
             errors.push(field::invalid(
@@ -253,14 +281,17 @@ pub(crate) fn container_name(name: &str, path: &FieldPath) -> FieldErrors {
             "doesn't follow extended resource name standard",
         ));
     }
+
     errors
 }
 
 fn pod_name(name: &str, path: &FieldPath) -> FieldErrors {
     let mut errors = resource_name(name, path);
+
     if errors.is_empty() && !is_pod_level(name) {
         errors.push(field::not_supported(path, name, &["cpu", "hugepages-", "memory"]));
     }
+
     errors
 }
 
@@ -271,6 +302,7 @@ fn huge_page_amount(
     path: &FieldPath,
 ) -> Option<FieldError> {
     let bad = is_huge_page(name) && !options.any_huge_pages && !is_multiple_of_page(name, amount);
+
     bad.then(|| {
         let text = format!("{amount} is not positive integer multiple of {name}");
         field::invalid(path, amount.to_string(), text)
@@ -285,5 +317,6 @@ pub(super) fn is_multiple_of_page(name: &str, amount: &Quantity) -> bool {
     else {
         return false;
     };
+
     page.sign() > 0 && quantity::is_whole(&page) && amount.value() % page.value() == 0
 }

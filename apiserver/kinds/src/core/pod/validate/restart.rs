@@ -19,6 +19,7 @@ pub(super) fn container_policy(container: &Value, path: &FieldPath) -> FieldErro
     let rules = list_at(container, "restartPolicyRules");
     let policy_path = path.child("restartPolicy");
     let mut errors = FieldErrors::new();
+
     match at(container, "restartPolicy").and_then(Value::as_str) {
         None if rules.is_empty() => return errors,
         None => errors.push(field::required(
@@ -34,29 +35,36 @@ pub(super) fn container_policy(container: &Value, path: &FieldPath) -> FieldErro
             ));
         }
     }
+
     let path = path.child("restartPolicyRules");
+
     if rules.len() > RULES_MAX {
         errors.push(field::too_many(&path, rules.len(), RULES_MAX));
     }
+
     for (index, rule) in rules.iter().enumerate() {
         errors.extend(self::rule(rule, &path.index(index)));
     }
+
     errors
 }
 
 /// Validates the restart policy and the restart rules of an init container.
 pub(super) fn init_container_policy(container: &Value, path: &FieldPath) -> FieldErrors {
     let errors = container_policy(container, path);
+
     if at(container, "restartPolicy").is_none() {
         // Upstream does not validate the rules if there is no policy.
         return errors.into_iter().take(1).collect();
     }
+
     errors
 }
 
 fn rule(rule: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
     let action = str_at(rule, "action");
+
     if !matches!(action, "Restart" | "RestartAllContainers") {
         errors.push(field::not_supported(
             &path.child("action"),
@@ -64,12 +72,16 @@ fn rule(rule: &Value, path: &FieldPath) -> FieldErrors {
             &["Restart", "RestartAllContainers"],
         ));
     }
+
     let path = path.child("exitCodes");
+
     let Some(exit_codes) = at(rule, "exitCodes") else {
         errors.push(field::required(&path, "must be specified"));
         return errors;
     };
+
     let operator = str_at(exit_codes, "operator");
+
     if !matches!(operator, "In" | "NotIn") {
         errors.push(field::not_supported(
             &path.child("operator"),
@@ -77,10 +89,13 @@ fn rule(rule: &Value, path: &FieldPath) -> FieldErrors {
             &["In", "NotIn"],
         ));
     }
+
     let values = list_at(exit_codes, "values").len();
+
     if values > EXIT_CODES_MAX {
         errors.push(field::too_many(&path.child("values"), values, EXIT_CODES_MAX));
     }
+
     errors
 }
 
@@ -89,17 +104,21 @@ pub(super) fn resize_policy(container: &Value, scope: &PodSpecScope<'_>, path: &
     let never = str_at(scope.spec, "restartPolicy") == "Never";
     let mut seen = BTreeSet::new();
     let mut errors = FieldErrors::new();
+
     for (index, policy) in list_at(container, "resizePolicy").iter().enumerate() {
         let resource = str_at(policy, "resourceName");
         let restart = str_at(policy, "restartPolicy");
+
         if !seen.insert(resource) {
             errors.push(field::duplicate(&path.index(index), resource));
         }
+
         match resource {
             "cpu" | "memory" => {}
             "" => errors.push(field::required(path, "")),
             other => errors.push(field::not_supported(path, other, &["cpu", "memory"])),
         }
+
         match restart {
             "NotRequired" | "RestartContainer" => {}
             "" => errors.push(field::required(path, "")),
@@ -109,17 +128,20 @@ pub(super) fn resize_policy(container: &Value, scope: &PodSpecScope<'_>, path: &
                 &["NotRequired", "RestartContainer"],
             )),
         }
+
         if never && restart != "NotRequired" {
             let text = "must be 'NotRequired' when pod `restartPolicy` is 'Never'";
             errors.push(field::invalid(path, restart, text));
         }
     }
+
     errors
 }
 
 /// Rejects a restart on resize for init containers that are not sidecars.
 pub(super) fn no_restart_on_resize(container: &Value, path: &FieldPath) -> FieldErrors {
     let restarts = |policy: &Value| str_at(policy, "restartPolicy") == "RestartContainer";
+
     list_at(container, "resizePolicy")
         .iter()
         .enumerate()

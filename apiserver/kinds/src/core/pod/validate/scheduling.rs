@@ -16,19 +16,23 @@ use crate::tree::{at, int_at, list_at, str_at, strings_at};
 /// Validates the affinity.
 pub(super) fn affinity(spec: &Value, options: &PodValidationOptions, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     if let Some(affinity) = at(spec, "affinity.nodeAffinity") {
         errors.extend(node_affinity(affinity, options, &path.child("nodeAffinity")));
     }
+
     for kind in ["podAffinity", "podAntiAffinity"] {
         if let Some(affinity) = at(&spec["affinity"], kind) {
             errors.extend(pod_affinity(affinity, options, &path.child(kind)));
         }
     }
+
     errors
 }
 
 fn node_affinity(affinity: &Value, options: &PodValidationOptions, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     if let Some(required) = at(affinity, REQUIRED) {
         errors.extend(node_selector(
             required,
@@ -36,12 +40,14 @@ fn node_affinity(affinity: &Value, options: &PodValidationOptions, path: &FieldP
             &path.child(REQUIRED),
         ));
     }
+
     for (index, term) in list_at(affinity, PREFERRED).iter().enumerate() {
         let path = path.item(PREFERRED, index);
         errors.extend(weight(term, &path));
         let preference = at(term, "preference").unwrap_or(&Value::Null);
         errors.extend(node_selector_term(preference, true, &path.child("preference")));
     }
+
     errors
 }
 
@@ -49,9 +55,11 @@ fn node_affinity(affinity: &Value, options: &PodValidationOptions, path: &FieldP
 pub(crate) fn node_selector(selector: &Value, any_values: bool, path: &FieldPath) -> FieldErrors {
     let path = path.child("nodeSelectorTerms");
     let terms = list_at(selector, "nodeSelectorTerms");
+
     if terms.is_empty() {
         return field::required(&path, "must have at least one node selector term").into();
     }
+
     let term_errors = |(index, term)| node_selector_term(term, any_values, &path.index(index));
     terms.iter().enumerate().flat_map(term_errors).collect()
 }
@@ -67,6 +75,7 @@ pub(crate) fn has_invalid_node_value(owner: &Value, path: &str) -> bool {
 
 fn node_selector_term(term: &Value, any_values: bool, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     for (index, requirement) in list_at(term, "matchExpressions").iter().enumerate() {
         errors.extend(label_requirement(
             requirement,
@@ -74,12 +83,14 @@ fn node_selector_term(term: &Value, any_values: bool, path: &FieldPath) -> Field
             &path.child("matchExpressions").index(index),
         ));
     }
+
     for (index, requirement) in list_at(term, "matchFields").iter().enumerate() {
         errors.extend(field_requirement(
             requirement,
             &path.child("matchFields").index(index),
         ));
     }
+
     errors
 }
 
@@ -87,6 +98,7 @@ fn label_requirement(requirement: &Value, any_values: bool, path: &FieldPath) ->
     let values = strings_at(requirement, "values");
     let values_path = path.child("values");
     let mut errors = FieldErrors::new();
+
     match str_at(requirement, "operator") {
         "In" | "NotIn" if values.is_empty() => {
             errors.push(field::required(
@@ -109,10 +121,12 @@ fn label_requirement(requirement: &Value, any_values: bool, path: &FieldPath) ->
             "not a valid selector operator",
         )),
     }
+
     errors.extend(validate_label_name(
         str_at(requirement, "key"),
         &path.child("key"),
     ));
+
     if !any_values {
         for (index, value) in values.into_iter().enumerate() {
             errors.extend(field::invalid_each(
@@ -122,6 +136,7 @@ fn label_requirement(requirement: &Value, any_values: bool, path: &FieldPath) ->
             ));
         }
     }
+
     errors
 }
 
@@ -130,6 +145,7 @@ fn field_requirement(requirement: &Value, path: &FieldPath) -> FieldErrors {
     let values = strings_at(requirement, "values");
     let values_path = path.child("values");
     let mut errors = FieldErrors::new();
+
     match str_at(requirement, "operator") {
         "In" | "NotIn" if values.len() != 1 => {
             let text = "must be only one value when `operator` is 'In' or 'NotIn' for node field selector";
@@ -142,15 +158,19 @@ fn field_requirement(requirement: &Value, path: &FieldPath) -> FieldErrors {
             "not a valid selector operator",
         )),
     }
+
     let key = str_at(requirement, "key");
+
     if key != "metadata.name" {
         errors.push(field::invalid(
             &path.child("key"),
             key,
             "not a valid field selector key",
         ));
+
         return errors;
     }
+
     for (index, value) in values.into_iter().enumerate() {
         errors.extend(field::invalid_each(
             &values_path.index(index),
@@ -158,17 +178,20 @@ fn field_requirement(requirement: &Value, path: &FieldPath) -> FieldErrors {
             dns_subdomain(value),
         ));
     }
+
     errors
 }
 
 fn weight(term: &Value, path: &FieldPath) -> Option<FieldError> {
     let weight = int_at(term, "weight").unwrap_or(0);
+
     (!(1..=100).contains(&weight))
         .then(|| field::invalid(&path.child("weight"), weight, "must be in the range 1-100"))
 }
 
 fn pod_affinity(affinity: &Value, options: &PodValidationOptions, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     for (index, term) in list_at(affinity, REQUIRED).iter().enumerate() {
         errors.extend(pod_affinity_term(
             term,
@@ -176,12 +199,14 @@ fn pod_affinity(affinity: &Value, options: &PodValidationOptions, path: &FieldPa
             &path.child(REQUIRED).index(index),
         ));
     }
+
     for (index, term) in list_at(affinity, PREFERRED).iter().enumerate() {
         let path = path.item(PREFERRED, index);
         errors.extend(weight(term, &path));
         let term = at(term, "podAffinityTerm").unwrap_or(&Value::Null);
         errors.extend(pod_affinity_term(term, options, &path.child("podAffinityTerm")));
     }
+
     errors
 }
 
@@ -190,18 +215,24 @@ fn pod_affinity_term(term: &Value, options: &PodValidationOptions, path: &FieldP
         any_values: options.any_affinity_values,
         ..SelectorValidationOptions::default()
     };
+
     let mut errors = FieldErrors::new();
+
     for name in ["labelSelector", "namespaceSelector"] {
         errors.extend(validate_label_selector(term, name, leniency, &path.child(name)));
     }
+
     for namespace in strings_at(term, "namespaces") {
         errors.extend(label(namespace, &path.child("namespace")));
     }
+
     errors.extend(label_keys(term, path));
     let key = str_at(term, "topologyKey");
+
     if key.is_empty() {
         errors.push(field::required(&path.child("topologyKey"), "can not be empty"));
     }
+
     errors.extend(validate_label_name(key, &path.child("topologyKey")));
     errors
 }
@@ -213,6 +244,7 @@ pub(crate) fn tolerations(
     path: &FieldPath,
 ) -> FieldErrors {
     let toleration_errors = |(index, toleration)| self::toleration(toleration, options, &path.index(index));
+
     tolerations
         .iter()
         .enumerate()
@@ -227,20 +259,25 @@ fn toleration(toleration: &Value, options: &PodValidationOptions, path: &FieldPa
     let effect = str_at(toleration, "effect");
     let operator_path = path.child("operator");
     let mut errors = FieldErrors::new();
+
     if !key.is_empty() {
         errors.extend(validate_label_name(key, &path.child("key")));
     } else if operator != "Exists" {
         let text =
             "operator must be Exists when `key` is empty, which means \"match all values and all keys\"";
+
         errors.push(field::invalid(&operator_path, operator, text));
     }
+
     if at(toleration, "tolerationSeconds").is_some() && effect != "NoExecute" {
         let text = "effect must be 'NoExecute' when `tolerationSeconds` is set";
         errors.push(field::invalid(&path.child("effect"), effect, text));
     }
+
     match operator {
         "Equal" | "" => {
             let texts = label_value(value);
+
             if !texts.is_empty() {
                 errors.push(field::invalid(&operator_path, value, texts.join(";")));
             }
@@ -263,36 +300,45 @@ fn toleration(toleration: &Value, options: &PodValidationOptions, path: &FieldPa
         }
         other => errors.push(field::not_supported(&operator_path, other, &["Equal", "Exists"])),
     }
+
     let effects = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
+
     if !effect.is_empty() && !effects.contains(&effect) {
         errors.push(field::not_supported(&path.child("effect"), effect, &effects));
     }
+
     errors
 }
 
 /// Validates the value of a comparison, which must be a decimal integer.
 fn number(value: &str, path: &FieldPath) -> FieldErrors {
     let digits = value.strip_prefix('-').unwrap_or(value);
+
     let canonical = value == "0"
         || (digits.starts_with(|c: char| matches!(c, '1'..='9'))
             && digits.bytes().all(|b| b.is_ascii_digit()));
+
     let mut errors = FieldErrors::new();
+
     if !canonical {
         let text = "must be a valid decimal integer in canonical form";
         errors.push(field::invalid(path, value, text));
     }
+
     if value.parse::<i64>().is_err() {
         let what = if canonical {
             "value out of range"
         } else {
             "invalid syntax"
         };
+
         errors.push(field::invalid(
             path,
             value,
             format!("strconv.ParseInt: parsing {}: {what}", field::quote(value)),
         ));
     }
+
     errors
 }
 
@@ -304,6 +350,7 @@ pub(super) fn readiness_gates(spec: &Value, path: &FieldPath) -> FieldErrors {
             &path.index(index).child("conditionType"),
         )
     };
+
     list_at(spec, "readinessGates")
         .iter()
         .enumerate()
@@ -315,13 +362,16 @@ pub(super) fn readiness_gates(spec: &Value, path: &FieldPath) -> FieldErrors {
 pub(super) fn gates(spec: &Value, path: &FieldPath) -> FieldErrors {
     let mut seen = BTreeSet::new();
     let mut errors = FieldErrors::new();
+
     for (index, gate) in list_at(spec, "schedulingGates").iter().enumerate() {
         let name = str_at(gate, "name");
         errors.extend(qualified(name, &path.index(index)));
+
         if !seen.insert(name) {
             errors.push(field::duplicate(&path.index(index), name));
         }
     }
+
     errors
 }
 
@@ -334,24 +384,30 @@ pub(super) fn spread_constraints(
     let constraints = list_at(spec, "topologySpreadConstraints");
     let last: BTreeMap<_, usize> = constraints.iter().map(spread_kind).zip(0..).collect();
     let mut errors = FieldErrors::new();
+
     for (index, constraint) in constraints.iter().enumerate() {
         let path = path.index(index);
         errors.extend(spread_topology(constraint, &path));
         let (key, action) = spread_kind(constraint);
+
         if last[&(key, action)] > index {
             errors.push(field::duplicate(
                 &path.child("{topologyKey, whenUnsatisfiable}"),
                 format!("{{{key}, {action}}}"),
             ));
         }
+
         errors.extend(spread_policies(constraint, &path));
+
         errors.extend(if options.old_spread_keys {
             old_label_keys(constraint, &path.child("matchLabelKeys"))
         } else {
             label_keys(constraint, &path)
         });
+
         if !options.any_spread_selectors {
             let path = path.child("labelSelector");
+
             errors.extend(validate_label_selector(
                 constraint,
                 "labelSelector",
@@ -360,20 +416,25 @@ pub(super) fn spread_constraints(
             ));
         }
     }
+
     errors
 }
 
 fn spread_topology(constraint: &Value, path: &FieldPath) -> FieldErrors {
     let action = str_at(constraint, "whenUnsatisfiable");
     let mut errors = FieldErrors::new();
+
     errors.extend(positive(
         int_at(constraint, "maxSkew").unwrap_or(0),
         &path.child("maxSkew"),
     ));
+
     if str_at(constraint, "topologyKey").is_empty() {
         errors.push(field::required(&path.child("topologyKey"), "can not be empty"));
     }
+
     let actions = ["DoNotSchedule", "ScheduleAnyway"];
+
     if !actions.contains(&action) {
         errors.push(field::not_supported(
             &path.child("whenUnsatisfiable"),
@@ -381,6 +442,7 @@ fn spread_topology(constraint: &Value, path: &FieldPath) -> FieldErrors {
             &actions,
         ));
     }
+
     errors
 }
 
@@ -395,16 +457,20 @@ fn spread_kind(constraint: &Value) -> (&str, &str) {
 fn spread_policies(constraint: &Value, path: &FieldPath) -> FieldErrors {
     let action = str_at(constraint, "whenUnsatisfiable");
     let mut errors = FieldErrors::new();
+
     if let Some(domains) = int_at(constraint, "minDomains") {
         let path = path.child("minDomains");
         errors.extend(positive(domains, &path));
+
         if action != "DoNotSchedule" {
             let text = format!("can only use minDomains if whenUnsatisfiable=DoNotSchedule, not {action}");
             errors.push(field::invalid(&path, domains, text));
         }
     }
+
     for name in ["nodeAffinityPolicy", "nodeTaintsPolicy"] {
         let policy = at(constraint, name).and_then(Value::as_str);
+
         if let Some(policy) = policy.filter(|policy| !matches!(*policy, "Honor" | "Ignore")) {
             errors.push(field::not_supported(
                 &path.child(name),
@@ -413,5 +479,6 @@ fn spread_policies(constraint: &Value, path: &FieldPath) -> FieldErrors {
             ));
         }
     }
+
     errors
 }

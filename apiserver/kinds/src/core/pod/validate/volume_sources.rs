@@ -78,6 +78,7 @@ pub(crate) fn validate(
 
 fn required(source: &Value, names: &[&str], path: &FieldPath) -> FieldErrors {
     let missing = names.iter().filter(|name| str_at(source, name).is_empty());
+
     missing
         .map(|name| field::required(&path.child(name), ""))
         .collect()
@@ -93,6 +94,7 @@ fn list_required(source: &Value, name: &str, path: &FieldPath) -> FieldErrors {
 
 fn secret_reference(source: &Value, path: &FieldPath) -> FieldErrors {
     let nameless = at(source, "secretRef").is_some() && str_at(source, "secretRef.name").is_empty();
+
     nameless
         .then(|| field::required(&path.child("secretRef").child("name"), ""))
         .into_iter()
@@ -102,6 +104,7 @@ fn secret_reference(source: &Value, path: &FieldPath) -> FieldErrors {
 fn empty_dir(source: &Value, path: &FieldPath) -> FieldErrors {
     let negative = at(source, "sizeLimit").is_some_and(|limit| quantity::is_negative(&quantity::of(limit)));
     let text = "SizeLimit field must be a valid resource quantity";
+
     negative
         .then(|| field::forbidden(&path.child("sizeLimit"), text))
         .into_iter()
@@ -119,30 +122,38 @@ fn host_path(source: &Value, path: &FieldPath) -> FieldErrors {
         "FileOrCreate",
         "Socket",
     ];
+
     let place = str_at(source, "path");
+
     if place.is_empty() {
         return field::required(&path.child("path"), "").into();
     }
+
     let mut errors: FieldErrors = no_backsteps(place, &path.child("path")).into_iter().collect();
     let ty = str_at(source, "type");
+
     if !TYPES.contains(&ty) {
         errors.push(field::not_supported(&path.child("type"), ty, &TYPES));
     }
+
     errors
 }
 
 fn git_repo(source: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = required(source, &["repository"], path);
+
     errors.extend(relative_path(
         str_at(source, "directory"),
         &path.child("directory"),
     ));
+
     errors
 }
 
 fn disk(source: &Value, name: &str, path: &FieldPath) -> FieldErrors {
     let mut errors = required(source, &[name], path);
     let partition = int_at(source, "partition").unwrap_or(0);
+
     if !(0..=255).contains(&partition) {
         errors.push(field::invalid(
             &path.child("partition"),
@@ -150,6 +161,7 @@ fn disk(source: &Value, name: &str, path: &FieldPath) -> FieldErrors {
             inclusive_range(1, 255),
         ));
     }
+
     errors
 }
 
@@ -157,9 +169,11 @@ fn disk(source: &Value, name: &str, path: &FieldPath) -> FieldErrors {
 fn keyed(source: &Value, name: &str, path: &FieldPath) -> FieldErrors {
     let mut errors = required(source, &[name], path);
     errors.extend(file_mode(source, "defaultMode", path));
+
     for (index, item) in list_at(source, "items").iter().enumerate() {
         errors.extend(key_to_path(item, &path.child("items").index(index)));
     }
+
     errors
 }
 
@@ -181,6 +195,7 @@ fn file_mode(owner: &Value, name: &str, path: &FieldPath) -> Option<FieldError> 
 fn nfs(source: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = required(source, &["server", "path"], path);
     let place = str_at(source, "path");
+
     if !place.starts_with('/') {
         errors.push(field::invalid(
             &path.child("path"),
@@ -188,19 +203,24 @@ fn nfs(source: &Value, path: &FieldPath) -> FieldErrors {
             "must be an absolute path",
         ));
     }
+
     errors
 }
 
 fn iscsi(source: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = required(source, &["targetPortal", "iqn"], path);
     let name = str_at(source, "iqn");
+
     if !name.is_empty() {
         errors.extend(iscsi_name(name, &path.child("iqn")));
     }
+
     errors.extend(iscsi_access(source, path));
+
     if let Some(initiator) = at(source, "initiatorName").and_then(Value::as_str) {
         errors.extend(iscsi_name(initiator, &path.child("initiatorname")));
     }
+
     errors
 }
 
@@ -208,15 +228,19 @@ fn iscsi(source: &Value, path: &FieldPath) -> FieldErrors {
 pub(crate) fn iscsi_access(source: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = FieldErrors::new();
     let lun = int_at(source, "lun").unwrap_or(0);
+
     if !(0..=255).contains(&lun) {
         errors.push(field::invalid(&path.child("lun"), lun, inclusive_range(0, 255)));
     }
+
     let authenticates = ["chapAuthDiscovery", "chapAuthSession"]
         .iter()
         .any(|name| bool_at(source, name) == Some(true));
+
     if authenticates && at(source, "secretRef").is_none() {
         errors.push(field::required(&path.child("secretRef"), ""));
     }
+
     errors
 }
 
@@ -224,8 +248,10 @@ pub(crate) fn iscsi_access(source: &Value, path: &FieldPath) -> FieldErrors {
 pub(crate) fn iscsi_name(name: &str, path: &FieldPath) -> Option<FieldError> {
     let alphanumeric =
         |rest: &str, length: usize| rest.len() == length && rest.bytes().all(|b| b.is_ascii_alphanumeric());
+
     // In upstream's pattern, an unescaped dot matches any character after the prefix.
     let after_prefix = |prefix: &str| name.strip_prefix(prefix).and_then(|rest| rest.get(1..));
+
     let good = if name.starts_with("iqn") {
         name.find("iqn.").is_some_and(|start| is_iqn(&name[start + 4..]))
     } else if name.starts_with("eui") {
@@ -239,16 +265,19 @@ pub(crate) fn iscsi_name(name: &str, path: &FieldPath) -> Option<FieldError> {
             "must be valid format starting with iqn, eui, or naa",
         ));
     };
+
     (!good).then(|| field::invalid(path, name, "must be valid format"))
 }
 
 /// Whether the text has the form `2001-04.com.example:disk`: a month, a reversed domain, and a name.
 fn is_iqn(rest: &str) -> bool {
     let bytes = rest.as_bytes();
+
     let date = bytes.len() > 8
         && bytes[..4].iter().chain(&bytes[5..7]).all(u8::is_ascii_digit)
         && bytes[4] == b'-'
         && bytes[7] == b'.';
+
     date && rest[8..].split_once(':').is_some_and(|(authority, name)| {
         !authority.is_empty()
             && authority
@@ -263,6 +292,7 @@ fn flocker(source: &Value, path: &FieldPath) -> FieldErrors {
     let name = str_at(source, "datasetName");
     let uuid = str_at(source, "datasetUUID");
     let mut errors = FieldErrors::new();
+
     match (name.is_empty(), uuid.is_empty()) {
         (true, true) => errors.push(field::required(
             path,
@@ -274,6 +304,7 @@ fn flocker(source: &Value, path: &FieldPath) -> FieldErrors {
         }
         _ => {}
     }
+
     if name.contains('/') {
         errors.push(field::invalid(
             &path.child("datasetName"),
@@ -281,6 +312,7 @@ fn flocker(source: &Value, path: &FieldPath) -> FieldErrors {
             "must not contain '/'",
         ));
     }
+
     errors
 }
 
@@ -288,6 +320,7 @@ fn quobyte(source: &Value, path: &FieldPath) -> FieldErrors {
     let registry = str_at(source, "registry");
     let text = "must be a host:port pair or multiple pairs separated by commas";
     let mut errors = FieldErrors::new();
+
     if registry.is_empty() {
         errors.push(field::required(&path.child("registry"), text));
     } else if str_at(source, "tenant").len() >= 65 {
@@ -297,6 +330,7 @@ fn quobyte(source: &Value, path: &FieldPath) -> FieldErrors {
         let bad = registry.split(',').filter(|pair| !is_host_port(pair));
         errors.extend(bad.map(|_| field::invalid(&path.child("registry"), registry, text)));
     }
+
     errors.extend(required(source, &["volume"], path));
     errors
 }
@@ -308,12 +342,14 @@ fn is_host_port(pair: &str) -> bool {
 
 fn downward_api(source: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors: FieldErrors = file_mode(source, "defaultMode", path).into_iter().collect();
+
     // As upstream, the error contains the path of the volume instead of the item.
     errors.extend(
         list_at(source, "items")
             .iter()
             .flat_map(|item| downward_item(item, path)),
     );
+
     errors
 }
 
@@ -321,6 +357,7 @@ fn downward_api(source: &Value, path: &FieldPath) -> FieldErrors {
 fn downward_item(item: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = required(item, &["path"], path);
     errors.extend(unreserved_path(str_at(item, "path"), &path.child("path")));
+
     match (at(item, "fieldRef"), at(item, "resourceFieldRef")) {
         (Some(reference), resource) => {
             errors.extend(env::field_reference(
@@ -328,6 +365,7 @@ fn downward_item(item: &Value, path: &FieldPath) -> FieldErrors {
                 &env::FILE_FIELDS,
                 &path.child("fieldRef"),
             ));
+
             if resource.is_some() {
                 let text = "fieldRef and resourceFieldRef can not be specified simultaneously";
                 errors.push(field::invalid(path, "resource", text));
@@ -335,6 +373,7 @@ fn downward_item(item: &Value, path: &FieldPath) -> FieldErrors {
         }
         (None, Some(reference)) => {
             let path = path.child("resourceFieldRef");
+
             errors.extend(env::resource_reference(
                 reference,
                 env::ContainerNaming::Named,
@@ -346,6 +385,7 @@ fn downward_item(item: &Value, path: &FieldPath) -> FieldErrors {
             "one of fieldRef and resourceFieldRef is required",
         )),
     }
+
     errors.extend(file_mode(item, "mode", path));
     errors
 }
@@ -355,6 +395,7 @@ fn fibre_channel(source: &Value, path: &FieldPath) -> FieldErrors {
     let ids = strings_at(source, "wwids");
     let targets_path = path.child("targetWWNs");
     let mut errors = FieldErrors::new();
+
     match (targets.is_empty(), ids.is_empty()) {
         (true, true) => {
             let text = "must specify either targetWWNs or wwids, but not both";
@@ -366,6 +407,7 @@ fn fibre_channel(source: &Value, path: &FieldPath) -> FieldErrors {
         }
         _ => {}
     }
+
     if !targets.is_empty() {
         match int_at(source, "lun") {
             None => errors.push(field::required(
@@ -378,11 +420,13 @@ fn fibre_channel(source: &Value, path: &FieldPath) -> FieldErrors {
             Some(_) => {}
         }
     }
+
     errors
 }
 
 fn flex_volume(source: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = required(source, &["driver"], path);
+
     for (key, _) in entries_at(source, "options") {
         let namespace = format!(
             ".{}",
@@ -390,16 +434,19 @@ fn flex_volume(source: &Value, path: &FieldPath) -> FieldErrors {
                 .map_or(key, |(namespace, _)| namespace)
                 .to_lowercase()
         );
+
         if namespace.ends_with(".kubernetes.io") || namespace.ends_with(".k8s.io") {
             let text = "kubernetes.io and k8s.io namespaces are reserved";
             errors.push(field::invalid(&path.child("options").key(key), key, text));
         }
     }
+
     errors
 }
 
 fn azure_disk(source: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = required(source, &["diskName", "diskURI"], path);
+
     for (name, supported) in [
         ("cachingMode", ["None", "ReadOnly", "ReadWrite"]),
         ("kind", ["Dedicated", "Managed", "Shared"]),
@@ -411,7 +458,9 @@ fn azure_disk(source: &Value, path: &FieldPath) -> FieldErrors {
             errors.push(field::not_supported(&path.child(name), value, &supported));
         }
     }
+
     let uri = str_at(source, "diskURI");
+
     let (prefix, form) = match at(source, "kind").and_then(Value::as_str) {
         None => return errors,
         Some("Managed") => (
@@ -423,26 +472,32 @@ fn azure_disk(source: &Value, path: &FieldPath) -> FieldErrors {
             "https://{account-name}.blob.core.windows.net/{container-name}/{disk-name}.vhd",
         ),
     };
+
     if !uri.starts_with(prefix) {
         errors.push(field::not_supported(&path.child("diskURI"), uri, &[form]));
     }
+
     errors
 }
 
 fn storage_os(source: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = required(source, &["volumeName"], path);
+
     for name in ["volumeName", "volumeNamespace"] {
         let value = str_at(source, name);
+
         if !value.is_empty() {
             errors.extend(label(value, &path.child(name)));
         }
     }
+
     errors.extend(secret_reference(source, path));
     errors
 }
 
 fn csi(source: &Value, path: &FieldPath) -> FieldErrors {
     let mut errors = driver_name(str_at(source, "driver"), &path.child("driver"));
+
     if let Some(secret) = at(source, "nodePublishSecretRef") {
         match str_at(secret, "name") {
             "" => errors.push(field::required(
@@ -452,17 +507,21 @@ fn csi(source: &Value, path: &FieldPath) -> FieldErrors {
             name => errors.extend(subdomain(name, &path.child("name"))),
         }
     }
+
     errors
 }
 
 fn image(source: &Value, path: &FieldPath, options: &PodValidationOptions) -> FieldErrors {
     let mut errors = FieldErrors::new();
+
     if options.is_pod {
         errors.extend(required(source, &["reference"], path));
     }
+
     errors.extend(containers::pull_policy(
         str_at(source, "pullPolicy"),
         &path.child("pullPolicy"),
     ));
+
     errors
 }

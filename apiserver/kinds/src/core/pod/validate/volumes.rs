@@ -66,6 +66,7 @@ pub(super) fn validate<'a>(
     options: &PodValidationOptions,
 ) -> (BTreeMap<&'a str, &'a Value>, FieldErrors) {
     let pod_name = pod_meta.map_or("", |meta| str_at(meta, "name"));
+
     let created: BTreeSet<String> = volumes
         .iter()
         .filter(|volume| !pod_name.is_empty() && at(volume, "ephemeral").is_some())
@@ -74,26 +75,33 @@ pub(super) fn validate<'a>(
 
     let mut good = BTreeMap::new();
     let mut errors = FieldErrors::new();
+
     for (index, volume) in volumes.iter().enumerate() {
         let path = path.index(index);
         let name = str_at(volume, "name");
         let mut own = source(volume, pod_name, &path, options);
         let name_path = path.child("name");
+
         if name.is_empty() {
             own.push(field::required(&name_path, ""));
         } else {
             own.extend(label(name, &name_path));
         }
+
         if good.contains_key(name) {
             own.push(field::duplicate(&name_path, name));
         }
+
         if own.is_empty() {
             good.insert(name, volume);
         }
+
         errors.extend(own);
         let claim = str_at(volume, "persistentVolumeClaim.claimName");
+
         if created.contains(claim) {
             let text = "must not reference a PVC that gets created for an ephemeral volume";
+
             errors.push(field::invalid(
                 &path.child("persistentVolumeClaim").child("claimName"),
                 claim,
@@ -101,6 +109,7 @@ pub(super) fn validate<'a>(
             ));
         }
     }
+
     (good, errors)
 }
 
@@ -108,14 +117,17 @@ fn source(volume: &Value, pod_name: &str, path: &FieldPath, options: &PodValidat
     let mut errors = FieldErrors::new();
     let mut found = false;
     let position = |(name, _)| SOURCES.iter().position(|(known, ..)| *known == name);
+
     // One bit for each source, so that the few that are present are visited in the order of the table.
     let mut given = present(volume)
         .filter_map(position)
         .fold(0u32, |given, position| given | (1 << position));
+
     while given != 0 {
         let (name, second, own) = SOURCES[given.trailing_zeros() as usize];
         given &= given - 1;
         let source = &volume[name];
+
         if found {
             errors.push(field::forbidden(
                 &path.child(second),
@@ -124,17 +136,21 @@ fn source(volume: &Value, pod_name: &str, path: &FieldPath, options: &PodValidat
         } else {
             found = true;
             errors.extend(volume_sources::validate(name, source, &path.child(own), options));
+
             if name == "ephemeral" {
                 errors.extend(claim_name(volume, pod_name, path));
             }
         }
+
         if name == "iscsi" {
             errors.extend(iscsi_name(volume, source, path));
         }
     }
+
     if !found {
         errors.push(field::required(path, "must specify a volume type"));
     }
+
     errors
 }
 
@@ -142,11 +158,14 @@ fn source(volume: &Value, pod_name: &str, path: &FieldPath, options: &PodValidat
 /// volume.
 fn claim_name(volume: &Value, pod_name: &str, path: &FieldPath) -> FieldErrors {
     let name = str_at(volume, "name");
+
     if pod_name.is_empty() || name.is_empty() {
         return FieldErrors::new();
     }
+
     let claim = format!("{pod_name}-{name}");
     let text = |text| format!("PVC name {}: {text}", field::quote(&claim));
+
     dns_subdomain(&claim)
         .into_iter()
         .map(|rule| field::invalid(&path.child("name"), name, text(rule)))

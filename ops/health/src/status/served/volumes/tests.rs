@@ -14,14 +14,17 @@ fn cluster(node: Option<(&str, Value)>) -> VolumeFacts<'static> {
         "metadata": {"namespace": "shop", "name": "data", "uid": "u"},
         "spec": {"resources": {"requests": {"storage": "100Mi"}}},
     });
+
     let mut volume = provisioning::volume(&claim, &json!({}), "h", Some(datasets::FIRST));
     volume["metadata"]["annotations"][USED] = "yes".into();
     volume["metadata"]["creationTimestamp"] = "1970-01-01T00:00:00Z".into();
+
     let node = node.map(|(ready, annotations)| {
         let metadata = json!({"name": "n", "labels": {HOSTNAME: "h"}, "annotations": annotations});
         let status = json!({"conditions": [{"type": "Ready", "status": ready}]});
         json_tree::from_value(json!({"metadata": metadata, "status": status})).expect("a node")
     });
+
     VolumeFacts {
         nodes: node.into_iter().collect::<Vec<_>>().leak(),
         bound: vec![volume],
@@ -45,6 +48,7 @@ fn backed_up(
     let time = NOW - SignedDuration::from_mins(minutes);
     let destination = "/backups".to_owned();
     let server = "s".to_owned();
+
     let last = Some(CompletedBackup {
         time,
         destination,
@@ -54,11 +58,13 @@ fn backed_up(
         pause_ms: 1,
         bytes: 1,
     });
+
     let status = json!(VolumeBackupStatus {
         last,
         failure: failure.map(str::to_owned),
         running: None
     });
+
     all.bound[0]["metadata"]["annotations"][STATUS] = status.to_string().into();
     all
 }
@@ -68,10 +74,12 @@ fn backed_up(
 fn check(all: &VolumeFacts<'_>, has_schedule: bool, expected: &[&str]) {
     let found = all.findings(has_schedule, NOW);
     assert_eq!(found.len(), usize::from(!expected.is_empty()), "{found:?}");
+
     let text: String = found
         .iter()
         .map(|one| format!("{:?}: {} -> {}", one.health, one.what, one.fix))
         .collect();
+
     assert!(expected.iter().all(|part| text.contains(part)), "{text}");
 }
 
@@ -86,12 +94,14 @@ fn the_claims_of_a_lost_node_are_named_with_their_backups() {
             "start empty",
         ],
     );
+
     let silent = backed_up(
         cluster(Some(("Unknown", json!({})))),
         12,
         false,
         Some("unreachable"),
     );
+
     check(
         &silent,
         true,
@@ -101,6 +111,7 @@ fn the_claims_of_a_lost_node_are_named_with_their_backups() {
             "volume recover --from-node n",
         ],
     );
+
     let mut many = cluster(None);
     many.bound = vec![many.bound[0].clone(); 500];
     check(&many, false, &["(no backup) and 490 more ->"]);
@@ -113,8 +124,10 @@ fn a_replica_of_a_database_is_not_recovered_from_its_backup() {
         ("example.com/v1", "volume recover"),
     ] {
         let mut all = backed_up(ready(), 12, false, None);
+
         let owners =
             json!([{"apiVersion": version, "kind": "Cluster", "name": "db", "uid": "o", "controller": true}]);
+
         let mut claim = all.claims["u"].clone();
         claim["metadata"]["ownerReferences"] = owners;
         all.claims.insert("u".to_owned(), claim.clone());
@@ -134,13 +147,16 @@ fn a_volume_that_velero_skips_is_named() {
         has_velero: true,
         ..ready()
     };
+
     check(&all, false, &[]);
     all.bound[0] = provisioning::volume(&all.claims["u"], &json!({}), "h", None);
+
     check(
         &all,
         false,
         &["backups of Velero lack the files", "shop/data", "volume move"],
     );
+
     all.has_velero = false;
     check(&all, false, &[]);
 }
@@ -162,6 +178,7 @@ fn backups_count_only_with_a_schedule() {
         interval: None,
         ..ready()
     };
+
     for (all, expected) in [
         (backed_up(ready(), 130, false, None), &[][..]),
         (
@@ -244,12 +261,14 @@ fn what_a_node_reports_is_named_by_its_claim() {
 fn a_lock_is_named_if_its_operation_does_not_advance() {
     let silent = |minutes| {
         let updated = Some(NOW - SignedDuration::from_mins(minutes));
+
         vec![OperationSummary {
             id: "a1".to_owned(),
             updated,
             ..OperationSummary::default()
         }]
     };
+
     for (operations, expected) in [
         (silent(1), &[][..]),
         (silent(9), &["no progress for 9m", "kontiki volume cancel a1"]),
@@ -265,6 +284,7 @@ fn a_lock_is_named_if_its_operation_does_not_advance() {
             operations,
             ..ready()
         };
+
         all.bound[0]["metadata"]["annotations"][LOCK] = "a1".into();
         check(&all, false, expected);
     }
@@ -275,9 +295,11 @@ fn a_node_cannot_make_the_volumes_of_another_look_lost() {
     let node = |name: &str, ready: &str| {
         let metadata = json!({"name": name, "labels": {HOSTNAME: "h"}});
         let condition = json!({"type": "Ready", "status": ready});
+
         json_tree::from_value(json!({"metadata": metadata, "status": {"conditions": [condition]}}))
             .expect("a node")
     };
+
     check(
         &VolumeFacts {
             nodes: &[node("h", "True"), node("z", "False")],
@@ -286,6 +308,7 @@ fn a_node_cannot_make_the_volumes_of_another_look_lost() {
         false,
         &[],
     );
+
     check(
         &VolumeFacts {
             nodes: &[node("h", "False"), node("z", "True")],

@@ -27,13 +27,17 @@ impl OperationAdmission<'_> {
         } else {
             pods::of(self.objects, &self.record)
         };
+
         pods::check(&pods)?;
+
         let mut taken = AllocatedBytes::of(
             self.objects,
             self.inputs.operations.iter().map(|other| &other.record),
         );
+
         let mut claims = self.record.claims.clone();
         let is_restore = self.record.kind() == OperationKind::Restore;
+
         for claim in claims.iter_mut().filter(|_| is_restore) {
             if let DataOrigin::Kept { kept, .. } = &claim.origin
                 && claim.source == claim.volume
@@ -42,15 +46,18 @@ impl OperationAdmission<'_> {
                 claim.to = Some(kept.clone());
                 continue;
             }
+
             let Some(node) = claim.reachable().and_then(|from| self.nodes.named(&from.node)) else {
                 continue;
             };
+
             let needs = PlacementRequirements {
                 bytes: claim.bytes,
                 pods: &[],
                 preferred: &[],
                 excluded: &[],
             };
+
             if let Some(why) = node.obstacle(&needs, &taken) {
                 let failure = conflict(format!(
                     "cannot restore {} on the node {}",
@@ -58,29 +65,38 @@ impl OperationAdmission<'_> {
                     node.name()
                 ))
                 .why(why);
+
                 return Err(self.refuse_or_wait(
                     failure.fix("a restore needs room beside the old data; free some, or move the volume"),
                 ));
             }
+
             taken.add(node.host(), claim.bytes);
             claim.to = Some(node.location(self.inputs.copy));
         }
+
         let (staying, mut leaving): (Vec<_>, Vec<_>) =
             claims.into_iter().partition(|claim| claim.to.is_some());
+
         if leaving.iter().any(|claim| !claim.volume.is_empty()) {
             let rejected = self.rejections(&pods);
+
             let to = self
                 .choose((&staying, &leaving), &pods, &taken, &rejected)
                 .map_err(|failure| self.refuse_or_wait(failure))?;
+
             if let Some(why) = rejected.get(&to.node) {
                 self.warn(format!(
                     "the pods may stay Pending on the node {}: {why}",
                     to.node
                 ));
             }
+
             leaving.iter_mut().for_each(|claim| claim.to = Some(to.clone()));
         }
+
         self.record.claims = [staying, leaving].concat();
+
         for pod in pods.iter().filter(|pod| {
             list_at(pod, "spec.volumes")
                 .iter()
@@ -91,6 +107,7 @@ impl OperationAdmission<'_> {
                 objects::name(pod)
             ));
         }
+
         Ok(())
     }
 
@@ -103,9 +120,12 @@ impl OperationAdmission<'_> {
                     objects::name(pod).to_owned(),
                 )
             };
+
             pods.iter().map(key).collect::<Vec<_>>()
         };
+
         let mut arriving = BTreeMap::new();
+
         for other in self.inputs.operations.iter().map(|other| &other.record) {
             if (other.phase.is_running() || other.phase == OperationPhase::Starting)
                 && let Some(to) = other.claims.iter().find_map(|claim| claim.to.as_ref())
@@ -117,11 +137,13 @@ impl OperationAdmission<'_> {
                 );
             }
         }
+
         let staying: Vec<_> = pods
             .iter()
             .filter(|pod| !objects::is_being_deleted(pod))
             .cloned()
             .collect();
+
         (self.inputs.filters)(&keys(&staying), &arriving)
     }
 
@@ -134,23 +156,28 @@ impl OperationAdmission<'_> {
     ) -> Result<DatasetPlacement, Failure> {
         let namespace = &self.record.namespace;
         let host = |volume: Value| directories::hostname(&volume).to_owned();
+
         let others = pods
             .iter()
             .flat_map(claims_of)
             .filter(|name| !self.record.has_claim(name));
+
         let mut preferred: Vec<_> = others
             .filter_map(|name| volumes::bound(self.objects, namespace, &name))
             .map(host)
             .collect();
+
         preferred.extend(
             staying
                 .iter()
                 .flat_map(|claim| &claim.to)
                 .map(|to| to.host.clone()),
         );
+
         if pods.is_empty() && preferred.is_empty() {
             preferred.extend(self.host_of_neighbors(leaving));
         }
+
         if preferred.is_empty() {
             preferred.extend(
                 leaving
@@ -159,51 +186,63 @@ impl OperationAdmission<'_> {
                     .map(host),
             );
         }
+
         let excluded: Vec<_> = leaving
             .iter()
             .flat_map(|claim| &claim.from)
             .map(|from| from.host.clone())
             .collect();
+
         let bytes = leaving
             .iter()
             .fold(0, |sum: u64, claim| sum.saturating_add(claim.bytes));
+
         let needs = PlacementRequirements {
             bytes,
             pods,
             preferred: &preferred,
             excluded: &excluded,
         };
+
         let selected = leaving
             .iter()
             .filter(|claim| claim.from.is_none())
             .find_map(|claim| {
                 let object = self.objects.get(CLAIMS, namespace, &claim.name)?;
+
                 annotation(&object, SELECTED_NODE)
                     .filter(|_| str_at(&object, "spec.volumeName").is_empty())
                     .map(str::to_owned)
             });
+
         let names = leaving
             .iter()
             .map(|claim| format!("{namespace}/{}", claim.name))
             .collect::<Vec<_>>()
             .join(", ");
+
         let Some(name) = self.record.request.chosen_node().cloned().or(selected) else {
             let mut node = self.nodes.choose(&needs, taken, rejected);
+
             // Only a move has running pods to lose. The others save the data also if its pods must wait.
             if self.record.kind() != OperationKind::Move {
                 node = node.or_else(|_| self.nodes.choose(&needs, taken, &BTreeMap::new()));
             }
+
             let node = node.map_err(|why| {
                 conflict(format!("no node can take {names}"))
                     .why(why)
                     .fix("add a node, remove one of these obstacles, or overrule the scheduler with --to")
             });
+
             return node.map(|node| node.location(self.inputs.copy));
         };
+
         let node = self.nodes.named(&name).ok_or_else(|| {
             Failure::new(FailureCode::NotFound, format!("no such node: {name}"))
                 .fix("see `kubectl get nodes`")
         })?;
+
         match node.obstacle(&needs, taken) {
             Some(why) => Err(conflict(format!("the node {name} cannot take {names}"))
                 .why(why)
@@ -217,17 +256,21 @@ impl OperationAdmission<'_> {
     fn host_of_neighbors(&self, leaving: &[ClaimEntry]) -> Option<String> {
         let own = &self.record;
         let from = leaving.iter().find_map(|claim| claim.from.as_ref())?;
+
         let used: BTreeSet<_> = pods::unfinished(self.objects, &own.namespace)
             .iter()
             .flat_map(claims_of)
             .collect();
+
         let records = self.inputs.operations.iter().map(|other| &other.record);
+
         let neighbors = records
             .filter(|other| other.namespace == own.namespace && other.is_dry_run == own.is_dry_run)
             .flat_map(|other| &other.claims)
             .filter(|claim| claim.from.as_ref().is_some_and(|other| other.host == from.host))
             .filter_map(|claim| Some((!used.contains(&claim.name), &claim.to.as_ref()?.host)))
             .filter(|(_, host)| **host != from.host);
+
         neighbors
             .max_by_key(|(is_idle, _)| *is_idle)
             .map(|(_, host)| host.clone())

@@ -26,14 +26,17 @@ impl OperationAdmission<'_> {
     /// Waits for the offers of the servers, unless the nodes have the exact data.
     pub(super) fn choose_data(&mut self) -> Result<(), NotAdmitted> {
         let mut chosen = offers::choose(self.objects, &self.record, None);
+
         if chosen.contains(&DataChoice::Undecided) {
             let (server, offer) = self.best_offer()?;
             chosen = offers::choose(self.objects, &self.record, Some(&offer));
             self.record.server = server;
             self.search().destination = Some(offer.destination);
         }
+
         for (mut claim, data) in std::mem::take(&mut self.record.claims).into_iter().zip(chosen) {
             claim.source = offers::source(self.objects, &self.record, &claim);
+
             claim.origin = match data {
                 DataChoice::Backup { snapshot, time } => DataOrigin::Backup { snapshot, time },
                 DataChoice::Kept { at, changed, time } => {
@@ -41,11 +44,13 @@ impl OperationAdmission<'_> {
                         .nodes
                         .of_host(&at.host)
                         .expect("the node has listed the copy");
+
                     let kept = DatasetPlacement {
                         node: node.name().to_owned(),
                         host: at.host,
                         copy: at.copy,
                     };
+
                     DataOrigin::Kept { kept, changed, time }
                 }
                 DataChoice::Unchanged { changed, .. } => DataOrigin::Unchanged { unchanged: changed },
@@ -57,9 +62,11 @@ impl OperationAdmission<'_> {
                 }
                 DataChoice::Undecided => unreachable!("an offer lists the backups of each claim"),
             };
+
             self.compare_with_source(&mut claim)?;
             self.record.claims.push(claim);
         }
+
         if let Some(name) = self
             .search()
             .skipped
@@ -73,6 +80,7 @@ impl OperationAdmission<'_> {
             )
             .into());
         }
+
         if self
             .record
             .claims
@@ -81,6 +89,7 @@ impl OperationAdmission<'_> {
         {
             self.warn("these volumes share a pod, but their backups do not show one instant".to_owned());
         }
+
         Ok(())
     }
 
@@ -92,32 +101,41 @@ impl OperationAdmission<'_> {
             unchanged,
             ..
         } = self.inputs;
+
         let all = self.search().offers.clone();
+
         let is_awaited = *unchanged < OFFER_WAIT
             && servers
                 .iter()
                 .any(|server| server.is_live && !all.contains_key(&server.id));
+
         let is_live = |id: &str| id == *own || servers.iter().any(|server| server.id == id && server.is_live);
         let usable = all.iter().filter(|(id, _)| is_live(id));
         let best = usable.max_by_key(|(id, offer)| (offers::rank(offer), id.as_str() == *own));
+
         let Some((server, offer)) = best.filter(|_| !is_awaited) else {
             return Err(NotAdmitted::Wait(String::new()));
         };
+
         if let Some(failure) = &offer.failure {
             return Err(self.refuse_or_wait(failure.clone()));
         }
+
         let has_listed = |id: &str| is_live(id) && all.get(id).is_some_and(|offer| offer.failure.is_none());
+
         let unknown: Vec<_> = servers
             .iter()
             .filter(|server| !has_listed(&server.id))
             .map(|server| &*server.name)
             .collect();
+
         if !unknown.is_empty() && offer.destination.is_absolute() {
             self.warn(format!(
                 "the backups on the disks of these servers could not be read: {}",
                 unknown.join(", ")
             ));
         }
+
         Ok((server.clone(), offer.clone()))
     }
 
@@ -130,10 +148,12 @@ impl OperationAdmission<'_> {
         else {
             return Ok(());
         };
+
         // An old directory may hold more than its size. Only a move, which can refuse, gives it a limit.
         if Dataset::of(&source).is_some_and(|place| place.copy.is_none()) {
             claim.file_system = Some("directory".to_owned());
         }
+
         let Some(CompletedBackup {
             time: last,
             server,
@@ -143,6 +163,7 @@ impl OperationAdmission<'_> {
         else {
             return Ok(());
         };
+
         if let OperationRequest::Recover(RecoverParams { lost, .. }) = &self.record.request
             && last > time
             && self.record.is_automatic
@@ -152,25 +173,30 @@ impl OperationAdmission<'_> {
             } else {
                 "it was written by the server"
             };
+
             // The event of the claim shows no fix.
             return Err(Failure::new(FailureCode::Unavailable, format!("the newest backup of {}, of {last:.0}, was not found", claim.name))
                 .why(format!(
                     "{place} {server}; to accept the data of {time:.0}, run `kontiki volume recover --from-node {lost}`"
                 )));
         }
+
         if matches!(claim.origin, DataOrigin::Backup { .. }) {
             self.warn_of_other_backup(&claim.name, time, last);
         }
+
         Ok(())
     }
 
     fn warn_of_other_backup(&mut self, name: &str, chosen: Timestamp, last: Timestamp) {
         let moment = self.record.request.moment();
+
         let at = moment
             .at
             .into_iter()
             .chain(moment.named.map(|named| named.end))
             .min();
+
         if last > chosen && at.is_none_or(|at| last <= at) {
             self.warn(format!(
                 "{name} has a newer backup of {last:.0}, which was not found, lacks other volumes of its pods, or has what a restore has discarded"
